@@ -90,6 +90,29 @@ func TestAptBlockedUpdates(t *testing.T) {
 		"pinned 2 security=true outranked", "removes 2 security=true outranked")
 }
 
+func TestAptPatchIgnoresAPinThatAsksForADowngrade(t *testing.T) {
+	t.Parallel()
+	h := newAptPatchHost(t, deb("app", "1"), deb("pinned", "2"))
+	h.offer(deb("app", "2"), deb("pinned", "1"))
+	packagetest.WriteBelow(t, h.packages.root, map[string]string{"etc/apt/preferences.d/pins": "Package: pinned\nPin: version 1\nPin-Priority: 1001\n"})
+	h.expectUpdates("app 2 security=true")
+	h.complete("app=2 pinned=2")
+}
+
+// Kubernetes and NVIDIA publish such repositories.
+func TestAptUpdatesFromARepositoryWithoutASuite(t *testing.T) {
+	t.Parallel()
+	h := newAptPatchHost(t, deb("app", "1"), deb("pinned", "1"))
+	root := h.packages.root
+	addArchive(t, root, "flat", "Label: flat", deb("app", "2"), deb("pinned", "2"))
+	h.offer(deb("app", "2"))
+	packagetest.WriteBelow(t, root, map[string]string{
+		"etc/apt/sources.list.d/flat.list": "deb [trusted=yes] copy:" + root + "/flat/ /\n",
+		"etc/apt/preferences.d/pins":       "Package: pinned\nPin: version 1\nPin-Priority: 900\n",
+	})
+	h.expectUpdates("app 2 security=true", "pinned 2 security=false outranked")
+}
+
 func TestAptPatchRepairsEveryStateOfDpkg(t *testing.T) {
 	t.Parallel()
 	h := newAptPatchHost(t, deb("app", "1"))

@@ -384,10 +384,10 @@ func summarize(out string) string {
 		problem = `(?m)^(The following packages have unmet|dpkg: (error|dependency)|E: |W: (GPG|Failed)|(?i:errors?)\b|:: .* in conflict)`
 		// Advice and totals follow the first problem.
 		afterProblem = `\n(E: |W: |N: |error: |dpkg: |Errors were|Processing triggers|Setting up|\(try to add)`
-		maxLength    = 200
 	)
+	var before string
 	if at := regexp.MustCompile(problem).FindStringIndex(out); at != nil {
-		out = out[at[0]:]
+		before, out = out[:at[0]], out[at[0]:]
 	}
 	if at := regexp.MustCompile(afterProblem).FindStringIndex(out); at != nil {
 		out = out[:at[0]]
@@ -395,10 +395,23 @@ func summarize(out string) string {
 	for _, prefix := range []string{"E: ", "W: ", "error: ", "Error:", ":: ", "The following packages have "} {
 		out = strings.TrimPrefix(out, prefix)
 	}
-	if out = strings.Join(strings.Fields(out), " "); len(out) > maxLength {
-		out = strings.ToValidUTF8(out[:maxLength], "") + "…"
+	// Without a terminal, apt does not log what a failed script has printed, so only this line has the cause.
+	const scriptFailed, progress pattern = `script subprocess returned`, `^(Setting up|Preparing to unpack|Unpacking|Removing|Processing triggers) `
+	before = strings.TrimSpace(before)
+	last := before[strings.LastIndexByte(before, '\n')+1:]
+	if last != "" && scriptFailed.matches(out) && !progress.matches(last) {
+		return shortLine(out) + ", after printing: " + shortLine(last)
 	}
-	return out
+	return shortLine(out)
+}
+
+func shortLine(text string) string {
+	const maxLength = 200
+	text = strings.Join(strings.Fields(text), " ")
+	if len(text) > maxLength {
+		return strings.ToValidUTF8(text[:maxLength], "") + "…"
+	}
+	return text
 }
 
 // mentions reports whether a package manager's output names a package, alone or as

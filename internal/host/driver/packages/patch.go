@@ -296,6 +296,9 @@ func (r *patchRun) install() error {
 			return err
 		}
 	}
+	if err := r.dropRemoved(); err != nil {
+		return err
+	}
 	if err := r.adjustPlan(); err != nil {
 		return err
 	}
@@ -322,6 +325,23 @@ func (r *patchRun) install() error {
 		return err
 	}
 	return r.finish()
+}
+
+// dropRemoved drops the updates of packages that were removed since the plan, which may be days old.
+// It must follow the repair, because a half installed package looks removed.
+func (r *patchRun) dropRemoved() error {
+	_, installed, err := r.pendingUpdates()
+	if err != nil {
+		return err
+	}
+	r.plan.Updates = slices.DeleteFunc(r.plan.Updates, func(u api.PackageUpdate) bool {
+		if u.Arch == r.anyArch { // an update can change the architecture to or from this one
+			return installed[u.Name] == ""
+		}
+		prefix := u.Name + r.archSeparator
+		return installed[prefix+u.Arch] == "" && installed[prefix+r.anyArch] == ""
+	})
+	return nil
 }
 
 // adjustPlan follows the versions that the rollout has fixed, and those that were declared since the plan.

@@ -35,6 +35,7 @@ type patcher struct {
 	listSources   []string // prints a line for each repository, which begins with its name
 	listFiles     []string // prints the paths of the packages that follow it
 	archSeparator string
+	anyArch       string // the architecture of a package that runs on all
 }
 
 var patchers = map[string]*patcher{
@@ -54,6 +55,7 @@ var patchers = map[string]*patcher{
 		listSources:   []string{"apt-get", "indextargets", "--format", "$(RELEASE)/$(COMPONENT)/$(ORIGIN)", "Created-By: Packages"},
 		listFiles:     []string{"dpkg-query", "--listfiles"},
 		archSeparator: ":",
+		anyArch:       "all",
 	},
 	"dnf": {
 		dir: "var/lib/dnf/muster-patch",
@@ -69,6 +71,7 @@ var patchers = map[string]*patcher{
 		listSources:   slices.Concat(dnf, []string{"repolist"}),
 		listFiles:     []string{"rpm", "--query", "--list"},
 		archSeparator: ".",
+		anyArch:       "noarch",
 	},
 }
 
@@ -104,7 +107,7 @@ func simulateApt(r *patchRun, updates []api.PackageUpdate) error {
 		if name, _, _ := strings.Cut(f[1], ":"); r.kept[name] != "" {
 			return errChangesKept
 		} else if f[0] == "Remv" {
-			removed = append(removed, name)
+			removed = append(removed, f[1]) // with a foreign architecture, whose mirror may only be behind
 		}
 	}
 	if len(removed) > 0 {

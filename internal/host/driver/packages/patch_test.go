@@ -250,6 +250,13 @@ func TestAptScriptsCannotAsk(t *testing.T) {
 	packagetest.MustInstall(t, h.packages, "declared", "")
 }
 
+func TestAptPatchQuotesAFailedScript(t *testing.T) {
+	t.Parallel()
+	h := newAptPatchHost(t, deb("app", "1"))
+	h.offer(deb("app", "2", "#!/bin/sh", "echo no such user >&2; exit 1"))
+	h.fail(api.PatchInstall, "error processing package app", "after printing: no such user")
+}
+
 func TestAptPatchFollowsFixedVersions(t *testing.T) {
 	t.Parallel()
 	h := newAptPatchHost(t, deb("a", "1", "Source: both"), deb("b", "2", "Source: both"), deb("c", "1"))
@@ -261,6 +268,17 @@ func TestAptPatchFollowsFixedVersions(t *testing.T) {
 	h.fail(api.PatchInstall, "moved on from a 3", "start another")
 	h.instruction.Versions = map[string]string{"a": "2", "b": "2", "c": "2"}
 	if r := h.complete("a=2 b=2 c=1"); r.Skipped != "b (its update is newer than this rollout)" {
+		t.Errorf("%+v", r)
+	}
+}
+
+func TestAptPatchLeavesOutWhatWasRemovedBeforeItsTurn(t *testing.T) {
+	t.Parallel()
+	h := newAptPatchHost(t, deb("app", "1"), deb("removed", "1"))
+	h.offer(deb("app", "2"), deb("removed", "2"))
+	h.succeed(api.PatchPrepare)
+	hosttest.Sh(t, "dpkg --root="+h.packages.root+" --log=/dev/null --purge removed")
+	if r := h.complete("app=2"); r.Updates != 1 {
 		t.Errorf("%+v", r)
 	}
 }

@@ -101,7 +101,13 @@ func (p *Driver) collectApt(m *manager, s *api.Software) error {
 	return nil
 }
 
-// readAptSources returns the package lists by their descriptions.
+// sourceKey returns the description of a package list with single spaces. That of a repository whose
+// suite is "/" has two in a row.
+func sourceKey(description ...string) string {
+	return strings.Join(strings.Fields(strings.Join(description, " ")), " ")
+}
+
+// readAptSources returns the package lists by their sourceKey.
 func (p *Driver) readAptSources(m *manager) (map[string]*aptSource, error) {
 	sources := map[string]*aptSource{}
 	const format = "$(DESCRIPTION)|$(ORIGIN)|$(CODENAME)|$(LABEL) $(SUITE) $(CODENAME) $(RELEASE)"
@@ -111,7 +117,7 @@ func (p *Driver) readAptSources(m *manager) (map[string]*aptSource, error) {
 		}
 		release, _, _ := strings.Cut(f[2], "-")
 		origin := strings.TrimPrefix(f[1], "$(ORIGIN)") // apt leaves the name of a field that is not set
-		sources[f[0]] = &aptSource{origin: origin, release: release, security: strings.Contains(strings.ToLower(f[3]), "security")}
+		sources[sourceKey(f[0])] = &aptSource{origin: origin, release: release, security: strings.Contains(strings.ToLower(f[3]), "security")}
 	})
 	if err != nil {
 		return nil, err
@@ -121,7 +127,7 @@ func (p *Driver) readAptSources(m *manager) (map[string]*aptSource, error) {
 	}
 	withoutPins := []string{"-o", "Dir::Etc::Preferences=/dev/null", "-o", "Dir::Etc::PreferencesParts=/dev/null", "-o", "APT::Default-Release="}
 	return sources, p.query(m, slices.Concat(aptPolicyCommand, withoutPins), " ", func(f []string) {
-		if source := sources[strings.Join(f[1:], " ")]; source != nil { // "PRIORITY DESCRIPTION"
+		if source := sources[sourceKey(f[1:]...)]; source != nil { // "PRIORITY DESCRIPTION"
 			priority, _ := strconv.Atoi(f[0])
 			source.regular = priority >= aptDefaultPriority
 		}
@@ -154,7 +160,7 @@ func (p *Driver) readAptPolicies(m *manager, names []string, sources map[string]
 			continue
 		}
 		policy := policies[name]
-		switch source := sources[strings.Join(f[1:], " ")]; {
+		switch source := sources[sourceKey(f[1:]...)]; {
 		case f[0] == "Candidate:":
 			policy.candidate = strings.TrimPrefix(f[1], "(none)")
 		case source != nil: // "PRIORITY DESCRIPTION"
@@ -191,7 +197,8 @@ func excludeOtherReleases(sources map[string]*aptSource, installed []dpkgRecord,
 // simulateAptUpgrade marks the packages that apt can update without removing any or breaking a hold. It
 // returns the new packages that those need.
 func (p *Driver) simulateAptUpgrade(m *manager, policies aptPolicies) (added []api.PackageUpdate, err error) {
-	upgrade := slices.Concat(aptGet, includePhased, m.skipRecommended, []string{"--simulate", "--with-new-pkgs", "upgrade"})
+	// A pin can ask for a downgrade. That is no update, but apt would refuse the whole simulation.
+	upgrade := slices.Concat(aptGet, includePhased, m.skipRecommended, []string{"--simulate", "--allow-downgrades", "--with-new-pkgs", "upgrade"})
 	err = p.query(m, upgrade, " ", func(f []string) {
 		u, ok := parseAptInstall(f)
 		switch {
