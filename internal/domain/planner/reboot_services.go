@@ -155,10 +155,7 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 			if is.StartedAt > newest.StartedAt {
 				newest = is
 			}
-		case slices.Contains(now.Failed, was.Name): // reported below
-		case slices.Contains(now.Starting, was.Name):
-			add(was.Name, "is still starting")
-			starting = true
+		case slices.Contains(now.Failed, was.Name), slices.Contains(now.Starting, was.Name): // reported below
 		case isInstalled(now, was.Name), was.Manual && !isInstalled(before, was.Name): // the latter is transient
 			add(was.Name, "is no longer running")
 		}
@@ -166,6 +163,12 @@ func compareServices(before, now *api.Services, entry *api.RolloutNode, rebooted
 	for _, name := range now.Failed {
 		if !excused[name] {
 			add(name, "has failed")
+		}
+	}
+	for _, name := range now.Starting { // a job of the boot can hang for minutes before it fails
+		if !excused[name] && !slices.Contains(before.Starting, name) {
+			add(name, "is still starting")
+			starting = true
 		}
 	}
 	v.settled, v.lastStart = len(v.units) > 0 && !starting, newest.StartedAt

@@ -15,6 +15,7 @@ import (
 func servicesBefore() api.Services {
 	return api.Services{
 		Running:   []api.RunningService{{Name: "api.service"}, {Name: "app.service", For: "app.service"}, {Name: "db@1.service"}},
+		Starting:  []string{"endless.service"},
 		Failed:    []string{"broken.service"},
 		Installed: []string{"api.service", "app.service", "db@.service"},
 		Declared:  []string{"app.service"},
@@ -94,6 +95,7 @@ func TestTurnExcusesServices(t *testing.T) {
 func TestTurnWaitsForServicesUntilItsDeadline(t *testing.T) {
 	for want, change := range map[string]func(*api.Services){
 		"api.service is still starting": func(s *api.Services) { stopService(s, "api.service"); s.Starting = []string{"api.service"} },
+		"job.service is still starting": func(s *api.Services) { s.Starting = append(s.Starting, "job.service") },
 		"has not reported its services": func(s *api.Services) { s.BootID = "boot" },
 		"services are unknown: timeout": func(s *api.Services) { *s = api.Services{BootID: s.BootID, Unchecked: "timeout"} },
 	} {
