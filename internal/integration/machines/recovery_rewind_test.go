@@ -37,6 +37,7 @@ func TestErasureFromTheFutureExpires(t *testing.T) {
 
 func TestBurnInFromTheFuture(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
 		finishing, silent := drained(t, s, 1), drained(t, s, 2)
 		finishing.start()
 		silent.start()
@@ -52,6 +53,7 @@ func TestBurnInFromTheFuture(t *testing.T) {
 // An inventory counts only if it is newer than its node.
 func TestNodeFromTheFutureIsRedated(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		SetUpSite(t, s)
 		m := inService(t, s, 1)
 		now := correctClock(t, s, StartTime)
 		if created := CurrentNode(t, s, m.machine.UUID).CreatedAt; !created.Equal(now) {
