@@ -20,7 +20,7 @@ const (
 	UnitInactive   UnitState = iota
 	UnitActive               // without a process of its own, such as a target or a finished oneshot
 	UnitStarting             // or waiting to start
-	UnitRunning              // a service with a process
+	UnitRunning              // a service with a process, or one that keeps something up until it is stopped
 	UnitRestarting           // its process has exited, and systemd will start it again
 	UnitFailed
 )
@@ -84,11 +84,18 @@ func DescribeServices(units map[string]Unit, installed []string, declared map[st
 	for _, name := range slices.Sorted(maps.Keys(units)) {
 		g.describe(&s, name)
 	}
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(installed))) {
-		if _, keptRunning := g.declaration(name); keptRunning || !g.triggered[name] {
-			s.Installed = append(s.Installed, name)
+	for _, name := range installed {
+		if _, keptRunning := g.declaration(name); g.triggered[name] && !keptRunning {
+			continue
+		}
+		s.Installed = append(s.Installed, name)
+		// A service that an update has renamed counts as removed only if it has come up under its new name.
+		if u := units[name]; u.State == UnitInactive {
+			s.Installed = append(s.Installed, u.Aliases...)
 		}
 	}
+	slices.Sort(s.Installed)
+	s.Installed = slices.Compact(s.Installed)
 	for _, name := range slices.Sorted(maps.Keys(declared)) {
 		if declared[name] {
 			s.Declared = append(s.Declared, name)

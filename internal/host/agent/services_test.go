@@ -68,3 +68,16 @@ func TestDescribeServices(t *testing.T) {
 		t.Error(d)
 	}
 }
+
+func TestFormerNameOfAServiceIsInstalledWhileItIsDown(t *testing.T) {
+	units := map[string]Unit{
+		"down.service": {Aliases: []string{"was-down.service"}},
+		"up.service":   {State: UnitRunning, Aliases: []string{"was-up.service"}},
+		"idle.service": {Aliases: []string{"was-idle.service"}},
+		"idle.socket":  {State: UnitActive, Triggers: []string{"idle.service"}},
+	}
+	got := DescribeServices(units, []string{"down.service", "idle.service", "up.service"}, nil).Installed
+	if d := cmp.Diff([]string{"down.service", "up.service", "was-down.service"}, got); d != "" {
+		t.Error(d)
+	}
+}

@@ -346,6 +346,22 @@ func testSurvey(t *testing.T) {
 	if !slices.Contains(s.Failed, "bad.service") || !slices.Contains(s.Installed, "booted.service") {
 		t.Errorf("%+v", s)
 	}
+
+	const oneshot = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true\n"
+	writeUnit(t, "firstboot.service", oneshot+installSection)
+	writeUnit(t, "tunnel.service", oneshot+"ExecStop=/bin/true"+installSection)
+	writeUnit(t, "renamed.service", "[Service]\nExecStart=/bin/sleep 1000\n")
+	hosttest.Sh(t, "cd "+UnitDir+"; ln -s renamed.service former.service; rm booted.service; systemctl daemon-reload; systemctl start firstboot tunnel")
+	defer hosttest.Sh(t, "systemctl stop firstboot tunnel")
+	s = Survey(t.Context(), nil)
+	for name, isLost := range map[string]bool{"booted.service": true, "tunnel.service": true, "firstboot.service": false} {
+		if slices.Contains(s.Losses(nil), name) != isLost {
+			t.Errorf("%s: a reboot would stop %v", name, s.Losses(nil))
+		}
+	}
+	if !slices.Contains(s.Installed, "former.service") {
+		t.Errorf("the alias is not among %v", s.Installed)
+	}
 }
 
 func testCrashLoop(t *testing.T, s *Driver) {

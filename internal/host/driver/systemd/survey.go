@@ -37,37 +37,56 @@ func Survey(ctx context.Context, declared map[string]bool) api.Services {
 	if err != nil {
 		return api.Services{Unchecked: "cannot read its units from systemd: " + err.Error()}
 	}
-	installed, err := listServiceFiles(unitDirs)
+	installed, aliases, err := listServiceFiles(unitDirs)
 	if err != nil {
 		return api.Services{Unchecked: "cannot list its unit files: " + err.Error()}
+	}
+	for alias, name := range aliases { // systemd does not list a unit that nothing has loaded
+		u := units[name]
+		u.Aliases = append(u.Aliases, alias)
+		units[name] = u
 	}
 	return agent.DescribeServices(units, installed, declared)
 }
 
-// listServiceFiles returns the names of the service files in dirs. It leaves out aliases and masks: the
-// services of those names are gone.
-func listServiceFiles(dirs []string) (names []string, _ error) {
+// listServiceFiles returns the names of the service files in dirs, and the service for which each alias
+// stands. It leaves out masks, and the aliases of templates.
+func listServiceFiles(dirs []string) (names []string, aliases map[string]string, _ error) {
+	aliases = map[string]string{}
 	for _, dir := range dirs {
 		entries, err := os.ReadDir(dir)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return nil, err
+			return nil, nil, err
 		}
 		for _, e := range entries {
-			if path.Ext(e.Name()) == ".service" && (e.Type().IsRegular() || isLinkedUnit(path.Join(dir, e.Name()))) {
-				names = append(names, e.Name())
+			if path.Ext(e.Name()) != ".service" {
+				continue
+			}
+			target := e.Name()
+			if !e.Type().IsRegular() {
+				target = linkedName(path.Join(dir, e.Name()))
+			}
+			switch {
+			case target == e.Name():
+				names = append(names, target)
+			case path.Ext(target) == ".service" && !strings.Contains(target, "@"):
+				aliases[e.Name()] = target
 			}
 		}
 	}
-	return names, nil
+	return names, aliases, nil
 }
 
-// isLinkedUnit reports whether link points to an existing unit file of the same name.
-func isLinkedUnit(link string) bool {
+// linkedName returns the name of the file to which link points, or "" if that does not exist.
+func linkedName(link string) string {
 	if _, err := os.Stat(link); err != nil {
-		return false
+		return ""
 	}
 	target, err := os.Readlink(link)
-	return err == nil && path.Base(target) == path.Base(link)
+	if err != nil {
+		return ""
+	}
+	return path.Base(target)
 }
 
 // readUnits returns the state of all loaded units, and the details of those on which a report depends.
@@ -87,6 +106,12 @@ func readUnits(ctx context.Context) (map[string]agent.Unit, error) {
 	var queue []string
 	for _, status := range listed {
 		state := unitState(status)
+		if state == agent.UnitActive && path.Ext(status.Name) == ".service" {
+			state, err = exitedState(ctx, bus, status.Name)
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", status.Name, err)
+			}
+		}
 		units[status.Name] = agent.Unit{State: state}
 		if state > agent.UnitActive || state == agent.UnitActive && isTrigger(status.Name) {
 			queue = append(queue, status.Name)
@@ -134,6 +159,27 @@ func unitState(s dbus.UnitStatus) agent.UnitState {
 	return agent.UnitInactive
 }
 
+// exitedState returns the state of a service that is active without a process. One that can be stopped and
+// enabled keeps something up, such as a firewall or a tunnel, so it counts as running. The others are jobs,
+// which may run at the first boot only, or for a device whose name changes.
+func exitedState(ctx context.Context, bus *dbus.Conn, name string) (agent.UnitState, error) {
+	stop, err := bus.GetServicePropertyContext(ctx, name, "ExecStop")
+	if err != nil {
+		return 0, err
+	}
+	if commands, _ := stop.Value.Value().([][]any); len(commands) == 0 {
+		return agent.UnitActive, nil
+	}
+	file, err := bus.GetUnitPropertyContext(ctx, name, "UnitFileState")
+	if err != nil {
+		return 0, err
+	}
+	if state := file.Value.Value(); state != "enabled" && state != "disabled" {
+		return agent.UnitActive, nil
+	}
+	return agent.UnitRunning, nil
+}
+
 // readDetails is cheaper than Driver.readUnit, for which systemd also reads the unit's control group.
 func readDetails(ctx context.Context, bus *dbus.Conn, name string, state agent.UnitState) (agent.Unit, error) {
 	u := agent.Unit{State: state}
@@ -151,6 +197,9 @@ func readDetails(ctx context.Context, bus *dbus.Conn, name string, state agent.U
 	}
 	if path.Ext(name) != ".service" {
 		return u, nil
+	}
+	if state == agent.UnitRunning && all["LoadState"] != "loaded" {
+		u.WantedBy = nil // it was masked or its file was removed, so nothing can start it again
 	}
 	busName, err := bus.GetServicePropertyContext(ctx, name, "BusName")
 	if err != nil {
