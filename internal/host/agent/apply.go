@@ -202,6 +202,9 @@ func (a *applier) applyAll() error {
 		if err := a.protectPackage(r, &line); err != nil {
 			return ledgerError(ref, err)
 		}
+		if err := a.revokeKeysAnyway(r, &line); err != nil {
+			return ledgerError(ref, err)
+		}
 		if line.Outcome == resource.OutcomeFailed && !line.Crashed || line.Outcome == resource.OutcomeUnknown {
 			a.failures[line.Ref] = line.Outcome
 			if r.Disk != nil && line.Outcome == resource.OutcomeFailed || line.Locked {

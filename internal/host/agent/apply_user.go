@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -13,6 +14,9 @@ type KeyRestorer interface {
 	// RestoreKeys takes the declared keys out of the home that the user had in the state
 	// former, and puts back the original ones.
 	RestoreKeys(o resource.Owned, former resource.State) error
+	// RevokeKeys removes the user's keys that are not declared, and adds none. If declared is nil,
+	// it keeps the original ones. It reports whether there was anything to remove.
+	RevokeKeys(o resource.Owned, declared []string) (bool, error)
 }
 
 // applyUser applies a user that is in the ledger. The agent manages only the fields that
@@ -93,6 +97,46 @@ func (a *applier) clearFormerHome(o resource.Owned, before resource.State) error
 		return nil // the report has the error
 	}
 	return m.RestoreKeys(o, before)
+}
+
+// revokeKeysAnyway runs after the turn of a resource, whose line it completes. r is nil if that is no longer
+// declared. A user that was skipped or has failed still loses its undeclared keys, because a missing group or an
+// open session must not prolong anyone's access. It gets no new key, since its restrictions may be what failed.
+func (a *applier) revokeKeysAnyway(r *resource.Resource, line *resource.Line) error {
+	m, can := a.machine.(KeyRestorer)
+	isUnfinished := line.Outcome == resource.OutcomeFailed || line.Outcome == resource.OutcomeUnknown
+	if !can || !isUnfinished || a.DryRun {
+		return nil
+	}
+	if r != nil && r.User == nil { // it may be a user with a field that this version does not understand
+		return nil
+	}
+	o, _ := a.ledger.Get(line.Ref)
+	_, hasKeys := o.Applied[resource.FieldSSHKeys]
+	if !hasKeys || o.Origin == resource.OriginFound || o.Conflict || o.Pending {
+		return nil
+	}
+	var declared []string
+	switch {
+	case r == nil:
+	case r.Absent:
+		declared = []string{}
+	default:
+		declared = r.User.SSHKeys
+	}
+	found, err := m.RevokeKeys(o, declared)
+	if err != nil {
+		line.AddReason("its undeclared SSH keys may still work: " + err.Error())
+		return nil
+	}
+	if !found {
+		return nil
+	}
+	line.AddReason("its undeclared SSH keys were removed all the same")
+	now, _ := a.machine.Read(o.Ref) // if that fails, the next change only looks like drift
+	o.Applied = maps.Clone(o.Applied)
+	o.Applied[resource.FieldSSHKeys] = cmp.Or(now[resource.FieldSSHKeys], o.Applied[resource.FieldSSHKeys])
+	return a.record(o)
 }
 
 // releaseFields restores the fields of o.Applied that want lacks, deletes them from

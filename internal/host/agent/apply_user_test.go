@@ -1,7 +1,9 @@
 package agent
 
 import (
+	"errors"
 	"maps"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -85,4 +87,61 @@ func TestDeletedUserIsNotReportedAsRestored(t *testing.T) {
 	applyAccounts(t, m, l, `{user: {name: a}, absent: true}`, "kept user:a")
 	applyAccounts(t, m, l, `{user: {name: a}, absent: true, adopt: true, resolve: take}`, "changed user:a deleted")
 	applyAccounts(t, m, l, ``, "")
+}
+
+// stuckAccountMachine can change nothing about an existing user but revoke its keys.
+type stuckAccountMachine struct{ *machine }
+
+var errAccountBusy = errors.New("the user is logged in")
+
+func (stuckAccountMachine) Update(*resource.Resource, string, resource.State) error {
+	return errAccountBusy
+}
+func (stuckAccountMachine) Remove(resource.Ref) error                        { return errAccountBusy }
+func (stuckAccountMachine) Restore(resource.Owned) error                     { return errAccountBusy }
+func (stuckAccountMachine) RestoreKeys(resource.Owned, resource.State) error { return errAccountBusy }
+
+func (m stuckAccountMachine) RevokeKeys(o resource.Owned, declared []string) (bool, error) {
+	m.resources[o.Ref][resource.FieldSSHKeys] = resource.FormatSSHKeys(strings.Join(declared, "\n"))
+	return true, nil
+}
+
+func TestUserThatFailsLosesUndeclaredKeys(t *testing.T) {
+	const (
+		withKey = `{user: {name: a, ssh_keys: [` + testKey + `]}}`
+		failing = `{user: {name: b, shell: /bin/zsh}}, `
+	)
+	for _, c := range []struct {
+		name, resources string
+		isForeign       bool
+		keepsKey        bool
+	}{
+		{name: "failed", resources: `{user: {name: a, ssh_keys: []}}`},
+		{name: "field dropped", resources: `{user: {name: a}}`},
+		{name: "skipped", resources: failing + `{user: {name: a, ssh_keys: []}, after: ["user:b"]}`},
+		{name: "absent", resources: `{user: {name: a}, absent: true}`},
+		{name: "undeclared"},
+		{name: "still declared", resources: `{user: {name: a, shell: /bin/zsh, ssh_keys: [` + testKey + `]}}`, keepsKey: true},
+		{name: "not managed", resources: failing + `{user: {name: a, ssh_keys: []}, after: ["user:b"]}`, isForeign: true, keepsKey: true},
+		{name: "not taken over", resources: `{user: {name: a}, absent: true, adopt: true, resolve: take}`, isForeign: true, keepsKey: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			m := newFake()
+			l := newLedger(m.powerSupply)
+			first := "changed user:a created"
+			if c.isForeign {
+				m.resources["user:a"] = (&resource.User{SSHKeys: []string{testKey}}).State()
+				first = "ok user:a"
+			}
+			applyAccounts(t, m, l, withKey, first)
+			applyAccounts(t, m, l, `{user: {name: b}}, `+withKey, "changed user:b created\nok user:a")
+			r, err := Apply(Work{Declaration: parseDeclaration(t, "resources: ["+c.resources+"]")}, stuckAccountMachine{m}, l)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if hasKey := m.resources["user:a"][resource.FieldSSHKeys] != resource.EmptyList; hasKey != c.keepsKey {
+				t.Errorf("has its key: %t, want %t, after %s", hasKey, c.keepsKey, summarize(r))
+			}
+		})
+	}
 }

@@ -129,6 +129,9 @@ func (a *applier) release(ref resource.Ref) error {
 	}
 	line, err := remove(o)
 	line.Ref = ref
+	if err == nil {
+		err = a.revokeKeysAnyway(nil, &line)
+	}
 	a.report.Lines = append(a.report.Lines, a.withRemarks(line))
 	switch {
 	case err != nil:

@@ -273,6 +273,11 @@ func (m *Resources) RestoreKeys(o resource.Owned, former resource.State) error {
 	return accounts.RestoreKeys(o, former)
 }
 
+// RevokeKeys implements agent.KeyRestorer.
+func (m *Resources) RevokeKeys(o resource.Owned, declared []string) (bool, error) {
+	return m.accounts.RevokeKeys(o, declared)
+}
+
 // Remarks implements agent.Remarker.
 func (m *Resources) Remarks(ref resource.Ref) []string {
 	switch kind := ref.Kind(); {

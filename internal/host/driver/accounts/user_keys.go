@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -286,7 +287,7 @@ func (d *Driver) BackupKeys(ref resource.Ref) (string, error) {
 }
 
 // RestoreKeys puts the original keys into the home that the user has in the given state.
-func RestoreKeys(o resource.Owned, state resource.State) (err error) {
+func RestoreKeys(o resource.Owned, state resource.State) error {
 	u := &localUser{name: o.Ref.Key(), home: state[resource.FieldHome]}
 	if _, err := fmt.Sscan(state[resource.FieldUID]+" "+state[resource.FieldGroupID], &u.uid, &u.gid); err != nil {
 		return fmt.Errorf("cannot read the IDs of %s: %w", u.name, err)
@@ -294,13 +295,83 @@ func RestoreKeys(o resource.Owned, state resource.State) (err error) {
 	if _, err := os.Lstat(u.home); safepath.IsNotExist(err) {
 		return nil
 	}
-	var original []byte
-	if o.Original != "" {
-		if original, err = os.ReadFile(o.Original); err != nil {
-			return fmt.Errorf("cannot read the backup of the original keys: %w", err)
-		}
-	} else if o.Origin == resource.OriginAdopted && !o.OriginalLost {
-		return nil // the agent makes the backup before it changes the keys
+	if awaitsBackup(o) {
+		return nil
 	}
-	return u.writeKeys(string(original))
+	original, err := readOriginalKeys(o)
+	if err != nil {
+		return err
+	}
+	return u.writeKeys(original)
+}
+
+// awaitsBackup reports whether o is an adopted user whose keys have no backup yet. The agent makes
+// one before it changes them.
+func awaitsBackup(o resource.Owned) bool {
+	return o.Origin == resource.OriginAdopted && o.Original == "" && !o.OriginalLost
+}
+
+// readOriginalKeys returns the backup of a user's authorized_keys, which is empty if there is none.
+func readOriginalKeys(o resource.Owned) (string, error) {
+	if o.Original == "" {
+		return "", nil
+	}
+	text, err := os.ReadFile(o.Original)
+	if err != nil {
+		return "", fmt.Errorf("cannot read the backup of the original keys: %w", err)
+	}
+	return string(text), nil
+}
+
+// RevokeKeys removes a user's keys that are not declared, and adds none. If declared is nil, it
+// keeps the original ones. It reports whether there was anything to remove.
+func (d *Driver) RevokeKeys(o resource.Owned, declared []string) (bool, error) {
+	u, err := d.findUser(o.Ref.Key())
+	if err != nil {
+		return false, err
+	}
+	if u == nil || awaitsBackup(o) {
+		return false, nil
+	}
+	if declared == nil {
+		original, err := readOriginalKeys(o)
+		if err != nil {
+			return false, err
+		}
+		declared = strings.Split(original, "\n")
+	}
+	return u.keepOnlyKeys(declared)
+}
+
+// keepOnlyKeys removes the other lines of authorized_keys, and reports whether one of them was a key.
+func (u *localUser) keepOnlyKeys(allowed []string) (bool, error) {
+	text, _, err := u.readKeys()
+	if errors.Is(err, errUnsafeKeysFile) || errors.Is(err, errSSHDirNotDirectory) { // sshd may follow a link
+		return true, u.writeKeys("")
+	}
+	if err != nil {
+		return false, err
+	}
+	isAllowed := map[string]bool{}
+	for _, key := range allowed {
+		isAllowed[strings.TrimSpace(key)] = true
+	}
+	var kept strings.Builder
+	for line := range strings.Lines(text) {
+		if isAllowed[strings.TrimSpace(line)] {
+			kept.WriteString(line)
+		}
+	}
+	if resource.FormatSSHKeys(kept.String()) == resource.FormatSSHKeys(text) {
+		return false, nil
+	}
+	if u.writeKeys(kept.String()) == nil {
+		return true, nil
+	}
+	// The user may have filled its disk or its quota. Deleting the file needs no space, and frees some.
+	if err := u.writeKeys(""); err != nil {
+		return true, err
+	}
+	_ = u.writeKeys(kept.String()) // the revocation holds either way, and a later apply adds what is missing
+	return true, nil
 }

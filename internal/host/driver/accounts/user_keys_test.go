@@ -63,3 +63,39 @@ func TestRemovalsLeaveOneCopyOfKeys(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyAllowedKeysAreKept(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root to give files to another user")
+	}
+	if !hosttest.InNamespaces(t, unix.CLONE_NEWNS, func() { hosttest.MakeMountsPrivate(t) }, func() {}) {
+		return
+	}
+	const stays, revoked, added = "ssh-ed25519 AAAA stays\n", "ssh-ed25519 AAAA revoked\n", "ssh-ed25519 AAAA added\n"
+	for _, c := range []struct{ name, script, want string }{
+		{"file", ":", stays},
+		{"link", "mv .ssh/authorized_keys keys; ln -s ../keys .ssh/authorized_keys", ""},
+		{"full disk", "cat /dev/zero >large || :", stays},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			u := &localUser{name: "a", home: t.TempDir(), uid: 4242, gid: 4242}
+			if err := unix.Mount("none", u.home, "tmpfs", 0, "size=256k,mode=700,uid=4242"); err != nil {
+				t.Skipf("needs to mount a small file system: %v", err)
+			}
+			t.Cleanup(func() { _ = unix.Unmount(u.home, unix.MNT_DETACH) })
+			if err := u.writeKeys(stays + revoked); err != nil {
+				t.Fatal(err)
+			}
+			hosttest.Sh(t, "cd "+u.home+"; "+c.script)
+			for _, wantFound := range []bool{true, false} {
+				found, err := u.keepOnlyKeys([]string{stays, added})
+				if err != nil {
+					t.Fatal(err)
+				}
+				if found != wantFound || u.keysState() != resource.FormatSSHKeys(c.want) {
+					t.Errorf("found %t, want %t; the keys are %s, want %q", found, wantFound, u.keysState(), c.want)
+				}
+			}
+		})
+	}
+}
