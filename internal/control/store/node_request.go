@@ -42,12 +42,13 @@ func audited(name string, f func(*Tx) error) func(*Tx) error {
 // RequestNodeEvent is ApplyNodeEvent for an operator's request. That also decides what becomes of the node after
 // a reboot or patch for which it is drained, so it can be a change although the node's policy stays.
 func (t *Tx) RequestNodeEvent(m *Machine, e api.Event) error {
-	if e == lifecycle.Resume {
+	wasDrained := m.Node.Policy == api.PolicyQuiesce
+	cordonEndsDrain := e == lifecycle.NoProvision && wasDrained
+	if e == lifecycle.Resume || cordonEndsDrain {
 		if err := t.withdrawDrainCommands(m.Node); err != nil {
 			return err
 		}
 	}
-	wasDrained := m.Node.Policy == api.PolicyQuiesce
 	if err := t.ApplyNodeEvent(m, e, lifecycle.Facts{}); err != nil {
 		return err
 	}

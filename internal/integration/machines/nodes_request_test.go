@@ -36,6 +36,11 @@ func TestRequestsDuringATurnAreAudited(t *testing.T) {
 				if !slices.ContainsFunc(history, isRequest) {
 					t.Errorf("the history lacks the request: %+v", history)
 				}
+				// Without its drain, the command would wait for ever, or for an unrelated drain.
+				commands := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)).Commands
+				if isQueued := len(commands) > 0; isQueued != (e == lifecycle.Quiesce) {
+					t.Errorf("the node has the commands %+v", commands)
+				}
 			})
 		}
 	}
