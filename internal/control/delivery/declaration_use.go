@@ -39,8 +39,8 @@ func checkNotTaken(t *store.Tx, n api.Node, b *api.Blueprint, own blueprint.Own)
 	return nil
 }
 
-// checkOwnDisks rejects own resources that name an expunged disk, no disk or several. An identity that
-// prev already has may name none, so that a pulled disk does not block other changes.
+// checkOwnDisks rejects own resources that name an expunged disk, no disk or several, or that need two file
+// systems on one disk. An identity that prev already has may name none, so that a pulled disk does not block other changes.
 func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d resource.Declaration) error {
 	if !blueprint.Own(d.Resources).MountsDisks() {
 		return nil
@@ -55,6 +55,7 @@ func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d reso
 		return err
 	}
 	before, _ := t.Store.OpenOwn(prev) // if it cannot be read, every identity is new
+	byDisk := map[string]*resource.DataDisk{}
 	for _, r := range d.Resources {
 		k := r.Disk
 		if k == nil {
@@ -62,6 +63,13 @@ func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d reso
 		}
 		record, matches := blueprint.RecordOf(k, records), identitiesNamedBy(attached, k.Identity)
 		wasDeclared := slices.ContainsFunc(before.Resources, func(o resource.Resource) bool { return o.Disk != nil && o.Disk.Identity == k.Identity })
+		if len(matches) == 1 {
+			if other := byDisk[matches[0]]; other != nil && other.ID != k.ID {
+				return api.Problemf(api.CodeConflict, "cannot declare node %s: %s and %s each need the whole disk %q; choose another for one of them",
+					n.Title(), other.Path, k.Path, matches[0])
+			}
+			byDisk[matches[0]] = k
+		}
 		switch {
 		case record != nil && record.Policy == api.DiskPolicyExpunged:
 			return api.Problemf(api.CodeConflict, "cannot declare node %s: %s names disk %s, which is expunged; take the resource out, "+

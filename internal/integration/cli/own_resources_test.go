@@ -36,6 +36,11 @@ func TestOwnDiskCountsUntilItIsExpunged(t *testing.T) {
 `, disk.ID, serial))
 	}
 	f.Expect(6, "", declare("SIM00001-9"), "none of its disks has the identity")
+	twice := f.WriteFile("twice.yaml", fmt.Sprintf(`resources:
+- disk: {id: %s, identity: serial SIM00001-3, path: /srv/data, filesystem: ext4}
+- disk: {id: 019df26e-2d00-7eb7-bf41-46fb0ce1b146, identity: serial sim00001-3, path: /srv/more, filesystem: ext4}
+`, disk.ID))
+	f.Expect(6, "", "machine config set web1 "+twice, "/srv/data and /srv/more each need the whole disk")
 	f.Succeed(declare("SIM00001-3") + " --wait")
 	f.Expect(6, "", "machine remove web1 --yes", "keeps data in disk:/srv/data")
 
