@@ -40,7 +40,7 @@ func TestAccountsInside(t *testing.T) {
 	}{
 		{"created", testCreatedUser}, {"adopted", testAdoptedUser}, {"new root", testAccountsInNewRoot},
 		{"groups", testGroups}, {"visible at once", testAccountsAreVisibleAtOnce}, {"refused", testRefusedAccounts},
-		{"moved home", testMovedHome},
+		{"moved home", testMovedHome}, {"failing user", testFailingUserLosesKeys},
 	} {
 		t.Run(c.name, func(t *testing.T) { c.run(newTestHost(t)) })
 	}
@@ -227,4 +227,15 @@ func testMovedHome(h *testHost) {
 	h.Apply(`{user: {name: ned}}`, "changed created")
 	h.expectLogins("mia", "old")
 	h.expectLogins("ned", "")
+}
+
+func testFailingUserLosesKeys(h *testHost) {
+	olga := func(fields, first, second string) string {
+		return fmt.Sprintf(`{user: {name: olga, ssh_keys: [%s, %s]%s}}`, publicKey(first), publicKey(second), fields)
+	}
+	h.Apply(olga("", "one", "old"), "changed created")
+	h.Apply(olga(", groups: [missing]", "one", "two"), "keys were removed all the same")
+	h.expectLogins("olga", "one")
+	h.Apply(olga("", "one", "two"), "changed updated")
+	h.expectLogins("olga", "one two")
 }
