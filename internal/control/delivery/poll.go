@@ -243,6 +243,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 			continue
 		}
 		kind := o.Kind
+		if kind == api.CommandPatchDrained && n.Declaration != nil { // after a restore, only that declaration drains the node again
+			continue
+		}
 		if kind == api.CommandPatch || kind == api.CommandPatchDrained {
 			if n.Patch != nil && n.Patch.ID != q.request.Patching {
 				a.Patch = n.Patch

@@ -390,7 +390,7 @@ func (p *controlPlane) handlePoll(m *machine, turn int, a request, by api.Caller
 	m.poll = q
 	defer m.onPollParked()
 	switch {
-	case len(answer.Commands) > 0, pollRequest.Shared.Error != "":
+	case len(answer.Commands) > 0, answer.Patch != nil, pollRequest.Shared.Error != "":
 		p.scheduleExpiry(q)
 	case !m.isConverged():
 		p.w.scheduleAfter(p.w.randomDuration(10*time.Minute, 12*time.Minute), func() { p.timeOutPoll(q) })
@@ -422,7 +422,7 @@ func (p *controlPlane) recheckPoll(q *parkedPoll, over bool) {
 	if hasUpdate || over || err != nil {
 		p.dropPoll(q)
 		p.answerPoll(q, a, err)
-	} else if len(a.Commands) > 0 { // the commands went to another poll, which the agent may have abandoned
+	} else if len(a.Commands) > 0 || a.Patch != nil { // the commands went to another poll, which the agent may have abandoned
 		p.scheduleExpiry(q)
 	}
 }
