@@ -27,7 +27,7 @@ type process struct {
 	listensAt, caughtUpAt time.Time
 	crashed               bool
 	restarted             bool // it took over from a process that muster stopped while it served
-	onFailingNode         bool // another module's process had crashed there when it started
+	onFailingNode         bool // another module's process had failed there when it started
 
 	probedUp bool // the agent's last probe succeeded
 	reported bool // and the control plane has received that result
@@ -43,7 +43,7 @@ func (m *machine) startProcess(c *resource.Container) *process {
 		p.caughtUpAt = p.listensAt.Add(w.randomDuration(0, maxCatchUpTime))
 	}
 	for _, other := range m.processes {
-		p.onFailingNode = p.onFailingNode || other.crashed && other.module != p.module
+		p.onFailingNode = p.onFailingNode || other.hasFailed() && other.module != p.module
 	}
 	m.processes[p.placement] = p
 	if d := defect(env["DEFECT"]); d != "" {
@@ -75,6 +75,12 @@ func (p *process) problem() string {
 		return "I/O error"
 	}
 	return ""
+}
+
+// hasFailed reports whether the process does not respond for another reason than its start.
+func (p *process) hasFailed() bool {
+	isStarting := !p.crashed && p.m.w.now.Before(p.listensAt)
+	return !isStarting && p.problem() != ""
 }
 
 // isServing reports whether a client would get a correct response from the process.
