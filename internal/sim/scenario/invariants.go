@@ -14,6 +14,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/power"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/sim"
 )
@@ -116,7 +117,8 @@ var omittedActions = []string{"declare", "sign_certificate", "issue_token", "ref
 
 // onAuditEntry checks an audit entry and adds it to the transcript.
 func (b *invariants) onAuditEntry(w *simulation, e api.AuditEntry) {
-	if strings.HasPrefix(e.Action, "expunge") && !strings.HasPrefix(e.Actor, "operator:") {
+	expunges := strings.HasPrefix(e.Action, "expunge") && e.Action != power.ActionExpungedSeenOn
+	if expunges && !strings.HasPrefix(e.Actor, "operator:") {
 		w.fail("%s was expunged by %s, which is not an operator", e.Subject, e.Actor)
 	}
 	w.checkClaims(e)
