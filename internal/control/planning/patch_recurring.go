@@ -162,25 +162,15 @@ func (p patchSchedule) recordObstacle(t *store.Tx, obstacle string) error {
 	return err
 }
 
-// selectPatchable returns the selected nodes, without those that cannot take a turn, such as the ones that are leaving.
-func selectPatchable(t *store.Tx, selector string) ([]string, error) {
-	selected, err := store.SelectNodes(t, selector)
+// selectNodes returns the selected nodes, without those that cannot take a turn, such as the ones that are leaving.
+func (p patchSchedule) selectNodes(t *store.Tx) ([]string, error) {
+	selected, err := store.MatchNodes(t, p.PatchSelector)
 	if err != nil {
 		return nil, err
 	}
 	maps.DeleteFunc(selected, func(_ string, matches bool) bool { return !matches })
 	nodes, err := findRebootable(t, slices.Collect(maps.Keys(selected)))
 	return slices.Sorted(maps.Keys(nodes)), err
-}
-
-// selectNodes is selectPatchable for the stored selector. That matches nothing once the last node has lost
-// a label or a name that it mentions.
-func (p patchSchedule) selectNodes(t *store.Tx) ([]string, error) {
-	ids, err := selectPatchable(t, p.PatchSelector)
-	if api.IsCode(err, api.CodeInvalid) {
-		return nil, nil
-	}
-	return ids, err
 }
 
 // findPatchJoiners runs change. If that adds nodes to the recurring patch, it returns the impact to confirm.
@@ -248,7 +238,12 @@ func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) 
 	if next.PatchSelector == "" || !disrupts {
 		return dueFrom, nil
 	}
-	ids, err := selectPatchable(t, next.PatchSelector) // which also checks the selector
+	if selects { // only a new selector is checked for typing errors
+		if _, err := store.SelectNodes(t, next.PatchSelector); err != nil {
+			return dueFrom, err
+		}
+	}
+	ids, err := after.selectNodes(t)
 	if err != nil {
 		return dueFrom, err
 	}

@@ -36,23 +36,62 @@ var (
 // softwareColumn names the column that holds an api.SoftwareSummary. No selector can have it as a key.
 const softwareColumn = "(software)"
 
+// nodeProperties names the columns of nodeAttributesQuery that follow the labels.
+var nodeProperties = []string{"host", "policy", "state", "registration", "vendor", "model", "serial", "image", softwareColumn}
+
 // SelectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
 func SelectNodes(from db.Querier, selector string) (map[string]bool, error) {
-	return selectRows(from, nodeAttributesQuery, api.NodeSelectorKeys, selector,
-		"host", "policy", "state", "registration", "vendor", "model", "serial", "image", softwareColumn)
+	return selectRows(from, nodeAttributesQuery, api.NodeSelectorKeys, selector, nodeProperties)
 }
 
 // SelectDisks is like SelectNodes for the labels of disks.
 func SelectDisks(from db.Querier, selector string) (map[string]bool, error) {
-	return selectRows(from, diskAttributesQuery, api.SelectorKeys{Noun: "disk"}, selector)
+	return selectRows(from, diskAttributesQuery, api.SelectorKeys{Noun: "disk"}, selector, nil)
 }
 
-// selectRows applies a selector to the rows of q, whose columns are an ID, the ID of a node, labels and
-// the properties. It ignores the rows outside the reader's limit, so that no error mentions them.
-func selectRows(from db.Querier, q *db.Query, keys api.SelectorKeys, selector string, properties ...string) (map[string]bool, error) {
+// MatchNodes is SelectNodes for a selector that was checked when it was stored. A label or name that
+// no node has any longer is no typing error there, and the rest of the selector still applies.
+func MatchNodes(from db.Querier, selector string) (map[string]bool, error) {
 	if selector == "" {
 		return nil, nil
 	}
+	s, err := api.ParseSelector(selector)
+	if err != nil {
+		return nil, err
+	}
+	all, err := findAttributes(from, nodeAttributesQuery, api.NodeSelectorKeys, nodeProperties)
+	if err != nil {
+		return nil, err
+	}
+	return matchEach(s, all), nil
+}
+
+func selectRows(from db.Querier, q *db.Query, keys api.SelectorKeys, selector string, properties []string) (map[string]bool, error) {
+	if selector == "" {
+		return nil, nil
+	}
+	all, err := findAttributes(from, q, keys, properties)
+	if err != nil {
+		return nil, err
+	}
+	s, err := keys.Parse(selector, maps.Values(all))
+	if err != nil {
+		return nil, err
+	}
+	return matchEach(s, all), nil
+}
+
+func matchEach(s api.Selector, all map[string]api.Attributes) map[string]bool {
+	matches := map[string]bool{}
+	for id, a := range all {
+		matches[id] = s.Matches(a)
+	}
+	return matches
+}
+
+// findAttributes reads the rows of q, whose columns are an ID, the ID of a node, labels and the
+// properties. It ignores the rows outside the reader's limit, so that no error mentions them.
+func findAttributes(from db.Querier, q *db.Query, keys api.SelectorKeys, properties []string) (map[string]api.Attributes, error) {
 	column := map[string]int{}
 	for i, key := range properties {
 		column[key] = i
@@ -94,10 +133,5 @@ func selectRows(from db.Querier, q *db.Query, keys api.SelectorKeys, selector st
 	}); err != nil {
 		return nil, err
 	}
-	s, err := keys.Parse(selector, maps.Values(all))
-	selected := map[string]bool{}
-	for id, a := range all {
-		selected[id] = s.Matches(a)
-	}
-	return selected, err
+	return all, nil
 }

@@ -234,6 +234,26 @@ func TestWindowWithoutMatchingNodes(t *testing.T) {
 	})
 }
 
+func TestRecurringPatchOutlivesALabelThatItExcludes(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		c := newPatchCalendar(t, s)
+		ctx, admin, held := t.Context(), s.At(StartTime, Ada), c.nodes[0]
+		excludeHeld := api.BudgetChange{PatchSelector: new("hold!=yes"), Confirm: true}
+		WantCode(t, ErrorOf(admin.SetBudget(ctx, excludeHeld)), api.CodeInvalid)
+		Must[api.Node](t)(admin.LabelNode(ctx, held, api.LabelChange{Set: map[string]string{"hold": "yes"}}))
+		Must[api.Budget](t)(admin.SetBudget(ctx, excludeHeld))
+
+		release := api.LabelChange{Remove: []string{"hold"}}
+		WantCode(t, ErrorOf(admin.LabelNode(ctx, held, release)), api.CodeConflict) // the node joins the patch
+		release.Confirm = []string{api.PatchImpact}
+		Must[api.Node](t)(admin.LabelNode(ctx, held, release))
+		Must[api.Budget](t)(admin.SetBudget(ctx, api.BudgetChange{PatchNoReboot: new(false), Confirm: true}))
+		if all := c.patchAt(1); len(all) != 1 || all[0].Total != 2 {
+			t.Errorf("got %+v, want a recurring patch of both nodes", all)
+		}
+	})
+}
+
 func TestBudgetThatStartsPatchingNeedsConfirmation(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		newPatchCalendar(t, s)
