@@ -37,7 +37,7 @@ func burnInStart(a *cmdutil.App) *cobra.Command {
 		Use:   "start [MACHINE...]",
 		Short: "Start a burn-in",
 		Long: `Start a burn-in on all the machines at once. It replaces each machine's last result.
-Approving, uncordoning, rebooting or patching a machine cancels its burn-in.
+Other work, such as an approval, uncordon, reboot, patch, power cut or removal, cancels a burn-in.
 
 With --wait, the exit code is 1 unless every machine passes. A slow machine passes.`,
 		Example: `  muster machine burn-in start 8CX2P53 --duration 8h

@@ -29,7 +29,8 @@ that restarts a module, "muster machine reboot" or "muster machine patch". A fai
 is rolled back, unless the module holds data. Any other rollout that fails halts. Adding a
 corrected version always replaces an unfinished rollout.
 
-ROLLOUT is a rollout's ID or a prefix of it, or a module's name for its latest rollout.`,
+ROLLOUT is a rollout's ID, a prefix of it, the short ID that "muster rollout ls" shows, or
+a module's name for its latest rollout.`,
 		rolloutLs(a), rolloutStatus(a), rolloutPause(a), rolloutResume(a), rolloutUndo(a), rolloutPlan(a), budgetCmd(a))
 	return a.Complete(c, completeRollouts, "ROLLOUT")
 }

@@ -251,7 +251,7 @@ func checkCompletedReboot(a *cmdutil.App, r api.Rollout) error {
 		a.Warn(a.Stderr, "not updated on %s: %s", api.ListSome(skipped[what]), what)
 	}
 	if len(unrebooted) > 0 {
-		a.Warn(a.Stderr, "a reboot is still needed on %s; run muster machine reboot", api.ListSome(unrebooted))
+		a.Warn(a.Stderr, "a reboot is still needed on %s; run muster machine reboot --selector reboot_needed=yes", api.ListSome(unrebooted))
 	}
 	if r.Patch != nil && len(r.Deferred) > 0 { // unlike a module, nothing catches up with them later
 		return cmdutil.WithHint(fmt.Errorf("the %s could not reach %s", r.Title(), api.Count(len(r.Deferred), "node")), "muster rollout status "+r.ID)

@@ -296,7 +296,7 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 			if r.Patch != nil {
 				verb = "patch"
 			}
-			p := api.Problemf(api.CodeConflict, "cannot %s node %s: it is part of the %s, which is %s; wait for it, or see muster rollout status %s", verb, old.Nodes[shared].Title, old.Title(), old.State, old.ID)
+			p := api.Problemf(api.CodeConflict, "cannot %s node %s: it is part of the %s, which is %s; see muster rollout status %s", verb, old.Nodes[shared].Title, old.Title(), old.State, old.ID)
 			if r.Patch == nil && r.Image.Digest == "" && old.Nodes[shared].Step == api.RebootPending {
 				p.Detail += "; to reboot it before its turn, drain it and use --now"
 			}

@@ -182,7 +182,7 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 			r = b.Rollouts[i]
 			return nil
 		case !allowed && r.State == api.RolloutHalted:
-			return c.refuse(r, "it has already halted; continue it with muster rollout resume, or roll it back with muster rollout undo")
+			return c.refuse(r, "it has already halted; continue it with muster rollout resume %s, or abandon it with muster rollout undo %s", r.ID, r.ID)
 		case !allowed:
 			return c.refuse(r, "it has ended in state %s; see muster rollout ls for the active ones", r.State)
 		case next == r.State && !c.adds(r):

@@ -163,7 +163,7 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 func (p *plan) nodeBlocker(s stop) string {
 	if s.cause.effect == reserve && !s.cause.skipWindow && p.in.Window.Closed {
 		p.retryAt(p.in.Window.OpensAt)
-		return "the maintenance window is " + p.in.Window.String() + "; to go on now, use muster rollout resume --ignore-windows"
+		return "the maintenance window is " + p.in.Window.String() + "; to go on now, use muster rollout resume ID --ignore-windows --reason TEXT"
 	}
 	reason := p.fleetBudgetBlocker(s.n)
 	if reason == "" && s.cause.effect != remove { // a node that is being removed leaves its quorum later
