@@ -37,6 +37,8 @@ type Change struct {
 	CheckFirst bool
 	// WhatIf is the change as the planner sees it, from which its impact is previewed.
 	WhatIf *api.WhatIf
+	// SetsWindows is set if the change replaces the maintenance windows, which WhatIf cannot express.
+	SetsWindows bool
 	// Impact is what is known about the impact without that.
 	Impact api.ImpactPreview
 	// GivesUp asks about what the preview says a reboot would stop for good, and sets Agreed.GiveUp.

@@ -44,6 +44,9 @@ func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
 			p.Impact, p.plan, plan.Impact = plan.Impact, &plan, api.ImpactPreview{}
 		}
 	}
+	if change.SetsWindows {
+		p.Impact.Blocked = display.WithoutClosedWindow(p.Impact.Blocked)
+	}
 	p.Impact.Include(slices.DeleteFunc(slices.Clone(change.Gated), func(g api.Impact) bool { // it may be of one target only
 		return slices.ContainsFunc(p.Impact.Modules, func(i api.Impact) bool {
 			return i.Module == g.Module && i.IsHarmful() && (i.AbandonsData || !g.AbandonsData)

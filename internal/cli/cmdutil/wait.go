@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -128,6 +129,20 @@ func (a *App) WaitUntil(ctx context.Context, done Condition) error {
 // WithBlocker appends to pending the planner's reason why a node or disk is not making
 // progress, if there is one.
 func WithBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending string) (string, error) {
+	return withBlocker(ctx, f, kind, id, pending, func(api.PlanLine) bool { return false })
+}
+
+// WithPolicyBlocker is WithBlocker for a node that has yet to reach its policy. That does not depend
+// on the node's turn in a rollout, so it leaves out the lines that refer to that rollout.
+func WithPolicyBlocker(ctx context.Context, f api.Fleet, n api.NodeDetail, pending string) (string, error) {
+	return withBlocker(ctx, f, api.SubjectNode, n.ID, pending, func(l api.PlanLine) bool {
+		return slices.ContainsFunc(n.Commands, func(c api.NodeCommand) bool {
+			return c.Turn != nil && strings.Contains(l.Text, c.Turn.Rollout)
+		})
+	})
+}
+
+func withBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending string, isUnrelated func(api.PlanLine) bool) (string, error) {
 	x, err := f.Explain(ctx, kind, id)
 	if err != nil {
 		return "", err
@@ -141,7 +156,7 @@ func WithBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending
 			return pending + ": planning is paused (muster admin blueprint enable)", nil
 		}
 	}
-	reasons := slices.Concat(x.Refused, x.Waits)
+	reasons := slices.DeleteFunc(slices.Concat(x.Refused, x.Waits), isUnrelated)
 	if len(reasons) > 0 {
 		pending += ": " + reasons[0].Text
 	}

@@ -75,7 +75,7 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
 			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Title(), n.Policy)
 		}
 		if n.State != want {
-			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to become %s", n.Title(), want.Describe()))
+			return cmdutil.WithPolicyBlocker(ctx, f, d, fmt.Sprintf("node %s to become %s", n.Title(), want.Describe()))
 		}
 		return "", nil
 	}

@@ -202,7 +202,8 @@ func confirmBudget(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, change *ap
 		}
 		return a.ConfirmChange(c, cmdutil.Change{Action: "change the disruption budget", Harmless: true})
 	}
-	if err := a.ConfirmChange(c, cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, WhatIf: patch.WhatIf()}); err != nil {
+	patching := cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, WhatIf: patch.WhatIf(), SetsWindows: change.Windows != nil}
+	if err := a.ConfirmChange(c, patching); err != nil {
 		return err
 	}
 	change.Confirm = true

@@ -101,11 +101,13 @@ func refuse(m *store.Machine, format string, args ...any) error {
 }
 
 // checkIdle returns a conflict unless m is free for a burn-in. The store ends the burn-in when that changes.
-func checkIdle(from db.Querier, m *store.Machine) error {
+func checkIdle(from db.Querier, m *store.Machine, now time.Time) error {
 	if err := store.CheckWork(from, m, work.BurnIn, "start a burn-in of machine "+nameOf(m)); err != nil {
 		return err
 	}
 	switch idle := store.IsIdle(m.State()); {
+	case !idle && m.StoredState == api.Approved && m.Node.Policy == api.PolicyQuiesce:
+		return refuse(m, "its node's drain has not finished; to see what it waits for, run muster machine explain %s", m.Node.Ref())
 	case !idle && m.StoredState == api.Approved:
 		return refuse(m, "its node is not drained; first run muster machine drain --wait %s", m.Node.ID)
 	case !idle:
@@ -114,6 +116,13 @@ func checkIdle(from db.Querier, m *store.Machine) error {
 		return refuse(m, "it is disconnected (%s); restart it", m.Registration.UnreachableReason())
 	case m.StoredState == api.AwaitingSetup:
 		return nil
+	}
+	off, err := store.WhyPoweredOff(from, &m.Node, now)
+	if err != nil {
+		return err
+	}
+	if off != "" {
+		return refuse(m, "%s", off)
 	}
 	if held, err := store.MayRunLostDeclaration(from, m.Node.ID); err != nil {
 		return err
@@ -124,7 +133,7 @@ func checkIdle(from db.Querier, m *store.Machine) error {
 }
 
 func start(t *store.Tx, m *store.Machine, seconds int) (*store.BurnIn, error) {
-	if err := checkIdle(t, m); err != nil {
+	if err := checkIdle(t, m, t.Now); err != nil {
 		return nil, err
 	}
 	id, err := t.Store.NewUUID(t.Now.UnixMilli())

@@ -1,6 +1,7 @@
 package planning
 
 import (
+	"cmp"
 	"errors"
 
 	"muster.internal/api"
@@ -41,7 +42,11 @@ func CheckForcedReboot(t *store.Tx, m *store.Machine) error {
 	if err != nil {
 		return err
 	}
-	if reason := whyUnreachable(&m.Node, held); reason != "" {
+	off, err := store.WhyPoweredOff(t, &m.Node, t.Now)
+	if err != nil {
+		return err
+	}
+	if reason := cmp.Or(whyUnreachable(&m.Node, held), off); reason != "" {
 		return api.Problemf(api.CodeConflict, "cannot reboot node %s: %s", m.Node.Title(), reason)
 	}
 	return store.CheckWork(t, m, work.ForcedReboot, "reboot node "+m.Node.Title())
@@ -106,6 +111,12 @@ func checkAllRebootable(t *store.Tx, requested []string, drainable map[string]ap
 			return explainNotRebootable(t, id)
 		}
 		reason := whyNoTurn(&n, held[id], obstacles[id])
+		if reason == "" && n.Policy == api.PolicyQuiesce { // asking about every node would cost a query for each
+			reason, err = store.WhyPoweredOff(t, &n, t.Now)
+			if err != nil {
+				return err
+			}
+		}
 		if reason == "" || t.Caller == api.SystemCaller {
 			return nil
 		}

@@ -230,6 +230,10 @@ func (p powerTarget) checkAction(from db.Querier, o *api.PowerOperation) error {
 	if o.Force || !p.isWorking() {
 		return nil
 	}
+	if m.Node.Policy == api.PolicyQuiesce {
+		return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: its drain has not finished; "+
+			"see what it waits for with muster machine explain %s, or override the disruption budget with --now", p.name, m.Node.Ref())
+	}
 	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster machine drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
 }
 

@@ -132,6 +132,22 @@ func FindBMC(from db.Querier, uuid string) (*BMC, error) {
 	return findOneBMC(from, bmcOfMachineQuery, uuid)
 }
 
+// WhyPoweredOff returns the reason and remedy if muster has powered off a node's machine, and its BMC
+// still reports that. Otherwise it returns "".
+func WhyPoweredOff(from db.Querier, n *api.Node, now time.Time) (string, error) {
+	b, err := FindBMC(from, n.ServerUUID)
+	if err != nil {
+		return "", err
+	}
+	if !b.OffSince(time.Time{}, now) || b.Operation == nil {
+		return "", nil
+	}
+	if action := b.Operation.Action; action != api.PowerActionOff && action != api.PowerActionShutdown {
+		return "", nil
+	}
+	return "it is powered off; first run muster machine power on " + n.Ref(), nil
+}
+
 // FindExpectedBMC returns the BMC that was confirmed for an expected machine, or nil.
 func FindExpectedBMC(from db.Querier, expectedID string) (*BMC, error) {
 	return findOneBMC(from, bmcOfExpectedQuery, expectedID)

@@ -216,3 +216,18 @@ func TestStoppingReplicaCountsAsRunning(t *testing.T) {
 		t.Error(f.lastReport())
 	}
 }
+
+func TestReplicaThatStopsInPlaceBlocksNothing(t *testing.T) {
+	f := surgeFleet(t, "4")
+	f.node("n1").Policy, f.node("n1").Claims = api.PolicyQuiesce, []string{"nomad"}
+	for _, want := range []api.NodeState{api.NodeInService, api.NodeQuiesced} {
+		f.converge()
+		if got := f.node("n1").State; got != want {
+			t.Fatalf("n1 is %s, want %s:\n%s", got, want, f.lastReport())
+		}
+		if len(f.report.Refused) > 0 || !strings.Contains(joinLines(f.report.Notes), "stays on n1 and stops for the drain") {
+			t.Errorf("while n1 is %s:\n%s", want, f.lastReport())
+		}
+		f.node("n1").Claims = nil
+	}
+}

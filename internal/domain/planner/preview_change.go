@@ -9,6 +9,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/membership"
 )
@@ -236,13 +237,39 @@ func (c *change) simulate() api.PlanPreview {
 		d.Impact.Blocked = c.blockers(d.Final, d.Impact.Modules)
 	}
 	if window := c.before.Window; c.Event == api.WhatIfReboot && window.Closed {
-		d.Impact.Blocked = append(d.Impact.Blocked, fmt.Sprintf("the maintenance window is %v; only a rollback or a repair goes on before then", window))
+		d.Impact.Blocked = append(d.Impact.Blocked, display.ClosedWindow(window))
+	}
+	budgetWait := c.firstTurnWait()
+	if budgetWait != "" {
+		d.Impact.Blocked = append(d.Impact.Blocked, budgetWait)
 	}
 	if c.Event == api.WhatIfReboot && len(c.nodes) > 1 {
 		d.Impact.Unchecked = append(d.Impact.Unchecked, "where replicas move, and whether the budget allows each turn: the planner decides that as the nodes reboot")
 		return api.PlanPreview{Impact: d.Impact} // the steps of one turn would mislead
 	}
+	if budgetWait != "" {
+		return api.PlanPreview{Impact: d.Impact} // so would those of a turn that cannot begin
+	}
 	return d
+}
+
+// firstTurnWait returns why the fleet's budget does not let a reboot's first turn begin now, or "".
+// The simulation cannot tell, because it assumes that the turn has begun.
+func (c *change) firstTurnWait() string {
+	if c.Event != api.WhatIfReboot || len(c.Nodes) == 0 {
+		return ""
+	}
+	in := c.before
+	p := loadPlan(&in, newInvalidDeclarations())
+	n := p.findNode(c.Nodes[0])
+	if n == nil {
+		return ""
+	}
+	reason := p.fleetBudgetBlocker(n)
+	if reason == "" {
+		return ""
+	}
+	return "node " + n.title() + " cannot begin its turn yet: " + reason
 }
 
 // pairRepinned counts a new placement of a pinned module without data as the replacement of one that ends.

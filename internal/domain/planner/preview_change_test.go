@@ -195,3 +195,21 @@ func TestRebootWaitsForABootRecord(t *testing.T) {
 	u.settle(time.Minute)
 	u.expectReport("cannot reboot yet: it has no enrolled boot record")
 }
+
+func TestPreviewOfRebootWithoutBudget(t *testing.T) {
+	f := previewFleet(t)
+	f.budget.MaxUnavailable, f.node("n3").Policy = "1", api.PolicyQuiesce
+	f.converge()
+	for node, waits := range map[string]bool{"n2": true, "n3": false} {
+		d, err := planner.PreviewChange(f.input(), api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{node}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if strings.Contains(strings.Join(d.Impact.Blocked, "\n"), "the disruption budget allows 1 unavailable node") != waits {
+			t.Errorf("the reboot of %s is blocked by %q", node, d.Impact.Blocked)
+		}
+		if waits && len(d.Report.Done)+len(d.LaterSteps) > 0 {
+			t.Errorf("the preview has the steps of a turn that cannot begin: %+v", d)
+		}
+	}
+}

@@ -113,7 +113,7 @@ func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) string {
 		}
 		return b.lossBlocker(entry, n) // the answer came with its current services
 	}
-	return b.requestStop(stop{cause: cause, n: n, at: stopping, ready: ready}).reason
+	return b.requestStop(stop{cause: cause, n: n, at: stopping, rollout: b.r.ID, ready: ready}).reason
 }
 
 // aliveWait returns "" if a node has just answered, and otherwise asks it to.

@@ -270,6 +270,7 @@ func TestWindowGatesOnlyTheStartOfATurn(t *testing.T) {
 	if reason := u.rollout().Reason; !strings.Contains(reason, "window is closed until") {
 		t.Errorf("the waiting rollout has the reason %q", reason)
 	}
+	u.expectReport("muster rollout resume upgrade --ignore-windows")
 	u.openWindow()
 	u.expect(api.RolloutProgressing, "rebooting pending")
 	if reason := u.rollout().Reason; reason != "" {

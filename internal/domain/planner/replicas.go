@@ -249,7 +249,7 @@ func (s *service) addMissing() {
 			p.reportNote(n.subjectOf(pl), "%s stays on %s during its reboot: a move would weaken its spread over %s", pl.Name, n.title(), k.desired.Place.Spread)
 			s.cancelMove(l.ref)
 		} else if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason) == nil {
-			p.reportRefusal(n.subjectOf(pl), "%s must leave %s (%s) but cannot be moved; %s", pl.Name, n.title(), l.reason, s.chooser.explainShortage())
+			s.reportUnmoved(l)
 			s.cancelMove(l.ref)
 		}
 		missing-- // without a replacement, the old replica still counts
@@ -264,6 +264,19 @@ func (s *service) addMissing() {
 			return
 		}
 	}
+}
+
+// reportUnmoved reports a departing replica for which no node has room. That holds up no drain
+// that can stop the replica in place.
+func (s *service) reportUnmoved(l *departingReplica) {
+	n, pl := s.p.at(l.ref)
+	shortage := s.chooser.explainShortage()
+	stopsInPlace := pl.Suspended || s.k.pace().Minimum < s.k.desired.Place.Replicas
+	if l.reason == nodeQuiesced && stopsInPlace {
+		s.p.reportNote(n.subjectOf(pl), "%s stays on %s and stops for the drain, because no other node can take it; %s", pl.Name, n.title(), shortage)
+		return
+	}
+	s.p.reportRefusal(n.subjectOf(pl), "%s must leave %s (%s) but cannot be moved; %s", pl.Name, n.title(), l.reason, shortage)
 }
 
 // waitsOutReboot reports whether a replica on a rebooting node is better stopped in place

@@ -94,6 +94,8 @@ type stop struct {
 	n     *node
 	at    []int  // indexes of the placements
 	why   string // the reason that the report gives for a removal
+	// rollout is the ID of the rollout in which a node asks for its turn.
+	rollout string
 	// ready, if set, returns what else the step waits for, or "". It is asked once the checks have
 	// passed, before anything leaves DNS.
 	ready func() string
@@ -163,7 +165,7 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 func (p *plan) nodeBlocker(s stop) string {
 	if s.cause.effect == reserve && !s.cause.skipWindow && p.in.Window.Closed {
 		p.retryAt(p.in.Window.OpensAt)
-		return "the maintenance window is " + p.in.Window.String() + "; to go on now, use muster rollout resume ID --ignore-windows --reason TEXT"
+		return "the maintenance window is " + p.in.Window.String() + "; to go on now, use muster rollout resume " + s.rollout + " --ignore-windows --reason TEXT"
 	}
 	reason := p.fleetBudgetBlocker(s.n)
 	if reason == "" && s.cause.effect != remove { // a node that is being removed leaves its quorum later

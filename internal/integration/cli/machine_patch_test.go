@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/sim/dev"
 )
@@ -74,6 +75,25 @@ func TestPatchOutsideWindow(t *testing.T) {
 	pending, err := rolloutcmd.WaitForRollout(nil, f.Client(), &api.Rollout{ID: id})(t.Context())
 	if err != nil || !strings.Contains(pending, "the maintenance window is closed") {
 		t.Errorf("--wait reports %q, %v", pending, err)
+	}
+	for _, name := range []string{"web1", "web2"} { // the plan names the window for only one of them
+		n, err := find.Node(t.Context(), f.Client(), name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		d, err := f.Client().Node(t.Context(), n.ID)
+		if err != nil {
+			t.Fatal(err)
+		}
+		pending, err := cmdutil.WithPolicyBlocker(t.Context(), f.Client(), d, "the drain")
+		if err != nil || strings.Contains(pending, "window") || strings.Contains(pending, "its turn") {
+			t.Errorf("the wait for a drain of %s reports %q, %v", name, pending, err)
+		}
+	}
+	opening := fmt.Sprintf(`rollout budget set --window "%s 24h UTC" --patch state=in_service --dry-run`, time.Now().UTC().Add(-time.Hour).Format("Mon 15:04"))
+	_, stdout, stderr := f.Run("", opening)
+	if out := stdout + stderr; !strings.Contains(out, "beginning now") || strings.Contains(out, "only a rollback or a repair") {
+		t.Errorf("opening a window prints:\n%s", out)
 	}
 	f.Succeed("admin blueprint disable --reason test")
 	f.Succeed("rollout resume " + id + " --ignore-windows --reason test")

@@ -241,3 +241,24 @@ func TestFailedPowerOffDoesNotKeepAnErasingMachineOff(t *testing.T) {
 	MustSucceed(t, s.Power.ReleaseBMC(ctx, g.Now, LeaseBMCs(t, s, g.Now, 1)[0], power.PowerObservation{State: api.PowerOn, At: g.Now}, "it refused"))
 	g.wantPower(api.PowerActionCycle, api.PowerOn)
 }
+
+func TestWorkOnPoweredOffNodeIsRefused(t *testing.T) {
+	w := newWorkbench(t, false)
+	MustSucceed(t, w.ask(work.PowerCut))
+	lease := LeaseBMCs(t, w.Fixture, w.Now, 1)[0]
+	MustSucceed(t, w.Fixture.Power.ReleaseBMC(w.ctx, w.Now, lease, power.PowerObservation{State: api.PowerOff, At: w.Now}, ""))
+	for _, kind := range []work.Kind{work.BurnIn, work.Patch, work.Reboot, work.ForcedReboot} {
+		WantErrorText(t, w.ask(kind), "it is powered off; first run muster machine power on ")
+	}
+	on := api.PowerRequest{Machines: []string{w.machine.UUID}, Action: api.PowerActionOn}
+	MustSucceed(t, ErrorOf(w.Fixture.At(w.Now, Ada).RequestPower(w.ctx, on)))
+	MustSucceed(t, w.ask(work.BurnIn))
+}
+
+func TestDrainingNodeIsNotToldToDrain(t *testing.T) {
+	w := newWorkbench(t, false)
+	ExecSQL(t, w.Fixture, `UPDATE nodes SET state = 'in_service'`)
+	for _, kind := range []work.Kind{work.BurnIn, work.PowerCut} {
+		WantErrorText(t, w.ask(kind), "drain has not finished")
+	}
+}

@@ -21,6 +21,12 @@ func (w *simulation) checkConverged() {
 	w.plane.checkPowerRequestsEnded()
 	w.plane.runPlanner()
 	report, _ := w.plane.c.Planning.LastPlan()
+	report.Refused = slices.Clone(report.Refused)
+	for _, l := range report.Notes { // a replica that stops in place also shows a lack of capacity
+		if strings.Contains(l.Text, "no other node can take it") {
+			report.Refused = append(report.Refused, l)
+		}
+	}
 	refused := func(n string) bool { // the planner's refusal, such as for lack of capacity, needs an operator
 		return slices.ContainsFunc(report.Refused, func(l api.PlanLine) bool { return l.Node == n })
 	}
