@@ -11,8 +11,8 @@ const (
 	CommandRetire    CommandKind = "retire"     // remove all managed resources, then delete the node identity
 	CommandRekey     CommandKind = "rekey"      // generate a new key pair and get a new agent key
 	CommandReboot    CommandKind = "reboot"     // reboot the machine once
-	// CommandRebootDrained drains the node, then delivers CommandReboot. The node
-	// returns to service afterwards.
+	// CommandRebootDrained is delivered once the node is drained, and the agent lets a running
+	// package manager finish first. The node returns to service afterwards.
 	CommandRebootDrained CommandKind = "reboot_drained"
 	// CommandPatch and CommandPatchDrained carry a PatchInstruction, the second once the node is drained.
 	CommandPatch        CommandKind = "patch"

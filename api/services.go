@@ -27,7 +27,7 @@ type Services struct {
 	Declared []string `json:"declared,omitempty"`
 }
 
-// A RunningService is a service that has a process.
+// A RunningService is a service that has a process, or a oneshot that keeps something up.
 type RunningService struct {
 	Name string `json:"name"`
 	// StartedAt is when it last started, in microseconds of the node's monotonic clock.

@@ -19,6 +19,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/driver/packages"
 	"muster.internal/internal/host/state"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
@@ -323,6 +324,8 @@ func (l *link) MarkProven() error {
 	}
 	return saveProven(l.dir)
 }
+
+func (l *link) IsPackageManagerRunning() bool { return packages.New().IsRunning() }
 
 func (l *link) Reboot() error {
 	if err := restoreBootOrder(); err != nil {

@@ -253,6 +253,9 @@ func (l *Session) MarkProven() error { return nil }
 // Reboot implements agent.Link.
 func (l *Session) Reboot() error { return l.transport.Reboot() }
 
+// IsPackageManagerRunning implements agent.Link. Only the agent changes a simulated machine's packages.
+func (l *Session) IsPackageManagerRunning() bool { return false }
+
 // DeleteIdentity implements agent.Link.
 func (l *Session) DeleteIdentity() error { return l.transport.DeleteIdentity() }
 

@@ -262,14 +262,12 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 				continue
 			}
 		}
-		if kind == api.CommandRebootDrained {
-			if q.rebootWaits {
-				continue
-			}
-			kind = api.CommandReboot
+		if kind == api.CommandRebootDrained && q.rebootWaits {
+			continue
 		}
-		if a.Commands = append(a.Commands, kind); o.DeliveredAt == nil {
-			undelivered = append(undelivered, o.Kind)
+		a.Commands = append(a.Commands, kind)
+		if o.DeliveredAt == nil {
+			undelivered = append(undelivered, kind)
 		}
 	}
 	if len(undelivered) > 0 {

@@ -69,8 +69,12 @@ func (n *node) handleCommand(kind api.CommandKind) {
 			return
 		}
 		n.trigger = resource.TriggerRetire
-	case api.CommandReboot:
+	case api.CommandReboot, api.CommandRebootDrained:
 		if n.rebooting { // the command is resent until the machine has rebooted
+			return
+		}
+		if kind == api.CommandRebootDrained && n.link.IsPackageManagerRunning() { // it would leave packages half installed
+			n.link.Log("the reboot waits for the package manager to finish")
 			return
 		}
 		if err := n.link.Reboot(); err != nil {

@@ -68,6 +68,8 @@ type Link interface {
 	MarkProven() error
 	// Reboot starts an orderly reboot and returns without waiting for it.
 	Reboot() error
+	// IsPackageManagerRunning reports whether any program is changing the machine's packages.
+	IsPackageManagerRunning() bool
 	// PowerOff starts an orderly shutdown and returns without waiting for it.
 	PowerOff() error
 	// DeleteIdentity deletes the key pair, certificate and credential.

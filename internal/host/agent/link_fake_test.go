@@ -56,6 +56,8 @@ type fakeLink struct {
 	log     []string
 	calls   []time.Duration // times at which Next was called
 
+	installsUntil time.Duration // when another program's package manager ends
+
 	unrecovered   []resource.Line                 // returned by Recover
 	credentialErr error                           // returned by CheckCredential
 	confirm       func() (api.StopReceipt, error) // answers ConfirmStopped
@@ -126,8 +128,9 @@ func (l *fakeLink) ConfirmStopped() (api.StopReceipt, error) {
 	return l.confirm()
 }
 
-func (l *fakeLink) Updated() bool     { return l.updated != "" && l.updated == l.state }
-func (l *fakeLink) MarkProven() error { l.proven++; return nil }
+func (l *fakeLink) Updated() bool                 { return l.updated != "" && l.updated == l.state }
+func (l *fakeLink) MarkProven() error             { l.proven++; return nil }
+func (l *fakeLink) IsPackageManagerRunning() bool { return l.now.Up < l.installsUntil }
 func (l *fakeLink) Reboot() error {
 	l.logEvent("reboot")
 	return nil
@@ -204,6 +207,17 @@ func (l *fakeLink) Next(p api.LinkPoll) (api.LinkResponse, error) {
 	}
 	l.calls = append(l.calls, l.now.Up)
 	return l.plane(l, "next", p.CurrentGeneration)
+}
+
+func installingFor(d time.Duration) func(*fakeLink) {
+	return func(l *fakeLink) { l.installsUntil = d }
+}
+
+// resending returns a control plane that answers every poll with a command.
+func resending(kind api.CommandKind) func(*fakeLink, string, int64) (api.LinkResponse, error) {
+	return func(*fakeLink, string, int64) (api.LinkResponse, error) {
+		return api.LinkResponse{NextSeconds: 30, Commands: []api.CommandKind{kind}}, nil
+	}
 }
 
 // serving returns a control plane that serves d and sends the commands once.

@@ -68,6 +68,8 @@ func TestRun(t *testing.T) {
 		{name: "report command with nothing declared", plane: serving(nil, api.CommandReportNow), ends: 9 * time.Minute, want: "1s report 0 asked ok"},
 		{name: "rekey command", plane: serving(nil, api.CommandRekey), ends: time.Minute, want: "1s certify anew=false rekey=true"},
 		{name: "repeated reboot command", plane: serving(nil, api.CommandReboot, api.CommandReboot), ends: time.Minute, want: "0s reboot"},
+		{name: "drained reboot during an installation", setUp: installingFor(time.Minute), plane: resending(api.CommandRebootDrained), ends: 5 * time.Minute, want: "1m0s reboot"},
+		{name: "forced reboot during an installation", setUp: installingFor(time.Minute), plane: resending(api.CommandReboot), ends: 5 * time.Minute, want: "0s reboot"},
 		{name: "unknown command", plane: serving(nil, "sing"), ends: time.Minute, want: ""},
 		{name: "retired", setUp: func(l *fakeLink) { l.saved = stateWith(newDeclaration(1, "")) }, plane: serving(newDeclaration(1, ""), api.CommandRetire),
 			want: "0s apply 1 start; 0s report 1 start changed; 0s apply nothing retire; 1s report 1 retire changed; 1s forget", err: ErrRetired},

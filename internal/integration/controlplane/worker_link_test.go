@@ -42,6 +42,8 @@ func (w *worker) DeleteIdentity() error { return nil }
 
 func (w *worker) Node() string { return w.identity.NodeID() }
 
+func (w *worker) IsPackageManagerRunning() bool { return false }
+
 func (w *worker) Reboot() error { return errors.New("test workers cannot reboot") }
 
 func (w *worker) Recover() ([]resource.Line, error) { return nil, nil }
