@@ -210,7 +210,7 @@ func (l *fakeLink) Next(p api.LinkPoll) (api.LinkResponse, error) {
 }
 
 func installingFor(d time.Duration) func(*fakeLink) {
-	return func(l *fakeLink) { l.installsUntil = d }
+	return func(l *fakeLink) { l.installsUntil = l.now.Up + d }
 }
 
 // resending returns a control plane that answers every poll with a command.
