@@ -14,6 +14,10 @@ import (
 var (
 	// OldForcedRebootsQuery selects the nodes for ExpireForcedReboot.
 	OldForcedRebootsQuery = db.Define("expiry/forced-reboots", `SELECT node_id FROM node_commands WHERE kind = 'reboot' AND requested_at <= $1`)
+	// AbandonedRebootsQuery selects the nodes for ExpireAbandonedReboot.
+	AbandonedRebootsQuery = db.Define("expiry/abandoned-reboots", `
+SELECT o.node_id FROM node_commands o JOIN nodes n ON n.node_id = o.node_id
+WHERE o.kind = 'reboot_drained' AND o.delivered_at <= $1 AND n.policy <> 'quiesce'`)
 	// A rollout has its own deadline for a download, and deletes that instruction when it ends.
 	overdueCommandsQuery = db.Define("node-commands/overdue", `
 SELECT node_id, kind, requested_at, delivered_at FROM node_commands
@@ -40,6 +44,27 @@ func ExpireForcedReboot(t *store.Tx, nodeID string) (expired bool, err error) {
 		return false, err
 	}
 	defer t.ActFor(api.Cause{By: c.RequestedBy, Reason: "the machine did not restart in time"})()
+	return true, t.CancelCommand(&n, *c)
+}
+
+// ExpireAbandonedReboot cancels a drained reboot that the agent has put off until after an operator ended
+// the drain. The next drain would otherwise reboot the node.
+func ExpireAbandonedReboot(t *store.Tx, nodeID string) (expired bool, err error) {
+	c, err := store.FindCommand(t, nodeID, api.CommandRebootDrained)
+	if err != nil {
+		return false, err
+	}
+	if c == nil || c.DeliveredAt == nil {
+		return false, nil
+	}
+	n, err := store.FindNodeByID(t, nodeID)
+	if err != nil {
+		return false, err
+	}
+	if n.Policy == api.PolicyQuiesce {
+		return false, nil
+	}
+	defer t.ActFor(api.Cause{By: c.RequestedBy, Reason: "the drain ended before the machine restarted"})()
 	return true, t.CancelCommand(&n, *c)
 }
 

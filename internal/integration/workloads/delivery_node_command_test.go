@@ -256,6 +256,20 @@ func TestReboot(t *testing.T) {
 		if d := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); len(d.Commands) != 0 || d.Policy != api.PolicyInService {
 			t.Errorf("%+v", d)
 		}
+
+		// After delivery, the agent may be waiting for the package manager. A later drain must not reboot the node.
+		Must[api.NodeCommand](t)(s.Delivery.EnqueueCommand(ctx, StartTime, Ada, node, api.CommandRebootDrained))
+		s.MustExpire(t, StartTime.Add(time.Minute))
+		deliver("b3")
+		s.MustExpire(t, StartTime.Add(time.Hour))
+		if got := PendingCommands(t, s, node); got != "reboot_drained" {
+			t.Errorf("pending commands %q while the drain lasts", got)
+		}
+		Must[api.Node](t)(s.At(StartTime, Ada).TransitionNode(ctx, node, lifecycle.Resume))
+		s.MustExpire(t, StartTime.Add(time.Hour))
+		if d := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); len(d.Commands) != 0 {
+			t.Errorf("commands %+v after the drain has ended", d.Commands)
+		}
 		CheckStore(t, s)
 	})
 }
