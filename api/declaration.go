@@ -51,7 +51,7 @@ var (
 	}
 	OpResolveConflict = &Operation{
 		Route: "POST /v1/nodes/{id}/resolve", Actions: []Action{ActDeclare},
-		ID:      "resolve-conflict",
+		ID: "resolve-conflict",
 		Summary: "Decide whether an adopted resource is changed to match its declaration or left as it is, or give up a resource; " +
 			"vouching that a workload has stopped also needs the permission to expunge",
 	}
