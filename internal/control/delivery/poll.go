@@ -243,6 +243,9 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 			continue
 		}
 		kind := o.Kind
+		if kind == api.CommandPatchDrained && n.Declaration != nil { // after a restore, only that declaration drains the node again
+			continue
+		}
 		if kind == api.CommandPatch || kind == api.CommandPatchDrained {
 			if n.Patch != nil && n.Patch.ID != q.request.Patching {
 				a.Patch = n.Patch
@@ -259,14 +262,12 @@ func (q *Poll) Check(ctx context.Context) (a api.LinkResponse, hasUpdate bool, e
 				continue
 			}
 		}
-		if kind == api.CommandRebootDrained {
-			if q.rebootWaits {
-				continue
-			}
-			kind = api.CommandReboot
+		if kind == api.CommandRebootDrained && q.rebootWaits {
+			continue
 		}
-		if a.Commands = append(a.Commands, kind); o.DeliveredAt == nil {
-			undelivered = append(undelivered, o.Kind)
+		a.Commands = append(a.Commands, kind)
+		if o.DeliveredAt == nil {
+			undelivered = append(undelivered, kind)
 		}
 	}
 	if len(undelivered) > 0 {
