@@ -23,7 +23,7 @@ func TestStopsPassTheGate(t *testing.T) {
 		"endPlacement":       {"removePlacement", "markLost", "expungeNode"},
 		"disruptionBlocker":  {"requestStop"},
 		"dnsBlocker":         {"requestStop"},
-		"fleetBudgetBlocker": {"nodeBlocker"},
+		"fleetBudgetBlocker": {"nodeBlocker", "firstTurnWait"}, // the latter only words a preview
 		"nodeBlocker":        {"requestStop"},
 	}
 	files, _ := filepath.Glob("*.go")
