@@ -77,12 +77,13 @@ func newOperationWalk(t *testing.T) (*operationWalk, *clitest.Fleet) {
 	must(admin.NoteMachine(ctx, earlier.MachineID, api.Note{Note: "their-team"}))
 	must(admin.NoteMachine(ctx, earlier.MachineID, api.Note{}))
 	f.Succeed("machine factory-reset earlier-life --yes --serial SIM00001")
+	// This also takes the booter past the reset. With the old boot record, the machine would start as a node and never enroll.
+	removed := addNode("SIM00004", "removed-one", "a")
+	f.Succeed("machine remove removed-one --yes" + clitest.Wait)
 	_, bmc := f.Dev.BMC(1)
 	f.Succeed("machine bmc confirm SIM00001 --yes --username admin --address " + bmc + " --password-file " + f.Dev.BMCPasswordFile())
 	f.Succeed("machine power cycle SIM00001 --yes --reason their-team")
 	w.joinedAfter = must(admin.VerifyAudit(ctx)).VerifiedTo
-	removed := addNode("SIM00004", "removed-one", "a")
-	f.Succeed("machine remove removed-one --yes" + clitest.Wait)
 
 	f.Eventually("machine burn-in start SIM00001", "earlier-life +(pending|running)")
 	w.mine = addNode("SIM00001", "mine", "a", "--rebuild")
