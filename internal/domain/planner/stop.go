@@ -208,6 +208,9 @@ func (p *plan) carryOut(s stop) {
 	if s.cause.effect == reserve {
 		p.takeNode(s.n.index)
 	}
+	if s.cause.effect == pause && len(s.at) > 0 {
+		p.markDrained(s.n)
+	}
 	for _, at := range s.at {
 		switch s.cause.effect {
 		case restart:
@@ -225,17 +228,23 @@ func (p *plan) carryOut(s stop) {
 			p.removePlacement(s.n, at, s.why)
 		}
 	}
-	s.n.drained = s.n.drained || s.cause.effect == pause && len(s.at) > 0
 }
 
-// pausePlacement declares a placement as stopped for its node's drain. One that keeps running
-// no longer counts toward its module's availability, because the node may be switched off next.
-func (p *plan) pausePlacement(n *node, at int) {
-	if pl := &n.now.Placements[at]; p.runsWhileDrained(pl) {
-		k := p.moduleState(pl.Module)
-		if k.tasks.disrupted = true; k.evidence != nil {
+// markDrained gives up a node for its drain. None of its placements counts toward a module's minimum
+// any longer, even one that keeps running or has yet to move, because the node may be switched off next.
+func (p *plan) markDrained(n *node) {
+	for at := range n.now.Placements {
+		if k := p.moduleState(n.now.Placements[at].Module); k.evidence != nil {
 			p.discount(k.evidence, k, n, at)
 		}
+	}
+	n.drained = true
+}
+
+// pausePlacement declares a placement as stopped for its node's drain, unless it keeps running.
+func (p *plan) pausePlacement(n *node, at int) {
+	if pl := &n.now.Placements[at]; p.runsWhileDrained(pl) {
+		p.moduleState(pl.Module).tasks.disrupted = true
 		return
 	}
 	pl := p.holdPlacement(n, at)
