@@ -130,6 +130,13 @@ var mustNotLink = map[string][]string{
 		module + "/internal/image/cloud", "github.com/ulikunitz/xz"},
 }
 
+// startsOwnGoroutines lists the packages of musterd that do not start their goroutines with package safego.
+var startsOwnGoroutines = []string{
+	"internal/sys/safego",
+	"internal/image/limited", // only in the second process, which a panic should end
+	"client",                 // it is public, and its timers only cancel requests
+}
+
 // A pkg describes a package. Its path is relative to the module.
 type pkg struct {
 	path    string
@@ -291,6 +298,14 @@ func matches(path string, patterns ...string) bool {
 // findViolations returns every violation of the rules, sorted.
 func findViolations(pkgs []pkg) (violations []string) {
 	report := func(format string, args ...any) { violations = append(violations, fmt.Sprintf(format, args...)) }
+	linkedIntoMusterd := []string{"cmd/musterd"}
+	for _, p := range pkgs {
+		if p.path == "cmd/musterd" {
+			for _, dep := range p.deps {
+				linkedIntoMusterd = append(linkedIntoMusterd, relativePath(dep))
+			}
+		}
+	}
 	for _, p := range pkgs {
 		for _, i := range p.imports {
 			to := relativePath(i)
@@ -301,6 +316,9 @@ func findViolations(pkgs []pkg) (violations []string) {
 			}
 		}
 		checkControlOrder(p, report)
+		if matches(p.path, linkedIntoMusterd...) && !matches(p.path, startsOwnGoroutines...) {
+			checkGoroutines(p, report)
+		}
 		if matches(p.path, pure...) {
 			checkPurity(p, report)
 		}
@@ -381,6 +399,26 @@ func checkPurity(p pkg, report func(string, ...any)) {
 	}
 }
 
+// checkGoroutines reports each start of a goroutine in which a panic would end the process.
+func checkGoroutines(p pkg, report func(string, ...any)) {
+	for name, f := range p.files {
+		for n := range ast.Preorder(f) {
+			starts := false
+			switch n := n.(type) {
+			case *ast.GoStmt:
+				starts = true
+			case *ast.SelectorExpr: // Go is a method of sync.WaitGroup and errgroup.Group
+				x, _ := n.X.(*ast.Ident)
+				isSafe := x != nil && x.Name == "safego"
+				starts = !isSafe && slices.Contains([]string{"Go", "TryGo", "AfterFunc"}, n.Sel.Name)
+			}
+			if starts {
+				report("%s must start goroutines with package safego: %s", p.path, name)
+			}
+		}
+	}
+}
+
 // checkTestHooks reports each use of a function that is exported only for tests in other packages.
 func checkTestHooks(p pkg, report func(string, ...any)) {
 	for name, f := range p.files {
@@ -419,6 +457,7 @@ func TestArchitectureViolations(t *testing.T) {
 		return map[string]*ast.File{"a.go": f}
 	}
 	const good = "// Package a is good.\npackage a\n"
+	const unsafeGoroutine = "cmd/musterd must start goroutines with package safego: a.go"
 	const agent = "internal/host/agent"
 	imports := func(from, to string) pkg { return pkg{from, []string{module + "/" + to}, nil, file(good)} }
 	for _, c := range []struct {
@@ -446,6 +485,10 @@ func TestArchitectureViolations(t *testing.T) {
 		{"goroutine", pkg{agent, nil, nil, file(good + "func f() { go f() }\n")}, agent + " is pure and must not start goroutines: a.go"},
 		{"printing", pkg{agent, nil, nil, file(good + "func f() { println() }\n")}, agent + " is pure and must not call println: a.go"},
 		{"linked package", pkg{"cmd/muster-host", nil, []string{"fmt", "database/sql"}, file(good)}, "cmd/muster-host must not link database/sql"},
+		{"go statement", pkg{"cmd/musterd", nil, nil, file(good + "func f() { go f() }\n")}, unsafeGoroutine},
+		{"wait group", pkg{"cmd/musterd", nil, nil, file(good + "func f() { s.work.Go(f) }\n")}, unsafeGoroutine},
+		{"timer", pkg{"cmd/musterd", nil, nil, file(good + "func f() { time.AfterFunc(1, f) }\n")}, unsafeGoroutine},
+		{"safe goroutine", pkg{"cmd/musterd", nil, nil, file(good + "func f() { safego.Go(nil, f) }\n")}, ""},
 		{"test hook", pkg{"low", nil, nil, file(good + "var x = b.CacheForTest()\n")}, "low must not use CacheForTest outside tests and testhooks.go: a.go"},
 		{"no comment", pkg{"low", nil, nil, file("package a\n")}, "low has 0 package comments, not one: "},
 		{"two comments", pkg{"low", nil, nil, map[string]*ast.File{"a.go": file(good)["a.go"], "b.go": file(good)["a.go"]}}, "low has 2 package comments, not one: a.go, b.go"},

@@ -28,6 +28,7 @@ var (
 	OpFleetSoftware = &Operation{
 		Route: "GET /v1/software", Actions: []Action{ActNodeRead},
 		ID: "list-software", Summary: "List the software of nodes, or find the nodes that have a package",
+		Limits:  Limits{Queue: ExpensiveQueue},
 		Limited: LimitedFiltered,
 	}
 	OpNodeSoftware = &Operation{

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/console"
+	"muster.internal/internal/sys/safego"
 )
 
 // ServeLocalConsole also serves the web console on l, without TLS, until the control plane
@@ -19,7 +20,7 @@ func (c *Control) ServeLocalConsole(l net.Listener) error {
 	}
 	s := c.server
 	s.localConsole = c.conns.NewServer(s.console.LoopbackHandler(), nil)
-	s.done.Go(func() {
+	safego.Go(&s.done, func() {
 		if err := s.localConsole.Serve(c.conns.Wrap(l)); !errors.Is(err, http.ErrServerClosed) {
 			c.cfg.Log.Error("the local console has stopped", "error", err)
 		}

@@ -8,6 +8,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -38,7 +40,7 @@ func (c *Control) databaseReady(ctx context.Context) error {
 	if err := checkFreeSpace(c.cfg.Dir); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, readyTimeout+time.Second) // so that run's error comes first
+	ctx, cancel := context.WithTimeout(db.WithPriority(ctx), readyTimeout+time.Second) // so that run's error comes first
 	defer cancel()
 	var err error
 	if c.Core.Store.Shared() {
@@ -95,12 +97,12 @@ func (s *sharedCheck) start(check func(context.Context) error) *checkRun {
 	}
 	r := &checkRun{done: make(chan struct{})}
 	s.last = r
-	go func() {
+	safego.Go(nil, func() {
 		defer close(r.done)
-		ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
+		ctx, cancel := context.WithTimeout(db.WithPriority(context.Background()), readyTimeout)
 		defer cancel()
-		r.err = check(ctx)
+		r.err = safego.Call(func() error { return check(ctx) })
 		r.ended = time.Now()
-	}()
+	})
 	return r
 }

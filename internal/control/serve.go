@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/control/console"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/task"
+	"muster.internal/internal/sys/safego"
 )
 
 // drainTimeout is the time for requests to finish at shutdown.
@@ -75,7 +76,7 @@ func (c *Control) Start() error {
 	if own, err := c.Selfhost.RecordOwnNode(ctx, c.Core.Now()); err == nil { // before the first report; SyncKeyHolders retries
 		c.Replicas.SetNode(own)
 	}
-	s.done.Go(func() {
+	safego.Go(&s.done, func() {
 		if err := s.http.ServeTLS(c.conns.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
 			s.failed <- err
 		}
@@ -83,9 +84,9 @@ func (c *Control) Start() error {
 	if siteListener != nil {
 		c.serveSite(s, siteListener)
 	}
-	c.Core.Tasks.Go(func() { c.Auth.CheckSSO(ctx) })
+	c.Core.Tasks.Spawn(func() { c.Auth.CheckSSO(ctx) })
 	c.Core.Tasks.Start(ctx)
-	s.done.Go(c.Core.Tasks.Wait)
+	safego.Go(&s.done, c.Core.Tasks.Wait)
 	c.server = s
 	c.cfg.Log.Info("serving", "listen", l.Addr().String(), "url", c.Core.URL, "fingerprint", c.Fingerprint())
 	return nil
@@ -153,7 +154,7 @@ func (s *server) stop() {
 		ctx, cancel := context.WithTimeout(context.Background(), drainTimeout)
 		defer cancel()
 		if s.site != nil {
-			s.done.Go(func() { shutDown(ctx, s.site) })
+			safego.Go(&s.done, func() { shutDown(ctx, s.site) })
 		}
 		shutDown(ctx, s.http)
 		s.quit()

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"muster.internal/internal/control/pki"
+	"muster.internal/internal/sys/safego"
 )
 
 // SiteConfig configures how browsers reach the control plane.
@@ -106,7 +107,7 @@ func (c *Control) listenForSite() (net.Listener, error) {
 // serveSite serves the same content as the main listener, with the site certificate.
 func (c *Control) serveSite(s *server, l net.Listener) {
 	s.site = c.conns.NewServer(s.console, c.Core.SiteCert.Config())
-	s.done.Go(func() {
+	safego.Go(&s.done, func() {
 		if err := s.site.ServeTLS(c.conns.Wrap(l), "", ""); !errors.Is(err, http.ErrServerClosed) {
 			s.failed <- err
 		}

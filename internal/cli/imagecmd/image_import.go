@@ -106,8 +106,13 @@ func importAndAdd(ctx context.Context, a *cmdutil.App, f api.Fleet, source strin
 // importImage converts source to an image directory.
 func importImage(ctx context.Context, a *cmdutil.App, source, dir string, o importFlags) (api.Image, error) {
 	if !cloud.IsURL(source) {
-		if source = a.Abs(source); image.IsPlatform(source) {
-			return importPlatform(a, source, dir, o)
+		source = a.Abs(source)
+		isPlatform, err := cloud.IsPlatform(ctx, source)
+		if err != nil {
+			return api.Image{}, err
+		}
+		if isPlatform {
+			return importPlatform(ctx, a, source, dir, o)
 		}
 	}
 	if len(o.args) > 0 {
@@ -122,11 +127,11 @@ func importImage(ctx context.Context, a *cmdutil.App, source, dir string, o impo
 	return cloud.Import(ctx, s)
 }
 
-func importPlatform(a *cmdutil.App, source, dir string, o importFlags) (api.Image, error) {
+func importPlatform(ctx context.Context, a *cmdutil.App, source, dir string, o importFlags) (api.Image, error) {
 	if o.checksum != "" || o.arch != "" {
 		return api.Image{}, cmdutil.Usagef("--checksum and --arch apply only to a raw or qcow2 cloud image, and %s is a directory or a tar file", source)
 	}
-	i, err := image.ImportPlatform(image.Platform{From: source, Out: dir, Name: o.name, Args: o.args})
+	i, err := cloud.ImportPlatform(ctx, image.Platform{From: source, Out: dir, Name: o.name, Args: o.args})
 	if errors.Is(err, image.ErrNotPlatform) && a.IsDir(source) {
 		return i, fmt.Errorf("%s is not an image directory: it has no manifest.json; %w", source, err)
 	}

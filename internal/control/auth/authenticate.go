@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/credential"
+	"muster.internal/internal/sys/safego"
 )
 
 // Authenticate implements httpapi.Service. It verifies the secret before applying the
@@ -47,6 +49,7 @@ func (s *Service) signTombstone(creds httpapi.Credentials, err error) error {
 // which that result is valid. Throttled sources share a few database slots, so that
 // they cannot starve other callers.
 func (s *Service) identifyCaller(ctx context.Context, now time.Time, creds httpapi.Credentials, source string) (_ api.Caller, until time.Time, _ error) {
+	ctx = db.WithPriority(ctx)
 	if creds.Certificate != nil {
 		return s.identifyByCertificate(ctx, now, creds.Certificate, source)
 	}
@@ -115,7 +118,11 @@ func (s *Service) WatchTrust(ctx context.Context, creds httpapi.Credentials, sou
 			return
 		}
 		untilFlush := s.cache.untilFlush()
-		valid, err := s.checkTrust(ctx, creds, source, permit)
+		var valid time.Duration
+		err := safego.Call(func() (err error) { // a panic must end the request, which would otherwise go unwatched
+			valid, err = s.checkTrust(ctx, creds, source, permit)
+			return err
+		})
 		if ctx.Err() != nil {
 			return
 		}
@@ -123,7 +130,7 @@ func (s *Service) WatchTrust(ctx context.Context, creds httpapi.Credentials, sou
 			revoke(s.signTombstone(creds, err))
 			return
 		}
-		timer, unregister := time.AfterFunc(max(valid, minReauthInterval), check), context.AfterFunc(untilFlush, check)
+		timer, unregister := safego.After(max(valid, minReauthInterval), check), safego.OnDone(untilFlush, check)
 		cancelNext = func() { timer.Stop(); unregister() }
 	}
 	check()

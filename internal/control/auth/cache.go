@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/feed"
 	"muster.internal/internal/control/history"
 	"muster.internal/internal/control/store"
@@ -149,6 +150,7 @@ func (a *authCache) CatchUp(ctx context.Context, now time.Time, readsAtArrival i
 }
 
 func (a *authCache) readFeed(ctx context.Context, now time.Time) bool {
+	ctx = db.WithPriority(ctx) // every key check waits for this read
 	number := a.ReadsStarted.Add(1)
 	changed := a.store.Committed()
 	if a.changed == nil { // the cache is empty, so earlier entries are irrelevant

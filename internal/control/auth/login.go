@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/ratelimit"
 )
 
@@ -13,6 +14,7 @@ var loginRate = ratelimit.Rate{Interval: 6 * time.Second, Burst: 10}
 
 // Login exchanges a password for a token, and limits wrong passwords.
 func (op Operations) Login(ctx context.Context, l api.Login) (api.Token, error) {
+	ctx = db.WithPriority(ctx)
 	turn, err := op.reserveLogin(ctx, l)
 	if err != nil {
 		return api.Token{}, err

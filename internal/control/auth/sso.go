@@ -36,6 +36,7 @@ type SSOUser struct {
 // the first login and updates the role and selector at every later one, also for existing
 // tokens. A user without a role is refused, and their operator is removed.
 func (s *Service) LoginSSO(ctx context.Context, now time.Time, source string, u SSOUser) (api.Token, error) {
+	ctx = db.WithPriority(ctx)
 	// The audit log names the caller, so the name is needed before the transaction starts.
 	var name string
 	var exists bool

@@ -20,6 +20,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/image"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -96,7 +97,7 @@ func (b *bucket) Put(ctx context.Context, digest string, size int64, r io.Reader
 	// outlive the caller's.
 	upload, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(abortTimeout, cancel) })()
+	defer safego.OnDone(ctx, func() { safego.After(abortTimeout, cancel) })()
 	content := NewVerifier(r, digest, size)
 	if size == 0 { // the client would not read it
 		if _, err := io.Copy(io.Discard, content); err != nil {

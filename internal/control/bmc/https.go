@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -147,11 +148,12 @@ func unreachable(err error) error {
 }
 
 // A pinnedTransport sends requests to one address with one certificate, never through a
-// proxy. It bounds each response in size and time, and turns error statuses into errors.
+// proxy. It bounds each response in size and time, charges it to the budget, and turns error statuses into errors.
 type pinnedTransport struct {
 	caller     *caller
 	host, port string
 	next       *http.Transport
+	budget     *budget
 }
 
 func newPinnedTransport(e *caller) (*pinnedTransport, error) {
@@ -172,7 +174,7 @@ func newPinnedTransport(e *caller) (*pinnedTransport, error) {
 	}
 	// The transport dials in a goroutine that can outlast its request, and so with a caller of its own.
 	dialer := newCaller(e.Endpoint)
-	return &pinnedTransport{caller: e, host: host, port: port, next: &http.Transport{
+	return &pinnedTransport{caller: e, host: host, port: port, budget: sharedPool.newBudget(), next: &http.Transport{
 		DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {
 			conn, err := dialer.dialTLS(ctx, address, config)
 			if err != nil {
@@ -207,6 +209,10 @@ var errOtherAddress = errors.New(
 func (t *pinnedTransport) send(ctx context.Context, r request) (response, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.caller.RequestTimeout)
 	defer cancel()
+	if err := t.budget.err(); err != nil {
+		return response{}, err
+	}
+	defer safego.OnDone(t.budget.ended, cancel)()
 	var body []byte
 	if r.body != nil {
 		body, _ = json.Marshal(r.body) // it has only maps, strings and booleans
@@ -232,7 +238,7 @@ func (t *pinnedTransport) send(ctx context.Context, r request) (response, error)
 		}
 		resp, data, err := t.exchange(req)
 		if err != nil {
-			return response{}, err
+			return response{}, cmp.Or(t.budget.err(), err)
 		}
 		if resp.StatusCode < 300 {
 			return response{resp.Header, data}, nil
@@ -261,7 +267,7 @@ func (t *pinnedTransport) exchange(req *http.Request) (*http.Response, []byte, e
 	}
 	defer resp.Body.Close()
 	t.caller.answered = true
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseSize+1))
+	body, err := t.budget.readBody(io.LimitReader(resp.Body, maxResponseSize+1))
 	if err != nil {
 		return nil, nil, Temporary(unreachable(err))
 	}

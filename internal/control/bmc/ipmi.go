@@ -22,6 +22,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/safego"
 )
 
 // IPMI runs over UDP, so a request is repeated until RequestTimeout has passed.
@@ -465,12 +466,12 @@ func (d *ipmiDriver) streamConsole(ctx context.Context) *solConsole {
 		<-done
 	})
 	// A write to a pipe that nobody reads does not watch ctx.
-	context.AfterFunc(ctx, func() { screenOut.Close() })
-	go func() {
+	safego.OnDone(ctx, func() { screenOut.Close() })
+	safego.Go(nil, func() {
 		defer close(done)
 		var keepalive sync.WaitGroup
-		keepalive.Go(func() { d.keepAlive(ctx) })
-		err := d.client.SOLStream(ctx, keysIn, screenOut, nil)
+		safego.Go(&keepalive, func() { d.keepAlive(ctx) })
+		err := safego.Call(func() error { return d.client.SOLStream(ctx, keysIn, screenOut, nil) })
 		if ctx.Err() != nil {
 			err = nil
 		} else if err != nil {
@@ -484,7 +485,7 @@ func (d *ipmiDriver) streamConsole(ctx context.Context) *solConsole {
 		defer cancel()
 		// If this fails, closing the session deactivates the payload.
 		d.client.DeactivatePayload(ctx, &transport.DeactivatePayloadRequest{PayloadType: types.PayloadTypeSOL, PayloadInstance: 1})
-	}()
+	})
 	return c
 }
 

@@ -12,13 +12,15 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
-	rootPath     = "/redfish/v1/"
-	systemsPath  = "/redfish/v1/Systems"
-	managersPath = "/redfish/v1/Managers"
-	maxSystems   = 64
+	rootPath      = "/redfish/v1/"
+	systemsPath   = "/redfish/v1/Systems"
+	managersPath  = "/redfish/v1/Managers"
+	maxSystems    = 64
+	maxSystemPath = 256 // bytes
 )
 
 type redfishDriver struct {
@@ -39,7 +41,7 @@ func connectRedfish(ctx context.Context, c *caller, claim claim) (driver, error)
 		return nil, err
 	}
 	d := &redfishDriver{caller: c, claim: claim, transport: transport, useSessions: c.Sessions}
-	if err := c.persist(ctx, d.findSystem); err != nil {
+	if err := safego.Call(func() error { return c.persist(ctx, d.findSystem) }); err != nil {
 		logOut(d)
 		return nil, err
 	}
@@ -65,7 +67,7 @@ func (d *redfishDriver) listSystems(ctx context.Context) (systems []*resource, u
 		return nil, nil, d.whileStarting(err)
 	case len(list.Members) == 0:
 		return nil, nil, Temporary(errors.New("the BMC lists no system, as one does while it starts; try again later"))
-	case slices.ContainsFunc(list.Members, func(r resource) bool { return len(r.Path) > 256 || !api.Printable(r.Path) }):
+	case slices.ContainsFunc(list.Members, func(r resource) bool { return len(r.Path) > maxSystemPath || !api.Printable(r.Path) }):
 		return nil, nil, errNotRedfish // the path is stored
 	case len(list.Members) > maxSystems:
 		return nil, nil, fmt.Errorf("a service with more than %d systems is %w; use the machine's own BMC",

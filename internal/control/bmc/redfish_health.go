@@ -91,6 +91,15 @@ func (h *healthCheck) addWorseRating(key, what string, s, system status) {
 }
 
 func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
+	defer func() {
+		if d.transport.budget.err() == errOverBudget {
+			h.add(condition.Finding{
+				Key: "budget", Severity: api.SeverityWarning,
+				Message: "muster stopped checking the BMC, because it sends far more data than any machine needs",
+				Remedy:  "reset the BMC, and reinstall its firmware if this persists",
+			})
+		}
+	}()
 	w, err := d.startWalk(ctx)
 	var system ratedSystem
 	if err == nil {

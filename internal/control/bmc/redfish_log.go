@@ -19,6 +19,7 @@ import (
 // Older entries, up to maxNewLogEntries, are read once, so that a flood cannot hide a critical event.
 const (
 	logWindow        = 100
+	maxLogCursors    = 16
 	maxLinkedEntries = 32 // of a log that takes a request for each
 )
 
@@ -60,6 +61,9 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 	var events []event
 	failures := []error{err, managerErr}
 	cursor, _ := url.ParseQuery(h.LogCursor) // has the newest entry that was read of each log
+	if len(cursor) > maxLogCursors {         // the cursor is stored, and a BMC could name new logs for every check
+		clear(cursor)
+	}
 	for _, service := range services {
 		path := service.Entries.Path
 		entries, count, err := w.newestEntries(path)
@@ -248,7 +252,7 @@ func (w *walk) findEvents(entries []logEntry) (events []event) {
 
 func (e logEntry) asEvent() (_ event, isFault bool) {
 	text := fmt.Sprintf("%.200s", strings.Join(strings.Fields(api.OneLine(e.Message)), " "))
-	words := strings.ToLower(strings.ReplaceAll(e.SensorType+" "+text, "_", " "))
+	words := strings.ToLower(strings.ReplaceAll(fmt.Sprintf("%.100s %s", e.SensorType, text), "_", " "))
 	severity := severityOf(e.Severity)
 	switch {
 	case e.Resolved || e.Oem.Hpe.Repaired, severity == api.SeverityWarning && routineWarning.MatchString(words):

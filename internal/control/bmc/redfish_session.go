@@ -73,7 +73,7 @@ func (d *redfishDriver) openSession(ctx context.Context) error {
 	var root resource
 	if isTemporary(err) {
 		return err
-	} else if err == nil && decode(resp.body, &root) == nil && root.Links.Sessions.Path == "" {
+	} else if err == nil && d.transport.budget.decode(ctx, resp.body, &root) == nil && root.Links.Sessions.Path == "" {
 		d.useSessions = false
 		return Temporary(fmt.Errorf("%w; check them, and confirm the BMC again", ErrCredentials))
 	}
@@ -122,7 +122,7 @@ func (d *redfishDriver) fetch(ctx context.Context, path string, into any) (etag 
 	}); err != nil {
 		return "", err
 	}
-	return resp.header.Get("ETag"), decode(resp.body, into)
+	return resp.header.Get("ETag"), d.transport.budget.decode(ctx, resp.body, into)
 }
 
 func (d *redfishDriver) get(ctx context.Context, path string) (*resource, error) {
@@ -147,6 +147,10 @@ func (d *redfishDriver) change(ctx context.Context, r request) error {
 
 func (d *redfishDriver) close(ctx context.Context) error {
 	defer d.transport.next.CloseIdleConnections()
+	// A task that has used up its budget must still delete its session.
+	d.transport.budget.end(nil)
+	d.transport.budget = sharedPool.newBudget()
+	defer d.transport.budget.end(nil)
 	if d.ipmi != nil {
 		logOut(d.ipmi)
 	}

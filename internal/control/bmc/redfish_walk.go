@@ -12,6 +12,9 @@ import (
 // maxWalkRequests limits one walk. It is enough for a server with eight GPUs and no $expand.
 const maxWalkRequests = 800
 
+// maxMembers limits a collection, of which the largest on real BMCs have a few hundred members.
+const maxMembers = 2048
+
 // A walk reads many resources of a BMC. It gives up on the BMC after a failure that concerns them all.
 type walk struct {
 	*redfishDriver
@@ -38,8 +41,11 @@ func (d *redfishDriver) startWalk(ctx context.Context) (*walk, error) {
 		return nil, err
 	}
 	for _, m := range systems.Members[:min(len(systems.Members), maxSystems)] {
+		if len(m.Path) > maxSystemPath || samePath(m.Path, d.found.Path) {
+			continue
+		}
 		var other resource
-		if !samePath(m.Path, d.found.Path) && w.load(m.Path, &other) == nil && other.Actions.Reset.Target != "" {
+		if w.load(m.Path, &other) == nil && other.Actions.Reset.Target != "" {
 			w.otherHosts = append(w.otherHosts, m.Path)
 		}
 	}
@@ -82,6 +88,10 @@ func (w *walk) members(collection link, wanted func(path string) bool) (all []re
 		page, err = w.resolve(collection)
 	}
 	for {
+		if len(all)+len(page.Members) > maxMembers {
+			w.failure = w.transport.budget.end(errOverBudget)
+			return nil, w.failure
+		}
 		for _, m := range page.Members {
 			if wanted != nil && !wanted(m.Path) {
 				continue

@@ -16,6 +16,8 @@ import (
 	"github.com/bougou/go-ipmi/pkg/crypto"
 	"github.com/bougou/go-ipmi/pkg/rmcpplus"
 	"github.com/bougou/go-ipmi/pkg/types"
+
+	"muster.internal/internal/sys/safego"
 )
 
 // The layout of an RMCP+ packet (IPMI 2.0, section 13.6).
@@ -33,7 +35,7 @@ const (
 // waits for any answer. Silence after that is a refusal, not an absent BMC.
 func checkReachable(ctx context.Context, conn net.Conn, interval time.Duration, attempts int) (err error) {
 	const request = "\x06\x00\xff\x07\x00\x00\x00\x00\x00\x00\x00\x00\x00\x09\x20\x18\xc8\x81\x00\x38\x8e\x04\xb5"
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	defer safego.OnDone(ctx, func() { conn.Close() })()
 	for range attempts {
 		conn.SetReadDeadline(time.Now().Add(interval))
 		if _, err = conn.Write([]byte(request)); err == nil {
@@ -87,6 +89,7 @@ func (c *sessionConn) agreesWith(r *rmcpplus.OpenSessionResponse) bool {
 
 func (c *sessionConn) Write(packet []byte) (int, error) {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.awaited = 0
 	switch kind := types.PayloadType(packet[payloadTypeIndex]); kind {
 	case types.PayloadTypeRAKPMessage1:
@@ -97,7 +100,6 @@ func (c *sessionConn) Write(packet []byte) (int, error) {
 	case protectedPayload | types.PayloadTypeSOL:
 		c.lastSOL = c.decrypt(packet[payloadIndex:][:binary.LittleEndian.Uint16(packet[lengthIndex:])])
 	}
-	c.mu.Unlock()
 	return c.Conn.Write(packet)
 }
 

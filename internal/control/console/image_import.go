@@ -200,7 +200,7 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 		err = cmp.Or(context.Cause(converting), err, os.Remove(source))
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("the import took over %s; use muster image add, which has no limit", display.Duration(importTimeout))
+		err = fmt.Errorf("the import took over %s; use muster image add, which allows %s", display.Duration(importTimeout), display.Duration(cloud.TimeLimit))
 	}
 	if err != nil {
 		forConsole := strings.NewReplacer(uploads+string(filepath.Separator), "", "--name", "a name", "--arch", "the architecture")
@@ -229,7 +229,11 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 
 // convert writes an image directory.
 func (in imageImport) convert(ctx context.Context, source, out string, progress func(string, int64, int64)) error {
-	if !image.IsPlatform(source) {
+	isPlatform, err := cloud.IsPlatform(ctx, source)
+	if err != nil {
+		return err
+	}
+	if !isPlatform {
 		s := cloud.Source{From: source, Out: out, Name: in.name, Arch: in.arch, Checksum: in.checksum,
 			Progress: progress}
 		return errorOf(cloud.Import(ctx, s))
@@ -237,7 +241,7 @@ func (in imageImport) convert(ctx context.Context, source, out string, progress 
 	if in.checksum != "" || in.arch != "" {
 		return fmt.Errorf("cannot import %s: it is a tar file, and a checksum and an architecture apply only to a cloud image", source)
 	}
-	return errorOf(image.ImportPlatform(image.Platform{From: source, Out: out, Name: in.name}))
+	return errorOf(cloud.ImportPlatform(ctx, image.Platform{From: source, Out: out, Name: in.name}))
 }
 
 // receiveFile stores the request's body. It gives up on a browser that sends too slowly.

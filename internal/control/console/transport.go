@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"muster.internal/client"
+	"muster.internal/internal/sys/safego"
 )
 
 // newClient returns an API client that acts for the sender of r.
@@ -33,9 +34,9 @@ func (t handlerTransport) RoundTrip(out *http.Request) (*http.Response, error) {
 		in.Body = http.NoBody
 	}
 	body, pipe := io.Pipe()
-	context.AfterFunc(ctx, func() { pipe.CloseWithError(ctx.Err()) })
+	safego.OnDone(ctx, func() { pipe.CloseWithError(ctx.Err()) })
 	w := &pipeResponse{header: http.Header{}, pipe: pipe, response: make(chan *http.Response, 1)}
-	go func() {
+	safego.Go(nil, func() {
 		defer func() {
 			// The API recovers from panics, except for the one that aborts a response.
 			if recover() != nil {
@@ -49,7 +50,7 @@ func (t handlerTransport) RoundTrip(out *http.Request) (*http.Response, error) {
 			in.Body.Close()
 		}()
 		t.handler.ServeHTTP(w, in)
-	}()
+	})
 	resp, answered := <-w.response
 	if !answered {
 		cancel()

@@ -265,43 +265,63 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 // WalkAudit is like VerifyAudit, but calls visit for each valid entry and also returns the archive
 // that they follow. It may start over with the first entry.
 func (d *DB) WalkAudit(ctx context.Context, visit func(e api.AuditEntry, first bool)) (v api.AuditVerdict, newest Archive, err error) {
-	err = d.Snapshot(ctx, "verifying the audit log", func(r *ReadTx) error {
-		if newest, err = FindNewestArchive(r); err != nil {
-			return err
+	// Start below every number, so that a row inserted before the chain is found.
+	const start = int64(math.MinInt64)
+	for after := start; ; {
+		part, err := Load(ctx, d.Snapshot, "verifying the audit log", func(r *ReadTx) (auditPart, error) { return readAuditPart(r, after) })
+		if err != nil {
+			return v, newest, err
 		}
-		v = api.AuditVerdict{OK: true, VerifiedTo: newest.Last, Head: newest.Hash, ArchivedTo: newest.Last}
-		var head auditHead
-		if found, err := r.Get(getHeadQuery, nil, &head.seq, &head.hash, &head.waiting, &head.refusals); err != nil {
-			return err
-		} else if !found {
+		if after == start {
+			newest = part.archive
+			v = api.AuditVerdict{OK: true, VerifiedTo: newest.Last, Head: newest.Hash, ArchivedTo: newest.Last}
+		} else if part.archive.Last != newest.Last { // entries were archived meanwhile
+			after = start
+			continue
+		}
+		if !part.hasHead {
 			v.OK, v.BrokenAt, v.Reason = false, 1, "the audit head row is missing"
-			return nil
+			return v, newest, nil
 		}
-		// Start below every number, so that a row inserted before the chain is found.
-		for after := int64(math.MinInt64); v.OK; after = v.VerifiedTo {
-			from := v.VerifiedTo
-			if err := r.Each(auditAfterQuery, []any{after, 1000}, func(scan func(...any) error) error {
-				e, err := ScanAuditEntry(scan)
-				if err == nil && v.OK {
-					if audit.VerifyNext(&v, e); v.OK {
-						visit(e, e.Seq == newest.Last+1)
-					}
-				}
-				return err
-			}); err != nil {
-				return err
+		for _, e := range part.entries {
+			audit.VerifyNext(&v, e)
+			if !v.OK {
+				return v, newest, nil
 			}
-			if v.VerifiedTo == from {
-				break
-			}
+			visit(e, e.Seq == newest.Last+1)
 		}
-		if v.OK && (v.VerifiedTo != head.seq || v.Head != head.hash) {
+		if len(part.entries) == auditPartSize {
+			after = v.VerifiedTo
+			continue
+		}
+		if v.VerifiedTo != part.head.seq || v.Head != part.head.hash {
 			v.OK, v.BrokenAt = false, v.VerifiedTo+1
-			v.Reason = fmt.Sprintf("the audit log's hash chain ends at entry %d, but %d were written", v.VerifiedTo, head.seq)
+			v.Reason = fmt.Sprintf("the audit log's hash chain ends at entry %d, but %d were written", v.VerifiedTo, part.head.seq)
 		}
-		return nil
-	})
-	return v, newest, err
+		return v, newest, nil
+	}
+}
+
+// An auditPart is a run of entries, with both ends of the log at the time when it was read. The log is
+// verified in parts, because reading all of it would hold a reader for minutes.
+type auditPart struct {
+	entries []api.AuditEntry
+	archive Archive
+	head    auditHead
+	hasHead bool
+}
+
+const auditPartSize = 1000
+
+func readAuditPart(r *ReadTx, after int64) (p auditPart, err error) {
+	if p.archive, err = FindNewestArchive(r); err != nil {
+		return p, err
+	}
+	if p.hasHead, err = r.Get(getHeadQuery, nil, &p.head.seq, &p.head.hash, &p.head.waiting, &p.head.refusals); err != nil {
+		return p, err
+	}
+	p.entries, err = Collect(r, auditAfterQuery, []any{after, auditPartSize}, ScanAuditEntry)
+	return p, err
 }
 
 // Head returns the sequence number of the last audit entry. See also ChangeHead.

@@ -23,7 +23,8 @@ func newConn(ctx context.Context, e engine, pool *sql.DB) (*conn, error) {
 	return &conn{engine: e, sql: c, stmts: map[*Query]*sql.Stmt{}}, nil
 }
 
-// statementContext returns the context for one statement. SQLite waits only for
+// statementContext returns the context for a statement of the writer, or for the start of a transaction.
+// SQLite waits only for
 // locks, which its busy timeout bounds, and watching for cancellation would cost
 // a goroutine per statement.
 func statementContext(ctx context.Context, e engine) context.Context {

@@ -30,6 +30,8 @@ type DB struct {
 	log       *slog.Logger
 
 	readers         chan struct{}     // see acquireReader
+	reservedReaders chan struct{}     // see WithPriority
+	maxReadTime     time.Duration     // MaxReadTime, except in tests
 	readStmts       sync.Map          // *Query to *sql.Stmt, prepared on readPool
 	lastWriteFailed atomic.Bool       // the last write failed
 	newerSchema     atomic.Int64      // see Outdated
@@ -96,11 +98,15 @@ func openPools(ctx context.Context, url string, log *slog.Logger) (d *DB, err er
 	if err != nil {
 		return nil, err
 	}
-	d = &DB{engine: &sqlite{}, readers: make(chan struct{}, sqliteReaders), log: log, feed: newNotifier(), commits: newNotifier()}
+	d = &DB{engine: &sqlite{}, log: log, feed: newNotifier(), commits: newNotifier()}
 	d.history.lost, d.jobTimeout = make(chan struct{}), jobTimeout
+	readers := sqliteReaders
 	if at.postgres != nil {
 		d.engine = &postgres{log: log}
+		readers = max(int(at.postgres.MaxConns)-1, 1) // the writer keeps a connection of the same pool
+		at.postgres.MaxConns = int32(readers + 1 + ReservedReaders)
 	}
+	d.readers, d.reservedReaders, d.maxReadTime = make(chan struct{}, readers), make(chan struct{}, ReservedReaders), MaxReadTime
 	d.writePool, d.readPool, err = d.engine.open(ctx, at)
 	return d, err
 }

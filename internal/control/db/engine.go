@@ -156,8 +156,9 @@ func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, read
 		writer.Close()
 		return nil, nil, err
 	}
-	reader.SetMaxOpenConns(sqliteReaders)
-	reader.SetMaxIdleConns(sqliteReaders)
+	const connections = sqliteReaders + ReservedReaders + 1 // the last is for the anchor, and for statements outside a Read
+	reader.SetMaxOpenConns(connections)
+	reader.SetMaxIdleConns(connections)
 	e.writer = writer
 	return writer, reader, nil
 }

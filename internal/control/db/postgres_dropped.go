@@ -12,6 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"muster.internal/internal/sys/safego"
 )
 
 // A firewall or relay can drop one connection while the monitor's still works, and may go on
@@ -83,7 +85,7 @@ func (c *trackedConn) Close() error {
 // track watches c until it is closed, and closes it when conns ends.
 func (m *monitor) track(conns context.Context, c net.Conn) net.Conn {
 	t := &trackedConn{Conn: c}
-	stop := context.AfterFunc(conns, func() { c.Close() })
+	stop := safego.OnDone(conns, func() { c.Close() })
 	t.untrack = func() {
 		stop()
 		m.mu.Lock()

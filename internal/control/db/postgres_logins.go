@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/safego"
 )
 
 // Each replica can have a login of its own, so that it can be revoked alone. Only the replica knows
@@ -190,7 +191,7 @@ func (m *monitor) endSessionsEverywhere(ctx context.Context, login string) {
 	for _, s := range servers(&target.Config) {
 		config := target.Copy()
 		config.Host, config.Port, config.TLSConfig, config.Fallbacks, config.ValidateConnect = s.Host, s.Port, s.TLSConfig, nil, nil
-		all.Go(func() {
+		safego.Go(&all, func() {
 			_ = withConnection(ctx, config, func(c *pgx.Conn) error {
 				_, first := c.Exec(ctx, endLoginSQL, login)
 				settled := SettleStartingSessions(ctx, func(sql, arg string) pgx.Row { return c.QueryRow(ctx, sql, arg) })

@@ -21,6 +21,7 @@ import (
 	"github.com/pressly/goose/v3/lock"
 
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/safego"
 )
 
 // The kernel of a frozen process still acknowledges TCP segments, so neither side of a
@@ -107,7 +108,7 @@ func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) err
 		}
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		defer context.AfterFunc(conns, cancel)()
+		defer safego.OnDone(conns, cancel)()
 		c, err := dial(ctx, network, address)
 		if err != nil {
 			return nil, err
@@ -169,9 +170,9 @@ func (m *monitor) start(onReset func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
 	m.onReset, m.stop = onReset, func() { cancel(); running.Wait() }
-	running.Go(func() {
+	safego.Go(&running, func() {
 		for ctxtime.Sleep(ctx, monitorInterval) == nil {
-			m.watch(ctx)
+			safego.Do(func() { m.watch(ctx) })
 		}
 	})
 }
@@ -188,7 +189,7 @@ func (m *monitor) watch(ctx context.Context) {
 	defer c.PgConn().Conn().Close()
 	m.abandoned.Store(false)
 	for {
-		silent := time.AfterFunc(serverSilence, m.abandonServer) // which also ends the poll
+		silent := safego.After(serverSilence, m.abandonServer) // which also ends the poll
 		err := cmp.Or(m.evictStalled(ctx, c), m.closeDropped(ctx, c))
 		silent.Stop()
 		if refused := new(pgconn.PgError); errors.As(err, &refused) && refused.Severity == "ERROR" {

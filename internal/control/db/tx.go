@@ -229,36 +229,6 @@ func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) erro
 	})
 }
 
-// readTimeout is how long a read waits for a connected but unresponsive database.
-// Nothing else would end the wait.
-const readTimeout = 10 * time.Second
-
-// Read runs f without a transaction. It is for a single statement: a commit can fall
-// between two, so use Snapshot for more.
-func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) error {
-	ctx, cancel := context.WithTimeout(caller, readTimeout)
-	defer cancel()
-	release, err := d.acquireReader(ctx)
-	if err != nil {
-		return d.publicReadError(caller, name, err)
-	}
-	defer release()
-	if !d.engine.isShared() { // SQLite runs in this process: a slow read is making progress, and must finish
-		ctx = caller
-	}
-	r := &ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
-		if d.engine.isShared() { // see preparedRead
-			return d.readPool.QueryContext(ctx, q.Text, args...)
-		}
-		st, err := d.preparedRead(ctx, q)
-		if err != nil {
-			return nil, err
-		}
-		return st.Query(args...)
-	}}
-	return d.publicReadError(caller, name, d.retryRead(ctx, func() error { return f(r) }))
-}
-
 // WriteHint runs one statement on a shared database at once, without queueing for the writer or
 // the write lock, and reports whether it changed a row. It is for a table that only spares replicas
 // duplicate work: nothing audits it or wakes for it, and no transaction may use it.
@@ -275,23 +245,6 @@ func (d *DB) WriteHint(caller context.Context, name string, q *Query, args ...an
 		return err
 	})
 	return changed, d.publicReadError(caller, name, err)
-}
-
-// sqliteReaders is the number of connections that read from SQLite.
-const sqliteReaders = 4
-
-// acquireReader waits until SQLite has a free connection for reading. Its statements run
-// without a context (see statementContext), so they could not stop waiting for one themselves.
-func (d *DB) acquireReader(ctx context.Context) (release func(), err error) {
-	if d.engine.isShared() {
-		return func() {}, nil
-	}
-	select {
-	case d.readers <- struct{}{}:
-		return func() { <-d.readers }, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
 }
 
 // retryRead runs f and retries if the connection is dead. After a server restart, a
@@ -339,62 +292,6 @@ func (d *DB) preparedRead(ctx context.Context, q *Query) (*sql.Stmt, error) {
 		return old.(*sql.Stmt), nil
 	}
 	return st, nil
-}
-
-// Snapshot runs f on a consistent snapshot of the database.
-func (d *DB) Snapshot(ctx context.Context, name string, f func(*ReadTx) error) error {
-	return d.publicReadError(ctx, name, d.retryRead(ctx, func() error { return d.runSnapshot(ctx, f) }))
-}
-
-func (d *DB) runSnapshot(caller context.Context, f func(*ReadTx) error) error {
-	ctx, cancel := context.WithCancel(caller)
-	defer cancel()
-	// Only the start is limited, since a snapshot may read the whole audit log.
-	limit := time.AfterFunc(readTimeout, cancel)
-	release, err := d.acquireReader(ctx)
-	var tx *sql.Tx
-	if err == nil {
-		defer release()
-		tx, err = d.readPool.BeginTx(statementContext(ctx, d.engine), &sql.TxOptions{Isolation: sql.LevelRepeatableRead, ReadOnly: true})
-	}
-	if err == nil {
-		defer tx.Rollback()
-	}
-	if !limit.Stop() {
-		return context.DeadlineExceeded
-	}
-	if err != nil {
-		return err
-	}
-	bound := map[*Query]*sql.Stmt{}
-	var unprepared []*Query
-	if err := f(&ReadTx{ctx: caller, rows: func(q *Query, args []any) (*sql.Rows, error) {
-		if d.engine.isShared() { // see preparedRead
-			return tx.QueryContext(caller, q.Text, args...)
-		}
-		if bound[q] == nil {
-			if st, ok := d.readStmts.Load(q); ok {
-				bound[q] = tx.Stmt(st.(*sql.Stmt))
-			} else if st, err := tx.Prepare(d.engine.rewritePlaceholders(q.Text)); err != nil {
-				return nil, err
-			} else {
-				bound[q], unprepared = st, append(unprepared, q)
-			}
-		}
-		return bound[q].Query(args...)
-	}}); err != nil {
-		return err
-	}
-	if err := tx.Commit(); err != nil {
-		return err
-	}
-	// Preparing takes a connection from the pool, so it could deadlock during the snapshot.
-	limit.Reset(readTimeout)
-	defer limit.Stop()
-	for _, q := range unprepared {
-		d.preparedRead(ctx, q) // after an error, the next snapshot tries again
-	}
-	return nil
 }
 
 // Load returns the result of f, which it calls through read: a DB's Read or Snapshot.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -64,7 +64,7 @@ type job struct {
 
 func newGroupWriter(d *DB) *groupWriter {
 	l := &groupWriter{db: d, jobs: make(chan *job, maxBatchJobs), quit: make(chan struct{}), stopped: make(chan struct{})}
-	go l.loop()
+	safego.Go(nil, l.loop)
 	return l
 }
 
@@ -115,12 +115,12 @@ func (l *groupWriter) loop() {
 	for {
 		select {
 		case j := <-l.jobs:
-			l.runBatch(l.nextBatch(j))
+			l.runSafely(l.nextBatch(j))
 		case <-l.quit:
 			for {
 				select {
 				case j := <-l.jobs:
-					l.runBatch(l.nextBatch(j))
+					l.runSafely(l.nextBatch(j))
 				default:
 					return
 				}
@@ -143,6 +143,28 @@ func (l *groupWriter) nextBatch(first *job) []*job {
 		}
 	}
 	return batch
+}
+
+// runSafely is runBatch, and keeps a panic outside the jobs from leaving the write lock held or a caller waiting.
+func (l *groupWriter) runSafely(batch []*job) {
+	err := safego.Call(func() error {
+		l.runBatch(batch)
+		return nil
+	})
+	if err == nil {
+		return
+	}
+	l.discardConn()
+	l.db.feed.wakeAll()
+	l.db.commits.wakeAll()
+	for _, j := range batch {
+		select {
+		case <-j.done:
+		default:
+			j.err = api.Problemf(api.CodeInternal, "%s may or may not have happened, so check the current state: %v", j.name, err)
+			close(j.done)
+		}
+	}
 }
 
 // runBatch commits a batch, in several parts if it is slow, and completes each of its jobs.
@@ -250,7 +272,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, out
 	began = time.Now()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	c.timeout = time.AfterFunc(l.db.jobTimeout, cancel)
+	c.timeout = safego.After(l.db.jobTimeout, cancel)
 	defer c.timeout.Stop()
 	var chain auditHead
 	wrote, changed := false, false
@@ -351,7 +373,7 @@ func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 			return err
 		}
 	}
-	err := runRecovering(t, j.run)
+	err := safego.Call(func() error { return j.run(t) })
 	if t.conn.firstErr != nil {
 		return t.conn.firstErr
 	}
@@ -368,16 +390,6 @@ func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 		}
 	}
 	return t.conn.execSimple(t.ctx, "RELEASE SAVEPOINT job")
-}
-
-// runRecovering runs a job's function and converts a panic into that job's error.
-func runRecovering(t *Tx, run func(*Tx) error) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
-		}
-	}()
-	return run(t)
 }
 
 // rollBackConflict rolls back after a conflict with another process, and reports whether it

@@ -261,21 +261,24 @@ func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.C
 
 // readMirror decodes a document reported by a node's agent into v.
 func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (at time.Time, title string, found bool, err error) {
+	var reportedAt int64
+	var document []byte
 	err = s.Snapshot(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
 		if err != nil {
 			return err
 		}
 		title = n.Title()
-		var reportedAt int64
-		var document string
-		if found, err = r.Get(store.MirrorQuery, []any{nodeID, kind}, &reportedAt, new([]byte), &document); err != nil || !found {
-			return err
-		}
-		at = db.FromMicros(reportedAt)
-		return json.Unmarshal([]byte(document), v)
+		found, err = r.Get(store.MirrorQuery, []any{nodeID, kind}, &reportedAt, new([]byte), &document)
+		return err
 	})
-	return at, title, found, err
+	if err != nil {
+		return at, title, false, err
+	}
+	if !found {
+		return at, title, false, nil
+	}
+	return db.FromMicros(reportedAt), title, true, json.Unmarshal(document, v)
 }
 
 func (op Operations) SetLinkOwnedJSON(ctx context.Context, list string, count int) error {

@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/sys/metrics"
+	"muster.internal/internal/sys/safego"
 )
 
 // doctorChecks lists the checks of Diagnose. Their messages go into support bundles, so they
@@ -24,6 +25,7 @@ var doctorChecks = []struct {
 	{"schema", (*Service).checkSchema},
 	{"disk-space", (*Service).checkDiskSpace},
 	{"lag", (*Service).checkLag},
+	{"panics", (*Service).checkPanics},
 	{"audit-log", (*Service).checkAuditLog},
 	{"recovery", (*Service).checkRecovery},
 	{"backup", (*Service).checkBackup},
@@ -55,8 +57,12 @@ func (s *Service) runChecks(ctx context.Context) []api.DoctorCheck {
 	results := make([]api.DoctorCheck, len(doctorChecks))
 	var running sync.WaitGroup
 	for i, check := range doctorChecks {
-		running.Go(func() {
-			result, err := check.run(s, ctx)
+		safego.Go(&running, func() {
+			var result api.DoctorCheck
+			err := safego.Call(func() (err error) {
+				result, err = check.run(s, ctx)
+				return err
+			})
 			if err != nil {
 				result = s.checkError(check.name, err)
 			}

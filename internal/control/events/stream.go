@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/safego"
 )
 
 // Parameters of the event stream.
@@ -56,7 +57,7 @@ func (h *eventHub) subscribe(ctx context.Context) (s *subscriber, pos int64, err
 		}
 		var running context.Context
 		running, h.stop = context.WithCancel(context.Background())
-		h.work.Go(func() { h.run(running) })
+		safego.Go(&h.work, func() { h.run(running) })
 	}
 	h.subs[s] = struct{}{}
 	return s, h.pos, nil
@@ -97,7 +98,7 @@ func (h *eventHub) dropAll() {
 func (h *eventHub) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := h.service.Committed()
-		if err := h.broadcastNew(ctx); err != nil {
+		if err := safego.Call(func() error { return h.broadcastNew(ctx) }); err != nil {
 			if h.service.Outdated() != nil { // no more events will arrive here
 				h.dropAll()
 			}

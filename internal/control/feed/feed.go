@@ -13,6 +13,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/safego"
 )
 
 const PageSize = 200 // audit entries read per query
@@ -53,7 +54,7 @@ func (w *Watcher) Retain(ctx context.Context) (release func(), err error) {
 		}
 		var running context.Context
 		running, w.stop = context.WithCancel(context.Background())
-		w.work.Go(func() { w.run(running, pos) })
+		safego.Go(&w.work, func() { w.run(running, pos) })
 	}
 	w.users++
 	return func() {
@@ -147,7 +148,7 @@ func (w *Watcher) run(ctx context.Context, pos int64) {
 			continue
 		}
 		for _, observe := range w.observers {
-			observe(ctx, entries)
+			safego.Do(func() { observe(ctx, entries) })
 		}
 		for _, e := range entries {
 			pos = e.Seq

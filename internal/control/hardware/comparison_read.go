@@ -5,9 +5,11 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"sync"
+	"maps"
+	"sync/atomic"
 	"time"
 
+	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/comparison"
@@ -39,9 +41,14 @@ const (
 	largeFleetAge = 10 * time.Second
 )
 
+// ComparisonTime limits one comparison. The next goes on with the inventories that it has decoded.
+const ComparisonTime = time.Minute
+
 // A comparisonCache holds the last comparison, and what was decoded for it.
 type comparisonCache struct {
-	mu      sync.Mutex
+	stale atomic.Bool // see forget
+
+	turn    chan struct{}     // a lock for the other fields, for which a caller can stop waiting
 	fleet   *comparison.Fleet // nil if it must be read again
 	version comparisonVersion
 	readAt  time.Time
@@ -66,8 +73,15 @@ func (s *Service) Comparison(ctx context.Context) (*comparison.Fleet, error) {
 func (s *Service) comparisonWith(ctx context.Context, uuid string) (_ *comparison.Fleet, err error) {
 	ctx = db.WithLimit(ctx, nil) // the result is shared
 	c := &s.comparisons
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	select {
+	case c.turn <- struct{}{}:
+		defer func() { <-c.turn }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if c.stale.Swap(false) {
+		c.fleet = nil
+	}
 	now, version := s.Now(), comparisonVersion{commits: s.ChangeCount()}
 	if version.head, err = s.ChangeHead(ctx); err != nil {
 		return nil, err
@@ -78,41 +92,89 @@ func (s *Service) comparisonWith(ctx context.Context, uuid string) (_ *compariso
 			return c.fleet, nil
 		}
 	}
-	var machines []comparison.Machine
-	if err := s.Snapshot(ctx, "reading the hardware of all machines", func(r *db.ReadTx) (err error) {
-		next := make(decodedHardware, len(c.decoded))
-		if machines, err = next.read(r, c.decoded); err == nil {
-			c.decoded = next
-		}
-		return err
-	}); err != nil {
-		return nil, err
+	tooSlow := api.Problemf(api.CodeUnavailable, "comparing the machines took over %s; try again, which goes on from there", ComparisonTime)
+	ctx, cancel := context.WithTimeoutCause(ctx, ComparisonTime, tooSlow)
+	defer cancel()
+	next := make(decodedHardware, len(c.decoded))
+	machines, err := s.readCompared(ctx, next, c.decoded)
+	if err != nil {
+		maps.Copy(next, c.decoded)
+		c.decoded = next
+		return nil, cmp.Or(context.Cause(ctx), err)
 	}
-	c.fleet, c.version, c.readAt = comparison.Compare(machines), version, now
+	c.fleet, c.version, c.readAt, c.decoded = comparison.Compare(machines), version, now, next
 	return c.fleet, nil
 }
 
 // forget makes the next comparison include every change.
-func (c *comparisonCache) forget() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.fleet = nil
+func (c *comparisonCache) forget() { c.stale.Store(true) }
+
+// comparedRows is what a comparison reads in one snapshot. The inventories and the shared sets
+// of settings are too large for that, and are read one by one.
+type comparedRows struct {
+	machines    []comparison.Machine
+	inventories []string // the keys in decodedHardware, by the index of the machine
+	lists       []listRow
 }
 
-// read returns the machines that have an inventory. It decodes only what is not in old.
-func (d decodedHardware) read(r *db.ReadTx, old decodedHardware) ([]comparison.Machine, error) {
-	machines, err := d.readMachines(r, old)
+type listRow struct {
+	machine *comparison.Machine
+	set     setKey
+	own     string
+}
+
+type setKey struct {
+	kind comparison.Source
+	id   string
+}
+
+// readCompared returns the machines that have an inventory, and fills next. It decodes only what is not in old.
+func (s *Service) readCompared(ctx context.Context, next, old decodedHardware) ([]comparison.Machine, error) {
+	rows, err := db.Load(ctx, s.Snapshot, "reading the hardware of all machines", findComparedRows)
 	if err != nil {
 		return nil, err
 	}
-	byUUID := make(map[string]*comparison.Machine, len(machines))
-	for i := range machines {
-		byUUID[machines[i].UUID] = &machines[i]
-	}
-	if err := readLists(r, byUUID); err != nil {
+	if err := s.addParts(ctx, rows, next, old); err != nil {
 		return nil, err
 	}
-	return machines, r.Each(allAcceptancesQuery, nil, func(scan func(...any) error) error {
+	return rows.machines, s.addLists(ctx, rows.lists)
+}
+
+func findComparedRows(r *db.ReadTx) (rows comparedRows, err error) {
+	if err := r.Each(comparedMachinesQuery, nil, func(scan func(...any) error) error {
+		var m comparison.Machine
+		var serial, missing string
+		var digest []byte
+		var source *string
+		if err := scan(&m.UUID, &serial, &m.Name, &m.IsNode, &missing, &digest, &source); err != nil || source == nil {
+			return err
+		}
+		m.Name = cmp.Or(m.Name, serial, m.UUID)
+		if m.Missing, err = decodeMissingParts(m.UUID, missing); err != nil {
+			return err
+		}
+		rows.machines, rows.inventories = append(rows.machines, m), append(rows.inventories, *source+string(digest))
+		return nil
+	}); err != nil {
+		return rows, err
+	}
+	byUUID := make(map[string]*comparison.Machine, len(rows.machines))
+	for i := range rows.machines {
+		byUUID[rows.machines[i].UUID] = &rows.machines[i]
+	}
+	var allowance comparison.Allowance
+	if err := r.Each(comparedSettingsQuery, nil, func(scan func(...any) error) error {
+		var uuid string
+		var l listRow
+		err := scan(&uuid, &l.set.kind, &l.set.id, &l.own)
+		if l.machine = byUUID[uuid]; l.machine != nil && allowance.Admits(l.machine) && allowance.SpendOnText(l.machine, l.own) {
+			rows.lists = append(rows.lists, l)
+		}
+		return err
+	}); err != nil {
+		return rows, err
+	}
+	return rows, r.Each(allAcceptancesQuery, nil, func(scan func(...any) error) error {
 		var uuid, property string
 		var a comparison.Accepted
 		var at int64
@@ -128,47 +190,34 @@ func (d decodedHardware) read(r *db.ReadTx, old decodedHardware) ([]comparison.M
 	})
 }
 
-func (d decodedHardware) readMachines(r *db.ReadTx, old decodedHardware) (machines []comparison.Machine, err error) {
-	var inventories []string
-	if err := r.Each(comparedMachinesQuery, nil, func(scan func(...any) error) error {
-		var m comparison.Machine
-		var serial, missing string
-		var digest []byte
-		var source *string
-		if err := scan(&m.UUID, &serial, &m.Name, &m.IsNode, &missing, &digest, &source); err != nil || source == nil {
-			return err
-		}
-		m.Name = cmp.Or(m.Name, serial, m.UUID)
-		if m.Missing, err = decodeMissingParts(m.UUID, missing); err != nil {
-			return err
-		}
-		machines, inventories = append(machines, m), append(inventories, *source+string(digest))
-		return nil
-	}); err != nil {
-		return nil, err
-	}
+func (s *Service) addParts(ctx context.Context, rows comparedRows, next, old decodedHardware) (err error) {
 	var shared map[string]*comparison.Set // by Key
 	var allowance comparison.Allowance
-	for i, id := range inventories {
-		if !allowance.Admits(&machines[i]) {
+	for i, id := range rows.inventories {
+		m := &rows.machines[i]
+		if !allowance.Admits(m) {
 			continue
 		}
-		parts := cmp.Or(d[id], old[id])
+		parts, key := cmp.Or(next[id], old[id]), ""
 		if parts == nil {
 			if shared == nil {
 				shared = old.partsByKey()
 			}
-			if parts, err = describeLatest(r, machines[i].UUID); err != nil {
-				return nil, err
+			if parts, id, err = s.describeLatest(ctx, m.UUID); err != nil {
+				return err
 			}
-			key := parts.Key()
+			key = parts.Key()
 			parts = cmp.Or(shared[key], parts)
+		}
+		if !allowance.SpendOnSet(m, parts) {
+			continue
+		}
+		m.Parts, next[id] = parts, parts
+		if key != "" {
 			shared[key] = parts
 		}
-		machines[i].Parts, d[id] = parts, parts
-		allowance.SpendOnSet(&machines[i], parts)
 	}
-	return machines, nil
+	return nil
 }
 
 func (d decodedHardware) partsByKey() map[string]*comparison.Set {
@@ -181,59 +230,48 @@ func (d decodedHardware) partsByKey() map[string]*comparison.Set {
 	return byKey
 }
 
-func describeLatest(r *db.ReadTx, uuid string) (*comparison.Set, error) {
-	c, err := store.FindLatestCollection(r, uuid)
+// describeLatest also returns the key in decodedHardware, because the machine may just have sent another inventory.
+func (s *Service) describeLatest(ctx context.Context, uuid string) (_ *comparison.Set, id string, _ error) {
+	c, err := db.Load(ctx, s.Read, "reading an inventory", func(r *db.ReadTx) (store.Collection, error) {
+		return store.FindLatestCollection(r, uuid)
+	})
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	h, err := c.Hardware()
 	if err != nil {
-		return nil, fmt.Errorf("inventory of %s: %w", uuid, err)
+		return nil, "", fmt.Errorf("inventory of %s: %w", uuid, err)
 	}
-	return comparison.Describe(h, c.Source), nil
+	return comparison.Describe(h, c.Source), string(c.Source) + string(c.Digest), nil
 }
 
-func readLists(r *db.ReadTx, machines map[string]*comparison.Machine) error {
-	type setKey struct {
-		kind comparison.Source
-		id   string
-	}
-	type row struct {
-		uuid, own string
-		set       setKey
-	}
-	var rows []row
-	var forText, forSets comparison.Allowance
-	if err := r.Each(comparedSettingsQuery, nil, func(scan func(...any) error) error {
-		var v row
-		err := scan(&v.uuid, &v.set.kind, &v.set.id, &v.own)
-		if m := machines[v.uuid]; m != nil && forText.Admits(m) {
-			rows = append(rows, v)
-			forText.SpendOnText(m, v.own)
-		}
-		return err
-	}); err != nil {
-		return err
-	}
+func (s *Service) addLists(ctx context.Context, rows []listRow) error {
+	var allowance comparison.Allowance
 	sets := map[setKey]*comparison.Set{}
-	for _, v := range rows {
-		m := machines[v.uuid]
-		if !forSets.Admits(m) {
+	for _, row := range rows {
+		m, l := row.machine, comparison.List{Shared: sets[row.set]}
+		if !allowance.Admits(m) {
 			continue
 		}
-		if sets[v.set] == nil {
-			values, err := store.FindSettingSet(r, v.set.id)
+		if l.Shared == nil {
+			values, err := db.Load(ctx, s.Read, "reading a set of settings", func(r *db.ReadTx) (map[string]string, error) {
+				return store.FindSettingSet(r, row.set.id)
+			})
 			if err != nil {
 				return err
 			}
-			sets[v.set] = comparison.NewList(v.set.kind, values)
+			if values == nil {
+				continue // the machine has just replaced its list
+			}
+			l.Shared = comparison.NewList(row.set.kind, values)
 		}
-		l := comparison.List{Shared: sets[v.set]}
-		if err := json.Unmarshal([]byte(v.own), &l.Own); err != nil {
-			return fmt.Errorf("settings of %s: %w", v.uuid, err)
+		if !allowance.SpendOnSet(m, l.Shared) {
+			continue
 		}
-		m.Lists = append(m.Lists, l)
-		forSets.SpendOnSet(m, l.Shared)
+		if err := json.Unmarshal([]byte(row.own), &l.Own); err != nil {
+			return fmt.Errorf("settings of %s: %w", m.UUID, err)
+		}
+		m.Lists, sets[row.set] = append(m.Lists, l), l.Shared
 	}
 	return nil
 }

@@ -35,6 +35,7 @@ func findInventoryTarget(from db.Querier, id string) (inventoryTarget, error) {
 // NodeInventory returns one hardware snapshot (collection) of a node's machine. Number
 // 0 selects the newest.
 func (s *Service) NodeInventory(ctx context.Context, nodeID string, number int64) (c api.Collection, err error) {
+	var minimums []api.FirmwareMinimum
 	err = s.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
 		n, err := findInventoryTarget(r, nodeID)
 		if err != nil {
@@ -50,11 +51,14 @@ func (s *Service) NodeInventory(ctx context.Context, nodeID string, number int64
 		if c, err = findCollection(r, n, number); err != nil {
 			return err
 		}
-		minimums, err := store.FindFirmwareMinimums(r)
-		c.Warnings = append(inventory.MissingDrivers(c.Hardware.WithoutDriver), inventory.BelowMinimum(*c.Hardware, minimums)...)
+		minimums, err = store.FindFirmwareMinimums(r)
 		return err
 	})
-	return c, err
+	if err != nil {
+		return c, err
+	}
+	c.Warnings = append(inventory.MissingDrivers(c.Hardware.WithoutDriver), inventory.BelowMinimum(*c.Hardware, minimums)...)
+	return c, nil
 }
 
 func findCollection(from db.Querier, n inventoryTarget, number int64) (c api.Collection, err error) {
@@ -120,19 +124,23 @@ func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int
 			return d, err
 		}
 	}
-	err = s.Snapshot(ctx, "comparing inventories", func(r *db.ReadTx) error {
-		n, err := findInventoryTarget(r, nodeID)
-		if err != nil {
+	var n inventoryTarget
+	err = s.Snapshot(ctx, "reading two inventories", func(r *db.ReadTx) (err error) {
+		if n, err = findInventoryTarget(r, nodeID); err != nil {
 			return err
 		}
 		if d.From, err = findCollection(r, n, from); err != nil {
 			return err
 		}
-		if d.To, err = findCollection(r, n, to); err != nil {
-			return err
-		}
-		d.Changes = inventory.DiffCollections(d.From, d.To)
-		d.From.Hardware, d.To.Hardware = nil, nil
+		d.To, err = findCollection(r, n, to)
+		return err
+	})
+	if err != nil {
+		return d, err
+	}
+	d.Changes = inventory.DiffCollections(d.From, d.To)
+	d.From.Hardware, d.To.Hardware = nil, nil
+	err = s.Snapshot(ctx, "finding the other locations of disks", func(r *db.ReadTx) (err error) {
 		for i, c := range d.Changes {
 			if c.Identity != "" && (c.Change == "added" || c.Change == "removed") {
 				if d.Changes[i].OtherLocation, err = findOtherLocation(r, c.Identity, n.uuid); err != nil {

@@ -13,11 +13,14 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const collectionColumns = `server_uuid, number, node_id, source, collected_at, document`
+const (
+	collectionHeadColumns = `server_uuid, number, node_id, source, collected_at`
+	collectionColumns     = collectionHeadColumns + `, document`
+)
 
 var (
 	collectionByNumberQuery = db.Define("collections/get", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 AND number = $2`)
-	machineCollectionsQuery = db.Define("collections/of", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
+	machineCollectionsQuery = db.Define("collections/of", `SELECT `+collectionHeadColumns+`, '{}' FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
 	otherDiskLocationsQuery = db.Define("disk-locations/disk", `SELECT server_uuid, slot, until FROM disk_locations WHERE identity = $1 AND server_uuid <> $2 ORDER BY until IS NOT NULL, since DESC, server_uuid`)
 
 	setDiskMissingQuery = db.Define("disks/missing", `UPDATE disks SET missing_since = $2 WHERE disk_id = $1`)

@@ -21,7 +21,7 @@ type Service struct {
 
 // New returns the service, and adds its tasks to c.
 func New(c *core.Core, planning *planning.Service) *Service {
-	s := &Service{Core: c, planning: planning}
+	s := &Service{Core: c, planning: planning, comparisons: comparisonCache{turn: make(chan struct{}, 1)}}
 	s.Tasks.Add(task.Task{
 		Name: "disk-verdicts", Interval: time.Minute, Run: s.AtNow(s.ExpireDiskVerdicts),
 		Failure: "cannot expire old verdicts on disks; will retry",

@@ -87,7 +87,7 @@ func (h *Cache) Current(ctx context.Context) (*View, error) {
 	if time.Since(h.failedAt) < MaxLag {
 		return nil, h.failure
 	}
-	v, err := h.read(ctx, prev)
+	v, err := h.read(db.WithPriority(ctx), prev) // key checks wait for this read
 	if err != nil {
 		if ctx.Err() == nil {
 			h.failedAt, h.failure = time.Now(), err

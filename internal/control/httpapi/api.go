@@ -33,6 +33,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/sys/safego"
 )
 
 // A Service is the control plane behind the API.
@@ -227,6 +228,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			if v == http.ErrAbortHandler {
 				panic(v)
 			}
+			safego.Record()
 			a.log.Error("request handler panicked", "method", fmt.Sprintf("%.32s", r.Method), "path", redactedPath(r), "panic", v, "stack", string(debug.Stack()))
 			if out.status == 0 {
 				writeProblem(out, api.Problemf(api.CodeInternal, "internal error; see the musterd log for the stack trace"))

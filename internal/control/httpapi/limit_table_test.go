@@ -13,8 +13,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/bmc"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/control/software"
+	"muster.internal/internal/image/cloud"
+	"muster.internal/internal/image/limited"
 )
 
 // operationsByID returns every operation of the API.
@@ -150,6 +156,14 @@ func TestLimitsReference(t *testing.T) {
 		row{"Operations `" + strings.Join(expensive, "`, `") + "` in progress", ratelimit.ExpensiveSlots},
 		row{"Streams and long polls of operators with a selector", fmt.Sprintf("%d, and %d each", ratelimit.LimitedStreams, ratelimit.LimitedStreamShare)},
 		row{"The wait for a slot", formatSeconds(ratelimit.TurnTimeout)})
+	table("Tasks",
+		row{"A read of the database, except the planner's and the status's", formatSeconds(db.MaxReadTime)},
+		row{"Database connections that are kept for logins, key checks and `/readyz`", db.ReservedReaders},
+		row{"One health check or action of a Redfish BMC", formatBytes(bmc.TaskMemory) + " kept, and " + formatBytes(bmc.TaskBytes) + " read"},
+		row{"All of them", formatBytes(bmc.TotalMemory) + " kept"},
+		row{"One page of a search for a package", formatSeconds(software.SearchTime) + "; it ends with the node that passes " + formatBytes(software.PageBytes)},
+		row{"A comparison of all machines", formatSeconds(hardware.ComparisonTime)},
+		row{"Converting an image", fmt.Sprintf("%.0f h, and %s for each of two processes", cloud.TimeLimit.Hours(), formatBytes(limited.Memory))})
 	table("Stored bytes of unapproved machines",
 		row{"Each anonymous source", formatBytes(ratelimit.SourceStorage)},
 		row{"All anonymous sources", formatBytes(ratelimit.AnonymousStorage)},

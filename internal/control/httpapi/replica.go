@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/safego"
 )
 
 // advertiseCA lets clients notice a rotation. A refusal has the header too, because its cause
@@ -64,7 +65,7 @@ func newKeepaliveWriter(w http.ResponseWriter, interval time.Duration) *keepaliv
 	k := &keepaliveWriter{ResponseWriter: w, header: http.Header{}}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.timer = time.AfterFunc(interval, func() {
+	k.timer = safego.After(interval, func() {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		if k.timer != nil {

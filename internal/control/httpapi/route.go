@@ -12,6 +12,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/ratelimit"
+	"muster.internal/internal/sys/safego"
 )
 
 // A route is an operation that is being served.
@@ -181,6 +182,6 @@ func handleStream[I any](a *API, o *api.Operation, f func(context.Context, Sessi
 // untilDrained returns a context that is also canceled by Drain.
 func (a *API) untilDrained(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(ctx)
-	stop := context.AfterFunc(a.drain, cancel)
+	stop := safego.OnDone(a.drain, cancel)
 	return ctx, func() { stop(); cancel() }
 }

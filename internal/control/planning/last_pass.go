@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/safego"
 )
 
 // Replicas that share a database leave each pass to the one that ran the last, whose cache of the fleet
@@ -160,8 +161,8 @@ func (p *planLoop) runAfter(ctx context.Context, version int64) (ran bool, err e
 	p.replaced.Store(false)
 	running, finish := context.WithCancel(ctx)
 	var signs sync.WaitGroup
-	signs.Go(func() { p.giveSigns(ctx, running) })
-	err = p.runPass(ctx)
+	safego.Go(&signs, func() { p.giveSigns(ctx, running) })
+	err = safego.Call(func() error { return p.runPass(ctx) }) // after a panic too, the other replicas must get their turn
 	finish()
 	signs.Wait()
 

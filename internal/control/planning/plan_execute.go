@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/sys/safego"
 )
 
 var (
@@ -211,10 +212,15 @@ func (p *planLoop) executeTarget(ctx context.Context, state FleetState) (busy bo
 	var work sync.WaitGroup
 	var mu sync.Mutex
 	var failed ErrorList
+	finish := sync.OnceFunc(func() {
+		close(todo)
+		work.Wait()
+	})
+	defer finish()
 	for range maxConcurrentDeliveries {
-		work.Go(func() {
+		safego.Go(&work, func() {
 			for t := range todo {
-				if err := p.deliver(ctx, b.ID, t); err != nil {
+				if err := safego.Call(func() error { return p.deliver(ctx, b.ID, t) }); err != nil {
 					mu.Lock()
 					failed.Add("node "+t.node.ID, err)
 					mu.Unlock()
@@ -242,8 +248,7 @@ func (p *planLoop) executeTarget(ctx context.Context, state FleetState) (busy bo
 		case <-ctx.Done():
 		}
 	}
-	close(todo)
-	work.Wait()
+	finish()
 	tried, err := p.releaseDisks(ctx, b, nodes)
 	return busy || tried, errors.Join(failed.Joined(), p.syncPools(ctx, state), err)
 }

@@ -22,6 +22,7 @@ import (
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/domain/work"
+	"muster.internal/internal/sys/safego"
 )
 
 var (
@@ -166,7 +167,7 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 	if err != nil {
 		return state, err
 	}
-	err = f.s.Snapshot(ctx, "reading the fleet", func(r *db.ReadTx) error {
+	err = f.s.LongSnapshot(ctx, "reading the fleet", func(r *db.ReadTx) error {
 		defer func() { f.s.rowsRead.Add(float64(r.RowsRead())) }()
 		writes, err := db.FindWritesAfter(r, f.mark)
 		if err != nil {
@@ -182,7 +183,7 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 			state.NextBlueprintID = nextID
 			return nil
 		}
-		if err := f.loadState(r, &state, includeNodes, writes); err != nil {
+		if err := safego.Call(func() error { return f.loadState(r, &state, includeNodes, writes) }); err != nil {
 			f.resetCache() // the cache may be partly updated
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/sys/safego"
 )
 
 // ChangeRollouts makes an operator's change to the rollouts the new target blueprint,
@@ -261,7 +262,7 @@ func (s *Service) startNextRollout(ctx context.Context, ref string) (in planner.
 	// The plan is the control plane's own work, so it must not be part of a dry run.
 	planCtx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	defer context.AfterFunc(ctx, cancel)()
+	defer safego.OnDone(ctx, cancel)()
 	var planErr error
 	for attempt := 0; ; attempt++ {
 		if in, _, err = s.ReadInput(ctx, false); err != nil {

@@ -12,13 +12,14 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/work"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/safego"
 )
 
 // withTimeToSave returns a context that ends five seconds after ctx. A result is then saved during a
 // shutdown too, and is not lost at other times only because the database is slow.
 func withTimeToSave(ctx context.Context) (context.Context, context.CancelFunc) {
 	saving, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	stop := context.AfterFunc(ctx, func() { time.AfterFunc(5*time.Second, cancel) })
+	stop := safego.OnDone(ctx, func() { safego.After(5*time.Second, cancel) })
 	return saving, func() {
 		stop()
 		cancel()
@@ -33,7 +34,7 @@ const lastReadingTimeout = 30 * time.Second
 func (s *Service) callDueBMCs(ctx context.Context) error {
 	leases, err := s.LeaseBMCs(ctx, s.Now(), s.MarkConnected)
 	for _, l := range leases {
-		s.Tasks.Go(func() { s.useBMCLease(ctx, l) })
+		s.Tasks.Spawn(func() { s.useBMCLease(ctx, l) })
 	}
 	return errors.Join(err, s.stopPollsInTheWay(ctx))
 }
@@ -44,18 +45,26 @@ type heldLease struct {
 	current BMCLease
 }
 
+// use calls f while nothing else uses or replaces the lease.
+func (h *heldLease) use(f func(*BMCLease) error) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return safego.Call(func() error { return f(&h.current) })
+}
+
 // renewBMCLease renews h until ctx ends. If it cannot, it calls onLost before the lease expires.
 func (s *Service) renewBMCLease(ctx context.Context, h *heldLease, onLost func()) {
 	const interval, safeTerm = BMCLeaseTerm / 4, BMCLeaseTerm * 3 / 4
-	expiry := time.AfterFunc(safeTerm, onLost)
+	expiry := safego.After(safeTerm, onLost)
 	defer expiry.Stop()
 	for ctxtime.Sleep(ctx, interval) == nil {
 		began := time.Now()
 		renewCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), interval)
-		h.mu.Lock()
-		renewed, held, err := s.RenewBMC(renewCtx, s.Now(), h.current)
-		h.current = renewed
-		h.mu.Unlock()
+		var held bool
+		err := h.use(func(l *BMCLease) (err error) {
+			*l, held, err = s.RenewBMC(renewCtx, s.Now(), *l)
+			return err
+		})
 		cancel()
 		if held {
 			expiry.Reset(safeTerm - time.Since(began))
@@ -73,8 +82,12 @@ func (s *Service) useBMCLease(ctx context.Context, l BMCLease) {
 		defer s.addPoll(l.ID, stop)()
 	}
 	var renewal sync.WaitGroup
-	renewal.Go(func() { s.renewBMCLease(callCtx, h, stop) })
-	seen, failure := s.callBMC(callCtx, l, h)
+	safego.Go(&renewal, func() { s.renewBMCLease(callCtx, h, stop) })
+	seen := PowerObservation{State: api.PowerUnknown, At: s.Now()}
+	failure := safego.Call(func() (err error) {
+		seen, err = s.callBMC(callCtx, l, h)
+		return err
+	})
 	interrupted := callCtx.Err() != nil
 	stop()
 	renewal.Wait()
@@ -162,9 +175,11 @@ func (s *Service) cyclePower(ctx context.Context, controller bmc.Controller, l B
 		if err := controller.SetPower(ctx, api.PowerOff); err != nil {
 			return fmt.Errorf("the cycle stopped before the machine was seen off, so check its power: %w", err)
 		}
-		h.mu.Lock()
-		proceed, err := s.SaveCycleOff(ctx, s.Now(), h.current, PowerObservation{State: api.PowerOff, At: s.Now()})
-		h.mu.Unlock()
+		var proceed bool
+		err := h.use(func(current *BMCLease) (err error) {
+			proceed, err = s.SaveCycleOff(ctx, s.Now(), *current, PowerObservation{State: api.PowerOff, At: s.Now()})
+			return err
+		})
 		if err != nil {
 			return fmt.Errorf("the machine was left off, because its state could not be saved: %w; run muster machine power on %s", err, l.MachineID())
 		} else if !proceed {

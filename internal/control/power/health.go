@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/condition"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -113,7 +114,7 @@ func (s *Service) checkDueBMCs(ctx context.Context) error {
 	checks, err := s.ClaimHealthChecks(ctx, s.Now(), min(maxChecksPerTick, maxRunningChecks-int(s.runningChecks.Load())))
 	for _, c := range checks {
 		s.runningChecks.Add(1)
-		s.Tasks.Go(func() {
+		s.Tasks.Spawn(func() {
 			defer s.runningChecks.Add(-1)
 			if err := s.runHealthCheck(ctx, c); err != nil && ctx.Err() == nil {
 				s.Log.Warn("cannot save what a BMC reported; it is read again later", "machine", c.ServerUUID, "error", err)
@@ -142,7 +143,14 @@ func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) (err error)
 	calls, stop := context.WithCancel(ctx)
 	defer stop()
 	defer s.addPoll(c.ID, stop)()
-	health, found := s.readHealth(calls, c)
+	var health bmc.Health
+	var found *bmc.Inventory
+	if panicked := safego.Call(func() error {
+		health, found = s.readHealth(calls, c)
+		return nil
+	}); panicked != nil {
+		health = bmc.Unchecked(c.logCursor, panicked.Error())
+	}
 	if calls.Err() != nil { // it gave way to an operation, which says nothing about the BMC
 		return nil
 	}

@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/bmc"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/safego"
 )
 
 // The replica that the operator's stream reaches holds the session with the BMC. Input can
@@ -46,7 +47,7 @@ func (op Operations) OpenSerialConsole(ctx context.Context, machine string, r ap
 	defer func() { op.CloseSerialSession(ctx, op.by, serial, err) }()
 	relay, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	slow := time.AfterFunc(serialOpenTimeout, func() {
+	slow := safego.After(serialOpenTimeout, func() {
 		stop(serialProblem(serial, errors.New("its BMC did not answer in time; check that IPMI over LAN is enabled")))
 	})
 	defer slow.Stop()
@@ -63,8 +64,10 @@ func (op Operations) OpenSerialConsole(ctx context.Context, machine string, r ap
 	}
 	output, keep := make(chan []byte), op.KeepSerialSession(serial.ID)
 	var work sync.WaitGroup
-	work.Go(func() { stop(serialProblem(serial, readSerialOutput(relay, console, output))) })
-	work.Go(func() { stop(op.relaySerialInput(relay, serial, keep, console)) })
+	safego.Go(&work, func() { stop(serialProblem(serial, readSerialOutput(relay, console, output))) })
+	safego.Go(&work, func() {
+		stop(safego.Call(func() error { return op.relaySerialInput(relay, serial, keep, console) }))
+	})
 	stop(sendSerialOutput(relay, serial.ID, output, f))
 	console.Close()
 	work.Wait()

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/sys/safego"
 )
 
 // postgresql creates login roles that are members of a group role. Its own credential
@@ -163,10 +164,12 @@ func disable(ctx context.Context, s server, r Role) (bool, error) {
 	}
 	defer second.Close(ctx)
 	altered := make(chan error, 1)
-	go func() {
-		_, err := s.Exec(ctx, "ALTER ROLE "+quote(r.Name)+" WITH NOLOGIN PASSWORD NULL")
-		altered <- err
-	}()
+	safego.Go(nil, func() {
+		altered <- safego.Call(func() error {
+			_, err := s.Exec(ctx, "ALTER ROLE "+quote(r.Name)+" WITH NOLOGIN PASSWORD NULL")
+			return err
+		})
+	})
 	for waiting := true; waiting; {
 		select {
 		case err = <-altered:

@@ -22,6 +22,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/egress"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -127,7 +128,7 @@ func inParallel(n int, f func(i int) error) error {
 	failures := make([]error, n)
 	var all sync.WaitGroup
 	for i := range n {
-		all.Go(func() { failures[i] = f(i) })
+		safego.Go(&all, func() { failures[i] = safego.Call(func() error { return f(i) }) })
 	}
 	all.Wait()
 	return errors.Join(failures...)

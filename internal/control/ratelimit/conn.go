@@ -181,17 +181,19 @@ func (lim *ConnLimiter) detach(c *conn) {
 
 // update calls change with the lock held, unless c is closed, and then enforces the budgets.
 func (c *conn) update(change func()) {
-	lim := c.limiter
-	lim.mu.Lock()
-	var victims []*conn
-	if c.owner != nil {
-		change()
-		victims = lim.recount(c)
-	}
-	lim.mu.Unlock()
-	for _, v := range victims {
+	for _, v := range c.findVictimsAfter(change) {
 		v.Close()
 	}
+}
+
+func (c *conn) findVictimsAfter(change func()) []*conn {
+	c.limiter.mu.Lock()
+	defer c.limiter.mu.Unlock()
+	if c.owner == nil {
+		return nil
+	}
+	change()
+	return c.limiter.recount(c)
 }
 
 // recount updates the cost of c, and detaches and returns the connections to evict.

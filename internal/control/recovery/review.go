@@ -11,6 +11,7 @@ import (
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
+	"muster.internal/internal/sys/safego"
 )
 
 func (s *Service) Recovery(ctx context.Context) (r api.Recovery, err error) {
@@ -94,7 +95,7 @@ func (op Operations) AcceptRollback(ctx context.Context, r api.AcceptRollbackReq
 	if !api.IsDryRun(ctx) {
 		pass, cancel := context.WithCancel(context.Background())
 		defer cancel()
-		defer context.AfterFunc(ctx, cancel)()
+		defer safego.OnDone(ctx, cancel)()
 		if err := op.planning.RunPlanner(pass); err != nil {
 			return err
 		}

@@ -42,7 +42,7 @@ func (s *Service) NewViewReader() *ViewReader { return &ViewReader{s: s} }
 // Read returns the records of all servers. It fills in the hardware, the installs, the booters
 // and the boot policy of f.
 func (v *ViewReader) Read(ctx context.Context, f *status.Fleet) (all status.Records, err error) {
-	err = v.s.Snapshot(ctx, "reading all machines", func(r *db.ReadTx) (err error) {
+	err = v.s.LongSnapshot(ctx, "reading all machines", func(r *db.ReadTx) (err error) {
 		if all, err = v.s.findAllRecords(r); err != nil {
 			return err
 		}

@@ -48,7 +48,7 @@ func (s *Service) CompareImages(ctx context.Context, images []api.Image, witness
 				}
 				updates, known := s.compared[key]
 				if !known {
-					list, err := db.Load(ctx, s.Read, "reading a package list", func(r *db.ReadTx) (api.PackageList, error) { return findList(r, key.list, "") })
+					list, err := s.loadList(ctx, key.list)
 					if err != nil {
 						return nil, err
 					}
@@ -68,6 +68,27 @@ func (s *Service) CompareImages(ctx context.Context, images []api.Image, witness
 	return results, nil
 }
 
+func (s *Service) loadList(ctx context.Context, digest string) (api.PackageList, error) {
+	stored, err := db.Load(ctx, s.Read, "reading a package list", func(r *db.ReadTx) (storedList, error) { return findList(r, digest) })
+	if err != nil {
+		return api.PackageList{}, err
+	}
+	return stored.decode("")
+}
+
+// withoutRepeats returns the first few items of each name. A node has a package once for each architecture,
+// but could list it thousands of times, and comparing versions is slow.
+func withoutRepeats[T any](items []T, name func(T) string) []T {
+	const maxRepeats = 4
+	seen := map[string]int{}
+	return slices.DeleteFunc(slices.Clone(items), func(item T) bool {
+		seen[name(item)]++
+		return seen[name(item)] > maxRepeats
+	})
+}
+
+func updateName(u api.PackageUpdate) string { return u.Name }
+
 // findNewer returns an update for each of an image's packages of which a node knows a newer version.
 func findNewer(versions map[string]string, node api.PackageList, kernel string) []api.PackageUpdate {
 	newer := updateSet{}
@@ -77,10 +98,10 @@ func findNewer(versions map[string]string, node api.PackageList, kernel string) 
 		}
 	}
 	consider(api.KernelPackage, kernel, false)
-	for _, p := range node.Packages {
+	for _, p := range withoutRepeats(node.Packages, func(p api.InstalledPackage) string { return p.Name }) {
 		consider(p.Name, p.Version, false)
 	}
-	for _, u := range node.Updates {
+	for _, u := range withoutRepeats(node.Updates, updateName) {
 		consider(u.Name, u.Version, lacksFix(versions, u))
 	}
 	return newer.sorted()
@@ -118,13 +139,14 @@ func markInsecure(t *store.Tx, s api.Software) error {
 	if err != nil {
 		return err
 	}
+	updates := withoutRepeats(s.Updates, updateName)
 	for _, image := range images {
 		if image.Build == nil || image.Build.OSVersion != s.OSVersion {
 			continue
 		}
 		names := insecure[image.Digest]
-		for _, u := range s.Updates {
-			if !slices.Contains(names, u.Name) && slices.ContainsFunc(image.Variants, func(v api.ImageVariant) bool { return lacksFix(v.Packages, u) }) {
+		for _, u := range updates {
+			if slices.ContainsFunc(image.Variants, func(v api.ImageVariant) bool { return lacksFix(v.Packages, u) }) && !slices.Contains(names, u.Name) {
 				names = append(names, u.Name)
 			}
 		}

@@ -59,27 +59,33 @@ func UseList(t *store.Tx, nodeID, digest string) error {
 	return err
 }
 
+// A storedList is a package list as the database has it. It can have megabytes, so it is decoded after the read.
+type storedList struct{ updates, packages string }
+
 // findList returns the list with an api.SoftwareSummary.ListDigest. It is empty if no node has it any longer.
-// With a name, it returns only that package, those built from that source, and their updates. It then decodes
-// nothing else, because a query may search thousands of lists.
-func findList(from db.Querier, digest, name string) (l api.PackageList, err error) {
-	var updates, packages string
-	if found, err := from.Get(getListQuery, []any{digest}, &updates, &packages); err != nil || !found {
-		return l, err
-	}
+func findList(from db.Querier, digest string) (l storedList, err error) {
+	_, err = from.Get(getListQuery, []any{digest}, &l.updates, &l.packages)
+	return l, err
+}
+
+// decode returns the whole list if name is empty. Otherwise it returns only that package, those built from
+// that source, and their updates. It then decodes as little as it can, because a query may search thousands of lists.
+func (stored storedList) decode(name string) (l api.PackageList, err error) {
+	// Each search for a name scans all updates, so a few cost as much as decoding them.
+	const maxSearches = 16
 	asName, asSource := name+"\t", "\t"+name+"\n"
-	hasUpdates := name == ""
-	for line := range strings.Lines(packages) {
+	mayHaveUpdates := name == ""
+	for line := range strings.Lines(stored.packages) {
 		if name != "" && !strings.HasPrefix(line, asName) && !strings.HasSuffix(line, asSource) {
 			continue
 		}
 		if f := strings.Split(strings.Clone(strings.TrimSuffix(line, "\n")), "\t"); len(f) == 5 {
 			l.Packages = append(l.Packages, api.InstalledPackage{Name: f[0], Arch: f[1], Version: f[2], SourceVersion: f[3], Source: f[4]})
-			hasUpdates = hasUpdates || strings.Contains(updates, `"`+f[0]+`"`)
+			mayHaveUpdates = mayHaveUpdates || len(l.Packages) > maxSearches || strings.Contains(stored.updates, `"`+f[0]+`"`)
 		}
 	}
-	if hasUpdates {
-		err = json.Unmarshal([]byte(updates), &l.Updates)
+	if mayHaveUpdates && stored.updates != "" {
+		err = json.Unmarshal([]byte(stored.updates), &l.Updates)
 	}
 	if name != "" {
 		l.Updates = updatesOf(l.Packages, l.Updates)

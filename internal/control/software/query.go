@@ -5,8 +5,8 @@ import (
 	"context"
 	"encoding/json"
 	"regexp"
-	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -35,59 +35,100 @@ func scanSoftware(scan func(...any) error) (s api.NodeSoftware, err error) {
 }
 
 func (s *Service) NodeSoftware(ctx context.Context, nodeID string) (api.NodeSoftware, error) {
-	return db.Load(ctx, s.Snapshot, "reading a node's software", func(r *db.ReadTx) (api.NodeSoftware, error) {
-		if _, err := store.FindNodeByID(r, nodeID); err != nil {
-			return api.NodeSoftware{}, err
-		}
-		found, err := db.Collect(r, nodeSoftwareQuery, []any{nodeID}, scanSoftware)
-		if err != nil || len(found) == 0 {
-			return api.NodeSoftware{}, err
-		}
-		found[0].PackageList, err = findList(r, found[0].ListDigest, "")
-		return found[0], err
-	})
+	n, list, err := s.readNode(ctx, nodeID)
+	if err != nil {
+		return n, err
+	}
+	n.PackageList, err = list.decode("")
+	return n, err
 }
 
-func (s *Service) FleetSoftware(ctx context.Context, f api.SoftwareFilter) (page api.Page[api.NodeSoftware], err error) {
-	if err := validate(f); err != nil {
-		return page, err
-	}
-	size := min(cmp.Or(max(f.Limit, 0), api.DefaultPageSize), api.MaxPageSize)
-	err = s.Snapshot(ctx, "listing the nodes' software", func(r *db.ReadTx) error {
-		page = api.Page[api.NodeSoftware]{Items: []api.NodeSoftware{}}
-		selected, err := store.SelectNodes(r, f.Selector)
+// readNode returns a node's summary, and the list that belongs to it.
+func (s *Service) readNode(ctx context.Context, nodeID string) (n api.NodeSoftware, list storedList, err error) {
+	err = s.Snapshot(ctx, "reading a node's software", func(r *db.ReadTx) error {
+		if _, err := store.FindNodeByID(r, nodeID); err != nil {
+			return err
+		}
+		found, err := db.Collect(r, nodeSoftwareQuery, []any{nodeID}, scanSoftware)
 		if err != nil {
 			return err
 		}
-		q, limit := packageQuery{from: r, filter: f, results: map[[2]string]api.PackageList{}}, db.LimitOfRead(r)
-		for after, batch := f.After, size+1; ; batch = api.MaxPageSize {
-			nodes, err := db.Collect(r, fleetSoftwareQuery, []any{after, batch}, scanSoftware)
-			if err != nil {
-				return err
+		if len(found) > 0 {
+			n = found[0]
+			list, err = findList(r, n.ListDigest)
+		}
+		return err
+	})
+	return n, list, err
+}
+
+// The budget of one request for the fleet's software.
+const (
+	SearchTime = 30 * time.Second
+	// PageBytes is the size of the packages and updates after which a page ends early.
+	PageBytes = 8 << 20
+)
+
+func (s *Service) FleetSoftware(ctx context.Context, f api.SoftwareFilter) (api.Page[api.NodeSoftware], error) {
+	if err := validate(f); err != nil {
+		return api.Page[api.NodeSoftware]{}, err
+	}
+	tooSlow := api.Problemf(api.CodeUnavailable, "searching the nodes' software took over %s and was stopped; search fewer nodes with a selector", SearchTime)
+	ctx, cancel := context.WithTimeoutCause(ctx, SearchTime, tooSlow)
+	defer cancel()
+	page, err := s.findPage(ctx, f)
+	if err != nil {
+		return page, cmp.Or(context.Cause(ctx), err)
+	}
+	return page, nil
+}
+
+// findPage holds a reader only while it copies a batch of summaries or one list.
+func (s *Service) findPage(ctx context.Context, f api.SoftwareFilter) (api.Page[api.NodeSoftware], error) {
+	page := api.Page[api.NodeSoftware]{Items: []api.NodeSoftware{}}
+	selected, err := db.Load(ctx, s.Snapshot, "selecting nodes", func(r *db.ReadTx) (map[string]bool, error) {
+		return store.SelectNodes(r, f.Selector)
+	})
+	if err != nil {
+		return page, err
+	}
+	size, bytes := min(cmp.Or(max(f.Limit, 0), api.DefaultPageSize), api.MaxPageSize), 0
+	q, limit := packageQuery{service: s, filter: f, results: map[[2]string]api.PackageList{}}, db.LimitOf(ctx)
+	for after, batch := f.After, size+1; ; batch = api.MaxPageSize {
+		nodes, err := db.Load(ctx, s.Read, "listing the nodes' software", func(r *db.ReadTx) ([]api.NodeSoftware, error) {
+			return db.Collect(r, fleetSoftwareQuery, []any{after, batch}, scanSoftware)
+		})
+		if err != nil {
+			return page, err
+		}
+		for _, n := range nodes {
+			after = n.NodeID
+			if !limit.Allows(n.NodeID) || selected != nil && !selected[n.NodeID] {
+				continue
 			}
-			for _, n := range nodes {
-				if after = n.NodeID; !limit.Allows(n.NodeID) || selected != nil && !selected[n.NodeID] {
+			if f.Package != "" && n.PackageCount > 0 {
+				if n, err = q.search(ctx, n); err != nil {
+					return page, err
+				}
+				if len(n.Packages) == 0 {
 					continue
 				}
-				if f.Package != "" && n.PackageCount > 0 {
-					if n.PackageList, err = q.search(n.SoftwareSummary); err != nil {
-						return err
-					} else if len(n.Packages) == 0 {
-						continue
-					}
-				}
-				if len(page.Items) == size {
-					page.Next = page.Items[size-1].NodeID
-					return nil
-				}
-				page.Items = append(page.Items, n)
 			}
-			if len(nodes) < batch {
-				return nil
+			if len(page.Items) == size || bytes >= PageBytes {
+				page.Next = page.Items[len(page.Items)-1].NodeID
+				return page, nil
 			}
+			page.Items, bytes = append(page.Items, n), bytes+encodedSize(n.PackageList)
 		}
-	})
-	return page, err
+		if len(nodes) < batch {
+			return page, nil
+		}
+	}
+}
+
+func encodedSize(l api.PackageList) int {
+	encoded, _ := json.Marshal(l) // strings and booleans always encode
+	return len(encoded)
 }
 
 func validate(f api.SoftwareFilter) error {
@@ -108,23 +149,43 @@ func validate(f api.SoftwareFilter) error {
 
 // A packageQuery searches each list once.
 type packageQuery struct {
-	from    db.Querier
+	service *Service
 	filter  api.SoftwareFilter
 	results map[[2]string]api.PackageList // by digest and package manager
 }
 
-func (q packageQuery) search(s api.SoftwareSummary) (api.PackageList, error) {
-	key := [2]string{s.ListDigest, s.Manager}
-	if l, known := q.results[key]; known {
-		return l, nil
+// search returns n with the packages that match.
+func (q packageQuery) search(ctx context.Context, n api.NodeSoftware) (api.NodeSoftware, error) {
+	if l, known := q.results[[2]string{n.ListDigest, n.Manager}]; known {
+		n.PackageList = l
+		return n, nil
 	}
-	l, err := findList(q.from, s.ListDigest, q.filter.Package)
+	// The summary is read again, because the node may have replaced its list meanwhile.
+	n, stored, err := q.service.readNode(ctx, n.NodeID)
+	if api.IsCode(err, api.CodeNotFound) {
+		return n, nil // the node was deleted meanwhile
+	}
+	if err != nil {
+		return n, err
+	}
+	l, err := stored.decode(q.filter.Package)
+	if err != nil {
+		return n, err
+	}
 	if q.filter.Below != "" {
-		l.Packages = slices.DeleteFunc(l.Packages, func(p api.InstalledPackage) bool { return !isBelow(s.Manager, p, q.filter) })
-		l.Updates = updatesOf(l.Packages, l.Updates)
+		var below []api.InstalledPackage
+		for _, p := range l.Packages {
+			if err := ctx.Err(); err != nil {
+				return n, err
+			}
+			if isBelow(n.Manager, p, q.filter) {
+				below = append(below, p)
+			}
+		}
+		l = api.PackageList{Packages: below, Updates: updatesOf(below, l.Updates)}
 	}
-	q.results[key] = l
-	return l, err
+	n.PackageList, q.results[[2]string{n.ListDigest, n.Manager}] = l, l
+	return n, nil
 }
 
 // rebuildSuffix ends the version of a Debian package that was rebuilt from the same source.

@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/status"
 	"muster.internal/internal/sys/ctxtime"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -249,14 +250,18 @@ func (s *statusCache) keepWarm() {
 	s.usedAt = time.Now()
 	if !s.Refreshing && s.ctx.Err() == nil {
 		s.Refreshing = true
-		s.work.Go(s.refreshWhileUsed)
+		safego.Go(&s.work, s.refreshWhileUsed)
 	}
 }
 
 func (s *statusCache) refreshWhileUsed() {
 	for s.stillUsed() {
 		ctxtime.Sleep(s.ctx, min(max(minStatusPause, statusPauseFactor*s.latest.Load().took), maxStatusPause))
-		if _, err := s.refresh(s.ctx); err != nil && s.ctx.Err() == nil {
+		err := safego.Call(func() error {
+			_, err := s.refresh(s.ctx)
+			return err
+		})
+		if err != nil && s.ctx.Err() == nil {
 			s.service.Log.Warn("cannot refresh the fleet status; will retry", "error", err)
 		}
 	}

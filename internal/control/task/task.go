@@ -10,7 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/sys/metrics"
+	"muster.internal/internal/sys/safego"
 )
 
 // Tick is the interval of work that should follow its cause at once.
@@ -19,8 +21,9 @@ const Tick = time.Second
 // relogAfter is how long a failure that repeats is not logged again.
 const relogAfter = 10 * time.Minute
 
-// A Task is work that is repeated while the control plane serves. Its runs never overlap. It does not
-// run in recovery mode, when the database may lack revocations, unless it sets DuringRecovery.
+// A Task is work that is repeated while the control plane serves. Its runs never overlap, and a panic fails
+// only one of them. It does not run in recovery mode, when the database may lack revocations,
+// unless it sets DuringRecovery.
 type Task struct {
 	Name    string // the label of its metrics
 	Run     func(context.Context) error
@@ -62,12 +65,12 @@ func (s *Scheduler) Add(t Task) { s.tasks = append(s.tasks, &state{Task: t}) }
 // Start runs the tasks until ctx ends.
 func (s *Scheduler) Start(ctx context.Context) {
 	for _, t := range s.tasks {
-		s.Go(func() { s.repeat(ctx, t) })
+		s.Spawn(func() { s.repeat(ctx, t) })
 	}
 }
 
-// Go calls f in a goroutine that may outlast the run that starts it, and that Wait waits for.
-func (s *Scheduler) Go(f func()) { s.running.Go(f) }
+// Spawn calls f in a goroutine that may outlast the run that starts it, and that Wait waits for.
+func (s *Scheduler) Spawn(f func()) { safego.Go(&s.running, f) }
 
 // Wait waits for the tasks to stop, after the context of Start has ended.
 func (s *Scheduler) Wait() { s.running.Wait() }
@@ -84,11 +87,21 @@ func (s *Scheduler) repeat(ctx context.Context, t *state) {
 			}
 		}
 	}
-	if !t.AtStart {
-		wait(ctx)
+	pause := func() {
+		panicked := safego.Call(func() error {
+			wait(ctx)
+			return nil
+		})
+		if panicked != nil {
+			ctxtime.Sleep(ctx, Tick)
+		}
 	}
-	for ; ctx.Err() == nil; wait(ctx) {
-		if err := s.runOnce(ctx, t); err != nil && ctx.Err() == nil {
+	if !t.AtStart {
+		pause()
+	}
+	for ; ctx.Err() == nil; pause() {
+		err := safego.Call(func() error { return s.runOnce(ctx, t) })
+		if err != nil && ctx.Err() == nil {
 			s.recordFailure(t, err)
 		}
 	}
@@ -148,7 +161,7 @@ func PerKey[K comparable, W any](
 			}
 			done := new(atomic.Bool)
 			workers[key] = done
-			s.Go(func() {
+			s.Spawn(func() {
 				defer done.Store(true)
 				work(ctx, key, w)
 			})

@@ -132,3 +132,17 @@ func TestEachKeyHasOneWorker(t *testing.T) {
 		}
 	})
 }
+
+func TestPanicFailsOnlyOneRun(t *testing.T) {
+	testbed.Synctest(t, func(t *testing.T) {
+		var failures atomic.Int64
+		start(t, NewScheduler(neverRecovering, slog.New(slog.DiscardHandler)), Task{
+			Name: "faulty", Wait: func(context.Context) { panic("on purpose") },
+			Run: func(context.Context) error { panic("on purpose") }, OnFailure: func() { failures.Add(1) },
+		})
+		advance(3*Tick + Tick/2)
+		if failures.Load() != 3 {
+			t.Errorf("%d runs failed, want 3", failures.Load())
+		}
+	})
+}

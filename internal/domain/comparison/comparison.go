@@ -180,8 +180,9 @@ func (r *result) find(odd map[*Set][]*entry) {
 	})
 	listed = slices.CompactFunc(listed, func(a, b finding) bool { return a.name == b.name })
 	r.findings = r.findings[:parts+len(listed)]
+	const maxCauses = 64 // each is tried for thousands of listed values
 	for i := range listed {
-		if k := slices.IndexFunc(r.findings[:parts], listed[i].mayFollowFrom); k >= 0 {
+		if k := slices.IndexFunc(r.findings[:min(parts, maxCauses)], listed[i].mayFollowFrom); k >= 0 {
 			listed[i].followsFrom = r.findings[k].name
 		}
 	}
@@ -221,47 +222,70 @@ func (f *Fleet) sortedModels() []*model {
 	return slices.SortedFunc(maps.Values(f.models), func(a, b *model) int { return cmp.Compare(a.name, b.name) })
 }
 
-// An Allowance bounds the memory and time that machines which await approval can add to a comparison, because
-// anyone on the boot network can invent thousands of them, with thousands of values each. Nodes need none.
+// An Allowance bounds the memory and time of a comparison. Anyone on the boot network can invent thousands of
+// machines that await approval, with thousands of values each, and a compromised node can report as many.
+// The two have separate accounts, so that strangers never keep a node from being compared.
 type Allowance struct {
-	spent int
-	seen  map[*Set]bool
+	waiting, nodes int // what each kind has spent
+	seen           map[*Set]bool
 }
 
 const (
-	// maxSpent suffices for 2,000 machines with 500 settings each. It bounds the memory to about 50 MB.
+	// maxSpent suffices for 2,000 waiting machines with 500 settings each. It bounds the memory to about 50 MB.
 	maxSpent = 1 << 20
+	// Nodes pay only for what exceeds freeForNode, and not for shared sets. So those that report
+	// too much cannot crowd out the others. maxSpentByNodes suffices for 400 different lists of settings.
+	freeForNode     = 8 << 10
+	maxSpentByNodes = 8 << 20
 	// newValueCost is for a value that needs a tally of its own. That of a shared set costs 1.
 	newValueCost = 32
 )
 
-var leftOut = &Set{unchecked: "the machines that await approval report too much to compare them all"}
+var (
+	leftOut     = &Set{unchecked: "the machines that await approval report too much to compare them all"}
+	nodeLeftOut = &Set{unchecked: "it is among the nodes that report too much to compare them all"}
+)
 
 // Admits reports whether more may be read about m. If not, it makes m unchecked.
 func (a *Allowance) Admits(m *Machine) bool {
-	if !m.IsNode && (a.spent >= maxSpent || m.Parts == leftOut) {
+	if !m.IsNode && a.waiting >= maxSpent {
 		m.Parts, m.Lists = leftOut, nil
+	}
+	return m.Parts != leftOut && m.Parts != nodeLeftOut
+}
+
+// SpendOnText pays for the text of m's own values, and reports whether it may be kept. If not, it makes m unchecked.
+func (a *Allowance) SpendOnText(m *Machine, text string) bool { return a.spend(m, len(text)) }
+
+// SpendOnSet is like SpendOnText, for a set that m has.
+func (a *Allowance) SpendOnSet(m *Machine, s *Set) bool {
+	cost := 0
+	if !m.IsNode {
+		cost = len(s.entries)
+	}
+	if !a.seen[s] {
+		cost += newValueCost * len(s.entries)
+	}
+	if !a.spend(m, cost) {
 		return false
 	}
+	if a.seen == nil {
+		a.seen = map[*Set]bool{}
+	}
+	a.seen[s] = true
 	return true
 }
 
-// SpendOnText records that some bytes of m's own values were read.
-func (a *Allowance) SpendOnText(m *Machine, text string) {
+func (a *Allowance) spend(m *Machine, cost int) bool {
 	if !m.IsNode {
-		a.spent += len(text)
+		a.waiting += cost
+		return true
 	}
-}
-
-// SpendOnSet records that m has s.
-func (a *Allowance) SpendOnSet(m *Machine, s *Set) {
-	if m.IsNode {
-		return
+	excess := max(cost-freeForNode, 0)
+	if a.nodes+excess > maxSpentByNodes {
+		m.Parts, m.Lists = nodeLeftOut, nil
+		return false
 	}
-	if a.spent += len(s.entries); !a.seen[s] {
-		if a.seen == nil {
-			a.seen = map[*Set]bool{}
-		}
-		a.spent, a.seen[s] = a.spent+newValueCost*len(s.entries), true
-	}
+	a.nodes += excess
+	return true
 }

@@ -347,3 +347,20 @@ func readRecordedSettings(t *testing.T, file string) map[string]map[string]strin
 	}
 	return all
 }
+
+func TestNodesThatReportTooMuchCrowdOutNoOthers(t *testing.T) {
+	var a comparison.Allowance
+	huge, admitted := strings.Repeat("a", 1<<20), 0
+	for range 100 {
+		m := &comparison.Machine{IsNode: true}
+		if a.SpendOnText(m, huge) {
+			admitted++
+		} else if a.Admits(m) {
+			t.Fatal("a node that was left out is read further")
+		}
+	}
+	ordinary := comparison.Describe(inventoryOf(1, nil), api.SourceHost)
+	if admitted != 8 || !a.SpendOnSet(&comparison.Machine{IsNode: true}, ordinary) || !a.Admits(&comparison.Machine{}) {
+		t.Errorf("%d huge reports were admitted, or another machine was not", admitted)
+	}
+}

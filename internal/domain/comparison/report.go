@@ -20,7 +20,11 @@ func shortList(items []string) string {
 }
 
 func without(all, except []string) []string {
-	return slices.DeleteFunc(slices.Clone(all), func(s string) bool { return slices.Contains(except, s) })
+	excepted := make(map[string]bool, len(except))
+	for _, s := range except {
+		excepted[s] = true
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(s string) bool { return excepted[s] })
 }
 
 func orEmpty(value string) string { return cmp.Or(value, "(empty)") }

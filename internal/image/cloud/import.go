@@ -46,9 +46,9 @@ func Import(ctx context.Context, s Source) (api.Image, error) {
 }
 
 func (s Source) importImage(ctx context.Context) (i api.Image, err error) {
-	i = api.Image{Name: cmp.Or(s.Name, defaultName(s.From)), Kind: api.CloudImage}
-	if !api.ValidStamp(i.Name) {
-		return i, fmt.Errorf("%.80q is not an image name; use --name with at most 64 letters, digits, dots, hyphens and underscores", i.Name)
+	s.Name = cmp.Or(s.Name, defaultName(s.From))
+	if !api.ValidStamp(s.Name) {
+		return i, fmt.Errorf("%.80q is not an image name; use --name with at most 64 letters, digits, dots, hyphens and underscores", s.Name)
 	}
 	if image.IsDir(s.Out) {
 		return i, fmt.Errorf("%s already contains an image; choose another directory", s.Out)
@@ -58,10 +58,51 @@ func (s Source) importImage(ctx context.Context) (i api.Image, err error) {
 		return i, err
 	}
 	defer release()
+	if _, err := os.Stat(s.Out); err != nil {
+		defer os.Remove(s.Out) // succeeds only if the import has failed and left it empty
+	}
+	if err := os.MkdirAll(s.Out, 0o755); err != nil {
+		return i, err
+	}
+	scratch, err := os.MkdirTemp(s.Out, "partial-")
+	if err != nil {
+		return i, err
+	}
+	defer os.RemoveAll(scratch)
+	c := &conversion{Source: Source{From: sharedPath(file.Name()), Out: s.Out, Name: s.Name, Arch: s.Arch}, Size: size, Scratch: scratch}
+	if _, err := (job{Disk: c}).run(ctx, TimeLimit, s.Progress); err != nil {
+		return i, err
+	}
+	i, _, err = image.ReadDir(s.Out)
+	return i, err
+}
+
+// A conversion is the part of an import that the second process does. From is a local file.
+type conversion struct {
+	Source
+	Size int64 // of the file
+	// Scratch is the directory for temporary files. It is beside the result, where the console watches
+	// the free space. The first process removes it, because the second may be killed.
+	Scratch string
+}
+
+// run writes the image directory.
+func (s conversion) run(ctx context.Context) error {
+	file, err := os.Open(s.From)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	_, err = s.convert(ctx, file, s.Size)
+	return err
+}
+
+func (s conversion) convert(ctx context.Context, file *os.File, size int64) (api.Image, error) {
+	i := api.Image{Name: s.Name, Kind: api.CloudImage}
 	if unpacked, err := s.unpack(ctx, file, size); err != nil {
 		return i, err
 	} else if unpacked != nil {
-		defer unpacked.remove()
+		defer unpacked.Close()
 		file, size = unpacked.File, unpacked.size
 	}
 	disk, err := openVirtualDisk(file, size)
@@ -114,16 +155,15 @@ func chooseArch(chosen string, found []string) (string, error) {
 }
 
 // compress stores a disk as a blob in the output directory, and sets raw.Digest.
-func (s Source) compress(ctx context.Context, disk *io.SectionReader, raw *api.DiskImage) (f api.ImageFile, err error) {
+func (s conversion) compress(ctx context.Context, disk *io.SectionReader, raw *api.DiskImage) (f api.ImageFile, err error) {
 	blobs, err := image.OpenBlobs(filepath.Join(s.Out, image.BlobsName))
 	if err != nil {
 		return f, err
 	}
-	tmp, err := os.CreateTemp(s.Out, "partial-")
+	tmp, err := os.CreateTemp(s.Scratch, "partial-")
 	if err != nil {
 		return f, err
 	}
-	defer os.Remove(tmp.Name()) // no-op after a successful rename
 	defer tmp.Close()
 	rawHash, fileHash := sha256.New(), sha256.New()
 	// The window bounds the memory that a machine needs to decompress.

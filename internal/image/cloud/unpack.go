@@ -18,8 +18,8 @@ import (
 func isTar(head []byte) bool { return len(head) >= 262 && string(head[257:262]) == "ustar" }
 
 // unpack returns a temporary file with the disk that file holds in compressed form or as the first entry of
-// a tar archive. The caller removes it. It returns nil if there is nothing to unpack.
-func (s Source) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sparseFile, err error) {
+// a tar archive. The caller closes it. It returns nil if there is nothing to unpack.
+func (s conversion) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sparseFile, err error) {
 	source := io.NewSectionReader(file, 0, size)
 	r := bufio.NewReaderSize(source, 1<<20)
 	head, _ := r.Peek(sectorSize) // openVirtualDisk explains a short file
@@ -48,11 +48,7 @@ func (s Source) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sp
 		}
 		content = archive
 	}
-	// Beside the result, where the console watches the free space.
-	if err := os.MkdirAll(s.Out, 0o755); err != nil {
-		return nil, err
-	}
-	f, err := os.CreateTemp(s.Out, "unpacked-")
+	f, err := os.CreateTemp(s.Scratch, "unpacked-")
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +66,7 @@ func (s Source) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sp
 		err = f.Truncate(out.size)
 	}
 	if err != nil {
-		out.remove()
+		out.Close()
 		return nil, err
 	}
 	return out, nil
@@ -95,9 +91,4 @@ func (f *sparseFile) Write(p []byte) (int, error) {
 		f.size += int64(len(block))
 	}
 	return len(p), nil
-}
-
-func (f *sparseFile) remove() {
-	f.Close()
-	os.Remove(f.Name())
 }

@@ -1,8 +1,7 @@
 // Package rootfs describes the operating system in a disk image, without mounting it.
 //
-// An image is untrusted, and a damaged file system can make its reader loop, recurse or allocate without
-// bounds. The readers therefore run in a second process of the calling program, which gets the image's
-// bytes through a pipe. Importing this package is all that a program needs for that.
+// The readers run in a process of their own (see package limited), which gets the image's bytes through a
+// pipe. If they fail, the image can therefore still be imported, with its system unchecked.
 package rootfs
 
 import (
@@ -14,14 +13,11 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
-	"runtime"
-	"runtime/debug"
-	"runtime/metrics"
 	"strconv"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/image/limited"
 )
 
 const (
@@ -32,7 +28,6 @@ const (
 	resultFollows = -1
 
 	timeLimit   = 5 * time.Minute
-	memoryLimit = 512 << 20
 	resultLimit = 512 << 10
 )
 
@@ -41,24 +36,13 @@ func init() {
 	if err != nil {
 		return
 	}
-	debug.SetMaxStack(32 << 20)
-	debug.SetMemoryLimit(memoryLimit / 2)
-	go exitWhenTooLarge()
+	limited.Enter(2 * timeLimit) // the parent normally ends it first, and can then say why
 	system := describe(io.NewSectionReader(pipedDisk{}, 0, size))
 	if binary.Write(os.Stdout, binary.BigEndian, int64(resultFollows)) != nil ||
 		json.NewEncoder(os.Stdout).Encode(system) != nil {
 		os.Exit(1)
 	}
 	os.Exit(0)
-}
-
-func exitWhenTooLarge() {
-	heap := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}}
-	for range time.Tick(10 * time.Millisecond) {
-		if metrics.Read(heap); heap[0].Value.Uint64() > memoryLimit {
-			os.Exit(1)
-		}
-	}
 }
 
 // A pipedDisk asks the parent process for blocks, and keeps the recent ones.
@@ -89,13 +73,13 @@ func (d pipedDisk) ReadAt(p []byte, offset int64) (done int, err error) {
 // Describe returns what it can find out about the system on a disk, and lists the rest as unchecked.
 // It fails only if ctx ends.
 func Describe(ctx context.Context, disk *io.SectionReader) (*api.ImageSystem, error) {
-	limited, cancel := context.WithTimeout(ctx, timeLimit)
+	reading, cancel := context.WithTimeout(ctx, timeLimit)
 	defer cancel()
-	system, err := runReader(limited, disk)
+	system, err := runReader(reading, disk)
 	switch {
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
-	case err != nil && limited.Err() != nil:
+	case err != nil && reading.Err() != nil:
 		return unreadable(fmt.Errorf("reading its file systems took over %v", timeLimit)), nil
 	case err != nil:
 		return unreadable(err), nil
@@ -104,14 +88,10 @@ func Describe(ctx context.Context, disk *io.SectionReader) (*api.ImageSystem, er
 }
 
 func runReader(ctx context.Context, disk *io.SectionReader) (system *api.ImageSystem, err error) {
-	program := "/proc/self/exe" // unlike the program's path, it survives an upgrade
-	if runtime.GOOS != "linux" {
-		if program, err = os.Executable(); err != nil {
-			return nil, err
-		}
+	c, err := limited.Command(ctx, sizeVariable, strconv.FormatInt(disk.Size(), 10))
+	if err != nil {
+		return nil, err
 	}
-	c := exec.CommandContext(ctx, program)
-	c.Env = []string{sizeVariable + "=" + strconv.FormatInt(disk.Size(), 10)}
 	blocks, inErr := c.StdinPipe()
 	out, outErr := c.StdoutPipe()
 	if err = errors.Join(inErr, outErr); err == nil {

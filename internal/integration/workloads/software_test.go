@@ -2,6 +2,7 @@ package workloads_test
 
 import (
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +12,7 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/software"
 )
 
 // withLibrary returns the report of a node that has a version of libssl3.
@@ -74,6 +76,28 @@ func TestSoftwareQueryComparesTheVersionOfTheSource(t *testing.T) {
 			if len(page.Items) != want {
 				t.Errorf("%s: got %d nodes, want %d", query, len(page.Items), want)
 			}
+		}
+	})
+}
+
+func TestHugeListsEndAPageEarly(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		huge, long := withLibrary("1"), strings.Repeat("a", 400)
+		huge.Packages = nil
+		for i := range software.PageBytes / (4 * len(long)) {
+			huge.Packages = append(huge.Packages, api.InstalledPackage{Name: fmt.Sprint(long, i), Arch: long, Version: long, SourceVersion: long, Source: "openssl"})
+		}
+		huge.Updates = []api.PackageUpdate{{Name: huge.Packages[len(huge.Packages)-1].Name, Version: "2"}, {Name: "other", Version: "2"}}
+		huge.Summarize()
+		nodes := TwoNodes(t, s)
+		Must[api.SoftwareReceipt](t)(s.At(StartTime, api.Caller{NodeID: nodes[0]}).LinkSoftware(t.Context(), huge))
+		Must[api.SoftwareReceipt](t)(s.At(StartTime, api.Caller{NodeID: nodes[1]}).LinkSoftware(t.Context(), api.Software{SoftwareSummary: huge.SoftwareSummary}))
+		page := Must[api.Page[api.NodeSoftware]](t)(s.Software.FleetSoftware(t.Context(), api.SoftwareFilter{Package: "openssl"}))
+		if len(page.Items) != 1 || page.Next != page.Items[0].NodeID {
+			t.Fatalf("got %d nodes and the cursor %q", len(page.Items), page.Next)
+		}
+		if got := page.Items[0]; len(got.Packages) != len(huge.Packages) || len(got.Updates) != 1 {
+			t.Errorf("got %d packages and %d updates", len(got.Packages), len(got.Updates))
 		}
 	})
 }

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -66,7 +68,7 @@ func (l *Limiter) startInterval(kind string, muted map[string]int) *kindState {
 	}
 	k := &kindState{subjects: map[string]int{}, muted: muted}
 	l.kinds[kind] = k
-	time.AfterFunc(Interval, func() {
+	safego.After(Interval, func() {
 		l.mu.Lock()
 		omitted, summarize := k.omitted, k.summarize
 		if delete(l.kinds, kind); omitted > 0 {

@@ -11,6 +11,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"muster.internal/internal/sys/safego"
 )
 
 // NewRegistry returns a registry with the Go runtime and process metrics, and the
@@ -78,8 +80,8 @@ type Collector func(Scrape)
 // Describe implements prometheus.Collector.
 func (Collector) Describe(chan<- *prometheus.Desc) {}
 
-// Collect implements prometheus.Collector.
-func (c Collector) Collect(out chan<- prometheus.Metric) { c(out) }
+// Collect implements prometheus.Collector. The registry calls it in a goroutine of its own.
+func (c Collector) Collect(out chan<- prometheus.Metric) { safego.Do(func() { c(out) }) }
 
 // AddCounts adds a sample for each state in counts, and a zero for each of the other
 // states, so that a series does not vanish with its last object.

@@ -1,0 +1,125 @@
+// Package safego starts goroutines whose panics do not end the process. A panic is logged with its stack,
+// and counted for muster doctor. architecture_test.go makes sure that musterd starts goroutines in no other way.
+//
+// Only deferred calls run after a panic, so code must release its locks and leases with defer.
+package safego
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path"
+	"runtime"
+	"runtime/debug"
+	"strings"
+	"sync"
+	"time"
+)
+
+// Go calls f in a new goroutine, for which group waits unless it is nil.
+func Go(group *sync.WaitGroup, f func()) {
+	if group == nil {
+		go guarded(f)()
+		return
+	}
+	group.Go(guarded(f))
+}
+
+// After is time.AfterFunc, with the protection of Go.
+func After(d time.Duration, f func()) *time.Timer { return time.AfterFunc(d, guarded(f)) }
+
+// OnDone is context.AfterFunc, with the protection of Go.
+func OnDone(ctx context.Context, f func()) (stop func() bool) {
+	return context.AfterFunc(ctx, guarded(f))
+}
+
+// Do calls f, and returns even if f panics. It is for a step of a loop that must go on.
+func Do(f func()) {
+	_ = Call(func() error { // Call has reported the panic
+		f()
+		return nil
+	})
+}
+
+func guarded(f func()) func() { return func() { Do(f) } }
+
+// Call returns the error of f. If f panics, that is an error which names the function and omits the
+// panic's value, because the value may hold a secret.
+func Call(f func() error) (err error) {
+	defer func() {
+		value := recover()
+		if value == nil {
+			return
+		}
+		function := Record()
+		if isDueForLog(function) {
+			log.Error("recovered from a panic", "function", function, "panic", value, "stack", string(debug.Stack()))
+		}
+		err = fmt.Errorf("internal error in %s; see the musterd log for the stack trace", function)
+	}()
+	return f()
+}
+
+// Panics describes the panics from which this process has recovered.
+type Panics struct {
+	Count    int
+	Function string // of the latest one
+	At       time.Time
+}
+
+// logInterval keeps a task that panics on every run from flooding the log.
+const logInterval = 10 * time.Minute
+
+var (
+	log = slog.New(slog.NewTextHandler(os.Stderr, nil))
+
+	mu       sync.Mutex
+	panics   Panics
+	loggedAt = map[string]time.Time{} // by function
+)
+
+// Recovered returns the panics so far.
+func Recovered() Panics {
+	mu.Lock()
+	defer mu.Unlock()
+	return panics
+}
+
+// Record counts a panic, and returns the name of the function that panicked. Only a deferred
+// function that has called recover itself needs it.
+func Record() (function string) {
+	function = findPanickingFunction()
+	mu.Lock()
+	defer mu.Unlock()
+	panics = Panics{Count: panics.Count + 1, Function: function, At: time.Now()}
+	return function
+}
+
+func isDueForLog(function string) bool {
+	mu.Lock()
+	defer mu.Unlock()
+	if last, found := loggedAt[function]; found && time.Since(last) < logInterval {
+		return false
+	}
+	loggedAt[function] = time.Now()
+	return true
+}
+
+// findPanickingFunction returns the first function outside the runtime that precedes the panic on the stack.
+func findPanickingFunction() string {
+	callers := make([]uintptr, 32)
+	frames := runtime.CallersFrames(callers[:runtime.Callers(0, callers)])
+	belowPanic := false
+	for {
+		frame, more := frames.Next()
+		inRuntime := strings.HasPrefix(frame.Function, "runtime.") || strings.HasPrefix(frame.Function, "internal/runtime/")
+		if belowPanic && !inRuntime {
+			return path.Base(frame.Function)
+		}
+		if !more {
+			return "an unknown function"
+		}
+		belowPanic = belowPanic || frame.Function == "runtime.gopanic"
+	}
+}
