@@ -43,7 +43,7 @@ type PlacementStatus struct {
 // A ModuleStatus counts the placements of a module.
 type ModuleStatus struct {
 	Desired int `json:"desired"` // placements that its rule asks for, less the guests that operators have stopped
-	Updated int `json:"updated"` // placements whose agents have applied the desired version
+	Updated int `json:"updated"` // placements that have the desired version, and were verified with it
 	Healthy int `json:"healthy"` // healthy placements of any version
 	Minimum int `json:"minimum"`
 	// Returning counts the placements that have yet to report, or to start, after a restart of their node or of musterd.

@@ -141,10 +141,10 @@ type Rollout struct {
 	// IgnoresWindows is an operator's override of the maintenance windows alone.
 	IgnoresWindows bool `json:"ignores_windows,omitempty"`
 
-	// Total is the number of placements or nodes to change. Updated of them have been
-	// changed, and Verified of those have stayed healthy for the minimum time.
+	// Total is the number of placements or nodes to change. The change has begun on Started of them, and may
+	// have failed. Only the Verified ones count as updated: they have it, and stayed healthy for the minimum time.
 	Total    int `json:"total"`
-	Updated  int `json:"updated"`
+	Started  int `json:"started"`
 	Verified int `json:"verified"`
 	// Deferred lists the IDs of nodes that were skipped because they are disconnected
 	// or drained.

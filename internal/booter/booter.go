@@ -83,6 +83,7 @@ type Booter struct {
 	site          boot.Site // at the first address; each machine is told its own with At
 	dir           *Directory
 	stage         *imageStager
+	grub          grubConns
 	loaders       *loaders
 	sightings     *sightings
 	secrets       secretNonces

@@ -67,6 +67,7 @@ func (q *fileRequest) decide(want boot.Stage) (boot.Decision, *api.BootRecord) {
 // decideLoader decides a request for a loader file. The content is empty if the loader is
 // missing.
 func (q *fileRequest) decideLoader(file string) ([]byte, boot.Decision) {
+	q.endPreviousBoot()
 	d, _ := q.decide(boot.Loader)
 	d.Loader = file
 	content := q.b.loaders.get(file)

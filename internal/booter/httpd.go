@@ -48,7 +48,12 @@ func (b *Booter) serveHTTP(ctx context.Context) error {
 // runHTTPServer serves h on l until ctx is canceled.
 func (b *Booter) runHTTPServer(ctx context.Context, l *connLimit, h http.Handler) error {
 	s := &http.Server{Handler: h, ReadHeaderTimeout: httpHeaderTime, IdleTimeout: httpIdleTime,
-		MaxHeaderBytes: httpHeaderSize, DisableGeneralOptionsHandler: true, ConnState: l.onConnState,
+		MaxHeaderBytes: httpHeaderSize, DisableGeneralOptionsHandler: true,
+		ConnContext: func(ctx context.Context, c net.Conn) context.Context { return context.WithValue(ctx, connKey{}, c) },
+		ConnState: func(c net.Conn, state http.ConnState) {
+			b.grub.onConnState(c, state)
+			l.onConnState(c, state)
+		},
 		ErrorLog: slog.NewLogLogger(b.log.Handler(), slog.LevelDebug)}
 	done := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
@@ -75,6 +80,7 @@ func (b *Booter) runHTTPServer(ctx context.Context, l *connLimit, h http.Handler
 // so that files are sent with sendfile.
 func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace))
+	b.grub.noteRequest(r)
 	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
 	if reads && r.URL.Path == "/healthz" {
 		writeText(w, r, []byte("ok\n"))

@@ -73,6 +73,7 @@ and cannot be verified.`,
   muster audit verify --file audit.jsonl --public-key audit.pub --checkpoint checkpoint-2026-11.txt
   cat audit.jsonl new.jsonl | muster audit verify --file - --public-key audit.pub`,
 		RunE: func(c *cobra.Command, _ []string) error {
+			defer a.BeginStage("verifying the audit log")()
 			switch {
 			case file == "" && (known.Head != "" || known.After != 0):
 				return cmdutil.Usagef("--head and --after require --file")

@@ -217,6 +217,7 @@ func loginWithSSO(ctx context.Context, a *cmdutil.App, f api.SSOService) (api.To
 		return api.Token{}, err
 	}
 	fmt.Fprintf(a.Stderr, "Open this page in a browser, and enter or confirm the code %s:\n\n  %s\n\nWaiting for approval...\n", display.Clean(login.UserCode), display.Clean(login.URL))
+	defer a.BeginStage("waiting for the approval of the code " + login.UserCode)()
 	interval := time.Duration(max(login.Interval, 1)) * time.Second
 	for failures := 0; ; {
 		if err := ctxtime.Sleep(ctx, interval); err != nil {

@@ -27,6 +27,7 @@ type App struct {
 	Client      Fleet                  // cached by Connect
 	isOperator  bool                   // Client has an operator's token, not an API key
 	completions map[completionKey]cobra.CompletionFunc
+	stages      *stageReporter
 	helpErr     error // set when help was requested for an unknown command
 }
 
@@ -52,6 +53,7 @@ func (a *App) Configure(root *cobra.Command) {
 
 // Execute runs the command line args in the tree below root, prints any error, and returns the exit code.
 func (a *App) Execute(ctx context.Context, root *cobra.Command, args []string) int {
+	a.reportStages()
 	out := &errWriter{w: a.Stdout}
 	a.Stdout = out
 	root.SetOut(out)

@@ -257,6 +257,7 @@ func Perform[T any](a *App, c *cobra.Command, change *Change, send func(context.
 	if change.Agreed, err = a.Confirm(c, *change); err != nil {
 		return result, err
 	}
+	defer a.BeginStage(waitingFor + "the control plane")()
 	return send(c.Context())
 }
 

@@ -23,6 +23,9 @@ type Env struct {
 	Stdout, Stderr io.Writer
 	Getenv         func(string) string
 	Now            func() time.Time
+	// StageInterval is how often a slow command repeats its stage and elapsed time. If it is zero, no
+	// output depends on how long something takes.
+	StageInterval time.Duration
 	// Color is true if stdout is a terminal that supports color.
 	Color bool
 	// Terminal is true if lines on stdout can be erased.
@@ -127,6 +130,7 @@ func OSEnv() Env {
 		Exec:       execOnTerminal,
 	}
 	e.Terminal = term.IsTerminal(int(os.Stdout.Fd())) && os.Getenv("TERM") != "dumb" && enableEscapeSequences(os.Stdout)
+	e.StageInterval = stageInterval
 	e.Color = e.Terminal && os.Getenv("NO_COLOR") == ""
 	if dir, err := os.UserConfigDir(); err == nil {
 		e.ConfigDir = filepath.Join(dir, "muster")

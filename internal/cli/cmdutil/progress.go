@@ -11,15 +11,18 @@ import (
 // A ProgressBar shows the steps of a long transfer on standard error. Without a terminal, it
 // prints a line for each quarter of a step.
 type ProgressBar struct {
-	app *App
+	app      *App
+	endStage func()
 
 	mu   sync.Mutex // net/http reads a request's body in another goroutine
 	step string
 	mark int64 // what was shown last: a percentage, or a size if the total is unknown
 }
 
-// NewProgressBar returns a bar that has shown nothing yet.
-func NewProgressBar(a *App) *ProgressBar { return &ProgressBar{app: a} }
+// NewProgressBar begins a stage, and returns a bar that has shown nothing yet. Finish ends the stage.
+func NewProgressBar(a *App, stage string) *ProgressBar {
+	return &ProgressBar{app: a, endStage: a.BeginStage(stage)}
+}
 
 // Show reports that done of a step's total bytes are complete. total is negative if unknown.
 func (b *ProgressBar) Show(step string, done, total int64) {
@@ -31,6 +34,7 @@ func (b *ProgressBar) Show(step string, done, total int64) {
 		mark = min(100*done/total, 100)
 		text = fmt.Sprintf("%3d%% of %s", mark, display.Size(total))
 	}
+	b.app.stages.set(step + " " + strings.TrimSpace(text))
 	if !b.app.Terminal {
 		mark /= 25
 	}
@@ -56,6 +60,7 @@ func (b *ProgressBar) Finish() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.endLine()
+	b.endStage()
 }
 
 func (b *ProgressBar) endLine() {

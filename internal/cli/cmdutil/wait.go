@@ -42,13 +42,27 @@ type passingError struct {
 
 func (e *passingError) Unwrap() error { return e.error }
 
-type exitKey struct{}
+// waitNotes are what a Condition has noted besides its result.
+type waitNotes struct {
+	exit  work.Exit
+	stage string
+}
+
+type notesKey struct{}
 
 // NoteExit lets a Condition name the command that ends what it waits for. WaitUntil prints the command if
 // the wait is long, or times out.
 func NoteExit(ctx context.Context, exit work.Exit) {
-	if noted, waiting := ctx.Value(exitKey{}).(*work.Exit); waiting {
-		*noted = exit
+	if notes, waiting := ctx.Value(notesKey{}).(*waitNotes); waiting {
+		notes.exit = exit
+	}
+}
+
+// NoteStage lets a Condition say more precisely what it waits for in this poll, such as a stage of a boot that
+// a poll can miss. WaitUntil prints each new stage with the elapsed time.
+func NoteStage(ctx context.Context, pending string) {
+	if notes, waiting := ctx.Value(notesKey{}).(*waitNotes); waiting {
+		notes.stage = pending
 	}
 }
 
@@ -80,50 +94,106 @@ func (a *App) PrintResultAndWait(ctx context.Context, result any, done Condition
 	return a.PrintResult(result, func(w io.Writer) { fmt.Fprintln(w, "done") })
 }
 
-// WaitUntil polls done until it holds, fails, or --timeout passes. It keeps waiting
-// while the control plane is unreachable.
+// waitingFor begins each line about a Condition.
+const waitingFor = "waiting for "
+
+// Await polls done until it holds or fails. It prints nothing unless that is slow; see BeginStage.
+func (a *App) Await(ctx context.Context, done Condition) error {
+	defer a.BeginStage(waitingFor + "the control plane")()
+	for interval := minWaitInterval; ; interval = backoff.Next(interval, minWaitInterval, maxWaitInterval) {
+		pending, err := done(ctx)
+		if err != nil {
+			return err
+		}
+		if pending == "" {
+			return nil
+		}
+		a.stages.set(waitingFor + pending)
+		if err := ctxtime.Sleep(ctx, interval); err != nil {
+			return err
+		}
+	}
+}
+
+// WaitUntil is Await for --wait. It prints each change of what it waits for, ends when --timeout passes, and
+// keeps waiting while the control plane is unreachable.
 func (a *App) WaitUntil(ctx context.Context, done Condition) error {
-	var exit, printedExit work.Exit
-	limited, began := context.WithValue(ctx, exitKey{}, &exit), a.Now()
+	w := &waiter{app: a, done: done, began: a.Now()}
+	limited := context.WithValue(ctx, notesKey{}, &w.notes)
 	if a.Flags.timeout != 0 {
 		var cancel context.CancelFunc
 		limited, cancel = context.WithTimeout(limited, time.Duration(a.Flags.timeout)*time.Second)
 		defer cancel()
 	}
-	var last string
-	var failingSince time.Time
-	for interval := minWaitInterval; limited.Err() == nil; interval = backoff.Next(interval, minWaitInterval, maxWaitInterval) {
-		pending, err := done(limited)
-		if passing, ok := errors.AsType[*passingError](err); !ok {
-			failingSince = time.Time{}
-		} else if failingSince = cmp.Or(failingSince, a.Now()); a.Now().Sub(failingSince) < passingTime {
-			pending, err = passing.pending, nil
-		}
-		switch {
-		case err != nil && limited.Err() != nil:
-			continue
-		case err != nil && IsTransient(err):
-			pending = "the control plane to be reachable"
-		case err != nil || pending == "":
-			return err
-		}
-		if pending != last && !a.Structured() {
-			fmt.Fprintf(a.Stderr, "waiting for %s\n", display.Clean(pending))
-		}
-		if exit != printedExit && exit.Command != "" && a.Now().Sub(began) >= work.LongWait {
-			a.Warn(a.Stderr, "still waiting after %s; %s", display.ExactDuration(work.LongWait), exit)
-			printedExit = exit
-		}
-		last = pending
-		_ = ctxtime.Sleep(limited, interval) // the loop condition handles cancellation
+	err := a.Await(limited, w.poll)
+	if err == nil {
+		return nil
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+	if limited.Err() == nil {
+		return err
+	}
 	return WithHint(
-		fmt.Errorf("timed out after %s waiting for %s", &a.Flags.timeout, cmp.Or(last, "the control plane")),
-		"the change was not canceled; check it with muster status"+exit.Suffix(),
+		fmt.Errorf("timed out after %s waiting for %s", &a.Flags.timeout, cmp.Or(w.pending, "the control plane")),
+		"the change was not canceled; check it with muster status"+w.notes.exit.Suffix(),
 	)
+}
+
+// A waiter holds the state of one WaitUntil.
+type waiter struct {
+	app          *App
+	done         Condition
+	began        time.Time
+	failingSince time.Time // of the failures that may pass
+	notes        waitNotes
+
+	pending, stage string // of the previous poll
+	printedExit    work.Exit
+}
+
+func (w *waiter) poll(ctx context.Context) (string, error) {
+	a := w.app
+	w.notes.stage = ""
+	pending, err := w.done(ctx)
+	if passing, mayPass := errors.AsType[*passingError](err); mayPass {
+		w.failingSince = cmp.Or(w.failingSince, a.Now())
+		if a.Now().Sub(w.failingSince) < passingTime {
+			pending, err = passing.pending, nil
+		}
+	} else {
+		w.failingSince = time.Time{}
+	}
+	if err != nil {
+		if ctx.Err() != nil || !IsTransient(err) {
+			return "", err
+		}
+		pending = "the control plane to be reachable"
+	}
+	if pending == "" {
+		return "", nil
+	}
+	w.printChanges(pending)
+	return cmp.Or(w.stage, pending), nil
+}
+
+func (w *waiter) printChanges(pending string) {
+	a := w.app
+	if pending != w.pending && !a.Structured() {
+		fmt.Fprintln(a.Stderr, waitingFor+display.Clean(pending))
+	}
+	isNewStage := w.notes.stage != "" && w.notes.stage != w.stage
+	if isNewStage && !a.Structured() {
+		a.stages.set(waitingFor + w.notes.stage)
+		a.stages.print()
+	}
+	w.pending, w.stage = pending, w.notes.stage
+	isNewExit := w.notes.exit.Command != "" && w.notes.exit != w.printedExit
+	if isNewExit && a.Now().Sub(w.began) >= work.LongWait {
+		a.Warn(a.Stderr, "still waiting after %s; %s", display.ExactDuration(work.LongWait), w.notes.exit)
+		w.printedExit = w.notes.exit
+	}
 }
 
 // WithBlocker appends to pending the planner's reason why a node or disk is not making

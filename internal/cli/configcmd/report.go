@@ -17,7 +17,6 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
-	"muster.internal/internal/sys/ctxtime"
 )
 
 // Report returns the command "muster machine config report".
@@ -340,10 +339,7 @@ func completeOwnedResources(ctx context.Context, f cmdutil.Fleet, now cmdutil.Co
 	return cmdutil.Candidates(o.Owned, func(x resource.Owned) (string, string) { return string(x.Ref), x.OriginText() }), err
 }
 
-const (
-	reportTimeout      = time.Minute // If the apply takes longer, its report must be fetched later.
-	reportPollInterval = 250 * time.Millisecond
-)
+const reportTimeout = time.Minute // If the apply takes longer, its report must be fetched later.
 
 // reportNow asks a node's agent to apply and report, and waits for the report.
 func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
@@ -355,18 +351,19 @@ func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node)
 		return err
 	}
 	fmt.Fprintf(a.Stderr, "waiting for a report from %s, requested at %s UTC\n", display.Clean(n.Title()), asked.RequestedAt.UTC().Format(time.DateTime))
-	for end := time.Now().Add(reportTimeout); ; {
+	deadline := time.Now().Add(reportTimeout)
+	return a.Await(ctx, func(ctx context.Context) (string, error) {
 		d, err := f.Node(ctx, n.ID)
-		if err != nil || !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }) {
-			return err
+		switch {
+		case err != nil:
+			return "", err
+		case !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }):
+			return "", nil
+		case time.Now().After(deadline):
+			return "", fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster machine config report\" later", n.ID, reportTimeout)
 		}
-		if time.Now().After(end) {
-			return fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster machine config report\" later", n.ID, reportTimeout)
-		}
-		if err := ctxtime.Sleep(ctx, reportPollInterval); err != nil {
-			return err
-		}
-	}
+		return "a report from " + n.Title(), nil
+	})
 }
 
 // WarnAgentRollback warns that an upgrade of the agent was taken back, unless b is nil.

@@ -48,6 +48,9 @@ so you can try modules, plans and removals. To make a module version fail, set t
 of its health check to /missing. To watch a network revert itself, put {{ node.address }}
 on a VLAN. To try disk adoption, keep a disk out of the pool with machine approve --exclude.
 
+Without --demo, every eighth machine, from SIM00008, is as slow as a real server: it is
+listed a minute before its disks, and takes minutes to reboot or install packages.
+
 To try hardware faults, list disks in DIR/disk-faults, one serial number per line followed
 by "failing", "worn", "slow", "corrupt", "unusable" or "removed". Only a burn-in notices
 a slow disk. The last three degrade the pool of a member. Delete a line to undo it.
@@ -78,7 +81,7 @@ State is stored in DIR and restored on the next run. Delete DIR to start over.`,
 	f.BoolVar(&cfg.Demo, "demo", false, "start with racks of nodes, running modules and a problem to diagnose")
 	f.BoolVar(&cfg.Auto, "auto", false, "approve every setup automatically")
 	f.BoolVar(&cfg.SecureBoot, "secure-boot", false, "turn Secure Boot on in the UEFI machines, which have even numbers")
-	f.Float64Var(&cfg.Speed, "speed", 1, "speed up simulated firmware delays by this factor")
+	f.Float64Var(&cfg.Speed, "speed", 1, "speed up simulated firmware and slow machines by this factor")
 	f.BoolVarP(&verbose, "verbose", "v", false, "enable debug logging for the control plane and booter")
 	c.AddCommand(labCmd(a))
 	return cmdutil.LinuxOnly(c)

@@ -32,6 +32,9 @@ func runDev(a *cmdutil.App, c *cobra.Command, o devOptions, verbose bool) error 
 		level = slog.LevelDebug
 	}
 	cfg.Hardware = dev.Hardware
+	if !cfg.Demo {
+		cfg.Delays = dev.RealisticDelays
+	}
 	cfg.Linked, cfg.SecurityUpdates = true, !cfg.Demo // the demo has one problem, which its tutorial follows
 	cfg.Log = slog.New(slog.NewTextHandler(logFile, &slog.HandlerOptions{Level: level}))
 	screen := newDevScreen(a)

@@ -78,7 +78,7 @@ func (r Record) ID(ctx context.Context, f api.Fleet, ref string) (string, error)
 }
 
 func (r Record) target(ctx context.Context, f api.Fleet, ref string) (cmdutil.Target, error) {
-	v, err := r.machine(ctx, f, ref)
+	v, err := r.Machine(ctx, f, ref)
 	uuid, notUUID := api.ParseUUID(ref)
 	switch {
 	case err == nil && r.isOf(v):
@@ -87,7 +87,7 @@ func (r Record) target(ctx context.Context, f api.Fleet, ref string) (cmdutil.Ta
 		return cmdutil.Target{ID: uuid, Name: uuid}, nil
 	case err == nil:
 		err = api.Problemf(cmp.Or(r.code, api.CodeNotFound), "machine %s %s", v.Name, r.lack)
-		err = cmdutil.WithHint(err, "muster machine show "+v.ID)
+		err = Lacking(ctx, f, v, cmdutil.WithHint(err, "muster machine show "+v.ID))
 	}
 	return cmdutil.Target{}, err
 }
@@ -96,8 +96,8 @@ func (r Record) targetOf(v api.MachineView) cmdutil.Target {
 	return cmdutil.Target{ID: r.id(v), Name: Title(v)}
 }
 
-// machine returns the one machine that ref names for a command on the record. It may lack the record.
-func (r Record) machine(ctx context.Context, f api.Fleet, ref string) (v api.MachineView, err error) {
+// Machine returns the one machine that ref names for a command on the record. It may lack the record.
+func (r Record) Machine(ctx context.Context, f api.Fleet, ref string) (v api.MachineView, err error) {
 	if strings.TrimSpace(ref) == "" { // as a filter, it would match every machine
 		return v, notFound(ref)
 	}

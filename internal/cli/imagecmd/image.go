@@ -75,6 +75,7 @@ architecture requires the package qemu-user-static.`,
 			}
 			o.Firmware = absFirmware(a, o.Firmware)
 			o.Progress = a.Stderr
+			defer a.BeginStage("building the image")()
 			dir, err := image.Build(c.Context(), o)
 			if err != nil {
 				return err
@@ -110,6 +111,7 @@ architecture requires the package qemu-user-static.`,
 
 // addImage uploads the image in dir.
 func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string, o importFlags) error {
+	defer a.BeginStage("adding the image")()
 	i, err := UploadFiles(ctx, a, f, dir)
 	if err != nil {
 		return err
@@ -166,11 +168,11 @@ func uploadBlob(ctx context.Context, a *cmdutil.App, f api.Fleet, label, digest 
 	}
 	defer r.Close()
 	fmt.Fprintf(a.Stderr, "uploading %s, %s\n", label, display.Size(size))
+	bar := cmdutil.NewProgressBar(a, "uploading "+label)
+	defer bar.Finish()
 	if !a.Terminal {
 		return f.PutBlob(ctx, digest, size, r)
 	}
-	bar := cmdutil.NewProgressBar(a)
-	defer bar.Finish()
 	return f.PutBlob(ctx, digest, size, &progressReader{ReadSeeker: r, show: func(done int64) { bar.Show("uploading", done, size) }})
 }
 

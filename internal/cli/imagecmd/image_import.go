@@ -116,7 +116,7 @@ func importImage(ctx context.Context, a *cmdutil.App, source, dir string, o impo
 		}
 		return api.Image{}, cmdutil.Usagef("--arg applies only to a SmartOS platform; a cloud image has its own kernel arguments")
 	}
-	bar := cmdutil.NewProgressBar(a)
+	bar := cmdutil.NewProgressBar(a, "importing the image")
 	defer bar.Finish()
 	s := cloud.Source{From: source, Out: dir, Name: o.name, Arch: o.arch, Checksum: o.checksum, Progress: bar.Show}
 	return cloud.Import(ctx, s)
@@ -126,6 +126,7 @@ func importPlatform(a *cmdutil.App, source, dir string, o importFlags) (api.Imag
 	if o.checksum != "" || o.arch != "" {
 		return api.Image{}, cmdutil.Usagef("--checksum and --arch apply only to a raw or qcow2 cloud image, and %s is a directory or a tar file", source)
 	}
+	defer a.BeginStage("importing the platform")()
 	i, err := image.ImportPlatform(image.Platform{From: source, Out: dir, Name: o.name, Args: o.args})
 	if errors.Is(err, image.ErrNotPlatform) && a.IsDir(source) {
 		return i, fmt.Errorf("%s is not an image directory: it has no manifest.json; %w", source, err)

@@ -44,6 +44,7 @@ Machines and the boot policy keep the old image until you run the commands that 
 				return err
 			}
 			defer os.RemoveAll(o.Out)
+			defer a.BeginStage("rebuilding the image")()
 			if _, err := image.Build(ctx, o); err != nil {
 				return err
 			}

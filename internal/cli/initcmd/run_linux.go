@@ -11,8 +11,6 @@ import (
 	"os/exec"
 	"runtime"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -112,7 +110,10 @@ func (s *setup) planAndApply(c *cobra.Command) (err error) {
 	}
 	for i, step := range steps {
 		fmt.Fprintf(a.Stderr, "[%d/%d] %s\n", i+1, len(steps), step.title)
-		if err := step.do(ctx); err != nil {
+		end := a.BeginStage("still working: " + step.title)
+		err := step.do(ctx)
+		end()
+		if err != nil {
 			hint := "repeat this command to continue from here"
 			if step.offline != "" {
 				hint += "; if this server cannot reach a Debian mirror, add " + step.offline
@@ -194,7 +195,6 @@ func (s *setup) runControl(ctx context.Context) error {
 			return err
 		}
 	}
-	defer s.showElapsed().stop()
 	command := []string{"systemctl", "enable", "--now", "musterd"}
 	if s.bundle != "" {
 		command = []string{"muster-host", "reconcile", "--bundle", s.bundle}
@@ -237,10 +237,8 @@ func (s *setup) setNetwork(ctx context.Context) error {
 }
 
 func (s *setup) buildImage(ctx context.Context) error {
-	progress := s.showElapsed()
-	defer progress.stop()
 	return cmdutil.ErrorOf(image.Build(ctx, image.Options{
-		Out: imageDir, Arches: []string{runtime.GOARCH}, Kernel: "generic", ZFS: "none", Progress: progress,
+		Out: imageDir, Arches: []string{runtime.GOARCH}, Kernel: "generic", ZFS: "none", Progress: s.a.Stderr,
 	}))
 }
 
@@ -306,38 +304,4 @@ func execute(ctx context.Context, program string, args ...string) error {
 func notRunning(ctx context.Context, unit string) error {
 	log, _ := exec.CommandContext(ctx, "journalctl", "--quiet", "--output=cat", "--lines=8", "--unit", unit).Output()
 	return fmt.Errorf("%s does not stay running; its log ends with:\n%s", unit, strings.TrimSpace(string(log)))
-}
-
-// An elapsedWriter passes on the progress of a step, and adds its duration while the step is silent.
-type elapsedWriter struct {
-	mu    sync.Mutex
-	w     io.Writer
-	timer *time.Timer // nil once stopped
-}
-
-const silence = 30 * time.Second
-
-func (s *setup) showElapsed() *elapsedWriter {
-	e, start := &elapsedWriter{w: s.a.Stderr}, time.Now()
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.timer = time.AfterFunc(silence, func() { fmt.Fprintf(e, "still working, %s so far\n", time.Since(start).Round(time.Second)) })
-	return e
-}
-
-func (e *elapsedWriter) Write(p []byte) (int, error) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.timer == nil {
-		return len(p), nil
-	}
-	e.timer.Reset(silence)
-	return e.w.Write(p)
-}
-
-func (e *elapsedWriter) stop() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	e.timer.Stop()
-	e.timer = nil
 }

@@ -21,7 +21,8 @@ import (
 )
 
 const approveLong = `Approve machines that await setup, which destroys the data on the planned disks. With
---dry-run, the command only shows the plans.
+--dry-run, the command only shows the plans. With --wait, it first waits for machines
+that are still booting.
 
 For one machine, it shows every disk and asks you to type the serial number (or the
 UUID, if there is none). For several, or with --selector, it groups equal plans and
@@ -142,6 +143,11 @@ func (o *approver) run(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 	request, err := o.setup.buildRequest(o.App, c)
 	if err != nil {
 		return err
+	}
+	if o.Flags.Wait {
+		if err := o.awaitDiskReports(c.Context(), f, args); err != nil {
+			return err
+		}
 	}
 	if o.isBatch(args) {
 		return o.approveBatch(c.Context(), f, args, request)

@@ -46,6 +46,7 @@ type arrival struct {
 	stage   int
 	since   time.Time // when the stage began
 	detail  string    // the setup's step, or what keeps the node from entering service
+	mac     string    // of the NIC that it boots from, once its setup has ended
 	heardAt time.Time // when the node was first seen connected
 	err     error     // why it failed; the stage is then stageDone
 }
@@ -126,6 +127,7 @@ func (v *arrival) pollNode(ctx context.Context, f api.Fleet, now time.Time) erro
 	if err != nil {
 		return err
 	}
+	v.mac = m.MAC
 	if v.since.IsZero() {
 		v.since = now
 	}
@@ -162,6 +164,14 @@ func (v *arrival) notConnectedError(ctx context.Context, f api.Fleet, mac string
 		text += ": " + display.Clean(x.Summary)
 	}
 	return cmdutil.WithHint(errors.New(text), "muster boot explain "+mac)
+}
+
+// describeBoot returns how far the machine has come since its setup, or "" unless it is rebooting.
+func (v *arrival) describeBoot(ctx context.Context, f api.Fleet) string {
+	if v.stage != stageConnecting || v.operation == "" {
+		return ""
+	}
+	return cmp.Or(bootStage(ctx, f, v.mac, cmdutil.OrZero(v.registration.ApprovedAt)), "no booter has reported a request from it yet")
 }
 
 // exit returns the command that ends the wait for the machine.
@@ -202,6 +212,13 @@ func awaitOne(ctx context.Context, a *cmdutil.App, f api.Fleet, v *arrival) erro
 		} else if v.stage == stageJoining {
 			pending += v.detail
 		}
+		if stage := v.describeBoot(ctx, f); stage != "" {
+			cmdutil.NoteStage(ctx, v.name()+" to reboot: "+stage)
+		} else if v.stage == stageSetup { // its log shows the steps
+			cmdutil.NoteStage(ctx, v.name()+" to finish its setup")
+		} else {
+			cmdutil.NoteStage(ctx, v.name()+", which is "+v.describe())
+		}
 		return pending, nil
 	})
 	if err != nil {
@@ -228,6 +245,7 @@ func awaitBatch(ctx context.Context, a *cmdutil.App, f api.Fleet, results []batc
 	}
 	return a.WaitUntil(ctx, func(ctx context.Context) (string, error) {
 		stages, waiting := map[string]int{}, 0
+		example := "" // one machine's boot stands for all, because each costs a request
 		for i := range results {
 			r, v := &results[i], results[i].arrival
 			if r.Outcome != outcomeStarted {
@@ -250,6 +268,12 @@ func awaitBatch(ctx context.Context, a *cmdutil.App, f api.Fleet, results []batc
 				cmdutil.NoteExit(ctx, v.exit())
 				stages[v.describe()]++
 				waiting++
+				if example != "" {
+					continue
+				}
+				if stage := v.describeBoot(ctx, f); stage != "" {
+					example = "; " + v.name() + ": " + stage
+				}
 			}
 		}
 		if waiting == 0 {
@@ -259,6 +283,10 @@ func awaitBatch(ctx context.Context, a *cmdutil.App, f api.Fleet, results []batc
 		for _, stage := range slices.Sorted(maps.Keys(stages)) {
 			parts = append(parts, fmt.Sprint(stages[stage], " ", stage))
 		}
-		return api.Count(waiting, "machine") + ": " + strings.Join(parts, ", "), nil
+		pending := api.Count(waiting, "machine") + ": " + strings.Join(parts, ", ")
+		if example != "" {
+			cmdutil.NoteStage(ctx, pending+example)
+		}
+		return pending, nil
 	})
 }

@@ -40,7 +40,8 @@ func explainMachine(ctx context.Context, f api.Fleet, ref string) (x api.Explana
 	case err != nil:
 		return x, err
 	case id == "":
-		return x, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "machine %s has only asked to boot", m.Name), "muster boot explain "+m.MAC)
+		err = api.Problemf(api.CodeNotFound, "machine %s has only a boot record", m.Name)
+		return x, find.Lacking(ctx, f, m.MachineView, cmdutil.WithHint(err, "muster boot explain "+m.MAC))
 	}
 	if x, err = f.Explain(ctx, api.SubjectMachine, id); err != nil || m.NodeID == "" {
 		return x, err

@@ -99,7 +99,7 @@ status of the node's pool, and the facts that file templates can use.`,
 func findNodeOrMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
 	m, err := find.Machine(ctx, f, ref)
 	if err == nil && m.NodeID == "" && m.ServerUUID == "" {
-		err = api.Problemf(api.CodeNotFound, "machine %s has not registered, so it has no inventory", m.Name)
+		err = find.Lacking(ctx, f, m.MachineView, api.Problemf(api.CodeNotFound, "machine %s has not registered, so it has no inventory", m.Name))
 	}
 	return cmp.Or(m.NodeID, m.ServerUUID), err
 }

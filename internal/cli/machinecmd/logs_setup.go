@@ -34,7 +34,13 @@ func followSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, ref string) e
 	if err != nil {
 		return err
 	}
-	return watchSetup(ctx, a, f, r.ServerUUID, attempt)
+	if err := watchSetup(ctx, a, f, r.ServerUUID, attempt); err != nil {
+		return err
+	}
+	if r.State != api.Approved && !a.Structured() { // otherwise the setup had ended before, possibly long ago
+		fmt.Fprintln(a.Stderr, "the machine is rebooting; check that it comes online: muster machine ls")
+	}
+	return nil
 }
 
 // attemptToWatch returns the attempt number of the running or completed setup, or
@@ -50,18 +56,22 @@ func attemptToWatch(ctx context.Context, a *cmdutil.App, f api.Fleet, r api.Regi
 	case api.AwaitingSetup:
 		fmt.Fprintf(a.Stderr, "waiting for approval (muster machine approve %s)\n", find.Argument(ctx, f, r))
 		before, away := r.SetupAttempt, ""
-		for r.State == api.AwaitingSetup && r.SetupAttempt == before {
-			away = printConnectivityChange(a, r.DisconnectReason, away)
-			if err := ctxtime.Sleep(ctx, pollInterval); err != nil {
-				return 0, err
-			}
+		err := a.Await(ctx, func(ctx context.Context) (string, error) {
 			now, err := f.Registration(ctx, r.ServerUUID)
 			switch {
 			case err == nil:
 				r = now
 			case !cmdutil.IsTransient(err):
-				return 0, err
+				return "", err
 			}
+			if r.State != api.AwaitingSetup || r.SetupAttempt != before {
+				return "", nil
+			}
+			away = printConnectivityChange(a, r.DisconnectReason, away)
+			return "approval", nil
+		})
+		if err != nil {
+			return 0, err
 		}
 		if r.SetupAttempt > before {
 			return r.SetupAttempt, nil
@@ -97,6 +107,7 @@ type setupWatcher struct {
 func watchSetup(ctx context.Context, a *cmdutil.App, f api.Fleet, uuid string, attempt int64) error {
 	v := &setupWatcher{App: a, w: a.Stdout}
 	defer v.clearBar()
+	defer a.BeginStage("waiting for the setup to end")()
 	away := false
 	for {
 		l, err := f.InstallLog(ctx, api.InstallQuery{ServerUUID: uuid, Attempt: attempt, After: v.last, Wait: v.pollTimeout()})
@@ -206,7 +217,6 @@ func (v *setupWatcher) printOutcome(ctx context.Context, f api.Fleet, l api.Inst
 			if r, err := f.Registration(ctx, l.ServerUUID); err == nil {
 				printRegistrationResult(v.w, r, "approved")
 			}
-			fmt.Fprintln(v.Stderr, "the machine is rebooting; check that it comes online: muster machine ls")
 		}
 		return nil
 	}

@@ -43,7 +43,12 @@ and "expected".`,
   muster machine show 52:54:00:77:00:66 -o json`,
 		Annotations: trait.Set(trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, findWholeMachine, func(c *cobra.Command, f cmdutil.Fleet, m wholeMachine) error {
-			return a.PrintResult(m, func(w io.Writer) { printMachine(a, w, m, describeLastPower(c.Context(), a, f, m.PowerID())) })
+			return a.PrintResult(m, func(w io.Writer) {
+				printMachine(a, w, m, describeLastPower(c.Context(), a, f, m.PowerID()))
+				if booting := find.Lacking(c.Context(), f, m.MachineView, nil); booting != nil {
+					cmdutil.PrintLines(a.Stderr, "", "\n"+booting.Error()+"\n"+a.HintFor(booting))
+				}
+			})
 		}),
 	}
 }

@@ -164,8 +164,8 @@ func moduleLs(a *cmdutil.App) *cobra.Command {
 A module with no desired version has its placements removed.
 
 DESIRED is the number of placements that the module's rule asks for, UPDATED the number
-that have the desired version, and HEALTHY the number that are available, at any
-version. ROLLOUT is the state of the module's latest rollout.`,
+that were verified with the desired version, and HEALTHY the number that are available,
+at any version. ROLLOUT is the state of the module's latest rollout.`,
 		Example: `  muster module ls
   muster module ls --shipped   # built-in modules`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {

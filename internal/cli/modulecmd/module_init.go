@@ -85,7 +85,7 @@ func pinImage(ctx context.Context, a *cmdutil.App, d *draft.Module, checksum str
 	if _, _, err := d.Render(); err != nil { // before a long download
 		return err
 	}
-	bar := cmdutil.NewProgressBar(a)
+	bar := cmdutil.NewProgressBar(a, "downloading the image")
 	d.SHA256, err = cloud.Source{From: d.VM, Checksum: checksum, Progress: bar.Show}.SHA256(ctx)
 	if bar.Finish(); checksum != "" {
 		return err

@@ -17,11 +17,9 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
-	"muster.internal/internal/sys/ctxtime"
 )
 
 const (
-	powerPollInterval = 300 * time.Millisecond
 	// maxPowerLookups is how many machines are fetched one by one instead of listing all.
 	maxPowerLookups = 10
 	// maxPowerReadings is the most BMCs that "machine power status" reads; for more, it shows stored readings.
@@ -344,28 +342,28 @@ func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []
 // waitForPower returns the machines once none of them has the operation pending. The control
 // plane gives every operation a deadline.
 func waitForPower(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ids []string, operation string) ([]api.MachinePower, error) {
-	finished, reported := map[string]api.MachinePower{}, 0
-	for waiting := ids; len(waiting) > 0; {
-		if err := ctxtime.Sleep(ctx, powerPollInterval*time.Duration(1+len(waiting)/100)); err != nil {
-			return nil, err
-		}
+	finished, waiting := map[string]api.MachinePower{}, ids
+	err := a.Await(ctx, func(ctx context.Context) (string, error) {
 		machines, err := fetchPower(ctx, f, waiting)
 		if err != nil {
-			return nil, err
+			return "", err
 		}
-		var still []string
+		var still, names []string
 		for i, m := range machines { // m.ID changes when an expected machine appears
 			if m.Operation.IsPending() && m.Operation.ID == operation {
-				still = append(still, waiting[i])
+				still, names = append(still, waiting[i]), append(names, m.Name)
 			} else {
 				finished[waiting[i]] = m
 			}
 		}
 		waiting = still
-		if a.Interactive && len(finished) > reported && len(waiting) > 0 {
-			reported = len(finished)
-			fmt.Fprintf(a.Stderr, "%d of %d finished\n", reported, len(ids))
+		if len(waiting) == 0 {
+			return "", nil
 		}
+		return fmt.Sprintf("the action to be read back on %s: %d of %d finished", api.ListSome(names), len(finished), len(ids)), nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	all := make([]api.MachinePower, len(ids))
 	for i, id := range ids {

@@ -66,10 +66,10 @@ list the recent ones too.`,
 
 func printRollouts(a *cmdutil.App, all []api.Rollout, empty string) error {
 	return cmdutil.List[api.Rollout]{
-		Columns: []string{"MODULE", "CHANGE", "STATE", "UPDATED", "VERIFIED", "STARTED", "ID", "REASON"},
+		Columns: []string{"MODULE", "CHANGE", "STATE", "UPDATED", "UNVERIFIED", "STARTED", "ID", "REASON"},
 		Row: func(r api.Rollout) []any {
 			return []any{r.Module, explain.RolloutChange(r), display.Rollout(r),
-				fmt.Sprintf("%d/%d", r.Updated, r.Total), r.Verified, r.StartedAt, api.ShortID(r.ID), cmdutil.Plain(r.Reason)}
+				fmt.Sprintf("%d/%d", r.Verified, r.Total), r.Started - r.Verified, r.StartedAt, api.ShortID(r.ID), cmdutil.Plain(r.Reason)}
 		},
 		Name:  func(r api.Rollout) string { return r.ID },
 		Empty: empty,

@@ -127,6 +127,9 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 			return "", cmdutil.WithHint(need, "the rollout continues once that is done")
 		}
 		pending = fmt.Sprintf("the %s: %s", d.Title(), display.RolloutProgress(d.Rollout))
+		if steps := currentSteps(d); len(steps) > 0 {
+			pending += "; " + api.ListSome(steps)
+		}
 		// Between turns, the counts can stay the same for days, as outside a maintenance window.
 		inTurn := slices.ContainsFunc(d.Nodes, func(n api.RolloutNode) bool { return n.Step.InFlight() })
 		if d.Kind == api.RolloutReboot && !inTurn && len(d.Waits) > 0 {
@@ -139,6 +142,21 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		return "the planner to update module " + d.Module, nil
 	}
 	return checkCompletedRollout(a, d)
+}
+
+// currentSteps says what each node or placement does whose turn it is.
+func currentSteps(d api.RolloutDetail) (steps []string) {
+	for _, n := range d.Nodes {
+		if n.Step.InFlight() || n.Step == api.RebootPreparing {
+			steps = append(steps, fmt.Sprintf("%s is %s", n.Title, n.Step))
+		}
+	}
+	for _, p := range d.Placements {
+		if p.Progress == api.ProgressStarting || p.Progress == api.ProgressVerifying {
+			steps = append(steps, fmt.Sprintf("%s is %s", p.Name, p.Progress))
+		}
+	}
+	return steps
 }
 
 // blockingNeed returns what a person must do for a rollout that has nothing else to do, or nil.

@@ -99,3 +99,16 @@ func TestPatchThatMissedANodeFails(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestANodeIsNotUpdatedWhileItInstalls(t *testing.T) {
+	r := api.Rollout{ID: "r", Kind: api.RolloutReboot, State: api.RolloutProgressing, Patch: new(api.Patch), Total: 2, Started: 1,
+		Nodes: []api.RolloutNode{{Title: "web1", Step: api.RebootInstalling}, {Title: "web2", Step: api.RebootPending}}}
+	const want = "the patch rollout r: 0/2 updated, 1 started but not verified; web1 is installing"
+	got, err := checkRollout(new(cmdutil.App), api.RolloutDetail{Rollout: r})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -46,6 +46,7 @@ down. It never overwrites a file.`,
   muster doctor -o json | jq -e 'all(.checks[]; .status == "ok")'
   muster doctor --bundle /tmp/case-1234.tar.gz`,
 		RunE: func(c *cobra.Command, args []string) error {
+			defer a.BeginStage("running the checks")()
 			if bundle {
 				return writeSupportBundle(c.Context(), a, args)
 			} else if len(args) > 0 {

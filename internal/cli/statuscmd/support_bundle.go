@@ -137,7 +137,7 @@ var bundleParts = []bundlePart{
 	selectFields("config/providers.json", fromFleet(cmdutil.Fleet.Providers), `name kind added_at`),
 	selectFields("config/webhooks.json", fromFleet(cmdutil.Fleet.Webhooks), `name kinds pending failed consecutive_failures delivered_at`),
 	selectFields("rollouts.json", readBundleRollouts, `rollout_id kind module state rollback_of from.version to.version image.name
-		total updated verified started_at progress_at`),
+		total started verified started_at progress_at`),
 	selectFields("machines.json", readBundleMachines, `id name status serial uuid vendor product mac address image running_image cpus memory_mib disk_count
 		machine_state registration_state node_id connected last_seen attention_count`),
 	selectFields("nodes.json", readBundleNodes, `node_id hostname server_uuid policy state held created_at last_seen

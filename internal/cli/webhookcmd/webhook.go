@@ -16,7 +16,6 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
-	"muster.internal/internal/sys/ctxtime"
 )
 
 // Webhook returns the command "muster webhook".
@@ -252,27 +251,28 @@ attempt fails, the command exits with 1 and the delivery is retried like a new o
 	}
 }
 
-// Polling for the first attempt of a delivery. The timeout covers an attempt that is under
-// way, the pause after its failure, and the attempt itself.
-const (
-	attemptPollInterval = 200 * time.Millisecond
-	attemptTimeout      = 2 * time.Minute
-)
+// attemptTimeout covers an attempt that is under way, the pause after its failure, and the first attempt of a new delivery.
+const attemptTimeout = 2 * time.Minute
 
 // reportAttempt waits for the first attempt of a queued delivery and prints the result. It
 // returns an error unless the receiver accepted the event.
 func reportAttempt(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, name string, d api.WebhookDelivery) (err error) {
 	hint := fmt.Sprintf("muster webhook show %s %d", name, d.Number)
-	for deadline := time.Now().Add(attemptTimeout); d.Attempts == 0; {
-		if time.Now().After(deadline) {
-			return cmdutil.WithHint(fmt.Errorf("delivery %d to webhook %s is still queued behind other events", d.Number, name), hint)
+	deadline := time.Now().Add(attemptTimeout)
+	err = a.Await(ctx, func(ctx context.Context) (pending string, err error) {
+		d, err = f.WebhookDelivery(ctx, name, d.Number)
+		switch {
+		case err != nil:
+			return "", err
+		case d.Attempts > 0:
+			return "", nil
+		case time.Now().After(deadline):
+			return "", cmdutil.WithHint(fmt.Errorf("delivery %d to webhook %s is still queued behind other events", d.Number, name), hint)
 		}
-		if err := ctxtime.Sleep(ctx, attemptPollInterval); err != nil {
-			return err
-		}
-		if d, err = f.WebhookDelivery(ctx, name, d.Number); err != nil {
-			return err
-		}
+		return fmt.Sprintf("the first attempt of delivery %d to webhook %s", d.Number, name), nil
+	})
+	if err != nil {
+		return err
 	}
 	err = a.PrintResult(d, func(w io.Writer) {
 		if d.State == api.DeliveryDelivered {

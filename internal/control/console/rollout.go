@@ -42,9 +42,9 @@ func rolloutName(o api.Rollout) string {
 }
 
 func rolloutProgress(o api.Rollout) value {
-	v := progress(o.Verified, o.Total, display.SeverityOf(o.State), fmt.Sprintf("%d of %d verified", o.Verified, o.Total))
-	if n := o.Updated - o.Verified; n > 0 && !o.State.Ended() {
-		v.Detail = fmt.Sprintf("%d updated, not yet verified", n)
+	v := progress(o.Verified, o.Total, display.SeverityOf(o.State), fmt.Sprintf("%d of %d updated", o.Verified, o.Total))
+	if n := o.Started - o.Verified; n > 0 && !o.State.Ended() {
+		v.Detail = fmt.Sprintf("%d started but not verified", n)
 	}
 	return v
 }

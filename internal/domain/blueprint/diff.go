@@ -62,7 +62,7 @@ func DiffRollouts(from, to *api.Blueprint) []api.BlueprintDifference {
 func rolloutFields(r *api.Rollout) []field {
 	count := func(n int) string { return formatNumber(int64(n)) }
 	all := []field{{"state", string(r.State)}, {"reason", r.Reason}, {"forced", formatFlag(r.Forced)},
-		{"total", count(r.Total)}, {"updated", count(r.Updated)}, {"verified", count(r.Verified)}, {"deferred", count(len(r.Deferred))}}
+		{"total", count(r.Total)}, {"started", count(r.Started)}, {"verified", count(r.Verified)}, {"deferred", count(len(r.Deferred))}}
 	for _, n := range r.Nodes { // a rollout's nodes never change
 		all = append(all, field{"node " + n.Title, string(n.Step)})
 	}

@@ -143,9 +143,13 @@ func Rollout(r api.Rollout) Label {
 	return l
 }
 
-// RolloutProgress returns text such as "2/3 updated, 1 verified".
+// RolloutProgress returns text such as "1/3 updated, 1 started but not verified".
 func RolloutProgress(r api.Rollout) string {
-	return fmt.Sprintf("%d/%d updated, %d verified", r.Updated, r.Total, r.Verified)
+	text := fmt.Sprintf("%d/%d updated", r.Verified, r.Total)
+	if r.Started > r.Verified {
+		text += fmt.Sprintf(", %d started but not verified", r.Started-r.Verified)
+	}
+	return text
 }
 
 // RolloutPlacements returns a copy of all in which those that need attention come first.

@@ -39,7 +39,7 @@ func DescribeUnrecorded(in Input, name string) (d api.RolloutDetail, found bool)
 		return d, false
 	}
 	d = describeCurrent(in, api.Rollout{Kind: api.RolloutModule, State: api.RolloutCompleted, Module: name, To: k.target})
-	d.Total, d.Updated, d.Verified = len(d.Placements), len(d.Placements), len(d.Placements)
+	d.Total, d.Started, d.Verified = len(d.Placements), len(d.Placements), len(d.Placements)
 	return d, true
 }
 

@@ -85,7 +85,7 @@ func TestCompletedRolloutCountsDeferredPlacements(t *testing.T) {
 	f.expectRollout(api.RolloutCompleted)
 	f.node("n3").Disconnected = false
 	f.converge()
-	if r := f.appRollout(); r.State != api.RolloutCompleted || r.Total != 3 || r.Updated != 3 || r.Verified != 3 || len(r.Deferred) > 0 {
+	if r := f.appRollout(); r.State != api.RolloutCompleted || r.Total != 3 || r.Started != 3 || r.Verified != 3 || len(r.Deferred) > 0 {
 		t.Errorf("after the node returned: %+v", r)
 	}
 }

@@ -94,7 +94,9 @@ func (n *node) countHealth(h *api.FleetHealth, pl *api.BlueprintPlacement, m *mo
 	}
 	if pl.State != api.PlacementMoving { // its replacement is counted instead
 		ofModule.Desired++
-		if s := n.seen(); pl.Version == m.Version && pl.Declared() && s != nil && s.Reconciled >= pl.Since && !n.lacksStart(pl) {
+		seen := n.seen()
+		isApplied := pl.Declared() && seen != nil && seen.Reconciled >= pl.Since
+		if pl.Version == m.Version && isApplied && pl.Unverified == nil {
 			ofModule.Updated++
 		}
 	}

@@ -41,12 +41,12 @@ func TestHealthOfPlacements(t *testing.T) {
 		{"never started", func(_ *N, p *P) { p.State, p.Suspended, p.Since = api.PlacementReserved, true, 0 }, api.HealthPending, 0},
 		{"reverted", func(n *N, p *P) { p.Unverified, n.Seen.Reverts = &api.Verification{}, []resource.Revert{{Part: p.ID}} }, api.Unhealthy, 0},
 		{"crashed", func(n *N, _ *P) { crash(n) }, api.Unhealthy, 1},
-		{"just started", func(n *N, p *P) { crash(n); p.Unverified = &api.Verification{StartedAt: now} }, api.HealthStarting, 1},
-		{"never came up", func(n *N, p *P) { crash(n); p.Unverified = &api.Verification{StartedAt: now.Add(-time.Hour)} }, api.Unhealthy, 1},
+		{"just started", func(n *N, p *P) { crash(n); p.Unverified = &api.Verification{StartedAt: now} }, api.HealthStarting, 0},
+		{"never came up", func(n *N, p *P) { crash(n); p.Unverified = &api.Verification{StartedAt: now.Add(-time.Hour)} }, api.Unhealthy, 0},
 		{"apply failed", func(n *N, p *P) {
 			crash(n)
 			n.Seen.Placements[0].Failed, p.Unverified = true, &api.Verification{StartedAt: now}
-		}, api.Unhealthy, 1},
+		}, api.Unhealthy, 0},
 	} {
 		n := N{ID: "n", Registration: api.Approved, Seen: &planner.Seen{Reconciled: 3, Placements: []planner.SeenPlacement{{ID: "p", Healthy: true, CaughtUp: true}}}}
 		p := P{Placement: api.Placement{ID: "p", Module: "web", State: api.PlacementPlaced}, Version: 2, Since: 3}

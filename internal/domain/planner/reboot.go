@@ -180,11 +180,11 @@ func (b *reboot) count(match func(api.RebootStep) bool) (n int) {
 // recordProgress records the rollout's progress, and completes or stalls it.
 func (b *reboot) recordProgress() {
 	r, left := b.r, 0
-	r.Updated, r.Verified, r.Deferred = 0, 0, nil
+	r.Started, r.Verified, r.Deferred = 0, 0, nil
 	for i := range r.Nodes {
 		switch entry := &r.Nodes[i]; {
 		case entry.Step == api.RebootDone || entry.Step == api.RebootUnchanged:
-			r.Updated, r.Verified = r.Updated+1, r.Verified+1
+			r.Started, r.Verified = r.Started+1, r.Verified+1
 		case entry.Step == api.RebootPending && entry.Reason != "":
 			r.Deferred = append(r.Deferred, entry.ID)
 			b.obstacle = cmp.Or(b.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
@@ -193,7 +193,8 @@ func (b *reboot) recordProgress() {
 		case entry.Step == api.RebootFailed && b.isUnprepared(entry) && !r.Forced:
 			left++
 		case entry.Step != api.RebootSkipped:
-			if r.Updated++; entry.Step != api.RebootFailed || !r.Forced {
+			r.Started++
+			if entry.Step != api.RebootFailed || !r.Forced {
 				left++
 			}
 		}

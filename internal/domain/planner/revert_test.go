@@ -104,7 +104,7 @@ func TestChangeIsNotBlamedWhileAnotherMayHaveCutItsNodeOff(t *testing.T) {
 	f.revert("n1", "ssh", "no connection").Retrying = true
 	f.plan()
 	f.expectVersions("211")
-	if r := f.appRollout(); r.State != api.RolloutProgressing || r.Verified != 0 || r.Updated != 0 {
+	if r := f.appRollout(); r.State != api.RolloutProgressing || r.Verified != 0 || r.Started != 0 {
 		t.Errorf("%+v", r)
 	}
 }

@@ -423,7 +423,7 @@ func (k *moduleState) canaryPassed() bool {
 func (p *plan) chooseStartRevision(k *moduleState) {
 	k.starts, k.startRevision = k.desired, k.target
 	// A module without placements may have none because its stable revision does not fit.
-	neverRan := k.rollout != nil && k.progress.total == 0 && k.rollout.Updated == 0
+	neverRan := k.rollout != nil && k.progress.total == 0 && k.rollout.Started == 0
 	if k.rollout == nil || k.holdReason() == "" && (k.canaryPassed() || neverRan) {
 		return
 	}
@@ -444,13 +444,13 @@ func (p *plan) finishRollouts() {
 		missing := max(k.desired.Place.Replicas-c.total, 0) + k.unplaced
 		deferred := slices.Compact(slices.Sorted(slices.Values(append(c.deferred, k.deferred...))))
 		c.updated -= c.reverted
-		advanced := c.updated > r.Updated || c.verified > r.Verified
+		advanced := c.updated > r.Started || c.verified > r.Verified
 		// A rollout can be paused for days, in which a node may come and go any number of times.
 		deferredChanged := r.State != api.RolloutPaused && r.State != api.RolloutHalted && !slices.Equal(deferred, r.Deferred)
-		if total := c.total - c.stopped + missing; total != r.Total || c.updated != r.Updated || c.verified != r.Verified || deferredChanged {
-			r.Total, r.Updated, r.Verified, r.Deferred, p.rolloutsChanged = total, c.updated, c.verified, deferred, true
+		if total := c.total - c.stopped + missing; total != r.Total || c.updated != r.Started || c.verified != r.Verified || deferredChanged {
+			r.Total, r.Started, r.Verified, r.Deferred, p.rolloutsChanged = total, c.updated, c.verified, deferred, true
 			if len(p.report.Done) == 0 {
-				p.reportDone(subject{module: k.name}, "%s is at %d of %d placements", describeRollout(r), r.Updated, r.Total)
+				p.reportDone(subject{module: k.name}, "%s is at %d of %d placements", describeRollout(r), r.Verified, r.Total)
 			}
 		}
 		timeout := max(k.desired.Rollout.DeadlineTime()+p.minHealthy(k.desired), minStallTime) + p.maxDNSWait()

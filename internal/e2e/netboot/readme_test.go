@@ -2,6 +2,7 @@ package netboot
 
 import (
 	"context"
+	"encoding/json"
 	"io"
 	"os"
 	"path/filepath"
@@ -40,35 +41,50 @@ const allowUnsigned = `  - file: {path: /etc/apt/apt.conf.d/90unsigned, content:
 //
 //   - "make deb" becomes packages of the built programs.
 //   - The gateway and resolver are a router that relays to the real Debian mirror.
-//   - The operator powers on the machine, answers the questions, and waits wherever
-//     the README says that something takes time.
+//   - The operator powers on the machine, answers the questions, and repeats muster machine ls
+//     until it shows the serial number. Every other wait is that of a command.
 //
 // Under emulation that takes about 15 minutes of CPU time. The short form has more stand-ins:
 //
 //   - muster init gets an image that is built outside. It has the cloud kernel in place of the
 //     generic one, whose thousands of modules take minutes to unpack.
 //   - The kernel gets quickKernelArgs, and the CPU is QEMU's basic model.
-//   - web.yaml keeps only its file, because apt takes minutes on the node.
+//   - web.yaml keeps only its file, because apt takes minutes on the node. SSH then gets
+//     several attempts, because sshd may still be starting.
 //
 // MUSTER_LAB_TRANSCRIPT names a file that receives the commands and their output.
 func TestLabREADME(t *testing.T) {
 	t.Parallel()
-	commands, declaration := parseREADME(t)
+	parseREADME(t) // this needs no virtual machine
 	testbed.Part(t, "vm-readme")
-	if missing := lab.Missing(lab.BIOS); len(missing) > 0 {
+	followREADME(t, lab.BIOS)
+}
+
+// TestLabREADMEWithUEFI is TestLabREADME for a machine that boots through shim and GRUB.
+func TestLabREADMEWithUEFI(t *testing.T) {
+	t.Parallel()
+	testbed.Part(t, "vm-readme-uefi")
+	followREADME(t, lab.UEFI)
+}
+
+func followREADME(t *testing.T, firmware lab.Firmware) {
+	commands, declaration := parseREADME(t)
+	if missing := lab.Missing(firmware); len(missing) > 0 {
 		t.Skip("needs ", strings.Join(missing, ", "))
 	}
 	programs := must[string](t)(builtPrograms())
 	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Minute)
 	defer cancel()
-	r := newREADMERun(t, ctx, programs)
+	r := newREADMERun(t, ctx, programs, firmware)
+	sshConfig := "StrictHostKeyChecking accept-new\nBatchMode yes\n"
 	if r.quick {
+		sshConfig += "ConnectionAttempts 60\n"
 		declaration, _, _ = strings.Cut(declaration, "  - package:")
 	} else {
 		r.run("sed -i /Recommends/d /etc/apt/apt.conf.d/90test", "")
 	}
 	r.write("/root/web.yaml", declaration)
-	r.write("/root/.ssh/config", "StrictHostKeyChecking accept-new\nBatchMode yes\nConnectionAttempts 60\n")
+	r.write("/root/.ssh/config", sshConfig)
 	r.run("apt-get update; apt-get install openssh-client; ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519", "")
 	for _, command := range commands {
 		r.follow(command)
@@ -84,9 +100,20 @@ func TestLabREADME(t *testing.T) {
 	r.reboot()
 	r.run("systemctl is-active musterd && systemctl is-active muster-booter", "")
 	r.waitUntil("the booter reports again", func() (bool, error) {
-		booters, err := r.site.Operator.Booters(ctx)
-		return len(booters) == 1 && !booters[0].Stopped && booters[0].LastSeen.After(rebooted) && len(booters[0].Staged) > 0 &&
-			booters[0].SignedLoaders, err
+		output, err := r.command(ctx, "muster boot booter ls -o json").Output()
+		if err != nil {
+			return false, err
+		}
+		var booters []api.BooterStatus
+		if err := json.Unmarshal(output, &booters); err != nil {
+			return false, err
+		}
+		if len(booters) != 1 {
+			return false, nil
+		}
+		b := booters[0]
+		isBack := !b.Stopped && b.LastSeen.After(rebooted)
+		return isBack && len(b.Staged) > 0 && b.SignedLoaders, nil
 	})
 	r.write("/root/web.yaml", mustReplace(t, declaration, "Welcome", "Rebooted"))
 	r.run("muster machine config set "+r.machine.Serial+" web.yaml --wait --timeout 10m", "")
@@ -137,11 +164,10 @@ type readmeRun struct {
 	machine *lab.Machine
 	quick   bool // use the stand-ins that save time
 
-	nodeID   string
 	loggedIn bool
 }
 
-func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun {
+func newREADMERun(t *testing.T, ctx context.Context, programs string, firmware lab.Firmware) *readmeRun {
 	t.Helper()
 	dir, out := t.TempDir(), t.Output()
 	r := &readmeRun{quick: !testbed.Full()}
@@ -164,7 +190,7 @@ func newREADMERun(t *testing.T, ctx context.Context, programs string) *readmeRun
 		cpu = quickCPU
 	}
 	r.machine = must[*lab.Machine](t)(r.site.Segment.NewMachine(ctx, dir, lab.MachineSpec{
-		Name: "machine", Firmware: lab.BIOS, UUID: "00112233-4455-6677-8899-aabbccdd0001", MAC: "52:54:00:77:00:01", Serial: "LAB00001",
+		Name: "machine", Firmware: firmware, UUID: "00112233-4455-6677-8899-aabbccdd0001", MAC: "52:54:00:77:00:01", Serial: "LAB00001",
 		MemoryMB: 1024, Disks: []int64{8 << 30, 8 << 30}, CPU: cpu,
 	}))
 	t.Cleanup(func() {
@@ -192,18 +218,23 @@ func (r *readmeRun) follow(command string) {
 			command += " --image image"
 		}
 		r.run(command, "y\n", "https://"+lab.ServerIP+":8443", "/var/lib/musterd/first-login", "muster machine approve")
-		r.check(s.Login(ctx, filepath.Join(r.root, "var/lib/musterd")))
 	case is("muster machine approve "):
-		r.logf("# power on the machine, and wait until it has reported its disks")
+		r.logf("# power on the machine")
 		r.check(r.machine.PowerOn())
-		must[api.Registration](t)(s.Surveyed(ctx, r.machine))
+		r.waitUntil("muster machine ls shows the serial number", func() (bool, error) {
+			output, err := r.command(ctx, "muster machine ls").Output()
+			return strings.Contains(string(output), r.machine.Serial), err
+		})
 		r.run("muster machine ls", "", r.machine.Serial)
-		r.run(command, r.machine.Serial+"\n", string(api.Btrfs), strings.ToLower(r.machine.Serial)+" to enter service")
-		r.nodeID = awaitLinked(t, ctx, s, r.machine, time.Time{})
+		name := strings.ToLower(r.machine.Serial)
+		r.run(command, r.machine.Serial+"\n", string(api.Btrfs), name+" to enter service", name+" to reboot: it has ", "s so far)", "is in service")
 	case is("muster machine config set "):
-		r.run(command, "")
-		report := awaitApplied(t, ctx, s, r.machine, r.nodeID, time.Time{})
-		if report.Outcome == resource.OutcomeFailed || report.CountOutcomes()[resource.OutcomeKept] > 0 {
+		r.run(command, "", "done")
+		var shown api.NodeReport
+		r.check(json.Unmarshal(must[[]byte](t)(r.command(ctx, "muster machine config report -o json "+r.machine.Serial).Output()), &shown))
+		report := shown.Report
+		isApplied := report.Generation > 0 && report.Outcome != resource.OutcomeFailed
+		if !isApplied || report.CountOutcomes()[resource.OutcomeKept] > 0 {
 			t.Fatalf("the declaration was not applied: %+v", report)
 		}
 	case is("muster machine ssh "):

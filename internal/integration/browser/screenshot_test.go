@@ -64,7 +64,7 @@ func TestScreenshots(t *testing.T) {
 	var rollout api.Rollout
 	testbed.WaitFor(t, "the second batch", func() bool {
 		rollout = f.latestRollout(t, "storefront")
-		return rollout.To.Version == 3 && rollout.Verified > 0 && rollout.Updated > rollout.Verified
+		return rollout.To.Version == 3 && rollout.Verified > 0 && rollout.Started > rollout.Verified
 	})
 	b.open("/rollouts/" + rollout.ID)
 	save("rollout.png")

@@ -88,7 +88,7 @@ func TestPackageInUseIsNotRemoved(t *testing.T) {
 	f.Succeed(addModule("2", "min_healthy: 0s") + " --wait")
 	refused("2", "module agent")
 	f.Succeed(addModule("3", "min_healthy: 5m"))
-	f.Eventually("rollout status agent", "1/3 updated")
+	f.Eventually("rollout status agent", "0/3 updated, 1 started")
 	refused("2", "placement agent-")
 	refused("3", "module agent")
 }

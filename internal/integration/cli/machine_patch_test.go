@@ -69,7 +69,7 @@ func TestPatchOutsideWindow(t *testing.T) {
 	f.Succeed(fmt.Sprintf(`rollout budget set --window "%s 1h UTC"`, time.Now().UTC().Add(48*time.Hour).Format("Mon 15:04")))
 	f.Succeed("machine patch web1 web2 --yes")
 	id := f.LatestRollout().ID
-	f.Eventually("status", "0 verified; the maintenance window is closed until")
+	f.Eventually("status", `0/\d updated; the maintenance window is closed until`)
 	f.Succeed("machine explain web2", "waiting for its turn to be patched")
 	f.Expect(cmdutil.ExitConflict, "", "machine reboot web2 --yes", "drain it and use --now")
 	pending, err := rolloutcmd.WaitForRollout(nil, f.Client(), &api.Rollout{ID: id})(t.Context())

@@ -33,8 +33,8 @@ func TestUpgradeImagesHowTo(t *testing.T) {
 			switch {
 			case fails:
 				f.Expect(cmdutil.ExitFailed, "", command, `has halted: node web\d .* (did not return within 2s|returned with image simulated-2).*its next boot uses simulated-2 again`)
-				if r := f.LatestRollout(); r.Updated != 1 {
-					t.Errorf("the broken image reached %d nodes, want 1", r.Updated)
+				if r := f.LatestRollout(); r.Started != 1 {
+					t.Errorf("the broken image reached %d nodes, want 1", r.Started)
 				}
 			case strings.HasPrefix(command, "rollout undo"): // the rollback inherits the short deadline, so wait for the node first
 				f.Eventually("machine ls", `(?s)(in_service [^\n]* simulated-2.*){2}`)

@@ -62,7 +62,7 @@ func TestRollOutHowTo(t *testing.T) {
 		// The test's times are so short that a rollout may advance between commands, or fail before the first probe.
 		step.Varying = []string{`not up within .*`}
 		if len(edits) == 1 {
-			step.Varying = []string{`\d/3( updated,)? +\d`, `about \d+ \w+`}
+			step.Varying = []string{`\d/3( updated(, \d started but not verified)?| +\d)`, `about \d+ \w+`}
 		}
 		f.Type(step)
 		if strings.HasPrefix(step.Command, "rollout pause") {
@@ -213,7 +213,7 @@ func TestRestoringBlueprintIsAnOverride(t *testing.T) {
 	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.Succeed("admin blueprint target"))[1]
 	add("web", "place: {replicas: 3}, health: {port: 81}")
 	add("db", "place: {replicas: 1}, health: {port: 82, caught_up: /}")
-	f.Succeed("admin blueprint diff "+old+" target", `(?m)^- rollout of web version 1$`, `(?m)^\+ rollout of web version 2: state completed, total 3, updated 3, verified 3$`)
+	f.Succeed("admin blueprint diff "+old+" target", `(?m)^- rollout of web version 1$`, `(?m)^\+ rollout of web version 2: state completed, total 3, started 3, verified 3$`)
 	f.Succeed("admin blueprint disable --reason test")
 
 	restore := "admin blueprint set " + old + " --reason emergency"

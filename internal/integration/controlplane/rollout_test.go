@@ -77,7 +77,7 @@ func TestRolloutSurvivesRestart(t *testing.T) {
 		}
 		release := f.holdApplies()
 		f.addApp(2)
-		f.waitFor("the canary is updated", func() bool { return f.waitForRollout(2, api.RolloutProgressing).Updated == 1 })
+		f.waitFor("the canary is updated", func() bool { return f.waitForRollout(2, api.RolloutProgressing).Started == 1 })
 		restart()
 		paused := MustCall(p, func(ctx context.Context) (api.Rollout, error) {
 			return p.Admin.PauseRollout(ctx, "app", api.RolloutRequest{})
@@ -86,7 +86,7 @@ func TestRolloutSurvivesRestart(t *testing.T) {
 		release()
 		f.waitFor("the canary is verified", func() bool { return f.waitForRollout(2, api.RolloutPaused).Verified == 1 })
 		p.OK(p.Control.Planning.RunPlanner(p.Context()))
-		if d := f.waitForRollout(2, api.RolloutPaused); d.Updated != 1 || len(d.Next) > 0 || len(d.Waits) != 2 || !strings.Contains(d.Waits[0].Text, "paused") {
+		if d := f.waitForRollout(2, api.RolloutPaused); d.Started != 1 || len(d.Next) > 0 || len(d.Waits) != 2 || !strings.Contains(d.Waits[0].Text, "paused") {
 			p.Errorf("a paused rollout: %+v", d)
 		}
 		MustCall(p, func(ctx context.Context) (api.Rollout, error) {
@@ -115,7 +115,7 @@ func TestFailedVersionIsRolledBack(t *testing.T) {
 			return back.RollbackOf != ""
 		})
 		failed := MustCall(p, func(ctx context.Context) (api.RolloutDetail, error) { return p.Admin.Rollout(ctx, back.RollbackOf) })
-		if failed.State != api.RolloutRolledBack || failed.Updated != 1 || !strings.Contains(failed.Reason, "disk full") {
+		if failed.State != api.RolloutRolledBack || failed.Started != 1 || !strings.Contains(failed.Reason, "disk full") {
 			p.Errorf("the failed rollout: %+v", failed)
 		}
 		if v := MustList(p, p.Admin.Modules)[0]; !v.Desired || v.Version != 1 || f.namesRunning("app/1") != "w1 w2 w3" {

@@ -88,7 +88,7 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 		planRollouts(t, s, motdRollout("r1", 0, 1, api.RolloutCompleted))
 		r2 := motdRollout("r2", 1, 2, api.RolloutProgressing)
 		planRollouts(t, s, r2, reboot)
-		r2.Updated = 1
+		r2.Started = 1
 		planRollouts(t, s, r2, reboot)
 		if diff := cmp.Diff(r2, Must[api.Rollout](t)(s.Planning.LoadRollout(t.Context(), "motd"))); diff != "" {
 			t.Errorf("latest rollout (-want +got):\n%s", diff)

@@ -47,7 +47,7 @@ type Config struct {
 	// Net is the admin network, a loopback prefix: .1 is the booter, .2 is the relay,
 	// and machine addresses start at .16. The default is 127.77.0.0/16.
 	Net netip.Prefix
-	// Speed divides the delays of simulated firmware. Values below 1 count as 1.
+	// Speed divides the delays of simulated firmware, and Delays. Values below 1 count as 1.
 	Speed float64
 	// Budget is the initial disruption budget. The default is api.DefaultBudget, with
 	// the minimum healthy time divided by Speed.
@@ -65,6 +65,8 @@ type Config struct {
 	Intercept func(api.BooterService) api.BooterService
 	// Hardware creates machine n, counting from 1. The default is sim.Hardware.
 	Hardware func(n int) *sim.Machine
+	// Delays, if set, returns how slow machine n is. By default no step takes time.
+	Delays func(n int) Delays
 	// Probe, if set, replaces the health probes of all nodes.
 	Probe func(agent.Target) agent.Probe
 }
@@ -186,6 +188,9 @@ func (d *Dev) open(ctx context.Context) error {
 		m.netbootDown = filepath.Join(d.cfg.Dir, netbootDownFile)
 		m.mirrorDown = filepath.Join(d.cfg.Dir, mirrorDownFile)
 		m.securityUpdates = d.cfg.SecurityUpdates
+		if d.cfg.Delays != nil {
+			m.delays = d.cfg.Delays(n)
+		}
 		m.peers, m.guests = &d.peers, &d.guests
 		m.log, m.emit, m.linked, m.probe = d.cfg.Log.With("machine", name), d.emitEvent, d.cfg.Linked, d.cfg.Probe
 		if m.probe == nil {

@@ -64,6 +64,8 @@ type machine struct {
 	log  *slog.Logger
 	emit func(Event)
 
+	delays          Delays
+	hasStarted      bool            // it has been powered on before, so its next start is a restart
 	securityUpdates bool            // see Config
 	netbootDown     string          // the path of netbootDownFile; empty in a Hall
 	mirrorDown      string          // the same for mirrorDownFile
@@ -185,8 +187,17 @@ func (m *machine) bootOnce(ctx context.Context) error {
 	}
 	m.emitf(StageFirmware, "powered on (%s), booting from the network", strings.ToUpper(string(hw.Firmware)))
 	f := sim.Firmware{Kind: hw.Firmware, SecureBoot: hw.SecureBoot, MAC: mac, UUID: hw.UUID, Serial: hw.Serial, Product: hw.Product, Loader: isLoader, ROMTimeouts: m.romTimeouts}
+	if m.hasStarted { // the first self-test is taken to have ended before the installation started
+		if err := m.wire.Sleep(ctx, m.delays.SelfTest); err != nil {
+			return err
+		}
+	}
+	m.hasStarted = true
 	loaded, err := m.load(ctx, &f)
 	if err != nil {
+		return err
+	}
+	if err := m.wire.Sleep(ctx, m.delays.Kernel); err != nil {
 		return err
 	}
 	if loaded.Disk {
@@ -250,6 +261,8 @@ func (m *machine) bootOnce(ctx context.Context) error {
 		switch msg.Script {
 		case setup.BurnInScript:
 			return busclient.Reply{Stdout: burnIn.Answer(msg.Env)}
+		case setup.SurveyScript:
+			_ = m.wire.Sleep(ctx, m.delays.Survey) // if the boot has ended, nobody gets the reply
 		case setup.Script:
 			burnIn.Stop()
 		}

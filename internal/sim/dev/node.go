@@ -49,6 +49,7 @@ type nodeTransport struct {
 	quorum     *diskLock
 	hasTasks   bool // the declaration has module commands to repeat
 	patched    bool // an installation awaits its apply
+	installing installation
 	guests     *guestHost
 	declared   *resource.Declaration         // as last applied
 	polling    atomic.Pointer[client.Client] // certClient as of the last poll, for erasures
@@ -114,6 +115,9 @@ func (l *linkedNode) Apply(d *resource.Declaration, trigger string) (resource.Re
 	end, err := l.transport.quorum.beginApply(d, trigger)
 	defer end()
 	if err != nil {
+		return resource.Report{}, err
+	}
+	if err := l.transport.installDeclaredPackages(d); err != nil {
 		return resource.Report{}, err
 	}
 	r, err := l.Session.Apply(d, trigger)
@@ -217,6 +221,7 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 	case api.LinkPoll:
 		a := out.(*api.LinkResponse)
 		v.Load, v.Erasing, v.BurnIn = n.simulateLoad(), n.erasures.Erasing(), n.burnIn.Current()
+		v.Patching = n.installing.ID
 		n.m.progress.reach(Polling)
 		*a, err = n.poll(v)
 		n.m.noteAnswer(err)
@@ -224,8 +229,8 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		n.polling.Store(n.certClient)
 		n.burnIn.Follow(a.BurnIn, n.certClient)
 		n.erasures.Start(a.Erasures, n.certClient)
-		if a.Patch != nil {
-			err = n.patch(*a.Patch, cmp.Or(a.Declaration, n.declared))
+		if err == nil {
+			err = n.advancePatch(a.Patch, cmp.Or(a.Declaration, n.declared))
 		}
 	case nil:
 		*out.(*[]resource.Owned), err = n.certClient.LinkOwned(n.ctx)
@@ -238,7 +243,7 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 // mirrorDownFile makes the downloads of patches fail while it exists.
 const mirrorDownFile = "mirror-down"
 
-// patch carries out an instruction, which takes no time, and reports the result.
+// patch carries out an instruction at once, and reports the result.
 func (n *nodeTransport) patch(i api.PatchInstruction, d *resource.Declaration) error {
 	if _, err := os.Stat(n.m.mirrorDown); err == nil && i.Stage == api.PatchPrepare {
 		return n.certClient.LinkPatch(n.ctx, api.PatchResult{ID: i.ID, Error: "refreshing the package lists: the mirror is down; delete " + n.m.mirrorDown})

@@ -147,6 +147,9 @@ func (n *nodeTransport) poll(q api.LinkPoll) (a api.LinkResponse, err error) {
 	if n.hasTasks {
 		defer time.AfterFunc(taskPollLimit, cancel).Stop()
 	}
+	if n.installing.ID != "" {
+		defer time.AfterFunc(time.Until(n.installing.doneAt), cancel).Stop()
+	}
 	interrupted, err := n.quorum.interruptible(limited, func(ctx context.Context) (err error) {
 		a, err = n.guests.pollUntilChange(ctx, func(ctx context.Context) (api.LinkResponse, error) { return n.certClient.LinkNext(ctx, q) })
 		return err

@@ -1,0 +1,108 @@
+package booter
+
+import (
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
+
+	"muster.internal/internal/domain/boot"
+)
+
+// grubScriptTime is how long a connection stays open after GRUB's script, so that a lost segment is sent again.
+const grubScriptTime = 5 * time.Second
+
+// grubConns ends the HTTP connections that GRUB leaves behind. GRUB uses the same ports in every boot, and
+// closes nothing before the machine restarts. While the booter's kernel remembers such a connection, it
+// does not accept the next one, and GRUB retries for 16 seconds.
+//
+// Only a connection that delivered a script is ended for being idle. After a larger file, megabytes can
+// still be on their way. Those connections end when the machine boots again.
+type grubConns struct {
+	mu   sync.Mutex
+	open map[net.Conn]*grubConn
+}
+
+type grubConn struct {
+	askedForScript bool        // in its latest request
+	idleTimer      *time.Timer // nil during a request
+}
+
+// connKey is the key of a request's net.Conn in its context.
+type connKey struct{}
+
+// noteRequest begins to track r's connection if it is GRUB's.
+func (g *grubConns) noteRequest(r *http.Request) {
+	c, known := r.Context().Value(connKey{}).(net.Conn)
+	if !known {
+		return
+	}
+	isScript := strings.HasSuffix(r.URL.Path, "/"+boot.GRUBScriptPath)
+	isGRUB := strings.HasPrefix(r.UserAgent(), "GRUB")
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.open == nil {
+		g.open = map[net.Conn]*grubConn{}
+	}
+	delete(g.open, c)
+	if isScript || isGRUB {
+		g.open[c] = &grubConn{askedForScript: isScript || boot.IsGRUBConfig(r.URL.Path)}
+	}
+}
+
+// onConnState is an http.Server's ConnState hook.
+func (g *grubConns) onConnState(c net.Conn, state http.ConnState) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	tracked := g.open[c]
+	if tracked == nil {
+		return
+	}
+	if tracked.idleTimer != nil {
+		tracked.idleTimer.Stop()
+		tracked.idleTimer = nil
+	}
+	if state == http.StateIdle && tracked.askedForScript {
+		tracked.idleTimer = time.AfterFunc(grubScriptTime, func() { resetConn(c) })
+	}
+	if state == http.StateClosed {
+		delete(g.open, c)
+	}
+}
+
+// resetAllFrom ends the connections of a machine that has begun another boot, and returns their number.
+func (g *grubConns) resetAllFrom(machine netip.Addr) int {
+	var stale []net.Conn
+	g.mu.Lock()
+	for c := range g.open {
+		if source, _ := sourceOf(c); source == machine {
+			stale = append(stale, c)
+		}
+	}
+	g.mu.Unlock()
+	for _, c := range stale {
+		resetConn(c)
+	}
+	return len(stale)
+}
+
+// resetConn closes c so that the kernel forgets it at once. After an orderly close, it would wait for the peer's.
+func resetConn(c net.Conn) {
+	if tcp, ok := c.(interface{ SetLinger(seconds int) error }); ok {
+		tcp.SetLinger(0)
+	}
+	c.Close()
+}
+
+// endPreviousBoot is called when firmware asks for a boot loader, which shows that no GRUB runs on the machine.
+func (q *fileRequest) endPreviousBoot() {
+	machine := q.src.Addr().Unmap()
+	if machine.IsLoopback() {
+		return // simulated machines share this address
+	}
+	if n := q.b.grub.resetAllFrom(machine); n > 0 {
+		q.b.log.Info("reset the connections of a previous boot", "mac", q.mac.String(), "address", machine.String(), "connections", n)
+	}
+}

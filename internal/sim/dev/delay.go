@@ -1,0 +1,63 @@
+package dev
+
+import (
+	"slices"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+)
+
+// Delays are the durations of a machine's slow steps, before Config.Speed divides them.
+type Delays struct {
+	SelfTest time.Duration // from a restart until the firmware asks to boot
+	Kernel   time.Duration // from the loader's last request until the agent starts
+	Survey   time.Duration // reading the disks
+	Packages time.Duration // installing packages, for a declaration or a patch
+}
+
+// RealisticDelays makes every eighth machine as slow as a real server.
+func RealisticDelays(n int) Delays {
+	if n%8 != 0 {
+		return Delays{}
+	}
+	return Delays{SelfTest: 2 * time.Minute, Kernel: 45 * time.Second, Survey: 10 * time.Second, Packages: time.Minute}
+}
+
+// installDeclaredPackages takes the time that the new packages of d need. It fails if the node stops meanwhile.
+func (n *nodeTransport) installDeclaredPackages(d *resource.Declaration) error {
+	if n.m.delays.Packages == 0 || d == nil {
+		return nil
+	}
+	isNewPackage := func(r resource.Resource) bool {
+		_, installed := n.m.node.Resources.Entries[r.Ref()]
+		return r.Package != nil && !installed
+	}
+	if !slices.ContainsFunc(d.Resources, isNewPackage) {
+		return nil
+	}
+	return n.m.wire.Sleep(n.ctx, n.m.delays.Packages)
+}
+
+// An installation is a patch instruction that a node works on beside its polls, as the real agent does.
+// The zero value is none.
+type installation struct {
+	api.PatchInstruction
+	doneAt time.Time
+}
+
+// advancePatch begins the instruction that a poll has brought, if any, and carries out the one whose time is over.
+func (n *nodeTransport) advancePatch(received *api.PatchInstruction, d *resource.Declaration) error {
+	if received != nil {
+		n.installing = installation{PatchInstruction: *received}
+		if received.Stage == api.PatchInstall {
+			n.installing.doneAt = time.Now().Add(n.m.wire.scaleDelay(n.m.delays.Packages))
+		}
+	}
+	current := n.installing
+	if current.ID == "" || time.Now().Before(current.doneAt) {
+		return nil
+	}
+	n.installing = installation{}
+	return n.patch(current.PatchInstruction, d)
+}
