@@ -227,6 +227,8 @@ const (
 	AttentionLabelsLost         AttentionKind = "labels_lost"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
 	AttentionBehind             AttentionKind = "control_plane_behind"
+	AttentionStorageFull        AttentionKind = "storage_full"
+	AttentionStorageLow         AttentionKind = "storage_low"
 	AttentionPatchMissed        AttentionKind = "patch_missed"
 	AttentionClockImplausible   AttentionKind = "clock_implausible"
 	AttentionClockStepped       AttentionKind = "clock_stepped"
@@ -244,10 +246,11 @@ const (
 
 // AttentionKinds lists every kind, most urgent first.
 var AttentionKinds = []AttentionKind{
+	AttentionStorageFull,
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionHardwareCritical, AttentionFaultyLimit,
-	AttentionBehind, AttentionClockImplausible,
+	AttentionBehind, AttentionClockImplausible, AttentionStorageLow,
 	AttentionMasterKeyExposed, AttentionSecretExposed,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionModuleReturning, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
@@ -267,7 +270,7 @@ func (k AttentionKind) Severity() Severity {
 	switch k {
 	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk,
 		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
-		AttentionHardwareCritical, AttentionFaultyLimit:
+		AttentionHardwareCritical, AttentionFaultyLimit, AttentionStorageFull:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 		AttentionGuestStopped, AttentionHardwareDiffers:

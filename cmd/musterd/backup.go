@@ -17,20 +17,26 @@ import (
 func newBackupCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Command {
 	var publicKeys []string
 	var passphraseFile string
+	var keep time.Duration
 	cmd := &cobra.Command{Use: "backup FILE", Short: "write an encrypted archive of the control plane",
 		Long: "Writes the database, the CA, the master key, the images and the audit archives to FILE, which must not exist.\n" +
-			"musterd may be running. Use the same --dir, --store and --blobs as it does. The action is audited.",
+			"musterd may be running. Use the same --dir, --store and --blobs as it does. The action is audited.\n" +
+			"If FILE is named muster-YYYY-MM-DD-HHMMSS.age, expired archives with such names are first deleted from its directory.\n" +
+			"The newest good one always stays.",
 		Args: cobra.ExactArgs(1),
 		RunE: runE(func(ctx context.Context, args []string) error {
 			recipients, err := backup.Recipients(publicKeys, passphraseFile)
 			if err != nil {
 				return err
 			}
-			s, err := control.Backup(ctx, *cfg, args[0], recipients)
+			s, err := control.Backup(ctx, *cfg, args[0], recipients, keep)
+			for _, name := range s.Pruned {
+				fmt.Fprintf(stdout, "Deleted the expired archive %s.\n", name)
+			}
+			printWarnings(stderr, s.Warnings)
 			if err != nil {
 				return err
 			}
-			printWarnings(stderr, s.Warnings)
 			if len(s.Missing) > 0 {
 				return fmt.Errorf("wrote %s, but it lacks %s; check that --blobs is the same as for the musterd service, and that replicas share it; images can be added again", args[0], strings.Join(s.Missing, ", "))
 			}
@@ -39,6 +45,7 @@ func newBackupCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Comm
 		})}
 	cmd.Flags().StringArrayVar(&publicKeys, "recipient", nil, "age public key (age1…) whose owner can restore the archive; may be repeated")
 	cmd.Flags().StringVar(&passphraseFile, "passphrase-file", "", "file that contains a passphrase to encrypt with instead")
+	cmd.Flags().DurationVar(&keep, "keep", 7*24*time.Hour, "age at which an archive expires")
 	cmd.MarkFlagsOneRequired("recipient", "passphrase-file")
 	cmd.MarkFlagsMutuallyExclusive("recipient", "passphrase-file")
 	return cmd

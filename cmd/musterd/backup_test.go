@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"filippo.io/age"
 	"github.com/pressly/goose/v3"
@@ -25,6 +26,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/image"
+	"muster.internal/internal/sys/diskspace"
 	"muster.internal/internal/testbed"
 )
 
@@ -155,6 +157,23 @@ func TestBackupReportsWhatItCannotSave(t *testing.T) {
 			t.Errorf("%d failed backups were recorded: %v", recorded, err)
 		}
 	}))
+}
+
+func TestBackupPrunesBeforeItWrites(t *testing.T) {
+	t.Parallel()
+	source, work := newStateDir(t), t.TempDir()
+	recipient, _ := newBackupKey(t)
+	name := func(day string) string { return filepath.Join(work, "muster-2020-01-"+day+"-000000.age") }
+	defer diskspace.SimulateForTest(work, func() diskspace.Usage { // room for two archives
+		archives, _ := filepath.Glob(name("*"))
+		return diskspace.Usage{Size: 48 << 20, Free: int64(10-len(archives)) << 20}
+	})()
+	args := []string{"backup", "--dir", source, "--recipient", recipient}
+	wantRun(t, 0, "Wrote", append(args, name("01"))...)
+	wantRun(t, 0, "Wrote", append(args, name("02"))...)
+	wantRun(t, 1, "in reserve", append(args, name("03"))...)
+	check(t, os.Chtimes(name("01"), time.Time{}, time.Now().AddDate(0, 0, -30)))
+	wantRun(t, 0, "Deleted the expired archive muster-2020-01-01", append(args, name("03"))...)
 }
 
 // The backup leaves an older database as it is, and the restore migrates it.

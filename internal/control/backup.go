@@ -23,7 +23,7 @@ import (
 	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/statedir"
-	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // backedUpFiles are the files of the state directory, besides the master key, that an archive
@@ -35,16 +35,20 @@ type BackupSummary struct {
 	backup.Manifest
 	Rows, Blobs int
 	Bytes       int64
+	Pruned      []string // the expired archives that were deleted
 	Warnings    []string
 }
 
 // Backup writes the database, the keys and the blobs to a new file, whether or not musterd is
 // running. It does not migrate the database. If blobs are missing, it writes everything else,
-// lists them in the summary, and does not record a backup.
-func Backup(ctx context.Context, cfg Config, file string, to []age.Recipient) (BackupSummary, error) {
+// lists them in the summary, and does not record a backup. It first deletes the archives that
+// are older than keep; see backup.Prune.
+func Backup(ctx context.Context, cfg Config, file string, to []age.Recipient, keep time.Duration) (BackupSummary, error) {
 	b := &backupJob{cfg: cfg, recipients: to}
-	if err := b.run(ctx, file); errors.Is(err, db.ErrNoDatabase) {
+	if err := b.run(ctx, file, keep); errors.Is(err, db.ErrNoDatabase) {
 		return b.BackupSummary, fmt.Errorf("cannot back up: %w at %s; use the same --dir and --store as the musterd service", err, cfg.storeLocation())
+	} else if errors.As(err, new(*diskspace.ReserveError)) {
+		return b.BackupSummary, fmt.Errorf("cannot back up to %s: %w; free space, lower --keep, or write to another disk", file, err)
 	} else if err != nil {
 		return b.BackupSummary, fmt.Errorf("cannot back up to %s: %w", file, err)
 	}
@@ -65,10 +69,11 @@ type backupJob struct {
 	recipients    []age.Recipient
 	storage       *blob.Storage
 	currentSchema bool
+	used          []string               // the digests that images and packages refer to
 	blobs         map[string][]blob.Info // by store
 }
 
-func (b *backupJob) run(ctx context.Context, file string) (err error) {
+func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (err error) {
 	if _, err := os.Lstat(file); err == nil {
 		return errors.New("the file exists; choose a new name")
 	}
@@ -78,53 +83,43 @@ func (b *backupJob) run(ctx context.Context, file string) (err error) {
 	if b.storage, err = blob.Open(b.cfg.Dir, b.cfg.Blobs); err != nil {
 		return err
 	}
-	if err := b.keepImageBlobs(ctx); err != nil {
-		return err
+	if b.Pruned, err = backup.Prune(file, time.Now().Add(-keep)); err != nil {
+		b.Warnings = append(b.Warnings, "old archives were not deleted: "+err.Error())
 	}
-	out, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+".partial-")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(out.Name())
-	defer out.Close()
-	if err := b.write(ctx, out); err != nil {
-		return err
-	}
-	if b.Bytes, err = out.Seek(0, io.SeekCurrent); err != nil {
-		return err
-	}
-	if err := errors.Join(out.Sync(), out.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(out.Name(), file); err != nil {
-		return err
-	}
-	return atomicfile.SyncDir(filepath.Dir(file))
-}
-
-// keepImageBlobs protects the blobs of every image from deletion, in case an image is removed
-// during the backup. The blobs of an image that is added meanwhile are protected by its upload.
-func (b *backupJob) keepImageBlobs(ctx context.Context) error {
-	var used map[string]string
-	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {
-		if b.currentSchema, err = db.CheckMigrations(e.Migrations); err == nil {
-			used, err = usedBlobs(e)
+	for range maxBackupAttempts {
+		b.Bytes, err = backup.WriteFile(file, func(out io.Writer) (bool, error) {
+			err := b.write(ctx, out)
+			lacksBlob := errors.Is(err, fs.ErrNotExist) || err == nil && len(b.Missing) > 0
+			if lacksBlob && b.sawRemoval(ctx) {
+				return false, errRemovedMeanwhile
+			}
+			return len(b.Missing) == 0, err
+		})
+		if err != errRemovedMeanwhile {
+			break
 		}
-		return err
-	}); err != nil || !b.currentSchema || len(used) == 0 {
-		return err
-	}
-	err := withDatabase(ctx, b.cfg, func(f *Features) error {
-		return f.Images.KeepBlobs(ctx, time.Now(), time.Now().Add(images.BlobGrace), slices.Sorted(maps.Keys(used))...)
-	})
-	if api.IsCode(err, api.CodeUnavailable) {
-		return nil // a database that is full or read-only can still be backed up, and collects nothing
 	}
 	return err
 }
 
+// A removal deletes blobs at once, even those that a running backup needs. The backup then starts over.
+const maxBackupAttempts = 3
+
+var errRemovedMeanwhile = errors.New("images or packages kept being removed while they were copied; try again")
+
+// sawRemoval reports whether an image or package of the snapshot has been removed since.
+func (b *backupJob) sawRemoval(ctx context.Context) (removed bool) {
+	err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) error {
+		used, err := usedBlobs(e)
+		removed = slices.ContainsFunc(b.used, func(digest string) bool { return used[digest] == "" })
+		return err
+	})
+	return err == nil && removed
+}
+
 func (b *backupJob) write(ctx context.Context, out io.Writer) error {
 	var w *backup.Writer
+	b.Rows, b.Blobs = 0, 0
 	// Blobs never change, so the snapshot need not stay open while they are copied.
 	if err := db.WithExport(ctx, b.cfg.storeURL(), func(e *db.Export) (err error) {
 		if err := b.describe(ctx, e); err != nil {
@@ -148,7 +143,10 @@ func (b *backupJob) write(ctx context.Context, out io.Writer) error {
 }
 
 // describe fills in the manifest and selects the blobs.
-func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
+func (b *backupJob) describe(ctx context.Context, e *db.Export) (err error) {
+	if b.currentSchema, err = db.CheckMigrations(e.Migrations); err != nil {
+		return err
+	}
 	b.Manifest = backup.Manifest{Version: api.Build, CreatedAt: time.Now().UTC().Truncate(time.Second), Migrations: e.Migrations}
 	if _, err := e.Get(db.HeadSeqQuery, nil, &b.Seq); err != nil {
 		return err
@@ -160,7 +158,7 @@ func (b *backupJob) describe(ctx context.Context, e *db.Export) error {
 	if err != nil {
 		return err
 	}
-	b.blobs = map[string][]blob.Info{}
+	b.used, b.blobs = slices.Collect(maps.Keys(used)), map[string][]blob.Info{}
 	for _, name := range blob.Names {
 		if b.blobs[name], err = b.storage.Store(name).List(ctx); err != nil {
 			return err

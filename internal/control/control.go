@@ -86,6 +86,9 @@ func (c *Control) openState(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := s.KeepEmergencyRoom(); err != nil {
+		c.cfg.Log.Warn("cannot set aside the room for logins on a full disk", "error", err)
+	}
 	c.Features = NewFeatures(s, c.cfg)
 	c.Core.URL, c.Core.SiteURL, c.Core.SiteCert = advertised, c.cfg.Site.URL, siteCert
 	return c.openFeatures(ctx, names)
@@ -150,6 +153,9 @@ func (c *Control) close(flush bool) error {
 
 // flush saves the buffered writes.
 func (c *Control) flush() error {
+	if c.Core.IsDiskFull() {
+		return nil // they would be refused, and are only bookkeeping
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	err := errors.Join(c.Core.FlushLastSeen(ctx, c.Core.Now()), c.Delivery.SaveLinks(ctx), c.Events.FlushRefusals(ctx))

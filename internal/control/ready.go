@@ -2,6 +2,7 @@ package control
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync"
 	"time"
@@ -35,12 +36,15 @@ func (c *Control) Ready(ctx context.Context) error {
 // databaseReady returns nil if the database accepts writes, this replica has its master key, and
 // the state directory has space.
 func (c *Control) databaseReady(ctx context.Context) error {
-	if err := checkFreeSpace(c.cfg.Dir); err != nil {
-		return err
+	disk, err := c.Core.FullestDisk()
+	if err != nil {
+		return api.Problemf(api.CodeUnavailable, "cannot check the state directory: %v", errors.Unwrap(err))
+	}
+	if disk.IsFull() {
+		return api.Problemf(api.CodeUnavailable, "the disk that holds the state directory or the database is full: %d KiB free", disk.Free>>10)
 	}
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout+time.Second) // so that run's error comes first
 	defer cancel()
-	var err error
 	if c.Core.Store.Shared() {
 		// Only a commit shows that the server is not read-only and has its synchronous standby,
 		// and that this replica's writer is not stuck behind a lock.

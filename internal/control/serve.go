@@ -63,10 +63,7 @@ func (c *Control) Start() error {
 		Name: "lag", Interval: task.Tick, DuringRecovery: true, // agents connect then too
 		Run: func(context.Context) error { c.measureQueues(a); return nil },
 	})
-	pages := console.Options{
-		Log: c.cfg.Log, Now: c.Core.Now, ImportDir: filepath.Join(c.cfg.Dir, "image-import"),
-		FreeBytes: func() (int64, error) { return freeBytes(c.cfg.Dir) },
-	}
+	pages := console.Options{Log: c.cfg.Log, Now: c.Core.Now, ImportDir: filepath.Join(c.cfg.Dir, "image-import")}
 	s := &server{api: a, console: console.New(a, pages), listener: l, failed: make(chan error, 3)}
 	s.http = c.conns.NewServer(s.console, c.Core.Authority.Config())
 	ctx, quit := context.WithCancel(context.Background())

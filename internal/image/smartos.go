@@ -18,6 +18,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // A Platform describes a SmartOS platform to import as an image.
@@ -26,6 +27,8 @@ type Platform struct {
 	Out  string   // output image directory
 	Name string   // default: "smartos-" and the platform's build stamp
 	Args []string // boot properties, as NAME=VALUE
+	// KeepReserve ends the import with a *diskspace.ReserveError before it uses the reserve of Out's disk.
+	KeepReserve bool
 }
 
 // platformParts lists the platform files needed to boot, by the path that the kernel
@@ -54,7 +57,7 @@ func ImportPlatform(p Platform) (api.Image, error) {
 	if err != nil {
 		return none, err
 	}
-	in := &platformImporter{blobs: blobs, found: map[string]api.ImageFile{}}
+	in := &platformImporter{blobs: blobs, keepReserve: p.KeepReserve, found: map[string]api.ImageFile{}}
 	st, err := os.Stat(p.From)
 	switch {
 	case err != nil:
@@ -102,6 +105,7 @@ func platformName(from, top string) string {
 // A platformImporter holds the state of one import.
 type platformImporter struct {
 	blobs         *Blobs
+	keepReserve   bool
 	found         map[string]api.ImageFile // by role
 	top           string                   // path prefix before i86pc/
 	hash, archive string                   // expected and actual SHA-1 of the boot archive
@@ -195,7 +199,11 @@ func (in *platformImporter) storePart(i int, top string, r io.Reader) error {
 	defer tmp.Close()
 	strong, weak := sha256.New(), sha1.New()
 	var head bytes.Buffer
-	n, err := io.Copy(io.MultiWriter(tmp, strong, weak), io.TeeReader(io.LimitReader(r, p.limit+1), &prefixWriter{&head, 128}))
+	var out io.Writer = tmp
+	if in.keepReserve {
+		out = diskspace.Writer(in.blobs.dir, tmp)
+	}
+	n, err := io.Copy(io.MultiWriter(out, strong, weak), io.TeeReader(io.LimitReader(r, p.limit+1), &prefixWriter{&head, 128}))
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s: %w", p.path, err)
@@ -218,11 +226,12 @@ func (in *platformImporter) storePart(i int, top string, r io.Reader) error {
 		}
 	}
 	digest := "sha256:" + hex.EncodeToString(strong.Sum(nil))
-	if _, err := tmp.Seek(0, io.SeekStart); err != nil {
+	file, err := in.blobs.Path(digest)
+	if err := errors.Join(err, tmp.Chmod(0o644), tmp.Sync()); err != nil {
 		return err
 	}
 	in.found[p.role] = api.ImageFile{Role: p.role, Digest: digest, Size: n}
-	return in.blobs.Put(digest, n, tmp)
+	return errors.Join(tmp.Close(), os.Rename(tmp.Name(), file))
 }
 
 // prefixWriter retains the first n bytes written to it.

@@ -243,7 +243,7 @@ func imageRm(a *cmdutil.App) *cobra.Command {
 		Use:   "rm IMAGE",
 		Short: "Remove an unused image",
 		Long: `Remove an image that is no longer referenced. Files that no other image uses are
-deleted too. Files uploaded in the last 24 hours are kept until a later removal.
+deleted too.
 
 A name stands for its image and for those that it replaced. A digest stands for one image.`,
 		Example:     `  muster image rm debian-13-2`,

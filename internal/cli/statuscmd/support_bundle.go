@@ -229,6 +229,7 @@ func readBundleNodes(ctx context.Context, f cmdutil.Fleet) ([]api.Node, error) {
 var plainAttention = []api.AttentionKind{
 	api.AttentionBelowMinimum, api.AttentionDiskMissing, api.AttentionDiskFailing, api.AttentionBooterDown, api.AttentionNodeDisconnected, api.AttentionBootLoop,
 	api.AttentionNoEnrollmentImage, api.AttentionClockStepped, api.AttentionClockSkew, api.AttentionClockImplausible, api.AttentionBehind,
+	api.AttentionStorageFull, api.AttentionStorageLow,
 }
 
 func readBundleStatus(ctx context.Context, f cmdutil.Fleet) (api.FleetStatus, error) {

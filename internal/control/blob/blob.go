@@ -17,7 +17,8 @@ import (
 // concurrent use. Errors for a missing blob wrap fs.ErrNotExist.
 type Store interface {
 	// Put durably stores the content of r. If that does not have the given digest and size,
-	// it returns an api.CodeInvalid problem and stores nothing.
+	// it returns an api.CodeInvalid problem and stores nothing. A directory returns a
+	// *diskspace.ReserveError if the content does not fit.
 	Put(ctx context.Context, digest string, size int64, r io.Reader) error
 	// Open opens a blob. ctx must last until the blob is closed.
 	Open(ctx context.Context, digest string) (io.ReadSeekCloser, error)

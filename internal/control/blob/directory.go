@@ -10,6 +10,7 @@ import (
 
 	"muster.internal/internal/image"
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // A directory is a Store on the local disk.
@@ -28,7 +29,12 @@ func (d directory) Put(_ context.Context, digest string, size int64, r io.Reader
 	if err := os.MkdirAll(string(d), 0o755); err != nil {
 		return err
 	}
-	if err := d.files().Put(digest, size, r); err != nil {
+	claim, err := diskspace.NewClaim(string(d), size)
+	if err != nil {
+		return err
+	}
+	defer claim.Release()
+	if err := d.files().Put(digest, size, claim.Reader(r)); err != nil {
 		return err
 	}
 	return atomicfile.SyncDir(filepath.Dir(string(d)))

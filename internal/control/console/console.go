@@ -33,8 +33,6 @@ type Options struct {
 	Now func() time.Time // default time.Now
 	// ImportDir holds the files of an image while it is imported. The console creates and deletes it.
 	ImportDir string
-	// FreeBytes returns the space that is left for ImportDir and for stored images. Without it, there is none.
-	FreeBytes func() (int64, error)
 }
 
 // A Console is the HTTP handler of the web console. Create it with New.
@@ -48,7 +46,6 @@ type Console struct {
 	actions   map[string]*action
 	links     signInLinks
 	importDir string
-	freeBytes func() (int64, error)
 	importing atomic.Bool // one import at a time bounds disk space and CPU time
 	templates sync.Map    // see templatesFor
 }
@@ -62,10 +59,7 @@ func New(apiHandler http.Handler, o Options) *Console {
 	if c.now == nil {
 		c.now = time.Now
 	}
-	c.pages, c.importDir, c.freeBytes = allPages(), o.ImportDir, o.FreeBytes
-	if c.freeBytes == nil {
-		c.freeBytes = func() (int64, error) { return 0, nil }
-	}
+	c.pages, c.importDir = allPages(), o.ImportDir
 	if err := os.RemoveAll(c.importDir); err != nil {
 		c.log.Warn("cannot delete the files of an interrupted image import", "error", err)
 	}

@@ -18,6 +18,7 @@ import (
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/image"
 	"muster.internal/internal/image/cloud"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // An import has two requests. The dialog checks the input, and the browser then sends the file to
@@ -26,8 +27,6 @@ const (
 	imageUploadPath = "/images/upload"
 	maxImportBytes  = 8 << 30
 	importTimeout   = time.Hour
-	// importReserve is the space that an import leaves for the database and the recovery journal.
-	importReserve = 1 << 30
 	// importCopies allows for the upload, its conversion and the stored image.
 	importCopies = 3
 
@@ -124,23 +123,12 @@ func (in imageImport) problems() map[string]string {
 
 // uploadLimit returns the size of the largest file that can be imported now, and what to say about a larger one.
 func (c *Console) uploadLimit() (maxBytes int64, tooLarge string, err error) {
-	free, err := c.freeBytes()
-	if maxBytes = max(free-importReserve, 0) / importCopies; maxBytes >= maxImportBytes {
+	disk, err := diskspace.Measure(c.importDir)
+	if maxBytes = max(disk.Spare(), 0) / importCopies; maxBytes >= maxImportBytes {
 		return maxImportBytes, "the file has more than " + display.BinarySize(maxImportBytes) + "; add it with muster image add", err
 	}
 	return maxBytes, fmt.Sprintf("musterd's state directory has %s free, which is enough to convert a file of %s; "+
-		"make room, or use muster image add, which converts it on your computer", display.BinarySize(free), display.BinarySize(maxBytes)), err
-}
-
-// checkReserve returns an error if writing more bytes would use the reserve. A compressed file can
-// expand beyond what uploadLimit allows for.
-func (c *Console) checkReserve(more int64) error {
-	free, err := c.freeBytes()
-	if err == nil && free-more < importReserve {
-		return api.Problemf(api.CodeConflict, "the import was stopped, because musterd's state directory has only %s free; "+
-			"make room, or remove unused images", display.BinarySize(free))
-	}
-	return err
+		"make room, or use muster image add, which converts it on your computer", display.BinarySize(disk.Free), display.BinarySize(maxBytes)), err
 }
 
 func serveImageUpload(r *request) {
@@ -189,15 +177,10 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 	source := filepath.Join(uploads, in.file)
 	if err = receiveFile(ctx, r, source); err == nil {
 		progress("converting", 0, 1)
-		converting, stop := context.WithCancelCause(ctx)
-		defer stop(nil)
-		err = in.convert(converting, source, out, func(step string, done, total int64) {
-			if full := c.checkReserve(0); full != nil {
-				stop(full)
-			}
-			progress(step, done, total)
-		})
-		err = cmp.Or(context.Cause(converting), err, os.Remove(source))
+		err = cmp.Or(in.convert(ctx, source, out, progress), os.Remove(source))
+	}
+	if noRoom, is := errors.AsType[*diskspace.ReserveError](err); is {
+		err = fmt.Errorf("the import was stopped: %w; make room on musterd's host, or remove unused images", noRoom)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("the import took over %s; use muster image add, which has no limit", display.Duration(importTimeout))
@@ -212,9 +195,6 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 	}
 	for n, file := range image.Files(i) {
 		progress("storing", int64(n), int64(len(image.Files(i))))
-		if err := c.checkReserve(file.Size); err != nil {
-			return i, err
-		}
 		content, err := blobs.Open(file.Digest)
 		if err != nil {
 			return i, err
@@ -231,13 +211,13 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 func (in imageImport) convert(ctx context.Context, source, out string, progress func(string, int64, int64)) error {
 	if !image.IsPlatform(source) {
 		s := cloud.Source{From: source, Out: out, Name: in.name, Arch: in.arch, Checksum: in.checksum,
-			Progress: progress}
+			Progress: progress, KeepReserve: true}
 		return errorOf(cloud.Import(ctx, s))
 	}
 	if in.checksum != "" || in.arch != "" {
 		return fmt.Errorf("cannot import %s: it is a tar file, and a checksum and an architecture apply only to a cloud image", source)
 	}
-	return errorOf(image.ImportPlatform(image.Platform{From: source, Out: out, Name: in.name}))
+	return errorOf(image.ImportPlatform(image.Platform{From: source, Out: out, Name: in.name, KeepReserve: true}))
 }
 
 // receiveFile stores the request's body. It gives up on a browser that sends too slowly.
@@ -262,7 +242,7 @@ func receiveFile(ctx context.Context, r *request, name string) error {
 	defer connection.SetReadDeadline(time.Time{})
 	for done := int64(0); done < r.ContentLength; {
 		connection.SetReadDeadline(time.Now().Add(transferTimeout))
-		n, err := io.CopyN(f, r.Body, min(256<<10, r.ContentLength-done))
+		n, err := io.CopyN(diskspace.Writer(filepath.Dir(name), f), r.Body, min(256<<10, r.ContentLength-done))
 		if done += n; err != nil || ctx.Err() != nil {
 			return fmt.Errorf("the upload stopped after %s: %w", display.BinarySize(done), cmp.Or(err, ctx.Err()))
 		}

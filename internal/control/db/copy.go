@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	"muster.internal/internal/sys/atomicfile"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // CopySQLite writes a consistent copy of the SQLite database at url to the file to, which only
@@ -19,6 +20,13 @@ func CopySQLite(ctx context.Context, url, to string) error {
 	defer d.closePools()
 	partial, err := filepath.Abs(to + ".partial") // a relative path could pass for a URI
 	if err != nil {
+		return err
+	}
+	size, err := d.Size(ctx)
+	if err != nil {
+		return err
+	}
+	if err := diskspace.Check(filepath.Dir(partial), size); err != nil {
 		return err
 	}
 	// SQLite would create the file with wider permissions. It accepts an empty one, but does not sync it.

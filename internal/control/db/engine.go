@@ -20,6 +20,8 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
 	modernc "modernc.org/sqlite"
+
+	"muster.internal/internal/sys/diskspace"
 )
 
 // engine abstracts the differences between SQLite and PostgreSQL.
@@ -104,6 +106,7 @@ func (e *sqlite) open(ctx context.Context, at Location) (*sql.DB, *sql.DB, error
 		return nil, nil, err
 	}
 	e.uri = SQLiteURI(path)
+	e.ballast().Release(diskspace.PieceBytes) // even reading creates the index of the write-ahead log
 	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", walLimit, writerCache)
 }
 

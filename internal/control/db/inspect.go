@@ -8,9 +8,11 @@ import (
 	"muster.internal/internal/domain/audit"
 )
 
+const sqliteSizeSQL = `SELECT page_count * page_size FROM pragma_page_count(), pragma_page_size()`
+
 // Size returns the size of the database in bytes.
 func (d *DB) Size(ctx context.Context) (bytes int64, err error) {
-	query := `SELECT page_count * page_size FROM pragma_page_count(), pragma_page_size()`
+	query := sqliteSizeSQL
 	if d.Shared() {
 		query = `SELECT pg_database_size(current_database())`
 	}
@@ -20,7 +22,7 @@ func (d *DB) Size(ctx context.Context) (bytes int64, err error) {
 
 // File returns the path of a SQLite database on disk, or "".
 func (d *DB) File() string {
-	if e, is := d.engine.(*sqlite); is && e.file != nil {
+	if e := d.onDisk(); e != nil {
 		return e.path
 	}
 	return ""

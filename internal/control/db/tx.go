@@ -108,6 +108,7 @@ type Tx struct {
 	wrote        bool
 	ChangedRows  int64 // by Exec so far
 	LastSeenOnly bool  // only last-seen times or similar bookkeeping were written; see ChangeCount
+	Essential    bool  // it is committed on a full disk too, whoever the caller is
 }
 
 // Exec runs a statement and returns the number of rows it changed.

@@ -46,6 +46,7 @@ type groupWriter struct {
 	pending atomic.Int64     // see PendingWrites
 	audited []api.AuditEntry // audit entries of the current attempt to commit
 	stats   CommitStats      // of the current batch
+	disk    diskState        // see checkDisk
 	slow    bool             // the last transaction took stalledAfter or longer; see slowStalledAfter
 }
 
@@ -214,6 +215,7 @@ func (l *groupWriter) commitWithRetry(batch []*job) (part []*job, err error) {
 		case (f == retryable || f == uniqueViolation) && try < maxCommitAttempts:
 			l.stats.Retries++
 			time.Sleep(rand.N(backoff.Delay(time.Millisecond, 64*time.Millisecond, try)))
+		case f == outOfSpace && try < maxFullAttempts && l.db.IsDiskFull(): // the next attempt uses the emergency room
 		case f == unavailable && !outcomeUnknown && !reconnected:
 			reconnected = true
 		case outcomeUnknown:
@@ -294,6 +296,7 @@ func (l *groupWriter) begin() error {
 	if err := l.db.checkUsable(); err != nil {
 		return err
 	}
+	l.checkDisk()
 	if l.conn == nil {
 		c, err := l.db.engine.connect(ctx)
 		if err != nil {
@@ -318,6 +321,7 @@ func (l *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown 
 	if !wrote {
 		return false, c.execSimple(ctx, "ROLLBACK")
 	}
+	l.makeRoom()
 	if err = chain.save(ctx, c); err != nil {
 		return false, err
 	}
@@ -336,6 +340,7 @@ func (l *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown 
 		return l.db.engine.classifyError(err) == unavailable, err
 	}
 	l.db.history.advance(Position{chain.seq, chain.hash})
+	l.reuseLog(ctx)
 	if l.db.fault != nil {
 		if err = l.db.fault(c.conn.sql, "committed"); err != nil {
 			return true, ErrInjectedCrash
@@ -354,6 +359,9 @@ func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 	err := runRecovering(t, j.run)
 	if t.conn.firstErr != nil {
 		return t.conn.firstErr
+	}
+	if err == nil && l.disk.full && t.wrote {
+		err = t.checkEssential()
 	}
 	if err != nil && t.wrote && !savepoints && !onlyJob {
 		return errPartialJob

@@ -3,14 +3,13 @@ package doctor
 import (
 	"context"
 	"fmt"
-	"path/filepath"
-	"syscall"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/images"
 	"muster.internal/internal/domain/clock"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/sys/diskspace"
 )
 
 func (s *Service) engineName() string {
@@ -29,6 +28,9 @@ func (s *Service) checkDatabase(ctx context.Context) (api.DoctorCheck, error) {
 	if err != nil {
 		s.Log.Warn("cannot read the database's size", "error", err)
 		return failedCheck(next, "%s cannot be read", s.engineName()), nil
+	}
+	if s.IsDiskFull() {
+		return failedCheck(makeRoomAdvice, "the disk of %s is full, so it accepts only logins, revocations and removals of images or packages", s.engineName()), nil
 	}
 	if err := s.CheckWritable(ctx); err != nil {
 		s.Log.Warn("the database does not accept writes", "error", err)
@@ -66,39 +68,31 @@ func (s *Service) checkSchema(ctx context.Context) (api.DoctorCheck, error) {
 	return okCheck("version %d", set.Version), nil
 }
 
-// Free space below which the check fails or warns. An image takes about 250 MB.
 const (
 	criticalFreeBytes = 16e6
-	lowFreeBytes      = 1e9
+	typicalImageBytes = 250e6
+
+	makeRoomAdvice = "enlarge the file system, delete other programs' files, or remove unused images with muster image rm"
 )
 
 func (s *Service) checkDiskSpace(context.Context) (api.DoctorCheck, error) {
-	dirs := []string{s.Dir}
-	if file := s.File(); file != "" {
-		dirs = append(dirs, filepath.Dir(file))
+	disk, err := s.FullestDisk()
+	if err != nil {
+		return failedCheck("check that it is mounted", "%v", err), nil
 	}
-	fullest, least := "", int64(0)
-	for _, dir := range dirs {
-		var st syscall.Statfs_t
-		if err := syscall.Statfs(dir, &st); err != nil {
-			return failedCheck("check that it exists and is mounted", "cannot inspect %s: %v", dir, err), nil
-		}
-		if free := int64(st.Bavail) * int64(st.Bsize); fullest == "" || free < least {
-			fullest, least = dir, free
-		}
-	}
-	return judgeFreeSpace(fullest, least), nil
+	return judgeFreeSpace(disk), nil
 }
 
-func judgeFreeSpace(dir string, free int64) api.DoctorCheck {
-	const next = "enlarge the file system, or remove unused images with muster image rm"
+func judgeFreeSpace(disk diskspace.Usage) api.DoctorCheck {
+	free := display.Size(disk.Free) + " free in " + disk.Dir
+	low := fmt.Sprintf("only %s; images, packages and archives are refused below %s", free, display.Size(disk.Reserve()))
 	switch {
-	case free < criticalFreeBytes:
-		return failedCheck(next, "only %s free in %s", display.Size(free), dir)
-	case free < lowFreeBytes:
-		return warningCheck(next, "only %s free in %s", display.Size(free), dir)
+	case disk.Free < min(criticalFreeBytes, disk.Reserve()):
+		return failedCheck(makeRoomAdvice, "%s", low)
+	case disk.Spare() < min(typicalImageBytes, disk.Reserve()):
+		return warningCheck(makeRoomAdvice, "%s", low)
 	}
-	return okCheck("%s free in %s", display.Size(free), dir)
+	return okCheck("%s", free)
 }
 
 // recentAuditEntries is how many entries the check verifies.

@@ -4,11 +4,12 @@ import (
 	"testing"
 
 	"muster.internal/api"
+	"muster.internal/internal/sys/diskspace"
 )
 
 func TestDoctorJudgesFreeSpace(t *testing.T) {
 	for free, want := range map[int64]api.CheckStatus{0: api.CheckFailed, 15e6: api.CheckFailed, 900e6: api.CheckWarning, 2e9: api.CheckOK} {
-		if got := judgeFreeSpace("/state", free); got.Status != want {
+		if got := judgeFreeSpace(diskspace.Usage{Dir: "/state", Size: 100e9, Free: free}); got.Status != want {
 			t.Errorf("%d bytes: got %+v, want %s", free, got, want)
 		}
 	}

@@ -58,7 +58,12 @@ func bindPutBlob(a *API, o *api.Operation) {
 		if in.r.ContentLength <= 0 {
 			return api.Invalid("Content-Length", "is required and must be greater than 0")
 		}
-		return s.PutBlob(ctx, in.Digest, in.r.ContentLength, in.r.Body)
+		err := s.PutBlob(ctx, in.Digest, in.r.ContentLength, in.r.Body)
+		sendsAnyway := in.r.ProtoMajor == 1 && in.r.Header.Get("Expect") == ""
+		if sendsAnyway && api.IsCode(err, api.CodeUnavailable) {
+			_, _ = io.Copy(io.Discard, in.r.Body) // otherwise the client sees a broken connection instead of the reason
+		}
+		return err
 	})
 }
 

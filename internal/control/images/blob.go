@@ -11,11 +11,13 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/image"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // Blobs are stored outside the database, so no transaction covers both a manifest and its
-// blobs. A lease per blob keeps its deletion from racing with an upload or a backup.
+// blobs. A lease per blob keeps its deletion from racing with an upload.
 var (
 	expireBlobLeasesQuery = db.Define("blob-leases/expire", `DELETE FROM blob_leases WHERE expires_at <= $1`)
 	keepBlobQuery         = db.Define("blob-leases/keep", `
@@ -23,6 +25,8 @@ INSERT INTO blob_leases (digest, deleting, expires_at) VALUES ($1, false, $2)
 ON CONFLICT (digest) DO UPDATE SET expires_at = $2 WHERE NOT blob_leases.deleting`)
 	beginBlobDeletionQuery = db.Define("blob-leases/begin-deletion", `
 INSERT INTO blob_leases (digest, deleting, expires_at) VALUES ($1, true, $2) ON CONFLICT (digest) DO NOTHING`)
+	releaseBlobQuery     = db.Define("blob-leases/release", `DELETE FROM blob_leases WHERE digest = $1 AND NOT deleting`)
+	isBlobKeptQuery      = db.Define("blob-leases/kept", `SELECT digest FROM blob_leases WHERE digest = $1 AND NOT deleting`)
 	endBlobDeletionQuery = db.Define("blob-leases/end-deletion", `DELETE FROM blob_leases WHERE digest = $1 AND deleting AND expires_at = $2`)
 )
 
@@ -59,7 +63,7 @@ func (s *Service) KeepBlobs(ctx context.Context, now, until time.Time, digests .
 // may not if a manifest or a package refers to the blob, or anyone holds its lease.
 func (s *Service) BeginBlobDeletion(ctx context.Context, now, until time.Time, digest string) (allowed bool, err error) {
 	err = s.writeBlobLeases(ctx, "deleting a blob", now, func(t *db.Tx) error {
-		allowed = false
+		allowed, t.Essential = false, true
 		if used, err := ImageBlobs(t); err != nil || used[digest] != "" {
 			return err
 		}
@@ -76,6 +80,7 @@ func (s *Service) BeginBlobDeletion(ctx context.Context, now, until time.Time, d
 // endBlobDeletion releases the lease that BeginBlobDeletion took with the same arguments.
 func (s *Service) endBlobDeletion(ctx context.Context, now, until time.Time, digest string) error {
 	return s.writeBlobLeases(ctx, "deleting a blob", now, func(t *db.Tx) error {
+		t.Essential = true
 		_, err := t.Exec(endBlobDeletionQuery, digest, db.Micros(until))
 		return err
 	})
@@ -154,7 +159,10 @@ func (s *Service) MissingBlobAdvice() string {
 // blobProblem converts a failure of the storage into an error for callers, and logs the cause.
 func (s *Service) blobProblem(verb, digest string, err error) error {
 	var p *api.Problem
+	var noRoom *diskspace.ReserveError
 	switch {
+	case errors.As(err, &noRoom):
+		p = api.Problemf(api.CodeUnavailable, "cannot %s the blob on musterd's host: %v; free space there, or run muster image rm", verb, noRoom)
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT), errors.Is(err, syscall.EROFS):
 		p = api.Problemf(api.CodeUnavailable, "cannot %s the blob: the image disk is full or read-only; free space on the control plane's host and upload it again", verb)
 	case errors.Is(err, blob.ErrUnavailable):
@@ -199,18 +207,92 @@ func (s *Service) MissingFiles(ctx context.Context, i api.Image) ([]api.ImageFil
 	return ms, nil
 }
 
+// whileKept returns a context in which a write fails if one of the files has lost its protection since
+// keepBlob, because the last image or package that used it was removed.
+func whileKept(ctx context.Context, files ...api.ImageFile) context.Context {
+	return store.WithGuard(ctx, func(t *store.Tx) error {
+		for _, f := range files {
+			kept, err := t.Get(isBlobKeptQuery, []any{f.Digest}, new(string))
+			if err != nil {
+				return err
+			}
+			if !kept {
+				return api.Problemf(api.CodeConflict, "blob %s was just deleted with the last image or package that used it; upload it again", f.Digest)
+			}
+		}
+		return nil
+	})
+}
+
+// usedBlobs returns the digests that manifests and packages refer to, each with the name of one of those.
+func (s *Service) usedBlobs(ctx context.Context) (map[string]string, error) {
+	return db.Load(ctx, s.Snapshot, "listing the blobs in use", func(r *db.ReadTx) (map[string]string, error) {
+		used, err := ImageBlobs(r)
+		if err != nil {
+			return nil, err
+		}
+		packages, err := PackageBlobs(r)
+		maps.Copy(used, packages)
+		return used, err
+	})
+}
+
+// removeWithBlobs calls remove, which deletes images or packages. It then deletes the blobs that only those
+// used, however new they are, because the caller may need the space.
+func (s *Service) removeWithBlobs(ctx context.Context, remove func() error) error {
+	before, err := s.usedBlobs(ctx)
+	if err != nil {
+		return err
+	}
+	if err := remove(); err != nil {
+		return err
+	}
+	err = s.History.UnlessRecovering(ctx, func(ctx context.Context) error { // in recovery mode, lost images may need them
+		if err := s.deleteNewlyUnused(ctx, before); err != nil {
+			return err
+		}
+		if err := s.IfMayExpire(s.CollectBlobs)(ctx); err != nil {
+			s.Log.Error("cannot delete unreferenced blobs; will retry when the next image or package is removed", "error", err)
+		}
+		return nil
+	})
+	if err != nil {
+		s.Log.Error("cannot delete the blobs of a removed image or package", "error", err)
+		return api.Problemf(api.CodeInternal, "it was removed, but its files could not be deleted, and stay until a later removal; see the musterd log for the cause")
+	}
+	return nil
+}
+
+func (s *Service) deleteNewlyUnused(ctx context.Context, before map[string]string) error {
+	used, err := s.usedBlobs(ctx)
+	if err != nil {
+		return err
+	}
+	for digest := range before {
+		if used[digest] != "" {
+			continue
+		}
+		if err := s.writeBlobLeases(ctx, "releasing a blob", s.Now(), func(t *db.Tx) error {
+			t.Essential = true
+			_, err := t.Exec(releaseBlobQuery, digest)
+			return err
+		}); err != nil {
+			return err
+		}
+		if err := s.deleteUnusedBlob(ctx, digest); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // CollectBlobs deletes the blobs that no manifest or package references and that nobody has
 // stored or asked for within BlobGrace.
 func (s *Service) CollectBlobs(ctx context.Context) error {
-	used, err := s.imageBlobs(ctx)
+	used, err := s.usedBlobs(ctx)
 	if err != nil {
 		return err
 	}
-	packages, err := s.packageBlobs(ctx)
-	if err != nil {
-		return err
-	}
-	maps.Copy(used, packages)
 	stored, err := s.Blobs.Images.List(ctx)
 	if err != nil {
 		return err

@@ -104,23 +104,13 @@ func (op Operations) AddImage(ctx context.Context, i api.Image, replace bool) (a
 		return api.Image{}, p
 	}
 	i.Digest = image.Digest(i)
-	return op.SaveImage(ctx, op.Now(), op.by, i, replace)
+	return op.SaveImage(whileKept(ctx, image.Files(i)...), op.Now(), op.by, i, replace)
 }
 
 // RemoveImage deletes images as DeleteImage does, then the blobs that are no longer
-// referenced. If blob collection fails, the next removal retries it.
+// referenced.
 func (op Operations) RemoveImage(ctx context.Context, name string) error {
-	if err := op.DeleteImage(ctx, op.Now(), op.by, name); err != nil {
-		return err
-	}
-	op.collectAfterRemoval(ctx)
-	return nil
-}
-
-func (s *Service) collectAfterRemoval(ctx context.Context) {
-	if err := s.History.UnlessRecovering(ctx, s.IfMayExpire(s.CollectBlobs)); err != nil { // in recovery mode, lost images may need them
-		s.Log.Error("cannot delete unreferenced blobs; will retry when the next image or package is removed", "error", err)
-	}
+	return op.removeWithBlobs(ctx, func() error { return op.DeleteImage(ctx, op.Now(), op.by, name) })
 }
 
 var (

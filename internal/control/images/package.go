@@ -78,13 +78,6 @@ func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.AgentPac
 	return api.AgentPackage{}, api.Problemf(api.CodeNotFound, "the control plane has no package %s%s; upload it with muster image agent add", ref, only)
 }
 
-// packageBlobs returns the digests of all packages, each with a file name.
-func (s *Service) packageBlobs(ctx context.Context) (map[string]string, error) {
-	return db.Load(ctx, s.Read, "listing the blobs of packages", func(r *db.ReadTx) (map[string]string, error) {
-		return PackageBlobs(r)
-	})
-}
-
 // AddPackage publishes a blob as a package. Nodes check that it holds what its name says.
 func (op Operations) AddPackage(ctx context.Context, f api.PackageFile) (api.AgentPackage, error) {
 	ref, ok := api.ParsePackageName(f.Name)
@@ -108,7 +101,7 @@ func (op Operations) AddPackage(ctx context.Context, f api.PackageFile) (api.Age
 	if stored.Size != f.Size {
 		return api.AgentPackage{}, api.Invalid("size", "blob %s has %d bytes, not %d", f.Digest, stored.Size, f.Size)
 	}
-	return op.SavePackage(ctx, op.Now(), op.by, ref, f)
+	return op.SavePackage(whileKept(ctx, api.ImageFile{Digest: f.Digest}), op.Now(), op.by, ref, f)
 }
 
 // SavePackage stores a package whose name and blob the caller has verified.
@@ -141,7 +134,11 @@ func (op Operations) RemovePackages(ctx context.Context, version string) error {
 	if err := core.CheckText("version", version); err != nil {
 		return err
 	}
-	err := op.Write(ctx, "removing packages", op.Now(), op.by, func(t *store.Tx) error {
+	return op.removeWithBlobs(ctx, func() error { return op.deletePackages(ctx, version) })
+}
+
+func (op Operations) deletePackages(ctx context.Context, version string) error {
+	return op.Write(ctx, "removing packages", op.Now(), op.by, func(t *store.Tx) error {
 		all, err := findPackages(t, version)
 		if err != nil {
 			return err
@@ -162,10 +159,6 @@ func (op Operations) RemovePackages(ctx context.Context, version string) error {
 		_, err = t.Audit("remove_package", "package/"+version, db.Detail{"digests": digests})
 		return err
 	})
-	if err == nil {
-		op.collectAfterRemoval(ctx)
-	}
-	return err
 }
 
 // checkPackageUnused returns a conflict if a node may still be told to install a version.

@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -117,7 +118,11 @@ func (s *Service) OpenLocalHistory(ctx context.Context) error {
 		}
 	}
 	s.local = l
-	return s.saveLocalHistory(ctx)
+	err = s.saveLocalHistory(ctx)
+	if errors.Is(err, syscall.ENOSPC) {
+		return nil // the task "checkpoint" tries again and reports it
+	}
+	return err
 }
 
 // start returns the audit entry from which the journal has every notable one. ok is false if

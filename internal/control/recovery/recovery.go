@@ -72,6 +72,7 @@ type Evidence struct {
 // it entered the mode. A checkpoint whose loss an admin has accepted does not start it again.
 func (s *Service) EnterRecovery(ctx context.Context, now time.Time, by api.Caller, e Evidence) (entered bool, err error) {
 	err = s.Write(ctx, "entering recovery mode", now, by, func(t *store.Tx) error {
+		t.Essential = true // musterd cannot start without it
 		st, err := history.FindState(t, s.Signer)
 		deliberate := e.Checkpoint.Seq == 0
 		entered = false

@@ -106,6 +106,9 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 		return nil, err
 	}
 	f.Recovering, f.Behind = history.Active, c.Presence.Lag.Current(c.Now())
+	if disk, err := c.FullestDisk(); err == nil { // muster doctor reports the error
+		f.DiskFull, f.DiskLow = c.IsDiskFull(), disk.Spare() < 0
+	}
 	if f.HeldNodes, _, err = c.delivery.CountHolds(ctx); err != nil {
 		return nil, err
 	}

@@ -118,6 +118,17 @@ func EffectOf(action string) Effect {
 	return effects[action]
 }
 
+// essential lists the essential actions that end no credential of the API.
+var essential = strings.Fields(`
+	login resume_from_recovery remove_image remove_package
+	revoke_token close_window remove_booter remove_bmc revoke_grant deny_replica`)
+
+// IsEssential reports whether a person must be able to take an action when the disk is full: to log in, to
+// shut someone out, or to make room.
+func IsEssential(action string) bool {
+	return EffectOf(action) == RevokesCredential || slices.Contains(essential, action)
+}
+
 // Actions returns the declared actions, sorted. It omits those that modules define.
 func Actions() []string { return slices.Sorted(maps.Keys(effects)) }
 

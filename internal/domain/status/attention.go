@@ -282,6 +282,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	if f.Recovering {
 		l.add(api.AttentionRecovery, controlPlane, "is in recovery mode because its database went back in time; it serves only operators and delivers nothing", "admin recovery show")
 	}
+	f.checkOwnDisk(&l, controlPlane)
 	if f.HeldNodes > 0 {
 		l.add(api.AttentionNodesHeld, controlPlane, "holds "+api.Count(f.HeldNodes, "node")+" whose declaration the database lost; a held node receives nothing", "admin recovery show")
 	}

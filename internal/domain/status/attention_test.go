@@ -251,6 +251,11 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Notes, f.Health.Placements["p1"] = waited(work.LongWait), api.PlacementStatus{Health: api.HealthUnknown}
 		}, longWaitItem},
+		{func(f *Fleet, _ *Records) { f.DiskFull, f.DiskLow = true, true },
+			"storage_full|control_plane ||control plane: its disk is full, so it stores no reports or changes; " +
+				"you can still log in, revoke access and remove images|muster doctor"},
+		{func(f *Fleet, _ *Records) { f.DiskLow = true },
+			"storage_low|control_plane ||control plane: its disk is nearly full, so it writes no images, packages or archives there|muster doctor"},
 		{func(f *Fleet, _ *Records) { f.Recovering = true },
 			"recovery_mode|control_plane ||control plane: is in recovery mode because its database went back in time; it serves only operators and delivers nothing|muster admin recovery show"},
 		{func(f *Fleet, _ *Records) { f.Quorums = []api.Quorum{{Name: "r1-ab", Size: 5, Threshold: 3}} },

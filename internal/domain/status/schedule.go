@@ -13,6 +13,16 @@ func (f *Fleet) checkClock(l *itemList, controlPlane subject) {
 	}
 }
 
+func (f *Fleet) checkOwnDisk(l *itemList, controlPlane subject) {
+	switch {
+	case f.DiskFull:
+		l.add(api.AttentionStorageFull, controlPlane,
+			"its disk is full, so it stores no reports or changes; you can still log in, revoke access and remove images", "doctor")
+	case f.DiskLow:
+		l.add(api.AttentionStorageLow, controlPlane, "its disk is nearly full, so it writes no images, packages or archives there", "doctor")
+	}
+}
+
 func (f *Fleet) checkMissedPatch(l *itemList) {
 	missed := f.Budget.MissedPatch
 	switch {

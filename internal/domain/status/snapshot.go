@@ -35,6 +35,8 @@ type Fleet struct {
 	ClockStep time.Duration
 	// ClockDoubt is why the clock of a replica is implausible.
 	ClockDoubt clock.Doubt
+	// DiskFull is set if the database accepts only essential changes, and DiskLow if large files are refused.
+	DiskFull, DiskLow bool
 	// Behind holds the ways in which this replica and the others are behind now.
 	Behind lag.Periods
 	// Recovering is set in recovery mode. HeldNodes counts the nodes that wait for an admin to

@@ -43,7 +43,8 @@ func (f *fleetFacts) within(nodes map[string]bool) *fleetFacts {
 		return !own[api.ObjectRef{Kind: api.RefRollout, ID: r.ID}]
 	})
 	part.items = slices.DeleteFunc(slices.Clone(f.items), func(i api.AttentionItem) bool {
-		return !own[i.Object] && i.Kind != api.AttentionRecovery && i.Kind != api.AttentionPlanningStopped
+		affectsAll := i.Kind == api.AttentionRecovery || i.Kind == api.AttentionPlanningStopped || i.Kind == api.AttentionStorageFull
+		return !own[i.Object] && !affectsAll
 	})
 	return &part
 }

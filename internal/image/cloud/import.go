@@ -21,6 +21,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/image"
 	"muster.internal/internal/image/rootfs"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // A Source describes a distribution's cloud image to import.
@@ -33,6 +34,8 @@ type Source struct {
 	Checksum string
 	// Progress, if set, is told how many bytes of each step are done. total is -1 if unknown.
 	Progress func(step string, done, total int64)
+	// KeepReserve ends the import with a *diskspace.ReserveError before it uses the reserve of Out's disk.
+	KeepReserve bool
 }
 
 // Import creates an image directory from a cloud image. It stores the raw disk,
@@ -126,8 +129,12 @@ func (s Source) compress(ctx context.Context, disk *io.SectionReader, raw *api.D
 	defer os.Remove(tmp.Name()) // no-op after a successful rename
 	defer tmp.Close()
 	rawHash, fileHash := sha256.New(), sha256.New()
+	var out io.Writer = tmp
+	if s.KeepReserve {
+		out = diskspace.Writer(s.Out, tmp)
+	}
 	// The window bounds the memory that a machine needs to decompress.
-	z, err := zstd.NewWriter(io.MultiWriter(tmp, fileHash), zstd.WithWindowSize(8<<20))
+	z, err := zstd.NewWriter(io.MultiWriter(out, fileHash), zstd.WithWindowSize(8<<20))
 	if err != nil {
 		return f, err
 	}

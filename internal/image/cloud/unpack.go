@@ -13,6 +13,7 @@ import (
 
 	"muster.internal/internal/image"
 	"muster.internal/internal/proto/compressed"
+	"muster.internal/internal/sys/diskspace"
 )
 
 func isTar(head []byte) bool { return len(head) >= 262 && string(head[257:262]) == "ustar" }
@@ -48,7 +49,6 @@ func (s Source) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sp
 		}
 		content = archive
 	}
-	// Beside the result, where the console watches the free space.
 	if err := os.MkdirAll(s.Out, 0o755); err != nil {
 		return nil, err
 	}
@@ -63,7 +63,11 @@ func (s Source) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sp
 			s.Progress(name, done, size)
 		}
 	}
-	if _, err = step.copyStep(ctx, "unpacking", out, content, size); err == nil {
+	var w io.Writer = out
+	if s.KeepReserve {
+		w = diskspace.Writer(s.Out, out)
+	}
+	if _, err = step.copyStep(ctx, "unpacking", w, content, size); err == nil {
 		_, err = io.CopyN(io.Discard, r, 1<<20) // the checksum follows the end of an archive
 	}
 	if err == nil || err == io.EOF {

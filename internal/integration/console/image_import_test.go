@@ -16,6 +16,7 @@ import (
 	"muster.internal/internal/control/console"
 	"muster.internal/internal/image"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/sys/diskspace"
 	"muster.internal/internal/testbed"
 )
 
@@ -54,22 +55,24 @@ func TestImageImport(t *testing.T) {
 			t.Errorf("got %s, want %q", got, want)
 		}
 	}
-	// Each check of the free space gets the next number, and the last is repeated.
 	const plenty, reserve = 1 << 40, 1 << 30
 	for i, c := range []struct {
-		free []int64
-		want string
+		lowOnce string // the file whose creation leaves only free bytes
+		free    int64
+		want    string
 	}{
-		{[]int64{reserve + 3*int64(len(disk)) - 1}, "use muster image add"},
-		{[]int64{plenty, reserve - 1, plenty}, "import was stopped"}, // while it is converted
-		{[]int64{plenty, reserve}, "import was stopped"},             // before it is stored
+		{"..", reserve + 3*int64(len(disk)) - 1, "use muster image add"},
+		{"upload", reserve, "import was stopped"}, // while it is received
+		{"image", reserve, "import was stopped"},  // while it is converted
 	} {
 		dir := filepath.Join(t.TempDir(), "import")
-		server := httptest.NewServer(console.New(f.newProxy(), console.Options{ImportDir: dir, FreeBytes: func() (int64, error) {
-			free := c.free[0]
-			c.free = c.free[min(1, len(c.free)-1):]
-			return free, nil
-		}}))
+		t.Cleanup(diskspace.SimulateForTest(dir, func() diskspace.Usage {
+			if _, err := os.Stat(filepath.Join(dir, c.lowOnce)); err == nil {
+				return diskspace.Usage{Size: plenty, Free: c.free}
+			}
+			return diskspace.Usage{Size: plenty, Free: plenty}
+		}))
+		server := httptest.NewServer(console.New(f.newProxy(), console.Options{ImportDir: dir}))
 		name := fmt.Sprint("full", i)
 		v := f.signIn(server.URL, name, api.Admin)
 		got := upload(v, v.get(dialog).form().Get("csrf"), url, disk)

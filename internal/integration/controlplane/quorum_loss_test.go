@@ -152,7 +152,7 @@ func TestQuorumSigningKeySurvivesBackupAndRestore(t *testing.T) {
 	identity, err := age.GenerateX25519Identity()
 	p.OK(err)
 	file, target := filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "restored")
-	_, err = control.Backup(t.Context(), control.Config{Dir: p.Dir}, file, []age.Recipient{identity.Recipient()})
+	_, err = control.Backup(t.Context(), control.Config{Dir: p.Dir}, file, []age.Recipient{identity.Recipient()}, 0)
 	p.OK(err)
 	_, err = control.Restore(t.Context(), control.Config{Dir: target}, file, []age.Identity{identity})
 	p.OK(err)

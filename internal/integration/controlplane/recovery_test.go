@@ -136,7 +136,7 @@ func TestRestoreKeepsSurvivingHistory(t *testing.T) {
 	identity, err := age.GenerateX25519Identity()
 	p.OK(err)
 	archive := filepath.Join(t.TempDir(), "muster.age")
-	p.OK(ErrorOf(control.Backup(t.Context(), control.Config{Dir: p.Dir}, archive, []age.Recipient{identity.Recipient()})))
+	p.OK(ErrorOf(control.Backup(t.Context(), control.Config{Dir: p.Dir}, archive, []age.Recipient{identity.Recipient()}, 0)))
 	p.OK(p.Admin.RevokeKey(t.Context(), revoked.ID))
 	p.WhileStopped(func() {
 		old := p.Dir

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/blob"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/image"
 )
@@ -57,7 +58,7 @@ func TestBlobIsDeletedWithLastImage(t *testing.T) {
 	add(made("young", kernel, put("young")))
 
 	remove("young")
-	wantBlobs("within a day", map[string]bool{"kernel": true, "old": true, "newer": true, "other": true, "young": true, "orphan": true})
+	wantBlobs("within a day", map[string]bool{"kernel": true, "old": true, "newer": true, "other": true, "young": false, "orphan": true})
 
 	clock.Advance(25 * time.Hour)
 	if ok, err := s.HasBlob(t.Context(), orphan.Digest); !ok || err != nil {
@@ -110,6 +111,38 @@ func TestCollectionKeepsTouchedBlobs(t *testing.T) {
 	if missing, err := c.Images.MissingFiles(t.Context(), i); len(missing) != 0 || err != nil {
 		t.Errorf("a blob was collected before its manifest was stored: %v %v", missing, err)
 	}
+}
+
+// A manifest is never stored without its files, also if a removal deletes them while it is being added.
+func TestImageLosesItsFilesWhileItIsAdded(t *testing.T) {
+	c, _ := OpenControl(t)
+	s := c.As(Root)
+	first, _ := imageOf(t, c, "first", "kernel")
+	second, _ := imageOf(t, c, "second", "kernel")
+	Must[api.Image](t)(s.AddImage(t.Context(), first, false))
+	checks := len(image.Files(second))
+	c.Core.Blobs.Images = afterStat{c.Core.Blobs.Images, func() {
+		checks--
+		if checks != 0 {
+			return
+		}
+		if err := s.RemoveImage(t.Context(), "first"); err != nil {
+			t.Error(err)
+		}
+	}}
+	_, err := s.AddImage(t.Context(), second, false)
+	WantErrorText(t, err, "upload it again")
+}
+
+// afterStat is a store that calls after once it has looked a blob up.
+type afterStat struct {
+	blob.Store
+	after func()
+}
+
+func (a afterStat) Stat(ctx context.Context, digest string) (blob.Info, error) {
+	defer a.after()
+	return a.Store.Stat(ctx, digest)
 }
 
 // Nothing is collected if the manifests cannot be read.

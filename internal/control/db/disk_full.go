@@ -1,0 +1,131 @@
+package db
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/audit"
+	"muster.internal/internal/sys/diskspace"
+)
+
+// When the disk of a SQLite database is full, the writer commits only the transactions that a person
+// needs to regain control. Their room comes from a ballast beside the database.
+
+const (
+	// tightBelow is the free space below which the write-ahead log must not grow to its usual 16 MiB.
+	tightBelow = 32 << 20
+	// logHeadroom is allocated beyond the end of the write-ahead log. On ext4, root can fill the disk so
+	// far that other users do not get back what they delete.
+	logHeadroom = 1 << 20
+	// maxFullAttempts limits the commits of one batch, because another program may take each piece of the ballast first.
+	maxFullAttempts = 4
+)
+
+func (e *sqlite) ballast() diskspace.Ballast { return diskspace.Ballast(e.path + ".reserve") }
+
+// onDisk returns the engine of a SQLite database on disk, or nil.
+func (d *DB) onDisk() *sqlite {
+	if e, is := d.engine.(*sqlite); is && e.file != nil {
+		return e
+	}
+	return nil
+}
+
+// KeepEmergencyRoom creates the ballast of a SQLite database on disk. Every process that writes to the
+// database then uses and refills it.
+func (d *DB) KeepEmergencyRoom() error {
+	e := d.onDisk()
+	if e == nil {
+		return nil
+	}
+	if err := os.Mkdir(string(e.ballast()), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	if d.IsDiskFull() {
+		return nil
+	}
+	return e.ballast().Refill()
+}
+
+// DiskUsage describes the disk of a SQLite database. known is false for other databases, and if it cannot be read.
+func (d *DB) DiskUsage() (u diskspace.Usage, known bool) {
+	e := d.onDisk()
+	if e == nil {
+		return u, false
+	}
+	u, err := e.ballast().Measure()
+	return u, err == nil
+}
+
+// IsDiskFull reports whether all but essential transactions are refused for lack of space.
+func (d *DB) IsDiskFull() bool {
+	u, known := d.DiskUsage()
+	return known && u.IsFull()
+}
+
+// checkEssential returns an error unless the transaction may use the emergency room.
+func (t *Tx) checkEssential() error {
+	byPersonsKey := t.Caller.KeyID != "" && t.Caller != api.SystemCaller && !t.Caller.IsMachine()
+	byPerson := t.Caller.Operator != "" || byPersonsKey
+	regainsControl := slices.ContainsFunc(t.audited, func(e api.AuditEntry) bool { return audit.IsEssential(e.Action) })
+	if t.Essential || byPerson && regainsControl {
+		return nil
+	}
+	return api.Problemf(api.CodeUnavailable, "musterd's disk is full, so it only lets people log in, revoke access and remove images or packages; "+
+		"nothing was changed: free space on its host, or run muster image rm")
+}
+
+// diskState is what the writer knows about the disk during one transaction.
+type diskState struct {
+	tight, full bool
+}
+
+// checkDisk runs before each transaction. It restores the emergency room as soon as there is space.
+func (l *groupWriter) checkDisk() {
+	u, known := l.db.DiskUsage()
+	l.disk = diskState{tight: known && u.Free < tightBelow, full: known && u.IsFull()}
+	if !known || l.disk.full {
+		return
+	}
+	e := l.db.onDisk()
+	if !e.ballast().Exists() {
+		return
+	}
+	if err := e.ballast().Refill(); err != nil {
+		l.db.log.Warn("cannot set aside the room for logins on a full disk", "error", err)
+	}
+	_ = diskspace.Preallocate(e.path+"-wal", logHeadroom) // without it, there is still the ballast
+}
+
+// makeRoom runs before a commit. If the disk is full, all that is to be committed is essential.
+func (l *groupWriter) makeRoom() {
+	if l.disk.full {
+		l.db.onDisk().ballast().Release(diskspace.PieceBytes)
+	}
+}
+
+// reuseLog runs after a commit. If space is tight, it moves the write-ahead log's pages to the database
+// file, so that the next transaction overwrites the log instead of extending it.
+func (l *groupWriter) reuseLog(ctx context.Context) {
+	if !l.disk.tight {
+		return
+	}
+	e, conn := l.db.onDisk(), l.conn.conn
+	var size int64
+	sizeErr := conn.sql.QueryRowContext(ctx, sqliteSizeSQL).Scan(&size)
+	file, statErr := os.Stat(e.path)
+	u, known := l.db.DiskUsage()
+	if errors.Join(sizeErr, statErr) != nil || !known {
+		return
+	}
+	growth := size - file.Size()
+	if growth > u.Free+e.ballast().Held()/2 {
+		return // the room lasts longer if the log grows
+	}
+	e.ballast().Release(growth + diskspace.PieceBytes/2)       // the rest is for the journal of revocations
+	_ = conn.execSimple(ctx, "PRAGMA wal_checkpoint(PASSIVE)") // after a failure, the pages are still in the log
+}

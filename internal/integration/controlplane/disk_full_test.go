@@ -1,0 +1,75 @@
+package controlplane_test
+
+import (
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/image"
+	"muster.internal/internal/sys/diskspace"
+)
+
+func TestDiskFillsUp(t *testing.T) {
+	t.Parallel()
+	p, ctx := NewServer(t, ""), t.Context()
+	kernel := image.DigestOf([]byte("kernel"))
+	p.OK(p.Admin.PutBlob(ctx, kernel, 6, strings.NewReader("kernel")))
+	files := []api.ImageFile{{Role: "kernel", Digest: kernel, Size: 6}, {Role: "initrd", Digest: kernel, Size: 6}}
+	unused, err := p.Admin.AddImage(ctx, api.Image{Name: "unused", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64", Files: files}}}, false)
+	p.OK(err)
+	key, err := p.Admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull})
+	p.OK(err)
+	var free atomic.Int64
+	setFree := func(bytes int64) {
+		free.Store(bytes)
+		p.Advance(time.Minute) // the status is cached
+	}
+	setFree(1 << 30)
+	t.Cleanup(diskspace.SimulateForTest(p.Dir, func() diskspace.Usage { return diskspace.Usage{Size: 1 << 30, Free: free.Load()} }))
+	ballast := diskspace.Ballast(filepath.Join(p.Dir, "muster.db.reserve"))
+	upload := func() error { return p.Admin.PutBlob(ctx, image.DigestOf([]byte("x")), 1, strings.NewReader("x")) }
+	write := func(by api.Caller, action string) error {
+		return p.Control.Core.Write(ctx, "testing", p.Clock(), by, func(tx *store.Tx) error {
+			_, err := tx.Audit(action, "key/"+key.ID, db.Detail{})
+			return err
+		})
+	}
+
+	setFree(100 << 20)
+	p.WantErrorText(upload(), "in reserve")
+	p.WantErrorText(p.Control.Core.Blobs.Audit.Put(ctx, image.DigestOf([]byte("x")), 1, strings.NewReader("x")), "in reserve")
+	p.OK(write(Root, "create_key"))
+	if p.Attention(api.AttentionStorageLow) == "" {
+		t.Error("the status does not say why uploads fail")
+	}
+
+	setFree(0)
+	p.WantErrorText(write(Root, "create_key"), "disk is full")
+	for _, by := range []api.Caller{api.SystemCaller, {}, {NodeID: "n"}, {KeyID: "k", Scope: api.ScopeBooter}} {
+		p.WantErrorText(write(by, "revoke_key"), "disk is full")
+	}
+	p.WantErrorText(p.Anonymous.Ready(ctx), "is full")
+	p.WantCheck("database", "is full")
+	if p.Attention(api.AttentionStorageFull) == "" {
+		t.Error("the status does not say why changes fail")
+	}
+	p.Login()
+	p.OK(p.Admin.RevokeKey(ctx, key.ID))
+	p.OK(p.Admin.RemoveImage(ctx, unused.Name))
+	if left, err := p.Control.Core.Blobs.Images.List(ctx); len(left) > 0 || err != nil {
+		t.Errorf("the removed image left %v, %v", left, err)
+	}
+	p.RestartAndLogin()
+
+	setFree(1 << 30)
+	p.OK(upload())
+	if ballast.Held() != diskspace.BallastBytes {
+		t.Errorf("the emergency room has %d bytes after space has returned", ballast.Held())
+	}
+}

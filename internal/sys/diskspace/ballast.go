@@ -1,0 +1,86 @@
+package diskspace
+
+import (
+	"crypto/rand"
+	"errors"
+	"os"
+	"path/filepath"
+	"strconv"
+	"sync"
+)
+
+// A ballast is released in pieces, so that a program that keeps filling the disk cannot take it all at
+// once. Each is a file, because some file systems free nothing when a file is only shortened.
+const (
+	PieceBytes   = 256 << 10
+	pieces       = 16
+	BallastBytes = pieces * PieceBytes
+)
+
+// A Ballast is a directory of files that only occupy space, and are deleted when that is needed. All its
+// state is in those files, so several processes can share it. It does nothing until the directory exists.
+type Ballast string
+
+func (b Ballast) piece(i int) string { return filepath.Join(string(b), strconv.Itoa(i)) }
+
+// Exists reports whether the directory exists.
+func (b Ballast) Exists() bool {
+	_, err := os.Lstat(string(b))
+	return err == nil
+}
+
+// Held returns the number of bytes that can be released.
+func (b Ballast) Held() int64 { return int64(b.count()) * PieceBytes }
+
+func (b Ballast) count() int {
+	for n := pieces; n > 0; n-- {
+		if info, err := os.Lstat(b.piece(n - 1)); err == nil && info.Size() == PieceBytes {
+			return n
+		}
+	}
+	return 0
+}
+
+// missing returns the number of bytes that Refill would write.
+func (b Ballast) missing() int64 {
+	if !b.Exists() {
+		return 0
+	}
+	return BallastBytes - b.Held()
+}
+
+// Measure returns the usage of the ballast's file system. Space that was released does not count as free.
+func (b Ballast) Measure() (Usage, error) {
+	u, err := Measure(filepath.Dir(string(b)))
+	u.Free = max(u.Free-b.missing(), 0)
+	return u, err
+}
+
+// filling is random, because zeros take no space on a file system that compresses.
+var filling = sync.OnceValue(func() []byte {
+	content := make([]byte, PieceBytes)
+	rand.Read(content)
+	return content
+})
+
+// Refill writes the missing pieces.
+func (b Ballast) Refill() error {
+	for i := pieces - int(b.missing()/PieceBytes); i < pieces; i++ {
+		if err := os.WriteFile(b.piece(i), filling(), 0o600); err != nil {
+			return errors.Join(err, os.Remove(b.piece(i)))
+		}
+	}
+	return nil
+}
+
+// Release deletes as many pieces as it takes to have n bytes free. If it cannot, the caller's write reports that.
+func (b Ballast) Release(n int64) {
+	u, err := Measure(filepath.Dir(string(b)))
+	if err != nil {
+		return
+	}
+	for i := b.count(); i > 0 && u.Free < n; i-- {
+		os.Remove(b.piece(i - 1))
+		u.Free += PieceBytes
+	}
+}

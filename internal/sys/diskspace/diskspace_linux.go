@@ -1,0 +1,28 @@
+package diskspace
+
+import (
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+func statfs(dir string) (size, free int64, err error) {
+	var st unix.Statfs_t
+	err = unix.Statfs(dir, &st)
+	return int64(st.Blocks) * int64(st.Bsize), int64(st.Bavail) * int64(st.Bsize), err
+}
+
+// Preallocate gives a file the blocks for its next n bytes without changing its size. Not every file
+// system can. It opens and closes the file, which ends this process's POSIX locks on it.
+func Preallocate(path string, n int64) error {
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, info.Size(), n)
+}
