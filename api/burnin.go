@@ -134,7 +134,7 @@ const MaxBurnInChecks = 256
 
 // A BurnInCheck is the test of one part of a machine.
 type BurnInCheck struct {
-	// Part is BurnInMemory, or "disk/" and the disk's serial number or else its path.
+	// Part is BurnInMemory, or "disk/" and the first of the disk's serial number, WWN and path that no other disk has.
 	Part string `json:"part"`
 	// Kind is equal for parts that should be equally fast: a disk's model, or the number of processors.
 	Kind    string      `json:"kind,omitempty"`

@@ -12,6 +12,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/backoff"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/toolout"
 	"muster.internal/internal/proto/amqp"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
@@ -187,10 +188,10 @@ func (c *busConn) reportSurvey(ctx context.Context, s api.Survey) error {
 
 func parseSurvey(r busReply) (s api.Survey, err error) {
 	if r.Status == "127" { // the shell's status for a missing program
-		return s, fmt.Errorf("the image has no muster-host (exit status 127): %s", setup.CutReason(tail(r.Stderr, 200)))
+		return s, fmt.Errorf("the image has no muster-host (exit status 127): %s", setup.CutReason(toolout.Cause(r.Stderr, 200)))
 	}
 	if r.Status != "0" {
-		return s, fmt.Errorf("survey exited with status %s: %s", r.Status, setup.CutReason(tail(r.Stderr, 200)))
+		return s, fmt.Errorf("survey exited with status %s: %s", r.Status, setup.CutReason(toolout.Cause(r.Stderr, 200)))
 	}
 	if s.Warnings, err = inventory.DecodeReport([]byte(r.Stdout), "disks", &s.Disks); err != nil {
 		return s, fmt.Errorf("survey output is not a list of disks: it %v", err)

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/domain/toolout"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -99,7 +100,7 @@ func (c *busConn) exchangeBurnIn(ctx context.Context, order api.BurnInOrder) err
 	}
 	r := api.BusBurnInReport{Session: c.session}
 	if reply.Status != "0" {
-		err = fmt.Errorf("%s (exit status %s)", setup.CutReason(tail(reply.Stderr, 200)), reply.Status)
+		err = fmt.Errorf("%s (exit status %s)", setup.CutReason(toolout.Cause(reply.Stderr, 200)), reply.Status)
 	} else {
 		err = parseObject([]byte(reply.Stdout), &r.Report, nil)
 	}

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"muster.internal/internal/domain/boot"
-	"muster.internal/internal/domain/display"
 )
 
 // decideGRUBConfig returns GRUB's first-stage script. Every client gets it: it holds no
@@ -48,6 +47,6 @@ func (w *grubErrorWriter) Write(b []byte) (int, error) {
 func grubScriptRequest(r *http.Request) scriptRequest {
 	query := boot.ParseGRUBQuery(r.URL.RawQuery)
 	arch, hasArch := boot.ArchOfBuild(query.CPU)
-	tag := strings.TrimSpace(display.ASCII([]byte(query.Serial), 64, '.'))
+	tag := chooseServiceTag(query.Serial, query.BoardSerial)
 	return scriptRequest{boot.GRUBScriptPath, query.UUID, tag, arch, hasArch, query.Render}
 }

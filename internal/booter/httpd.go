@@ -20,6 +20,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/inventory"
 )
 
 const (
@@ -270,14 +271,28 @@ func buildArch(query string) (uint16, bool) {
 // delimited by the neighboring parameter names, because iPXE does not escape ampersands
 // in values.
 func serviceTag(query string) string {
-	_, value, _ := strings.Cut(query, "serial=")
-	if i := strings.LastIndex(value, "&product="); i >= 0 {
-		value = value[:i]
+	between := func(name, next string) string {
+		_, value, _ := strings.Cut(query, name)
+		if i := strings.LastIndex(value, next); i >= 0 {
+			value = value[:i]
+		}
+		if plain, err := url.PathUnescape(value); err == nil {
+			return plain
+		}
+		return value
 	}
-	if plain, err := url.PathUnescape(value); err == nil {
-		value = plain
+	return chooseServiceTag(between("serial=", "&product="), between("&board=", "&buildarch="))
+}
+
+// chooseServiceTag returns the serial number by which the machine will register. If it has none, the system's
+// placeholder is returned, so that a probe ends at once.
+func chooseServiceTag(system, board string) string {
+	clean := func(s string) string { return strings.TrimSpace(display.ASCII([]byte(s), 64, '.')) }
+	dmi := inventory.DMI{System: inventory.Nameplate{Serial: clean(system)}, Board: inventory.Nameplate{Serial: clean(board)}}
+	if inventory.Identify(dmi).Serial == inventory.RealSerial(dmi.System.Serial) {
+		return dmi.System.Serial
 	}
-	return strings.TrimSpace(display.ASCII([]byte(value), 64, '.'))
+	return dmi.Board.Serial
 }
 
 // serveRendered serves a file that is generated for this machine's normal boot, or the

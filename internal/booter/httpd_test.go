@@ -329,3 +329,15 @@ func TestPerSourceConnectionLimit(t *testing.T) {
 		t.Errorf("after a close, the next connection received %q", answer)
 	}
 }
+
+func TestServiceTagOfABoard(t *testing.T) {
+	for query, want := range map[string]string{
+		"serial=S7&product=R1&board=B7&buildarch=i386":               "S7",
+		"serial=Default%20string&product=R1&board=B7&buildarch=i386": "B7",
+		"serial=Default%20string&product=R1&board=&buildarch=i386":   "Default string",
+	} {
+		if got := serviceTag(query); got != want {
+			t.Errorf("%s: got %q, want %q", query, got, want)
+		}
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/toolout"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -125,7 +126,7 @@ func parseOutcome(attempt int64, r busReply) (o api.SetupOutcome, success bool) 
 	} else if ok {
 		o.Reason = fmt.Sprintf("the machine reported success for setup attempt %d, but attempt %d was sent", e, attempt)
 	} else {
-		o.Reason = setup.CutReason(fmt.Sprintf("the script exited with status %s without reporting success: %s", r.Status, lastOutput(r)))
+		o.Reason = setup.CutReason(fmt.Sprintf("the script exited with status %s without reporting success: %s", r.Status, causeInOutput(r)))
 	}
 	if o.Reason == "" {
 		o.Reason = "the script failed and gave no reason"
@@ -133,10 +134,10 @@ func parseOutcome(attempt int64, r busReply) (o api.SetupOutcome, success bool) 
 	return o, false
 }
 
-func lastOutput(r busReply) string {
+func causeInOutput(r busReply) string {
 	for _, s := range []string{r.Stderr, r.Stdout} {
 		if s = strings.TrimSpace(s); s != "" {
-			return tail(s, 300)
+			return toolout.Cause(s, 300)
 		}
 	}
 	return "no output"

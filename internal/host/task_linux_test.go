@@ -15,8 +15,9 @@ func TestModuleCommandOutcomes(t *testing.T) {
 	defer l.logs.Close()
 	l.logs.SetDeclaration(&resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: "/key", Secret: true, Content: "hunter2hunter2"}}}})
 	for script, want := range map[string]agent.TaskOutcome{
-		`echo one; echo "$NAME" >&2; echo`: {OK: true, Output: "value"},
-		`exit 3`:                           {Output: "exit status 3"},
+		`echo one; echo "$NAME" >&2; echo`:                {OK: true, Output: "value"},
+		`echo 'cannot connect'; echo 'see above'; exit 1`: {Output: "see above (first error: cannot connect)"},
+		`exit 3`: {Output: "exit status 3"},
 		`printf '\033[31mkey\thunter2hunter2'; exit 1`:  {Output: "key [secret]"},
 		`printf '%0195dhunter2hunter2' 0`:               {OK: true, Output: strings.Repeat("0", 195) + "[secr…"},
 		`head -c 1000000 /dev/zero | tr '\0' x; exit 1`: {Output: "(the last line of the output is too long)"},

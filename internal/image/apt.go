@@ -15,6 +15,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"muster.internal/internal/domain/toolout"
 )
 
 // apt downloads packages without installing them, as any user. It keeps package lists
@@ -331,9 +333,5 @@ func firstError(s string) string {
 			return strings.TrimPrefix(l, "E: ")
 		}
 	}
-	s = strings.TrimSpace(s)
-	if len(s) > 300 {
-		s = s[:300] + "…"
-	}
-	return s
+	return toolout.Cause(s, 300)
 }

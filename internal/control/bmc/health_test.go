@@ -177,3 +177,24 @@ func TestUnreadPartsAreUnchecked(t *testing.T) {
 	}})
 	wantHealth(t, c.Health(t.Context(), ""), "unchecked log/: .*only its oldest entries.*")
 }
+
+func TestEventKeysIgnoreWhatVaries(t *testing.T) {
+	for _, pair := range [][2]string{
+		{"2025-6-1T11:1:7", "2025-12-13T21:59:17"},
+		{"2025-06-01T10:00:00Z", "2025-06-02T09:01:02.5+02:00"},
+		{"6/1/2025 9:05 AM", "12/13/2025 11:59 PM"},
+		{"[Mon Feb  9 01:02:03 UTC 2025][7][00]", "[Sat May 24 11:12:13 UTC 2026][1234][00]"},
+		{"1 Jun 2025", "13 December 2025"},
+		{"01:02:03", "11:12:13"},
+		{"9%", "85%"},
+	} {
+		if eventKey("", "Opened at "+pair[0]+" in bay 1") != eventKey("", "Opened at "+pair[1]+" in bay 1") {
+			t.Errorf("%q are two events", pair)
+		}
+	}
+	for _, pair := range [][2]string{{"DIMM A1", "DIMM A2"}, {"Drive 1:2:3", "Drive 1:2:4"}, {"2025-6-1 PSU 1", "2025-6-1 PSU 2"}} {
+		if eventKey("", pair[0]) == eventKey("", pair[1]) {
+			t.Errorf("%q are one event", pair)
+		}
+	}
+}

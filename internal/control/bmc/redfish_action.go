@@ -10,9 +10,12 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/inventory"
 )
 
-func (d *redfishDriver) isDell() bool { return strings.HasPrefix(d.found.Manufacturer, "Dell") }
+func (d *redfishDriver) isDell() bool {
+	return strings.HasPrefix(inventory.VendorKey(d.found.Manufacturer), "dell")
+}
 
 func (d *redfishDriver) power(ctx context.Context) (api.PowerState, error) {
 	system, err := d.system(ctx)

@@ -119,7 +119,7 @@ func (d *redfishDriver) checkHealth(ctx context.Context, h *healthCheck) {
 		h.addWorseRating("chassis/"+name, fmt.Sprintf("chassis %q", name), chassis.Status, system.Status)
 		c := &sensorCheck{walk: w, h: h, chassis: name, names: map[string]int{}}
 		c.checkChassis(chassis)
-		hasSensors = hasSensors || len(c.names) > 0 || h.Unchecked[keySensor+name+"/"] != ""
+		hasSensors = hasSensors || c.present > 0 || h.Unchecked[keySensor+name+"/"] != ""
 	}
 	if !hasSensors {
 		h.skip(keySensor, "the sensors", errNotOffered)
@@ -140,6 +140,7 @@ type sensorCheck struct {
 	h       *healthCheck
 	chassis string
 	names   map[string]int // how often each was seen; HPE gives all power supplies one name
+	present int            // the parts that are not listed as absent
 }
 
 func (c *sensorCheck) checkChassis(chassis resource) {
@@ -151,13 +152,13 @@ func (c *sensorCheck) checkChassis(chassis resource) {
 	if power, ok := c.follow(chassis.Power); ok {
 		c.judge(kindPower, slices.Concat(power.PowerSupplies.items, power.Voltages, power.Redundancy))
 	}
-	isOld := len(c.names) > 0
+	isOld := c.present > 0
 	if !isOld {
 		c.judge(kindOther, c.list(chassis.Sensors))
 	}
 	// A server with GPUs has dozens of chassis, each with subsystems that are empty.
 	isOwn := slices.ContainsFunc(c.found.Links.Chassis, func(l link) bool { return samePath(l.Path, chassis.Path) })
-	if len(c.names) == 0 && !isOwn {
+	if c.present == 0 && !isOwn {
 		return
 	}
 	if thermal, ok := c.follow(chassis.ThermalSubsystem); ok {
@@ -204,6 +205,9 @@ func (c *sensorCheck) judge(kind partKind, parts []resource) {
 		seen := string(kind) + name // a fan and its sensor may have one name, and are one condition
 		if c.names[seen]++; c.names[seen] > 1 {
 			name = fmt.Sprintf("%s %d", name, c.names[seen])
+		}
+		if p.Status.State != "Absent" {
+			c.present++
 		}
 		kind := cmp.Or(readingKinds[p.ReadingType], kind)
 		if severity := p.rate(kind, strings.EqualFold(c.found.PowerState, "On")); severity != "" {

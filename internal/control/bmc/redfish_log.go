@@ -220,8 +220,27 @@ var (
 	// routineWarning matches what Supermicro logs as a warning whenever a machine is plugged in or restarts.
 	routineWarning = regexp.MustCompile(`link down|ac power on`)
 	// variable matches readings, addresses and counts, but not the numbers of parts.
-	variable = regexp.MustCompile(`0x[0-9a-f]+|-?\d+\.\d+|[=:] ?-?\d{2,}|\b\d{3,}\b`)
+	variable = regexp.MustCompile(`0x[0-9a-f]+|-?\d+\.\d+|[=:] ?-?\d{2,}|\b\d{3,}\b|\b\d+ ?(%|(c|degrees|rpm|times|seconds|minutes)\b)`)
+	// timestamp matches a date with its time, or a time alone. That needs two digits in each part, because 1:2:3 may be a bay.
+	// NVIDIA's driver follows it with a counter in brackets.
+	timestamp = regexp.MustCompile(`\b(` + datePattern + `(,? at |,? |t)?(\d\d?:\d\d?(:\d\d?)?` + zonePattern + `)?|\d\d:\d\d:\d\d` + zonePattern + `)` +
+		`( \d{4}\]\[\d+\])?`)
 )
+
+const (
+	monthPattern = `(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*`
+	datePattern  = `((mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?(\d{4}[-/.]\d\d?[-/.]\d\d?|\d\d?[-/.]\d\d?[-/.]\d{4}|\d\d/\d\d/\d\d|` +
+		`\d\d?[ -]` + monthPattern + `[ -]\d{4}|` + monthPattern + ` \d\d?(,? \d{4})?)`
+	zonePattern = `(\.\d+)?( ?[ap]m\b)?(z\b| ?[+-]\d\d:?\d\d| utc| gmt)?`
+)
+
+// eventKey returns a key that is equal for the entries about one part and one fault.
+func eventKey(sensorType, message string) string {
+	// The text is cut to its final length last, because times differ in length.
+	words := strings.ToLower(strings.ReplaceAll(fmt.Sprintf("%.64s %.400s", sensorType, message), "_", " "))
+	words = timestamp.ReplaceAllString(strings.Join(strings.Fields(words), " "), "")
+	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fmt.Appendf(nil, "%.200s", variable.ReplaceAllString(words, ""))))
+}
 
 func (w *walk) findEvents(entries []logEntry) (events []event) {
 	asserted := map[int][]event{} // by sensor
@@ -266,7 +285,9 @@ func (e logEntry) asEvent() (_ event, isFault bool) {
 		}
 	}
 	found := event{id: e.ID + " " + e.Created, kind: kind, severity: severity, text: strconv.Quote(text)}
-	found.key = fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(variable.ReplaceAllString(words, ""))))
+	if severity != "" {
+		found.key = eventKey(e.SensorType, e.Message)
+	}
 	if date, _, ok := strings.Cut(e.Created, "T"); ok && len(date) == len("2006-01-02") && date > "2000" {
 		found.text += " on " + cleanText(date)
 	}

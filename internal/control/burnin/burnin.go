@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -13,6 +12,7 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/work"
 )
@@ -145,9 +145,7 @@ func start(t *store.Tx, m *store.Machine, seconds int) (*store.BurnIn, error) {
 		BurnInOrder: api.BurnInOrder{ID: id, Seconds: seconds}, ServerUUID: m.UUID, Name: nameOf(m),
 		State: api.BurnInPending, RequestedBy: t.Caller.String(), RequestedAt: t.Now.UTC(),
 	}}
-	if r.Product != "" {
-		b.Model = strings.TrimSpace(r.Manufacturer + " " + r.Product)
-	}
+	b.Model = inventory.ModelKey(r.Manufacturer, r.Product)
 	if m.StoredState == api.Approved {
 		b.NodeID = m.Node.ID
 	}

@@ -6,6 +6,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/inventory"
 )
 
 var (
@@ -36,6 +37,9 @@ func (op Operations) SetFirmwareMinimum(ctx context.Context, m api.FirmwareMinim
 	}
 	if m.Part == "" || m.Version == "" || len(m.Vendor)+len(m.Part)+len(m.Version) > 512 {
 		return m, api.Invalid("part", "a firmware minimum needs the vendor's part name and a version, at most 512 bytes in total")
+	}
+	if inventory.RealName(m.Part) == "" {
+		return m, api.Invalid("part", "%.80q is a placeholder that unrelated models report; use the product that muster machine show prints", m.Part)
 	}
 	err := op.Write(ctx, "setting a firmware minimum", op.Now(), op.by, func(t *store.Tx) error {
 		all, err := store.FindFirmwareMinimums(t)

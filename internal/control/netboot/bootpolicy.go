@@ -103,6 +103,9 @@ func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 	if err := authorizePolicyChange(t.Caller, old, *p); err != nil {
 		return err
 	}
+	if err := rejectSharedTags(t, old.Allow, p.Allow); err != nil {
+		return err
+	}
 	return writePolicy(t, old, p)
 }
 
@@ -203,6 +206,22 @@ func checkPolicy(p *api.BootPolicy) (err error) {
 			}
 		}
 		prefixes = append(prefixes, prefix)
+	}
+	return nil
+}
+
+// rejectSharedTags refuses new allowlist entries that identify no machine. An entry that an operator has
+// declared shared since then matches nothing, and must not block other changes of the policy.
+func rejectSharedTags(t *store.Tx, old, next []api.AllowEntry) error {
+	shared, err := t.SharedEvidence()
+	if err != nil {
+		return err
+	}
+	for i, e := range next {
+		if e.ServiceTag != "" && shared.Serial(e.ServiceTag) == "" && !slices.Contains(old, e) {
+			return api.Invalid(fmt.Sprintf("allow[%d].service_tag", i),
+				"%q is a placeholder shared by many machines; allow the board's serial number or the MAC address instead", e.ServiceTag)
+		}
 	}
 	return nil
 }

@@ -292,11 +292,12 @@ func (a *admission) checkAllowlist(r *store.BootRecord) (on, tagWanted bool) {
 	if len(a.Policy.Allow) == 0 {
 		return true, false
 	}
-	tags := false
+	tags, serial := false, a.Shared.Serial(r.ServiceTag)
 	for _, e := range a.Policy.Allow {
 		tags = tags || e.ServiceTag != ""
-		if e.MACPrefix != "" && strings.HasPrefix(r.MAC, e.MACPrefix) ||
-			e.ServiceTag != "" && strings.EqualFold(e.ServiceTag, r.ServiceTag) {
+		byMAC := e.MACPrefix != "" && strings.HasPrefix(r.MAC, e.MACPrefix)
+		byTag := serial != "" && strings.EqualFold(a.Shared.Serial(e.ServiceTag), serial)
+		if byMAC || byTag {
 			return true, false
 		}
 	}

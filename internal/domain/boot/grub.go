@@ -23,8 +23,8 @@ const (
 // GRUBConfig returns GRUB's counterpart of StartScript, which is the same for every
 // machine. It never ends, because GRUB would then wait at its prompt forever.
 //
-// GRUB cannot escape a URL. The serial number is therefore the last parameter, ends before
-// its first unprintable character, and has only its spaces replaced. For a proxy, GRUB also
+// GRUB cannot escape a URL. The serial numbers are therefore the last parameters, end before
+// the first unprintable character, and have only their spaces replaced. For a proxy, GRUB also
 // reports its lease, which it has only in hex.
 func GRUBConfig(s Site, proxy bool) []byte {
 	readLease, lease := "", ""
@@ -38,7 +38,8 @@ net_get_dhcp_option dns $net_default_interface 6 hex
 	return []byte(`echo "muster: $net_default_mac asks what to boot"
 ` + readLease + `smbios --type 1 --get-uuid 8 --set uuid
 smbios --type 1 --get-string 7 --set serial
-regexp --set 1:query '^([ -~]*)' "uuid=$uuid&cpu=$grub_cpu` + lease + `&serial=$serial"
+smbios --type 2 --get-string 7 --set board
+regexp --set 1:query '^([ -~]*)' "uuid=$uuid&cpu=$grub_cpu` + lease + `&serial=$serial&board=$board"
 while regexp --set 1:head --set 2:tail '^([^ ]*) (.*)$' "$query"; do set query="$head%20$tail"; done
 for try in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20; do
 source "` + grubDevice(s) + `/boot/$net_default_mac/` + GRUBScriptPath + `?$query"
@@ -60,7 +61,7 @@ func grubDevice(s Site) string {
 
 // A GRUBQuery is what GRUBConfig reports about a machine. Its values are untrusted.
 type GRUBQuery struct {
-	UUID, CPU, Serial string
+	UUID, CPU, Serial, BoardSerial string
 
 	lease siteLease
 }
@@ -68,12 +69,13 @@ type GRUBQuery struct {
 // ParseGRUBQuery parses the query string of a request for GRUBScriptPath.
 func ParseGRUBQuery(query string) GRUBQuery {
 	query, serial, _ := strings.Cut(query, "&serial=")
+	serial, board, _ := strings.Cut(strings.ReplaceAll(serial, "%20", " "), "&board=")
 	values := map[string]string{}
 	for pair := range strings.SplitSeq(query, "&") {
 		name, value, _ := strings.Cut(pair, "=")
 		values[name] = value
 	}
-	q := GRUBQuery{UUID: values["uuid"], CPU: values["cpu"], Serial: strings.ReplaceAll(serial, "%20", " ")}
+	q := GRUBQuery{UUID: values["uuid"], CPU: values["cpu"], Serial: serial, BoardSerial: board}
 	if ip, mask := parse4(values["ip"]), hexAddresses(values["mask"], 1); ip.IsValid() && mask != "" {
 		q.lease = siteLease{ip.String() + "/" + mask, hexAddresses(values["routers"], 1), hexAddresses(values["dns"], 3)}
 	}

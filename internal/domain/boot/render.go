@@ -74,7 +74,7 @@ func StartScript(s Site, m dhcp.MAC) []byte {
 echo muster: ` + m.String() + ` asks what to boot
 set tries:int32 0
 :again
-chain --replace --autofree ` + url + `/script.ipxe?uuid=${uuid}&serial=${serial:uristring}&product=${product:uristring}&buildarch=${buildarch} || goto wait
+chain --replace --autofree ` + url + `/script.ipxe?uuid=${uuid}&serial=${serial:uristring}&product=${product:uristring}&board=${board-serial:uristring}&buildarch=${buildarch} || goto wait
 :wait
 inc tries
 iseq ${tries} 20 && goto over ||

@@ -136,3 +136,18 @@ func TestCompare(t *testing.T) {
 		t.Errorf("a verdict changed: %+v", changed[0])
 	}
 }
+
+func TestVolumesAreComparedWithThoseOfTheirSize(t *testing.T) {
+	var runs []*api.BurnIn
+	for range minPeers + 1 {
+		small, large := passed("disk/A", 180), passed("disk/B", 2000)
+		small.Size, large.Size = 300, 3800
+		runs = append(runs, &api.BurnIn{Checks: []api.BurnInCheck{small, large}})
+	}
+	Compare(runs, nil)
+	for _, c := range runs[0].Checks {
+		if c.Slow || c.PeerSpeed != c.Speed {
+			t.Errorf("got %+v", c)
+		}
+	}
+}

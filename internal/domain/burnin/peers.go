@@ -18,9 +18,15 @@ const (
 type kind struct {
 	memory bool
 	name   string
+	size   int64 // of a disk, because all volumes of a RAID controller have one model
 }
 
-func kindOf(c api.BurnInCheck) kind { return kind{c.Part == api.BurnInMemory, c.Kind} }
+func kindOf(c api.BurnInCheck) kind {
+	if c.Part == api.BurnInMemory {
+		return kind{memory: true, name: c.Kind}
+	}
+	return kind{name: c.Kind, size: c.Size}
+}
 
 func isMeasured(c api.BurnInCheck) bool { return c.State == api.BurnInPassed && c.Speed > 0 }
 

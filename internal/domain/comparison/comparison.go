@@ -38,7 +38,7 @@ type Accepted struct {
 
 // A Fleet is the result of Compare. It is immutable.
 type Fleet struct {
-	models   map[string]*model
+	models   map[string]*model  // by inventory.ModelKey
 	machines map[string]*result // by UUID
 }
 
@@ -70,11 +70,12 @@ func Compare(machines []Machine) *Fleet {
 	f := &Fleet{models: map[string]*model{}, machines: make(map[string]*result, len(machines))}
 	results := make([]result, len(machines))
 	for i := range machines {
-		name := machines[i].Parts.model
-		if f.models[name] == nil {
-			f.models[name] = &model{name: name, tallies: map[key]*tally{}, compared: map[*Set]bool{}}
+		name, id := machines[i].Parts.model, machines[i].Parts.modelKey
+		if f.models[id] == nil {
+			f.models[id] = &model{name: name, tallies: map[key]*tally{}, compared: map[*Set]bool{}}
 		}
-		m := f.models[name]
+		m := f.models[id]
+		m.name = min(m.name, name) // the spelling must not depend on the order of the machines
 		results[i] = result{Machine: &machines[i], model: m}
 		m.machines, f.machines[machines[i].UUID] = append(m.machines, &results[i]), &results[i]
 	}

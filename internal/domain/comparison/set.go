@@ -16,9 +16,10 @@ import (
 
 // A Set holds values of properties. It is immutable, and machines should share equal ones.
 type Set struct {
-	entries []*entry
-	byName  map[string]*entry // by sourceName
-	source  Source            // empty for parts
+	modelKey string // the same for all spellings of model
+	entries  []*entry
+	byName   map[string]*entry // by sourceName
+	source   Source            // empty for parts
 
 	// These are only for parts.
 	model     string
@@ -123,10 +124,11 @@ func Describe(h api.Hardware, from api.CollectionSource) *Set {
 	case len(h.DIMMs)+len(h.PCI) == 0:
 		s.unchecked = "its inventory lists neither DIMMs nor PCI devices"
 		return s
-	case h.Product == "":
+	case inventory.RealName(h.Product) == "":
 		s.unchecked = "its firmware does not name its model"
 	default:
 		s.model = strings.Join(strings.Fields(h.Vendor+" "+h.Product), " ")
+		s.modelKey = inventory.ModelKey(h.Vendor, h.Product)
 	}
 	parts := listParts(h)
 	sockets, models := s.addProcessors(h, parts)

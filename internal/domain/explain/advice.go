@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -185,7 +186,7 @@ func (c *diagnosis) adviseDiscovered() {
 	case has(lifecycle.NoteAllowlist):
 		c.x.Cause = "not_on_allowlist"
 		c.advise("Enroll this machine.", enroll)
-		if c.Record.ServiceTag != "" {
+		if inventory.RealSerial(c.Record.ServiceTag) != "" {
 			c.advise("Or add its service tag to the allowlist. --allow replaces the list, so include the existing entries.", "muster boot policy set --allow tag:"+c.Record.ServiceTag)
 		} else {
 			c.advise("Or add its MAC prefix to the allowlist. --allow replaces the list, so include the existing entries.", "muster boot policy set --allow mac:"+c.mac[:min(8, len(c.mac))])

@@ -89,9 +89,11 @@ func parse(b []byte) (f Facts, root map[string]any, err error) {
 	if r.object, err = r.warnings.decode(b); err != nil {
 		return Facts{}, nil, err
 	}
+	hostname := r.readString("Hostname")
+	plate := Identify(DMI{System: Nameplate{r.readString("Manufacturer"), r.readString("Product"), r.readString("Serial Number")}})
 	f = Facts{
-		Hostname: r.readString("Hostname"), Manufacturer: r.readString("Manufacturer"), Product: r.readString("Product"),
-		Serial: RealSerial(r.readString("Serial Number")), MemoryMiB: r.readInt("MiB of Memory", maxSizeMiB), CPUs: r.readInt("CPU Total Cores", maxThreads),
+		Hostname: hostname, Manufacturer: plate.Vendor, Product: plate.Product, Serial: plate.Serial,
+		MemoryMiB: r.readInt("MiB of Memory", maxSizeMiB), CPUs: r.readInt("CPU Total Cores", maxThreads),
 		AdminIP: r.readString("Admin IP"), SetUp: r.readString("Setup") == "true", Illumos: r.readString("System Type") == "SunOS",
 	}
 	if f.UUID, err = api.ParseUUID(r.readString("UUID")); err != nil {

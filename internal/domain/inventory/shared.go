@@ -142,8 +142,9 @@ func (s *Shared) MAC(mac string) (api.SharedIdentity, bool) {
 // single repeated character.
 func (s *Shared) Serial(serial string) string {
 	serial = strings.Join(strings.Fields(serial), " ")
-	low := strings.ToLower(serial)
-	if _, is := s.values[api.SharedSerial][low]; is || strings.Trim(low, "-. ") == "" || strings.Count(low, low[:1]) == len(low) {
+	_, isShared := s.values[api.SharedSerial][strings.ToLower(serial)]
+	folded := fold(serial)
+	if isShared || isPlaceholder(folded) || strings.Count(folded, folded[:1]) == len(folded) {
 		return ""
 	}
 	return serial

@@ -66,7 +66,7 @@ func BelowMinimum(h api.Hardware, minimums []api.FirmwareMinimum) []string {
 	var all []string
 	check := func(what, vendor, part, version string) {
 		for _, m := range minimums {
-			if !equalNames(m.Part, part) || !equalNames(m.Vendor, vendor) {
+			if !equalNames(m.Part, part) || VendorKey(m.Vendor) != VendorKey(vendor) {
 				continue
 			}
 			switch {
@@ -89,7 +89,7 @@ func BelowMinimum(h api.Hardware, minimums []api.FirmwareMinimum) []string {
 	return all
 }
 
-// equalNames compares vendor or part names, ignoring case and extra whitespace.
+// equalNames compares part names, ignoring case and extra whitespace.
 func equalNames(a, b string) bool {
 	return strings.EqualFold(strings.Join(strings.Fields(a), " "), strings.Join(strings.Fields(b), " "))
 }

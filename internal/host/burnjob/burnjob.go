@@ -10,6 +10,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -18,6 +19,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/domain/erasure"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -207,8 +209,8 @@ func (j *job) run(ctx context.Context, m Machine) {
 	duration := j.order.Duration()
 	j.started = time.Now()
 	begin(api.BurnInCheck{Part: api.BurnInMemory}, func() api.BurnInCheck { return m.TestMemory(ctx, duration) })
-	for _, d := range disks {
-		if c := describeDisk(d); c.State != "" {
+	for i, d := range disks {
+		if c := describeDisk(disks, i); c.State != "" {
 			j.checks = append(j.checks, c)
 		} else {
 			begin(c, func() api.BurnInCheck { return m.TestDisk(ctx, d, duration) })
@@ -216,11 +218,16 @@ func (j *job) run(ctx context.Context, m Machine) {
 	}
 }
 
-// describeDisk returns the check of d before its test. That has a state if d gets no test.
-func describeDisk(d api.Disk) api.BurnInCheck {
-	c := api.BurnInCheck{Part: "disk/" + cmp.Or(strings.TrimSpace(d.Serial), strings.TrimPrefix(d.Path, "/dev/")),
-		Size: d.Size}
+// describeDisk returns the check of disks[i] before its test. That has a state if the disk gets no test.
+func describeDisk(disks []api.Disk, i int) api.BurnInCheck {
+	d := disks[i]
+	c := api.BurnInCheck{Part: "disk/" + uniqueName(d, disks), Size: d.Size}
 	c.Kind = strings.Join(strings.Fields(d.Vendor+" "+d.Model), " ")
+	// Equal RAID volumes may consist of different drives, so each is compared with those in its position.
+	earlier := count(disks[:i], func(o api.Disk) bool { return o.Model == d.Model && o.Size == d.Size })
+	if earlier > 0 && erasure.IsVolume(d) {
+		c.Kind += fmt.Sprintf(" #%d", earlier+1)
+	}
 	switch {
 	case d.Remote:
 		c.State, c.Problem = api.BurnInSkipped, "it is on a storage network, and other machines may use it"
@@ -230,4 +237,24 @@ func describeDisk(d api.Disk) api.BurnInCheck {
 		c.State, c.Problem = api.BurnInIncomplete, d.Unusable
 	}
 	return c
+}
+
+// uniqueName returns a name that only d has among disks. RAID volumes have the serial number of their controller.
+func uniqueName(d api.Disk, disks []api.Disk) string {
+	serial := func(d api.Disk) string { return strings.TrimSpace(d.Serial) }
+	for _, name := range []func(api.Disk) string{serial, api.Disk.RealWWN} {
+		if name(d) != "" && count(disks, func(o api.Disk) bool { return name(o) == name(d) }) == 1 {
+			return name(d)
+		}
+	}
+	return strings.TrimPrefix(d.Path, "/dev/")
+}
+
+func count(disks []api.Disk, matches func(api.Disk) bool) (n int) {
+	for _, d := range disks {
+		if matches(d) {
+			n++
+		}
+	}
+	return n
 }

@@ -113,8 +113,22 @@ func TestStoppedOrderDoesNotStartAgain(t *testing.T) {
 }
 
 func TestUnusableDriveIsNoPass(t *testing.T) {
-	c := describeDisk(api.Disk{Serial: "DEAD", Unusable: "it reports no capacity"})
+	c := describeDisk([]api.Disk{{Serial: "DEAD", Unusable: "it reports no capacity"}}, 0)
 	if c.State != api.BurnInIncomplete || c.Problem != "it reports no capacity" {
 		t.Errorf("got %+v", c)
+	}
+}
+
+func TestVolumesOfOneControllerAreToldApart(t *testing.T) {
+	disks := []api.Disk{
+		{Path: "/dev/sda", Model: "LOGICAL VOLUME", Serial: "CTRL", WWN: "naa.600508b1001c0001"},
+		{Path: "/dev/sdb", Model: "LOGICAL VOLUME", Serial: "CTRL"},
+		{Path: "/dev/sdc", Model: "SSD", Serial: "S1"},
+		{Path: "/dev/sdd", Model: "SSD", Serial: "S2"},
+	}
+	for i, want := range []string{"disk/600508b1001c0001 LOGICAL VOLUME", "disk/sdb LOGICAL VOLUME #2", "disk/S1 SSD", "disk/S2 SSD"} {
+		if c := describeDisk(disks, i); c.Part+" "+c.Kind != want {
+			t.Errorf("got %+v, want %s", c, want)
+		}
 	}
 }

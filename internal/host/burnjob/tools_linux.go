@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/toolout"
 	"muster.internal/internal/host/tool"
 )
 
@@ -56,6 +57,7 @@ func (t *Tools) Prepare(ctx context.Context) (disks []api.Disk, release func(), 
 
 var (
 	memoryError     = regexp.MustCompile(`Hardware Error: .*|Stats: Found [1-9]\d* hardware incidents`)
+	progressLine    = regexp.MustCompile(`(?m)^(\S+ )?(Log|Stats): .*`)
 	memoryCompleted = regexp.MustCompile(`Stats: Completed: \S+ in (\d+\.\d+)s`)
 	memorySpeed     = regexp.MustCompile(`Stats: Memory Copy: \S+ at (\d+\.\d+)MB/s`)
 )
@@ -144,16 +146,10 @@ func isReadError(err syscall.Errno) bool {
 	return true
 }
 
-// failure returns err with the last line of a tool's output that explains it.
+// failure returns err with the part of a tool's output that explains it.
 func failure(err error, out string) string {
-	last := ""
-	for line := range strings.Lines(out) {
-		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "Log: ") &&
-			!strings.HasPrefix(line, "Stats: ") {
-			last = line
-		}
-	}
-	return tool.WithOutput(err, last).Error()
+	const maxCause = 220 // the control plane keeps 300 bytes of a problem
+	return tool.WithOutput(err, toolout.Cause(progressLine.ReplaceAllString(out, ""), maxCause)).Error()
 }
 
 // run runs a tool, and returns the end of its output. The tool dies with the agent.
@@ -197,9 +193,9 @@ func (t *Tools) run(ctx context.Context, duration time.Duration, name string, ar
 		}
 	}
 	if err != nil {
-		err = fmt.Errorf("%s: %w", name, cmp.Or(context.Cause(ctx), err))
+		return out.WithFirstError(), fmt.Errorf("%s: %w", name, cmp.Or(context.Cause(ctx), err))
 	}
-	return out.String(), err
+	return out.String(), nil
 }
 
 // demote lets the agent and other programs have the processors and the memory before a tool does.

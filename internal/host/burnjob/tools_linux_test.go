@@ -154,3 +154,11 @@ func TestMissingToolIsReported(t *testing.T) {
 	want(t, tools.TestMemory(t.Context(), time.Second), api.BurnInIncomplete, "install the package stressapptest")
 	want(t, tools.TestDisk(t.Context(), api.Disk{}, time.Second), api.BurnInIncomplete, "install the package fio")
 }
+
+func TestFailureNamesTheFirstError(t *testing.T) {
+	out := strings.Repeat("Log: Prefer plain malloc memory allocation.\n", 20) + "Process Error: memalign returned 0\n" +
+		strings.Repeat("Process Error: Fatal issue encountered. See above logs for details.\n", 20)
+	if got := failure(errors.New("exit status 1"), out); !strings.HasPrefix(got, "exit status 1: Process Error: memalign returned 0") {
+		t.Errorf("got %q", got)
+	}
+}

@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/erasure"
+	"muster.internal/internal/domain/toolout"
 )
 
 // A controller sends the commands of one protocol to the drive.
@@ -152,7 +153,7 @@ func runTool(ctx context.Context, device *os.File, name string, args ...string) 
 		return nil, fmt.Errorf("%s did not finish: %w", name, ctx.Err())
 	case err := <-done:
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w: %.300s", name, err, strings.Join(strings.Fields(strings.ToValidUTF8(stderr.String(), "")), " "))
+			return nil, fmt.Errorf("%s: %w: %s", name, err, toolout.Cause(stderr.String(), 300))
 		}
 		return stdout.Bytes(), nil
 	}

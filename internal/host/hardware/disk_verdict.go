@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"regexp"
 	"strings"
 
 	"muster.internal/api"
@@ -61,27 +62,33 @@ var criticalWarnings = []string{"spare capacity is low", "temperature is out of 
 	"media is read-only", "power loss protection has failed", "persistent memory is unreliable", "bit 6", "bit 7"}
 
 func judgeHealthLog(log []byte) (api.DiskCondition, string) {
+	mediaErrors := int64(min(binary.LittleEndian.Uint64(log[nvmeMediaErrors:]), math.MaxInt64))
+	counters := driveCounters{uncorrected: mediaErrors, percentUsed: int64(log[nvmePercentUsed])}
+	// Many drives call their reliability degraded as soon as their rated endurance is used, and work on for years.
+	const reliabilityDegraded = 1 << 2
+	isOnlyWorn := log[nvmeCriticalWarning] == reliabilityDegraded && counters.percentUsed >= 100 && mediaErrors < uncorrectedLimit
 	var set []string
 	for i, text := range criticalWarnings {
 		if log[nvmeCriticalWarning]&(1<<i) != 0 {
 			set = append(set, text)
 		}
 	}
-	if len(set) > 0 {
+	if len(set) > 0 && !isOnlyWorn {
 		return api.DiskFailing, "NVMe critical warning: " + strings.Join(set, ", ")
 	}
-	mediaErrors := int64(min(binary.LittleEndian.Uint64(log[nvmeMediaErrors:]), math.MaxInt64))
-	return driveCounters{uncorrected: mediaErrors, percentUsed: int64(log[nvmePercentUsed])}.judge("NVMe")
+	return counters.judge("NVMe")
 }
 
 // smartctlOutput is the part of smartctl's JSON that holds the verdict and the counters.
 type smartctlOutput struct {
+	Model    string `json:"model_name"`
 	Smartctl struct{ Messages []struct{ String string } }
 	Support  struct{ Available, Enabled any } `json:"smart_support"`
 	Status   struct {
 		Passed any // a pointer would turn a value of another type into false
 		SCSI   struct {
 			Exception string `json:"ie_string"`
+			ASC, ASCQ int
 		}
 	} `json:"smart_status"`
 	Attributes struct{ Table []smartAttribute } `json:"ata_smart_attributes"`
@@ -95,10 +102,11 @@ type smartctlOutput struct {
 }
 
 type smartAttribute struct {
-	ID         int
-	Name       string
-	WhenFailed string `json:"when_failed"`
-	Raw        struct {
+	ID            int
+	Name          string
+	Value, Thresh int    // normalized; lower is worse
+	WhenFailed    string `json:"when_failed"`
+	Raw           struct {
 		Value  int64
 		String string
 	}
@@ -112,8 +120,36 @@ func (a smartAttribute) count() (n int64) {
 	return n
 }
 
+// isPlausibleCount reports whether the raw value can be a number of faults. Some drives keep a rate or
+// several fields there. A drive with very many faults also lowers the normalized value.
+func (a smartAttribute) isPlausibleCount() bool {
+	isSandForceRate := a.ID == 187 && a.Thresh == 50 && a.Value > 100
+	if isSandForceRate {
+		return false
+	}
+	return a.count() <= math.MaxUint16 || a.Value < 100 && a.count() < 1<<24
+}
+
+// wearNames matches the attributes that count an SSD's rated endurance down.
+var wearNames = regexp.MustCompile(`Wearout|Wear_Level|Life_?Left|Life(time)?_(Left|Remain|Used)|Remaining_Life|Endurance|End_of_Life`)
+
+// isWornOut reports whether a shows that the rated endurance is used. Many such attributes have no threshold, and stop at 1.
+func (a smartAttribute) isWornOut() bool {
+	switch {
+	case !wearNames.MatchString(a.Name):
+		return false
+	case a.WhenFailed == "now":
+		return true
+	case strings.Contains(a.Name, "Left"): // some drives have the percentage only in the raw value
+		return a.Value <= 1 && a.count() <= 1
+	case strings.Contains(a.Name, "Wearout"): // smartctl also gives this name to unknown counters, whose value is 0
+		return a.Value == 1
+	}
+	return a.Value <= 1
+}
+
 // counters trusts an attribute only if smartctl's database names it accordingly, because vendors
-// reuse the numbers.
+// reuse the numbers, and only if its value is plausible.
 func (o *smartctlOutput) counters() driveCounters {
 	c := driveCounters{reallocated: o.GrownDefects, pending: o.PendingDefects.Count, percentUsed: o.PercentUsed}
 	for _, log := range o.ErrorLog {
@@ -121,11 +157,13 @@ func (o *smartctlOutput) counters() driveCounters {
 	}
 	for _, a := range o.Attributes.Table {
 		switch named := func(word string) bool { return strings.Contains(a.Name, word) }; {
+		case !a.isPlausibleCount():
 		case a.ID == 5 && (named("Realloc") || named("Retired")):
 			c.reallocated = a.count()
 		case a.ID == 187 && named("Uncorr"):
 			c.uncorrected = a.count()
-		case a.ID == 197 && named("Pending"):
+		case a.ID == 197 && a.count() == 1 && strings.Contains(o.Model, "MX500"): // it alternates between 0 and 1 in normal use
+		case a.ID == 197 && named("Pending") && !named("ECC"):
 			c.pending = a.count()
 		case a.ID == 198 && named("Uncorr"):
 			c.offline = a.count()
@@ -140,17 +178,28 @@ func judgeSmartctl(output []byte) (api.DiskCondition, string) {
 	if err := json.Unmarshal(output, &o); err != nil && !errors.As(err, &oddValue) {
 		return api.DiskUnknown, "smartctl printed no valid JSON; version 7 or later is needed"
 	}
-	var causes, worn []string
+	var causes, found []string
+	wornOut, faulty := false, false // what the drive gives as reasons for its status
 	for _, a := range o.Attributes.Table {
 		if a.WhenFailed != "now" {
+			if a.isWornOut() {
+				found = append(found, a.Name+" shows that its rated endurance is used")
+			}
 			continue
 		}
-		if causes = append(causes, a.Name); !strings.Contains(a.Name, "Temp") {
-			worn = append(worn, a.Name+" is below its threshold")
+		causes = append(causes, a.Name)
+		if !strings.Contains(a.Name, "Temp") {
+			found = append(found, a.Name+" is below its threshold")
+			wornOut, faulty = wornOut || a.isWornOut(), faulty || !a.isWornOut()
 		}
 	}
-	switch condition, reason := o.counters().judge("SMART", worn...); {
-	case o.Status.Passed == false:
+	const failurePredicted, enduranceLimitMet = 0x5d, 0x73
+	if o.Status.SCSI.ASC == failurePredicted && o.Status.SCSI.ASCQ == enduranceLimitMet {
+		found, wornOut = append(found, "its endurance limit is met"), true
+	}
+	isOnlyWorn := wornOut && !faulty
+	switch condition, reason := o.counters().judge("SMART", found...); {
+	case o.Status.Passed == false && !isOnlyWorn:
 		cause := cmp.Or(o.Status.SCSI.Exception, strings.Join(causes, ", "), "the drive predicts its failure")
 		return api.DiskFailing, inventory.Printable([]byte("SMART: " + cause))
 	case o.Support.Available == false || o.Support.Enabled == false: // a RAID volume passes regardless

@@ -102,3 +102,48 @@ func checkRecordedDrives(t *testing.T, file string) {
 		t.Errorf("%d of %d drives have a warning", warnings, len(outputs))
 	}
 }
+
+func TestAttributesAreEvidence(t *testing.T) {
+	row := func(id int, name string, value, threshold int, raw int64) string {
+		whenFailed := ""
+		if threshold > 0 && value <= threshold {
+			whenFailed = "now"
+		}
+		return fmt.Sprintf(`{"id":%d,"name":%q,"value":%d,"thresh":%d,"when_failed":%q,"raw":{"value":%d}}`, id, name, value, threshold, whenFailed, raw)
+	}
+	ata := func(passed bool, rows string) string {
+		return fmt.Sprintf(`{"smart_status":{"passed":%t},"ata_smart_attributes":{"table":[%s]}}`, passed, rows)
+	}
+	nvme := func(warning, used, mediaErrors int) string {
+		const format = `{"nvme_smart_health_information_log":{"critical_warning":%d,"percentage_used":%d,"media_errors":%d}}`
+		return fmt.Sprintf(format, warning, used, mediaErrors)
+	}
+	worn := row(177, "Wear_Leveling_Count", 1, 5, 7000)
+	for want, outputs := range map[api.DiskCondition][]string{
+		api.DiskHealthy: {
+			ata(true, row(197, "Current_Pending_ECC_Cnt", 100, 0, 1)),
+			ata(true, row(187, "Uncorrectable_Error_Cnt", 116, 50, 139000000)),
+			ata(true, row(198, "Offline_Uncorrectable", 100, 0, 163e12)),
+			ata(true, row(231, "SSD_Life_Left", 1, 0, 99)),
+			ata(true, row(233, "Media_Wearout_Indicator", 15, 0, 0)),
+		},
+		api.DiskWarning: {
+			ata(true, row(197, "Current_Pending_Sector", 1, 0, 70000)),
+			ata(true, row(233, "Media_Wearout_Indicator", 1, 0, 0)),
+			ata(false, worn),
+			`{"smart_status":{"passed":false,"scsi":{"asc":93,"ascq":115}}}`,
+			nvme(4, 100, 0),
+		},
+		api.DiskFailing: {
+			ata(false, worn+","+row(5, "Reallocated_Sector_Ct", 1, 5, 1975)),
+			`{"smart_status":{"passed":false,"scsi":{"asc":93,"ascq":16}},"scsi_percentage_used_endurance_indicator":100}`,
+			nvme(4, 50, 0), nvme(4, 100, 12), nvme(5, 100, 0),
+		},
+	} {
+		for _, output := range outputs {
+			if got, reason := judgeRecording([]byte(output)); got != want {
+				t.Errorf("%s: got %s (%s), want %s", output, got, reason, want)
+			}
+		}
+	}
+}

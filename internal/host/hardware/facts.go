@@ -52,8 +52,13 @@ func (m *System) Facts() (inventory.Facts, error) {
 
 func factsFrom(sys, proc, root fs.FS) inventory.Facts {
 	dmi := func(name string) string { return ReadAttribute(sys, "class/dmi/id/"+name) }
+	plate := inventory.Identify(inventory.DMI{
+		System:  inventory.Nameplate{Vendor: dmi("sys_vendor"), Product: dmi("product_name"), Serial: dmi("product_serial")},
+		Board:   inventory.Nameplate{Vendor: dmi("board_vendor"), Product: dmi("board_name"), Serial: dmi("board_serial")},
+		Chassis: inventory.Nameplate{Vendor: dmi("chassis_vendor")},
+	})
 	f := inventory.Facts{
-		Manufacturer: dmi("sys_vendor"), Product: dmi("product_name"), Serial: inventory.RealSerial(dmi("product_serial")),
+		Manufacturer: plate.Vendor, Product: plate.Product, Serial: plate.Serial,
 		CPUs: int64(runtime.NumCPU()), Firmware: "bios",
 	}
 	if uuid, err := api.ParseUUID(dmi("product_uuid")); err == nil {

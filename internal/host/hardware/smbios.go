@@ -3,6 +3,7 @@
 package hardware
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"strings"
@@ -24,28 +25,56 @@ const (
 // malformed, so it omits unreadable values instead of failing.
 func parseSMBIOS(data []byte) api.Hardware {
 	var h api.Hardware
-	for _, t := range splitSMBIOS(data) {
+	var dmi inventory.DMI
+	tables := splitSMBIOS(data)
+	otherArrays := nonSystemArrays(tables)
+	for _, t := range tables {
 		switch t.Type {
 		case smbios.TableTypeBIOSInfo:
 			if b, err := smbios.ParseBIOSInfo(t); err == nil {
 				h.BIOS = api.BIOS{Vendor: cleanSMBIOSString(b.Vendor), Version: cleanSMBIOSString(b.Version), Date: cleanSMBIOSString(b.ReleaseDate)}
 			}
 		case smbios.TableTypeSystemInfo:
-			if s, err := smbios.ParseSystemInfo(t); err == nil {
-				h.Vendor, h.Product = cleanSMBIOSString(s.Manufacturer), cleanSMBIOSString(s.ProductName)
-				h.Serial = inventory.RealSerial(cleanSMBIOSString(s.SerialNumber))
-			}
+			dmi.System = parseNameplate(t)
+		case smbios.TableTypeBaseboardInfo: // further boards are risers and modules
+			dmi.Board = cmp.Or(dmi.Board, parseNameplate(t))
+		case smbios.TableTypeChassisInfo:
+			dmi.Chassis.Vendor = parseNameplate(t).Vendor
 		case smbios.TableTypeProcessorInfo:
 			if c, ok := parseCPU(t); ok && len(h.CPUs) < inventory.MaxModules {
 				h.CPUs = append(h.CPUs, c)
 			}
 		case smbios.TableTypeMemoryDevice:
-			if d, ok := parseDIMM(t); ok && len(h.DIMMs) < inventory.MaxModules {
+			if d, ok := parseDIMM(t, otherArrays); ok && len(h.DIMMs) < inventory.MaxModules {
 				h.DIMMs = append(h.DIMMs, d)
 			}
 		}
 	}
+	plate := inventory.Identify(dmi)
+	h.Vendor, h.Product, h.Serial = plate.Vendor, plate.Product, plate.Serial
 	return h
+}
+
+// parseNameplate reads the strings that the structures of the system and of a board have at the same offsets.
+func parseNameplate(t *smbios.Table) inventory.Nameplate {
+	text := func(offset int) string {
+		s, _ := t.GetStringAt(offset) // a bad index gives a placeholder
+		return cleanSMBIOSString(s)
+	}
+	return inventory.Nameplate{Vendor: text(4), Product: text(5), Serial: text(7)}
+}
+
+// nonSystemArrays returns the handles of the arrays of video, flash, non-volatile and cache memory.
+func nonSystemArrays(tables []*smbios.Table) map[uint16]bool {
+	const memoryArray, useOffset, video, cache = 16, 5, 4, 7
+	handles := map[uint16]bool{}
+	for _, t := range tables {
+		use, _ := t.GetByteAt(useOffset) // the structure is padded
+		if t.Type == memoryArray && video <= use && use <= cache {
+			handles[t.Handle] = true
+		}
+	}
+	return handles
 }
 
 // splitSMBIOS returns the structures that precede the end-of-table marker or the first
@@ -82,11 +111,20 @@ func padSMBIOSStructure(t *smbios.Table) (*smbios.Table, error) {
 	return padded, err
 }
 
-// parseCPU reports false for an empty socket.
+// parseCPU reports false for an empty socket, a disabled processor and a coprocessor.
 func parseCPU(t *smbios.Table) (api.CPU, bool) {
-	const socketPopulated = 0x40
+	const (
+		socketPopulated, stateMask     = 0x40, 0x07
+		disabledByUser, disabledByBIOS = 2, 3
+		mathProcessor, videoProcessor  = 4, 6
+	)
 	p, err := smbios.ParseProcessorInfo(t)
-	if err != nil || p.Status&socketPopulated == 0 {
+	if err != nil {
+		return api.CPU{}, false
+	}
+	isDisabled := p.Status&stateMask == disabledByUser || p.Status&stateMask == disabledByBIOS
+	isCoprocessor := mathProcessor <= p.Type && p.Type <= videoProcessor
+	if p.Status&socketPopulated == 0 || isDisabled || isCoprocessor {
 		return api.CPU{}, false
 	}
 	return api.CPU{
@@ -95,11 +133,17 @@ func parseCPU(t *smbios.Table) (api.CPU, bool) {
 	}, true
 }
 
-// parseDIMM reports false for an empty slot and for a module of unknown size.
-func parseDIMM(t *smbios.Table) (api.DIMM, bool) {
+// parseDIMM reports false for an empty slot, a module of unknown size, and anything but main memory.
+func parseDIMM(t *smbios.Table, otherArrays map[uint16]bool) (api.DIMM, bool) {
 	const unknownSize = 0xffff
+	const rom, eprom = 0x08, 0x0c // with flash, EEPROM and FEPROM between them
 	m, err := smbios.NewMemoryDevice(t)
-	if err != nil || m.Size == 0 || m.Size == unknownSize {
+	if err != nil {
+		return api.DIMM{}, false
+	}
+	hasSize := m.Size != 0 && m.Size != unknownSize
+	isFirmwareChip := rom <= m.Type && m.Type <= eprom
+	if !hasSize || isFirmwareChip || otherArrays[m.PhysicalMemoryArrayHandle] {
 		return api.DIMM{}, false
 	}
 	slot := cleanSMBIOSString(m.DeviceLocator)
@@ -128,10 +172,5 @@ func configuredSpeed(t *smbios.Table) int64 {
 // the placeholders of firmware and of the smbios package.
 func cleanSMBIOSString(s string) string {
 	words := strings.FieldsFunc(s[:min(len(s), maxSMBIOSString)], func(r rune) bool { return r <= ' ' || r > '~' })
-	s = strings.Join(words, " ")
-	switch strings.ToLower(s) {
-	case "<bad index>", "not specified", "none", "unknown", "no dimm", "to be filled by o.e.m.", "default string":
-		return ""
-	}
-	return s
+	return inventory.RealName(strings.Join(words, " "))
 }

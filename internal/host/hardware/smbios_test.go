@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+	"testing/fstest"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/inventory"
@@ -106,6 +107,38 @@ func TestParseSMBIOSToleratesMalformedTables(t *testing.T) {
 		h := parseSMBIOS(table[:n])
 		if err := inventory.CleanHardware(&h); err != nil || len(h.Warnings) > 0 {
 			t.Errorf("table truncated to %d bytes: %v", n, err)
+		}
+	}
+}
+
+func TestSMBIOSEntriesAreCountedByType(t *testing.T) {
+	flashArray := smbiosStructure(16, map[int]any{2: uint16(7), 5: 5})
+	for name, entry := range map[string][]byte{
+		"flash chip":            smbiosStructure(17, map[int]any{0xc: uint16(16), 0x12: 9}),
+		"EPROM":                 smbiosStructure(17, map[int]any{0xc: uint16(16), 0x12: 0xc}),
+		"part of a flash array": smbiosStructure(17, map[int]any{4: uint16(7), 0xc: uint16(16), 0x12: 1}),
+		"disabled by the user":  smbiosStructure(4, map[int]any{5: 3, 0x18: 0x42}),
+		"disabled by the BIOS":  smbiosStructure(4, map[int]any{5: 3, 0x18: 0x43}),
+		"video processor":       smbiosStructure(4, map[int]any{5: 6, 0x18: 0x41}),
+	} {
+		if h := parseSMBIOS(slices.Concat(entry, flashArray)); len(h.CPUs)+len(h.DIMMs) > 0 {
+			t.Errorf("%s: got %+v", name, h)
+		}
+	}
+}
+
+func TestBoardStandsInForAGenericSystem(t *testing.T) {
+	fields := map[int]any{4: 1, 5: 2, 7: 3}
+	table := slices.Concat(smbiosStructure(1, fields, "Supermicro", "Super Server", "0123456789"), smbiosStructure(2, fields, "Supermicro", "X11", "B7"))
+	for name, sys := range map[string]fstest.MapFS{
+		"table": {"firmware/dmi/tables/DMI": {Data: table}},
+		"sysfs": {
+			"class/dmi/id/product_name": text("Super Server"), "class/dmi/id/product_serial": text("0123456789"),
+			"class/dmi/id/board_vendor": text("Supermicro"), "class/dmi/id/board_name": text("X11"), "class/dmi/id/board_serial": text("B7"),
+		},
+	} {
+		if h := hardwareFrom(sys, fstest.MapFS{}, fstest.MapFS{}); h.Vendor != "Supermicro" || h.Product != "X11" || h.Serial != "B7" {
+			t.Errorf("%s: got %+v", name, h)
 		}
 	}
 }

@@ -160,7 +160,7 @@ func RunRescueSSHD(ctx context.Context) error {
 	out := &tool.Tail{Limit: 1024}
 	cmd := rescueCommand(ctx, "/usr/sbin/sshd", "-D", "-e", "-f", rescueSSHDConfig)
 	cmd.Stderr = out
-	return tool.WithOutput(cmd.Run(), out.String())
+	return tool.WithOutput(cmd.Run(), out.WithFirstError())
 }
 
 // RescueShell returns a shell for a console that tty has open. Until the tools are loaded,

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"muster.internal/internal/domain/toolout"
 	"muster.internal/internal/host/agent"
 	"muster.internal/internal/host/tool"
 )
@@ -52,7 +53,21 @@ func runModuleCommand(ctx context.Context, command, environment []string, timeou
 	case line == "":
 		line = exit.Error()
 	}
+	// A module's script ends with its own verdict, which may not have the cause.
+	if first := firstError(stderr); first != "" && !strings.Contains(first, line) {
+		line += " (first error: " + first + ")"
+	}
 	return agent.TaskOutcome{Output: line}
+}
+
+// firstError returns the first error among the whole lines of the output; see lastLine.
+func firstError(out *tool.Tail) string {
+	text := out.String()
+	if len(out.Bytes()) == out.Limit {
+		_, text, _ = strings.Cut(text, "\n")
+	}
+	line, _ := toolout.FirstError(text)
+	return line
 }
 
 // lastLine returns the last line of the output that is not blank. A line whose beginning was lost

@@ -152,7 +152,7 @@ func runCryptsetup(inputs [][]byte, args ...string) error {
 	if errors.Is(err, exec.ErrNotFound) {
 		return errNoCryptsetup
 	} else if err != nil {
-		return tool.WithOutput(fmt.Errorf("cryptsetup %s failed: %w", args[0], err), out.String())
+		return tool.WithOutput(fmt.Errorf("cryptsetup %s failed: %w", args[0], err), out.WithFirstError())
 	}
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/toolout"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/tool"
 	"muster.internal/internal/ondisk"
@@ -407,8 +408,7 @@ func (m *PoolManager) startBackground(name string, args ...string) error {
 	select {
 	case err := <-ended:
 		if err != nil {
-			text := strings.Join(strings.Fields(out.String()), " ")
-			return fmt.Errorf("%s %s: %s (%v)", name, args[0], text[:min(len(text), 400)], err)
+			return fmt.Errorf("%s %s: %s (%v)", name, args[0], toolout.Cause(out.String(), 400), err)
 		}
 		return nil
 	case <-time.After(backgroundWait):

@@ -2,6 +2,7 @@
 package tool
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -13,14 +14,18 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"muster.internal/internal/domain/toolout"
 )
 
 // Run runs a command in its own session, with no terminal or input, and
 // returns the end of its output. Its whole process group is killed on timeout.
 func Run(command []string, timeout time.Duration, environment []string) (string, error) {
 	out := &Tail{Limit: 4096}
-	err := RunTo(out, command, timeout, environment)
-	return out.String(), err
+	if err := RunTo(out, command, timeout, environment); err != nil {
+		return out.WithFirstError(), err
+	}
+	return out.String(), nil
 }
 
 // RunTo is like Run but writes the output to out.
@@ -80,30 +85,35 @@ func Command(ctx context.Context, command, environment []string) *exec.Cmd {
 	return cmd
 }
 
-// WithOutput appends the end of a command's output to its error.
+// WithOutput appends the cause in a command's output to its error.
 func WithOutput(err error, out string) error {
 	if err == nil {
 		return nil
 	}
-	if out = strings.Join(strings.Fields(out), " "); out == "" {
+	cause := toolout.Cause(out, 600)
+	if cause == "" {
 		return err
 	}
-	if len(out) > 600 {
-		out = "…" + out[len(out)-600:]
-	}
-	return fmt.Errorf("%w: %s", err, out)
+	return fmt.Errorf("%w: %s", err, cause)
 }
 
 // A Tail keeps the last bytes written to it.
 type Tail struct {
 	b     []byte
 	Limit int // how many bytes to keep
+
+	droppedError string // the first error among the lines that were dropped
 }
 
 // Write appends b, and drops the oldest bytes beyond Limit. It never fails.
 func (t *Tail) Write(b []byte) (int, error) {
 	t.b = append(t.b, b...)
 	if over := len(t.b) - t.Limit; over > 0 {
+		if t.droppedError == "" {
+			const maxLine = 512
+			rest, _, _ := bytes.Cut(t.b[over:min(over+maxLine, len(t.b))], []byte("\n"))
+			t.droppedError, _ = toolout.FirstError(string(t.b[:over+len(rest)]))
+		}
 		t.b = append(t.b[:0], t.b[over:]...)
 	}
 	return len(b), nil
@@ -115,11 +125,16 @@ func (t *Tail) Bytes() []byte { return t.b }
 // String returns the bytes that were kept, without those that are not UTF-8.
 func (t *Tail) String() string { return strings.ToValidUTF8(string(t.b), "") }
 
+// WithFirstError is like String, but begins with the first error if that was dropped.
+func (t *Tail) WithFirstError() string {
+	return strings.TrimPrefix(t.droppedError+"\n"+t.String(), "\n")
+}
+
 // Path is the search path for tools, in an image and on an installed system.
 const Path = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 // Output runs a tool for at most ten minutes and returns its output. On failure, the error
-// includes the start of the tool's messages.
+// includes the cause in the tool's messages.
 func Output(log *slog.Logger, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
 	defer cancel()
@@ -138,9 +153,6 @@ func Output(log *slog.Logger, name string, args ...string) (string, error) {
 	if errors.Is(err, exec.ErrNotFound) {
 		return "", fmt.Errorf("%s is not in this image", name)
 	}
-	text := strings.Join(strings.Fields(bad.String()+" "+out.String()), " ")
-	if len(text) > 400 {
-		text = text[:400]
-	}
+	text := toolout.Cause(bad.String()+"\n"+out.String(), 400)
 	return out.String(), fmt.Errorf("%s %s: %s (%v)", name, args[0], text, err)
 }

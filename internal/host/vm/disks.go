@@ -22,6 +22,7 @@ import (
 	"libvirt.org/go/libvirtxml"
 
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/toolout"
 	"muster.internal/internal/sys/atomicfile"
 )
 
@@ -99,7 +100,7 @@ func runQEMUImg(timeout time.Duration, args ...string) ([]byte, error) {
 	case ctx.Err() != nil:
 		return nil, fmt.Errorf("qemu-img %s did not finish within %v", args[0], timeout)
 	case err != nil:
-		return nil, fmt.Errorf("%w: %.400s", err, strings.Join(strings.Fields(problems.String()), " "))
+		return nil, fmt.Errorf("%w: %s", err, toolout.Cause(problems.String(), 400))
 	}
 	return out, nil
 }

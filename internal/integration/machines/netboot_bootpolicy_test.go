@@ -244,6 +244,7 @@ func TestInvalidPolicyNamesField(t *testing.T) {
 				p.Networks = append(p.Networks, api.AdminNetwork{Name: "admin", Prefix: "10.78.0.0/24", Start: "10.78.0.2", End: "10.78.0.3"})
 			}, "networks[1].name"},
 			"both entries": {func(p *api.BootPolicy) { p.Allow = []api.AllowEntry{{ServiceTag: "a", MACPrefix: "52:54"}} }, "allow[0]"},
+			"placeholder":  {func(p *api.BootPolicy) { p.Allow = []api.AllowEntry{{ServiceTag: "Default String"}} }, "allow[0].service_tag"},
 			"no prefix":    {func(p *api.BootPolicy) { p.Allow = []api.AllowEntry{{MACPrefix: "5:54"}} }, "allow[0].mac_prefix"},
 			"no image":     {func(p *api.BootPolicy) { p.EnrollmentImage = &api.ImageRef{Name: "gone"} }, "enrollment_pi"},
 			"wrong digest": {func(p *api.BootPolicy) { p.RescueImage = &api.ImageRef{Name: "enroll", Digest: DigestNo(9)} }, "rescue_pi"},

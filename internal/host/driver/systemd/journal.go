@@ -75,7 +75,7 @@ func (j *journal) run(ctx context.Context, emit func(api.LogLine), options ...st
 		cancel()
 	}
 	if err := cmp.Or(readErr, cmd.Wait()); err != nil {
-		return tool.WithOutput(fmt.Errorf("journalctl failed: %w", err), stderr.String())
+		return tool.WithOutput(fmt.Errorf("journalctl failed: %w", err), stderr.WithFirstError())
 	}
 	return nil
 }
