@@ -35,6 +35,39 @@ func ParseProxyURL(name, value string) (string, error) {
 	return u.String(), nil
 }
 
+// ExceptThisHost returns a Proxy function for an http.Transport. It chooses as proxy does, except that
+// it reaches the addresses of this host directly, and their names in /etc/hosts.
+func ExceptThisHost(proxy func(*http.Request) (*url.URL, error)) func(*http.Request) (*url.URL, error) {
+	return func(r *http.Request) (*url.URL, error) {
+		chosen, err := proxy(r)
+		if err != nil {
+			return nil, err
+		}
+		if chosen != nil && isThisHost(r.Context(), r.URL.Hostname()) {
+			return nil, nil
+		}
+		return chosen, nil
+	}
+}
+
+// withoutDNS knows only /etc/hosts. Behind a proxy, a DNS query may have to time out.
+var withoutDNS = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
+	return nil, errors.ErrUnsupported
+}}
+
+// isThisHost reports false if it cannot tell.
+func isThisHost(ctx context.Context, host string) bool {
+	addresses, _ := withoutDNS.LookupIP(ctx, "ip", host)
+	if len(addresses) == 0 {
+		return false
+	}
+	own, _ := net.InterfaceAddrs()
+	return addresses[0].IsLoopback() || slices.ContainsFunc(own, func(a net.Addr) bool {
+		network, ok := a.(*net.IPNet)
+		return ok && network.IP.Equal(addresses[0])
+	})
+}
+
 // checkProxyEnvironment refuses a malformed https_proxy that applies to one of addresses.
 // net/http would ignore it, or dial a part of it, which may belong to the password.
 func checkProxyEnvironment(addresses []string) error {
@@ -46,7 +79,7 @@ func checkProxyEnvironment(addresses []string) error {
 	config.HTTPSProxy = "http://proxy" // any valid value shows where no_proxy applies
 	for _, address := range addresses {
 		if u, err := url.Parse(address); err == nil {
-			if proxy, _ := config.ProxyFunc()(u); proxy != nil {
+			if proxy, _ := config.ProxyFunc()(u); proxy != nil && !isThisHost(context.Background(), u.Hostname()) {
 				return malformed
 			}
 		}

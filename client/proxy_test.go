@@ -91,3 +91,26 @@ func TestHTTPSProxyHasItsOwnTrust(t *testing.T) {
 		t.Errorf("with an unknown control plane: %v", err)
 	}
 }
+
+func TestThisHostIsReachedWithoutTheProxy(t *testing.T) {
+	own, err := net.InterfaceAddrs()
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantDirect := map[string]bool{"127.0.1.1": true, "203.0.113.77": false, "control.invalid": false}
+	for _, a := range own {
+		if ip := a.(*net.IPNet).IP; ip.IsGlobalUnicast() {
+			wantDirect[ip.String()] = true
+		}
+	}
+	choose := ExceptThisHost(http.ProxyURL(&url.URL{Scheme: "http", Host: "proxy:3128"}))
+	for host, want := range wantDirect {
+		proxy, err := choose(httptest.NewRequest("GET", "https://"+net.JoinHostPort(host, "8443"), nil))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if direct := proxy == nil; direct != want {
+			t.Errorf("%s: the proxy is %v", host, proxy)
+		}
+	}
+}

@@ -17,6 +17,7 @@ import (
 
 // Main runs the muster command and exits with its status.
 func Main() {
+	cmdutil.LeaveSudoUsersHome()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := Run(ctx, cmdutil.OSEnv(), os.Args[1:])
 	stop()

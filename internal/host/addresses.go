@@ -41,5 +41,5 @@ func newCommandClient(state string, c setup.Credential, t client.Trust) (*client
 // useProxy makes the clients of addresses follow the proxy setting in a state directory.
 func useProxy(addresses *client.Addresses, state string) {
 	proxy.UseStateDir(state)
-	addresses.Proxy = proxy.ForRequest
+	addresses.Proxy = client.ExceptThisHost(proxy.ForRequest)
 }

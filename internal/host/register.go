@@ -87,7 +87,7 @@ func newAnonymousClient(url string, t client.Trust) (*client.Client, error) {
 	if _, proxyErr := proxy.Load(); err != nil || proxyErr != nil {
 		return nil, exitError{exitUsage, errors.Join(err, proxyErr)}
 	}
-	addresses.Proxy = proxy.ForRequest
+	addresses.Proxy = client.ExceptThisHost(proxy.ForRequest)
 	remote, err := client.NewWithAddresses(addresses, "", t)
 	if err != nil {
 		return nil, exitError{exitUsage, err}

@@ -268,7 +268,7 @@ func (a *apt) updateLists(ctx context.Context) error {
 		return nil
 	}
 	return fmt.Errorf("cannot download the package lists of Debian %s: %w; check the network and the mirror. "+
-		"An image needs the release, its updates and its security archive; see --security-mirror", a.release, err)
+		"An image needs the release, its updates and its security archive; see muster image build --security-mirror", a.release, err)
 }
 
 // installSet returns the package files that installing names on an empty system would

@@ -230,7 +230,8 @@ func (o *Options) validateAndDefault() error {
 		}
 	}
 	if _, err := exec.LookPath("mmdebstrap"); err != nil && !o.InitrdOnly {
-		return errors.New("cannot build the root file system: install the package mmdebstrap, or use --initrd-only for an image that cannot apply declarations")
+		return errors.New("cannot build the root file system: install the package mmdebstrap, " +
+			"or use muster image build --initrd-only for an image that cannot apply declarations")
 	}
 	for _, tool := range []string{"apt-get", "apt-cache", "dpkg-deb"} {
 		if _, err := exec.LookPath(tool); err != nil {

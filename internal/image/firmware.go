@@ -33,7 +33,8 @@ func (g *variantInputs) fetchFirmware(ctx context.Context, a *apt, d drivers) (t
 		return nil, err
 	}
 	if !slices.Contains(packages, "firmware-misc-nonfree") {
-		return nil, fmt.Errorf("cannot add firmware: the mirror lacks the component non-free-firmware of Debian %s; use another one with --mirror", g.Release)
+		return nil, fmt.Errorf("cannot add firmware: the mirror lacks the component non-free-firmware of Debian %s; "+
+			"use another one with muster image build --mirror", g.Release)
 	}
 	offered, err := a.firmwareOf(ctx, packages)
 	if err != nil {
@@ -41,7 +42,7 @@ func (g *variantInputs) fetchFirmware(ctx context.Context, a *apt, d drivers) (t
 	}
 	lacking, err := files.addNamedFirmware(d, offered)
 	if len(lacking) > 0 {
-		a.logf("no firmware found for %s; if a machine needs it, add it with --firmware", strings.Join(lacking, ", "))
+		a.logf("no firmware found for %s; if a machine needs it, build an image with muster image build --firmware", strings.Join(lacking, ", "))
 	}
 	return files, err
 }

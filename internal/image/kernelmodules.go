@@ -108,7 +108,7 @@ func (m *modules) hint(name string) string {
 	similar := slices.DeleteFunc(slices.Sorted(maps.Keys(m.path)), func(n string) bool { return !strings.HasPrefix(n, name[:min(len(name), 4)]) })
 	switch {
 	case strings.Contains(filepath.Base(m.dir), "-cloud-"):
-		return "; check the name, or use --kernel generic, which has more drivers"
+		return "; check the name, or use muster image build --kernel generic, which has more drivers"
 	case len(similar) > 0:
 		return "; similar names: " + strings.Join(similar[:min(len(similar), 8)], ", ")
 	}

@@ -144,7 +144,8 @@ func newerDebian(ctx context.Context) ([]string, error) {
 		sources = append(sources, "deb "+signed+f[2]+" "+loadersRelease+" main\n")
 	}
 	if len(sources) == 0 {
-		return nil, errors.New("apt has no Debian source or no package lists on this system: run apt-get update, or copy the loaders manually to the directory given to muster-booter --ipxe")
+		return nil, errors.New("apt has no Debian source or no package lists on this system: run apt-get update, " +
+			"or fetch the loaders on another system with muster-booter loaders")
 	}
 	return sources[:1], nil
 }

@@ -60,7 +60,8 @@ func (o *Options) checkOpenZFSArch(arch string) error {
 }
 
 func foreignArchError(arch, cache string) error {
-	return fmt.Errorf("cannot compile OpenZFS for %[1]s on this %[2]s machine: use --zfs none for btrfs pools, or build the image on an %[1]s machine; to combine architectures, then copy the entries of its OpenZFS cache to %[3]s",
+	return fmt.Errorf("cannot compile OpenZFS for %[1]s on this %[2]s machine: use muster image build --zfs none for btrfs pools, "+
+		"or build the image on an %[1]s machine; to combine architectures, then copy the entries of its OpenZFS cache to %[3]s",
 		arch, runtime.GOARCH, filepath.Join(cache, openZFSCache))
 }
 
@@ -111,7 +112,7 @@ func (b openZFSBuild) modules(ctx context.Context) (string, error) {
 		return "", foreignArchError(b.arch, b.cache)
 	}
 	if _, err := exec.LookPath("mmdebstrap"); err != nil {
-		return "", errors.New("cannot compile OpenZFS: install the package mmdebstrap, or use --zfs none for btrfs pools")
+		return "", errors.New("cannot compile OpenZFS: install the package mmdebstrap, or use muster image build --zfs none for btrfs pools")
 	}
 	staging, log := dir+".part", dir+".log"
 	if err := errors.Join(os.RemoveAll(staging), os.MkdirAll(staging, 0o755)); err != nil {
@@ -123,7 +124,8 @@ func (b openZFSBuild) modules(ctx context.Context) (string, error) {
 		if ctx.Err() != nil {
 			return "", ctx.Err()
 		}
-		return "", fmt.Errorf("cannot compile OpenZFS %s for %s: %w; see %s, or use --zfs none for btrfs pools", b.source.version, b.kernel, err, log)
+		return "", fmt.Errorf("cannot compile OpenZFS %s for %s: %w; see %s, or use muster image build --zfs none for btrfs pools",
+			b.source.version, b.kernel, err, log)
 	}
 	if err := checkOpenZFS(staging, b.kernel); err != nil {
 		return "", fmt.Errorf("cannot use the compiled OpenZFS modules: %w; see %s", err, log)

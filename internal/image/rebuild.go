@@ -39,7 +39,8 @@ func RebuildOptions(i api.Image, firmware []string) (Options, error) {
 	case slices.ContainsFunc(b.Firmware, isLocalFirmware):
 		return Options{}, fmt.Errorf("cannot rebuild image %s: its manifest names a file as a firmware package; build it with muster image build", i.Name)
 	case len(firmware) < len(b.LocalFirmware):
-		return Options{}, fmt.Errorf("cannot rebuild image %s: it has the local firmware %q; give each path with --firmware", i.Name, b.LocalFirmware)
+		return Options{}, fmt.Errorf("cannot rebuild image %s: it has the local firmware %q; "+
+			"give each path with muster image rebuild --firmware", i.Name, b.LocalFirmware)
 	}
 	o := Options{
 		Release: b.Release, Kernel: b.Kernel, ZFS: b.ZFS, Compress: b.Compress, InitrdOnly: b.InitrdOnly, Mirrors: Mirrors{b.Mirror, b.SecurityMirror},

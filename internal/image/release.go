@@ -58,6 +58,15 @@ func (o Options) aptSources(ctx context.Context) ([]string, error) {
 	return o.sourcesOn(archives), nil
 }
 
+// DefaultMirrors returns the URLs of the archives that an image and its nodes use unless Mirrors names others.
+func DefaultMirrors(ctx context.Context) (urls []string, err error) {
+	sources, err := Options{Release: DefaultRelease}.aptSources(ctx)
+	for _, line := range sources {
+		urls = append(urls, strings.Fields(line)[1])
+	}
+	return urls, err
+}
+
 // checkSources reports where packages will come from. It refuses to go without the security
 // archive unless that was chosen.
 func (o Options) checkSources(ctx context.Context, logf func(string, ...any)) error {
@@ -72,7 +81,7 @@ func (o Options) checkSources(ctx context.Context, logf func(string, ...any)) er
 		logf("warning: this image lacks Debian's security updates, and its nodes will not find them")
 	} else if !slices.ContainsFunc(sources, func(l string) bool { return strings.Contains(l, " "+o.Release+"-security ") }) {
 		return fmt.Errorf("cannot build the image: its package sources lack %s-security; name that archive with "+
-			"--security-mirror URL, or build without security updates with --security-mirror none", o.Release)
+			"muster image build --security-mirror URL, or go without security updates with muster image build --security-mirror none", o.Release)
 	}
 	return nil
 }

@@ -51,6 +51,9 @@ type hintError struct {
 // WithHint returns err with a suggested next step, which is printed after it.
 func WithHint(err error, hint string) error { return &hintError{err, hint} }
 
+// HasHint reports whether WithHint has given err a next step.
+func HasHint(err error) bool { return errors.As(err, new(*hintError)) }
+
 func (e *hintError) Error() string { return e.err.Error() }
 
 func (e *hintError) Unwrap() error { return e.err }

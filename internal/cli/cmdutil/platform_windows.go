@@ -14,3 +14,6 @@ func enableEscapeSequences(console *os.File) bool {
 	return windows.GetConsoleMode(h, &mode) == nil &&
 		windows.SetConsoleMode(h, mode|windows.ENABLE_PROCESSED_OUTPUT|windows.ENABLE_VIRTUAL_TERMINAL_PROCESSING) == nil
 }
+
+// LeaveSudoUsersHome does nothing on Windows.
+func LeaveSudoUsersHome() {}

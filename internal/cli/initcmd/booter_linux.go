@@ -27,7 +27,7 @@ import (
 func (s *setup) fetchLoaders(ctx context.Context) error {
 	progress := s.showElapsed()
 	defer progress.stop()
-	return cmdutil.ErrorOf(image.FetchLoaders(ctx, image.LoaderOptions{Dir: loadersDir, Progress: progress}))
+	return cmdutil.ErrorOf(image.FetchLoaders(ctx, image.LoaderOptions{Dir: loadersDir, Cache: downloadsDir, Progress: progress}))
 }
 
 // copyLoaders puts the files of --loaders where the booter, which sees neither /root nor /tmp, can read them.

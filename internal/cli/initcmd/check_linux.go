@@ -27,8 +27,11 @@ import (
 // checkInputs finds missing programs and files.
 func (s *setup) checkInputs() error {
 	if _, err := exec.LookPath("apt-get"); err != nil && s.bundle == postgreSQL {
-		return cmdutil.WithHint(errors.New("cannot install PostgreSQL on a server without apt"),
-			"leave out --database, or name your own database in "+controlStore+" in "+controlEnv)
+		hint := "name your own database in " + controlStore + " in " + controlEnv
+		if s.o.database != "" {
+			hint = "leave out --database, or " + hint
+		}
+		return cmdutil.WithHint(errors.New("cannot install PostgreSQL on a server without apt"), hint)
 	}
 	var programs, missing []string // each is in the package of the same name
 	if s.bundle != "" {
@@ -89,7 +92,7 @@ func (s *setup) checkPorts(ctx context.Context) error {
 	for _, k := range all {
 		if err := tryListening(ctx, k.device, k.network, net.JoinHostPort(k.host, k.port)); errors.Is(err, unix.EADDRINUSE) {
 			return cmdutil.WithHint(fmt.Errorf("%s needs port %s/%s, which is in use", k.program, k.port, k.network[:3]),
-				fmt.Sprintf("stop the program that ss -lntup 'sport = :%s' shows, or keep it to other interfaces", k.port))
+				portRemedy(s.o, k.port))
 		}
 	}
 	return nil
@@ -127,7 +130,7 @@ func (s *setup) checkSpace() error {
 	}
 	dirs := []string{configDir, filepath.Dir(controlDir)}
 	if s.buildsImage() {
-		dirs = append(dirs, filepath.Dir(imageDir), os.Getenv("HOME"))
+		dirs = append(dirs, filepath.Dir(workDir), os.TempDir())
 	}
 	fullest, least := "", int64(buildBytes)
 	for _, dir := range dirs {
@@ -140,8 +143,11 @@ func (s *setup) checkSpace() error {
 		}
 	}
 	if least < minFreeBytes {
-		return cmdutil.WithHint(fmt.Errorf("cannot set up this server: only %s is free in %s", display.Size(least), fullest),
-			"make room there; building an image needs about "+display.Size(buildBytes))
+		hint := "make room there"
+		if s.buildsImage() {
+			hint += "; building the image needs about " + display.Size(buildBytes)
+		}
+		return cmdutil.WithHint(fmt.Errorf("cannot set up this server: only %s is free in %s", display.Size(least), fullest), hint)
 	}
 	if s.buildsImage() && least < buildBytes {
 		s.warn("only %s is free in %s, and building the image needs about %s", display.Size(least), fullest, display.Size(buildBytes))

@@ -2,7 +2,9 @@ package initcmd
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -22,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
+	"muster.internal/client"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/control"
 	"muster.internal/internal/proto/dhcp"
@@ -67,10 +70,14 @@ func observe(ctx context.Context, a *cmdutil.App, o options) (f facts, err error
 		}
 		f.files[name] = string(text)
 	}
+	f.readReach(ctx, a, o)
 	if o.token != nil {
 		return f, nil
 	}
-	err = f.readControl(ctx, a)
+	if err := bypassProxy(cmp.Or(controlHost(f.files[controlEnv]), o.address)); err != nil {
+		return f, err
+	}
+	err = f.readControl(ctx, a, o)
 	return f, err
 }
 
@@ -116,7 +123,10 @@ func (f *facts) readInterface(name string) error {
 			return err
 		}
 	}
-	f.noCarrier = link.Attrs().RawFlags&unix.IFF_RUNNING == 0
+	f.device, f.noCarrier = link.Attrs().Name, link.Attrs().RawFlags&unix.IFF_RUNNING == 0
+	if f.otherNetworks, err = readOtherNetworks(link); err != nil {
+		return err
+	}
 	addresses, err := netlink.AddrList(link, netlink.FAMILY_V4)
 	if err != nil {
 		return fmt.Errorf("listing the addresses of %s: %w", link.Attrs().Name, err)
@@ -173,9 +183,11 @@ func readResolvers() (all []netip.Addr) {
 // readUserKeys finds the public keys of the person who runs the command, and those with which they log in.
 // Under sudo, that is in root's home directory and in their own.
 func (f *facts) readUserKeys() {
-	homes := []string{os.Getenv("HOME")}
+	homes := []string{cmp.Or(os.Getenv("HOME"), "/root")} // cloud-init sets none
 	if u, err := user.Lookup(os.Getenv("SUDO_USER")); err == nil {
 		homes = append(homes, u.HomeDir)
+	} else if home := os.Getenv("SUDO_HOME"); home != "" { // the user is not in /etc/passwd
+		homes = append(homes, home)
 	}
 	for _, home := range slices.Compact(homes) {
 		dir := filepath.Join("/", home, ".ssh")
@@ -189,26 +201,34 @@ func (f *facts) readUserKeys() {
 	f.sshKeys = slices.DeleteFunc(f.sshKeys, func(key string) bool { return control.CheckSSHKeys(key) != nil })
 }
 
-func (f *facts) readControl(ctx context.Context, a *cmdutil.App) error {
+func (f *facts) readControl(ctx context.Context, a *cmdutil.App, o options) error {
 	state, err := os.ReadDir(controlDir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	f.hasState, f.running = len(state) > 0, isRunning(ctx, "musterd")
-	if err := checkLocal(a); err != nil || !f.running {
+	if err := checkLocal(a, o); err != nil {
 		return err
 	}
+	if !f.running {
+		return nil
+	}
+	var policy api.BootPolicy
 	fleet, err := a.Connect(ctx)
-	if err != nil {
-		return err
+	if err == nil {
+		policy, err = fleet.BootPolicy(ctx)
 	}
-	policy, err := fleet.BootPolicy(ctx)
+	if errors.As(err, new(*client.Unreachable)) {
+		return cmdutil.WithHint(err, localControlHint)
+	}
 	f.policy = &policy
 	return err
 }
 
+const localControlHint = "check that this server can reach the address in " + controlEnv + ", and see journalctl -u musterd"
+
 // checkLocal keeps init from changing another site, to which the user may be logged in.
-func checkLocal(a *cmdutil.App) error {
+func checkLocal(a *cmdutil.App, o options) error {
 	c, _ := a.ResolveConnection() // without an address there is no other site, and Connect reports any other error
 	if c.URL == "" {
 		return nil
@@ -216,9 +236,18 @@ func checkLocal(a *cmdutil.App) error {
 	if ca, _, err := control.ReadCA(controlDir); err == nil && len(c.CA) > 0 && bytes.Contains(ca, bytes.TrimSpace(c.CA)) {
 		return nil
 	}
+	remedy := "remove the login with muster auth context rm " + c.Context
+	switch {
+	case a.URLFlag != "":
+		remedy = "leave out --url"
+	case a.ContextFlag != "":
+		remedy = "leave out --context"
+	case a.Getenv("MUSTER_URL") != "":
+		remedy = "unset MUSTER_URL"
+	}
 	return cmdutil.WithHint(
 		api.Problemf(api.CodeConflict, "muster is set to use %s, without the CA of a control plane on this server", c.URL),
-		"to add a booter to that site, use --join; otherwise unset MUSTER_URL, or remove the login with muster auth context rm")
+		"for a site on this server, "+remedy+"; to add a booter to the other site, "+joinHint(o))
 }
 
 // isRunning reports whether a unit runs now and will after a reboot.
@@ -244,27 +273,32 @@ func probeDHCP(ctx context.Context, name string) (servers []netip.Addr, err erro
 		return nil, err
 	}
 	defer conn.Close()
+	replies, err := openDHCPReplies(iface)
+	if err != nil {
+		return nil, err
+	}
+	defer replies.Close()
 	discover := dhcp.Packet{Op: dhcp.BootRequest, XID: rand.Uint32(), Flags: dhcp.BroadcastFlag}
 	discover.SetMAC(dhcp.MAC(iface.HardwareAddr))
 	discover.Set(dhcp.OptMessageType, []byte{byte(dhcp.Discover)})
-	buf := make([]byte, dhcp.MaxSize)
+	buf := make([]byte, 1<<16)
 	// dnsmasq pings an address for three seconds before it offers it.
 	for try := 0; try < 2 && len(servers) == 0 && ctx.Err() == nil; try++ {
 		if _, err := conn.WriteTo(discover.Append(nil), &net.UDPAddr{IP: net.IPv4bcast, Port: dhcp.ServerPort}); err != nil {
 			return nil, err
 		}
-		if err := conn.SetReadDeadline(time.Now().Add(2500 * time.Millisecond)); err != nil {
+		if err := replies.SetReadDeadline(time.Now().Add(2500 * time.Millisecond)); err != nil {
 			return nil, err
 		}
 		for {
-			n, _, err := conn.ReadFrom(buf)
+			n, err := replies.Read(buf)
 			if errors.Is(err, os.ErrDeadlineExceeded) {
 				break
 			} else if err != nil {
 				return nil, err
 			}
 			var offer dhcp.Packet
-			if offer.Parse(buf[:n]) != nil || offer.XID != discover.XID || offer.Type() != dhcp.Offer || offer.YIAddr.IsUnspecified() {
+			if offer.Parse(udpPayload(buf[:n])) != nil || offer.XID != discover.XID || offer.Type() != dhcp.Offer || offer.YIAddr.IsUnspecified() {
 				continue
 			}
 			if server := offer.Addr(dhcp.OptServerID); server.IsValid() && !slices.Contains(servers, server) && len(servers) < 8 {
@@ -273,4 +307,36 @@ func probeDHCP(ctx context.Context, name string) (servers []netip.Addr, err erro
 		}
 	}
 	return servers, ctx.Err()
+}
+
+// openDHCPReplies returns a socket that reads the IP packets for DHCP clients. Unlike a UDP socket, it gets
+// them before a firewall can drop them, which would make the booter a second DHCP server on the network.
+func openDHCPReplies(iface *net.Interface) (*os.File, error) {
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	filter := []unix.SockFilter{
+		{Code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH},      // the length of the IP header
+		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_IND, K: 2}, // the destination port
+		{Code: unix.BPF_JMP | unix.BPF_JEQ, K: dhcp.ClientPort, Jf: 1},
+		{Code: unix.BPF_RET, K: 1 << 16},
+		{Code: unix.BPF_RET},
+	}
+	// ETH_P_ALL includes outgoing packets, and so the offers of a DHCP server on this host.
+	protocol := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
+	err = errors.Join(
+		unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
+		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: protocol, Ifindex: iface.Index}))
+	if err != nil {
+		unix.Close(fd)
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), iface.Name), nil
+}
+
+// udpPayload returns what follows the IPv4 and UDP headers of a packet that is not empty.
+func udpPayload(packet []byte) []byte {
+	headers := int(packet[0]&0x0f)*4 + 8
+	return packet[min(headers, len(packet)):]
 }

@@ -39,12 +39,19 @@ type facts struct {
 	addresses []netip.Prefix // of the interface or, without one, of the default route, in the kernel's order
 	leased    []netip.Prefix // those that are from DHCP
 	own       []netip.Addr   // of every interface
+	device    string         // the interface's name
 	noCarrier bool
 	gateway   netip.Addr // of a default route through the interface
 	resolvers []netip.Addr
 	offers    []netip.Addr // the DHCP servers that answered on the interface
 	sshDirs   []string
 	sshKeys   []string // from the public key files in sshDirs
+
+	otherNetworks []netip.Prefix // that this server reaches without a router, and not through the interface
+	forwards      bool           // it routes IPv4 packets
+	hostsFile     []string       // the names in /etc/hosts
+	mirrors       []string       // URLs from which the nodes of a new image would download packages
+	usesProxy     bool           // for its own downloads
 
 	files    map[string]string // the environment files in configDir, by path
 	isNode   bool              // of this site or another
@@ -146,6 +153,11 @@ func conflict(flag, remedy string) error {
 		"leave out the flag, or "+remedy)
 }
 
+// joinHint gives the whole command, because --join needs an interface and excludes most other flags.
+func joinHint(o options) string {
+	return "pass the output of muster boot booter token to: muster init " + cmp.Or(o.iface, "INTERFACE") + " --join -"
+}
+
 // startOver names the section of the documentation that removes a site.
 const startOver = `see "Start over" in the production guide`
 
@@ -164,10 +176,10 @@ func (p *plan) decideControl(o options, f facts) error {
 				"to discard that site instead, "+startOver)
 	case flags == "" && f.isNode:
 		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "this server is a node of a control plane elsewhere"),
-			"to add a booter to that site, use --join; a new site needs a server that is not a node")
+			"to add a booter to that site, "+joinHint(o)+"; a new site needs a server that is not a node")
 	case flags == "" && hasBooter(f.files):
 		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "this server is a booter of a control plane elsewhere"),
-			"to add another booter here, use --join")
+			"to add another booter here, "+joinHint(o))
 	case flags == "":
 		p.controlEnv = withVariable(env, controlFlags, listenFlags+p.newControlAddress(o, f))
 		if store == "" && o.database == postgreSQL {
@@ -205,15 +217,10 @@ func (p *plan) newControlAddress(o options, f facts) string {
 	return p.address.Addr().String()
 }
 
-// controlAddress returns the IP address that machines are given for the control plane, if the flags show one.
-func (p *plan) controlAddress(f facts) netip.Addr {
-	flags := strings.Fields(variable(cmp.Or(p.controlEnv, f.files[controlEnv]), controlFlags))
-	if url := flagValue(flags, "--advertise"); url != "" {
-		at, _ := netip.ParseAddrPort(strings.TrimPrefix(url, "https://"))
-		return at.Addr()
-	}
-	a, _ := netip.ParseAddr(flagValue(flags, "--name"))
-	return a
+// controlHost returns the name or address that machines are given for the control plane, if its environment file shows one.
+func controlHost(env string) string {
+	flags := strings.Fields(variable(env, controlFlags))
+	return cmp.Or(hostOf(flagValue(flags, "--advertise")), flagValue(flags, "--name"))
 }
 
 // decidePolicy compares the proposed network with the boot policy, and chooses the SSH keys and the image.
@@ -248,6 +255,9 @@ func (p *plan) decidePolicy(o options, f facts) error {
 	case len(o.resolvers) > 0 && !slices.Equal(n.Resolvers, proposed.Resolvers):
 		return conflict("--resolver", remedy)
 	}
+	if p.addImage {
+		p.checkMirrors(f)
+	}
 	if p.addNetwork = len(next.Networks) > len(policy.Networks); !p.addNetwork {
 		return nil
 	}
@@ -257,10 +267,13 @@ func (p *plan) decidePolicy(o options, f facts) error {
 // checkNewNetwork looks for what nodes on the network could not reach.
 func (p *plan) checkNewNetwork(o options, f facts) error {
 	remote := slices.IndexFunc(p.network.Resolvers, func(r string) bool { return !p.address.Contains(netip.MustParseAddr(r)) })
-	switch control := p.controlAddress(f); {
-	case control.IsLoopback():
-		return cmdutil.WithHint(fmt.Errorf("cannot set up %s: machines cannot reach a control plane at %s", o.iface, control),
-			"give it another address with --address or, if it is set up, after --name in "+controlEnv+", and restart musterd")
+	host, remedy := controlHost(p.controlEnv), "give it another address with --address"
+	if p.controlEnv == "" {
+		host, remedy = controlHost(f.files[controlEnv]), "give it another address in "+controlEnv+", and restart musterd"
+	}
+	switch control, _ := netip.ParseAddr(host); {
+	case isLoopback(host):
+		return cmdutil.WithHint(fmt.Errorf("cannot set up %s: machines cannot reach a control plane at %s", o.iface, host), remedy)
 	case control.IsValid() && p.network.Gateway == "" && !p.address.Contains(control):
 		p.warn("without a gateway, machines on %s cannot reach the control plane at %s; name one with --gateway", o.iface, control)
 	case p.network.Gateway == "" && remote >= 0:
@@ -271,6 +284,17 @@ func (p *plan) checkNewNetwork(o options, f facts) error {
 	}
 	if len(p.network.Resolvers) == 0 && len(o.resolvers) == 0 {
 		p.warn("this server has no DNS resolver that nodes could use; name one with --resolver")
+	}
+	p.checkReach(f, "control plane", host, remedy)
+	for _, resolver := range p.network.Resolvers {
+		p.checkReach(f, "resolver", resolver, "name another with --resolver")
+	}
+	if f.isOwn(p.network.Gateway) && !f.forwards {
+		p.warn("the gateway %s is this server, which forwards no packets; set net.ipv4.ip_forward=1, or name a router with --gateway",
+			p.network.Gateway)
+	}
+	if f.usesProxy {
+		p.warn("this server downloads through a proxy, which nodes do not inherit; if they need it, see %s", proxyGuide)
 	}
 	elsewhere := func(a netip.Prefix) bool { return fitsBootNetwork(a) && !p.address.Contains(a.Addr()) }
 	if i := slices.IndexFunc(f.addresses, elsewhere); i >= 0 && o.addresses == "" {
@@ -356,7 +380,7 @@ func proposeNetwork(o options, f facts, address netip.Prefix) (n api.AdminNetwor
 			first = used.Next()
 		}
 	}
-	if last.Less(first) {
+	if last.Less(first) && o.token == nil { // a booter that joins gets its range from the boot policy
 		return n, cmdutil.Usagef("the range from %s to %s is empty; choose one in %s with --range FIRST-LAST", first, last, prefix)
 	}
 	n.Start, n.End = first.String(), last.String()
@@ -428,9 +452,14 @@ func (p *plan) decideBooter(o options, f facts) error {
 		case o.dhcp != "" && (o.dhcp == dhcpProxy) != p.proxy:
 			return conflict("--dhcp", "edit "+p.booter.env)
 		case o.token != nil && !slices.Contains(strings.Split(flagValue(flags, "--control"), ","), o.token.URL):
-			return conflict("the control plane of --join", "empty "+booterFlags+" in "+p.booter.env)
+			return cmdutil.WithHint(api.Problemf(api.CodeConflict, "the control plane of --join differs from the one that this booter has"),
+				"to move the booter, stop "+p.booter.name+", empty "+booterFlags+" in "+p.booter.env+", and repeat this command")
 		}
 		return nil
+	}
+	if o.token != nil && f.usesProxy {
+		p.warn("this server uses a proxy, which the booter does not inherit; if the booter needs it to reach %s, set https_proxy in %s",
+			o.token.URL, p.booter.env)
 	}
 	p.proxy = o.dhcp == dhcpProxy || o.dhcp == "" && len(f.offers) > 0
 	switch {

@@ -182,6 +182,10 @@ func TestSeveralAddresses(t *testing.T) {
 }
 
 func TestWarnings(t *testing.T) {
+	twoNetworks := edit(newServer(), func(f *facts) {
+		f.own, f.otherNetworks, f.hostsFile = addresses("10.77.0.1 192.168.122.1"), prefixes("192.168.122.0/24"), []string{"mirror.lan"}
+	})
+	withMirror := func(urls ...string) facts { return edit(twoNetworks, func(f *facts) { f.mirrors = urls }) }
 	site := finished(t, options{iface: "eno2"})
 	for _, c := range []struct {
 		o    options
@@ -194,6 +198,22 @@ func TestWarnings(t *testing.T) {
 		{options{}, edit(newServer(), func(f *facts) { f.addresses = prefixes("10.77.0.1/24 10.78.0.1/24") }), "also in 10.78.0.0/24"},
 		{options{}, edit(site, func(f *facts) { f.addresses = prefixes("10.78.0.1/24") }), "cannot reach the control plane at 10.77.0.1"},
 		{options{gateway: none, resolvers: []string{"9.9.9.9"}}, newServer(), "reach the resolver 9.9.9.9"},
+		{options{gateway: "10.77.0.1"}, newServer(), "forwards no packets"},
+		{options{resolvers: []string{"169.254.169.253"}}, newServer(), "resolver 169.254.169.253: only this server"},
+		{options{resolvers: []string{"192.168.122.1"}}, twoNetworks, "resolver 192.168.122.1: it is on another network"},
+		{options{address: "192.168.122.1"}, twoNetworks, "control plane 192.168.122.1: it is on another network"},
+		{options{}, withMirror("http://localhost:3142/debian", "http://localhost:3142/debian-security"), "mirror localhost: only this server"},
+		{options{}, withMirror("http://user:secret@127.0.0.1/debian"), "mirror 127.0.0.1: only this server"},
+		{options{}, withMirror("file:/srv/debian/"), "mirror file:/srv/debian/: only this server"},
+		{options{}, withMirror("http://mirror.lan/debian", "http://deb.debian.org/debian-security"), "mirror.lan: this server has that name in /etc/hosts"},
+		{options{}, withMirror("http://192.168.122.9/debian"), "mirror 192.168.122.9: it is on another network"},
+		{options{}, edit(twoNetworks, func(f *facts) {
+			f.files = map[string]string{controlEnv: controlFlags + "=--name mirror.lan"}
+			f.running = true
+		}),
+			"control plane mirror.lan: this server has that name"},
+		{options{}, edit(newServer(), func(f *facts) { f.usesProxy = true }), "nodes do not inherit"},
+		{options{token: &enrolltoken.Token{}}, edit(newServer(), func(f *facts) { f.usesProxy = true }), "the booter does not inherit"},
 		{options{loaders: "/srv"}, site, "--loaders is not used"},
 		{options{image: "/srv"}, site, "--image is not used"},
 	} {
@@ -238,6 +258,20 @@ func TestRefusals(t *testing.T) {
 		c.o.iface = "eno2"
 		if _, err := decide(c.o, c.f); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%+v: got %v, want %q", c.o, err, c.want)
+		}
+	}
+}
+
+func TestRemedyForAPortFitsTheRequest(t *testing.T) {
+	for _, c := range []struct{ dhcp, port, want, unwanted string }{
+		{dhcpProxy, "67", "another host", "other interfaces"},
+		{"", "67", "--dhcp server", "other interfaces"},
+		{dhcpServer, "67", "other interfaces", "--dhcp"},
+		{dhcpProxy, "80", "other interfaces", "--dhcp"},
+		{"", "8443", "another port", "other interfaces"},
+	} {
+		if got := portRemedy(options{iface: "eno2", dhcp: c.dhcp}, c.port); !strings.Contains(got, c.want) || strings.Contains(got, c.unwanted) {
+			t.Errorf("%+v: %s", c, got)
 		}
 	}
 }

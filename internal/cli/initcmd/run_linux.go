@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/client"
 	"muster.internal/internal/cli/bootcmd"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/imagecmd"
@@ -27,8 +28,12 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// imageDir holds the image until it is uploaded. A repeated run overwrites what an interrupted one left.
-const imageDir = "/var/cache/muster-init"
+// workDir exists until a run has finished. A repeated run reuses the downloads of an interrupted one, and overwrites its image.
+const (
+	workDir      = "/var/cache/muster-init"
+	imageDir     = workDir + "/image"
+	downloadsDir = workDir + "/downloads"
+)
 
 // A setup carries out a plan.
 type setup struct {
@@ -36,6 +41,8 @@ type setup struct {
 	o options
 	f facts
 	plan
+
+	firewallWarning string
 }
 
 // A step checks its own effect before it returns.
@@ -63,19 +70,21 @@ func run(a *cmdutil.App, c *cobra.Command, o options) error {
 		}
 		defer lock.Close()
 	}
-	if os.Getenv("HOME") == "" { // as under cloud-init; downloads are cached there
-		if err := os.Setenv("HOME", "/root"); err != nil {
-			return err
-		}
-	}
 	for {
 		s := &setup{a: a, o: o}
 		if err := s.planAndApply(c); err != nil {
 			return err
 		}
-		if !s.partial {
-			return s.printResult()
+		if s.partial {
+			continue
 		}
+		if err := os.RemoveAll(workDir); err != nil {
+			return err
+		}
+		if s.firewallWarning != "" { // the plan has scrolled out of sight
+			a.Warn(a.Stderr, "%s", s.firewallWarning)
+		}
+		return s.printResult()
 	}
 }
 
@@ -101,6 +110,12 @@ func (s *setup) planAndApply(c *cobra.Command) (err error) {
 	if err := cmp.Or(s.checkPorts(ctx), s.checkSpace()); err != nil {
 		return err
 	}
+	if !s.partial {
+		s.firewallWarning = readFirewall(ctx).warning(s.traffic(s.o, s.f))
+	}
+	if s.firewallWarning != "" {
+		s.warn("%s", s.firewallWarning)
+	}
 	steps := s.steps()
 	show := func(w io.Writer) { s.printPlan(w, steps) }
 	if !a.Flags.DryRun {
@@ -113,14 +128,28 @@ func (s *setup) planAndApply(c *cobra.Command) (err error) {
 	for i, step := range steps {
 		fmt.Fprintf(a.Stderr, "[%d/%d] %s\n", i+1, len(steps), step.title)
 		if err := step.do(ctx); err != nil {
-			hint := "repeat this command to continue from here"
-			if step.offline != "" {
-				hint += "; if this server cannot reach a Debian mirror, add " + step.offline
-			}
-			return cmdutil.WithHint(fmt.Errorf("cannot %s: %w", step.title, err), hint)
+			return s.explainFailure(step, err)
 		}
 	}
 	return nil
+}
+
+// explainFailure adds the step and a remedy to its error.
+func (s *setup) explainFailure(failed step, err error) error {
+	err = fmt.Errorf("cannot %s: %w", failed.title, err)
+	const repeat = "repeat this command to continue from here"
+	unreachable := errors.As(err, new(*client.Unreachable))
+	switch {
+	case cmdutil.HasHint(err):
+		return err
+	case unreachable && s.o.token != nil:
+		return cmdutil.WithHint(err, "check that this server can reach "+s.o.token.URL+", and that no_proxy lists it if https_proxy is set; then "+repeat)
+	case unreachable:
+		return cmdutil.WithHint(err, localControlHint+"; then "+repeat)
+	case failed.offline != "":
+		return cmdutil.WithHint(err, repeat+"; if this server cannot reach a Debian mirror, add "+failed.offline)
+	}
+	return cmdutil.WithHint(err, repeat)
 }
 
 func (s *setup) steps() (steps []step) {
@@ -207,7 +236,7 @@ func (s *setup) runControl(ctx context.Context) error {
 	if !isRunning(ctx, "musterd") {
 		return notRunning(ctx, "musterd")
 	}
-	if err := checkLocal(s.a); err != nil {
+	if err := checkLocal(s.a, s.o); err != nil {
 		return err
 	}
 	f, err := s.a.Connect(ctx)
@@ -240,12 +269,12 @@ func (s *setup) buildImage(ctx context.Context) error {
 	progress := s.showElapsed()
 	defer progress.stop()
 	return cmdutil.ErrorOf(image.Build(ctx, image.Options{
-		Out: imageDir, Arches: []string{runtime.GOARCH}, Kernel: "generic", ZFS: "none", Progress: progress,
+		Out: imageDir, Cache: downloadsDir, Arches: []string{runtime.GOARCH}, Kernel: "generic", ZFS: "none", Progress: progress,
 	}))
 }
 
 func (s *setup) setImage(ctx context.Context) error {
-	err := s.editPolicy(ctx, func(f cmdutil.Fleet, p *api.BootPolicy) (bool, error) {
+	return s.editPolicy(ctx, func(f cmdutil.Fleet, p *api.BootPolicy) (bool, error) {
 		if p.EnrollmentImage != nil {
 			fmt.Fprintln(s.a.Stderr, "the boot policy has an image already, and keeps it")
 			return false, nil
@@ -261,10 +290,6 @@ func (s *setup) setImage(ctx context.Context) error {
 		p.EnrollmentImage = &api.ImageRef{Name: i.Name}
 		return true, err
 	})
-	if err != nil || s.o.image != "" {
-		return err
-	}
-	return os.RemoveAll(imageDir)
 }
 
 func (s *setup) printResult() error {

@@ -75,6 +75,8 @@ func (c *diagnosis) diagnoseNeverSeen() {
 	}
 	c.advise("Check that the machine is powered on, its link is up, and network boot is first in its boot order. Use the MAC address of the NIC it boots from.", "")
 	c.advise("Check that its switch port is in the booter's VLAN and has no spanning tree delay (portfast). Across a router, a DHCP relay must forward to the booter.", "")
+	c.advise("Check that the firewall on the booter's machine allows UDP ports 67, 69 and 4011, and TCP ports 80 and 5672. "+
+		"A capture also shows packets that it drops.", "")
 	c.advise("Check the interface and address that the booter logs at startup, then capture the machine's packets on the booter's machine.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 	c.advise("Analyze the capture.", "muster boot explain --pcap boot.pcap")
 }

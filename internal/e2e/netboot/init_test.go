@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -50,6 +51,7 @@ func TestInitForReal(t *testing.T) {
 	second.checkJoin(first)
 	second.checkJoinOnNewNetwork(first)
 	first.checkInitAfterPurge()
+	first.checkStartOver()
 }
 
 // output returns the standard output of a script, and keeps it out of the transcript.
@@ -118,7 +120,10 @@ func (s *debianServer) checkInterruptedInit() {
 	for _, step := range []string{"download iPXE", "create the booter's keys", "start muster-booter"} {
 		s.interruptInit(step)
 	}
-	s.run(initCommand, "", "https://10.77.0.1:8443")
+	// As under sudo -E, with a proxy that does not work.
+	const environment = "SUDO_USER=ada HOME=/home/ada XDG_CONFIG_HOME=/home/ada/.config https_proxy=http://127.0.0.1:9 "
+	s.run("chown -R ada /home/ada; "+environment+initCommand, "", "https://10.77.0.1:8443")
+	s.run(environment+`muster machine ls; test -z "$(find /home/ada -user root)"; test ! -e /var/cache/muster-init`, "")
 	s.run("muster doctor || true", "", "PostgreSQL, ")
 }
 
@@ -130,7 +135,7 @@ func (s *debianServer) checkRepeatedInit() {
 	s.run("muster init br0 --yes", "", "muster is running")
 	s.run("muster init", "", "nothing left to do")
 	s.refuse("muster init br0 --yes --range 10.77.0.10-10.77.0.20", "", "never changes")
-	s.refuse("MUSTER_URL=https://192.0.2.1:8443 muster init br0 --yes", "", "use --join")
+	s.refuse("MUSTER_URL=https://192.0.2.1:8443 muster init br0 --yes", "", "muster init br0 --join -")
 	if s.output(processes) != running {
 		s.t.Error("repeating muster init restarted a service")
 	}
@@ -197,6 +202,19 @@ func (s *debianServer) checkInitAfterPurge() {
 	s.run("cp musterd.env /etc/muster; "+initCommand, "", "muster is running")
 	if s.output(keys) != before {
 		s.t.Error("the booter has new keys")
+	}
+}
+
+// checkStartOver follows that section of the production guide, and looks for anything that is named after muster.
+func (s *debianServer) checkStartOver() {
+	guide := must[[]byte](s.t)(os.ReadFile("../../../docs/how-to/run-in-production.md"))
+	_, section, _ := strings.Cut(string(guide), "## Start over")
+	remove := regexp.MustCompile("rm -rf [^`]+").FindString(section)
+	s.run("umount "+sharedCache, "") // other tests need its content
+	s.run("rm musterd.env; apt-get purge muster muster-host; "+remove, "")
+	const search = `find / -xdev -path /root/dist -prune -o -iname '*muster*' -print; grep -h muster /etc/passwd /etc/group || true`
+	if left := s.output(search); left != "" {
+		s.t.Errorf("starting over left:\n%s", left)
 	}
 }
 

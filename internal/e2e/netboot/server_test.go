@@ -50,6 +50,9 @@ type debianServer struct {
 	leader string // the process ID of its systemd
 }
 
+// sharedCache is where a debianServer has this computer's download cache.
+const sharedCache = "/root/.cache/muster/image"
+
 func newDebianServer(t *testing.T, ctx context.Context, ns *lab.Namespace, name string, out io.Writer) *debianServer {
 	t.Helper()
 	hosttest.RequirePrograms(t, "systemd-nspawn")
@@ -58,6 +61,9 @@ func newDebianServer(t *testing.T, ctx context.Context, ns *lab.Namespace, name 
 	s.cache = cmp.Or(labCache(), filepath.Join(must[string](t)(os.UserCacheDir()), "muster/image"))
 	s.check(os.MkdirAll(s.cache, 0o755))
 	s.check(lab.IP(ctx, "-n", ns.Name, "route", "add", "default", "via", routerIP))
+	// When muster init has finished, it removes only the link.
+	s.check(os.MkdirAll(filepath.Join(s.root, "var/cache/muster-init"), 0o755))
+	s.check(os.Symlink(sharedCache, filepath.Join(s.root, "var/cache/muster-init/downloads")))
 	s.write("/etc/hostname", name+"\n")
 	s.write("/etc/resolv.conf", "nameserver "+routerIP+"\n")
 	s.write("/etc/apt/sources.list", "deb http://deb.debian.org/debian bookworm main\ndeb http://deb.debian.org/debian bookworm-updates main\n"+
@@ -96,7 +102,7 @@ func (s *debianServer) boot() {
 	s.t.Helper()
 	c := exec.Command("../../../scripts/nspawn", "-b", "-D", s.root, "--console=passive", "--resolv-conf=off", "--suppress-sync=yes",
 		fmt.Sprintf("--machine=%s-%d", s.name, os.Getpid()),
-		"--bind-ro="+must[string](s.t)(builtPackages())+":/root/dist", "--bind="+s.cache+":/root/.cache/muster/image")
+		"--bind-ro="+must[string](s.t)(builtPackages())+":/root/dist", "--bind="+s.cache+":"+sharedCache)
 	c.Stderr = os.Stderr
 	s.check(s.ns.Start(c))
 	s.nspawn = c
