@@ -25,7 +25,7 @@ import (
 )
 
 func (s *setup) fetchLoaders(ctx context.Context) error {
-	return cmdutil.ErrorOf(image.FetchLoaders(ctx, image.LoaderOptions{Dir: loadersDir, Progress: s.a.Stderr}))
+	return cmdutil.ErrorOf(image.FetchLoaders(ctx, image.LoaderOptions{Dir: loadersDir, Cache: downloadsDir, Progress: s.a.Stderr}))
 }
 
 // copyLoaders puts the files of --loaders where the booter, which sees neither /root nor /tmp, can read them.

@@ -169,7 +169,9 @@ is more than 3 minutes old; unknown never means off.`,
 				slices.SortFunc(all, func(x, y api.MachinePower) int { return strings.Compare(x.Name, y.Name) })
 			}
 			if err == nil && len(all) <= maxPowerReadings {
+				end := a.BeginStage("waiting for the BMCs")
 				err = readPower(c.Context(), f, all)
+				end()
 			}
 			if err != nil {
 				return err

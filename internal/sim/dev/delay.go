@@ -39,9 +39,9 @@ func (n *nodeTransport) installDeclaredPackages(d *resource.Declaration) error {
 	return n.m.wire.Sleep(n.ctx, n.m.delays.Packages)
 }
 
-// An installation is a patch instruction that a node works on beside its polls, as the real agent does.
+// A patchJob is a patch instruction that a node works on beside its polls, as the real agent does.
 // The zero value is none.
-type installation struct {
+type patchJob struct {
 	api.PatchInstruction
 	doneAt time.Time
 }
@@ -49,7 +49,7 @@ type installation struct {
 // advancePatch begins the instruction that a poll has brought, if any, and carries out the one whose time is over.
 func (n *nodeTransport) advancePatch(received *api.PatchInstruction, d *resource.Declaration) error {
 	if received != nil {
-		n.installing = installation{PatchInstruction: *received}
+		n.installing = patchJob{PatchInstruction: *received}
 		if received.Stage == api.PatchInstall {
 			n.installing.doneAt = time.Now().Add(n.m.wire.scaleDelay(n.m.delays.Packages))
 		}
@@ -58,6 +58,6 @@ func (n *nodeTransport) advancePatch(received *api.PatchInstruction, d *resource
 	if current.ID == "" || time.Now().Before(current.doneAt) {
 		return nil
 	}
-	n.installing = installation{}
+	n.installing = patchJob{}
 	return n.patch(current.PatchInstruction, d)
 }

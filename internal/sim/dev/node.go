@@ -49,7 +49,7 @@ type nodeTransport struct {
 	quorum     *diskLock
 	hasTasks   bool // the declaration has module commands to repeat
 	patched    bool // an installation awaits its apply
-	installing installation
+	installing patchJob
 	guests     *guestHost
 	declared   *resource.Declaration         // as last applied
 	polling    atomic.Pointer[client.Client] // certClient as of the last poll, for erasures
