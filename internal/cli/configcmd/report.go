@@ -360,7 +360,8 @@ func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node)
 		case !slices.ContainsFunc(d.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandReportNow }):
 			return "", nil
 		case time.Now().After(deadline):
-			return "", fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster machine config report\" later", n.ID, reportTimeout)
+			return "", fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster machine config report\" later",
+				n.ID, reportTimeout)
 		}
 		return "a report from " + n.Title(), nil
 	})

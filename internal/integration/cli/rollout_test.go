@@ -213,7 +213,8 @@ func TestRestoringBlueprintIsAnOverride(t *testing.T) {
 	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.Succeed("admin blueprint target"))[1]
 	add("web", "place: {replicas: 3}, health: {port: 81}")
 	add("db", "place: {replicas: 1}, health: {port: 82, caught_up: /}")
-	f.Succeed("admin blueprint diff "+old+" target", `(?m)^- rollout of web version 1$`, `(?m)^\+ rollout of web version 2: state completed, total 3, started 3, verified 3$`)
+	f.Succeed("admin blueprint diff "+old+" target", `(?m)^- rollout of web version 1$`,
+		`(?m)^\+ rollout of web version 2: state completed, total 3, started 3, verified 3$`)
 	f.Succeed("admin blueprint disable --reason test")
 
 	restore := "admin blueprint set " + old + " --reason emergency"
