@@ -194,8 +194,9 @@ type ImageKernel struct {
 	Early string `json:"early,omitempty"`
 	// WithoutFirmware has the modules that cannot work, because the image lacks their firmware.
 	WithoutFirmware string `json:"without_firmware,omitempty"`
-	// NICs holds the PCI devices, such as 8086:1521, of each Ethernet driver that lists them one by one.
-	NICs map[string]string `json:"nics,omitempty"`
+	// Devices holds the PCI devices of each Ethernet and storage driver, as modules.alias lists them: 8086:1521,
+	// 1af4:* for all of a vendor, * for a whole class, or 9005:028f? if only some cards with that chip are listed.
+	Devices map[string]string `json:"devices,omitempty"`
 }
 
 // An ImageFile is one file of an image. Role is kernel, initrd or rootfs for Linux,

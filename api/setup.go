@@ -135,7 +135,9 @@ type SetupPlan struct {
 	// PublicKey is the key that the machine announced during this boot. It binds the
 	// plan to this boot, so that a machine reporting the same identity cannot use it.
 	PublicKey string `json:"public_key,omitempty"`
-	// Warnings includes what could not be checked. Those begin with UncheckedPrefix.
+	// Requirements is the fixed list of what a cloud image needs, and is empty for a pool.
+	Requirements Requirements `json:"requirements,omitempty"`
+	// Warnings are about the data that is destroyed, the choice of disks, and the machine's hardware.
 	Warnings []string `json:"warnings,omitempty"`
 	// Differences says how the machine differs from others of its model. The digest does not cover
 	// it, because it changes with every machine that arrives.

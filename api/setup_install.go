@@ -6,8 +6,6 @@ const (
 	// InstallOverhead is the space, in bytes, that a disk needs beyond a cloud image for
 	// cloud-init's seed partition and the agent.
 	InstallOverhead = 256 << 20
-	// UncheckedPrefix begins each warning of a setup plan that names something it could not check.
-	UncheckedPrefix = "unchecked: "
 )
 
 // An ImageInstall is the part of a setup plan that writes a cloud image to a disk. Such a

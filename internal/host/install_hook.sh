@@ -10,6 +10,16 @@ state=/var/lib/muster-host
 # Not in the state directory: a node that has left the fleet must not get its credential back.
 # Nor in /var/lib/cloud: "cloud-init clean" must not bring back the first agent and credential.
 installed=/var/lib/muster-host.installed
+# "cloud-init clean" removes this file, and so begins another first run.
+first_boot=/var/lib/cloud/instance/muster-first-boot
+
+# No module of cloud-init has run yet. The agent needs these two marks to judge a first run that a restart ends.
+if [ ! -s $first_boot ]; then
+	rm -f /var/lib/cloud/data/muster-result.json
+	echo "muster: the first run begins" >>/var/log/cloud-init.log || true
+	cat /proc/sys/kernel/random/boot_id >$first_boot || true
+	sync
+fi
 
 if [ "$(cat $installed 2>/dev/null)" != "${INSTANCE_ID:-yes}" ]; then
 	device=/dev/disk/by-label/cidata

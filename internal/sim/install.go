@@ -79,6 +79,17 @@ func (m *Machine) FirstBoot() *api.FirstBoot {
 // The kernel modules of every simulated NIC and disk.
 const NICModule, DiskModule = "ixgbe", "mpt3sas"
 
+// DiskController is the PCI device to which every simulated disk is attached.
+const DiskController = "1000:0097"
+
+func (m *Machine) diskControllers() map[string]map[string]string {
+	controllers := map[string]map[string]string{}
+	for _, d := range m.Disks {
+		controllers[d.Path] = map[string]string{DiskModule: DiskController}
+	}
+	return controllers
+}
+
 func (m *Machine) deviceModules() map[string][]string {
 	modules := map[string][]string{}
 	for _, mac := range m.MACs {

@@ -189,7 +189,7 @@ func (m *Machine) inventoryFacts() inventory.Facts {
 		m = m.withoutLastDIMM()
 	}
 	disks, _ := m.Survey()
-	revisions := inventory.Revisions{Modules: m.deviceModules()}
+	revisions := inventory.Revisions{Modules: m.deviceModules(), Controllers: m.diskControllers()}
 	if m.SecureBoot {
 		revisions.BIOS.SecureBoot = api.SecureBootOn
 	}

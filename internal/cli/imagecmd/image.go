@@ -132,7 +132,7 @@ func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string, o im
 			a.Warn(a.Stderr, "no setup will accept this image: %s", text)
 		}
 		for _, text := range system.Unchecked {
-			a.Warn(a.Stderr, "%s%s", api.UncheckedPrefix, text)
+			a.Warn(a.Stderr, "unchecked: %s", text)
 		}
 	}
 	return a.PrintResultf(i, "image %s added, %s", i.Name, i.Digest)

@@ -159,13 +159,13 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 		}
 		fmt.Fprintf(w, "%s%s: %s\n", diskcmd.DiskPaths(u.Disk), verdict, display.Clean(u.Reason))
 	}
+	a.PrintSection(w, []string{"REQUIREMENT", "STATE"}, cmdutil.Rows(p.Requirements, func(r api.Requirement) []any {
+		return []any{display.RequirementName(r.Name), display.RequirementState(r.State)}
+	}))
 	if p.Rebuild {
 		a.Warn(w, "this machine's existing pool would be replaced")
 	}
-	for _, s := range p.Warnings {
-		a.Warn(w, "%s", s)
-	}
-	for _, s := range p.Differences {
+	for _, s := range slices.Concat(display.RequirementNotes(p.Requirements), p.Warnings, p.Differences) {
 		a.Warn(w, "%s", s)
 	}
 }

@@ -34,7 +34,7 @@ var approveSetupAction = machineAction{
 		}
 		d.Revision, d.Details = plan.Digest, append(d.Details, destructionNotice(plan), newPoolDiagram(plan)) // a large pool must not push the notice out of view
 		if plan.Install != nil {
-			d.Details = append(d.Details, cloudInitProperties(plan.Install))
+			d.Details = append(d.Details, cloudInitProperties(plan.Install), requirementsTable(plan.Requirements))
 		}
 		if sources := plan.BootSources(); sources != "" {
 			d.Details = append(d.Details, notice{Tone: display.Neutral, Text: "The node will boot from the " + sources + "."})
@@ -145,6 +145,24 @@ func cloudInitProperties(in *api.ImageInstall) (all properties) {
 		all = append(all, property{sentenceCase(strings.Replace(s.Name, "ssh", "SSH", 1)), mono(s.Value)})
 	}
 	return all
+}
+
+func requirementsTable(all api.Requirements) *table {
+	t := newTable(empty{}, "Requirement", "State")
+	for _, r := range all {
+		state := labelBadge(display.RequirementState(r.State))
+		state.Warning, state.Detail = sentences(r.Faults), sentences(r.Unchecked)
+		t.add("", text(sentenceCase(display.RequirementName(r.Name))), state)
+	}
+	return t
+}
+
+func sentences(texts []string) string {
+	var all []string
+	for _, text := range texts {
+		all = append(all, sentence(text))
+	}
+	return strings.Join(all, " ")
 }
 
 func destructionNotice(plan api.SetupPlan) notice {

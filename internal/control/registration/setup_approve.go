@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/installcheck"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/work"
@@ -44,6 +45,8 @@ type SetupInputs struct {
 	Policy  api.BootPolicy
 	// BootRecord is that of MAC, if the machine has the address that it reserves.
 	BootRecord *api.BootRecord
+	// Site describes the boot network; see findSite.
+	Site installcheck.Site
 	// LocalBoot is set if the machine announced that it could boot from its disks.
 	LocalBoot bool
 	// Expected is the imported row for this machine, or nil.
@@ -87,6 +90,9 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 			if b.State == api.BootDecommissioned {
 				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot enable %[1]s", b.MAC))
 			}
+		}
+		if g.Site, err = s.findSite(r, m); err != nil {
+			return err
 		}
 		if g.Reserved, err = findReservedDisks(r, m); err != nil {
 			return err

@@ -2,7 +2,6 @@ package registration
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -15,7 +14,6 @@ import (
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/installcheck"
-	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/proto/setup"
 )
 
@@ -35,10 +33,6 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	if err != nil {
 		return p, nil, err
 	}
-	userData, err := installcheck.CheckUserData(q.UserData)
-	if err != nil {
-		return p, nil, err
-	}
 	network, err := installNetwork(q.Network, in)
 	if err != nil {
 		return p, nil, err
@@ -53,7 +47,7 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	}
 	p.Install, p.PublicKey = install, in.Session.PublicKey
 	p.Image = &api.ImageRef{Name: image.Name, Digest: image.Digest}
-	imageWarnings, err := checkImage(p, variant, in, network.Network, q.Network != "")
+	userData, err := checkRequirements(p, variant, in, q, network)
 	if err != nil {
 		return p, nil, err
 	}
@@ -63,35 +57,10 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	}); err != nil {
 		return p, nil, err
 	}
-	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, in, userData),
-		userData.Warnings, imageWarnings, networkWarnings(network))
+	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings)
 	p.Labels = q.Labels
 	p.Digest = setup.PlanDigest(p)
 	return p, addresses, nil
-}
-
-// installWarnings returns the reasons why the installed system may be out of reach.
-func installWarnings(p api.SetupPlan, in SetupInputs, userData installcheck.UserData) (all []string) {
-	for _, name := range userData.Hostnames {
-		if name != inventory.Hostname(p.Hostname) {
-			all = append(all, fmt.Sprintf(
-				"the user data names the system %s, but the node will be %s; remove that key, and use --hostname", name,
-				p.Hostname))
-		}
-	}
-	switch hasKeys := len(p.Install.SSHKeys) > 0; {
-	case !hasKeys && p.Install.UserDataSize == 0:
-		all = append(all, "nobody will be able to log in: the setup has no SSH key and no user data; add a key with --ssh-key")
-	case hasKeys && userData.DropsDefaultUser:
-		all = append(all, `the SSH keys will not work: they are for the image's default user, which the user data's "users" leaves out; add "- default" to that list`)
-	}
-	if in.SecureBoot == api.SecureBootOn {
-		all = append(all, "Secure Boot is on: the image boots only if its shim and GRUB are signed and recent")
-	}
-	if in.Firmware == "bios" && slices.ContainsFunc(p.Unused, func(u api.UnusedDisk) bool { return !u.Removable }) {
-		all = append(all, "BIOS boots only its first hard disk; make sure that is "+p.Members()[0].Describe())
-	}
-	return all
 }
 
 // describeInstall collects cloud-init's inputs.
@@ -190,31 +159,6 @@ func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) 
 		}
 	}
 	return n, nil
-}
-
-// networkWarnings names the parts of the operator's network that only the image's netplan will check.
-func networkWarnings(file *resource.NetworkFile) (all []string) {
-	place := func(e resource.FieldError) string {
-		if e.Line == 0 {
-			return e.Field
-		}
-		return fmt.Sprintf("%s (line %d)", e.Field, e.Line)
-	}
-	var keys []string
-	for _, e := range file.Unchecked {
-		keys = append(keys, place(e))
-	}
-	if len(keys) == resource.MaxErrors {
-		keys = append(keys, "and perhaps more")
-	}
-	if len(keys) > 0 {
-		all = append(all, "these netplan keys are passed on unchecked, and are not supported in a network resource: "+
-			strings.Join(keys, ", ")+"; if the image's netplan refuses one, the machine will have no network")
-	}
-	for _, e := range file.Unsupported {
-		all = append(all, fmt.Sprintf("a network resource would refuse %s: %s", place(e), e.Message))
-	}
-	return all
 }
 
 // bootNICSettings makes an address from the booter static, so that the node starts while the

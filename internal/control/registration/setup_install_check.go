@@ -1,8 +1,10 @@
 package registration
 
 import (
+	"fmt"
+	"net"
 	"net/netip"
-	"path"
+	"net/url"
 	"slices"
 	"strings"
 
@@ -12,64 +14,81 @@ import (
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/installcheck"
+	"muster.internal/internal/domain/inventory"
 )
 
-// checkImage compares the image with the machine's hardware and the planned network.
-func checkImage(p api.SetupPlan, v api.ImageVariant, in SetupInputs, network *resource.Network,
-	isChosen bool) (warnings []string, err error) {
-	m := installcheck.Machine{
-		Disk: p.Members()[0], NICs: in.Drivers.NICs, Modules: in.Drivers.Modules,
-		Needed: neededNICs(network, in), Links: network.Links(),
+// checkRequirements completes the requirements of a plan whose disks have been chosen.
+func checkRequirements(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.SetupRequest,
+	network *resource.NetworkFile) (installcheck.UserData, error) {
+	userData, err := installcheck.CheckUserData(p.Requirements, q.UserData)
+	if err != nil {
+		return userData, err
 	}
-	if warnings, err = installcheck.CheckImage(p.Image.Name, v, m); err != nil {
-		return nil, err
+	for _, name := range userData.Hostnames {
+		if name != inventory.Hostname(p.Hostname) {
+			p.Requirements.Get(api.RequireUserData).AddFault(fmt.Sprintf(
+				"the user data names the system %s, but the node will be %s; remove that key, and use --hostname", name, p.Hostname))
+		}
 	}
-	if names := unknownNICNames(network, in.Drivers.NICs); len(names) > 0 {
-		warnings = append(warnings,
-			api.UncheckedPrefix+"whether the image will have a NIC named "+strings.Join(names, " or ")+
-				", which the machine does not have now; match each NIC by macaddress")
+	checkBootLoader(p, in)
+	checkLogin(p, userData)
+	site, disk := in.Site, p.Members()[0]
+	site.Policy, site.MAC, site.NICs = in.Policy, in.MAC, in.Drivers.NICs
+	if err := installcheck.CheckImage(p.Requirements, p.Image.Name, v, installcheck.Machine{
+		Disk: disk, Controllers: in.Drivers.Controllers[disk.Path], NICs: in.Drivers.NICs, Modules: in.Drivers.Modules,
+		Needed: site.NeededNICs(network.Network), Links: network.Links(),
+	}); err != nil {
+		return userData, err
 	}
 	if v.System == nil || v.System.NetworkDisabledBy == "" {
-		return warnings, nil
+		return userData, installcheck.CheckNetwork(p.Requirements, network, site)
 	}
 	ignored := "the image's " + v.System.NetworkDisabledBy + " makes cloud-init ignore the planned network"
-	if isChosen {
-		return nil, api.Invalid("network", "%s; remove that setting and import the image again", ignored)
+	if q.Network != "" {
+		return userData, api.Invalid("network", "%s; remove that setting and import the image again", ignored)
 	}
-	return append(warnings, ignored+", so the node connects only if the image configures one itself"), nil
+	p.Requirements.Get(api.RequireNetwork).AddUnchecked(ignored + ", so the node connects only if the image configures one itself")
+	return userData, nil
 }
 
-// unknownNICNames returns the names by which a network selects NICs, and that none of nics has. They are no
-// reason to refuse it, because the image may name the NICs in another way.
-func unknownNICNames(network *resource.Network, nics []api.NIC) (names []string) {
-	for id, e := range network.Ethernets {
-		match := network.MatchOf(id)
-		hasName := func(n api.NIC) bool { is, _ := path.Match(match.Name, n.Name); return is }
-		if match.Name != "" && match.MACAddress == "" && !bool(e.Optional) && !network.IsLoopback(id) &&
-			!slices.ContainsFunc(nics, hasName) {
-			names = append(names, match.Name)
-		}
+// checkBootLoader records what chooseVariant has not compared.
+func checkBootLoader(p api.SetupPlan, in SetupInputs) {
+	r := p.Requirements.Get(api.RequireBootLoader)
+	if in.SecureBoot == api.SecureBootOn {
+		r.AddUnchecked("Secure Boot is on: the image boots only if its shim and GRUB are signed and recent")
 	}
-	slices.Sort(names)
-	return names
+	if in.Firmware == "bios" && slices.ContainsFunc(p.Unused, func(u api.UnusedDisk) bool { return !u.Removable }) {
+		r.AddUnchecked("BIOS boots only its first hard disk; make sure that is " + p.Members()[0].Describe())
+	}
+	r.Checked()
 }
 
-// neededNICs returns the MAC addresses of the NICs that a network is known to use, or else that of the boot NIC.
-func neededNICs(network *resource.Network, in SetupInputs) (macs []string) {
-	for id, e := range network.Ethernets {
-		match := network.MatchOf(id)
-		for _, n := range in.Drivers.NICs {
-			byName, _ := path.Match(match.Name, n.Name)
-			byName = byName && match.MACAddress == "" && n.Name != ""
-			if !bool(e.Optional) && (byName || strings.EqualFold(match.MACAddress, n.MAC)) {
-				macs = append(macs, n.MAC)
-			}
-		}
+func checkLogin(p api.SetupPlan, userData installcheck.UserData) {
+	r := p.Requirements.Get(api.RequireLogin)
+	switch hasKeys := len(p.Install.SSHKeys) > 0; {
+	case !hasKeys && p.Install.UserDataSize == 0:
+		r.AddFault("nobody will be able to log in: the setup has no SSH key and no user data; add a key with --ssh-key")
+	case !hasKeys:
+		r.AddUnchecked("whether the user data lets anybody log in; the setup has no SSH key")
+	case userData.DropsDefaultUser:
+		r.AddFault(`the SSH keys will not work: they are for the image's default user, which the user data's "users" leaves out; ` +
+			`add "- default" to that list`)
 	}
-	if len(macs) == 0 {
-		return []string{in.MAC}
+	r.Checked()
+}
+
+// findSite returns the facts about a machine's boot network that SetupInputs does not otherwise have.
+func (s *Service) findSite(from db.Querier, m *store.Machine) (site installcheck.Site, err error) {
+	if control, err := url.Parse(s.URL); err == nil {
+		site.NeedsDNS = net.ParseIP(control.Hostname()) == nil
 	}
-	return slices.Compact(slices.Sorted(slices.Values(macs)))
+	site.Address, _ = netip.ParseAddr(m.Registration.SourceAddress) // without one, the network is unchecked
+	for _, b := range m.BootRecords {
+		site.Records = append(site.Records, b.BootRecord)
+	}
+	booters, err := store.FindBooters(from)
+	site.Proxy = slices.ContainsFunc(booters, func(b api.BooterStatus) bool { return b.Proxy && b.Booter == m.Registration.Bus.Booter })
+	return site, err
 }
 
 var registeredFromQuery = db.Define("registrations/by-source",

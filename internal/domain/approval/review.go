@@ -122,7 +122,8 @@ func digest(entries []Entry) string {
 }
 
 func newEntry(m api.MachineView, q api.SetupRequest, p api.SetupPlan) Entry {
-	e := Entry{MAC: m.MAC, Warnings: disklayout.WarningsBesidesData(p), Plan: p, request: q, facts: describe(m, p)}
+	e := Entry{MAC: m.MAC, Plan: p, request: q, facts: append(describe(m, p), requirementFacts(p)...)}
+	e.Warnings = append(display.RequirementNotes(p.Requirements), disklayout.WarningsBesidesData(p)...)
 	for _, d := range disklayout.DisksWithData(p) {
 		contents := explain.DiskContents(d.Contents, p.ServerUUID)
 		e.Data = append(e.Data, fmt.Sprintf("%s: %s (%s)", d.Path, contents, disklayout.FateOf(p, d)))
@@ -176,6 +177,20 @@ func describe(m api.MachineView, p api.SetupPlan) []Fact {
 		{"leaves", tally(untouched)}, {"pool", pool}, {"image", image},
 		{"labels", strings.Join(display.LabelPairs(p.Labels), " ")},
 	}
+}
+
+// requirementFacts lists the requirements of a plan by their states, which the machines of a group therefore share.
+func requirementFacts(p api.SetupPlan) (facts []Fact) {
+	for _, state := range []api.RequirementState{api.RequirementMet, api.RequirementNotMet, api.RequirementUnchecked} {
+		var names []string
+		for _, r := range p.Requirements {
+			if r.State == state {
+				names = append(names, display.RequirementName(r.Name))
+			}
+		}
+		facts = append(facts, Fact{"requirements " + display.RequirementState(state).Text, strings.Join(names, ", ")})
+	}
+	return facts
 }
 
 func describeDisk(d api.Disk) string {

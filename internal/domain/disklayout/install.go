@@ -47,6 +47,7 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 		Layout: "single", VDevs: []api.VDev{{Disks: []api.Disk{target}}}, Unused: sortUnused(unused),
 	}
 	p.Warnings = slices.Concat(dataWarnings(p), identityWarnings(p), installWarnings(p, image))
+	p.Requirements = diskRequirements(p)
 	return p, checkForeign(target)
 }
 
@@ -123,7 +124,7 @@ func misfit(d api.Disk, image api.DiskImage) string {
 // SectorSize returns the size in bytes that the field SectorSize of a disk or an image stands for.
 func SectorSize(field int) int64 { return int64(cmp.Or(field, 512)) }
 
-// installWarnings names the other disks that may be a better choice, or may conflict with the image.
+// installWarnings names the other disks that may be a better choice.
 func installWarnings(p api.SetupPlan, image api.DiskImage) (all []string) {
 	for _, u := range p.Unused {
 		if u.Reason == misfit(u.Disk, image) && u.Size >= image.Size+api.InstallOverhead &&
@@ -132,16 +133,27 @@ func installWarnings(p api.SetupPlan, image api.DiskImage) (all []string) {
 				"to use that one, import an image for %d-byte sectors",
 				describe(u.Disk), SectorSize(u.SectorSize)))
 		}
+	}
+	return all
+}
+
+// diskRequirements returns the requirements of a plan whose disk fits, and whose other disks have no known conflict.
+func diskRequirements(p api.SetupPlan) api.Requirements {
+	all := api.NewRequirements()
+	all.Get(api.RequireSystemDisk).Checked()
+	others := all.Get(api.RequireOtherDisks)
+	others.Checked()
+	for _, u := range p.Unused {
 		// The empty virtual drives of a BMC cannot be read either.
 		if !u.Removable &&
 			slices.ContainsFunc(u.Contents, func(c api.Content) bool { return c.Kind == ContentHidden }) {
-			all = append(all, api.UncheckedPrefix+"whether "+describe(u.Disk)+
+			others.AddUnchecked("whether " + describe(u.Disk) +
 				", which cannot be read, has the image's labels or UUIDs")
 		}
 		// The survey does not look inside these, but the new system assembles them before it looks for its root.
 		isNested := func(c api.Content) bool { return c.Kind == "md" || c.Kind == "lvm" }
 		if FateOf(p, u.Disk) == Untouched && slices.ContainsFunc(u.Contents, isNested) {
-			all = append(all, api.UncheckedPrefix+"whether an md array or logical volume on "+describe(u.Disk)+
+			others.AddUnchecked("whether an md array or logical volume on " + describe(u.Disk) +
 				" has the image's labels or UUIDs; if it holds an earlier system, erase or remove the disk first")
 		}
 	}

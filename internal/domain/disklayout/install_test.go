@@ -114,8 +114,8 @@ func TestInstallBesideConflictingDisk(t *testing.T) {
 	}
 	for _, c := range []api.Content{{Kind: "md", Name: "host:0"}, {Kind: "lvm", Name: "vg0"}} {
 		p, err := plan(api.Disk{Contents: contents{c}}, api.SetupRequest{})
-		if !strings.Contains(fmt.Sprint(p.Warnings), "unchecked: whether an md array or logical volume on /dev/sdb") {
-			t.Errorf("beside %s: %q, %s", c.Kind, p.Warnings, err)
+		if !strings.Contains(fmt.Sprint(p.Requirements), "other_disks unchecked [] [whether an md array or logical volume on /dev/sdb") {
+			t.Errorf("beside %s: %q, %s", c.Kind, p.Requirements, err)
 		}
 	}
 	oldRoot := api.Disk{Contents: image.Contents}

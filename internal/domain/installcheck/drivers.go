@@ -3,6 +3,7 @@ package installcheck
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -19,72 +20,109 @@ type Machine struct {
 	// Modules holds the kernel modules that the enrollment image loaded for each disk and NIC, by path
 	// or MAC address.
 	Modules map[string][]string
-	Links   []resource.Link // of the planned network
+	// Controllers holds the PCI devices that lead to the system disk, by their drivers.
+	Controllers map[string]string
+	Links       []resource.Link // of the planned network
 }
 
-// CheckImage returns an invalid problem if an image would not start on the machine and connect. The
-// warnings include everything that could not be checked.
-func CheckImage(name string, v api.ImageVariant, m Machine) (warnings []string, err error) {
-	unchecked := func(what string) { warnings = append(warnings, api.UncheckedPrefix+what) }
+// CheckImage records the requirements that depend on the content of an image. It returns an invalid problem if
+// the image would not start on the machine and connect.
+func CheckImage(all api.Requirements, name string, v api.ImageVariant, m Machine) error {
 	if len(v.Disk.Contents) == 0 {
-		unchecked("whether another disk has the image's labels or UUIDs, which its manifest does not list")
+		all.Get(api.RequireOtherDisks).AddUnchecked("whether another disk has the image's labels or UUIDs, which its manifest does not list")
 	}
-	s := v.System
-	if (s == nil || !s.Netplan) && slices.ContainsFunc(m.Links, needsNetplan) {
-		warnings = append(warnings, "the network needs netplan, which muster did not find in the image; without it, "+
-			"cloud-init drops routing-policy, a route's from and table, and most DHCP overrides; "+
-			"declare a network resource afterwards")
-	}
-	if s == nil {
-		unchecked("the image's cloud-init and drivers, which its manifest does not describe; " +
-			"import it with muster image add")
-		return warnings, nil
-	}
+	s := cmp.Or(v.System, &api.ImageSystem{Unchecked: []string{
+		"the image's cloud-init and drivers, which its manifest does not describe; import it with muster image add",
+	}})
 	if len(s.Obstacles) > 0 {
-		return nil, api.Invalid("image",
+		return api.Invalid("image",
 			"%s would never connect: %s; change the image and import it again, or use another",
 			name, strings.Join(s.Obstacles, "; also, "))
 	}
+	settings, disk, nics := all.Get(api.RequireImageSettings), all.Get(api.RequireDiskController), all.Get(api.RequireNICDrivers)
 	for _, what := range s.Unchecked {
-		unchecked(what)
+		settings.AddUnchecked(what)
+	}
+	settings.Checked()
+	if !s.Netplan && slices.ContainsFunc(m.Links, needsNetplan) {
+		all.Get(api.RequireNetwork).AddFault("the network needs netplan, which muster did not find in the image; without it, " +
+			"cloud-init drops routing-policy, a route's from and table, and most DHCP overrides; " +
+			"declare a network resource afterwards")
 	}
 	if s.Kernel == nil {
-		return warnings, nil
+		disk.AddUnchecked("the image's drivers are unknown")
+		nics.AddUnchecked("the image's drivers are unknown")
+		return nil
 	}
 	k := kernel{*s.Kernel}
-	var faults []string
-	if modules := diskModules(m); len(modules) == 0 {
-		unchecked("the driver of the system disk, which the machine did not report")
-	} else if fault := k.diskFault(modules); fault != "" {
-		faults = append(faults, fault+", for the system disk "+m.Disk.Path)
-	}
-	for _, mac := range m.Needed {
-		if !slices.ContainsFunc(m.NICs, func(n api.NIC) bool { return n.MAC == mac }) {
-			m.NICs = append(slices.Clone(m.NICs), api.NIC{MAC: mac})
-		}
-	}
-	for _, n := range m.NICs {
-		switch fault := k.nicFault(nicModules(m, n), n.Part); {
-		case len(nicModules(m, n)) == 0 && slices.Contains(m.Needed, n.MAC):
-			unchecked("the driver of NIC " + n.MAC + ", which the machine did not report")
-		case fault == "":
-		case slices.Contains(m.Needed, n.MAC):
-			faults = append(faults, fault+", for NIC "+n.MAC)
-		default:
-			warnings = append(warnings, fmt.Sprintf("NIC %s will not work: the image %s", n.MAC, fault))
-		}
+	faults := k.checkNICs(nics, m)
+	if fault := k.checkDisk(disk, m); fault != "" {
+		faults = slices.Insert(faults, 0, fault+", for the system disk "+m.Disk.Path)
 	}
 	if fault := k.fault(linkModules(m.Links)); fault != "" {
 		faults = append(faults, fault+", for the planned network")
 	}
 	if len(faults) > 0 {
-		return nil, api.Invalid("image",
+		return api.Invalid("image",
 			"%s, with kernel %s, would not work on this machine: it %s; use an image for real hardware, "+
 				"such as Debian's generic, or add a full kernel and its firmware "+
 				"(on Ubuntu, linux-generic) and import it again",
 			name, k.Release, strings.Join(faults, "; it "))
 	}
-	return warnings, nil
+	disk.Checked()
+	nics.Checked()
+	return nil
+}
+
+// checkDisk returns why the image could not find its root, or "". It records what it cannot compare.
+func (k kernel) checkDisk(r *api.Requirement, m Machine) string {
+	modules := diskModules(m)
+	if fault := k.diskFault(modules); fault != "" {
+		return fault
+	}
+	if len(modules) == 0 {
+		r.AddUnchecked("the driver of the system disk, which the machine did not report")
+	} else if len(m.Controllers) == 0 {
+		r.AddUnchecked("the controller of the system disk, whose PCI device the machine did not report")
+	}
+	if k.Early == "" {
+		r.AddUnchecked("whether the image's initramfs has the driver of the system disk")
+	}
+	for _, name := range slices.Sorted(maps.Keys(m.Controllers)) {
+		device := m.Controllers[name]
+		if other := k.driverOf(device); other != "" && k.diskFault([]string{other}) == "" {
+			continue
+		}
+		driver := ModuleName(name)
+		if fault := k.checkDevice(r, driver, device); fault != "" {
+			return fault
+		}
+		// A driver that the enrollment image has built in is not among the modules, but the image may need to load it.
+		if fault := k.diskFault([]string{driver}); fault != "" && k.Devices[driver] != "" {
+			return fault
+		}
+	}
+	return ""
+}
+
+// checkNICs returns why the NICs that the network needs would not work. It records the faults of the others.
+func (k kernel) checkNICs(r *api.Requirement, m Machine) (faults []string) {
+	for _, mac := range m.Needed {
+		n := api.NIC{MAC: mac}
+		if i := slices.IndexFunc(m.NICs, func(n api.NIC) bool { return n.MAC == mac }); i >= 0 {
+			n = m.NICs[i]
+		}
+		if fault := k.checkNIC(r, n, nicModules(m, n)); fault != "" {
+			faults = append(faults, fault+", for NIC "+mac)
+		}
+	}
+	for _, n := range m.NICs {
+		// Doubts about a NIC that the network does not use are of no interest.
+		if fault := k.checkNIC(new(api.Requirement), n, nicModules(m, n)); fault != "" && !slices.Contains(m.Needed, n.MAC) {
+			r.AddFault(fmt.Sprintf("NIC %s will not work: the image %s; the planned network does not need it", n.MAC, fault))
+		}
+	}
+	return faults
 }
 
 // needsNetplan reports whether l has routing that cloud-init's own renderers leave out.
@@ -148,19 +186,50 @@ func (k kernel) diskFault(modules []string) string {
 	return cmp.Or(k.fault(modules), late)
 }
 
-// nicFault is fault for a NIC with a PCI device, which may be empty. The image's kernel may be older
-// than the device, or have another name for its driver.
-func (k kernel) nicFault(modules []string, device string) string {
-	for driver, devices := range k.NICs {
-		if device != "" && listed(devices, device) && k.fault([]string{driver}) == "" {
-			return ""
-		}
+// checkNIC returns why the image cannot drive a NIC, or "". It records what it cannot compare.
+func (k kernel) checkNIC(r *api.Requirement, n api.NIC, modules []string) string {
+	if k.driverOf(n.Part) != "" {
+		return ""
+	}
+	if len(modules) == 0 {
+		r.AddUnchecked("the driver of NIC " + n.MAC + ", which the machine did not report")
+		return ""
 	}
 	if fault := k.fault(modules); fault != "" {
 		return fault
 	}
-	if len(modules) > 0 && device != "" && k.NICs[modules[0]] != "" {
-		return "has a driver " + modules[0] + " that is too old for the device " + device
+	if n.Part == "" && k.Devices[modules[0]] == "" {
+		return "" // it is no PCI device, so the driver's name is all that can be compared
+	}
+	return k.checkDevice(r, modules[0], n.Part)
+}
+
+// driverOf returns a usable driver that lists exactly this PCI device, or "". The image's kernel may have
+// another name for it than the enrollment image.
+func (k kernel) driverOf(device string) string {
+	for _, driver := range slices.Sorted(maps.Keys(k.Devices)) {
+		if device != "" && listed(k.Devices[driver], device) && k.fault([]string{driver}) == "" {
+			return driver
+		}
+	}
+	return ""
+}
+
+// checkDevice returns a fault if a driver does not list a PCI device, which may be empty. The image's kernel may be
+// older than the device, or have dropped it.
+func (k kernel) checkDevice(r *api.Requirement, driver, device string) string {
+	vendor, _, _ := strings.Cut(device, ":")
+	lists := func(suffix string) bool {
+		return slices.ContainsFunc([]string{device, vendor + ":*", "*"}, func(id string) bool { return listed(k.Devices[driver], id+suffix) })
+	}
+	switch {
+	case k.Devices[driver] == "" || device == "" && !lists(""):
+		r.AddUnchecked("whether the image's driver " + driver + " supports the device " + cmp.Or(device, "that the machine has"))
+	case lists(""):
+	case lists("?"):
+		r.AddUnchecked("whether the image's driver " + driver + " supports this card; it lists only some with the device " + device)
+	default:
+		return "has a driver " + driver + " that has dropped or is too old for the device " + device
 	}
 	return ""
 }

@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/domain/display"
 )
 
 func TestSettings(t *testing.T) {
@@ -56,6 +57,13 @@ func TestSettings(t *testing.T) {
 	}
 }
 
+// imageOutcome returns the notes and the error of CheckImage.
+func imageOutcome(v api.ImageVariant, m Machine) string {
+	all := api.NewRequirements()
+	err := CheckImage(all, "noble", v, m)
+	return fmt.Sprint(display.RequirementNotes(all), err)
+}
+
 func TestCheckImage(t *testing.T) {
 	for want, change := range map[string]func(*api.ImageVariant, *Machine){
 		"[] <nil>": func(*api.ImageVariant, *Machine) {},
@@ -86,13 +94,31 @@ func TestCheckImage(t *testing.T) {
 		"driver hpsa in its initramfs": func(_ *api.ImageVariant, m *Machine) {
 			m.Modules["/dev/d"] = []string{"hpsa"}
 		},
+		"megaraid_sas that has dropped or is too old for the device 1000:0073, for the system": func(_ *api.ImageVariant, m *Machine) {
+			m.Controllers = map[string]string{"megaraid_sas": "1000:0073"}
+		},
+		"disk controller: unchecked: whether the image's driver megaraid_sas supports this card": func(_ *api.ImageVariant, m *Machine) {
+			m.Controllers = map[string]string{"megaraid_sas": "1000:0060"}
+		},
+		"disk controller: unchecked: whether the image's driver vmd supports the device": func(_ *api.ImageVariant, m *Machine) {
+			m.Controllers["vmd"] = "8086:201d"
+		},
+		"unchecked: the controller of the system disk": func(_ *api.ImageVariant, m *Machine) {
+			m.Controllers = nil
+		},
+		"disk controller: unchecked: whether the image's initramfs": func(v *api.ImageVariant, _ *Machine) {
+			v.System.Kernel.Early = ""
+		},
+		"NIC drivers: unchecked: whether the image's driver e1000 supports": func(_ *api.ImageVariant, m *Machine) {
+			m.NICs[0] = api.NIC{MAC: "a", Driver: "e1000", Part: "8086:100e"}
+		},
 		"lacks the driver bonding": func(_ *api.ImageVariant, m *Machine) {
 			m.Links = []resource.Link{{Type: resource.LinkBond}}
 		},
 		"would never connect: no cloud-init": func(v *api.ImageVariant, _ *Machine) {
 			v.System.Obstacles = []string{"no cloud-init"}
 		},
-		"[unchecked: all] <nil>": func(v *api.ImageVariant, _ *Machine) {
+		"image settings: unchecked: all] <nil>": func(v *api.ImageVariant, _ *Machine) {
 			v.System = &api.ImageSystem{Unchecked: []string{"all"}}
 		},
 		"unchecked: the image's cloud-init": func(v *api.ImageVariant, _ *Machine) {
@@ -104,14 +130,14 @@ func TestCheckImage(t *testing.T) {
 	} {
 		v := api.ImageVariant{Disk: &api.DiskImage{Contents: []api.Content{{Kind: "ext4"}}},
 			System: &api.ImageSystem{Kernel: &api.ImageKernel{
-				Modules: "bnx2x e1000 hpsa ice nvme", Early: "nvme", WithoutFirmware: "bnx2x",
-				NICs: map[string]string{"ice": "8086:1592 8086:159b"},
+				Modules: "bnx2x e1000 hpsa ice megaraid_sas nvme", Early: "megaraid_sas nvme", WithoutFirmware: "bnx2x",
+				Devices: map[string]string{"ice": "8086:1592 8086:159b", "nvme": "*", "megaraid_sas": "1000:005d 1000:0060?"},
 			}}}
 		m := Machine{Disk: api.Disk{Path: "/dev/d", Transport: "NVMe"}, Needed: []string{"a"},
-			Modules: map[string][]string{},
-			NICs:    []api.NIC{{MAC: "a", Driver: "ice", Part: "8086:159b"}}}
+			Modules: map[string][]string{}, Controllers: map[string]string{"nvme": "144d:a808"},
+			NICs: []api.NIC{{MAC: "a", Driver: "ice", Part: "8086:159b"}}}
 		change(&v, &m)
-		if got := fmt.Sprint(CheckImage("noble", v, m)); !strings.Contains(got, want) {
+		if got := imageOutcome(v, m); !strings.Contains(got, want) {
 			t.Errorf("got %s, want %q", got, want)
 		}
 	}
@@ -120,7 +146,7 @@ func TestCheckImage(t *testing.T) {
 func TestNetplanWarning(t *testing.T) {
 	m := Machine{Links: []resource.Link{{LinkSettings: resource.LinkSettings{Routes: []resource.Route{{Table: 7}}}}}}
 	for system, want := range map[*api.ImageSystem]bool{nil: true, {}: true, {Netplan: true}: false} {
-		got := fmt.Sprint(CheckImage("noble", api.ImageVariant{Disk: new(api.DiskImage), System: system}, m))
+		got := imageOutcome(api.ImageVariant{Disk: new(api.DiskImage), System: system}, m)
 		if strings.Contains(got, "needs netplan") != want {
 			t.Errorf("%+v: got %s", system, got)
 		}

@@ -105,3 +105,14 @@ func cutTag(text string, kind byte) (tag, after string, closed bool) {
 	}
 	return "", "", false
 }
+
+// jinjaStructure matches a tag that can add, remove or join lines: a statement, a comment, or an expression that
+// begins a line, strips white space or continues on the next line.
+var jinjaStructure = regexp.MustCompile(`(?m)\{[%#]|^\s*\{\{|\{\{-|-\}\}|\{\{[^}]*$`)
+
+// isFixedLine reports whether a line of a template, counted from 1, is the same in the structure of every result.
+func isFixedLine(template string, line int) bool {
+	lines := strings.SplitAfter(template, "\n")
+	lines = lines[:min(line, len(lines))]
+	return !slices.ContainsFunc(lines, jinjaStructure.MatchString) && !jinjaStart.MatchString(lines[len(lines)-1])
+}

@@ -1,9 +1,7 @@
 package installcheck
 
 import (
-	"errors"
 	"fmt"
-	"io"
 	"path"
 	"regexp"
 	"slices"
@@ -194,26 +192,6 @@ func disablesVendorData(value *yaml.Node) bool {
 		}
 	}
 	return false
-}
-
-// parseYAML returns the root of a document. Its error quotes nothing.
-func parseYAML(text string) (*yaml.Node, error) {
-	var document yaml.Node
-	decoder := yaml.NewDecoder(strings.NewReader(text))
-	if err := decoder.Decode(&document); err != nil && err != io.EOF {
-		line := 0
-		fmt.Sscanf(err.Error(), "yaml: line %d:", &line)
-		return nil, fmt.Errorf("is not valid YAML at or after line %d; check it with cloud-init schema --config-file",
-			max(line, 1))
-	}
-	if len(document.Content) == 0 {
-		return &yaml.Node{Tag: "!!null"}, nil
-	}
-	if decoder.Decode(new(yaml.Node)) != io.EOF {
-		return nil, errors.New("has several YAML documents, so cloud-init would ignore all of it; " +
-			"remove the --- between them")
-	}
-	return document.Content[0], nil
 }
 
 func resolve(n *yaml.Node) *yaml.Node {

@@ -27,7 +27,6 @@ import (
 
 // UserData is what CheckUserData found in acceptable user data.
 type UserData struct {
-	Warnings []string
 	// DropsDefaultUser is set if a list of users replaces the image's default user, who gets the SSH keys.
 	DropsDefaultUser bool
 	// Hostnames are those that it sets, without their domains.
@@ -40,11 +39,11 @@ const (
 	maxExpandedBytes = 1 << 20
 )
 
-// CheckUserData follows cloud-init through every part of user data. It returns an invalid problem if
-// cloud-init would ignore some of it, or would not install the agent. Apart from a hostname, no
-// result quotes the data, which can hold secrets.
-func CheckUserData(data string) (UserData, error) {
-	c := &userDataCheck{budget: maxExpandedBytes}
+// CheckUserData follows cloud-init through every part of user data, and records its requirement. It returns an
+// invalid problem if cloud-init would ignore some of it, or would not install the agent. Apart from a hostname,
+// no result quotes the data, which can hold secrets.
+func CheckUserData(all api.Requirements, data string) (UserData, error) {
+	c := &userDataCheck{budget: maxExpandedBytes, requirement: all.Get(api.RequireUserData), otherDisks: all.Get(api.RequireOtherDisks)}
 	var err error
 	switch {
 	case data == "":
@@ -62,20 +61,16 @@ func CheckUserData(data string) (UserData, error) {
 		return UserData{}, api.Invalid("user_data", "%v", err)
 	}
 	c.DropsDefaultUser = c.replacesUsers && !c.keepsDefaultUser
+	c.requirement.Checked()
 	return c.UserData, nil
 }
 
 type userDataCheck struct {
 	UserData
+	requirement, otherDisks         *api.Requirement
 	parts, budget                   int
 	hasHandler                      bool // a part handler may accept any type
 	replacesUsers, keepsDefaultUser bool
-}
-
-func (c *userDataCheck) warn(text string) {
-	if !slices.Contains(c.Warnings, text) {
-		c.Warnings = append(c.Warnings, text)
-	}
 }
 
 // formats maps the first characters of a part to its subtype of text. A longer prefix comes first.
@@ -126,12 +121,13 @@ func (c *userDataCheck) part(mediaType, text string) error {
 		if strings.Contains(text, "vendor_data") {
 			return errVendorData
 		}
+		c.requirement.AddUnchecked("what the JSON patch in the user data does")
 	case "x-include-url", "x-include-once-url":
-		c.warn(api.UncheckedPrefix + "what the user data includes from a URL; " +
+		c.requirement.AddUnchecked("what the user data includes from a URL; " +
 			"the agent is not installed if the machine cannot fetch it, or if it turns vendor_data off")
 	case "part-handler":
 		c.hasHandler = true
-		c.warn(api.UncheckedPrefix + "what the part handler in the user data does")
+		c.requirement.AddUnchecked("what the part handler in the user data does")
 	case "cloud-boothook", "x-shellscript",
 		"x-shellscript-per-boot", "x-shellscript-per-instance", "x-shellscript-per-once":
 	default:
@@ -252,7 +248,7 @@ func (c *userDataCheck) cloudConfig(text string) error {
 			"move the settings of its user-data key to the top level")
 	}
 	if len(config.get("disk_setup").Content)+len(config.get("fs_setup").Content) > 0 {
-		c.warn("the user data has disk_setup or fs_setup, which can overwrite disks that this plan leaves untouched; " +
+		c.otherDisks.AddUnchecked("the user data has disk_setup or fs_setup, which can overwrite disks that this plan leaves untouched; " +
 			"name them by /dev/disk/by-id, because other paths can change with the kernel")
 	}
 	if users := config.get("users"); users.Kind == yaml.SequenceNode {
@@ -273,7 +269,7 @@ func (c *userDataCheck) cloudConfig(text string) error {
 		if fields := resolve(mount).Content; len(fields) > 1 {
 			if i := slices.IndexFunc(agentPaths, func(p string) bool { return contains(fields[1].Value, p) }); i >= 0 &&
 				fields[1].Value != "/" {
-				c.warn("a mount in the user data covers " + agentPaths[i] +
+				c.requirement.AddFault("a mount in the user data covers " + agentPaths[i] +
 					", where the agent is installed before that; " +
 					"copy its files to the new file system, or the node will not connect")
 			}
@@ -294,11 +290,16 @@ func (c *userDataCheck) template(text string) error {
 	}
 	switch detectType(outline) {
 	case "text/cloud-config":
-		// The outline has every branch, so it need not be valid YAML although each result is.
-		if _, invalid := parseYAML(outline); invalid == nil || !isDynamic {
-			err = c.cloudConfig("\n" + outline) // the line numbers include the header
-		} else if strings.Contains(outline, "vendor_data") {
+		outline = "\n" + outline // the line numbers include the header
+		_, invalid := parseYAML(outline)
+		fault, isInvalid := errors.AsType[*yamlError](invalid)
+		switch {
+		case !isInvalid || !isDynamic || isFixedLine(text, fault.line):
+			err = c.cloudConfig(outline)
+		case strings.Contains(outline, "vendor_data"):
 			err = errVendorData
+		default: // the outline has every branch, so it need not be valid YAML although each result is
+			c.requirement.AddUnchecked(fmt.Sprintf("whether the Jinja template produces valid YAML near line %d: %s", fault.line, fault.reason))
 		}
 	case "text/x-shellscript", "text/cloud-boothook":
 	default:
@@ -308,7 +309,7 @@ func (c *userDataCheck) template(text string) error {
 		}
 	}
 	if isDynamic {
-		c.warn(api.UncheckedPrefix + "the expressions of the Jinja template in the user data; " +
+		c.requirement.AddUnchecked("the expressions of the Jinja template in the user data; " +
 			"the node reports if cloud-init cannot render it")
 	}
 	return err

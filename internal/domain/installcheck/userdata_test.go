@@ -7,6 +7,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 func multipartOf(headers, body string) string {
@@ -55,8 +58,9 @@ var wrappers = map[string]func(yaml string) string{
 
 // outcome returns the error or the warnings of user data, which must not quote it.
 func outcome(t *testing.T, data string) string {
-	u, err := CheckUserData(data)
-	text := fmt.Sprintf("accepted %+v", u)
+	all := api.NewRequirements()
+	u, err := CheckUserData(all, data)
+	text := fmt.Sprintf("accepted %v %+v", display.RequirementNotes(all), u)
 	if err != nil {
 		text = err.Error()
 	}
@@ -94,7 +98,7 @@ func TestEveryFormOfUserDataIsChecked(t *testing.T) {
 }
 
 func TestUserDataFormats(t *testing.T) {
-	const script, clean = "## template: jinja\n#!/bin/sh\n", "accepted {Warnings:[] "
+	const script, clean = "## template: jinja\n#!/bin/sh\n", "accepted [] "
 	for data, want := range map[string]string{
 		"":                                     clean,
 		"#cloud-config":                        clean,
@@ -127,6 +131,9 @@ func TestUserDataFormats(t *testing.T) {
 		"## template: jinja\npassword: hunter2":                        "would ignore it",
 		"## template: jinja\n#cloud-config\na: b\nc: [":                "not valid YAML",
 
+		"## template: jinja\n#cloud-config\na: {{ b }}\nc: !hunter2":         "line 4 is not valid YAML",
+		"## template: jinja\n#cloud-config\n{% if a %}\nb: [\n{% endif %}\n": "unchecked: whether the Jinja template produces valid YAML",
+
 		"## template: jinja\n#cloud-config\nhostname: web-{{ v1.instance_id }}": "Hostnames:[]",
 	} {
 		if got := outcome(t, data); !strings.Contains(got, want) {
@@ -139,5 +146,5 @@ func FuzzCheckUserData(f *testing.F) {
 	for _, wrap := range wrappers {
 		f.Add(wrap("x: &a {enabled: off}\nvendor_data: {<<: [*a]}"))
 	}
-	f.Fuzz(func(t *testing.T, data string) { CheckUserData(data) })
+	f.Fuzz(func(t *testing.T, data string) { CheckUserData(api.NewRequirements(), data) })
 }

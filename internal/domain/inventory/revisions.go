@@ -47,6 +47,8 @@ type Revisions struct {
 	// Modules holds the loaded kernel modules that each disk and NIC depends on, by path or MAC address.
 	// The device's own driver is first.
 	Modules map[string][]string `json:"modules,omitempty"`
+	// Controllers holds the PCI devices that lead to each disk, such as 1000:005d, by its path and then by their drivers.
+	Controllers map[string]map[string]string `json:"controllers,omitempty"`
 	// WithoutDriver lists the controllers that the running system cannot use.
 	WithoutDriver []api.Controller `json:"without_driver,omitempty"`
 

@@ -2,14 +2,13 @@
 package cloudinit
 
 import (
-	"bufio"
 	"encoding/json"
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"muster.internal/api"
@@ -19,6 +18,11 @@ import (
 const (
 	// The seed's hook writes these, the first before it starts the agent. The second outlasts the agent's state.
 	booterFile, installedFile = "var/lib/muster-host/booter-url", "var/lib/muster-host.installed"
+
+	// firstBootFile holds the ID of the boot in which the first run began. The hook writes it too.
+	firstBootFile, bootIDFile = "var/lib/cloud/instance/muster-first-boot", "proc/sys/kernel/random/boot_id"
+	// lastResultFile outlasts a reboot only if cloud-init does not run again, as when the user data disables it.
+	lastResultFile = "var/lib/cloud/data/result.json"
 
 	resultFile = "run/cloud-init/result.json"
 	logFile    = "var/log/cloud-init.log"
@@ -30,6 +34,9 @@ const (
 	deadline  = 30 * time.Minute
 	maxErrors = 8
 )
+
+// flushDisks is replaced by tests.
+var flushDisks = func() { syscall.Sync() }
 
 // Result returns the state of the first run on the system at root, without Mounts. It returns nil if muster
 // did not install that system.
@@ -45,17 +52,31 @@ func Result(root string) *api.FirstBoot {
 	if json.Unmarshal(read(savedFile), b) == nil {
 		return b
 	}
-	var result struct{ V1 struct{ Errors []string } }
-	if json.Unmarshal(read(resultFile), &result) != nil {
+	firstBoot := string(read(firstBootFile))
+	hasRestarted := firstBoot != "" && firstBoot != string(read(bootIDFile))
+	text := read(resultFile)
+	if text == nil && hasRestarted {
+		text = read(lastResultFile)
+	}
+	var result struct{ V1 *struct{ Errors []string } }
+	json.Unmarshal(text, &result) // a missing or partial file leaves it nil
+	if result.V1 == nil {
 		uptime, _, _ := strings.Cut(string(read("proc/uptime")), ".")
 		if seconds, _ := strconv.Atoi(uptime); time.Duration(seconds)*time.Second > deadline {
 			return &api.FirstBoot{CloudInit: api.CloudInitOverdue}
 		}
 		return &api.FirstBoot{CloudInit: api.CloudInitRunning}
 	}
-	b.Errors = append(ignoredParts(filepath.Join(root, logFile)), describeErrors(result.V1.Errors)...)
-	if b.CloudInit, b.Errors = api.CloudInitDone, b.Errors[:min(len(b.Errors), maxErrors)]; len(b.Errors) > 0 {
-		b.CloudInit = api.CloudInitFailed
+	// The result covers only the latest boot, so the log must vouch for the earlier ones.
+	history := readLog(filepath.Join(root, logFile))
+	for _, e := range result.V1.Errors {
+		history.addFailure(describeError(e))
+	}
+	b.CloudInit, b.Errors = api.CloudInitFailed, history.problems(hasRestarted)
+	b.Errors = b.Errors[:min(len(b.Errors), maxErrors)]
+	if len(b.Errors) == 0 {
+		flushDisks() // otherwise a power cut could undo what is reported as done
+		b.CloudInit = api.CloudInitDone
 	}
 	if text, err := json.Marshal(b); err == nil {
 		atomicfile.Replace(filepath.Join(root, savedFile), text, 0o600) // the next call tries again
@@ -63,50 +84,12 @@ func Result(root string) *api.FirstBoot {
 	return b
 }
 
-// describeErrors returns only the names of the modules that failed. The rest can quote commands and their output.
-func describeErrors(errors []string) (all []string) {
-	module := regexp.MustCompile(`^\('([a-z][a-z0-9_-]{0,40})', `)
-	for _, e := range errors {
-		text := "a stage ended with an error"
-		if m := module.FindStringSubmatch(e); m != nil {
-			text = "module " + m[1] + " ended with an error"
-		}
-		if !slices.Contains(all, text) {
-			all = append(all, text)
-		}
-	}
-	return all
-}
+var errorOfModule = regexp.MustCompile(`^\('(` + moduleName + `)', `)
 
-// ignoredParts returns the warnings in cloud-init's log that mean that user data had no effect. Its result
-// counts none of them as an error.
-func ignoredParts(log string) (all []string) {
-	f, err := os.Open(log)
-	if err != nil {
-		return nil
+// describeError returns only the name of the module that failed. The rest can quote commands and their output.
+func describeError(text string) string {
+	if m := errorOfModule.FindStringSubmatch(text); m != nil {
+		return moduleFailure(m[1])
 	}
-	defer f.Close()
-	warnings := []struct{ start, meaning string }{
-		{"Ignoring jinja template", "it could not render a Jinja template, and ignored it"},
-		{"Could not render jinja template variables", "a Jinja template uses a variable that does not exist"},
-		{"Failed loading yaml blob", "it ignored a part that is not valid YAML"},
-		{"Failed at merging in cloud config part", "it ignored a #cloud-config part"},
-		{"Failed calling handler", "it could not process a part of the user data"},
-		{"Failed at registering python file", "it could not load a part handler"},
-		{"Unhandled non-multipart", "it ignored user data of an unknown type"},
-		{"Unhandled unknown content-type", "it ignored a part of an unknown type"},
-		{"Boothooks ", "a boot hook ended with an error"},
-	}
-	for r := bufio.NewReader(f); ; {
-		line, _, err := r.ReadLine() // a long line arrives in pieces
-		if err != nil {
-			return all
-		}
-		_, message, _ := strings.Cut(string(line), "[WARNING]: ")
-		for _, w := range warnings {
-			if strings.HasPrefix(message, w.start) && !slices.Contains(all, w.meaning) {
-				all = append(all, w.meaning)
-			}
-		}
-	}
+	return stageFailure
 }

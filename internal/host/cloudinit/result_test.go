@@ -4,8 +4,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 )
+
+func init() { flushDisks = func() {} }
 
 func TestResult(t *testing.T) {
 	root := t.TempDir()
@@ -34,6 +37,56 @@ func TestResult(t *testing.T) {
 		}
 		if got := fmt.Sprint(*Result(root)); got != step.want {
 			t.Errorf("after writing %q to %s: got %s, want %s", step.content, step.file, got, step.want)
+		}
+	}
+}
+
+func TestResultAfterRestart(t *testing.T) {
+	const (
+		boot    = "1 - util.py[DEBUG]: Cloud-init v. 22.4.2 running 'init-local' at Thu\n"
+		first   = boot + firstRunMark + "\n"
+		start   = "1 - handlers.py[DEBUG]: start: modules-final/config-scripts-user: running config-scripts-user\n"
+		finish  = "1 - handlers.py[DEBUG]: finish: modules-final/config-scripts-user: "
+		success = start + finish + "SUCCESS: config-scripts-user ran successfully\n"
+		skipped = start + finish + "SUCCESS: config-scripts-user previously ran\n"
+		killed  = finish + "FAIL: running config-scripts-user\n"
+		failure = start + killed + "1 - util.py[WARNING]: Running module scripts-user (<module 'hunter2'>) failed\n"
+		invalid = "1 - util.py[WARNING]: Failed loading yaml blob. hunter2\n"
+
+		done       = "{done [] []}"
+		failed     = "{failed [module scripts-user ended with an error] []}"
+		unfinished = "{failed [module scripts-user is not known to have finished"
+	)
+	for name, c := range map[string]struct{ log, want string }{
+		"reboot after a success":            {first + success + boot + skipped, done},
+		"reboot after a failure":            {first + failure + boot + skipped, failed},
+		"a failure that does not repeat":    {first + failure + boot + success, failed},
+		"reboot during a module":            {first + start + killed + boot + skipped, unfinished},
+		"power cut during a module":         {first + start + boot + skipped, unfinished},
+		"power cut that lost the log's end": {first + "\x00\x00" + boot + skipped, unfinished},
+		"power cut before the modules":      {first + boot + success, done},
+		"power cut that lost the semaphore": {first + start + boot + success, done},
+		"no log":                            {"", "the log has no record"},
+		"reboot for new packages":           {first + start + "[WARNING]: Rebooting after upgrade or install\n" + killed + boot + skipped, done},
+		"failures in the image":             {boot + invalid + failure + first + success + boot + skipped, done},
+		"a success in the image":            {boot + success + first + start + boot + skipped, unfinished},
+		"a module that ran in the image":    {first + skipped + boot + skipped, done},
+		"a part ignored before the hook":    {boot + invalid + firstRunMark + "\n" + success + boot + skipped, "not valid YAML"},
+	} {
+		// The second file is all that remains if the user data has disabled cloud-init.
+		for _, result := range []string{resultFile, lastResultFile} {
+			root := t.TempDir()
+			for file, text := range map[string]string{
+				installedFile: "yes", firstBootFile: "1", bootIDFile: "2", result: `{"v1": {"errors": []}}`, logFile: c.log,
+			} {
+				os.MkdirAll(filepath.Dir(filepath.Join(root, file)), 0o755)
+				if err := os.WriteFile(filepath.Join(root, file), []byte(text), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if got := fmt.Sprint(*Result(root)); !strings.Contains(got, c.want) {
+				t.Errorf("%s: got %s, want %s", name, got, c.want)
+			}
 		}
 	}
 }

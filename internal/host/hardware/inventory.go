@@ -57,7 +57,7 @@ func (m *System) Revisions(disks []api.Disk) *inventory.Revisions {
 		BIOS: h.BIOS, CPUs: h.CPUs, DIMMs: h.DIMMs, PCI: h.PCI, BMCFirmware: h.BMCFirmware, Settings: m.biosSettings(),
 		NICs: m.listNICs(), WithoutDriver: m.ControllersWithoutDriver(), Disks: map[string]string{},
 	}
-	r.Modules = deviceModules(m.Sys, r.NICs, disks)
+	r.Modules, r.Controllers = deviceModules(m.Sys, r.NICs, disks), diskControllers(m.Sys, disks)
 	for _, d := range disks {
 		if rev := diskFirmware(m.Sys, path.Base(d.Path)); rev != "" {
 			r.Disks[d.Path] = rev

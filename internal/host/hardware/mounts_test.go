@@ -60,4 +60,16 @@ func TestDeviceModules(t *testing.T) {
 	if want := "map[/dev/nvme0n1:[nvme vmd] /dev/sda:[sd_mod megaraid_sas] mac:[ice]]"; fmt.Sprint(got) != want {
 		t.Errorf("got %v, want %s", got, want)
 	}
+	for device, ids := range map[string][3]string{
+		"port": {"060400", "8086", "2030"}, "port/raid": {"010400", "1000", "0073"},
+		"port/vmd": {"010400", "8086", "201d"}, "port/vmd/ssd": {"010802", "144d", "a808"},
+	} {
+		for i, name := range []string{"class", "vendor", "device"} {
+			sys["devices/"+device+"/"+name] = &fstest.MapFile{Data: []byte("0x" + ids[i] + "\n")}
+		}
+	}
+	controllers := diskControllers(sys, []api.Disk{{Path: "/dev/sda"}, {Path: "/dev/nvme0n1"}, {Path: "/dev/sdz"}})
+	if want := "map[/dev/nvme0n1:map[nvme:144d:a808 vmd:8086:201d] /dev/sda:map[megaraid_sas:1000:0073]]"; fmt.Sprint(controllers) != want {
+		t.Errorf("got %v, want %s", controllers, want)
+	}
 }

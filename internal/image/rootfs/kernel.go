@@ -32,6 +32,9 @@ func (s moduleSet) String() string { return strings.Join(slices.Sorted(maps.Keys
 
 var (
 	moduleFile = regexp.MustCompile(`([\w-]+)\.ko(\.\w+)?$`)
+	// deviceDriver matches the paths of the drivers of NICs and disk controllers, also from outside the kernel.
+	deviceDriver = regexp.MustCompile(`^(updates|extra|weak-updates)/|/drivers/(net/ethernet|scsi|ata|nvme|block|message|virtio|pci|mmc|usb/host)/`)
+	pciAlias     = regexp.MustCompile(`^alias pci:v(?:0000(\w{4})|\*)d(?:0000(\w{4})|\*)(sv\*sd\*)?\S* (\S+)`)
 	// irrelevantModule matches the paths of the modules that no disk, NIC or seed depends on.
 	irrelevantModule = regexp.MustCompile(`kernel/(sound|arch|crypto|lib|net/(netfilter|sched|ipv[46])|` +
 		`drivers/(media|iio|gpu|input|hid|hwmon|comedi|rtc|regulator|leds|watchdog|video|` +
@@ -60,14 +63,15 @@ func (in *inspection) describeKernel() error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s/modules.builtin: %w", dir, err)
 	}
-	all, early, ethernet, unusable := moduleSet{}, moduleSet{}, moduleSet{}, moduleSet{}
+	all, early, drivers, unusable := moduleSet{}, moduleSet{}, moduleSet{}, moduleSet{}
 	for file := range strings.FieldsSeq(builtIn) {
 		all.add(file)
 		early.add(file)
 	}
 	for _, file := range files {
-		if all.add(file); strings.Contains(file, "/net/ethernet/") {
-			ethernet.add(file)
+		all.add(file)
+		if deviceDriver.MatchString(file) {
+			drivers.add(file)
 		}
 	}
 	if len(all) == 0 {
@@ -78,9 +82,9 @@ func (in *inspection) describeKernel() error {
 			unusable[module] = true
 		}
 	}
-	aliases, _ := in.read(dir + "/modules.alias") // without it, the names of the drivers decide
+	aliases, _ := in.read(dir + "/modules.alias") // without it, the devices are unchecked
 	in.Kernel = &api.ImageKernel{Release: release, Modules: all.String(), WithoutFirmware: unusable.String(),
-		NICs: nicDevices(aliases, ethernet)}
+		Devices: pciDevices(aliases, drivers)}
 	if err := in.readInitramfs(release, early.add); err != nil {
 		in.Unchecked = append(in.Unchecked,
 			"whether the image's initramfs has the driver of the system disk: "+err.Error())
@@ -141,30 +145,33 @@ func (in *inspection) moduleFiles(dir string) (files []string, err error) {
 	return files, nil
 }
 
-// nicDevices returns api.ImageKernel.NICs from the text of modules.alias.
-func nicDevices(aliases string, ethernet moduleSet) map[string]string {
-	exact := regexp.MustCompile(`^pci:v0000([0-9A-F]{4})d0000([0-9A-F]{4})`)
-	devices, matchesAny := map[string]moduleSet{}, moduleSet{}
+// pciDevices returns api.ImageKernel.Devices from the text of modules.alias.
+func pciDevices(aliases string, drivers moduleSet) map[string]string {
+	devices := map[string]moduleSet{}
 	for line := range strings.Lines(aliases) {
-		f := strings.Fields(line)
-		if len(f) != 3 || !strings.HasPrefix(f[1], "pci:") {
+		m := pciAlias.FindStringSubmatch(line)
+		if m == nil {
 			continue
 		}
-		module := installcheck.ModuleName(f[2])
-		if m := exact.FindStringSubmatch(f[1]); m == nil {
-			matchesAny[module] = true
-		} else if ethernet[module] {
-			if devices[module] == nil {
-				devices[module] = moduleSet{}
-			}
-			devices[module][strings.ToLower(m[1]+":"+m[2])] = true
+		vendor, device, fitsAllCards, module := m[1], m[2], m[3] != "", installcheck.ModuleName(m[4])
+		if !drivers[module] {
+			continue
 		}
+		id := "*"
+		if vendor != "" {
+			id = strings.ToLower(vendor + ":" + cmp.Or(device, "*"))
+		}
+		if !fitsAllCards {
+			id += "?"
+		}
+		if devices[module] == nil {
+			devices[module] = moduleSet{}
+		}
+		devices[module][id] = true
 	}
 	all := map[string]string{}
 	for module, set := range devices {
-		if !matchesAny[module] {
-			all[module] = set.String()
-		}
+		all[module] = set.String()
 	}
 	return all
 }

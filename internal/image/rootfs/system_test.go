@@ -52,7 +52,9 @@ func ubuntu() files {
 
 		"usr/lib/modules/6.8.0-99-generic/modules.dep": "kernel/drivers/scsi/hpsa.ko:\n",
 		modules + "modules.builtin":                    "kernel/drivers/scsi/sd_mod.ko\n",
-		modules + "modules.alias":                      "alias pci:v00008086d0000159Bsv*sd*bc*sc*i* ice\n",
+		modules + "modules.alias": "alias pci:v00008086d0000159Bsv*sd*bc*sc*i* ice\n" +
+			"alias pci:v*d*sv*sd*bc01sc08i02* nvme\nalias pci:v0000106Bd*sv*sd*bc*sc*i* nvme\n" +
+			"alias pci:v0000144Dd0000A821sv00001028sd*bc*sc*i* nvme\nalias pci:v00008086d00002668sv*sd*bc*sc*i* snd\n",
 		modules + "modules.dep": strings.Repeat("kernel/sound/core/snd.ko.zst: kernel/sound/soundcore.ko.zst\n", 5000) +
 			"kernel/drivers/net/ethernet/intel/ice/ice.ko.zst:\n" +
 			"kernel/drivers/nvme/host/nvme.ko.zst:\nupdates/dkms/my-nic.ko:\n" +
@@ -66,7 +68,7 @@ func ubuntu() files {
 
 var sampleSystem = &api.ImageSystem{OS: "Ubuntu 24.04", Netplan: true, Kernel: &api.ImageKernel{
 	Release: release, Modules: "bnx2x ice my_nic nvme sd_mod", Early: "nvme sd_mod", WithoutFirmware: "bnx2x",
-	NICs: map[string]string{"ice": "8086:159b"},
+	Devices: map[string]string{"ice": "8086:159b", "nvme": "* 106b:* 144d:a821?"},
 }}
 
 func must[T any](v T, err error) T {

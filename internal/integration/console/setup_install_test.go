@@ -16,7 +16,7 @@ func TestApproveCloudImage(t *testing.T) {
 	approve := "/actions/approve-setup?id=" + m.ID
 	chosen := v.post(approve, v.get(approve).form("image", "simulated-cloud", "preview", "true"))
 	shown := v.post(approve, chosen.form("user_data", "#cloud-config", "disks", "SIM00001-2", "preview", "true"))
-	for _, want := range []string{"Image simulated-cloud", "System disk", "13 bytes", "--user-data"} {
+	for _, want := range []string{"Image simulated-cloud", "System disk", "13 bytes", "--user-data", "Disk controller", "Unchecked"} {
 		if text := textOf(shown.root); !strings.Contains(text, want) {
 			t.Errorf("no %q in the dialog:\n%s", want, text)
 		}

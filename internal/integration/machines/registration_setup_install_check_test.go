@@ -69,6 +69,23 @@ func TestImageIsComparedWithTheMachine(t *testing.T) {
 	p.OK(approve(with("e1000e virtio_blk"), api.SetupRequest{}))
 }
 
+// No requirement is unchecked or not met without a reason, as one would be whose check was forgotten.
+func TestEveryRequirementIsJudged(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	addCloudImage(p, p.AddBootImage(), "noble", "amd64", 1<<30, "uefi")
+	plan, err := p.Admin.PlanSetup(t.Context(), installable(p, 1).UUID, api.SetupRequest{Image: "noble"})
+	p.OK(err)
+	if len(plan.Requirements) != len(api.NewRequirements()) || plan.Requirements.Get(api.RequireLogin).State != api.RequirementNotMet {
+		t.Errorf("the plan has the requirements %+v", plan.Requirements)
+	}
+	for _, r := range plan.Requirements {
+		if hasReason := len(r.Faults)+len(r.Unchecked) > 0; hasReason == (r.State == api.RequirementMet) {
+			t.Errorf("got %+v", r)
+		}
+	}
+}
+
 func TestClearedDisksAndUnknownNICsAreNamed(t *testing.T) {
 	t.Parallel()
 	p := NewServer(t, "")
@@ -82,7 +99,7 @@ func TestClearedDisksAndUnknownNICsAreNamed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := fmt.Sprint(grant.Registration.DiskLayout.Warnings); !strings.Contains(got, "a NIC named eth9, which") {
+	if got := fmt.Sprint(grant.Registration.DiskLayout.Requirements); !strings.Contains(got, "a NIC named eth9, which") {
 		t.Errorf("warnings: %s", got)
 	}
 	audit, err := p.Admin.Audit(t.Context(), api.AuditFilter{Search: "setup_deadline"})

@@ -83,8 +83,8 @@ func TestCloudImagePlanSuitsCloudInit(t *testing.T) {
 	for users, warns := range map[string]bool{"": false, "users: [{name: ada}]": true, "users: [default, {name: ada}]": false, "users: [{name: default}]": false} {
 		q.UserData = "#cloud-config\n" + users
 		plan := MustCall(p, func(ctx context.Context) (api.SetupPlan, error) { return p.Admin.PlanSetup(ctx, m.UUID, q) })
-		if strings.Contains(fmt.Sprint(plan.Warnings), "keys will not work") != warns {
-			t.Errorf("%q: warnings %q", users, plan.Warnings)
+		if strings.Contains(fmt.Sprint(plan.Requirements), "keys will not work") != warns {
+			t.Errorf("%q: warnings %q", users, plan.Requirements)
 		}
 		if !strings.Contains(plan.Install.NetworkConfig, `"set-name": "left"`) {
 			t.Errorf("the bond's member has no name: %s", plan.Install.NetworkConfig)
@@ -119,8 +119,8 @@ func TestCloudImageNetworkIsPassedOn(t *testing.T) {
 		"ethernets.uplink.wakeonlan (line 6), ethernets.uplink.routes[0].type (line 7);",
 		"would refuse ethernets.uplink.macaddress (line 4)", "the network needs netplan",
 	} {
-		if !strings.Contains(fmt.Sprint(plan.Warnings), want) {
-			t.Errorf("no %q in %q", want, plan.Warnings)
+		if !strings.Contains(fmt.Sprint(plan.Requirements), want) {
+			t.Errorf("no %q in %q", want, plan.Requirements)
 		}
 	}
 }

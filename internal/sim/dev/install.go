@@ -23,7 +23,8 @@ func addCloudImage(ctx context.Context, f api.Fleet) error {
 	disk.Contents = []api.Content{{Kind: "partitions", Name: "gpt"}, {Kind: "ext4", Name: "cloudimg-rootfs"}}
 	modules := "8021q bonding bridge " + sim.NICModule + " " + sim.DiskModule
 	system := &api.ImageSystem{OS: "Simulated Linux",
-		Kernel: &api.ImageKernel{Release: "6.12.0", Modules: modules, Early: modules}}
+		Kernel: &api.ImageKernel{Release: "6.12.0", Modules: modules, Early: modules,
+			Devices: map[string]string{sim.DiskModule: sim.DiskController, sim.NICModule: "*"}}}
 	variants := []api.ImageVariant{{Arch: "amd64", Disk: disk, System: system}}
 	_, err := uploadImage(ctx, f, api.Image{Name: cloudImage, Kind: api.CloudImage, Variants: variants}, image.DiskRole)
 	return err

@@ -1,0 +1,85 @@
+package api
+
+import "slices"
+
+// RequirementName names something that the installation of a cloud image depends on.
+type RequirementName string
+
+const (
+	RequireBootLoader     RequirementName = "boot_loader"     // the firmware starts the image
+	RequireSystemDisk     RequirementName = "system_disk"     // the image fits the disk
+	RequireDiskController RequirementName = "disk_controller" // the image's initramfs can drive that disk
+	RequireOtherDisks     RequirementName = "other_disks"     // none is taken for the system disk, or overwritten
+	RequireNICDrivers     RequirementName = "nic_drivers"     // the image can drive the NICs
+	RequireNetwork        RequirementName = "network"         // the installed system gets an address on the boot network
+	RequireImageSettings  RequirementName = "image_settings"  // the image's cloud-init installs the agent
+	RequireUserData       RequirementName = "user_data"       // cloud-init accepts it, and it leaves the node working
+	RequireLogin          RequirementName = "login"           // somebody can log in
+)
+
+// RequirementState is the result of checking a requirement.
+type RequirementState string
+
+const (
+	RequirementMet       RequirementState = "met"
+	RequirementNotMet    RequirementState = "not_met"
+	RequirementUnchecked RequirementState = "unchecked"
+)
+
+// A Requirement is one line of an installation's plan. If it is not met in a way that only another
+// installation could repair, the plan is refused instead.
+type Requirement struct {
+	Name  RequirementName  `json:"name"`
+	State RequirementState `json:"state" enum:"met,not_met,unchecked"`
+	// Faults say why it is not met, and what to do.
+	Faults []string `json:"faults,omitempty"`
+	// Unchecked says what muster could not verify.
+	Unchecked []string `json:"unchecked,omitempty"`
+}
+
+// Requirements holds every requirement once. The order of the calls of its methods does not affect the states.
+type Requirements []Requirement
+
+// NewRequirements returns the fixed list. Each is unchecked until a check says otherwise.
+func NewRequirements() (all Requirements) {
+	for _, name := range []RequirementName{
+		RequireBootLoader, RequireSystemDisk, RequireDiskController, RequireOtherDisks, RequireNICDrivers,
+		RequireNetwork, RequireImageSettings, RequireUserData, RequireLogin,
+	} {
+		all = append(all, Requirement{Name: name, State: RequirementUnchecked})
+	}
+	return all
+}
+
+// Get returns the requirement with this name.
+func (all Requirements) Get(name RequirementName) *Requirement {
+	return &all[slices.IndexFunc(all, func(r Requirement) bool { return r.Name == name })]
+}
+
+// Checked records that the check has run. The requirement is then met, unless it has a fault or an unchecked part.
+func (r *Requirement) Checked() {
+	if len(r.Faults)+len(r.Unchecked) == 0 {
+		r.State = RequirementMet
+	}
+}
+
+// AddFault records why the requirement is not met.
+func (r *Requirement) AddFault(text string) {
+	r.State, r.Faults = RequirementNotMet, appendNote(r.Faults, text)
+}
+
+// AddUnchecked records a part of the requirement that could not be verified.
+func (r *Requirement) AddUnchecked(text string) {
+	r.Unchecked = appendNote(r.Unchecked, text)
+	if r.State == RequirementMet {
+		r.State = RequirementUnchecked
+	}
+}
+
+func appendNote(notes []string, text string) []string {
+	text = OneLine(text) // it can quote a machine or an image
+	if slices.Contains(notes, text) {
+		return notes
+	}
+	return append(notes, text)
+}

@@ -1,0 +1,36 @@
+package display
+
+import (
+	"strings"
+
+	"muster.internal/api"
+)
+
+// RequirementName returns the name of a requirement of an installation, in words.
+func RequirementName(name api.RequirementName) string {
+	return strings.NewReplacer("_", " ", "nic", "NIC").Replace(string(name))
+}
+
+// RequirementState returns the label of a requirement's state.
+func RequirementState(state api.RequirementState) Label {
+	switch state {
+	case api.RequirementMet:
+		return Label{"met", Good}
+	case api.RequirementNotMet:
+		return Label{"not met", Danger}
+	}
+	return Label{"unchecked", Warning}
+}
+
+// RequirementNotes returns the reasons for the states of requirements, each with the name of its requirement.
+func RequirementNotes(all api.Requirements) (notes []string) {
+	for _, r := range all {
+		for _, text := range r.Faults {
+			notes = append(notes, RequirementName(r.Name)+": not met: "+text)
+		}
+		for _, text := range r.Unchecked {
+			notes = append(notes, RequirementName(r.Name)+": unchecked: "+text)
+		}
+	}
+	return notes
+}

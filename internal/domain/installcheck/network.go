@@ -1,0 +1,239 @@
+package installcheck
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"path"
+	"slices"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/api/resource"
+	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/proto/dhcp"
+)
+
+// A Site is what is known about the network on which a machine has booted.
+type Site struct {
+	Policy  api.BootPolicy
+	Records []api.BootRecord // the machine's
+	Proxy   bool             // its booter assigns no addresses
+	MAC     string           // the NIC from which it has booted
+	Address netip.Addr       // the address that this NIC has now
+	NICs    []api.NIC
+	// NeedsDNS is set if nodes reach the control plane by a name.
+	NeedsDNS bool
+}
+
+// nicsOf returns the MAC addresses of the NICs that an ethernet of the network selects.
+func (s Site) nicsOf(network *resource.Network, id string) (macs []string) {
+	match := network.MatchOf(id)
+	if match.MACAddress != "" {
+		return []string{strings.ToLower(match.MACAddress)}
+	}
+	fits := func(pattern, value string) bool {
+		is, _ := path.Match(pattern, value) // a malformed pattern matches nothing
+		return is || pattern == ""
+	}
+	for _, n := range s.NICs {
+		if fits(match.Name, n.Name) && fits(match.Driver, n.Driver) {
+			macs = append(macs, n.MAC)
+		}
+	}
+	return macs
+}
+
+// NeededNICs returns the MAC addresses of the NICs that a network is known to use, or else that of the boot NIC.
+func (s Site) NeededNICs(network *resource.Network) (macs []string) {
+	for id, e := range network.Ethernets {
+		if !e.Optional {
+			macs = append(macs, s.nicsOf(network, id)...)
+		}
+	}
+	if len(macs) == 0 {
+		return []string{s.MAC}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(macs)))
+}
+
+// untaggedNICs returns the NICs on which an interface sends without a VLAN tag.
+func (s Site) untaggedNICs(network *resource.Network, id string) (macs []string) {
+	ids := append([]string{id}, network.Bridges[id].Interfaces...)
+	for _, port := range ids {
+		ids = append(ids, network.Bonds[port].Interfaces...)
+	}
+	for _, id := range ids {
+		if _, isEthernet := network.Ethernets[id]; isEthernet {
+			macs = append(macs, s.nicsOf(network, id)...)
+		}
+	}
+	return macs
+}
+
+// CheckNetwork records whether the installed system will be on the network on which the machine has booted, which is
+// the only one that is known to reach the control plane. It returns an invalid problem if cloud-init could not
+// read the configuration.
+func CheckNetwork(all api.Requirements, file *resource.NetworkFile, s Site) error {
+	// cloud-init gets what muster writes, and not the operator's text.
+	if _, err := parseYAML(string(file.Netplan())); err != nil {
+		return api.Invalid("network", "in the configuration that muster makes of it, %v", err)
+	}
+	r, network, connects := all.Get(api.RequireNetwork), file.Network, false
+	for _, l := range network.Links() {
+		if network.IsLoopback(l.ID) {
+			continue
+		}
+		nics := s.untaggedNICs(network, l.ID)
+		checkLink(r, network, l, nics)
+		hasLease := bool(l.DHCP4) && s.checkDHCP(r, l, nics)
+		if slices.Contains(nics, s.MAC) && (hasLease || s.checkStatic(r, l)) {
+			connects = true
+		}
+	}
+	if !connects {
+		r.AddUnchecked("whether the node will reach the control plane: no interface is known to get an address " +
+			"in the network on which NIC " + s.MAC + " has booted")
+	}
+	if s.NeedsDNS && !slices.ContainsFunc(network.Links(), mayHaveResolver) {
+		r.AddUnchecked("whether the node can resolve the name of the control plane; no interface has nameservers")
+	}
+	notePassedKeys(r, file)
+	r.Checked()
+	return nil
+}
+
+func mayHaveResolver(l resource.Link) bool {
+	if l.Nameservers != nil && len(l.Nameservers.Addresses) > 0 {
+		return true
+	}
+	return bool(l.DHCP4 || l.DHCP6) && l.DHCP().UseDNS
+}
+
+// checkLink records what an interface needs from the switch, or from the image's names for NICs.
+func checkLink(r *api.Requirement, network *resource.Network, l resource.Link, nics []string) {
+	switch l.Type {
+	case resource.LinkEthernet:
+		if match := network.MatchOf(l.ID); len(nics) == 0 && !l.Optional {
+			r.AddUnchecked("whether the image will have a NIC named " + cmp.Or(match.Name, l.ID) +
+				", which the machine does not have now; match each NIC by macaddress")
+		}
+	case resource.LinkVLAN:
+		r.AddUnchecked(fmt.Sprintf("whether the switch carries VLAN %d for interface %s", network.VLANs[l.ID].ID, l.ID))
+	case resource.LinkBond:
+		if mode := network.Bonds[l.ID].Parameters.EffectiveMode(); mode != resource.BondActiveBackup || len(nics) > 1 {
+			r.AddUnchecked("whether the switch ports are set up for the " + mode + " bond " + l.ID)
+		}
+	}
+}
+
+// record returns the boot record of a NIC as it will be after the installation, or nil.
+func (s Site) record(mac string) *boot.Machine {
+	for _, record := range s.Records {
+		if record.MAC != mac {
+			continue
+		}
+		if record.State != api.BootDecommissioned {
+			record.State = api.Enrolled
+		}
+		return boot.NewMachine(&record)
+	}
+	return nil
+}
+
+// hasReservedAddress reports whether the machine got its present address from the booter.
+func (s Site) hasReservedAddress() bool { return !s.Proxy && s.record(s.MAC).Reserves(s.Address) }
+
+// checkDHCP reports whether an interface is known to get a lease, and records why if it is not.
+func (s Site) checkDHCP(r *api.Requirement, l resource.Link, nics []string) bool {
+	isBootNIC := slices.Contains(nics, s.MAC)
+	nic := s.MAC
+	if !isBootNIC {
+		i := slices.IndexFunc(nics, func(mac string) bool { return s.record(mac) != nil })
+		if i < 0 || s.Proxy {
+			r.AddUnchecked("whether a DHCP server answers interface " + l.ID + ", on whose network the machine has not booted")
+			return false
+		}
+		nic = nics[i]
+	}
+	client := strings.ToLower(l.MACAddress)
+	mac, err := dhcp.ParseMAC(client)
+	hasOwnMAC := err == nil
+	if !hasOwnMAC {
+		client = nic
+		mac, _ = dhcp.ParseMAC(nic) // a registration has only valid ones
+	}
+	discover := boot.Request{Via: boot.DHCP, Type: dhcp.Discover, MAC: mac}
+	d := boot.Decide(discover, s.record(client), boot.NewPolicy(&s.Policy), boot.Env{Proxy: s.Proxy})
+	switch {
+	case d.Serve:
+	case !s.hasReservedAddress() && client == s.MAC: // the site's server has just answered this address
+	case !s.hasReservedAddress():
+		r.AddUnchecked("whether the site's DHCP server answers " + client + ", the MAC address of interface " + l.ID)
+		return false
+	default:
+		remedy := "use the MAC address " + s.MAC + ", for which it has reserved " + s.Address.String()
+		if d.Reason == boot.NotPXE {
+			remedy = "run muster boot policy set --answer-only-pxe=false"
+		}
+		r.AddFault(fmt.Sprintf("interface %s uses DHCP, but the booter will not answer the installed system at %s (%s); "+
+			"give it a static address, or %s", l.ID, client, d.Reason, remedy))
+		return false
+	}
+	if l.Type != resource.LinkEthernet && !hasOwnMAC { // systemd-networkd makes one up
+		r.AddUnchecked("whether " + l.ID + " will have the MAC address that the DHCP server knows; give it macaddress: " + nic)
+		return false
+	}
+	return true
+}
+
+// checkStatic reports whether an interface on the boot NIC has a static address in the boot network. It records
+// if that interface lacks the network's gateway.
+func (s Site) checkStatic(r *api.Requirement, l resource.Link) bool {
+	var reserved netip.Prefix
+	var gateway netip.Addr
+	if s.hasReservedAddress() {
+		reserved, gateway, _ = s.record(s.MAC).Addressing(boot.NewPolicy(&s.Policy))
+	}
+	if !slices.ContainsFunc(l.Addresses, func(text string) bool {
+		p, _ := netip.ParsePrefix(text) // ParseNetwork has validated it
+		if reserved.IsValid() {
+			return p.Masked() == reserved.Masked()
+		}
+		return p.Contains(s.Address)
+	}) {
+		return false
+	}
+	isGateway := func(route resource.Route) bool { return route.Via == gateway.String() }
+	switch {
+	case !reserved.IsValid():
+		r.AddUnchecked("the addresses and routes of interface " + l.ID + ", because the site's DHCP server manages that network")
+	case gateway.IsValid() && !slices.ContainsFunc(l.AllRoutes(), isGateway):
+		r.AddUnchecked("whether the node will reach the control plane without a route via " + gateway.String() + ", the boot network's gateway")
+	}
+	return true
+}
+
+// notePassedKeys records the parts of the operator's network that only the image's netplan will check.
+func notePassedKeys(r *api.Requirement, file *resource.NetworkFile) {
+	place := func(e resource.FieldError) string {
+		if e.Line == 0 {
+			return e.Field
+		}
+		return fmt.Sprintf("%s (line %d)", e.Field, e.Line)
+	}
+	var keys []string
+	for _, e := range file.Unchecked {
+		keys = append(keys, place(e))
+	}
+	if len(keys) == resource.MaxErrors {
+		keys = append(keys, "and perhaps more")
+	}
+	if len(keys) > 0 {
+		r.AddUnchecked("these netplan keys, which are passed on, and are not supported in a network resource: " +
+			strings.Join(keys, ", ") + "; if the image's netplan refuses one, the machine will have no network")
+	}
+	for _, e := range file.Unsupported {
+		r.AddUnchecked(fmt.Sprintf("a network resource would refuse %s: %s", place(e), e.Message))
+	}
+}

@@ -1,0 +1,232 @@
+package installcheck
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"sort"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// cloud-init reads YAML with PyYAML's safe loader. The Go library has nearly the same grammar, so this file
+// rewrites the few places in which they differ, and then applies the loader's rules for values.
+
+// A yamlError is a reason why PyYAML rejects a document. It quotes nothing, because user data holds secrets.
+type yamlError struct {
+	line   int
+	reason string
+}
+
+func (e *yamlError) Error() string {
+	return fmt.Sprintf("line %d is not valid YAML, so cloud-init would ignore the whole document: %s", e.line, e.reason)
+}
+
+// These characters are for private use, and ordinary text to the Go library.
+const (
+	// PyYAML never takes a tab for white space. It allows one only in comments, quotes and block scalars.
+	tabMark = "\U0010FFF0"
+	// fillMark makes an escape or a block scalar's header invalid, and has no effect anywhere else.
+	fillMark = "\U0010FFF1"
+)
+
+var grammarDifferences = []struct {
+	pattern     *regexp.Regexp
+	replacement string
+}{
+	// Only PyYAML accepts these.
+	{regexp.MustCompile(`\\\t`), `\t` + tabMark},
+	{regexp.MustCompile(`\\/`), `\x2f`},
+	{regexp.MustCompile(`\\(u|U0000)[dD][89a-fA-F]`), `\${1}e0`},
+	{regexp.MustCompile(`(?m)^%YAML +1\.\d+`), "%YAML 1.1"},
+	{regexp.MustCompile(`(?s)(.)\x{FEFF}`), "$1" + fillMark},
+	// Only the Go library accepts these.
+	{regexp.MustCompile(`\t`), tabMark},
+	{regexp.MustCompile(`\\'`), `\` + fillMark + `'`},
+	{regexp.MustCompile(`([|>][-+\d]{0,2})#`), "$1" + fillMark + "#"},
+}
+
+var removeMarks = strings.NewReplacer(tabMark, "\t", fillMark, "")
+
+// parseYAML returns the root of a document if PyYAML accepts it, and otherwise a *yamlError.
+func parseYAML(text string) (*yaml.Node, error) {
+	for _, d := range grammarDifferences {
+		text = d.pattern.ReplaceAllString(text, d.replacement)
+	}
+	root, err := decodeYAML(text)
+	if err != nil && strings.Contains(err.Error(), "did not find expected ','") {
+		// Between brackets, PyYAML needs no space between a key's colon and another bracket.
+		if spaced, retryErr := decodeYAML(strings.NewReplacer(":[", ": [", ":{", ": {").Replace(text)); retryErr == nil {
+			root, err = spaced, nil
+		}
+	}
+	if err != nil {
+		return nil, locateSyntaxError(text, err)
+	}
+	if fault := (anchorSet{}).checkNode(root, false); fault != nil {
+		return nil, fault
+	}
+	return root, nil
+}
+
+func decodeYAML(text string) (*yaml.Node, error) {
+	var document, second yaml.Node
+	decoder := yaml.NewDecoder(strings.NewReader(text))
+	err := decoder.Decode(&document)
+	if err == io.EOF {
+		return &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!null"}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	switch err := decoder.Decode(&second); err {
+	case io.EOF:
+		return document.Content[0], nil
+	case nil:
+		return nil, &yamlError{second.Line, "it has several YAML documents; remove the --- between them"}
+	default:
+		return nil, err
+	}
+}
+
+const tabReason = "it has a tab outside quotes; use spaces"
+
+// libraryMessage matches the message of the Go library. The group ends before the name of an anchor.
+var libraryMessage = regexp.MustCompile(`^yaml: (?:line \d+: )?(unknown anchor|.*)`)
+
+// locateSyntaxError finds the first line with which text has this error. The library's own line is often that
+// of the enclosing block, or missing.
+func locateSyntaxError(text string, cause error) error {
+	m := libraryMessage.FindStringSubmatch(cause.Error())
+	if m == nil {
+		return cause
+	}
+	lines := strings.SplitAfter(text, "\n")
+	before := sort.Search(len(lines)-1, func(i int) bool {
+		_, err := decodeYAML(strings.Join(lines[:i+1], ""))
+		return err != nil && err.Error() == cause.Error()
+	})
+	// An earlier mistake, such as a tab after a colon, may be the cause.
+	if root, err := decodeYAML(strings.Join(lines[:before], "")); err == nil {
+		if fault := (anchorSet{}).checkNode(root, false); fault != nil {
+			return fault
+		}
+	}
+	if strings.Contains(lines[before], tabMark) {
+		return &yamlError{before + 1, m[1] + "; a tab is allowed only between quotes"}
+	}
+	return &yamlError{before + 1, m[1]}
+}
+
+// An anchorSet holds the anchors that a document has defined so far.
+type anchorSet map[string]bool
+
+// checkNode returns the first thing in or below n that the safe loader cannot construct.
+func (anchors anchorSet) checkNode(n *yaml.Node, isKey bool) *yamlError {
+	if anchors[n.Anchor] {
+		return &yamlError{n.Line, "it defines an anchor for the second time; rename one"}
+	}
+	if n.Anchor != "" {
+		anchors[n.Anchor] = true
+	}
+	if reason := valueFault(n, isKey); reason != "" {
+		return &yamlError{n.Line, reason}
+	}
+	n.Value = removeMarks.Replace(n.Value)
+	for i, child := range n.Content {
+		isKey := n.Kind == yaml.MappingNode && i%2 == 0
+		if fault := anchors.checkNode(child, isKey); fault != nil {
+			return fault
+		}
+		if isKey && child.Tag == "!!merge" && !canMerge(resolve(n.Content[i+1])) {
+			return &yamlError{child.Line, "the value of << must be a mapping or a list of mappings"}
+		}
+	}
+	return nil
+}
+
+func canMerge(n *yaml.Node) bool {
+	if n.Kind == yaml.SequenceNode {
+		return !slices.ContainsFunc(n.Content, func(item *yaml.Node) bool { return resolve(item).Kind != yaml.MappingNode })
+	}
+	return n.Kind == yaml.MappingNode
+}
+
+var (
+	yamlTimestamp = regexp.MustCompile(`^(\d{4})-(\d\d?)-(\d\d?)(?:(?:[Tt]| +)(\d\d?):(\d\d):(\d\d)(?:\.\d*)?(?: *(?:Z|[-+](\d\d?)(?::\d\d)?))?)?$`)
+	emptyNumber   = regexp.MustCompile(`^[-+]?0[bx]_+$`)
+	notBase64     = regexp.MustCompile(`[^A-Za-z0-9+/]`)
+
+	// scalarTags holds the values that the safe loader accepts for each tag of a scalar, other than a time or base64.
+	scalarTags = map[string]*regexp.Regexp{
+		"!!str": regexp.MustCompile(``), "!!null": regexp.MustCompile(``), "!!python/unicode": regexp.MustCompile(``),
+		"!!bool":  regexp.MustCompile(`^(?i:yes|no|true|false|on|off)$`),
+		"!!int":   regexp.MustCompile(`^\s*[-+]?(0b[01_]+|0x[\da-fA-F_]+|0o?[0-7_]*|[1-9][\d_]*(:[\d_]+)*)\s*$`),
+		"!!float": regexp.MustCompile(`^(?i)\s*[-+]?(\.?inf|\.?nan|([\d_]+:)*([\d_]+\.?[\d_]*|\.[\d_]+)(e[-+]?\d+)?)\s*$`),
+	}
+	collectionTags = map[string]yaml.Kind{
+		"!!map": yaml.MappingNode, "!!set": yaml.MappingNode,
+		"!!seq": yaml.SequenceNode, "!!omap": yaml.SequenceNode, "!!pairs": yaml.SequenceNode,
+	}
+)
+
+// valueFault says why the safe loader refuses n itself, or returns "".
+func valueFault(n *yaml.Node, isKey bool) string {
+	isPlain := n.Kind == yaml.ScalarNode && n.Style&^yaml.TaggedStyle == 0
+	switch {
+	case isKey && resolve(n).Kind != yaml.ScalarNode:
+		return `a mapping or list is used as a key, as in {{name}}; put it in quotes, or begin a template with "## template: jinja"`
+	case isPlain && strings.Contains(n.Value, tabMark):
+		return tabReason
+	case n.Style&yaml.TaggedStyle != 0:
+		if !fitsTag(n, isKey) {
+			return "a value begins with !, but has no tag that fits it; put the value in quotes"
+		}
+	case !isPlain:
+	case !isKey && (n.Value == "=" || n.Value == "<<"):
+		return "a bare = or << is not text; put it in quotes"
+	case emptyNumber.MatchString(n.Value), looksLikeTime(n.Value) && !isTime(n.Value):
+		return "a value has the form of a date or number, but is not a valid one; put it in quotes"
+	}
+	return ""
+}
+
+func fitsTag(n *yaml.Node, isKey bool) bool {
+	if n.Kind != yaml.ScalarNode {
+		isPairs := n.Tag == "!!omap" || n.Tag == "!!pairs"
+		isNoPair := func(item *yaml.Node) bool {
+			return resolve(item).Kind != yaml.MappingNode || len(resolve(item).Content) != 2
+		}
+		return collectionTags[n.Tag] == n.Kind && !(isPairs && slices.ContainsFunc(n.Content, isNoPair))
+	}
+	switch n.Tag {
+	case "!!merge", "!!value":
+		return isKey
+	case "!!timestamp":
+		return isTime(n.Value)
+	case "!!binary": // Python skips other characters, but needs the padding
+		rest := len(notBase64.ReplaceAllString(n.Value, "")) % 4
+		return rest == 0 || rest > 1 && strings.Count(n.Value, "=") >= 4-rest
+	}
+	return scalarTags[n.Tag] != nil && scalarTags[n.Tag].MatchString(n.Value)
+}
+
+// looksLikeTime reports whether PyYAML takes a plain scalar for a date or a time. A date alone needs all its digits.
+func looksLikeTime(text string) bool {
+	return len(text) >= len(time.DateOnly) && yamlTimestamp.MatchString(text)
+}
+
+func isTime(text string) bool {
+	m := yamlTimestamp.FindStringSubmatch(text)
+	if m == nil {
+		return false
+	}
+	_, err := time.Parse("2006-1-2 15:4:5", fmt.Sprintf("%s-%s-%s %s:%s:%s", m[1], m[2], m[3], cmp.Or(m[4], "0"), cmp.Or(m[5], "0"), cmp.Or(m[6], "0")))
+	zoneHours, _ := strconv.Atoi(m[7]) // it is 0 without a zone
+	return err == nil && m[1] != "0000" && zoneHours < 24
+}

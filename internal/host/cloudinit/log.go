@@ -1,0 +1,124 @@
+package cloudinit
+
+import (
+	"bufio"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+const (
+	// firstRunMark is the line that the seed's hook adds to the log before the first module runs.
+	firstRunMark = "muster: the first run begins"
+
+	moduleName   = `[a-z][a-z0-9_-]{0,40}`
+	stageFailure = "a stage ended with an error"
+)
+
+func moduleFailure(name string) string { return "module " + name + " ended with an error" }
+
+var (
+	moduleEvent  = regexp.MustCompile(`\]: (?:start|finish): [\w-]+/config-(` + moduleName + `): (?:SUCCESS: \S+ (ran successfully|previously ran))?`)
+	failedModule = regexp.MustCompile(`^(?:Failed to run module (` + moduleName + `)|Running module (` + moduleName + `) .*failed)`)
+)
+
+// failureWarnings are the other warnings that fail a run. Most mean that user data had no effect, which
+// cloud-init's result does not count as an error.
+var failureWarnings = []struct{ start, meaning string }{
+	{"Ignoring jinja template", "it could not render a Jinja template, and ignored it"},
+	{"Could not render jinja template variables", "a Jinja template uses a variable that does not exist"},
+	{"Failed loading yaml blob", "it ignored a part that is not valid YAML"},
+	{"Failed at merging in cloud config part", "it ignored a #cloud-config part"},
+	{"Failed calling handler", "it could not process a part of the user data"},
+	{"Failed at registering python file", "it could not load a part handler"},
+	{"Unhandled non-multipart", "it ignored user data of an unknown type"},
+	{"Unhandled unknown content-type", "it ignored a part of an unknown type"},
+	{"Boothooks ", "a boot hook ended with an error"},
+	{"failed stage ", stageFailure},
+}
+
+// A history is what cloud-init's log says about all boots since the first run began.
+//
+// cloud-init marks a module as run before it starts it, and skips it in later boots whatever became of it. A power
+// cut can also lose the end of the log. A module therefore counts only if the log shows its success.
+type history struct {
+	failures     []string
+	bootFailures []string        // those of the latest boot
+	succeeded    map[string]bool // has every module that a boot has started or skipped
+	module       string          // the latest of them
+	isFirstBoot  bool
+}
+
+// readLog returns what it can read. What is missing is not verified.
+func readLog(name string) *history {
+	h := &history{succeeded: map[string]bool{}}
+	f, err := os.Open(name)
+	if err != nil {
+		return h
+	}
+	defer f.Close()
+	for r := bufio.NewReader(f); ; {
+		line, _, err := r.ReadLine() // a long line arrives in pieces
+		if err != nil {
+			return h
+		}
+		h.addLine(string(line))
+	}
+}
+
+func (h *history) addLine(line string) {
+	_, warning, isWarning := strings.Cut(line, "[WARNING]: ")
+	switch event := moduleEvent.FindStringSubmatch(line); {
+	case event != nil:
+		h.module = event[1]
+		// What the first boot skips has run when the image was made.
+		isSuccess := event[2] == "ran successfully" || event[2] == "previously ran" && h.isFirstBoot
+		h.succeeded[h.module] = h.succeeded[h.module] || isSuccess
+	case strings.HasSuffix(line, firstRunMark): // earlier boots are those of the image, or of a run that was cleaned
+		h.failures, h.isFirstBoot = slices.Clone(h.bootFailures), true
+		clear(h.succeeded)
+	case strings.Contains(line, " running 'init-local' "):
+		h.bootFailures, h.isFirstBoot = nil, false
+	case strings.Contains(line, "Rebooting after upgrade or install"): // package_reboot_if_required ends its module
+		h.succeeded[h.module] = true
+	case isWarning:
+		h.addWarning(warning)
+	}
+}
+
+func (h *history) addWarning(text string) {
+	if m := failedModule.FindStringSubmatch(text); m != nil {
+		h.addFailure(moduleFailure(m[1] + m[2]))
+	}
+	for _, w := range failureWarnings {
+		// A part without settings loses nothing. An invalid one has a warning of its own.
+		if strings.HasPrefix(text, w.start) && !strings.HasSuffix(text, ": empty cloud config") {
+			h.addFailure(w.meaning)
+		}
+	}
+}
+
+func (h *history) addFailure(text string) {
+	if !slices.Contains(h.failures, text) {
+		h.failures = append(h.failures, text)
+	}
+	if !slices.Contains(h.bootFailures, text) {
+		h.bootFailures = append(h.bootFailures, text)
+	}
+}
+
+// problems returns why the first run does not count as a success.
+func (h *history) problems(hasRestarted bool) []string {
+	all := h.failures
+	for _, name := range slices.Sorted(maps.Keys(h.succeeded)) {
+		if !h.succeeded[name] && !slices.Contains(h.failures, moduleFailure(name)) {
+			all = append(all, "module "+name+" is not known to have finished, and does not run again after a restart")
+		}
+	}
+	if hasRestarted && len(h.succeeded) == 0 {
+		all = append(all, "the machine restarted before the agent saw the result, and the log has no record of it")
+	}
+	return all
+}
