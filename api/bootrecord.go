@@ -105,6 +105,8 @@ type BootRecord struct {
 	FirstSeen  *time.Time `json:"first_seen,omitempty"`
 	LastSeen   *time.Time `json:"last_seen,omitempty"`
 	Note       string     `json:"note,omitempty"` // human-readable reason why nothing can be served
+	// Conflict is the latest claim that disagreed with the NIC's admitted machine. It may have expired.
+	Conflict *BootConflict `json:"conflict,omitempty"`
 	// Erase is set while the NIC boots the enrollment image to erase its machine, in any state.
 	Erase bool `json:"erase,omitempty"`
 	// RootPassword tells booters that the machine has a root password. They fetch its
@@ -113,6 +115,18 @@ type BootRecord struct {
 	Synthesized  bool  `json:"synthesized,omitempty"` // the NIC was never seen, and no record is stored
 	Seq          int64 `json:"seq,omitempty"`         // change feed position of the record's last change
 }
+
+// A BootConflict is something that was observed on the boot network in the name of an admitted machine,
+// and that disagrees with what is known about it. It has no effect. An operator's change of the record ends it.
+type BootConflict struct {
+	Reason  string    `json:"reason"`
+	UUID    string    `json:"uuid,omitempty"`    // that the request had, if it is not the machine's
+	Network string    `json:"network,omitempty"` // from which the request came
+	Expires time.Time `json:"expires"`
+}
+
+// IsCurrent reports whether there is a conflict that has not expired. c may be nil.
+func (c *BootConflict) IsCurrent(now time.Time) bool { return c != nil && now.Before(c.Expires) }
 
 // Networking is the configuration of a booted machine's admin NIC.
 type Networking struct {

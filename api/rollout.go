@@ -122,6 +122,8 @@ type Rollout struct {
 	// KeepsImages is set if whoever started a reboot rollout may not choose images. It then assigns none,
 	// not even the previous one to a node that fails.
 	KeepsImages bool `json:"keeps_images,omitempty"`
+	// Limited is set if an operator with a selector started the rollout. It then holds back no other nodes.
+	Limited bool `json:"limited,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
 	// Acknowledged is set once an operator has selected the version that this rollback returns to.

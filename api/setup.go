@@ -235,5 +235,5 @@ type SetupOutcome struct {
 	Log     string   `json:"log,omitempty"`    // tail of the script's output
 	Stdout  string   `json:"stdout,omitempty"` // tails of stdout and stderr, for the install log
 	Stderr  string   `json:"stderr,omitempty"`
-	MACs    []string `json:"macs,omitempty"` // admin NICs seen by DHCP during this boot
+	MACs    []string `json:"macs,omitempty"` // admin NICs seen by DHCP during this boot; only the booter uses them
 }

@@ -211,6 +211,7 @@ const (
 	AttentionBooterError        AttentionKind = "booter_error"
 	AttentionCannotBoot         AttentionKind = "cannot_boot"
 	AttentionBootLoop           AttentionKind = "boot_loop"
+	AttentionBootLimit          AttentionKind = "boot_limit"
 	AttentionNoEnrollmentImage  AttentionKind = "no_enrollment_image"
 	AttentionRolloutStalled     AttentionKind = "rollout_stalled"
 	AttentionHandOverStalled    AttentionKind = "hand_over_stalled"
@@ -253,7 +254,8 @@ var AttentionKinds = []AttentionKind{
 	AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
 	AttentionDiskWarning, AttentionScrubOverdue,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
-	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
+	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionBootLimit, AttentionNoEnrollmentImage,
+	AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
 	AttentionDataWaiting, AttentionHardwareWarning, AttentionPatchMissed,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,

@@ -1,6 +1,7 @@
 package netboot
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"time"
@@ -41,7 +42,7 @@ func (c *BootRecordChange) Save(e api.Event, d db.Detail) error {
 		return nil // nothing changed
 	}
 	if c.Tx.Caller != api.SystemCaller {
-		c.Record.Touched = true
+		c.Record.Touched, c.Record.Conflict = true, nil
 	}
 	seq, err := c.Tx.Audit(string(e), store.BootRecordSubject(c.Record.MAC), d)
 	if err != nil {
@@ -62,8 +63,12 @@ func (c *BootRecordChange) Enroll() error {
 	if len(policy.Networks) == 1 {
 		net = &policy.Networks[0]
 	}
+	network := c.Record.Network
+	if network == "" && c.Record.Conflict != nil {
+		network = c.Record.Conflict.Network
+	}
 	for i := range policy.Networks {
-		if policy.Networks[i].Name == c.Record.Network {
+		if policy.Networks[i].Name == network {
 			net = &policy.Networks[i]
 		}
 	}
@@ -115,6 +120,9 @@ func (c *BootRecordChange) Apply(b api.BootChange) error {
 		c.Record.AssignedUUID, _ = api.ParseUUID(*b.AssignedUUID) // already validated; "" clears it
 		if c.Record.AssignedUUID != "" {
 			c.Record.AwaitsUUID, c.Record.Note = false, ""
+			if claim := c.Record.Conflict; claim != nil { // the operator says that this firmware is the machine's
+				c.Record.SeenUUID = cmp.Or(claim.UUID, c.Record.SeenUUID)
+			}
 		}
 	}
 	if b.Networking != nil {
@@ -201,48 +209,4 @@ func (c *BootRecordChange) checkChosenAddress(want netip.Prefix) error {
 		return api.Invalid("networking.address", "%s is not a host address in %s, the boot record's network %s", want, on, n.Name)
 	}
 	return CheckAddressUnused(c.Tx, "networking.address", at, AddressUser{c.Record.ServerUUID, []string{c.Record.MAC}})
-}
-
-// joinMachine lets a node boot from another of its NICs, such as the second member of a bond. The
-// machine's approval covers the NIC, so the boot policy is not asked. It reports whether r changed.
-func (a *admission) joinMachine(r *store.BootRecord, v api.Sighting) (joined bool, err error) {
-	if r.ServerUUID != "" || r.State != api.Discovered && r.State != api.Enrolling {
-		return false, nil
-	}
-	uuid, err := a.machineForNIC(r.MAC)
-	if err != nil || uuid == "" {
-		return false, err
-	}
-	m, err := a.Tx.LoadMachine(uuid, r.MAC)
-	if err != nil || m.Registration.State != api.Approved {
-		return false, err
-	}
-	// The firmware's UUID must agree too. Otherwise a NIC that was moved to a new machine, or
-	// one that a node merely claims to have, would make that machine boot as this node.
-	i := slices.IndexFunc(m.BootRecords, func(o *store.BootRecord) bool {
-		return o.ServerUUID == m.UUID && o.State == api.Enrolled && !o.Erase && r.SeenUUID != "" && (o.SeenUUID == r.SeenUUID || o.SeenUUID == api.SwapUUID(r.SeenUUID))
-	})
-	net := a.selectNetwork(v)
-	if i < 0 || net == nil {
-		return false, nil
-	}
-	first, next := m.BootRecords[i], *r
-	if next.Address == "" {
-		free, err := a.lowestFreeAddress(net)
-		if err != nil || !free.IsValid() {
-			return false, err
-		}
-		next.ReserveAddress(net, free)
-	}
-	c := &BootRecordChange{Tx: a.Tx, Machine: m, Index: m.BootRecordIndex(r.MAC), Record: &next}
-	m.BootRecords[c.Index] = &next
-	if _, err := c.Transition(lifecycle.JoinNIC, lifecycle.Facts{}); err != nil || next.State != api.Enrolled {
-		return false, err
-	}
-	next.AssignedImage, next.KernelArgs, next.AssignedUUID, next.AwaitsUUID, next.Note = first.AssignedImage, first.KernelArgs, first.AssignedUUID, false, ""
-	if next.Mode == api.NormalMode { // a node in rescue mode must not start its workloads through another NIC
-		next.Mode, next.RescueUntil = first.Mode, first.RescueUntil
-	}
-	*r, a.reserved = next, nil // the reserved addresses are read again
-	return true, nil
 }

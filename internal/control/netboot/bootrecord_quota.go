@@ -42,7 +42,14 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 		if err != nil {
 			return err
 		}
+		static := map[netip.Addr]bool{}
+		if err := addStaticAddresses(r, static); err != nil {
+			return err
+		}
 		used := map[netip.Addr]string{}
+		for at := range static {
+			used[at] = ""
+		}
 		if err := r.Each(usedAddressesQuery, nil, func(scan func(...any) error) error {
 			var network, address string
 			if err := scan(&network, &address); err != nil {
@@ -89,6 +96,11 @@ func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, er
 		for _, b := range slices.Sorted(maps.Keys(n.ByBooter)) {
 			all = append(all, api.DiscoveryQuota{Name: "NICs without an address", Booter: b, Used: n.ByBooter[b], Cap: maxDiscoveredNICsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
 		}
+		full, err := store.FindFullStorageBudgets(r)
+		if err != nil {
+			return err
+		}
+		all = append(all, full...)
 		for i := range all {
 			if all[i].Used >= all[i].Cap {
 				all[i].Note = "limit reached: nothing new is recorded until some are approved, removed or expire"

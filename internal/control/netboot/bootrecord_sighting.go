@@ -121,8 +121,12 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	if err != nil {
 		return nil, err
 	}
+	owner, err := FindAdmittedOwner(a.Tx, a.Shared, r, v.UUID)
+	if err != nil {
+		return nil, err
+	}
 	isNew := r.StoredState == lifecycle.Unseen
-	if isNew {
+	if isNew && owner == nil {
 		if allowed, err := a.takeNICQuota(); err != nil || !allowed {
 			return nil, err // over quota; muster boot limits shows this
 		}
@@ -135,6 +139,14 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	if !v.At.IsZero() && v.At.Before(at) {
 		at = v.At.UTC().Truncate(time.Microsecond)
 	}
+	if isNew {
+		r.FirstSeen, r.Provenance, r.Origin = &at, describeProvenance(a.Booter, v), a.Booter
+	}
+	r.State = next.State
+	if owner != nil {
+		v.At = at
+		return r, a.recordClaim(owner, r, v)
+	}
 	tagged := v.ServiceTag != "" && v.ServiceTag != r.ServiceTag
 	r.LastSeen, r.Arch = &at, v.Arch
 	if v.UUID != "" {
@@ -143,20 +155,12 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	if tagged {
 		r.ServiceTag = v.ServiceTag
 	}
-	if isNew {
-		r.FirstSeen, r.Provenance, r.Origin = &at, describeProvenance(a.Booter, v), a.Booter
-	}
-	r.State = next.State
 	identified, err := a.assignUniqueUUID(r, v)
 	if err != nil {
 		return nil, err
 	}
 	e := api.Event("")
-	if joined, err := a.joinMachine(r, v); err != nil {
-		return nil, err
-	} else if joined {
-		e = lifecycle.JoinNIC
-	} else if r.State == api.Discovered {
+	if r.State == api.Discovered {
 		if e, err = a.applyPolicy(r, a.selectNetwork(v)); err != nil {
 			return nil, err
 		}
@@ -187,12 +191,6 @@ func (a *admission) saveRecord(r *store.BootRecord, e api.Event) error {
 // order. It returns the event that was applied, or "". If only the reason for not
 // serving the NIC changed, it returns the event for a plain sighting.
 func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api.Event, error) {
-	if installed, err := a.hasOwnSystem(r); err != nil || installed && r.Note == ownSystemNote {
-		return "", err
-	} else if installed {
-		r.Note = ownSystemNote
-		return lifecycle.Sight, nil
-	}
 	f := lifecycle.Facts{AutoEnroll: a.Policy.AutoEnroll, NetworkKnown: net != nil, AddressFree: true}
 	f.OnAllowlist, f.TagWanted = a.checkAllowlist(r)
 	var free netip.Addr
@@ -238,23 +236,6 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 	}
 	r.Note = note
 	return lifecycle.Sight, nil
-}
-
-const ownSystemNote = "it is a node that runs " + lifecycle.NoteOwnSystem
-
-// hasOwnSystem reports whether r is a NIC of a node that enrolled from its own operating system.
-// If its firmware tries the network first, the enrollment image would keep that system from starting.
-func (a *admission) hasOwnSystem(r *store.BootRecord) (bool, error) {
-	uuid, err := a.machineForNIC(r.MAC)
-	// The firmware's UUID must agree, so that a node cannot block a new machine by claiming its NIC.
-	if err != nil || uuid == "" || !api.SameUUID(uuid, r.SeenUUID) {
-		return false, err
-	}
-	m, err := a.Tx.LoadMachine(uuid)
-	if err != nil {
-		return false, err
-	}
-	return m.Registration.State == api.Approved && m.Registration.EnrollmentMethod != api.EnrollByNetboot, nil
 }
 
 func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr, note string) {

@@ -129,7 +129,8 @@ func findFreeNodes(target api.BlueprintTarget, rollouts []api.Rollout, selected 
 	for i := range rollouts {
 		r := &rollouts[i]
 		hasFailed := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed })
-		if r.Patch != nil && r.State == api.RolloutHalted && hasFailed { // it may have met a bad update
+		metBadUpdate := r.Patch != nil && r.State == api.RolloutHalted && hasFailed
+		if metBadUpdate && !r.Limited { // a team can make its own patch fail, for example with a short deadline
 			return nil, "the " + r.Title() + " was halted, which stops recurring patches until it is resumed or undone"
 		}
 		for _, n := range r.Nodes {

@@ -127,7 +127,7 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 		return r, err
 	}
 	r = api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing, StartedAt: t.Now, ProgressAt: t.Now, DeadlineSeconds: req.DeadlineSeconds}
-	r.KeepsImages, r.Patch = !t.Caller.May(api.ActBootContent), patch
+	r.KeepsImages, r.Limited, r.Patch = !t.Caller.May(api.ActBootContent), t.Caller.Selector != "", patch
 	var image api.Image
 	if req.Image != "" {
 		if image, err = findBootableImage(t, req.Image); err != nil {

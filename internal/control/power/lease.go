@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/control/quorums"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/sys/ctxtime"
 )
 
@@ -130,7 +131,9 @@ func leaseBMC(t *store.Tx, b *store.BMC, fill store.LinkFiller) (l BMCLease, err
 			if err != nil {
 				return l, err
 			}
-			l.LegacyBoot = slices.ContainsFunc(m.BootRecords, func(r *store.BootRecord) bool { return r.MAC == m.Registration.AnnouncedMAC && r.Arch == archBIOS })
+			if l.LegacyBoot, err = bootsByBIOS(t, m); err != nil {
+				return l, err
+			}
 		}
 	}
 	return l, t.PutBMC(b)
@@ -393,4 +396,16 @@ func findQuorumImpacts(from db.Querier, nodeIDs []string, fill store.LinkFiller)
 		seen[name], all = true, append(all, q.Impacts(nodeIDs)...)
 	}
 	return all, nil
+}
+
+// bootsByBIOS prefers the machine's own report, because boot requests no longer change the record of a node.
+func bootsByBIOS(t *store.Tx, m *store.Machine) (bool, error) {
+	var sysinfo string
+	if _, err := t.Get(store.SysinfoQuery, []any{m.UUID}, &sysinfo); err != nil {
+		return false, err
+	}
+	if facts, _ := inventory.Parse([]byte(sysinfo)); facts.Firmware != "" { // it may have sent no sysinfo
+		return facts.Firmware == "bios", nil
+	}
+	return slices.ContainsFunc(m.BootRecords, func(r *store.BootRecord) bool { return r.MAC == m.Registration.AnnouncedMAC && r.Arch == archBIOS }), nil
 }

@@ -63,7 +63,7 @@ func (s *Service) advance(ctx context.Context, now time.Time, name string) error
 	})
 }
 
-// A destination is the quorum that a node claims, or else the label value that selects one.
+// A destination is the quorum of which a node has a certificate, or else the label value that selects one.
 type destination struct{ claim, labelValue string }
 
 // AssignQuorums assigns the nodes that have announced a member key to quorums, and creates those
@@ -81,6 +81,9 @@ func (s *Service) AssignQuorums(ctx context.Context, now time.Time) error {
 		for i := range all {
 			n := &all[i]
 			d := destination{claim: n.Report.Claim()}
+			if d.claim != "" && !n.Report.State.ProvesCommit(d.claim, s.verify) {
+				continue // newAssignment asks for the certificate
+			}
 			if d.claim == "" && n.IsCovered(p) {
 				d.labelValue = membership.LabelValue(p, n.Labels)
 			}
@@ -135,12 +138,24 @@ func (s *Service) assign(t *store.Tx, d destination, nodeIDs []string) (err erro
 	if !added {
 		return nil
 	}
-	if d.claim != "" { // the entry wakes the polls, so that the members send their certificate
+	if d.claim != "" { // the entry wakes the polls, so that the members get the instruction
 		if _, err := t.Audit(membership.ActionCatchUp, quorumSubject(name), db.Detail{"claimed_by": nodeIDs}); err != nil {
 			return err
 		}
 	}
 	return t.UpdateOne(markDueQuery, name, q.Rev)
+}
+
+// UnassignedConflicts describes the unproven claims of the nodes that have no quorum, by node ID.
+func (s *Service) UnassignedConflicts(ctx context.Context) (map[string]string, error) {
+	return db.Load(ctx, s.Read, "finding unproven quorum claims", func(r *db.ReadTx) (map[string]string, error) {
+		all, err := findQuorumNodes(r, unassignedQuery)
+		conflicts := map[string]string{}
+		for i := range all {
+			conflicts[all[i].ID] = all[i].Conflict(quorum.Group{})
+		}
+		return conflicts, err
+	})
 }
 
 // findOrGenerateName returns the name of the open quorum for a label value, or else a new name.

@@ -29,7 +29,7 @@ UPDATE quorums SET label_value = $3, record = $4, version = $5, closed = $6, res
 	assignQuery     = db.Define("quorum-members/assign", `
 INSERT INTO quorum_members (node_id, quorum, standing, report) VALUES ($1, $2, $3, '') ON CONFLICT (node_id) DO UPDATE SET quorum = $2, standing = $3`)
 	openNamesQuery = db.Define("quorums/open-names", `SELECT name FROM quorums WHERE NOT closed ORDER BY name`)
-	// A quorum that exists only because a node claims it counts as restored, and comes last.
+	// A quorum that exists only because a node has its certificate counts as restored, and comes last.
 	byLabelQuery = db.Define("quorums/by-label", `SELECT name FROM quorums WHERE label_value = $1 AND NOT closed ORDER BY restored, name`)
 	existsQuery  = db.Define("quorums/exists", `SELECT 1 FROM quorums WHERE name = $1`)
 )
@@ -50,7 +50,7 @@ func (s *Service) beginEdit(from db.Querier, now time.Time, name string) (*edit,
 	}
 	e := &edit{row: q, before: q.Record, Stepper: membership.Stepper{Quorum: &q.Quorum, Now: now,
 		Sign:   func(statement []byte) []byte { return ed25519.Sign(s.QuorumKey, statement) },
-		Verify: func(statement, signature []byte) bool { return ed25519.Verify(s.publicKey(), statement, signature) },
+		Verify: s.verify,
 	}}
 	for i := range q.Nodes {
 		n := &q.Nodes[i]
@@ -66,6 +66,10 @@ func (s *Service) beginEdit(from db.Querier, now time.Time, name string) (*edit,
 }
 
 func (s *Service) publicKey() ed25519.PublicKey { return s.QuorumKey.Public().(ed25519.PublicKey) }
+
+func (s *Service) verify(statement, signature []byte) bool {
+	return ed25519.Verify(s.publicKey(), statement, signature)
+}
 
 // encode returns a record as JSON, and the version of its assignment.
 func encode(r *membership.Record) (text, version string) {

@@ -98,7 +98,12 @@ func (op Operations) LinkQuorum(ctx context.Context, r api.QuorumReport) (out ap
 // newAssignment returns a node's assignment in q, which may be nil.
 func (s *Service) newAssignment(q *Quorum, n *membership.Node) (a api.QuorumAssignment, err error) {
 	if q == nil {
-		return api.QuorumAssignment{Version: quorumVersionNone}, nil
+		a.Version = quorumVersionNone
+		if claim := n.Report.Claim(); claim != "" { // a member answers an instruction that lacks its epoch with the certificate
+			a.SigningKey = s.publicKey()
+			a.Instruction, err = json.Marshal(quorum.Instruction{Quorum: claim})
+		}
+		return a, err
 	}
 	a = api.QuorumAssignment{Version: q.Version}
 	if q.Instructs(n) {

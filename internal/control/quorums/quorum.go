@@ -84,8 +84,9 @@ func (s *Service) addWaiting(r *db.ReadTx, out *api.QuorumStatus, full map[strin
 	out.WaitingTotal, all = len(all), all[:min(len(all), api.MaxQuorumWaiting)]
 	err = LinkNodes(r, all, s.MarkConnected)
 	for _, n := range all {
+		reason := membership.UnassignedReason(out.Policy, &n.Node, func(value string) bool { return full[value] })
 		out.Waiting = append(out.Waiting, api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), State: api.MemberJoining,
-			Detail: membership.UnassignedReason(out.Policy, &n.Node, func(value string) bool { return full[value] })})
+			Detail: cmp.Or(n.Conflict(quorum.Group{}), reason)})
 	}
 	return err
 }

@@ -56,15 +56,29 @@ func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost in
 	return lost, err
 }
 
-// voidOnOtherConnection cancels a setup approval when another boot bus connection uses
-// the machine's queue name, if the lifecycle rules allow it. The last argument is the
+// recordStranger notes a connection that claimed to be a machine during its setup, but was refused or
+// came from another NIC than the approved one. It receives nothing, so it need not end the setup.
+func recordStranger(t *store.Tx, m *store.Machine, c api.SessionChange) error {
+	r, err := store.FindBootRecord(t, m.Registration.AnnouncedMAC)
+	if err != nil {
+		return err
+	}
+	reason := fmt.Sprintf("a connection from %s (NIC %s) claimed to be this machine during its setup, and was refused", c.Source, c.MAC)
+	return t.RecordBootConflict(r, api.BootConflict{Reason: reason})
+}
+
+// voidOnOtherConnection cancels a setup approval when another boot bus connection has taken
+// the machine's queue name from its own address, if the lifecycle rules allow it. The last argument is the
 // reason why the approved connection ended, or "" if it may still be open.
 func voidOnOtherConnection(t *store.Tx, m *store.Machine, c api.SessionChange, endReason string) error {
 	if m.StoredState != api.SettingUp || c.Session != "" && (c.Session == m.Registration.SetupSession || c.Session == m.Registration.SessionID) {
 		return nil
 	}
+	if c.Session == "" || c.MAC != m.Registration.AnnouncedMAC {
+		return recordStranger(t, m, c)
+	}
 	// Without a key, nothing shows that a new connection comes from the approved boot.
-	keyless := m.Registration.SetupKey == "" && c.Session != ""
+	keyless := m.Registration.SetupKey == ""
 	f := lifecycle.Facts{OtherSession: true, OtherKey: keyless || c.PublicKey != "" && c.PublicKey != m.Registration.SetupKey}
 	if _, _, err := m.Transition(lifecycle.Void, f); api.IsCode(err, api.CodeConflict) {
 		return nil // the same machine reconnected

@@ -1,6 +1,7 @@
 package registration
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -34,7 +35,7 @@ func assignUUIDToNICs(t *store.Tx, n *api.Machine, uuid, reason string) error {
 			}
 			r.ApplyState(next, "", nil)
 		}
-		r.Touched = true
+		r.Touched, r.Conflict, r.SeenUUID = true, nil, cmp.Or(n.UUID, r.SeenUUID)
 		if err := assignUUID(t, r, uuid, reason); err != nil {
 			return err
 		}

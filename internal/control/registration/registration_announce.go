@@ -127,6 +127,10 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 			return reply, nil, err
 		}
 	}
+	if f.SameMachine && m.StoredState == api.SettingUp && a.MAC != m.Registration.AnnouncedMAC {
+		return reply, api.Problemf(api.CodeConflict, "machine %s is being set up through NIC %s, so it cannot connect from NIC %s; see muster machine explain %[1]s",
+			m.UUID, m.Registration.AnnouncedMAC, a.MAC), nil
+	}
 	next, _, err := m.Transition(lifecycle.Announce, f)
 	if err != nil {
 		if !api.IsCode(err, api.CodeConflict) || f.SameMachine {
@@ -218,11 +222,20 @@ func explainConflict(err error, v inventory.Verdict) error {
 // rejectDefaultUUID rejects a machine whose UUID is a vendor default, and assigns it a unique
 // UUID for its next boot.
 func rejectDefaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.SharedIdentity, sh *inventory.Shared, mac string, info store.Sysinfo) (rejection, err error) {
+	record := m.BootRecords[m.BootRecordIndex(mac)]
+	owner, err := netboot.FindAdmittedOwner(t, sh, record, uuid)
+	if err != nil {
+		return nil, err
+	}
+	if owner != nil && record.AssignedUUID == "" {
+		reason := fmt.Sprintf("an announcement from NIC %s had the default UUID %s, which is not its machine's", mac, uuid)
+		return api.Problemf(api.CodeConflict, "%s; see muster boot explain %s", reason, mac), t.RecordBootConflict(record, api.BootConflict{Reason: reason})
+	}
 	assigned, ok := sh.DeriveUUID(info.Facts.Serial, mac)
-	if i := m.BootRecordIndex(mac); i >= 0 && m.BootRecords[i].StoredState != lifecycle.Unseen && m.BootRecords[i].AssignedUUID != "" {
-		assigned, ok = m.BootRecords[i].AssignedUUID, true
-	} else if i >= 0 && ok && m.BootRecords[i].StoredState != lifecycle.Unseen {
-		if err := assignUUID(t, m.BootRecords[i], assigned, "its UUID "+uuid+" is shared by many boards"); err != nil {
+	if record.AssignedUUID != "" {
+		assigned, ok = record.AssignedUUID, true
+	} else if ok && record.StoredState != lifecycle.Unseen {
+		if err := assignUUID(t, record, assigned, "its UUID "+uuid+" is shared by many boards"); err != nil {
 			return nil, err
 		}
 	}

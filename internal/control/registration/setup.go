@@ -3,9 +3,7 @@ package registration
 import (
 	"context"
 	"encoding/hex"
-	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -13,6 +11,7 @@ import (
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/hardware"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -132,23 +131,15 @@ func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api
 	if err != nil {
 		return err
 	}
-	macs, err := parseMACs(o.MACs)
-	if err != nil {
-		return err
-	}
 	return op.Write(ctx, "completing a setup", op.Now(), op.by, func(t *store.Tx) error {
-		macs, err := excludeClaimedMACs(t, uuid, macs)
-		if err != nil {
-			return err
-		}
-		m, err := t.LoadMachine(uuid, macs...)
+		// Only the NICs that the machine has reported count. Anyone can send a boot request with its UUID.
+		m, err := t.LoadMachine(uuid)
 		if err != nil {
 			return err
 		}
 		if m.StoredState == lifecycle.NoRegistration {
 			return store.RegistrationNotFound(uuid)
 		}
-		macs = excludeForeignNICs(m, macs)
 		m.Stdout, m.Stderr = o.Stdout, o.Stderr
 		f := lifecycle.Facts{
 			Attempt: o.Attempt == m.Registration.SetupAttempt,
@@ -158,7 +149,7 @@ func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api
 		if err != nil || !changed {
 			return err
 		}
-		return saveCompletedSetup(t, m, next, lifecycle.SetupComplete, macs, o.Log)
+		return saveCompletedSetup(t, m, next, lifecycle.SetupComplete, o.Log)
 	})
 }
 
@@ -166,52 +157,14 @@ var machineByMACQuery = db.Define("registrations/other-by-mac", `
 SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
 WHERE e.kind = 'mac' AND e.value = $2 AND m.state = 'known' AND m.server_uuid <> $1 LIMIT 1`)
 
-// excludeClaimedMACs drops the NICs that another machine has reported as its own. The UUID in a
-// boot request is untrusted: anyone on the segment could combine one machine's MAC with
-// another's UUID and so bind the record to the wrong machine.
-func excludeClaimedMACs(t *store.Tx, uuid string, macs []string) ([]string, error) {
-	var left []string
-	for _, mac := range macs {
-		var other string
-		found, err := t.Get(machineByMACQuery, []any{uuid, mac}, &other)
-		if err != nil {
-			return nil, err
-		}
-		if !found {
-			left = append(left, mac)
-		}
-	}
-	return left, nil
-}
-
-func parseMACs(macs []string) ([]string, error) {
-	var canonical []string
-	for _, m := range macs {
-		c, err := api.ParseMAC(m)
-		if errors.Is(err, api.ErrNotNICAddress) {
-			continue // a NIC that has no address yet
-		}
-		if err != nil {
-			return nil, api.Invalid("macs", "%v", err)
-		}
-		canonical = append(canonical, c)
-	}
-	return canonical, nil
-}
-
 // saveCompletedSetup saves the end of a successful setup. It is the only place where a
 // completed setup updates the boot records, node and disks.
-func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e api.Event, macs []string, log string) error {
+func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e api.Event, log string) error {
 	old := m.State()
 	var enrolled []string
 	for i, b := range m.BootRecords {
 		if old.Boots[i].State != next.Boots[i].State {
 			enrolled = append(enrolled, b.MAC)
-		}
-	}
-	for _, mac := range macs {
-		if i := m.BootRecordIndex(mac); i >= 0 && next.Boots[i].Bound == lifecycle.BoundHere {
-			m.Registration.AddMAC(mac)
 		}
 	}
 	m.Registration.LastSeen = t.Now
@@ -320,7 +273,7 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	}
 	r.RefreshedAt, r.LastSeen, r.AgentVersion = &refreshedAt, t.Now, q.Version
 	if changed {
-		err = saveCompletedSetup(t, m, next, lifecycle.Refresh, nil, "")
+		err = saveCompletedSetup(t, m, next, lifecycle.Refresh, "")
 	} else {
 		var seq int64
 		if seq, err = t.Audit(string(lifecycle.Refresh), store.RegistrationSubject(m.UUID), db.Detail{"version": q.Version}); err == nil {
@@ -331,6 +284,9 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 		return err
 	}
 	if err := saveSysinfo(t, m, info); err != nil {
+		return err
+	}
+	if err := netboot.ProtectOwnSystem(t, m); err != nil {
 		return err
 	}
 	if err := hardware.SaveForeignWorkloads(t, m, inventory.HardwareOf(info.Facts)); err != nil {
@@ -388,25 +344,4 @@ func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
 		return err
 	}
 	return t.SaveMachine(m, next, seq)
-}
-
-// excludeForeignNICs drops the NICs of another machine that uses the same UUID. A NIC that was
-// seen booting, but that the machine did not report, counts as its own only if the
-// firmware sent the machine's serial number too.
-func excludeForeignNICs(m *store.Machine, macs []string) []string {
-	foreign := func(b *store.BootRecord) bool {
-		if b.ServerUUID == m.UUID || slices.Contains(m.Registration.MACs, b.MAC) {
-			return false
-		}
-		noted := slices.ContainsFunc(m.Registration.Conflicts, func(c api.Conflict) bool { return c.MAC == b.MAC })
-		return noted || m.Registration.Serial != "" && !strings.EqualFold(b.ServiceTag, m.Registration.Serial)
-	}
-	var others []string
-	for _, b := range m.BootRecords {
-		if foreign(b) {
-			others = append(others, b.MAC)
-		}
-	}
-	m.BootRecords = slices.DeleteFunc(m.BootRecords, foreign)
-	return slices.DeleteFunc(slices.Clone(macs), func(mac string) bool { return slices.Contains(others, mac) })
 }

@@ -94,6 +94,12 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.Rollouts, err = api.All(ctx, c.planning.Rollouts, api.RolloutFilter{Active: true}); err != nil {
 		return nil, err
 	}
+	if f.Networks, err = c.netboot.NetworkUsage(ctx); err != nil {
+		return nil, err
+	}
+	if f.Quotas, err = c.netboot.DiscoveryQuotas(ctx); err != nil {
+		return nil, err
+	}
 	f.Power = map[string]api.MachinePower{}
 	for p, err := range api.Each(ctx, c.power.PowerStates, api.PowerFilter{Paging: api.Paging{Limit: api.MaxPageSize}}) {
 		if err != nil {
@@ -223,6 +229,10 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	if err != nil {
 		return err
 	}
+	conflicts, err := c.quorums.UnassignedConflicts(ctx)
+	if err != nil {
+		return err
+	}
 	described := map[string]bool{}
 	for i := range state.Nodes {
 		if n := &state.Nodes[i]; n.State != api.NodeDecommissioned {
@@ -245,9 +255,12 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 			}
 			facts.OwnProblems = ownProblems(n)
 			if q := in.Nodes[i].Quorum; q == nil {
-				facts.QuorumObstacle = in.Nodes[i].QuorumWait
-			} else if !described[q.Name()] {
-				described[q.Name()], f.Quorums = true, append(f.Quorums, q.Describe(state.QuorumPolicy, nil))
+				facts.QuorumObstacle, facts.QuorumConflict = in.Nodes[i].QuorumWait, conflicts[n.ID]
+			} else {
+				facts.QuorumConflict = q.Node(n.ID).Conflict(q.Group)
+				if !described[q.Name()] {
+					described[q.Name()], f.Quorums = true, append(f.Quorums, q.Describe(state.QuorumPolicy, nil))
+				}
 			}
 			f.Nodes[n.ID] = facts
 		}

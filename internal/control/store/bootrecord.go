@@ -13,18 +13,21 @@ import (
 )
 
 const BootRecordColumns = `mac, seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
- kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase`
+ kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase,
+ conflict`
 
 var (
 	getRecordQuery        = db.Define("boot-records/get", `SELECT `+BootRecordColumns+` FROM boot_records WHERE mac = $1`)
 	RecordsOfMachineQuery = db.Define("boot-records/machine", `SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
 
 	addRecordQuery = db.Define("boot-records/add", `
-INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 25)+`)`)
+INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 26)+`)`)
 	setRecordQuery = db.Define("boot-records/set", `
 UPDATE boot_records SET (seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
- kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase) = (`+Placeholders(2, 25)+`)
-WHERE mac = $1 AND state = $26 AND seq = $27`)
+ kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase,
+ conflict) = (`+Placeholders(2, 26)+`)
+WHERE mac = $1 AND state = $27 AND seq = $28`)
+	setBootConflictQuery    = db.Define("boot-records/set-conflict", `UPDATE boot_records SET conflict = $2 WHERE mac = $1`)
 	DeleteRootPasswordQuery = db.Define("root-passwords/drop", `DELETE FROM root_passwords WHERE server_uuid = $1`)
 )
 
@@ -93,11 +96,15 @@ func (r *BootRecord) rowValues() ([]any, error) {
 		}
 		networking = string(b)
 	}
+	conflict, err := json.Marshal(r.Conflict)
+	if err != nil {
+		return nil, err
+	}
 	pi := ImageRefOrZero(r.AssignedImage)
 	return []any{
 		r.MAC, r.Seq, string(r.State), string(r.Mode), db.NullableMicros(r.RescueUntil), r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
 		string(list), db.NullableMicros(r.ProbeSince), r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, db.NullableMicros(r.FirstSeen), db.NullableMicros(r.LastSeen), r.Note,
-		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.Origin, boolToInt(r.Touched), boolToInt(r.Erase),
+		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.Origin, boolToInt(r.Touched), boolToInt(r.Erase), string(conflict),
 	}, nil
 }
 
@@ -106,12 +113,12 @@ func ScanBootRecord(scan func(...any) error) (*BootRecord, error) {
 	r := new(BootRecord)
 	var rescue, probe, first, last *int64
 	var networking *string
-	var piName, piDigest, args string
+	var piName, piDigest, args, conflict string
 	var awaits, touched, erase int64
 	err := scan(
 		&r.MAC, &r.Seq, &r.State, &r.Mode, &rescue, &r.ServerUUID, &r.Network, &r.Address, &networking, &piName, &piDigest,
 		&args, &probe, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance, &first, &last, &r.Note,
-		&r.AssignedUUID, &awaits, &r.Origin, &touched, &erase,
+		&r.AssignedUUID, &awaits, &r.Origin, &touched, &erase, &conflict,
 	)
 	if err != nil {
 		return nil, err
@@ -126,6 +133,11 @@ func ScanBootRecord(scan func(...any) error) (*BootRecord, error) {
 	}
 	if len(r.KernelArgs) == 0 {
 		r.KernelArgs = nil
+	}
+	if conflict != "null" {
+		if err := json.Unmarshal([]byte(conflict), &r.Conflict); err != nil {
+			return nil, fmt.Errorf("boot record %s: conflict: %w", r.MAC, err)
+		}
 	}
 	if networking != nil {
 		if err := json.Unmarshal([]byte(*networking), &r.Networking); err != nil {
@@ -168,6 +180,24 @@ func (t *Tx) PutBootRecord(r *BootRecord, seq int64) error {
 		err = t.UpdateOne(setRecordQuery, append(vs, string(prev), wasSeq)...)
 	}
 	r.StoredState, r.StoredSeq = r.State, seq
+	return err
+}
+
+// RecordBootConflict notes c on a stored boot record. The record keeps its position in the change
+// feed, because reboots wait until the booters have reached that, and anyone can cause a conflict.
+func (t *Tx) RecordBootConflict(r *BootRecord, c api.BootConflict) error {
+	if !r.Conflict.IsCurrent(t.Now) {
+		if err := t.AuditNotice("conflict", BootRecordSubject(r.MAC), db.Detail{"reason": c.Reason}); err != nil {
+			return err
+		}
+	}
+	c.Expires = t.Now.Add(lifecycle.ConflictDeadline).UTC()
+	text, err := json.Marshal(c)
+	if err != nil {
+		return err
+	}
+	r.Conflict = &c
+	_, err = t.Exec(setBootConflictQuery, r.MAC, string(text))
 	return err
 }
 

@@ -122,7 +122,7 @@ func crashSteps() []crashStep {
 		approveSetup(b), announce(b, "s2"), // a new session voids the approval
 		survey(b, "s2"), approveSetup(b),
 		{"session_changed", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-			return s.Registration.SaveSessionChange(ctx, StartTime, BooterCaller, b.UUID, api.SessionChange{MAC: b.MAC, Source: "10.77.0.66", Reason: "refused"})
+			return s.Registration.SaveSessionChange(ctx, StartTime, BooterCaller, b.UUID, api.SessionChange{Session: "s3", MAC: b.MAC, Source: "10.77.0.66"})
 		}},
 		approveSetup(b), operator(b, lifecycle.CancelSetup),
 		approveSetup(b), take(b, 5, "s2"), clock("expire", api.SetupDeadline+time.Minute),

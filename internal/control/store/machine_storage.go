@@ -28,6 +28,7 @@ FROM registrations WHERE server_uuid = $1`)
 	storageTotalQuery = db.Define("unapproved-totals/get", `SELECT bytes FROM unapproved_totals WHERE source = $1`)
 	addToTotalQuery   = db.Define("unapproved-totals/add", `
 INSERT INTO unapproved_totals (source, bytes) VALUES ($1, $2) ON CONFLICT (source) DO UPDATE SET bytes = unapproved_totals.bytes + excluded.bytes`)
+	largeTotalsQuery    = db.Define("unapproved-totals/large", `SELECT source, bytes FROM unapproved_totals WHERE source > '' AND bytes > $1 ORDER BY source`)
 	dropEmptyTotalQuery = db.Define("unapproved-totals/drop", `DELETE FROM unapproved_totals WHERE source = $1 AND bytes <= 0`)
 )
 
@@ -47,6 +48,27 @@ func storageBudgets(source string) []storageBudget {
 		return []storageBudget{{source, ratelimit.BooterStorage}}
 	}
 	return []storageBudget{{source, ratelimit.SourceStorage}, {allAnonymous, ratelimit.AnonymousStorage}}
+}
+
+// FindFullStorageBudgets returns the budgets that may refuse the next ordinary machine, in MiB.
+func FindFullStorageBudgets(from db.Querier) (full []api.DiscoveryQuota, err error) {
+	err = from.Each(largeTotalsQuery, []any{ratelimit.SourceStorage - ratelimit.LargeMachineStorage}, func(scan func(...any) error) error {
+		var source string
+		var used int64
+		if err := scan(&source, &used); err != nil {
+			return err
+		}
+		budget := storageBudgets(source)[0].bytes
+		if source == allAnonymous {
+			budget = ratelimit.AnonymousStorage
+		}
+		if used+ratelimit.LargeMachineStorage > budget {
+			full = append(full, api.DiscoveryQuota{Name: "MiB of unapproved machines from " + source,
+				Used: int(budget >> 20), Cap: int(budget >> 20), Expires: int(lifecycle.UnapprovedDeadline / time.Second)})
+		}
+		return nil
+	})
+	return full, err
 }
 
 // ChargeWaitingMachine counts what is now stored about a machine against the caller's

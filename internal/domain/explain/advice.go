@@ -222,3 +222,19 @@ func (c *diagnosis) ingressPath() string {
 	}
 	return " (" + strings.Join(parts, ", ") + ")"
 }
+
+// noteClaim adds the boot record's conflict, and the decisions that end it.
+func (c *diagnosis) noteClaim() {
+	claim := c.Record.Conflict
+	if !claim.IsCurrent(c.Now) {
+		return
+	}
+	c.x.Summary += " There is a conflict: " + claim.Reason + ". It has changed nothing, and expires at " + formatTime(claim.Expires) + "."
+	switch {
+	case c.Record.State == api.Discovered:
+		c.advise("If the NIC has moved to another machine or network, enable it.", "muster boot enable "+c.mac)
+	case claim.UUID != "" && c.Record.ServerUUID != "":
+		c.advise("If the machine has a new board or firmware, confirm that it keeps its identity.", "muster boot set "+c.mac+" --uuid "+c.Record.ServerUUID)
+	}
+	c.advise("If nobody expected it, look on the switches for another device with this MAC address.", "")
+}

@@ -544,6 +544,7 @@ func (c *diagnosis) addNotes() {
 			c.advise("Start that booter, or check why it cannot reach the control plane.", "muster boot booter ls")
 		}
 	}
+	c.noteClaim()
 	if m := c.x.Machine; m != nil && m.Conflicts > 0 {
 		c.x.Summary += " Another running machine claims the same identity."
 		c.advise("Inspect and resolve the conflict.", "muster machine show "+c.machineName())

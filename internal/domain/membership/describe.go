@@ -55,6 +55,8 @@ func (q *Quorum) describeMember(p api.QuorumPolicy, id quorum.MemberID, state ap
 		m.State = api.MemberRemoved
 	case n == nil:
 		m.Detail = fmt.Sprintf("a restore lost this node; save its data, then run muster disk encryption rotate %s --revoke %s", q.Name(), id.Node())
+	case n.Conflict(q.Group) != "":
+		m.Detail = n.Conflict(q.Group)
 	case n.Report != nil && slices.Contains(q.Group.Removed, n.Report.Member):
 		m.Detail = "it has returned to a member key that was replaced; restore its newer state, or remove the node"
 	case n.Report != nil && n.Report.Member != id && !q.mayRejoin(n) && !slices.Contains(q.proposed(), n.Report.Member):
@@ -80,6 +82,8 @@ func (q *Quorum) describeNonMember(p api.QuorumPolicy, n *Node) api.QuorumMember
 		m.Detail = "it is disconnected"
 	case n.Report.Error != "":
 		m.Detail = n.Report.Error
+	case n.Conflict(q.Group) != "":
+		m.Detail = n.Conflict(q.Group)
 	case q.Closed:
 		m.Detail = "it follows a closed quorum; remove the node, and enroll its machine again"
 	case LabelValue(p, n.Labels) != q.LabelValue:

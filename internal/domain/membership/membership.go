@@ -85,7 +85,7 @@ type Report struct {
 }
 
 // Claim returns the quorum of which the member says it has seen a certificate, or "". A claim
-// gets the node that quorum's instruction, which is public, and never makes it a member.
+// only gets the node a request for that certificate, and never makes it a member.
 func (r *Report) Claim() string {
 	if r == nil || r.State.Committed == 0 {
 		return ""
@@ -133,6 +133,22 @@ func (n *Node) isConnected() bool {
 	return n.Report != nil && n.Link != nil && n.Link.Linked && n.Held == ""
 }
 
+// Conflict describes what the node has reported, and g contradicts, or returns "". g is zero
+// if the node is assigned to no quorum.
+func (n *Node) Conflict(g quorum.Group) string {
+	if n.Report == nil || n.IsGone() {
+		return ""
+	}
+	const ignored = "; it has sent no valid certificate for that, so its claim is ignored"
+	switch r := n.Report; {
+	case r.Claim() != "" && r.Quorum != g.Quorum:
+		return strings.TrimSuffix(fmt.Sprintf("it claims to follow quorum %s%s; %s", r.Quorum, ignored, r.Error), "; ")
+	case r.Quorum == g.Quorum && max(r.State.Committed, r.State.LastEpoch) > max(g.LastEpoch, g.Reserved):
+		return fmt.Sprintf("it claims to know of epoch %d, which was never proposed%s", max(r.State.Committed, r.State.LastEpoch), ignored)
+	}
+	return ""
+}
+
 // UnassignedReason returns why a covered node is assigned to no quorum.
 func UnassignedReason(p api.QuorumPolicy, n *api.Node, full func(labelValue string) bool) string {
 	switch value := LabelValue(p, n.Labels); {
@@ -143,7 +159,7 @@ func UnassignedReason(p api.QuorumPolicy, n *api.Node, full func(labelValue stri
 	case full(value):
 		return fmt.Sprintf("the quorum for %s=%s has its limit of %d members; give the node another value", p.Label, value, quorum.MaxMembers)
 	}
-	return "its agent has not announced its member key yet"
+	return "its agent has not announced its member key, or the certificate of its quorum, yet"
 }
 
 // A Quorum is a record with its nodes.
@@ -224,7 +240,9 @@ func (q *Quorum) StrandedBy(nodeID string) (names []string) {
 func (q *Quorum) IsFull() bool {
 	count := 0
 	for i := range q.Nodes {
-		if n := &q.Nodes[i]; !n.IsGone() && n.Standing != Left {
+		n := &q.Nodes[i]
+		onlyClaims := n.Standing == Candidate && n.Report.Claim() != ""
+		if !n.IsGone() && n.Standing != Left && !onlyClaims {
 			count++
 		}
 	}
@@ -238,12 +256,32 @@ func (q *Quorum) Reports() quorum.Reports {
 		if n := &q.Nodes[i]; n.isConnected() {
 			var state quorum.Report
 			if n.Report.Quorum == q.Name() {
-				state = n.Report.State
+				state = q.withoutUnsignedEpochs(n.Report.Member, n.Report.State)
 			}
 			all[n.Report.Member] = state
 		}
 	}
 	return all
+}
+
+// withoutUnsignedEpochs drops the epoch numbers of r that the record contradicts. They can be true only
+// after a restore. Any node could otherwise cancel every pending epoch, and block every proposal.
+func (q *Quorum) withoutUnsignedEpochs(id quorum.MemberID, r quorum.Report) quorum.Report {
+	isOutsider := q.Group.Committed != nil && !q.Group.Committed.Has(id)
+	if !q.Restored || isOutsider {
+		r.LastEpoch = 0
+	}
+	if !q.Restored && r.Committed > q.committedEpoch() {
+		r.Committed, r.HasShare = q.committedEpoch(), false
+	}
+	return r
+}
+
+func (q *Quorum) committedEpoch() quorum.Epoch {
+	if q.Group.Committed == nil {
+		return 0
+	}
+	return q.Group.Committed.Epoch
 }
 
 // Instructs reports whether a node gets the quorum's instruction. A candidate does not, so that a

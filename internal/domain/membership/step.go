@@ -112,8 +112,7 @@ func (s *Stepper) recordAbort(epoch quorum.Epoch, reason string, delay time.Dura
 // observe applies the reports and the expunges. It reports whether the quorum is still open.
 func (s *Stepper) observe() bool {
 	s.Waiting = ""
-	reports := s.Reports()
-	if g, changed := s.Group.Adopt(s.withoutNonMemberEpochs(reports), s.Verify); changed {
+	if g, changed := s.Group.Adopt(s.Reports(), s.Verify); changed {
 		if g.Committed != s.Group.Committed {
 			s.Rotate, s.Closed = "", false // the request is older than the certificate
 		}
@@ -126,6 +125,7 @@ func (s *Stepper) observe() bool {
 			s.revoke(id)
 		}
 	}
+	reports := s.Reports()
 	s.decide(reports)
 	s.revokeTakenOver(reports)
 	stays := func(id quorum.MemberID) bool {
@@ -138,19 +138,6 @@ func (s *Stepper) observe() bool {
 	}
 	s.followLabel()
 	return !s.Closed
-}
-
-// withoutNonMemberEpochs drops the unsigned epoch numbers of nodes that are not members. Any node
-// could otherwise cancel every pending epoch.
-func (s *Stepper) withoutNonMemberEpochs(reports quorum.Reports) quorum.Reports {
-	trusted := quorum.Reports{}
-	for id, r := range reports {
-		if c := s.Group.Committed; c != nil && !c.Has(id) {
-			r.LastEpoch = 0
-		}
-		trusted[id] = r
-	}
-	return trusted
 }
 
 func (s *Stepper) revoke(id quorum.MemberID) {
@@ -264,13 +251,14 @@ func (s *Stepper) roster() (r roster) {
 // that was expunged, and it must not return with a new key. A new node that reports a later
 // epoch than the database has counts only after a restore, when that can be true and must delay the proposal.
 func (s *Stepper) isNewNode(n *Node) bool {
-	ahead := n.Report.Claim() == s.Name() && s.Group.Committed != nil && n.Report.State.Committed > s.Group.Committed.Epoch
+	ahead := n.Report.Claim() == s.Name() && n.Report.State.Committed > s.committedEpoch()
 	return !hasNode(s.Committed(), n.ID) && !hasNode(s.Group.Removed, n.ID) && (!ahead || s.Restored)
 }
 
 // propose starts an epoch if one is needed, or returns why it cannot.
 func (s *Stepper) propose(force bool) error {
-	if i := slices.IndexFunc(s.Nodes, func(n Node) bool { return !n.IsGone() && n.Report.Claim() == s.Name() }); i >= 0 && s.Group.Committed == nil {
+	i := slices.IndexFunc(s.Nodes, func(n Node) bool { return !n.IsGone() && n.Report.Claim() == s.Name() })
+	if i >= 0 && s.Group.Committed == nil && s.Restored {
 		return fmt.Errorf("%s knows of an epoch that the database lost, and has not sent a valid certificate; if this lasts, restore a newer backup", s.titles(s.Nodes[i].Report.Member))
 	}
 	r, urgent := s.roster(), len(s.Group.Revoked) > 0

@@ -40,6 +40,11 @@ type Report struct {
 	Revoked     Revocations  `json:"revoked,omitempty"`
 }
 
+// ProvesCommit reports whether r has the control plane's signature on an epoch of the quorum.
+func (r Report) ProvesCommit(quorum string, verify Verifier) bool {
+	return r.Certificate != nil && r.Certificate.verify(quorum, verify) == nil
+}
+
 // Reports holds the latest report of each node that is connected now.
 type Reports map[MemberID]Report
 

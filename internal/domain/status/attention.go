@@ -44,6 +44,10 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 		if f.loops[b.MAC] {
 			l.addBootLoop(b.MAC)
 		}
+		if b.Conflict.IsCurrent(f.AsOf) {
+			l.add(api.AttentionConflict, newSubject("machine "+v.Name, api.RefBootRecord, b.MAC),
+				"identity conflict: "+b.Conflict.Reason+"; nothing was changed", "boot explain "+b.MAC)
+		}
 	}
 	if inFleet(v) {
 		f.checkNode(&l, &s.node, v)
@@ -154,7 +158,9 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
 		message := "a restore lost a change to its label " + key + ", which counts for no operator's selector until it is set or removed again"
 		l.add(api.AttentionLabelsLost, node, message, "machine label "+name+" "+key+"=VALUE")
 	}
-	if facts.QuorumObstacle != "" && connected {
+	if facts.QuorumConflict != "" {
+		l.add(api.AttentionConflict, node, "quorum conflict: "+facts.QuorumConflict, "machine logs "+name)
+	} else if facts.QuorumObstacle != "" && connected {
 		l.add(api.AttentionQuorumWaiting, node, facts.QuorumObstacle+work.NodeExit(n, name).Suffix(), "disk encryption status")
 	}
 	if d := facts.DeliveryFailure; d != nil {
@@ -254,6 +260,7 @@ const (
 func (f *Fleet) checkFleet() []api.AttentionItem {
 	var l itemList
 	f.checkBooters(&l)
+	f.checkBootLimits(&l)
 	for _, name := range slices.Sorted(maps.Keys(f.Health.Modules)) {
 		m := f.Health.Modules[name]
 		if m.Returning > 0 && !f.Recovering { // recovery mode refuses the nodes' polls

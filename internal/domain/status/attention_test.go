@@ -163,6 +163,22 @@ func TestAttention(t *testing.T) {
 		},
 			"cannot_boot|node n1|m001-id|node web01: cannot boot again: it boots only from the network, and its NIC 52:54:00:00:00:01 is decommissioned " +
 				"and can only boot the rescue image; run muster boot enable 52:54:00:00:00:01 to serve it again|muster boot explain 52:54:00:00:00:01"},
+		{func(f *Fleet, _ *Records) {
+			f.Networks = []api.NetworkUsage{{Name: "a"}, {Name: "b", Note: "no address is free"}}
+		},
+			"boot_limit|boot_policy ||network b: no address is free|muster boot networks"},
+		{func(f *Fleet, _ *Records) {
+			f.Quotas = []api.DiscoveryQuota{{Name: "machines", Cap: 5}, {Name: "NICs", Booter: "b1", Used: 5, Cap: 5, Note: "limit reached"}}
+		}, "boot_limit|booter b1||booter b1: 5 of 5 NICs; limit reached|muster boot limits"},
+		{func(f *Fleet, r *Records) {
+			r.BootRecords[0].Conflict = &api.BootConflict{Reason: "another UUID", Expires: f.AsOf.Add(time.Second)}
+		}, "conflict|boot_record 52:54:00:00:00:01|m001-id|machine web01: identity conflict: another UUID; nothing was changed|" +
+			"muster boot explain 52:54:00:00:00:01"},
+		{func(f *Fleet, r *Records) { r.BootRecords[0].Conflict = &api.BootConflict{Expires: f.AsOf} }, ""},
+		{func(f *Fleet, _ *Records) {
+			f.Nodes = map[string]NodeFacts{"n1": {QuorumConflict: "it claims epoch 9"}}
+		},
+			"conflict|node n1|m001-id|node web01: quorum conflict: it claims epoch 9|muster machine logs web01"},
 		{func(f *Fleet, _ *Records) { f.Policy.EnrollmentImage = nil },
 			"no_enrollment_image|boot_policy ||boot policy: no enrollment image is set, so new machines cannot boot|muster boot policy set --enrollment-image IMAGE"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked = false },

@@ -48,6 +48,8 @@ type Fleet struct {
 	Booters       []api.BooterStatus
 	BooterSilence time.Duration // how long a running booter can go without reporting
 	Policy        api.BootPolicy
+	Networks      []api.NetworkUsage
+	Quotas        []api.DiscoveryQuota
 	Images        []api.Image
 	ImageUpdates  map[string]api.ImageUpdates // by digest
 	Installs      []api.InstallLog            // the running ones
@@ -83,6 +85,8 @@ type NodeFacts struct {
 	DeliveryFailure *api.DeliveryFailure
 	// QuorumObstacle is set if the node needs a trust quorum and is assigned to none.
 	QuorumObstacle string
+	// QuorumConflict is set if its quorum report has a claim that nothing proves.
+	QuorumConflict string
 	// BootSource is one of BootSources, or "" if the node runs an installed system.
 	BootSource string
 	LocalBoot  *api.LocalBoot

@@ -285,7 +285,7 @@ func TestQuorumIgnoresFalseClaim(t *testing.T) {
 		r.OK(err)
 		r.round()
 	}
-	if q := r.first(); q.Epoch != before.Epoch || q.Pending != nil || len(q.Members) != 4 {
+	if q := r.first(); q.Epoch != before.Epoch || q.Pending != nil || len(q.Members) != 3 {
 		t.Errorf("after the claim: %+v", q)
 	}
 }
@@ -370,6 +370,55 @@ func TestQuorumChangesDespiteLiars(t *testing.T) {
 			r.WantProblem(r.lie(liar, claim, quorum.Report{Revoked: make(quorum.Revocations, quorum.MaxMembers+1)}), api.CodeInvalid)
 		})
 	}
+}
+
+func TestQuorumFormsDespiteUnsignedClaim(t *testing.T) {
+	for name, c := range map[string]struct{ label, value string }{"by rack": {"rack", "r1"}, "whole fleet": {"", "fleet"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newQuorumRack(NewServer(t, ""))
+			liar, invented := r.add(""), c.value+"-00000000"
+			r.OK(r.lie(liar, invented, quorum.Report{Committed: 1}))
+			r.enable(c.label)
+			r.round()
+			if s := r.status(); len(s.Quorums) != 0 || len(s.Waiting) != 1 {
+				t.Fatalf("after the claim: %+v", s)
+			}
+			r.wantText(r.status().Waiting[0].Detail, "it claims to follow quorum "+invented)
+			r.add("r1")
+			r.until("the quorum exists", func() bool { return r.first().Name != "" })
+			r.OK(r.lie(liar, r.first().Name, quorum.Report{Committed: 1, LastEpoch: 5000}))
+			r.add("r1")
+			r.add("r1")
+			r.settle(3)
+			r.OK(r.lie(liar, invented, quorum.Report{Committed: 1}))
+			r.round()
+			r.OK(ErrorOf(r.Admin.QuorumStatus(t.Context(), api.QuorumFilter{Name: c.value}))) // it selects one quorum
+		})
+	}
+}
+
+func TestQuorumIgnoresMembersUnsignedEpochs(t *testing.T) {
+	t.Parallel()
+	r := newQuorumRack(NewServer(t, ""))
+	m := r.form(4)
+	name, liar := r.first().Name, m[2]
+	state := liar.member.Report()
+	state.Committed = 99
+	lie := func() {
+		state.LastEpoch += 5000
+		r.OK(r.lie(liar, name, state))
+		r.OK(r.Control.Quorums.AdvanceQuorums(t.Context()))
+	}
+	lie()
+	r.expunge(m[3])
+	r.until("an epoch is pending", func() bool { lie(); return r.first().Pending != nil })
+	pending := r.first().Pending.Epoch
+	lie()
+	if q := r.first(); q.Pending == nil || q.Pending.Epoch != pending {
+		t.Errorf("the claim has canceled epoch %d: %+v", pending, q)
+	}
+	r.wantText(r.node(liar).Quorum.Detail, "which was never proposed")
 }
 
 func TestQuorumLimitsRejoins(t *testing.T) {

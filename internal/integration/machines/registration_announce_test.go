@@ -32,6 +32,19 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 			}
 		}
 	}
+	takeover := func(key string) func(t *testing.T, s *Fixture, b Machine) {
+		return func(t *testing.T, s *Fixture, b Machine) {
+			changed(api.SessionChange{Session: "s6", MAC: b.MAC, Source: "10.77.0.66", PublicKey: key})(t, s, b)
+		}
+	}
+	fromOtherNIC := func(t *testing.T, s *Fixture, b Machine) {
+		a := b.Announcement("s6")
+		a.MAC, a.Source, a.PublicKey = mallory.MAC, mallory.Source, "another"
+		WantCode(t, ErrorOf(s.Registration.SaveAnnouncement(t.Context(), StartTime, BooterCaller, a)), api.CodeConflict)
+		if r := Must[api.BootRecord](t)(s.Netboot.BootRecord(t.Context(), b.MAC)); !r.Conflict.IsCurrent(StartTime) {
+			t.Errorf("the announcement is not shown as a conflict: %+v", r)
+		}
+	}
 	withKey := mallory
 	withKey.PublicKey = "another"
 	lost := api.SessionChange{Lost: "s1", MAC: MachineNo(1).MAC, Reason: "its connection from 10.77.0.66 ended"}
@@ -49,10 +62,14 @@ func TestSessionChangeVoidsApproval(t *testing.T) {
 			{"another session and key, before the fetch", false, announce("s2", "another"), api.AwaitingSetup},
 			{"same key after the fetch: a reconnection", true, announce("s2", PublicKey), api.SettingUp},
 			{"another key after the fetch", true, announce("s2", "another"), api.AwaitingSetup},
-			{"rejected connection, before the fetch", false, changed(refused), api.AwaitingSetup},
+			{"rejected connection, before the fetch", false, changed(refused), api.SettingUp},
 			{"rejected connection after the fetch", true, changed(refused), api.SettingUp},
-			{"another connection, before the fetch", false, changed(mallory), api.AwaitingSetup},
-			{"another connection and key after the fetch", true, changed(withKey), api.AwaitingSetup},
+			{"another connection, before the fetch", false, takeover(""), api.AwaitingSetup},
+			{"another connection and key after the fetch", true, takeover("another"), api.AwaitingSetup},
+			{"a connection of another NIC, before the fetch", false, changed(mallory), api.SettingUp},
+			{"a connection of another NIC after the fetch", true, changed(withKey), api.SettingUp},
+			{"an announcement from another NIC, before the fetch", false, fromOtherNIC, api.SettingUp},
+			{"an announcement from another NIC after the fetch", true, fromOtherNIC, api.SettingUp},
 			{"its own session ended, before the fetch", false, changed(lost), api.AwaitingSetup},
 			{"an older session ended, before the fetch", false, changed(older), api.SettingUp},
 			{"its own session ended after the fetch", true, changed(lost), api.SettingUp},
@@ -320,8 +337,8 @@ func TestSetupDoesNotTakeAnotherMachinesNIC(t *testing.T) {
 		if err := s.At(StartTime, BooterCaller).SetupComplete(ctx, b.UUID, o); err != nil {
 			t.Fatal(err)
 		}
-		if got := Must[api.Registration](t)(s.Registration.Registration(ctx, b.UUID)).MACs; strings.Join(got, " ") != b.MAC+" "+spare {
-			t.Errorf("the machine has NICs %v, want %s and %s", got, b.MAC, spare)
+		if got := Must[api.Registration](t)(s.Registration.Registration(ctx, b.UUID)).MACs; strings.Join(got, " ") != b.MAC {
+			t.Errorf("the machine has NICs %v, want only %s, which it has reported", got, b.MAC)
 		}
 	})
 }

@@ -214,9 +214,6 @@ func TestFailedInstallsCanBeRetried(t *testing.T) {
 			{"an impostor came before the take", false, func(m *BareMachine, _ int64) error {
 				return p.Enroll.SessionChanged(ctx, m.UUID, api.SessionChange{Session: strings.Repeat("e", 32), MAC: m.MAC, Source: "10.77.0.66", Reason: "took the queue name over"})
 			}, "10.77.0.66"},
-			{"an impostor was refused before the take", false, func(m *BareMachine, _ int64) error {
-				return p.Enroll.SessionChanged(ctx, m.UUID, api.SessionChange{MAC: m.MAC, Source: "10.77.0.67", Reason: "wrong source address"})
-			}, "10.77.0.67"},
 			{"another key announced itself after the take", true, func(m *BareMachine, _ int64) error {
 				m.Boot()
 				_, err := m.Announce()

@@ -210,6 +210,18 @@ func TestHaltedPatchStopsRecurringPatches(t *testing.T) {
 	})
 }
 
+func TestHaltedPatchOfTeamHoldsOnlyItsNodes(t *testing.T) {
+	ForEachEngine(t, func(t *testing.T, s *Fixture) {
+		c, limited := newPatchCalendar(t, s), Ada
+		limited.Selector = "state=in_service"
+		Must[api.Rollout](t)(s.Planning.StartPatch(t.Context(), StartTime, limited, api.PatchRequest{NodeIDs: c.nodes[:1]}))
+		c.moveLastRollout(0, api.RolloutHalted, api.RebootFailed)
+		if all := c.patchAt(1); len(all) != 1 || all[0].Total != 1 {
+			t.Errorf("got %+v, want a recurring patch of the other node", all)
+		}
+	})
+}
+
 func TestWindowPassesDuringDowntime(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		c := newPatchCalendar(t, s)

@@ -236,6 +236,7 @@ CREATE TABLE boot_records (
     origin            text NOT NULL DEFAULT '',
     operator_modified bigint NOT NULL DEFAULT 0,
     erase             bigint NOT NULL DEFAULT 0,
+    conflict          text NOT NULL DEFAULT 'null', -- api.BootConflict as JSON
     CHECK (state <> 'enrolled' OR (server_uuid <> '' AND pi_digest <> '')),
     CHECK ((mode = 'rescue') = (rescue_until IS NOT NULL))
 );

@@ -1,0 +1,26 @@
+package status
+
+import (
+	"fmt"
+
+	"muster.internal/api"
+)
+
+// checkBootLimits lists the networks and quotas that turn new machines away.
+func (f *Fleet) checkBootLimits(l *itemList) {
+	for _, n := range f.Networks {
+		if n.Note != "" {
+			l.add(api.AttentionBootLimit, newSubject("network "+n.Name, api.RefBootPolicy, ""), n.Note, "boot networks")
+		}
+	}
+	for _, q := range f.Quotas {
+		if q.Note == "" {
+			continue
+		}
+		about := newSubject("boot policy", api.RefBootPolicy, "")
+		if q.Booter != "" {
+			about = newSubject("booter "+q.Booter, api.RefBooter, q.Booter)
+		}
+		l.add(api.AttentionBootLimit, about, fmt.Sprintf("%d of %d %s; %s", q.Used, q.Cap, q.Name, q.Note), "boot limits")
+	}
+}
