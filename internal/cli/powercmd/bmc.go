@@ -94,7 +94,7 @@ refused unless musterd runs with --bmc-allow.`,
 			}
 			all := probeBMCs(a, c, f, machines, r, selector != "")
 			if a.Flags.DryRun {
-				forEachBMC(all, func(b *bmcCandidate) error {
+				forEachBMC(a, all, func(b *bmcCandidate) error {
 					return cmdutil.ValidateRequest(ctx, func(ctx context.Context) error { return cmdutil.ErrorOf(b.confirm(ctx, f, "not sent")) })
 				})
 			}
@@ -104,7 +104,7 @@ refused unless musterd runs with --bmc-allow.`,
 			if r.Password, err = a.ReadSecretValue(ctx, "the BMC password", passwordFile); err != nil {
 				return fmt.Errorf("cannot read the BMC password: %w", err)
 			}
-			forEachBMC(all, func(b *bmcCandidate) error {
+			forEachBMC(a, all, func(b *bmcCandidate) error {
 				m, err := b.confirm(ctx, f, r.Password)
 				stored := cmdutil.OrZero(m.BMC)
 				b.State, b.CipherSuite, b.Clock = m.State, stored.CipherSuite, stored.DescribeClock()
@@ -128,7 +128,8 @@ refused unless musterd runs with --bmc-allow.`,
 }
 
 // forEachBMC calls do for the candidates that have not failed, and records its errors.
-func forEachBMC(all []bmcCandidate, do func(*bmcCandidate) error) {
+func forEachBMC(a *cmdutil.App, all []bmcCandidate, do func(*bmcCandidate) error) {
+	defer a.BeginStage("waiting for " + api.Count(len(all), "BMC"))()
 	callBMCs(len(all), func(i int) {
 		if b := &all[i]; b.Error == "" {
 			if err := do(b); err != nil {
@@ -187,7 +188,7 @@ func probeBMCs(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []api
 		all[i] = b
 	}
 	if r.Fingerprint == "" {
-		forEachBMC(all, func(b *bmcCandidate) error {
+		forEachBMC(a, all, func(b *bmcCandidate) error {
 			if b.request.Protocol != api.BMCRedfish {
 				return nil
 			}
