@@ -262,11 +262,17 @@ func assignUUID(t *store.Tx, r *store.BootRecord, assigned, reason string) error
 // fixUUIDByteOrder handles a machine that announced its UUID in the opposite byte order, by
 // assigning it the registered form for its next boot.
 func fixUUIDByteOrder(t *store.Tx, m *store.Machine, a api.Announcement) error {
-	i := m.BootRecordIndex(a.MAC)
-	if announced, err := api.ParseUUID(a.ServerUUID); err != nil || announced == m.UUID || i < 0 || m.BootRecords[i].StoredState == lifecycle.Unseen || m.BootRecords[i].AssignedUUID != "" {
+	announced, err := api.ParseUUID(a.ServerUUID)
+	if err != nil {
+		return err
+	}
+	r := m.BootRecords[m.BootRecordIndex(a.MAC)]
+	bootsOther := r.ServerUUID != "" && r.ServerUUID != m.UUID
+	needsUUID := announced != m.UUID && r.AssignedUUID == ""
+	if !needsUUID || bootsOther || r.StoredState == lifecycle.Unseen {
 		return nil
 	}
-	return assignUUID(t, m.BootRecords[i], m.UUID, "it announced its UUID in the opposite byte order")
+	return assignUUID(t, r, m.UUID, "it announced its UUID in the opposite byte order")
 }
 
 // saveAwaitingMachine stores the announcement of a machine that awaits setup. It
