@@ -15,6 +15,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"muster.internal/internal/domain/toolout"
 )
 
 // apt downloads packages without installing them, as any user. It keeps package lists
@@ -266,7 +268,7 @@ func (a *apt) updateLists(ctx context.Context) error {
 		return nil
 	}
 	return fmt.Errorf("cannot download the package lists of Debian %s: %w; check the network and the mirror. "+
-		"An image needs the release, its updates and its security archive; see --security-mirror", a.release, err)
+		"An image needs the release, its updates and its security archive; see muster image build --security-mirror", a.release, err)
 }
 
 // installSet returns the package files that installing names on an empty system would
@@ -331,9 +333,5 @@ func firstError(s string) string {
 			return strings.TrimPrefix(l, "E: ")
 		}
 	}
-	s = strings.TrimSpace(s)
-	if len(s) > 300 {
-		s = s[:300] + "…"
-	}
-	return s
+	return toolout.Cause(s, 300)
 }

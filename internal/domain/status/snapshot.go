@@ -35,6 +35,8 @@ type Fleet struct {
 	ClockStep time.Duration
 	// ClockDoubt is why the clock of a replica is implausible.
 	ClockDoubt clock.Doubt
+	// DiskFull is set if the database accepts only essential changes, and DiskLow if large files are refused.
+	DiskFull, DiskLow bool
 	// Behind holds the ways in which this replica and the others are behind now.
 	Behind lag.Periods
 	// Recovering is set in recovery mode. HeldNodes counts the nodes that wait for an admin to
@@ -48,6 +50,8 @@ type Fleet struct {
 	Booters       []api.BooterStatus
 	BooterSilence time.Duration // how long a running booter can go without reporting
 	Policy        api.BootPolicy
+	Networks      []api.NetworkUsage
+	Quotas        []api.DiscoveryQuota
 	Images        []api.Image
 	ImageUpdates  map[string]api.ImageUpdates // by digest
 	Installs      []api.InstallLog            // the running ones
@@ -83,6 +87,8 @@ type NodeFacts struct {
 	DeliveryFailure *api.DeliveryFailure
 	// QuorumObstacle is set if the node needs a trust quorum and is assigned to none.
 	QuorumObstacle string
+	// QuorumConflict is set if its quorum report has a claim that nothing proves.
+	QuorumConflict string
 	// BootSource is one of BootSources, or "" if the node runs an installed system.
 	BootSource string
 	LocalBoot  *api.LocalBoot

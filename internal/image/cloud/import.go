@@ -21,6 +21,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/image"
 	"muster.internal/internal/image/rootfs"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // A Source describes a distribution's cloud image to import.
@@ -33,6 +34,8 @@ type Source struct {
 	Checksum string
 	// Progress, if set, is told how many bytes of each step are done. total is -1 if unknown.
 	Progress func(step string, done, total int64)
+	// KeepReserve ends the import with a *diskspace.ReserveError before it uses the reserve of Out's disk.
+	KeepReserve bool
 }
 
 // Import creates an image directory from a cloud image. It stores the raw disk,
@@ -64,12 +67,18 @@ func (s Source) importImage(ctx context.Context) (i api.Image, err error) {
 	if err := os.MkdirAll(s.Out, 0o755); err != nil {
 		return i, err
 	}
+	if s.KeepReserve { // the second process checks each write
+		if err := diskspace.Check(s.Out, 1); err != nil {
+			return i, err
+		}
+	}
 	scratch, err := os.MkdirTemp(s.Out, "partial-")
 	if err != nil {
 		return i, err
 	}
 	defer os.RemoveAll(scratch)
-	c := &conversion{Source: Source{From: sharedPath(file.Name()), Out: s.Out, Name: s.Name, Arch: s.Arch}, Size: size, Scratch: scratch}
+	c := &conversion{Source: s, Size: size, Scratch: scratch}
+	c.From = sharedPath(file.Name())
 	if _, err := (job{Disk: c}).run(ctx, TimeLimit, s.Progress); err != nil {
 		return i, err
 	}
@@ -81,8 +90,7 @@ func (s Source) importImage(ctx context.Context) (i api.Image, err error) {
 type conversion struct {
 	Source
 	Size int64 // of the file
-	// Scratch is the directory for temporary files. It is beside the result, where the console watches
-	// the free space. The first process removes it, because the second may be killed.
+	// Scratch is the directory for temporary files. The first process removes it, because the second may be killed.
 	Scratch string
 }
 
@@ -166,8 +174,12 @@ func (s conversion) compress(ctx context.Context, disk *io.SectionReader, raw *a
 	}
 	defer tmp.Close()
 	rawHash, fileHash := sha256.New(), sha256.New()
+	var out io.Writer = tmp
+	if s.KeepReserve {
+		out = diskspace.Writer(s.Out, tmp)
+	}
 	// The window bounds the memory that a machine needs to decompress.
-	z, err := zstd.NewWriter(io.MultiWriter(tmp, fileHash), zstd.WithWindowSize(8<<20))
+	z, err := zstd.NewWriter(io.MultiWriter(out, fileHash), zstd.WithWindowSize(8<<20))
 	if err != nil {
 		return f, err
 	}

@@ -14,6 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/image"
 	"muster.internal/internal/image/limited"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // Everything that parses an image runs in a second process. That reads one job from its standard
@@ -46,11 +47,20 @@ type message struct {
 type failure struct {
 	Text        string
 	NotPlatform bool
+	NoRoom      *diskspace.ReserveError
 }
 
 func (f *failure) Error() string { return f.Text }
 
-func (f *failure) Is(target error) bool { return f.NotPlatform && target == image.ErrNotPlatform }
+func (f *failure) Unwrap() error {
+	switch {
+	case f.NotPlatform:
+		return image.ErrNotPlatform
+	case f.NoRoom != nil:
+		return f.NoRoom
+	}
+	return nil
+}
 
 func init() {
 	if os.Getenv(processVariable) == "" {
@@ -71,7 +81,7 @@ func init() {
 	case j.Disk != nil:
 		j.Disk.Progress = func(step string, done, total int64) {
 			exitOnError(out.Encode(message{Step: step, Done: done, Total: total}))
-			// Waiting for the answer keeps this process from filling the disk before the first has checked the free space.
+			// Waiting for the answer keeps a canceled import from being completed.
 			exitOnError(in.Decode(new(bool)))
 		}
 		err = j.Disk.run(context.Background())
@@ -82,6 +92,7 @@ func init() {
 	}
 	if err != nil {
 		result.Failure = &failure{Text: err.Error(), NotPlatform: errors.Is(err, image.ErrNotPlatform)}
+		errors.As(err, &result.Failure.NoRoom)
 	}
 	exitOnError(out.Encode(result))
 	os.Exit(0)
