@@ -166,46 +166,57 @@ func (s *Service) CountDiskHealth(ctx context.Context) (map[string]int, error) {
 
 // FaultyStorage returns all disks of the given nodes, and of those that have a failing disk or one
 // in service with a warning.
-func (s *Service) FaultyStorage(ctx context.Context, nodeIDs []string) (all map[string]status.Storage, err error) {
-	err = s.Snapshot(ctx, "reading faulty disks", func(r *db.ReadTx) error {
-		all = map[string]status.Storage{}
+func (s *Service) FaultyStorage(ctx context.Context, nodeIDs []string) (map[string]status.Storage, error) {
+	ids := slices.Clone(nodeIDs)
+	if err := s.Snapshot(ctx, "reading faulty disks", func(r *db.ReadTx) error {
 		faulty, err := store.FindFaultyDisks(r)
-		if err != nil {
-			return err
-		}
-		ids := slices.Clone(nodeIDs)
 		for key := range faulty {
 			ids = append(ids, key.NodeID)
 		}
-		slices.Sort(ids)
-		for _, id := range slices.Compact(ids) {
-			if all[id], err = findStorage(r, id); err != nil {
-				return err
-			}
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	slices.Sort(ids)
+	all := map[string]status.Storage{}
+	for _, id := range slices.Compact(ids) {
+		storage, err := s.readStorage(ctx, id)
+		if err != nil {
+			return nil, err
 		}
-		return nil
-	})
-	return all, err
+		all[id] = storage
+	}
+	return all, nil
 }
 
-func findStorage(r *db.ReadTx, nodeID string) (s status.Storage, err error) {
-	if s.Disks, err = store.FindNodeDisks(r, nodeID); err != nil {
-		return s, err
+func (s *Service) readStorage(ctx context.Context, nodeID string) (storage status.Storage, err error) {
+	var node api.Page[nodeInventory]
+	var known knownDisks
+	if err := s.Snapshot(ctx, "reading a node's disks", func(r *db.ReadTx) (err error) {
+		if storage.Disks, err = store.FindNodeDisks(r, nodeID); err != nil {
+			return err
+		}
+		if err := AddDiskHealth(r, storage.Disks); err != nil {
+			return err
+		}
+		if storage.CloudImage, err = hasCloudImage(r, nodeID); err != nil {
+			return err
+		}
+		q := inventoryList.Page(api.Paging{Limit: 1})
+		q.Equal("node_id", nodeID)
+		if node, err = db.ReadPage(r, q, scanNodeInventory); err != nil {
+			return err
+		}
+		known, err = findKnownDisks(r, node.Items)
+		return err
+	}); err != nil {
+		return storage, err
 	}
-	if err := AddDiskHealth(r, s.Disks); err != nil {
-		return s, err
+	for _, n := range node.Items {
+		storage.Unadopted = known.unadoptedOf(n)
 	}
-	if s.CloudImage, err = hasCloudImage(r, nodeID); err != nil {
-		return s, err
-	}
-	q := inventoryList.Page(api.Paging{Limit: 1})
-	q.Equal("node_id", nodeID)
-	node, err := db.ReadPage(r, q, scanNodeInventory)
-	if err != nil {
-		return s, err
-	}
-	s.Unadopted, err = findUnadoptedDisks(r, node.Items)
-	return s, err
+	err = s.Snapshot(ctx, "finding other uses of disks", func(r *db.ReadTx) error { return noteOtherUses(r, storage.Unadopted) })
+	return storage, err
 }
 
 // AddDiskHealth sets the health and the slot of the disks that are in service.

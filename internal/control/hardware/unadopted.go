@@ -77,16 +77,29 @@ func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter)
 		firstNode, firstPath = key[1].(string), key[2].(string)
 		q.Where("(created_at, node_id) >= ($1, $2)", key[0], firstNode)
 	}
-	err = s.Snapshot(ctx, "listing unadopted disks", func(r *db.ReadTx) error {
-		nodes, err := db.ReadPage(r, q, scanNodeInventory)
-		if err != nil {
-			return err
+	var nodes api.Page[nodeInventory]
+	known, err := db.Load(ctx, s.Snapshot, "listing unadopted disks", func(r *db.ReadTx) (_ knownDisks, err error) {
+		if nodes, err = db.ReadPage(r, q, scanNodeInventory); err != nil {
+			return knownDisks{}, err
 		}
-		disks, err := findUnadoptedDisks(r, nodes.Items)
-		disks = slices.DeleteFunc(disks, func(u api.UnadoptedDisk) bool { return u.NodeID == firstNode && u.Disk.Path < firstPath })
-		page = cutUnadoptedDisks(disks, nodes, limit)
-		return err
+		return findKnownDisks(r, nodes.Items)
 	})
+	if err != nil {
+		return page, err
+	}
+	disks := []api.UnadoptedDisk{}
+	for _, n := range nodes.Items {
+		if err := ctx.Err(); err != nil {
+			return page, err
+		}
+		onEarlierPage := func(u api.UnadoptedDisk) bool { return u.NodeID == firstNode && u.Disk.Path < firstPath }
+		disks = append(disks, slices.DeleteFunc(known.unadoptedOf(n), onEarlierPage)...)
+		if len(disks) > limit && disks[limit-1].NodeID != disks[len(disks)-1].NodeID {
+			break // the page ends before this node
+		}
+	}
+	page = cutUnadoptedDisks(disks, nodes, limit)
+	err = s.Snapshot(ctx, "finding other uses of disks", func(r *db.ReadTx) error { return noteOtherUses(r, page.Items) })
 	return page, err
 }
 
@@ -108,43 +121,56 @@ func cutUnadoptedDisks(disks []api.UnadoptedDisk, nodes api.Page[nodeInventory],
 	return page
 }
 
-// findUnadoptedDisks returns the disks in the inventories that are not in service on their
-// node. It notes those that were adopted there before or are in service elsewhere.
-func findUnadoptedDisks(r *db.ReadTx, nodes []nodeInventory) ([]api.UnadoptedDisk, error) {
-	records, ids := map[string][]api.NodeDisk{}, db.ColumnOf(nodes, func(n nodeInventory) string { return n.id })
+// knownDisks is what the database has about the disks of some nodes.
+type knownDisks struct {
+	records  map[string][]api.NodeDisk // by node ID
+	health   store.DiskHealthRows
+	minimums []api.FirmwareMinimum
+}
+
+func findKnownDisks(r *db.ReadTx, nodes []nodeInventory) (k knownDisks, err error) {
+	k.records = map[string][]api.NodeDisk{}
+	ids := db.ColumnOf(nodes, func(n nodeInventory) string { return n.id })
 	if err := r.EachBatch(disksOfNodesQuery, ids, func(scan func(...any) error) error {
 		d, err := store.ScanNodeDisk(scan)
-		records[d.NodeID] = append(records[d.NodeID], d)
+		k.records[d.NodeID] = append(k.records[d.NodeID], d)
 		return err
 	}); err != nil {
-		return nil, err
+		return k, err
 	}
-	health, err := store.FindDiskHealthOf(r, ids)
-	if err != nil {
-		return nil, err
+	if k.health, err = store.FindDiskHealthOf(r, ids); err != nil {
+		return k, err
 	}
-	minimums, err := store.FindFirmwareMinimums(r)
-	if err != nil {
-		return nil, err
-	}
-	all := []api.UnadoptedDisk{}
-	var disks []api.Disk
-	for _, n := range nodes {
-		attached := disklayout.Recognize(n.disks, records[n.id])
-		slices.SortStableFunc(attached, func(a, b disklayout.Attached) int { return strings.Compare(a.Path, b.Path) }) // the order of the cursor
-		for _, d := range slices.DeleteFunc(attached, disklayout.Attached.InService) {
-			u := api.UnadoptedDisk{NodeID: n.id, Hostname: n.hostname, Disk: d.Hardware(), Name: d.Name, Refused: inventory.AdoptionBlocker(d.Identified)}
-			u.Health = health.Of(n.id, d.Disk).DiskHealth
-			u.Warnings = inventory.AdoptionWarnings(u.Disk, u.Health, minimums)
-			if d.Record.State == api.DiskDecommissioned {
-				u.PreviousDiskID = d.Record.ID
-			}
-			all, disks = append(all, u), append(disks, d.Disk)
+	k.minimums, err = store.FindFirmwareMinimums(r)
+	return k, err
+}
+
+// unadoptedOf returns the disks in an inventory that are not in service on their node. It notes those
+// that were adopted there before. Follow it with noteOtherUses.
+func (k knownDisks) unadoptedOf(n nodeInventory) (all []api.UnadoptedDisk) {
+	attached := disklayout.Recognize(n.disks, k.records[n.id])
+	slices.SortStableFunc(attached, func(a, b disklayout.Attached) int { return strings.Compare(a.Path, b.Path) }) // the order of the cursor
+	for _, d := range slices.DeleteFunc(attached, disklayout.Attached.InService) {
+		u := api.UnadoptedDisk{NodeID: n.id, Hostname: n.hostname, Disk: d.Hardware(), Name: d.Name, Refused: inventory.AdoptionBlocker(d.Identified)}
+		u.Health = k.health.Of(n.id, d.Disk).DiskHealth
+		u.Warnings = inventory.AdoptionWarnings(u.Disk, u.Health, k.minimums)
+		if d.Record.State == api.DiskDecommissioned {
+			u.PreviousDiskID = d.Record.ID
 		}
+		all = append(all, u)
+	}
+	return all
+}
+
+// noteOtherUses refuses the disks that are being erased, or are in service elsewhere.
+func noteOtherUses(r *db.ReadTx, all []api.UnadoptedDisk) error {
+	var disks []api.Disk
+	for _, u := range all {
+		disks = append(disks, u.Disk.Disk)
 	}
 	erasing, err := DescribeErasures(r, disks...)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	fleet, err := store.FindDisksInService(r, disks...)
 	for i, u := range all {
@@ -153,7 +179,7 @@ func findUnadoptedDisks(r *db.ReadTx, nodes []nodeInventory) ([]api.UnadoptedDis
 			all[i].Refused = store.DescribeMisplaced(k)
 		}
 	}
-	return all, err
+	return err
 }
 
 // nextEnrollmentStep maps a registration state to the next step that brings the machine into the

@@ -63,6 +63,7 @@ type SetupInputs struct {
 // allow an approval, it returns the lifecycle error.
 func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInputs, error) {
 	var g SetupInputs
+	var sysinfo string
 	err := s.Snapshot(ctx, "reading setup inputs", func(r *db.ReadTx) error {
 		m, err := store.FindMachine(r, serverUUID)
 		if err != nil {
@@ -102,18 +103,20 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 			return err
 		}
 		g.Warnings = append(g.Warnings, fitness.SetupWarnings()...)
-		var sysinfo string
 		if _, err := r.Get(store.SysinfoQuery, []any{m.UUID}, &sysinfo); err != nil {
 			return err
 		}
-		if facts, err := inventory.Parse([]byte(sysinfo)); err == nil {
-			g.ZFS, g.SecureBoot = facts.ZFS, inventory.HardwareOf(facts).BIOS.SecureBoot
-			g.InstallArch, g.Firmware = facts.InstallArch, facts.Firmware
-			g.LocalBoot, g.Drivers = facts.LocalBoot, *cmp.Or(facts.Revisions, new(inventory.Revisions))
-		}
 		return g.loadImportAndWarnings(r)
 	})
-	return g, err
+	if err != nil {
+		return g, err
+	}
+	if facts, err := inventory.Parse([]byte(sysinfo)); err == nil {
+		g.ZFS, g.SecureBoot = facts.ZFS, inventory.HardwareOf(facts).BIOS.SecureBoot
+		g.InstallArch, g.Firmware = facts.InstallArch, facts.Firmware
+		g.LocalBoot, g.Drivers = facts.LocalBoot, *cmp.Or(facts.Revisions, new(inventory.Revisions))
+	}
+	return g, nil
 }
 
 // loadImportAndWarnings adds the machine's imported row and its warnings.
