@@ -228,7 +228,8 @@ func (s *setup) runControl(ctx context.Context) error {
 	if s.bundle != "" {
 		command = []string{"muster-host", "reconcile", "--bundle", s.bundle}
 	} else if variable(s.f.files[controlEnv], controlStore) == localPostgreSQL {
-		command = append(command, "postgresql")
+		// systemctl queues the units in this order, and musterd waits only for one that is already queued.
+		command = []string{"systemctl", "enable", "--now", "postgresql", "musterd"}
 	}
 	if err := execute(ctx, command[0], command[1:]...); err != nil {
 		return err
