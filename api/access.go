@@ -13,10 +13,10 @@ const (
 	Viewer     Role = "viewer"
 )
 
-// GrantableScopes returns the scopes that an operator may give a new key. Agent keys
-// are created only by approving a machine, and join keys only inside a booter's token.
+// GrantableScopes returns the scopes that an operator may give a new key. The other keys are created
+// by approving a machine, inside a booter's token, and when a booter joins.
 func GrantableScopes() []Scope {
-	return slices.DeleteFunc(slices.Clone(Scopes), func(s Scope) bool { return s == ScopeAgent || s == ScopeJoin })
+	return slices.DeleteFunc(slices.Clone(Scopes), func(s Scope) bool { return Caller{Scope: s}.IsMachine() })
 }
 
 // Roles lists every role. Each includes those after it.
@@ -59,6 +59,8 @@ type Caller struct {
 	Scope    Scope
 	// ServerUUID is the machine that an agent key is bound to.
 	ServerUUID string
+	// Booter is the name of the booter that a key of scope booter or ur_enroll belongs to.
+	Booter string
 	// NodeID is set if the caller presented a node certificate. Expired is set if the
 	// credential may only be used to obtain a new certificate.
 	NodeID  string

@@ -4,19 +4,23 @@ import (
 	"context"
 	"encoding/json"
 	"io"
+	"slices"
 	"time"
 )
 
 // BooterAdminService adds, lists and removes booters. Running booters call BooterService.
 type BooterAdminService interface {
-	// Booters returns the last status of each booter.
+	// Booters returns every booter that has joined, with its last status if it has reported one.
 	Booters(ctx context.Context) ([]BooterStatus, error)
-	// RemoveBooter deletes a retired booter and ends its boot bus sessions. It rejects
-	// a booter that is still reporting.
+	// RemoveBooter revokes the keys of a retired booter, and withdraws what it reported. It rejects
+	// a booter that is still reporting. Revoking one of the keys has the same effect, at any time.
 	RemoveBooter(ctx context.Context, name string) error
+	// SetBooterNetworks replaces the networks that a booter serves.
+	SetBooterNetworks(ctx context.Context, name string, n BooterNetworks) error
 	// IssueBooterToken creates the token with which one booter joins. Only this response contains it.
-	IssueBooterToken(ctx context.Context) (BooterToken, error)
-	// JoinBooter revokes the calling key, which a BooterToken contains, and creates a booter's two keys.
+	IssueBooterToken(ctx context.Context, n BooterNetworks) (BooterToken, error)
+	// JoinBooter revokes the calling key, which a BooterToken contains, and creates a booter with
+	// the token's networks and two keys.
 	JoinBooter(ctx context.Context, r JoinRequest) (BooterKeys, error)
 }
 
@@ -30,20 +34,30 @@ var (
 		Route: "DELETE /v1/booters/{name}", Actions: []Action{ActBooterRemove}, DryRun: true,
 		ID: "remove-booter", Summary: "Delete a retired booter",
 	}
+	OpSetBooterNetworks = &Operation{
+		Route: "PUT /v1/booters/{name}/networks", Actions: []Action{ActKeyManage},
+		ID: "set-booter-networks", Summary: "Replace the networks that a booter serves",
+	}
 	OpIssueBooterToken = &Operation{
 		Route: "POST /v1/booter-tokens", Actions: []Action{ActKeyManage},
 		ID: "issue-booter-token", Summary: "Issue a token with which one booter joins; it is returned only once",
-		Status: 201,
+		Status: 201, OptionalBody: true,
 	}
 	OpJoinBooter = &Operation{
 		Route: "POST /v1/booter/join", Actions: []Action{ActBooterJoin},
 		ID: "join-booter", Summary: "Exchange the key in a booter's token for the booter's two keys",
-		Limits: Limits{Body: SmallBodyLimit, Stores: "two keys in place of the caller's"},
+		Limits: Limits{Body: SmallBodyLimit, Stores: "one booter and its two keys, in place of the caller's key"},
 	}
 )
 
 // BooterTokenTTL is the lifetime of a BooterToken.
 const BooterTokenTTL = time.Hour
+
+// BooterNetworks names the networks of the boot policy that a booter serves, including those that
+// reach it through a DHCP relay. A token may omit them if the policy has at most one.
+type BooterNetworks struct {
+	Networks []string `json:"networks,omitempty" maxItems:"4096"`
+}
 
 // A BooterToken lets one booter join. Token contains the control plane's addresses, the fingerprint
 // of its CA, and the API key KeyID, which has the scope join. Revoking that key revokes the token.
@@ -51,11 +65,12 @@ type BooterToken struct {
 	KeyID     string    `json:"key_id"`
 	Token     string    `json:"token"`
 	ExpiresAt time.Time `json:"expires_at"`
+	Networks  []string  `json:"networks,omitempty"` // that the booter will serve
 }
 
-// A JoinRequest names the booter that joins, for the comments of its keys.
+// A JoinRequest names the booter that joins. No other booter may have that name.
 type JoinRequest struct {
-	Booter string `json:"booter" maxLength:"128"`
+	Booter string `json:"booter" maxLength:"64"`
 }
 
 // BooterKeys are the secrets of a booter's two API keys.
@@ -66,7 +81,8 @@ type BooterKeys struct {
 
 // BooterService is the API that booters call. A booter has two API keys: one with scope
 // ur_enroll for Announce, Survey, ReportBurnIn and SessionChanged, and one with scope
-// booter for everything else.
+// booter for everything else. The key tells which booter calls. A request may leave out the
+// booter's name, and is refused if it has another.
 type BooterService interface {
 	// Feed returns the changes to boot records, boot policy and approved setups since
 	// the change feed position after, waiting up to wait for one. Position 0 returns
@@ -116,7 +132,7 @@ var (
 		ID: "booter-feed", Summary: "Follow changes to boot records, the boot policy and approved setups",
 		LongPoll: true, Limits: Limits{Stores: "the booter's position"},
 		Params: Params{
-			"booter": `query:"booter" required:"true" maxLength:"64" doc:"Name of the booter"`,
+			"booter": `query:"booter" maxLength:"64" doc:"If set, it must be the name of the key's booter"`,
 			"after":  `query:"after" minimum:"0" doc:"Position in the change feed; 0 returns everything"`,
 			"wait":   `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for a change"`,
 		},
@@ -129,12 +145,12 @@ var (
 			Body: DefaultBodyLimit, Objects: 2_000,
 			Stores: "5,000 unknown NICs for each booter, and 10,000 in total",
 		},
-		Params: Params{"booter": `json:"booter"`, "s": `json:"sightings" maxItems:"1000"`},
+		Params: Params{"booter": `json:"booter,omitempty"`, "s": `json:"sightings" maxItems:"1000"`},
 	}
 	OpReportBooter = &Operation{
 		Route: "POST /v1/booter/status", Actions: []Action{ActBooterFeed},
 		ID: "booter-status", Summary: "Report the booter's status and staged images",
-		Limits: Limits{Body: DefaultBodyLimit, Stores: storesNewest},
+		Limits: Limits{Body: DefaultBodyLimit, Stores: "the newest status of each booter, of at most 256 KiB"},
 	}
 	// OpReportTraces allows more than the largest batch. Each trace has up to 16 steps, each with a
 	// decision and two base64-encoded packets of 640 bytes.
@@ -144,9 +160,9 @@ var (
 		BodySchema: "Traces",
 		Limits: Limits{
 			Body: 8 << 20, Objects: 10_000,
-			Stores: "20,000 traces in total, of at most 48 KiB each, trimmed every minute",
+			Stores: "5,000 traces for each booter and 20,000 in total, of at most 48 KiB each",
 		},
-		Params: Params{"booter": `json:"booter"`, "ts": `json:"traces" maxItems:"128"`},
+		Params: Params{"booter": `json:"booter,omitempty"`, "ts": `json:"traces" maxItems:"128"`},
 	}
 	OpBlob = &Operation{
 		Route: "GET /v1/blobs/{digest}", Actions: []Action{ActImageRead, ActBooterFeed},
@@ -240,12 +256,14 @@ type Sighting struct {
 
 // A BooterStatus is a booter's periodic status report.
 type BooterStatus struct {
-	Booter   string           `json:"booter"`            // name of the booter
+	Booter   string           `json:"booter,omitempty"`  // name of the booter
 	Address  string           `json:"address,omitempty"` // the booter's address on the boot network; never leased to a machine
 	Seq      int64            `json:"seq"`               // change feed position that the booter has applied
 	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
+	// Networks are those that an admin gave the booter. The control plane ignores them in a report.
+	Networks []string `json:"networks,omitempty"`
 	// Version is that of muster-booter.
 	Version string `json:"version,omitempty" maxLength:"256"`
 	// OtherAddresses are the addresses at which it serves further networks.
@@ -286,6 +304,15 @@ func (b *BooterStatus) Addresses() []string {
 		return b.OtherAddresses
 	}
 	return append([]string{b.Address}, b.OtherAddresses...)
+}
+
+// IsElsewhere reports whether a booter with the networks served has no part in booting a machine
+// whose boot records are in the given networks.
+func IsElsewhere(served []string, networks ...string) bool {
+	if len(served) == 0 || len(networks) == 0 {
+		return false
+	}
+	return !slices.ContainsFunc(networks, func(n string) bool { return n == "" || slices.Contains(served, n) })
 }
 
 // An OtherDHCPServer is a DHCP server other than the booter that was seen on a boot
@@ -336,7 +363,7 @@ type Announcement struct {
 	Session    string          `json:"session"`     // identifies one boot bus connection
 	Source     string          `json:"source"`      // remote address of the connection
 	PublicKey  string          `json:"public_key,omitempty"`
-	Booter     string          `json:"booter"`
+	Booter     string          `json:"booter,omitempty"`
 	Run        string          `json:"run,omitempty"` // see BooterStatus.Run
 	Sysinfo    json.RawMessage `json:"sysinfo"`
 }

@@ -19,7 +19,7 @@ const (
 // It contains no secrets: it omits the contents of scripts and files, and records only
 // the purpose of HTTP requests.
 type BootTrace struct {
-	Booter string     `json:"booter"`
+	Booter string     `json:"booter,omitempty"`
 	MAC    string     `json:"mac"`
 	At     time.Time  `json:"at"` // time of the last exchange
 	Steps  []BootStep `json:"steps"`

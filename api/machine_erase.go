@@ -82,7 +82,7 @@ const (
 // An ErasureKeyRequest registers the key of a machine that has booted to erase its disks. The
 // machine generates the key, so neither the booter nor the boot network sees it.
 type ErasureKeyRequest struct {
-	Booter  string `json:"booter"`
+	Booter  string `json:"booter,omitempty"`
 	KeyHash string `json:"key_hash"` // SHA-256, in hex
 }
 

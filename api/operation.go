@@ -33,8 +33,10 @@ type Operation struct {
 	Status   int  // of a success; 0 means 200, or 204 without a result
 	LongPoll bool // the response may wait for a change
 	Lenient  bool // the body is not validated against its schema, so that newer agents can send unknown fields
-	Retry    Retry
-	Limits   Limits
+	// OptionalBody lets a request without a body stand for the zero value.
+	OptionalBody bool
+	Retry        Retry
+	Limits       Limits
 	// Timeout replaces the 30 seconds for which a client waits for the response.
 	Timeout time.Duration
 

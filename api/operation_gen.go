@@ -26,6 +26,7 @@ func Operations() []*Operation {
 		OpPruneBlueprints,
 		OpBooters,
 		OpRemoveBooter,
+		OpSetBooterNetworks,
 		OpIssueBooterToken,
 		OpJoinBooter,
 		OpFeed,

@@ -124,6 +124,8 @@ type Registration struct {
 	AssignedImage  *ImageRef  `json:"assigned_pi,omitempty"`
 	DiskLayout     *SetupPlan `json:"disk_layout,omitempty"` // the approved setup plan
 
+	// Booter is the booter through which the machine last announced itself.
+	Booter string `json:"booter,omitempty"`
 	// DisconnectReason explains why a machine that awaits setup is not connected to the
 	// boot bus.
 	DisconnectReason string `json:"disconnect_reason,omitempty"`

@@ -44,7 +44,7 @@ type RootPasswordSet struct {
 
 // A BootSecretRequest identifies one boot.
 type BootSecretRequest struct {
-	Booter string `json:"booter"`
+	Booter string `json:"booter,omitempty"`
 	Nonce  string `json:"nonce"` // 32 hex digits
 }
 

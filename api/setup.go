@@ -130,6 +130,8 @@ type SetupPlan struct {
 	Hostname    string       `json:"hostname,omitempty"`
 	Rebuild     bool         `json:"rebuild,omitempty"`
 	Image       *ImageRef    `json:"assigned_pi,omitempty"`
+	// Booter is the booter through which the machine arrived. Only it vouches for the machine.
+	Booter string `json:"booter,omitempty"`
 	// Labels are those of the request.
 	Labels map[string]string `json:"labels,omitempty"`
 	// PublicKey is the key that the machine announced during this boot. It binds the

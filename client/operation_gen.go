@@ -136,9 +136,15 @@ func (c *Client) RemoveBooter(ctx context.Context, name string) error {
 	return c.do(ctx, k)
 }
 
+// SetBooterNetworks implements [api.BooterAdminService].
+func (c *Client) SetBooterNetworks(ctx context.Context, name string, n api.BooterNetworks) error {
+	k := newCall(api.OpSetBooterNetworks).withPath("name", name).withBody(n)
+	return c.do(ctx, k)
+}
+
 // IssueBooterToken implements [api.BooterAdminService].
-func (c *Client) IssueBooterToken(ctx context.Context) (api.BooterToken, error) {
-	k := newCall(api.OpIssueBooterToken)
+func (c *Client) IssueBooterToken(ctx context.Context, n api.BooterNetworks) (api.BooterToken, error) {
+	k := newCall(api.OpIssueBooterToken).withBody(n)
 	return fetch[api.BooterToken](ctx, c, k)
 }
 
@@ -156,7 +162,7 @@ func (c *Client) Feed(ctx context.Context, booter string, after int64, wait time
 
 // ReportSightings implements [api.BooterService].
 func (c *Client) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
-	k := newCall(api.OpReportSightings).withBody(map[string]any{"booter": booter, "sightings": s})
+	k := newCall(api.OpReportSightings).withBody(map[string]any{"booter,omitempty": booter, "sightings": s})
 	return fetchList[api.BootRecord](ctx, c, k)
 }
 
@@ -168,7 +174,7 @@ func (c *Client) ReportBooter(ctx context.Context, s api.BooterStatus) error {
 
 // ReportTraces implements [api.BooterService].
 func (c *Client) ReportTraces(ctx context.Context, booter string, ts []api.BootTrace) error {
-	k := newCall(api.OpReportTraces).withBody(map[string]any{"booter": booter, "traces": ts})
+	k := newCall(api.OpReportTraces).withBody(map[string]any{"booter,omitempty": booter, "traces": ts})
 	return c.do(ctx, k)
 }
 

@@ -17,6 +17,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/bench/plane"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/sys/ctxtime"
 	"muster.internal/internal/testbed"
@@ -72,13 +73,13 @@ func (s *site) configureBooter(ctx context.Context, cfg dev.HallConfig) error {
 	s.booterArgs = []string{"--name", "storm", "--control", s.control.URL(), "--ca", s.path("tls/ca.pem"), "--dir", s.path("booter"), "--ipxe", loaders,
 		"--address", dev.BooterAddr(cfg.Net).String(), "--dhcp-port", strconv.Itoa(cfg.DHCPPort), "--tftp-port", strconv.Itoa(cfg.TFTPPort),
 		"--http-port", strconv.Itoa(testbed.Port()), "--bus-port", strconv.Itoa(testbed.Port())}
-	for flag, scope := range map[string]api.Scope{"--key-file": api.ScopeBooter, "--enroll-key-file": api.ScopeURenroll} {
-		key, err := s.control.Admin.CreateKey(ctx, api.CreateKeyRequest{Scope: scope})
-		if err != nil {
-			return err
-		}
-		file := s.path(string(scope) + ".key")
-		if err := os.WriteFile(file, []byte(key.Secret), 0o600); err != nil {
+	keys, err := clientfile.JoinBooter(ctx, s.control.Admin, s.control.Admin, "storm")
+	if err != nil {
+		return err
+	}
+	for flag, key := range map[string]string{"--key-file": keys.Booter, "--enroll-key-file": keys.Enroll} {
+		file := s.path(strings.TrimPrefix(flag, "--"))
+		if err := os.WriteFile(file, []byte(key), 0o600); err != nil {
 			return err
 		}
 		s.booterArgs = append(s.booterArgs, flag, file)

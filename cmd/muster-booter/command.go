@@ -48,13 +48,14 @@ func newRootCommand(stderr io.Writer) *cobra.Command {
 records and boot policy. It answers from memory, so known machines keep booting
 while the control plane is unreachable.
 
-It needs two keys from "muster auth key create": one with scope booter and one with
-scope ur_enroll. When started as root with --user, it binds its sockets and then
-switches to that user. With ports above 1023 it needs no privileges.
+It needs the two keys that "muster init INTERFACE --join" gets for a token from
+"muster boot booter token". They determine its name and networks. When started as
+root with --user, it binds its sockets and then switches to that user. With ports
+above 1023 it needs no privileges.
 
 It follows interfaces and addresses as they come and go, and gives each machine
 its own address in that machine's network. To run several booters on one server,
-give each its own --interface, --name and --dir.`,
+give each its own --interface, --dir and keys.`,
 		Args: cobra.NoArgs, SilenceUsage: true, SilenceErrors: true, Version: api.Build,
 		RunE: func(c *cobra.Command, _ []string) error { return s.serve(c, stderr) },
 	}
@@ -63,7 +64,7 @@ give each its own --interface, --name and --dir.`,
 	f.StringVar(&s.ca, "ca", "", "the control plane's CA: a PEM `FILE`, or its SHA-256 fingerprint")
 	f.StringVar(&s.keyFile, "key-file", "", "`FILE` containing the key with scope booter")
 	f.StringVar(&s.enrollKeyFile, "enroll-key-file", "", "`FILE` containing the API key with scope ur_enroll, used to relay new machines' announcements")
-	f.StringVar(&s.name, "name", "", "this booter's name (default: the host name)")
+	f.StringVar(&s.name, "name", "", "work only if the keys belong to the booter with this name (default: any)")
 	f.StringVar(&s.iface, "interface", "", "network `INTERFACE` that machines boot on (default: any)")
 	f.StringVar(&s.address, "address", "", "the booter's `ADDRESS` for machines that reach it through a gateway (default: an address of the interface)")
 	f.IntVar(&s.dhcp, "dhcp-port", 67, "UDP `PORT` for DHCP; negative to disable")
@@ -139,7 +140,7 @@ func lockDir(dir string) (*flock.Lock, error) {
 	}
 	lock, err := flock.Take(f)
 	if errors.Is(err, flock.ErrHeld) {
-		return nil, fmt.Errorf("another booter uses %s; give each booter on this server its own --dir, --name and --interface", dir)
+		return nil, fmt.Errorf("another booter uses %s; give each booter on this server its own --dir, --interface and keys", dir)
 	}
 	return lock, err
 }
@@ -152,13 +153,6 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	cfg := booter.Config{Name: s.name, Dir: s.dir, IPXE: s.ipxe, Interface: s.iface, Proxy: s.proxy, TFTPMaxBlkSize: s.tftpMaxBlkSize, BusUser: s.busUser,
 		Ports: booter.Ports{DHCP: s.dhcp, TFTP: s.tftp, HTTP: s.http, Bus: s.amqp}, MetricsListen: s.metricsListen,
 		Log: slog.New(logrepeat.NewHandler(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})))}
-	if cfg.Name == "" {
-		host, err := os.Hostname()
-		if err != nil {
-			return cfg, fmt.Errorf("cannot determine the host name; set --name: %w", err)
-		}
-		cfg.Name = host
-	}
 	if s.address != "" {
 		a, err := netip.ParseAddr(s.address)
 		if err != nil {

@@ -30,6 +30,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/proto/enrolltoken"
 	"muster.internal/internal/statedir"
@@ -125,14 +126,14 @@ var floods = []flood{
 		return func(i int) { s.hold(s.send(0, pairs[i%len(pairs)], "GET /v1/link/owned HTTP/1.1\r\nHost: x\r\n\r\n")) }
 	}},
 	{"booter JSON", false, 8, 40, func(s *floodSite) func(int) {
-		return s.poster(s.webClients(4, nil), s.newKey(api.ScopeBooter), "POST /v1/booter/traces",
-			repeated(`{"booter":"b","traces":[{"steps":[`, "{}", "]}]}", 2_700_000), repeated(`{"booter":"b","traces":[{"steps":[`, "{}", "]}]}", 49_000), repeated(`{"booter":"b","traces":[{"steps":[`, "{}", "]}]}", 9_900), bytes.Repeat([]byte("["), 8<<20))
+		return s.poster(s.webClients(4, nil), s.newBooter().Booter, "POST /v1/booter/traces",
+			repeated(`{"traces":[{"steps":[`, "{}", "]}]}", 2_700_000), repeated(`{"traces":[{"steps":[`, "{}", "]}]}", 49_000), repeated(`{"traces":[{"steps":[`, "{}", "]}]}", 9_900), bytes.Repeat([]byte("["), 8<<20))
 	}},
 	{"largest announcements", false, 4, 10, func(s *floodSite) func(int) {
-		key, clients := s.newKey(api.ScopeURenroll), s.webClients(2, nil)
+		key, clients := s.newBooter().Enroll, s.webClients(2, nil)
 		return func(i int) {
 			id, sysinfo := newMachine(5_200_000)
-			body, _ := json.Marshal(api.Announcement{ServerUUID: id, MAC: fmt.Sprintf("52:54:00:00:%02x:%02x", i>>8&255, i&255), Session: strings.Repeat("a", 32), Source: "10.0.0.9", Booter: "b", Sysinfo: sysinfo})
+			body, _ := json.Marshal(api.Announcement{ServerUUID: id, MAC: fmt.Sprintf("52:54:00:00:%02x:%02x", i>>8&255, i&255), Session: strings.Repeat("a", 32), Source: "10.0.0.9", Sysinfo: sysinfo})
 			s.poster(clients, key, "POST /v1/booter/announce", body)(i)
 		}
 	}},
@@ -300,10 +301,11 @@ func (s *floodSite) newNode() *tls.Certificate {
 	return &tls.Certificate{Certificate: [][]byte{block.Bytes}, PrivateKey: key}
 }
 
-func (s *floodSite) newKey(scope api.Scope) string {
-	key, err := s.admin.CreateKey(s.Context(), api.CreateKeyRequest{Scope: scope})
+func (s *floodSite) newBooter() api.BooterKeys {
+	name, _ := newMachine(0)
+	keys, err := clientfile.JoinBooter(s.Context(), s.admin, s.admin, name)
 	check(s, err)
-	return key.Secret
+	return keys
 }
 
 // startAgent runs muster-host. Nothing is declared, so it changes nothing on this machine.

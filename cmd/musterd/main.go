@@ -232,7 +232,7 @@ func newKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 	cmd := &cobra.Command{Use: "key", Short: "manage API keys directly in the database", Args: cobra.NoArgs}
 	var n api.CreateKeyRequest
 	create := &cobra.Command{Use: "create --scope SCOPE", Short: "create an API key and print its secret once",
-		Long: "Creates the key directly in the database, for example for a booter on the same host. The action is audited.",
+		Long: "Creates the key directly in the database. The action is audited.",
 		Args: cobra.NoArgs,
 		RunE: runE(func(ctx context.Context, _ []string) error {
 			k, err := control.CreateKey(ctx, *cfg, n)
@@ -242,7 +242,7 @@ func newKeyCommand(cfg *control.Config, stdout io.Writer) *cobra.Command {
 			_, err = fmt.Fprintln(stdout, k.Secret)
 			return err
 		})}
-	create.Flags().StringVar((*string)(&n.Scope), "scope", "", "the key's permissions: full, deploy, read_only, claims, metrics, audit_only, booter or ur_enroll (a booter needs one key of each of the last two)")
+	create.Flags().StringVar((*string)(&n.Scope), "scope", "", "the key's permissions: full, deploy, read_only, claims, metrics or audit_only")
 	create.Flags().StringVar(&n.Comment, "comment", "", "purpose of the key")
 	create.Flags().IntVar(&n.ExpiresIn, "expires", 0, "seconds until the key expires (0 means never)")
 	if err := create.MarkFlagRequired("scope"); err != nil {

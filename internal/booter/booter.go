@@ -155,8 +155,8 @@ type ConfigError struct{ error }
 
 func (b *Booter) validateConfig() error {
 	c := &b.cfg
-	if c.Name == "" || c.Dir == "" || c.Control == nil || c.Enroll == nil {
-		return errors.New("booter configuration needs a name, a directory, and control plane clients for the API keys of scope booter and ur_enroll")
+	if c.Dir == "" || c.Control == nil || c.Enroll == nil {
+		return errors.New("booter configuration needs a directory, and control plane clients for the API keys of scope booter and ur_enroll")
 	}
 	if !c.Address.IsValid() && c.Interface == "" {
 		return errors.New("booter configuration needs an address or an interface")

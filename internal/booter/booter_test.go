@@ -355,7 +355,6 @@ func TestCloudImageFileIsStagedOnlyForAnInstall(t *testing.T) {
 func TestListenValidatesConfig(t *testing.T) {
 	p := newFakePlane()
 	for name, f := range map[string]func(*Config){
-		"no name":                         func(c *Config) { c.Name = "" },
 		"no control":                      func(c *Config) { c.Control = nil },
 		"bus password":                    func(c *Config) { c.BusPassword = "a:b" },
 		"no address":                      func(c *Config) { c.Address = netip.Addr{} },

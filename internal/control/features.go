@@ -75,7 +75,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 
 	f := &Features{Core: c}
 	f.Replicas = replicas.New(c)
-	f.Auth = auth.New(c, auth.Config{SSO: cfg.SSO, PasswordChanged: cfg.passwordChanged})
+	f.Auth = auth.New(c, auth.Config{SSO: cfg.SSO, PasswordChanged: cfg.passwordChanged, EndBooter: registration.EndBooter})
 	f.Keys = keys.New(c, keysConfig, f.Replicas, f.Auth)
 	f.Selfhost = selfhost.New(c, selfhost.Config{Store: cfg.Store}, f.Replicas, f.Keys)
 	f.Secrets = secrets.New(c)

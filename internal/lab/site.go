@@ -18,6 +18,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/image"
 	"muster.internal/internal/statedir"
@@ -205,20 +206,26 @@ func (s *Site) setPolicy(ctx context.Context) error {
 	return err
 }
 
+// JoinBooter creates the keys of a booter for the admin network. It replaces one of an earlier run.
+func (s *Site) JoinBooter(ctx context.Context, name string) error {
+	if old, err := os.ReadFile(s.keyFile(name, api.ScopeBooter)); err == nil {
+		if err := s.Operator.RevokeKey(ctx, credential.KeyID(strings.TrimSpace(string(old)))); err != nil {
+			return err
+		}
+	}
+	keys, err := clientfile.JoinBooter(ctx, s.Operator, s.Operator, name, AdminNetwork)
+	if err != nil {
+		return err
+	}
+	if err := os.WriteFile(s.keyFile(name, api.ScopeBooter), []byte(keys.Booter+"\n"), 0o600); err != nil {
+		return err
+	}
+	return os.WriteFile(s.keyFile(name, api.ScopeURenroll), []byte(keys.Enroll+"\n"), 0o600)
+}
+
 func (s *Site) startBooter(ctx context.Context) error {
-	for _, scope := range []api.Scope{api.ScopeBooter, api.ScopeURenroll} {
-		if old, err := os.ReadFile(s.keyFile(scope)); err == nil { // from an earlier run; it holds the booter's name
-			if err := s.Operator.RevokeKey(ctx, credential.KeyID(strings.TrimSpace(string(old)))); err != nil {
-				return err
-			}
-		}
-		k, err := s.Operator.CreateKey(ctx, api.CreateKeyRequest{Scope: scope, Comment: "the lab's booter"})
-		if err != nil {
-			return err
-		}
-		if err := os.WriteFile(s.keyFile(scope), []byte(k.Secret+"\n"), 0o600); err != nil {
-			return err
-		}
+	if err := s.JoinBooter(ctx, "muster-booter"); err != nil {
+		return err
 	}
 	password := make([]byte, 12)
 	if _, err := rand.Read(password); err != nil {
@@ -231,13 +238,13 @@ func (s *Site) startBooter(ctx context.Context) error {
 	return s.Serve(ctx, s.Booter)
 }
 
-// NewBooter returns an unstarted booter in ns, with the given extra flags. All booters
-// share the keys and the bus password, but each has its own directory.
+// NewBooter returns an unstarted booter in ns, with the given extra flags. It must have
+// joined. All booters share the bus password.
 func (s *Site) NewBooter(ns *Namespace, name, iface string, extraFlags ...string) *Program {
 	dir := filepath.Join(s.Dir, name+".dir") // the booter creates it, owned by its unprivileged user
 	b := ns.NewProgram(name, s.Dir, s.Control.start, func() *exec.Cmd {
 		return exec.Command(s.programPath("muster-booter"), append([]string{"--name", name, "--dir", dir, "--control", "https://" + ServerIP + ":" + controlPort,
-			"--ca", s.CA, "--key-file", s.keyFile(api.ScopeBooter), "--enroll-key-file", s.keyFile(api.ScopeURenroll),
+			"--ca", s.CA, "--key-file", s.keyFile(name, api.ScopeBooter), "--enroll-key-file", s.keyFile(name, api.ScopeURenroll),
 			"--interface", iface, "--bus-password-file", s.BusPasswordFile(), "--ipxe", s.Loaders, "--user", "nobody"}, extraFlags...)...)
 	})
 	b.Watch(s.watch)
@@ -254,7 +261,9 @@ func (s *Site) Serve(ctx context.Context, booter *Program) error {
 	return err
 }
 
-func (s *Site) keyFile(scope api.Scope) string { return filepath.Join(s.Dir, string(scope)+".key") }
+func (s *Site) keyFile(booter string, scope api.Scope) string {
+	return filepath.Join(s.Dir, booter+"."+string(scope)+".key")
+}
 
 // BusPasswordFile returns the path of the file that holds the password of the booters' bus.
 func (s *Site) BusPasswordFile() string { return filepath.Join(s.Dir, "bus.password") }

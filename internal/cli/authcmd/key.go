@@ -27,8 +27,7 @@ func keyCmd(a *cmdutil.App) *cobra.Command {
   deploy           CI: read_only, plus modules, declarations, secrets and labels
   full             deploy, plus drains, reboots, disks, claims and logs
   audit_only       audit log consumers
-  booter           a booter's access to boot records and images
-  ur_enroll        a booter's second key, for registering and setting up machines
+  booter           booters, with ur_enroll; created only when a booter joins
   agent            machines; created only by approving a machine
 
 A deploy or full key can run anything as root on every node. No key can admit or
@@ -45,7 +44,7 @@ func keyCreate(a *cmdutil.App) *cobra.Command {
 		Long: `Create an API key. The secret is printed once, by itself, on standard output. The
 key's details go to standard error.`,
 		Example: `  muster auth key create --scope read_only --comment dashboard --expires 90d
-  umask 077; muster auth key create --scope booter > booter.key`,
+  umask 077; muster auth key create --scope metrics > prometheus.key`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
 			if n.Scope == "" {
 				return cmdutil.Usagef("--scope is required: %s", cmdutil.JoinOr(api.GrantableScopes()))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -15,7 +16,8 @@ import (
 )
 
 func booterCmd(a *cmdutil.App) *cobra.Command {
-	return a.Complete(cmdutil.Group("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "", booterLs(a), booterToken(a), booterRm(a)), completeBooters, "BOOTER")
+	return a.Complete(cmdutil.Group("booter", "Manage booters, which serve DHCP, boot files and the boot bus", "",
+		booterLs(a), booterToken(a), booterSet(a), booterRm(a)), completeBooters, "BOOTER")
 }
 
 // printBooterFindings prints the other DHCP servers and the boot loops that a booter
@@ -52,10 +54,11 @@ func booterLs(a *cmdutil.App) *cobra.Command {
 		Example: `  muster boot booter ls`,
 		RunE: cmdutil.List[api.BooterStatus]{
 			Fetch:   cmdutil.Fleet.Booters,
-			Columns: []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN"},
+			Columns: []string{"BOOTER", "REVISION", "STAGED IMAGES", "CONNECTED", "SEEN", "NETWORKS"},
 			Wide:    []string{"ADDRESS", "PROXY", "VERSION"},
 			Row: func(b api.BooterStatus) []any {
-				return []any{b.Booter, b.Seq, len(b.Staged), b.SessionCount, formatBooterSeen(a, b), strings.Join(b.Addresses(), ","), cmdutil.YesNo(b.Proxy), b.Version}
+				return []any{b.Booter, b.Seq, len(b.Staged), b.SessionCount, formatBooterSeen(a, b), strings.Join(b.Networks, ","),
+					strings.Join(b.Addresses(), ","), cmdutil.YesNo(b.Proxy), b.Version}
 			},
 			Notes: func(w io.Writer, b api.BooterStatus) {
 				for _, e := range b.Errors {
@@ -79,7 +82,7 @@ func formatBooterSeen(a *cmdutil.App, b api.BooterStatus) string {
 }
 
 func booterToken(a *cmdutil.App) *cobra.Command {
-	var network string
+	var networks []string
 	c := &cobra.Command{
 		Use:   "token",
 		Short: "Issue a token with which another server joins as a booter",
@@ -88,27 +91,21 @@ control plane's address, the fingerprint of its CA, and a key that is exchanged 
 booter's own keys. It works once and expires after an hour. Until it is used,
 "muster auth key ls" lists it with the scope join. Requires an admin login.
 
-A token cannot change the boot policy. If the booter will serve a new network, --network
-adds that now. It takes the settings of "boot policy set --network", but requires only
-prefix=. The range defaults to .100 to .199 of a /24.`,
-		Example: `  muster boot booter token
+The booter serves only the networks that --network names, so include those that reach it
+through a relay. If the boot policy has only one network, that is the default. To add a new
+network to the policy, give the settings of "boot policy set --network" instead of a name.
+Only prefix= is required. The range defaults to .100 to .199 of a /24.`,
+		Example: `  muster boot booter token --network rack2 --network rack3
   muster boot booter token --network prefix=10.78.0.0/24,gateway=10.78.0.254,resolver=10.77.0.254
   muster boot booter token | ssh root@rack2 muster init eno3 --join - --yes`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			n, err := parseNewNetwork(network)
-			if network != "" && err != nil {
+			var t api.BooterToken
+			err := withNetworks(c.Context(), a, f, networks, func(names []string) (err error) {
+				t, err = f.IssueBooterToken(c.Context(), api.BooterNetworks{Networks: names})
 				return err
-			}
-			// The token comes first, because it needs more permission than the policy does.
-			t, err := f.IssueBooterToken(c.Context())
+			})
 			if err != nil {
 				return err
-			}
-			if network != "" {
-				if err := addNetwork(c.Context(), a, f, n); err != nil {
-					_ = f.RevokeKey(c.Context(), t.KeyID) // nobody has seen it, and it expires
-					return err
-				}
 			}
 			about := fmt.Sprintf("booter token %s, single use, expires %s; on the booter, run: muster init INTERFACE --join -",
 				t.KeyID, a.RelativeTime(&t.ExpiresAt))
@@ -116,7 +113,52 @@ prefix=. The range defaults to .100 to .199 of a /24.`,
 				"the token is lost; revoke it: muster auth key revoke "+t.KeyID)
 		}),
 	}
-	c.Flags().StringVar(&network, "network", "", "also add the booter's network to the boot policy: prefix=…,gateway=…,resolver=…")
+	c.Flags().StringArrayVar(&networks, "network", nil, networkFlagUsage)
+	return c
+}
+
+const networkFlagUsage = "`NAME` of a network that the booter serves, or prefix=…,gateway=…,resolver=… of a new one (repeatable)"
+
+func booterSet(a *cmdutil.App) *cobra.Command {
+	var add, remove []string
+	c := &cobra.Command{
+		Use:   "set BOOTER",
+		Short: "Change the networks that a booter serves",
+		Long: `Give a booter further networks, or take some away. A running booter follows at once.
+Requires an admin login.`,
+		Example: `  muster boot booter set rack1 --network rack3
+  muster boot booter set rack1 --remove-network rack3`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if len(add)+len(remove) == 0 {
+				return cmdutil.Usagef("nothing to change; give --network or --remove-network")
+			}
+			all, err := f.Booters(c.Context())
+			if err != nil {
+				return err
+			}
+			i := slices.IndexFunc(all, func(b api.BooterStatus) bool { return b.Booter == args[0] })
+			if i < 0 {
+				return api.Problemf(api.CodeNotFound, "there is no booter %s; \"muster boot booter ls\" lists them", args[0])
+			}
+			n := api.BooterNetworks{Networks: all[i].Networks}
+			for _, name := range remove {
+				if !slices.Contains(all[i].Networks, name) {
+					return api.Problemf(api.CodeNotFound, "booter %s has no network %s; \"muster boot booter ls\" shows its networks", args[0], name)
+				}
+			}
+			kept := slices.DeleteFunc(n.Networks, func(name string) bool { return slices.Contains(remove, name) })
+			err = withNetworks(c.Context(), a, f, add, func(names []string) error {
+				n.Networks = slices.Compact(slices.Sorted(slices.Values(append(kept, names...))))
+				return f.SetBooterNetworks(c.Context(), args[0], n)
+			})
+			if err != nil {
+				return err
+			}
+			return a.PrintResultf(n, "booter %s serves %s", args[0], api.JoinList(n.Networks))
+		}),
+	}
+	c.Flags().StringArrayVar(&add, "network", nil, networkFlagUsage)
+	c.Flags().StringArrayVar(&remove, "remove-network", nil, "`NAME` of a network that it no longer serves (repeatable)")
 	return c
 }
 
@@ -124,13 +166,13 @@ func booterRm(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "rm BOOTER",
 		Short: "Remove a booter that is permanently gone",
-		Long: `Remove a booter whose host has failed or been replaced. Expunges no longer wait for
-its confirmation. Machines that were connected to it are marked disconnected, and their
-approvals are canceled unless setup has started.
+		Long: `Remove a booter whose host has failed or been replaced. This revokes its keys, frees its
+name, and deletes the unapproved machines and NICs that it reported. Expunges no longer wait
+for its confirmation. Approvals of its machines are canceled unless setup has started.
 
 A booter that reported in the last 45 seconds cannot be removed unless it shut down
-cleanly: stop it first, or wait. A removed booter reappears if it reports again. Its
-keys are not revoked; use "muster auth key revoke" if it was lost or stolen.
+cleanly: stop it first, or wait. If it is compromised, revoke one of its keys with
+"muster auth key revoke", which removes it at once.
 
 Exits with code 4 if the booter does not exist, or 6 if it is still reporting.`,
 		Example: `  muster boot booter ls

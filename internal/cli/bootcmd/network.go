@@ -45,6 +45,36 @@ func parseNewNetwork(s string) (api.AdminNetwork, error) {
 	return n, nil
 }
 
+// withNetworks calls use with the names of the networks in the values of a --network flag. First it adds
+// to the boot policy those that are given by their settings.
+func withNetworks(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, values []string, use func(names []string) error) error {
+	var names []string
+	var added []api.AdminNetwork
+	for _, v := range values {
+		if !strings.Contains(v, "=") {
+			names = append(names, strings.Split(v, ",")...)
+			continue
+		}
+		n, err := parseNewNetwork(v)
+		if err != nil {
+			return err
+		}
+		names, added = append(names, n.Name), append(added, n)
+	}
+	if len(added) > 0 {
+		// Changing the policy needs less permission than use does, and must not be all that happens.
+		if _, err := f.Keys(ctx, api.KeyFilter{Scope: api.ScopeJoin}); err != nil {
+			return err
+		}
+	}
+	for _, n := range added {
+		if err := addNetwork(ctx, a, f, n); err != nil {
+			return err
+		}
+	}
+	return use(names)
+}
+
 // addNetwork adds n to the boot policy unless it is there. It changes no existing network.
 func addNetwork(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.AdminNetwork) error {
 	var isNew bool
@@ -54,7 +84,7 @@ func addNetwork(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Admi
 			p.Networks = append(p.Networks, n)
 		} else if !reflect.DeepEqual(p.Networks[i], n) {
 			return false, cmdutil.WithHint(api.Problemf(api.CodeConflict, "the boot policy has %s already, with other settings", n.Prefix),
-				"leave out --network, or change the network with muster boot policy set --network")
+				"give only its name after --network, or change the network with muster boot policy set --network")
 		}
 		return isNew, nil
 	})

@@ -77,7 +77,11 @@ func (s *setup) booterToken(ctx context.Context) (enrolltoken.Token, error) {
 	if err != nil {
 		return enrolltoken.Token{}, err
 	}
-	issued, err := f.IssueBooterToken(ctx)
+	policy, err := f.BootPolicy(ctx)
+	if err != nil {
+		return enrolltoken.Token{}, err
+	}
+	issued, err := f.IssueBooterToken(ctx, api.BooterNetworks{Networks: networksAt(policy, s.f.addresses)})
 	if err != nil {
 		return enrolltoken.Token{}, err
 	}
@@ -108,12 +112,9 @@ func (s *setup) createBooterKeys(ctx context.Context, token enrolltoken.Token) e
 	return atomicfile.Replace(s.booter.key, []byte(keys.Booter+"\n"), 0o600)
 }
 
-// readPolicyAsBooter makes the booter's first request to the token's control plane, with the booter's key and name.
+// readPolicyAsBooter makes the booter's first request to the token's control plane, with the booter's key.
+// The policy has only the booter's networks.
 func (s *setup) readPolicyAsBooter(ctx context.Context, token enrolltoken.Token) (policy api.BootPolicy, err error) {
-	name, err := s.booterName()
-	if err != nil {
-		return policy, err
-	}
 	key, err := textfile.Value(os.ReadFile(s.booterFlag("--key-file", s.booter.key)))
 	if err != nil {
 		return policy, err
@@ -126,11 +127,7 @@ func (s *setup) readPolicyAsBooter(ctx context.Context, token enrolltoken.Token)
 	if err != nil {
 		return policy, err
 	}
-	feed, err := booter.Feed(ctx, name, 0, 0)
-	if api.IsCode(err, api.CodeForbidden) {
-		return policy, fmt.Errorf("%v\nif this server replaces that booter, run muster boot booter rm %s as an admin; "+
-			"otherwise change its host name", err, name)
-	}
+	feed, err := booter.Feed(ctx, "", 0, 0)
 	return cmdutil.OrZero(feed.Policy), err
 }
 
@@ -140,7 +137,7 @@ func (s *setup) booterFlag(name, fallback string) string {
 	return cmp.Or(flagValue(flags, name), fallback)
 }
 
-// booterName returns the name under which the booter reports.
+// booterName returns the name with which the booter joins.
 func (s *setup) booterName() (string, error) {
 	name, err := os.Hostname()
 	if strings.Contains(s.booter.name, "@") {
@@ -155,7 +152,11 @@ func (s *setup) runBooter(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if err := s.checkJoinedNetwork(s.o, s.f, policy); err != nil {
+		name, err := s.booterName()
+		if err != nil {
+			return err
+		}
+		if err := s.checkJoinedNetwork(s.o, s.f, policy, name); err != nil {
 			return err
 		}
 	}
@@ -201,7 +202,7 @@ func (s *setup) awaitBooter(ctx context.Context) (pending string, err error) {
 		return "", err
 	}
 	booters, err := f.Booters(ctx)
-	i := slices.IndexFunc(booters, func(b api.BooterStatus) bool { return b.Booter == name && !b.Stopped })
+	i := slices.IndexFunc(booters, func(b api.BooterStatus) bool { return b.Booter == name && b.LastSeen != nil && !b.Stopped })
 	if i < 0 {
 		return "the booter to report", err
 	}

@@ -446,13 +446,21 @@ func (p *plan) decideBooter(o options, f facts) error {
 	return nil
 }
 
-// checkJoinedNetwork returns an error unless the policy of the site that was joined has a network for the interface.
-func (p *plan) checkJoinedNetwork(o options, f facts, policy api.BootPolicy) error {
+// networksAt returns the names of the policy's networks that contain one of an interface's addresses.
+func networksAt(policy api.BootPolicy, addresses []netip.Prefix) (names []string) {
 	for _, n := range policy.Networks {
 		prefix, _ := netip.ParsePrefix(n.Prefix) // an invalid prefix contains nothing
-		if slices.ContainsFunc(f.addresses, func(a netip.Prefix) bool { return prefix.Contains(a.Addr()) }) {
-			return nil
+		if slices.ContainsFunc(addresses, func(a netip.Prefix) bool { return prefix.Contains(a.Addr()) }) {
+			names = append(names, n.Name)
 		}
+	}
+	return names
+}
+
+// checkJoinedNetwork returns an error unless a booter that has joined was given a network for the interface.
+func (p *plan) checkJoinedNetwork(o options, f facts, policy api.BootPolicy, booter string) error {
+	if len(networksAt(policy, f.addresses)) > 0 {
+		return nil
 	}
 	n := p.network
 	network := fmt.Sprintf("name=%s,prefix=%s,range=%s-%s", n.Name, n.Prefix, n.Start, n.End)
@@ -462,8 +470,9 @@ func (p *plan) checkJoinedNetwork(o options, f facts, policy api.BootPolicy) err
 	for _, resolver := range n.Resolvers {
 		network += ",resolver=" + resolver
 	}
-	return fmt.Errorf("the boot policy has no network for %s\nadd it as an admin: muster boot policy set --network %s\n"+
-		"or, if this booter serves only DHCP relays, start it yourself: systemctl enable --now %s", o.iface, network, p.booter.name)
+	return fmt.Errorf("the booter was given no network for %s\ngive it one as an admin: muster boot booter set %s --network %s\n"+
+		"or, if the boot policy has that network, with only its name after --network\n"+
+		"or, if this booter serves only DHCP relays, start it yourself: systemctl enable --now %s", o.iface, booter, network, p.booter.name)
 }
 
 // booterArguments returns the flags of a new booter that trusts the CA with the given fingerprint.

@@ -143,11 +143,11 @@ func TestJoinLeavesTheControlPlaneAlone(t *testing.T) {
 	}
 	policy := api.BootPolicy{Networks: []api.AdminNetwork{{Prefix: "10.76.0.0/24"}}}
 	const remedy = "name=net-10-77-0-0,prefix=10.77.0.0/24,range=10.77.0.100-10.77.0.199,gateway=10.77.0.254,resolver=10.77.0.254"
-	if err := p.checkJoinedNetwork(o, f, policy); err == nil || !strings.Contains(err.Error(), remedy) {
+	if err := p.checkJoinedNetwork(o, f, policy, "b1"); err == nil || !strings.Contains(err.Error(), remedy) {
 		t.Errorf("without its network: %v", err)
 	}
 	policy.Networks = append(policy.Networks, api.AdminNetwork{Prefix: "10.77.0.0/16"})
-	if err := p.checkJoinedNetwork(o, f, policy); err != nil {
+	if err := p.checkJoinedNetwork(o, f, policy, "b1"); err != nil {
 		t.Error(err)
 	}
 }

@@ -114,6 +114,7 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 		"serial", cmp.Or(p.Serial, "none (confirm with the UUID)"),
 		"hardware", strings.TrimSpace(r.Manufacturer + " " + r.Product),
 		"mac", strings.Join(r.MACs, ", "),
+		"booter", p.Booter,
 		"hostname", p.Hostname,
 		"labels", cmdutil.FormatLabels(p.Labels),
 	}

@@ -18,11 +18,10 @@ FROM api_keys WHERE id = $1`)
 	keyList = db.DefineList(&db.List{Name: "keys/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("id")},
 		Select: `SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash FROM api_keys`})
 
-	dropKeyQuery        = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
-	joinKeysQuery       = db.Define("keys/join", `SELECT id FROM api_keys WHERE scope <> 'agent' AND scope = 'join' AND created_by = $1 ORDER BY created_at, id`)
-	releaseBootersQuery = db.Define("booter-keys/release", `DELETE FROM booter_keys WHERE key_id = $1`)
-	nodeOfKeyQuery      = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
-	rotateKeyQuery      = db.Define("keys/rotate", `
+	dropKeyQuery   = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
+	joinKeysQuery  = db.Define("keys/join", `SELECT id FROM api_keys WHERE scope <> 'agent' AND scope = 'join' AND created_by = $1 ORDER BY created_at, id`)
+	nodeOfKeyQuery = db.Define("keys/node", `SELECT node_id FROM registrations WHERE server_uuid = $1 AND key_id = $2`)
+	rotateKeyQuery = db.Define("keys/rotate", `
 UPDATE api_keys SET old_hash = secret_hash, secret_hash = $2, rotated_at = $3, old_until = $4
 WHERE id = $1`)
 	oldSecretQuery      = db.Define("keys/old", `SELECT old_hash, old_until FROM api_keys WHERE id = $1`)
@@ -42,6 +41,9 @@ const maxKeyTTL = 100 * 365 * 24 * time.Hour
 func (op Operations) CreateKey(ctx context.Context, n api.CreateKeyRequest) (api.CreatedKey, error) {
 	if n.Scope == api.ScopeAgent {
 		return api.CreatedKey{}, api.Invalid("scope", "agent keys are created by approving a machine and cannot be created manually")
+	}
+	if n.Scope == api.ScopeBooter || n.Scope == api.ScopeURenroll {
+		return api.CreatedKey{}, api.Invalid("scope", "a booter gets its keys when it joins; issue a token with muster boot booter token")
 	}
 	if err := api.OneOf("scope", n.Scope, api.GrantableScopes()); err != nil {
 		return api.CreatedKey{}, err
@@ -101,14 +103,20 @@ func revokeBooterTokens(t *store.Tx, operator string) error {
 		return err
 	}
 	for _, id := range ids {
-		if _, err := t.Exec(dropKeyQuery, id); err != nil {
-			return err
-		}
-		if _, err := t.Audit("revoke_key", "key/"+id, db.Detail{"scope": api.ScopeJoin}); err != nil {
+		if err := DropKey(t, id, api.ScopeJoin); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// DropKey revokes a key that belongs to no machine, and audits that.
+func DropKey(t *store.Tx, id string, scope api.Scope) error {
+	if _, err := t.Exec(dropKeyQuery, id); err != nil {
+		return err
+	}
+	_, err := t.Audit("revoke_key", "key/"+id, db.Detail{"scope": scope})
+	return err
 }
 
 // Keys returns one page of keys, without secrets.
@@ -133,7 +141,7 @@ func scanKey(scan func(...any) error) (k api.APIKey, hash []byte, err error) {
 }
 
 // RevokeKey revokes a key immediately, and succeeds if the key does not exist. An agent
-// key cannot be revoked directly; disable the machine's registration instead.
+// key cannot be revoked directly; disable the machine's registration instead. A booter ends with either of its keys.
 func (op Operations) RevokeKey(ctx context.Context, id string) error {
 	if !KeyIDPattern.MatchString(id) { // probably a whole key: reporting success would leave it valid
 		return api.Invalid("id", "a key ID is the 12 letters and digits between mus_ and the next underscore; see muster auth key ls")
@@ -146,14 +154,14 @@ func (op Operations) RevokeKey(ctx context.Context, id string) error {
 		if k.Scope == api.ScopeAgent {
 			return api.Problemf(api.CodeConflict, "key %s is bound to machine %s; disable its registration instead, which revokes the key", id, k.ServerUUID)
 		}
-		if _, err := t.Exec(dropKeyQuery, id); err != nil {
+		booter, err := store.FindBooterOfKey(t, id)
+		if err != nil {
 			return err
 		}
-		if _, err := t.Exec(releaseBootersQuery, id); err != nil {
-			return err
+		if booter != nil {
+			return op.cfg.EndBooter(t, booter)
 		}
-		_, err = t.Audit("revoke_key", "key/"+id, db.Detail{"scope": k.Scope})
-		return err
+		return DropKey(t, id, k.Scope)
 	})
 }
 
@@ -259,6 +267,17 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 			return Unauthenticated()
 		}
 		c = api.Caller{KeyID: k.ID, Scope: k.Scope, ServerUUID: k.ServerUUID, Source: source}
+		if k.Scope != api.ScopeBooter && k.Scope != api.ScopeURenroll {
+			return nil
+		}
+		booter, err := store.FindBooterOfKey(r, id)
+		if err != nil {
+			return err
+		}
+		if booter == nil {
+			return Unauthenticated()
+		}
+		c.Booter = booter.Name
 		return nil
 	})
 	if err != nil {

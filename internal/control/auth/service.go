@@ -10,11 +10,14 @@ import (
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/control/sso"
+	"muster.internal/internal/control/store"
 )
 
 // Config holds the settings of the service.
 type Config struct {
-	SSO sso.Config
+	// EndBooter removes a booter with both of its keys. That takes features which come after this one.
+	EndBooter func(*store.Tx, *store.Booter) error
+	SSO       sso.Config
 	// PasswordChanged is called when an operator's password has been changed or the operator removed.
 	PasswordChanged func(operator string)
 }

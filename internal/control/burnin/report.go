@@ -35,9 +35,6 @@ func (op Operations) ReportBurnIn(ctx context.Context, serverUUID string, r api.
 	if err != nil {
 		return err
 	}
-	if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, ""); err != nil {
-		return err
-	}
 	return op.Write(ctx, "saving the report of a burn-in", op.Now(), op.by, func(t *store.Tx) error {
 		m, b, err := find(t, uuid)
 		// Anyone on the boot network can claim a node's UUID, so only its agent speaks for a node.

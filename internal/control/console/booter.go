@@ -19,15 +19,17 @@ func bootersPage(r *request) (*page, error) {
 	}
 	t := newTable(empty{Title: "No booter has reported", Text: "A booter serves DHCP and boot files on one network segment. Start one on the control plane's server, or add another server with a token.",
 		Command: "muster init INTERFACE"},
-		"Booter", "Status", "Address", "DHCP", "Staged images", "Connected machines", "Version", "Last report")
+		"Booter", "Status", "Networks", "Address", "DHCP", "Staged images", "Connected machines", "Version", "Last report")
 	var findings itemList
 	for _, b := range booters {
 		state, dhcp := booterStatus(r, b), "Assigns addresses"
 		if b.Proxy {
 			dhcp = "Proxy"
 		}
-		t.add(b.Booter, text(b.Booter), badge(state), mono(strings.Join(b.Addresses(), " ")), text(dhcp), number(len(b.Staged)), number(b.SessionCount), text(b.Version), at(orZero(b.LastSeen))).
-			withMenu(r.button("booter-rm", "name", b.Booter).disabledIf(state == status.BooterRunning || state == status.BooterOffline, "The booter is running. Stop it first."))
+		t.add(b.Booter, text(b.Booter), badge(state), text(strings.Join(b.Networks, ", ")), mono(strings.Join(b.Addresses(), " ")), text(dhcp),
+			number(len(b.Staged)), number(b.SessionCount), text(b.Version), at(orZero(b.LastSeen))).
+			withMenu(r.button("booter-set", "name", b.Booter),
+				r.button("booter-rm", "name", b.Booter).disabledIf(state == status.BooterRunning || state == status.BooterOffline, "The booter is running. Stop it first."))
 		findings = append(findings, booterFindings(r, b)...)
 	}
 	if len(findings) > 0 {
@@ -68,14 +70,34 @@ func stagingTable(r *request, digest string) (*table, error) {
 	return t, err
 }
 
+// chooseNetworks adds a checkbox for each network of the boot policy. A single one is ticked at first.
+func (d *dialog) chooseNetworks(r *request, initial []string) ([]string, error) {
+	policy, err := r.api.BootPolicy(r.ctx)
+	if err != nil {
+		return nil, err
+	}
+	f := field{Name: "networks", Label: "Networks", Help: "The booter serves only these. Include those that reach it through a DHCP relay.", Selected: initial}
+	for _, n := range policy.Networks {
+		f.Options = append(f.Options, choice{n.Name, n.Name + " (" + n.Prefix + ")"})
+	}
+	if len(policy.Networks) == 1 {
+		f.Selected = []string{policy.Networks[0].Name}
+	}
+	return d.checkboxes(f), nil
+}
+
 var booterActions = []*action{{
 	ID: "booter-token", Label: "Add booter", Operation: api.OpIssueBooterToken,
 	Build: func(r *request, d *dialog) error {
 		d.Title, d.Text = "Add a booter", "This issues a token with which one server joins as a booter. "+
 			"If that server is on a new network, add the network to the boot policy first."
-		d.Command = command("boot", "booter", "token")
+		networks, err := d.chooseNetworks(r, nil)
+		if err != nil {
+			return err
+		}
+		d.Command = command("boot", "booter", "token", option("network", strings.Join(networks, ",")))
 		d.Run = func(ctx context.Context) error {
-			t, err := r.api.IssueBooterToken(ctx)
+			t, err := r.api.IssueBooterToken(ctx, api.BooterNetworks{Networks: networks})
 			d.Done = "Issued token " + t.KeyID
 			d.Result = append(shownOnce("Token", t.Token, "It works once and expires "+relativeTime(t.ExpiresAt, r.now)+"."),
 				code{"On the server, run this command and paste the token", "muster init INTERFACE --join -"})
@@ -84,11 +106,39 @@ var booterActions = []*action{{
 		return nil
 	},
 }, {
+	ID: "booter-set", Label: "Change networks", Operation: api.OpSetBooterNetworks,
+	Build: func(r *request, d *dialog) error {
+		d.Subject = r.query("name")
+		booters, err := r.api.Booters(r.ctx)
+		if err != nil {
+			return err
+		}
+		var had []string
+		if i := slices.IndexFunc(booters, func(b api.BooterStatus) bool { return b.Booter == d.Subject }); i >= 0 {
+			had = booters[i].Networks
+		}
+		networks, err := d.chooseNetworks(r, had)
+		if err != nil {
+			return err
+		}
+		args := []string{"boot", "booter", "set", orPlaceholder(d.Subject, "BOOTER"), option("network", strings.Join(networks, ","))}
+		for _, name := range had {
+			if !slices.Contains(networks, name) {
+				args = append(args, option("remove-network", name))
+			}
+		}
+		d.Command, d.Done = command(args...), "Changed the networks of booter "+d.Subject
+		d.Run = func(ctx context.Context) error {
+			return r.api.SetBooterNetworks(ctx, d.Subject, api.BooterNetworks{Networks: networks})
+		}
+		return nil
+	},
+}, {
 	ID: "booter-rm", Label: "Remove booter", Operation: api.OpRemoveBooter, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject = r.query("name")
-		d.Text = "For a booter that is permanently gone. Machines that were connected to it are marked disconnected, and their approvals are canceled unless setup has started."
-		d.Details = []component{notice{Tone: display.Warning, Text: "Its API keys stay valid. Revoke them if it was lost or stolen."}}
+		d.Text = "For a booter that is permanently gone. Its keys are revoked, and the unapproved machines that it reported are deleted. " +
+			"Approvals of its machines are canceled unless setup has started."
 		d.Command, d.Done = command("boot", "booter", "rm", orPlaceholder(d.Subject, "BOOTER")), "Removed booter "+d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RemoveBooter(ctx, d.Subject) }
 		return nil

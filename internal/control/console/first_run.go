@@ -69,6 +69,7 @@ func networkBootSteps(r *request, s api.FleetStatus) ([]firstStep, error) {
 	if err != nil {
 		return nil, err
 	}
+	booters = slices.DeleteFunc(booters, func(b api.BooterStatus) bool { return b.LastSeen == nil })
 	image := item{Text: "New machines boot an image from the network. Build it on a Debian system.", Command: imageUploadCommand}
 	if slices.ContainsFunc(images.Items, func(i api.Image) bool { return i.Kind != api.CloudImage }) {
 		image = item{Text: "An image has been added. Choose it as the enrollment image, which new machines boot.",

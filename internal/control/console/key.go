@@ -74,8 +74,6 @@ var keyActions = []*action{{
 				{string(api.ScopeDeploy), "deploy: CI that applies modules; root on all nodes"},
 				{string(api.ScopeFull), "full: all that a key may do; root on all nodes"},
 				{string(api.ScopeAuditOnly), "audit_only: reading the audit log"},
-				{string(api.ScopeBooter), "booter: a booter's access to boot records and images"},
-				{string(api.ScopeURenroll), "ur_enroll: a booter's second key, for registering machines"},
 			}})),
 			Comment:   d.text(field{Name: "comment", Label: "Comment", Placeholder: "What it is for"}),
 			ExpiresIn: d.duration(field{Name: "expires_in_seconds", Label: "Expires after", Placeholder: "Never", Help: "Such as 12h or 90d."}),

@@ -36,6 +36,7 @@ var approveSetupAction = machineAction{
 		if plan.Install != nil {
 			d.Details = append(d.Details, cloudInitProperties(plan.Install))
 		}
+		d.Details = append(d.Details, notice{Tone: display.Neutral, Text: "The machine arrived through booter " + plan.Booter + "."})
 		if sources := plan.BootSources(); sources != "" {
 			d.Details = append(d.Details, notice{Tone: display.Neutral, Text: "The node will boot from the " + sources + "."})
 		}

@@ -22,7 +22,7 @@ import (
 var Tables = []string{"api_keys", "audit", "audit_head", "boot_policy", "boot_records", "boot_traces", "collections", "disk_locations", "firmware_minimums", "blob_leases", "blueprint_target", "blueprints", "booters", "claims", "revoked_keys", "disks", "erasures", "enrollment_tokens", "evidence", "delivery_failures", "expected_evidence", "expected_machines", "foreign_workloads", "grants", "images", "install_lines", "install_logs",
 	"log_excerpts", "log_streams", "machines", "distinct_machines", "modules", "moves", "shared_identities", "declarations", "node_links", "node_mirrors", "node_commands", "node_reports",
 	"nodes", "operators", "replicas", "key_holders", "own_declarations", "placements", "providers", "registrations", "rollouts", "budget", "root_passwords", "secrets", "secret_holders", "secret_pins", "secret_uses", "secret_versions", "sysinfos", "unapproved_storage", "unapproved_totals", "ticket_keys", "tokens", "tombstones", "windows",
-	"audit_archives", "audit_excerpts", "recovery", "lost_changes", "node_holds", "booter_keys", "packages",
+	"audit_archives", "audit_excerpts", "recovery", "lost_changes", "node_holds", "packages",
 	"setting_sets", "machine_settings", "accepted_differences", "missing_parts",
 	"clock", "quorum_policy", "quorums", "quorum_members",
 	"conditions", "condition_checks",

@@ -160,6 +160,14 @@ func SetUpSite(t testing.TB, s *Fixture) {
 	Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(t.Context(), SitePolicy()))
 }
 
+// AddBooter adds a booter that serves the given networks.
+func AddBooter(t testing.TB, s *Fixture, name string, networks ...string) {
+	t.Helper()
+	MustSucceed(t, s.Write(t.Context(), "adding a booter", StartTime, Ada, func(tx *store.Tx) error {
+		return ErrorOf(registration.AddBooter(tx, name, networks))
+	}))
+}
+
 // AnnounceAndSurvey brings a machine to awaiting_setup with its disks surveyed.
 func AnnounceAndSurvey(t testing.TB, s *Fixture, b Machine, now time.Time) {
 	t.Helper()

@@ -18,6 +18,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/control"
 	"muster.internal/internal/control/db/dbtest"
 	"muster.internal/internal/control/egress"
@@ -98,12 +99,24 @@ func (p *Server) Bootstrap() {
 	p.Admin = p.Anonymous.WithToken(tok.Token)
 	p.AddSecrets(first.Password, tok.Token)
 	p.Full = p.NewKeyClient(api.ScopeFull)
-	p.booterKey, p.EnrollKey = p.NewKeySecret(api.ScopeBooter), p.NewKeySecret(api.ScopeURenroll)
+	keys := p.JoinBooter("b1")
+	p.booterKey, p.EnrollKey = keys.Booter, keys.Enroll
 	p.ConnectBooter()
 }
 
-// ConnectBooter creates the booter's clients. Its name is bound to its keys, so they outlast
-// a restart.
+// JoinBooter adds a booter, and returns its keys.
+func (p *Server) JoinBooter(name string, networks ...string) api.BooterKeys {
+	p.Helper()
+	keys, err := clientfile.JoinBooter(p.Context(), p.Admin, p.Anonymous, name, networks...)
+	p.OK(err)
+	p.AddSecrets(keys.Booter, keys.Enroll)
+	return keys
+}
+
+// BooterKey returns the secret of booter b1's key with scope booter.
+func (p *Server) BooterKey() string { return p.booterKey }
+
+// ConnectBooter creates the clients of booter b1.
 func (p *Server) ConnectBooter() {
 	p.Booter, p.Enroll = p.Anonymous.WithToken(p.booterKey), p.Anonymous.WithToken(p.EnrollKey)
 }
@@ -191,9 +204,16 @@ func (p *Server) NewKeyClient(s api.Scope) *client.Client {
 	return p.Anonymous.WithToken(p.NewKeySecret(s))
 }
 
-// NewKeySecret creates an API key and returns its secret, which must not leak.
+// NewKeySecret creates an API key and returns its secret, which must not leak. For the scopes of
+// a booter, a new booter joins.
 func (p *Server) NewKeySecret(s api.Scope) string {
 	p.Helper()
+	switch s {
+	case api.ScopeBooter:
+		return p.JoinBooter("b-" + NewSessionID()).Booter
+	case api.ScopeURenroll:
+		return p.JoinBooter("b-" + NewSessionID()).Enroll
+	}
 	k := MustCall(p, func(ctx context.Context) (api.CreatedKey, error) {
 		return p.Admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
 	})

@@ -25,7 +25,7 @@ func SampleSysinfo(n int) json.RawMessage {
 	return json.RawMessage(fmt.Sprintf(`{"UUID":%q,"Serial Number":"D-%d"}`, SampleUUID(n), n))
 }
 
-// AddBootImage adds a small image and a policy that boots it.
+// AddBootImage adds a small image and a policy that boots it, on a network that booter b1 serves.
 func (p *Server) AddBootImage() api.Image {
 	p.Helper()
 	i := api.Image{Name: "linux-1", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64"}}}
@@ -40,6 +40,7 @@ func (p *Server) AddBootImage() api.Image {
 	pol.EnrollmentImage = &api.ImageRef{Name: i.Name}
 	pol.Networks = []api.AdminNetwork{{Name: "lab", Prefix: "10.77.0.0/24", Start: "10.77.0.100", End: "10.77.0.103", Gateway: "10.77.0.1", Interface: "br0"}}
 	MustCall(p, func(ctx context.Context) (api.BootPolicy, error) { return p.Admin.SetBootPolicy(ctx, pol) })
+	p.OK(p.Admin.SetBooterNetworks(p.Context(), "b1", api.BooterNetworks{Networks: []string{"lab"}}))
 	return i
 }
 

@@ -131,6 +131,15 @@ func (s *Service) hasStaleBooter(ctx context.Context, nodeID string, since time.
 		if err != nil {
 			return err
 		}
+		node, err := store.FindNodeByID(r, nodeID)
+		if err != nil {
+			return err
+		}
+		elsewhere, err := store.FindBootersElsewhere(r, node.ServerUUID)
+		if err != nil {
+			return err
+		}
+		booters = slices.DeleteFunc(booters, func(b api.BooterStatus) bool { return elsewhere[b.Booter] })
 		confirmations, err := s.BooterConfirmations(r, seq)
 		stale = slices.ContainsFunc(confirmations, func(c api.BooterConfirmation) bool {
 			return !c.Confirmed && !c.LastSeen.Before(since) &&

@@ -27,12 +27,6 @@ const (
 )
 
 func (op Operations) RegisterErasureKey(ctx context.Context, mac string, r api.ErasureKeyRequest) (api.ErasureContact, error) {
-	if err := netboot.CheckBooter(r.Booter); err != nil {
-		return api.ErasureContact{}, err
-	}
-	if err := op.netboot.AuthorizeBooter(ctx, op.Now(), op.by, r.Booter); err != nil {
-		return api.ErasureContact{}, err
-	}
 	others, err := op.replicas.OtherAddresses(ctx)
 	if err != nil {
 		return api.ErasureContact{}, err

@@ -70,7 +70,7 @@ var RetentionRules = []retentionRule{
 	{"registrations machines evidence distinct_machines sysinfos ticket_keys root_passwords foreign_workloads",
 		fmt.Sprintf("Per machine, until its registration is deleted. At most %d unapproved machines, each for %s, and %d conflicting ones.", netboot.MaxUnapprovedMachines, days(lifecycle.UnapprovedDeadline), store.MaxConflictingMachines)},
 	{"boot_records", fmt.Sprintf("One per NIC. At most %d belong to no machine, and those expire.", netboot.MaxUnannouncedNICs)},
-	{"boot_traces", "The latest per booter and NIC, for " + days(netboot.TraceRetention) + ", and at most 20,000."},
+	{"boot_traces", "The latest per booter and NIC, for " + days(netboot.TraceRetention) + ", and at most 5,000 for each booter and 20,000 in total."},
 	{"collections", fmt.Sprintf("The last %d inventories of each machine that is or was a node, and %d of any other.", hardware.MaxCollections, hardware.MaxUnadoptedCollections)},
 	{"machine_settings setting_sets", fmt.Sprintf("Up to three lists of %d values per machine, until its registration is deleted. Machines share the values that they have in common.", inventory.MaxSettings)},
 	{"accepted_differences missing_parts", "One per accepted property, until the machine's registration is deleted, and one per node for the parts that have disappeared."},
@@ -115,7 +115,6 @@ var RetentionRules = []retentionRule{
 	{"webhook_deliveries", fmt.Sprintf("For %s after the last attempt. At most %d delivered and about %d pending ones per webhook. Hook calls are kept until %s after they end.",
 		days(webhooks.Retention), webhooks.MaxDelivered, api.WebhookQueueLimit, days(webhooks.HookRetention))},
 	{"booters expected_machines expected_evidence firmware_minimums images operators packages providers secrets shared_identities webhooks", "Configuration; kept until an operator removes it."},
-	{"booter_keys", "Until the key is revoked or the booter is removed. At most 256 rows for each key."},
 }
 
 // A pruner deletes the rows of a table that match a condition on their age.

@@ -295,13 +295,15 @@ func TestDryRunsAreAsDeclared(t *testing.T) {
 	}
 }
 
-// TestMessagesOfNodesAreAdmitted checks that a message that Admit refuses has no effect.
-func TestMessagesOfNodesAreAdmitted(t *testing.T) {
+// TestMessagesOfNodesAndBootersAreAdmitted checks that a message that Admit refuses has no effect.
+func TestMessagesOfNodesAndBootersAreAdmitted(t *testing.T) {
 	f := &fake{refuseMessages: true}
 	var isMessage atomic.Bool
 	observe := func(o *api.Operation, r *http.Request) {
 		fromNode := strings.HasPrefix(o.Path(), "/v1/link/") || strings.HasPrefix(o.Path(), "/v1/agent/")
-		isMessage.Store(fromNode && r.ContentLength > 0 && o != api.OpSetLinkOwned) // which is bounded as it is decoded
+		fromNode = fromNode && r.ContentLength > 0 && o != api.OpSetLinkOwned // which is bounded as it is decoded
+		fromBooter := strings.HasPrefix(o.Path(), "/v1/booter/") && o != api.OpJoinBooter
+		isMessage.Store(fromNode || fromBooter)
 	}
 	_, remote := serve(t, asPermitted(httpapi.New(f, httpapi.Options{}), observe))
 	for _, q := range methodCalls() {

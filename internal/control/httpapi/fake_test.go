@@ -212,6 +212,10 @@ func (f *fake) WatchTrust(ctx, httpapi.Credentials, string, func(api.Caller) err
 	return func() {}
 }
 
+func (s session) AdmitBooter(c ctx, _ *string, _ string, message any) error {
+	return s.Admit(c, message)
+}
+
 func (s session) Admit(ctx, any) error {
 	if s.fake.refuseMessages {
 		return api.Problemf(api.CodeForbidden, "the message was not admitted")

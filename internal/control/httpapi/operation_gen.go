@@ -33,6 +33,7 @@ func bindOperations(a *API) {
 	bindPruneBlueprints(a, api.OpPruneBlueprints)
 	bindBooters(a, api.OpBooters)
 	bindRemoveBooter(a, api.OpRemoveBooter)
+	bindSetBooterNetworks(a, api.OpSetBooterNetworks)
 	bindIssueBooterToken(a, api.OpIssueBooterToken)
 	bindJoinBooter(a, api.OpJoinBooter)
 	bindFeed(a, api.OpFeed)
@@ -475,10 +476,22 @@ func bindRemoveBooter(a *API, o *api.Operation) {
 	})
 }
 
+func bindSetBooterNetworks(a *API, o *api.Operation) {
+	type input struct {
+		Name string `path:"name" maxLength:"64"`
+		Body api.BooterNetworks
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.SetBooterNetworks(ctx, in.Name, in.Body)
+	})
+}
+
 func bindIssueBooterToken(a *API, o *api.Operation) {
-	type input struct{}
+	type input struct {
+		Body api.BooterNetworks
+	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.BooterToken, error) {
-		return s.IssueBooterToken(ctx)
+		return s.IssueBooterToken(ctx, in.Body)
 	})
 }
 
@@ -493,7 +506,7 @@ func bindJoinBooter(a *API, o *api.Operation) {
 
 func bindFeed(a *API, o *api.Operation) {
 	type input struct {
-		Booter string        `query:"booter" required:"true" maxLength:"64" doc:"Name of the booter"`
+		Booter string        `query:"booter" maxLength:"64" doc:"If set, it must be the name of the key's booter"`
 		After  int64         `query:"after" minimum:"0" doc:"Position in the change feed; 0 returns everything"`
 		Wait   time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for a change"`
 	}
@@ -505,7 +518,7 @@ func bindFeed(a *API, o *api.Operation) {
 func bindReportSightings(a *API, o *api.Operation) {
 	type input struct {
 		Body struct {
-			Booter string         `json:"booter"`
+			Booter string         `json:"booter,omitempty"`
 			S      []api.Sighting `json:"sightings" maxItems:"1000"`
 		} `nameHint:"Sightings"`
 	}
@@ -526,7 +539,7 @@ func bindReportBooter(a *API, o *api.Operation) {
 func bindReportTraces(a *API, o *api.Operation) {
 	type input struct {
 		Body struct {
-			Booter string          `json:"booter"`
+			Booter string          `json:"booter,omitempty"`
 			Ts     []api.BootTrace `json:"traces" maxItems:"128"`
 		} `nameHint:"Traces"`
 	}

@@ -72,11 +72,16 @@ func (r *route) humaOperation() huma.Operation {
 }
 
 // register registers a route with huma. The tags of its input I declare the parameters. If nodes
-// call it, its body passes Admit before handle.
+// or booters call it, its body passes Admit before handle.
 func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, error)) {
 	a.routes[r.Route] = r
 	prepare := a.preparation(r, reflect.TypeFor[I]())
-	huma.Register(a.huma, r.humaOperation(), func(ctx context.Context, in *I) (*O, error) {
+	operation := r.humaOperation()
+	if r.OptionalBody { // Register fills this in, and marks it as required
+		operation.RequestBody = new(huma.RequestBody)
+		defer func() { operation.RequestBody.Required = false }()
+	}
+	huma.Register(a.huma, operation, func(ctx context.Context, in *I) (*O, error) {
 		if err := prepare(ctx, reflect.ValueOf(in).Elem()); err != nil {
 			return nil, err
 		}
@@ -98,6 +103,9 @@ func (a *API) preparation(r *route, input reflect.Type) func(context.Context, re
 		for _, f := range durations { // huma has parsed a number of seconds
 			d := in.FieldByIndex(f.Index)
 			d.SetInt(d.Int() * int64(time.Second))
+		}
+		if r.isForBooters() {
+			return a.admitBooterRequest(ctx, in)
 		}
 		if isMessage {
 			return a.admitMessage(ctx, in.FieldByIndex(body.Index).Addr().Interface())

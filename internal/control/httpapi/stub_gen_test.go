@@ -95,8 +95,12 @@ func (stub stub) RemoveBooter(ctx context.Context, name string) error {
 	return stub.fake.recordCall("RemoveBooter", name)
 }
 
-func (stub stub) IssueBooterToken(ctx context.Context) (api.BooterToken, error) {
-	return fakeResult[api.BooterToken](stub.fake, "IssueBooterToken")
+func (stub stub) SetBooterNetworks(ctx context.Context, name string, n api.BooterNetworks) error {
+	return stub.fake.recordCall("SetBooterNetworks", name, n)
+}
+
+func (stub stub) IssueBooterToken(ctx context.Context, n api.BooterNetworks) (api.BooterToken, error) {
+	return fakeResult[api.BooterToken](stub.fake, "IssueBooterToken", n)
 }
 
 func (stub stub) JoinBooter(ctx context.Context, r api.JoinRequest) (api.BooterKeys, error) {

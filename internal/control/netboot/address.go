@@ -2,7 +2,6 @@ package netboot
 
 import (
 	"cmp"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -13,7 +12,7 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// selectNetwork selects the admin network for a request by DHCP option 82, then by relay,
+// selectNetwork selects one of the booter's networks for a request by DHCP option 82, then by relay,
 // then by interface. Where booters' interfaces have the same name, the booter's own address
 // decides. A network with no selector belongs to the booters that have an address in it and in no
 // other such network. If it is the policy's only network, it is the default.
@@ -21,7 +20,7 @@ func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 	ns := a.Policy.Networks
 	by := func(match func(n *api.AdminNetwork) bool) *api.AdminNetwork {
 		for i := range ns {
-			if match(&ns[i]) {
+			if a.Tx.Booter.Serves(ns[i].Name) && match(&ns[i]) {
 				return &ns[i]
 			}
 		}
@@ -33,10 +32,7 @@ func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 		}
 	}
 	if relay, err := netip.ParseAddr(v.Giaddr); err == nil && !relay.IsUnspecified() {
-		return by(func(n *api.AdminNetwork) bool {
-			p, err := netip.ParsePrefix(n.Prefix)
-			return err == nil && p.Contains(relay) || slices.Contains(n.Giaddrs, relay.String())
-		})
+		return by(func(n *api.AdminNetwork) bool { return hasRelay(*n, v.Giaddr) })
 	}
 	if v.Interface != "" {
 		named := func(n *api.AdminNetwork) bool { return n.Interface == v.Interface }
@@ -49,8 +45,8 @@ func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
 			return n
 		}
 	}
-	if len(ns) == 1 && hasNoSelector(&ns[0]) {
-		return &ns[0]
+	if len(ns) == 1 {
+		return by(hasNoSelector)
 	}
 	return nil
 }
@@ -61,26 +57,18 @@ func hasNoSelector(n *api.AdminNetwork) bool {
 
 // booterIsOn reports whether the booter that saw the request has an address in n.
 func (a *admission) booterIsOn(n *api.AdminNetwork) bool {
-	prefix, _ := netip.ParsePrefix(n.Prefix) // an invalid prefix contains nothing
-	return slices.ContainsFunc(a.ownAddrs, func(text string) bool {
-		at, _ := netip.ParseAddr(text)
-		return prefix.Contains(at)
-	})
+	booter := a.Tx.Booter
+	return booter != nil && slices.ContainsFunc(booter.Addresses, func(at string) bool { return hasAddress(*n, at) })
 }
 
-// loadOwnAddresses reads the booter's addresses, if there is more than one network to choose from.
-func (a *admission) loadOwnAddresses() error {
-	if len(a.Policy.Networks) < 2 {
-		return nil
-	}
-	var document string
-	if found, err := a.Tx.Get(booterByNameQuery, []any{a.Booter}, &document); err != nil || !found {
-		return err
-	}
-	var b api.BooterStatus
-	err := json.Unmarshal([]byte(document), &b)
-	a.ownAddrs = b.Addresses()
-	return err
+func hasAddress(n api.AdminNetwork, address string) bool {
+	prefix, _ := netip.ParsePrefix(n.Prefix) // an invalid prefix contains nothing
+	at, _ := netip.ParseAddr(address)
+	return prefix.Contains(at.Unmap())
+}
+
+func hasRelay(n api.AdminNetwork, relay string) bool {
+	return hasAddress(n, relay) || slices.Contains(n.Giaddrs, relay)
 }
 
 // lowestFreeAddress returns the lowest unreserved address in the network. The single writer
@@ -173,22 +161,21 @@ func rangeSize(from, to netip.Addr) int {
 	return n(b) - n(a) + 1
 }
 
-// booterAddresses returns the booters' own addresses, which are never assigned to
-// machines.
-func booterAddresses(from db.Querier) ([]string, error) {
-	var all []string
-	err := from.Each(store.AllBootersQuery, nil, func(scan func(...any) error) error {
-		var document string
-		var seen int64
-		if err := scan(&document, &seen); err != nil {
-			return err
+// booterAddresses returns the addresses that booters have in their own networks, which are never
+// assigned to machines.
+func booterAddresses(from db.Querier) (all []string, err error) {
+	policy, err := store.FindBootPolicy(from)
+	if err != nil {
+		return nil, err
+	}
+	booters, err := store.FindJoinedBooters(from)
+	for _, b := range booters {
+		for _, at := range b.Addresses {
+			if slices.ContainsFunc(policy.Networks, func(n api.AdminNetwork) bool { return hasAddress(n, at) && b.Serves(n.Name) }) {
+				all = append(all, at)
+			}
 		}
-		var b api.BooterStatus
-		if err := json.Unmarshal([]byte(document), &b); err == nil {
-			all = append(all, b.Addresses()...)
-		}
-		return nil
-	})
+	}
 	return all, err
 }
 

@@ -14,8 +14,9 @@ import (
 
 // Retention limits for boot traces, by age, count and size. The oldest are deleted first.
 const (
-	TraceRetention = 14 * 24 * time.Hour
-	maxTraces      = 20_000
+	TraceRetention  = 14 * 24 * time.Hour
+	maxTraces       = 20_000
+	maxBooterTraces = 5_000 // so that one booter cannot displace the traces of the others
 	// maxTraceBytes has room for api.TraceSteps ordinary steps with their packets.
 	maxTraceBytes = 48 << 10
 )
@@ -26,10 +27,12 @@ var (
 	setTraceQuery = db.Define("traces/set", `
 INSERT INTO boot_traces (booter, mac, at, document) VALUES ($1, $2, $3, $4)
 ON CONFLICT (booter, mac) DO UPDATE SET at = excluded.at, document = excluded.document WHERE boot_traces.at <= excluded.at`)
-	tracesByMACQuery   = db.Define("traces/by-mac", `SELECT document FROM boot_traces WHERE mac = $1 ORDER BY booter`)
-	anyOldTraceQuery   = db.Define("traces/due", `SELECT mac FROM boot_traces WHERE at < $1 LIMIT 1`)
-	dropOldTracesQuery = db.Define("traces/expire", `DELETE FROM boot_traces WHERE at < $1`)
-	traceCutoffQuery   = db.Define("traces/most", `SELECT at FROM boot_traces ORDER BY at DESC LIMIT 1 OFFSET $1`)
+	tracesByMACQuery      = db.Define("traces/by-mac", `SELECT document FROM boot_traces WHERE mac = $1 ORDER BY booter`)
+	anyOldTraceQuery      = db.Define("traces/due", `SELECT mac FROM boot_traces WHERE at < $1 LIMIT 1`)
+	dropOldTracesQuery    = db.Define("traces/expire", `DELETE FROM boot_traces WHERE at < $1`)
+	traceCutoffQuery      = db.Define("traces/most", `SELECT at FROM boot_traces ORDER BY at DESC LIMIT 1 OFFSET $1`)
+	trimBooterTracesQuery = db.Define("traces/trim-booter", `
+DELETE FROM boot_traces WHERE booter = $1 AND at <= (SELECT at FROM boot_traces WHERE booter = $1 ORDER BY at DESC LIMIT 1 OFFSET $2)`)
 
 	machineByNICQuery = db.Define("traces/machine", `SELECT server_uuid FROM registrations WHERE boot_mac = $1 AND boot_mac <> '' ORDER BY last_seen DESC, server_uuid LIMIT 1`)
 )
@@ -47,9 +50,6 @@ func (s *Service) MachineByNIC(ctx context.Context, mac string) (uuid string, er
 // ReportTraces validates and stores a booter's boot traces. One invalid trace rejects
 // the whole batch.
 func (op Operations) ReportTraces(ctx context.Context, booter string, ts []api.BootTrace) error {
-	if err := CheckBooter(booter); err != nil {
-		return err
-	}
 	if len(ts) > api.TraceBatch {
 		return api.Invalid("traces", "a report may contain at most %d machines", api.TraceBatch)
 	}
@@ -75,9 +75,6 @@ func (op Operations) ReportTraces(ctx context.Context, booter string, ts []api.B
 				return api.Invalid(at+".steps", "a step's message is longer than %d bytes, or its image name is too long", maxTraceMessage)
 			}
 		}
-	}
-	if err := op.AuthorizeBooter(ctx, op.Now(), op.by, booter); err != nil {
-		return err
 	}
 	return op.SaveTraces(ctx, op.Now(), op.by, booter, ts)
 }
@@ -112,7 +109,8 @@ func (s *Service) SaveTraces(ctx context.Context, now time.Time, by api.Caller, 
 				return err
 			}
 		}
-		return nil
+		_, err := t.Exec(trimBooterTracesQuery, booter, maxBooterTraces)
+		return err
 	})
 }
 

@@ -89,6 +89,11 @@ func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, er
 		for _, b := range slices.Sorted(maps.Keys(n.ByBooter)) {
 			all = append(all, api.DiscoveryQuota{Name: "NICs without an address", Booter: b, Used: n.ByBooter[b], Cap: maxDiscoveredNICsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
 		}
+		for _, b := range slices.Sorted(maps.Keys(n.AllByBooter)) {
+			if n.AllByBooter[b] > maxDiscoveredNICsPerBooter { // only a booter with very large networks comes near it
+				all = append(all, api.DiscoveryQuota{Name: all[0].Name, Booter: b, Used: n.AllByBooter[b], Cap: maxUnannouncedNICsPerBooter, Expires: all[0].Expires})
+			}
+		}
 		for i := range all {
 			if all[i].Used >= all[i].Cap {
 				all[i].Note = "limit reached: nothing new is recorded until some are approved, removed or expire"
@@ -161,9 +166,10 @@ func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
 // Quotas on the records that unapproved machines can create. They stop a flood of
 // spoofed addresses from filling the disk. All such records expire.
 const (
-	maxDiscoveredNICsPerBooter = 5000  // discovered NICs per booter that first saw them
-	MaxUnannouncedNICs         = 10000 // discovered or enrolling NICs with no identified machine
-	MaxUnapprovedMachines      = 10000 // machines in pending or awaiting_setup
+	maxDiscoveredNICsPerBooter  = 5000  // discovered NICs per booter that first saw them
+	maxUnannouncedNICsPerBooter = 8000  // its share of MaxUnannouncedNICs, so that some remain for other booters
+	MaxUnannouncedNICs          = 10000 // discovered or enrolling NICs with no identified machine
+	MaxUnapprovedMachines       = 10000 // machines in pending or awaiting_setup
 )
 
 // unannouncedCondition is the SQL condition for a NIC that no operator has modified, that is
@@ -174,14 +180,15 @@ const unannouncedCondition = `operator_modified = 0 AND server_uuid = '' AND sta
 // unannouncedCounts holds the counts of NICs that requested a network boot but belong
 // to no identified machine.
 type unannouncedCounts struct {
-	Total     int
-	ByBooter  map[string]int // NICs without an address, by booter
-	ByNetwork map[string]int // NICs with an address, by network
+	Total       int
+	ByBooter    map[string]int // NICs without an address, by booter
+	AllByBooter map[string]int // with or without an address
+	ByNetwork   map[string]int // NICs with an address, by network
 }
 
 // countUnannounced counts the NICs that have no identified machine.
 func countUnannounced(from db.Querier) (unannouncedCounts, error) {
-	n := unannouncedCounts{ByBooter: map[string]int{}, ByNetwork: map[string]int{}}
+	n := unannouncedCounts{ByBooter: map[string]int{}, AllByBooter: map[string]int{}, ByNetwork: map[string]int{}}
 	err := from.Each(countUnannouncedQuery, nil, func(scan func(...any) error) error {
 		var origin, network string
 		var has, count int
@@ -189,6 +196,7 @@ func countUnannounced(from db.Querier) (unannouncedCounts, error) {
 			return err
 		}
 		n.Total += count
+		n.AllByBooter[origin] += count
 		if has == 1 {
 			n.ByNetwork[network] += count
 		} else {
@@ -218,6 +226,10 @@ func (a *admission) takeNICQuota() (bool, error) {
 	if err != nil || n.Total >= MaxUnannouncedNICs || n.ByBooter[a.Booter] >= maxDiscoveredNICsPerBooter {
 		return false, err
 	}
+	if n.AllByBooter[a.Booter] >= maxUnannouncedNICsPerBooter {
+		return false, nil
+	}
+	n.AllByBooter[a.Booter]++
 	n.Total++
 	n.ByBooter[a.Booter]++
 	return true, nil

@@ -20,9 +20,6 @@ import (
 // booter saw. One invalid sighting rejects the whole batch, with an error that names
 // the field.
 func (op Operations) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
-	if err := CheckBooter(booter); err != nil {
-		return nil, err
-	}
 	for i, v := range seen {
 		at := fmt.Sprintf("sightings[%d]", i)
 		if _, err := api.ParseMAC(v.MAC); err != nil {
@@ -36,9 +33,6 @@ func (op Operations) ReportSightings(ctx context.Context, booter string, seen []
 		if v.Arch < 0 || v.Arch > 0xffff {
 			return nil, api.Invalid(at+".arch", "%d is not a valid value of DHCP option 93", v.Arch)
 		}
-	}
-	if err := op.AuthorizeBooter(ctx, op.Now(), op.by, booter); err != nil {
-		return nil, err
 	}
 	rs, err := op.RecordSightings(ctx, op.Now(), op.by, booter, seen)
 	if err != nil {
@@ -84,9 +78,6 @@ func (s *Service) RecordSightings(ctx context.Context, now time.Time, by api.Cal
 			return err
 		}
 		a := &admission{Tx: t, Policy: policy, Booter: booter, Shared: sh}
-		if err := a.loadOwnAddresses(); err != nil {
-			return err
-		}
 		for _, v := range canonical {
 			r, err := a.recordSighting(v)
 			if err != nil {
@@ -107,7 +98,6 @@ type admission struct {
 	Tx          *store.Tx
 	Policy      api.BootPolicy
 	Booter      string
-	ownAddrs    []string            // of Booter
 	reserved    map[netip.Addr]bool // all reserved addresses, loaded on first use
 	Shared      *inventory.Shared
 	unannounced *unannouncedCounts // loaded on first use

@@ -26,6 +26,16 @@ func ReadBootForecast(r *db.ReadTx, f *status.Fleet) (err error) {
 	if f.Policy, err = store.FindBootPolicy(r); err != nil {
 		return err
 	}
+	joined, err := store.FindJoinedBooters(r)
+	if err != nil {
+		return err
+	}
+	f.UnservedNetworks = nil
+	for _, n := range f.Policy.Networks {
+		if !slices.ContainsFunc(joined, func(b *store.Booter) bool { return b.Serves(n.Name) }) {
+			f.UnservedNetworks = append(f.UnservedNetworks, n.Name)
+		}
+	}
 	f.Images, err = db.Collect(r, store.StoredImagesQuery, nil, store.ScanImage)
 	return err
 }

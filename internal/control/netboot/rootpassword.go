@@ -168,12 +168,6 @@ func (s *Service) markPasswords(ctx context.Context, rs []api.BootRecord) error 
 // TakeRootPassword returns the root password hash, once per boot, for an enrolled NIC
 // of the machine.
 func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
-	if err := CheckBooter(q.Booter); err != nil {
-		return api.BootSecret{}, err
-	}
-	if err := op.AuthorizeBooter(ctx, op.Now(), op.by, q.Booter); err != nil {
-		return api.BootSecret{}, err
-	}
 	var secret api.BootSecret
 	mac, err := ParseMAC(mac)
 	if err != nil {

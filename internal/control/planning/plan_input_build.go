@@ -26,7 +26,9 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 	}
 	for _, b := range state.Booters {
 		running := !b.Stopped && clock.Since(*b.LastSeen, now) < netboot.BooterSilence
-		in.Booters = append(in.Booters, planner.Booter{Name: b.Booter, Offline: b.Offline, Running: running, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors})
+		in.Booters = append(in.Booters, planner.Booter{
+			Name: b.Booter, Networks: b.Networks, Offline: b.Offline, Running: running, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors,
+		})
 	}
 	addresses := ResolveAddresses(state.Nodes, state.Blueprint)
 	for i := range state.Nodes {
@@ -137,7 +139,7 @@ func plannedBoot(from *FleetNode) planner.Boot {
 	r := &from.Reboot
 	b := planner.Boot{Assigned: r.Assigned, RecordSeq: r.RecordSeq, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed, Patch: r.Patch,
 		RestartedAt: r.RestartedAt, ApplyFailed: from.Report != nil && from.Report.Outcome == resource.OutcomeFailed}
-	b.Services = r.Services
+	b.Services, b.Networks = r.Services, r.Networks
 	if b.ApplyFailed {
 		for _, l := range from.Report.Lines {
 			if l.Outcome == resource.OutcomeFailed {

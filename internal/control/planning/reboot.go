@@ -24,7 +24,7 @@ SELECT n.node_id, n.reboots, n.restarted_at, o.requested_at, o.delivered_at
 FROM nodes n LEFT JOIN node_commands o ON o.node_id = n.node_id AND o.kind = 'reboot_drained'
 WHERE n.state <> 'decommissioned' AND %s`)
 	fleetAssignedImagesQuery = defineNodeQuery("fleet/assigned-images", "b.server_uuid", `
-SELECT r.node_id, b.pi_name, b.pi_digest, b.seq FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
+SELECT r.node_id, b.pi_name, b.pi_digest, b.seq, b.network FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
 WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND `+store.BootsFromNetwork+` AND %s ORDER BY b.mac`)
 	fleetImagesQuery = defineNodeQuery("fleet/images", "b.server_uuid", store.SelectSetupImages+` AND %s ORDER BY b.mac`)
 
@@ -40,6 +40,7 @@ WHERE n.node_id IN %s AND EXISTS (`+store.SelectSetupImages+` AND b.server_uuid 
 type RebootState struct {
 	Assigned          api.ImageRef // zero if the machine boots an installed system
 	RecordSeq         int64        // change feed position of the last change to its boot records
+	Networks          []string     // of its boot records
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	RestartedAt       time.Time    // see planner.Boot
@@ -76,12 +77,13 @@ func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Bluepr
 		return err
 	}
 	return r.Each(fleetAssignedImagesQuery, nil, func(scan func(...any) error) error {
-		var id string
+		var id, network string
 		var image api.ImageRef
 		var seq int64
-		err := scan(&id, &image.Name, &image.Digest, &seq)
+		err := scan(&id, &image.Name, &image.Digest, &seq, &network)
 		if i, exists := at[id]; exists {
 			state := &all[i].Reboot
+			state.Networks = append(state.Networks, network)
 			if state.RecordSeq = max(state.RecordSeq, seq); state.Assigned.Digest == "" {
 				state.Assigned = image
 			}

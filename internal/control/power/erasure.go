@@ -50,9 +50,13 @@ func applyPowerToErasure(t *store.Tx, uuid string, o *api.PowerOperation) error 
 
 // FindBootersBehind returns the booters that have yet to learn that an erasure is due.
 func FindBootersBehind(s *store.Store, from db.Querier, x *store.MachineErasure) (names []string, err error) {
+	elsewhere, err := store.FindBootersElsewhere(from, x.ServerUUID)
+	if err != nil {
+		return nil, err
+	}
 	all, err := s.BooterConfirmations(from, x.DueSeq)
 	for _, c := range all {
-		if !c.Confirmed {
+		if !c.Confirmed && !elsewhere[c.Booter] {
 			names = append(names, c.Booter)
 		}
 	}

@@ -58,7 +58,7 @@ const AuditUnit = 1 << 10
 const (
 	SourceStorage    = 16 << 20  // each anonymous source
 	AnonymousStorage = 128 << 20 // all of them
-	BooterStorage    = 256 << 20 // each booter key
+	BooterStorage    = 128 << 20 // each booter, which therefore cannot take all places of waiting machines
 	// MinMachineStorage is what a machine counts at least. Anonymous clients therefore cannot
 	// reach the limit on waiting machines, which booters need too.
 	MinMachineStorage = 16 << 10

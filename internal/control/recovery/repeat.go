@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/power"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/secrets"
 	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
@@ -34,8 +35,9 @@ var repeaters = map[string]repeater{
 	"revoke_token": withdrawn, "close_window": withdrawn, actionEnter: withdrawn,
 
 	"set_policy": restrictBootPolicy, "set_root_password": clearRootPassword, "clear_root_password": clearRootPassword,
-	store.ActionRevokeAccounts: revokeAccounts,
-	store.ActionRemoveBMC:      removeBMC, power.ActionSetOwnership: markShared,
+	registration.ActionSetBooterNetworks: removeBooterNetworks,
+	store.ActionRevokeAccounts:           revokeAccounts,
+	store.ActionRemoveBMC:                removeBMC, power.ActionSetOwnership: markShared,
 	selfhost.ActionDenyReplica: denyMasterKey, selfhost.ActionMasterKeyExposed: denyMasterKey,
 	store.ActionSecretExposed: exposeSecret,
 	"revoke_grant":            revokeGrant, "set_provider_roles": removeProviderRoles,

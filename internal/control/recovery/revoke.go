@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/control/keys"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/planning"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/selfhost"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/control/webhooks"
@@ -98,7 +99,31 @@ func withdrawn(lostChange) (outcome, error) {
 	return repeated(true, "unused enrollment tokens are revoked, and enrollment windows are closed"), nil
 }
 
+func removeBooterNetworks(c lostChange) (outcome, error) {
+	d := detailOf[struct{ Was, Networks []string }](c)
+	removed := missing(d.Was, d.Networks)
+	if len(removed) == 0 {
+		return outcome{}, nil
+	}
+	b, err := store.FindBooter(c, c.name)
+	if err != nil {
+		return outcome{}, err
+	}
+	if b == nil {
+		return repeated(false, ""), nil
+	}
+	left := missing(b.Networks, removed)
+	return repeated(len(left) < len(b.Networks), "only its removal of networks"), registration.PutBooterNetworks(c.Tx, b, left)
+}
+
 func revokeKey(c lostChange) (outcome, error) {
+	b, err := store.FindBooterOfKey(c, c.name)
+	if err != nil {
+		return outcome{}, err
+	}
+	if b != nil {
+		return repeated(true, "the key is revoked, which removes booter "+b.Name), registration.EndBooter(c.Tx, b)
+	}
 	n, err := c.Exec(dropKeyQuery, c.name)
 	return repeated(n > 0, "the key is revoked"), err
 }

@@ -3,27 +3,41 @@ package registration
 import (
 	"context"
 	"encoding/base64"
+	"encoding/json"
 	"strings"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/auth"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+)
+
+var (
+	setTokenNetworksQuery = db.Define("keys/set-networks", `UPDATE api_keys SET networks = $2 WHERE id = $1`)
+	tokenNetworksQuery    = db.Define("keys/networks", `SELECT networks FROM api_keys WHERE id = $1`)
 )
 
 // IssueBooterToken creates a key of scope join, and encodes it as a token. It is listed, revoked and
 // pruned like any other key.
-func (op Operations) IssueBooterToken(ctx context.Context) (api.BooterToken, error) {
+func (op Operations) IssueBooterToken(ctx context.Context, n api.BooterNetworks) (api.BooterToken, error) {
 	token, err := op.blankToken(ctx)
 	if err != nil {
 		return api.BooterToken{}, err
 	}
 	var k api.CreatedKey
+	var networks []string
 	err = op.Write(ctx, "issuing a booter's token", op.Now(), op.by, func(t *store.Tx) (err error) {
+		if networks, err = chooseNetworks(t, n.Networks, nil); err != nil {
+			return err
+		}
 		k, err = auth.AddKey(t, api.CreateKeyRequest{
 			Scope: api.ScopeJoin, Comment: "token for a new booter", ExpiresIn: int(api.BooterTokenTTL / time.Second),
 		})
-		return err
+		if err != nil {
+			return err
+		}
+		return t.UpdateOne(setTokenNetworksQuery, k.ID, encodeNetworks(networks))
 	})
 	if err != nil {
 		return api.BooterToken{}, err
@@ -33,25 +47,28 @@ func (op Operations) IssueBooterToken(ctx context.Context) (api.BooterToken, err
 		return api.BooterToken{}, err
 	}
 	encoded, err := token.Encode()
-	return api.BooterToken{KeyID: k.ID, Token: encoded, ExpiresAt: *k.ExpiresAt}, err
+	return api.BooterToken{KeyID: k.ID, Token: encoded, ExpiresAt: *k.ExpiresAt, Networks: networks}, err
 }
 
 // JoinBooter exchanges the caller's key for a booter's keys. One transaction does both, so only one of
 // several concurrent calls succeeds.
 func (op Operations) JoinBooter(ctx context.Context, r api.JoinRequest) (keys api.BooterKeys, err error) {
-	if r.Booter == "" || len(r.Booter) > 128 || !api.Printable(r.Booter) {
-		return keys, api.Invalid("booter", "a booter's name must be one line of 1 to 128 bytes")
+	if !api.ValidStamp(r.Booter) {
+		return keys, api.Invalid("booter", "a booter's name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
 	err = op.Write(ctx, "adding a booter", op.Now(), op.by, func(t *store.Tx) error {
+		var encoded string
+		if _, err := t.Get(tokenNetworksQuery, []any{op.by.KeyID}, &encoded); err != nil {
+			return err
+		}
 		if err := auth.SpendKey(t); err != nil {
 			return err
 		}
-		booter, err := auth.AddKey(t, api.CreateKeyRequest{Scope: api.ScopeBooter, Comment: "booter " + r.Booter})
-		if err != nil {
+		var networks []string
+		if err := json.Unmarshal([]byte(encoded), &networks); err != nil {
 			return err
 		}
-		enroll, err := auth.AddKey(t, api.CreateKeyRequest{Scope: api.ScopeURenroll, Comment: "booter " + r.Booter})
-		keys = api.BooterKeys{Booter: booter.Secret, Enroll: enroll.Secret}
+		keys, err = AddBooter(t, r.Booter, networks)
 		return err
 	})
 	return keys, err

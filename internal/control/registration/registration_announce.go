@@ -41,12 +41,6 @@ func (op Operations) Announce(ctx context.Context, a api.Announcement) (api.Anno
 	if err := checkPublicKey(a.PublicKey); err != nil {
 		return api.Announced{}, err
 	}
-	if err := netboot.CheckBooter(a.Booter); err != nil {
-		return api.Announced{}, err
-	}
-	if err := op.netboot.AuthorizeBooter(ctx, op.Now(), op.by, a.Booter); err != nil {
-		return api.Announced{}, err
-	}
 	return op.SaveAnnouncement(ctx, op.Now(), op.by, a)
 }
 
@@ -361,9 +355,6 @@ func (op Operations) Survey(ctx context.Context, serverUUID string, v api.Survey
 	if err := cleanDisks(&v.Disks, &v.Warnings); err != nil {
 		return err
 	}
-	if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, ""); err != nil {
-		return err
-	}
 	return op.RecordSurvey(ctx, op.Now(), op.by, uuid, v)
 }
 
@@ -452,11 +443,6 @@ func (op Operations) SessionChanged(ctx context.Context, serverUUID string, c ap
 	if err := core.CheckText("reason", c.Reason); err != nil {
 		return err
 	}
-	if c.Lost != "" { // only its own booter can lose a connection
-		if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, c.Lost); err != nil {
-			return err
-		}
-	}
 	return op.SaveSessionChange(ctx, op.Now(), op.by, uuid, c)
 }
 
@@ -492,19 +478,18 @@ func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.C
 }
 
 // authorizeSession returns a CodeForbidden problem if a machine that awaits or runs its setup is
-// connected to a booter with another key than the caller's. A machine that moves to another
+// connected to another booter than the caller. A machine that moves to another
 // booter is accepted there once the first has reported the end of its connection, or is silent.
 func authorizeSession(t *store.Tx, m *store.Machine) error {
 	r := m.Registration
 	if r.SessionID == "" || m.StoredState != api.AwaitingSetup && m.StoredState != api.SettingUp {
 		return nil
 	}
-	owner, err := netboot.FindBooterKey(t, r.Bus.Booter, t.Caller.Scope, t.Now)
-	if err != nil || owner == "" || owner == t.Caller.KeyID {
-		return err
+	if t.Booter == nil || t.Booter.Name == r.Bus.Booter {
+		return nil
 	}
-	return api.Problemf(api.CodeForbidden, "key %s cannot report a connection of machine %s: it is connected to booter %s, which uses key %s; if the machine has moved, it is accepted once that connection has ended",
-		t.Caller.KeyID, m.UUID, r.Bus.Booter, owner)
+	return api.Problemf(api.CodeForbidden, "booter %s cannot report a connection of machine %s: it is connected to booter %s; "+
+		"if the machine has moved, it is accepted once that connection has ended", t.Booter.Name, m.UUID, r.Bus.Booter)
 }
 
 // saveSurvey merges the surveyed disks into the machine's latest inventory.

@@ -39,9 +39,6 @@ func (op Operations) TakeBundle(ctx context.Context, serverUUID string, r api.Ta
 	if err != nil {
 		return api.TakenBundle{}, err
 	}
-	if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, ""); err != nil {
-		return api.TakenBundle{}, err
-	}
 	others, err := op.replicas.OtherAddresses(ctx)
 	if err != nil {
 		return api.TakenBundle{}, err
@@ -230,9 +227,6 @@ func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e a
 func (op Operations) SetupFailed(ctx context.Context, serverUUID string, o api.SetupOutcome) error {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
-		return err
-	}
-	if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, ""); err != nil {
 		return err
 	}
 	return op.SaveSetupFailure(ctx, op.Now(), op.by, uuid, o)

@@ -223,7 +223,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	detail := db.Detail{
 		"operation_id": r.OperationID, "setup_attempt": r.SetupAttempt, "setup_deadline": a.Deadline, "plan": a.Plan.Digest,
 		"pool": a.Plan.Pool, "layout": a.Plan.Layout, "disks": disks, "assigned_pi": r.AssignedImage, "api_key": r.BoundKeyID,
-		"address": r.SourceAddress, "rebuild": a.Plan.Rebuild, "hostname": a.Plan.Hostname}
+		"address": r.SourceAddress, "booter": r.Booter, "rebuild": a.Plan.Rebuild, "hostname": a.Plan.Hostname}
 	if a.Review != "" {
 		detail["review"] = a.Review
 	}

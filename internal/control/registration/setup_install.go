@@ -65,7 +65,7 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	}
 	p.Warnings = slices.Concat(p.Warnings, in.MissingDrivers, in.Warnings, installWarnings(p, in, userData),
 		userData.Warnings, imageWarnings, networkWarnings(network))
-	p.Labels = q.Labels
+	p.Labels, p.Booter = q.Labels, in.Registration.Booter
 	p.Digest = setup.PlanDigest(p)
 	return p, addresses, nil
 }

@@ -93,6 +93,7 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 		p.plan.Warnings = append(p.plan.Warnings, smartOSWarning)
 	}
 	p.plan.Image, p.plan.PublicKey, p.plan.Labels = p.Image, p.Session.PublicKey, q.Labels
+	p.plan.Booter = r.Booter
 	p.plan.Digest = setup.PlanDigest(p.plan)
 	return p, nil
 }

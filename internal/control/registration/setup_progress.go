@@ -40,9 +40,6 @@ func (op Operations) SetupProgress(ctx context.Context, serverUUID string, p api
 			p.Steps[i].At = now
 		}
 	}
-	if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, ""); err != nil {
-		return err
-	}
 	return op.SaveSetupProgress(ctx, now, op.by, uuid, p)
 }
 

@@ -3,35 +3,123 @@ package store
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 )
 
+const booterColumns = `name, key_id, enroll_key_id, networks, networks_seq, addresses`
+
 var (
-	AllBootersQuery = db.Define("booters/list", `SELECT document, last_seen FROM booters ORDER BY name`)
-	getPolicyQuery  = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
+	booterStatusesQuery  = db.Define("booters/list", `SELECT name, networks, document, last_seen FROM booters ORDER BY name`)
+	allBootersQuery      = db.Define("booters/identities", `SELECT `+booterColumns+` FROM booters ORDER BY name`)
+	booterByNameQuery    = db.Define("booters/by-name", `SELECT `+booterColumns+` FROM booters WHERE name = $1`)
+	booterByKeyQuery     = db.Define("booters/by-key", `SELECT `+booterColumns+` FROM booters WHERE key_id = $1 OR enroll_key_id = $1`)
+	machineNetworksQuery = db.Define("booters/machine-networks", `SELECT network FROM boot_records WHERE server_uuid = $1 AND server_uuid <> ''`)
+	getPolicyQuery       = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
 )
 
-// FindBooters returns the latest status of every booter, sorted by name.
-func FindBooters(from db.Querier) ([]api.BooterStatus, error) {
-	all := []api.BooterStatus{}
-	err := from.Each(AllBootersQuery, nil, func(scan func(...any) error) error {
-		var document string
-		var seen int64
-		var b api.BooterStatus
-		if err := scan(&document, &seen); err != nil {
-			return err
-		}
-		if err := json.Unmarshal([]byte(document), &b); err != nil {
-			return fmt.Errorf("decoding booter status: %w", err)
-		}
-		at := db.FromMicros(seen)
-		b.LastSeen = &at
-		all = append(all, b)
-		return nil
+// A Booter is the record that joining creates.
+type Booter struct {
+	Name               string
+	KeyID, EnrollKeyID string
+	Networks           []string // the names that an admin chose
+	NetworksSeq        int64    // the change feed position at which they last changed
+	Addresses          []string // as it last reported them, so they may be in any network
+}
+
+// Serves reports whether the booter was given a network. A nil Booter stands for a caller that is
+// not a booter, and that no network limits.
+func (b *Booter) Serves(network string) bool { return b == nil || slices.Contains(b.Networks, network) }
+
+func scanBooter(scan func(...any) error) (*Booter, error) {
+	b := new(Booter)
+	var networks, addresses string
+	if err := scan(&b.Name, &b.KeyID, &b.EnrollKeyID, &networks, &b.NetworksSeq, &addresses); err != nil {
+		return nil, err
+	}
+	b.Addresses = strings.Fields(addresses)
+	return b, json.Unmarshal([]byte(networks), &b.Networks)
+}
+
+func findBooter(from db.Querier, q *db.Query, key string) (b *Booter, err error) {
+	err = from.Each(q, []any{key}, func(scan func(...any) error) (err error) {
+		b, err = scanBooter(scan)
+		return err
 	})
-	return all, err
+	return b, err
+}
+
+// FindBooter returns the booter with a name, or nil.
+func FindBooter(from db.Querier, name string) (*Booter, error) {
+	return findBooter(from, booterByNameQuery, name)
+}
+
+// FindBooterOfKey returns the booter that has a key, or nil.
+func FindBooterOfKey(from db.Querier, keyID string) (*Booter, error) {
+	return findBooter(from, booterByKeyQuery, keyID)
+}
+
+// FindCallingBooter returns the booter that makes a request, or nil if the caller is not a booter.
+// It fails if the booter has been removed since the request was authenticated.
+func FindCallingBooter(from db.Querier, by api.Caller) (*Booter, error) {
+	if by.Booter == "" {
+		return nil, nil
+	}
+	b, err := FindBooterOfKey(from, by.KeyID)
+	if err == nil && b == nil {
+		err = api.Problemf(api.CodeUnauthenticated, "booter %s has been removed, and its keys are revoked", by.Booter)
+	}
+	return b, err
+}
+
+// FindJoinedBooters returns all booters, sorted by name.
+func FindJoinedBooters(from db.Querier) ([]*Booter, error) {
+	return db.Collect(from, allBootersQuery, nil, scanBooter)
+}
+
+// FindBootersElsewhere returns the names of the booters that serve none of a machine's networks.
+func FindBootersElsewhere(from db.Querier, serverUUID string) (map[string]bool, error) {
+	networks, err := db.Column[string](from, machineNetworksQuery, []any{serverUUID})
+	if err != nil {
+		return nil, err
+	}
+	all, err := FindJoinedBooters(from)
+	elsewhere := map[string]bool{}
+	for _, b := range all {
+		elsewhere[b.Name] = api.IsElsewhere(b.Networks, networks...)
+	}
+	return elsewhere, err
+}
+
+// FindBooterStatuses returns the latest status of every booter, sorted by name. LastSeen is nil for
+// one that has never reported.
+func FindBooterStatuses(from db.Querier) ([]api.BooterStatus, error) {
+	return db.Collect(from, booterStatusesQuery, nil, func(scan func(...any) error) (b api.BooterStatus, err error) {
+		var name, networks, document string
+		var seen int64
+		if err := scan(&name, &networks, &document, &seen); err != nil {
+			return b, err
+		}
+		b.Staged = []string{}
+		if document != "" {
+			if err := json.Unmarshal([]byte(document), &b); err != nil {
+				return b, fmt.Errorf("decoding the status of booter %s: %w", name, err)
+			}
+			b.LastSeen = new(db.FromMicros(seen))
+		}
+		b.Booter = name
+		err = json.Unmarshal([]byte(networks), &b.Networks)
+		return b, err
+	})
+}
+
+// FindBooters returns the latest status of every booter that has reported, sorted by name.
+func FindBooters(from db.Querier) ([]api.BooterStatus, error) {
+	all, err := FindBooterStatuses(from)
+	return slices.DeleteFunc(all, func(b api.BooterStatus) bool { return b.LastSeen == nil }), err
 }
 
 // BootPolicySubject returns the subject of the boot policy's audit entries.

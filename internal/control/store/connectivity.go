@@ -48,5 +48,5 @@ func (r *Registration) PreviousSessionEndReason(a api.Announcement) string {
 func (r *Registration) AttachSession(a api.Announcement) {
 	r.SessionID, r.SourceAddress = a.Session, a.Source
 	r.Bus = BusSession{Booter: a.Booter, Run: a.Run, Seq: r.Bus.Seq}
-	r.DisconnectReason = ""
+	r.Booter, r.DisconnectReason = a.Booter, ""
 }

@@ -187,10 +187,7 @@ func fillAllTables(t testing.TB, s *Fixture) {
 	Must[bool](t)(s.Auth.CreateFirstOperator(ctx, StartTime, "ada", "correct horse battery"))
 	Must[api.Token](t)(s.Auth.LoginWithPassword(ctx, StartTime, "", api.Login{Name: "ada", Password: "correct horse battery"}))
 	MustSucceed(t, s.Keys.AddFirstAuthority(ctx, StartTime, store.Authority{Version: 1, Certificate: []byte("a certificate"), Key: []byte("a key")}))
-	key := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeBooter}))
-	if err := s.Netboot.AuthorizeBooter(ctx, StartTime, api.Caller{KeyID: key.ID, Scope: key.Scope}, "b1"); err != nil {
-		t.Fatal(err)
-	}
+	AddBooter(t, s, "b1", "admin")
 	AnnounceAndSurvey(t, s, MachineNo(1), StartTime)
 	CompleteSetup(t, s, MachineNo(1), StartTime)
 	AnnounceAndSurvey(t, s, MachineNo(2), StartTime)

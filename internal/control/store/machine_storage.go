@@ -23,6 +23,7 @@ SELECT CAST(4 * (octet_length(macs) + octet_length(disks))
 FROM registrations WHERE server_uuid = $1`)
 	chargeQuery     = db.Define("unapproved-storage/get", `SELECT source, bytes FROM unapproved_storage WHERE id = $1`)
 	addChargeQuery  = db.Define("unapproved-storage/add", `INSERT INTO unapproved_storage (id, source, bytes) VALUES ($1, $2, $3)`)
+	chargedToQuery  = db.Define("unapproved-storage/of-source", `SELECT id FROM unapproved_storage WHERE source = $1 ORDER BY id`)
 	dropChargeQuery = db.Define("unapproved-storage/drop", `DELETE FROM unapproved_storage WHERE id = $1`)
 
 	storageTotalQuery = db.Define("unapproved-totals/get", `SELECT bytes FROM unapproved_totals WHERE source = $1`)
@@ -69,6 +70,11 @@ func (t *Tx) ChargeConflict(m *api.Machine) error {
 		size += int64(100 + 4*len(e[1]))
 	}
 	return t.chargeStorage(m.ID, size)
+}
+
+// ChargedToKey returns the UUIDs of the waiting machines, and the IDs of the conflicting ones, that a key reported last.
+func (t *Tx) ChargedToKey(keyID string) ([]string, error) {
+	return db.Column[string](t, chargedToQuery, []any{keySourcePrefix + keyID})
 }
 
 func isWaiting(s api.RegistrationState) bool { return s == api.Pending || s == api.AwaitingSetup }

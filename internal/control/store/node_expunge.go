@@ -25,7 +25,7 @@ INSERT INTO revoked_keys (id, secret_hash, server_uuid, revoked_at, expunged, no
 SELECT id, secret_hash, server_uuid, $2, FALSE, $3 FROM api_keys WHERE server_uuid = $1 AND server_uuid <> '' AND scope = 'agent'`)
 	markKeysExpungedQuery = db.Define("revoked-keys/expunge", `UPDATE revoked_keys SET expunged = TRUE WHERE server_uuid = $1`)
 	dropRevokedKeysQuery  = db.Define("revoked-keys/prune", `DELETE FROM revoked_keys WHERE server_uuid = $1 AND NOT expunged`)
-	booterPositionsQuery  = db.Define("booters/followed", `SELECT name, feed_seq, last_seen FROM booters ORDER BY name`)
+	booterPositionsQuery  = db.Define("booters/followed", `SELECT name, feed_seq, last_seen FROM booters WHERE document <> '' ORDER BY name`)
 )
 
 // Tombstone prevents an expunged machine from enrolling again.

@@ -146,7 +146,7 @@ func scanRegistration(scan func(...any) error) (*Registration, error) {
 	r.SetupDeadline, r.SurveyedAt = db.FromNullableMicros(deadline), db.FromNullableMicros(surveyed)
 	r.AssignedImage = imageRefOrNil(piName, piDigest)
 	r.BundleTaken = r.BundleState == lifecycle.BundleTaken
-	r.DisconnectReason = r.UnreachableReason()
+	r.Booter, r.DisconnectReason = r.Bus.Booter, r.UnreachableReason()
 	for _, d := range []struct {
 		text string
 		into any

@@ -109,6 +109,8 @@ func Open(ctx context.Context, o Options, guard ControlPlaneGuard) (*Store, erro
 type Tx struct {
 	*db.Tx
 	Store *Store
+	// Booter is the booter on whose behalf the transaction runs, or nil.
+	Booter *Booter
 
 	ring     *keyring   // see keyring
 	newNodes []api.Node // nodes created in this transaction
@@ -126,7 +128,12 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 		if t = (&Tx{Tx: inner, Store: s}); by.IsMachine() {
 			t.LimitAudit()
 		}
-		err := t.writeOnce(ctx, audited(name, guarded(ctx, f)))
+		booter, err := FindCallingBooter(t, by) // a request in flight must not undo its booter's removal
+		if err != nil {
+			return err
+		}
+		t.Booter = booter
+		err = t.writeOnce(ctx, audited(name, guarded(ctx, f)))
 		if err := cmp.Or(t.checkUnreadableIsLost(), err); err != nil {
 			return err
 		}

@@ -174,7 +174,7 @@ func describe(m api.MachineView, p api.SetupPlan) []Fact {
 	return []Fact{
 		{"hardware", strings.TrimPrefix(strings.Join(hardware, ", "), ", ")}, {"erases", tally(erased)},
 		{"leaves", tally(untouched)}, {"pool", pool}, {"image", image},
-		{"labels", strings.Join(display.LabelPairs(p.Labels), " ")},
+		{"labels", strings.Join(display.LabelPairs(p.Labels), " ")}, {"booter", p.Booter},
 	}
 }
 

@@ -37,7 +37,7 @@ var declarations = map[Effect]string{
 		retire_ca adopt_master_key enter_recovery revoke_again`,
 
 	RevokesAccess: `
-		revoke_token close_window set_policy set_root_password clear_root_password
+		revoke_token close_window set_booter_networks set_policy set_root_password clear_root_password
 		remove_bmc set_ownership revoke_grant set_provider_roles set_secret secret_exposed revoke_accounts
 		deny_replica master_key_exposed rotate_master_key revoke_member remove label`,
 
@@ -47,7 +47,7 @@ var declarations = map[Effect]string{
 		clock_doubted clock_trusted confirm_clock rewind_times recurring_patch_blocked
 		allow_replica deliver_master_key replica_revoked add test redeliver skip_archived
 
-		add_image remove_image add_package remove_package remove_booter second_dhcp_server deliver_root_password
+		add_image remove_image add_package remove_package add_booter remove_booter second_dhcp_server deliver_root_password
 		sight admit probe dismiss expire_probe set enroll decommission reactivate rescue_on rescue_off
 		expire_rescue pin unpin join_nic expire_record assign_uuid
 

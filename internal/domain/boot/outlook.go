@@ -91,18 +91,19 @@ func (f *Forecast) fromNetwork(n *api.Node, records []api.BootRecord, image api.
 		case d.Mode == Enroll:
 			reason = "its NIC " + r.MAC + " would get the enrollment image; see muster boot explain " + r.MAC
 		default:
-			return f.fromBooters(&d)
+			return f.fromBooters(&d, r.Network)
 		}
 	}
 	return newOutlook(api.CertaintyNo, RecordNotServed, reason)
 }
 
-// fromBooters checks that the booters can carry out a decision. Any of them may be the one that answers.
-func (f *Forecast) fromBooters(d *Decision) Outlook {
-	if len(f.booters) == 0 {
+// fromBooters checks that the booters of a network can carry out a decision. Any of them may be the one that answers.
+func (f *Forecast) fromBooters(d *Decision, network string) Outlook {
+	booters := slices.DeleteFunc(slices.Clone(f.booters), func(b api.BooterStatus) bool { return api.IsElsewhere(b.Networks, network) })
+	if len(booters) == 0 {
 		return newOutlook(api.CertaintyNo, BooterFault, "no booter is serving; start one, and check it with muster boot booter ls")
 	}
-	for _, b := range f.booters {
+	for _, b := range booters {
 		if slices.Contains(b.Staged, d.Named.Digest) {
 			continue
 		}

@@ -67,7 +67,7 @@ func (c *diagnosis) diagnoseNeverSeen() {
 	case n == 0:
 		c.x.Cause = "no_booter"
 		c.x.Summary += " No booter has ever connected to the control plane."
-		c.advise("Start a booter on the machines' network segment. It needs two API keys: one with scope booter, and one with scope ur_enroll for registering the machines it boots.", "muster-booter --help")
+		c.advise("Start a booter on the machines' network segment. A server joins as one with a token.", "muster boot booter token")
 	case c.countAlive() == 0:
 		c.x.Cause = "no_booter_alive"
 		c.x.Summary += " No booter is running."

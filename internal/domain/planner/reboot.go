@@ -19,12 +19,13 @@ import (
 
 // A Booter is a booter's input to reboot rollouts.
 type Booter struct {
-	Name    string
-	Running bool
-	Offline bool     // it is running, but cannot serve
-	Seq     int64    // change feed position that it has applied
-	Staged  []string // digests of the images that it can serve
-	Errors  []string // a staging error contains its image's digest
+	Name     string
+	Running  bool
+	Networks []string // the names of those that it serves
+	Offline  bool     // it is running, but cannot serve
+	Seq      int64    // change feed position that it has applied
+	Staged   []string // digests of the images that it can serve
+	Errors   []string // a staging error contains its image's digest
 }
 
 // A Boot is a node's input to reboot rollouts.
@@ -35,6 +36,7 @@ type Boot struct {
 	OnDisk            api.ImageRef // what it boots when no booter answers; zero if nothing
 	Unserved          bool         // it runs one of muster's images, but no boot record assigns it one
 	RecordSeq         int64        // change feed position of the last change to its boot records
+	Networks          []string     // of its boot records
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	ApplyFailed       bool         // the agent's last apply failed

@@ -52,7 +52,7 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 		}
 	}
 	if entry.Step == api.RebootDraining {
-		stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.Running && booter.Seq < boot.RecordSeq })
+		stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.mayServe(boot) && booter.Seq < boot.RecordSeq })
 		patches, patch := b.r.Patches(*entry), b.commandOf(entry, n)
 		switch {
 		case patch.Delivered:

@@ -129,7 +129,7 @@ func (b *reboot) aliveWait(n *node) string {
 }
 
 // booterBlocker returns why a node might not get image from the network now, or "". Any
-// running booter may be the one that serves the node, so all of them need the image.
+// running booter of its networks may be the one that serves the node, so all of them need the image.
 func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
 	if boot.Unserved && boot.OnDisk.Digest == "" {
 		return "it has no enrolled boot record with an image; see muster status"
@@ -139,7 +139,7 @@ func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
 	}
 	reason := "no booter is running; see muster boot booter ls"
 	for _, booter := range b.in.Booters {
-		if !booter.Running {
+		if !booter.mayServe(boot) {
 			continue
 		}
 		if booter.Offline {
@@ -154,6 +154,10 @@ func (b *reboot) booterBlocker(boot *Boot, image api.ImageRef) string {
 		return "booter " + booter.Name + " has not staged image " + image.Name + " yet"
 	}
 	return reason
+}
+
+func (b Booter) mayServe(boot *Boot) bool {
+	return b.Running && !api.IsElsewhere(b.Networks, boot.Networks...)
 }
 
 func (b *reboot) startNode(entry *api.RolloutNode, n *node) {

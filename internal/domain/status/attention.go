@@ -453,6 +453,13 @@ func (f *Fleet) checkBooters(l *itemList) {
 			l.add(api.AttentionBooterError, booter, "another DHCP server, "+other.Address+", answers on its network", "boot booter ls")
 		}
 	}
+	for _, name := range f.UnservedNetworks {
+		command := "boot booter set BOOTER --network " + name
+		if len(f.Booters) == 0 {
+			command = "boot booter token --network " + name
+		}
+		l.add(api.AttentionBooterError, newSubject("network "+name, api.RefBootPolicy, ""), "no booter was given it, so its machines cannot boot", command)
+	}
 	if len(f.Booters) > 0 && f.Policy.EnrollmentImage == nil {
 		l.add(api.AttentionNoEnrollmentImage, newSubject("boot policy", api.RefBootPolicy, ""), "no enrollment image is set, so new machines cannot boot", "boot policy set --enrollment-image IMAGE")
 	}

@@ -45,16 +45,17 @@ type Fleet struct {
 	KeyExposedTo   []string
 	ExposedSecrets map[string]api.SecretExposure // by name
 
-	Booters       []api.BooterStatus
-	BooterSilence time.Duration // how long a running booter can go without reporting
-	Policy        api.BootPolicy
-	Images        []api.Image
-	ImageUpdates  map[string]api.ImageUpdates // by digest
-	Installs      []api.InstallLog            // the running ones
-	Rollouts      []api.Rollout               // those that have not ended, newest first
-	Webhooks      []api.Webhook
-	HookReceivers []api.Webhook // of on_expunge hooks; Name is the module's
-	Revocations   []Revocation  // the unfinished ones
+	Booters          []api.BooterStatus
+	BooterSilence    time.Duration // how long a running booter can go without reporting
+	Policy           api.BootPolicy
+	UnservedNetworks []string // those of Policy that no booter was given
+	Images           []api.Image
+	ImageUpdates     map[string]api.ImageUpdates // by digest
+	Installs         []api.InstallLog            // the running ones
+	Rollouts         []api.Rollout               // those that have not ended, newest first
+	Webhooks         []api.Webhook
+	HookReceivers    []api.Webhook // of on_expunge hooks; Name is the module's
+	Revocations      []Revocation  // the unfinished ones
 	// FailedErasures holds the recent failures of disks that have no newer erasure.
 	FailedErasures []api.Erasure
 	// BurnIns has the states of the burn-ins of the machines that await setup, by UUID.

@@ -23,6 +23,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/client"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/control/blob/blobtest"
 	"muster.internal/internal/host/hosttest"
 	"muster.internal/internal/statedir"
@@ -366,9 +367,10 @@ func (m *member) readyStatus() int {
 // startBooter starts a booter that is configured with only the first replica's address.
 func (c *cluster) startBooter() {
 	m := c.addMember("booter", 120)
-	for file, scope := range map[string]api.Scope{"key": api.ScopeBooter, "enroll-key": api.ScopeURenroll} {
-		k, err := c.Admin.CreateKey(c.Context(), api.CreateKeyRequest{Scope: scope})
-		c.mustSucceed(nil, errors.Join(err, os.WriteFile(filepath.Join(m.dir, file), []byte(k.Secret), 0o600)))
+	keys, err := clientfile.JoinBooter(c.Context(), c.Admin, c.Admin, "b1")
+	c.mustSucceed(nil, err)
+	for file, key := range map[string]string{"key": keys.Booter, "enroll-key": keys.Enroll} {
+		c.mustSucceed(nil, os.WriteFile(filepath.Join(m.dir, file), []byte(key), 0o600))
 	}
 	m.command = []string{"muster-booter", "--name", "b1", "--control", c.replicas[0].url(), "--ca", filepath.Join(c.replicas[0].dir, "tls", "ca.pem"),
 		"--key-file", "key", "--enroll-key-file", "enroll-key", "--dir", m.dir + "/state", "--interface", "eth0"}

@@ -41,6 +41,9 @@ var sendsSetup = regexp.MustCompile(`msg=install .*step=sent`)
 func startSecondBooter(t *testing.T, ctx context.Context, s *lab.Site, address string) *lab.Program {
 	t.Helper()
 	st := must[*lab.Peer](t)(s.NewPeer(ctx, address))
+	if err := s.JoinBooter(ctx, "muster-booter-2"); err != nil {
+		t.Fatal(err)
+	}
 	b := s.NewBooter(st.Namespace, "muster-booter-2", st.Interface)
 	if err := s.Serve(ctx, b); err != nil {
 		t.Fatal(err)

@@ -163,7 +163,7 @@ func (s *debianServer) checkJoin(site *debianServer) {
 	s.refuse("muster init --yes", "", "a node of a control plane elsewhere")
 	s.check(os.CopyFS(filepath.Join(s.root, "root/loaders"), os.DirFS(filepath.Join(site.root, "var/lib/muster-loaders"))))
 	const join = "muster init eth0 --join - --yes --loaders loaders"
-	token := site.output("muster boot booter token")
+	token := site.output("muster boot booter token --network net-10-77-0-0")
 	s.refuseWithPortInUse(join, token, "80")
 	s.requireUnconfigured()
 	s.run("umask 077; "+join, token, "the DHCP server 10.77.0.253 answers", "the booter runs")
@@ -173,7 +173,7 @@ func (s *debianServer) checkJoin(site *debianServer) {
 	const forget = "systemctl stop muster-booter; : >/etc/muster/muster-booter.env; "
 	s.run(forget+join+" --dhcp proxy", token, "the booter runs") // with the keys that it has
 	s.refuse(forget+"rm /etc/muster/*.key; "+join, token, "the token has been used")
-	token = site.output("muster boot booter token")
+	token = site.output("muster boot booter token --network net-10-77-0-0")
 	s.refuse(join, token, "muster boot booter rm second")
 	site.run("for i in $(seq 60); do muster boot booter rm second --yes && exit; sleep 2; done; false", "") // musterd must have run for a while
 	s.run(join, token, "the booter runs")
@@ -183,9 +183,11 @@ func (s *debianServer) checkJoin(site *debianServer) {
 func (s *debianServer) checkJoinOnNewNetwork(site *debianServer) {
 	s.ip("link add lan.78 type veth peer name machine78", "addr add 10.78.0.1/24 dev lan.78", "link set lan.78 up", "link set machine78 up")
 	const join = "muster init lan.78 --join - --yes"
-	s.refuse(join, site.output("muster boot booter token"), "the boot policy has no network for lan.78")
+	token := site.output("muster boot booter token --network net-10-77-0-0")
+	s.refuse(join, token, "muster boot booter set second-lan.78 --network name=net-10-78-0-0")
 	s.refuse("systemctl is-active muster-booter@lan.78", "", "inactive")
-	s.run(join, site.output("muster boot booter token --network prefix=10.78.0.0/24"), "the booter runs")
+	site.run("muster boot booter set second-lan.78 --network prefix=10.78.0.0/24 --remove-network net-10-77-0-0", "")
+	s.run(join, token, "the booter runs")
 	site.awaitBooter("second-lan.78", func(b api.BooterStatus) bool { return b.Address == "10.78.0.1" && !b.Offline })
 }
 

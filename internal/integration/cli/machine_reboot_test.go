@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/sim/dev"
 )
 
@@ -81,11 +82,11 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
 	admin := f.Client()
-	key, err := admin.CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeBooter, Comment: "slow booter"})
+	keys, err := clientfile.JoinBooter(t.Context(), admin, admin, "slow")
 	if err != nil {
 		t.Fatal(err)
 	}
-	booter := admin.WithToken(key.Secret)
+	booter := admin.WithToken(keys.Booter)
 	report := func(staged ...string) {
 		t.Helper()
 		if err := booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "slow", Seq: math.MaxInt64, Staged: staged}); err != nil {

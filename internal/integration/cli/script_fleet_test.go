@@ -20,6 +20,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/proto/dhcp"
 	"muster.internal/internal/sim"
@@ -94,9 +95,9 @@ func (s *script) booter(_ bool, args []string) {
 	ctx := s.t.Context()
 	booter := s.booters[args[0]]
 	if booter == nil {
-		key, err := s.rack.Dev.Fleet().CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeBooter})
+		keys, err := clientfile.JoinBooter(ctx, s.rack.Dev.Fleet(), s.rack.ClientWith(""), args[0])
 		s.Check(err)
-		booter = s.rack.ClientWith(key.Secret)
+		booter = s.rack.ClientWith(keys.Booter)
 		s.booters[args[0]] = booter
 	}
 	feed, err := booter.Feed(ctx, args[0], 0, 0)

@@ -13,6 +13,7 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/testbed/pgtest"
 )
 
@@ -62,14 +63,17 @@ resources:
 	hook := plant("http://127.0.0.1:1/@@-path?token=@@-query\n", "webhook add pager -")
 	f.Expect(cmdutil.ExitFailed, "", "webhook test pager")
 	secrets = append(secrets, regexp.MustCompile(`whsec_\S+`).FindString(hook), strings.TrimSpace(plant("", "auth token issue")))
-	booterKey := strings.TrimSpace(plant("", "auth key create --scope booter --comment @@-comment"))
-	secrets = append(secrets, booterKey)
+	keys, err := clientfile.JoinBooter(t.Context(), f.Client(), f.Client(), "other")
+	if err != nil {
+		t.Fatal(err)
+	}
+	secrets = append(secrets, keys.Booter, keys.Enroll, strings.TrimSpace(plant("", "auth key create --scope metrics --comment @@-comment")))
 
 	ca, err := os.ReadFile(f.Vars["MUSTER_CA"])
 	if err != nil {
 		t.Fatal(err)
 	}
-	booter, err := client.New(f.Dev.URL(), booterKey, client.Trust{CA: ca})
+	booter, err := client.New(f.Dev.URL(), keys.Booter, client.Trust{CA: ca})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -25,6 +25,8 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"muster.internal/api"
+	"muster.internal/client"
+	"muster.internal/internal/clientfile"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/httpapi"
 	"muster.internal/internal/control/provider"
@@ -162,15 +164,30 @@ func (f *apiFuzzer) addFleet() {
 			return MustCall(p, func(ctx context.Context) (api.Token, error) { return p.Control.As(api.Caller{}).Login(ctx, login) }).Token
 		})
 	}
-	for _, scope := range []api.Scope{api.ScopeFull, api.ScopeReadOnly, api.ScopeBooter, api.ScopeURenroll} {
+	for _, scope := range []api.Scope{api.ScopeFull, api.ScopeReadOnly} {
 		add(api.Caller{KeyID: "k", Scope: scope}, func() string {
 			return MustCall(p, func(ctx context.Context) (api.CreatedKey, error) {
 				return owner.CreateKey(ctx, api.CreateKeyRequest{Scope: scope})
 			}).Secret
 		})
 	}
+	// The fuzzer changes the boot policy, and a token needs a choice if that has several networks.
+	network := func() (names []string) {
+		if all := MustCall(p, owner.BootPolicy).Networks; len(all) > 0 {
+			return []string{all[0].Name}
+		}
+		return nil
+	}
+	join := func() api.BooterKeys {
+		c, err := client.New(p.Control.URL(), "", client.Trust{CA: p.Control.CA()})
+		p.OK(err)
+		defer c.Close()
+		return Must[api.BooterKeys](p)(clientfile.JoinBooter(p.Context(), owner, c, "fuzzer"+f.next(), network()...))
+	}
+	add(api.Caller{KeyID: "k", Scope: api.ScopeBooter}, func() string { return join().Booter })
+	add(api.Caller{KeyID: "k", Scope: api.ScopeURenroll}, func() string { return join().Enroll })
 	add(api.Caller{KeyID: "k", Scope: api.ScopeJoin}, func() string {
-		token, err := enrolltoken.Decode(MustCall(p, owner.IssueBooterToken).Token)
+		token, err := enrolltoken.Decode(Must[api.BooterToken](p)(owner.IssueBooterToken(p.Context(), api.BooterNetworks{Networks: network()})).Token)
 		p.OK(err)
 		return token.APIKey()
 	})

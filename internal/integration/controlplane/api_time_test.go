@@ -1,7 +1,6 @@
 package controlplane_test
 
 import (
-	"errors"
 	"net/url"
 	"testing"
 
@@ -13,11 +12,10 @@ import (
 func TestUnencodableTimesAreRefused(t *testing.T) {
 	t.Parallel()
 	p := NewServer(t, "")
-	login, loginErr := p.Anonymous.Login(t.Context(), p.FirstLogin)
-	key, keyErr := p.Admin.CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeBooter})
-	p.OK(errors.Join(loginErr, keyErr))
+	login, err := p.Anonymous.Login(t.Context(), p.FirstLogin)
+	p.OK(err)
 	for _, at := range []string{"2026-01-01T00:00:00+24:00", "9999-12-31T23:59:59-01:00", "0000-01-01T00:00:00+01:00"} {
-		status, problem := p.RawRequest("POST", "/v1/booter/traces", key.Secret, `{"booter": "b1", "traces": [{"booter": "b1", "mac": "52:54:00:00:00:01", "at": "`+at+`", "steps": []}]}`)
+		status, problem := p.RawRequest("POST", "/v1/booter/traces", p.BooterKey(), `{"booter": "b1", "traces": [{"booter": "b1", "mac": "52:54:00:00:00:01", "at": "`+at+`", "steps": []}]}`)
 		if status != 400 || len(problem.Errors) != 1 || problem.Errors[0].Field != "traces[0].at" {
 			t.Errorf("%s in a body: %d %+v", at, status, problem)
 		}

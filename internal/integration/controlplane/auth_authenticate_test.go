@@ -41,7 +41,7 @@ func TestRevocationIsImmediate(t *testing.T) {
 			return err
 		},
 	} {
-		k := NewKey(t, c, api.CreateKeyRequest{Scope: api.ScopeBooter})
+		k := NewKey(t, c, api.CreateKeyRequest{Scope: api.ScopeMetrics})
 		for range 3 {
 			if _, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, "192.0.2.1"); err != nil {
 				t.Fatal(err)
@@ -122,7 +122,7 @@ func TestAuthCacheSharesFeedReads(t *testing.T) {
 	}
 	readsAtArrival := c.Auth.CacheForTest().ReadsStarted.Load()
 	c.Auth.RefreshCacheForTest(t.Context(), clock.Now())
-	NewKey(t, c, api.CreateKeyRequest{Scope: api.ScopeBooter})
+	NewKey(t, c, api.CreateKeyRequest{Scope: api.ScopeMetrics})
 	c.Core.Store.Close() // any further read fails
 	if !c.Auth.CacheForTest().CatchUp(t.Context(), clock.Now(), readsAtArrival) {
 		t.Error("a caller that arrived before the feed read caused another read")
@@ -224,7 +224,7 @@ func TestRefusalsAreNotChanges(t *testing.T) {
 	// observe returns what the readers that wait for a change compare.
 	observe := func() string {
 		c.Auth.RefreshCacheForTest(ctx, c.Core.Now())
-		feed, feedErr := c.Netboot.BooterFeed(ctx, 0)
+		feed, feedErr := c.Netboot.BooterFeed(ctx, BooterCaller, 0)
 		head, headErr := c.Core.ChangeHead(ctx)
 		due, dueErr := c.Webhooks.WebhooksDue(ctx, c.Core.Now(), true)
 		if err := errors.Join(feedErr, headErr, dueErr); err != nil {

@@ -13,7 +13,7 @@ import (
 func TestRotateKey(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()
-		k := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeBooter, ExpiresIn: 7200}))
+		k := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeMetrics, ExpiresIn: 7200}))
 		good := func(secret string, at time.Duration) bool {
 			_, until, err := s.Auth.VerifySecret(ctx, StartTime.Add(at), secret, "")
 			if err == nil && (until == nil || until.After(StartTime.Add(2*time.Hour))) {
@@ -53,9 +53,9 @@ func TestRotateKey(t *testing.T) {
 func TestKeys(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()
-		k := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeBooter, Comment: "rack 1", ExpiresIn: 60}))
+		k := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeMetrics, Comment: "rack 1", ExpiresIn: 60}))
 		c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, k.Secret, "192.0.2.1"))
-		if want := (api.Caller{KeyID: k.ID, Scope: api.ScopeBooter, Source: "192.0.2.1"}); c != want {
+		if want := (api.Caller{KeyID: k.ID, Scope: api.ScopeMetrics, Source: "192.0.2.1"}); c != want {
 			t.Fatalf("authenticated as %+v, want %+v", c, want)
 		}
 		for name, secret := range map[string]string{

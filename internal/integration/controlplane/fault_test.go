@@ -34,7 +34,7 @@ func TestBadInputChangesNothing(t *testing.T) {
 			})
 			return k.Secret
 		}
-		full, booter, enroll := secret(api.ScopeFull), secret(api.ScopeBooter), secret(api.ScopeURenroll)
+		full, booter, enroll := secret(api.ScopeFull), p.BooterKey(), p.EnrollKey
 		announce := func(change func(*api.Announcement)) string {
 			a := m.Announcement()
 			change(&a)

@@ -17,7 +17,7 @@ import (
 
 func TestOfflineCommands(t *testing.T) {
 	dir := t.TempDir()
-	k, err := control.CreateKey(t.Context(), control.Config{Dir: dir}, api.CreateKeyRequest{Scope: api.ScopeBooter})
+	k, err := control.CreateKey(t.Context(), control.Config{Dir: dir}, api.CreateKeyRequest{Scope: api.ScopeMetrics})
 	if err != nil || !strings.HasPrefix(k.Secret, "mus_") {
 		t.Fatalf("%+v %v", k, err)
 	}
@@ -26,7 +26,7 @@ func TestOfflineCommands(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if who, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil || who.Scope != api.ScopeBooter {
+	if who, err := c.Authenticate(t.Context(), httpapi.Credentials{Bearer: k.Secret}, ""); err != nil || who.Scope != api.ScopeMetrics {
 		t.Errorf("%v %v", who, err)
 	}
 	first, err := statedir.ReadFirstLogin(dir)

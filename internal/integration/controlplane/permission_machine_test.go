@@ -111,7 +111,7 @@ func TestBooterCannotTakeConnectedMachine(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		ctx := p.Context()
 		p.AddBootImage()
-		other := p.NewKeyClient(api.ScopeURenroll)
+		other := p.Anonymous.WithToken(p.JoinBooter("b2").Enroll)
 		announce := func(m BareMachine, booter string) error {
 			m.Session = strings.Repeat("e", 32)
 			a := m.Announcement()
@@ -124,7 +124,7 @@ func TestBooterCannotTakeConnectedMachine(t *testing.T) {
 		bundle := running.OpenBundle(running.StartSetup().Attempt)
 		for _, m := range []*BareMachine{waiting, approved, running} {
 			p.WantProblem(announce(*m, "b2"), api.CodeForbidden)
-			p.WantProblem(announce(*m, ""), api.CodeInvalid) // no key would own the session
+			p.WantProblem(announce(*m, ""), api.CodeForbidden)
 		}
 		for _, c := range []api.SessionChange{{}, {Session: strings.Repeat("e", 32), Lost: strings.Repeat("f", 32), PublicKey: waiting.Public}} {
 			for _, m := range []*BareMachine{approved, running} {

@@ -186,24 +186,6 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 	p.OK(approved.Complete(approved.OpenBundle(attempt)))
 }
 
-func TestBooterNamePassesToReplacementKey(t *testing.T) {
-	ForEachServer(t, func(p *Server) {
-		report := func(secret, name string) error {
-			return p.Anonymous.WithToken(secret).ReportBooter(p.Context(), api.BooterStatus{Booter: name})
-		}
-		old, err := p.Admin.CreateKey(p.Context(), api.CreateKeyRequest{Scope: api.ScopeBooter})
-		p.OK(err)
-		next := p.NewKeySecret(api.ScopeBooter)
-		p.OK(report(old.Secret, "b1"))
-		p.OK(report(old.Secret, "b2")) // booters may share a key
-		if problem := p.WantProblem(report(next, "b1"), api.CodeForbidden); !strings.Contains(problem.Detail, "muster auth key revoke "+old.ID) {
-			p.Error(problem)
-		}
-		p.OK(p.Admin.RevokeKey(p.Context(), old.ID))
-		p.OK(report(next, "b1"))
-	})
-}
-
 // TestReadOnlyCallersSeeNoSecrets plants a marker wherever a secret can be, and reads every
 // route. No image is added, so any SHA-256 hash in a response would be that of a content.
 func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {

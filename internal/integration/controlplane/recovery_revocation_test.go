@@ -118,7 +118,7 @@ func TestRestoreRevivesNothingShortLived(t *testing.T) {
 		p.AddBootImage()
 		mac := p.Registration(p.NewAgent(1).UUID).MACs[0]
 		p.OK(ErrorOf(p.Admin.SetBootRecord(ctx, mac, api.BootChange{Mode: new(api.RescueMode)})))
-		booter, err := enrolltoken.Decode(MustCall(p, p.Admin.IssueBooterToken).Token)
+		booter, err := enrolltoken.Decode(Must[api.BooterToken](p)(p.Admin.IssueBooterToken(p.Context(), api.BooterNetworks{})).Token)
 		p.OK(err)
 		pending, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: SampleUUID(2), Sysinfo: SampleSysinfo(2)})
 		p.OK(err)

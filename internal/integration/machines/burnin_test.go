@@ -108,7 +108,7 @@ func (m *subject) want(state api.BurnInState, problem string) {
 	if b.State != state || !strings.Contains(b.Problem, problem) {
 		m.Fatalf("the burn-in is %s (%s), want %s (%s)", b.State, b.Problem, state, problem)
 	}
-	onBus := slices.Contains(Must[api.BooterFeed](m)(m.s.Netboot.BooterFeed(m.Context(), 0)).BurnIns,
+	onBus := slices.Contains(Must[api.BooterFeed](m)(m.s.Netboot.BooterFeed(m.Context(), BooterCaller, 0)).BurnIns,
 		api.BusBurnIn{BurnInOrder: b.BurnInOrder, Session: "s1"})
 	onLink := m.node != "" &&
 		Must[delivery.PendingUpdates](m)(m.s.Delivery.PendingUpdates(m.Context(), m.node, 99)).BurnIn == b.BurnInOrder

@@ -57,6 +57,7 @@ func TestExpungedMachineIsNotPoweredOnForStaleBooter(t *testing.T) {
 	s := NewFixture(t, SQLiteURL(t))
 	g := newMachineErasureFixture(t, s)
 	ConfirmBMC(t, s, g.UUID)
+	AddBooter(t, s, "b1", "admin")
 	MustSucceed(t, s.Netboot.SaveBooterStatus(t.Context(), g.Now, BooterCaller, api.BooterStatus{Booter: "b1"}))
 	MustSucceed(t, g.expunge(g.approval()))
 	g.wantPower(api.PowerActionOff, api.PowerOff)

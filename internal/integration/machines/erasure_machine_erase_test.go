@@ -88,7 +88,7 @@ func (g *machineErasureFixture) wantAll(state api.ErasureState, problem string, 
 			g.T.Fatalf("the erasure of %s is %s (%s), want %s (%s)", e.Disk.Serial, e.State, e.Problem, state, problem)
 		}
 	}
-	for _, r := range Must[api.BooterFeed](g.T)(g.Fixture.Netboot.BooterFeed(g.T.Context(), 0)).Records {
+	for _, r := range Must[api.BooterFeed](g.T)(g.Fixture.Netboot.BooterFeed(g.T.Context(), BooterCaller, 0)).Records {
 		if r.Erase != (served && r.ServerUUID == g.UUID) {
 			g.T.Fatalf("boot record %s has erase = %v", r.MAC, r.Erase)
 		}
@@ -200,6 +200,7 @@ func TestMachineErasureAndFencingShareThePower(t *testing.T) {
 	s := NewFixture(t, SQLiteURL(t))
 	g := newMachineErasureFixture(t, s)
 	ConfirmBMC(t, s, g.UUID)
+	AddBooter(t, s, "b1", "admin")
 	MustSucceed(t, s.Netboot.SaveBooterStatus(t.Context(), g.Now, BooterCaller, api.BooterStatus{Booter: "b1"}))
 	MustSucceed(t, g.expunge(g.approval()))
 	WantErrorText(t, g.registerKey(g.MAC, "old software"), "until its BMC has restarted it")

@@ -128,6 +128,7 @@ func TestNoAddressOfABooterIsAssigned(t *testing.T) {
 		p := SitePolicy()
 		p.Networks = []api.AdminNetwork{{Name: "wide", Prefix: "10.64.0.0/16", Start: "10.64.1.0", End: "10.64.255.0"}}
 		Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(ctx, p))
+		AddBooter(t, s, "b1", Must[api.BootPolicy](t)(s.Netboot.BootPolicy(ctx)).Networks[0].Name)
 		if err := s.Netboot.SaveBooterStatus(ctx, StartTime, BooterCaller, api.BooterStatus{Booter: "b1", Address: "10.64.1.0", OtherAddresses: []string{"10.64.1.1"}}); err != nil {
 			t.Fatal(err)
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // TestRemoveBooter checks that a removed booter is no longer waited for, that its
-// sessions end, and that it is added again if it reports.
+// sessions end, and that it can join again.
 func TestRemoveBooter(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx := t.Context()
@@ -35,7 +35,7 @@ func TestRemoveBooter(t *testing.T) {
 		}
 		refused := func(when, name string, words ...string) {
 			t.Helper()
-			err := s.Netboot.DeleteBooter(ctx, now, Ada, name)
+			err := s.Registration.DeleteBooter(ctx, now, Ada, name, time.Time{})
 			WantCode(t, err, api.CodeConflict)
 			for _, w := range words {
 				if !strings.Contains(err.Error(), w) {
@@ -43,9 +43,11 @@ func TestRemoveBooter(t *testing.T) {
 				}
 			}
 		}
+		AddBooter(t, s, "b1", "admin")
+		AddBooter(t, s, "b2", "admin")
 		reports("b1", false)
 		reports("b2", false)
-		WantCode(t, s.Netboot.DeleteBooter(ctx, now, Ada, "b3"), api.CodeNotFound)
+		WantCode(t, s.Registration.DeleteBooter(ctx, now, Ada, "b3", time.Time{}), api.CodeNotFound)
 
 		// On b1, one machine awaits setup, one is approved and one is being set up. A
 		// fourth is on b2.
@@ -91,15 +93,15 @@ func TestRemoveBooter(t *testing.T) {
 			t.Errorf("confirmed: %s", got)
 		}
 		s.Seen.RecordBooter("b1", head, now.Add(-netboot.BooterSilence)) // its confirmations are removed with it
-		if err := s.Netboot.DeleteBooter(ctx, now, Ada, "b1"); err != nil {
+		if err := s.Registration.DeleteBooter(ctx, now, Ada, "b1", time.Time{}); err != nil {
 			t.Fatal(err)
 		}
 		if got := strings.Join(confirmed(), ", "); got != "b2 has" {
 			t.Errorf("confirmed after the removal: %s", got)
 		}
-		WantCode(t, s.Netboot.DeleteBooter(ctx, now, Ada, "b1"), api.CodeNotFound)
+		WantCode(t, s.Registration.DeleteBooter(ctx, now, Ada, "b1", time.Time{}), api.CodeNotFound)
 		es := Must[[]api.AuditEntry](t)(api.All(ctx, s.Audit, api.AuditFilter{Subject: "booter/b1"}))
-		if len(es) != 1 || es[0].Action != "remove_booter" || es[0].Actor != "operator:ada" || !strings.Contains(string(es[0].Detail), `"sessions_lost":3`) {
+		if len(es) != 2 || es[1].Action != "remove_booter" || es[1].Actor != "operator:ada" || !strings.Contains(string(es[1].Detail), `"sessions_lost":3`) {
 			t.Errorf("audit: %+v", es)
 		}
 		reason := "booter b1, which held its connection, was removed"
@@ -121,13 +123,14 @@ func TestRemoveBooter(t *testing.T) {
 		}
 
 		// The booter returns with no confirmations, then reports its shutdown.
+		AddBooter(t, s, "b1", "admin")
 		reports("b1", false)
 		if got := strings.Join(confirmed(), ", "); got != "b1 has not, b2 has" {
 			t.Errorf("after its return: %s", got)
 		}
 		refused("after its return", "b1", "last reported 0s ago")
 		reports("b1", true)
-		if err := s.Netboot.DeleteBooter(ctx, now, Ada, "b1"); err != nil {
+		if err := s.Registration.DeleteBooter(ctx, now, Ada, "b1", time.Time{}); err != nil {
 			t.Errorf("after it reported its shutdown: %v", err)
 		}
 		if got := names(); got != "b2" {

@@ -61,7 +61,7 @@ func TestExplainBoot(t *testing.T) {
 		}
 		trace.Steps[0].Packet = make([]byte, api.TracePacket+1)
 		p.WantProblem(p.Booter.ReportTraces(ctx, "b1", []api.BootTrace{trace}), api.CodeInvalid)
-		p.WantProblem(p.Booter.ReportTraces(ctx, "no such name", nil), api.CodeInvalid)
+		p.WantProblem(p.Booter.ReportTraces(ctx, "no such name", nil), api.CodeForbidden)
 	})
 }
 

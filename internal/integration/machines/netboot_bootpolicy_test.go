@@ -85,8 +85,9 @@ func TestBootersWithTheSameInterfaceName(t *testing.T) {
 		p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
 		for i, network := range []string{"10.1.0.", "10.2.0."} {
 			name := policy.Networks[i].Name
-			p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: name, Address: network + "1"}))
-			records, err := p.Booter.ReportSightings(ctx, name, []api.Sighting{{MAC: MachineNo(i + 1).MAC, Interface: "eno2", At: p.Clock()}})
+			booter := p.Anonymous.WithToken(p.JoinBooter(name, "a", "b").Booter)
+			p.OK(booter.ReportBooter(ctx, api.BooterStatus{Booter: name, Address: network + "1"}))
+			records, err := booter.ReportSightings(ctx, name, []api.Sighting{{MAC: MachineNo(i + 1).MAC, Interface: "eno2", At: p.Clock()}})
 			if p.OK(err); len(records) != 1 || records[0].Address != network+"10" {
 				p.Errorf("at booter %s: %+v", name, records)
 			}
@@ -112,9 +113,10 @@ func TestNetworksWithoutSelectorFollowTheBootersAddress(t *testing.T) {
 			{"10.4.0.1", "br0", ""},
 		} {
 			own := strings.Fields(c.addresses)
-			p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: own[0], Address: own[0], OtherAddresses: own[1:]}))
+			booter := p.Anonymous.WithToken(p.JoinBooter(own[0], "a", "b", "c").Booter)
+			p.OK(booter.ReportBooter(ctx, api.BooterStatus{Booter: own[0], Address: own[0], OtherAddresses: own[1:]}))
 			seen := []api.Sighting{{MAC: MachineNo(i + 1).MAC, Interface: c.iface, At: p.Clock()}}
-			records, err := p.Booter.ReportSightings(ctx, own[0], seen)
+			records, err := booter.ReportSightings(ctx, own[0], seen)
 			if p.OK(err); len(records) != 1 || records[0].Address != c.want {
 				p.Errorf("%+v: got %+v", c, records)
 			}
@@ -279,26 +281,27 @@ func TestBooterFeedIsIncremental(t *testing.T) {
 		SetUpSite(t, s)
 		b := MachineNo(1)
 		AnnounceAndSurvey(t, s, b, StartTime)
-		all := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, 0))
+		all := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, BooterCaller, 0))
 		if len(all.Records) != 1 || all.Policy == nil || len(all.Installs) != 0 {
 			t.Fatalf("%+v", all)
 		}
-		none := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, all.Seq))
+		none := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, BooterCaller, all.Seq))
 		if none.Seq != all.Seq || len(none.Records) != 0 || none.Policy != nil {
 			t.Fatalf("%+v", none)
 		}
 		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
-		f := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, all.Seq))
+		f := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, BooterCaller, all.Seq))
 		if f.Seq != all.Seq+1 || len(f.Installs) != 1 || f.Installs[0].Session != "s1" || f.Installs[0].Taken || !f.Installs[0].Deadline.Equal(StartTime.Add(api.SetupDeadline)) {
 			t.Fatalf("%+v", f)
 		}
-		if f := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, 1<<40)); len(f.Records) != 1 || f.Policy == nil {
+		if f := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, BooterCaller, 1<<40)); len(f.Records) != 1 || f.Policy == nil {
 			t.Fatalf("a booter that is ahead of the store did not get the full state: %+v", f)
 		}
 		Must[api.BootRecord](t)(s.At(StartTime, Ada).TransitionBootRecord(ctx, b.MAC, lifecycle.Decommission))
-		if f := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, f.Seq)); len(f.Records) != 1 || f.Records[0].State != api.BootDecommissioned {
+		if f := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, BooterCaller, f.Seq)); len(f.Records) != 1 || f.Records[0].State != api.BootDecommissioned {
 			t.Fatalf("%+v", f)
 		}
+		AddBooter(t, s, "b1", "admin")
 		if err := s.Netboot.SaveBooterStatus(ctx, StartTime, BooterCaller, api.BooterStatus{Booter: "b1", Seq: 3, Staged: []string{DigestNo(1)}}); err != nil {
 			t.Fatal(err)
 		}
@@ -342,6 +345,7 @@ func TestOtherDHCPServersAreAudited(t *testing.T) {
 		foreign := api.OtherDHCPServer{Address: "10.77.0.66", Differs: 1, MAC: "52:54:00:77:00:01", Offered: "10.77.0.201"}
 		again, peer := foreign, api.OtherDHCPServer{Address: "10.77.0.2", Same: 7}
 		again.Differs, again.Offered = 900, "10.77.0.202"
+		AddBooter(t, s, "b1")
 		for _, step := range []struct {
 			name   string
 			b      api.BooterStatus

@@ -23,14 +23,14 @@ func TestRootPassword(t *testing.T) {
 			_, err := s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, p)
 			WantCode(t, err, api.CodeInvalid)
 		}
-		feed := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, 0))
+		feed := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, BooterCaller, 0))
 		hash := "$6$salt$" + strings.Repeat("Zz", 43)
 		set := Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, api.RootPassword{Hash: hash}))
 		if set.SetBy != "operator:ada" || !set.SetAt.Equal(StartTime) {
 			t.Errorf("set: %+v", set)
 		}
 		// The booter feed marks the record that has a root password.
-		feed = Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, feed.Seq))
+		feed = Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, BooterCaller, feed.Seq))
 		if len(feed.Records) != 1 || feed.Records[0].MAC != b.MAC || !feed.Records[0].RootPassword {
 			t.Errorf("feed: %+v", feed.Records)
 		}

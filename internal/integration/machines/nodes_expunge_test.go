@@ -26,6 +26,7 @@ func TestExpunge(t *testing.T) {
 		InsertPlacement(t, s, m.Node.ID, "p1", "service", "placed")
 		Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, api.RootPassword{Password: "a root password"}))
 		for _, name := range []string{"b1", "b2", "b3"} {
+			AddBooter(t, s, name, "admin")
 			if err := s.Netboot.SaveBooterStatus(ctx, StartTime, BooterCaller, api.BooterStatus{Booter: name}); err != nil {
 				t.Fatal(err)
 			}

@@ -16,7 +16,7 @@ func TestBooterToken(t *testing.T) {
 		ctx, request := p.Context(), api.JoinRequest{Booter: "b2"}
 		// issue returns a client that knows only what the token contains.
 		issue := func() (*client.Client, string) {
-			issued := MustCall(p, p.Admin.IssueBooterToken)
+			issued := Must[api.BooterToken](p)(p.Admin.IssueBooterToken(p.Context(), api.BooterNetworks{}))
 			token, err := enrolltoken.Decode(issued.Token)
 			p.OK(err)
 			c, err := client.New(token.URL, token.APIKey(), client.Trust{Fingerprint: hex.EncodeToString(token.Fingerprint)})
@@ -63,7 +63,7 @@ func TestBooterTokenEndsWithItsIssuersPermission(t *testing.T) {
 		for _, name := range []string{"demoted", "removed", "kept"} {
 			p.OK(ErrorOf(p.Admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: name, Role: api.Admin, Password: "an admin's password"})))
 			issuer := p.Control.As(api.Caller{Operator: name, Role: api.Admin})
-			token, err := enrolltoken.Decode(MustCall(p, issuer.IssueBooterToken).Token)
+			token, err := enrolltoken.Decode(Must[api.BooterToken](p)(issuer.IssueBooterToken(p.Context(), api.BooterNetworks{})).Token)
 			p.OK(err)
 			joiners[name] = p.Anonymous.WithToken(token.APIKey())
 		}

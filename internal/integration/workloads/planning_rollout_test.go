@@ -321,7 +321,7 @@ func TestRollbackOfARebootIsListedBrieflyAndPrefetched(t *testing.T) {
 		if diff := cmp.Diff([]api.Rollout{r}, Must[[]api.Rollout](t)(api.All(t.Context(), s.Planning.Rollouts, api.RolloutFilter{}))); diff != "" {
 			t.Errorf("list (-want +got):\n%s", diff)
 		}
-		if got := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(t.Context(), 0)).Prefetch; !slices.Equal(got, []api.ImageRef{previous}) {
+		if got := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(t.Context(), BooterCaller, 0)).Prefetch; !slices.Equal(got, []api.ImageRef{previous}) {
 			t.Errorf("booters prefetch %v, want only %v", got, previous)
 		}
 	})

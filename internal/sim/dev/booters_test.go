@@ -53,19 +53,17 @@ func (in *installation) startSecondBooter() (*booter.Booter, *wire) {
 		}
 		return strings.TrimSpace(string(b))
 	}
-	newKeyClient := func(scope api.Scope) api.BooterService {
-		c, err := in.d.newClient(read(string(scope) + ".key"))
-		if err != nil {
-			in.t.Fatal(err)
-		}
-		in.t.Cleanup(c.Close)
-		return c
+	serve, announce, err := in.d.joinBooter(in.t.Context(), "dev-2", in.t.TempDir())
+	if err != nil {
+		in.t.Fatal(err)
 	}
+	in.t.Cleanup(serve.Close)
+	in.t.Cleanup(announce.Close)
 	ipxe, err := LoaderDir(in.d.cfg.Dir)
 	if err != nil {
 		in.t.Fatal(err)
 	}
-	b, err := booter.Listen(booter.Config{Name: "dev-2", Control: newKeyClient(api.ScopeBooter), Enroll: newKeyClient(api.ScopeURenroll), Dir: in.t.TempDir(),
+	b, err := booter.Listen(booter.Config{Name: "dev-2", Control: serve, Enroll: announce, Dir: in.t.TempDir(),
 		IPXE: ipxe, Address: hostAddr(in.d.cfg.Net, 3), BusUser: "dev", BusPassword: read("bus.password"), Log: in.d.cfg.Log.With("booter", "dev-2")})
 	if err != nil {
 		in.t.Fatal(err)

@@ -25,6 +25,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 
 	"muster.internal/api"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/statedir"
 )
 
@@ -161,9 +162,6 @@ func (d *Dev) open(ctx context.Context) error {
 	if err := d.openControl(ctx); err != nil {
 		return fmt.Errorf("control plane: %w", err)
 	}
-	if err := d.openBooter(ctx); err != nil {
-		return fmt.Errorf("booter: %w", err)
-	}
 	if d.cfg.SecurityUpdates { // PreparePolicy would add these images without their packages
 		for _, name := range []string{devImage, updatedImage} {
 			if _, err := addSimulatedImage(ctx, d.adminSession(), name, true); err != nil {
@@ -173,6 +171,9 @@ func (d *Dev) open(ctx context.Context) error {
 	}
 	if err := PreparePolicy(ctx, d.adminSession(), d.cfg.Net); err != nil {
 		return fmt.Errorf("boot policy: %w", err)
+	}
+	if err := d.openBooter(ctx); err != nil {
+		return fmt.Errorf("booter: %w", err)
 	}
 	p := d.booter.Ports()
 	for n := 1; n <= d.cfg.Machines; n++ {
@@ -327,21 +328,7 @@ func (d *Dev) newClient(token string) (*client.Client, error) {
 // openBooter starts listening as a booter. Like a real one, it calls the control plane
 // over TLS with its own two API keys.
 func (d *Dev) openBooter(ctx context.Context) error {
-	newKeyClient := func(scope api.Scope) (*client.Client, error) {
-		secret, err := loadOrCreateSecret(filepath.Join(d.cfg.Dir, "booter", string(scope)+".key"), func() (string, error) {
-			k, err := d.adminSession().CreateKey(ctx, api.CreateKeyRequest{Scope: scope, Comment: "muster dev"})
-			return k.Secret, err
-		})
-		if err != nil {
-			return nil, err
-		}
-		return d.newClient(secret)
-	}
-	serve, err := newKeyClient(api.ScopeBooter)
-	if err != nil {
-		return err
-	}
-	announce, err := newKeyClient(api.ScopeURenroll)
+	serve, announce, err := d.joinBooter(ctx, "dev", filepath.Join(d.cfg.Dir, "booter"))
 	if err != nil {
 		return err
 	}
@@ -358,6 +345,35 @@ func (d *Dev) openBooter(ctx context.Context) error {
 		Address: BooterAddr(d.cfg.Net), BusUser: "dev", BusPassword: busPassword, MetricsListen: d.cfg.BooterMetrics, Log: d.cfg.Log,
 	})
 	return err
+}
+
+// joinBooter returns clients with a booter's two keys. It joins unless dir has them from an earlier run.
+func (d *Dev) joinBooter(ctx context.Context, name, dir string) (serve, announce *client.Client, err error) {
+	anonymous, err := d.newClient("")
+	if err != nil {
+		return nil, nil, err
+	}
+	defer anonymous.Close()
+	enrollFile := filepath.Join(dir, "ur_enroll.key")
+	key, err := loadOrCreateSecret(filepath.Join(dir, "booter.key"), func() (string, error) {
+		keys, err := clientfile.JoinBooter(ctx, d.adminSession(), anonymous, name)
+		if err != nil {
+			return "", err
+		}
+		return keys.Booter, writeSecret(enrollFile, keys.Enroll+"\n")
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	enrollKey, err := os.ReadFile(enrollFile)
+	if err != nil {
+		return nil, nil, err
+	}
+	if serve, err = d.newClient(key); err != nil {
+		return nil, nil, err
+	}
+	announce, err = d.newClient(strings.TrimSpace(string(enrollKey)))
+	return serve, announce, err
 }
 
 // PreparePolicy fills in the enrollment image and the admin network if the boot policy has

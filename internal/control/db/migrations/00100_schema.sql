@@ -141,6 +141,7 @@ CREATE TABLE api_keys (
     old_hash    bytea,         -- the secret from before a rotation, valid until old_until
     old_until   bigint,
     rotated_at  bigint,
+    networks    text NOT NULL DEFAULT '[]', -- of the booter that joins with a key of scope join
     CHECK ((scope = 'agent') = (server_uuid <> ''))
 );
 CREATE UNIQUE INDEX api_keys_of_machine ON api_keys (server_uuid) WHERE server_uuid <> '';
@@ -246,22 +247,20 @@ CREATE INDEX boot_records_probes ON boot_records (probe_since) WHERE probe_since
 CREATE INDEX boot_records_rescue ON boot_records (rescue_until) WHERE rescue_until IS NOT NULL;
 CREATE INDEX boot_records_unannounced ON boot_records (last_seen) WHERE operator_modified = 0 AND server_uuid = '';
 
--- The latest status of each booter.
+-- The booters that have joined, and the latest status of each.
 CREATE TABLE booters (
-    name      text PRIMARY KEY,
-    document  text NOT NULL,
-    last_seen bigint NOT NULL,
-    feed_seq  bigint NOT NULL DEFAULT 0 -- how far it has followed the change feed
+    name          text PRIMARY KEY,
+    key_id        text NOT NULL,
+    enroll_key_id text NOT NULL,
+    networks      text NOT NULL,              -- a JSON list of names, which an admin chose
+    networks_seq  bigint NOT NULL,            -- when they last changed
+    document      text NOT NULL DEFAULT '',   -- empty until it has reported
+    addresses     text NOT NULL DEFAULT '',   -- those in the document, separated by spaces
+    last_seen     bigint NOT NULL DEFAULT 0,
+    feed_seq      bigint NOT NULL DEFAULT 0   -- how far it has followed the change feed
 );
-
--- The API keys that each booter uses.
-CREATE TABLE booter_keys (
-    booter text NOT NULL,
-    scope  text NOT NULL,
-    key_id text NOT NULL,
-    PRIMARY KEY (booter, scope)
-);
-CREATE INDEX booter_keys_by_key ON booter_keys (key_id);
+CREATE UNIQUE INDEX booters_by_key ON booters (key_id);
+CREATE UNIQUE INDEX booters_by_enroll_key ON booters (enroll_key_id);
 
 -- The latest exchange between a booter and a network interface. Traces are observations, so they are not audited,
 -- and they expire.
@@ -273,6 +272,7 @@ CREATE TABLE boot_traces (
     PRIMARY KEY (booter, mac)
 );
 CREATE INDEX boot_traces_by_time ON boot_traces (at);
+CREATE INDEX boot_traces_by_booter ON boot_traces (booter, at);
 CREATE INDEX boot_traces_by_mac ON boot_traces (mac);
 
 --

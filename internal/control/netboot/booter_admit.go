@@ -1,0 +1,184 @@
+package netboot
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/admission"
+)
+
+// A booter's addresses in its networks are kept from machines, so it may have only a few. The others are only shown.
+const (
+	maxAddressesPerNetwork = 4
+	maxAddressesElsewhere  = 16
+)
+
+// AdmitBooter is the step that every request of a booter passes before its handler runs. It sets *name
+// to the name of the caller's booter. It bounds *message, and removes or refuses
+// what concerns other networks. subject is the UUID or MAC address in the request's path. A type of
+// message that it does not know is refused.
+func (op Operations) AdmitBooter(ctx context.Context, name *string, subject string, message any) error {
+	if op.by.Booter == "" {
+		return api.Problemf(api.CodeForbidden, "key %s belongs to no booter", op.by.KeyID)
+	}
+	if *name != "" && *name != op.by.Booter {
+		return api.Problemf(api.CodeForbidden, "key %s belongs to booter %s, and cannot act as %.64q; correct or remove muster-booter's --name",
+			op.by.KeyID, op.by.Booter, *name)
+	}
+	*name = op.by.Booter
+	if message == nil {
+		return nil // the feed, which is kept to the booter's networks as it is read
+	}
+	if err := admission.Bound(message); err != nil {
+		return err
+	}
+	return op.Snapshot(ctx, "admitting a booter's message", func(tx *db.ReadTx) error {
+		r, err := findReach(tx, op.by)
+		if err != nil {
+			return err
+		}
+		return r.admit(subject, message)
+	})
+}
+
+// admit removes foreign entries from a list instead of refusing it, because any device on the booter's
+// network can cause them, and must not block the reports about others.
+func (r reach) admit(subject string, message any) error {
+	switch m := message.(type) {
+	case *api.BooterStatus:
+		r.limitAddresses(m)
+		return removeWhere(&m.Loops, func(l api.LoopingMachine) (bool, error) { return r.isForeignNIC(l.MAC) })
+	case *[]api.Sighting:
+		return removeWhere(m, r.isForeignSighting)
+	case *[]api.BootTrace:
+		return removeWhere(m, func(t api.BootTrace) (bool, error) { return r.isForeignNIC(t.MAC) })
+	case *api.Announcement:
+		return r.checkConnection(m.ServerUUID, m.MAC, m.Source)
+	case *api.SessionChange:
+		if err := r.checkConnection(subject, m.MAC, m.Source); err != nil {
+			return err
+		}
+		return r.checkMachine(subject, func(known reachedMachine) bool { return m.Lost != "" && m.Lost == known.session })
+	case *api.Survey, *api.BusBurnInReport, *api.TakeRequest, *api.SetupProgress, *api.SetupOutcome:
+		return r.checkMachine(subject, func(reachedMachine) bool { return true })
+	case *api.BootSecretRequest, *api.ErasureKeyRequest:
+		return r.checkNIC(subject)
+	}
+	return fmt.Errorf("cannot admit a message from a booter: there is no rule for %T", message)
+}
+
+func removeWhere[T any](list *[]T, isUnwanted func(T) (bool, error)) error {
+	var kept []T
+	for _, item := range *list {
+		unwanted, err := isUnwanted(item)
+		if err != nil {
+			return err
+		}
+		if !unwanted {
+			kept = append(kept, item)
+		}
+	}
+	*list = kept
+	return nil
+}
+
+func (r reach) limitAddresses(b *api.BooterStatus) {
+	var kept []string
+	count := map[int]int{} // by the index of the network, or -1
+	for _, text := range b.Addresses() {
+		if at, _ := netip.ParseAddr(text); !at.Is4() {
+			continue
+		}
+		i := slices.IndexFunc(r.policy.Networks, func(n api.AdminNetwork) bool { return hasAddress(n, text) })
+		most := maxAddressesPerNetwork
+		if i < 0 {
+			most = maxAddressesElsewhere
+		}
+		count[i]++
+		if count[i] <= most {
+			kept = append(kept, text)
+		} else if i >= 0 && count[i] == most+1 {
+			b.Errors = append(b.Errors, fmt.Sprintf("it has more than %d addresses in network %s; machines may get the others, such as %s",
+				most, r.policy.Networks[i].Name, text))
+		}
+	}
+	if len(kept) > 0 && kept[0] == b.Address {
+		b.OtherAddresses = kept[1:]
+	} else {
+		b.Address, b.OtherAddresses = "", kept
+	}
+}
+
+func (r reach) isForeignSighting(v api.Sighting) (bool, error) {
+	if r.isForeign(hasRelay, v.Giaddr) {
+		return true, nil
+	}
+	isForeign, err := r.isForeignNIC(v.MAC)
+	if err != nil {
+		return false, err
+	}
+	if isForeign {
+		return true, nil
+	}
+	// A further NIC of a machine has no record yet, and the sighting would join it to that machine.
+	m, err := r.findMachine(v.UUID)
+	if err != nil {
+		return false, err
+	}
+	if !m.isForeign {
+		return false, nil
+	}
+	mac, _ := api.ParseMAC(v.MAC) // an invalid one has no holder
+	holders, err := db.Column[string](r.from, store.EvidenceHoldersQuery, []any{"mac", mac})
+	return slices.Contains(holders, m.uuid), err
+}
+
+// checkConnection checks a machine's connection to the boot bus. Its source may be in no network of
+// the policy, as when another DHCP server assigns the addresses.
+func (r reach) checkConnection(uuid, mac, source string) error {
+	if at, err := netip.ParseAddrPort(source); err == nil {
+		source = at.Addr().String()
+	}
+	if r.isForeign(hasAddress, source) {
+		return r.refuse("address " + source)
+	}
+	if err := r.checkNIC(mac); err != nil {
+		return err
+	}
+	return r.checkMachine(uuid, func(reachedMachine) bool { return false })
+}
+
+func (r reach) checkNIC(mac string) error {
+	isForeign, err := r.isForeignNIC(mac)
+	if isForeign {
+		return r.refuse("NIC " + mac)
+	}
+	return err
+}
+
+// checkMachine refuses a machine of another network. If the message concerns the machine's connection,
+// it also refuses one that announced itself through another booter of the same network.
+func (r reach) checkMachine(uuid string, concernsConnection func(reachedMachine) bool) error {
+	m, err := r.findMachine(uuid)
+	if err != nil {
+		return err
+	}
+	if m.isForeign {
+		return r.refuse("machine " + m.uuid)
+	}
+	throughOther := m.booter != "" && m.booter != r.booter.Name
+	if throughOther && concernsConnection(m) {
+		return api.Problemf(api.CodeForbidden, "booter %s cannot speak for machine %s, which announced itself through booter %s", r.booter.Name, m.uuid, m.booter)
+	}
+	return nil
+}
+
+func (r reach) refuse(what string) error {
+	return api.Problemf(api.CodeForbidden, "booter %s cannot speak for %s, which belongs to a network that the booter was not given; "+
+		"see muster boot booter ls, and muster boot ls", r.booter.Name, what)
+}
