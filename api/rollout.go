@@ -122,6 +122,8 @@ type Rollout struct {
 	// KeepsImages is set if whoever started a reboot rollout may not choose images. It then assigns none,
 	// not even the previous one to a node that fails.
 	KeepsImages bool `json:"keeps_images,omitempty"`
+	// Limited is set if an operator with a selector started the rollout. It then holds back no other nodes.
+	Limited bool `json:"limited,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
 	// Acknowledged is set once an operator has selected the version that this rollback returns to.
@@ -141,10 +143,10 @@ type Rollout struct {
 	// IgnoresWindows is an operator's override of the maintenance windows alone.
 	IgnoresWindows bool `json:"ignores_windows,omitempty"`
 
-	// Total is the number of placements or nodes to change. Updated of them have been
-	// changed, and Verified of those have stayed healthy for the minimum time.
+	// Total is the number of placements or nodes to change. The change has begun on Started of them, and may
+	// have failed. Only the Verified ones count as updated: they have it, and stayed healthy for the minimum time.
 	Total    int `json:"total"`
-	Updated  int `json:"updated"`
+	Started  int `json:"started"`
 	Verified int `json:"verified"`
 	// Deferred lists the IDs of nodes that were skipped because they are disconnected
 	// or drained.

@@ -211,6 +211,7 @@ const (
 	AttentionBooterError        AttentionKind = "booter_error"
 	AttentionCannotBoot         AttentionKind = "cannot_boot"
 	AttentionBootLoop           AttentionKind = "boot_loop"
+	AttentionBootLimit          AttentionKind = "boot_limit"
 	AttentionNoEnrollmentImage  AttentionKind = "no_enrollment_image"
 	AttentionRolloutStalled     AttentionKind = "rollout_stalled"
 	AttentionHandOverStalled    AttentionKind = "hand_over_stalled"
@@ -227,6 +228,8 @@ const (
 	AttentionLabelsLost         AttentionKind = "labels_lost"
 	AttentionAgentRolledBack    AttentionKind = "agent_rolled_back"
 	AttentionBehind             AttentionKind = "control_plane_behind"
+	AttentionStorageFull        AttentionKind = "storage_full"
+	AttentionStorageLow         AttentionKind = "storage_low"
 	AttentionPatchMissed        AttentionKind = "patch_missed"
 	AttentionClockImplausible   AttentionKind = "clock_implausible"
 	AttentionClockStepped       AttentionKind = "clock_stepped"
@@ -244,16 +247,18 @@ const (
 
 // AttentionKinds lists every kind, most urgent first.
 var AttentionKinds = []AttentionKind{
+	AttentionStorageFull,
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionHardwareCritical, AttentionFaultyLimit,
-	AttentionBehind, AttentionClockImplausible,
+	AttentionBehind, AttentionClockImplausible, AttentionStorageLow,
 	AttentionMasterKeyExposed, AttentionSecretExposed,
 	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionModuleReturning, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
 	AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
 	AttentionDiskWarning, AttentionScrubOverdue,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
-	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
+	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionBootLimit, AttentionNoEnrollmentImage,
+	AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
 	AttentionDataWaiting, AttentionHardwareWarning, AttentionPatchMissed,
 	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
 	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
@@ -267,7 +272,7 @@ func (k AttentionKind) Severity() Severity {
 	switch k {
 	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk,
 		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
-		AttentionHardwareCritical, AttentionFaultyLimit:
+		AttentionHardwareCritical, AttentionFaultyLimit, AttentionStorageFull:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 		AttentionGuestStopped, AttentionHardwareDiffers:

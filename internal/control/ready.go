@@ -2,12 +2,15 @@ package control
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync"
 	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -35,12 +38,15 @@ func (c *Control) Ready(ctx context.Context) error {
 // databaseReady returns nil if the database accepts writes, this replica has its master key, and
 // the state directory has space.
 func (c *Control) databaseReady(ctx context.Context) error {
-	if err := checkFreeSpace(c.cfg.Dir); err != nil {
-		return err
+	disk, err := c.Core.FullestDisk()
+	if err != nil {
+		return api.Problemf(api.CodeUnavailable, "cannot check the state directory: %v", errors.Unwrap(err))
 	}
-	ctx, cancel := context.WithTimeout(ctx, readyTimeout+time.Second) // so that run's error comes first
+	if disk.IsFull() {
+		return api.Problemf(api.CodeUnavailable, "the disk that holds the state directory or the database is full: %d KiB free", disk.Free>>10)
+	}
+	ctx, cancel := context.WithTimeout(db.WithPriority(ctx), readyTimeout+time.Second) // so that run's error comes first
 	defer cancel()
-	var err error
 	if c.Core.Store.Shared() {
 		// Only a commit shows that the server is not read-only and has its synchronous standby,
 		// and that this replica's writer is not stuck behind a lock.
@@ -95,12 +101,12 @@ func (s *sharedCheck) start(check func(context.Context) error) *checkRun {
 	}
 	r := &checkRun{done: make(chan struct{})}
 	s.last = r
-	go func() {
+	safego.Go(nil, func() {
 		defer close(r.done)
-		ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
+		ctx, cancel := context.WithTimeout(db.WithPriority(context.Background()), readyTimeout)
 		defer cancel()
-		r.err = check(ctx)
+		r.err = safego.Call(func() error { return check(ctx) })
 		r.ended = time.Now()
-	}()
+	})
 	return r
 }

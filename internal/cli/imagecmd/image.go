@@ -75,6 +75,7 @@ architecture requires the package qemu-user-static.`,
 			}
 			o.Firmware = absFirmware(a, o.Firmware)
 			o.Progress = a.Stderr
+			defer a.BeginStage("building the image")()
 			dir, err := image.Build(c.Context(), o)
 			if err != nil {
 				return err
@@ -110,6 +111,7 @@ architecture requires the package qemu-user-static.`,
 
 // addImage uploads the image in dir.
 func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string, o importFlags) error {
+	defer a.BeginStage("adding the image")()
 	i, err := UploadFiles(ctx, a, f, dir)
 	if err != nil {
 		return err
@@ -130,7 +132,7 @@ func addImage(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string, o im
 			a.Warn(a.Stderr, "no setup will accept this image: %s", text)
 		}
 		for _, text := range system.Unchecked {
-			a.Warn(a.Stderr, "%s%s", api.UncheckedPrefix, text)
+			a.Warn(a.Stderr, "unchecked: %s", text)
 		}
 	}
 	return a.PrintResultf(i, "image %s added, %s", i.Name, i.Digest)
@@ -166,11 +168,11 @@ func uploadBlob(ctx context.Context, a *cmdutil.App, f api.Fleet, label, digest 
 	}
 	defer r.Close()
 	fmt.Fprintf(a.Stderr, "uploading %s, %s\n", label, display.Size(size))
+	bar := cmdutil.NewProgressBar(a, "uploading "+label)
+	defer bar.Finish()
 	if !a.Terminal {
 		return f.PutBlob(ctx, digest, size, r)
 	}
-	bar := cmdutil.NewProgressBar(a)
-	defer bar.Finish()
 	return f.PutBlob(ctx, digest, size, &progressReader{ReadSeeker: r, show: func(done int64) { bar.Show("uploading", done, size) }})
 }
 
@@ -243,7 +245,7 @@ func imageRm(a *cmdutil.App) *cobra.Command {
 		Use:   "rm IMAGE",
 		Short: "Remove an unused image",
 		Long: `Remove an image that is no longer referenced. Files that no other image uses are
-deleted too. Files uploaded in the last 24 hours are kept until a later removal.
+deleted too.
 
 A name stands for its image and for those that it replaced. A digest stands for one image.`,
 		Example:     `  muster image rm debian-13-2`,

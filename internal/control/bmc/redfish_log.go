@@ -19,6 +19,7 @@ import (
 // Older entries, up to maxNewLogEntries, are read once, so that a flood cannot hide a critical event.
 const (
 	logWindow        = 100
+	maxLogCursors    = 16
 	maxLinkedEntries = 32 // of a log that takes a request for each
 )
 
@@ -60,6 +61,9 @@ func (w *walk) checkLogs(h *healthCheck, ofSystem link) {
 	var events []event
 	failures := []error{err, managerErr}
 	cursor, _ := url.ParseQuery(h.LogCursor) // has the newest entry that was read of each log
+	if len(cursor) > maxLogCursors {         // the cursor is stored, and a BMC could name new logs for every check
+		clear(cursor)
+	}
 	for _, service := range services {
 		path := service.Entries.Path
 		entries, count, err := w.newestEntries(path)
@@ -220,8 +224,27 @@ var (
 	// routineWarning matches what Supermicro logs as a warning whenever a machine is plugged in or restarts.
 	routineWarning = regexp.MustCompile(`link down|ac power on`)
 	// variable matches readings, addresses and counts, but not the numbers of parts.
-	variable = regexp.MustCompile(`0x[0-9a-f]+|-?\d+\.\d+|[=:] ?-?\d{2,}|\b\d{3,}\b`)
+	variable = regexp.MustCompile(`0x[0-9a-f]+|-?\d+\.\d+|[=:] ?-?\d{2,}|\b\d{3,}\b|\b\d+ ?(%|(c|degrees|rpm|times|seconds|minutes)\b)`)
+	// timestamp matches a date with its time, or a time alone. That needs two digits in each part, because 1:2:3 may be a bay.
+	// NVIDIA's driver follows it with a counter in brackets.
+	timestamp = regexp.MustCompile(`\b(` + datePattern + `(,? at |,? |t)?(\d\d?:\d\d?(:\d\d?)?` + zonePattern + `)?|\d\d:\d\d:\d\d` + zonePattern + `)` +
+		`( \d{4}\]\[\d+\])?`)
 )
+
+const (
+	monthPattern = `(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*`
+	datePattern  = `((mon|tue|wed|thu|fri|sat|sun)[a-z]*,? )?(\d{4}[-/.]\d\d?[-/.]\d\d?|\d\d?[-/.]\d\d?[-/.]\d{4}|\d\d/\d\d/\d\d|` +
+		`\d\d?[ -]` + monthPattern + `[ -]\d{4}|` + monthPattern + ` \d\d?(,? \d{4})?)`
+	zonePattern = `(\.\d+)?( ?[ap]m\b)?(z\b| ?[+-]\d\d:?\d\d| utc| gmt)?`
+)
+
+// eventKey returns a key that is equal for the entries about one part and one fault.
+func eventKey(sensorType, message string) string {
+	// The text is cut to its final length last, because times differ in length.
+	words := strings.ToLower(strings.ReplaceAll(fmt.Sprintf("%.64s %.400s", sensorType, message), "_", " "))
+	words = timestamp.ReplaceAllString(strings.Join(strings.Fields(words), " "), "")
+	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fmt.Appendf(nil, "%.200s", variable.ReplaceAllString(words, ""))))
+}
 
 func (w *walk) findEvents(entries []logEntry) (events []event) {
 	asserted := map[int][]event{} // by sensor
@@ -248,7 +271,7 @@ func (w *walk) findEvents(entries []logEntry) (events []event) {
 
 func (e logEntry) asEvent() (_ event, isFault bool) {
 	text := fmt.Sprintf("%.200s", strings.Join(strings.Fields(api.OneLine(e.Message)), " "))
-	words := strings.ToLower(strings.ReplaceAll(e.SensorType+" "+text, "_", " "))
+	words := strings.ToLower(strings.ReplaceAll(fmt.Sprintf("%.100s %s", e.SensorType, text), "_", " "))
 	severity := severityOf(e.Severity)
 	switch {
 	case e.Resolved || e.Oem.Hpe.Repaired, severity == api.SeverityWarning && routineWarning.MatchString(words):
@@ -266,7 +289,9 @@ func (e logEntry) asEvent() (_ event, isFault bool) {
 		}
 	}
 	found := event{id: e.ID + " " + e.Created, kind: kind, severity: severity, text: strconv.Quote(text)}
-	found.key = fmt.Sprintf("%08x", crc32.ChecksumIEEE([]byte(variable.ReplaceAllString(words, ""))))
+	if severity != "" {
+		found.key = eventKey(e.SensorType, e.Message)
+	}
 	if date, _, ok := strings.Cut(e.Created, "T"); ok && len(date) == len("2006-01-02") && date > "2000" {
 		found.text += " on " + cleanText(date)
 	}

@@ -20,6 +20,8 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
 	modernc "modernc.org/sqlite"
+
+	"muster.internal/internal/sys/diskspace"
 )
 
 // engine abstracts the differences between SQLite and PostgreSQL.
@@ -104,6 +106,7 @@ func (e *sqlite) open(ctx context.Context, at Location) (*sql.DB, *sql.DB, error
 		return nil, nil, err
 	}
 	e.uri = SQLiteURI(path)
+	e.ballast().Release(diskspace.PieceBytes) // even reading creates the index of the write-ahead log
 	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", walLimit, writerCache)
 }
 
@@ -156,8 +159,9 @@ func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, read
 		writer.Close()
 		return nil, nil, err
 	}
-	reader.SetMaxOpenConns(sqliteReaders)
-	reader.SetMaxIdleConns(sqliteReaders)
+	const connections = sqliteReaders + ReservedReaders + 1 // the last is for the anchor, and for statements outside a Read
+	reader.SetMaxOpenConns(connections)
+	reader.SetMaxIdleConns(connections)
 	e.writer = writer
 	return writer, reader, nil
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/backoff"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -46,6 +46,7 @@ type groupWriter struct {
 	pending atomic.Int64     // see PendingWrites
 	audited []api.AuditEntry // audit entries of the current attempt to commit
 	stats   CommitStats      // of the current batch
+	disk    diskState        // see checkDisk
 	slow    bool             // the last transaction took stalledAfter or longer; see slowStalledAfter
 }
 
@@ -64,7 +65,7 @@ type job struct {
 
 func newGroupWriter(d *DB) *groupWriter {
 	l := &groupWriter{db: d, jobs: make(chan *job, maxBatchJobs), quit: make(chan struct{}), stopped: make(chan struct{})}
-	go l.loop()
+	safego.Go(nil, l.loop)
 	return l
 }
 
@@ -115,12 +116,12 @@ func (l *groupWriter) loop() {
 	for {
 		select {
 		case j := <-l.jobs:
-			l.runBatch(l.nextBatch(j))
+			l.runSafely(l.nextBatch(j))
 		case <-l.quit:
 			for {
 				select {
 				case j := <-l.jobs:
-					l.runBatch(l.nextBatch(j))
+					l.runSafely(l.nextBatch(j))
 				default:
 					return
 				}
@@ -143,6 +144,28 @@ func (l *groupWriter) nextBatch(first *job) []*job {
 		}
 	}
 	return batch
+}
+
+// runSafely is runBatch, and keeps a panic outside the jobs from leaving the write lock held or a caller waiting.
+func (l *groupWriter) runSafely(batch []*job) {
+	err := safego.Call(func() error {
+		l.runBatch(batch)
+		return nil
+	})
+	if err == nil {
+		return
+	}
+	l.discardConn()
+	l.db.feed.wakeAll()
+	l.db.commits.wakeAll()
+	for _, j := range batch {
+		select {
+		case <-j.done:
+		default:
+			j.err = api.Problemf(api.CodeInternal, "%s may or may not have happened, so check the current state: %v", j.name, err)
+			close(j.done)
+		}
+	}
 }
 
 // runBatch commits a batch, in several parts if it is slow, and completes each of its jobs.
@@ -214,6 +237,7 @@ func (l *groupWriter) commitWithRetry(batch []*job) (part []*job, err error) {
 		case (f == retryable || f == uniqueViolation) && try < maxCommitAttempts:
 			l.stats.Retries++
 			time.Sleep(rand.N(backoff.Delay(time.Millisecond, 64*time.Millisecond, try)))
+		case f == outOfSpace && try < maxFullAttempts && l.db.IsDiskFull(): // the next attempt uses the emergency room
 		case f == unavailable && !outcomeUnknown && !reconnected:
 			reconnected = true
 		case outcomeUnknown:
@@ -250,7 +274,7 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, out
 	began = time.Now()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	c.timeout = time.AfterFunc(l.db.jobTimeout, cancel)
+	c.timeout = safego.After(l.db.jobTimeout, cancel)
 	defer c.timeout.Stop()
 	var chain auditHead
 	wrote, changed := false, false
@@ -294,6 +318,7 @@ func (l *groupWriter) begin() error {
 	if err := l.db.checkUsable(); err != nil {
 		return err
 	}
+	l.checkDisk()
 	if l.conn == nil {
 		c, err := l.db.engine.connect(ctx)
 		if err != nil {
@@ -318,6 +343,7 @@ func (l *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown 
 	if !wrote {
 		return false, c.execSimple(ctx, "ROLLBACK")
 	}
+	l.makeRoom()
 	if err = chain.save(ctx, c); err != nil {
 		return false, err
 	}
@@ -336,6 +362,7 @@ func (l *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown 
 		return l.db.engine.classifyError(err) == unavailable, err
 	}
 	l.db.history.advance(Position{chain.seq, chain.hash})
+	l.reuseLog(ctx)
 	if l.db.fault != nil {
 		if err = l.db.fault(c.conn.sql, "committed"); err != nil {
 			return true, ErrInjectedCrash
@@ -351,9 +378,12 @@ func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 			return err
 		}
 	}
-	err := runRecovering(t, j.run)
+	err := safego.Call(func() error { return j.run(t) })
 	if t.conn.firstErr != nil {
 		return t.conn.firstErr
+	}
+	if err == nil && l.disk.full && t.wrote {
+		err = t.checkEssential()
 	}
 	if err != nil && t.wrote && !savepoints && !onlyJob {
 		return errPartialJob
@@ -368,16 +398,6 @@ func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 		}
 	}
 	return t.conn.execSimple(t.ctx, "RELEASE SAVEPOINT job")
-}
-
-// runRecovering runs a job's function and converts a panic into that job's error.
-func runRecovering(t *Tx, run func(*Tx) error) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
-		}
-	}()
-	return run(t)
 }
 
 // rollBackConflict rolls back after a conflict with another process, and reports whether it

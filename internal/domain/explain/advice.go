@@ -7,6 +7,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -185,7 +186,7 @@ func (c *diagnosis) adviseDiscovered() {
 	case has(lifecycle.NoteAllowlist):
 		c.x.Cause = "not_on_allowlist"
 		c.advise("Enroll this machine.", enroll)
-		if c.Record.ServiceTag != "" {
+		if inventory.RealSerial(c.Record.ServiceTag) != "" {
 			c.advise("Or add its service tag to the allowlist. --allow replaces the list, so include the existing entries.", "muster boot policy set --allow tag:"+c.Record.ServiceTag)
 		} else {
 			c.advise("Or add its MAC prefix to the allowlist. --allow replaces the list, so include the existing entries.", "muster boot policy set --allow mac:"+c.mac[:min(8, len(c.mac))])
@@ -221,4 +222,20 @@ func (c *diagnosis) ingressPath() string {
 		return ""
 	}
 	return " (" + strings.Join(parts, ", ") + ")"
+}
+
+// noteClaim adds the boot record's conflict, and the decisions that end it.
+func (c *diagnosis) noteClaim() {
+	claim := c.Record.Conflict
+	if !claim.IsCurrent(c.Now) {
+		return
+	}
+	c.x.Summary += " There is a conflict: " + claim.Reason + ". It has changed nothing, and expires at " + formatTime(claim.Expires) + "."
+	switch {
+	case c.Record.State == api.Discovered:
+		c.advise("If the NIC has moved to another machine or network, enable it.", "muster boot enable "+c.mac)
+	case claim.UUID != "" && c.Record.ServerUUID != "":
+		c.advise("If the machine has a new board or firmware, confirm that it keeps its identity.", "muster boot set "+c.mac+" --uuid "+c.Record.ServerUUID)
+	}
+	c.advise("If nobody expected it, look on the switches for another device with this MAC address.", "")
 }

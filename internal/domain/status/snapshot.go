@@ -35,6 +35,8 @@ type Fleet struct {
 	ClockStep time.Duration
 	// ClockDoubt is why the clock of a replica is implausible.
 	ClockDoubt clock.Doubt
+	// DiskFull is set if the database accepts only essential changes, and DiskLow if large files are refused.
+	DiskFull, DiskLow bool
 	// Behind holds the ways in which this replica and the others are behind now.
 	Behind lag.Periods
 	// Recovering is set in recovery mode. HeldNodes counts the nodes that wait for an admin to
@@ -45,17 +47,20 @@ type Fleet struct {
 	KeyExposedTo   []string
 	ExposedSecrets map[string]api.SecretExposure // by name
 
-	Booters          []api.BooterStatus
-	BooterSilence    time.Duration // how long a running booter can go without reporting
-	Policy           api.BootPolicy
-	UnservedNetworks []string // those of Policy that no booter was given
-	Images           []api.Image
-	ImageUpdates     map[string]api.ImageUpdates // by digest
-	Installs         []api.InstallLog            // the running ones
-	Rollouts         []api.Rollout               // those that have not ended, newest first
-	Webhooks         []api.Webhook
-	HookReceivers    []api.Webhook // of on_expunge hooks; Name is the module's
-	Revocations      []Revocation  // the unfinished ones
+	Booters       []api.BooterStatus
+	BooterSilence time.Duration // how long a running booter can go without reporting
+	Policy        api.BootPolicy
+	Networks      []api.NetworkUsage
+	Quotas        []api.DiscoveryQuota
+	Images        []api.Image
+	ImageUpdates  map[string]api.ImageUpdates // by digest
+	Installs      []api.InstallLog            // the running ones
+	Rollouts      []api.Rollout               // those that have not ended, newest first
+	Webhooks      []api.Webhook
+	HookReceivers []api.Webhook // of on_expunge hooks; Name is the module's
+	Revocations   []Revocation  // the unfinished ones
+	// UnservedNetworks names the networks of Policy that no booter was given.
+	UnservedNetworks []string
 	// FailedErasures holds the recent failures of disks that have no newer erasure.
 	FailedErasures []api.Erasure
 	// BurnIns has the states of the burn-ins of the machines that await setup, by UUID.
@@ -84,6 +89,8 @@ type NodeFacts struct {
 	DeliveryFailure *api.DeliveryFailure
 	// QuorumObstacle is set if the node needs a trust quorum and is assigned to none.
 	QuorumObstacle string
+	// QuorumConflict is set if its quorum report has a claim that nothing proves.
+	QuorumConflict string
 	// BootSource is one of BootSources, or "" if the node runs an installed system.
 	BootSource string
 	LocalBoot  *api.LocalBoot
