@@ -119,6 +119,7 @@ type BootRecord struct {
 // A BootConflict is something that was observed on the boot network in the name of an admitted machine,
 // and that disagrees with what is known about it. It has no effect. An operator's change of the record ends it.
 type BootConflict struct {
+	Booter  string    `json:"booter,omitempty"` // that reported it
 	Reason  string    `json:"reason"`
 	UUID    string    `json:"uuid,omitempty"`    // that the request had, if it is not the machine's
 	Network string    `json:"network,omitempty"` // from which the request came

@@ -15,7 +15,6 @@ import (
 	"syscall"
 	"time"
 
-	"muster.internal/api"
 	"muster.internal/bench/plane"
 	"muster.internal/internal/clientfile"
 	"muster.internal/internal/sim/dev"

@@ -63,8 +63,12 @@ func withNetworks(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, values [
 	}
 	if len(added) > 0 {
 		// Changing the policy needs less permission than use does, and must not be all that happens.
-		if _, err := f.Keys(ctx, api.KeyFilter{Scope: api.ScopeJoin}); err != nil {
+		me, err := f.CurrentOperator(ctx)
+		if err != nil {
 			return err
+		}
+		if me.Role != api.Admin {
+			return api.Problemf(api.CodeForbidden, "only an admin may give a booter networks, and %s has the role %s", me.Name, me.Role)
 		}
 	}
 	for _, n := range added {

@@ -9,7 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
-	"muster.internal/internal/domain/admission"
+	bounds "muster.internal/internal/domain/admission"
 )
 
 // A booter's addresses in its networks are kept from machines, so it may have only a few. The others are only shown.
@@ -34,7 +34,7 @@ func (op Operations) AdmitBooter(ctx context.Context, name *string, subject stri
 	if message == nil {
 		return nil // the feed, which is kept to the booter's networks as it is read
 	}
-	if err := admission.Bound(message); err != nil {
+	if err := bounds.Bound(message); err != nil {
 		return err
 	}
 	return op.Snapshot(ctx, "admitting a booter's message", func(tx *db.ReadTx) error {
@@ -125,17 +125,17 @@ func (r reach) isForeignSighting(v api.Sighting) (bool, error) {
 	if isForeign {
 		return true, nil
 	}
-	// A further NIC of a machine has no record yet, and the sighting would join it to that machine.
-	m, err := r.findMachine(v.UUID)
+	// A further NIC of an admitted machine may have no record yet.
+	mac, _ := api.ParseMAC(v.MAC) // an invalid one has no holder
+	holders, err := db.Column[string](r.from, store.EvidenceHoldersQuery, []any{"mac", mac})
 	if err != nil {
 		return false, err
 	}
-	if !m.isForeign {
+	if len(holders) != 1 {
 		return false, nil
 	}
-	mac, _ := api.ParseMAC(v.MAC) // an invalid one has no holder
-	holders, err := db.Column[string](r.from, store.EvidenceHoldersQuery, []any{"mac", mac})
-	return slices.Contains(holders, m.uuid), err
+	m, err := r.findMachine(holders[0])
+	return m.isForeign && m.state != api.AwaitingSetup, err
 }
 
 // checkConnection checks a machine's connection to the boot bus. Its source may be in no network of

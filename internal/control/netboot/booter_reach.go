@@ -10,7 +10,7 @@ import (
 )
 
 var machineSessionQuery = db.Define("booters/machine-session", `
-SELECT server_uuid, boot_mac, session_booter, session FROM registrations WHERE server_uuid IN ($1, $2)`)
+SELECT server_uuid, state, boot_mac, session_booter, session FROM registrations WHERE server_uuid IN ($1, $2)`)
 
 // A reach tells what belongs to other networks than a booter's, within one transaction. What belongs
 // to no network yet, such as a NIC that nobody has seen, is within every booter's reach.
@@ -82,6 +82,7 @@ func (r reach) isForeignNIC(text string) (bool, error) {
 // A reachedMachine is what admission needs to know of a machine. It is zero for an unknown one.
 type reachedMachine struct {
 	uuid            string
+	state           api.RegistrationState
 	booter, session string // of its last announcement
 	isForeign       bool
 }
@@ -93,7 +94,7 @@ func (r reach) findMachine(text string) (m reachedMachine, err error) {
 		return m, nil
 	}
 	var mac string
-	found, err := r.from.Get(machineSessionQuery, []any{uuid, api.SwapUUID(uuid)}, &m.uuid, &mac, &m.booter, &m.session)
+	found, err := r.from.Get(machineSessionQuery, []any{uuid, api.SwapUUID(uuid)}, &m.uuid, &m.state, &mac, &m.booter, &m.session)
 	if err != nil {
 		return m, err
 	}

@@ -13,7 +13,7 @@ var (
 	dropBooterTracesQuery = db.Define("traces/withdraw", `DELETE FROM boot_traces WHERE booter = $1`)
 )
 
-// WithdrawReports ends a booter's boot bus sessions, and deletes its traces and the records of the NICs
+// WithdrawReports ends a booter's boot bus sessions, and deletes its traces, its conflicts and the records of the NICs
 // that only it vouches for. It returns the numbers of those sessions and NICs.
 func WithdrawReports(t *store.Tx, booter string) (sessions int, nics int64, err error) {
 	lost, err := booterSessions(t, booter, math.MaxInt64)
@@ -26,6 +26,9 @@ func WithdrawReports(t *store.Tx, booter string) (sessions int, nics int64, err 
 		}
 	}
 	if _, err := t.Exec(dropBooterTracesQuery, booter); err != nil {
+		return 0, 0, err
+	}
+	if err := t.WithdrawBootConflicts(booter); err != nil {
 		return 0, 0, err
 	}
 	nics, err = t.Exec(dropBooterNICsQuery, booter)

@@ -27,6 +27,7 @@ UPDATE boot_records SET (seq, state, mode, rescue_until, server_uuid, network, a
  kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase,
  conflict) = (`+Placeholders(2, 26)+`)
 WHERE mac = $1 AND state = $27 AND seq = $28`)
+	bootConflictsQuery      = db.Define("boot-records/conflicts", `SELECT mac, conflict FROM boot_records WHERE conflict <> 'null'`)
 	setBootConflictQuery    = db.Define("boot-records/set-conflict", `UPDATE boot_records SET conflict = $2 WHERE mac = $1`)
 	DeleteRootPasswordQuery = db.Define("root-passwords/drop", `DELETE FROM root_passwords WHERE server_uuid = $1`)
 )
@@ -183,6 +184,27 @@ func (t *Tx) PutBootRecord(r *BootRecord, seq int64) error {
 	return err
 }
 
+// WithdrawBootConflicts removes the conflicts that a booter reported from the boot records.
+func (t *Tx) WithdrawBootConflicts(booter string) error {
+	conflicts, err := db.Map[string, string](t, bootConflictsQuery, nil)
+	if err != nil {
+		return err
+	}
+	for mac, text := range conflicts {
+		var c api.BootConflict
+		if err := json.Unmarshal([]byte(text), &c); err != nil {
+			return fmt.Errorf("boot record %s: conflict: %w", mac, err)
+		}
+		if c.Booter != booter {
+			continue
+		}
+		if _, err := t.Exec(setBootConflictQuery, mac, "null"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // RecordBootConflict notes c on a stored boot record. The record keeps its position in the change
 // feed, because reboots wait until the booters have reached that, and anyone can cause a conflict.
 func (t *Tx) RecordBootConflict(r *BootRecord, c api.BootConflict) error {
@@ -191,7 +213,7 @@ func (t *Tx) RecordBootConflict(r *BootRecord, c api.BootConflict) error {
 			return err
 		}
 	}
-	c.Expires = t.Now.Add(lifecycle.ConflictDeadline).UTC()
+	c.Booter, c.Expires = t.Caller.Booter, t.Now.Add(lifecycle.ConflictDeadline).UTC()
 	text, err := json.Marshal(c)
 	if err != nil {
 		return err

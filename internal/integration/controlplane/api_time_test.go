@@ -4,7 +4,6 @@ import (
 	"net/url"
 	"testing"
 
-	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 )
 
