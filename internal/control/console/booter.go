@@ -29,7 +29,8 @@ func bootersPage(r *request) (*page, error) {
 		t.add(b.Booter, text(b.Booter), badge(state), text(strings.Join(b.Networks, ", ")), mono(strings.Join(b.Addresses(), " ")), text(dhcp),
 			number(len(b.Staged)), number(b.SessionCount), text(b.Version), at(orZero(b.LastSeen))).
 			withMenu(r.button("booter-set", "name", b.Booter),
-				r.button("booter-rm", "name", b.Booter).disabledIf(state == status.BooterRunning || state == status.BooterOffline, "The booter is running. Stop it first."))
+				r.button("booter-rm", "name", b.Booter).disabledIf(state == status.BooterRunning || state == status.BooterOffline,
+					"The booter is running. Stop it first."))
 		findings = append(findings, booterFindings(r, b)...)
 	}
 	if len(findings) > 0 {

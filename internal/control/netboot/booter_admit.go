@@ -64,13 +64,20 @@ func (r reach) admit(subject string, message any) error {
 			return err
 		}
 		return r.checkMachine(subject, func(known reachedMachine) bool { return m.Lost != "" && m.Lost == known.session })
-	case *api.Survey, *api.BusBurnInReport, *api.TakeRequest, *api.SetupProgress, *api.SetupOutcome:
-		return r.checkMachine(subject, func(reachedMachine) bool { return true })
+	case *api.Survey, *api.BusBurnInReport, *api.TakeRequest, *api.SetupProgress:
+		return r.checkMachine(subject, always)
+	case *api.SetupOutcome:
+		if err := r.checkMachine(subject, always); err != nil {
+			return err
+		}
+		return removeWhere(&m.MACs, r.isForeignNIC)
 	case *api.BootSecretRequest, *api.ErasureKeyRequest:
 		return r.checkNIC(subject)
 	}
 	return fmt.Errorf("cannot admit a message from a booter: there is no rule for %T", message)
 }
+
+func always(reachedMachine) bool { return true }
 
 func removeWhere[T any](list *[]T, isUnwanted func(T) (bool, error)) error {
 	var kept []T
@@ -173,7 +180,8 @@ func (r reach) checkMachine(uuid string, concernsConnection func(reachedMachine)
 	}
 	throughOther := m.booter != "" && m.booter != r.booter.Name
 	if throughOther && concernsConnection(m) {
-		return api.Problemf(api.CodeForbidden, "booter %s cannot speak for machine %s, which announced itself through booter %s", r.booter.Name, m.uuid, m.booter)
+		return api.Problemf(api.CodeForbidden, "booter %s cannot speak for machine %s, which announced itself through booter %s",
+			r.booter.Name, m.uuid, m.booter)
 	}
 	return nil
 }

@@ -98,7 +98,8 @@ func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, er
 		}
 		for _, b := range slices.Sorted(maps.Keys(n.AllByBooter)) {
 			if n.AllByBooter[b] > maxDiscoveredNICsPerBooter { // only a booter with very large networks comes near it
-				all = append(all, api.DiscoveryQuota{Name: all[0].Name, Booter: b, Used: n.AllByBooter[b], Cap: maxUnannouncedNICsPerBooter, Expires: all[0].Expires})
+				all = append(all, api.DiscoveryQuota{Name: all[0].Name, Booter: b, Used: n.AllByBooter[b],
+					Cap: maxUnannouncedNICsPerBooter, Expires: all[0].Expires})
 			}
 		}
 		full, err := store.FindFullStorageBudgets(r)

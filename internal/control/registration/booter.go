@@ -222,7 +222,8 @@ func withdrawMachine(t *store.Tx, id, booter string) error {
 		return err
 	}
 	if n != nil && n.State == api.MachineConflict {
-		if _, err := t.Audit(string(lifecycle.ExpireConflict), store.MachineSubject(id), db.Detail{"uuid": n.UUID, "mac": n.BootMAC, "reason": reason}); err != nil {
+		detail := db.Detail{"uuid": n.UUID, "mac": n.BootMAC, "reason": reason}
+		if _, err := t.Audit(string(lifecycle.ExpireConflict), store.MachineSubject(id), detail); err != nil {
 			return err
 		}
 		return deleteConflict(t, n)
