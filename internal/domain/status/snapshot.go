@@ -59,6 +59,8 @@ type Fleet struct {
 	Webhooks      []api.Webhook
 	HookReceivers []api.Webhook // of on_expunge hooks; Name is the module's
 	Revocations   []Revocation  // the unfinished ones
+	// UnservedNetworks names the networks of Policy that no booter was given.
+	UnservedNetworks []string
 	// FailedErasures holds the recent failures of disks that have no newer erasure.
 	FailedErasures []api.Erasure
 	// BurnIns has the states of the burn-ins of the machines that await setup, by UUID.
