@@ -14,6 +14,7 @@ import (
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/auth"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/credential"
 	"muster.internal/internal/proto/enrolltoken"
 )
 
@@ -85,6 +86,32 @@ func TestRestoreRepeatsEveryKindOfRevocation(t *testing.T) {
 			if p.Registration(h.UUID).RootPassword != nil {
 				p.Errorf("round %d: the root password is back", round)
 			}
+		}
+	})
+}
+
+func TestRestoreRepeatsWhatBootersLost(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		ctx := p.Context()
+		p.AddBootImage()
+		policy := MustCall(p, p.Admin.BootPolicy)
+		policy.Networks = append(policy.Networks, api.AdminNetwork{Name: "far", Prefix: "10.78.0.0/24", Start: "10.78.0.100", End: "10.78.0.199"})
+		p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
+		p.JoinBooter("b2", "far", "lab")
+		m := p.NewBareMachine(1)
+		m.ReadyForApproval()
+		var restore func()
+		p.WhileStopped(func() { restore = p.CopyDatabase() })
+
+		p.OK(p.Admin.SetBooterNetworks(ctx, "b2", api.BooterNetworks{Networks: []string{"far"}}))
+		p.OK(p.Admin.RevokeKey(ctx, credential.KeyID(p.EnrollKey)))
+		for round := range 2 { // the second restore loses what the first one repeated
+			p.WhileStopped(restore)
+			p.OK(p.Admin.ResumeFromRecovery(ctx))
+			if all := MustCall(p, p.Admin.Booters); len(all) != 1 || !slices.Equal(all[0].Networks, []string{"far"}) {
+				p.Errorf("round %d: the booters are %+v", round, all)
+			}
+			p.WantProblem(ErrorOf(p.Admin.Registration(ctx, m.UUID)), api.CodeNotFound)
 		}
 	})
 }
