@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode/utf8"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -68,7 +69,7 @@ func parseYAML(text string) (*yaml.Node, error) {
 	if err != nil {
 		return nil, locateSyntaxError(text, err)
 	}
-	if fault := (anchorSet{}).checkNode(root, false); fault != nil {
+	if fault := checkValues(root, text); fault != nil {
 		return nil, fault
 	}
 	return root, nil
@@ -94,8 +95,6 @@ func decodeYAML(text string) (*yaml.Node, error) {
 	}
 }
 
-const tabReason = "it has a tab outside quotes; use spaces"
-
 // libraryMessage matches the message of the Go library. The group ends before the name of an anchor.
 var libraryMessage = regexp.MustCompile(`^yaml: (?:line \d+: )?(unknown anchor|.*)`)
 
@@ -113,7 +112,7 @@ func locateSyntaxError(text string, cause error) error {
 	})
 	// An earlier mistake, such as a tab after a colon, may be the cause.
 	if root, err := decodeYAML(strings.Join(lines[:before], "")); err == nil {
-		if fault := (anchorSet{}).checkNode(root, false); fault != nil {
+		if fault := checkValues(root, text); fault != nil {
 			return fault
 		}
 	}
@@ -123,16 +122,30 @@ func locateSyntaxError(text string, cause error) error {
 	return &yamlError{before + 1, m[1]}
 }
 
-// An anchorSet holds the anchors that a document has defined so far.
-type anchorSet map[string]bool
+// checkValues returns the first thing in a parsed text that PyYAML rejects.
+func checkValues(root *yaml.Node, text string) *yamlError {
+	c := valueCheck{lines: strings.Split(text, "\n"), anchors: map[string]bool{}}
+	return c.checkNode(root, false)
+}
 
-// checkNode returns the first thing in or below n that the safe loader cannot construct.
-func (anchors anchorSet) checkNode(n *yaml.Node, isKey bool) *yamlError {
-	if anchors[n.Anchor] {
+type valueCheck struct {
+	lines   []string
+	anchors map[string]bool // those that the document has defined so far
+}
+
+func isPlain(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.Style&^yaml.TaggedStyle == 0 }
+
+func (c valueCheck) checkNode(n *yaml.Node, isKey bool) *yamlError {
+	if c.anchors[n.Anchor] {
 		return &yamlError{n.Line, "it defines an anchor for the second time; rename one"}
 	}
 	if n.Anchor != "" {
-		anchors[n.Anchor] = true
+		c.anchors[n.Anchor] = true
+	}
+	if isPlain(n) && strings.Contains(n.Value, tabMark) {
+		rest := c.lines[min(n.Line-1, len(c.lines)):] // the scalar can have several lines
+		offset := slices.IndexFunc(rest, func(line string) bool { return strings.Contains(line, tabMark) })
+		return &yamlError{n.Line + max(offset, 0), "it has a tab outside quotes; use spaces"}
 	}
 	if reason := valueFault(n, isKey); reason != "" {
 		return &yamlError{n.Line, reason}
@@ -140,8 +153,12 @@ func (anchors anchorSet) checkNode(n *yaml.Node, isKey bool) *yamlError {
 	n.Value = removeMarks.Replace(n.Value)
 	for i, child := range n.Content {
 		isKey := n.Kind == yaml.MappingNode && i%2 == 0
-		if fault := anchors.checkNode(child, isKey); fault != nil {
+		if fault := c.checkNode(child, isKey); fault != nil {
 			return fault
+		}
+		isFlowValue := n.Kind == yaml.MappingNode && n.Style&yaml.FlowStyle != 0 && !isKey
+		if isFlowValue && isPlain(child) && strings.HasSuffix(child.Value, ":") {
+			return &yamlError{child.Line, "a value between braces ends with a colon; put it in quotes"}
 		}
 		if isKey && child.Tag == "!!merge" && !canMerge(resolve(n.Content[i+1])) {
 			return &yamlError{child.Line, "the value of << must be a mapping or a list of mappings"}
@@ -177,17 +194,14 @@ var (
 
 // valueFault says why the safe loader refuses n itself, or returns "".
 func valueFault(n *yaml.Node, isKey bool) string {
-	isPlain := n.Kind == yaml.ScalarNode && n.Style&^yaml.TaggedStyle == 0
 	switch {
 	case isKey && resolve(n).Kind != yaml.ScalarNode:
 		return `a mapping or list is used as a key, as in {{name}}; put it in quotes, or begin a template with "## template: jinja"`
-	case isPlain && strings.Contains(n.Value, tabMark):
-		return tabReason
 	case n.Style&yaml.TaggedStyle != 0:
 		if !fitsTag(n, isKey) {
 			return "a value begins with !, but has no tag that fits it; put the value in quotes"
 		}
-	case !isPlain:
+	case !isPlain(n):
 	case !isKey && (n.Value == "=" || n.Value == "<<"):
 		return "a bare = or << is not text; put it in quotes"
 	case emptyNumber.MatchString(n.Value), looksLikeTime(n.Value) && !isTime(n.Value):
@@ -209,7 +223,10 @@ func fitsTag(n *yaml.Node, isKey bool) bool {
 		return isKey
 	case "!!timestamp":
 		return isTime(n.Value)
-	case "!!binary": // Python skips other characters, but needs the padding
+	case "!!binary": // Python skips other ASCII characters, but needs the padding
+		if strings.ContainsFunc(removeMarks.Replace(n.Value), func(r rune) bool { return r >= utf8.RuneSelf }) {
+			return false
+		}
 		rest := len(notBase64.ReplaceAllString(n.Value, "")) % 4
 		return rest == 0 || rest > 1 && strings.Count(n.Value, "=") >= 4-rest
 	}

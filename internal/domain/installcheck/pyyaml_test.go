@@ -22,6 +22,8 @@ var pyYAMLVerdicts = map[string]int{
 	"a: !!python/object:os.system b\n":  1,
 	"a: !!binary abcde\n":               1,
 	"a:\n- [test, a, =, a]\n":           2,
+	"- a\n  \t- b\n":                    2,
+	"a: {owner: root:}\n":               1,
 	"a: <<\n":                           1,
 	"a: b\n<<: c\n":                     2,
 	"a: &x [b]\nc: &x [d]\n":            2,
