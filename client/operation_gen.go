@@ -162,7 +162,7 @@ func (c *Client) Feed(ctx context.Context, booter string, after int64, wait time
 
 // ReportSightings implements [api.BooterService].
 func (c *Client) ReportSightings(ctx context.Context, booter string, s []api.Sighting) ([]api.BootRecord, error) {
-	k := newCall(api.OpReportSightings).withBody(map[string]any{"booter,omitempty": booter, "sightings": s})
+	k := newCall(api.OpReportSightings).withBody(map[string]any{"booter": booter, "sightings": s})
 	return fetchList[api.BootRecord](ctx, c, k)
 }
 
@@ -174,7 +174,7 @@ func (c *Client) ReportBooter(ctx context.Context, s api.BooterStatus) error {
 
 // ReportTraces implements [api.BooterService].
 func (c *Client) ReportTraces(ctx context.Context, booter string, ts []api.BootTrace) error {
-	k := newCall(api.OpReportTraces).withBody(map[string]any{"booter,omitempty": booter, "traces": ts})
+	k := newCall(api.OpReportTraces).withBody(map[string]any{"booter": booter, "traces": ts})
 	return c.do(ctx, k)
 }
 

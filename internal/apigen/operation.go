@@ -86,7 +86,8 @@ func (o *operation) placeArguments(route string, params map[string]string) error
 func (a *argument) setTag(tag string) bool {
 	for _, place := range []string{"path", "query", "json"} {
 		if key := reflect.StructTag(tag).Get(place); key != "" {
-			a.Place, a.Key, a.Tag = place, key, tag
+			name, _, _ := strings.Cut(key, ",") // without options such as omitempty
+			a.Place, a.Key, a.Tag = place, name, tag
 			return true
 		}
 	}
