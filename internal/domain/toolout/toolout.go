@@ -39,12 +39,26 @@ func Cause(output string, limit int) string {
 	_, offset := FirstError(output)
 	text = oneLine(output[offset:])
 	if len(text) <= limit {
-		return "…" + strings.ToValidUTF8(lastBytes(oneLine(output), limit), "")
+		return "…" + lastWords(oneLine(output), limit)
 	}
 	head := limit * 2 / 3
-	return strings.ToValidUTF8(text[:head]+" … "+lastBytes(text, limit-head), "")
+	return firstWords(text, head) + " … " + lastWords(text, limit-head)
 }
 
-func lastBytes(s string, n int) string { return s[len(s)-n:] }
+// firstWords returns at most n bytes of a longer text. It avoids cutting a word, because a part of a secret cannot be masked.
+func firstWords(text string, n int) string {
+	if space := strings.LastIndexByte(text[:n+1], ' '); space > 0 {
+		return text[:space]
+	}
+	return strings.ToValidUTF8(text[:n], "")
+}
+
+// lastWords is like firstWords for the end of the text.
+func lastWords(text string, n int) string {
+	if _, words, found := strings.Cut(text[len(text)-n-1:], " "); found {
+		return words
+	}
+	return strings.ToValidUTF8(text[len(text)-n:], "")
+}
 
 func oneLine(s string) string { return strings.Join(strings.Fields(strings.ToValidUTF8(s, "")), " ") }
