@@ -100,8 +100,10 @@ func findKey(ctx context.Context, f api.Fleet, ref string) (string, error) {
 
 func keyRevoke(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
-		Use:         "revoke ID",
-		Short:       "Revoke an API key immediately",
+		Use:   "revoke ID",
+		Short: "Revoke an API key immediately",
+		Long: `Revoke an API key immediately. Revoking either key of a booter removes that booter,
+with the unapproved machines that it reported. To replace a key, rotate it instead.`,
 		Example:     `  muster auth key revoke q2qywnguwzb4`,
 		Annotations: trait.Set(trait.Destructive),
 		RunE: cmdutil.WithResolved(a, findKey, func(c *cobra.Command, f cmdutil.Fleet, id string) error {

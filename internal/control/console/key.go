@@ -112,7 +112,8 @@ var keyActions = []*action{{
 		if err := keySubject(d); err != nil {
 			return err
 		}
-		d.Text, d.Command, d.Done = "Programs that use this key lose access at once. This cannot be undone.", command("auth", "key", "revoke", d.Subject), "Revoked key "+d.Subject
+		d.Text = "Programs that use this key lose access at once, and a booter that has it is removed. This cannot be undone."
+		d.Command, d.Done = command("auth", "key", "revoke", d.Subject), "Revoked key "+d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RevokeKey(ctx, d.Subject) }
 		return nil
 	},

@@ -86,7 +86,7 @@ func TestBadInput(t *testing.T) {
 		{"unknown query", "GET", "/v1/registrations?stat=approved", "viewer", "", 400, []string{"stat"}},
 		{"wait too long", "GET", "/v1/booter/feed?booter=b&wait=61", "key-booter", "", 400, []string{"wait"}},
 		{"limit is no number", "GET", "/v1/audit?limit=many", "viewer", "", 400, []string{"limit"}},
-		{"required query", "GET", "/v1/booter/feed", "key-booter", "", 400, []string{"booter"}},
+		{"required query", "GET", "/v1/agent/register/status", "", "", 400, []string{"poll_token"}},
 		{"over the limit", "POST", u + "/plan-setup", "admin", `{"hostname":"` + mib + `"}`, 413, nil},
 		{"20 MiB", "POST", "/v1/booter/announce", "key-ur_enroll", `{"mac":"` + strings.Repeat(mib, 20) + `"}`, 413, nil},
 		{"blob without a length", "PUT", "/v1/blobs/d", "admin", "", 400, []string{"Content-Length"}},

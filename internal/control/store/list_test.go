@@ -358,7 +358,7 @@ func TestListFilters(t *testing.T) {
 		records(api.BootFilter{State: api.BootDecommissioned, Search: "10.77"}, "52:54:00:00:00:04")
 
 		keys := wantListed(t, s.Auth.Keys, func(k api.APIKey) string { return string(k.Scope) })
-		keys(api.KeyFilter{ExcludeAgents: true}, "booter")
+		keys(api.KeyFilter{ExcludeAgents: true}, "booter", "ur_enroll")
 		keys(api.KeyFilter{Scope: api.ScopeAgent, Search: node.ServerUUID}, "agent")
 
 		for at, state := range map[time.Duration]api.TokenState{0: api.TokenUnused, time.Hour: api.TokenExpired} {

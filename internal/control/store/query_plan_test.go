@@ -69,7 +69,7 @@ func TestQueriesUseIndexes(t *testing.T) {
 // After a statement whose rows the writer cannot identify, the planner reads the whole fleet.
 func TestWritesNameTheirNodes(t *testing.T) {
 	rare := strings.Fields(`images/add images/drop images/retire images/mark-insecure disk-health/expire
-recovery/end-codes recovery/end-rescues recovery/drop-poll-tokens`)
+recovery/end-codes recovery/end-rescues recovery/drop-poll-tokens boot-records/withdraw`)
 	for _, q := range db.Queries() {
 		if strings.HasPrefix(q.Name, "rewind/") {
 			continue // it runs only after a correction of the clock

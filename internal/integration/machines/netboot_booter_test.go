@@ -153,6 +153,7 @@ func TestSilentBooterSessionsEnd(t *testing.T) {
 		var k CapturedSecrets
 		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, taken.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, k.Seal))
 		reportedAt := StartTime.Add(30 * time.Second)
+		AddBooter(t, s, "b1", "admin")
 		if err := s.Netboot.SaveBooterStatus(ctx, reportedAt, BooterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
 			t.Fatal(err)
 		}

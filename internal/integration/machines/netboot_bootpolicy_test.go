@@ -370,8 +370,8 @@ func TestOtherDHCPServersAreAudited(t *testing.T) {
 		}
 		es := Must[[]api.AuditEntry](t)(api.All(t.Context(), s.Audit, api.AuditFilter{Subject: "booter/b1"}))
 		var d struct{ Server, Offered, MAC string }
-		if err := json.Unmarshal(es[0].Detail, &d); err != nil || d.Server != foreign.Address || d.Offered != foreign.Offered || d.MAC != foreign.MAC {
-			t.Errorf("%s %v", es[0].Detail, err)
+		if err := json.Unmarshal(es[1].Detail, &d); err != nil || d.Server != foreign.Address || d.Offered != foreign.Offered || d.MAC != foreign.MAC {
+			t.Errorf("%s %v", es[1].Detail, err)
 		}
 	})
 }
