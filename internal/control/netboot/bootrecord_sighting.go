@@ -134,7 +134,7 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	}
 	r.State = next.State
 	if owner != nil {
-		v.At = at
+		v.At, r.Origin = at, "" // the booter that names its NIC first must not keep the others from serving it
 		return r, a.recordClaim(owner, r, v)
 	}
 	tagged := v.ServiceTag != "" && v.ServiceTag != r.ServiceTag

@@ -53,6 +53,7 @@ func storageBudgets(source string) []storageBudget {
 
 // FindFullStorageBudgets returns the budgets that may refuse the next ordinary machine, in MiB.
 func FindFullStorageBudgets(from db.Querier) (full []api.DiscoveryQuota, err error) {
+	var sources []string
 	err = from.Each(largeTotalsQuery, []any{ratelimit.SourceStorage - ratelimit.LargeMachineStorage}, func(scan func(...any) error) error {
 		var source string
 		var used int64
@@ -64,12 +65,29 @@ func FindFullStorageBudgets(from db.Querier) (full []api.DiscoveryQuota, err err
 			budget = ratelimit.AnonymousStorage
 		}
 		if used+ratelimit.LargeMachineStorage > budget {
+			sources = append(sources, source)
 			full = append(full, api.DiscoveryQuota{Name: "MiB of unapproved machines from " + source,
 				Used: int(budget >> 20), Cap: int(budget >> 20), Expires: int(lifecycle.UnapprovedDeadline / time.Second)})
 		}
 		return nil
 	})
-	return full, err
+	if err != nil {
+		return nil, err
+	}
+	for i := range full {
+		keyID, isKey := strings.CutPrefix(sources[i], keySourcePrefix)
+		if !isKey {
+			continue
+		}
+		b, err := FindBooterOfKey(from, keyID)
+		if err != nil {
+			return nil, err
+		}
+		if b != nil {
+			full[i].Booter = b.Name
+		}
+	}
+	return full, nil
 }
 
 // ChargeWaitingMachine counts what is now stored about a machine against the caller's
