@@ -30,6 +30,10 @@ func ResolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (st
 			return r.MAC, nil
 		}
 	}
+	v, err := Registrations.Machine(ctx, f, ref)
+	if err == nil && HasOnlyAskedToBoot(v) {
+		return v.MAC, nil
+	}
 	m, err := Registration(ctx, f, ref)
 	if api.IsCode(err, api.CodeNotFound) {
 		return "", cmdutil.WithHint(

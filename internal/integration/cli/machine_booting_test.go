@@ -21,12 +21,13 @@ func TestCommandsSayThatAMachineIsStillBooting(t *testing.T) {
 	f.Eventually("machine ls", `SIM00001 +enrolling`)
 	const booting = "has not yet (reported its disks|registered)" // after some minutes, its boot counts as stuck
 	f.Succeed("machine show SIM00001", booting)
+	f.Succeed("boot show SIM00001", "enrolling")
 	f.Expect(cmdutil.ExitConflict, "", "machine approve SIM00001", booting)
 	f.Expect(cmdutil.ExitConflict, "", "machine explain SIM00001", booting)
 	f.EventuallyExits(cmdutil.ExitFailed, "machine approve SIM00001 --wait --timeout 1s", "(?s)timed out .* its disks.*nothing was approved")
 	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
 		takesMachine := slices.ContainsFunc(strings.Fields(c.Use), func(word string) bool { return strings.Trim(word, "[.]") == "MACHINE" })
-		if !takesMachine || path[0] == "boot" { // those act on the boot record, which exists
+		if !takesMachine || path[0] == "boot" { // those would change its boot record
 			return
 		}
 		command := strings.Join(path, " ") + " SIM00001"
