@@ -130,7 +130,7 @@ func (s *setup) checkSpace() error {
 	}
 	dirs := []string{configDir, filepath.Dir(controlDir)}
 	if s.buildsImage() {
-		dirs = append(dirs, filepath.Dir(workDir), os.TempDir())
+		dirs = append(dirs, filepath.Dir(workDir))
 	}
 	fullest, least := "", int64(buildBytes)
 	for _, dir := range dirs {
