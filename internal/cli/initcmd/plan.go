@@ -500,7 +500,7 @@ func (p *plan) checkJoinedNetwork(o options, f facts, policy api.BootPolicy, boo
 		network += ",resolver=" + resolver
 	}
 	return fmt.Errorf("the booter was given no network for %s\ngive it one as an admin: muster boot booter set %s --network %s\n"+
-		"or, if the boot policy has that network, with only its name after --network\n"+
+		"or, if the boot policy has that network, end that command with only its name\n"+
 		"or, if this booter serves only DHCP relays, start it yourself: systemctl enable --now %s", o.iface, booter, network, p.booter.name)
 }
 

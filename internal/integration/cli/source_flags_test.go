@@ -14,7 +14,7 @@ import (
 
 var (
 	// programWithArguments matches a command line up to the punctuation or word that ends it.
-	programWithArguments = regexp.MustCompile(`\b(muster|systemctl|configure) .*?([,;\n]| and | or | with |$)`)
+	programWithArguments = regexp.MustCompile(`(muster|muster-host|systemctl|configure) .*?([,;\n]| and | or | with |$)`)
 	flagInText           = regexp.MustCompile(`(?:^|[\s(])(--[a-z][a-z-]*)(=?)`)
 	// commandLines matches the declarations that hold the arguments of other programs, and no messages.
 	commandLines = regexp.MustCompile(`^(booterArguments|listenFlags|openZFSScript)$`)
