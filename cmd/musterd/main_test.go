@@ -36,7 +36,7 @@ func TestCommandLine(t *testing.T) {
 		{[]string{"ca", "--dir", dir}, exitFailure, `^$`, `^musterd: no CA in .*state: musterd creates it on first start\n$`},
 		{[]string{"key", "create", "--dir", dir}, exitUsage, `^$`, `scope`},
 		{[]string{"key", "create", "--scope", "agent", "--dir", dir}, exitFailure, `^$`, `approving a machine`},
-		{[]string{"key", "create", "--scope", "booter", "--comment", "rack 1", "--dir", dir}, 0, `^mus_[a-z0-9]{12}_[A-Za-z0-9_-]{43}\n$`, `^$`},
+		{[]string{"key", "create", "--scope", "metrics", "--comment", "rack 1", "--dir", dir}, 0, `^mus_[a-z0-9]{12}_[A-Za-z0-9_-]{43}\n$`, `^$`},
 		{[]string{"reset-password", "nobody", "--dir", dir}, exitFailure, `^$`, `no operator nobody`},
 		{[]string{"reset-password"}, exitUsage, `^$`, `arg`},
 		{[]string{"--store", "postgres://127.0.0.1:1/none?connect_timeout=1", "--dir", dir, "--listen", "127.0.0.1:0"}, exitFailure, `^$`, `open the store`},

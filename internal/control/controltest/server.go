@@ -99,6 +99,12 @@ func (p *Server) Bootstrap() {
 	p.Admin = p.Anonymous.WithToken(tok.Token)
 	p.AddSecrets(first.Password, tok.Token)
 	p.Full = p.NewKeyClient(api.ScopeFull)
+	p.JoinFirstBooter()
+}
+
+// JoinFirstBooter adds booter b1, and creates its clients.
+func (p *Server) JoinFirstBooter() {
+	p.Helper()
 	keys := p.JoinBooter("b1")
 	p.booterKey, p.EnrollKey = keys.Booter, keys.Enroll
 	p.ConnectBooter()
@@ -204,16 +210,9 @@ func (p *Server) NewKeyClient(s api.Scope) *client.Client {
 	return p.Anonymous.WithToken(p.NewKeySecret(s))
 }
 
-// NewKeySecret creates an API key and returns its secret, which must not leak. For the scopes of
-// a booter, a new booter joins.
+// NewKeySecret creates an API key and returns its secret, which must not leak.
 func (p *Server) NewKeySecret(s api.Scope) string {
 	p.Helper()
-	switch s {
-	case api.ScopeBooter:
-		return p.JoinBooter("b-" + NewSessionID()).Booter
-	case api.ScopeURenroll:
-		return p.JoinBooter("b-" + NewSessionID()).Enroll
-	}
 	k := MustCall(p, func(ctx context.Context) (api.CreatedKey, error) {
 		return p.Admin.CreateKey(ctx, api.CreateKeyRequest{Scope: s})
 	})

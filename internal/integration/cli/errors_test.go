@@ -41,7 +41,7 @@ func TestOutputWriteFailure(t *testing.T) {
 		}
 	}
 	for _, format := range []string{"table", "json"} {
-		code, output := runCommand(f, fullDiskWriter{}, "auth", "key", "create", "--scope", "booter", "-o", format)
+		code, output := runCommand(f, fullDiskWriter{}, "auth", "key", "create", "--scope", "metrics", "-o", format)
 		if code != cmdutil.ExitFailed || !strings.Contains(output, "muster auth key revoke ") {
 			t.Errorf("key create with lost output (%s): exit %d, %q", format, code, output)
 		}

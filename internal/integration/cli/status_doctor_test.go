@@ -56,11 +56,11 @@ func TestDoctorExitCodes(t *testing.T) {
 	f := clitest.Start(t, 0)
 	f.Eventually("doctor", `ok +booters +1 running`)
 	keys := map[string]string{}
-	for _, scope := range []string{"read_only", "booter"} {
+	for _, scope := range []string{"read_only", "audit_only"} {
 		keys[scope] = f.WriteFile(scope, f.Succeed("auth key create --scope "+scope))
 	}
 	f.Succeed("doctor --key-file "+keys["read_only"], `ok +database`)
-	f.Expect(cmdutil.ExitForbidden, "", "doctor --key-file "+keys["booter"], `ok +connection`, `failed +credentials`, "scope read_only")
+	f.Expect(cmdutil.ExitForbidden, "", "doctor --key-file "+keys["audit_only"], `ok +connection`, `failed +credentials`, "scope read_only")
 	f.Expect(cmdutil.ExitUsage, clitest.UnknownKey[:40]+"\n", "status --key-file -", "not an API key")
 	f.Expect(cmdutil.ExitForbidden, "\ufeff"+clitest.UnknownKey+" \r\n", "doctor --key-file -", `failed +credentials`, "muster auth login")
 	f.Expect(cmdutil.ExitUsage, "", "doctor --url http://plain", "requires TLS")

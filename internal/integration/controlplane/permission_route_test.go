@@ -137,6 +137,7 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 		r := p.Registration(victim.UUID)
 		return append(all, ToJSON(p, []any{r.State, r.Hostname, r.Serial, r.MACs, r.Disks, r.BoundKeyID, r.RootPassword}))
 	}
+	otherBooter := p.JoinBooter("b2")
 	before := snapshot()
 	for _, c := range []struct {
 		name string
@@ -145,8 +146,8 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 	}{
 		{"another node's certificate", api.Caller{NodeID: "n"}, newRawCaller(p, "", attacker.Pair)},
 		{"another machine's agent key", api.Caller{KeyID: "k", Scope: api.ScopeAgent}, newRawCaller(p, attacker.Key)},
-		{"another booter's key", api.Caller{KeyID: "k", Scope: api.ScopeBooter}, newRawCaller(p, p.NewKeySecret(api.ScopeBooter))},
-		{"another booter's enrollment key", api.Caller{KeyID: "k", Scope: api.ScopeURenroll}, newRawCaller(p, p.NewKeySecret(api.ScopeURenroll))},
+		{"another booter's key", api.Caller{KeyID: "k", Scope: api.ScopeBooter}, newRawCaller(p, otherBooter.Booter)},
+		{"another booter's enrollment key", api.Caller{KeyID: "k", Scope: api.ScopeURenroll}, newRawCaller(p, otherBooter.Enroll)},
 		{"a ticket", api.Caller{}, newRawCaller(p, own.Ticket)},
 		{"an enrollment token", api.Caller{}, newRawCaller(p, token.Token)},
 	} {

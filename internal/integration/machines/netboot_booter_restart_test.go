@@ -219,9 +219,9 @@ func TestSilentBooter(t *testing.T) {
 		reconnect(m) // otherwise the expiry loop may end its session first
 		r.accept(m)
 		p.OK(p.Admin.RemoveBooter(p.Context(), "b1"))
-		if reason := p.Registration(m.UUID).DisconnectReason; !strings.Contains(reason, "booter b1, which held its connection, was removed") {
-			p.Errorf("disconnect reason after removing the booter = %q", reason)
-		}
+		p.WantProblem(ErrorOf(p.Admin.Registration(p.Context(), m.UUID)), api.CodeNotFound) // nobody had approved it
+		p.JoinFirstBooter()
+		m.ReportSighting()
 		r.sendStatus()
 		reconnect(m)
 		r.accept(m)
