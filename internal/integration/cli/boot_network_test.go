@@ -39,7 +39,7 @@ func TestBooterTokenAddsItsNetwork(t *testing.T) {
 func TestBooterSetChangesItsNetworks(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 1)
-	f.Succeed("boot booter set dev --network prefix=10.78.0.0/24", "booter dev serves dev and net-10-78-0-0")
+	f.Succeed("boot booter set dev --network prefix=10.78.0.0/24", "booter dev serves dev, net-10-78-0-0")
 	f.Succeed("boot booter ls", "dev,net-10-78-0-0")
 	f.Expect(cmdutil.ExitUsage, "", "boot booter token") // it must choose
 	f.Expect(cmdutil.ExitNotFound, "", "boot booter set dev --network missing")
