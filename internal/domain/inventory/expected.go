@@ -77,12 +77,12 @@ func (s *Shared) normalizeRow(st *ImportStep) {
 	if given := strings.Join(strings.Fields(r.Serial), " "); given != "" {
 		r.Serial = s.Serial(given)
 		switch {
+		case spreadsheetArtifact.MatchString(given):
+			st.Refuse("serial", "%.64q looks like a serial number altered by a spreadsheet; format the column as text and save the table again", given)
 		case r.Serial == "":
 			st.Refuse("serial", "%.64q is a placeholder shared by many machines; leave the serial number empty and list the MAC addresses", given)
 		case len(given) > 64 || strings.ContainsFunc(given, func(c rune) bool { return c < 0x20 || c > 0x7e }):
 			st.Refuse("serial", "must be at most 64 printable ASCII characters")
-		case spreadsheetArtifact.MatchString(given):
-			st.Refuse("serial", "%.64q looks like a serial number altered by a spreadsheet; format the column as text and save the table again", given)
 		}
 	} else {
 		r.Serial = ""
