@@ -92,9 +92,9 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 	net := a.selectNetwork(v)
 	switch {
 	case !isOwnUUID && !identifiesNoOther:
-		return a.recordConflict(r, net, v.UUID, "had the UUID "+v.UUID+", which is not its machine's")
+		return a.recordConflict(owner, r, net, v.UUID, "had the UUID "+v.UUID+", which is not its machine's")
 	case !isOwnSerial && serial != "":
-		return a.recordConflict(r, net, "", fmt.Sprintf("had the serial number %q, which is not its machine's", serial))
+		return a.recordConflict(owner, r, net, "", fmt.Sprintf("had the serial number %q, which is not its machine's", serial))
 	}
 	if r.LastSeen == nil {
 		r.Arch = v.Arch
@@ -117,7 +117,7 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 		return nil
 	}
 	if r.Address == "" && !slices.ContainsFunc(bound, func(o *store.BootRecord) bool { return o.Network == net.Name }) {
-		return a.recordConflict(r, net, "", "came from network "+net.Name+", but its machine boots from "+bound[first].Network)
+		return a.recordConflict(owner, r, net, "", "came from network "+net.Name+", but its machine boots from "+bound[first].Network)
 	}
 	return a.joinMachine(r, bound[first], net)
 }
@@ -136,12 +136,12 @@ func (a *admission) explainNotServed(owner *store.Registration, r *store.BootRec
 }
 
 // recordConflict notes a boot request that disagrees with the NIC's machine. net may be nil.
-func (a *admission) recordConflict(r *store.BootRecord, net *api.AdminNetwork, uuid, difference string) error {
+func (a *admission) recordConflict(owner *store.Registration, r *store.BootRecord, net *api.AdminNetwork, uuid, difference string) error {
 	c := api.BootConflict{UUID: uuid, Reason: fmt.Sprintf("a boot request from NIC %s at booter %s %s", r.MAC, a.Booter, difference)}
 	if net != nil {
 		c.Network = net.Name
 	}
-	return a.Tx.RecordBootConflict(r, c)
+	return a.Tx.RecordBootConflict(owner.ServerUUID, r, c)
 }
 
 // joinMachine lets a node boot from another of its NICs, such as the second member of a bond, as it does

@@ -64,7 +64,7 @@ func recordStranger(t *store.Tx, m *store.Machine, c api.SessionChange) error {
 		return err
 	}
 	reason := fmt.Sprintf("a connection from %s (NIC %s) claimed to be this machine during its setup, and was refused", c.Source, c.MAC)
-	return t.RecordBootConflict(r, api.BootConflict{Reason: reason})
+	return t.RecordBootConflict(m.UUID, r, api.BootConflict{Reason: reason})
 }
 
 // voidOnOtherConnection cancels a setup approval when another boot bus connection has taken

@@ -223,7 +223,8 @@ func rejectDefaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.Share
 	}
 	if owner != nil && record.AssignedUUID == "" {
 		reason := fmt.Sprintf("an announcement from NIC %s had the default UUID %s, which is not its machine's", mac, uuid)
-		return api.Problemf(api.CodeConflict, "%s; see muster boot explain %s", reason, mac), t.RecordBootConflict(record, api.BootConflict{Reason: reason})
+		rejection = api.Problemf(api.CodeConflict, "%s; see muster boot explain %s", reason, mac)
+		return rejection, t.RecordBootConflict(owner.ServerUUID, record, api.BootConflict{Reason: reason})
 	}
 	assigned, ok := sh.DeriveUUID(info.Facts.Serial, mac)
 	if record.AssignedUUID != "" {

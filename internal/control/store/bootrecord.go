@@ -205,11 +205,15 @@ func (t *Tx) WithdrawBootConflicts(booter string) error {
 	return nil
 }
 
-// RecordBootConflict notes c on a stored boot record. The record keeps its position in the change
+// RecordBootConflict notes c on a boot record of a machine. The record keeps its position in the change
 // feed, because reboots wait until the booters have reached that, and anyone can cause a conflict.
-func (t *Tx) RecordBootConflict(r *BootRecord, c api.BootConflict) error {
+func (t *Tx) RecordBootConflict(serverUUID string, r *BootRecord, c api.BootConflict) error {
 	if !r.Conflict.IsCurrent(t.Now) {
-		if err := t.AuditNotice("conflict", BootRecordSubject(r.MAC), db.Detail{"reason": c.Reason}); err != nil {
+		machine, err := FindHardware(t, HardwareByUUIDQuery, serverUUID) // every registration has one
+		if err != nil {
+			return err
+		}
+		if err := t.AuditNotice("conflict", MachineSubject(machine.ID), db.Detail{"mac": r.MAC, "reason": c.Reason}); err != nil {
 			return err
 		}
 	}

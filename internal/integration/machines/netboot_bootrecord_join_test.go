@@ -19,14 +19,19 @@ func TestNodeBootsFromItsOtherNIC(t *testing.T) {
 		first := Must[api.BootRecord](t)(s.At(StartTime, Ada).SetBootRecord(ctx, b.MAC, api.BootChange{KernelArgs: &[]string{"iommu=pt"}, Mode: new(api.RescueMode)}))
 		policy := Must[api.BootPolicy](t)(s.Netboot.BootPolicy(ctx))
 		policy.AutoEnroll = false
+		policy.Networks = append(policy.Networks, api.AdminNetwork{Name: "other", Prefix: "10.78.0.0/24", Start: "10.78.0.100", End: "10.78.0.199"})
 		Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(ctx, policy))
 
 		for _, v := range []api.Sighting{{MAC: foreign, UUID: b.UUID}, {MAC: second}, {MAC: second, UUID: MachineNo(2).UUID}} {
+			v.Giaddr = "10.77.0.1"
 			if r := mustSight(t, s, v); r.State != api.Discovered || r.Address != "" {
 				t.Errorf("%+v was taken for the node: %+v", v, r)
 			}
 		}
-		r := mustSight(t, s, api.Sighting{MAC: second, UUID: b.UUID})
+		if r := mustSight(t, s, api.Sighting{MAC: second, UUID: b.UUID, Giaddr: "10.78.0.1"}); r.Address != "" || r.Conflict.Network != "other" {
+			t.Errorf("a request from another network left %+v", r)
+		}
+		r := mustSight(t, s, api.Sighting{MAC: second, UUID: b.UUID, Giaddr: "10.77.0.1"})
 		if r.State != api.Enrolled || r.ServerUUID != b.UUID || r.Address == "" || r.Address == first.Address || r.Mode != api.RescueMode ||
 			*r.AssignedImage != *first.AssignedImage || !slices.Equal(r.KernelArgs, first.KernelArgs) {
 			t.Errorf("the second NIC has %+v, the first %+v", r, first)

@@ -11,6 +11,7 @@ import (
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/ratelimit"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -87,6 +88,12 @@ func TestBooterStorageIsBounded(t *testing.T) {
 		_, err := s.Registration.SaveAnnouncement(t.Context(), StartTime, by, a)
 		WantCode(t, err, api.CodeTooMany)
 		AnnounceAndSurvey(t, s, MachineNo(2), StartTime)
+
+		ExecSQL(t, s, `UPDATE unapproved_totals SET bytes = 256 * 1024 * 1024`)
+		quotas := Must[[]api.DiscoveryQuota](t)(s.Netboot.DiscoveryQuotas(t.Context()))
+		if full := quotas[len(quotas)-1]; full.Note == "" || full.Cap != ratelimit.BooterStorage>>20 {
+			t.Errorf("the full budget is not listed: %+v", quotas)
+		}
 	})
 }
 
