@@ -60,7 +60,7 @@ func TestForgottenStoreCreatesNoDatabase(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join(dir, "muster.db*"))
 	check(t, err)
 	for _, file := range files {
-		check(t, os.Remove(file))
+		check(t, os.RemoveAll(file))
 	}
 	recipient, _ := newBackupKey(t)
 	for _, command := range []string{

@@ -234,7 +234,7 @@ func TestRestoreDrill(t *testing.T) {
 	d.declare(node, "first", "moved", "newer")
 
 	d.stop()
-	archives, err := filepath.Glob(d.path("var/backups/*"))
+	archives, err := filepath.Glob(d.path("var/backups/muster-*.age"))
 	check(t, err)
 	check(t, errors.Join(os.Rename(archives[0], d.path("muster.age")), os.RemoveAll(d.path("var/lib")), os.WriteFile(d.path("etc/muster/musterd.env"), nil, 0o600)))
 	d.follow("Restore", 0)
