@@ -30,7 +30,7 @@ func (s *Service) checkDatabase(ctx context.Context) (api.DoctorCheck, error) {
 		return failedCheck(next, "%s cannot be read", s.engineName()), nil
 	}
 	if s.IsDiskFull() {
-		return failedCheck(makeRoomAdvice, "the disk of %s is full, so it accepts only logins, revocations and removals of images or packages", s.engineName()), nil
+		return failedCheck(makeRoomAdvice, "SQLite's disk is full, so it accepts only logins, revocations and removals of images or packages"), nil
 	}
 	if err := s.CheckWritable(ctx); err != nil {
 		s.Log.Warn("the database does not accept writes", "error", err)

@@ -258,7 +258,7 @@ func (s *Service) removeWithBlobs(ctx context.Context, remove func() error) erro
 	})
 	if err != nil {
 		s.Log.Error("cannot delete the blobs of a removed image or package", "error", err)
-		return api.Problemf(api.CodeInternal, "it was removed, but its files could not be deleted, and stay until a later removal; see the musterd log for the cause")
+		return api.Problemf(api.CodeInternal, "it was removed, but its files stay until a later removal; see the musterd log for the cause")
 	}
 	return nil
 }
