@@ -9,6 +9,8 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/blob"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/sys/safego"
 )
 
 const (
@@ -43,7 +45,7 @@ func (c *Control) databaseReady(ctx context.Context) error {
 	if disk.IsFull() {
 		return api.Problemf(api.CodeUnavailable, "the disk that holds the state directory or the database is full: %d KiB free", disk.Free>>10)
 	}
-	ctx, cancel := context.WithTimeout(ctx, readyTimeout+time.Second) // so that run's error comes first
+	ctx, cancel := context.WithTimeout(db.WithPriority(ctx), readyTimeout+time.Second) // so that run's error comes first
 	defer cancel()
 	if c.Core.Store.Shared() {
 		// Only a commit shows that the server is not read-only and has its synchronous standby,
@@ -99,12 +101,12 @@ func (s *sharedCheck) start(check func(context.Context) error) *checkRun {
 	}
 	r := &checkRun{done: make(chan struct{})}
 	s.last = r
-	go func() {
+	safego.Go(nil, func() {
 		defer close(r.done)
-		ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
+		ctx, cancel := context.WithTimeout(db.WithPriority(context.Background()), readyTimeout)
 		defer cancel()
-		r.err = check(ctx)
+		r.err = safego.Call(func() error { return check(ctx) })
 		r.ended = time.Now()
-	}()
+	})
 	return r
 }

@@ -20,9 +20,6 @@ import (
 // booter saw. One invalid sighting rejects the whole batch, with an error that names
 // the field.
 func (op Operations) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
-	if err := CheckBooter(booter); err != nil {
-		return nil, err
-	}
 	for i, v := range seen {
 		at := fmt.Sprintf("sightings[%d]", i)
 		if _, err := api.ParseMAC(v.MAC); err != nil {
@@ -36,9 +33,6 @@ func (op Operations) ReportSightings(ctx context.Context, booter string, seen []
 		if v.Arch < 0 || v.Arch > 0xffff {
 			return nil, api.Invalid(at+".arch", "%d is not a valid value of DHCP option 93", v.Arch)
 		}
-	}
-	if err := op.AuthorizeBooter(ctx, op.Now(), op.by, booter); err != nil {
-		return nil, err
 	}
 	rs, err := op.RecordSightings(ctx, op.Now(), op.by, booter, seen)
 	if err != nil {
@@ -84,9 +78,6 @@ func (s *Service) RecordSightings(ctx context.Context, now time.Time, by api.Cal
 			return err
 		}
 		a := &admission{Tx: t, Policy: policy, Booter: booter, Shared: sh}
-		if err := a.loadOwnAddresses(); err != nil {
-			return err
-		}
 		for _, v := range canonical {
 			r, err := a.recordSighting(v)
 			if err != nil {
@@ -107,7 +98,6 @@ type admission struct {
 	Tx          *store.Tx
 	Policy      api.BootPolicy
 	Booter      string
-	ownAddrs    []string            // of Booter
 	reserved    map[netip.Addr]bool // all reserved addresses, loaded on first use
 	Shared      *inventory.Shared
 	unannounced *unannouncedCounts // loaded on first use
@@ -121,8 +111,12 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	if err != nil {
 		return nil, err
 	}
+	owner, err := FindAdmittedOwner(a.Tx, a.Shared, r, v.UUID)
+	if err != nil {
+		return nil, err
+	}
 	isNew := r.StoredState == lifecycle.Unseen
-	if isNew {
+	if isNew && owner == nil {
 		if allowed, err := a.takeNICQuota(); err != nil || !allowed {
 			return nil, err // over quota; muster boot limits shows this
 		}
@@ -135,6 +129,14 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	if !v.At.IsZero() && v.At.Before(at) {
 		at = v.At.UTC().Truncate(time.Microsecond)
 	}
+	if isNew {
+		r.FirstSeen, r.Provenance, r.Origin = &at, describeProvenance(a.Booter, v), a.Booter
+	}
+	r.State = next.State
+	if owner != nil {
+		v.At = at
+		return r, a.recordClaim(owner, r, v)
+	}
 	tagged := v.ServiceTag != "" && v.ServiceTag != r.ServiceTag
 	r.LastSeen, r.Arch = &at, v.Arch
 	if v.UUID != "" {
@@ -143,20 +145,12 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	if tagged {
 		r.ServiceTag = v.ServiceTag
 	}
-	if isNew {
-		r.FirstSeen, r.Provenance, r.Origin = &at, describeProvenance(a.Booter, v), a.Booter
-	}
-	r.State = next.State
 	identified, err := a.assignUniqueUUID(r, v)
 	if err != nil {
 		return nil, err
 	}
 	e := api.Event("")
-	if joined, err := a.joinMachine(r, v); err != nil {
-		return nil, err
-	} else if joined {
-		e = lifecycle.JoinNIC
-	} else if r.State == api.Discovered {
+	if r.State == api.Discovered {
 		if e, err = a.applyPolicy(r, a.selectNetwork(v)); err != nil {
 			return nil, err
 		}
@@ -187,12 +181,6 @@ func (a *admission) saveRecord(r *store.BootRecord, e api.Event) error {
 // order. It returns the event that was applied, or "". If only the reason for not
 // serving the NIC changed, it returns the event for a plain sighting.
 func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api.Event, error) {
-	if installed, err := a.hasOwnSystem(r); err != nil || installed && r.Note == ownSystemNote {
-		return "", err
-	} else if installed {
-		r.Note = ownSystemNote
-		return lifecycle.Sight, nil
-	}
 	f := lifecycle.Facts{AutoEnroll: a.Policy.AutoEnroll, NetworkKnown: net != nil, AddressFree: true}
 	f.OnAllowlist, f.TagWanted = a.checkAllowlist(r)
 	var free netip.Addr
@@ -238,23 +226,6 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 	}
 	r.Note = note
 	return lifecycle.Sight, nil
-}
-
-const ownSystemNote = "it is a node that runs " + lifecycle.NoteOwnSystem
-
-// hasOwnSystem reports whether r is a NIC of a node that enrolled from its own operating system.
-// If its firmware tries the network first, the enrollment image would keep that system from starting.
-func (a *admission) hasOwnSystem(r *store.BootRecord) (bool, error) {
-	uuid, err := a.machineForNIC(r.MAC)
-	// The firmware's UUID must agree, so that a node cannot block a new machine by claiming its NIC.
-	if err != nil || uuid == "" || !api.SameUUID(uuid, r.SeenUUID) {
-		return false, err
-	}
-	m, err := a.Tx.LoadMachine(uuid)
-	if err != nil {
-		return false, err
-	}
-	return m.Registration.State == api.Approved && m.Registration.EnrollmentMethod != api.EnrollByNetboot, nil
 }
 
 func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr, note string) {

@@ -41,12 +41,6 @@ func (op Operations) Announce(ctx context.Context, a api.Announcement) (api.Anno
 	if err := checkPublicKey(a.PublicKey); err != nil {
 		return api.Announced{}, err
 	}
-	if err := netboot.CheckBooter(a.Booter); err != nil {
-		return api.Announced{}, err
-	}
-	if err := op.netboot.AuthorizeBooter(ctx, op.Now(), op.by, a.Booter); err != nil {
-		return api.Announced{}, err
-	}
 	return op.SaveAnnouncement(ctx, op.Now(), op.by, a)
 }
 
@@ -126,6 +120,10 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 		if err := voidOnOtherConnection(t, m, api.SessionChange{Session: a.Session, MAC: a.MAC, Source: a.Source, PublicKey: a.PublicKey}, m.Registration.PreviousSessionEndReason(a)); err != nil {
 			return reply, nil, err
 		}
+	}
+	if f.SameMachine && m.StoredState == api.SettingUp && a.MAC != m.Registration.AnnouncedMAC {
+		return reply, api.Problemf(api.CodeConflict, "machine %s is being set up through NIC %s, so it cannot connect from NIC %s; see muster machine explain %[1]s",
+			m.UUID, m.Registration.AnnouncedMAC, a.MAC), nil
 	}
 	next, _, err := m.Transition(lifecycle.Announce, f)
 	if err != nil {
@@ -218,11 +216,20 @@ func explainConflict(err error, v inventory.Verdict) error {
 // rejectDefaultUUID rejects a machine whose UUID is a vendor default, and assigns it a unique
 // UUID for its next boot.
 func rejectDefaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.SharedIdentity, sh *inventory.Shared, mac string, info store.Sysinfo) (rejection, err error) {
+	record := m.BootRecords[m.BootRecordIndex(mac)]
+	owner, err := netboot.FindAdmittedOwner(t, sh, record, uuid)
+	if err != nil {
+		return nil, err
+	}
+	if owner != nil && record.AssignedUUID == "" {
+		reason := fmt.Sprintf("an announcement from NIC %s had the default UUID %s, which is not its machine's", mac, uuid)
+		return api.Problemf(api.CodeConflict, "%s; see muster boot explain %s", reason, mac), t.RecordBootConflict(record, api.BootConflict{Reason: reason})
+	}
 	assigned, ok := sh.DeriveUUID(info.Facts.Serial, mac)
-	if i := m.BootRecordIndex(mac); i >= 0 && m.BootRecords[i].StoredState != lifecycle.Unseen && m.BootRecords[i].AssignedUUID != "" {
-		assigned, ok = m.BootRecords[i].AssignedUUID, true
-	} else if i >= 0 && ok && m.BootRecords[i].StoredState != lifecycle.Unseen {
-		if err := assignUUID(t, m.BootRecords[i], assigned, "its UUID "+uuid+" is shared by many boards"); err != nil {
+	if record.AssignedUUID != "" {
+		assigned, ok = record.AssignedUUID, true
+	} else if ok && record.StoredState != lifecycle.Unseen {
+		if err := assignUUID(t, record, assigned, "its UUID "+uuid+" is shared by many boards"); err != nil {
 			return nil, err
 		}
 	}
@@ -249,11 +256,17 @@ func assignUUID(t *store.Tx, r *store.BootRecord, assigned, reason string) error
 // fixUUIDByteOrder handles a machine that announced its UUID in the opposite byte order, by
 // assigning it the registered form for its next boot.
 func fixUUIDByteOrder(t *store.Tx, m *store.Machine, a api.Announcement) error {
-	i := m.BootRecordIndex(a.MAC)
-	if announced, err := api.ParseUUID(a.ServerUUID); err != nil || announced == m.UUID || i < 0 || m.BootRecords[i].StoredState == lifecycle.Unseen || m.BootRecords[i].AssignedUUID != "" {
+	announced, err := api.ParseUUID(a.ServerUUID)
+	if err != nil {
+		return err
+	}
+	r := m.BootRecords[m.BootRecordIndex(a.MAC)]
+	bootsOther := r.ServerUUID != "" && r.ServerUUID != m.UUID
+	needsUUID := announced != m.UUID && r.AssignedUUID == ""
+	if !needsUUID || bootsOther || r.StoredState == lifecycle.Unseen {
 		return nil
 	}
-	return assignUUID(t, m.BootRecords[i], m.UUID, "it announced its UUID in the opposite byte order")
+	return assignUUID(t, r, m.UUID, "it announced its UUID in the opposite byte order")
 }
 
 // saveAwaitingMachine stores the announcement of a machine that awaits setup. It
@@ -361,9 +374,6 @@ func (op Operations) Survey(ctx context.Context, serverUUID string, v api.Survey
 	if err := cleanDisks(&v.Disks, &v.Warnings); err != nil {
 		return err
 	}
-	if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, ""); err != nil {
-		return err
-	}
 	return op.RecordSurvey(ctx, op.Now(), op.by, uuid, v)
 }
 
@@ -452,11 +462,6 @@ func (op Operations) SessionChanged(ctx context.Context, serverUUID string, c ap
 	if err := core.CheckText("reason", c.Reason); err != nil {
 		return err
 	}
-	if c.Lost != "" { // only its own booter can lose a connection
-		if err := op.netboot.AuthorizeMachineBooter(ctx, op.Now(), op.by, uuid, c.Lost); err != nil {
-			return err
-		}
-	}
 	return op.SaveSessionChange(ctx, op.Now(), op.by, uuid, c)
 }
 
@@ -492,19 +497,18 @@ func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.C
 }
 
 // authorizeSession returns a CodeForbidden problem if a machine that awaits or runs its setup is
-// connected to a booter with another key than the caller's. A machine that moves to another
+// connected to another booter than the caller. A machine that moves to another
 // booter is accepted there once the first has reported the end of its connection, or is silent.
 func authorizeSession(t *store.Tx, m *store.Machine) error {
 	r := m.Registration
 	if r.SessionID == "" || m.StoredState != api.AwaitingSetup && m.StoredState != api.SettingUp {
 		return nil
 	}
-	owner, err := netboot.FindBooterKey(t, r.Bus.Booter, t.Caller.Scope, t.Now)
-	if err != nil || owner == "" || owner == t.Caller.KeyID {
-		return err
+	if t.Booter == nil || t.Booter.Name == r.Bus.Booter {
+		return nil
 	}
-	return api.Problemf(api.CodeForbidden, "key %s cannot report a connection of machine %s: it is connected to booter %s, which uses key %s; if the machine has moved, it is accepted once that connection has ended",
-		t.Caller.KeyID, m.UUID, r.Bus.Booter, owner)
+	return api.Problemf(api.CodeForbidden, "booter %s cannot report a connection of machine %s: it is connected to booter %s; "+
+		"if the machine has moved, it is accepted once that connection has ended", t.Booter.Name, m.UUID, r.Bus.Booter)
 }
 
 // saveSurvey merges the surveyed disks into the machine's latest inventory.

@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/domain/installcheck"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/work"
@@ -44,6 +45,8 @@ type SetupInputs struct {
 	Policy  api.BootPolicy
 	// BootRecord is that of MAC, if the machine has the address that it reserves.
 	BootRecord *api.BootRecord
+	// Site describes the boot network; see findSite.
+	Site installcheck.Site
 	// LocalBoot is set if the machine announced that it could boot from its disks.
 	LocalBoot bool
 	// Expected is the imported row for this machine, or nil.
@@ -60,6 +63,7 @@ type SetupInputs struct {
 // allow an approval, it returns the lifecycle error.
 func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInputs, error) {
 	var g SetupInputs
+	var sysinfo string
 	err := s.Snapshot(ctx, "reading setup inputs", func(r *db.ReadTx) error {
 		m, err := store.FindMachine(r, serverUUID)
 		if err != nil {
@@ -88,6 +92,9 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot enable %[1]s", b.MAC))
 			}
 		}
+		if g.Site, err = s.findSite(r, m); err != nil {
+			return err
+		}
 		if g.Reserved, err = findReservedDisks(r, m); err != nil {
 			return err
 		}
@@ -96,18 +103,20 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 			return err
 		}
 		g.Warnings = append(g.Warnings, fitness.SetupWarnings()...)
-		var sysinfo string
 		if _, err := r.Get(store.SysinfoQuery, []any{m.UUID}, &sysinfo); err != nil {
 			return err
 		}
-		if facts, err := inventory.Parse([]byte(sysinfo)); err == nil {
-			g.ZFS, g.SecureBoot = facts.ZFS, inventory.HardwareOf(facts).BIOS.SecureBoot
-			g.InstallArch, g.Firmware = facts.InstallArch, facts.Firmware
-			g.LocalBoot, g.Drivers = facts.LocalBoot, *cmp.Or(facts.Revisions, new(inventory.Revisions))
-		}
 		return g.loadImportAndWarnings(r)
 	})
-	return g, err
+	if err != nil {
+		return g, err
+	}
+	if facts, err := inventory.Parse([]byte(sysinfo)); err == nil {
+		g.ZFS, g.SecureBoot = facts.ZFS, inventory.HardwareOf(facts).BIOS.SecureBoot
+		g.InstallArch, g.Firmware = facts.InstallArch, facts.Firmware
+		g.LocalBoot, g.Drivers = facts.LocalBoot, *cmp.Or(facts.Revisions, new(inventory.Revisions))
+	}
+	return g, nil
 }
 
 // loadImportAndWarnings adds the machine's imported row and its warnings.
@@ -223,7 +232,7 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	detail := db.Detail{
 		"operation_id": r.OperationID, "setup_attempt": r.SetupAttempt, "setup_deadline": a.Deadline, "plan": a.Plan.Digest,
 		"pool": a.Plan.Pool, "layout": a.Plan.Layout, "disks": disks, "assigned_pi": r.AssignedImage, "api_key": r.BoundKeyID,
-		"address": r.SourceAddress, "rebuild": a.Plan.Rebuild, "hostname": a.Plan.Hostname}
+		"address": r.SourceAddress, "booter": r.Booter, "rebuild": a.Plan.Rebuild, "hostname": a.Plan.Hostname}
 	if a.Review != "" {
 		detail["review"] = a.Review
 	}

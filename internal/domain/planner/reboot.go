@@ -19,12 +19,13 @@ import (
 
 // A Booter is a booter's input to reboot rollouts.
 type Booter struct {
-	Name    string
-	Running bool
-	Offline bool     // it is running, but cannot serve
-	Seq     int64    // change feed position that it has applied
-	Staged  []string // digests of the images that it can serve
-	Errors  []string // a staging error contains its image's digest
+	Name     string
+	Running  bool
+	Networks []string // the names of those that it serves
+	Offline  bool     // it is running, but cannot serve
+	Seq      int64    // change feed position that it has applied
+	Staged   []string // digests of the images that it can serve
+	Errors   []string // a staging error contains its image's digest
 }
 
 // A Boot is a node's input to reboot rollouts.
@@ -35,6 +36,7 @@ type Boot struct {
 	OnDisk            api.ImageRef // what it boots when no booter answers; zero if nothing
 	Unserved          bool         // it runs one of muster's images, but no boot record assigns it one
 	RecordSeq         int64        // change feed position of the last change to its boot records
+	Networks          []string     // of its boot records
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	ApplyFailed       bool         // the agent's last apply failed
@@ -180,11 +182,11 @@ func (b *reboot) count(match func(api.RebootStep) bool) (n int) {
 // recordProgress records the rollout's progress, and completes or stalls it.
 func (b *reboot) recordProgress() {
 	r, left := b.r, 0
-	r.Updated, r.Verified, r.Deferred = 0, 0, nil
+	r.Started, r.Verified, r.Deferred = 0, 0, nil
 	for i := range r.Nodes {
 		switch entry := &r.Nodes[i]; {
 		case entry.Step == api.RebootDone || entry.Step == api.RebootUnchanged:
-			r.Updated, r.Verified = r.Updated+1, r.Verified+1
+			r.Started, r.Verified = r.Started+1, r.Verified+1
 		case entry.Step == api.RebootPending && entry.Reason != "":
 			r.Deferred = append(r.Deferred, entry.ID)
 			b.obstacle = cmp.Or(b.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
@@ -193,7 +195,8 @@ func (b *reboot) recordProgress() {
 		case entry.Step == api.RebootFailed && b.isUnprepared(entry) && !r.Forced:
 			left++
 		case entry.Step != api.RebootSkipped:
-			if r.Updated++; entry.Step != api.RebootFailed || !r.Forced {
+			r.Started++
+			if entry.Step != api.RebootFailed || !r.Forced {
 				left++
 			}
 		}

@@ -50,6 +50,8 @@ type Fleet struct {
 	Booters       []api.BooterStatus
 	BooterSilence time.Duration // how long a running booter can go without reporting
 	Policy        api.BootPolicy
+	Networks      []api.NetworkUsage
+	Quotas        []api.DiscoveryQuota
 	Images        []api.Image
 	ImageUpdates  map[string]api.ImageUpdates // by digest
 	Installs      []api.InstallLog            // the running ones
@@ -57,6 +59,8 @@ type Fleet struct {
 	Webhooks      []api.Webhook
 	HookReceivers []api.Webhook // of on_expunge hooks; Name is the module's
 	Revocations   []Revocation  // the unfinished ones
+	// UnservedNetworks names the networks of Policy that no booter was given.
+	UnservedNetworks []string
 	// FailedErasures holds the recent failures of disks that have no newer erasure.
 	FailedErasures []api.Erasure
 	// BurnIns has the states of the burn-ins of the machines that await setup, by UUID.
@@ -85,6 +89,8 @@ type NodeFacts struct {
 	DeliveryFailure *api.DeliveryFailure
 	// QuorumObstacle is set if the node needs a trust quorum and is assigned to none.
 	QuorumObstacle string
+	// QuorumConflict is set if its quorum report has a claim that nothing proves.
+	QuorumConflict string
 	// BootSource is one of BootSources, or "" if the node runs an installed system.
 	BootSource string
 	LocalBoot  *api.LocalBoot

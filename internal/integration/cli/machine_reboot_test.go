@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
+	"muster.internal/internal/clientfile"
 	"muster.internal/internal/sim/dev"
 )
 
@@ -33,8 +34,8 @@ func TestUpgradeImagesHowTo(t *testing.T) {
 			switch {
 			case fails:
 				f.Expect(cmdutil.ExitFailed, "", command, `has halted: node web\d .* (did not return within 2s|returned with image simulated-2).*its next boot uses simulated-2 again`)
-				if r := f.LatestRollout(); r.Updated != 1 {
-					t.Errorf("the broken image reached %d nodes, want 1", r.Updated)
+				if r := f.LatestRollout(); r.Started != 1 {
+					t.Errorf("the broken image reached %d nodes, want 1", r.Started)
 				}
 			case strings.HasPrefix(command, "rollout undo"): // the rollback inherits the short deadline, so wait for the node first
 				f.Eventually("machine ls", `(?s)(in_service [^\n]* simulated-2.*){2}`)
@@ -81,11 +82,11 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 	t.Parallel()
 	f := clitest.StartNodes(t, 2)
 	admin := f.Client()
-	key, err := admin.CreateKey(t.Context(), api.CreateKeyRequest{Scope: api.ScopeBooter, Comment: "slow booter"})
+	keys, err := clientfile.JoinBooter(t.Context(), admin, admin, "slow")
 	if err != nil {
 		t.Fatal(err)
 	}
-	booter := admin.WithToken(key.Secret)
+	booter := admin.WithToken(keys.Booter)
 	report := func(staged ...string) {
 		t.Helper()
 		if err := booter.ReportBooter(t.Context(), api.BooterStatus{Booter: "slow", Seq: math.MaxInt64, Staged: staged}); err != nil {

@@ -88,7 +88,7 @@ func TestRolloutHistoryFollowsTheTarget(t *testing.T) {
 		planRollouts(t, s, motdRollout("r1", 0, 1, api.RolloutCompleted))
 		r2 := motdRollout("r2", 1, 2, api.RolloutProgressing)
 		planRollouts(t, s, r2, reboot)
-		r2.Updated = 1
+		r2.Started = 1
 		planRollouts(t, s, r2, reboot)
 		if diff := cmp.Diff(r2, Must[api.Rollout](t)(s.Planning.LoadRollout(t.Context(), "motd"))); diff != "" {
 			t.Errorf("latest rollout (-want +got):\n%s", diff)
@@ -321,7 +321,7 @@ func TestRollbackOfARebootIsListedBrieflyAndPrefetched(t *testing.T) {
 		if diff := cmp.Diff([]api.Rollout{r}, Must[[]api.Rollout](t)(api.All(t.Context(), s.Planning.Rollouts, api.RolloutFilter{}))); diff != "" {
 			t.Errorf("list (-want +got):\n%s", diff)
 		}
-		if got := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(t.Context(), 0)).Prefetch; !slices.Equal(got, []api.ImageRef{previous}) {
+		if got := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(t.Context(), BooterCaller, 0)).Prefetch; !slices.Equal(got, []api.ImageRef{previous}) {
 			t.Errorf("booters prefetch %v, want only %v", got, previous)
 		}
 	})
