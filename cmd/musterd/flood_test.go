@@ -19,6 +19,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -156,10 +157,10 @@ var floods = []flood{
 }
 
 // TestFloods runs each flood against its own musterd process, and checks that the process
-// keeps serving an operator, a new machine and a real agent.
+// keeps serving an operator, new machines and a real agent, and that an admin can end the offender's access.
 func TestFloods(t *testing.T) {
 	t.Parallel()
-	for _, f := range floods {
+	for _, f := range slices.Concat(floods, parties) {
 		t.Run(f.name, func(t *testing.T) {
 			if !testbed.Soak("soak-api") && !f.quick {
 				testbed.RunsElsewhere(t, "make soak")
@@ -167,7 +168,9 @@ func TestFloods(t *testing.T) {
 			testbed.Extended(t)
 			s := newFloodSite(t)
 			agentLog, node := s.startAgent()
-			before, quiet := s.memoryMiB("VmRSS"), len(agentLog.String())
+			s.addNetworks()
+			quiet := len(agentLog.String())
+			s.agentNode, s.memoryBefore = node, s.memoryMiB("VmRSS")
 			check(t, os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", s.pid), []byte("5"), 0)) // resets VmHWM
 			attack := f.prepare(s)
 			var started, finished atomic.Int64
@@ -191,18 +194,18 @@ func TestFloods(t *testing.T) {
 			admin := s.login()
 			loggedIn := time.Now()
 			s.enroll(admin)
+			s.setUpOnSecondNetwork(admin)
 			enrolled := time.Now()
 			detail, err := admin.Node(t.Context(), node)
 			check(t, err)
 			if since := agentLog.String()[quiet:]; !detail.Link.Linked || strings.Contains(since, "retry") {
 				t.Errorf("the agent lost its link: %+v\n%s", detail.Link, since)
 			}
-			growth := s.memoryMiB("VmHWM") - before
-			t.Logf("%d attempts; responses %v; login %.1fs; enrollment %.1fs; memory +%d MiB",
-				finished.Load(), s.responses(), loggedIn.Sub(began).Seconds(), enrolled.Sub(loggedIn).Seconds(), growth)
-			if growth >= maxGrowthMiB {
-				t.Errorf("memory grew by %d MiB", growth)
+			if s.revoke != nil {
+				s.revoke(admin)
 			}
+			t.Logf("%d attempts; responses %v; login %.1fs; enrollments %.1fs; memory +%d MiB",
+				finished.Load(), s.responses(), loggedIn.Sub(began).Seconds(), enrolled.Sub(loggedIn).Seconds(), s.checkMemory())
 		})
 	}
 }
@@ -217,6 +220,11 @@ type floodSite struct {
 	first       statedir.FirstLogin
 	admin       *client.Client
 	device      string
+
+	agentNode    string                     // the node of the real agent
+	second       api.BooterKeys             // of the network that is not attacked
+	memoryBefore int                        // in MiB
+	revoke       func(admin *client.Client) // ends the attacker's access; nil if the flood does not try that
 
 	mu       sync.Mutex
 	held     []net.Conn
@@ -238,7 +246,7 @@ func newFloodSite(t *testing.T) *floodSite {
 	s, dir := &floodSite{T: t, listen: testbed.Address(), statuses: map[int]int{}}, t.TempDir()
 	s.ctx, s.stop = context.WithCancel(t.Context())
 	check(t, dbtest.CreateFile(t.Context(), filepath.Join(dir, "muster.db")))
-	cmd, log := startProgram(t, runAsDaemon, "", "--dir", dir, "--listen", s.listen)
+	cmd, log := startProgram(t, runAsDaemon, "", "--dir", dir, "--listen", s.listen, "--bmc-allow", "127.0.0.0/8")
 	testbed.WaitFor(t, "musterd serves", func() bool { return strings.Contains(log.String(), "msg=serving ") })
 	var err error
 	s.first, err = statedir.ReadFirstLogin(dir)
@@ -303,7 +311,7 @@ func (s *floodSite) newNode() *tls.Certificate {
 
 func (s *floodSite) newBooter() api.BooterKeys {
 	name, _ := newMachine(0)
-	keys, err := clientfile.JoinBooter(s.Context(), s.admin, s.admin, name)
+	keys, err := clientfile.JoinBooter(s.Context(), s.admin, s.admin, name, "first")
 	check(s, err)
 	return keys
 }
@@ -334,6 +342,15 @@ func (s *floodSite) memoryMiB(field string) int {
 	kib, err := strconv.Atoi(string(regexp.MustCompile(field + `:\s*(\d+)`).FindSubmatch(status)[1]))
 	check(s, err)
 	return kib >> 10
+}
+
+// checkMemory returns by how many MiB the peak of musterd's memory has grown, and ends the test if that is too much.
+func (s *floodSite) checkMemory() int {
+	growth := s.memoryMiB("VmHWM") - s.memoryBefore
+	if growth >= maxGrowthMiB {
+		s.Fatalf("memory grew by %d MiB; responses %v", growth, s.responses())
+	}
+	return growth
 }
 
 func attackerAddress(n int) string { return fmt.Sprintf("127.0.1.%d", n+1) }
@@ -429,10 +446,19 @@ func (s *floodSite) storer(route, prefix, item string, n int) func(int) {
 }
 
 // requireStored fails a flood whose documents were refused, because that costs less.
-func (s *floodSite) requireStored() {
-	if s.statuses[http.StatusNoContent] == 0 {
+func (s *floodSite) requireStored() { s.requireStatus(http.StatusNoContent) }
+
+func (s *floodSite) requireStatus(status int) {
+	if s.count(status) == 0 {
 		s.Errorf("musterd stored nothing: responses %v", s.responses())
 	}
+}
+
+// count returns the number of responses to the flood that had a status.
+func (s *floodSite) count(status int) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.statuses[status]
 }
 
 func (s *floodSite) do(c *http.Client, r *http.Request) (status int) {
