@@ -218,6 +218,9 @@ func (s *floodSite) newLabeledNode() (api.Node, []*http.Client) {
 
 // addNetworks adds the boot network "first", on which attacks happen, and "second" with the booter b1.
 func (s *floodSite) addNetworks() {
+	var err error
+	s.second, err = clientfile.JoinBooter(s.Context(), s.admin, s.admin, "b1")
+	check(s, err)
 	site := &controltest.Server{TB: s.T, Admin: s.admin}
 	site.AddBootImage()
 	policy, err := s.admin.BootPolicy(s.Context())
@@ -228,8 +231,7 @@ func (s *floodSite) addNetworks() {
 	}
 	_, err = s.admin.SetBootPolicy(s.Context(), policy)
 	check(s, err)
-	s.second, err = clientfile.JoinBooter(s.Context(), s.admin, s.admin, "b1", "second")
-	check(s, err)
+	check(s, s.admin.SetBooterNetworks(s.Context(), "b1", api.BooterNetworks{Networks: []string{"second"}}))
 }
 
 // setUpOnSecondNetwork takes a new machine from its first boot request to the end of its setup.

@@ -108,6 +108,9 @@ func openPools(ctx context.Context, url string, log *slog.Logger) (d *DB, err er
 	}
 	d.readers, d.reservedReaders, d.maxReadTime = make(chan struct{}, readers), make(chan struct{}, ReservedReaders), MaxReadTime
 	d.writePool, d.readPool, err = d.engine.open(ctx, at)
+	if err != nil && d.IsDiskFull() {
+		err = fmt.Errorf("%w; its disk is full: delete files there until df shows available space", err)
+	}
 	return d, err
 }
 

@@ -82,6 +82,7 @@ func (t *Tx) checkEssential() error {
 // diskState is what the writer knows about the disk during one transaction.
 type diskState struct {
 	tight, full bool
+	released    bool // the transaction has used the ballast
 }
 
 // checkDisk runs before each transaction. It restores the emergency room as soon as there is space.
@@ -101,11 +102,17 @@ func (l *groupWriter) checkDisk() {
 	_ = diskspace.Preallocate(e.path+"-wal", logHeadroom) // without it, there is still the ballast
 }
 
-// makeRoom runs before a commit. If the disk is full, all that is to be committed is essential.
+// makeRoom runs before a commit. If the disk is full, all that is to be committed is essential. Logins first
+// try the space that the write-ahead log already has, because another program may take whatever is released.
+// Other actions also need room in the journal of revocations.
 func (l *groupWriter) makeRoom() {
-	if l.disk.full {
+	onlyLogins := !slices.ContainsFunc(l.audited, func(e api.AuditEntry) bool { return e.Action != "login" })
+	mayFit := onlyLogins && !l.starved
+	if l.disk.full && !mayFit {
 		l.db.onDisk().ballast().Release(diskspace.PieceBytes)
+		l.disk.released = true
 	}
+	l.starved = false
 }
 
 // reuseLog runs after a commit. If space is tight, it moves the write-ahead log's pages to the database
@@ -123,9 +130,12 @@ func (l *groupWriter) reuseLog(ctx context.Context) {
 		return
 	}
 	growth := size - file.Size()
-	if growth > u.Free+e.ballast().Held()/2 {
-		return // the room lasts longer if the log grows
+	if growth > 0 {
+		mayRelease := l.disk.released || !l.disk.full
+		if !mayRelease || growth > u.Free+e.ballast().Held()/2 {
+			return // the room lasts longer if the log grows
+		}
+		e.ballast().Release(growth)
 	}
-	e.ballast().Release(growth + diskspace.PieceBytes/2)       // the rest is for the journal of revocations
 	_ = conn.execSimple(ctx, "PRAGMA wal_checkpoint(PASSIVE)") // after a failure, the pages are still in the log
 }

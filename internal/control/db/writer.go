@@ -47,6 +47,7 @@ type groupWriter struct {
 	audited []api.AuditEntry // audit entries of the current attempt to commit
 	stats   CommitStats      // of the current batch
 	disk    diskState        // see checkDisk
+	starved bool             // a commit failed on a full disk; see makeRoom
 	slow    bool             // the last transaction took stalledAfter or longer; see slowStalledAfter
 }
 
@@ -232,12 +233,13 @@ func (l *groupWriter) commitWithRetry(batch []*job) (part []*job, err error) {
 		if err == nil {
 			return part, nil
 		}
+		l.starved = l.db.IsDiskFull()
 		switch f := l.db.engine.classifyError(err); {
 		case err == errSlowJob: // the next attempt leaves it out
 		case (f == retryable || f == uniqueViolation) && try < maxCommitAttempts:
 			l.stats.Retries++
 			time.Sleep(rand.N(backoff.Delay(time.Millisecond, 64*time.Millisecond, try)))
-		case f == outOfSpace && try < maxFullAttempts && l.db.IsDiskFull(): // the next attempt uses the emergency room
+		case f == outOfSpace && try < maxFullAttempts && l.starved: // the next attempt uses the emergency room
 		case f == unavailable && !outcomeUnknown && !reconnected:
 			reconnected = true
 		case outcomeUnknown:
