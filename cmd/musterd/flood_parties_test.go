@@ -23,10 +23,10 @@ import (
 // allowed to. Each sets floodSite.revoke.
 var parties = []flood{
 	{"untrusted booter", true, 4, 24, (*floodSite).untrustedBooter},
-	{"untrusted node", true, 4, 12, (*floodSite).untrustedNode},
+	{"untrusted node", true, 4, 6, (*floodSite).untrustedNode},
 	{"untrusted BMC", true, 1, 3, (*floodSite).untrustedBMC},
-	{"untrusted device", true, 2, 24, (*floodSite).untrustedDevice},
-	{"untrusted maintainer", true, 8, 48, (*floodSite).untrustedMaintainer},
+	{"untrusted device", true, 2, 12, (*floodSite).untrustedDevice},
+	{"untrusted maintainer", true, 8, 12, (*floodSite).untrustedMaintainer},
 }
 
 // untrustedBooter fills its quotas, and claims the addresses and the next NIC of the second network.
