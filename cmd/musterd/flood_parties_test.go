@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/google/uuid"
+
 	"muster.internal/api"
 	"muster.internal/client"
 	"muster.internal/internal/clientfile"
@@ -43,12 +45,12 @@ func (s *floodSite) untrustedBooter() func(int) {
 	for host := 100; host < 200; host++ {
 		greedy.OtherAddresses = append(greedy.OtherAddresses, fmt.Sprint("10.2.0.", host))
 	}
-	foreign := s.sightings(api.Sighting{MAC: "52:54:00:00:00:01", Giaddr: "10.2.0.254", Interface: "br0"})
+	foreign := s.sightings(api.Sighting{MAC: "52:54:00:00:00:01", Arch: 7, Giaddr: "10.2.0.254", Interface: "br0", At: time.Now()})
 	return s.inTurn(
 		s.poster(clients, key, "POST /v1/booter/status", s.toJSON(large)),
 		s.poster(clients, key, "POST /v1/booter/status", s.toJSON(greedy)),
 		s.poster(clients, key, "POST /v1/booter/sightings", foreign),
-		func(i int) { s.poster(clients, key, "POST /v1/booter/sightings", s.newNICs(i))(i) },
+		func(i int) { s.poster(clients, key, "POST /v1/booter/sightings", s.sightings(newNICs(i)...))(i) },
 	)
 }
 
@@ -63,7 +65,7 @@ func (s *floodSite) untrustedNode() func(int) {
 	s.Cleanup(func() { s.requireStatus(http.StatusOK) })
 	return s.inTurn(
 		s.poster(clients, "", "PUT /v1/link/software", s.costlySoftware("1"), s.costlySoftware("2")),
-		func(int) { s.admin.FleetSoftware(s.ctx, api.SoftwareFilter{Package: "openssl"}) },
+		func(int) { s.admin.FleetSoftware(s.ctx, api.SoftwareFilter{Package: "openssl", Below: "1"}) },
 	)
 }
 
@@ -110,19 +112,28 @@ func (s *floodSite) untrustedBMC() func(int) {
 // untrustedDevice invents NICs and machines on the first network, whose booter passes them on.
 func (s *floodSite) untrustedDevice() func(int) {
 	keys, clients := s.newBooter(), s.webClients(1, nil)
-	const own = "52:54:01:00:00:01"
-	s.poster(clients, keys.Booter, "POST /v1/booter/sightings", s.sightings(api.Sighting{MAC: own, Interface: "eth1"}))(0)
-	s.revoke = func(admin *client.Client) { // it has no credential, so an admin can only stop serving its NIC
-		_, err := admin.TransitionBootRecord(s.Context(), own, lifecycle.Decommission)
+	invented, err := s.admin.WithToken(keys.Booter).ReportSightings(s.Context(), "", newNICs(0))
+	check(s, err)
+	announcement := func(i int) api.Announcement {
+		nic, id := invented[i%len(invented)], uuid.NewString()
+		sysinfo := map[string]any{
+			"UUID": id, "Padding": strings.Repeat("x", 500_000),
+			"Network Interfaces": map[string]any{"eth0": map[string]string{"MAC Address": nic.MAC, "ip4addr": nic.Address}},
+		}
+		return api.Announcement{ServerUUID: id, MAC: nic.MAC, Session: fmt.Sprintf("%032x", i), Source: nic.Address, Sysinfo: s.toJSON(sysinfo)}
+	}
+	_, err = s.admin.WithToken(keys.Enroll).Announce(s.Context(), announcement(0))
+	check(s, err)
+	s.revoke = func(admin *client.Client) { // it has no credential, so an admin can only stop serving one of its NICs
+		_, err := admin.TransitionBootRecord(s.Context(), invented[len(invented)-1].MAC, lifecycle.Decommission)
 		check(s, err)
 	}
-	s.Cleanup(func() { s.requireStatus(http.StatusOK) })
 	return s.inTurn(
-		func(i int) { s.poster(clients, keys.Booter, "POST /v1/booter/sightings", s.newNICs(i))(i) },
 		func(i int) {
-			id, sysinfo := newMachine(500_000)
-			a := api.Announcement{ServerUUID: id, MAC: own, Session: fmt.Sprintf("%032x", i), Source: "10.0.1.0", Sysinfo: sysinfo}
-			s.poster(clients, keys.Enroll, "POST /v1/booter/announce", s.toJSON(a))(i)
+			s.poster(clients, keys.Booter, "POST /v1/booter/sightings", s.sightings(newNICs(i)...))(i)
+		},
+		func(i int) {
+			s.poster(clients, keys.Enroll, "POST /v1/booter/announce", s.toJSON(announcement(i+1)))(i)
 		},
 	)
 }
@@ -176,19 +187,17 @@ func (s *floodSite) toJSON(v any) []byte {
 }
 
 func (s *floodSite) sightings(all ...api.Sighting) []byte {
-	for i := range all {
-		all[i].Arch, all[i].At = 7, time.Now()
-	}
 	return s.toJSON(map[string]any{"sightings": all})
 }
 
 // newNICs returns the largest report of NICs on the first network that no other batch has.
-func (s *floodSite) newNICs(batch int) []byte {
+func newNICs(batch int) []api.Sighting {
 	all := make([]api.Sighting, 1000)
 	for i := range all {
-		all[i] = api.Sighting{MAC: fmt.Sprintf("52:55:%02x:%02x:%02x:%02x", batch>>8&255, batch&255, i>>8, i&255), Interface: "eth1"}
+		mac := fmt.Sprintf("52:55:%02x:%02x:%02x:%02x", batch>>8&255, batch&255, i>>8, i&255)
+		all[i] = api.Sighting{MAC: mac, Arch: 7, Interface: "eth1", At: time.Now()}
 	}
-	return s.sightings(all...)
+	return all
 }
 
 // costlySoftware returns many packages of one source, and as many updates that match none of them.

@@ -221,7 +221,7 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		a.advertiseAddresses(w.Header(), q.caller)
 		a.advertiseCA(w.Header())
 	}}
-	defer q.ticket.finish()
+	defer func() { q.ticket.finish(out.written) }()
 	var pattern string
 	defer func() {
 		if v := recover(); v != nil {
@@ -371,6 +371,7 @@ func (a *API) logRequest(r *http.Request, q *requestInfo, status int, took time.
 type statusRecorder struct {
 	http.ResponseWriter
 	status       int
+	written      int // bytes passed to Write
 	once         sync.Once
 	beforeHeader func() // may be nil
 }
@@ -388,6 +389,7 @@ func (r *statusRecorder) WriteHeader(code int) {
 
 func (r *statusRecorder) Write(b []byte) (int, error) {
 	r.WriteHeader(http.StatusOK)
+	r.written += len(b)
 	return r.ResponseWriter.Write(b)
 }
 

@@ -9,6 +9,7 @@ import (
 	"io"
 	"math"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -30,6 +31,7 @@ type admission struct {
 	largeBodies, hugeBodies, hugeResponses, limitedStreams *ratelimit.Budget
 
 	anonymousDecodes, largeDecodes, hugeDecodes, nodes, expensive *ratelimit.Queue
+	documentReads                                                 *ratelimit.Queue
 	fleet                                                         *ratelimit.Queue // may be nil
 
 	failureLog *ratelimit.FailureLimiter
@@ -46,6 +48,7 @@ func newAdmission() admission {
 		hugeDecodes:      ratelimit.NewQueue(ratelimit.HugeDecodeSlots, 1),
 		nodes:            ratelimit.NewQueue(math.MaxInt, 1),
 		expensive:        ratelimit.NewQueue(ratelimit.ExpensiveSlots, ratelimit.ExpensiveSlots-1),
+		documentReads:    ratelimit.NewQueue(ratelimit.DocumentReadSlots, 1),
 		failureLog:       ratelimit.NewFailureLimiter("log lines", ratelimit.SourceLogRate, ratelimit.TotalLogRate).Strict(),
 	}
 }
@@ -57,12 +60,20 @@ type queueTicket struct {
 	held     int
 	bytes    int               // of the document that the slots are held for
 	response *ratelimit.Budget // set by reserveResponse
+	reading  *ratelimit.Queue  // held until the response has been written; see documentReads
 }
 
-func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Problem {
+func (t *queueTicket) await(ctx context.Context, q *ratelimit.Queue) *api.Problem {
 	if q.Acquire(ctx, t.key, ratelimit.TurnTimeout) != nil {
 		return busyProblem("too many such requests are in progress (the limit is %s; a request waits up to %s)",
 			q.Describe(), ratelimit.TurnTimeout)
+	}
+	return nil
+}
+
+func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Problem {
+	if p := t.await(ctx, q); p != nil {
+		return p
 	}
 	t.queues[t.held] = q
 	t.held++
@@ -87,7 +98,11 @@ func reclaimBody(ctx context.Context) {
 }
 
 // finish frees everything, once the response has been written.
-func (t *queueTicket) finish() {
+func (t *queueTicket) finish(written int) {
+	if t.reading != nil {
+		ratelimit.Reclaim(written)
+		t.reading.Release(t.key)
+	}
 	if t.release(); t.response != nil {
 		t.response.Return(t.key, 1)
 	}
@@ -117,6 +132,10 @@ func queueKey(c api.Caller) string {
 	return cmp.Or(c.Operator, c.KeyID)
 }
 
+// documentReads return what a node has uploaded, so the node decides how large their responses are. A
+// caller gets one at a time, and the next only when it has read that one.
+var documentReads = []*api.Operation{api.OpFleetSoftware, api.OpNodeSoftware, api.OpNodeReport, api.OpNodeOwned, api.OpNodeInventory}
+
 // enforceLimits applies a route's limits. A request with a body joins its queues only once the body
 // has arrived, so that a client that sends slowly holds no slot either.
 func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func(), p *api.Problem) {
@@ -124,6 +143,12 @@ func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func()
 	ticket := &ctx.Context().Value(requestInfoKey{}).(*requestInfo).ticket
 	ticket.key = queueKey(caller)
 	r, w := humago.Unwrap(ctx)
+	if q := a.admission.documentReads; slices.Contains(documentReads, route.Operation) {
+		if p := ticket.await(r.Context(), q); p != nil {
+			return nil, p
+		}
+		ticket.reading = q
+	}
 	switch {
 	case !takesJSON(ctx.Operation()):
 		if p := a.joinQueues(r.Context(), ticket, caller, route.limits.Queue, jsonShape{}); p != nil {

@@ -154,6 +154,7 @@ func TestLimitsReference(t *testing.T) {
 		row{"One entry in a node's list of owned resources", formatBytes(ratelimit.OwnedEntryLimit)},
 		row{"Anonymous bodies above " + formatBytes(ratelimit.LargeBody) + " being decoded", ratelimit.AnonymousDecodeSlots},
 		row{"Operations `" + strings.Join(expensive, "`, `") + "` in progress", ratelimit.ExpensiveSlots},
+		row{"Reads of nodes' software, reports, owned resources and inventories in progress", fmt.Sprintf("%d, and 1 each", ratelimit.DocumentReadSlots)},
 		row{"Streams and long polls of operators with a selector", fmt.Sprintf("%d, and %d each", ratelimit.LimitedStreams, ratelimit.LimitedStreamShare)},
 		row{"The wait for a slot", formatSeconds(ratelimit.TurnTimeout)})
 	table("Tasks",

@@ -44,6 +44,7 @@ const (
 	LargeDecodeSlots     = 3 // large bodies of nodes and booters
 	HugeDecodeSlots      = 1 // their huge bodies, and api.LargeReadQueue
 	ExpensiveSlots       = 3 // api.ExpensiveQueue; one caller may hold all but one
+	DocumentReadSlots    = 3 // operators' reads of what nodes have uploaded; one for each caller
 	// QueueRetrySeconds is how long a node stays away after it got no turn.
 	QueueRetrySeconds = 10
 )
