@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"muster.internal/api"
@@ -25,7 +26,10 @@ const (
 	maxFullAttempts = 4
 )
 
-func (e *sqlite) ballast() diskspace.Ballast { return diskspace.Ballast(e.path + ".reserve") }
+// ballast has a name that muster.db* does not match, because people copy and delete the database with that pattern.
+func (e *sqlite) ballast() diskspace.Ballast {
+	return diskspace.Ballast(filepath.Join(filepath.Dir(e.path), "emergency-room"))
+}
 
 // onDisk returns the engine of a SQLite database on disk, or nil.
 func (d *DB) onDisk() *sqlite {

@@ -32,7 +32,7 @@ func TestDiskFillsUp(t *testing.T) {
 	}
 	setFree(1 << 30)
 	t.Cleanup(diskspace.SimulateForTest(p.Dir, func() diskspace.Usage { return diskspace.Usage{Size: 1 << 30, Free: free.Load()} }))
-	ballast := diskspace.Ballast(filepath.Join(p.Dir, "muster.db.reserve"))
+	ballast := diskspace.Ballast(filepath.Join(p.Dir, "emergency-room"))
 	upload := func() error { return p.Admin.PutBlob(ctx, image.DigestOf([]byte("x")), 1, strings.NewReader("x")) }
 	write := func(by api.Caller, action string) error {
 		return p.Control.Core.Write(ctx, "testing", p.Clock(), by, func(tx *store.Tx) error {
