@@ -135,9 +135,10 @@ const scriptingHelp = `These flags mean the same on every command that has them.
     Without --wait, a command returns once the control plane has accepted the
     change. With it, the command returns once the change has taken effect, and
     exits with 1 if it failed or --timeout passed. Meanwhile it repeats its stage
-    and the elapsed time on standard error, in every output format. Interrupting the wait does not
-    cancel the change. With --selector, each target is waited for in turn, and the
-    first failure stops the rest. machine config set does that by default.
+    and the elapsed time on standard error, in every output format. Interrupting
+    the wait does not cancel the change. With --selector, each target is waited
+    for in turn, and the first failure stops the rest. machine config set does
+    that by default.
 
 --watch
     Print a list again whenever it changes, until interrupted. A new age or

@@ -89,8 +89,8 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Grants = grants.New(c, grants.Config{Provider: cfg.Provider, Allow: cfg.ProviderAllow}, f.Planning)
 	f.Registration = registration.New(c, cfg.HeartbeatInterval, f.Replicas, f.Keys, f.Images, f.Netboot, f.Hardware)
 	f.Power = power.New(c, cfg.BMCAllow, f.Netboot, f.Planning, f.Registration)
-	f.Erasure = erasure.New(c, f.Replicas, f.Netboot, f.Planning, f.Power)
-	f.BurnIn = burnin.New(c, f.Netboot)
+	f.Erasure = erasure.New(c, f.Replicas, f.Planning, f.Power)
+	f.BurnIn = burnin.New(c)
 	f.Nodes = nodes.New(c, f.Auth, f.Quorums, f.Planning, f.Power, f.Erasure)
 	f.Delivery = delivery.New(c, cfg.DisconnectAfter,
 		f.Secrets, f.Replicas, f.Auth, f.Keys, f.Netboot, f.Quorums, f.Planning, f.Grants, f.Power, f.Nodes)

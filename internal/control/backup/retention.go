@@ -42,7 +42,10 @@ func Prune(file string, expiry time.Time) (deleted []string, err error) {
 	var errs []error
 	for _, entry := range entries {
 		info, err := entry.Info()
-		if err != nil || !info.Mode().IsRegular() {
+		if err != nil {
+			continue // it has just been deleted
+		}
+		if !info.Mode().IsRegular() {
 			continue
 		}
 		if datedName.MatchString(info.Name()) {

@@ -7,7 +7,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/task"
 	"muster.internal/internal/sys/metrics"
 )
@@ -15,12 +14,11 @@ import (
 // A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
-	netboot *netboot.Service
 }
 
 // New returns the service, and adds its tasks to c.
-func New(c *core.Core, netboot *netboot.Service) *Service {
-	s := &Service{Core: c, netboot: netboot}
+func New(c *core.Core) *Service {
+	s := &Service{Core: c}
 	s.Collect(s.collectBurnIns)
 	s.Tasks.Add(task.Task{
 		Name: "burn-in-policy", Interval: task.Tick, Run: s.AtNow(s.StartPolicyBurnIns),

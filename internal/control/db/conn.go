@@ -24,8 +24,7 @@ func newConn(ctx context.Context, e engine, pool *sql.DB) (*conn, error) {
 }
 
 // statementContext returns the context for a statement of the writer, or for the start of a transaction.
-// SQLite waits only for
-// locks, which its busy timeout bounds, and watching for cancellation would cost
+// SQLite waits only for locks, which its busy timeout bounds, and watching for cancellation would cost
 // a goroutine per statement.
 func statementContext(ctx context.Context, e engine) context.Context {
 	if e.isShared() {

@@ -149,10 +149,7 @@ func (l *groupWriter) nextBatch(first *job) []*job {
 
 // runSafely is runBatch, and keeps a panic outside the jobs from leaving the write lock held or a caller waiting.
 func (l *groupWriter) runSafely(batch []*job) {
-	err := safego.Call(func() error {
-		l.runBatch(batch)
-		return nil
-	})
+	err := safego.Do(func() { l.runBatch(batch) })
 	if err == nil {
 		return
 	}

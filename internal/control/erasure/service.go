@@ -7,7 +7,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
-	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/replicas"
@@ -19,17 +18,13 @@ import (
 type Service struct {
 	*core.Core
 	replicas *replicas.Service
-	netboot  *netboot.Service
 	planning *planning.Service
 	power    *power.Service
 }
 
 // New returns the service, and adds its tasks to c.
-func New(
-	c *core.Core, replicas *replicas.Service, netboot *netboot.Service, planning *planning.Service,
-	power *power.Service,
-) *Service {
-	s := &Service{Core: c, replicas: replicas, netboot: netboot, planning: planning, power: power}
+func New(c *core.Core, replicas *replicas.Service, planning *planning.Service, power *power.Service) *Service {
+	s := &Service{Core: c, replicas: replicas, planning: planning, power: power}
 	s.Collect(s.collectErasures)
 	s.Tasks.Add(task.Task{
 		Name: "erasure-power", Interval: task.Tick, Run: s.AtNow(s.PowerErasingMachines),

@@ -42,18 +42,18 @@ func (s *Service) writeBlobLeases(ctx context.Context, name string, now time.Tim
 	})
 }
 
-// KeepBlobs protects blobs from deletion until the given time, whether or not they are
-// stored yet. It fails if one is being deleted.
-func (s *Service) KeepBlobs(ctx context.Context, now, until time.Time, digests ...string) error {
-	return s.writeBlobLeases(ctx, "reserving blobs", now, func(t *db.Tx) error {
-		for _, digest := range digests {
-			if n, err := t.Exec(keepBlobQuery, digest, db.Micros(until)); err != nil {
-				return err
-			} else if n == 0 {
-				p := api.Problemf(api.CodeUnavailable, "blob %s is being deleted because no image used it; try again in a few minutes", digest)
-				p.RetryAfter = 5
-				return p
-			}
+// LeaseBlob protects a blob from deletion until the given time, whether or not it is
+// stored yet. It fails if the blob is being deleted.
+func (s *Service) LeaseBlob(ctx context.Context, now, until time.Time, digest string) error {
+	return s.writeBlobLeases(ctx, "reserving a blob", now, func(t *db.Tx) error {
+		n, err := t.Exec(keepBlobQuery, digest, db.Micros(until))
+		if err != nil {
+			return err
+		}
+		if n == 0 {
+			p := api.Problemf(api.CodeUnavailable, "blob %s is being deleted because no image used it; try again in a few minutes", digest)
+			p.RetryAfter = 5
+			return p
 		}
 		return nil
 	})
@@ -185,7 +185,7 @@ func (s *Service) BlobExists(ctx context.Context, digest string) (bool, error) {
 // In the other order, a replica could delete it between the two steps.
 func (s *Service) keepBlob(ctx context.Context, digest string) (bool, error) {
 	now := s.Now()
-	if err := s.KeepBlobs(ctx, now, now.Add(BlobGrace), digest); err != nil {
+	if err := s.LeaseBlob(ctx, now, now.Add(BlobGrace), digest); err != nil {
 		return false, err
 	}
 	return s.BlobExists(ctx, digest)

@@ -8,7 +8,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/store"
 	bounds "muster.internal/internal/domain/admission"
 )
 
@@ -19,9 +18,8 @@ const (
 )
 
 // AdmitBooter is the step that every request of a booter passes before its handler runs. It sets *name
-// to the name of the caller's booter. It bounds *message, and removes or refuses
-// what concerns other networks. subject is the UUID or MAC address in the request's path. A type of
-// message that it does not know is refused.
+// to the name of the caller's booter. It bounds *message, and removes or refuses what concerns other networks.
+// subject is the UUID or MAC address in the request's path. A type of message that it does not know is refused.
 func (op Operations) AdmitBooter(ctx context.Context, name *string, subject string, message any) error {
 	if op.by.Booter == "" {
 		return api.Problemf(api.CodeForbidden, "key %s belongs to no booter", op.by.KeyID)
@@ -58,26 +56,28 @@ func (r reach) admit(subject string, message any) error {
 	case *[]api.BootTrace:
 		return removeWhere(m, func(t api.BootTrace) (bool, error) { return r.isForeignNIC(t.MAC) })
 	case *api.Announcement:
-		return r.checkConnection(m.ServerUUID, m.MAC, m.Source)
+		_, err := r.checkConnection(m.ServerUUID, m.MAC, m.Source)
+		return err
 	case *api.SessionChange:
-		if err := r.checkConnection(subject, m.MAC, m.Source); err != nil {
+		machine, err := r.checkConnection(subject, m.MAC, m.Source)
+		if err != nil {
 			return err
 		}
-		return r.checkMachine(subject, func(known reachedMachine) bool { return m.Lost != "" && m.Lost == known.session })
-	case *api.Survey, *api.BusBurnInReport, *api.TakeRequest, *api.SetupProgress:
-		return r.checkMachine(subject, always)
-	case *api.SetupOutcome:
-		if err := r.checkMachine(subject, always); err != nil {
+		if m.Lost != "" && m.Lost == machine.session { // only its own booter can lose a connection
+			return r.checkAnnouncer(machine)
+		}
+		return nil
+	case *api.Survey, *api.BusBurnInReport, *api.TakeRequest, *api.SetupProgress, *api.SetupOutcome:
+		machine, err := r.checkMachine(subject)
+		if err != nil {
 			return err
 		}
-		return removeWhere(&m.MACs, r.isForeignNIC)
+		return r.checkAnnouncer(machine)
 	case *api.BootSecretRequest, *api.ErasureKeyRequest:
 		return r.checkNIC(subject)
 	}
 	return fmt.Errorf("cannot admit a message from a booter: there is no rule for %T", message)
 }
-
-func always(reachedMachine) bool { return true }
 
 func removeWhere[T any](list *[]T, isUnwanted func(T) (bool, error)) error {
 	var kept []T
@@ -133,31 +133,28 @@ func (r reach) isForeignSighting(v api.Sighting) (bool, error) {
 		return true, nil
 	}
 	// A further NIC of an admitted machine may have no record yet.
-	mac, _ := api.ParseMAC(v.MAC) // an invalid one has no holder
-	holders, err := db.Column[string](r.from, store.EvidenceHoldersQuery, []any{"mac", mac})
+	mac, _ := api.ParseMAC(v.MAC) // an invalid one has no owner
+	owner, err := macOwner(r.from, mac)
 	if err != nil {
 		return false, err
 	}
-	if len(holders) != 1 {
-		return false, nil
-	}
-	m, err := r.findMachine(holders[0])
+	m, err := r.findMachine(owner)
 	return m.isForeign && m.state != api.AwaitingSetup, err
 }
 
 // checkConnection checks a machine's connection to the boot bus. Its source may be in no network of
 // the policy, as when another DHCP server assigns the addresses.
-func (r reach) checkConnection(uuid, mac, source string) error {
+func (r reach) checkConnection(uuid, mac, source string) (reachedMachine, error) {
 	if at, err := netip.ParseAddrPort(source); err == nil {
 		source = at.Addr().String()
 	}
 	if r.isForeign(hasAddress, source) {
-		return r.refuse("address " + source)
+		return reachedMachine{}, r.refuse("address " + source)
 	}
 	if err := r.checkNIC(mac); err != nil {
-		return err
+		return reachedMachine{}, err
 	}
-	return r.checkMachine(uuid, func(reachedMachine) bool { return false })
+	return r.checkMachine(uuid)
 }
 
 func (r reach) checkNIC(mac string) error {
@@ -168,18 +165,18 @@ func (r reach) checkNIC(mac string) error {
 	return err
 }
 
-// checkMachine refuses a machine of another network. If the message concerns the machine's connection,
-// it also refuses one that announced itself through another booter of the same network.
-func (r reach) checkMachine(uuid string, concernsConnection func(reachedMachine) bool) error {
+// checkMachine refuses a machine of another network.
+func (r reach) checkMachine(uuid string) (reachedMachine, error) {
 	m, err := r.findMachine(uuid)
-	if err != nil {
-		return err
-	}
 	if m.isForeign {
-		return r.refuse("machine " + m.uuid)
+		return m, r.refuse("machine " + m.uuid)
 	}
-	throughOther := m.booter != "" && m.booter != r.booter.Name
-	if throughOther && concernsConnection(m) {
+	return m, err
+}
+
+// checkAnnouncer refuses a machine that announced itself through another booter, even of the same network.
+func (r reach) checkAnnouncer(m reachedMachine) error {
+	if m.booter != "" && m.booter != r.booter.Name {
 		return api.Problemf(api.CodeForbidden, "booter %s cannot speak for machine %s, which announced itself through booter %s",
 			r.booter.Name, m.uuid, m.booter)
 	}

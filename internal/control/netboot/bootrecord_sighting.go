@@ -318,9 +318,9 @@ func (a *admission) machineForNIC(mac string) (uuid string, err error) {
 
 // macOwner returns the UUID of the only registered machine that has a NIC, or "" if
 // none or several do.
-func macOwner(t *store.Tx, mac string) (uuid string, err error) {
+func macOwner(from db.Querier, mac string) (uuid string, err error) {
 	n := 0
-	err = t.Each(store.EvidenceHoldersQuery, []any{"mac", mac}, func(scan func(...any) error) error {
+	err = from.Each(store.EvidenceHoldersQuery, []any{"mac", mac}, func(scan func(...any) error) error {
 		n++
 		return scan(&uuid)
 	})

@@ -145,10 +145,7 @@ func (s *Service) runHealthCheck(ctx context.Context, c HealthCheck) (err error)
 	defer s.addPoll(c.ID, stop)()
 	var health bmc.Health
 	var found *bmc.Inventory
-	if panicked := safego.Call(func() error {
-		health, found = s.readHealth(calls, c)
-		return nil
-	}); panicked != nil {
+	if panicked := safego.Do(func() { health, found = s.readHealth(calls, c) }); panicked != nil {
 		health = bmc.Unchecked(c.logCursor, panicked.Error())
 	}
 	if calls.Err() != nil { // it gave way to an operation, which says nothing about the BMC

@@ -150,10 +150,6 @@ func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api
 	})
 }
 
-var machineByMACQuery = db.Define("registrations/other-by-mac", `
-SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
-WHERE e.kind = 'mac' AND e.value = $2 AND m.state = 'known' AND m.server_uuid <> $1 LIMIT 1`)
-
 // saveCompletedSetup saves the end of a successful setup. It is the only place where a
 // completed setup updates the boot records, node and disks.
 func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e api.Event, log string) error {

@@ -17,6 +17,10 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
+var machineByMACQuery = db.Define("registrations/other-by-mac", `
+SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
+WHERE e.kind = 'mac' AND e.value = $2 AND m.state = 'known' AND m.server_uuid <> $1 LIMIT 1`)
+
 // checkRequirements completes the requirements of a plan whose disks have been chosen.
 func checkRequirements(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.SetupRequest,
 	network *resource.NetworkFile) (installcheck.UserData, error) {

@@ -207,7 +207,7 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 	IssueToken(t, s, api.IssueEnrollmentTokenRequest{Comment: "rack 7"})
 	Must[api.AgentPackage](t)(s.Images.SavePackage(ctx, StartTime, Ada, api.PackageRef{Version: "1.0.0", Arch: "amd64", Format: api.DebPackage},
 		api.PackageFile{Name: "muster-host_1.0.0_amd64.deb", Digest: "sha256:" + strings.Repeat("1", 64), Size: 1}))
-	if err := s.Images.KeepBlobs(ctx, StartTime, StartTime.Add(time.Hour), "sha256:"+strings.Repeat("0", 64)); err != nil {
+	if err := s.Images.LeaseBlob(ctx, StartTime, StartTime.Add(time.Hour), "sha256:"+strings.Repeat("0", 64)); err != nil {
 		t.Fatal(err)
 	}
 	Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, MachineNo(1).UUID, api.RootPassword{Password: "a root password"}))

@@ -88,11 +88,7 @@ func (s *Scheduler) repeat(ctx context.Context, t *state) {
 		}
 	}
 	pause := func() {
-		panicked := safego.Call(func() error {
-			wait(ctx)
-			return nil
-		})
-		if panicked != nil {
+		if panicked := safego.Do(func() { wait(ctx) }); panicked != nil {
 			ctxtime.Sleep(ctx, Tick)
 		}
 	}

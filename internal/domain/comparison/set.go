@@ -16,13 +16,13 @@ import (
 
 // A Set holds values of properties. It is immutable, and machines should share equal ones.
 type Set struct {
-	modelKey string // the same for all spellings of model
-	entries  []*entry
-	byName   map[string]*entry // by sourceName
-	source   Source            // empty for parts
+	entries []*entry
+	byName  map[string]*entry // by sourceName
+	source  Source            // empty for parts
 
 	// These are only for parts.
 	model     string
+	modelKey  string   // the same for all spellings of model
 	unchecked string   // why model is empty
 	unread    []string // kinds of part
 	idle      []string // properties that have no value at present

@@ -251,7 +251,10 @@ func (r *clusterRun) awaitClients(since time.Time) {
 	r.waitUntil("the booter has reported", func() bool {
 		time.Sleep(500 * time.Millisecond)
 		all, err := r.Admin.Booters(r.Context())
-		return err == nil && len(all) == 1 && all[0].LastSeen.After(since)
+		if err != nil {
+			return false
+		}
+		return len(all) == 1 && all[0].LastSeen != nil && all[0].LastSeen.After(since) // it is listed once it has joined
 	})
 	// Only an agent that polls can answer a request for its log.
 	var agents sync.WaitGroup

@@ -32,12 +32,9 @@ func diskControllers(sys fs.FS, disks []api.Disk) map[string]map[string]string {
 	for _, d := range disks {
 		controllers := map[string]string{}
 		for _, dir := range devicesAbove(sys, path.Join("block", path.Base(d.Path))) {
-			read := func(name string) string {
-				text, _ := fs.ReadFile(sys, path.Join(dir, name)) // only a PCI device has a class
-				return strings.TrimPrefix(strings.TrimSpace(string(text)), "0x")
-			}
+			read := func(name string) string { return strings.TrimPrefix(ReadAttribute(sys, path.Join(dir, name)), "0x") }
 			const bridgeClass = "06"
-			if class := read("class"); class == "" || strings.HasPrefix(class, bridgeClass) {
+			if class := read("class"); class == "" || strings.HasPrefix(class, bridgeClass) { // only a PCI device has a class
 				continue
 			}
 			driver, err := fs.ReadLink(sys, dir+"/driver/module")

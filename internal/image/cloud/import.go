@@ -101,46 +101,41 @@ func (s conversion) run(ctx context.Context) error {
 		return err
 	}
 	defer file.Close()
-	_, err = s.convert(ctx, file, s.Size)
-	return err
-}
-
-func (s conversion) convert(ctx context.Context, file *os.File, size int64) (api.Image, error) {
-	i := api.Image{Name: s.Name, Kind: api.CloudImage}
+	size := s.Size
 	if unpacked, err := s.unpack(ctx, file, size); err != nil {
-		return i, err
+		return err
 	} else if unpacked != nil {
 		defer unpacked.Close()
 		file, size = unpacked.File, unpacked.size
 	}
 	disk, err := openVirtualDisk(file, size)
 	if err != nil {
-		return i, err
+		return err
 	}
 	boot, err := inspectDisk(disk)
 	if err != nil {
-		return i, err
+		return err
 	}
 	v := api.ImageVariant{Disk: &api.DiskImage{Size: disk.Size(), Firmware: boot.firmware, EFIVolume: boot.efiVolume}}
 	if v.Arch, err = chooseArch(s.Arch, boot.arches); err != nil {
-		return i, err
+		return err
 	}
 	if boot.sectorSize != sectorSize {
 		v.Disk.SectorSize = int(boot.sectorSize)
 	}
 	if v.Disk.Contents, err = listContents(disk); err != nil {
-		return i, err
+		return err
 	}
 	if v.System, err = rootfs.Describe(ctx, disk); err != nil {
-		return i, err
+		return err
 	}
 	compressed, err := s.compress(ctx, disk, v.Disk)
 	if err != nil {
-		return i, err
+		return err
 	}
 	v.Files = []api.ImageFile{compressed}
-	i.Variants = []api.ImageVariant{v}
-	return image.WriteDir(s.Out, i)
+	_, err = image.WriteDir(s.Out, api.Image{Name: s.Name, Kind: api.CloudImage, Variants: []api.ImageVariant{v}})
+	return err
 }
 
 // chooseArch returns an image's architecture, given the operator's choice and the

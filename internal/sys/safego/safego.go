@@ -34,9 +34,9 @@ func OnDone(ctx context.Context, f func()) (stop func() bool) {
 	return context.AfterFunc(ctx, guarded(f))
 }
 
-// Do calls f, and returns even if f panics. It is for a step of a loop that must go on.
-func Do(f func()) {
-	_ = Call(func() error { // Call has reported the panic
+// Do is Call for a function without a result. The panic has been logged, so a loop that must go on may ignore the error.
+func Do(f func()) error {
+	return Call(func() error {
 		f()
 		return nil
 	})
