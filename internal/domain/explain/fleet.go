@@ -86,8 +86,11 @@ func (k *FleetInput) neverConnected() bool {
 // neverConnectedAdvice explains the wait for an agent's first connection.
 func (k *FleetInput) neverConnectedAdvice() string {
 	n := &k.Node
-	return fmt.Sprintf("node %s is waiting for its agent to connect for the first time and gets no declaration until then; check that muster-host is running and can reach the control plane, and check the registration (muster machine show %s); if the machine will never connect, expunge it (muster machine expunge %s)",
-		n.Title(), n.Ref(), n.Ref())
+	return fmt.Sprintf("node %[1]s is waiting for its agent to connect for the first time and gets no declaration until then; "+
+		"after a setup, see how far its reboot has come (muster boot explain %[2]s); "+
+		"check that muster-host is running and can reach the control plane, and check the registration (muster machine show %[2]s); "+
+		"if the machine will never connect, expunge it (muster machine expunge %[2]s)",
+		n.Title(), n.Ref())
 }
 
 func (k *FleetInput) describeLastPlan() string {

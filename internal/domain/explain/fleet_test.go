@@ -121,7 +121,7 @@ func TestNeverConnected(t *testing.T) {
 	n := api.NodeDetail{Node: api.Node{ID: "n1", ServerUUID: "u1", Hostname: "web1", Policy: api.PolicyInService, State: api.NodeInService}}
 	gone, expunged, linked := n, n, n
 	gone.State, expunged.Policy, linked.Link = api.NodeDecommissioned, api.PolicyExpunged, &api.NodeLink{}
-	const waits = "node web1 (n1) is waiting for its agent to connect for the first time and gets no declaration until then; check that muster-host is running and can reach the control plane, and check the registration (muster machine show web1); if the machine will never connect, expunge it (muster machine expunge web1)"
+	const waits = "node web1 (n1) is waiting for its agent to connect for the first time and gets no declaration until then; after a setup, see how far its reboot has come (muster boot explain web1); check that muster-host is running and can reach the control plane, and check the registration (muster machine show web1); if the machine will never connect, expunge it (muster machine expunge web1)"
 	for _, c := range []struct {
 		name string
 		k    explain.FleetInput
