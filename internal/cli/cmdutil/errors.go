@@ -8,9 +8,13 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
+
+	"golang.org/x/net/http/httpproxy"
 
 	"muster.internal/api"
 	"muster.internal/client"
@@ -193,6 +197,7 @@ func (a *App) printStructuredError(err error) {
 func (a *App) HintFor(err error) string {
 	var h *hintError
 	var use *UsageError
+	var unreachable *client.Unreachable
 	switch {
 	case errors.As(err, &h):
 		return h.hint
@@ -204,10 +209,25 @@ func (a *App) HintFor(err error) string {
 		return "do not log in to this server; compare the address and fingerprint with the output of \"musterd ca\" on the control plane host"
 	case errors.As(err, new(x509.UnknownAuthorityError)):
 		return "the control plane uses a private CA: run muster auth login --fingerprint HEX, with the fingerprint that \"musterd ca\" prints on its host"
-	case isUnreachable(err):
-		return "check MUSTER_URL and that musterd is running"
+	case errors.As(err, &unreachable):
+		return unreachableHint(unreachable.URL)
 	}
 	return ""
+}
+
+// unreachableHint names the proxy variables if they apply, because a proxy's refusal does not say who gave it.
+func unreachableHint(address string) string {
+	const hint = "check MUSTER_URL and that musterd is running"
+	request, err := http.NewRequest(http.MethodGet, address, nil)
+	if err != nil {
+		return hint
+	}
+	config := httpproxy.FromEnvironment()
+	choose := client.ExceptThisHost(func(r *http.Request) (*url.URL, error) { return config.ProxyFunc()(r.URL) })
+	if proxy, _ := choose(request); proxy == nil {
+		return hint
+	}
+	return "the request went to the proxy in https_proxy; to connect directly, add " + request.URL.Hostname() + " to no_proxy; otherwise " + hint
 }
 
 // Warn prints a non-fatal warning on one line. It replaces control characters.

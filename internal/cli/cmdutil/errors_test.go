@@ -80,3 +80,17 @@ func TestParseDays(t *testing.T) {
 		}
 	}
 }
+
+func TestHintNamesTheProxyOnlyIfItWasUsed(t *testing.T) {
+	for name, value := range map[string]string{"https_proxy": "http://proxy:3128", "no_proxy": "direct.invalid"} {
+		t.Setenv(name, value)
+		t.Setenv(strings.ToUpper(name), value)
+	}
+	a := new(App)
+	for host, want := range map[string]bool{"control.invalid": true, "direct.invalid": false, "127.0.1.1": false} {
+		hint := a.HintFor(&client.Unreachable{URL: "https://" + host + ":8443", Err: errors.New("Forbidden")})
+		if got := strings.Contains(hint, "add "+host+" to no_proxy"); got != want {
+			t.Errorf("%s: the hint is %q", host, hint)
+		}
+	}
+}

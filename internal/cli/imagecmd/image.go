@@ -155,7 +155,8 @@ func UploadFiles(ctx context.Context, a *cmdutil.App, f api.Fleet, dir string) (
 // uploadBlob uploads a file unless the control plane has it. label names it in messages.
 func uploadBlob(ctx context.Context, a *cmdutil.App, f api.Fleet, label, digest string, size int64, open func(digest string) (*os.File, error)) error {
 	there, err := f.HasBlob(ctx, digest)
-	if err != nil {
+	// The answer to that question cannot carry a reason, such as a full disk, but the answer to an upload can.
+	if err != nil && !api.IsCode(err, api.CodeUnavailable) {
 		return err
 	}
 	if there {

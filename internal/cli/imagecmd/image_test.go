@@ -1,0 +1,31 @@
+package imagecmd
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+var errDiskFull = api.Problemf(api.CodeUnavailable, "the disk is full")
+
+// fullFleet answers like a control plane whose disk is full.
+type fullFleet struct{ api.Fleet }
+
+func (fullFleet) HasBlob(context.Context, string) (bool, error) {
+	return false, api.Problemf(api.CodeUnavailable, "HEAD returned 503")
+}
+
+func (fullFleet) PutBlob(context.Context, string, int64, io.Reader) error { return errDiskFull }
+
+func TestRefusedUploadGivesTheReason(t *testing.T) {
+	a := &cmdutil.App{Env: cmdutil.Env{Stderr: io.Discard}}
+	open := func(string) (*os.File, error) { return os.Open(os.DevNull) }
+	if err := uploadBlob(t.Context(), a, fullFleet{}, "kernel", "sha256:00", 1, open); !errors.Is(err, errDiskFull) {
+		t.Errorf("got %v, want %v", err, errDiskFull)
+	}
+}
