@@ -53,18 +53,42 @@ func (s *setup) configureBooter(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, err = s.readPolicyAsBooter(ctx, token)
-	if errors.Is(err, fs.ErrNotExist) || api.IsCode(err, api.CodeUnauthenticated) {
-		if err = s.createBooterKeys(ctx, token); err == nil {
-			_, err = s.readPolicyAsBooter(ctx, token)
-		}
+	_, err = s.readPolicyAsBooter(ctx, token.Addresses(), trustOf(token))
+	if needsNewKeys(err) {
+		err = s.createBooterKeys(ctx, token)
 	}
 	if err != nil {
 		return err
 	}
 	flags := s.booterArguments(s.o, token.Addresses(), token.Fingerprint)
+	if !s.addBooter { // an operator may have edited the flags, and the control plane may be a new one
+		flags = withCA(variable(s.f.files[s.booter.env], booterFlags), token.Fingerprint)
+	}
 	s.f.files[s.booter.env] = withVariable(s.f.files[s.booter.env], booterFlags, flags)
 	return atomicfile.Replace(s.booter.env, []byte(s.f.files[s.booter.env]), 0o640)
+}
+
+// hasLostKeys reports whether a booter that is set up must join again, as after a revocation. It ignores
+// other errors, because the step that starts the booter reports them.
+func (s *setup) hasLostKeys(ctx context.Context) bool {
+	if s.booter.name == "" || s.addBooter {
+		return false
+	}
+	if token := s.o.token; token != nil {
+		_, err := s.readPolicyAsBooter(ctx, token.Addresses(), trustOf(*token))
+		return needsNewKeys(err)
+	}
+	c, err := s.a.ResolveConnection()
+	if err != nil {
+		return false
+	}
+	// A booter that was pointed at another site fails the check of the CA, and so keeps its keys.
+	_, err = s.readPolicyAsBooter(ctx, s.booterFlag("--control", c.URL), client.Trust{CA: c.CA})
+	return needsNewKeys(err)
+}
+
+func trustOf(token enrolltoken.Token) client.Trust {
+	return client.Trust{Fingerprint: hex.EncodeToString(token.Fingerprint)}
 }
 
 func (s *setup) booterToken(ctx context.Context) (enrolltoken.Token, error) {
@@ -98,30 +122,37 @@ func (s *setup) createBooterKeys(ctx context.Context, token enrolltoken.Token) e
 		return err
 	}
 	keys, err := f.JoinBooter(ctx, api.JoinRequest{Booter: name})
-	if api.IsCode(err, api.CodeUnauthenticated) {
+	if isRefused(err) {
 		return errors.New("the token has been used, has expired, or is not a booter's; issue another with muster boot booter token")
 	} else if err != nil {
 		return err
 	}
-	// Only the second key is checked later, so it must not exist without the first.
-	if err := atomicfile.Replace(s.booter.enrollKey, []byte(keys.Enroll+"\n"), 0o600); err != nil {
+	// A booter reads its keys only when it starts.
+	if err := execute(ctx, "systemctl", "stop", s.booter.name); err != nil {
 		return err
 	}
-	return atomicfile.Replace(s.booter.key, []byte(keys.Booter+"\n"), 0o600)
+	// Only the second key is checked later, so it must not exist without the first.
+	if err := atomicfile.Replace(s.booterFlag("--enroll-key-file", s.booter.enrollKey), []byte(keys.Enroll+"\n"), 0o600); err != nil {
+		return err
+	}
+	if err := atomicfile.Replace(s.booterFlag("--key-file", s.booter.key), []byte(keys.Booter+"\n"), 0o600); err != nil {
+		return err
+	}
+	return cmdutil.ErrorOf(s.readPolicyAsBooter(ctx, token.Addresses(), trustOf(token)))
 }
 
-// readPolicyAsBooter makes the booter's first request to the token's control plane, with the booter's key.
+// readPolicyAsBooter makes the booter's first request to a control plane, with the booter's key.
 // The policy has only the booter's networks.
-func (s *setup) readPolicyAsBooter(ctx context.Context, token enrolltoken.Token) (policy api.BootPolicy, err error) {
+func (s *setup) readPolicyAsBooter(ctx context.Context, control string, trust client.Trust) (policy api.BootPolicy, err error) {
 	key, err := textfile.Value(os.ReadFile(s.booterFlag("--key-file", s.booter.key)))
 	if err != nil {
 		return policy, err
 	}
-	addresses, err := client.NewAddresses(token.Addresses(), nil, nil)
+	addresses, err := client.NewAddresses(control, nil, nil)
 	if err != nil {
 		return policy, err
 	}
-	booter, err := client.NewWithAddresses(addresses, key, client.Trust{Fingerprint: hex.EncodeToString(token.Fingerprint)})
+	booter, err := client.NewWithAddresses(addresses, key, trust)
 	if err != nil {
 		return policy, err
 	}
@@ -146,7 +177,7 @@ func (s *setup) booterName() (string, error) {
 
 func (s *setup) runBooter(ctx context.Context) error {
 	if s.o.token != nil { // without its network, its machines could get the addresses of another
-		policy, err := s.readPolicyAsBooter(ctx, *s.o.token)
+		policy, err := s.readPolicyAsBooter(ctx, s.o.token.Addresses(), trustOf(*s.o.token))
 		if err != nil {
 			return err
 		}

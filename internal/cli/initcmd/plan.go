@@ -3,7 +3,9 @@ package initcmd
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"net/netip"
 	"regexp"
@@ -49,6 +51,7 @@ type facts struct {
 
 	otherNetworks []netip.Prefix // that this server reaches without a router, and not through the interface
 	forwards      bool           // it routes IPv4 packets
+	withoutDNS    []string       // its own addresses that are named as resolvers, and at which no program listens
 	hostsFile     []string       // the names in /etc/hosts
 	mirrors       []string       // URLs from which the nodes of a new image would download packages
 	usesProxy     bool           // for its own downloads
@@ -179,7 +182,7 @@ func (p *plan) decideControl(o options, f facts) error {
 			"to add a booter to that site, "+joinHint(o)+"; a new site needs a server that is not a node")
 	case flags == "" && hasBooter(f.files):
 		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "this server is a booter of a control plane elsewhere"),
-			"to add another booter here, "+joinHint(o))
+			"to add another booter here, or to replace revoked keys, "+joinHint(o))
 	case flags == "":
 		p.controlEnv = withVariable(env, controlFlags, listenFlags+p.newControlAddress(o, f))
 		if store == "" && o.database == postgreSQL {
@@ -288,6 +291,9 @@ func (p *plan) checkNewNetwork(o options, f facts) error {
 	p.checkReach(f, "control plane", host, remedy)
 	for _, resolver := range p.network.Resolvers {
 		p.checkReach(f, "resolver", resolver, "name another with --resolver")
+		if slices.Contains(f.withoutDNS, resolver) {
+			p.warn("the resolver %s is this server, which runs no DNS server at that address; name another with --resolver", resolver)
+		}
 	}
 	if f.isOwn(p.network.Gateway) && !f.forwards {
 		p.warn("the gateway %s is this server, which forwards no packets; set net.ipv4.ip_forward=1, or name a router with --gateway",
@@ -515,6 +521,22 @@ func (p *plan) booterArguments(o options, control string, fingerprint []byte) st
 		flags += " --proxy"
 	}
 	return flags
+}
+
+// isRefused reports whether the control plane does not know a request's key or token. A revoked booter keeps
+// trying, so the answer may instead be that this server has sent too many invalid ones.
+func isRefused(err error) bool {
+	return api.IsCode(err, api.CodeUnauthenticated) || api.IsCode(err, api.CodeTooMany)
+}
+
+// needsNewKeys reports whether the error of a request with a booter's key shows that the key is missing or revoked.
+func needsNewKeys(err error) bool { return isRefused(err) || errors.Is(err, fs.ErrNotExist) }
+
+var caFlag = regexp.MustCompile(`(^|\s)--ca[=\s]+\S+`)
+
+// withCA returns a booter's flags, changed to trust the CA with the given fingerprint.
+func withCA(flags string, fingerprint []byte) string {
+	return fmt.Sprintf("%s --ca %x", strings.TrimSpace(caFlag.ReplaceAllString(flags, "")), fingerprint)
 }
 
 // usableKeys returns the valid public keys among lines, each once. A key with options is left out,

@@ -1,6 +1,7 @@
 package initcmd
 
 import (
+	"io/fs"
 	"net/netip"
 	"slices"
 	"strings"
@@ -273,5 +274,38 @@ func TestRemedyForAPortFitsTheRequest(t *testing.T) {
 		if got := portRemedy(options{iface: "eno2", dhcp: c.dhcp}, c.port); !strings.Contains(got, c.want) || strings.Contains(got, c.unwanted) {
 			t.Errorf("%+v: %s", c, got)
 		}
+	}
+}
+
+func TestOnlyRefusedKeysAreReplaced(t *testing.T) {
+	for err, want := range map[error]bool{
+		nil: false, api.Problemf(api.CodeUnavailable, "x"): false,
+		fs.ErrNotExist: true, api.Problemf(api.CodeUnauthenticated, "x"): true, api.Problemf(api.CodeTooMany, "x"): true,
+	} {
+		if needsNewKeys(err) != want {
+			t.Errorf("%#v: want %v", err, want)
+		}
+	}
+}
+
+func TestNewKeysKeepEditedFlags(t *testing.T) {
+	for flags, want := range map[string]string{
+		"--control x --ca ab --metrics-listen :9480": "--control x --metrics-listen :9480 --ca 01",
+		"--ca=/etc/ca.pem --cache y":                 "--cache y --ca 01",
+	} {
+		if got := withCA(flags, []byte{1}); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestThisServerAsResolver(t *testing.T) {
+	f, o := newServer(), options{iface: "eno2", resolvers: []string{"10.77.0.1"}}
+	if p := mustDecide(t, o, f); len(p.warnings) > 0 {
+		t.Errorf("with a DNS server: %q", p.warnings)
+	}
+	f.withoutDNS = o.resolvers
+	if p := mustDecide(t, o, f); !strings.Contains(strings.Join(p.warnings, "\n"), "runs no DNS server") {
+		t.Errorf("without a DNS server: %q", p.warnings)
 	}
 }

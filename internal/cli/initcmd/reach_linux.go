@@ -25,6 +25,13 @@ func (f *facts) readReach(ctx context.Context, a *cmdutil.App, o options) {
 	forwarding, _ := os.ReadFile("/proc/sys/net/ipv4/ip_forward")
 	f.forwards = strings.HasPrefix(string(forwarding), "1")
 
+	resolvers, _ := proposeResolvers(o, *f)
+	for _, resolver := range resolvers {
+		if f.isOwn(resolver) && tryListening(ctx, "", "udp4", resolver+":53") == nil {
+			f.withoutDNS = append(f.withoutDNS, resolver)
+		}
+	}
+
 	hosts, _ := os.ReadFile("/etc/hosts")
 	for line := range strings.Lines(strings.ToLower(string(hosts))) {
 		entry, _, _ := strings.Cut(line, "#")

@@ -41,6 +41,7 @@ type setup struct {
 	plan
 
 	firewallWarning string
+	replaceKeys     bool // of a booter that is set up
 }
 
 // A step checks its own effect before it returns.
@@ -114,6 +115,7 @@ func (s *setup) planAndApply(c *cobra.Command) (err error) {
 	if s.firewallWarning != "" {
 		s.warn("%s", s.firewallWarning)
 	}
+	s.replaceKeys = s.hasLostKeys(ctx)
 	steps := s.steps()
 	show := func(w io.Writer) { s.printPlan(w, steps) }
 	if !a.Flags.DryRun {
@@ -166,7 +168,8 @@ func (s *setup) steps() (steps []step) {
 	add(s.addLoaders && s.o.loaders == "", step{"download iPXE and the signed boot loaders", s.fetchLoaders, "--loaders DIR"})
 	add(s.addLoaders && s.o.loaders != "", step{title: "copy the boot loaders to " + loadersDir, do: s.copyLoaders})
 	add(s.addBooter, step{title: "create the booter's keys and " + s.booter.env, do: s.configureBooter})
-	add(s.o.iface != "" && !s.partial, step{title: "start " + s.booter.name + " unless it runs, and check it", do: s.runBooter})
+	add(s.replaceKeys, step{title: "replace the booter's keys, which are revoked or missing", do: s.configureBooter})
+	add(s.o.iface != "" && !s.partial, step{title: "start and check " + s.booter.name, do: s.runBooter})
 	return steps
 }
 

@@ -117,7 +117,7 @@ func (s *debianServer) checkInterruptedInit() {
 	s.refuse(`set -m; SOURCE_DATE_EPOCH=$RANDOM `+initCommand+` & init=$!
 		until test -e /tmp/mmdebstrap.*/var; do kill -0 $init; sleep 0.2; done; kill -INT -- -$init; wait $init`, "", "muster: interrupted")
 	s.refuse("ls -d /tmp/mmdebstrap.*", "", "No such file")
-	for _, step := range []string{"download iPXE", "create the booter's keys", "start muster-booter"} {
+	for _, step := range []string{"download iPXE", "create the booter's keys", "start and check muster-booter"} {
 		s.interruptInit(step)
 	}
 	// As under sudo -E, with a proxy that does not work.
@@ -182,6 +182,10 @@ func (s *debianServer) checkJoin(site *debianServer) {
 	s.refuse(join, token, "muster boot booter rm second")
 	site.run("for i in $(seq 60); do muster boot booter rm second --yes && exit; sleep 2; done; false", "") // musterd must have run for a while
 	s.run(join, token, "the booter runs")
+
+	site.run(`muster auth key revoke --yes $(muster auth key ls | grep 'booter second$' | tail -1 | cut -d' ' -f1)`, "")
+	s.run(join, site.output("muster boot booter token --network net-10-77-0-0"), "replace the booter's keys", "the booter runs")
+	site.awaitBooter("second", func(b api.BooterStatus) bool { return b.LastSeen != nil })
 }
 
 // checkJoinOnNewNetwork uses an interface that is named like a VLAN.
