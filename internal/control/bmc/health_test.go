@@ -192,7 +192,10 @@ func TestEventKeysIgnoreWhatVaries(t *testing.T) {
 			t.Errorf("%q are two events", pair)
 		}
 	}
-	for _, pair := range [][2]string{{"DIMM A1", "DIMM A2"}, {"Drive 1:2:3", "Drive 1:2:4"}, {"2025-6-1 PSU 1", "2025-6-1 PSU 2"}} {
+	for _, pair := range [][2]string{
+		{"DIMM A1", "DIMM A2"}, {"Drive 1:2:3", "Drive 1:2:4"}, {"2025-6-1 PSU 1", "2025-6-1 PSU 2"},
+		{"Bay: 10", "Bay: 11"}, {"Slot=100", "Slot=101"}, {"at 0000:17:00.0", "at 0000:65:00.0"},
+	} {
 		if eventKey("", pair[0]) == eventKey("", pair[1]) {
 			t.Errorf("%q are one event", pair)
 		}

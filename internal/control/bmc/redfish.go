@@ -98,7 +98,7 @@ func concernsOneResource(err error) bool {
 func (d *redfishDriver) findSystem(ctx context.Context) error {
 	if d.SystemPath != "" {
 		r, err := d.get(ctx, d.SystemPath)
-		if err == nil && d.claim.admits(r.asSystem()) {
+		if err == nil && d.isMachine(r) {
 			d.found = r
 			return nil
 		} else if err != nil && (isTemporary(err) || !concernsOneResource(err)) {
@@ -109,7 +109,7 @@ func (d *redfishDriver) findSystem(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	matches := slices.DeleteFunc(slices.Clone(systems), func(r *resource) bool { return !d.claim.admits(r.asSystem()) })
+	matches := slices.DeleteFunc(slices.Clone(systems), func(r *resource) bool { return !d.isMachine(r) })
 	// The system that was not read may have the same serial number.
 	if len(matches) == 1 &&
 		(unread == nil || d.claim.accepted != "" || Identity{UUID: matches[0].UUID}.matches(d.claim.machine)) {
@@ -122,13 +122,25 @@ func (d *redfishDriver) findSystem(ctx context.Context) error {
 	return cmp.Or(unread, d.refuse(systems...))
 }
 
+// isMachine reports whether a system is the machine. An empty slot may keep the identity of its last blade,
+// and reports that it is off.
+func (d *redfishDriver) isMachine(r *resource) bool {
+	return !r.Status.isAbsent() && d.claim.admits(r.asSystem())
+}
+
 // refuse returns ErrWrongMachine. A BMC that is starting may report its system without an identity.
 func (d *redfishDriver) refuse(systems ...*resource) error {
 	var reported []system
 	isBlank := false
 	for _, r := range systems {
+		if r.Status.isAbsent() {
+			continue
+		}
 		s := r.asSystem()
 		reported, isBlank = append(reported, s), isBlank || r.Path == d.SystemPath && s.usable() == Identity{}
+	}
+	if len(reported) == 0 {
+		return fmt.Errorf("%w: it reports an empty slot; check where the machine is", ErrWrongMachine)
 	}
 	if isBlank {
 		return Temporary(d.claim.refuse(reported...))
@@ -140,7 +152,7 @@ func (d *redfishDriver) refuse(systems ...*resource) error {
 // swapped behind the same path.
 func (d *redfishDriver) system(ctx context.Context) (*resource, error) {
 	r, err := d.get(ctx, d.found.Path)
-	if err == nil && !d.claim.admits(r.asSystem()) {
+	if err == nil && !d.isMachine(r) {
 		return nil, d.refuse(r)
 	}
 	return r, d.whileStarting(err)

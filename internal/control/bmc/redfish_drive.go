@@ -66,7 +66,7 @@ func (h *healthCheck) addDrive(key string, d resource) {
 	severity := d.Status.severity()
 	state := "is " + describeSeverity(severity)
 	switch predicted := d.FailurePredicted != nil && *d.FailurePredicted; {
-	case d.Status.State == "Absent": // a controller may disable a drive because it has failed
+	case d.Status.isAbsent(): // a controller may disable a drive because it has failed
 		return
 	case d.Status.Health == "" && d.FailurePredicted == nil:
 		h.skip(key, "some drives", errors.New("the BMC does not rate them"))

@@ -41,7 +41,9 @@ func severityOf(ratings ...string) (worst api.Severity) {
 func (s status) severity() api.Severity { return severityOf(s.Health, s.HealthRollup) }
 
 // isInUse is false for an empty bay or an unused sensor, which vendors rate as anything.
-func (s status) isInUse() bool { return s.State != "Absent" && s.State != "Disabled" }
+func (s status) isInUse() bool { return !s.isAbsent() && s.State != "Disabled" }
+
+func (s status) isAbsent() bool { return s.State == "Absent" }
 
 func describeSeverity(s api.Severity) string {
 	if s == api.SeverityCritical {
@@ -215,7 +217,7 @@ func (c *sensorCheck) judge(kind partKind, parts []resource) {
 		if c.names[seen]++; c.names[seen] > 1 {
 			name = fmt.Sprintf("%s %d", name, c.names[seen])
 		}
-		if p.Status.State != "Absent" {
+		if !p.Status.isAbsent() {
 			c.present++
 		}
 		kind := cmp.Or(readingKinds[p.ReadingType], kind)

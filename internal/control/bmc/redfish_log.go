@@ -223,8 +223,10 @@ var (
 	faultWords = regexp.MustCompile(`\becc\b|error|fail|fault|critical`)
 	// routineWarning matches what Supermicro logs as a warning whenever a machine is plugged in or restarts.
 	routineWarning = regexp.MustCompile(`link down|ac power on`)
-	// variable matches readings, addresses and counts, but not the numbers of parts.
-	variable = regexp.MustCompile(`0x[0-9a-f]+|-?\d+\.\d+|[=:] ?-?\d{2,}|\b\d{3,}\b|\b\d+ ?(%|(c|degrees|rpm|times|seconds|minutes)\b)`)
+	// variable matches readings, addresses and counts, but not the numbers of parts. Its first group matches
+	// the places of parts that look like those: bays, slots and PCI addresses.
+	variable = regexp.MustCompile(`(\b(?:bay|slot) ?[=:]? ?\d{1,3}\b|\b(?:[0-9a-f]{4}:)?[0-9a-f]{2}:[01][0-9a-f]\.[0-7]\b)|` +
+		`0x[0-9a-f]+|-?\d+\.\d+|[=:] ?-?\d{2,}|\b\d{3,}\b|\b\d+ ?(%|(c|degrees|rpm|times|seconds|minutes)\b)`)
 	// timestamp matches a date with its time, or a time alone. That needs two digits in each part, because 1:2:3 may be a bay.
 	// NVIDIA's driver follows it with a counter in brackets.
 	timestamp = regexp.MustCompile(`\b(` + datePattern + `(,? at |,? |t)?(\d\d?:\d\d?(:\d\d?)?` + zonePattern + `)?|\d\d:\d\d:\d\d` + zonePattern + `)` +
@@ -243,7 +245,7 @@ func eventKey(sensorType, message string) string {
 	// The text is cut to its final length last, because times differ in length.
 	words := strings.ToLower(strings.ReplaceAll(fmt.Sprintf("%.64s %.400s", sensorType, message), "_", " "))
 	words = timestamp.ReplaceAllString(strings.Join(strings.Fields(words), " "), "")
-	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fmt.Appendf(nil, "%.200s", variable.ReplaceAllString(words, ""))))
+	return fmt.Sprintf("%08x", crc32.ChecksumIEEE(fmt.Appendf(nil, "%.200s", variable.ReplaceAllString(words, "$1"))))
 }
 
 func (w *walk) findEvents(entries []logEntry) (events []event) {

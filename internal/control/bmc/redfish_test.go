@@ -225,6 +225,36 @@ func TestRedfishWrongMachine(t *testing.T) {
 	}
 }
 
+func TestEmptySlotIsNotTheMachine(t *testing.T) {
+	const slot = `{"@odata.id":%q,"UUID":%q,"PowerState":%q,"Status":{"State":%q}}`
+	var isPulled atomic.Bool
+	server, _ := newServer(redfish.Traits{})
+	mux := http.NewServeMux()
+	mux.Handle("/", server)
+	mux.HandleFunc(systemsPath, func(w http.ResponseWriter, _ *http.Request) {
+		fmt.Fprintf(w, `{"Members":[{"@odata.id":"%[1]s/old"},{"@odata.id":"%[1]s/new"}]}`, systemsPath)
+	})
+	mux.HandleFunc(systemsPath+"/{slot}", func(w http.ResponseWriter, r *http.Request) {
+		if r.PathValue("slot") == "old" || isPulled.Load() {
+			fmt.Fprintf(w, slot, r.URL.Path, machine.UUID, "Off", "Absent")
+		} else {
+			fmt.Fprintf(w, slot, r.URL.Path, machine.UUID, "On", "Enabled")
+		}
+	})
+	e := listen(t, mux)
+	e.SystemPath = systemsPath + "/old"
+	c := connect(t, e)
+	state, err := c.Power(t.Context())
+	check(t, err)
+	if state != api.PowerOn {
+		t.Errorf("a blade that has moved is %s", state)
+	}
+
+	isPulled.Store(true)
+	wantError(t, errorOf(c.Power(t.Context())), ErrWrongMachine)
+	wantError(t, errorOf(Connect(t.Context(), e, machine)), ErrWrongMachine)
+}
+
 func TestRedfishPin(t *testing.T) {
 	server, _ := newServer(redfish.Traits{})
 	address, pin, stop := server.Listen()

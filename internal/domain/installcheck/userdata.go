@@ -128,8 +128,11 @@ func (c *userDataCheck) part(mediaType, text string) error {
 	case "part-handler":
 		c.hasHandler = true
 		c.requirement.AddUnchecked("what the part handler in the user data does")
-	case "cloud-boothook", "x-shellscript",
-		"x-shellscript-per-boot", "x-shellscript-per-instance", "x-shellscript-per-once":
+	case "cloud-boothook":
+	case "x-shellscript", "x-shellscript-per-boot", "x-shellscript-per-instance", "x-shellscript-per-once":
+		if !strings.HasPrefix(text, "#!") && strings.HasPrefix(strings.TrimSpace(text), "#!") {
+			return errors.New("cloud-init could not run the script, because line 1 does not begin with #!; remove the white space before that")
+		}
 	default:
 		if !c.hasHandler && (c.parts == 1 || strings.TrimSpace(text) != "") {
 			return errors.New("cloud-init would ignore it; it must begin with #cloud-config, #! and an interpreter, " +
@@ -247,16 +250,19 @@ func (c *userDataCheck) cloudConfig(text string) error {
 		return errors.New(`"autoinstall" is for Ubuntu's installer, and a cloud image ignores it; ` +
 			"move the settings of its user-data key to the top level")
 	}
+	for _, key := range []string{"bootcmd", "runcmd"} {
+		if err := checkCommands(key, config.get(key)); err != nil {
+			return err
+		}
+	}
 	if len(config.get("disk_setup").Content)+len(config.get("fs_setup").Content) > 0 {
 		c.otherDisks.AddUnchecked("the user data has disk_setup or fs_setup, which can overwrite disks that this plan leaves untouched; " +
 			"name them by /dev/disk/by-id, because other paths can change with the kernel")
 	}
-	if users := config.get("users"); users.Kind == yaml.SequenceNode {
+	if users := config.get("users"); users.Kind == yaml.SequenceNode || isFixedText(users) {
 		c.replacesUsers = true
 		first := users.Content[:min(len(users.Content), maxParts)] // each can be an alias of a huge mapping
-		c.keepsDefaultUser = c.keepsDefaultUser || slices.ContainsFunc(first, func(u *yaml.Node) bool {
-			return resolve(u).Value == "default" || mapping(u).get("name").Value == "default"
-		})
+		c.keepsDefaultUser = c.keepsDefaultUser || namesDefaultUser(users) || slices.ContainsFunc(first, namesDefaultUser)
 	}
 	c.keepsDefaultUser = c.keepsDefaultUser || config["user"] != nil
 	for _, key := range []string{"hostname", "fqdn"} {
@@ -273,6 +279,31 @@ func (c *userDataCheck) cloudConfig(text string) error {
 					", where the agent is installed before that; " +
 					"copy its files to the new file system, or the node will not connect")
 			}
+		}
+	}
+	return nil
+}
+
+// namesDefaultUser reports whether a user's mapping, or a text with names between commas, includes the default user.
+func namesDefaultUser(n *yaml.Node) bool {
+	names := cmp.Or(resolve(n).Value, mapping(n).get("name").Value)
+	return strings.Contains(","+names+",", ",default,")
+}
+
+// isFixedText reports whether n is a text in which a template has no expression.
+func isFixedText(n *yaml.Node) bool {
+	return n.Tag == "!!str" && !strings.Contains(n.Value, placeholder)
+}
+
+// checkCommands refuses a list of commands that is valid YAML, but of which cloud-init would run none.
+func checkCommands(key string, list *yaml.Node) error {
+	if isFixedText(list) || list.Kind == yaml.MappingNode {
+		return fmt.Errorf(`line %d: %s must be a list; begin each command with "- " on a line of its own`, list.Line, key)
+	}
+	for _, item := range list.Content {
+		if command := resolve(item); command.Kind == yaml.MappingNode || command.Tag == "!!bool" {
+			return fmt.Errorf(`line %d: YAML does not read this command as text, as when it contains ": ", `+
+				"so cloud-init would run nothing of %s; put the whole command in quotes", item.Line, key)
 		}
 	}
 	return nil

@@ -86,6 +86,12 @@ func TestEveryFormOfUserDataIsChecked(t *testing.T) {
 		"autoinstall: {identity: {password: hunter2}}":             "Ubuntu's installer",
 		"users: [{name: ada}]":                                     "DropsDefaultUser:true",
 		"users: [default, {name: ada}]":                            "DropsDefaultUser:false",
+		"users: ada":                                               "DropsDefaultUser:true",
+		"users: ada,default":                                       "DropsDefaultUser:false",
+		"runcmd: [[sleep, 5], 'echo a: b', null]":                  "accepted",
+		"runcmd:\n- echo 'hunter2: 1' >/a":                         "put the whole command in quotes",
+		"bootcmd: [true]":                                          "put the whole command in quotes",
+		"bootcmd: echo hunter2":                                    "must be a list",
 		"fqdn: DB1.example.net":                                    "Hostnames:[db1]",
 		"mounts: [[/dev/sdb, /var, ext4], [/dev/sdc, /var/lib/m]]": "covers /var/lib/muster-host",
 	} {
@@ -103,6 +109,8 @@ func TestUserDataFormats(t *testing.T) {
 		"":                                     clean,
 		"#cloud-config":                        clean,
 		"#!/bin/sh\ndocker ps -f '{{.Names}}'": clean,
+		"\n#!/bin/sh":                          "does not begin with #!",
+		"#cloud-config\nruncmd:\n- id\n- a: b": "line 4: ",
 		"password: hunter2":                    "would ignore it",
 		"#cloud-config\npassword: *hunter2":    "not valid YAML",
 		"#cloud-config\n---\na: b\n...\n":      clean,
@@ -134,6 +142,7 @@ func TestUserDataFormats(t *testing.T) {
 		"## template: jinja\n#cloud-config\na: {{ b }}\nc: !hunter2":         "line 4 is not valid YAML",
 		"## template: jinja\n#cloud-config\n{% if a %}\nb: [\n{% endif %}\n": "unchecked: whether the Jinja template produces valid YAML",
 
+		"## template: jinja\n#cloud-config\nruncmd: {{ a }}\nusers: {{ b }}":    "DropsDefaultUser:false",
 		"## template: jinja\n#cloud-config\nhostname: web-{{ v1.instance_id }}": "Hostnames:[]",
 	} {
 		if got := outcome(t, data); !strings.Contains(got, want) {

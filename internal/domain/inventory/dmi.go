@@ -77,7 +77,7 @@ func RealName(name string) string {
 }
 
 // templateText matches the folded defaults of firmware templates, which vendors vary.
-var templateText = regexp.MustCompile(`^$|^tobefilled|^defaultstring|serialnumber$|^(system|board|chassis)serial$|^(sys|mb)?0?1234567890|^0123456789`)
+var templateText = regexp.MustCompile(`^$|^tobefilled|^defaultstring|serialnumber$|^(system|board|chassis)serial$|^(sys|mb|[sbc]sn)?0?1234567890|^0123456789`)
 
 // placeholders holds the built-in shared serial numbers, folded. Firmware uses them in any field.
 var placeholders = func() map[string]bool {

@@ -18,6 +18,8 @@ func TestIdentify(t *testing.T) {
 		{DMI{Nameplate{oem, oem, oem}, board, chassis}, board},
 		{DMI{Nameplate{"System manufacturer", "System Product Name", "System Serial Number"}, board, chassis}, board},
 		{DMI{Nameplate{oem, "R1", "01234567890123456789AB"}, board, chassis}, Nameplate{"Acme", "R1", "B7"}},
+		{DMI{Nameplate{Serial: "Not Defined"}, board, chassis}, board},
+		{DMI{System: Nameplate{Serial: "SSN12345678901234567"}, Board: Nameplate{Serial: "BSN12345678901234567"}}, Nameplate{}},
 		{DMI{Nameplate{Serial: "0000-0000"}, Nameplate{oem, "Default String.", "Type2 - Board Serial Number"}, chassis}, Nameplate{Vendor: "Cases"}},
 	} {
 		got := Identify(c.dmi)

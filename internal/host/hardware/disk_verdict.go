@@ -134,18 +134,21 @@ func (a smartAttribute) isPlausibleCount() bool {
 var wearNames = regexp.MustCompile(`Wearout|Wear_Level|Life_?Left|Life(time)?_(Left|Remain|Used)|Remaining_Life|Endurance|End_of_Life`)
 
 // isWornOut reports whether a shows that the rated endurance is used. Many such attributes have no threshold, and stop at 1.
+// The raw value must agree, because some sound drives leave the normalized one at 0 or count it up.
 func (a smartAttribute) isWornOut() bool {
 	switch {
 	case !wearNames.MatchString(a.Name):
 		return false
 	case a.WhenFailed == "now":
 		return true
-	case strings.Contains(a.Name, "Left"): // some drives have the percentage only in the raw value
-		return a.Value <= 1 && a.count() <= 1
-	case strings.Contains(a.Name, "Wearout"): // smartctl also gives this name to unknown counters, whose value is 0
-		return a.Value == 1
+	case a.Value > 1:
+		return false
+	case strings.Contains(a.Name, "Wearout"): // WD's attribute 230 counts up, and unknown counters with this name have the value 0
+		return a.ID == 233 && a.Value == 1
+	case a.ID != 202 && (strings.Contains(a.Name, "Left") || strings.Contains(a.Name, "Remain")):
+		return a.count() <= 1
 	}
-	return a.Value <= 1
+	return a.count() >= 99 // the percentage that is used, as in attribute 202 whatever its name, or the erase cycles
 }
 
 // counters trusts an attribute only if smartctl's database names it accordingly, because vendors
