@@ -160,7 +160,7 @@ func (t Technique) overwrites() bool { return t == EnhancedErase || t == DriveOv
 // volumeNames matches the vendors and models under which RAID controllers, storage arrays and
 // hypervisors present their volumes. Some of them imitate what makes a Drive Physical.
 var volumeNames = regexp.MustCompile(`(?i)raid|virtual|logical|volume|\b(perc|dellboss|boss|lsi|avago|` +
-	`broadcom|adaptec|areca|amcc|3ware|mr9\d+|smc\d{4}|vd|ns204i|rm?s[23]\w{5}|msa|md3\d\w+|me[45]|inf-01-00|` +
+	`broadcom|adaptec|areca|amcc|3ware|mr9\d+|mr\d{3}[ie]|asr\d{4,5}\w*|smc\d{4}|vd|ns204i|rm?s[23]\w{5}|msa|md3\d\w+|me[45]|inf-01-00|` +
 	`qemu|vmware|vbox|msft|xen|google|nvme_card\d*|persistentdisk|amazon|lio)\b`)
 
 // IsVolume reports whether d is known not to be a physical drive.

@@ -21,6 +21,7 @@ func TestRotationRateDoesNotConfirmADrive(t *testing.T) {
 func TestVolumeNames(t *testing.T) {
 	for model, want := range map[string]bool{
 		"RS3DC080": true, "RMS3CC080": true, "MSA 2040 SAS": true, "MD34xx": true, "ME4": true, "INF-01-00": true,
+		"MR416i-p Gen10+": true, "ASR8405": true,
 		"ST4000NM0023": false, "SSDSC2KB480G8": false, "MG04SCA40EE": false, "TOSHIBA MD04ACA400": false,
 	} {
 		if IsVolume(api.Disk{Model: model}) != want {

@@ -254,6 +254,9 @@ func (c *userDataCheck) cloudConfig(text string) error {
 		if err := checkCommands(key, config.get(key)); err != nil {
 			return err
 		}
+		if config.get(key).Tag == "!!null" {
+			c.requirement.AddFault("the user data has an empty " + key + ", on which cloud-init fails; remove that key")
+		}
 	}
 	if len(config.get("disk_setup").Content)+len(config.get("fs_setup").Content) > 0 {
 		c.otherDisks.AddUnchecked("the user data has disk_setup or fs_setup, which can overwrite disks that this plan leaves untouched; " +

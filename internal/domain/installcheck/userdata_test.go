@@ -90,6 +90,7 @@ func TestEveryFormOfUserDataIsChecked(t *testing.T) {
 		"users: ada,default":                                       "DropsDefaultUser:false",
 		"runcmd: [[sleep, 5], 'echo a: b', null]":                  "accepted",
 		"runcmd:\n- echo 'hunter2: 1' >/a":                         "put the whole command in quotes",
+		"runcmd:\n# - id":                                          "an empty runcmd",
 		"bootcmd: [true]":                                          "put the whole command in quotes",
 		"bootcmd: echo hunter2":                                    "must be a list",
 		"fqdn: DB1.example.net":                                    "Hostnames:[db1]",

@@ -225,7 +225,7 @@ func describeDisk(disks []api.Disk, i int) api.BurnInCheck {
 	c.Kind = strings.Join(strings.Fields(d.Vendor+" "+d.Model), " ")
 	// Equal RAID volumes may consist of different drives, so each is compared with those in its position.
 	earlier := count(disks[:i], func(o api.Disk) bool { return o.Model == d.Model && o.Size == d.Size })
-	if earlier > 0 && erasure.IsVolume(d) {
+	if earlier > 0 && isVolume(d) {
 		c.Kind += fmt.Sprintf(" #%d", earlier+1)
 	}
 	switch {
@@ -237,6 +237,13 @@ func describeDisk(disks []api.Disk, i int) api.BurnInCheck {
 		c.State, c.Problem = api.BurnInIncomplete, d.Unusable
 	}
 	return c
+}
+
+// isVolume also recognizes the volumes of unknown controllers, by their long WWNs. SAS and SATA drives have short ones.
+func isVolume(d api.Disk) bool {
+	wwn := d.RealWWN()
+	isExtended := len(wwn) == 32 && wwn[0] == '6' // NAA IEEE Registered Extended
+	return erasure.IsVolume(d) || isExtended && d.Transport != "NVMe"
 }
 
 // uniqueName returns a name that only d has among disks. RAID volumes have the serial number of their controller.
