@@ -128,7 +128,9 @@ func TestVolumesOfOneControllerAreToldApart(t *testing.T) {
 		{Path: "/dev/sde", Model: "X", Serial: "V1", WWN: "naa.600062b2001c4a702d9f31e8a7c35b01"},
 		{Path: "/dev/sdf", Model: "X", Serial: "V2", WWN: "naa.600062b2001c4a702d9f31e8a7c35b02"},
 	}
-	for i, want := range []string{"disk/600508b1001c0001 LOGICAL VOLUME", "disk/sdb LOGICAL VOLUME #2", "disk/S1 SSD", "disk/S2 SSD", "disk/V1 X", "disk/V2 X #2"} {
+	for i, want := range []string{
+		"disk/600508b1001c0001 LOGICAL VOLUME", "disk/sdb LOGICAL VOLUME #2", "disk/S1 SSD", "disk/S2 SSD", "disk/V1 X", "disk/V2 X #2",
+	} {
 		if c := describeDisk(disks, i); c.Part+" "+c.Kind != want {
 			t.Errorf("got %+v, want %s", c, want)
 		}
