@@ -37,13 +37,22 @@ func (op Operations) AdmitBooter(ctx context.Context, name *string, subject stri
 	if err := bounds.Bound(message); err != nil {
 		return err
 	}
-	return op.Snapshot(ctx, "admitting a booter's message", func(tx *db.ReadTx) error {
+	var strays []api.Sighting
+	err := op.Snapshot(ctx, "admitting a booter's message", func(tx *db.ReadTx) error {
 		r, err := findReach(tx, op.by)
 		if err != nil {
 			return err
 		}
+		if seen, ok := message.(*[]api.Sighting); ok {
+			strays, err = r.admitSightings(seen)
+			return err
+		}
 		return r.admit(subject, message)
 	})
+	if err != nil {
+		return err
+	}
+	return op.recordStrays(ctx, strays)
 }
 
 // admit removes foreign entries from a list instead of refusing it, because any device on the booter's
@@ -53,8 +62,6 @@ func (r reach) admit(subject string, message any) error {
 	case *api.BooterStatus:
 		r.limitAddresses(m)
 		return removeWhere(&m.Loops, func(l api.LoopingMachine) (bool, error) { return r.isForeignNIC(l.MAC) })
-	case *[]api.Sighting:
-		return removeWhere(m, r.isForeignSighting)
 	case *[]api.BootTrace:
 		return removeWhere(m, func(t api.BootTrace) (bool, error) { return r.isForeignNIC(t.MAC) })
 	case *api.Announcement:
@@ -121,19 +128,37 @@ func (r reach) limitAddresses(b *api.BooterStatus) {
 	}
 }
 
-func (r reach) isForeignSighting(v api.Sighting) (bool, error) {
-	if r.isForeign(hasRelay, v.Giaddr) {
-		return true, nil
-	}
-	isForeign, err := r.isForeignNIC(v.MAC)
+// admitSightings removes the sightings that concern other networks. It returns those among them whose
+// NIC may have moved to one of the booter's networks.
+func (r reach) admitSightings(seen *[]api.Sighting) (strays []api.Sighting, err error) {
+	err = removeWhere(seen, func(v api.Sighting) (bool, error) {
+		if r.isForeign(hasRelay, v.Giaddr) {
+			return true, nil
+		}
+		mac, invalid := api.ParseMAC(v.MAC)
+		if invalid != nil {
+			return false, nil // the handler refuses it
+		}
+		isForeign, err := r.isForeignSighting(mac)
+		if isForeign {
+			v.MAC = mac
+			strays = append(strays, v)
+		}
+		return isForeign, err
+	})
+	return strays, err
+}
+
+func (r reach) isForeignSighting(mac string) (bool, error) {
+	b, err := store.FindBootRecord(r.from, mac)
 	if err != nil {
 		return false, err
 	}
-	if isForeign {
-		return true, nil
+	// Having seen a NIC first does not keep other booters from finding its network.
+	if b.Network != "" || b.ServerUUID != "" {
+		return r.isForeignNIC(mac)
 	}
 	// A further NIC of an admitted machine may have no record yet.
-	mac, _ := api.ParseMAC(v.MAC) // an invalid one has no holder
 	holders, err := db.Column[string](r.from, store.EvidenceHoldersQuery, []any{"mac", mac})
 	if err != nil {
 		return false, err

@@ -137,8 +137,10 @@ func writePolicy(t *store.Tx, old api.BootPolicy, p *api.BootPolicy) (err error)
 	if err != nil {
 		return err
 	}
-	_, err = t.Exec(setPolicyQuery, string(document), p.Seq)
-	return err
+	if _, err := t.Exec(setPolicyQuery, string(document), p.Seq); err != nil {
+		return err
+	}
+	return followNetworks(t, old.Networks, p)
 }
 
 // authorizePolicyChange checks that by may make each difference between old and next.

@@ -180,6 +180,8 @@ func authorizeRecordChange(by api.Caller, old, next api.BootRecord, c api.BootCh
 		return by.Require(api.ActBootContent, "change the image of NIC "+old.MAC)
 	case c.Mode != nil && *c.Mode == api.RescueMode:
 		return by.Require(api.ActBootContent, "boot NIC "+old.MAC+" into rescue mode, which has a root shell")
+	case old.Network != next.Network:
+		return by.Require(api.ActPolicyChange, "move NIC "+old.MAC+" to another network, whose booters then decide what it boots")
 	}
 	return nil
 }

@@ -171,42 +171,55 @@ func (c *BootRecordChange) pinImage(name string) error {
 	return nil
 }
 
+// setNetworking moves the record to another network if the address is there.
 func (c *BootRecordChange) setNetworking(n api.Networking) error {
-	if c.Record.Address == "" {
-		p := api.Problemf(api.CodeConflict, "cannot set networking: boot record %s has no address yet; reserve one first with muster boot enable %s", c.Record.MAC, c.Record.MAC)
-		p.State = string(c.Record.State)
-		return p
-	}
-	if n.Address == "" {
-		n.Address = c.Record.Networking.Address
-	}
-	p := netip.MustParsePrefix(n.Address) // already validated
-	if at := p.Addr().String(); at != c.Record.Address {
-		if err := c.checkChosenAddress(p); err != nil {
-			return err
-		}
-		c.Record.Address = at
-	}
-	c.Record.Networking = &n
-	return nil
-}
-
-// checkChosenAddress validates an address that an operator chose to replace the reserved one. It
-// must be an unused host address in the record's network. The unique index on addresses
-// is the final safeguard.
-func (c *BootRecordChange) checkChosenAddress(want netip.Prefix) error {
 	policy, err := store.FindBootPolicy(c.Tx)
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(policy.Networks, func(n api.AdminNetwork) bool { return n.Name == c.Record.Network })
-	if i < 0 {
-		return api.Invalid("networking.address", "the boot record's network %q is no longer in the boot policy", c.Record.Network)
+	r := c.Record
+	was := cmp.Or(r.Networking, &api.Networking{})
+	n.Address = cmp.Or(n.Address, was.Address)
+	want, _ := netip.ParsePrefix(n.Address) // already validated, but it may be empty
+	at := want.Addr().String()
+	net := networkAt(policy.Networks, at)
+	moves := net != nil && r.Network != "" && net.Name != r.Network
+	if r.Address == "" && !moves {
+		p := api.Problemf(api.CodeConflict, "cannot set networking: boot record %s has no address yet; reserve one first with muster boot enable %s", r.MAC, r.MAC)
+		p.State = string(r.State)
+		return p
 	}
-	n := policy.Networks[i]
-	on, at := netip.MustParsePrefix(n.Prefix), want.Addr()
-	if !on.Contains(at) || want.Bits() != on.Bits() || at == on.Addr() || at == BroadcastAddress(on) {
-		return api.Invalid("networking.address", "%s is not a host address in %s, the boot record's network %s", want, on, n.Name)
+	if at != r.Address {
+		if err := c.checkChosenAddress(net, want); err != nil {
+			return err
+		}
+		r.Address = at
+	}
+	if moves {
+		r.Network = net.Name
+		// What the operator did not change still belongs to the previous network.
+		if n.Gateway == was.Gateway {
+			n.Gateway = net.Gateway
+		}
+		if slices.Equal(n.Resolvers, was.Resolvers) {
+			n.Resolvers = net.Resolvers
+		}
+	}
+	r.Networking = &n
+	return nil
+}
+
+// checkChosenAddress validates an address that an operator chose to replace the reserved one. It
+// must be an unused host address in net, which is nil if no network contains it. The unique index
+// on addresses is the final safeguard.
+func (c *BootRecordChange) checkChosenAddress(net *api.AdminNetwork, want netip.Prefix) error {
+	if net == nil {
+		return api.Invalid("networking.address", "%s is in none of the boot policy's networks; muster boot networks lists them", want)
+	}
+	on, at := netip.MustParsePrefix(net.Prefix), want.Addr()
+	isHost := at != on.Addr() && at != BroadcastAddress(on)
+	if !isHost || want.Bits() != on.Bits() {
+		return api.Invalid("networking.address", "%s is not a host address in %s, the network %s", want, on, net.Name)
 	}
 	return CheckAddressUnused(c.Tx, "networking.address", at, AddressUser{c.Record.ServerUUID, []string{c.Record.MAC}})
 }

@@ -1,6 +1,7 @@
 package netboot
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -142,6 +143,36 @@ func (a *admission) recordConflict(r *store.BootRecord, net *api.AdminNetwork, u
 		c.Network = net.Name
 	}
 	return a.Tx.RecordBootConflict(r, c)
+}
+
+// recordStrays notes as conflicts the requests that a booter saw from the NICs of other networks. Otherwise
+// nothing would tell why a machine that was moved does not boot.
+func (op Operations) recordStrays(ctx context.Context, strays []api.Sighting) error {
+	if len(strays) == 0 {
+		return nil
+	}
+	return op.Write(ctx, "recording sightings from other networks", op.Now(), op.by, func(t *store.Tx) error {
+		policy, err := store.FindBootPolicy(t)
+		if err != nil {
+			return err
+		}
+		a := &admission{Tx: t, Policy: policy, Booter: op.by.Booter}
+		for _, v := range strays {
+			r, err := store.FindBootRecord(t, v.MAC)
+			if err != nil {
+				return err
+			}
+			net := a.selectNetwork(v)
+			hasMoved := net != nil && r.Network != "" && r.Network != net.Name
+			if !hasMoved || r.Conflict.IsCurrent(t.Now) { // it must not replace what the NIC's own booter reported
+				continue
+			}
+			if err := a.recordConflict(r, net, "", "came from network "+net.Name+", but the NIC belongs to "+r.Network); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // joinMachine lets a node boot from another of its NICs, such as the second member of a bond, as it does

@@ -149,13 +149,16 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	if err != nil {
 		return nil, err
 	}
-	e := api.Event("")
+	e, network := api.Event(""), r.Network
 	if r.State == api.Discovered {
-		if e, err = a.applyPolicy(r, a.selectNetwork(v)); err != nil {
+		net := a.selectNetwork(v)
+		a.rememberNetwork(r, net, v)
+		if e, err = a.applyPolicy(r, net); err != nil {
 			return nil, err
 		}
 	}
-	if e == "" && !isNew && !tagged && !identified {
+	changed := tagged || identified || r.Network != network
+	if e == "" && !isNew && !changed {
 		// Only the last-seen data changed, so write no audit entry.
 		_, err := a.Tx.Exec(touchRecordQuery, r.MAC, db.Micros(at), r.Arch, r.SeenUUID)
 		return r, err
@@ -164,6 +167,18 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 		e = lifecycle.Sight
 	}
 	return r, a.saveRecord(r, e)
+}
+
+// rememberNetwork notes where a NIC without an address is, so that an operator can enable it without
+// naming one of several networks. net may be nil.
+func (a *admission) rememberNetwork(r *store.BootRecord, net *api.AdminNetwork, v api.Sighting) {
+	if net == nil || r.Address != "" || len(a.Policy.Networks) == 1 {
+		return
+	}
+	if r.Network == "" && r.Origin != "" { // from now on, this booter vouches for the NIC
+		r.Provenance, r.Origin = describeProvenance(a.Booter, v), a.Booter
+	}
+	r.Network = net.Name
 }
 
 // saveRecord writes the boot record and its audit entry.

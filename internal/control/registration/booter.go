@@ -21,9 +21,8 @@ const ActionSetBooterNetworks = "set_booter_networks"
 var (
 	addBooterQuery = db.Define("booters/add", `
 INSERT INTO booters (name, key_id, enroll_key_id, networks, networks_seq) VALUES ($1, $2, $3, $4, $5)`)
-	setBooterNetworksQuery = db.Define("booters/set-networks", `UPDATE booters SET networks = $2, networks_seq = $3 WHERE name = $1`)
-	booterStateQuery       = db.Define("booters/state", `SELECT document, feed_seq, last_seen FROM booters WHERE name = $1`)
-	dropBooterQuery        = db.Define("booters/drop", `DELETE FROM booters WHERE name = $1`)
+	booterStateQuery = db.Define("booters/state", `SELECT document, feed_seq, last_seen FROM booters WHERE name = $1`)
+	dropBooterQuery  = db.Define("booters/drop", `DELETE FROM booters WHERE name = $1`)
 )
 
 // AddBooter creates a booter and its two keys.
@@ -116,7 +115,7 @@ func PutBooterNetworks(t *store.Tx, b *store.Booter, networks []string) error {
 	if err != nil {
 		return err
 	}
-	return t.UpdateOne(setBooterNetworksQuery, b.Name, encodeNetworks(networks), seq)
+	return t.SaveBooterNetworks(b.Name, networks, seq)
 }
 
 // A booterState is what the control plane last heard from a booter.

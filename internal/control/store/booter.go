@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -18,6 +19,7 @@ var (
 	booterByNameQuery    = db.Define("booters/by-name", `SELECT `+booterColumns+` FROM booters WHERE name = $1`)
 	booterByKeyQuery     = db.Define("booters/by-key", `SELECT `+booterColumns+` FROM booters WHERE key_id = $1 OR enroll_key_id = $1`)
 	machineNetworksQuery = db.Define("booters/machine-networks", `SELECT network FROM boot_records WHERE server_uuid = $1 AND server_uuid <> ''`)
+	booterNetworksQuery  = db.Define("booters/set-networks", `UPDATE booters SET networks = $2, networks_seq = $3 WHERE name = $1`)
 	getPolicyQuery       = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
 )
 
@@ -78,6 +80,37 @@ func FindCallingBooter(from db.Querier, by api.Caller) (*Booter, error) {
 // FindJoinedBooters returns all booters, sorted by name.
 func FindJoinedBooters(from db.Querier) ([]*Booter, error) {
 	return db.Collect(from, allBootersQuery, nil, scanBooter)
+}
+
+// SaveBooterNetworks replaces a booter's networks at the change feed position seq.
+func (t *Tx) SaveBooterNetworks(booter string, networks []string, seq int64) error {
+	encoded, err := json.Marshal(networks)
+	if err != nil {
+		return err
+	}
+	return t.UpdateOne(booterNetworksQuery, booter, string(encoded), seq)
+}
+
+// RenameBooterNetworks replaces the names of networks in every booter. It keeps those that newName lacks.
+func (t *Tx) RenameBooterNetworks(newName map[string]string, seq int64) error {
+	all, err := FindJoinedBooters(t)
+	if err != nil {
+		return err
+	}
+	for _, b := range all {
+		var names []string
+		for _, name := range b.Networks {
+			names = append(names, cmp.Or(newName[name], name))
+		}
+		if slices.Equal(names, b.Networks) {
+			continue
+		}
+		slices.Sort(names)
+		if err := t.SaveBooterNetworks(b.Name, slices.Compact(names), seq); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // FindBootersElsewhere returns the names of the booters that serve none of a machine's networks.

@@ -231,7 +231,10 @@ func (c *diagnosis) noteClaim() {
 		return
 	}
 	c.x.Summary += " There is a conflict: " + claim.Reason + ". It has changed nothing, and expires at " + formatTime(claim.Expires) + "."
+	isElsewhere := claim.Network != "" && c.Record.Network != "" && claim.Network != c.Record.Network
 	switch {
+	case isElsewhere:
+		c.advise("If the NIC has moved to network "+claim.Network+", give it an address there.", "muster boot set "+c.mac+" --address ADDRESS/LENGTH")
 	case c.Record.State == api.Discovered:
 		c.advise("If the NIC has moved to another machine or network, enable it.", "muster boot enable "+c.mac)
 	case claim.UUID != "" && c.Record.ServerUUID != "":

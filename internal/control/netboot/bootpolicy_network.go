@@ -1,0 +1,59 @@
+package netboot
+
+import (
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var recordsInNetworksQuery = db.Define("boot-records/in-networks", `SELECT `+store.BootRecordColumns+` FROM boot_records WHERE network <> ''`)
+
+// networkAt returns the network that contains an address, or nil. Networks do not overlap.
+func networkAt(networks []api.AdminNetwork, address string) *api.AdminNetwork {
+	for i := range networks {
+		if hasAddress(networks[i], address) {
+			return &networks[i]
+		}
+	}
+	return nil
+}
+
+// followNetworks updates the names by which booters and boot records refer to networks, after the policy's
+// networks changed from old. A prefix keeps its booters and its NICs, whatever it is called.
+func followNetworks(t *store.Tx, old []api.AdminNetwork, p *api.BootPolicy) error {
+	isSame := func(a, b api.AdminNetwork) bool { return a.Name == b.Name && a.Prefix == b.Prefix }
+	if slices.EqualFunc(old, p.Networks, isSame) {
+		return nil
+	}
+	newName := map[string]string{}
+	for _, was := range old {
+		if i := slices.IndexFunc(p.Networks, func(n api.AdminNetwork) bool { return n.Prefix == was.Prefix }); i >= 0 {
+			newName[was.Name] = p.Networks[i].Name
+		}
+	}
+	if err := t.RenameBooterNetworks(newName, p.Seq); err != nil {
+		return err
+	}
+	records, err := store.FindBootRecords(t, recordsInNetworksQuery)
+	if err != nil {
+		return err
+	}
+	for _, r := range records {
+		name := r.Network
+		if r.Address == "" {
+			name = newName[r.Network] // if the network is gone, the next sighting finds another
+		} else if n := networkAt(p.Networks, r.Address); n != nil {
+			name = n.Name
+		}
+		if name == r.Network {
+			continue
+		}
+		r.Network = name
+		if err := t.PutBootRecord(r, p.Seq); err != nil {
+			return err
+		}
+	}
+	return nil
+}
