@@ -93,9 +93,9 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 	net := a.selectNetwork(v)
 	switch {
 	case !isOwnUUID && !identifiesNoOther:
-		return a.recordConflict(owner, r, net, v.UUID, "had the UUID "+v.UUID+", which is not its machine's")
+		return a.recordConflict(owner.ServerUUID, r, net, v.UUID, "had the UUID "+v.UUID+", which is not its machine's")
 	case !isOwnSerial && serial != "":
-		return a.recordConflict(owner, r, net, "", fmt.Sprintf("had the serial number %q, which is not its machine's", serial))
+		return a.recordConflict(owner.ServerUUID, r, net, "", fmt.Sprintf("had the serial number %q, which is not its machine's", serial))
 	}
 	if r.LastSeen == nil {
 		r.Arch = v.Arch
@@ -118,7 +118,7 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 		return nil
 	}
 	if r.Address == "" && !slices.ContainsFunc(bound, func(o *store.BootRecord) bool { return o.Network == net.Name }) {
-		return a.recordConflict(owner, r, net, "", "came from network "+net.Name+", but its machine boots from "+bound[first].Network)
+		return a.recordConflict(owner.ServerUUID, r, net, "", "came from network "+net.Name+", but its machine boots from "+bound[first].Network)
 	}
 	return a.joinMachine(r, bound[first], net)
 }
@@ -137,12 +137,12 @@ func (a *admission) explainNotServed(owner *store.Registration, r *store.BootRec
 }
 
 // recordConflict notes a boot request that disagrees with the NIC's machine. net may be nil.
-func (a *admission) recordConflict(owner *store.Registration, r *store.BootRecord, net *api.AdminNetwork, uuid, difference string) error {
+func (a *admission) recordConflict(serverUUID string, r *store.BootRecord, net *api.AdminNetwork, uuid, difference string) error {
 	c := api.BootConflict{UUID: uuid, Reason: fmt.Sprintf("a boot request from NIC %s at booter %s %s", r.MAC, a.Booter, difference)}
 	if net != nil {
 		c.Network = net.Name
 	}
-	return a.Tx.RecordBootConflict(owner.ServerUUID, r, c)
+	return a.Tx.RecordBootConflict(serverUUID, r, c)
 }
 
 // recordStrays notes as conflicts the requests that a booter saw from the NICs of other networks. Otherwise
@@ -167,7 +167,7 @@ func (op Operations) recordStrays(ctx context.Context, strays []api.Sighting) er
 			if !hasMoved || r.Conflict.IsCurrent(t.Now) { // it must not replace what the NIC's own booter reported
 				continue
 			}
-			if err := a.recordConflict(r, net, "", "came from network "+net.Name+", but the NIC belongs to "+r.Network); err != nil {
+			if err := a.recordConflict(r.ServerUUID, r, net, "", "came from network "+net.Name+", but the NIC belongs to "+r.Network); err != nil {
 				return err
 			}
 		}

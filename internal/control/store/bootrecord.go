@@ -209,11 +209,17 @@ func (t *Tx) WithdrawBootConflicts(booter string) error {
 // feed, because reboots wait until the booters have reached that, and anyone can cause a conflict.
 func (t *Tx) RecordBootConflict(serverUUID string, r *BootRecord, c api.BootConflict) error {
 	if !r.Conflict.IsCurrent(t.Now) {
-		machine, err := FindHardware(t, HardwareByUUIDQuery, serverUUID) // every registration has one
-		if err != nil {
-			return err
+		subject := "booter/" + t.Caller.Booter // for a NIC that is bound to no machine
+		if serverUUID != "" {
+			machine, err := FindHardware(t, HardwareByUUIDQuery, serverUUID)
+			if err != nil {
+				return err
+			}
+			if machine != nil {
+				subject = MachineSubject(machine.ID)
+			}
 		}
-		if err := t.AuditNotice("conflict", MachineSubject(machine.ID), db.Detail{"mac": r.MAC, "reason": c.Reason}); err != nil {
+		if err := t.AuditNotice("conflict", subject, db.Detail{"mac": r.MAC, "reason": c.Reason}); err != nil {
 			return err
 		}
 	}
