@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"net/netip"
@@ -43,8 +44,8 @@ func (w delayedAnnounce) Announce(ctx context.Context, a api.Announcement) (api.
 }
 
 // startSecondBooter runs another booter for the installation and returns it with a wire
-// to it.
-func (in *installation) startSecondBooter() (*booter.Booter, *wire) {
+// to it, and its client.
+func (in *installation) startSecondBooter() (*booter.Booter, *wire, api.BooterService) {
 	in.t.Helper()
 	read := func(name string) string {
 		b, err := os.ReadFile(filepath.Join(in.d.cfg.Dir, "booter", name))
@@ -79,7 +80,7 @@ func (in *installation) startSecondBooter() (*booter.Booter, *wire) {
 	})
 	p := b.Ports()
 	return b, &wire{relay: hostAddr(in.d.cfg.Net, 2), circuit: "sim", speed: 20, http: &http.Client{Timeout: testbed.Patience}, print: func(string) {},
-		dhcp: netip.AddrPortFrom(hostAddr(in.d.cfg.Net, 3), uint16(p.DHCP)), tftp: netip.AddrPortFrom(hostAddr(in.d.cfg.Net, 3), uint16(p.TFTP))}
+		dhcp: netip.AddrPortFrom(hostAddr(in.d.cfg.Net, 3), uint16(p.DHCP)), tftp: netip.AddrPortFrom(hostAddr(in.d.cfg.Net, 3), uint16(p.TFTP))}, serve
 }
 
 // bootRequests returns the DHCP requests that a machine's firmware and iPXE send.
@@ -149,7 +150,7 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b2, w2 := in.startSecondBooter()
+	b2, w2, asSecond := in.startSecondBooter()
 	checkSameReplies := func(when string) {
 		t.Helper()
 		var one, two []string
@@ -198,6 +199,11 @@ func TestTwoBootersOnOneSegment(t *testing.T) {
 	testbed.WaitFor(in.t, "a survey of the older session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil })
 	first := in.registration(uuid).SurveyedAt
 
+	// A booter cannot take a machine from another, so the second one must first report that it lost the
+	// session. The connection stays open, and must receive no setup.
+	if err := asSecond.ReportBooter(t.Context(), api.BooterStatus{Run: "another", Seq: math.MaxInt64}); err != nil {
+		t.Fatal(err)
+	}
 	releaseAnnounce() // allow the newer session, with the first booter
 	testbed.WaitFor(in.t, "a survey of the newer session", func() bool { r := in.registration(uuid); return r.SurveyedAt != nil && r.SurveyedAt.After(*first) })
 	in.approve(uuid, api.SetupRequest{})
