@@ -338,13 +338,13 @@ func (b *Booter) Run(ctx context.Context) error {
 		state = "waiting for the network"
 	}
 	address, _ := n.reported()
-	b.log.Info(state, "booter", b.cfg.Name, "address", address, "interface", cmp.Or(b.cfg.Interface, "any"),
+	b.log.Info(state, "address", address, "interface", cmp.Or(b.cfg.Interface, "any"),
 		"proxy", b.cfg.Proxy, "dhcp", p.DHCP, "pxe", p.PXE, "tftp", p.TFTP, "http", p.HTTP, "bus", p.Bus, "metrics", metricsAddr)
 	<-ctx.Done()
 	b.closeFixedSockets()
 	work.Wait()
 	b.reportShutdown()
-	b.log.Info("ended", "booter", b.cfg.Name, "counters", b.Counters())
+	b.log.Info("ended", "counters", b.Counters())
 	if err := context.Cause(ctx); err != nil && !errors.Is(err, context.Canceled) {
 		return err
 	}

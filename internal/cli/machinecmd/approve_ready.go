@@ -56,9 +56,9 @@ func namedMachineIsReady(ctx context.Context, f api.Fleet, ref string) (pending 
 		return "", nil
 	}
 	if stage := bootStage(ctx, f, v.MAC, time.Time{}); stage != "" {
-		cmdutil.NoteStage(ctx, v.Name+" to report its disks: "+stage)
+		cmdutil.NoteStage(ctx, ref+" to report its disks: "+stage)
 	}
-	return v.Name + " to boot and report its disks", nil
+	return ref + " to boot and report its disks", nil
 }
 
 // matchesAreReady waits only for the matches that are booting now. One that is switched off must not hold up the others.
