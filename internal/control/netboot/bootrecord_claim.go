@@ -1,6 +1,7 @@
 package netboot
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -92,9 +93,9 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 	net := a.selectNetwork(v)
 	switch {
 	case !isOwnUUID && !identifiesNoOther:
-		return a.recordConflict(owner, r, net, v.UUID, "had the UUID "+v.UUID+", which is not its machine's")
+		return a.recordConflict(owner.ServerUUID, r, net, v.UUID, "had the UUID "+v.UUID+", which is not its machine's")
 	case !isOwnSerial && serial != "":
-		return a.recordConflict(owner, r, net, "", fmt.Sprintf("had the serial number %q, which is not its machine's", serial))
+		return a.recordConflict(owner.ServerUUID, r, net, "", fmt.Sprintf("had the serial number %q, which is not its machine's", serial))
 	}
 	if r.LastSeen == nil {
 		r.Arch = v.Arch
@@ -117,7 +118,7 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 		return nil
 	}
 	if r.Address == "" && !slices.ContainsFunc(bound, func(o *store.BootRecord) bool { return o.Network == net.Name }) {
-		return a.recordConflict(owner, r, net, "", "came from network "+net.Name+", but its machine boots from "+bound[first].Network)
+		return a.recordConflict(owner.ServerUUID, r, net, "", "came from network "+net.Name+", but its machine boots from "+bound[first].Network)
 	}
 	return a.joinMachine(r, bound[first], net)
 }
@@ -136,12 +137,42 @@ func (a *admission) explainNotServed(owner *store.Registration, r *store.BootRec
 }
 
 // recordConflict notes a boot request that disagrees with the NIC's machine. net may be nil.
-func (a *admission) recordConflict(owner *store.Registration, r *store.BootRecord, net *api.AdminNetwork, uuid, difference string) error {
+func (a *admission) recordConflict(serverUUID string, r *store.BootRecord, net *api.AdminNetwork, uuid, difference string) error {
 	c := api.BootConflict{UUID: uuid, Reason: fmt.Sprintf("a boot request from NIC %s at booter %s %s", r.MAC, a.Booter, difference)}
 	if net != nil {
 		c.Network = net.Name
 	}
-	return a.Tx.RecordBootConflict(owner.ServerUUID, r, c)
+	return a.Tx.RecordBootConflict(serverUUID, r, c)
+}
+
+// recordStrays notes as conflicts the requests that a booter saw from the NICs of other networks. Otherwise
+// nothing would tell why a machine that was moved does not boot.
+func (op Operations) recordStrays(ctx context.Context, strays []api.Sighting) error {
+	if len(strays) == 0 {
+		return nil
+	}
+	return op.Write(ctx, "recording sightings from other networks", op.Now(), op.by, func(t *store.Tx) error {
+		policy, err := store.FindBootPolicy(t)
+		if err != nil {
+			return err
+		}
+		a := &admission{Tx: t, Policy: policy, Booter: op.by.Booter}
+		for _, v := range strays {
+			r, err := store.FindBootRecord(t, v.MAC)
+			if err != nil {
+				return err
+			}
+			net := a.selectNetwork(v)
+			hasMoved := net != nil && r.Network != "" && r.Network != net.Name
+			if !hasMoved || r.Conflict.IsCurrent(t.Now) { // it must not replace what the NIC's own booter reported
+				continue
+			}
+			if err := a.recordConflict(r.ServerUUID, r, net, "", "came from network "+net.Name+", but the NIC belongs to "+r.Network); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }
 
 // joinMachine lets a node boot from another of its NICs, such as the second member of a bond, as it does
