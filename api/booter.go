@@ -309,7 +309,7 @@ func (b *BooterStatus) Addresses() []string {
 // IsElsewhere reports whether a booter with the networks served has no part in booting a machine
 // whose boot records are in the given networks.
 func IsElsewhere(served []string, networks ...string) bool {
-	if len(served) == 0 || len(networks) == 0 {
+	if len(networks) == 0 {
 		return false
 	}
 	return !slices.ContainsFunc(networks, func(n string) bool { return n == "" || slices.Contains(served, n) })

@@ -66,7 +66,7 @@ func (a *App) BeginStage(stage string) (end func()) {
 	if isOutermost {
 		r.began, r.timer = time.Now(), time.AfterFunc(r.interval, r.print)
 	}
-	return func() {
+	return sync.OnceFunc(func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.stage = outer
@@ -74,7 +74,7 @@ func (a *App) BeginStage(stage string) (end func()) {
 			r.timer.Stop()
 			r.timer = nil
 		}
-	}
+	})
 }
 
 // set replaces the text of the current stage.

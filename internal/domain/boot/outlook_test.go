@@ -42,7 +42,7 @@ func TestOutlook(t *testing.T) {
 			node:    api.Node{ServerUUID: "u", Link: &api.NodeLink{Image: ref}},
 			record:  api.BootRecord{MAC: "02:00:00:00:00:01", State: api.Enrolled, ServerUUID: "u", AssignedImage: &ref, Network: "admin", Address: "10.0.0.5"},
 			images:  []api.Image{{Name: ref.Name, Digest: ref.Digest, Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64"}}}},
-			booters: []api.BooterStatus{{Booter: "b", Staged: []string{ref.Digest}}},
+			booters: []api.BooterStatus{{Booter: "b", Networks: []string{"admin"}, Staged: []string{ref.Digest}}},
 		}
 		c.change(&f)
 		policy := api.BootPolicy{Networks: []api.AdminNetwork{{Name: "admin", Prefix: "10.0.0.0/24"}}}

@@ -110,9 +110,14 @@ func (t *Tail) Write(b []byte) (int, error) {
 	t.b = append(t.b, b...)
 	if over := len(t.b) - t.Limit; over > 0 {
 		if t.droppedError == "" {
+			// A line that is cut off is left out, because a part of a secret could not be redacted.
 			const maxLine = 512
-			rest, _, _ := bytes.Cut(t.b[over:min(over+maxLine, len(t.b))], []byte("\n"))
-			t.droppedError, _ = toolout.FirstError(string(t.b[:over+len(rest)]))
+			searched := t.b[:min(over+maxLine, len(t.b))]
+			end := bytes.LastIndexByte(searched, '\n')
+			if next := bytes.IndexByte(searched[over:], '\n'); next >= 0 {
+				end = over + next
+			}
+			t.droppedError, _ = toolout.FirstError(string(searched[:end+1]))
 		}
 		t.b = append(t.b[:0], t.b[over:]...)
 	}
