@@ -87,6 +87,8 @@ func judgeFreeSpace(disk diskspace.Usage) api.DoctorCheck {
 	free := display.Size(disk.Free) + " free in " + disk.Dir
 	low := fmt.Sprintf("only %s; images, packages and archives are refused below %s", free, display.Size(disk.Reserve()))
 	switch {
+	case !disk.IsKnown():
+		return warningCheck("watch its free space by other means", "unchecked: the file system of %s reports no size", disk.Dir)
 	case disk.Free < min(criticalFreeBytes, disk.Reserve()):
 		return failedCheck(makeRoomAdvice, "%s", low)
 	case disk.Spare() < min(typicalImageBytes, disk.Reserve()):

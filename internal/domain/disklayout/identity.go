@@ -94,6 +94,11 @@ func Identify(devices []api.Disk) []Identified {
 		byWWN[d.RealWWN()] = append(byWWN[d.RealWWN()], d)
 		bySerial[serialIdentity(d)] = append(bySerial[serialIdentity(d)], d)
 	}
+	// A node may report a thousand devices with the same identifiers, so each group is examined only once.
+	disagreements := map[string]string{}
+	for key, same := range byIdentifiers {
+		disagreements[key] = disagreement(same)
+	}
 	var all []Identified
 	merged := map[string]bool{}
 	for _, d := range sorted {
@@ -115,14 +120,14 @@ func Identify(devices []api.Disk) []Identified {
 			k.Problem = ambiguity(d, bySerial[serialIdentity(d)], "the same serial number, and it has no WWN")
 		case serial == "" && len(byWWN[wwn]) > 1:
 			k.Problem = ambiguity(d, byWWN[wwn], "the same WWN, and it has no serial number")
-		case disagreement(same) != "":
-			k.Problem = ambiguity(d, same, "the same WWN and serial number, but a different "+disagreement(same))
+		case disagreements[key] != "":
+			k.Problem = ambiguity(d, same, "the same WWN and serial number, but a different "+disagreements[key])
 		default:
 			if len(byWWN[wwn]) > len(same) {
 				k.Disk = d.WithIdentity(d.PreciseIdentity())
 			}
-			for _, other := range same[1:] {
-				k.Paths, k.Contents = slices.Concat(k.AllPaths(), other.AllPaths()), union(k.Contents, other.Contents)
+			if len(same) > 1 {
+				k.Paths, k.Contents = union(same)
 			}
 			merged[key] = true
 		}
@@ -172,6 +177,10 @@ func serialIdentity(d api.Disk) string {
 // disagreement names the evidence that devices are not paths to one disk, or returns "".
 func disagreement(devices []api.Disk) string {
 	first, controllers := devices[0], map[string]bool{}
+	if len(devices) == 1 {
+		return ""
+	}
+	contents := describeContents(AtRest(first))
 	for _, d := range devices {
 		controller := d.NVMeController()
 		switch {
@@ -179,7 +188,7 @@ func disagreement(devices []api.Disk) string {
 			return "model"
 		case d.Size != first.Size:
 			return "size"
-		case describeContents(AtRest(d)) != describeContents(AtRest(first)):
+		case describeContents(AtRest(d)) != contents:
 			return "content"
 		case controller != "" && controllers[controller]:
 			return "namespace"
@@ -189,21 +198,28 @@ func disagreement(devices []api.Disk) string {
 	return ""
 }
 
+// ambiguity describes the other members of a group that includes d.
 func ambiguity(d api.Disk, group []api.Disk, evidence string) string {
-	others := slices.DeleteFunc(slices.Clone(group), func(o api.Disk) bool { return o.Path == d.Path })
-	return fmt.Sprintf("it cannot be told apart from %s: they report %s", listPaths(others), evidence)
+	others := slices.Clone(group[:min(len(group), maxListedPaths+1)])
+	if i := slices.IndexFunc(others, func(o api.Disk) bool { return o.Path == d.Path }); i >= 0 {
+		others = slices.Delete(others, i, i+1)
+	}
+	return fmt.Sprintf("it cannot be told apart from %s: they report %s", listFirstPaths(others, len(group)-1), evidence)
 }
 
-// listPaths names the first few disks, so that a message stays short on a machine with
-// hundreds.
-func listPaths(disks []api.Disk) string {
-	const limit = 4
+// maxListedPaths keeps a message short on a machine with hundreds of disks.
+const maxListedPaths = 4
+
+func listPaths(disks []api.Disk) string { return listFirstPaths(disks, len(disks)) }
+
+// listFirstPaths names the first few of total disks.
+func listFirstPaths(first []api.Disk, total int) string {
 	var paths []string
-	for _, d := range disks[:min(len(disks), limit)] {
+	for _, d := range first[:min(len(first), maxListedPaths)] {
 		paths = append(paths, d.Path)
 	}
-	if len(disks) > limit {
-		return fmt.Sprintf("%s and %d more", strings.Join(paths, ", "), len(disks)-limit)
+	if total > maxListedPaths {
+		return fmt.Sprintf("%s and %d more", strings.Join(paths, ", "), total-maxListedPaths)
 	}
 	return strings.Join(paths, ", ")
 }
@@ -243,14 +259,19 @@ func UniqueNames(disks []Identified) []string {
 	return names
 }
 
-func union(a, b []api.Content) []api.Content {
-	all := slices.Clone(a)
-	for _, c := range b {
-		if !slices.Contains(all, c) {
-			all = append(all, c)
+// union returns all paths of the devices, and the contents of the first with those that the others add.
+func union(devices []api.Disk) (paths []string, contents []api.Content) {
+	seen := map[api.Content]bool{}
+	for i, d := range devices {
+		paths = append(paths, d.AllPaths()...)
+		for _, c := range d.Contents {
+			if i == 0 || !seen[c] {
+				contents = append(contents, c)
+			}
+			seen[c] = true
 		}
 	}
-	return all
+	return paths, contents
 }
 
 // comparePaths orders device paths as the kernel numbers them: /dev/sdb before

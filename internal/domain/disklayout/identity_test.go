@@ -269,3 +269,23 @@ func TestVirtualDisksWithoutSerialNumbersGetAdvice(t *testing.T) {
 		t.Errorf("a physical disk: %s", got)
 	}
 }
+
+// The database's writer identifies the disks of each report, so no node may make that expensive.
+func TestIdentifyingEqualDevicesTakesLinearWork(t *testing.T) {
+	allocations := func(count int) float64 {
+		var devices []api.Disk
+		for i := range count {
+			devices = append(devices, withWWN(fmt.Sprint("sd", i), sharedWWN, "ZA81K2", api.Content{Kind: "ext4", Name: "data"}))
+		}
+		devices[count-1].Size++
+		return testing.AllocsPerRun(1, func() {
+			want := fmt.Sprintf("from /dev/sd0, /dev/sd2, /dev/sd3, /dev/sd4 and %d more:", count-5)
+			if got := disklayout.Identify(devices)[1].Problem; !strings.Contains(got, want) {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		})
+	}
+	if few, many := allocations(20), allocations(200); many > 20*few {
+		t.Errorf("ten times the devices take %.0f allocations instead of %.0f", many, few)
+	}
+}

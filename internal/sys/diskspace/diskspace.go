@@ -33,11 +33,29 @@ func (u Usage) Reserve() int64 { return min(max(u.Size/10, minReserve), maxReser
 // Spare returns the space that is left for large files. It is negative if the reserve is in use.
 func (u Usage) Spare() int64 { return u.Free - u.Reserve() }
 
+// IsKnown reports whether the file system tells its size.
+func (u Usage) IsKnown() bool { return u.Size != unlimited }
+
 // IsFull reports whether even small writes are about to fail.
 func (u Usage) IsFull() bool { return u.Free < fullBelow }
 
 // Measure returns the usage of the file system that holds dir, or that would hold it if it existed.
 func Measure(dir string) (Usage, error) {
+	u, err := measure(dir)
+	if err != nil {
+		return u, err
+	}
+	if u.Size == 0 {
+		u.Size, u.Free = unlimited, unlimited
+	}
+	return u, nil
+}
+
+// unlimited stands for the size of a file system that reports none, as many FUSE mounts do. It is not
+// full, and only its own errors can refuse a write.
+const unlimited = 1 << 60
+
+func measure(dir string) (Usage, error) {
 	if u, found := findSimulated(dir); found {
 		return u, nil
 	}

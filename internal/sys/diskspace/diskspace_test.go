@@ -60,6 +60,21 @@ func TestFileOfUnknownSizeStopsAtTheReserve(t *testing.T) {
 	}
 }
 
+func TestFileSystemWithoutASizeIsNotFull(t *testing.T) {
+	dir := t.TempDir()
+	defer SimulateForTest(dir, func() Usage { return Usage{} })()
+	if err := Check(dir, 1<<40); err != nil {
+		t.Error(err)
+	}
+	u, err := Measure(dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if u.IsFull() || u.IsKnown() {
+		t.Errorf("got %+v", u)
+	}
+}
+
 func TestBallast(t *testing.T) {
 	dir := t.TempDir()
 	b, others := Ballast(filepath.Join(dir, "ballast")), int64(0)
