@@ -173,6 +173,8 @@ func TestBackupPrunesBeforeItWrites(t *testing.T) {
 	wantRun(t, 0, "Wrote", append(args, name("02"))...)
 	wantRun(t, 1, "in reserve", append(args, name("03"))...)
 	check(t, os.Chtimes(name("01"), time.Time{}, time.Now().AddDate(0, 0, -30)))
+	wantRun(t, 1, "negative", append(args, "--keep=-1h", name("03"))...)
+	wantRun(t, 1, "use the same --dir", "backup", "--dir", t.TempDir(), "--recipient", recipient, name("03"))
 	wantRun(t, 0, "Deleted the expired archive muster-2020-01-01", append(args, name("03"))...)
 }
 

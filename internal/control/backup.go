@@ -74,6 +74,9 @@ type backupJob struct {
 }
 
 func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (err error) {
+	if keep < 0 {
+		return errors.New("--keep must not be negative")
+	}
 	if _, err := os.Lstat(file); err == nil {
 		return errors.New("the file exists; choose a new name")
 	}
@@ -82,6 +85,10 @@ func (b *backupJob) run(ctx context.Context, file string, keep time.Duration) (e
 	}
 	if b.storage, err = blob.Open(b.cfg.Dir, b.cfg.Blobs); err != nil {
 		return err
+	}
+	// A mistyped --dir must not cost any archive. Other failures of the database may be for lack of space.
+	if db.IsMissingFile(b.cfg.storeURL()) {
+		return db.ErrNoDatabase
 	}
 	if b.Pruned, err = backup.Prune(file, time.Now().Add(-keep)); err != nil {
 		b.Warnings = append(b.Warnings, "old archives were not deleted: "+err.Error())
