@@ -1,6 +1,7 @@
 package booter
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"io/fs"
@@ -432,6 +433,28 @@ func TestUnknownSightingsAreBounded(t *testing.T) {
 	if s.entryFor(m, false, now.Add(time.Hour)) == nil || len(s.seen) != 1 {
 		t.Errorf("%d seen", len(s.seen))
 	}
+}
+
+// A revokingPlane is unreachable at first, and then refuses the booter's key.
+type revokingPlane struct {
+	*fakePlane
+	wasCalled bool
+}
+
+func (p *revokingPlane) Feed(context.Context, string, int64, time.Duration) (api.BooterFeed, error) {
+	if !p.wasCalled {
+		p.wasCalled = true
+		return api.BooterFeed{}, errDown
+	}
+	return api.BooterFeed{}, api.Problemf(api.CodeUnauthenticated, "unknown key")
+}
+
+func TestRefusedKeyIsLogged(t *testing.T) {
+	p, log := newFakePlane(), new(testbed.Buffer)
+	cfg := loopbackConfig(t, p)
+	cfg.Control, cfg.Log = &revokingPlane{fakePlane: p}, slog.New(slog.NewTextHandler(log, nil))
+	run(t, cfg)
+	testbed.WaitFor(t, "the advice to join again", func() bool { return strings.Contains(log.String(), keyRefusedMessage) })
 }
 
 func TestDenialLogIsRateLimited(t *testing.T) {

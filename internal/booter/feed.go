@@ -48,6 +48,9 @@ func (f *failures) record() (shouldLog bool, delay time.Duration) {
 	return shouldLog, delay
 }
 
+const keyRefusedMessage = "the control plane refused this booter's key, so its boot records are no longer updated; " +
+	"stop the booter, or let it join again: run muster init here, with --join and a token from muster boot booter token unless musterd runs here"
+
 // followFeed keeps the Directory of boot records current with the control plane's
 // change feed. It starts with a full snapshot, because the cache may predate the feed's
 // history or come from another control plane. It calls polled after each response or
@@ -55,6 +58,7 @@ func (f *failures) record() (shouldLog bool, delay time.Duration) {
 func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 	var after, incarnation int64
 	var failed failures
+	var refused bool // stays set until a success, because repeated refusals turn into a rate limit
 	for ctx.Err() == nil {
 		began := time.Now()
 		call, cancel := context.WithTimeout(ctx, feedTimeout)
@@ -65,7 +69,12 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 				break
 			}
 			shouldLog, delay := failed.record()
-			if shouldLog {
+			if !refused && api.IsCode(err, api.CodeUnauthenticated) {
+				refused, shouldLog = true, true
+			}
+			if shouldLog && refused {
+				b.log.Error(keyRefusedMessage, "error", err)
+			} else if shouldLog {
 				b.log.Warn("cannot reach the control plane; serving known machines from memory", "error", err)
 			}
 			b.counters.add(countFeedErrors)
@@ -75,7 +84,7 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 		}
 		if failed > 0 {
 			b.log.Info("control plane is reachable again", "attempts", int(failed))
-			failed = 0
+			failed, refused = 0, false
 		}
 		position, _ := checkpoint.Parse(f.Checkpoint) // an invalid one counts as incarnation 0
 		if after > 0 && (f.Seq < after || position.Incarnation != incarnation) {

@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
 )
 
 func recoveryCmd(a *cmdutil.App) *cobra.Command {
@@ -59,7 +60,7 @@ func printRecovery(a *cmdutil.App, w io.Writer, r api.Recovery) {
 	if r.Active && len(r.LostChanges) > 0 {
 		var rows [][]any
 		for _, e := range r.LostChanges {
-			rows = append(rows, []any{e.At.UTC().Format(time.DateTime), e.Actor, e.Action, e.Subject, e.Repeated()})
+			rows = append(rows, []any{e.At.UTC().Format(time.DateTime), e.Actor, e.Action, e.Subject, display.Repeated(e)})
 		}
 		fmt.Fprintln(w, "\nLost changes. muster repeats only those that took access away:")
 		a.PrintTable(w, []string{"AT (UTC)", "ACTOR", "ACTION", "SUBJECT", "REPEATED"}, rows)

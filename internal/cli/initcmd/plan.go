@@ -532,6 +532,14 @@ func isRefused(err error) bool {
 // needsNewKeys reports whether the error of a request with a booter's key shows that the key is missing or revoked.
 func needsNewKeys(err error) bool { return isRefused(err) || errors.Is(err, fs.ErrNotExist) }
 
+// warnOfLostNetworks is for a booter that gets new keys. Its revocation deleted the list of its networks.
+func (p *plan) warnOfLostNetworks(o options) {
+	if o.token == nil { // otherwise an admin has chosen them for the token
+		p.warn("with its new keys, the booter serves only the networks of %s; give it any relayed ones again with "+
+			"muster boot booter set BOOTER --network NAME", o.iface)
+	}
+}
+
 var caFlag = regexp.MustCompile(`(^|\s)--ca[=\s]+\S+`)
 
 // withCA returns a booter's flags, changed to trust the CA with the given fingerprint.

@@ -288,6 +288,15 @@ func TestOnlyRefusedKeysAreReplaced(t *testing.T) {
 	}
 }
 
+func TestNewKeysWarnOfRelayedNetworks(t *testing.T) {
+	var p plan
+	p.warnOfLostNetworks(options{iface: "eno2", token: new(enrolltoken.Token)})
+	p.warnOfLostNetworks(options{iface: "eno3"})
+	if len(p.warnings) != 1 || !strings.Contains(p.warnings[0], "only the networks of eno3") {
+		t.Errorf("%q", p.warnings)
+	}
+}
+
 func TestNewKeysKeepEditedFlags(t *testing.T) {
 	for flags, want := range map[string]string{
 		"--control x --ca ab --metrics-listen :9480": "--control x --metrics-listen :9480 --ca 01",

@@ -116,6 +116,9 @@ func (s *setup) planAndApply(c *cobra.Command) (err error) {
 		s.warn("%s", s.firewallWarning)
 	}
 	s.replaceKeys = s.hasLostKeys(ctx)
+	if s.replaceKeys {
+		s.warnOfLostNetworks(s.o)
+	}
 	steps := s.steps()
 	show := func(w io.Writer) { s.printPlan(w, steps) }
 	if !a.Flags.DryRun {

@@ -40,7 +40,7 @@ func recoveryPage(r *request) (*page, error) {
 	lost := newTable(empty{}, "Time (UTC)", "Action", "Subject", "Actor", "Repeated")
 	for _, e := range state.LostChanges {
 		lost.add(e.Hash, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(audit.Summary(e.AuditEntry)),
-			mono(e.Subject), text(actorName(e.Actor)), text(sentenceCase(e.Repeated())))
+			mono(e.Subject), text(actorName(e.Actor)), text(sentenceCase(display.Repeated(e))))
 	}
 	return p.add(newCard("Changes lost in the latest recovery", lost)), nil
 }

@@ -103,6 +103,9 @@ func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 	if err := authorizePolicyChange(t.Caller, old, *p); err != nil {
 		return err
 	}
+	if err := authorizeBooterNetworks(t, old.Networks, p.Networks); err != nil {
+		return err
+	}
 	if err := rejectSharedTags(t, old.Allow, p.Allow); err != nil {
 		return err
 	}

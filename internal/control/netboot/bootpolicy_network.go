@@ -1,6 +1,8 @@
 package netboot
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
 
 	"muster.internal/api"
@@ -20,6 +22,37 @@ func networkAt(networks []api.AdminNetwork, address string) *api.AdminNetwork {
 	return nil
 }
 
+// newNames maps the name of each network in old to the name that its prefix has in next, if any.
+func newNames(old, next []api.AdminNetwork) map[string]string {
+	newName := map[string]string{}
+	for _, was := range old {
+		if i := slices.IndexFunc(next, func(n api.AdminNetwork) bool { return n.Prefix == was.Prefix }); i >= 0 {
+			newName[was.Name] = next[i].Name
+		}
+	}
+	return newName
+}
+
+// authorizeBooterNetworks lets only an admin give a booter a prefix that it does not serve yet. Booters
+// refer to networks by name, so a change of the policy alone can do that.
+func authorizeBooterNetworks(t *store.Tx, old, next []api.AdminNetwork) error {
+	booters, err := store.FindJoinedBooters(t)
+	if err != nil {
+		return err
+	}
+	newName := newNames(old, next)
+	for _, b := range booters {
+		for _, n := range next {
+			serves := slices.ContainsFunc(old, func(was api.AdminNetwork) bool { return was.Prefix == n.Prefix && b.Serves(was.Name) })
+			willServe := slices.ContainsFunc(b.Networks, func(name string) bool { return cmp.Or(newName[name], name) == n.Name })
+			if willServe && !serves {
+				return t.Caller.Require(api.ActKeyManage, fmt.Sprintf("give network %s the prefix %s, which booter %s would then serve", n.Name, n.Prefix, b.Name))
+			}
+		}
+	}
+	return nil
+}
+
 // followNetworks updates the names by which booters and boot records refer to networks, after the policy's
 // networks changed from old. A prefix keeps its booters and its NICs, whatever it is called.
 func followNetworks(t *store.Tx, old []api.AdminNetwork, p *api.BootPolicy) error {
@@ -27,12 +60,7 @@ func followNetworks(t *store.Tx, old []api.AdminNetwork, p *api.BootPolicy) erro
 	if slices.EqualFunc(old, p.Networks, isSame) {
 		return nil
 	}
-	newName := map[string]string{}
-	for _, was := range old {
-		if i := slices.IndexFunc(p.Networks, func(n api.AdminNetwork) bool { return n.Prefix == was.Prefix }); i >= 0 {
-			newName[was.Name] = p.Networks[i].Name
-		}
-	}
+	newName := newNames(old, p.Networks)
 	if err := t.RenameBooterNetworks(newName, p.Seq); err != nil {
 		return err
 	}

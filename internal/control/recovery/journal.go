@@ -19,6 +19,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/feed"
+	"muster.internal/internal/control/registration"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/proto/checkpoint"
 	"muster.internal/internal/sys/atomicfile"
@@ -60,6 +61,8 @@ func isNotable(e api.AuditEntry) bool {
 	case api.IsRefusalSubject(e.Subject):
 		return false
 	case audit.EffectOf(e.Action) != audit.KeepsAccess:
+		return true
+	case e.Action == registration.ActionAddBooter: // its actor is the key in an admin's token
 		return true
 	case strings.HasPrefix(e.Actor, "key:"): // booters and agents have keys too
 		return kind != "boot-record" && kind != "registration" && kind != "booter"

@@ -50,6 +50,13 @@ var repeaters = map[string]repeater{
 	"revoke_member":         byHand("members report it when they connect; check muster disk encryption status, and repeat the expunge"),
 
 	"grant": restoreGrant, // gives access, which could otherwise never be revoked
+
+	registration.ActionAddBooter: adviseJoiningAgain,
+}
+
+func adviseJoiningAgain(lostChange) (outcome, error) {
+	return outcome{note: "its keys are lost, so the booter must join again; after you resume, run muster init on its server, " +
+		"with --join and a token from muster boot booter token unless musterd runs there"}, nil
 }
 
 // actionRevokeAgain records a lost revocation in the new history, from which it can be lost again.

@@ -15,8 +15,11 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// ActionSetBooterNetworks is the audit action of a change to a booter's networks.
-const ActionSetBooterNetworks = "set_booter_networks"
+// The audit actions of a booter's joining, and of a change to its networks.
+const (
+	ActionAddBooter         = "add_booter"
+	ActionSetBooterNetworks = "set_booter_networks"
+)
 
 var (
 	addBooterQuery = db.Define("booters/add", `
@@ -43,7 +46,7 @@ func AddBooter(t *store.Tx, name string, networks []string) (keys api.BooterKeys
 	if err != nil {
 		return keys, err
 	}
-	seq, err := t.Audit("add_booter", "booter/"+name, db.Detail{"networks": networks, "key": key.ID, "enroll_key": enroll.ID})
+	seq, err := t.Audit(ActionAddBooter, "booter/"+name, db.Detail{"networks": networks, "key": key.ID, "enroll_key": enroll.ID})
 	if err != nil {
 		return keys, err
 	}

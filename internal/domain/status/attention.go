@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/boot"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/work"
@@ -50,7 +51,7 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 		}
 	}
 	if inFleet(v) {
-		f.checkNode(&l, &s.node, v)
+		f.checkNode(&l, s, v)
 		f.checkFirstBoot(&l, s, v)
 		f.checkWaits(&l, &s.node, v)
 		f.checkCanBoot(&l, s)
@@ -107,6 +108,8 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView, burnIn api.Bur
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but disconnected: "+r.DisconnectReason, "machine explain "+ref)
 	case burnIn != "" && burnIn != api.BurnInPassed:
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup; burn-in: "+string(burnIn), "machine burn-in show "+ref)
+	case r.SurveyedAt == nil:
+		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but it has yet to report its disks", "boot explain "+ref)
 	default:
 		l.addApproval(lifecycle.ApproveSetup, machine, "awaiting approval of its setup", ref)
 	}
@@ -139,18 +142,26 @@ func CommandArgument(name, id string) string {
 	return name
 }
 
-func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
+// isInFirstReboot reports whether a server's setup ended so recently that its agent cannot be expected yet.
+func (s *server) isInFirstReboot(now time.Time) bool {
+	neverConnected := s.node.Link == nil && !s.node.SendsOnlyHeartbeats()
+	return neverConnected && s.registration.SetupAttempt > 0 && now.Sub(s.node.CreatedAt) < explain.RestartTimeout
+}
+
+func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
+	n := &s.node
 	name, connected := argumentOr(v, n.Hostname, n.ID), v.Connected
-	node, explain := newSubject("node "+name, api.RefNode, n.ID), "machine explain "+name
+	node, explainNode := newSubject("node "+name, api.RefNode, n.ID), "machine explain "+name
 	switch {
 	case connected:
 		f.checkReports(l, n, node, name)
 	case n.Held != "":
 		l.add(api.AttentionNodeDisconnected, node, "receives no updates because its registration is "+string(n.Held), "machine explain "+n.ServerUUID)
+	case s.isInFirstReboot(f.AsOf):
 	case n.Link == nil && !n.SendsOnlyHeartbeats():
-		l.add(api.AttentionNodeDisconnected, node, "its agent has never connected", explain)
+		l.add(api.AttentionNodeDisconnected, node, "its agent has never connected", explainNode)
 	case n.State != api.NodeQuiesced: // a quiesced node may be disconnected for maintenance
-		l.add(api.AttentionNodeDisconnected, node, "disconnected since "+v.LastLinked.UTC().Format(time.DateTime)+" UTC", explain)
+		l.add(api.AttentionNodeDisconnected, node, "disconnected since "+v.LastLinked.UTC().Format(time.DateTime)+" UTC", explainNode)
 	}
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)
@@ -164,7 +175,7 @@ func (f *fleetFacts) checkNode(l *itemList, n *api.Node, v *api.MachineView) {
 		l.add(api.AttentionQuorumWaiting, node, facts.QuorumObstacle+work.NodeExit(n, name).Suffix(), "disk encryption status")
 	}
 	if d := facts.DeliveryFailure; d != nil {
-		l.add(api.AttentionDeliveryFailed, node, "cannot deliver its declaration: "+d.Error, explain)
+		l.add(api.AttentionDeliveryFailed, node, "cannot deliver its declaration: "+d.Error, explainNode)
 	}
 }
 

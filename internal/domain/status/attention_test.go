@@ -63,6 +63,21 @@ func withSoftware(s api.SoftwareSummary) func(*Fleet, *Records) {
 	}
 }
 
+// setUpAgo makes n1 a node whose agent has not connected since its setup.
+func setUpAgo(d time.Duration) func(*Fleet, *Records) {
+	return func(_ *Fleet, r *Records) {
+		r.Registrations[0].SetupAttempt, r.Nodes[0].Link, r.Nodes[0].CreatedAt = 1, nil, now.Add(-d)
+	}
+}
+
+// needsRebootAt gives node n1 a newer kernel, and a step in a rollout.
+func needsRebootAt(step api.RebootStep) func(*Fleet, *Records) {
+	return func(f *Fleet, r *Records) {
+		withSoftware(api.SoftwareSummary{RebootReasons: []string{"a newer kernel"}})(f, r)
+		f.Target.Rollouts = []api.Rollout{{Kind: api.RolloutReboot, State: api.RolloutProgressing, Nodes: []api.RolloutNode{{ID: "n1", Step: step}}}}
+	}
+}
+
 func TestAttention(t *testing.T) {
 	rollout := func(state api.RolloutState) []api.Rollout {
 		return []api.Rollout{{ID: "ro", Kind: api.RolloutModule, Module: "app", To: api.Revision{Version: 2}, State: state, Reason: "reason"}}
@@ -81,7 +96,7 @@ func TestAttention(t *testing.T) {
 		f.Waits = append([]api.PlanLine{{Node: "n1", Text: "the window is closed", Since: now.Add(-work.LongWait)}}, others...)
 	}
 	awaitSetup := func(r *Records) *api.Registration {
-		r.Nodes, r.Registrations[0].State = nil, api.AwaitingSetup
+		r.Nodes, r.Registrations[0].State, r.Registrations[0].SurveyedAt = nil, api.AwaitingSetup, &now
 		return &r.Registrations[0]
 	}
 	covered := map[api.AttentionKind]bool{}
@@ -436,6 +451,13 @@ func TestAttention(t *testing.T) {
 			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting approval of its setup|muster machine approve SN98"},
 		{func(_ *Fleet, r *Records) { awaitSetup(r).Serial = "--yes" },
 			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting approval of its setup|muster machine approve " + uuidOf(1)},
+		{func(_ *Fleet, r *Records) { awaitSetup(r).SurveyedAt = nil },
+			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting setup, but it has yet to report its disks|muster boot explain SN98"},
+		{setUpAgo(time.Minute), ""},
+		{setUpAgo(time.Hour), "node_disconnected|node n1|m001-id|node web01: its agent has never connected|muster machine explain web01"},
+		{needsRebootAt(api.RebootRebooting), ""},
+		{needsRebootAt(api.RebootPending),
+			"reboot_needed|software reboot_needed=yes||node web01: installed updates take effect only after a reboot|muster machine software -l reboot_needed=yes"},
 		{func(_ *Fleet, r *Records) { awaitSetup(r).LastSetupError = "no disk" },
 			"setup_failed|machine m001-id|m001-id|machine web01: setup failed: no disk|muster machine logs --setup SN98"},
 		{func(_ *Fleet, r *Records) {

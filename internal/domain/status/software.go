@@ -35,7 +35,7 @@ func (s *Snapshot) checkSoftware() (l itemList) {
 		if w.AutomaticUpdates != "" && len(s.facts.Budget.Windows) > 0 {
 			automatic = append(automatic, e)
 		}
-		if w.NeedsReboot() {
+		if w.NeedsReboot() && !s.facts.turns[e.NodeID].InFlight() {
 			reboots = append(reboots, e)
 		}
 		switch {

@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/clientfile"
 	"muster.internal/internal/sim/dev"
+	"muster.internal/internal/testbed"
 )
 
 // TestUpgradeImagesHowTo runs the page's commands, with a shorter deadline.
@@ -100,6 +101,31 @@ func TestUpgradeWaitsForBooters(t *testing.T) {
 	f.Succeed("machine ls", `web1 .* in_service .* simulated-1`)
 	report(r.Image.Digest)
 	f.Succeed("rollout status " + r.ID + " --wait --timeout 5m")
+	f.Succeed("machine ls", `web1 .* simulated-2`)
+}
+
+func TestRebootWaitsOnlyForItsOwnBooters(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	admin := f.Client()
+	f.Succeed("boot policy set --network name=far,prefix=10.199.0.0/24,range=10.199.0.100-10.199.0.199")
+	keys, err := clientfile.JoinBooter(t.Context(), admin, admin, "stuck", "far")
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The booter stages no image and never follows the feed. It keeps reporting, because nothing waits for a silent one.
+	report := func() {
+		err := admin.WithToken(keys.Booter).ReportBooter(t.Context(), api.BooterStatus{})
+		if err != nil && !api.IsCode(err, api.CodeTooMany) {
+			t.Fatal(err)
+		}
+	}
+	report()
+	f.Succeed("machine reboot web1 --image simulated-2")
+	testbed.WaitFor(t, "the end of the reboot", func() bool {
+		report()
+		return f.LatestRollout().State == api.RolloutCompleted
+	})
 	f.Succeed("machine ls", `web1 .* simulated-2`)
 }
 

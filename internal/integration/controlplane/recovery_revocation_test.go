@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/auth"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/credential"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/proto/enrolltoken"
 )
 
@@ -112,6 +113,22 @@ func TestRestoreRepeatsWhatBootersLost(t *testing.T) {
 				p.Errorf("round %d: the booters are %+v", round, all)
 			}
 			p.WantProblem(ErrorOf(p.Admin.Registration(ctx, m.UUID)), api.CodeNotFound)
+		}
+	})
+}
+
+func TestRestoreNamesBooterThatMustJoinAgain(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		var restore func()
+		p.WhileStopped(func() { restore = p.CopyDatabase() })
+		p.JoinBooter("b2")
+		p.WhileStopped(restore)
+		r := p.Recovery()
+		isAdvice := func(c api.LostChange) bool {
+			return c.Subject == "booter/b2" && strings.Contains(display.Repeated(c), "must join again")
+		}
+		if !slices.ContainsFunc(r.LostChanges, isAdvice) || r.Warning() != "" {
+			p.Errorf("%+v", r)
 		}
 	})
 }

@@ -73,6 +73,21 @@ func TestExpungedMachineIsNotPoweredOnForStaleBooter(t *testing.T) {
 	MustSucceed(t, g.requestPower(api.PowerActionOn))
 }
 
+func TestErasureWaitsOnlyForItsOwnBooters(t *testing.T) {
+	s := NewFixture(t, SQLiteURL(t))
+	g := newMachineErasureFixture(t, s)
+	ConfirmBMC(t, s, g.UUID)
+	for name, network := range map[string]string{"b1": "admin", "b2": "far"} {
+		AddBooter(t, s, name, network)
+		MustSucceed(t, s.Netboot.SaveBooterStatus(t.Context(), g.Now, BooterCaller, api.BooterStatus{Booter: name}))
+	}
+	MustSucceed(t, g.expunge(g.approval()))
+	g.wantPower(api.PowerActionOff, api.PowerOff)
+	WantErrorText(t, g.requestPower(api.PowerActionOn), "booter b1 has not received")
+	s.Seen.RecordBooter("b1", Must[int64](t)(s.ChangeHead(t.Context())), g.Now)
+	MustSucceed(t, g.requestPower(api.PowerActionOn))
+}
+
 func TestExpungeWithdrawsErasureOfGracefulRemoval(t *testing.T) {
 	remove := func(t *testing.T) *machineErasureFixture {
 		g := newMachineErasureFixture(t, NewFixture(t, SQLiteURL(t)))

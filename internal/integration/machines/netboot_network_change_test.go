@@ -91,3 +91,27 @@ func TestEnableNICAmongSeveralNetworks(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyAdminGivesBooterAnotherPrefix(t *testing.T) {
+	ForEachServer(t, func(p *Server) {
+		addFarBooter(p)
+		set := func(networks ...api.AdminNetwork) error {
+			policy := MustCall(p, p.Admin.BootPolicy)
+			policy.Networks = networks
+			return ErrorOf(p.Full.SetBootPolicy(p.Context(), policy))
+		}
+		networks := MustCall(p, p.Admin.BootPolicy).Networks
+		lab, far := networks[0], networks[1]
+		other := api.AdminNetwork{Name: "far", Prefix: "10.79.0.0/24", Start: "10.79.0.100", End: "10.79.0.199"}
+		p.WantProblem(set(lab, other), api.CodeForbidden)
+		lab.Name = "far"
+		p.WantProblem(set(lab), api.CodeForbidden)
+
+		lab.Name, far.End = "renamed", "10.78.0.150"
+		p.OK(set(lab, far))
+		p.OK(set(lab))
+		p.WantProblem(set(lab, other), api.CodeForbidden)
+		editPolicy(p, func(b *api.BootPolicy) { b.Networks = append(b.Networks, other) })
+		p.OK(set(lab, other, api.AdminNetwork{Name: "new", Prefix: far.Prefix, Start: far.Start, End: far.End}))
+	})
+}

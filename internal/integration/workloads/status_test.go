@@ -7,6 +7,8 @@ import (
 
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
+	"muster.internal/internal/domain/explain"
+	"muster.internal/internal/testbed"
 )
 
 // onlyView returns the one server that a search finds, after checking that the list and the
@@ -60,9 +62,18 @@ func TestMachineViewFollowsSetup(t *testing.T) {
 
 		p.OK(m.Complete(bundle))
 		v = onlyView(p, m.UUID)
-		if v.Node == nil || v.Rack != "r1" || v.Boots[0].State != api.Enrolled || v.Attention == nil || v.Attention.Kind != api.AttentionNodeDisconnected {
+		if v.Node == nil || v.Rack != "r1" || v.Boots[0].State != api.Enrolled {
 			p.Fatalf("after the setup: %+v", v)
 		}
+		isDisconnected := func() bool {
+			item := onlyView(p, m.UUID).Attention
+			return item != nil && item.Kind == api.AttentionNodeDisconnected
+		}
+		if isDisconnected() {
+			p.Error("the node needs attention during its first reboot")
+		}
+		p.Advance(explain.RestartTimeout)
+		testbed.WaitFor(p, "the node to need attention", isDisconnected)
 		_, err = p.Admin.ExpungeNode(ctx, v.NodeID, api.ExpungeRequest{Confirm: m.Serial, Reason: "stolen"})
 		p.OK(err)
 		p.OK(p.Control.Planning.RunPlanner(ctx))
