@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/image"
+	"muster.internal/internal/sys/diskspace"
 )
 
 func (s *Service) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
@@ -50,6 +51,13 @@ func (op Operations) PutBlob(ctx context.Context, digest string, size int64, r i
 	if err != nil && body.err != nil {
 		op.Log.Info("blob upload was interrupted", "blob", digest, "caller", op.by.String(), "error", body.err)
 		return api.Invalid("body", "the upload ended before all %d bytes arrived; nothing was stored", size)
+	}
+	if errors.As(err, new(*diskspace.ReserveError)) {
+		// Abandoned uploads may hold the space, and no image could be removed to free it.
+		collect := op.IfMayExpire(op.CollectBlobs)
+		if err := op.History.UnlessRecovering(ctx, collect); err != nil {
+			op.Log.Error("cannot delete unreferenced blobs", "error", err)
+		}
 	}
 	return op.blobProblem("store", digest, err)
 }

@@ -13,6 +13,7 @@ import (
 	"muster.internal/internal/control/blob"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/image"
+	"muster.internal/internal/sys/diskspace"
 )
 
 // A blob is deleted with the last image that references it, and not earlier.
@@ -166,5 +167,27 @@ func TestCollectionNeedsManifests(t *testing.T) {
 	}
 	if _, err := os.Stat(file); !os.IsNotExist(err) {
 		t.Errorf("an old unreferenced blob still exists: %v", err)
+	}
+}
+
+func TestAbandonedUploadMakesRoomForAnother(t *testing.T) {
+	c, clock := OpenControl(t)
+	put := func(content string) error {
+		return c.As(Root).PutBlob(t.Context(), image.DigestOf([]byte(content)), int64(len(content)), bytes.NewReader([]byte(content)))
+	}
+	if err := put("abandoned"); err != nil {
+		t.Fatal(err)
+	}
+	abandoned := filepath.Join(c.Core.Dir, "blobs", image.DigestOf([]byte("abandoned"))[len("sha256:"):])
+	t.Cleanup(diskspace.SimulateForTest(filepath.Dir(abandoned), func() diskspace.Usage {
+		if _, err := os.Stat(abandoned); err == nil {
+			return diskspace.Usage{Size: 48 << 20, Free: 8 << 20}
+		}
+		return diskspace.Usage{Size: 48 << 20, Free: 9 << 20}
+	}))
+	clock.Advance(25 * time.Hour)
+	WantErrorText(t, put("kernel"), "in reserve")
+	if err := put("kernel"); err != nil {
+		t.Errorf("the retry: %v", err)
 	}
 }
