@@ -205,21 +205,25 @@ func (t *Tx) WithdrawBootConflicts(booter string) error {
 	return nil
 }
 
+// auditBootConflict makes the booter the subject if the NIC is bound to no machine.
+func (t *Tx) auditBootConflict(serverUUID string, detail db.Detail) error {
+	if serverUUID != "" {
+		machine, err := FindHardware(t, HardwareByUUIDQuery, serverUUID)
+		if err != nil {
+			return err
+		}
+		if machine != nil {
+			return t.AuditNotice("conflict", MachineSubject(machine.ID), detail)
+		}
+	}
+	return t.AuditNotice("conflict", "booter/"+t.Caller.Booter, detail)
+}
+
 // RecordBootConflict notes c on a boot record of a machine. The record keeps its position in the change
 // feed, because reboots wait until the booters have reached that, and anyone can cause a conflict.
 func (t *Tx) RecordBootConflict(serverUUID string, r *BootRecord, c api.BootConflict) error {
 	if !r.Conflict.IsCurrent(t.Now) {
-		subject := "booter/" + t.Caller.Booter // for a NIC that is bound to no machine
-		if serverUUID != "" {
-			machine, err := FindHardware(t, HardwareByUUIDQuery, serverUUID)
-			if err != nil {
-				return err
-			}
-			if machine != nil {
-				subject = MachineSubject(machine.ID)
-			}
-		}
-		if err := t.AuditNotice("conflict", subject, db.Detail{"mac": r.MAC, "reason": c.Reason}); err != nil {
+		if err := t.auditBootConflict(serverUUID, db.Detail{"mac": r.MAC, "reason": c.Reason}); err != nil {
 			return err
 		}
 	}
