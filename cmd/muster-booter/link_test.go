@@ -71,7 +71,7 @@ func TestPacketSocketWorksAfterDroppingRoot(t *testing.T) {
 	dir := strings.TrimPrefix(args[9], "--dir=")
 	seedCache(t, dir)
 	c, log := startBooter(t, args)
-	output := awaitLog(log, "booter=b1 address=10.77.0.1")
+	output := awaitLog(log, "address=10.77.0.1 interface=seg0")
 	if strings.Contains(output, "no packet socket") {
 		t.Fatal(output)
 	}

@@ -16,3 +16,12 @@ func TestTailRemembersTheFirstError(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestTailKeepsNoPartOfADroppedLine(t *testing.T) {
+	out := &Tail{Limit: 8}
+	fmt.Fprint(out, "error: cannot reach http://user:sec")
+	fmt.Fprint(out, "ret@proxy\nstopped\n")
+	if got := out.WithFirstError(); strings.Contains(got, "user:") {
+		t.Errorf("got %q", got)
+	}
+}
