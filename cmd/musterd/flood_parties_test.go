@@ -57,12 +57,13 @@ func (s *floodSite) untrustedBooter() func(int) {
 // untrustedNode keeps replacing the package list that costs the most to search, while an operator searches it.
 func (s *floodSite) untrustedNode() func(int) {
 	node, clients := s.newLabeledNode()
+	s.searchMiB = maxSearchMiB
 	s.revoke = func(admin *client.Client) {
+		testbed.WaitFor(s, "musterd stores a list", func() bool { return s.count(http.StatusOK) > 0 })
 		s.shutOut(func() error {
 			return controltest.ErrorOf(admin.TransitionRegistration(s.Context(), node.ServerUUID, lifecycle.Disable))
 		})
 	}
-	s.Cleanup(func() { s.requireStatus(http.StatusOK) })
 	return s.inTurn(
 		s.poster(clients, "", "PUT /v1/link/software", s.costlySoftware("1"), s.costlySoftware("2")),
 		func(int) { s.admin.FleetSoftware(s.ctx, api.SoftwareFilter{Package: "openssl", Below: "1"}) },

@@ -38,8 +38,11 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// maxGrowthMiB is the promise in docs/security.md.
-const maxGrowthMiB = 100
+// The promises in docs/security.md: the memory that a flood may add, and an operator's search during one.
+const (
+	maxGrowthMiB = 100
+	maxSearchMiB = 50
+)
 
 // A flood is an attack that workers repeat. The checks begin after the given number of
 // attempts, and the flood continues until they end.
@@ -224,6 +227,7 @@ type floodSite struct {
 	agentNode    string                     // the node of the real agent
 	second       api.BooterKeys             // of the network that is not attacked
 	memoryBefore int                        // in MiB
+	searchMiB    int                        // the further memory that an operator's searches may take
 	revoke       func(admin *client.Client) // ends the attacker's access; nil if the flood does not try that
 
 	mu       sync.Mutex
@@ -347,7 +351,7 @@ func (s *floodSite) memoryMiB(field string) int {
 // checkMemory returns by how many MiB the peak of musterd's memory has grown, and ends the test if that is too much.
 func (s *floodSite) checkMemory() int {
 	growth := s.memoryMiB("VmHWM") - s.memoryBefore
-	if growth >= maxGrowthMiB {
+	if growth >= maxGrowthMiB+s.searchMiB {
 		s.Fatalf("memory grew by %d MiB; responses %v", growth, s.responses())
 	}
 	return growth
