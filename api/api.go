@@ -61,6 +61,6 @@ type Fleet interface {
 }
 
 // An Event is the wire name of a lifecycle event, such as the last segment of POST
-// /v1/registrations/{uuid}/{event}. docs/reference/lifecycles.md lists the events and their
+// /v1/registrations/{uuid}/{event}. docs/contributing/lifecycles.md lists the events and their
 // effects.
 type Event string

@@ -32,7 +32,7 @@ func (r result) setup() string {
 }
 
 // baseline is commit 9a89d200, which put the zone and the peers into every declaration. Its CPU
-// times are comparable only on the machine that docs/reference/benchmarks.md describes.
+// times are comparable only on the machine that docs/contributing/benchmarks.md describes.
 var baseline = result{Hosts: 1000, Phases: map[string]cost{
 	failPhase: {CPU: 41560 * time.Millisecond, Growth: 186_003_456},
 }}

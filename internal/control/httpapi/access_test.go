@@ -41,10 +41,10 @@ func confineNothing(ctx context.Context, _ string, _ *api.Operation, _ any) (con
 	return ctx, func(any) error { return nil }, nil
 }
 
-const accessGolden = "../../../docs/reference/permissions.md"
+const accessGolden = "../../../docs/contributing/permissions.md"
 
 // TestAccess requests every route as every caller and compares the responses with
-// docs/reference/permissions.md. A denied request must not have its body read or reach the service.
+// docs/contributing/permissions.md. A denied request must not have its body read or reach the service.
 func TestAccess(t *testing.T) {
 	f := new(fake)
 	a := httpapi.New(f, httpapi.Options{Confine: confineNothing})
@@ -74,7 +74,7 @@ func TestAccess(t *testing.T) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(strings.Split(string(want), "\n"), strings.Split(b.String(), "\n")); diff != "" {
-		t.Errorf("docs/reference/permissions.md differs (-committed +actual):\n%s", diff)
+		t.Errorf("docs/contributing/permissions.md differs (-committed +actual):\n%s", diff)
 	}
 	t.Logf("%d routes × %d callers = %d requests", len(api.Operations()), len(callers()), len(api.Operations())*len(callers()))
 }

@@ -11,11 +11,11 @@ import (
 	"muster.internal/api"
 )
 
-var update = flag.Bool("update", false, "rewrite docs/reference/lifecycles.md")
+var update = flag.Bool("update", false, "rewrite docs/contributing/lifecycles.md")
 
-const page = "../../../docs/reference/lifecycles.md"
+const page = "../../../docs/contributing/lifecycles.md"
 
-// TestDocs checks that docs/reference/lifecycles.md is up to date.
+// TestDocs checks that docs/contributing/lifecycles.md is up to date.
 func TestDocs(t *testing.T) {
 	want := []byte(Document())
 	if *update {

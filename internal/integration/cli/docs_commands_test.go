@@ -41,7 +41,7 @@ func documentedCommands(page testbed.Page) [][]string {
 
 func TestDocumentedCommandsExist(t *testing.T) {
 	// The generated pages have their own tests.
-	skipped := []string{"docs/reference/cli.md", "docs/reference/command-walkthrough.md"}
+	skipped := []string{"docs/reference/cli.md", "docs/contributing/command-walkthrough.md"}
 	count := 0
 	for _, page := range testbed.Pages(t, "../../..") {
 		if slices.Contains(skipped, page.Path) {

@@ -17,7 +17,7 @@ import (
 )
 
 // TestWalkDocs runs testdata/walk.txt against a real control plane and booter with
-// simulated machines, and compares the transcript with docs/reference/command-walkthrough.md. It also fails if
+// simulated machines, and compares the transcript with docs/contributing/command-walkthrough.md. It also fails if
 // the script misses a lifecycle transition or event.
 func TestWalkDocs(t *testing.T) {
 	t.Parallel()
@@ -28,7 +28,7 @@ func TestWalkDocs(t *testing.T) {
 	}
 	w.runScript(string(script))
 	w.writeUncovered()
-	const path = "../../../docs/reference/command-walkthrough.md"
+	const path = "../../../docs/contributing/command-walkthrough.md"
 	got := regexp.MustCompile(`\n{3,}`).ReplaceAllString(w.page.String(), "\n\n")
 	if *update {
 		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
