@@ -26,7 +26,7 @@ const (
 
 // consolePages lists the console's overview and its lists that grow with the fleet.
 // It omits /plans, which runs the planner.
-var consolePages = []string{"/", "/machines", "/disks", "/modules", "/placements", "/rollouts", "/plans/blueprints", "/boot/records", "/enrollment", "/access/keys", "/audit"}
+var consolePages = []string{"/", "/machines", "/disks", "/modules", "/placements", "/rollouts", "/boot/records", "/enrollment", "/access/keys", "/audit"}
 
 // A comparison holds one latency for the small fleet and one for the large.
 type comparison [2]time.Duration

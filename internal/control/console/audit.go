@@ -98,8 +98,8 @@ func auditActor(e api.AuditEntry) value {
 // auditSubjectPages maps a type of subject to the page that lists such objects.
 var auditSubjectPages = map[string]string{
 	"boot-policy": "/boot/policy", "booter": "/boot/booters", "budget": "/rollouts/budget", "claim": "/placements/claims", "firmware": "/disks/firmware",
-	"enrollment-token": "/enrollment/tokens", "window": "/enrollment", "shared-identity": "/enrollment/shared", "blueprint": "/plans/blueprints",
-	"key": "/access/keys", "operator": "/access/operators", "provider": "/access/providers", "secret": "/access/secrets",
+	"enrollment-token": "/enrollment/tokens", "window": "/enrollment", "shared-identity": "/enrollment/shared",
+	"key": "/access/keys", "operator": "/access/operators", "secret": "/access/secrets",
 }
 
 func auditSubject(e api.AuditEntry) value {
@@ -133,7 +133,7 @@ func auditSubject(e api.AuditEntry) value {
 		v = link(cmp.Or(detail.Module, api.ShortID(id)), href("/rollouts", id))
 	case "blueprint":
 		if detail.Number > 0 {
-			v = blueprintLink(detail.Number)
+			v = number(detail.Number)
 		}
 	}
 	return v.withDetail(label)

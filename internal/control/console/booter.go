@@ -12,7 +12,7 @@ import (
 )
 
 func bootersPage(r *request) (*page, error) {
-	p := bootSection(r, r.button("booter-token"))
+	p := r.sectionPage(r.button("booter-token"))
 	booters, err := r.api.Booters(r.ctx)
 	if err != nil {
 		return p, err

@@ -12,13 +12,12 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/fielddiff"
 )
 
 func bootPolicyPage(r *request) (*page, error) {
-	p := bootSection(r)
+	p := r.sectionPage()
 	policy, err := r.api.BootPolicy(r.ctx)
 	if err != nil {
 		return p, err
@@ -57,7 +56,6 @@ func bootPolicyPage(r *request) (*page, error) {
 		newCard("Settings", settings).withButtons(r.button("policy-set")),
 		newCard("Networks", networks).withButtons(r.button("policy-network")),
 		card{Title: "SSH keys", Note: "root access to nodes that run a muster image, and in rescue mode", Body: []component{sshKeyTable(r, policy.SSHKeys)}}.withButtons(r.button("policy-ssh-key")),
-		newCard("Firmware quirks", quirkTable(r, policy.Quirks)).withButtons(r.button("policy-quirk")),
 		card{Title: "Discovery quotas", Note: "limits on what unapproved machines can create", Body: []component{quotas}},
 	), nil
 }
@@ -177,9 +175,6 @@ func policyDiff(was, is api.BootPolicy) (lines diff) {
 			fingerprint, comment := api.DescribeSSHKey(key)
 			m["SSH key "+cmp.Or(fingerprint, "(invalid)")] = cmp.Or(comment, "no comment")
 		}
-		for _, q := range p.Quirks {
-			m["quirk "+q.Name] = boot.FormatQuirk(q)
-		}
 		return m
 	}
 	for _, c := range fielddiff.Compare(describe(was), describe(is)) {
@@ -224,8 +219,6 @@ var bootPolicyActions = []*action{
 	}),
 	policyAction(action{ID: "policy-ssh-key", Label: "Add SSH key", AlsoNeeds: api.ActRootPassword}, addSSHKeys),
 	policyAction(action{ID: "policy-ssh-key-rm", Label: "Remove SSH key", AlsoNeeds: api.ActRootPassword, Destructive: true}, removeSSHKey),
-	policyAction(action{ID: "policy-quirk", Label: "Add quirk"}, editQuirk),
-	policyAction(action{ID: "policy-quirk-rm", Label: "Remove quirk", Destructive: true}, removeQuirk),
 	policyImageAction("enrollment", "New machines boot this image, and keep it as their assigned image after setup. Enrolled machines are not affected.", func(p *api.BootPolicy) **api.ImageRef { return &p.EnrollmentImage }),
 	policyImageAction("rescue", "Machines in rescue mode boot this image.", func(p *api.BootPolicy) **api.ImageRef { return &p.RescueImage }),
 }

@@ -10,12 +10,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-func bootSection(r *request, buttons ...button) *page {
-	return &page{Title: "Network boot", Buttons: buttons, Tabs: r.tabs("Boot records", "/boot/records", "Policy", "/boot/policy", "Booters", "/boot/booters")}
-}
-
 func bootRecordsPage(r *request) (*page, error) {
-	p := bootSection(r, r.button("boot-explain")).add(r.filters(
+	p := r.sectionPage(r.button("boot-explain")).add(r.filters(
 		field{Name: "search", Label: "Search", Placeholder: "MAC, IP address or serial number"},
 		field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.BootStates...)}))
 	records, err := r.api.BootRecords(r.ctx, api.BootFilter{Paging: r.paging(), Search: r.query("search"), State: api.BootState(r.query("state"))})
@@ -89,7 +85,7 @@ func bootRecordPage(r *request) (*page, error) {
 }
 
 // machineNetworkTab lists a machine's boot records, and explains the one that it boots from.
-func machineNetworkTab(r *request, p *page, m api.MachineDetail) error {
+func addNetworkBootCards(r *request, p *page, m api.MachineDetail) error {
 	if len(m.BootRecords) == 0 {
 		e := empty{Title: "This machine has not booted from the network", Text: "No booter has seen a request from its network adapters."}
 		for _, mac := range m.MACs {

@@ -11,7 +11,7 @@ import (
 )
 
 func budgetPage(r *request) (*page, error) {
-	p := rolloutsSection(r)
+	p := r.sectionPage()
 	p.Static, p.Buttons = true, []button{r.button("budget-set").primary()} // the call reads the whole fleet
 	b, err := r.api.Budget(r.ctx)
 	if err != nil {

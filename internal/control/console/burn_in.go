@@ -44,12 +44,10 @@ var burnInActions = []machineAction{
 	},
 }
 
-func machineBurnInTab(r *request, p *page, m api.MachineDetail) (err error) {
-	var b api.BurnIn
-	if m.ServerUUID != "" {
-		if b, err = r.api.BurnIn(r.ctx, m.ServerUUID); err != nil && !api.IsCode(err, api.CodeNotFound) {
-			return err
-		}
+func addBurnInCards(r *request, p *page, m api.MachineDetail) error {
+	b, err := r.api.BurnIn(r.ctx, m.ServerUUID)
+	if err != nil && !isNotFound(err) {
+		return err
 	}
 	next, all := machineButton(r, "burn-in-start", m.MachineView), link("All burn-ins", "/burn-ins")
 	if b.ID == "" {
@@ -71,7 +69,7 @@ func machineBurnInTab(r *request, p *page, m api.MachineDetail) (err error) {
 		{"Detail", burnInDetail(b)},
 		{"Requested", at(b.RequestedAt)},
 		{"Requested by", text(actorName(b.RequestedBy))},
-	}}}, newCard("Parts", parts))
+	}}}, newCard("Tested parts", parts))
 	return nil
 }
 
@@ -83,7 +81,7 @@ func burnInDetail(b api.BurnIn) value {
 }
 
 func burnInsPage(r *request) (*page, error) {
-	p := &page{Parent: link("Machines", "/machines"), Title: "Burn-ins"}
+	p := r.sectionPage()
 	p.add(r.filters(field{Name: "state", Label: "State", Placeholder: "Any state",
 		Options: choicesOf(api.BurnInStates...)}))
 	found, err := r.api.BurnIns(r.ctx, api.BurnInFilter{Paging: r.paging(), State: api.BurnInState(r.query("state"))})
@@ -93,7 +91,7 @@ func burnInsPage(r *request) (*page, error) {
 	none := empty{Title: "No burn-ins yet", Text: "You can test a machine that awaits setup or is drained."}
 	t := newTable(r.emptyUnlessFiltered(none, "state"), "Machine", "State", "Detail", "Requested")
 	for _, b := range found.Items {
-		t.add(b.ServerUUID, link(b.Name, href("/machines", b.ServerUUID, "burn-in")), labelBadge(burnin.Label(b)),
+		t.add(b.ServerUUID, link(b.Name, href("/machines", b.ServerUUID, "conditions")), labelBadge(burnin.Label(b)),
 			burnInDetail(b), changedBy(b.RequestedAt, b.RequestedBy))
 	}
 	return p.add(newCard("", t.paginate(r, found.Next))), nil

@@ -8,7 +8,7 @@ import (
 )
 
 func claimsPage(r *request) (*page, error) {
-	p := placementsSection(r).add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by holder or workload"}, machineFilter,
+	p := r.sectionPage().add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by holder or workload"}, machineFilter,
 		field{Name: "ended", Label: "State", Placeholder: "Not ended", Options: []choice{{"true", "Include ended claims"}}}))
 	node, err := findNodeID(r, r.query("machine"))
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 )
 
 func comparisonPage(r *request) (*page, error) {
-	p := &page{Title: "Comparison"}
+	p := r.sectionPage()
 	models, err := r.api.CompareModels(r.ctx)
 	if err != nil {
 		return p, err

@@ -10,7 +10,7 @@ import (
 )
 
 func conditionsPage(r *request) (*page, error) {
-	p := (&page{Title: "Conditions"}).add(r.filters(
+	p := r.sectionPage().add(r.filters(
 		field{Name: "source", Label: "Source", Placeholder: "Any source", Options: literalChoices(api.ConditionSources...)},
 		field{Name: "severity", Label: "Severity", Placeholder: "Any severity",
 			Options: choicesOf(api.ConditionSeverities...)}))
@@ -20,7 +20,7 @@ func conditionsPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	none := empty{Title: "No conditions", Text: "A machine's Conditions tab shows what was not checked."}
+	none := empty{Title: "No conditions", Text: "A machine's Health tab shows what was not checked."}
 	t := newTable(r.emptyUnlessFiltered(none, "source", "severity"), append([]string{"Machine"}, conditionColumns...)...)
 	for _, c := range found.Items {
 		machine := link(c.Machine, href("/machines", c.ServerUUID, "conditions"))
@@ -52,7 +52,7 @@ func requireRegistration(m api.MachineView) string {
 	return ""
 }
 
-func machineConditionsTab(r *request, p *page, m api.MachineDetail) error {
+func machineHealthTab(r *request, p *page, m api.MachineDetail) error {
 	if reason := requireRegistration(m.MachineView); reason != "" {
 		p.add(newCard("", empty{Title: "Nothing was checked", Text: reason}))
 		return nil
@@ -77,7 +77,7 @@ func machineConditionsTab(r *request, p *page, m api.MachineDetail) error {
 	all := machineButton(r, "machine-acknowledge", m.MachineView).labeled("Acknowledge all").
 		disabledIf(len(found.Unacknowledged()) == 0, "There is nothing to acknowledge.")
 	p.add(newCard("Conditions", conditions).withButtons(all), newCard("Checks", checks))
-	return nil
+	return addBurnInCards(r, p, m)
 }
 
 // acknowledgeAction is for the condition that the parameter "condition" names, or else for all.

@@ -51,12 +51,17 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	if o := declared.Own; o != nil {
 		own.Note, own.Body = "declared "+relativeTime(o.DeclaredAt, r.now)+" by "+o.DeclaredBy, []component{code{Text: formatDeclaration(o.Declaration)}}
 	}
-	grants, err := grantsCard(r, m)
-	p.add(columns{own, driftCard(r, cmp.Or(report.Notable, &last))}, grants)
+	p.add(columns{own, driftCard(r, cmp.Or(report.Notable, &last))})
+	if err := addSoftwareCard(r, p, m); err != nil {
+		return err
+	}
+	if err := addGrantsCard(r, p, m.NodeID); err != nil {
+		return err
+	}
 	if len(declared.Declaration.Resources) > 0 {
 		p.add(card{Title: "Complete declaration", Note: fmt.Sprintf("generation %d, with secrets shown as hashes", declared.Generation), Body: []component{code{Text: formatDeclaration(declared.Declaration)}}})
 	}
-	return err
+	return nil
 }
 
 // briefingTable lists the resources of an apply report, those with a problem first.

@@ -10,12 +10,8 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-func disksSection(r *request) *page {
-	return &page{Title: "Disks", Tabs: r.tabs("Adopted", "/disks", "Unadopted", "/disks/unadopted", "Erasures", "/disks/erasures", "Encryption", "/disks/quorums", "Firmware minimums", "/disks/firmware")}
-}
-
 func disksPage(r *request) (*page, error) {
-	p := disksSection(r).add(r.filters(
+	p := r.sectionPage().add(r.filters(
 		field{Name: "search", Label: "Search", Placeholder: "Serial number, model or machine"},
 		field{Name: "selector", Label: "Labels", Placeholder: "Labels, such as class=fast"},
 		field{Name: "status", Label: "Status", Placeholder: "In the fleet", Options: []choice{
@@ -226,7 +222,7 @@ func diskPage(r *request) (*page, error) {
 }
 
 func unadoptedDisksPage(r *request) (*page, error) {
-	p := disksSection(r).add(r.filters(machineFilter))
+	p := r.sectionPage().add(r.filters(machineFilter))
 	nodeID, err := findNodeID(r, r.query("machine"))
 	if err != nil {
 		return p, err
@@ -310,7 +306,7 @@ func surveyCard(r *request, m api.MachineDetail) card {
 	registration := orZero(m.RegistrationRecord)
 	none := empty{Title: "The disks have not been surveyed", Text: "A machine's disks are inspected, without changing them, once it has booted the enrollment image."}
 	if registration.SurveyError != "" { // disks from an earlier boot would hide the failure
-		none, registration.Disks = empty{Title: "The disk survey failed", Text: sentence(registration.SurveyError) + " The Network boot tab has the next steps."}, nil
+		none, registration.Disks = empty{Title: "The disk survey failed", Text: sentence(registration.SurveyError) + " The Power and boot tab has the next steps."}, nil
 	}
 	t := newTable(none, "Disk", "Model", "Size", "Contents")
 	for _, k := range registration.Disks {

@@ -29,7 +29,8 @@ func certificatesPage(r *request) (*page, error) {
 	}
 	first := signed.Erasures[0]
 	p.Subtitle = api.Count(len(signed.Erasures), "disk") + " erased and verified by reading back"
-	p.Buttons = []button{downloadCAButton(), {Label: "Print", Print: true}, downloadButton("Download", certificatesHref(uuid)+"/download").primary()}
+	p.Buttons = []button{downloadButton("Download the CA's certificate", caDownloadPath), {Label: "Print", Print: true},
+		downloadButton("Download", certificatesHref(uuid)+"/download").primary()}
 	if len(signed.Uncertified) > 0 {
 		n := notice{Tone: display.Danger, Title: "These disks have no certificate, and may still hold data"}
 		for _, d := range signed.Uncertified {
@@ -97,4 +98,16 @@ func (r *request) writeDownload(name, contentType, content string) {
 	h.Set("Content-Disposition", mime.FormatMediaType("attachment", map[string]string{"filename": name}))
 	limitWrite(r.w)
 	io.WriteString(r.w, content)
+}
+
+const caDownloadPath = "/ca.pem"
+
+// serveCA sends the certificate with which an auditor verifies erasure certificates.
+func serveCA(r *request) {
+	v, err := r.api.Version(r.ctx)
+	if err != nil {
+		r.writeError(err)
+		return
+	}
+	r.writeDownload("ca.pem", "application/x-pem-file", v.CA)
 }

@@ -12,7 +12,7 @@ import (
 )
 
 func erasuresPage(r *request) (*page, error) {
-	p := disksSection(r).add(r.filters(
+	p := r.sectionPage().add(r.filters(
 		field{Name: "search", Label: "Search", Placeholder: "Serial number or machine"},
 		field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.ErasureStates...)}))
 	erasures, err := r.api.Erasures(r.ctx, api.ErasureFilter{Paging: r.paging(), Search: r.query("search"), State: api.ErasureState(r.query("state"))})

@@ -1,7 +1,8 @@
 package console
 
 func doctorPage(r *request) (*page, error) {
-	p := &page{Title: "Doctor", Subtitle: "Checks of the control plane itself. To check your connection too, run muster doctor.", Static: true}
+	p := r.sectionPage().add(paragraph("These are checks of the control plane itself. To check your connection too, run muster doctor."))
+	p.Static = true
 	d, err := r.api.Diagnose(r.ctx)
 	if err != nil {
 		return p, err

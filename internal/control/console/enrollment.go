@@ -10,13 +10,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-func enrollmentSection(r *request, buttons ...button) *page {
-	return &page{Title: "Enrollment", Buttons: buttons,
-		Tabs: r.tabs("Add machines", "/enrollment", "Tokens", "/enrollment/tokens", "Expected machines", "/enrollment/expected", "Shared identities", "/enrollment/shared")}
-}
-
 func enrollmentPage(r *request) (*page, error) {
-	p := enrollmentSection(r)
+	p := r.sectionPage()
 	found, err := r.api.MachineViews(r.ctx, api.MachineViewFilter{Limit: 1})
 	if err != nil {
 		return p, err
@@ -94,7 +89,7 @@ func windowItem(r *request, w api.Window) item {
 }
 
 func tokensPage(r *request) (*page, error) {
-	p := enrollmentSection(r, r.button("token-issue").primary()).add(r.filters(
+	p := r.sectionPage(r.button("token-issue").primary()).add(r.filters(
 		field{Name: "search", Label: "Search", Placeholder: "Search by ID or comment"},
 		field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.TokenUnused, api.TokenUsed, api.TokenExpired, api.TokenRevoked)}))
 	tokens, err := r.api.EnrollmentTokens(r.ctx, api.EnrollmentTokenFilter{Paging: r.paging(), Search: r.query("search"), State: api.TokenState(r.query("state"))})

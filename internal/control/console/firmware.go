@@ -9,7 +9,7 @@ import (
 )
 
 func firmwarePage(r *request) (*page, error) {
-	p := disksSection(r)
+	p := r.sectionPage()
 	p.Buttons = []button{r.button("firmware-set").primary()}
 	minimums, err := r.api.FirmwareMinimums(r.ctx)
 	if err != nil {

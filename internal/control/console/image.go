@@ -14,7 +14,7 @@ import (
 const imageUploadCommand = "muster image build ./image && muster image add ./image"
 
 func imagesPage(r *request) (*page, error) {
-	p := &page{Title: "Images", Buttons: []button{r.button("image-add")}}
+	p := r.sectionPage(r.button("image-add"))
 	p.add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name"}))
 	images, err := r.api.Images(r.ctx, api.ImageFilter{Paging: r.paging(), Search: r.query("search")})
 	if err != nil {

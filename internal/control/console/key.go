@@ -8,7 +8,7 @@ import (
 )
 
 func keysPage(r *request) (*page, error) {
-	p := accessSection(r, r.button("key-create").primary()).add(r.filters(
+	p := r.sectionPage(r.button("key-create").primary()).add(r.filters(
 		field{Name: "search", Label: "Search", Placeholder: "Search by ID or comment"},
 		field{Name: "scope", Label: "Scope", Placeholder: "Any scope but agent", Options: literalChoices(api.Scopes...)}))
 	scope := api.Scope(r.query("scope"))

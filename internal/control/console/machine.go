@@ -24,18 +24,7 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 			p.Status = append(p.Status, badge("disconnected"))
 		}
 		p.Buttons, p.Menu = machineButtons(r, m.MachineView)
-		base := href("/machines", r.PathValue("ref"))
-		tabs := []string{"Summary", base, "Conditions", base + "/conditions", "Hardware", base + "/hardware", "Disks", base + "/disks", "Network boot", base + "/network", "Power", base + "/power", "Serial console", base + "/serial-console"}
-		if orZero(m.RegistrationRecord).SetupAttempt > 0 {
-			tabs = append(tabs, "Setup", base+"/setup")
-		}
-		if m.ServerUUID != "" {
-			tabs = append(tabs, "Burn-in", base+"/burn-in")
-		}
-		if m.NodeID != "" {
-			tabs = append(tabs, "Configuration", base+"/configuration", "Software", base+"/software", "Logs", base+"/logs")
-		}
-		p.Tabs = r.tabs(append(tabs, "Lifecycles", base+"/lifecycles", "Timeline", base+"/timeline")...)
+		p.Tabs = r.tabsOfMachine(m.MachineView)
 		return p, build(r, p, m)
 	}
 }
@@ -63,11 +52,7 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 	p.add(leftBehindNotices(r, node.LeftBehind)...)
 	identity := card{Title: "Identity", Body: []component{identityProperties(m)}, Buttons: []button{machineButton(r, "machine-note", m.MachineView)}}
 	if !isLiveNode(m.MachineView) {
-		stage := newCard("Registration", registrationDiagram(m.MachineView))
-		if m.Status == api.MachineStatus(api.NodeDecommissioned) {
-			stage = newCard("Node state", newStateDiagram("node state", m.NodeState))
-		}
-		p.add(columns{identity, stage})
+		p.add(columns{identity, newCard("States", stateProperties(m))})
 		return nil
 	}
 	identity.Buttons = append(identity.Buttons, machineButton(r, "node-label", m.MachineView))
@@ -75,7 +60,7 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 	if err != nil {
 		return err
 	}
-	p.add(columns{identity, stack{loadCard(r, node), newCard("Agent", agentProperties(m, node))}}, newCard("Placements", placements))
+	p.add(columns{stack{identity, newCard("States", stateProperties(m))}, stack{loadCard(r, node), newCard("Agent", agentProperties(m, node))}}, newCard("Placements", placements))
 	if len(node.Claims) > 0 {
 		t := newTable(empty{}, "Holder", "Reason")
 		for _, c := range node.Claims {
@@ -101,7 +86,7 @@ func foreignTable(node api.NodeDetail) *table {
 func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notices []component) {
 	for _, a := range m.AttentionItems {
 		i := attentionItem(r, a)
-		n := notice{Tone: i.Tone, Text: i.Text, Buttons: i.Buttons}
+		n := notice{Tone: i.Tone, Text: i.Text, Command: i.Command, Buttons: i.Buttons}
 		if a.Object.Kind != api.RefMachine && a.Object.Kind != api.RefNode {
 			n.Title = i.Title.Text
 		}
@@ -123,7 +108,8 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		notices = append(notices, n)
 	}
 	if q := node.Quorum; q != nil && q.Detail != "" {
-		notices = append(notices, notice{Tone: display.Warning, Title: "Trust quorum: " + string(q.State), Text: sentence(q.Detail)})
+		notices = append(notices, notice{Tone: display.Warning, Title: "Trust quorum: " + string(q.State), Text: sentence(q.Detail),
+			Command: command("disk", "encryption", "status")})
 	}
 	if len(node.ExpungeSteps) > 0 {
 		notices = append(notices, expungeCard(r, node))
@@ -190,6 +176,15 @@ func identityProperties(m api.MachineDetail) properties {
 		{"First seen", at(registration.RegisteredAt)},
 		{"Last seen", at(m.LastSeen)},
 	}.withoutEmpty()
+}
+
+// stateProperties lists the states from which a machine's status is computed, by their names in the API.
+func stateProperties(m api.MachineDetail) properties {
+	states := properties{{"Registration", mono(m.Registration)}, {"Node policy", mono(m.NodePolicy)}, {"Node state", mono(m.NodeState)}}
+	for _, b := range m.Boots {
+		states = append(states, property{"Boot record", mono(b.State).withDetail(b.MAC)})
+	}
+	return states.withoutEmpty()
 }
 
 func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {

@@ -30,8 +30,8 @@ type machineSelection = selection[api.MachineDetail]
 func allMachineActions() []*action {
 	var actions []*action
 	for _, m := range slices.Concat(
-		[]machineAction{approveSetupAction, removalAction, eraseMachineAction, allowMasterKeyAction, acknowledgeAction},
-		identityActions, registrationActions, nodeActions, powerActions, declarationActions, grantActions, burnInActions,
+		[]machineAction{approveSetupAction, removalAction, eraseMachineAction, acknowledgeAction},
+		identityActions, registrationActions, nodeActions, powerActions, declarationActions, burnInActions,
 	) {
 		a := m.action
 		a.Build, a.machineBlocker = m.build, m.Blocker

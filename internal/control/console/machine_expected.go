@@ -13,7 +13,7 @@ import (
 )
 
 func expectedMachinesPage(r *request) (*page, error) {
-	p := enrollmentSection(r, r.button("machine-import").primary()).add(r.filters(
+	p := r.sectionPage(r.button("machine-import").primary()).add(r.filters(
 		field{Name: "search", Label: "Search", Placeholder: "Hostname, serial or MAC address"},
 		field{Name: "unmatched", Label: "Status", Placeholder: "Any status", Options: []choice{{"true", "Not seen yet"}}}))
 	expected, err := r.api.ExpectedMachines(r.ctx, api.ExpectedMachineFilter{Paging: r.paging(), Search: r.query("search"), Unmatched: r.query("unmatched") != ""})

@@ -37,7 +37,7 @@ var identityActions = []machineAction{
 		action: action{ID: "machine-explain", Label: "Explain", Operation: api.OpExplain},
 		Blocker: func(m api.MachineView) string {
 			if m.ServerUUID == "" && m.MachineID == "" && m.ExpectedID == "" {
-				return "The machine has only asked to boot. See its Network boot tab."
+				return "The machine has only asked to boot. See its Power and boot tab."
 			}
 			return ""
 		},

@@ -30,7 +30,7 @@ func machinesPage(r *request) (*page, error) {
 	}
 	found, err := r.api.MachineViews(r.ctx, f)
 	export := downloadButton("Export CSV", machineExportPath+prefixed("?", r.URL.Query().Encode())).disabledIf(found.Total == 0, "The list is empty.")
-	p := &page{Title: "Machines", Buttons: []button{export, linkButton("Add machines", "/enrollment")}}
+	p := r.sectionPage(export, linkButton("Add machines", "/enrollment"))
 	columns, form := selectColumns(r.query(columnsParam)), machineFilters(r, found.Counts, racks)
 	if !racks {
 		form.Columns = columnPicker(columns)

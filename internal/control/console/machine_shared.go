@@ -10,7 +10,7 @@ import (
 var sharedKinds = []choice{{string(api.SharedMAC), "MAC address"}, {string(api.SharedSerial), "Serial number"}, {string(api.SharedUUID), "UUID"}}
 
 func sharedIdentitiesPage(r *request) (*page, error) {
-	p := enrollmentSection(r, r.button("shared-add").primary()).add(
+	p := r.sectionPage(r.button("shared-add").primary()).add(
 		paragraph("Some identifiers are not unique: a UUID that a vendor puts on every board, a placeholder serial number, or the MAC address of a shared dongle. muster ignores these when it identifies a machine."),
 		r.filters(field{Name: "kind", Label: "Kind", Placeholder: "Any kind", Options: sharedKinds}))
 	shared, err := r.api.SharedIdentities(r.ctx, api.SharedIdentityFilter{Paging: r.paging(), Kind: api.SharedKind(r.query("kind"))})

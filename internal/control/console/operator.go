@@ -10,12 +10,8 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-func accessSection(r *request, buttons ...button) *page {
-	return &page{Title: "Access", Buttons: buttons, Tabs: r.tabs("API keys", "/access/keys", "Operators", "/access/operators", "Secrets", "/access/secrets", "Database providers", "/access/providers", "Certificate authority", "/access/ca")}
-}
-
 func operatorsPage(r *request) (*page, error) {
-	p := accessSection(r, r.button("operator-create").primary())
+	p := r.sectionPage(r.button("operator-create").primary())
 	operators, err := r.api.Operators(r.ctx)
 	if err != nil {
 		return p, err

@@ -99,8 +99,6 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{linkButton("Review", "/audit/recovery")}
 	case a.Kind == api.AttentionClockImplausible:
 		i.Buttons = []button{r.button("clock-confirm")}
-	case a.Kind == api.AttentionMasterKeyExposed:
-		i.Buttons = []button{r.button("master-key-rotate")}
 	case a.Kind == api.AttentionSecretExposed:
 		i.Buttons = []button{r.button("secret-set", "name", a.Object.ID).labeled("Change value")}
 	case a.Kind == api.AttentionSetupFailed && a.Object.Kind == api.RefMachine:
@@ -120,13 +118,15 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		a.Kind == api.AttentionSetupFailed:
 		i.Buttons = []button{linkButton("View conditions", href("/machines", a.Machine, "conditions"))}
 	case strings.Contains(a.Command, "machine burn-in show"):
-		i.Buttons = []button{linkButton("View burn-in", href("/machines", a.Machine, "burn-in"))}
+		i.Buttons = []button{linkButton("View burn-in", href("/machines", a.Machine, "conditions"))}
 	case a.Kind == api.AttentionFaultyLimit:
 		i.Buttons = []button{linkButton("View budget", "/rollouts/budget")}
 	case a.Kind == api.AttentionHardwareDiffers:
 		i.Buttons = []button{linkButton("Compare", href("/machines", a.Machine, "hardware"))}
 	case a.Kind == api.AttentionApplyFailed:
 		i.Buttons = []button{linkButton("View report", href("/machines", a.Machine, "configuration"))}
+	case i.Title.Href == "": // only the CLI deals with this kind of object
+		i.Command = a.Command
 	case a.Machine == "" || a.Object.Kind == api.RefPlacement || a.Object.Kind == api.RefBootRecord:
 		i.Buttons = []button{linkButton("Diagnose", i.Title.Href)}
 	}
@@ -151,8 +151,6 @@ func objectHref(o api.ObjectRef) string {
 		return href("/webhooks", o.ID)
 	case api.RefSecret:
 		return "/access/secrets?search=" + url.QueryEscape(o.ID)
-	case api.RefQuorum:
-		return quorumLink(o.ID)
 	case api.RefBooter:
 		return "/boot/booters"
 	case api.RefBootRecord:

@@ -10,7 +10,7 @@ import (
 const packageUploadCommand = "make package && muster image agent add dist"
 
 func packagesPage(r *request) (*page, error) {
-	p := &page{Title: "Agent packages", Subtitle: "Nodes install these when a module declares a version of muster-host.", Buttons: []button{r.button("package-add")}}
+	p := r.sectionPage(r.button("package-add")).add(paragraph("Nodes install these when a module declares a version of muster-host."))
 	p.add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by file name"}))
 	packages, err := r.api.Packages(r.ctx, api.PackageFilter{Paging: r.paging(), Search: r.query("search")})
 	if err != nil {

@@ -81,15 +81,26 @@ type tab struct {
 	Current     bool
 }
 
-// tabs returns tabs for pairs of a label and a path, except for pages that the operator cannot use.
-func (r *request) tabs(pairs ...string) []tab {
-	var tabs []tab
+// tabsOf returns tabs for pairs of a label and a path.
+func tabsOf(pairs ...string) (tabs []tab) {
 	for i := 0; i < len(pairs); i += 2 {
-		if r.canOpen(pairs[i+1]) {
-			tabs = append(tabs, tab{pairs[i], pairs[i+1], pairs[i+1] == r.URL.EscapedPath()})
-		}
+		tabs = append(tabs, tab{Label: pairs[i], Href: pairs[i+1]})
 	}
 	return tabs
+}
+
+// tabs returns tabs for pairs of a label and a path, except for pages that the operator cannot use.
+func (r *request) tabs(pairs ...string) []tab { return r.offeredTabs(tabsOf(pairs...)) }
+
+// offeredTabs omits the pages that the operator cannot use, and marks the current one.
+func (r *request) offeredTabs(all []tab) (offered []tab) {
+	for _, t := range all {
+		if r.canOpen(t.Href) {
+			t.Current = t.Current || t.Href == r.URL.EscapedPath()
+			offered = append(offered, t)
+		}
+	}
+	return offered
 }
 
 // A pageFunc builds a page. If it returns both a page and an error, the page is shown with

@@ -3,7 +3,6 @@ package console
 import (
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -27,13 +26,3 @@ func (c *Console) canOpen(by api.Caller, href string) bool {
 }
 
 func (r *request) canOpen(href string) bool { return r.console.canOpen(r.operator.Caller(), href) }
-
-// navigation returns the parts of the main navigation that the operator can use.
-func (r *request) navigation() (groups []navigationGroup) {
-	for _, g := range navigationFor(r.URL.Path) {
-		if g.Items = slices.DeleteFunc(g.Items, func(i navigationItem) bool { return !r.canOpen(i.Href) }); len(g.Items) > 0 {
-			groups = append(groups, g)
-		}
-	}
-	return groups
-}

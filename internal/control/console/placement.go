@@ -96,12 +96,8 @@ func placementState(p api.PlacementRecord) value {
 	return v
 }
 
-func placementsSection(r *request) *page {
-	return &page{Title: "Placements", Tabs: r.tabs("Placements", "/placements", "Moves", "/placements/moves", "Hook calls", "/placements/hooks", "Workload claims", "/placements/claims")}
-}
-
 func placementsPage(r *request) (*page, error) {
-	p := placementsSection(r)
+	p := r.sectionPage()
 	modules, err := r.api.Modules(r.ctx, api.ModuleFilter{Paging: api.Paging{Limit: api.MaxPageSize}})
 	if err != nil && !api.IsCode(err, api.CodeForbidden) { // a limited operator cannot list modules
 		return p, err
@@ -273,7 +269,7 @@ func placementExplanationTab(r *request, p *page, d api.PlacementDetail) error {
 }
 
 func movesPage(r *request) (*page, error) {
-	p := placementsSection(r).add(r.filters(machineFilter))
+	p := r.sectionPage().add(r.filters(machineFilter))
 	node, err := findNodeID(r, r.query("machine"))
 	if err != nil {
 		return p, err
@@ -298,7 +294,7 @@ func movesPage(r *request) (*page, error) {
 }
 
 func hookCallsPage(r *request) (*page, error) {
-	p := placementsSection(r).add(r.filters(field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.HookStates...)}))
+	p := r.sectionPage().add(r.filters(field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.HookStates...)}))
 	calls, err := r.api.HookCalls(r.ctx, api.HookFilter{Paging: r.paging(), State: api.HookState(r.query("state"))})
 	if err != nil {
 		return p, err

@@ -4,9 +4,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
@@ -51,7 +53,7 @@ func explanationItems(e api.Explanation) itemList {
 	}
 	items = append(items, status)
 	if c := e.LastChange; c != nil {
-		title := link(fmt.Sprintf("Last changed in blueprint %d", c.Number), blueprintHref(c.Number))
+		title := textf("Last changed in blueprint %d", c.Number)
 		items = append(items, item{Title: title.withDetail(joinNonEmpty("By "+actorName(c.By), c.Reason)), Lines: planSentences(c.Lines)})
 	}
 	for _, a := range e.SuggestedActions {
@@ -64,35 +66,26 @@ func explanationItems(e api.Explanation) itemList {
 func addPlanningNotice(r *request, p *page) error {
 	t, err := r.api.Target(r.ctx)
 	if err == nil && !t.Planning {
-		p.add(notice{Tone: display.Warning, Title: "Planning is paused: " + t.Reason, Buttons: []button{r.button("planning-resume")},
+		p.add(notice{Tone: display.Warning, Title: "Planning is paused: " + t.Reason, Command: command("admin", "blueprint", "enable"),
 			Text: fmt.Sprintf("Paused by %s, %s. Rollouts do not advance, and failed placements are not replaced.", actorName(t.SetBy), relativeTime(orZero(t.SetAt), r.now))})
 	}
 	return err
 }
 
-// plansSection returns the heading of the pages about plans, and the current target.
-func plansSection(r *request) (*page, api.BlueprintTarget, error) {
-	p := &page{Title: "Plans", Buttons: []button{r.button("plan-what-if")}, Tabs: r.tabs("Next changes", "/plans", "Blueprints", "/plans/blueprints")}
-	t, err := r.api.Target(r.ctx)
-	if err != nil {
-		return p, t, err
-	}
-	if t.Planning {
-		p.Buttons = append(p.Buttons, r.button("planning-pause"))
-	}
-	return p, t, addPlanningNotice(r, p)
-}
-
 func planPage(r *request) (*page, error) {
-	p, target, err := plansSection(r)
-	if p.Static = true; err != nil {
+	p := r.sectionPage(r.button("plan-what-if"))
+	p.Static = true
+	if err := addPlanningNotice(r, p); err != nil {
+		return p, err
+	}
+	target, err := r.api.Target(r.ctx)
+	if err != nil {
 		return p, err
 	}
 	plan, err := r.api.Plan(r.ctx, api.WhatIf{})
 	if err != nil {
 		return p, err
 	}
-	p.add(plannerTiles(r, target, plan.Last))
 	if plan.Last != nil && target.Planning {
 		// The preview cannot see every cause, such as a blueprint that could not be stored.
 		plan.Report.Refused = append(plan.Report.Refused, explain.LinesExcept(plan.Last.Report.Refused, plan.Report.Refused)...)
@@ -108,20 +101,17 @@ func planPage(r *request) (*page, error) {
 	return p.add(planSteps(plan)...), nil
 }
 
-func plannerTiles(r *request, t api.BlueprintTarget, last *api.PlanRun) tiles {
-	planning := tile{Label: "Planning", Figure: "Enabled", Detail: "The planner reacts to every change"}
-	if !t.Planning {
-		planning.Figure, planning.Detail, planning.Tone = "Paused", "The target is still applied", display.Warning
+// maxDiffLines limits a diff, which can have several lines for every node.
+const maxDiffLines = 500
+
+func isEmptyDiff(d api.BlueprintDiff) bool { return len(d.Modules)+len(d.Rollouts)+len(d.Nodes) == 0 }
+
+func blueprintDiff(d api.BlueprintDiff) diff {
+	lines := diff(strings.Split(strings.TrimSuffix(withoutShortIDs(blueprint.Text(d)), "\n"), "\n"))
+	if n := len(lines) - maxDiffLines; n > 0 {
+		lines = append(lines[:maxDiffLines], "… and "+api.Count(n, "more line"))
 	}
-	target := tile{Label: "Target", Figure: "None", Detail: "Add a module to create the first blueprint"}
-	if t.Number > 0 {
-		target.Figure, target.Href, target.Detail = blueprintLink(t.Number).Text, blueprintHref(t.Number), "The fleet's desired state"
-	}
-	run := tile{Label: "Last run", Figure: "None"}
-	if last != nil {
-		run.Figure, run.Detail = sentenceCase(relativeTime(last.At, r.now)), api.Count(len(last.Report.Done), "change")
-	}
-	return tiles{planning, target, run}
+	return lines
 }
 
 // planSteps shows each step of a plan in full.

@@ -34,12 +34,12 @@ func powerOperation(o *api.PowerOperation) value {
 }
 
 func powerPage(r *request) (*page, error) {
-	p := &page{Title: "Power"}
+	p := r.sectionPage()
 	machines, err := r.api.PowerStates(r.ctx, api.PowerFilter{Paging: r.paging()})
 	if err != nil {
 		return p, err
 	}
-	t := newTable(empty{Title: "No BMCs", Text: "Confirm a machine's BMC on its Power tab, and muster can power it on and off.", Command: "muster machine bmc confirm MACHINE --username NAME"},
+	t := newTable(empty{Title: "No BMCs", Text: "Confirm a machine's BMC on its page, and muster can power it on and off.", Command: "muster machine bmc confirm MACHINE --username NAME"},
 		"Machine", "Power", "Observed", "BMC", "Last action")
 	t.Bulk = []button{r.button("power-on"), r.button("power-off"), r.button("power-cycle")}
 	for _, m := range machines.Items {
@@ -49,7 +49,16 @@ func powerPage(r *request) (*page, error) {
 	return p.add(newCard("", t.paginate(r, machines.Next))), nil
 }
 
-func machinePowerTab(r *request, p *page, m api.MachineDetail) error {
+func machinePowerAndBootTab(r *request, p *page, m api.MachineDetail) error {
+	p.Buttons = append(p.Buttons, linkButton("Serial console", href("/machines", m.ID, "serial-console")),
+		linkButton("Setup log", href("/machines", m.ID, "setup")).hiddenIf(orZero(m.RegistrationRecord).SetupAttempt == 0))
+	if err := addPowerCards(r, p, m); err != nil {
+		return err
+	}
+	return addNetworkBootCards(r, p, m)
+}
+
+func addPowerCards(r *request, p *page, m api.MachineDetail) error {
 	if reason := requirePowerID(m.MachineView); reason != "" {
 		p.add(newCard("", empty{Title: "No power control", Text: reason}))
 		return nil
@@ -62,15 +71,21 @@ func machinePowerTab(r *request, p *page, m api.MachineDetail) error {
 	ownership := newCard("Ownership", properties{{"Ownership", text(stateLabel(power.Ownership)).withDetail("muster never powers a shared machine.")}}).withButtons(buttons("machine-ownership")...)
 	b := power.BMC
 	if b == nil {
-		p.add(newCard("BMC", empty{Title: "No confirmed BMC", Text: prefixed("Suggested address: ", power.SuggestedAddress)}).withButtons(buttons("bmc-confirm")...), ownership)
+		none := empty{Title: "No confirmed BMC", Text: prefixed("Suggested address: ", power.SuggestedAddress)}
+		p.add(columns{newCard("BMC", none).withButtons(buttons("bmc-confirm")...), ownership})
 		return nil
 	}
-	p.add(newCard("Power", properties{{"State", powerState(power)}, {"Observed", at(power.ObservedAt)}, {"Last action", powerOperation(power.Operation)}}.withoutEmpty()).
-		withButtons(buttons("power-on", "power-off", "power-cycle", "power-next-boot", "power-identify")...),
-		newCard("BMC", properties{{"Address", mono(b.Address)}, {"Protocol", text(b.Protocol)}, {"User", text(b.Username)},
-			{"Accepted identity", mono(b.AcceptedIdentity)},
-			{"Certificate SHA-256", mono(b.Fingerprint)}, {"Clock when confirmed", text(b.DescribeClock())}, {"Confirmed", changedBy(b.ConfirmedAt, b.ConfirmedBy)}}.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...),
-		ownership)
+	state := properties{{"State", powerState(power)}, {"Observed", at(power.ObservedAt)}, {"Last action", powerOperation(power.Operation)}}
+	bmc := properties{
+		{"Address", mono(b.Address)}, {"Protocol", text(b.Protocol)}, {"User", text(b.Username)},
+		{"Accepted identity", mono(b.AcceptedIdentity)}, {"Certificate SHA-256", mono(b.Fingerprint)},
+		{"Clock when confirmed", text(b.DescribeClock())}, {"Confirmed", changedBy(b.ConfirmedAt, b.ConfirmedBy)},
+	}
+	controls := buttons("power-on", "power-off", "power-cycle", "power-next-boot", "power-identify")
+	p.add(columns{
+		stack{newCard("Power", state.withoutEmpty()).withButtons(controls...), ownership},
+		newCard("BMC", bmc.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...),
+	})
 	return nil
 }
 

@@ -3,7 +3,7 @@ package console
 import "time"
 
 func replicasPage(r *request) (*page, error) {
-	p := &page{Title: "Control plane"}
+	p := r.sectionPage()
 	all, err := r.api.Replicas(r.ctx)
 	if err != nil {
 		return p, err
@@ -17,6 +17,5 @@ func replicasPage(r *request) (*page, error) {
 		offset := time.Duration(x.ClockOffsetMillis) * time.Millisecond
 		t.add(x.ID, name, badge(string(x.Status)), mono(x.URL), text(x.Version), text(offset.String()), at(x.StartedAt), at(x.LastSeen))
 	}
-	key, err := masterKeyCard(r)
-	return p.add(newCard("", t), key), err
+	return p.add(newCard("", t)), nil
 }

@@ -79,12 +79,8 @@ func rolloutBlocker(o api.Rollout, e api.Event) string {
 	return ""
 }
 
-func rolloutsSection(r *request) *page {
-	return &page{Title: "Rollouts", Tabs: r.tabs("Rollouts", "/rollouts", "Disruption budget", "/rollouts/budget")}
-}
-
 func rolloutsPage(r *request) (*page, error) {
-	p := rolloutsSection(r)
+	p := r.sectionPage()
 	if err := addPlanningNotice(r, p); err != nil {
 		return p, err
 	}

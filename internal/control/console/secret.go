@@ -11,7 +11,7 @@ import (
 )
 
 func secretsPage(r *request) (*page, error) {
-	p := accessSection(r, r.button("secret-set").primary()).add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name"}))
+	p := r.sectionPage(r.button("secret-set").primary()).add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name"}))
 	secrets, err := r.api.Secrets(r.ctx, api.SecretFilter{Paging: r.paging(), Search: r.query("search")})
 	if err != nil {
 		return p, err

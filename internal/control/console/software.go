@@ -10,7 +10,7 @@ import (
 )
 
 func softwarePage(r *request) (*page, error) {
-	p := &page{Title: "Software"}
+	p := r.sectionPage()
 	p.add(r.filters(
 		field{Name: "package", Label: "Package", Placeholder: "Package, such as openssl"},
 		field{Name: "below", Label: "Below version", Placeholder: "Below version"},
@@ -45,6 +45,30 @@ func rebootBadge(needed bool) value {
 	return value{Text: "Needed", Badge: display.Warning}
 }
 
+func softwareProperties(s api.SoftwareSummary) properties {
+	return properties{
+		{"System", text(joinNonEmpty(display.System(s), s.Arch))},
+		{"Kernel", text(s.Kernel)},
+		{"Packages", text(joinNonEmpty(number(s.PackageCount).Text, s.Manager))},
+		{"Pending updates", text(display.PendingUpdates(s))},
+		{"Automatic updates", text(s.AutomaticUpdates)},
+		{"Lists refreshed", at(s.RefreshedAt)},
+	}.withoutEmpty()
+}
+
+func addSoftwareCard(r *request, p *page, m api.MachineDetail) error {
+	s, err := r.api.NodeSoftware(r.ctx, m.NodeID)
+	if err != nil {
+		return err
+	}
+	var body component = paragraph("The agent has not listed its packages.")
+	if s.ListDigest != "" {
+		body = softwareProperties(s.SoftwareSummary)
+	}
+	p.add(card{Title: "Software", More: link("All packages", href("/machines", m.ID, "software")), Body: []component{body}})
+	return nil
+}
+
 func machineSoftwareTab(r *request, p *page, m api.MachineDetail) error {
 	if m.NodeID == "" {
 		p.add(newCard("", empty{Title: "The machine is not a node yet"}))
@@ -63,14 +87,7 @@ func machineSoftwareTab(r *request, p *page, m api.MachineDetail) error {
 	if s.NeedsReboot() {
 		p.add(notice{Tone: display.Warning, Title: "This node needs a reboot", Items: s.RebootReasons})
 	}
-	p.add(newCard("System", properties{
-		{"System", text(joinNonEmpty(display.System(s.SoftwareSummary), s.Arch))},
-		{"Kernel", text(s.Kernel)},
-		{"Packages", text(joinNonEmpty(number(s.PackageCount).Text, s.Manager))},
-		{"Pending updates", text(display.PendingUpdates(s.SoftwareSummary))},
-		{"Automatic updates", text(s.AutomaticUpdates)},
-		{"Lists refreshed", at(s.RefreshedAt)},
-	}.withoutEmpty()))
+	p.add(newCard("Software", softwareProperties(s.SoftwareSummary)))
 	// A node has hundreds of packages, so those with updates come first.
 	var outdated, current []api.PackageUpdate
 	for _, k := range s.Packages {

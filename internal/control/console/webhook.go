@@ -18,7 +18,7 @@ func webhookKinds(w api.Webhook) value {
 }
 
 func webhooksPage(r *request) (*page, error) {
-	p := &page{Title: "Webhooks", Buttons: []button{r.button("webhook-add").primary()}}
+	p := r.sectionPage(r.button("webhook-add").primary())
 	webhooks, err := r.api.Webhooks(r.ctx)
 	if err != nil {
 		return p, err

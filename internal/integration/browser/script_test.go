@@ -386,7 +386,7 @@ func (s scriptTest) testOutage(t *testing.T) {
 	s.relay.failing.Store(true)
 	b.click(control("Refresh"))
 	b.waitUntil("%s", banner)
-	b.assert("%s", containing("h1", "Plans"))
+	b.assert("%s", containing("h1", "Rollouts"))
 	s.relay.failing.Store(false)
 	b.waitUntil("!%s", banner)
 	b.expectProblem("^status 502: /plans")

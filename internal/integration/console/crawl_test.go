@@ -249,7 +249,6 @@ func (f *fleet) addObjects() {
 	check(t, errorOf(f.admin.CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeReadOnly})))
 	check(t, errorOf(f.admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})))
 	check(t, errorOf(f.admin.TransitionNode(ctx, node.NodeID, lifecycle.NoProvision)))
-	check(t, errorOf(f.admin.AllowKeyHolder(ctx, node.NodeID)))
 	check(t, errorOf(f.admin.OpenWindow(ctx, api.EnrollmentWindow, api.OpenWindowRequest{Duration: 3600})))
 	check(t, errorOf(f.admin.SetBootRecord(ctx, node.MAC, api.BootChange{Mode: new(api.RescueMode)})))
 	check(t, errorOf(f.admin.AddWebhook(ctx, api.AddWebhookRequest{Name: "alerts", URL: "http://127.0.0.1:1/", Kinds: []string{"webhook"}})))

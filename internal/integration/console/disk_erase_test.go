@@ -74,7 +74,7 @@ func TestErasureDialogs(t *testing.T) {
 			t.Errorf("the certificate lacks %q:\n%s", want, text)
 		}
 	}
-	if ca := "/access/ca/download"; !strings.Contains(page.body, ca) || !strings.Contains(v.get(ca).body, "BEGIN CERTIFICATE") {
+	if ca := "/ca.pem"; !strings.Contains(page.body, ca) || !strings.Contains(v.get(ca).body, "BEGIN CERTIFICATE") {
 		t.Error("the page does not offer the CA's certificate")
 	}
 	if r := v.get(certificates + "/download"); strings.Count(r.body, `"signature"`) != 2 || !strings.HasPrefix(r.Header.Get("Content-Disposition"), "attachment") {

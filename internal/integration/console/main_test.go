@@ -22,7 +22,7 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-var update = flag.Bool("update", false, "rewrite docs/reference/parity.md")
+var update = flag.Bool("update", false, "rewrite docs/contributing/parity.md")
 
 // asCLI is the environment variable that makes the test binary act as the muster command.
 const asCLI = "MUSTER_TEST_AS_CLI"

@@ -183,7 +183,7 @@ func isClient(x ast.Expr) bool {
 }
 
 // TestParity checks that the CLI and the console call every operation that is meant for
-// operators, and that docs/reference/parity.md is up to date.
+// operators, and that docs/contributing/parity.md is up to date.
 func TestParity(t *testing.T) {
 	operations := readOperations(t)
 	methods := clientMethods(t, operations)
@@ -219,7 +219,7 @@ func TestParity(t *testing.T) {
 	for id := range unused {
 		t.Errorf("exception for unknown operation %s", id)
 	}
-	const page = "../../../docs/reference/parity.md"
+	const page = "../../../docs/contributing/parity.md"
 	want := fmt.Sprintf(`# API, CLI and console
 
 Of the %d API operations that are meant for operators, the CLI calls %d and the console %d.

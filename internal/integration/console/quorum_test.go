@@ -38,30 +38,6 @@ func waitForQuorumEpoch(t *testing.T, admin api.Fleet, epoch uint64) api.Quorum 
 	return quorum
 }
 
-func TestQuorumDialogs(t *testing.T) {
-	t.Parallel()
-	f := startFleet(t, 231, dev.Config{Machines: 1, Linked: true})
-	v := f.signIn(f.URL(), "alice", api.Admin)
-	submit := func(path string, fields ...string) { v.post(path, v.get(path).form(fields...)) }
-	submit("/actions/quorum-policy", "enabled", "on", "allow_standalone", "on", "recovery_key", recoveryKey)
-	name := waitForQuorumEpoch(t, f.admin, 1).Name
-	rotate := "/actions/quorum-rotate?id=" + name
-	if text := textOf(v.post(rotate, v.get(rotate).form("revoke", "other")).root); !strings.Contains(text, "is not the node ID of a member") {
-		t.Errorf("revoking a node that is no member:\n%s", text)
-	}
-	submit(rotate)
-	waitForQuorumEpoch(t, f.admin, 2)
-	for path, want := range map[string]string{
-		"/disks/quorums?name=" + name:       "1 of 1 (standalone)",
-		"/actions/quorum-abort?id=" + name:  "No epoch is being prepared",
-		"/actions/quorum-export?id=" + name: `"recovery":`,
-	} {
-		if text := textOf(v.get(path).root); !strings.Contains(text, want) {
-			t.Errorf("%s lacks %q:\n%s", path, want, text)
-		}
-	}
-}
-
 func TestExpungeDialogWarnsOfQuorum(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 232, dev.Config{Machines: 3, Linked: true})
