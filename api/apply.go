@@ -19,7 +19,7 @@ type ApplyService interface {
 // The operations of ApplyService.
 var (
 	OpApply = &Operation{
-		Route: "POST /v1/configuration", Actions: []Action{ActPlanChange},
+		Route: "POST /v1/configuration", Actions: []Action{ActPlanChange}, DryRun: true,
 		ID: "apply", Summary: "Apply modules, the boot policy, node labels and expected machines atomically",
 		Limits:  Limits{Body: MaxApplyBytes},
 		Timeout: LongTimeout,

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 )
 
@@ -21,3 +22,42 @@ func WithDryRun(ctx context.Context) context.Context {
 
 // IsDryRun reports whether ctx derives from WithDryRun.
 func IsDryRun(ctx context.Context) bool { return ctx.Value(dryRunKey{}) != nil }
+
+// A Request is a call of an operation that declares Operation.DryRun, as it would be sent.
+type Request struct {
+	Method string          `json:"method" maxLength:"8"`
+	Path   string          `json:"path" maxLength:"8192"` // with its query
+	Body   json.RawMessage `json:"body,omitempty"`
+}
+
+// A DryRunRequest holds the requests of one command, in the order in which it would send them.
+type DryRunRequest struct {
+	Requests []Request `json:"requests"`
+}
+
+// A DryRunResult is what the requests of a DryRunRequest would do together.
+type DryRunResult struct {
+	// Impact is nil if the requests are of a kind that cannot disturb a workload.
+	Impact *ImpactPreview `json:"impact,omitempty"`
+	// Plan has the planner's steps. It is nil for an operator with a selector, because it covers the whole fleet.
+	Plan *PlanPreview `json:"plan,omitempty"`
+}
+
+type recordingKey struct{}
+
+// Record returns the changes that send asks a client to make. The client sends none of them, and answers
+// each with ErrDryRun. send must not make calls concurrently.
+func Record(ctx context.Context, send func(context.Context) error) (all []Request, err error) {
+	err = send(context.WithValue(WithDryRun(ctx), recordingKey{}, &all))
+	if errors.Is(err, ErrDryRun) {
+		return all, nil
+	}
+	return all, err
+}
+
+// Recording returns the list to which a client must add its changes instead of sending them, or nil
+// unless ctx comes from Record.
+func Recording(ctx context.Context) *[]Request {
+	all, _ := ctx.Value(recordingKey{}).(*[]Request)
+	return all
+}

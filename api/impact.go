@@ -16,8 +16,12 @@ type ImpactPreview struct {
 	Modules []Impact `json:"modules,omitempty"`
 	// Nodes has an entry for each node that the change names.
 	Nodes []NodeImpact `json:"nodes,omitempty"`
-	// Blocked lists what the planner would still refuse or wait for in the end.
+	// Blocked lists the reasons why the operation will wait. It is empty if the operation can finish.
 	Blocked []string `json:"blocked,omitempty"`
+	// Afterwards lists what will still be wrong or pending when the operation has finished.
+	Afterwards []string `json:"afterwards,omitempty"`
+	// Notes says how the operation will proceed, where the other fields do not show it.
+	Notes []string `json:"notes,omitempty"`
 	// Unchecked lists what the preview could not take into account.
 	Unchecked []string `json:"unchecked,omitempty"`
 }
@@ -41,19 +45,14 @@ func (p *ImpactPreview) Include(impacts []Impact) {
 	}
 }
 
-// IncludePatch adds the turns of the nodes that join the recurring patch. Call it after Include.
-func (p *ImpactPreview) IncludePatch(preview func(WhatIf) ImpactPreview) {
-	at := slices.IndexFunc(p.Modules, func(i Impact) bool { return i.Patch != nil })
-	if at < 0 {
-		return
-	}
-	turns := preview(*p.Modules[at].Patch.WhatIf())
-	for _, i := range turns.Modules {
-		if !slices.ContainsFunc(p.Modules, func(o Impact) bool { return o.Module == i.Module }) {
-			p.Modules = append(p.Modules, i)
-		}
-	}
-	p.Nodes, p.Unchecked = append(p.Nodes, turns.Nodes...), append(p.Unchecked, turns.Unchecked...)
+// IncludeNew is Include for the impacts that p does not warn of already. They may be those of
+// one target each, while p is about all targets together.
+func (p *ImpactPreview) IncludeNew(impacts []Impact) {
+	p.Include(slices.DeleteFunc(slices.Clone(impacts), func(g Impact) bool {
+		return slices.ContainsFunc(p.Modules, func(i Impact) bool {
+			return i.Module == g.Module && i.IsHarmful() && (i.AbandonsData || !g.AbandonsData)
+		})
+	}))
 }
 
 // A NodeImpact is what a change means for one node.
@@ -164,6 +163,8 @@ type Effect struct {
 	Minimum   int `json:"minimum"`
 	// HeldBack is set if a reboot has to wait until more placements are available, to keep the minimum.
 	HeldBack bool `json:"held_back,omitempty"`
+	// StaysStopped is set if the placements in Stops stay stopped until an operator starts them.
+	StaysStopped bool `json:"stays_stopped,omitempty"`
 	// Estimate is set if a rollout restarts or replaces placements.
 	Estimate *Estimate `json:"estimate,omitempty"`
 

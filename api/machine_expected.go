@@ -25,7 +25,7 @@ var (
 		ID: "list-expected-machines", Summary: "List imported machines and their matches",
 	}
 	OpImportMachines = &Operation{
-		Route: "POST /v1/expected-machines", Actions: []Action{ActMachineChange},
+		Route: "POST /v1/expected-machines", Actions: []Action{ActMachineChange}, DryRun: true,
 		ID:      "import-machines",
 		Summary: "Import a table of expected machines atomically; a dry run reports the result of each row",
 		Limits:  Limits{Body: MaxImportBytes},

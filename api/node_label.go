@@ -19,7 +19,7 @@ type BulkLabelChange struct {
 	LabelChange
 }
 
-// ByID returns the change of each node or disk, as in a WhatIf.
+// ByID returns the change of each node or disk, by its ID.
 func (c BulkLabelChange) ByID() map[string]LabelChange {
 	all := make(map[string]LabelChange, len(c.IDs))
 	for _, id := range c.IDs {

@@ -40,14 +40,6 @@ func (p RecurringPatch) schedule() string {
 	return what + " in each maintenance window, beginning " + first
 }
 
-// WhatIf returns the change whose preview shows the impact of p, or nil if no node matches.
-func (p RecurringPatch) WhatIf() *WhatIf {
-	if len(p.NodeIDs) == 0 {
-		return nil
-	}
-	return &WhatIf{Event: WhatIfReboot, Nodes: p.NodeIDs, NoReboot: p.NoReboot}
-}
-
 // UnconfirmedPatch returns the problem that refuses a change which starts p.
 func UnconfirmedPatch(p RecurringPatch) *Problem {
 	refusal := Problemf(CodeConflict, `nothing was changed: this would %s; to proceed, repeat the request with "confirm"`, p.Action())

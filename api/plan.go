@@ -3,14 +3,16 @@ package api
 import (
 	"context"
 	"time"
-
-	"muster.internal/api/module"
 )
 
 // PlanService previews plans and explains the current state. It changes nothing.
 type PlanService interface {
-	// Plan returns what the planner would do next, optionally assuming one hypothetical change.
-	Plan(ctx context.Context, w WhatIf) (PlanPreview, error)
+	// Plan returns what the planner would do next.
+	Plan(ctx context.Context) (PlanPreview, error)
+	// DryRun runs requests without changing anything, and returns their impact. Each needs the permission
+	// that it would need for real. One that would be refused is left out; if all would be, DryRun
+	// returns the first refusal. An impact that has yet to be confirmed is no refusal.
+	DryRun(ctx context.Context, r DryRunRequest) (DryRunResult, error)
 	// Explain returns why a machine, node, disk or placement is in its current state, what happens
 	// next, and what it is waiting for.
 	Explain(ctx context.Context, kind Subject, id string) (Explanation, error)
@@ -19,10 +21,16 @@ type PlanService interface {
 // The operations of PlanService.
 var (
 	OpPlan = &Operation{
-		Route: "POST /v1/plan", Actions: []Action{ActPlanRead},
-		ID: "plan", Summary: "Preview the next plan, optionally assuming one change; modifies nothing",
-		Retry: RetryNever, Limits: Limits{Body: module.MaxBytes, Queue: ExpensiveQueue},
-		Limited: LimitedToNode,
+		Route: "GET /v1/plan", Actions: []Action{ActPlanRead},
+		ID: "plan", Summary: "Preview the next plan",
+		Retry: RetryNever, Limits: Limits{Queue: ExpensiveQueue},
+		Timeout: LongTimeout,
+	}
+	OpDryRun = &Operation{
+		Route: "POST /v1/dry-runs", Actions: []Action{ActPlanRead},
+		ID: "dry-run", Summary: "Run requests without changing anything, and return the impact of all of them together",
+		Retry: RetryNever, Limits: Limits{Body: MaxApplyBytes + SmallBodyLimit, Values: 2 * DefaultValueLimit, Queue: ExpensiveQueue},
+		Limited: LimitedUnaffected, // each of the requests is confined by itself
 		Timeout: LongTimeout,
 	}
 	OpExplain = &Operation{
@@ -67,6 +75,9 @@ type PlanLine struct {
 	// status. Command is then what that person can run. Text ends with ": " and the command.
 	Attention AttentionKind `json:"attention,omitempty"`
 	Command   string        `json:"command,omitempty"`
+	// Forecast says the same as Text to someone who has yet to make the request. Few lines have one, and it
+	// is known only inside the control plane.
+	Forecast string `json:"-"`
 	// Since is when this replica first saw a wait about the same objects. It is known only inside
 	// the control plane.
 	Since time.Time `json:"-"`
@@ -81,46 +92,6 @@ type PlanRun struct {
 	Report PlanReport `json:"report"`
 }
 
-// A WhatIf is a hypothetical change for a plan preview: an event or a label change on nodes or
-// disks, a new name or secret, or modules that are added and removed. The zero value assumes no change.
-type WhatIf struct {
-	// Event is expunge, graceful_remove, quiesce, no_provision, resume, disable, factory_reset,
-	// delete or one of the WhatIf constants. For disks it is one of the first two.
-	Event         Event                  `json:"event,omitempty"`
-	Nodes         []string               `json:"node_ids,omitempty"`
-	Disks         []string               `json:"disk_ids,omitempty"`
-	Labels        map[string]LabelChange `json:"labels,omitempty"` // by the ID of each of them, instead of Event
-	AddModules    []module.Module        `json:"add_modules,omitempty"`
-	RemoveModules []string               `json:"remove_modules,omitempty"`
-	Force         bool                   `json:"force,omitempty"`                // the event overrides the disruption budget
-	ConfirmOff    bool                   `json:"confirm_off,omitempty"`          // the expunged nodes are also fenced
-	Image         string                 `json:"image,omitempty"`                // as in RebootRequest
-	NoReboot      bool                   `json:"no_reboot,omitempty"`            // as in Patch: the turns of WhatIfReboot only drain
-	Provider      string                 `json:"provider,omitempty"`             // for WhatIfRevoke
-	MACs          []string               `json:"macs,omitempty"`                 // for WhatIfUnserve
-	Hostname      string                 `json:"hostname,omitempty"`             // the new name of the one node, instead of Event
-	Secret        string                 `json:"secret,omitempty"`               // the name of a secret that gets a new value
-	Release       string                 `json:"release_placement_id,omitempty"` // a placement whose data is given up
-	// Request is made for Placement, which must be on the only one of Nodes. It takes the place of Event.
-	Request   PlacementRequest `json:"request,omitempty"`
-	Placement string           `json:"placement_id,omitempty"`
-	// AbandonData names the modules whose data on the nodes or disks is given up.
-	AbandonData []string `json:"abandon_data,omitempty"`
-}
-
-// Events of a WhatIf that belong to no lifecycle.
-const (
-	WhatIfReboot   Event = "reboot"
-	WhatIfCutPower Event = "cut_power"
-	WhatIfRevoke   Event = "revoke"  // the nodes' grants at a provider
-	WhatIfUnserve  Event = "unserve" // boot records of the nodes are decommissioned
-)
-
-// IsZero reports whether w assumes no change.
-func (w WhatIf) IsZero() bool {
-	return w.Event == "" && w.Hostname+w.Secret+w.Release+w.Placement == "" && len(w.Labels)+len(w.Nodes)+len(w.Disks)+len(w.AddModules)+len(w.RemoveModules) == 0
-}
-
 // A PlanPreview compares the blueprint that the planner would create next with the
 // target blueprint, and lists the steps after it.
 type PlanPreview struct {
@@ -132,8 +103,6 @@ type PlanPreview struct {
 	// the preview.
 	LaterSteps []PlannedStep `json:"later_steps,omitempty"`
 	Final      *PlanReport   `json:"final,omitempty"`
-	// Impact sums up what the hypothetical change would do.
-	Impact ImpactPreview `json:"impact,omitzero"`
 	// Stopped names the operator who stopped planning, and the reason. Nothing in the
 	// preview happens until planning resumes.
 	Stopped string `json:"stopped,omitempty"`

@@ -28,7 +28,7 @@ var (
 	// OpSetSecret needs only the permission to declare, because a declaration can already put any
 	// secret on a node. Its limit allows for JSON escaping, which takes up to six bytes per byte.
 	OpSetSecret = &Operation{
-		Route: "PUT /v1/secrets/{name}", Actions: []Action{ActDeclare},
+		Route: "PUT /v1/secrets/{name}", Actions: []Action{ActDeclare}, DryRun: true,
 		ID: "set-secret", Summary: "Set a secret and deliver it to the nodes that reference it",
 		Limits:  Limits{Body: 8 * MaxSecret},
 		Timeout: LongTimeout,

@@ -31,6 +31,10 @@ func (c *Client) do(ctx context.Context, k call) (err error) {
 			return fmt.Errorf("cannot encode the request: %w", err)
 		}
 	}
+	if all := api.Recording(ctx); all != nil && !k.op.IsRead() {
+		*all = append(*all, api.Request{Method: k.op.Method(), Path: k.target(ctx, url.Values{}), Body: body})
+		return api.ErrDryRun
+	}
 	limit := cmp.Or(k.op.Timeout, callTimeout) + k.wait
 	for attempt, failovers := 1, 0; ; attempt++ {
 		err := c.doAttempt(ctx, k, body, limit)
@@ -88,25 +92,29 @@ func (c *Client) doAttempt(ctx context.Context, k call, body []byte, limit time.
 	return nil
 }
 
+// target returns the path of k with its query, which it adds to the given one.
+func (k call) target(ctx context.Context, query url.Values) string {
+	maps.Copy(query, k.query)
+	if reason := api.ReasonOf(ctx); reason != "" && k.op.AcceptsReason() {
+		query.Set("reason", reason)
+	}
+	if len(query) == 0 {
+		return k.path
+	}
+	return k.path + "?" + query.Encode()
+}
+
 // newRequest builds the request for k at one address.
 func (c *Client) newRequest(ctx context.Context, address string, k call, newBody func() io.Reader, size int64) (*http.Request, error) {
 	var body io.Reader
 	if newBody != nil {
 		body = newBody()
 	}
-	target := address + k.path
 	query := url.Values{}
-	maps.Copy(query, k.query)
 	if k.isDryRun(ctx) {
 		query.Set("dry_run", "true")
 	}
-	if reason := api.ReasonOf(ctx); reason != "" && k.op.AcceptsReason() {
-		query.Set("reason", reason)
-	}
-	if len(query) > 0 {
-		target += "?" + query.Encode()
-	}
-	req, err := http.NewRequestWithContext(ctx, k.op.Method(), target, body)
+	req, err := http.NewRequestWithContext(ctx, k.op.Method(), address+k.target(ctx, query), body)
 	if err != nil {
 		return nil, fmt.Errorf("invalid request path %s", k.path)
 	}

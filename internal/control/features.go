@@ -84,7 +84,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Netboot = netboot.New(c, f.Images)
 	f.Quorums = quorums.New(c)
 	f.Software = software.New(c)
-	f.Planning = planning.New(c, f.Netboot)
+	f.Planning = planning.New(c, f.Netboot, f.Software, httpapi.Rehearse)
 	f.Hardware = hardware.New(c, f.Planning)
 	f.Grants = grants.New(c, grants.Config{Provider: cfg.Provider, Allow: cfg.ProviderAllow}, f.Planning)
 	f.Registration = registration.New(c, cfg.HeartbeatInterval, f.Replicas, f.Keys, f.Images, f.Netboot, f.Hardware)

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -162,9 +161,11 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 	if !a.Structured() {
 		printObjectChanges(a, a.Stdout, result.Changes)
 	}
-	change, err := previewApply(ctx, f, set, result)
-	if err != nil {
-		return err
+	change := cmdutil.Change{Gated: result.Impacts}
+	if len(result.Changes) > 0 {
+		change.Request = func(ctx context.Context) error {
+			return cmdutil.ErrorOf(f.Apply(ctx, api.ApplyRequest{Configuration: set.Configuration, Prune: prune}))
+		}
 	}
 	if a.Flags.DryRun {
 		impact := a.PreviewChange(ctx, change).Impact
@@ -192,55 +193,6 @@ func applyManifests(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, set *mani
 		a.PrintNotes(result.Notes)
 		fmt.Fprintln(w, summarizeChanges(result.Changes, "added", "changed", "removed"))
 	})
-}
-
-// previewApply returns the change that a dry run has described.
-func previewApply(ctx context.Context, f cmdutil.Fleet, set *manifest.Set, dryRun api.ApplyResult) (cmdutil.Change, error) {
-	change, w := cmdutil.Change{Gated: dryRun.Impacts}, new(api.WhatIf)
-	labels := map[string]api.LabelChange{} // by node name
-	for _, o := range dryRun.Changes {
-		switch m := module.Find(set.Configuration.Modules, o.Name); {
-		case o.Kind == api.ObjectNode:
-			labels[o.Name] = labelChangeOf(o)
-		case o.Kind != api.ObjectModule:
-		case m == nil:
-			w.RemoveModules = append(w.RemoveModules, o.Name)
-		default:
-			w.AddModules = append(w.AddModules, *m)
-		}
-	}
-	if len(labels) > 0 {
-		nodes, err := api.All(ctx, f.Nodes, api.NodeFilter{Live: true})
-		if err != nil {
-			return change, err
-		}
-		w.Labels = map[string]api.LabelChange{}
-		for _, n := range nodes {
-			for _, name := range []string{n.ID, n.Hostname, n.Serial} { // the dry run uses one that is unique
-				if c, changed := labels[name]; changed {
-					w.Labels[n.ID] = c
-				}
-			}
-		}
-		w.Nodes = slices.Sorted(maps.Keys(w.Labels))
-	}
-	if !w.IsZero() {
-		change.WhatIf = w
-	}
-	return change, nil
-}
-
-// labelChangeOf returns what applying does to the labels of a node.
-func labelChangeOf(o api.ObjectChange) api.LabelChange {
-	c := api.LabelChange{Set: map[string]string{}}
-	for _, field := range o.Fields {
-		if key := strings.TrimPrefix(field.Field, "labels."); field.To == "" {
-			c.Remove = append(c.Remove, key)
-		} else {
-			c.Set[key] = field.To
-		}
-	}
-	return c
 }
 
 // confirmApply shows the impact, and asks about it and about removals. It returns the modules

@@ -287,9 +287,6 @@ func bootDisable(a *cmdutil.App) *cobra.Command {
 		Annotations: trait.Set(trait.Destructive | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, findBootRecord, func(c *cobra.Command, f cmdutil.Fleet, was api.BootRecord) error {
 			change := cmdutil.Change{Action: "stop serving NIC " + was.MAC}
-			if was.ServerUUID != "" {
-				change.PreviewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfUnserve, MACs: []string{was.MAC}}, was.ServerUUID)
-			}
 			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.BootRecord, error) {
 				return f.TransitionBootRecord(ctx, was.MAC, lifecycle.Decommission)
 			})

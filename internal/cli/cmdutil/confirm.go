@@ -35,11 +35,16 @@ type Change struct {
 	// CheckFirst calls Request before the prompt, so that nobody confirms what will be refused.
 	// Disruptive commands always do.
 	CheckFirst bool
-	// WhatIf is the change as the planner sees it, from which its impact is previewed.
-	WhatIf *api.WhatIf
-	// SetsWindows is set if the change replaces the maintenance windows, which WhatIf cannot express.
-	SetsWindows bool
-	// Impact is what is known about the impact without that.
+	// Releases names the node or disk whose data --abandon-data gives up, in further requests.
+	Releases api.ReleaseDataRequest
+	// Forced is set if Request overrides the disruption budget.
+	Forced bool
+	// HasImpact makes the dry run of a command that is not disruptive show the impact of Request.
+	// OnlyAdds spares a disruptive one the preview, except in a dry run.
+	HasImpact, OnlyAdds bool
+	// InTurn is set if the command finishes with each target before the next, when it waits.
+	InTurn bool
+	// Impact is what the command knows about the impact, besides what the dry run of Request returns.
 	Impact api.ImpactPreview
 	// GivesUp asks about what the preview says a reboot would stop for good, and sets Agreed.GiveUp.
 	GivesUp bool
@@ -51,6 +56,8 @@ type Change struct {
 	Gated []api.Impact
 	// Agreed is what the user has agreed to, once Perform has asked.
 	Agreed Confirmation
+
+	requests []api.Request // what Request sends, for all targets; see record
 }
 
 // A Confirmation is what the user has agreed to.
@@ -102,11 +109,14 @@ func (a *App) Confirm(c *cobra.Command, change Change) (agreed Confirmation, err
 	}
 	if change.Request != nil && (a.Flags.DryRun || change.CheckFirst || trait.Has(c, trait.Disruptive)) {
 		err := ValidateRequest(ctx, change.Request)
-		if change.Gated = api.ImpactsOf(err); err != nil && len(change.Gated) == 0 {
+		if gated := api.ImpactsOf(err); len(gated) > 0 {
+			change.Gated = gated
+		} else if err != nil && api.RecurringPatchOf(err) == nil { // the change's Action describes that patch
 			return agreed, err
 		}
 	}
 	if s := a.Flags.Selection; s != nil && s.Collecting {
+		a.record(ctx, &change)
 		s.changes = append(s.changes, change)
 		return agreed, errDryRun
 	}
@@ -221,7 +231,7 @@ func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
 		Impact  *api.ImpactPreview `json:"impact,omitempty"`
 		Plan    *api.PlanPreview   `json:"plan,omitempty"`
 	}{DryRun: true, Action: change.Action, Warning: change.Warning}
-	if trait.Has(c, trait.Disruptive) || change.WhatIf != nil {
+	if trait.Has(c, trait.Disruptive) || change.HasImpact {
 		p := a.PreviewChange(c.Context(), change)
 		result.Impact, result.Plan = &p.Impact, p.plan
 	}
@@ -232,9 +242,6 @@ func (a *App) PrintDryRun(c *cobra.Command, change Change) error {
 		}
 		if change.Details != nil {
 			change.Details(w)
-		}
-		if result.Plan != nil {
-			a.printCausedSteps(c.Context(), w, result.Plan)
 		}
 		if result.Impact != nil {
 			a.PrintImpact(w, *result.Impact)
@@ -288,7 +295,10 @@ func OptionalReason(c *cobra.Command) {
 // understand later.
 func RequireReason(c *cobra.Command, reason *string) {
 	c.Flags().StringVar(reason, "reason", "", "one-line reason, recorded in the audit log (required)")
-	c.PreRunE = func(*cobra.Command, []string) error {
+	c.PreRunE = func(c *cobra.Command, _ []string) error {
+		if isDryRun, _ := c.Flags().GetBool("dry-run"); isDryRun { // false for a command without the flag
+			*reason = cmp.Or(*reason, "dry run")
+		}
 		if *reason == "" {
 			return Usagef("--reason is required; it is recorded in the audit log")
 		}

@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
@@ -25,103 +24,61 @@ const previewTimeout = 15 * time.Second
 type changePreview struct {
 	Impact api.ImpactPreview
 	plan   *api.PlanPreview // nil if the planner was not asked, or did not answer
+	failed bool             // the control plane did not return the impact
 }
 
-// PreviewChange returns the impact of a change. If the planner cannot be asked, it says so in the
-// result: the control plane has its own checks.
+// record fills in the requests that a change would send, unless they are known.
+func (a *App) record(ctx context.Context, change *Change) {
+	if change.requests != nil || change.Request == nil {
+		return
+	}
+	senders := []func(context.Context) error{change.Request}
+	if change.Releases != (api.ReleaseDataRequest{}) {
+		for _, module := range a.Flags.AbandonData {
+			senders = append(senders, func(ctx context.Context) error { return ErrorOf(a.Client.ReleaseData(ctx, module, change.Releases)) })
+		}
+	}
+	for _, send := range senders {
+		requests, err := api.Record(ctx, send)
+		if err != nil {
+			change.Impact.Unchecked = append(change.Impact.Unchecked, previewFailure(err))
+		}
+		change.requests = append(change.requests, requests...)
+	}
+}
+
+// PreviewChange returns the impact that the control plane finds in a dry run of the change's requests. If it
+// cannot be asked, the result says so: the control plane has its own checks.
 func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
 	p := new(changePreview)
-	if change.WhatIf != nil {
+	if a.Flags.DryRun || !change.OnlyAdds {
+		a.record(ctx, &change)
+	}
+	if len(change.requests) > 0 {
 		if !a.Flags.DryRun {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, previewTimeout)
 			defer cancel()
 		}
-		change.WhatIf.AbandonData = a.Flags.AbandonData
-		if plan, err := a.Client.Plan(ctx, *change.WhatIf); err != nil {
-			p.Impact.Unchecked = previewFailure(err)
-		} else {
-			p.Impact, p.plan, plan.Impact = plan.Impact, &plan, api.ImpactPreview{}
+		result, err := a.Client.DryRun(ctx, api.DryRunRequest{Requests: change.requests})
+		p.Impact, p.plan = OrZero(result.Impact), result.Plan
+		if err != nil {
+			p.Impact.Unchecked, p.failed = []string{previewFailure(err)}, true
 		}
 	}
-	if change.SetsWindows {
-		p.Impact.Blocked = display.WithoutClosedWindow(p.Impact.Blocked)
-	}
-	p.Impact.Include(slices.DeleteFunc(slices.Clone(change.Gated), func(g api.Impact) bool { // it may be of one target only
-		return slices.ContainsFunc(p.Impact.Modules, func(i api.Impact) bool {
-			return i.Module == g.Module && i.IsHarmful() && (i.AbandonsData || !g.AbandonsData)
-		})
-	}))
-	p.Impact.IncludePatch(func(w api.WhatIf) api.ImpactPreview { return a.PreviewChange(ctx, Change{WhatIf: &w}).Impact })
+	p.Impact.IncludeNew(change.Gated)
 	p.Impact.Nodes = append(p.Impact.Nodes, change.Impact.Nodes...)
 	p.Impact.Unchecked = append(p.Impact.Unchecked, change.Impact.Unchecked...)
 	return p
 }
 
-// PreviewMachines makes w the change's preview, for the nodes of those machines that have one.
-func (change *Change) PreviewMachines(ctx context.Context, f Fleet, w api.WhatIf, uuids ...string) {
-	filter := api.NodeFilter{Live: true}
-	if len(uuids) == 1 {
-		filter.Name = uuids[0]
-	}
-	nodes, err := api.All(ctx, f.Nodes, filter)
-	if err != nil {
-		change.Impact.Unchecked = previewFailure(err)
-	}
-	for _, n := range nodes {
-		if n.Policy != api.PolicyExpunged && slices.Contains(uuids, n.ServerUUID) {
-			w.Nodes, change.WhatIf = append(w.Nodes, n.ID), &w
-		}
-	}
-}
-
-// printCausedSteps prints the steps and notes of a preview, without those that the planner has anyway.
-func (a *App) printCausedSteps(ctx context.Context, w io.Writer, plan *api.PlanPreview) {
-	report := stepsOf(plan)
-	if len(report.Done)+len(report.Notes) == 0 {
-		return
-	}
-	anyway := map[string]bool{} // by text, because each preview gives new placements other IDs
-	if unchanged, err := a.Client.Plan(ctx, api.WhatIf{}); err != nil {
-		a.Warn(w, "cannot tell which of these steps the change causes: %v", err)
-	} else {
-		r := stepsOf(&unchanged)
-		for _, l := range slices.Concat(r.Done, r.Notes) {
-			anyway[l.Text] = true
-		}
-	}
-	isCaused := func(l api.PlanLine) bool { return !anyway[l.Text] }
-	a.PrintPlanReport(w, api.PlanReport{Done: explain.Lines(report.Done, isCaused), Notes: explain.Lines(report.Notes, isCaused)})
-}
-
-// stepsOf returns the parts of a preview that a dry run shows.
-func stepsOf(plan *api.PlanPreview) api.PlanReport {
-	report := api.PlanReport{Done: slices.Clone(plan.Report.Done), Notes: plan.Report.Notes}
-	for _, step := range plan.LaterSteps {
-		report.Done = append(report.Done, step.Report.Done...)
-	}
-	return report
-}
-
-func previewFailure(err error) []string { return []string{"the effect on placements: " + err.Error()} }
-
-// PreviewVersion makes the change's preview that of desiring a stored version of a module.
-func (change *Change) PreviewVersion(ctx context.Context, f Fleet, name string, version int64) {
-	for v, err := range api.Each(ctx, f.ModuleVersions, api.ModuleVersionFilter{Module: name}) {
-		if err != nil {
-			change.Impact.Unchecked = previewFailure(err)
-		} else if v.Version == version {
-			change.WhatIf = &api.WhatIf{AddModules: []module.Module{*v.Document}}
-			return
-		}
-	}
-}
+func previewFailure(err error) string { return "the effect on placements: " + err.Error() }
 
 // overridesBudget reports whether a forced change may interrupt placements. p is nil if the
 // change was confirmed with its selection.
 func (change Change) overridesBudget(p *changePreview) bool {
-	return p != nil && change.WhatIf != nil && change.WhatIf.Force &&
-		(p.plan == nil || slices.ContainsFunc(p.Impact.Modules, func(i api.Impact) bool {
+	return p != nil && change.Forced &&
+		(p.failed || slices.ContainsFunc(p.Impact.Modules, func(i api.Impact) bool {
 			e := i.Effect
 			return e != nil && (e.Interrupted > 0 || len(e.Kept) > 0 && e.Available < e.Minimum)
 		}))

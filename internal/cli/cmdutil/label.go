@@ -72,7 +72,6 @@ type Labeler[T any] struct {
 	Argument string // as in the usage line, such as MACHINE
 	Find     Finder
 	Label    func(f Fleet, ctx context.Context, c api.BulkLabelChange) ([]T, error)
-	WhatIf   func(api.BulkLabelChange) *api.WhatIf
 	Describe func(T) string
 }
 
@@ -87,7 +86,7 @@ func (l Labeler[T]) NewCommand(a *App, c *cobra.Command) *cobra.Command {
 			return err
 		}
 		subject := api.Count(len(change.IDs), strings.ToLower(l.Argument))
-		pending := Change{Action: "change the labels of " + subject, WhatIf: l.WhatIf(change)}
+		pending := Change{Action: "change the labels of " + subject}
 		all, err := Perform(a, c, &pending, func(ctx context.Context) ([]T, error) {
 			change.Confirm = pending.Agreed.Modules
 			return l.Label(f, ctx, change)

@@ -15,7 +15,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 // A Target is one of several objects that a command acts on.
@@ -301,7 +300,7 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 		return nil, nil
 	}
 	whole := mergeChanges(s.changes)
-	if w := whole.WhatIf; w != nil && r.Flags.Wait && len(w.Nodes) > 1 && (w.Event == lifecycle.Quiesce || w.Event == lifecycle.GracefulRemove) {
+	if whole.InTurn && r.Flags.Wait && len(accepted) > 1 {
 		whole.Impact.Unchecked = append(whole.Impact.Unchecked, "with --wait, a replica may first move to a node whose turn is still to come; cordon the nodes to prevent that")
 	}
 	if r.Flags.DryRun {
@@ -337,12 +336,8 @@ func mergeChanges(all []Change) (whole Change) {
 		gated.Include(c.Gated)
 		whole.Impact.Nodes = append(whole.Impact.Nodes, c.Impact.Nodes...)
 		whole.Impact.Unchecked = slices.Compact(append(whole.Impact.Unchecked, c.Impact.Unchecked...))
-		if w := whole.WhatIf; c.WhatIf != nil && w != nil {
-			w.Nodes, w.Disks = append(w.Nodes, c.WhatIf.Nodes...), append(w.Disks, c.WhatIf.Disks...)
-			w.MACs = append(w.MACs, c.WhatIf.MACs...)
-		} else if c.WhatIf != nil {
-			whole.WhatIf = new(*c.WhatIf)
-		}
+		whole.requests = append(whole.requests, c.requests...)
+		whole.Forced, whole.InTurn = c.Forced, c.InTurn
 	}
 	whole.Action, whole.Warning, whole.Gated = strings.Join(actions, ", "), strings.Join(warnings, "; "), gated.Modules
 	whole.Details = func(w io.Writer) {

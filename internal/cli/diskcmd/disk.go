@@ -70,7 +70,7 @@ swap in another disk instead, use "muster disk replace".`,
 			if err != nil {
 				return err
 			}
-			change := cmdutil.Change{Action: "remove disk " + cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID), Warning: cost, WhatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Disks: []string{d.ID}}}
+			change := cmdutil.Change{Action: "remove disk " + cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID), Warning: cost, Releases: api.ReleaseDataRequest{Disk: d.ID}}
 			change.Request = func(ctx context.Context) error {
 				return cmdutil.ErrorOf(f.TransitionDisk(ctx, d.ID, lifecycle.RemoveDisk))
 			}
@@ -199,7 +199,7 @@ or pass it with --abandon-data.`,
 				warning += "; " + display.Clean(cost)
 			}
 			change := cmdutil.Change{Action: "expunge disk " + cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID), Warning: warning,
-				Hardware: diskIdentity(c.Context(), a, f, d), WhatIf: &api.WhatIf{Event: lifecycle.Expunge, Disks: []string{d.ID}}}
+				Hardware: diskIdentity(c.Context(), a, f, d)}
 			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDisk, error) {
 				return f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: change.Agreed.Serial, Reason: reason, AbandonData: change.Agreed.Modules})
 			})
@@ -276,7 +276,6 @@ func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) cmdutil.Condition {
 func diskLabel(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Labeler[api.NodeDisk]{
 		Argument: "DISK", Find: diskFinder, Label: cmdutil.Fleet.LabelDisks,
-		WhatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Disks: c.IDs, Labels: c.ByID()} },
 		Describe: func(d api.NodeDisk) string {
 			return fmt.Sprintf("disk %s (%s) labeled: %s", d.ID, display.Clean(d.Disk.Name()), cmdutil.OrDash(cmdutil.FormatLabels(d.Labels)))
 		},

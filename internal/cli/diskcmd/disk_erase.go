@@ -50,9 +50,9 @@ erasure cancel" cancels it. A verified erasure has a certificate; see "muster di
 // withEraseOption adds --erase to a command that removes a disk with the given event.
 func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason *string) *cobra.Command {
 	erase := c.Flags().Bool("erase", false, `erase the disk once it is decommissioned, as "muster disk erase" does`)
-	verb, whatIf := "remove", lifecycle.GracefulRemove
+	verb := "remove"
 	if removal == lifecycle.ExpungeDisk {
-		verb, whatIf = "expunge", lifecycle.Expunge
+		verb = "expunge"
 	}
 	remove := c.RunE
 	removeAndErase := cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
@@ -61,8 +61,8 @@ func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason
 			return err
 		}
 		change := cmdutil.Change{Action: verb + " and erase disk " + cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID), Warning: cost}
-		if d.State == api.DiskInService {
-			change.WhatIf = &api.WhatIf{Event: whatIf, Disks: []string{d.ID}}
+		if removal == lifecycle.RemoveDisk {
+			change.Releases.Disk = d.ID
 		}
 		return eraseDisk(a, c, f, d.NodeID, api.EraseDiskRequest{Disk: d.ID, Removal: removal, Reason: *reason}, change)
 	})

@@ -40,7 +40,7 @@ func machineUncordon(a *cmdutil.App) *cobra.Command {
 // withPolicyChange makes c apply an event that stops no workload.
 func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Command) *cobra.Command {
 	c.RunE = cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, was api.Node) error {
-		change := cmdutil.Change{Action: c.Name() + " node " + was.Title(), WhatIf: &api.WhatIf{Event: e, Nodes: []string{was.ID}}}
+		change := cmdutil.Change{Action: c.Name() + " node " + was.Title(), HasImpact: true}
 		n, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Node, error) { return f.TransitionNode(ctx, was.ID, e) })
 		if err != nil {
 			return err

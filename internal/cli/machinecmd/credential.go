@@ -65,8 +65,7 @@ has on_drain: stop.`,
 		Example:     `  muster machine credential revoke 8CX2P53 app`,
 		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Disruptive),
 		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
-			change := cmdutil.Change{Action: "revoke the grant of node " + n.Title() + " at provider " + args[1],
-				WhatIf: &api.WhatIf{Event: api.WhatIfRevoke, Nodes: []string{n.ID}, Provider: args[1]}}
+			change := cmdutil.Change{Action: "revoke the grant of node " + n.Title() + " at provider " + args[1]}
 			g, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Grant, error) {
 				return f.RevokeGrant(ctx, n.ID, args[1], change.Agreed.Modules...)
 			})

@@ -25,7 +25,6 @@ code or setup.`,
 		Annotations: trait.Set(trait.Destructive | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
 			change := cmdutil.Change{Action: "disable machine " + cmdutil.MachineRef(r) + " and revoke its key"}
-			change.PreviewMachines(c.Context(), f, api.WhatIf{Event: lifecycle.Disable}, r.ServerUUID)
 			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Registration, error) {
 				return f.TransitionRegistration(ctx, r.ServerUUID, lifecycle.Disable)
 			})

@@ -28,8 +28,7 @@ has on_drain: stop. Undo with uncordon.`,
 		Example:     "  muster machine drain 8CX2P53",
 		Annotations: trait.Set(trait.Async | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, was api.Node) error {
-			change := cmdutil.Change{Action: "drain node " + was.Title(),
-				WhatIf: &api.WhatIf{Event: lifecycle.Quiesce, Nodes: []string{was.ID}, Force: o.Force}}
+			change := cmdutil.Change{Action: "drain node " + was.Title(), Forced: o.Force, InTurn: true}
 			n, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Node, error) {
 				if o.Force {
 					return f.DrainNode(ctx, was.ID, o)

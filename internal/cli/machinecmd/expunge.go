@@ -13,7 +13,6 @@ import (
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 func machineExpunge(a *cmdutil.App) *cobra.Command {
@@ -45,7 +44,7 @@ name, or pass it with --abandon-data. Expunging a node again keeps the original 
 				return err
 			}
 			change := cmdutil.Change{Action: "expunge node " + n.Title(), Warning: "the node will be permanently removed and all of its placements lost",
-				Hardware: cmdutil.MachineIdentity(d.ServerUUID, d.Serial, d.Hostname), WhatIf: &api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{n.ID}, ConfirmOff: x.ConfirmOff}}
+				Hardware: cmdutil.MachineIdentity(d.ServerUUID, d.Serial, d.Hostname)}
 			if erase {
 				if x.Erase, err = planMachineErasure(c.Context(), a, f, n, x.Reason, &change); err != nil {
 					return err

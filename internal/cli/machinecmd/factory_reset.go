@@ -37,7 +37,6 @@ The reset is refused, with instructions, if:
 		Annotations: trait.Set(trait.DestroysData | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
 			change := cmdutil.Change{Action: "factory-reset machine " + cmdutil.MachineRef(r), Warning: "the machine's keys will be revoked and it will leave the fleet", Hardware: cmdutil.MachineIdentity(r.ServerUUID, r.Serial, r.Hostname)}
-			change.PreviewMachines(c.Context(), f, api.WhatIf{Event: lifecycle.FactoryReset}, r.ServerUUID)
 			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Registration, error) {
 				return f.TransitionRegistration(ctx, r.ServerUUID, lifecycle.FactoryReset)
 			})

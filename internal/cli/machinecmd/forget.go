@@ -105,16 +105,13 @@ func forgetRegistration(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, uuid 
 	if n != nil {
 		confirm = change.Hardware.DryRunAnswer() // the prompt checks what is typed
 		change.Warning = "node " + n.Title() + " and its disks will be permanently decommissioned"
-		if n.Policy != api.PolicyExpunged {
-			change.WhatIf = &api.WhatIf{Event: lifecycle.Delete, Nodes: []string{n.ID}}
-		}
 	}
 	if err := a.Send(c, change, func(ctx context.Context) error { return f.DeleteRegistration(ctx, uuid, confirm) }); err != nil {
 		return err
 	}
 	return a.PrintResult(map[string]string{"server_uuid": uuid, "deleted": "true"}, func(w io.Writer) {
 		fmt.Fprintf(w, "registration %s deleted\n", uuid)
-		if change.WhatIf != nil {
+		if n != nil && n.Policy != api.PolicyExpunged {
 			fmt.Fprintf(w, "node %s and its disks are permanently decommissioned; no data was erased\n", api.ShortID(n.ID))
 			fmt.Fprintln(a.Stderr, "the machine can register again as a new node; a stolen machine must be expunged before it is forgotten")
 		}

@@ -2,6 +2,7 @@ package machinecmd
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -70,6 +71,9 @@ are updated. Use --dry-run to preview the result of each row.`,
 			req := api.MachineImport{Rows: table.Rows, DryRun: a.Flags.DryRun}
 			m, err := f.ImportMachines(c.Context(), req)
 			if change := (cmdutil.Change{Action: "import " + name, Gated: api.ImpactsOf(err)}); len(change.Gated) > 0 {
+				change.Request = func(ctx context.Context) error {
+					return cmdutil.ErrorOf(f.ImportMachines(ctx, api.MachineImport{Rows: table.Rows}))
+				}
 				if req.Confirm, err = a.ConfirmKnownImpacts(c, change); err == nil {
 					m, err = f.ImportMachines(c.Context(), req)
 				}

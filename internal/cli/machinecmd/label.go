@@ -15,7 +15,6 @@ import (
 func machineLabel(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Labeler[api.Node]{
 		Argument: "MACHINE", Find: find.Nodes.Finder(), Label: cmdutil.Fleet.LabelNodes,
-		WhatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Nodes: c.IDs, Labels: c.ByID()} },
 		Describe: func(n api.Node) string {
 			return fmt.Sprintf("%s labeled: %s", display.Clean(n.Title()), cmdutil.OrDash(cmdutil.FormatLabels(n.Labels)))
 		},

@@ -84,10 +84,8 @@ func startPatch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject strin
 	if req.NoReboot {
 		action += ", without a reboot"
 	}
-	// The preview assumes the worst case, in which every node reboots.
-	change := cmdutil.Change{Action: action, WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Image: req.Image}}
+	change := cmdutil.Change{Action: action, GivesUp: true}
 	change.Details = func(w io.Writer) { printSelectedUpdates(c.Context(), a, w, f, req) }
-	change.GivesUp, change.WhatIf.NoReboot = true, req.NoReboot
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
 		req.GiveUp = change.Agreed.GiveUp
 		return f.PatchNodes(ctx, req)

@@ -140,8 +140,7 @@ func startReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject stri
 	if req.Image != "" {
 		action += " into image " + req.Image
 	}
-	change := cmdutil.Change{Action: action, WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Image: req.Image}}
-	change.GivesUp = true
+	change := cmdutil.Change{Action: action, GivesUp: true}
 	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
 		req.GiveUp = change.Agreed.GiveUp
 		return f.RebootNodes(ctx, req)
@@ -156,7 +155,7 @@ func startReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, subject stri
 }
 
 func forceReboot(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, nodes []api.Node, subject string, req api.ForceRebootRequest) error {
-	change := cmdutil.Change{Action: "reboot " + subject + " at once", WhatIf: &api.WhatIf{Event: api.WhatIfReboot, Nodes: req.NodeIDs, Force: true}}
+	change := cmdutil.Change{Action: "reboot " + subject + " at once", Forced: true}
 	impact, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.RebootImpact, error) {
 		req.Confirm = change.Agreed.Modules
 		return f.ForceReboot(ctx, req)

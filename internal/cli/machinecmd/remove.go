@@ -131,7 +131,7 @@ func (o *remover) keptErasure(ctx context.Context, f cmdutil.Fleet, n api.Node) 
 // describe returns the removal of n, without its erasure.
 func (o *remover) describe(ctx context.Context, f cmdutil.Fleet, n api.Node) cmdutil.Change {
 	change := cmdutil.Change{Action: "remove node " + n.Title(), Warning: "the node will leave the fleet as soon as it has no placements",
-		WhatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{n.ID}, Force: o.request.Force}}
+		Releases: api.ReleaseDataRequest{Node: n.ID}, Forced: o.request.Force, InTurn: true}
 	if !o.Flags.Yes || o.Flags.Serial != "" { // only --erase needs --serial
 		change.Hardware = cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname)
 	}

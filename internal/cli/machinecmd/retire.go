@@ -9,7 +9,6 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 func machineRetire(a *cmdutil.App) *cobra.Command {
@@ -35,7 +34,7 @@ Requires confirmation of the machine's serial number.`,
 		Annotations: trait.Set(trait.DestroysData | trait.Async | trait.Disruptive | trait.ImpactChecked | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			change := cmdutil.Change{Action: "retire node " + n.Title(), Warning: "the node's configuration will be undone and it will leave the fleet",
-				Hardware: cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname), WhatIf: &api.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{n.ID}}}
+				Hardware: cmdutil.MachineIdentity(n.ServerUUID, n.Serial, n.Hostname)}
 			change.Request = func(ctx context.Context) error { return cmdutil.ErrorOf(f.SendCommand(ctx, n.ID, api.CommandRetire)) }
 			if err := a.ConfirmChange(c, change); err != nil {
 				return err

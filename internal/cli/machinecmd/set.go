@@ -109,10 +109,10 @@ func (o *settingFlags) apply(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, 
 	change := cmdutil.Change{Harmless: true}
 	var settings []setting
 	if o.name != "" {
-		change.WhatIf = &api.WhatIf{Nodes: []string{m.NodeID}, Hostname: o.name}
 		settings = append(settings, setting{"rename node " + m.Node.Title() + " to " + o.name, "renamed to " + o.name, func(ctx context.Context) error {
 			return cmdutil.ErrorOf(f.RenameNode(ctx, m.NodeID, api.RenameRequest{Hostname: o.name}))
 		}})
+		change.Request = settings[0].send
 	}
 	if c.Flags().Changed("note") {
 		settings = append(settings, noteSetting(f, m, o.note))

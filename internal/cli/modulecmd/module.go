@@ -111,11 +111,8 @@ every placement is verified, and fails if the rollout does or the module is unhe
 				return err
 			}
 			req := api.AddModuleRequest{Module: m, StoreOnly: storeOnly}
-			change := cmdutil.Change{Action: "add a version of module " + m.Name}
 			isNew := !slices.ContainsFunc(had, func(h api.ModuleVersion) bool { return h.Name == m.Name })
-			if !storeOnly && (a.Flags.DryRun || !isNew) { // a new module disrupts nothing
-				change.WhatIf = &api.WhatIf{AddModules: []module.Module{m}}
-			}
+			change := cmdutil.Change{Action: "add a version of module " + m.Name, OnlyAdds: storeOnly || isNew}
 			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
 				req.Confirm = change.Agreed.Modules
 				v, err := f.AddModule(ctx, req)
@@ -289,7 +286,6 @@ After a rollback, selecting the version that was restored acknowledges it, so th
 				return cmdutil.Usagef("VERSION: %v", err)
 			}
 			change := cmdutil.Change{Action: fmt.Sprintf("make version %d of module %s the desired one", version, args[0])}
-			change.PreviewVersion(c.Context(), f, args[0], version)
 			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
 				return f.SetDesiredVersion(ctx, args[0], version, change.Agreed.Modules...)
 			})
@@ -316,7 +312,7 @@ be removed while another depends on it.`,
   muster module rm db --yes --abandon-data db`,
 		Annotations: trait.Set(trait.Destructive | trait.Async | trait.ImpactChecked | trait.Disruptive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			change := cmdutil.Change{Action: "remove module " + args[0] + " from all nodes", WhatIf: &api.WhatIf{RemoveModules: args}}
+			change := cmdutil.Change{Action: "remove module " + args[0] + " from all nodes"}
 			remove := func(ctx context.Context) (any, error) {
 				return nil, f.RemoveModule(ctx, args[0], change.Agreed.Modules...)
 			}

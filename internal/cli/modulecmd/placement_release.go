@@ -56,14 +56,9 @@ You must type the module's name, or pass it with --abandon-data.`,
 				return api.Problemf(api.CodeNotFound, "module %s has left no data behind", name)
 			}
 			module := all[0].Module
-			if err := cmdutil.ValidateRequest(c.Context(), func(ctx context.Context) error { return cmdutil.ErrorOf(f.ReleaseData(ctx, module, r)) }); err != nil {
-				return err
-			}
 			change := cmdutil.Change{Action: "release the data of " + api.ListData(all),
-				Gated: []api.Impact{{Module: module, AbandonsData: true, Data: all}}}
-			if !all[0].Ended {
-				change.WhatIf = &api.WhatIf{Release: r.Placement}
-			}
+				Request: func(ctx context.Context) error { return cmdutil.ErrorOf(f.ReleaseData(ctx, module, r)) },
+				Gated:   []api.Impact{{Module: module, AbandonsData: true, Data: all}}}
 			if err := a.ConfirmChange(c, change); err != nil {
 				return err
 			}

@@ -129,8 +129,6 @@ func sendRequest(
 		return cmdutil.Usagef("--wait cannot be used with --cancel")
 	case cancel:
 		change.Action, done = fmt.Sprintf("cancel the %s of %s", what, name), "canceled"
-	case what != api.RequestStart:
-		change.WhatIf = &api.WhatIf{Request: what, Placement: d.ID, Nodes: []string{d.NodeID}}
 	}
 	d, err := cmdutil.Perform(a, c, &change, send)
 	if err != nil {

@@ -310,10 +310,7 @@ func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []
 	for _, m := range machines {
 		r.Machines = append(r.Machines, m.ID)
 	}
-	change := cmdutil.Change{Action: describePowerAction(r, machines)}
-	if r.Action.CutsPower() {
-		change.PreviewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfCutPower, Force: r.Force}, r.Machines...)
-	}
+	change := cmdutil.Change{Action: describePowerAction(r, machines), Forced: r.Force && r.Action.CutsPower()}
 	requested, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.RequestedPower, error) {
 		r.Confirm = change.Agreed.Modules
 		return f.RequestPower(ctx, r)

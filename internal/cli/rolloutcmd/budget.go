@@ -194,7 +194,8 @@ them unless --no-reboot is set. A change that starts this shows its impact, and 
 
 // confirmBudget sets change.Confirm once the user has accepted the patching that the change starts. It asks about nothing else.
 func confirmBudget(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, change *api.BudgetChange) error {
-	err := cmdutil.ValidateRequest(c.Context(), func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBudget(ctx, *change)) })
+	request := func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBudget(ctx, *change)) }
+	err := cmdutil.ValidateRequest(c.Context(), request)
 	patch := api.RecurringPatchOf(err)
 	if patch == nil {
 		if err != nil {
@@ -202,7 +203,7 @@ func confirmBudget(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, change *ap
 		}
 		return a.ConfirmChange(c, cmdutil.Change{Action: "change the disruption budget", Harmless: true})
 	}
-	patching := cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, WhatIf: patch.WhatIf(), SetsWindows: change.Windows != nil}
+	patching := cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, Request: request}
 	if err := a.ConfirmChange(c, patching); err != nil {
 		return err
 	}

@@ -321,16 +321,6 @@ a plain reboot or a patch cancels the turns that have not begun. Updates stay in
 				action += fmt.Sprintf(" and return to version %d", d.From.Version)
 			}
 			change := cmdutil.Change{Action: action}
-			if d.Kind == api.RolloutModule {
-				change.PreviewVersion(c.Context(), f, d.Module, d.From.Version)
-			} else if d.ChangedImages() {
-				change.WhatIf = &api.WhatIf{Event: api.WhatIfReboot}
-				for _, n := range d.Nodes {
-					if n.ChangedImage() {
-						change.WhatIf.Nodes, change.WhatIf.Image = append(change.WhatIf.Nodes, n.ID), n.Previous.Digest
-					}
-				}
-			}
 			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Rollout, error) {
 				req.Confirm = change.Agreed.Modules
 				return f.UndoRollout(ctx, ref, req)

@@ -97,7 +97,7 @@ func checkModule(ctx context.Context, a *cmdutil.App, f api.Fleet, name string, 
 		cmdutil.NoteExit(ctx, work.RolloutExit(&d.Rollout))
 		return checkRollout(a, d)
 	}
-	plan, err := f.Plan(ctx, api.WhatIf{})
+	plan, err := f.Plan(ctx)
 	if err != nil {
 		return "", err
 	}

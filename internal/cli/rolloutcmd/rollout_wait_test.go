@@ -40,7 +40,7 @@ func (f rolloutFleet) Rollouts(context.Context, api.RolloutFilter) (api.Page[api
 
 func (f rolloutFleet) Rollout(context.Context, string) (api.RolloutDetail, error) { return f.d, nil }
 
-func (f rolloutFleet) Plan(context.Context, api.WhatIf) (api.PlanPreview, error) {
+func (f rolloutFleet) Plan(context.Context) (api.PlanPreview, error) {
 	return api.PlanPreview{}, nil
 }
 

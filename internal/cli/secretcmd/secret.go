@@ -53,7 +53,10 @@ contain lowercase letters, digits and underscores.`,
 				return err
 			}
 			// The impact comes before the prompt for the value.
-			if err := a.ConfirmChange(c, cmdutil.Change{Action: "set secret " + args[0], WhatIf: &api.WhatIf{Secret: args[0]}}); err != nil {
+			change := cmdutil.Change{Action: "set secret " + args[0], Request: func(ctx context.Context) error {
+				return cmdutil.ErrorOf(f.SetSecret(ctx, args[0], api.SecretValue{Value: "dry run"}))
+			}}
+			if err := a.ConfirmChange(c, change); err != nil {
 				return err
 			}
 			text, err := a.ReadSecretValue(c.Context(), args[0], file)

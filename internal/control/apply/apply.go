@@ -11,6 +11,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/nodes"
@@ -19,6 +20,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/fielddiff"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/planner"
 )
 
 // Apply makes the fleet match a configuration in one transaction. A dry run performs the changes
@@ -55,6 +57,7 @@ func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.
 		if err != nil {
 			return err
 		}
+		core.Assume(ctx, describeChange(before, after))
 		result = api.ApplyResult{DryRun: r.DryRun, Changes: compareObjects(before, after), Impacts: review.Impacts, Notes: notes}
 		result.Versions = map[string]int64{}
 		for _, m := range r.Modules {
@@ -69,6 +72,32 @@ func (op Operations) Apply(ctx context.Context, r api.ApplyRequest) (result api.
 		return api.ApplyResult{}, err
 	}
 	return result, nil
+}
+
+// describeChange returns how modules and labels differ between two states of the configuration.
+func describeChange(before, after map[objectKey]object) (w planner.WhatIf) {
+	for _, key := range sortedObjectKeys(before) {
+		if _, remains := after[key]; key.kind == api.ObjectModule && !remains {
+			w.RemoveModules = append(w.RemoveModules, key.id)
+		}
+	}
+	w.Labels = map[string]api.LabelChange{}
+	for _, key := range sortedObjectKeys(after) {
+		switch now := after[key].value.(type) {
+		case module.Module:
+			if was, _ := before[key].value.(module.Module); was.Version != now.Version {
+				w.AddModules = append(w.AddModules, now)
+			}
+		case api.NodeLabels:
+			was, _ := before[key].value.(api.NodeLabels)
+			if maps.Equal(was.Labels, now.Labels) {
+				continue
+			}
+			removed := slices.DeleteFunc(slices.Collect(maps.Keys(was.Labels)), func(label string) bool { _, kept := now.Labels[label]; return kept })
+			w.Nodes, w.Labels[key.id] = append(w.Nodes, key.id), api.LabelChange{Set: now.Labels, Remove: removed}
+		}
+	}
+	return w
 }
 
 func (op Operations) Export(ctx context.Context) (api.Configuration, error) {

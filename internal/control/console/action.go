@@ -179,6 +179,9 @@ func (d *dialog) check(a *action) {
 		if d.Impacts == nil && (api.IsCode(err, api.CodeConflict) || isNotFound(err)) {
 			d.Blocked = sentence(d.request.console.toProblem(err).Detail)
 		}
+		if !isRefusal(err) {
+			d.previewImpact(d.Run)
+		}
 	}
 	if d.request.PostForm.Has(previewField) {
 		d.showInvalidInput(err)

@@ -142,7 +142,6 @@ var bootRecordActions = []*action{
 		if b := s.items[0]; len(s.items) == 1 {
 			d.Details = []component{facts{{"State", badge(b.State)}, {"Machine", text(bootRecordMachine(b).Text)}, {"Address", mono(b.Address)}}}
 		}
-		d.previewUnserved(s.items)
 		s.setCommand(func(b api.BootRecord) []string { return []string{"boot", "disable", b.MAC} })
 		s.setRun("Disabled", func(ctx context.Context, b api.BootRecord) error {
 			return errorOf(r.api.TransitionBootRecord(ctx, b.MAC, lifecycle.Decommission))

@@ -92,12 +92,7 @@ func (d *dialog) confirmRecurringPatch(change api.BudgetChange) bool {
 		return false
 	}
 	d.Consequences = []component{notice{Tone: display.Warning, Title: sentenceCase(api.RecurringPatchWarning), Text: "This will " + patch.Action() + "."}}
-	if w := patch.WhatIf(); w != nil {
-		d.previewImpact(*w)
-		if change.Windows != nil {
-			d.impact.Blocked = display.WithoutClosedWindow(d.impact.Blocked)
-		}
-	}
+	d.previewImpact(func(ctx context.Context) error { return errorOf(d.request.api.SetBudget(ctx, change)) })
 	d.confirmation("number of nodes", fmt.Sprint(len(patch.NodeIDs)))
 	return true
 }

@@ -26,7 +26,6 @@ var diskActions = []*action{
 			d.Text = "Modules select disks by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
 			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", k.ID}, args...) })
-			d.previewImpact(api.WhatIf{Disks: ids, Labels: api.BulkLabelChange{IDs: ids, LabelChange: change}.ByID()})
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
 				return errorOf(r.api.LabelDisks(ctx, api.BulkLabelChange{IDs: ids, LabelChange: change}))
@@ -74,7 +73,7 @@ var diskActions = []*action{
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.TransitionDisk(api.WithReason(ctx, reason.text), k.ID, lifecycle.RemoveDisk))
 			}
-			affectsPool, err := showDiskLoss(d, k, lifecycle.GracefulRemove)
+			affectsPool, err := showDiskLoss(d, k)
 			if affectsPool {
 				confirmDisk(d, k)
 			}
@@ -98,7 +97,7 @@ var diskActions = []*action{
 				// The dialog checks the serial number, so a dry run can show a refusal before it is typed.
 				return errorOf(r.api.ExpungeDisk(ctx, k.ID, api.ExpungeRequest{Reason: reason.value(ctx), Confirm: k.ID, AbandonData: d.confirmedModules(ctx)}))
 			}
-			return errorOf(showDiskLoss(d, k, lifecycle.Expunge))
+			return errorOf(showDiskLoss(d, k))
 		},
 	},
 }
@@ -203,7 +202,7 @@ func diskSubject(d *dialog) (api.NodeDisk, error) {
 
 // showDiskLoss adds the effect of losing k on its pool and on placements. It reports
 // whether the pool is affected.
-func showDiskLoss(d *dialog, k api.NodeDisk, e api.Event) (affectsPool bool, err error) {
+func showDiskLoss(d *dialog, k api.NodeDisk) (affectsPool bool, err error) {
 	pool, err := findPool(d.request, k.NodeID)
 	if err != nil {
 		return false, err
@@ -216,7 +215,6 @@ func showDiskLoss(d *dialog, k api.NodeDisk, e api.Event) (affectsPool bool, err
 			affectsPool, d.Details = true, append(d.Details, notice{Tone: display.Warning, Title: "This disk is a member of the pool", Text: sentence(impact)})
 		}
 	}
-	d.previewImpact(api.WhatIf{Event: e, Disks: []string{k.ID}})
 	return affectsPool, nil
 }
 

@@ -104,12 +104,12 @@ func wantsErasure(d *dialog) bool {
 
 // buildRemovalWithErasure completes the dialog of a removal that also erases the disk.
 func buildRemovalWithErasure(d *dialog, k api.NodeDisk, removal api.Event, reason reasonInput) error {
-	verb, whatIf := "remove", lifecycle.GracefulRemove
+	verb := "remove"
 	if removal == lifecycle.ExpungeDisk {
-		verb, whatIf = "expunge", lifecycle.Expunge
+		verb = "expunge"
 	}
 	d.Submit, d.Command = sentenceCase(verb), command("disk", verb, k.ID, reason.option(), "--erase")
-	if _, err := showDiskLoss(d, k, whatIf); err != nil {
+	if _, err := showDiskLoss(d, k); err != nil {
 		return err
 	}
 	return buildErasure(d, k.NodeID, api.EraseDiskRequest{Disk: k.ID, Removal: removal}, reason)

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"context"
 	"fmt"
 	"slices"
 
@@ -9,9 +10,13 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// previewImpact makes the dialog show the impact of w. It leaves a refusal to the request itself.
-func (d *dialog) previewImpact(w api.WhatIf) {
-	d.impact = new(d.findImpact(w))
+// previewImpact makes the dialog show the impact of the requests that send makes, if they can have one.
+func (d *dialog) previewImpact(send func(context.Context) error) {
+	impact := d.findImpact(send)
+	if impact == nil {
+		return
+	}
+	d.impact = impact
 	if losses := d.impact.Losses(); losses != nil { // what is given up must be what was shown
 		d.Revision += fmt.Sprint(losses)
 	}
@@ -22,47 +27,29 @@ func (d *dialog) previewImpact(w api.WhatIf) {
 	}
 }
 
-func (d *dialog) findImpact(w api.WhatIf) api.ImpactPreview {
-	plan, err := d.request.api.Plan(d.request.ctx, w)
-	if err != nil {
-		return api.ImpactPreview{Unchecked: []string{"the effect on placements: " + d.request.console.toProblem(err).Detail}}
+// findImpact leaves a refusal to the request itself.
+func (d *dialog) findImpact(send func(context.Context) error) *api.ImpactPreview {
+	var result api.DryRunResult
+	requests, err := api.Record(d.request.ctx, send)
+	if len(requests) > 0 {
+		result, err = d.request.api.DryRun(d.request.ctx, api.DryRunRequest{Requests: requests})
 	}
-	return plan.Impact
+	if err != nil && !isRefusal(err) {
+		return &api.ImpactPreview{Unchecked: []string{"the effect on placements: " + d.request.console.toProblem(err).Detail}}
+	}
+	if result.Impact != nil && len(result.Impact.Nodes) > 1 {
+		d.Wide = true // for the names in the table
+	}
+	return result.Impact
 }
 
-// previewNodes is previewImpact for an event on the nodes of machines. It does nothing if none has a node.
-func (d *dialog) previewNodes(w api.WhatIf, machines ...api.MachineDetail) {
-	for _, m := range machines {
-		if isLiveNode(m.MachineView) {
-			w.Nodes = append(w.Nodes, m.NodeID)
-		}
-	}
-	if len(w.Nodes) > 0 {
-		d.Wide = d.Wide || len(w.Nodes) > 1 // for the names in the table
-		d.previewImpact(w)
-	}
+// isRefusal reports whether err says that a request cannot be made as it is, whatever is confirmed.
+func isRefusal(err error) bool {
+	return api.IsCode(err, api.CodeInvalid) || isNotFound(err) || api.IsCode(err, api.CodeConflict) && api.ImpactsOf(err) == nil
 }
 
-// previewUnserved is previewImpact for decommissioning boot records. It does nothing if none has a node.
-func (d *dialog) previewUnserved(records []api.BootRecord) {
-	w := api.WhatIf{Event: api.WhatIfUnserve}
-	for _, b := range records {
-		if b.ServerUUID == "" {
-			continue
-		}
-		nodes, err := d.request.api.Nodes(d.request.ctx, api.NodeFilter{Name: b.ServerUUID, Live: true})
-		if err != nil {
-			d.impact = &api.ImpactPreview{Unchecked: []string{"whether the nodes can boot again: " + d.request.console.toProblem(err).Detail}}
-			return
-		}
-		for _, n := range nodes.Items {
-			w.Nodes, w.MACs = append(w.Nodes, n.ID), append(w.MACs, b.MAC)
-		}
-	}
-	if len(w.Nodes) > 0 {
-		d.previewImpact(w)
-	}
-}
+// onlyChecks reports whether ctx is that of a dry run which looks for a refusal, and not for the impact.
+func onlyChecks(ctx context.Context) bool { return api.IsDryRun(ctx) && api.Recording(ctx) == nil }
 
 // showImpact adds the preview, together with the impacts that the operator has to accept.
 func (d *dialog) showImpact() {
@@ -71,14 +58,13 @@ func (d *dialog) showImpact() {
 	}
 	p := orZero(d.impact)
 	p.Include(d.Impacts)
-	p.IncludePatch(d.findImpact)
 	d.Preview = append(d.Preview, impactComponents(p, d.Impacts)...)
 }
 
-// blockedNotice shows a few of the steps that cannot proceed. One cause often blocks every node.
+// blockedNotice shows a few of the reasons why the operation will wait. One cause often blocks every node.
 func blockedNotice(reasons []string) notice {
 	const maxShown = 3
-	n := notice{Tone: display.Warning, Title: api.Count(len(reasons), "step") + " would be blocked"}
+	n := notice{Tone: display.Warning, Title: "This will be blocked"}
 	for _, reason := range reasons[:min(len(reasons), maxShown)] {
 		n.Items = append(n.Items, withoutShortIDs(reason))
 	}

@@ -10,7 +10,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 type removalWay struct{ action, situation, effect string }
@@ -98,9 +97,8 @@ func buildBatchRemoval(r *request, d *dialog, s machineSelection) error {
 		if removal.Erase = erasures[m.NodeID]; erase {
 			removal.Erase.Reason = removal.Reason
 		}
-		return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal))
+		return removeNode(ctx, r, m.NodeID, removal)
 	})
-	d.previewNodes(api.WhatIf{Event: lifecycle.GracefulRemove, Force: removal.Force}, s.items...)
 	return nil
 }
 
@@ -153,6 +151,5 @@ func buildBatchForget(r *request, d *dialog, s machineSelection) error {
 	s.setRun("Deleted the registrations of", func(ctx context.Context, m api.MachineDetail) error {
 		return deleteRegistration(ctx, r, m.MachineView)
 	})
-	d.previewNodes(api.WhatIf{Event: lifecycle.Delete}, s.items...)
 	return nil
 }

@@ -69,7 +69,6 @@ var moduleActions = []*action{{
 		if !v.Desired {
 			d.Blocked = "The module is not deployed."
 		}
-		d.previewImpact(api.WhatIf{RemoveModules: []string{v.Name}})
 		d.Command, d.Done = command("module", "rm", v.Name), "The placements of "+v.Name+" will be removed"
 		d.Run = func(ctx context.Context) error { return r.api.RemoveModule(ctx, v.Name, d.confirmedModules(ctx)...) }
 		return nil
@@ -105,9 +104,6 @@ func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) e
 		return nil
 	default:
 		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, m))}
-	}
-	if !storeOnly {
-		d.previewImpact(api.WhatIf{AddModules: []module.Module{*m}})
 	}
 	return nil
 }
@@ -155,7 +151,6 @@ func buildSetDesired(r *request, d *dialog) error {
 	if v.Version != current.Version {
 		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, v.Document))}
 	}
-	d.previewImpact(api.WhatIf{AddModules: []module.Module{*v.Document}})
 	d.Run = func(ctx context.Context) error {
 		v, err := r.api.SetDesiredVersion(ctx, v.Name, v.Version, d.confirmedModules(ctx)...)
 		if err == nil {

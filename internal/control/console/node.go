@@ -42,9 +42,8 @@ var nodeActions = []machineAction{
 			o := overrideFields(d)
 			s.setCommand(nodeCommand("drain", toggle("force", o.Force), option("reason", o.Reason)))
 			s.setRun("Started to drain", func(ctx context.Context, m api.MachineDetail) error {
-				return errorOf(r.api.DrainNode(ctx, m.NodeID, o))
+				return errorOf(r.api.DrainNode(ctx, m.NodeID, overrideFor(ctx, o)))
 			})
-			d.previewNodes(api.WhatIf{Event: lifecycle.Quiesce, Force: o.Force}, s.items...)
 			return nil
 		},
 	}, {
@@ -68,7 +67,6 @@ var nodeActions = []machineAction{
 			d.Text, d.Submit = "The node reboots at once, regardless of the disruption budget. The override is recorded in the audit log.", "Reboot now"
 			reason := d.auditReason(false)
 			d.Command, d.Done = command("machine", "reboot", m.NodeID, "--now", reason.option()), "Asked "+m.Name+" to reboot"
-			d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Force: true}, m)
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{m.NodeID}, Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
 			}
@@ -81,7 +79,6 @@ var nodeActions = []machineAction{
 			d.Text = "Modules select nodes and spread replicas by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
 			s.setCommand(nodeCommand("label", args...))
-			d.previewNodes(api.WhatIf{Labels: api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}.ByID()}, s.items...)
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
 				return errorOf(r.api.LabelNodes(ctx, api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}))
@@ -89,14 +86,11 @@ var nodeActions = []machineAction{
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-rename", Label: "Rename", Operation: api.OpRenameNode},
+		action:  action{ID: "node-rename", Label: "Rename", Operation: api.OpRenameNode, DryRun: true},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			name := d.text(field{Name: "hostname", Label: "Name", Required: true, Value: orZero(m.Node).Hostname, Help: "The machine's own hostname is not changed."})
 			d.Text = "Modules that use the variable node.hostname get the new name."
-			if api.ValidHostname(name) {
-				d.previewNodes(api.WhatIf{Hostname: name}, m)
-			}
 			d.Submit, d.Done, d.Command = "Rename", "Renamed the node", command("machine", "set", m.NodeID, option("name", orPlaceholder(name, "NAME")))
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.RenameNode(ctx, m.NodeID, api.RenameRequest{Hostname: name}))
@@ -155,8 +149,8 @@ var nodeActions = []machineAction{
 			}
 			confirmMachine(d, m.MachineView)
 			d.Command = command(append([]string{"machine", "remove", m.NodeID, toggle("erase", removal.Erase != nil)}, flags...)...)
-			d.Done, d.Run = "Started to remove "+m.Name, func(ctx context.Context) error { return errorOf(r.api.RemoveNode(ctx, m.NodeID, removal)) }
-			d.previewNodes(api.WhatIf{Event: lifecycle.GracefulRemove, Force: removal.Force}, m)
+			d.Done = "Started to remove " + m.Name
+			d.Run = func(ctx context.Context) error { return removeNode(ctx, r, m.NodeID, removal) }
 			return nil
 		},
 	}, {
@@ -168,7 +162,6 @@ var nodeActions = []machineAction{
 			confirmMachine(d, m.MachineView)
 			d.Command, d.Done = command("machine", "retire", m.NodeID), "Started to retire "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, api.CommandRetire)) }
-			d.previewNodes(api.WhatIf{Event: lifecycle.GracefulRemove}, m)
 			return nil
 		},
 	}, {
@@ -189,7 +182,6 @@ var nodeActions = []machineAction{
 				x.Reason, x.AbandonData = reason.value(ctx), d.confirmedModules(ctx)
 				return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x))
 			}
-			d.previewNodes(api.WhatIf{Event: lifecycle.Expunge, ConfirmOff: x.ConfirmOff}, m)
 			return nil
 		},
 	},
@@ -272,14 +264,12 @@ func buildPatch(r *request, d *dialog, s machineSelection) error {
 			Help: "Nodes that run one of muster's images reboot into this one instead."})
 	}
 	request.DeadlineSeconds = d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take for each step.", Advanced: true})
-	d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Image: request.Image, NoReboot: request.NoReboot}, s.items...)
-	request.GiveUp = orZero(d.impact).Losses()
 	d.Command = command(slices.Concat([]string{"machine", "patch"}, request.NodeIDs, []string{toggle("all-updates", request.All),
 		toggle("no-reboot", request.NoReboot),
 		option("package", strings.Join(request.Packages, ",")), option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
 	d.Run = func(ctx context.Context) error {
 		return d.startTurns(ctx, "patch", request.NodeIDs, func(ids []string) (api.Rollout, error) {
-			request.NodeIDs = ids
+			request.NodeIDs, request.GiveUp = ids, orZero(d.impact).Losses()
 			return r.api.PatchNodes(ctx, request)
 		})
 	}
@@ -308,12 +298,10 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 	if len(images) > 0 {
 		request.Image = d.choose(image)
 	}
-	d.previewNodes(api.WhatIf{Event: api.WhatIfReboot, Image: request.Image}, s.items...)
-	request.GiveUp = orZero(d.impact).Losses()
 	d.Command = command(slices.Concat([]string{"machine", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
 	d.Run = func(ctx context.Context) error {
 		return d.startTurns(ctx, "reboot", request.NodeIDs, func(ids []string) (api.Rollout, error) {
-			request.NodeIDs = ids
+			request.NodeIDs, request.GiveUp = ids, orZero(d.impact).Losses()
 			return r.api.RebootNodes(ctx, request)
 		})
 	}
@@ -323,7 +311,7 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 // startTurns sends the request of a reboot or patch. A selection that was too large for a dry run leaves
 // out its unable nodes only now.
 func (d *dialog) startTurns(ctx context.Context, verb string, nodeIDs []string, send func(nodeIDs []string) (api.Rollout, error)) error {
-	if api.IsDryRun(ctx) && len(nodeIDs) > maxDryRunNodes {
+	if onlyChecks(ctx) && len(nodeIDs) > maxDryRunNodes {
 		return api.ErrDryRun
 	}
 	unable, err := api.LeaveOutUnable(nodeIDs, func(ids []string) error {
@@ -358,6 +346,19 @@ func overrideFields(d *dialog) (o api.Override) {
 	d.Destructive = d.Destructive || o.Force
 	o.Reason = d.auditReason(o.Force).text
 	return o
+}
+
+// overrideFor returns the override to send. A dry run needs no reason, so that the dialog can show the impact at once.
+func overrideFor(ctx context.Context, o api.Override) api.Override {
+	if o.Force {
+		o.Reason = reasonInput{text: o.Reason}.value(ctx)
+	}
+	return o
+}
+
+func removeNode(ctx context.Context, r *request, nodeID string, removal api.RemoveNodeRequest) error {
+	removal.Override = overrideFor(ctx, removal.Override)
+	return errorOf(r.api.RemoveNode(ctx, nodeID, removal))
 }
 
 func nodeIDs(machines []api.MachineDetail) (ids []string) {

@@ -85,8 +85,6 @@ func buildPlacementRequest(
 	d.Subject, d.Command, d.Done = p.Name, command("module", string(what), p.ID), "Requested the "+string(what)+" of "+p.Name
 	if cancel {
 		d.Command, d.Done = command("module", string(what), p.ID, "--cancel"), "Canceled the "+string(what)+" of "+p.Name
-	} else if what != api.RequestStart {
-		d.previewImpact(api.WhatIf{Request: what, Placement: p.ID, Nodes: []string{p.NodeID}})
 	}
 	d.Run = func(ctx context.Context) error { return errorOf(send(ctx, p.ID)) }
 	return nil

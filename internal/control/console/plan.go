@@ -1,17 +1,13 @@
 package console
 
 import (
-	"context"
 	"fmt"
-	"slices"
 	"strings"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 // maxPlanLines limits each kind of line in a plan, which can have one for every node.
@@ -73,7 +69,7 @@ func addPlanningNotice(r *request, p *page) error {
 }
 
 func planPage(r *request) (*page, error) {
-	p := r.sectionPage(r.button("plan-what-if"))
+	p := r.sectionPage()
 	p.Static = true
 	if err := addPlanningNotice(r, p); err != nil {
 		return p, err
@@ -82,7 +78,7 @@ func planPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	plan, err := r.api.Plan(r.ctx, api.WhatIf{})
+	plan, err := r.api.Plan(r.ctx)
 	if err != nil {
 		return p, err
 	}
@@ -141,89 +137,3 @@ func planSteps(p api.PlanPreview) (cards []component) {
 	}
 	return cards
 }
-
-// A whatIfKind is a hypothetical change. Its verb is the value of "muster rollout plan --what-if".
-type whatIfKind struct {
-	verb, label string
-	event       api.Event
-	// ask adds the field that names the object. It returns the command's argument, and a
-	// function that looks the object up.
-	ask func(d *dialog) (arg string, resolve func() (api.WhatIf, error))
-}
-
-var whatIfKinds = []whatIfKind{
-	{"drain", "Drain a node for maintenance", lifecycle.Quiesce, askForNode},
-	{"cordon", "Stop placing new work on a node", lifecycle.NoProvision, askForNode},
-	{"uncordon", "Return a node to service", lifecycle.Resume, askForNode},
-	{"remove", "Evacuate and remove a node", lifecycle.GracefulRemove, askForNode},
-	{"expunge", "Expunge a node and lose its placements", lifecycle.Expunge, askForNode},
-	{"remove-disk", "Evacuate and remove a disk", lifecycle.GracefulRemove, askForDisk},
-	{"expunge-disk", "Expunge a disk and lose its data", lifecycle.Expunge, askForDisk},
-	{"add-module", "Add a module version", "", func(d *dialog) (string, func() (api.WhatIf, error)) {
-		m := d.moduleField("")
-		return "FILE", func() (api.WhatIf, error) { return api.WhatIf{AddModules: []module.Module{orZero(m)}}, nil }
-	}},
-	{"remove-module", "Remove a module", "", func(d *dialog) (string, func() (api.WhatIf, error)) {
-		name := d.text(field{Name: "module", Label: "Module", Required: true})
-		return orPlaceholder(name, "NAME"), func() (api.WhatIf, error) { return api.WhatIf{RemoveModules: []string{name}}, nil }
-	}},
-}
-
-func askForNode(d *dialog) (string, func() (api.WhatIf, error)) {
-	ref := d.text(field{Name: "node", Label: "Node", Required: true, Placeholder: "Name, serial number or ID"})
-	return orPlaceholder(ref, "NODE"), func() (api.WhatIf, error) {
-		id, err := findNodeID(d.request, ref)
-		return api.WhatIf{Nodes: []string{id}}, err
-	}
-}
-
-func askForDisk(d *dialog) (string, func() (api.WhatIf, error)) {
-	ref := d.text(field{Name: "disk", Label: "Disk", Required: true, Placeholder: "Serial number, WWN or ID"})
-	return orPlaceholder(ref, "DISK"), func() (api.WhatIf, error) {
-		disks, err := api.All(d.request.ctx, d.request.api.Disks, api.DiskFilter{Search: ref, State: api.DiskInService})
-		disks = slices.DeleteFunc(disks, func(k api.NodeDisk) bool { return k.ID != ref && k.Disk.Serial != ref && k.Disk.WWN != ref })
-		switch {
-		case err != nil:
-			return api.WhatIf{}, err
-		case len(disks) == 0:
-			return api.WhatIf{}, api.Invalid("disk", "no disk in service has this serial number, WWN or ID")
-		case len(disks) > 1:
-			return api.WhatIf{}, api.Invalid("disk", "this matches %d disks; enter an ID", len(disks))
-		}
-		return api.WhatIf{Disks: []string{disks[0].ID}}, nil
-	}
-}
-
-var planActions = []*action{{
-	ID: "plan-what-if", Label: "What if…", Operation: api.OpPlan,
-	Build: func(r *request, d *dialog) error {
-		d.Title, d.Submit, d.Wide, d.Text = "What if", "Show plan", true, "Preview how the planner would react to a change. Nothing is changed."
-		f := field{Name: "change", Label: "Change"}
-		for _, k := range whatIfKinds {
-			f.Options = append(f.Options, choice{k.verb, k.label})
-		}
-		verb := d.choose(f)
-		kind := whatIfKinds[max(0, slices.IndexFunc(whatIfKinds, func(k whatIfKind) bool { return k.verb == verb }))]
-		arg, resolve := kind.ask(d)
-		d.Command = command("rollout", "plan", option("what-if", kind.verb), arg)
-		d.Run = func(ctx context.Context) error {
-			w, err := resolve()
-			if w.Event = kind.event; err != nil {
-				return err
-			}
-			plan, err := r.api.Plan(ctx, w)
-			if err != nil {
-				return err
-			}
-			if len(w.AddModules) > 0 {
-				arg = w.AddModules[0].Name
-			}
-			d.Title, d.Subject = kind.label+":", arg
-			d.Result = []component{paragraph("This is a preview. Nothing was changed.")}
-			d.Result = append(d.Result, impactComponents(plan.Impact, nil)...)
-			d.Result = append(d.Result, planSteps(plan)...)
-			return nil
-		}
-		return nil
-	},
-}}

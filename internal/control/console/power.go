@@ -105,9 +105,6 @@ func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog
 				q.Machines = append(q.Machines, m.PowerID())
 			}
 			options := fields(d, &q)
-			if kind.CutsPower() {
-				d.previewNodes(api.WhatIf{Event: api.WhatIfCutPower, Force: q.Force}, s.items...)
-			}
 			d.Command = command(append(append([]string{"machine", "power", verb}, q.Machines...), options...)...)
 			d.Done, d.Location = "Requested the action; its result appears once the BMC confirms it", "/power"
 			if len(q.Machines) == 1 {

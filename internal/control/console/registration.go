@@ -52,7 +52,6 @@ var registrationActions = []machineAction{
 				d.Details = append(d.Details, notice{Tone: display.Danger, Title: "Its node and disks are permanently decommissioned", Text: "If the machine was stolen, expunge it first. That is not possible afterwards."})
 				confirmMachine(d, m.MachineView)
 			}
-			d.previewNodes(api.WhatIf{Event: lifecycle.Delete}, m)
 			d.Command, d.Done, d.Location = command("machine", "forget", m.ServerUUID), "Deleted the registration of "+m.Name, "/machines"
 			d.Run = func(ctx context.Context) error { return deleteRegistration(ctx, r, m.MachineView) }
 			return nil
@@ -94,8 +93,6 @@ func registrationTransition(id, label, verb string, e api.Event, done, effect st
 			}
 			if e == lifecycle.CancelSetup {
 				d.Title = "Cancel the setup of"
-			} else {
-				d.previewNodes(api.WhatIf{Event: e}, m)
 			}
 			d.Text, d.Command, d.Done = effect, command(verbCommand(lifecycle.Registrations, verb, m.ServerUUID)...), done+" "+m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionRegistration(ctx, m.ServerUUID, e)) }

@@ -101,7 +101,7 @@ func allPages() map[string]route {
 // allActions returns the actions of all resources.
 func allActions() []*action {
 	return slices.Concat(
-		moduleActions, placementActions, claimActions, fenceActions, rolloutActions, budgetActions, planActions,
+		moduleActions, placementActions, claimActions, fenceActions, rolloutActions, budgetActions,
 		allMachineActions(),
 		diskActions, erasureActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, packageActions, bootRecordActions, bootPolicyActions, booterActions,

@@ -43,7 +43,7 @@ func secretsPage(r *request) (*page, error) {
 func secretReference(name string) string { return "{{ " + resource.SecretPrefix + name + " }}" }
 
 var secretActions = []*action{
-	{ID: "secret-set", Label: "Add secret", Operation: api.OpSetSecret, Reason: true, Build: buildSecretSet},
+	{ID: "secret-set", Label: "Add secret", Operation: api.OpSetSecret, Reason: true, DryRun: true, Build: buildSecretSet},
 	{
 		ID: "secret-rm", Label: "Remove secret", Operation: api.OpRemoveSecret, Destructive: true, DryRun: true,
 		Build: func(r *request, d *dialog) error {
@@ -60,7 +60,6 @@ func buildSecretSet(r *request, d *dialog) error {
 	if d.Submit = "Save"; name != "" {
 		d.Title, d.Subject = "Change the value of", name
 		d.Text = "If the new value restarts a module's placements, a rollout updates them within the disruption budget. All other uses receive it at once."
-		d.previewImpact(api.WhatIf{Secret: name})
 	} else if name = d.text(field{Name: "name", Label: "Name", Required: true, Help: "Lowercase letters, digits and underscores."}); resource.IsSecretName(name) {
 		existing, err := r.api.Secrets(r.ctx, api.SecretFilter{Name: name})
 		if err != nil {
@@ -76,6 +75,9 @@ func buildSecretSet(r *request, d *dialog) error {
 	}
 	d.Command = command("secret", "set", orPlaceholder(name, "NAME"))
 	d.Run = func(ctx context.Context) error {
+		if api.IsDryRun(ctx) { // the impact does not depend on the value, which may be yet to come
+			return errorOf(r.api.SetSecret(ctx, name, api.SecretValue{Value: "dry run"}))
+		}
 		if err := v.Validate(name); err != nil {
 			return err
 		}

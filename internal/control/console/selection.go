@@ -266,7 +266,7 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 			return request(ctx, s.items[0])
 		}
 		if api.IsDryRun(ctx) {
-			return api.ErrDryRun
+			return s.record(ctx, request)
 		}
 		var failures []string
 		for i, item := range s.items {
@@ -280,6 +280,17 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 		}
 		return nil
 	}
+}
+
+// record is the dry run of several objects. It only records their requests for the preview.
+func (s selection[T]) record(ctx context.Context, request func(context.Context, T) error) error {
+	if onlyChecks(ctx) {
+		return api.ErrDryRun
+	}
+	for _, item := range s.items {
+		_ = request(ctx, item) // a request that is not recorded fails for real too, and is listed then
+	}
+	return api.ErrDryRun
 }
 
 // labelChange adds the fields that set and remove labels, and returns the change and its

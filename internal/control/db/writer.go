@@ -83,6 +83,9 @@ func (l *groupWriter) close() {
 func (d *DB) Write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*Tx) error) error {
 	j := &job{ctx: ctx, name: name, now: now, by: by, run: f, done: make(chan struct{})}
 	if api.IsDryRun(ctx) {
+		if skips, isSet := ctx.Value(skipKey{}).(func() bool); isSet && skips() {
+			return api.ErrDryRun
+		}
 		j.run = func(t *Tx) error { return cmp.Or(f(t), api.ErrDryRun) }
 	}
 	d.writer.pending.Add(1)
@@ -105,6 +108,13 @@ func (d *DB) Write(ctx context.Context, name string, now time.Time, by api.Calle
 			return errClosed()
 		}
 	}
+}
+
+type skipKey struct{}
+
+// SkipDryRunsIf returns a context in which a dry run passes without its transaction, if skips returns true.
+func SkipDryRunsIf(ctx context.Context, skips func() bool) context.Context {
+	return context.WithValue(ctx, skipKey{}, skips)
 }
 
 func errClosed() error {

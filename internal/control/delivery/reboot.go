@@ -4,12 +4,15 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
 )
 
 func (op Operations) RebootNodes(ctx context.Context, r api.RebootRequest) (api.Rollout, error) {
+	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: r.NodeIDs, Image: r.Image})
 	if err := op.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
 		return api.Rollout{}, err
 	}
@@ -17,6 +20,7 @@ func (op Operations) RebootNodes(ctx context.Context, r api.RebootRequest) (api.
 }
 
 func (op Operations) PatchNodes(ctx context.Context, r api.PatchRequest) (api.Rollout, error) {
+	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: r.NodeIDs, Image: r.Image, Patch: &r.Patch})
 	if err := op.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
 		return api.Rollout{}, err
 	}
@@ -33,6 +37,7 @@ func (s *Service) checkRebootImages(ctx context.Context, nodeIDs []string, image
 }
 
 func (op Operations) ForceReboot(ctx context.Context, r api.ForceRebootRequest) (impact api.RebootImpact, err error) {
+	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: r.NodeIDs, Force: true})
 	if len(r.NodeIDs) == 0 {
 		return impact, api.Invalid("node_ids", "name at least one node")
 	}
@@ -60,6 +65,9 @@ func findCommand(n api.NodeDetail, kind api.CommandKind) *api.NodeCommand {
 }
 
 func (op Operations) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
+	if kind == api.CommandRetire {
+		core.Assume(ctx, planner.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{nodeID}})
+	}
 	node, err := op.nodes.LinkedNode(ctx, nodeID)
 	if err != nil {
 		return api.NodeCommand{}, err

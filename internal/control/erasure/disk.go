@@ -12,12 +12,14 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/domain/work"
 )
 
@@ -127,9 +129,11 @@ func (s *Service) ApproveDiskErasure(ctx context.Context, now time.Time, by api.
 		if d.InService() {
 			e.State, e.Removal = api.ErasureWaiting, r.Removal
 			var confirm *api.ExpungeRequest
+			loss := lifecycle.GracefulRemove
 			if r.Removal == lifecycle.ExpungeDisk {
-				confirm = &api.ExpungeRequest{Confirm: e.DiskID, Reason: r.Reason}
+				confirm, loss = &api.ExpungeRequest{Confirm: e.DiskID, Reason: r.Reason}, lifecycle.Expunge
 			}
+			core.Assume(ctx, planner.WhatIf{Event: loss, Disks: []string{e.DiskID}})
 			if _, err := hardware.ApplyDiskEvent(t, e.DiskID, r.Removal, confirm); err != nil {
 				return err
 			}

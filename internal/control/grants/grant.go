@@ -12,6 +12,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/provider"
@@ -481,6 +482,7 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 }
 
 func (op Operations) RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (api.Grant, error) {
+	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfRevoke, Nodes: []string{nodeID}, Provider: provider})
 	in, _, err := op.planning.ReadInput(ctx, false)
 	if err != nil {
 		return api.Grant{}, err

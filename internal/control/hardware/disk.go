@@ -7,9 +7,11 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 var diskList = db.DefineList(&db.List{Name: "disks/list", Key: []db.Key{db.TextKey("node_id"), db.IntKey("created_at"), db.TextKey("disk_id")},
@@ -28,10 +30,14 @@ func DiskTitle(from db.Querier, diskID string) string {
 var diskEvents = []api.Event{lifecycle.RemoveDisk, lifecycle.KeepDisk, lifecycle.ExpungeDisk}
 
 func (op Operations) TransitionDisk(ctx context.Context, diskID string, e api.Event) (api.NodeDisk, error) {
+	if e == lifecycle.RemoveDisk {
+		core.Assume(ctx, planner.WhatIf{Event: lifecycle.GracefulRemove, Disks: []string{diskID}})
+	}
 	return op.ChangeDisk(ctx, op.Now(), op.by, diskID, e, nil)
 }
 
 func (op Operations) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
+	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Expunge, Disks: []string{diskID}})
 	if x.Erase != nil {
 		return api.NodeDisk{}, api.Invalid("erase", "applies only to nodes; to expunge and erase a disk, approve its erasure with the removal expunge_disk")
 	}

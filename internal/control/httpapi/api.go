@@ -195,6 +195,7 @@ func (a *API) renderDocument() []byte {
 
 // requestInfo collects the fields of a request's log line.
 type requestInfo struct {
+	api    *API // that serves the request
 	caller api.Caller
 	err    error
 	dryRun bool
@@ -208,7 +209,7 @@ type requestInfoKey struct{}
 
 func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	start := time.Now()
-	q := new(requestInfo)
+	q := &requestInfo{api: a}
 	r = r.WithContext(context.WithValue(r.Context(), requestInfoKey{}, q))
 	if interval := keepaliveInterval(r); interval > 0 {
 		keepalives := newKeepaliveWriter(w, interval)

@@ -1,9 +1,12 @@
 package httpapi
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"net/http"
+	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -18,7 +21,8 @@ const dryRunParam = "dry_run"
 func documentDryRun(h *huma.Operation) {
 	h.Parameters = append(h.Parameters, &huma.Param{
 		Name: dryRunParam, In: "query", Schema: &huma.Schema{Type: huma.TypeBoolean},
-		Description: "Validate the change without making it. The response is 204, or the error that the real request would get.",
+		Description: "Validate the change without making it. The response is 204, or the error that the real request would get. " +
+			"POST /v1/dry-runs also returns the impact.",
 	})
 }
 
@@ -60,3 +64,51 @@ func (a *API) responseError(ctx context.Context, err error) error {
 	}
 	return nil
 }
+
+// Rehearse serves a request as a dry run, on behalf of the caller of the request that ctx belongs to. It
+// passes the same authorization, confinement and limits as if it had been sent by itself. Rehearse
+// returns nil, or the problem with which the request would be refused.
+func Rehearse(ctx context.Context, request api.Request) error {
+	outer, _ := ctx.Value(requestInfoKey{}).(*requestInfo)
+	saved, _ := ctx.Value(savedCredentialsKey{}).(*savedCredentials)
+	if outer == nil || saved == nil {
+		return api.Problemf(api.CodeUnauthenticated, "a dry run needs an operator's token or an API key")
+	}
+	q := &requestInfo{api: outer.api, dryRun: true}
+	defer q.ticket.finish(0)
+	r, err := http.NewRequestWithContext(context.WithValue(ctx, requestInfoKey{}, q), request.Method, request.Path, bytes.NewReader(request.Body))
+	if err != nil {
+		return api.Invalid("requests", "%.8q and %.80q are not a method and a path", request.Method, request.Path)
+	}
+	if p := validateURL(r); p != nil {
+		return p
+	}
+	_, pattern := q.api.mux.Handler(r)
+	if route := q.api.routes[pattern]; route == nil || !route.DryRun || !strings.HasPrefix(request.Path, "/v1/") {
+		return api.Invalid("requests", "%s %s is not an operation that supports a dry run", r.Method, redactedPath(r))
+	}
+	q.reason, _ = extractParam(r, reasonParam)
+	r.RemoteAddr = saved.source
+	r.Header.Set("Authorization", "Bearer "+saved.credentials.Bearer)
+	r.Header.Set("Content-Type", "application/json")
+	var response bytes.Buffer
+	out := &statusRecorder{ResponseWriter: bufferedWriter{discardWriter{http.Header{}}, &response}}
+	q.api.mux.ServeHTTP(out, r)
+	q.api.observeRefusal(r, q, pattern)
+	if out.status == http.StatusNoContent {
+		return nil
+	}
+	p := new(api.Problem)
+	if err := json.Unmarshal(response.Bytes(), p); err != nil {
+		return err
+	}
+	return p
+}
+
+// A bufferedWriter keeps the body of a response.
+type bufferedWriter struct {
+	discardWriter
+	body *bytes.Buffer
+}
+
+func (w bufferedWriter) Write(b []byte) (int, error) { return w.body.Write(b) }

@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 // BootRecords returns one page of the stored boot records.
@@ -80,6 +82,9 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 			if m.Tombstone, err = store.FindTombstone(t, holder); err != nil {
 				return err
 			}
+		}
+		if e == lifecycle.Decommission && m.UUID != "" {
+			core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfUnserve, Machines: []string{m.UUID}, MACs: []string{mac}})
 		}
 		c := &BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
 		was := c.Record.BootRecord

@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/inventory"
+	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/domain/status"
 )
 
@@ -101,13 +102,13 @@ func (s *Service) bootOutlooks(ctx context.Context, nodeIDs []string, image stri
 }
 
 // AddBootOutlooks says of each node in a preview whether it can boot again.
-func (s *Service) AddBootOutlooks(ctx context.Context, nodes []api.NodeImpact, w api.WhatIf) error {
+func (s *Service) AddBootOutlooks(ctx context.Context, nodes []api.NodeImpact, w planner.WhatIf) error {
 	ids, byID := make([]string, len(nodes)), map[string]*api.NodeImpact{}
 	for i := range nodes {
 		ids[i], byID[nodes[i].ID] = nodes[i].ID, &nodes[i]
 	}
 	return s.bootOutlooks(ctx, ids, w.Image, w.MACs, func(n api.Node, o boot.Outlook) error {
-		if o.Obstacle == boot.ImageNotStaged && w.Event == api.WhatIfReboot && !w.Force {
+		if o.Obstacle == boot.ImageNotStaged && w.Event == planner.WhatIfReboot && !w.Force {
 			o.Reason = "the rollout waits until the booters have downloaded the image, as is usual for a new one"
 		}
 		byID[n.ID].Boot = &o.BootOutlook

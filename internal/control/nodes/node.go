@@ -5,11 +5,13 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/hardware"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -66,6 +68,7 @@ func (op Operations) TransitionNode(ctx context.Context, nodeID string, e api.Ev
 	if e == lifecycle.Quiesce {
 		return op.DrainNode(ctx, nodeID, api.Override{})
 	}
+	core.Assume(ctx, planner.WhatIf{Event: e, Nodes: []string{nodeID}})
 	err := op.Write(ctx, string(e), now, op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {

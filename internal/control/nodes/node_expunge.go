@@ -6,11 +6,13 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/erasure"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 // Tombstone returns the record that locks out an expunged machine, given its UUID in
@@ -35,6 +37,7 @@ func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, er
 }
 
 func (op Operations) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
+	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Expunge, Nodes: []string{nodeID}, ConfirmOff: x.ConfirmOff})
 	if err := op.erasure.CheckMayErase(ctx, x.Erase); err != nil {
 		return api.NodeDetail{}, err
 	}

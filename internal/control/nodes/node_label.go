@@ -7,9 +7,11 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -36,6 +38,7 @@ func (op Operations) LabelNode(ctx context.Context, nodeID string, c api.LabelCh
 
 // LabelNodes sets and removes labels on all the given nodes, or on none.
 func (op Operations) LabelNodes(ctx context.Context, c api.BulkLabelChange) (all []api.Node, err error) {
+	core.Assume(ctx, planner.WhatIf{Nodes: c.IDs, Labels: c.ByID()})
 	err = op.Write(ctx, "labeling nodes", op.Now(), op.by, func(t *store.Tx) error {
 		all = make([]api.Node, len(c.IDs))
 		takesAway := false
@@ -139,6 +142,7 @@ func (op Operations) LabelDisk(ctx context.Context, diskID string, c api.LabelCh
 
 // LabelDisks sets and removes labels on all the given disks, or on none.
 func (op Operations) LabelDisks(ctx context.Context, c api.BulkLabelChange) (all []api.NodeDisk, err error) {
+	core.Assume(ctx, planner.WhatIf{Disks: c.IDs, Labels: c.ByID()})
 	err = op.Write(ctx, "labeling disks", op.Now(), op.by, func(t *store.Tx) error {
 		all = make([]api.NodeDisk, len(c.IDs))
 		takesAway := false

@@ -5,11 +5,13 @@ import (
 	"context"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/erasure"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -22,6 +24,7 @@ UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE se
 // RemoveNode starts a graceful removal and stores its options in the same transaction,
 // because an empty node may be decommissioned by the very next one.
 func (op Operations) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (n api.Node, err error) {
+	core.Assume(ctx, planner.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{nodeID}, Force: r.Force})
 	if err := op.erasure.CheckMayErase(ctx, r.Erase); err != nil {
 		return api.Node{}, err
 	}
@@ -55,6 +58,7 @@ func (op Operations) RemoveNode(ctx context.Context, nodeID string, r api.Remove
 
 // DrainNode starts a drain and stores its override in the same transaction.
 func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Override) (n api.Node, err error) {
+	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Quiesce, Nodes: []string{nodeID}, Force: o.Force})
 	err = op.Write(ctx, "draining a node", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {

@@ -5,8 +5,10 @@ import (
 	"fmt"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
 )
 
 // ActionRename is the audit action of RenameNode.
@@ -14,6 +16,7 @@ const ActionRename = "rename"
 
 // RenameNode sets a node's name, which also accepts or dismisses one that the node reported. It is idempotent.
 func (op Operations) RenameNode(ctx context.Context, nodeID string, q api.RenameRequest) (api.Node, error) {
+	core.Assume(ctx, planner.WhatIf{Nodes: []string{nodeID}, Hostname: q.Hostname})
 	return op.updateNode(ctx, op.Now(), op.by, nodeID, func(t *store.Tx, n *api.Node) error {
 		m, err := t.LoadMachineByNode(n.ID)
 		if err != nil {

@@ -8,6 +8,7 @@ import (
 	_ "time/tzdata" // musterd may run where the system has no time zones
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/planner"
@@ -54,6 +55,11 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 			}
 		}
 		dueFrom, err := op.reschedulePatch(t, b, c.Confirm)
+		if patch := api.RecurringPatchOf(err); patch != nil {
+			turns := recurringTurns(patch)
+			turns.Window = new(windowStatus(b.Windows, t.Now))
+			core.Assume(ctx, turns)
+		}
 		if err != nil {
 			return err
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
@@ -25,6 +26,11 @@ func (op Operations) ReleaseData(ctx context.Context, module string, r api.Relea
 	if len(all) == 0 && r.Placement != "" {
 		return result, api.Problemf(api.CodeConflict, "cannot release the data of placement %.64q: it is no placement of module %.64q "+
 			"that has left data behind or waits for an operator; an evacuate command cannot be skipped; see muster module explain", r.Placement, module)
+	}
+	if r.Placement == "" {
+		core.Assume(ctx, planner.WhatIf{AbandonData: []string{module}})
+	} else if !all[0].Ended {
+		core.Assume(ctx, planner.WhatIf{Release: r.Placement})
 	}
 	for _, a := range all {
 		result.Released = append(result.Released, a.PlacementData)

@@ -11,6 +11,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
@@ -63,6 +64,7 @@ func (op Operations) AddModule(ctx context.Context, n api.AddModuleRequest) (v a
 		if err := checkNotRolledBack(t, v, wasRemoved); err != nil {
 			return err
 		}
+		assumeVersion(ctx, v)
 		return deployModule(t, &v, wasRemoved, confirm)
 	})
 	return v, err
@@ -323,6 +325,7 @@ func (op Operations) SetDesiredVersion(ctx context.Context, name string, version
 			return err
 		}
 		wasDesired := v.Desired
+		assumeVersion(ctx, v)
 		if err := deployModule(t, &v, isRemoved(all), confirm); err != nil || !wasDesired {
 			return err
 		}
@@ -342,6 +345,7 @@ func moduleNotFound(name string) error {
 // RemoveModule leaves a module with no desired version, so the planner removes its
 // placements. The versions are retained.
 func (op Operations) RemoveModule(ctx context.Context, name string, confirm ...string) error {
+	core.Assume(ctx, planner.WhatIf{RemoveModules: []string{name}})
 	return op.Write(ctx, "removing a module", op.Now(), op.by, func(t *store.Tx) error {
 		return GuardChange(t, confirm, func() error { return removeModule(t, name) })
 	})

@@ -5,9 +5,11 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
 )
 
 const actionOverdue = "overdue"
@@ -48,6 +50,9 @@ func (op Operations) StartGuest(ctx context.Context, id string) (api.PlacementDe
 }
 
 func (op Operations) request(ctx context.Context, id string, what api.PlacementRequest) (api.PlacementDetail, error) {
+	if !requests[what].cancels && what != api.RequestStart {
+		core.Assume(ctx, planner.WhatIf{Request: what, Placements: []string{id}})
+	}
 	if err := op.RecordRequest(ctx, op.Now(), op.by, id, what); err != nil {
 		return api.PlacementDetail{}, err
 	}

@@ -27,7 +27,7 @@ import (
 
 var (
 	fleetNodesQuery = defineNodeQuery("fleet/nodes", "node_id", `
-SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' AND %s`)
+SELECT `+store.NodeColumns+`, policy_seq FROM nodes WHERE state <> 'decommissioned' AND %s`)
 	fleetRegistrationsQuery = defineNodeQuery("fleet/registrations", "server_uuid", `
 SELECT server_uuid, state, rev, source, refreshed_at, disk_layout FROM registrations WHERE node_id <> '' AND %s`)
 	fleetAddressesQuery = defineNodeQuery("fleet/addresses", "server_uuid", `
@@ -75,6 +75,7 @@ type FleetState struct {
 // FleetNode is a node together with its agent's latest reports.
 type FleetNode struct {
 	api.Node
+	PolicySeq          int64 // see planner.Node
 	Registration       api.RegistrationState
 	ReservedAddress    string   // address reserved in its boot record
 	OtherReserved      []string // those of its other NICs
@@ -281,7 +282,14 @@ func (f *FleetReader) loadNodes(r *nodeScope, b *api.Blueprint) ([]FleetNode, er
 		all = append(all, FleetNode{Node: n})
 		return err
 	}
-	if err := r.Each(fleetNodesQuery, nil, add); err != nil {
+	if err := r.Each(fleetNodesQuery, nil, func(scan func(...any) error) error {
+		var policySeq int64
+		if err := add(func(columns ...any) error { return scan(append(columns, &policySeq)...) }); err != nil {
+			return err
+		}
+		all[len(all)-1].PolicySeq = policySeq
+		return nil
+	}); err != nil {
 		return nil, err
 	}
 	r.setMachines(all)

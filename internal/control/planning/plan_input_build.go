@@ -43,6 +43,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 		if n.Disconnected {
 			n.InitrdOnlyImage, n.LastContact = from.InitrdOnlyImage, lastContact(from, now)
 		}
+		n.PolicySeq = from.PolicySeq
 		n.Forced, n.Unfenced, n.Boot = from.ForceReason != "", from.Unfenced(), plannedBoot(from)
 		n.KeyHolder, n.OverlayKey = from.KeyHolder, from.System.OverlayKey
 		n.Disks, n.Illumos, n.FaultySince = plannedDisks(from), from.Illumos, from.FaultySince

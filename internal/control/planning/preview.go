@@ -2,7 +2,6 @@ package planning
 
 import (
 	"context"
-	"reflect"
 	"slices"
 
 	"muster.internal/api"
@@ -13,39 +12,32 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// Plan previews the planner's next steps, optionally assuming a hypothetical change.
-func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
-	var d api.PlanPreview
-	// The module is rendered with the nodes' hidden values, which its errors would quote. It is
-	// also compared with the stored one, which would confirm a guess of a hidden part.
-	if len(w.AddModules) > 0 {
-		if err := op.by.Require(api.ActPlanChange, "preview a module, which can read the nodes' hidden values"); err != nil {
-			return d, err
-		}
-	}
-	limited := op.by.Selector != ""
-	if limited && !isMaintenance(w) {
-		return d, api.Problemf(api.CodeForbidden, "cannot preview this change: "+
-			"an operator with a selector can preview only a cordon, drain, uncordon or reboot, or a request for a placement")
-	}
-	in, undelivered, err := op.ReadInput(ctx, !w.IsZero())
+// Plan previews the planner's next steps.
+func (s *Service) Plan(ctx context.Context) (api.PlanPreview, error) {
+	d, err := s.Preview(ctx, planner.WhatIf{})
+	return d.PlanPreview, err
+}
+
+// Preview returns the planner's steps after a change, and the change's impact.
+func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.ChangePreview, err error) {
+	in, undelivered, err := s.ReadInput(ctx, !w.IsZero())
 	if err != nil {
 		return d, err
 	}
-	target, _, err := op.LoadTarget(ctx)
+	target, _, err := s.LoadTarget(ctx)
 	if err != nil {
 		return d, err
 	}
 	if d, err = planner.PreviewChange(in, w); err != nil {
 		return d, err
 	}
-	if w.Event == lifecycle.Quiesce || w.Event == api.WhatIfReboot || w.Event == api.WhatIfCutPower || w.Event == api.WhatIfUnserve {
-		if err := op.netboot.AddBootOutlooks(ctx, d.Impact.Nodes, w); err != nil {
+	if slices.Contains([]api.Event{lifecycle.Quiesce, planner.WhatIfReboot, planner.WhatIfCutPower, planner.WhatIfUnserve}, w.Event) {
+		if err := s.netboot.AddBootOutlooks(ctx, d.Impact.Nodes, w); err != nil {
 			return d, err
 		}
 	}
-	if w.Event == api.WhatIfReboot && !w.NoReboot {
-		if err := op.addLosses(ctx, &d.Impact); err != nil {
+	if w.Reboots() {
+		if err := s.addLosses(ctx, &d.Impact); err != nil {
 			return d, err
 		}
 	}
@@ -54,29 +46,29 @@ func (op Operations) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, e
 		named = nil
 	}
 	if w.Event == lifecycle.Expunge {
-		if err := op.addExposures(ctx, named); err != nil {
+		if err := s.addExposures(ctx, named); err != nil {
 			return d, err
 		}
 	}
-	if err := op.addHardwareWarnings(ctx, named, in, w.Event); err != nil {
+	if err := s.addHardwareWarnings(ctx, named, in, w.Event); err != nil {
 		return d, err
 	}
-	d.Last, d.DeliveryFailures = op.LastRun(), undelivered
+	d.Last, d.DeliveryFailures = s.LastRun(), undelivered
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason
-		if !w.IsZero() {
-			d.Impact.Blocked = append(d.Impact.Blocked, "planning is paused, so the planner changes nothing until you run muster admin blueprint enable")
+		const paused = "planning is paused, so the planner changes nothing until you run muster admin blueprint enable"
+		if w.NeedsPlanner() {
+			d.Impact.Blocked = append(d.Impact.Blocked, paused)
+		} else {
+			d.Impact.Afterwards = append(d.Impact.Afterwards, paused)
 		}
-	}
-	if limited { // the rest is the plan of the whole fleet
-		return api.PlanPreview{Impact: d.Impact, Stopped: d.Stopped}, nil
 	}
 	return d, nil
 }
 
 // addHardwareWarnings adds the burn-ins that an event cuts short, and the faults of nodes that it returns to service.
 func (s *Service) addHardwareWarnings(ctx context.Context, nodes []api.NodeImpact, in planner.Input, e api.Event) error {
-	if e == "" || e == lifecycle.Quiesce || e == api.WhatIfUnserve || e == api.WhatIfRevoke {
+	if e == "" || e == lifecycle.Quiesce || e == planner.WhatIfUnserve || e == planner.WhatIfRevoke {
 		return nil
 	}
 	burning, err := db.Load(ctx, s.Read, "reading open burn-ins", func(r *db.ReadTx) (map[string]bool, error) {
@@ -121,16 +113,6 @@ func (s *Service) addExposures(ctx context.Context, nodes []api.NodeImpact) erro
 		}
 	}
 	return nil
-}
-
-// isMaintenance reports whether w is a change that a maintainer can make, and names nothing but nodes or a
-// placement on one.
-func isMaintenance(w api.WhatIf) bool {
-	if w.Placement != "" {
-		return reflect.DeepEqual(w, api.WhatIf{Placement: w.Placement, Request: w.Request, Nodes: w.Nodes})
-	}
-	events := []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, api.WhatIfReboot}
-	return slices.Contains(events, w.Event) && reflect.DeepEqual(w, api.WhatIf{Event: w.Event, Nodes: w.Nodes, NoReboot: w.NoReboot})
 }
 
 // GuardLoss returns the context for a request that treats nodes or disks as lost. Its transaction

@@ -205,6 +205,11 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 				return err
 			}
 		}
+		if c.event == lifecycle.UndoRollout {
+			if err := assumeUndo(ctx, t, r); err != nil {
+				return err
+			}
+		}
 		r.State, r.Reason, r.ProgressAt = next, summary, t.Now
 		if c.event == lifecycle.ResumeRollout {
 			r.Reason, r.ResumedAt, r.Forced, r.IgnoresWindows = "", t.Now, c.force, c.ignoreWindows

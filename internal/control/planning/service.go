@@ -11,13 +11,16 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/netboot"
+	"muster.internal/internal/control/software"
 	"muster.internal/internal/control/task"
 )
 
 // A Service is the feature on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
-	netboot *netboot.Service
+	netboot  *netboot.Service
+	software *software.Service
+	rehearse RehearseFunc
 
 	loop         *planLoop
 	planDuration prometheus.Histogram
@@ -27,9 +30,12 @@ type Service struct {
 	takeovers    prometheus.Counter
 }
 
+// A RehearseFunc serves a request as a dry run, for the caller in ctx. It returns nil, or the refusal.
+type RehearseFunc func(ctx context.Context, r api.Request) error
+
 // New returns the service, and adds its tasks to c.
-func New(c *core.Core, netboot *netboot.Service) *Service {
-	s := &Service{Core: c, netboot: netboot}
+func New(c *core.Core, netboot *netboot.Service, software *software.Service, rehearse RehearseFunc) *Service {
+	s := &Service{Core: c, netboot: netboot, software: software, rehearse: rehearse}
 	s.loop = newPlanLoop(s)
 	s.planDuration = promauto.With(c.Metrics).NewHistogram(prometheus.HistogramOpts{
 		Name: "muster_planner_duration_seconds", Buckets: core.DurationBuckets,

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/store"
@@ -50,6 +51,9 @@ func mayReplace(action, pending api.PowerAction) bool {
 }
 
 func (op Operations) RequestPower(ctx context.Context, r api.PowerRequest) (out api.RequestedPower, err error) {
+	if r.Action.CutsPower() {
+		core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfCutPower, Machines: r.Machines, Force: r.Force})
+	}
 	if err := op.History.CheckNotRecovering(ctx); err != nil { // nothing would carry it out
 		return out, err
 	}

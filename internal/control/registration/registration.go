@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -98,6 +99,9 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 	if !known {
 		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no event %s without parameters", e)
 	}
+	if e == lifecycle.Disable || e == lifecycle.FactoryReset {
+		core.Assume(ctx, planner.WhatIf{Event: e, Machines: []string{uuid}})
+	}
 	var found api.Registration
 	err = op.Write(ctx, string(e), op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(uuid)
@@ -136,6 +140,7 @@ func (op Operations) DeleteRegistration(ctx context.Context, serverUUID, confirm
 	if err != nil {
 		return err
 	}
+	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Delete, Machines: []string{uuid}})
 	return op.Write(ctx, "deleting a registration", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(uuid)
 		if err != nil {

@@ -11,8 +11,10 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -78,6 +80,7 @@ func findSecretUses(from db.Querier, maxNodes int, all ...*api.Secret) error {
 // that uses the newest version. Nodes that pin the previous version keep it until the
 // planner changes their pins.
 func (op Operations) SetSecret(ctx context.Context, name string, v api.SecretValue) (x api.Secret, err error) {
+	core.Assume(ctx, planner.WhatIf{Secret: name})
 	if err := v.Validate(name); err != nil {
 		return x, err
 	}

@@ -32,7 +32,8 @@ var (
 INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq, joined_seq)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $8)`)
 	setNodeQuery = db.Define("nodes/set", `
-UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5, force_reason = $8 WHERE node_id = $1 AND policy = $6 AND state = $7`)
+UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5, force_reason = $8, policy_seq = CASE WHEN policy = $2 THEN policy_seq ELSE $5 END
+WHERE node_id = $1 AND policy = $6 AND state = $7`)
 	NodeByIDQuery   = db.Define("nodes/get", `SELECT `+NodeColumns+` FROM nodes WHERE node_id = $1`)
 	LiveNodesQuery  = db.Define("impact/nodes", `SELECT `+NodeColumns+` FROM nodes WHERE state <> 'decommissioned' ORDER BY node_id`)
 	setProfileQuery = db.Define("mirrors/set-profile", `UPDATE node_mirrors SET digest = $2, document = $3 WHERE node_id = $1 AND kind = 'profile'`)

@@ -21,8 +21,8 @@ type ImpactText struct {
 	Warnings, Notes []string
 }
 
-// maxBlockers limits the waits and refusals, of which a plan can have one for every node.
-const maxBlockers = 12
+// maxLines limits each list of sentences, which can have one for every node.
+const maxLines = 12
 
 // DescribeImpact puts a preview into words.
 func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
@@ -42,6 +42,8 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 				"so its nodes wait to reboot until it can keep its minimum of %d", i.Module, e.Minimum))
 		case e.Available < e.Minimum && i.Ended+len(e.Stops)+len(e.Unmanaged)+len(e.Kept) > 0:
 			t.Warnings = append(t.Warnings, fmt.Sprintf("module %s would have %d available, below its minimum of %d", i.Module, e.Available, e.Minimum))
+		case e.Available == 0 && e.StaysStopped:
+			t.Warnings = append(t.Warnings, "module "+i.Module+" would be unavailable until you start it again with muster module start")
 		case e.Available == 0 && len(e.Stops) > 0:
 			t.Warnings = append(t.Warnings, "module "+i.Module+" would be unavailable until its node returns to service")
 		}
@@ -61,16 +63,23 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 		}
 	}
 	t.addNodes(p.Nodes)
-	for _, reason := range p.Blocked[:min(len(p.Blocked), maxBlockers)] {
-		t.Warnings = append(t.Warnings, "blocked: "+reason)
-	}
-	if more := len(p.Blocked) - maxBlockers; more > 0 {
-		t.Warnings = append(t.Warnings, "blocked: "+api.Count(more, "further step"))
-	}
+	t.Warnings = slices.Concat(t.Warnings, prefixSome("blocked: ", p.Blocked), prefixSome("afterwards: ", p.Afterwards))
+	t.Notes = append(t.Notes, prefixSome("", p.Notes)...)
 	for _, what := range p.Unchecked {
 		t.Notes = append(t.Notes, "unchecked: "+what)
 	}
 	return t
+}
+
+// prefixSome returns the first lines, each with the prefix, and the number of the others.
+func prefixSome(prefix string, lines []string) (shown []string) {
+	for i, line := range lines {
+		if i == maxLines {
+			return append(shown, fmt.Sprintf("%sand %d more", prefix, len(lines)-i))
+		}
+		shown = append(shown, prefix+line)
+	}
+	return shown
 }
 
 func describeEstimate(module string, e *api.Estimate) string {

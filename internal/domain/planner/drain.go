@@ -1,12 +1,51 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
 
 	"muster.internal/api"
 )
+
+// inRequestOrder returns the indexes of the nodes. Those that are to be drained or removed come last, in the
+// order in which that was requested. The same ones then get the disruption budget whether the planner
+// sees the requests one by one or, as in a preview, all at once.
+func (p *plan) inRequestOrder() []int {
+	order, requested := make([]int, 0, len(p.nodes)), []int(nil)
+	for i := range p.nodes {
+		if in := p.nodes[i].in; in != nil && in.awaitsBudget() {
+			requested = append(requested, i)
+		} else {
+			order = append(order, i)
+		}
+	}
+	slices.SortStableFunc(requested, func(a, b int) int { return cmp.Compare(p.nodes[a].in.PolicySeq, p.nodes[b].in.PolicySeq) })
+	return append(order, requested...)
+}
+
+// awaitsBudget reports whether a recorded request has asked for the node's drain or removal.
+func (n *Node) awaitsBudget() bool {
+	return n.PolicySeq > 0 && (n.Policy == api.PolicyQuiesce || n.Policy == api.PolicyGracefulRemove)
+}
+
+// drainPurpose names what an operator has asked for, if that drains node n.
+func (p *plan) drainPurpose(n *node) string {
+	switch {
+	case !n.rebooting:
+		return "drain"
+	case p.in.assumePatching:
+		return "patch"
+	}
+	return "reboot"
+}
+
+// reportUndrained reports what the drain of node n waits for.
+func (p *plan) reportUndrained(n *node, reason string) {
+	p.reportWait(subject{node: n.now.ID}, "node %s is not drained yet: %s", n.title(), reason)
+	forecast(p.report.Waits, "the %s of node %s will wait: %s", p.drainPurpose(n), n.title(), reason)
+}
 
 // quiesce pauses the placements that neither move off a quiescing node nor are host configuration.
 // They keep their capacity and are not replaced elsewhere.
@@ -23,11 +62,11 @@ func (p *plan) quiesce(i int) {
 		return
 	}
 	if len(n.in.Claims) > 0 {
-		p.reportWait(subject{node: n.now.ID}, "node %s is not drained yet: %s still needs it", n.title(), strings.Join(n.in.Claims, ", "))
+		p.reportUndrained(n, strings.Join(n.in.Claims, ", ")+" still needs it")
 		return
 	}
 	if name := n.leavingGuest(); name != "" {
-		p.reportWait(subject{node: n.now.ID}, "node %s is not drained yet: %s is still running", n.title(), name)
+		p.reportUndrained(n, name+" is still running")
 		return
 	}
 	// The placements that keep running go down with a reboot. Their modules must agree before
@@ -38,7 +77,7 @@ func (p *plan) quiesce(i int) {
 		return
 	}
 	if still != "" {
-		p.reportWait(subject{node: n.now.ID}, "node %s is not drained yet: %s is still running", n.title(), still)
+		p.reportUndrained(n, still+" is still running")
 		return
 	}
 	n.now.State, n.changed = api.NodeQuiesced, true
@@ -92,7 +131,7 @@ func (p *plan) requestDrain(n *node, match func(*api.BlueprintPlacement) bool) b
 		}
 	}
 	if w.reason != "" {
-		p.reportWait(subject{node: n.now.ID}, "node %s is not drained yet: %s", n.title(), w.reason)
+		p.reportUndrained(n, w.reason)
 	}
 	return w.reason == ""
 }
@@ -106,6 +145,7 @@ func (p *plan) removeNode(i int) {
 	}
 	stays := func(format string, args ...any) {
 		p.reportWait(subject{node: n.now.ID}, "node %s cannot be removed yet: %s", n.title(), fmt.Sprintf(format, args...))
+		forecast(p.report.Waits, "the removal of node %s will wait: %s", n.title(), fmt.Sprintf(format, args...))
 	}
 	if len(n.in.Claims) > 0 {
 		stays("%s still needs it", strings.Join(n.in.Claims, ", "))
@@ -222,6 +262,7 @@ func (p *plan) removeDisk(i int, in *Disk) {
 	if !n.now.Disks[d].Unused {
 		if reason := p.evacuateDisk(i, in); reason != "" {
 			p.reportWait(at, "disk %s of %s cannot be removed yet: %s", in.title(), n.title(), reason)
+			forecast(p.report.Waits, "the removal of disk %s of %s will wait: %s", in.title(), n.title(), reason)
 			return
 		}
 		leaving := n.editDisk(d)

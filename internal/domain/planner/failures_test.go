@@ -124,7 +124,7 @@ func TestDiskReplaced(t *testing.T) {
 		return fmt.Sprintf("%+v", report)
 	}
 	assume := func(in *planner.Input) error {
-		return planner.Assume(in, api.WhatIf{Event: "graceful_remove", Disks: []string{"d1"}})
+		return planner.Assume(in, planner.WhatIf{Event: "graceful_remove", Disks: []string{"d1"}})
 	}
 	for want, change := range map[string]func(*planner.Input) error{
 		"disk d9 replaces it in the pool": func(in *planner.Input) error {

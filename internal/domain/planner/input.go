@@ -47,6 +47,7 @@ type Input struct {
 
 	assumeVerified  bool   // a preview does not wait for the minimum healthy time
 	assumeRebooting string // the node whose turn in a reboot rollout a preview assumes
+	assumePatching  bool   // that turn installs updates
 }
 
 // A Node is a node's stored record and its latest observed state.
@@ -58,6 +59,7 @@ type Node struct {
 	Disputed     string                // why the address reported by the agent was rejected, if it was
 	Registration api.RegistrationState // the planner leaves the node unchanged unless this is approved
 	Policy       api.NodePolicy
+	PolicySeq    int64 // the audit entry that set Policy; of two nodes, the earlier gets the disruption budget first
 	State        api.NodeState
 	Labels       map[string]string
 	Values       map[string]string   // the node's own values, which override those of modules

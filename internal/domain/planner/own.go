@@ -120,13 +120,13 @@ func (c *change) addOwnEffects(entry *api.NodeImpact, n *Node) {
 		if data := own.Data(); len(data) > 0 {
 			entry.Other = append(entry.Other, "cannot be removed while its own declaration keeps data in "+api.JoinList(data))
 		}
-	case api.WhatIfReboot:
-		if c.NoReboot {
+	case WhatIfReboot:
+		if !c.Reboots() {
 			entry.Kept = own.Running()
 		} else {
 			entry.Restarted = own.Running()
 		}
-	case api.WhatIfCutPower, lifecycle.Expunge, lifecycle.FactoryReset:
+	case WhatIfCutPower, lifecycle.Expunge, lifecycle.FactoryReset:
 		entry.Stopped = own.Running()
 	case lifecycle.Quiesce, lifecycle.Disable, lifecycle.Delete:
 		entry.Kept = own.Running()

@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/planner"
 )
 
 func (f *fleet) declareOwn(node, resources string) {
@@ -41,15 +42,15 @@ const oneReplicaOnADisk = "place: {replicas: 1}, asks: {durable_mib: 1}"
 func TestOwnResourcesInPreviews(t *testing.T) {
 	const both, lost = " its own service:db.service, service:web.service", "declaration own/n1 would lose the data in disk:/srv/d"
 	for event, wants := range map[api.Event][]string{
-		"quiesce":          {"keeps running" + both},
-		"disable":          {"keeps running" + both},
-		api.WhatIfReboot:   {"restarts" + both},
-		api.WhatIfCutPower: {"stops" + both},
-		"expunge":          {"stops" + both, lost},
-		"factory_reset":    {"stops" + both, lost},
-		"graceful_remove":  {"removes disk:/srv/d", "keeps data in disk:/srv/d"},
+		"quiesce":              {"keeps running" + both},
+		"disable":              {"keeps running" + both},
+		planner.WhatIfReboot:   {"restarts" + both},
+		planner.WhatIfCutPower: {"stops" + both},
+		"expunge":              {"stops" + both, lost},
+		"factory_reset":        {"stops" + both, lost},
+		"graceful_remove":      {"removes disk:/srv/d", "keeps data in disk:/srv/d"},
 	} {
-		got := strings.Join(describePreview(t, ownDiskFleet(t), api.WhatIf{Event: event, Nodes: []string{"n1"}}), "\n")
+		got := strings.Join(describePreview(t, ownDiskFleet(t), planner.WhatIf{Event: event, Nodes: []string{"n1"}}), "\n")
 		for _, want := range wants {
 			if !strings.Contains(got, want) || strings.Contains(got, "unchecked") {
 				t.Errorf("%s: want %q and nothing unchecked, got:\n%s", event, want, got)
@@ -58,7 +59,7 @@ func TestOwnResourcesInPreviews(t *testing.T) {
 	}
 	f := ownDiskFleet(t)
 	f.node("n1").Seen.Disks[0].InUse, f.node("n1").Seen.CurrentGeneration = true, 5
-	got := describePreview(t, f, api.WhatIf{Event: "expunge", Disks: []string{"n1d1"}})
+	got := describePreview(t, f, planner.WhatIf{Event: "expunge", Disks: []string{"n1d1"}})
 	want := []string{lost + "; muster knows of no other copy", "n1: removes disk:/srv/d", "n1: stops its own service:db.service"}
 	if !slices.Equal(got, want) {
 		t.Errorf("expunging the disk: got %q, want %q", got, want)

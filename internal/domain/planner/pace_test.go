@@ -311,7 +311,7 @@ func TestEstimateMatchesRollout(t *testing.T) {
 			f := newTimedFleet(t, c.nodes, c.fields, c.dns)
 			before := f.input()
 			f.want(appModule(2, "b", c.fields))
-			d, err := planner.PreviewChange(before, api.WhatIf{AddModules: f.versions[len(f.versions)-1:]})
+			d, err := planner.PreviewChange(before, planner.WhatIf{AddModules: f.versions[len(f.versions)-1:]})
 			if err != nil {
 				t.Fatal(err)
 			}

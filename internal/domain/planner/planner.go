@@ -82,7 +82,7 @@ func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report 
 	p.placePinned()
 	p.placeReplicas()
 	p.advanceReboots()
-	for i := range p.nodes {
+	for _, i := range p.inRequestOrder() {
 		p.quiesce(i)
 		p.removeNode(i)
 		p.removeDisks(i)

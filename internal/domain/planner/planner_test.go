@@ -218,7 +218,7 @@ func TestFitsNoNode(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := planner.Assume(&in, api.WhatIf{AddModules: []module.Module{m}}); err != nil {
+			if err := planner.Assume(&in, planner.WhatIf{AddModules: []module.Module{m}}); err != nil {
 				t.Fatal(err)
 			}
 			if d := planner.Preview(in); joinLines(d.Report.Refused) != c.want || joinLines(d.Final.Refused) != c.want {
@@ -254,7 +254,7 @@ func TestUnknownCapacityIsNotCalledAShortage(t *testing.T) {
 	}
 	in := f.input()
 	in.Nodes[0].Seen.Capacity = module.Capacity{}
-	if err := planner.Assume(&in, api.WhatIf{AddModules: []module.Module{m}}); err != nil {
+	if err := planner.Assume(&in, planner.WhatIf{AddModules: []module.Module{m}}); err != nil {
 		t.Fatal(err)
 	}
 	const want = "cannot place a on n1: node is missing a memory size in the inventory"

@@ -9,19 +9,29 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
-	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/membership"
 )
 
-// PreviewChange returns the plans that would follow a hypothetical change, and its impact. It learns
-// what moves, stops or ends by running the planner. It returns an *api.Problem if the change is invalid.
-func PreviewChange(before Input, w api.WhatIf) (d api.PlanPreview, err error) {
-	c := &change{WhatIf: w, before: before, after: before, nodes: setOf(w.Nodes), disks: setOf(w.Disks), modules: setOf(w.RemoveModules)}
-	if w.Placement != "" {
-		if err := c.assumeRequest(); err != nil {
-			return d, err
-		}
+// A ChangePreview holds the plans that would follow a change, and its impact.
+type ChangePreview struct {
+	api.PlanPreview
+	Impact api.ImpactPreview
+}
+
+// PreviewChange previews a hypothetical change. It learns what moves, stops or ends by running the
+// planner. It returns an *api.Problem if the change is invalid.
+func PreviewChange(before Input, w WhatIf) (d ChangePreview, err error) {
+	if w.Window != nil {
+		before.Window = *w.Window
+	}
+	c := &change{WhatIf: w, before: before, after: before,
+		nodes: setOf(w.Nodes), disks: setOf(w.Disks), modules: setOf(w.RemoveModules), placements: setOf(w.Placements)}
+	if w.Event == WhatIfReboot && !w.Force {
+		c.findFirstTurn()
+	}
+	if err := c.assumeRequests(); err != nil {
+		return d, err
 	}
 	if err := Assume(&c.after, c.WhatIf); err != nil {
 		return d, err
@@ -36,12 +46,12 @@ func PreviewChange(before Input, w api.WhatIf) (d api.PlanPreview, err error) {
 	}
 	switch {
 	case w.IsZero():
-		d = Preview(c.after)
-	case w.Event == api.WhatIfCutPower, w.Event == api.WhatIfReboot && w.Force:
+		d.PlanPreview = Preview(c.after)
+	case w.Event == WhatIfCutPower, w.Event == WhatIfReboot && w.Force:
 		d.Impact = c.describeNodes(append(c.stopAll(), QuorumImpacts(before, w.Nodes)...))
-	case w.Event == api.WhatIfRevoke:
+	case w.Event == WhatIfRevoke:
 		d.Impact = c.describeNodes(RevocationImpacts(before, w.Nodes, w.Provider))
-	case w.Event == api.WhatIfUnserve: // nothing happens until the next boot
+	case w.Event == WhatIfUnserve: // nothing happens until the next boot
 		d.Impact.Nodes = c.describeNodes(nil).Nodes
 	case w.Event == lifecycle.Disable:
 		d.Impact = c.describeNodes(append(c.freeze(), QuorumImpacts(before, w.Nodes)...))
@@ -54,14 +64,15 @@ func PreviewChange(before Input, w api.WhatIf) (d api.PlanPreview, err error) {
 
 // A change is a hypothetical change while its impact is worked out.
 type change struct {
-	api.WhatIf
-	before, after         Input
-	nodes, disks, modules map[string]bool // what it names
+	WhatIf
+	before, after                     Input
+	nodes, disks, modules, placements map[string]bool // what it names
 
 	health     api.FleetHealth   // read on first use
 	existing   map[string]placed // the placements that have not ended before the change, by ID
 	outcome    map[string]placed // the placements that have not ended once the plans converge
 	replacedBy map[string]string // placement IDs
+	final      *api.Blueprint    // the last one of the simulation
 	abandoned  map[string]bool   // the placements that leave without their data
 }
 
@@ -143,7 +154,7 @@ func (c *change) isLoss() bool { return assumedPolicies[c.Event] == api.PolicyEx
 // concerns reports whether the change names a placement's node, disk or module. Whatever happens to
 // other placements meanwhile is not its doing.
 func (c *change) concerns(nodeID string, pl *api.BlueprintPlacement) bool {
-	return c.nodes[nodeID] || c.disks[pl.Disk] || c.disks[pl.Transient] || c.modules[pl.Module] || c.Placement == pl.ID
+	return c.nodes[nodeID] || c.disks[pl.Disk] || c.disks[pl.Transient] || c.modules[pl.Module] || c.placements[pl.ID]
 }
 
 // assumeAbandoned records the decisions about data that confirming the change would make.
@@ -180,13 +191,12 @@ func (c *change) dataOnTargets() (all []api.PlacementData) {
 	return all
 }
 
-func (c *change) simulate() api.PlanPreview {
+func (c *change) simulate() (d ChangePreview) {
 	c.assumeAbandoned()
-	var final *api.Blueprint
 	c.replacedBy = map[string]string{}
 	batches := newBatchCounter(c.before.Parent)
-	d := simulate(c.after, func(b *api.Blueprint) {
-		final = b
+	d.PlanPreview = simulate(c.after, func(b *api.Blueprint) {
+		c.final = b
 		batches.add(b)
 		for i := range b.Nodes {
 			for at := range b.Nodes[i].Placements {
@@ -196,7 +206,7 @@ func (c *change) simulate() api.PlanPreview {
 			}
 		}
 	})
-	c.existing, c.outcome = livePlacementsByID(c.before.Parent), livePlacementsByID(final)
+	c.existing, c.outcome = livePlacementsByID(c.before.Parent), livePlacementsByID(c.final)
 	c.pairRepinned()
 	var impacts []api.Impact
 	if c.isLoss() {
@@ -209,12 +219,12 @@ func (c *change) simulate() api.PlanPreview {
 		if i.Effect == nil {
 			continue
 		}
-		i.Effect.Minimum = 0
+		i.Effect.Minimum, i.Effect.StaysStopped = 0, c.Request == api.RequestStop
 		if m := module.Find(c.after.Modules, i.Module); m != nil {
 			i.Effect.Minimum = findStoppedGuests(c.after.Parent).minimumOf(m)
 		}
 	}
-	if c.Event == "" && c.Placement == "" {
+	if c.Event == "" && len(c.placements) == 0 {
 		batches.addEstimates(c.after, impacts, d.Final == nil)
 	}
 	if c.isLoss() {
@@ -234,21 +244,24 @@ func (c *change) simulate() api.PlanPreview {
 	if d.Final == nil {
 		d.Impact.Unchecked = append(d.Impact.Unchecked, fmt.Sprintf("what follows the plan's first %d steps", maxPreviewSteps))
 	} else {
-		d.Impact.Blocked = c.blockers(d.Final, d.Impact.Modules)
+		c.addOutlook(&d.Impact, d.Final)
 	}
-	if window := c.before.Window; c.Event == api.WhatIfReboot && window.Closed {
-		d.Impact.Blocked = append(d.Impact.Blocked, display.ClosedWindow(window))
+	if window := c.before.Window; c.Event == WhatIfReboot && window.Closed {
+		d.Impact.Blocked = append(d.Impact.Blocked, "the maintenance window is "+window.String()+"; only a rollback or a repair goes on before then")
 	}
 	budgetWait := c.firstTurnWait()
 	if budgetWait != "" {
 		d.Impact.Blocked = append(d.Impact.Blocked, budgetWait)
 	}
-	if c.Event == api.WhatIfReboot && len(c.nodes) > 1 {
+	if c.Event == WhatIfReboot && len(c.nodes) > 1 {
+		if budgetWait == "" && !slices.ContainsFunc(impacts, isHeldBack) {
+			d.Impact.Notes = append(d.Impact.Notes, c.nodeNames()[c.Nodes[0]]+" will go first")
+		}
 		d.Impact.Unchecked = append(d.Impact.Unchecked, "where replicas move, and whether the budget allows each turn: the planner decides that as the nodes reboot")
-		return api.PlanPreview{Impact: d.Impact} // the steps of one turn would mislead
+		return ChangePreview{Impact: d.Impact} // the steps of one turn would mislead
 	}
 	if budgetWait != "" {
-		return api.PlanPreview{Impact: d.Impact} // so would those of a turn that cannot begin
+		return ChangePreview{Impact: d.Impact} // so would those of a turn that cannot begin
 	}
 	return d
 }
@@ -256,7 +269,7 @@ func (c *change) simulate() api.PlanPreview {
 // firstTurnWait returns why the fleet's budget does not let a reboot's first turn begin now, or "".
 // The simulation cannot tell, because it assumes that the turn has begun.
 func (c *change) firstTurnWait() string {
-	if c.Event != api.WhatIfReboot || len(c.Nodes) == 0 {
+	if c.Event != WhatIfReboot || len(c.Nodes) == 0 {
 		return ""
 	}
 	in := c.before
@@ -322,22 +335,22 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate, e.to = fateMoves, names[next.node]
 		case !remains:
 			e.fate = fateEnds
-		case c.Event == api.WhatIfReboot && n.now.ID != c.Nodes[0] && movesOnDrain(pl, m): // only the first turn is simulated
+		case c.Event == WhatIfReboot && n.now.ID != c.Nodes[0] && movesOnDrain(pl, m): // only the first turn is simulated
 			e.fate = fateMoves
-		case c.Event == api.WhatIfReboot:
+		case c.Event == WhatIfReboot:
 			e.fate, e.inTurn = fateStops, true
 		case final.Suspended:
 			e.fate = fateStops
 		case final.Since != pl.Since && pl.Since > 0 && !replaced:
 			e.fate = fateRestarts
-		case c.Placement == pl.ID && slices.Contains([]api.PlacementRequest{api.RequestMove, api.RequestRestart, api.RequestStop}, c.Request):
+		case c.placements[pl.ID] && slices.Contains([]api.PlacementRequest{api.RequestMove, api.RequestRestart, api.RequestStop}, c.Request):
 			e.fate = fateWaits
 		case replaced, c.Event == lifecycle.GracefulRemove, c.Event == lifecycle.Quiesce && !m.RunsWhileDrained(), c.modules[pl.Module] && c.isOutdated(pl):
 			e.fate = fateWaits
 		case c.Event == lifecycle.Quiesce && c.Force && m.Minimum() > 0: // the budget would have counted it
 			return effect{fate: fateKept}
 		}
-		if c.Event == api.WhatIfReboot && len(c.nodes) > 1 {
+		if c.Event == WhatIfReboot && len(c.nodes) > 1 {
 			e.to = "" // it may be a node whose turn is still to come
 		}
 		e.atOnce = c.Force && e.fate != fateStays && e.fate != fateWaits
@@ -389,24 +402,6 @@ func (c *change) unaffected(name string) api.Impact {
 		}
 	}
 	return i
-}
-
-// blockers returns the refusals and waits of the last plan that concern the change.
-func (c *change) blockers(final *api.PlanReport, impacts []api.Impact) (all []string) {
-	affected := map[string]bool{}
-	for _, i := range impacts {
-		affected[i.Module] = true
-	}
-	waits := final.Waits
-	if c.Event == api.WhatIfReboot { // the simulated turn never ends, so the other nodes would seem to wait forever
-		waits = slices.DeleteFunc(slices.Clone(waits), func(l api.PlanLine) bool { return c.nodes[l.Node] && l.Node != c.Nodes[0] })
-	}
-	for _, l := range slices.Concat(final.Refused, waits) {
-		if c.nodes[l.Node] || c.disks[l.Disk] || c.modules[l.Module] || affected[l.Module] {
-			all = append(all, l.Text)
-		}
-	}
-	return all
 }
 
 // describeNodes returns a preview with the given impacts and the nodes that the change names.

@@ -32,7 +32,7 @@ func previewFleet(t *testing.T) *fleet {
 }
 
 // describePreview returns a line for each module, with its cells that are not empty, and each sentence.
-func describePreview(t *testing.T, f *fleet, w api.WhatIf) []string {
+func describePreview(t *testing.T, f *fleet, w planner.WhatIf) []string {
 	t.Helper()
 	in := f.input()
 	before, _ := json.Marshal(in)
@@ -85,65 +85,65 @@ func TestPreviewChange(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name       string
-		w          api.WhatIf
+		w          planner.WhatIf
 		prepare    func(*fleet)
 		want, omit []string
 	}{
-		{name: "drain", w: api.WhatIf{Event: "quiesce", Nodes: []string{"n1"}},
+		{name: "drain", w: planner.WhatIf{Event: "quiesce", Nodes: []string{"n1"}},
 			want: []string{"db: stops on n1; copies left 2 of 2; available 1; minimum 1;", "web: moves n1 to n", "wiki: stops on n1; copies left 1 of 1; available 0;"},
 			omit: []string{"time:", "LAST COPY"}},
-		{name: "drain of a selection", w: api.WhatIf{Event: "quiesce", Nodes: []string{"n1", "n2"}},
+		{name: "drain of a selection", w: planner.WhatIf{Event: "quiesce", Nodes: []string{"n1", "n2"}},
 			want: []string{"web: moves n1 to n3;", "waits on n", "blocked: db-"}},
-		{name: "reboot", w: api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{"n1"}},
+		{name: "reboot", w: planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n1"}},
 			want: []string{"time: stops on n1; copies left 3 of 3; available 2;", "web: moves n1 to n", "wiki: stops on n1;",
 				"module wiki would be unavailable"}, omit: []string{"module db", "module web"}},
-		{name: "rolling reboot", w: api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{"n3", "n2", "n1"}},
+		{name: "rolling reboot", w: planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n3", "n2", "n1"}},
 			want: []string{"db: stops on n1, n2; copies left 2 of 2; available 1; minimum 1;", "web: moves from n1;", "unchecked: where replicas move"}},
-		{name: "power cut", w: api.WhatIf{Event: api.WhatIfCutPower, Nodes: []string{"n1", "n2"}, Force: true},
+		{name: "power cut", w: planner.WhatIf{Event: planner.WhatIfCutPower, Nodes: []string{"n1", "n2"}, Force: true},
 			want: []string{"module db would have 2 of 2 placements interrupted at once"}},
-		{name: "expunge", w: api.WhatIf{Event: "expunge", Nodes: []string{"n1"}},
+		{name: "expunge", w: planner.WhatIf{Event: "expunge", Nodes: []string{"n1"}},
 			want: []string{"db: removed from n1; starts anew on n3; copies left 1 of 2;", "n1: alive and connected",
 				"module wiki would lose 1 of 1 placement (on n1) and abandon the data there; this gives up the LAST COPY"},
 			omit: []string{"module db would lose"}},
-		{name: "expunge of a dead node", w: api.WhatIf{Event: "expunge", Nodes: []string{"n1"}}, prepare: func(f *fleet) { f.node("n1").Disconnected = true },
+		{name: "expunge of a dead node", w: planner.WhatIf{Event: "expunge", Nodes: []string{"n1"}}, prepare: func(f *fleet) { f.node("n1").Disconnected = true },
 			want: []string{"module wiki would lose 1 of 1 placement (on n1); this gives up the LAST COPY"}, omit: []string{"alive"}},
-		{name: "expunge of a selection", w: api.WhatIf{Event: "expunge", Nodes: []string{"n1", "n2"}},
+		{name: "expunge of a selection", w: planner.WhatIf{Event: "expunge", Nodes: []string{"n1", "n2"}},
 			want: []string{"web: removed from n1; starts anew on n3;", "module db would lose 2 of 2 placements (on n1, n2) and abandon the data there; this gives up the LAST COPY"}},
-		{name: "the other copy is unreachable", w: api.WhatIf{Event: "expunge", Disks: []string{"n1d1"}}, prepare: func(f *fleet) { f.node("n2").Disconnected = true },
+		{name: "the other copy is unreachable", w: planner.WhatIf{Event: "expunge", Disks: []string{"n1d1"}}, prepare: func(f *fleet) { f.node("n2").Disconnected = true },
 			want: []string{"module db would lose 1 of 2 placements (on n1) and abandon the data there; this gives up the LAST COPY"}, omit: []string{"wiki"}},
-		{name: "the other copy was just expunged", w: api.WhatIf{Event: "expunge", Nodes: []string{"n1"}},
+		{name: "the other copy was just expunged", w: planner.WhatIf{Event: "expunge", Nodes: []string{"n1"}},
 			prepare: func(f *fleet) { f.disk("n2d1").Policy = api.DiskPolicyExpunged },
 			want:    []string{"module db would lose 1 of 1 placement (on n1) and abandon the data there; this gives up the LAST COPY"}},
-		{name: "graceful removal", w: api.WhatIf{Event: "graceful_remove", Nodes: []string{"n2"}},
+		{name: "graceful removal", w: planner.WhatIf{Event: "graceful_remove", Nodes: []string{"n2"}},
 			want: []string{"db: moves n2 to n3; copies left 2 of 2; available 2;", "time: removed from n2;"}, omit: []string{"LAST COPY"}},
-		{name: "graceful removal of an only copy", w: api.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}},
+		{name: "graceful removal of an only copy", w: planner.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}},
 			want: []string{"wiki: waits on n1; copies left 1 of 1;", "blocked: "}, omit: []string{"LAST COPY"}},
-		{name: "graceful removal that abandons it", w: api.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}, AbandonData: []string{"wiki"}},
+		{name: "graceful removal that abandons it", w: planner.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}, AbandonData: []string{"wiki"}},
 			want: []string{"wiki: removed from n1; starts anew on n", "LAST COPY"}, omit: []string{"blocked: "}},
-		{name: "expunge of data that was left behind", w: api.WhatIf{Event: "expunge", Nodes: []string{"n1"}},
+		{name: "expunge of data that was left behind", w: planner.WhatIf{Event: "expunge", Nodes: []string{"n1"}},
 			prepare: func(f *fleet) { f.unwant("wiki"); f.converge() }, want: []string{"module wiki would abandon the data of wiki-1 on n1"}},
-		{name: "disable", w: api.WhatIf{Event: "disable", Nodes: []string{"n2"}}, want: []string{"db: unmanaged on n2; copies left 2 of 2; available 1;"}},
-		{name: "module removal", w: api.WhatIf{RemoveModules: []string{"db"}}, want: []string{"db: removed from n1, n2; copies left 0 of 2; available 0; minimum 0;", "LAST COPY"}},
-		{name: "new version", w: api.WhatIf{AddModules: []module.Module{web2}}, want: []string{"web: restarts on n1;"}, omit: []string{"db:"}},
-		{name: "secret", w: api.WhatIf{Secret: "token"}, prepare: addReaders,
+		{name: "disable", w: planner.WhatIf{Event: "disable", Nodes: []string{"n2"}}, want: []string{"db: unmanaged on n2; copies left 2 of 2; available 1;"}},
+		{name: "module removal", w: planner.WhatIf{RemoveModules: []string{"db"}}, want: []string{"db: removed from n1, n2; copies left 0 of 2; available 0; minimum 0;", "LAST COPY"}},
+		{name: "new version", w: planner.WhatIf{AddModules: []module.Module{web2}}, want: []string{"web: restarts on n1;"}, omit: []string{"db:"}},
+		{name: "secret", w: planner.WhatIf{Secret: "token"}, prepare: addReaders,
 			want: []string{"reader: restarts on n1, n2, n3;", "n2: changes file:/own, service:own"}, omit: []string{"db:", "at once"}},
-		{name: "secret without a rollout", w: api.WhatIf{Secret: "token"}, prepare: func(f *fleet) {
+		{name: "secret without a rollout", w: planner.WhatIf{Secret: "token"}, prepare: func(f *fleet) {
 			f.want(`{module: watcher, version: 1, place: {each_node: true}, resources: [
 				{file: {path: /watcher, secret: true, template: "{{ node_secret_token }}"}}]}`)
 			addReaders(f)
 		}, want: []string{"interrupts watcher: all placements get it at once"}},
-		{name: "unused secret", w: api.WhatIf{Secret: "other"}, prepare: addReaders, want: []string{"found no placement"}},
-		{name: "rename", w: api.WhatIf{Nodes: []string{"n1"}, Hostname: "m1"}, prepare: addReaders, want: []string{"reader: restarts on n1;"}},
-		{name: "release", w: api.WhatIf{Release: "wiki"}, prepare: func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove; f.converge() },
+		{name: "unused secret", w: planner.WhatIf{Secret: "other"}, prepare: addReaders, want: []string{"found no placement"}},
+		{name: "rename", w: planner.WhatIf{Nodes: []string{"n1"}, Hostname: "m1"}, prepare: addReaders, want: []string{"reader: restarts on n1;"}},
+		{name: "release", w: planner.WhatIf{Release: "wiki"}, prepare: func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove; f.converge() },
 			want: []string{"wiki: removed from n1; starts anew on n", "LAST COPY"}},
-		{name: "new pin", w: api.WhatIf{AddModules: []module.Module{repinned}}, prepare: func(f *fleet) { f.want(pinned("n1")); f.converge() },
+		{name: "new pin", w: planner.WhatIf{AddModules: []module.Module{repinned}}, prepare: func(f *fleet) { f.want(pinned("n1")); f.converge() },
 			want: []string{"moves n1 to n2;", "copies left 1 of 1; available 1;"}},
-		{name: "forced drain of a module that keeps running", w: api.WhatIf{Event: "quiesce", Nodes: []string{"n3"}, Force: true},
+		{name: "forced drain of a module that keeps running", w: planner.WhatIf{Event: "quiesce", Nodes: []string{"n3"}, Force: true},
 			prepare: func(f *fleet) {
 				f.want(`{module: dns, version: 1, place: {each_node: true, minimum: 3}, resources: [{service: {name: dns}}]}`)
 				f.converge()
 			}, want: []string{"dns: keeps running on n3;", "module dns would have 2 available, below its minimum of 3"}, omit: []string{"time:"}},
-		{name: "label", w: api.WhatIf{Nodes: []string{"n1"}, Labels: map[string]api.LabelChange{"n1": {Set: map[string]string{"a": "b"}}}}, want: []string{"found no placement"}},
+		{name: "label", w: planner.WhatIf{Nodes: []string{"n1"}, Labels: map[string]api.LabelChange{"n1": {Set: map[string]string{"a": "b"}}}}, want: []string{"found no placement"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := previewFleet(t)
@@ -175,7 +175,7 @@ func TestPreviewOfUndoKeepsTheMinimum(t *testing.T) {
 	u.breakApp("n3")
 	u.advance(time.Second)
 
-	got := strings.Join(describePreview(t, u.fleet, api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{"n1", "n2"}}), "\n")
+	got := strings.Join(describePreview(t, u.fleet, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n1", "n2"}}), "\n")
 	for text, want := range map[string]bool{"available 2; minimum 2;": true, "module app cannot spare a placement now": true,
 		"below its minimum": false, "blocked: node n2": false} {
 		if strings.Contains(got, text) != want {
@@ -201,7 +201,7 @@ func TestPreviewOfRebootWithoutBudget(t *testing.T) {
 	f.budget.MaxUnavailable, f.node("n3").Policy = "1", api.PolicyQuiesce
 	f.converge()
 	for node, waits := range map[string]bool{"n2": true, "n3": false} {
-		d, err := planner.PreviewChange(f.input(), api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{node}})
+		d, err := planner.PreviewChange(f.input(), planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{node}})
 		if err != nil {
 			t.Fatal(err)
 		}

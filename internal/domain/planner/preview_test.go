@@ -25,21 +25,21 @@ func doneText(r api.PlanReport) string {
 func TestPreview(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		change api.WhatIf
+		change planner.WhatIf
 		does   func(f *fleet)
 		least  int // minimum number of steps
 	}{
-		{"nothing", api.WhatIf{}, func(*fleet) {}, 0},
-		{"a graceful removal", api.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}}, func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove }, 3},
-		{"an expunge", api.WhatIf{Event: "expunge", Nodes: []string{"n2"}}, func(f *fleet) {
+		{"nothing", planner.WhatIf{}, func(*fleet) {}, 0},
+		{"a graceful removal", planner.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}}, func(f *fleet) { f.node("n1").Policy = api.PolicyGracefulRemove }, 3},
+		{"an expunge", planner.WhatIf{Event: "expunge", Nodes: []string{"n2"}}, func(f *fleet) {
 			f.node("n2").Policy = api.PolicyExpunged
 			for i := range f.node("n2").Disks {
 				f.node("n2").Disks[i].Policy = api.DiskPolicyExpunged
 			}
 		}, 2},
-		{"a quiesce", api.WhatIf{Event: "quiesce", Nodes: []string{"n3"}}, func(f *fleet) { f.node("n3").Policy = api.PolicyQuiesce }, 2},
-		{"a disk removal", api.WhatIf{Event: "graceful_remove", Disks: []string{"n1d1"}}, func(f *fleet) { f.disk("n1d1").Policy = api.DiskPolicyGracefulRemove }, 2},
-		{"a module removal", api.WhatIf{RemoveModules: []string{"db"}}, func(f *fleet) { f.unwant("db") }, 2},
+		{"a quiesce", planner.WhatIf{Event: "quiesce", Nodes: []string{"n3"}}, func(f *fleet) { f.node("n3").Policy = api.PolicyQuiesce }, 2},
+		{"a disk removal", planner.WhatIf{Event: "graceful_remove", Disks: []string{"n1d1"}}, func(f *fleet) { f.disk("n1d1").Policy = api.DiskPolicyGracefulRemove }, 2},
+		{"a module removal", planner.WhatIf{RemoveModules: []string{"db"}}, func(f *fleet) { f.unwant("db") }, 2},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := newFleet(t)
@@ -99,7 +99,7 @@ func TestPreviewReportsWaits(t *testing.T) {
 	on := f.where("db")[0]
 	f.node(on).Disconnected = true
 	in := f.input()
-	if err := planner.Assume(&in, api.WhatIf{Event: "graceful_remove", Nodes: []string{on}}); err != nil {
+	if err := planner.Assume(&in, planner.WhatIf{Event: "graceful_remove", Nodes: []string{on}}); err != nil {
 		t.Fatal(err)
 	}
 	d := planner.Preview(in)

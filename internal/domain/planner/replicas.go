@@ -247,6 +247,7 @@ func (s *service) addMissing() {
 			s.cancelMove(l.ref)
 		} else if s.waitsOutReboot(l) {
 			p.reportNote(n.subjectOf(pl), "%s stays on %s during its reboot: a move would weaken its spread over %s", pl.Name, n.title(), k.desired.Place.Spread)
+			forecast(p.report.Notes, "%s stops during the %s, because a move would weaken its spread over %s", pl.Name, p.drainPurpose(n), k.desired.Place.Spread)
 			s.cancelMove(l.ref)
 		} else if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason) == nil {
 			s.reportUnmoved(l)
@@ -274,6 +275,7 @@ func (s *service) reportUnmoved(l *departingReplica) {
 	stopsInPlace := pl.Suspended || s.k.pace().Minimum < s.k.desired.Place.Replicas
 	if l.reason == nodeQuiesced && stopsInPlace {
 		s.p.reportNote(n.subjectOf(pl), "%s stays on %s and stops for the drain, because no other node can take it; %s", pl.Name, n.title(), shortage)
+		forecast(s.p.report.Notes, "%s stops during the %s, because no other node has room", pl.Name, s.p.drainPurpose(n))
 		return
 	}
 	s.p.reportRefusal(n.subjectOf(pl), "%s must leave %s (%s) but cannot be moved; %s", pl.Name, n.title(), l.reason, shortage)

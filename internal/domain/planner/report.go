@@ -56,6 +56,11 @@ func (p *plan) reportNote(l subject, format string, args ...any) {
 	p.report.Notes = append(p.report.Notes, l.planLine(format, args))
 }
 
+// forecast sets what a preview says in place of the line that has just been added to lines.
+func forecast(lines []api.PlanLine, format string, args ...any) {
+	lines[len(lines)-1].Forecast = fmt.Sprintf(format, args...)
+}
+
 // subjectOf returns the report subject for a placement.
 func (n *node) subjectOf(pl *api.BlueprintPlacement) subject {
 	return subject{node: n.now.ID, module: pl.Module, placement: pl.ID, disk: pl.Disk}

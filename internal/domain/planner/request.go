@@ -1,8 +1,6 @@
 package planner
 
 import (
-	"slices"
-
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
@@ -126,12 +124,14 @@ func (p *plan) restartOnRequest(r ref) {
 	p.reportDone(n.subjectOf(pl), "%s on %s is restarted: an operator asked for it", pl.Name, n.title())
 }
 
-// assumeRequest records the request of a preview in its input. The change then names no node.
-func (c *change) assumeRequest() error {
-	r, err := blueprint.RecordRequest(c.before.Parent, c.Placement, c.Request)
-	if r.Placement != nil && !slices.Equal(c.Nodes, []string{r.Node}) { // before any refusal, which would describe it
-		_, err = blueprint.RecordRequest(nil, c.Placement, c.Request)
+// assumeRequests records the requests of a preview in its input.
+func (c *change) assumeRequests() error {
+	for _, id := range c.Placements {
+		r, err := blueprint.RecordRequest(c.after.Parent, id, c.Request)
+		if err != nil {
+			return err
+		}
+		c.after.Parent = r.Blueprint
 	}
-	c.after.Parent, c.Nodes, c.nodes = r.Blueprint, nil, nil
-	return err
+	return nil
 }

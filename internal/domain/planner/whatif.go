@@ -1,7 +1,9 @@
 package planner
 
 import (
+	"cmp"
 	"maps"
+	"math"
 	"slices"
 
 	"muster.internal/api"
@@ -9,9 +11,112 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+// A WhatIf is a change that a dry run has not made: an event or a label change on nodes or
+// disks, a new name or secret, or modules that are added and removed. The zero value assumes no change.
+type WhatIf struct {
+	// Event is expunge, graceful_remove, quiesce, no_provision, resume, disable, factory_reset,
+	// delete or one of the WhatIf constants. For disks it is one of the first two.
+	Event api.Event
+	// Nodes holds IDs, in the order of the requests. Machines names further nodes by their server UUIDs,
+	// which the control plane resolves before it asks the planner.
+	Nodes, Machines []string
+	Disks           []string
+	Labels          map[string]api.LabelChange // by the ID of each node or disk, instead of Event
+	Hostname        string                     // the new name of the one node, instead of Event
+	AddModules      []module.Module
+	RemoveModules   []string
+	Force           bool              // the event overrides the disruption budget
+	ConfirmOff      bool              // the expunged nodes are also fenced
+	Image           string            // as in api.RebootRequest
+	Patch           *api.Patch        // set if the turns of WhatIfReboot install updates
+	Window          *api.WindowStatus // set if the change replaces the maintenance windows
+	Provider        string            // for WhatIfRevoke
+	MACs            []string          // for WhatIfUnserve
+	Secret          string            // the name of a secret that gets a new value
+	Release         string            // a placement whose data is given up
+	// Request is made for each of Placements. It takes the place of Event.
+	Request    api.PlacementRequest
+	Placements []string
+	// AbandonData names the modules whose data on the nodes or disks is given up.
+	AbandonData []string
+}
+
+// Events of a WhatIf that belong to no lifecycle.
+const (
+	WhatIfReboot   api.Event = "reboot"
+	WhatIfCutPower api.Event = "cut_power"
+	WhatIfRevoke   api.Event = "revoke"  // the nodes' grants at a provider
+	WhatIfUnserve  api.Event = "unserve" // boot records of the nodes are decommissioned
+)
+
+// IsZero reports whether w names nothing that it could change.
+func (w WhatIf) IsZero() bool {
+	targets := len(w.Nodes) + len(w.Machines) + len(w.Disks) + len(w.Placements) + len(w.AddModules) + len(w.RemoveModules)
+	return targets == 0 && w.Secret+w.Release == ""
+}
+
+// Reboots reports whether the nodes of w take turns in which they reboot.
+func (w WhatIf) Reboots() bool {
+	return w.Event == WhatIfReboot && (w.Patch == nil || !w.Patch.NoReboot)
+}
+
+// NeedsPlanner reports whether the operation is complete only once the planner has acted on it.
+func (w WhatIf) NeedsPlanner() bool {
+	switch w.Event {
+	case lifecycle.Quiesce, lifecycle.GracefulRemove:
+		return true
+	case WhatIfReboot:
+		return !w.Force
+	}
+	return len(w.AddModules)+len(w.RemoveModules)+len(w.Placements) > 0
+}
+
+// Merge returns the change that consists of all the given ones. It returns an *api.Problem if they do
+// different things to their targets, which one preview cannot show.
+func Merge(all []WhatIf) (w WhatIf, err error) {
+	type kind struct {
+		event                                      api.Event
+		request                                    api.PlacementRequest
+		force, confirmOff                          bool
+		hostname, image, provider, secret, release string
+	}
+	var common kind
+	for _, o := range all {
+		k := kind{o.Event, o.Request, o.Force, o.ConfirmOff, o.Hostname, o.Image, o.Provider, o.Secret, o.Release}
+		common = cmp.Or(common, k)
+		if k != (kind{}) && k != common {
+			return WhatIf{}, api.Invalid("requests", "do different things; make a dry run for each kind of change")
+		}
+		w.Nodes, w.Machines, w.Disks = append(w.Nodes, o.Nodes...), append(w.Machines, o.Machines...), append(w.Disks, o.Disks...)
+		w.AddModules, w.RemoveModules = append(w.AddModules, o.AddModules...), append(w.RemoveModules, o.RemoveModules...)
+		w.Placements, w.MACs = append(w.Placements, o.Placements...), append(w.MACs, o.MACs...)
+		w.AbandonData = append(w.AbandonData, o.AbandonData...)
+		w.Patch, w.Window = cmp.Or(w.Patch, o.Patch), cmp.Or(w.Window, o.Window)
+		if w.Labels == nil && o.Labels != nil {
+			w.Labels = map[string]api.LabelChange{}
+		}
+		maps.Copy(w.Labels, o.Labels)
+	}
+	w.Event, w.Request, w.Force, w.ConfirmOff = common.event, common.request, common.force, common.confirmOff
+	w.Hostname, w.Image, w.Provider, w.Secret, w.Release = common.hostname, common.image, common.provider, common.secret, common.release
+	w.Nodes, w.RemoveModules = distinct(w.Nodes), distinct(w.RemoveModules)
+	return w, nil
+}
+
+// distinct returns all without its repetitions, in the same order.
+func distinct(all []string) (kept []string) {
+	seen := make(map[string]bool, len(all))
+	for _, s := range all {
+		if !seen[s] {
+			seen[s], kept = true, append(kept, s)
+		}
+	}
+	return kept
+}
+
 // Assume applies a hypothetical change to in, so that planning shows its effect. It
 // returns an *api.Problem if the change is invalid or its subject does not exist.
-func Assume(in *Input, w api.WhatIf) error {
+func Assume(in *Input, w WhatIf) error {
 	if w.IsZero() {
 		return nil
 	}
@@ -37,20 +142,26 @@ func Assume(in *Input, w api.WhatIf) error {
 		in.Secrets = maps.Collect(maps.All(in.Secrets))
 		in.Secrets[w.Secret]++
 	}
-	switch hasTargets := len(w.Nodes)+len(w.Disks) > 0; {
-	case w.Hostname != "" && (len(w.Nodes) != 1 || w.Event != "" || w.Labels != nil):
-		return api.Invalid("hostname", "requires exactly one node, and cannot be combined with an event or labels")
+	switch {
+	case w.Hostname != "" && (len(w.Nodes) != 1 || w.Event != ""):
+		return api.Invalid("hostname", "requires exactly one node, and cannot be combined with an event")
 	case w.Event != "" && w.Labels != nil:
 		return api.Invalid("labels", "cannot be combined with an event")
-	case !hasTargets && (w.Event != "" || w.Labels != nil):
-		return api.Invalid("event", "requires a node or a disk")
 	}
 	nodes, disks := setOf(w.Nodes), setOf(w.Disks)
+	requested := map[string]int64{} // later than any stored request
+	for i, id := range w.Nodes {
+		requested[id] = math.MaxInt64 - int64(len(w.Nodes)-i)
+	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if nodes[n.ID] {
+			was := n.Policy
 			if err := in.assumeNode(n, w); err != nil {
 				return err
+			}
+			if n.Policy != was {
+				n.PolicySeq = requested[n.ID]
 			}
 			delete(nodes, n.ID)
 		}
@@ -137,21 +248,20 @@ var assumedPolicies = map[api.Event]api.NodePolicy{
 	lifecycle.Expunge: api.PolicyExpunged, lifecycle.Delete: api.PolicyExpunged, lifecycle.FactoryReset: api.PolicyExpunged,
 	lifecycle.GracefulRemove: api.PolicyGracefulRemove, lifecycle.Quiesce: api.PolicyQuiesce,
 	lifecycle.NoProvision: api.PolicyNoProvision, lifecycle.Resume: api.PolicyInService,
-	lifecycle.Disable: "", api.WhatIfReboot: "", api.WhatIfCutPower: "", api.WhatIfRevoke: "", api.WhatIfUnserve: "",
+	lifecycle.Disable: "", WhatIfReboot: "", WhatIfCutPower: "", WhatIfRevoke: "", WhatIfUnserve: "",
 }
 
-func (in *Input) assumeNode(n *Node, w api.WhatIf) error {
-	if w.Hostname != "" {
-		n.Hostname = w.Hostname
-		return nil
-	}
-	if w.Labels != nil {
-		n.Labels = changedLabels(n.Labels, w.Labels[n.ID])
+func (in *Input) assumeNode(n *Node, w WhatIf) error {
+	if w.Event == "" {
+		n.Hostname = cmp.Or(w.Hostname, n.Hostname)
+		if change, isLabeled := w.Labels[n.ID]; isLabeled {
+			n.Labels = changedLabels(n.Labels, change)
+		}
 		return nil
 	}
 	policy, known := assumedPolicies[w.Event]
-	if w.Event == api.WhatIfReboot && !w.Force && n.ID == w.Nodes[0] { // the others wait their turn
-		policy, in.assumeRebooting = api.PolicyQuiesce, n.ID
+	if w.Event == WhatIfReboot && !w.Force && n.ID == w.Nodes[0] { // the others wait their turn
+		policy, in.assumeRebooting, in.assumePatching = api.PolicyQuiesce, n.ID, w.Patch != nil
 	}
 	switch {
 	case !known:
@@ -171,7 +281,7 @@ func (in *Input) assumeNode(n *Node, w api.WhatIf) error {
 	return nil
 }
 
-func (n *Node) assumeDisk(k int, w api.WhatIf) error {
+func (n *Node) assumeDisk(k int, w WhatIf) error {
 	n.Disks = slices.Clone(n.Disks)
 	d := &n.Disks[k]
 	if w.Labels != nil {

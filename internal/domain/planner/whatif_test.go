@@ -30,25 +30,25 @@ func TestAssume(t *testing.T) {
 		return in
 	}
 	for _, c := range []struct {
-		w     api.WhatIf
+		w     planner.WhatIf
 		check func(in *planner.Input) bool
 	}{
-		{api.WhatIf{}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyInService }},
-		{api.WhatIf{Event: "expunge", Nodes: []string{"n2"}}, func(in *planner.Input) bool {
+		{planner.WhatIf{}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyInService }},
+		{planner.WhatIf{Event: "expunge", Nodes: []string{"n2"}}, func(in *planner.Input) bool {
 			return in.Nodes[1].Policy == api.PolicyExpunged && in.Nodes[1].Disks[0].Policy == api.DiskPolicyExpunged
 		}},
-		{api.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyGracefulRemove }},
-		{api.WhatIf{Event: "quiesce", Nodes: []string{"n1"}}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyQuiesce }},
-		{api.WhatIf{Event: "no_provision", Nodes: []string{"n1"}}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyNoProvision }},
-		{api.WhatIf{Event: "resume", Nodes: []string{"n1"}}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyInService }},
-		{api.WhatIf{Event: "expunge", Disks: []string{"n2d1"}}, func(in *planner.Input) bool {
+		{planner.WhatIf{Event: "graceful_remove", Nodes: []string{"n1"}}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyGracefulRemove }},
+		{planner.WhatIf{Event: "quiesce", Nodes: []string{"n1"}}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyQuiesce }},
+		{planner.WhatIf{Event: "no_provision", Nodes: []string{"n1"}}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyNoProvision }},
+		{planner.WhatIf{Event: "resume", Nodes: []string{"n1"}}, func(in *planner.Input) bool { return in.Nodes[0].Policy == api.PolicyInService }},
+		{planner.WhatIf{Event: "expunge", Disks: []string{"n2d1"}}, func(in *planner.Input) bool {
 			return in.Nodes[1].Disks[0].Policy == api.DiskPolicyExpunged && in.Nodes[1].Policy == api.PolicyInService
 		}},
-		{api.WhatIf{Event: "graceful_remove", Disks: []string{"n1d1"}}, func(in *planner.Input) bool { return in.Nodes[0].Disks[0].Policy == api.DiskPolicyGracefulRemove }},
-		{api.WhatIf{RemoveModules: []string{"web"}}, func(in *planner.Input) bool { return len(in.Modules) == 0 }},
-		{api.WhatIf{AddModules: []module.Module{*web(0, "one")}}, func(in *planner.Input) bool { return len(in.Modules) == 1 && in.Modules[0].Version == 1 }},
-		{api.WhatIf{AddModules: []module.Module{*web(0, "two")}}, func(in *planner.Input) bool { return len(in.Modules) == 1 && in.Modules[0].Version == 2 }},
-		{api.WhatIf{AddModules: []module.Module{*web(9, "two")}}, func(in *planner.Input) bool { return len(in.Modules) == 1 && in.Modules[0].Version == 9 }},
+		{planner.WhatIf{Event: "graceful_remove", Disks: []string{"n1d1"}}, func(in *planner.Input) bool { return in.Nodes[0].Disks[0].Policy == api.DiskPolicyGracefulRemove }},
+		{planner.WhatIf{RemoveModules: []string{"web"}}, func(in *planner.Input) bool { return len(in.Modules) == 0 }},
+		{planner.WhatIf{AddModules: []module.Module{*web(0, "one")}}, func(in *planner.Input) bool { return len(in.Modules) == 1 && in.Modules[0].Version == 1 }},
+		{planner.WhatIf{AddModules: []module.Module{*web(0, "two")}}, func(in *planner.Input) bool { return len(in.Modules) == 1 && in.Modules[0].Version == 2 }},
+		{planner.WhatIf{AddModules: []module.Module{*web(9, "two")}}, func(in *planner.Input) bool { return len(in.Modules) == 1 && in.Modules[0].Version == 9 }},
 	} {
 		in := input()
 		modules, disks := in.Modules, in.Nodes[1].Disks
@@ -63,18 +63,18 @@ func TestAssume(t *testing.T) {
 	bad := web(0, "x")
 	bad.Resources = nil
 	for _, c := range []struct {
-		w    api.WhatIf
+		w    planner.WhatIf
 		code api.Code
 		want string
 	}{
-		{api.WhatIf{Event: "expunge"}, api.CodeInvalid, "requires a node or a disk"},
-		{api.WhatIf{Event: "expunge", Nodes: []string{"n9"}}, api.CodeNotFound, `node "n9" not found`},
-		{api.WhatIf{Event: "expunge", Nodes: []string{"n3"}}, api.CodeConflict, "cannot change node n3"},
-		{api.WhatIf{Event: "explode", Nodes: []string{"n1"}}, api.CodeInvalid, `cannot preview "explode" for a node`},
-		{api.WhatIf{Event: "quiesce", Disks: []string{"n1d1"}}, api.CodeInvalid, `cannot preview "quiesce" for a disk`},
-		{api.WhatIf{Event: "expunge", Disks: []string{"d9"}}, api.CodeNotFound, `disk "d9" not found`},
-		{api.WhatIf{RemoveModules: []string{"db"}}, api.CodeNotFound, `module "db" has no desired version`},
-		{api.WhatIf{AddModules: []module.Module{*bad}}, api.CodeInvalid, "must name at least one resource"},
+		{planner.WhatIf{Event: "expunge"}, api.CodeInvalid, "requires a node or a disk"},
+		{planner.WhatIf{Event: "expunge", Nodes: []string{"n9"}}, api.CodeNotFound, `node "n9" not found`},
+		{planner.WhatIf{Event: "expunge", Nodes: []string{"n3"}}, api.CodeConflict, "cannot change node n3"},
+		{planner.WhatIf{Event: "explode", Nodes: []string{"n1"}}, api.CodeInvalid, `cannot preview "explode" for a node`},
+		{planner.WhatIf{Event: "quiesce", Disks: []string{"n1d1"}}, api.CodeInvalid, `cannot preview "quiesce" for a disk`},
+		{planner.WhatIf{Event: "expunge", Disks: []string{"d9"}}, api.CodeNotFound, `disk "d9" not found`},
+		{planner.WhatIf{RemoveModules: []string{"db"}}, api.CodeNotFound, `module "db" has no desired version`},
+		{planner.WhatIf{AddModules: []module.Module{*bad}}, api.CodeInvalid, "must name at least one resource"},
 	} {
 		in := input()
 		if err := planner.Assume(&in, c.w); !api.IsCode(err, c.code) || !strings.Contains(err.Error(), c.want) {

@@ -586,6 +586,7 @@ CREATE TABLE nodes (
     created_at         bigint NOT NULL,
     last_seen          bigint,
     seq                bigint NOT NULL,
+    policy_seq         bigint NOT NULL DEFAULT 0,      -- the audit entry that set its policy
     joined_seq         bigint NOT NULL DEFAULT 0,      -- the audit entry with which its machine became this node
     takeovers          bigint NOT NULL DEFAULT 0,      -- how often other hardware became this node
     taken_over_at      bigint NOT NULL DEFAULT 0,      -- the time of the latest

@@ -1,0 +1,225 @@
+package planning
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/api/module"
+	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
+)
+
+// maxCheckedNodes keeps the dry run of a large selection from holding up other changes. Beyond it, a request
+// that has said what it would do is previewed without its transaction, which would only find refusals.
+const maxCheckedNodes = 200
+
+// A rehearsal is what the requests of a dry run have said about themselves.
+type rehearsal struct {
+	changes  []planner.WhatIf
+	nodes    int               // how many nodes the events among changes name
+	gated    api.ImpactPreview // the impacts that need a confirmation
+	refusals []error
+}
+
+// DryRun runs the requests, each of which says what it would do with core.Assume, and previews all of that at once.
+func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (result api.DryRunResult, err error) {
+	if len(request.Requests) == 0 {
+		return result, api.Invalid("requests", "name at least one request")
+	}
+	var r rehearsal
+	for _, one := range request.Requests {
+		if err := ctx.Err(); err != nil {
+			return result, err
+		}
+		r.add(ctx, func(ctx context.Context) error { return op.rehearse(ctx, one) })
+	}
+	if len(r.refusals) == len(request.Requests) {
+		return result, r.refusals[0]
+	}
+	if len(r.changes)+len(r.gated.Modules) == 0 {
+		return result, nil
+	}
+	w, err := planner.Merge(r.changes)
+	if err != nil {
+		return result, err
+	}
+	limited := op.by.Selector != ""
+	if limited && !isMaintenance(w) {
+		return result, api.Problemf(api.CodeForbidden, "cannot preview this change: "+
+			"an operator with a selector can preview only a cordon, drain, uncordon or reboot, or a request for a placement")
+	}
+	if result, err = op.findImpact(ctx, w); err != nil {
+		return result, err
+	}
+	if limited {
+		result.Plan = nil
+	}
+	if n := len(r.refusals); n > 0 {
+		result.Impact.Notes = append(result.Impact.Notes, "this leaves out "+api.Count(n, "request")+" that would be refused: "+r.refusals[0].Error())
+	}
+	result.Impact.IncludeNew(r.gated.Modules)
+	return result, op.addPatchTurns(ctx, result.Impact)
+}
+
+// add runs one request.
+func (r *rehearsal) add(ctx context.Context, run func(context.Context) error) {
+	var changes []planner.WhatIf
+	nodes := 0
+	ctx = core.WithAssumptions(ctx, func(w planner.WhatIf) {
+		changes = append(changes, w)
+		if w.Event != "" {
+			nodes += len(w.Nodes) + len(w.Machines)
+		}
+	})
+	err := run(db.SkipDryRunsIf(ctx, func() bool { return nodes > 0 && r.nodes+nodes > maxCheckedNodes }))
+	impacts := api.ImpactsOf(err)
+	lacksConfirmation := len(impacts) > 0 || api.RecurringPatchOf(err) != nil
+	if err != nil && !lacksConfirmation {
+		r.refusals = append(r.refusals, err)
+		return
+	}
+	r.changes, r.nodes = append(r.changes, changes...), r.nodes+nodes
+	r.gated.Include(impacts)
+}
+
+// isMaintenance reports whether w is a change that an operator with a selector may preview.
+func isMaintenance(w planner.WhatIf) bool {
+	if len(w.Placements) > 0 {
+		return true
+	}
+	events := []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume, planner.WhatIfReboot}
+	return slices.Contains(events, w.Event) && !w.Force && w.Image == ""
+}
+
+// findImpact previews a change without the targets that it would leave alone.
+func (s *Service) findImpact(ctx context.Context, w planner.WhatIf) (api.DryRunResult, error) {
+	if err := s.resolveMachines(ctx, &w); err != nil {
+		return api.DryRunResult{}, err
+	}
+	current, err := s.leaveOutCurrent(ctx, &w)
+	if err != nil {
+		return api.DryRunResult{}, err
+	}
+	result := api.DryRunResult{Impact: new(api.ImpactPreview)}
+	if !w.IsZero() {
+		d, err := s.Preview(ctx, w)
+		if err != nil {
+			return result, err
+		}
+		result = api.DryRunResult{Impact: &d.Impact, Plan: &d.PlanPreview}
+	}
+	if len(current) > 0 {
+		result.Impact.Notes = append(result.Impact.Notes,
+			api.JoinNames(current)+": no such updates, as last reported; nothing will stop there unless the rollout finds some")
+	}
+	return result, nil
+}
+
+// resolveMachines replaces the machines of w by their nodes. A machine without a node runs no workloads.
+func (s *Service) resolveMachines(ctx context.Context, w *planner.WhatIf) error {
+	if len(w.Machines) == 0 {
+		return nil
+	}
+	nodes, err := db.Load(ctx, s.Read, "finding the nodes of machines", func(r *db.ReadTx) ([]api.Node, error) { return store.FindLiveNodes(r) })
+	if err != nil {
+		return err
+	}
+	byMachine := map[string]string{}
+	for _, n := range nodes {
+		if n.Policy != api.PolicyExpunged {
+			byMachine[n.ServerUUID] = n.ID
+		}
+	}
+	for _, uuid := range w.Machines {
+		if id := byMachine[uuid]; id != "" {
+			w.Nodes = append(w.Nodes, id)
+		}
+	}
+	w.Machines = nil
+	return nil
+}
+
+// leaveOutCurrent removes the nodes from a patch that have reported nothing for it to do, and returns their names.
+func (s *Service) leaveOutCurrent(ctx context.Context, w *planner.WhatIf) (names []string, err error) {
+	isRecurring := w.Window != nil // it is for the updates that are yet to come
+	if w.Patch == nil || isRecurring {
+		return nil, nil
+	}
+	if w.Image != "" || len(w.Nodes) > maxCheckedNodes {
+		return nil, nil
+	}
+	var outdated []string
+	for _, id := range w.Nodes {
+		n, err := s.software.NodeSoftware(ctx, id)
+		if err != nil {
+			return nil, err
+		}
+		needsReboot := w.Reboots() && len(n.RebootReasons) > 0
+		if !n.UpdatesChecked || needsReboot || len(w.Patch.Select(n.PackageList)) > 0 {
+			outdated = append(outdated, id)
+		} else {
+			names = append(names, cmp.Or(n.Hostname, id))
+		}
+	}
+	w.Nodes = outdated
+	return names, nil
+}
+
+// recurringTurns returns the change that a recurring patch makes to its nodes in each window.
+func recurringTurns(p *api.RecurringPatch) planner.WhatIf {
+	return planner.WhatIf{Event: planner.WhatIfReboot, Nodes: p.NodeIDs, Patch: &api.Patch{NoReboot: p.NoReboot}}
+}
+
+// addPatchTurns adds the turns of the nodes that a change of labels adds to the recurring patch.
+func (s *Service) addPatchTurns(ctx context.Context, p *api.ImpactPreview) error {
+	at := slices.IndexFunc(p.Modules, func(i api.Impact) bool { return i.Patch != nil })
+	if at < 0 {
+		return nil
+	}
+	turns, err := s.Preview(ctx, recurringTurns(p.Modules[at].Patch))
+	if err != nil {
+		return err
+	}
+	for _, i := range turns.Impact.Modules {
+		if !slices.ContainsFunc(p.Modules, func(o api.Impact) bool { return o.Module == i.Module }) {
+			p.Modules = append(p.Modules, i)
+		}
+	}
+	p.Nodes, p.Unchecked = append(p.Nodes, turns.Impact.Nodes...), append(p.Unchecked, turns.Impact.Unchecked...)
+	return nil
+}
+
+// assumeVersion tells a dry run that a stored version would become the desired one.
+func assumeVersion(ctx context.Context, v api.ModuleVersion) {
+	if v.Document != nil {
+		core.Assume(ctx, planner.WhatIf{AddModules: []module.Module{*v.Document}})
+	}
+}
+
+// assumeUndo tells a dry run what undoing a rollout would do.
+func assumeUndo(ctx context.Context, t *store.Tx, r api.Rollout) error {
+	if !api.IsDryRun(ctx) {
+		return nil
+	}
+	if r.Kind == api.RolloutModule {
+		v := api.ModuleVersion{Name: r.Module, Version: r.From.Version}
+		if err := loadModuleDocument(t, &v); err != nil {
+			return err
+		}
+		assumeVersion(ctx, v)
+		return nil
+	}
+	rollback := planner.WhatIf{Event: planner.WhatIfReboot, Window: new(api.WindowStatus)} // it ignores the windows
+	for _, n := range r.Nodes {
+		if n.ChangedImage() {
+			rollback.Nodes, rollback.Image = append(rollback.Nodes, n.ID), n.Previous.Digest
+		}
+	}
+	core.Assume(ctx, rollback)
+	return nil
+}
