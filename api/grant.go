@@ -85,9 +85,6 @@ const (
 	ProviderLink   ProviderKind = "link"
 )
 
-// ProviderKinds lists the kinds of provider that can be added.
-var ProviderKinds = []ProviderKind{ProviderPostgreSQL, ProviderRabbitMQ, ProviderS3}
-
 // URLForm returns the form of a provider's URL, or "" if no provider of this kind can be added.
 func (k ProviderKind) URLForm() string {
 	switch k {

@@ -270,7 +270,7 @@ func (s Quirks) String() string { return s.join(func(k *quirk) string { return k
 
 // Effects returns the quirks' effects, in the format of FormatQuirk.
 func (s Quirks) Effects() string {
-	return s.join(func(k *quirk) string { return strings.Join(QuirkSettings(k.FirmwareQuirk, EffectFields), ",") })
+	return s.join(func(k *quirk) string { return strings.Join(quirkSettings(k.FirmwareQuirk, effectFields), ",") })
 }
 
 func (s Quirks) join(text func(*quirk) string) string {

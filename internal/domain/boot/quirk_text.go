@@ -11,13 +11,11 @@ import (
 	"muster.internal/api"
 )
 
-// A QuirkField is one setting of a quirk as text, for command lines and forms.
-type QuirkField struct {
-	Key   string // as in KEY=VALUE
-	Path  string // the field of api.FirmwareQuirk
-	Label string
-	Help  string
-	List  bool // the key may be repeated
+// A quirkField is one setting of a quirk as text, for command lines.
+type quirkField struct {
+	Key  string // as in KEY=VALUE
+	Path string // the field of api.FirmwareQuirk
+	List bool   // the key may be repeated
 
 	// Get returns the field's values, and none if it is unset.
 	Get func(*api.FirmwareQuirk) []string
@@ -27,46 +25,46 @@ type QuirkField struct {
 
 // The settings of a quirk, by section.
 var (
-	nameFields = []QuirkField{
-		scalarField("name", "name", "", "", func(f *api.FirmwareQuirk) *string { return &f.Name }, parseText),
-		scalarField("description", "description", "", "", func(f *api.FirmwareQuirk) *string { return &f.Description }, parseText),
+	nameFields = []quirkField{
+		scalarField("name", "name", func(f *api.FirmwareQuirk) *string { return &f.Name }, parseText),
+		scalarField("description", "description", func(f *api.FirmwareQuirk) *string { return &f.Description }, parseText),
 	}
-	MatchFields = []QuirkField{
-		listField("mac", "match.mac_prefixes", "MAC address prefixes", "Such as 52:54:00.",
+	matchFields = []quirkField{
+		listField("mac", "match.mac_prefixes",
 			func(f *api.FirmwareQuirk) *[]string { return &f.Match.MACPrefixes }, parseText, toText),
-		listField("arch", "match.architectures", "Architectures", "0 is BIOS, 7 is UEFI x64, 11 is UEFI arm64, and -1 is missing or unknown.",
+		listField("arch", "match.architectures",
 			func(f *api.FirmwareQuirk) *[]int { return &f.Match.Architectures }, parseNumber, toText),
-		listField("client", "match.clients", "Kinds of client", "Any of "+api.JoinList(api.BootClients)+".",
+		listField("client", "match.clients",
 			func(f *api.FirmwareQuirk) *[]api.BootClient { return &f.Match.Clients }, parseText, toText),
-		scalarField("vendor-class", "match.vendor_class", "Vendor class", "Option 60. * matches anything.",
+		scalarField("vendor-class", "match.vendor_class",
 			func(f *api.FirmwareQuirk) *string { return &f.Match.VendorClass }, parseText),
-		scalarField("user-class", "match.user_class", "User class", "Option 77. * matches anything.",
+		scalarField("user-class", "match.user_class",
 			func(f *api.FirmwareQuirk) *string { return &f.Match.UserClass }, parseText),
-		listField("option", "match.options", "Other options", "CODE:PATTERN, such as 97:hex:00525069*.",
+		listField("option", "match.options",
 			func(f *api.FirmwareQuirk) *[]api.QuirkOption { return &f.Match.Options }, parseOption, formatOption),
 	}
-	EffectFields = []QuirkField{
-		scalarField("treat-as", "effect.treat_as", "Treat as client", "One of pxe, http, u_boot, ipxe, other.",
+	effectFields = []quirkField{
+		scalarField("treat-as", "effect.treat_as",
 			func(f *api.FirmwareQuirk) *api.BootClient { return &f.Effect.TreatAs }, parseText),
-		{Key: "treat-as-arch", Path: "effect.treat_as_arch", Label: "Treat as architecture", Get: getArch, Set: setArch},
-		scalarField("loader", "effect.loader", "Boot loader", "A file in the booter's iPXE directory. It has full control of the machine.",
+		{Key: "treat-as-arch", Path: "effect.treat_as_arch", Get: getArch, Set: setArch},
+		scalarField("loader", "effect.loader",
 			func(f *api.FirmwareQuirk) *string { return &f.Effect.Loader }, parseText),
-		listField("drop-option", "effect.drop_options", "Drop options from replies", "Such as 60 and 43.",
+		listField("drop-option", "effect.drop_options",
 			func(f *api.FirmwareQuirk) *[]int { return &f.Effect.DropOptions }, parseNumber, toText),
-		listField("set-option", "effect.set_options", "Set options in replies", "CODE:VALUE, such as 43:hex:060108ff.",
+		listField("set-option", "effect.set_options",
 			func(f *api.FirmwareQuirk) *[]api.QuirkOption { return &f.Effect.SetOptions }, parseOption, formatOption),
-		scalarField("broadcast", "effect.broadcast", "Always broadcast replies", "",
+		scalarField("broadcast", "effect.broadcast",
 			func(f *api.FirmwareQuirk) *bool { return &f.Effect.Broadcast }, parseBool),
-		scalarField("tftp-max-blksize", "effect.tftp_max_blksize", "Largest TFTP block", "512 to 1468 bytes.",
+		scalarField("tftp-max-blksize", "effect.tftp_max_blksize",
 			func(f *api.FirmwareQuirk) *int { return &f.Effect.TFTPMaxBlkSize }, parseNumber),
-		scalarField("tftp-max-windowsize", "effect.tftp_max_windowsize", "Largest TFTP window", "1 to 64 blocks.",
+		scalarField("tftp-max-windowsize", "effect.tftp_max_windowsize",
 			func(f *api.FirmwareQuirk) *int { return &f.Effect.TFTPMaxWindowSize }, parseNumber),
 	}
-	quirkFields = slices.Concat(nameFields, MatchFields, EffectFields)
+	quirkFields = slices.Concat(nameFields, matchFields, effectFields)
 )
 
-func scalarField[T comparable](key, path, label, help string, at func(*api.FirmwareQuirk) *T, parse func(string) (T, error)) QuirkField {
-	return QuirkField{Key: key, Path: path, Label: label, Help: help,
+func scalarField[T comparable](key, path string, at func(*api.FirmwareQuirk) *T, parse func(string) (T, error)) quirkField {
+	return quirkField{Key: key, Path: path,
 		Get: func(f *api.FirmwareQuirk) []string {
 			if *at(f) == *new(T) {
 				return nil
@@ -79,8 +77,8 @@ func scalarField[T comparable](key, path, label, help string, at func(*api.Firmw
 		}}
 }
 
-func listField[T any](key, path, label, help string, at func(*api.FirmwareQuirk) *[]T, parse func(string) (T, error), format func(T) string) QuirkField {
-	return QuirkField{Key: key, Path: path, Label: label, Help: help, List: true,
+func listField[T any](key, path string, at func(*api.FirmwareQuirk) *[]T, parse func(string) (T, error), format func(T) string) quirkField {
+	return quirkField{Key: key, Path: path, List: true,
 		Get: func(f *api.FirmwareQuirk) (values []string) {
 			for _, v := range *at(f) {
 				values = append(values, format(v))
@@ -138,8 +136,8 @@ func setArch(f *api.FirmwareQuirk, s string) error {
 	return err
 }
 
-// QuirkSettings returns those of the fields that f sets, each as KEY=VALUE.
-func QuirkSettings(f api.FirmwareQuirk, fields []QuirkField) (settings []string) {
+// quirkSettings returns those of the fields that f sets, each as KEY=VALUE.
+func quirkSettings(f api.FirmwareQuirk, fields []quirkField) (settings []string) {
 	for _, field := range fields {
 		for _, v := range field.Get(&f) {
 			settings = append(settings, field.Key+"="+v)
@@ -151,7 +149,7 @@ func QuirkSettings(f api.FirmwareQuirk, fields []QuirkField) (settings []string)
 // FormatQuirk returns f in the format that ParseQuirk reads.
 func FormatQuirk(f api.FirmwareQuirk) string {
 	var b strings.Builder
-	csv.NewWriter(&b).WriteAll([][]string{QuirkSettings(f, quirkFields)})
+	csv.NewWriter(&b).WriteAll([][]string{quirkSettings(f, quirkFields)})
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
@@ -165,7 +163,7 @@ func ParseQuirk(s string) (f api.FirmwareQuirk, err error) {
 	seen := map[string]bool{}
 	for _, setting := range lines[0] {
 		key, value, _ := strings.Cut(strings.TrimSpace(setting), "=")
-		i := slices.IndexFunc(quirkFields, func(field QuirkField) bool { return field.Key == key })
+		i := slices.IndexFunc(quirkFields, func(field quirkField) bool { return field.Key == key })
 		switch {
 		case i < 0:
 			return f, fmt.Errorf("unknown key %.40q (%s)", key, strings.Join(quirkKeys(), ", "))

@@ -20,7 +20,7 @@ func (l *lifecycle) mermaid() string {
 			fmt.Fprintf(b, "    state %q as %s\n", stateName(p.State), id(p.State))
 		}
 	}
-	for _, e := range l.diagram().Edges {
+	for _, e := range l.edges() {
 		fmt.Fprintf(b, "    %s --> %s : %s\n", id(e.From), id(e.To), api.JoinList(e.Events))
 	}
 	return b.String()

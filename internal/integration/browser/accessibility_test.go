@@ -117,6 +117,10 @@ func TestAccessibility(t *testing.T) {
 		}
 		a.resize(windowWidth)
 	})
+	a.subtest("the sidebar fits the window", func(*testing.T) {
+		a.open("/")
+		a.assert("innerHeight <= 900 && %[1]s.scrollHeight <= %[1]s.clientHeight", css(".sidebar"))
+	})
 	a.subtest("pages", a.auditPages)
 	a.subtest("dialogs", a.auditDialogs)
 	a.subtest("removal", a.auditRemoval)

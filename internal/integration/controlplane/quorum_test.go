@@ -260,6 +260,7 @@ func TestQuorumCatchesUpAfterRestore(t *testing.T) {
 			}
 		}
 		p.WantProblem(r.rotate(api.RotateQuorumRequest{Revoke: []string{r.members[0].Node}}), api.CodeConflict)
+		p.WantProblem(r.rotate(api.RotateQuorumRequest{Revoke: []string{"no-member"}}), api.CodeConflict)
 		p.OK(r.rotate(api.RotateQuorumRequest{Revoke: []string{lost.Node}}))
 		if r.settle(3); r.diskKey(r.openCertificate("fleet", r.recoveryKey), first.Epoch) != key {
 			p.Error("the first epoch's disk key has changed")
