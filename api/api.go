@@ -16,7 +16,6 @@ type Fleet interface {
 	RegistrationService
 	SetupService
 	EnrollmentService
-	RootPasswordService
 	TicketService
 	MachineService
 	ExpectedMachineService

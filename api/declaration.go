@@ -26,9 +26,6 @@ type DeclarationService interface {
 	ResolveConflict(ctx context.Context, nodeID string, r ConflictResolution) (NodeDeclaration, error)
 	// NodeReport returns the agent's newest apply report.
 	NodeReport(ctx context.Context, nodeID string) (NodeReport, error)
-	// NodeBriefing summarizes the agent's newest apply report, classifying each
-	// resource as ok, kept (differs but may not be changed), unknown or failed.
-	NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error)
 	// NodeOwned returns the resources that the agent manages.
 	NodeOwned(ctx context.Context, nodeID string) (NodeOwned, error)
 	// NodeProfile returns the agent's description of its machine.
@@ -59,10 +56,6 @@ var (
 		Route: "GET /v1/nodes/{id}/report", Actions: []Action{ActNodeRead},
 		ID: "get-report", Summary: "Get the report of a node's last apply",
 		Limited: LimitedToNode,
-	}
-	OpNodeBriefing = &Operation{
-		Route: "GET /v1/nodes/{id}/briefing", Actions: []Action{ActNodeRead},
-		ID: "get-briefing", Summary: "Summarize a node's last apply as ok, kept, unknown and failed resources",
 	}
 	OpNodeOwned = &Operation{
 		Route: "GET /v1/nodes/{id}/owned", Actions: []Action{ActNodeRead},

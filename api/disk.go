@@ -24,8 +24,6 @@ type DiskService interface {
 	// same node. The old disk leaves the fleet once the agent reports that the new one
 	// has all its data.
 	ReplaceDisk(ctx context.Context, diskID string, r ReplaceDiskRequest) (NodeDisk, error)
-	// LabelDisk sets and removes labels atomically.
-	LabelDisk(ctx context.Context, diskID string, c LabelChange) (NodeDisk, error)
 	// LabelDisks labels all the disks or none, and judges the Impact of the whole change.
 	LabelDisks(ctx context.Context, c BulkLabelChange) ([]NodeDisk, error)
 }
@@ -59,10 +57,6 @@ var (
 	OpReplaceDisk = &Operation{
 		Route: "POST /v1/disks/{id}/replace", Actions: []Action{ActNodeChange}, DryRun: true,
 		ID: "replace-disk", Summary: "Replace a pool member with another disk of the node",
-	}
-	OpLabelDisk = &Operation{
-		Route: "PATCH /v1/disks/{id}/labels", Actions: []Action{ActNodeChange, ActPlanChange},
-		ID: "label-disk", Summary: "Set and remove labels of a disk",
 	}
 	OpLabelDisks = &Operation{
 		Route: "PATCH /v1/disk-labels", Actions: []Action{ActNodeChange, ActPlanChange}, DryRun: true,

@@ -12,11 +12,11 @@ import (
 type EnrollmentService interface {
 	// Window returns the state of an enrollment window. A window that was never opened
 	// is reported as closed.
-	Window(ctx context.Context, k WindowKind) (Window, error)
+	Window(ctx context.Context, kind WindowKind) (Window, error)
 	// OpenWindow opens an enrollment window, replacing an open window of the same kind.
-	OpenWindow(ctx context.Context, k WindowKind, n OpenWindowRequest) (Window, error)
+	OpenWindow(ctx context.Context, kind WindowKind, n OpenWindowRequest) (Window, error)
 	// CloseWindow closes an enrollment window. Closing a closed window succeeds.
-	CloseWindow(ctx context.Context, k WindowKind) error
+	CloseWindow(ctx context.Context, kind WindowKind) error
 	// EnrollmentTokens returns one page of issued tokens, newest first, without secrets.
 	EnrollmentTokens(ctx context.Context, f EnrollmentTokenFilter) (Page[EnrollmentToken], error)
 	// IssueEnrollmentToken creates a single-use token. Only this response contains the secret.
@@ -27,35 +27,20 @@ type EnrollmentService interface {
 
 // The operations of EnrollmentService.
 var (
-	OpAutoApproveWindow = &Operation{
-		Route: "GET /v1/auto-approve-window", Actions: []Action{ActEnrollmentRead},
-		ID: "get-auto-approve-window", Summary: "Get the state of the window",
-		Custom: true,
+	OpWindow = &Operation{
+		Route: "GET /v1/enrollment-windows/{kind}", Actions: []Action{ActEnrollmentRead},
+		ID: "get-window", Summary: "Get the state of an enrollment window",
+		Params: Params{"kind": windowKindParam},
 	}
-	OpEnrollmentWindow = &Operation{
-		Route: "GET /v1/enrollment-window", Actions: []Action{ActEnrollmentRead},
-		ID: "get-enrollment-window", Summary: "Get the state of the window",
-		Custom: true,
+	OpOpenWindow = &Operation{
+		Route: "POST /v1/enrollment-windows/{kind}", Actions: []Action{ActEnrollmentChange},
+		ID: "open-window", Summary: "Open an enrollment window for up to a day, replacing an open one",
+		Params: Params{"kind": windowKindParam},
 	}
-	OpOpenAutoApproveWindow = &Operation{
-		Route: "POST /v1/auto-approve-window", Actions: []Action{ActEnrollmentChange},
-		ID: "open-auto-approve-window", Summary: "Open the window for up to a day, replacing an open one",
-		Custom: true,
-	}
-	OpOpenEnrollmentWindow = &Operation{
-		Route: "POST /v1/enrollment-window", Actions: []Action{ActEnrollmentChange},
-		ID: "open-enrollment-window", Summary: "Open the window for up to a day, replacing an open one",
-		Custom: true,
-	}
-	OpCloseAutoApproveWindow = &Operation{
-		Route: "DELETE /v1/auto-approve-window", Actions: []Action{ActEnrollmentChange},
-		ID: "close-auto-approve-window", Summary: "Close the window; succeeds if it is already closed",
-		Custom: true,
-	}
-	OpCloseEnrollmentWindow = &Operation{
-		Route: "DELETE /v1/enrollment-window", Actions: []Action{ActEnrollmentChange},
-		ID: "close-enrollment-window", Summary: "Close the window; succeeds if it is already closed",
-		Custom: true,
+	OpCloseWindow = &Operation{
+		Route: "DELETE /v1/enrollment-windows/{kind}", Actions: []Action{ActEnrollmentChange},
+		ID: "close-window", Summary: "Close an enrollment window; succeeds if it is already closed",
+		Params: Params{"kind": windowKindParam},
 	}
 	OpEnrollmentTokens = &Operation{
 		Route: "GET /v1/enrollment-tokens", Actions: []Action{ActEnrollmentRead},
@@ -71,6 +56,8 @@ var (
 		ID: "revoke-enrollment-token", Summary: "Revoke an unused enrollment token",
 	}
 )
+
+const windowKindParam = `path:"kind" enum:"auto-approve,enrollment"`
 
 // EnrollmentMethod is the way in which a registration was created.
 type EnrollmentMethod string

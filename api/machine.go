@@ -5,19 +5,18 @@ import (
 	"time"
 )
 
-// MachineService manages machine identities: the evidence (UUID, serial number, NICs
-// and disks) that identifies each machine, conflicts between machines, and values that
-// do not count as evidence.
+// MachineService manages the settings and identities of machines: the evidence (UUID, serial
+// number, NICs and disks) that identifies each machine, conflicts between machines, and values
+// that do not count as evidence.
 type MachineService interface {
 	// Machines returns one page of machines, ordered by machine ID.
 	Machines(ctx context.Context, f MachineFilter) (Page[Machine], error)
-	// Machine returns one machine.
-	Machine(ctx context.Context, id string) (Machine, error)
+	// ChangeMachines changes the settings of machines, and returns them in the order of c.IDs. If a field
+	// is invalid or not permitted for one machine, nothing changes.
+	ChangeMachines(ctx context.Context, c MachineChange) ([]MachineSettings, error)
 	// TransitionMachine resolves an identity conflict with the event accept, separate, move_nic or
 	// forget.
 	TransitionMachine(ctx context.Context, id string, e Event) (Machine, error)
-	// NoteMachine sets a machine's note. An empty note removes it.
-	NoteMachine(ctx context.Context, machineID string, n Note) (Machine, error)
 	// SharedIdentities returns one page of the values that do not identify a machine,
 	// built-in ones first.
 	SharedIdentities(ctx context.Context, f SharedIdentityFilter) (Page[SharedIdentity], error)
@@ -36,19 +35,17 @@ var (
 		ID: "list-machines", Summary: "List machines, both registered and blocked by a conflict",
 		Limited: LimitedFiltered,
 	}
-	OpMachine = &Operation{
-		Route: "GET /v1/machines/{id}", Actions: []Action{ActMachineRead},
-		ID: "get-machine", Summary: "Get a machine with its identity evidence and conflicts",
-		Limited: LimitedToMachine,
+	OpChangeMachines = &Operation{
+		Route: "PATCH /v1/machines", DryRun: true,
+		Actions: []Action{ActMachineChange, ActNodeChange, ActPlanChange, ActBMCManage, ActRootPassword},
+		ID:      "change-machines",
+		Summary: "Change the name, note, labels, reserved capacity, ownership or root password of machines atomically; each has its own permission",
+		Timeout: LongTimeout,
 	}
 	OpTransitionMachine = &Operation{
 		Route: "POST /v1/machines/{id}/{event}", Actions: []Action{ActIdentityChange}, DryRun: true,
 		ID: "transition-machine", Summary: "Resolve a conflict: accept, separate, move-nic or forget",
 		Custom: true,
-	}
-	OpNoteMachine = &Operation{
-		Route: "PUT /v1/machines/{id}/note", Actions: []Action{ActMachineChange}, DryRun: true,
-		ID: "note-machine", Summary: "Set a machine's note; an empty note removes it",
 	}
 	OpSharedIdentities = &Operation{
 		Route: "GET /v1/shared-identities", Actions: []Action{ActMachineRead},

@@ -18,7 +18,8 @@ type NodeService interface {
 	// Node returns a node with its disks, placements and claims. It also returns decommissioned
 	// nodes.
 	Node(ctx context.Context, nodeID string) (NodeDetail, error)
-	// TransitionNode applies the event no_provision, quiesce, resume or graceful_remove.
+	// TransitionNode applies the event no_provision or resume. The events quiesce and graceful_remove
+	// are DrainNode and RemoveNode without options, and take their routes.
 	TransitionNode(ctx context.Context, nodeID string, e Event) (Node, error)
 	// DrainNode is like the event quiesce, with an optional override.
 	DrainNode(ctx context.Context, nodeID string, o Override) (Node, error)
@@ -40,20 +41,7 @@ type NodeService interface {
 	// AcknowledgeForeign accepts the loss of the workloads that currently run on the node and are
 	// not managed by muster.
 	AcknowledgeForeign(ctx context.Context, nodeID string) (NodeDetail, error)
-	// LabelNode sets and removes labels atomically. Modules select nodes and spread replicas by
-	// label.
-	LabelNode(ctx context.Context, nodeID string, c LabelChange) (Node, error)
-	// LabelNodes labels all the nodes or none, and judges the Impact of the whole change.
-	LabelNodes(ctx context.Context, c BulkLabelChange) ([]Node, error)
-	// SetReservoir withholds part of a node's capacity from all placements.
-	SetReservoir(ctx context.Context, nodeID string, c ReservoirChange) (Node, error)
-	// RenameNode sets a node's name, which holds until its machine reports a different hostname
-	// than before. It returns CodeConflict if the name belongs to another machine.
-	RenameNode(ctx context.Context, nodeID string, r RenameRequest) (Node, error)
-	// NoteNode sets a node's note. An empty note removes it.
-	NoteNode(ctx context.Context, nodeID string, n Note) (Node, error)
-	// SendCommand queues a command for the node's agent. CommandRebootDrained is short for
-	// RebootNodes, and CommandReboot for a ForceReboot that confirms no impact.
+	// SendCommand queues the command report_now, rekey or retire for the node's agent.
 	SendCommand(ctx context.Context, nodeID string, kind CommandKind) (NodeCommand, error)
 }
 
@@ -71,14 +59,14 @@ var (
 	}
 	OpTransitionNode = &Operation{
 		Route: "POST /v1/nodes/{id}/{event}", Actions: []Action{ActNodeMaintain}, DryRun: true,
-		ID: "transition-node", Summary: "Change a node's policy (no-provision, quiesce, resume, graceful-remove)",
+		ID: "transition-node", Summary: "Cordon a node or return it to service (no-provision, resume)",
 		Custom:  true,
 		Limited: LimitedToNode,
 	}
 	OpDrainNode = &Operation{
-		Route: "PUT /v1/nodes/{id}/drain", Actions: []Action{ActNodeMaintain}, DryRun: true,
+		Route: "POST /v1/nodes/{id}/quiesce", Actions: []Action{ActNodeMaintain}, DryRun: true,
 		ID: "drain-node", Summary: "Drain a node, optionally overriding the disruption budget",
-		Limited: LimitedToNode,
+		Limited: LimitedToNode, OptionalBody: true,
 	}
 	OpRebootNodes = &Operation{
 		Route: "POST /v1/reboots", Actions: []Action{ActNodeMaintain}, DryRun: true,
@@ -98,8 +86,9 @@ var (
 		Timeout: LongTimeout,
 	}
 	OpRemoveNode = &Operation{
-		Route: "PUT /v1/nodes/{id}/removal", Actions: []Action{ActNodeChange}, DryRun: true,
+		Route: "POST /v1/nodes/{id}/graceful-remove", Actions: []Action{ActNodeChange}, DryRun: true,
 		ID: "remove-node", Summary: "Remove a node gracefully, optionally keeping its boot records",
+		OptionalBody: true,
 	}
 	OpExpungeNode = &Operation{
 		Route: "POST /v1/nodes/{id}/expunge", Actions: []Action{ActExpunge}, DryRun: true,
@@ -113,33 +102,12 @@ var (
 		Route: "POST /v1/nodes/{id}/acknowledge-foreign", Actions: []Action{ActNodeChange},
 		ID: "acknowledge-foreign", Summary: "Accept the loss of workloads that muster does not manage",
 	}
-	OpLabelNode = &Operation{
-		Route: "PATCH /v1/nodes/{id}/labels", Actions: []Action{ActNodeChange, ActPlanChange},
-		ID: "label-node", Summary: "Set and remove labels of a node",
-	}
-	OpLabelNodes = &Operation{
-		Route: "PATCH /v1/node-labels", Actions: []Action{ActNodeChange, ActPlanChange}, DryRun: true,
-		ID: "label-nodes", Summary: "Set and remove labels of several nodes atomically",
-		Timeout: LongTimeout,
-	}
-	OpSetReservoir = &Operation{
-		Route: "PATCH /v1/nodes/{id}/reservoir", Actions: []Action{ActNodeChange}, DryRun: true,
-		ID: "set-reservoir", Summary: "Withhold capacity of a node from all placements; 0 releases an amount",
-	}
-	OpRenameNode = &Operation{
-		Route: "PUT /v1/nodes/{id}/hostname", Actions: []Action{ActNodeChange}, DryRun: true,
-		ID: "rename-node", Summary: "Set a node's name",
-	}
-	OpNoteNode = &Operation{
-		Route: "PUT /v1/nodes/{id}/note", Actions: []Action{ActNodeChange}, DryRun: true,
-		ID: "note-node", Summary: "Set a node's note; an empty note removes it",
-	}
 	OpSendCommand = &Operation{
 		Route: "POST /v1/nodes/{id}/commands", Actions: []Action{ActNodeChange}, DryRun: true,
 		ID:         "send-command",
-		Summary:    "Send a command to a node's agent (report_now, rekey, retire, reboot, reboot_drained)",
+		Summary:    "Send a command to a node's agent (report_now, rekey, retire)",
 		BodySchema: "CommandRequest",
-		Params:     Params{"kind": `json:"kind" enum:"report_now,retire,rekey,reboot,reboot_drained"`},
+		Params:     Params{"kind": `json:"kind" enum:"report_now,retire,rekey"`},
 	}
 )
 
@@ -225,11 +193,6 @@ type Node struct {
 // a declaration, as on SmartOS or in an initrd-only image. LastSeen is then its last heartbeat.
 func (n Node) SendsOnlyHeartbeats() bool {
 	return n.Link == nil && n.LastSeen != nil && n.LastSeen.After(n.CreatedAt)
-}
-
-// A RenameRequest gives a node a new name.
-type RenameRequest struct {
-	Hostname string `json:"hostname"` // RFC 1123 label
 }
 
 // Title returns the node's display name. See NodeTitle.
@@ -336,7 +299,7 @@ type ForeignWorkload struct {
 type RemoveNodeRequest struct {
 	// KeepBootRecords leaves the machine's boot records enrolled, so that it can still
 	// boot its image.
-	KeepBootRecords bool `json:"keep_boot_records"`
+	KeepBootRecords bool `json:"keep_boot_records,omitempty"`
 	// Erase also erases the machine, once the node has left.
 	Erase *EraseMachineRequest `json:"erase,omitempty"`
 	Override

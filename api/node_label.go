@@ -13,7 +13,10 @@ type LabelChange struct {
 	Confirm []string `json:"confirm,omitempty"`
 }
 
-// A BulkLabelChange changes the labels of several nodes, or several disks, at once.
+// IsEmpty reports whether c names no label.
+func (c LabelChange) IsEmpty() bool { return len(c.Set) == 0 && len(c.Remove) == 0 }
+
+// A BulkLabelChange changes the labels of several disks at once.
 type BulkLabelChange struct {
 	IDs []string `json:"ids"`
 	LabelChange
@@ -26,11 +29,6 @@ func (c BulkLabelChange) ByID() map[string]LabelChange {
 		all[id] = c.LabelChange
 	}
 	return all
-}
-
-// A Note is free text for operators. It has no effect on behavior.
-type Note struct {
-	Note string `json:"note"`
 }
 
 // Limits on labels and notes.

@@ -25,8 +25,6 @@ type PowerService interface {
 	// RequestPower queues an action for all the machines or for none. The outcome appears in
 	// each machine's Operation.
 	RequestPower(ctx context.Context, r PowerRequest) (RequestedPower, error)
-	// SetOwnership marks a registered machine. Marking it shared removes its BMC and ends its erasures.
-	SetOwnership(ctx context.Context, machine string, r OwnershipRequest) (MachinePower, error)
 	// ProbeBMC returns the certificate at a Redfish address. It sends no credentials.
 	ProbeBMC(ctx context.Context, r ProbeBMCRequest) (BMCCertificate, error)
 	// ConfirmBMC logs in to a BMC, checks that it belongs to the machine, and stores it in
@@ -58,10 +56,6 @@ var (
 		Status:  202,
 		Timeout: LongTimeout,
 	}
-	OpSetOwnership = &Operation{
-		Route: "PUT /v1/power/{id}/ownership", Actions: []Action{ActBMCManage}, DryRun: true,
-		ID: "set-ownership", Summary: "Mark a machine as fleet-owned or shared",
-	}
 	OpProbeBMC = &Operation{
 		Route: "POST /v1/bmc-probes", Actions: []Action{ActBMCManage},
 		ID: "probe-bmc", Summary: "Read the certificate of a Redfish service, without sending credentials",
@@ -90,11 +84,6 @@ const (
 
 // Ownerships lists every Ownership.
 var Ownerships = []Ownership{FleetOwned, SharedMachine}
-
-// An OwnershipRequest marks a machine as fleet-owned or shared.
-type OwnershipRequest struct {
-	Ownership Ownership `json:"ownership"`
-}
 
 // MaxPowerAge is the age at which an observed power state becomes unknown.
 const MaxPowerAge = 3 * time.Minute

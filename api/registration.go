@@ -19,11 +19,9 @@ type RegistrationService interface {
 	// serial number. A caller who may not read the audit log gets only the changes of state.
 	RegistrationHistory(ctx context.Context, serverUUID string, f HistoryFilter) (Page[HistoryEntry], error)
 	// ApproveCode approves the pending registration that has this approval code.
-	ApproveCode(ctx context.Context, code string) (Registration, error)
-	// ApproveMachine is like ApproveCode, but succeeds only if the code belongs to this machine.
-	ApproveMachine(ctx context.Context, serverUUID, code string) (Registration, error)
+	ApproveCode(ctx context.Context, a CodeApproval) (Registration, error)
 	// TransitionRegistration applies an operator event that takes no input: disable,
-	// factory_reset, cancel_setup or readmit.
+	// factory_reset, cancel_setup or readmit, which also needs ActExpunge.
 	TransitionRegistration(ctx context.Context, serverUUID string, e Event) (Registration, error)
 	// DeleteRegistration deletes a registration. Deleting an unknown one succeeds. If the machine still
 	// has a node, which is then decommissioned, confirm must be its serial number or UUID.
@@ -50,26 +48,12 @@ var (
 	OpApproveCode = &Operation{
 		Route: "POST /v1/approval-codes/approve", Actions: []Action{ActRegistrationApprove},
 		ID: "approve-code", Summary: "Approve the pending registration that has this approval code",
-		BodySchema: "ApprovalCode",
-		Params:     Params{"code": approvalCodeParam},
-	}
-	OpApproveMachine = &Operation{
-		Route: "POST /v1/registrations/{uuid}/approve", Actions: []Action{ActRegistrationApprove},
-		ID: "approve-machine", Summary: "Approve a pending machine if the approval code is its own",
-		BodySchema: "ApprovalCode",
-		Params:     Params{"code": approvalCodeParam},
 	}
 	OpTransitionRegistration = &Operation{
 		Route: "POST /v1/registrations/{uuid}/{event}", Actions: []Action{ActRegistrationChange}, DryRun: true,
 		ID:      "transition-registration",
-		Summary: "Apply an event to a registration (cancel-setup, disable, factory-reset)",
+		Summary: "Apply an event to a registration (cancel-setup, disable, factory-reset, readmit)",
 		Custom:  true,
-	}
-	// OpReadmit is the one event of TransitionRegistration that needs a stricter permission.
-	OpReadmit = &Operation{
-		Route: "POST /v1/registrations/{uuid}/readmit", Actions: []Action{ActExpunge},
-		ID: "readmit", Summary: "Remove the tombstone of an expunged machine",
-		Custom: true,
 	}
 	OpDeleteRegistration = &Operation{
 		Route: "DELETE /v1/registrations/{uuid}", Actions: []Action{ActRegistrationChange}, DryRun: true,
@@ -78,7 +62,11 @@ var (
 	}
 )
 
-const approvalCodeParam = `json:"code" doc:"The code that the machine displays: XXX-XXX"`
+// A CodeApproval approves a pending machine by the code that it displays.
+type CodeApproval struct {
+	Code       string `json:"code" doc:"The code that the machine displays: XXX-XXX"`
+	ServerUUID string `json:"server_uuid,omitempty" maxLength:"64" doc:"If it is set, the code must belong to this machine"`
+}
 
 // RegistrationState is the control plane's level of trust in a machine. Clients must
 // tolerate unknown states.

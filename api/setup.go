@@ -32,12 +32,7 @@ var (
 	OpInstallLog = &Operation{
 		Route: "GET /v1/registrations/{uuid}/progress", Actions: []Action{ActRegistrationRead},
 		ID: "get-progress", Summary: "Get the install log of a machine's setup",
-		LongPoll: true, Custom: true,
-	}
-	OpInstallLogByOperation = &Operation{
-		Route: "GET /v1/install-logs/{id}", Actions: []Action{ActRegistrationRead},
-		ID: "get-install-log", Summary: "Get an install log by operation ID",
-		Custom: true,
+		LongPoll: true,
 	}
 )
 

@@ -63,10 +63,8 @@ type InstallLog struct {
 
 // An InstallQuery selects a setup attempt by operation ID, or by machine and attempt number.
 type InstallQuery struct {
-	OperationID string
-	ServerUUID  string
-	Attempt     int64 // number of the setup attempt; 0 selects the newest
-	After       int64 // return only lines with a higher number
-	// Wait is how long to wait for a new line or the end of the setup.
-	Wait time.Duration
+	ServerUUID string        `path:"uuid" maxLength:"64"`
+	Attempt    int64         `query:"attempt" minimum:"0" doc:"Setup attempt; 0 selects the newest"`
+	After      int64         `query:"after" minimum:"0" doc:"Return only lines with a higher number"`
+	Wait       time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for a new line or the end of the setup"`
 }

@@ -75,7 +75,7 @@ func TestRetries(t *testing.T) {
 	}
 
 	for name, ask := range map[string]func(c *Client) error{
-		"POST":         func(c *Client) error { _, err := c.ApproveCode(t.Context(), "x"); return err },
+		"POST":         func(c *Client) error { _, err := c.ApproveCode(t.Context(), api.CodeApproval{Code: "x"}); return err },
 		"DELETE":       func(c *Client) error { return c.RevokeKey(t.Context(), "x") },
 		"key delivery": func(c *Client) error { _, err := c.RegisterStatus(t.Context(), "x", 0); return err },
 		"PUT":          func(c *Client) error { return c.PutBlob(t.Context(), "x", 1, strings.NewReader("x")) },

@@ -436,12 +436,6 @@ func (c *Client) NodeReport(ctx context.Context, nodeID string) (api.NodeReport,
 	return fetch[api.NodeReport](ctx, c, k)
 }
 
-// NodeBriefing implements [api.DeclarationService].
-func (c *Client) NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error) {
-	k := newCall(api.OpNodeBriefing).withPath("id", nodeID)
-	return fetch[resource.Briefing](ctx, c, k)
-}
-
 // NodeOwned implements [api.DeclarationService].
 func (c *Client) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
 	k := newCall(api.OpNodeOwned).withPath("id", nodeID)
@@ -487,12 +481,6 @@ func (c *Client) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRe
 // ReplaceDisk implements [api.DiskService].
 func (c *Client) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
 	k := newCall(api.OpReplaceDisk).withPath("id", diskID).withBody(r)
-	return fetch[api.NodeDisk](ctx, c, k)
-}
-
-// LabelDisk implements [api.DiskService].
-func (c *Client) LabelDisk(ctx context.Context, diskID string, arg api.LabelChange) (api.NodeDisk, error) {
-	k := newCall(api.OpLabelDisk).withPath("id", diskID).withBody(arg)
 	return fetch[api.NodeDisk](ctx, c, k)
 }
 
@@ -554,6 +542,24 @@ func (c *Client) ErasureCertificate(ctx context.Context, id string) (api.Erasure
 func (c *Client) Diagnose(ctx context.Context) (api.Diagnosis, error) {
 	k := newCall(api.OpDiagnose)
 	return fetch[api.Diagnosis](ctx, c, k)
+}
+
+// Window implements [api.EnrollmentService].
+func (c *Client) Window(ctx context.Context, kind api.WindowKind) (api.Window, error) {
+	k := newCall(api.OpWindow).withPath("kind", kind)
+	return fetch[api.Window](ctx, c, k)
+}
+
+// OpenWindow implements [api.EnrollmentService].
+func (c *Client) OpenWindow(ctx context.Context, kind api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
+	k := newCall(api.OpOpenWindow).withPath("kind", kind).withBody(n)
+	return fetch[api.Window](ctx, c, k)
+}
+
+// CloseWindow implements [api.EnrollmentService].
+func (c *Client) CloseWindow(ctx context.Context, kind api.WindowKind) error {
+	k := newCall(api.OpCloseWindow).withPath("kind", kind)
+	return c.do(ctx, k)
 }
 
 // EnrollmentTokens implements [api.EnrollmentService].
@@ -796,16 +802,10 @@ func (c *Client) Machines(ctx context.Context, f api.MachineFilter) (api.Page[ap
 	return fetch[api.Page[api.Machine]](ctx, c, k)
 }
 
-// Machine implements [api.MachineService].
-func (c *Client) Machine(ctx context.Context, id string) (api.Machine, error) {
-	k := newCall(api.OpMachine).withPath("id", id)
-	return fetch[api.Machine](ctx, c, k)
-}
-
-// NoteMachine implements [api.MachineService].
-func (c *Client) NoteMachine(ctx context.Context, machineID string, n api.Note) (api.Machine, error) {
-	k := newCall(api.OpNoteMachine).withPath("id", machineID).withBody(n)
-	return fetch[api.Machine](ctx, c, k)
+// ChangeMachines implements [api.MachineService].
+func (c *Client) ChangeMachines(ctx context.Context, arg api.MachineChange) ([]api.MachineSettings, error) {
+	k := newCall(api.OpChangeMachines).withBody(arg)
+	return fetchList[api.MachineSettings](ctx, c, k)
 }
 
 // SharedIdentities implements [api.MachineService].
@@ -962,36 +962,6 @@ func (c *Client) FenceNode(ctx context.Context, nodeID string, r api.FenceReques
 func (c *Client) AcknowledgeForeign(ctx context.Context, nodeID string) (api.NodeDetail, error) {
 	k := newCall(api.OpAcknowledgeForeign).withPath("id", nodeID)
 	return fetch[api.NodeDetail](ctx, c, k)
-}
-
-// LabelNode implements [api.NodeService].
-func (c *Client) LabelNode(ctx context.Context, nodeID string, arg api.LabelChange) (api.Node, error) {
-	k := newCall(api.OpLabelNode).withPath("id", nodeID).withBody(arg)
-	return fetch[api.Node](ctx, c, k)
-}
-
-// LabelNodes implements [api.NodeService].
-func (c *Client) LabelNodes(ctx context.Context, arg api.BulkLabelChange) ([]api.Node, error) {
-	k := newCall(api.OpLabelNodes).withBody(arg)
-	return fetchList[api.Node](ctx, c, k)
-}
-
-// SetReservoir implements [api.NodeService].
-func (c *Client) SetReservoir(ctx context.Context, nodeID string, arg api.ReservoirChange) (api.Node, error) {
-	k := newCall(api.OpSetReservoir).withPath("id", nodeID).withBody(arg)
-	return fetch[api.Node](ctx, c, k)
-}
-
-// RenameNode implements [api.NodeService].
-func (c *Client) RenameNode(ctx context.Context, nodeID string, r api.RenameRequest) (api.Node, error) {
-	k := newCall(api.OpRenameNode).withPath("id", nodeID).withBody(r)
-	return fetch[api.Node](ctx, c, k)
-}
-
-// NoteNode implements [api.NodeService].
-func (c *Client) NoteNode(ctx context.Context, nodeID string, n api.Note) (api.Node, error) {
-	k := newCall(api.OpNoteNode).withPath("id", nodeID).withBody(n)
-	return fetch[api.Node](ctx, c, k)
 }
 
 // SendCommand implements [api.NodeService].
@@ -1162,12 +1132,6 @@ func (c *Client) RequestPower(ctx context.Context, r api.PowerRequest) (api.Requ
 	return fetch[api.RequestedPower](ctx, c, k)
 }
 
-// SetOwnership implements [api.PowerService].
-func (c *Client) SetOwnership(ctx context.Context, machine string, r api.OwnershipRequest) (api.MachinePower, error) {
-	k := newCall(api.OpSetOwnership).withPath("id", machine).withBody(r)
-	return fetch[api.MachinePower](ctx, c, k)
-}
-
 // ProbeBMC implements [api.PowerService].
 func (c *Client) ProbeBMC(ctx context.Context, r api.ProbeBMCRequest) (api.BMCCertificate, error) {
 	k := newCall(api.OpProbeBMC).withBody(r)
@@ -1259,14 +1223,8 @@ func (c *Client) RegistrationHistory(ctx context.Context, serverUUID string, f a
 }
 
 // ApproveCode implements [api.RegistrationService].
-func (c *Client) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
-	k := newCall(api.OpApproveCode).withBody(map[string]any{"code": code})
-	return fetch[api.Registration](ctx, c, k)
-}
-
-// ApproveMachine implements [api.RegistrationService].
-func (c *Client) ApproveMachine(ctx context.Context, serverUUID string, code string) (api.Registration, error) {
-	k := newCall(api.OpApproveMachine).withPath("uuid", serverUUID).withBody(map[string]any{"code": code})
+func (c *Client) ApproveCode(ctx context.Context, a api.CodeApproval) (api.Registration, error) {
+	k := newCall(api.OpApproveCode).withBody(a)
 	return fetch[api.Registration](ctx, c, k)
 }
 
@@ -1312,18 +1270,6 @@ func (c *Client) UndoRollout(ctx context.Context, ref string, r api.RolloutReque
 	return fetch[api.Rollout](ctx, c, k)
 }
 
-// SetRootPassword implements [api.RootPasswordService].
-func (c *Client) SetRootPassword(ctx context.Context, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {
-	k := newCall(api.OpSetRootPassword).withPath("uuid", serverUUID).withBody(p)
-	return fetch[api.RootPasswordSet](ctx, c, k)
-}
-
-// ClearRootPassword implements [api.RootPasswordService].
-func (c *Client) ClearRootPassword(ctx context.Context, serverUUID string) error {
-	k := newCall(api.OpClearRootPassword).withPath("uuid", serverUUID)
-	return c.do(ctx, k)
-}
-
 // SetSecret implements [api.SecretService].
 func (c *Client) SetSecret(ctx context.Context, name string, v api.SecretValue) (api.Secret, error) {
 	k := newCall(api.OpSetSecret).withPath("name", name).withBody(v)
@@ -1358,6 +1304,12 @@ func (c *Client) PlanSetup(ctx context.Context, serverUUID string, r api.SetupRe
 func (c *Client) ApproveSetup(ctx context.Context, serverUUID string, a api.SetupApproval) (api.SetupGrant, error) {
 	k := newCall(api.OpApproveSetup).withPath("uuid", serverUUID).withBody(a)
 	return fetch[api.SetupGrant](ctx, c, k)
+}
+
+// InstallLog implements [api.SetupService].
+func (c *Client) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
+	k := newCall(api.OpInstallLog).withFilter(q)
+	return fetch[api.InstallLog](ctx, c, k)
 }
 
 // FleetSoftware implements [api.SoftwareService].

@@ -10,7 +10,6 @@ import (
 
 // TransitionRegistration implements [api.RegistrationService].
 func (c *Client) TransitionRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
-	// For the event readmit, this is the path of api.OpReadmit.
 	return fetch[api.Registration](ctx, c, eventCall(api.OpTransitionRegistration, e).withPath("uuid", serverUUID))
 }
 

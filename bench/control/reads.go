@@ -164,7 +164,9 @@ func (r *reader) get(path string, status int) (body []byte, took time.Duration, 
 // write changes a label of another node each time.
 func (r *reader) write() error {
 	r.writes++
-	_, err := r.f.m.Admin.LabelNode(r.f.ctx, r.f.hosts[r.writes%len(r.f.hosts)].nodeID, api.LabelChange{Set: map[string]string{"write": fmt.Sprint(r.writes)}})
+	_, err := r.f.m.Admin.ChangeMachines(r.f.ctx, api.MachineChange{
+		IDs: []string{r.f.hosts[r.writes%len(r.f.hosts)].nodeID}, Labels: api.LabelChange{Set: map[string]string{"write": fmt.Sprint(r.writes)}},
+	})
 	return err
 }
 

@@ -106,7 +106,7 @@ func (h *hall) enroll(ctx context.Context, i int, uuid, serial string) error {
 	}); err != nil {
 		return err
 	}
-	_, err = h.admin.SetOwnership(ctx, uuid, api.OwnershipRequest{Ownership: api.FleetOwned})
+	_, err = h.admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{uuid}, Ownership: api.FleetOwned})
 	return err
 }
 

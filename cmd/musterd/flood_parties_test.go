@@ -85,7 +85,7 @@ func (s *floodSite) untrustedBMC() func(int) {
 	})
 	bmc := httptest.NewTLSServer(mux)
 	s.Cleanup(bmc.Close)
-	_, err := s.admin.SetOwnership(s.Context(), node.ServerUUID, api.OwnershipRequest{Ownership: api.FleetOwned})
+	_, err := s.admin.ChangeMachines(s.Context(), api.MachineChange{IDs: []string{node.ServerUUID}, Ownership: api.FleetOwned})
 	check(s, err)
 	_, err = s.admin.ConfirmBMC(s.Context(), node.ServerUUID, api.ConfirmBMCRequest{
 		Protocol: api.BMCRedfish, Address: bmc.Listener.Addr().String(), Username: "root", Password: "secret",
@@ -221,7 +221,7 @@ func (s *floodSite) newLabeledNode() (api.Node, []*http.Client) {
 	if node.ID == s.agentNode {
 		node = nodes.Items[1]
 	}
-	_, err = s.admin.LabelNode(s.Context(), node.ID, api.LabelChange{Set: map[string]string{"team": "a"}})
+	_, err = s.admin.ChangeMachines(s.Context(), api.MachineChange{IDs: []string{node.ID}, Labels: api.LabelChange{Set: map[string]string{"team": "a"}}})
 	check(s, err)
 	return node, clients
 }

@@ -99,10 +99,11 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 // showBriefing prints the briefing of node n: the result of the last apply for every
 // resource. It returns an error if the apply failed.
 func showBriefing(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
-	b, err := f.NodeBriefing(ctx, n.ID)
+	r, err := f.NodeReport(ctx, n.ID)
 	if err != nil {
 		return err
 	}
+	b := r.Report.Briefing()
 	err = a.PrintResult(b, func(w io.Writer) {
 		fmt.Fprint(w, sanitizeBriefing(b).Text())
 		warnStale(ctx, a, f, n, b.Generation)

@@ -178,7 +178,7 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 		}
 		whom = "machine " + cmdutil.MachineRef(r)
 		approve = func(ctx context.Context, code string) (api.Registration, error) {
-			return f.ApproveMachine(ctx, r.ServerUUID, code)
+			return f.ApproveCode(ctx, api.CodeApproval{ServerUUID: r.ServerUUID, Code: code})
 		}
 	}
 	if o.Flags.DryRun {

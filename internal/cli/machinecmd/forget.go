@@ -63,12 +63,12 @@ machine has reported. It is recorded again if it recurs. --import only deletes t
 }
 
 func forgetConflict(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, id string) error {
-	m, err := f.Machine(c.Context(), id)
+	v, err := f.MachineView(c.Context(), id)
 	if err != nil {
 		return err
 	}
-	change := cmdutil.Change{Action: "forget the identity conflict of machine " + cmp.Or(m.Serial, id)}
-	m, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Machine, error) { return f.TransitionMachine(ctx, id, lifecycle.Forget) })
+	change := cmdutil.Change{Action: "forget the identity conflict of machine " + cmp.Or(v.Serial, id)}
+	m, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Machine, error) { return f.TransitionMachine(ctx, id, lifecycle.Forget) })
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package machinecmd
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -13,11 +14,12 @@ import (
 )
 
 func machineLabel(a *cmdutil.App) *cobra.Command {
-	return cmdutil.Labeler[api.Node]{
-		Argument: "MACHINE", Find: find.Nodes.Finder(), Label: cmdutil.Fleet.LabelNodes,
+	return cmdutil.Labeler[api.MachineSettings]{
+		Argument: "MACHINE", Find: find.Nodes.Finder(), Label: labelNodes,
 		WhatIf: func(c api.BulkLabelChange) *api.WhatIf { return &api.WhatIf{Nodes: c.IDs, Labels: c.ByID()} },
-		Describe: func(n api.Node) string {
-			return fmt.Sprintf("%s labeled: %s", display.Clean(n.Title()), cmdutil.OrDash(cmdutil.FormatLabels(n.Labels)))
+		Describe: func(s api.MachineSettings) string {
+			title := api.NodeTitle(s.NodeID, s.Hostname, s.Serial)
+			return fmt.Sprintf("%s labeled: %s", display.Clean(title), cmdutil.OrDash(cmdutil.FormatLabels(s.Labels)))
 		},
 	}.NewCommand(a, &cobra.Command{
 		Use:   "label MACHINE... KEY=VALUE [KEY-]...",
@@ -35,4 +37,8 @@ off a node. It also asks if a node would join the recurring patch.`,
   muster machine ls --selector rack=r2`,
 		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
 	})
+}
+
+func labelNodes(f cmdutil.Fleet, ctx context.Context, c api.BulkLabelChange) ([]api.MachineSettings, error) {
+	return f.ChangeMachines(ctx, api.MachineChange{IDs: c.IDs, Labels: c.LabelChange})
 }

@@ -27,10 +27,14 @@ type settingFlags struct {
 	password api.RootPassword // read once for all machines
 }
 
-// A setting is one change of "machine set".
-type setting struct {
-	action, result string
-	send           func(context.Context) error
+// A settingsRequest is the request of "machine set" for one machine, and its description.
+type settingsRequest struct {
+	api.MachineChange
+	actions, results []string // one for each setting
+}
+
+func (r *settingsRequest) describe(action, result string) {
+	r.actions, r.results = append(r.actions, action), append(r.results, result)
 }
 
 func machineSet(a *cmdutil.App) *cobra.Command {
@@ -38,8 +42,8 @@ func machineSet(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "set MACHINE...",
 		Short: "Change a machine's name, note, ownership, reserved capacity or root password",
-		Long: `Change a machine's settings. Those that you omit stay as they are. All are checked
-before the first is changed.
+		Long: `Change a machine's settings. Those that you omit stay as they are. If one is
+invalid or not permitted, none of that machine's is changed.
 
 --name renames a node, but does not change the machine's own hostname. Modules that use the
 variable node.hostname get the new name, which may restart their placements. If the machine
@@ -103,92 +107,70 @@ func (o *settingFlags) apply(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, 
 	switch {
 	case (o.name != "" || reservesCapacity(c)) && m.Node == nil:
 		return api.Problemf(api.CodeConflict, "machine %s is not a node yet, so it has no name or capacity to set", m.Name)
-	case o.changesPassword() && m.ServerUUID == "", o.ownership != "" && m.PowerID() == "", c.Flags().Changed("note") && m.MachineID == "":
+	case (o.changesPassword() || o.ownership != "") && m.ServerUUID == "", c.Flags().Changed("note") && m.MachineID == "":
 		return api.Problemf(api.CodeConflict, "machine %s has not registered, so it has no such setting yet", m.Name)
 	}
 	change := cmdutil.Change{Harmless: true}
-	var settings []setting
+	r := settingsRequest{MachineChange: api.MachineChange{IDs: []string{cmp.Or(m.MachineID, m.NodeID, m.ServerUUID)}}}
 	if o.name != "" {
 		change.WhatIf = &api.WhatIf{Nodes: []string{m.NodeID}, Hostname: o.name}
-		settings = append(settings, setting{"rename node " + m.Node.Title() + " to " + o.name, "renamed to " + o.name, func(ctx context.Context) error {
-			return cmdutil.ErrorOf(f.RenameNode(ctx, m.NodeID, api.RenameRequest{Hostname: o.name}))
-		}})
+		r.Hostname = &o.name
+		r.describe("rename node "+m.Node.Title()+" to "+o.name, "renamed to "+o.name)
 	}
 	if c.Flags().Changed("note") {
-		settings = append(settings, noteSetting(f, m, o.note))
+		r.setNote(m, o.note)
 	}
 	if reservesCapacity(c) {
-		settings = append(settings, o.reserveSetting(c, f, m))
+		r.Reservoir = o.reservoirChange(c)
+		r.describe("change the reserved capacity of machine "+m.Name,
+			"reserved capacity: "+cmp.Or(formatCapacity(r.Reservoir.Apply(m.Node.Reservoir)), "none"))
 	}
 	if o.ownership != "" {
-		s, err := ownershipSetting(c.Context(), f, m, o.ownership, &change)
+		was, err := f.MachinePower(c.Context(), m.PowerID())
 		if err != nil {
 			return err
 		}
-		settings = append(settings, s)
+		r.setOwnership(m, was, o.ownership, &change)
 	}
 	if o.changesPassword() {
 		// This precedes every other prompt, because those echo a wrong answer.
 		if err := o.readPassword(c.Context(), a, m); err != nil {
 			return err
 		}
-		settings = append(settings, o.passwordSetting(f, m))
+		r.setPassword(m, o)
 	}
-	return applySettings(a, c, f, m, change, settings)
-}
-
-// applySettings has the control plane check every setting, confirms them as one change, and sends them.
-func applySettings(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, m api.MachineDetail, change cmdutil.Change, settings []setting) error {
-	var actions []string
-	for _, s := range settings {
-		if err := cmdutil.ValidateRequest(c.Context(), s.send); err != nil {
-			return err
-		}
-		actions = append(actions, s.action)
-	}
-	change.Action = strings.Join(actions, ", and ")
-	if err := a.ConfirmChange(c, change); err != nil {
+	change.Action = strings.Join(r.actions, ", and ")
+	send := func(ctx context.Context) error { return cmdutil.ErrorOf(f.ChangeMachines(ctx, r.MachineChange)) }
+	if err := a.Send(c, change, send); err != nil {
 		return err
 	}
-	for _, s := range settings {
-		if err := s.send(c.Context()); err != nil {
-			return err
-		}
-		if !a.Structured() {
-			fmt.Fprintln(a.Stdout, display.Clean(m.Name+": "+s.result))
-		}
-	}
+	return r.printResults(c.Context(), a, f, m)
+}
+
+func (r *settingsRequest) printResults(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, m api.MachineDetail) error {
 	if !a.Structured() {
+		for _, result := range r.results {
+			fmt.Fprintln(a.Stdout, display.Clean(m.Name+": "+result))
+		}
 		return nil
 	}
-	changed, err := findWholeMachine(c.Context(), f, m.ID)
+	changed, err := findWholeMachine(ctx, f, m.ID)
 	if err != nil {
 		return err
 	}
 	return a.WriteStructured(a.Stdout, changed)
 }
 
-// noteSetting stores the note with the machine's node, if it has one, and replaces any that it had before that.
-func noteSetting(f cmdutil.Fleet, m api.MachineDetail, note string) setting {
-	s := setting{action: "set the note of machine " + m.Name, result: "note saved"}
+func (r *settingsRequest) setNote(m api.MachineDetail, note string) {
+	result := "note saved"
 	if note == "" {
-		s.result = "note removed"
+		result = "note removed"
 	}
-	s.send = func(ctx context.Context) error {
-		if m.Node == nil || m.NodeState == api.NodeDecommissioned {
-			return cmdutil.ErrorOf(f.NoteMachine(ctx, m.MachineID, api.Note{Note: note}))
-		}
-		_, err := f.NoteNode(ctx, m.NodeID, api.Note{Note: note})
-		if err == nil && cmdutil.OrZero(m.Identity).Note != "" {
-			_, err = f.NoteMachine(ctx, m.MachineID, api.Note{})
-		}
-		return err
-	}
-	return s
+	r.Note = &note
+	r.describe("set the note of machine "+m.Name, result)
 }
 
-func (o *settingFlags) reserveSetting(c *cobra.Command, f cmdutil.Fleet, m api.MachineDetail) setting {
-	var r api.ReservoirChange
+func (o *settingFlags) reservoirChange(c *cobra.Command) (r api.ReservoirChange) {
 	given := c.Flags().Changed
 	if given("reserve-cpu-millis") {
 		r.CPUMillis = &o.reserve.CPUMillis
@@ -199,29 +181,25 @@ func (o *settingFlags) reserveSetting(c *cobra.Command, f cmdutil.Fleet, m api.M
 	if given("reserve-disk-mib") {
 		r.DiskMiB = &o.reserve.DiskMiB
 	}
-	result := "reserved capacity: " + cmp.Or(formatCapacity(r.Apply(m.Node.Reservoir)), "none")
-	return setting{"change the reserved capacity of machine " + m.Name, result,
-		func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetReservoir(ctx, m.NodeID, r)) }}
+	return r
 }
 
-// ownershipSetting makes change ask first if the machine stops belonging to the fleet.
-func ownershipSetting(ctx context.Context, f cmdutil.Fleet, m api.MachineDetail, to api.Ownership, change *cmdutil.Change) (setting, error) {
-	was, err := f.MachinePower(ctx, m.PowerID())
+// setOwnership makes change ask first if the machine stops belonging to the fleet.
+func (r *settingsRequest) setOwnership(m api.MachineDetail, was api.MachinePower, to api.Ownership, change *cmdutil.Change) {
 	word := string(to)
 	if to == api.FleetOwned {
 		word = "fleet-owned"
 	}
-	s := setting{"mark machine " + m.Name + " as " + word, "marked as " + word, func(ctx context.Context) error {
-		return cmdutil.ErrorOf(f.SetOwnership(ctx, was.ID, api.OwnershipRequest{Ownership: to}))
-	}}
+	result := "marked as " + word
 	if to == api.SharedMachine && was.Ownership != to {
 		change.Harmless = false
 		change.Warning = "any BMC that it has is removed, and any erasure ends; muster can no longer fence it by power"
 	}
 	if to == api.SharedMachine && was.BMC != nil {
-		s.result += "; its BMC was removed"
+		result += "; its BMC was removed"
 	}
-	return s, err
+	r.Ownership = to
+	r.describe("mark machine "+m.Name+" as "+word, result)
 }
 
 // readPassword reads the root password, unless an earlier machine has needed it.
@@ -244,16 +222,14 @@ func (o *settingFlags) readPassword(ctx context.Context, a *cmdutil.App, m api.M
 	return nil
 }
 
-func (o *settingFlags) passwordSetting(f cmdutil.Fleet, m api.MachineDetail) setting {
+func (r *settingsRequest) setPassword(m api.MachineDetail, o *settingFlags) {
 	if o.noPassword {
-		return setting{"delete the root password of machine " + m.Name,
-			"root password cleared; a running machine keeps its password until it reboots",
-			func(ctx context.Context) error { return f.ClearRootPassword(ctx, m.ServerUUID) }}
+		r.ClearRootPassword = true
+		r.describe("delete the root password of machine "+m.Name, "root password cleared; a running machine keeps its password until it reboots")
+		return
 	}
-	return setting{"set the root password of machine " + m.Name, "root password set; it takes effect at the next boot",
-		func(ctx context.Context) error {
-			return cmdutil.ErrorOf(f.SetRootPassword(ctx, m.ServerUUID, o.password))
-		}}
+	r.RootPassword = &o.password
+	r.describe("set the root password of machine "+m.Name, "root password set; it takes effect at the next boot")
 }
 
 // formatCapacity describes the nonzero amounts in c. It returns "" if there are none.

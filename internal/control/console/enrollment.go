@@ -128,14 +128,14 @@ var enrollmentActions = []*action{{
 		code := d.text(field{Name: "code", Label: "Approval code", Placeholder: "XXX-XXX", Required: true, Help: "It is on the machine's screen, and in /var/lib/muster-host/approval-code."})
 		d.Command = command("machine", "approve", option("code", orPlaceholder(code, "CODE")))
 		d.Run = func(ctx context.Context) error {
-			m, err := r.api.ApproveCode(ctx, code)
+			m, err := r.api.ApproveCode(ctx, api.CodeApproval{Code: code})
 			d.Done, d.Location = "Approved "+cmp.Or(m.Hostname, m.Serial, m.ServerUUID), href("/machines", m.ServerUUID)
 			return err
 		}
 		return nil
 	},
 }, {
-	ID: "window-open", Label: "Open window", Operation: api.OpOpenEnrollmentWindow,
+	ID: "window-open", Label: "Open window", Operation: api.OpOpenWindow,
 	Build: func(r *request, d *dialog) error {
 		kind, err := windowSubject(d)
 		if err != nil {
@@ -155,7 +155,7 @@ var enrollmentActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "window-close", Label: "Close window", Operation: api.OpCloseEnrollmentWindow,
+	ID: "window-close", Label: "Close window", Operation: api.OpCloseWindow,
 	Build: func(r *request, d *dialog) error {
 		kind, err := windowSubject(d)
 		if err != nil {

@@ -17,20 +17,17 @@ var identityActions = []machineAction{
 	conflictAction("machine-move-nic", "Move the NIC here", lifecycle.MoveNIC, "The network adapter has moved from the other machine to this one."),
 	conflictAction("machine-forget", "Forget", lifecycle.Forget, "The entry is deleted until the machine registers again."),
 	{
-		action: action{ID: "machine-note", Label: "Edit note", Operation: api.OpNoteMachine},
+		action: action{ID: "machine-note", Label: "Edit note", Operation: api.OpChangeMachines},
 		Blocker: func(m api.MachineView) string {
-			if m.MachineID == "" && !isLiveNode(m) {
+			if m.MachineID == "" {
 				return "The machine has not registered."
 			}
 			return ""
 		},
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			note := api.Note{Note: strings.TrimSpace(d.textarea(field{Name: "note", Label: "Note", Value: cmp.Or(orZero(m.Node).Note, orZero(m.Identity).Note), Help: "For other operators. It has no effect on the machine."}))}
-			d.Run = func(ctx context.Context) error { return errorOf(r.api.NoteMachine(ctx, m.MachineID, note)) }
-			if isLiveNode(m.MachineView) {
-				d.Run = func(ctx context.Context) error { return errorOf(r.api.NoteNode(ctx, m.NodeID, note)) }
-			}
-			d.Submit, d.Done, d.Command = "Save", "Saved the note", command("machine", "set", m.ID, "--note="+note.Note)
+			note := strings.TrimSpace(d.textarea(field{Name: "note", Label: "Note", Value: m.Note, Help: "For other operators. It has no effect on the machine."}))
+			d.Run = changeSettings(r, m, api.MachineChange{Note: &note})
+			d.Submit, d.Done, d.Command = "Save", "Saved the note", command("machine", "set", m.ID, "--note="+note)
 			return nil
 		},
 	}, {
@@ -70,4 +67,10 @@ func conflictAction(id, label string, e api.Event, effect string) machineAction 
 			return nil
 		},
 	}
+}
+
+// changeSettings returns the Run of a dialog that changes one machine's settings.
+func changeSettings(r *request, m api.MachineDetail, c api.MachineChange) func(context.Context) error {
+	c.IDs = []string{cmp.Or(m.MachineID, m.NodeID, m.ServerUUID)}
+	return func(ctx context.Context) error { return errorOf(r.api.ChangeMachines(ctx, c)) }
 }

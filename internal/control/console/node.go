@@ -75,7 +75,7 @@ var nodeActions = []machineAction{
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-label", Label: "Edit labels", Operation: api.OpLabelNodes, Reason: true, DryRun: true},
+		action:  action{ID: "node-label", Label: "Edit labels", Operation: api.OpChangeMachines, Reason: true, DryRun: true},
 		Blocker: requireLiveNode,
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = "Modules select nodes and spread replicas by label, so a change can move or end placements."
@@ -84,12 +84,12 @@ var nodeActions = []machineAction{
 			d.previewNodes(api.WhatIf{Labels: api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}.ByID()}, s.items...)
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
-				return errorOf(r.api.LabelNodes(ctx, api.BulkLabelChange{IDs: nodeIDs(s.items), LabelChange: change}))
+				return errorOf(r.api.ChangeMachines(ctx, api.MachineChange{IDs: nodeIDs(s.items), Labels: change}))
 			}
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-rename", Label: "Rename", Operation: api.OpRenameNode},
+		action:  action{ID: "node-rename", Label: "Rename", Operation: api.OpChangeMachines},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			name := d.text(field{Name: "hostname", Label: "Name", Required: true, Value: orZero(m.Node).Hostname, Help: "The machine's own hostname is not changed."})
@@ -98,13 +98,11 @@ var nodeActions = []machineAction{
 				d.previewNodes(api.WhatIf{Hostname: name}, m)
 			}
 			d.Submit, d.Done, d.Command = "Rename", "Renamed the node", command("machine", "set", m.NodeID, option("name", orPlaceholder(name, "NAME")))
-			d.Run = func(ctx context.Context) error {
-				return errorOf(r.api.RenameNode(ctx, m.NodeID, api.RenameRequest{Hostname: name}))
-			}
+			d.Run = changeSettings(r, m, api.MachineChange{Hostname: &name})
 			return nil
 		},
 	}, {
-		action:  action{ID: "node-reservoir", Label: "Reserve capacity", Operation: api.OpSetReservoir},
+		action:  action{ID: "node-reservoir", Label: "Reserve capacity", Operation: api.OpChangeMachines},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Text, d.Submit, d.Done = "The planner does not allocate reserved capacity. Existing placements stay.", "Save", "Changed the reserved capacity of "+m.Name
@@ -118,7 +116,7 @@ var nodeActions = []machineAction{
 			c := api.ReservoirChange{CPUMillis: amount("cpu_millis", "CPU, in thousandths of a processor", was.CPUMillis),
 				MemoryMiB: amount("memory_mib", "Memory, in MiB", was.MemoryMiB), DiskMiB: amount("disk_mib", "Pool space, in MiB", was.DiskMiB)}
 			d.Command = command(args...)
-			d.Run = func(ctx context.Context) error { return errorOf(r.api.SetReservoir(ctx, m.NodeID, c)) }
+			d.Run = changeSettings(r, m, api.MachineChange{Reservoir: c})
 			return nil
 		},
 	},

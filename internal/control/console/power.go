@@ -167,16 +167,14 @@ var powerActions = []machineAction{
 			return nil
 		},
 	}, {
-		action:  action{ID: "machine-ownership", Label: "Change ownership", Operation: api.OpSetOwnership, DryRun: true},
+		action:  action{ID: "machine-ownership", Label: "Change ownership", Operation: api.OpChangeMachines, DryRun: true},
 		Blocker: requirePowerID,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			power, err := r.api.MachinePower(r.ctx, m.PowerID())
 			ownership := d.choose(field{Name: "ownership", Label: "Ownership", Value: string(power.Ownership), Options: choicesOf(api.Ownerships...)})
 			d.Text = "muster never powers or erases a shared machine. Marking it as shared removes its BMC and ends its erasures, even a running one."
 			d.Command, d.Done = command("machine", "set", power.ID, option("ownership", ownership)), "Changed the ownership of "+m.Name
-			d.Run = func(ctx context.Context) error {
-				return errorOf(r.api.SetOwnership(ctx, power.ID, api.OwnershipRequest{Ownership: api.Ownership(ownership)}))
-			}
+			d.Run = changeSettings(r, m, api.MachineChange{Ownership: api.Ownership(ownership)})
 			return err
 		},
 	},

@@ -10,13 +10,15 @@ import (
 
 var registrationActions = []machineAction{
 	{
-		action:  action{ID: "approve-machine", Label: "Enter approval code", Operation: api.OpApproveMachine},
+		action:  action{ID: "approve-machine", Label: "Enter approval code", Operation: api.OpApproveCode},
 		Blocker: registrationAccepts(lifecycle.Approve),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			d.Title, d.Submit, d.Details = "Approve", "Approve", []component{machineFacts(m.MachineView)}
 			code := d.text(field{Name: "code", Label: "Approval code", Placeholder: "XXX-XXX", Required: true, Help: "Read it from the machine's own screen, because any machine can report any serial number."})
 			d.Command, d.Done = command("machine", "approve", m.ServerUUID, option("code", orPlaceholder(code, "CODE"))), "Approved "+m.Name
-			d.Run = func(ctx context.Context) error { return errorOf(r.api.ApproveMachine(ctx, m.ServerUUID, code)) }
+			d.Run = func(ctx context.Context) error {
+				return errorOf(r.api.ApproveCode(ctx, api.CodeApproval{ServerUUID: m.ServerUUID, Code: code}))
+			}
 			return nil
 		},
 	},
@@ -27,7 +29,7 @@ var registrationActions = []machineAction{
 	registrationTransition("factory-reset", "Factory reset", "factory-reset", lifecycle.FactoryReset, "Reset",
 		"The machine's keys are revoked, and its node and disks are decommissioned. It enrolls again at its next boot. No data is destroyed until you approve its setup again."),
 	{
-		action: action{ID: "readmit", Label: "Readmit", Operation: api.OpReadmit},
+		action: action{ID: "readmit", Label: "Readmit", Operation: api.OpTransitionRegistration, AlsoNeeds: api.ActExpunge},
 		Blocker: func(m api.MachineView) string {
 			if !m.Expunged {
 				return "The machine is not expunged."
@@ -58,7 +60,7 @@ var registrationActions = []machineAction{
 			return nil
 		},
 	}, {
-		action: action{ID: "root-password", Label: "Set root password", Operation: api.OpSetRootPassword},
+		action: action{ID: "root-password", Label: "Set root password", Operation: api.OpChangeMachines},
 		Blocker: func(m api.MachineView) string {
 			if m.Registration != api.Approved {
 				return "The machine is not approved."
@@ -70,11 +72,11 @@ var registrationActions = []machineAction{
 			remove := d.checkbox(field{Name: "clear", Label: "Delete the stored password instead"}, false)
 			d.Command = command("machine", "set", m.ServerUUID, toggle("root-password", !remove), toggle("no-root-password", remove))
 			if remove {
-				d.Done, d.Run = "Deleted the root password", func(ctx context.Context) error { return r.api.ClearRootPassword(ctx, m.ServerUUID) }
+				d.Done, d.Run = "Deleted the root password", changeSettings(r, m, api.MachineChange{ClearRootPassword: true})
 				return nil
 			}
 			p := api.RootPassword{Password: d.password(field{Name: "password", Label: "Password", Required: true})}
-			d.Done, d.Run = "Saved the root password", func(ctx context.Context) error { return errorOf(r.api.SetRootPassword(ctx, m.ServerUUID, p)) }
+			d.Done, d.Run = "Saved the root password", changeSettings(r, m, api.MachineChange{RootPassword: &p})
 			return nil
 		},
 	},

@@ -46,7 +46,7 @@ func allPages() map[string]route {
 		"/disks/firmware":           {firmwarePage, api.OpFirmwareMinimums},
 		"/disks/{id}":               {diskPage, api.OpDisks},
 
-		"/enrollment":          {enrollmentPage, api.OpEnrollmentWindow},
+		"/enrollment":          {enrollmentPage, api.OpWindow},
 		"/enrollment/tokens":   {tokensPage, api.OpEnrollmentTokens},
 		"/enrollment/expected": {expectedMachinesPage, api.OpExpectedMachines},
 		"/enrollment/shared":   {sharedIdentitiesPage, api.OpSharedIdentities},

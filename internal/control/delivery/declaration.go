@@ -432,11 +432,6 @@ func errNoConflict(title, nodeID string, ref resource.Ref, owned []resource.Owne
 	return p
 }
 
-func (op Operations) NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error) {
-	r, err := op.NodeReport(ctx, nodeID)
-	return r.Report.Briefing(), err
-}
-
 // nodeTitle returns a node's display name for error messages.
 func (s *Service) nodeTitle(ctx context.Context, nodeID string) string {
 	if n, err := s.nodes.LoadNode(ctx, nodeID); err == nil {

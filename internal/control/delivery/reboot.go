@@ -50,16 +50,11 @@ func (op Operations) ForceReboot(ctx context.Context, r api.ForceRebootRequest) 
 	return impact, op.queueForcedReboots(ctx, op.Now(), op.by, r, impact)
 }
 
-func findCommand(n api.NodeDetail, kind api.CommandKind) *api.NodeCommand {
-	for i := range n.Commands {
-		if n.Commands[i].Kind == kind {
-			return &n.Commands[i]
-		}
-	}
-	return nil
-}
-
 func (op Operations) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
+	// A reboot has operations of its own, which check the disruption budget or the impact.
+	if err := api.OneOf("kind", kind, []api.CommandKind{api.CommandReportNow, api.CommandRetire, api.CommandRekey}); err != nil {
+		return api.NodeCommand{}, err
+	}
 	node, err := op.nodes.LinkedNode(ctx, nodeID)
 	if err != nil {
 		return api.NodeCommand{}, err
@@ -67,21 +62,7 @@ func (op Operations) SendCommand(ctx context.Context, nodeID string, kind api.Co
 	if err := checkNodeImage(node, "send a command to"); err != nil {
 		return api.NodeCommand{}, err
 	}
-	if kind != api.CommandReboot && kind != api.CommandRebootDrained {
-		return op.EnqueueCommand(ctx, op.Now(), op.by, nodeID, kind)
-	}
-	if o := findCommand(node, kind); o != nil {
-		return *o, nil
-	}
-	if kind == api.CommandReboot {
-		_, err = op.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{nodeID}})
-		if impacts := api.ImpactsOf(err); len(impacts) > 0 { // a command has no field to confirm them
-			err = api.Problemf(api.CodeConflict, "cannot reboot node %s at once: %s; send the command %s, or confirm the impact in POST /v1/forced-reboots", node.Title(), impacts[0], api.CommandRebootDrained)
-		}
-	} else {
-		_, err = op.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{nodeID}})
-	}
-	return api.NodeCommand{Kind: kind, RequestedAt: op.Now(), RequestedBy: op.by.String()}, err
+	return op.EnqueueCommand(ctx, op.Now(), op.by, nodeID, kind)
 }
 
 var setupImagesQuery = db.Define("images/of-all-machines", store.SelectSetupImages+` ORDER BY b.mac`)

@@ -87,7 +87,7 @@ var constrainedArguments = map[string][][]any{
 	"TransitionRegistration": {{"u", "cancel_setup"}, {"u", "readmit"}},
 	"TransitionMachine":      {{"m", "move_nic"}},
 	"TransitionBootRecord":   {{"52:54:00:00:00:01", "decommission"}},
-	"TransitionNode":         {{"n", "graceful_remove"}},
+	"TransitionNode":         {{"n", "no_provision"}},
 	"TransitionDisk":         {{"d", "remove_disk"}, {"d", "keep_disk"}},
 	"Window":                 {{api.AutoApproveWindow}, {api.EnrollmentWindow}},
 	"OpenWindow":             {{api.AutoApproveWindow}, {api.EnrollmentWindow}},
@@ -98,7 +98,6 @@ var constrainedArguments = map[string][][]any{
 	"PutBlob":                {{someDigest, len(blobText)}},
 	"InstallLog": {
 		{api.InstallQuery{ServerUUID: "u", Attempt: 2, After: 7, Wait: 2 * time.Second}},
-		{api.InstallQuery{OperationID: "o", After: 7}},
 	},
 	"Events": {
 		{api.EventQuery{After: 7, Subject: "registration/u", Kind: "registration"}},

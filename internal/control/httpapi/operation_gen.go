@@ -86,7 +86,6 @@ func bindOperations(a *API) {
 	bindDeclaration(a, api.OpDeclaration)
 	bindResolveConflict(a, api.OpResolveConflict)
 	bindNodeReport(a, api.OpNodeReport)
-	bindNodeBriefing(a, api.OpNodeBriefing)
 	bindNodeOwned(a, api.OpNodeOwned)
 	bindNodeProfile(a, api.OpNodeProfile)
 	bindNodeHealth(a, api.OpNodeHealth)
@@ -96,7 +95,6 @@ func bindOperations(a *API) {
 	bindTransitionDisk(a, api.OpTransitionDisk)
 	bindExpungeDisk(a, api.OpExpungeDisk)
 	bindReplaceDisk(a, api.OpReplaceDisk)
-	bindLabelDisk(a, api.OpLabelDisk)
 	bindLabelDisks(a, api.OpLabelDisks)
 	bindPlanErasure(a, api.OpPlanErasure)
 	bindEraseDisk(a, api.OpEraseDisk)
@@ -108,12 +106,9 @@ func bindOperations(a *API) {
 	bindErasureCertificate(a, api.OpErasureCertificate)
 	bindDiagnose(a, api.OpDiagnose)
 	bindMetrics(a, api.OpMetrics)
-	bindAutoApproveWindow(a, api.OpAutoApproveWindow)
-	bindEnrollmentWindow(a, api.OpEnrollmentWindow)
-	bindOpenAutoApproveWindow(a, api.OpOpenAutoApproveWindow)
-	bindOpenEnrollmentWindow(a, api.OpOpenEnrollmentWindow)
-	bindCloseAutoApproveWindow(a, api.OpCloseAutoApproveWindow)
-	bindCloseEnrollmentWindow(a, api.OpCloseEnrollmentWindow)
+	bindWindow(a, api.OpWindow)
+	bindOpenWindow(a, api.OpOpenWindow)
+	bindCloseWindow(a, api.OpCloseWindow)
 	bindEnrollmentTokens(a, api.OpEnrollmentTokens)
 	bindIssueEnrollmentToken(a, api.OpIssueEnrollmentToken)
 	bindRevokeEnrollmentToken(a, api.OpRevokeEnrollmentToken)
@@ -166,9 +161,8 @@ func bindOperations(a *API) {
 	bindNodeLogs(a, api.OpNodeLogs)
 	bindPlacementLogs(a, api.OpPlacementLogs)
 	bindMachines(a, api.OpMachines)
-	bindMachine(a, api.OpMachine)
+	bindChangeMachines(a, api.OpChangeMachines)
 	bindTransitionMachine(a, api.OpTransitionMachine)
-	bindNoteMachine(a, api.OpNoteMachine)
 	bindSharedIdentities(a, api.OpSharedIdentities)
 	bindAddSharedIdentity(a, api.OpAddSharedIdentity)
 	bindRemoveSharedIdentity(a, api.OpRemoveSharedIdentity)
@@ -198,11 +192,6 @@ func bindOperations(a *API) {
 	bindExpungeNode(a, api.OpExpungeNode)
 	bindFenceNode(a, api.OpFenceNode)
 	bindAcknowledgeForeign(a, api.OpAcknowledgeForeign)
-	bindLabelNode(a, api.OpLabelNode)
-	bindLabelNodes(a, api.OpLabelNodes)
-	bindSetReservoir(a, api.OpSetReservoir)
-	bindRenameNode(a, api.OpRenameNode)
-	bindNoteNode(a, api.OpNoteNode)
 	bindSendCommand(a, api.OpSendCommand)
 	bindNodeEndpoints(a, api.OpNodeEndpoints)
 	bindPrometheusTargets(a, api.OpPrometheusTargets)
@@ -232,7 +221,6 @@ func bindOperations(a *API) {
 	bindMachinePower(a, api.OpMachinePower)
 	bindReadPower(a, api.OpReadPower)
 	bindRequestPower(a, api.OpRequestPower)
-	bindSetOwnership(a, api.OpSetOwnership)
 	bindProbeBMC(a, api.OpProbeBMC)
 	bindConfirmBMC(a, api.OpConfirmBMC)
 	bindRemoveBMC(a, api.OpRemoveBMC)
@@ -249,9 +237,7 @@ func bindOperations(a *API) {
 	bindRegistration(a, api.OpRegistration)
 	bindRegistrationHistory(a, api.OpRegistrationHistory)
 	bindApproveCode(a, api.OpApproveCode)
-	bindApproveMachine(a, api.OpApproveMachine)
 	bindTransitionRegistration(a, api.OpTransitionRegistration)
-	bindReadmit(a, api.OpReadmit)
 	bindDeleteRegistration(a, api.OpDeleteRegistration)
 	bindReplicas(a, api.OpReplicas)
 	bindRollouts(a, api.OpRollouts)
@@ -259,8 +245,6 @@ func bindOperations(a *API) {
 	bindPauseRollout(a, api.OpPauseRollout)
 	bindResumeRollout(a, api.OpResumeRollout)
 	bindUndoRollout(a, api.OpUndoRollout)
-	bindSetRootPassword(a, api.OpSetRootPassword)
-	bindClearRootPassword(a, api.OpClearRootPassword)
 	bindSetSecret(a, api.OpSetSecret)
 	bindSecrets(a, api.OpSecrets)
 	bindRemoveSecret(a, api.OpRemoveSecret)
@@ -270,7 +254,6 @@ func bindOperations(a *API) {
 	bindPlanSetup(a, api.OpPlanSetup)
 	bindApproveSetup(a, api.OpApproveSetup)
 	bindInstallLog(a, api.OpInstallLog)
-	bindInstallLogByOperation(a, api.OpInstallLogByOperation)
 	bindFleetSoftware(a, api.OpFleetSoftware)
 	bindNodeSoftware(a, api.OpNodeSoftware)
 	bindImageUpdates(a, api.OpImageUpdates)
@@ -939,15 +922,6 @@ func bindNodeReport(a *API, o *api.Operation) {
 	})
 }
 
-func bindNodeBriefing(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (resource.Briefing, error) {
-		return s.NodeBriefing(ctx, in.NodeID)
-	})
-}
-
 func bindNodeOwned(a *API, o *api.Operation) {
 	type input struct {
 		NodeID string `path:"id" maxLength:"64"`
@@ -1020,16 +994,6 @@ func bindReplaceDisk(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.NodeDisk, error) {
 		return s.ReplaceDisk(ctx, in.DiskID, in.Body)
-	})
-}
-
-func bindLabelDisk(a *API, o *api.Operation) {
-	type input struct {
-		DiskID string `path:"id" maxLength:"64"`
-		Body   api.LabelChange
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.NodeDisk, error) {
-		return s.LabelDisk(ctx, in.DiskID, in.Body)
 	})
 }
 
@@ -1122,6 +1086,34 @@ func bindDiagnose(a *API, o *api.Operation) {
 	type input struct{}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Diagnosis, error) {
 		return s.Diagnose(ctx)
+	})
+}
+
+func bindWindow(a *API, o *api.Operation) {
+	type input struct {
+		Kind api.WindowKind `path:"kind" enum:"auto-approve,enrollment"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Window, error) {
+		return s.Window(ctx, in.Kind)
+	})
+}
+
+func bindOpenWindow(a *API, o *api.Operation) {
+	type input struct {
+		Kind api.WindowKind `path:"kind" enum:"auto-approve,enrollment"`
+		Body api.OpenWindowRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Window, error) {
+		return s.OpenWindow(ctx, in.Kind, in.Body)
+	})
+}
+
+func bindCloseWindow(a *API, o *api.Operation) {
+	type input struct {
+		Kind api.WindowKind `path:"kind" enum:"auto-approve,enrollment"`
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.CloseWindow(ctx, in.Kind)
 	})
 }
 
@@ -1489,22 +1481,12 @@ func bindMachines(a *API, o *api.Operation) {
 	})
 }
 
-func bindMachine(a *API, o *api.Operation) {
+func bindChangeMachines(a *API, o *api.Operation) {
 	type input struct {
-		Id string `path:"id" maxLength:"64"`
+		Body api.MachineChange
 	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Machine, error) {
-		return s.Machine(ctx, in.Id)
-	})
-}
-
-func bindNoteMachine(a *API, o *api.Operation) {
-	type input struct {
-		MachineID string `path:"id" maxLength:"64"`
-		Body      api.Note
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Machine, error) {
-		return s.NoteMachine(ctx, in.MachineID, in.Body)
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.MachineSettings], error) {
+		return newList(s.ChangeMachines(ctx, in.Body))
 	})
 }
 
@@ -1749,60 +1731,11 @@ func bindAcknowledgeForeign(a *API, o *api.Operation) {
 	})
 }
 
-func bindLabelNode(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-		Body   api.LabelChange
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
-		return s.LabelNode(ctx, in.NodeID, in.Body)
-	})
-}
-
-func bindLabelNodes(a *API, o *api.Operation) {
-	type input struct {
-		Body api.BulkLabelChange
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.Node], error) {
-		return newList(s.LabelNodes(ctx, in.Body))
-	})
-}
-
-func bindSetReservoir(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-		Body   api.ReservoirChange
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
-		return s.SetReservoir(ctx, in.NodeID, in.Body)
-	})
-}
-
-func bindRenameNode(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-		Body   api.RenameRequest
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
-		return s.RenameNode(ctx, in.NodeID, in.Body)
-	})
-}
-
-func bindNoteNode(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-		Body   api.Note
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
-		return s.NoteNode(ctx, in.NodeID, in.Body)
-	})
-}
-
 func bindSendCommand(a *API, o *api.Operation) {
 	type input struct {
 		NodeID string `path:"id" maxLength:"64"`
 		Body   struct {
-			Kind api.CommandKind `json:"kind" enum:"report_now,retire,rekey,reboot,reboot_drained"`
+			Kind api.CommandKind `json:"kind" enum:"report_now,retire,rekey"`
 		} `nameHint:"CommandRequest"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.NodeCommand, error) {
@@ -2049,16 +1982,6 @@ func bindRequestPower(a *API, o *api.Operation) {
 	})
 }
 
-func bindSetOwnership(a *API, o *api.Operation) {
-	type input struct {
-		Machine string `path:"id" maxLength:"64"`
-		Body    api.OwnershipRequest
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MachinePower, error) {
-		return s.SetOwnership(ctx, in.Machine, in.Body)
-	})
-}
-
 func bindProbeBMC(a *API, o *api.Operation) {
 	type input struct {
 		Body api.ProbeBMCRequest
@@ -2196,24 +2119,10 @@ func bindRegistrationHistory(a *API, o *api.Operation) {
 
 func bindApproveCode(a *API, o *api.Operation) {
 	type input struct {
-		Body struct {
-			Code string `json:"code" doc:"The code that the machine displays: XXX-XXX"`
-		} `nameHint:"ApprovalCode"`
+		Body api.CodeApproval
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
-		return s.ApproveCode(ctx, in.Body.Code)
-	})
-}
-
-func bindApproveMachine(a *API, o *api.Operation) {
-	type input struct {
-		ServerUUID string `path:"uuid" maxLength:"64"`
-		Body       struct {
-			Code string `json:"code" doc:"The code that the machine displays: XXX-XXX"`
-		} `nameHint:"ApprovalCode"`
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
-		return s.ApproveMachine(ctx, in.ServerUUID, in.Body.Code)
+		return s.ApproveCode(ctx, in.Body)
 	})
 }
 
@@ -2282,25 +2191,6 @@ func bindUndoRollout(a *API, o *api.Operation) {
 	})
 }
 
-func bindSetRootPassword(a *API, o *api.Operation) {
-	type input struct {
-		ServerUUID string `path:"uuid" maxLength:"64"`
-		Body       api.RootPassword
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.RootPasswordSet, error) {
-		return s.SetRootPassword(ctx, in.ServerUUID, in.Body)
-	})
-}
-
-func bindClearRootPassword(a *API, o *api.Operation) {
-	type input struct {
-		ServerUUID string `path:"uuid" maxLength:"64"`
-	}
-	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
-		return s.ClearRootPassword(ctx, in.ServerUUID)
-	})
-}
-
 func bindSetSecret(a *API, o *api.Operation) {
 	type input struct {
 		Name string `path:"name" maxLength:"64"`
@@ -2356,6 +2246,15 @@ func bindApproveSetup(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.SetupGrant, error) {
 		return s.ApproveSetup(ctx, in.ServerUUID, in.Body)
+	})
+}
+
+func bindInstallLog(a *API, o *api.Operation) {
+	type input struct {
+		api.InstallQuery
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.InstallLog, error) {
+		return s.InstallLog(ctx, in.InstallQuery)
 	})
 }
 

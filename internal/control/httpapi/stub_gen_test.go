@@ -307,10 +307,6 @@ func (stub stub) NodeReport(ctx context.Context, nodeID string) (api.NodeReport,
 	return fakeResult[api.NodeReport](stub.fake, "NodeReport", nodeID)
 }
 
-func (stub stub) NodeBriefing(ctx context.Context, nodeID string) (resource.Briefing, error) {
-	return fakeResult[resource.Briefing](stub.fake, "NodeBriefing", nodeID)
-}
-
 func (stub stub) NodeOwned(ctx context.Context, nodeID string) (api.NodeOwned, error) {
 	return fakeResult[api.NodeOwned](stub.fake, "NodeOwned", nodeID)
 }
@@ -345,10 +341,6 @@ func (stub stub) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRe
 
 func (stub stub) ReplaceDisk(ctx context.Context, diskID string, r api.ReplaceDiskRequest) (api.NodeDisk, error) {
 	return fakeResult[api.NodeDisk](stub.fake, "ReplaceDisk", diskID, r)
-}
-
-func (stub stub) LabelDisk(ctx context.Context, diskID string, arg api.LabelChange) (api.NodeDisk, error) {
-	return fakeResult[api.NodeDisk](stub.fake, "LabelDisk", diskID, arg)
 }
 
 func (stub stub) LabelDisks(ctx context.Context, arg api.BulkLabelChange) ([]api.NodeDisk, error) {
@@ -391,16 +383,16 @@ func (stub stub) Diagnose(ctx context.Context) (api.Diagnosis, error) {
 	return fakeResult[api.Diagnosis](stub.fake, "Diagnose")
 }
 
-func (stub stub) Window(ctx context.Context, arg api.WindowKind) (api.Window, error) {
-	return fakeResult[api.Window](stub.fake, "Window", arg)
+func (stub stub) Window(ctx context.Context, kind api.WindowKind) (api.Window, error) {
+	return fakeResult[api.Window](stub.fake, "Window", kind)
 }
 
-func (stub stub) OpenWindow(ctx context.Context, arg api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
-	return fakeResult[api.Window](stub.fake, "OpenWindow", arg, n)
+func (stub stub) OpenWindow(ctx context.Context, kind api.WindowKind, n api.OpenWindowRequest) (api.Window, error) {
+	return fakeResult[api.Window](stub.fake, "OpenWindow", kind, n)
 }
 
-func (stub stub) CloseWindow(ctx context.Context, arg api.WindowKind) error {
-	return stub.fake.recordCall("CloseWindow", arg)
+func (stub stub) CloseWindow(ctx context.Context, kind api.WindowKind) error {
+	return stub.fake.recordCall("CloseWindow", kind)
 }
 
 func (stub stub) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFilter) (api.Page[api.EnrollmentToken], error) {
@@ -611,16 +603,12 @@ func (stub stub) Machines(ctx context.Context, f api.MachineFilter) (api.Page[ap
 	return fakeResult[api.Page[api.Machine]](stub.fake, "Machines", f)
 }
 
-func (stub stub) Machine(ctx context.Context, id string) (api.Machine, error) {
-	return fakeResult[api.Machine](stub.fake, "Machine", id)
+func (stub stub) ChangeMachines(ctx context.Context, arg api.MachineChange) ([]api.MachineSettings, error) {
+	return fakeResult[[]api.MachineSettings](stub.fake, "ChangeMachines", arg)
 }
 
 func (stub stub) TransitionMachine(ctx context.Context, id string, e api.Event) (api.Machine, error) {
 	return fakeResult[api.Machine](stub.fake, "TransitionMachine", id, e)
-}
-
-func (stub stub) NoteMachine(ctx context.Context, machineID string, n api.Note) (api.Machine, error) {
-	return fakeResult[api.Machine](stub.fake, "NoteMachine", machineID, n)
 }
 
 func (stub stub) SharedIdentities(ctx context.Context, f api.SharedIdentityFilter) (api.Page[api.SharedIdentity], error) {
@@ -739,26 +727,6 @@ func (stub stub) AcknowledgeForeign(ctx context.Context, nodeID string) (api.Nod
 	return fakeResult[api.NodeDetail](stub.fake, "AcknowledgeForeign", nodeID)
 }
 
-func (stub stub) LabelNode(ctx context.Context, nodeID string, arg api.LabelChange) (api.Node, error) {
-	return fakeResult[api.Node](stub.fake, "LabelNode", nodeID, arg)
-}
-
-func (stub stub) LabelNodes(ctx context.Context, arg api.BulkLabelChange) ([]api.Node, error) {
-	return fakeResult[[]api.Node](stub.fake, "LabelNodes", arg)
-}
-
-func (stub stub) SetReservoir(ctx context.Context, nodeID string, arg api.ReservoirChange) (api.Node, error) {
-	return fakeResult[api.Node](stub.fake, "SetReservoir", nodeID, arg)
-}
-
-func (stub stub) RenameNode(ctx context.Context, nodeID string, r api.RenameRequest) (api.Node, error) {
-	return fakeResult[api.Node](stub.fake, "RenameNode", nodeID, r)
-}
-
-func (stub stub) NoteNode(ctx context.Context, nodeID string, n api.Note) (api.Node, error) {
-	return fakeResult[api.Node](stub.fake, "NoteNode", nodeID, n)
-}
-
 func (stub stub) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
 	return fakeResult[api.NodeCommand](stub.fake, "SendCommand", nodeID, kind)
 }
@@ -871,10 +839,6 @@ func (stub stub) RequestPower(ctx context.Context, r api.PowerRequest) (api.Requ
 	return fakeResult[api.RequestedPower](stub.fake, "RequestPower", r)
 }
 
-func (stub stub) SetOwnership(ctx context.Context, machine string, r api.OwnershipRequest) (api.MachinePower, error) {
-	return fakeResult[api.MachinePower](stub.fake, "SetOwnership", machine, r)
-}
-
 func (stub stub) ProbeBMC(ctx context.Context, r api.ProbeBMCRequest) (api.BMCCertificate, error) {
 	return fakeResult[api.BMCCertificate](stub.fake, "ProbeBMC", r)
 }
@@ -935,12 +899,8 @@ func (stub stub) RegistrationHistory(ctx context.Context, serverUUID string, f a
 	return fakeResult[api.Page[api.HistoryEntry]](stub.fake, "RegistrationHistory", serverUUID, f)
 }
 
-func (stub stub) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
-	return fakeResult[api.Registration](stub.fake, "ApproveCode", code)
-}
-
-func (stub stub) ApproveMachine(ctx context.Context, serverUUID string, code string) (api.Registration, error) {
-	return fakeResult[api.Registration](stub.fake, "ApproveMachine", serverUUID, code)
+func (stub stub) ApproveCode(ctx context.Context, a api.CodeApproval) (api.Registration, error) {
+	return fakeResult[api.Registration](stub.fake, "ApproveCode", a)
 }
 
 func (stub stub) TransitionRegistration(ctx context.Context, serverUUID string, e api.Event) (api.Registration, error) {
@@ -973,14 +933,6 @@ func (stub stub) ResumeRollout(ctx context.Context, ref string, r api.ResumeRoll
 
 func (stub stub) UndoRollout(ctx context.Context, ref string, r api.RolloutRequest) (api.Rollout, error) {
 	return fakeResult[api.Rollout](stub.fake, "UndoRollout", ref, r)
-}
-
-func (stub stub) SetRootPassword(ctx context.Context, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {
-	return fakeResult[api.RootPasswordSet](stub.fake, "SetRootPassword", serverUUID, p)
-}
-
-func (stub stub) ClearRootPassword(ctx context.Context, serverUUID string) error {
-	return stub.fake.recordCall("ClearRootPassword", serverUUID)
 }
 
 func (stub stub) SetSecret(ctx context.Context, name string, v api.SecretValue) (api.Secret, error) {

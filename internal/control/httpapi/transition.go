@@ -21,26 +21,14 @@ func parseEvent(on lifecycle.Subject, what, verb string) (api.Event, error) {
 func bindTransitionRegistration(a *API, o *api.Operation) {
 	type input struct {
 		UUID  string `path:"uuid" maxLength:"64"`
-		Event string `path:"event" maxLength:"64" doc:"cancel-setup, disable or factory-reset"`
+		Event string `path:"event" maxLength:"64" doc:"cancel-setup, disable, factory-reset or readmit"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
 		e, err := parseEvent(lifecycle.Registrations, "a registration", in.Event)
 		if err != nil {
 			return api.Registration{}, err
 		}
-		if e == lifecycle.Readmit { // readmit has its own route with a stricter permission
-			return api.Registration{}, api.Problemf(api.CodeForbidden, "readmitting a machine requires an admin operator")
-		}
 		return s.TransitionRegistration(ctx, in.UUID, e)
-	})
-}
-
-func bindReadmit(a *API, o *api.Operation) {
-	type input struct {
-		UUID string `path:"uuid" maxLength:"64"`
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
-		return s.TransitionRegistration(ctx, in.UUID, lifecycle.Readmit)
 	})
 }
 
@@ -61,7 +49,7 @@ func bindTransitionMachine(a *API, o *api.Operation) {
 func bindTransitionNode(a *API, o *api.Operation) {
 	type input struct {
 		ID    string `path:"id" maxLength:"64"`
-		Event string `path:"event" maxLength:"64" doc:"no-provision, quiesce, resume or graceful-remove"`
+		Event string `path:"event" maxLength:"64" doc:"no-provision or resume"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
 		e, err := parseEvent(lifecycle.Nodes, "a node", in.Event)

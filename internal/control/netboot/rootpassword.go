@@ -10,7 +10,6 @@ import (
 	"github.com/go-crypt/x/crypt"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
@@ -27,49 +26,36 @@ ON CONFLICT (server_uuid) DO UPDATE SET sealed = excluded.sealed, set_at = exclu
 
 const rootPasswordPurpose = "root-password"
 
-// SetRootPassword stores the encrypted hash of a machine's root password. The hash is
+// SetRootPassword stores a hash from HashRootPassword within t, encrypted. The hash is
 // never displayed, and is released only to a boot of that machine.
-func (op Operations) SetRootPassword(ctx context.Context, serverUUID string, p api.RootPassword) (api.RootPasswordSet, error) {
-	uuid, err := core.ParseMachineUUID(serverUUID)
+func SetRootPassword(t *store.Tx, uuid, hash string) error {
+	m, err := t.LoadMachine(uuid)
 	if err != nil {
-		return api.RootPasswordSet{}, err
+		return err
 	}
-	var set api.RootPasswordSet
-	hash, err := op.rootPasswordHash(p)
+	if m.StoredState != api.Approved && m.StoredState != api.Disabled {
+		if m.StoredState == lifecycle.NoRegistration {
+			return store.RegistrationNotFound(uuid)
+		}
+		p := api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it is %s; set it once the machine is approved", uuid, m.StoredState)
+		p.State = string(m.StoredState)
+		return p
+	}
+	if m.Tombstone != nil {
+		return api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it was expunged, and muster no longer boots it", uuid)
+	}
+	sealed, err := t.Seal([]byte(hash), store.TicketOwner(m.UUID, rootPasswordPurpose))
 	if err != nil {
-		return set, err
+		return err
 	}
-	err = op.Write(ctx, "setting a root password", op.Now(), op.by, func(t *store.Tx) error {
-		m, err := t.LoadMachine(uuid)
-		if err != nil {
-			return err
-		}
-		if m.StoredState != api.Approved && m.StoredState != api.Disabled {
-			if m.StoredState == lifecycle.NoRegistration {
-				return store.RegistrationNotFound(uuid)
-			}
-			p := api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it is %s; set it once the machine is approved", uuid, m.StoredState)
-			p.State = string(m.StoredState)
-			return p
-		}
-		if m.Tombstone != nil {
-			return api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it was expunged, and muster no longer boots it", uuid)
-		}
-		sealed, err := t.Seal([]byte(hash), store.TicketOwner(m.UUID, rootPasswordPurpose))
-		if err != nil {
-			return err
-		}
-		set = api.RootPasswordSet{SetAt: t.Now, SetBy: op.by.String()}
-		if _, err := t.Exec(setRootPasswordQuery, m.UUID, sealed, db.Micros(t.Now), set.SetBy); err != nil {
-			return err
-		}
-		return recordPasswordChange(t, m, "set_root_password")
-	})
-	return set, err
+	if _, err := t.Exec(setRootPasswordQuery, m.UUID, sealed, db.Micros(t.Now), t.Caller.String()); err != nil {
+		return err
+	}
+	return recordPasswordChange(t, m, "set_root_password")
 }
 
-// rootPasswordHash validates the given hash, or hashes the given password.
-func (s *Service) rootPasswordHash(p api.RootPassword) (string, error) {
+// HashRootPassword validates the given hash, or hashes the given password.
+func (s *Service) HashRootPassword(p api.RootPassword) (string, error) {
 	switch {
 	case (p.Password == "") == (p.Hash == ""):
 		return "", api.Invalid("password", "give either a password or its hash, not both")
@@ -90,18 +76,6 @@ func (s *Service) rootPasswordHash(p api.RootPassword) (string, error) {
 		salt[i] = cryptAlphabet[b[i]&63]
 	}
 	return sha512Crypt(p.Password, string(salt)), nil
-}
-
-// ClearRootPassword deletes a machine's root password. It succeeds if there is none.
-func (op Operations) ClearRootPassword(ctx context.Context, serverUUID string) error {
-	uuid, err := core.ParseMachineUUID(serverUUID)
-	if err != nil {
-		return err
-	}
-	return op.Write(ctx, "clearing a root password", op.Now(), op.by, func(t *store.Tx) error {
-		_, err := DeleteRootPassword(t, uuid)
-		return err
-	})
 }
 
 // DeleteRootPassword deletes a machine's root password within t, and reports whether it had one.

@@ -2,8 +2,7 @@ package nodes
 
 import (
 	"context"
-	"strings"
-	"time"
+	"slices"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -12,49 +11,22 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-var (
-	setReservoirQuery   = db.Define("nodes/reservoir", `UPDATE nodes SET reservoir = $2, seq = $3 WHERE node_id = $1`)
-	setNodeNoteQuery    = db.Define("nodes/note", `UPDATE nodes SET note = $2, seq = $3 WHERE node_id = $1`)
-	setDiskLabelsQuery  = db.Define("disks/labels", `UPDATE disks SET labels = $2, seq = $3 WHERE disk_id = $1`)
-	setMachineNoteQuery = db.Define("machines/note", `UPDATE machines SET note = $2, seq = $3 WHERE machine_id = $1`)
-)
+var setDiskLabelsQuery = db.Define("disks/labels", `UPDATE disks SET labels = $2, seq = $3 WHERE disk_id = $1`)
 
-// Audit actions for notes and for capacity withheld from the planner (reservoirs).
-const (
-	actionReservoir = "reservoir"
-	actionNote      = "note"
-)
-
-// LabelNode sets and removes labels on a node. It is idempotent.
-func (op Operations) LabelNode(ctx context.Context, nodeID string, c api.LabelChange) (api.Node, error) {
-	all, err := op.LabelNodes(ctx, api.BulkLabelChange{IDs: []string{nodeID}, LabelChange: c})
-	if err != nil {
-		return api.Node{}, err
+// labelNodes changes the labels of the targets' nodes as one guarded change.
+func labelNodes(t *store.Tx, targets []settingsTarget, c api.LabelChange) error {
+	if c.IsEmpty() {
+		return nil
 	}
-	return all[0], nil
-}
-
-// LabelNodes sets and removes labels on all the given nodes, or on none.
-func (op Operations) LabelNodes(ctx context.Context, c api.BulkLabelChange) (all []api.Node, err error) {
-	err = op.Write(ctx, "labeling nodes", op.Now(), op.by, func(t *store.Tx) error {
-		all = make([]api.Node, len(c.IDs))
-		takesAway := false
-		for i, id := range c.IDs {
-			if all[i], err = findLiveNode(t, id); err != nil {
+	takesAway := slices.ContainsFunc(targets, func(s settingsTarget) bool { return takesLabelAway(c, s.node.Labels) })
+	return guardLabels(t, takesAway, c.Confirm, func() error {
+		for i := range targets {
+			if err := t.LabelNode(&targets[i].node, c); err != nil {
 				return err
 			}
-			takesAway = takesAway || takesLabelAway(c.LabelChange, all[i].Labels)
 		}
-		return guardLabels(t, takesAway, c.Confirm, func() error {
-			for i := range all {
-				if err := t.LabelNode(&all[i], c.LabelChange); err != nil {
-					return err
-				}
-			}
-			return nil
-		})
+		return nil
 	})
-	return all, err
 }
 
 // takesLabelAway reports whether c removes or overwrites one of labels.
@@ -69,72 +41,6 @@ func guardLabels(t *store.Tx, takesAway bool, confirm []string, change func() er
 		return planning.GuardAddedLabels(t, confirm, change)
 	}
 	return planning.GuardChange(t, confirm, change)
-}
-
-// SetReservoir sets the node capacity that is withheld from the planner.
-func (op Operations) SetReservoir(ctx context.Context, nodeID string, c api.ReservoirChange) (api.Node, error) {
-	const most = 1 << 50
-	if r := c.Apply(module.Capacity{}); min(r.CPUMillis, r.MemoryMiB, r.DiskMiB) < 0 || max(r.CPUMillis, r.MemoryMiB, r.DiskMiB) > most {
-		return api.Node{}, api.Invalid("reservoir", "values must be between 0 and %d", int64(most))
-	}
-	return op.updateNode(ctx, op.Now(), op.by, nodeID, func(t *store.Tx, n *api.Node) error {
-		r := c.Apply(n.Reservoir)
-		if n.Reservoir == r {
-			return nil
-		}
-		d := db.Detail{"from": n.Reservoir, "to": r}
-		n.Reservoir = r
-		return t.SetAuditedField(actionReservoir, store.NodeSubject(n.ID), d, setReservoirQuery, n.ID, r)
-	})
-}
-
-// NoteNode sets the note on a node.
-func (op Operations) NoteNode(ctx context.Context, nodeID string, note api.Note) (api.Node, error) {
-	text, err := normalizeNote(note)
-	if err != nil {
-		return api.Node{}, err
-	}
-	return op.updateNode(ctx, op.Now(), op.by, nodeID, func(t *store.Tx, n *api.Node) error {
-		if n.Note == text {
-			return nil
-		}
-		n.Note = text
-		return setNote(t, store.NodeSubject(n.ID), setNodeNoteQuery, n.ID, text)
-	})
-}
-
-// updateNode runs f on a node in a write transaction. It rejects decommissioned nodes.
-func (s *Service) updateNode(ctx context.Context, now time.Time, by api.Caller, nodeID string, f func(*store.Tx, *api.Node) error) (n api.Node, err error) {
-	err = s.Write(ctx, "updating a node", now, by, func(t *store.Tx) error {
-		if n, err = findLiveNode(t, nodeID); err != nil {
-			return err
-		}
-		return f(t, &n)
-	})
-	return n, err
-}
-
-// findLiveNode returns a node, or a conflict if it is decommissioned.
-func findLiveNode(t *store.Tx, nodeID string) (api.Node, error) {
-	m, err := t.LoadMachineByNode(nodeID)
-	if err != nil {
-		return api.Node{}, err
-	}
-	if m.Node.State == api.NodeDecommissioned {
-		p := api.Problemf(api.CodeConflict, "cannot update node %s: it is decommissioned", m.Node.Title())
-		p.State = string(m.Node.State)
-		return m.Node, p
-	}
-	return m.Node, nil
-}
-
-// LabelDisk sets and removes labels on a disk.
-func (op Operations) LabelDisk(ctx context.Context, diskID string, c api.LabelChange) (api.NodeDisk, error) {
-	all, err := op.LabelDisks(ctx, api.BulkLabelChange{IDs: []string{diskID}, LabelChange: c})
-	if err != nil {
-		return api.NodeDisk{}, err
-	}
-	return all[0], nil
 }
 
 // LabelDisks sets and removes labels on all the given disks, or on none.
@@ -172,46 +78,4 @@ func labelDisk(t *store.Tx, d *api.NodeDisk, c api.LabelChange) error {
 	}
 	d.Labels = next
 	return t.SetAuditedField(store.ActionLabel, "disk/"+d.ID, store.LabelDetail(c), setDiskLabelsQuery, d.ID, next)
-}
-
-// NoteMachine sets the note on a machine.
-func (op Operations) NoteMachine(ctx context.Context, id string, note api.Note) (api.Machine, error) {
-	var found api.Machine
-	text, err := normalizeNote(note)
-	if err != nil {
-		return found, err
-	}
-	err = op.Write(ctx, "setting a machine's note", op.Now(), op.by, func(t *store.Tx) error {
-		m, err := store.FindHardware(t, store.HardwareByIDQuery, id)
-		if err != nil {
-			return err
-		}
-		if m == nil {
-			return store.MachineNotFound(id)
-		}
-		if found = *m; found.Note == text {
-			return nil
-		}
-		found.Note = text
-		return setNote(t, store.MachineSubject(id), setMachineNoteQuery, id, text)
-	})
-	return found, err
-}
-
-// setNote stores a note and writes an audit entry that includes its text.
-func setNote(t *store.Tx, subject string, q *db.Query, id, text string) error {
-	seq, err := t.Audit(actionNote, subject, db.Detail{"note": text})
-	if err != nil {
-		return err
-	}
-	return t.UpdateOne(q, id, text, seq)
-}
-
-// normalizeNote validates a note and returns it without surrounding white space.
-func normalizeNote(n api.Note) (string, error) {
-	text := strings.TrimSpace(n.Note)
-	if len(text) > api.MaxNoteBytes || !api.Printable(strings.NewReplacer("\n", " ", "\t", " ").Replace(text)) {
-		return "", api.Invalid("note", "a note must be at most %d bytes, without control or invisible characters", api.MaxNoteBytes)
-	}
-	return text, nil
 }

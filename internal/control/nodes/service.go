@@ -1,4 +1,4 @@
-// Package nodes manages the members of the fleet: their policy, labels and workload claims, and their
+// Package nodes manages the members of the fleet: their policy, settings and workload claims, and their
 // removal, expunge and fencing.
 package nodes
 
@@ -7,6 +7,7 @@ import (
 	"muster.internal/internal/control/auth"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/erasure"
+	"muster.internal/internal/control/netboot"
 	"muster.internal/internal/control/planning"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/quorums"
@@ -16,6 +17,7 @@ import (
 type Service struct {
 	*core.Core
 	auth     *auth.Service
+	netboot  *netboot.Service
 	quorums  *quorums.Service
 	planning *planning.Service
 	power    *power.Service
@@ -26,10 +28,10 @@ type Service struct {
 
 // New returns the service.
 func New(
-	c *core.Core, auth *auth.Service, quorums *quorums.Service, planning *planning.Service, power *power.Service,
-	erasure *erasure.Service,
+	c *core.Core, auth *auth.Service, netboot *netboot.Service, quorums *quorums.Service, planning *planning.Service,
+	power *power.Service, erasure *erasure.Service,
 ) *Service {
-	return &Service{Core: c, auth: auth, quorums: quorums, planning: planning, power: power, erasure: erasure}
+	return &Service{Core: c, auth: auth, netboot: netboot, quorums: quorums, planning: planning, power: power, erasure: erasure}
 }
 
 // Operations are the operations of the service, on behalf of one caller.

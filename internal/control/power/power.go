@@ -140,41 +140,29 @@ func (s *Service) MachinePower(ctx context.Context, id string) (api.MachinePower
 	})
 }
 
-// SetOwnership marks a registered machine as fleet-owned or shared.
-func (op Operations) SetOwnership(ctx context.Context, machine string, r api.OwnershipRequest) (out api.MachinePower, err error) {
-	now := op.Now()
-	if err := api.OneOf("ownership", r.Ownership, api.Ownerships); err != nil {
-		return out, err
-	}
-	err = op.Write(ctx, "setting a machine's ownership", now, op.by, func(t *store.Tx) error {
-		p, err := findPowerTarget(t, machine)
-		if err != nil {
-			return err
-		}
-		if p.registered == nil {
-			return api.Problemf(api.CodeConflict, "cannot set the ownership of machine %s: it has not registered yet; until then it counts as fleet-owned", p.name)
-		}
-		if r.Ownership == api.SharedMachine {
-			const reason = "the machine was marked as shared"
-			if err := t.RemoveBMC(p.bmc, reason); err != nil {
-				return err
-			}
-			if err := t.WithdrawNodeErasures(p.registered.Node.ID, reason); err != nil {
-				return err
-			}
-		}
-		if _, err := t.Exec(PutOwnershipQuery, p.id, string(r.Ownership)); err != nil {
-			return err
-		}
-		if r.Ownership != p.ownership {
-			if _, err := t.Audit(ActionSetOwnership, store.PowerSubject(p.id), db.Detail{"ownership": r.Ownership}); err != nil {
-				return err
-			}
-		}
-		out, err = findMachinePower(t, now, p.id)
+// SetOwnership marks a registered machine as fleet-owned or shared within t.
+func SetOwnership(t *store.Tx, serverUUID string, to api.Ownership) error {
+	p, err := findRegisteredTarget(t, serverUUID)
+	if err != nil {
 		return err
-	})
-	return out, err
+	}
+	if to == api.SharedMachine {
+		const reason = "the machine was marked as shared"
+		if err := t.RemoveBMC(p.bmc, reason); err != nil {
+			return err
+		}
+		if err := t.WithdrawNodeErasures(p.registered.Node.ID, reason); err != nil {
+			return err
+		}
+	}
+	if _, err := t.Exec(PutOwnershipQuery, p.id, string(to)); err != nil {
+		return err
+	}
+	if to == p.ownership {
+		return nil
+	}
+	_, err = t.Audit(ActionSetOwnership, store.PowerSubject(p.id), db.Detail{"ownership": to})
+	return err
 }
 
 func (p powerTarget) checkFleetOwned(operation string) error {

@@ -98,6 +98,11 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 	if !known {
 		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no event %s without parameters", e)
 	}
+	if e == lifecycle.Readmit {
+		if err := op.by.Require(api.ActExpunge, "readmit a machine"); err != nil {
+			return api.Registration{}, err
+		}
+	}
 	var found api.Registration
 	err = op.Write(ctx, string(e), op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(uuid)
@@ -305,16 +310,15 @@ func (s *Service) Registrations(ctx context.Context, f api.RegistrationFilter) (
 
 // ApproveCode approves the machine that displays the approval code. Wrong and expired
 // codes return the same error; a used code returns a conflict.
-func (op Operations) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
-	return op.approveWithCode(ctx, "", code)
-}
-
-func (op Operations) ApproveMachine(ctx context.Context, serverUUID, code string) (api.Registration, error) {
-	uuid, err := core.ParseMachineUUID(serverUUID)
+func (op Operations) ApproveCode(ctx context.Context, a api.CodeApproval) (api.Registration, error) {
+	if a.ServerUUID == "" {
+		return op.approveWithCode(ctx, "", a.Code)
+	}
+	uuid, err := core.ParseMachineUUID(a.ServerUUID)
 	if err != nil {
 		return api.Registration{}, err
 	}
-	return op.approveWithCode(ctx, uuid, code)
+	return op.approveWithCode(ctx, uuid, a.Code)
 }
 
 // checkQuorumSurvives refuses a reset or a deletion that has just ended a node, if other nodes would

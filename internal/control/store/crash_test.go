@@ -100,7 +100,7 @@ func crashSteps() []crashStep {
 		return err
 	}}
 	approve := crashStep{"approve", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-		_, err := s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode)
+		_, err := s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode})
 		return err
 	}}
 	deliver := crashStep{"deliver", func(ctx context.Context, _ testing.TB, s *Fixture) error {

@@ -32,7 +32,7 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 		key := Must[api.CreatedKey](t)(s.At(StartTime, Ada).CreateKey(ctx, api.CreateKeyRequest{Scope: api.ScopeFull}))
 		c := MachineNo(2)
 		reply := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, c.RegisterRequest()))
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode}))
 		st := Must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, StartTime, Anonymous, reply.PollToken))
 		open2 := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, MachineNo(3).RegisterRequest()))
 

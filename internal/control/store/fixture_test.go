@@ -210,7 +210,9 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 	if err := s.Images.LeaseBlob(ctx, StartTime, StartTime.Add(time.Hour), "sha256:"+strings.Repeat("0", 64)); err != nil {
 		t.Fatal(err)
 	}
-	Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, MachineNo(1).UUID, api.RootPassword{Password: "a root password"}))
+	Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+		IDs: []string{MachineNo(1).UUID}, RootPassword: &api.RootPassword{Password: "a root password"},
+	}))
 	Must[api.SharedIdentity](t)(s.At(StartTime, Ada).AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedSerial, Value: "0123456789"}))
 	if err := s.Netboot.SaveTraces(ctx, StartTime, BooterCaller, "b1", []api.BootTrace{{MAC: MachineNo(1).MAC, At: StartTime, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {
 		t.Fatal(err)
@@ -233,7 +235,9 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 		return t.SaveBMCInventory(MachineNo(1).UUID, map[string]string{"LogicalProc": "Enabled"}, nil)
 	}))
 	Must[api.FirmwareMinimum](t)(s.At(StartTime, Ada).SetFirmwareMinimum(ctx, api.FirmwareMinimum{Part: "Disk 9", Version: "1.1"}))
-	Must[api.Node](t)(s.At(StartTime, Ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"rack": "r1"}}))
+	Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+		IDs: []string{node}, Labels: api.LabelChange{Set: map[string]string{"rack": "r1"}},
+	}))
 	Must[api.Secret](t)(s.At(StartTime, Ada).SetSecret(ctx, "key", api.SecretValue{Value: "a secret"}))
 	Must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, StartTime, Ada, node, DeclarationWithSecret("key")))
 	InsertPlacement(t, s, node, "p1", "service", "placed")

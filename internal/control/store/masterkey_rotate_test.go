@@ -194,7 +194,7 @@ func TestRotationKeepsDerivedValues(t *testing.T) {
 		if len(quorumKey) == 0 || !quorumKey.Equal(s.QuorumKey) {
 			t.Error("the key that signs for the quorums has changed")
 		}
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, code))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: code}))
 		retry, response := s.NewIdempotencyKey(Ada, "k", nil, "second"), ""
 		_, err := s.At(StartTime, Ada).CreateKey(retry.Bind(ctx), api.CreateKeyRequest{Scope: api.ScopeFull})
 		WantCode(t, err, api.CodeConflict)

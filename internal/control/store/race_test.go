@@ -51,7 +51,7 @@ func TestConcurrentTransitions(t *testing.T) {
 			}, true},
 			{lifecycle.Delete, store.RegistrationSubject(b.UUID), func(int) error { return s.At(StartTime, Ada).DeleteRegistration(ctx, b.UUID, b.UUID) }, true},
 			{lifecycle.Approve, store.RegistrationSubject(c.UUID), func(int) error {
-				_, err := s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode)
+				_, err := s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode})
 				return err
 			}, false},
 			{lifecycle.Deliver, store.RegistrationSubject(c.UUID), func(int) error {

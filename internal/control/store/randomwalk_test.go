@@ -267,7 +267,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b Machine) (string, error) {
 		}
 		return "register", err
 	case 15:
-		_, err := s.At(now, Ada).ApproveCode(ctx, w.replies[b.UUID].ApprovalCode)
+		_, err := s.At(now, Ada).ApproveCode(ctx, api.CodeApproval{Code: w.replies[b.UUID].ApprovalCode})
 		if err != nil {
 			return "approve", err
 		}

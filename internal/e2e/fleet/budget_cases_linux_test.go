@@ -31,7 +31,7 @@ func (f *webFleet) testReboot() { f.startReboot()() }
 func (f *webFleet) testLabel() {
 	f.zone++
 	for _, m := range f.machines {
-		f.mustSucceed(f.Admin.LabelNode(f.Context(), m.node, api.LabelChange{Set: f.labels()}))
+		f.mustSucceed(f.Admin.ChangeMachines(f.Context(), api.MachineChange{IDs: []string{m.node}, Labels: api.LabelChange{Set: f.labels()}}))
 	}
 }
 
@@ -49,11 +49,11 @@ func (f *webFleet) testMove() {
 	for _, f.spec.moves = range []string{"", "restart"} {
 		f.awaitRollout("web", f.deploy(f.spec), api.RolloutCompleted)
 		m := f.awaitSettled()[0]
-		f.mustSucceed(f.Admin.LabelNode(f.Context(), m.node, api.LabelChange{Remove: []string{"web"}}))
+		f.mustSucceed(f.Admin.ChangeMachines(f.Context(), api.MachineChange{IDs: []string{m.node}, Labels: api.LabelChange{Remove: []string{"web"}}}))
 		f.waitUntil("the replica has left "+m.name, func() bool { return m.servingReplica() == "" })
 		f.awaitSettled()
 		f.requireStopped(m)
-		f.mustSucceed(f.Admin.LabelNode(f.Context(), m.node, api.LabelChange{Set: f.labels()}))
+		f.mustSucceed(f.Admin.ChangeMachines(f.Context(), api.MachineChange{IDs: []string{m.node}, Labels: api.LabelChange{Set: f.labels()}}))
 	}
 }
 
@@ -208,7 +208,9 @@ func (f *webFleet) testRacks() {
 	for i, rack := range racks {
 		for _, m := range rack {
 			rackOf[m.node] = fmt.Sprint("r", i)
-			f.mustSucceed(f.Admin.LabelNode(f.Context(), m.node, api.LabelChange{Set: map[string]string{"rack": rackOf[m.node]}}))
+			f.mustSucceed(f.Admin.ChangeMachines(f.Context(), api.MachineChange{
+				IDs: []string{m.node}, Labels: api.LabelChange{Set: map[string]string{"rack": rackOf[m.node]}},
+			}))
 		}
 	}
 	f.mustSucceed(f.Admin.SetBudget(f.Context(), api.BudgetChange{MaxUnavailable: new(module.Amount("100%")), Domain: new("rack")}))

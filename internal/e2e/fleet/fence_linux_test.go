@@ -78,7 +78,7 @@ func (f *fenceFleet) addBMC(m *realMachine) (power *containerPower, stop func())
 	power = new(containerPower)
 	power.attach(m)
 	address, fingerprint, stop := redfish.New(redfish.Config{UUID: m.uuid, Username: "root", Password: "secret", Machine: power}).Listen()
-	f.mustSucceed(f.Admin.SetOwnership(f.Context(), m.uuid, api.OwnershipRequest{Ownership: api.FleetOwned}))
+	f.mustSucceed(f.Admin.ChangeMachines(f.Context(), api.MachineChange{IDs: []string{m.uuid}, Ownership: api.FleetOwned}))
 	f.mustSucceed(f.Admin.ConfirmBMC(f.Context(), m.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint}))
 	return power, stop
 }

@@ -314,7 +314,7 @@ func (m *realMachine) enroll(labels map[string]string) {
 		}
 	}
 	if len(labels) > 0 {
-		m.mustSucceed(m.Admin.LabelNode(m.Context(), m.node, api.LabelChange{Set: labels}))
+		m.mustSucceed(m.Admin.ChangeMachines(m.Context(), api.MachineChange{IDs: []string{m.node}, Labels: api.LabelChange{Set: labels}}))
 	}
 	m.mustExec("systemctl", "enable", "muster-host")
 	m.mustExec("systemctl", "restart", "muster-host")

@@ -41,7 +41,9 @@ func (f *realFleet) placements(module string) (all []string) {
 func flowNoProvision(t *testing.T, f *realFleet) {
 	m := f.machines[idle]
 	m.transition(lifecycle.NoProvision)
-	m.mustSucceed(m.Admin.LabelNode(t.Context(), m.node, api.LabelChange{Set: map[string]string{"spare": "yes"}}))
+	m.mustSucceed(m.Admin.ChangeMachines(t.Context(), api.MachineChange{
+		IDs: []string{m.node}, Labels: api.LabelChange{Set: map[string]string{"spare": "yes"}},
+	}))
 	before := f.placementsOn(m)
 	over := f.addInvariant("nothing new is placed on the node", func() string {
 		if now := f.placementsOn(m); now != before && now != strings.Replace(before, "base placed", "base reserved", 1) {

@@ -56,7 +56,9 @@ func (f *guestFleet) makeHypervisor(m *realMachine) {
 	f.Helper()
 	m.mustExec("sh", "-c", vmtest.BridgeScript(m.address+"/24"))
 	m.mustExec("systemctl", "restart", "muster-host") // it would notice the bridge only with its next profile
-	f.mustSucceed(f.Admin.LabelNode(f.Context(), m.node, api.LabelChange{Set: map[string]string{"hypervisor": "true"}}))
+	f.mustSucceed(f.Admin.ChangeMachines(f.Context(), api.MachineChange{
+		IDs: []string{m.node}, Labels: api.LabelChange{Set: map[string]string{"hypervisor": "true"}},
+	}))
 	f.waitUntil(m.name+" runs libvirt", func() bool {
 		return m.state() == api.NodeInService && strings.Contains(f.placementsOn(m), "libvirt placed")
 	})

@@ -51,7 +51,7 @@ func (n *sharedNode) testRoot() {
 	if listed := must[string](t)(s.CLI(ctx, "machine", "ls")); !regexp.MustCompile(`\bconnected\b`).MatchString(listed) {
 		t.Errorf("machine ls:\n%s", listed)
 	}
-	must[api.RootPasswordSet](t)(s.Operator.SetRootPassword(ctx, m.UUID, api.RootPassword{Hash: rootHash}))
+	must[[]api.MachineSettings](t)(s.Operator.ChangeMachines(ctx, api.MachineChange{IDs: []string{m.UUID}, RootPassword: &api.RootPassword{Hash: rootHash}}))
 
 	file := filepath.Join(s.Dir, "serving.json")
 	if err := os.WriteFile(file, []byte(serving), 0o600); err != nil {

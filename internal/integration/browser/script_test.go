@@ -124,7 +124,9 @@ func (s scriptTest) expect(t *testing.T, hostname string) {
 
 func (s scriptTest) moveToRack(t *testing.T, node, rack string) {
 	t.Helper()
-	_, err := s.admin.LabelNode(t.Context(), s.machine(t, node).NodeID, api.LabelChange{Set: map[string]string{"rack": rack}})
+	_, err := s.admin.ChangeMachines(t.Context(), api.MachineChange{
+		IDs: []string{s.machine(t, node).NodeID}, Labels: api.LabelChange{Set: map[string]string{"rack": rack}},
+	})
 	check(t, err)
 }
 

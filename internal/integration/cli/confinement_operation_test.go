@@ -60,7 +60,7 @@ func newOperationWalk(t *testing.T) (*operationWalk, *clitest.Fleet) {
 	addNode := func(serial, name, team string, flags ...string) api.MachineDetail {
 		f.AddNode(serial, name, append(flags, "--disks", serial+"-1,"+serial+"-2")...)
 		m := must(admin.MachineView(ctx, name))
-		must(admin.LabelNode(ctx, m.NodeID, api.LabelChange{Set: map[string]string{"team": team}}))
+		must(admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{m.NodeID}, Labels: api.LabelChange{Set: map[string]string{"team": team}}}))
 		return m
 	}
 	earlier := addNode("SIM00001", "earlier-life", "their-team")
@@ -74,8 +74,8 @@ func newOperationWalk(t *testing.T) (*operationWalk, *clitest.Fleet) {
 	}
 	w.archivedTo = must(admin.VerifyAudit(ctx)).ArchivedTo
 	f.Succeed("machine cordon earlier-life --reason their-team")
-	must(admin.NoteMachine(ctx, earlier.MachineID, api.Note{Note: "their-team"}))
-	must(admin.NoteMachine(ctx, earlier.MachineID, api.Note{}))
+	must(admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{earlier.MachineID}, Note: new("their-team")}))
+	must(admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{earlier.MachineID}, Note: new("")}))
 	f.Succeed("machine factory-reset earlier-life --yes --serial SIM00001")
 	// This also takes the booter past the reset. With the old boot record, the machine would start as a node and never enroll.
 	removed := addNode("SIM00004", "removed-one", "a")

@@ -188,16 +188,19 @@ func TestEmergencyOverrides(t *testing.T) {
 	f.Succeed("machine reboot web1 --now --dry-run", oneDown)
 	f.Expect(cmdutil.ExitFailed, "n\n", "machine reboot web1 --now", oneDown, "nothing was changed", "use --yes")
 
-	// The plain command waits for the budget too.
+	// The API enforces the same, and a command cannot get around it.
 	client := f.Client()
 	web2, err := find.Node(t.Context(), client, "web2")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := client.SendCommand(t.Context(), web2.ID, api.CommandReboot); !api.IsCode(err, api.CodeConflict) {
-		t.Fatalf("unconfirmed reboot command: %v, want a conflict", err)
+	if _, err := client.SendCommand(t.Context(), web2.ID, api.CommandReboot); !api.IsCode(err, api.CodeInvalid) {
+		t.Fatalf("a reboot as a command: %v, want it to be invalid", err)
 	}
-	if _, err := client.SendCommand(t.Context(), web2.ID, api.CommandRebootDrained); err != nil {
+	if _, err := client.ForceReboot(t.Context(), api.ForceRebootRequest{NodeIDs: []string{web2.ID}}); !api.IsCode(err, api.CodeConflict) {
+		t.Fatalf("unconfirmed reboot: %v, want a conflict", err)
+	}
+	if _, err := client.RebootNodes(t.Context(), api.RebootRequest{NodeIDs: []string{web2.ID}}); err != nil {
 		t.Fatal(err)
 	}
 	reboot := f.LatestRollout().ID

@@ -21,10 +21,6 @@ func (f failingFleet) NodeReport(ctx context.Context, id string) (api.NodeReport
 	return r, err
 }
 
-func (f failingFleet) NodeBriefing(context.Context, string) (resource.Briefing, error) {
-	return resource.Briefing{Outcome: resource.OutcomeFailed}, nil
-}
-
 func (f failingFleet) NodeHealth(ctx context.Context, id string) (h api.NodeHealth, err error) {
 	placements, err := api.All(ctx, f.Placements, api.PlacementFilter{Node: id})
 	for _, p := range placements {

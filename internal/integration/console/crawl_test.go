@@ -393,7 +393,9 @@ func TestEveryPageAndDialog(t *testing.T) {
 
 	t.Run("a limited maintainer is offered what works, and sees no other node", func(t *testing.T) {
 		own := f.waitForStatus(dev.DemoFaultyNode, api.MachineStatus(api.NodeInService))
-		check(t, errorOf(f.admin.LabelNode(t.Context(), own.NodeID, api.LabelChange{Set: map[string]string{"team": "a"}})))
+		check(t, errorOf(f.admin.ChangeMachines(t.Context(), api.MachineChange{
+			IDs: []string{own.NodeID}, Labels: api.LabelChange{Set: map[string]string{"team": "a"}},
+		})))
 		v := f.signIn(f.URL(), "dave", api.Maintainer)
 		form := admin.get("/actions/operator-set?name=dave").form("selector", "team=a")
 		if r := admin.post("/actions/operator-set?name=dave", form); !r.succeeded() {

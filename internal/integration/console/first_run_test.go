@@ -88,7 +88,7 @@ func TestFirstMachine(t *testing.T) {
 	wantText(v.get("/images/"+m.Image), "1 of 1 machine")
 
 	t.Log("a search finds a note, and the export has the chosen columns")
-	check(t, errorOf(f.admin.NoteNode(t.Context(), m.NodeID, api.Note{Note: "=borrowed"})))
+	check(t, errorOf(f.admin.ChangeMachines(t.Context(), api.MachineChange{IDs: []string{m.NodeID}, Note: new("=borrowed")})))
 	if got, want := v.get("/machines.csv?search=borrowed+SIM00001-1&columns=note").body, "name,serial,note\n"+m.Name+",SIM00001,'=borrowed\n"; got != want {
 		t.Errorf("the export is %q, want %q", got, want)
 	}

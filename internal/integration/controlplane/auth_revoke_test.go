@@ -180,10 +180,10 @@ func TestThrottledSourceAcceptsValidTokens(t *testing.T) {
 			p.Errorf("valid poll token: %+v, %v", s, err)
 		}
 		for range 10 {
-			_, err := p.Admin.ApproveCode(ctx, "AAA-AAA")
+			_, err := p.Admin.ApproveCode(ctx, api.CodeApproval{Code: "AAA-AAA"})
 			p.WantProblem(err, api.CodeNotFound)
 		}
-		_, err = p.Admin.ApproveCode(ctx, reply.ApprovalCode)
+		_, err = p.Admin.ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode})
 		if wait := p.WantProblem(err, api.CodeTooMany).RetryAfter; wait != 30 {
 			p.Errorf("Retry-After for a valid code after ten wrong ones = %d s, want 30", wait)
 		}

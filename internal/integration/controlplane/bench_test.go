@@ -31,7 +31,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 	reply, err := p.Anonymous.Register(b.Context(), api.RegisterRequest{ServerUUID: CodeUUID, Hostname: "box", Sysinfo: json.RawMessage(`{"UUID":"` + CodeUUID + `"}`)})
 	p.OK(err)
 	MustCall(p, func(ctx context.Context) (api.Registration, error) {
-		return p.Admin.ApproveCode(ctx, reply.ApprovalCode)
+		return p.Admin.ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode})
 	})
 	key := p.Poll(reply.PollToken).APIKey
 	pool := x509.NewCertPool()

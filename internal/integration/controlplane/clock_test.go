@@ -66,7 +66,7 @@ func TestClockStepExpiresNothing(t *testing.T) {
 		wantServerAccepted(p, -24*time.Hour, 24*time.Hour, step.offset) // the step may be a correction
 	}
 	offset.Store(int64(year))
-	_, err = p.Admin.ApproveCode(ctx, pending.ApprovalCode)
+	_, err = p.Admin.ApproveCode(ctx, api.CodeApproval{Code: pending.ApprovalCode})
 	p.OK(err)
 	_, err = p.Anonymous.Enroll(ctx, q)
 	p.OK(err)

@@ -34,7 +34,7 @@ func login(p *Server, name string) *client.Client {
 }
 
 func setTeam(p *Server, node, team string) {
-	p.OK(ErrorOf(p.Admin.LabelNode(p.Context(), node, api.LabelChange{Set: map[string]string{"team": team}})))
+	p.OK(ErrorOf(p.Admin.ChangeMachines(p.Context(), api.MachineChange{IDs: []string{node}, Labels: api.LabelChange{Set: map[string]string{"team": team}}})))
 }
 
 // TestMaintainerOnlyMaintains tries what the routes of a maintainer can do besides maintenance.
@@ -157,7 +157,7 @@ func TestRestoreWidensNoLimit(t *testing.T) {
 			t.Errorf("the review does not say what to do: %s", review)
 		}
 	}
-	p.OK(ErrorOf(p.Admin.LabelNode(ctx, h.Node, api.LabelChange{Set: map[string]string{"rack": "r1"}})))
+	p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{h.Node}, Labels: api.LabelChange{Set: map[string]string{"rack": "r1"}}})))
 	p.WantProblem(ErrorOf(login(p, "widened").Node(ctx, h.Node)), api.CodeNotFound)
 	setTeam(p, h.Node, "a")
 	p.OK(ErrorOf(login(p, "widened").Node(ctx, h.Node)))
@@ -209,14 +209,16 @@ func TestOtherNodesNamesAlterNothing(t *testing.T) {
 	mine, theirs, c := twoTeams(p)
 	about := api.AuditFilter{Subject: "node/" + mine.Node}
 	for _, name := range []string{"node", "admin", "label", "linux-1"} {
-		p.OK(ErrorOf(p.Admin.RenameNode(ctx, theirs.Node, api.RenameRequest{Hostname: name})))
+		p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{theirs.Node}, Hostname: new(name)})))
 		view := Must[api.MachineDetail](p)(c.MachineView(ctx, mine.Node))
 		if diff := cmp.Diff(Must[api.Page[api.AuditEntry]](p)(p.Admin.Audit(ctx, about)), Must[api.Page[api.AuditEntry]](p)(c.Audit(ctx, about))); diff != "" || view.Image != "linux-1" {
 			t.Errorf("with a node named %s, the image is %q, and the audit log differs:\n%s", name, view.Image, diff)
 		}
 	}
 	own, other := Must[api.NodeDetail](p)(p.Admin.Node(ctx, mine.Node)).Title(), api.NodeTitle(theirs.Node, "a.former-name", "")
-	p.OK(ErrorOf(p.Admin.NoteNode(ctx, mine.Node, api.Note{Note: fmt.Sprintf("%s waits (%s), or for node/%s", own, other, theirs.Node)})))
+	p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{
+		IDs: []string{mine.Node}, Note: new(fmt.Sprintf("%s waits (%s), or for node/%s", own, other, theirs.Node)),
+	})))
 	if got, want := Must[api.NodeDetail](p)(c.Node(ctx, mine.Node)).Note, own+" waits ((hidden)), or for node/(hidden)"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -238,7 +240,9 @@ func TestAuditLogAndEventsAgree(t *testing.T) {
 		if all := MustList(p, c.Rollouts); len(all) != 1 {
 			p.Errorf("the rollouts are %+v", all)
 		}
-		p.OK(ErrorOf(p.Admin.NoteMachine(ctx, Must[api.MachineDetail](p)(c.MachineView(ctx, mine.Node)).MachineID, api.Note{Note: "a note"})))
+		p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{Must[api.MachineDetail](p)(c.MachineView(ctx, mine.Node)).MachineID}, Note: new("a note"),
+		})))
 
 		var streamed, listed []string
 		_ = c.Events(ctx, api.EventQuery{}, func(e api.FeedEvent) error {

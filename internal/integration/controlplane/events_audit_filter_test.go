@@ -16,7 +16,7 @@ func TestFiltersResolveNamesOrFail(t *testing.T) {
 		ctx := p.Context()
 		p.AddBootImage()
 		h := p.NewAgent(1)
-		n, err := p.Admin.LabelNode(ctx, h.Node, api.LabelChange{Set: map[string]string{"rack": "r1"}})
+		n, err := p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{h.Node}, Labels: api.LabelChange{Set: map[string]string{"rack": "r1"}}})
 		p.OK(err)
 		p.OK(ErrorOf(p.Admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: "gone", Role: api.Viewer, Password: "a long enough password"})))
 		p.OK(p.Admin.RemoveOperator(ctx, "gone"))
@@ -51,8 +51,8 @@ func TestFiltersResolveNamesOrFail(t *testing.T) {
 			p.Errorf("the events of %s: %v", n.Hostname, err)
 		}
 
-		p.OK(ErrorOf(p.Admin.RenameNode(ctx, h.Node, api.RenameRequest{Hostname: "former"})))
-		p.OK(ErrorOf(p.Admin.RenameNode(ctx, h.Node, api.RenameRequest{Hostname: "current"})))
+		p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{h.Node}, Hostname: new("former")})))
+		p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{h.Node}, Hostname: new("current")})))
 		if page, err := p.Admin.Audit(ctx, api.AuditFilter{Subject: "former", Kind: "node.rename"}); err != nil || len(page.Items) != 2 {
 			p.Errorf("by its former name: got %+v, %v", page.Items, err)
 		}

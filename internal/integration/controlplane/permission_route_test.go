@@ -77,8 +77,8 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 	attempt := approved.StartSetup().Attempt
 	running.OpenBundle(running.StartSetup().Attempt)
 	p.OK(p.Booter.ReportBooter(ctx, api.BooterStatus{Booter: "b1", Address: "10.77.0.2"}))
-	p.OK(ErrorOf(p.Admin.RenameNode(ctx, victim.Node, api.RenameRequest{Hostname: "victim"})))
-	p.OK(ErrorOf(p.Admin.SetRootPassword(ctx, victim.UUID, api.RootPassword{Password: "root's password"})))
+	p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{victim.Node}, Hostname: new("victim")})))
+	p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{victim.UUID}, RootPassword: &api.RootPassword{Password: "root's password"}})))
 	p.AddSecrets(PlantedSecret, "$6$")
 	victim.Keepalive(p, nil)
 	stream := victim.OpenLog(p, p.Admin)
@@ -223,7 +223,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 	own.Resources = append(own.Resources, resource.Resource{File: &resource.File{Path: "/own/binary", Secret: true, ContentBase64: "TUFSS0VS"}})
 	f.waitFor("the module is placed", func() bool { return f.namesRunning("app") != "" })
 	p.OK(ErrorOf(p.Admin.Declare(ctx, w.node, own)))
-	p.OK(ErrorOf(p.Admin.SetRootPassword(ctx, w.uuid, api.RootPassword{Password: "MARKER-root"})))
+	p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{w.uuid}, RootPassword: &api.RootPassword{Password: "MARKER-root"}})))
 	f.waitFor("the node's value is in the blueprint and has been applied", func() bool {
 		n := w.targetNode()
 		r, err := p.Admin.NodeReport(ctx, w.node)

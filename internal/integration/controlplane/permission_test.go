@@ -70,8 +70,12 @@ func TestKeyCannotReachReservedEffects(t *testing.T) {
 		effect string
 		call   func(*client.Client) error
 	}{
-		{"become an existing node", func(c *client.Client) error { return ErrorOf(c.ApproveCode(ctx, takeover.ApprovalCode)) }},
-		{"become a new node", func(c *client.Client) error { return ErrorOf(c.ApproveMachine(ctx, CodeUUID, madeUp.ApprovalCode)) }},
+		{"become an existing node", func(c *client.Client) error {
+			return ErrorOf(c.ApproveCode(ctx, api.CodeApproval{Code: takeover.ApprovalCode}))
+		}},
+		{"become a new node", func(c *client.Client) error {
+			return ErrorOf(c.ApproveCode(ctx, api.CodeApproval{ServerUUID: CodeUUID, Code: madeUp.ApprovalCode}))
+		}},
 		{"expunge by deletion", func(c *client.Client) error { return c.DeleteRegistration(ctx, deleted.UUID, deleted.UUID) }},
 		{"expunge by factory reset", func(c *client.Client) error {
 			return ErrorOf(c.TransitionRegistration(ctx, reset.UUID, lifecycle.FactoryReset))

@@ -67,7 +67,7 @@ func (r *quorumRack) add(rack string) *rackMember {
 	n := len(r.members) + 1
 	m := &rackMember{Agent: r.NewAgent(n), name: fmt.Sprint("n", n)}
 	m.loseState()
-	r.OK(ErrorOf(r.Admin.RenameNode(r.Context(), m.Node, api.RenameRequest{Hostname: m.name})))
+	r.OK(ErrorOf(r.Admin.ChangeMachines(r.Context(), api.MachineChange{IDs: []string{m.Node}, Hostname: new(m.name)})))
 	_, err := m.Client.Refresh(r.Context(), api.RefreshRequest{Hostname: m.name, Sysinfo: inventory.Facts{UUID: m.UUID, Hostname: m.name, CPUs: 1, MemoryMiB: 1024}.Sysinfo()})
 	if r.OK(err); rack != "" {
 		r.label(m, rack)
@@ -78,7 +78,7 @@ func (r *quorumRack) add(rack string) *rackMember {
 
 func (r *quorumRack) label(m *rackMember, rack string) {
 	r.Helper()
-	_, err := r.Admin.LabelNode(r.Context(), m.Node, api.LabelChange{Set: map[string]string{"rack": rack}})
+	_, err := r.Admin.ChangeMachines(r.Context(), api.MachineChange{IDs: []string{m.Node}, Labels: api.LabelChange{Set: map[string]string{"rack": rack}}})
 	r.OK(err)
 }
 

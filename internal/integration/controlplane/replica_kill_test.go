@@ -182,7 +182,9 @@ func (f *workerFleet) randomChange(rng *rand.Rand, n int) {
 		verbs := []api.Event{lifecycle.NoProvision, lifecycle.Quiesce, lifecycle.Resume}
 		w.transition(verbs[rng.IntN(3)])
 	case 1:
-		_, err := f.s.At(time.Now(), Ada).LabelNode(f.Context(), w.node, api.LabelChange{Set: map[string]string{"rack": fmt.Sprintf("r%d", rng.IntN(4))}})
+		_, err := f.s.At(time.Now(), Ada).ChangeMachines(f.Context(), api.MachineChange{
+			IDs: []string{w.node}, Labels: api.LabelChange{Set: map[string]string{"rack": fmt.Sprintf("r%d", rng.IntN(4))}},
+		})
 		f.ok(err)
 	case 2:
 		f.addModules(strings.Replace(dbModule, `"content": "x"`, fmt.Sprintf(`"content": "db %d"`, n), 1))

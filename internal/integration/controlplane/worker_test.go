@@ -138,7 +138,7 @@ func (f *workerFleet) add(labels map[string]string) *worker {
 	f.mu.Unlock()
 	w.enroll()
 	if labels != nil {
-		_, err := f.s.At(time.Now(), Ada).LabelNode(f.Context(), w.node, api.LabelChange{Set: labels})
+		_, err := f.s.At(time.Now(), Ada).ChangeMachines(f.Context(), api.MachineChange{IDs: []string{w.node}, Labels: api.LabelChange{Set: labels}})
 		f.ok(err)
 	}
 	return w

@@ -247,7 +247,9 @@ func TestMarkingSharedEndsErasures(t *testing.T) {
 	g := newErasureFixture(t, s)
 	running, pending := g.approve("X1"), g.approve("X2")
 	g.start(running)
-	Must[api.MachinePower](t)(s.At(g.Now, Ada).SetOwnership(t.Context(), running.ServerUUID, api.OwnershipRequest{Ownership: api.SharedMachine}))
+	Must[[]api.MachineSettings](t)(s.At(g.Now, Ada).ChangeMachines(t.Context(), api.MachineChange{
+		IDs: []string{running.ServerUUID}, Ownership: api.SharedMachine,
+	}))
 	if g.report(0, api.ErasureReport{ID: running.ID, Progress: &api.ErasureProgress{}}) {
 		t.Error("a shared machine goes on erasing")
 	}
@@ -261,7 +263,7 @@ func TestErasureDoesNotFollowTakeover(t *testing.T) {
 	e := g.approve("X1")
 	token, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: g.Nodes[0]})
 	Must[api.EnrollReply](t)(s.Registration.RedeemToken(t.Context(), StartTime, Anonymous, other.EnrollRequest(token, secret, 1)))
-	Must[api.MachinePower](t)(s.At(StartTime, Ada).SetOwnership(t.Context(), other.UUID, api.OwnershipRequest{Ownership: api.FleetOwned}))
+	Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(t.Context(), api.MachineChange{IDs: []string{other.UUID}, Ownership: api.FleetOwned}))
 	if g.start(e) {
 		t.Error("an approval for one machine erases a disk in another")
 	}

@@ -261,7 +261,7 @@ func TestMachineErasureLetsMemberLeaveQuorum(t *testing.T) {
 func TestMachineErasureIsWithdrawn(t *testing.T) {
 	for problem, withdraw := range map[string]func(*machineErasureFixture) error{
 		"marked as shared": func(g *machineErasureFixture) error {
-			return ErrorOf(g.Fixture.At(g.Now, Ada).SetOwnership(g.T.Context(), g.UUID, api.OwnershipRequest{Ownership: api.SharedMachine}))
+			return ErrorOf(g.Fixture.At(g.Now, Ada).ChangeMachines(g.T.Context(), api.MachineChange{IDs: []string{g.UUID}, Ownership: api.SharedMachine}))
 		},
 		"readmitted": func(g *machineErasureFixture) error {
 			return ErrorOf(g.Fixture.At(g.Now, Ada).TransitionRegistration(g.T.Context(), g.UUID, lifecycle.Readmit))

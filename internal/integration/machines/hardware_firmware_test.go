@@ -34,7 +34,7 @@ func TestEveryEnrollmentMethodWarnsOfFirmware(t *testing.T) {
 		}
 		const below = "is 1.9; 1.10 is the minimum"
 
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, register(MachineNo(1), "1.9").ApprovalCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: register(MachineNo(1), "1.9").ApprovalCode}))
 
 		tok, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{})
 		q := MachineNo(2).EnrollRequest(tok, secret, 1)

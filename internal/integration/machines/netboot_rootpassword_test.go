@@ -14,18 +14,22 @@ func TestRootPassword(t *testing.T) {
 		ctx := t.Context()
 		SetUpSite(t, s)
 		b, other := MachineNo(1), MachineNo(2)
-		_, err := s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, api.RootPassword{Password: "a root password"})
+		_, err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{b.UUID}, RootPassword: &api.RootPassword{Password: "a root password"},
+		})
 		WantCode(t, err, api.CodeNotFound)
 		SetUpNode(t, s, b, StartTime)
 		SetUpNode(t, s, other, StartTime)
 		for _, p := range []api.RootPassword{{}, {Password: "short"}, {Password: "two\nlines of it"}, {Hash: "$1$md5$abc"}, {Password: "a root password", Hash: "$6$x$y"},
 			{Hash: "$6$salt$" + strings.Repeat("a", 85) + "|"}, {Hash: "$6$sa&t$" + strings.Repeat("a", 86)}, {Hash: "$6$salt$" + strings.Repeat("a", 86) + "\n"}, {Hash: "$6$salt,$" + strings.Repeat("a", 86)}} {
-			_, err := s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, p)
+			_, err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{b.UUID}, RootPassword: &p})
 			WantCode(t, err, api.CodeInvalid)
 		}
 		feed := Must[api.BooterFeed](t)(s.Netboot.BooterFeed(ctx, BooterCaller, 0))
 		hash := "$6$salt$" + strings.Repeat("Zz", 43)
-		set := Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, api.RootPassword{Hash: hash}))
+		set := Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{b.UUID}, RootPassword: &api.RootPassword{Hash: hash},
+		}))
 		if set.SetBy != "operator:ada" || !set.SetAt.Equal(StartTime) {
 			t.Errorf("set: %+v", set)
 		}
@@ -67,7 +71,7 @@ func TestRootPassword(t *testing.T) {
 		_, err = take(b.MAC, nonce)
 		WantCode(t, err, api.CodeNotFound)
 		for range 2 {
-			if err := s.At(StartTime, Ada).ClearRootPassword(ctx, b.UUID); err != nil {
+			if err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{b.UUID}, ClearRootPassword: true}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -24,7 +24,9 @@ func TestExpunge(t *testing.T) {
 		k := SetUpNode(t, s, b, StartTime)
 		before, m := LoadMachine(t, s, b.UUID)
 		InsertPlacement(t, s, m.Node.ID, "p1", "service", "placed")
-		Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, api.RootPassword{Password: "a root password"}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{b.UUID}, RootPassword: &api.RootPassword{Password: "a root password"},
+		}))
 		for _, name := range []string{"b1", "b2", "b3"} {
 			AddBooter(t, s, name, "admin")
 			if err := s.Netboot.SaveBooterStatus(ctx, StartTime, BooterCaller, api.BooterStatus{Booter: name}); err != nil {

@@ -26,7 +26,7 @@ func TestInitrdOnlyNodeErrorsNameTheImage(t *testing.T) {
 
 		_, declareErr := p.Admin.Declare(ctx, id, declaration)
 		p.WantProblem(declareErr, api.CodeConflict)
-		_, rebootErr := p.Admin.SendCommand(ctx, id, api.CommandReboot)
+		_, rebootErr := p.Admin.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{id}})
 		p.WantProblem(rebootErr, api.CodeConflict)
 		_, reportErr := p.Admin.NodeReport(ctx, id)
 		p.WantProblem(reportErr, api.CodeNotFound)

@@ -40,27 +40,35 @@ func TestLabels(t *testing.T) {
 		}
 		machines := Must[[]api.Machine](t)(api.All(ctx, s.Registration.Machines, api.MachineFilter{}))
 		twice("labels", func() error {
-			_, err := s.At(StartTime, Ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"rack": "r1", "row": "2"}, Remove: []string{"power"}})
+			_, err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+				IDs: []string{node}, Labels: api.LabelChange{Set: map[string]string{"rack": "r1", "row": "2"}, Remove: []string{"power"}},
+			})
 			return err
 		})
 		twice("label removal", func() error {
-			_, err := s.At(StartTime, Ada).LabelNode(ctx, node, api.LabelChange{Remove: []string{"row"}})
+			_, err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{node}, Labels: api.LabelChange{Remove: []string{"row"}}})
 			return err
 		})
 		twice("a disk's label", func() error {
-			_, err := s.At(StartTime, Ada).LabelDisk(ctx, disks[0].ID, api.LabelChange{Set: map[string]string{"class": "fast"}})
+			_, err := s.At(StartTime, Ada).LabelDisks(ctx, api.BulkLabelChange{
+				IDs: []string{disks[0].ID}, LabelChange: api.LabelChange{Set: map[string]string{"class": "fast"}},
+			})
 			return err
 		})
 		held := module.Capacity{CPUMillis: 1500, MemoryMiB: 8192, DiskMiB: 1}
 		for _, c := range []api.ReservoirChange{{CPUMillis: &held.CPUMillis}, {MemoryMiB: &held.MemoryMiB, DiskMiB: &held.DiskMiB}} {
-			twice("a part of a reservoir", func() error { return ErrorOf(s.At(StartTime, Ada).SetReservoir(ctx, node, c)) })
+			twice("a part of a reservoir", func() error {
+				return ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+					IDs: []string{node}, Reservoir: c,
+				}))
+			})
 		}
 		twice("a note", func() error {
-			_, err := s.At(StartTime, Ada).NoteNode(ctx, node, api.Note{Note: " fan 3\nwas changed "})
+			_, err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{node}, Note: new(" fan 3\nwas changed ")})
 			return err
 		})
 		twice("a machine's note", func() error {
-			_, err := s.At(StartTime, Ada).NoteMachine(ctx, machines[0].ID, api.Note{Note: "lent"})
+			_, err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{machines[0].ID}, Note: new("lent")})
 			return err
 		})
 		n := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node))
@@ -74,18 +82,26 @@ func TestLabels(t *testing.T) {
 		if m := Must[api.Machine](t)(s.Registration.Machine(ctx, machines[0].ID)); m.Note != "lent" {
 			t.Errorf("%+v", m)
 		}
-		Must[api.Node](t)(s.At(StartTime, Ada).SetReservoir(ctx, node, api.ReservoirChange{CPUMillis: new(int64), MemoryMiB: new(int64), DiskMiB: new(int64)}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{node}, Reservoir: api.ReservoirChange{CPUMillis: new(int64), MemoryMiB: new(int64), DiskMiB: new(int64)},
+		}))
 		if n := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); n.Reservoir != (module.Capacity{}) {
 			t.Errorf("the reservoir was not cleared: %+v", n.Reservoir)
 		}
 		CheckStore(t, s)
 
 		for name, err := range map[string]error{
-			"invalid label":                ErrorOf(s.At(StartTime, Ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"a b": "c"}})),
-			"negative reservoir":           ErrorOf(s.At(StartTime, Ada).SetReservoir(ctx, node, api.ReservoirChange{MemoryMiB: new(int64(-1))})),
-			"a long note":                  ErrorOf(s.At(StartTime, Ada).NoteNode(ctx, node, api.Note{Note: strings.Repeat("x", api.MaxNoteBytes+1)})),
-			"note with an escape sequence": ErrorOf(s.At(StartTime, Ada).NoteNode(ctx, node, api.Note{Note: "\x1b[31m"})),
-			"note with a bidi override":    ErrorOf(s.At(StartTime, Ada).NoteNode(ctx, node, api.Note{Note: "a\u202eb"})),
+			"invalid label": ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+				IDs: []string{node}, Labels: api.LabelChange{Set: map[string]string{"a b": "c"}},
+			})),
+			"negative reservoir": ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+				IDs: []string{node}, Reservoir: api.ReservoirChange{MemoryMiB: new(int64(-1))},
+			})),
+			"a long note": ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+				IDs: []string{node}, Note: new(strings.Repeat("x", api.MaxNoteBytes+1)),
+			})),
+			"note with an escape sequence": ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{node}, Note: new("\x1b[31m")})),
+			"note with a bidi override":    ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{node}, Note: new("a\u202eb")})),
 			"holder with a bidi isolate":   ErrorOf(s.At(StartTime, Ada).AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "a\u2066b"})),
 			"reason with a line separator": ErrorOf(s.At(StartTime, Ada).AddClaim(ctx, api.CreateClaimRequest{NodeID: node, Holder: "a", Reason: "a\u2028b"})),
 		} {
@@ -93,16 +109,20 @@ func TestLabels(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		_, err := s.At(StartTime, Ada).LabelDisk(ctx, "no-such-disk", api.LabelChange{})
+		_, err := s.At(StartTime, Ada).LabelDisks(ctx, api.BulkLabelChange{IDs: []string{"no-such-disk"}, LabelChange: api.LabelChange{}})
 		WantCode(t, err, api.CodeNotFound)
-		_, err = s.At(StartTime, Ada).NoteMachine(ctx, "no-such-machine", api.Note{})
+		_, err = s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{"no-such-machine"}, Note: new("")})
 		WantCode(t, err, api.CodeNotFound)
 
 		// The machine returns as a new node, without labels or notes.
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, MachineNo(1).UUID, "factory_reset"))
-		_, err = s.At(StartTime, Ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"rack": "r9"}})
+		_, err = s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{node}, Labels: api.LabelChange{Set: map[string]string{"rack": "r9"}},
+		})
 		WantCode(t, err, api.CodeConflict)
-		_, err = s.At(StartTime, Ada).LabelDisk(ctx, disks[0].ID, api.LabelChange{Set: map[string]string{"class": "slow"}})
+		_, err = s.At(StartTime, Ada).LabelDisks(ctx, api.BulkLabelChange{
+			IDs: []string{disks[0].ID}, LabelChange: api.LabelChange{Set: map[string]string{"class": "slow"}},
+		})
 		WantCode(t, err, api.CodeConflict)
 		SetUpNode(t, s, MachineNo(1), StartTime)
 		again := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID

@@ -32,7 +32,7 @@ type rack struct {
 func newRack(p *Server, n int, traits redfish.Traits) *rack {
 	agent := p.NewAgent(n)
 	r := &rack{Server: p, uuid: agent.UUID, node: agent.Node, power: &redfish.Switch{}}
-	p.OK(ErrorOf(p.Admin.SetOwnership(p.Context(), r.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})))
+	p.OK(ErrorOf(p.Admin.ChangeMachines(p.Context(), api.MachineChange{IDs: []string{r.uuid}, Ownership: api.FleetOwned})))
 	p.OK(r.power.PowerOn(""))
 	r.request = api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Username: "root", Password: "secret"}
 	r.bmc = redfish.New(redfish.Config{

@@ -37,7 +37,7 @@ func TestPowerControlEndsWithMembership(t *testing.T) {
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, deleted, lifecycle.Disable))
 		MustSucceed(t, s.At(StartTime, Ada).DeleteRegistration(ctx, deleted, deleted))
 		shared, _ := poweredNode(t, s, 3)
-		Must[api.MachinePower](t)(s.At(StartTime, Ada).SetOwnership(ctx, shared, api.OwnershipRequest{Ownership: api.SharedMachine}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{shared}, Ownership: api.SharedMachine}))
 		expunged, node := poweredNode(t, s, 4)
 		Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime, Ada, node, api.ExpungeRequest{Confirm: expunged, Reason: "burnt"}))
 		Must[int](t)(s.Nodes.AdvanceNodes(ctx, StartTime))
@@ -76,7 +76,7 @@ func TestExpectedMachineKeepsItsBMC(t *testing.T) {
 	MustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{netbooted.UUID}, Action: api.PowerActionOff}))
 	WantCode(t, requestPower(t, s, api.PowerRequest{Machines: []string{registered.UUID}, Action: api.PowerActionOff}), api.CodeConflict)
 	LeaseBMCs(t, s, StartTime.Add(time.Minute), 1) // the shared machine is not even polled
-	Must[api.MachinePower](t)(s.At(StartTime, Ada).SetOwnership(ctx, registered.UUID, api.OwnershipRequest{Ownership: api.FleetOwned}))
+	Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{registered.UUID}, Ownership: api.FleetOwned}))
 	MustSucceed(t, requestPower(t, s, api.PowerRequest{Machines: []string{registered.UUID}, Action: api.PowerActionOff}))
 }
 
@@ -197,7 +197,7 @@ func TestRunningPowerActionIsCheckedAgain(t *testing.T) {
 		SetUpSite(t, s)
 		for want, change := range map[string]func(uuid, node string) error{
 			"canceled": func(uuid, _ string) error {
-				return ErrorOf(s.At(StartTime, Ada).SetOwnership(ctx, uuid, api.OwnershipRequest{Ownership: api.SharedMachine}))
+				return ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{uuid}, Ownership: api.SharedMachine}))
 			},
 			"not drained": func(_, node string) error {
 				return ErrorOf(s.At(StartTime, Ada).TransitionNode(ctx, node, lifecycle.Resume))
@@ -421,7 +421,7 @@ func TestRestoreRepeatsEndOfPowerControl(t *testing.T) {
 		removed, shared, kept := MachineNo(1).UUID, MachineNo(2).UUID, MachineNo(3).UUID
 		backup := Must[[]api.AuditEntry](t)(after.AuditAfter(ctx, 0, "", 1000))
 		MustSucceed(t, after.At(StartTime, Ada).RemoveBMC(ctx, removed))
-		Must[api.MachinePower](t)(after.At(StartTime, Ada).SetOwnership(ctx, shared, api.OwnershipRequest{Ownership: api.SharedMachine}))
+		Must[[]api.MachineSettings](t)(after.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{shared}, Ownership: api.SharedMachine}))
 		lost := Must[[]api.AuditEntry](t)(after.AuditAfter(ctx, backup[len(backup)-1].Seq, "", 1000))
 
 		Must[bool](t)(before.Recovery.EnterRecovery(ctx, StartTime, api.SystemCaller, recovery.Evidence{Cause: "the database was restored", Changes: lost}))

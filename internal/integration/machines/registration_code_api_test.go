@@ -27,21 +27,21 @@ func TestApprovalCodeEnrollmentOverHTTP(t *testing.T) {
 		}
 
 		// Wrong codes fail. Approval needs an administrator or a full key.
-		_, err := p.Admin.ApproveCode(ctx, "ZZZ-ZZZ")
+		_, err := p.Admin.ApproveCode(ctx, api.CodeApproval{Code: "ZZZ-ZZZ"})
 		p.WantProblem(err, api.CodeNotFound)
-		_, err = p.Viewer.ApproveCode(ctx, reply.ApprovalCode)
+		_, err = p.Viewer.ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode})
 		p.WantProblem(err, api.CodeForbidden)
 		for _, bad := range []string{"", "short", "ILO-UUU", "ABCDEFG", "'; --"} {
-			_, err := p.Admin.ApproveCode(ctx, bad)
+			_, err := p.Admin.ApproveCode(ctx, api.CodeApproval{Code: bad})
 			p.WantProblem(err, api.CodeInvalid)
 		}
 		r := MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.ApproveCode(ctx, strings.ToLower(strings.Replace(reply.ApprovalCode, "-", " ", 1)))
+			return p.Admin.ApproveCode(ctx, api.CodeApproval{Code: strings.ToLower(strings.Replace(reply.ApprovalCode, "-", " ", 1))})
 		})
 		if r.State != api.Approved || r.NodeID == "" {
 			p.Fatalf("approved: %+v", r)
 		}
-		_, err = p.Admin.ApproveCode(ctx, reply.ApprovalCode) // single use
+		_, err = p.Admin.ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode}) // single use
 		p.WantProblem(err, api.CodeConflict)
 
 		// The key is delivered once.
@@ -77,7 +77,7 @@ func TestApprovalCodeEnrollmentOverHTTP(t *testing.T) {
 			p.Error("the old poll token still works")
 		}
 		MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.ApproveCode(ctx, second.ApprovalCode)
+			return p.Admin.ApproveCode(ctx, api.CodeApproval{Code: second.ApprovalCode})
 		})
 		s = p.Poll(second.PollToken)
 		p.AddSecrets(s.APIKey)
@@ -101,14 +101,14 @@ func TestApprovalCodeExpires(t *testing.T) {
 		reply := p.MustRegister()
 		p.Advance(time.Hour + time.Second)
 		p.Login()
-		_, err := p.Admin.ApproveCode(p.Context(), reply.ApprovalCode)
+		_, err := p.Admin.ApproveCode(p.Context(), api.CodeApproval{Code: reply.ApprovalCode})
 		if err == nil {
 			p.Fatal("an expired code was approved")
 		}
 		p.OK(p.Control.Expiry.Tick(p.Context()))
 		again := p.MustRegister()
 		MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.ApproveCode(ctx, again.ApprovalCode)
+			return p.Admin.ApproveCode(ctx, api.CodeApproval{Code: again.ApprovalCode})
 		})
 	})
 }
@@ -118,7 +118,7 @@ func TestUnfetchedKeyExpires(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		reply := p.MustRegister()
 		MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.ApproveCode(ctx, reply.ApprovalCode)
+			return p.Admin.ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode})
 		})
 		p.Advance(time.Hour + time.Second)
 		p.OK(p.Control.Expiry.Tick(p.Context()))
@@ -138,7 +138,7 @@ func TestApprovalWakesPoll(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() { s, err = p.Anonymous.RegisterStatus(p.Context(), reply.PollToken, time.Minute) })
 		MustCall(p, func(ctx context.Context) (api.Registration, error) {
-			return p.Admin.ApproveCode(ctx, reply.ApprovalCode)
+			return p.Admin.ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode})
 		})
 		wg.Wait()
 		p.OK(err)
@@ -154,14 +154,14 @@ func TestApprovalCodeGuessingIsLimited(t *testing.T) {
 		reply := p.MustRegister()
 		var err error
 		for range 11 {
-			if _, err = p.Admin.ApproveCode(p.Context(), "AAA-AAA"); api.IsCode(err, api.CodeTooMany) {
+			if _, err = p.Admin.ApproveCode(p.Context(), api.CodeApproval{Code: "AAA-AAA"}); api.IsCode(err, api.CodeTooMany) {
 				break
 			}
 		}
 		if problem := p.WantProblem(err, api.CodeTooMany); problem.RetryAfter <= 0 {
 			p.Errorf("%+v", problem)
 		}
-		_, err = p.Admin.ApproveCode(p.Context(), reply.ApprovalCode)
+		_, err = p.Admin.ApproveCode(p.Context(), api.CodeApproval{Code: reply.ApprovalCode})
 		p.WantProblem(err, api.CodeTooMany) // the right code too, or guessing could continue
 	})
 }
@@ -174,7 +174,7 @@ func TestConcurrentCodeApproval(t *testing.T) {
 		var wg sync.WaitGroup
 		for i := range errs {
 			wg.Go(func() {
-				_, errs[i] = p.Control.As(api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.1"}).ApproveCode(p.Context(), reply.ApprovalCode)
+				_, errs[i] = p.Control.As(api.Caller{Operator: "ada", Role: api.Admin, Source: "192.0.2.1"}).ApproveCode(p.Context(), api.CodeApproval{Code: reply.ApprovalCode})
 			})
 		}
 		wg.Wait()

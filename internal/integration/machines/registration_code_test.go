@@ -26,21 +26,21 @@ func TestApprovalCodeEnrollment(t *testing.T) {
 		}
 		// Registering again invalidates the earlier code and poll token.
 		reply := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, b.RegisterRequest()))
-		_, err := s.At(StartTime, Ada).ApproveCode(ctx, first.ApprovalCode)
+		_, err := s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: first.ApprovalCode})
 		WantCode(t, err, api.CodeNotFound)
 		_, err = s.Registration.PollRegistration(ctx, StartTime, Anonymous, first.PollToken)
 		WantCode(t, err, api.CodeNotFound)
 		if st := Must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, StartTime, Anonymous, reply.PollToken)); st.State != api.Pending || st.APIKey != "" {
 			t.Fatalf("%+v", st)
 		}
-		_, err = s.At(StartTime.Add(time.Hour), Ada).ApproveCode(ctx, reply.ApprovalCode)
+		_, err = s.At(StartTime.Add(time.Hour), Ada).ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode})
 		WantCode(t, err, api.CodeNotFound) // expired, although the expiry loop has not run
 
-		r := Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, strings.ToLower(strings.ReplaceAll(reply.ApprovalCode, "-", ""))))
+		r := Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: strings.ToLower(strings.ReplaceAll(reply.ApprovalCode, "-", ""))}))
 		if r.State != api.Approved || r.BoundKeyID == "" || r.NodeID == "" || r.Hostname != "node-1" {
 			t.Fatalf("%+v", r)
 		}
-		_, err = s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode)
+		_, err = s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode})
 		WantCode(t, err, api.CodeConflict) // used
 
 		st := Must[api.RegisterStatus](t)(s.Registration.PollRegistration(ctx, StartTime, Anonymous, reply.PollToken))
@@ -61,7 +61,7 @@ func TestApprovalCodeEnrollment(t *testing.T) {
 		_, err = s.At(StartTime, c).Refresh(ctx, api.RefreshRequest{})
 		WantCode(t, err, api.CodeUnauthenticated)
 		reply = Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, b.RegisterRequest()))
-		again := Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode))
+		again := Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode}))
 		if again.NodeID != r.NodeID || again.BoundKeyID == r.BoundKeyID {
 			t.Fatalf("registered again as %+v", again)
 		}
@@ -173,11 +173,11 @@ func TestExpire(t *testing.T) {
 		if rec := Must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, d.MAC)); rec.Mode != api.NormalMode || rec.RescueUntil != nil {
 			t.Fatalf("%+v", rec)
 		}
-		_, err = s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode)
+		_, err = s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode})
 		WantCode(t, err, api.CodeNotFound)
 
 		reply = Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, c.RegisterRequest()))
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode}))
 		if done := Must[expiry.Expired](t)(s.Expiry.Expire(ctx, StartTime.Add(time.Hour))); done != (expiry.Expired{Keys: 1}) {
 			t.Fatalf("%+v", done)
 		}

@@ -123,7 +123,7 @@ func TestExpungedMachineCannotEnroll(t *testing.T) {
 			named[b.UUID], namedSecret[b.UUID] = IssueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: m.Node.ID})
 			Must[api.NodeDetail](t)(s.Nodes.SaveExpunge(ctx, StartTime, Ada, m.Node.ID, api.ExpungeRequest{Confirm: b.UUID, Reason: "gone"}))
 		}
-		_, err := s.At(StartTime, Ada).ApproveCode(ctx, shown.ApprovalCode)
+		_, err := s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: shown.ApprovalCode})
 		WantCode(t, err, api.CodeNotFound)
 		for _, when := range []string{"expunged", "decommissioned", "deleted"} {
 			for _, b := range []Machine{in, again} {

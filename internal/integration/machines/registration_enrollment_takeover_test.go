@@ -34,7 +34,9 @@ func testTakeover(t *testing.T, s *Fixture, policy api.Event) {
 	k := SetUpNode(t, s, a, StartTime)
 	node := Must[api.Registration](t)(s.Registration.Registration(ctx, a.UUID)).NodeID
 	InsertPlacement(t, s, node, "p-web", "service", "placed")
-	Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, a.UUID, api.RootPassword{Password: "a root password"}))
+	Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+		IDs: []string{a.UUID}, RootPassword: &api.RootPassword{Password: "a root password"},
+	}))
 	if policy != "" {
 		Must[api.Node](t)(s.At(StartTime, Ada).TransitionNode(ctx, node, policy))
 	}
@@ -104,7 +106,7 @@ func testTakeover(t *testing.T, s *Fixture, policy api.Event) {
 	a.MAC = "52:54:00:00:77:01" // its spare NIC
 	predicted := Must[api.Registration](t)(s.Registration.Registration(ctx, a.UUID)).EnrollmentOutcome
 	r := Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime.Add(time.Minute), Anonymous, a.RegisterRequest()))
-	back := Must[api.Registration](t)(s.At(StartTime.Add(time.Minute), Ada).ApproveCode(ctx, r.ApprovalCode))
+	back := Must[api.Registration](t)(s.At(StartTime.Add(time.Minute), Ada).ApproveCode(ctx, api.CodeApproval{Code: r.ApprovalCode}))
 	if predicted == nil || predicted.Outcome != "new_node" || back.NodeID == node {
 		t.Errorf("predicted %+v, enrolled as %+v", predicted, back)
 	}

@@ -142,7 +142,7 @@ func TestCodesAreNotLockedOut(t *testing.T) {
 		ctx := p.Context()
 		as := func(name, source string) func(code string) error {
 			s := p.Control.As(api.Caller{Operator: name, Role: api.Admin, Source: source})
-			return func(code string) error { _, err := s.ApproveCode(ctx, code); return err }
+			return func(code string) error { _, err := s.ApproveCode(ctx, api.CodeApproval{Code: code}); return err }
 		}
 		code := func(n int) string {
 			return MustCall(p, func(ctx context.Context) (api.RegisterReply, error) {

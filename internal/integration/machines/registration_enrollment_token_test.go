@@ -203,7 +203,7 @@ func TestReenrollment(t *testing.T) {
 			if err != nil {
 				return api.EnrollmentOutcome{}, err
 			}
-			reg := Must[api.Registration](t)(s.At(now(), Ada).ApproveCode(t.Context(), r.ApprovalCode))
+			reg := Must[api.Registration](t)(s.At(now(), Ada).ApproveCode(t.Context(), api.CodeApproval{Code: r.ApprovalCode}))
 			return *reg.EnrollmentOutcome, nil
 		},
 		"token": func(t *testing.T, s *Fixture, b Machine) (api.EnrollmentOutcome, error) {

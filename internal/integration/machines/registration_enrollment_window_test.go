@@ -203,7 +203,7 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 		}
 		old := register(waiting)
 		for _, b := range []Machine{prev, gone} {
-			Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, register(b).ApprovalCode))
+			Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: register(b).ApprovalCode}))
 			Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, b.UUID, lifecycle.Disable))
 		}
 		register(prev) // pending again, but still marked as once disabled
@@ -220,7 +220,7 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 		if r.State != api.Approved || r.ApprovalCode != "" {
 			t.Fatalf("a pending machine: %+v", r)
 		}
-		_, err := s.At(StartTime, Ada).ApproveCode(ctx, old.ApprovalCode)
+		_, err := s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: old.ApprovalCode})
 		WantCode(t, err, api.CodeNotFound)
 		_, err = s.Registration.PollRegistration(ctx, StartTime, Anonymous, old.PollToken)
 		WantCode(t, err, api.CodeNotFound)
@@ -245,7 +245,7 @@ func TestWindowSkipsDisabledMachines(t *testing.T) {
 			t.Errorf("%+v", r)
 		}
 		// An operator can still approve the machine that was disabled.
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, register(prev).ApprovalCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: register(prev).ApprovalCode}))
 		CheckStore(t, s)
 	})
 }

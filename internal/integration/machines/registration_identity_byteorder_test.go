@@ -33,7 +33,9 @@ func TestBothByteOrdersAreOneMachine(t *testing.T) {
 			t.Errorf("refreshed as %s", r.ServerUUID)
 		}
 		// Lookups, tickets, logs and root passwords.
-		Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, swapped(b).UUID, api.RootPassword{Password: "a root password"}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{swapped(b).UUID}, RootPassword: &api.RootPassword{Password: "a root password"},
+		}))
 		if r := Must[api.Registration](t)(s.Registration.Registration(ctx, swapped(b).UUID)); r.ServerUUID != b.UUID || r.RootPassword == nil || len(r.Sysinfo) == 0 {
 			t.Errorf("looked up: %+v", r)
 		}

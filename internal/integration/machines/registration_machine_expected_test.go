@@ -46,7 +46,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 		if reply.State != api.Pending {
 			t.Errorf("the import approved the machine: %+v", reply)
 		}
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode}))
 
 		for b, rack := range map[Machine]string{boots: "r1", token: "r2", claims: "r3"} {
 			if n := CurrentNode(t, s, b.UUID); n.Labels["rack"] != rack {
@@ -65,7 +65,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 		}
 		old := CurrentNode(t, s, claims.UUID).ID
 		reply = Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, claims.RegisterRequest()))
-		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, reply.ApprovalCode))
+		Must[api.Registration](t)(s.At(StartTime, Ada).ApproveCode(ctx, api.CodeApproval{Code: reply.ApprovalCode}))
 		if n := CurrentNode(t, s, claims.UUID); n.ID == old || n.Labels["rack"] != "r3" {
 			t.Errorf("after enrolling again: %+v, was %s", n, old)
 		}
@@ -137,13 +137,19 @@ func TestImportOfKnownMachines(t *testing.T) {
 		}
 		// A new import updates a matched node's labels, except those that an operator
 		// set.
-		Must[api.Node](t)(s.At(StartTime, Ada).LabelNode(ctx, CurrentNode(t, s, in.UUID).ID, api.LabelChange{Set: map[string]string{"mine": "1"}}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{CurrentNode(t, s, in.UUID).ID}, Labels: api.LabelChange{Set: map[string]string{"mine": "1"}},
+		}))
 		MustImport(t, s, api.ExpectedRow{Serial: in.Serial, Hostname: "node-" + in.Serial, Labels: map[string]string{"role": "db"}})
 		if l := CurrentNode(t, s, in.UUID).Labels; len(l) != 2 || l["role"] != "db" || l["mine"] != "1" {
 			t.Errorf("labels: %v", l)
 		}
-		Must[api.Node](t)(s.At(StartTime, Ada).LabelNode(ctx, CurrentNode(t, s, in.UUID).ID, api.LabelChange{Set: map[string]string{"role": "web"}}))
-		Must[api.Node](t)(s.At(StartTime, Ada).LabelNode(ctx, CurrentNode(t, s, old.UUID).ID, api.LabelChange{Set: map[string]string{"rack": "r2"}}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{CurrentNode(t, s, in.UUID).ID}, Labels: api.LabelChange{Set: map[string]string{"role": "web"}},
+		}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{CurrentNode(t, s, old.UUID).ID}, Labels: api.LabelChange{Set: map[string]string{"rack": "r2"}},
+		}))
 		MustImport(t, s, api.ExpectedRow{Serial: in.Serial, Hostname: "node-" + in.Serial, Rack: "r8", Labels: map[string]string{"role": "cache"}},
 			api.ExpectedRow{Serial: old.Serial, Rack: "r5", Labels: map[string]string{"role": "db"}})
 		if l := CurrentNode(t, s, in.UUID).Labels; l["role"] != "web" || l["rack"] != "r8" {

@@ -62,7 +62,7 @@ func TestExplainMachine(t *testing.T) {
 
 	r := p.MustRegister()
 	wantContains(r.ServerUUID, "is pending", "expires at "+in(time.Hour), "approve --code CODE", "!"+r.ApprovalCode)
-	did(p.Admin.ApproveCode(ctx, r.ApprovalCode))
+	did(p.Admin.ApproveCode(ctx, api.CodeApproval{Code: r.ApprovalCode}))
 	wantContains(r.ServerUUID, "has not fetched its key")
 }
 
@@ -84,10 +84,10 @@ func TestBeforeAdoption(t *testing.T) {
 		t.Errorf("%+v", d)
 	}
 	for uuid, code := range map[string]string{m.UUID: r.ApprovalCode, r.ServerUUID: "AAA-AAA"} {
-		_, err = p.Admin.ApproveMachine(ctx, uuid, code)
+		_, err = p.Admin.ApproveCode(ctx, api.CodeApproval{ServerUUID: uuid, Code: code})
 		p.WantProblem(err, api.CodeNotFound)
 	}
-	in, err := p.Admin.ApproveMachine(ctx, r.ServerUUID, r.ApprovalCode)
+	in, err := p.Admin.ApproveCode(ctx, api.CodeApproval{ServerUUID: r.ServerUUID, Code: r.ApprovalCode})
 	if p.OK(err); in.State != api.Approved {
 		t.Errorf("%+v", in)
 	}

@@ -156,7 +156,7 @@ func TestHostnamesAreUnique(t *testing.T) {
 
 		pending, err := p.Anonymous.Register(ctx, api.RegisterRequest{ServerUUID: SampleUUID(3), Hostname: "DEBIAN", Sysinfo: SampleSysinfo(3)})
 		p.OK(err)
-		_, err = p.Admin.ApproveCode(ctx, pending.ApprovalCode)
+		_, err = p.Admin.ApproveCode(ctx, api.CodeApproval{Code: pending.ApprovalCode})
 		p.OK(err)
 		wantName(3, "debian-d-3", "hostname")
 
@@ -178,7 +178,7 @@ func TestHostnamesAreUnique(t *testing.T) {
 			p.OK(err)
 		}
 		rename := func(node, name string) error {
-			_, err := p.Admin.RenameNode(ctx, node, api.RenameRequest{Hostname: name})
+			_, err := p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{node}, Hostname: new(name)})
 			return err
 		}
 		p.WantProblem(rename(second.NodeID, "DB1"), api.CodeConflict)

@@ -27,7 +27,9 @@ func TestFactoryReset(t *testing.T) {
 		Must[api.BootRecord](t)(s.At(StartTime, Ada).TransitionBootRecord(ctx, second, lifecycle.Enroll))
 		Must[api.BootRecord](t)(s.At(StartTime, Ada).TransitionBootRecord(ctx, second, lifecycle.Decommission))
 		ExecSQL(t, s, "UPDATE boot_records SET server_uuid = '"+b.UUID+"' WHERE mac = '"+second+"'")
-		Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, api.RootPassword{Password: "a root password"}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{b.UUID}, RootPassword: &api.RootPassword{Password: "a root password"},
+		}))
 		before, m := LoadMachine(t, s, b.UUID)
 		InsertPlacement(t, s, m.Node.ID, "p-base", "base", "placed")
 		InsertPlacement(t, s, m.Node.ID, "p-disk", "per_disk", "placed")
@@ -177,7 +179,9 @@ func TestDeleteRegistration(t *testing.T) {
 		if p := err.(*api.Problem); p.State != "approved" || !slices.Contains(p.Allowed, "disable") {
 			t.Errorf("rejection: %+v", p)
 		}
-		Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, api.RootPassword{Password: "a root password"}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{b.UUID}, RootPassword: &api.RootPassword{Password: "a root password"},
+		}))
 		InsertPlacement(t, s, m.Node.ID, "p-base", "base", "placed")
 		InsertPlacement(t, s, m.Node.ID, "p1", "service", "placed")
 		ExecSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.UUID+"', 'vm', 'theirs', 1, NULL, '')")

@@ -59,7 +59,7 @@ func TestWaitersIgnoreUnrelatedChanges(t *testing.T) {
 				t.Errorf("woke %s, want %s", got, want)
 			}
 		}
-		_, err = operator.ApproveCode(ctx, machines[0].ApprovalCode)
+		_, err = operator.ApproveCode(ctx, api.CodeApproval{Code: machines[0].ApprovalCode})
 		woken(err, `0: "approved", unknown false`)
 		_, err = operator.TransitionRegistration(ctx, machines[1].ServerUUID, "disable")
 		woken(err, `1: "disabled", unknown false`)

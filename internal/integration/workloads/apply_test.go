@@ -88,8 +88,8 @@ func TestLabelChangesNeedConfirmation(t *testing.T) {
 		Must[api.ApplyResult](t)(s.Apply.As(Ada).Apply(ctx, api.ApplyRequest{Configuration: onlySecond, Prune: true})) // keeps imported labels
 		unlabel := api.LabelChange{Remove: []string{"role"}, Confirm: []string{"other"}}
 		for route, err := range map[string]error{
-			"label":  ErrorOf(s.At(StartTime, Ada).LabelNode(ctx, n[0], unlabel)),
-			"bulk":   ErrorOf(s.At(StartTime, Ada).LabelNodes(ctx, api.BulkLabelChange{IDs: n, LabelChange: unlabel})),
+			"label":  ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{n[0]}, Labels: unlabel})),
+			"bulk":   ErrorOf(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: n, Labels: unlabel})),
 			"import": ErrorOf(s.At(StartTime, Ada).ImportMachines(ctx, api.MachineImport{Rows: row("wbe")})),
 			"apply":  ErrorOf(s.Apply.As(Ada).Apply(ctx, api.ApplyRequest{Configuration: api.Configuration{Nodes: []api.NodeLabels{{Node: n[0]}}}})),
 		} {
@@ -101,6 +101,6 @@ func TestLabelChangesNeedConfirmation(t *testing.T) {
 			t.Errorf("the labels became %v", got)
 		}
 		unlabel.Confirm = []string{"web"}
-		Must[api.Node](t)(s.At(StartTime, Ada).LabelNode(ctx, n[0], unlabel))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{n[0]}, Labels: unlabel}))
 	})
 }

@@ -91,7 +91,7 @@ func TestReportedNamesWaitForAnAdmin(t *testing.T) {
 		want("edge", "D-2", "")
 		report("db2.example.org", "D-2")
 		want("edge", "D-2", "muster machine set "+edge.NodeID+" --name db2.example.org")
-		p.OK(ErrorOf(p.Admin.RenameNode(ctx, edge.NodeID, api.RenameRequest{Hostname: "db2.example.org"})))
+		p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{edge.NodeID}, Hostname: new("db2.example.org")})))
 		want("db2.example.org", "D-2", "")
 
 		d := resource.Declaration{Resources: []resource.Resource{{File: &resource.File{Path: "/etc/hostname", Content: "edge\n"}}}}

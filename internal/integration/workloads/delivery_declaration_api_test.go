@@ -50,11 +50,11 @@ func TestResolveConflict(t *testing.T) {
 		if n.Generation != 2 || a.Generation != 2 || a.Declaration == nil || a.Declaration.Resources[0].Resolve != resource.ResolveTake || a.Declaration.Resources[1].File.Content != PlantedSecret {
 			p.Errorf("generation %d; agent received %+v", n.Generation, a)
 		}
-		_, err = p.Full.NodeBriefing(p.Context(), h.Node)
+		_, err = p.Full.NodeReport(p.Context(), h.Node)
 		p.WantProblem(err, api.CodeNotFound)
 		p.OK(h.Client.LinkReport(p.Context(), resource.Report{Generation: 2, Trigger: "declaration", Version: "1", Outcome: resource.OutcomeChanged, Lines: []resource.Line{
 			{Ref: "file:/etc/motd", Outcome: resource.OutcomeChanged, Action: "updated"}, {Ref: "file:/etc/key", Outcome: resource.OutcomeOK}}}))
-		b := MustCall(p, func(ctx context.Context) (resource.Briefing, error) { return p.Full.NodeBriefing(ctx, h.Node) })
+		b := MustCall(p, func(ctx context.Context) (api.NodeReport, error) { return p.Full.NodeReport(ctx, h.Node) }).Report.Briefing()
 		if b.Generation != 2 || b.Outcome != resource.OutcomeOK || b.Sum[resource.OutcomeOK] != 2 || b.Lines[0].Action != "updated" {
 			p.Errorf("%+v", b)
 		}

@@ -252,13 +252,15 @@ func TestRecurringPatchOutlivesALabelThatItExcludes(t *testing.T) {
 		ctx, admin, held := t.Context(), s.At(StartTime, Ada), c.nodes[0]
 		excludeHeld := api.BudgetChange{PatchSelector: new("hold!=yes"), Confirm: true}
 		WantCode(t, ErrorOf(admin.SetBudget(ctx, excludeHeld)), api.CodeInvalid)
-		Must[api.Node](t)(admin.LabelNode(ctx, held, api.LabelChange{Set: map[string]string{"hold": "yes"}}))
+		Must[[]api.MachineSettings](t)(admin.ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{held}, Labels: api.LabelChange{Set: map[string]string{"hold": "yes"}},
+		}))
 		Must[api.Budget](t)(admin.SetBudget(ctx, excludeHeld))
 
 		release := api.LabelChange{Remove: []string{"hold"}}
-		WantCode(t, ErrorOf(admin.LabelNode(ctx, held, release)), api.CodeConflict) // the node joins the patch
+		WantCode(t, ErrorOf(admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{held}, Labels: release})), api.CodeConflict) // the node joins the patch
 		release.Confirm = []string{api.PatchImpact}
-		Must[api.Node](t)(admin.LabelNode(ctx, held, release))
+		Must[[]api.MachineSettings](t)(admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{held}, Labels: release}))
 		Must[api.Budget](t)(admin.SetBudget(ctx, api.BudgetChange{PatchNoReboot: new(false), Confirm: true}))
 		if all := c.patchAt(1); len(all) != 1 || all[0].Total != 2 {
 			t.Errorf("got %+v, want a recurring patch of both nodes", all)

@@ -64,7 +64,9 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 				return err
 			}},
 			{"a label", func() error {
-				_, err := s.At(StartTime, Ada).LabelNode(ctx, n[0], api.LabelChange{Set: map[string]string{"rack": "r1"}})
+				_, err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+					IDs: []string{n[0]}, Labels: api.LabelChange{Set: map[string]string{"rack": "r1"}},
+				})
 				return err
 			}},
 			{"a claim", func() (err error) {
@@ -128,7 +130,9 @@ func TestFleetReaderReadsOnlyWhatChanged(t *testing.T) {
 				return other.Planning.PublishDeclaration(ctx, StartTime, api.SystemCaller, n[2], "b1", motdDeclaration(t, 1, "x"))
 			},
 			"a label": func() error {
-				return ErrorOf(other.At(StartTime, Ada).LabelNode(ctx, n[3], api.LabelChange{Set: map[string]string{"rack": "r1"}}))
+				return ErrorOf(other.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+					IDs: []string{n[3]}, Labels: api.LabelChange{Set: map[string]string{"rack": "r1"}},
+				}))
 			},
 		} {
 			if err := change(); err != nil {

@@ -81,7 +81,7 @@ func TestStatusOfLargeFleet(t *testing.T) {
 		t.Errorf("looking up a machine that does not exist waited for a build: %v", err)
 	}
 	f.ImportMachine("LATER")
-	_, err := admin.LabelNode(ctx, f.Node.NodeID, api.LabelChange{Set: map[string]string{"rack": "r7"}})
+	_, err := admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{f.Node.NodeID}, Labels: api.LabelChange{Set: map[string]string{"rack": "r7"}}})
 	f.OK(err)
 	page, err := admin.MachineViews(ctx, api.MachineViewFilter{})
 	if err != nil || len(page.Items) != 1 || page.Items[0].Rack != "r7" || !page.AsOf.Equal(read) {
@@ -110,7 +110,7 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	if page, err := admin.MachineViews(ctx, api.MachineViewFilter{Current: true}); err != nil || page.Counts["expected"] != 2 {
 		t.Errorf("a current list lacks a new machine: %+v, %v", page, err)
 	}
-	_, err = f.A.As(api.SystemCaller).RenameNode(ctx, f.Node.NodeID, api.RenameRequest{Hostname: "renamed"}) // no patch applies this
+	_, err = admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{f.Node.NodeID}, Hostname: new("renamed")}) // no patch applies this
 	f.OK(err)
 	if page, err := admin.MachineViews(ctx, byName); err != nil || len(page.Items) != 1 || page.Items[0].Name != "renamed" {
 		t.Errorf("a name was resolved from stale records: %+v, %v", page, err)

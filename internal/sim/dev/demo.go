@@ -118,7 +118,7 @@ func (m *demo) enrollNodes(ctx context.Context) error {
 			if labels[n.Hostname] == nil || m.nodeIDs[n.Hostname] != "" || n.State != api.NodeInService || n.Link == nil || !n.Link.Linked {
 				continue
 			}
-			if _, err := m.fleet.LabelNode(ctx, n.ID, api.LabelChange{Set: labels[n.Hostname]}); err != nil {
+			if _, err := m.fleet.ChangeMachines(ctx, api.MachineChange{IDs: []string{n.ID}, Labels: api.LabelChange{Set: labels[n.Hostname]}}); err != nil {
 				return false, err
 			}
 			m.nodeIDs[n.Hostname] = n.ID

@@ -34,7 +34,7 @@ func (m *machine) requestPower(action api.PowerAction, force bool) error {
 
 func (m *machine) confirmBMC() error {
 	w, p, uuid := m.w, &m.w.plane, m.node.Facts.UUID
-	if _, err := p.as(operator).SetOwnership(w.ctx, uuid, api.OwnershipRequest{Ownership: api.FleetOwned}); err != nil {
+	if _, err := p.as(operator).ChangeMachines(w.ctx, api.MachineChange{IDs: []string{uuid}, Ownership: api.FleetOwned}); err != nil {
 		return err
 	}
 	m.fleetOwned = true

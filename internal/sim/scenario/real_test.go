@@ -180,9 +180,16 @@ func (r *liveFleet) playMachineStep(e *liveMachine, verb string, rest []string) 
 	ctx, admin, m := r.Context(), r.m.Admin, e.m
 	switch verb {
 	case "label":
-		_, err = admin.LabelNode(ctx, m.nodeID, api.LabelChange{Set: parseLabels(rest)})
+		_, err = admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{m.nodeID}, Labels: api.LabelChange{Set: parseLabels(rest)}})
 	case "command":
-		_, err = admin.SendCommand(ctx, m.nodeID, api.CommandKind(rest[0]))
+		switch kind := api.CommandKind(rest[0]); kind {
+		case api.CommandRebootDrained:
+			_, err = admin.RebootNodes(ctx, api.RebootRequest{NodeIDs: []string{m.nodeID}})
+		case api.CommandReboot:
+			_, err = admin.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{m.nodeID}})
+		default:
+			_, err = admin.SendCommand(ctx, m.nodeID, kind)
+		}
 	case "disk":
 		err = m.transitionDisk(admin, m.findDrive(rest[0]), rest[1])
 	case "node":
@@ -265,7 +272,7 @@ func (r *liveFleet) adopt(m *machine, labels map[string]string) {
 	reply, err := r.enroll(m.node.Facts)
 	r.must(err)
 	m.nodeID, m.key = reply.NodeID, reply.APIKey
-	_, err = r.m.Admin.LabelNode(r.Context(), m.nodeID, api.LabelChange{Set: labels})
+	_, err = r.m.Admin.ChangeMachines(r.Context(), api.MachineChange{IDs: []string{m.nodeID}, Labels: api.LabelChange{Set: labels}})
 	r.must(err)
 	e := &liveMachine{r: r, m: m}
 	e.byKey, err = r.m.Client(reply.APIKey, client.Trust{CA: r.m.CA})

@@ -158,6 +158,10 @@ func acceptImpacts(send func(confirm []string) error) error {
 // sendCommand sends a command to the machine's agent, whatever its impact.
 func (w *simulation) sendCommand(m *machine, kind api.CommandKind) error {
 	s := w.plane.as(operator)
+	if kind == api.CommandRebootDrained {
+		_, err := s.RebootNodes(w.ctx, api.RebootRequest{NodeIDs: []string{m.nodeID}})
+		return err
+	}
 	if kind != api.CommandReboot {
 		_, err := s.SendCommand(w.ctx, m.nodeID, kind)
 		return err

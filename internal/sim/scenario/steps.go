@@ -120,7 +120,9 @@ func (m *machine) playStep(verb string, rest []string) {
 	w := m.w
 	switch verb {
 	case "label":
-		_, err := w.plane.as(operator).LabelNode(w.ctx, m.nodeID, api.LabelChange{Set: parseLabels(rest), Confirm: slices.Collect(maps.Keys(w.invariants.desired))})
+		_, err := w.plane.as(operator).ChangeMachines(w.ctx, api.MachineChange{
+			IDs: []string{m.nodeID}, Labels: api.LabelChange{Set: parseLabels(rest), Confirm: slices.Collect(maps.Keys(w.invariants.desired))},
+		})
 		w.logRejection(err)
 	case "node":
 		w.logRejection(m.setPolicy(rest[0]))
@@ -183,7 +185,7 @@ func (m *machine) adopt(labels map[string]string) error {
 	m.nodeID, m.key, m.gone = reply.NodeID, reply.APIKey, false
 	w.nodes[m.nodeID] = m
 	if len(labels) > 0 {
-		if _, err = w.plane.as(operator).LabelNode(w.ctx, m.nodeID, api.LabelChange{Set: labels}); err != nil {
+		if _, err = w.plane.as(operator).ChangeMachines(w.ctx, api.MachineChange{IDs: []string{m.nodeID}, Labels: api.LabelChange{Set: labels}}); err != nil {
 			return err
 		}
 	}

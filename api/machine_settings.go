@@ -1,0 +1,45 @@
+package api
+
+import "muster.internal/api/module"
+
+// A MachineChange changes the settings of one or more machines. A field with its zero value leaves
+// that setting as it is. Each field needs the permission that its comment names.
+type MachineChange struct {
+	// IDs has a node ID, machine ID or server UUID for each machine. They are tried in that order, because
+	// a machine chooses its own UUID.
+	IDs []string `json:"ids"`
+	// Hostname renames a node, until its machine reports a different hostname than before. It is an
+	// RFC 1123 label that no other machine has, and needs ActNodeChange.
+	Hostname *string `json:"hostname,omitempty"`
+	// Note is free text for operators, and an empty one removes it. It needs ActMachineChange, or
+	// ActNodeChange if the machine is a node.
+	Note *string `json:"note,omitempty"`
+	// Labels need ActPlanChange, because modules select nodes and spread replicas by them. Their Impact
+	// is judged for all the machines together.
+	Labels LabelChange `json:"labels,omitzero"`
+	// Reservoir withholds part of a node's capacity from all placements, and needs ActNodeChange.
+	Reservoir ReservoirChange `json:"reservoir,omitzero"`
+	// Ownership needs ActBMCManage. Marking a machine as shared removes its BMC and ends its erasures.
+	Ownership Ownership `json:"ownership,omitempty"`
+	// RootPassword and ClearRootPassword need ActRootPassword. The password's hash is released only
+	// for the machine's own boots.
+	RootPassword      *RootPassword `json:"root_password,omitempty"`
+	ClearRootPassword bool          `json:"clear_root_password,omitempty"`
+}
+
+// MachineSettings are the settings of a machine after a MachineChange.
+type MachineSettings struct {
+	MachineID  string `json:"machine_id,omitempty"`
+	ServerUUID string `json:"server_uuid,omitempty"` // empty during an identity conflict
+	Note       string `json:"note,omitempty"`
+
+	Ownership    Ownership        `json:"ownership,omitempty"`
+	RootPassword *RootPasswordSet `json:"root_password,omitempty"`
+
+	// The remaining fields are empty unless the machine is a node.
+	NodeID    string            `json:"node_id,omitempty"`
+	Hostname  string            `json:"hostname,omitempty"`
+	Serial    string            `json:"serial,omitempty"`
+	Labels    map[string]string `json:"labels,omitempty"`
+	Reservoir module.Capacity   `json:"reservoir,omitzero"`
+}
