@@ -30,8 +30,8 @@ var (
 		ID: "approve-setup", Summary: "Approve a setup, destroying the data on the planned disks",
 	}
 	OpInstallLog = &Operation{
-		Route: "GET /v1/registrations/{uuid}/progress", Actions: []Action{ActRegistrationRead},
-		ID: "get-progress", Summary: "Get the install log of a machine's setup",
+		Route: "GET /v1/install-log", Actions: []Action{ActRegistrationRead},
+		ID: "get-install-log", Summary: "Get the install log of a setup, by its machine or its operation ID",
 		LongPoll: true,
 	}
 )

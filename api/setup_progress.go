@@ -63,8 +63,9 @@ type InstallLog struct {
 
 // An InstallQuery selects a setup attempt by operation ID, or by machine and attempt number.
 type InstallQuery struct {
-	ServerUUID string        `path:"uuid" maxLength:"64"`
-	Attempt    int64         `query:"attempt" minimum:"0" doc:"Setup attempt; 0 selects the newest"`
-	After      int64         `query:"after" minimum:"0" doc:"Return only lines with a higher number"`
-	Wait       time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for a new line or the end of the setup"`
+	OperationID string        `query:"operation" maxLength:"64" doc:"Operation ID from the approval's response; replaces machine and attempt"`
+	ServerUUID  string        `query:"machine" maxLength:"64" doc:"Server UUID"`
+	Attempt     int64         `query:"attempt" minimum:"0" doc:"Setup attempt; 0 selects the newest"`
+	After       int64         `query:"after" minimum:"0" doc:"Return only lines with a higher number"`
+	Wait        time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait for a new line or the end of the setup"`
 }

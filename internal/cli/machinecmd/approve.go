@@ -165,7 +165,7 @@ func (o *approver) run(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 }
 
 func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-	ctx, whom, approve := c.Context(), "the machine that shows "+o.code, f.ApproveCode
+	ctx, whom, approval := c.Context(), "the machine that shows "+o.code, api.CodeApproval{Code: o.code}
 	if len(args) == 1 {
 		r, err := find.Registration(ctx, f, args[0])
 		if err != nil {
@@ -177,14 +177,12 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 				"muster machine explain "+find.Argument(ctx, f, r))
 		}
 		whom = "machine " + cmdutil.MachineRef(r)
-		approve = func(ctx context.Context, code string) (api.Registration, error) {
-			return f.ApproveCode(ctx, api.CodeApproval{ServerUUID: r.ServerUUID, Code: code})
-		}
+		approval.ServerUUID = r.ServerUUID
 	}
 	if o.Flags.DryRun {
 		return o.PrintDryRun(c, cmdutil.Change{Action: "approve " + whom, Warning: "a dry run does not check the approval code"})
 	}
-	r, err := approve(ctx, o.code)
+	r, err := f.ApproveCode(ctx, approval)
 	if err != nil {
 		return err
 	}

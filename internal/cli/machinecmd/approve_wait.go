@@ -105,7 +105,7 @@ func (v *arrival) pollSetup(ctx context.Context, f api.Fleet) error {
 		return err
 	}
 	// The log is only for display. It is read second, so that it is complete once the setup has ended.
-	if l, err := f.InstallLog(ctx, api.InstallQuery{ServerUUID: r.ServerUUID, Attempt: v.attempt, After: v.log.last}); err == nil {
+	if l, err := f.InstallLog(ctx, api.InstallQuery{OperationID: v.operation, After: v.log.last}); err == nil {
 		v.log.printLines(l)
 		v.detail = l.Step
 	}

@@ -98,6 +98,7 @@ var constrainedArguments = map[string][][]any{
 	"PutBlob":                {{someDigest, len(blobText)}},
 	"InstallLog": {
 		{api.InstallQuery{ServerUUID: "u", Attempt: 2, After: 7, Wait: 2 * time.Second}},
+		{api.InstallQuery{OperationID: "o", After: 7}},
 	},
 	"Events": {
 		{api.EventQuery{After: 7, Subject: "registration/u", Kind: "registration"}},

@@ -30,6 +30,11 @@ func (op Operations) ChangeMachines(ctx context.Context, c api.MachineChange) (a
 	if err := op.checkChange(c); err != nil {
 		return nil, err
 	}
+	if c.RootPassword != nil || c.ClearRootPassword { // recovery mode bars access to machines' secrets
+		if err := op.History.CheckNotRecovering(ctx); err != nil {
+			return nil, err
+		}
+	}
 	var passwordHash string
 	if c.RootPassword != nil { // hashing is slow, so it stays outside the transaction
 		if passwordHash, err = op.netboot.HashRootPassword(*c.RootPassword); err != nil {

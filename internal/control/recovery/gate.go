@@ -56,7 +56,7 @@ func (s *Service) Admit(ctx context.Context, by api.Caller, actions []api.Action
 	switch {
 	case includes(api.ActHealth, api.ActLogin, api.ActMetricsRead, api.ActLink, api.ActRefresh):
 		return nil
-	case by.Operator != "" && !includes(api.ActRootPassword, api.ActTicketIssue): // these return machines' secrets
+	case by.Operator != "" && !includes(api.ActTicketIssue): // a ticket is signed with a machine's secret
 		return nil
 	}
 	return s.History.CheckNotRecovering(ctx)

@@ -14,7 +14,8 @@ import (
 )
 
 var (
-	newestLogQuery = db.Define("install-logs/newest", `
+	logByOperationQuery = db.Define("install-logs/by-operation", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE operation_id = $1`)
+	newestLogQuery      = db.Define("install-logs/newest", `
 SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 ORDER BY started_at DESC, setup_attempt DESC LIMIT 1`)
 	logByAttemptQuery = db.Define("install-logs/by-attempt", `
 SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND setup_attempt = $2 ORDER BY started_at DESC LIMIT 1`)
@@ -62,11 +63,13 @@ func (s *Service) SaveSetupProgress(ctx context.Context, now time.Time, by api.C
 
 // InstallLog returns an install's log, waiting up to q.Wait for new lines.
 func (s *Service) InstallLog(ctx context.Context, q api.InstallQuery) (api.InstallLog, error) {
-	uuid, err := core.ParseMachineUUID(q.ServerUUID)
-	if err != nil {
-		return api.InstallLog{}, err
+	if q.OperationID == "" {
+		uuid, err := core.ParseMachineUUID(q.ServerUUID)
+		if err != nil {
+			return api.InstallLog{}, err
+		}
+		q.ServerUUID = uuid
 	}
-	q.ServerUUID = uuid
 	waiting, cancel := context.WithTimeout(ctx, q.Wait)
 	defer cancel()
 	for {
@@ -93,11 +96,14 @@ func (s *Service) LoadInstallLog(ctx context.Context, q api.InstallQuery) (api.I
 	var l api.InstallLog
 	err := s.Snapshot(ctx, "reading an install log", func(r *db.ReadTx) error {
 		query, args := newestLogQuery, []any{q.ServerUUID}
-		if q.Attempt > 0 {
+		switch {
+		case q.OperationID != "":
+			query, args = logByOperationQuery, []any{q.OperationID}
+		case q.Attempt > 0:
 			query, args = logByAttemptQuery, []any{q.ServerUUID, q.Attempt}
 		}
 		found, err := store.FindInstallLog(r, query, args...)
-		if err == nil && found == nil {
+		if err == nil && found == nil && q.OperationID == "" {
 			args[0] = api.SwapUUID(q.ServerUUID) // logs outlive registrations
 			found, err = store.FindInstallLog(r, query, args...)
 		}
@@ -116,6 +122,8 @@ func (s *Service) LoadInstallLog(ctx context.Context, q api.InstallQuery) (api.I
 
 func logNotFound(q api.InstallQuery) error {
 	switch {
+	case q.OperationID != "":
+		return api.Problemf(api.CodeNotFound, "no install log has operation %s", q.OperationID)
 	case q.Attempt > 0:
 		return api.Problemf(api.CodeNotFound, "machine %s has no log for setup attempt %d; the last %d logs of each machine are kept", q.ServerUUID, q.Attempt, store.MaxInstallLogs)
 	}

@@ -20,18 +20,9 @@ var notInCLI = map[string]string{
 	"Blob":              "Booters download images.",
 	"DeleteBootRecord":  "It always fails, and refers to `decommission`.",
 	"Events":            "`muster audit ls --follow` polls the audit log.",
-	"LabelDisk":         "The CLI uses the operation for several disks.",
-	"LabelNode":         "The CLI uses the operation for several nodes.",
 	"LoginMethods":      "The operator chooses with `--sso`.",
 	"PrometheusTargets": "It is for Prometheus.",
 	"UnadoptedMachines": "`muster machine ls` lists them with the others.",
-}
-
-// calledThrough names the client's method for the operations that it selects by an argument.
-var calledThrough = map[string]string{
-	"AutoApproveWindow": "Window", "OpenAutoApproveWindow": "OpenWindow", "CloseAutoApproveWindow": "CloseWindow",
-	"EnrollmentWindow": "Window", "OpenEnrollmentWindow": "OpenWindow", "CloseEnrollmentWindow": "CloseWindow",
-	"Readmit": "TransitionRegistration", "InstallLogByOperation": "InstallLog",
 }
 
 // inConsole lists the work that the console must offer, with the patterns of its pages and the IDs of its actions.
@@ -106,7 +97,7 @@ administration is only in the CLI. The console must offer at least this:
 func TestParity(t *testing.T) {
 	operations, called := operatorsOperations(t), methodsCalledByCLI(t)
 	for name, o := range operations {
-		isCalled, isException := called[name] || called[calledThrough[name]], notInCLI[name] != ""
+		isCalled, isException := called[name], notInCLI[name] != ""
 		if isCalled == isException {
 			t.Errorf("%s (%s) must either be called by the CLI or be in notInCLI", name, o.Route)
 		}

@@ -171,7 +171,7 @@ func TestInstallEvents(t *testing.T) {
 	}
 	p.OK(m.Complete(b))
 	wg.Wait()
-	l, err := p.Admin.InstallLog(p.Context(), api.InstallQuery{ServerUUID: m.UUID, Attempt: grant.Attempt})
+	l, err := p.Admin.InstallLog(p.Context(), api.InstallQuery{OperationID: grant.OperationID})
 	p.OK(err)
 	if l.Outcome != api.InstallComplete || l.Last != 5 {
 		t.Errorf("%+v", l)

@@ -16,8 +16,9 @@ func TestFiltersResolveNamesOrFail(t *testing.T) {
 		ctx := p.Context()
 		p.AddBootImage()
 		h := p.NewAgent(1)
-		n, err := p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{h.Node}, Labels: api.LabelChange{Set: map[string]string{"rack": "r1"}}})
+		labeled, err := p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{h.Node}, Labels: api.LabelChange{Set: map[string]string{"rack": "r1"}}})
 		p.OK(err)
+		n := labeled[0]
 		p.OK(ErrorOf(p.Admin.CreateOperator(ctx, api.CreateOperatorRequest{Name: "gone", Role: api.Viewer, Password: "a long enough password"})))
 		p.OK(p.Admin.RemoveOperator(ctx, "gone"))
 

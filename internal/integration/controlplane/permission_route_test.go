@@ -130,7 +130,7 @@ func TestCredentialsActOnlyForTheirSubject(t *testing.T) {
 	reader := newRawCaller(p, p.NewKeySecret(api.ScopeReadOnly))
 	snapshot := func() (all []string) {
 		for _, path := range []string{"/v1/booters", "/v1/boot-records/" + victimMachine.MAC, "/v1/nodes/" + victim.Node + "/report", "/v1/nodes/" + victim.Node + "/declaration",
-			"/v1/registrations/" + approved.UUID, "/v1/registrations/" + running.UUID, "/v1/registrations/" + running.UUID + "/progress"} {
+			"/v1/registrations/" + approved.UUID, "/v1/registrations/" + running.UUID, "/v1/install-log?machine=" + running.UUID} {
 			_, body := reader.send(http.MethodGet, path, nil)
 			all = append(all, body)
 		}

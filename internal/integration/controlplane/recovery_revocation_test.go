@@ -57,7 +57,7 @@ func TestRestoreRepeatsEveryKindOfRevocation(t *testing.T) {
 		setPolicyKeys(keptSSHKey)
 		p.OK(ErrorOf(p.Admin.DenyKeyHolder(ctx, h.Node)))
 		p.OK(p.Admin.RemoveWebhook(ctx, "vendor"))
-		p.OK(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{h.UUID}, ClearRootPassword: true}))
+		p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{h.UUID}, ClearRootPassword: true})))
 		p.OK(ErrorOf(p.Admin.SetSecret(ctx, "token", api.SecretValue{Value: "a new token"})))
 		createKey(p)
 

@@ -29,7 +29,7 @@ func TestRootPassword(t *testing.T) {
 		hash := "$6$salt$" + strings.Repeat("Zz", 43)
 		set := Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
 			IDs: []string{b.UUID}, RootPassword: &api.RootPassword{Hash: hash},
-		}))
+		}))[0].RootPassword
 		if set.SetBy != "operator:ada" || !set.SetAt.Equal(StartTime) {
 			t.Errorf("set: %+v", set)
 		}
@@ -71,7 +71,7 @@ func TestRootPassword(t *testing.T) {
 		_, err = take(b.MAC, nonce)
 		WantCode(t, err, api.CodeNotFound)
 		for range 2 {
-			if err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{b.UUID}, ClearRootPassword: true}); err != nil {
+			if _, err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{b.UUID}, ClearRootPassword: true}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -67,12 +67,15 @@ func TestLabels(t *testing.T) {
 			_, err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{node}, Note: new(" fan 3\nwas changed ")})
 			return err
 		})
+		if m := Must[api.Machine](t)(s.Registration.Machine(ctx, machines[0].ID)); m.Note != "fan 3\nwas changed" {
+			t.Errorf("the note that was set by the node's ID: %q", m.Note)
+		}
 		twice("a machine's note", func() error {
 			_, err := s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{machines[0].ID}, Note: new("lent")})
 			return err
 		})
 		n := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node))
-		if !maps.Equal(n.Labels, map[string]string{"rack": "r1"}) || n.Reservoir != held || n.Note != "fan 3\nwas changed" || n.Disks[0].Labels["class"] != "fast" {
+		if !maps.Equal(n.Labels, map[string]string{"rack": "r1"}) || n.Reservoir != held || n.Disks[0].Labels["class"] != "fast" {
 			t.Errorf("%+v", n)
 		}
 		Must[api.Node](t)(s.At(StartTime, Ada).TransitionNode(ctx, node, "no_provision"))

@@ -50,7 +50,7 @@ func TestInstallLog(t *testing.T) {
 		if now := Must[int64](t)(s.Head(ctx)); now != head {
 			t.Errorf("progress moved the feed from %d to %d", head, now)
 		}
-		l := Must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID, Attempt: g.Attempt}))
+		l := Must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{OperationID: g.OperationID}))
 		if l.Outcome != api.InstallRunning || l.Step != "build" || l.StepText != "building" || l.Percent != 60 || logSteps(l) != "1 approved, 2 taken, 10 build, 11 , 12 " || l.Last != 12 {
 			t.Errorf("%+v", l)
 		}

@@ -36,7 +36,7 @@ func TestEveryMessageOfNodesHasAnAdmissionRule(t *testing.T) {
 			}
 		}
 	}
-	p.WantErrorText(s.Admit(p.Context(), new(api.Note)), "there is no rule")
+	p.WantErrorText(s.Admit(p.Context(), new(api.MachineChange)), "there is no rule")
 }
 
 func TestReportsAreBoundedAndComparedWithWhatWasIssued(t *testing.T) {
