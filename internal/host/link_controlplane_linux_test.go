@@ -2,11 +2,9 @@ package host
 
 import (
 	"bytes"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -17,9 +15,6 @@ import (
 	"muster.internal/internal/testbed"
 	"muster.internal/internal/testbed/planetest"
 )
-
-// The flag is not -update, because "make generate" would then change the times and IDs on every run.
-var recordPage = flag.Bool("record", false, "record docs/how-to/recover-agent-state.md")
 
 // A realPlane is a real control plane, with helpers for its only node.
 type realPlane struct{ *planetest.Plane }
@@ -130,7 +125,6 @@ func TestLostStoreWithControlPlane(t *testing.T) {
 		return err == nil && len(n.Owned) == 2 && !n.Owned[0].Pending && !n.Owned[1].Pending
 	})
 	r.stop()
-	_, owned := b.run("", "owned")
 	if err := os.RemoveAll(b.state); err != nil {
 		t.Fatal(err)
 	}
@@ -156,46 +150,4 @@ func TestLostStoreWithControlPlane(t *testing.T) {
 	if left, _ := os.ReadFile(theirs); string(left) != "theirs\n" {
 		t.Errorf("the externally changed file contains %q", left)
 	}
-	if *recordPage && !t.Failed() {
-		owned = strings.Replace(owned, strings.Repeat(" ", len(b.dir)-len("/srv")), "", 1) // the heading was padded to the temporary path's width
-		text = regexp.MustCompile(`(?m)^time=.*cannot read disk.*\n`).ReplaceAllString(text, "")
-		page := strings.NewReplacer(b.state, stateDir, b.dir, "/srv", "DIR", "/srv").Replace(fmt.Sprintf(strings.ReplaceAll(lostStorePage, "'", "`"), owned, out, text, n.Report.Briefing().Text()))
-		if err := os.WriteFile("../../docs/how-to/recover-agent-state.md", []byte(page), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
 }
-
-const lostStorePage = `# Recovering a lost state directory
-
-This is the output of a real agent and a real control plane, run in one process.
-Temporary directories have been given plain names, and warnings about disks that the
-test may not open are omitted. To record it again, run
-'go test ./internal/host -run TestLostStoreWithControlPlane -record'.
-
-The agent has created two files:
-
-'''text
-# muster-host owned
-%s'''
-
-Then its state directory is lost, including its identity. While the machine is
-disconnected, someone overwrites '/srv/theirs', and both files are removed from the
-declaration. The machine re-enrolls as the same node, with a token from
-'muster auth token issue --as NODE':
-
-'''text
-# muster-host enroll --token -
-%s# muster-host run
-%s'''
-
-The agent removes the file that was unchanged, and leaves the other one. The control
-plane shows this briefing:
-
-'''text
-%s'''
-
-The backups of adopted files and SSH keys are lost with the state directory. The agent goes on
-managing those resources, and each report says that their original was lost. When such a file is no longer
-declared, it stays as it is. Such a user is left without keys.
-`

@@ -149,9 +149,9 @@ func (r *replay) row(t *testing.T) string {
 }
 
 func TestRecordings(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/reference/bmcs.md")
+	table, err := os.ReadFile("testdata/recordings.txt")
 	check(t, err)
-	want := string(page) + `
+	want := string(table) + `
 | example-server | matches | on, off, cycle, shutdown | ` + "critical `health/system`, critical `sensor/1/PSU-2`, " +
 		"critical `sensor/GPU/Cold-plate`, critical `drive/B/1/health`, warning `sensor/1/12V`, " +
 		"warning `drive/A/controller`" + ` |  | 3 | 2 |
@@ -161,7 +161,7 @@ func TestRecordings(t *testing.T) {
 	for _, r := range replays(t) {
 		t.Run(r.name, func(t *testing.T) {
 			if row := r.row(t); !strings.Contains(want, row) {
-				t.Errorf("this row is missing from docs/reference/bmcs.md:\n%s", row)
+				t.Errorf("this row is missing from testdata/recordings.txt:\n%s", row)
 			}
 		})
 	}

@@ -4,7 +4,20 @@
 // [Member] is the state machine of a node. [Group] holds the control plane's decisions,
 // which involve no secret and no share. The caller supplies storage, transport, time,
 // randomness and signatures. Package quorumpeer runs a Member on a node, and package
-// membership decides when a Group changes. docs/concepts/quorum.md has the threat model.
+// membership decides when a Group changes. docs/how-to/encrypt-disks.md has the threat model.
+//
+// Each membership is an epoch with a new random secret:
+//
+//  1. The control plane signs a proposal, which names the members and an unlocked coordinator.
+//  2. The coordinator creates the secret and splits it with Shamir's scheme. It encrypts all older
+//     secrets under the new one, so that disks which are not rekeyed yet still open.
+//  3. Each member saves its share, and then reports to the control plane.
+//  4. Once K members and half of the rest have reported, the control plane signs a certificate.
+//     That commits the epoch. Until then it can be aborted, and its number is not used again.
+//  5. A member that sees the certificate deletes its old share, and collects K new ones.
+//
+// Members pass certificates and revocations to each other, so one that missed any number of epochs
+// catches up without the control plane.
 package quorum
 
 import (

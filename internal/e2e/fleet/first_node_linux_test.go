@@ -2,7 +2,6 @@ package fleet
 
 import (
 	"bytes"
-	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -56,8 +55,6 @@ func TestFirstNodeForReal(t *testing.T) {
 		})
 	}
 }
-
-var update = flag.Bool("update", false, "record the transcripts in docs")
 
 var bundles = []string{"embedded", "postgresql"}
 

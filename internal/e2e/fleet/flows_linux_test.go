@@ -3,7 +3,6 @@ package fleet
 import (
 	"fmt"
 	"net"
-	"os"
 	"strings"
 	"testing"
 
@@ -143,11 +142,10 @@ func flowRemove(t *testing.T, f *realFleet) {
 		f.waitUntil(m.name+" is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
 	}
 	f.waitUntil("three serve again", func() bool { return len(f.servingMachines()) == 3 })
-	fewest, changes := probe.finish(t)
+	fewest, _ := probe.finish(t)
 	if fewest != 2 {
 		t.Errorf("the fewest responding replicas were %d, want 2", fewest)
 	}
-	recordProbe(t, changes)
 	f.left = leave[0]
 	for _, m := range leave {
 		if left := m.mustExec("ls", "/etc/systemd/system"); strings.Contains(left, "db-") || m.servingReplica() != "" {
@@ -156,22 +154,3 @@ func flowRemove(t *testing.T, f *realFleet) {
 	}
 }
 
-// recordProbe writes the probe's results into the documentation when -update is set.
-func recordProbe(t *testing.T, changes string) {
-	const page, begin, end = "../../../docs/how-to/remove-a-machine.md", "\n```text\n", "```\n"
-	text, err := os.ReadFile(page)
-	if err != nil {
-		t.Fatal(err)
-	}
-	before, rest, found := strings.Cut(string(text), begin)
-	_, after, closed := strings.Cut(rest, end)
-	if !found || !closed {
-		t.Fatalf("%s has no text block for the probe's results", page)
-	}
-	if !*update || t.Failed() {
-		return
-	}
-	if err := os.WriteFile(page, []byte(before+begin+changes+end+after), 0o644); err != nil {
-		t.Fatal(err)
-	}
-}

@@ -70,9 +70,9 @@ func (l *rescueLab) checkClock() {
 	}
 }
 
-// checkBond declares the documented bond, and bob's key in root's own authorized_keys.
+// checkBond declares a bond in systemd-networkd's own files, and bob's key in root's own authorized_keys.
 func (l *rescueLab) checkBond(id string) {
-	bond := l.blocks("concepts/images.md", "yaml")[0] + fmt.Sprintf(`- directory: {path: /root/.ssh, mode: "0700"}
+	bond := string(must[[]byte](l.T)(os.ReadFile("testdata/bond.yaml"))) + fmt.Sprintf(`- directory: {path: /root/.ssh, mode: "0700"}
   adopt: true
 - file: {path: /root/.ssh/authorized_keys, mode: "0600", content: %q}
 `, must[[]byte](l.T)(os.ReadFile(l.key("bob")+".pub")))

@@ -1,5 +1,11 @@
 // Package erase erases a disk and verifies the result by reading it back.
-// docs/concepts/erasure.md describes the methods and the safeguards.
+// docs/how-to/erase-a-disk.md lists the methods and what they cover.
+//
+// A request names a disk by its identity, and exactly one device must match. The device is opened
+// exclusively, identified again and held until the end, and tools receive it instead of a path.
+// A command that erases a whole drive is sent only if the drive shows that it has no other
+// namespace or logical unit. Each step is saved before it starts, and every check is repeated
+// after an interruption. A failed verification has no fallback to another method.
 package erase
 
 import (

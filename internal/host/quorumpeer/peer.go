@@ -4,7 +4,7 @@
 //
 // A [Peer] starts from its saved state, and needs no control plane to unlock. It has no listener
 // unless its node is in a quorum, and no timer while nothing is unanswered.
-// docs/concepts/quorum.md has the protocol and the threat model.
+// Package quorum describes the protocol.
 package quorumpeer
 
 import (

@@ -48,7 +48,7 @@ func capturedRequests(t *testing.T, name string) (ps [][]byte) {
 	return ps
 }
 
-// A bootFailure is one example in docs/how-to/troubleshoot-boot.md.
+// A bootFailure is one example in testdata/boot-failures.txt.
 type bootFailure struct {
 	title  string
 	pcap   string
@@ -208,21 +208,17 @@ func (c bootFailure) successfulBoot(ask api.BootStep, image api.Image) []api.Boo
 	return steps
 }
 
-// TestExplainDocs generates the end of docs/how-to/troubleshoot-boot.md, the output of "boot explain"
-// for each kind of failure, and checks that every suggested command exists.
-func TestExplainDocs(t *testing.T) {
-	const path = "../../../docs/how-to/troubleshoot-boot.md"
-	const heading = "\n## Output for each kind of failure\n"
-	written, _, _ := strings.Cut(clitest.ReadText(t, path), heading)
+// TestExplainBootFailures records the output of "boot explain" for each kind of failure, and checks that every
+// suggested command exists. The examples in docs/how-to/troubleshoot-boot.md must be among these outputs.
+func TestExplainBootFailures(t *testing.T) {
 	var b bytes.Buffer
-	b.WriteString(written + heading + "\n`make generate` creates this section by running packets captured from real firmware through the\nbooter's decision logic.\n")
 	verdicts := map[string]bool{}
 	for _, c := range bootFailures() {
 		x := c.explainBoot(t)
 		verdicts[string(x.Verdict)+" "+x.Cause] = true
 		var out bytes.Buffer
 		bootcmd.PrintBootExplanationForTest((&cmdutil.App{Env: cmdutil.Env{Now: func() time.Time { return noon }}}), &out, x)
-		fmt.Fprintf(&b, "\n### %s\n\n```text\n%s```\n", c.title, out.String())
+		fmt.Fprintf(&b, "== %s\n%s\n", c.title, out.String())
 		for _, line := range strings.Split(out.String(), "\n") {
 			if len([]rune(line)) > 80 && !strings.HasPrefix(line, "      ") {
 				t.Errorf("%s: wider than 80 columns: %q", c.title, line)
@@ -235,7 +231,12 @@ func TestExplainDocs(t *testing.T) {
 	if len(verdicts) < 14 {
 		t.Errorf("only %d kinds of failure: %v", len(verdicts), slices.Sorted(maps.Keys(verdicts)))
 	}
-	compareGolden(t, path, b.String())
+	compareGolden(t, "testdata/boot-failures.txt", b.String())
+	for _, example := range clitest.ReadPage(t, "how-to/troubleshoot-boot.md").Blocks("text") {
+		if !strings.Contains(b.String(), example) {
+			t.Errorf("this example of the guide is not in testdata/boot-failures.txt:\n%s", example)
+		}
+	}
 }
 
 // checkCommandExists fails the test if command is a muster command line that does not

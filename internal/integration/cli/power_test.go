@@ -29,6 +29,8 @@ func TestPowerHowTo(t *testing.T) {
 	f.Eventually("machine power status web1 web2", `(?s)not confirmed.*not confirmed`)
 	f.Expect(cmdutil.ExitFailed, "", "machine bmc confirm web1 --username admin --yes", "the machine itself reported")
 	f.Expect(cmdutil.ExitFailed, "y\n", "machine bmc confirm --selector state=in_service --username admin", "the machine itself reported", "none of the 2 BMCs")
+	f.Succeed("machine label web1 rack=r1")
+	f.Succeed("machine label web2 rack=r1")
 	_, first := f.Dev.BMC(1)
 	_, second := f.Dev.BMC(2)
 	page.Text = strings.NewReplacer("10.0.9.11", first, "10.0.9.12", second, "bmc.password", f.Dev.BMCPasswordFile()).Replace(page.Text)
@@ -64,11 +66,15 @@ func TestPowerHowTo(t *testing.T) {
 			f.Eventually("machine ls", `web1 .* disconnected`)
 			f.Succeed("machine show web1", `power +off`)
 			f.Succeed("machine explain web1", "is powered off", "muster machine power on")
+		case "machine power off -l rack=r1 --graceful --yes":
+			f.Succeed("machine power status", `web1 +off`, `web2 +off`)
+		case "machine uncordon -l rack=r1 --yes --wait":
+			f.Eventually("machine ls", `(?s)web1 +SIM00001 +in_service.*web2 +SIM00002 +in_service`)
 		case "machine power on web1":
 			f.Eventually("machine ls", `web1 .* connected`)
 		}
 	}
-	if len(steps) < 11 {
+	if len(steps) < 15 {
 		t.Errorf("ran only %d commands", len(steps))
 	}
 	password, err := os.ReadFile(f.Dev.BMCPasswordFile())
