@@ -217,7 +217,7 @@ func (c *cluster) startDatabases() {
 	c.mustSucceed(nil, err)
 	c.sql.SetConnMaxLifetime(5 * time.Second)
 	c.Cleanup(func() { c.sql.Close() })
-	for statement := range strings.Lines(c.example("CREATE DATABASE")) {
+	for statement := range strings.Lines("CREATE ROLE muster LOGIN PASSWORD 'change-me'\nCREATE DATABASE muster OWNER muster") {
 		c.mustSucceed(c.sql.ExecContext(c.Context(), statement))
 	}
 }
@@ -287,11 +287,31 @@ func (c *cluster) awaitDatabases() (leader *member) {
 	return leader
 }
 
-// startLoadBalancer runs HAProxy as the how-to page configures it. A second one makes the S3
+// clusterHAProxy has the settings of the how-to page, for three replicas and without a user of its own.
+const clusterHAProxy = `global
+    maxconn 5000
+defaults
+    mode tcp
+    timeout connect 3s
+    timeout check 6s
+    timeout client 3m
+    timeout server 3m
+listen muster
+    bind ` + segment + `100:8443
+    balance leastconn
+    option redispatch
+    option httpchk GET /readyz
+    default-server send-proxy-v2 check check-ssl ca-file ca.pem inter 2s fall 2 on-marked-down shutdown-sessions
+    server cp1 ` + segment + `101:8443
+    server cp2 ` + segment + `102:8443
+    server cp3 ` + segment + `103:8443
+`
+
+// startLoadBalancer runs HAProxy in front of the replicas. A second one makes the S3
 // server, which listens on loopback, reachable from the replicas.
 func (c *cluster) startLoadBalancer() {
 	lb := c.addMember("lb", 100)
-	c.mustSucceed(nil, os.WriteFile(filepath.Join(lb.dir, "haproxy.cfg"), []byte(c.example("send-proxy-v2")), 0o644))
+	c.mustSucceed(nil, os.WriteFile(filepath.Join(lb.dir, "haproxy.cfg"), []byte(clusterHAProxy), 0o644))
 	lb.command = []string{testbed.Program(c.T, "haproxy"), "-f", "haproxy.cfg"}
 	config := fmt.Sprintf("global\n maxconn 200\nlisten s3\n bind %s1:9000\n timeout connect 1m\n timeout client 5m\n timeout server 5m\n server s3 %s\n", segment, strings.TrimPrefix(os.Getenv("AWS_ENDPOINT_URL"), "http://"))
 	c.mustSucceed(nil, os.WriteFile(filepath.Join(lb.dir, "s3.cfg"), []byte(config), 0o644))
@@ -303,14 +323,18 @@ func (c *cluster) startLoadBalancer() {
 	c.balancer = lb
 }
 
+// clusterReplica is the script that starts a replica. Its arguments are the network's prefix, the state directory and the address.
+const clusterReplica = `export MUSTER_STORE='postgres://muster:change-me@%[1]s111,%[1]s112,%[1]s113/muster?sslmode=disable&connect_timeout=2'
+export MUSTER_BLOBS=s3://muster/site
+exec musterd --dir %[2]s --listen %[3]s:8443 --advertise https://%[1]s100:8443 --name %[1]s100 --proxy-from %[1]s100/32`
+
 // startReplicas starts three replicas that have only the master key in common. Two advertise
 // their own address, and the third that of the load balancer.
 func (c *cluster) startReplicas() {
 	for i := range 3 {
 		m := c.addMember(fmt.Sprint("cp", i+1), 101+i)
 		c.replicas = append(c.replicas, m)
-		command := strings.NewReplacer(segment+"101", m.address, "/var/lib/musterd", m.dir, "sslmode=verify-full", "sslmode=disable").Replace(c.example("MUSTER_STORE="))
-		command = strings.TrimSpace(strings.Replace(command, "\nmusterd ", "\nexec musterd ", 1)) + " " + strings.TrimSpace(c.example("--proxy-from"))
+		command := fmt.Sprintf(clusterReplica, segment, m.dir, m.address)
 		if i < 2 {
 			command += " --advertise " + m.url()
 		}

@@ -186,7 +186,7 @@ func TestUpgradedFromFleetForReal(t *testing.T) {
 		buildPackages(t, filepath.Join(shared, version), version, "./testdata/broken", "main.how="+how)
 	}
 	hosttest.Run(t, exec.Command("go", "build", "-o", shared+"/bin/", "../../../cmd/musterd", "../../../cmd/muster"), "CGO_ENABLED=0")
-	page, err := os.ReadFile("../../../docs/how-to/upgrade-agents.md")
+	page, err := os.ReadFile("../../../docs/how-to/upgrade-muster.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ import (
 
 const replicaCA = "/var/lib/musterd/tls/ca.pem"
 
-// This test follows docs/how-to/run-in-production.md and use-a-proxy.md on seven Debian hosts.
+// This test follows docs/how-to/run-in-production.md, run-several-replicas.md and use-a-proxy.md on seven Debian hosts.
 func TestProductionGuideForReal(t *testing.T) {
 	testbed.Part(t, "first-node")
 	siteDebian(t) // while the network is still available
@@ -52,6 +52,7 @@ func TestProductionGuideForReal(t *testing.T) {
 	for _, text := range []string{"muster init eno2\n", "looking for a DHCP server", "muster is running"} {
 		s.guide.block(text) // the small site needs a Debian mirror
 	}
+	s.guide.block("synchronous_mode") // the cluster tests give Patroni these settings
 	s.guide.requireAllUsed()
 }
 

@@ -22,7 +22,7 @@ import (
 	"muster.internal/internal/testbed/planetest"
 )
 
-// A productionSite has the hosts of docs/how-to/run-in-production.md, at the page's addresses.
+// A productionSite has the hosts of docs/how-to/run-several-replicas.md, at the page's addresses.
 type productionSite struct {
 	*realFleet
 	guide                                        *howTo
@@ -45,12 +45,16 @@ type howTo struct {
 
 func readHowTo(t *testing.T, name string) *howTo { return readPage(t, "how-to/"+name) }
 
-func readPage(t *testing.T, name string) *howTo {
-	text, err := os.ReadFile("../../../docs/" + name)
-	if err != nil {
-		t.Fatal(err)
+// readPage reads a page, or several that continue one another.
+func readPage(t *testing.T, names ...string) *howTo {
+	h := &howTo{testbed.Page{Path: strings.Join(names, " and ")}, t, map[string]bool{}}
+	for _, name := range names {
+		text, err := os.ReadFile("../../../docs/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		h.Text += string(text)
 	}
-	h := &howTo{testbed.Page{Path: name, Text: string(text)}, t, map[string]bool{}}
 	for _, fence := range regexp.MustCompile("```(\\w+)").FindAllStringSubmatch(h.Text, -1) {
 		for _, block := range h.Blocks(fence[1]) {
 			h.used[block] = false
@@ -84,7 +88,7 @@ func siteDebian(t *testing.T) string {
 }
 
 func newProductionSite(t *testing.T) *productionSite {
-	s := &productionSite{realFleet: newRealNetwork(t), guide: readHowTo(t, "run-in-production.md")}
+	s := &productionSite{realFleet: newRealNetwork(t), guide: readPage(t, "how-to/run-in-production.md", "how-to/run-several-replicas.md")}
 	s.debian, s.planes = siteDebian(t), []*planetest.Plane{s.Plane}
 	s.buildPackages()
 	s.balancer, s.cp1, s.cp2, s.db = s.addHost("192.0.2.100"), s.addHost("192.0.2.101"), s.addHost("192.0.2.102"), s.addHost("192.0.2.111")

@@ -17,7 +17,7 @@ const debMagic = "!<arch>\n"
 // TestUpgradedFromFleetForReal, in internal/e2e/fleet, installs real packages with the same module.
 func TestUpgradeAgentsHowTo(t *testing.T) {
 	t.Parallel()
-	page := clitest.ReadPage(t, "how-to/upgrade-agents.md")
+	page := clitest.ReadPage(t, "how-to/upgrade-muster.md")
 	f := clitest.StartNodes(t, 3)
 	dist := filepath.Join(f.Dir, "dist")
 	if err := os.Mkdir(dist, 0o755); err != nil {
