@@ -58,7 +58,7 @@ func Document() string {
 	d.writeLifecycle(burnInLifecycle)
 	d.writeLine("\nOperators raise `%s` with `POST /v1/burn-ins/<uuid>/cancel`. See [Burn in a machine](../how-to/burn-in-a-machine.md).", CancelBurnIn)
 	d.writeLifecycle(migrationLifecycle)
-	d.writeLine("\nThe planner raises every event. Operators act on the nodes, with `%s` and `%s`. See [Live migration](../concepts/migration.md).", Resume, Expunge)
+	d.writeLine("\nThe planner raises every event. Operators act on the nodes, with `%s` and `%s`. See [Run virtual machines](../how-to/run-virtual-machines.md#move-it).", Resume, Expunge)
 	d.writeLifecycle(placementLifecycle)
 	d.writeLine("\nThe timeouts are for the default `rollout.deadline`, and follow the module's. Operators raise `%s` with `muster module rm`, and `%s` with `muster machine fence`. "+
 		"See [Health](../concepts/health.md#deadlines).", RemoveModule, FenceNode)
