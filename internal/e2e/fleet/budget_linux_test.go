@@ -108,7 +108,7 @@ func (f *realFleet) requireMinimum(endpoint string, minimum int) (finish func())
 	probe := startProbe(addresses, minimum)
 	return func() {
 		f.Helper()
-		if fewest, _ := probe.finish(f.T); fewest < minimum {
+		if fewest := probe.finish(f.T); fewest < minimum {
 			f.Errorf("only %d replicas responded, want at least %d", fewest, minimum)
 		}
 	}

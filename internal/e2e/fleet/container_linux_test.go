@@ -74,7 +74,7 @@ func TestPlacedContainer(t *testing.T) {
 	f.waitUntil("the container is up in its new version", func() bool {
 		return up(second, 2) && strings.Count(at(second), "hello-") == 1 && strings.Contains(at(second), " anew on ")
 	})
-	if fewest, _ := probe.finish(t); fewest < 1 {
+	if fewest := probe.finish(t); fewest < 1 {
 		t.Error("at some point no container responded")
 	}
 	f.mustSucceed(nil, f.Admin.RemoveModule(t.Context(), "hello", "hello"))

@@ -142,7 +142,7 @@ func flowRemove(t *testing.T, f *realFleet) {
 		f.waitUntil(m.name+" is decommissioned", func() bool { return m.state() == api.NodeDecommissioned })
 	}
 	f.waitUntil("three serve again", func() bool { return len(f.servingMachines()) == 3 })
-	fewest, _ := probe.finish(t)
+	fewest := probe.finish(t)
 	if fewest != 2 {
 		t.Errorf("the fewest responding replicas were %d, want 2", fewest)
 	}

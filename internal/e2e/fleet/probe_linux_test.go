@@ -94,9 +94,9 @@ func (o *availabilityProbe) poll(p *poll) {
 	}
 }
 
-// finish stops the probe. It returns the lowest number of replicas that responded, and
+// finish stops the probe. It returns the lowest number of replicas that responded, and logs
 // a line for each change. The full log is a test artifact (go test -artifacts).
-func (o *availabilityProbe) finish(t *testing.T) (fewest int, changes string) {
+func (o *availabilityProbe) finish(t *testing.T) (fewest int) {
 	t.Helper()
 	close(o.stop)
 	o.done.Wait()
@@ -117,5 +117,5 @@ func (o *availabilityProbe) finish(t *testing.T) (fewest int, changes string) {
 	if err := os.WriteFile(filepath.Join(t.ArtifactDir(), "probe.log"), []byte(log.String()+sum+"\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	return fewest, shown.String() + sum + "\n"
+	return fewest
 }
