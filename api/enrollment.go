@@ -199,6 +199,9 @@ type EnrollmentOutcome struct {
 	NodeID  string `json:"node_id,omitempty"`
 	// Reason is a human-readable explanation. For a rejection it includes the remedies.
 	Reason string `json:"why"`
+	// DroppedLabels lists the labels of a former node as KEY=VALUE words. Only a setup offers them again, so
+	// a token, window or approval code drops them. A list of registrations omits this.
+	DroppedLabels string `json:"dropped_labels,omitempty"`
 }
 
 // An EnrollRequest redeems an enrollment token. Nonce is random for each enrollment,

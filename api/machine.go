@@ -113,6 +113,27 @@ type Machine struct {
 	FirstSeen time.Time `json:"first_seen"`
 	LastSeen  time.Time `json:"last_seen"`
 	Note      string    `json:"note,omitempty"` // set by operators
+	// Kept is zero while the machine has a node, and after an expunge.
+	Kept Kept `json:"kept,omitzero"`
+}
+
+// Kept holds the name and labels that a machine had when its node ended. They grant nothing: the
+// plan of its next setup offers them.
+type Kept struct {
+	Hostname string            `json:"hostname"`
+	Labels   map[string]string `json:"labels,omitempty"`
+}
+
+// IsZero reports whether nothing was kept. Every node has a name.
+func (k Kept) IsZero() bool { return k.Hostname == "" }
+
+// OfferedLabels returns the labels that a setup offers: the kept ones, which include every change
+// that an import has made, or else the imported ones.
+func (k Kept) OfferedLabels(imported map[string]string) map[string]string {
+	if k.IsZero() {
+		return imported
+	}
+	return k.Labels
 }
 
 // A MachineFilter selects machines.

@@ -43,7 +43,7 @@ type MachineView struct {
 	Vendor  string `json:"vendor,omitempty"`
 	Product string `json:"product,omitempty"`
 	HardwareSummary
-	// Labels are the node's, or else the imported ones. Rack is the value of RackLabel.
+	// Labels are the node's, or else those that a setup would offer. Rack is the value of RackLabel.
 	Rack   string            `json:"rack,omitempty"`
 	Labels map[string]string `json:"labels,omitempty"`
 
@@ -64,7 +64,7 @@ type MachineView struct {
 	SecurityUpdates *int   `json:"security_update_count,omitempty"`
 	NeedsReboot     bool   `json:"needs_reboot,omitempty"`
 
-	Note string `json:"note,omitempty"` // the node's, or else the machine's
+	Note string `json:"note,omitempty"`
 	// BMC is the address of the confirmed BMC, and Power is as in MachinePower.State. Both are
 	// empty without one.
 	BMC   string     `json:"bmc,omitempty"`

@@ -208,10 +208,9 @@ type Node struct {
 	CreatedAt   time.Time  `json:"created_at"`
 	LastSeen    *time.Time `json:"last_seen,omitempty"`
 	Link        *NodeLink  `json:"link,omitempty"` // nil if the agent has never connected
-	// Labels, Reservoir and Note are set by operators.
+	// Labels and Reservoir are set by operators.
 	Labels    map[string]string `json:"labels,omitempty"`
 	Reservoir module.Capacity   `json:"reservoir,omitzero"`
-	Note      string            `json:"note,omitempty"`
 	// LostLabels lists the keys of the labels whose change a restore has lost. Until they are set or
 	// removed again, they count for no operator's selector.
 	LostLabels []string `json:"lost_labels,omitempty"`

@@ -93,8 +93,12 @@ type SetupRequest struct {
 	Exclude     []string `json:"exclude,omitempty"`
 	Compression string   `json:"disk_compress,omitempty"` // one of Compressions
 	Hostname    string   `json:"hostname,omitempty"`      // RFC 1123 label; by default, the plan chooses a free one
-	// Labels are given to the new node. They take precedence over imported ones.
-	Labels map[string]string `json:"labels,omitempty"`
+	// Labels are given to the new node, beside those that the machine has kept or was imported with.
+	// DropLabels has the keys of those to leave out.
+	Labels     map[string]string `json:"labels,omitempty"`
+	DropLabels []string          `json:"drop_labels,omitempty"`
+	// Note replaces the machine's note when the setup is complete. An empty one removes it.
+	Note *string `json:"note,omitempty"`
 	// Rebuild allows replacing an existing pool that is stamped with this machine's
 	// server UUID. Any other pool is never replaced.
 	Rebuild bool `json:"rebuild,omitempty"`
@@ -132,8 +136,12 @@ type SetupPlan struct {
 	Image       *ImageRef    `json:"assigned_pi,omitempty"`
 	// Booter is the booter through which the machine arrived. Only it vouches for the machine.
 	Booter string `json:"booter,omitempty"`
-	// Labels are those of the request.
+	// Labels are all that the new node gets.
 	Labels map[string]string `json:"labels,omitempty"`
+	// NewNote is the Note of the request.
+	NewNote *string `json:"new_note,omitempty"`
+	// Note is the note that the machine will have. The digest does not cover it, and the machine does not receive it.
+	Note string `json:"note,omitempty"`
 	// PublicKey is the key that the machine announced during this boot. It binds the
 	// plan to this boot, so that a machine reporting the same identity cannot use it.
 	PublicKey string `json:"public_key,omitempty"`

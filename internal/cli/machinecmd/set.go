@@ -175,14 +175,7 @@ func noteSetting(f cmdutil.Fleet, m api.MachineDetail, note string) setting {
 		s.result = "note removed"
 	}
 	s.send = func(ctx context.Context) error {
-		if m.Node == nil || m.NodeState == api.NodeDecommissioned {
-			return cmdutil.ErrorOf(f.NoteMachine(ctx, m.MachineID, api.Note{Note: note}))
-		}
-		_, err := f.NoteNode(ctx, m.NodeID, api.Note{Note: note})
-		if err == nil && cmdutil.OrZero(m.Identity).Note != "" {
-			_, err = f.NoteMachine(ctx, m.MachineID, api.Note{})
-		}
-		return err
+		return cmdutil.ErrorOf(f.NoteMachine(ctx, m.MachineID, api.Note{Note: note}))
 	}
 	return s
 }

@@ -127,7 +127,7 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 			"disks", strings.Join(m.Disks, ", "))
 	}
 	a.PrintFields(w, append(fields, "key", cmp.Or(r.BoundKeyID, m.KeyID), "case", m.Case, "reason", m.Reason,
-		"conflicting machines", strings.Join(m.ConflictingMachines, ", "), "seen", v.LastSeen, "note", strings.TrimSpace(m.Note+" "+n.Note))...)
+		"conflicting machines", strings.Join(m.ConflictingMachines, ", "), "seen", v.LastSeen, "note", m.Note)...)
 	if x := v.Expected; x != nil {
 		fmt.Fprintln(w)
 		a.PrintFields(w, "imported", a.RelativeTime(&x.ImportedAt)+" by "+x.ImportedBy, "hostname", x.Hostname, "labels", cmdutil.FormatLabels(x.Labels),

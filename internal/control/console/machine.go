@@ -145,7 +145,7 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		}
 		notices = append(notices, notice{Tone: display.Busy, Text: fmt.Sprintf("%s asked the agent to %s %s. It has not finished.", c.RequestedBy, c.Kind.Describe(), relativeTime(c.RequestedAt, r.now))})
 	}
-	if note := cmp.Or(node.Note, orZero(m.Identity).Note); note != "" {
+	if note := m.Note; note != "" {
 		notices = append(notices, notice{Tone: display.Neutral, Title: "Note", Text: note})
 	}
 	return notices

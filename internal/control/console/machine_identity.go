@@ -25,7 +25,7 @@ var identityActions = []machineAction{
 			return ""
 		},
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			note := api.Note{Note: strings.TrimSpace(d.textarea(field{Name: "note", Label: "Note", Value: cmp.Or(orZero(m.Node).Note, orZero(m.Identity).Note), Help: "For other operators. It has no effect on the machine."}))}
+			note := api.Note{Note: strings.TrimSpace(d.textarea(field{Name: "note", Label: "Note", Value: m.Note, Help: "For other operators. It has no effect on the machine."}))}
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.NoteMachine(ctx, m.MachineID, note)) }
 			if isLiveNode(m.MachineView) {
 				d.Run = func(ctx context.Context) error { return errorOf(r.api.NoteNode(ctx, m.NodeID, note)) }

@@ -191,7 +191,7 @@ func BuildApproval(ctx context.Context, s *Fixture, b Machine, now time.Time) re
 	p, _ := s.Netboot.BootPolicy(ctx)
 	g, _ := s.Registration.SetupInputs(ctx, b.UUID)
 	a := registration.Approval{Plan: b.plan(p.EnrollmentImage), Session: g.Session, LayoutValid: true, Confirmed: true, Deadline: now.Add(api.SetupDeadline)}
-	a.ReviewedDigest = a.Plan.Digest
+	a.ReviewedDigest, a.Plan.Labels = a.Plan.Digest, g.OfferedLabels()
 	if r.SurveyedAt != nil {
 		a.SurveyedAt = *r.SurveyedAt
 	}

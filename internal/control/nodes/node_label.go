@@ -2,7 +2,6 @@ package nodes
 
 import (
 	"context"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -13,17 +12,12 @@ import (
 )
 
 var (
-	setReservoirQuery   = db.Define("nodes/reservoir", `UPDATE nodes SET reservoir = $2, seq = $3 WHERE node_id = $1`)
-	setNodeNoteQuery    = db.Define("nodes/note", `UPDATE nodes SET note = $2, seq = $3 WHERE node_id = $1`)
-	setDiskLabelsQuery  = db.Define("disks/labels", `UPDATE disks SET labels = $2, seq = $3 WHERE disk_id = $1`)
-	setMachineNoteQuery = db.Define("machines/note", `UPDATE machines SET note = $2, seq = $3 WHERE machine_id = $1`)
+	setReservoirQuery  = db.Define("nodes/reservoir", `UPDATE nodes SET reservoir = $2, seq = $3 WHERE node_id = $1`)
+	setDiskLabelsQuery = db.Define("disks/labels", `UPDATE disks SET labels = $2, seq = $3 WHERE disk_id = $1`)
 )
 
-// Audit actions for notes and for capacity withheld from the planner (reservoirs).
-const (
-	actionReservoir = "reservoir"
-	actionNote      = "note"
-)
+// actionReservoir is the audit action for capacity that is withheld from the planner.
+const actionReservoir = "reservoir"
 
 // LabelNode sets and removes labels on a node. It is idempotent.
 func (op Operations) LabelNode(ctx context.Context, nodeID string, c api.LabelChange) (api.Node, error) {
@@ -90,16 +84,12 @@ func (op Operations) SetReservoir(ctx context.Context, nodeID string, c api.Rese
 
 // NoteNode sets the note on a node.
 func (op Operations) NoteNode(ctx context.Context, nodeID string, note api.Note) (api.Node, error) {
-	text, err := normalizeNote(note)
-	if err != nil {
-		return api.Node{}, err
-	}
 	return op.updateNode(ctx, op.Now(), op.by, nodeID, func(t *store.Tx, n *api.Node) error {
-		if n.Note == text {
-			return nil
+		m, err := store.FindHardware(t, store.HardwareByUUIDQuery, n.ServerUUID)
+		if err != nil {
+			return err
 		}
-		n.Note = text
-		return setNote(t, store.NodeSubject(n.ID), setNodeNoteQuery, n.ID, text)
+		return t.SetNote(m, note.Note)
 	})
 }
 
@@ -177,11 +167,7 @@ func labelDisk(t *store.Tx, d *api.NodeDisk, c api.LabelChange) error {
 // NoteMachine sets the note on a machine.
 func (op Operations) NoteMachine(ctx context.Context, id string, note api.Note) (api.Machine, error) {
 	var found api.Machine
-	text, err := normalizeNote(note)
-	if err != nil {
-		return found, err
-	}
-	err = op.Write(ctx, "setting a machine's note", op.Now(), op.by, func(t *store.Tx) error {
+	err := op.Write(ctx, "setting a machine's note", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := store.FindHardware(t, store.HardwareByIDQuery, id)
 		if err != nil {
 			return err
@@ -189,29 +175,8 @@ func (op Operations) NoteMachine(ctx context.Context, id string, note api.Note) 
 		if m == nil {
 			return store.MachineNotFound(id)
 		}
-		if found = *m; found.Note == text {
-			return nil
-		}
-		found.Note = text
-		return setNote(t, store.MachineSubject(id), setMachineNoteQuery, id, text)
+		found = *m
+		return t.SetNote(&found, note.Note)
 	})
 	return found, err
-}
-
-// setNote stores a note and writes an audit entry that includes its text.
-func setNote(t *store.Tx, subject string, q *db.Query, id, text string) error {
-	seq, err := t.Audit(actionNote, subject, db.Detail{"note": text})
-	if err != nil {
-		return err
-	}
-	return t.UpdateOne(q, id, text, seq)
-}
-
-// normalizeNote validates a note and returns it without surrounding white space.
-func normalizeNote(n api.Note) (string, error) {
-	text := strings.TrimSpace(n.Note)
-	if len(text) > api.MaxNoteBytes || !api.Printable(strings.NewReplacer("\n", " ", "\t", " ").Replace(text)) {
-		return "", api.Invalid("note", "a note must be at most %d bytes, without control or invisible characters", api.MaxNoteBytes)
-	}
-	return text, nil
 }

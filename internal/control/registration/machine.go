@@ -292,7 +292,7 @@ var (
 SELECT count(CASE WHEN state = 'awaiting_setup' THEN 1 END) FROM registrations WHERE boot_mac = $1 AND boot_mac <> ''`)
 	machineList = db.DefineList(&db.List{Name: "machines/list", Key: []db.Key{db.TextKey("machine_id")},
 		Within: store.OfLimitedMachines,
-		Select: `SELECT ` + store.HardwareColumns + `, note FROM machines`})
+		Select: `SELECT ` + store.HardwareColumns + ` FROM machines`})
 )
 
 // Machines returns one page of registered and conflicting machines.

@@ -187,8 +187,8 @@ func deleteConflict(t *store.Tx, n *api.Machine) error {
 }
 
 var (
-	conflictByUUIDQuery   = db.Define("machines/conflict", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE uuid_key = $1 AND boot_mac = $2 AND state = 'conflict'`)
-	conflictsByNICQuery   = db.Define("machines/by-nic", `SELECT `+store.HardwareColumns+`, note FROM machines WHERE boot_mac = $1 AND state = 'conflict' ORDER BY last_seen`)
+	conflictByUUIDQuery   = db.Define("machines/conflict", `SELECT `+store.HardwareColumns+` FROM machines WHERE uuid_key = $1 AND boot_mac = $2 AND state = 'conflict'`)
+	conflictsByNICQuery   = db.Define("machines/by-nic", `SELECT `+store.HardwareColumns+` FROM machines WHERE boot_mac = $1 AND state = 'conflict' ORDER BY last_seen`)
 	ExpiredConflictsQuery = db.Define("expiry/conflicts", `SELECT machine_id FROM machines WHERE state = 'conflict' AND last_seen <= $1 ORDER BY last_seen, machine_id`)
 	markSeparatedQuery    = db.Define("machines/distinct-set", `INSERT INTO distinct_machines (server_uuid, uuid_key) VALUES ($1, $2) ON CONFLICT DO NOTHING`)
 )

@@ -13,7 +13,7 @@ import (
 )
 
 var (
-	allMachinesQuery    = db.Define("views/machines", `SELECT `+store.HardwareColumns+`, note FROM machines ORDER BY machine_id`)
+	allMachinesQuery    = db.Define("views/machines", `SELECT `+store.HardwareColumns+` FROM machines ORDER BY machine_id`)
 	allBootRecordsQuery = db.Define("views/boot-records", `SELECT `+store.BootRecordColumns+` FROM boot_records ORDER BY mac`)
 	allNodesQuery       = db.Define("views/nodes", `SELECT `+store.NodeColumns+` FROM nodes ORDER BY created_at, node_id`)
 	allExpectedQuery    = db.Define("views/expected", `SELECT `+store.ExpectedColumns+` FROM expected_machines ORDER BY imported_at, expected_id`)

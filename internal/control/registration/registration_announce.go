@@ -277,6 +277,9 @@ func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a 
 	r := m.Registration
 	isNew := m.StoredState == lifecycle.NoRegistration
 	moved := isNew || r.SessionID != a.Session || r.AnnouncedKey != a.PublicKey
+	if isNamedAfterNIC(info.Facts.Hostname) {
+		info.Facts.Hostname = ""
+	}
 	r.ApplySysinfo(info)
 	if isNew {
 		r.EnrollmentMethod = api.EnrollByNetboot

@@ -51,6 +51,9 @@ type SetupInputs struct {
 	LocalBoot bool
 	// Expected is the imported row for this machine, or nil.
 	Expected *api.ExpectedMachine
+	// Kept and Note are what operators have recorded about the machine.
+	Kept api.Kept
+	Note string
 	// Reserved lists the surveyed disks that belong to other nodes.
 	Reserved []api.UnusedDisk
 	// Warnings describe identity anomalies and outdated firmware.
@@ -119,7 +122,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 	return g, nil
 }
 
-// loadImportAndWarnings adds the machine's imported row and its warnings.
+// loadImportAndWarnings adds the machine's imported row, what was recorded about it, and its warnings.
 func (g *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
 	uuid := g.Registration.ServerUUID
 	xs, err := store.FindExpected(r, store.MatchedExpectedQuery, uuid)
@@ -132,6 +135,9 @@ func (g *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
 	n, err := store.FindHardware(r, store.HardwareByUUIDQuery, uuid)
 	if err != nil {
 		return err
+	}
+	if n != nil {
+		g.Kept, g.Note = n.Kept, n.Note
 	}
 	if n != nil && n.Case == string(inventory.ImportDiffers) {
 		g.Warnings = append(g.Warnings, fmt.Sprintf("the machine differs from its imported row: %s (muster machine show %s)", n.Reason, n.ID))
@@ -148,6 +154,14 @@ func (g *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
 	below, err := store.FirmwareWarnings(r, uuid)
 	g.Warnings = append(g.Warnings, below...)
 	return err
+}
+
+// OfferedLabels returns the labels of a plan whose request changes none.
+func (g *SetupInputs) OfferedLabels() map[string]string {
+	if g.Expected == nil {
+		return g.Kept.Labels
+	}
+	return g.Kept.OfferedLabels(g.Expected.Labels)
 }
 
 // Approval is an operator's approval of a setup plan, computed and validated by the

@@ -37,11 +37,11 @@ func hostnameConflict(format string, args ...any) error {
 	return p
 }
 
-// chooseHostname returns the hostname of a setup: the requested one, the imported one, the machine's
-// earlier or reported one if that is free, or else the default.
+// chooseHostname returns the hostname of a setup: the requested one, the imported one unless a name
+// was kept, the machine's own if that is free, or else the default.
 func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requested string) (name string, err error) {
 	r := in.Registration
-	if requested == "" && in.Expected != nil {
+	if requested == "" && in.Expected != nil && in.Kept.IsZero() {
 		requested = in.Expected.Hostname
 	}
 	if requested != "" {
@@ -49,8 +49,7 @@ func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requested 
 	}
 	var earlier []string
 	label := firstLabel(r.Hostname)
-	_, notMAC := api.ParseMAC(label) // the enrollment image names a machine after its NIC
-	if api.ValidHostname(label) && !strings.EqualFold(label, "localhost") && notMAC != nil {
+	if api.ValidHostname(label) && !strings.EqualFold(label, "localhost") && !isNamedAfterNIC(label) {
 		earlier = append(earlier, label)
 	}
 	err = s.Read(ctx, "choosing a hostname", func(from *db.ReadTx) (err error) {
@@ -63,6 +62,12 @@ func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requested 
 		return err
 	})
 	return name, err
+}
+
+// isNamedAfterNIC reports whether a hostname is the placeholder that the enrollment image gives a machine.
+func isNamedAfterNIC(hostname string) bool {
+	_, err := api.ParseMAC(hostname)
+	return err == nil && strings.Contains(hostname, "-")
 }
 
 // assignHostname gives a machine the hostname of its setup plan, unless that was taken since.

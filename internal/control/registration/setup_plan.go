@@ -4,11 +4,14 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
+	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
 	"muster.internal/internal/proto/setup"
 )
@@ -39,10 +42,7 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 		return p, api.Problemf(api.CodeConflict,
 			"cannot plan the setup of machine %s: its disks were not surveyed yet; wait for the booter to survey it, and run muster boot explain %[1]s if that does not happen", uuid)
 	}
-	if q.Hostname, err = s.chooseHostname(ctx, p.SetupInputs, q.Hostname); err != nil {
-		return p, err
-	}
-	if err := checkLabels(q.Labels, p.Expected); err != nil {
+	if q, err = s.withRecord(ctx, &p.SetupInputs, q); err != nil {
 		return p, err
 	}
 	if q.Image != "" {
@@ -93,19 +93,30 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 		p.plan.Warnings = append(p.plan.Warnings, smartOSWarning)
 	}
 	p.plan.Image, p.plan.PublicKey, p.plan.Labels = p.Image, p.Session.PublicKey, q.Labels
-	p.plan.Booter = r.Booter
+	p.plan.Booter, p.plan.NewNote = r.Booter, q.Note
 	p.plan.Digest = setup.PlanDigest(p.plan)
 	return p, nil
 }
 
-// checkLabels returns an error if the new node could not have these labels beside its imported ones.
-func checkLabels(labels map[string]string, x *api.ExpectedMachine) error {
-	var imported map[string]string
-	if x != nil {
-		imported = x.Labels
+// withRecord returns q with the name and all the labels that the new node gets. It adds a warning to in
+// if the machine cannot have its kept name.
+func (s *Service) withRecord(ctx context.Context, in *SetupInputs, q api.SetupRequest) (_ api.SetupRequest, err error) {
+	wantsKeptName := q.Hostname == "" && !in.Kept.IsZero()
+	if q.Hostname, err = s.chooseHostname(ctx, *in, q.Hostname); err != nil {
+		return q, err
 	}
-	_, _, err := api.LabelChange{Set: labels}.Apply(imported)
-	return err
+	if wantsKeptName && !strings.EqualFold(q.Hostname, firstLabel(in.Kept.Hostname)) {
+		in.Warnings = append(in.Warnings, fmt.Sprintf("its earlier name %s is not available; to choose another, use --hostname", in.Kept.Hostname))
+	}
+	if q.Labels, _, err = (api.LabelChange{Set: q.Labels, Remove: q.DropLabels}).Apply(in.OfferedLabels()); err != nil {
+		return q, err
+	}
+	if q.Note == nil {
+		return q, nil
+	}
+	note, err := store.NormalizeNote(*q.Note)
+	q.Note = &note
+	return q, err
 }
 
 // withImportedDefaults fills unset request fields from the expected machine's imported
@@ -127,8 +138,10 @@ func (s *Service) PlanSetup(ctx context.Context, serverUUID string, q api.SetupR
 		return api.SetupPlan{}, err
 	}
 	p, err := s.prepareSetup(ctx, uuid, q)
-	if err == nil {
-		p.plan.Differences, err = s.hardware.DescribeDifferences(ctx, uuid)
+	if err != nil {
+		return p.plan, err
 	}
+	p.plan.Note = *cmp.Or(p.plan.NewNote, &p.Note)
+	p.plan.Differences, err = s.hardware.DescribeDifferences(ctx, uuid)
 	return p.plan, err
 }

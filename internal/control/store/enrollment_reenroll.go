@@ -5,6 +5,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -29,6 +30,7 @@ func (m *Machine) EnrollmentOutcome(named bool) api.EnrollmentOutcome {
 		if m.Node.ID != "" {
 			c.Reason += fmt.Sprintf(": its former node %s is decommissioned", m.Node.ID)
 		}
+		c.DroppedLabels = inventory.LabelText(m.Kept.Labels)
 	}
 	return c
 }

@@ -20,6 +20,7 @@ type Machine struct {
 	Node         api.Node
 	Disks        []*Disk
 	Tombstone    *Tombstone // nil unless the machine is expunged
+	Kept         api.Kept   // zero unless its node is decommissioned
 
 	ExpungeReason string // reason for the expunge being saved
 	ConfirmedOff  bool   // an admin says that the machine is off
@@ -80,6 +81,11 @@ func FindMachine(from db.Querier, uuid string, macs ...string) (*Machine, error)
 	}
 	if m.Node, err = FindNode(from, uuid); err != nil {
 		return nil, err
+	}
+	if m.Node.State == api.NodeDecommissioned {
+		if m.Kept, err = findKept(from, uuid); err != nil {
+			return nil, err
+		}
 	}
 	m.Disks, err = FindDisks(from, m.Node.ID, reg.DiskLayout)
 	return m, err
@@ -188,6 +194,9 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 		return err
 	}
 	if err := t.putNode(m, next, seq); err != nil {
+		return err
+	}
+	if err := t.syncRecord(m, old, next); err != nil {
 		return err
 	}
 	if err := t.PutDisks(m, next, seq); err != nil {

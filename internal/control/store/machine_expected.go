@@ -10,7 +10,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/inventory"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 var (
@@ -96,7 +95,7 @@ func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inven
 }
 
 // MatchExpected binds a machine to its imported row. An existing node gets the row's labels
-// now; otherwise they are applied when the node is created.
+// now; otherwise the setup plan offers them.
 func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, reason string) error {
 	seq, err := t.Audit(actionExpectedMatched, ExpectedSubject(x.ID), db.Detail{"server_uuid": r.ServerUUID, "why": reason, "door": r.EnrollmentMethod, "hostname": x.Hostname})
 	if err != nil {
@@ -111,30 +110,20 @@ func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, reason string
 	return t.UpdateImportedLabels(r.ServerUUID, nil, x.Labels)
 }
 
-// applyInitialLabels gives a new node its imported labels, and those of the setup that created it.
+// applyInitialLabels gives a new node the labels of its approved plan. One that enrolled without
+// a setup gets only those that an admin imported for it, and never those of a former node.
 func (t *Tx) applyInitialLabels(m *Machine) error {
+	if plan := m.Registration.DiskLayout; plan != nil && m.StoredState == api.SettingUp {
+		return t.applySetupRecord(m, plan)
+	}
 	xs, err := FindExpected(t, MatchedExpectedQuery, m.UUID)
 	if err != nil {
 		return err
 	}
-	labels := map[string]string{}
-	if len(xs) > 0 {
-		maps.Copy(labels, xs[0].Labels)
-	}
-	if plan := m.Registration.DiskLayout; plan != nil && m.StoredState == api.SettingUp {
-		maps.Copy(labels, plan.Labels)
-		if len(plan.Labels) > 0 { // the caller is the machine, which did not choose them
-			cause, err := db.FindCause(t, RegistrationSubject(m.UUID), string(lifecycle.ApproveSetup), "")
-			if err != nil {
-				return err
-			}
-			defer t.ActFor(cause)()
-		}
-	}
-	if len(labels) == 0 {
+	if len(xs) == 0 {
 		return nil
 	}
-	return t.UpdateImportedLabels(m.UUID, nil, labels)
+	return t.LabelNode(&m.Node, api.LabelChange{Set: xs[0].Labels})
 }
 
 const ExpectedColumns = `expected_id, document, server_uuid, matched_at, imported_at, imported_by`
@@ -174,27 +163,46 @@ func ScanExpected(scan func(...any) error) (x api.ExpectedMachine, err error) {
 	return x, nil
 }
 
-// UpdateImportedLabels applies a change in imported labels to the node. Labels that an operator has
-// changed or removed are left alone.
+// UpdateImportedLabels applies a change in imported labels to the machine's node, or to the labels
+// that its former node has left.
 func (t *Tx) UpdateImportedLabels(uuid string, prev, now map[string]string) error {
 	n, err := FindNode(t, uuid)
-	if err != nil || n.ID == "" || n.State == api.NodeDecommissioned {
+	if err != nil {
 		return err
 	}
+	if n.ID == "" {
+		return nil
+	}
+	if n.State != api.NodeDecommissioned {
+		return t.LabelNode(&n, importedChange(n.Labels, prev, now))
+	}
+	kept, err := findKept(t, uuid)
+	if err != nil {
+		return err
+	}
+	if kept.IsZero() {
+		return nil
+	}
+	if kept.Labels, _, err = importedChange(kept.Labels, prev, now).Apply(kept.Labels); err != nil {
+		return err
+	}
+	return t.setKept(uuid, kept)
+}
+
+// importedChange returns what a change in imported labels does to labels. Those that an operator has
+// changed or removed are left alone.
+func importedChange(labels, prev, now map[string]string) api.LabelChange {
 	c := api.LabelChange{Set: map[string]string{}}
 	for key, value := range now {
 		before, imported := prev[key]
-		if has, ok := n.Labels[key]; ok == imported && has == before && value != before {
+		if has, ok := labels[key]; ok == imported && has == before && value != before {
 			c.Set[key] = value
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(prev)) {
-		if _, retained := now[key]; !retained && n.Labels[key] == prev[key] {
+		if _, retained := now[key]; !retained && labels[key] == prev[key] {
 			c.Remove = append(c.Remove, key)
 		}
 	}
-	if len(c.Set)+len(c.Remove) == 0 {
-		return nil
-	}
-	return t.LabelNode(&n, c)
+	return c
 }

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -10,16 +11,20 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-const HardwareColumns = `machine_id, state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, anomaly, reason,
+// evidenceColumns are those that PutHardware writes.
+const evidenceColumns = `machine_id, state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, anomaly, reason,
  incumbent, boot_mac, source, first_seen, last_seen, seq`
 
+// HardwareColumns are those that ScanHardware reads.
+const HardwareColumns = evidenceColumns + `, note, hostname, labels`
+
 var (
-	HardwareByIDQuery   = db.Define("machines/get", `SELECT `+HardwareColumns+`, note FROM machines WHERE machine_id = $1`)
-	HardwareByUUIDQuery = db.Define("machines/registration", `SELECT `+HardwareColumns+`, note FROM machines WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
-	ConflictsWithQuery  = db.Define("machines/conflicts", `SELECT `+HardwareColumns+`, note FROM machines WHERE incumbent = $1 AND state = 'conflict' ORDER BY machine_id`)
+	HardwareByIDQuery   = db.Define("machines/get", `SELECT `+HardwareColumns+` FROM machines WHERE machine_id = $1`)
+	HardwareByUUIDQuery = db.Define("machines/registration", `SELECT `+HardwareColumns+` FROM machines WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
+	ConflictsWithQuery  = db.Define("machines/conflicts", `SELECT `+HardwareColumns+` FROM machines WHERE incumbent = $1 AND state = 'conflict' ORDER BY machine_id`)
 	CountConflictsQuery = db.Define("machines/count", `SELECT count(*) FROM machines WHERE state = 'conflict'`)
 	setMachineQuery     = db.Define("machines/set", `
-INSERT INTO machines (`+HardwareColumns+`) VALUES (`+Placeholders(1, 18)+`)
+INSERT INTO machines (`+evidenceColumns+`) VALUES (`+Placeholders(1, 18)+`)
 ON CONFLICT (machine_id) DO UPDATE SET (state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, anomaly, reason,
  incumbent, boot_mac, source, first_seen, last_seen, seq) = (`+Placeholders(2, 18)+`)`)
 	dropMachineRowQuery = db.Define("machines/drop", `DELETE FROM machines WHERE machine_id = $1`)
@@ -99,15 +104,16 @@ func (t *Tx) DeleteHardware(id string) error {
 
 // ScanHardware reads a row of the table machines. seq is the audit entry of its last change.
 func ScanHardware(scan func(...any) error) (m api.Machine, seq int64, err error) {
-	var key, macs, disks string
+	var key, macs, disks, labels string
 	var first, last int64
 	if err = scan(&m.ID, &m.State, &m.ServerUUID, &m.UUID, &key, &m.Serial, &macs, &disks, &m.KeyID, &m.Product, &m.Case, &m.Reason,
-		&m.Incumbent, &m.BootMAC, &m.Source, &first, &last, &seq, &m.Note); err != nil {
+		&m.Incumbent, &m.BootMAC, &m.Source, &first, &last, &seq, &m.Note, &m.Kept.Hostname, &labels); err != nil {
 		return m, 0, err
 	}
 	m.FirstSeen, m.LastSeen = db.FromMicros(first), db.FromMicros(last)
-	if err = json.Unmarshal([]byte(macs), &m.MACs); err == nil {
-		err = json.Unmarshal([]byte(disks), &m.Disks)
+	err = cmp.Or(json.Unmarshal([]byte(macs), &m.MACs), json.Unmarshal([]byte(disks), &m.Disks))
+	if err == nil && !m.Kept.IsZero() {
+		err = json.Unmarshal([]byte(labels), &m.Kept.Labels)
 	}
 	if err != nil {
 		return m, 0, fmt.Errorf("machine %s: %w", m.ID, err)

@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, force_reason, created_at, last_seen, labels, reservoir, note,
+const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, force_reason, created_at, last_seen, labels, reservoir,
  lost_labels, fence, fence_since, fenced_at, fenced_by, fence_reason,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
  COALESCE((SELECT r.state FROM registrations r WHERE ` + HeldCondition + `), '')`
@@ -45,7 +45,7 @@ func ScanNode(scan func(...any) error) (api.Node, error) {
 	var created, expunged int64
 	var seen, fenced *int64
 	var labels, reservoir, lost string
-	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason, &created, &seen, &labels, &reservoir, &n.Note,
+	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason, &created, &seen, &labels, &reservoir,
 		&lost, &fence.Evidence, &expunged, &fenced, &fence.By, &fence.Reason, &n.Serial, &n.Held); err != nil {
 		return n, err
 	}

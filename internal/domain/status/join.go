@@ -118,10 +118,15 @@ func (s *server) view(now time.Time) api.MachineView {
 		ServerUUID: r.ServerUUID, Registration: r.State, EnrolledBy: r.EnrollmentMethod, Expunged: r.Tombstone != nil,
 		NodeID: n.ID, NodePolicy: n.Policy, NodeState: n.State, NodeHeld: n.Held, ExpectedID: x.ID,
 	}
-	v.Name = cmp.Or(r.Hostname, n.Hostname, x.Hostname, v.Serial, r.ServerUUID, s.boot.MAC, m.ID, x.ID)
-	v.Note = cmp.Or(n.Note, m.Note)
-	if n.ID == "" {
-		v.Labels, v.Rack = x.Labels, cmp.Or(x.Labels[api.RackLabel], x.Rack)
+	nodeName := n.Hostname
+	if r.State == api.AwaitingSetup { // the registration has what was kept
+		nodeName = ""
+	}
+	v.Name = cmp.Or(r.Hostname, nodeName, x.Hostname, v.Serial, r.ServerUUID, s.boot.MAC, m.ID, x.ID)
+	v.Note = m.Note
+	if n.ID == "" || n.State == api.NodeDecommissioned {
+		v.Labels = m.Kept.OfferedLabels(x.Labels)
+		v.Rack = cmp.Or(v.Labels[api.RackLabel], x.Rack)
 	}
 	for _, b := range s.boots {
 		v.MACs = append(v.MACs, b.MAC)

@@ -84,7 +84,7 @@ func TestSearchBeyondIdentifiers(t *testing.T) {
 	f.Target.Guests = []api.Guest{{Name: "mail-1", Node: "n3"}}
 	f.Nodes["n2"] = NodeFacts{Load: &api.Load{}, OwnGuests: []string{"builder"}}
 	f.Nodes["n4"] = NodeFacts{Load: &api.Load{}, Disks: []api.NodeDisk{{Disk: api.Disk{Serial: "PULLED1"}, Policy: api.DiskPolicyInService, MissingSince: &now}}}
-	r.Nodes[2].Note, r.Machines[3].Note, r.Registrations[3].Product, r.Expected[0].BMC = "Fan is loud", "on loan", "PowerEdge R650", "10.9.0.5"
+	r.Machines[2].Note, r.Machines[3].Note, r.Registrations[3].Product, r.Expected[0].BMC = "Fan is loud", "on loan", "PowerEdge R650", "10.9.0.5"
 	r.Nodes[0].Link.Image.Digest, r.BootRecords[2].AssignedImage = "sha256:a", &api.ImageRef{Digest: "sha256:a"}
 	s := New(f, r)
 	for search, want := range map[string]string{

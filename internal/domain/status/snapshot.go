@@ -228,7 +228,7 @@ func (f *fleetFacts) complete(e *entry, s *server) *entry {
 func (f *fleetFacts) searchText(s *server, v *api.MachineView) string {
 	node := f.Nodes[v.NodeID]
 	terms := slices.Concat([]string{v.Name, v.Serial, v.UUID, v.ID, v.NodeID, v.Address, v.Vendor, v.Product, v.BMC, s.expected.BMC,
-		s.node.Note, s.identity.Note, f.Hardware[v.ServerUUID].searchText}, v.MACs, f.guestNames[v.NodeID], node.OwnGuests)
+		s.identity.Note, f.Hardware[v.ServerUUID].searchText}, v.MACs, f.guestNames[v.NodeID], node.OwnGuests)
 	for i := range node.Disks {
 		if d := &node.Disks[i]; diskStatus(*d) == diskMissing { // the others are in the inventory
 			terms = append(terms, d.Disk.Serial)

@@ -217,7 +217,7 @@ func TestOtherNodesNamesAlterNothing(t *testing.T) {
 	}
 	own, other := Must[api.NodeDetail](p)(p.Admin.Node(ctx, mine.Node)).Title(), api.NodeTitle(theirs.Node, "a.former-name", "")
 	p.OK(ErrorOf(p.Admin.NoteNode(ctx, mine.Node, api.Note{Note: fmt.Sprintf("%s waits (%s), or for node/%s", own, other, theirs.Node)})))
-	if got, want := Must[api.NodeDetail](p)(c.Node(ctx, mine.Node)).Note, own+" waits ((hidden)), or for node/(hidden)"; got != want {
+	if got, want := Must[api.MachineDetail](p)(c.MachineView(ctx, mine.Node)).Note, own+" waits ((hidden)), or for node/(hidden)"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

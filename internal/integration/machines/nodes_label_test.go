@@ -59,12 +59,15 @@ func TestLabels(t *testing.T) {
 			_, err := s.At(StartTime, Ada).NoteNode(ctx, node, api.Note{Note: " fan 3\nwas changed "})
 			return err
 		})
+		if m := Must[api.Machine](t)(s.Registration.Machine(ctx, machines[0].ID)); m.Note != "fan 3\nwas changed" {
+			t.Errorf("%+v", m)
+		}
 		twice("a machine's note", func() error {
 			_, err := s.At(StartTime, Ada).NoteMachine(ctx, machines[0].ID, api.Note{Note: "lent"})
 			return err
 		})
 		n := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node))
-		if !maps.Equal(n.Labels, map[string]string{"rack": "r1"}) || n.Reservoir != held || n.Note != "fan 3\nwas changed" || n.Disks[0].Labels["class"] != "fast" {
+		if !maps.Equal(n.Labels, map[string]string{"rack": "r1"}) || n.Reservoir != held || n.Disks[0].Labels["class"] != "fast" {
 			t.Errorf("%+v", n)
 		}
 		Must[api.Node](t)(s.At(StartTime, Ada).TransitionNode(ctx, node, "no_provision"))
@@ -98,7 +101,7 @@ func TestLabels(t *testing.T) {
 		_, err = s.At(StartTime, Ada).NoteMachine(ctx, "no-such-machine", api.Note{})
 		WantCode(t, err, api.CodeNotFound)
 
-		// The machine returns as a new node, without labels or notes.
+		// The machine returns as a new node, with the labels of its plan and without those of its disks.
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, MachineNo(1).UUID, "factory_reset"))
 		_, err = s.At(StartTime, Ada).LabelNode(ctx, node, api.LabelChange{Set: map[string]string{"rack": "r9"}})
 		WantCode(t, err, api.CodeConflict)
@@ -106,7 +109,7 @@ func TestLabels(t *testing.T) {
 		WantCode(t, err, api.CodeConflict)
 		SetUpNode(t, s, MachineNo(1), StartTime)
 		again := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
-		if n := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, again)); again == node || len(n.Labels) != 0 || n.Note != "" || len(n.Disks[0].Labels) != 0 {
+		if n := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, again)); again == node || n.Labels["rack"] != "r1" || len(n.Disks[0].Labels) != 0 {
 			t.Errorf("%+v", n)
 		}
 	})

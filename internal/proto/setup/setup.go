@@ -83,9 +83,9 @@ func (b Bundle) Credential() Credential {
 }
 
 // PlanDigest returns the digest that binds an approval to a setup plan. It covers every
-// field except Digest, and is unchanged by a JSON round trip.
+// field except Digest, Differences and Note, and is unchanged by a JSON round trip.
 func PlanDigest(p api.SetupPlan) string {
-	p.Digest, p.Differences = "", nil
+	p.Digest, p.Differences, p.Note = "", nil, ""
 	vdevs := make([]api.VDev, 0, len(p.VDevs)) // nil and empty must hash the same
 	for _, v := range p.VDevs {
 		v.Disks = append([]api.Disk{}, v.Disks...)

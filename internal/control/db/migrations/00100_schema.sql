@@ -466,7 +466,7 @@ CREATE TABLE unapproved_totals (
 -- Machine identity
 --
 
--- The hardware identifiers of known machines, and of newcomers that conflict with one.
+-- Known machines, and newcomers that conflict with one: their hardware identifiers, and what operators recorded.
 CREATE TABLE machines (
     machine_id  text PRIMARY KEY,
     state       text NOT NULL CHECK (state IN ('known', 'conflict')),
@@ -487,6 +487,8 @@ CREATE TABLE machines (
     last_seen   bigint NOT NULL,
     seq         bigint NOT NULL,
     note        text NOT NULL DEFAULT '',
+    hostname    text NOT NULL DEFAULT '',   -- with labels, what its former node has left for the next setup to offer
+    labels      text NOT NULL DEFAULT '{}', -- JSON
     CHECK ((state = 'known') = (server_uuid <> '')),
     CHECK ((state = 'conflict') = (incumbent <> ''))
 );
@@ -592,7 +594,6 @@ CREATE TABLE nodes (
     refreshed          boolean NOT NULL DEFAULT false, -- its agent has sent a refresh, so it may be ready for service
     labels             text NOT NULL DEFAULT '{}',     -- JSON
     reservoir          text NOT NULL DEFAULT '{}',     -- JSON
-    note               text NOT NULL DEFAULT '',
     lost_labels        text NOT NULL DEFAULT '',       -- keys whose change a restore lost, separated by spaces
     keep_boot_records  boolean NOT NULL DEFAULT false, -- chosen with a graceful removal, and needed at its end
     reboots            bigint NOT NULL DEFAULT 0,      -- completed drained reboots

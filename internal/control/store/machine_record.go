@@ -1,0 +1,136 @@
+package store
+
+import (
+	"encoding/json"
+	"strings"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/domain/lifecycle"
+)
+
+// What an operator has recorded about a machine belongs to its row in the table machines.
+//
+// The note is always there. The name and labels select modules, secrets and operators, so they have an
+// effect only while a node holds them. When the node ends, they return to the machine's row, which
+// nothing but a setup plan reads. A new node gets exactly the labels of the plan that an admin approved.
+
+var (
+	setKeptQuery = db.Define("machines/keep", `UPDATE machines SET hostname = $2, labels = $3 WHERE server_uuid = $1 AND server_uuid <> ''`)
+	setNoteQuery = db.Define("machines/set-note", `UPDATE machines SET note = $2, seq = $3 WHERE machine_id = $1`)
+	endNoteQuery = db.Define("machines/end-note", `UPDATE machines SET note = '' WHERE server_uuid = $1 AND server_uuid <> ''`)
+)
+
+const actionNote = "note"
+
+// findKept returns the name and labels that the former node of a machine has left to it.
+func findKept(from db.Querier, uuid string) (api.Kept, error) {
+	h, err := FindHardware(from, HardwareByUUIDQuery, uuid)
+	if err != nil {
+		return api.Kept{}, err
+	}
+	if h == nil {
+		return api.Kept{}, nil
+	}
+	return h.Kept, nil
+}
+
+func (t *Tx) setKept(uuid string, k api.Kept) error {
+	labels, _ := json.Marshal(k.Labels) // strings always encode
+	_, err := t.Exec(setKeptQuery, uuid, k.Hostname, string(labels))
+	return err
+}
+
+// syncRecord makes what was recorded about a machine follow its transition from old to next. The node
+// has been saved, and the registration has not.
+func (t *Tx) syncRecord(m *Machine, old, next lifecycle.State) error {
+	hadNode := old.NodeState != "" && old.NodeState != api.NodeDecommissioned
+	nodeEnds, before := hadNode && m.Node.State == api.NodeDecommissioned, m.Kept
+	switch {
+	case old.Tombstone != lifecycle.Tombstoned && m.Tombstone != nil:
+		if _, err := t.Exec(endNoteQuery, m.UUID); err != nil {
+			return err
+		}
+		m.Kept = api.Kept{}
+	case nodeEnds && m.Tombstone == nil:
+		m.Kept = api.Kept{Hostname: m.Node.Hostname, Labels: m.Node.Labels}
+	case m.HasLiveNode():
+		m.Kept = api.Kept{}
+	}
+	m.restoreName(old, next)
+	if m.Kept.IsZero() == before.IsZero() {
+		return nil
+	}
+	return t.setKept(m.UUID, m.Kept)
+}
+
+// restoreName gives a machine that awaits setup its kept name, in place of one that it has reported or
+// that a failed setup has left. If the name was ended, the machine loses it when it is reset.
+func (m *Machine) restoreName(old, next lifecycle.State) {
+	if next.Registration != api.AwaitingSetup {
+		return
+	}
+	isFormerNodeReset := old.Registration == api.Disabled && m.Node.ID != ""
+	if !m.Kept.IsZero() || isFormerNodeReset {
+		m.Registration.Hostname = m.Kept.Hostname
+	}
+}
+
+// applySetupRecord gives a new node the labels and the note of its approved plan.
+func (t *Tx) applySetupRecord(m *Machine, plan *api.SetupPlan) error {
+	if len(plan.Labels) == 0 && plan.NewNote == nil {
+		return nil
+	}
+	// The caller is the machine, which did not choose them.
+	cause, err := db.FindCause(t, RegistrationSubject(m.UUID), string(lifecycle.ApproveSetup), "")
+	if err != nil {
+		return err
+	}
+	defer t.ActFor(cause)()
+	if err := t.LabelNode(&m.Node, api.LabelChange{Set: plan.Labels}); err != nil {
+		return err
+	}
+	if plan.NewNote == nil {
+		return nil
+	}
+	h, err := FindHardware(t, HardwareByUUIDQuery, m.UUID)
+	if err != nil {
+		return err
+	}
+	return t.SetNote(h, *plan.NewNote)
+}
+
+// NormalizeNote validates a note and returns it without surrounding white space.
+func NormalizeNote(text string) (string, error) {
+	text = strings.TrimSpace(text)
+	if len(text) > api.MaxNoteBytes || !api.Printable(strings.NewReplacer("\n", " ", "\t", " ").Replace(text)) {
+		return "", api.Invalid("note", "a note must be at most %d bytes, without control or invisible characters", api.MaxNoteBytes)
+	}
+	return text, nil
+}
+
+// SetNote replaces a machine's note, and updates m. It is idempotent. The audit entry includes the
+// text, and is about the machine's node if it has one.
+func (t *Tx) SetNote(m *api.Machine, text string) error {
+	text, err := NormalizeNote(text)
+	if err != nil {
+		return err
+	}
+	if text == m.Note {
+		return nil
+	}
+	n, err := FindNode(t, m.ServerUUID)
+	if err != nil {
+		return err
+	}
+	subject := MachineSubject(m.ID)
+	if n.ID != "" && n.State != api.NodeDecommissioned {
+		subject = NodeSubject(n.ID)
+	}
+	seq, err := t.Audit(actionNote, subject, db.Detail{"note": text})
+	if err != nil {
+		return err
+	}
+	m.Note = text
+	return t.UpdateOne(setNoteQuery, m.ID, text, seq)
+}
