@@ -13,16 +13,10 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var (
-	setReservoirQuery   = db.Define("nodes/reservoir", `UPDATE nodes SET reservoir = $2, seq = $3 WHERE node_id = $1`)
-	setMachineNoteQuery = db.Define("machines/note", `UPDATE machines SET note = $2, seq = $3 WHERE machine_id = $1`)
-)
+var setReservoirQuery = db.Define("nodes/reservoir", `UPDATE nodes SET reservoir = $2, seq = $3 WHERE node_id = $1`)
 
-// Audit actions for notes and for capacity withheld from the planner (reservoirs).
-const (
-	actionReservoir = "reservoir"
-	actionNote      = "note"
-)
+// actionReservoir is the audit action for capacity that is withheld from the planner.
+const actionReservoir = "reservoir"
 
 // ChangeMachines makes every part of a change on every machine, or nothing. It is idempotent, apart from
 // setting a root password.
@@ -211,19 +205,7 @@ func (s *settingsTarget) setNote(t *store.Tx, note string) error {
 			return err
 		}
 	}
-	text := strings.TrimSpace(note)
-	if len(text) > api.MaxNoteBytes || !api.Printable(strings.NewReplacer("\n", " ", "\t", " ").Replace(text)) {
-		return api.Invalid("note", "a note must be at most %d bytes, without control or invisible characters", api.MaxNoteBytes)
-	}
-	if s.identity.Note == text {
-		return nil
-	}
-	s.identity.Note = text
-	seq, err := t.Audit(actionNote, store.MachineSubject(s.identity.ID), db.Detail{"note": text})
-	if err != nil {
-		return err
-	}
-	return t.UpdateOne(setMachineNoteQuery, s.identity.ID, text, seq)
+	return t.SetNote(s.identity, note)
 }
 
 func setReservoir(t *store.Tx, n *api.Node, c api.ReservoirChange) error {

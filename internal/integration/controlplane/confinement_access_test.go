@@ -219,7 +219,7 @@ func TestOtherNodesNamesAlterNothing(t *testing.T) {
 	p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{
 		IDs: []string{mine.Node}, Note: new(fmt.Sprintf("%s waits (%s), or for node/%s", own, other, theirs.Node)),
 	})))
-	if got, want := Must[api.NodeDetail](p)(c.Node(ctx, mine.Node)).Note, own+" waits ((hidden)), or for node/(hidden)"; got != want {
+	if got, want := Must[api.MachineDetail](p)(c.MachineView(ctx, mine.Node)).Note, own+" waits ((hidden)), or for node/(hidden)"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

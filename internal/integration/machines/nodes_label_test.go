@@ -117,7 +117,7 @@ func TestLabels(t *testing.T) {
 		_, err = s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{IDs: []string{"no-such-machine"}, Note: new("")})
 		WantCode(t, err, api.CodeNotFound)
 
-		// The machine returns as a new node, without labels or notes.
+		// The machine returns as a new node, with the labels of its plan and without those of its disks.
 		Must[api.Registration](t)(s.At(StartTime, Ada).TransitionRegistration(ctx, MachineNo(1).UUID, "factory_reset"))
 		_, err = s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
 			IDs: []string{node}, Labels: api.LabelChange{Set: map[string]string{"rack": "r9"}},
@@ -129,7 +129,7 @@ func TestLabels(t *testing.T) {
 		WantCode(t, err, api.CodeConflict)
 		SetUpNode(t, s, MachineNo(1), StartTime)
 		again := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
-		if n := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, again)); again == node || len(n.Labels) != 0 || n.Note != "" || len(n.Disks[0].Labels) != 0 {
+		if n := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, again)); again == node || n.Labels["rack"] != "r1" || len(n.Disks[0].Labels) != 0 {
 			t.Errorf("%+v", n)
 		}
 	})
