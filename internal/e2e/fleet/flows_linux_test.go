@@ -153,4 +153,3 @@ func flowRemove(t *testing.T, f *realFleet) {
 		}
 	}
 }
-
