@@ -185,7 +185,8 @@ type NodeDisk struct {
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 }
 
-// Name returns the serial number of d, or else its WWN or path.
+// Name returns the serial number of d, or else its WWN or path. Every message and page calls the disk by
+// this name, and every command accepts it.
 func (d Disk) Name() string { return cmp.Or(strings.TrimSpace(d.Serial), d.WWN, d.Path) }
 
 // Title returns the disk's display name. See DiskTitle.
@@ -194,10 +195,8 @@ func (d NodeDisk) Title() string { return DiskTitle(d.ID, d.Disk) }
 // DiskTitle returns a disk's display name: its serial number or WWN, followed by enough
 // of its ID to select it on the command line.
 func DiskTitle(id string, d Disk) string {
-	name := strings.TrimSpace(d.Serial)
-	if name == "" && d.WWN != "" {
-		name = "WWN " + d.WWN
-	}
+	d.Path = "" // it may change, and the ID does not
+	name := d.Name()
 	if name == "" || name == id {
 		return id
 	}

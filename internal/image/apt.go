@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 
+	"muster.internal/api"
 	"muster.internal/internal/domain/toolout"
 )
 
@@ -152,7 +153,7 @@ func (a *apt) download(ctx context.Context, names []string) ([]deb, error) {
 	if len(want) == 0 {
 		return debs, nil
 	}
-	a.logf("downloading %d packages: %s", len(want), strings.Join(want, " "))
+	a.logf("downloading %s", api.Count(len(want), "package"))
 	if _, err := a.run(ctx, dir, "apt-get", append([]string{"download"}, want...)...); err != nil {
 		return nil, err
 	}
@@ -209,7 +210,7 @@ func (a *apt) unpack(ctx context.Context, debs []deb) (string, error) {
 	if _, err := os.Stat(root); err == nil {
 		return root, nil
 	}
-	a.logf("unpacking %d packages", len(debs))
+	a.logf("unpacking %s", api.Count(len(debs), "package"))
 	tmp, err := os.MkdirTemp(a.work, "unpacking-")
 	if err != nil {
 		return "", err

@@ -90,7 +90,7 @@ func CompleteDisks(ctx context.Context, f Fleet, now CompletionRequest) ([]strin
 			continue
 		}
 		words = append(words, d.ID+"\t"+display.Clean(d.Disk.Describe()))
-		words = append(words, AliasCandidates(display.Clean(d.Disk.Path), d.Disk.Serial)...)
+		words = append(words, AliasCandidates(display.Clean(d.Disk.Path), d.Disk.Name())...)
 	}
 	return words, err
 }

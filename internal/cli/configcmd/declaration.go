@@ -78,7 +78,8 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			changes := explain.DeclarationChanges(was.Declaration.Redacted(resource.AsHash), d.Redacted(resource.AsHash))
 			selected := a.Flags.Selection
 			if was.Reverted && (selected == nil || selected.Collecting) {
-				a.Warn(a.Stderr, "comparing with generation %d, which the agent reverted because it failed or was not confirmed; its remaining changes will be retried", was.Generation)
+				a.Warn(a.Stderr, "comparing with a declaration that the agent reverted because it failed or was not confirmed; "+
+					"its remaining changes will be retried")
 			}
 			if selected != nil && selected.Paced && (n.Link == nil || !n.Link.Linked) {
 				return cmdutil.WithHint(api.Problemf(api.CodeConflict, "node %s is not connected, so its result cannot be checked", n.Title()),
@@ -112,11 +113,11 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			return a.PrintResultAndWait(c.Context(), now, ownDeclarationIsApplied(f, n, now.Generation), func(w io.Writer) {
 				defer WarnHeld(a, n)
 				if len(changes) == 0 && cmdutil.OrZero(now.Own).Generation == was.Generation {
-					fmt.Fprintf(w, "%s unchanged, generation %d\n", display.Clean(n.Title()), now.Generation)
+					fmt.Fprintf(w, "%s unchanged\n", display.Clean(n.Title()))
 					return
 				}
 				printDeclarationDiff(a, w, changes)
-				fmt.Fprintf(w, "%s configured, generation %d\n", display.Clean(n.Title()), now.Generation)
+				fmt.Fprintf(w, "%s configured\n", display.Clean(n.Title()))
 				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.Ref())
 			})
 		}),
@@ -185,7 +186,7 @@ func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.
 		}
 		d, err := f.Declaration(ctx, n.ID)
 		if err == nil && d.Own != nil && d.Own.Reverted {
-			err = fmt.Errorf("node %s reverted generation %d because it failed or was not confirmed", n.Title(), d.Own.Generation)
+			err = fmt.Errorf("node %s reverted the declaration because it failed or was not confirmed", n.Title())
 			err = cmdutil.WithHint(err, "muster "+resource.RetryCommand(n.Ref()))
 		}
 		return "", err
@@ -255,7 +256,7 @@ With --all, show everything that the agent receives, including the modules' reso
 				return printOwnDeclaration(a, n, d)
 			}
 			return a.PrintResult(d, func(w io.Writer) {
-				a.PrintFields(w, "node", d.NodeID, "generation", d.Generation, "declared", d.DeclaredAt, "by", d.DeclaredBy, "confirm", d.Declaration.Confirm)
+				a.PrintFields(w, "node", d.NodeID, "declared", d.DeclaredAt, "by", d.DeclaredBy, "confirm", d.Declaration.Confirm)
 				fmt.Fprintln(w)
 				printDeclarationDiff(a, w, explain.DeclarationChanges(resource.Declaration{}, d.Declaration))
 			})
@@ -272,9 +273,9 @@ func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) erro
 		fmt.Fprintf(a.Stdout, "# node %s has no declaration of its own\n", display.Clean(n.Title()))
 	} else {
 		own = d.Own.Declaration
-		fmt.Fprintf(a.Stdout, "# node %s, generation %d, declared %s by %s\n", display.Clean(n.Title()), d.Own.Generation, a.RelativeTime(&d.Own.DeclaredAt), display.Clean(d.Own.DeclaredBy))
+		fmt.Fprintf(a.Stdout, "# node %s, declared %s by %s\n", display.Clean(n.Title()), a.RelativeTime(&d.Own.DeclaredAt), display.Clean(d.Own.DeclaredBy))
 		if d.Own.Reverted {
-			fmt.Fprintf(a.Stdout, "# %s\n", explain.Reverted(n.Ref(), d.Own.Generation, ""))
+			fmt.Fprintf(a.Stdout, "# %s\n", explain.Reverted(n.Ref(), ""))
 		}
 	}
 	if slices.ContainsFunc(d.Declaration.Resources, func(r resource.Resource) bool { return own.Find(r.Ref()) == nil }) {
@@ -294,12 +295,12 @@ func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Cond
 		case err != nil && !api.IsCode(err, api.CodeNotFound):
 			return "", err
 		case err != nil || r.Report.Generation < generation:
-			return fmt.Sprintf("node %s to apply generation %d", name, generation), nil
+			return "node " + name + " to apply the change", nil
 		}
 		if own := r.Report.RevertOf(resource.OwnPart); own != nil && own.Retrying {
-			return fmt.Sprintf("node %s to try generation %d again", name, generation), nil
+			return "node " + name + " to try the change again", nil
 		} else if own != nil && own.Generation >= generation {
-			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(n.Ref(), own.Generation, display.Clean(own.Reason)))
+			return "", fmt.Errorf("node %s: %s", name, explain.Reverted(n.Ref(), display.Clean(own.Reason)))
 		}
 		if err := applyFailure(name, r.Report.Outcome); err != nil {
 			for _, remedy := range explain.Remedies(n.Ref(), r.Report) {

@@ -68,7 +68,7 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 				return err
 			}
 			err = a.PrintResult(r, func(w io.Writer) {
-				a.PrintFields(w, "node", r.NodeID, "generation", r.Report.Generation, "outcome", r.Report.Outcome,
+				a.PrintFields(w, "node", r.NodeID, "outcome", r.Report.Outcome,
 					"reported", r.ReportedAt, "trigger", r.Report.Trigger, "version", r.Report.Version,
 					"ok", r.Report.CountOutcomes()[resource.OutcomeOK])
 				WarnAgentRollback(a, w, r.Report.AgentRollback)
@@ -173,7 +173,7 @@ If it must not run twice, its replacement then starts, so the command asks first
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), d, ownDeclarationIsApplied(f, n, d.Generation), func(w io.Writer) {
-				fmt.Fprintf(w, "%s will %s %s, generation %d\n", display.Clean(n.Title()), r.Resolve, display.Clean(string(r.Ref)), d.Generation)
+				fmt.Fprintf(w, "%s will %s %s\n", display.Clean(n.Title()), r.Resolve, display.Clean(string(r.Ref)))
 				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.Ref())
 			})
 		}),
@@ -316,12 +316,12 @@ func warnStale(ctx context.Context, a *cmdutil.App, f api.Fleet, n api.Node, gen
 	switch d, err := f.Declaration(ctx, n.ID); {
 	case api.IsCode(err, api.CodeNotFound):
 	case err != nil:
-		a.Warn(a.Stderr, "cannot check whether this is the newest generation: %s", err.Error())
+		a.Warn(a.Stderr, "cannot check whether this report is about the newest declaration: %s", err.Error())
 	case d.Own != nil && d.Own.Reverted:
 		reason := cmp.Or(last.RevertOf(resource.OwnPart), &resource.Revert{}).Reason
-		a.Warn(a.Stderr, "%s", explain.Reverted(n.Ref(), d.Own.Generation, reason))
+		a.Warn(a.Stderr, "%s", explain.Reverted(n.Ref(), reason))
 	case d.Generation > generation:
-		a.Warn(a.Stderr, "this report is for generation %d; the agent has not reported on generation %d yet", generation, d.Generation)
+		a.Warn(a.Stderr, "this report is about an earlier declaration; the agent has not reported on the newest one yet")
 	}
 	WarnHeld(a, n)
 }

@@ -3,7 +3,6 @@
 package diskcmd
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -70,7 +69,7 @@ swap in another disk instead, use "muster disk replace".`,
 			if err != nil {
 				return err
 			}
-			change := cmdutil.Change{Action: "remove disk " + cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID), Warning: cost, Releases: api.ReleaseDataRequest{Disk: d.ID}}
+			change := cmdutil.Change{Action: "remove disk " + d.Disk.Name(), Warning: cost, Releases: api.ReleaseDataRequest{Disk: d.ID}}
 			change.Request = func(ctx context.Context) error {
 				return cmdutil.ErrorOf(f.TransitionDisk(ctx, d.ID, lifecycle.RemoveDisk))
 			}
@@ -120,7 +119,7 @@ disk keep" to cancel.`,
   muster disk replace S4EVNX0R --by /dev/sdc`,
 		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
-			change := cmdutil.Change{Action: "replace disk " + cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID) + " with " + r.By}
+			change := cmdutil.Change{Action: "replace disk " + d.Disk.Name() + " with " + r.By}
 			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDisk, error) {
 				return f.ReplaceDisk(ctx, d.ID, r)
 			})
@@ -129,7 +128,7 @@ disk keep" to cancel.`,
 			}
 			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s is replacing disk %s, which will be removed when the copy completes\n",
-					display.Clean(r.By), display.Clean(cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID)))
+					display.Clean(r.By), display.Clean(d.Disk.Name()))
 				modulecmd.PrintClaims(a, w, d.Claims)
 				a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
 			})
@@ -168,7 +167,7 @@ func diskTransitionCmd(a *cmdutil.App, e api.Event, name, shortHelp, long, done 
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) %s\n", d.ID, display.Clean(d.Disk.Name()), done)
+				fmt.Fprintf(w, "disk %s %s\n", display.Clean(d.Title()), done)
 				modulecmd.PrintClaims(a, w, d.Claims)
 				if e == lifecycle.RemoveDisk {
 					a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
@@ -198,7 +197,7 @@ or pass it with --abandon-data.`,
 			} else if cost != "" {
 				warning += "; " + display.Clean(cost)
 			}
-			change := cmdutil.Change{Action: "expunge disk " + cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID), Warning: warning,
+			change := cmdutil.Change{Action: "expunge disk " + d.Disk.Name(), Warning: warning,
 				Hardware: diskIdentity(c.Context(), a, f, d)}
 			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDisk, error) {
 				return f.ExpungeDisk(ctx, d.ID, api.ExpungeRequest{Confirm: change.Agreed.Serial, Reason: reason, AbandonData: change.Agreed.Modules})
@@ -207,7 +206,7 @@ or pass it with --abandon-data.`,
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) expunged\n", d.ID, display.Clean(d.Disk.Name()))
+				fmt.Fprintf(w, "disk %s expunged\n", display.Clean(d.Title()))
 				modulecmd.PrintClaims(a, w, d.Claims)
 				a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
 			})
@@ -239,7 +238,7 @@ labels.`,
 				return err
 			}
 			return a.PrintResult(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s (%s) of %s adopted\n", d.ID, display.Clean(d.Disk.Name()), display.Clean(n.Title()))
+				fmt.Fprintf(w, "disk %s of %s adopted\n", display.Clean(d.Title()), display.Clean(n.Title()))
 				for _, warning := range d.Warnings {
 					a.Warn(w, "%s", warning)
 				}
@@ -262,7 +261,7 @@ func diskIsDecommissioned(f api.Fleet, d *api.NodeDisk) cmdutil.Condition {
 		if i := slices.IndexFunc(n.Disks, func(k api.NodeDisk) bool { return k.ID == d.ID }); i >= 0 {
 			*d = n.Disks[i]
 		}
-		name := cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID)
+		name := d.Disk.Name()
 		switch {
 		case d.State == api.DiskDecommissioned:
 			return "", nil
@@ -277,7 +276,7 @@ func diskLabel(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Labeler[api.NodeDisk]{
 		Argument: "DISK", Find: diskFinder, Label: cmdutil.Fleet.LabelDisks,
 		Describe: func(d api.NodeDisk) string {
-			return fmt.Sprintf("disk %s (%s) labeled: %s", d.ID, display.Clean(d.Disk.Name()), cmdutil.OrDash(cmdutil.FormatLabels(d.Labels)))
+			return fmt.Sprintf("disk %s labeled: %s", display.Clean(d.Title()), cmdutil.OrDash(cmdutil.FormatLabels(d.Labels)))
 		},
 	}.NewCommand(a, &cobra.Command{
 		Use:   "label DISK KEY=VALUE [KEY-]...",
@@ -291,5 +290,5 @@ changes are applied atomically. Per-disk modules select disks by label.`,
 }
 
 func diskIdentity(ctx context.Context, a *cmdutil.App, f api.Fleet, d api.NodeDisk) *cmdutil.Hardware {
-	return &cmdutil.Hardware{Kind: "disk", ID: d.ID, Serial: d.Disk.Serial, Title: "disk " + d.ID + " in node " + a.NodeTitle(ctx, f, d.NodeID)}
+	return &cmdutil.Hardware{Kind: "disk", ID: d.ID, Serial: d.Disk.Serial, Title: "disk " + display.Clean(d.Title()) + " in node " + a.NodeTitle(ctx, f, d.NodeID)}
 }

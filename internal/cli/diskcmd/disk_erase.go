@@ -1,7 +1,6 @@
 package diskcmd
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -60,7 +59,7 @@ func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason
 		if err != nil {
 			return err
 		}
-		change := cmdutil.Change{Action: verb + " and erase disk " + cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID), Warning: cost}
+		change := cmdutil.Change{Action: verb + " and erase disk " + d.Disk.Name(), Warning: cost}
 		if removal == lifecycle.RemoveDisk {
 			change.Releases.Disk = d.ID
 		}
@@ -133,7 +132,7 @@ func erasedContents(d api.Disk) string {
 
 // ErasedDiskName returns the serial number of d, or else its WWN.
 func ErasedDiskName(d api.Disk) string {
-	return display.Clean(cmp.Or(strings.TrimSpace(d.Serial), d.WWN))
+	return display.Clean(d.Name())
 }
 
 // erasureSucceeds waits until *e is verified, and keeps *e up to date.

@@ -150,7 +150,7 @@ func printFleetDisks(a *cmdutil.App, ds []api.NodeDisk) error {
 		Columns: []string{"NODE", "PATH", "SERIAL", "SIZE", "POOL", "POLICY", "STATE", "ID", "LABELS"},
 		Wide:    []string{"VENDOR", "MODEL", "WWN", "SLOT", "HEALTH"},
 		Row: func(d api.NodeDisk) []any {
-			return []any{title(d), DiskPaths(d.Disk), d.Disk.Serial, display.Size(d.Disk.Size), FormatPoolMembership(d),
+			return []any{title(d), DiskPaths(d.Disk), d.Disk.Name(), display.Size(d.Disk.Size), FormatPoolMembership(d),
 				FormatDiskPolicy(d), DiskState(a, d), api.ShortID(d.ID), cmdutil.FormatLabels(d.Labels),
 				d.Disk.Vendor, d.Disk.Model, d.Disk.WWN, d.Slot, formatDiskHealth(a, d.Health)}
 		},
@@ -176,7 +176,7 @@ func printUnadoptedDisks(a *cmdutil.App, ds []api.UnadoptedDisk) error {
 			case u.PreviousDiskID != "":
 				next = "was disk " + api.ShortID(u.PreviousDiskID) + "; " + next
 			}
-			return []any{cmp.Or(u.Hostname, u.NodeID), DiskPaths(u.Disk.Disk), u.Disk.Vendor, u.Disk.Model, u.Disk.Serial, display.Size(u.Disk.Size), next}
+			return []any{cmp.Or(u.Hostname, u.NodeID), DiskPaths(u.Disk.Disk), u.Disk.Vendor, u.Disk.Model, u.Disk.Disk.Name(), display.Size(u.Disk.Size), next}
 		},
 		Notes: func(w io.Writer, u api.UnadoptedDisk) {
 			for _, warning := range u.Warnings {

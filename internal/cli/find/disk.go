@@ -21,7 +21,7 @@ func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 		if d.ID == low {
 			return d, nil
 		}
-		if low != "" && (strings.EqualFold(d.Disk.Serial, low) || strings.EqualFold(d.Disk.WWN, low)) || api.MatchesID(d.ID, low) {
+		if low != "" && (strings.EqualFold(d.Disk.Name(), low) || strings.EqualFold(d.Disk.WWN, low)) || api.MatchesID(d.ID, low) {
 			found = append(found, d)
 		}
 	}

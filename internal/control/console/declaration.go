@@ -34,7 +34,7 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	case len(last.Reverts) > 0:
 		p.add(notice{Tone: display.Danger, Text: sentence("the agent " + explain.Reverts(last.Reverts) + `; "Apply now" tries again`)})
 	case last.Generation < declared.Generation:
-		p.add(notice{Tone: display.Busy, Text: fmt.Sprintf("The agent has not applied generation %d yet.", declared.Generation)})
+		p.add(notice{Tone: display.Busy, Text: "The agent has not applied the newest declaration yet."})
 	}
 	briefing := card{Title: "Apply report", Buttons: []button{machineButton(r, "node-apply", m.MachineView)}, Body: []component{briefingTable(r, m, owned.Owned, last)}}
 	if !last.Finished.IsZero() {

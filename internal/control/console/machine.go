@@ -86,10 +86,7 @@ func foreignTable(node api.NodeDetail) *table {
 func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notices []component) {
 	for _, a := range m.AttentionItems {
 		i := attentionItem(r, a)
-		n := notice{Tone: i.Tone, Text: i.Text, Command: i.Command, Buttons: i.Buttons}
-		if a.Object.Kind != api.RefMachine && a.Object.Kind != api.RefNode {
-			n.Title = i.Title.Text
-		}
+		n := notice{Tone: i.Tone, Title: i.Title.Text, Text: i.Text, Command: i.Command, Buttons: i.Buttons}
 		if a.Kind == api.AttentionAwaitingApproval {
 			n.Buttons = nil // the page's main button
 		}

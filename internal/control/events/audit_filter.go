@@ -177,7 +177,7 @@ func (s *Service) subjectIDs(ctx context.Context, subjectType, name string, requ
 	case "disk":
 		disks, err := api.All(ctx, s.hardware.ListDisks, api.DiskFilter{Search: name})
 		disks = slices.DeleteFunc(disks, func(d api.NodeDisk) bool {
-			return !strings.EqualFold(d.Disk.Serial, name) && !strings.EqualFold(d.Disk.WWN, name) && !api.MatchesID(d.ID, name)
+			return !strings.EqualFold(d.Disk.Name(), name) && !strings.EqualFold(d.Disk.WWN, name) && !api.MatchesID(d.ID, name)
 		})
 		return mapTo(disks, func(d api.NodeDisk) string { return d.ID }), err
 	}

@@ -118,7 +118,7 @@ var edgeCases = map[string][][]any{
 	"ReportBooter":          {{api.BooterStatus{Booter: "b1"}}},
 	"RevokeGrant":           {{"n", "db", []string(nil)}},
 	"BlueprintDiff":         {{"", "target"}},
-	"Plan":                  {{api.WhatIf{}}},
+	"DryRun":                {{api.DryRunRequest{Requests: []api.Request{{Method: "POST", Path: "/v1/reboots"}}}}},
 	"PlanErasure":           {{"n", "0"}},
 	"MachineViews":          {{api.MachineViewFilter{Search: "0", Selector: "a=b,c=d"}}},
 	"RemoveFirmwareMinimum": {{"a vendor", "a/part"}},

@@ -156,7 +156,7 @@ func TestValuesAreCountedBeforeDecoding(t *testing.T) {
 		{"PUT", "/v1/link/hardware", "node", "disks", many},
 		{"POST", "/v1/agent/refresh", "key-agent", "disks", many},
 		{"POST", "/v1/booter/traces", "key-booter", "traces", many},
-		{"POST", "/v1/plan", "viewer", "resources", many},
+		{"POST", "/v1/dry-runs", "viewer", "requests", many},
 	} {
 		body := strings.NewReader(`{"` + c.field + `":[` + c.items + strings.Repeat(" ", 10_000) + "]}")
 		r, w := httptest.NewRequest(c.method, c.path, body), httptest.NewRecorder()

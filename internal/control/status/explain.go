@@ -54,7 +54,7 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 // describeReverts says which changes a node's agent has reverted, or returns "".
 func describeReverts(d api.NodeDeclaration, r resource.Report) string {
 	if len(r.Reverts) == 0 && d.Own != nil && d.Own.Reverted {
-		return explain.Reverted(d.NodeID, d.Own.Generation, "")
+		return explain.Reverted(d.NodeID, "")
 	}
 	return explain.Reverts(r.Reverts)
 }

@@ -121,7 +121,7 @@ func TestOneCauseGivesOneFinding(t *testing.T) {
 			if r := new(rack).add(5, true, nil).add(1, true, c.change); c.want == "" {
 				r.want(t)
 			} else {
-				r.want(t, "5 of 6 have "+c.want)
+				r.want(t, "5 of 6 machines have "+c.want)
 			}
 		})
 	}
@@ -141,26 +141,26 @@ func TestMissingPartHidesNoOtherDifference(t *testing.T) {
 	new(rack).add(5, true, nil).add(1, true, func(m *sim.Machine) {
 		lacksDIMM(m)
 		m.Parts.Settings["LogicalProc"] = "Disabled"
-	}).want(t, "5 of 6 have 16 DIMMs; m6 has 15 (lacks A7)",
-		"5 of 6 have BIOS setting LogicalProc Enabled; m6 has Disabled")
+	}).want(t, "5 of 6 machines have 16 DIMMs; m6 has 15 (lacks A7)",
+		"5 of 6 machines have BIOS setting LogicalProc Enabled; m6 has Disabled")
 }
 
 func TestWhatIsUsual(t *testing.T) {
 	half := func(m *sim.Machine) { m.Parts.DIMMs, m.MemoryMiB = m.Parts.DIMMs[:8], 256<<10 }
 	new(rack).add(1, true, nil).add(1, true, lacksDIMM).want(t)
-	new(rack).add(2, true, nil).add(1, true, lacksDIMM).want(t, "2 of 3 have 16 DIMMs; m3 has 15 (lacks A7)")
+	new(rack).add(2, true, nil).add(1, true, lacksDIMM).want(t, "2 of 3 machines have 16 DIMMs; m3 has 15 (lacks A7)")
 	new(rack).add(6, true, nil).add(5, true, half).add(1, true, lacksDIMM).want(t,
-		"6 of 12 have 16 DIMMs; m12 has 15 (lacks A7)")
-	new(rack).add(6, true, nil).add(3, true, half).want(t, "6 of 9 have 16 DIMMs; 3 machines have 8")
+		"6 of 12 machines have 16 DIMMs; m12 has 15 (lacks A7)")
+	new(rack).add(6, true, nil).add(3, true, half).want(t, "6 of 9 machines have 16 DIMMs; 3 machines have 8")
 }
 
 func TestWaitingMachinesDoNotOutvoteNodes(t *testing.T) {
-	new(rack).add(3, false, nil).add(1, false, lacksDIMM).want(t, "3 of 4 have 16 DIMMs; m4 has 15 (lacks A7)")
-	new(rack).add(2, true, nil).add(20, false, lacksDIMM).want(t, "2 of 22 have 16 DIMMs; 20 machines have 15")
-	new(rack).add(1, true, nil).add(20, false, lacksDIMM).want(t, "1 of 21 has 16 DIMMs; 20 machines have 15")
+	new(rack).add(3, false, nil).add(1, false, lacksDIMM).want(t, "3 of 4 machines have 16 DIMMs; m4 has 15 (lacks A7)")
+	new(rack).add(2, true, nil).add(20, false, lacksDIMM).want(t, "2 of 22 machines have 16 DIMMs; 20 machines have 15")
+	new(rack).add(1, true, nil).add(20, false, lacksDIMM).want(t, "1 of 21 machines has 16 DIMMs; 20 machines have 15")
 	// They can neither side with an odd node, nor pass a setting off as unique.
 	new(rack).add(2, true, nil).add(1, true, lacksDIMM).add(20, false, lacksDIMM).want(t,
-		"2 of 23 have 16 DIMMs; 21 machines have 15")
+		"2 of 23 machines have 16 DIMMs; 21 machines have 15")
 	r := new(rack).add(2, true, nil).add(1, true, func(m *sim.Machine) { m.Parts.Settings["LogicalProc"] = "Disabled" })
 	r.add(20, false, func(m *sim.Machine) { m.Parts.Settings["LogicalProc"] = m.Serial })
 	if got := comparison.Compare(*r).Differences("m3"); len(got) != 1 {
@@ -234,9 +234,9 @@ func TestBMCRepeatsNoFinding(t *testing.T) {
 		m.Lists = append(m.Lists, comparison.List{Shared: comparison.NewList(comparison.BMCSettings, h.Settings)},
 			comparison.List{Shared: comparison.NewList(comparison.BMCFirmware, firmware)})
 	}
-	r.want(t, "3 of 4 have NIC 15b3:101f firmware 26.39.1002 (MT_1); m4 has 26.35.1012 (MT_1)",
-		"3 of 4 have firmware of Power supply 1.0; m4 has 0.9",
-		"3 of 4 have BIOS setting LogicalProc Enabled; m4 has Disabled")
+	r.want(t, "3 of 4 machines have NIC 15b3:101f firmware 26.39.1002 (MT_1); m4 has 26.35.1012 (MT_1)",
+		"3 of 4 machines have firmware of Power supply 1.0; m4 has 0.9",
+		"3 of 4 machines have BIOS setting LogicalProc Enabled; m4 has Disabled")
 }
 
 func TestAcceptanceCoversOneMachineAndValue(t *testing.T) {
@@ -244,7 +244,7 @@ func TestAcceptanceCoversOneMachineAndValue(t *testing.T) {
 		func(m *sim.Machine) { lacksDIMM(m); m.RemoveDIMM("B1") })
 	(*r)[6].Accepted = map[string]comparison.Accepted{"DIMMs": {Value: "15"}}
 	(*r)[8].Accepted = (*r)[6].Accepted
-	r.want(t, "6 of 9 have 16 DIMMs; m9 has 14 (lacks A7, B1)", "6 of 9 have 16 DIMMs; m8 has 15 (lacks A7)")
+	r.want(t, "6 of 9 machines have 16 DIMMs; m9 has 14 (lacks A7, B1)", "6 of 9 machines have 16 DIMMs; m8 has 15 (lacks A7)")
 }
 
 func TestTrackMissing(t *testing.T) {

@@ -29,7 +29,7 @@ func without(all, except []string) []string {
 
 func orEmpty(value string) string { return cmp.Or(value, "(empty)") }
 
-// describe returns a sentence such as "39 of 40 have 16 DIMMs; r2-n07 has 15". who includes the verb.
+// describe returns a sentence such as "39 of 40 machines have 16 DIMMs; r2-n07 has 15". who includes the verb.
 // If one machine is meant, the sentence also names the parts that it lacks.
 func (f finding) describe(who string, one bool) string {
 	t := f.tally
@@ -50,7 +50,7 @@ func (f finding) describe(who string, one bool) string {
 	if agree == 1 {
 		verb = "has"
 	}
-	return fmt.Sprintf("%d of %d %s %s; %s %s", agree, t.total.all(), verb, usual, who, own)
+	return fmt.Sprintf("%d of %d machines %s %s; %s %s", agree, t.total.all(), verb, usual, who, own)
 }
 
 // lacks names the usual parts that the machine does not have, unless it has others in their stead.

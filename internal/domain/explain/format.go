@@ -62,10 +62,10 @@ func Reverts(all []resource.Revert) string {
 
 // Reverted explains that the agent reverted a node's own declaration.
 // reason is the agent's, and may be empty.
-func Reverted(node string, generation int64, reason string) string {
+func Reverted(node, reason string) string {
 	reason = cmp.Or(reason, "it failed or was not confirmed in time")
-	return fmt.Sprintf("generation %d was reverted because %s; the previous declaration is in effect; to try again: muster %s",
-		generation, reason, resource.RetryCommand(node))
+	return fmt.Sprintf("the declaration was reverted because %s; the previous one is in effect; to try again: muster %s",
+		reason, resource.RetryCommand(node))
 }
 
 // Remedies returns the commands that end what a node's report waits for, each with its purpose.

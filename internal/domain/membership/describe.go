@@ -95,7 +95,7 @@ func (q *Quorum) describeNonMember(p api.QuorumPolicy, n *Node) api.QuorumMember
 func (q *Quorum) addDisks(m *api.QuorumMember, n *Node, adopted []api.NodeDisk) {
 	titles := map[string]string{}
 	for _, d := range adopted {
-		titles[d.ID] = cmp.Or(d.Disk.Serial, d.ID)
+		titles[d.ID] = cmp.Or(d.Disk.Name(), d.ID)
 		if d.State == api.DiskInService && !d.Member && !d.Encrypted {
 			m.Unencrypted = append(m.Unencrypted, titles[d.ID])
 		}

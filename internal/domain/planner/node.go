@@ -252,9 +252,9 @@ func (n *node) lagReason(generation int64) string {
 	case s == nil:
 		return "the agent has not reported yet"
 	case s.CurrentGeneration >= generation:
-		return fmt.Sprintf("the agent has received generation %d but has only applied %d", s.CurrentGeneration, s.Reconciled)
+		return "the agent is applying the change"
 	default:
-		return fmt.Sprintf("the agent is at generation %d and needs %d", s.Reconciled, generation)
+		return "the agent has not received the change yet"
 	}
 }
 

@@ -323,7 +323,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	}
 	f.checkQuorums(&l)
 	for _, e := range f.FailedErasures {
-		disk := newSubject("disk "+CommandArgument(strings.TrimSpace(e.Disk.Serial), e.ID), api.RefErasure, e.ID)
+		disk := newSubject("disk "+cmp.Or(e.Disk.Name(), e.ID), api.RefErasure, e.ID)
 		l.add(api.AttentionErasureFailed, disk, e.DescribeFailure(), "disk erasure show "+e.ID)
 	}
 	f.checkHandOvers(&l)

@@ -99,7 +99,7 @@ func (f *fleetFacts) overdueScrubs(nodeID string) (all []string) {
 }
 
 func diskSubject(d api.Disk, otherName, id string) subject {
-	return newSubject("disk "+cmp.Or(strings.TrimSpace(d.Serial), d.WWN, otherName), api.RefDisk, id)
+	return newSubject("disk "+cmp.Or(d.Name(), otherName), api.RefDisk, id)
 }
 
 func inSlot(slot string) string {

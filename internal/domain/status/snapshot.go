@@ -231,7 +231,7 @@ func (f *fleetFacts) searchText(s *server, v *api.MachineView) string {
 		s.identity.Note, f.Hardware[v.ServerUUID].searchText}, v.MACs, f.guestNames[v.NodeID], node.OwnGuests)
 	for i := range node.Disks {
 		if d := &node.Disks[i]; diskStatus(*d) == diskMissing { // the others are in the inventory
-			terms = append(terms, d.Disk.Serial)
+			terms = append(terms, d.Disk.Name())
 		}
 	}
 	return strings.ToLower(strings.Join(terms, " "))

@@ -143,7 +143,7 @@ func TestFencingForReal(t *testing.T) {
 	power1, stop1 := f.addBMC(n1)
 	defer stop1()
 	n1.setPartition(true)
-	f.muster("rollout plan --what-if expunge n1 -o wide", "must not run twice")
+	f.muster("machine expunge n1 --dry-run", "must not run twice")
 	f.muster(expunge(n1)+" --timeout 2m", "done     power off", "its BMC reported it off", "done     placements replaced")
 	n1.waitForOff()
 	serves(n2)

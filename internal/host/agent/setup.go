@@ -45,6 +45,9 @@ type setupStep struct {
 	do         func(*setupJob) error
 }
 
+// oldPoolStep is skipped unless the step before has found a pool of this machine.
+const oldPoolStep = "old-pool"
+
 // setupSteps lists the steps in order. Every check comes before the first destructive
 // step, and the credential is written last.
 var setupSteps = []setupStep{
@@ -53,7 +56,7 @@ var setupSteps = []setupStep{
 	{"disks", "comparing the disks with the approved plan", (*setupJob).verifyDisks},
 	{"pools", "looking for existing pools", (*setupJob).checkPools},
 	{"dry-run", "checking that the pool can be built", func(j *setupJob) error { return j.DryRun(j.plan) }},
-	{"old-pool", "removing this machine's previous pool, if there is one", (*setupJob).destroyOldPool},
+	{oldPoolStep, "removing this machine's previous pool", (*setupJob).destroyOldPool},
 	{"wipe", "clearing the planned disks", func(j *setupJob) error { return j.Wipe(j.plan) }},
 	{"build", "building the pool", (*setupJob).buildPool},
 	{"stamp", "stamping the pool", func(j *setupJob) error { return j.Stamp(j.plan) }},
@@ -71,6 +74,9 @@ func Setup(o setup.Order, h SetupDriver, progress func(Progress)) Result {
 		steps = installSteps
 	}
 	for i, s := range steps {
+		if s.name == oldPoolStep && j.oldPool == nil {
+			continue
+		}
 		progress(Progress{i + 1, len(steps), s.name, s.text})
 		if err := s.do(j); err != nil {
 			if j.built { // close the pool so that a later disk survey can read its contents
@@ -224,12 +230,7 @@ func planShowsPool(p api.SetupPlan, pool Pool) bool {
 	})
 }
 
-func (j *setupJob) destroyOldPool() error {
-	if j.oldPool == nil {
-		return nil
-	}
-	return j.Destroy(*j.oldPool)
-}
+func (j *setupJob) destroyOldPool() error { return j.Destroy(*j.oldPool) }
 
 func (j *setupJob) buildPool() error {
 	err := j.Create(j.plan)

@@ -34,7 +34,7 @@ var installSteps = []setupStep{
 	{"disks", "comparing the disks with the approved plan", (*setupJob).verifyDisks},
 	{"pools", "looking for existing pools", (*setupJob).checkPools},
 	{"dry-run", "checking that the image can be installed", (*setupJob).checkImage},
-	{"old-pool", "removing this machine's previous pool, if there is one", (*setupJob).destroyOldPool},
+	{oldPoolStep, "removing this machine's previous pool", (*setupJob).destroyOldPool},
 	{"wipe", "clearing the planned disks", (*setupJob).wipeForImage},
 	{"image", "writing the image", func(j *setupJob) error { return j.SetupDriver.(ImageDriver).WriteImage(j.installation()) }},
 }

@@ -51,7 +51,7 @@ resources:
 		if strings.Contains(shown, "hunter2") {
 			t.Errorf("-o %s shows the secret", format)
 		}
-		f.Succeed(declare("web1", shown), "unchanged, generation 2")
+		f.Succeed(declare("web1", shown), "unchanged")
 		f.Expect(cmdutil.ExitUsage, "", declare("web2", shown)+" --dry-run", "is a hash from redacted output")
 	}
 

@@ -144,7 +144,7 @@ func (w *operationWalk) send(method, path, body string) (int, string) {
 
 // mayHideNames lists the operations whose texts can mention other nodes. In any other, a hidden name shows
 // that the operation has read more than it should.
-var mayHideNames = []*api.Operation{api.OpPlan, api.OpExplain, api.OpAudit, api.OpEvents, api.OpRollout, api.OpRegistrationHistory}
+var mayHideNames = []*api.Operation{api.OpDryRun, api.OpExplain, api.OpAudit, api.OpEvents, api.OpRollout, api.OpRegistrationHistory}
 
 // call is like send, and fails the test if the response mentions something foreign that the request did not.
 func (w *operationWalk) call(o *api.Operation, path, body string) (int, string) {
@@ -254,7 +254,7 @@ func TestEveryOperation(t *testing.T) {
 	if len(status.Machines) != 1 || status.Nodes["connected"] != 1 || status.Disks["in_service"] != 2 || views.Total != 1 || len(status.Rollouts) != 1 {
 		t.Errorf("the counts are not those of one node: %+v, %d machines", status, views.Total)
 	}
-	if _, body := w.call(api.OpPlan, "/v1/plan", `{"event": "quiesce", "node_ids": ["`+w.mine.NodeID+`"]}`); !strings.Contains(body, `"to":"`+api.HiddenNode) {
+	if _, body := w.call(api.OpDryRun, "/v1/dry-runs", dryRunOfDrain(w.mine.NodeID)); !strings.Contains(body, `"to":"`+api.HiddenNode) {
 		t.Errorf("the preview does not show that a replica moves away: %s", body)
 	}
 	for _, c := range must(f.Client().NodeInventories(t.Context(), w.mine.NodeID)) {
@@ -274,18 +274,22 @@ func TestEveryOperation(t *testing.T) {
 	}
 }
 
+func dryRunOfDrain(nodeID string) string {
+	return `{"requests": [{"method": "PUT", "path": "/v1/nodes/` + nodeID + `/drain", "body": {}}]}`
+}
+
 func (w *operationWalk) checkOperation(o *api.Operation, spec *document) {
 	described := spec.Paths[o.Path()][strings.ToLower(o.Method())]
 	body, query := "", "?"
 	if ref := described.RequestBody.Content["application/json"].Schema.Ref; ref != "" {
 		fields := spec.Components.Schemas[ref[strings.LastIndex(ref, "/")+1:]].Properties
 		for name := range fields {
-			if o != api.OpPlan && !slices.Contains(reviewedFields, name) { // a preview refuses all but two fields
+			if o != api.OpDryRun && !slices.Contains(reviewedFields, name) { // each of its requests is confined by itself
 				w.Errorf("%s has the field %s; make sure that it cannot select another node, and add it to reviewedFields", o.Route, name)
 			}
 		}
-		if body = "{}"; o == api.OpPlan {
-			body = `{"event": "quiesce", "node_ids": ["$"]}`
+		if body = "{}"; o == api.OpDryRun {
+			body = dryRunOfDrain("$")
 		} else if o == api.OpAcknowledgeConditions {
 			body = `{"conditions": ["memory/mc0/dimm1/corrected"]}`
 		} else if fields["node_ids"] != nil {

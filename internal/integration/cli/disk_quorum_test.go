@@ -68,7 +68,7 @@ func TestEncryptDisksHowTo(t *testing.T) {
 		case strings.HasPrefix(command, "machine expunge"):
 			const warning = "it would have no margin"
 			f.Succeed("disk encryption status --wait --timeout 5m")
-			f.Eventually("rollout plan --what-if expunge web2", warning)
+			f.Eventually("machine expunge web2 --dry-run", warning)
 			f.Succeed("machine expunge web2 --reason stolen --dry-run", warning)
 			f.Expect(cmdutil.ExitFailed, "", "machine expunge web2 --reason stolen --yes --serial wrong", warning)
 		case strings.HasPrefix(command, "disk encryption rotate"):

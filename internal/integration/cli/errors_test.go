@@ -87,7 +87,7 @@ func TestErrorsAsJSON(t *testing.T) {
 		{"machine approve x --yes", cmdutil.ExitUsage, "invalid"},
 		{"auth key create", cmdutil.ExitUsage, "invalid"},
 		{"machine ls --nosuch", cmdutil.ExitUsage, "invalid"},
-		{"rollout plan --what-if explode 8CX2P53", cmdutil.ExitUsage, "invalid"},
+		{"rollout plan -o explode", cmdutil.ExitUsage, "invalid"},
 		{"boot show zz", cmdutil.ExitNotFound, "not_found"},
 	} {
 		exit, output := runCommand(f, io.Discard, append(strings.Fields(c.args), "--output", "json")...)

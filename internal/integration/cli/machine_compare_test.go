@@ -23,7 +23,7 @@ func TestFindTheOddServerHowTo(t *testing.T) {
 	f.Succeed("machine inventory SIM00013", `0000:31:00.0 +network +15b3:101f +mlx5_core +x4, 16 GT/s +x8, 16 GT/s`,
 		"3200 MT/s", "25 Gb/s")
 	f.Succeed("status",
-		`machine SIM00013: 6 of 7 have network card .* has x4; 1 more difference\s+muster machine compare SIM00013`)
+		`machine SIM00013: 6 of 7 machines have network card .* has x4; 1 more difference\s+muster machine compare SIM00013`)
 
 	f.Succeed("machine approve SIM00001 --hostname web1 --yes --serial SIM00001 --wait")
 	f.Eventually("machine conditions web1", `comparison +.* ok\n`)

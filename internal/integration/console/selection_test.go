@@ -40,7 +40,7 @@ func TestUpgradeOfTenThousandNodes(t *testing.T) {
 	}
 	answer(api.OpCurrentOperator, func(*http.Request) any { return api.Operator{Name: "ada", Role: api.Admin} })
 	answer(api.OpImages, func(*http.Request) any { return api.Page[api.Image]{} })
-	answer(api.OpPlan, func(*http.Request) any { return api.PlanPreview{} })
+	answer(api.OpDryRun, func(*http.Request) any { return api.DryRunResult{} })
 	answer(api.OpMachineViews, func(r *http.Request) any {
 		start, _ := strconv.Atoi(r.FormValue("after"))
 		limit, _ := strconv.Atoi(r.FormValue("limit"))

@@ -84,10 +84,13 @@ func TestFenceByOperator(t *testing.T) {
 	if _, err := p.Admin.FenceNode(t.Context(), lost.node, api.FenceRequest{ConfirmOff: true, Reason: "x"}); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("fencing a node that is not expunged: %v", err)
 	}
-	preview, err := p.Admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{lost.node}})
+	preview, err := dryRunExpunge(t.Context(), p.Admin, lost.node)
 	f.ok(err)
-	if !slices.ContainsFunc(preview.Final.Waits, func(l api.PlanLine) bool { return l.Attention == api.AttentionFenceWaiting }) {
-		t.Errorf("the preview ends with %+v", preview.Final)
+	if !slices.ContainsFunc(preview.Plan.Final.Waits, func(l api.PlanLine) bool { return l.Attention == api.AttentionFenceWaiting }) {
+		t.Errorf("the preview ends with %+v", preview.Plan.Final)
+	}
+	if i := preview.Impact; len(i.Blocked) > 0 || len(i.Afterwards) == 0 {
+		t.Errorf("only the replacement waits, but the expunge has the impact %+v", i)
 	}
 	lost.expungeByAPI()
 	f.waitForFence(lost)

@@ -273,7 +273,9 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 	probe, err := module.Parse("test", []byte(`{"module": "probe", "version": 1, "place": {"each_node": true}, "values": {"token": "0644"},
 		"resources": [{"file": {"path": "/probe", "content": "x", "mode": "{{ values.token }}"}}]}`))
 	p.OK(err)
-	if preview, err := p.Admin.Plan(ctx, api.WhatIf{AddModules: []module.Module{probe}}); err != nil || !strings.Contains(ToJSON(p, preview), marker) {
+	addProbe, err := api.Record(ctx, addingModule(p.Admin, api.AddModuleRequest{Module: probe}))
+	p.OK(err)
+	if preview, err := p.Admin.DryRun(ctx, api.DryRunRequest{Requests: addProbe}); err != nil || !strings.Contains(ToJSON(p, preview), marker) {
 		t.Errorf("the probe does not reveal the value even to an admin: %v", err)
 	}
 	anyHash := regexp.MustCompile(`.{0,60}sha256:[0-9a-f]{64}`)
@@ -295,8 +297,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 				}
 			}
 		}
-		read(http.MethodPost, "/v1/plan", "/v1/plan", api.WhatIf{})
-		read(http.MethodPost, "/v1/plan", "/v1/plan", api.WhatIf{AddModules: []module.Module{probe}})
+		read(http.MethodPost, "/v1/dry-runs", "/v1/dry-runs", api.DryRunRequest{Requests: addProbe})
 		if name != "viewer" {
 			continue
 		}

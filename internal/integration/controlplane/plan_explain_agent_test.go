@@ -9,7 +9,6 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 // Previews change nothing, subjects can be explained, and an older blueprint restored
@@ -23,12 +22,12 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	one, err := module.Parse("test", []byte(OneModule))
 	f.ok(err)
 	f.waitFor("preview shows a placement before the first blueprint", func() bool {
-		d, err := p.Admin.Plan(ctx, api.WhatIf{AddModules: []module.Module{one}})
+		d, err := DryRun(ctx, p.Admin, addingModule(p.Admin, api.AddModuleRequest{Module: one}))
 		f.ok(err)
-		return len(d.Diff.Nodes) == 1 && len(d.Diff.Nodes[0].Placements) == 1
+		return len(d.Plan.Diff.Nodes) == 1 && len(d.Plan.Diff.Nodes[0].Placements) == 1
 	})
 	f.waitFor("preview without modules is empty", func() bool {
-		d, err := p.Admin.Plan(ctx, api.WhatIf{})
+		d, err := p.Admin.Plan(ctx)
 		f.ok(err)
 		return len(d.Diff.Nodes) == 0
 	})
@@ -44,15 +43,15 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	before, err := p.Admin.Target(ctx)
 	f.ok(err)
 
-	d, err := p.Admin.Plan(ctx, api.WhatIf{Nodes: []string{a.node}, Event: lifecycle.Expunge})
+	d, err := dryRunExpunge(ctx, p.Admin, a.node)
 	f.ok(err)
-	if text := fmt.Sprint(d.Report.Done); !strings.Contains(text, "is lost with its node") || !strings.Contains(text, "is reserved on") {
+	if text := fmt.Sprint(d.Plan.Report.Done); !strings.Contains(text, "is lost with its node") || !strings.Contains(text, "is reserved on") {
 		t.Errorf("preview of an expunge = %s", text)
 	}
-	if text := fmt.Sprint(d.Report.Waits); !strings.Contains(text, "muster machine fence") {
+	if text := fmt.Sprint(d.Plan.Report.Waits); !strings.Contains(text, "muster machine fence") {
 		t.Errorf("the preview does not say that the replacement waits for fencing: %s", text)
 	}
-	_, err = p.Admin.Plan(ctx, api.WhatIf{Nodes: []string{"nobody"}, Event: lifecycle.Expunge})
+	_, err = dryRunExpunge(ctx, p.Admin, "nobody")
 	p.WantProblem(err, api.CodeNotFound)
 	if now, err := p.Admin.Target(ctx); err != nil || now.Number != before.Number || f.namesRunning("one") != "w1" {
 		t.Errorf("a preview changed the target: got %+v, want %+v", now, before)

@@ -12,7 +12,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
-	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/sim/redfish"
 	"muster.internal/internal/testbed"
 )
@@ -23,7 +22,7 @@ func TestQuorumWarnsBeforeExpunge(t *testing.T) {
 	m := r.form(4)
 	for i, want := range []string{"", "2 members available, and needs 2 to unlock disks: it would have no margin", "1 member available, and needs 2 to unlock disks: a member that restarts would need the recovery key"} {
 		r.settle(4 - i)
-		plan, err := r.Admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{m[i].Node}})
+		plan, err := dryRunExpunge(t.Context(), r.Admin, m[i].Node)
 		r.OK(err)
 		if r.wantText(fmt.Sprint(plan.Impact.Modules), want); want == "" && len(plan.Impact.Modules) > 0 {
 			t.Errorf("one of four has the impacts %v", plan.Impact.Modules)

@@ -308,7 +308,7 @@ func TestQuorumLimitsDisruption(t *testing.T) {
 	r.node(m[0])
 	r.switchOff(m[2])
 	r.OK(r.transition(m[0], lifecycle.Quiesce))
-	plan, err := r.Admin.Plan(ctx, api.WhatIf{})
+	plan, err := r.Admin.Plan(ctx)
 	r.OK(err)
 	if r.wantText(fmt.Sprint(plan), "would have 1/3 members available"); r.node(m[0]).State != api.NodeInService {
 		t.Error("the node was drained")

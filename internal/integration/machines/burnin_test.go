@@ -19,6 +19,7 @@ import (
 	"muster.internal/internal/domain/condition"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/testbed"
 )
 
@@ -363,17 +364,17 @@ func TestPreviewNamesTheBurnInAndItsFaults(t *testing.T) {
 		m := drained(t, s, 1)
 		want := func(e api.Event, text string) {
 			t.Helper()
-			p := Must[api.PlanPreview](t)(m.admin().Plan(t.Context(), api.WhatIf{Event: e, Nodes: []string{m.node}}))
+			p := Must[planner.ChangePreview](t)(s.Preview(t.Context(), StartTime, planner.WhatIf{Event: e, Nodes: []string{m.node}}))
 			if got := strings.Join(p.Impact.Nodes[0].Other, "; "); !strings.HasPrefix(got, text) || text == "" && got != "" {
 				t.Errorf("%s: %q, want %q", e, got, text)
 			}
 		}
 		m.start()
 		want(lifecycle.Quiesce, "")
-		want(api.WhatIfReboot, "its burn-in")
+		want(planner.WhatIfReboot, "its burn-in")
 		want(lifecycle.Resume, "its burn-in")
 		m.finish(api.BurnInFailed, 0)
-		want(api.WhatIfReboot, "")
+		want(planner.WhatIfReboot, "")
 		want(lifecycle.Resume, "has a critical condition")
 	})
 }

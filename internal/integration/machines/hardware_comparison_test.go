@@ -108,16 +108,16 @@ func TestTenDifferencesAmong200Machines(t *testing.T) {
 		}
 	}
 	wantDifferences(t, s,
-		"99 of 100 have BIOS setting LogicalProc Enabled; n1 has Disabled",
-		"99 of 100 have 16 DIMMs; n7 has 15 (lacks A7)",
-		"99 of 100 have network card 0000:31:00.0 PCIe width x8; n24 has x4",
-		"79 of 80 have 2 GPUs with a driver; n51 has 1 (lacks 0000:82:00.0)",
-		"99 of 100 have BIOS version 2.8.1; n88 has 2.6.0",
-		"99 of 100 have port 0000:31:00.1 link speed 25 Gb/s; n103 has 10 Gb/s",
-		"99 of 100 have disk Flash 3 firmware F310; n140 has F290",
-		"99 of 100 have 2 GPUs; SIM00165 has 1 (lacks 0000:82:00.0)",
-		"99 of 100 have DIMM speed 3200 MT/s; SIM00182 has 2933 MT/s",
-		"99 of 100 have NIC 15b3:101f firmware 26.39.1002; SIM00199 has 26.35.1012")
+		"99 of 100 machines have BIOS setting LogicalProc Enabled; n1 has Disabled",
+		"99 of 100 machines have 16 DIMMs; n7 has 15 (lacks A7)",
+		"99 of 100 machines have network card 0000:31:00.0 PCIe width x8; n24 has x4",
+		"79 of 80 machines have 2 GPUs with a driver; n51 has 1 (lacks 0000:82:00.0)",
+		"99 of 100 machines have BIOS version 2.8.1; n88 has 2.6.0",
+		"99 of 100 machines have port 0000:31:00.1 link speed 25 Gb/s; n103 has 10 Gb/s",
+		"99 of 100 machines have disk Flash 3 firmware F310; n140 has F290",
+		"99 of 100 machines have 2 GPUs; SIM00165 has 1 (lacks 0000:82:00.0)",
+		"99 of 100 machines have DIMM speed 3200 MT/s; SIM00182 has 2933 MT/s",
+		"99 of 100 machines have NIC 15b3:101f firmware 26.39.1002; SIM00199 has 26.35.1012")
 	if n := countDiffering(t, s); n != 10 {
 		t.Errorf("%d items in the status", n)
 	}
@@ -157,7 +157,7 @@ func TestPartThatDisappears(t *testing.T) {
 		addNode(t, s, equipped(t, 3, nil))
 		addNode(t, s, equipped(t, 5, nil))
 		reportParts(t, s, node, lacking)
-		wantDifferences(t, s, "2 of 3 have 16 DIMMs; n1 has 15 (lacks A7)")
+		wantDifferences(t, s, "2 of 3 machines have 16 DIMMs; n1 has 15 (lacks A7)")
 		if n := countDiffering(t, s); n != 0 {
 			t.Error("the status repeats the condition")
 		}
@@ -177,7 +177,7 @@ func TestPartThatDisappears(t *testing.T) {
 		reportParts(t, s, node, whole)
 		reportParts(t, s, node, lacking)
 		wantConditions(gone)
-		wantDifferences(t, s, "2 of 3 have 16 DIMMs; n1 has 15 (lacks A7)")
+		wantDifferences(t, s, "2 of 3 machines have 16 DIMMs; n1 has 15 (lacks A7)")
 
 		// Nothing would notice a repair while the machine awaits its next setup.
 		MustSucceed(t, ErrorOf(s.At(StartTime, Ada).TransitionRegistration(ctx, whole.UUID, lifecycle.FactoryReset)))
@@ -223,10 +223,10 @@ func TestLinksAndSettingsAddNoCollection(t *testing.T) {
 		addNode(t, s, equipped(t, 5, nil))
 		before := queryNumber(t, s, "SELECT count(*) FROM collections")
 		reportParts(t, s, node, equipped(t, 1, func(m *sim.Machine) { m.Parts.Settings["BootMode"] = "Bios" }))
-		wantDifferences(t, s, "2 of 3 have BIOS setting BootMode Uefi; n1 has Bios")
+		wantDifferences(t, s, "2 of 3 machines have BIOS setting BootMode Uefi; n1 has Bios")
 		reportParts(t, s, node, equipped(t, 1,
 			func(m *sim.Machine) { m.Parts.Ports[0].SpeedMbps, m.Parts.PCI[2].Link.SpeedMTs = 1000, 5000 }))
-		wantDifferences(t, s, "2 of 3 have port 0000:31:00.0 link speed 25 Gb/s; n1 has 1 Gb/s")
+		wantDifferences(t, s, "2 of 3 machines have port 0000:31:00.0 link speed 25 Gb/s; n1 has 1 Gb/s")
 		if after := queryNumber(t, s, "SELECT count(*) FROM collections"); after != before {
 			t.Errorf("%d collections, and %d before", after, before)
 		}
@@ -247,7 +247,7 @@ func TestBMCValuesCountWhileItIsConfirmed(t *testing.T) {
 			}))
 			last = m.UUID
 		}
-		wantDifferences(t, s, "2 of 3 have firmware of Backplane 1.1; n5 has 1.0")
+		wantDifferences(t, s, "2 of 3 machines have firmware of Backplane 1.1; n5 has 1.0")
 		ConfirmBMC(t, s, last) // with IPMI, which reports none
 		c := Must[api.MachineComparison](t)(s.At(StartTime, Ada).CompareMachine(t.Context(), last))
 		if c.Properties[0].Verdict != api.ComparedSame {
@@ -270,7 +270,7 @@ func TestDifferencesBeforeApproval(t *testing.T) {
 			MustSucceed(t, announce(t, s, m))
 		}
 		plan := Must[api.SetupPlan](t)(s.Registration.PlanSetup(ctx, odd.UUID, api.SetupRequest{}))
-		if want := "2 of 3 have 16 DIMMs; SIM00001 has 15 (lacks A7)"; len(alone.Differences) > 0 ||
+		if want := "2 of 3 machines have 16 DIMMs; SIM00001 has 15 (lacks A7)"; len(alone.Differences) > 0 ||
 			!slices.Equal(plan.Differences, []string{want}) {
 			t.Errorf("differences: %q, and %q while it was alone", plan.Differences, alone.Differences)
 		}

@@ -37,10 +37,13 @@ func TestInitrdOnlyNodeErrorsNameTheImage(t *testing.T) {
 				p.Errorf("%s does not name the image and the next step: %s", name, text)
 			}
 		}
-		preview, err := p.Admin.Plan(ctx, api.WhatIf{AddModules: []module.Module{mod}})
+		preview, err := DryRun(ctx, p.Admin, func(ctx context.Context) error {
+			_, err := p.Admin.AddModule(ctx, api.AddModuleRequest{Module: mod})
+			return err
+		})
 		p.OK(err)
-		if text := fmt.Sprint(preview.Report.Refused); !strings.Contains(text, "image tiny") {
-			p.Errorf("the plan does not name the image: %+v", preview.Report)
+		if text := fmt.Sprint(preview.Plan.Report.Refused); !strings.Contains(text, "image tiny") {
+			p.Errorf("the plan does not name the image: %+v", preview.Plan.Report)
 		}
 
 		// The suggested step lifts the refusal.

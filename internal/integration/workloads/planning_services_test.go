@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/store"
+	"muster.internal/internal/domain/planner"
 )
 
 // The test takes the planner's part, and checks what is stored for it.
@@ -20,7 +21,7 @@ func TestServicesBeforeATurn(t *testing.T) {
 		MustSucceed(t, agent.LinkServices(ctx, api.Services{Running: running}))
 		MustSucceed(t, agent.LinkHardware(ctx, api.Hardware{Foreign: []api.ForeignName{{Kind: "vm", Name: "theirs"}}, ForeignScanned: true}))
 
-		preview := Must[api.PlanPreview](t)(s.At(StartTime, Ada).Plan(ctx, api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{node}}))
+		preview := Must[planner.ChangePreview](t)(s.Preview(ctx, StartTime, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{node}}))
 		losses := preview.Impact.Losses()
 		if !slices.Equal(losses[node], []string{"manual.service", "vm:theirs"}) {
 			t.Fatalf("the preview names %v", losses)
@@ -93,7 +94,7 @@ func TestPreviewNamesNodeWithoutReportedServices(t *testing.T) {
 	s := NewFixture(t, SQLiteURL(t))
 	node := TwoNodes(t, s)[0]
 	ExerciseLink(t, s, node)
-	preview := Must[api.PlanPreview](t)(s.At(StartTime, Ada).Plan(t.Context(), api.WhatIf{Event: api.WhatIfReboot, Nodes: []string{node}}))
+	preview := Must[planner.ChangePreview](t)(s.Preview(t.Context(), StartTime, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{node}}))
 	if got := strings.Join(preview.Impact.Unchecked, "; "); !strings.Contains(got, "whose services have not been reported") {
 		t.Errorf("the preview lists %q as unchecked", got)
 	}

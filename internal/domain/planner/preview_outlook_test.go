@@ -1,0 +1,75 @@
+package planner_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
+)
+
+// fullFleet has a replica of web on each of its two nodes, so neither replica can move.
+func fullFleet(t *testing.T) *fleet {
+	f := newFleet(t)
+	f.add("n1", 1, "")
+	f.add("n2", 1, "")
+	f.want(`{"module":"web","version":1,"place":{"replicas":2},"resources":[{"service":{"name":"web"}}]}`)
+	f.converge()
+	return f
+}
+
+func TestBlockedOnlyIfTheOperationWaits(t *testing.T) {
+	n1 := []string{"n1"}
+	for name, c := range map[string]struct {
+		change  planner.WhatIf
+		blocked bool
+		says    string
+	}{
+		"reboot":  {planner.WhatIf{Event: planner.WhatIfReboot, Nodes: n1}, false, "stops during the reboot, because no other node has room"},
+		"patch":   {planner.WhatIf{Event: planner.WhatIfReboot, Nodes: n1, Patch: new(api.Patch)}, false, "stops during the patch, because"},
+		"drain":   {planner.WhatIf{Event: lifecycle.Quiesce, Nodes: n1}, false, "stops during the drain, because"},
+		"cordon":  {planner.WhatIf{Event: lifecycle.NoProvision, Nodes: n1}, false, ""},
+		"power":   {planner.WhatIf{Event: planner.WhatIfCutPower, Nodes: n1, Force: true}, false, ""},
+		"expunge": {planner.WhatIf{Event: lifecycle.Expunge, Nodes: n1, ConfirmOff: true}, false, "afterwards: web has 1/2 replicas"},
+		"labels":  {planner.WhatIf{Nodes: n1, Labels: map[string]api.LabelChange{"n1": {Set: map[string]string{"a": "b"}}}}, false, ""},
+		"rm":      {planner.WhatIf{RemoveModules: []string{"web"}}, false, ""},
+		"remove":  {planner.WhatIf{Event: lifecycle.GracefulRemove, Nodes: n1}, true, "blocked: the removal of node n1 will wait"},
+		"two drains": {planner.WhatIf{Event: lifecycle.Quiesce, Nodes: []string{"n2", "n1"}}, true,
+			"blocked: the drain of node n1 will wait"},
+		"closed window": {planner.WhatIf{Event: planner.WhatIfReboot, Nodes: n1, Window: &api.WindowStatus{Closed: true}}, true,
+			"blocked: the maintenance window"},
+	} {
+		got := strings.Join(describePreview(t, fullFleet(t), c.change), "\n")
+		if strings.Contains(got, "blocked") != c.blocked || !strings.Contains(got, c.says) {
+			t.Errorf("%s: want blocked = %t and %q:\n%s", name, c.blocked, c.says, got)
+		}
+	}
+}
+
+func TestDrainsGetTheBudgetInTheOrderOfTheirRequests(t *testing.T) {
+	f := fullFleet(t)
+	f.node("n2").Policy, f.node("n2").PolicySeq = api.PolicyQuiesce, 1
+	f.node("n1").Policy, f.node("n1").PolicySeq = api.PolicyQuiesce, 2
+	f.converge()
+	var drained []string
+	for _, n := range f.input().Parent.Nodes {
+		if n.State == api.NodeQuiesced {
+			drained = append(drained, n.ID)
+		}
+	}
+	if !slices.Equal(drained, []string{"n2"}) {
+		t.Errorf("%v drained, want n2", drained)
+	}
+}
+
+func TestPreviewNamesTheFirstTurn(t *testing.T) {
+	f := previewFleet(t)
+	f.budget.MaxUnavailable, f.node("n3").Policy = "2", api.PolicyQuiesce
+	f.converge()
+	got := describePreview(t, f, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n3", "n2"}})
+	if !slices.Contains(got, "n2 will go first") {
+		t.Errorf("a drained node goes last, but the preview says %q", got)
+	}
+}
