@@ -231,6 +231,8 @@ func Operations() []*Operation {
 		OpRegistrationHistory,
 		OpApproveCode,
 		OpTransitionRegistration,
+		OpPlanReset,
+		OpResetMachine,
 		OpDeleteRegistration,
 		OpReplicas,
 		OpRollouts,

@@ -21,8 +21,13 @@ type RegistrationService interface {
 	// ApproveCode approves the pending registration that has this approval code.
 	ApproveCode(ctx context.Context, a CodeApproval) (Registration, error)
 	// TransitionRegistration applies an operator event that takes no input: disable,
-	// factory_reset, cancel_setup or readmit, which also needs ActExpunge.
+	// cancel_setup or readmit, which also needs ActExpunge. The event factory_reset is ResetMachine without a restart.
 	TransitionRegistration(ctx context.Context, serverUUID string, e Event) (Registration, error)
+	// PlanReset returns what a factory reset would keep and lose, and how the machine can be restarted.
+	PlanReset(ctx context.Context, serverUUID string) (ResetPlan, error)
+	// ResetMachine performs a factory reset. restart is empty, or the method of the plan. It changes
+	// nothing if the machine cannot be restarted that way.
+	ResetMachine(ctx context.Context, serverUUID string, restart RestartMethod) (Registration, error)
 	// DeleteRegistration deletes a registration. Deleting an unknown one succeeds. If the machine still
 	// has a node, which is then decommissioned, confirm must be its serial number or UUID.
 	DeleteRegistration(ctx context.Context, serverUUID, confirm string) error
@@ -52,8 +57,17 @@ var (
 	OpTransitionRegistration = &Operation{
 		Route: "POST /v1/registrations/{uuid}/{event}", Actions: []Action{ActRegistrationChange}, DryRun: true,
 		ID:      "transition-registration",
-		Summary: "Apply an event to a registration (cancel-setup, disable, factory-reset, readmit)",
+		Summary: "Apply an event to a registration (cancel-setup, disable, readmit)",
 		Custom:  true,
+	}
+	OpPlanReset = &Operation{
+		Route: "GET /v1/registrations/{uuid}/factory-reset", Actions: []Action{ActRegistrationRead},
+		ID: "plan-reset", Summary: "Get what a factory reset would keep and lose, and how the machine can be restarted",
+	}
+	OpResetMachine = &Operation{
+		Route: "POST /v1/registrations/{uuid}/factory-reset", Actions: []Action{ActRegistrationChange}, DryRun: true,
+		ID: "reset-machine", Summary: "Reset a machine for a new setup, and optionally restart it into enrollment",
+		Params: Params{"restart": `query:"restart" enum:"bmc,agent" doc:"Restart the machine this way, which must be that of the plan"`},
 	}
 	OpDeleteRegistration = &Operation{
 		Route: "DELETE /v1/registrations/{uuid}", Actions: []Action{ActRegistrationChange}, DryRun: true,

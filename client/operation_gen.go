@@ -1228,6 +1228,18 @@ func (c *Client) ApproveCode(ctx context.Context, a api.CodeApproval) (api.Regis
 	return fetch[api.Registration](ctx, c, k)
 }
 
+// PlanReset implements [api.RegistrationService].
+func (c *Client) PlanReset(ctx context.Context, serverUUID string) (api.ResetPlan, error) {
+	k := newCall(api.OpPlanReset).withPath("uuid", serverUUID)
+	return fetch[api.ResetPlan](ctx, c, k)
+}
+
+// ResetMachine implements [api.RegistrationService].
+func (c *Client) ResetMachine(ctx context.Context, serverUUID string, restart api.RestartMethod) (api.Registration, error) {
+	k := newCall(api.OpResetMachine).withPath("uuid", serverUUID).withQuery("restart", restart)
+	return fetch[api.Registration](ctx, c, k)
+}
+
 // DeleteRegistration implements [api.RegistrationService].
 func (c *Client) DeleteRegistration(ctx context.Context, serverUUID string, confirm string) error {
 	k := newCall(api.OpDeleteRegistration).withPath("uuid", serverUUID).withQuery("confirm", confirm)

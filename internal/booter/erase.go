@@ -38,8 +38,8 @@ func (b *Booter) serveErasure(w http.ResponseWriter, r *http.Request, q *fileReq
 	}
 }
 
-// serveMode tells the agent of a cloud image what a network boot would start now. It answers any
-// address, because the installed system may have another. The requests are not traced.
+// serveMode tells an agent what a network boot would start now. It answers any
+// address, because the system of a cloud image may have another. The requests are not traced.
 func serveMode(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	if d, _ := q.decide(boot.Start); d.Serve {
 		writeText(w, r, []byte(d.Mode.String()+"\n"))

@@ -103,7 +103,7 @@ func runNetbooted(ctx context.Context, e *env) error {
 		return runErasure(ctx, e, args, f)
 	}
 	if b.Role == agent.RoleNode {
-		go e.rebootWhenErasureIsDue(ctx)
+		go e.rebootWhenAsked(ctx)
 		e.logf("pool imported")
 		password := "" // a boot from disk keeps the last one
 		if !args.Local {

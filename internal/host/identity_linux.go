@@ -96,7 +96,7 @@ func (l *link) Expunged(tombstone string) bool {
 	of := func(key string) bool { return credential.VerifyTombstone([]byte(l.credential.CA), key, tombstone) }
 	expunged := !l.credentialReplaced() && (of(l.credential.APIKey) || l.next != nil && of(l.next.APIKey))
 	if expunged {
-		l.e.hasLeft.Store(true)
+		l.e.standing.HasLeft.Store(true)
 	}
 	return expunged
 }
@@ -121,7 +121,7 @@ func (l *link) renewCertificate() error {
 	if errors.Is(err, errNoCertificate) || api.IsCode(err, api.CodeUnauthenticated) {
 		c, err = l.keyClient.LinkCertificate(l.ctx, q)
 	}
-	l.e.noteAnswer(err)
+	l.e.standing.Note(err)
 	if err != nil {
 		return err
 	}

@@ -242,12 +242,14 @@ func (e *env) firstBoot() *api.FirstBoot {
 // and the booter would erase or enroll it. It returns at once on other machines.
 func (e *env) rebootWhenNetbootIsDue(ctx context.Context, state string) {
 	url, _ := os.ReadFile(filepath.Join(state, booterFile)) // other nodes have no such file
-	startedRejected := func() bool {
-		_, err := os.Stat(credentialFile(state)) // a retired machine has none, and may be in other use
-		return err == nil && !e.wasAccepted.Load()
+	whyEnroll := func() string {
+		if _, err := os.Stat(credentialFile(state)); err != nil { // a retired machine has none, and may be in other use
+			return ""
+		}
+		return e.standing.WhyEnrollInstalled()
 	}
 	for len(url) > 0 {
-		reason, err := newNetboot(string(url)).AwaitMode(ctx, e.hasLeft.Load, startedRejected)
+		reason, err := newNetboot(string(url)).AwaitMode(ctx, e.standing.HasLeft.Load, whyEnroll)
 		if err != nil {
 			return
 		}

@@ -411,7 +411,7 @@ func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
 		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
 	a, err := l.poll(ctx, l.certClient, l.Node(), q)
-	l.e.noteAnswer(err)
+	l.e.standing.Note(err)
 	if l.answered = err == nil; l.answered {
 		l.refusedAs, l.reporting.sentDigests = "", nil
 	}

@@ -172,7 +172,7 @@ func (l *link) refresh() error {
 		_, err := l.certClient.Refresh(l.ctx, r)
 		return err
 	})
-	l.e.noteAnswer(err)
+	l.e.standing.Note(err)
 	return err
 }
 

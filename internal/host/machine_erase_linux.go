@@ -21,12 +21,16 @@ func newNetboot(url string) erasejob.Netboot {
 	return erasejob.Netboot{HTTP: direct, URL: url, Interval: erasejob.DefaultInterval}
 }
 
-// rebootWhenErasureIsDue reboots a netbooted machine whose node has left the fleet, once its
-// erasure is approved. It returns at once on other machines.
-func (e *env) rebootWhenErasureIsDue(ctx context.Context) {
+// rebootWhenAsked reboots a netbooted machine whose node has left the fleet, once its erasure is approved
+// or its reset has asked for a restart. It returns at once on other machines.
+func (e *env) rebootWhenAsked(ctx context.Context) {
 	args, _ := kernelArgs()
-	for args.ErasureURL() != "" && newNetboot(args.ErasureURL()).AwaitDue(ctx, e.hasLeft.Load) == nil {
-		e.logf("rebooting, because an operator has approved the erasure of this machine")
+	for args.ModeURL() != "" {
+		reason, err := newNetboot(args.ModeURL()).AwaitMode(ctx, e.standing.HasLeft.Load, e.standing.WhyEnroll)
+		if err != nil {
+			return
+		}
+		e.logf("rebooting, because %s", reason)
 		if err := e.linuxMachine().Restart(); err != nil {
 			e.logf("cannot reboot; will retry: %v", err)
 		}

@@ -21,12 +21,12 @@ import (
 	"runtime/debug"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"syscall"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/agent"
+	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/host/proxy"
 	"muster.internal/internal/sys/logrepeat"
 )
@@ -95,10 +95,7 @@ type env struct {
 	machine  system
 	output   string            // json or text
 	repeats  logrepeat.Limiter // see logLimited
-	// hasLeft is set while the machine has no credential that the control plane accepts.
-	hasLeft atomic.Bool
-	// wasAccepted is set once the control plane has accepted a credential from this process.
-	wasAccepted atomic.Bool
+	standing erasejob.Standing
 }
 
 // An exitStatus is an error that only sets the exit status. Any message has already

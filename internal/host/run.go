@@ -16,7 +16,6 @@ import (
 	"muster.internal/client"
 	"muster.internal/internal/credential"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/proto/setup"
 	"muster.internal/internal/sys/ctxtime"
 )
@@ -59,12 +58,12 @@ func runAgent(ctx context.Context, e *env) (err error) {
 			return err
 		}
 	}
-	go e.rebootWhenErasureIsDue(ctx)
+	go e.rebootWhenAsked(ctx)
 	go e.rebootWhenNetbootIsDue(ctx, state)
 	for {
-		e.hasLeft.Store(true)
+		e.standing.HasLeft.Store(true)
 		c, err := awaitCredential(ctx, e, credentialFile(state))
-		e.hasLeft.Store(false)
+		e.standing.HasLeft.Store(false)
 		if err != nil {
 			return ignoreIfCanceled(ctx, err)
 		}
@@ -175,7 +174,7 @@ func (l *heartbeatClient) Refresh() error {
 	if _, err = l.remote.Refresh(l.ctx, r); err == nil {
 		l.foreign, l.checkedAt = foreign, time.Now()
 	}
-	l.e.noteAnswer(err)
+	l.e.standing.Note(err)
 	return err
 }
 
@@ -192,16 +191,8 @@ func (l *heartbeatClient) Beat() (int, error) {
 		l.checkedAt = time.Now()
 	}
 	r, err := l.remote.Heartbeat(l.ctx, api.Heartbeat{Version: api.Build})
-	l.e.noteAnswer(err)
+	l.e.standing.Note(err)
 	return r.NextSeconds, err
-}
-
-// noteAnswer records whether the control plane accepts the node's credential.
-func (e *env) noteAnswer(err error) {
-	if err == nil || erasejob.IsRejected(err) {
-		e.wasAccepted.CompareAndSwap(false, err == nil)
-		e.hasLeft.Store(err != nil)
-	}
 }
 
 func (l *heartbeatClient) Log(text string)             { l.e.logLimited(text) }

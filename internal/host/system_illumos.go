@@ -58,8 +58,8 @@ func runInit() error { return illumos.ErrBoot }
 // readRollback finds none, because only the systemd unit rolls back updates.
 func readRollback(string) (*resource.AgentRollback, bool) { return nil, false }
 
-// rebootWhenErasureIsDue does nothing, because only a BMC or a person restarts such a machine.
-func (e *env) rebootWhenErasureIsDue(context.Context) {}
+// rebootWhenAsked does nothing, because only a BMC or a person restarts such a machine.
+func (e *env) rebootWhenAsked(context.Context) {}
 
 // rebootWhenNetbootIsDue does nothing, because cloud images run Linux.
 func (e *env) rebootWhenNetbootIsDue(context.Context, string) {}

@@ -58,7 +58,7 @@ func hasRemovalCommand(c *cobra.Command) bool {
 }
 
 // suggestions returns the commands below c that a user may have meant by word: a few with that name in
-// a subgroup, or else those with a similar name.
+// a subgroup, those with a similar name, or else those in a subgroup that are suggested for it.
 func suggestions(c *cobra.Command, word string) (found []string) {
 	for _, group := range c.Commands() {
 		if slices.Contains(SubcommandNames(group), word) {
@@ -69,7 +69,17 @@ func suggestions(c *cobra.Command, word string) (found []string) {
 		return found[:min(len(found), 3)]
 	}
 	c.SuggestionsMinimumDistance = min(2, len(word)-1) // any two-letter words are two edits apart
-	return slices.Compact(c.SuggestionsFor(word))
+	if found = slices.Compact(c.SuggestionsFor(word)); len(found) > 0 {
+		return found
+	}
+	for _, group := range c.Commands() {
+		for _, s := range group.Commands() {
+			if slices.Contains(s.SuggestFor, word) {
+				found = append(found, group.Name()+" "+s.Name())
+			}
+		}
+	}
+	return found[:min(len(found), 3)]
 }
 
 // SubcommandNames returns the names of c's available subcommands.

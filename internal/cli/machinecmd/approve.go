@@ -38,10 +38,13 @@ commas. Nothing is approved if a machine, disk or option differs from the dry ru
 For one machine, --yes --serial is enough if the disks that it erases are empty. Approval
 requires an operator's login, not an API key.
 
-The default hostname is the imported one, the machine's earlier one, or its serial
-number in lower case. In --hostname, {serial} stands for that serial number, and {01}
-counts from 01, passing over names that are taken. Machines are numbered in the order
-of the arguments or, with --selector, of their serial numbers.
+The plan offers the name, labels and note that a reinstalled machine had, or else those
+that were imported. Drop them with --hostname, --label KEY- and --note "".
+
+Otherwise, the hostname is the serial number in lower case. In --hostname, {serial}
+stands for that serial number, and {01} counts from 01, passing over names that are
+taken. Machines are numbered in the order of the arguments or, with --selector, of
+their serial numbers.
 
 Setup builds a pool for muster's own image. With --image, it instead writes a cloud
 image to one disk, and leaves the others untouched. cloud-init gets the hostname, the
@@ -187,6 +190,9 @@ func (o *approver) approveCode(c *cobra.Command, f cmdutil.Fleet, args []string)
 		return err
 	}
 	defer printInventoryWarnings(o.App, o.Stderr, r.Warnings)
+	if dropped := cmdutil.OrZero(r.EnrollmentOutcome).DroppedLabels; dropped != "" {
+		defer o.Warn(o.Stderr, "its earlier labels were not restored; to do that, run muster machine label %s %s", r.ServerUUID, dropped)
+	}
 	printApproved := func(w io.Writer) { printRegistrationResult(w, r, "approved"+enrollmentSuffix(r)) }
 	if !o.Flags.Wait {
 		return o.PrintResult(r, printApproved)

@@ -137,12 +137,16 @@ func printReview(a *cmdutil.App, w io.Writer, review approval.Review) {
 			fields = append(fields, f.Name, f.Value)
 		}
 		a.PrintFields(w, fields...)
-		a.PrintSection(w, []string{"HOSTNAME", "SERIAL", "MAC", "DISKS"}, cmdutil.Rows(g.Machines, func(e approval.Entry) []any {
+		header := []string{"HOSTNAME", "SERIAL", "MAC", "DISKS"}
+		if g.HasOffers() {
+			header = append(header, "KEEPS")
+		}
+		a.PrintSection(w, header, cmdutil.Rows(g.Machines, func(e approval.Entry) []any {
 			contents := display.Label{Text: "empty"}
 			if e.NeedsSerial() {
 				contents = display.Label{Text: "DATA, needs its serial number", Severity: display.Danger}
 			}
-			return []any{e.Plan.Hostname, e.Serial(), e.MAC, contents}
+			return []any{e.Plan.Hostname, e.Serial(), e.MAC, contents, e.Offered()}[:len(header)]
 		}))
 		for _, text := range g.Warnings {
 			a.Warn(w, "%s", text)

@@ -26,6 +26,7 @@ type setupFlags struct {
 	req           api.SetupRequest
 	spares, width int
 	labels        []string
+	note          string
 	// The files to read for a cloud image.
 	sshKeys           []string
 	userData, network string
@@ -41,8 +42,10 @@ func (s *setupFlags) addFlags(a *cmdutil.App, c *cobra.Command) {
 	cmdutil.ListVar(f, &s.req.Disks, "disks", "use only these disks, by serial number, WWN or path")
 	cmdutil.ListVar(f, &s.req.Exclude, "exclude", "disks to leave untouched, by serial number, WWN or path")
 	cmdutil.ChoiceVar(c, &s.req.Compression, "compression", "", "pool compression (default: on)", api.Compressions...)
-	f.StringVar(&s.req.Hostname, "hostname", "", "hostname, or a pattern such as r1-n{01} or r1-{serial} (default: the serial number)")
-	f.StringArrayVar(&s.labels, "label", nil, "label for the new node, as KEY=VALUE (repeatable)")
+	f.StringVar(&s.req.Hostname, "hostname", "", "hostname, or a pattern such as r1-n{01} or r1-{serial} (default: its earlier name, or the serial number)")
+	f.StringArrayVar(&s.labels, "label", nil, "label for the new node, as KEY=VALUE, or KEY- to drop one that is offered (repeatable)")
+	f.StringVar(&s.note, "note", "", `note in place of the machine's; "" drops it`)
+	cmdutil.AllowEmpty(c, "note")
 	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace an existing pool that belongs to this machine")
 	f.StringVar(&s.req.Image, "image", "", "cloud image to write to one disk, instead of building a pool")
 	cmdutil.ListVar(f, &s.req.Clear, "clear",
@@ -96,11 +99,18 @@ func (s *setupFlags) buildRequest(a *cmdutil.App, c *cobra.Command) (r api.Setup
 	if c.Flags().Changed("width") {
 		r.Width = &s.width
 	}
+	if c.Flags().Changed("note") {
+		r.Note = &s.note
+	}
 	r.Labels = map[string]string{}
 	for _, label := range s.labels {
-		key, value, _ := strings.Cut(label, "=")
+		key, value, sets := strings.Cut(label, "=")
+		if dropped, drops := strings.CutSuffix(label, "-"); drops && !sets {
+			r.DropLabels = append(r.DropLabels, dropped)
+			continue
+		}
 		if had := r.Labels[key]; key == "" || value == "" || had != "" && had != value {
-			return r, cmdutil.Usagef("invalid --label %s: expected key=value, with one value for each key", label)
+			return r, cmdutil.Usagef("invalid --label %s: expected key=value, with one value for each key, or key-", label)
 		}
 		r.Labels[key] = value
 	}
@@ -117,6 +127,7 @@ func printSetupPlan(a *cmdutil.App, w io.Writer, r api.Registration, p api.Setup
 		"booter", p.Booter,
 		"hostname", p.Hostname,
 		"labels", cmdutil.FormatLabels(p.Labels),
+		"note", api.OneLine(p.Note),
 	}
 	a.PrintFields(w, append(fields, setupResultFields(p)...)...)
 	fmt.Fprintln(w)

@@ -43,8 +43,12 @@ func explainMachine(ctx context.Context, f api.Fleet, ref string) (x api.Explana
 		err = api.Problemf(api.CodeNotFound, "machine %s has only a boot record", m.Name)
 		return x, find.Lacking(ctx, f, m.MachineView, cmdutil.WithHint(err, "muster boot explain "+m.MAC))
 	}
-	if x, err = f.Explain(ctx, api.SubjectMachine, id); err != nil || m.NodeID == "" {
+	if x, err = f.Explain(ctx, api.SubjectMachine, id); err != nil {
 		return x, err
+	}
+	isReinstalling := m.Registration == api.AwaitingSetup || m.Registration == api.SettingUp // its former node explains nothing
+	if m.NodeID == "" || isReinstalling {
+		return x, nil
 	}
 	ofNode, err := f.Explain(ctx, api.SubjectNode, m.NodeID)
 	return explain.JoinNode(ofNode, x, api.Node{State: m.NodeState, Policy: m.NodePolicy, Held: m.NodeHeld}), err

@@ -4,23 +4,32 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/powercmd"
 	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 )
 
 func machineFactoryReset(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
+	var restart bool
+	c := &cobra.Command{
 		Use:   "factory-reset MACHINE...",
-		Short: "Reset a machine so that it enrolls again as a new node",
-		Long: `Reset an approved or disabled machine. Its keys are revoked, its node and disks are
-decommissioned, its root password is deleted, and it enrolls again at its next boot.
-No data is destroyed until you approve its setup again.
+		Short: "Reinstall a machine: reset it, so that it enrolls again",
+		Long: `Reset an approved or disabled machine, to reinstall it. Its keys are revoked, its node and
+disks are decommissioned, and it enrolls again at its next boot. No data is destroyed until
+you approve its setup again. The plan of that setup offers the machine's name, labels and
+note. The preview lists what else is kept, and what is lost.
+
+--restart also restarts the machine into enrollment, through its BMC or else its agent. That
+stops whatever still runs on it. If muster cannot restart it, nothing is changed.
 
 A machine that is already awaiting setup cannot be reset (exit code 6). In any other
 state, the error lists the allowed actions.
@@ -32,22 +41,101 @@ The reset is refused, with instructions, if:
   - another scheduler holds a workload claim on the node or its disks
   - workloads not managed by muster run there and have not been acknowledged
   - the boot policy has no enrollment image`,
-		Example: `  muster machine factory-reset 8CX2P53
+		Example: `  muster machine factory-reset web1 --restart
+  muster machine approve web1 --rebuild --wait
+
   muster machine factory-reset 8CX2P53 --yes --serial 8CX2P53`,
+		SuggestFor:  []string{"reinstall", "reimage", "reprovision", "reset"},
 		Annotations: trait.Set(trait.DestroysData | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
-			change := cmdutil.Change{Action: "factory-reset machine " + cmdutil.MachineRef(r), Warning: "the machine's keys will be revoked and it will leave the fleet", Hardware: cmdutil.MachineIdentity(r.ServerUUID, r.Serial, r.Hostname)}
-			change.PreviewMachines(c.Context(), f, api.WhatIf{Event: lifecycle.FactoryReset}, r.ServerUUID)
-			r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Registration, error) {
-				return f.TransitionRegistration(ctx, r.ServerUUID, lifecycle.FactoryReset)
-			})
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(r, func(w io.Writer) {
-				printRegistrationResult(w, r, "is awaiting setup again")
-				fmt.Fprintln(a.Stderr, "power-cycle the machine to enroll it again; no data is lost until you approve its setup (with --rebuild if it has a pool); if it was removed gracefully, first run `muster boot enable MAC`")
-			})
+			return resetMachine(a, c, f, r, restart)
 		}),
 	}
+	c.Flags().BoolVar(&restart, "restart", false, "then restart the machine into enrollment, through its BMC or its agent")
+	return c
+}
+
+func resetMachine(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Registration, restart bool) error {
+	plan, err := f.PlanReset(c.Context(), r.ServerUUID)
+	if err != nil {
+		return err
+	}
+	if restart && plan.Restart == "" {
+		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "%s", plan.NoRestart), "nothing was changed; without --restart, the command only resets it")
+	}
+	var method api.RestartMethod
+	if restart {
+		method = plan.Restart
+	}
+	change := resetChange(a, r, plan, method)
+	change.PreviewMachines(c.Context(), f, api.WhatIf{Event: lifecycle.FactoryReset}, r.ServerUUID)
+	r, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Registration, error) {
+		return f.ResetMachine(ctx, r.ServerUUID, method)
+	})
+	if err != nil {
+		return err
+	}
+	if a.Flags.Yes && !a.Structured() { // no prompt has shown it
+		printResetFates(a.Stderr, plan)
+	}
+	if err := a.PrintResult(r, func(w io.Writer) { printRegistrationResult(w, r, "is awaiting setup again") }); err != nil {
+		return err
+	}
+	return followReset(c.Context(), a, f, r, plan, method)
+}
+
+// resetChange describes a reset, which restarts the machine unless method is empty.
+func resetChange(a *cmdutil.App, r api.Registration, plan api.ResetPlan, method api.RestartMethod) cmdutil.Change {
+	change := cmdutil.Change{
+		Action:   "factory-reset machine " + cmdutil.MachineRef(r),
+		Warning:  "the machine's keys will be revoked and it will leave the fleet",
+		Hardware: cmdutil.MachineIdentity(r.ServerUUID, r.Serial, r.Hostname),
+	}
+	offer := plan.NoRestart
+	switch {
+	case method != "":
+		change.Warning += "; " + method.Describe() + " will restart it, which stops whatever still runs on it"
+	case plan.Restart != "":
+		offer = "add --restart, and " + plan.Restart.Describe() + " will restart it into enrollment"
+	}
+	if a.Structured() { // its dry run has no details
+		change.Warning = strings.Join(append([]string{change.Warning}, explain.ResetFates(plan)...), "; ")
+	}
+	change.Details = func(w io.Writer) {
+		printResetFates(w, plan)
+		if offer != "" {
+			fmt.Fprintln(w, display.Clean(offer))
+		}
+	}
+	return change
+}
+
+func printResetFates(w io.Writer, plan api.ResetPlan) {
+	for _, line := range explain.ResetFates(plan) {
+		fmt.Fprintln(w, display.Clean(line))
+	}
+}
+
+// followReset waits for a restart through the BMC, and prints the next steps.
+func followReset(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, r api.Registration, plan api.ResetPlan, method api.RestartMethod) error {
+	name := find.Argument(ctx, f, r)
+	var next string
+	switch {
+	case method == api.RestartByBMC:
+		if err := powercmd.AwaitLatestAction(ctx, a, f, r.ServerUUID); err != nil {
+			return cmdutil.WithHint(fmt.Errorf("machine %s was reset, but its restart %w", name, err), "muster machine power cycle "+name)
+		}
+		next = "its BMC has restarted it"
+	case method == api.RestartByAgent:
+		next = "its agent was asked to restart it"
+	case plan.Restart == api.RestartByBMC:
+		next = "restart it into enrollment: muster machine power cycle " + name
+	case plan.Restart == api.RestartByAgent:
+		next = "restart it yourself so that it boots from the network; its agent does that only for a reset with --restart"
+	default:
+		next = plan.NoRestart
+	}
+	fmt.Fprintln(a.Stderr, display.Clean(next))
+	fmt.Fprintf(a.Stderr, "no data is lost until you approve its setup: muster machine approve %s --rebuild --wait\n", name)
+	return nil
 }

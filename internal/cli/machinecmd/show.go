@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/modulecmd"
@@ -116,6 +117,9 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 	if v.Node != nil {
 		fields = append(fields, nodeFields(a, n)...)
 	}
+	if v.NodeState == api.NodeDecommissioned {
+		fields = append(fields, "offered labels", cmdutil.FormatLabels(m.Kept.Labels))
+	}
 	if b := v.BurnIn; b != nil {
 		fields = append(fields, "burn-in", burnin.Label(*b).Text+": "+burnin.Summary(*b))
 	}
@@ -167,6 +171,9 @@ func registrationFields(a *cmdutil.App, r api.Registration) []any {
 }
 
 func nodeFields(a *cmdutil.App, d api.NodeDetail) []any {
+	if d.State == api.NodeDecommissioned { // these ended with it
+		d.Labels, d.Reservoir = nil, module.Capacity{}
+	}
 	fields := []any{"node", d.ID, "policy", formatNodePolicy(d.Node, d.Expunged != nil),
 		"state", a.Cell(d.State) + modulecmd.HeldSuffix(a, d.Held), "created", d.CreatedAt}
 	switch {

@@ -4,6 +4,7 @@ package powercmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -372,6 +373,23 @@ func waitForPower(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ids []st
 		all[i] = finished[id]
 	}
 	return all, nil
+}
+
+// AwaitLatestAction waits for the action that was last requested for a machine. Its error reads like "failed: REASON".
+func AwaitLatestAction(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, id string) error {
+	m, err := f.MachinePower(ctx, id)
+	if err != nil {
+		return fmt.Errorf("has no known result: %w", err)
+	}
+	operation := cmdutil.OrZero(m.Operation).ID
+	ended, err := waitForPower(ctx, a, f, []string{id}, operation)
+	if err != nil {
+		return fmt.Errorf("has no known result: %w", err)
+	}
+	if failure := powerFailure(ended[0], operation); failure != "" {
+		return errors.New(failure)
+	}
+	return nil
 }
 
 // powerFailure returns why an operation did not succeed on m, or "".

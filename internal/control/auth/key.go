@@ -29,7 +29,7 @@ WHERE id = $1`)
 	InsertKeyQuery      = db.Define("keys/add", `
 INSERT INTO api_keys (id, scope, secret_hash, comment, server_uuid, created_at, created_by, expires_at)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
-	getRevokedKeyQuery = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged FROM revoked_keys WHERE id = $1`)
+	getRevokedKeyQuery = db.Define("revoked-keys/get", `SELECT secret_hash, server_uuid, expunged, restart FROM revoked_keys WHERE id = $1`)
 )
 
 // maxKeyTTL is the maximum key lifetime. A much larger value would overflow and give
@@ -385,16 +385,22 @@ func Unauthenticated() error {
 
 // checkExpungedKey returns the error for an unknown key. If the key, or a certificate issued
 // for it, belonged to an expunged machine, the error reports that. Such a caller is not
-// guessing, and should stop retrying.
+// guessing, and should stop retrying. The error also tells the agent of a reset machine to restart it.
 func checkExpungedKey(r db.Querier, id string, given []byte) error {
 	var hash []byte
 	var uuid string
-	var expunged bool
-	found, err := r.Get(getRevokedKeyQuery, []any{id}, &hash, &uuid, &expunged)
+	var expunged, restart bool
+	found, err := r.Get(getRevokedKeyQuery, []any{id}, &hash, &uuid, &expunged, &restart)
 	if err != nil {
 		return err
 	}
-	if given != nil && !store.ConstantTimeEqual(hash, given) || !found || !expunged {
+	isProven := found && (given == nil || store.ConstantTimeEqual(hash, given))
+	switch {
+	case isProven && restart && !expunged:
+		p := api.Problemf(api.CodeUnauthenticated, "machine %s was reset, so this key is revoked, and the machine is to restart into enrollment", uuid)
+		p.Type = api.TypeRestart
+		return p
+	case !isProven, !expunged:
 		return Unauthenticated()
 	}
 	p := api.Problemf(api.CodeGone, "machine %s was expunged from the fleet, and this key is permanently revoked; after an operator readmits the machine, register it again without the key", uuid)

@@ -38,6 +38,7 @@ func machinesPage(r *request) (*page, error) {
 	if p.add(form); err != nil {
 		return p, err
 	}
+	p.add(reinstallHint(f.Search)...)
 	t := machineTable(r, found, columns, r.emptyUnlessFiltered(noMachines(), "search", "status", "selector", "attention"))
 	if racks && len(found.Items) > 0 {
 		return p.add(newRackView(found.Items, t)), nil

@@ -25,7 +25,7 @@ var removalWays = []removalWay{
 	{"node-expunge", "It is dead, lost or stolen",
 		"Its key is revoked, its workloads are lost, and it is kept out. This cannot be undone. You can also have its disks erased."},
 	{"factory-reset", "It is to be reinstalled",
-		"Its workloads must be gone. It enrolls again as a new node, and keeps its data until you approve its setup."},
+		"Its workloads must be gone. It keeps its name, labels and note, and its data until you approve its setup."},
 	{"registration-disable", "Its key must be revoked",
 		"Its workloads keep running, but get no updates until it has enrolled again. No disk is erased."},
 	{"node-erase", "It has been removed, and its data must be destroyed",

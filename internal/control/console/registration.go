@@ -26,8 +26,7 @@ var registrationActions = []machineAction{
 		"The machine's key is revoked, and it needs a new approval. A setup script that has already started is not stopped and may still write to the disks, so reboot the machine before you approve it again."),
 	registrationTransition("registration-disable", "Disable", "disable", lifecycle.Disable, "Disabled",
 		"The machine's key is revoked at once. Its workloads keep running, but get no updates and lose their database grants. To return, the machine must register again."),
-	registrationTransition("factory-reset", "Factory reset", "factory-reset", lifecycle.FactoryReset, "Reset",
-		"The machine's keys are revoked, and its node and disks are decommissioned. It enrolls again at its next boot. No data is destroyed until you approve its setup again."),
+	resetAction,
 	{
 		action: action{ID: "readmit", Label: "Readmit", Operation: api.OpTransitionRegistration, AlsoNeeds: api.ActExpunge},
 		Blocker: func(m api.MachineView) string {
@@ -87,10 +86,6 @@ func registrationTransition(id, label, verb string, e api.Event, done, effect st
 		action:  action{ID: id, Label: label, Operation: api.OpTransitionRegistration, Reason: e != lifecycle.CancelSetup, Destructive: true, DryRun: true},
 		Blocker: registrationAccepts(e),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			if e == lifecycle.FactoryReset {
-				d.Submit = "Reset the machine"
-				confirmMachine(d, m.MachineView)
-			}
 			if e == lifecycle.Disable {
 				d.Submit = "Revoke its key"
 			}

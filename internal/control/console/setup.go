@@ -32,7 +32,8 @@ var approveSetupAction = machineAction{
 			d.Details = append(d.Details, surveyedDisks(m, request))
 			return err
 		}
-		d.Revision, d.Details = plan.Digest, append(d.Details, destructionNotice(plan), newPoolDiagram(plan)) // a large pool must not push the notice out of view
+		d.Revision, d.Details = plan.Digest, append(d.Details, destructionNotice(plan)) // a large pool must not push the notice out of view
+		d.Details = append(d.Details, recordProperties(plan), newPoolDiagram(plan))
 		if plan.Install != nil {
 			d.Details = append(d.Details, cloudInitProperties(plan.Install), requirementsTable(plan.Requirements))
 		}
@@ -85,7 +86,9 @@ func commonSetupFields(d *dialog, hostname field) (s api.SetupRequest, args []st
 
 // setupFields adds the choices for one machine, and returns them as a request and as flags.
 func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
-	s, args := commonSetupFields(d, field{Label: "Hostname", Placeholder: cmp.Or(orZero(m.Expected).Hostname, "Automatic")})
+	hostname := cmp.Or(orZero(m.Identity).Kept.Hostname, orZero(m.Expected).Hostname, "Automatic")
+	s, args := commonSetupFields(d, field{Label: "Hostname", Placeholder: hostname})
+	args = append(args, dropFields(d, &s, m)...)
 	var disks []choice
 	surveyed := disklayout.Identify(orZero(m.RegistrationRecord).Disks)
 	for i, name := range disklayout.UniqueNames(surveyed) {

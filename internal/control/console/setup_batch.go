@@ -16,7 +16,7 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 	d.Title, d.Wide, d.Submit = "Approve the setup of", true, "Erase disks and install"
 	d.Details = slices.DeleteFunc(d.Details, func(c component) bool { _, isNames := c.(value); return isNames })
 	approval.Sort(s.items)
-	request, options := batchSetupFields(d, slices.ContainsFunc(s.items, hasOwnPool))
+	request, options := batchSetupFields(d, s.items)
 	args := []string{"machine", "approve"}
 	for _, m := range s.items {
 		args = append(args, m.ServerUUID)
@@ -50,9 +50,10 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 }
 
 // batchSetupFields is setupFields without the choices that name a disk.
-func batchSetupFields(d *dialog, offerRebuild bool) (api.SetupRequest, []string) {
+func batchSetupFields(d *dialog, machines []api.MachineDetail) (api.SetupRequest, []string) {
 	s, args := commonSetupFields(d, field{Label: "Hostnames", Placeholder: "r1-n{01} or r1-{serial}"})
-	if offerRebuild {
+	args = append(args, dropFields(d, &s, machines...)...)
+	if slices.ContainsFunc(machines, hasOwnPool) {
 		s.Rebuild = d.checkbox(field{Name: "rebuild", Label: "Replace the machines' existing pools, and lose their data"}, false)
 	}
 	if s.Image != "" {
@@ -140,7 +141,7 @@ func reviewCard(title string, g approval.Group) card {
 		if e.NeedsSerial() {
 			contents = value{Text: "Has data", Badge: display.Danger}
 		}
-		t.add("", text(e.Plan.Hostname), mono(e.Serial()), mono(e.MAC), contents)
+		t.add("", text(e.Plan.Hostname).withDetail(e.Offered()), mono(e.Serial()), mono(e.MAC), contents)
 		for _, w := range e.Warnings {
 			warnings = append(warnings, e.Serial()+": "+w)
 		}

@@ -238,6 +238,8 @@ func bindOperations(a *API) {
 	bindRegistrationHistory(a, api.OpRegistrationHistory)
 	bindApproveCode(a, api.OpApproveCode)
 	bindTransitionRegistration(a, api.OpTransitionRegistration)
+	bindPlanReset(a, api.OpPlanReset)
+	bindResetMachine(a, api.OpResetMachine)
 	bindDeleteRegistration(a, api.OpDeleteRegistration)
 	bindReplicas(a, api.OpReplicas)
 	bindRollouts(a, api.OpRollouts)
@@ -2123,6 +2125,25 @@ func bindApproveCode(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
 		return s.ApproveCode(ctx, in.Body)
+	})
+}
+
+func bindPlanReset(a *API, o *api.Operation) {
+	type input struct {
+		ServerUUID string `path:"uuid" maxLength:"64"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ResetPlan, error) {
+		return s.PlanReset(ctx, in.ServerUUID)
+	})
+}
+
+func bindResetMachine(a *API, o *api.Operation) {
+	type input struct {
+		ServerUUID string            `path:"uuid" maxLength:"64"`
+		Restart    api.RestartMethod `query:"restart" enum:"bmc,agent" doc:"Restart the machine this way, which must be that of the plan"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
+		return s.ResetMachine(ctx, in.ServerUUID, in.Restart)
 	})
 }
 

@@ -907,6 +907,14 @@ func (stub stub) TransitionRegistration(ctx context.Context, serverUUID string, 
 	return fakeResult[api.Registration](stub.fake, "TransitionRegistration", serverUUID, e)
 }
 
+func (stub stub) PlanReset(ctx context.Context, serverUUID string) (api.ResetPlan, error) {
+	return fakeResult[api.ResetPlan](stub.fake, "PlanReset", serverUUID)
+}
+
+func (stub stub) ResetMachine(ctx context.Context, serverUUID string, restart api.RestartMethod) (api.Registration, error) {
+	return fakeResult[api.Registration](stub.fake, "ResetMachine", serverUUID, restart)
+}
+
 func (stub stub) DeleteRegistration(ctx context.Context, serverUUID string, confirm string) error {
 	return stub.fake.recordCall("DeleteRegistration", serverUUID, confirm)
 }

@@ -21,7 +21,7 @@ func parseEvent(on lifecycle.Subject, what, verb string) (api.Event, error) {
 func bindTransitionRegistration(a *API, o *api.Operation) {
 	type input struct {
 		UUID  string `path:"uuid" maxLength:"64"`
-		Event string `path:"event" maxLength:"64" doc:"cancel-setup, disable, factory-reset or readmit"`
+		Event string `path:"event" maxLength:"64" doc:"cancel-setup, disable or readmit"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
 		e, err := parseEvent(lifecycle.Registrations, "a registration", in.Event)

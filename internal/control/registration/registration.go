@@ -119,7 +119,7 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 		}
 		switch e {
 		case lifecycle.FactoryReset:
-			err = factoryReset(t, m)
+			err = FactoryReset(t, m, "")
 		case lifecycle.Readmit:
 			err = api.Problemf(api.CodeConflict, "cannot readmit machine %s: it is not expunged", m.UUID)
 			err.(*api.Problem).State = string(m.StoredState)
@@ -215,9 +215,9 @@ func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
 	return t.EndPlacements(m, api.PlacementRemoved)
 }
 
-// factoryReset performs a factory reset, returning a machine to awaiting setup. It erases no
-// data itself.
-func factoryReset(t *store.Tx, m *store.Machine) error {
+// FactoryReset returns a machine to awaiting setup. It erases no data itself. restart is only
+// audited: the caller requests it.
+func FactoryReset(t *store.Tx, m *store.Machine, restart api.RestartMethod) error {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
 		return err
@@ -249,6 +249,9 @@ func factoryReset(t *store.Tx, m *store.Machine) error {
 	}
 	if r.BoundKeyID != "" {
 		d["revoked_key"] = r.BoundKeyID
+	}
+	if restart != "" {
+		d["restart"] = restart
 	}
 	// Keep the setup attempt counter, so that a number is never reused.
 	r.DiskLayout, r.OperationID, r.LastSetupError, r.NodeID = nil, "", "", ""

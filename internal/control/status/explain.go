@@ -150,6 +150,9 @@ func (s *Service) loadMachineInputByUUID(ctx context.Context, uuid string) (k ex
 	if k.Fitness, err = s.loadFitness(ctx, r.ServerUUID); err != nil {
 		return k, err
 	}
+	if k.Power, err = s.power.KnownPower(ctx, r.ServerUUID); err != nil {
+		return k, err
+	}
 	m, err := s.registration.Machine(ctx, machineID)
 	k.ID, k.Registration, k.Evidence = r.ServerUUID, &r, &m
 	return k, err

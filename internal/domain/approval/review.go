@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -64,6 +65,23 @@ func (e Entry) Serial() string { return cmp.Or(e.Plan.Serial, e.Plan.ServerUUID)
 // NeedsSerial reports whether the confirmation of the review is not enough for the machine.
 func (e Entry) NeedsSerial() bool { return len(e.Data) > 0 }
 
+// Offered describes what the machine has kept or was imported with, beyond the options of the review.
+// It may differ within a group.
+func (e Entry) Offered() string {
+	labels := maps.Clone(e.Plan.Labels)
+	maps.DeleteFunc(labels, func(key, _ string) bool { return e.request.Labels[key] != "" })
+	words := display.LabelPairs(labels)
+	if e.Plan.Note != "" {
+		words = append(words, fmt.Sprintf("note %.60q", e.Plan.Note))
+	}
+	return strings.Join(words, " ")
+}
+
+// HasOffers reports whether Offered describes something for any of the machines.
+func (g Group) HasOffers() bool {
+	return slices.ContainsFunc(g.Machines, func(e Entry) bool { return e.Offered() != "" })
+}
+
 // Entries returns the machines of all groups.
 func (r Review) Entries() (all []Entry) {
 	for _, g := range r.Groups {
@@ -122,7 +140,7 @@ func digest(entries []Entry) string {
 }
 
 func newEntry(m api.MachineView, q api.SetupRequest, p api.SetupPlan) Entry {
-	e := Entry{MAC: m.MAC, Plan: p, request: q, facts: append(describe(m, p), requirementFacts(p)...)}
+	e := Entry{MAC: m.MAC, Plan: p, request: q, facts: append(describe(m, q, p), requirementFacts(p)...)}
 	e.Warnings = append(display.RequirementNotes(p.Requirements), disklayout.WarningsBesidesData(p)...)
 	for _, d := range disklayout.DisksWithData(p) {
 		contents := explain.DiskContents(d.Contents, p.ServerUUID)
@@ -132,7 +150,7 @@ func newEntry(m api.MachineView, q api.SetupRequest, p api.SetupPlan) Entry {
 }
 
 // describe returns what must be equal for machines to share a group. Every result has the same names.
-func describe(m api.MachineView, p api.SetupPlan) []Fact {
+func describe(m api.MachineView, q api.SetupRequest, p api.SetupPlan) []Fact {
 	hardware := []string{strings.TrimSpace(m.Vendor + " " + m.Product)}
 	if m.CPUs > 0 {
 		hardware = append(hardware, api.Count(m.CPUs, "CPU"))
@@ -175,7 +193,7 @@ func describe(m api.MachineView, p api.SetupPlan) []Fact {
 	return []Fact{
 		{"hardware", strings.TrimPrefix(strings.Join(hardware, ", "), ", ")}, {"erases", tally(erased)},
 		{"leaves", tally(untouched)}, {"pool", pool}, {"image", image},
-		{"labels", strings.Join(display.LabelPairs(p.Labels), " ")}, {"booter", p.Booter},
+		{"labels", strings.Join(display.LabelPairs(q.Labels), " ")}, {"booter", p.Booter},
 	}
 }
 

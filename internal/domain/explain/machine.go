@@ -23,6 +23,7 @@ type MachineInput struct {
 	Evidence     *api.Machine
 	Expected     *api.ExpectedMachine // set if the machine is expected and has not appeared
 	Fitness      Fitness
+	Power        api.MachinePower
 }
 
 // A machineExplainer builds the explanation of a machine.
@@ -144,6 +145,7 @@ func (s *machineExplainer) describeRegistration() {
 	if r.EnrollmentOutcome != nil {
 		s.addStatus("on approval: %s", r.EnrollmentOutcome.Reason)
 	}
+	s.describeKept()
 	switch r.State {
 	case api.Pending:
 		s.describePending(r)
@@ -188,7 +190,13 @@ func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 	if r.LastSetupError != "" {
 		s.suggest("machine logs --setup "+s.ID, "shows the log of its last setup")
 	}
+	approve := "approve"
+	if s.hadNode() {
+		approve += " --rebuild"
+	}
 	switch {
+	case r.DisconnectReason != "" && s.hadNode():
+		s.describeRestart()
 	case r.DisconnectReason != "":
 		s.addWait("setup cannot be approved until it reconnects to the boot bus: %s", r.DisconnectReason)
 		s.suggest("boot explain "+s.ID, "shows what it will be served when it restarts")
@@ -203,10 +211,12 @@ func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 		if hold := s.Fitness.hold(); hold != "" {
 			s.addWait("%s", hold)
 		}
-		s.suggestVerb("approve --dry-run", "previews the pool without changing anything")
-		s.suggestVerb("approve", "installs it, destroying the data on the planned disks")
+		s.suggestVerb(approve+" --dry-run", "previews the pool without changing anything")
+		s.suggestVerb(approve, "installs it, destroying the data on the planned disks")
 	}
-	s.suggest("machine forget "+s.ID, "deletes it and decommissions its boot records")
+	if !s.hadNode() {
+		s.suggest("machine forget "+s.ID, "deletes it and decommissions its boot records")
+	}
 }
 
 func (s *machineExplainer) describeSettingUp(r *api.Registration) {

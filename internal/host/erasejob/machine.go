@@ -10,6 +10,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"muster.internal/api"
@@ -58,25 +59,18 @@ func (n Netboot) askBooter(ctx context.Context, query string) ([]byte, error) {
 	return nil, fmt.Errorf("the booter responded: %.300s", strings.TrimSpace(string(body)))
 }
 
-// AwaitDue returns nil when the machine should reboot to erase its disks. It asks the booter only
+// Reasons for a machine to reboot into enrollment.
+const (
+	EnrollRequested = "an operator has reset this machine, and asked for a restart"
+	// A cloud image starts if the booter is down, or has not yet learned of a factory reset.
+	EnrollMissed = "this machine was reset, but started its old system"
+)
+
+// AwaitMode returns the reason to reboot, once the booter would erase the machine, or would enroll it
+// and whyEnroll returns a reason. A reset alone never restarts a machine. It asks the booter only
 // while hasLeft reports that the control plane rejects the node, because the booter's answer is not
 // authenticated.
-func (n Netboot) AwaitDue(ctx context.Context, hasLeft func() bool) error {
-	for ctxtime.Sleep(ctx, 2*n.Interval) == nil {
-		if !hasLeft() {
-			continue
-		}
-		if _, err := n.askBooter(ctx, ""); err == nil {
-			return nil
-		}
-	}
-	return ctx.Err()
-}
-
-// AwaitMode is AwaitDue for a machine that runs a cloud image, and returns the reason to reboot.
-// Such a machine starts its old system if the booter is down or has not yet learned of a factory
-// reset, so it also reboots to enroll if startedRejected. A reset alone never restarts a machine.
-func (n Netboot) AwaitMode(ctx context.Context, hasLeft, startedRejected func() bool) (reason string, _ error) {
+func (n Netboot) AwaitMode(ctx context.Context, hasLeft func() bool, whyEnroll func() string) (reason string, _ error) {
 	for ctxtime.Sleep(ctx, 2*n.Interval) == nil {
 		if !hasLeft() {
 			continue
@@ -85,12 +79,57 @@ func (n Netboot) AwaitMode(ctx context.Context, hasLeft, startedRejected func() 
 		case "erase":
 			return "an operator has approved the erasure of this machine", nil
 		case "enroll":
-			if startedRejected() {
-				return "this machine was reset, but started its old system", nil
+			if reason := whyEnroll(); reason != "" {
+				return reason, nil
 			}
 		}
 	}
 	return "", ctx.Err()
+}
+
+// A Standing is what the control plane's answers have said about the node's credential since the agent
+// started. It is safe for concurrent use.
+type Standing struct {
+	// HasLeft is set while the machine has no credential that the control plane accepts.
+	HasLeft atomic.Bool
+
+	wasAccepted, toldToRestart atomic.Bool
+}
+
+// Note records the result of a request to the control plane.
+func (s *Standing) Note(err error) {
+	if err != nil && !IsRejected(err) {
+		return
+	}
+	if p, isProblem := errors.AsType[*api.Problem](err); isProblem && p.Type == api.TypeRestart {
+		s.toldToRestart.Store(true)
+	}
+	s.wasAccepted.CompareAndSwap(false, err == nil)
+	s.HasLeft.Store(err != nil)
+}
+
+// WhyEnroll returns EnrollRequested if the node was reset while this agent ran, with a restart, and
+// otherwise "". The enrollment image may present the old key too, and must not restart for that.
+func (s *Standing) WhyEnroll() string {
+	if s.wasAccepted.Load() && s.toldToRestart.Load() {
+		return EnrollRequested
+	}
+	return ""
+}
+
+// WhyEnrollInstalled is WhyEnroll for a cloud image, which also reboots if it started after its reset.
+func (s *Standing) WhyEnrollInstalled() string {
+	if !s.wasAccepted.Load() {
+		return EnrollMissed
+	}
+	return s.WhyEnroll()
+}
+
+// Clear forgets everything, as the start of an agent does.
+func (s *Standing) Clear() {
+	s.HasLeft.Store(false)
+	s.wasAccepted.Store(false)
+	s.toldToRestart.Store(false)
 }
 
 // IsRejected reports whether err says that the control plane no longer accepts a credential.

@@ -79,23 +79,17 @@ func (m *machine) netboot(args agent.Args) erasejob.Netboot {
 	return erasejob.Netboot{HTTP: m.wire.http, URL: args.ErasureURL(), Interval: eraseStep}
 }
 
-func (m *machine) noteAnswer(err error) {
-	if err == nil || erasejob.IsRejected(err) {
-		m.wasAccepted.CompareAndSwap(false, err == nil)
-		m.hasLeft.Store(err != nil)
-	}
-}
-
-// runUntilRebootIsDue calls run, and interrupts it with a reboot once awaitDue returns nil.
-func (m *machine) runUntilRebootIsDue(ctx context.Context, awaitDue, run func(context.Context) error) error {
+// runUntilRebootIsDue calls run, and interrupts it with a reboot when the booter at modeURL gives a reason.
+func (m *machine) runUntilRebootIsDue(ctx context.Context, modeURL string, whyEnroll func() string, run func(context.Context) error) error {
 	ctx, stop := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer stop(nil)
-	m.hasLeft.Store(false)
-	m.wasAccepted.Store(false)
+	m.standing.Clear()
 	watching.Go(func() {
-		if awaitDue(ctx) == nil {
+		booter := erasejob.Netboot{HTTP: m.wire.http, URL: modeURL, Interval: eraseStep}
+		if reason, err := booter.AwaitMode(ctx, m.standing.HasLeft.Load, whyEnroll); err == nil {
+			m.emitf(StageNode, "rebooting, because %s", reason)
 			stop(busclient.ErrReboot)
 		}
 	})

@@ -11,7 +11,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/host/agent"
-	"muster.internal/internal/host/erasejob"
 	"muster.internal/internal/image"
 	"muster.internal/internal/sim"
 )
@@ -61,13 +60,6 @@ func (m *machine) runInstalledSystem(ctx context.Context, address netip.Addr) er
 		return err
 	}
 	m.emitf(StageNode, "booted from its disk, authenticating")
-	awaitDue := func(ctx context.Context) error {
-		booter := erasejob.Netboot{HTTP: m.wire.http, URL: system.ModeURL, Interval: eraseStep}
-		reason, err := booter.AwaitMode(ctx, m.hasLeft.Load, func() bool { return !m.wasAccepted.Load() })
-		if err == nil {
-			m.emitf(StageNode, "rebooting, because %s", reason)
-		}
-		return err
-	}
-	return m.runUntilRebootIsDue(ctx, awaitDue, func(ctx context.Context) error { return m.runAgent(ctx, system.Credential, false) })
+	run := func(ctx context.Context) error { return m.runAgent(ctx, system.Credential, false) }
+	return m.runUntilRebootIsDue(ctx, system.ModeURL, m.standing.WhyEnrollInstalled, run)
 }

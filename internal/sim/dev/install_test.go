@@ -81,11 +81,11 @@ func TestCloudImageIsInstalled(t *testing.T) {
 	if err := m.power.PowerOff(); err != nil {
 		t.Fatal(err)
 	}
-	m.hasLeft.Store(false)
+	m.standing.HasLeft.Store(false)
 	if err := m.power.PowerOn(""); err != nil {
 		t.Fatal(err)
 	}
-	testbed.WaitFor(in.t, "the old system to be rejected", m.hasLeft.Load)
+	testbed.WaitFor(in.t, "the old system to be rejected", m.standing.HasLeft.Load)
 	catchUp()
 	in.approve(uuid, api.SetupRequest{Image: cloudImage})
 	testbed.WaitFor(in.t, "the new node", inService(uuid))

@@ -14,7 +14,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"muster.internal/client"
@@ -32,6 +31,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 
 	"muster.internal/api"
+	"muster.internal/internal/host/erasejob"
 )
 
 // Stage is the lifecycle phase of a simulated machine, for display.
@@ -89,19 +89,18 @@ type machine struct {
 
 	// The remaining fields are for nodes that apply declarations (Config.Linked), and
 	// survive a reboot.
-	linked      bool
-	probe       func(agent.Target) agent.Probe // see Config.Probe
-	node        *sim.Node
-	peers       *quorumpeer.Switch  // shared by all machines
-	guests      *hypervisor.Network // likewise
-	identity    credential.Identity
-	rekeyed     setup.Credential // the new credential, after errRekeyed
-	address     string           // valid for this boot only
-	image       string           // valid for this boot only
-	installer   sim.ImageDriver  // likewise, and without its Driver
-	boots       int
-	hasLeft     atomic.Bool // the control plane rejects the node
-	wasAccepted atomic.Bool // it has accepted the node in this boot
+	linked    bool
+	probe     func(agent.Target) agent.Probe // see Config.Probe
+	node      *sim.Node
+	peers     *quorumpeer.Switch  // shared by all machines
+	guests    *hypervisor.Network // likewise
+	identity  credential.Identity
+	rekeyed   setup.Credential // the new credential, after errRekeyed
+	address   string           // valid for this boot only
+	image     string           // valid for this boot only
+	installer sim.ImageDriver  // likewise, and without its Driver
+	boots     int
+	standing  erasejob.Standing // of this boot
 }
 
 // openMachine loads the machine stored in file, or uses fresh if the file does not
@@ -230,8 +229,7 @@ func (m *machine) bootOnce(ctx context.Context) error {
 			m.progress.reach(BootedAsNode)
 		}
 		m.emitf(StageNode, "booted from its pool, authenticating")
-		awaitErasure := func(ctx context.Context) error { return m.netboot(args).AwaitDue(ctx, m.hasLeft.Load) }
-		err := m.runUntilRebootIsDue(ctx, awaitErasure, func(ctx context.Context) error {
+		err := m.runUntilRebootIsDue(ctx, args.ModeURL(), m.standing.WhyEnroll, func(ctx context.Context) error {
 			return m.runAgent(ctx, cred, args.Mode == string(agent.RoleEnroll))
 		})
 		if !errors.Is(err, agent.ErrRefused) {
@@ -427,14 +425,14 @@ func (l *transport) Refresh() error {
 	if _, err = l.api.Refresh(l.ctx, r); err == nil {
 		l.onAccepted()
 	}
-	l.m.noteAnswer(err)
+	l.m.standing.Note(err)
 	return err
 }
 
 // Beat implements agent.Transport.
 func (l *transport) Beat() (int, error) {
 	r, err := l.api.Heartbeat(l.ctx, api.Heartbeat{Version: api.Build})
-	l.m.noteAnswer(err)
+	l.m.standing.Note(err)
 	return r.NextSeconds, err
 }
 

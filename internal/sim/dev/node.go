@@ -224,7 +224,7 @@ func (n *nodeTransport) Call(what string, in, out any) (err error) {
 		v.Patching = n.installing.ID
 		n.m.progress.reach(Polling)
 		*a, err = n.poll(v)
-		n.m.noteAnswer(err)
+		n.m.standing.Note(err)
 		n.logs.Start(*a, n.cred, n.certClient)
 		n.polling.Store(n.certClient)
 		n.burnIn.Follow(a.BurnIn, n.certClient)
@@ -291,7 +291,7 @@ func (n *nodeTransport) Certify(renew, rekey bool) error {
 
 // Expunged implements sim.Transport.
 func (n *nodeTransport) Expunged(tombstone string) bool {
-	n.m.hasLeft.Store(true)
+	n.m.standing.HasLeft.Store(true)
 	return credential.VerifyTombstone([]byte(n.cred.CA), n.cred.APIKey, tombstone)
 }
 
@@ -356,7 +356,7 @@ func (n *nodeTransport) requestCertificate(id credential.Identity, key string) (
 	}
 	defer agent.Close()
 	signed, err := agent.LinkCertificate(n.ctx, api.CertificateRequest{CSR: csr})
-	n.m.noteAnswer(err)
+	n.m.standing.Note(err)
 	if err != nil {
 		return err
 	}

@@ -569,6 +569,7 @@ CREATE TABLE revoked_keys (
     server_uuid text NOT NULL,
     revoked_at  bigint NOT NULL,
     expunged    boolean NOT NULL,
+    restart     boolean NOT NULL DEFAULT false, -- its agent is to restart the machine, which was reset
     node_id     text NOT NULL DEFAULT '' -- the node whose stop the key may confirm; only a machine's last key has one
 );
 CREATE INDEX revoked_keys_of_machine ON revoked_keys (server_uuid);
