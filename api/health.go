@@ -46,6 +46,8 @@ type ModuleStatus struct {
 	Updated int `json:"updated"` // placements that have the desired version, and were verified with it
 	Healthy int `json:"healthy"` // healthy placements of any version
 	Minimum int `json:"minimum"`
+	// Down is set if the module should run and has no available placement, whatever its minimum.
+	Down bool `json:"down,omitempty"`
 	// Returning counts the placements that have yet to report, or to start, after a restart of their node or of musterd.
 	Returning int `json:"returning,omitempty"`
 	// Rollout is the state of the module's latest rollout, if it has one.

@@ -2,38 +2,20 @@ package api
 
 import "time"
 
-// MachineStatus summarizes a server in one word: the state or policy of its node or, if it is
-// not in the fleet, the state of its registration or boot record.
-type MachineStatus string
-
-// These statuses are not the state of any record.
-const (
-	MachineExpected    MachineStatus = "expected" // imported, and not seen yet
-	MachineSetupFailed MachineStatus = "setup_failed"
-	// MachineSurveyFailed means that the machine awaits setup, but its disks cannot be inspected.
-	MachineSurveyFailed MachineStatus = "survey_failed"
-)
-
-// MachineStatuses lists every status, in the order of a machine's life.
-var MachineStatuses = []MachineStatus{
-	MachineExpected, MachineStatus(Discovered), MachineStatus(Enrolling), MachineStatus(Enrolled), MachineStatus(MachineConflict),
-	MachineStatus(Pending), MachineStatus(AwaitingSetup), MachineSurveyFailed, MachineStatus(SettingUp), MachineSetupFailed, MachineStatus(Approved),
-	MachineStatus(NodeInitializing), MachineStatus(NodeInService), MachineStatus(PolicyNoProvision), MachineStatus(PolicyQuiesce),
-	MachineStatus(NodeQuiesced), MachineStatus(PolicyGracefulRemove), MachineStatus(Disabled), MachineStatus(NodeDecommissioned),
-	MachineStatus(PolicyExpunged),
-}
-
 // A MachineView summarizes one server, joined from its identity, registration, boot records,
 // node and imported row. Any of these may be missing: a server that has only asked to boot has
 // nothing but a boot record. Most of its strings were reported by the machine and are untrusted.
 type MachineView struct {
 	// ID is the first that the server has of MachineID, ServerUUID, ExpectedID and MAC.
 	ID string `json:"id"`
-	// Name is the hostname, or else the serial number or another identifier.
+	// Name is the hostname, or else the serial number or another identifier. A removed server gives up its
+	// hostname once a successor has it.
 	Name string `json:"name"`
 	// SharedNames has those of Name, Serial and ServerUUID that can stand for another server. Use ID instead.
 	SharedNames []string      `json:"shared_names,omitempty"`
 	Status      MachineStatus `json:"status"`
+	// StatusDetail is a short phrase for people, such as "powered off". It may be empty.
+	StatusDetail string `json:"status_detail,omitempty"`
 	// Attention is the most urgent of the server's AttentionCount items.
 	Attention      *AttentionItem `json:"attention,omitempty"`
 	AttentionCount int            `json:"attention_count,omitempty"`
@@ -65,16 +47,16 @@ type MachineView struct {
 	NeedsReboot     bool   `json:"needs_reboot,omitempty"`
 
 	Note string `json:"note,omitempty"` // the node's, or else the machine's
-	// BMC is the address of the confirmed BMC, and Power is as in MachinePower.State. Both are
-	// empty without one.
+	// BMC is the address of the confirmed BMC, and Power is as in MachinePower.State, or on if the
+	// server has been heard from since. Both are empty without one.
 	BMC   string     `json:"bmc,omitempty"`
 	Power PowerState `json:"power,omitempty"`
 	// Load is set while the node is connected. It omits the file systems.
 	Load *Load `json:"load,omitempty"`
 
 	// Connected reports whether the agent is connected and receives updates, or still sends
-	// heartbeats if it applies no declarations. LastLinked is when it last was, or zero if the
-	// node is decommissioned or its agent has never connected.
+	// heartbeats if it applies no declarations, and its BMC has not seen it off since. LastLinked is
+	// when it last was, or zero if the node is decommissioned or its agent has never connected.
 	Connected         bool      `json:"connected"`
 	LastLinked        time.Time `json:"last_linked,omitzero"`
 	AgentVersion      string    `json:"agent_version,omitempty"`

@@ -50,7 +50,7 @@ var (
 )
 
 // MaxStatusItems limits each kind of attention item, the installs and the rollouts of a
-// FleetStatus, so that one outage does not hide other problems.
+// FleetStatus, so that one outage does not hide other problems. Modules that are down are all listed.
 const MaxStatusItems = 10
 
 // A StatusFilter selects the contents of a FleetStatus.
@@ -170,6 +170,7 @@ const (
 type AttentionKind string
 
 const (
+	AttentionModuleDown         AttentionKind = "module_down"
 	AttentionRecovery           AttentionKind = "recovery_mode"
 	AttentionNodesHeld          AttentionKind = "nodes_held"
 	AttentionFenceWaiting       AttentionKind = "fence_waiting"
@@ -247,7 +248,7 @@ const (
 
 // AttentionKinds lists every kind, most urgent first.
 var AttentionKinds = []AttentionKind{
-	AttentionStorageFull,
+	AttentionModuleDown, AttentionStorageFull,
 	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
 	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
 	AttentionHardwareCritical, AttentionFaultyLimit,
@@ -272,7 +273,7 @@ func (k AttentionKind) Severity() Severity {
 	switch k {
 	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk,
 		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
-		AttentionHardwareCritical, AttentionFaultyLimit, AttentionStorageFull:
+		AttentionHardwareCritical, AttentionFaultyLimit, AttentionStorageFull, AttentionModuleDown:
 		return SeverityCritical
 	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
 		AttentionGuestStopped, AttentionHardwareDiffers:

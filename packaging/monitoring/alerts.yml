@@ -89,6 +89,15 @@ groups:
 
   - name: muster-fleet
     rules:
+      - alert: MusterModuleDown
+        expr: max without (instance) (muster_module_down) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: Module {{ $labels.module }} should run, and has no available placement.
+          description: Run "muster status" for the cause and the next step.
+
       - alert: MusterModuleBelowMinimum
         expr: >-
           max without (instance) (muster_module_healthy_placements)
@@ -227,7 +236,7 @@ groups:
           description: Run "muster status" to see which. Erase them again, or destroy them.
 
       - alert: MusterNodesDisconnected
-        expr: max without (instance) (muster_node_links{state="disconnected"}) > 0
+        expr: max without (instance) (muster_machines{status="disconnected"}) > 0
         for: 15m
         labels:
           severity: warning

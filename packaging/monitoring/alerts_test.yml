@@ -62,6 +62,8 @@ tests:
       - {series: 'muster_module_minimum_placements{instance="b",module="etcd"}', values: 2x40}
       - {series: 'muster_module_healthy_placements{instance="a",module="web"}', values: 2x40}
       - {series: 'muster_module_minimum_placements{instance="a",module="web"}', values: 2x40}
+      - {series: 'muster_module_down{instance="a",module="mail"}', values: 1x40}
+      - {series: 'muster_module_down{instance="a",module="web"}', values: 0x40}
       - {series: 'muster_module_warnings{instance="a",module="etcd",level="error"}', values: 1x40}
       - {series: 'muster_module_warnings{instance="a",module="etcd",level="warning"}', values: 0x29 1x10}
       - {series: 'muster_module_warnings{instance="a",module="web",level="error"}', values: 0x40}
@@ -80,9 +82,9 @@ tests:
       - {series: 'muster_disk_health{instance="a",condition="failing"}', values: 1x40}
       - {series: 'muster_disk_health{instance="a",condition="unknown"}', values: 7x40}
       - {series: 'muster_quorum_locked_disks{instance="a"}', values: 2x40}
-      - {series: 'muster_node_links{instance="a",state="disconnected"}', values: 2x40}
-      - {series: 'muster_node_links{instance="b",state="disconnected"}', values: 2x40}
-      - {series: 'muster_node_links{instance="a",state="connected"}', values: 8x40}
+      - {series: 'muster_machines{instance="a",status="disconnected"}', values: 2x40}
+      - {series: 'muster_machines{instance="b",status="disconnected"}', values: 2x40}
+      - {series: 'muster_machines{instance="a",status="in_service"}', values: 8x40}
       - {series: 'muster_rollouts{instance="a",state="halted"}', values: 1x40}
       - {series: 'muster_rollouts{instance="a",state="paused"}', values: 1x40}
       - {series: 'muster_transitions_total{instance="a",object="rollout",event="rollout_rolled_back"}', values: 0x40}
@@ -93,6 +95,7 @@ tests:
       - expr: sum without (alertstate) (ALERTS{alertstate="firing"})
         eval_time: 40m
         exp_samples:
+          - {value: 1, labels: '{alertname="MusterModuleDown",severity="critical",module="mail"}'}
           - {value: 1, labels: '{alertname="MusterModuleBelowMinimum",severity="critical",module="etcd"}'}
           - {value: 1, labels: '{alertname="MusterModuleReportsError",severity="critical",module="etcd"}'}
           - {value: 1, labels: '{alertname="MusterModuleReportsWarning",severity="warning",module="web"}'}
@@ -107,7 +110,7 @@ tests:
           - {value: 1, labels: '{alertname="MusterStorageAtRisk",severity="critical",kind="disk_missing"}'}
           - {value: 1, labels: '{alertname="MusterErasureFailed",severity="warning",kind="erasure_failed"}'}
           - {value: 1, labels: '{alertname="MusterFleetNeedsAttention",severity="warning",kind="apply_failed"}'}
-          - {value: 1, labels: '{alertname="MusterNodesDisconnected",severity="warning",state="disconnected"}'}
+          - {value: 1, labels: '{alertname="MusterNodesDisconnected",severity="warning",status="disconnected"}'}
           - {value: 1, labels: '{alertname="MusterRolloutBlocked",severity="warning",state="halted"}'}
           - {value: 1, labels: '{alertname="MusterRolloutRolledBack",severity="warning",object="rollout",event="rollout_rolled_back"}'}
     alert_rule_test:
@@ -116,7 +119,7 @@ tests:
       - alertname: MusterNodesDisconnected
         eval_time: 20m
         exp_alerts:
-          - exp_labels: {severity: warning, state: disconnected}
+          - exp_labels: {severity: warning, status: disconnected}
             exp_annotations:
               summary: 'Disconnected nodes: 2.'
               description: They receive no changes, and their health is unknown. Run "muster status".

@@ -91,6 +91,9 @@ func (o choiceFlag[S]) choices() []string { return api.Strings(o.allowed) }
 
 // parseChoice returns s if it is one of the allowed values.
 func parseChoice[S ~string](s string, of []S) (S, error) {
+	if checked, ok := any(S(s)).(interface{ CheckChoice() error }); ok { // the type knows the likely mistakes
+		return S(s), checked.CheckChoice()
+	}
 	if !slices.Contains(of, S(s)) {
 		return "", fmt.Errorf("%.40q is not one of %s", s, api.JoinList(of))
 	}

@@ -27,7 +27,7 @@ func Lacking(ctx context.Context, f api.Fleet, v api.MachineView, err error) err
 		return cmdutil.WithHint(api.Problemf(api.CodeConflict, "machine %s is %s, and has not yet registered: %s", v.Name, v.Status, problem), explain)
 	}
 	return cmdutil.WithHint(api.Problemf(api.CodeConflict, "machine %s is still booting, and has not yet reported its disks", v.Name),
-		"try again when muster machine ls shows it as awaiting_setup; approve waits for that with --wait, and "+explain+" shows its progress")
+		"try again when muster machine ls shows it as awaiting_approval; approve waits for that with --wait, and "+explain+" shows its progress")
 }
 
 // bootProblem returns why a machine's boot does not advance, or "" if it does or that is unknown.
@@ -38,7 +38,7 @@ func bootProblem(ctx context.Context, f api.Fleet, v api.MachineView) string {
 	}
 	// A booter reports its trace with a delay, so the trace of an admitted machine may still end with an unanswered request.
 	isStuck := x.Verdict == api.BootStuck || x.Verdict == api.BootLoop || x.Verdict == api.BootRefused
-	if isStuck || v.Status == api.MachineStatus(api.Discovered) {
+	if isStuck || v.Boots[0].State == api.Discovered {
 		return strings.TrimSuffix(display.Clean(x.Summary), ".")
 	}
 	return ""

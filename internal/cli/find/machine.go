@@ -148,7 +148,7 @@ func formerNode(ctx context.Context, f api.Fleet, ref string) (v api.MachineView
 	var found []api.MachineView
 	for _, n := range slices.Backward(prefer(ns, func(n api.Node) bool { return n.ID == low })) {
 		if !slices.ContainsFunc(found, func(v api.MachineView) bool { return v.UUID == n.ServerUUID }) {
-			found = append(found, api.MachineView{ID: n.ID, Name: cmp.Or(n.Hostname, n.Serial, n.ID), Status: api.MachineStatus(n.State),
+			found = append(found, api.MachineView{ID: n.ID, Name: cmp.Or(n.Hostname, n.Serial, n.ID), Status: api.StatusRemoved,
 				Serial: n.Serial, UUID: n.ServerUUID, NodeID: n.ID, NodePolicy: n.Policy, NodeState: n.State, Labels: n.Labels})
 		}
 	}

@@ -52,7 +52,7 @@ func namedMachineIsReady(ctx context.Context, f api.Fleet, ref string) (pending 
 		if !awaitsDiskReport(r) {
 			return "", nil
 		}
-	} else if !find.HasOnlyAskedToBoot(v) && v.Status != api.MachineExpected {
+	} else if !find.HasOnlyAskedToBoot(v) && !isOnlyImported(v) {
 		return "", nil
 	}
 	if stage := bootStage(ctx, f, v.MAC, time.Time{}); stage != "" {
@@ -76,7 +76,7 @@ func (o *approver) matchesAreReady(ctx context.Context, f api.Fleet) (pending st
 	}
 	var names []string
 	for _, v := range matches {
-		isEnrolling := find.HasOnlyAskedToBoot(v) && v.Status == api.MachineStatus(api.Enrolling)
+		isEnrolling := find.HasOnlyAskedToBoot(v) && v.Boots[0].State == api.Enrolling
 		isRecent := o.Now().Sub(v.LastSeen) < explain.RestartTimeout
 		if isRecent && (isEnrolling || isSurveying[v.ServerUUID]) {
 			names = append(names, v.Name)
@@ -87,6 +87,8 @@ func (o *approver) matchesAreReady(ctx context.Context, f api.Fleet) (pending st
 	}
 	return fmt.Sprintf("the disks of %s, still booting: %s", api.Count(len(names), "machine"), api.ListSome(names)), nil
 }
+
+func isOnlyImported(v api.MachineView) bool { return v.ExpectedID != "" && v.ServerUUID == "" }
 
 func awaitsDiskReport(r api.Registration) bool { return r.SurveyedAt == nil && r.SurveyError == "" }
 

@@ -136,7 +136,7 @@ func (v *arrival) pollNode(ctx context.Context, f api.Fleet, now time.Time) erro
 	}
 	switch waited := now.Sub(v.since); {
 	case m.Registration != api.Approved || m.NodeState == api.NodeDecommissioned:
-		v.err = cmdutil.WithHint(fmt.Errorf("%s did not enter service: its status is now %s", v.name(), m.Status),
+		v.err = cmdutil.WithHint(fmt.Errorf("%s did not enter service: its status is now %s", v.name(), m.StatusText()),
 			"muster machine history "+v.registration.ServerUUID)
 	case m.Connected && m.NodeState != api.NodeInitializing:
 		if hasPolled := m.AgentVersion != ""; hasPolled || now.Sub(v.heardAt) >= linkDelay {

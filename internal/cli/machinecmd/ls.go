@@ -18,7 +18,6 @@ import (
 )
 
 func machineLs(a *cmdutil.App) *cobra.Command {
-	var word string
 	var imported, former bool
 	var filter api.MachineViewFilter
 	c := &cobra.Command{
@@ -29,8 +28,9 @@ boot, was imported, awaits approval or is a node. IMAGE is the image that it run
 one that it is assigned. HEALTH counts a node's healthy placements, and names the most urgent
 of the problems that "muster status" reports for the machine.
 
-STATUS sums up four states. -o wide shows each, and a selector filters by each: registration,
-the node's policy and state, and boot. "muster machine identity ls" has the details of conflicts.`,
+STATUS says what is true now. A node that is off or out of contact is disconnected, whatever
+was asked of it. -o wide adds the states behind the status, and a selector filters by each:
+registration, the node's policy and state, and boot.`,
 		Example: `  muster machine ls
   muster machine ls -o wide --watch
   muster machine ls --status drained -o name
@@ -49,11 +49,6 @@ the node's policy and state, and boot. "muster machine identity ls" has the deta
 				}
 				return printExpected(a, xs, find.Names(ctx, f))
 			}
-			for _, s := range api.MachineStatuses {
-				if word == statusLabel(s).Text || word == string(s) {
-					filter.Status = s
-				}
-			}
 			views, err := find.MachineViews(ctx, f, filter)
 			if err != nil {
 				return err
@@ -62,7 +57,7 @@ the node's policy and state, and boot. "muster machine identity ls" has the deta
 		}),
 	}
 	c.Flags().StringVar(&filter.Search, "search", "", "list the machines that have this text in their name, serial number, UUID, MAC address or address")
-	cmdutil.ChoiceVar(c, &word, "status", "", "list the machines with this status", statusWords()...)
+	cmdutil.ChoiceVar(c, &filter.Status, "status", "", "list the machines with this status", api.MachineStatuses...)
 	cmdutil.SelectorVar(c, &filter.Selector, "filter")
 	c.Flags().BoolVar(&filter.NeedsAttention, "needs-attention", false, "list the machines that muster status reports")
 	c.Flags().BoolVar(&imported, "imported", false, "list the rows of muster machine import, also those of machines that have registered")
@@ -72,23 +67,9 @@ the node's policy and state, and boot. "muster machine identity ls" has the deta
 	return c
 }
 
-// statusLabel returns the console's label for a status, as one word.
-func statusLabel(s api.MachineStatus) display.Label {
-	l := display.MachineStatus(s)
-	l.Text = strings.ReplaceAll(l.Text, " ", "_")
-	return l
-}
-
-// statusWords returns the statuses as tables show them, followed by those that JSON names differently.
-func statusWords() []string {
-	var shown, others []string
-	for _, s := range api.MachineStatuses {
-		word := statusLabel(s).Text
-		if shown = append(shown, word); word != string(s) {
-			others = append(others, string(s))
-		}
-	}
-	return append(shown, others...)
+// statusLabel returns a machine's status with its detail.
+func statusLabel(v api.MachineView) display.Label {
+	return display.Label{Text: v.StatusText(), Severity: display.MachineStatus(v.Status).Severity}
 }
 
 func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
@@ -105,7 +86,7 @@ func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
 				node.Link = &api.NodeLink{Linked: v.Connected, LastLinked: v.LastLinked}
 			}
 			return []any{
-				v.Name, v.Serial, statusLabel(v.Status), v.Address, cmp.Or(v.RunningImage, v.Image), formatLink(a, node), v.LastSeen,
+				v.Name, v.Serial, statusLabel(v), v.Address, cmp.Or(v.RunningImage, v.Image), formatLink(a, node), v.LastSeen,
 				formatHealth(a, v), v.Registration, formatNodePolicy(node, v.Expunged), v.NodeState, describeBoot(a, boot),
 				v.AgentVersion, v.UUID, v.NodeID, strings.Join(v.MACs, ","), v.Product, cmdutil.FormatLabels(v.Labels),
 			}
@@ -121,7 +102,7 @@ func formatHealth(a *cmdutil.App, v api.MachineView) cmdutil.Styled {
 	var parts []string
 	var style cmdutil.Style
 	switch {
-	case v.LastLinked.IsZero():
+	case v.LastLinked.IsZero(), v.Placements == 0:
 	case !v.Connected:
 		parts, style = []string{"unknown"}, cmdutil.Yellow
 	case v.HealthyPlacements < v.Placements:
@@ -130,8 +111,7 @@ func formatHealth(a *cmdutil.App, v api.MachineView) cmdutil.Styled {
 	default:
 		parts = []string{fmt.Sprintf("%d/%d", v.HealthyPlacements, v.Placements)}
 	}
-	if x := v.Attention; x != nil && string(x.Kind) != string(v.Status) &&
-		x.Kind != api.AttentionAwaitingApproval && x.Kind != api.AttentionNodeDisconnected {
+	if x := v.Attention; x != nil && !display.StatusShows(v, x.Kind) {
 		parts, style = append(parts, strings.ReplaceAll(string(x.Kind), "_", " ")), cmdutil.Red
 	}
 	return a.Colorize(style, cmp.Or(strings.Join(parts, ", "), "-"))

@@ -36,6 +36,7 @@ func machineShow(a *cmdutil.App) *cobra.Command {
 		Long: `Show what is known about a machine: its hardware, registration, setup and boot records
 and, for a node, its agent, load, disks and placements. For a machine in conflict, shows the
 reason and the commands that resolve it. A forgotten machine is shown as its last node.
+-o wide adds the IDs and states of its records.
 
 In JSON and YAML, the records are under "registration", "node", "identity", "boot_records"
 and "expected".`,
@@ -100,13 +101,17 @@ func describeLastPower(ctx context.Context, a *cmdutil.App, f api.Fleet, id stri
 
 func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 	r, n, m := cmdutil.OrZero(v.RegistrationRecord), cmdutil.OrZero(v.Node), cmdutil.OrZero(v.Identity)
-	var boots []string
-	for _, b := range v.BootRecords {
-		boots = append(boots, string(a.Cell(describeBoot(a, b))+cmdutil.Plain(strings.TrimRight(" "+b.MAC+" "+b.Address, " "))))
+	idName, id := "uuid", status.FullID(&v.MachineView)
+	if id != v.UUID {
+		idName = "id"
 	}
-	fields := []any{"name", v.Name, "status", statusLabel(v.Status), "power", power, "product", strings.TrimSpace(v.Vendor + " " + v.Product),
-		"serial", v.Serial, "uuid", v.UUID, "machine id", m.ID, "mac", strings.Join(v.MACs, ", "), "address", v.Address,
-		"boot", cmdutil.Styled(strings.Join(boots, ", ")), "image", cmp.Or(v.RunningImage, v.Image)}
+	fields := []any{"name", v.Name, "status", statusLabel(v.MachineView), "power", power, "product", strings.TrimSpace(v.Vendor + " " + v.Product),
+		"serial", v.Serial, idName, id, "mac", strings.Join(v.MACs, ", "), "address", v.Address, "image", cmp.Or(v.RunningImage, v.Image)}
+	for _, b := range v.BootRecords {
+		if b.Mode == api.RescueMode {
+			fields = append(fields, "next boot", describeBoot(a, b))
+		}
+	}
 	if v.RunningImage != "" && v.Image != v.RunningImage {
 		fields = append(fields, "assigned image", v.Image)
 	}
@@ -126,7 +131,10 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 		fields = append(fields, "conflicts with", m.Incumbent, "source", strings.TrimSpace(m.BootMAC+" "+m.Source),
 			"disks", strings.Join(m.Disks, ", "))
 	}
-	a.PrintFields(w, append(fields, "key", cmp.Or(r.BoundKeyID, m.KeyID), "case", m.Case, "reason", m.Reason,
+	if a.Output == "wide" {
+		fields = append(fields, recordFields(a, v)...)
+	}
+	a.PrintFields(w, append(fields, "case", m.Case, "reason", m.Reason,
 		"conflicting machines", strings.Join(m.ConflictingMachines, ", "), "seen", v.LastSeen, "note", strings.TrimSpace(m.Note+" "+n.Note))...)
 	if x := v.Expected; x != nil {
 		fmt.Fprintln(w)
@@ -148,11 +156,33 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 	}
 }
 
-func registrationFields(a *cmdutil.App, r api.Registration) []any {
-	fields := []any{"registration", display.State(r.State), "enrolled by", r.EnrollmentMethod, "disconnected", r.DisconnectReason}
+// recordFields returns the IDs and states of a machine's records, by their names in the API.
+func recordFields(a *cmdutil.App, v wholeMachine) []any {
+	r, m := cmdutil.OrZero(v.RegistrationRecord), cmdutil.OrZero(v.Identity)
+	var boots []string
+	for _, b := range v.BootRecords {
+		boots = append(boots, string(a.Cell(describeBoot(a, b))+cmdutil.Plain(strings.TrimRight(" "+b.MAC+" "+b.Address, " "))))
+	}
+	fields := []any{"machine id", m.ID, "boot", cmdutil.Styled(strings.Join(boots, ", ")), "registration", r.State,
+		"key", cmp.Or(r.BoundKeyID, m.KeyID)}
+	if status.FullID(&v.MachineView) != v.UUID {
+		fields = append(fields, "uuid", v.UUID)
+	}
 	if r.SetupAttempt > 0 {
 		fields = append(fields, "setup", fmt.Sprintf("attempt %d", r.SetupAttempt), "operation", r.OperationID)
 	}
+	if d := v.Node; d != nil {
+		fields = append(fields, "node", d.ID, "policy", formatNodePolicy(d.Node, d.Expunged != nil),
+			"state", a.Cell(d.State)+modulecmd.HeldSuffix(a, d.Held))
+		if d.Link != nil {
+			fields = append(fields, "generation", d.Link.CurrentGeneration)
+		}
+	}
+	return fields
+}
+
+func registrationFields(a *cmdutil.App, r api.Registration) []any {
+	fields := []any{"enrolled by", r.EnrollmentMethod, "disconnected", r.DisconnectReason}
 	if r.SetupDeadline != nil {
 		fields = append(fields, "deadline", r.SetupDeadline)
 	}
@@ -167,16 +197,14 @@ func registrationFields(a *cmdutil.App, r api.Registration) []any {
 }
 
 func nodeFields(a *cmdutil.App, d api.NodeDetail) []any {
-	fields := []any{"node", d.ID, "policy", formatNodePolicy(d.Node, d.Expunged != nil),
-		"state", a.Cell(d.State) + modulecmd.HeldSuffix(a, d.Held), "created", d.CreatedAt}
+	fields := []any{"created", d.CreatedAt}
 	switch {
 	case d.SendsOnlyHeartbeats():
 		fields = append(fields, "agent", "sends only heartbeats (last "+a.Cell(d.LastSeen)+")")
 	case d.Link == nil:
 		fields = append(fields, "agent", "never connected")
 	default:
-		fields = append(fields, "agent", formatLink(a, d.Node), "generation", d.Link.CurrentGeneration, "version", d.Link.Version,
-			"shared data", d.SharedData())
+		fields = append(fields, "agent", formatLink(a, d.Node), "version", d.Link.Version, "shared data", d.SharedData())
 	}
 	return append(fields, "boots from", d.BootSources(), "overlay", d.Overlay.String(), "labels", cmdutil.FormatLabels(d.Labels),
 		"reserved", formatCapacity(d.Reservoir))

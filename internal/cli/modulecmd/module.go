@@ -418,10 +418,12 @@ func printModuleList(a *cmdutil.App, all []moduleEntry) error {
 
 // healthyCount returns a module's number of healthy placements, highlighted if that is too few.
 func healthyCount(s api.ModuleStatus) any {
-	switch severity := display.ModuleHealth(s); severity {
-	case display.Danger:
+	switch severity := display.ModuleHealth(s); {
+	case s.Down:
+		return display.Label{Text: "0 (down)", Severity: severity}
+	case s.Healthy < s.Minimum:
 		return display.Label{Text: fmt.Sprintf("%d (minimum %d)", s.Healthy, s.Minimum), Severity: severity}
-	case display.Warning:
+	case severity != display.Good:
 		return display.Label{Text: fmt.Sprint(s.Healthy), Severity: severity}
 	}
 	return s.Healthy

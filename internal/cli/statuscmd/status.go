@@ -25,11 +25,11 @@ func Status(a *cmdutil.App) *cobra.Command {
 		Use:   "status",
 		Short: "Summarize the fleet and list what needs attention",
 		Long: `Summarize the fleet and list what needs a person, each item with the command to run
-next: machines that await approval, failed setups, identity conflicts, disconnected
-nodes, failed applies, missing disks, degraded pools, modules that are unhealthy, below
-their minimum or unplaceable, halted, stalled or paused rollouts, paused planning, and
-booters that are silent or report errors. The most urgent come first. The table shows
-ten items of each kind; every other output format has them all.
+next. Modules that should run and have no available placement come first. Then come, by
+urgency: degraded pools, missing disks, modules below their minimum, disconnected nodes
+with what they took down, failed applies and setups, rollouts that do not advance, and
+machines that await approval. The table shows every module that is down, and ten items
+of each other kind; the other output formats have them all.
 
 The exit code is 0 whenever the status could be read. A read-only key is enough.`,
 		Example: `  muster status
@@ -52,7 +52,7 @@ func printFleetStatus(ctx context.Context, a *cmdutil.App, w io.Writer, s api.Fl
 		booters = ""
 	}
 	a.PrintFields(w, "machines", formatStateCounts(s.Machines), "nodes", formatStateCounts(s.Nodes),
-		"placements", formatStateCounts(s.Placements), "booters", booters)
+		"placements", formatStateCounts(s.PlacementHealth), "booters", booters)
 	printInProgress(a, w, s)
 	if len(s.Attention) == 0 {
 		fmt.Fprintf(w, "\n%s\n", a.Colorize(cmdutil.Green, "Nothing needs attention."))
@@ -93,12 +93,11 @@ func printOmitted(w io.Writer, n int) {
 	}
 }
 
-// formatStateCounts returns text such as "3 (1 drained, 2 in_service)", in the words of "machine ls".
+// formatStateCounts returns text such as "3 (1 drained, 2 in_service)".
 func formatStateCounts(counts map[string]int) string {
 	var parts []string
 	for _, state := range slices.Sorted(maps.Keys(counts)) {
-		word := strings.ReplaceAll(display.MachineStatus(state).Text, " ", "_") // it leaves other objects' states as they are
-		parts = append(parts, fmt.Sprintf("%d %s", counts[state], display.Clean(word)))
+		parts = append(parts, fmt.Sprintf("%d %s", counts[state], display.Clean(state)))
 	}
 	total := display.Total(counts)
 	if total == 0 {

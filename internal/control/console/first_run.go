@@ -95,11 +95,10 @@ func machineSteps(r *request, s api.FleetStatus) []firstStep {
 		}
 		return n
 	}
-	waiting := count(api.MachineStatus(api.Pending), api.MachineStatus(api.AwaitingSetup), api.MachineSurveyFailed, api.MachineSetupFailed)
-	installing := count(api.MachineStatus(api.SettingUp), api.MachineStatus(api.Approved))
+	waiting, installing := count(api.StatusAwaitingApproval, api.StatusFailed), count(api.StatusSettingUp)
 	boot := item{Text: "Connect a server to the boot network, and let it boot from the network (PXE). Its disks are not changed until you approve it.",
 		Buttons: []button{linkButton("Other ways to add one", "/enrollment")}}
-	if count(api.MachineStatus(api.Discovered), api.MachineStatus(api.Enrolling), api.MachineStatus(api.Enrolled)) > 0 {
+	if count(api.StatusDiscovered) > 0 {
 		boot = item{Text: "A machine has asked to boot, and has not registered yet. If that takes more than a few minutes, its boot record says why.",
 			Buttons: []button{linkButton("View boot records", "/boot/records").primary()}}
 	}

@@ -20,9 +20,6 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 		}
 		p := &page{Parent: link("Machines", "/machines"), Title: m.Name, Status: []value{machineStatus(m.MachineView)},
 			Subtitle: joinNonEmpty(machineModel(m.MachineView), prefixed("serial ", m.Serial), prefixed("rack ", m.Rack))}
-		if isLiveNode(m.MachineView) && !m.Connected {
-			p.Status = append(p.Status, badge("disconnected"))
-		}
 		p.Buttons, p.Menu = machineButtons(r, m.MachineView)
 		p.Tabs = r.tabsOfMachine(m.MachineView)
 		return p, build(r, p, m)
@@ -31,9 +28,9 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 
 func machineModel(m api.MachineView) string { return strings.TrimSpace(m.Vendor + " " + m.Product) }
 
-func machineStatusLabel[S ~string](s S) string { return stateLabel(display.MachineStatus(s).Text) }
-
-func machineStatus(m api.MachineView) value { return labelBadge(display.MachineStatus(m.Status)) }
+func machineStatus(m api.MachineView) value {
+	return labelBadge(display.MachineStatus(m.Status)).withDetail(m.StatusDetail)
+}
 
 func isLiveNode(m api.MachineView) bool {
 	return m.NodeID != "" && m.NodeState != api.NodeDecommissioned
@@ -48,6 +45,9 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 		}
 	}
 	p.add(machineNotices(r, m, node)...)
+	if m.Status == api.StatusDisconnected {
+		p.add(lostNodeCard(r, m.MachineView))
+	}
 	p.add(handOverNotices(node.HandOvers...)...)
 	p.add(leftBehindNotices(r, node.LeftBehind)...)
 	identity := card{Title: "Identity", Body: []component{identityProperties(m)}, Buttons: []button{machineButton(r, "machine-note", m.MachineView)}}
@@ -180,7 +180,8 @@ func identityProperties(m api.MachineDetail) properties {
 
 // stateProperties lists the states from which a machine's status is computed, by their names in the API.
 func stateProperties(m api.MachineDetail) properties {
-	states := properties{{"Registration", mono(m.Registration)}, {"Node policy", mono(m.NodePolicy)}, {"Node state", mono(m.NodeState)}}
+	states := properties{{"Power", badge(m.Power)}, {"Registration", mono(m.Registration)},
+		{"Node policy", mono(m.NodePolicy)}, {"Node state", mono(m.NodeState)}}
 	for _, b := range m.Boots {
 		states = append(states, property{"Boot record", mono(b.State).withDetail(b.MAC)})
 	}

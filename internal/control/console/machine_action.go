@@ -160,9 +160,18 @@ func nextMachineActions(m api.MachineView) []string {
 		return []string{"cancel-setup"}
 	case !isLiveNode(m):
 		return nil
-	case m.NodePolicy == api.PolicyInService:
+	case m.Status == api.StatusDisconnected:
+		return startActions(m)
+	}
+	return policyActions(m)
+}
+
+// policyActions returns the everyday actions for a node with the policy of m.
+func policyActions(m api.MachineView) []string {
+	switch m.NodePolicy {
+	case api.PolicyInService:
 		return []string{"node-drain", "node-reboot"}
-	case m.NodePolicy == api.PolicyNoProvision:
+	case api.PolicyNoProvision:
 		return []string{"node-resume", "node-drain", "node-reboot"}
 	}
 	return []string{"node-resume", "node-reboot"}
@@ -178,6 +187,9 @@ func machineButtons(r *request, m api.MachineView) (buttons, menu []button) {
 	var others []string
 	if isLiveNode(m) {
 		others = []string{"node-cordon", "node-patch", "node-rename", "node-reservoir", "node-rekey", "root-password", "node-force-reboot"}
+	}
+	if m.Status == api.StatusDisconnected {
+		others = append(policyActions(m), others...)
 	}
 	if m.ServerUUID != "" {
 		others = append(others, "machine-removal")
@@ -211,7 +223,7 @@ func nodeAccepts(e api.Event) func(api.MachineView) string {
 	return func(m api.MachineView) string {
 		reason := requireLiveNode(m)
 		if reason == "" && !lifecycle.Accepts(e, m.NodePolicy) {
-			return "The node is " + strings.ToLower(machineStatusLabel(m.Status)) + "."
+			return "Not possible while the node is " + strings.ReplaceAll(m.StatusText(), "_", " ") + "."
 		}
 		return reason
 	}

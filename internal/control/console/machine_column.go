@@ -36,7 +36,7 @@ var machineColumns = []machineColumn{
 	{key: "name", title: "Machine", sort: api.SortByName, cell: machineNameCell, headers: []string{"name", "serial"},
 		fields: func(m *api.MachineView) []string { return []string{m.Name, m.Serial} }},
 	{key: "status", title: "Status", sort: api.SortByStatus, cell: machineStatusCell,
-		fields: func(m *api.MachineView) []string { return []string{display.MachineStatus(m.Status).Text} }},
+		fields: func(m *api.MachineView) []string { return []string{string(m.Status)} }},
 	{key: "rack", title: "Rack", sort: api.SortByRack, cell: func(m *api.MachineView) value { return text(m.Rack) }},
 	{key: "labels", title: "Labels", cell: func(m *api.MachineView) value { return labelChips(m.Labels) },
 		fields: func(m *api.MachineView) []string { return []string{strings.Join(display.LabelPairs(m.Labels), " ")} }},
@@ -112,8 +112,7 @@ func machineNameCell(m *api.MachineView) value {
 
 func machineStatusCell(m *api.MachineView) value {
 	status := machineStatus(*m)
-	if a := m.Attention; a != nil && a.Kind != api.AttentionAwaitingApproval &&
-		(a.Kind != api.AttentionSetupFailed || a.Object.Kind == api.RefNode) { // the status says the others
+	if a := m.Attention; a != nil && !display.StatusShows(*m, a.Kind) {
 		status.Warning = stateLabel(m.Attention.Kind)
 	}
 	return status

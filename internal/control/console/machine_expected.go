@@ -26,7 +26,7 @@ func expectedMachinesPage(r *request) (*page, error) {
 	for _, x := range expected.Items {
 		status := value{Text: "Not seen yet", Badge: display.Neutral}
 		if x.ServerUUID != "" {
-			status = labelBadge(display.MachineStatus(x.State))
+			status = value{Text: "Registered", Badge: display.Neutral}
 		}
 		name := inventory.ExpectedName(x.ExpectedRow)
 		t.add(x.ID, link(name, href("/machines", cmp.Or(x.ServerUUID, x.ID))), status.withDetail(x.Note), mono(x.Serial), mono(strings.Join(x.MACs, "\n")),

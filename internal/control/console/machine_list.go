@@ -65,7 +65,7 @@ func machineFilters(r *request, counts map[string]int, racks bool) filters {
 	var statuses []choice
 	for _, s := range api.MachineStatuses {
 		if n := counts[string(s)]; n > 0 || r.query("status") == string(s) {
-			statuses = append(statuses, choice{string(s), fmt.Sprintf("%s (%d)", machineStatusLabel(s), n)})
+			statuses = append(statuses, choice{string(s), fmt.Sprintf("%s (%d)", stateLabel(s), n)})
 		}
 	}
 	f := r.filters(
@@ -103,8 +103,8 @@ func newRackView(machines []api.MachineView, pager *table) rackView {
 		if i == 0 || m.Rack != machines[i-1].Rack {
 			v.Racks = append(v.Racks, rack{Name: m.Rack})
 		}
-		u := rackUnit{m.ID, m.Name, machineStatusLabel(m.Status), display.SeverityOf(m.Status)}
-		if a := m.Attention; a != nil && a.Severity != api.SeverityInfo {
+		u := rackUnit{m.ID, m.Name, stateLabel(m.Status), display.MachineStatus(m.Status).Severity}
+		if a := m.Attention; a != nil && a.Severity != api.SeverityInfo && !display.StatusShows(m, a.Kind) {
 			u.Status, u.Tone = stateLabel(a.Kind), display.Danger
 		}
 		last := &v.Racks[len(v.Racks)-1]

@@ -170,6 +170,8 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 	if s, ok := fleet.Modules[v.Name]; ok {
 		healthy := tile{Label: "Healthy", Figure: fmt.Sprint(s.Healthy), Detail: "All are available", Tone: display.ModuleHealth(s)}
 		switch {
+		case s.Down:
+			healthy.Detail = "No placement is available"
 		case s.Healthy < s.Minimum:
 			healthy.Detail = fmt.Sprint("Below the minimum of ", s.Minimum)
 		case s.Healthy < s.Desired:

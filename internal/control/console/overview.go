@@ -71,8 +71,9 @@ func attentionCard(r *request, s api.FleetStatus) card {
 	var list itemList
 	shown := map[api.AttentionKind]int{}
 	for _, a := range s.Attention {
-		switch shown[a.Kind]++; {
-		case shown[a.Kind] <= maxPerKind || r.query("attention") == "more":
+		shown[a.Kind]++
+		switch {
+		case shown[a.Kind] <= maxPerKind, a.Kind == api.AttentionModuleDown, r.query("attention") == "more":
 			list = append(list, attentionItem(r, a))
 		case shown[a.Kind] == maxPerKind+1:
 			more := link(fmt.Sprintf("%d more: %s", s.AttentionTotals[string(a.Kind)]-maxPerKind, strings.ToLower(stateLabel(a.Kind))), "/?attention=more")
@@ -221,7 +222,8 @@ func machineStatusCard(s api.FleetStatus) card {
 	var bars meters
 	for _, status := range api.MachineStatuses {
 		if n := s.Machines[string(status)]; n > 0 {
-			bars = append(bars, meter{link(machineStatusLabel(status), withQuery("/machines", "status", string(status))), progress(n, total, display.SeverityOf(status), strconv.Itoa(n))})
+			name := link(stateLabel(status), withQuery("/machines", "status", string(status)))
+			bars = append(bars, meter{name, progress(n, total, display.MachineStatus(status).Severity, strconv.Itoa(n))})
 		}
 	}
 	c := card{Title: "Machines", Note: strconv.Itoa(total), More: link("Rack view", "/machines?view=racks"), Body: []component{bars}}
@@ -265,18 +267,21 @@ func inProgressCard(s api.FleetStatus) card {
 
 func moduleHealthCard(modules map[string]api.ModuleStatus) card {
 	const maxModules = 12
-	var unhealthy, healthy meters
+	var down, unhealthy, healthy meters
 	for _, name := range sortedKeys(modules) {
 		m := modules[name]
 		bar := meter{moduleLink(name), progress(m.Healthy, m.Desired, display.ModuleHealth(m), fmt.Sprintf("%d of %d healthy", m.Healthy, m.Desired))}
-		if display.ModuleHealth(m) == display.Good {
+		switch display.ModuleHealth(m) {
+		case display.Good:
 			healthy = append(healthy, bar)
-		} else {
+		case display.Danger:
+			down = append(down, bar)
+		default:
 			unhealthy = append(unhealthy, bar)
 		}
 	}
 	c := card{Title: "Modules", More: link("All modules", "/modules"), Body: []component{paragraph("No modules are deployed.")}}
-	if all := append(unhealthy, healthy...); len(all) > 0 {
+	if all := slices.Concat(down, unhealthy, healthy); len(all) > 0 {
 		c.Body = []component{all[:min(len(all), maxModules)]}
 	}
 	return c

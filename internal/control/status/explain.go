@@ -47,8 +47,14 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 	if k.Power, err = op.power.KnownPower(ctx, k.Node.ServerUUID); err != nil {
 		return api.Explanation{}, err
 	}
-	k.LastChange, err = op.planning.LastChange(ctx, kind, id)
-	return explain.Fleet(k), err
+	if k.LastChange, err = op.planning.LastChange(ctx, kind, id); err != nil {
+		return api.Explanation{}, err
+	}
+	x := explain.Fleet(k)
+	if kind == api.SubjectNode {
+		err = op.addChoices(ctx, &x, k.Node.Node)
+	}
+	return x, err
 }
 
 // describeReverts says which changes a node's agent has reverted, or returns "".

@@ -56,7 +56,8 @@ var (
 	memoryCapacity = metrics.Gauge("muster_capacity_memory_bytes", "Memory of the nodes, divided like muster_capacity_cpus.", "use")
 	poolCapacity   = metrics.Gauge("muster_capacity_pool_bytes", "Pool space of the nodes, divided like muster_capacity_cpus.", "use")
 
-	modulesGauge   = metrics.Gauge("muster_modules", "Desired modules. At most 200 have their own series; those below their minimum or with warnings come first.")
+	modulesGauge   = metrics.Gauge("muster_modules", "Desired modules. At most 200 have their own series; those that are down, below their minimum or with warnings come first.")
+	moduleDown     = metrics.Gauge("muster_module_down", "1 if a module should run and has no available placement, whatever its minimum.", "module")
 	moduleHealthy  = metrics.Gauge("muster_module_healthy_placements", "Healthy placements of a module.", "module")
 	moduleDesired  = metrics.Gauge("muster_module_desired_placements", "Placements that a module asks for.", "module")
 	moduleMinimum  = metrics.Gauge("muster_module_minimum_placements", "Healthy placements that a module needs (place.minimum).", "module")
@@ -138,6 +139,7 @@ func (s *Service) collectFleet(ctx context.Context, scrape metrics.Scrape) {
 			scrape.Add(moduleWarnings, float64(warnings[name][level]), name, string(level))
 		}
 		m := fleet.Modules[name]
+		scrape.AddBool(moduleDown, m.Down, name)
 		scrape.Add(moduleHealthy, float64(m.Healthy), name)
 		scrape.Add(moduleDesired, float64(m.Desired), name)
 		scrape.Add(moduleMinimum, float64(m.Minimum), name)
@@ -197,12 +199,12 @@ func addQuorumCounts(s metrics.Scrape, all []api.Quorum) {
 	s.Add(lockedDisks, float64(locked))
 }
 
-// exportedModules returns up to maxModuleSeries names. Modules below their minimum or with warnings
+// exportedModules returns up to maxModuleSeries names. Modules that are down, below their minimum or with warnings
 // come first, so that the limit cannot silence an alert.
 func exportedModules(all map[string]api.ModuleStatus, warnings map[string]map[api.WarningLevel]int) []string {
 	rank := func(name string) int {
 		switch m := all[name]; {
-		case m.Healthy < m.Minimum || warnings[name][api.LevelError] > 0:
+		case m.Down, m.Healthy < m.Minimum, warnings[name][api.LevelError] > 0:
 			return 0
 		case warnings[name] != nil:
 			return 1

@@ -60,7 +60,11 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 		return d, err
 	}
 	h, err := s.delivery.LoadHealth(ctx, nodeID)
+	if err != nil {
+		return d, err
+	}
 	d.Health = h.Placements
+	err = s.applyPower(ctx, &d.Node, d.Health)
 	return d, err
 }
 

@@ -52,6 +52,13 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 		return d, err
 	}
 	if i := slices.IndexFunc(h.Placements, func(h api.PlacementHealth) bool { return h.ID == id }); i >= 0 {
+		n, err := op.nodes.LinkedNode(ctx, p.NodeID)
+		if err != nil {
+			return d, err
+		}
+		if err := op.applyPower(ctx, &n.Node, h.Placements); err != nil {
+			return d, err
+		}
 		d.Health = &h.Placements[i]
 	}
 	_, target, err := op.planning.LoadTarget(ctx)

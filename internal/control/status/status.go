@@ -100,13 +100,6 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 	if f.Quotas, err = c.netboot.DiscoveryQuotas(ctx); err != nil {
 		return nil, err
 	}
-	f.Power = map[string]api.MachinePower{}
-	for p, err := range api.Each(ctx, c.power.PowerStates, api.PowerFilter{Paging: api.Paging{Limit: api.MaxPageSize}}) {
-		if err != nil {
-			return nil, err
-		}
-		f.Power[p.ID] = p
-	}
 	history, err := c.History.Current(ctx)
 	if err != nil {
 		return nil, err
@@ -212,11 +205,15 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	if err != nil {
 		return err
 	}
+	if f.Power, err = c.readPower(ctx); err != nil {
+		return err
+	}
 	now := c.Now()
 	reported := map[string][]api.PlacementHealth{}
 	for i := range state.Nodes {
 		n := &state.Nodes[i]
 		c.Presence.FillLink(now, &n.Node)
+		n.ApplyPower(f.Power[n.ServerUUID])
 		if n.Link != nil && api.WhyHealthIsUnknown(n.Link, n.Health) == "" {
 			reported[n.ID] = n.Health
 		}
@@ -243,7 +240,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 			facts := status.NodeFacts{Capacity: planning.NodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
 				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot,
 				OS: strings.TrimSpace(n.System.OS + " " + n.System.OSVersion), Software: n.Software,
-				DiskScrubs: n.System.DiskScrubs}
+				DiskScrubs: n.System.DiskScrubs, Unreachable: in.Nodes[i].Disconnected || n.Registration != api.Approved}
 			for _, claim := range n.Claims {
 				facts.Claims = append(facts.Claims, claim.Holder)
 			}

@@ -114,8 +114,8 @@ func TestLabelsOfAmbiguousStates(t *testing.T) {
 		{Install(api.InstallRunning), {"running", Busy}},
 		{Install(api.InstallFailed), {"failed", Danger}},
 		{Step(api.StepWaiting), {"waiting", Busy}},
-		{MachineStatus(api.PolicyQuiesce), {"draining", Busy}},
-		{MachineStatus(api.NodeInService), {"in_service", Good}},
+		{MachineStatus(api.StatusDraining), {"draining", Busy}},
+		{MachineStatus(api.StatusInService), {"in_service", Good}},
 		{State(api.MemberCatchingUp), {"catching-up", Busy}},
 		{State(api.SeverityCritical), {"critical", Danger}},
 	} {

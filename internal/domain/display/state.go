@@ -33,7 +33,7 @@ var severities = func() map[string]Severity {
 		joining catching-up`,
 		Warning: `warning pending awaiting_setup waiting paused stalled no_provision rescue degraded rolled_back reverted
 		drifted expired partial deferred locked incomplete`,
-		Danger: `conflict survey_failed setup_failed failed failing unhealthy flapping halted disconnected silent offline
+		Danger: `conflict setup_failed failed failing unhealthy flapping halted disconnected silent offline
 		refused stuck loop elsewhere missing expunged error lost given_up critical`,
 	} {
 		for state := range strings.FieldsSeq(states) {
@@ -56,13 +56,26 @@ type Label struct {
 // State returns the label of a state that is shown by its name in the API.
 func State[S ~string](state S) Label { return Label{string(state), SeverityOf(state)} }
 
-// MachineStatus returns the label of a machine's status. A policy is named by the activity that it causes.
-func MachineStatus[S ~string](status S) Label {
-	names := map[string]string{
-		string(api.PolicyNoProvision): "cordoned", string(api.PolicyQuiesce): "draining", string(api.NodeQuiesced): "drained",
-		string(api.PolicyGracefulRemove): "removing", string(api.Pending): "awaiting approval",
+// machineSeverities gives each status of a machine its color. Only a node that works is green.
+var machineSeverities = map[api.MachineStatus]Severity{
+	api.StatusInService: Good, api.StatusSettingUp: Busy, api.StatusDraining: Busy,
+	api.StatusAwaitingApproval: Warning, api.StatusCordoned: Warning, api.StatusFailed: Danger, api.StatusDisconnected: Danger,
+}
+
+// MachineStatus returns the label of a machine's status.
+func MachineStatus(status api.MachineStatus) Label {
+	return Label{string(status), cmp.Or(machineSeverities[status], Neutral)}
+}
+
+// StatusShows reports whether a machine's status already says what an attention item of this kind does.
+func StatusShows(v api.MachineView, kind api.AttentionKind) bool {
+	switch kind {
+	case api.AttentionAwaitingApproval, api.AttentionNodeDisconnected:
+		return true
+	case api.AttentionSetupFailed, api.AttentionConflict:
+		return v.Status == api.StatusFailed
 	}
-	return Label{cmp.Or(names[string(status)], string(status)), SeverityOf(status)}
+	return false
 }
 
 // Install returns the label of a setup's outcome. A setup that is running is not done yet.
@@ -188,7 +201,7 @@ func Webhook(w api.Webhook) Label {
 // ModuleHealth returns the severity of a module's number of healthy placements.
 func ModuleHealth(s api.ModuleStatus) Severity {
 	switch {
-	case s.Healthy < s.Minimum:
+	case s.Down, s.Healthy < s.Minimum, s.Healthy == 0 && s.Desired > 0:
 		return Danger
 	case s.Healthy < s.Desired:
 		return Warning

@@ -144,8 +144,7 @@ func CommandArgument(name, id string) string {
 
 // isInFirstReboot reports whether a server's setup ended so recently that its agent cannot be expected yet.
 func (s *server) isInFirstReboot(now time.Time) bool {
-	neverConnected := s.node.Link == nil && !s.node.SendsOnlyHeartbeats()
-	return neverConnected && s.registration.SetupAttempt > 0 && now.Sub(s.node.CreatedAt) < explain.RestartTimeout
+	return s.hasNeverConnected() && s.registration.SetupAttempt > 0 && now.Sub(s.node.CreatedAt) < explain.RestartTimeout
 }
 
 func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
@@ -157,11 +156,9 @@ func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
 		f.checkReports(l, n, node, name)
 	case n.Held != "":
 		l.add(api.AttentionNodeDisconnected, node, "receives no updates because its registration is "+string(n.Held), "machine explain "+n.ServerUUID)
-	case s.isInFirstReboot(f.AsOf):
-	case n.Link == nil && !n.SendsOnlyHeartbeats():
-		l.add(api.AttentionNodeDisconnected, node, "its agent has never connected", explainNode)
-	case n.State != api.NodeQuiesced: // a quiesced node may be disconnected for maintenance
-		l.add(api.AttentionNodeDisconnected, node, "disconnected since "+v.LastLinked.UTC().Format(time.DateTime)+" UTC", explainNode)
+	case s.isInFirstReboot(f.AsOf) && v.Power != api.PowerOff:
+	default:
+		f.checkLostNode(l, s, v, node, explainNode)
 	}
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)
@@ -278,7 +275,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 			message := fmt.Sprintf("%d of %d placements have yet to report or to start after a restart", m.Returning, m.Desired)
 			l.add(api.AttentionModuleReturning, moduleSubject(name), message, "module placements --module "+name)
 		}
-		if m.Healthy+m.Returning < m.Minimum {
+		if m.Healthy+m.Returning < m.Minimum && !m.Down {
 			command := "module placements --module " + name
 			if !f.isPlaced(name) {
 				command = "rollout plan" // there is nothing to list, and the plan says why

@@ -106,6 +106,13 @@ func TestAttention(t *testing.T) {
 	}{
 		{func(*Fleet, *Records) {}, ""},
 		{func(f *Fleet, _ *Records) {
+			withPower(f, api.PowerOff, now)
+			f.Nodes["n1"], f.Target.Nodes[0].Hostname = NodeFacts{Unreachable: true}, "web01"
+			f.Health.Modules["app"], f.Health.Placements["p1"] = api.ModuleStatus{Desired: 1}, api.PlacementStatus{Health: api.HealthUnknown}
+		}, "module_down|module app||module app: has no available placement: app-1 is on web01, which is out of contact|muster machine explain web01\n" +
+			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 10:00:00 UTC; it is powered off; it took down app|" +
+			"muster machine explain web01"},
+		{func(f *Fleet, _ *Records) {
 			f.Health.Modules["app"] = api.ModuleStatus{Desired: 3, Healthy: 1, Minimum: 2}
 		},
 			"below_minimum|module app||module app: below its minimum of 2: 1 of 3 placements healthy|muster module placements --module app"},
@@ -197,16 +204,16 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { f.Policy.EnrollmentImage = nil },
 			"no_enrollment_image|boot_policy ||boot policy: no enrollment image is set, so new machines cannot boot|muster boot policy set --enrollment-image IMAGE"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked = false },
-			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 10:00:00 UTC|muster machine explain web01"},
+			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 10:00:00 UTC; unavailable with it: app-1|muster machine explain web01"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link, r.Nodes[0].Hostname = nil, "$(reboot)" },
-			"node_disconnected|node n1|m001-id|node n1: its agent has never connected|muster machine explain n1"},
+			"node_disconnected|node n1|m001-id|node n1: its agent has never connected; unavailable with it: app-1|muster machine explain n1"},
 		{func(_ *Fleet, r *Records) {
 			r.Nodes[0].Link, r.Nodes[0].LastSeen, r.Nodes[0].CreatedAt = nil, &now, now
 		},
-			"node_disconnected|node n1|m001-id|node web01: its agent has never connected|muster machine explain web01"},
+			"node_disconnected|node n1|m001-id|node web01: its agent has never connected; unavailable with it: app-1|muster machine explain web01"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link, r.Nodes[0].LastSeen = nil, &now }, ""}, // it sends only heartbeats
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link, r.Nodes[0].LastSeen = nil, new(now.Add(-time.Hour)) },
-			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 09:00:00 UTC|muster machine explain web01"},
+			"node_disconnected|node n1|m001-id|node web01: disconnected since 2026-05-04 09:00:00 UTC; unavailable with it: app-1|muster machine explain web01"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Held = api.Disabled },
 			"node_disconnected|node n1|m001-id|node web01: receives no updates because its registration is disabled|muster machine explain " + uuidOf(1)},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked, r.Nodes[0].State = false, api.NodeQuiesced }, ""},
@@ -454,7 +461,7 @@ func TestAttention(t *testing.T) {
 		{func(_ *Fleet, r *Records) { awaitSetup(r).SurveyedAt = nil },
 			"awaiting_approval|machine m001-id|m001-id|machine web01: awaiting setup, but it has yet to report its disks|muster boot explain SN98"},
 		{setUpAgo(time.Minute), ""},
-		{setUpAgo(time.Hour), "node_disconnected|node n1|m001-id|node web01: its agent has never connected|muster machine explain web01"},
+		{setUpAgo(time.Hour), "node_disconnected|node n1|m001-id|node web01: its agent has never connected; unavailable with it: app-1|muster machine explain web01"},
 		{needsRebootAt(api.RebootRebooting), ""},
 		{needsRebootAt(api.RebootPending),
 			"reboot_needed|software reboot_needed=yes||node web01: installed updates take effect only after a reboot|muster machine software -l reboot_needed=yes"},

@@ -131,7 +131,7 @@ func (r reference) trustIn(v *api.MachineView) trust {
 		return ownID
 	case r.is(v.ServerUUID):
 		return ownUUID
-	case isNode(v), v.Registration == api.Approved && v.NodeID == "", v.Registration == api.SettingUp,
+	case inFleet(v), v.Registration == api.Approved && v.NodeID == "", v.Registration == api.SettingUp,
 		v.ExpectedID != "" && v.ServerUUID == "",
 		v.NodeID != "" && r.isIdentifier(v): // a former node's hostname and address may have passed to another
 		return accepted

@@ -107,7 +107,6 @@ func (s *server) view(now time.Time) api.MachineView {
 	m, r, n, x := &s.identity, &s.registration, &s.node, &s.expected
 	v := api.MachineView{
 		ID:     cmp.Or(m.ID, r.ServerUUID, x.ID, s.boot.MAC),
-		Status: s.status(),
 		Serial: cmp.Or(r.Serial, m.Serial, x.Serial, s.boot.ServiceTag), UUID: cmp.Or(r.ServerUUID, m.UUID),
 		Vendor: r.Manufacturer, Product: cmp.Or(r.Product, m.Product),
 		Labels: n.Labels, Rack: n.Labels[api.RackLabel],
@@ -139,29 +138,6 @@ func (s *server) view(now time.Time) api.MachineView {
 		v.Connected, v.LastLinked = now.Sub(*n.LastSeen).Abs() < heartbeatSilence && n.Held == "", *n.LastSeen
 	}
 	return v
-}
-
-// status returns the most informative state among the server's records.
-func (s *server) status() api.MachineStatus {
-	r, n := &s.registration, &s.node
-	switch {
-	case s.identity.State == api.MachineConflict:
-		return api.MachineStatus(api.MachineConflict)
-	case r.Tombstone != nil:
-		return api.MachineStatus(api.PolicyExpunged)
-	case r.State == api.AwaitingSetup && r.SurveyError != "":
-		return api.MachineSurveyFailed
-	case r.State == api.AwaitingSetup && r.LastSetupError != "":
-		return api.MachineSetupFailed
-	case r.State == api.Disabled && n.State == api.NodeDecommissioned:
-		return api.MachineStatus(n.State)
-	case r.State == api.Approved && n.ID != "":
-		if n.Policy == api.PolicyInService || n.State == api.NodeQuiesced {
-			return api.MachineStatus(n.State)
-		}
-		return api.MachineStatus(n.Policy)
-	}
-	return cmp.Or(api.MachineStatus(r.State), api.MachineStatus(s.boot.State), api.MachineExpected)
 }
 
 // Hardware is what a Snapshot keeps of an inventory.

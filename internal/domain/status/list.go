@@ -170,11 +170,16 @@ func (s *Snapshot) List(f api.MachineViewFilter) (page api.MachineViewPage, err 
 		f.Limit = api.DefaultPageSize
 	}
 	m, err := s.newMatcher(f)
-	if err = cmp.Or(err, api.OneOf("sort", f.Sort, api.MachineSorts)); err == nil && f.Status != "" {
-		err = api.OneOf("status", f.Status, api.MachineStatuses)
-	}
 	if err != nil {
 		return page, err
+	}
+	if err := api.OneOf("sort", f.Sort, api.MachineSorts); err != nil {
+		return page, err
+	}
+	if f.Status != "" {
+		if err := f.Status.CheckChoice(); err != nil {
+			return page, api.Invalid("status", "%v", err)
+		}
 	}
 	rest, err := s.remaining(f)
 	if err != nil {

@@ -34,7 +34,7 @@ func TestList(t *testing.T) {
 	s := New(mixedFleet())
 	for f, want := range map[api.MachineViewFilter]string{
 		{}:                         "1 2 3 4 x",
-		{Sort: api.SortByStatus}:   "x 1 2 4 3",
+		{Sort: api.SortByStatus}:   "x 1 4 3 2",
 		{Sort: api.SortByRack}:     "2 4 1 3 x",
 		{Sort: api.SortBySerial}:   "x 4 3 2 1",
 		{Sort: api.SortByCPUs}:     "x 3 1 4 2",
@@ -45,7 +45,7 @@ func TestList(t *testing.T) {
 		{Search: "52-54-0-0-0-3"}:  "3",
 		{Search: "10.0.0.104"}:     "4",
 		{Search: uuidOf(1)}:        "1",
-		{Status: "in_service"}:     "1 2 4",
+		{Status: "in_service"}:     "1 4",
 		{Selector: "rack=r1"}:      "1 3",
 		{Selector: "rack=r9"}:      "",
 		{NeedsAttention: true}:     "2",
@@ -63,8 +63,8 @@ func TestList(t *testing.T) {
 	}
 
 	page, _ := s.List(api.MachineViewFilter{Search: "web", Status: "in_service", Limit: 1})
-	if want := map[string]int{"in_service": 3, "no_provision": 1}; page.Total != 3 || !cmp.Equal(page.Counts, want) {
-		t.Errorf("total %d, counts %v; want 3, %v", page.Total, page.Counts, want)
+	if want := map[string]int{"in_service": 2, "cordoned": 1, "disconnected": 1}; page.Total != 2 || !cmp.Equal(page.Counts, want) {
+		t.Errorf("total %d, counts %v; want 2, %v", page.Total, page.Counts, want)
 	}
 	for _, f := range []api.MachineViewFilter{{Sort: "age"}, {Status: "fine"}, {Selector: "rakc"}, {After: "web01"}, {After: page.Next, Sort: api.SortByRack}} {
 		if _, err := s.List(f); !api.IsCode(err, api.CodeInvalid) {

@@ -83,6 +83,8 @@ type Revocation struct {
 
 // NodeFacts holds what the planner knows about a node and its record does not.
 type NodeFacts struct {
+	// Unreachable is set if its agent is disconnected or refused, or its machine is off.
+	Unreachable     bool
 	Capacity        module.Capacity
 	Disks           []api.NodeDisk
 	DiskScrubs      map[string]api.Scrub // see inventory.Profile
@@ -143,8 +145,9 @@ type fleetFacts struct {
 }
 
 func newFleetFacts(in Fleet) *fleetFacts {
+	outages := in.checkOutages()
 	f := &fleetFacts{Fleet: in, forecast: in.BootForecast(), placements: map[string][]api.BlueprintPlacement{},
-		waits: map[string]api.PlanLine{}, loops: map[string]bool{}, items: in.checkFleet()}
+		waits: map[string]api.PlanLine{}, loops: map[string]bool{}, items: append(outages, in.checkFleet()...)}
 	if in.Target != nil {
 		for i := range in.Target.Nodes {
 			f.placements[in.Target.Nodes[i].ID] = in.Target.Nodes[i].Placements
@@ -185,6 +188,8 @@ type entry struct {
 	clockSkew time.Duration
 	// expectedHostname and expectedNote come from the server's imported row.
 	expectedHostname, expectedNote string
+	formerName                     string // see yieldName
+	powerCycled                    bool   // its agent has yet to return from a recent power cycle
 	searchText                     string
 	software                       *api.SoftwareSummary // nil unless the server is a node in the fleet
 	imageDigests                   [2]string            // the running and the assigned image of a node in the fleet
@@ -203,24 +208,25 @@ func (s *server) entry(now time.Time) *entry {
 
 // complete adds what the rest of the fleet decides to e, and returns it.
 func (f *fleetFacts) complete(e *entry, s *server) *entry {
+	f.names.yieldName(e, s)
 	e.SharedNames = f.names.sharedNames(e)
 	e.HardwareSummary = f.Hardware[e.ServerUUID].HardwareSummary
-	if p := f.Power[e.PowerID()]; p.BMC != nil {
-		e.BMC, e.Power = p.BMC.Address, p.State
-	}
+	f.applyPower(e, s)
 	if inFleet(&e.MachineView) {
 		h := f.Health.Nodes[e.NodeID]
-		e.Placements, e.HealthyPlacements = h.Placements, h.Healthy
+		e.Placements = h.Placements
 		e.imageDigests = [2]string{valueOrZero(s.node.Link).Image.Digest, valueOrZero(cmp.Or(s.boot.AssignedImage, s.registration.AssignedImage)).Digest}
 		e.setSoftware(f.Nodes[e.NodeID].Software)
-		if e.OS = f.Nodes[e.NodeID].OS; e.Connected {
-			e.Load = f.Nodes[e.NodeID].Load
+		e.OS = f.Nodes[e.NodeID].OS
+		if e.Connected {
+			e.Load, e.HealthyPlacements = f.Nodes[e.NodeID].Load, h.Healthy
 		}
 	}
 	if e.items = f.checkServer(s, &e.MachineView); len(e.items) > 0 {
 		e.Attention, e.AttentionCount = &e.items[0], len(e.items)
 	}
-	e.searchText = f.searchText(s, &e.MachineView)
+	f.setStatus(e, s)
+	e.searchText = f.searchText(s, &e.MachineView) + " " + strings.ToLower(e.formerName)
 	return e
 }
 
@@ -342,7 +348,8 @@ func (s *Snapshot) listAttention(limit int) (items []api.AttentionItem, totals m
 	add := func(items []api.AttentionItem) {
 		for i := range items {
 			item := &items[i]
-			if totals[string(item.Kind)]++; len(byKind[item.Kind]) < limit {
+			totals[string(item.Kind)]++
+			if len(byKind[item.Kind]) < limit || item.Kind == api.AttentionModuleDown {
 				byKind[item.Kind] = append(byKind[item.Kind], *item)
 			}
 			if item.Kind == api.AttentionBootLoop {

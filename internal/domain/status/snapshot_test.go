@@ -20,7 +20,7 @@ func TestTotals(t *testing.T) {
 	got := New(f, r).Status(api.StatusFilter{})
 	got.Attention, got.AttentionTotals = nil, nil
 	want := api.FleetStatus{AsOf: now,
-		Machines: map[string]int{"in_service": 2, "expunged": 1, "setting_up": 1}, Nodes: map[string]int{"connected": 1, "disconnected": 1},
+		Machines: map[string]int{"in_service": 1, "disconnected": 1, "removed": 1, "setting_up": 1}, Nodes: map[string]int{"connected": 1, "disconnected": 1},
 		Disks: map[string]int{"in_service": 1, "missing": 1}, Placements: map[string]int{"placed": 2}, PlacementHealth: map[string]int{"healthy": 1, "unknown": 1},
 		Booters: map[string]int{"running": 1}, Modules: map[string]api.ModuleStatus{},
 		Capacity: api.FleetCapacity{Total: module.Capacity{CPUMillis: 8000, MemoryMiB: 2000, DiskMiB: 100},

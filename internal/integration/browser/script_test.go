@@ -91,7 +91,7 @@ func TestScript(t *testing.T) {
 	s.signIn("admin", f.password)
 	s.b.waitForText("h1", "Machines")
 	testbed.WaitFor(t, "the nodes to connect", func() bool {
-		found, err := f.admin.MachineViews(t.Context(), api.MachineViewFilter{Status: api.MachineStatus(api.NodeInService)})
+		found, err := f.admin.MachineViews(t.Context(), api.MachineViewFilter{Status: api.StatusInService})
 		check(t, err)
 		return len(slices.DeleteFunc(found.Items, func(m api.MachineView) bool { return !m.Connected })) == nodes
 	})
@@ -199,7 +199,7 @@ func (s scriptTest) testFilters(t *testing.T) {
 	// The list of statuses changes around the chosen one.
 	_, err := s.admin.TransitionNode(t.Context(), s.machine(t, "m04").NodeID, lifecycle.NoProvision)
 	check(t, err)
-	chosen := string(api.PolicyNoProvision)
+	chosen := string(api.StatusCordoned)
 	b.choose(status, chosen)
 	b.waitUntil(`location.search === "?search=m0&status=%s" && %s.includes("m04")`, chosen, rowNames(""))
 	_, err = s.admin.TransitionNode(t.Context(), s.machine(t, "m02").NodeID, lifecycle.NoProvision)

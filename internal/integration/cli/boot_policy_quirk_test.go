@@ -82,7 +82,7 @@ func TestFailedSurveyIsShown(t *testing.T) {
 	for _, command := range []string{"machine show SIM00001", "status", "machine explain SIM00001", "boot explain SIM00001"} {
 		f.Eventually(command, cause)
 	}
-	f.Eventually("machine ls", "survey_failed")
+	f.Eventually("machine ls", `failed \(disk survey failed\)`)
 	if _, _, stderr := f.Run("", "machine approve --dry-run SIM00001"); !strings.Contains(stderr, "made-up fault") {
 		t.Errorf("approve-setup does not name the cause: %s", stderr)
 	}

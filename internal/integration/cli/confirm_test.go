@@ -28,7 +28,7 @@ func TestInterruptCancelsPrompt(t *testing.T) {
 	if code != cmdutil.ExitFailed || !strings.Contains(stderr.String(), "nothing was changed") || !strings.Contains(stderr.String(), "interrupted") {
 		t.Errorf("exit code %d: %s", code, stderr)
 	}
-	f.Succeed("machine show SIM00001", "registration +awaiting_setup")
+	f.Succeed("machine show SIM00001 -o wide", "registration +awaiting_setup")
 }
 
 // If stdin has no answer, the error starts on a new line.

@@ -48,14 +48,14 @@ func TestDevEndToEnd(t *testing.T) {
 	}
 	out.WaitFor(t, `m01 .*reported 2 disks, waiting for approval`)
 	out.WaitFor(t, `m01 .*setup can be approved`)
-	if s := muster(0, "", "machine", "ls", "--status", "awaiting_setup"); !strings.Contains(s, "SIM00001") {
+	if s := muster(0, "", "machine", "ls", "--status", "awaiting_approval"); !strings.Contains(s, "SIM00001") {
 		t.Errorf("machine ls:\n%s", s)
 	}
 	muster(1, "SIM00009\n", "machine", "approve", "SIM00001")
 	muster(0, "SIM00001\n", "machine", "approve", "SIM00001", "--hostname", "web1", "--wait")
 	out.WaitFor(t, `m01 .*a node of the fleet`)
 	for _, c := range []struct{ args, want string }{
-		{"machine show web1", "approved"},
+		{"machine show web1 -o wide", "approved"},
 		{"boot show web1", "enrolled"},
 		{"boot ls", "enrolled"},
 		{"machine ls", "web1"},

@@ -73,7 +73,7 @@ func TestCloudImageHowTo(t *testing.T) {
 		"did not enter service: cloud-init failed")
 	f.Eventually("status", "cloud-init failed: module scripts-user")
 	want(follow(blocks[6]), "install/cloud-init/failed")
-	f.Eventually("machine ls", `web1 +SIM00001 +initializing .* connected`)
+	f.Eventually("machine ls", `web1 +SIM00001 +failed \(first boot failed\) .* connected`)
 	follow(blocks[7])
 	f.Eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)
 }

@@ -18,7 +18,7 @@ func TestCommandsSayThatAMachineIsStillBooting(t *testing.T) {
 	f := clitest.Start(t, 1, func(c *dev.Config) {
 		c.Delays = func(int) dev.Delays { return dev.Delays{Kernel: 1000 * time.Hour} }
 	})
-	f.Eventually("machine ls", `SIM00001 +enrolling`)
+	f.Eventually("machine ls", `SIM00001 +discovered \(enrolling\)`)
 	const booting = "has not yet (reported its disks|registered)" // after some minutes, its boot counts as stuck
 	f.Succeed("machine show SIM00001", booting)
 	f.Succeed("boot show SIM00001", "enrolling")

@@ -32,7 +32,7 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 		step.Varying = []string{`its BMC reports it off|it was told to power itself off`, `(?m)^web1 +SIM00001-[12]`}
 		f.Type(step)
 		if strings.HasPrefix(step.Command, "machine remove web1") {
-			f.Eventually("machine show web1", "decommissioned")
+			f.Eventually("machine show web1 -o wide", "decommissioned")
 		}
 	}
 	f.Succeed("disk erasure certificate SIM00001-1", "signature")

@@ -121,7 +121,7 @@ func TestComingFromMAAS(t *testing.T) {
 			f.Eventually("machine ls", `web1 .* disconnected`)
 		}
 	}
-	f.Succeed("machine ls", `web1 +SIM00001 +awaiting_setup`)
+	f.Succeed("machine ls", `web1 +SIM00001 +awaiting_approval`)
 	f.Succeed("boot show 52:54:00:77:00:02", `state +discovered`)
 }
 

@@ -146,7 +146,7 @@ var waitCases = map[string]waitCase{
 	"setup with --wait": {
 		spare: true, prepare: func(f *waitFleet) { f.holdsSetups.Store(true) },
 		show: "machine approve SIM00002 --yes --serial SIM00002 --wait --timeout 3s", text: "timed out",
-		check: "machine ls", ended: "SIM00002 +setup_failed",
+		check: "machine ls", ended: `SIM00002 +failed \(setup failed`,
 	},
 	"new node without a quorum": {
 		spare: true,

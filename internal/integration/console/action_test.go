@@ -15,7 +15,7 @@ func TestDialogs(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 161, dev.Config{Machines: 3})
 	v := f.signIn(f.URL(), "alice", api.Admin)
-	waiting := api.MachineStatus(api.AwaitingSetup)
+	waiting := api.StatusAwaitingApproval
 	one, two, three := f.waitForStatus("SIM00001", waiting), f.waitForStatus("SIM00002", waiting), f.waitForStatus("SIM00003", waiting)
 	wantRefusal := func(r response, where, message string) {
 		t.Helper()
@@ -51,7 +51,7 @@ func TestDialogs(t *testing.T) {
 	if r := v.post(approve, spared.form("confirm", "SIM00003")); !r.succeeded() {
 		t.Fatal(textOf(r.root))
 	}
-	three = f.waitForStatus("SIM00003", api.MachineStatus(api.NodeInService))
+	three = f.waitForStatus("SIM00003", api.StatusInService)
 	node, err := f.admin.Node(t.Context(), three.NodeID)
 	check(t, err)
 	if len(node.Disks) != 1 || node.Disks[0].Disk.Serial != "SIM00003-1" {
@@ -67,7 +67,7 @@ func TestDialogs(t *testing.T) {
 	// It must not reach a machine that the dialog listed as skipped.
 	approve = "/actions/approve-setup?id=" + one.ID
 	v.post(approve, v.get(approve).form("confirm", "SIM00001"))
-	f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	f.waitForStatus("SIM00001", api.StatusInService)
 	again := v.post(cordon, shown.form())
 	wantRefusal(again, "dialog-error", "no longer those that you saw")
 	if r := v.post(cordon, again.form()); !r.succeeded() {
@@ -132,7 +132,7 @@ func TestReasonsAreAudited(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 235, dev.Config{Machines: 1, Auto: true})
 	admin, maintainer := f.signIn(f.URL(), "ada", api.Admin), f.signIn(f.URL(), "max", api.Maintainer)
-	m := f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	m := f.waitForStatus("SIM00001", api.StatusInService)
 	for _, c := range []struct {
 		v            *visitor
 		path, reason string

@@ -15,7 +15,7 @@ func TestAcknowledgeDialog(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 186, dev.Config{Machines: 1, Auto: true})
 	v := f.signIn(f.URL(), "alice", api.Maintainer)
-	m := f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	m := f.waitForStatus("SIM00001", api.StatusInService)
 	check(t, os.WriteFile(filepath.Join(f.dir, "memory-faults"), []byte("SIM00001 uncorrected"), 0o600))
 	shows := func(page, text string) bool { return strings.Contains(textOf(v.get(page).root), text) }
 	const message = "had 1 uncorrectable error"
@@ -40,7 +40,7 @@ func TestRefusedIdentityLeadsToItsField(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 188, dev.Config{Machines: 1, Auto: true})
 	v := f.signIn(f.URL(), "alice", api.Admin)
-	m := f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	m := f.waitForStatus("SIM00001", api.StatusInService)
 	check(t, os.WriteFile(filepath.Join(f.dir, "bmcs", "m01.board"), nil, 0o600))
 	read := func(name string) string {
 		text, err := os.ReadFile(filepath.Join(f.dir, name))

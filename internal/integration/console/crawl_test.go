@@ -380,7 +380,7 @@ func TestEveryPageAndDialog(t *testing.T) {
 		if r := v.get("/machines/" + dev.DemoFaultyNode); strings.Contains(r.body, "/actions/node-") || strings.Contains(r.body, "/logs") {
 			t.Error("the page offers what a viewer cannot use")
 		}
-		if r := v.get("/logs/stream?node=" + f.waitForStatus(dev.DemoFaultyNode, api.MachineStatus(api.NodeInService)).NodeID); !strings.Contains(r.body, "may not do this") {
+		if r := v.get("/logs/stream?node=" + f.waitForStatus(dev.DemoFaultyNode, api.StatusInService).NodeID); !strings.Contains(r.body, "may not do this") {
 			t.Errorf("the log stream returned %.200q", r.body)
 		}
 		for _, id := range actions {
@@ -392,7 +392,7 @@ func TestEveryPageAndDialog(t *testing.T) {
 	})
 
 	t.Run("a limited maintainer is offered what works, and sees no other node", func(t *testing.T) {
-		own := f.waitForStatus(dev.DemoFaultyNode, api.MachineStatus(api.NodeInService))
+		own := f.waitForStatus(dev.DemoFaultyNode, api.StatusInService)
 		check(t, errorOf(f.admin.LabelNode(t.Context(), own.NodeID, api.LabelChange{Set: map[string]string{"team": "a"}})))
 		v := f.signIn(f.URL(), "dave", api.Maintainer)
 		form := admin.get("/actions/operator-set?name=dave").form("selector", "team=a")

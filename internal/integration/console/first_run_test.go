@@ -15,7 +15,7 @@ func TestFirstMachine(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 197, dev.Config{Machines: 1})
 	v := f.signIn(f.URL(), "alice", api.Admin)
-	m := f.waitForStatus("SIM00001", api.MachineStatus(api.AwaitingSetup))
+	m := f.waitForStatus("SIM00001", api.StatusAwaitingApproval)
 	wantText := func(r response, texts ...string) {
 		t.Helper()
 		for _, text := range texts {
@@ -44,7 +44,7 @@ func TestFirstMachine(t *testing.T) {
 	plan, err := f.admin.PlanSetup(t.Context(), m.ServerUUID, api.SetupRequest{})
 	check(t, err)
 	check(t, errorOf(f.admin.ApproveSetup(t.Context(), m.ServerUUID, api.SetupApproval{Plan: plan.Digest, Confirm: m.Serial})))
-	m = f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	m = f.waitForStatus("SIM00001", api.StatusInService)
 	// After a slow build of the fleet's snapshot, the overview lags behind a machine's own page.
 	testbed.WaitFor(t, "the overview to show the node", func() bool { return strings.Contains(textOf(v.get("/").root), "Next: configure it") })
 

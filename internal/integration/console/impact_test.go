@@ -15,7 +15,7 @@ func TestDialogsShowTheImpact(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 223, dev.Config{Machines: 2, Auto: true})
 	v := f.signIn(f.URL(), "alice", api.Admin)
-	inService := api.MachineStatus(api.NodeInService)
+	inService := api.StatusInService
 	one, two := f.waitForStatus("SIM00001", inService), f.waitForStatus("SIM00002", inService)
 	wiki, err := module.ParseDraft("test", []byte("module: wiki\nplace: {pinned: ["+one.NodeID+"]}\n"+
 		"resources: [{container: {name: wiki, image: wiki, mounts: [{source: store, target: /wiki}]}}]"))

@@ -16,11 +16,11 @@ import (
 // setUp approves simulated machine n, and waits until it is a node that has reported its disks.
 func (f *fleet) setUp(n int) api.MachineDetail {
 	t, ctx := f.t, f.t.Context()
-	m := f.waitForStatus(sim.Hardware(n).Serial, api.MachineStatus(api.AwaitingSetup))
+	m := f.waitForStatus(sim.Hardware(n).Serial, api.StatusAwaitingApproval)
 	plan, err := f.admin.PlanSetup(ctx, m.ServerUUID, api.SetupRequest{})
 	check(t, err)
 	check(t, errorOf(f.admin.ApproveSetup(ctx, m.ServerUUID, api.SetupApproval{Plan: plan.Digest, Confirm: m.Serial})))
-	m = f.waitForStatus(m.Serial, api.MachineStatus(api.NodeInService))
+	m = f.waitForStatus(m.Serial, api.StatusInService)
 	testbed.WaitFor(t, "the node's disks", func() bool { return errorOf(f.admin.PlanMachineErasure(ctx, m.NodeID)) == nil })
 	return m
 }
@@ -30,7 +30,7 @@ func TestRemoveAndForgetSeveral(t *testing.T) {
 	f := startFleet(t, 233, dev.Config{Machines: 5})
 	v, ctx := f.signIn(f.URL(), "ada", api.Admin), t.Context()
 	one, two, disabled := f.setUp(1), f.setUp(2), f.setUp(4)
-	waiting := api.MachineStatus(api.AwaitingSetup)
+	waiting := api.StatusAwaitingApproval
 	three, five := f.waitForStatus("SIM00003", waiting), f.waitForStatus("SIM00005", waiting)
 	all := url.Values{"id": {one.ID, two.ID, three.ID, disabled.ID, five.ID}}.Encode()
 	refused := func(path string, form url.Values, want string) {

@@ -73,7 +73,7 @@ func (f *fleet) waitForStatus(ref string, status api.MachineStatus) (m api.Machi
 		switch {
 		case m.Status != status:
 			return false
-		case status == api.MachineStatus(api.NodeInService):
+		case status == api.StatusInService:
 			return f.isLinked(m.NodeID)
 		case m.Registration == api.AwaitingSetup:
 			return m.RegistrationRecord.SurveyedAt != nil

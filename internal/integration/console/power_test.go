@@ -15,7 +15,7 @@ func TestPowerDialogs(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 179, dev.Config{Machines: 1})
 	v := f.signIn(f.URL(), "alice", api.Admin)
-	m := f.waitForStatus("SIM00001", api.MachineStatus(api.AwaitingSetup))
+	m := f.waitForStatus("SIM00001", api.StatusAwaitingApproval)
 	_, address := f.BMC(1)
 	password, err := os.ReadFile(f.BMCPasswordFile())
 	check(t, err)

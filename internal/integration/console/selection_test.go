@@ -86,7 +86,7 @@ func TestSelectionSkipsNodesThatCannotBegin(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 217, dev.Config{Machines: 2, Auto: true})
 	v := f.signIn(f.URL(), "alice", api.Admin)
-	inService := api.MachineStatus(api.NodeInService)
+	inService := api.StatusInService
 	one, two := f.waitForStatus("SIM00001", inService), f.waitForStatus("SIM00002", inService)
 	check(t, errorOf(f.admin.TransitionRegistration(t.Context(), two.ServerUUID, lifecycle.Disable)))
 	for _, action := range []string{"node-patch", "node-reboot"} {

@@ -28,7 +28,7 @@ func TestApproveAllPagesOfAFilter(t *testing.T) {
 		serials = append(serials, fmt.Sprint("AWAY", n))
 	}
 	for n := 1; n <= 4; n++ {
-		f.waitForStatus(sim.Hardware(n).Serial, api.MachineStatus(api.AwaitingSetup))
+		f.waitForStatus(sim.Hardware(n).Serial, api.StatusAwaitingApproval)
 	}
 	rack(append(serials, "SIM00001", "SIM00002", "SIM00003")...)
 	v := f.signIn(f.URL(), "ada", api.Admin)
@@ -60,7 +60,7 @@ func TestApproveAllPagesOfAFilter(t *testing.T) {
 	if done := v.post(action, shown.form("confirm", "2")); !done.succeeded() || !strings.Contains(done.body, "SIM00003: its serial number was not typed") {
 		t.Fatalf("the approval failed:\n%s", textOf(done.root))
 	}
-	if m := f.waitForStatus("SIM00002", api.MachineStatus(api.NodeInService)); m.Name != "r1-n02" || m.Labels["role"] != "web" {
+	if m := f.waitForStatus("SIM00002", api.StatusInService); m.Name != "r1-n02" || m.Labels["role"] != "web" {
 		t.Errorf("the node is named %s, with labels %v", m.Name, m.Labels)
 	}
 	if changes := f.changesBy("ada"); len(changes) != 2 {
@@ -83,7 +83,7 @@ func TestRebuildInABatch(t *testing.T) {
 		}
 		return m
 	}})
-	v, waiting := f.signIn(f.URL(), "ada", api.Admin), api.MachineStatus(api.AwaitingSetup)
+	v, waiting := f.signIn(f.URL(), "ada", api.Admin), api.StatusAwaitingApproval
 	used, empty := f.waitForStatus("SIM00001", waiting), f.waitForStatus("SIM00002", waiting)
 
 	single := "/actions/approve-setup?id=" + used.ID
@@ -104,5 +104,5 @@ func TestRebuildInABatch(t *testing.T) {
 	if r := v.post(batch, shown.form("confirm", "1", "confirm-"+used.ServerUUID, used.Serial)); !r.succeeded() {
 		t.Fatal(textOf(r.root))
 	}
-	f.waitForStatus(used.Serial, api.MachineStatus(api.NodeInService))
+	f.waitForStatus(used.Serial, api.StatusInService)
 }

@@ -12,7 +12,7 @@ func TestApproveCloudImage(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 212, dev.Config{Machines: 1})
 	v := f.signIn(f.URL(), "alice", api.Admin)
-	m := f.waitForStatus("SIM00001", api.MachineStatus(api.AwaitingSetup))
+	m := f.waitForStatus("SIM00001", api.StatusAwaitingApproval)
 	approve := "/actions/approve-setup?id=" + m.ID
 	chosen := v.post(approve, v.get(approve).form("image", "simulated-cloud", "preview", "true"))
 	shown := v.post(approve, chosen.form("user_data", "#cloud-config", "disks", "SIM00001-2", "preview", "true"))
@@ -24,7 +24,7 @@ func TestApproveCloudImage(t *testing.T) {
 	if r := v.post(approve, shown.form("confirm", "SIM00001", "user_data", "#cloud-config")); !r.succeeded() {
 		t.Fatal(textOf(r.root))
 	}
-	f.waitForStatus("SIM00001", api.MachineStatus(api.NodeInService))
+	f.waitForStatus("SIM00001", api.StatusInService)
 	if text := textOf(v.get("/machines/" + m.ID + "/setup").root); !strings.Contains(text, "The image is written") {
 		t.Errorf("the setup tab says:\n%s", text)
 	}

@@ -89,7 +89,7 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	}
 	_, err = admin.TransitionNode(ctx, f.Node.NodeID, "no_provision")
 	f.OK(err)
-	if s := f.Status(); s.Machines["no_provision"] != 1 || len(s.Machines) != 1 {
+	if s := f.Status(); s.Machines["disconnected"] != 1 || len(s.Machines) != 1 {
 		t.Errorf("after a cordon: machines %v", s.Machines)
 	}
 	byName := api.MachineViewFilter{Name: f.Node.NodeID, Current: true}
@@ -103,7 +103,7 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	}
 	<-cache.Building
 
-	if d, err := admin.MachineView(ctx, "LATER"); err != nil || d.Status != api.MachineExpected {
+	if d, err := admin.MachineView(ctx, "LATER"); err != nil || d.Status != api.StatusExpected {
 		t.Errorf("a machine that is newer than the snapshot: %+v, %v", d, err)
 	}
 	f.ImportMachine("LATER2")

@@ -40,7 +40,7 @@ func TestMachineViewFollowsSetup(t *testing.T) {
 		p.AddBootImage()
 		m, ctx := p.NewBareMachine(1), p.Context()
 		m.ReportSighting()
-		if v := onlyView(p, m.MAC); v.Status != "enrolling" || v.ID != m.MAC || v.Address != m.Addr {
+		if v := onlyView(p, m.MAC); v.StatusText() != "discovered (enrolling)" || v.ID != m.MAC || v.Address != m.Addr {
 			p.Errorf("after a boot request: %+v", v)
 		}
 		_, err := p.Admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{{Serial: m.Serial, MACs: []string{m.MAC}, Rack: "r1"}}})
@@ -77,7 +77,7 @@ func TestMachineViewFollowsSetup(t *testing.T) {
 		_, err = p.Admin.ExpungeNode(ctx, v.NodeID, api.ExpungeRequest{Confirm: m.Serial, Reason: "stolen"})
 		p.OK(err)
 		p.OK(p.Control.Planning.RunPlanner(ctx))
-		if s := p.FleetStatus(); onlyView(p, m.UUID).Status != "expunged" || len(s.Nodes) != 0 || len(s.Installs) != 0 {
+		if s := p.FleetStatus(); onlyView(p, m.UUID).StatusText() != "removed (expunged)" || len(s.Nodes) != 0 || len(s.Installs) != 0 {
 			p.Errorf("after an expunge: %+v", s)
 		}
 	})

@@ -1,0 +1,155 @@
+package status
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/explain"
+)
+
+// circumstances holds what a server's status depends on besides its records.
+type circumstances struct {
+	seen            bool // it has made contact at least once
+	connected       bool // see api.MachineView.Connected
+	poweredOff      bool
+	rebooting       bool // a rollout or a power cycle is restarting it
+	firstReboot     bool // see isInFirstReboot
+	firstBootFailed bool
+}
+
+// status returns the server's status and its detail. Every list, filter, count, page and metric has them from here,
+// and display.MachineStatus gives each status its color.
+func (s *server) status(c circumstances) (api.MachineStatus, string) {
+	r, power := &s.registration, ""
+	if c.poweredOff {
+		power = "powered off"
+	}
+	switch {
+	case s.identity.State == api.MachineConflict:
+		return api.StatusFailed, "identity conflict"
+	case r.Tombstone != nil:
+		return api.StatusRemoved, "expunged"
+	case s.isRemoved():
+		return api.StatusRemoved, ""
+	case r.State == api.Disabled:
+		return api.StatusDisabled, power
+	case r.State == api.AwaitingSetup && r.SurveyError != "":
+		return api.StatusFailed, joinDetails("disk survey failed", power)
+	case r.State == api.AwaitingSetup && r.LastSetupError != "":
+		return api.StatusFailed, joinDetails("setup failed", power)
+	case r.State == api.AwaitingSetup && r.DisconnectReason != "":
+		return api.StatusAwaitingApproval, cmp.Or(power, "not responding")
+	case r.State == api.AwaitingSetup, r.State == api.Pending:
+		return api.StatusAwaitingApproval, power
+	case r.State == api.Approved && s.node.ID != "":
+		return s.nodeStatus(c)
+	case r.State == api.Approved, r.State == api.SettingUp:
+		return api.StatusSettingUp, power
+	case !c.seen:
+		return api.StatusExpected, power
+	case s.boot.State == api.Enrolling:
+		return api.StatusDiscovered, cmp.Or(power, "enrolling")
+	}
+	return api.StatusDiscovered, power
+}
+
+// nodeStatus is status for a node in the fleet.
+func (s *server) nodeStatus(c circumstances) (api.MachineStatus, string) {
+	intended, detail := api.StatusInService, ""
+	switch n := &s.node; {
+	case n.Policy == api.PolicyGracefulRemove:
+		intended, detail = api.StatusDraining, "for removal"
+	case n.State == api.NodeQuiesced:
+		intended = api.StatusDrained
+	case n.Policy == api.PolicyQuiesce:
+		intended = api.StatusDraining
+	case n.Policy == api.PolicyNoProvision:
+		intended = api.StatusCordoned
+	case n.State == api.NodeInitializing && c.firstBootFailed:
+		intended, detail = api.StatusFailed, "first boot failed"
+	case n.State == api.NodeInitializing:
+		intended = api.StatusSettingUp
+	}
+	if c.connected {
+		return intended, detail
+	}
+	cause := ""
+	switch {
+	case c.poweredOff:
+		cause = "powered off"
+	case c.firstReboot:
+		return api.StatusSettingUp, "rebooting"
+	case c.rebooting:
+		cause = "rebooting"
+	case s.hasNeverConnected():
+		cause = "never connected"
+	}
+	if intended == api.StatusInService || intended == api.StatusSettingUp {
+		return api.StatusDisconnected, cause
+	}
+	return api.StatusDisconnected, joinDetails(cause, strings.TrimSpace(string(intended)+" "+detail))
+}
+
+func joinDetails(details ...string) string {
+	return strings.Join(slices.DeleteFunc(details, func(d string) bool { return d == "" }), ", ")
+}
+
+// isRemoved reports whether the server has left the fleet, and has not begun to join it again.
+func (s *server) isRemoved() bool {
+	r, n := &s.registration, &s.node
+	hasLeft := n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged
+	isJoining := r.State != api.Approved && r.State != api.Disabled
+	return r.Tombstone != nil || hasLeft && !isJoining
+}
+
+func (s *server) hasNeverConnected() bool { return s.node.Link == nil && !s.node.SendsOnlyHeartbeats() }
+
+// applyPower adds what the server's BMC reports to e, unless the server has been heard from since.
+func (f *fleetFacts) applyPower(e *entry, s *server) {
+	p := f.Power[e.PowerID()]
+	if p.BMC == nil {
+		return
+	}
+	signOfLife := e.LastSeen
+	if l := s.node.Link; l != nil && inFleet(&e.MachineView) {
+		signOfLife = l.PolledAt // an open poll counts as contact, but outlives a loss of power
+	}
+	e.BMC, e.Power = p.BMC.Address, p.State
+	seenOff, isOff := p.OffAfter(signOfLife)
+	if isOff && e.Connected {
+		e.Connected, e.LastLinked = false, slices.MinFunc([]time.Time{e.LastLinked, seenOff}, time.Time.Compare)
+	}
+	if !isOff && p.State == api.PowerOff {
+		e.Power = api.PowerOn
+	}
+	e.powerCycled = isOff && p.State != api.PowerOff && f.AsOf.Sub(seenOff) < explain.RestartTimeout
+}
+
+// setStatus sets the status of e, whose attention items are complete.
+func (f *fleetFacts) setStatus(e *entry, s *server) {
+	e.Status, e.StatusDetail = s.status(circumstances{
+		seen: !e.LastSeen.IsZero(), connected: e.Connected, poweredOff: e.Power == api.PowerOff,
+		rebooting: e.powerCycled || f.turns[e.NodeID] == api.RebootRebooting, firstReboot: s.isInFirstReboot(f.AsOf),
+		firstBootFailed: slices.ContainsFunc(e.items, func(i api.AttentionItem) bool { return i.Kind == api.AttentionSetupFailed }),
+	})
+	if e.formerName != "" {
+		e.StatusDetail = joinDetails(e.StatusDetail, "was "+e.formerName)
+	}
+}
+
+// yieldName lists a removed server under its serial number once a successor has its hostname.
+func (x nameIndex) yieldName(e *entry, s *server) {
+	if !s.isRemoved() || strings.EqualFold(e.Name, e.Serial) {
+		return
+	}
+	name := parseReference(e.Name)
+	isSuccessor := func(o *entry) bool {
+		return o.ID != e.ID && name.is(o.Name) && name.trustIn(&o.MachineView) == accepted
+	}
+	if slices.ContainsFunc(x[name.text], isSuccessor) {
+		e.formerName, e.Name = e.Name, cmp.Or(e.Serial, e.ID)
+	}
+}

@@ -1,0 +1,126 @@
+package status
+
+import (
+	"regexp"
+	"testing"
+	"time"
+
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+)
+
+// withPower gives the machine of node n1 a BMC that was read at a time.
+func withPower(f *Fleet, state api.PowerState, at time.Time) {
+	f.Power = map[string]api.MachinePower{uuidOf(1): {BMC: &api.BMC{Address: "bmc"}, State: state, ObservedAt: at}}
+}
+
+func listViews(t *testing.T, s *Snapshot, f api.MachineViewFilter) []api.MachineView {
+	t.Helper()
+	page, err := s.List(f)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return page.Items
+}
+
+func TestMachineStatus(t *testing.T) {
+	unregister := func(r *Records) { r.Machines, r.Registrations, r.Nodes = nil, nil, nil }
+	awaitSetup := func(r *Records) { r.Nodes, r.Registrations[0].State = nil, api.AwaitingSetup }
+	covered := map[api.MachineStatus]bool{}
+	for _, c := range []struct {
+		want   string
+		change func(f *Fleet, r *Records)
+	}{
+		{"expected", func(_ *Fleet, r *Records) { *r = Records{Expected: []api.ExpectedMachine{{ID: "x"}}} }},
+		{"discovered (enrolling)", func(_ *Fleet, r *Records) {
+			unregister(r)
+			r.BootRecords[0].State, r.BootRecords[0].LastSeen = api.Enrolling, &now
+		}},
+		{"awaiting_approval", func(_ *Fleet, r *Records) { awaitSetup(r) }},
+		{"awaiting_approval (powered off)", func(f *Fleet, r *Records) { awaitSetup(r); withPower(f, api.PowerOff, now) }},
+		{"failed (setup failed)", func(_ *Fleet, r *Records) { awaitSetup(r); r.Registrations[0].LastSetupError = "no disk" }},
+		{"failed (identity conflict)", func(_ *Fleet, r *Records) { r.Machines[0].State = api.MachineConflict }},
+		{"setting_up", func(_ *Fleet, r *Records) { r.Nodes[0].State = api.NodeInitializing }},
+		{"setting_up (rebooting)", setUpAgo(time.Minute)},
+		{"disconnected (never connected)", setUpAgo(time.Hour)},
+		{"in_service", func(*Fleet, *Records) {}},
+		{"cordoned", func(_ *Fleet, r *Records) { r.Nodes[0].Policy = api.PolicyNoProvision }},
+		{"draining", func(_ *Fleet, r *Records) { r.Nodes[0].Policy = api.PolicyQuiesce }},
+		{"draining (for removal)", func(_ *Fleet, r *Records) { r.Nodes[0].Policy = api.PolicyGracefulRemove }},
+		{"drained", func(_ *Fleet, r *Records) { r.Nodes[0].Policy, r.Nodes[0].State = api.PolicyQuiesce, api.NodeQuiesced }},
+		{"disconnected", func(_ *Fleet, r *Records) { r.Nodes[0].Link.Linked = false }},
+		{"disconnected (rebooting)", func(f *Fleet, r *Records) {
+			needsRebootAt(api.RebootRebooting)(f, r)
+			r.Nodes[0].Link.Linked = false
+		}},
+		{"disconnected (powered off, drained)", func(f *Fleet, r *Records) {
+			r.Nodes[0].State = api.NodeQuiesced
+			withPower(f, api.PowerOff, now)
+		}},
+		{"disconnected (powered off)", func(f *Fleet, r *Records) { // its last poll is still open
+			r.Nodes[0].Link.PolledAt = now.Add(-2 * time.Second)
+			withPower(f, api.PowerOff, now.Add(-time.Second))
+		}},
+		{"in_service", func(f *Fleet, r *Records) { // it has polled since the reading
+			r.Nodes[0].Link.PolledAt = now
+			withPower(f, api.PowerOff, now.Add(-time.Second))
+		}},
+		{"disabled", func(_ *Fleet, r *Records) { r.Registrations[0].State, r.Nodes[0].Held = api.Disabled, api.Disabled }},
+		{"removed", func(_ *Fleet, r *Records) {
+			r.Registrations[0].State, r.Nodes[0].State = api.Disabled, api.NodeDecommissioned
+		}},
+		{"removed (expunged)", func(_ *Fleet, r *Records) { r.Registrations[0].Tombstone = &api.Expunged{} }},
+	} {
+		f, r := healthyFleet(1)
+		c.change(&f, &r)
+		v := listViews(t, New(f, r), api.MachineViewFilter{})[0]
+		covered[v.Status] = true
+		if v.StatusText() != c.want {
+			t.Errorf("got %q, want %q", v.StatusText(), c.want)
+		}
+		looksHealthy := display.MachineStatus(v.Status).Severity == display.Good || v.HealthyPlacements > 0
+		if looksHealthy && (!v.Connected || v.Power == api.PowerOff) {
+			t.Errorf("%s looks healthy: %+v", c.want, v)
+		}
+	}
+	if len(covered) != len(api.MachineStatuses) || len(covered) > 12 {
+		t.Errorf("these statuses are tested: %v; want all of %v, and at most 12", covered, api.MachineStatuses)
+	}
+}
+
+// Whoever filters by the state of a record learns a selector that works.
+func TestStatesAreNoStatuses(t *testing.T) {
+	for _, states := range [][]string{
+		api.Strings(api.NodePolicies), api.Strings(api.NodeStates), api.Strings(api.RegistrationStates), api.Strings(api.BootStates),
+	} {
+		for _, state := range states {
+			_, err := New(mixedFleet()).List(api.MachineViewFilter{Status: api.MachineStatus(state)})
+			if err == nil {
+				continue // it is a status too
+			}
+			selector := suggestedSelector.FindStringSubmatch(err.Error())
+			if selector == nil {
+				t.Fatalf("%s: the error names no selector: %v", state, err)
+			}
+			listViews(t, New(mixedFleet()), api.MachineViewFilter{Selector: selector[1]})
+		}
+	}
+}
+
+var suggestedSelector = regexp.MustCompile(`the selector (\w+=\w+)`)
+
+func TestSuccessorTakesTheName(t *testing.T) {
+	f, r := healthyFleet(2)
+	r.Registrations[0].Tombstone, r.Nodes[0].Policy = &api.Expunged{}, api.PolicyExpunged
+	r.Registrations[1].Hostname, r.Nodes[1].Hostname = "web01", "web01"
+	s := New(f, r)
+	all := listViews(t, s, api.MachineViewFilter{Search: "web01"})
+	if len(all) != 2 || all[0].Name != "SN98" || all[0].StatusText() != "removed (expunged, was web01)" {
+		t.Errorf("got %+v, want the dead server under its serial number", all)
+	}
+	for _, filter := range []api.MachineViewFilter{{Name: "web01"}, {Selector: "host=web01"}} {
+		if found := listViews(t, s, filter); len(found) != 1 || found[0].NodeID != "n2" {
+			t.Errorf("%+v: got %+v, want the successor", filter, found)
+		}
+	}
+}

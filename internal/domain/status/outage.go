@@ -1,0 +1,180 @@
+package status
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+)
+
+// firstStartWait is how long the planner may wait before a module that has never run counts as down.
+const firstStartWait = time.Minute
+
+// An outage says why a module that should run has no available placement.
+type outage struct{ cause, command string }
+
+// A survey sorts the placements of a module that has no available one.
+type survey struct {
+	failed  *outage // the first placement that should be available
+	lost    *outage // the first that was lost with its node or disk
+	excused bool    // one is healthy, was stopped on purpose, or is starting within its deadline
+}
+
+// findOutages returns the modules that should run and have no available placement. Their minimums play
+// no part, because those limit only planned disruption.
+func (f *Fleet) findOutages() map[string]outage {
+	if f.Recovering { // recovery mode refuses the nodes' reports
+		return nil
+	}
+	surveys, outages := f.surveyUnavailableModules(), map[string]outage{}
+	for name, s := range surveys {
+		var found *outage
+		switch {
+		case s.failed != nil:
+			found = s.failed
+		case s.lost != nil && f.Health.Modules[name].Desired > 0 && !s.excused:
+			found = s.lost
+		case !s.excused:
+			found = f.findObstacle(name)
+		}
+		if found != nil {
+			outages[name] = *found
+		}
+	}
+	return outages
+}
+
+func (f *Fleet) surveyUnavailableModules() map[string]*survey {
+	surveys := map[string]*survey{}
+	for name, m := range f.Health.Modules {
+		if m.Healthy+m.Returning == 0 {
+			surveys[name] = new(survey)
+		}
+	}
+	if f.Target == nil || len(surveys) == 0 {
+		return surveys
+	}
+	stoppedGuests := map[string]bool{}
+	for _, g := range f.Target.Guests {
+		if g.Stopped {
+			stoppedGuests[g.Placement] = true
+		}
+	}
+	for i := range f.Target.Nodes {
+		n := &f.Target.Nodes[i]
+		for k := range n.Placements {
+			if p := &n.Placements[k]; surveys[p.Module] != nil {
+				f.addToSurvey(surveys[p.Module], n, p, p.Paused || stoppedGuests[p.ID])
+			}
+		}
+	}
+	return surveys
+}
+
+func (f *Fleet) addToSurvey(s *survey, n *api.BlueprintNode, p *api.BlueprintPlacement, isStopped bool) {
+	h, node, name := f.Health.Placements[p.ID], CommandArgument(n.Hostname, n.ID), cmp.Or(p.Name, p.ID)
+	isNodeLost := f.Nodes[n.ID].Unreachable && n.State != api.NodeInitializing
+	switch {
+	case p.State == api.PlacementLost:
+		s.lost = cmp.Or(s.lost, &outage{fmt.Sprintf("%s was lost on %s, and has no running replacement", name, node), "rollout plan"})
+	case p.HasEnded():
+	case isStopped, h.Health == api.Healthy:
+		s.excused = true
+	case isNodeLost:
+		s.failed = cmp.Or(s.failed, &outage{fmt.Sprintf("%s is on %s, which is out of contact", name, node), "machine explain " + node})
+	case h.Health == api.HealthPending: // the plan says what it waits for
+	case isStarting(p, h.Health):
+		s.excused = true
+	default:
+		cause := fmt.Sprintf("%s on %s: %s", name, node, cmp.Or(h.Reason, "no response"))
+		s.failed = cmp.Or(s.failed, &outage{cause, "module explain " + name})
+	}
+}
+
+// isStarting reports whether a placement is in a start that muster has ordered, and that has not missed its deadline.
+func isStarting(p *api.BlueprintPlacement, health api.HealthStatus) bool {
+	if p.Progress != nil && p.Progress.Overdue != "" {
+		return false
+	}
+	awaitsVerdict := p.Unverified != nil || p.State == api.PlacementReserved
+	return health == api.HealthStarting || health == api.HealthUnknown && awaitsVerdict
+}
+
+// findObstacle returns what keeps the planner from starting any placement of a module, or nil.
+func (f *Fleet) findObstacle(module string) *outage {
+	for _, line := range f.Refused {
+		if line.Module == module {
+			return &outage{line.Text, "rollout plan"}
+		}
+	}
+	m := f.Health.Modules[module]
+	if m.Desired == 0 {
+		return nil // its rule matches no node, or operators have stopped its guests
+	}
+	if f.Stopped != "" {
+		return &outage{"planning is stopped", "rollout plan"}
+	}
+	for _, line := range f.Waits {
+		isLong := !line.Since.IsZero() && f.AsOf.Sub(line.Since) >= firstStartWait
+		if line.Module == module && (isLong || m.Rollout == api.RolloutCompleted) {
+			return &outage{line.Text, "rollout plan"}
+		}
+	}
+	return nil
+}
+
+// checkOutages sets api.ModuleStatus.Down, and returns an item for each such module.
+func (f *Fleet) checkOutages() (l itemList) {
+	outages := f.findOutages()
+	f.Health.Modules = maps.Clone(f.Health.Modules) // the caller of New keeps its own
+	for _, name := range slices.Sorted(maps.Keys(outages)) {
+		m := f.Health.Modules[name]
+		m.Down = true
+		f.Health.Modules[name] = m
+		l.add(api.AttentionModuleDown, moduleSubject(name), "has no available placement: "+outages[name].cause, outages[name].command)
+	}
+	return l
+}
+
+// findLosses returns the modules and guests that are down without a node, and its other placements that should run.
+func (f *fleetFacts) findLosses(nodeID string) (down, others []string) {
+	for i := range f.placements[nodeID] {
+		switch p := &f.placements[nodeID][i]; {
+		case !p.Declared():
+		case f.Health.Modules[p.Module].Down:
+			down = append(down, p.Module)
+		case p.Guest != "": // no other placement stands in for a guest
+			down = append(down, p.Name)
+		default:
+			others = append(others, p.Name)
+		}
+	}
+	return append(down, f.Nodes[nodeID].OwnGuests...), others
+}
+
+// checkLostNode lists a node that is out of contact, with what it took down.
+func (f *fleetFacts) checkLostNode(l *itemList, s *server, v *api.MachineView, node subject, command string) {
+	down, others := f.findLosses(v.NodeID)
+	message := "disconnected since " + v.LastLinked.UTC().Format(time.DateTime) + " UTC"
+	switch {
+	case s.hasNeverConnected():
+		message = "its agent has never connected"
+	case v.NodeState == api.NodeQuiesced && len(down) == 0:
+		return // it may be disconnected for maintenance
+	}
+	parts := []string{message}
+	if v.Power == api.PowerOff {
+		parts = append(parts, "it is powered off")
+	}
+	if len(down) > 0 {
+		parts = append(parts, "it took down "+api.ListSome(down))
+	}
+	if len(others) > 0 {
+		parts = append(parts, "unavailable with it: "+api.ListSome(others))
+	}
+	l.add(api.AttentionNodeDisconnected, node, strings.Join(parts, "; "), command)
+}

@@ -1,0 +1,58 @@
+package cli_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// startWithDeadServer returns a fleet in which web1, which has the only replica of the module mail, is off.
+func startWithDeadServer(t *testing.T, machines int) *clitest.Fleet {
+	f := clitest.Start(t, machines)
+	f.AddNode("SIM00001", "web1", "--label role=mail")
+	f.AddNode("SIM00002", "web2")
+	f.Succeed("module add " + f.ModuleFile("mail", "replicas: 1, where: {role: mail}") + clitest.Wait)
+	_, bmc := f.Dev.BMC(1)
+	f.Succeed("machine bmc confirm web1 --username admin --yes --address " + bmc + " --password-file " + f.Dev.BMCPasswordFile())
+	f.Succeed("machine power off web1 --now --reason test --yes")
+	f.Eventually("status", `(?s)1 disconnected.*Needs attention \(\d\):\n  module mail: .*node web1: .*powered off; it took down mail\n`)
+	return f
+}
+
+func TestNodeIsDisconnectedHowTo(t *testing.T) {
+	t.Parallel()
+	f := startWithDeadServer(t, 2)
+	f.Succeed("machine ls", `web1 +SIM00001 +disconnected \(powered off\) `)
+	f.Succeed("machine show web1", `mail-1 .* unknown`)
+	f.Succeed("module ls", `mail .* 0 \(down\)`)
+	f.Succeed("machine explain web1", `(?s)machine power on web1\n.*wait: .*machine expunge web1 .*machine approve SERIAL`)
+	f.Expect(cmdutil.ExitUsage, "", "machine ls --status quiesced", "use drained, or the selector state=quiesced")
+	for _, step := range clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/node-is-disconnected.md")) {
+		if step.Output == "" {
+			f.Type(step)
+		} else {
+			f.Await(step)
+		}
+	}
+	f.Eventually("status", "Nothing needs attention")
+}
+
+func TestReplaceDeadServerHowTo(t *testing.T) {
+	t.Parallel()
+	f := startWithDeadServer(t, 3)
+	f.Eventually("machine approve --dry-run SIM00003", "dry run")
+	for _, step := range clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/replace-a-dead-server.md")) {
+		if step.Output == "" {
+			f.Type(step)
+		} else {
+			f.Await(step)
+		}
+	}
+	f.Succeed("machine show web1", `serial +SIM00003`)
+	if rows := f.Succeed("machine ls -l host=web1 -o name"); strings.TrimSpace(rows) != "web1" {
+		t.Errorf("the name selects %q, want only the new server", rows)
+	}
+	f.Eventually("module placements", `mail-\d+ .* web1 +healthy`)
+}
