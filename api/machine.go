@@ -5,19 +5,18 @@ import (
 	"time"
 )
 
-// MachineService manages machine identities: the evidence (UUID, serial number, NICs
-// and disks) that identifies each machine, conflicts between machines, and values that
-// do not count as evidence.
+// MachineService manages the settings and identities of machines: the evidence (UUID, serial
+// number, NICs and disks) that identifies each machine, conflicts between machines, and values
+// that do not count as evidence.
 type MachineService interface {
 	// Machines returns one page of machines, ordered by machine ID.
 	Machines(ctx context.Context, f MachineFilter) (Page[Machine], error)
-	// Machine returns one machine.
-	Machine(ctx context.Context, id string) (Machine, error)
+	// ChangeMachines changes the settings of machines, and returns them in the order of c.IDs. If a field
+	// is invalid or not permitted for one machine, nothing changes.
+	ChangeMachines(ctx context.Context, c MachineChange) ([]MachineSettings, error)
 	// TransitionMachine resolves an identity conflict with the event accept, separate, move_nic or
 	// forget.
 	TransitionMachine(ctx context.Context, id string, e Event) (Machine, error)
-	// NoteMachine sets a machine's note. An empty note removes it.
-	NoteMachine(ctx context.Context, machineID string, n Note) (Machine, error)
 	// SharedIdentities returns one page of the values that do not identify a machine,
 	// built-in ones first.
 	SharedIdentities(ctx context.Context, f SharedIdentityFilter) (Page[SharedIdentity], error)
@@ -36,19 +35,17 @@ var (
 		ID: "list-machines", Summary: "List machines, both registered and blocked by a conflict",
 		Limited: LimitedFiltered,
 	}
-	OpMachine = &Operation{
-		Route: "GET /v1/machines/{id}", Actions: []Action{ActMachineRead},
-		ID: "get-machine", Summary: "Get a machine with its identity evidence and conflicts",
-		Limited: LimitedToMachine,
+	OpChangeMachines = &Operation{
+		Route: "PATCH /v1/machines", DryRun: true,
+		Actions: []Action{ActMachineChange, ActNodeChange, ActPlanChange, ActBMCManage, ActRootPassword},
+		ID:      "change-machines",
+		Summary: "Change the name, note, labels, reserved capacity, ownership or root password of machines atomically; each has its own permission",
+		Timeout: LongTimeout,
 	}
 	OpTransitionMachine = &Operation{
 		Route: "POST /v1/machines/{id}/{event}", Actions: []Action{ActIdentityChange}, DryRun: true,
 		ID: "transition-machine", Summary: "Resolve a conflict: accept, separate, move-nic or forget",
 		Custom: true,
-	}
-	OpNoteMachine = &Operation{
-		Route: "PUT /v1/machines/{id}/note", Actions: []Action{ActMachineChange}, DryRun: true,
-		ID: "note-machine", Summary: "Set a machine's note; an empty note removes it",
 	}
 	OpSharedIdentities = &Operation{
 		Route: "GET /v1/shared-identities", Actions: []Action{ActMachineRead},
@@ -113,6 +110,27 @@ type Machine struct {
 	FirstSeen time.Time `json:"first_seen"`
 	LastSeen  time.Time `json:"last_seen"`
 	Note      string    `json:"note,omitempty"` // set by operators
+	// Kept is zero while the machine has a node, and after an expunge.
+	Kept Kept `json:"kept,omitzero"`
+}
+
+// Kept holds the name and labels that a machine had when its node ended. They grant nothing: the
+// plan of its next setup offers them.
+type Kept struct {
+	Hostname string            `json:"hostname"`
+	Labels   map[string]string `json:"labels,omitempty"`
+}
+
+// IsZero reports whether nothing was kept. Every node has a name.
+func (k Kept) IsZero() bool { return k.Hostname == "" }
+
+// OfferedLabels returns the labels that a setup offers: the kept ones, which include every change
+// that an import has made, or else the imported ones.
+func (k Kept) OfferedLabels(imported map[string]string) map[string]string {
+	if k.IsZero() {
+		return imported
+	}
+	return k.Labels
 }
 
 // A MachineFilter selects machines.

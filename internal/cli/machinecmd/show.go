@@ -135,7 +135,7 @@ func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
 		fields = append(fields, recordFields(a, v)...)
 	}
 	a.PrintFields(w, append(fields, "case", m.Case, "reason", m.Reason,
-		"conflicting machines", strings.Join(m.ConflictingMachines, ", "), "seen", v.LastSeen, "note", strings.TrimSpace(m.Note+" "+n.Note))...)
+		"conflicting machines", strings.Join(m.ConflictingMachines, ", "), "seen", v.LastSeen, "note", m.Note)...)
 	if x := v.Expected; x != nil {
 		fmt.Fprintln(w)
 		a.PrintFields(w, "imported", a.RelativeTime(&x.ImportedAt)+" by "+x.ImportedBy, "hostname", x.Hostname, "labels", cmdutil.FormatLabels(x.Labels),
