@@ -16,10 +16,9 @@ func enrollmentPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	for _, status := range []api.RegistrationState{api.AwaitingSetup, api.Pending} {
-		if n := found.Counts[string(status)]; n > 0 {
-			p.add(notice{Tone: display.Warning, Title: machineStatusLabel(status) + ": " + api.Count(n, "machine"), Buttons: []button{linkButton("Review", withQuery("/machines", "status", string(status)))}})
-		}
+	if n := found.Counts[string(api.StatusAwaitingApproval)]; n > 0 {
+		review := linkButton("Review", withQuery("/machines", "status", string(api.StatusAwaitingApproval)))
+		p.add(notice{Tone: display.Warning, Title: "Awaiting approval: " + api.Count(n, "machine"), Buttons: []button{review}})
 	}
 	policy, err := r.api.BootPolicy(r.ctx)
 	if err != nil {

@@ -42,7 +42,7 @@ func TestPowerDialogs(t *testing.T) {
 
 func TestPageOfNodeThatIsOff(t *testing.T) {
 	t.Parallel()
-	f := startFleet(t, 187, dev.Config{Machines: 1})
+	f := startFleet(t, 194, dev.Config{Machines: 1})
 	v, m := f.signIn(f.URL(), "alice", api.Admin), f.setUp(1)
 	_, address := f.BMC(1)
 	password, err := os.ReadFile(f.BMCPasswordFile())
