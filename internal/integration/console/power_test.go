@@ -15,7 +15,7 @@ func TestPowerDialogs(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 179, dev.Config{Machines: 1})
 	v := f.signIn(f.URL(), "alice", api.Admin)
-	m := f.waitForStatus("SIM00001", api.MachineStatus(api.AwaitingSetup))
+	m := f.waitForStatus("SIM00001", api.StatusAwaitingApproval)
 	_, address := f.BMC(1)
 	password, err := os.ReadFile(f.BMCPasswordFile())
 	check(t, err)
@@ -37,5 +37,33 @@ func TestPowerDialogs(t *testing.T) {
 	}
 	for _, page := range []string{"/power", "/machines/" + m.ServerUUID + "/power"} {
 		testbed.WaitFor(t, page+" to show the result", func() bool { return strings.Contains(textOf(v.get(page).root), "Off: succeeded") })
+	}
+}
+
+func TestPageOfNodeThatIsOff(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 194, dev.Config{Machines: 1})
+	v, m := f.signIn(f.URL(), "alice", api.Admin), f.setUp(1)
+	_, address := f.BMC(1)
+	password, err := os.ReadFile(f.BMCPasswordFile())
+	check(t, err)
+	confirm := "/actions/bmc-confirm?id=" + m.ID
+	fields := []string{"address", address, "username", dev.BMCUser, "password", strings.TrimSpace(string(password))}
+	probed := v.post(confirm, v.get(confirm).form(fields...))
+	fingerprint := regexp.MustCompile(`[0-9a-f]{64}`).FindString(textOf(probed.element("help-fingerprint")))
+	if r := v.post(confirm, probed.form(append(fields, "fingerprint", fingerprint)...)); !r.succeeded() {
+		t.Fatal(textOf(r.root))
+	}
+	check(t, errorOf(f.admin.RequestPower(t.Context(), api.PowerRequest{
+		Action: api.PowerActionOff, Machines: []string{m.ServerUUID}, Force: true, Reason: "test",
+	})))
+
+	heading := regexp.MustCompile(`(?s)Disconnected\s*powered off.*Power on.*Drain`) // Drain is in the menu
+	testbed.WaitFor(t, "the page to show that the node is off", func() bool {
+		return heading.MatchString(textOf(v.get("/machines/" + m.ID).element("heading")))
+	})
+	choices := regexp.MustCompile(`(?s)What you can do.*Power on: .*Wait: .*Expunge, .*Replace, `)
+	if text := textOf(v.get("/machines/" + m.ID).root); !choices.MatchString(text) {
+		t.Errorf("the page lacks the choices, or their order:\n%s", text)
 	}
 }

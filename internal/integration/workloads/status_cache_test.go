@@ -89,8 +89,13 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	}
 	_, err = admin.TransitionNode(ctx, f.Node.NodeID, "no_provision")
 	f.OK(err)
-	if s := f.Status(); s.Machines["no_provision"] != 1 || len(s.Machines) != 1 {
+	if s := f.Status(); s.Machines["disconnected"] != 1 || len(s.Machines) != 1 {
 		t.Errorf("after a cordon: machines %v", s.Machines)
+	}
+	page, err = admin.MachineViews(ctx, api.MachineViewFilter{})
+	f.OK(err)
+	if got := page.Items[0].StatusText(); got != "disconnected (never connected, cordoned)" {
+		t.Errorf("after a cordon: status %q", got)
 	}
 	byName := api.MachineViewFilter{Name: f.Node.NodeID, Current: true}
 	if page, err := admin.MachineViews(brief, byName); err != nil || len(page.Items) != 1 {
@@ -103,7 +108,7 @@ func TestStatusOfLargeFleet(t *testing.T) {
 	}
 	<-cache.Building
 
-	if d, err := admin.MachineView(ctx, "LATER"); err != nil || d.Status != api.MachineExpected {
+	if d, err := admin.MachineView(ctx, "LATER"); err != nil || d.Status != api.StatusExpected {
 		t.Errorf("a machine that is newer than the snapshot: %+v, %v", d, err)
 	}
 	f.ImportMachine("LATER2")
