@@ -17,7 +17,7 @@ const NodeLimitSeparator = ";"
 
 // ParseNodeLimit parses a limit, which cannot be empty. The error is a CodeInvalid problem.
 func ParseNodeLimit(text string) (l NodeLimit, err error) {
-	keys := NodeSelectorKeys
+	keys := MachineSelectorKeys
 	for part := range strings.SplitSeq(text, NodeLimitSeparator) {
 		s, err := ParseSelector(strings.TrimSpace(part))
 		if err != nil {

@@ -140,10 +140,11 @@ type Networking struct {
 // A BootFilter selects boot records.
 type BootFilter struct {
 	Paging
-	State   BootState `query:"state" enum:"discovered,enrolling,enrolled,decommissioned" doc:"State"`
-	Machine string    `query:"machine" maxLength:"256" doc:"Server UUID of a machine that the record is bound to or that has the NIC"`
-	Address string    `query:"address" maxLength:"256" doc:"Reserved IP address"`
-	Search  string    `query:"search" maxLength:"256" doc:"Text in the MAC address, IP address or service tag, ignoring case"`
+	State    BootState `query:"state" enum:"discovered,enrolling,enrolled,decommissioned" doc:"State"`
+	Machine  string    `query:"machine" maxLength:"256" doc:"Server UUID of a machine that the record is bound to or that has the NIC"`
+	Address  string    `query:"address" maxLength:"256" doc:"Reserved IP address"`
+	Selector string    `query:"selector" maxLength:"2048" doc:"Filter by properties of the record, or by labels or properties of its machine"`
+	Search   string    `query:"search" maxLength:"256" doc:"Text in the MAC address, IP address or service tag, ignoring case"`
 }
 
 // A BootChange updates a boot record. Nil fields are left unchanged.

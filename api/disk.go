@@ -243,12 +243,13 @@ type DiskFilter struct {
 	NodeID   string     `query:"node" maxLength:"256" doc:"ID of a node"`
 	State    DiskState  `query:"state" enum:"in_service,decommissioned" doc:"State"`
 	Policy   DiskPolicy `query:"policy" enum:"in_service,graceful_remove,expunged" doc:"Policy"`
-	Selector string     `query:"selector" maxLength:"2048" doc:"Label selector, such as class=fast or class notin (slow,old)"`
+	Selector string     `query:"selector" maxLength:"2048" doc:"Filter by labels or properties of the disk or its machine, such as class=fast,host=web1"`
 	Search   string     `query:"search" maxLength:"256" doc:"Text in the ID, serial number, WWN, vendor, model or path, or the node's name, ignoring case"`
 }
 
 // An UnadoptedDiskFilter selects unadopted disks.
 type UnadoptedDiskFilter struct {
 	Paging
-	NodeID string `query:"node" maxLength:"256" doc:"ID of a node"`
+	NodeID   string `query:"node" maxLength:"256" doc:"ID of a node"`
+	Selector string `query:"selector" maxLength:"2048" doc:"Filter by the disk's vendor and model, or by labels or properties of its machine"`
 }

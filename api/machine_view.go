@@ -160,8 +160,7 @@ type MachineViewFilter struct {
 	// Search ignores case.
 	Search string        `query:"search" maxLength:"256" doc:"Words that must each occur in the name, an ID, a serial number of the machine or a disk, an address of the machine or its BMC, the model, the note, or the name of a switch or guest"`
 	Status MachineStatus `query:"status" maxLength:"64" doc:"Filter by status, such as in_service"`
-	// Selector matches labels, the properties in NodeSelectorKeys, and "method" (EnrolledBy), "expunged" (yes or no)
-	// and "boot", the state of the first of Boots.
+	// Selector matches labels and MachineSelectorKeys.
 	Selector       string      `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as rack=r1,host!=web3"`
 	NeedsAttention bool        `query:"needs_attention" doc:"Return only servers that have an attention item"`
 	Sort           MachineSort `query:"sort" enum:"name,status,rack,serial,cpus,memory,last_seen" doc:"Sort order; name by default"`

@@ -343,7 +343,7 @@ type NodeFilter struct {
 	State      NodeState  `query:"state" enum:"initializing,in_service,quiesced,decommissioned" doc:"State"`
 	Live       bool       `query:"live" doc:"Omit decommissioned nodes"`
 	Policy     NodePolicy `query:"policy" enum:"in_service,no_provision,quiesce,graceful_remove,expunged" doc:"Policy"`
-	Selector   string     `query:"selector" maxLength:"2048" doc:"Selector, such as rack=r1,host!=web3. A key is a label or else one of policy, state, registration, host, vendor, model, serial and image"`
+	Selector   string     `query:"selector" maxLength:"2048" doc:"Filter by labels or properties, such as rack=r1,host!=web3"`
 	Name       string     `query:"name" maxLength:"256" doc:"Hostname, serial number, or prefix of the ID or server UUID"`
 	Search     string     `query:"search" maxLength:"256" doc:"Text in the ID, server UUID, hostname or serial number, ignoring case"`
 	WithStatus bool       `query:"with_status" doc:"Include each node's health"`

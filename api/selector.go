@@ -87,6 +87,8 @@ func splitAtCommas(text string) (parts []string) {
 type Attributes struct {
 	Labels   map[string]string
 	Property func(key string) string // may be nil
+
+	machineLabels map[string]string // that Property also returns, for listing the keys in use
 }
 
 func (a Attributes) get(key string) string {
@@ -107,21 +109,17 @@ func (s Selector) Matches(a Attributes) bool {
 	return true
 }
 
+// Mentions reports whether a term has one of the keys.
+func (s Selector) Mentions(keys ...string) bool {
+	return slices.ContainsFunc(s, func(t selectorTerm) bool { return slices.Contains(keys, t.key) })
+}
+
 // SelectorKeys describes the keys that one kind of object has besides its labels.
 type SelectorKeys struct {
 	Noun   string
 	Texts  []string            // properties that can have any value
 	Names  []string            // properties that name an object, which must exist
 	States map[string][]string // properties with their possible values
-}
-
-// NodeSelectorKeys are the properties of nodes. image is the image that a node runs. See also SoftwareSummary.Property.
-var NodeSelectorKeys = SelectorKeys{
-	Noun: "node", Texts: []string{"image", "model", "vendor", "os", "os_version", "kernel"}, Names: []string{"host", "serial"},
-	States: map[string][]string{
-		"policy": Strings(NodePolicies), "state": Strings(NodeStates), "registration": Strings(RegistrationStates),
-		"security_updates": {"yes", "no", "unknown"}, "reboot_needed": {"yes", "no", "unknown"},
-	},
 }
 
 // Strings converts named strings to plain ones.
@@ -155,6 +153,7 @@ func (k SelectorKeys) check(t selectorTerm, all iter.Seq[Attributes]) error {
 	if len(used) == 0 && !slices.Contains(properties, t.key) {
 		for a := range all {
 			properties = slices.AppendSeq(properties, maps.Keys(a.Labels))
+			properties = slices.AppendSeq(properties, maps.Keys(a.machineLabels))
 		}
 		return Invalid("selector", "no %s has the label %.70q; keys in use: %s", k.Noun, t.key, ListSome(properties))
 	}

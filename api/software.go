@@ -149,7 +149,7 @@ func (s SoftwareSummary) IsStale(now time.Time) bool {
 		!s.FailingSince.IsZero() && now.Sub(s.FailingSince).Abs() > maxRefreshFailure
 }
 
-// Property returns the value of one of the NodeSelectorKeys that describe software, or "" for another key.
+// Property returns the value of one of the MachineSelectorKeys that describe software, or "" for another key.
 func (s SoftwareSummary) Property(key string) string {
 	answer := func(yes, known bool) string {
 		if !yes && !known {

@@ -34,14 +34,20 @@ rack notin (r1,r2)  any other value, or none
 rack                any value
 !rack               no value
 
-A key is a label or one of these properties:
+A key is a label of the machine, or one of these properties:
 
-machine  host, serial, vendor, model, method (of enrollment), expunged (yes or no), the
-           states registration and boot, and its node's policy, state and running image,
-           os, os_version, kernel, security_updates and reboot_needed (yes, no or unknown)
-boot     the record's state, mode, network and assigned image, and its machine's host,
-           serial, vendor, model, method and expunged
-disk     node, vendor, model, policy, pool
+host, serial, vendor, model        the machine's name and hardware
+registration, policy, state        its registration's state, and its node's policy and state
+boot, mode                         its boot record's state and mode
+method, expunged                   how it enrolled, and whether it was expunged (yes or no)
+image, os, os_version, kernel      what it runs
+security_updates, reboot_needed    yes, no or unknown
+
+The same keys select a machine's disks and boot records, as in "disk ls -l host=web1".
+These are then the disk's or the record's own:
+
+disk  its labels, vendor, model, policy, state and pool (member)
+boot  state, mode, network and the assigned image
 
 A label that nothing has is an error, and so is an unknown host, serial or state.
 A machine without a node has the labels of its import. The flag's short form is -l.

@@ -59,7 +59,8 @@ func operatorCreate(a *cmdutil.App) *cobra.Command {
 const selectorUsage = "limit a viewer or maintainer to the nodes with these labels, such as team=storage"
 
 func warnUnmatchedLimit(ctx context.Context, a *cmdutil.App, f api.Fleet, selector string) {
-	if warning := explain.UnmatchedLimit(selector, api.Each(ctx, f.Nodes, api.NodeFilter{Live: true})); warning != "" {
+	list := func(filter api.NodeFilter) (api.Page[api.Node], error) { return f.Nodes(ctx, filter) }
+	if warning := explain.UnmatchedLimit(selector, list); warning != "" {
 		a.Warn(a.Stderr, "%s", warning)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -57,10 +56,7 @@ func bootLs(a *cmdutil.App) *cobra.Command {
   muster boot ls --state discovered
   muster boot ls -l rack=r1`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			rs, err := api.All(c.Context(), f.BootRecords, api.BootFilter{State: state})
-			if err == nil && selector != "" {
-				rs, err = selectBootRecords(c.Context(), f, rs, selector)
-			}
+			rs, err := api.All(c.Context(), f.BootRecords, api.BootFilter{State: state, Selector: selector})
 			if err != nil {
 				return err
 			}
@@ -79,16 +75,6 @@ func bootLs(a *cmdutil.App) *cobra.Command {
 	cmdutil.ChoiceVar(c, &state, "state", "", "filter by state", api.BootStates...)
 	cmdutil.SelectorVar(c, &selector, "filter")
 	return c
-}
-
-// selectBootRecords returns those of rs that "boot set" would change for selector.
-func selectBootRecords(ctx context.Context, f cmdutil.Fleet, rs []api.BootRecord, selector string) ([]api.BootRecord, error) {
-	targets, err := bootRecordTargets(ctx, f, selector)
-	selected := map[string]bool{}
-	for _, t := range targets {
-		selected[t.ID] = true
-	}
-	return slices.DeleteFunc(rs, func(r api.BootRecord) bool { return !selected[r.MAC] }), err
 }
 
 // BootMode returns a boot record's mode, with the time that is left of a rescue.
@@ -316,36 +302,24 @@ func printBootState(a *cmdutil.App, r api.BootRecord) error {
 	return a.PrintResultf(r, "%s %s, address %s", r.MAC, r.State, r.Address)
 }
 
-var bootRecordKeys = api.SelectorKeys{Noun: "boot record", Texts: []string{"vendor", "model", "method", "mode", "image"},
-	Names: []string{"host", "serial", "network"}, States: map[string][]string{"state": api.Strings(api.BootStates), "expunged": {"yes", "no"}}}
-
 var bootRecordFinder = cmdutil.Finder{BySelector: bootRecordTargets}
 
-// bootRecordTargets lists boot records. Selectors match their state, mode, network and
-// image, and the properties of the machine they are bound to. The UUID that a NIC
-// merely reports is ignored.
-func bootRecordTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdutil.Target, error) {
-	ms, err := find.Registrations.Select(ctx, f, "")
+// bootRecordTargets lists the boot records that match selector, by the names of their machines.
+func bootRecordTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
+	rs, err := api.All(ctx, f.BootRecords, api.BootFilter{Selector: selector})
 	if err != nil {
 		return nil, err
 	}
-	machines := map[string]cmdutil.Target{}
-	for _, m := range ms {
-		is := map[string]string{"host": m.Name, "serial": m.Serial, "vendor": m.Vendor, "model": m.Product,
-			"method": string(m.EnrolledBy), "expunged": cmdutil.YesNo(m.Expunged), api.RackLabel: m.Rack}
-		maps.Copy(is, m.Labels)
-		machines[m.ServerUUID] = cmdutil.Target{Name: find.Title(m), Properties: is}
+	machines, err := find.Registrations.Select(ctx, f, "")
+	if err != nil {
+		return nil, err
 	}
-	rs, err := api.All(ctx, f.BootRecords, api.BootFilter{})
-	var ts []cmdutil.Target
+	titles := map[string]string{}
+	for _, m := range machines {
+		titles[m.ServerUUID] = find.Title(m)
+	}
 	for _, r := range rs {
-		m, is := machines[r.ServerUUID], map[string]string{}
-		maps.Copy(is, m.Properties)
-		is["state"], is["mode"], is["network"] = string(r.State), string(r.Mode), r.Network
-		if r.AssignedImage != nil {
-			is["image"] = r.AssignedImage.Name
-		}
-		ts = append(ts, cmdutil.Target{ID: r.MAC, Name: cmp.Or(m.Name, r.Address, r.MAC), Properties: is})
+		ts = append(ts, cmdutil.Target{ID: r.MAC, Name: cmp.Or(titles[r.ServerUUID], r.Address, r.MAC)})
 	}
-	return cmdutil.MatchTargets(ts, selector, bootRecordKeys, err)
+	return ts, nil
 }

@@ -20,8 +20,7 @@ import (
 
 // A Target is one of several objects that a command acts on.
 type Target struct {
-	ID, Name   string
-	Properties map[string]string // properties and labels that a selector can match
+	ID, Name string
 }
 
 // A targetLister lists the objects that a command can act on and that match selector.
@@ -46,20 +45,6 @@ func (find Finder) Named(ctx context.Context, f Fleet, names []string) (ts []Tar
 		}
 	}
 	return ts, nil
-}
-
-// MatchTargets returns the targets whose properties match selector, for the selectors that
-// the control plane cannot evaluate.
-func MatchTargets(ts []Target, selector string, keys api.SelectorKeys, listErr error) ([]Target, error) {
-	if listErr != nil {
-		return nil, listErr
-	}
-	all := make([]api.Attributes, len(ts))
-	for i, t := range ts {
-		all[i].Labels = t.Properties
-	}
-	s, err := keys.Parse(selector, slices.Values(all))
-	return slices.DeleteFunc(ts, func(t Target) bool { return !s.Matches(api.Attributes{Labels: t.Properties}) }), err
 }
 
 // SelectorVar defines the flag --selector. Its usage begins with purpose, such as "filter".
@@ -171,7 +156,7 @@ func (a *App) SelectTargets(c *cobra.Command, what, selector string, find target
 		return nil, err
 	}
 	if len(ts) == 0 {
-		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), selector)
+		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what[strings.LastIndex(what, " ")+1:]), selector)
 	}
 	a.ListSelection(ts)
 	return ts, nil

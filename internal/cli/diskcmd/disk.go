@@ -230,8 +230,8 @@ then use "muster disk erase". A disk that is in service on another node is also
 rejected. To automatically adopt empty disks that are new to a node, run "muster boot
 policy set --adopt-disks auto".
 
---selector matches adoptable disks by node, vendor and model, and by their nodes'
-labels.`,
+--selector matches adoptable disks by their vendor and model, and by the host and the
+labels of their machines.`,
 		Example: `  muster disk adopt 8CX2P53 S4EVNX0R`,
 		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
 			d, err := f.AdoptDisk(c.Context(), n.ID, api.AdoptDiskRequest{Disk: args[1]})

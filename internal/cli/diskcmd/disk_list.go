@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 
@@ -29,18 +28,18 @@ func diskLs(a *cmdutil.App) *cobra.Command {
   muster disk ls --selector class=fast
   muster disk ls --unadopted`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
-			filter := api.DiskFilter{Search: search}
+			filter := api.DiskFilter{Search: search, Selector: selector}
 			if filter.NodeID, err = find.NodeID(c.Context(), f, node); err != nil {
 				return err
 			}
 			if unadopted {
-				ds, err := api.All(c.Context(), f.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: filter.NodeID})
+				ds, err := api.All(c.Context(), f.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: filter.NodeID, Selector: selector})
 				if err != nil {
 					return err
 				}
 				return printUnadoptedDisks(a, ds)
 			}
-			ds, err := selectDisks(c.Context(), f, filter, selector)
+			ds, err := api.All(c.Context(), f.Disks, filter)
 			if err != nil {
 				return err
 			}
@@ -58,7 +57,7 @@ func diskLs(a *cmdutil.App) *cobra.Command {
 	c.Flags().StringVar(&search, "search", "", "filter by text in the ID, serial number, model, path or node name")
 	c.Flags().BoolVar(&all, "all", false, "include decommissioned ones")
 	c.Flags().BoolVar(&unadopted, "unadopted", false, "list disks that nodes report but that have not been adopted")
-	cmdutil.FlagExcludes(c, "unadopted", "all", "selector", "search")
+	cmdutil.FlagExcludes(c, "unadopted", "all", "search")
 	return c
 }
 
@@ -211,67 +210,25 @@ func completeDiskLabels(ctx context.Context, f cmdutil.Fleet, _ cmdutil.Completi
 	return cmdutil.LabelCandidates(all, func(d api.NodeDisk) map[string]string { return d.Labels }), err
 }
 
-// The properties by which disks are selected.
-var (
-	diskKeys = api.SelectorKeys{Noun: "disk", Texts: []string{"vendor", "model", "pool"}, Names: []string{"node"}, States: map[string][]string{
-		"policy": api.Strings([]api.DiskPolicy{api.DiskPolicyInService, api.DiskPolicyGracefulRemove, api.DiskPolicyExpunged})}}
-	unadoptedDiskKeys = api.SelectorKeys{Noun: "adoptable disk", Texts: []string{"vendor", "model"}, Names: []string{"node"}}
-)
-
-// selectDisks returns the disks that match filter and selector. Selectors match their
-// labels, node (hostname or ID), policy, vendor, model and pool ("member").
-func selectDisks(ctx context.Context, f cmdutil.Fleet, filter api.DiskFilter, selector string) ([]api.NodeDisk, error) {
-	ds, err := api.All(ctx, f.Disks, filter)
-	var ts []cmdutil.Target
-	for _, d := range ds {
-		is := map[string]string{"node": cmp.Or(d.NodeName, d.NodeID), "policy": string(d.Policy), "vendor": d.Disk.Vendor,
-			"model": d.Disk.Model, "pool": FormatPoolMembership(d)}
-		maps.Copy(is, d.Labels)
-		ts = append(ts, cmdutil.Target{ID: d.ID, Properties: is})
-	}
-	ts, err = cmdutil.MatchTargets(ts, selector, diskKeys, err)
-	selected := map[string]bool{}
-	for _, t := range ts {
-		selected[t.ID] = true
-	}
-	return slices.DeleteFunc(ds, func(d api.NodeDisk) bool { return !selected[d.ID] }), err
-}
-
 // diskTargets lists the disks that are not decommissioned.
 func diskTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
-	ds, err := selectDisks(ctx, f, api.DiskFilter{State: api.DiskInService}, selector)
+	ds, err := api.All(ctx, f.Disks, api.DiskFilter{State: api.DiskInService, Selector: selector})
 	for _, d := range ds {
 		ts = append(ts, cmdutil.Target{ID: d.ID, Name: cmp.Or(d.NodeName, d.NodeID) + " " + d.Disk.Describe()})
 	}
 	return ts, err
 }
 
-// unadoptedDiskTargets lists the disks that can be adopted. Selectors match their node,
-// vendor and model, and their nodes' labels. Disks are never identified by path, which
+// unadoptedDiskTargets lists the disks that can be adopted. Disks are never identified by path, which
 // may refer to another disk by the time the command runs.
-func unadoptedDiskTargets(ctx context.Context, f cmdutil.Fleet, selector string) ([]cmdutil.Target, error) {
-	ns, err := api.All(ctx, f.Nodes, api.NodeFilter{})
-	if err != nil {
-		return nil, err
-	}
-	nodes := map[string]api.Node{}
-	for _, n := range ns {
-		nodes[n.ID] = n
-	}
-	ds, err := api.All(ctx, f.UnadoptedDisks, api.UnadoptedDiskFilter{})
-	var ts []cmdutil.Target
+func unadoptedDiskTargets(ctx context.Context, f cmdutil.Fleet, selector string) (ts []cmdutil.Target, err error) {
+	ds, err := api.All(ctx, f.UnadoptedDisks, api.UnadoptedDiskFilter{Selector: selector})
 	for _, d := range ds {
-		if d.Refused != "" {
-			continue
+		if d.Refused == "" {
+			ts = append(ts, cmdutil.Target{ID: d.NodeID + " " + d.Name, Name: cmp.Or(d.Hostname, d.NodeID) + " " + d.Disk.Describe()})
 		}
-		n := nodes[d.NodeID]
-		host := cmp.Or(n.Hostname, n.Serial, d.NodeID)
-		is := map[string]string{}
-		maps.Copy(is, n.Labels) // Copied first, so that a node label such as "model" cannot override the disk's.
-		is["node"], is["vendor"], is["model"] = host, d.Disk.Vendor, d.Disk.Model
-		ts = append(ts, cmdutil.Target{ID: d.NodeID + " " + d.Name, Name: host + " " + d.Disk.Describe(), Properties: is})
 	}
-	return cmdutil.MatchTargets(ts, selector, unadoptedDiskKeys, err)
+	return ts, err
 }
 
 // FormatDiskPolicy returns a disk's policy for display. It hides the policy of a

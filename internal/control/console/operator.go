@@ -35,8 +35,8 @@ const (
 func (d *dialog) limitField(initial string) string {
 	selector := d.text(field{Name: "selector", Label: "Limit to nodes with these labels", Value: initial, Placeholder: "team=storage",
 		Help: "For a viewer or maintainer. Leave it empty for the whole fleet."})
-	nodes := api.Each(d.request.ctx, d.request.api.Nodes, api.NodeFilter{Live: true})
-	if warning := explain.UnmatchedLimit(selector, nodes); warning != "" {
+	list := func(f api.NodeFilter) (api.Page[api.Node], error) { return d.request.api.Nodes(d.request.ctx, f) }
+	if warning := explain.UnmatchedLimit(selector, list); warning != "" {
 		d.Preview = append(d.Preview, notice{Tone: display.Warning, Text: sentence(warning)})
 	}
 	return selector

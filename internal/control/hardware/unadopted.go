@@ -78,7 +78,13 @@ func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter)
 		q.Where("(created_at, node_id) >= ($1, $2)", key[0], firstNode)
 	}
 	var nodes api.Page[nodeInventory]
+	matches := func(api.NodeDisk) bool { return true }
 	known, err := db.Load(ctx, s.Snapshot, "listing unadopted disks", func(r *db.ReadTx) (_ knownDisks, err error) {
+		if f.Selector != "" {
+			if matches, _, err = store.DiskMatcher(r, f.Selector); err != nil {
+				return knownDisks{}, err
+			}
+		}
 		if nodes, err = db.ReadPage(r, q, scanNodeInventory); err != nil {
 			return knownDisks{}, err
 		}
@@ -92,8 +98,11 @@ func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter)
 		if err := ctx.Err(); err != nil {
 			return page, err
 		}
-		onEarlierPage := func(u api.UnadoptedDisk) bool { return u.NodeID == firstNode && u.Disk.Path < firstPath }
-		disks = append(disks, slices.DeleteFunc(known.unadoptedOf(n), onEarlierPage)...)
+		isOmitted := func(u api.UnadoptedDisk) bool {
+			onEarlierPage := u.NodeID == firstNode && u.Disk.Path < firstPath
+			return onEarlierPage || !matches(api.NodeDisk{NodeID: u.NodeID, Disk: u.Disk.Disk})
+		}
+		disks = append(disks, slices.DeleteFunc(known.unadoptedOf(n), isOmitted)...)
 		if len(disks) > limit && disks[limit-1].NodeID != disks[len(disks)-1].NodeID {
 			break // the page ends before this node
 		}

@@ -22,13 +22,21 @@ func (s *Service) BootRecords(ctx context.Context, f api.BootFilter) (api.Page[a
 	q.WhereIf(f.Address != "", "address = $1 AND address <> ''", f.Address)
 	q.WhereIf(f.Machine != "", `server_uuid = $1 OR (SELECT r.macs FROM registrations r WHERE r.server_uuid = $1) LIKE '%' || mac || '%'`, f.Machine)
 	q.Search(f.Search, "mac", "address", "service_tag")
-	return db.QueryPage(ctx, s.DB, "listing boot records", q, func(scan func(...any) error) (api.BootRecord, error) {
-		r, err := store.ScanBootRecord(scan)
+	return db.Load(ctx, s.Snapshot, "listing boot records", func(r *db.ReadTx) (api.Page[api.BootRecord], error) {
+		selected, err := store.SelectBootRecords(r, f.Selector)
 		if err != nil {
-			return api.BootRecord{}, err
+			return api.Page[api.BootRecord]{}, err
 		}
-		return r.BootRecord, nil
+		return db.ReadSelectedPage(r, q, scanAPIRecord, selected, func(b api.BootRecord) string { return b.MAC })
 	})
+}
+
+func scanAPIRecord(scan func(...any) error) (api.BootRecord, error) {
+	r, err := store.ScanBootRecord(scan)
+	if err != nil {
+		return api.BootRecord{}, err
+	}
+	return r.BootRecord, nil
 }
 
 func apiRecords(found []*store.BootRecord) []api.BootRecord {

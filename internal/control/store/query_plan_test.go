@@ -32,7 +32,7 @@ burn-ins/count erasures/count serial/count serial/expire log-streams/count log-s
 fleet/holds lost-changes/clear lost-changes/list node-holds/add-all node-holds/count node-holds/restored recovery/bmcs recovery/close-windows recovery/revoke-tokens
 quorums/open quorums/open-names quorums/restore quorum-members/restore quorum-members/draining
 conditions/listed condition-checks/count
-webhooks/list webhooks/list-all hooks/health webhook-deliveries/page nodes/attributes disks/attributes nodes/ids modules/names
+webhooks/list webhooks/list-all hooks/health webhook-deliveries/page nodes/attributes disks/attributes boot-records/attributes nodes/ids modules/names
 `)
 
 // TestQueriesUseIndexes checks each statement's query plan on both engines.

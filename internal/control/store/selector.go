@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"encoding/json"
 	"maps"
 	"slices"
@@ -12,12 +13,14 @@ import (
 
 var (
 	nodeAttributesQuery = db.Define("nodes/attributes", `
-SELECT n.node_id, n.node_id, n.labels, n.hostname, n.policy, n.state,
- COALESCE(r.state, ''), COALESCE(r.manufacturer, ''), COALESCE(r.product, ''), COALESCE(r.serial, ''), COALESCE(l.image, ''),
- COALESCE(m.document, '{}')
-FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOIN node_links l ON l.node_id = n.node_id
+SELECT n.node_id, n.server_uuid, n.labels, n.hostname, n.policy, n.state, COALESCE(r.state, ''), COALESCE(r.enrollment_method, ''),
+ COALESCE(r.manufacturer, ''), COALESCE(r.product, ''), COALESCE(r.serial, ''), COALESCE(r.macs, '[]'), COALESCE(x.server_uuid, ''),
+ COALESCE(l.image, ''), COALESCE(m.document, '{}')
+FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOIN tombstones x ON x.server_uuid = n.server_uuid
+ LEFT JOIN node_links l ON l.node_id = n.node_id
  LEFT JOIN node_mirrors m ON m.node_id = n.node_id AND m.kind = 'software' ORDER BY n.node_id`)
-	diskAttributesQuery = db.Define("disks/attributes", `SELECT disk_id, node_id, labels FROM disks ORDER BY disk_id`)
+	diskAttributesQuery = db.Define("disks/attributes", `SELECT `+DiskColumns+` FROM disks ORDER BY disk_id`)
+	bootAttributesQuery = db.Define("boot-records/attributes", `SELECT `+BootRecordColumns+` FROM boot_records ORDER BY mac`)
 )
 
 // OfLimitedMachines is the db.List.Within of a table that has the column server_uuid.
@@ -33,20 +36,21 @@ var (
 		List:   db.Define("modules/names", `SELECT DISTINCT name FROM modules ORDER BY name LIMIT 100`)}
 )
 
-// softwareColumn names the column that holds an api.SoftwareSummary. No selector can have it as a key.
-const softwareColumn = "(software)"
-
-// nodeProperties names the columns of nodeAttributesQuery that follow the labels.
-var nodeProperties = []string{"host", "policy", "state", "registration", "vendor", "model", "serial", "image", softwareColumn}
-
 // SelectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
 func SelectNodes(from db.Querier, selector string) (map[string]bool, error) {
-	return selectRows(from, nodeAttributesQuery, api.NodeSelectorKeys, selector, nodeProperties)
-}
-
-// SelectDisks is like SelectNodes for the labels of disks.
-func SelectDisks(from db.Querier, selector string) (map[string]bool, error) {
-	return selectRows(from, diskAttributesQuery, api.SelectorKeys{Noun: "disk"}, selector, nil)
+	if selector == "" {
+		return nil, nil
+	}
+	nodes, err := findSelectableNodes(from, selector)
+	if err != nil {
+		return nil, err
+	}
+	all := nodes.attributes()
+	s, err := api.MachineSelectorKeys.Parse(selector, maps.Values(all))
+	if err != nil {
+		return nil, err
+	}
+	return matchEach(s, all), nil
 }
 
 // MatchNodes is SelectNodes for a selector that was checked when it was stored. A label or name that
@@ -59,22 +63,87 @@ func MatchNodes(from db.Querier, selector string) (map[string]bool, error) {
 	if err != nil {
 		return nil, err
 	}
-	all, err := findAttributes(from, nodeAttributesQuery, api.NodeSelectorKeys, nodeProperties)
+	nodes, err := findSelectableNodes(from, selector)
 	if err != nil {
 		return nil, err
 	}
-	return matchEach(s, all), nil
+	return matchEach(s, nodes.attributes()), nil
 }
 
-func selectRows(from db.Querier, q *db.Query, keys api.SelectorKeys, selector string, properties []string) (map[string]bool, error) {
+// SelectDisks is like SelectNodes for adopted disks.
+func SelectDisks(from db.Querier, selector string) (map[string]bool, error) {
 	if selector == "" {
 		return nil, nil
 	}
-	all, err := findAttributes(from, q, keys, properties)
+	matches, disks, err := DiskMatcher(from, selector)
 	if err != nil {
 		return nil, err
 	}
-	s, err := keys.Parse(selector, maps.Values(all))
+	selected := map[string]bool{}
+	for _, d := range disks {
+		selected[d.ID] = matches(d)
+	}
+	return selected, nil
+}
+
+// DiskMatcher returns a function that reports whether a disk matches a selector. The disk need not be
+// adopted. It also returns the adopted disks, against whose labels it has checked the selector.
+func DiskMatcher(from db.Querier, selector string) (matches func(api.NodeDisk) bool, adopted []api.NodeDisk, err error) {
+	nodes, err := findSelectableNodes(from, selector)
+	if err != nil {
+		return nil, nil, err
+	}
+	if adopted, err = db.Collect(from, diskAttributesQuery, nil, ScanNodeDisk); err != nil {
+		return nil, nil, err
+	}
+	limit := db.LimitOfRead(from)
+	adopted = slices.DeleteFunc(adopted, func(d api.NodeDisk) bool { return !limit.Allows(d.NodeID) })
+	machines := nodes.attributes()
+	var known []api.Attributes
+	for _, d := range adopted {
+		known = append(known, d.Attributes(machines[d.NodeID]))
+	}
+	for _, m := range machines { // naming a machine that has no disk is no mistake
+		known = append(known, api.NodeDisk{}.Attributes(m))
+	}
+	s, err := api.DiskSelectorKeys.Parse(selector, slices.Values(known))
+	if err != nil {
+		return nil, nil, err
+	}
+	return func(d api.NodeDisk) bool { return s.Matches(d.Attributes(machines[d.NodeID])) }, adopted, nil
+}
+
+// SelectBootRecords is like SelectNodes for boot records, by their MAC addresses.
+func SelectBootRecords(from db.Querier, selector string) (map[string]bool, error) {
+	if selector == "" {
+		return nil, nil
+	}
+	nodes, err := findSelectableNodes(from, selector)
+	if err != nil {
+		return nil, err
+	}
+	records, err := FindBootRecords(from, bootAttributesQuery)
+	if err != nil {
+		return nil, err
+	}
+	var known []api.Attributes
+	machines := map[string]*selectableNode{} // by server UUID: the live node, or else the newest
+	for _, n := range nodes {
+		known = append(known, api.BootRecord{}.Attributes(n.attributes())) // naming a machine that has no record is no mistake
+		other := machines[n.ServerUUID]
+		if n.Registration != "" && (other == nil || other.NodeState == api.NodeDecommissioned) {
+			machines[n.ServerUUID] = n
+		}
+	}
+	all := map[string]api.Attributes{}
+	for _, r := range records {
+		if m := machines[r.ServerUUID]; m != nil {
+			all[r.MAC] = r.Attributes(m.attributes())
+		} else if db.LimitOfRead(from) == nil {
+			all[r.MAC] = r.Attributes(api.Attributes{})
+		}
+	}
+	s, err := api.BootSelectorKeys.Parse(selector, slices.Values(slices.AppendSeq(known, maps.Values(all))))
 	if err != nil {
 		return nil, err
 	}
@@ -89,49 +158,100 @@ func matchEach(s api.Selector, all map[string]api.Attributes) map[string]bool {
 	return matches
 }
 
-// findAttributes reads the rows of q, whose columns are an ID, the ID of a node, labels and the
-// properties. It ignores the rows outside the reader's limit, so that no error mentions them.
-func findAttributes(from db.Querier, q *db.Query, keys api.SelectorKeys, properties []string) (map[string]api.Attributes, error) {
-	column := map[string]int{}
-	for i, key := range properties {
-		column[key] = i
+// A selectableNode has the fields of a node's view that selectors match. It is read from the database,
+// because the views in the status cache may be stale.
+type selectableNode struct {
+	api.MachineView
+	macs     string // a JSON array
+	software func() *api.SoftwareSummary
+}
+
+func (n *selectableNode) attributes() api.Attributes { return n.Attributes(n.software) }
+
+type selectableNodes []*selectableNode
+
+// attributes returns those of each node, by its ID.
+func (all selectableNodes) attributes() map[string]api.Attributes {
+	byID := make(map[string]api.Attributes, len(all))
+	for _, n := range all {
+		byID[n.NodeID] = n.attributes()
 	}
-	all, limit := map[string]api.Attributes{}, db.LimitOfRead(from)
-	if err := from.Each(q, nil, func(scan func(...any) error) error {
-		var id, nodeID, labels string
-		values, dest := make([]string, len(properties)), []any{&id, &nodeID, &labels}
-		for i := range values {
-			dest = append(dest, &values[i])
-		}
-		if err := scan(dest...); err != nil || !limit.Allows(nodeID) {
-			return err
-		}
-		if i, has := column["image"]; has {
-			values[i] = api.ParseImageRef(values[i]).Name
-		}
-		software := sync.OnceValue(func() (s api.SoftwareSummary) { // most selectors do not need it
-			if i, has := column[softwareColumn]; has {
-				_ = json.Unmarshal([]byte(values[i]), &s) // if it is unreadable, the properties are unknown
-			}
-			return s
-		})
-		a := api.Attributes{Property: func(key string) string {
-			if i, has := column[key]; has {
-				return values[i]
-			}
-			if keys.States[key] != nil || slices.Contains(keys.Texts, key) {
-				return software().Property(key)
-			}
-			return ""
-		}}
-		var err error
-		if labels != "" {
-			err = json.Unmarshal([]byte(labels), &a.Labels)
-		}
-		all[id] = a
-		return err
-	}); err != nil {
+	return byID
+}
+
+// findSelectableNodes returns the nodes, oldest first, with what a selector needs of them. It omits those
+// outside the reader's limit, so that no error mentions them.
+func findSelectableNodes(from db.Querier, selector string) (selectableNodes, error) {
+	s, err := api.ParseSelector(selector)
+	if err != nil {
 		return nil, err
 	}
-	return all, nil
+	all, err := db.Collect(from, nodeAttributesQuery, nil, scanSelectableNode)
+	if err != nil {
+		return nil, err
+	}
+	limit := db.LimitOfRead(from)
+	all = slices.DeleteFunc(all, func(n *selectableNode) bool { return !limit.Allows(n.NodeID) })
+	if !s.Mentions("boot", "mode") {
+		return all, nil
+	}
+	return all, selectableNodes(all).addBoots(from)
+}
+
+func scanSelectableNode(scan func(...any) error) (*selectableNode, error) {
+	n := new(selectableNode)
+	var labels, hostname, tombstone, image, software string
+	err := scan(&n.NodeID, &n.ServerUUID, &labels, &hostname, &n.NodePolicy, &n.NodeState, &n.Registration, &n.EnrolledBy,
+		&n.Vendor, &n.Product, &n.Serial, &n.macs, &tombstone, &image, &software)
+	if err != nil {
+		return nil, err
+	}
+	n.Name, n.Expunged = cmp.Or(hostname, n.Serial, n.ServerUUID), tombstone != ""
+	if n.NodeState != api.NodeDecommissioned {
+		n.RunningImage = api.ParseImageRef(image).Name
+	}
+	n.software = sync.OnceValue(func() *api.SoftwareSummary { // most selectors do not need it
+		if n.NodeState == api.NodeDecommissioned || n.NodePolicy == api.PolicyExpunged {
+			return nil
+		}
+		s := new(api.SoftwareSummary)
+		_ = json.Unmarshal([]byte(software), s) // if it is unreadable, the properties are unknown
+		return s
+	})
+	if labels == "" {
+		return n, nil
+	}
+	return n, json.Unmarshal([]byte(labels), &n.Labels)
+}
+
+// addBoots gives each node the first of its api.MachineView.Boots: an enrolled record, or else that with
+// the lowest MAC address.
+func (all selectableNodes) addBoots(from db.Querier) error {
+	byUUID, byMAC := map[string][]*selectableNode{}, map[string][]*selectableNode{}
+	for _, n := range all {
+		var macs []string
+		if err := json.Unmarshal([]byte(n.macs), &macs); err != nil {
+			return err
+		}
+		byUUID[n.ServerUUID] = append(byUUID[n.ServerUUID], n)
+		for _, mac := range macs {
+			byMAC[mac] = append(byMAC[mac], n)
+		}
+	}
+	records, err := FindBootRecords(from, bootAttributesQuery)
+	if err != nil {
+		return err
+	}
+	for _, r := range records {
+		owners := byMAC[r.MAC]
+		if r.ServerUUID != "" {
+			owners = byUUID[r.ServerUUID]
+		}
+		for _, n := range owners {
+			if len(n.Boots) == 0 || r.State == api.Enrolled && n.Boots[0].State != api.Enrolled {
+				n.Boots = []api.BootSummary{{MAC: r.MAC, State: r.State, Mode: r.Mode}}
+			}
+		}
+	}
+	return nil
 }

@@ -1,20 +1,26 @@
 package explain
 
 import (
-	"iter"
+	"strings"
 
 	"muster.internal/api"
 )
 
 // UnmatchedLimit returns a warning if an operator's selector matches none of the nodes, as a mistyped
 // one does. It returns "" if the selector is empty or invalid, or the nodes cannot be listed.
-func UnmatchedLimit(selector string, nodes iter.Seq2[api.Node, error]) string {
-	limit, err := api.ParseNodeLimit(selector)
-	if err != nil {
+func UnmatchedLimit(selector string, list func(api.NodeFilter) (api.Page[api.Node], error)) string {
+	if _, err := api.ParseNodeLimit(selector); err != nil {
 		return ""
 	}
-	for n, err := range nodes {
-		if err != nil || limit.Matches(n.Labels) {
+	for part := range strings.SplitSeq(selector, api.NodeLimitSeparator) {
+		page, err := list(api.NodeFilter{Selector: strings.TrimSpace(part), Live: true, Paging: api.Paging{Limit: 1}})
+		if api.IsCode(err, api.CodeInvalid) {
+			continue // no node has the label
+		}
+		if err != nil {
+			return ""
+		}
+		if len(page.Items) > 0 {
 			return ""
 		}
 	}

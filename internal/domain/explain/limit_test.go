@@ -7,11 +7,18 @@ import (
 )
 
 func TestUnmatchedLimit(t *testing.T) {
-	nodes := func(yield func(api.Node, error) bool) {
-		yield(api.Node{Labels: map[string]string{"team": "storage"}}, nil)
+	nodes := func(f api.NodeFilter) (page api.Page[api.Node], err error) {
+		switch f.Selector {
+		case "team=storage":
+			page.Items = []api.Node{{Labels: map[string]string{"team": "storage"}}}
+		case "rack=r1":
+			err = api.Invalid("selector", "no machine has the label rack")
+		}
+		return page, err
 	}
 	for selector, warns := range map[string]bool{
-		"team=stroage": true, "team=storage": false, "rack=r1; team=storage": false, "": false, "team!=web": false,
+		"team=stroage": true, "team=storage": false, "rack=r1; team=storage": false, "": false,
+		"rack=r1": true, "team!=web": false,
 	} {
 		if got := UnmatchedLimit(selector, nodes); (got != "") != warns {
 			t.Errorf("%q: got the warning %q", selector, got)

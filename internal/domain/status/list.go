@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/base64"
 	"encoding/json"
-	"maps"
 	"slices"
 	"sort"
 	"strings"
@@ -87,11 +86,7 @@ func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 		}
 		m.words = append(m.words, word)
 	}
-	keys := api.NodeSelectorKeys
-	keys.Noun, keys.States = "machine", maps.Clone(keys.States)
-	keys.States["boot"], keys.States["expunged"] = api.Strings(api.BootStates), []string{"yes", "no"}
-	keys.States["method"] = api.Strings(api.EnrollmentMethods)
-	m.selector, err = keys.Parse(f.Selector, func(yield func(api.Attributes) bool) {
+	m.selector, err = api.MachineSelectorKeys.Parse(f.Selector, func(yield func(api.Attributes) bool) {
 		for _, e := range s.entries() {
 			if !yield(e.attributes()) {
 				return
@@ -121,46 +116,7 @@ func (m *matcher) matches(e *entry) bool {
 }
 
 func (e *entry) attributes() api.Attributes {
-	return api.Attributes{Labels: e.Labels, Property: e.property}
-}
-
-// property returns the value that a selector's key has for the server.
-func (e *entry) property(key string) string {
-	switch key {
-	case api.RackLabel:
-		return e.Rack
-	case "policy":
-		return string(e.NodePolicy)
-	case "state":
-		return string(e.NodeState)
-	case "registration":
-		return string(e.Registration)
-	case "method":
-		return string(e.EnrolledBy)
-	case "expunged":
-		if e.Expunged {
-			return "yes"
-		}
-		return "no"
-	case "boot":
-		if len(e.Boots) > 0 {
-			return string(e.Boots[0].State)
-		}
-	case "host":
-		return e.Name
-	case "vendor":
-		return e.Vendor
-	case "model":
-		return e.Product
-	case "serial":
-		return e.Serial
-	case "image":
-		return e.RunningImage
-	}
-	if e.software != nil {
-		return e.software.Property(key)
-	}
-	return ""
+	return e.Attributes(func() *api.SoftwareSummary { return e.software })
 }
 
 // List returns one page of servers.

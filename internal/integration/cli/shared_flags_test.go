@@ -240,8 +240,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		}
 	})
 	f.Expect(cmdutil.ExitUsage, "", "machine retire --selector host=web1 --yes", "each match must be confirmed")
-	f.Expect(cmdutil.ExitUsage, "", "disk remove --selector node=web1 --yes --serial SIM00001-1", "single target")
-	f.Expect(cmdutil.ExitFailed, "", "disk remove --selector node=web1 --yes", "requires --serial")
+	f.Expect(cmdutil.ExitUsage, "", "disk remove --selector host=web1 --yes --serial SIM00001-1", "single target")
+	f.Expect(cmdutil.ExitFailed, "", "disk remove --selector host=web1 --yes", "requires --serial")
 	if operatorChanges() != before {
 		t.Fatal("--selector with --yes changed something without a serial number")
 	}
