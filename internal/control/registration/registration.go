@@ -104,7 +104,7 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 			return api.Registration{}, err
 		}
 	}
-	if e == lifecycle.Disable || e == lifecycle.FactoryReset {
+	if e == lifecycle.Disable {
 		core.Assume(ctx, planner.WhatIf{Event: e, Machines: []string{uuid}})
 	}
 	var found api.Registration
@@ -123,7 +123,7 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 		}
 		switch e {
 		case lifecycle.FactoryReset:
-			err = factoryReset(t, m)
+			err = FactoryReset(t, m, "")
 		case lifecycle.Readmit:
 			err = api.Problemf(api.CodeConflict, "cannot readmit machine %s: it is not expunged", m.UUID)
 			err.(*api.Problem).State = string(m.StoredState)
@@ -220,9 +220,9 @@ func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
 	return t.EndPlacements(m, api.PlacementRemoved)
 }
 
-// factoryReset performs a factory reset, returning a machine to awaiting setup. It erases no
-// data itself.
-func factoryReset(t *store.Tx, m *store.Machine) error {
+// FactoryReset returns a machine to awaiting setup. It erases no data itself. restart is only
+// audited: the caller requests it.
+func FactoryReset(t *store.Tx, m *store.Machine, restart api.RestartMethod) error {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
 		return err
@@ -254,6 +254,9 @@ func factoryReset(t *store.Tx, m *store.Machine) error {
 	}
 	if r.BoundKeyID != "" {
 		d["revoked_key"] = r.BoundKeyID
+	}
+	if restart != "" {
+		d["restart"] = restart
 	}
 	// Keep the setup attempt counter, so that a number is never reused.
 	r.DiskLayout, r.OperationID, r.LastSetupError, r.NodeID = nil, "", "", ""

@@ -5,7 +5,7 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-const selectDiskHealth = `SELECT node_id, identity, slot, verdict, reason, checked_at FROM disk_health`
+const selectDiskHealth = `SELECT node_id, identity, slot, verdict, reason, checked_at, name FROM disk_health`
 
 var (
 	diskHealthQuery   = db.Define("disk-health/node", selectDiskHealth+` WHERE node_id = $1`)
@@ -22,7 +22,7 @@ type DiskKey struct{ NodeID, Identity string }
 // A DiskHealthRow is a disk's health and the slot in which it was last seen.
 type DiskHealthRow struct {
 	api.DiskHealth
-	Slot string
+	Name, Slot string
 }
 
 // DiskHealthRows holds rows of the table disk_health.
@@ -32,7 +32,7 @@ func (all DiskHealthRows) add(scan func(...any) error) error {
 	var k DiskKey
 	var row DiskHealthRow
 	var checked *int64
-	err := scan(&k.NodeID, &k.Identity, &row.Slot, &row.Condition, &row.Reason, &checked)
+	err := scan(&k.NodeID, &k.Identity, &row.Slot, &row.Condition, &row.Reason, &checked, &row.Name)
 	if checked != nil {
 		row.CheckedAt = db.FromMicros(*checked)
 	}

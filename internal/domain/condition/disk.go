@@ -25,12 +25,33 @@ type Storage struct {
 
 // An UnusedDisk is attached to a node, and not adopted.
 type UnusedDisk struct {
-	Identity, Slot string
-	Health         api.DiskHealth
+	Identity, Name, Slot string
+	Health               api.DiskHealth
 }
 
-// DiskKey returns the key of the condition of the disk with an identity.
-func DiskKey(identity string) string { return cleanKey(identity) }
+// DiskKey returns the key of the condition of an adopted disk. That is the disk's name, or its identity if
+// another disk in service has the same name, as the namespaces of one drive do.
+func DiskKey(d api.NodeDisk, all []api.NodeDisk) string {
+	key := cleanKey(d.Disk.Name())
+	isShared := slices.ContainsFunc(all, func(o api.NodeDisk) bool {
+		return o.ID != d.ID && o.State == api.DiskInService && cleanKey(o.Disk.Name()) == key
+	})
+	if isShared || key == poolKey {
+		return cleanKey(d.Disk.Identity())
+	}
+	return key
+}
+
+// keyOf is DiskKey for a disk that is not adopted.
+func (s Storage) keyOf(u UnusedDisk) string {
+	key := cleanKey(u.Name)
+	isShared := slices.ContainsFunc(s.Adopted, func(d api.NodeDisk) bool { return cleanKey(d.Disk.Name()) == key }) ||
+		slices.ContainsFunc(s.Unused, func(o UnusedDisk) bool { return o.Identity != u.Identity && cleanKey(o.Name) == key })
+	if isShared || key == poolKey || key == "" {
+		return u.Identity
+	}
+	return key
+}
 
 // OfStorage returns the conditions of a node's disks and pool. Only a threat to the pool is critical, because
 // everything on the node depends on that. The planner avoids any other failing or missing disk by itself.
@@ -42,6 +63,7 @@ func OfStorage(s Storage) Report {
 			continue
 		}
 		if f, found := ofAdoptedDisk(d); found {
+			f.Key = DiskKey(d, s.Adopted)
 			r.Findings = append(r.Findings, f)
 		}
 		if d.MissingSince == nil {
@@ -51,8 +73,8 @@ func OfStorage(s Storage) Report {
 	for _, u := range s.Unused {
 		if verdicts = append(verdicts, u.Health); u.Health.Failing() {
 			r.Findings = append(r.Findings, Finding{
-				Key: u.Identity, Severity: api.SeverityWarning, Occurrence: "unused",
-				Message: "disk " + u.Identity + inSlot(u.Slot) + ", which muster does not use, is failing: " + u.Health.Reason,
+				Key: s.keyOf(u), Severity: api.SeverityWarning, Occurrence: "unused",
+				Message: "disk " + cmp.Or(u.Name, u.Identity) + inSlot(u.Slot) + ", which muster does not use, is failing: " + u.Health.Reason,
 				Remedy:  "pull it, after erasing it if it has held data",
 			})
 		}
@@ -81,8 +103,8 @@ func OfStorage(s Storage) Report {
 }
 
 func ofAdoptedDisk(d api.NodeDisk) (f Finding, found bool) {
-	disk := "disk " + d.Disk.Describe() + inSlot(d.Slot)
-	f = Finding{Key: d.Disk.Identity(), Severity: api.SeverityWarning,
+	disk := "disk " + d.Disk.Name() + inSlot(d.Slot)
+	f = Finding{Severity: api.SeverityWarning,
 		Remedy: "replace it; muster status gives the command"}
 	if d.Member && (d.MissingSince != nil || d.Health.Failing()) {
 		f.Severity = api.SeverityCritical

@@ -69,7 +69,7 @@ func hardwareSubject(s *server, v *api.MachineView) (_ subject, name string) {
 // never go down, so nothing else would end them. A disk that is failing or missing stays until it is replaced.
 func (f *fleetFacts) dropAcknowledgedWarnings(l *itemList, nodeID string, all []api.Condition) {
 	for _, d := range f.Nodes[nodeID].Disks {
-		key := condition.DiskKey(d.Disk.Identity())
+		key := condition.DiskKey(d, f.Nodes[nodeID].Disks)
 		if slices.ContainsFunc(all, func(c api.Condition) bool {
 			return c.Source == api.SourceDisk && c.Key == key && c.Acknowledged != nil
 		}) {

@@ -569,6 +569,7 @@ CREATE TABLE revoked_keys (
     server_uuid text NOT NULL,
     revoked_at  bigint NOT NULL,
     expunged    boolean NOT NULL,
+    restart     boolean NOT NULL DEFAULT false, -- its agent is to restart the machine, which was reset
     node_id     text NOT NULL DEFAULT '' -- the node whose stop the key may confirm; only a machine's last key has one
 );
 CREATE INDEX revoked_keys_of_machine ON revoked_keys (server_uuid);
@@ -645,6 +646,7 @@ CREATE INDEX disks_of_node ON disks (node_id, created_at, disk_id);
 CREATE TABLE disk_health (
     node_id    text NOT NULL REFERENCES nodes (node_id),
     identity   text NOT NULL,
+    name       text NOT NULL DEFAULT '', -- api.Disk.Name
     slot       text NOT NULL, -- where the disk was last seen
     verdict    text NOT NULL CHECK (verdict IN ('healthy', 'warning', 'failing', 'unknown', 'pending')),
     reason     text NOT NULL,

@@ -89,6 +89,7 @@ create_pool() {
 
 destroy_old_pool() {
 	[[ -n $old_pool ]] || return 0
+	begin "removing this machine's previous pool"
 	must zpool import -f -N -R "$work/root" "$old_pool"
 	imported=yes
 	[[ $(read_stamp) == "$MUSTER_SERVER_UUID" ]] || fail "the stamp of pool 'zones' (guid $old_pool) has changed"
@@ -165,7 +166,6 @@ begin 'comparing the disks with the approved plan'
 check_disks
 begin 'checking that the pool can be built'
 create_pool -n -f # -n writes nothing; -f ignores the contents that were just compared
-begin "removing this machine's previous pool, if there is one"
 destroy_old_pool
 begin 'clearing the planned disks'
 clear_disks
