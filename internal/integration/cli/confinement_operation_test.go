@@ -86,7 +86,7 @@ func newOperationWalk(t *testing.T) (*operationWalk, *clitest.Fleet) {
 	w.joinedAfter = must(admin.VerifyAudit(ctx)).VerifiedTo
 
 	f.Eventually("machine burn-in start SIM00001", "earlier-life +(pending|running)")
-	w.mine = addNode("SIM00001", "mine", "a", "--rebuild")
+	w.mine = addNode("SIM00001", "mine", "a", "--rebuild", "--label", "team-")
 	addModule("app", "replicas: 1") // a drain would move it to the other node
 	w.theirs = addNode("SIM00002", "theirs", "their-team")
 	addModule("everywhere", "each_node: true")
