@@ -209,6 +209,7 @@ func Operations() []*Operation {
 		OpMoves,
 		OpHookCalls,
 		OpPlan,
+		OpDryRun,
 		OpExplain,
 		OpPowerStates,
 		OpMachinePower,

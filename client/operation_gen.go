@@ -1097,9 +1097,15 @@ func (c *Client) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api.
 }
 
 // Plan implements [api.PlanService].
-func (c *Client) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
-	k := newCall(api.OpPlan).withBody(w)
+func (c *Client) Plan(ctx context.Context) (api.PlanPreview, error) {
+	k := newCall(api.OpPlan)
 	return fetch[api.PlanPreview](ctx, c, k)
+}
+
+// DryRun implements [api.PlanService].
+func (c *Client) DryRun(ctx context.Context, r api.DryRunRequest) (api.DryRunResult, error) {
+	k := newCall(api.OpDryRun).withBody(r)
+	return fetch[api.DryRunResult](ctx, c, k)
 }
 
 // Explain implements [api.PlanService].

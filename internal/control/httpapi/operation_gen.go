@@ -216,6 +216,7 @@ func bindOperations(a *API) {
 	bindMoves(a, api.OpMoves)
 	bindHookCalls(a, api.OpHookCalls)
 	bindPlan(a, api.OpPlan)
+	bindDryRun(a, api.OpDryRun)
 	bindExplain(a, api.OpExplain)
 	bindPowerStates(a, api.OpPowerStates)
 	bindMachinePower(a, api.OpMachinePower)
@@ -1930,11 +1931,18 @@ func bindHookCalls(a *API, o *api.Operation) {
 }
 
 func bindPlan(a *API, o *api.Operation) {
-	type input struct {
-		Body api.WhatIf
-	}
+	type input struct{}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.PlanPreview, error) {
-		return s.Plan(ctx, in.Body)
+		return s.Plan(ctx)
+	})
+}
+
+func bindDryRun(a *API, o *api.Operation) {
+	type input struct {
+		Body api.DryRunRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.DryRunResult, error) {
+		return s.DryRun(ctx, in.Body)
 	})
 }
 

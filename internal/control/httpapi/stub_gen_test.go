@@ -815,8 +815,12 @@ func (stub stub) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api.
 	return fakeResult[api.Page[api.HookCall]](stub.fake, "HookCalls", f)
 }
 
-func (stub stub) Plan(ctx context.Context, w api.WhatIf) (api.PlanPreview, error) {
-	return fakeResult[api.PlanPreview](stub.fake, "Plan", w)
+func (stub stub) Plan(ctx context.Context) (api.PlanPreview, error) {
+	return fakeResult[api.PlanPreview](stub.fake, "Plan")
+}
+
+func (stub stub) DryRun(ctx context.Context, r api.DryRunRequest) (api.DryRunResult, error) {
+	return fakeResult[api.DryRunResult](stub.fake, "DryRun", r)
 }
 
 func (stub stub) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {

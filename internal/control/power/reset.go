@@ -12,6 +12,7 @@ import (
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/domain/status"
 	"muster.internal/internal/domain/work"
 )
@@ -55,6 +56,7 @@ func (op Operations) ResetMachine(ctx context.Context, serverUUID string, restar
 	if err != nil {
 		return reset, err
 	}
+	core.Assume(ctx, planner.WhatIf{Event: lifecycle.FactoryReset, Machines: []string{uuid}})
 	if err := op.by.Require(api.ActPower, "restart a machine"); err != nil {
 		return reset, err
 	}

@@ -104,7 +104,7 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 			return api.Registration{}, err
 		}
 	}
-	if e == lifecycle.Disable {
+	if e == lifecycle.Disable || e == lifecycle.FactoryReset {
 		core.Assume(ctx, planner.WhatIf{Event: e, Machines: []string{uuid}})
 	}
 	var found api.Registration

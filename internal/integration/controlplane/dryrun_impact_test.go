@@ -59,7 +59,7 @@ func TestDryRunOfSeveralRequests(t *testing.T) {
 	p.WantProblem(err, api.CodeNotFound)
 	_, err = transition(map[string]api.Event{a.node: lifecycle.NoProvision, b.node: lifecycle.Resume})
 	p.WantProblem(err, api.CodeInvalid)
-	for _, o := range api.Operations {
+	for _, o := range api.Operations() {
 		if !o.DryRun {
 			_, err := p.Admin.DryRun(ctx, api.DryRunRequest{Requests: []api.Request{{Method: o.Method(), Path: o.Path()}}})
 			p.WantProblem(err, api.CodeInvalid)
