@@ -8,10 +8,8 @@ type BootPolicyService interface {
 	BootPolicy(ctx context.Context) (BootPolicy, error)
 	// SetBootPolicy replaces the whole policy. It returns a conflict of TypeStale if p.Seq is outdated.
 	SetBootPolicy(ctx context.Context, p BootPolicy) (BootPolicy, error)
-	// NetworkUsage returns the address usage of each admin network.
-	NetworkUsage(ctx context.Context) ([]NetworkUsage, error)
-	// DiscoveryQuotas returns the quotas on unapproved records and their usage.
-	DiscoveryQuotas(ctx context.Context) ([]DiscoveryQuota, error)
+	// BootUsage returns how much of what the policy grants to booting machines is in use.
+	BootUsage(ctx context.Context) (BootUsage, error)
 }
 
 // The operations of BootPolicyService.
@@ -24,15 +22,17 @@ var (
 		Route: "PUT /v1/boot-policy", Actions: []Action{ActPolicyChange},
 		ID: "set-boot-policy", Summary: "Replace the boot policy; with seq, only if it has not changed since",
 	}
-	OpNetworkUsage = &Operation{
-		Route: "GET /v1/boot-networks", Actions: []Action{ActPolicyRead},
-		ID: "list-boot-networks", Summary: "List the address usage of each admin network",
-	}
-	OpDiscoveryQuotas = &Operation{
-		Route: "GET /v1/discovery-quotas", Actions: []Action{ActPolicyRead},
-		ID: "list-discovery-quotas", Summary: "List the quotas on unapproved records and their usage",
+	OpBootUsage = &Operation{
+		Route: "GET /v1/boot-usage", Actions: []Action{ActPolicyRead},
+		ID: "get-boot-usage", Summary: "Get the address usage of each admin network, and that of the quotas on unapproved records",
 	}
 )
+
+// BootUsage is the usage of addresses, and of the quotas on unapproved records.
+type BootUsage struct {
+	Networks []NetworkUsage   `json:"networks"`
+	Quotas   []DiscoveryQuota `json:"quotas"`
+}
 
 // A BootPolicy determines how the site treats unknown machines.
 type BootPolicy struct {

@@ -11,10 +11,9 @@ import (
 type MasterKeyService interface {
 	// MasterKey describes the key and the nodes that have it.
 	MasterKey(ctx context.Context) (MasterKeyStatus, error)
-	// AllowKeyHolder lets a node run a replica of the control plane, and so fetch the master key.
-	AllowKeyHolder(ctx context.Context, nodeID string) (MasterKeyStatus, error)
-	// DenyKeyHolder withdraws that permission. The node's replica is replaced first.
-	DenyKeyHolder(ctx context.Context, nodeID string) (MasterKeyStatus, error)
+	// SetKeyHolder lets a node run a replica of the control plane, and so fetch the master key, or
+	// withdraws that permission. The node's replica is then replaced first.
+	SetKeyHolder(ctx context.Context, nodeID string, allowed bool) (MasterKeyStatus, error)
 	// RotateMasterKey gives every running replica a new key, and encrypts the database with it. It
 	// resumes a rotation that was interrupted.
 	RotateMasterKey(ctx context.Context) (MasterKeyStatus, error)
@@ -26,13 +25,12 @@ var (
 		Route: "GET /v1/master-key", Actions: []Action{ActKeyRead},
 		ID: "get-master-key", Summary: "List the nodes that have the master key",
 	}
-	OpAllowKeyHolder = &Operation{
-		Route: "POST /v1/nodes/{id}/allow-master-key", Actions: []Action{ActMasterKey}, DryRun: true,
-		ID: "allow-master-key", Summary: "Let a node run a musterd replica and fetch the master key",
-	}
-	OpDenyKeyHolder = &Operation{
-		Route: "POST /v1/nodes/{id}/deny-master-key", Actions: []Action{ActMasterKey},
-		ID: "deny-master-key", Summary: "Move a node's musterd replica away, and revoke its database login",
+	OpSetKeyHolder = &Operation{
+		Route: "PUT /v1/nodes/{id}/master-key", Actions: []Action{ActMasterKey}, DryRun: true,
+		ID:         "set-key-holder",
+		Summary:    "Let a node run a musterd replica and fetch the master key, or move its replica away and revoke its database login",
+		BodySchema: "KeyHolderChoice",
+		Params:     Params{"allowed": `json:"allowed"`},
 	}
 	OpRotateMasterKey = &Operation{
 		Route: "POST /v1/master-key/rotate", Actions: []Action{ActMasterKey},

@@ -13,8 +13,6 @@ import (
 type WebhookService interface {
 	// Webhooks returns all webhooks, sorted by name. There are at most MaxWebhooks.
 	Webhooks(ctx context.Context) ([]Webhook, error)
-	// Webhook returns one webhook.
-	Webhook(ctx context.Context, name string) (Webhook, error)
 	// AddWebhook creates a webhook that receives later events. Only this response contains
 	// the signing secret.
 	AddWebhook(ctx context.Context, r AddWebhookRequest) (CreatedWebhook, error)
@@ -37,10 +35,6 @@ var (
 	OpWebhooks = &Operation{
 		Route: "GET /v1/webhooks", Actions: []Action{ActWebhookRead},
 		ID: "list-webhooks", Summary: "List event webhooks, without their URLs and secrets",
-	}
-	OpWebhook = &Operation{
-		Route: "GET /v1/webhooks/{name}", Actions: []Action{ActWebhookRead},
-		ID: "get-webhook", Summary: "Get an event webhook",
 	}
 	OpAddWebhook = &Operation{
 		Route: "POST /v1/webhooks", Actions: []Action{ActWebhookManage},
@@ -201,4 +195,23 @@ type WebhookDeliveryFilter struct {
 	Paging
 	Webhook string        `path:"name" maxLength:"64"`
 	State   DeliveryState `query:"state" enum:"pending,delivered,failed"`
+}
+
+// FindWebhook returns the webhook that has a name, or a CodeNotFound problem.
+func FindWebhook(ctx context.Context, s WebhookService, name string) (Webhook, error) {
+	all, err := s.Webhooks(ctx)
+	if err != nil {
+		return Webhook{}, err
+	}
+	for _, w := range all {
+		if w.Name == name {
+			return w, nil
+		}
+	}
+	return Webhook{}, NoWebhook(name)
+}
+
+// NoWebhook returns the problem for a name that no webhook has.
+func NoWebhook(name string) error {
+	return Problemf(CodeNotFound, "there is no webhook %.48q; see muster webhook ls", name)
 }

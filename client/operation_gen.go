@@ -250,16 +250,10 @@ func (c *Client) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.BootP
 	return fetch[api.BootPolicy](ctx, c, k)
 }
 
-// NetworkUsage implements [api.BootPolicyService].
-func (c *Client) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
-	k := newCall(api.OpNetworkUsage)
-	return fetchList[api.NetworkUsage](ctx, c, k)
-}
-
-// DiscoveryQuotas implements [api.BootPolicyService].
-func (c *Client) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
-	k := newCall(api.OpDiscoveryQuotas)
-	return fetchList[api.DiscoveryQuota](ctx, c, k)
+// BootUsage implements [api.BootPolicyService].
+func (c *Client) BootUsage(ctx context.Context) (api.BootUsage, error) {
+	k := newCall(api.OpBootUsage)
+	return fetch[api.BootUsage](ctx, c, k)
 }
 
 // BootRecords implements [api.BootRecordService].
@@ -850,15 +844,9 @@ func (c *Client) MasterKey(ctx context.Context) (api.MasterKeyStatus, error) {
 	return fetch[api.MasterKeyStatus](ctx, c, k)
 }
 
-// AllowKeyHolder implements [api.MasterKeyService].
-func (c *Client) AllowKeyHolder(ctx context.Context, nodeID string) (api.MasterKeyStatus, error) {
-	k := newCall(api.OpAllowKeyHolder).withPath("id", nodeID)
-	return fetch[api.MasterKeyStatus](ctx, c, k)
-}
-
-// DenyKeyHolder implements [api.MasterKeyService].
-func (c *Client) DenyKeyHolder(ctx context.Context, nodeID string) (api.MasterKeyStatus, error) {
-	k := newCall(api.OpDenyKeyHolder).withPath("id", nodeID)
+// SetKeyHolder implements [api.MasterKeyService].
+func (c *Client) SetKeyHolder(ctx context.Context, nodeID string, allowed bool) (api.MasterKeyStatus, error) {
+	k := newCall(api.OpSetKeyHolder).withPath("id", nodeID).withBody(map[string]any{"allowed": allowed})
 	return fetch[api.MasterKeyStatus](ctx, c, k)
 }
 
@@ -1382,12 +1370,6 @@ func (c *Client) Version(ctx context.Context) (api.Version, error) {
 func (c *Client) Webhooks(ctx context.Context) ([]api.Webhook, error) {
 	k := newCall(api.OpWebhooks)
 	return fetchList[api.Webhook](ctx, c, k)
-}
-
-// Webhook implements [api.WebhookService].
-func (c *Client) Webhook(ctx context.Context, name string) (api.Webhook, error) {
-	k := newCall(api.OpWebhook).withPath("name", name)
-	return fetch[api.Webhook](ctx, c, k)
 }
 
 // AddWebhook implements [api.WebhookService].

@@ -49,7 +49,7 @@ the whole fleet. Only an admin can do this; no API key, label or module can.`,
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
 			change := cmdutil.Change{Action: "give the master key to node " + n.Title(), CheckFirst: true,
 				Warning: "Whoever is root on it can then read every secret and control the fleet."}
-			allow := func(ctx context.Context) (api.MasterKeyStatus, error) { return f.AllowKeyHolder(ctx, n.ID) }
+			allow := func(ctx context.Context) (api.MasterKeyStatus, error) { return f.SetKeyHolder(ctx, n.ID, true) }
 			return cmdutil.Show(a, printMasterKey)(cmdutil.Perform(a, c, &change, allow))
 		}),
 	}
@@ -64,7 +64,7 @@ replaced it. Its login is then revoked, and "muster status" asks for a rotation,
 the node still has the key. To end its access at once, expunge or disable the node.`,
 		Example: `  muster admin master-key deny cp1`,
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node) error {
-			return cmdutil.Show(a, printMasterKey)(f.DenyKeyHolder(c.Context(), n.ID))
+			return cmdutil.Show(a, printMasterKey)(f.SetKeyHolder(c.Context(), n.ID, false))
 		}),
 	}
 }

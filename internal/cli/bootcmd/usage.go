@@ -1,6 +1,7 @@
 package bootcmd
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"time"
@@ -25,7 +26,10 @@ Unannounced addresses were reserved by the boot policy for NICs whose machines h
 identified themselves. They expire after 30 minutes of inactivity. They cannot fill a
 network: one eighth of it, up to 64 addresses, is kept for "muster boot enable".`,
 		RunE: cmdutil.List[api.NetworkUsage]{
-			Fetch:   cmdutil.Fleet.NetworkUsage,
+			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.NetworkUsage, error) {
+				u, err := f.BootUsage(ctx)
+				return u.Networks, err
+			},
 			Columns: []string{"NETWORK", "ADDRESSES", "USED", "FREE", "UNANNOUNCED", "OUTSIDE"},
 			Row: func(n api.NetworkUsage) []any {
 				return []any{n.Name, n.Total, n.Used, n.Free,
@@ -47,7 +51,10 @@ func bootLimits(a *cmdutil.App) *cobra.Command {
 		Short:   "Show the quotas on unapproved records and their usage",
 		Example: `  muster boot limits`,
 		RunE: cmdutil.List[api.DiscoveryQuota]{
-			Fetch:   cmdutil.Fleet.DiscoveryQuotas,
+			Fetch: func(f cmdutil.Fleet, ctx context.Context) ([]api.DiscoveryQuota, error) {
+				u, err := f.BootUsage(ctx)
+				return u.Quotas, err
+			},
 			Columns: []string{"QUOTA", "BOOTER", "USED", "LIMIT", "EXPIRES AFTER"},
 			Row: func(l api.DiscoveryQuota) []any {
 				return []any{l.Name, l.Booter, l.Used, l.Cap, display.ExactDuration(time.Duration(l.Expires) * time.Second)}

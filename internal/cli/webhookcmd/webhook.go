@@ -106,7 +106,7 @@ func webhookShow(a *cmdutil.App) *cobra.Command {
 			if len(args) == 2 {
 				return showDelivery(c.Context(), a, f, args[0], args[1])
 			}
-			h, err := f.Webhook(c.Context(), args[0])
+			h, err := api.FindWebhook(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
@@ -291,7 +291,9 @@ func webhookRm(a *cmdutil.App) *cobra.Command {
 		Short:       "Remove a webhook and discard its pending deliveries",
 		Example:     `  muster webhook rm alerts`,
 		Annotations: trait.Set(trait.Destructive),
-		RunE: cmdutil.WithResolved(a, func(ctx context.Context, f api.Fleet, name string) (api.Webhook, error) { return f.Webhook(ctx, name) }, func(c *cobra.Command, f cmdutil.Fleet, h api.Webhook) error {
+		RunE: cmdutil.WithResolved(a, func(ctx context.Context, f api.Fleet, name string) (api.Webhook, error) {
+			return api.FindWebhook(ctx, f, name)
+		}, func(c *cobra.Command, f cmdutil.Fleet, h api.Webhook) error {
 			change := cmdutil.Change{Action: "remove webhook " + h.Name}
 			if h.Pending > 0 {
 				change.Warning = "Its undelivered events (" + formatPendingDeliveries(h) + ") will be discarded."

@@ -25,14 +25,11 @@ func bootPolicyPage(r *request) (*page, error) {
 	if policy.EnrollmentImage == nil {
 		p.add(notice{Tone: display.Warning, Text: "No enrollment image is set, so new machines cannot boot.", Buttons: []button{linkButton("Go to images", "/images")}})
 	}
-	networks, err := networkTable(r, policy.Networks)
+	usage, err := r.api.BootUsage(r.ctx)
 	if err != nil {
 		return p, err
 	}
-	quotas, err := quotaTable(r)
-	if err != nil {
-		return p, err
-	}
+	networks, quotas := networkTable(r, policy.Networks, usage.Networks), quotaTable(usage.Quotas)
 	adoption := "Adopted by an operator"
 	if policy.AdoptDisks == api.AdoptAuto {
 		adoption = "Adopted automatically if empty"
@@ -81,8 +78,7 @@ func splitAllowlist(entries []api.AllowEntry) (tags, prefixes []string) {
 	return tags, prefixes
 }
 
-func networkTable(r *request, networks []api.AdminNetwork) (*table, error) {
-	usage, err := r.api.NetworkUsage(r.ctx)
+func networkTable(r *request, networks []api.AdminNetwork, usage []api.NetworkUsage) *table {
 	byName := map[string]api.NetworkUsage{}
 	for _, u := range usage {
 		byName[u.Name] = u
@@ -99,7 +95,7 @@ func networkTable(r *request, networks []api.AdminNetwork) (*table, error) {
 		t.add(n.Name, text(n.Name).withDetail(n.Prefix), mono(n.Start+" – "+n.End), used, mono(n.Gateway).withDetail(prefixed("DNS ", strings.Join(n.Resolvers, " "))), text(via)).
 			withMenu(r.button("policy-network", "name", n.Name).labeled("Edit network"), r.button("policy-network-rm", "name", n.Name))
 	}
-	return t, err
+	return t
 }
 
 func sshKeyTable(r *request, keys []string) *table {
@@ -111,15 +107,14 @@ func sshKeyTable(r *request, keys []string) *table {
 	return t
 }
 
-func quotaTable(r *request) (*table, error) {
-	quotas, err := r.api.DiscoveryQuotas(r.ctx)
+func quotaTable(quotas []api.DiscoveryQuota) *table {
 	t := newTable(empty{Title: "No quotas"}, "Quota", "Booter", "Used", "Unused records expire after")
 	for _, q := range quotas {
 		used := usageBar(int64(q.Used), int64(q.Cap), fmt.Sprintf("%d of %d", q.Used, q.Cap))
 		used.Warning = sentenceCase(q.Note)
 		t.add("", text(stateLabel(q.Name)), link(q.Booter, "/boot/booters"), used, text(display.Duration(time.Duration(q.Expires)*time.Second)))
 	}
-	return t, err
+	return t
 }
 
 // policyAction returns an action that edits the boot policy and shows the difference. edit

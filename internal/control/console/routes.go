@@ -93,7 +93,7 @@ func allPages() map[string]route {
 		"/doctor":   {doctorPage, api.OpDiagnose},
 
 		"/webhooks":                   {webhooksPage, api.OpWebhooks},
-		"/webhooks/{name}":            {webhookPage, api.OpWebhook},
+		"/webhooks/{name}":            {webhookPage, api.OpWebhooks},
 		"/webhooks/{name}/{delivery}": {webhookDeliveryPage, api.OpWebhookDelivery},
 	}
 }

@@ -33,7 +33,7 @@ func webhooksPage(r *request) (*page, error) {
 }
 
 func webhookPage(r *request) (*page, error) {
-	w, err := r.api.Webhook(r.ctx, r.PathValue("name"))
+	w, err := api.FindWebhook(r.ctx, r.api, r.PathValue("name"))
 	if err != nil {
 		return nil, err
 	}
@@ -149,7 +149,7 @@ var webhookActions = []*action{{
 }, {
 	ID: "webhook-rm", Label: "Remove webhook", Operation: api.OpRemoveWebhook, Destructive: true, DryRun: true,
 	Build: func(r *request, d *dialog) error {
-		w, err := r.api.Webhook(r.ctx, r.query("name"))
+		w, err := api.FindWebhook(r.ctx, r.api, r.query("name"))
 		d.Subject, d.Text = w.Name, "Its signing secret and its deliveries are deleted. "+api.Count(w.Pending, "pending event")+" will not be sent."
 		d.Details = []component{properties{{"Receiver", mono(w.Receiver)}, {"Events", webhookKinds(w)}}}
 		d.Command, d.Done, d.Location = command("webhook", "rm", w.Name), "Removed webhook "+w.Name, "/webhooks"

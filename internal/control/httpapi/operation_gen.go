@@ -53,8 +53,7 @@ func bindOperations(a *API) {
 	bindRegisterErasureKey(a, api.OpRegisterErasureKey)
 	bindBootPolicy(a, api.OpBootPolicy)
 	bindSetBootPolicy(a, api.OpSetBootPolicy)
-	bindNetworkUsage(a, api.OpNetworkUsage)
-	bindDiscoveryQuotas(a, api.OpDiscoveryQuotas)
+	bindBootUsage(a, api.OpBootUsage)
 	bindBootRecords(a, api.OpBootRecords)
 	bindBootRecord(a, api.OpBootRecord)
 	bindSetBootRecord(a, api.OpSetBootRecord)
@@ -170,8 +169,7 @@ func bindOperations(a *API) {
 	bindImportMachines(a, api.OpImportMachines)
 	bindRemoveExpected(a, api.OpRemoveExpected)
 	bindMasterKey(a, api.OpMasterKey)
-	bindAllowKeyHolder(a, api.OpAllowKeyHolder)
-	bindDenyKeyHolder(a, api.OpDenyKeyHolder)
+	bindSetKeyHolder(a, api.OpSetKeyHolder)
 	bindRotateMasterKey(a, api.OpRotateMasterKey)
 	bindLinkReplica(a, api.OpLinkReplica)
 	bindLinkReplicaProgram(a, api.OpLinkReplicaProgram)
@@ -269,7 +267,6 @@ func bindOperations(a *API) {
 	bindReady(a, api.OpReady)
 	bindOpenAPI(a, api.OpOpenAPI)
 	bindWebhooks(a, api.OpWebhooks)
-	bindWebhook(a, api.OpWebhook)
 	bindAddWebhook(a, api.OpAddWebhook)
 	bindRemoveWebhook(a, api.OpRemoveWebhook)
 	bindTestWebhook(a, api.OpTestWebhook)
@@ -646,17 +643,10 @@ func bindSetBootPolicy(a *API, o *api.Operation) {
 	})
 }
 
-func bindNetworkUsage(a *API, o *api.Operation) {
+func bindBootUsage(a *API, o *api.Operation) {
 	type input struct{}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.NetworkUsage], error) {
-		return newList(s.NetworkUsage(ctx))
-	})
-}
-
-func bindDiscoveryQuotas(a *API, o *api.Operation) {
-	type input struct{}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.DiscoveryQuota], error) {
-		return newList(s.DiscoveryQuotas(ctx))
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.BootUsage, error) {
+		return s.BootUsage(ctx)
 	})
 }
 
@@ -1552,21 +1542,15 @@ func bindMasterKey(a *API, o *api.Operation) {
 	})
 }
 
-func bindAllowKeyHolder(a *API, o *api.Operation) {
+func bindSetKeyHolder(a *API, o *api.Operation) {
 	type input struct {
 		NodeID string `path:"id" maxLength:"64"`
+		Body   struct {
+			Allowed bool `json:"allowed"`
+		} `nameHint:"KeyHolderChoice"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MasterKeyStatus, error) {
-		return s.AllowKeyHolder(ctx, in.NodeID)
-	})
-}
-
-func bindDenyKeyHolder(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MasterKeyStatus, error) {
-		return s.DenyKeyHolder(ctx, in.NodeID)
+		return s.SetKeyHolder(ctx, in.NodeID, in.Body.Allowed)
 	})
 }
 
@@ -2358,15 +2342,6 @@ func bindWebhooks(a *API, o *api.Operation) {
 	type input struct{}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.Webhook], error) {
 		return newList(s.Webhooks(ctx))
-	})
-}
-
-func bindWebhook(a *API, o *api.Operation) {
-	type input struct {
-		Name string `path:"name" maxLength:"64"`
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Webhook, error) {
-		return s.Webhook(ctx, in.Name)
 	})
 }
 

@@ -13,8 +13,6 @@ import (
 // unpagedLists gives the reason why each of these lists needs no cursor.
 var unpagedLists = map[string]string{
 	"/v1/booters":                "one for each boot network",
-	"/v1/boot-networks":          "one for each boot network",
-	"/v1/discovery-quotas":       "one for each boot network",
 	"/v1/firmware-minimums":      "written by hand, one for each hardware model",
 	"/v1/comparisons":            "one for each hardware model",
 	"/v1/operators":              "one for each person",

@@ -179,12 +179,8 @@ func (stub stub) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.BootP
 	return fakeResult[api.BootPolicy](stub.fake, "SetBootPolicy", p)
 }
 
-func (stub stub) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) {
-	return fakeResult[[]api.NetworkUsage](stub.fake, "NetworkUsage")
-}
-
-func (stub stub) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {
-	return fakeResult[[]api.DiscoveryQuota](stub.fake, "DiscoveryQuotas")
+func (stub stub) BootUsage(ctx context.Context) (api.BootUsage, error) {
+	return fakeResult[api.BootUsage](stub.fake, "BootUsage")
 }
 
 func (stub stub) BootRecords(ctx context.Context, f api.BootFilter) (api.Page[api.BootRecord], error) {
@@ -639,12 +635,8 @@ func (stub stub) MasterKey(ctx context.Context) (api.MasterKeyStatus, error) {
 	return fakeResult[api.MasterKeyStatus](stub.fake, "MasterKey")
 }
 
-func (stub stub) AllowKeyHolder(ctx context.Context, nodeID string) (api.MasterKeyStatus, error) {
-	return fakeResult[api.MasterKeyStatus](stub.fake, "AllowKeyHolder", nodeID)
-}
-
-func (stub stub) DenyKeyHolder(ctx context.Context, nodeID string) (api.MasterKeyStatus, error) {
-	return fakeResult[api.MasterKeyStatus](stub.fake, "DenyKeyHolder", nodeID)
+func (stub stub) SetKeyHolder(ctx context.Context, nodeID string, allowed bool) (api.MasterKeyStatus, error) {
+	return fakeResult[api.MasterKeyStatus](stub.fake, "SetKeyHolder", nodeID, allowed)
 }
 
 func (stub stub) RotateMasterKey(ctx context.Context) (api.MasterKeyStatus, error) {
@@ -1017,10 +1009,6 @@ func (stub stub) Version(ctx context.Context) (api.Version, error) {
 
 func (stub stub) Webhooks(ctx context.Context) ([]api.Webhook, error) {
 	return fakeResult[[]api.Webhook](stub.fake, "Webhooks")
-}
-
-func (stub stub) Webhook(ctx context.Context, name string) (api.Webhook, error) {
-	return fakeResult[api.Webhook](stub.fake, "Webhook", name)
 }
 
 func (stub stub) AddWebhook(ctx context.Context, r api.AddWebhookRequest) (api.CreatedWebhook, error) {

@@ -70,6 +70,15 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 	return all, err
 }
 
+// BootUsage implements api.BootPolicyService.
+func (s *Service) BootUsage(ctx context.Context) (u api.BootUsage, err error) {
+	if u.Networks, err = s.NetworkUsage(ctx); err != nil {
+		return u, err
+	}
+	u.Quotas, err = s.DiscoveryQuotas(ctx)
+	return u, err
+}
+
 // DiscoveryQuotas returns the usage of each quota on the records that unapproved
 // machines can create.
 func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, error) {

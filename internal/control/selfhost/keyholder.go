@@ -24,8 +24,8 @@ ON CONFLICT (node_id) DO UPDATE SET state = $2, changed_at = $3, changed_by = $4
 	DetachReplicasQuery = db.Define("key-holders/detach", `UPDATE key_holders SET replica_id = '' WHERE node_id > '' AND (replica_id = $1 OR $1 = '')`)
 )
 
-// chooseKeyHolder allows or denies a node to run a replica, and with it to fetch the master key.
-func (op Operations) chooseKeyHolder(ctx context.Context, nodeID string, allow bool) (api.MasterKeyStatus, error) {
+// SetKeyHolder allows or denies a node to run a replica, and with it to fetch the master key.
+func (op Operations) SetKeyHolder(ctx context.Context, nodeID string, allow bool) (api.MasterKeyStatus, error) {
 	if err := op.by.Require(api.ActMasterKey, "choose the nodes that receive the master key"); err != nil {
 		return api.MasterKeyStatus{}, err
 	}
@@ -180,14 +180,6 @@ func (s *Service) releaseKeyHolder(ctx context.Context, now time.Time, nodeID, r
 
 // revocationTimeout limits one attempt to end a replica's database access.
 const revocationTimeout = 20 * time.Second
-
-func (op Operations) AllowKeyHolder(ctx context.Context, nodeID string) (api.MasterKeyStatus, error) {
-	return op.chooseKeyHolder(ctx, nodeID, true)
-}
-
-func (op Operations) DenyKeyHolder(ctx context.Context, nodeID string) (api.MasterKeyStatus, error) {
-	return op.chooseKeyHolder(ctx, nodeID, false)
-}
 
 // SyncKeyHolders records on which node this replica runs, and ends the database access of nodes
 // that are no longer trusted. Several replicas may call it at once.

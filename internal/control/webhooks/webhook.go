@@ -69,7 +69,7 @@ func loadRow(r db.Querier, name string) (row, error) {
 		return row{}, err
 	}
 	if len(found) == 0 {
-		return row{}, errNoWebhook(name)
+		return row{}, api.NoWebhook(name)
 	}
 	return found[0], nil
 }
@@ -78,13 +78,9 @@ func loadRow(r db.Querier, name string) (row, error) {
 func loadOperatorRow(r db.Querier, name string) (row, error) {
 	w, err := loadRow(r, name)
 	if w.module != "" {
-		return row{}, errNoWebhook(name)
+		return row{}, api.NoWebhook(name)
 	}
 	return w, err
-}
-
-func errNoWebhook(name string) error {
-	return api.Problemf(api.CodeNotFound, "there is no webhook %.48q; see muster webhook ls", name)
 }
 
 // putRow adds a webhook. If it exists, only its endpoint is stored.

@@ -47,7 +47,7 @@ func TestRestoreRepeatsEveryKindOfRevocation(t *testing.T) {
 			p.OK(ErrorOf(p.Admin.SetBootPolicy(ctx, policy)))
 		}
 		setPolicyKeys(stolenSSHKey, keptSSHKey)
-		p.OK(ErrorOf(p.Admin.AllowKeyHolder(ctx, h.Node)))
+		p.OK(ErrorOf(p.Admin.SetKeyHolder(ctx, h.Node, true)))
 		p.OK(ErrorOf(p.Admin.AddWebhook(ctx, api.AddWebhookRequest{Name: "vendor", URL: "https://192.0.2.99/hook", Kinds: []string{"image"}})))
 		p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{h.UUID}, RootPassword: &api.RootPassword{Password: "a leaked password"}})))
 		p.OK(ErrorOf(p.Admin.SetSecret(ctx, "token", api.SecretValue{Value: "a leaked token"})))
@@ -55,7 +55,7 @@ func TestRestoreRepeatsEveryKindOfRevocation(t *testing.T) {
 		p.WhileStopped(func() { restore = p.CopyDatabase() })
 
 		setPolicyKeys(keptSSHKey)
-		p.OK(ErrorOf(p.Admin.DenyKeyHolder(ctx, h.Node)))
+		p.OK(ErrorOf(p.Admin.SetKeyHolder(ctx, h.Node, false)))
 		p.OK(p.Admin.RemoveWebhook(ctx, "vendor"))
 		p.OK(ErrorOf(p.Admin.ChangeMachines(ctx, api.MachineChange{IDs: []string{h.UUID}, ClearRootPassword: true})))
 		p.OK(ErrorOf(p.Admin.SetSecret(ctx, "token", api.SecretValue{Value: "a new token"})))

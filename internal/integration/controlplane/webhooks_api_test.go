@@ -96,7 +96,7 @@ func TestWebhookDeliversSignedEvents(t *testing.T) {
 		testbed.WaitFor(p, "the hung receiver is called", func() bool { ids, _ := hung.received(); return len(ids) > 0 })
 		p.WithViewer() // an operator is created and logs in
 		d := waitForAttempts(p, "good", 2, 1)
-		if w, err := p.Viewer.Webhook(ctx, "a-hung"); err != nil || w.Failures != 0 {
+		if w, err := api.FindWebhook(ctx, p.Viewer, "a-hung"); err != nil || w.Failures != 0 {
 			p.Errorf("the other webhook waited for the hung one to time out: %+v, %v", w, err)
 		}
 		ids, got := good.received()

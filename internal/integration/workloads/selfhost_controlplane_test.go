@@ -43,7 +43,7 @@ DELETE FROM recent_writes`) // so that the planner reads every node again
 func TestTokenHolderDoesNotInheritTheMasterKey(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		ctx, node := p.Context(), p.EnrollByToken(1, "cp1", SampleSysinfo(1)).NodeID
-		p.OK(ErrorOf(p.Admin.AllowKeyHolder(ctx, node)))
+		p.OK(ErrorOf(p.Admin.SetKeyHolder(ctx, node, true)))
 		issued, err := p.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{AsNode: node})
 		p.OK(err)
 		token, err := enrolltoken.Decode(issued.Token)
@@ -61,7 +61,7 @@ func TestNodeThatLeavesDuringARotationStaysExposed(t *testing.T) {
 	p := NewServer(t, NewPostgresURL(t))
 	p.AddBootImage()
 	ctx, h := p.Context(), newAgentOn(p, 1, "there")
-	p.OK(ErrorOf(p.Admin.AllowKeyHolder(ctx, h.Node)))
+	p.OK(ErrorOf(p.Admin.SetKeyHolder(ctx, h.Node, true)))
 	rotated := make(chan error, 1)
 	go func() { rotated <- ErrorOf(p.Admin.RotateMasterKey(ctx)) }()
 	testbed.WaitFor(p, "the node could fetch the new key", func() bool {
@@ -108,7 +108,7 @@ func TestHandOverFromASharedLogin(t *testing.T) {
 
 	// This replica has no placement, as when its module has just been removed.
 	next := newAgentOn(p, 2, "next")
-	p.OK(ErrorOf(p.Admin.AllowKeyHolder(ctx, next.Node)))
+	p.OK(ErrorOf(p.Admin.SetKeyHolder(ctx, next.Node, true)))
 	setup, err := next.Client.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
 	p.OK(err)
 	q := &Server{TB: t, Dir: t.TempDir(), StoreURL: setup.Store, Logged: new(testbed.Buffer), Now: p.Clock(), BootID: "next"}

@@ -75,7 +75,7 @@ func TestOnlyAnAdminGivesOutTheMasterKey(t *testing.T) {
 	ForEachServer(t, func(p *Server) {
 		p.AddBootImage()
 		ctx, h := p.Context(), newAgentOn(p, 1, "there")
-		_, err := p.Full.AllowKeyHolder(ctx, h.Node)
+		_, err := p.Full.SetKeyHolder(ctx, h.Node, true)
 		p.WantProblem(err, api.CodeForbidden)
 		_, err = p.Full.RotateMasterKey(ctx)
 		p.WantProblem(err, api.CodeForbidden)
@@ -84,7 +84,7 @@ func TestOnlyAnAdminGivesOutTheMasterKey(t *testing.T) {
 		_, err = h.Client.LinkReplicaProgram(ctx)
 		p.WantProblem(err, api.CodeForbidden)
 
-		_, err = p.Admin.AllowKeyHolder(ctx, h.Node)
+		_, err = p.Admin.SetKeyHolder(ctx, h.Node, true)
 		p.OK(err)
 		_, err = h.Client.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
 		p.WantErrorText(err, "musterd prepare-database")
@@ -94,7 +94,7 @@ func TestOnlyAnAdminGivesOutTheMasterKey(t *testing.T) {
 		if got := p.KeyHolder(h.Node); got.State != api.HolderReleased || !got.Exposed {
 			p.Errorf("a disabled node: %+v", got)
 		}
-		_, err = p.Admin.AllowKeyHolder(ctx, h.Node)
+		_, err = p.Admin.SetKeyHolder(ctx, h.Node, true)
 		p.WantErrorText(err, "it is disabled")
 		prompted := func() bool {
 			return slices.ContainsFunc(p.FleetStatus().Attention, func(a api.AttentionItem) bool { return a.Command == "muster admin master-key rotate" })
@@ -126,7 +126,7 @@ func TestExpungedReplicaLosesAccess(t *testing.T) {
 	p.AddBootImage()
 	ctx, lost, stays := p.Context(), newAgentOn(p, 1, "lost"), newAgentOn(p, 2, "stays")
 	startReplica := func(h *Agent, bootID string) *Server {
-		_, err := p.Admin.AllowKeyHolder(ctx, h.Node)
+		_, err := p.Admin.SetKeyHolder(ctx, h.Node, true)
 		p.OK(err)
 		setup, err := h.Client.LinkReplica(ctx, api.ReplicaRequest{Password: rand.Text()})
 		p.OK(err)
@@ -184,7 +184,7 @@ func TestDatabaseNodeCannotBeRemoved(t *testing.T) {
 	p.Replica()
 	testbed.WaitFor(p, "both replicas have reported", func() bool { return len(MustCall(p, p.Admin.Replicas)) == 2 })
 	p.WantErrorText(expungeAgent(p, own, true), "it runs the control plane's database")
-	_, err := p.Admin.AllowKeyHolder(p.Context(), own.Node)
+	_, err := p.Admin.SetKeyHolder(p.Context(), own.Node, true)
 	p.WantErrorText(err, "installed by hand")
 }
 
