@@ -229,6 +229,8 @@ func Operations() []*Operation {
 		OpRegistrationHistory,
 		OpApproveCode,
 		OpTransitionRegistration,
+		OpPlanReset,
+		OpResetMachine,
 		OpDeleteRegistration,
 		OpReplicas,
 		OpRollouts,
