@@ -40,8 +40,8 @@ type Change struct {
 	// Forced is set if Request overrides the disruption budget.
 	Forced bool
 	// HasImpact makes the dry run of a command that is not disruptive show the impact of Request.
-	// OnlyAdds spares a disruptive one the preview, except in a dry run.
-	HasImpact, OnlyAdds bool
+	// DisturbsNothing spares a disruptive one the preview, except in a dry run.
+	HasImpact, DisturbsNothing bool
 	// InTurn is set if the command finishes with each target before the next, when it waits.
 	InTurn bool
 	// Impact is what the command knows about the impact, besides what the dry run of Request returns.

@@ -51,7 +51,7 @@ func (a *App) record(ctx context.Context, change *Change) {
 // cannot be asked, the result says so: the control plane has its own checks.
 func (a *App) PreviewChange(ctx context.Context, change Change) *changePreview {
 	p := new(changePreview)
-	if a.Flags.DryRun || !change.OnlyAdds {
+	if a.Flags.DryRun || !change.DisturbsNothing {
 		a.record(ctx, &change)
 	}
 	if len(change.requests) > 0 {

@@ -290,5 +290,6 @@ changes are applied atomically. Per-disk modules select disks by label.`,
 }
 
 func diskIdentity(ctx context.Context, a *cmdutil.App, f api.Fleet, d api.NodeDisk) *cmdutil.Hardware {
-	return &cmdutil.Hardware{Kind: "disk", ID: d.ID, Serial: d.Disk.Serial, Title: "disk " + display.Clean(d.Title()) + " in node " + a.NodeTitle(ctx, f, d.NodeID)}
+	return &cmdutil.Hardware{Kind: "disk", ID: d.ID, Serial: d.Disk.Serial,
+		Title: "disk " + display.Clean(d.Title()) + " in node " + a.NodeTitle(ctx, f, d.NodeID)}
 }

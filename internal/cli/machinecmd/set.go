@@ -110,7 +110,7 @@ func (o *settingFlags) apply(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, 
 	case (o.changesPassword() || o.ownership != "") && m.ServerUUID == "", c.Flags().Changed("note") && m.MachineID == "":
 		return api.Problemf(api.CodeConflict, "machine %s has not registered, so it has no such setting yet", m.Name)
 	}
-	change := cmdutil.Change{Harmless: true, OnlyAdds: o.name == ""}
+	change := cmdutil.Change{Harmless: true, DisturbsNothing: o.name == ""}
 	r := settingsRequest{MachineChange: api.MachineChange{IDs: []string{cmp.Or(m.MachineID, m.NodeID, m.ServerUUID)}}}
 	if o.name != "" {
 		r.Hostname = &o.name

@@ -112,7 +112,7 @@ every placement is verified, and fails if the rollout does or the module is unhe
 			}
 			req := api.AddModuleRequest{Module: m, StoreOnly: storeOnly}
 			isNew := !slices.ContainsFunc(had, func(h api.ModuleVersion) bool { return h.Name == m.Name })
-			change := cmdutil.Change{Action: "add a version of module " + m.Name, OnlyAdds: storeOnly || isNew}
+			change := cmdutil.Change{Action: "add a version of module " + m.Name, DisturbsNothing: storeOnly || isNew}
 			v, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleVersion, error) {
 				req.Confirm = change.Agreed.Modules
 				v, err := f.AddModule(ctx, req)

@@ -54,7 +54,8 @@ func (op Operations) ReplaceDisk(ctx context.Context, diskID string, r api.Repla
 // diskHasName reports whether name identifies an adopted disk, whether or not the disk is
 // attached.
 func diskHasName(d api.NodeDisk, name string) bool {
-	return name != "" && slices.ContainsFunc([]string{d.ID, d.Disk.Name(), d.Disk.WWN, d.Disk.Identity()}, func(id string) bool { return strings.EqualFold(id, name) })
+	names := []string{d.ID, d.Disk.Name(), d.Disk.WWN, d.Disk.Identity()}
+	return name != "" && slices.ContainsFunc(names, func(id string) bool { return strings.EqualFold(id, name) })
 }
 
 // checkReplaceable returns an error if the disk cannot be replaced.

@@ -247,7 +247,8 @@ func (s *service) addMissing() {
 			s.cancelMove(l.ref)
 		} else if s.waitsOutReboot(l) {
 			p.reportNote(n.subjectOf(pl), "%s stays on %s during its reboot: a move would weaken its spread over %s", pl.Name, n.title(), k.desired.Place.Spread)
-			forecast(p.report.Notes, "%s stops during the %s, because a move would weaken its spread over %s", pl.Name, p.drainPurpose(n), k.desired.Place.Spread)
+			forecast(p.report.Notes, "%s stops during the %s, because a move would weaken its spread over %s",
+				pl.Name, p.drainPurpose(n), k.desired.Place.Spread)
 			s.cancelMove(l.ref)
 		} else if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason) == nil {
 			s.reportUnmoved(l)
