@@ -55,6 +55,7 @@ const (
 	MaxLogMessage    = 4096     // bytes per line
 	MaxLogUpload     = 64 << 10 // bytes of JSON per LogUpload
 	MaxConsoleOutput = 32 << 10 // bytes of LogUpload.Output
+	MaxLogStreams    = 32       // open at once, on one replica of musterd
 	MaxLogSources    = 32       // services and containers per stream
 	LogKeepalive     = 5 * time.Second
 	// LogSilence is how long each end of a stream waits for the other before it gives up.

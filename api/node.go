@@ -37,9 +37,9 @@ type NodeService interface {
 	// FenceNode records an operator's assertion that an expunged node's machine is off, so
 	// that placements which must not run twice are replaced. A fenced node is left unchanged.
 	FenceNode(ctx context.Context, nodeID string, r FenceRequest) (NodeDetail, error)
-	// AcknowledgeForeign accepts the loss of the workloads that currently run on the node and are
-	// not managed by muster.
-	AcknowledgeForeign(ctx context.Context, nodeID string) (NodeDetail, error)
+	// AcknowledgeForeign accepts the loss of the named workloads, which run on the node and are not
+	// managed by muster.
+	AcknowledgeForeign(ctx context.Context, nodeID string, r AcknowledgeForeignRequest) (NodeDetail, error)
 	// LabelNode sets and removes labels atomically. Modules select nodes and spread replicas by
 	// label.
 	LabelNode(ctx context.Context, nodeID string, c LabelChange) (Node, error)
@@ -110,7 +110,7 @@ var (
 		ID: "fence-node", Summary: "Assert that an expunged node is off",
 	}
 	OpAcknowledgeForeign = &Operation{
-		Route: "POST /v1/nodes/{id}/acknowledge-foreign", Actions: []Action{ActNodeChange},
+		Route: "POST /v1/nodes/{id}/acknowledge-foreign", Actions: []Action{ActNodeChange}, DryRun: true,
 		ID: "acknowledge-foreign", Summary: "Accept the loss of workloads that muster does not manage",
 	}
 	OpLabelNode = &Operation{
@@ -330,6 +330,22 @@ type ForeignWorkload struct {
 	FirstSeen      time.Time  `json:"first_seen"`
 	AcknowledgedAt *time.Time `json:"acknowledged_at,omitempty"`
 	AcknowledgedBy string     `json:"acknowledged_by,omitempty"`
+}
+
+// An AcknowledgeForeignRequest names the workloads whose loss is accepted, so that it never covers one
+// that the operator has not seen.
+type AcknowledgeForeignRequest struct {
+	Workloads []ForeignName `json:"workloads"`
+}
+
+// UnacknowledgedForeign returns the foreign workloads whose loss nobody has accepted.
+func (d NodeDetail) UnacknowledgedForeign() (all []ForeignName) {
+	for _, w := range d.Foreign {
+		if w.AcknowledgedAt == nil {
+			all = append(all, ForeignName{Kind: w.Kind, Name: w.Name})
+		}
+	}
+	return all
 }
 
 // A RemoveNodeRequest holds the options of a graceful removal.

@@ -18,6 +18,9 @@ type PlacementQueryService interface {
 	// RestartPlacement asks the planner to restart a placement's services, containers or guest on its
 	// node, within the disruption budget.
 	RestartPlacement(ctx context.Context, id string, r RestartRequest) (PlacementDetail, error)
+	// RestartModule is RestartPlacement for all running placements of a module, in one transaction. They
+	// restart in batches, as in a rollout. It fails only if none of them can be restarted.
+	RestartModule(ctx context.Context, name string, r RestartRequest) (ModuleRestart, error)
 	// StopGuest asks the planner to shut a placement's guest down, within the disruption budget. It stays
 	// stopped until StartGuest, and keeps its disks and its capacity.
 	StopGuest(ctx context.Context, id string) (PlacementDetail, error)
@@ -54,6 +57,10 @@ var (
 		Route: "POST /v1/placements/{id}/restart", Actions: []Action{ActPlacementOperate}, DryRun: true,
 		ID: "restart-placement", Summary: "Ask for a placement to restart, or cancel that",
 		Limited: LimitedToPlacement,
+	}
+	OpRestartModule = &Operation{
+		Route: "POST /v1/modules/{name}/restart", Actions: []Action{ActPlacementOperate}, DryRun: true,
+		ID: "restart-module", Summary: "Ask for a rolling restart of a module's placements, or cancel the rest of it",
 	}
 	OpStopGuest = &Operation{
 		Route: "POST /v1/placements/{id}/stop", Actions: []Action{ActPlacementOperate}, DryRun: true,
@@ -207,9 +214,30 @@ type MoveRequest struct {
 	Cancel bool `json:"cancel,omitempty"`
 }
 
-// A RestartRequest asks for the restart of a placement, or withdraws that request.
+// A RestartRequest asks for the restart of a placement or module, or withdraws that request.
 type RestartRequest struct {
 	Cancel bool `json:"cancel,omitempty"`
+}
+
+// A ModuleRestart lists the placements whose restart was requested or canceled.
+type ModuleRestart struct {
+	Module     string             `json:"module"`
+	Placements []RestartTarget    `json:"placements"`
+	Skipped    []SkippedPlacement `json:"skipped,omitempty"`
+}
+
+// A RestartTarget is a placement as it was when its restart was requested. See BlueprintPlacement for the fields.
+type RestartTarget struct {
+	ID          string `json:"placement_id"`
+	Name        string `json:"name"`
+	Guest       string `json:"guest_id,omitempty"`
+	RestartedIn int64  `json:"restarted_in,omitempty"`
+}
+
+// A SkippedPlacement is left out of its module's restart.
+type SkippedPlacement struct {
+	Name   string `json:"name"`
+	Reason string `json:"reason"`
 }
 
 // A PlacementRequest is what an operator can ask for one placement.

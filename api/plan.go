@@ -11,7 +11,7 @@ import (
 type PlanService interface {
 	// Plan returns what the planner would do next, optionally assuming one hypothetical change.
 	Plan(ctx context.Context, w WhatIf) (PlanPreview, error)
-	// Explain returns why a machine, node, disk or placement is in its current state, what happens
+	// Explain returns why a machine, node, disk, module or placement is in its current state, what happens
 	// next, and what it is waiting for.
 	Explain(ctx context.Context, kind Subject, id string) (Explanation, error)
 }
@@ -28,9 +28,9 @@ var (
 	OpExplain = &Operation{
 		Route: "GET /v1/explain/{kind}/{id}", Actions: []Action{ActPlanRead},
 		ID:      "explain",
-		Summary: "Explain the state of a machine, node, disk or placement, what happens next and what it is waiting for",
+		Summary: "Explain the state of a machine, node, disk, module or placement, what happens next and what it is waiting for",
 		Limits:  Limits{Queue: ExpensiveQueue},
-		Params:  Params{"kind": `path:"kind" maxLength:"64" doc:"machine, node, disk or placement"`},
+		Params:  Params{"kind": `path:"kind" maxLength:"64" doc:"machine, node, disk, module or placement"`},
 		Limited: LimitedToNamedKind,
 	}
 )
@@ -156,12 +156,13 @@ const (
 	SubjectNode      Subject = "node"
 	SubjectDisk      Subject = "disk"
 	SubjectPlacement Subject = "placement"
+	SubjectModule    Subject = "module" // identified by its name
 	// SubjectMachine is identified by server UUID, machine ID or expected machine ID.
 	SubjectMachine Subject = "machine"
 )
 
 // Subjects lists every subject.
-var Subjects = []Subject{SubjectNode, SubjectDisk, SubjectPlacement, SubjectMachine}
+var Subjects = []Subject{SubjectNode, SubjectDisk, SubjectPlacement, SubjectModule, SubjectMachine}
 
 // An Explanation describes an object's state and the reasons for it.
 type Explanation struct {

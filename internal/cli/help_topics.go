@@ -67,7 +67,8 @@ Delete a disabled or        machine forget            not stopped     not possib
   unapproved machine
 Dismiss a machine that      machine forget            none            it reappears at its
   conflicts with another      --conflict                                next contact
-Delete an imported entry    machine forget --import   none            machine import
+Delete an imported entry    machine forget            none            machine import
+                              --imported
 Stop network booting a NIC  boot disable              run until the   boot enable
                                                         next reboot
 Remove a working disk       disk remove               replaced first  disk keep, until done

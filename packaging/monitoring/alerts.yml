@@ -279,7 +279,7 @@ groups:
           severity: warning
         annotations:
           summary: Planning has been stopped for four hours.
-          description: Lost placements are not replaced. Run "muster admin blueprint target" to see who stopped it, and "muster admin blueprint enable" to resume.
+          description: Lost placements are not replaced. Run "muster admin blueprint show" to see who stopped it, and "muster admin blueprint enable" to resume.
 
   - name: muster-booter
     rules:

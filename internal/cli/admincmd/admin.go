@@ -9,6 +9,8 @@ import (
 
 // Admin returns the command "muster admin".
 func Admin(a *cmdutil.App) *cobra.Command {
-	return cmdutil.Group("admin", "Maintain the control plane: replicas, keys, recovery and blueprints", "",
-		replicasCmd(a), caCmd(a), masterKeyCmd(a), recoveryCmd(a), clockCmd(a), blueprintCmd(a), firmwareCmd(a))
+	c := cmdutil.Group("admin", "Maintain the control plane: replicas, keys, recovery and blueprints", "")
+	return cmdutil.AddSections(c,
+		cmdutil.NewSection("Control plane", replicasCmd(a), recoveryCmd(a), caCmd(a), masterKeyCmd(a)),
+		cmdutil.Rare(clockCmd(a), blueprintCmd(a), firmwareCmd(a)))
 }

@@ -1,7 +1,6 @@
 package admincmd
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -29,7 +28,7 @@ again from its result.
 BLUEPRINT is a number, an ID, an ID prefix or the word "target".`)
 	a.Complete(c, completeBlueprints, "BLUEPRINT", "FROM", "TO")
 	return cmdutil.AddSections(c,
-		cmdutil.NewSection("Inspection", blueprintLs(a), blueprintShow(a), blueprintDiff(a), blueprintTarget(a)),
+		cmdutil.NewSection("Inspection", blueprintLs(a), blueprintShow(a), blueprintDiff(a)),
 		cmdutil.NewSection("Planning", blueprintEnable(a), blueprintDisable(a), blueprintSet(a), blueprintPrune(a)))
 }
 
@@ -77,10 +76,15 @@ func blueprintShow(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "show [BLUEPRINT]",
 		Short: "Show a blueprint's nodes, placements and changes (default: the target)",
+		Long: `Show a blueprint's nodes, placements and changes. Without BLUEPRINT, show the target, and
+whether planning is enabled.`,
 		Example: `  muster admin blueprint show
   muster admin blueprint show 41 -o json`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			ref, err := findBlueprint(c.Context(), f, cmp.Or(append(args, "target")...))
+			if len(args) == 0 {
+				return showTarget(c.Context(), a, f)
+			}
+			ref, err := findBlueprint(c.Context(), f, args[0])
 			if err != nil {
 				return err
 			}
@@ -149,13 +153,27 @@ its parent. With no arguments, compares the target with its parent.`,
 	}
 }
 
-func blueprintTarget(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:     "target",
-		Short:   "Show the target blueprint and whether planning is enabled",
-		Example: `  muster admin blueprint target`,
-		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.Target, printTarget),
+func showTarget(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) (err error) {
+	var result struct {
+		api.BlueprintDetail
+		Planning api.BlueprintTarget `json:"planning"`
 	}
+	if result.Planning, err = f.Target(ctx); err != nil {
+		return err
+	}
+	exists := result.Planning.ID != ""
+	if exists {
+		if result.BlueprintDetail, err = f.Blueprint(ctx, result.Planning.ID); err != nil {
+			return err
+		}
+	}
+	return a.PrintResult(result, func(w io.Writer) {
+		printTarget(a, w, result.Planning)
+		if exists {
+			fmt.Fprintln(w)
+			printBlueprint(a, w, result.BlueprintDetail, a.NodeTitler(ctx, f))
+		}
+	})
 }
 
 func printTarget(a *cmdutil.App, w io.Writer, t api.BlueprintTarget) {

@@ -16,26 +16,24 @@ func caCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("ca", "Show and rotate the certificate authority",
 		`The certificate authority (CA) signs the certificates of musterd and of the nodes. To
 replace it, rotate it, wait until nothing needs the old one, and retire that.`,
-		caShow(a), caCertificate(a), caRotate(a), caRetire(a))
+		caShow(a), caRotate(a), caRetire(a))
 }
 
 func caShow(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:     "show",
-		Short:   "Show the CA, and what still needs an old one",
-		Example: `  muster admin ca show`,
-		RunE:    cmdutil.CallAndShow(a, cmdutil.Fleet.CAStatus, printCAStatus),
-	}
-}
+	var pem bool
+	c := &cobra.Command{
+		Use:   "show",
+		Short: "Show the CA and what still needs an old one, or print its certificate",
+		Long: `Show the CA, and what still needs an old one.
 
-func caCertificate(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "certificate",
-		Short: "Print the CA's public certificate",
-		Long: `Print the CA's public certificate in PEM format, and during a rotation the old one too.
-Whoever verifies a certificate of erasure needs it.`,
-		Example: `  muster admin ca certificate > ca.pem`,
+--pem prints its public certificate, and during a rotation the old one too. Whoever verifies
+a certificate of erasure needs it.`,
+		Example: `  muster admin ca show
+  muster admin ca show --pem > ca.pem`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			if !pem {
+				return cmdutil.Show(a, printCAStatus)(f.CAStatus(c.Context()))
+			}
 			v, err := f.Version(c.Context())
 			if err != nil {
 				return err
@@ -43,6 +41,8 @@ Whoever verifies a certificate of erasure needs it.`,
 			return a.PrintResult(map[string]string{"ca": v.CA}, func(w io.Writer) { io.WriteString(w, v.CA) })
 		}),
 	}
+	c.Flags().BoolVar(&pem, "pem", false, "print the public certificate in PEM format instead")
+	return c
 }
 
 func caRotate(a *cmdutil.App) *cobra.Command {

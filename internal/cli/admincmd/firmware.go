@@ -22,23 +22,37 @@ with digits compared numerically.`,
 			`VENDOR and PART must match the inventory: a disk's vendor and model, a NIC's PCI
 vendor and device (8086 8086:1521), or a machine's vendor and product for its BIOS.
 Use - if the inventory shows no vendor.`,
-			firmwareSet(a), firmwareLs(a), firmwareRm(a)))
+			firmwareSet(a), firmwareLs(a)))
 }
 
 func firmwareSet(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:     "set VENDOR PART VERSION",
-		Short:   "Set a minimum firmware version",
-		Example: `  muster admin firmware minimum set "Dell Inc." "PowerEdge R640" 2.10.0`,
+	c := &cobra.Command{
+		Use:   "set VENDOR PART VERSION",
+		Short: "Set or remove a minimum firmware version",
+		Long:  `Set the minimum firmware version of a part. The VERSION "none" removes it.`,
+		Example: `  muster admin firmware minimum set "Dell Inc." "PowerEdge R640" 2.10.0
+  muster admin firmware minimum set "Dell Inc." "PowerEdge R640" none`,
+		Annotations: trait.Set(trait.Destructive),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			m, err := f.SetFirmwareMinimum(c.Context(), api.FirmwareMinimum{Vendor: parseVendor(args[0]), Part: args[1], Version: args[2]})
+			m := api.FirmwareMinimum{Vendor: parseVendor(args[0]), Part: args[1], Version: args[2]}
+			part := strings.TrimSpace(m.Vendor + " " + m.Part)
+			if m.Version == "none" {
+				remove := func(ctx context.Context) error { return f.RemoveFirmwareMinimum(ctx, m.Vendor, m.Part) }
+				return a.Remove(c, "remove the minimum firmware for "+part, remove,
+					map[string]string{"vendor": args[0], "part": m.Part}, "minimum firmware for %s removed", part)
+			}
+			if err := a.ConfirmChange(c, cmdutil.Change{Action: "set the minimum firmware for " + part + " to " + m.Version, Harmless: true}); err != nil {
+				return err
+			}
+			m, err := f.SetFirmwareMinimum(c.Context(), m)
 			if err != nil {
 				return err
 			}
-			return a.PrintResultf(m, "minimum firmware for %s set to %s",
-				strings.TrimSpace(m.Vendor+" "+m.Part), m.Version)
+			return a.PrintResultf(m, "minimum firmware for %s set to %s", strings.TrimSpace(m.Vendor+" "+m.Part), m.Version)
 		}),
 	}
+	a.Complete(c, completeFirmwareVendors, "VENDOR")
+	return a.Complete(c, completeFirmwareParts, "PART")
 }
 
 func parseVendor(word string) string {
@@ -61,22 +75,6 @@ func firmwareLs(a *cmdutil.App) *cobra.Command {
 			},
 		}.Run(a),
 	}
-}
-
-func firmwareRm(a *cmdutil.App) *cobra.Command {
-	c := &cobra.Command{
-		Use:         "rm VENDOR PART",
-		Short:       "Remove a minimum firmware version",
-		Example:     `  muster admin firmware minimum rm "Dell Inc." "PowerEdge R640"`,
-		Annotations: trait.Set(trait.Destructive),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			remove := func(ctx context.Context) error { return f.RemoveFirmwareMinimum(ctx, parseVendor(args[0]), args[1]) }
-			return a.Remove(c, "remove the minimum firmware for "+args[0]+" "+args[1], remove,
-				map[string]string{"vendor": args[0], "part": args[1]}, "minimum firmware for %s removed", strings.TrimSpace(args[0]+" "+args[1]))
-		}),
-	}
-	a.Complete(c, completeFirmwareVendors, "VENDOR")
-	return a.Complete(c, completeFirmwareParts, "PART")
 }
 
 func completeFirmwareVendors(ctx context.Context, f cmdutil.Fleet, _ cmdutil.CompletionRequest) ([]string, error) {

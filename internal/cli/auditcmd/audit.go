@@ -25,8 +25,8 @@ func Audit(a *cmdutil.App) *cobra.Command {
 		`Every change writes an audit entry in the same transaction, and refused requests
 are recorded too. Each entry contains the hash of the previous one, and musterd
 signs checkpoints of that chain, so modified or removed entries can be detected.`,
-		auditLs(a), auditVerify(a), auditExport(a), auditCheckpoint(a))
-	return a.Complete(c, completeSubjects, "--subject")
+		auditLs(a), auditVerify(a), auditExport(a))
+	return a.Complete(cmdutil.WithRare(c, auditCheckpoint(a)), completeSubjects, "--subject")
 }
 
 // completeSubjects completes the subjects of audit entries.

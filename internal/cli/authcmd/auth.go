@@ -11,5 +11,6 @@ import (
 func Auth(a *cmdutil.App) *cobra.Command {
 	return cmdutil.AddSections(cmdutil.Group("auth", "Log in, and manage operators, API keys and enrollment tokens", ""),
 		cmdutil.NewSection("Login", loginCmd(a), logoutCmd(a), statusCmd(a), contextCmd(a)),
-		cmdutil.NewSection("Access", operatorCmd(a), keyCmd(a), tokenCmd(a), windowCmd(a)))
+		cmdutil.NewSection("Access", operatorCmd(a), keyCmd(a), tokenCmd(a)),
+		cmdutil.Rare(windowCmd(a)))
 }

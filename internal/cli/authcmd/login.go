@@ -37,7 +37,7 @@ Specify the CA as a file (--ca or MUSTER_CA), or pass the fingerprint that "must
 ca" prints to download and save the certificate.
 
 On the musterd host you do not need to log in until the initial password is changed
-with "muster auth operator password". That password is in the JSON file first-login in
+with "muster auth operator set --password". That password is in the JSON file first-login in
 musterd's directory. If musterd uses its default directory, other commands log in with
 it automatically.`,
 		Example: `  MUSTER_CA=ca.pem muster auth login --url https://10.77.0.2:8443 --name admin
@@ -130,7 +130,7 @@ func logoutCmd(a *cmdutil.App) *cobra.Command {
 		Long: `Revoke and delete the token of the current context. If --url or MUSTER_URL names another
 control plane, use the tokens saved for that address instead. If the control plane cannot
 be reached, the token is still deleted, but stays valid until it expires. To end all of
-your sessions, run "muster auth operator password".`,
+your sessions, run "muster auth operator set --password".`,
 		Example: `  muster auth logout`,
 		RunE: func(c *cobra.Command, _ []string) error {
 			names, url, err := contextsToLogOut(a)

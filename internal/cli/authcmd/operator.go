@@ -25,7 +25,7 @@ func operatorCmd(a *cmdutil.App) *cobra.Command {
 
 A selector of labels, such as team=storage, limits a viewer or maintainer to those nodes.
 An operator whose name starts with "sso:" was created by single sign-on; it has no
-password, and gets its role and selector from its groups at each login.`, operatorCreate(a), operatorLs(a), operatorSet(a), operatorPassword(a), operatorRm(a))
+password, and gets its role and selector from its groups at each login.`, operatorCreate(a), operatorLs(a), operatorSet(a), operatorRm(a))
 	return a.Complete(c, completeOperators, "NAME")
 }
 
@@ -91,15 +91,27 @@ func operatorSet(a *cmdutil.App) *cobra.Command {
 	var selector string
 	var password, noSelector bool
 	c := &cobra.Command{
-		Use:   "set NAME",
-		Short: "Change an operator's role, selector or password",
+		Use:        "set [NAME]",
+		SuggestFor: []string{"password", "passwd"},
+		Short:      "Change an operator's role, selector or password, or your own password",
 		Long: `Change an operator's role, selector or password. A new role or selector also applies to
 open sessions. --password prompts for the new password and ends all of the operator's
-sessions. The last admin cannot be demoted.`,
+sessions. The last admin cannot be demoted.
+
+Without NAME, --password changes your own password, which every role may do. It prompts for
+the current one first. All of your sessions end, including this one.`,
 		Example: `  muster auth operator set maria --role viewer
   muster auth operator set sam --selector "team in (storage,backup)"
-  muster auth operator set maria --password`,
+  muster auth operator set maria --password
+  muster auth operator set --password`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if len(args) == 0 {
+				changesAccess := role != "" || selector != "" || noSelector
+				if changesAccess || !password {
+					return cmdutil.Usagef("%s: missing NAME; without it, only --password can be used", c.CommandPath())
+				}
+				return changeOwnPassword(c.Context(), a, f)
+			}
 			change := api.OperatorChange{Role: role}
 			switch {
 			case selector != "" || noSelector:
@@ -134,30 +146,18 @@ sessions. The last admin cannot be demoted.`,
 	return c
 }
 
-func operatorPassword(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "password",
-		Short: "Change your own password",
-		Long: `Change your own password. Prompts for the current password, then the new one.
-All of your sessions end, including this one.`,
-		Example: `  muster auth operator password`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			var p api.PasswordChange
-			var err error
-			if p.Old, err = a.PromptSecret(c.Context(), "Current password: "); err != nil {
-				return fmt.Errorf("cannot read password: %w", err)
-			}
-			if p.New, err = a.PromptSecret(c.Context(), "New password: "); err != nil {
-				return fmt.Errorf("cannot read password: %w", err)
-			}
-			if err := f.ChangePassword(c.Context(), p); err != nil {
-				return err
-			}
-			return a.PrintResult(map[string]string{"changed": "true"}, func(w io.Writer) {
-				fmt.Fprintln(w, "password changed; log in again: muster auth login")
-			})
-		}),
+func changeOwnPassword(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet) (err error) {
+	var p api.PasswordChange
+	if p.Old, err = a.PromptSecret(ctx, "Current password: "); err != nil {
+		return fmt.Errorf("cannot read password: %w", err)
 	}
+	if p.New, err = a.PromptSecret(ctx, "New password: "); err != nil {
+		return fmt.Errorf("cannot read password: %w", err)
+	}
+	if err := f.ChangePassword(ctx, p); err != nil {
+		return err
+	}
+	return a.PrintResultf(map[string]string{"changed": "true"}, "password changed; log in again: muster auth login")
 }
 
 func operatorRm(a *cmdutil.App) *cobra.Command {

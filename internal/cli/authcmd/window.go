@@ -12,7 +12,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-const windowLong = `A window relaxes admission for a limited time (at most 24 hours) and, with --count,
+const windowLong = `A window relaxes admission for a limited time (at most 24 hours) and, with --limit,
 for a limited number of machines.
 
   auto-approve  Machines that register are approved without a code. Pending
@@ -39,7 +39,7 @@ func windowOpen(a *cmdutil.App) *cobra.Command {
 		Use:   "open KIND --for DURATION",
 		Short: "Open a window",
 		Long:  windowLong + "\n\nRequires an admin login. Replaces any open window of the same kind.",
-		Example: `  muster auth window open auto-approve --for 2h --count 10
+		Example: `  muster auth window open auto-approve --for 2h --limit 10
   muster auth window open enrollment --for 30m`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			k, err := parseWindowKind(args[0])
@@ -50,7 +50,7 @@ func windowOpen(a *cmdutil.App) *cobra.Command {
 				return cmdutil.Usagef("--for is required: a duration such as 2h (at most 24h)")
 			}
 			n := api.OpenWindowRequest{Duration: int(duration)}
-			if c.Flags().Changed("count") {
+			if c.Flags().Changed("limit") {
 				n.Count = &count
 			}
 			w, err := f.OpenWindow(c.Context(), k, n)
@@ -64,7 +64,7 @@ func windowOpen(a *cmdutil.App) *cobra.Command {
 		}),
 	}
 	c.Flags().Var(&duration, "for", "duration, such as 30m or 2h (at most 24h)")
-	cmdutil.NumberVar(c.Flags(), &count, "count", 0, 1, 1_000_000, "maximum number of machines (default: unlimited)")
+	cmdutil.NumberVar(c.Flags(), &count, "limit", 0, 1, 1_000_000, "maximum number of machines (default: unlimited)")
 	return c
 }
 

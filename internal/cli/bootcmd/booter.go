@@ -127,10 +127,10 @@ func booterSet(a *cmdutil.App) *cobra.Command {
 		Long: `Give a booter further networks, or take some away. A running booter follows at once.
 Requires an admin login.`,
 		Example: `  muster boot booter set rack1 --network rack3
-  muster boot booter set rack1 --remove-network rack3`,
+  muster boot booter set rack1 --rm-network rack3`,
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			if len(add)+len(remove) == 0 {
-				return cmdutil.Usagef("nothing to change; give --network or --remove-network")
+				return cmdutil.Usagef("nothing to change; give --network or --rm-network")
 			}
 			all, err := f.Booters(c.Context())
 			if err != nil {
@@ -158,7 +158,7 @@ Requires an admin login.`,
 		}),
 	}
 	c.Flags().StringArrayVar(&add, "network", nil, networkFlagUsage)
-	c.Flags().StringArrayVar(&remove, "remove-network", nil, "`NAME` of a network that it no longer serves (repeatable)")
+	c.Flags().StringArrayVar(&remove, "rm-network", nil, "`NAME` of a network that it no longer serves (repeatable)")
 	return c
 }
 

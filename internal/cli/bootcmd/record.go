@@ -40,10 +40,10 @@ record's state, mode, network or image, or the host, vendor, model, serial or la
 of its machine.`)
 	a.CompleteWith(c, cmdutil.Files(), "--pcap")
 	return cmdutil.AddSections(c,
-		cmdutil.NewSection("Inspection", bootLs(a), bootShow(a), bootNetworks(a), bootLimits(a)),
-		cmdutil.NewSection("Site", policyCmd(a), booterCmd(a)),
-		cmdutil.NewSection("Troubleshooting", bootExplain(a), bootReplay(a)),
-		cmdutil.NewSection("Change", a.WithTargets(bootSet(a), "NIC", bootRecordFinder, "address", "hostname", "uuid"),
+		cmdutil.NewSection("Everyday", bootLs(a), bootShow(a), bootExplain(a),
+			a.WithTargets(bootSet(a), "NIC", bootRecordFinder, "address", "hostname", "uuid")),
+		cmdutil.NewSection("Site", policyCmd(a), booterCmd(a), bootNetworks(a)),
+		cmdutil.Rare(bootReplay(a), bootLimits(a),
 			a.WithTargets(bootEnable(a), "NIC", bootRecordFinder), a.WithTargets(bootDisable(a), "NIC", bootRecordFinder)))
 }
 
@@ -51,13 +51,19 @@ func bootLs(a *cmdutil.App) *cobra.Command {
 	var state api.BootState
 	var selector string
 	c := &cobra.Command{
-		Use:   "ls",
+		Use:   "ls [MACHINE]",
 		Short: "List boot records",
 		Example: `  muster boot ls
   muster boot ls --state discovered
   muster boot ls -l rack=r1`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			rs, err := api.All(c.Context(), f.BootRecords, api.BootFilter{State: state})
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) (err error) {
+			filter := api.BootFilter{State: state}
+			if len(args) > 0 {
+				if filter.Machine, err = find.Registrations.ID(c.Context(), f, args[0]); err != nil {
+					return err
+				}
+			}
+			rs, err := api.All(c.Context(), f.BootRecords, filter)
 			if err == nil && selector != "" {
 				rs, err = selectBootRecords(c.Context(), f, rs, selector)
 			}
@@ -148,7 +154,6 @@ type bootFlags struct {
 	image     string
 	rescueFor cmdutil.DurationFlag
 	args      []string
-	clearArgs bool
 	address   string
 	gateway   string
 	resolvers []string
@@ -200,15 +205,13 @@ If a machine boots from several NICs, the mode, image and kernel arguments chang
 	cmdutil.ChoiceVar(c, &o.mode, "mode", "", "boot mode", api.BootModes...)
 	cmdutil.DurationVar(f, &o.rescueFor, "for", time.Minute, lifecycle.MaxRescue, "duration of rescue mode, with --mode rescue (default: 4h, at most 24h)")
 	f.StringVar(&o.image, "image", "", `name of the image to boot; "" clears it`)
-	f.StringArrayVar(&o.args, "kernel-arg", nil, "kernel argument (repeatable); replaces the existing arguments")
-	f.BoolVar(&o.clearArgs, "no-kernel-args", false, "remove all kernel arguments")
+	f.StringArrayVar(&o.args, "kernel-arg", nil, `kernel argument (repeatable); replaces the existing arguments; "" clears them`)
 	f.StringVar(&o.address, "address", "", "IP address with prefix length, such as 10.77.0.140/24")
 	f.StringVar(&o.gateway, "gateway", "", `default gateway; "" clears it`)
 	f.StringSliceVar(&o.resolvers, "resolver", nil, `comma-separated DNS servers; replaces the existing list; "" clears it`)
 	f.StringVar(&o.hostname, "hostname", "", `hostname, as a single DNS label; "" clears it`)
 	f.StringVar(&o.uuid, "uuid", "", `UUID that the machine must report as its own; "" clears it`)
-	cmdutil.FlagExcludes(c, "kernel-arg", "no-kernel-args")
-	cmdutil.AllowEmpty(c, "image", "gateway", "resolver", "hostname", "uuid")
+	cmdutil.AllowEmpty(c, "image", "kernel-arg", "gateway", "resolver", "hostname", "uuid")
 	return a.Complete(c, cmdutil.ForVerb(cmdutil.CompleteNICs, ""), "NIC")
 }
 
@@ -228,11 +231,8 @@ func (o *bootFlags) buildChange(c *cobra.Command, was api.BootRecord) (api.BootC
 	if set("image") {
 		b.AssignedImage = &o.image
 	}
-	switch {
-	case o.clearArgs:
-		b.KernelArgs = &[]string{}
-	case set("kernel-arg"):
-		b.KernelArgs = &o.args
+	if set("kernel-arg") {
+		b.KernelArgs = new(slices.DeleteFunc(append([]string{}, o.args...), func(arg string) bool { return arg == "" }))
 	}
 	if set("address") || set("gateway") || set("resolver") || set("hostname") {
 		n := cmdutil.OrZero(was.Networking)

@@ -57,12 +57,14 @@ func hasRemovalCommand(c *cobra.Command) bool {
 	return trait.Has(c, trait.Removal) || slices.ContainsFunc(c.Commands(), hasRemovalCommand)
 }
 
-// suggestions returns the commands below c that a user may have meant by word: a few with that name in
-// a subgroup, or else those with a similar name.
+// suggestions returns the commands that a user may have meant by word after c: those that declare it, a few
+// with that name in a subgroup, or else those with a similar name.
 func suggestions(c *cobra.Command, word string) (found []string) {
+	found = suggestedFor(c.Root(), c, word)
 	for _, group := range c.Commands() {
-		if slices.Contains(SubcommandNames(group), word) {
-			found = append(found, group.Name()+" "+word)
+		path := group.Name() + " " + word
+		if slices.Contains(SubcommandNames(group), word) && !slices.Contains(found, path) {
+			found = append(found, path)
 		}
 	}
 	if len(found) > 0 {
@@ -114,7 +116,7 @@ func addSubcommands(parent *cobra.Command, commands ...*cobra.Command) {
 		}
 		switch c.Name() {
 		case "ls":
-			c.SuggestFor = []string{"list"}
+			c.SuggestFor = append(c.SuggestFor, "list")
 		case "rm", "revoke":
 			c.SuggestFor = removalWords
 		}

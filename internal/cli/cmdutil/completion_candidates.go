@@ -17,7 +17,7 @@ import (
 // most commands.
 func (a *App) completeCommonWords(root *cobra.Command) {
 	a.Complete(root, CompleteNodes, "--node")
-	a.Complete(root, CompleteMachines, "MACHINE", "--machine")
+	a.Complete(root, CompleteMachines, "MACHINE")
 	a.Complete(root, CompleteNICs, "NIC")
 	a.Complete(root, CompleteDisks, "DISK")
 	a.Complete(root, CompletePlacements, "PLACEMENT")

@@ -79,7 +79,7 @@ func keyOfLogLine(l api.LogLine) logLineKey {
 
 // resumingLogs makes a stream continue after its last line when its connection is lost. Several
 // lines can have the same time, so it resumes at that time and omits those already delivered.
-func (a *App) resumingLogs(read logReader) logReader {
+func resumingLogs(warn func(string), read logReader) logReader {
 	return func(ctx context.Context, id string, q api.LogQuery, f func(api.LogBatch) error) error {
 		resumeAt, err := firstNewLogTime(ctx, read, id, q)
 		if err != nil {
@@ -116,7 +116,7 @@ func (a *App) resumingLogs(read logReader) logReader {
 				q.Since, q.Tail = resumeAt, api.MaxLogTail
 			}
 			if failures == 0 {
-				a.Warn(a.Stderr, "the log stream was interrupted; resuming (%s)", err.Error())
+				warn("the log stream was interrupted; resuming (" + err.Error() + ")")
 			}
 			if err := ctxtime.Sleep(ctx, RetryDelay(failures)); err != nil {
 				return err
@@ -146,6 +146,24 @@ func firstNewLogTime(ctx context.Context, read logReader, id string, q api.LogQu
 
 // StreamLogs prints the lines that read returns. Notices go to standard error.
 func (a *App) StreamLogs(c *cobra.Command, read logReader, id string, o LogOptions) error {
+	out := logOutput{
+		lines: func(lines []api.LogLine) error { return a.printLogLines(withPlacement("", lines)) },
+		warn:  func(text string) { a.Warn(a.Stderr, "%s", text) },
+	}
+	isEmpty, err := a.newLogRequest(c, o).run(c.Context(), read, id, out)
+	if isEmpty {
+		fmt.Fprintln(a.Stderr, "no log lines found")
+	}
+	return err
+}
+
+// A logRequest is the query that the flags ask for.
+type logRequest struct {
+	api.LogQuery
+	wantsAll bool // of the lines since a time
+}
+
+func (a *App) newLogRequest(c *cobra.Command, o LogOptions) logRequest {
 	q := o.Query
 	if q.Since = o.since.at; o.since.age > 0 {
 		q.Since = a.Now().Add(-o.since.age)
@@ -156,40 +174,66 @@ func (a *App) StreamLogs(c *cobra.Command, read logReader, id string, o LogOptio
 	} else if q.Tail == 0 {
 		q.Tail = api.NoLogTail
 	}
-	if q.Follow {
-		read = a.resumingLogs(read)
-	}
-	count, older := 0, false
-	err := read(c.Context(), id, q, func(b api.LogBatch) error {
-		older = older || b.Older
-		if b.Older && wantsAll && q.Follow {
-			a.Warn(a.Stderr, "older lines were omitted, because the log exceeds the size limit")
-		}
-		if b.Dropped > 0 {
-			a.Warn(a.Stderr, "dropped %s: the node logs faster than they can be delivered", api.Count(b.Dropped, "line"))
-		}
-		count += len(b.Lines)
-		return a.printLogLines(b.Lines)
-	})
-	switch {
-	case q.Follow && c.Context().Err() != nil:
-		return nil // An interrupt is the normal way to stop following.
-	case err != nil:
-		return err
-	case older && (wantsAll || count < q.Tail):
-		a.Warn(a.Stderr, "showing only the last %s, because the log exceeds the size limit", api.Count(count, "line"))
-	case count == 0 && !older:
-		fmt.Fprintln(a.Stderr, "no log lines found")
-	}
-	return nil
+	return logRequest{q, wantsAll}
 }
 
-func (a *App) printLogLines(lines []api.LogLine) (err error) {
+// A logOutput receives the lines of one log, and the warnings about it.
+type logOutput struct {
+	lines func([]api.LogLine) error
+	warn  func(string)
+}
+
+// run reads one log to its end. isEmpty means that no line matches.
+func (q logRequest) run(ctx context.Context, read logReader, id string, out logOutput) (isEmpty bool, err error) {
+	if q.Follow {
+		read = resumingLogs(out.warn, read)
+	}
+	count, older := 0, false
+	err = read(ctx, id, q.LogQuery, func(b api.LogBatch) error {
+		older = older || b.Older
+		if b.Older && q.wantsAll && q.Follow {
+			out.warn("older lines were omitted, because the log exceeds the size limit")
+		}
+		if b.Dropped > 0 {
+			out.warn("dropped " + api.Count(b.Dropped, "line") + ": the node logs faster than they can be delivered")
+		}
+		count += len(b.Lines)
+		return out.lines(b.Lines)
+	})
+	switch {
+	case q.Follow && ctx.Err() != nil:
+		return false, nil // An interrupt is the normal way to stop following.
+	case err != nil:
+		return false, err
+	case older && (q.wantsAll || count < q.Tail):
+		out.warn("showing only the last " + api.Count(count, "line") + ", because the log exceeds the size limit")
+	}
+	return count == 0 && !older, nil
+}
+
+// A logEntry is a sanitized line. In the log of a module, it names its placement.
+type logEntry struct {
+	Placement string `json:"placement,omitempty"`
+	api.LogLine
+}
+
+func withPlacement(name string, lines []api.LogLine) (entries []logEntry) {
 	for _, l := range lines {
-		if l = l.Sanitized(); a.Structured() {
-			err = a.WriteStreamItem(a.Stdout, l)
-		} else {
-			_, err = fmt.Fprintln(a.Stdout, a.formatLogEntry(l))
+		entries = append(entries, logEntry{name, l.Sanitized()})
+	}
+	return entries
+}
+
+func (a *App) printLogLines(entries []logEntry) (err error) {
+	for _, e := range entries {
+		switch {
+		case a.Structured():
+			err = a.WriteStreamItem(a.Stdout, e)
+		case e.Placement != "":
+			prefix := display.Clean(e.Placement) + "  "
+			_, err = fmt.Fprintln(a.Stdout, prefix+strings.ReplaceAll(a.formatLogEntry(e.LogLine), "\n", "\n"+prefix))
+		default:
+			_, err = fmt.Fprintln(a.Stdout, a.formatLogEntry(e.LogLine))
 		}
 		if err != nil {
 			return err

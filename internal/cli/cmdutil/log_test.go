@@ -17,8 +17,7 @@ import (
 func TestFollowedLogResumesAfterLastLine(t *testing.T) {
 	last := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	var queries []api.LogQuery
-	a := &App{Env: Env{Stderr: io.Discard, Getenv: func(string) string { return "" }}}
-	read := a.resumingLogs(func(_ context.Context, _ string, q api.LogQuery, f func(api.LogBatch) error) error {
+	read := resumingLogs(func(string) {}, func(_ context.Context, _ string, q api.LogQuery, f func(api.LogBatch) error) error {
 		if queries = append(queries, q); len(queries) > 1 {
 			return nil
 		}
@@ -35,9 +34,8 @@ func TestFollowedLogDeliversEachLineOnce(t *testing.T) {
 	t.Parallel()
 	at := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 	log := []api.LogLine{{Time: at, Message: "a"}, {Time: at, Message: "a"}, {Time: at, Message: "b"}, {Time: at.Add(1), Message: "c"}}
-	a := &App{Env: Env{Stderr: io.Discard, Getenv: func(string) string { return "" }}}
 	written, got := 0, ""
-	read := a.resumingLogs(func(_ context.Context, _ string, q api.LogQuery, f func(api.LogBatch) error) error {
+	read := resumingLogs(func(string) {}, func(_ context.Context, _ string, q api.LogQuery, f func(api.LogBatch) error) error {
 		written++
 		for _, l := range log[:written] {
 			if !l.Time.Before(q.Since) {
@@ -64,8 +62,7 @@ func TestFollowedLogWithoutPastLinesSurvivesEarlyOutage(t *testing.T) {
 	t.Parallel()
 	at := time.Date(2001, 1, 2, 3, 4, 5, 0, time.UTC) // the node's clock is wrong
 	log := []api.LogLine{{Time: at, Message: "past"}}
-	a := &App{Env: Env{Stderr: io.Discard, Getenv: func(string) string { return "" }}}
-	read := a.resumingLogs(func(_ context.Context, _ string, q api.LogQuery, f func(api.LogBatch) error) error {
+	read := resumingLogs(func(string) {}, func(_ context.Context, _ string, q api.LogQuery, f func(api.LogBatch) error) error {
 		if q.Follow && len(log) == 1 {
 			f(api.LogBatch{})
 			log = append(log, api.LogLine{Time: at.Add(time.Second), Message: "outage"})

@@ -363,7 +363,10 @@ func WithTraits(ctx context.Context, t trait.Traits) context.Context {
 }
 
 // IsDestructive reports whether ctx is that of a command with trait.Destructive.
-func IsDestructive(ctx context.Context) bool {
+func IsDestructive(ctx context.Context) bool { return HasTraits(ctx, trait.Destructive) }
+
+// HasTraits reports whether ctx is that of a command with every trait in want.
+func HasTraits(ctx context.Context, want trait.Traits) bool {
 	t, _ := ctx.Value(traitsKey{}).(trait.Traits)
-	return t.Has(trait.Destructive)
+	return t.Has(want)
 }

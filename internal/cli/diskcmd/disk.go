@@ -33,10 +33,11 @@ func Disk(a *cmdutil.App) *cobra.Command {
 	a.Complete(c, completeDiskLabels, "KEY=VALUE", "--selector")
 	a.Complete(c, cmdutil.ForVerb(cmdutil.CompleteNodes, ""), "MACHINE")
 	return cmdutil.AddSections(c,
-		cmdutil.NewSection("Basic", diskLs(a), diskShow(a), diskExplain(a), adopt, diskLabel(a), encryptionCmd(a)),
+		cmdutil.NewSection("Everyday", diskLs(a), diskShow(a), diskExplain(a), adopt, diskLabel(a)),
 		cmdutil.NewSection("Removal", selectable(diskRemove(a)), diskReplace(a),
-			selectable(diskTransitionCmd(a, lifecycle.KeepDisk, "keep", "Cancel a disk removal that is in progress", "", "stays in service", nil)),
-			selectable(diskExpunge(a)), diskErase(a), erasureCmd(a)))
+			selectable(diskExpunge(a)), diskErase(a), erasureCmd(a)),
+		cmdutil.Rare(encryptionCmd(a),
+			selectable(diskTransitionCmd(a, lifecycle.KeepDisk, "keep", "Cancel a disk removal that is in progress", "", "stays in service", nil))))
 }
 
 var diskFinder = cmdutil.Finder{

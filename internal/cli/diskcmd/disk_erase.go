@@ -175,6 +175,18 @@ func erasureSucceedsWithNotes(a *cmdutil.App, f api.Fleet, e *api.Erasure) cmdut
 // findErasure resolves an erasure's ID or ID prefix, or the serial number or WWN of a disk, which
 // selects the disk's newest erasure.
 func findErasure(ctx context.Context, f api.Fleet, ref string) (api.Erasure, error) {
+	e, err := lookUpErasure(ctx, f, ref)
+	if !api.IsCode(err, api.CodeNotFound) {
+		return e, err
+	}
+	id, err := find.OtherKind(ctx, f, ref, find.KindErasure, err)
+	if err != nil {
+		return e, err
+	}
+	return f.Erasure(ctx, id)
+}
+
+func lookUpErasure(ctx context.Context, f api.Fleet, ref string) (api.Erasure, error) {
 	ref = strings.ToLower(strings.TrimSpace(ref))
 	all, err := api.All(ctx, f.Erasures, api.ErasureFilter{Search: ref})
 	if err != nil {

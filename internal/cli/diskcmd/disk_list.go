@@ -23,12 +23,19 @@ func diskLs(a *cmdutil.App) *cobra.Command {
 	var node, search, selector string
 	var all, unadopted bool
 	c := &cobra.Command{
-		Use:   "ls",
+		Use:   "ls [MACHINE]",
 		Short: "List disks",
 		Example: `  muster disk ls
+  muster disk ls web1
   muster disk ls --selector class=fast
   muster disk ls --unadopted`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) (err error) {
+			if len(args) > 0 && c.Flags().Changed("node") {
+				return cmdutil.Usagef("specify either MACHINE or --node")
+			}
+			if len(args) > 0 {
+				node = args[0]
+			}
 			filter := api.DiskFilter{Search: search}
 			if filter.NodeID, err = find.NodeID(c.Context(), f, node); err != nil {
 				return err

@@ -60,7 +60,7 @@ func erasureShow(a *cmdutil.App) *cobra.Command {
 		Short: "Show an erasure's progress or result",
 		Example: `  muster disk erasure show S4EVNX0R
   muster disk erasure show S4EVNX0R --wait`,
-		Annotations: trait.Set(trait.Async),
+		Annotations: trait.Set(trait.Async | trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, findErasure, func(c *cobra.Command, f cmdutil.Fleet, e api.Erasure) error {
 			if a.Flags.Wait {
 				if err := a.WaitUntil(c.Context(), erasureSucceeds(f, &e)); err != nil {
@@ -171,7 +171,7 @@ exits with code 1.`,
 
 // findErasureOrMachine returns the ID of the erasure that ref names, or else the UUID of the machine.
 func findErasureOrMachine(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	if e, err := findErasure(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
+	if e, err := lookUpErasure(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
 		return e.ID, err
 	}
 	if uuid, err := find.History.ID(ctx, f, ref); !api.IsCode(err, api.CodeNotFound) {
@@ -202,7 +202,7 @@ func erasureVerify(a *cmdutil.App) *cobra.Command {
 		Long: `Verify that each certificate of erasure in a file is unaltered and was signed by the fleet's
 CA, and print what it states. This contacts no control plane and needs no login. The CA's
 certificate comes from --ca or MUSTER_CA, or else from the current context.
-"muster admin ca certificate" prints it.`,
+"muster admin ca show --pem" prints it.`,
 		Example: `  muster disk erasure verify S4EVNX0R.json --ca ca.pem`,
 		RunE: func(_ *cobra.Command, args []string) error {
 			signed, err := textfile.From(os.ReadFile(a.Abs(args[0])))

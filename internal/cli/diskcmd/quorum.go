@@ -23,7 +23,7 @@ their adopted disks are derived. A majority of them, K, can unlock each other wi
 control plane. The system pool and the root file system are not encrypted.
 
 QUORUM is a quorum's name or its label value. It is optional if there is only one.`,
-		quorumStatus(a), quorumEnable(a), quorumDisable(a), quorumRotate(a), quorumAbort(a), quorumExport(a))
+		quorumStatus(a), quorumEnable(a), quorumDisable(a), quorumRotate(a), quorumExport(a))
 }
 
 func optionalQuorum(_ *cobra.Command, args []string) error {
@@ -246,21 +246,30 @@ Requires an admin login.`,
 
 func quorumRotate(a *cmdutil.App) *cobra.Command {
 	var r api.RotateQuorumRequest
+	var cancel bool
 	c := &cobra.Command{
 		Use:   "rotate [QUORUM]",
-		Short: "Start an epoch with a new secret",
+		Short: "Start an epoch with a new secret, or cancel an unfinished one",
 		Long: `Start an epoch with a new secret and the policy's recovery key. It includes any change of
 the members that is waiting. The members then rekey their disks. Requires an admin login.
 
 An epoch commits once K members and half of the others have their shares. If too many are
 away for that, --force commits it with only K. Until the others return, losing one of those
 leaves only the recovery key. --force also lets a removal leave two members, both of which
-are then needed to unlock.`,
+are then needed to unlock.
+
+--cancel aborts the epoch that is being prepared. The committed epoch stays in effect. If the
+members still need to change, muster tries again after ten minutes, or at once after an expunge
+or a rotation. An epoch is also aborted by itself after two minutes.`,
 		Example: `  muster disk encryption rotate --wait
-  muster disk encryption rotate r1 --force`,
+  muster disk encryption rotate r1 --force
+  muster disk encryption rotate r1 --cancel`,
 		Annotations: trait.Set(trait.Destructive | trait.Async),
 		Args:        optionalQuorum,
 		RunE: withQuorum(a, func(c *cobra.Command, f cmdutil.Fleet, q api.Quorum) (err error) {
+			if cancel {
+				return abortEpoch(a, c, f, q)
+			}
 			change := cmdutil.Change{Action: "start a new epoch of quorum " + q.Name}
 			if r.Force {
 				change.Warning = "Until every member has its share, one failure can leave only the recovery key."
@@ -281,6 +290,8 @@ are then needed to unlock.`,
 	}
 	c.Flags().BoolVar(&r.Force, "force", false, "commit as soon as K members have their shares")
 	c.Flags().StringSliceVar(&r.Revoke, "revoke", nil, "node ID of a member that a restore of the database lost, and that therefore cannot be expunged")
+	c.Flags().BoolVar(&cancel, "cancel", false, "abort the epoch that is being prepared instead")
+	cmdutil.FlagExcludes(c, "cancel", "force", "revoke", "wait")
 	return c
 }
 
@@ -304,32 +315,17 @@ func epochIsCommitted(f api.Fleet, q *api.Quorum) cmdutil.Condition {
 	}
 }
 
-func quorumAbort(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "abort [QUORUM]",
-		Short: "Abort an unfinished epoch",
-		Long: `Abort the epoch that is being prepared. The committed epoch stays in effect. If the members
-still need to change, muster tries again after ten minutes, or at once after an expunge or
-muster disk encryption rotate. An epoch is also aborted by itself after two minutes. Requires an admin
-login.`,
-		Example:     `  muster disk encryption abort r1`,
-		Annotations: trait.Set(trait.Previewable),
-		Args:        optionalQuorum,
-		RunE: withQuorum(a, func(c *cobra.Command, f cmdutil.Fleet, q api.Quorum) (err error) {
-			if q.Pending == nil {
-				return api.Problemf(api.CodeConflict, "cannot abort: quorum %s is not preparing an epoch, and a committed one cannot be undone", q.Name)
-			}
-			r := api.AbortEpochRequest{Epoch: q.Pending.Epoch}
-			change := cmdutil.Change{Action: fmt.Sprintf("abort epoch %d of quorum %s", r.Epoch, q.Name)}
-			q, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Quorum, error) {
-				return f.AbortQuorumEpoch(ctx, q.Name, r)
-			})
-			if err != nil {
-				return err
-			}
-			return a.PrintResultf(q, "quorum %s: aborted epoch %d", q.Name, r.Epoch)
-		}),
+func abortEpoch(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, q api.Quorum) error {
+	if q.Pending == nil {
+		return api.Problemf(api.CodeConflict, "cannot cancel: quorum %s is not preparing an epoch, and a committed one cannot be undone", q.Name)
 	}
+	r := api.AbortEpochRequest{Epoch: q.Pending.Epoch}
+	change := cmdutil.Change{Action: fmt.Sprintf("abort epoch %d of quorum %s", r.Epoch, q.Name), Harmless: true}
+	q, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Quorum, error) { return f.AbortQuorumEpoch(ctx, q.Name, r) })
+	if err != nil {
+		return err
+	}
+	return a.PrintResultf(q, "quorum %s: aborted epoch %d", q.Name, r.Epoch)
 }
 
 func quorumExport(a *cmdutil.App) *cobra.Command {

@@ -11,6 +11,18 @@ import (
 // Disk resolves a disk ID, ID prefix, serial number or WWN. If several disks match, it
 // prefers those in service.
 func Disk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
+	d, err := lookUpDisk(ctx, f, ref)
+	if !api.IsCode(err, api.CodeNotFound) {
+		return d, err
+	}
+	id, err := OtherKind(ctx, f, ref, KindDisk, err)
+	if err != nil {
+		return d, err
+	}
+	return lookUpDisk(ctx, f, id)
+}
+
+func lookUpDisk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, error) {
 	ds, err := api.All(ctx, f.Disks, api.DiskFilter{Search: strings.TrimSpace(ref)})
 	if err != nil {
 		return api.NodeDisk{}, err

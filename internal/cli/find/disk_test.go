@@ -8,7 +8,7 @@ import (
 )
 
 type diskFleet struct {
-	api.Fleet
+	noOtherKinds
 	disks []api.NodeDisk
 }
 

@@ -97,7 +97,19 @@ func (r Record) targetOf(v api.MachineView) cmdutil.Target {
 }
 
 // Machine returns the one machine that ref names for a command on the record. It may lack the record.
-func (r Record) Machine(ctx context.Context, f api.Fleet, ref string) (v api.MachineView, err error) {
+func (r Record) Machine(ctx context.Context, f api.Fleet, ref string) (api.MachineView, error) {
+	v, err := r.lookUp(ctx, f, ref)
+	if !api.IsCode(err, api.CodeNotFound) {
+		return v, err
+	}
+	id, err := OtherKind(ctx, f, ref, KindMachine, err)
+	if err != nil {
+		return v, err
+	}
+	return r.lookUp(ctx, f, id)
+}
+
+func (r Record) lookUp(ctx context.Context, f api.Fleet, ref string) (v api.MachineView, err error) {
 	if strings.TrimSpace(ref) == "" { // as a filter, it would match every machine
 		return v, notFound(ref)
 	}
@@ -209,7 +221,14 @@ func Machine(ctx context.Context, f api.Fleet, ref string) (api.MachineDetail, e
 	case api.IsCode(err, api.CodeInvalid):
 		err = cmdutil.WithHint(cmdutil.Usagef("%v", err), "muster machine ls -o wide")
 	}
-	return d, err
+	if !api.IsCode(err, api.CodeNotFound) {
+		return d, err
+	}
+	id, err := OtherKind(ctx, f, ref, KindMachine, err)
+	if err != nil {
+		return d, err
+	}
+	return f.MachineView(ctx, id)
 }
 
 // Argument returns how a suggested command names a machine: by its serial number, which is printed on the

@@ -20,7 +20,7 @@ const (
 
 // A fleet answers from its records as the control plane does.
 type fleet struct {
-	api.Fleet
+	noOtherKinds
 	records status.Records
 	traits  trait.Traits // of the command that asks
 }

@@ -2,6 +2,7 @@ package find
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 
@@ -31,6 +32,9 @@ func ResolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (st
 		}
 	}
 	v, err := Registrations.Machine(ctx, f, ref)
+	if errors.As(err, new(otherKindError)) {
+		return "", err
+	}
 	if err == nil && HasOnlyAskedToBoot(v) {
 		return v.MAC, nil
 	}

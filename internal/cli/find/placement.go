@@ -14,6 +14,18 @@ import (
 // Placement resolves a placement ID, name or ID prefix. Names are reused, so ended
 // placements are searched only if no active one matches.
 func Placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetail, error) {
+	d, err := lookUpPlacement(ctx, f, ref)
+	if !api.IsCode(err, api.CodeNotFound) {
+		return d, err
+	}
+	id, err := OtherKind(ctx, f, ref, KindPlacement, err)
+	if err != nil {
+		return d, err
+	}
+	return f.Placement(ctx, id)
+}
+
+func lookUpPlacement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetail, error) {
 	d, err := f.Placement(ctx, ref)
 	if !api.IsCode(err, api.CodeNotFound) {
 		return d, err
@@ -31,7 +43,8 @@ func Placement(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetai
 			return d, cmdutil.WithHint(cmdutil.Usagef("%q matches %d placements: %s", ref, len(found), firstFew(found, describePlacement)), "select one by its ID prefix")
 		}
 	}
-	return d, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no placement has the name or ID prefix %q", ref), "muster module placements; to include ended placements: muster module placements --state any")
+	return d, cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no module or placement has the name or ID prefix %q", ref),
+		"muster module placements; to include ended placements: muster module placements --state any")
 }
 
 // matchPlacements returns the placements named ref or, if there are none, those whose

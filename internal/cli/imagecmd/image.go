@@ -21,11 +21,12 @@ import (
 
 // Image returns the command "muster image".
 func Image(a *cmdutil.App) *cobra.Command {
-	return cmdutil.Group("image", "Manage boot images",
+	c := cmdutil.Group("image", "Manage boot images",
 		`An image is a manifest and a set of files, all addressed by digest. Build one into a
 directory, then add it to the control plane. Booters download the images that the boot
 policy and boot records refer to.`,
-		imageBuild(a), imageRebuild(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a), agentCmd(a))
+		imageBuild(a), imageRebuild(a), imageAdd(a), imageLs(a), imageShow(a), imageRm(a))
+	return cmdutil.WithRare(c, agentCmd(a))
 }
 
 func imageBuild(a *cmdutil.App) *cobra.Command {
@@ -63,7 +64,7 @@ The same packages produce the same bytes; pin them with --mirror and a dated
 archive from snapshot.debian.org. Building a root file system for another
 architecture requires the package qemu-user-static.`,
 		Example: `  muster image build
-  muster image build ./serving --root-package tcpdump --root-package rsync
+  muster image build ./serving --package tcpdump --package rsync
   muster image build ./extra --module ib_ipoib --firmware firmware-qlogic --firmware ./aic94xx-seq.fw
   muster image build ./small --initrd-only --arch amd64,arm64 --zfs none
   muster image build ./metal --zfs none
@@ -98,12 +99,12 @@ architecture requires the package qemu-user-static.`,
 	cmdutil.ChoiceVar(c, &o.ZFS, "zfs", "openzfs", "ZFS implementation (none supports only btrfs pools; fuse is for tests)", "openzfs", "none", "fuse")
 	f.StringVar(&o.Host, "host", "", "static muster-host binary to include (default: the one next to this program)")
 	f.BoolVar(&o.InitrdOnly, "initrd-only", false, "leave out the root file system; nodes of such an image cannot apply declarations")
-	f.StringSliceVar(&o.RootPackages, "root-package", nil, "extra package for the root file system (repeatable)")
+	f.StringSliceVar(&o.RootPackages, "package", nil, "extra package for the root file system (repeatable)")
 	f.StringVar(&o.Mirror, "mirror", "", "Debian mirror to download packages from (default: this host's apt sources)")
 	f.StringVar(&o.SecurityMirror, "security-mirror", "",
 		`mirror of the security archive, or "none" to build without any updates (default: debian-security beside --mirror)`)
-	cmdutil.ChoiceVar(c, &o.Compress, "compress", "zstd", "compression format", "zstd", "gzip")
-	f.StringArrayVar(&o.Args, "arg", nil, "extra kernel argument (repeatable)")
+	cmdutil.ChoiceVar(c, &o.Compress, "compression", "zstd", "compression format", "zstd", "gzip")
+	f.StringArrayVar(&o.Args, "kernel-arg", nil, "extra kernel argument (repeatable)")
 	f.StringVar(&o.Cache, "cache", "", "download cache directory (default: the user's cache directory)")
 	a.CompleteWith(c, cmdutil.Files(), "--host")
 	return cmdutil.LinuxOnly(c)

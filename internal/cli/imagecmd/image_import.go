@@ -49,11 +49,11 @@ A name that belongs to another image is refused. With --replace, it passes to th
 if that is of the same kind. Machines and the boot policy keep the old image until you select
 the new one. It stays in "muster image ls", and its digest selects it.
 
-With --out, a cloud image or a platform is written to an image directory, and not uploaded.`,
+With --dir, a cloud image or a platform is written to an image directory, and not uploaded.`,
 		Example: `  muster image add ./debian-13-3
   muster image add noble-server-cloudimg-amd64.img --name ubuntu-24.04
   muster image add https://images.example.net/rocky-9.qcow2 --checksum "$SHA256"
-  muster image add platform-20260115T001122Z.tgz --name smartos-lab --arg console=ttyb`,
+  muster image add platform-20260115T001122Z.tgz --name smartos-lab --kernel-arg console=ttyb`,
 		RunE: func(c *cobra.Command, args []string) error {
 			source := args[0]
 			isBuilt := !cloud.IsURL(source) && image.IsDir(a.Abs(source))
@@ -81,10 +81,10 @@ With --out, a cloud image or a platform is written to an image directory, and no
 	f.BoolVar(&o.replace, "replace", false, "take the name from the image that has it")
 	f.StringVar(&o.checksum, "checksum", "", "SHA-256 or SHA-512 hash of the cloud image's file, in hex")
 	cmdutil.ChoiceVar(c, &o.arch, "arch", "", "architecture that the cloud image must have (default: that of its boot loader)", image.Arches...)
-	f.StringArrayVar(&o.args, "arg", nil, "SmartOS boot property as NAME=VALUE (repeatable)")
-	f.StringVar(&o.out, "out", "", "write the converted image to this directory, instead of uploading it")
-	cmdutil.FlagExcludes(c, "out", "replace")
-	return a.CompleteWith(c, cmdutil.Files(), "SOURCE", "--out")
+	f.StringArrayVar(&o.args, "kernel-arg", nil, "SmartOS boot property as NAME=VALUE (repeatable)")
+	f.StringVar(&o.out, "dir", "", "write the converted image to this directory, instead of uploading it")
+	cmdutil.FlagExcludes(c, "dir", "replace")
+	return a.CompleteWith(c, cmdutil.Files(), "SOURCE", "--dir")
 }
 
 func importAndAdd(ctx context.Context, a *cmdutil.App, f api.Fleet, source string, o importFlags) error {
@@ -119,7 +119,7 @@ func importImage(ctx context.Context, a *cmdutil.App, source, dir string, o impo
 		if _, err := os.Stat(source); err != nil && !cloud.IsURL(source) {
 			return api.Image{}, err
 		}
-		return api.Image{}, cmdutil.Usagef("--arg applies only to a SmartOS platform; a cloud image has its own kernel arguments")
+		return api.Image{}, cmdutil.Usagef("--kernel-arg applies only to a SmartOS platform; a cloud image has its own kernel arguments")
 	}
 	bar := cmdutil.NewProgressBar(a, "importing the image")
 	defer bar.Finish()

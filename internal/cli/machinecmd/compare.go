@@ -12,7 +12,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 )
@@ -112,62 +111,4 @@ func printMachineComparison(a *cmdutil.App, w io.Writer, m api.MachineComparison
 	if m.Unchecked != "" {
 		a.Warn(w, "the machine is unchecked: %s", m.Unchecked)
 	}
-}
-
-func machineAcceptDifference(a *cmdutil.App) *cobra.Command {
-	var properties []string
-	var withdraw bool
-	c := &cobra.Command{
-		Use:   "accept-difference MACHINE...",
-		Short: "Accept that machines differ from others of their model",
-		Long: `Record that the differences that "muster machine compare" shows are deliberate. They then
-leave the status. An acceptance covers one machine and its present value, so any further
-change is reported again. Accepting a lower count also ends the condition of a part that
-has disappeared.`,
-		Example: `  muster machine accept-difference r2-n07 --property DIMMs --reason "ordered with less memory"
-  muster machine accept-difference --selector role=storage
-  muster machine accept-difference r2-n07 --withdraw`,
-		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
-			m, err := f.CompareMachine(c.Context(), r.ServerUUID)
-			if err != nil {
-				return err
-			}
-			verdict, done := api.ComparedDiffers, "accepted"
-			if withdraw {
-				verdict, done = api.ComparedAccepted, "no longer accepted"
-			}
-			var names, lines []string
-			change := api.AcceptanceChange{Accept: map[string]string{}}
-			for _, p := range m.Properties {
-				if p.Verdict == verdict && len(properties) == 0 || slices.Contains(properties, p.Property) {
-					names, change.Accept[p.Property] = append(names, p.Property), p.Value
-					lines = append(lines, fmt.Sprintf("%s: %s: %s (%s)", m.Name, p.Property, p.Value, done))
-				}
-			}
-			for _, name := range properties {
-				if !slices.Contains(names, name) {
-					return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "machine %s has no property %q", m.Name, name),
-						"muster machine compare "+find.Argument(c.Context(), f, r))
-				}
-			}
-			if withdraw {
-				change = api.AcceptanceChange{Withdraw: names}
-			}
-			if len(names) == 0 {
-				return a.PrintResultf(change, "%s: nothing to change", m.Name)
-			}
-			if err := f.AcceptDifferences(c.Context(), r.ServerUUID, change); err != nil {
-				return err
-			}
-			return a.PrintResult(change, func(w io.Writer) {
-				for _, line := range lines {
-					fmt.Fprintln(w, display.Clean(line))
-				}
-			})
-		}),
-	}
-	c.Flags().StringArrayVar(&properties, "property", nil, "only this property, such as DIMMs (repeatable)")
-	c.Flags().BoolVar(&withdraw, "withdraw", false, "withdraw earlier acceptances instead")
-	cmdutil.OptionalReason(c)
-	return c
 }

@@ -1,7 +1,6 @@
 package machinecmd
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -104,53 +103,4 @@ func printConditionSummary(a *cmdutil.App, w io.Writer, all []api.Condition) {
 		cmdutil.Rows(all, func(c api.Condition) []any {
 			return []any{c.Name(), display.Condition(c), c.Since, c.Message}
 		}))
-}
-
-func machineAcknowledge(a *cmdutil.App) *cobra.Command {
-	var names []string
-	c := &cobra.Command{
-		Use:   "acknowledge MACHINE...",
-		Short: "Accept a machine's conditions",
-		Long: `Acknowledge all of a machine's conditions, or those that you name. The node then gets
-new placements again.
-
-A one-time event, such as a memory error, ends with this. A lasting state, such as a hot
-sensor, stays in "muster machine conditions" until it is repaired. Either is raised again
-if it gets worse, or happens again.`,
-		Example: `  muster machine acknowledge web1 --reason "DIMM replaced"
-  muster machine acknowledge web1 --condition memory/retired
-  muster machine acknowledge --selector rack=r2`,
-		Annotations: trait.Set(trait.Destructive),
-		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
-			m, err := f.MachineConditions(c.Context(), r.ServerUUID)
-			if err != nil {
-				return err
-			}
-			request, machine := api.AcknowledgeRequest{Conditions: names}, cmdutil.MachineRef(r)
-			if len(names) == 0 {
-				request.Conditions = m.Unacknowledged()
-			}
-			if len(request.Conditions) == 0 {
-				return a.PrintResultf(m, "machine %s has nothing to acknowledge", machine)
-			}
-			var messages []string
-			for _, c := range m.Conditions {
-				if slices.Contains(request.Conditions, c.Name()) {
-					messages = append(messages, string(c.Severity)+": "+c.Message)
-				}
-			}
-			what := api.Count(len(request.Conditions), "condition") + " of machine " + machine
-			change := cmdutil.Change{Action: "acknowledge " + what, Warning: strings.Join(messages, "; "), CheckFirst: true}
-			m, err = cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.MachineConditions, error) {
-				return f.AcknowledgeConditions(ctx, r.ServerUUID, request)
-			})
-			if err != nil {
-				return err
-			}
-			return a.PrintResultf(m, "acknowledged %s", what)
-		}),
-	}
-	cmdutil.ListVar(c.Flags(), &names, "condition", "name of a condition, as muster machine conditions MACHINE shows it")
-	cmdutil.OptionalReason(c)
-	return c
 }

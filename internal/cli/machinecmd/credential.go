@@ -151,6 +151,7 @@ does this when it reconnects; "muster machine show" lists the pending command.`,
 
 func credentialTicket(a *cmdutil.App) *cobra.Command {
 	r := api.TicketRequest{}
+	var lifetime cmdutil.DurationFlag
 	c := &cobra.Command{
 		Use:   "ticket MACHINE --kind KIND",
 		Short: "Issue a short-lived access ticket for a machine",
@@ -158,8 +159,9 @@ func credentialTicket(a *cmdutil.App) *cobra.Command {
 its bearer. The machine verifies it locally with "muster-host ticket". The maximum
 lifetime is 1 minute for log tickets, 10 minutes for move tickets and 6 hours for
 metadata tickets.`,
-		Example: `  muster machine credential ticket 8CX2P53 --kind metadata --seconds 600`,
+		Example: `  muster machine credential ticket 8CX2P53 --kind metadata --for 10m`,
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, m api.Registration) error {
+			r.Seconds = int(lifetime)
 			t, err := f.IssueTicket(c.Context(), m.ServerUUID, r)
 			if err != nil {
 				return err
@@ -171,6 +173,6 @@ metadata tickets.`,
 		}),
 	}
 	cmdutil.ChoiceVar(c, &r.Kind, "kind", api.TicketLog, "ticket type", api.TicketKinds...)
-	cmdutil.NumberVar(c.Flags(), &r.Seconds, "seconds", 0, 1, 6*3600, "lifetime in seconds (default: the maximum for its kind)")
+	cmdutil.DurationVar(c.Flags(), &lifetime, "for", time.Second, 6*time.Hour, "lifetime (default: the maximum for its kind)")
 	return c
 }

@@ -37,7 +37,7 @@ machine has reported. It is recorded again if it recurs. --import only deletes t
 "muster machine import", and releases its hostname. Neither touches a registration or node.`,
 		Example: `  muster machine forget 8CX2P53
   muster machine forget --conflict 52:54:00:77:00:66
-  muster machine forget --import web1`,
+  muster machine forget --imported web1`,
 		Annotations: trait.Set(trait.Destructive | trait.SerialConditional | trait.Permanent | trait.Disruptive | trait.Removal),
 		PreRun: func(*cobra.Command, []string) {
 			if onlyConflict {
@@ -49,7 +49,7 @@ machine has reported. It is recorded again if it recurs. --import only deletes t
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			id, err := record.ID(c.Context(), f, args[0])
 			if api.IsCode(err, api.CodeNotFound) && !onlyConflict && !onlyImport {
-				return cmdutil.WithHint(err, "for an imported row use --import, and for an identity conflict --conflict; muster machine ls lists both")
+				return cmdutil.WithHint(err, "for an imported row use --imported, and for an identity conflict --conflict; muster machine ls lists both")
 			} else if err != nil {
 				return err
 			}
@@ -57,8 +57,8 @@ machine has reported. It is recorded again if it recurs. --import only deletes t
 		}),
 	}
 	c.Flags().BoolVar(&onlyConflict, "conflict", false, "only dismiss the machine's identity conflict")
-	c.Flags().BoolVar(&onlyImport, "import", false, "only delete the machine's imported row")
-	cmdutil.FlagExcludes(c, "conflict", "import")
+	c.Flags().BoolVar(&onlyImport, "imported", false, "only delete the machine's imported row")
+	cmdutil.FlagExcludes(c, "conflict", "imported")
 	return a.WithTargets(c, "MACHINE", record.Finder())
 }
 

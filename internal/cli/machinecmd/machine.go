@@ -28,20 +28,17 @@ func Machine(a *cmdutil.App) *cobra.Command {
 	c := cmdutil.Group("machine", "Approve, inspect, maintain and remove servers", machineLong)
 	c.SuggestFor = []string{"node", "nodes", "registration", "server", "host"}
 	return cmdutil.AddSections(c,
-		cmdutil.NewSection("Inspection", machineLs(a), machineShow(a), machineExplain(a), machineHistory(a), machineLogs(a),
-			machineConditions(a),
-			machineInventory(a), machineCompare(a), node(machineSoftware(a)), node(machineSSH(a)), powercmd.Console(a)),
-		cmdutil.NewSection("Approval", machineImport(a), machineApprove(a), each(find.Registrations, machineCancelSetup(a)),
-			machineIdentity(a),
-			each(find.Registrations, machineAcceptDifference(a))),
-		cmdutil.NewSection("Configuration", node(machineLabel(a)), each(find.Views, machineSet(a), "name"), config, credential, powercmd.BMC(a)),
-		cmdutil.NewSection("Maintenance", nodes(machineCordon(a)), nodes(machineDrain(a)), nodes(machineUncordon(a)),
-			each(find.Registrations, machineAcknowledge(a)),
-			node(machineReboot(a)), node(machinePatch(a)), machineBurnIn(a), powercmd.Power(a)),
-		cmdutil.NewSection("Removal", nodes(machineRemove(a)), nodes(machineRetire(a)), nodes(machineExpunge(a)),
-			formerNodes(machineFence(a)), formerNodes(machineErase(a)), each(find.Registrations, machineDisable(a)),
-			each(find.Registrations, machineFactoryReset(a)), nodes(machineAcknowledgeForeign(a)),
-			each(find.RegistrationsOrDeleted, machineReadmit(a)), machineForget(a)))
+		cmdutil.NewSection("Everyday", machineLs(a), machineShow(a), machineExplain(a), machineLogs(a), node(machineSSH(a)), machineApprove(a),
+			node(machineLabel(a)), each(find.Views, machineSet(a), "name"), nodes(machineCordon(a)), nodes(machineDrain(a)), nodes(machineUncordon(a)),
+			cmdutil.SuggestEverywhere(node(machineReboot(a)), "upgrade"), cmdutil.SuggestEverywhere(node(machinePatch(a)), "upgrade", "update"),
+			powercmd.Power(a)),
+		cmdutil.NewSection("Inspection", machineHistory(a), machineConditions(a), machineInventory(a), machineCompare(a),
+			each(find.Registrations, machineAcknowledge(a)), node(machineSoftware(a)), powercmd.Console(a)),
+		cmdutil.NewSection("Setup", machineImport(a), powercmd.BMC(a), machineBurnIn(a), config),
+		cmdutil.NewSection("Removal", nodes(machineRemove(a)), nodes(machineExpunge(a)), formerNodes(machineErase(a)),
+			each(find.Registrations, machineFactoryReset(a)), machineForget(a)),
+		cmdutil.Rare(machineIdentity(a), credential, each(find.Registrations, machineCancelSetup(a)), nodes(machineRetire(a)),
+			formerNodes(machineFence(a)), each(find.Registrations, machineDisable(a)), each(find.RegistrationsOrDeleted, machineReadmit(a))))
 }
 
 const machineLong = `A machine is one server, from its first request to boot until its removal. Once it is

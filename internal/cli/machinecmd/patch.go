@@ -36,7 +36,9 @@ exact version is skipped and reported. A held package, a full disk, a dead mirro
 interrupted dpkg halts the rollout; fix the cause, then run "muster rollout resume".
 
 A node that runs one of muster's images keeps its updates until it gets another image, but
-its kernel comes from the image. With --image, such nodes reboot into that image instead.`,
+its kernel comes from the image. With --image, such nodes reboot into that image instead.
+
+To patch in every maintenance window, see "muster maintenance set".`,
 		Example: `  muster machine patch --selector state=in_service --dry-run
   muster machine patch --selector state=in_service --image debian-13-2 --wait
   muster machine patch 8CX2P53 --package openssl --wait`,

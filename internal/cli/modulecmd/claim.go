@@ -28,13 +28,12 @@ has claims. Expunging does not wait for claims.
 A claim has a lease of 10 minutes by default and 24 hours at most. The operator or
 API key that created it must renew or release it. A claim that is not
 renewed expires, but never within one lease of a control plane restart. An operator
-can break a claim held by someone else.`)
+can end a claim held by someone else, with "muster module claim release --force".`,
+		claimLs(a), claimAdd(a), claimRenew(a), claimRelease(a), claimKubernetes(a))
 	a.Complete(c, completeClaims, "CLAIM")
 	a.Complete(c, completeHolders, "--holder")
 	a.Complete(c, completeNodesAndDisks, "MACHINE|DISK")
-	return cmdutil.AddSections(c,
-		cmdutil.NewSection("Operator", claimLs(a), claimShow(a), claimBreak(a)),
-		cmdutil.NewSection("Scheduler", claimAdd(a), claimRenew(a), claimRelease(a), claimKubernetes(a)))
+	return c
 }
 
 // describeClaimTarget names the node or disk that workload claim c is held on.
@@ -69,12 +68,23 @@ func formatClaimRemaining(a *cmdutil.App, c api.Claim, in string) string {
 func claimLs(a *cmdutil.App) *cobra.Command {
 	var f api.ClaimFilter
 	var on string
+	var untilChanged bool
 	c := &cobra.Command{
-		Use:   "ls",
-		Short: "List claims",
+		Use:        "ls [CLAIM]",
+		SuggestFor: []string{"show"},
+		Short:      "List claims, or show one",
 		Example: `  muster module claim ls
-  muster module claim ls --node 8CX2P53 --ended`,
-		RunE: a.WithClient(func(c *cobra.Command, fl cmdutil.Fleet, _ []string) (err error) {
+  muster module claim ls --node 8CX2P53 --all
+  muster module claim ls 019add0c-7b00-7000-8000-0000000000c1 --until-changed -o json`,
+		RunE: a.WithClient(func(c *cobra.Command, fl cmdutil.Fleet, args []string) (err error) {
+			switch {
+			case len(args) == 0 && untilChanged:
+				return cmdutil.Usagef("--until-changed requires CLAIM")
+			case len(args) > 0 && on+f.Holder != "":
+				return cmdutil.Usagef("--node and --holder filter the list, and cannot be used with CLAIM")
+			case len(args) > 0:
+				return showClaim(c.Context(), a, fl, args[0], untilChanged)
+			}
 			if f.NodeID, err = find.NodeID(c.Context(), fl, on); err != nil {
 				return err
 			}
@@ -97,34 +107,29 @@ func claimLs(a *cmdutil.App) *cobra.Command {
 	}
 	c.Flags().StringVar(&on, "node", "", "list only claims on this node and its disks")
 	c.Flags().StringVar(&f.Holder, "holder", "", "filter by holder")
-	c.Flags().BoolVar(&f.Ended, "ended", false, "include ended claims, which are kept for 30 days")
+	c.Flags().BoolVar(&f.Ended, "all", false, "include ended claims, which are kept for 30 days")
+	c.Flags().BoolVar(&untilChanged, "until-changed", false, "with CLAIM: wait until its state changes")
 	return c
 }
 
-func claimShow(a *cmdutil.App) *cobra.Command {
-	wait := false
-	c := &cobra.Command{
-		Use:   "show CLAIM",
-		Short: "Show a workload claim, or wait for its state to change",
-		Example: `  muster module claim show 019add0c-7b00-7000-8000-0000000000c1
-  muster module claim show 019add0c-7b00-7000-8000-0000000000c1 --until-changed -o json`,
-		Annotations: trait.Set(trait.ReadOnly),
-		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
-			k, err := f.Claim(c.Context(), id, api.ClaimWait{})
-			for now := k.State; wait && err == nil && k.Live() && k.State == now && c.Context().Err() == nil; {
-				k, err = f.Claim(c.Context(), id, api.ClaimWait{Unless: now, Wait: time.Minute})
-			}
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(k, func(w io.Writer) {
-				a.PrintFields(w, "claim", k.ID, "holder", k.Holder, "on", describeClaimTarget(c.Context(), a, f, k), "reason", k.Reason, "state", k.State, "since", k.Since,
-					"message", k.StateReason, "expires", formatClaimEnd(a, k), "created", k.CreatedAt, "by", k.CreatedBy)
-			})
-		}),
+func showClaim(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ref string, untilChanged bool) error {
+	id, err := findClaim(ctx, f, ref)
+	if err != nil {
+		return err
 	}
-	c.Flags().BoolVar(&wait, "until-changed", false, "wait until the claim's state changes")
-	return c
+	k, err := f.Claim(ctx, id, api.ClaimWait{})
+	if err != nil {
+		return err
+	}
+	for was := k.State; untilChanged && k.Live() && k.State == was; {
+		if k, err = f.Claim(ctx, id, api.ClaimWait{Unless: was, Wait: time.Minute}); err != nil {
+			return err
+		}
+	}
+	return a.PrintResult(k, func(w io.Writer) {
+		a.PrintFields(w, "claim", k.ID, "holder", k.Holder, "on", describeClaimTarget(ctx, a, f, k), "reason", k.Reason, "state", k.State, "since", k.Since,
+			"message", k.StateReason, "expires", formatClaimEnd(a, k), "created", k.CreatedAt, "by", k.CreatedBy)
+	})
 }
 
 func leaseVar(c *cobra.Command, to *cmdutil.DurationFlag, otherwise string) {
@@ -178,7 +183,7 @@ func findNodeOrDisk(ctx context.Context, f cmdutil.Fleet, ref string) (nodeID, d
 
 // findClaim resolves the ID or ID prefix of a workload claim.
 func findClaim(ctx context.Context, f api.Fleet, ref string) (string, error) {
-	return find.ByIDPrefix("claim", "muster module claim ls --ended", ref, func() ([]api.Claim, error) {
+	return find.ByIDPrefix("claim", "muster module claim ls --all", ref, func() ([]api.Claim, error) {
 		return api.All(ctx, f.Claims, api.ClaimFilter{Ended: true, Search: strings.TrimSpace(ref)})
 	},
 		func(c api.Claim) string { return c.ID })
@@ -224,35 +229,40 @@ func claimRenew(a *cmdutil.App) *cobra.Command {
 }
 
 func claimRelease(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:     "release CLAIM",
-		Short:   "Release your claim",
-		Example: `  muster module claim release 019add0c-7b00-7000-8000-0000000000c1`,
-		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
-			return claimPrinter(c.Context(), a, f)(f.ReleaseClaim(c.Context(), id))
-		}),
-	}
-}
-
-func claimBreak(a *cmdutil.App) *cobra.Command {
+	var force bool
 	var b api.ClaimBreak
 	c := &cobra.Command{
-		Use:   "break CLAIM",
-		Short: "Force another scheduler's workload claim to end",
-		Long: `Force another holder's claim to end. Operations that were waiting for the claim
-continue, and the holder may lose its workloads on that node or disk.
+		Use:   "release CLAIM",
+		Short: "Release your claim, or force another scheduler's to end",
+		Long: `Release a claim that you hold.
 
-Requires an admin login and a reason, which the holder can see.`,
-		Example:     `  muster module claim break 019add0c-7b00-7000-8000-0000000000c1 --reason "that cluster is gone"`,
+--force ends another holder's claim. Operations that were waiting for the claim continue,
+and the holder may lose its workloads on that node or disk. That requires an admin login
+and a reason, which the holder can see.`,
+		Example: `  muster module claim release 019add0c-7b00-7000-8000-0000000000c1
+  muster module claim release 019add0c-7b00-7000-8000-0000000000c1 --force --reason "that cluster is gone"`,
 		Annotations: trait.Set(trait.Destructive),
+		PreRunE: func(*cobra.Command, []string) error {
+			if force && b.Reason == "" {
+				return cmdutil.Usagef("--reason is required with --force; it is recorded in the audit log")
+			}
+			return nil
+		},
 		RunE: cmdutil.WithResolved(a, findClaim, func(c *cobra.Command, f cmdutil.Fleet, id string) error {
-			change := cmdutil.Change{Action: "break claim " + id, Warning: "the claim's holder may lose its workloads"}
-			return claimPrinter(c.Context(), a, f)(cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Claim, error) {
-				return f.BreakClaim(ctx, id, b)
-			}))
+			show := claimPrinter(c.Context(), a, f)
+			if force {
+				change := cmdutil.Change{Action: "force claim " + id + " to end", Warning: "the claim's holder may lose its workloads"}
+				return show(cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Claim, error) { return f.BreakClaim(ctx, id, b) }))
+			}
+			if err := a.ConfirmChange(c, cmdutil.Change{Action: "release claim " + id, Harmless: true}); err != nil {
+				return err
+			}
+			return show(f.ReleaseClaim(c.Context(), id))
 		}),
 	}
-	cmdutil.RequireReason(c, &b.Reason)
+	c.Flags().BoolVar(&force, "force", false, "end a claim that someone else holds")
+	c.Flags().StringVar(&b.Reason, "reason", "", "with --force: one-line reason, recorded in the audit log (required)")
+	cmdutil.FlagRequires(c, "reason", "force")
 	return c
 }
 
@@ -284,7 +294,7 @@ func checkHolder(ctx context.Context, f cmdutil.Fleet, holder string) error {
 	if err != nil || len(page.Items) > 0 {
 		return err
 	}
-	return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no claim has the holder %q", holder), "muster module claim ls --ended")
+	return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "no claim has the holder %q", holder), "muster module claim ls --all")
 }
 
 func completeClaims(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {

@@ -14,6 +14,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/rolloutcmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
@@ -32,12 +33,16 @@ according to its rule.
 Module versions are immutable, and at most one version is desired at a time. The
 planner updates placements to that version while keeping the module's minimum
 available. All versions are stored, so you can return to any of them. See
-docs/reference/modules.md for examples.`)
+docs/reference/modules.md for examples.
+
+A command for one PLACEMENT also takes the name of a module that has only one.`)
 	cmdutil.AddSections(c,
-		cmdutil.NewSection("Basic", moduleInit(a), moduleAdd(a), moduleLs(a), moduleShow(a), moduleUse(a), moduleRm(a)),
-		cmdutil.NewSection("Placement", placementLs(a), placementExplain(a), placementLogs(a), placementRestart(a), placementMove(a), placementMoves(a),
-			placementRelease(a), placementHooks(a), claimCmd(a)),
-		cmdutil.NewSection("Virtual machine", guestStop(a), guestStart(a), guestConsole(a)))
+		cmdutil.NewSection("Everyday", moduleInit(a), moduleAdd(a), moduleLs(a), moduleShow(a), placementLs(a), placementExplain(a), placementLogs(a),
+			placementRestart(a), find.FirstArgument(a, find.Module, moduleUse(a)), find.FirstArgument(a, find.Module, moduleRm(a))),
+		cmdutil.NewSection("Placement", placementMove(a), placementRelease(a)),
+		cmdutil.NewSection("Virtual machine", guestStop(a), guestStart(a), guestConsole(a)),
+		cmdutil.Rare(placementMoves(a), placementHooks(a), claimCmd(a)))
+	a.Complete(c, completeModulesAndPlacements, "MODULE|PLACEMENT")
 	a.Complete(c, completeVersions, "VERSION", "--version")
 	return a.Complete(c, cmdutil.CompleteModules, "NAME")
 }
@@ -217,6 +222,7 @@ With --shipped, print a built-in module, with its scripts included.`,
 		Example: `  muster module show web > web.yaml
   muster module show web --version 3
   muster module show --shipped chrony > time.yaml`,
+		Annotations: trait.Set(trait.ReadOnly),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			vs, err := api.All(c.Context(), f.ModuleVersions, api.ModuleVersionFilter{Module: args[0]})
 			if err != nil {
@@ -249,7 +255,7 @@ With --shipped, print a built-in module, with its scripts included.`,
 			return printDefinition(a, header.String(), *vs[i].Document)
 		}),
 	}
-	showStored := c.RunE
+	showStored := find.FirstArgument(a, find.Module, c).RunE
 	c.RunE = func(c *cobra.Command, args []string) error {
 		if builtin {
 			return printShipped(a, args[0])
@@ -326,11 +332,20 @@ be removed while another depends on it.`,
 			a.WarnIfPlanningStopped(c.Context(), f)
 			return a.PrintResultAndWait(c.Context(), map[string]string{"module": args[0]}, ModuleIsRemoved(f, args[0]), func(w io.Writer) {
 				fmt.Fprintf(w, "module %s is no longer desired; its placements will be removed\n", args[0])
-				fmt.Fprintf(a.Stderr, "follow progress: muster module placements --module %s\n", args[0])
+				fmt.Fprintf(a.Stderr, "follow progress: muster module placements %s\n", args[0])
 			})
 		}),
 	}
 	return a.Complete(c, cmdutil.CompleteDesiredModules, "NAME")
+}
+
+func completeModulesAndPlacements(ctx context.Context, f cmdutil.Fleet, now cmdutil.CompletionRequest) ([]string, error) {
+	placements, err := cmdutil.CompletePlacements(ctx, f, now)
+	if err != nil {
+		return nil, err
+	}
+	modules, _ := cmdutil.CompleteModules(ctx, f, now) // an operator with a selector cannot list them
+	return append(modules, placements...), nil
 }
 
 // completeVersions completes the versions of the module given as the first argument.

@@ -22,10 +22,10 @@ import (
 func placementLs(a *cmdutil.App) *cobra.Command {
 	var q api.PlacementFilter
 	c := &cobra.Command{
-		Use:   "placements [PLACEMENT]",
+		Use:   "placements [MODULE|PLACEMENT]",
 		Short: "List the instances of modules on nodes, or show one",
 		Long: `A placement is one instance of a module on a node. PLACEMENT is a name, an ID or an ID
-prefix. Without it, the active placements are listed. Each has a state:
+prefix. Without it, the active placements are listed, or those of MODULE. Each has a state:
 
   reserved       assigned to a node, but not yet reported up by its agent
   placed         up
@@ -46,16 +46,27 @@ Use -o wide for the full reason.
 In a fleet with the dns module, the DNS column shows whether the module's name resolves to
 the placement: published, withdrawn (before a planned stop) or unpublished.`,
 		Example: `  muster module placements
-  muster module placements --module web
+  muster module placements web
   muster module placements --node 8CX2P53 --state any
   muster module placements db-2`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) (err error) {
+			q := q // --watch runs this again
 			if len(args) > 0 {
-				if q.Node != "" || q.Module != "" || q.State != "" {
+				if q.Module != "" {
+					return cmdutil.Usagef("--module cannot be used with the name of a module or placement")
+				}
+				w, err := find.ModuleOrPlacement(c.Context(), f, args[0])
+				if err != nil {
+					return err
+				}
+				if w.Module == "" && (q.Node != "" || q.State != "") {
 					return cmdutil.Usagef("--node, --module and --state filter the list, and cannot be used with PLACEMENT")
 				}
-				return showPlacement(c.Context(), a, f, args[0])
+				if w.Module == "" {
+					return showPlacement(a, w.Placement)
+				}
+				q.Module = w.Module
 			}
 			if q.Node, err = find.NodeID(c.Context(), f, q.Node); err != nil {
 				return err
@@ -123,11 +134,7 @@ func printPlacements(a *cmdutil.App, all []placementEntry) error {
 	}.Print(a, all)
 }
 
-func showPlacement(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ref string) error {
-	d, err := find.Placement(ctx, f, ref)
-	if err != nil {
-		return err
-	}
+func showPlacement(a *cmdutil.App, d api.PlacementDetail) error {
 	return a.PrintResult(d, func(w io.Writer) {
 		printPlacement(a, w, d)
 		fmt.Fprintf(a.Stderr, "explanation: muster module explain %s; history: muster audit ls --after 0 --subject placement/%s\n", d.ID, d.ID)
@@ -136,14 +143,46 @@ func showPlacement(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ref str
 
 func placementExplain(a *cmdutil.App) *cobra.Command {
 	return &cobra.Command{
-		Use:         "explain PLACEMENT",
-		Short:       "Explain a placement's state and next steps",
-		Example:     "  muster module explain db-2",
+		Use:   "explain MODULE|PLACEMENT",
+		Short: "Explain the state and next steps of a module, or of one placement",
+		Example: `  muster module explain db
+  muster module explain db-2`,
 		Annotations: trait.Set(trait.ReadOnly),
-		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, p api.PlacementDetail) error {
-			return cmdutil.Show(a, cmdutil.PrintExplanation)(f.Explain(c.Context(), api.SubjectPlacement, p.ID))
+		RunE: cmdutil.WithResolved(a, find.ModuleOrPlacement, func(c *cobra.Command, f cmdutil.Fleet, w find.Workload) error {
+			if w.Module == "" {
+				return cmdutil.Show(a, cmdutil.PrintExplanation)(f.Explain(c.Context(), api.SubjectPlacement, w.Placement.ID))
+			}
+			if a.IsLimited(c.Context()) {
+				return explainEach(c.Context(), a, f, w)
+			}
+			return cmdutil.Show(a, cmdutil.PrintExplanation)(f.Explain(c.Context(), api.SubjectModule, w.Module))
 		}),
 	}
+}
+
+// explainEach explains the placements of a module to an operator with a selector, who may not see all of it.
+func explainEach(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, w find.Workload) error {
+	if len(w.Placements) == 0 {
+		return noPlacements(w.Module)
+	}
+	var all []api.Explanation
+	for _, p := range w.Placements {
+		x, err := f.Explain(ctx, api.SubjectPlacement, p.ID)
+		if err != nil {
+			return err
+		}
+		all = append(all, x)
+	}
+	return a.PrintResult(all, func(out io.Writer) {
+		for _, x := range all {
+			cmdutil.PrintExplanation(a, out, x)
+			fmt.Fprintln(out)
+		}
+	})
+}
+
+func noPlacements(module string) error {
+	return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "found no placement of module %s", module), "muster module explain "+module)
 }
 
 func placementHooks(a *cmdutil.App) *cobra.Command {
@@ -227,13 +266,27 @@ func printPlacement(a *cmdutil.App, w io.Writer, d api.PlacementDetail) {
 func placementLogs(a *cmdutil.App) *cobra.Command {
 	var o cmdutil.LogOptions
 	c := &cobra.Command{
-		Use:   "logs PLACEMENT",
-		Short: "Show or follow the logs of a placement's services, containers or guest",
-		Long:  "Show the logs of the services and containers that a placement keeps running, merged\nby time. The log of a guest is what it has written to its serial port on its current node.\n\n" + cmdutil.LogHelp,
-		Example: `  muster module logs db-2
+		Use:   "logs MODULE|PLACEMENT",
+		Short: "Show or follow the logs of a module's placements, or of one",
+		Long: `Show the logs of the services and containers that a placement keeps running, merged
+by time. The log of a guest is what it has written to its serial port on its current node.
+
+With a module's name, each line begins with its placement, and --tail applies to each. If
+a placement cannot be read, the others are still shown, and the exit code is 1. --follow
+covers the placements that exist when it starts.
+
+` + cmdutil.LogHelp,
+		Example: `  muster module logs db
   muster module logs db-2 --tail 0 --follow`,
-		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, p api.PlacementDetail) error {
-			return a.StreamLogs(c, f.PlacementLogs, p.ID, o)
+		Annotations: trait.Set(trait.ReadOnly),
+		RunE: cmdutil.WithResolved(a, find.ModuleOrPlacement, func(c *cobra.Command, f cmdutil.Fleet, w find.Workload) error {
+			if w.Module == "" {
+				return a.StreamLogs(c, f.PlacementLogs, w.Placement.ID, o)
+			}
+			if len(w.Placements) == 0 {
+				return noPlacements(w.Module)
+			}
+			return a.StreamModuleLogs(c, f.PlacementLogs, w.Module, w.Placements, o)
 		}),
 	}
 	cmdutil.AddLogFlags(c, &o)

@@ -13,7 +13,7 @@ import (
 )
 
 func placementMoves(a *cmdutil.App) *cobra.Command {
-	var q api.MoveFilter
+	var node string
 	c := &cobra.Command{
 		Use:        "moves",
 		SuggestFor: []string{"migrations"},
@@ -25,15 +25,13 @@ machine is a move, and also shows its step, reason, progress and error.
 Moves are kept after their nodes are removed. Identify a deleted machine by its full
 UUID or, if it was a node, by the hostname or UUID prefix in "muster machine ls --former".`,
 		Example: `  muster module moves --node 8CX2P53
-  muster module moves --machine 4c4c4544-0043-5810-8032-b8c04f503533`,
+  muster module moves --node 4c4c4544-0043-5810-8032-b8c04f503533`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) (err error) {
 			ctx := c.Context()
-			if q.Node, err = find.NodeID(ctx, f, q.Node); err != nil {
-				return err
-			}
-			if q.ServerUUID != "" {
-				if q.ServerUUID, err = find.History.ID(ctx, f, q.ServerUUID); err != nil {
+			var q api.MoveFilter
+			if node != "" {
+				if q.ServerUUID, err = find.History.ID(ctx, f, node); err != nil {
 					return err
 				}
 			}
@@ -45,8 +43,7 @@ UUID or, if it was a node, by the hostname or UUID prefix in "muster machine ls 
 			return printMoves(a, vs, a.NodeTitler(ctx, f))
 		}),
 	}
-	c.Flags().StringVar(&q.Node, "node", "", "list only moves from or to this node")
-	c.Flags().StringVar(&q.ServerUUID, "machine", "", "list only moves from or to this machine, including its former nodes")
+	c.Flags().StringVar(&node, "node", "", "list only moves from or to this machine, also from before it was reinstalled")
 	return c
 }
 

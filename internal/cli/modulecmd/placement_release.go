@@ -16,10 +16,9 @@ import (
 )
 
 func placementRelease(a *cmdutil.App) *cobra.Command {
-	var name string
-	c := &cobra.Command{
-		Use:   "release [PLACEMENT]",
-		Short: "Give up the data of a placement",
+	return &cobra.Command{
+		Use:   "release MODULE|PLACEMENT",
+		Short: "Give up the data of a placement, or all that a module has left behind",
 		Long: `Give up the data of a placement. Nothing is erased.
 
 A placement that must leave its node stays there as long as no copy of its data is known.
@@ -28,33 +27,19 @@ placement get a version or a variable that changes where it keeps its data.
 
 The data that an ended placement left behind is listed until you release it. Delete or move
 the files first: afterwards, a new placement of the module may find them on that node, and
-an erasure of the node or disk no longer waits for them.
+an erasure of the node or disk no longer waits for them. A module's name releases all such
+data, and never that of an active placement.
 
 You must type the module's name, or pass it with --abandon-data.`,
 		Example: `  muster module release db-1
-  muster module release --module db --yes --abandon-data db`,
+  muster module release db --yes --abandon-data db`,
 		Annotations: trait.Set(trait.ImpactChecked | trait.Disruptive),
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			if (len(args) == 1) == (name != "") {
-				return cmdutil.Usagef("name either a placement or a module")
-			}
-			var r api.ReleaseDataRequest
-			var all []api.PlacementData
-			var err error
-			if name != "" {
-				all, err = findLeftBehind(c.Context(), f, name, "")
-			} else {
-				var p api.PlacementDetail
-				p, err = find.Placement(c.Context(), f, args[0])
-				r.Placement = p.ID
-				all = []api.PlacementData{{Placement: p.ID, Name: p.Name, Module: p.Module, Node: p.NodeID,
-					NodeName: api.NodeTitle(p.NodeID, p.Hostname, ""), Ended: p.Target != nil && p.Target.HasEnded()}}
-			}
+		RunE: cmdutil.WithResolved(a, find.ModuleOrPlacement, func(c *cobra.Command, f cmdutil.Fleet, w find.Workload) error {
+			all, err := findReleased(c.Context(), f, w)
 			if err != nil {
 				return err
-			} else if len(all) == 0 {
-				return api.Problemf(api.CodeNotFound, "module %s has left no data behind", name)
 			}
+			r := api.ReleaseDataRequest{Placement: w.Placement.ID}
 			module := all[0].Module
 			if err := cmdutil.ValidateRequest(c.Context(), func(ctx context.Context) error { return cmdutil.ErrorOf(f.ReleaseData(ctx, module, r)) }); err != nil {
 				return err
@@ -74,8 +59,30 @@ You must type the module's name, or pass it with --abandon-data.`,
 			return a.PrintResult(result, func(w io.Writer) { printReleased(w, result) })
 		}),
 	}
-	c.Flags().StringVar(&name, "module", "", "release all the data that this module has left behind")
-	return c
+}
+
+// findReleased returns the data that a release of w gives up. It is never empty.
+func findReleased(ctx context.Context, f cmdutil.Fleet, w find.Workload) ([]api.PlacementData, error) {
+	if p := w.Placement; w.Module == "" {
+		return []api.PlacementData{{Placement: p.ID, Name: p.Name, Module: p.Module, Node: p.NodeID,
+			NodeName: api.NodeTitle(p.NodeID, p.Hostname, ""), Ended: p.Target != nil && p.Target.HasEnded()}}, nil
+	}
+	all, err := findLeftBehind(ctx, f, w.Module, "")
+	if err != nil {
+		return nil, err
+	}
+	if len(all) > 0 {
+		return all, nil
+	}
+	var names []string
+	for _, p := range w.Placements {
+		names = append(names, p.Name)
+	}
+	err = api.Problemf(api.CodeNotFound, "module %s has left no data behind", w.Module)
+	if len(names) > 0 {
+		err = cmdutil.WithHint(err, "to give up the data of an active placement, name it: "+display.Clean(api.ListSome(names)))
+	}
+	return nil, err
 }
 
 func printReleased(w io.Writer, r api.ReleasedData) {

@@ -19,19 +19,34 @@ import (
 func placementRestart(a *cmdutil.App) *cobra.Command {
 	var req api.RestartRequest
 	c := &cobra.Command{
-		Use:   "restart PLACEMENT",
-		Short: "Restart a placement's services, containers or guest",
+		Use:   "restart MODULE|PLACEMENT",
+		Short: "Restart a module's placements in turn, or one of them",
 		Long: `Restart a placement on its node, once the disruption budget allows it. It leaves DNS first,
 and its module's ok_to_stop command must agree. A guest is shut down and booted again.
 
+With a module's name, all its running placements restart, in batches as in a rollout. The
+control plane carries that out, also if this command ends. If a placement does not become
+healthy again, the rest wait.
+
 A service that another placement needs too, or that the agent does not manage, keeps running.
---wait returns once the placement is verified.`,
-		Example: `  muster module restart db-2 --wait
-  muster module restart db-2 --cancel`,
+--wait returns once every restarted placement is verified.`,
+		Example: `  muster module restart db --wait
+  muster module restart db-2 --wait
+  muster module restart db --cancel`,
 		Annotations: trait.Set(trait.Async | trait.Disruptive),
-		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, d api.PlacementDetail) error {
-			return sendRequest(a, c, f, d, api.RequestRestart, req.Cancel, func(ctx context.Context) (api.PlacementDetail, error) {
-				return f.RestartPlacement(ctx, d.ID, req)
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if req.Cancel && a.Flags.Wait {
+				return cmdutil.Usagef("--wait cannot be used with --cancel")
+			}
+			w, err := findRestarted(c.Context(), a, f, args[0])
+			if err != nil {
+				return err
+			}
+			if w.Module != "" {
+				return restartModule(a, c, f, w.Module, req)
+			}
+			return sendRequest(a, c, f, w.Placement, api.RequestRestart, req.Cancel, func(ctx context.Context) (api.PlacementDetail, error) {
+				return f.RestartPlacement(ctx, w.Placement.ID, req)
 			})
 		}),
 	}

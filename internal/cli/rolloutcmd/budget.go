@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -21,8 +20,8 @@ func budgetCmd(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Group("budget", "Limit how much of the fleet muster disrupts at once",
 		`The disruption budget limits how many nodes are drained, rebooting or being emptied for
 removal at once. A change that would exceed it waits. Each module has its own limits as
-well: place.minimum and rollout.batch. Maintenance windows limit when reboots and
-patching begin on a node.`,
+well: place.minimum and rollout.batch. For the times at which reboots and patches may
+begin, see "muster maintenance".`,
 		budgetShow(a), budgetSet(a))
 }
 
@@ -39,22 +38,12 @@ available placements next to its minimum.`,
 
 // budgetFields returns the settings of b as arguments for PrintFields.
 func budgetFields(b api.Budget) []any {
-	fields := []any{
+	return []any{
 		"max unavailable", cmp.Or(string(b.MaxUnavailable), "no limit"),
 		"domain", cmp.Or(b.Domain, "none"),
 		"min healthy", (time.Duration(b.MinHealthySeconds) * time.Second).String(),
 		"max faulty", b.FaultyAmount(),
 	}
-	if len(b.Windows) > 0 {
-		fields = append(fields, "windows", b.Windows.String())
-	}
-	if b.PatchSelector != "" {
-		fields = append(fields, "patch in each", b.PatchSelector)
-	}
-	if b.PatchNoReboot {
-		fields = append(fields, "patch reboots", "no")
-	}
-	return fields
 }
 
 func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
@@ -67,9 +56,6 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 		fields = append(fields, "window", s.Window.String())
 	}
 	a.PrintFields(w, append(fields, "unavailable", use)...)
-	if s.MissedPatch != nil {
-		a.Warn(w, "%s", s.MissedPatch)
-	}
 	var rows [][]any
 	for _, n := range s.Unavailable {
 		rows = append(rows, []any{n.Node, n.Domain, n.Reason})
@@ -95,9 +81,7 @@ func printBudgetStatus(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
 }
 
 func budgetSet(a *cmdutil.App) *cobra.Command {
-	var maxUnavailable, maxFaulty, domain, minHealthy, patch string
-	var windows []string
-	var noReboot bool
+	var maxUnavailable, maxFaulty, domain, minHealthy string
 	var change api.BudgetChange
 	c := &cobra.Command{
 		Use:   "set",
@@ -108,21 +92,13 @@ interrupt changes that have started.
 A percentage is rounded down, but always allows one node. With --domain, all unavailable
 nodes must have the same value of that label, so muster works on one rack at a time.
 
-With --window, a node begins its turn in a rollout of reboots or patches only while a
-window is open. A turn goes on once its agent has begun it. Rollbacks, retries on a failed node,
-drains and modules' rollouts do not wait. The windows that you name replace all others.
+--max-faulty limits how many nodes get no new placements because of a critical condition.
 
-With --patch, each window installs the security updates of the selected nodes, and reboots
-them unless --no-reboot is set. A change that starts this shows its impact, and asks.
-
---max-faulty limits how many nodes get no new placements because of a critical condition.`,
+For maintenance windows and recurring patches, see "muster maintenance set".`,
 		Example: `  muster rollout budget set --max-unavailable 2
   muster rollout budget set --max-unavailable 25% --domain rack
   muster rollout budget set --domain ""   # any nodes together
-  muster rollout budget set --min-healthy 1m
-  muster rollout budget set --window "sat,sun 02:00 4h Europe/Berlin"
-  muster rollout budget set --patch state=in_service
-  muster rollout budget set --window "" --patch ""   # any time, and only by hand`,
+  muster rollout budget set --min-healthy 1m`,
 		Annotations: trait.Set(trait.Disruptive | trait.Prompting),
 		PreRunE: func(c *cobra.Command, _ []string) error {
 			if maxUnavailable != "" {
@@ -147,27 +123,13 @@ them unless --no-reboot is set. A change that starts this shows its impact, and 
 				}
 				change.MinHealthySeconds = new(int(d / time.Second))
 			}
-			if c.Flags().Changed("window") {
-				parsed, err := api.ParseMaintenanceWindows(strings.Join(windows, ";"))
-				if err != nil {
-					return cmdutil.Usagef("--window: %v", err)
-				}
-				change.Windows = &parsed
-			}
-			if c.Flags().Changed("patch") {
-				change.PatchSelector = &patch
-			}
-			if c.Flags().Changed("no-reboot") {
-				change.PatchNoReboot = &noReboot
-			}
 			if change == (api.BudgetChange{}) {
-				return cmdutil.Usagef("nothing to change: " +
-					"use --max-unavailable, --max-faulty, --domain, --min-healthy, --window, --patch or --no-reboot")
+				return cmdutil.Usagef("nothing to change: use --max-unavailable, --max-faulty, --domain or --min-healthy")
 			}
 			return nil
 		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			if err := confirmBudget(a, c, f, &change); err != nil {
+			if err := confirmBudget(a, c, f, "change the disruption budget", &change); err != nil {
 				return err
 			}
 			b, err := f.SetBudget(c.Context(), change)
@@ -185,22 +147,19 @@ them unless --no-reboot is set. A change that starts this shows its impact, and 
 		"nodes with a critical condition that the planner avoids: a count, or a percentage")
 	c.Flags().StringVar(&domain, "domain", "", `label, such as rack, whose value all unavailable nodes must share; "" clears it`)
 	c.Flags().StringVar(&minHealthy, "min-healthy", "", "how long a placement must stay healthy after a start before muster relies on it")
-	c.Flags().StringArrayVar(&windows, "window", nil, `maintenance window, as "DAYS START LENGTH ZONE"; repeat it for several; "" clears them`)
-	c.Flags().StringVar(&patch, "patch", "", `selector of the nodes that get security updates in each window; "" clears it`)
-	c.Flags().BoolVar(&noReboot, "no-reboot", false, "do not reboot the nodes that --patch updates; --no-reboot=false reboots them again")
-	cmdutil.AllowEmpty(c, "domain", "window", "patch")
+	cmdutil.AllowEmpty(c, "domain")
 	return c
 }
 
 // confirmBudget sets change.Confirm once the user has accepted the patching that the change starts. It asks about nothing else.
-func confirmBudget(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, change *api.BudgetChange) error {
+func confirmBudget(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, action string, change *api.BudgetChange) error {
 	err := cmdutil.ValidateRequest(c.Context(), func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBudget(ctx, *change)) })
 	patch := api.RecurringPatchOf(err)
 	if patch == nil {
 		if err != nil {
 			return err
 		}
-		return a.ConfirmChange(c, cmdutil.Change{Action: "change the disruption budget", Harmless: true})
+		return a.ConfirmChange(c, cmdutil.Change{Action: action, Harmless: true})
 	}
 	patching := cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, WhatIf: patch.WhatIf(), SetsWindows: change.Windows != nil}
 	if err := a.ConfirmChange(c, patching); err != nil {

@@ -1,5 +1,5 @@
-// Package rolloutcmd implements the commands that preview, pace and follow changes: plan, budget and
-// rollout.
+// Package rolloutcmd implements the commands that preview, pace and follow changes: plan, budget,
+// maintenance and rollout.
 package rolloutcmd
 
 import (
@@ -14,6 +14,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/audit"
 	"muster.internal/internal/domain/display"
@@ -22,6 +23,7 @@ import (
 
 // Rollout returns the command "muster rollout".
 func Rollout(a *cmdutil.App) *cobra.Command {
+	named := func(c *cobra.Command) *cobra.Command { return find.FirstArgument(a, find.Rollout, c) }
 	c := cmdutil.Group("rollout", "Follow, pause and undo changes as they spread through the fleet",
 		`A rollout takes one change through the fleet: first to a canary, then in batches, each
 verified before the next. A new module version starts one, and so does a changed secret
@@ -31,7 +33,8 @@ corrected version always replaces an unfinished rollout.
 
 ROLLOUT is a rollout's ID, a prefix of it, the short ID that "muster rollout ls" shows, or
 a module's name for its latest rollout.`,
-		rolloutLs(a), rolloutStatus(a), rolloutPause(a), rolloutResume(a), rolloutUndo(a), rolloutPlan(a), budgetCmd(a))
+		find.FirstArgument(a, find.Module, rolloutLs(a)), rolloutPlan(a), budgetCmd(a),
+		named(rolloutStatus(a)), named(rolloutPause(a)), named(rolloutResume(a)), named(rolloutUndo(a)))
 	return a.Complete(c, completeRollouts, "ROLLOUT")
 }
 
@@ -88,7 +91,7 @@ the exit code is 1 until the module is changed again. To check only the restorin
 use its ID.`,
 		Example: `  muster rollout status web
   muster rollout status web --wait --timeout 30m`,
-		Annotations: trait.Set(trait.Async),
+		Annotations: trait.Set(trait.Async | trait.ReadOnly),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
 			ctx, ref := c.Context(), args[0]
 			var failure error
@@ -235,7 +238,7 @@ func rolloutResume(a *cmdutil.App) *cobra.Command {
 again if the failure persists. For a completed rollout, try again on the nodes that
 got its version later and reverted it.
 
---accept-difference gives up the services that a halted reboot or patch has named, on
+--confirm gives up the services that a halted reboot or patch has named, on
 that node only. The reason of the halt has the code.
 
 --ignore-windows lets a rollout of reboots or patches go on outside the maintenance
@@ -285,7 +288,7 @@ impact and asks first. To end either override, pause the rollout and resume it.`
 		}),
 	}
 	c.Flags().BoolVar(&req.Force, "force", false, "ignore the disruption budget, the batch size and failures")
-	c.Flags().StringSliceVar(&req.AcceptDifferences, "accept-difference", nil, "give up the services that the halt named with this `code` (repeatable)")
+	c.Flags().StringSliceVar(&req.AcceptDifferences, "confirm", nil, "give up the services that the halt named with this `code` (repeatable)")
 	c.Flags().BoolVar(&req.IgnoreWindows, "ignore-windows", false, "do not wait for a maintenance window")
 	c.Flags().StringVar(&req.Reason, "reason", "", optionalReasonUsage+" (required with an override)")
 	return c

@@ -22,8 +22,8 @@ func Secret(a *cmdutil.App) *cobra.Command {
 		`Secrets are stored encrypted and are never shown. In a file marked "secret": true, a
 template refers to one as {{ secret_NAME }}. The value is substituted when the
 declaration is delivered to the node.`,
-		secretSet(a), secretLs(a), secretRm(a), providerCmd(a))
-	return a.Complete(c, completeSecrets, "NAME")
+		secretSet(a), secretLs(a), secretRm(a))
+	return a.Complete(cmdutil.WithRare(c, providerCmd(a)), completeSecrets, "NAME")
 }
 
 func secretSet(a *cmdutil.App) *cobra.Command {

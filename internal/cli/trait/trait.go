@@ -30,8 +30,8 @@ const (
 	ImpactChecked
 	// Paced commands wait for each match of --selector by default, because no budget paces them.
 	Paced
-	// ReadOnly commands only display data, so they also complete objects that have ended. Watchable
-	// commands need not declare it.
+	// ReadOnly commands only display data, so they also complete objects that have ended, as Watchable
+	// commands do. They also accept a name of another kind that stands for one object; see find.OtherKind.
 	ReadOnly
 	// Removal commands are in the table of "muster help removal", and refer to it.
 	Removal

@@ -26,7 +26,7 @@ to a URL. Requests are signed as Standard Webhooks specifies. Delivery is at lea
 once: a failed request is retried for about a day.
 
 For the hooks that a module calls when it loses a placement, see "muster module hooks".`,
-		webhookAdd(a), webhookLs(a), webhookShow(a), webhookTest(a), webhookDeliveries(a), webhookRedeliver(a), webhookRm(a))
+		webhookAdd(a), webhookLs(a), webhookTest(a), webhookDeliveries(a), webhookRedeliver(a), webhookRm(a))
 	return a.Complete(c, completeWebhooks, "NAME")
 }
 
@@ -69,18 +69,26 @@ metadata addresses are refused unless musterd runs with --webhook-allow.`,
 }
 
 func webhookLs(a *cmdutil.App) *cobra.Command {
+	list := cmdutil.List[api.Webhook]{
+		Fetch:   cmdutil.Fleet.Webhooks,
+		Columns: []string{"NAME", "RECEIVER", "KINDS", "STATE", "PENDING", "FAILED", "DELIVERED"},
+		Row: func(h api.Webhook) []any {
+			return []any{h.Name, h.Receiver, formatWebhookKinds(h), display.Webhook(h), formatPendingDeliveries(h), h.Failed, h.DeliveredAt}
+		},
+		Empty: "no webhooks found",
+	}.Run(a)
 	return &cobra.Command{
-		Use:     "ls",
-		Short:   "List webhooks",
-		Example: `  muster webhook ls`,
-		RunE: cmdutil.List[api.Webhook]{
-			Fetch:   cmdutil.Fleet.Webhooks,
-			Columns: []string{"NAME", "RECEIVER", "KINDS", "STATE", "PENDING", "FAILED", "DELIVERED"},
-			Row: func(h api.Webhook) []any {
-				return []any{h.Name, h.Receiver, formatWebhookKinds(h), display.Webhook(h), formatPendingDeliveries(h), h.Failed, h.DeliveredAt}
-			},
-			Empty: "no webhooks found",
-		}.Run(a),
+		Use:        "ls [NAME]",
+		SuggestFor: []string{"show"},
+		Short:      "List webhooks, or show one",
+		Example: `  muster webhook ls
+  muster webhook ls alerts`,
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if len(args) == 0 {
+				return list(c, args)
+			}
+			return cmdutil.Show(a, printWebhook)(f.Webhook(c.Context(), args[0]))
+		}),
 	}
 }
 
@@ -96,31 +104,14 @@ func formatPendingDeliveries(w api.Webhook) string {
 	return fmt.Sprint(w.Pending)
 }
 
-func webhookShow(a *cmdutil.App) *cobra.Command {
-	return &cobra.Command{
-		Use:   "show NAME [DELIVERY]",
-		Short: "Show a webhook, or one of its deliveries with the payload",
-		Example: `  muster webhook show alerts
-  muster webhook show alerts 17`,
-		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			if len(args) == 2 {
-				return showDelivery(c.Context(), a, f, args[0], args[1])
-			}
-			h, err := f.Webhook(c.Context(), args[0])
-			if err != nil {
-				return err
-			}
-			return a.PrintResult(h, func(w io.Writer) {
-				failure := ""
-				if h.Failures > 0 {
-					failure = fmt.Sprintf("%s (%s in a row)", display.Clean(h.Error), api.Count(h.Failures, "failure"))
-				}
-				a.PrintFields(w, "name", h.Name, "receiver", h.Receiver, "kinds", formatWebhookKinds(h),
-					"state", display.Webhook(h), "error", failure, "pending", formatPendingDeliveries(h), "failed", h.Failed,
-					"delivered", h.DeliveredAt, "added", a.RelativeTime(&h.CreatedAt)+" by "+h.CreatedBy)
-			})
-		}),
+func printWebhook(a *cmdutil.App, w io.Writer, h api.Webhook) {
+	failure := ""
+	if h.Failures > 0 {
+		failure = fmt.Sprintf("%s (%s in a row)", display.Clean(h.Error), api.Count(h.Failures, "failure"))
 	}
+	a.PrintFields(w, "name", h.Name, "receiver", h.Receiver, "kinds", formatWebhookKinds(h),
+		"state", display.Webhook(h), "error", failure, "pending", formatPendingDeliveries(h), "failed", h.Failed,
+		"delivered", h.DeliveredAt, "added", a.RelativeTime(&h.CreatedAt)+" by "+h.CreatedBy)
 }
 
 func parseDeliveryNumber(text string) (int64, error) {
@@ -178,15 +169,19 @@ func formatNextAttempt(a *cmdutil.App, d api.WebhookDelivery) string {
 func webhookDeliveries(a *cmdutil.App) *cobra.Command {
 	var filter api.WebhookDeliveryFilter
 	c := &cobra.Command{
-		Use:   "deliveries NAME",
-		Short: "List a webhook's deliveries, newest first",
+		Use:   "deliveries NAME [DELIVERY]",
+		Short: "List a webhook's deliveries, or show one with its payload",
 		Long: `List a webhook's deliveries, newest first, with the result of the latest attempt.
 A delivery is kept for 7 days after its last attempt. Successful ones are kept only
 among the webhook's latest 10,000.`,
 		Example: `  muster webhook deliveries alerts
-  muster webhook deliveries alerts --state failed`,
+  muster webhook deliveries alerts --state failed
+  muster webhook deliveries alerts 17`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+			if len(args) == 2 {
+				return showDelivery(c.Context(), a, f, args[0], args[1])
+			}
 			filter.Webhook = args[0]
 			page, err := f.WebhookDeliveries(c.Context(), filter)
 			if err != nil {
@@ -257,7 +252,7 @@ const attemptTimeout = 2 * time.Minute
 // reportAttempt waits for the first attempt of a queued delivery and prints the result. It
 // returns an error unless the receiver accepted the event.
 func reportAttempt(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, name string, d api.WebhookDelivery) (err error) {
-	hint := fmt.Sprintf("muster webhook show %s %d", name, d.Number)
+	hint := fmt.Sprintf("muster webhook deliveries %s %d", name, d.Number)
 	deadline := time.Now().Add(attemptTimeout)
 	err = a.Await(ctx, func(ctx context.Context) (pending string, err error) {
 		d, err = f.WebhookDelivery(ctx, name, d.Number)

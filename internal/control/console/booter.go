@@ -125,7 +125,7 @@ var booterActions = []*action{{
 		args := []string{"boot", "booter", "set", orPlaceholder(d.Subject, "BOOTER"), option("network", strings.Join(networks, ","))}
 		for _, name := range had {
 			if !slices.Contains(networks, name) {
-				args = append(args, option("remove-network", name))
+				args = append(args, option("rm-network", name))
 			}
 		}
 		d.Command, d.Done = command(args...), "Changed the networks of booter "+d.Subject

@@ -166,7 +166,11 @@ var bootRecordActions = []*action{
 	bootAction(action{ID: "boot-kernel-args", Label: "Edit kernel arguments"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {
 		d.Title, d.Submit, d.Text = "Kernel arguments of", "Save", "They replace the record's current arguments, and take effect at the next boot."
 		args := strings.Fields(d.text(field{Name: "kernel_args", Label: "Arguments", Value: strings.Join(s.items[0].KernelArgs, " "), Placeholder: "console=ttyS0,115200 quiet"}))
-		setBootChange(s, "Changed the kernel arguments of", api.BootChange{KernelArgs: &args}, append(repeatedOption("kernel-arg", args), toggle("no-kernel-args", len(args) == 0))...)
+		options := repeatedOption("kernel-arg", args)
+		if len(args) == 0 {
+			options = []string{"--kernel-arg="}
+		}
+		setBootChange(s, "Changed the kernel arguments of", api.BootChange{KernelArgs: &args}, options...)
 	}),
 	bootAction(action{ID: "boot-networking", Label: "Edit networking"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {
 		d.Title, d.Submit, d.Text = "Networking of", "Save", "The change takes effect at the next boot."

@@ -12,7 +12,7 @@ import (
 
 func budgetPage(r *request) (*page, error) {
 	p := r.sectionPage()
-	p.Static, p.Buttons = true, []button{r.button("budget-set").primary()} // the call reads the whole fleet
+	p.Static, p.Buttons = true, []button{r.button("maintenance-set"), r.button("budget-set").primary()} // the call reads the whole fleet
 	b, err := r.api.Budget(r.ctx)
 	if err != nil {
 		return p, err
@@ -115,6 +115,28 @@ var budgetActions = []*action{{
 		domain := d.text(field{Name: "domain", Label: "Failure domain", Value: b.Domain, Help: "A label, such as rack. All unavailable nodes must have the same value of it."})
 		seconds := d.duration(field{Name: "min_healthy_seconds", Label: "Minimum healthy time", Value: cmp.Or(formatSeconds(b.MinHealthySeconds), "0s"), Required: true,
 			Help: "How long a placement must stay healthy after a start before muster relies on it."})
+		faulty := module.Amount(d.text(field{Name: "max_faulty", Label: "Maximum faulty", Value: string(b.MaxFaulty),
+			Placeholder: "10%",
+			Help:        "How many nodes get no new placements because of a critical condition: a number, or a percentage."}))
+		change := api.BudgetChange{MaxFaulty: ifChanged(b.MaxFaulty, faulty),
+			MaxUnavailable: ifChanged(b.MaxUnavailable, limit), Domain: ifChanged(b.Domain, domain), MinHealthySeconds: ifChanged(b.MinHealthySeconds, seconds)}
+		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain,
+			option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")), option("max-faulty", faulty))
+		d.Done = "Changed the disruption budget"
+		d.Run = func(ctx context.Context) error { return errorOf(r.api.SetBudget(ctx, change)) }
+		if domain == "" {
+			return nil
+		}
+		return d.warnOfUnlabeledNodes(domain)
+	},
+}, {
+	ID: "maintenance-set", Label: "Schedule maintenance", Operation: api.OpSetBudget,
+	Build: func(r *request, d *dialog) error {
+		b, err := r.api.Budget(r.ctx)
+		if err != nil {
+			return err
+		}
+		d.Text, d.Submit, d.Revision = "Maintenance windows and the recurring patch apply to the whole fleet.", "Save", fmt.Sprint(b.Budget)
 		windows, err := api.ParseMaintenanceWindows(d.text(field{Name: "windows", Label: "Maintenance windows", Value: b.Windows.String(), Placeholder: "sat,sun 02:00 4h Europe/Berlin",
 			Help: "When reboots and patching may begin on a node: days, start, length and time zone. Separate windows with a semicolon. Empty means any time."}))
 		if err != nil {
@@ -123,12 +145,7 @@ var budgetActions = []*action{{
 		patch := d.text(field{Name: "patch_selector", Label: "Patch in each window", Value: b.PatchSelector, Placeholder: "state=in_service",
 			Help: "A selector. These nodes get their security updates whenever a window opens."})
 		noReboot := d.checkbox(field{Name: "patch_no_reboot", Label: "Do not reboot after those updates"}, b.PatchNoReboot) && patch != ""
-		faulty := module.Amount(d.text(field{Name: "max_faulty", Label: "Maximum faulty", Value: string(b.MaxFaulty),
-			Placeholder: "10%",
-			Help:        "How many nodes get no new placements because of a critical condition: a number, or a percentage."}))
-		change := api.BudgetChange{PatchSelector: ifChanged(b.PatchSelector, patch), PatchNoReboot: ifChanged(b.PatchNoReboot, noReboot),
-			MaxFaulty:      ifChanged(b.MaxFaulty, faulty),
-			MaxUnavailable: ifChanged(b.MaxUnavailable, limit), Domain: ifChanged(b.Domain, domain), MinHealthySeconds: ifChanged(b.MinHealthySeconds, seconds)}
+		change := api.BudgetChange{PatchSelector: ifChanged(b.PatchSelector, patch), PatchNoReboot: ifChanged(b.PatchNoReboot, noReboot)}
 		windowOption, patchOption, rebootOption := "", "", ""
 		if change.PatchNoReboot != nil {
 			rebootOption = fmt.Sprint("--no-reboot=", noReboot)
@@ -139,15 +156,9 @@ var budgetActions = []*action{{
 		if windows.String() != b.Windows.String() {
 			change.Windows, windowOption = &windows, "--window="+windows.String()
 		}
-		d.Command = command("rollout", "budget", "set", option("max-unavailable", limit), "--domain="+domain,
-			option("min-healthy", cmp.Or(formatSeconds(seconds), "0s")), windowOption, patchOption, rebootOption,
-			option("max-faulty", faulty))
-		d.Done = "Changed the disruption budget"
+		d.Command, d.Done = command("maintenance", "set", windowOption, patchOption, rebootOption), "Changed the maintenance schedule"
 		change.Confirm = d.confirmRecurringPatch(change)
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.SetBudget(ctx, change)) }
-		if domain == "" {
-			return nil
-		}
-		return d.warnOfUnlabeledNodes(domain)
+		return nil
 	},
 }}

@@ -60,7 +60,7 @@ var claimActions = []*action{{
 		d.Subject, d.Text = c.Holder, "Drains and removals stop waiting for this claim, so its holder may lose these workloads. The holder can see your reason."
 		d.Details = []component{properties{{"Node", claimedObject(c)}, {"Workloads", text(c.Reason)}, {"State", badge(c.State)}}}
 		reason := d.auditReason(true)
-		d.Command, d.Done = command("module", "claim", "break", c.ID, reason.option()), "Broke the claim of "+c.Holder
+		d.Command, d.Done = command("module", "claim", "release", c.ID, "--force", reason.option()), "Broke the claim of "+c.Holder
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.BreakClaim(ctx, c.ID, api.ClaimBreak{Reason: reason.value(ctx)}))
 		}

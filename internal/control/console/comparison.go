@@ -112,19 +112,19 @@ func acceptanceButtons(r *request, uuid string, p api.ComparedProperty) []button
 }
 
 var comparisonActions = []*action{{
-	ID: "difference-accept", Label: "Accept difference", Operation: api.OpAcceptDifferences, DryRun: true, Reason: true,
+	ID: "difference-accept", Label: "Acknowledge difference", Operation: api.OpAcceptDifferences, DryRun: true, Reason: true,
 	Build: func(r *request, d *dialog) error {
 		property, value := r.query("property"), r.query("value")
-		d.Title, d.Submit = "Accept the difference of", "Accept"
+		d.Title, d.Submit = "Acknowledge the difference of", "Acknowledge"
 		d.Text = fmt.Sprintf("%s: %s. It leaves the status, and is reported again if the value changes.", property, value)
 		return buildAcceptance(r, d, api.AcceptanceChange{Accept: map[string]string{property: value}})
 	},
 }, {
-	ID: "difference-withdraw", Label: "Withdraw acceptance",
+	ID: "difference-withdraw", Label: "Withdraw acknowledgment",
 	Operation: api.OpAcceptDifferences, DryRun: true, Reason: true,
 	Build: func(r *request, d *dialog) error {
 		property := r.query("property")
-		d.Title, d.Submit, d.Text = "Withdraw the acceptance for", "Withdraw", property+" is reported as a difference again."
+		d.Title, d.Submit, d.Text = "Withdraw the acknowledgment for", "Withdraw", property+" is reported as a difference again."
 		return buildAcceptance(r, d, api.AcceptanceChange{Withdraw: []string{property}})
 	},
 }}
@@ -135,8 +135,8 @@ func buildAcceptance(r *request, d *dialog, change api.AcceptanceChange) error {
 		return err
 	}
 	d.Subject, d.Done = m.Name, "Saved for "+m.Name
-	d.Command = command("machine", "accept-difference", m.ServerUUID,
-		"--property", orPlaceholder(r.query("property"), "PROPERTY"), toggle("withdraw", len(change.Withdraw) > 0))
+	d.Command = command("machine", "acknowledge", m.ServerUUID,
+		"--difference", orPlaceholder(r.query("property"), "PROPERTY"), toggle("cancel", len(change.Withdraw) > 0))
 	d.Run = func(ctx context.Context) error { return r.api.AcceptDifferences(ctx, m.ServerUUID, change) }
 	return nil
 }

@@ -43,7 +43,8 @@ var firmwareActions = []*action{{
 	Build: func(r *request, d *dialog) error {
 		vendor, part := r.query("vendor"), r.query("part")
 		d.Title, d.Subject, d.Text = "Remove the minimum for", strings.TrimSpace(vendor+" "+part), "Old firmware on this part no longer causes a warning."
-		d.Command, d.Done = command("admin", "firmware", "minimum", "rm", cmp.Or(vendor, "-"), orPlaceholder(part, "PART")), "Removed the minimum for "+part
+		d.Command = command("admin", "firmware", "minimum", "set", cmp.Or(vendor, "-"), orPlaceholder(part, "PART"), "none")
+		d.Done = "Removed the minimum for " + part
 		d.Run = func(ctx context.Context) error { return r.api.RemoveFirmwareMinimum(ctx, vendor, part) }
 		return nil
 	},

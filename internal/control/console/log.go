@@ -49,7 +49,7 @@ type logEvent struct {
 	End  bool             `json:"end,omitempty"`
 }
 
-// serveLogStream follows the log of a node or a placement as server-sent events.
+// serveLogStream follows the log of a node, a module or a placement as server-sent events.
 func serveLogStream(r *request) {
 	r.w.Header().Set("Content-Type", "text/event-stream")
 	r.w.Header().Set("X-Accel-Buffering", "no")
@@ -65,12 +65,18 @@ func serveLogStream(r *request) {
 	}
 	tail, _ := strconv.Atoi(r.query("tail")) // 0 selects the default
 	q := api.LogQuery{Unit: r.query("unit"), Container: r.query("container"), Tail: tail, Follow: true}
-	read, id := r.api.NodeLogs, r.query("node")
-	if placement := r.query("placement"); placement != "" {
-		read, id = r.api.PlacementLogs, placement
+	sendBatch := func(b api.LogBatch) error { return send(logEvents(b)...) }
+	var err error
+	switch {
+	case r.query("module") != "":
+		err = followModuleLogs(r, r.query("module"), q, send)
+	case r.query("placement") != "":
+		err = r.api.PlacementLogs(r.ctx, r.query("placement"), q, sendBatch)
+	default:
+		err = r.api.NodeLogs(r.ctx, r.query("node"), q, sendBatch)
 	}
 	end := logEvent{Text: "The log has ended.", End: true}
-	if err := read(r.ctx, id, q, func(b api.LogBatch) error { return send(logEvents(b)...) }); err != nil && r.ctx.Err() == nil {
+	if err != nil && r.ctx.Err() == nil {
 		end.Text = clean(sentence(r.console.toProblem(err).Error()))
 	}
 	send(end)

@@ -69,7 +69,8 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 		p.add(card{Title: "Workload claims", Note: "other schedulers' work, which a drain waits for", More: link("All claims", withQuery("/placements/claims", machineFilter.Name, m.NodeID)), Body: []component{t}})
 	}
 	if len(node.Foreign) > 0 {
-		p.add(newCard("Workloads that muster does not manage", foreignTable(node)).withButtons(machineButton(r, "node-acknowledge-foreign", m.MachineView)))
+		acknowledge := machineButton(r, "node-acknowledge-foreign", m.MachineView).disabledIf(len(node.UnacknowledgedForeign()) == 0, "All are acknowledged.")
+		p.add(newCard("Workloads that muster does not manage", foreignTable(node)).withButtons(acknowledge))
 	}
 	return nil
 }

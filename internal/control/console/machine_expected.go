@@ -48,7 +48,7 @@ var expectedMachineActions = []*action{
 			}
 			d.Title, d.Subject = "Stop expecting", inventory.ExpectedName(found.Items[i].ExpectedRow)
 			d.Text = "Its hostname is released. If the machine has already registered, its registration, node and labels are not changed."
-			d.Command, d.Done = command("machine", "forget", "--import", id), "Removed "+d.Subject+" from the list"
+			d.Command, d.Done = command("machine", "forget", "--imported", id), "Removed "+d.Subject+" from the list"
 			d.Run = func(ctx context.Context) error { return r.api.RemoveExpected(ctx, id) }
 			return nil
 		},

@@ -111,11 +111,15 @@ func moduleTab(build func(r *request, p *page, v api.ModuleVersion) error) pageF
 			return nil, err
 		}
 		base := href("/modules", v.Name)
+		ifDeployed := func(action string) button {
+			return r.button(action, "name", v.Name).disabledIf(!v.Desired, "The module is not deployed.")
+		}
 		p := &page{
 			Parent: link("Modules", "/modules"), Title: v.Name, Subtitle: joinNonEmpty(fmt.Sprint("Version ", v.Version), sentenceCase(v.Place)),
-			Buttons: []button{r.button("module-set-desired", "name", v.Name), r.button("module-edit", "name", v.Name).primary()},
-			Menu:    []button{r.button("module-rm", "name", v.Name).disabledIf(!v.Desired, "The module is not deployed.")},
-			Tabs:    r.tabs("Placements", base, "Definition", base+"/definition", "Versions", base+"/versions", "Rollouts", base+"/rollouts"),
+			Buttons: []button{r.button("module-set-desired", "name", v.Name), ifDeployed("module-restart"), r.button("module-edit", "name", v.Name).primary()},
+			Menu:    []button{ifDeployed("module-restart-cancel"), ifDeployed("module-rm")},
+			Tabs: r.tabs("Placements", base, "Definition", base+"/definition", "Versions", base+"/versions", "Rollouts", base+"/rollouts",
+				"Logs", base+"/logs", "Explanation", base+"/explanation"),
 		}
 		if !v.Desired {
 			p.Status, p.Buttons[0] = []value{badge("not_deployed")}, removeOrDeployButton(r, v)

@@ -133,8 +133,10 @@ var nodeActions = []machineAction{
 			node, err := r.api.Node(r.ctx, m.NodeID)
 			d.Title, d.Text = "Acknowledge workloads on", "A factory reset is refused until you accept that these workloads may be lost. Nothing is stopped now."
 			d.Details, d.Submit, d.Done = append(d.Details, foreignTable(node)), "Acknowledge", "Acknowledged the workloads on "+m.Name
-			d.Command = command("machine", "acknowledge-foreign", m.NodeID)
-			d.Run = func(ctx context.Context) error { return errorOf(r.api.AcknowledgeForeign(ctx, m.NodeID)) }
+			shown := api.AcknowledgeForeignRequest{Workloads: node.UnacknowledgedForeign()}
+			d.Revision = fmt.Sprint(shown.Workloads) // what is acknowledged must be what was shown
+			d.Command = command("machine", "acknowledge", m.NodeID, "--foreign", "all")
+			d.Run = func(ctx context.Context) error { return errorOf(r.api.AcknowledgeForeign(ctx, m.NodeID, shown)) }
 			return err
 		},
 	}, {

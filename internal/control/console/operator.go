@@ -100,7 +100,7 @@ var operatorActions = []*action{{
 			Old: d.password(field{Name: "old", Label: "Current password", Required: true}),
 			New: d.password(field{Name: "new", Label: "New password", Required: true, Help: passwordHelp}),
 		}
-		d.Command, d.Done, d.Location = command("auth", "operator", "password"), "Changed your password", "/signin"
+		d.Command, d.Done, d.Location = command("auth", "operator", "set", "--password"), "Changed your password", "/signin"
 		d.Run = func(ctx context.Context) error { return r.api.ChangePassword(ctx, c) }
 		return nil
 	},

@@ -270,7 +270,7 @@ func buildRolloutResume(r *request, d *dialog, req api.ResumeRolloutRequest) err
 		req.AcceptDifferences = d.checkboxes(field{Name: "accept_differences", Label: "Go on without", Options: differences})
 	}
 	reason := d.auditReason(req.Force || req.IgnoreWindows)
-	d.Command = command("rollout", "resume", o.ID, option("accept-difference", strings.Join(req.AcceptDifferences, ",")),
+	d.Command = command("rollout", "resume", o.ID, option("confirm", strings.Join(req.AcceptDifferences, ",")),
 		toggle("force", req.Force), toggle("ignore-windows", req.IgnoreWindows), reason.option())
 	d.Run = func(ctx context.Context) error {
 		req.Reason, req.Confirm = reason.value(ctx), d.confirmedModules(ctx)

@@ -56,6 +56,8 @@ func allPages() map[string]route {
 		"/modules/{name}/definition":         {moduleTab(moduleDefinitionTab), api.OpModuleVersions},
 		"/modules/{name}/versions":           {moduleTab(moduleVersionsTab), api.OpModuleVersions},
 		"/modules/{name}/versions/{version}": {moduleTab(moduleDefinitionTab), api.OpModuleVersions},
+		"/modules/{name}/logs":               {moduleTab(moduleLogsTab), api.OpPlacementLogs},
+		"/modules/{name}/explanation":        {moduleTab(moduleExplanationTab), api.OpExplain},
 		"/modules/{name}/rollouts":           {moduleTab(moduleRolloutsTab), api.OpModules},
 
 		"/placements":                     {placementsPage, api.OpPlacements},
@@ -101,7 +103,7 @@ func allPages() map[string]route {
 // allActions returns the actions of all resources.
 func allActions() []*action {
 	return slices.Concat(
-		moduleActions, placementActions, claimActions, fenceActions, rolloutActions, budgetActions, planActions,
+		moduleActions, moduleRestartActions, placementActions, claimActions, fenceActions, rolloutActions, budgetActions, planActions,
 		allMachineActions(),
 		diskActions, erasureActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, packageActions, bootRecordActions, bootPolicyActions, booterActions,

@@ -29,7 +29,7 @@ var (
 // Limits on open log streams, over all replicas. Each stream makes up to ten writes a
 // second.
 const (
-	maxLogStreams        = 32
+	maxLogStreams        = api.MaxLogStreams
 	MaxLogStreamsPerNode = 4
 )
 

@@ -199,7 +199,8 @@ func (s *Service) checkClaimOwner(t *store.Tx, c *api.Claim) error {
 		return nil
 	}
 	s.grace.setGraceUntil(c)
-	p := api.Problemf(api.CodeConflict, "claim %s of %s was created by %s, and only its creator can renew or release it; it expires at %s unless renewed, and an operator can end it now (muster module claim break)",
+	p := api.Problemf(api.CodeConflict, "claim %s of %s was created by %s, and only its creator can renew or release it; it expires at %s unless renewed, "+
+		"and an operator can end it now (muster module claim release --force)",
 		c.ID, c.Holder, c.CreatedBy, c.Deadline(t.Now).Format(time.RFC3339))
 	p.State = string(c.State)
 	return p

@@ -162,20 +162,40 @@ func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, 
 	return d, err
 }
 
-// AcknowledgeForeign records that the unmanaged workloads on a node may be lost.
-func (op Operations) AcknowledgeForeign(ctx context.Context, nodeID string) (api.NodeDetail, error) {
+// AcknowledgeForeign records that the named unmanaged workloads on a node may be lost.
+func (op Operations) AcknowledgeForeign(ctx context.Context, nodeID string, r api.AcknowledgeForeignRequest) (api.NodeDetail, error) {
+	if len(r.Workloads) == 0 {
+		return api.NodeDetail{}, api.Invalid("workloads", "name the foreign workloads whose loss you accept")
+	}
 	err := op.Write(ctx, "acknowledging foreign workloads", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
 			return err
 		}
-		h, err := store.FindRemovalBlockers(t, m)
-		names := h.Unacknowledged()
-		if err != nil || len(names) == 0 {
+		blockers, err := store.FindRemovalBlockers(t, m)
+		if err != nil {
 			return err
 		}
-		if _, err := t.Exec(acknowledgeForeignQuery, m.UUID, db.Micros(t.Now), op.by.String()); err != nil {
-			return err
+		unacknowledged := map[api.ForeignName]bool{}
+		for _, w := range blockers.Foreign {
+			unacknowledged[api.ForeignName{Kind: w.Kind, Name: w.Name}] = w.AcknowledgedAt == nil
+		}
+		var names []string
+		for _, w := range r.Workloads {
+			isNew, exists := unacknowledged[w]
+			if !exists {
+				return api.Problemf(api.CodeNotFound, "the node runs no foreign %.32s named %.128q; see muster machine show %s", w.Kind, w.Name, nodeID)
+			}
+			if !isNew {
+				continue
+			}
+			if _, err := t.Exec(acknowledgeForeignQuery, m.UUID, db.Micros(t.Now), op.by.String(), w.Kind, w.Name); err != nil {
+				return err
+			}
+			names, unacknowledged[w] = append(names, w.Kind+" "+w.Name), false
+		}
+		if len(names) == 0 {
+			return nil
 		}
 		_, err = t.Audit("acknowledge_foreign", store.NodeSubject(nodeID), db.Detail{"server_uuid": m.UUID, "workloads": names})
 		return err

@@ -16,7 +16,7 @@ var (
 	setKeepBootRecordsQuery = db.Define("nodes/keep-records", `UPDATE nodes SET keep_boot_records = $2 WHERE node_id = $1`)
 	setForceReasonQuery     = db.Define("nodes/force", `UPDATE nodes SET force_reason = $2 WHERE node_id = $1`)
 	acknowledgeForeignQuery = db.Define("foreign/acknowledge", `
-UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE server_uuid = $1 AND acknowledged_at IS NULL`)
+UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE server_uuid = $1 AND kind = $4 AND name = $5`)
 )
 
 // RemoveNode starts a graceful removal and stores its options in the same transaction,

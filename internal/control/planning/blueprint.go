@@ -317,13 +317,14 @@ func (s *Service) LoadBlueprint(ctx context.Context, ref string) (api.BlueprintD
 // lastChangeSearchDepth is the number of recent blueprints searched for a subject's last change.
 const lastChangeSearchDepth = 200
 
-// LastChange returns the most recent planned change to a node, disk or placement, or
+// LastChange returns the most recent planned change to a node, disk, module or placement, or
 // nil if no recent blueprint changed it.
 func (s *Service) LastChange(ctx context.Context, kind api.Subject, id string) (found *api.ExplainedChange, err error) {
 	matches := map[api.Subject]func(l *api.PlanLine) bool{
 		api.SubjectNode:      func(l *api.PlanLine) bool { return l.Node == id },
 		api.SubjectDisk:      func(l *api.PlanLine) bool { return l.Disk == id },
 		api.SubjectPlacement: func(l *api.PlanLine) bool { return l.Placement == id },
+		api.SubjectModule:    func(l *api.PlanLine) bool { return l.Module == id },
 	}[kind]
 	err = s.Read(ctx, "finding the last change", func(r *db.ReadTx) error {
 		found = nil

@@ -58,25 +58,59 @@ func (op Operations) request(ctx context.Context, id string, what api.PlacementR
 // the rest. Repeating a request changes nothing.
 func (s *Service) RecordRequest(ctx context.Context, now time.Time, by api.Caller, id string, what api.PlacementRequest) error {
 	return s.Write(ctx, "recording a request for a placement", now, by, func(t *store.Tx) error {
-		blueprintID, err := s.newBlueprintID(now)
-		if err != nil {
-			return err
-		}
 		prev, parent, err := s.FindTargetBlueprint(t)
 		if err != nil {
 			return err
 		}
 		r, err := blueprint.RecordRequest(parent, id, what)
-		if err != nil || !r.Changed {
-			return err
-		}
-		b, p, kind := r.Blueprint, r.Placement, requests[what]
-		b.ID, b.Parent, b.CreatedAt, b.Reason = blueprintID, prev.ID, t.Now, by.String()+" "+kind.phrase+" "+p.Name
-		done := api.PlanLine{Node: r.Node, Module: p.Module, Placement: p.ID, Text: b.Reason}
-		encoded, err := encodeBlueprint(t, parent, b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{done}})
 		if err != nil {
 			return err
 		}
+		if !r.Changed {
+			return nil
+		}
+		return s.saveRequests(t, prev, parent, what, r.Placement.Name, r)
+	})
+}
+
+func (op Operations) RestartModule(ctx context.Context, name string, r api.RestartRequest) (result api.ModuleRestart, err error) {
+	what := api.RequestRestart
+	if r.Cancel {
+		what = api.RequestCancelRestart
+	}
+	err = op.Write(ctx, "recording the restart of a module", op.Now(), op.by, func(t *store.Tx) error {
+		prev, parent, err := op.FindTargetBlueprint(t)
+		if err != nil {
+			return err
+		}
+		restart, err := blueprint.RecordModuleRestart(parent, name, r.Cancel)
+		if err != nil {
+			return err
+		}
+		result = restart.Result
+		if len(restart.Changed) == 0 {
+			return nil
+		}
+		return op.saveRequests(t, prev, parent, what, "module "+name, restart.Changed...)
+	})
+	return result, err
+}
+
+// saveRequests audits requests that share a blueprint, and makes that the target. subject names what they are for.
+func (s *Service) saveRequests(
+	t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, what api.PlacementRequest, subject string, all ...blueprint.Request,
+) error {
+	id, err := s.newBlueprintID(t.Now)
+	if err != nil {
+		return err
+	}
+	b, kind := all[0].Blueprint, requests[what]
+	phrase := t.Caller.String() + " " + kind.phrase + " "
+	b.ID, b.Parent, b.CreatedAt, b.Reason = id, prev.ID, t.Now, phrase+subject
+	report := api.PlanReport{Parent: b.Parent, Blueprint: b.ID}
+	for _, r := range all {
+		p := r.Placement
+		report.Done = append(report.Done, api.PlanLine{Node: r.Node, Module: p.Module, Placement: p.ID, Text: phrase + p.Name})
 		d := db.Detail{"module": p.Module, "name": p.Name, "node_id": r.Node}
 		if kind.cancels {
 			d["cancel"] = true
@@ -84,9 +118,13 @@ func (s *Service) RecordRequest(ctx context.Context, now time.Time, by api.Calle
 		if _, err := t.Audit(kind.action, "placement/"+p.ID, d); err != nil {
 			return err
 		}
-		_, err = replaceTarget(t, prev, parent, encoded)
+	}
+	encoded, err := encodeBlueprint(t, parent, b, report)
+	if err != nil {
 		return err
-	})
+	}
+	_, err = replaceTarget(t, prev, parent, encoded)
+	return err
 }
 
 // auditOverdue emits an event for each placement that a new target marks as overdue.

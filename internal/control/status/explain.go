@@ -11,8 +11,11 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// Explain explains the current state of a machine, node, disk or placement.
+// Explain explains the current state of a machine, node, disk, module or placement.
 func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (api.Explanation, error) {
+	if kind == api.SubjectModule {
+		return op.explainModule(ctx, id)
+	}
 	if kind == api.SubjectMachine {
 		k, err := op.loadMachineInput(ctx, id)
 		if err != nil {

@@ -65,7 +65,8 @@ func (t *Tx) syncQuorum(n *api.Node, was api.NodePolicy) error {
 	name, standing, err := FindStanding(t, n.ID)
 	switch standing {
 	case membership.Leaving:
-		return api.Problemf(api.CodeConflict, "cannot cancel the removal of node %s: it is leaving its quorum; run muster disk encryption abort %s first", n.Title(), name)
+		return api.Problemf(api.CodeConflict,
+			"cannot cancel the removal of node %s: it is leaving its quorum; run muster disk encryption rotate %s --cancel first", n.Title(), name)
 	case membership.Left:
 		return api.Problemf(api.CodeConflict, "cannot cancel the removal of node %s: it has left quorum %s, so its encrypted disks do not open again; after the removal, enroll its machine as a new node", n.Title(), name)
 	}

@@ -32,7 +32,7 @@ func RecordRequest(parent *api.Blueprint, id string, what api.PlacementRequest) 
 		set(&p.MoveRequested, true)
 	case api.RequestRestart:
 		if !p.RestartRequested {
-			refusal = r.restartRefusal()
+			refusal = r.restartRefusal(NewRenderer(r.Blueprint))
 		}
 		set(&p.RestartRequested, true)
 	case api.RequestCancelMove, api.RequestCancelRestart:
@@ -65,11 +65,11 @@ func (r Request) moveRefusal() string {
 	return r.stateRefusal()
 }
 
-func (r Request) restartRefusal() string {
+func (r Request) restartRefusal(renderer *Renderer) string {
 	if refusal := r.stateRefusal(); refusal != "" {
 		return refusal
 	}
-	d, err := NewRenderer(r.Blueprint).Declaration(r.Node)
+	d, err := renderer.Declaration(r.Node)
 	if err != nil {
 		return "the declaration of its node is invalid; see muster rollout plan"
 	}

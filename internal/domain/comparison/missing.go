@@ -142,7 +142,7 @@ func ConditionsOf(h api.Hardware, missing []Part) condition.Report {
 		message := describeMissing(missing, kind)
 		r.Findings = append(r.Findings, condition.Finding{
 			Key: "missing/" + strings.ToLower(kind), Severity: api.SeverityCritical, Message: message, Occurrence: message,
-			Remedy: "reseat or replace it; if it was removed on purpose, run muster machine accept-difference",
+			Remedy: "reseat or replace it; if it was removed on purpose, run muster machine acknowledge MACHINE --difference NAME",
 		})
 	}
 	var unread []string

@@ -84,7 +84,7 @@ var adviceByReason = map[string]func(c *diagnosis){
 		c.advise("Check the image's architectures, build it for this one too, and assign the result.", "muster image show "+name)
 	},
 	boot.BadArgs.String(): func(c *diagnosis) {
-		c.advise("Correct or clear the kernel arguments: "+strings.Join(badArgs(c.Record.KernelArgs), "; ")+".", "muster boot set "+c.mac+" --no-kernel-args")
+		c.advise("Correct or clear the kernel arguments: "+strings.Join(badArgs(c.Record.KernelArgs), "; ")+".", "muster boot set "+c.mac+` --kernel-arg ""`)
 	},
 	boot.NoAddress.String(): func(c *diagnosis) {
 		c.advise("Reserve an address. The command fails if the network is full.", "muster boot enable "+c.mac)

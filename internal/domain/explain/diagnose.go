@@ -508,7 +508,7 @@ func (c *diagnosis) diagnoseLoaded() {
 	case s.Mode == boot.Enroll.String() && c.Machine == nil && !c.Policy.AutoEnroll && !c.Window.Open:
 		c.setStuck("not_admitted", fmt.Sprintf("The machine downloaded image %s %s ago but is not registered. New machines are rejected because auto_enroll is off and no enrollment window is open.", imageOf(s), display.Duration(c.age)),
 			"It keeps announcing itself and will register as soon as enrollment is allowed.")
-		c.advise("Open an enrollment window.", "muster auth window open enrollment --for 30m --count 1")
+		c.advise("Open an enrollment window.", "muster auth window open enrollment --for 30m --limit 1")
 		c.advise("Or enroll all new machines automatically.", "muster boot policy set --auto-enroll")
 	case s.Mode == boot.Enroll.String() && c.Machine == nil:
 		c.setStuck("no_announce", fmt.Sprintf("The machine downloaded image %s %s ago but has not announced itself.", imageOf(s), display.Duration(c.age)),

@@ -29,7 +29,7 @@ func TestLoadedButNotRegistered(t *testing.T) {
 		command      string
 	}{
 		"auto-enroll":                    {false, false, nil, api.BootStuck, "no_announce", ""},
-		"strict":                         {true, false, nil, api.BootStuck, "not_admitted", "muster auth window open enrollment --for 30m --count 1"},
+		"strict":                         {true, false, nil, api.BootStuck, "not_admitted", "muster auth window open enrollment --for 30m --limit 1"},
 		"strict, a window is open":       {true, true, nil, api.BootStuck, "no_announce", ""},
 		"in conflict":                    {true, false, []api.Machine{twin}, api.BootWaiting, "in_conflict", "muster machine identity separate m1"},
 		"booting again after a conflict": {false, false, []api.Machine{old}, api.BootStuck, "no_announce", ""},

@@ -48,15 +48,13 @@ func Fleet(k FleetInput) api.Explanation {
 		about = func(l api.PlanLine) bool { return l.Node == x.ID }
 	}
 	if !k.Target.Planning {
-		x.Status = append(x.Status, fmt.Sprintf("planning was paused by %s: %s; no further changes are made until it is resumed (muster admin blueprint enable)", k.Target.SetBy, k.Target.Reason))
+		x.Status = append(x.Status, describePausedPlanning(k.Target))
 	}
 	x.LastChange = k.LastChange
 	if k.Last != nil {
 		x.Status = append(x.Status, k.describeLastPlan())
-		k.Preview.Waits = slices.Concat(k.Preview.Waits, LinesExcept(k.Last.Report.Waits, k.Preview.Waits))
-		k.Preview.Refused = slices.Concat(k.Preview.Refused, LinesExcept(k.Last.Report.Refused, k.Preview.Refused))
 	}
-	x.Next, x.Waits, x.Refused, x.Notes = Lines(k.Preview.Done, about), Lines(k.Preview.Waits, about), Lines(k.Preview.Refused, about), Lines(k.Preview.Notes, about)
+	x.Next, x.Waits, x.Refused, x.Notes = planLines(k.Preview, k.Last, about)
 	if slices.ContainsFunc(k.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
 		for _, remedy := range k.Remedies {
 			x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: remedy})

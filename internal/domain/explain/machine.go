@@ -111,7 +111,7 @@ func (s *machineExplainer) describeExpected() {
 	for _, mac := range e.MACs {
 		s.suggest("boot explain "+mac, "shows this NIC's boot requests and their answers")
 	}
-	s.suggest("machine forget --import "+e.ID, "removes the expected machine")
+	s.suggest("machine forget --imported "+e.ID, "removes the expected machine")
 }
 
 // describeState adds the machine's state and the event that led to it.

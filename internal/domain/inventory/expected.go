@@ -249,7 +249,7 @@ func matchExisting(before []api.ExpectedMachine, steps []ImportStep) {
 				continue
 			}
 			if st.Old != nil {
-				st.Refuse(w.column, "%s was imported for %s, but the rest of this line matches %s; remove one of them first with \"muster machine forget --import\"",
+				st.Refuse(w.column, "%s was imported for %s, but the rest of this line matches %s; remove one of them first with \"muster machine forget --imported\"",
 					w, ExpectedName(old.ExpectedRow), ExpectedName(st.Old.ExpectedRow))
 				continue
 			}
@@ -322,7 +322,7 @@ func (st *ImportStep) recordChanges() {
 		}
 		st.Line.Changes = append(st.Line.Changes, f)
 		if st.Old.ServerUUID != "" && f.Field != "labels" && f.Field != "bmc" {
-			st.Refuse(f.Field, "imported as %q and already matched to machine %s, so only labels can be changed; to change more, run \"muster machine forget --import %s\" first",
+			st.Refuse(f.Field, "imported as %q and already matched to machine %s, so only labels can be changed; to change more, run \"muster machine forget --imported %s\" first",
 				f.From, st.Old.ServerUUID, ExpectedName(was))
 		} else if !st.isRefused() {
 			st.Line.Outcome = api.ImportChanges

@@ -48,7 +48,7 @@ func TestPlanImport(t *testing.T) {
 		{"matched by MAC address only", []api.ExpectedRow{{MACs: []string{"52:54:00:00:00:03"}, Serial: "S3"}}, "1 S3 change [serial:  -> S3]\n"},
 		{"labels changed after it is matched", []api.ExpectedRow{{Serial: "S2", Hostname: "web2", Labels: map[string]string{"role": "db"}}}, "1 web2 change [labels:  -> role=db]\n"},
 		{"hostname changed after it is matched", []api.ExpectedRow{{Serial: "S2", Hostname: "web3"}},
-			"1 web3 refused [hostname: web2 -> web3] (hostname: imported as \"web2\" and already matched to machine u2, so only labels can be changed; to change more, run \"muster machine forget --import web2\" first)\n"},
+			"1 web3 refused [hostname: web2 -> web3] (hostname: imported as \"web2\" and already matched to machine u2, so only labels can be changed; to change more, run \"muster machine forget --imported web2\" first)\n"},
 		{"hostname moves between two machines", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:01"}, Hostname: "n3", Rack: "r1"}, {MACs: []string{"52:54:00:00:00:03"}, Hostname: "web1"}},
 			"1 n3 change [hostname: web1 -> n3]\n2 web1 change [hostname:  -> web1]\n"},
 		{"reserved hostname", []api.ExpectedRow{{Serial: "S9", Hostname: "web1"}},
@@ -58,7 +58,7 @@ func TestPlanImport(t *testing.T) {
 				"9 a1 refused (serial: serial number a1 is also on line 7) (macs: MAC address 52:54:00:00:00:09 is also on line 11)\n" +
 				"11 h1 refused (macs: MAC address 52:54:00:00:00:09 is also on line 9) (hostname: hostname h1 is also on line 7)\n"},
 		{"line matches two imported machines", []api.ExpectedRow{{Serial: "S1", MACs: []string{"52:54:00:00:00:03"}}},
-			"1 S1 refused (macs: MAC address 52:54:00:00:00:03 was imported for 52:54:00:00:00:03, but the rest of this line matches web1; remove one of them first with \"muster machine forget --import\")\n"},
+			"1 S1 refused (macs: MAC address 52:54:00:00:00:03 was imported for 52:54:00:00:00:03, but the rest of this line matches web1; remove one of them first with \"muster machine forget --imported\")\n"},
 		{"two lines match one imported machine", []api.ExpectedRow{{Serial: "S1"}, {MACs: []string{"52:54:00:00:00:01"}}},
 			"1 S1 refused (serial: this line matches the imported machine web1, which line 2 also matches)\n2 52:54:00:00:00:01 refused (macs: MAC address 52:54:00:00:00:01 was imported for web1, which line 1 also matches)\n"},
 		{"a placeholder", []api.ExpectedRow{{Serial: "To be  filled by O.E.M.", MACs: []string{"52:54:00:00:00:09"}}},

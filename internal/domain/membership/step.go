@@ -82,7 +82,7 @@ func (s *Stepper) StartRotation(r api.RotateQuorumRequest) error {
 	case !open:
 		return errors.New("all its members have left")
 	case s.Group.Pending != nil:
-		return fmt.Errorf("epoch %d is unfinished; wait for it, or run muster disk encryption abort %s", s.Group.Pending.Epoch, s.Name())
+		return fmt.Errorf("epoch %d is unfinished; wait for it, or run muster disk encryption rotate %s --cancel", s.Group.Pending.Epoch, s.Name())
 	}
 	s.Rotate, s.RetryAt = s.Policy.RecoveryKey, time.Time{}
 	if s.Rotate == "" && s.Group.Committed != nil { // a restore lost the policy

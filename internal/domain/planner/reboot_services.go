@@ -70,7 +70,7 @@ func withoutGivenUp(names []string, entry *api.RolloutNode) []string {
 }
 
 func (b *reboot) acceptAdvice(entry *api.RolloutNode) string {
-	return fmt.Sprintf(`; to accept that, run "muster rollout resume %s --accept-difference %s"`, b.r.ID, entry.DifferenceCode())
+	return fmt.Sprintf(`; to accept that, run "muster rollout resume %s --confirm %s"`, b.r.ID, entry.DifferenceCode())
 }
 
 // reportLeftAlone tells the status of the nodes that a recurring patch has skipped to protect their workloads.

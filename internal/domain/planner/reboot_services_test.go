@@ -67,7 +67,7 @@ func TestTurnHaltsIfServicesDiffer(t *testing.T) {
 			u := newReturnedCanary(t, change)
 			u.expect(api.RolloutHalted, "failed pending")
 			r := u.rollout()
-			command := "muster rollout resume upgrade --accept-difference " + r.Nodes[0].DifferenceCode()
+			command := "muster rollout resume upgrade --confirm " + r.Nodes[0].DifferenceCode()
 			if !strings.Contains(r.Reason, want) || !strings.Contains(r.Reason, command) {
 				t.Errorf("reason = %q", r.Reason)
 			}

@@ -85,20 +85,41 @@ func (p *plan) stopGuest(owner site) {
 }
 
 // restartRequested restarts the placements for which an operator has asked that. It runs after the drains
-// and updates, which get the budget first.
+// and updates, which get the budget first. The restarts go in batches, like a rollout: a module without a
+// minimum would otherwise restart everywhere at once, and go on although it does not come back.
 func (p *plan) restartRequested() {
 	for _, k := range p.order {
-		if k.hasRestarts && k.desired != nil {
-			for _, r := range k.all {
-				if _, pl := p.at(r); pl.RestartRequested && !pl.HasEnded() {
-					p.restartOnRequest(r)
-				}
+		if !k.hasRestarts || k.desired == nil {
+			continue
+		}
+		room := k.pace().Batch.Of(len(k.all))
+		for _, r := range k.all {
+			if p.isInRequestedRestart(r) {
+				room--
+			}
+		}
+		for _, r := range k.all {
+			if _, pl := p.at(r); pl.RestartRequested && !pl.HasEnded() {
+				p.restartOnRequest(r, &room)
 			}
 		}
 	}
 }
 
-func (p *plan) restartOnRequest(r ref) {
+// isInRequestedRestart reports whether a placement was serving, has begun a requested restart, and is not verified yet.
+func (p *plan) isInRequestedRestart(r ref) bool {
+	n, pl := p.at(r)
+	if !n.isReachable() || !pl.Declared() {
+		return false
+	}
+	if pl.RestartRequested && p.isWithdrawn(pl, api.WithdrawForRestart) {
+		return true
+	}
+	return pl.RestartedIn == pl.Since && pl.Unverified != nil && pl.Unverified.Restarted
+}
+
+// restartOnRequest restarts one placement, or reports what that waits for. room is what is left of its module's batch.
+func (p *plan) restartOnRequest(r ref, room *int) {
 	n, pl := p.at(r)
 	if pl.Suspended {
 		n.editPlacement(r.at).RestartRequested = false
@@ -106,6 +127,7 @@ func (p *plan) restartOnRequest(r ref) {
 		return
 	}
 	reason := n.requestObstacle(pl)
+	needsRoom := n.needsBudget(r.at) && !p.isInRequestedRestart(r)
 	switch {
 	case reason != "":
 	case n.in.Held:
@@ -114,8 +136,15 @@ func (p *plan) restartOnRequest(r ref) {
 		reason = "its node is disconnected"
 	case pl.State == api.PlacementMoving || pl.InMigration():
 		reason = "it is moving"
-	case pl.Since != n.newGeneration: // otherwise the budget has already allowed a restart in this plan
-		reason = p.stopPlacement(forRequestedRestart, r, "")
+	case pl.Since == n.newGeneration: // the budget has already allowed a restart in this plan
+	case needsRoom && *room <= 0:
+		reason = "waiting for restarted placements to be verified"
+	default:
+		w := p.requestStop(stop{cause: forRequestedRestart, n: n, at: []int{r.at}})
+		if needsRoom && (w.reason == "" || w.withdrawing) {
+			*room--
+		}
+		reason = w.reason
 	}
 	if reason != "" {
 		p.reportWait(n.subjectOf(pl), "%s on %s cannot be restarted yet: %s", pl.Name, n.title(), reason)

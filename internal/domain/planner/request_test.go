@@ -168,3 +168,35 @@ func TestRequestsFollowAMigration(t *testing.T) {
 	f.wantNothingPending()
 	f.wantRunning()
 }
+
+// Without a minimum, only the batch keeps a module from restarting everywhere at once.
+func TestModuleRestartsInBatches(t *testing.T) {
+	for _, place := range []string{`{"each_node":true}`, `{"replicas":3}`, `{"replicas":3,"minimum":0}`} {
+		f := threeNodeFleet(t, `{"module":"app","version":1,"place":`+place+`,"resources":[{"service":{"name":"app","running":true}}]}`)
+		restart, err := blueprint.RecordModuleRestart(f.target, "app", false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		f.target = restart.Blueprint
+		restarted := func() (count int) {
+			for _, n := range f.target.Nodes {
+				for _, p := range n.Placements {
+					if p.RestartedIn > 0 {
+						count++
+					}
+				}
+			}
+			return count
+		}
+		for range 3 { // no agent applies anything
+			f.plan()
+		}
+		if got := restarted(); got != 1 {
+			t.Errorf("%s: %d placements restart at once, want 1\n%s", place, got, f.lastReport())
+		}
+		f.converge()
+		if got := restarted(); got != 3 {
+			t.Errorf("%s: %d placements have restarted, want 3\n%s", place, got, f.lastReport())
+		}
+	}
+}

@@ -99,7 +99,7 @@ func DiskExit(d *api.NodeDisk) Exit {
 
 // EpochExit ends the wait for a quorum to commit an epoch.
 func EpochExit(quorum string) Exit {
-	return Exit{"to abort the epoch", "disk encryption abort " + quorum}
+	return Exit{"to abort the epoch", "disk encryption rotate " + quorum + " --cancel"}
 }
 
 // GrantExit ends the wait for a provider to create or delete a node's account. A revocation cannot be

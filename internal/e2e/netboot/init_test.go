@@ -195,7 +195,7 @@ func (s *debianServer) checkJoinOnNewNetwork(site *debianServer) {
 	token := site.output("muster boot booter token --network net-10-77-0-0")
 	s.refuse(join, token, "muster boot booter set second-lan.78 --network name=net-10-78-0-0")
 	s.refuse("systemctl is-active muster-booter@lan.78", "", "inactive")
-	site.run("muster boot booter set second-lan.78 --network prefix=10.78.0.0/24 --remove-network net-10-77-0-0", "")
+	site.run("muster boot booter set second-lan.78 --network prefix=10.78.0.0/24 --rm-network net-10-77-0-0", "")
 	s.run(join, token, "the booter runs")
 	site.awaitBooter("second-lan.78", func(b api.BooterStatus) bool { return b.Address == "10.78.0.1" && !b.Offline })
 }

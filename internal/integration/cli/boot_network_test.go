@@ -43,8 +43,8 @@ func TestBooterSetChangesItsNetworks(t *testing.T) {
 	f.Succeed("boot booter ls", "dev,net-10-78-0-0")
 	f.Expect(cmdutil.ExitUsage, "", "boot booter token") // it must choose
 	f.Expect(cmdutil.ExitNotFound, "", "boot booter set dev --network missing")
-	f.Succeed("boot booter set dev --remove-network net-10-78-0-0", "booter dev serves dev")
-	f.Expect(cmdutil.ExitUsage, "", "boot booter set dev --remove-network dev")
+	f.Succeed("boot booter set dev --rm-network net-10-78-0-0", "booter dev serves dev")
+	f.Expect(cmdutil.ExitUsage, "", "boot booter set dev --rm-network dev")
 }
 
 // overtaken is a client whose next change of the policy is preceded by another.

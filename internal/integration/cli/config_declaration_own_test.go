@@ -65,7 +65,7 @@ resources:
 	f.Eventually("machine config show web1 --all", `file.content: hello`)
 
 	// Restoring a blueprint can bring back a module that conflicts with an own resource.
-	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.Succeed("admin blueprint target"))[1]
+	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.Succeed("admin blueprint show"))[1]
 	f.Succeed("module rm issue --yes" + wait)
 	f.Succeed(declare("web1", own) + wait)
 	f.Succeed("admin blueprint disable --reason test")

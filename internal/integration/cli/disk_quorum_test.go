@@ -73,7 +73,7 @@ func TestEncryptDisksHowTo(t *testing.T) {
 			f.Expect(cmdutil.ExitFailed, "", "machine expunge web2 --reason stolen --yes --serial wrong", warning)
 		case strings.HasPrefix(command, "disk encryption rotate"):
 			f.Eventually("status", "margin 0")
-			f.Expect(cmdutil.ExitConflict, "", "disk encryption abort", "not preparing")
+			f.Expect(cmdutil.ExitConflict, "", "disk encryption rotate --cancel", "not preparing")
 		}
 		if out := f.Type(step); strings.Contains(command, " > ") && !strings.Contains(out, `"recovery":`) {
 			t.Errorf("muster %s wrote no certificate:\n%s", command, out)

@@ -64,6 +64,11 @@ func TestUnknownCommandSuggestions(t *testing.T) {
 		"server ls":             `unknown command "server" for "muster": did you mean machine?`,
 		"machine drian web1 -x": `unknown command "drian" for "muster machine": did you mean drain?`,
 		"machine list":          `unknown command "list" for "muster machine": did you mean ls?`,
+		"window ls":             `unknown command "window" for "muster": did you mean maintenance or auth window?`,
+		"schedule":              `unknown command "schedule" for "muster": did you mean maintenance?`,
+		"patch":                 `unknown command "patch" for "muster": did you mean maintenance or machine patch?`,
+		"rollout window":        `unknown command "window" for "muster rollout": did you mean muster maintenance?`,
+		"machine upgrade":       `unknown command "upgrade" for "muster machine": did you mean patch or reboot or muster maintenance?`,
 		"nothing-like-it here":  `unknown command "nothing-like-it" for "muster"`,
 	} {
 		code, output := runCommand(f, io.Discard, strings.Fields(args)...)

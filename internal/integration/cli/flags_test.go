@@ -132,9 +132,9 @@ func TestNumbersAreBounded(t *testing.T) {
 		args string
 		exit int
 	}{
-		{"auth window open auto-approve --for 2h --count 0", cmdutil.ExitUsage},
-		{"auth window open auto-approve --for 2h --count 1000001", cmdutil.ExitUsage},
-		{"auth window open auto-approve --for 2h --count 1000000", cmdutil.ExitOK},
+		{"auth window open auto-approve --for 2h --limit 0", cmdutil.ExitUsage},
+		{"auth window open auto-approve --for 2h --limit 1000001", cmdutil.ExitUsage},
+		{"auth window open auto-approve --for 2h --limit 1000000", cmdutil.ExitOK},
 		{"audit ls --limit 0", cmdutil.ExitUsage},
 		{"audit ls --limit -1", cmdutil.ExitUsage},
 		{"audit ls --until 1h --follow", cmdutil.ExitUsage},

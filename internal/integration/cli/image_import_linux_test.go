@@ -50,7 +50,7 @@ func TestCloudImageHowTo(t *testing.T) {
 		}
 	}
 	want(follow(blocks[0]+blocks[1]), "bios, uefi", "image rocky-9 added")
-	f.Succeed("image add "+filepath.Join(f.Dir, "noble-server-cloudimg-amd64.img")+" --out "+filepath.Join(f.Dir, "out"), "converting 100%", "written to")
+	f.Succeed("image add "+filepath.Join(f.Dir, "noble-server-cloudimg-amd64.img")+" --dir "+filepath.Join(f.Dir, "out"), "converting 100%", "written to")
 	f.Eventually("machine approve --dry-run SIM00001", "dry run")
 	want(follow(blocks[2]), "boot0 (52:54:00:77:00:01), 127.", ssh.FingerprintSHA256(key), "38 bytes", "system ", "REQUIREMENT", "disk controller")
 	f.Eventually("machine ls", `web1 +SIM00001 +in_service .* connected`)

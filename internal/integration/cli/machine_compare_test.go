@@ -12,7 +12,7 @@ func TestFindTheOddServerHowTo(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 13, func(c *dev.Config) { c.Hardware = dev.Hardware })
 	for _, step := range clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/find-the-odd-server.md")) {
-		if strings.HasPrefix(step.Command, "machine accept-difference") {
+		if strings.HasPrefix(step.Command, "machine acknowledge") {
 			f.Type(step)
 		} else {
 			f.Await(step) // the machines boot in the background

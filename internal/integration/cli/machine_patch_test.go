@@ -66,7 +66,7 @@ func TestPatchOutsideWindow(t *testing.T) {
 	f.Eventually("machine software --package opensl --below 4", "no node has a package named or built from opensl")
 	f.Expect(cmdutil.ExitUsage, "", "machine software --package openssl,sudo", "not the name of a package")
 
-	f.Succeed(fmt.Sprintf(`rollout budget set --window "%s 1h UTC"`, time.Now().UTC().Add(48*time.Hour).Format("Mon 15:04")))
+	f.Succeed(fmt.Sprintf(`maintenance set --window "%s 1h UTC"`, time.Now().UTC().Add(48*time.Hour).Format("Mon 15:04")))
 	f.Succeed("machine patch web1 web2 --yes")
 	id := f.LatestRollout().ID
 	f.Eventually("status", `0/\d updated; the maintenance window is closed until`)
@@ -90,7 +90,7 @@ func TestPatchOutsideWindow(t *testing.T) {
 			t.Errorf("the wait for a drain of %s reports %q, %v", name, pending, err)
 		}
 	}
-	opening := fmt.Sprintf(`rollout budget set --window "%s 24h UTC" --patch state=in_service --dry-run`, time.Now().UTC().Add(-time.Hour).Format("Mon 15:04"))
+	opening := fmt.Sprintf(`maintenance set --window "%s 24h UTC" --patch state=in_service --dry-run`, time.Now().UTC().Add(-time.Hour).Format("Mon 15:04"))
 	_, stdout, stderr := f.Run("", opening)
 	if out := stdout + stderr; !strings.Contains(out, "beginning now") || strings.Contains(out, "only a rollback or a repair") {
 		t.Errorf("opening a window prints:\n%s", out)
@@ -107,8 +107,8 @@ func TestRecurringPatchHowTo(t *testing.T) {
 	command := strings.TrimSpace(clitest.ReadPage(t, "how-to/set-maintenance-windows.md").Blocks("sh")[3])
 	command = strings.TrimPrefix(command, "muster ")
 	f.Expect(cmdutil.ExitUsage, "", command, "needs a maintenance window")
-	f.Succeed(fmt.Sprintf(`rollout budget set --window "%s 24h UTC"`, time.Now().UTC().Add(-time.Hour).Format("Mon 15:04")))
-	f.Expect(cmdutil.ExitUsage, "", "rollout budget set --patch stage=test", "stage")
+	f.Succeed(fmt.Sprintf(`maintenance set --window "%s 24h UTC"`, time.Now().UTC().Add(-time.Hour).Format("Mon 15:04")))
+	f.Expect(cmdutil.ExitUsage, "", "maintenance set --patch stage=test", "stage")
 	f.Succeed("machine label web1 patch=auto")
 	f.Succeed(command+" --dry-run", "would install security updates and reboot in each maintenance window, beginning now")
 	f.Expect(cmdutil.ExitFailed, "n\n", command, "not confirmed")

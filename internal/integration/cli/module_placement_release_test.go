@@ -49,8 +49,8 @@ func TestDataIsGivenUpOnlyByName(t *testing.T) {
 	f.Eventually("machine show web3", "left data on web3")
 	f.Eventually("status", "data was left behind by .*on web3")
 	f.Expect(cmdutil.ExitConflict, "", "machine factory-reset web3 --yes --serial SIM00003", "it has the data of")
-	f.Expect(cmdutil.ExitFailed, "", "module release --module wiki --yes", "--yes is not enough")
-	f.Expect(cmdutil.ExitOK, "wiki\n", "module release --module wiki", "impact:\n  muster found no placement that would stop", "gave up the data of")
+	f.Expect(cmdutil.ExitFailed, "", "module release wiki --yes", "--yes is not enough")
+	f.Expect(cmdutil.ExitOK, "wiki\n", "module release wiki", "impact:\n  muster found no placement that would stop", "gave up the data of")
 	f.Succeed("machine remove web3 --yes" + wait)
 }
 

@@ -210,7 +210,7 @@ func TestRestoringBlueprintIsAnOverride(t *testing.T) {
 		f.Succeed("module add " + f.WriteFile("m.yaml", "{module: "+name+", "+fields+", resources: [{file: {path: /etc/"+name+", content: x}}]}") + wait)
 	}
 	add("web", "place: {replicas: 3}, health: {port: 80}")
-	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.Succeed("admin blueprint target"))[1]
+	old := regexp.MustCompile(`target +(\d+)`).FindStringSubmatch(f.Succeed("admin blueprint show"))[1]
 	add("web", "place: {replicas: 3}, health: {port: 81}")
 	add("db", "place: {replicas: 1}, health: {port: 82, caught_up: /}")
 	f.Succeed("admin blueprint diff "+old+" target", `(?m)^- rollout of web version 1$`,

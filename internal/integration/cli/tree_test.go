@@ -2,9 +2,11 @@ package cli_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
@@ -20,6 +22,53 @@ func TestTreeIsSmallAndHasNoAliases(t *testing.T) {
 	clitest.ForEachCommand(func(_ []string, c *cobra.Command) {
 		if len(c.Aliases) > 0 {
 			t.Errorf("%s has the aliases %v", c.CommandPath(), c.Aliases)
+		}
+	})
+}
+
+// The global flags and --help are not counted.
+func TestCommandsAndFlagsAreFew(t *testing.T) {
+	commands, flags := 0, map[string]bool{}
+	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
+		if len(path) == 0 || cmdutil.IsGroup(c) || c.Name() == "help" {
+			return
+		}
+		commands++
+		c.LocalFlags().VisitAll(func(f *pflag.Flag) { flags[f.Name] = true })
+	})
+	t.Logf("%d commands, %d flags", commands, len(flags))
+	if commands > 203 || len(flags) > 198 {
+		t.Errorf("%d commands and %d distinct flags, want at most 203 and 198; extend an existing one", commands, len(flags))
+	}
+}
+
+func TestHelpListsRareCommandsLast(t *testing.T) {
+	for _, path := range []string{"admin", "webhook", "admin blueprint", "admin firmware", "module claim", "module hooks", "machine identity",
+		"machine credential", "secret provider", "boot replay", "boot limits"} {
+		if c := clitest.Command(t, path); c.GroupID != cmdutil.RareSection {
+			t.Errorf("%s is listed under %q", path, c.GroupID)
+		}
+	}
+	for _, path := range []string{"status", "machine ls", "machine show", "machine drain", "machine patch", "module add", "module logs",
+		"module restart", "disk ls", "boot explain", "auth login", "image add", "secret set"} {
+		if c := clitest.Command(t, path); c.GroupID != c.Parent().Groups()[0].ID {
+			t.Errorf("%s is not in the first section", path)
+		}
+	}
+	const longestPlainList = 7
+	clitest.ForEachCommand(func(path []string, c *cobra.Command) {
+		name, sections := strings.Join(path, " "), c.Groups()
+		isRare := func(section *cobra.Group) bool { return section.ID == cmdutil.RareSection }
+		switch at := slices.IndexFunc(sections, isRare); {
+		case at < 0 && len(cmdutil.SubcommandNames(c)) > longestPlainList:
+			t.Errorf("%q has many commands, and must list the rare ones in a section of their own", name)
+		case at == 0 || at > 0 && at != len(sections)-1:
+			t.Errorf("the rare commands of %q must follow all others", name)
+		}
+		for _, sub := range c.Commands() { // Cobra would list it after the rare ones
+			if len(sections) > 0 && sub.IsAvailableCommand() && sub.GroupID == "" {
+				t.Errorf("%s is in no section", sub.CommandPath())
+			}
 		}
 	})
 }

@@ -55,9 +55,9 @@ func TestWebhookCommandsReportFailures(t *testing.T) {
 	}
 	f.Expect(cmdutil.ExitOK, "http://127.0.0.1:1/token\n", "webhook add dead - --kind firmware", `added for http://127.0.0.1:1;`)
 	for range 2 {
-		f.Expect(cmdutil.ExitFailed, "", "webhook test dead", "connection refused", "muster webhook show dead")
+		f.Expect(cmdutil.ExitFailed, "", "webhook test dead", "connection refused", "muster webhook deliveries dead")
 	}
-	f.Succeed("webhook show dead 1", `state +failed`, `"type": "webhook.test"`)
+	f.Succeed("webhook deliveries dead 1", `state +failed`, `"type": "webhook.test"`)
 	f.Succeed("webhook deliveries dead --limit 1", `\n2 +webhook.test`, "use --before 2")
 	f.Succeed("webhook deliveries dead --before 2", `ERROR\n1 +webhook.test`)
 	f.Expect(cmdutil.ExitNotFound, "", "webhook redeliver dead 3", "no delivery 3")

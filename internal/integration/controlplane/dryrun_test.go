@@ -18,7 +18,7 @@ func TestDryRunValidatesAndChangesNothing(t *testing.T) {
 		}
 		_, err := p.Admin.SendCommand(dry, h.Node, api.CommandRekey)
 		p.WantProblem(err, api.CodeConflict) // the agent has never connected
-		_, err = p.Admin.AcknowledgeForeign(dry, h.Node)
+		_, err = p.Admin.RotateCA(dry)
 		p.WantProblem(err, api.CodeInvalid) // the operation has no dry run
 		if d, err := p.Admin.Node(dry, h.Node); err != nil || d.Policy != api.PolicyInService || p.AuditHead() != before {
 			p.Errorf("a dry run changed something: policy %s, %v", d.Policy, err)

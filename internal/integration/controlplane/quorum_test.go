@@ -125,7 +125,7 @@ func TestQuorumFollowsNodes(t *testing.T) {
 		d := r.add("r1")
 		d.deaf = true
 		r.until("an epoch is pending", func() bool { return r.first().Pending != nil })
-		r.wantText(p.WantProblem(r.transition(c, lifecycle.Resume), api.CodeConflict).Error(), "muster disk encryption abort")
+		r.wantText(p.WantProblem(r.transition(c, lifecycle.Resume), api.CodeConflict).Error(), "muster disk encryption rotate")
 		aborted := r.first().Pending.Epoch
 		_, err := p.Admin.AbortQuorumEpoch(p.Context(), "r1", api.AbortEpochRequest{Epoch: aborted})
 		p.OK(err)

@@ -45,7 +45,7 @@ func TestClaims(t *testing.T) {
 			"renewal by another caller": ErrorOf(s.At(StartTime, Ada).RenewClaim(ctx, c.ID, api.ClaimRenewal{})),
 			"release by another caller": ErrorOf(s.At(StartTime, Ada).ReleaseClaim(ctx, c.ID)),
 		} {
-			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "key:kube") || !strings.Contains(err.Error(), "claim break") {
+			if !api.IsCode(err, api.CodeConflict) || !strings.Contains(err.Error(), "key:kube") || !strings.Contains(err.Error(), "claim release --force") {
 				t.Errorf("%s: %v", name, err)
 			}
 		}

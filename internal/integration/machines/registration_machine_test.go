@@ -34,7 +34,7 @@ func TestExplainMachine(t *testing.T) {
 	p.WantProblem(err, api.CodeNotFound)
 	did(p.Admin.ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{{Serial: m.Serial}}}))
 	imported := MustList(p, p.Admin.ExpectedMachines)[0].ID
-	wantContains(imported, "is expected", "machine forget --import")
+	wantContains(imported, "is expected", "machine forget --imported")
 	m.ReadyForApproval()
 	wantContains(imported, "is awaiting setup since", "deleted at "+in(lifecycle.UnapprovedDeadline), "machine approve "+m.UUID)
 	m.Boot()

@@ -113,7 +113,7 @@ func TestFactoryResetBlockers(t *testing.T) {
 				"its node has a move in progress; wait for the move or cancel it", "m1"},
 			{"it is the target of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m2', 'p3', '" + o.Node.ID + "', '" + m.Node.ID + "', '', 1, NULL)", "DELETE FROM moves", "a move in progress", "m2"},
 			{"a foreign workload runs", "INSERT INTO foreign_workloads VALUES ('" + b.UUID + "', 'vm', 'theirs', 1, NULL, '')", "DELETE FROM foreign_workloads",
-				"acknowledge them (muster machine acknowledge-foreign)", "vm theirs"},
+				"acknowledge them (muster machine acknowledge MACHINE --foreign NAME)", "vm theirs"},
 			{"no enrollment image is set", "", "", "the boot policy has no enrollment image", ""},
 			{"the enrollment image is unknown", "UPDATE images SET digest = 'sha256:else' WHERE name = 'enroll'", "UPDATE images SET digest = '" + DigestNo(1) + "' WHERE name = 'enroll'",
 				"the boot policy has no enrollment image", ""},

@@ -1,0 +1,118 @@
+package cmdutil
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+)
+
+// concurrentLogs is how many logs are read at once without --follow. It stays below the limit for one node,
+// which may have a placement on each disk.
+const concurrentLogs = 3
+
+// StreamModuleLogs is StreamLogs for the placements of a module. Their lines are merged by time, or printed as
+// they arrive with --follow. A placement that cannot be read is reported, and fails the command only at the end.
+func (a *App) StreamModuleLogs(c *cobra.Command, read logReader, module string, all []api.PlacementRecord, o LogOptions) error {
+	ctx, cancel := context.WithCancel(c.Context())
+	defer cancel()
+	m := &moduleLog{App: a, request: a.newLogRequest(c, o), cancel: cancel}
+	turns := make(chan struct{}, concurrentLogs)
+	if m.request.Follow {
+		if len(all) > api.MaxLogStreams {
+			return WithHint(Usagef("cannot follow the %d placements of module %s: at most %d logs can be open at once", len(all), module, api.MaxLogStreams),
+				"omit --follow, or name one of those that muster module placements "+module+" lists")
+		}
+		turns = make(chan struct{}, len(all))
+	}
+	var readers sync.WaitGroup
+	for _, p := range all {
+		turns <- struct{}{}
+		readers.Go(func() {
+			m.read(ctx, read, p)
+			<-turns
+		})
+	}
+	readers.Wait()
+	if m.writeErr != nil {
+		return m.writeErr
+	}
+	if err := ctx.Err(); err != nil && !m.request.Follow {
+		return err
+	}
+	slices.SortStableFunc(m.entries, func(x, y logEntry) int {
+		return cmp.Or(x.Time.Compare(y.Time), cmp.Compare(x.Placement, y.Placement))
+	})
+	if err := a.printLogLines(m.entries); err != nil {
+		return err
+	}
+	switch {
+	case len(m.failed) == len(all): // the cause decides the exit code
+		return m.firstErr
+	case len(m.failed) > 0:
+		slices.Sort(m.failed)
+		err := fmt.Errorf("the log of module %s is incomplete: cannot read %s", module, api.ListSome(m.failed))
+		return WithHint(err, "muster module explain "+module)
+	case m.empty == len(all):
+		fmt.Fprintln(a.Stderr, "no log lines found")
+	}
+	return nil
+}
+
+// A moduleLog joins the logs of several placements.
+type moduleLog struct {
+	*App
+	request logRequest
+	cancel  context.CancelFunc // ends all readers
+
+	mu       sync.Mutex // guards the output and the following
+	entries  []logEntry // not printed yet
+	failed   []string   // names of placements
+	firstErr error
+	empty    int
+	writeErr error
+}
+
+func (m *moduleLog) read(ctx context.Context, read logReader, p api.PlacementRecord) {
+	name := cmp.Or(p.Name, p.ID)
+	warn := func(text string) {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.Warn(m.Stderr, "%s: %s", name, text)
+	}
+	lines := func(lines []api.LogLine) error { return m.add(withPlacement(name, lines)) }
+	isEmpty, err := m.request.run(ctx, read, p.ID, logOutput{lines, warn})
+	if ctx.Err() != nil {
+		return
+	}
+	if err != nil {
+		warn(err.Error())
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err != nil {
+		m.failed, m.firstErr = append(m.failed, name), cmp.Or(m.firstErr, err)
+	}
+	if isEmpty {
+		m.empty++
+	}
+}
+
+func (m *moduleLog) add(entries []logEntry) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.request.Follow {
+		m.entries = append(m.entries, entries...)
+		return nil
+	}
+	if err := m.printLogLines(entries); err != nil {
+		m.writeErr = err
+		m.cancel()
+	}
+	return m.writeErr
+}

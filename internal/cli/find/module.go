@@ -1,0 +1,76 @@
+package find
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// A Workload is a module with all its placements, or one placement.
+type Workload struct {
+	Module     string                // empty if the name was that of a placement
+	Placements []api.PlacementRecord // the active ones of Module
+	Placement  api.PlacementDetail   // set if Module is not
+}
+
+// ModuleOrPlacement resolves the name of a module, or else what Placement accepts.
+func ModuleOrPlacement(ctx context.Context, f api.Fleet, ref string) (Workload, error) {
+	all, err := placementsOf(ctx, f, ref)
+	if !api.IsCode(err, api.CodeNotFound) {
+		return Workload{Module: ref, Placements: all}, err
+	}
+	p, err := Placement(ctx, f, ref)
+	return Workload{Placement: p}, err
+}
+
+// placementsOf returns the active placements of a module. The error has CodeNotFound if there is no such module.
+func placementsOf(ctx context.Context, f api.Fleet, module string) ([]api.PlacementRecord, error) {
+	if module == "" { // as a filter, it would match every placement
+		return nil, api.Problemf(api.CodeNotFound, "no module has an empty name")
+	}
+	return api.All(ctx, f.Placements, api.PlacementFilter{Module: module})
+}
+
+// Module returns the name of the module that ref stands for. An unknown name is returned as it is, for the
+// control plane to refuse.
+func Module(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	return orUnchanged(ctx, f, ref, KindModule)
+}
+
+// Rollout is like Module, for the ID or the module of a rollout.
+func Rollout(ctx context.Context, f api.Fleet, ref string) (string, error) {
+	if _, err := f.Rollout(ctx, ref); err == nil {
+		return ref, nil
+	}
+	return orUnchanged(ctx, f, ref, KindRollout)
+}
+
+func orUnchanged(ctx context.Context, f api.Fleet, ref string, want Kind) (string, error) {
+	id, err := OtherKind(ctx, f, ref, want, nil)
+	if err != nil {
+		return "", err
+	}
+	if id == "" {
+		return ref, nil
+	}
+	return id, nil
+}
+
+// FirstArgument makes c run with its first argument, if it has one, replaced by the result of resolve.
+func FirstArgument(a *cmdutil.App, resolve func(context.Context, api.Fleet, string) (string, error), c *cobra.Command) *cobra.Command {
+	run := c.RunE
+	c.RunE = a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
+		if len(args) == 0 {
+			return run(c, args)
+		}
+		name, err := resolve(c.Context(), f, args[0])
+		if err != nil {
+			return err
+		}
+		return run(c, append([]string{name}, args[1:]...))
+	})
+	return c
+}

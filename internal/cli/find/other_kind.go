@@ -1,0 +1,169 @@
+package find
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// A Kind is a kind of object that commands take by its name.
+type Kind string
+
+// The kinds. An operator knows the names of the first four, and may type one in place of any.
+const (
+	KindModule    Kind = "module"
+	KindPlacement Kind = "placement"
+	KindMachine   Kind = "machine"
+	KindDisk      Kind = "disk"
+	KindErasure   Kind = "erasure"
+	KindRollout   Kind = "rollout"
+)
+
+// OtherKind is what every lookup ends with when ref names no object of the wanted kind. If it names another
+// object, the error says so and lists the objects of the wanted kind that belong to it. Otherwise it is notFound.
+//
+// If there is only one, its ID is returned instead. That is always so for a module's only placement, and
+// otherwise only in a command that changes nothing: a replica's name must never drain its machine, nor a
+// machine's name remove its disk. A module does not stand for its machine, since most commands exist for both.
+func OtherKind(ctx context.Context, f api.Fleet, ref string, want Kind, notFound error) (id string, err error) {
+	o := identify(ctx, f, ref)
+	isRolloutName := o.kind == KindModule && want == KindRollout
+	if o.kind == "" || o.kind == want || isRolloutName {
+		return "", notFound
+	}
+	choices, err := o.related(ctx, f, want)
+	if err != nil {
+		return "", notFound // the caller may not read them
+	}
+	isSafe := cmdutil.HasTraits(ctx, trait.ReadOnly)
+	if o.kind == KindModule {
+		isSafe = want == KindPlacement
+	}
+	if len(choices) == 1 && isSafe {
+		return choices[0].id, nil
+	}
+	hint := fmt.Sprintf("for the %s itself: muster %s explain %s", o.kind, commandOf[o.kind], display.Clean(ref))
+	return "", otherKindError{cmdutil.WithHint(api.Problemf(api.CodeNotFound, "%q is a %s, but the command needs one %s; %s",
+		ref, o.kind, want, listChoices(want, choices)), hint)}
+}
+
+var commandOf = map[Kind]string{KindModule: "module", KindPlacement: "module", KindMachine: "machine", KindDisk: "disk"}
+
+// An otherKindError says what a name stands for, so a caller must not replace it with its own "not found".
+type otherKindError struct{ error }
+
+func (e otherKindError) Unwrap() error { return e.error }
+
+// A choice is an object that a command accepts by its id. title begins with a name that the command accepts too.
+type choice struct{ id, title string }
+
+func listChoices(want Kind, all []choice) string {
+	switch len(all) {
+	case 0:
+		return fmt.Sprint("it has no ", want)
+	case 1:
+		return fmt.Sprintf("its %s is %s", want, display.Clean(all[0].title))
+	}
+	return fmt.Sprintf("its %ss are %s", want, firstFew(all, func(c choice) string { return display.Clean(c.title) }))
+}
+
+// An object is what a name stands for.
+type object struct {
+	kind       Kind   // empty if the name is unknown
+	node       choice // of a machine or disk; it is zero for a machine that is not a node
+	placements []api.PlacementRecord
+}
+
+// identify looks ref up as each kind. It ignores errors, because it only improves on another error.
+func identify(ctx context.Context, f api.Fleet, ref string) object {
+	if all, err := placementsOf(ctx, f, ref); err == nil {
+		return object{kind: KindModule, placements: all}
+	}
+	if p, err := lookUpPlacement(ctx, f, ref); err == nil {
+		p.NodeName = p.Hostname
+		return object{kind: KindPlacement, placements: []api.PlacementRecord{p.PlacementRecord}}
+	}
+	if m, err := f.MachineView(ctx, ref); err == nil {
+		return object{kind: KindMachine, node: choice{m.NodeID, m.Name}, placements: placementsOn(ctx, f, m.NodeID)}
+	}
+	if d, err := lookUpDisk(ctx, f, ref); err == nil {
+		onDisk := slices.DeleteFunc(placementsOn(ctx, f, d.NodeID), func(p api.PlacementRecord) bool { return p.Disk != d.ID })
+		return object{kind: KindDisk, node: choice{d.NodeID, cmp.Or(d.NodeName, d.NodeID)}, placements: onDisk}
+	}
+	return object{}
+}
+
+// placementsOn returns the placements of the operator's modules on a node, or none if they cannot be read.
+func placementsOn(ctx context.Context, f api.Fleet, nodeID string) []api.PlacementRecord {
+	if nodeID == "" {
+		return nil
+	}
+	all, _ := api.All(ctx, f.Placements, api.PlacementFilter{Node: nodeID})
+	return slices.DeleteFunc(all, func(p api.PlacementRecord) bool { return p.Kind == api.PlacementBase })
+}
+
+// related returns the objects of another kind that belong to o.
+func (o object) related(ctx context.Context, f api.Fleet, want Kind) (all []choice, err error) {
+	switch {
+	case o.node.id == "":
+	case want == KindMachine:
+		return []choice{o.node}, nil
+	case o.kind != KindMachine:
+	case want == KindDisk:
+		return disksOf(ctx, f, o.node.id)
+	case want == KindErasure:
+		return erasuresOf(ctx, f, o.node.id)
+	case want == KindRollout:
+		if all, err = rebootsOf(ctx, f, o.node.id); err != nil {
+			return nil, err
+		}
+	}
+	for _, p := range o.placements {
+		node := cmp.Or(p.NodeName, p.NodeID)
+		c := map[Kind]choice{
+			KindPlacement: {p.ID, cmp.Or(p.Name, p.ID) + " (on " + node + ")"},
+			KindMachine:   {p.NodeID, node},
+			KindDisk:      {p.Disk, p.Disk},
+			KindModule:    {p.Module, p.Module},
+			KindRollout:   {p.Module, p.Module},
+		}[want]
+		if c.id != "" && !slices.Contains(all, c) {
+			all = append(all, c)
+		}
+	}
+	return all, nil
+}
+
+func disksOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, err error) {
+	disks, err := api.All(ctx, f.Disks, api.DiskFilter{NodeID: nodeID, State: api.DiskInService})
+	for _, d := range disks {
+		all = append(all, choice{d.ID, cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID)})
+	}
+	return all, err
+}
+
+func erasuresOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, err error) {
+	erasures, err := api.All(ctx, f.Erasures, api.ErasureFilter{NodeID: nodeID})
+	for _, e := range erasures {
+		all = append(all, choice{e.ID, fmt.Sprintf("%s (disk %s, %s)", api.ShortID(e.ID), cmp.Or(e.Disk.Serial, e.Disk.WWN, e.Disk.Path), e.State)})
+	}
+	return all, err
+}
+
+// rebootsOf returns the unfinished rollouts of reboots and patches that include a node, and the newest one.
+func rebootsOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, err error) {
+	rollouts, err := api.All(ctx, f.Rollouts, api.RolloutFilter{})
+	for _, r := range rollouts {
+		hasNode := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == nodeID })
+		if hasNode && (len(all) == 0 || !r.State.Ended()) {
+			all = append(all, choice{r.ID, fmt.Sprintf("%s (%s, %s)", api.ShortID(r.ID), r.Kind, r.State)})
+		}
+	}
+	return all, err
+}

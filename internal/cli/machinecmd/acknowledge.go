@@ -1,0 +1,222 @@
+package machinecmd
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/cli/trait"
+	"muster.internal/internal/domain/display"
+)
+
+// allNames is the value of --difference and --foreign that stands for everything of that kind.
+const allNames = "all"
+
+func machineAcknowledge(a *cmdutil.App) *cobra.Command {
+	var conditions, differences, foreign []string
+	var cancel bool
+	c := &cobra.Command{
+		Use:   "acknowledge MACHINE...",
+		Short: "Acknowledge a machine's conditions, differences or foreign workloads",
+		Long: `Acknowledge one kind of finding on a machine. Without a flag, that is all its conditions,
+and nothing else.
+
+--condition names a fault that "muster machine conditions" lists. The node then gets new
+placements again. A one-time event, such as a memory error, ends with this. A lasting state,
+such as a hot sensor, stays listed until it is repaired. Either is raised again if it gets
+worse, or happens again.
+
+--difference names a property that "muster machine compare" shows, and records that its
+present value is deliberate. It leaves the status until the value changes. Acknowledging a
+lower count also ends the condition of a part that has disappeared.
+
+--foreign names a virtual machine or container that muster does not manage, as "muster machine
+show" lists it, and accepts that it may be lost. A factory reset is refused until you do.`,
+		Example: `  muster machine acknowledge web1 --reason "DIMM replaced"
+  muster machine acknowledge web1 --condition memory/retired
+  muster machine acknowledge r2-n07 --difference DIMMs --reason "ordered with less memory"
+  muster machine acknowledge --selector role=storage --difference all
+  muster machine acknowledge r2-n07 --difference DIMMs --cancel
+  muster machine acknowledge web1 --foreign old-mail`,
+		Annotations: trait.Set(trait.Destructive),
+		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
+			k := acknowledgment{a, c, f, r}
+			switch {
+			case len(differences) > 0:
+				return k.differences(differences, cancel)
+			case len(foreign) > 0:
+				return k.foreign(foreign)
+			case len(conditions) == 0:
+				defer k.noteOtherKinds()
+			}
+			return k.conditions(conditions)
+		}),
+	}
+	cmdutil.ListVar(c.Flags(), &conditions, "condition", "name of a condition, as muster machine conditions MACHINE shows it")
+	c.Flags().StringArrayVar(&differences, "difference", nil, `property that differs, such as DIMMs, or "all" (repeatable)`)
+	c.Flags().StringArrayVar(&foreign, "foreign", nil, `name of a foreign workload whose loss you accept, or "all" (repeatable)`)
+	c.Flags().BoolVar(&cancel, "cancel", false, "with --difference: withdraw an earlier acknowledgment")
+	cmdutil.FlagExcludes(c, "condition", "difference", "foreign")
+	cmdutil.FlagExcludes(c, "difference", "foreign")
+	cmdutil.FlagRequires(c, "cancel", "difference")
+	cmdutil.OptionalReason(c)
+	return cmdutil.SuggestEverywhere(c, "accept", "dismiss")
+}
+
+// An acknowledgment is the command's work on one machine. Each kind is one request, with its own permission.
+type acknowledgment struct {
+	a       *cmdutil.App
+	c       *cobra.Command
+	f       cmdutil.Fleet
+	machine api.Registration
+}
+
+// argument returns how a suggested command names the machine.
+func (k acknowledgment) argument() string { return find.Argument(k.c.Context(), k.f, k.machine) }
+
+func (k acknowledgment) conditions(names []string) error {
+	m, err := k.f.MachineConditions(k.c.Context(), k.machine.ServerUUID)
+	if err != nil {
+		return err
+	}
+	request, machine := api.AcknowledgeRequest{Conditions: names}, cmdutil.MachineRef(k.machine)
+	if len(names) == 0 {
+		request.Conditions = m.Unacknowledged()
+	}
+	if len(request.Conditions) == 0 {
+		return k.a.PrintResultf(m, "machine %s has nothing to acknowledge among its conditions", machine)
+	}
+	var messages []string
+	for _, c := range m.Conditions {
+		if slices.Contains(request.Conditions, c.Name()) {
+			messages = append(messages, string(c.Severity)+": "+c.Message)
+		}
+	}
+	what := api.Count(len(request.Conditions), "condition") + " of machine " + machine
+	change := cmdutil.Change{Action: "acknowledge " + what, Warning: strings.Join(messages, "; "), CheckFirst: true}
+	m, err = cmdutil.Perform(k.a, k.c, &change, func(ctx context.Context) (api.MachineConditions, error) {
+		return k.f.AcknowledgeConditions(ctx, k.machine.ServerUUID, request)
+	})
+	if err != nil {
+		return err
+	}
+	return k.a.PrintResultf(m, "acknowledged %s", what)
+}
+
+// noteOtherKinds names what an acknowledgment of the conditions leaves open. It is only advice, so it ignores errors.
+func (k acknowledgment) noteOtherKinds() {
+	if k.a.Structured() {
+		return
+	}
+	note := func(names []string, noun, flag string) {
+		if len(names) > 0 {
+			fmt.Fprintf(k.a.Stderr, "this does not cover %s (%s); to acknowledge one: muster machine acknowledge %s %s NAME\n",
+				api.Count(len(names), noun), display.Clean(api.ListSome(names)), k.argument(), flag)
+		}
+	}
+	var differences, foreign []string
+	m, _ := k.f.CompareMachine(k.c.Context(), k.machine.ServerUUID)
+	for _, p := range m.Properties {
+		if p.Verdict == api.ComparedDiffers {
+			differences = append(differences, p.Property)
+		}
+	}
+	note(differences, "difference", "--difference")
+	node, _ := k.node()
+	for _, w := range node.UnacknowledgedForeign() {
+		foreign = append(foreign, w.Name)
+	}
+	note(foreign, "foreign workload", "--foreign")
+}
+
+func (k acknowledgment) differences(properties []string, cancel bool) error {
+	m, err := k.f.CompareMachine(k.c.Context(), k.machine.ServerUUID)
+	if err != nil {
+		return err
+	}
+	verdict, action, done := api.ComparedDiffers, "acknowledge ", "acknowledged"
+	if cancel {
+		verdict, action, done = api.ComparedAccepted, "withdraw the acknowledgment of ", "no longer acknowledged"
+	}
+	var names, lines []string
+	request := api.AcceptanceChange{Accept: map[string]string{}}
+	for _, p := range m.Properties {
+		isImplied := p.Verdict == verdict && slices.Contains(properties, allNames)
+		if isImplied || slices.Contains(properties, p.Property) {
+			names, request.Accept[p.Property] = append(names, p.Property), p.Value
+			lines = append(lines, fmt.Sprintf("%s: %s: %s (%s)", m.Name, p.Property, p.Value, done))
+		}
+	}
+	for _, name := range properties {
+		if name != allNames && !slices.Contains(names, name) {
+			return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "machine %s has no property %q", m.Name, name), "muster machine compare "+k.argument())
+		}
+	}
+	if cancel {
+		request = api.AcceptanceChange{Withdraw: names}
+	}
+	if len(names) == 0 {
+		return k.a.PrintResultf(request, "%s: nothing to change", m.Name)
+	}
+	change := cmdutil.Change{Action: action + "the difference of machine " + m.Name + " in " + api.ListSome(names), Harmless: true}
+	if err := k.a.Send(k.c, change, func(ctx context.Context) error { return k.f.AcceptDifferences(ctx, k.machine.ServerUUID, request) }); err != nil {
+		return err
+	}
+	return k.a.PrintResult(request, func(w io.Writer) {
+		for _, line := range lines {
+			fmt.Fprintln(w, display.Clean(line))
+		}
+	})
+}
+
+// node returns the machine's node, or the zero value if it has none.
+func (k acknowledgment) node() (api.NodeDetail, error) {
+	m, err := k.f.MachineView(k.c.Context(), k.machine.ServerUUID)
+	if err != nil {
+		return api.NodeDetail{}, err
+	}
+	if m.NodeID == "" {
+		return api.NodeDetail{}, nil
+	}
+	return k.f.Node(k.c.Context(), m.NodeID)
+}
+
+func (k acknowledgment) foreign(names []string) error {
+	d, err := k.node()
+	if err != nil {
+		return err
+	}
+	machine := cmdutil.MachineRef(k.machine)
+	for _, name := range names {
+		if name != allNames && !slices.ContainsFunc(d.Foreign, func(w api.ForeignWorkload) bool { return w.Name == name }) {
+			return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "machine %s runs no foreign workload named %q", machine, name), "muster machine show "+k.argument())
+		}
+	}
+	var request api.AcknowledgeForeignRequest
+	var titles []string
+	for _, w := range d.UnacknowledgedForeign() {
+		if slices.Contains(names, allNames) || slices.Contains(names, w.Name) {
+			request.Workloads, titles = append(request.Workloads, w), append(titles, w.Kind+" "+w.Name)
+		}
+	}
+	if len(titles) == 0 {
+		return k.a.PrintResultf(d, "machine %s has nothing to acknowledge among its foreign workloads", machine)
+	}
+	what := fmt.Sprintf("that %s on %s may be lost: %s", api.Count(len(titles), "foreign workload"), d.Title(), strings.Join(titles, ", "))
+	// The flag is the confirmation. Nothing is lost before a factory reset, which asks again.
+	change := cmdutil.Change{Action: "acknowledge " + what, Harmless: true}
+	d, err = cmdutil.Perform(k.a, k.c, &change, func(ctx context.Context) (api.NodeDetail, error) {
+		return k.f.AcknowledgeForeign(ctx, d.ID, request)
+	})
+	if err != nil {
+		return err
+	}
+	return k.a.PrintResultf(d, "acknowledged %s", what)
+}

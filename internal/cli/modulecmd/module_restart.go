@@ -1,0 +1,111 @@
+package modulecmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/find"
+	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/work"
+)
+
+// findRestarted resolves the argument of "module restart". A whole module may have placements outside the
+// limit of an operator with a selector, who must therefore choose one.
+func findRestarted(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ref string) (find.Workload, error) {
+	if !a.IsLimited(ctx) {
+		return find.ModuleOrPlacement(ctx, f, ref)
+	}
+	p, err := find.Placement(ctx, f, ref)
+	return find.Workload{Placement: p}, err
+}
+
+func restartModule(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, module string, req api.RestartRequest) error {
+	change, done := cmdutil.Change{Action: "restart the placements of module " + module + " in turn"}, "requested"
+	if req.Cancel {
+		change.Action, done = "cancel the restart of module "+module, "canceled"
+	}
+	r, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.ModuleRestart, error) {
+		return f.RestartModule(ctx, module, req)
+	})
+	if err != nil {
+		return err
+	}
+	for _, p := range r.Skipped {
+		a.Warn(a.Stderr, "%s is not restarted: %s", p.Name, p.Reason)
+	}
+	a.WarnIfPlanningStopped(c.Context(), f)
+	return a.PrintResultAndWait(c.Context(), r, moduleIsRestarted(f, r), func(w io.Writer) {
+		var names []string
+		for _, p := range r.Placements {
+			names = append(names, p.Name)
+		}
+		fmt.Fprintf(w, "%s the restart of module %s: %s\n", done, module, display.Clean(api.ListSome(names)))
+		if !req.Cancel && !a.Flags.Wait {
+			fmt.Fprintf(a.Stderr, "progress: muster module explain %s\n", module)
+		}
+	})
+}
+
+// moduleIsRestarted returns the condition that every placement of r has restarted and is verified.
+func moduleIsRestarted(f api.Fleet, r api.ModuleRestart) cmdutil.Condition {
+	return func(ctx context.Context) (string, error) {
+		cmdutil.NoteExit(ctx, work.Exit{Purpose: "to cancel the rest", Command: "module restart " + r.Module + " --cancel"})
+		target, err := f.Blueprint(ctx, "target")
+		if err != nil {
+			return "", err
+		}
+		current := map[string]*api.BlueprintPlacement{} // a guest is found by its own ID, which a migration keeps
+		for _, n := range target.Blueprint.Nodes {
+			for i := range n.Placements {
+				if p := &n.Placements[i]; p.Module == r.Module && !p.HasEnded() && !p.IsIncoming() {
+					current[cmp.Or(p.Guest, p.ID)] = p
+				}
+			}
+		}
+		var next *api.BlueprintPlacement
+		finished := 0
+		for _, asked := range r.Placements {
+			p := current[cmp.Or(asked.Guest, asked.ID)]
+			if reason := restartFailure(asked, p); reason != "" {
+				err := fmt.Errorf("the restart of module %s has not succeeded for %s: %s", r.Module, display.Clean(asked.Name), display.Clean(reason))
+				return "", cmdutil.WithHint(err, "muster module explain "+r.Module)
+			}
+			switch {
+			case !p.RestartRequested && isVerified(p):
+				finished++
+			case next == nil, next.RestartRequested && !p.RestartRequested: // the others wait for one that has begun
+				next = p
+			}
+		}
+		if next == nil {
+			return "", nil
+		}
+		pending := fmt.Sprintf("%s to restart (%d of %d done)", next.Name, finished, len(r.Placements))
+		return cmdutil.WithBlocker(ctx, f, api.SubjectPlacement, next.ID, pending)
+	}
+}
+
+// restartFailure returns why a placement, which is now p or nil, will not complete its restart, or "".
+func restartFailure(asked api.RestartTarget, p *api.BlueprintPlacement) string {
+	if p == nil {
+		return "it has ended"
+	}
+	if p.ID != asked.ID { // generations of two nodes cannot be compared
+		asked.RestartedIn = 0
+	}
+	switch {
+	case p.RestartRequested:
+		return ""
+	case p.Suspended:
+		return "it has been stopped"
+	case p.RestartedIn <= asked.RestartedIn:
+		return "the request was withdrawn"
+	}
+	return cmdutil.OrZero(p.Progress).Overdue
+}

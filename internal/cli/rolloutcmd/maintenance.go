@@ -1,0 +1,113 @@
+package rolloutcmd
+
+import (
+	"cmp"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"muster.internal/api"
+	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/cli/trait"
+)
+
+// Maintenance returns the command "muster maintenance".
+func Maintenance(a *cmdutil.App) *cobra.Command {
+	c := cmdutil.Group("maintenance", "Schedule maintenance windows and recurring patches",
+		`Maintenance windows limit when a node may begin its turn in a rollout of reboots or
+patches. A recurring patch installs security updates in each of them.
+
+To patch once, use "muster machine patch". To take one machine out of service, use
+"muster machine drain".`,
+		maintenanceShow(a), maintenanceSet(a))
+	return cmdutil.SuggestEverywhere(c, "maintenance", "window", "windows", "schedule", "patch", "patches", "patching", "upgrade", "update")
+}
+
+func maintenanceShow(a *cmdutil.App) *cobra.Command {
+	return &cobra.Command{
+		Use:        "show",
+		SuggestFor: []string{"ls", "list", "status"},
+		Short:      "Show the maintenance windows and the recurring patch",
+		Example:    `  muster maintenance show`,
+		RunE:       cmdutil.CallAndShow(a, cmdutil.Fleet.Budget, printMaintenance),
+	}
+}
+
+// maintenanceFields returns the windows and the recurring patch of b as arguments for PrintFields.
+func maintenanceFields(b api.Budget) []any {
+	fields := []any{"windows", cmp.Or(b.Windows.String(), "none; reboots and patches may begin at any time"),
+		"patch in each", cmp.Or(b.PatchSelector, "no node")}
+	if b.PatchSelector != "" || b.PatchNoReboot {
+		fields = append(fields, "patch reboots", cmdutil.YesNo(!b.PatchNoReboot))
+	}
+	return fields
+}
+
+func printMaintenance(a *cmdutil.App, w io.Writer, s api.BudgetStatus) {
+	fields := maintenanceFields(s.Budget)
+	if len(s.Windows) > 0 {
+		fields = append(fields, "window", s.Window.String())
+	}
+	a.PrintFields(w, fields...)
+	if s.MissedPatch != nil {
+		a.Warn(w, "%s", s.MissedPatch)
+	}
+}
+
+func maintenanceSet(a *cmdutil.App) *cobra.Command {
+	var windows []string
+	var patch string
+	var noReboot bool
+	var change api.BudgetChange
+	c := &cobra.Command{
+		Use:   "set",
+		Short: "Change the maintenance windows or the recurring patch",
+		Long: `Change the settings that you name, and keep the others.
+
+With --window, a node begins its turn in a rollout of reboots or patches only while a
+window is open. A turn goes on once its agent has begun it. Rollbacks, retries on a failed node,
+drains and modules' rollouts do not wait. The windows that you name replace all others.
+
+With --patch, each window installs the security updates of the selected nodes, and reboots
+them unless --no-reboot is set. A change that starts this shows its impact, and asks.`,
+		Example: `  muster maintenance set --window "sat,sun 02:00 4h Europe/Berlin"
+  muster maintenance set --patch state=in_service
+  muster maintenance set --window "" --patch ""   # any time, and only by hand`,
+		Annotations: trait.Set(trait.Disruptive | trait.Prompting),
+		PreRunE: func(c *cobra.Command, _ []string) error {
+			if c.Flags().Changed("window") {
+				parsed, err := api.ParseMaintenanceWindows(strings.Join(windows, ";"))
+				if err != nil {
+					return cmdutil.Usagef("--window: %v", err)
+				}
+				change.Windows = &parsed
+			}
+			if c.Flags().Changed("patch") {
+				change.PatchSelector = &patch
+			}
+			if c.Flags().Changed("no-reboot") {
+				change.PatchNoReboot = &noReboot
+			}
+			if change == (api.BudgetChange{}) {
+				return cmdutil.Usagef("nothing to change: use --window, --patch or --no-reboot")
+			}
+			return nil
+		},
+		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
+			if err := confirmBudget(a, c, f, "change the maintenance schedule", &change); err != nil {
+				return err
+			}
+			b, err := f.SetBudget(c.Context(), change)
+			if err != nil {
+				return err
+			}
+			return a.PrintResult(b, func(w io.Writer) { a.PrintFields(w, maintenanceFields(b)...) })
+		}),
+	}
+	c.Flags().StringArrayVar(&windows, "window", nil, `maintenance window, as "DAYS START LENGTH ZONE"; repeat it for several; "" clears them`)
+	c.Flags().StringVar(&patch, "patch", "", `selector of the nodes that get security updates in each window; "" clears it`)
+	c.Flags().BoolVar(&noReboot, "no-reboot", false, "do not reboot the nodes that --patch updates; --no-reboot=false reboots them again")
+	cmdutil.AllowEmpty(c, "window", "patch")
+	return c
+}

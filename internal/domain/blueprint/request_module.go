@@ -1,0 +1,69 @@
+package blueprint
+
+import (
+	"slices"
+
+	"muster.internal/api"
+)
+
+// A ModuleRestart is a blueprint that records the request to restart a module's placements, or its cancellation.
+type ModuleRestart struct {
+	Blueprint *api.Blueprint // a copy of the parent, with the parent's ID
+	Changed   []Request      // the requests that the parent lacks
+	Result    api.ModuleRestart
+}
+
+// RecordModuleRestart is RecordRequest for each placement of a module that can be restarted or, with cancel,
+// whose restart is waiting. parent may be nil. The error is an *api.Problem.
+func RecordModuleRestart(parent *api.Blueprint, name string, cancel bool) (ModuleRestart, error) {
+	if parent == nil {
+		parent = new(api.Blueprint)
+	}
+	m := ModuleRestart{Blueprint: new(*parent), Result: api.ModuleRestart{Module: name}}
+	renderer := NewRenderer(parent)
+	for _, r := range writablePlacementsOf(m.Blueprint, name) {
+		p := r.Placement
+		switch {
+		case cancel && !p.RestartRequested:
+			continue
+		case cancel:
+			p.RestartRequested, m.Changed = false, append(m.Changed, r)
+		case !p.RestartRequested:
+			if refusal := r.restartRefusal(renderer); refusal != "" {
+				m.Result.Skipped = append(m.Result.Skipped, api.SkippedPlacement{Name: p.Name, Reason: refusal})
+				continue
+			}
+			p.RestartRequested, m.Changed = true, append(m.Changed, r)
+		}
+		m.Result.Placements = append(m.Result.Placements, api.RestartTarget{ID: p.ID, Name: p.Name, Guest: p.Guest, RestartedIn: p.RestartedIn})
+	}
+	switch {
+	case len(m.Result.Placements) > 0:
+		return m, nil
+	case cancel:
+		return m, api.Problemf(api.CodeConflict, "cannot cancel the restart of module %.64s: none is waiting; see muster module explain %.64s", name, name)
+	case len(m.Result.Skipped) > 0:
+		first := m.Result.Skipped[0]
+		return m, api.Problemf(api.CodeConflict, "cannot restart any placement of module %s, such as %s: %s", name, first.Name, first.Reason)
+	}
+	return m, api.Problemf(api.CodeNotFound, "cannot restart module %.64s: it has no placement; see muster module explain %.64s", name, name)
+}
+
+// writablePlacementsOf returns the active placements of a module in b, and copies what b shares of them with its parent.
+func writablePlacementsOf(b *api.Blueprint, name string) (all []Request) {
+	b.Nodes = slices.Clone(b.Nodes)
+	isActive := func(p api.BlueprintPlacement) bool { return p.Module == name && !p.HasEnded() && !p.IsIncoming() }
+	for i := range b.Nodes {
+		n := &b.Nodes[i]
+		if !slices.ContainsFunc(n.Placements, isActive) {
+			continue
+		}
+		n.Placements = slices.Clone(n.Placements)
+		for at := range n.Placements {
+			if isActive(n.Placements[at]) {
+				all = append(all, Request{Blueprint: b, Node: n.ID, Placement: &n.Placements[at]})
+			}
+		}
+	}
+	return all
+}

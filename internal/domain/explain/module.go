@@ -1,0 +1,109 @@
+package explain
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"muster.internal/api"
+)
+
+// ModuleInput holds the facts about a module.
+type ModuleInput struct {
+	Name           string
+	DesiredVersion int64 // 0 if it has none
+	Status         api.ModuleStatus
+	Placements     []api.PlacementRecord // with their status
+	Blueprint      *api.Blueprint        // the target, or nil
+
+	// As in FleetInput.
+	Target     api.BlueprintTarget
+	Preview    api.PlanReport
+	Last       *api.PlanRun
+	LastChange *api.ExplainedChange
+}
+
+// maxExplainedPlacements bounds the explanation of a module that runs on every node of a large fleet.
+const maxExplainedPlacements = 50
+
+// Module explains a module and its placements, of which those that are not healthy come first.
+func Module(k ModuleInput) api.Explanation {
+	x := api.Explanation{Kind: api.SubjectModule, ID: k.Name, Title: k.Name, LastChange: k.LastChange}
+	x.Status = append([]string{k.summary()}, k.describePlacements()...)
+	if !k.Target.Planning {
+		x.Status = append(x.Status, describePausedPlanning(k.Target))
+	}
+	x.Next, x.Waits, x.Refused, x.Notes = planLines(k.Preview, k.Last, func(l api.PlanLine) bool { return l.Module == k.Name })
+	return x
+}
+
+func (k *ModuleInput) summary() string {
+	if k.DesiredVersion == 0 {
+		return fmt.Sprintf("module %s has no desired version, so it gets no placements; to deploy one: muster module use %[1]s VERSION", k.Name)
+	}
+	s := k.Status
+	text := fmt.Sprintf("module %s has %d of %s healthy, and %d verified with the desired version %d",
+		k.Name, s.Healthy, api.Count(s.Desired, "placement"), s.Updated, k.DesiredVersion)
+	if s.Rollout != "" && s.Rollout != api.RolloutCompleted {
+		text += fmt.Sprintf("; its rollout is %s (muster rollout status %s)", s.Rollout, k.Name)
+	}
+	return text
+}
+
+func (k *ModuleInput) describePlacements() (lines []string) {
+	rank := func(p api.PlacementRecord) int {
+		if p.Status != nil && p.Status.Health == api.Healthy {
+			return 1
+		}
+		return 0
+	}
+	all := slices.SortedStableFunc(slices.Values(k.Placements), func(p, q api.PlacementRecord) int { // web-2 before web-10
+		return cmp.Or(cmp.Compare(rank(p), rank(q)), cmp.Compare(len(p.Name), len(q.Name)), cmp.Compare(p.Name, q.Name))
+	})
+	for _, p := range all[:min(len(all), maxExplainedPlacements)] {
+		state := string(p.State)
+		if s := p.Status; s != nil && s.Health != "" {
+			state = string(s.Health)
+			if s.Health != api.Healthy && s.Reason != "" {
+				state += ": " + s.Reason
+			}
+		}
+		lines = append(lines, fmt.Sprintf("%s on %s has version %d and is %s", cmp.Or(p.Name, p.ID), cmp.Or(p.NodeName, p.NodeID), p.Version, state))
+	}
+	if more := len(all) - len(lines); more > 0 {
+		lines = append(lines, fmt.Sprintf("it has %d more; see muster module placements %s", more, k.Name))
+	}
+	if waiting := waitingRestarts(k.Blueprint, k.Name); waiting > 0 {
+		lines = append(lines, fmt.Sprintf("a requested restart has yet to reach %s; to cancel that: muster module restart %s --cancel",
+			api.Count(waiting, "placement"), k.Name))
+	}
+	return lines
+}
+
+// waitingRestarts counts the placements of a module whose requested restart has not begun. b may be nil.
+func waitingRestarts(b *api.Blueprint, module string) (count int) {
+	if b == nil {
+		return 0
+	}
+	for _, n := range b.Nodes {
+		for _, p := range n.Placements {
+			if p.Module == module && p.RestartRequested && !p.HasEnded() {
+				count++
+			}
+		}
+	}
+	return count
+}
+
+func describePausedPlanning(t api.BlueprintTarget) string {
+	return fmt.Sprintf("planning was paused by %s: %s; no further changes are made until it is resumed (muster admin blueprint enable)", t.SetBy, t.Reason)
+}
+
+// planLines returns the lines about one subject, from a preview and the last real plan, which may be nil.
+func planLines(preview api.PlanReport, last *api.PlanRun, about func(api.PlanLine) bool) (next, waits, refused, notes []api.PlanLine) {
+	if last != nil {
+		preview.Waits = slices.Concat(preview.Waits, LinesExcept(last.Report.Waits, preview.Waits))
+		preview.Refused = slices.Concat(preview.Refused, LinesExcept(last.Report.Refused, preview.Refused))
+	}
+	return Lines(preview.Done, about), Lines(preview.Waits, about), Lines(preview.Refused, about), Lines(preview.Notes, about)
+}
