@@ -105,7 +105,7 @@ type ComparisonVerdict string
 const (
 	ComparedSame      ComparisonVerdict = "same"
 	ComparedDiffers   ComparisonVerdict = "differs"
-	ComparedAccepted  ComparisonVerdict = "accepted"
+	ComparedAccepted  ComparisonVerdict = "acknowledged"
 	ComparedIgnored   ComparisonVerdict = "ignored"   // the value varies, or follows from another difference
 	ComparedUnchecked ComparisonVerdict = "unchecked" // it was not read, or too few machines have it
 )

@@ -24,8 +24,6 @@ type DiskService interface {
 	// same node. The old disk leaves the fleet once the agent reports that the new one
 	// has all its data.
 	ReplaceDisk(ctx context.Context, diskID string, r ReplaceDiskRequest) (NodeDisk, error)
-	// LabelDisk sets and removes labels atomically.
-	LabelDisk(ctx context.Context, diskID string, c LabelChange) (NodeDisk, error)
 	// LabelDisks labels all the disks or none, and judges the Impact of the whole change.
 	LabelDisks(ctx context.Context, c BulkLabelChange) ([]NodeDisk, error)
 }
@@ -59,10 +57,6 @@ var (
 	OpReplaceDisk = &Operation{
 		Route: "POST /v1/disks/{id}/replace", Actions: []Action{ActNodeChange}, DryRun: true,
 		ID: "replace-disk", Summary: "Replace a pool member with another disk of the node",
-	}
-	OpLabelDisk = &Operation{
-		Route: "PATCH /v1/disks/{id}/labels", Actions: []Action{ActNodeChange, ActPlanChange},
-		ID: "label-disk", Summary: "Set and remove labels of a disk",
 	}
 	OpLabelDisks = &Operation{
 		Route: "PATCH /v1/disk-labels", Actions: []Action{ActNodeChange, ActPlanChange}, DryRun: true,
@@ -191,7 +185,8 @@ type NodeDisk struct {
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 }
 
-// Name returns the serial number of d, or else its WWN or path.
+// Name returns the serial number of d, or else its WWN or path. Every message and page calls the disk by
+// this name, and every command accepts it.
 func (d Disk) Name() string { return cmp.Or(strings.TrimSpace(d.Serial), d.WWN, d.Path) }
 
 // Title returns the disk's display name. See DiskTitle.
@@ -200,10 +195,8 @@ func (d NodeDisk) Title() string { return DiskTitle(d.ID, d.Disk) }
 // DiskTitle returns a disk's display name: its serial number or WWN, followed by enough
 // of its ID to select it on the command line.
 func DiskTitle(id string, d Disk) string {
-	name := strings.TrimSpace(d.Serial)
-	if name == "" && d.WWN != "" {
-		name = "WWN " + d.WWN
-	}
+	d.Path = "" // it may change, and the ID does not
+	name := d.Name()
 	if name == "" || name == id {
 		return id
 	}
@@ -249,12 +242,13 @@ type DiskFilter struct {
 	NodeID   string     `query:"node" maxLength:"256" doc:"ID of a node"`
 	State    DiskState  `query:"state" enum:"in_service,decommissioned" doc:"State"`
 	Policy   DiskPolicy `query:"policy" enum:"in_service,graceful_remove,expunged" doc:"Policy"`
-	Selector string     `query:"selector" maxLength:"2048" doc:"Label selector, such as class=fast or class notin (slow,old)"`
+	Selector string     `query:"selector" maxLength:"2048" doc:"Filter by labels or properties of the disk or its machine, such as class=fast,host=web1"`
 	Search   string     `query:"search" maxLength:"256" doc:"Text in the ID, serial number, WWN, vendor, model or path, or the node's name, ignoring case"`
 }
 
 // An UnadoptedDiskFilter selects unadopted disks.
 type UnadoptedDiskFilter struct {
 	Paging
-	NodeID string `query:"node" maxLength:"256" doc:"ID of a node"`
+	NodeID   string `query:"node" maxLength:"256" doc:"ID of a node"`
+	Selector string `query:"selector" maxLength:"2048" doc:"Filter by the disk's vendor and model, or by labels or properties of its machine"`
 }

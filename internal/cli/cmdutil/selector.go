@@ -15,13 +15,11 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 // A Target is one of several objects that a command acts on.
 type Target struct {
-	ID, Name   string
-	Properties map[string]string // properties and labels that a selector can match
+	ID, Name string
 }
 
 // A targetLister lists the objects that a command can act on and that match selector.
@@ -46,20 +44,6 @@ func (find Finder) Named(ctx context.Context, f Fleet, names []string) (ts []Tar
 		}
 	}
 	return ts, nil
-}
-
-// MatchTargets returns the targets whose properties match selector, for the selectors that
-// the control plane cannot evaluate.
-func MatchTargets(ts []Target, selector string, keys api.SelectorKeys, listErr error) ([]Target, error) {
-	if listErr != nil {
-		return nil, listErr
-	}
-	all := make([]api.Attributes, len(ts))
-	for i, t := range ts {
-		all[i].Labels = t.Properties
-	}
-	s, err := keys.Parse(selector, slices.Values(all))
-	return slices.DeleteFunc(ts, func(t Target) bool { return !s.Matches(api.Attributes{Labels: t.Properties}) }), err
 }
 
 // SelectorVar defines the flag --selector. Its usage begins with purpose, such as "filter".
@@ -171,7 +155,7 @@ func (a *App) SelectTargets(c *cobra.Command, what, selector string, find target
 		return nil, err
 	}
 	if len(ts) == 0 {
-		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what), selector)
+		return nil, api.Problemf(api.CodeNotFound, "no %s matches %s", strings.ToLower(what[strings.LastIndex(what, " ")+1:]), selector)
 	}
 	a.ListSelection(ts)
 	return ts, nil
@@ -301,7 +285,7 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 		return nil, nil
 	}
 	whole := mergeChanges(s.changes)
-	if w := whole.WhatIf; w != nil && r.Flags.Wait && len(w.Nodes) > 1 && (w.Event == lifecycle.Quiesce || w.Event == lifecycle.GracefulRemove) {
+	if whole.InTurn && r.Flags.Wait && len(accepted) > 1 {
 		whole.Impact.Unchecked = append(whole.Impact.Unchecked, "with --wait, a replica may first move to a node whose turn is still to come; cordon the nodes to prevent that")
 	}
 	if r.Flags.DryRun {
@@ -337,12 +321,8 @@ func mergeChanges(all []Change) (whole Change) {
 		gated.Include(c.Gated)
 		whole.Impact.Nodes = append(whole.Impact.Nodes, c.Impact.Nodes...)
 		whole.Impact.Unchecked = slices.Compact(append(whole.Impact.Unchecked, c.Impact.Unchecked...))
-		if w := whole.WhatIf; c.WhatIf != nil && w != nil {
-			w.Nodes, w.Disks = append(w.Nodes, c.WhatIf.Nodes...), append(w.Disks, c.WhatIf.Disks...)
-			w.MACs = append(w.MACs, c.WhatIf.MACs...)
-		} else if c.WhatIf != nil {
-			whole.WhatIf = new(*c.WhatIf)
-		}
+		whole.requests = append(whole.requests, c.requests...)
+		whole.Forced, whole.InTurn = c.Forced, c.InTurn
 	}
 	whole.Action, whole.Warning, whole.Gated = strings.Join(actions, ", "), strings.Join(warnings, "; "), gated.Modules
 	whole.Details = func(w io.Writer) {

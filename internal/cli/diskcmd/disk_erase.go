@@ -1,7 +1,6 @@
 package diskcmd
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -50,9 +49,9 @@ erasure cancel" cancels it. A verified erasure has a certificate; see "muster di
 // withEraseOption adds --erase to a command that removes a disk with the given event.
 func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason *string) *cobra.Command {
 	erase := c.Flags().Bool("erase", false, `erase the disk once it is decommissioned, as "muster disk erase" does`)
-	verb, whatIf := "remove", lifecycle.GracefulRemove
+	verb := "remove"
 	if removal == lifecycle.ExpungeDisk {
-		verb, whatIf = "expunge", lifecycle.Expunge
+		verb = "expunge"
 	}
 	remove := c.RunE
 	removeAndErase := cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
@@ -60,9 +59,9 @@ func withEraseOption(a *cmdutil.App, c *cobra.Command, removal api.Event, reason
 		if err != nil {
 			return err
 		}
-		change := cmdutil.Change{Action: verb + " and erase disk " + cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID), Warning: cost}
-		if d.State == api.DiskInService {
-			change.WhatIf = &api.WhatIf{Event: whatIf, Disks: []string{d.ID}}
+		change := cmdutil.Change{Action: verb + " and erase disk " + d.Disk.Name(), Warning: cost}
+		if removal == lifecycle.RemoveDisk {
+			change.Releases.Disk = d.ID
 		}
 		return eraseDisk(a, c, f, d.NodeID, api.EraseDiskRequest{Disk: d.ID, Removal: removal, Reason: *reason}, change)
 	})
@@ -133,7 +132,7 @@ func erasedContents(d api.Disk) string {
 
 // ErasedDiskName returns the serial number of d, or else its WWN.
 func ErasedDiskName(d api.Disk) string {
-	return display.Clean(cmp.Or(strings.TrimSpace(d.Serial), d.WWN))
+	return display.Clean(d.Name())
 }
 
 // erasureSucceeds waits until *e is verified, and keeps *e up to date.

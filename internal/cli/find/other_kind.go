@@ -143,7 +143,7 @@ func (o object) related(ctx context.Context, f api.Fleet, want Kind) (all []choi
 func disksOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, err error) {
 	disks, err := api.All(ctx, f.Disks, api.DiskFilter{NodeID: nodeID, State: api.DiskInService})
 	for _, d := range disks {
-		all = append(all, choice{d.ID, cmp.Or(d.Disk.Serial, d.Disk.WWN, d.ID)})
+		all = append(all, choice{d.ID, d.Disk.Name()})
 	}
 	return all, err
 }
@@ -151,7 +151,7 @@ func disksOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, err
 func erasuresOf(ctx context.Context, f api.Fleet, nodeID string) (all []choice, err error) {
 	erasures, err := api.All(ctx, f.Erasures, api.ErasureFilter{NodeID: nodeID})
 	for _, e := range erasures {
-		all = append(all, choice{e.ID, fmt.Sprintf("%s (disk %s, %s)", api.ShortID(e.ID), cmp.Or(e.Disk.Serial, e.Disk.WWN, e.Disk.Path), e.State)})
+		all = append(all, choice{e.ID, fmt.Sprintf("%s (disk %s, %s)", api.ShortID(e.ID), e.Disk.Name(), e.State)})
 	}
 	return all, err
 }

@@ -77,7 +77,7 @@ func printModelComparisons(a *cmdutil.App, w io.Writer, models []api.ModelCompar
 				line += ": " + display.DifferingMachines(d)
 			}
 			if d.Verdict == api.ComparedAccepted {
-				line += " (accepted)"
+				line += " (acknowledged)"
 			}
 			fmt.Fprintf(w, "  %s\n", display.Clean(line))
 		}

@@ -36,7 +36,8 @@ func Machine(a *cmdutil.App) *cobra.Command {
 			each(find.Registrations, machineAcknowledge(a)), node(machineSoftware(a)), powercmd.Console(a)),
 		cmdutil.NewSection("Setup", machineImport(a), powercmd.BMC(a), machineBurnIn(a), config),
 		cmdutil.NewSection("Removal", nodes(machineRemove(a)), nodes(machineExpunge(a)), formerNodes(machineErase(a)),
-			each(find.Registrations, machineFactoryReset(a)), machineForget(a)),
+			cmdutil.SuggestEverywhere(each(find.Registrations, machineFactoryReset(a)), "reinstall", "reimage", "reprovision", "reset"),
+			machineForget(a)),
 		cmdutil.Rare(machineIdentity(a), credential, each(find.Registrations, machineCancelSetup(a)), nodes(machineRetire(a)),
 			formerNodes(machineFence(a)), each(find.Registrations, machineDisable(a)), each(find.RegistrationsOrDeleted, machineReadmit(a))))
 }

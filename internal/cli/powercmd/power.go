@@ -4,6 +4,7 @@ package powercmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -310,10 +311,7 @@ func requestPower(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, machines []
 	for _, m := range machines {
 		r.Machines = append(r.Machines, m.ID)
 	}
-	change := cmdutil.Change{Action: describePowerAction(r, machines)}
-	if r.Action.CutsPower() {
-		change.PreviewMachines(c.Context(), f, api.WhatIf{Event: api.WhatIfCutPower, Force: r.Force}, r.Machines...)
-	}
+	change := cmdutil.Change{Action: describePowerAction(r, machines), Forced: r.Force && r.Action.CutsPower()}
 	requested, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.RequestedPower, error) {
 		r.Confirm = change.Agreed.Modules
 		return f.RequestPower(ctx, r)
@@ -372,6 +370,23 @@ func waitForPower(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, ids []st
 		all[i] = finished[id]
 	}
 	return all, nil
+}
+
+// AwaitLatestAction waits for the action that was last requested for a machine. Its error reads like "failed: REASON".
+func AwaitLatestAction(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, id string) error {
+	m, err := f.MachinePower(ctx, id)
+	if err != nil {
+		return fmt.Errorf("has no known result: %w", err)
+	}
+	operation := cmdutil.OrZero(m.Operation).ID
+	ended, err := waitForPower(ctx, a, f, []string{id}, operation)
+	if err != nil {
+		return fmt.Errorf("has no known result: %w", err)
+	}
+	if failure := powerFailure(ended[0], operation); failure != "" {
+		return errors.New(failure)
+	}
+	return nil
 }
 
 // powerFailure returns why an operation did not succeed on m, or "".

@@ -153,7 +153,8 @@ For maintenance windows and recurring patches, see "muster maintenance set".`,
 
 // confirmBudget sets change.Confirm once the user has accepted the patching that the change starts. It asks about nothing else.
 func confirmBudget(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, action string, change *api.BudgetChange) error {
-	err := cmdutil.ValidateRequest(c.Context(), func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBudget(ctx, *change)) })
+	request := func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBudget(ctx, *change)) }
+	err := cmdutil.ValidateRequest(c.Context(), request)
 	patch := api.RecurringPatchOf(err)
 	if patch == nil {
 		if err != nil {
@@ -161,7 +162,7 @@ func confirmBudget(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, action str
 		}
 		return a.ConfirmChange(c, cmdutil.Change{Action: action, Harmless: true})
 	}
-	patching := cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, WhatIf: patch.WhatIf(), SetsWindows: change.Windows != nil}
+	patching := cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, Request: request}
 	if err := a.ConfirmChange(c, patching); err != nil {
 		return err
 	}

@@ -87,7 +87,7 @@ func webhookLs(a *cmdutil.App) *cobra.Command {
 			if len(args) == 0 {
 				return list(c, args)
 			}
-			return cmdutil.Show(a, printWebhook)(f.Webhook(c.Context(), args[0]))
+			return cmdutil.Show(a, printWebhook)(api.FindWebhook(c.Context(), f, args[0]))
 		}),
 	}
 }
@@ -286,7 +286,9 @@ func webhookRm(a *cmdutil.App) *cobra.Command {
 		Short:       "Remove a webhook and discard its pending deliveries",
 		Example:     `  muster webhook rm alerts`,
 		Annotations: trait.Set(trait.Destructive),
-		RunE: cmdutil.WithResolved(a, func(ctx context.Context, f api.Fleet, name string) (api.Webhook, error) { return f.Webhook(ctx, name) }, func(c *cobra.Command, f cmdutil.Fleet, h api.Webhook) error {
+		RunE: cmdutil.WithResolved(a, func(ctx context.Context, f api.Fleet, name string) (api.Webhook, error) {
+			return api.FindWebhook(ctx, f, name)
+		}, func(c *cobra.Command, f cmdutil.Fleet, h api.Webhook) error {
 			change := cmdutil.Change{Action: "remove webhook " + h.Name}
 			if h.Pending > 0 {
 				change.Warning = "Its undelivered events (" + formatPendingDeliveries(h) + ") will be discarded."

@@ -16,10 +16,9 @@ func enrollmentPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	for _, status := range []api.RegistrationState{api.AwaitingSetup, api.Pending} {
-		if n := found.Counts[string(status)]; n > 0 {
-			p.add(notice{Tone: display.Warning, Title: machineStatusLabel(status) + ": " + api.Count(n, "machine"), Buttons: []button{linkButton("Review", withQuery("/machines", "status", string(status)))}})
-		}
+	if n := found.Counts[string(api.StatusAwaitingApproval)]; n > 0 {
+		review := linkButton("Review", withQuery("/machines", "status", string(api.StatusAwaitingApproval)))
+		p.add(notice{Tone: display.Warning, Title: "Awaiting approval: " + api.Count(n, "machine"), Buttons: []button{review}})
 	}
 	policy, err := r.api.BootPolicy(r.ctx)
 	if err != nil {
@@ -128,14 +127,14 @@ var enrollmentActions = []*action{{
 		code := d.text(field{Name: "code", Label: "Approval code", Placeholder: "XXX-XXX", Required: true, Help: "It is on the machine's screen, and in /var/lib/muster-host/approval-code."})
 		d.Command = command("machine", "approve", option("code", orPlaceholder(code, "CODE")))
 		d.Run = func(ctx context.Context) error {
-			m, err := r.api.ApproveCode(ctx, code)
+			m, err := r.api.ApproveCode(ctx, api.CodeApproval{Code: code})
 			d.Done, d.Location = "Approved "+cmp.Or(m.Hostname, m.Serial, m.ServerUUID), href("/machines", m.ServerUUID)
 			return err
 		}
 		return nil
 	},
 }, {
-	ID: "window-open", Label: "Open window", Operation: api.OpOpenEnrollmentWindow,
+	ID: "window-open", Label: "Open window", Operation: api.OpOpenWindow,
 	Build: func(r *request, d *dialog) error {
 		kind, err := windowSubject(d)
 		if err != nil {
@@ -155,7 +154,7 @@ var enrollmentActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "window-close", Label: "Close window", Operation: api.OpCloseEnrollmentWindow,
+	ID: "window-close", Label: "Close window", Operation: api.OpCloseWindow,
 	Build: func(r *request, d *dialog) error {
 		kind, err := windowSubject(d)
 		if err != nil {

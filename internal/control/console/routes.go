@@ -46,7 +46,7 @@ func allPages() map[string]route {
 		"/disks/firmware":           {firmwarePage, api.OpFirmwareMinimums},
 		"/disks/{id}":               {diskPage, api.OpDisks},
 
-		"/enrollment":          {enrollmentPage, api.OpEnrollmentWindow},
+		"/enrollment":          {enrollmentPage, api.OpWindow},
 		"/enrollment/tokens":   {tokensPage, api.OpEnrollmentTokens},
 		"/enrollment/expected": {expectedMachinesPage, api.OpExpectedMachines},
 		"/enrollment/shared":   {sharedIdentitiesPage, api.OpSharedIdentities},
@@ -95,7 +95,7 @@ func allPages() map[string]route {
 		"/doctor":   {doctorPage, api.OpDiagnose},
 
 		"/webhooks":                   {webhooksPage, api.OpWebhooks},
-		"/webhooks/{name}":            {webhookPage, api.OpWebhook},
+		"/webhooks/{name}":            {webhookPage, api.OpWebhooks},
 		"/webhooks/{name}/{delivery}": {webhookDeliveryPage, api.OpWebhookDelivery},
 	}
 }
@@ -103,7 +103,7 @@ func allPages() map[string]route {
 // allActions returns the actions of all resources.
 func allActions() []*action {
 	return slices.Concat(
-		moduleActions, moduleRestartActions, placementActions, claimActions, fenceActions, rolloutActions, budgetActions, planActions,
+		moduleActions, moduleRestartActions, placementActions, claimActions, fenceActions, rolloutActions, budgetActions,
 		allMachineActions(),
 		diskActions, erasureActions, firmwareActions, enrollmentActions, expectedMachineActions, sharedIdentityActions,
 		imageActions, packageActions, bootRecordActions, bootPolicyActions, booterActions,

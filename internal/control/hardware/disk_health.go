@@ -24,8 +24,9 @@ const (
 
 var (
 	putDiskHealthQuery = db.Define("disk-health/put", `
-INSERT INTO disk_health (node_id, identity, slot, verdict, reason, checked_at) VALUES ($1, $2, $3, $4, $5, $6)
-ON CONFLICT (node_id, identity) DO UPDATE SET slot = excluded.slot, verdict = excluded.verdict, reason = excluded.reason, checked_at = excluded.checked_at`)
+INSERT INTO disk_health (node_id, identity, slot, verdict, reason, checked_at, name) VALUES ($1, $2, $3, $4, $5, $6, $7)
+ON CONFLICT (node_id, identity) DO UPDATE
+SET name = excluded.name, slot = excluded.slot, verdict = excluded.verdict, reason = excluded.reason, checked_at = excluded.checked_at`)
 	dropDiskHealthQuery  = db.Define("disk-health/drop", `DELETE FROM disk_health WHERE node_id = $1 AND identity = $2`)
 	anyStaleVerdictQuery = db.Define("disk-health/stale", `SELECT 1 FROM disk_health WHERE verdict = 'healthy' AND checked_at < $1 LIMIT 1`)
 	expireVerdictsQuery  = db.Define("disk-health/expire", `UPDATE disk_health SET verdict = 'unknown', reason = $2 WHERE verdict = 'healthy' AND checked_at < $1`)
@@ -67,7 +68,8 @@ func findHealthChanges(from db.Querier, nodeID string, h api.Hardware, now time.
 		if identity := d.Identity(); !seen[identity] {
 			seen[identity] = true
 			was := rows[store.DiskKey{NodeID: nodeID, Identity: identity}]
-			add(healthChange{identity, was, store.DiskHealthRow{DiskHealth: inventory.NextDiskHealth(was.DiskHealth, inventory.VerdictOn(d.Disk, h.DiskVerdicts), now), Slot: d.Slot}, d})
+			health := inventory.NextDiskHealth(was.DiskHealth, inventory.VerdictOn(d.Disk, h.DiskVerdicts), now)
+			add(healthChange{identity, was, store.DiskHealthRow{DiskHealth: health, Name: d.Disk.Name(), Slot: d.Slot}, d})
 		}
 	}
 	for key, was := range rows {
@@ -76,7 +78,8 @@ func findHealthChanges(from db.Querier, nodeID string, h api.Hardware, now time.
 		}
 		c := healthChange{identity: key.Identity, was: was}
 		if slices.ContainsFunc(records, func(d api.NodeDisk) bool { return d.State == api.DiskInService && d.Disk.Identity() == key.Identity }) {
-			c.is = store.DiskHealthRow{DiskHealth: inventory.NextDiskHealth(was.DiskHealth, api.DiskVerdict{Condition: api.DiskUnknown, Reason: "it is not attached"}, now), Slot: was.Slot}
+			c.is = was
+			c.is.DiskHealth = inventory.NextDiskHealth(was.DiskHealth, api.DiskVerdict{Condition: api.DiskUnknown, Reason: "it is not attached"}, now)
 		}
 		add(c)
 	}
@@ -101,7 +104,7 @@ func saveDiskHealth(t *store.Tx, nodeID string, h api.Hardware) error {
 		if !c.is.CheckedAt.IsZero() {
 			checked = db.Micros(c.is.CheckedAt)
 		}
-		if _, err := t.Exec(putDiskHealthQuery, nodeID, c.identity, c.is.Slot, string(c.is.Condition), c.is.Reason, checked); err != nil {
+		if _, err := t.Exec(putDiskHealthQuery, nodeID, c.identity, c.is.Slot, string(c.is.Condition), c.is.Reason, checked, c.is.Name); err != nil {
 			return err
 		}
 		if action := c.action(); action != "" {

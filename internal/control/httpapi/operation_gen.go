@@ -53,8 +53,7 @@ func bindOperations(a *API) {
 	bindRegisterErasureKey(a, api.OpRegisterErasureKey)
 	bindBootPolicy(a, api.OpBootPolicy)
 	bindSetBootPolicy(a, api.OpSetBootPolicy)
-	bindNetworkUsage(a, api.OpNetworkUsage)
-	bindDiscoveryQuotas(a, api.OpDiscoveryQuotas)
+	bindBootUsage(a, api.OpBootUsage)
 	bindBootRecords(a, api.OpBootRecords)
 	bindBootRecord(a, api.OpBootRecord)
 	bindSetBootRecord(a, api.OpSetBootRecord)
@@ -86,7 +85,6 @@ func bindOperations(a *API) {
 	bindDeclaration(a, api.OpDeclaration)
 	bindResolveConflict(a, api.OpResolveConflict)
 	bindNodeReport(a, api.OpNodeReport)
-	bindNodeBriefing(a, api.OpNodeBriefing)
 	bindNodeOwned(a, api.OpNodeOwned)
 	bindNodeProfile(a, api.OpNodeProfile)
 	bindNodeHealth(a, api.OpNodeHealth)
@@ -96,7 +94,6 @@ func bindOperations(a *API) {
 	bindTransitionDisk(a, api.OpTransitionDisk)
 	bindExpungeDisk(a, api.OpExpungeDisk)
 	bindReplaceDisk(a, api.OpReplaceDisk)
-	bindLabelDisk(a, api.OpLabelDisk)
 	bindLabelDisks(a, api.OpLabelDisks)
 	bindPlanErasure(a, api.OpPlanErasure)
 	bindEraseDisk(a, api.OpEraseDisk)
@@ -108,12 +105,9 @@ func bindOperations(a *API) {
 	bindErasureCertificate(a, api.OpErasureCertificate)
 	bindDiagnose(a, api.OpDiagnose)
 	bindMetrics(a, api.OpMetrics)
-	bindAutoApproveWindow(a, api.OpAutoApproveWindow)
-	bindEnrollmentWindow(a, api.OpEnrollmentWindow)
-	bindOpenAutoApproveWindow(a, api.OpOpenAutoApproveWindow)
-	bindOpenEnrollmentWindow(a, api.OpOpenEnrollmentWindow)
-	bindCloseAutoApproveWindow(a, api.OpCloseAutoApproveWindow)
-	bindCloseEnrollmentWindow(a, api.OpCloseEnrollmentWindow)
+	bindWindow(a, api.OpWindow)
+	bindOpenWindow(a, api.OpOpenWindow)
+	bindCloseWindow(a, api.OpCloseWindow)
 	bindEnrollmentTokens(a, api.OpEnrollmentTokens)
 	bindIssueEnrollmentToken(a, api.OpIssueEnrollmentToken)
 	bindRevokeEnrollmentToken(a, api.OpRevokeEnrollmentToken)
@@ -166,9 +160,8 @@ func bindOperations(a *API) {
 	bindNodeLogs(a, api.OpNodeLogs)
 	bindPlacementLogs(a, api.OpPlacementLogs)
 	bindMachines(a, api.OpMachines)
-	bindMachine(a, api.OpMachine)
+	bindChangeMachines(a, api.OpChangeMachines)
 	bindTransitionMachine(a, api.OpTransitionMachine)
-	bindNoteMachine(a, api.OpNoteMachine)
 	bindSharedIdentities(a, api.OpSharedIdentities)
 	bindAddSharedIdentity(a, api.OpAddSharedIdentity)
 	bindRemoveSharedIdentity(a, api.OpRemoveSharedIdentity)
@@ -176,8 +169,7 @@ func bindOperations(a *API) {
 	bindImportMachines(a, api.OpImportMachines)
 	bindRemoveExpected(a, api.OpRemoveExpected)
 	bindMasterKey(a, api.OpMasterKey)
-	bindAllowKeyHolder(a, api.OpAllowKeyHolder)
-	bindDenyKeyHolder(a, api.OpDenyKeyHolder)
+	bindSetKeyHolder(a, api.OpSetKeyHolder)
 	bindRotateMasterKey(a, api.OpRotateMasterKey)
 	bindLinkReplica(a, api.OpLinkReplica)
 	bindLinkReplicaProgram(a, api.OpLinkReplicaProgram)
@@ -198,11 +190,6 @@ func bindOperations(a *API) {
 	bindExpungeNode(a, api.OpExpungeNode)
 	bindFenceNode(a, api.OpFenceNode)
 	bindAcknowledgeForeign(a, api.OpAcknowledgeForeign)
-	bindLabelNode(a, api.OpLabelNode)
-	bindLabelNodes(a, api.OpLabelNodes)
-	bindSetReservoir(a, api.OpSetReservoir)
-	bindRenameNode(a, api.OpRenameNode)
-	bindNoteNode(a, api.OpNoteNode)
 	bindSendCommand(a, api.OpSendCommand)
 	bindNodeEndpoints(a, api.OpNodeEndpoints)
 	bindPrometheusTargets(a, api.OpPrometheusTargets)
@@ -227,12 +214,12 @@ func bindOperations(a *API) {
 	bindMoves(a, api.OpMoves)
 	bindHookCalls(a, api.OpHookCalls)
 	bindPlan(a, api.OpPlan)
+	bindDryRun(a, api.OpDryRun)
 	bindExplain(a, api.OpExplain)
 	bindPowerStates(a, api.OpPowerStates)
 	bindMachinePower(a, api.OpMachinePower)
 	bindReadPower(a, api.OpReadPower)
 	bindRequestPower(a, api.OpRequestPower)
-	bindSetOwnership(a, api.OpSetOwnership)
 	bindProbeBMC(a, api.OpProbeBMC)
 	bindConfirmBMC(a, api.OpConfirmBMC)
 	bindRemoveBMC(a, api.OpRemoveBMC)
@@ -249,9 +236,9 @@ func bindOperations(a *API) {
 	bindRegistration(a, api.OpRegistration)
 	bindRegistrationHistory(a, api.OpRegistrationHistory)
 	bindApproveCode(a, api.OpApproveCode)
-	bindApproveMachine(a, api.OpApproveMachine)
 	bindTransitionRegistration(a, api.OpTransitionRegistration)
-	bindReadmit(a, api.OpReadmit)
+	bindPlanReset(a, api.OpPlanReset)
+	bindResetMachine(a, api.OpResetMachine)
 	bindDeleteRegistration(a, api.OpDeleteRegistration)
 	bindReplicas(a, api.OpReplicas)
 	bindRollouts(a, api.OpRollouts)
@@ -259,8 +246,6 @@ func bindOperations(a *API) {
 	bindPauseRollout(a, api.OpPauseRollout)
 	bindResumeRollout(a, api.OpResumeRollout)
 	bindUndoRollout(a, api.OpUndoRollout)
-	bindSetRootPassword(a, api.OpSetRootPassword)
-	bindClearRootPassword(a, api.OpClearRootPassword)
 	bindSetSecret(a, api.OpSetSecret)
 	bindSecrets(a, api.OpSecrets)
 	bindRemoveSecret(a, api.OpRemoveSecret)
@@ -270,7 +255,6 @@ func bindOperations(a *API) {
 	bindPlanSetup(a, api.OpPlanSetup)
 	bindApproveSetup(a, api.OpApproveSetup)
 	bindInstallLog(a, api.OpInstallLog)
-	bindInstallLogByOperation(a, api.OpInstallLogByOperation)
 	bindFleetSoftware(a, api.OpFleetSoftware)
 	bindNodeSoftware(a, api.OpNodeSoftware)
 	bindImageUpdates(a, api.OpImageUpdates)
@@ -286,7 +270,6 @@ func bindOperations(a *API) {
 	bindReady(a, api.OpReady)
 	bindOpenAPI(a, api.OpOpenAPI)
 	bindWebhooks(a, api.OpWebhooks)
-	bindWebhook(a, api.OpWebhook)
 	bindAddWebhook(a, api.OpAddWebhook)
 	bindRemoveWebhook(a, api.OpRemoveWebhook)
 	bindTestWebhook(a, api.OpTestWebhook)
@@ -663,17 +646,10 @@ func bindSetBootPolicy(a *API, o *api.Operation) {
 	})
 }
 
-func bindNetworkUsage(a *API, o *api.Operation) {
+func bindBootUsage(a *API, o *api.Operation) {
 	type input struct{}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.NetworkUsage], error) {
-		return newList(s.NetworkUsage(ctx))
-	})
-}
-
-func bindDiscoveryQuotas(a *API, o *api.Operation) {
-	type input struct{}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.DiscoveryQuota], error) {
-		return newList(s.DiscoveryQuotas(ctx))
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.BootUsage, error) {
+		return s.BootUsage(ctx)
 	})
 }
 
@@ -939,15 +915,6 @@ func bindNodeReport(a *API, o *api.Operation) {
 	})
 }
 
-func bindNodeBriefing(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (resource.Briefing, error) {
-		return s.NodeBriefing(ctx, in.NodeID)
-	})
-}
-
 func bindNodeOwned(a *API, o *api.Operation) {
 	type input struct {
 		NodeID string `path:"id" maxLength:"64"`
@@ -1020,16 +987,6 @@ func bindReplaceDisk(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.NodeDisk, error) {
 		return s.ReplaceDisk(ctx, in.DiskID, in.Body)
-	})
-}
-
-func bindLabelDisk(a *API, o *api.Operation) {
-	type input struct {
-		DiskID string `path:"id" maxLength:"64"`
-		Body   api.LabelChange
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.NodeDisk, error) {
-		return s.LabelDisk(ctx, in.DiskID, in.Body)
 	})
 }
 
@@ -1122,6 +1079,34 @@ func bindDiagnose(a *API, o *api.Operation) {
 	type input struct{}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Diagnosis, error) {
 		return s.Diagnose(ctx)
+	})
+}
+
+func bindWindow(a *API, o *api.Operation) {
+	type input struct {
+		Kind api.WindowKind `path:"kind" enum:"auto-approve,enrollment"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Window, error) {
+		return s.Window(ctx, in.Kind)
+	})
+}
+
+func bindOpenWindow(a *API, o *api.Operation) {
+	type input struct {
+		Kind api.WindowKind `path:"kind" enum:"auto-approve,enrollment"`
+		Body api.OpenWindowRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Window, error) {
+		return s.OpenWindow(ctx, in.Kind, in.Body)
+	})
+}
+
+func bindCloseWindow(a *API, o *api.Operation) {
+	type input struct {
+		Kind api.WindowKind `path:"kind" enum:"auto-approve,enrollment"`
+	}
+	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
+		return s.CloseWindow(ctx, in.Kind)
 	})
 }
 
@@ -1489,22 +1474,12 @@ func bindMachines(a *API, o *api.Operation) {
 	})
 }
 
-func bindMachine(a *API, o *api.Operation) {
+func bindChangeMachines(a *API, o *api.Operation) {
 	type input struct {
-		Id string `path:"id" maxLength:"64"`
+		Body api.MachineChange
 	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Machine, error) {
-		return s.Machine(ctx, in.Id)
-	})
-}
-
-func bindNoteMachine(a *API, o *api.Operation) {
-	type input struct {
-		MachineID string `path:"id" maxLength:"64"`
-		Body      api.Note
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Machine, error) {
-		return s.NoteMachine(ctx, in.MachineID, in.Body)
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.MachineSettings], error) {
+		return newList(s.ChangeMachines(ctx, in.Body))
 	})
 }
 
@@ -1570,21 +1545,15 @@ func bindMasterKey(a *API, o *api.Operation) {
 	})
 }
 
-func bindAllowKeyHolder(a *API, o *api.Operation) {
+func bindSetKeyHolder(a *API, o *api.Operation) {
 	type input struct {
 		NodeID string `path:"id" maxLength:"64"`
+		Body   struct {
+			Allowed bool `json:"allowed"`
+		} `nameHint:"KeyHolderChoice"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MasterKeyStatus, error) {
-		return s.AllowKeyHolder(ctx, in.NodeID)
-	})
-}
-
-func bindDenyKeyHolder(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MasterKeyStatus, error) {
-		return s.DenyKeyHolder(ctx, in.NodeID)
+		return s.SetKeyHolder(ctx, in.NodeID, in.Body.Allowed)
 	})
 }
 
@@ -1749,60 +1718,11 @@ func bindAcknowledgeForeign(a *API, o *api.Operation) {
 	})
 }
 
-func bindLabelNode(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-		Body   api.LabelChange
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
-		return s.LabelNode(ctx, in.NodeID, in.Body)
-	})
-}
-
-func bindLabelNodes(a *API, o *api.Operation) {
-	type input struct {
-		Body api.BulkLabelChange
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.Node], error) {
-		return newList(s.LabelNodes(ctx, in.Body))
-	})
-}
-
-func bindSetReservoir(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-		Body   api.ReservoirChange
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
-		return s.SetReservoir(ctx, in.NodeID, in.Body)
-	})
-}
-
-func bindRenameNode(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-		Body   api.RenameRequest
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
-		return s.RenameNode(ctx, in.NodeID, in.Body)
-	})
-}
-
-func bindNoteNode(a *API, o *api.Operation) {
-	type input struct {
-		NodeID string `path:"id" maxLength:"64"`
-		Body   api.Note
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Node, error) {
-		return s.NoteNode(ctx, in.NodeID, in.Body)
-	})
-}
-
 func bindSendCommand(a *API, o *api.Operation) {
 	type input struct {
 		NodeID string `path:"id" maxLength:"64"`
 		Body   struct {
-			Kind api.CommandKind `json:"kind" enum:"report_now,retire,rekey,reboot,reboot_drained"`
+			Kind api.CommandKind `json:"kind" enum:"report_now,retire,rekey"`
 		} `nameHint:"CommandRequest"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.NodeCommand, error) {
@@ -1995,11 +1915,18 @@ func bindHookCalls(a *API, o *api.Operation) {
 }
 
 func bindPlan(a *API, o *api.Operation) {
-	type input struct {
-		Body api.WhatIf
-	}
+	type input struct{}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.PlanPreview, error) {
-		return s.Plan(ctx, in.Body)
+		return s.Plan(ctx)
+	})
+}
+
+func bindDryRun(a *API, o *api.Operation) {
+	type input struct {
+		Body api.DryRunRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.DryRunResult, error) {
+		return s.DryRun(ctx, in.Body)
 	})
 }
 
@@ -2046,16 +1973,6 @@ func bindRequestPower(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.RequestedPower, error) {
 		return s.RequestPower(ctx, in.Body)
-	})
-}
-
-func bindSetOwnership(a *API, o *api.Operation) {
-	type input struct {
-		Machine string `path:"id" maxLength:"64"`
-		Body    api.OwnershipRequest
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.MachinePower, error) {
-		return s.SetOwnership(ctx, in.Machine, in.Body)
 	})
 }
 
@@ -2196,24 +2113,29 @@ func bindRegistrationHistory(a *API, o *api.Operation) {
 
 func bindApproveCode(a *API, o *api.Operation) {
 	type input struct {
-		Body struct {
-			Code string `json:"code" doc:"The code that the machine displays: XXX-XXX"`
-		} `nameHint:"ApprovalCode"`
+		Body api.CodeApproval
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
-		return s.ApproveCode(ctx, in.Body.Code)
+		return s.ApproveCode(ctx, in.Body)
 	})
 }
 
-func bindApproveMachine(a *API, o *api.Operation) {
+func bindPlanReset(a *API, o *api.Operation) {
 	type input struct {
 		ServerUUID string `path:"uuid" maxLength:"64"`
-		Body       struct {
-			Code string `json:"code" doc:"The code that the machine displays: XXX-XXX"`
-		} `nameHint:"ApprovalCode"`
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ResetPlan, error) {
+		return s.PlanReset(ctx, in.ServerUUID)
+	})
+}
+
+func bindResetMachine(a *API, o *api.Operation) {
+	type input struct {
+		ServerUUID string            `path:"uuid" maxLength:"64"`
+		Restart    api.RestartMethod `query:"restart" enum:"bmc,agent" doc:"Restart the machine this way, which must be that of the plan"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Registration, error) {
-		return s.ApproveMachine(ctx, in.ServerUUID, in.Body.Code)
+		return s.ResetMachine(ctx, in.ServerUUID, in.Restart)
 	})
 }
 
@@ -2282,25 +2204,6 @@ func bindUndoRollout(a *API, o *api.Operation) {
 	})
 }
 
-func bindSetRootPassword(a *API, o *api.Operation) {
-	type input struct {
-		ServerUUID string `path:"uuid" maxLength:"64"`
-		Body       api.RootPassword
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.RootPasswordSet, error) {
-		return s.SetRootPassword(ctx, in.ServerUUID, in.Body)
-	})
-}
-
-func bindClearRootPassword(a *API, o *api.Operation) {
-	type input struct {
-		ServerUUID string `path:"uuid" maxLength:"64"`
-	}
-	handleNoContent(a, o, func(ctx context.Context, s Session, in *input) error {
-		return s.ClearRootPassword(ctx, in.ServerUUID)
-	})
-}
-
 func bindSetSecret(a *API, o *api.Operation) {
 	type input struct {
 		Name string `path:"name" maxLength:"64"`
@@ -2356,6 +2259,15 @@ func bindApproveSetup(a *API, o *api.Operation) {
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.SetupGrant, error) {
 		return s.ApproveSetup(ctx, in.ServerUUID, in.Body)
+	})
+}
+
+func bindInstallLog(a *API, o *api.Operation) {
+	type input struct {
+		api.InstallQuery
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.InstallLog, error) {
+		return s.InstallLog(ctx, in.InstallQuery)
 	})
 }
 
@@ -2459,15 +2371,6 @@ func bindWebhooks(a *API, o *api.Operation) {
 	type input struct{}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (list[api.Webhook], error) {
 		return newList(s.Webhooks(ctx))
-	})
-}
-
-func bindWebhook(a *API, o *api.Operation) {
-	type input struct {
-		Name string `path:"name" maxLength:"64"`
-	}
-	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Webhook, error) {
-		return s.Webhook(ctx, in.Name)
 	})
 }
 

@@ -15,6 +15,7 @@ import (
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
+	"muster.internal/internal/domain/planner"
 )
 
 var (
@@ -98,6 +99,14 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 	if !known {
 		return api.Registration{}, api.Problemf(api.CodeNotFound, "a registration has no event %s without parameters", e)
 	}
+	if e == lifecycle.Readmit {
+		if err := op.by.Require(api.ActExpunge, "readmit a machine"); err != nil {
+			return api.Registration{}, err
+		}
+	}
+	if e == lifecycle.Disable || e == lifecycle.FactoryReset {
+		core.Assume(ctx, planner.WhatIf{Event: e, Machines: []string{uuid}})
+	}
 	var found api.Registration
 	err = op.Write(ctx, string(e), op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(uuid)
@@ -114,7 +123,7 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 		}
 		switch e {
 		case lifecycle.FactoryReset:
-			err = factoryReset(t, m)
+			err = FactoryReset(t, m, "")
 		case lifecycle.Readmit:
 			err = api.Problemf(api.CodeConflict, "cannot readmit machine %s: it is not expunged", m.UUID)
 			err.(*api.Problem).State = string(m.StoredState)
@@ -136,6 +145,7 @@ func (op Operations) DeleteRegistration(ctx context.Context, serverUUID, confirm
 	if err != nil {
 		return err
 	}
+	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Delete, Machines: []string{uuid}})
 	return op.Write(ctx, "deleting a registration", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(uuid)
 		if err != nil {
@@ -210,9 +220,9 @@ func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
 	return t.EndPlacements(m, api.PlacementRemoved)
 }
 
-// factoryReset performs a factory reset, returning a machine to awaiting setup. It erases no
-// data itself.
-func factoryReset(t *store.Tx, m *store.Machine) error {
+// FactoryReset returns a machine to awaiting setup. It erases no data itself. restart is only
+// audited: the caller requests it.
+func FactoryReset(t *store.Tx, m *store.Machine, restart api.RestartMethod) error {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
 		return err
@@ -244,6 +254,9 @@ func factoryReset(t *store.Tx, m *store.Machine) error {
 	}
 	if r.BoundKeyID != "" {
 		d["revoked_key"] = r.BoundKeyID
+	}
+	if restart != "" {
+		d["restart"] = restart
 	}
 	// Keep the setup attempt counter, so that a number is never reused.
 	r.DiskLayout, r.OperationID, r.LastSetupError, r.NodeID = nil, "", "", ""
@@ -305,16 +318,15 @@ func (s *Service) Registrations(ctx context.Context, f api.RegistrationFilter) (
 
 // ApproveCode approves the machine that displays the approval code. Wrong and expired
 // codes return the same error; a used code returns a conflict.
-func (op Operations) ApproveCode(ctx context.Context, code string) (api.Registration, error) {
-	return op.approveWithCode(ctx, "", code)
-}
-
-func (op Operations) ApproveMachine(ctx context.Context, serverUUID, code string) (api.Registration, error) {
-	uuid, err := core.ParseMachineUUID(serverUUID)
+func (op Operations) ApproveCode(ctx context.Context, a api.CodeApproval) (api.Registration, error) {
+	if a.ServerUUID == "" {
+		return op.approveWithCode(ctx, "", a.Code)
+	}
+	uuid, err := core.ParseMachineUUID(a.ServerUUID)
 	if err != nil {
 		return api.Registration{}, err
 	}
-	return op.approveWithCode(ctx, uuid, code)
+	return op.approveWithCode(ctx, uuid, a.Code)
 }
 
 // checkQuorumSurvives refuses a reset or a deletion that has just ended a node, if other nodes would

@@ -50,14 +50,20 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 	if k.Power, err = op.power.KnownPower(ctx, k.Node.ServerUUID); err != nil {
 		return api.Explanation{}, err
 	}
-	k.LastChange, err = op.planning.LastChange(ctx, kind, id)
-	return explain.Fleet(k), err
+	if k.LastChange, err = op.planning.LastChange(ctx, kind, id); err != nil {
+		return api.Explanation{}, err
+	}
+	x := explain.Fleet(k)
+	if kind == api.SubjectNode {
+		err = op.addChoices(ctx, &x, k.Node.Node)
+	}
+	return x, err
 }
 
 // describeReverts says which changes a node's agent has reverted, or returns "".
 func describeReverts(d api.NodeDeclaration, r resource.Report) string {
 	if len(r.Reverts) == 0 && d.Own != nil && d.Own.Reverted {
-		return explain.Reverted(d.NodeID, d.Own.Generation, "")
+		return explain.Reverted(d.NodeID, "")
 	}
 	return explain.Reverts(r.Reverts)
 }
@@ -151,6 +157,9 @@ func (s *Service) loadMachineInputByUUID(ctx context.Context, uuid string) (k ex
 		return k, err
 	}
 	if k.Fitness, err = s.loadFitness(ctx, r.ServerUUID); err != nil {
+		return k, err
+	}
+	if k.Power, err = s.power.KnownPower(ctx, r.ServerUUID); err != nil {
 		return k, err
 	}
 	m, err := s.registration.Machine(ctx, machineID)

@@ -48,7 +48,7 @@ func FindDiskConditions(
 		}
 	}
 	for key, row := range rows {
-		s.Unused = append(s.Unused, condition.UnusedDisk{Identity: key.Identity, Slot: row.Slot, Health: row.DiskHealth})
+		s.Unused = append(s.Unused, condition.UnusedDisk{Identity: key.Identity, Name: row.Name, Slot: row.Slot, Health: row.DiskHealth})
 	}
 	slices.SortFunc(s.Unused, func(a, b condition.UnusedDisk) int { return cmp.Compare(a.Identity, b.Identity) })
 	if pool == nil && s.HasPool { // the system disk of a cloud image counts as a member

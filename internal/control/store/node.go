@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, force_reason, created_at, last_seen, labels, reservoir, note,
+const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, force_reason, created_at, last_seen, labels, reservoir,
  lost_labels, fence, fence_since, fenced_at, fenced_by, fence_reason,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
  COALESCE((SELECT r.state FROM registrations r WHERE ` + HeldCondition + `), '')`
@@ -32,7 +32,8 @@ var (
 INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq, joined_seq)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $8)`)
 	setNodeQuery = db.Define("nodes/set", `
-UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5, force_reason = $8 WHERE node_id = $1 AND policy = $6 AND state = $7`)
+UPDATE nodes SET policy = $2, state = $3, hostname = $4, seq = $5, force_reason = $8, policy_seq = CASE WHEN policy = $2 THEN policy_seq ELSE $5 END
+WHERE node_id = $1 AND policy = $6 AND state = $7`)
 	NodeByIDQuery   = db.Define("nodes/get", `SELECT `+NodeColumns+` FROM nodes WHERE node_id = $1`)
 	LiveNodesQuery  = db.Define("impact/nodes", `SELECT `+NodeColumns+` FROM nodes WHERE state <> 'decommissioned' ORDER BY node_id`)
 	setProfileQuery = db.Define("mirrors/set-profile", `UPDATE node_mirrors SET digest = $2, document = $3 WHERE node_id = $1 AND kind = 'profile'`)
@@ -45,7 +46,7 @@ func ScanNode(scan func(...any) error) (api.Node, error) {
 	var created, expunged int64
 	var seen, fenced *int64
 	var labels, reservoir, lost string
-	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason, &created, &seen, &labels, &reservoir, &n.Note,
+	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason, &created, &seen, &labels, &reservoir,
 		&lost, &fence.Evidence, &expunged, &fenced, &fence.By, &fence.Reason, &n.Serial, &n.Held); err != nil {
 		return n, err
 	}

@@ -342,3 +342,23 @@ func TestOfStorage(t *testing.T) {
 		}
 	}
 }
+
+func TestConditionsCallADiskByItsName(t *testing.T) {
+	failing := api.DiskHealth{Condition: api.DiskFailing, Reason: "worn"}
+	disk := func(id, serial string) api.NodeDisk {
+		return api.NodeDisk{ID: id, State: api.DiskInService, Health: failing, Disk: api.Disk{Serial: serial, WWN: "0x5002538e4" + id}}
+	}
+	r := OfStorage(Storage{
+		Adopted: []api.NodeDisk{disk("1", "S4EVNX0R"), disk("2", "TWIN"), disk("3", "TWIN")},
+		Unused:  []UnusedDisk{{Identity: "wwn 4", Name: "PHLJ9", Health: failing}},
+	})
+	var got []string
+	for _, f := range r.Findings {
+		got = append(got, f.Key+": "+f.Message)
+	}
+	want := "S4EVNX0R: disk S4EVNX0R is failing: worn, wwn-0x5002538e42: disk TWIN is failing: worn, wwn-0x5002538e43: disk TWIN is failing: worn, " +
+		"PHLJ9: disk PHLJ9, which muster does not use, is failing: worn"
+	if api.JoinList(got) != want {
+		t.Errorf("got %q", got)
+	}
+}

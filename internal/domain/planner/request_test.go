@@ -172,7 +172,7 @@ func TestRequestsFollowAMigration(t *testing.T) {
 // Without a minimum, only the batch keeps a module from restarting everywhere at once.
 func TestModuleRestartsInBatches(t *testing.T) {
 	for _, place := range []string{`{"each_node":true}`, `{"replicas":3}`, `{"replicas":3,"minimum":0}`} {
-		f := threeNodeFleet(t, `{"module":"app","version":1,"place":`+place+`,"resources":[{"service":{"name":"app","running":true}}]}`)
+		f := threeNodeFleet(t, `{"module":"app","version":1,"place":`+place+`,"resources":[{"service":{"name":"app"}}]}`)
 		restart, err := blueprint.RecordModuleRestart(f.target, "app", false)
 		if err != nil {
 			t.Fatal(err)

@@ -107,7 +107,6 @@ func (s *server) view(now time.Time) api.MachineView {
 	m, r, n, x := &s.identity, &s.registration, &s.node, &s.expected
 	v := api.MachineView{
 		ID:     cmp.Or(m.ID, r.ServerUUID, x.ID, s.boot.MAC),
-		Status: s.status(),
 		Serial: cmp.Or(r.Serial, m.Serial, x.Serial, s.boot.ServiceTag), UUID: cmp.Or(r.ServerUUID, m.UUID),
 		Vendor: r.Manufacturer, Product: cmp.Or(r.Product, m.Product),
 		Labels: n.Labels, Rack: n.Labels[api.RackLabel],
@@ -118,10 +117,15 @@ func (s *server) view(now time.Time) api.MachineView {
 		ServerUUID: r.ServerUUID, Registration: r.State, EnrolledBy: r.EnrollmentMethod, Expunged: r.Tombstone != nil,
 		NodeID: n.ID, NodePolicy: n.Policy, NodeState: n.State, NodeHeld: n.Held, ExpectedID: x.ID,
 	}
-	v.Name = cmp.Or(r.Hostname, n.Hostname, x.Hostname, v.Serial, r.ServerUUID, s.boot.MAC, m.ID, x.ID)
-	v.Note = cmp.Or(n.Note, m.Note)
-	if n.ID == "" {
-		v.Labels, v.Rack = x.Labels, cmp.Or(x.Labels[api.RackLabel], x.Rack)
+	nodeName := n.Hostname
+	if r.State == api.AwaitingSetup { // the registration has what was kept
+		nodeName = ""
+	}
+	v.Name = cmp.Or(r.Hostname, nodeName, x.Hostname, v.Serial, r.ServerUUID, s.boot.MAC, m.ID, x.ID)
+	v.Note = m.Note
+	if n.ID == "" || n.State == api.NodeDecommissioned {
+		v.Labels = m.Kept.OfferedLabels(x.Labels)
+		v.Rack = cmp.Or(v.Labels[api.RackLabel], x.Rack)
 	}
 	for _, b := range s.boots {
 		v.MACs = append(v.MACs, b.MAC)
@@ -139,29 +143,6 @@ func (s *server) view(now time.Time) api.MachineView {
 		v.Connected, v.LastLinked = now.Sub(*n.LastSeen).Abs() < heartbeatSilence && n.Held == "", *n.LastSeen
 	}
 	return v
-}
-
-// status returns the most informative state among the server's records.
-func (s *server) status() api.MachineStatus {
-	r, n := &s.registration, &s.node
-	switch {
-	case s.identity.State == api.MachineConflict:
-		return api.MachineStatus(api.MachineConflict)
-	case r.Tombstone != nil:
-		return api.MachineStatus(api.PolicyExpunged)
-	case r.State == api.AwaitingSetup && r.SurveyError != "":
-		return api.MachineSurveyFailed
-	case r.State == api.AwaitingSetup && r.LastSetupError != "":
-		return api.MachineSetupFailed
-	case r.State == api.Disabled && n.State == api.NodeDecommissioned:
-		return api.MachineStatus(n.State)
-	case r.State == api.Approved && n.ID != "":
-		if n.Policy == api.PolicyInService || n.State == api.NodeQuiesced {
-			return api.MachineStatus(n.State)
-		}
-		return api.MachineStatus(n.Policy)
-	}
-	return cmp.Or(api.MachineStatus(r.State), api.MachineStatus(s.boot.State), api.MachineExpected)
 }
 
 // Hardware is what a Snapshot keeps of an inventory.

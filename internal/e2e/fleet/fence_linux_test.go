@@ -78,7 +78,7 @@ func (f *fenceFleet) addBMC(m *realMachine) (power *containerPower, stop func())
 	power = new(containerPower)
 	power.attach(m)
 	address, fingerprint, stop := redfish.New(redfish.Config{UUID: m.uuid, Username: "root", Password: "secret", Machine: power}).Listen()
-	f.mustSucceed(f.Admin.SetOwnership(f.Context(), m.uuid, api.OwnershipRequest{Ownership: api.FleetOwned}))
+	f.mustSucceed(f.Admin.ChangeMachines(f.Context(), api.MachineChange{IDs: []string{m.uuid}, Ownership: api.FleetOwned}))
 	f.mustSucceed(f.Admin.ConfirmBMC(f.Context(), m.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint}))
 	return power, stop
 }
@@ -143,7 +143,7 @@ func TestFencingForReal(t *testing.T) {
 	power1, stop1 := f.addBMC(n1)
 	defer stop1()
 	n1.setPartition(true)
-	f.muster("rollout plan --what-if expunge n1 -o wide", "must not run twice")
+	f.muster("machine expunge n1 --dry-run", "must not run twice")
 	f.muster(expunge(n1)+" --timeout 2m", "done     power off", "its BMC reported it off", "done     placements replaced")
 	n1.waitForOff()
 	serves(n2)

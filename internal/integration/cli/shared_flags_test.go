@@ -239,8 +239,8 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		}
 	})
 	f.Expect(cmdutil.ExitUsage, "", "machine retire --selector host=web1 --yes", "each match must be confirmed")
-	f.Expect(cmdutil.ExitUsage, "", "disk remove --selector node=web1 --yes --serial SIM00001-1", "single target")
-	f.Expect(cmdutil.ExitFailed, "", "disk remove --selector node=web1 --yes", "requires --serial")
+	f.Expect(cmdutil.ExitUsage, "", "disk remove --selector host=web1 --yes --serial SIM00001-1", "single target")
+	f.Expect(cmdutil.ExitFailed, "", "disk remove --selector host=web1 --yes", "requires --serial")
 	if operatorChanges() != before {
 		t.Fatal("--selector with --yes changed something without a serial number")
 	}
@@ -258,7 +258,7 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	const wait = clitest.Wait
 
 	f.Succeed("machine config set web2 "+f.WriteFile("web2.yaml", "resources:\n- file: {path: /etc/motd, content: hi}\n")+wait, "done")
-	f.Succeed("machine config report web2", `generation +[1-9]`)
+	f.Succeed("machine config report web2", `outcome +ok`)
 	f.Succeed("module add " + f.ModuleFile("issue", "each_node: true") + wait)
 	f.Succeed("module placements", `(?s)placed.*placed`)
 	f.Expect(cmdutil.ExitFailed, "", "module add "+f.ModuleFile("big", "replicas: 1, where: {rack: none}")+" --yes"+wait, "big")

@@ -84,10 +84,13 @@ func TestFenceByOperator(t *testing.T) {
 	if _, err := p.Admin.FenceNode(t.Context(), lost.node, api.FenceRequest{ConfirmOff: true, Reason: "x"}); !api.IsCode(err, api.CodeConflict) {
 		t.Errorf("fencing a node that is not expunged: %v", err)
 	}
-	preview, err := p.Admin.Plan(t.Context(), api.WhatIf{Event: lifecycle.Expunge, Nodes: []string{lost.node}})
+	preview, err := dryRunExpunge(t.Context(), p.Admin, lost.node)
 	f.ok(err)
-	if !slices.ContainsFunc(preview.Final.Waits, func(l api.PlanLine) bool { return l.Attention == api.AttentionFenceWaiting }) {
-		t.Errorf("the preview ends with %+v", preview.Final)
+	if !slices.ContainsFunc(preview.Plan.Final.Waits, func(l api.PlanLine) bool { return l.Attention == api.AttentionFenceWaiting }) {
+		t.Errorf("the preview ends with %+v", preview.Plan.Final)
+	}
+	if i := preview.Impact; len(i.Blocked) > 0 || len(i.Afterwards) == 0 {
+		t.Errorf("only the replacement waits, but the expunge has the impact %+v", i)
 	}
 	lost.expungeByAPI()
 	f.waitForFence(lost)
@@ -158,7 +161,7 @@ func TestFenceByPower(t *testing.T) {
 	bmc := redfish.New(redfish.Config{UUID: lost.uuid, Username: "root", Password: "secret", Machine: machine})
 	address, fingerprint, stop := bmc.Listen()
 	defer stop()
-	_, err := p.Admin.SetOwnership(t.Context(), lost.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})
+	_, err := p.Admin.ChangeMachines(t.Context(), api.MachineChange{IDs: []string{lost.uuid}, Ownership: api.FleetOwned})
 	f.ok(err)
 	_, err = p.Admin.ConfirmBMC(t.Context(), lost.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
 	f.ok(err)
@@ -222,7 +225,7 @@ func TestFenceInterruptsLongShutdown(t *testing.T) {
 	bmc := redfish.New(redfish.Config{UUID: lost.uuid, Username: "root", Password: "secret", Machine: new(PowerSwitch)})
 	address, fingerprint, stop := bmc.Listen()
 	defer stop()
-	_, err := p.Admin.SetOwnership(t.Context(), lost.uuid, api.OwnershipRequest{Ownership: api.FleetOwned})
+	_, err := p.Admin.ChangeMachines(t.Context(), api.MachineChange{IDs: []string{lost.uuid}, Ownership: api.FleetOwned})
 	f.ok(err)
 	_, err = p.Admin.ConfirmBMC(t.Context(), lost.uuid, api.ConfirmBMCRequest{Protocol: api.BMCRedfish, Address: address, Username: "root", Password: "secret", Fingerprint: fingerprint})
 	f.ok(err)

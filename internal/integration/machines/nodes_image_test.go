@@ -26,7 +26,7 @@ func TestInitrdOnlyNodeErrorsNameTheImage(t *testing.T) {
 
 		_, declareErr := p.Admin.Declare(ctx, id, declaration)
 		p.WantProblem(declareErr, api.CodeConflict)
-		_, rebootErr := p.Admin.SendCommand(ctx, id, api.CommandReboot)
+		_, rebootErr := p.Admin.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{id}})
 		p.WantProblem(rebootErr, api.CodeConflict)
 		_, reportErr := p.Admin.NodeReport(ctx, id)
 		p.WantProblem(reportErr, api.CodeNotFound)
@@ -37,10 +37,13 @@ func TestInitrdOnlyNodeErrorsNameTheImage(t *testing.T) {
 				p.Errorf("%s does not name the image and the next step: %s", name, text)
 			}
 		}
-		preview, err := p.Admin.Plan(ctx, api.WhatIf{AddModules: []module.Module{mod}})
+		preview, err := DryRun(ctx, p.Admin, func(ctx context.Context) error {
+			_, err := p.Admin.AddModule(ctx, api.AddModuleRequest{Module: mod})
+			return err
+		})
 		p.OK(err)
-		if text := fmt.Sprint(preview.Report.Refused); !strings.Contains(text, "image tiny") {
-			p.Errorf("the plan does not name the image: %+v", preview.Report)
+		if text := fmt.Sprint(preview.Plan.Report.Refused); !strings.Contains(text, "image tiny") {
+			p.Errorf("the plan does not name the image: %+v", preview.Plan.Report)
 		}
 
 		// The suggested step lifts the refusal.

@@ -27,7 +27,9 @@ func TestFactoryReset(t *testing.T) {
 		Must[api.BootRecord](t)(s.At(StartTime, Ada).TransitionBootRecord(ctx, second, lifecycle.Enroll))
 		Must[api.BootRecord](t)(s.At(StartTime, Ada).TransitionBootRecord(ctx, second, lifecycle.Decommission))
 		ExecSQL(t, s, "UPDATE boot_records SET server_uuid = '"+b.UUID+"' WHERE mac = '"+second+"'")
-		Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, api.RootPassword{Password: "a root password"}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{b.UUID}, RootPassword: &api.RootPassword{Password: "a root password"},
+		}))
 		before, m := LoadMachine(t, s, b.UUID)
 		InsertPlacement(t, s, m.Node.ID, "p-base", "base", "placed")
 		InsertPlacement(t, s, m.Node.ID, "p-disk", "per_disk", "placed")
@@ -152,7 +154,8 @@ func TestFactoryResetBlockers(t *testing.T) {
 		InsertPlacement(t, s, o.Node.ID, "p-other", "service", "placed")
 		ExecSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m3', 'p-old', '"+m.Node.ID+"', '"+o.Node.ID+"', 'done', 1, 2)")
 		ExecSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.UUID+"', 'vm', 'theirs', 1, NULL, '')")
-		d := Must[api.NodeDetail](t)(s.At(StartTime, Ada).AcknowledgeForeign(ctx, m.Node.ID))
+		theirs := api.AcknowledgeForeignRequest{Workloads: []api.ForeignName{{Kind: "vm", Name: "theirs"}}}
+		d := Must[api.NodeDetail](t)(s.At(StartTime, Ada).AcknowledgeForeign(ctx, m.Node.ID, theirs))
 		if len(d.Foreign) != 1 || d.Foreign[0].AcknowledgedBy != "operator:ada" {
 			t.Errorf("acknowledged: %+v", d.Foreign)
 		}
@@ -177,7 +180,9 @@ func TestDeleteRegistration(t *testing.T) {
 		if p := err.(*api.Problem); p.State != "approved" || !slices.Contains(p.Allowed, "disable") {
 			t.Errorf("rejection: %+v", p)
 		}
-		Must[api.RootPasswordSet](t)(s.At(StartTime, Ada).SetRootPassword(ctx, b.UUID, api.RootPassword{Password: "a root password"}))
+		Must[[]api.MachineSettings](t)(s.At(StartTime, Ada).ChangeMachines(ctx, api.MachineChange{
+			IDs: []string{b.UUID}, RootPassword: &api.RootPassword{Password: "a root password"},
+		}))
 		InsertPlacement(t, s, m.Node.ID, "p-base", "base", "placed")
 		InsertPlacement(t, s, m.Node.ID, "p1", "service", "placed")
 		ExecSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.UUID+"', 'vm', 'theirs', 1, NULL, '')")

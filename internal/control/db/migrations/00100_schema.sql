@@ -466,7 +466,7 @@ CREATE TABLE unapproved_totals (
 -- Machine identity
 --
 
--- The hardware identifiers of known machines, and of newcomers that conflict with one.
+-- Known machines, and newcomers that conflict with one: their hardware identifiers, and what operators recorded.
 CREATE TABLE machines (
     machine_id  text PRIMARY KEY,
     state       text NOT NULL CHECK (state IN ('known', 'conflict')),
@@ -487,6 +487,8 @@ CREATE TABLE machines (
     last_seen   bigint NOT NULL,
     seq         bigint NOT NULL,
     note        text NOT NULL DEFAULT '',
+    hostname    text NOT NULL DEFAULT '',   -- with labels, what its former node has left for the next setup to offer
+    labels      text NOT NULL DEFAULT '{}', -- JSON
     CHECK ((state = 'known') = (server_uuid <> '')),
     CHECK ((state = 'conflict') = (incumbent <> ''))
 );
@@ -567,6 +569,7 @@ CREATE TABLE revoked_keys (
     server_uuid text NOT NULL,
     revoked_at  bigint NOT NULL,
     expunged    boolean NOT NULL,
+    restart     boolean NOT NULL DEFAULT false, -- its agent is to restart the machine, which was reset
     node_id     text NOT NULL DEFAULT '' -- the node whose stop the key may confirm; only a machine's last key has one
 );
 CREATE INDEX revoked_keys_of_machine ON revoked_keys (server_uuid);
@@ -586,13 +589,13 @@ CREATE TABLE nodes (
     created_at         bigint NOT NULL,
     last_seen          bigint,
     seq                bigint NOT NULL,
+    policy_seq         bigint NOT NULL DEFAULT 0,      -- the audit entry that set its policy
     joined_seq         bigint NOT NULL DEFAULT 0,      -- the audit entry with which its machine became this node
     takeovers          bigint NOT NULL DEFAULT 0,      -- how often other hardware became this node
     taken_over_at      bigint NOT NULL DEFAULT 0,      -- the time of the latest
     refreshed          boolean NOT NULL DEFAULT false, -- its agent has sent a refresh, so it may be ready for service
     labels             text NOT NULL DEFAULT '{}',     -- JSON
     reservoir          text NOT NULL DEFAULT '{}',     -- JSON
-    note               text NOT NULL DEFAULT '',
     lost_labels        text NOT NULL DEFAULT '',       -- keys whose change a restore lost, separated by spaces
     keep_boot_records  boolean NOT NULL DEFAULT false, -- chosen with a graceful removal, and needed at its end
     reboots            bigint NOT NULL DEFAULT 0,      -- completed drained reboots
@@ -643,6 +646,7 @@ CREATE INDEX disks_of_node ON disks (node_id, created_at, disk_id);
 CREATE TABLE disk_health (
     node_id    text NOT NULL REFERENCES nodes (node_id),
     identity   text NOT NULL,
+    name       text NOT NULL DEFAULT '', -- api.Disk.Name
     slot       text NOT NULL, -- where the disk was last seen
     verdict    text NOT NULL CHECK (verdict IN ('healthy', 'warning', 'failing', 'unknown', 'pending')),
     reason     text NOT NULL,

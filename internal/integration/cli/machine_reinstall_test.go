@@ -1,0 +1,48 @@
+package cli_test
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
+)
+
+// TestReinstallHowTo types the page's commands. The machine has no confirmed BMC, so its agent restarts it.
+func TestReinstallHowTo(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	f.Succeed("machine label web1 rack=r1 zone=dmz --yes")
+	f.Succeed(`machine set web1 --note "fan 3 was changed" --reserve-memory-mib 512`)
+	f.Succeed("machine factory-reset web1 --dry-run", "lost: its reserved capacity", "add --restart, and its agent")
+	for _, step := range clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/reinstall-a-server.md")) {
+		if strings.Contains(step.Command, "--restart") || strings.Contains(step.Command, "approve") {
+			step.Input = "SIM00001\n"
+		}
+		f.Type(step)
+	}
+	f.Succeed("machine show web1", `labels +rack=r1\n`, "fan 3 was changed")
+}
+
+func TestResetRestartsThroughTheBMC(t *testing.T) {
+	t.Parallel()
+	f := clitest.StartNodes(t, 1)
+	const reset = "machine factory-reset web1 --yes --serial SIM00001"
+	f.Succeed("machine label web1 zone=dmz --yes")
+	f.Succeed("machine set web1 --ownership shared --yes")
+	f.Expect(cmdutil.ExitConflict, "", reset+" --restart", "it is shared", "restart it yourself")
+
+	f.Succeed("machine set web1 --ownership fleet")
+	_, address := f.Dev.BMC(1)
+	f.Succeed("machine bmc confirm web1 --username admin --yes --address " + address + " --password-file " + f.Dev.BMCPasswordFile())
+	f.Succeed(reset+" --restart", "its BMC has restarted it", "the labels zone=dmz", "also kept: .*its BMC")
+	f.WaitForSurveyAfterPowerCycle("SIM00001")
+	f.Succeed("machine approve --selector zone=dmz --rebuild --dry-run", `KEEPS\nweb1 .* zone=dmz`)
+}
+
+func TestReinstallLeadsToFactoryReset(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 0)
+	f.Expect(cmdutil.ExitUsage, "", "reinstall web1", "did you mean machine factory-reset")
+	f.Expect(cmdutil.ExitUsage, "", "machine reinstall web1", "did you mean factory-reset")
+}
