@@ -79,7 +79,7 @@ func (b Budget) Validate() error {
 		return Invalid("windows", "there can be at most %d; one window can have several days", MaxMaintenanceWindows)
 	}
 	if b.PatchSelector != "" && len(b.Windows) == 0 {
-		return Invalid("patch_selector", "recurring patching needs a maintenance window; set one, or clear the selector")
+		return Invalid("patch_selector", "recurring patching needs a maintenance window; set one with muster maintenance set --window, or clear the selector")
 	}
 	if b.PatchNoReboot && b.PatchSelector == "" {
 		return Invalid("patch_no_reboot", "applies to recurring patching; select the nodes to patch in each window")

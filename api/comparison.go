@@ -32,7 +32,7 @@ var (
 	}
 	OpAcceptDifferences = &Operation{
 		Route: "PATCH /v1/nodes/{id}/accepted-differences", Actions: []Action{ActNodeChange}, DryRun: true,
-		ID: "accept-differences", Summary: "Accept that a machine differs from others of its model, or withdraw that",
+		ID: "accept-differences", Summary: "Acknowledge that a machine differs from others of its model, or withdraw that",
 		Params: Params{"nodeID": inventoryIDParam},
 	}
 )

@@ -100,7 +100,7 @@ var (
 	}
 	OpAcknowledgeForeign = &Operation{
 		Route: "POST /v1/nodes/{id}/acknowledge-foreign", Actions: []Action{ActNodeChange}, DryRun: true,
-		ID: "acknowledge-foreign", Summary: "Accept the loss of workloads that muster does not manage",
+		ID: "acknowledge-foreign", Summary: "Acknowledge the possible loss of workloads that muster does not manage",
 	}
 	OpSendCommand = &Operation{
 		Route: "POST /v1/nodes/{id}/commands", Actions: []Action{ActNodeChange}, DryRun: true,

@@ -201,6 +201,7 @@ func Operations() []*Operation {
 		OpPlacement,
 		OpMovePlacement,
 		OpRestartPlacement,
+		OpRestartModule,
 		OpStopGuest,
 		OpStartGuest,
 		OpFleetHealth,

@@ -947,8 +947,8 @@ func (c *Client) FenceNode(ctx context.Context, nodeID string, r api.FenceReques
 }
 
 // AcknowledgeForeign implements [api.NodeService].
-func (c *Client) AcknowledgeForeign(ctx context.Context, nodeID string) (api.NodeDetail, error) {
-	k := newCall(api.OpAcknowledgeForeign).withPath("id", nodeID)
+func (c *Client) AcknowledgeForeign(ctx context.Context, nodeID string, r api.AcknowledgeForeignRequest) (api.NodeDetail, error) {
+	k := newCall(api.OpAcknowledgeForeign).withPath("id", nodeID).withBody(r)
 	return fetch[api.NodeDetail](ctx, c, k)
 }
 
@@ -1052,6 +1052,12 @@ func (c *Client) MovePlacement(ctx context.Context, id string, r api.MoveRequest
 func (c *Client) RestartPlacement(ctx context.Context, id string, r api.RestartRequest) (api.PlacementDetail, error) {
 	k := newCall(api.OpRestartPlacement).withPath("id", id).withBody(r)
 	return fetch[api.PlacementDetail](ctx, c, k)
+}
+
+// RestartModule implements [api.PlacementQueryService].
+func (c *Client) RestartModule(ctx context.Context, name string, r api.RestartRequest) (api.ModuleRestart, error) {
+	k := newCall(api.OpRestartModule).withPath("name", name).withBody(r)
+	return fetch[api.ModuleRestart](ctx, c, k)
 }
 
 // StopGuest implements [api.PlacementQueryService].

@@ -196,7 +196,8 @@ func (k acknowledgment) foreign(names []string) error {
 	machine := cmdutil.MachineRef(k.machine)
 	for _, name := range names {
 		if name != allNames && !slices.ContainsFunc(d.Foreign, func(w api.ForeignWorkload) bool { return w.Name == name }) {
-			return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "machine %s runs no foreign workload named %q", machine, name), "muster machine show "+k.argument())
+			err := api.Problemf(api.CodeNotFound, "machine %s runs no foreign workload named %q", machine, name)
+			return cmdutil.WithHint(err, "muster machine show "+k.argument())
 		}
 	}
 	var request api.AcknowledgeForeignRequest

@@ -149,7 +149,8 @@ var enrollmentActions = []*action{{
 			d.reject("a window stays open for at most 24h")
 		}
 		n.Count = d.optionalNumber(field{Name: "count", Label: "Number of machines", Placeholder: "Unlimited", Help: "The window closes when it has admitted this many."})
-		d.Command, d.Done = command("auth", "window", "open", string(kind), option("for", formatSeconds(n.Duration)), numberOption("limit", n.Count)), "Opened the "+string(kind)+" window"
+		d.Command = command("auth", "window", "open", string(kind), option("for", formatSeconds(n.Duration)), numberOption("limit", n.Count))
+		d.Done = "Opened the " + string(kind) + " window"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.OpenWindow(ctx, kind, n)) }
 		return nil
 	},

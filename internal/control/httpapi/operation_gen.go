@@ -208,6 +208,7 @@ func bindOperations(a *API) {
 	bindPlacement(a, api.OpPlacement)
 	bindMovePlacement(a, api.OpMovePlacement)
 	bindRestartPlacement(a, api.OpRestartPlacement)
+	bindRestartModule(a, api.OpRestartModule)
 	bindStopGuest(a, api.OpStopGuest)
 	bindStartGuest(a, api.OpStartGuest)
 	bindFleetHealth(a, api.OpFleetHealth)
@@ -1712,9 +1713,10 @@ func bindFenceNode(a *API, o *api.Operation) {
 func bindAcknowledgeForeign(a *API, o *api.Operation) {
 	type input struct {
 		NodeID string `path:"id" maxLength:"64"`
+		Body   api.AcknowledgeForeignRequest
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.NodeDetail, error) {
-		return s.AcknowledgeForeign(ctx, in.NodeID)
+		return s.AcknowledgeForeign(ctx, in.NodeID, in.Body)
 	})
 }
 
@@ -1871,6 +1873,16 @@ func bindRestartPlacement(a *API, o *api.Operation) {
 	})
 }
 
+func bindRestartModule(a *API, o *api.Operation) {
+	type input struct {
+		Name string `path:"name" maxLength:"64"`
+		Body api.RestartRequest
+	}
+	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.ModuleRestart, error) {
+		return s.RestartModule(ctx, in.Name, in.Body)
+	})
+}
+
 func bindStopGuest(a *API, o *api.Operation) {
 	type input struct {
 		Id string `path:"id" maxLength:"64"`
@@ -1932,7 +1944,7 @@ func bindDryRun(a *API, o *api.Operation) {
 
 func bindExplain(a *API, o *api.Operation) {
 	type input struct {
-		Kind api.Subject `path:"kind" maxLength:"64" doc:"machine, node, disk or placement"`
+		Kind api.Subject `path:"kind" maxLength:"64" doc:"machine, node, disk, module or placement"`
 		Id   string      `path:"id" maxLength:"64"`
 	}
 	handleJSON(a, o, func(ctx context.Context, s Session, in *input) (api.Explanation, error) {

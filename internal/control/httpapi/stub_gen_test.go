@@ -715,8 +715,8 @@ func (stub stub) FenceNode(ctx context.Context, nodeID string, r api.FenceReques
 	return fakeResult[api.NodeDetail](stub.fake, "FenceNode", nodeID, r)
 }
 
-func (stub stub) AcknowledgeForeign(ctx context.Context, nodeID string) (api.NodeDetail, error) {
-	return fakeResult[api.NodeDetail](stub.fake, "AcknowledgeForeign", nodeID)
+func (stub stub) AcknowledgeForeign(ctx context.Context, nodeID string, r api.AcknowledgeForeignRequest) (api.NodeDetail, error) {
+	return fakeResult[api.NodeDetail](stub.fake, "AcknowledgeForeign", nodeID, r)
 }
 
 func (stub stub) SendCommand(ctx context.Context, nodeID string, kind api.CommandKind) (api.NodeCommand, error) {
@@ -785,6 +785,10 @@ func (stub stub) MovePlacement(ctx context.Context, id string, r api.MoveRequest
 
 func (stub stub) RestartPlacement(ctx context.Context, id string, r api.RestartRequest) (api.PlacementDetail, error) {
 	return fakeResult[api.PlacementDetail](stub.fake, "RestartPlacement", id, r)
+}
+
+func (stub stub) RestartModule(ctx context.Context, name string, r api.RestartRequest) (api.ModuleRestart, error) {
+	return fakeResult[api.ModuleRestart](stub.fake, "RestartModule", name, r)
 }
 
 func (stub stub) StopGuest(ctx context.Context, id string) (api.PlacementDetail, error) {

@@ -23,7 +23,8 @@ func checkHostnameAvailable(from db.Querier, hostname, uuid string) error {
 	case err != nil || owner == nil:
 		return err
 	case owner.Expected != nil:
-		return hostnameConflict("the name %s %s; choose another (--hostname), or remove that row (muster machine forget --imported %[1]s)", name, owner.Describe())
+		return hostnameConflict("the name %s %s; choose another (--hostname), or remove that row (muster machine forget --imported %[1]s)",
+			name, owner.Describe())
 	case owner.NodeID != "":
 		return hostnameConflict("the name %s %s; choose another (--hostname), or rename or remove that node first", name, owner.Describe())
 	default:

@@ -155,9 +155,11 @@ var (
 	acknowledged       = callerFact("foreign acknowledged", "all foreign workloads on its node are acknowledged",
 		"its node runs workloads that muster does not manage; review and acknowledge them (muster machine acknowledge MACHINE --foreign NAME)",
 		func(f *Facts) *bool { return &f.Acknowledged })
-	inventoryIn   = callerFact("inventory", "its inventory has arrived", "its inventory has not arrived yet", func(f *Facts) *bool { return &f.Inventory })
-	nothingRuns   = callerFact("nothing runs", "all its workloads have stopped", "it still runs workloads", func(f *Facts) *bool { return &f.NothingRuns })
-	unclaimed     = callerFact("unclaimed", "no other scheduler holds a claim on its node or one of its disks", "another scheduler still holds a claim on its node or one of its disks; wait for it to be released, or break the claim (muster module claim release --force)", func(f *Facts) *bool { return &f.Unclaimed })
+	inventoryIn = callerFact("inventory", "its inventory has arrived", "its inventory has not arrived yet", func(f *Facts) *bool { return &f.Inventory })
+	nothingRuns = callerFact("nothing runs", "all its workloads have stopped", "it still runs workloads", func(f *Facts) *bool { return &f.NothingRuns })
+	unclaimed   = callerFact("unclaimed", "no other scheduler holds a claim on its node or one of its disks",
+		"another scheduler still holds a claim on its node or one of its disks; "+
+			"wait for it to be released, or break the claim (muster module claim release --force)", func(f *Facts) *bool { return &f.Unclaimed })
 	poolSpares    = callerFact("pool spares it", "it is not in its node's pool, or the pool stays readable without it", "its node's pool may not be readable without it", func(f *Facts) *bool { return &f.PoolSpares })
 	hostConfirmed = callerFact("host confirmed", "the agent has confirmed that it no longer uses the disk", "the agent has not yet confirmed that it no longer uses the disk", func(f *Facts) *bool { return &f.HostConfirmed })
 )
