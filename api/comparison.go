@@ -32,7 +32,7 @@ var (
 	}
 	OpAcceptDifferences = &Operation{
 		Route: "PATCH /v1/nodes/{id}/accepted-differences", Actions: []Action{ActNodeChange}, DryRun: true,
-		ID: "accept-differences", Summary: "Accept that a machine differs from others of its model, or withdraw that",
+		ID: "accept-differences", Summary: "Acknowledge that a machine differs from others of its model, or withdraw that",
 		Params: Params{"nodeID": inventoryIDParam},
 	}
 )
@@ -105,7 +105,7 @@ type ComparisonVerdict string
 const (
 	ComparedSame      ComparisonVerdict = "same"
 	ComparedDiffers   ComparisonVerdict = "differs"
-	ComparedAccepted  ComparisonVerdict = "accepted"
+	ComparedAccepted  ComparisonVerdict = "acknowledged"
 	ComparedIgnored   ComparisonVerdict = "ignored"   // the value varies, or follows from another difference
 	ComparedUnchecked ComparisonVerdict = "unchecked" // it was not read, or too few machines have it
 )

@@ -57,29 +57,21 @@ func hasRemovalCommand(c *cobra.Command) bool {
 	return trait.Has(c, trait.Removal) || slices.ContainsFunc(c.Commands(), hasRemovalCommand)
 }
 
-// suggestions returns the commands below c that a user may have meant by word: a few with that name in
-// a subgroup, those with a similar name, or else those in a subgroup that are suggested for it.
+// suggestions returns the commands that a user may have meant by word after c: those that declare it, a few
+// with that name in a subgroup, or else those with a similar name.
 func suggestions(c *cobra.Command, word string) (found []string) {
+	found = suggestedFor(c.Root(), c, word)
 	for _, group := range c.Commands() {
-		if slices.Contains(SubcommandNames(group), word) {
-			found = append(found, group.Name()+" "+word)
+		path := group.Name() + " " + word
+		if slices.Contains(SubcommandNames(group), word) && !slices.Contains(found, path) {
+			found = append(found, path)
 		}
 	}
 	if len(found) > 0 {
 		return found[:min(len(found), 3)]
 	}
 	c.SuggestionsMinimumDistance = min(2, len(word)-1) // any two-letter words are two edits apart
-	if found = slices.Compact(c.SuggestionsFor(word)); len(found) > 0 {
-		return found
-	}
-	for _, group := range c.Commands() {
-		for _, s := range group.Commands() {
-			if slices.Contains(s.SuggestFor, word) {
-				found = append(found, group.Name()+" "+s.Name())
-			}
-		}
-	}
-	return found[:min(len(found), 3)]
+	return slices.Compact(c.SuggestionsFor(word))
 }
 
 // SubcommandNames returns the names of c's available subcommands.
@@ -124,7 +116,7 @@ func addSubcommands(parent *cobra.Command, commands ...*cobra.Command) {
 		}
 		switch c.Name() {
 		case "ls":
-			c.SuggestFor = []string{"list"}
+			c.SuggestFor = append(c.SuggestFor, "list")
 		case "rm", "revoke":
 			c.SuggestFor = removalWords
 		}

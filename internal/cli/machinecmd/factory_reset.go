@@ -44,7 +44,6 @@ The reset is refused, with instructions, if:
   muster machine approve web1 --rebuild --wait
 
   muster machine factory-reset 8CX2P53 --yes --serial 8CX2P53`,
-		SuggestFor:  []string{"reinstall", "reimage", "reprovision", "reset"},
 		Annotations: trait.Set(trait.DestroysData | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Registration, func(c *cobra.Command, f cmdutil.Fleet, r api.Registration) error {
 			return resetMachine(a, c, f, r, restart)

@@ -25,7 +25,7 @@ var sections = []section{
 	{"Workloads", "Modules", "module", tabsOf("Modules", "/modules")},
 	{"Workloads", "Placements", "placement", tabsOf("Placements", "/placements", "Moves", "/placements/moves",
 		"Hook calls", "/placements/hooks", "Workload claims", "/placements/claims")},
-	{"Workloads", "Rollouts", "rollout", tabsOf("Rollouts", "/rollouts", "Disruption budget", "/rollouts/budget", "Next changes", "/plans")},
+	{"Workloads", "Rollouts", "rollout", tabsOf("Rollouts", "/rollouts", "Budget and maintenance", "/rollouts/budget", "Next changes", "/plans")},
 	{"Boot", "Images", "image", tabsOf("Images", "/images", "Agent packages", "/packages")},
 	{"Boot", "Network boot", "network", tabsOf("Boot records", "/boot/records", "Policy", "/boot/policy", "Booters", "/boot/booters")},
 	{"Administration", "Access", "key", tabsOf("API keys", "/access/keys", "Operators", "/access/operators", "Secrets", "/access/secrets")},

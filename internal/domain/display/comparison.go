@@ -19,7 +19,7 @@ func ModelVerdict(m api.ModelComparison) string {
 	case m.Compared == 0:
 		return "unchecked"
 	case m.DifferenceTotal > 0:
-		return "differences accepted"
+		return "differences acknowledged"
 	}
 	return "none differs"
 }

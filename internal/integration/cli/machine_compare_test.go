@@ -12,13 +12,13 @@ func TestFindTheOddServerHowTo(t *testing.T) {
 	t.Parallel()
 	f := clitest.Start(t, 13, func(c *dev.Config) { c.Hardware = dev.Hardware })
 	for _, step := range clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/find-the-odd-server.md")) {
-		if strings.HasPrefix(step.Command, "machine accept-difference") {
+		if strings.HasPrefix(step.Command, "machine acknowledge") {
 			f.Type(step)
 		} else {
 			f.Await(step) // the machines boot in the background
 		}
 	}
-	f.Succeed("machine history SIM00013", "hardware difference accepted: BIOS setting LogicalProc=Disabled",
+	f.Succeed("machine history SIM00013", "hardware difference acknowledged: BIOS setting LogicalProc=Disabled",
 		"licensed per thread")
 	f.Succeed("machine inventory SIM00013", `0000:31:00.0 +network +15b3:101f +mlx5_core +x4, 16 GT/s +x8, 16 GT/s`,
 		"3200 MT/s", "25 Gb/s")

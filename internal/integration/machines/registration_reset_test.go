@@ -115,7 +115,7 @@ func TestFactoryResetBlockers(t *testing.T) {
 				"its node has a move in progress; wait for the move or cancel it", "m1"},
 			{"it is the target of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m2', 'p3', '" + o.Node.ID + "', '" + m.Node.ID + "', '', 1, NULL)", "DELETE FROM moves", "a move in progress", "m2"},
 			{"a foreign workload runs", "INSERT INTO foreign_workloads VALUES ('" + b.UUID + "', 'vm', 'theirs', 1, NULL, '')", "DELETE FROM foreign_workloads",
-				"acknowledge them (muster machine acknowledge-foreign)", "vm theirs"},
+				"acknowledge them (muster machine acknowledge MACHINE --foreign NAME)", "vm theirs"},
 			{"no enrollment image is set", "", "", "the boot policy has no enrollment image", ""},
 			{"the enrollment image is unknown", "UPDATE images SET digest = 'sha256:else' WHERE name = 'enroll'", "UPDATE images SET digest = '" + DigestNo(1) + "' WHERE name = 'enroll'",
 				"the boot policy has no enrollment image", ""},
@@ -154,7 +154,8 @@ func TestFactoryResetBlockers(t *testing.T) {
 		InsertPlacement(t, s, o.Node.ID, "p-other", "service", "placed")
 		ExecSQL(t, s, "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m3', 'p-old', '"+m.Node.ID+"', '"+o.Node.ID+"', 'done', 1, 2)")
 		ExecSQL(t, s, "INSERT INTO foreign_workloads VALUES ('"+b.UUID+"', 'vm', 'theirs', 1, NULL, '')")
-		d := Must[api.NodeDetail](t)(s.At(StartTime, Ada).AcknowledgeForeign(ctx, m.Node.ID))
+		theirs := api.AcknowledgeForeignRequest{Workloads: []api.ForeignName{{Kind: "vm", Name: "theirs"}}}
+		d := Must[api.NodeDetail](t)(s.At(StartTime, Ada).AcknowledgeForeign(ctx, m.Node.ID, theirs))
 		if len(d.Foreign) != 1 || d.Foreign[0].AcknowledgedBy != "operator:ada" {
 			t.Errorf("acknowledged: %+v", d.Foreign)
 		}
