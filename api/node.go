@@ -197,6 +197,15 @@ func (n Node) SendsOnlyHeartbeats() bool {
 // Title returns the node's display name. See NodeTitle.
 func (n Node) Title() string { return NodeTitle(n.ID, n.Hostname, n.Serial) }
 
+// Name returns the hostname while that selects the node, and otherwise its Title. The CLI's own messages use it. Those of
+// the control plane use Title, by whose ID they are censored for operators with a selector.
+func (n Node) Name() string {
+	if n.Ref() == n.Hostname {
+		return n.Hostname
+	}
+	return n.Title()
+}
+
 // NodeTitle returns a node's display name: its hostname, or else its serial number,
 // followed by enough of its ID to select it on the command line.
 func NodeTitle(id, hostname, serial string) string {

@@ -31,7 +31,7 @@ func (a *App) NodeTitle(ctx context.Context, f api.Fleet, id string) string {
 		a.titles[id] = id
 		ns, _ := api.All(ctx, f.Nodes, filter)
 		for _, n := range ns {
-			a.titles[n.ID] = n.Title()
+			a.titles[n.ID] = n.Name()
 		}
 	}
 	return display.Clean(a.titles[id])

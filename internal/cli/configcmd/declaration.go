@@ -82,16 +82,16 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 					"its remaining changes will be retried")
 			}
 			if selected != nil && selected.Paced && (n.Link == nil || !n.Link.Linked) {
-				return cmdutil.WithHint(api.Problemf(api.CodeConflict, "node %s is not connected, so its result cannot be checked", n.Title()),
+				return cmdutil.WithHint(api.Problemf(api.CodeConflict, "node %s is not connected, so its result cannot be checked", n.Name()),
 					"leave it out, or add --wait to wait for it, or --wait=false to change all the nodes at once")
 			}
-			change := cmdutil.Change{Action: "set the declaration of node " + n.Title(), Impact: declarationImpact(n, changes)}
+			change := cmdutil.Change{Action: "set the declaration of node " + n.Name(), Impact: declarationImpact(n, changes)}
 			change.Request = func(ctx context.Context) error {
 				return document.Locate(cmdutil.ErrorOf(f.Declare(ctx, n.ID, d)))
 			}
 			change.Details = func(w io.Writer) {
 				if selected != nil {
-					fmt.Fprintf(w, "%s:\n", display.Clean(n.Title()))
+					fmt.Fprintf(w, "%s:\n", display.Clean(n.Name()))
 				}
 				printDeclarationDiff(a, w, changes)
 			}
@@ -113,11 +113,11 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			return a.PrintResultAndWait(c.Context(), now, ownDeclarationIsApplied(f, n, now.Generation), func(w io.Writer) {
 				defer WarnHeld(a, n)
 				if len(changes) == 0 && cmdutil.OrZero(now.Own).Generation == was.Generation {
-					fmt.Fprintf(w, "%s unchanged\n", display.Clean(n.Title()))
+					fmt.Fprintf(w, "%s unchanged\n", display.Clean(n.Name()))
 					return
 				}
 				printDeclarationDiff(a, w, changes)
-				fmt.Fprintf(w, "%s configured\n", display.Clean(n.Title()))
+				fmt.Fprintf(w, "%s configured\n", display.Clean(n.Name()))
 				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.Ref())
 			})
 		}),
@@ -186,7 +186,7 @@ func ownDeclarationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.
 		}
 		d, err := f.Declaration(ctx, n.ID)
 		if err == nil && d.Own != nil && d.Own.Reverted {
-			err = fmt.Errorf("node %s reverted the declaration because it failed or was not confirmed", n.Title())
+			err = fmt.Errorf("node %s reverted the declaration because it failed or was not confirmed", n.Name())
 			err = cmdutil.WithHint(err, "muster "+resource.RetryCommand(n.Ref()))
 		}
 		return "", err
@@ -270,10 +270,10 @@ With --all, show everything that the agent receives, including the modules' reso
 func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) error {
 	own := resource.Declaration{Resources: []resource.Resource{}}
 	if d.Own == nil {
-		fmt.Fprintf(a.Stdout, "# node %s has no declaration of its own\n", display.Clean(n.Title()))
+		fmt.Fprintf(a.Stdout, "# node %s has no declaration of its own\n", display.Clean(n.Name()))
 	} else {
 		own = d.Own.Declaration
-		fmt.Fprintf(a.Stdout, "# node %s, declared %s by %s\n", display.Clean(n.Title()), a.RelativeTime(&d.Own.DeclaredAt), display.Clean(d.Own.DeclaredBy))
+		fmt.Fprintf(a.Stdout, "# node %s, declared %s by %s\n", display.Clean(n.Name()), a.RelativeTime(&d.Own.DeclaredAt), display.Clean(d.Own.DeclaredBy))
 		if d.Own.Reverted {
 			fmt.Fprintf(a.Stdout, "# %s\n", explain.Reverted(n.Ref(), ""))
 		}
@@ -287,7 +287,7 @@ func printOwnDeclaration(a *cmdutil.App, n api.Node, d api.NodeDeclaration) erro
 // generationIsApplied waits until the agent of a node has reported on a generation of
 // its declaration, or on a later one.
 func generationIsApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Condition {
-	name := n.Title()
+	name := n.Name()
 	return func(ctx context.Context) (string, error) {
 		cmdutil.NoteExit(ctx, work.LostNodeExit(n.Ref()))
 		r, err := f.NodeReport(ctx, n.ID)

@@ -83,7 +83,7 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 				warnStale(c.Context(), a, f, n, r.Report.Generation)
 			})
 			if err == nil && r.Report.Outcome == resource.OutcomeFailed {
-				return applyFailure(n.Title(), r.Report.Outcome)
+				return applyFailure(n.Name(), r.Report.Outcome)
 			}
 			return err
 		}),
@@ -109,7 +109,7 @@ func showBriefing(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.No
 		warnStale(ctx, a, f, n, b.Generation)
 	})
 	if err == nil && b.Outcome == resource.OutcomeFailed {
-		return applyFailure(n.Title(), b.Outcome)
+		return applyFailure(n.Name(), b.Outcome)
 	}
 	return err
 }
@@ -165,7 +165,7 @@ If it must not run twice, its replacement then starts, so the command asks first
 			if word == resource.ResolveForget {
 				return giveUp(c, a, f, n, r)
 			}
-			if err := a.ConfirmChange(c, cmdutil.Change{Action: fmt.Sprintf("%s %s on %s", word, ref, n.Title()), Harmless: true}); err != nil {
+			if err := a.ConfirmChange(c, cmdutil.Change{Action: fmt.Sprintf("%s %s on %s", word, ref, n.Name()), Harmless: true}); err != nil {
 				return err
 			}
 			d, err := f.ResolveConflict(c.Context(), n.ID, r)
@@ -173,7 +173,7 @@ If it must not run twice, its replacement then starts, so the command asks first
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), d, ownDeclarationIsApplied(f, n, d.Generation), func(w io.Writer) {
-				fmt.Fprintf(w, "%s will %s %s\n", display.Clean(n.Title()), r.Resolve, display.Clean(string(r.Ref)))
+				fmt.Fprintf(w, "%s will %s %s\n", display.Clean(n.Name()), r.Resolve, display.Clean(string(r.Ref)))
 				fmt.Fprintf(a.Stderr, "see the result: muster machine config report %s\n", n.Ref())
 			})
 		}),
@@ -188,7 +188,7 @@ func giveUp(c *cobra.Command, a *cmdutil.App, f cmdutil.Fleet, n api.Node, r api
 		return err
 	}
 	r.Stopped = slices.ContainsFunc(ledger.Owned, func(o resource.Owned) bool { return o.Ref == r.Ref && o.Exclusive })
-	change := cmdutil.Change{Action: fmt.Sprintf("give up %s on %s", r.Ref, n.Title()), Warning: explain.GiveUpWarning, Harmless: !r.Stopped}
+	change := cmdutil.Change{Action: fmt.Sprintf("give up %s on %s", r.Ref, n.Name()), Warning: explain.GiveUpWarning, Harmless: !r.Stopped}
 	if err := a.ConfirmChange(c, change); err != nil {
 		return err
 	}
@@ -199,12 +199,12 @@ func giveUp(c *cobra.Command, a *cmdutil.App, f cmdutil.Fleet, n api.Node, r api
 	isGivenUp := func(ctx context.Context) (string, error) {
 		now, err := f.Node(ctx, n.ID)
 		if slices.ContainsFunc(now.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandGiveUp }) {
-			return fmt.Sprintf("node %s to give up %s", n.Title(), r.Ref), err
+			return fmt.Sprintf("node %s to give up %s", n.Name(), r.Ref), err
 		}
 		return "", err
 	}
 	return a.PrintResultAndWait(c.Context(), d, isGivenUp, func(w io.Writer) {
-		fmt.Fprintf(w, "%s will give up %s: %s\n", display.Clean(n.Title()), display.Clean(string(r.Ref)), explain.GiveUpWarning)
+		fmt.Fprintf(w, "%s will give up %s: %s\n", display.Clean(n.Name()), display.Clean(string(r.Ref)), explain.GiveUpWarning)
 	})
 }
 
@@ -257,7 +257,7 @@ adopted or found already matching. The agent changes nothing else on the machine
 						}
 						return []any{x.Ref, x.OriginText(), x.Since, x.Generation, x.Removal(), x.Original}
 					},
-					Empty: "the agent on " + display.Clean(n.Title()) + " manages no resources",
+					Empty: "the agent on " + display.Clean(n.Name()) + " manages no resources",
 				}.PrintTable(a, w, o.Owned)
 			})
 		}),
@@ -274,7 +274,7 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 	err = a.PrintResult(h, func(w io.Writer) {
 		defer WarnHeld(a, n)
 		if h.UnavailableReason != "" {
-			fmt.Fprintf(a.Stderr, "health is unknown on %s: %s\n", display.Clean(n.Title()), h.UnavailableReason)
+			fmt.Fprintf(a.Stderr, "health is unknown on %s: %s\n", display.Clean(n.Name()), h.UnavailableReason)
 		}
 		cmdutil.List[api.PlacementHealth]{
 			Columns: []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"},
@@ -285,14 +285,14 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 				return []any{p.ID, cmdutil.YesNo(p.Healthy), cmdutil.YesNo(p.CaughtUp), p.Since, p.Reason}
 			},
 			Notes: func(w io.Writer, p api.PlacementHealth) { cmdutil.PrintLogExcerpt(w, p.ID, p.Log) },
-			Empty: "the agent on " + display.Clean(n.Title()) + " has not reported any placement health",
+			Empty: "the agent on " + display.Clean(n.Name()) + " has not reported any placement health",
 		}.PrintTable(a, w, h.Placements)
 	})
 	if err == nil && len(h.Placements) > 0 && h.Placements[0].Unknown != "" {
-		return fmt.Errorf("the health of the placements on node %s is unknown; see muster machine explain %s", n.Title(), n.Ref())
+		return fmt.Errorf("the health of the placements on node %s is unknown; see muster machine explain %s", n.Name(), n.Ref())
 	}
 	if err == nil && slices.ContainsFunc(h.Placements, func(p api.PlacementHealth) bool { return !p.Healthy }) {
-		return fmt.Errorf("node %s has unhealthy placements", n.Title())
+		return fmt.Errorf("node %s has unhealthy placements", n.Name())
 	}
 	return err
 }
@@ -345,13 +345,13 @@ const reportTimeout = time.Minute // If the apply takes longer, its report must 
 // reportNow asks a node's agent to apply and report, and waits for the report.
 func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node) error {
 	if n.Link != nil && !n.Link.Linked {
-		return fmt.Errorf("cannot request a report from %s: its agent has been disconnected since %s UTC", n.Title(), n.Link.LastLinked.UTC().Format(time.DateTime))
+		return fmt.Errorf("cannot request a report from %s: its agent has been disconnected since %s UTC", n.Name(), n.Link.LastLinked.UTC().Format(time.DateTime))
 	}
 	asked, err := f.SendCommand(ctx, n.ID, api.CommandReportNow)
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(a.Stderr, "waiting for a report from %s, requested at %s UTC\n", display.Clean(n.Title()), asked.RequestedAt.UTC().Format(time.DateTime))
+	fmt.Fprintf(a.Stderr, "waiting for a report from %s, requested at %s UTC\n", display.Clean(n.Name()), asked.RequestedAt.UTC().Format(time.DateTime))
 	deadline := time.Now().Add(reportTimeout)
 	return a.Await(ctx, func(ctx context.Context) (string, error) {
 		d, err := f.Node(ctx, n.ID)
@@ -364,7 +364,7 @@ func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node)
 			return "", fmt.Errorf("no report from %s within %v: the apply may still be running; check \"muster machine config report\" later",
 				n.ID, reportTimeout)
 		}
-		return "a report from " + n.Title(), nil
+		return "a report from " + n.Name(), nil
 	})
 }
 

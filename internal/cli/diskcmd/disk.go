@@ -239,7 +239,7 @@ labels of their machines.`,
 				return err
 			}
 			return a.PrintResult(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s of %s adopted\n", display.Clean(d.Title()), display.Clean(n.Title()))
+				fmt.Fprintf(w, "disk %s of %s adopted\n", display.Clean(d.Title()), display.Clean(n.Name()))
 				for _, warning := range d.Warnings {
 					a.Warn(w, "%s", warning)
 				}

@@ -210,7 +210,7 @@ func (k acknowledgment) foreign(names []string) error {
 	if len(titles) == 0 {
 		return k.a.PrintResultf(d, "machine %s has nothing to acknowledge among its foreign workloads", machine)
 	}
-	what := fmt.Sprintf("that %s on %s may be lost: %s", api.Count(len(titles), "foreign workload"), d.Title(), strings.Join(titles, ", "))
+	what := fmt.Sprintf("that %s on %s may be lost: %s", api.Count(len(titles), "foreign workload"), d.Name(), strings.Join(titles, ", "))
 	// The flag is the confirmation. Nothing is lost before a factory reset, which asks again.
 	change := cmdutil.Change{Action: "acknowledge " + what, Harmless: true}
 	d, err = cmdutil.Perform(k.a, k.c, &change, func(ctx context.Context) (api.NodeDetail, error) {

@@ -33,7 +33,7 @@ func printQueuedCommand(w io.Writer, n api.Node, result string) {
 	if n.Link != nil && !n.Link.Linked {
 		result += " when it reconnects; disconnected since " + n.Link.LastLinked.UTC().Format(time.DateTime) + " UTC"
 	}
-	fmt.Fprintf(w, "the agent on %s %s\n", display.Clean(n.Title()), result)
+	fmt.Fprintf(w, "the agent on %s %s\n", display.Clean(n.Name()), result)
 }
 
 // commandIsDone waits until the agent of node n has carried out a command.
@@ -52,17 +52,17 @@ func commandIsDone(f api.Fleet, n api.Node, kind api.CommandKind) cmdutil.Condit
 		case kind == api.CommandRetire && gone:
 			return "", nil
 		case gone || d.Policy == api.PolicyExpunged:
-			return "", fmt.Errorf("stopped waiting for node %s: it was removed", n.Title())
+			return "", fmt.Errorf("stopped waiting for node %s: it was removed", n.Name())
 		case kind == api.CommandRetire && !pending && d.Policy != api.PolicyGracefulRemove:
-			return "", fmt.Errorf("stopped waiting for node %s: its retirement was canceled", n.Title())
+			return "", fmt.Errorf("stopped waiting for node %s: its retirement was canceled", n.Name())
 		case kind == api.CommandRetire:
-			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()))
+			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, fmt.Sprintf("node %s to %s", n.Name(), kind.Describe()))
 		case pending:
-			return fmt.Sprintf("node %s to %s", n.Title(), kind.Describe()), nil
+			return fmt.Sprintf("node %s to %s", n.Name(), kind.Describe()), nil
 		case kind == api.CommandReboot && cmdutil.OrZero(d.Link).BootID == cmdutil.OrZero(n.Link).BootID:
 			// Another replica may not have seen the new boot yet.
-			failure := fmt.Errorf("node %s has not returned from a reboot, and the request has expired or was canceled", n.Title())
-			return "", cmdutil.MayPass(fmt.Sprintf("node %s to return", n.Title()), cmdutil.WithHint(failure, "muster machine explain "+n.Ref()))
+			failure := fmt.Errorf("node %s has not returned from a reboot, and the request has expired or was canceled", n.Name())
+			return "", cmdutil.MayPass(fmt.Sprintf("node %s to return", n.Name()), cmdutil.WithHint(failure, "muster machine explain "+n.Ref()))
 		}
 		return "", nil
 	}

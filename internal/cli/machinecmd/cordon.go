@@ -40,13 +40,13 @@ func machineUncordon(a *cmdutil.App) *cobra.Command {
 // withPolicyChange makes c apply an event that stops no workload.
 func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Command) *cobra.Command {
 	c.RunE = cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, was api.Node) error {
-		change := cmdutil.Change{Action: c.Name() + " node " + was.Title(), HasImpact: true}
+		change := cmdutil.Change{Action: c.Name() + " node " + was.Name(), HasImpact: true}
 		n, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Node, error) { return f.TransitionNode(ctx, was.ID, e) })
 		if err != nil {
 			return err
 		}
 		return a.PrintResultAndWait(c.Context(), &n, nodeReachesPolicy(f, &n), func(w io.Writer) {
-			fmt.Fprintf(w, "%s %s\n", display.Clean(n.Title()), result)
+			fmt.Fprintf(w, "%s %s\n", display.Clean(n.Name()), result)
 			configcmd.WarnHeld(a, was)
 		})
 	})
@@ -72,10 +72,10 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
 		}
 		*n = d.Node
 		if n.Policy != policy {
-			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Title(), n.Policy)
+			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Name(), n.Policy)
 		}
 		if n.State != want {
-			return cmdutil.WithPolicyBlocker(ctx, f, d, fmt.Sprintf("node %s to become %s", n.Title(), want.Describe()))
+			return cmdutil.WithPolicyBlocker(ctx, f, d, fmt.Sprintf("node %s to become %s", n.Name(), want.Describe()))
 		}
 		return "", nil
 	}

@@ -44,7 +44,7 @@ until it succeeds; "muster status" shows it while it is overdue.`,
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &g, grantIsSettled(f, &g), func(w io.Writer) {
-				fmt.Fprintf(w, "%s granted role %s at %s\n", display.Clean(n.Title()), display.Clean(g.Name), display.Clean(g.Provider))
+				fmt.Fprintf(w, "%s granted role %s at %s\n", display.Clean(n.Name()), display.Clean(g.Name), display.Clean(g.Provider))
 				fmt.Fprintf(a.Stderr, "check its status: muster machine credential ls %s\n", n.Ref())
 			})
 		}),
@@ -65,7 +65,7 @@ has on_drain: stop.`,
 		Example:     `  muster machine credential revoke 8CX2P53 app`,
 		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Disruptive),
 		RunE: cmdutil.WithResolvedFirst(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, n api.Node, args []string) error {
-			change := cmdutil.Change{Action: "revoke the grant of node " + n.Title() + " at provider " + args[1]}
+			change := cmdutil.Change{Action: "revoke the grant of node " + n.Name() + " at provider " + args[1]}
 			g, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Grant, error) {
 				return f.RevokeGrant(ctx, n.ID, args[1], change.Agreed.Modules...)
 			})
@@ -73,7 +73,7 @@ has on_drain: stop.`,
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &g, grantIsSettled(f, &g), func(w io.Writer) {
-				fmt.Fprintf(w, "revoking role %s of %s at %s\n", display.Clean(g.Name), display.Clean(n.Title()), display.Clean(g.Provider))
+				fmt.Fprintf(w, "revoking role %s of %s at %s\n", display.Clean(g.Name), display.Clean(n.Name()), display.Clean(g.Provider))
 				fmt.Fprintf(a.Stderr, "check its status: muster machine credential ls %s\n", n.Ref())
 			})
 		}),

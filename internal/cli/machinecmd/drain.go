@@ -28,7 +28,7 @@ has on_drain: stop. Undo with uncordon.`,
 		Example:     "  muster machine drain 8CX2P53",
 		Annotations: trait.Set(trait.Async | trait.Disruptive | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, was api.Node) error {
-			change := cmdutil.Change{Action: "drain node " + was.Title(), Forced: o.Force, InTurn: true}
+			change := cmdutil.Change{Action: "drain node " + was.Name(), Forced: o.Force, InTurn: true}
 			n, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Node, error) {
 				if o.Force {
 					return f.DrainNode(ctx, was.ID, o)
@@ -39,7 +39,7 @@ has on_drain: stop. Undo with uncordon.`,
 				return err
 			}
 			return followDrain(c.Context(), a, f, was, &n, nodeReachesPolicy(f, &n), func(w io.Writer) {
-				fmt.Fprintf(w, "%s is draining\n", display.Clean(n.Title()))
+				fmt.Fprintf(w, "%s is draining\n", display.Clean(n.Name()))
 			})
 		}),
 	}

@@ -232,7 +232,7 @@ func showProfile(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Nod
 	return a.PrintResult(p, func(w io.Writer) {
 		var system inventory.Profile
 		_ = json.Unmarshal(p.Profile.Profile, &system) // an agent may have sent none
-		pairs := []any{"node", n.Title(), "reported", p.ProfiledAt, "operating system", strings.TrimSpace(system.OS + " " + system.OSVersion),
+		pairs := []any{"node", n.Name(), "reported", p.ProfiledAt, "operating system", strings.TrimSpace(system.OS + " " + system.OSVersion),
 			"kernel", system.Kernel}
 		if system.Pool != nil {
 			pairs = append(pairs, "pool", system.Pool.Health(), "scrub", inventory.DescribeScrub(system.Pool.Scrub))

@@ -17,7 +17,7 @@ func machineLabel(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Labeler[api.MachineSettings]{
 		Argument: "MACHINE", Find: find.Nodes.Finder(), Label: labelNodes,
 		Describe: func(s api.MachineSettings) string {
-			title := api.NodeTitle(s.NodeID, s.Hostname, s.Serial)
+			title := api.Node{ID: s.NodeID, Hostname: s.Hostname, Serial: s.Serial}.Name()
 			return fmt.Sprintf("%s labeled: %s", display.Clean(title), cmdutil.OrDash(cmdutil.FormatLabels(s.Labels)))
 		},
 	}.NewCommand(a, &cobra.Command{

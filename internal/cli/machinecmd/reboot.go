@@ -83,7 +83,7 @@ func describeNodes(nodes []api.Node) (ids []string, subject string) {
 		ids = append(ids, n.ID)
 	}
 	if len(nodes) == 1 {
-		return ids, "node " + nodes[0].Title()
+		return ids, "node " + nodes[0].Name()
 	}
 	return ids, api.Count(len(nodes), "node")
 }

@@ -114,7 +114,7 @@ func (o *settingFlags) apply(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, 
 	r := settingsRequest{MachineChange: api.MachineChange{IDs: []string{cmp.Or(m.MachineID, m.NodeID, m.ServerUUID)}}}
 	if o.name != "" {
 		r.Hostname = &o.name
-		r.describe("rename node "+m.Node.Title()+" to "+o.name, "renamed to "+o.name)
+		r.describe("rename node "+m.Node.Name()+" to "+o.name, "renamed to "+o.name)
 	}
 	if c.Flags().Changed("note") {
 		r.setNote(m, o.note)

@@ -46,12 +46,12 @@ accepts, and ssh checks the node's host key as usual.`,
 			}
 			i := slices.IndexFunc(all, func(e api.NodeEndpoint) bool { return e.ID == n.ID })
 			if i < 0 {
-				return api.Problemf(api.CodeConflict, "cannot log in to node %s: it has left the fleet", n.Title())
+				return api.Problemf(api.CodeConflict, "cannot log in to node %s: it has left the fleet", n.Name())
 			}
 			// The node reported the address, so nothing but an IP address may reach ssh. A zone is free text.
 			address, err := netip.ParseAddr(all[i].Address)
 			if err != nil || address.Zone() != "" {
-				return cmdutil.WithHint(fmt.Errorf("cannot log in to node %s: it has reported no usable address", n.Title()),
+				return cmdutil.WithHint(fmt.Errorf("cannot log in to node %s: it has reported no usable address", n.Name()),
 					"muster machine explain "+n.Ref())
 			}
 			return a.Exec("ssh", append([]string{"-l", user, address.String()}, args[1:]...)...)

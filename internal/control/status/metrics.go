@@ -56,7 +56,7 @@ var (
 	memoryCapacity = metrics.Gauge("muster_capacity_memory_bytes", "Memory of the nodes, divided like muster_capacity_cpus.", "use")
 	poolCapacity   = metrics.Gauge("muster_capacity_pool_bytes", "Pool space of the nodes, divided like muster_capacity_cpus.", "use")
 
-	modulesGauge   = metrics.Gauge("muster_modules", "Desired modules. At most 200 have their own series; those that are down, below their minimum or with warnings come first.")
+	modulesGauge   = metrics.Gauge("muster_modules", "Desired modules. At most 200 have their own series; those with a problem come first.")
 	moduleDown     = metrics.Gauge("muster_module_down", "1 if a module should run and has no available placement, whatever its minimum.", "module")
 	moduleHealthy  = metrics.Gauge("muster_module_healthy_placements", "Healthy placements of a module.", "module")
 	moduleDesired  = metrics.Gauge("muster_module_desired_placements", "Placements that a module asks for.", "module")

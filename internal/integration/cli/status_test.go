@@ -95,10 +95,12 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.Vars["MUSTER_KEY"] = strings.TrimSpace(f.Succeed("auth key create --scope read_only"))
 	f.Eventually("status", `module big: `) // once the planner has run
 	f.Succeed("status",
-		`machines +4 \(1 awaiting_approval, 2 expected, 1 in_service\)`, `nodes +1 \(1 connected\)`, `Needs attention \(3\):\n  module big: has no available placement`,
+		`machines +4 \(1 awaiting_approval, 2 expected, 1 in_service\)`, `nodes +1 \(1 connected\)`,
+		`Needs attention \(3\):\n  module big: has no available placement`,
 		`machine SIM00002: .*\n +muster machine approve SIM00002\n`, `module big: .*\n +muster rollout plan\n`)
 	f.Succeed("status -o json", `"kind": "awaiting_approval"`)
-	f.Succeed("machine show web1 -o wide", `registration +approved`, `boot +enrolled 52:54:00:77:00:01`, `image +simulated-1`, `state +in_service`, `agent +connected`)
+	f.Succeed("machine show web1 -o wide", `registration +approved`, `boot +enrolled 52:54:00:77:00:01`, `image +simulated-1`,
+		`state +in_service`, `agent +connected`)
 	f.Succeed("machine show 02:00:00:00:00:77 -o wide", `status +expected`, `boot +enrolling`)
 	f.Succeed("machine show later -o yaml", `status: expected`)
 	f.Expect(cmdutil.ExitNotFound, "", "machine show nothing")
@@ -108,7 +110,8 @@ func TestStatusAndMachineViews(t *testing.T) {
 	if strings.Count(table, "\n") != 5 || strings.Contains(table, "UUID") {
 		t.Errorf("want a row for each of 4 machines, without wide columns:\n%s", table)
 	}
-	for flags, want := range map[string]string{"--search sim00001": "web1", "--status awaiting_approval": "SIM00002", "--selector state=in_service": "web1", "--needs-attention": "SIM00002"} {
+	for flags, want := range map[string]string{"--search sim00001": "web1", "--status awaiting_approval": "SIM00002",
+		"--selector state=in_service": "web1", "--needs-attention": "SIM00002"} {
 		if rows := f.Succeed("machine ls "+flags, `\n`+want+` `); strings.Count(rows, "\n") != 2 {
 			t.Errorf("machine ls %s: want only %s:\n%s", flags, want, rows)
 		}
