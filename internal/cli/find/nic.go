@@ -2,7 +2,6 @@ package find
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"strings"
 
@@ -32,7 +31,7 @@ func ResolveNIC(ctx context.Context, f api.Fleet, ref string, anyBound bool) (st
 		}
 	}
 	v, err := Registrations.Machine(ctx, f, ref)
-	if errors.As(err, new(otherKindError)) {
+	if IsOtherKind(err) {
 		return "", err
 	}
 	if err == nil && HasOnlyAskedToBoot(v) {

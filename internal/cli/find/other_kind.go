@@ -3,6 +3,7 @@ package find
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -59,6 +60,9 @@ var commandOf = map[Kind]string{KindModule: "module", KindPlacement: "module", K
 type otherKindError struct{ error }
 
 func (e otherKindError) Unwrap() error { return e.error }
+
+// IsOtherKind reports whether err says that a name is that of another kind of object.
+func IsOtherKind(err error) bool { return errors.As(err, new(otherKindError)) }
 
 // A choice is an object that a command accepts by its id. title begins with a name that the command accepts too.
 type choice struct{ id, title string }

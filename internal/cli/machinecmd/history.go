@@ -32,15 +32,18 @@ removed. Once entries are archived, only the changes of state remain.`,
   muster machine history 8CX2P53 --all --limit 500`,
 		Annotations: trait.Set(trait.Watchable),
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, args []string) error {
-			ref, err := find.History.ID(c.Context(), f, args[0])
-			if api.IsCode(err, api.CodeNotFound) {
+			ref, lookupErr := find.History.ID(c.Context(), f, args[0])
+			if api.IsCode(lookupErr, api.CodeNotFound) {
 				ref = args[0] // the audit log may remember the name
-			} else if err != nil {
-				return err
+			} else if lookupErr != nil {
+				return lookupErr
 			}
 			var history []api.HistoryEntry
 			for filter.Paging = (api.Paging{Limit: limit}); len(history) < limit; {
 				page, err := f.RegistrationHistory(c.Context(), ref, filter)
+				if api.IsCode(err, api.CodeNotFound) && find.IsOtherKind(lookupErr) {
+					return lookupErr
+				}
 				if err != nil {
 					return err
 				}

@@ -99,7 +99,7 @@ For maintenance windows and recurring patches, see "muster maintenance set".`,
   muster rollout budget set --max-unavailable 25% --domain rack
   muster rollout budget set --domain ""   # any nodes together
   muster rollout budget set --min-healthy 1m`,
-		Annotations: trait.Set(trait.Disruptive | trait.Prompting),
+		Annotations: trait.Set(trait.Previewable),
 		PreRunE: func(c *cobra.Command, _ []string) error {
 			if maxUnavailable != "" {
 				change.MaxUnavailable = new(module.Amount(maxUnavailable))
@@ -129,10 +129,8 @@ For maintenance windows and recurring patches, see "muster maintenance set".`,
 			return nil
 		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			if err := confirmBudget(a, c, f, "change the disruption budget", &change); err != nil {
-				return err
-			}
-			b, err := f.SetBudget(c.Context(), change)
+			send := func(ctx context.Context) (api.Budget, error) { return f.SetBudget(ctx, change) }
+			b, err := cmdutil.Perform(a, c, &cmdutil.Change{Action: "change the disruption budget"}, send)
 			if err != nil {
 				return err
 			}
@@ -148,26 +146,8 @@ For maintenance windows and recurring patches, see "muster maintenance set".`,
 	c.Flags().StringVar(&domain, "domain", "", `label, such as rack, whose value all unavailable nodes must share; "" clears it`)
 	c.Flags().StringVar(&minHealthy, "min-healthy", "", "how long a placement must stay healthy after a start before muster relies on it")
 	cmdutil.AllowEmpty(c, "domain")
+	cmdutil.OptionalReason(c)
 	return c
-}
-
-// confirmBudget sets change.Confirm once the user has accepted the patching that the change starts. It asks about nothing else.
-func confirmBudget(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, action string, change *api.BudgetChange) error {
-	request := func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBudget(ctx, *change)) }
-	err := cmdutil.ValidateRequest(c.Context(), request)
-	patch := api.RecurringPatchOf(err)
-	if patch == nil {
-		if err != nil {
-			return err
-		}
-		return a.ConfirmChange(c, cmdutil.Change{Action: action, Harmless: true})
-	}
-	patching := cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, Request: request}
-	if err := a.ConfirmChange(c, patching); err != nil {
-		return err
-	}
-	change.Confirm = true
-	return nil
 }
 
 // warnAboutUnlabeledNodes warns if nodes lack the budget's domain label. The budget has

@@ -2,6 +2,7 @@ package rolloutcmd
 
 import (
 	"cmp"
+	"context"
 	"io"
 	"strings"
 
@@ -95,7 +96,7 @@ them unless --no-reboot is set. A change that starts this shows its impact, and 
 			return nil
 		},
 		RunE: a.WithClient(func(c *cobra.Command, f cmdutil.Fleet, _ []string) error {
-			if err := confirmBudget(a, c, f, "change the maintenance schedule", &change); err != nil {
+			if err := confirmPatching(a, c, f, &change); err != nil {
 				return err
 			}
 			b, err := f.SetBudget(c.Context(), change)
@@ -110,4 +111,23 @@ them unless --no-reboot is set. A change that starts this shows its impact, and 
 	c.Flags().BoolVar(&noReboot, "no-reboot", false, "do not reboot the nodes that --patch updates; --no-reboot=false reboots them again")
 	cmdutil.AllowEmpty(c, "window", "patch")
 	return c
+}
+
+// confirmPatching sets change.Confirm once the user has accepted the patching that the change starts. It asks about nothing else.
+func confirmPatching(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, change *api.BudgetChange) error {
+	request := func(ctx context.Context) error { return cmdutil.ErrorOf(f.SetBudget(ctx, *change)) }
+	err := cmdutil.ValidateRequest(c.Context(), request)
+	patch := api.RecurringPatchOf(err)
+	if patch == nil {
+		if err != nil {
+			return err
+		}
+		return a.ConfirmChange(c, cmdutil.Change{Action: "change the maintenance schedule", Harmless: true})
+	}
+	patching := cmdutil.Change{Action: patch.Action(), Warning: api.RecurringPatchWarning, Request: request}
+	if err := a.ConfirmChange(c, patching); err != nil {
+		return err
+	}
+	change.Confirm = true
+	return nil
 }

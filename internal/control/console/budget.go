@@ -132,8 +132,9 @@ var budgetActions = []*action{{
 			return err
 		}
 		d.Text, d.Submit, d.Revision = "Maintenance windows and the recurring patch apply to the whole fleet.", "Save", fmt.Sprint(b.Budget)
-		windows, err := api.ParseMaintenanceWindows(d.text(field{Name: "windows", Label: "Maintenance windows", Value: b.Windows.String(), Placeholder: "sat,sun 02:00 4h Europe/Berlin",
-			Help: "When reboots and patching may begin on a node: days, start, length and time zone. Separate windows with a semicolon. Empty means any time."}))
+		windows, err := api.ParseMaintenanceWindows(d.text(field{Name: "windows", Label: "Maintenance windows", Value: b.Windows.String(),
+			Placeholder: "sat,sun 02:00 4h Europe/Berlin",
+			Help:        "When reboots and patching may begin on a node: days, start, length and time zone. Separate windows with a semicolon. Empty means any time."}))
 		if err != nil {
 			d.reject(sentenceCase(err.Error()))
 		}
@@ -141,17 +142,11 @@ var budgetActions = []*action{{
 			Help: "A selector. These nodes get their security updates whenever a window opens."})
 		noReboot := d.checkbox(field{Name: "patch_no_reboot", Label: "Do not reboot after those updates"}, b.PatchNoReboot) && patch != ""
 		change := api.BudgetChange{PatchSelector: ifChanged(b.PatchSelector, patch), PatchNoReboot: ifChanged(b.PatchNoReboot, noReboot)}
-		windowOption, patchOption, rebootOption := "", "", ""
-		if change.PatchNoReboot != nil {
-			rebootOption = fmt.Sprint("--no-reboot=", noReboot)
-		}
-		if change.PatchSelector != nil {
-			patchOption = "--patch=" + patch
-		}
 		if windows.String() != b.Windows.String() {
-			change.Windows, windowOption = &windows, "--window="+windows.String()
+			change.Windows = &windows
 		}
-		d.Command, d.Done = command("maintenance", "set", windowOption, patchOption, rebootOption), "Changed the maintenance schedule"
+		d.Command = command("maintenance", "set", "--window="+windows.String(), "--patch="+patch, fmt.Sprint("--no-reboot=", noReboot))
+		d.Done = "Changed the maintenance schedule"
 		change.Confirm = d.confirmRecurringPatch(change)
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.SetBudget(ctx, change)) }
 		return nil

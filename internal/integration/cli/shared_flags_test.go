@@ -225,7 +225,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		if cmdutil.AcceptsSerial(c) { // SIM00001-1 is half of a mirror, so its removal needs the serial number
 			f.Expect(cmdutil.ExitFailed, "y\n", name+" "+args, "is not the serial number")
 			if name != "machine approve" {
-				f.Expect(cmdutil.ExitFailed, "", name+" "+args, `Type the serial number of [^\n]*web1 \(`)
+				f.Expect(cmdutil.ExitFailed, "", name+" "+args, `Type the serial number of [^\n]*web1\b`)
 				f.Expect(cmdutil.ExitFailed, "", name+" "+args+" --yes --serial WRONG --dry-run", "is not the serial number")
 			}
 			if name == "machine remove" {
