@@ -46,6 +46,9 @@ func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.Chan
 		named = nil
 	}
 	if w.Event == lifecycle.Expunge {
+		if err := s.correctAlive(ctx, named); err != nil {
+			return d, err
+		}
 		if err := s.addExposures(ctx, named); err != nil {
 			return d, err
 		}

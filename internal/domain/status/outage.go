@@ -108,7 +108,7 @@ func isStarting(p *api.BlueprintPlacement, health api.HealthStatus) bool {
 func (f *Fleet) findObstacle(module string) *outage {
 	for _, line := range f.Refused {
 		if line.Module == module {
-			return &outage{line.Text, "rollout plan"}
+			return &outage{"none can be placed", "rollout plan"} // the refusal has its own item
 		}
 	}
 	m := f.Health.Modules[module]

@@ -25,7 +25,7 @@ func TestNodeIsDisconnectedHowTo(t *testing.T) {
 	t.Parallel()
 	f := startWithDeadServer(t, 2)
 	f.Succeed("machine ls", `web1 +SIM00001 +disconnected \(powered off\) `)
-	f.Succeed("machine show web1", `mail-1 .* unknown`)
+	f.Succeed("module placements", `mail-1 .* unknown`)
 	f.Succeed("module ls", `mail .* 0 \(down\)`)
 	f.Succeed("machine explain web1", `(?s)machine power on web1\n.*wait: .*machine expunge web1 .*machine approve SERIAL`)
 	f.Expect(cmdutil.ExitUsage, "", "machine ls --status quiesced", "use drained, or the selector state=quiesced")
@@ -42,8 +42,14 @@ func TestNodeIsDisconnectedHowTo(t *testing.T) {
 func TestReplaceDeadServerHowTo(t *testing.T) {
 	t.Parallel()
 	f := startWithDeadServer(t, 3)
+	if _, stdout, stderr := f.Run("", "machine expunge web1 --dry-run"); strings.Contains(stdout+stderr, "alive and connected") {
+		t.Errorf("a machine that is off is called alive:\n%s%s", stdout, stderr)
+	}
 	f.Eventually("machine approve --dry-run SIM00003", "dry run")
 	for _, step := range clitest.ConsoleSteps(clitest.ReadPage(t, "how-to/replace-a-dead-server.md")) {
+		if strings.HasPrefix(step.Command, "machine approve") {
+			step.Input = "SIM00003\n"
+		}
 		if step.Output == "" {
 			f.Type(step)
 		} else {

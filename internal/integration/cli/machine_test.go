@@ -52,7 +52,7 @@ func TestNamingMachines(t *testing.T) {
 	f.Expect(cmdutil.ExitUsage, "", "machine expunge web1 web2 --reason x --yes --serial SIM00001", "single target")
 	f.Expect(cmdutil.ExitUsage, "", "machine drain web1 -l host=web2", "either machines or --selector")
 	f.Succeed("machine ls --status in_service -l boot=enrolled -o name", "web1\nweb2\n")
-	f.Succeed("machine label web1 web2 rack=r1", "web1 .* labeled", "web2 .* labeled")
+	f.Succeed("machine label web1 web2 rack=r1", "web1 labeled", "web2 labeled")
 	f.Succeed("module add " + f.ModuleFile("front", "replicas: 1") + clitest.Wait)
 	f.Succeed("machine reboot web1 web2 --dry-run", `MOVES`)
 	f.Succeed("module rm front --yes" + clitest.Wait)

@@ -1,0 +1,33 @@
+package planning
+
+import (
+	"context"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+// correctAlive withdraws the warning that a node is alive if its BMC has seen it off. The planner knows only its link.
+func (s *Service) correctAlive(ctx context.Context, nodes []api.NodeImpact) error {
+	return s.Snapshot(ctx, "reading power states", func(r *db.ReadTx) error {
+		for i := range nodes {
+			n, err := store.FindNodeByID(r, nodes[i].ID)
+			if err != nil {
+				return err
+			}
+			if n.Link, err = store.FindLink(r, n.ID); err != nil {
+				return err
+			}
+			b, err := store.FindBMC(r, n.ServerUUID)
+			if err != nil {
+				return err
+			}
+			s.MarkConnected(&n)
+			if n.Link != nil && b.OffSince(n.Link.PolledAt, s.Now()) {
+				nodes[i].Alive = false
+			}
+		}
+		return nil
+	})
+}
