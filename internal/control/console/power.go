@@ -111,7 +111,8 @@ func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog
 				d.Location = href("/machines", q.Machines[0], "power")
 			}
 			d.Run = func(ctx context.Context) error {
-				q.Confirm = d.confirmedModules(ctx)
+				q := q
+				q.Confirm, q.Reason = d.confirmedModules(ctx), reasonInput{text: q.Reason}.value(ctx)
 				return errorOf(r.api.RequestPower(ctx, q))
 			}
 			return nil

@@ -117,6 +117,9 @@ func distinct(all []string) (kept []string) {
 // Assume applies a hypothetical change to in, so that planning shows its effect. It
 // returns an *api.Problem if the change is invalid or its subject does not exist.
 func Assume(in *Input, w WhatIf) error {
+	if w.Event != "" && len(w.Nodes)+len(w.Disks) == 0 {
+		return api.Invalid("event", "requires a node or a disk")
+	}
 	if w.IsZero() {
 		return nil
 	}

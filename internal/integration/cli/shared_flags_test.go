@@ -258,7 +258,7 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	const wait = clitest.Wait
 
 	f.Succeed("machine config set web2 "+f.WriteFile("web2.yaml", "resources:\n- file: {path: /etc/motd, content: hi}\n")+wait, "done")
-	f.Succeed("machine config report web2", `outcome +ok`)
+	f.Succeed("machine config report web2", `file:/etc/motd`)
 	f.Succeed("module add " + f.ModuleFile("issue", "each_node: true") + wait)
 	f.Succeed("module placements", `(?s)placed.*placed`)
 	f.Expect(cmdutil.ExitFailed, "", "module add "+f.ModuleFile("big", "replicas: 1, where: {rack: none}")+" --yes"+wait, "big")

@@ -29,17 +29,26 @@ func TestDialogsShowTheImpact(t *testing.T) {
 		"/actions/node-drain?" + both:                "can boot again",
 		"/actions/node-reboot?" + both:               "Stops on",
 		"/actions/node-force-reboot?id=" + one.ID:    "Stops on",
-		"/actions/power-off?id=" + one.ID:            "Stops on",
 		"/actions/node-remove?id=" + one.ID:          "Waits on",
 		"/actions/node-retire?id=" + one.ID:          "Waits on",
 		"/actions/registration-disable?id=" + one.ID: "Unmanaged on",
-		"/actions/factory-reset?id=" + one.ID:        "Removed from",
 		"/actions/module-rm?name=wiki":               "Removed from",
 		expunge:                                      "alive and connected",
 	} {
 		if got := textOf(v.get(path).element("dialog-preview")); !strings.Contains(got, want) {
 			t.Errorf("the preview of %s lacks %q:\n%s", path, want, got)
 		}
+	}
+
+	// A request that would be refused has no impact.
+	powerOff := "/actions/power-off?id=" + one.ID
+	for _, path := range []string{powerOff, "/actions/factory-reset?id=" + one.ID} {
+		if refused := v.get(path); textOf(refused.element("dialog-blocked")) == "" || strings.Contains(textOf(refused.root), "Copies left") {
+			t.Errorf("%s shows more than a refusal:\n%s", path, textOf(refused.root))
+		}
+	}
+	if got := textOf(v.post(powerOff, v.get(powerOff).form("force", "on", "preview", "1")).root); !strings.Contains(got, "Stops on") {
+		t.Errorf("the preview of a forced power cut lacks its impact:\n%s", got)
 	}
 
 	shown := v.get(expunge)

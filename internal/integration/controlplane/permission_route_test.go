@@ -302,7 +302,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 			continue
 		}
 		for _, route := range []string{"/v1/events", "/v1/audit", "/v1/plan", "/v1/modules/{name}", "/v1/blueprints/{ref}", "/v1/nodes/{id}/declaration",
-			"/v1/nodes/{id}/report", "/v1/nodes/{id}/owned", "/v1/placements/{id}", "/v1/explain/{kind}/{id}", "/v1/webhooks/{name}"} {
+			"/v1/nodes/{id}/report", "/v1/nodes/{id}/owned", "/v1/placements/{id}", "/v1/explain/{kind}/{id}", "/v1/webhooks"} {
 			if !served[route] {
 				t.Errorf("%s was not read", route)
 			}
