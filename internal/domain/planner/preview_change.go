@@ -324,6 +324,12 @@ func (c *change) nodeNames() map[string]string {
 // plannedEffects returns a function that compares a placement with the end of the simulation.
 func (c *change) plannedEffects() effectFunc {
 	names := c.nodeNames()
+	stranded := map[string]bool{} // the modules that could not leave the node with the first turn
+	for _, pl := range c.outcome {
+		if c.Event == WhatIfReboot && pl.node == c.Nodes[0] {
+			stranded[pl.Module] = true
+		}
+	}
 	return func(n *node, pl *api.BlueprintPlacement, m *module.Module) (e effect) {
 		if !c.concerns(n.now.ID, pl) {
 			return e
@@ -335,7 +341,7 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate, e.to = fateMoves, names[next.node]
 		case !remains:
 			e.fate = fateEnds
-		case c.Event == WhatIfReboot && n.now.ID != c.Nodes[0] && movesOnDrain(pl, m): // only the first turn is simulated
+		case c.awaitsTurn(n.now.ID) && movesOnDrain(pl, m) && !stranded[pl.Module]: // only the first turn is simulated
 			e.fate = fateMoves
 		case c.Event == WhatIfReboot:
 			e.fate, e.inTurn = fateStops, true

@@ -41,6 +41,7 @@ func TestDialogsShowTheImpact(t *testing.T) {
 	}
 
 	// A request that would be refused has no impact.
+	confirmFirstBMC(t, f, v, one.ID)
 	powerOff := "/actions/power-off?id=" + one.ID
 	for _, path := range []string{powerOff, "/actions/factory-reset?id=" + one.ID} {
 		if refused := v.get(path); textOf(refused.element("dialog-blocked")) == "" || strings.Contains(textOf(refused.root), "Copies left") {

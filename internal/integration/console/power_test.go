@@ -11,16 +11,14 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-func TestPowerDialogs(t *testing.T) {
-	t.Parallel()
-	f := startFleet(t, 179, dev.Config{Machines: 1})
-	v := f.signIn(f.URL(), "alice", api.Admin)
-	m := f.waitForStatus("SIM00001", api.StatusAwaitingApproval)
+// confirmFirstBMC confirms the BMC of the first simulated machine.
+func confirmFirstBMC(t *testing.T, f *fleet, v *visitor, machineID string) {
+	t.Helper()
 	_, address := f.BMC(1)
 	password, err := os.ReadFile(f.BMCPasswordFile())
 	check(t, err)
 
-	confirm := "/actions/bmc-confirm?id=" + m.ID
+	confirm := "/actions/bmc-confirm?id=" + machineID
 	fields := []string{"address", address, "username", dev.BMCUser, "password", strings.TrimSpace(string(password))}
 	probed := v.post(confirm, v.get(confirm).form(fields...))
 	fingerprint := regexp.MustCompile(`[0-9a-f]{64}`).FindString(textOf(probed.element("help-fingerprint")))
@@ -30,6 +28,14 @@ func TestPowerDialogs(t *testing.T) {
 	if r := v.post(confirm, probed.form(append(fields, "fingerprint", fingerprint)...)); !r.succeeded() {
 		t.Fatal(textOf(r.root))
 	}
+}
+
+func TestPowerDialogs(t *testing.T) {
+	t.Parallel()
+	f := startFleet(t, 179, dev.Config{Machines: 1})
+	v := f.signIn(f.URL(), "alice", api.Admin)
+	m := f.waitForStatus("SIM00001", api.StatusAwaitingApproval)
+	confirmFirstBMC(t, f, v, m.ID)
 
 	off := "/actions/power-off?id=" + m.ServerUUID // as the list's selection names it
 	if r := v.post(off, v.get(off).form()); !r.succeeded() {
