@@ -19,6 +19,9 @@ func bootExplanation(r *request, x api.BootExplanation) []component {
 	if x.Verdict == api.BootNeverSeen {
 		verdict.Tone = display.Warning
 	}
+	if x.Verdict == api.BootRunning { // it describes the last boot; whether the machine still runs is its status
+		verdict.Tone, verdict.Title = display.Neutral, text("Booted")
+	}
 	if m := x.Machine; x.Verdict == api.BootWaiting && orZero(m).State == api.AwaitingSetup {
 		verdict.Buttons = []button{r.button("approve-setup", "id", m.ServerUUID).labeled("Review setup")}
 	}

@@ -55,9 +55,6 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	if err := addSoftwareCard(r, p, m); err != nil {
 		return err
 	}
-	if err := addGrantsCard(r, p, m.NodeID); err != nil {
-		return err
-	}
 	if len(declared.Declaration.Resources) > 0 {
 		p.add(card{Title: "Complete declaration", Note: fmt.Sprintf("generation %d, with secrets shown as hashes", declared.Generation), Body: []component{code{Text: formatDeclaration(declared.Declaration)}}})
 	}

@@ -60,7 +60,12 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 	if err != nil {
 		return err
 	}
-	p.add(columns{stack{identity, newCard("States", stateProperties(m))}, stack{loadCard(r, node), newCard("Agent", agentProperties(m, node))}}, newCard("Placements", placements))
+	var current stack
+	if m.Status != api.StatusDisconnected { // its last load would look like that of a running machine
+		current = append(current, loadCard(r, node))
+	}
+	current = append(current, newCard("Agent", agentProperties(m, node)), newCard("States", stateProperties(m)))
+	p.add(columns{identity, current}, newCard("Placements", placements))
 	if len(node.Claims) > 0 {
 		t := newTable(empty{}, "Holder", "Reason")
 		for _, c := range node.Claims {

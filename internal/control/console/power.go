@@ -82,10 +82,8 @@ func addPowerCards(r *request, p *page, m api.MachineDetail) error {
 		{"Clock when confirmed", text(b.DescribeClock())}, {"Confirmed", changedBy(b.ConfirmedAt, b.ConfirmedBy)},
 	}
 	controls := buttons("power-on", "power-off", "power-cycle", "power-next-boot", "power-identify")
-	p.add(columns{
-		stack{newCard("Power", state.withoutEmpty()).withButtons(controls...), ownership},
-		newCard("BMC", bmc.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...),
-	})
+	p.add(newCard("Power", state.withoutEmpty()).withButtons(controls...),
+		columns{newCard("BMC", bmc.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...), ownership})
 	return nil
 }
 

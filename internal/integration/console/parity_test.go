@@ -59,7 +59,7 @@ func operatorsOperations(t *testing.T) map[string]*api.Operation {
 
 // methodsCalledByCLI relies on the names that the CLI gives its client.
 func methodsCalledByCLI(t *testing.T) map[string]bool {
-	call := regexp.MustCompile(`\b(?:f|fleet|Fleet)\.([A-Z]\w*)`)
+	call := regexp.MustCompile(`\b(?:f|fleet|Fleet|Client)\.([A-Z]\w*)`)
 	called := map[string]bool{}
 	check(t, filepath.WalkDir("../../cli", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
