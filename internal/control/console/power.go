@@ -82,10 +82,8 @@ func addPowerCards(r *request, p *page, m api.MachineDetail) error {
 		{"Clock when confirmed", text(b.DescribeClock())}, {"Confirmed", changedBy(b.ConfirmedAt, b.ConfirmedBy)},
 	}
 	controls := buttons("power-on", "power-off", "power-cycle", "power-next-boot", "power-identify")
-	p.add(columns{
-		stack{newCard("Power", state.withoutEmpty()).withButtons(controls...), ownership},
-		newCard("BMC", bmc.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...),
-	})
+	p.add(newCard("Power", state.withoutEmpty()).withButtons(controls...),
+		columns{newCard("BMC", bmc.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...), ownership})
 	return nil
 }
 
@@ -111,7 +109,8 @@ func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog
 				d.Location = href("/machines", q.Machines[0], "power")
 			}
 			d.Run = func(ctx context.Context) error {
-				q.Confirm = d.confirmedModules(ctx)
+				q := q
+				q.Confirm, q.Reason = d.confirmedModules(ctx), reasonInput{text: q.Reason}.value(ctx)
 				return errorOf(r.api.RequestPower(ctx, q))
 			}
 			return nil
