@@ -31,7 +31,7 @@ func TestRemoveAMachineHowTo(t *testing.T) {
 		// The BMC may be read before or after the machine is off, and disks approved together are listed in any order.
 		step.Varying = []string{`its BMC reports it off|it was told to power itself off`, `(?m)^web1 +SIM00001-[12]`}
 		f.Type(step)
-		if strings.HasPrefix(step.Command, "machine remove web1") {
+		if step.Command == "machine remove web1" {
 			f.Eventually("machine show web1 -o wide", "decommissioned")
 		}
 	}
