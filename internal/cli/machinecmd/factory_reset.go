@@ -73,7 +73,7 @@ func resetMachine(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, r api.Regis
 		return err
 	}
 	if a.Flags.Yes && !a.Structured() { // no prompt has shown it
-		printResetFates(a.Stderr, plan)
+		printResetFates(a.Stderr, r, plan)
 	}
 	if err := a.PrintResult(r, func(w io.Writer) { printRegistrationResult(w, r, "is awaiting setup again") }); err != nil {
 		return err
@@ -99,17 +99,18 @@ func resetChange(a *cmdutil.App, r api.Registration, plan api.ResetPlan, method 
 		change.Warning = strings.Join(append([]string{change.Warning}, explain.ResetFates(plan)...), "; ")
 	}
 	change.Details = func(w io.Writer) {
-		printResetFates(w, plan)
+		printResetFates(w, r, plan)
 		if offer != "" {
-			fmt.Fprintln(w, display.Clean(offer))
+			fmt.Fprintln(w, "  "+display.Clean(offer))
 		}
 	}
 	return change
 }
 
-func printResetFates(w io.Writer, plan api.ResetPlan) {
+func printResetFates(w io.Writer, r api.Registration, plan api.ResetPlan) {
+	fmt.Fprintf(w, "machine %s:\n", display.Clean(cmdutil.MachineRef(r)))
 	for _, line := range explain.ResetFates(plan) {
-		fmt.Fprintln(w, display.Clean(line))
+		fmt.Fprintln(w, "  "+display.Clean(line))
 	}
 }
 

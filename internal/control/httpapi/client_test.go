@@ -188,6 +188,9 @@ func validArgument(t reflect.Type, n *int) reflect.Value {
 	if t == reflect.TypeOf(wait) {
 		return reflect.ValueOf(wait)
 	}
+	if t == reflect.TypeFor[api.RestartMethod]() {
+		return reflect.ValueOf(api.RestartByBMC)
+	}
 	v := reflect.New(t).Elem()
 	if fillValue(v, n, 0); t.Kind() != reflect.Struct {
 		return v

@@ -148,7 +148,7 @@ func TestFleetReaderReadsOnlyWhatChanged(t *testing.T) {
 			t.Errorf("after a node joined: %d rows", got)
 		}
 
-		ExecSQL(t, s, "UPDATE nodes SET note = 'by hand'")
+		ExecSQL(t, s, "UPDATE nodes SET force_reason = 'by hand'")
 		if got := rows(StartTime.Add(planning.FullReadInterval)); got < 4*size {
 			t.Errorf("the periodic full read: %d rows", got)
 		}
