@@ -139,7 +139,7 @@ func printReview(a *cmdutil.App, w io.Writer, review approval.Review) {
 		a.PrintFields(w, fields...)
 		header := []string{"HOSTNAME", "SERIAL", "MAC", "DISKS"}
 		if g.HasOffers() {
-			header = append(header, "KEEPS")
+			header = append(header, "OFFERED")
 		}
 		a.PrintSection(w, header, cmdutil.Rows(g.Machines, func(e approval.Entry) []any {
 			contents := display.Label{Text: "empty"}

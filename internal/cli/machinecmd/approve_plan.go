@@ -44,7 +44,7 @@ func (s *setupFlags) addFlags(a *cmdutil.App, c *cobra.Command) {
 	cmdutil.ChoiceVar(c, &s.req.Compression, "compression", "", "pool compression (default: on)", api.Compressions...)
 	f.StringVar(&s.req.Hostname, "hostname", "", "hostname, or a pattern such as r1-n{01} or r1-{serial} (default: its earlier name, or the serial number)")
 	f.StringArrayVar(&s.labels, "label", nil, "label for the new node, as KEY=VALUE, or KEY- to drop one that is offered (repeatable)")
-	f.StringVar(&s.note, "note", "", `note in place of the machine's; "" drops it`)
+	f.StringVar(&s.note, "note", "", `note in place of the machine's; "" clears it`)
 	cmdutil.AllowEmpty(c, "note")
 	f.BoolVar(&s.req.Rebuild, "rebuild", false, "replace an existing pool that belongs to this machine")
 	f.StringVar(&s.req.Image, "image", "", "cloud image to write to one disk, instead of building a pool")

@@ -37,7 +37,7 @@ func TestResetRestartsThroughTheBMC(t *testing.T) {
 	f.Succeed("machine bmc confirm web1 --username admin --yes --address " + address + " --password-file " + f.Dev.BMCPasswordFile())
 	f.Succeed(reset+" --restart", "its BMC has restarted it", "the labels zone=dmz", "also kept: .*its BMC")
 	f.WaitForSurveyAfterPowerCycle("SIM00001")
-	f.Succeed("machine approve --selector zone=dmz --rebuild --dry-run", `KEEPS\nweb1 .* zone=dmz`)
+	f.Succeed("machine approve --selector zone=dmz --rebuild --dry-run", `OFFERED\nweb1 .* zone=dmz`)
 }
 
 func TestReinstallLeadsToFactoryReset(t *testing.T) {
