@@ -33,7 +33,10 @@ var approveSetupAction = machineAction{
 			return err
 		}
 		d.Revision, d.Details = plan.Digest, append(d.Details, destructionNotice(plan)) // a large pool must not push the notice out of view
-		d.Details = append(d.Details, recordProperties(plan), newPoolDiagram(plan))
+		if len(plan.Labels) > 0 || plan.Note != "" { // the pool's diagram shows the hostname too
+			d.Details = append(d.Details, recordProperties(plan))
+		}
+		d.Details = append(d.Details, newPoolDiagram(plan))
 		if plan.Install != nil {
 			d.Details = append(d.Details, cloudInitProperties(plan.Install), requirementsTable(plan.Requirements))
 		}
