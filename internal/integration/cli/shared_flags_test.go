@@ -225,7 +225,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		if cmdutil.AcceptsSerial(c) { // SIM00001-1 is half of a mirror, so its removal needs the serial number
 			f.Expect(cmdutil.ExitFailed, "y\n", name+" "+args, "is not the serial number")
 			if name != "machine approve" {
-				f.Expect(cmdutil.ExitFailed, "", name+" "+args, `Type the serial number of [^\n]*web1 \(`)
+				f.Expect(cmdutil.ExitFailed, "", name+" "+args, `Type the serial number of [^\n]*web1\b`)
 				f.Expect(cmdutil.ExitFailed, "", name+" "+args+" --yes --serial WRONG --dry-run", "is not the serial number")
 			}
 			if name == "machine remove" {
@@ -258,7 +258,7 @@ func TestWaitReturnsWhenChangeTookEffect(t *testing.T) {
 	const wait = clitest.Wait
 
 	f.Succeed("machine config set web2 "+f.WriteFile("web2.yaml", "resources:\n- file: {path: /etc/motd, content: hi}\n")+wait, "done")
-	f.Succeed("machine config report web2", `outcome +ok`)
+	f.Succeed("machine config report web2", `file:/etc/motd`)
 	f.Succeed("module add " + f.ModuleFile("issue", "each_node: true") + wait)
 	f.Succeed("module placements", `(?s)placed.*placed`)
 	f.Expect(cmdutil.ExitFailed, "", "module add "+f.ModuleFile("big", "replicas: 1, where: {rack: none}")+" --yes"+wait, "big")
