@@ -23,7 +23,7 @@ func TestStopsPassTheGate(t *testing.T) {
 		"endPlacement":       {"removePlacement", "markLost", "expungeNode"},
 		"disruptionBlocker":  {"requestStop"},
 		"dnsBlocker":         {"requestStop"},
-		"fleetBudgetBlocker": {"nodeBlocker", "firstTurnWait"}, // the latter only words a preview
+		"fleetBudgetBlocker": {"nodeBlocker", "firstTurnWait", "findFirstTurn"}, // the latter two only word a preview
 		"nodeBlocker":        {"requestStop"},
 	}
 	files, _ := filepath.Glob("*.go")

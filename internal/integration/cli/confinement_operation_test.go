@@ -275,7 +275,7 @@ func TestEveryOperation(t *testing.T) {
 }
 
 func dryRunOfDrain(nodeID string) string {
-	return `{"requests": [{"method": "PUT", "path": "/v1/nodes/` + nodeID + `/drain", "body": {}}]}`
+	return `{"requests": [{"method": "POST", "path": "/v1/nodes/` + nodeID + `/quiesce", "body": {}}]}`
 }
 
 func (w *operationWalk) checkOperation(o *api.Operation, spec *document) {
