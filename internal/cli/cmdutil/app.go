@@ -64,7 +64,7 @@ func (a *App) Execute(ctx context.Context, root *cobra.Command, args []string) i
 	root.SetArgs(args)
 	started := false
 	root.PersistentPreRunE = func(c *cobra.Command, positional []string) error {
-		c.SetContext(WithTraits(c.Context(), trait.Of(c)))
+		c.SetContext(context.WithValue(WithTraits(c.Context(), trait.Of(c)), appKey{}, a))
 		a.lastCommand, a.flagChanged = c.CommandPath(), c.Flags().Changed
 		if err := ValidateNonEmpty(c, positional); err != nil {
 			return err

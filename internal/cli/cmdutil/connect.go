@@ -234,6 +234,14 @@ func (a *App) IsLimited(ctx context.Context) bool {
 	return err == nil && me.Selector != ""
 }
 
+type appKey struct{}
+
+// IsLimited is App.IsLimited, for the command that ctx belongs to.
+func IsLimited(ctx context.Context) bool {
+	a, isCommand := ctx.Value(appKey{}).(*App)
+	return isCommand && a.IsLimited(ctx)
+}
+
 // loginLocal logs in with the first-login file, which only its owner can read, and
 // saves the token if there is a configuration directory.
 func (a *App) loginLocal(ctx context.Context, c Connection) (string, error) {

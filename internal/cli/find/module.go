@@ -31,7 +31,14 @@ func placementsOf(ctx context.Context, f api.Fleet, module string) ([]api.Placem
 	if module == "" { // as a filter, it would match every placement
 		return nil, api.Problemf(api.CodeNotFound, "no module has an empty name")
 	}
-	return api.All(ctx, f.Placements, api.PlacementFilter{Module: module})
+	all, err := api.All(ctx, f.Placements, api.PlacementFilter{Module: module})
+	if err != nil {
+		return nil, err
+	}
+	if len(all) == 0 && cmdutil.IsLimited(ctx) { // the control plane does not tell them which modules exist
+		return nil, api.Problemf(api.CodeNotFound, "none of your nodes runs a module named %q", module)
+	}
+	return all, nil
 }
 
 // Module returns the name of the module that ref stands for. An unknown name is returned as it is, for the

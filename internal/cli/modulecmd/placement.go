@@ -162,9 +162,6 @@ func placementExplain(a *cmdutil.App) *cobra.Command {
 
 // explainEach explains the placements of a module to an operator with a selector, who may not see all of it.
 func explainEach(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, w find.Workload) error {
-	if len(w.Placements) == 0 {
-		return noPlacements(w.Module)
-	}
 	var all []api.Explanation
 	for _, p := range w.Placements {
 		x, err := f.Explain(ctx, api.SubjectPlacement, p.ID)
@@ -179,10 +176,6 @@ func explainEach(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, w find.Wo
 			fmt.Fprintln(out)
 		}
 	})
-}
-
-func noPlacements(module string) error {
-	return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "found no placement of module %s", module), "muster module explain "+module)
 }
 
 func placementHooks(a *cmdutil.App) *cobra.Command {
@@ -284,7 +277,7 @@ covers the placements that exist when it starts.
 				return a.StreamLogs(c, f.PlacementLogs, w.Placement.ID, o)
 			}
 			if len(w.Placements) == 0 {
-				return noPlacements(w.Module)
+				return cmdutil.WithHint(api.Problemf(api.CodeNotFound, "module %s has no placement", w.Module), "muster module explain "+w.Module)
 			}
 			return a.StreamModuleLogs(c, f.PlacementLogs, w.Module, w.Placements, o)
 		}),

@@ -40,7 +40,8 @@ func checkLimitedCommands(f *clitest.Fleet) {
 	for _, command := range []string{
 		"module placements", "status", "machine ls", "machine show web1", "machine explain web1", "machine logs web1", "machine history web1",
 		"machine inventory web1", "machine compare web1", "disk ls", "disk ls --unadopted", "audit ls", "rollout ls --all", "boot ls", "boot explain web1",
-		"module placements " + placement, "module explain " + placement, "module logs " + placement,
+		"module placements " + placement, "module explain " + placement, "module logs " + placement, "module explain web", "module logs web",
+		"module restart web --dry-run",
 		"machine cordon web1", "machine drain web1 --dry-run", "machine drain web1 --yes" + clitest.Wait,
 		"machine uncordon web1" + clitest.Wait, "machine reboot web1 --dry-run", "machine reboot --selector team=storage --yes" + clitest.Wait,
 	} {
