@@ -111,7 +111,7 @@ func TestComingFromMAAS(t *testing.T) {
 			f.Succeed("machine ls -o wide", `db1 .*big_memory=true.*nvme=true.*resource-pool=default.*zone=hall-a`)
 			connect()
 			f.Eventually("boot explain 52:54:00:77:00:01", `auto_enroll\s+is\s+off`)
-		case is("machine power cycle web1 --yes"):
+		case is("machine power cycle web1 --yes"), is("--restart"):
 			f.WaitForSurveyAfterPowerCycle("SIM00001")
 			f.Eventually("machine approve --dry-run SIM00001 --image simulated-cloud --disks SIM00001-1", `unused .* xfs`)
 		case is("machine approve"), is("repaired"):
