@@ -14,7 +14,6 @@ import (
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 func machineDrain(a *cmdutil.App) *cobra.Command {
@@ -30,10 +29,7 @@ has on_drain: stop. Undo with uncordon.`,
 		RunE: cmdutil.WithResolved(a, find.Node, func(c *cobra.Command, f cmdutil.Fleet, was api.Node) error {
 			change := cmdutil.Change{Action: "drain node " + was.Name(), Forced: o.Force, InTurn: true}
 			n, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.Node, error) {
-				if o.Force {
-					return f.DrainNode(ctx, was.ID, o)
-				}
-				return f.TransitionNode(ctx, was.ID, lifecycle.Quiesce)
+				return f.DrainNode(ctx, was.ID, o)
 			})
 			if err != nil {
 				return err

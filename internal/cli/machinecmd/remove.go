@@ -15,7 +15,6 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 // A remover holds the options of "muster machine remove".
@@ -77,15 +76,11 @@ func (o *remover) run(c *cobra.Command, f cmdutil.Fleet, was api.Node) (err erro
 	} else if kept != "" {
 		change.Warning += "; " + kept
 	}
-	hasOptions := o.erase || c.Flags().Changed("keep-boot-records")
-	if !hasOptions { // repeating a removal keeps its choice
+	if !o.erase && !c.Flags().Changed("keep-boot-records") { // repeating a removal keeps its choice
 		r.KeepBootRecords = was.KeepBootRecords
 	}
 	n, err := cmdutil.Perform(o.App, c, &change, func(ctx context.Context) (api.Node, error) {
-		if hasOptions || r.Force {
-			return f.RemoveNode(ctx, was.ID, r)
-		}
-		return f.TransitionNode(ctx, was.ID, lifecycle.GracefulRemove)
+		return f.RemoveNode(ctx, was.ID, r)
 	})
 	if err != nil {
 		return err

@@ -25,7 +25,8 @@ var identityActions = []machineAction{
 			return ""
 		},
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			note := strings.TrimSpace(d.textarea(field{Name: "note", Label: "Note", Value: m.Note, Help: "For other operators. It has no effect on the machine."}))
+			const help = "For other operators. It has no effect on the machine."
+			note := strings.TrimSpace(d.textarea(field{Name: "note", Label: "Note", Value: m.Note, Help: help}))
 			d.Run = changeSettings(r, m, api.MachineChange{Note: &note})
 			d.Submit, d.Done, d.Command = "Save", "Saved the note", command("machine", "set", m.ID, "--note="+note)
 			return nil

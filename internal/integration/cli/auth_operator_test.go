@@ -36,7 +36,7 @@ func checkLimitedCommands(f *clitest.Fleet) {
 	if out := f.Succeed("status"); strings.Contains(out, "booters") {
 		f.T.Errorf("the status counts the booters, which are hidden:\n%s", out)
 	}
-	f.Expect(cmdutil.ExitForbidden, "", "machine remove web1 --dry-run", "the role maintainer lacks")
+	f.Expect(cmdutil.ExitForbidden, "", "machine remove web1 --dry-run", "role maintainer may not do this")
 	for _, command := range []string{
 		"module placements", "status", "machine ls", "machine show web1", "machine explain web1", "machine logs web1", "machine history web1",
 		"machine inventory web1", "machine compare web1", "disk ls", "disk ls --unadopted", "audit ls", "rollout ls --all", "boot ls", "boot explain web1",

@@ -278,6 +278,7 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 	if preview, err := p.Admin.DryRun(ctx, api.DryRunRequest{Requests: addProbe}); err != nil || !strings.Contains(ToJSON(p, preview), marker) {
 		t.Errorf("the probe does not reveal the value even to an admin: %v", err)
 	}
+	queries := map[string]string{"/v1/events": "?after=0", "/v1/audit": "?limit=1000", "/v1/install-log": "?machine=" + w.uuid}
 	anyHash := regexp.MustCompile(`.{0,60}sha256:[0-9a-f]{64}`)
 	for name, bearer := range map[string]string{"viewer": login.Token, "read_only": p.NewKeySecret(api.ScopeReadOnly), "audit_only": p.NewKeySecret(api.ScopeAuditOnly),
 		"claims": p.NewKeySecret(api.ScopeClaims), "metrics": p.NewKeySecret(api.ScopeMetrics)} {
@@ -292,8 +293,8 @@ func TestReadOnlyCallersSeeNoSecrets(t *testing.T) {
 		}
 		for _, r := range api.Operations() {
 			for _, path := range expand(r.Path()) {
-				if query := map[string]string{"/v1/events": "?after=0", "/v1/audit": "?limit=1000"}[path]; r.Method() == http.MethodGet && path != "/openapi.json" {
-					read(r.Method(), r.Path(), path+query, nil)
+				if r.Method() == http.MethodGet && path != "/openapi.json" {
+					read(r.Method(), r.Path(), path+queries[path], nil)
 				}
 			}
 		}
