@@ -322,7 +322,7 @@ func mergeChanges(all []Change) (whole Change) {
 		whole.Impact.Nodes = append(whole.Impact.Nodes, c.Impact.Nodes...)
 		whole.Impact.Unchecked = slices.Compact(append(whole.Impact.Unchecked, c.Impact.Unchecked...))
 		whole.requests = append(whole.requests, c.requests...)
-		whole.Forced, whole.InTurn = c.Forced, c.InTurn
+		whole.Forced, whole.InTurn, whole.HasImpact = c.Forced, c.InTurn, c.HasImpact
 	}
 	whole.Action, whole.Warning, whole.Gated = strings.Join(actions, ", "), strings.Join(warnings, "; "), gated.Modules
 	whole.Details = func(w io.Writer) {

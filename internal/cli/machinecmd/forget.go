@@ -33,7 +33,7 @@ are permanently decommissioned, which needs the machine's serial number, also wi
 Expunge a stolen machine first; afterwards nothing keeps it out.
 
 --conflict only dismisses an identity conflict, or a change of identity that a registered
-machine has reported. It is recorded again if it recurs. --import only deletes the row from
+machine has reported. It is recorded again if it recurs. --imported only deletes the row from
 "muster machine import", and releases its hostname. Neither touches a registration or node.`,
 		Example: `  muster machine forget 8CX2P53
   muster machine forget --conflict 52:54:00:77:00:66

@@ -84,7 +84,7 @@ func bootRecordPage(r *request) (*page, error) {
 	return p.add(bootExplanation(r, x)...), nil
 }
 
-// machineNetworkTab lists a machine's boot records, and explains the one that it boots from.
+// addNetworkBootCards lists a machine's boot records, and explains the one that it boots from.
 func addNetworkBootCards(r *request, p *page, m api.MachineDetail) error {
 	if len(m.BootRecords) == 0 {
 		e := empty{Title: "This machine has not booted from the network", Text: "No booter has seen a request from its network adapters."}

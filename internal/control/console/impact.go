@@ -27,14 +27,14 @@ func (d *dialog) previewImpact(send func(context.Context) error) {
 	}
 }
 
-// findImpact leaves a refusal to the request itself.
+// findImpact returns nil if the requests cannot disturb a workload.
 func (d *dialog) findImpact(send func(context.Context) error) *api.ImpactPreview {
 	var result api.DryRunResult
 	requests, err := api.Record(d.request.ctx, send)
 	if len(requests) > 0 {
 		result, err = d.request.api.DryRun(d.request.ctx, api.DryRunRequest{Requests: requests})
 	}
-	if err != nil && !isRefusal(err) {
+	if err != nil {
 		return &api.ImpactPreview{Unchecked: []string{"the effect on placements: " + d.request.console.toProblem(err).Detail}}
 	}
 	if result.Impact != nil && len(result.Impact.Nodes) > 1 {
@@ -45,7 +45,10 @@ func (d *dialog) findImpact(send func(context.Context) error) *api.ImpactPreview
 
 // isRefusal reports whether err says that a request cannot be made as it is, whatever is confirmed.
 func isRefusal(err error) bool {
-	return api.IsCode(err, api.CodeInvalid) || isNotFound(err) || api.IsCode(err, api.CodeConflict) && api.ImpactsOf(err) == nil
+	if api.IsCode(err, api.CodeConflict) {
+		return api.ImpactsOf(err) == nil
+	}
+	return api.IsCode(err, api.CodeInvalid) || isNotFound(err)
 }
 
 // onlyChecks reports whether ctx is that of a dry run which looks for a refusal, and not for the impact.

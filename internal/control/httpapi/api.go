@@ -203,6 +203,7 @@ type requestInfo struct {
 	ticket queueTicket
 
 	credentials Credentials // never logged; see Refusal
+	isRehearsal bool        // it came in the body of another request; see Rehearse
 }
 
 type requestInfoKey struct{}

@@ -74,7 +74,7 @@ func Rehearse(ctx context.Context, request api.Request) error {
 	if outer == nil || saved == nil {
 		return api.Problemf(api.CodeUnauthenticated, "a dry run needs an operator's token or an API key")
 	}
-	q := &requestInfo{api: outer.api, dryRun: true}
+	q := &requestInfo{api: outer.api, dryRun: true, isRehearsal: true}
 	defer q.ticket.finish(0)
 	r, err := http.NewRequestWithContext(context.WithValue(ctx, requestInfoKey{}, q), request.Method, request.Path, bytes.NewReader(request.Body))
 	if err != nil {

@@ -322,6 +322,8 @@ func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (releas
 	var semaphore chan struct{}
 	var callers string
 	switch {
+	case ctx.Context().Value(requestInfoKey{}).(*requestInfo).isRehearsal:
+		return func() {}, nil // the outer request holds the slot for its body, and may hold the last one
 	case takesJSON(ctx.Operation()) && caller.IsMachine() && size > ratelimit.LargeBody:
 		return a.reserveBody(caller.KeyID, size)
 	case takesJSON(ctx.Operation()) && size > api.SysinfoBodyLimit:

@@ -3,6 +3,7 @@ package planning
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 
 	"muster.internal/api"
@@ -18,6 +19,10 @@ import (
 // that has said what it would do is previewed without its transaction, which would only find refusals.
 const maxCheckedNodes = 200
 
+// refusalCodes are the errors for which a dry run leaves one request out. Any other ends it: after a failure, the
+// impact would lack a request that may well succeed, and each denial is work for the audit log.
+var refusalCodes = []api.Code{api.CodeInvalid, api.CodeNotFound, api.CodeConflict, api.CodeGone}
+
 // A rehearsal is what the requests of a dry run have said about themselves.
 type rehearsal struct {
 	changes  []planner.WhatIf
@@ -32,11 +37,23 @@ func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (res
 		return result, api.Invalid("requests", "name at least one request")
 	}
 	var r rehearsal
+	limited := op.by.Selector != ""
 	for _, one := range request.Requests {
 		if err := ctx.Err(); err != nil {
 			return result, err
 		}
-		r.add(ctx, func(ctx context.Context) error { return op.rehearse(ctx, one) })
+		err := r.add(ctx, func(ctx context.Context) error { return op.rehearse(ctx, one) })
+		if err == nil {
+			continue
+		}
+		refusal, isProblem := errors.AsType[*api.Problem](err)
+		if !isProblem || !slices.Contains(refusalCodes, refusal.Code) {
+			return result, err
+		}
+		if limited { // the censor would hide an ID that the refusal quotes, and so confirm that another node has it
+			refusal = api.Problemf(refusal.Code, "a request would be refused; send it by itself with dry_run=true to see why")
+		}
+		r.refusals = append(r.refusals, refusal)
 	}
 	if len(r.refusals) == len(request.Requests) {
 		return result, r.refusals[0]
@@ -48,7 +65,6 @@ func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (res
 	if err != nil {
 		return result, err
 	}
-	limited := op.by.Selector != ""
 	if limited && !isMaintenance(w) {
 		return result, api.Problemf(api.CodeForbidden, "cannot preview this change: "+
 			"an operator with a selector can preview only a cordon, drain, uncordon or reboot, or a request for a placement")
@@ -66,8 +82,8 @@ func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (res
 	return result, op.addPatchTurns(ctx, result.Impact)
 }
 
-// add runs one request.
-func (r *rehearsal) add(ctx context.Context, run func(context.Context) error) {
+// add runs one request. It returns the request's error, unless that only asks for a confirmation.
+func (r *rehearsal) add(ctx context.Context, run func(context.Context) error) error {
 	var changes []planner.WhatIf
 	nodes := 0
 	ctx = core.WithAssumptions(ctx, func(w planner.WhatIf) {
@@ -80,11 +96,11 @@ func (r *rehearsal) add(ctx context.Context, run func(context.Context) error) {
 	impacts := api.ImpactsOf(err)
 	lacksConfirmation := len(impacts) > 0 || api.RecurringPatchOf(err) != nil
 	if err != nil && !lacksConfirmation {
-		r.refusals = append(r.refusals, err)
-		return
+		return err
 	}
 	r.changes, r.nodes = append(r.changes, changes...), r.nodes+nodes
 	r.gated.Include(impacts)
+	return nil
 }
 
 // isMaintenance reports whether w is a change that an operator with a selector may preview.

@@ -21,10 +21,11 @@ var resetFates = []struct {
 }{
 	{db.Define("reset/bmc", `SELECT 1 FROM bmcs WHERE server_uuid = $1 AND server_uuid <> ''`), false, false, "its BMC"},
 	{db.Define("reset/ownership", `SELECT 1 FROM machine_ownership WHERE server_uuid = $1`), false, false, "its ownership"},
-	{db.Define("reset/differences", `SELECT 1 FROM accepted_differences WHERE server_uuid = $1 LIMIT 1`), false, false, "its accepted differences"},
+	{db.Define("reset/differences", `SELECT 1 FROM accepted_differences WHERE server_uuid = $1 LIMIT 1`),
+		false, false, "its acknowledged differences"},
 	{db.Define("reset/burn-in", `SELECT 1 FROM burn_ins WHERE server_uuid = $1`), false, true, "the result of its burn-in"},
 	{db.Define("reset/acknowledged", `SELECT 1 FROM conditions WHERE server_uuid = $1 AND acknowledged_by <> '' LIMIT 1`),
-		false, true, "the acknowledgements of its conditions"},
+		false, true, "the acknowledgments of its conditions"},
 	{db.Define("reset/grants", `SELECT 1 FROM grants WHERE node_id = $1 AND state IN ('wanted', 'live') LIMIT 1`),
 		true, true, "its accounts at providers"},
 	{db.Define("reset/key-holder", `SELECT 1 FROM key_holders WHERE node_id = $1 AND state <> 'released'`),

@@ -123,13 +123,10 @@ func (t *Tx) SetNote(m *api.Machine, text string) error {
 	if err != nil {
 		return err
 	}
+	subject := MachineSubject(m.ID)
 	if n.ID != "" && n.State != api.NodeDecommissioned {
-		return t.saveNote(NodeSubject(n.ID), m, text)
+		subject = NodeSubject(n.ID)
 	}
-	return t.saveNote(MachineSubject(m.ID), m, text)
-}
-
-func (t *Tx) saveNote(subject string, m *api.Machine, text string) error {
 	seq, err := t.Audit(actionNote, subject, db.Detail{"note": text})
 	if err != nil {
 		return err

@@ -14,7 +14,6 @@ import (
 // A quirkField is one setting of a quirk as text, for command lines.
 type quirkField struct {
 	Key  string // as in KEY=VALUE
-	Path string // the field of api.FirmwareQuirk
 	List bool   // the key may be repeated
 
 	// Get returns the field's values, and none if it is unset.
@@ -26,45 +25,32 @@ type quirkField struct {
 // The settings of a quirk, by section.
 var (
 	nameFields = []quirkField{
-		scalarField("name", "name", func(f *api.FirmwareQuirk) *string { return &f.Name }, parseText),
-		scalarField("description", "description", func(f *api.FirmwareQuirk) *string { return &f.Description }, parseText),
+		scalarField("name", func(f *api.FirmwareQuirk) *string { return &f.Name }, parseText),
+		scalarField("description", func(f *api.FirmwareQuirk) *string { return &f.Description }, parseText),
 	}
 	matchFields = []quirkField{
-		listField("mac", "match.mac_prefixes",
-			func(f *api.FirmwareQuirk) *[]string { return &f.Match.MACPrefixes }, parseText, toText),
-		listField("arch", "match.architectures",
-			func(f *api.FirmwareQuirk) *[]int { return &f.Match.Architectures }, parseNumber, toText),
-		listField("client", "match.clients",
-			func(f *api.FirmwareQuirk) *[]api.BootClient { return &f.Match.Clients }, parseText, toText),
-		scalarField("vendor-class", "match.vendor_class",
-			func(f *api.FirmwareQuirk) *string { return &f.Match.VendorClass }, parseText),
-		scalarField("user-class", "match.user_class",
-			func(f *api.FirmwareQuirk) *string { return &f.Match.UserClass }, parseText),
-		listField("option", "match.options",
-			func(f *api.FirmwareQuirk) *[]api.QuirkOption { return &f.Match.Options }, parseOption, formatOption),
+		listField("mac", func(f *api.FirmwareQuirk) *[]string { return &f.Match.MACPrefixes }, parseText, toText),
+		listField("arch", func(f *api.FirmwareQuirk) *[]int { return &f.Match.Architectures }, parseNumber, toText),
+		listField("client", func(f *api.FirmwareQuirk) *[]api.BootClient { return &f.Match.Clients }, parseText, toText),
+		scalarField("vendor-class", func(f *api.FirmwareQuirk) *string { return &f.Match.VendorClass }, parseText),
+		scalarField("user-class", func(f *api.FirmwareQuirk) *string { return &f.Match.UserClass }, parseText),
+		listField("option", func(f *api.FirmwareQuirk) *[]api.QuirkOption { return &f.Match.Options }, parseOption, formatOption),
 	}
 	effectFields = []quirkField{
-		scalarField("treat-as", "effect.treat_as",
-			func(f *api.FirmwareQuirk) *api.BootClient { return &f.Effect.TreatAs }, parseText),
-		{Key: "treat-as-arch", Path: "effect.treat_as_arch", Get: getArch, Set: setArch},
-		scalarField("loader", "effect.loader",
-			func(f *api.FirmwareQuirk) *string { return &f.Effect.Loader }, parseText),
-		listField("drop-option", "effect.drop_options",
-			func(f *api.FirmwareQuirk) *[]int { return &f.Effect.DropOptions }, parseNumber, toText),
-		listField("set-option", "effect.set_options",
-			func(f *api.FirmwareQuirk) *[]api.QuirkOption { return &f.Effect.SetOptions }, parseOption, formatOption),
-		scalarField("broadcast", "effect.broadcast",
-			func(f *api.FirmwareQuirk) *bool { return &f.Effect.Broadcast }, parseBool),
-		scalarField("tftp-max-blksize", "effect.tftp_max_blksize",
-			func(f *api.FirmwareQuirk) *int { return &f.Effect.TFTPMaxBlkSize }, parseNumber),
-		scalarField("tftp-max-windowsize", "effect.tftp_max_windowsize",
-			func(f *api.FirmwareQuirk) *int { return &f.Effect.TFTPMaxWindowSize }, parseNumber),
+		scalarField("treat-as", func(f *api.FirmwareQuirk) *api.BootClient { return &f.Effect.TreatAs }, parseText),
+		{Key: "treat-as-arch", Get: getArch, Set: setArch},
+		scalarField("loader", func(f *api.FirmwareQuirk) *string { return &f.Effect.Loader }, parseText),
+		listField("drop-option", func(f *api.FirmwareQuirk) *[]int { return &f.Effect.DropOptions }, parseNumber, toText),
+		listField("set-option", func(f *api.FirmwareQuirk) *[]api.QuirkOption { return &f.Effect.SetOptions }, parseOption, formatOption),
+		scalarField("broadcast", func(f *api.FirmwareQuirk) *bool { return &f.Effect.Broadcast }, parseBool),
+		scalarField("tftp-max-blksize", func(f *api.FirmwareQuirk) *int { return &f.Effect.TFTPMaxBlkSize }, parseNumber),
+		scalarField("tftp-max-windowsize", func(f *api.FirmwareQuirk) *int { return &f.Effect.TFTPMaxWindowSize }, parseNumber),
 	}
 	quirkFields = slices.Concat(nameFields, matchFields, effectFields)
 )
 
-func scalarField[T comparable](key, path string, at func(*api.FirmwareQuirk) *T, parse func(string) (T, error)) quirkField {
-	return quirkField{Key: key, Path: path,
+func scalarField[T comparable](key string, at func(*api.FirmwareQuirk) *T, parse func(string) (T, error)) quirkField {
+	return quirkField{Key: key,
 		Get: func(f *api.FirmwareQuirk) []string {
 			if *at(f) == *new(T) {
 				return nil
@@ -77,8 +63,8 @@ func scalarField[T comparable](key, path string, at func(*api.FirmwareQuirk) *T,
 		}}
 }
 
-func listField[T any](key, path string, at func(*api.FirmwareQuirk) *[]T, parse func(string) (T, error), format func(T) string) quirkField {
-	return quirkField{Key: key, Path: path, List: true,
+func listField[T any](key string, at func(*api.FirmwareQuirk) *[]T, parse func(string) (T, error), format func(T) string) quirkField {
+	return quirkField{Key: key, List: true,
 		Get: func(f *api.FirmwareQuirk) (values []string) {
 			for _, v := range *at(f) {
 				values = append(values, format(v))

@@ -104,7 +104,10 @@ func (s *Standing) Note(err error) {
 	if p, isProblem := errors.AsType[*api.Problem](err); isProblem && p.Type == api.TypeRestart {
 		s.toldToRestart.Store(true)
 	}
-	s.wasAccepted.CompareAndSwap(false, err == nil)
+	if err == nil { // a machine that has enrolled again must not obey the request of an earlier reset
+		s.wasAccepted.Store(true)
+		s.toldToRestart.Store(false)
+	}
 	s.HasLeft.Store(err != nil)
 }
 

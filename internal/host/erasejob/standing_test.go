@@ -17,6 +17,7 @@ func TestWhyEnroll(t *testing.T) {
 	}{
 		{"reset alone", []error{nil, rejected}, "", ""},
 		{"reset with a restart", []error{nil, restart, errors.New("no route")}, EnrollRequested, EnrollRequested},
+		{"enrolled again, and reset alone", []error{nil, restart, nil, rejected}, "", ""},
 		{"started after the reset", []error{restart}, "", EnrollMissed},
 	} {
 		var s Standing

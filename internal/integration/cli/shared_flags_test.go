@@ -245,6 +245,7 @@ func TestDestructiveCommandsChangeNothingUnconfirmed(t *testing.T) {
 		t.Fatal("--selector with --yes changed something without a serial number")
 	}
 	f.Succeed("machine cordon web1 --dry-run", "would cordon node web1")
+	f.Succeed("machine cordon --selector host=web1 --dry-run", "impact:")
 	f.Expect(cmdutil.ExitUsage, "", "boot set web1 --image absent", "error: --image: there is no image absent")
 	f.Succeed("module rm motd --dry-run", "would remove module motd", "web1")
 	f.Expect(cmdutil.ExitOK, "y\n", "secret rm smtp", `Remove secret smtp\? \[y/N\]`)

@@ -50,16 +50,7 @@ func TestPageOfNodeThatIsOff(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, 194, dev.Config{Machines: 1})
 	v, m := f.signIn(f.URL(), "alice", api.Admin), f.setUp(1)
-	_, address := f.BMC(1)
-	password, err := os.ReadFile(f.BMCPasswordFile())
-	check(t, err)
-	confirm := "/actions/bmc-confirm?id=" + m.ID
-	fields := []string{"address", address, "username", dev.BMCUser, "password", strings.TrimSpace(string(password))}
-	probed := v.post(confirm, v.get(confirm).form(fields...))
-	fingerprint := regexp.MustCompile(`[0-9a-f]{64}`).FindString(textOf(probed.element("help-fingerprint")))
-	if r := v.post(confirm, probed.form(append(fields, "fingerprint", fingerprint)...)); !r.succeeded() {
-		t.Fatal(textOf(r.root))
-	}
+	confirmFirstBMC(t, f, v, m.ID)
 	check(t, errorOf(f.admin.RequestPower(t.Context(), api.PowerRequest{
 		Action: api.PowerActionOff, Machines: []string{m.ServerUUID}, Force: true, Reason: "test",
 	})))

@@ -2,7 +2,9 @@ package controlplane_test
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"muster.internal/api"
@@ -65,4 +67,33 @@ func TestDryRunOfSeveralRequests(t *testing.T) {
 			p.WantProblem(err, api.CodeInvalid)
 		}
 	}
+}
+
+func TestDryRunKeepsTheCallersLimits(t *testing.T) {
+	t.Parallel()
+	p := NewServer(t, "")
+	mine, theirs := p.NewAgent(1).Node, p.NewAgent(2).Node
+	setTeam(p, mine, "a")
+	maintainer := newOperator(p, "max", api.Maintainer, "team=a")
+	reboot := func(node string) api.Request {
+		return api.Request{Method: "POST", Path: "/v1/reboots", Body: []byte(`{"node_ids": ["` + node + `"]}`)}
+	}
+	dryRun := func(requests ...api.Request) (api.DryRunResult, error) {
+		return maintainer.DryRun(p.Context(), api.DryRunRequest{Requests: requests})
+	}
+	cordon := api.Request{Method: "POST", Path: "/v1/nodes/" + mine + "/no-provision"}
+
+	// The answer must not tell another team's node from one that does not exist.
+	var answers []string
+	for _, other := range []string{theirs, "019df26e-2d00-7eb7-bf41-46fb0ce1b146"} {
+		refusal := p.WantProblem(ErrorOf(dryRun(reboot(other))), api.CodeNotFound)
+		notes := Must[api.DryRunResult](p)(dryRun(cordon, reboot(other))).Impact.Notes
+		answers = append(answers, strings.ReplaceAll(fmt.Sprint(refusal, notes), other, "ID"))
+	}
+	if answers[0] != answers[1] {
+		t.Errorf("the answers differ: %q", answers)
+	}
+
+	remove := api.Request{Method: "POST", Path: "/v1/nodes/" + mine + "/graceful-remove"}
+	p.WantProblem(ErrorOf(dryRun(cordon, remove)), api.CodeForbidden)
 }

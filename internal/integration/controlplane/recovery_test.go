@@ -96,6 +96,8 @@ func TestRestoreRevivesNoCredential(t *testing.T) {
 			wantUnavailable(p, kept.PollBusy(p, 0, ""), api.TypeRecovery)
 			wantUnavailable(p, ErrorOf(kept.Client.LinkKey(ctx)), api.TypeRecovery)
 			wantUnavailable(p, ErrorOf(p.Admin.RetireCA(ctx, api.RetireCARequest{})), api.TypeRecovery)
+			newPassword := api.MachineChange{IDs: []string{kept.UUID}, RootPassword: &api.RootPassword{Password: password}}
+			wantUnavailable(p, ErrorOf(p.Admin.ChangeMachines(ctx, newPassword)), api.TypeRecovery)
 			if v := MustCall(p, p.Admin.VerifyAudit); v.OK {
 				p.Errorf("the audit log verifies: %+v", v)
 			}
