@@ -33,7 +33,7 @@ var approveSetupAction = machineAction{
 			return err
 		}
 		d.Revision, d.Details = plan.Digest, append(d.Details, destructionNotice(plan)) // a large pool must not push the notice out of view
-		if len(plan.Labels) > 0 || plan.Note != "" { // the pool's diagram shows the hostname too
+		if len(plan.Labels) > 0 || plan.Note != "" {                                    // the pool's diagram shows the hostname too
 			d.Details = append(d.Details, recordProperties(plan))
 		}
 		d.Details = append(d.Details, newPoolDiagram(plan))

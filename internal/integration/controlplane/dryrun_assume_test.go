@@ -14,8 +14,8 @@ import (
 // assumeNothing lists the operations that have a dry run and do not call core.Assume, by the reason.
 var assumeNothing = map[string]string{
 	"stops no workload": `PruneBlueprints RemoveBooter StartBurnIn CancelBurnIn RetireCA BreakClaim AcceptDifferences AcknowledgeConditions
-		AcknowledgeForeign ReplaceDisk CancelErasure RevokeEnrollmentToken RemoveProvider DeleteImage RemoveFirmwareMinimum RevokeKey
-		TransitionMachine RemoveSharedIdentity RemoveExpected RemoveOperator RemovePackage ConfirmBMC RemoveBMC SetQuorumPolicy RotateQuorum
+		AcknowledgeForeign ReplaceDisk CancelErasure RevokeEnrollmentToken RemoveProvider RemoveImage RemoveFirmwareMinimum RevokeKey
+		TransitionMachine RemoveSharedIdentity RemoveExpected RemoveOperator RemovePackages ConfirmBMC RemoveBMC SetQuorumPolicy RotateQuorum
 		AbortQuorumEpoch ResumeFromRecovery AcceptRollback ConfirmClock RemoveSecret RemoveWebhook FenceNode`,
 	"the machine has no node":                         "ApproveSetup EraseMachine",
 	"the replica moves only once it is replaced":      "SetKeyHolder",
