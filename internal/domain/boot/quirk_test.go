@@ -306,7 +306,7 @@ func TestQuirkTextAndReference(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var words []string
+	words := []string{"name", "description"}
 	for _, q := range builtinQuirks {
 		if got, err := ParseQuirk(FormatQuirk(q)); err != nil || !reflect.DeepEqual(got, q) {
 			t.Errorf("%s is read back as %+v, %v", FormatQuirk(q), got, err)
@@ -314,7 +314,14 @@ func TestQuirkTextAndReference(t *testing.T) {
 		words = append(words, q.Name)
 	}
 	for _, f := range quirkFields {
-		words = append(words, f.Key+"=", f.Path)
+		words = append(words, f.Key+"=")
+	}
+	quirk := api.FirmwareQuirk{}
+	for prefix, section := range map[string]any{"match.": quirk.Match, "effect.": quirk.Effect} {
+		for _, f := range reflect.VisibleFields(reflect.TypeOf(section)) {
+			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+			words = append(words, prefix+name)
+		}
 	}
 	for _, w := range words {
 		if !strings.Contains(string(page), "`"+w+"`") {
