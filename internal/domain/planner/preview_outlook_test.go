@@ -70,7 +70,7 @@ func TestPreviewNamesTheFirstTurn(t *testing.T) {
 	f.budget.MaxUnavailable, f.node("n3").Policy = "2", api.PolicyQuiesce
 	f.converge()
 	got := describePreview(t, f, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n3", "n2"}})
-	if !slices.Contains(got, "n2 will go first") {
+	if !slices.Contains(got, "n2 will go first, unless another node is ready sooner") {
 		t.Errorf("a drained node goes last, but the preview says %q", got)
 	}
 }
