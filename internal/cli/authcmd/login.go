@@ -96,6 +96,9 @@ it automatically.`,
 			if err := activateFirstContext(a, conn.Context); err != nil {
 				return err
 			}
+			if a.Getenv("MUSTER_KEY") != "" {
+				a.Warn(a.Stderr, "MUSTER_KEY is set, and commands use it instead of this login; unset it to act as %s", t.Operator)
+			}
 			return a.PrintResultf(map[string]any{"operator": t.Operator, "role": t.Role, "expires_at": t.ExpiresAt},
 				"logged in as %s (%s) at %s until %s", t.Operator, t.Role, conn.URL, t.ExpiresAt.UTC().Format(time.RFC3339))
 		},

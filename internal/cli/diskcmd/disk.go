@@ -120,7 +120,7 @@ disk keep" to cancel.`,
   muster disk replace S4EVNX0R --by /dev/sdc`,
 		Annotations: trait.Set(trait.Destructive | trait.Async | trait.Removal),
 		RunE: cmdutil.WithResolved(a, find.Disk, func(c *cobra.Command, f cmdutil.Fleet, d api.NodeDisk) error {
-			change := cmdutil.Change{Action: "replace disk " + d.Disk.Name() + " with " + r.By}
+			change := cmdutil.Change{Action: "replace disk " + d.Disk.Name() + " with " + r.By, CheckFirst: true}
 			d, err := cmdutil.Perform(a, c, &change, func(ctx context.Context) (api.NodeDisk, error) {
 				return f.ReplaceDisk(ctx, d.ID, r)
 			})

@@ -176,7 +176,7 @@ func printUnadoptedDisks(a *cmdutil.App, ds []api.UnadoptedDisk) error {
 			case u.Refused != "":
 				next = "cannot adopt: " + u.Refused
 			case u.Health.Failing() && u.PreviousDiskID != "":
-				next = "pull it after muster disk erase " + disk
+				next = "pull it; muster status says whether to erase it first"
 			case u.Health.Failing():
 				next = "pull it"
 			case u.PreviousDiskID != "":

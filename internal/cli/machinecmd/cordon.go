@@ -57,12 +57,12 @@ func withPolicyChange(a *cmdutil.App, e api.Event, result string, c *cobra.Comma
 // nodeReachesPolicy waits until the state of *n matches the policy that it has now,
 // and keeps *n up to date.
 func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
-	policy, want := n.Policy, api.NodeDecommissioned
+	policy, want, goal := n.Policy, api.NodeDecommissioned, "leave the fleet"
 	switch policy {
 	case api.PolicyQuiesce:
-		want = api.NodeQuiesced
+		want, goal = api.NodeQuiesced, "become drained"
 	case api.PolicyInService, api.PolicyNoProvision:
-		want = api.NodeInService
+		want, goal = api.NodeInService, "return to service"
 	}
 	return func(ctx context.Context) (string, error) {
 		cmdutil.NoteExit(ctx, work.NodeExit(n, n.Ref()))
@@ -75,7 +75,7 @@ func nodeReachesPolicy(f api.Fleet, n *api.Node) cmdutil.Condition {
 			return "", fmt.Errorf("stopped waiting for node %s: its policy was changed to %s", n.Name(), n.Policy)
 		}
 		if n.State != want {
-			return cmdutil.WithPolicyBlocker(ctx, f, d, fmt.Sprintf("node %s to become %s", n.Name(), want.Describe()))
+			return cmdutil.WithPolicyBlocker(ctx, f, d, "node "+n.Name()+" to "+goal)
 		}
 		return "", nil
 	}

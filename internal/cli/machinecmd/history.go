@@ -23,8 +23,8 @@ func machineHistory(a *cmdutil.App) *cobra.Command {
 	c := &cobra.Command{
 		Use:   "history MACHINE",
 		Short: "Show who did what to a machine, and why",
-		Long: `Show what has happened to a machine, with the newest last: who asked for it and why, the
-rollout that carried it out, and the states that the machine has been in.
+		Long: `Show what has happened to a machine, with the newest last: who asked for it and why, and
+the rollout that carried it out. --all adds internal steps and the states of its registration.
 
 The history comes from the audit log, so it also works for a machine that has been
 removed. Once entries are archived, only the changes of state remain.`,
@@ -59,7 +59,7 @@ removed. Once entries are archived, only the changes of state remain.`,
 			return cmdutil.List[api.HistoryEntry]{
 				Columns: []string{"TIME (UTC)", "EVENT"},
 				Row: func(e api.HistoryEntry) []any {
-					return []any{e.At.UTC().Format(time.DateTime), formatHistoryEntry(e)}
+					return []any{e.At.UTC().Format(time.DateTime), formatHistoryEntry(e, filter.All)}
 				},
 			}.Print(a, history)
 		}),
@@ -70,13 +70,13 @@ removed. Once entries are archived, only the changes of state remain.`,
 }
 
 // formatHistoryEntry wraps a long sentence, so that the table fits 120 columns.
-func formatHistoryEntry(e api.HistoryEntry) cmdutil.Styled {
+func formatHistoryEntry(e api.HistoryEntry, withState bool) cmdutil.Styled {
 	const width = cmdutil.TableWidth - len(time.DateTime) - 2
 	parts := []string{e.Text}
 	if e.Rollout != "" {
 		parts = append(parts, "(rollout "+api.ShortID(e.Rollout)+")")
 	}
-	if note := audit.StateNote(e); note != "" {
+	if note := audit.StateNote(e); withState && note != "" {
 		parts = append(parts, "("+note+")")
 	}
 	return cmdutil.Styled(text.WrapSoft(display.Clean(strings.Join(parts, " ")), width))

@@ -31,7 +31,10 @@ func addTimeline(r *request, p *page, machine string) error {
 	}
 	var timeline steps
 	for _, e := range history.Items {
-		detail := joinNonEmpty(prefixed("Rollout ", api.ShortID(e.Rollout)), sentenceCase(audit.StateNote(e)))
+		detail := prefixed("Rollout ", api.ShortID(e.Rollout))
+		if all {
+			detail = joinNonEmpty(detail, sentenceCase(audit.StateNote(e)))
+		}
 		timeline = append(timeline, step{Tone: auditTone(e.Action, e.By), Title: text(sentenceCase(e.Text)), Detail: detail, Aside: at(e.At)})
 	}
 	toggle := linkButton("Show internal steps", r.changeQuery("all", "true"))

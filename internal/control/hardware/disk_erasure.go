@@ -10,6 +10,26 @@ var disksInErasureQuery = db.DefineLookup("erasures/of-disks", `SELECT identity,
 
 var ErasureAttemptQuery = db.Define("erasures/attempt", `SELECT COUNT(*) + 1 FROM erasures WHERE identity = $1 AND node_id = $2`)
 
+// An erasure from before a disk's adoption says nothing about what the disk holds now.
+var erasedAfterUseQuery = db.Define("erasures/after-use", `
+SELECT COUNT(*) FROM erasures WHERE identity = $1 AND state = 'erased' AND created_at > (SELECT created_at FROM disks WHERE disk_id = $2)`)
+
+// findErasedAfterUse returns the former IDs of the failing disks that were erased after their use.
+func findErasedAfterUse(r *db.ReadTx, disks []api.UnadoptedDisk) (map[string]bool, error) {
+	erased := map[string]bool{}
+	for _, u := range disks {
+		if u.PreviousDiskID == "" || !u.Health.Failing() {
+			continue
+		}
+		var count int64
+		if _, err := r.Get(erasedAfterUseQuery, []any{u.Disk.PreciseIdentity(), u.PreviousDiskID}, &count); err != nil {
+			return nil, err
+		}
+		erased[u.PreviousDiskID] = count > 0
+	}
+	return erased, nil
+}
+
 // DescribeErasures returns, by precise identity, why the disks that are being erased anywhere in
 // the fleet cannot be used.
 func DescribeErasures(from store.BatchQuerier, disks ...api.Disk) (map[string]string, error) {

@@ -218,7 +218,12 @@ func (s *Service) readStorage(ctx context.Context, nodeID string) (storage statu
 	for _, n := range node.Items {
 		storage.Unadopted = known.unadoptedOf(n)
 	}
-	err = s.Snapshot(ctx, "finding other uses of disks", func(r *db.ReadTx) error { return noteOtherUses(r, storage.Unadopted) })
+	err = s.Snapshot(ctx, "finding other uses of disks", func(r *db.ReadTx) (err error) {
+		if storage.Erased, err = findErasedAfterUse(r, storage.Unadopted); err != nil {
+			return err
+		}
+		return noteOtherUses(r, storage.Unadopted)
+	})
 	return storage, err
 }
 

@@ -343,7 +343,7 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate = fateEnds
 		case c.awaitsTurn(n.now.ID) && movesOnDrain(pl, m) && !stranded[pl.Module]: // only the first turn is simulated
 			e.fate = fateMoves
-		case c.Event == WhatIfReboot:
+		case c.Reboots(), c.Event == WhatIfReboot && !m.RunsWhileDrained(): // a patch without a reboot only drains
 			e.fate, e.inTurn = fateStops, true
 		case final.Suspended:
 			e.fate = fateStops

@@ -18,6 +18,7 @@ type Storage struct {
 	Pool      *inventory.Pool // nil if it is unknown
 	Disks     []api.NodeDisk  // including decommissioned ones, whose places the pool may keep
 	Unadopted []api.UnadoptedDisk
+	Erased    map[string]bool // the former IDs of the failing unadopted disks that were erased after their use
 	// CloudImage is set if the node runs one. Its system disk then counts as a member, but there is no pool.
 	CloudImage bool
 }
@@ -74,7 +75,10 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 		if u.Health.Failing() {
 			disk := subject{diskSubject(u.Disk.Disk, u.Disk.Path, "").text, node.object}
 			advice, command := "muster does not use it", "disk ls --unadopted --node "+name
-			if u.PreviousDiskID != "" { // it has had data
+			if s.Erased[u.PreviousDiskID] {
+				advice = "it has been erased, so pull it"
+				command = "disk erasure certificate " + CommandArgument(u.Name, "DISK")
+			} else if u.PreviousDiskID != "" { // it has had data
 				advice = "it is no longer used, so pull it once it is erased"
 				command = "disk erase " + name + " " + CommandArgument(u.Name, "DISK")
 			}

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
+	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
 	"muster.internal/internal/testbed"
@@ -61,6 +62,25 @@ func TestReplaceADiskHowTo(t *testing.T) {
 	f.Succeed("module placements", `volume.* placed`)
 	f.Succeed("machine show web2", `SIM00002-3 .* healthy`, `SIM00002-5 .* is failing .*; run muster disk remove`)
 	f.Succeed(remove + " --yes --wait --timeout 5m")
+}
+
+// The status asks for the erasure of a replaced disk only until that is done.
+func TestReplacedDiskIsPulledOnceErased(t *testing.T) {
+	t.Parallel()
+	f := clitest.Start(t, 1, func(cfg *dev.Config) { cfg.Hardware = func(int) *sim.Machine { return sim.Hardware(2) } })
+	f.Eventually("machine approve --dry-run SIM00002", "dry run")
+	f.Succeed("machine approve SIM00002 --hostname web2 --disks SIM00002-1,SIM00002-2 --yes --serial SIM00002 --wait")
+	f.WriteFile("dev/disk-faults", "SIM00002-1 failing")
+	f.Eventually("status", `muster disk replace .*SIM00002-3`)
+
+	// Nobody is asked to confirm a replacement that will be refused.
+	f.Expect(cmdutil.ExitConflict, "", "disk replace SIM00002-1 --by SIM00002-2", "already in the pool")
+
+	f.Succeed("disk replace SIM00002-1 --by SIM00002-3 --yes" + clitest.Wait)
+	f.Eventually("status", `pull it once it is erased\s+muster disk erase web2 SIM00002-1`)
+	f.Succeed("disk erase web2 SIM00002-1 --yes --serial SIM00002-1" + clitest.Wait)
+	f.Eventually("status", `it has been erased, so pull it\s+muster disk erasure certificate SIM00002-1`)
+	f.Succeed("disk erasure certificate SIM00002-1")
 }
 
 // The system disk of a cloud image cannot be replaced, even if the machine has a blank disk that fits.

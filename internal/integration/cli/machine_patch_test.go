@@ -34,6 +34,9 @@ func TestPatch(t *testing.T) {
 	f.Succeed("machine patch web1 --package opensl --dry-run", `web1 +opensl \(not installed\)`)
 	patch("web1 --package opensl", `opensl \(not installed\)`)
 	f.Expect(cmdutil.ExitUsage, "", "machine patch web1 --no-reboot --image simulated-2", "either --no-reboot or --image")
+	// A module on each node keeps running through a drain, so only the reboot stops it.
+	f.Succeed("machine patch web1 --package tzdata --dry-run", `STOPS ON.*\n +sudo +web1`)
+	f.Succeed("machine patch web1 --package tzdata --no-reboot --dry-run", "no placement that would stop")
 	patch("web1 --package tzdata --no-reboot", `web1 \(\w+\) +done +1 update; reboot declined: updates were installed`)
 	patch("web1 --package tzdata --no-reboot", `web1 \(\w+\) +unchanged`)
 	f.Eventually("machine software -l reboot_needed=yes", "web1")
