@@ -37,6 +37,7 @@ rack                any value
 A key is a label of the machine, or one of these properties:
 
 host, serial, vendor, model        the machine's name and hardware
+status                             as in "machine ls"; not for disks, boot records, software or schedules
 registration, policy, state        its registration's state, and its node's policy and state
 boot, mode                         its boot record's state and mode
 method, expunged                   how it enrolled, and whether it was expunged (yes or no)

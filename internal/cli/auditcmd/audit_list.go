@@ -37,7 +37,8 @@ did at the actor's request, such as a rollout's reboot, and so does --people wit
 A time is an age (30m, 12h, 7d), a date or time in UTC (2026-11-30, 2026-11-30T14:00), or
 RFC 3339. --until includes the day or minute that it names.
 
-The table is cut to 120 columns. --output wide shows everything, and the sequence numbers.
+The table is cut to 120 columns. --output wide shows everything, with the sequence numbers
+and with each action by its recorded name, which the filters use: quiesce for "drain started".
 If the connection drops, --follow resumes without skipping or repeating an entry.`,
 		Example: `  muster audit ls --people --since 24h
   muster audit ls --subject web1 --actor ada
@@ -123,7 +124,7 @@ const (
 
 // auditCells returns an entry's time, actor, action, subject and detail.
 func auditCells(e api.AuditEntry, wide bool) []string {
-	actor, subject := audit.ActorName(e), audit.SubjectName(e)
+	actor, action, subject := audit.ActorName(e), e.Action, audit.SubjectName(e)
 	if subjectType, id, found := strings.Cut(subject, "/"); !wide && found {
 		if !slices.Contains([]string{"registration", "machine-of", "power", "condition"}, subjectType) { // a machine's own UUID has no short form
 			id = api.ShortID(id)
@@ -131,9 +132,9 @@ func auditCells(e api.AuditEntry, wide bool) []string {
 		subject = display.Truncate(subjectType+"/"+id, subjectWidth)
 	}
 	if !wide {
-		actor = display.Truncate(actor, actorWidth)
+		actor, action = display.Truncate(actor, actorWidth), audit.ActionName(e)
 	}
-	return []string{e.At.UTC().Format(time.DateTime), actor, e.Action, subject, audit.Summary(e)}
+	return []string{e.At.UTC().Format(time.DateTime), actor, action, subject, audit.Summary(e)}
 }
 
 func printAuditTable(a *cmdutil.App, entries []api.AuditEntry, complete bool) error {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 
@@ -21,7 +22,7 @@ const concurrentLogs = 3
 func (a *App) StreamModuleLogs(c *cobra.Command, read logReader, module string, all []api.PlacementRecord, o LogOptions) error {
 	ctx, cancel := context.WithCancel(c.Context())
 	defer cancel()
-	m := &moduleLog{App: a, request: a.newLogRequest(c, o), cancel: cancel}
+	m := &moduleLog{App: a, request: a.newLogRequest(c, o), cancel: cancel, failed: map[string]error{}}
 	turns := make(chan struct{}, concurrentLogs)
 	if m.request.Follow {
 		if len(all) > api.MaxLogStreams {
@@ -51,12 +52,17 @@ func (a *App) StreamModuleLogs(c *cobra.Command, read logReader, module string, 
 	if err := a.printLogLines(m.entries); err != nil {
 		return err
 	}
+	failed := slices.Sorted(maps.Keys(m.failed))
 	switch {
-	case len(m.failed) == len(all): // the cause decides the exit code
-		return m.firstErr
-	case len(m.failed) > 0:
-		slices.Sort(m.failed)
-		err := fmt.Errorf("the log of module %s is incomplete: cannot read %s", module, api.ListSome(m.failed))
+	case len(failed) == len(all): // one cause stands for all, and decides the exit code
+		return fmt.Errorf("no placement of module %s can be read: %w", module, m.failed[failed[0]])
+	case len(failed) > 0:
+		if !m.request.Follow {
+			for _, name := range failed {
+				a.Warn(a.Stderr, "%s: %s", name, m.failed[name].Error())
+			}
+		}
+		err := fmt.Errorf("the log of module %s is incomplete: cannot read %s", module, api.ListSome(failed))
 		return WithHint(err, "muster module explain "+module)
 	case m.empty == len(all):
 		fmt.Fprintln(a.Stderr, "no log lines found")
@@ -70,10 +76,9 @@ type moduleLog struct {
 	request logRequest
 	cancel  context.CancelFunc // ends all readers
 
-	mu       sync.Mutex // guards the output and the following
-	entries  []logEntry // not printed yet
-	failed   []string   // names of placements
-	firstErr error
+	mu       sync.Mutex       // guards the output and the following
+	entries  []logEntry       // not printed yet
+	failed   map[string]error // by the names of placements
 	empty    int
 	writeErr error
 }
@@ -90,13 +95,13 @@ func (m *moduleLog) read(ctx context.Context, read logReader, p api.PlacementRec
 	if ctx.Err() != nil {
 		return
 	}
-	if err != nil {
+	if err != nil && m.request.Follow { // the others may never end
 		warn(err.Error())
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err != nil {
-		m.failed, m.firstErr = append(m.failed, name), cmp.Or(m.firstErr, err)
+		m.failed[name] = err
 	}
 	if isEmpty {
 		m.empty++

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
@@ -110,7 +111,11 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 			if err != nil {
 				return document.Locate(err)
 			}
-			return a.PrintResultAndWait(c.Context(), now, ownDeclarationIsApplied(f, n, now.Generation), func(w io.Writer) {
+			isApplied := ownDeclarationIsApplied
+			if !maps.Equal(was.Declaration.Values, d.Values) {
+				isApplied = valuesAreApplied
+			}
+			return a.PrintResultAndWait(c.Context(), now, isApplied(f, n, now.Generation), func(w io.Writer) {
 				defer WarnHeld(a, n)
 				if len(changes) == 0 && cmdutil.OrZero(now.Own).Generation == was.Generation {
 					fmt.Fprintf(w, "%s unchanged\n", display.Clean(n.Name()))

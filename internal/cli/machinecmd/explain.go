@@ -51,5 +51,12 @@ func explainMachine(ctx context.Context, f api.Fleet, ref string) (x api.Explana
 		return x, nil
 	}
 	ofNode, err := f.Explain(ctx, api.SubjectNode, m.NodeID)
-	return explain.JoinNode(ofNode, x, api.Node{State: m.NodeState, Policy: m.NodePolicy, Held: m.NodeHeld}), err
+	if err != nil {
+		return x, err
+	}
+	x = explain.JoinNode(ofNode, x, api.Node{State: m.NodeState, Policy: m.NodePolicy, Held: m.NodeHeld})
+	if change := describePolicyChange(ctx, f, m.MachineView); change != "" {
+		x.Status = append(x.Status, change)
+	}
+	return x, nil
 }

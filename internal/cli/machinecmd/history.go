@@ -1,6 +1,7 @@
 package machinecmd
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -67,6 +68,23 @@ removed. Once entries are archived, only the changes of state remain.`,
 	c.Flags().BoolVar(&filter.All, "all", false, "include muster's internal steps")
 	cmdutil.NumberVar(c.Flags(), &limit, "limit", api.DefaultPageSize, 1, api.MaxPageSize, "maximum number of events")
 	return c
+}
+
+// describePolicyChange says who cordoned or drained a node, why and when. It returns "" for any other machine, or
+// if the history cannot be read.
+func describePolicyChange(ctx context.Context, f api.Fleet, m api.MachineView) string {
+	if !audit.IsOutOfService(m) {
+		return ""
+	}
+	history, err := f.RegistrationHistory(ctx, m.ServerUUID, api.HistoryFilter{})
+	if err != nil {
+		return ""
+	}
+	e := audit.PolicyChange(history.Items, m.NodePolicy)
+	if e == nil {
+		return ""
+	}
+	return e.Text + " (" + e.At.UTC().Format(time.DateTime) + " UTC)"
 }
 
 // formatHistoryEntry wraps a long sentence, so that the table fits 120 columns.

@@ -85,8 +85,12 @@ func printMachineViews(a *cmdutil.App, views []api.MachineView) error {
 			if !v.LastLinked.IsZero() {
 				node.Link = &api.NodeLink{Linked: v.Connected, LastLinked: v.LastLinked}
 			}
+			agent := formatLink(a, node)
+			if v.Status == api.StatusDisconnected { // the status says it, and SEEN since when
+				agent = "-"
+			}
 			return []any{
-				v.Name, v.Serial, statusLabel(v), v.Address, cmp.Or(v.RunningImage, v.Image), formatLink(a, node), v.LastSeen,
+				v.Name, v.Serial, statusLabel(v), v.Address, cmp.Or(v.RunningImage, v.Image), agent, v.LastSeen,
 				formatHealth(a, v), v.Registration, formatNodePolicy(node, v.Expunged), v.NodeState, describeBoot(a, boot),
 				v.AgentVersion, v.UUID, v.NodeID, strings.Join(v.MACs, ","), v.Product, cmdutil.FormatLabels(v.Labels),
 			}

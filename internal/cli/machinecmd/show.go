@@ -46,7 +46,7 @@ and "expected".`,
 		Annotations: trait.Set(trait.ReadOnly),
 		RunE: cmdutil.WithResolved(a, findWholeMachine, func(c *cobra.Command, f cmdutil.Fleet, m wholeMachine) error {
 			return a.PrintResult(m, func(w io.Writer) {
-				printMachine(a, w, m, describeLastPower(c.Context(), a, f, m.PowerID()))
+				printMachine(a, w, m, describeLastPower(c.Context(), a, f, m.PowerID()), describePolicyChange(c.Context(), f, m.MachineView))
 				if booting := find.Lacking(c.Context(), f, m.MachineView, nil); booting != nil {
 					cmdutil.PrintLines(a.Stderr, "", "\n"+booting.Error()+"\n"+a.HintFor(booting))
 				}
@@ -100,13 +100,14 @@ func describeLastPower(ctx context.Context, a *cmdutil.App, f api.Fleet, id stri
 	return display.Clean(string(p.State)) + " (observed " + a.RelativeTime(&p.ObservedAt) + ")"
 }
 
-func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power string) {
+func printMachine(a *cmdutil.App, w io.Writer, v wholeMachine, power, policyChange string) {
 	r, n, m := cmdutil.OrZero(v.RegistrationRecord), cmdutil.OrZero(v.Node), cmdutil.OrZero(v.Identity)
 	idName, id := "uuid", status.FullID(&v.MachineView)
 	if id != v.UUID {
 		idName = "id"
 	}
-	fields := []any{"name", v.Name, "status", statusLabel(v.MachineView), "power", power, "product", strings.TrimSpace(v.Vendor + " " + v.Product),
+	fields := []any{"name", v.Name, "status", statusLabel(v.MachineView), "why", policyChange, "power", power,
+		"product", strings.TrimSpace(v.Vendor + " " + v.Product),
 		"serial", v.Serial, idName, id, "mac", strings.Join(v.MACs, ", "), "address", v.Address, "image", cmp.Or(v.RunningImage, v.Image)}
 	for _, b := range v.BootRecords {
 		if b.Mode == api.RescueMode {

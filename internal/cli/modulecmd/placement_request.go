@@ -87,12 +87,36 @@ It stays stopped until "muster module start", also through drains, reboots and n
 of its module. It keeps its disks, and its CPUs and memory stay reserved.`,
 		Example:     "  muster module stop mail-1 --wait",
 		Annotations: trait.Set(trait.Async | trait.Disruptive | trait.Prompting),
-		RunE: cmdutil.WithResolved(a, find.Placement, func(c *cobra.Command, f cmdutil.Fleet, d api.PlacementDetail) error {
+		RunE: cmdutil.WithResolved(a, findGuestToStop, func(c *cobra.Command, f cmdutil.Fleet, d api.PlacementDetail) error {
 			return sendRequest(a, c, f, d, api.RequestStop, false, func(ctx context.Context) (api.PlacementDetail, error) {
 				return f.StopGuest(ctx, d.ID)
 			})
 		}),
 	}
+}
+
+// findGuestToStop is find.Placement. For a module without guests it says how to stop that, since naming
+// one of its placements would be refused too.
+func findGuestToStop(ctx context.Context, f api.Fleet, ref string) (api.PlacementDetail, error) {
+	d, notOne := find.Placement(ctx, f, ref)
+	if !find.IsOtherKind(notOne) {
+		return d, notOne
+	}
+	w, err := find.ModuleOrPlacement(ctx, f, ref)
+	if err != nil {
+		return d, notOne
+	}
+	if len(w.Placements) == 0 {
+		return d, notOne
+	}
+	first, err := f.Placement(ctx, w.Placements[0].ID)
+	if err != nil {
+		return d, err
+	}
+	if first.Guest != nil {
+		return d, notOne
+	}
+	return d, cmdutil.WithHint(notOne, "only guests are stopped one by one; to stop all of this module: muster module rm "+w.Module+" --dry-run")
 }
 
 func guestStart(a *cmdutil.App) *cobra.Command {

@@ -58,7 +58,7 @@ func auditPage(r *request) (*page, error) {
 	t := newTable(none, "Time (UTC)", "Action", "Subject", "Actor")
 	for _, e := range entries.Items {
 		seq := strconv.FormatInt(e.Seq, 10)
-		t.add(seq, exactly(e.At), text(stateLabel(e.Action)).withDetail(audit.Summary(e)), auditSubject(e), auditActor(e)).withMenu(
+		t.add(seq, exactly(e.At), text(stateLabel(audit.ActionName(e))).withDetail(audit.Summary(e)), auditSubject(e), auditActor(e)).withMenu(
 			r.button("audit-entry", "seq", seq),
 			linkButton("Show only this subject", r.changeQuery("subject", e.Subject)),
 			linkButton("Show only this actor", r.changeQuery("actor", e.Actor)))
@@ -76,7 +76,7 @@ func historyCard(r *request, subject string) (card, error) {
 	var list steps
 	for _, e := range entries.Items {
 		cause := audit.CauseOf(e)
-		list = append(list, step{Tone: auditTone(e.Action, cause.By), Title: text(stateLabel(e.Action)), Detail: cause.Reason, Aside: at(e.At).withDetail(audit.ActorName(e))})
+		list = append(list, step{Tone: auditTone(e.Action, cause.By), Title: text(stateLabel(audit.ActionName(e))), Detail: cause.Reason, Aside: at(e.At).withDetail(audit.ActorName(e))})
 	}
 	c := card{Title: "History", More: link("Audit log", withQuery("/audit", "subject", subject)), Body: []component{list}}
 	if len(list) == 0 {

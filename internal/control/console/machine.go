@@ -45,6 +45,7 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 		}
 	}
 	p.add(machineNotices(r, m, node)...)
+	p.add(policyNotices(r, m.MachineView)...)
 	if m.Status == api.StatusDisconnected {
 		p.add(lostNodeCard(r, m.MachineView))
 	}

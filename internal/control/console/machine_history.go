@@ -48,3 +48,19 @@ func addTimeline(r *request, p *page, machine string) error {
 	p.add(newCard("Who did what", body, pager{new(table).paginate(r, history.Next)}).withButtons(toggle))
 	return nil
 }
+
+// policyNotices says who cordoned or drained a node, and why. The page is shown without it if the history cannot be read.
+func policyNotices(r *request, m api.MachineView) []component {
+	if !audit.IsOutOfService(m) {
+		return nil
+	}
+	history, err := r.api.RegistrationHistory(r.ctx, m.ServerUUID, api.HistoryFilter{})
+	if err != nil {
+		return nil
+	}
+	e := audit.PolicyChange(history.Items, m.NodePolicy)
+	if e == nil {
+		return nil
+	}
+	return []component{notice{Tone: display.Neutral, Text: sentenceCase(e.Text) + " (" + relativeTime(e.At, r.now) + ")"}}
+}

@@ -69,7 +69,11 @@ func (op Operations) PlacementLogs(ctx context.Context, placementID string, q ap
 	default:
 		return op.streamLogs(ctx, p.NodeID, p.ID, sources, q, f)
 	}
-	return api.Problemf(api.CodeConflict, "cannot read the logs of placement %s: %s; use muster machine logs %s --unit UNIT", cmp.Or(p.Name, p.ID), reason, p.NodeID)
+	n, err := op.nodes.LinkedNode(ctx, p.NodeID)
+	if err != nil {
+		return err
+	}
+	return api.Problemf(api.CodeConflict, "cannot read the logs of placement %s: %s; use muster machine logs %s --unit UNIT", cmp.Or(p.Name, p.ID), reason, n.Ref())
 }
 
 func (op Operations) streamLogs(ctx context.Context, nodeID, placementID string, sources []resource.Ref, q api.LogQuery, f func(api.LogBatch) error) error {

@@ -6,6 +6,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/software"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
@@ -24,7 +25,20 @@ func (op Operations) PatchNodes(ctx context.Context, r api.PatchRequest) (api.Ro
 	if err := op.checkRebootImages(ctx, r.NodeIDs, r.Image); err != nil {
 		return api.Rollout{}, err
 	}
+	if err := op.checkPatchPackages(ctx, r); err != nil {
+		return api.Rollout{}, err
+	}
 	return op.planning.StartPatch(ctx, op.Now(), op.by, r)
+}
+
+// checkPatchPackages refuses a misspelled package, whose rollout would complete without installing anything.
+func (s *Service) checkPatchPackages(ctx context.Context, r api.PatchRequest) error {
+	if err := r.Patch.Validate(); err != nil {
+		return err
+	}
+	return s.Snapshot(ctx, "checking the packages of a patch", func(t *db.ReadTx) error {
+		return software.CheckInstalled(t, r.NodeIDs, r.Packages)
+	})
 }
 
 // checkRebootImages returns a conflict if one of the nodes has no agent because of its

@@ -3,6 +3,7 @@ package store
 import (
 	"cmp"
 	"encoding/json"
+	"iter"
 	"maps"
 	"slices"
 	"sync"
@@ -46,7 +47,7 @@ func SelectNodes(from db.Querier, selector string) (map[string]bool, error) {
 		return nil, err
 	}
 	all := nodes.attributes()
-	s, err := api.MachineSelectorKeys.Parse(selector, maps.Values(all))
+	s, err := parseSelector(api.MachineSelectorKeys, selector, maps.Values(all))
 	if err != nil {
 		return nil, err
 	}
@@ -106,7 +107,7 @@ func DiskMatcher(from db.Querier, selector string) (matches func(api.NodeDisk) b
 	for _, m := range machines { // naming a machine that has no disk is no mistake
 		known = append(known, api.NodeDisk{}.Attributes(m))
 	}
-	s, err := api.DiskSelectorKeys.Parse(selector, slices.Values(known))
+	s, err := parseSelector(api.DiskSelectorKeys, selector, slices.Values(known))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -143,11 +144,24 @@ func SelectBootRecords(from db.Querier, selector string) (map[string]bool, error
 			all[r.MAC] = r.Attributes(api.Attributes{})
 		}
 	}
-	s, err := api.BootSelectorKeys.Parse(selector, slices.Values(slices.AppendSeq(known, maps.Values(all))))
+	s, err := parseSelector(api.BootSelectorKeys, selector, slices.Values(slices.AppendSeq(known, maps.Values(all))))
 	if err != nil {
 		return nil, err
 	}
 	return matchEach(s, all), nil
+}
+
+// parseSelector is keys.Parse, with advice for the key status, which only the list of machines has.
+func parseSelector(keys api.SelectorKeys, selector string, all iter.Seq[api.Attributes]) (api.Selector, error) {
+	s, err := keys.Parse(selector, all)
+	if err == nil || !s.Mentions("status") {
+		return s, err
+	}
+	if _, notALabel := keys.Parse("status", all); notALabel == nil {
+		return s, err
+	}
+	return s, api.Invalid("selector", "a machine's status cannot be selected here; use a state behind it, "+
+		"such as registration=awaiting_setup, policy=no_provision (cordoned) or policy=quiesce (drained); see muster machine ls -o wide")
 }
 
 func matchEach(s api.Selector, all map[string]api.Attributes) map[string]bool {

@@ -120,6 +120,18 @@ func phraseOf(e api.AuditEntry) string {
 	return cmp.Or(phrases[typeOf(e)+"."+e.Action], phrases[e.Action])
 }
 
+// ActionName returns an entry's action for a table that people read. Where the recorded name is not the
+// word of the command or status, as quiesce is not drain, that is the phrase of a machine's history.
+func ActionName(e api.AuditEntry) string {
+	switch typeOf(e) + "." + e.Action {
+	case "blueprint.set_target":
+		return "plan changed"
+	case "node.confirm", "node.no_provision", "node.quiesce", "node.quiesced", "node.resume", "node.graceful_remove":
+		return phraseOf(e)
+	}
+	return e.Action
+}
+
 var placeholder = regexp.MustCompile(`\{\w+\}`)
 
 // describe says what e records, without its cause. It reports whether people want to see it.

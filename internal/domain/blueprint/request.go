@@ -45,7 +45,8 @@ func RecordRequest(parent *api.Blueprint, id string, what api.PlacementRequest) 
 		}
 	case api.RequestStop, api.RequestStart:
 		if g == nil {
-			refusal = "only guests are stopped and started one by one; restart it, drain its node, or change its module"
+			refusal = "only guests are stopped and started one by one; muster module rm " + p.Module + " stops all replicas of a service, " +
+				"and a drain moves one off its node"
 		} else if set(&g.Stopped, what == api.RequestStop); g.Stopped {
 			p.MoveRequested, p.RestartRequested = false, false
 		}

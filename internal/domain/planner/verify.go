@@ -128,6 +128,9 @@ func (p *plan) verifyPlacement(n *node, at int) {
 	} else {
 		p.requestProbe(n)
 	}
+	if n.stopped != nil && n.stopped.ids[pl.Guest] { // its stop does not wait for this
+		return
+	}
 	p.reportWait(n.subjectOf(pl), "%s on %s is not verified yet: it must stay healthy for %v", pl.Name, n.title(), period)
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/base64"
 	"encoding/json"
+	"maps"
 	"slices"
 	"sort"
 	"strings"
@@ -86,7 +87,7 @@ func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 		}
 		m.words = append(m.words, word)
 	}
-	m.selector, err = api.MachineSelectorKeys.Parse(f.Selector, func(yield func(api.Attributes) bool) {
+	m.selector, err = selectorKeys.Parse(f.Selector, func(yield func(api.Attributes) bool) {
 		for _, e := range s.entries() {
 			if !yield(e.attributes()) {
 				return
@@ -115,8 +116,25 @@ func (m *matcher) matches(e *entry) bool {
 	return m.selector.Matches(e.attributes())
 }
 
+// selectorKeys adds the status to a machine's keys. It exists only in a snapshot, so no stored selector can
+// make access or placement depend on it.
+var selectorKeys = func() api.SelectorKeys {
+	keys := api.MachineSelectorKeys
+	keys.States = maps.Clone(keys.States)
+	keys.States["status"] = api.Strings(api.MachineStatuses)
+	return keys
+}()
+
 func (e *entry) attributes() api.Attributes {
-	return e.Attributes(func() *api.SoftwareSummary { return e.software })
+	a := e.Attributes(func() *api.SoftwareSummary { return e.software })
+	property := a.Property
+	a.Property = func(key string) string {
+		if key == "status" {
+			return string(e.Status)
+		}
+		return property(key)
+	}
+	return a
 }
 
 // List returns one page of servers.

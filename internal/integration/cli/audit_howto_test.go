@@ -21,6 +21,16 @@ func TestFindWhoChangedSomethingHowTo(t *testing.T) {
 	}
 	f.Succeed("machine history web1 --all", "drain started by admin: kernel update", "reboot started by admin: kernel update")
 	f.Succeed("audit ls --kind rollout.rollout_started -o wide", `kind: reboot; node: web1 \(`)
+	f.Succeed(`machine drain web1 --reason "new DIMM" --yes`)
+	for _, command := range []string{"machine show web1", "machine explain web1"} {
+		f.Succeed(command, "drain started by admin: new DIMM")
+	}
+	f.Succeed("audit ls --people --search DIMM", "admin +drain started +node/web1")
+	f.Succeed("audit ls --people --search DIMM -o wide", "admin +quiesce +node/web1")
+	f.Succeed("machine uncordon web1" + clitest.Wait)
+	if shown := f.Succeed("machine show web1"); strings.Contains(shown, "new DIMM") {
+		t.Errorf("the reason outlasts the drain:\n%s", shown)
+	}
 	f.Succeed("rollout status app", "by admin: ticket 4711")
 	f.Expect(cmdutil.ExitUsage, "", "machine cordon web1 --reason "+strings.Repeat("x", 513), "at most 512 bytes")
 

@@ -28,7 +28,7 @@ resources:
   - file: {path: /etc/motd, template: "{{ values.greeting }}"}
 `) + wait)
 	f.Succeed(declare("web2", "values: {greeting: staging}") + wait)
-	f.Eventually("machine config show web2 --all", `file.\w+: staging`)
+	f.Succeed("machine config show web2 --all", `file.\w+: staging`)
 	f.Succeed("machine config show web1 --all", `file.\w+: welcome`)
 
 	const alice = `resources: [{user: {name: alice, shell: /bin/bash, groups: [adm], ssh_keys: [%s]}}]`

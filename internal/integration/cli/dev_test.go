@@ -127,7 +127,7 @@ func checkAuditExport(t *testing.T, dir string, muster func(want int, stdin stri
 	go func() { follow(ctx, out); close(ended) }()
 	out.WaitFor(t, `approve_setup`)
 	muster(0, "", "machine", "drain", "web1")
-	out.WaitFor(t, `admin +quiesce +node/web1`)
+	out.WaitFor(t, `admin +drain started +node/web1`)
 	stop()
 	<-ended
 	file := filepath.Join(dir, "audit.jsonl")

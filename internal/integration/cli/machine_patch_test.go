@@ -31,8 +31,10 @@ func TestPatch(t *testing.T) {
 	f.Succeed("module add " + module + clitest.Wait)
 
 	f.Eventually("machine patch web1 --package openssl --dry-run", `web1 +libssl3t64.* openssl\n`)
-	f.Succeed("machine patch web1 --package opensl --dry-run", `web1 +opensl \(not installed\)`)
-	patch("web1 --package opensl", `opensl \(not installed\)`)
+	for _, flag := range []string{"--dry-run", "--yes"} {
+		f.Expect(cmdutil.ExitUsage, "", "machine patch web1 --package tzdata,opensl "+flag, `no selected node has .* opensl; did you mean openssl\?`)
+	}
+	f.Expect(cmdutil.ExitUsage, "", "machine patch -l host=web1 --package absent --yes", "see muster machine software --package absent")
 	f.Expect(cmdutil.ExitUsage, "", "machine patch web1 --no-reboot --image simulated-2", "either --no-reboot or --image")
 	// A module on each node keeps running through a drain, so only the reboot stops it.
 	f.Succeed("machine patch web1 --package tzdata --dry-run", `STOPS ON.*\n +sudo +web1`)

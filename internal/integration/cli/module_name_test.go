@@ -51,7 +51,7 @@ func TestCommandsTakeTheOperatorsObject(t *testing.T) {
 		f.Expect(cmdutil.ExitNotFound, "", "machine drain solo-1", `"solo-1" is a placement, .*its machine is web\d`)
 		f.Expect(cmdutil.ExitNotFound, "", "module rm solo-1 --yes", "its module is solo")
 		f.Expect(cmdutil.ExitNotFound, "", "rollout undo solo-1", "its rollout is solo")
-		f.Expect(cmdutil.ExitNotFound, "", "module stop front", `its placements are front-. \(on web.\), front-. \(on web.\)`)
+		f.Expect(cmdutil.ExitNotFound, "", "module stop front", `its placements are front-. \(on web.\), front-. \(on web.\)`, "muster module rm front")
 	})
 
 	// Each command that needs nothing but one name says what a name of another kind is.

@@ -63,7 +63,7 @@ func TestPowerHowTo(t *testing.T) {
 				t.Errorf("the serial console exited with %d", code)
 			}
 		case "machine power off web1 --graceful":
-			f.Eventually("machine ls", `web1 .* disconnected`)
+			f.Eventually("machine ls", `web1 .* disconnected .* simulated-1 +- `)
 			f.Succeed("machine show web1", `power +off`)
 			f.Succeed("machine explain web1", "is powered off", "muster machine power on")
 		case "machine power off -l rack=r1 --graceful --yes":

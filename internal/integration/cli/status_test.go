@@ -104,6 +104,10 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.Succeed("machine show 02:00:00:00:00:77 -o wide", `status +expected`, `boot +enrolling`)
 	f.Succeed("machine show later -o yaml", `status: expected`)
 	f.Expect(cmdutil.ExitNotFound, "", "machine show nothing")
+	f.Eventually("machine approve -l status=awaiting_approval --dry-run", "SIM00002")
+	for _, command := range []string{"disk ls -l", "boot ls -l", "machine software -l"} {
+		f.Expect(cmdutil.ExitUsage, "", command+" status=in_service", "status cannot be selected here; .*registration=awaiting_setup")
+	}
 
 	f.WrapClient(func(real cmdutil.Fleet) cmdutil.Fleet { return listOnlyFleet{real, t} })
 	table := f.Succeed("machine ls", `web1 +SIM00001 +in_service +127\S+ +simulated-1 +connected`, `SIM00002 +awaiting_approval +127`)
@@ -111,7 +115,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 		t.Errorf("want a row for each of 4 machines, without wide columns:\n%s", table)
 	}
 	for flags, want := range map[string]string{"--search sim00001": "web1", "--status awaiting_approval": "SIM00002",
-		"--selector state=in_service": "web1", "--needs-attention": "SIM00002"} {
+		"--selector state=in_service": "web1", "--selector status=awaiting_approval": "SIM00002", "--needs-attention": "SIM00002"} {
 		if rows := f.Succeed("machine ls "+flags, `\n`+want+` `); strings.Count(rows, "\n") != 2 {
 			t.Errorf("machine ls %s: want only %s:\n%s", flags, want, rows)
 		}

@@ -77,6 +77,9 @@ func TestDialogs(t *testing.T) {
 	if len(changes) != 2 {
 		t.Errorf("%d nodes were cordoned, want 2", len(changes))
 	}
+	if text := textOf(v.get("/machines/" + three.ID).root); !strings.Contains(text, "Cordoned by alice") {
+		t.Errorf("the machine's page does not say who cordoned it: %s", text)
+	}
 
 	// Commands use IDs, because a machine can report another's ID as its name.
 	for path, want := range map[string]string{
