@@ -3,6 +3,7 @@ package console
 import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/audit"
+	"muster.internal/internal/domain/display"
 )
 
 // machineTimelinePage is a tab of a machine's page, and all that is left of a machine that has been deleted.
