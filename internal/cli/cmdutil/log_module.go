@@ -55,7 +55,8 @@ func (a *App) StreamModuleLogs(c *cobra.Command, read logReader, module string, 
 	failed := slices.Sorted(maps.Keys(m.failed))
 	switch {
 	case len(failed) == len(all): // one cause stands for all, and decides the exit code
-		return fmt.Errorf("no placement of module %s can be read: %w", module, m.failed[failed[0]])
+		a.Warn(a.Stderr, "no placement of module %s can be read", module)
+		return m.failed[failed[0]]
 	case len(failed) > 0:
 		if !m.request.Follow {
 			for _, name := range failed {

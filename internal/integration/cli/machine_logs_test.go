@@ -63,7 +63,7 @@ func TestReadLogsHowTo(t *testing.T) {
 	f.Expect(cmdutil.ExitUsage, "", "machine logs web1 --since yesterday", "neither a duration")
 	f.Succeed("module add " + f.ModuleFile("motd", "replicas: 1") + " --wait --timeout 5m")
 	f.Expect(cmdutil.ExitConflict, "", "module logs motd-1", "keeps no service or container running")
-	if _, _, stderr := f.Run("", "module logs motd"); strings.Contains(stderr, "warning") || !strings.Contains(stderr, "no placement of module motd") {
+	if _, _, stderr := f.Run("", "module logs motd"); strings.Count(stderr, "keeps no service") != 1 || !strings.Contains(stderr, "no placement of module motd") {
 		t.Errorf("want one error for the whole module:\n%s", stderr)
 	}
 }

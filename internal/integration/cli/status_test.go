@@ -83,6 +83,7 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f := clitest.Start(t, 2)
 	f.AddNode("SIM00001", "web1")
 	f.Eventually("machine approve --dry-run SIM00002", "dry run")
+	f.Eventually("machine approve -l status=awaiting_approval --dry-run", "SIM00002")
 	f.Succeed("module add --wait --timeout 5m " + f.ModuleFile("motd", "each_node: true"))
 	f.Succeed("module add --yes " + f.ModuleFile("big", "replicas: 1, where: {rack: none}"))
 	f.Succeed("machine import " + f.WriteFile("machines.csv", "serial,hostname\nLATER01,later\n"))
@@ -104,7 +105,6 @@ func TestStatusAndMachineViews(t *testing.T) {
 	f.Succeed("machine show 02:00:00:00:00:77 -o wide", `status +expected`, `boot +enrolling`)
 	f.Succeed("machine show later -o yaml", `status: expected`)
 	f.Expect(cmdutil.ExitNotFound, "", "machine show nothing")
-	f.Eventually("machine approve -l status=awaiting_approval --dry-run", "SIM00002")
 	for _, command := range []string{"disk ls -l", "boot ls -l", "machine software -l"} {
 		f.Expect(cmdutil.ExitUsage, "", command+" status=in_service", "status cannot be selected here; .*registration=awaiting_setup")
 	}
