@@ -57,7 +57,7 @@ func PrintExplanation(a *App, w io.Writer, x api.Explanation) {
 		if x.LastChange.Reason != "" {
 			reason = ": " + display.Clean(x.LastChange.Reason)
 		}
-		fmt.Fprintf(w, "\nLast change %s (blueprint %d, by %s)%s\n", a.RelativeTime(&x.LastChange.At), x.LastChange.Number, display.Clean(x.LastChange.By), reason)
+		fmt.Fprintf(w, "\nLast change %s by %s%s\n", a.RelativeTime(&x.LastChange.At), display.Clean(x.LastChange.By), reason)
 		for _, l := range x.LastChange.Lines {
 			fmt.Fprintf(w, "  %s\n", display.Clean(l.Text))
 		}

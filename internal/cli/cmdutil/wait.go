@@ -231,7 +231,7 @@ func withBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending
 		pending += ": " + reasons[0].Text
 	}
 	if len(reasons) > 1 {
-		pending += fmt.Sprintf(" (and %d more: %s)", len(reasons)-1, explainCommand(kind, api.ShortID(id)))
+		pending += fmt.Sprintf(" (and %d more: %s)", len(reasons)-1, explainCommand(kind, x.Title))
 	}
 	return pending, nil
 }

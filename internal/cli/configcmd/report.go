@@ -250,12 +250,13 @@ adopted or found already matching. The agent changes nothing else on the machine
 			return a.PrintResult(o, func(w io.Writer) {
 				defer WarnHeld(a, n)
 				cmdutil.List[resource.Owned]{
-					Columns: []string{"RESOURCE", "ORIGIN", "SINCE", "GENERATION", "ON REMOVAL", "ORIGINAL"},
+					Columns: []string{"RESOURCE", "ORIGIN", "SINCE", "ON REMOVAL", "ORIGINAL"},
+					Wide:    []string{"GENERATION"},
 					Row: func(x resource.Owned) []any {
 						if x.Local { // Applied from a local file, so no declaration can remove it.
-							return []any{x.Ref, x.OriginText(), x.Since, "local", "stay", x.Original}
+							return []any{x.Ref, x.OriginText(), x.Since, "stay", x.Original, "local"}
 						}
-						return []any{x.Ref, x.OriginText(), x.Since, x.Generation, x.Removal(), x.Original}
+						return []any{x.Ref, x.OriginText(), x.Since, x.Removal(), x.Original, x.Generation}
 					},
 					Empty: "the agent on " + display.Clean(n.Name()) + " manages no resources",
 				}.PrintTable(a, w, o.Owned)

@@ -130,8 +130,8 @@ disk keep" to cancel.`,
 			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
 				fmt.Fprintf(w, "disk %s is replacing disk %s, which will be removed when the copy completes\n",
 					display.Clean(r.By), display.Clean(d.Disk.Name()))
-				modulecmd.PrintClaims(a, w, d.Claims)
-				a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
+				modulecmd.PrintClaims(a, w, d.Claims, d)
+				a.PrintProgressHint(api.SubjectDisk, display.DiskRef(d))
 			})
 		}),
 	}
@@ -168,10 +168,10 @@ func diskTransitionCmd(a *cmdutil.App, e api.Event, name, shortHelp, long, done 
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s %s\n", display.Clean(d.Title()), done)
-				modulecmd.PrintClaims(a, w, d.Claims)
+				fmt.Fprintf(w, "disk %s %s\n", display.Clean(d.Disk.Name()), done)
+				modulecmd.PrintClaims(a, w, d.Claims, d)
 				if e == lifecycle.RemoveDisk {
-					a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
+					a.PrintProgressHint(api.SubjectDisk, display.DiskRef(d))
 				}
 			})
 		}),
@@ -207,9 +207,9 @@ or pass it with --abandon-data.`,
 				return err
 			}
 			return a.PrintResultAndWait(c.Context(), &d, diskIsDecommissioned(f, &d), func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s expunged\n", display.Clean(d.Title()))
-				modulecmd.PrintClaims(a, w, d.Claims)
-				a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
+				fmt.Fprintf(w, "disk %s expunged\n", display.Clean(d.Disk.Name()))
+				modulecmd.PrintClaims(a, w, d.Claims, d)
+				a.PrintProgressHint(api.SubjectDisk, display.DiskRef(d))
 			})
 		}),
 	}
@@ -239,11 +239,11 @@ labels of their machines.`,
 				return err
 			}
 			return a.PrintResult(d, func(w io.Writer) {
-				fmt.Fprintf(w, "disk %s of %s adopted\n", display.Clean(d.Title()), display.Clean(n.Name()))
+				fmt.Fprintf(w, "disk %s of %s adopted\n", display.Clean(d.Disk.Name()), display.Clean(n.Name()))
 				for _, warning := range d.Warnings {
 					a.Warn(w, "%s", warning)
 				}
-				a.PrintProgressHint(api.SubjectDisk, api.ShortID(d.ID))
+				a.PrintProgressHint(api.SubjectDisk, display.DiskRef(d.NodeDisk))
 			})
 		}),
 	}
@@ -277,7 +277,7 @@ func diskLabel(a *cmdutil.App) *cobra.Command {
 	return cmdutil.Labeler[api.NodeDisk]{
 		Argument: "DISK", Find: diskFinder, Label: cmdutil.Fleet.LabelDisks,
 		Describe: func(d api.NodeDisk) string {
-			return fmt.Sprintf("disk %s labeled: %s", display.Clean(d.Title()), cmdutil.OrDash(cmdutil.FormatLabels(d.Labels)))
+			return fmt.Sprintf("disk %s labeled: %s", display.Clean(d.Disk.Name()), cmdutil.OrDash(cmdutil.FormatLabels(d.Labels)))
 		},
 	}.NewCommand(a, &cobra.Command{
 		Use:   "label DISK KEY=VALUE [KEY-]...",
@@ -292,5 +292,5 @@ changes are applied atomically. Per-disk modules select disks by label.`,
 
 func diskIdentity(ctx context.Context, a *cmdutil.App, f api.Fleet, d api.NodeDisk) *cmdutil.Hardware {
 	return &cmdutil.Hardware{Kind: "disk", ID: d.ID, Serial: d.Disk.Serial,
-		Title: "disk " + display.Clean(d.Title()) + " in node " + a.NodeTitle(ctx, f, d.NodeID)}
+		Title: "disk " + display.Clean(d.Disk.Name()) + " in node " + a.NodeTitle(ctx, f, d.NodeID)}
 }

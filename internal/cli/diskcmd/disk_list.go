@@ -89,10 +89,10 @@ func diskShow(a *cmdutil.App) *cobra.Command {
 
 func printDiskNotes(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
 	if d.FoundIn != nil {
-		a.Warn(w, "disk %s: %s", d.Title(), explain.Misplaced(*d.FoundIn, cmdutil.ListedNodeTitle(d.NodeID, d.NodeName)))
+		a.Warn(w, "disk %s: %s", d.Disk.Name(), explain.Misplaced(*d.FoundIn, cmdutil.ListedNodeTitle(d.NodeID, d.NodeName)))
 	}
 	WarnFailingDisk(a, w, d)
-	modulecmd.PrintClaims(a, w, d.Claims)
+	modulecmd.PrintClaims(a, w, d.Claims, d)
 	modulecmd.PrintHandOvers(a, w, d.HandOvers...)
 }
 
@@ -129,11 +129,11 @@ func WarnFailingDisk(a *cmdutil.App, w io.Writer, d api.NodeDisk) {
 	switch {
 	case d.Health.Failing() && strings.HasSuffix(command, explain.NewDisk):
 		// Only the status knows whether it can be replaced, and by which disk.
-		a.Warn(w, "disk %s is %s; muster status says how to replace it", d.Title(), health)
+		a.Warn(w, "disk %s is %s; muster status says how to replace it", d.Disk.Name(), health)
 	case d.Health.Failing():
-		a.Warn(w, "disk %s is %s; run muster %s", d.Title(), health, command)
+		a.Warn(w, "disk %s is %s; run muster %s", d.Disk.Name(), health, command)
 	case d.Health.Faulty():
-		a.Warn(w, "disk %s has a %s; to take it out of use, run muster %s", d.Title(), health, command)
+		a.Warn(w, "disk %s has a %s; to take it out of use, run muster %s", d.Disk.Name(), health, command)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
+	"muster.internal/internal/domain/display"
 )
 
 // Disk resolves a disk ID, ID prefix, serial number or WWN. If several disks match, it
@@ -46,7 +47,7 @@ func lookUpDisk(ctx context.Context, f api.Fleet, ref string) (api.NodeDisk, err
 	}
 	ids := make([]string, len(found))
 	for i, d := range found {
-		ids[i] = d.ID
+		ids[i] = d.ID + " (" + cmdutil.ListedNodeTitle(d.NodeID, d.NodeName) + " " + display.Clean(d.Disk.Path) + ")"
 	}
 	return api.NodeDisk{}, cmdutil.Usagef("%q matches %d disks: %s", ref, len(found), strings.Join(ids, ", "))
 }

@@ -61,13 +61,17 @@ func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, was api.N
 	if err != nil {
 		return err
 	}
+	var disks []api.NodeDisk
+	if len(claims) > 0 {
+		disks, _ = api.All(ctx, f.Disks, api.DiskFilter{NodeID: n.ID}) // without a name, the ID will do
+	}
 	return a.PrintResultAndWait(ctx, n, done, func(w io.Writer) {
 		printResult(w)
 		warnForced(a, w, *n)
 		if n.State != api.NodeDecommissioned {
 			configcmd.WarnHeld(a, was)
 		}
-		modulecmd.PrintClaims(a, w, claims)
+		modulecmd.PrintClaims(a, w, claims, disks...)
 		a.PrintProgressHint(api.SubjectNode, n.Ref())
 	})
 }

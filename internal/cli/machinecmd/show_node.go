@@ -139,6 +139,6 @@ func printLoad(a *cmdutil.App, w io.Writer, l *api.Load) {
 func printNodeClaims(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 	modulecmd.PrintClaims(a, w, d.Claims)
 	for _, k := range d.Disks {
-		modulecmd.PrintClaims(a, w, k.Claims)
+		modulecmd.PrintClaims(a, w, k.Claims, k)
 	}
 }

@@ -39,9 +39,20 @@ can end a claim held by someone else, with "muster module claim release --force"
 // describeClaimTarget names the node or disk that workload claim c is held on.
 func describeClaimTarget(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, c api.Claim) string {
 	if c.DiskID != "" {
-		return "disk " + c.DiskID + " of node " + a.NodeTitle(ctx, f, c.NodeID)
+		found, _ := f.Disks(ctx, api.DiskFilter{Search: c.DiskID}) // without a name, the ID will do
+		return "disk " + claimedDisk(c, found.Items) + " of node " + a.NodeTitle(ctx, f, c.NodeID)
 	}
 	return "node " + a.NodeTitle(ctx, f, c.NodeID)
+}
+
+// claimedDisk returns the name of the disk that c is held on, or its ID if it is not among disks.
+func claimedDisk(c api.Claim, disks []api.NodeDisk) string {
+	for _, d := range disks {
+		if d.ID == c.DiskID {
+			return display.Clean(d.Disk.Name())
+		}
+	}
+	return c.DiskID
 }
 
 // formatClaimEnd returns when a live workload claim expires, or how an ended one ended.
@@ -267,11 +278,11 @@ and a reason, which the holder can see.`,
 }
 
 // PrintClaims prints the external schedulers' workload claims that block, or would
-// block, the removal of a node or disk.
-func PrintClaims(a *cmdutil.App, w io.Writer, cs []api.Claim) {
+// block, the removal of a node or disk. It takes the names of claimed disks from disks.
+func PrintClaims(a *cmdutil.App, w io.Writer, cs []api.Claim, disks ...api.NodeDisk) {
 	claimed := func(k api.Claim) string {
 		if k.DiskID != "" {
-			return "disk " + k.DiskID
+			return "disk " + claimedDisk(k, disks)
 		}
 		return "node " + api.ShortID(k.NodeID)
 	}

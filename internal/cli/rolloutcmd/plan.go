@@ -18,11 +18,12 @@ func rolloutPlan(a *cmdutil.App) *cobra.Command {
 		Short: "Preview the planner's next changes",
 		Long: `Preview the planner's next changes without applying them. The output lists changes
 that are refused until an operator acts, changes that are waiting, and planned
-changes, followed by a diff of the next blueprint.
+changes.
 
 Plans proceed in steps; for example, a replica is removed only after its replacement
 is healthy. Later steps are shown too, assuming that the agents apply each one and
-nothing else changes. A long plan is shortened; -o wide prints all of it.
+nothing else changes. A long plan is shortened; -o wide prints all of it,
+with the differences between the blueprints.
 
 To see what a command would do, run it with --dry-run.`,
 		Example: "  muster rollout plan",
@@ -45,10 +46,14 @@ To see what a command would do, run it with --dry-run.`,
 // maxLaterSteps limits the steps that "rollout plan" prints after the first without -o wide.
 const maxLaterSteps = 4
 
-// printSteps prints the steps of a preview with their changes to the blueprint.
+// printSteps prints the steps of a preview. Only -o wide shows their changes to the blueprint.
 func printSteps(a *cmdutil.App, w io.Writer, d api.PlanPreview) {
 	a.PrintPlanReport(w, d.Report)
-	a.PrintBlueprintDiff(w, d.Diff)
+	if a.Output == "wide" {
+		a.PrintBlueprintDiff(w, d.Diff)
+	} else if len(d.Report.Done) == 0 {
+		fmt.Fprintln(w, "no changes")
+	}
 	for i, step := range d.LaterSteps {
 		if i == maxLaterSteps && a.Output != "wide" {
 			fmt.Fprintf(w, "\nand %s; use -o wide to list them all\n", api.Count(len(d.LaterSteps)-i, "more step"))
@@ -56,7 +61,9 @@ func printSteps(a *cmdutil.App, w io.Writer, d api.PlanPreview) {
 		}
 		fmt.Fprintf(w, "\nStep %d, after the previous step is applied:\n", i+2)
 		a.PrintPlanReport(w, api.PlanReport{Done: step.Report.Done, Refused: step.Report.Refused})
-		a.PrintBlueprintDiff(w, step.Diff)
+		if a.Output == "wide" {
+			a.PrintBlueprintDiff(w, step.Diff)
+		}
 	}
 	switch {
 	case d.Final == nil:
@@ -73,9 +80,12 @@ func printLastPlan(a *cmdutil.App, w io.Writer, d api.PlanPreview, title func(st
 	if l := d.Last; l != nil {
 		result := "no changes"
 		if l.Report.Blueprint != "" {
-			result = fmt.Sprintf("created blueprint %s with %s", api.ShortID(l.Report.Blueprint), api.Count(len(l.Report.Done), "change"))
+			result = api.Count(len(l.Report.Done), "change")
 		}
-		fmt.Fprintf(w, "Last plan %s (seed %s): %s\n", a.RelativeTime(&l.At), display.Clean(l.Seed), result)
+		if a.Output == "wide" {
+			result += " (seed " + display.Clean(l.Seed) + ")"
+		}
+		fmt.Fprintf(w, "Last plan %s: %s\n", a.RelativeTime(&l.At), result)
 		a.PrintPlanReport(w, api.PlanReport{Waits: explain.LinesExcept(l.Report.Waits, d.Report.Waits), Refused: explain.LinesExcept(l.Report.Refused, d.Report.Refused)})
 	}
 	for _, u := range d.DeliveryFailures {

@@ -132,8 +132,8 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		}
 		// Between turns, the counts can stay the same for days, as outside a maintenance window.
 		inTurn := slices.ContainsFunc(d.Nodes, func(n api.RolloutNode) bool { return n.Step.InFlight() })
-		if d.Kind == api.RolloutReboot && !inTurn && len(d.Waits) > 0 {
-			pending += "; " + d.Waits[0].Text
+		if reason := nextTurnWait(d); !inTurn && reason != "" {
+			pending += "; " + reason
 		}
 		return pending, nil
 	case d.Kind == api.RolloutReboot:
@@ -142,6 +142,28 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		return "the planner to update module " + d.Module, nil
 	}
 	return checkCompletedRollout(a, d)
+}
+
+// nextTurnWait returns why the next turn of a reboot rollout does not begin, or "". The rollout's waits
+// also cover the placements on its nodes, which may wait for something else.
+func nextTurnWait(d api.RolloutDetail) string {
+	if d.Kind != api.RolloutReboot {
+		return ""
+	}
+	for _, l := range d.Waits {
+		if l.Placement == "" {
+			return l.Text
+		}
+	}
+	for _, n := range d.Nodes {
+		if n.Step == api.RebootPending && n.Reason != "" {
+			return "node " + n.Title + " cannot begin its turn yet: " + n.Reason
+		}
+	}
+	if len(d.Waits) > 0 {
+		return d.Waits[0].Text
+	}
+	return ""
 }
 
 // currentSteps says what each node or placement does whose turn it is.
@@ -168,6 +190,10 @@ func blockingNeed(d api.RolloutDetail) (need error) {
 		return nil
 	}
 	for _, l := range d.Waits {
+		inTurn := slices.ContainsFunc(d.Nodes, func(n api.RolloutNode) bool { return n.ID == l.Node && n.Step.InFlight() })
+		if d.Kind == api.RolloutReboot && !inTurn && l.Attention == api.AttentionDataWaiting {
+			continue // another request waits for that, since the node is not being drained yet
+		}
 		switch l.Attention {
 		case api.AttentionFenceWaiting: // the agent may reconnect, or a BMC may report that the machine is off
 			return cmdutil.MayPass("another node: "+l.Text, errors.New(l.Text))

@@ -109,7 +109,7 @@ func checkIdle(from db.Querier, m *store.Machine, now time.Time) error {
 	case !idle && m.StoredState == api.Approved && m.Node.Policy == api.PolicyQuiesce:
 		return refuse(m, "its node's drain has not finished; to see what it waits for, run muster machine explain %s", m.Node.Ref())
 	case !idle && m.StoredState == api.Approved:
-		return refuse(m, "its node is not drained; first run muster machine drain --wait %s", m.Node.ID)
+		return refuse(m, "its node is not drained; first run muster machine drain --wait %s", m.Node.Ref())
 	case !idle:
 		return refuse(m, "its registration is %s, and it must await setup or be a drained node", m.StoredState)
 	case m.StoredState == api.AwaitingSetup && m.Registration.SessionID == "":

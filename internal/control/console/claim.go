@@ -30,16 +30,21 @@ func claimTable(r *request, claims []api.Claim, ifEmpty empty) *table {
 		if !c.Live() {
 			state, expires = value{Text: stateLabel(c.Ended), Badge: display.Neutral}, value{}
 		}
-		t.add(c.ID, text(c.Holder).withDetail(c.Reason), state.withDetail(c.StateReason), claimedObject(c), at(c.Since), expires).
+		t.add(c.ID, text(c.Holder).withDetail(c.Reason), state.withDetail(c.StateReason), claimedObject(r, c), at(c.Since), expires).
 			withMenu(r.button("claim-break", "id", c.ID).disabledIf(!c.Live(), "The claim has ended."))
 	}
 	return t
 }
 
-func claimedObject(c api.Claim) value {
+func claimedObject(r *request, c api.Claim) value {
 	v := nodeLink(c.NodeID, c.NodeName)
-	if c.DiskID != "" {
-		v.Href, v.Detail = v.Href+"/disks", "Only disk "+c.DiskID
+	if c.DiskID == "" {
+		return v
+	}
+	v.Href, v.Detail = v.Href+"/disks", "Only disk "+c.DiskID
+	found, _ := r.api.Disks(r.ctx, api.DiskFilter{Search: c.DiskID}) // without a name, the ID will do
+	if len(found.Items) == 1 {
+		v.Detail = "Only disk " + found.Items[0].Disk.Name()
 	}
 	return v
 }
@@ -58,7 +63,7 @@ var claimActions = []*action{{
 			d.Blocked = "The claim has ended."
 		}
 		d.Subject, d.Text = c.Holder, "Drains and removals stop waiting for this claim, so its holder may lose these workloads. The holder can see your reason."
-		d.Details = []component{properties{{"Node", claimedObject(c)}, {"Workloads", text(c.Reason)}, {"State", badge(c.State)}}}
+		d.Details = []component{properties{{"Node", claimedObject(r, c)}, {"Workloads", text(c.Reason)}, {"State", badge(c.State)}}}
 		reason := d.auditReason(true)
 		d.Command, d.Done = command("module", "claim", "release", c.ID, "--force", reason.option()), "Broke the claim of "+c.Holder
 		d.Run = func(ctx context.Context) error {

@@ -38,7 +38,7 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	}
 	briefing := card{Title: "Apply report", Buttons: []button{machineButton(r, "node-apply", m.MachineView)}, Body: []component{briefingTable(r, m, owned.Owned, last)}}
 	if !last.Finished.IsZero() {
-		briefing.Note = fmt.Sprintf("generation %d, applied %s", last.Generation, relativeTime(last.Finished, r.now))
+		briefing.Note = "applied " + relativeTime(last.Finished, r.now)
 	}
 	p.add(briefing)
 	for _, l := range last.Lines {
@@ -56,7 +56,7 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 		return err
 	}
 	if len(declared.Declaration.Resources) > 0 {
-		p.add(card{Title: "Complete declaration", Note: fmt.Sprintf("generation %d, with secrets shown as hashes", declared.Generation), Body: []component{code{Text: formatDeclaration(declared.Declaration)}}})
+		p.add(card{Title: "Complete declaration", Note: "with secrets shown as hashes", Body: []component{code{Text: formatDeclaration(declared.Declaration)}}})
 	}
 	return nil
 }

@@ -25,7 +25,7 @@ var diskActions = []*action{
 			}
 			d.Text = "Modules select disks by label, so a change can move or end placements."
 			change, args := s.labelChange(s.items[0].Labels)
-			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", k.ID}, args...) })
+			s.setCommand(func(k api.NodeDisk) []string { return append([]string{"disk", "label", display.DiskRef(k)}, args...) })
 			d.Run = func(ctx context.Context) error {
 				change.Confirm = d.confirmedModules(ctx)
 				return errorOf(r.api.LabelDisks(ctx, api.BulkLabelChange{IDs: ids, LabelChange: change}))
@@ -40,7 +40,7 @@ var diskActions = []*action{
 				return err
 			}
 			d.Title, d.Submit, d.Text = "Keep", "Keep in service", "This cancels an unfinished removal or replacement."
-			s.setCommand(func(k api.NodeDisk) []string { return []string{"disk", "keep", k.ID} })
+			s.setCommand(func(k api.NodeDisk) []string { return []string{"disk", "keep", display.DiskRef(k)} })
 			s.setRun("Kept", func(ctx context.Context, k api.NodeDisk) error {
 				return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.KeepDisk))
 			})
@@ -54,7 +54,7 @@ var diskActions = []*action{
 				return err
 			}
 			e, err := r.api.Explain(r.ctx, api.SubjectDisk, k.ID)
-			d.Wide, d.Details, d.Command = true, []component{explanationItems(e)}, command("disk", "explain", k.ID)
+			d.Wide, d.Details, d.Command = true, []component{explanationItems(e)}, command("disk", "explain", display.DiskRef(k))
 			return err
 		},
 	}, {
@@ -69,7 +69,7 @@ var diskActions = []*action{
 			if wantsErasure(d) {
 				return buildRemovalWithErasure(d, k, lifecycle.RemoveDisk, reason)
 			}
-			d.Command, d.Done = command("disk", "remove", k.ID, reason.option()), "Started to remove "+d.Subject
+			d.Command, d.Done = command("disk", "remove", display.DiskRef(k), reason.option()), "Started to remove "+d.Subject
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.TransitionDisk(api.WithReason(ctx, reason.text), k.ID, lifecycle.RemoveDisk))
 			}
@@ -92,7 +92,7 @@ var diskActions = []*action{
 				return buildRemovalWithErasure(d, k, lifecycle.ExpungeDisk, reason)
 			}
 			confirmDisk(d, k)
-			d.Command, d.Done = command("disk", "expunge", k.ID, reason.option()), "Expunged "+d.Subject
+			d.Command, d.Done = command("disk", "expunge", display.DiskRef(k), reason.option()), "Expunged "+d.Subject
 			d.Run = func(ctx context.Context) error {
 				// The dialog checks the serial number, so a dry run can show a refusal before it is typed.
 				return errorOf(r.api.ExpungeDisk(ctx, k.ID, api.ExpungeRequest{Reason: reason.value(ctx), Confirm: k.ID, AbandonData: d.confirmedModules(ctx)}))
@@ -145,7 +145,7 @@ func buildDiskReplace(r *request, d *dialog) error {
 		return err
 	}
 	by := d.choose(field{Name: "by", Label: "New disk", Options: options, Help: "It must be blank, unused and at least as large."})
-	d.Command, d.Done = command("disk", "replace", k.ID, option("by", by)), "Started to replace "+d.Subject
+	d.Command, d.Done = command("disk", "replace", display.DiskRef(k), option("by", by)), "Started to replace "+d.Subject
 	d.Run = func(ctx context.Context) error {
 		return errorOf(r.api.ReplaceDisk(ctx, k.ID, api.ReplaceDiskRequest{By: by}))
 	}

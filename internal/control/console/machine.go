@@ -3,7 +3,6 @@ package console
 import (
 	"cmp"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 
@@ -210,7 +209,6 @@ func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
 		{"Version", text(node.Link.Version)},
 		{"Running image", imageNameLink(m.RunningImage)},
 		{"Boots from", text(node.BootSources())},
-		{"Declaration", link("Generation "+strconv.FormatInt(node.Link.CurrentGeneration, 10), href("/machines", m.ID, "configuration"))},
 		{"Shared data", text(node.SharedData())},
 		{"Overlay", text(node.Overlay.String())},
 		{"Reserved capacity", text(joinNonEmpty(reserved...))},

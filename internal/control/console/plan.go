@@ -2,10 +2,8 @@ package console
 
 import (
 	"fmt"
-	"strings"
 
 	"muster.internal/api"
-	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 )
@@ -49,7 +47,7 @@ func explanationItems(e api.Explanation) itemList {
 	}
 	items = append(items, status)
 	if c := e.LastChange; c != nil {
-		title := textf("Last changed in blueprint %d", c.Number)
+		title := text("Last change")
 		items = append(items, item{Title: title.withDetail(joinNonEmpty("By "+actorName(c.By), c.Reason)), Lines: planSentences(c.Lines)})
 	}
 	for _, a := range e.SuggestedActions {
@@ -87,47 +85,28 @@ func planPage(r *request) (*page, error) {
 		plan.Report.Refused = append(plan.Report.Refused, explain.LinesExcept(plan.Last.Report.Refused, plan.Report.Refused)...)
 	}
 	if len(plan.DeliveryFailures) > 0 {
-		t := newTable(empty{}, "Node", "Generation", "Error", "Attempts", "Next attempt")
+		t := newTable(empty{}, "Node", "Error", "Attempts", "Next attempt")
 		for _, f := range pageOf(r, t, plan.DeliveryFailures) {
 			m, _ := r.api.MachineView(r.ctx, f.NodeID) // without a name, the link shows the ID
-			t.add(f.NodeID, nodeLink(f.NodeID, m.Name), number(f.Generation), text(f.Error), number(f.Attempts), at(f.RetryAt))
+			t.add(f.NodeID, nodeLink(f.NodeID, m.Name), text(f.Error), number(f.Attempts), at(f.RetryAt))
 		}
 		p.add(newCard("Declarations that could not be delivered", t))
 	}
 	return p.add(planSteps(plan)...), nil
 }
 
-// maxDiffLines limits a diff, which can have several lines for every node.
-const maxDiffLines = 500
-
-func isEmptyDiff(d api.BlueprintDiff) bool { return len(d.Modules)+len(d.Rollouts)+len(d.Nodes) == 0 }
-
-func blueprintDiff(d api.BlueprintDiff) diff {
-	lines := diff(strings.Split(strings.TrimSuffix(withoutShortIDs(blueprint.Text(d)), "\n"), "\n"))
-	if n := len(lines) - maxDiffLines; n > 0 {
-		lines = append(lines[:maxDiffLines], "… and "+api.Count(n, "more line"))
-	}
-	return lines
-}
-
 // planSteps shows each step of a plan in full.
 func planSteps(p api.PlanPreview) (cards []component) {
 	items := reportItems(p.Report, "Planned changes")
-	if len(p.Report.Done)+len(p.Report.Waits)+len(p.Report.Refused) == 0 && isEmptyDiff(p.Diff) {
+	if len(p.Report.Done)+len(p.Report.Waits)+len(p.Report.Refused) == 0 {
 		return []component{newCard("", append(itemList{{Tone: display.Good, Title: text("Nothing to change"), Text: "The planner has no work to do and is waiting for nothing."}}, items...))}
 	}
-	stepCard := func(title, note string, items itemList, d api.BlueprintDiff) card {
-		c := card{Title: title, Note: note, Body: []component{items}}
-		if !isEmptyDiff(d) {
-			c.Body = append(c.Body, blueprintDiff(d))
-		}
-		return c
-	}
-	cards = append(cards, stepCard("Next step", "", items, p.Diff))
+	cards = append(cards, newCard("Next step", items))
 	previous := p.Report
 	for i, s := range p.LaterSteps {
 		items := reportItems(api.PlanReport{Done: s.Report.Done, Refused: explain.LinesExcept(s.Report.Refused, previous.Refused)}, "Planned changes")
-		cards, previous = append(cards, stepCard(fmt.Sprint("Step ", i+2), "If the previous step succeeds", items, s.Diff)), s.Report
+		cards = append(cards, card{Title: fmt.Sprint("Step ", i+2), Note: "If the previous step succeeds", Body: []component{items}})
+		previous = s.Report
 	}
 	if p.Final == nil {
 		return append(cards, paragraph("More steps follow."))

@@ -73,7 +73,7 @@ func checkOwnDisks(t *store.Tx, n api.Node, prev store.OwnDeclarationRow, d reso
 		switch {
 		case record != nil && record.Policy == api.DiskPolicyExpunged:
 			return api.Problemf(api.CodeConflict, "cannot declare node %s: %s names disk %s, which is expunged; take the resource out, "+
-				"or give it the ID and identity of another disk (see muster disk ls)", n.Title(), r.Ref(), record.Title())
+				"or give it the ID and identity of another disk (see muster disk ls)", n.Title(), r.Ref(), record.Disk.Name())
 		case wasDeclared, unreported:
 		case len(matches) > 1:
 			return api.Problemf(api.CodeConflict, "cannot declare node %s: the identity %q of %s names %d disks; use one of these: %s",

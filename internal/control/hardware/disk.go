@@ -22,7 +22,7 @@ var diskList = db.DefineList(&db.List{Name: "disks/list", Key: []db.Key{db.TextK
 // cannot be read.
 func DiskTitle(from db.Querier, diskID string) string {
 	if d, err := store.FindDiskByID(from, diskID); err == nil {
-		return d.Title()
+		return d.Disk.Name()
 	}
 	return diskID
 }
@@ -82,7 +82,7 @@ func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 		detail["reason"] = confirm.Reason
 	}
 	if store.IsWithdrawnReplacement(d) && e != lifecycle.RemoveDisk {
-		p := api.Problemf(api.CodeConflict, "cannot keep or expunge disk %s: %s", d.Title(), describePendingReplacement(t, d))
+		p := api.Problemf(api.CodeConflict, "cannot keep or expunge disk %s: %s", d.Disk.Name(), describePendingReplacement(t, d))
 		p.State = string(d.State)
 		return d, p
 	}
@@ -102,7 +102,7 @@ func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: reason == ""})
 	switch {
 	case err != nil:
-		return d, explainPoolRejection(store.RefusalProblem(err, "disk "+d.Title()), reason)
+		return d, explainPoolRejection(store.RefusalProblem(err, "disk "+d.Disk.Name()), reason)
 	case next.Equal(old) && confirm != nil:
 		return d, store.CheckRepeatedExpunge(t, e, "disk/"+diskID, confirm.Reason)
 	case next.Equal(old):

@@ -61,7 +61,7 @@ func diskHasName(d api.NodeDisk, name string) bool {
 // checkReplaceable returns an error if the disk cannot be replaced.
 func checkReplaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	refused := func(reason string) error {
-		p := api.Problemf(api.CodeConflict, "disk %s cannot be replaced: %s", d.Title(), reason)
+		p := api.Problemf(api.CodeConflict, "disk %s cannot be replaced: %s", d.Disk.Name(), reason)
 		p.State = string(d.State)
 		return p
 	}
@@ -112,7 +112,7 @@ func findNamedDisk(m *store.Machine, attached []disklayout.Attached, name string
 // checkReplacementDisk returns an error if d cannot replace old.
 func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d disklayout.Attached, attached []disklayout.Attached) error {
 	refused := func(reason string) error {
-		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Describe(), m.Node.Title(), old.Title(), reason)
+		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Name(), m.Node.Title(), old.Disk.Name(), reason)
 	}
 	if d.Identity() == old.Disk.Identity() {
 		return refused("it is the same disk")
@@ -255,10 +255,10 @@ func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 		return err
 	}
 	if by.Replaces != d.ID || pool != nil && pool.HasReplaced(by.Disk.Identity(), d.Disk.Identity()) {
-		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; to use a different disk, replace %[1]s", by.Title(), d.Title())
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; to use a different disk, replace %[1]s", by.Disk.Name(), d.Disk.Name())
 	}
 	if unknown != "" {
-		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Title(), d.Title(), unknown)
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Disk.Name(), d.Disk.Name(), unknown)
 	}
 	return WithdrawReplacement(t, m, d)
 }

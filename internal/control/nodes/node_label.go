@@ -56,7 +56,7 @@ func (op Operations) LabelDisks(ctx context.Context, c api.BulkLabelChange) (all
 				return err
 			}
 			if d := all[i]; d.State == api.DiskDecommissioned {
-				p := api.Problemf(api.CodeConflict, "cannot update disk %s: it is decommissioned", d.Title())
+				p := api.Problemf(api.CodeConflict, "cannot update disk %s: it is decommissioned", d.Disk.Name())
 				p.State = string(d.State)
 				return p
 			}

@@ -162,7 +162,7 @@ func (s *Service) decommissionDisk(ctx context.Context, now time.Time, by api.Ca
 		}
 		old := m.State()
 		if d.Policy == api.DiskPolicyGracefulRemove { // an erasure may follow
-			if err := CheckNoData(t, "decommission disk "+d.Title(), d.NodeID, diskID); err != nil {
+			if err := CheckNoData(t, "decommission disk "+d.Disk.Name(), d.NodeID, diskID); err != nil {
 				return err
 			}
 		}

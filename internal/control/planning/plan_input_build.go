@@ -164,7 +164,7 @@ func plannedDisks(from *FleetNode) []planner.Disk {
 	}
 	all := make([]planner.Disk, len(from.Disks))
 	for i, d := range from.Disks {
-		all[i] = planner.Disk{ID: d.ID, Title: d.Title(), Identity: d.Disk.Identity(), Policy: d.Policy, State: d.State, Labels: d.Labels, SizeMiB: d.Disk.Size >> 20, Member: d.Member, Encrypted: d.Encrypted, Failing: d.Health.Failing(), ReplacedBy: d.ReplacedBy}
+		all[i] = planner.Disk{ID: d.ID, Title: d.Disk.Name(), Identity: d.Disk.Identity(), Policy: d.Policy, State: d.State, Labels: d.Labels, SizeMiB: d.Disk.Size >> 20, Member: d.Member, Encrypted: d.Encrypted, Failing: d.Health.Failing(), ReplacedBy: d.ReplacedBy}
 	}
 	return all
 }

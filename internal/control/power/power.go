@@ -222,7 +222,7 @@ func (p powerTarget) checkAction(from db.Querier, o *api.PowerOperation) error {
 		return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: its drain has not finished; "+
 			"see what it waits for with muster machine explain %s, or override the disruption budget with --now", p.name, m.Node.Ref())
 	}
-	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster machine drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
+	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster machine drain %s --wait first, or override the disruption budget with --now", p.name, m.Node.Ref())
 }
 
 // checkNoOtherMachine returns a conflict if b is identified only by a serial number that another

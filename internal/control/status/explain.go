@@ -45,6 +45,7 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 	if d, err := op.delivery.LoadDeclaration(ctx, k.Node.ID); err == nil { // many nodes have none
 		reported, _ := op.delivery.LoadReport(ctx, d.NodeID) // nor a report
 		k.Reverted, k.OwnResources = describeReverts(d, reported.Report), len(d.OwnResources())
+		k.Unapplied = reported.Report.Generation < d.Generation
 		k.Remedies = explain.Remedies(d.NodeID, reported.Report)
 	}
 	if k.Power, err = op.power.KnownPower(ctx, k.Node.ServerUUID); err != nil {

@@ -96,7 +96,7 @@ func (o Own) MountsDisks() bool {
 func (o Own) Disks(records []api.NodeDisk) (all []OwnDisk) {
 	for i := range o {
 		if d := RecordOf(o[i].Disk, records); d != nil {
-			all = append(all, OwnDisk{o[i].Ref(), d.ID, d.Title(), d.Policy == api.DiskPolicyExpunged})
+			all = append(all, OwnDisk{o[i].Ref(), d.ID, d.Disk.Name(), d.Policy == api.DiskPolicyExpunged})
 		}
 	}
 	return all

@@ -1,6 +1,9 @@
 package explain
 
-import "muster.internal/api"
+import (
+	"muster.internal/api"
+	"muster.internal/internal/domain/display"
+)
 
 // NewDisk stands for a disk that has yet to be attached, in a command.
 const NewDisk = "NEW_DISK"
@@ -10,9 +13,9 @@ const NewDisk = "NEW_DISK"
 func ReplacementCommand(d api.NodeDisk, by string) string {
 	switch {
 	case d.ReplacedBy != "", !d.Member && d.Policy != api.DiskPolicyInService:
-		return "disk explain " + d.ID // it is on its way out
+		return "disk explain " + display.DiskRef(d) // it is on its way out
 	case d.Member:
-		return "disk replace " + d.ID + " --by " + by
+		return "disk replace " + display.DiskRef(d) + " --by " + by
 	}
-	return "disk remove " + d.ID
+	return "disk remove " + display.DiskRef(d)
 }

@@ -20,6 +20,7 @@ type FleetInput struct {
 	DesiredVersion int64                 // desired version of the placement's module, or 0
 	Remedies       []string              // see Remedies
 	Reverted       string                // what the agent has reverted, if anything
+	Unapplied      bool                  // the agent has not reported on the node's newest declaration
 	OwnResources   int                   // the number of resources in the node's own declaration
 	Power          api.MachinePower      // of the node's machine
 	Fitness        Fitness               // likewise
@@ -41,7 +42,7 @@ func Fleet(k FleetInput) api.Explanation {
 			return l.Placement == x.ID || l.Placement == "" && l.Module == k.Placed.Module && (l.Node == "" || l.Node == k.Node.ID)
 		}
 	case k.Disk != nil:
-		x = api.Explanation{Kind: api.SubjectDisk, ID: k.Disk.ID, Title: k.Disk.Title(), Status: k.describeDisk()}
+		x = api.Explanation{Kind: api.SubjectDisk, ID: k.Disk.ID, Title: display.DiskRef(*k.Disk), Status: k.describeDisk()}
 		about = func(l api.PlanLine) bool { return l.Disk == x.ID }
 	default:
 		x = api.Explanation{Kind: api.SubjectNode, ID: k.Node.ID, Title: cmp.Or(k.Node.Hostname, k.Node.ID), Status: k.describeNode()}
@@ -51,9 +52,6 @@ func Fleet(k FleetInput) api.Explanation {
 		x.Status = append(x.Status, describePausedPlanning(k.Target))
 	}
 	x.LastChange = k.LastChange
-	if k.Last != nil {
-		x.Status = append(x.Status, k.describeLastPlan())
-	}
 	x.Next, x.Waits, x.Refused, x.Notes = planLines(k.Preview, k.Last, about)
 	if slices.ContainsFunc(k.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
 		for _, remedy := range k.Remedies {
@@ -89,14 +87,6 @@ func (k *FleetInput) neverConnectedAdvice() string {
 		"check that muster-host is running and can reach the control plane, and check the registration (muster machine show %[2]s); "+
 		"if the machine will never connect, expunge it (muster machine expunge %[2]s)",
 		n.Title(), n.Ref())
-}
-
-func (k *FleetInput) describeLastPlan() string {
-	result := "no changes"
-	if id := k.Last.Report.Blueprint; id != "" {
-		result = "blueprint " + api.ShortID(id) + " created"
-	}
-	return fmt.Sprintf("last plan at %s: %s", k.Last.At.UTC().Format(time.RFC3339), result)
 }
 
 // LinesExcept returns the lines of all that are not in exclude. It ignores Since, which a preview lacks.
@@ -166,17 +156,17 @@ func Request(d api.PlacementDetail) string {
 func Target(p *api.BlueprintPlacement) string {
 	switch {
 	case p == nil:
-		return "it has ended and been cleaned up, and is no longer in the target blueprint"
+		return "it has ended and been cleaned up"
 	case p.Paused:
-		return fmt.Sprintf("it has been declared as stopped since generation %d, and keeps its files, accounts and data", p.AsOf)
+		return "it is declared as stopped, and keeps its files, accounts and data"
 	case p.Suspended:
 		return "its capacity is reserved, but it is not in its node's declaration yet"
 	case p.Declared():
-		return fmt.Sprintf("it has been in its node's declaration since generation %d", p.Since)
+		return "it is in its node's declaration"
 	case p.Gone():
 		return "it has been fully removed from its node"
 	}
-	return fmt.Sprintf("it was removed from its node's declaration in generation %d; the agent has not confirmed the removal yet", p.AsOf)
+	return "it was removed from its node's declaration; the agent has not confirmed the removal yet"
 }
 
 // Health describes a placement's health check result, as a phrase that follows "the
@@ -211,7 +201,7 @@ func Hook(c api.HookCall) string {
 
 // DeliveryFailure describes a failure to deliver a node's declaration.
 func DeliveryFailure(u api.DeliveryFailure) string {
-	return fmt.Sprintf("cannot deliver generation %d (tried %s): %s; next attempt at %s", u.Generation, api.Times(u.Attempts), u.Error, u.RetryAt.UTC().Format(time.RFC3339))
+	return fmt.Sprintf("cannot deliver its newest configuration (tried %s): %s; next attempt at %s", api.Times(u.Attempts), u.Error, u.RetryAt.UTC().Format(time.RFC3339))
 }
 
 // Held describes a node whose registration is not approved, as a phrase that follows
@@ -270,8 +260,10 @@ func (k *FleetInput) describeAgent() (is []string) {
 		is = append(is, fmt.Sprintf("the agent on node %s has never connected", title))
 	case !l.Linked:
 		is = append(is, fmt.Sprintf("the agent on node %s is disconnected (last connected at %s); muster never assumes that a node is permanently lost, so reconnect it or expunge it", title, l.LastLinked.UTC().Format(time.RFC3339)))
+	case k.Unapplied:
+		is = append(is, fmt.Sprintf("the agent on node %s is connected, but has not applied its newest configuration", title))
 	default:
-		is = append(is, fmt.Sprintf("the agent on node %s is connected and has generation %d", title, l.CurrentGeneration))
+		is = append(is, fmt.Sprintf("the agent on node %s is connected", title))
 	}
 	if k.Reverted != "" {
 		is = append(is, "node "+title+": "+k.Reverted)
@@ -319,7 +311,7 @@ func (k *FleetInput) describeNode() (is []string) {
 func (k *FleetInput) diskTitle(id string) string {
 	for _, d := range k.Node.Disks {
 		if d.ID == id {
-			return d.Title()
+			return d.Disk.Name()
 		}
 	}
 	return id
@@ -330,12 +322,14 @@ func (k *FleetInput) describeDisk() (is []string) {
 	if d.State == api.DiskDecommissioned {
 		return k.describeFormerDisk()
 	}
-	is = append(is, fmt.Sprintf("disk %s of node %s is %s (policy %s)", d.Title(), k.Node.Title(), d.State.Describe(), d.Policy))
+	is = append(is, fmt.Sprintf("disk %s of node %s is %s (policy %s)", d.Disk.Name(), k.Node.Title(), d.State.Describe(), d.Policy))
 	if d.FoundIn != nil {
 		is = append(is, Misplaced(*d.FoundIn, "node "+k.Node.Title()))
 	}
 	if reason := display.WhyUnusable(*d); reason != "" {
 		is = append(is, "it is unusable ("+reason+"), and counts as missing")
+	} else if d.MissingSince != nil {
+		is = append(is, "it is missing: its node has not seen it since "+d.MissingSince.UTC().Format(time.RFC3339))
 	} else if d.Health.Failing() {
 		is = append(is, "it is failing ("+d.Health.Reason+"), so nothing new is placed on it")
 	} else if d.Health.Faulty() {
@@ -363,7 +357,7 @@ func (k *FleetInput) describeDisk() (is []string) {
 // node always has the policy expunged.
 func (k *FleetInput) describeFormerDisk() (is []string) {
 	d := k.Disk
-	is = append(is, fmt.Sprintf("disk %s of node %s is permanently decommissioned; decommissioning does not erase it", d.Title(), k.Node.Title()))
+	is = append(is, fmt.Sprintf("disk %s of node %s is permanently decommissioned; decommissioning does not erase it", d.Disk.Name(), k.Node.Title()))
 	if d.Member {
 		is = append(is, "it was a member of its node's pool")
 	}
@@ -371,9 +365,9 @@ func (k *FleetInput) describeFormerDisk() (is []string) {
 		switch {
 		case by.ID != d.ReplacedBy:
 		case by.Replaces != d.ID && by.Member:
-			is = append(is, "disk "+by.Title()+" replaced it")
+			is = append(is, "disk "+by.Disk.Name()+" replaced it")
 		case by.Replaces == d.ID && by.Policy == api.DiskPolicyInService:
-			is = append(is, "disk "+by.Title()+" will replace it; the agent has not confirmed the replacement yet")
+			is = append(is, "disk "+by.Disk.Name()+" will replace it; the agent has not confirmed the replacement yet")
 		}
 	}
 	return append(is, k.describeAgent()...)

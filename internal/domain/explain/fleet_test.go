@@ -44,6 +44,7 @@ func TestFleet(t *testing.T) {
 		c.ID, c.Receiver = "p1."+strconv.Itoa(i+1), "https://h"
 		lost.Hooks = append(lost.Hooks, c)
 	}
+	missing := &api.NodeDisk{ID: "d2", Disk: api.Disk{Serial: "S2"}, Policy: api.DiskPolicyInService, State: api.DiskInService, MissingSince: &at}
 	disk := &api.NodeDisk{ID: "d1", NodeID: "n1", Disk: api.Disk{Serial: "S1"}, Policy: api.DiskPolicyGracefulRemove, State: api.DiskInService, Member: true}
 	for _, c := range []struct {
 		name string
@@ -51,42 +52,45 @@ func TestFleet(t *testing.T) {
 		want []string
 	}{
 		{"placed", explain.FleetInput{Node: serving(), Placed: placed(api.PlacementPlaced, target(3, 0, api.PlacementPlaced)), DesiredVersion: 2, Target: goes}, []string{
-			"db-1 has been placed since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been in its node's declaration since generation 3",
-			"it has the desired version 2 of module db", "the agent on node web1 (n1) is connected and has generation 4"}},
+			"db-1 has been placed since 2026-05-04T10:00:00Z on node web1 (n1)", "it is in its node's declaration",
+			"it has the desired version 2 of module db", "the agent on node web1 (n1) is connected"}},
 		{"outdated, disconnected, planning paused", explain.FleetInput{Node: away, Placed: placed(api.PlacementReserved, suspended), DesiredVersion: 3, Target: api.BlueprintTarget{SetBy: "ada", Reason: "an audit"}}, []string{
 			"db-1 has been reserved since 2026-05-04T10:00:00Z on node web1 (n1)", "its capacity is reserved, but it is not in its node's declaration yet",
 			"it has version 2 of module db; the desired version is 3",
 			"the agent on node web1 (n1) is disconnected (last connected at 2026-05-04T10:00:00Z); muster never assumes that a node is permanently lost, so reconnect it or expunge it",
 			"planning was paused by ada: an audit; no further changes are made until it is resumed (muster admin blueprint enable)"}},
 		{"leaving", explain.FleetInput{Node: removing, Placed: placed(api.PlacementMoving, target(3, 0, api.PlacementMoving)), Target: goes}, []string{
-			"db-1 has been moving since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been in its node's declaration since generation 3",
+			"db-1 has been moving since 2026-05-04T10:00:00Z on node web1 (n1)", "it is in its node's declaration",
 			"it has version 2 of module db, which has no desired version, so it will be removed",
 			"node web1 (n1) is in service (policy graceful_remove)", "the agent on node web1 (n1) has never connected"}},
 		{"not gone yet", explain.FleetInput{Node: serving(), Placed: placed(api.PlacementRemoved, target(1, 3, api.PlacementRemoved)), Target: goes}, []string{
-			"db-1 has been removed since 2026-05-04T10:00:00Z on node web1 (n1)", "it was removed from its node's declaration in generation 3; the agent has not confirmed the removal yet",
-			"the agent on node web1 (n1) is connected and has generation 4"}},
+			"db-1 has been removed since 2026-05-04T10:00:00Z on node web1 (n1)", "it was removed from its node's declaration; the agent has not confirmed the removal yet",
+			"the agent on node web1 (n1) is connected"}},
 		{"gone", explain.FleetInput{Node: gone, Placed: placed(api.PlacementLost, ready), Target: goes}, []string{
 			"db-1 has been lost since 2026-05-04T10:00:00Z on node web1 (n1)", "it has been fully removed from its node", "node web1 (n1) is decommissioned (policy expunged)",
 			"it was expunged by ada at 2026-05-04T10:00:00Z: it burnt; there is no evidence that its workloads have stopped"}},
 		{"cleaned up", explain.FleetInput{Node: serving(), Placed: placed(api.PlacementRemoved, nil), Target: goes}, []string{
-			"db-1 has been removed since 2026-05-04T10:00:00Z on node web1 (n1)", "it has ended and been cleaned up, and is no longer in the target blueprint",
-			"the agent on node web1 (n1) is connected and has generation 4"}},
+			"db-1 has been removed since 2026-05-04T10:00:00Z on node web1 (n1)", "it has ended and been cleaned up",
+			"the agent on node web1 (n1) is connected"}},
 		{"a disk", explain.FleetInput{Node: serving(), Disk: disk, Target: goes, OnDisk: []api.PlacementRecord{{Name: "db-1", Disk: "d1"}, {Name: "db-2", Disk: "d2"}, {Name: "db-3", Disk: "d2", Transient: "d1"}}}, []string{
-			"disk S1 (d1) of node web1 (n1) is in service (policy graceful_remove)", "it is a member of its node's pool and gets no placements of its own", "placements: db-1, db-3",
-			"the agent on node web1 (n1) is connected and has generation 4"}},
+			"disk S1 of node web1 (n1) is in service (policy graceful_remove)", "it is a member of its node's pool and gets no placements of its own", "placements: db-1, db-3",
+			"the agent on node web1 (n1) is connected"}},
 		{"a node", explain.FleetInput{Node: removing, OwnResources: 1, Target: goes}, []string{"node web1 (n1) is in service (policy graceful_remove)", "the agent on node web1 (n1) has never connected",
 			"before it is decommissioned, " + explain.OwnRemoval, "placements: 2 placed, 1 moving"}},
-		{"delivery failure", explain.FleetInput{Node: untold, Target: goes, Last: &api.PlanRun{At: at}}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected and has generation 4",
-			"node web1 (n1): cannot deliver generation 5 (tried 3 times): the agent is too old; next attempt at 2026-05-04T10:00:00Z", "it has no placements",
-			"last plan at 2026-05-04T10:00:00Z: no changes"}},
+		{"delivery failure", explain.FleetInput{Node: untold, Target: goes, Last: &api.PlanRun{At: at}}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected",
+			"node web1 (n1): cannot deliver its newest configuration (tried 3 times): the agent is too old; next attempt at 2026-05-04T10:00:00Z", "it has no placements"}},
 		{"webhooks for a lost placement", explain.FleetInput{Node: serving(), Placed: lost, Target: goes, Last: &api.PlanRun{At: at, Report: api.PlanReport{Blueprint: "b"}}}, []string{
-			"db-1 has been lost since 2026-05-04T10:00:00Z on node web1 (n1)", "it has ended and been cleaned up, and is no longer in the target blueprint",
+			"db-1 has been lost since 2026-05-04T10:00:00Z on node web1 (n1)", "it has ended and been cleaned up",
 			"hook call to https://h about its loss (call p1.1): delivered at 2026-05-04T10:00:00Z, tried once",
 			"hook call to https://h about its loss (call p1.2): abandoned, tried 30 times: h answers 503; notify the receiver manually",
 			"hook call to https://h about its loss (call p1.3): pending",
 			"hook call to https://h about its loss (call p1.4): tried 2 times: h does not answer; next attempt at 2026-05-04T10:00:00Z",
-			"the agent on node web1 (n1) is connected and has generation 4", "last plan at 2026-05-04T10:00:00Z: blueprint b created"}},
-		{"an empty node", explain.FleetInput{Node: serving(), Target: goes}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected and has generation 4", "it has no placements"}},
+			"the agent on node web1 (n1) is connected"}},
+		{"a node that is behind", explain.FleetInput{Node: serving(), Unapplied: true, Target: goes}, []string{"node web1 (n1) is in service (policy in_service)",
+			"the agent on node web1 (n1) is connected, but has not applied its newest configuration", "it has no placements"}},
+		{"a missing disk", explain.FleetInput{Node: serving(), Disk: missing, Target: goes}, []string{"disk S2 of node web1 (n1) is in service (policy in_service)",
+			"it is missing: its node has not seen it since 2026-05-04T10:00:00Z", "the agent on node web1 (n1) is connected"}},
+		{"an empty node", explain.FleetInput{Node: serving(), Target: goes}, []string{"node web1 (n1) is in service (policy in_service)", "the agent on node web1 (n1) is connected", "it has no placements"}},
 	} {
 		if diff := cmp.Diff(c.want, explain.Fleet(c.k).Status); diff != "" {
 			t.Errorf("%s:\n%s", c.name, diff)

@@ -249,6 +249,8 @@ func (n *node) lagReason(generation int64) string {
 		return "its node's registration is not approved, so it gets no declarations"
 	case n.in.Held:
 		return heldReason
+	case n.in.Disconnected:
+		return "its node is disconnected"
 	case s == nil:
 		return "the agent has not reported yet"
 	case s.CurrentGeneration >= generation:

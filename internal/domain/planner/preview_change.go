@@ -249,40 +249,50 @@ func (c *change) simulate() (d ChangePreview) {
 	if window := c.before.Window; c.Event == WhatIfReboot && window.Closed {
 		d.Impact.Blocked = append(d.Impact.Blocked, "the maintenance window is "+window.String()+"; only a rollback or a repair goes on before then")
 	}
-	budgetWait := c.firstTurnWait()
-	if budgetWait != "" {
-		d.Impact.Blocked = append(d.Impact.Blocked, budgetWait)
+	turnWait, laterWaits := c.turnWaits()
+	if turnWait != "" {
+		d.Impact.Blocked = append(d.Impact.Blocked, turnWait)
 	}
+	d.Impact.Blocked = append(d.Impact.Blocked, laterWaits...)
 	if c.Event == WhatIfReboot && len(c.nodes) > 1 {
-		if budgetWait == "" && !slices.ContainsFunc(impacts, isHeldBack) {
+		if turnWait == "" && !slices.ContainsFunc(impacts, isHeldBack) {
 			d.Impact.Notes = append(d.Impact.Notes, c.nodeNames()[c.Nodes[0]]+" will go first")
 		}
 		d.Impact.Unchecked = append(d.Impact.Unchecked, "where replicas move, and whether the budget allows each turn: the planner decides that as the nodes reboot")
 		return ChangePreview{Impact: d.Impact} // the steps of one turn would mislead
 	}
-	if budgetWait != "" {
+	if turnWait != "" {
 		return ChangePreview{Impact: d.Impact} // so would those of a turn that cannot begin
 	}
 	return d
 }
 
-// firstTurnWait returns why the fleet's budget does not let a reboot's first turn begin now, or "".
-// The simulation cannot tell, because it assumes that the turn has begun.
-func (c *change) firstTurnWait() string {
-	if c.Event != WhatIfReboot || len(c.Nodes) == 0 {
-		return ""
+// turnWaits returns why a reboot's first turn cannot begin now, or "", and which later turns wait for their
+// nodes. The simulation cannot tell, because it assumes that the first turn has begun.
+func (c *change) turnWaits() (first string, later []string) {
+	if c.Event != WhatIfReboot {
+		return "", nil
 	}
 	in := c.before
-	p := loadPlan(&in, newInvalidDeclarations())
-	n := p.findNode(c.Nodes[0])
-	if n == nil {
-		return ""
+	b := &reboot{plan: loadPlan(&in, newInvalidDeclarations()), r: new(api.Rollout)}
+	for i, id := range c.Nodes {
+		n := b.findNode(id)
+		if n == nil {
+			continue
+		}
+		prefix, reason := "node "+n.title()+" cannot begin its turn yet: ", b.deferReason(n)
+		if i == 0 && reason == "" {
+			reason = b.fleetBudgetBlocker(n)
+		}
+		switch {
+		case reason == "":
+		case i == 0:
+			first = prefix + reason
+		default:
+			later = append(later, prefix+reason)
+		}
 	}
-	reason := p.fleetBudgetBlocker(n)
-	if reason == "" {
-		return ""
-	}
-	return "node " + n.title() + " cannot begin its turn yet: " + reason
+	return first, later
 }
 
 // pairRepinned counts a new placement of a pinned module without data as the replacement of one that ends.

@@ -24,9 +24,11 @@ func (c *change) addOutlook(p *api.ImpactPreview, last *api.PlanReport) {
 	open, drains := c.findUnfinished(p.Modules), c.Event == lifecycle.Quiesce || c.Event == WhatIfReboot
 	for _, l := range slices.Concat(last.Refused, last.Waits) {
 		isNamed := c.nodes[l.Node] || c.disks[l.Disk] || c.modules[l.Module]
+		pl, existed := c.existing[l.Placement]
+		isBystander := existed && !c.concerns(pl.node, pl.BlueprintPlacement)
 		switch text := cmp.Or(l.Forecast, l.Text); {
 		case c.awaitsTurn(l.Node): // the simulated turn never ends, so it would seem to wait forever
-		case open.nodes[l.Node], open.disks[l.Disk], open.modules[l.Module]:
+		case open.nodes[l.Node], open.disks[l.Disk], open.modules[l.Module] && !isBystander:
 			p.Blocked = append(p.Blocked, text)
 		case drains: // the rest ends with the drain, and the impact shows what is unavailable meanwhile
 		case isNamed, affected[l.Module]:
@@ -59,6 +61,11 @@ func (c *change) findUnfinished(impacts []api.Impact) unfinished {
 				open.disks[d.ID] = true
 			}
 		}
+		for at := range n.Placements {
+			if pl := &n.Placements[at]; c.awaitsAgent(pl) {
+				open.modules[pl.Module] = true
+			}
+		}
 	}
 	if len(open.nodes)+len(open.disks)+len(c.placements) > 0 {
 		for _, i := range impacts {
@@ -78,6 +85,17 @@ func (c *change) findUnfinished(impacts []api.Impact) unfinished {
 		}
 	}
 	return open
+}
+
+// awaitsAgent reports whether the change stops or removes pl, and its agent has not confirmed that in the end.
+func (c *change) awaitsAgent(pl *api.BlueprintPlacement) bool {
+	if pl.Ready {
+		return false
+	}
+	if c.Request == api.RequestStop && c.placements[pl.ID] {
+		return pl.AsOf > 0 // otherwise it has never run
+	}
+	return pl.State == api.PlacementRemoved && slices.Contains(c.RemoveModules, pl.Module)
 }
 
 // hasFinishedWith reports whether a node that the change names has reached the state that it asks for.

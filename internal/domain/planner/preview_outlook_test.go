@@ -49,6 +49,50 @@ func TestBlockedOnlyIfTheOperationWaits(t *testing.T) {
 	}
 }
 
+func TestBlockedByADisconnectedNode(t *testing.T) {
+	const guest = `{"module":"vm","version":1,"place":{"replicas":1},"moves":"live",
+		"resources":[{"vm":{"name":"a","cpus":1,"memory_mib":64,"disks":[{"name":"root","size_mib":1}]}}]}`
+	f := newFleet(t)
+	f.add("n1", 1, "")
+	f.want(guest)
+	f.converge()
+	f.add("n2", 1, "")
+	f.add("n3", 1, "")
+	f.converge()
+	f.budget.MaxUnavailable = "3"
+	stop := planner.WhatIf{Request: api.RequestStop, Placements: []string{f.on("vm", "n1").ID}}
+	for name, c := range map[string]struct {
+		change planner.WhatIf
+		node   string
+	}{
+		"stop":           {stop, "n1"},
+		"rm":             {planner.WhatIf{RemoveModules: []string{"vm"}}, "n1"},
+		"reboot":         {planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n2"}}, "n2"},
+		"a later reboot": {planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n2", "n3"}}, "n3"},
+	} {
+		for _, disconnected := range []bool{true, false} {
+			f.node(c.node).Disconnected = disconnected
+			got := describePreview(t, f, c.change)
+			isBlocked := slices.ContainsFunc(got, func(l string) bool { return strings.HasPrefix(l, "blocked: ") })
+			if isBlocked != disconnected || strings.Contains(strings.Join(got, "\n"), "is disconnected") != disconnected {
+				t.Errorf("%s, with disconnected = %t: %q", name, disconnected, got)
+			}
+		}
+	}
+}
+
+func TestOtherWaitsOfAModuleBlockNoRemoval(t *testing.T) {
+	f := fullFleet(t)
+	f.node("n2").Disconnected = true
+	f.want(`{"module":"web","version":2,"place":{"replicas":2},"resources":[{"service":{"name":"web2"}}]}`)
+	f.plan()
+	got := strings.Join(describePreview(t, f, planner.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{"n1"}}), "\n")
+	other := f.on("web", "n2").Name + " on n2 stays at version 1"
+	if !strings.Contains(got, "blocked: the removal of node n1") || !strings.Contains(got, "afterwards: "+other) {
+		t.Errorf("the preview says:\n%s", got)
+	}
+}
+
 func TestDrainsGetTheBudgetInTheOrderOfTheirRequests(t *testing.T) {
 	f := fullFleet(t)
 	f.node("n2").Policy, f.node("n2").PolicySeq = api.PolicyQuiesce, 1

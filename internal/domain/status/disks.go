@@ -61,7 +61,7 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 			advice, command := r.advise(d)
 			l.add(api.AttentionDiskMissing, disk, missing+advice, command)
 		case diskStatus(d) == diskMissing:
-			l.add(api.AttentionDiskMissing, disk, missing, "disk explain "+d.ID)
+			l.add(api.AttentionDiskMissing, disk, missing, "disk explain "+display.DiskRef(d))
 		case d.Health.Failing():
 			advice, command := r.advise(d)
 			l.add(api.AttentionDiskFailing, disk, describeFailure(where, d.Health)+advice, command)
@@ -152,10 +152,10 @@ func (r *repairs) advise(d api.NodeDisk) (advice, command string) {
 	}
 	if r.Pool != nil {
 		if g, _ := r.Pool.Find(d.Disk.Identity()); g != nil && (g.Type == "cache" || g.Type == "spare") {
-			return "", "disk remove " + d.ID
+			return "", "disk remove " + display.DiskRef(d)
 		}
 		if reason := r.Pool.ReplacementBlocker(d.Disk.Identity()); reason != "" {
-			return "; it cannot be replaced: " + reason, "disk explain " + d.ID
+			return "; it cannot be replaced: " + reason, "disk explain " + display.DiskRef(d)
 		}
 	}
 	if spare := r.takeSpare(d); spare != "" {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // LongWait is how long a wait may last before a person is told, unless it has a deadline of its own.
@@ -90,7 +91,7 @@ func DiskExit(d *api.NodeDisk) Exit {
 	switch {
 	case d.State == api.DiskDecommissioned:
 	case d.Policy == api.DiskPolicyGracefulRemove:
-		return Exit{"to cancel the disk's removal", "disk keep " + d.ID}
+		return Exit{"to cancel the disk's removal", "disk keep " + display.DiskRef(*d)}
 	case d.Policy == api.DiskPolicyExpunged: // that cannot be canceled, and waits only for the agent
 		return stuckAgentExit(d.NodeID)
 	}

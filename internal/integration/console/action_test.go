@@ -82,7 +82,7 @@ func TestDialogs(t *testing.T) {
 	for path, want := range map[string]string{
 		"/actions/node-resume?id=" + three.ID:          "muster machine uncordon " + three.NodeID,
 		"/actions/registration-disable?id=" + three.ID: "muster machine disable " + three.ServerUUID,
-		"/actions/disk-explain?id=" + node.Disks[0].ID: "muster disk explain " + node.Disks[0].ID,
+		"/actions/disk-explain?id=" + node.Disks[0].ID: "muster disk explain " + node.Disks[0].Disk.Name(),
 	} {
 		if got := strings.TrimSpace(equivalentCommand(v.get(path))); got != want {
 			t.Errorf("%s shows %q, want %q", path, got, want)

@@ -1,0 +1,26 @@
+package rolloutcmd
+
+import (
+	"strings"
+	"testing"
+
+	"muster.internal/api"
+)
+
+// A placement on the node waits for a release because of a move that was requested earlier.
+func TestRebootWaitsForItsOwnReason(t *testing.T) {
+	move := api.PlanLine{Node: "n1", Placement: "p1", Text: "db-1 needs an operator", Attention: api.AttentionDataWaiting}
+	for want, c := range map[string]struct {
+		reason string
+		waits  []api.PlanLine
+	}{
+		"the window is closed": {"", []api.PlanLine{move, {Node: "n1", Text: "the window is closed"}}},
+		"it is disconnected":   {"it is disconnected", []api.PlanLine{move}},
+	} {
+		d := api.RolloutDetail{Waits: c.waits, Rollout: api.Rollout{Kind: api.RolloutReboot, State: api.RolloutProgressing,
+			Nodes: []api.RolloutNode{{ID: "n1", Title: "web1", Step: api.RebootPending, Reason: c.reason}}}}
+		if pending, err := checkRollout(nil, d); err != nil || !strings.HasSuffix(pending, want) {
+			t.Errorf("got %q, %v; want a wait because %s", pending, err, want)
+		}
+	}
+}
