@@ -249,11 +249,11 @@ func (c *change) simulate() (d ChangePreview) {
 	if window := c.before.Window; c.Event == WhatIfReboot && window.Closed {
 		d.Impact.Blocked = append(d.Impact.Blocked, "the maintenance window is "+window.String()+"; only a rollback or a repair goes on before then")
 	}
-	turnWait, laterWaits := c.turnWaits()
+	turnWait, leftOut := c.checkTurns()
 	if turnWait != "" {
 		d.Impact.Blocked = append(d.Impact.Blocked, turnWait)
 	}
-	d.Impact.Blocked = append(d.Impact.Blocked, laterWaits...)
+	d.Impact.Notes = append(d.Impact.Notes, leftOut...)
 	if c.Event == WhatIfReboot && len(c.nodes) > 1 {
 		if turnWait == "" && !slices.ContainsFunc(impacts, isHeldBack) {
 			d.Impact.Notes = append(d.Impact.Notes, c.nodeNames()[c.Nodes[0]]+" will go first")
@@ -267,9 +267,9 @@ func (c *change) simulate() (d ChangePreview) {
 	return d
 }
 
-// turnWaits returns why a reboot's first turn cannot begin now, or "", and which later turns wait for their
-// nodes. The simulation cannot tell, because it assumes that the first turn has begun.
-func (c *change) turnWaits() (first string, later []string) {
+// checkTurns returns why a reboot's first turn cannot begin now, or "", and the later nodes that the rollout
+// would pass over. The simulation cannot tell, because it assumes that the first turn has begun.
+func (c *change) checkTurns() (wait string, leftOut []string) {
 	if c.Event != WhatIfReboot {
 		return "", nil
 	}
@@ -280,19 +280,19 @@ func (c *change) turnWaits() (first string, later []string) {
 		if n == nil {
 			continue
 		}
-		prefix, reason := "node "+n.title()+" cannot begin its turn yet: ", b.deferReason(n)
+		reason := b.deferReason(n)
 		if i == 0 && reason == "" {
 			reason = b.fleetBudgetBlocker(n)
 		}
 		switch {
 		case reason == "":
 		case i == 0:
-			first = prefix + reason
+			wait = "node " + n.title() + " cannot begin its turn yet: " + reason
 		default:
-			later = append(later, prefix+reason)
+			leftOut = append(leftOut, n.in.shortName()+" will be left out, unless this changes before the others are done: "+reason)
 		}
 	}
-	return first, later
+	return wait, leftOut
 }
 
 // pairRepinned counts a new placement of a pinned module without data as the replacement of one that ends.

@@ -50,25 +50,22 @@ func TestBlockedOnlyIfTheOperationWaits(t *testing.T) {
 }
 
 func TestBlockedByADisconnectedNode(t *testing.T) {
-	const guest = `{"module":"vm","version":1,"place":{"replicas":1},"moves":"live",
-		"resources":[{"vm":{"name":"a","cpus":1,"memory_mib":64,"disks":[{"name":"root","size_mib":1}]}}]}`
-	f := newFleet(t)
-	f.add("n1", 1, "")
-	f.want(guest)
-	f.converge()
-	f.add("n2", 1, "")
-	f.add("n3", 1, "")
-	f.converge()
+	g := newGuestFleet(t, 1)
+	g.want(guestModule(1, 1, `{"name":"root","size_mib":1}`))
+	g.converge()
+	g.addHypervisor("n2")
+	g.addHypervisor("n3")
+	g.converge()
+	f := g.fleet
 	f.budget.MaxUnavailable = "3"
 	stop := planner.WhatIf{Request: api.RequestStop, Placements: []string{f.on("vm", "n1").ID}}
 	for name, c := range map[string]struct {
 		change planner.WhatIf
 		node   string
 	}{
-		"stop":           {stop, "n1"},
-		"rm":             {planner.WhatIf{RemoveModules: []string{"vm"}}, "n1"},
-		"reboot":         {planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n2"}}, "n2"},
-		"a later reboot": {planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n2", "n3"}}, "n3"},
+		"stop":   {stop, "n1"},
+		"rm":     {planner.WhatIf{RemoveModules: []string{"vm"}}, "n1"},
+		"reboot": {planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n2"}}, "n2"},
 	} {
 		for _, disconnected := range []bool{true, false} {
 			f.node(c.node).Disconnected = disconnected
@@ -78,6 +75,11 @@ func TestBlockedByADisconnectedNode(t *testing.T) {
 				t.Errorf("%s, with disconnected = %t: %q", name, disconnected, got)
 			}
 		}
+	}
+	f.node("n2").Disconnected = true
+	got := strings.Join(describePreview(t, f, planner.WhatIf{Event: planner.WhatIfReboot, Nodes: []string{"n2", "n3"}}), "\n")
+	if strings.Contains(got, "blocked") || !strings.Contains(got, "n2 will be left out") {
+		t.Errorf("a rollout completes without the nodes that it cannot reach, but the preview says:\n%s", got)
 	}
 }
 

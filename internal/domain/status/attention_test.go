@@ -126,7 +126,7 @@ func TestAttention(t *testing.T) {
 			f.Storage = failingDisk(false)
 			f.Storage["n1"].Disks[0].Health.Condition = api.DiskWarning
 		}, "disk_warning|disk d1|m001-id|disk S1: warning in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: " +
-			"worn|muster disk remove d1"},
+			"worn|muster disk remove S1"},
 		{func(f *Fleet, _ *Records) {
 			f.Health.Nodes["n1"] = api.NodeStatus{Scrub: &api.Scrub{DueAt: now.AddDate(0, -1, 0), Problem: "it is paused"}}
 		}, "scrub_overdue|node n1|m001-id|node web01: the scrub of its pool is overdue: none has finished yet; " +
@@ -138,12 +138,12 @@ func TestAttention(t *testing.T) {
 		}, "scrub_overdue|node n1|m001-id|node web01: the scrub of /srv/b is overdue: none has finished yet; " +
 			"one is running (and 1 more overdue scrub)|muster machine inventory --profile web01"},
 		{func(f *Fleet, _ *Records) { f.Storage = failingDisk(false) },
-			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk remove d1"},
+			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk remove S1"},
 		{func(f *Fleet, _ *Records) {
 			f.Storage = failingDisk(true, spare("small", 1e9), spare("$(reboot)", 2e9), spare("large", 4e9), spare("fits", 3e9))
-		}, "disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk replace d1 --by fits"},
+		}, "disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn|muster disk replace S1 --by fits"},
 		{func(f *Fleet, _ *Records) { f.Storage = failingDisk(true, spare("small", 1e9)) },
-			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn; attach a blank disk at least as large (2 GB)|muster disk replace d1 --by NEW_DISK"},
+			"disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: worn; attach a blank disk at least as large (2 GB)|muster disk replace S1 --by NEW_DISK"},
 		{func(f *Fleet, r *Records) {
 			f.Storage, r.Nodes[0].Policy = failingDisk(true, spare("fits", 3e9)), api.PolicyGracefulRemove
 		}, "disk_failing|disk d1|m001-id|disk S1: failing in node web01 (slot bay 1) as of 2026-05-04 10:00 UTC: " +

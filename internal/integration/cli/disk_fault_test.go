@@ -53,7 +53,7 @@ func TestReplaceADiskHowTo(t *testing.T) {
 	f.Succeed(attentionCommand(f, api.AttentionUnusedDiskFailing), "SIM00002-5 is failing", `SIM00002-5 .* pull it`)
 	f.Succeed("disk adopt web2 SIM00002-5", "nothing will be placed on it")
 	f.Run("", "module add "+f.ModuleFile("volume", "each_disk: true"))
-	f.Eventually("rollout plan", `volume is not placed on disk SIM00002-5 .* the disk is failing`)
+	f.Eventually("rollout plan", `volume is not placed on disk SIM00002-5 .*the disk is failing`)
 	f.WriteFile("dev/disk-faults", "")
 	f.Eventually("module placements", `volume.* placed`)
 	f.WriteFile("dev/disk-faults", "SIM00002-5 failing")
