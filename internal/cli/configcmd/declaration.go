@@ -99,7 +99,11 @@ files with a source; deliver those in a bundle or with "muster-host apply".`,
 				if err := cmdutil.ValidateRequest(c.Context(), change.Request); err != nil {
 					return err
 				}
-				return a.PrintResult(map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": cmdutil.NonNil(changes), "impact": change.Impact}, change.Details)
+				result := map[string]any{"node_id": n.ID, "generation": current.Generation, "changes": cmdutil.NonNil(changes), "impact": change.Impact}
+				return a.PrintResult(result, func(w io.Writer) {
+					change.Details(w)
+					fmt.Fprintln(a.Stderr, "dry run: nothing was changed") // the output is only the difference
+				})
 			}
 			if selected != nil || len(change.Impact.Nodes[0].Removed) > 0 { // otherwise the difference says it all
 				if err := a.ConfirmChange(c, change); err != nil {

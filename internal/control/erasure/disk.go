@@ -110,16 +110,16 @@ func (s *Service) ApproveDiskErasure(ctx context.Context, now time.Time, by api.
 		if d.InService() {
 			kind = work.PlannedErasure
 		}
-		if err := store.CheckWork(t, m, kind, "erase disk "+d.Name()+" of node "+m.Node.Title()); err != nil {
+		if err := store.CheckWork(t, m, kind, "erase disk "+d.Disk.Name()+" of node "+m.Node.Title()); err != nil {
 			return err
 		}
 		if reason, err := approvalBlocker(t, m, d, r); err != nil {
 			return err
 		} else if reason != "" {
-			return api.Problemf(api.CodeConflict, "cannot erase disk %s of node %s: %s", d.Name(), m.Node.Title(), reason)
+			return api.Problemf(api.CodeConflict, "cannot erase disk %s of node %s: %s", d.Disk.Name(), m.Node.Title(), reason)
 		}
 		if r.Plan != plan.Digest {
-			return api.Problemf(api.CodeConflict, "cannot erase disk %s of node %s: this is not the disk that was reviewed, or it has changed since; review it again", d.Name(), m.Node.Title())
+			return api.Problemf(api.CodeConflict, "cannot erase disk %s of node %s: this is not the disk that was reviewed, or it has changed since; review it again", d.Disk.Name(), m.Node.Title())
 		}
 		if want, name := plan.Confirmation(); r.Confirm != want {
 			return api.Invalid("confirm", "this is not the %s of the disk", name)

@@ -33,7 +33,7 @@ func (op Operations) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDi
 		if reason, err := adoptionBlocker(t, m, d); err != nil {
 			return err
 		} else if reason != "" && !d.InService() { // the data on an in-service disk is muster's own
-			return api.Problemf(api.CodeConflict, "cannot adopt disk %s of node %s: %s", d.Name(), m.Node.Title(), reason)
+			return api.Problemf(api.CodeConflict, "cannot adopt disk %s of node %s: %s", d.Disk.Name(), m.Node.Title(), reason)
 		}
 		id, err := adoptDisk(t, m, d)
 		if err != nil {
@@ -130,7 +130,7 @@ func adoptDisk(t *store.Tx, m *store.Machine, d disklayout.Attached) (id string,
 	old := m.State()
 	next, err := lifecycle.Apply(old, lifecycle.AdoptDisk, at, lifecycle.Facts{})
 	if err != nil {
-		return "", store.RefusalProblem(err, "disk "+d.Name()+" of node "+m.Node.Title())
+		return "", store.RefusalProblem(err, "disk "+d.Disk.Name()+" of node "+m.Node.Title())
 	}
 	if next.Equal(old) {
 		return m.Disks[at].ID, nil

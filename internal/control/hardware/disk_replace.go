@@ -112,7 +112,7 @@ func findNamedDisk(m *store.Machine, attached []disklayout.Attached, name string
 // checkReplacementDisk returns an error if d cannot replace old.
 func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d disklayout.Attached, attached []disklayout.Attached) error {
 	refused := func(reason string) error {
-		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Name(), m.Node.Title(), old.Disk.Name(), reason)
+		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Disk.Name(), m.Node.Title(), old.Disk.Name(), reason)
 	}
 	if d.Identity() == old.Disk.Identity() {
 		return refused("it is the same disk")

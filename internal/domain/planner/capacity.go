@@ -52,10 +52,10 @@ func (n *node) unmanagedReason() string {
 	switch {
 	case n.in == nil:
 		return "not in the database"
-	case n.isFrozen():
-		return "not approved (" + cmp.Or(string(n.in.Registration), "no registration") + ")"
 	case n.isGone() || n.now.State == api.NodeDecommissioned:
 		return "removed"
+	case n.isFrozen():
+		return "not approved (" + cmp.Or(string(n.in.Registration), "no registration") + ")"
 	case n.in.Illumos:
 		return "running SmartOS, which cannot apply declarations"
 	case n.in.FirstBootWait != "":
