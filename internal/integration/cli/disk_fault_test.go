@@ -53,13 +53,13 @@ func TestReplaceADiskHowTo(t *testing.T) {
 	f.Succeed(attentionCommand(f, api.AttentionUnusedDiskFailing), "SIM00002-5 is failing", `SIM00002-5 .* pull it`)
 	f.Succeed("disk adopt web2 SIM00002-5", "nothing will be placed on it")
 	f.Run("", "module add "+f.ModuleFile("volume", "each_disk: true"))
-	f.Eventually("rollout plan", `volume is not placed on disk SIM00002-5 .*the disk is failing`)
+	f.Eventually("rollout plan", `volume is not placed on disk SIM00002-5 .* the disk is failing`)
 	f.WriteFile("dev/disk-faults", "")
 	f.Eventually("module placements", `volume.* placed`)
 	f.WriteFile("dev/disk-faults", "SIM00002-5 failing")
 	remove := attentionCommand(f, api.AttentionDiskFailing)
 	f.Succeed("module placements", `volume.* placed`)
-	f.Succeed("machine show web2", `SIM00002-3 .* healthy`, `SIM00002-5 .* is failing .*; run muster disk remove`)
+	f.Succeed("machine show web2", `SIM00002-3 .* healthy`, `SIM00002-5 is failing .*; run muster disk remove`)
 	f.Succeed(remove + " --yes --wait --timeout 5m")
 }
 
@@ -72,7 +72,7 @@ func TestFailingSystemDisk(t *testing.T) {
 	f.WriteFile("dev/disk-faults", "SIM00001-1 failing")
 	command := attentionCommand(f, api.AttentionDiskFailing)
 	f.Succeed("status", "SIM00001-1: failing .* reinstall it on another disk")
-	f.Succeed("disk ls", "SIM00001-1 .* is failing .*; muster status says how to replace it")
+	f.Succeed("disk ls", "SIM00001-1 is failing .*; muster status says how to replace it")
 	f.Succeed(command)
 }
 
