@@ -70,7 +70,9 @@ func newRestoreCommand(cfg *control.Config, stdout, stderr io.Writer) *cobra.Com
 			if len(s.Missing) > 0 {
 				printWarnings(stderr, []string{"the archive lacks " + strings.Join(s.Missing, ", ")})
 			}
-			_, err = fmt.Fprintf(stdout, "Restored the backup of %s: %s.\nStart musterd, and review the differences with \"muster admin recovery show\".\n",
+			_, err = fmt.Fprintf(stdout, "Restored the backup of %s: %s.\n"+
+				"If this was a test, delete the copy and do not start it: it would call the real fleet's webhooks.\n"+
+				"Otherwise start musterd, and review the differences with \"muster admin recovery show\".\n",
 				s.CreatedAt.Format(time.RFC3339), describeContents(s))
 			return err
 		})}

@@ -63,7 +63,8 @@ While DIR/bmcs/NAME.hot exists, that BMC reports a hot processor at its next che
 five minutes or when you confirm it. With NAME.drive, it reports a failing drive behind a RAID
 controller, and with NAME.board another identity.
 
-State is stored in DIR and restored on the next run. Delete DIR to start over.`,
+State is stored in DIR and restored on the next run. Delete DIR to start over. To try a command
+of musterd, such as backup or reset-password, give it --dir DIR/control.`,
 		Example: `  muster dev
   muster dev --demo
   muster dev --machines 30 --dir ./big --auto`,

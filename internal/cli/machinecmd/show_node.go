@@ -58,8 +58,12 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 		slices.SortStableFunc(d.Disks, func(a, b api.NodeDisk) int { return strings.Compare(a.Disk.Path, b.Disk.Path) })
 		rows := make([][]any, len(d.Disks))
 		for i, k := range d.Disks {
+			health := k.Health.Condition
+			if health == api.DiskHealthy && !cmdutil.OrZero(d.Link).Linked {
+				health = api.DiskUnknown
+			}
 			rows[i] = []any{k.Disk.Path, k.Disk.Name(), api.ShortID(k.ID), display.Size(k.Disk.Size), diskcmd.FormatPoolMembership(k),
-				diskcmd.FormatDiskPolicy(k), diskcmd.DiskState(a, k), k.Health.Condition, cmdutil.FormatLabels(k.Labels)}
+				diskcmd.FormatDiskPolicy(k), diskcmd.DiskState(a, k), health, cmdutil.FormatLabels(k.Labels)}
 		}
 		fmt.Fprintln(w)
 		a.PrintTable(w, []string{"DISK", "SERIAL", "ID", "SIZE", "POOL", "POLICY", "STATE", "HEALTH", "LABELS"}, rows)

@@ -128,7 +128,7 @@ func checkRollout(a *cmdutil.App, d api.RolloutDetail) (pending string, err erro
 		}
 		pending = fmt.Sprintf("the %s: %s", d.Title(), display.RolloutProgress(d.Rollout))
 		if steps := currentSteps(d); len(steps) > 0 {
-			pending += "; " + api.ListSome(steps)
+			pending += "; " + api.JoinNames(steps)
 		}
 		// Between turns, the counts can stay the same for days, as outside a maintenance window.
 		inTurn := slices.ContainsFunc(d.Nodes, func(n api.RolloutNode) bool { return n.Step.InFlight() })

@@ -112,3 +112,17 @@ func TestANodeIsNotUpdatedWhileItInstalls(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestWaitCountsTheRestOfALargeBatch(t *testing.T) {
+	d := api.RolloutDetail{Rollout: api.Rollout{Module: "web", State: api.RolloutProgressing}}
+	for _, name := range strings.Fields("a b c d e f g") {
+		d.Placements = append(d.Placements, api.RolloutPlacement{Name: name, Progress: api.ProgressVerifying})
+	}
+	got, err := checkRollout(new(cmdutil.App), d)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if want := "e is verifying and 2 more"; !strings.HasSuffix(got, want) {
+		t.Errorf("got %q, want it to end with %q", got, want)
+	}
+}

@@ -22,6 +22,11 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 			Subtitle: joinNonEmpty(machineModel(m.MachineView), prefixed("serial ", m.Serial), prefixed("rack ", m.Rack))}
 		p.Buttons, p.Menu = machineButtons(r, m.MachineView)
 		p.Tabs = r.tabsOfMachine(m.MachineView)
+		p.Stale = m.Status == api.StatusDisconnected
+		isSummary := r.URL.EscapedPath() == href("/machines", r.PathValue("ref")) // it has a fuller notice
+		if p.Stale && !isSummary {
+			p.add(staleNotice)
+		}
 		return p, build(r, p, m)
 	}
 }

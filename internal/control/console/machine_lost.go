@@ -2,9 +2,34 @@ package console
 
 import (
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/status"
 )
+
+var staleNotice = notice{Tone: display.Warning, Text: "The node is disconnected, so what it last reported may no longer be true."}
+
+// lostNodes is the set of the IDs of disconnected nodes.
+type lostNodes map[string]bool
+
+func findLostNodes(r *request) (lostNodes, error) {
+	lost := lostNodes{}
+	for m, err := range eachMachine(r, api.MachineViewFilter{Status: api.StatusDisconnected}) {
+		if err != nil {
+			return nil, err
+		}
+		lost[m.NodeID] = true
+	}
+	return lost, nil
+}
+
+// qualify returns the status of a node's part, unless it is good news that the node cannot confirm.
+func (lost lostNodes) qualify(nodeID string, reported value) value {
+	if lost[nodeID] && reported.Badge == display.Good {
+		return value{Text: "Unknown", Badge: display.Neutral, Detail: "its node is disconnected"}
+	}
+	return reported
+}
 
 // startActions returns the action that may bring a disconnected node back, if it has a BMC.
 func startActions(m api.MachineView) []string {

@@ -65,6 +65,8 @@ type page struct {
 	Body     []component
 	// Static pages are too expensive to reload every few seconds. They have a Refresh button.
 	Static bool
+	// Stale pages are about a disconnected node. Nothing below their heading is green.
+	Stale bool
 	// InlineStyles relaxes the content security policy for xterm.js, which writes style elements.
 	InlineStyles bool
 }

@@ -17,6 +17,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+const rebuildLabel = "Replace this machine's existing pool, and lose its data"
+
 var approveSetupAction = machineAction{
 	action:  action{ID: "approve-setup", Label: "Approve setup", Operation: api.OpApproveSetup, Destructive: true},
 	Blocker: registrationAccepts(lifecycle.ApproveSetup),
@@ -27,13 +29,17 @@ var approveSetupAction = machineAction{
 		confirm := confirmMachine(d, m.MachineView)
 		d.Command = command(slices.Concat([]string{"machine", "approve", m.ServerUUID}, args)...)
 		d.Details = []component{machineFacts(m.MachineView)}
+		lacksRebuild := hasOwnPool(m) && !request.Rebuild
 		request, plan, err := approval.PlanOne(m.ServerUUID, m.Serial, request, r.setupPlanner())
+		if lacksRebuild && api.IsCode(err, api.CodeConflict) { // a diagram of the disks would push the checkbox out of view
+			return api.Problemf(api.CodeConflict, "its disks still hold its earlier pool; to reinstall it, tick %q", rebuildLabel)
+		}
 		if err != nil {
 			d.Details = append(d.Details, surveyedDisks(m, request))
 			return err
 		}
 		d.Revision, d.Details = plan.Digest, append(d.Details, destructionNotice(plan)) // a large pool must not push the notice out of view
-		if len(plan.Labels) > 0 || plan.Note != "" { // the pool's diagram shows the hostname too
+		if len(plan.Labels) > 0 || plan.Note != "" {                                    // the pool's diagram shows the hostname too
 			d.Details = append(d.Details, recordProperties(plan))
 		}
 		d.Details = append(d.Details, newPoolDiagram(plan))
@@ -90,16 +96,18 @@ func commonSetupFields(d *dialog, hostname field) (s api.SetupRequest, args []st
 // setupFields adds the choices for one machine, and returns them as a request and as flags.
 func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
 	hostname := cmp.Or(orZero(m.Identity).Kept.Hostname, orZero(m.Expected).Hostname, "Automatic")
+	rebuild := false
+	if hasOwnPool(m) { // it comes first, because there is no plan without it
+		rebuild = d.checkbox(field{Name: "rebuild", Label: rebuildLabel}, false)
+	}
 	s, args := commonSetupFields(d, field{Label: "Hostname", Placeholder: hostname})
+	s.Rebuild = rebuild
 	args = append(args, dropFields(d, &s, m)...)
 	var disks []choice
 	surveyed := disklayout.Identify(orZero(m.RegistrationRecord).Disks)
 	for i, name := range disklayout.UniqueNames(surveyed) {
 		disk := surveyed[i].Disk
 		disks = append(disks, choice{name, joinNonEmpty(diskPaths(disk), disk.Name(), display.Size(disk.Size))})
-	}
-	if hasOwnPool(m) {
-		s.Rebuild = d.checkbox(field{Name: "rebuild", Label: "Replace this machine's existing pool, and lose its data"}, false)
 	}
 	if s.Image != "" {
 		if disk := d.choose(field{Name: "disks", Label: "Disk to overwrite", Options: orAutomatic(disks)}); disk != "" {

@@ -57,7 +57,8 @@ func CheckAddressUnused(from db.Querier, field string, at netip.Addr, user Addre
 	if taken, err := from.Get(addressHolderQuery, []any{at.String()}, &mac); err != nil {
 		return err
 	} else if taken && !slices.Contains(user.MACs, mac) {
-		return api.Problemf(api.CodeConflict, "%s is reserved for NIC %s", at, mac)
+		return api.Problemf(api.CodeConflict,
+			"%s is reserved for NIC %s; choose another, or free it with muster boot set %[2]s --address OTHER", at, mac)
 	}
 	if taken, err := from.Get(declaredHolderQuery, []any{at.String(), user.ServerUUID}, &uuid, &hostname,
 		new(string)); err != nil {

@@ -150,9 +150,12 @@ var (
 	networkKnown       = callerFact("network", "it is on one of the boot policy's networks", "it is not on any "+NoteUnknownNetwork, func(f *Facts) *bool { return &f.NetworkKnown })
 	addressFree        = callerFact("address free", "its network has a free address", "its network has "+NoteNoFreeAddress+" left", func(f *Facts) *bool { return &f.AddressFree })
 	nothingPlaced      = callerFact("nothing placed", "its node has only base modules", "its node still has placements; move or remove them, or expunge the node", func(f *Facts) *bool { return &f.NothingPlaced })
-	noReservation      = callerFact("no reservation", "no placement is reserved on its node", "a placement is reserved on its node; wait until it is placed, or remove its module (muster module rm)", func(f *Facts) *bool { return &f.NoReservation })
-	noMove             = callerFact("no move", "its node has no move in progress", "its node has a move in progress; wait for the move or cancel it", func(f *Facts) *bool { return &f.NoMove })
-	acknowledged       = callerFact("foreign acknowledged", "all foreign workloads on its node are acknowledged",
+	noReservation      = callerFact("no reservation", "no placement is reserved on its node",
+		"a placement is stopped or starting on its node; once it runs (after a drain: muster machine uncordon), "+
+			"move it (muster module move), or else remove its module (muster module rm)",
+		func(f *Facts) *bool { return &f.NoReservation })
+	noMove       = callerFact("no move", "its node has no move in progress", "its node has a move in progress; wait for the move or cancel it", func(f *Facts) *bool { return &f.NoMove })
+	acknowledged = callerFact("foreign acknowledged", "all foreign workloads on its node are acknowledged",
 		"its node runs workloads that muster does not manage; review and acknowledge them (muster machine acknowledge MACHINE --foreign NAME)",
 		func(f *Facts) *bool { return &f.Acknowledged })
 	inventoryIn = callerFact("inventory", "its inventory has arrived", "its inventory has not arrived yet", func(f *Facts) *bool { return &f.Inventory })

@@ -112,7 +112,7 @@ func (p *plan) checkSpread(k *moduleState, staying []ref, rooms map[string]*spre
 			"%s has lost its spread: %s; to move one within the disruption budget", k.name, text)
 	} else if hasUnused { // otherwise the groups may just differ in size
 		p.reportAdvice(subject{module: k.name}, api.AttentionSpreadLost, "machine ls",
-			"%s has lost its spread: %s, where no node can take one now; to find one to resume, repair or relieve", k.name, text)
+			"%s has lost its spread: %s, where no node can take one now; to find one that is drained, faulty or full", k.name, text)
 	}
 }
 

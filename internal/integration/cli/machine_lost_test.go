@@ -26,6 +26,7 @@ func TestNodeIsDisconnectedHowTo(t *testing.T) {
 	f := startWithDeadServer(t, 2)
 	f.Succeed("machine ls", `web1 +SIM00001 +disconnected \(powered off\) `)
 	f.Succeed("module placements", `mail-1 .* unknown`)
+	f.Succeed("machine show web1", `SIM00001-1 .* unknown`)
 	f.Succeed("module ls", `mail .* 0 \(down\)`)
 	f.Succeed("machine explain web1", `(?s)machine power on web1\n.*wait: .*machine expunge web1 .*machine approve SERIAL`)
 	f.Expect(cmdutil.ExitUsage, "", "machine ls --status quiesced", "use drained, or the selector state=quiesced")

@@ -31,6 +31,7 @@ func TestReinstall(t *testing.T) {
 		return errorOf(f.admin.PlanSetup(ctx, m.ServerUUID, api.SetupRequest{Rebuild: true}))
 	})
 	approve := "/actions/approve-setup?id=" + m.ID
+	awaitText(approve, `to reinstall it, tick "Replace this machine's existing pool`)
 	shown := textOf(v.post(approve, v.get(approve).form("rebuild", "on", "drop_labels", "zone")).root)
 	if !strings.Contains(shown, "rack=r1") || !strings.Contains(shown, "on loan") || strings.Contains(shown, "zone=dmz") {
 		t.Errorf("the plan should offer the rack and the note:\n%s", shown)

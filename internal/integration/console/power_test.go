@@ -72,4 +72,19 @@ func TestPageOfNodeThatIsOff(t *testing.T) {
 	if text := textOf(v.get("/machines/" + m.ID).root); !choices.MatchString(text) {
 		t.Errorf("the page lacks the choices, or their order:\n%s", text)
 	}
+
+	disk := "/disks/" + m.Serial + "-1"
+	for _, page := range []string{"/disks", disk} {
+		testbed.WaitFor(t, page+" to show that the disk's state is unknown", func() bool {
+			return strings.Contains(textOf(v.get(page).root), "its node is disconnected")
+		})
+	}
+	base := "/machines/" + m.ID
+	for _, page := range []string{disk, base + "/conditions", base + "/hardware", base + "/disks", base + "/configuration"} {
+		r := v.get(page)
+		_, isStale := attribute(r.element("heading"), "data-stale")
+		if !isStale || !strings.Contains(r.body, "may no longer be true") {
+			t.Errorf("%s shows the last report as current:\n%s", page, textOf(r.root))
+		}
+	}
 }

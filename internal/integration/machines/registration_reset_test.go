@@ -110,7 +110,7 @@ func TestFactoryResetBlockers(t *testing.T) {
 				"its node still has placements; move or remove them, or expunge the node", "web (p1)"},
 			{"a service is moving", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p1', '" + m.Node.ID + "', '', 'web', 'service', 'moving', 1, 1)", "DELETE FROM placements", "still has placements", "web (p1)"},
 			{"a reservation is in flight", "INSERT INTO placements (placement_id, node_id, disk_id, module, kind, state, created_at, seq) VALUES ('p2', '" + m.Node.ID + "', '', 'db', 'service', 'reserved', 1, 1)", "DELETE FROM placements",
-				"reserved on its node; wait until it is placed, or remove its module (muster module rm)", "db (p2)"},
+				"(after a drain: muster machine uncordon), move it (muster module move), or else remove its module (muster module rm)", "db (p2)"},
 			{"it is the source of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m1', 'p3', '" + m.Node.ID + "', '" + o.Node.ID + "', '', 1, NULL)", "DELETE FROM moves",
 				"its node has a move in progress; wait for the move or cancel it", "m1"},
 			{"it is the target of a move", "INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, ended_at) VALUES ('m2', 'p3', '" + o.Node.ID + "', '" + m.Node.ID + "', '', 1, NULL)", "DELETE FROM moves", "a move in progress", "m2"},
