@@ -184,10 +184,14 @@ func healthTiles(s api.FleetStatus) tiles {
 		}
 		return t
 	}
+	disks := ratio("Disks", "/disks", s.Disks, string(api.DiskInService), "missing or leaving", api.RefDisk)
+	if lost := s.Nodes["disconnected"]; lost > 0 && disks.Tone == display.Good {
+		disks.Detail, disks.Tone = "Unknown on "+api.Count(lost, "node"), display.Neutral
+	}
 	return tiles{
 		ratio("Nodes", "/machines", s.Nodes, "connected", "disconnected", api.RefNode),
 		ratio("Placements", "/placements", s.PlacementHealth, string(api.Healthy), "not healthy", api.RefPlacement, api.RefModule),
-		ratio("Disks", "/disks", s.Disks, string(api.DiskInService), "missing or leaving", api.RefDisk),
+		disks,
 		ratio("Booters", "/boot/booters", s.Booters, "running", "not running", api.RefBooter, api.RefBootPolicy),
 	}
 }

@@ -24,3 +24,10 @@ func TestTilesAgreeWithAttention(t *testing.T) {
 		}
 	}
 }
+
+func TestDisksOfDisconnectedNodeAreUnknown(t *testing.T) {
+	s := api.FleetStatus{Nodes: map[string]int{"connected": 19, "disconnected": 1}, Disks: map[string]int{"in_service": 40}}
+	if got := healthTiles(s)[2]; got.Detail != "Unknown on 1 node" || got.Tone != display.Neutral {
+		t.Errorf("got %+v", got)
+	}
+}

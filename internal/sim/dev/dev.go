@@ -275,7 +275,12 @@ func (d *Dev) login(ctx context.Context) (api.Token, error) {
 		return api.Token{}, err
 	}
 	defer anonymous.Close()
-	return anonymous.Login(ctx, api.Login{Name: statedir.FirstOperator, Password: d.password})
+	token, err := anonymous.Login(ctx, api.Login{Name: statedir.FirstOperator, Password: d.password})
+	if err != nil {
+		return token, fmt.Errorf("cannot log in as %s: %w; if you changed that password, save the new one in %s",
+			statedir.FirstOperator, err, filepath.Join(d.cfg.Dir, "admin.password"))
+	}
+	return token, nil
 }
 
 // writeEnv logs the first operator in and writes dev.env.
