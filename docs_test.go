@@ -5,6 +5,7 @@ import (
 	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -147,5 +148,28 @@ func TestExamplesParse(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
+	}
+}
+
+// generatedPages are written by make generate.
+var generatedPages = []string{"cli.md", "command-walkthrough.md", "lifecycles.md", "limits.md", "metrics.md", "parity.md", "permissions.md", "retention.md"}
+
+// An operator must be able to finish the documentation, so an addition needs a deletion once it is full.
+func TestDocsStayShort(t *testing.T) {
+	const maxWords, maxTerms = 110_000, 50
+	words, terms := 0, 0
+	for _, page := range testbed.Pages(t, ".") {
+		if !slices.Contains(generatedPages, path.Base(page.Path)) {
+			words += len(strings.Fields(page.Text))
+		}
+		if page.Path == "docs/concepts/glossary.md" {
+			terms = strings.Count(page.Text, "\n| ") - 1 // the first row is the heading
+		}
+	}
+	if words > maxWords {
+		t.Errorf("the documentation has %d hand-written words, want at most %d", words, maxWords)
+	}
+	if terms < 1 || terms > maxTerms {
+		t.Errorf("the glossary has %d terms, want 1 to %d", terms, maxTerms)
 	}
 }
