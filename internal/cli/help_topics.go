@@ -50,7 +50,8 @@ disk  its labels, vendor, model, policy, state and pool (member)
 boot  state, mode, network and the assigned image
 
 A label that nothing has is an error, and so is an unknown host, serial or state.
-A machine without a node has the labels of its import. The flag's short form is -l.
+A label hides the property with the same key. A machine without a node has the labels that
+its next setup offers. The flag's short form is -l.
 
 "muster machine ls --selector" shows what a selector matches. A command passes over the
 matches that lack what it acts on: "machine drain", for example, those without a live node.`

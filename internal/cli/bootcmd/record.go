@@ -74,7 +74,7 @@ func bootLs(a *cmdutil.App) *cobra.Command {
 						r.ServiceTag, cmdutil.OrZero(r.AssignedImage).Name, r.LastSeen, cmdutil.Plain(r.Note),
 						cmp.Or(r.ServerUUID, r.SeenUUID), r.Network, strings.Join(r.KernelArgs, " ")}
 				},
-				Empty: "no boot records found: no NIC has sent a boot request yet",
+				Empty: "no boot records found",
 			}.Print(a, rs)
 		}),
 	}

@@ -48,7 +48,7 @@ func (op Operations) OpenGuestConsole(ctx context.Context, placementID string, r
 	if err != nil {
 		return err
 	}
-	n, err := op.nodes.LinkedNode(ctx, p.NodeID)
+	n, err := op.findLogNode(ctx, p.NodeID)
 	if err != nil {
 		return err
 	}

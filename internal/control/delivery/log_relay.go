@@ -73,7 +73,7 @@ func (op Operations) PlacementLogs(ctx context.Context, placementID string, q ap
 }
 
 func (op Operations) streamLogs(ctx context.Context, nodeID, placementID string, sources []resource.Ref, q api.LogQuery, f func(api.LogBatch) error) error {
-	n, err := op.nodes.LinkedNode(ctx, nodeID)
+	n, err := op.findLogNode(ctx, nodeID)
 	if err != nil {
 		return err
 	}
@@ -91,6 +91,17 @@ func (op Operations) streamLogs(ctx context.Context, nodeID, placementID string,
 		return op.relayLogs(ctx, n.Node, id, followLimits, f)
 	}
 	return op.relayLogs(ctx, n.Node, id, tailLimits, f)
+}
+
+// findLogNode returns a node for logBlocker. One that was seen off is disconnected, so that no reader waits for it.
+func (s *Service) findLogNode(ctx context.Context, nodeID string) (api.NodeDetail, error) {
+	n, err := s.nodes.LinkedNode(ctx, nodeID)
+	if err != nil {
+		return n, err
+	}
+	power, err := s.power.KnownPower(ctx, n.ServerUUID)
+	n.ApplyPower(power)
+	return n, err
 }
 
 // logBlocker returns the reason why a node's logs cannot be read, or "".

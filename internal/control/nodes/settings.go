@@ -180,7 +180,8 @@ func (s *settingsTarget) checkHas(c api.MachineChange) error {
 	case needsNode && s.node.ID == "":
 		return api.Problemf(api.CodeConflict, "cannot set the name, labels or reserved capacity of machine %s: it is not a node yet", s.id)
 	case needsNode && !s.isNode():
-		p := api.Problemf(api.CodeConflict, "cannot update node %s: it is decommissioned", s.node.Title())
+		p := api.Problemf(api.CodeConflict, "cannot update node %s: it is decommissioned; "+
+			"to name or label its machine, add --hostname or --label when you approve its next setup", s.node.Title())
 		p.State = string(s.node.State)
 		return p
 	case needsRegistration && s.uuid == "":

@@ -15,6 +15,12 @@ func (s *Service) NodeEndpoints(ctx context.Context, selector string) ([]api.Nod
 	if err != nil {
 		return nil, err
 	}
+	power, err := db.Load(ctx, s.Read, "reading power states", func(r *db.ReadTx) (map[string]api.MachinePower, error) {
+		return store.FindPowerStates(r, s.Now())
+	})
+	if err != nil {
+		return nil, err
+	}
 	p := s.loop
 	p.reading.Lock()
 	defer p.reading.Unlock()
@@ -30,6 +36,7 @@ func (s *Service) NodeEndpoints(ctx context.Context, selector string) ([]api.Nod
 			continue
 		}
 		s.MarkConnected(&n)
+		n.ApplyPower(power[n.ServerUUID])
 		// The planner ignores a reserved loopback address, as "muster dev" has, because
 		// other nodes cannot reach it. A tool on this host can.
 		address := cmp.Or(addresses[i].Addr, state.Nodes[i].ReservedAddress)

@@ -302,6 +302,7 @@ func (s *Service) SaveCycleOff(ctx context.Context, now time.Time, l BMCLease, s
 // if the calls succeeded. Polls are not audited.
 func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, seen PowerObservation, failure string) error {
 	return s.updateLeased(ctx, now, l, func(t *store.Tx, b *store.BMC, current bool) error {
+		previous := PowerObservation{b.State, b.ObservedAt}
 		b.State, b.ObservedAt, b.LeasedUntil = seen.State, seen.At, t.Now
 		if failure != "" && seen.State == api.PowerUnknown {
 			b.Error, b.Failures = failure, b.Failures+1
@@ -322,6 +323,11 @@ func (s *Service) ReleaseBMC(ctx context.Context, now time.Time, l BMCLease, see
 		}
 		if b.Operation.IsPending() {
 			return nil
+		}
+		isSwitchedOn := previous.State == api.PowerOff && seen.State == api.PowerOn
+		// A node stays disconnected while it boots, although its last poll may still be open.
+		if isSwitchedOn && b.Operation != nil {
+			b.Operation.OffAt = previous.At
 		}
 		return schedulePoll(t, b)
 	})

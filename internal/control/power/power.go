@@ -85,18 +85,13 @@ func findRegisteredTarget(from db.Querier, id string) (p powerTarget, err error)
 	return p, err
 }
 
-func publicPower(b *store.BMC, now time.Time) api.MachinePower {
-	return api.MachinePower{ID: b.MachineID(), Name: b.Name(), Ownership: b.Ownership, BMC: &b.BMC,
-		State: b.StateAt(now), ObservedAt: b.ObservedAt, Error: b.Error, Operation: b.Operation}
-}
-
 func findMachinePower(from db.Querier, now time.Time, id string) (api.MachinePower, error) {
 	p, err := findPowerTarget(from, id)
 	out := api.MachinePower{ID: p.id, Name: p.name, Ownership: p.ownership, State: api.PowerUnknown}
 	switch {
 	case err != nil:
 	case p.bmc != nil:
-		out = publicPower(p.bmc, now)
+		out = p.bmc.Power(now)
 	case p.expected != nil && p.expected.BMC != "":
 		out.SuggestedAddress, out.SuggestedBy = p.expected.BMC, api.SuggestedByImport
 	case p.registered != nil:
@@ -128,7 +123,7 @@ func (s *Service) PowerStates(ctx context.Context, f api.PowerFilter) (api.Page[
 		if err != nil {
 			return api.MachinePower{}, err
 		}
-		return publicPower(b, now), nil
+		return b.Power(now), nil
 	})
 }
 

@@ -366,8 +366,15 @@ type redemption struct {
 func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x redemption) (reply api.EnrollReply, err error) {
 	e, q, info, outcome := x.token, x.request, x.info, x.outcome
 	r := m.Registration
+	if m.HasLiveNode() { // a node keeps its name, also on a new system or new hardware
+		r.Hostname = m.Node.Hostname
+	}
 	hostname, serial := r.Hostname, r.Serial
-	if r.ApplySysinfo(info); x.retry { // the first attempt has admitted the machine
+	r.ApplySysinfo(info)
+	if !x.retry { // otherwise, the first attempt has admitted the machine with its serial number
+		serial = r.Serial
+	}
+	if m.HasLiveNode() || x.retry {
 		if err := withholdNames(t, m, hostname, serial); err != nil {
 			return reply, err
 		}
@@ -423,7 +430,7 @@ func suggestReenrollment(m *store.Machine, err error) error {
 	case api.Approved:
 		p.Detail += ": " + m.EnrollmentOutcome(false).Reason
 	case api.AwaitingSetup:
-		p.Detail += ": it announced itself on the boot bus. To install it, run muster machine approve " + m.UUID +
+		p.Detail += ". To install it, run muster machine approve " + m.UUID +
 			". To keep its disks, run muster machine forget " + m.UUID + ", which also stops its network boot, and enroll it again"
 	case api.SettingUp:
 		p.Detail += ": wait for its setup to end, or run muster machine cancel-setup " + m.UUID

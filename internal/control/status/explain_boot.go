@@ -40,11 +40,15 @@ func (s *Service) ExplainBoot(ctx context.Context, mac string) (api.BootExplanat
 		e.SerialIsShared = !snapshot.Selects(e.Machine.Serial, e.Machine.ServerUUID)
 	}
 	if e.Machine != nil && e.Machine.NodeID != "" {
-		d, err := s.nodes.LoadNode(ctx, e.Machine.NodeID)
+		d, err := s.nodes.LinkedNode(ctx, e.Machine.NodeID)
 		if err != nil {
 			return api.BootExplanation{}, err
 		}
+		if err := s.applyPower(ctx, &d.Node, nil); err != nil {
+			return api.BootExplanation{}, err
+		}
 		e.Commands, e.Removed = d.Commands, d.State == api.NodeDecommissioned
+		e.Disconnected = d.Link != nil && !d.Link.Linked
 	}
 	if e.Waiting, err = s.registration.ConflictingMachines(ctx, mac); err != nil {
 		return api.BootExplanation{}, err

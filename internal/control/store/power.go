@@ -20,14 +20,16 @@ func OwnershipOf(uuid string) string {
  (SELECT CASE r.enrollment_method WHEN 'netboot' THEN 'fleet' ELSE 'shared' END FROM registrations r WHERE r.server_uuid = ` + uuid + `))`
 }
 
-// SelectBMCs reads the columns that ScanBMC expects.
+// SelectBMCs reads the columns that ScanBMC expects. A machine whose name has passed to another node has none.
 var SelectBMCs = `SELECT bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation, due_at, leased_until,
  polling, COALESCE(` + OwnershipOf("bmcs.server_uuid") + `, 'fleet'),
- COALESCE((SELECT NULLIF(r.hostname, '') FROM registrations r WHERE r.server_uuid = bmcs.server_uuid),
+ COALESCE((SELECT NULLIF(r.hostname, '') FROM registrations r WHERE r.server_uuid = bmcs.server_uuid AND NOT EXISTS (
+   SELECT 1 FROM nodes n WHERE lower(n.hostname) = lower(r.hostname) AND n.state <> 'decommissioned' AND n.server_uuid <> r.server_uuid)),
   (SELECT x.hostname FROM expected_machines x WHERE x.expected_id = bmcs.expected_id), '')
 FROM bmcs`
 
 var (
+	everyBMCQuery      = db.Define("bmcs/every", SelectBMCs)
 	bmcOfMachineQuery  = db.Define("bmcs/of-machine", SelectBMCs+` WHERE server_uuid = $1 AND server_uuid <> ''`)
 	bmcOfExpectedQuery = db.Define("bmcs/of-expected", SelectBMCs+` WHERE expected_id = $1 AND expected_id <> ''`)
 	putBMCQuery        = db.Define("bmcs/put", `
@@ -76,6 +78,12 @@ func (b *BMC) MachineID() string { return cmp.Or(b.ServerUUID, b.ExpectedID) }
 
 // Name returns the display name of the BMC's machine.
 func (b *BMC) Name() string { return cmp.Or(b.Hostname, b.Serial, b.MachineID()) }
+
+// Power returns what the API shows of b.
+func (b *BMC) Power(now time.Time) api.MachinePower {
+	return api.MachinePower{ID: b.MachineID(), Name: b.Name(), Ownership: b.Ownership, BMC: &b.BMC,
+		State: b.StateAt(now), ObservedAt: b.ObservedAt, Error: b.Error, Operation: b.Operation}
+}
 
 // PowerSubject returns the audit subject of a machine's BMC, ownership and power actions.
 func PowerSubject(machine string) string { return "power/" + machine }
@@ -146,6 +154,16 @@ func WhyPoweredOff(from db.Querier, n *api.Node, now time.Time) (string, error) 
 		return "", nil
 	}
 	return "it is powered off; first run muster machine power on " + n.Ref(), nil
+}
+
+// FindPowerStates returns the last readings of all BMCs, by MachineID.
+func FindPowerStates(from db.Querier, now time.Time) (map[string]api.MachinePower, error) {
+	all, err := FindBMCs(from, everyBMCQuery)
+	states := make(map[string]api.MachinePower, len(all))
+	for _, b := range all {
+		states[b.MachineID()] = b.Power(now)
+	}
+	return states, err
 }
 
 // FindExpectedBMC returns the BMC that was confirmed for an expected machine, or nil.

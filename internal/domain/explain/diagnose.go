@@ -228,6 +228,10 @@ func (c *diagnosis) checkRegistration() bool {
 			return false
 		}
 		c.setVerdict(api.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its agent last reported %s ago.", name, display.Duration(c.Now.Sub(m.LastSeen))))
+		if c.Disconnected {
+			c.setVerdict(api.BootBooted, "is_disconnected", name+" booted and is in the fleet, but it is now off or out of contact.")
+			c.advise("Show its status and the available actions.", "muster machine explain "+name)
+		}
 		c.checkRestart(name)
 		at := c.last.At
 		c.x.Since = &at

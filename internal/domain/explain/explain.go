@@ -30,6 +30,8 @@ type Evidence struct {
 	Booters  []api.BooterStatus
 	Head     int64                          // latest sequence number of the change feed
 	Image    func(digest string) *api.Image // looks up an image in the control plane; returns nil if unknown
+	// Disconnected is set if the machine's node is off or out of contact.
+	Disconnected bool
 	// SerialIsShared is set if the serial number of Machine can also stand for another machine.
 	SerialIsShared bool
 	// Tombstone returns the tombstone for a server UUID, or nil.

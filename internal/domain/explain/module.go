@@ -33,8 +33,24 @@ func Module(k ModuleInput) api.Explanation {
 	if !k.Target.Planning {
 		x.Status = append(x.Status, describePausedPlanning(k.Target))
 	}
+	x.SuggestedActions = k.explainUnknownNodes()
 	x.Next, x.Waits, x.Refused, x.Notes = planLines(k.Preview, k.Last, func(l api.PlanLine) bool { return l.Module == k.Name })
 	return x
+}
+
+// explainUnknownNodes leads to the nodes whose placements report nothing, because the remedy is theirs.
+func (k *ModuleInput) explainUnknownNodes() (actions []api.SuggestedAction) {
+	const most = 3
+	for _, p := range k.Placements {
+		if p.Status == nil || p.Status.Health != api.HealthUnknown {
+			continue
+		}
+		a := api.SuggestedAction{Command: "muster machine explain " + cmp.Or(p.NodeName, p.NodeID), Effect: "says why it does not report, and what you can do"}
+		if len(actions) < most && !slices.Contains(actions, a) {
+			actions = append(actions, a)
+		}
+	}
+	return actions
 }
 
 func (k *ModuleInput) summary() string {

@@ -140,9 +140,11 @@ func (f *fleetFacts) setStatus(e *entry, s *server) {
 	}
 }
 
-// yieldName lists a removed server under its serial number once a successor has its hostname.
+// yieldName lists a server that has lost its node under its serial number, once a successor has its hostname.
 func (x nameIndex) yieldName(e *entry, s *server) {
-	if !s.isRemoved() || strings.EqualFold(e.Name, e.Serial) {
+	isTakenOver := s.registration.State == api.Disabled && s.node.ID == ""
+	hasLostNode := s.isRemoved() || s.node.State == api.NodeDecommissioned || isTakenOver
+	if !hasLostNode || strings.EqualFold(e.Name, e.Serial) {
 		return
 	}
 	name := parseReference(e.Name)

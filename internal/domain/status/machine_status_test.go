@@ -109,6 +109,16 @@ func TestStatesAreNoStatuses(t *testing.T) {
 
 var suggestedSelector = regexp.MustCompile(`the selector (\w+=\w+)`)
 
+func TestResetMachineYieldsItsName(t *testing.T) {
+	f, r := healthyFleet(2)
+	r.Registrations[0].State, r.Nodes[0].State = api.AwaitingSetup, api.NodeDecommissioned
+	r.Registrations[1].Hostname, r.Nodes[1].Hostname = "web01", "web01"
+	all := listViews(t, New(f, r), api.MachineViewFilter{Search: "web01"})
+	if len(all) != 2 || all[0].Name != "SN98" || all[0].StatusText() != "awaiting_approval (was web01)" {
+		t.Errorf("got %+v, want the reset server under its serial number", all)
+	}
+}
+
 func TestSuccessorTakesTheName(t *testing.T) {
 	f, r := healthyFleet(2)
 	r.Registrations[0].Tombstone, r.Nodes[0].Policy = &api.Expunged{}, api.PolicyExpunged

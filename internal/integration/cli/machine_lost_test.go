@@ -26,6 +26,10 @@ func TestNodeIsDisconnectedHowTo(t *testing.T) {
 	f := startWithDeadServer(t, 2)
 	f.Succeed("machine ls", `web1 +SIM00001 +disconnected \(powered off\) `)
 	f.Succeed("module placements", `mail-1 .* unknown`)
+	f.Succeed("module explain mail", `machine explain web1\n`)
+	f.Succeed("boot explain web1", `off or out of contact`)
+	f.Succeed("export --ansible --host web1", `"muster_connected": false`)
+	f.Expect(cmdutil.ExitConflict, "", "module logs mail", "its agent has been disconnected")
 	f.Succeed("module ls", `mail .* 0 \(down\)`)
 	f.Succeed("machine explain web1", `(?s)machine power on web1\n.*wait: .*machine expunge web1 .*machine approve SERIAL`)
 	f.Expect(cmdutil.ExitUsage, "", "machine ls --status quiesced", "use drained, or the selector state=quiesced")
@@ -57,6 +61,7 @@ func TestReplaceDeadServerHowTo(t *testing.T) {
 		}
 	}
 	f.Succeed("machine show web1", `serial +SIM00003`)
+	f.Succeed("machine power status", `(?m)^SIM00001 `)
 	if rows := f.Succeed("machine ls -l host=web1 -o name"); strings.TrimSpace(rows) != "web1" {
 		t.Errorf("the name selects %q, want only the new server", rows)
 	}

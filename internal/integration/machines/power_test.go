@@ -133,6 +133,28 @@ func TestPowerPollsAreExclusiveAndBackOff(t *testing.T) {
 	})
 }
 
+// A node that is switched off and on again has lost its connection, although its last poll is recent.
+func TestPowerOnRemembersThatTheMachineWasOff(t *testing.T) {
+	s, ctx := NewFixture(t, SQLiteURL(t)), t.Context()
+	SetUpSite(t, s)
+	uuid, _ := poweredNode(t, s, 1)
+	carryOut := func(r api.PowerRequest, state api.PowerState) {
+		r.Machines = []string{uuid}
+		MustSucceed(t, requestPower(t, s, r))
+		lease := LeaseBMCs(t, s, StartTime, 1)[0]
+		MustSucceed(t, s.Power.ReleaseBMC(ctx, StartTime, lease, power.PowerObservation{State: state, At: StartTime}, ""))
+	}
+	carryOut(api.PowerRequest{Action: api.PowerActionOff, Force: true}, api.PowerOff)
+	carryOut(api.PowerRequest{Action: api.PowerActionOn}, api.PowerOn)
+	seen := StoredBMC(t, s, uuid).Power(StartTime)
+	if _, isOff := seen.OffAfter(StartTime.Add(-time.Second)); !isOff {
+		t.Error("a poll from before the power cut counts as contact")
+	}
+	if _, isOff := seen.OffAfter(StartTime.Add(time.Second)); isOff {
+		t.Error("a poll after the boot does not count as contact")
+	}
+}
+
 func TestPowerOffInterruptsCycle(t *testing.T) {
 	s, ctx := NewFixture(t, SQLiteURL(t)), t.Context()
 	SetUpSite(t, s)

@@ -262,3 +262,23 @@ func TestTakeoverKeepsStaticAddresses(t *testing.T) {
 		}), b.UUID)
 	})
 }
+
+func TestTokenKeepsTheNodesName(t *testing.T) {
+	t.Parallel()
+	for name, hardware := range map[string]int{"new system": 1, "new hardware": 2} {
+		t.Run(name, func(t *testing.T) {
+			s, ctx := NewFixture(t, SQLiteURL(t)), t.Context()
+			SetUpSite(t, s)
+			SetUpNode(t, s, MachineNo(1), StartTime)
+			was := CurrentNode(t, s, MachineNo(1).UUID)
+			token, secret := IssueToken(t, s, api.IssueEnrollmentTokenRequest{AsNode: was.ID})
+			q := MachineNo(hardware).EnrollRequest(token, secret, 1)
+			q.Hostname = "debian"
+			Must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, StartTime, Anonymous, q))
+			if now := CurrentNode(t, s, MachineNo(hardware).UUID); now.ID != was.ID || now.Hostname != was.Hostname {
+				t.Errorf("the node %s has become %s", was.Title(), now.Title())
+			}
+			CheckStore(t, s)
+		})
+	}
+}
