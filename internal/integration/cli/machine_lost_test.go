@@ -29,7 +29,7 @@ func TestNodeIsDisconnectedHowTo(t *testing.T) {
 	f.Succeed("module explain mail", `machine explain web1\n`)
 	f.Succeed("boot explain web1", `off or out of contact`)
 	f.Succeed("export --ansible --host web1", `"muster_connected": false`)
-	f.Expect(cmdutil.ExitConflict, "", "module logs mail", "its agent has been disconnected")
+	f.Expect(cmdutil.ExitConflict, "", "machine logs web1", "its agent has been disconnected")
 	f.Succeed("module ls", `mail .* 0 \(down\)`)
 	f.Succeed("machine explain web1", `(?s)machine power on web1\n.*wait: .*machine expunge web1 .*machine approve SERIAL`)
 	f.Expect(cmdutil.ExitUsage, "", "machine ls --status quiesced", "use drained, or the selector state=quiesced")
