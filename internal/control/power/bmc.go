@@ -155,8 +155,6 @@ func isSameSystem(a, b api.BMC) bool {
 		(a.AcceptedIdentity == "" || a.Address == b.Address)
 }
 
-var otherBMCsQuery = db.Define("bmcs/all", store.SelectBMCs+` ORDER BY bmc_id`)
-
 // acceptIdentity audits that an admin vouches for a BMC. It refuses one that is evidently another machine's.
 func (p powerTarget) acceptIdentity(t *store.Tx, v VerifiedBMC) error {
 	owner, err := p.findOtherOwner(t, v)
@@ -176,7 +174,7 @@ func (p powerTarget) acceptIdentity(t *store.Tx, v VerifiedBMC) error {
 // findOtherOwner returns the ID of another machine that has v's system as its BMC, or the UUID or serial
 // number that v reported. The nodes of one board may share their serial number.
 func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, error) {
-	all, err := store.FindBMCs(from, otherBMCsQuery)
+	all, err := store.FindBMCs(from, store.AllBMCsQuery)
 	if err != nil {
 		return "", err
 	}

@@ -2,18 +2,15 @@ package recovery
 
 import (
 	"muster.internal/api"
-	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 )
-
-var allBMCsQuery = db.Define("recovery/bmcs", store.SelectBMCs+` ORDER BY bmc_id`)
 
 // withdrawPower cancels pending power actions, which may already have been carried out, and
 // clears the observed states, which fencing takes as evidence. An expunged machine loses its BMC:
 // it may have been readmitted and be in use, and would be powered off as soon as recovery ends.
 func withdrawPower(t *store.Tx) error {
-	all, err := store.FindBMCs(t, allBMCsQuery)
+	all, err := store.FindBMCs(t, store.AllBMCsQuery)
 	if err != nil {
 		return err
 	}

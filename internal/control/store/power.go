@@ -28,8 +28,10 @@ var SelectBMCs = `SELECT bmc_id, server_uuid, expected_id, document, sealed, sta
   (SELECT x.hostname FROM expected_machines x WHERE x.expected_id = bmcs.expected_id), '')
 FROM bmcs`
 
+// AllBMCsQuery is the query of FindBMCs for every BMC.
+var AllBMCsQuery = db.Define("bmcs/all", SelectBMCs+` ORDER BY bmc_id`)
+
 var (
-	everyBMCQuery      = db.Define("bmcs/every", SelectBMCs)
 	bmcOfMachineQuery  = db.Define("bmcs/of-machine", SelectBMCs+` WHERE server_uuid = $1 AND server_uuid <> ''`)
 	bmcOfExpectedQuery = db.Define("bmcs/of-expected", SelectBMCs+` WHERE expected_id = $1 AND expected_id <> ''`)
 	putBMCQuery        = db.Define("bmcs/put", `
@@ -158,7 +160,7 @@ func WhyPoweredOff(from db.Querier, n *api.Node, now time.Time) (string, error) 
 
 // FindPowerStates returns the last readings of all BMCs, by MachineID.
 func FindPowerStates(from db.Querier, now time.Time) (map[string]api.MachinePower, error) {
-	all, err := FindBMCs(from, everyBMCQuery)
+	all, err := FindBMCs(from, AllBMCsQuery)
 	states := make(map[string]api.MachinePower, len(all))
 	for _, b := range all {
 		states[b.MachineID()] = b.Power(now)
