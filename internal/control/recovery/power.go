@@ -2,6 +2,7 @@ package recovery
 
 import (
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/power"
 	"muster.internal/internal/control/store"
 )
