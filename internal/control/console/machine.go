@@ -3,7 +3,6 @@ package console
 import (
 	"cmp"
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 
@@ -22,6 +21,11 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 			Subtitle: joinNonEmpty(machineModel(m.MachineView), prefixed("serial ", m.Serial), prefixed("rack ", m.Rack))}
 		p.Buttons, p.Menu = machineButtons(r, m.MachineView)
 		p.Tabs = r.tabsOfMachine(m.MachineView)
+		p.Stale = m.Status == api.StatusDisconnected
+		isSummary := r.URL.EscapedPath() == href("/machines", r.PathValue("ref")) // it has a fuller notice
+		if p.Stale && !isSummary {
+			p.add(staleNotice)
+		}
 		return p, build(r, p, m)
 	}
 }
@@ -211,7 +215,6 @@ func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
 		{"Version", text(node.Link.Version)},
 		{"Running image", imageNameLink(m.RunningImage)},
 		{"Boots from", text(node.BootSources())},
-		{"Declaration", link("Generation "+strconv.FormatInt(node.Link.CurrentGeneration, 10), href("/machines", m.ID, "configuration"))},
 		{"Shared data", text(node.SharedData())},
 		{"Overlay", text(node.Overlay.String())},
 		{"Reserved capacity", text(joinNonEmpty(reserved...))},

@@ -85,18 +85,13 @@ func findRegisteredTarget(from db.Querier, id string) (p powerTarget, err error)
 	return p, err
 }
 
-func publicPower(b *store.BMC, now time.Time) api.MachinePower {
-	return api.MachinePower{ID: b.MachineID(), Name: b.Name(), Ownership: b.Ownership, BMC: &b.BMC,
-		State: b.StateAt(now), ObservedAt: b.ObservedAt, Error: b.Error, Operation: b.Operation}
-}
-
 func findMachinePower(from db.Querier, now time.Time, id string) (api.MachinePower, error) {
 	p, err := findPowerTarget(from, id)
 	out := api.MachinePower{ID: p.id, Name: p.name, Ownership: p.ownership, State: api.PowerUnknown}
 	switch {
 	case err != nil:
 	case p.bmc != nil:
-		out = publicPower(p.bmc, now)
+		out = p.bmc.Power(now)
 	case p.expected != nil && p.expected.BMC != "":
 		out.SuggestedAddress, out.SuggestedBy = p.expected.BMC, api.SuggestedByImport
 	case p.registered != nil:
@@ -128,7 +123,7 @@ func (s *Service) PowerStates(ctx context.Context, f api.PowerFilter) (api.Page[
 		if err != nil {
 			return api.MachinePower{}, err
 		}
-		return publicPower(b, now), nil
+		return b.Power(now), nil
 	})
 }
 
@@ -222,7 +217,7 @@ func (p powerTarget) checkAction(from db.Querier, o *api.PowerOperation) error {
 		return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: its drain has not finished; "+
 			"see what it waits for with muster machine explain %s, or override the disruption budget with --now", p.name, m.Node.Ref())
 	}
-	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster machine drain %s --wait first, or override the disruption budget with --now", p.name, p.id)
+	return api.Problemf(api.CodeConflict, "cannot cut the power of node %s: it is not drained; run muster machine drain %s --wait first, or override the disruption budget with --now", p.name, m.Node.Ref())
 }
 
 // checkNoOtherMachine returns a conflict if b is identified only by a serial number that another
