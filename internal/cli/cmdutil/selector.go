@@ -286,7 +286,7 @@ func (r *targetRun) confirmTogether(c *cobra.Command, ts []Target, do func(Targe
 	}
 	whole := mergeChanges(s.changes)
 	if whole.InTurn && r.Flags.Wait && len(accepted) > 1 {
-		whole.Impact.Unchecked = append(whole.Impact.Unchecked, "with --wait, a replica may first move to a node whose turn is still to come; cordon the nodes to prevent that")
+		whole.Impact.Unchecked = append(whole.Impact.Unchecked, "with --wait, a replica may first move to a node whose turn is still to come, unless that node is cordoned")
 	}
 	if r.Flags.DryRun {
 		if err := r.PrintDryRun(c, whole); !errors.Is(err, errDryRun) {

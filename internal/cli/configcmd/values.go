@@ -2,8 +2,10 @@ package configcmd
 
 import (
 	"context"
+	"strings"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/domain/blueprint"
 )
@@ -20,30 +22,41 @@ func valuesAreApplied(f api.Fleet, n api.Node, generation int64) cmdutil.Conditi
 		if err != nil {
 			return "", err
 		}
-		if len(x.Next) > 0 {
-			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, "the modules on "+n.Name()+" to get the values")
-		}
-		planned, err := findPlannedGeneration(ctx, f, n.ID)
+		planned, err := findPlannedNode(ctx, f, n.ID)
 		if err != nil {
 			return "", err
 		}
-		applied = ownDeclarationIsApplied(f, n, max(generation, planned))
+		if len(x.Next) > 0 || hasOldValues(planned) {
+			return cmdutil.WithBlocker(ctx, f, api.SubjectNode, n.ID, "the modules on "+n.Name()+" to get the values")
+		}
+		applied = ownDeclarationIsApplied(f, n, max(generation, planned.Generation))
 		return applied(ctx)
 	}
 }
 
-// findPlannedGeneration returns the generation that the target blueprint has for a node, or 0.
-func findPlannedGeneration(ctx context.Context, f api.Fleet, nodeID string) (int64, error) {
-	if cmdutil.IsLimited(ctx) { // they may not read blueprints, so the newest published generation must do
-		d, err := f.Declaration(ctx, nodeID)
-		return d.Generation, err
-	}
+// findPlannedNode returns a node of the target blueprint, or the zero value.
+func findPlannedNode(ctx context.Context, f api.Fleet, nodeID string) (api.BlueprintNode, error) {
 	target, err := f.Blueprint(ctx, "target")
 	if api.IsCode(err, api.CodeNotFound) {
-		return 0, nil // the fleet has no modules
+		return api.BlueprintNode{}, nil // the fleet has no modules
 	}
 	if err != nil {
-		return 0, err
+		return api.BlueprintNode{}, err
 	}
-	return cmdutil.OrZero(blueprint.FindNode(&target.Blueprint, nodeID)).Generation, nil
+	return cmdutil.OrZero(blueprint.FindNode(&target.Blueprint, nodeID)), nil
+}
+
+// hasOldValues reports whether a placement on n has yet to restart for a new value, which waits for the disruption budget.
+func hasOldValues(n api.BlueprintNode) bool {
+	for _, p := range n.Placements {
+		if !p.Declared() {
+			continue
+		}
+		for name, value := range p.Inputs {
+			if strings.HasPrefix(name, module.ValuePrefix) && value != n.Variables[name] {
+				return true
+			}
+		}
+	}
+	return false
 }

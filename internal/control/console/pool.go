@@ -120,7 +120,11 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 	// A disk that was adopted again has several records, and the newest describes it.
 	slices.SortFunc(disks, func(a, b api.NodeDisk) int { return b.CreatedAt.Compare(a.CreatedAt) })
 	health, reasons, _ := strings.Cut(pool.Health(), " (")
-	diagram := poolDiagram{Title: sentenceCase(health),
+	title := sentenceCase(health)
+	if p.Stale {
+		title = "Last reported as " + health
+	}
+	diagram := poolDiagram{Title: title,
 		Detail: joinNonEmpty(string(pool.Kind), "scrub: "+inventory.DescribeScrub(pool.Scrub))}
 	for i, g := range pool.Groups {
 		group := poolGroup{Role: sentenceCase(g.Type), Erased: true}
@@ -128,7 +132,9 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 			group.Role += " " + strconv.Itoa(i+1)
 		}
 		for _, m := range g.Members {
-			group.Disks = append(group.Disks, poolMember(m, disks))
+			disk := poolMember(m, disks)
+			disk.Status = lostNodes{nodeID: p.Stale}.qualify(nodeID, disk.Status)
+			group.Disks = append(group.Disks, disk)
 		}
 		diagram.Groups = append(diagram.Groups, group)
 	}

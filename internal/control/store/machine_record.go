@@ -123,11 +123,12 @@ func (t *Tx) SetNote(m *api.Machine, text string) error {
 	if err != nil {
 		return err
 	}
-	subject := MachineSubject(m.ID)
+	var seq int64
 	if n.ID != "" && n.State != api.NodeDecommissioned {
-		subject = NodeSubject(n.ID)
+		seq, err = t.Audit(actionNote, NodeSubject(n.ID), db.Detail{"note": text})
+	} else {
+		seq, err = t.Audit(actionNote, MachineSubject(m.ID), db.Detail{"note": text})
 	}
-	seq, err := t.Audit(actionNote, subject, db.Detail{"note": text})
 	if err != nil {
 		return err
 	}

@@ -222,7 +222,9 @@ func nodeStatus(n *api.NodeDetail) string {
 		}
 		return fmt.Sprintf("node %s is permanently decommissioned: %s", n.Title(), how)
 	}
-	if n.Link != nil && !n.Link.Linked && n.Held == "" { // "is in service" would contradict its status
+	isDisconnected := n.Link != nil && !n.Link.Linked
+	isCordoned := n.Policy == api.PolicyNoProvision
+	if n.Held == "" && (isDisconnected || isCordoned) { // "is in service" would contradict its status
 		return fmt.Sprintf("node %s has the state %s and the policy %s", n.Title(), n.State, n.Policy)
 	}
 	is := n.State.Describe()

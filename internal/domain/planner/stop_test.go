@@ -23,7 +23,7 @@ func TestStopsPassTheGate(t *testing.T) {
 		"endPlacement":       {"removePlacement", "markLost", "expungeNode"},
 		"disruptionBlocker":  {"requestStop"},
 		"dnsBlocker":         {"requestStop"},
-		"fleetBudgetBlocker": {"nodeBlocker", "firstTurnWait", "findFirstTurn"}, // the latter two only word a preview
+		"fleetBudgetBlocker": {"nodeBlocker", "checkTurns", "findFirstTurn"}, // the latter two only word a preview
 		"nodeBlocker":        {"requestStop"},
 	}
 	files, _ := filepath.Glob("*.go")
