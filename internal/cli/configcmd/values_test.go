@@ -18,7 +18,9 @@ func TestHasOldValues(t *testing.T) {
 		{"another input differs", api.PlacementPlaced, map[string]string{"node.address": "192.0.2.1"}, false},
 		{"it was removed", api.PlacementRemoved, map[string]string{"values.size": "1"}, false},
 	} {
-		n := api.BlueprintNode{Variables: map[string]string{"values.size": "2"}, Placements: []api.BlueprintPlacement{{State: c.state, Inputs: c.inputs}}}
+		placement := api.BlueprintPlacement{Inputs: c.inputs}
+		placement.State = c.state
+		n := api.BlueprintNode{Variables: map[string]string{"values.size": "2"}, Placements: []api.BlueprintPlacement{placement}}
 		if got := hasOldValues(n); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
