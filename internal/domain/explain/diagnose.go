@@ -73,6 +73,11 @@ func (c *diagnosis) diagnoseNeverSeen() {
 		c.x.Summary += " No booter is running."
 		c.advise("Check when the booters last reported, then start them and read their logs.", "muster boot booter ls")
 	}
+	c.adviseOnSilence()
+}
+
+// adviseOnSilence lists what can keep a machine's boot requests from arriving.
+func (c *diagnosis) adviseOnSilence() {
 	c.advise("Check that the machine is powered on, its link is up, and network boot is first in its boot order. Use the MAC address of the NIC it boots from.", "")
 	c.advise("Check that its switch port is in the booter's VLAN and has no spanning tree delay (portfast). Across a router, a DHCP relay must forward to the booter.", "")
 	c.advise("Check that the firewall on the booter's machine allows UDP ports 67, 69 and 4011, and TCP ports 80 and 5672. "+
@@ -231,6 +236,10 @@ func (c *diagnosis) checkRegistration() bool {
 		if c.Disconnected {
 			c.setVerdict(api.BootBooted, "is_disconnected", name+" booted and is in the fleet, but it is now off or out of contact.")
 			c.advise("Show its status and the available actions.", "muster machine explain "+name)
+		}
+		if c.Disconnected && !c.bootedAfter(m.LastSeen) {
+			c.x.Summary += " No boot request has arrived since it was last seen."
+			c.adviseOnSilence()
 		}
 		c.checkRestart(name)
 		at := c.last.At

@@ -259,7 +259,7 @@ func (c *change) simulate() (d ChangePreview) {
 			// A rollout does not wait for a node that is slow to download its updates or to answer.
 			d.Impact.Notes = append(d.Impact.Notes, c.nodeNames()[c.Nodes[0]]+" will go first, unless another node is ready sooner")
 		}
-		d.Impact.Unchecked = append(d.Impact.Unchecked, "where replicas move, and whether the budget allows each turn: the planner decides that as the nodes reboot")
+		d.Impact.Unchecked = append(d.Impact.Unchecked, "where replicas move, and whether the budget allows each turn: that is decided as each node takes its turn")
 		return ChangePreview{Impact: d.Impact} // the steps of one turn would mislead
 	}
 	if turnWait != "" {

@@ -27,7 +27,7 @@ func TestNodeIsDisconnectedHowTo(t *testing.T) {
 	f.Succeed("machine ls", `web1 +SIM00001 +disconnected \(powered off\) `)
 	f.Succeed("module placements", `mail-1 .* unknown`)
 	f.Succeed("module explain mail", `machine explain web1\n`)
-	f.Succeed("boot explain web1", `off or out of contact`)
+	f.Succeed("boot explain web1", `off or out of contact\.\s+No\s+boot\s+request\s+has\s+arrived`, `switch\s+port`)
 	f.Succeed("export --ansible --host web1", `"muster_connected": false`)
 	f.Expect(cmdutil.ExitConflict, "", "machine logs web1", "its agent has been disconnected")
 	f.Succeed("machine show web1", `SIM00001-1 .* unknown`)
