@@ -12,11 +12,12 @@ import (
 
 var (
 	keyByIDQuery = db.Define("keys/get", `
-SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash
-FROM api_keys WHERE id = $1`)
+SELECT `+keyColumns+`, secret_hash
+FROM api_keys
+WHERE id = $1`)
 
 	keyList = db.DefineList(&db.List{Name: "keys/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("id")},
-		Select: `SELECT id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until, secret_hash FROM api_keys`})
+		Select: `SELECT ` + keyColumns + ` FROM api_keys`})
 
 	dropKeyQuery   = db.Define("keys/drop", `DELETE FROM api_keys WHERE id = $1`)
 	joinKeysQuery  = db.Define("keys/join", `SELECT id FROM api_keys WHERE scope <> 'agent' AND scope = 'join' AND created_by = $1 ORDER BY created_at, id`)
@@ -98,7 +99,7 @@ func SpendKey(t *store.Tx) error {
 
 // revokeBooterTokens revokes the unused booter tokens of an operator who may no longer issue them.
 func revokeBooterTokens(t *store.Tx, operator string) error {
-	ids, err := db.Column[string](t, joinKeysQuery, []any{api.Caller{Operator: operator}.String()})
+	ids, err := db.Select[string](t, joinKeysQuery, api.Caller{Operator: operator}.String())
 	if err != nil {
 		return err
 	}
@@ -125,19 +126,7 @@ func (s *Service) Keys(ctx context.Context, f api.KeyFilter) (api.Page[api.APIKe
 	db.EqualOneOf(q, "scope", "scope", f.Scope, api.Scopes)
 	q.WhereIf(f.ExcludeAgents || f.Scope != "" && f.Scope != api.ScopeAgent, "scope <> 'agent'") // selects the partial index
 	q.Search(f.Search, "id", "comment", "server_uuid")
-	return db.QueryPage(ctx, s.DB, "listing keys", q, func(scan func(...any) error) (api.APIKey, error) {
-		k, _, err := scanKey(scan)
-		return k, err
-	})
-}
-
-func scanKey(scan func(...any) error) (k api.APIKey, hash []byte, err error) {
-	var created int64
-	var expires, used, rotated, until *int64
-	err = scan(&k.ID, &k.Scope, &k.Comment, &k.ServerUUID, &created, &k.CreatedBy, &expires, &used, &rotated, &until, &hash)
-	k.CreatedAt, k.ExpiresAt, k.LastUsed = db.FromMicros(created), db.FromNullableMicros(expires), db.FromNullableMicros(used)
-	k.RotatedAt, k.OldUntil = db.FromNullableMicros(rotated), db.FromNullableMicros(until)
-	return k, hash, err
+	return db.QueryPage(ctx, s.DB, "listing keys", q, db.Row[api.APIKey])
 }
 
 // RevokeKey revokes a key immediately, and succeeds if the key does not exist. An agent
@@ -166,17 +155,16 @@ func (op Operations) RevokeKey(ctx context.Context, id string) error {
 }
 
 func findKey(r db.Querier, id string) (api.APIKey, bool, error) {
-	k, _, found, err := findKeyHash(r, id)
-	return k, found, err
+	k, found, err := db.Get[keyRow](r, keyByIDQuery, id)
+	return k.APIKey, found, err
 }
 
-func findKeyHash(r db.Querier, id string) (k api.APIKey, hash []byte, found bool, err error) {
-	err = r.Each(keyByIDQuery, []any{id}, func(scan func(...any) error) error {
-		found = true
-		k, hash, err = scanKey(scan)
-		return err
-	})
-	return k, hash, found, err
+const keyColumns = `id, scope, comment, server_uuid, created_at, created_by, expires_at, last_used, rotated_at, old_until`
+
+// A keyRow is a stored API key.
+type keyRow struct {
+	api.APIKey
+	SecretHash []byte
 }
 
 // VerifySecret returns the caller identified by an API key or operator token, and when the secret
@@ -242,7 +230,7 @@ func (s *Service) NodeForKey(ctx context.Context, c api.Caller) (nodeID string, 
 // already authenticated by other means.
 func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string, given []byte, source string) (c api.Caller, until *time.Time, err error) {
 	err = s.Snapshot(ctx, "authenticating", func(r *db.ReadTx) error {
-		k, hash, found, err := findKeyHash(r, id)
+		k, found, err := db.Get[keyRow](r, keyByIDQuery, id)
 		if err != nil {
 			return err
 		}
@@ -258,7 +246,7 @@ func (s *Service) authenticateKey(ctx context.Context, now time.Time, id string,
 			return checkExpungedKey(r, id, given)
 		}
 		if until = k.ExpiresAt; given != nil {
-			until, err = secretExpiry(r, k, hash, given)
+			until, err = secretExpiry(r, k.APIKey, k.SecretHash, given)
 		}
 		if err != nil {
 			return err
@@ -318,7 +306,7 @@ func (op Operations) RotateKey(ctx context.Context, id string, q api.KeyRotation
 			at := now.Add(overlap)
 			old.OldUntil = &at
 		}
-		if err := t.UpdateOne(rotateKeyQuery, id, hash, db.Micros(now), db.NullableMicros(old.OldUntil)); err != nil {
+		if err := t.UpdateOne(rotateKeyQuery, id, hash, now, old.OldUntil); err != nil {
 			return err
 		}
 		k = api.CreatedKey{APIKey: old, Secret: secret}
@@ -335,11 +323,10 @@ func secretExpiry(from db.Querier, k api.APIKey, now, given []byte) (*time.Time,
 		return k.ExpiresAt, nil
 	}
 	var old []byte
-	var until *int64
-	if _, err := from.Get(oldSecretQuery, []any{k.ID}, &old, &until); err != nil {
+	var at *time.Time
+	if _, err := from.Get(oldSecretQuery, []any{k.ID}, &old, &at); err != nil {
 		return nil, err
 	}
-	at := db.FromNullableMicros(until)
 	if at == nil || !store.ConstantTimeEqual(old, given) {
 		return nil, Unauthenticated()
 	}
@@ -374,7 +361,7 @@ func MintKey(t *store.Tx, k api.APIKey) (secret string, err error) {
 	if err != nil {
 		return "", err
 	}
-	_, err = t.Exec(InsertKeyQuery, k.ID, string(k.Scope), hash, k.Comment, k.ServerUUID, db.Micros(k.CreatedAt), k.CreatedBy, db.NullableMicros(k.ExpiresAt))
+	_, err = t.Exec(InsertKeyQuery, k.ID, string(k.Scope), hash, k.Comment, k.ServerUUID, k.CreatedAt, k.CreatedBy, k.ExpiresAt)
 	return secret, err
 }
 

@@ -19,16 +19,23 @@ var (
 	insertOperatorQuery = db.Define("operators/add", `
 INSERT INTO operators (name, role, password_hash, created_at, selector) VALUES ($1, $2, $3, $4, $5)`)
 	operatorByNameQuery = db.Define("operators/get", `
-SELECT name, role, selector, password_hash, created_at, last_login FROM operators WHERE name = $1`)
+SELECT password_hash, name, role, selector, created_at, last_login
+FROM operators
+WHERE name = $1`)
 	listOperatorsQuery = db.Define("operators/list", `
-SELECT name, role, selector, password_hash, created_at, last_login FROM operators ORDER BY name`)
+SELECT name, role, selector, created_at, last_login
+FROM operators
+ORDER BY name`)
 	operatorCountQuery = db.Define("operators/count", `SELECT count(*) FROM operators`)
 	operatorLoginQuery = db.Define("operators/login", `UPDATE operators SET last_login = $2 WHERE name = $1`)
 
 	addTokenQuery = db.Define("tokens/add", `
 INSERT INTO tokens (id, operator, secret_hash, created_at, expires_at) VALUES ($1, $2, $3, $4, $5)`)
 	tokenByIDQuery = db.Define("tokens/get", `
-SELECT t.secret_hash, t.expires_at, o.name, o.role, o.selector FROM tokens t JOIN operators o ON o.name = t.operator WHERE t.id = $1`)
+SELECT t.secret_hash, t.expires_at, o.name AS operator, o.role, o.selector
+FROM tokens t
+JOIN operators o ON o.name = t.operator
+WHERE t.id = $1`)
 	dropTokenQuery          = db.Define("tokens/drop", `DELETE FROM tokens WHERE id = $1`)
 	setPasswordQuery        = db.Define("operators/password", `UPDATE operators SET password_hash = $2 WHERE name = $1`)
 	dropOperatorTokensQuery = db.Define("tokens/drop-of", `DELETE FROM tokens WHERE operator = $1`)
@@ -159,7 +166,7 @@ func changeOperator(t *store.Tx, prev, next api.Operator, newPassword bool) erro
 }
 
 func addOperator(t *store.Tx, n api.CreateOperatorRequest, hash []byte) error {
-	if _, err := t.Exec(insertOperatorQuery, n.Name, string(n.Role), string(hash), db.Micros(t.Now), n.Selector); err != nil {
+	if _, err := t.Exec(insertOperatorQuery, n.Name, string(n.Role), string(hash), t.Now, n.Selector); err != nil {
 		return err
 	}
 	_, err := t.Audit("create_operator", "operator/"+n.Name, withSelector(db.Detail{"role": n.Role}, n.Selector))
@@ -168,16 +175,7 @@ func addOperator(t *store.Tx, n api.CreateOperatorRequest, hash []byte) error {
 
 // Operators returns all operators, sorted by name.
 func (s *Service) Operators(ctx context.Context) ([]api.Operator, error) {
-	os := []api.Operator{}
-	err := s.Read(ctx, "listing operators", func(r *db.ReadTx) error {
-		os = os[:0]
-		return r.Each(listOperatorsQuery, nil, func(scan func(...any) error) error {
-			o, _, err := scanOperator(scan)
-			os = append(os, o)
-			return err
-		})
-	})
-	return os, err
+	return db.OrEmpty(db.QueryRows[api.Operator](ctx, s.DB, "listing operators", listOperatorsQuery))
 }
 
 func (op Operations) CurrentOperator(ctx context.Context) (api.Operator, error) {
@@ -193,20 +191,8 @@ func (s *Service) operator(ctx context.Context, name string) (o api.Operator, er
 	return o, err
 }
 
-func scanOperator(scan func(...any) error) (o api.Operator, hash string, err error) {
-	var created int64
-	var login *int64
-	err = scan(&o.Name, &o.Role, &o.Selector, &hash, &created, &login)
-	o.CreatedAt, o.LastLogin = db.FromMicros(created), db.FromNullableMicros(login)
-	return o, hash, err
-}
-
 func findOperator(r db.Querier, name string) (o api.Operator, hash string, found bool, err error) {
-	err = r.Each(operatorByNameQuery, []any{name}, func(scan func(...any) error) error {
-		found = true
-		o, hash, err = scanOperator(scan)
-		return err
-	})
+	found, err = r.Get(operatorByNameQuery, []any{name}, &hash, db.Fields(&o))
 	return o, hash, found, err
 }
 
@@ -265,10 +251,10 @@ func (s *Service) issueToken(t *store.Tx, name string, role api.Role) (api.Token
 	}
 	now := s.CredentialTime(t.Now)
 	tok := api.Token{Token: secret, Operator: name, Role: role, ExpiresAt: now.Add(tokenTTL)}
-	if _, err := t.Exec(addTokenQuery, id, name, hash, db.Micros(now), db.Micros(tok.ExpiresAt)); err != nil {
+	if _, err := t.Exec(addTokenQuery, id, name, hash, now, tok.ExpiresAt); err != nil {
 		return api.Token{}, err
 	}
-	if _, err := t.Exec(operatorLoginQuery, name, db.Micros(t.Now)); err != nil {
+	if _, err := t.Exec(operatorLoginQuery, name, t.Now); err != nil {
 		return api.Token{}, err
 	}
 	_, err = t.Audit("login", "operator/"+name, db.Detail{"token": id, "expires_at": tok.ExpiresAt})
@@ -289,17 +275,16 @@ func (op Operations) Logout(ctx context.Context) error {
 func (s *Service) authenticateToken(ctx context.Context, now time.Time, id, secret, source string) (c api.Caller, until *time.Time, err error) {
 	err = s.Read(ctx, "authenticating", func(r *db.ReadTx) error {
 		var hash []byte
-		var expires int64
+		var expires time.Time
 		caller := api.Caller{TokenID: id, Source: source}
-		found, err := r.Get(tokenByIDQuery, []any{id}, &hash, &expires, &caller.Operator, &caller.Role, &caller.Selector)
+		found, err := r.Get(tokenByIDQuery, []any{id}, &hash, &expires, db.Fields(&caller))
 		if err != nil {
 			return err
 		}
-		at := db.FromMicros(expires)
-		if !store.ConstantTimeEqual(hash, store.HashSecret(secret)) || !found || !s.CredentialTime(now).Before(at) {
+		if !store.ConstantTimeEqual(hash, store.HashSecret(secret)) || !found || !s.CredentialTime(now).Before(expires) {
 			return Unauthenticated()
 		}
-		c, until = caller, &at
+		c, until = caller, &expires
 		return nil
 	})
 	return c, until, err

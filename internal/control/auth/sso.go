@@ -106,7 +106,7 @@ func ssoUsername(u SSOUser) string {
 }
 
 func addSSOOperator(t *store.Tx, name string, u SSOUser) error {
-	if _, err := t.Exec(insertSSOOperatorQuery, name, string(u.Role), db.Micros(t.Now), u.Issuer, u.Subject, u.Selector); err != nil {
+	if _, err := t.Exec(insertSSOOperatorQuery, name, string(u.Role), t.Now, u.Issuer, u.Subject, u.Selector); err != nil {
 		return err
 	}
 	_, err := t.Audit("create_operator", "operator/"+name, withSelector(db.Detail{"role": u.Role, "issuer": u.Issuer, "subject": u.Subject}, u.Selector))

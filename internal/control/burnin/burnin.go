@@ -164,7 +164,7 @@ func (s *Service) StartPolicyBurnIns(ctx context.Context, now time.Time) error {
 		if policy, err = store.FindBootPolicy(r); err != nil || policy.BurnInSeconds == 0 {
 			return nil, err
 		}
-		return db.Column[string](r, untestedQuery, []any{int64(policy.BurnInSeconds)})
+		return db.Select[string](r, untestedQuery, int64(policy.BurnInSeconds))
 	})
 	for _, uuid := range untested {
 		failure := s.Write(ctx, "starting a burn-in", now, api.SystemCaller, func(t *store.Tx) error {
@@ -220,6 +220,6 @@ func (op Operations) BurnIns(ctx context.Context, f api.BurnInFilter) (api.Page[
 // WaitingStates returns the states of the burn-ins of the machines that await setup, by their UUIDs.
 func (s *Service) WaitingStates(ctx context.Context) (map[string]api.BurnInState, error) {
 	return db.Load(ctx, s.Read, "reading burn-in states", func(r *db.ReadTx) (map[string]api.BurnInState, error) {
-		return db.Map[string, api.BurnInState](r, waitingStatesQuery, nil)
+		return db.Map[string, api.BurnInState](r, waitingStatesQuery)
 	})
 }

@@ -43,7 +43,7 @@ var (
 
 func (s *Service) collectBurnIns(ctx context.Context, scrape metrics.Scrape) {
 	counts, err := db.Load(ctx, s.Read, "counting burn-ins", func(r *db.ReadTx) (map[string]int, error) {
-		return db.Map[string, int](r, countQuery, nil)
+		return db.Map[string, int](r, countQuery)
 	})
 	if err == nil { // muster_database_up reports a failure
 		metrics.AddCounts(scrape, burnInsGauge, counts, api.BurnInStates...)

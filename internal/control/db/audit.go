@@ -149,7 +149,7 @@ func requesterOf(e api.AuditEntry) string {
 }
 
 func auditRow(e api.AuditEntry) []any {
-	return []any{e.Seq, Micros(e.At), e.Actor, e.Action, e.Subject, string(e.Detail), e.PrevHash, e.Hash}
+	return []any{e.Seq, e.At, e.Actor, e.Action, e.Subject, string(e.Detail), e.PrevHash, e.Hash}
 }
 
 // Audited returns the audit entries that the transaction has appended.
@@ -246,12 +246,8 @@ func (d *DB) AuditAfter(ctx context.Context, seq int64, subject string, limit in
 }
 
 // ScanAuditEntry reads one row of the audit table.
-func ScanAuditEntry(scan func(...any) error) (api.AuditEntry, error) {
-	var e api.AuditEntry
-	var at int64
-	var text string
-	err := scan(&e.Seq, &at, &e.Actor, &e.Action, &e.Subject, &text, &e.PrevHash, &e.Hash)
-	e.At, e.Detail = FromMicros(at), json.RawMessage(text)
+func ScanAuditEntry(scan Scan) (e api.AuditEntry, err error) {
+	err = scan(&e.Seq, &e.At, &e.Actor, &e.Action, &e.Subject, (*[]byte)(&e.Detail), &e.PrevHash, &e.Hash)
 	return e, err
 }
 

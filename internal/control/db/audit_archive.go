@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/proto/checkpoint"
 )
 
-const selectArchives = `SELECT first_seq, last_seq, hash, digest, seal FROM audit_archives `
+const selectArchives = `SELECT first_seq AS "first", last_seq AS "last", hash, digest, seal FROM audit_archives `
 
 var (
 	archivesAfterQuery = Define("audit-archives/after", selectArchives+`WHERE last_seq > $1 ORDER BY last_seq LIMIT $2`)
@@ -41,19 +41,9 @@ type Archive struct {
 // can write to the database can add a row; only a seal shows that its entries were archived.
 func (a Archive) Sealed(v checkpoint.Verifier) bool { return v.VerifySeal(a.Seal, a.Last, a.Hash) }
 
-func findArchives(from Querier, q *Query, args ...any) (all []Archive, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		var a Archive
-		err := scan(&a.First, &a.Last, &a.Hash, &a.Digest, &a.Seal)
-		all = append(all, a)
-		return err
-	})
-	return all, err
-}
-
 // FindNewestArchive returns the archive that the audit table follows, or the zero Archive.
 func FindNewestArchive(from Querier) (Archive, error) {
-	all, err := findArchives(from, newestArchiveQuery)
+	all, err := Select[Archive](from, newestArchiveQuery)
 	return append(all, Archive{})[0], err
 }
 
@@ -67,7 +57,7 @@ func (d *DB) NewestArchive(ctx context.Context) (Archive, error) {
 // ArchivesAfter returns the first limit archives that have entries after seq.
 func (d *DB) ArchivesAfter(ctx context.Context, seq int64, limit int) ([]Archive, error) {
 	return Load(ctx, d.Read, "listing audit archives", func(r *ReadTx) ([]Archive, error) {
-		return findArchives(r, archivesAfterQuery, seq, limit)
+		return Select[Archive](r, archivesAfterQuery, seq, limit)
 	})
 }
 

@@ -121,6 +121,6 @@ var machineSubjectsQuery = func() *Query {
 // It covers both byte orders of the UUID, because a deleted machine may have returned with the other one.
 func (d *DB) MachineSubjects(ctx context.Context, uuid string) ([]string, error) {
 	return Load(ctx, d.Read, "listing what belongs to a machine", func(r *ReadTx) ([]string, error) {
-		return Column[string](r, machineSubjectsQuery, []any{uuid, api.SwapUUID(uuid)})
+		return Select[string](r, machineSubjectsQuery, uuid, api.SwapUUID(uuid))
 	})
 }

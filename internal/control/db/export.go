@@ -76,7 +76,7 @@ func WithExport(ctx context.Context, url string, f func(*Export) error) error {
 
 // AuditArchives returns the archives that the audit log refers to.
 func (e *Export) AuditArchives() ([]Archive, error) {
-	return findArchives(e, archivesAfterQuery, 0, math.MaxInt32)
+	return Select[Archive](e, archivesAfterQuery, 0, math.MaxInt32)
 }
 
 // EachChunk calls f with the rows of every table.
@@ -207,7 +207,7 @@ func queryColumn[T any](ctx context.Context, from sqlQuerier, query string) (all
 	if err != nil {
 		return nil, err
 	}
-	err = scanAll(ctx, rows, func(scan func(...any) error) error {
+	err = scanAll(ctx, rows, func(scan Scan) error {
 		all = append(all, *new(T))
 		return scan(&all[len(all)-1])
 	})

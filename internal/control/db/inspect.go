@@ -47,7 +47,7 @@ func (d *DB) VerifyRecentAudit(ctx context.Context, limit int) (v api.AuditVerdi
 			return err
 		}
 		v, read = api.AuditVerdict{OK: true}, 0
-		if err := r.Each(auditAfterQuery, []any{seq - int64(limit), limit + 1}, func(scan func(...any) error) error {
+		if err := r.Each(auditAfterQuery, []any{seq - int64(limit), limit + 1}, func(scan Scan) error {
 			e, err := ScanAuditEntry(scan)
 			if read++; read == 1 {
 				v.VerifiedTo, v.Head = e.Seq-1, e.PrevHash

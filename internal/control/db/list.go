@@ -194,12 +194,12 @@ func (r *Reference) check(from Querier, name string) error {
 	if found, err := from.Get(r.Exists, []any{name}, new(int)); err != nil || found {
 		return err
 	}
-	names, err := Column[string](from, r.List, nil)
+	names, err := Select[string](from, r.List)
 	return cmp.Or(err, error(api.Problemf(api.CodeNotFound, r.Missing, name, api.ListSome(names))))
 }
 
 // ReadSelectedPage is ReadPage for the rows whose ID is selected. A nil map selects all.
-func ReadSelectedPage[T any](from Querier, q *PageQuery, scanRow func(scan func(...any) error) (T, error),
+func ReadSelectedPage[T any](from Querier, q *PageQuery, scanRow func(scan Scan) (T, error),
 	selected map[string]bool, id func(T) string) (api.Page[T], error) {
 	if selected == nil {
 		return ReadPage(from, q, scanRow)
@@ -208,11 +208,11 @@ func ReadSelectedPage[T any](from Querier, q *PageQuery, scanRow func(scan func(
 }
 
 // ReadPage runs q. scanRow reads the columns of the list's Select.
-func ReadPage[T any](from Querier, q *PageQuery, scanRow func(scan func(...any) error) (T, error)) (api.Page[T], error) {
+func ReadPage[T any](from Querier, q *PageQuery, scanRow func(scan Scan) (T, error)) (api.Page[T], error) {
 	return readPage(from, q, q.limit+1, scanRow, nil) // one extra row tells whether another page follows
 }
 
-func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan func(...any) error) (T, error), keep func(T) bool) (api.Page[T], error) {
+func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan Scan) (T, error), keep func(T) bool) (api.Page[T], error) {
 	if q.err != nil {
 		return api.Page[T]{}, q.err
 	}
@@ -228,14 +228,14 @@ func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan fun
 		dest[i] = &key[i]
 	}
 	page := api.Page[T]{Items: []T{}}
-	err := from.Each(statement.(*Query), append(slices.Clip(q.args), rows), func(scan func(...any) error) error {
+	err := from.Each(statement.(*Query), append(slices.Clip(q.args), rows), func(scan Scan) error {
 		if len(page.Items) == q.limit { // with keep, the next page may turn out to be empty
 			if page.Next == "" {
 				page.Next = EncodeCursor(l.Name, key...)
 			}
 			return nil
 		}
-		item, err := scanRow(func(columns ...any) error { return scan(append(slices.Clip(dest), columns...)...) })
+		item, err := scanRow(WithColumns(scan, dest...))
 		if keep == nil || keep(item) {
 			page.Items = append(page.Items, item)
 		}
@@ -251,7 +251,7 @@ func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan fun
 
 // QueryPage is ReadPage for a list that needs no other statement. name describes the
 // operation, as for Read.
-func QueryPage[T any](ctx context.Context, d *DB, name string, q *PageQuery, scanRow func(scan func(...any) error) (T, error)) (api.Page[T], error) {
+func QueryPage[T any](ctx context.Context, d *DB, name string, q *PageQuery, scanRow func(scan Scan) (T, error)) (api.Page[T], error) {
 	return Load(ctx, d.Read, name, func(r *ReadTx) (api.Page[T], error) { return ReadPage(r, q, scanRow) })
 }
 

@@ -70,12 +70,12 @@ func (t *Tx) ExecBatch(m *BatchQuery, columns int, args []any) (changed int64, e
 }
 
 // EachBatch runs a batch query for keys and calls f for each result row.
-func (t *Tx) EachBatch(m *BatchQuery, keys []any, f func(scan func(...any) error) error) error {
+func (t *Tx) EachBatch(m *BatchQuery, keys []any, f func(scan Scan) error) error {
 	return m.forEachBatch(1, keys, func(q *Query, part []any) error { return t.Each(q, part, f) })
 }
 
 // EachBatch runs a batch query for keys and calls f for each result row.
-func (r *ReadTx) EachBatch(m *BatchQuery, keys []any, f func(scan func(...any) error) error) error {
+func (r *ReadTx) EachBatch(m *BatchQuery, keys []any, f func(scan Scan) error) error {
 	return m.forEachBatch(1, keys, func(q *Query, part []any) error { return r.Each(q, part, f) })
 }
 

@@ -29,7 +29,7 @@ func occupyReaders(ctx context.Context, d *DB, read readMethod) (finish func() [
 		running.Go(func() {
 			defer start()
 			errs[i] = read(d, ctx, "searching", func(r *ReadTx) error {
-				err := r.Each(HeadSeqQuery, nil, func(func(...any) error) error {
+				err := r.Each(HeadSeqQuery, nil, func(Scan) error {
 					start()
 					<-computed
 					return nil
@@ -108,7 +108,7 @@ func TestPanicsLeaveNothingHeld(t *testing.T) {
 		for _, read := range readMethods {
 			safego.Do(func() {
 				read(d, t.Context(), "reading", func(r *ReadTx) error {
-					return r.Each(HeadSeqQuery, nil, func(func(...any) error) error { panic("on purpose") })
+					return r.Each(HeadSeqQuery, nil, func(Scan) error { panic("on purpose") })
 				})
 			})
 		}

@@ -191,7 +191,7 @@ func FindWritesAfter(r *ReadTx, mark WriteMark) (w Writes, err error) {
 	if w = (Writes{Mark: last, Unknown: true, Keys: RowKeys{}}); mark.Position == 0 || last.Position-mark.Position > RecentKeys {
 		return w, nil
 	}
-	err = r.Each(writesFromQuery, []any{mark.Position}, func(scan func(...any) error) error {
+	err = r.Each(writesFromQuery, []any{mark.Position}, func(scan Scan) error {
 		var row WriteMark
 		var changed bool
 		if err := scan(&row.Position, &changed, &row.keys); err != nil || w.Unknown {

@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -51,21 +52,35 @@ func (c *writeConn) execSimple(ctx context.Context, text string) error {
 	return c.recordError(c.conn.execSimple(ctx, text))
 }
 
-// checkText rejects, on both engines, strings that PostgreSQL cannot store as text. It
+// storedArgs returns args as they are stored: a time becomes microseconds, and a nil *time.Time NULL.
+//
+// It also rejects, on both engines, strings that PostgreSQL cannot store as text. That
 // is a safeguard: callers should validate their input and name the field.
-func checkText(args []any) error {
-	for _, a := range args {
-		if s, ok := a.(string); ok && !isStorableText(s) {
-			return api.Problemf(api.CodeInvalid, "text contains a NUL or is not UTF-8: %.40q", s)
+func storedArgs(args []any) ([]any, error) {
+	stored := slices.Clone(args)
+	for i, arg := range args {
+		switch arg := arg.(type) {
+		case string:
+			if !isStorableText(arg) {
+				return nil, api.Problemf(api.CodeInvalid, "text contains a NUL or is not UTF-8: %.40q", arg)
+			}
+		case time.Time:
+			stored[i] = Micros(arg)
+		case *time.Time:
+			stored[i] = nil
+			if arg != nil {
+				stored[i] = Micros(*arg)
+			}
 		}
 	}
-	return nil
+	return stored, nil
 }
 
 func isStorableText(s string) bool { return utf8.ValidString(s) && !strings.ContainsRune(s, 0) }
 
 func (c *writeConn) exec(ctx context.Context, q *Query, args ...any) (int64, error) {
-	if err := checkText(args); err != nil {
+	args, err := storedArgs(args)
+	if err != nil {
 		return 0, err
 	}
 	if err := c.beginStatement(q.Name); err != nil {
@@ -79,7 +94,8 @@ func (c *writeConn) exec(ctx context.Context, q *Query, args ...any) (int64, err
 }
 
 func (c *writeConn) queryRows(ctx context.Context, q *Query, args []any) (*sql.Rows, error) {
-	if err := checkText(args); err != nil {
+	args, err := storedArgs(args)
+	if err != nil {
 		return nil, err
 	}
 	if err := c.beginStatement(q.Name); err != nil {
@@ -93,7 +109,7 @@ func (c *writeConn) queryRows(ctx context.Context, q *Query, args []any) (*sql.R
 // Querier runs queries. Both write transactions and reads implement it.
 type Querier interface {
 	Get(q *Query, args []any, dest ...any) (found bool, err error)
-	Each(q *Query, args []any, f func(scan func(...any) error) error) error
+	Each(q *Query, args []any, f func(scan Scan) error) error
 }
 
 // Tx is one caller's transaction within a group commit.
@@ -146,7 +162,7 @@ func (t *Tx) Get(q *Query, args []any, dest ...any) (bool, error) {
 }
 
 // Each calls f for every row of q. f must not run another statement.
-func (t *Tx) Each(q *Query, args []any, f func(scan func(...any) error) error) error {
+func (t *Tx) Each(q *Query, args []any, f func(scan Scan) error) error {
 	rows, err := t.conn.queryRows(t.ctx, q, args)
 	if err != nil {
 		return err
@@ -160,15 +176,17 @@ func scanOne(rows *sql.Rows, dest []any) (bool, error) {
 	if !rows.Next() {
 		return false, rows.Err()
 	}
-	if err := rows.Scan(dest...); err != nil {
+	scanner := rowScanner{rows: rows}
+	if err := scanner.scan(dest...); err != nil {
 		return false, err
 	}
 	return true, rows.Close()
 }
 
-func scanAll(ctx context.Context, rows *sql.Rows, f func(scan func(...any) error) error) error {
+func scanAll(ctx context.Context, rows *sql.Rows, f func(scan Scan) error) error {
 	defer rows.Close()
-	scan := rows.Scan
+	scanner := rowScanner{rows: rows}
+	scan := scanner.scan
 	for rows.Next() {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -195,7 +213,8 @@ func (r *ReadTx) RowsRead() int { return r.read }
 
 // Get scans the first row of q into dest and reports whether there was one.
 func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
-	if err := checkText(args); err != nil {
+	args, err := storedArgs(args)
+	if err != nil {
 		return false, err
 	}
 	if err := r.ctx.Err(); err != nil {
@@ -213,8 +232,9 @@ func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
 }
 
 // Each calls f for every row of q. f must not run another statement.
-func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) error) error {
-	if err := checkText(args); err != nil {
+func (r *ReadTx) Each(q *Query, args []any, f func(scan Scan) error) error {
+	args, err := storedArgs(args)
+	if err != nil {
 		return err
 	}
 	if err := r.ctx.Err(); err != nil {
@@ -224,7 +244,7 @@ func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) erro
 	if err != nil {
 		return err
 	}
-	return scanAll(r.ctx, rows, func(scan func(...any) error) error {
+	return scanAll(r.ctx, rows, func(scan Scan) error {
 		r.read++
 		return f(scan)
 	})
@@ -234,6 +254,10 @@ func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) erro
 // the write lock, and reports whether it changed a row. It is for a table that only spares replicas
 // duplicate work: nothing audits it or wakes for it, and no transaction may use it.
 func (d *DB) WriteHint(caller context.Context, name string, q *Query, args ...any) (changed bool, err error) {
+	args, err = storedArgs(args)
+	if err != nil {
+		return false, err
+	}
 	ctx, cancel := context.WithTimeout(caller, readTimeout)
 	defer cancel()
 	err = d.retryRead(ctx, func() error {
@@ -304,34 +328,4 @@ func Load[T any](
 		return err
 	})
 	return v, err
-}
-
-// Collect returns the rows that q selects, or nil if there are none.
-func Collect[T any](from Querier, q *Query, args []any, scanRow func(scan func(...any) error) (T, error)) (all []T, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		v, err := scanRow(scan)
-		all = append(all, v)
-		return err
-	})
-	return all, err
-}
-
-// Map returns the rows of a query that selects a key and a value.
-func Map[K comparable, V any](from Querier, q *Query, args []any) (map[K]V, error) {
-	all := map[K]V{}
-	return all, from.Each(q, args, func(scan func(...any) error) error {
-		var key K
-		var value V
-		err := scan(&key, &value)
-		all[key] = value
-		return err
-	})
-}
-
-// Column is Collect for a query that selects one column.
-func Column[T any](from Querier, q *Query, args []any) ([]T, error) {
-	return Collect(from, q, args, func(scan func(...any) error) (v T, err error) {
-		err = scan(&v)
-		return v, err
-	})
 }

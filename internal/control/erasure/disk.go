@@ -303,6 +303,6 @@ func (s *Service) Erasures(ctx context.Context, f api.ErasureFilter) (api.Page[a
 // countErasures returns the number of erasures in each state.
 func (s *Service) countErasures(ctx context.Context) (map[string]int, error) {
 	return db.Load(ctx, s.Read, "counting erasures", func(r *db.ReadTx) (map[string]int, error) {
-		return db.Map[string, int](r, countErasuresQuery, nil)
+		return db.Map[string, int](r, countErasuresQuery)
 	})
 }

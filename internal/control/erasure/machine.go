@@ -204,7 +204,7 @@ func machineDiskBlocker(from diskQuerier, m *store.Machine, d disklayout.Attache
 	}
 	var holders []string
 	for _, identity := range d.Identities() {
-		uuids, err := db.Column[string](from, store.EvidenceHoldersQuery, []any{"disk", identity})
+		uuids, err := db.Select[string](from, store.EvidenceHoldersQuery, "disk", identity)
 		if err != nil {
 			return "", err
 		}

@@ -196,7 +196,7 @@ func (s *Service) expandShortID(ctx context.Context, subjectType, short string) 
 		return nil, nil
 	}
 	subjects, err := db.Load(ctx, s.Read, "searching for a short ID", func(r *db.ReadTx) ([]string, error) {
-		return db.Column[string](r, shortIDQuery, []any{subjectType + "/", subjectType + "/z", subjectType + "/%" + short})
+		return db.Select[string](r, shortIDQuery, subjectType+"/", subjectType+"/z", subjectType+"/%"+short)
 	})
 	if err != nil {
 		return nil, err

@@ -193,7 +193,7 @@ func (s *Service) prune(ctx context.Context, now time.Time, p pruner) (total int
 	cutoff := db.Micros(now.Add(-p.age))
 	for {
 		keys, err := db.Load(ctx, s.Read, "finding old rows", func(r *db.ReadTx) ([]string, error) {
-			return db.Column[string](r, p.find, []any{cutoff, p.batch})
+			return db.Select[string](r, p.find, cutoff, p.batch)
 		})
 		if err != nil || len(keys) == 0 {
 			return total, err

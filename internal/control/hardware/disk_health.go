@@ -163,7 +163,7 @@ func (s *Service) ExpireDiskVerdicts(ctx context.Context, now time.Time) error {
 // CountDiskHealth counts the adopted disks by condition, without decommissioned and expunged ones.
 func (s *Service) CountDiskHealth(ctx context.Context) (map[string]int, error) {
 	return db.Load(ctx, s.Read, "counting disks by health", func(r *db.ReadTx) (map[string]int, error) {
-		return db.Map[string, int](r, countDiskHealthQuery, nil)
+		return db.Map[string, int](r, countDiskHealthQuery)
 	})
 }
 

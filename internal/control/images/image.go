@@ -320,7 +320,7 @@ func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 			users = append(users, "the "+r.Title())
 		}
 	}
-	machines, err := db.Column[string](t, imageUsersQuery, []any{digest})
+	machines, err := db.Select[string](t, imageUsersQuery, digest)
 	return append(users, machines...), err
 }
 

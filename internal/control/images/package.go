@@ -262,5 +262,5 @@ func (op Operations) LinkPackageFile(ctx context.Context, ref api.PackageRef) (i
 
 // PackageBlobs returns the digests of the agent's packages, each with a file name.
 func PackageBlobs(from db.Querier) (map[string]string, error) {
-	return db.Map[string, string](from, packageBlobsQuery, nil)
+	return db.Map[string, string](from, packageBlobsQuery)
 }

@@ -31,7 +31,7 @@ func FindAdmittedOwner(t *store.Tx, shared *inventory.Shared, r *store.BootRecor
 			return nil, nil
 		}
 		var err error
-		if holders, err = db.Column[string](t, store.EvidenceHoldersQuery, []any{"mac", r.MAC}); err != nil {
+		if holders, err = db.Select[string](t, store.EvidenceHoldersQuery, "mac", r.MAC); err != nil {
 			return nil, err
 		}
 	}

@@ -133,7 +133,7 @@ const nicsPerAuditEntry = 500
 // announced itself, in batches. This frees their addresses.
 func (s *Service) ExpireUnannouncedNICs(ctx context.Context, now time.Time) (int, error) {
 	macs, err := db.Load(ctx, s.Read, "finding expired NICs", func(r *db.ReadTx) ([]string, error) {
-		return db.Column[string](r, expiredNICsQuery, []any{db.Micros(now.Add(-lifecycle.UnannouncedDeadline)), db.Micros(now.Add(-lifecycle.UnapprovedDeadline))})
+		return db.Select[string](r, expiredNICsQuery, db.Micros(now.Add(-lifecycle.UnannouncedDeadline)), db.Micros(now.Add(-lifecycle.UnapprovedDeadline)))
 	})
 	n := 0
 	for chunk := range slices.Chunk(macs, nicsPerAuditEntry) {

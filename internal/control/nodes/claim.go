@@ -51,7 +51,7 @@ func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.C
 	q.Search(f.Search, "c.claim_id", "c.holder", "c.reason")
 	return db.QueryPage(ctx, s.DB, "listing claims", q, func(scan func(...any) error) (api.Claim, error) {
 		var node string
-		c, err := store.ScanClaim(store.WithColumns(scan, &node))
+		c, err := store.ScanClaim(db.WithColumns(scan, &node))
 		c.NodeName = node
 		s.grace.setGraceUntil(&c)
 		return c, err

@@ -395,7 +395,7 @@ func (op Operations) SetPlanning(ctx context.Context, c api.PlanningChange) (tar
 // generations returns the generation of each node's latest declaration.
 func (s *Service) generations(ctx context.Context) (map[string]int64, error) {
 	return db.Load(ctx, s.Read, "reading generations", func(r *db.ReadTx) (map[string]int64, error) {
-		return db.Map[string, int64](r, fleetGenerationsQuery, nil)
+		return db.Map[string, int64](r, fleetGenerationsQuery)
 	})
 }
 

@@ -382,7 +382,7 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 	return db.QueryPage(ctx, s.DB, "listing placements", q, func(scan func(...any) error) (api.PlacementRecord, error) {
 		var node string
 		var held api.RegistrationState
-		p, err := scanPlacement(store.WithColumns(scan, &node, &held))
+		p, err := scanPlacement(db.WithColumns(scan, &node, &held))
 		if p.NodeName = node; !placementEnded(p.State) {
 			p.NodeHeld = held
 		}
@@ -432,7 +432,7 @@ type heldNodes map[string]api.RegistrationState
 // findHeldNodes returns the nodes whose registration is pending or disabled, with that
 // state.
 func findHeldNodes(from db.Querier) (heldNodes, error) {
-	return db.Map[string, api.RegistrationState](from, heldNodesQuery, nil)
+	return db.Map[string, api.RegistrationState](from, heldNodesQuery)
 }
 
 // mark sets NodeHeld on a placement that has not ended.

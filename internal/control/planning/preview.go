@@ -75,7 +75,7 @@ func (s *Service) addHardwareWarnings(ctx context.Context, nodes []api.NodeImpac
 		return nil
 	}
 	burning, err := db.Load(ctx, s.Read, "reading open burn-ins", func(r *db.ReadTx) (map[string]bool, error) {
-		return db.Map[string, bool](r, burningNodesQuery, nil)
+		return db.Map[string, bool](r, burningNodesQuery)
 	})
 	faulty := map[string]bool{}
 	for i := range in.Nodes {

@@ -129,7 +129,7 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 // pruneRollouts deletes the old rollouts of a module, or of reboots. Those in b stay, because they are active
 // or can still be undone.
 func pruneRollouts(t *store.Tx, module string, b *api.Blueprint) error {
-	old, err := db.Column[string](t, oldRolloutsQuery, []any{module, int64(MaxRolloutHistory)})
+	old, err := db.Select[string](t, oldRolloutsQuery, module, int64(MaxRolloutHistory))
 	for _, id := range old {
 		if err == nil && indexOfRollout(b.Rollouts, id) < 0 {
 			_, err = t.Exec(dropRolloutQuery, id)

@@ -188,7 +188,7 @@ func (p powerTarget) findOtherOwner(from db.Querier, v VerifiedBMC) (string, err
 	var claimants []string
 	if v.ReportedSerial != "" && !strings.EqualFold(v.ReportedSerial, v.Identity.Serial) {
 		evidence := []any{"serial", strings.ToLower(v.ReportedSerial)}
-		if claimants, err = db.Column[string](from, store.EvidenceHoldersQuery, evidence); err != nil {
+		if claimants, err = db.Select[string](from, store.EvidenceHoldersQuery, evidence...); err != nil {
 			return "", err
 		}
 	}

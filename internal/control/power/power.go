@@ -227,7 +227,7 @@ func (p powerTarget) checkNoOtherMachine(from db.Querier, b *store.BMC) error {
 	if (b.UUID != "" || b.AcceptedIdentity != "") && b.ServerUUID != "" {
 		return nil
 	}
-	others, err := db.Column[string](from, store.EvidenceHoldersQuery, []any{"serial", strings.ToLower(b.Serial)})
+	others, err := db.Select[string](from, store.EvidenceHoldersQuery, "serial", strings.ToLower(b.Serial))
 	if err != nil {
 		return err
 	}

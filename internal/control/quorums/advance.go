@@ -28,7 +28,7 @@ var (
 // that keeps waiting costs no transaction.
 func (s *Service) AdvanceEpochs(ctx context.Context, now time.Time) error {
 	due, err := db.Load(ctx, s.Read, "finding quorums to review", func(r *db.ReadTx) ([]string, error) {
-		return db.Column[string](r, dueQuery, nil)
+		return db.Select[string](r, dueQuery)
 	})
 	for _, name := range due {
 		err = errors.Join(err, s.advance(ctx, now, name))
@@ -160,10 +160,10 @@ func (s *Service) UnassignedConflicts(ctx context.Context) (map[string]string, e
 
 // findOrGenerateName returns the name of the open quorum for a label value, or else a new name.
 func (s *Service) findOrGenerateName(t *store.Tx, labelValue string) (string, error) {
-	names, err := db.Column[string](t, byLabelQuery, []any{labelValue})
+	names, err := db.Select[string](t, byLabelQuery, labelValue)
 	if err == nil && len(names) == 0 { // look again under a lock, so that two replicas create one quorum
 		if _, err = t.Exec(lockPolicyQuery); err == nil {
-			names, err = db.Column[string](t, byLabelQuery, []any{labelValue})
+			names, err = db.Select[string](t, byLabelQuery, labelValue)
 		}
 	}
 	if err != nil {

@@ -129,7 +129,7 @@ func resolve(from db.Querier, ref string) (string, error) {
 	if found, err := from.Get(existsQuery, []any{ref}, new(int)); err != nil || found {
 		return ref, err
 	}
-	switch names, err := db.Column[string](from, byLabelQuery, []any{ref}); {
+	switch names, err := db.Select[string](from, byLabelQuery, ref); {
 	case err != nil:
 		return "", err
 	case len(names) == 0:

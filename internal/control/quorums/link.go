@@ -125,7 +125,7 @@ func (s *Service) QuorumVersion(ctx context.Context, nodeID string) (version str
 // quorumNodeIDs returns the nodes that are assigned to a quorum.
 func (s *Service) quorumNodeIDs(ctx context.Context, name string) ([]string, error) {
 	return db.Load(ctx, s.Read, "listing a quorum's nodes", func(r *db.ReadTx) ([]string, error) {
-		return db.Column[string](r, nodeIDsQuery, []any{name})
+		return db.Select[string](r, nodeIDsQuery, name)
 	})
 }
 

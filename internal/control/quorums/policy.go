@@ -44,7 +44,7 @@ func validatePolicy(p api.QuorumPolicy) error {
 
 // checkGroupSizes refuses a grouping in which muster would have to choose who is left out.
 func checkGroupSizes(from db.Querier, p api.QuorumPolicy) error {
-	all, err := db.Column[string](from, nonMemberLabelsQuery, nil)
+	all, err := db.Select[string](from, nonMemberLabelsQuery)
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (op Operations) SetQuorumPolicy(ctx context.Context, c api.QuorumPolicyChan
 		if _, err := t.Audit(actionSetPolicy, quorumPolicySubject(), db.Detail{"from": prev, "to": p}); err != nil {
 			return err
 		}
-		names, err := db.Column[string](t, openNamesQuery, nil)
+		names, err := db.Select[string](t, openNamesQuery)
 		for i := 0; err == nil && i < len(names); i++ {
 			err = followPolicy(t, names[i], prev, p)
 		}

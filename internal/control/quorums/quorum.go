@@ -35,7 +35,7 @@ func (s *Service) QuorumStatus(ctx context.Context, f api.QuorumFilter) (out api
 		}
 		names := []string{f.Name}
 		if f.Name == "" {
-			names, err = db.Column[string](r, openNamesQuery, nil)
+			names, err = db.Select[string](r, openNamesQuery)
 		} else {
 			names[0], err = resolve(r, f.Name)
 		}
@@ -217,7 +217,7 @@ func describeUnassigned(from db.Querier, p api.QuorumPolicy, n *api.Node) (*api.
 	if must, err := store.MustJoinQuorum(from, n.ID); err != nil || !must {
 		return nil, err
 	}
-	names, err := db.Column[string](from, byLabelQuery, []any{membership.LabelValue(p, n.Labels)})
+	names, err := db.Select[string](from, byLabelQuery, membership.LabelValue(p, n.Labels))
 	var q *Quorum
 	if len(names) > 0 {
 		q, err = FindQuorum(from, names[0])
@@ -313,7 +313,7 @@ func findQuorumNodes(from db.Querier, q *db.Query, args ...any) (all []membershi
 	err = from.Each(q, args, func(scan func(...any) error) (err error) {
 		var n membership.Node
 		var report string
-		if n.Node, err = store.ScanNode(store.WithColumns(scan, &n.Standing, &report, &n.HasEncryptedDisks)); err == nil && report != "" {
+		if n.Node, err = store.ScanNode(db.WithColumns(scan, &n.Standing, &report, &n.HasEncryptedDisks)); err == nil && report != "" {
 			err = json.Unmarshal([]byte(report), &n.Report)
 		}
 		all = append(all, n)

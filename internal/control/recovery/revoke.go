@@ -73,7 +73,7 @@ func withdrawSingleUse(t *store.Tx) error {
 	if err := withdrawPower(t); err != nil {
 		return err
 	}
-	machines, err := db.Column[string](t, unstartedSetupsQuery, nil)
+	machines, err := db.Select[string](t, unstartedSetupsQuery)
 	if err != nil {
 		return err
 	}

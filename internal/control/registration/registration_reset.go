@@ -103,7 +103,7 @@ func (s *Service) describeLostWithNode(from db.Querier, m *store.Machine) (lost 
 	if declared, unreadable := s.OpenOwn(own); unreadable != nil || len(declared.Resources) > 0 {
 		lost = append(lost, "its own resources (muster machine config show "+cmp.Or(m.Node.Hostname, m.Node.ID)+" prints them until then)")
 	}
-	disks, err := db.Column[string](from, diskLabelsQuery, []any{m.Node.ID})
+	disks, err := db.Select[string](from, diskLabelsQuery, m.Node.ID)
 	if err != nil {
 		return nil, err
 	}

@@ -115,7 +115,7 @@ func (t *Tx) RenameBooterNetworks(newName map[string]string, seq int64) error {
 
 // FindBootersElsewhere returns the names of the booters that serve none of a machine's networks.
 func FindBootersElsewhere(from db.Querier, serverUUID string) (map[string]bool, error) {
-	networks, err := db.Column[string](from, machineNetworksQuery, []any{serverUUID})
+	networks, err := db.Select[string](from, machineNetworksQuery, serverUUID)
 	if err != nil {
 		return nil, err
 	}

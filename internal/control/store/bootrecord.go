@@ -186,7 +186,7 @@ func (t *Tx) PutBootRecord(r *BootRecord, seq int64) error {
 
 // WithdrawBootConflicts removes the conflicts that a booter reported from the boot records.
 func (t *Tx) WithdrawBootConflicts(booter string) error {
-	conflicts, err := db.Map[string, string](t, bootConflictsQuery, nil)
+	conflicts, err := db.Map[string, string](t, bootConflictsQuery)
 	if err != nil {
 		return err
 	}

@@ -13,7 +13,7 @@ FROM disks WHERE identity IN %s AND state = 'in_service' ORDER BY node_id`)
 // ScanNamedDisk reads a row of a node's name and DiskColumns.
 func ScanNamedDisk(scan func(...any) error) (api.NodeDisk, error) {
 	var node string
-	d, err := ScanNodeDisk(WithColumns(scan, &node))
+	d, err := ScanNodeDisk(db.WithColumns(scan, &node))
 	d.NodeName = node
 	return d, err
 }

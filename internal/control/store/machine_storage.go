@@ -114,7 +114,7 @@ func (t *Tx) ChargeConflict(m *api.Machine) error {
 
 // ChargedToKey returns the UUIDs of the waiting machines, and the IDs of the conflicting ones, that a key reported last.
 func (t *Tx) ChargedToKey(keyID string) ([]string, error) {
-	return db.Column[string](t, chargedToQuery, []any{keySourcePrefix + keyID})
+	return db.Select[string](t, chargedToQuery, keySourcePrefix+keyID)
 }
 
 func isWaiting(s api.RegistrationState) bool { return s == api.Pending || s == api.AwaitingSetup }

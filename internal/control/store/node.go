@@ -259,11 +259,6 @@ func SwappedUUID(column string) string {
 	return strings.Join(parts, " || ")
 }
 
-// WithColumns returns a scan function that also reads the columns in front of a row into dest.
-func WithColumns(scan func(...any) error, dest ...any) func(...any) error {
-	return func(rest ...any) error { return scan(append(dest, rest...)...) }
-}
-
 // FindLiveNodes returns the nodes that are not decommissioned, sorted by ID.
 func FindLiveNodes(from db.Querier) ([]api.Node, error) {
 	return db.Collect(from, LiveNodesQuery, nil, ScanNode)

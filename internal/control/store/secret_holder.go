@@ -147,7 +147,7 @@ func FindSecretExposure(from db.Querier, name string) (*api.SecretExposure, erro
 // SecretExposures returns the exposed secrets, by name.
 func (s *Store) SecretExposures(ctx context.Context) (map[string]api.SecretExposure, error) {
 	return db.Load(ctx, s.Snapshot, "listing the exposed secrets", func(r *db.ReadTx) (map[string]api.SecretExposure, error) {
-		names, err := db.Column[string](r, everExposedQuery, nil)
+		names, err := db.Select[string](r, everExposedQuery)
 		all := map[string]api.SecretExposure{}
 		for i := 0; err == nil && i < len(names); i++ {
 			var e *api.SecretExposure

@@ -76,7 +76,7 @@ func (t *Tx) syncInstallLog(m *Machine, prev, next api.RegistrationState) error 
 }
 
 func (t *Tx) beginLog(m *Machine) error {
-	old, err := db.Column[string](t, oldLogsQuery, []any{m.UUID})
+	old, err := db.Select[string](t, oldLogsQuery, m.UUID)
 	if err != nil {
 		return err
 	}

@@ -116,7 +116,7 @@ func CheckWork(from db.Querier, m *Machine, newcomer work.Kind, operation string
 // machines that are busy, so that its cost does not grow with the fleet. It may leave out a drained
 // reboot, which the planner follows itself.
 func FindTurnObstacles(from db.Querier, turn work.Kind) (map[string]work.Obstacle, error) {
-	busy, err := db.Column[string](from, busyMachinesQuery, nil)
+	busy, err := db.Select[string](from, busyMachinesQuery)
 	if err != nil {
 		return nil, err
 	}

@@ -16,7 +16,8 @@ const (
 )
 
 const selectDeliveries = `
-SELECT number, message_id, seq, kind, subject, state, created_at, attempts, retry_at, attempted_at, status, duration_ms, error
+SELECT number, message_id, seq AS event_id, kind, subject, state, created_at, attempts, retry_at, attempted_at,
+ status, duration_ms AS duration, error
 FROM webhook_deliveries`
 
 var (
@@ -37,32 +38,21 @@ DELETE FROM webhook_deliveries WHERE webhook = $1 AND (state <> 'pending' AND at
 	auditEntryQuery = db.Define("audit/get", `SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit WHERE seq = $1`)
 )
 
-func scanDelivery(scan func(...any) error) (d api.WebhookDelivery, err error) {
-	var created int64
-	var retry, attempted *int64
-	err = scan(&d.Number, &d.MessageID, &d.EventID, &d.Kind, &d.Subject, &d.State, &created, &d.Attempts, &retry, &attempted, &d.Status, &d.Duration, &d.Error)
-	d.CreatedAt, d.RetryAt, d.AttemptedAt = db.FromMicros(created), db.FromNullableMicros(retry), db.FromNullableMicros(attempted)
-	return d, err
-}
-
 // loadDelivery returns a delivery, or a CodeNotFound problem. It has a payload unless its event
 // has been archived.
-func loadDelivery(r db.Querier, name string, number int64) (d api.WebhookDelivery, err error) {
-	if err := r.Each(getDeliveryQuery, []any{name, number}, func(scan func(...any) error) error {
-		d, err = scanDelivery(scan)
-		return err
-	}); err != nil {
+func loadDelivery(r db.Querier, name string, number int64) (api.WebhookDelivery, error) {
+	d, found, err := db.Get[api.WebhookDelivery](r, getDeliveryQuery, name, number)
+	if err != nil {
 		return d, err
 	}
-	if d.Number == 0 {
+	if !found {
 		return d, api.Problemf(api.CodeNotFound, "webhook %s has no delivery %d; see muster webhook deliveries %[1]s", name, number)
 	}
-	err = r.Each(auditEntryQuery, []any{d.EventID}, func(scan func(...any) error) error {
-		entry, err := db.ScanAuditEntry(scan)
+	entry, found, err := db.CollectOne(r, auditEntryQuery, []any{d.EventID}, db.ScanAuditEntry)
+	if found {
 		e := entry.Event()
 		d.Payload = &api.WebhookPayload{Type: e.Kind, Timestamp: e.At, Data: e}
-		return err
-	})
+	}
 	return d, err
 }
 
@@ -74,12 +64,12 @@ func queueEvents(t *store.Tx, w row, seq int64, events ...api.FeedEvent) error {
 		if err != nil {
 			return err
 		}
-		w.lastNumber++
-		if _, err := t.Exec(addDeliveryQuery, w.Name, w.lastNumber, "msg_"+id, e.ID, e.Kind, e.Subject, db.Micros(t.Now), "", "", ""); err != nil {
+		w.LastNumber++
+		if _, err := t.Exec(addDeliveryQuery, w.Name, w.LastNumber, "msg_"+id, e.ID, e.Kind, e.Subject, t.Now, "", "", ""); err != nil {
 			return err
 		}
 	}
-	return t.UpdateOne(advanceQuery, w.Name, seq, w.lastNumber)
+	return t.UpdateOne(advanceQuery, w.Name, seq, w.LastNumber)
 }
 
 // WebhookDeliveries returns one page of a webhook's deliveries, newest first.
@@ -90,7 +80,7 @@ func (s *Service) WebhookDeliveries(ctx context.Context, f api.WebhookDeliveryFi
 	q := deliveryList.Page(f.Paging)
 	q.Equal("webhook", f.Webhook)
 	db.EqualOneOf(q, "state", "state", f.State, api.DeliveryStates)
-	return db.QueryPage(ctx, s.DB, "listing webhook deliveries", q, scanDelivery)
+	return db.QueryPage(ctx, s.DB, "listing webhook deliveries", q, db.Row[api.WebhookDelivery])
 }
 
 // WebhookDelivery returns one delivery with its payload.
@@ -116,13 +106,13 @@ func (op Operations) TestWebhook(ctx context.Context, name string) (d api.Webhoo
 		if err != nil {
 			return err
 		}
-		if err := queueEvents(t, w, w.feedSeq, api.FeedEvent{ID: seq, Kind: api.WebhookTestKind, Subject: subject(name)}); err != nil {
+		if err := queueEvents(t, w, w.FeedSeq, api.FeedEvent{ID: seq, Kind: api.WebhookTestKind, Subject: subject(name)}); err != nil {
 			return err
 		}
 		if _, err := t.Exec(endBackoffQuery, name); err != nil {
 			return err
 		}
-		d, err = loadDelivery(t, name, w.lastNumber+1)
+		d, err = loadDelivery(t, name, w.LastNumber+1)
 		return err
 	})
 	return d, err
@@ -134,7 +124,7 @@ func (op Operations) RedeliverWebhook(ctx context.Context, name string, number i
 		if _, err := loadOperatorRow(t, name); err != nil {
 			return err
 		}
-		if _, err := t.Exec(requeueQuery, name, number, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(requeueQuery, name, number, t.Now); err != nil {
 			return err
 		}
 		if d, err = loadDelivery(t, name, number); err != nil {
@@ -164,11 +154,11 @@ func (s *Service) PurgeWebhookDeliveries(ctx context.Context, now time.Time) err
 }
 
 func purge(t *store.Tx, w row) error {
-	if w.module == "" {
-		_, err := t.Exec(purgeQuery, w.Name, db.Micros(t.Now.Add(-Retention)), w.lastNumber-MaxDelivered)
+	if w.Module == "" {
+		_, err := t.Exec(purgeQuery, w.Name, t.Now.Add(-Retention), w.LastNumber-MaxDelivered)
 		return err
 	}
-	if _, err := t.Exec(purgeQuery, w.Name, db.Micros(t.Now.Add(-HookRetention)), 0); err != nil {
+	if _, err := t.Exec(purgeQuery, w.Name, t.Now.Add(-HookRetention), 0); err != nil {
 		return err
 	}
 	_, err := t.Exec(dropIdleHookQuery, w.Name)

@@ -37,18 +37,23 @@ const hookState = `CASE d.state WHEN 'delivered' THEN 'done' WHEN 'failed' THEN 
 
 var (
 	hookCallList = db.DefineList(&db.List{Name: "hooks/list", Key: []db.Key{db.TextKey("message_id")}, Select: `
-SELECT message_id, d.placement_id, COALESCE((SELECT p.name FROM placements p WHERE p.placement_id = d.placement_id), ''),
- d.node_id, ` + store.NodeNameOf("d.node_id") + `,
- (SELECT w.module FROM webhooks w WHERE w.name = d.webhook), (SELECT w.receiver FROM webhooks w WHERE w.name = d.webhook),
- ` + hookState + `, created_at, attempts, retry_at, attempted_at, error
+SELECT message_id AS id, d.placement_id AS placement,
+ COALESCE((SELECT p.name FROM placements p WHERE p.placement_id = d.placement_id), '') AS name,
+ d.node_id AS node, ` + store.NodeNameOf("d.node_id") + ` AS node_name,
+ (SELECT w.module FROM webhooks w WHERE w.name = d.webhook) AS module,
+ (SELECT w.receiver FROM webhooks w WHERE w.name = d.webhook) AS receiver,
+ ` + hookState + ` AS state, created_at, attempts, retry_at, error,
+ CASE WHEN d.state = 'delivered' THEN attempted_at END AS done_at
 FROM (SELECT * FROM webhook_deliveries WHERE placement_id <> '') d`})
 	hookQueuedQuery = db.Define("hooks/queued", `SELECT 1 FROM webhook_deliveries WHERE placement_id <> '' AND message_id = $1`)
 	hookOfQuery     = db.Define("hooks/get", `SELECT node_id, body FROM webhook_deliveries WHERE webhook = $1 AND number = $2`)
 	hookHealthQuery = db.Define("hooks/health", `
-SELECT module, receiver, failures, error,
- (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'pending'),
- (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'failed' AND d.attempted_at >= $1)
-FROM webhooks WHERE module <> '' ORDER BY name`)
+SELECT module AS name, receiver, failures, error,
+ (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'pending') AS pending,
+ (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'failed' AND d.attempted_at >= $1) AS failed
+FROM webhooks
+WHERE module <> ''
+ORDER BY webhooks.name`)
 	dropIdleHookQuery = db.Define("hooks/drop-idle", `
 DELETE FROM webhooks WHERE name = $1 AND NOT EXISTS (SELECT 1 FROM webhook_deliveries d WHERE d.webhook = $1)`)
 )
@@ -70,7 +75,7 @@ func QueueHookCall(t *store.Tx, c HookCall) error {
 	name := fmt.Sprintf("%s/%x", c.Module, sum[:16])
 	// The URL is stored with every call, in case the master key of the earlier ones was lost.
 	receiver := api.Webhook{Name: name, Receiver: module.WebhookOrigin(c.URL), CreatedBy: t.Caller.String()}
-	if err := putRow(t, row{Webhook: receiver, module: c.Module}, Endpoint{URL: c.URL}); err != nil {
+	if err := putRow(t, row{Webhook: receiver, Module: c.Module}, Endpoint{URL: c.URL}); err != nil {
 		return err
 	}
 	w, err := loadRow(t, name)
@@ -81,11 +86,11 @@ func QueueHookCall(t *store.Tx, c HookCall) error {
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(addDeliveryQuery, name, w.lastNumber+1, c.ID, seq, "placement."+actionHook, "placement/"+c.PlacementID,
-		db.Micros(t.Now), c.PlacementID, c.NodeID, string(c.Body)); err != nil {
+	if _, err := t.Exec(addDeliveryQuery, name, w.LastNumber+1, c.ID, seq, "placement."+actionHook, "placement/"+c.PlacementID,
+		t.Now, c.PlacementID, c.NodeID, string(c.Body)); err != nil {
 		return err
 	}
-	return t.UpdateOne(advanceQuery, name, w.feedSeq, w.lastNumber+1)
+	return t.UpdateOne(advanceQuery, name, w.FeedSeq, w.LastNumber+1)
 }
 
 // hookKey decodes hookSigningSecret, which is in the format of Standard Webhooks. Any other text is
@@ -117,7 +122,7 @@ func (s *Service) HookCalls(ctx context.Context, f api.HookFilter) (api.Page[api
 	q := hookCallList.Page(f.Paging)
 	db.EqualOneOf(q, "state", hookState, f.State, api.HookStates)
 	q.Equal("d.placement_id", f.Placement)
-	return db.QueryPage(ctx, s.DB, "listing hook calls", q, scanHookCall)
+	return db.QueryPage(ctx, s.DB, "listing hook calls", q, db.Row[api.HookCall])
 }
 
 // PlacementHooks returns the hook calls for one placement.
@@ -125,25 +130,8 @@ func (s *Service) PlacementHooks(ctx context.Context, placementID string) ([]api
 	return api.All(ctx, s.HookCalls, api.HookFilter{Placement: placementID})
 }
 
-func scanHookCall(scan func(...any) error) (c api.HookCall, err error) {
-	var created int64
-	var retryAt, attempted *int64
-	err = scan(&c.ID, &c.Placement, &c.Name, &c.Node, &c.NodeName, &c.Module, &c.Receiver, &c.State,
-		&created, &c.Attempts, &retryAt, &attempted, &c.Error)
-	c.CreatedAt, c.RetryAt = db.FromMicros(created), db.FromNullableMicros(retryAt)
-	if c.State == api.HookDone {
-		c.DoneAt = db.FromNullableMicros(attempted)
-	}
-	return c, err
-}
-
 // HookReceivers returns the health of the receivers of hook calls, each with the name of its module.
 // Failed counts the calls that were abandoned within Retention.
 func (s *Service) HookReceivers(ctx context.Context, now time.Time) ([]api.Webhook, error) {
-	return db.Load(ctx, s.Read, "listing the receivers of hook calls", func(r *db.ReadTx) ([]api.Webhook, error) {
-		return db.Collect(r, hookHealthQuery, []any{db.Micros(now.Add(-Retention))}, func(scan func(...any) error) (w api.Webhook, err error) {
-			err = scan(&w.Name, &w.Receiver, &w.Failures, &w.Error, &w.Pending, &w.Failed)
-			return w, err
-		})
-	})
+	return db.QueryRows[api.Webhook](ctx, s.DB, "listing the receivers of hook calls", hookHealthQuery, now.Add(-Retention))
 }

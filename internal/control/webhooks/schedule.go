@@ -50,15 +50,15 @@ func isAhead(at int64, now time.Time, longest time.Duration) bool {
 
 // nextDue returns the number of the delivery that w should attempt now, or 0.
 func nextDue(r db.Querier, w row, now time.Time) (number int64, err error) {
-	if w.Pending == 0 || isAhead(w.leaseUntil, now, Lease) || isAhead(w.retryAt, now, maxWebhookDelay) {
+	if w.Pending == 0 || isAhead(w.LeaseUntil, now, Lease) || isAhead(w.RetryAt, now, maxWebhookDelay) {
 		return 0, nil
 	}
-	_, err = r.Get(nextDueQuery, []any{w.Name, db.Micros(now), db.Micros(clock.Horizon(now, MaxDeliveryDelay))}, &number)
+	_, err = r.Get(nextDueQuery, []any{w.Name, now, clock.Horizon(now, MaxDeliveryDelay)}, &number)
 	return number, err
 }
 
 // takesEvents reports whether w follows the audit log, and has room in its queue.
-func (w row) takesEvents() bool { return w.module == "" && w.Pending < api.WebhookQueueLimit }
+func (w row) takesEvents() bool { return w.Module == "" && w.Pending < api.WebhookQueueLimit }
 
 // WebhooksDue returns the names of the webhooks that have events to queue or to send. It
 // includes the receivers of hook calls only with withHooks, which must be false in recovery mode.
@@ -82,7 +82,7 @@ func (s *Service) WebhooksDue(ctx context.Context, now time.Time, withHooks bool
 			if err != nil {
 				return err
 			}
-			if number != 0 || w.feedSeq < head && w.takesEvents() {
+			if number != 0 || w.FeedSeq < head && w.takesEvents() {
 				names = append(names, w.Name)
 			}
 		}
@@ -103,18 +103,18 @@ func (s *Service) QueueWebhookEvents(ctx context.Context, now time.Time, name st
 			return err
 		}
 		// On PostgreSQL, reading the log inside the transaction would conflict with every change.
-		entries, err := s.AuditAfter(ctx, seen.feedSeq, "", queueBatch)
+		entries, err := s.AuditAfter(ctx, seen.FeedSeq, "", queueBatch)
 		if err != nil || len(entries) == 0 {
 			return err
 		}
 		err = s.Write(ctx, "queuing events for a webhook", now, api.SystemCaller, func(t *store.Tx) error {
 			t.LastSeenOnly = true
 			w, err := loadRow(t, name)
-			if err != nil || w.feedSeq != seen.feedSeq { // another replica queued them
+			if err != nil || w.FeedSeq != seen.FeedSeq { // another replica queued them
 				return err
 			}
-			if first := entries[0].Seq; first > w.feedSeq+1 { // waiting for a dead receiver would stop archiving
-				if _, err := t.Audit("skip_archived", subject(name), db.Detail{"first": w.feedSeq + 1, "last": first - 1}); err != nil {
+			if first := entries[0].Seq; first > w.FeedSeq+1 { // waiting for a dead receiver would stop archiving
+				if _, err := t.Audit("skip_archived", subject(name), db.Detail{"first": w.FeedSeq + 1, "last": first - 1}); err != nil {
 					return err
 				}
 			}
@@ -157,11 +157,11 @@ func (s *Service) LeaseWebhook(ctx context.Context, now time.Time, name string) 
 		if err != nil || number == 0 {
 			return err
 		}
-		a = &Attempt{Webhook: name, sealed: w.sealed, leaseUntil: db.Micros(t.Now.Add(Lease))}
+		a = &Attempt{Webhook: name, sealed: w.Sealed, leaseUntil: db.Micros(t.Now.Add(Lease))}
 		if a.Delivery, err = loadDelivery(t, name, number); err != nil {
 			return err
 		}
-		if w.module != "" {
+		if w.Module != "" {
 			if _, err := t.Get(hookOfQuery, []any{name, number}, &a.hookNodeID, &a.HookBody); err != nil {
 				return err
 			}
@@ -201,7 +201,7 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 	return s.Write(ctx, "recording a webhook delivery", now, api.SystemCaller, func(t *store.Tx) error {
 		t.LastSeenOnly = true
 		w, err := loadRow(t, a.Webhook)
-		if err != nil || w.leaseUntil != a.leaseUntil {
+		if err != nil || w.LeaseUntil != a.leaseUntil {
 			return err
 		}
 		// Read the delivery again: an operator may have redelivered it meanwhile.
@@ -212,16 +212,16 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 		d.Attempts++
 		if r.Err == nil {
 			d.State, d.RetryAt = api.DeliveryDelivered, nil
-			w.retryAt, w.Failures, w.Error, w.DeliveredAt = 0, 0, "", &t.Now
+			w.RetryAt, w.Failures, w.Error, w.DeliveredAt = 0, 0, "", &t.Now
 		} else {
 			w.Failures, w.Error = w.Failures+1, api.OneLine(r.Err.Error())
-			w.retryAt = db.Micros(t.Now.Add(backoff.Delay(firstWebhookDelay, maxWebhookDelay, w.Failures-1)))
+			w.RetryAt = db.Micros(t.Now.Add(backoff.Delay(firstWebhookDelay, maxWebhookDelay, w.Failures-1)))
 			d.RetryAt = new(t.Now.Add(backoff.Delay(firstDeliveryDelay, MaxDeliveryDelay, d.Attempts-1)))
 			if d.Attempts >= MaxAttempts || d.Kind == api.WebhookTestKind || d.Payload == nil && a.HookBody == nil {
 				d.State, d.RetryAt = api.DeliveryFailed, nil
 			}
 		}
-		if err := t.UpdateOne(setResultQuery, w.Name, d.Number, string(d.State), d.Attempts, db.NullableMicros(d.RetryAt), db.Micros(t.Now), r.Status, r.Duration.Milliseconds(), w.Error); err != nil {
+		if err := t.UpdateOne(setResultQuery, w.Name, d.Number, string(d.State), d.Attempts, d.RetryAt, t.Now, r.Status, r.Duration.Milliseconds(), w.Error); err != nil {
 			return err
 		}
 		if a.HookBody != nil {
@@ -229,6 +229,6 @@ func (s *Service) RecordWebhookResult(ctx context.Context, now time.Time, a *Att
 				return err
 			}
 		}
-		return t.UpdateOne(setHealthQuery, w.Name, w.retryAt, w.Failures, w.Error, db.NullableMicros(w.DeliveredAt))
+		return t.UpdateOne(setHealthQuery, w.Name, w.RetryAt, w.Failures, w.Error, w.DeliveredAt)
 	})
 }

@@ -15,9 +15,10 @@ import (
 )
 
 const selectWebhooks = `
-SELECT name, receiver, kinds, created_at, created_by, failures, error, delivered_at,
- (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'pending'),
- (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'failed' AND d.kind <> '` + api.WebhookTestKind + `'),
+SELECT kinds, name, receiver, created_at, created_by, failures, error, delivered_at,
+ (SELECT count(*) FROM webhook_deliveries d WHERE d.webhook = webhooks.name AND d.state = 'pending') AS pending,
+ (SELECT count(*) FROM webhook_deliveries d
+  WHERE d.webhook = webhooks.name AND d.state = 'failed' AND d.kind <> '` + api.WebhookTestKind + `') AS failed,
  sealed, feed_seq, last_number, lease_until, retry_at, module
 FROM webhooks `
 
@@ -36,10 +37,10 @@ ON CONFLICT (name) DO UPDATE SET sealed = excluded.sealed`)
 // A row is a stored webhook.
 type row struct {
 	api.Webhook
-	sealed              []byte
-	feedSeq, lastNumber int64
-	leaseUntil, retryAt int64
-	module              string // whose hook calls it receives; empty for an operator's webhook
+	Sealed              []byte
+	FeedSeq, LastNumber int64
+	LeaseUntil, RetryAt int64
+	Module              string // whose hook calls it receives; empty for an operator's webhook
 }
 
 // An Endpoint holds the secret parts of a webhook.
@@ -51,13 +52,10 @@ type Endpoint struct {
 func subject(name string) string { return "webhook/" + name }
 
 func loadRows(r db.Querier, q *db.Query, args ...any) ([]row, error) {
-	return db.Collect(r, q, args, func(scan func(...any) error) (w row, err error) {
+	return db.Collect(r, q, args, func(scan db.Scan) (w row, err error) {
 		var kinds string
-		var created int64
-		var delivered *int64
-		err = scan(&w.Name, &w.Receiver, &kinds, &created, &w.CreatedBy, &w.Failures, &w.Error, &delivered, &w.Pending, &w.Failed,
-			&w.sealed, &w.feedSeq, &w.lastNumber, &w.leaseUntil, &w.retryAt, &w.module)
-		w.Kinds, w.CreatedAt, w.DeliveredAt = strings.Fields(kinds), db.FromMicros(created), db.FromNullableMicros(delivered)
+		err = scan(&kinds, db.Fields(&w))
+		w.Kinds = strings.Fields(kinds)
 		return w, err
 	})
 }
@@ -77,7 +75,7 @@ func loadRow(r db.Querier, name string) (row, error) {
 // loadOperatorRow is like loadRow, but does not find the receivers of hook calls.
 func loadOperatorRow(r db.Querier, name string) (row, error) {
 	w, err := loadRow(r, name)
-	if w.module != "" {
+	if w.Module != "" {
 		return row{}, api.NoWebhook(name)
 	}
 	return w, err
@@ -89,7 +87,7 @@ func putRow(t *store.Tx, w row, e Endpoint) error {
 	if err != nil {
 		return err
 	}
-	_, err = t.Exec(addQuery, w.Name, w.Receiver, strings.Join(w.Kinds, " "), sealed, db.Micros(t.Now), w.CreatedBy, w.feedSeq, w.module)
+	_, err = t.Exec(addQuery, w.Name, w.Receiver, strings.Join(w.Kinds, " "), sealed, t.Now, w.CreatedBy, w.FeedSeq, w.Module)
 	return err
 }
 
@@ -161,7 +159,7 @@ func (s *Service) SaveWebhook(ctx context.Context, now time.Time, by api.Caller,
 		if err != nil {
 			return err
 		}
-		return putRow(t, row{Webhook: w, feedSeq: seq}, Endpoint{r.URL, key})
+		return putRow(t, row{Webhook: w, FeedSeq: seq}, Endpoint{r.URL, key})
 	})
 	if err != nil {
 		return api.CreatedWebhook{}, err

@@ -32,7 +32,7 @@ SELECT 1 FROM bmcs WHERE pending OR due_at <= $1 OR check_due_at <= $1 OR leased
 
 func (r *rack) query(q *db.Query) string {
 	rows, err := db.Load(r.Context(), r.Control.Core.Snapshot, "testing", func(tx *db.ReadTx) ([]string, error) {
-		return db.Column[string](tx, q, []any{r.uuid})
+		return db.Select[string](tx, q, r.uuid)
 	})
 	r.OK(err)
 	slices.Sort(rows)
