@@ -36,8 +36,9 @@ test-extended: ## what make test leaves to CI: the features on PostgreSQL, the l
 	@scripts/packages
 	MUSTER_SUITE=extended $(GO_TEST) -skip '/^sqlite$$' $(call packages_with,controltest\.Main\b|testbed\.Extended\b)
 
-check: ## gofmt, vet, staticcheck and cross builds
+check: ## gofmt, the limits on dense code, vet, staticcheck and cross builds
 	@bad=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "not gofmt-clean: $$bad"; exit 1; }
+	go test -vet=off -run '^TestCodeIsNotDense$$' .
 	go vet ./...
 	GOOS=illumos GOARCH=amd64 go vet ./cmd/muster-host ./internal/host ./internal/host/illumos
 	GOOS=darwin GOARCH=arm64 go build -o /dev/null ./cmd/muster
