@@ -2,7 +2,6 @@ package resource
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
 	"regexp"
@@ -197,25 +196,20 @@ var foreignFields = map[string]string{
 }
 
 // nearestField returns the valid field that name probably stands for, or "".
-func nearestField(name string, valid []string) (nearest string) {
+func nearestField(name string, valid []string) string {
 	name = strings.ToLower(name)
 	if first, _, _ := strings.Cut(foreignFields[name], "."); slices.Contains(valid, first) {
 		return foreignFields[name]
 	}
-	least := min(len(name)/3, 2) + 1 // otherwise any short name would be near any other
-	for _, field := range valid {
-		if len(name) < len(field)+least {
-			if distance := strictjson.EditDistance(name, field); distance < least {
-				nearest, least = field, distance
-			}
-		}
+	if nearest := strictjson.Nearest(name, valid); nearest != "" {
+		return nearest
 	}
 	for _, field := range valid {
 		if strings.HasPrefix(field, name+"_") { // a missing unit, as in memory_mib
-			return cmp.Or(nearest, field)
+			return field
 		}
 	}
-	return nearest
+	return ""
 }
 
 // Combine returns the errors from decoding a document, followed by those from validating what was

@@ -1,5 +1,19 @@
 package strictjson
 
+// Nearest returns the first of the names that typed most likely is a misspelling of, or "".
+func Nearest(typed string, names []string) (nearest string) {
+	least := min(len(typed)/3, 2) + 1 // otherwise any short name would be near any other
+	for _, name := range names {
+		if len(typed) >= len(name)+least {
+			continue // it cannot be near, and typed may be very long
+		}
+		if distance := EditDistance(typed, name); distance < least {
+			nearest, least = name, distance
+		}
+	}
+	return nearest
+}
+
 // EditDistance returns how many insertions, deletions, substitutions and swaps of adjacent
 // bytes turn a into b. It finds the valid name that an unknown one may stand for.
 func EditDistance(a, b string) int {

@@ -48,19 +48,8 @@ func CheckInstalled(from db.Querier, nodeIDs, packages []string) error {
 		return nil
 	}
 	advice := "see muster machine software --package " + missing[0]
-	if nearest := nearestName(missing[0], installed); nearest != "" {
+	if nearest := strictjson.Nearest(missing[0], slices.Sorted(maps.Keys(installed))); nearest != "" {
 		advice = "did you mean " + nearest + "?"
 	}
 	return api.Invalid("packages", "no selected node has reported a package named or built from %s; %s", missing[0], advice)
-}
-
-// nearestName returns the one of names that typed probably stands for, or "".
-func nearestName(typed string, names map[string]bool) (nearest string) {
-	least := min(len(typed)/3, 2) + 1 // otherwise any short name would be near any other
-	for _, name := range slices.Sorted(maps.Keys(names)) {
-		if distance := strictjson.EditDistance(typed, name); distance < least {
-			nearest, least = name, distance
-		}
-	}
-	return nearest
 }
