@@ -8,6 +8,13 @@ import (
 	"muster.internal/api/resource"
 )
 
+// NodeSilence is how long after its last poll or heartbeat a node becomes disconnected. It does so
+// sooner if its connection was closed, its replica has failed, or its BMC has seen it off.
+//
+// Being disconnected is not yet an outage, which raises the event node.disconnected after a longer,
+// configurable silence. No length of silence makes a node lost: only an operator decides that.
+const NodeSilence = 2 * time.Minute
+
 // LinkService is the agent's connection to the control plane (the link): the API that
 // the agent calls once it has a certificate. The certificate identifies the node. No
 // method takes a node ID, so an agent cannot act for another node.

@@ -48,9 +48,9 @@ type Config struct {
 	// HeartbeatInterval is how often machines should send a heartbeat. The default is
 	// 30 seconds.
 	HeartbeatInterval time.Duration
-	// DisconnectAfter is how long a node must be silent to raise the event disconnected. The
-	// default is delivery.DefaultDisconnectAfter.
-	DisconnectAfter time.Duration
+	// OutageAfter is how long a node must be silent for that to be an outage, which raises the
+	// event node.disconnected. The default is delivery.DefaultOutageAfter.
+	OutageAfter time.Duration
 	// Budget is the disruption budget until an operator sets one. The default is
 	// api.DefaultBudget.
 	Budget *api.Budget

@@ -92,7 +92,7 @@ func NewFeatures(s *store.Store, cfg Config) *Features {
 	f.Erasure = erasure.New(c, f.Replicas, f.Planning, f.Power)
 	f.BurnIn = burnin.New(c)
 	f.Nodes = nodes.New(c, f.Auth, f.Netboot, f.Quorums, f.Planning, f.Power, f.Erasure)
-	f.Delivery = delivery.New(c, cfg.DisconnectAfter,
+	f.Delivery = delivery.New(c, cfg.OutageAfter,
 		f.Secrets, f.Replicas, f.Auth, f.Keys, f.Netboot, f.Quorums, f.Planning, f.Grants, f.Power, f.Nodes)
 	f.Recovery = recovery.New(c, f.Replicas, f.Keys, f.Planning, f.Delivery)
 	f.Apply = apply.New(c)

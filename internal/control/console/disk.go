@@ -34,7 +34,7 @@ func disksPage(r *request) (*page, error) {
 }
 
 func diskTable(r *request, f api.DiskFilter) (*table, error) {
-	lost, err := findLostNodes(r)
+	disconnected, err := findDisconnectedNodes(r)
 	if err != nil {
 		return nil, err
 	}
@@ -46,7 +46,7 @@ func diskTable(r *request, f api.DiskFilter) (*table, error) {
 		return cmp.Or(cmp.Compare(a.NodeID, b.NodeID), cmp.Compare(a.Disk.Path, b.Disk.Path))
 	})
 	for _, k := range disks.Items {
-		t.add(k.ID, diskLink(k).withDetail(k.Disk.Path), lost.qualify(k.NodeID, diskStatus(k)), nodeLink(k.NodeID, k.NodeName), diskModel(k.Disk),
+		t.add(k.ID, diskLink(k).withDetail(k.Disk.Path), disconnected.qualify(k.NodeID, diskStatus(k)), nodeLink(k.NodeID, k.NodeName), diskModel(k.Disk),
 			text(display.Size(k.Disk.Size)), diskUse(k), labelChips(k.Labels)).withMenu(diskButtons(r, k)...)
 	}
 	return t.paginate(r, disks.Next), err
@@ -165,15 +165,15 @@ func diskPage(r *request) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	lost, err := findLostNodes(r)
+	disconnected, err := findDisconnectedNodes(r)
 	if err != nil {
 		return nil, err
 	}
-	machine, status := nodeLink(k.NodeID, k.NodeName), lost.qualify(k.NodeID, diskStatus(k))
+	machine, status := nodeLink(k.NodeID, k.NodeName), disconnected.qualify(k.NodeID, diskStatus(k))
 	buttons := diskButtons(r, k)
 	p := &page{Parent: link("Disks", "/disks"), Title: k.Disk.Name(), Status: []value{status}, Buttons: buttons[:2], Menu: buttons[2:],
 		Subtitle: joinNonEmpty(diskModel(k.Disk).Text, display.Size(k.Disk.Size), k.Disk.Path+" in "+machine.Text)}
-	p.Stale = lost[k.NodeID]
+	p.Stale = disconnected[k.NodeID]
 	if p.Stale {
 		p.add(staleNotice)
 	}
@@ -244,18 +244,18 @@ func unadoptedDisksPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	lost, err := findLostNodes(r)
+	disconnected, err := findDisconnectedNodes(r)
 	if err != nil {
 		return p, err
 	}
-	t := unadoptedDiskTable(r, disks.Items, lost).paginate(r, disks.Next)
+	t := unadoptedDiskTable(r, disks.Items, disconnected).paginate(r, disks.Next)
 	if disks.Next != "" {
 		t.Empty = empty{Title: "The nodes on this page have no unadopted disks", Text: "The next page covers more nodes."}
 	}
 	return p.add(newCard("", t)), nil
 }
 
-func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk, lost lostNodes) *table {
+func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk, disconnected disconnectedNodes) *table {
 	t := newTable(empty{Title: "No unadopted disks", Text: "A disk that is attached to a node appears here until you adopt it."},
 		"Disk", "Status", "Machine", "Model", "Size", "Slot")
 	t.Bulk = []button{r.button("disk-adopt")}
@@ -270,7 +270,7 @@ func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk, lost lostNodes) *
 		} else if u.PreviousDiskID != "" {
 			status.Detail = "It was in the fleet before."
 		}
-		status = lost.qualify(u.NodeID, status)
+		status = disconnected.qualify(u.NodeID, status)
 		id := unadoptedDiskID(u)
 		t.add(id, mono(u.Disk.Disk.Name()).withDetail(diskPaths(u.Disk.Disk)), status, nodeLink(u.NodeID, u.Hostname), diskModel(u.Disk.Disk), text(display.Size(u.Disk.Size)), text(u.Disk.Slot)).
 			withMenu(r.button("disk-adopt", "id", id).disabledFor(sentence(u.Refused)), r.button("disk-erase", "id", id))
@@ -310,7 +310,7 @@ func machineDisksTab(r *request, p *page, m api.MachineDetail) error {
 	p.add(newCard("Adopted disks", adopted))
 	others, err := api.All(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: m.NodeID})
 	if len(others) > 0 {
-		t := unadoptedDiskTable(r, others, lostNodes{m.NodeID: p.Stale})
+		t := unadoptedDiskTable(r, others, disconnectedNodes{m.NodeID: p.Stale})
 		t.removeColumn("Machine")
 		t.Bulk = nil // a page has one selection
 		p.add(card{Title: "Unadopted disks", Note: "attached, but not available to placements", Body: []component{t}})

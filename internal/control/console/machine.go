@@ -51,7 +51,7 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 	p.add(machineNotices(r, m, node)...)
 	p.add(policyNotices(r, m.MachineView)...)
 	if m.Status == api.StatusDisconnected {
-		p.add(lostNodeCard(r, m.MachineView))
+		p.add(disconnectedCard(r, m.MachineView))
 	}
 	p.add(handOverNotices(node.HandOvers...)...)
 	p.add(leftBehindNotices(r, node.LeftBehind)...)

@@ -185,8 +185,8 @@ func healthTiles(s api.FleetStatus) tiles {
 		return t
 	}
 	disks := ratio("Disks", "/disks", s.Disks, string(api.DiskInService), "missing or leaving", api.RefDisk)
-	if lost := s.Nodes["disconnected"]; lost > 0 && disks.Tone == display.Good {
-		disks.Detail, disks.Tone = "Unknown on "+api.Count(lost, "node"), display.Neutral
+	if disconnected := s.Nodes["disconnected"]; disconnected > 0 && disks.Tone == display.Good {
+		disks.Detail, disks.Tone = "Unknown on "+api.Count(disconnected, "node"), display.Neutral
 	}
 	return tiles{
 		ratio("Nodes", "/machines", s.Nodes, "connected", "disconnected", api.RefNode),

@@ -133,7 +133,7 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 		}
 		for _, m := range g.Members {
 			disk := poolMember(m, disks)
-			disk.Status = lostNodes{nodeID: p.Stale}.qualify(nodeID, disk.Status)
+			disk.Status = disconnectedNodes{nodeID: p.Stale}.qualify(nodeID, disk.Status)
 			group.Disks = append(group.Disks, disk)
 		}
 		diagram.Groups = append(diagram.Groups, group)

@@ -6,7 +6,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/clock"
 )
@@ -107,10 +106,10 @@ func resetFutureContact(t *store.Tx, node string) error {
 }
 
 const (
-	// DefaultDisconnectAfter is the default of Config.DisconnectAfter.
-	DefaultDisconnectAfter = 5 * time.Minute
-	// MinDisconnectAfter is its minimum. A replica learns of the others' agents a minute late.
-	MinDisconnectAfter = presence.Grace
+	// DefaultOutageAfter is the default of Config.OutageAfter.
+	DefaultOutageAfter = 5 * time.Minute
+	// MinOutageAfter is the minimum of Config.OutageAfter. A replica learns of the others' agents a minute late.
+	MinOutageAfter = api.NodeSilence
 )
 
 // flushContacts saves when machines were last seen and which nodes are connected.
@@ -127,12 +126,12 @@ func (s *Service) flushContacts(ctx context.Context) error {
 	return s.SaveLinks(ctx)
 }
 
-// emitOutages emits the events for nodes that have disconnected or returned. After a start of
-// the control plane, agents get presence.Grace to reconnect, which is longer than their backoff.
+// emitOutages emits the events for outages that have begun or ended. After a start of
+// the control plane, agents get api.NodeSilence to reconnect, which is longer than their backoff.
 func (s *Service) emitOutages(ctx context.Context, now time.Time) error {
 	return s.History.UnlessRecovering(ctx, func(ctx context.Context) error {
-		threshold := s.disconnectAfter
-		if now.Sub(s.History.ServingSince()) < presence.Grace {
+		threshold := s.outageAfter
+		if now.Sub(s.History.ServingSince()) < api.NodeSilence {
 			threshold = 0
 		}
 		_, err := s.EmitOutages(ctx, now, threshold)

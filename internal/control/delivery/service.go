@@ -36,16 +36,16 @@ type Service struct {
 	power    *power.Service
 	nodes    *nodes.Service
 
-	disconnectAfter time.Duration
-	flaps           *flapTracker // limits health events per node
-	generations     generationCache
-	shared          *sharedCache
+	outageAfter time.Duration
+	flaps       *flapTracker // limits health events per node
+	generations generationCache
+	shared      *sharedCache
 }
 
-// New returns the service, and adds its tasks to c. A node that is silent for disconnectAfter, or
-// DefaultDisconnectAfter if that is zero, raises the event disconnected.
+// New returns the service, and adds its tasks to c. A node that is silent for outageAfter, or
+// DefaultOutageAfter if that is zero, has an outage, which raises the event node.disconnected.
 func New(
-	c *core.Core, disconnectAfter time.Duration, secrets *secrets.Service, replicas *replicas.Service, auth *auth.Service,
+	c *core.Core, outageAfter time.Duration, secrets *secrets.Service, replicas *replicas.Service, auth *auth.Service,
 	keys *keys.Service, netboot *netboot.Service, quorums *quorums.Service, planning *planning.Service,
 	grants *grants.Service, power *power.Service, nodes *nodes.Service,
 ) *Service {
@@ -53,7 +53,7 @@ func New(
 		Core: c, secrets: secrets, replicas: replicas, auth: auth, keys: keys, netboot: netboot,
 		quorums: quorums, planning: planning, grants: grants, power: power, nodes: nodes,
 	}
-	s.disconnectAfter, s.flaps = cmp.Or(disconnectAfter, DefaultDisconnectAfter), newFlapTracker()
+	s.outageAfter, s.flaps = cmp.Or(outageAfter, DefaultOutageAfter), newFlapTracker()
 	s.History.OnChange(s.generations.clear)
 	s.shared = newSharedCache(c.Metrics)
 	s.Watcher.Observe(s.wakePolls)

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"muster.internal/api"
-	"muster.internal/internal/control/presence"
 	"muster.internal/internal/domain/blueprint"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/sys/ctxtime"
@@ -238,7 +237,7 @@ func (p *planLoop) refreshLinks(state *FleetState) (same bool) {
 // remove its placements, and assuming it is up could remove others. A node whose
 // own connection broke, or that has missed the failover from its replica, is known to be down.
 func (p *planLoop) awaitedNode(state *FleetState) string {
-	if state.Blueprint == nil || p.service.Now().Sub(p.service.History.Opened()) >= presence.Grace {
+	if state.Blueprint == nil || p.service.Now().Sub(p.service.History.Opened()) >= api.NodeSilence {
 		return ""
 	}
 	placed := map[string]bool{}

@@ -17,13 +17,13 @@ func TestLagDisconnectsNoNode(t *testing.T) {
 		now    time.Duration
 		linked bool
 	}{
-		{"one late flush", func(l *Lag) { l.Flushed(after(Grace - 2*FlushInterval)); l.Flushed(after(Grace)) }, Grace, false},
+		{"one late flush", func(l *Lag) { l.Flushed(after(api.NodeSilence - 2*FlushInterval)); l.Flushed(after(api.NodeSilence)) }, api.NodeSilence, false},
 		{"a stall that no flush has ended", func(l *Lag) { l.Flushed(start) }, time.Hour, true},
 		{"after a stall", func(l *Lag) { l.Flushed(start); l.Flushed(after(time.Hour)) }, time.Hour + FlushInterval, true},
-		{"a short queue", func(l *Lag) { l.Queued(after(Grace), time.Second) }, Grace, false},
-		{"a long queue", func(l *Lag) { l.Queued(after(Grace), 20*time.Second) }, Grace, true},
-		{"once it has had time to return", func(l *Lag) { l.Queued(after(Grace), 20*time.Second) }, Grace + time.Minute, false},
-		{"slow planning", pass, Grace, false},
+		{"a short queue", func(l *Lag) { l.Queued(after(api.NodeSilence), time.Second) }, api.NodeSilence, false},
+		{"a long queue", func(l *Lag) { l.Queued(after(api.NodeSilence), 20*time.Second) }, api.NodeSilence, true},
+		{"once it has had time to return", func(l *Lag) { l.Queued(after(api.NodeSilence), 20*time.Second) }, api.NodeSilence + time.Minute, false},
+		{"slow planning", pass, api.NodeSilence, false},
 	} {
 		p, n := NewTracker(time.Time{}), api.Node{Link: &api.NodeLink{LastLinked: start}}
 		c.record(&p.Lag)
@@ -47,7 +47,7 @@ func TestMissedTurnsKeepNodeConnected(t *testing.T) {
 	for i := range 360 {
 		now = now.Add(10 * time.Second)
 		p.Lag.Queued(now, 20*time.Second)
-		if p.MarkSaved(now, p.UnsavedNodes(now)); i%18 == 17 { // less often than Grace
+		if p.MarkSaved(now, p.UnsavedNodes(now)); i%18 == 17 { // less often than api.NodeSilence
 			p.RecordMissedTurn(now, "waiting")
 		}
 	}

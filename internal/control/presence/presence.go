@@ -12,9 +12,7 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-const Grace = 2 * time.Minute // silence after which a node counts as disconnected
-
-// BrokenLinkGrace replaces Grace after a poll's connection was closed. It leaves
+// BrokenLinkGrace replaces api.NodeSilence after a poll's connection was closed. It leaves
 // time for the agent to poll another replica, and for that one to save its state.
 const BrokenLinkGrace = 15 * time.Second
 
@@ -22,7 +20,7 @@ const linkSaveInterval = time.Minute // resolution of the stored last-connected 
 
 const probeRequestInterval = 2 * time.Second // per node; stays within pollRate
 
-const evidenceLifetime = Grace // well beyond the age at which the planner ignores a probe
+const evidenceLifetime = api.NodeSilence // well beyond the age at which the planner ignores a probe
 
 const maxConcurrentPolls = 8 // per node: one live poll plus some broken ones
 
@@ -131,7 +129,7 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	// After a missed response, any replica may have recorded the previous poll as broken.
 	n.changed = n.changed || n.request != stored || n.broken || reported.Missed || n.skew != skew
 	n.skew = skew
-	if n.changed || n.polls == 1 && now().Sub(n.last) >= Grace {
+	if n.changed || n.polls == 1 && now().Sub(n.last) >= api.NodeSilence {
 		p.Changes.Add(1)
 	}
 	n.last, n.request = now(), stored
@@ -308,7 +306,7 @@ func (p *Tracker) MarkSaved(now time.Time, seen []NodeSeen) {
 	}
 	behind := p.Lag.Periods(now)
 	for id, n := range p.nodes {
-		if n.polls == 0 && !n.changed && now.After(behind.SilenceDeadline(n.last, Grace)) {
+		if n.polls == 0 && !n.changed && now.After(behind.SilenceDeadline(n.last, api.NodeSilence)) {
 			delete(p.nodes, id)
 		}
 	}
@@ -326,7 +324,9 @@ func (p *Tracker) FillLink(now time.Time, node *api.Node) {
 		node.Link.Unconfirmed = p.isUnconfirmed(node.Link)
 		// A timestamp far in the future came from a clock that was ahead and proves
 		// nothing.
-		node.Link.Linked = now.Sub(node.Link.LastLinked) > -Grace && !p.isSilent(now, node.Link) && node.State != api.NodeDecommissioned && node.Policy != api.PolicyExpunged
+		isPlausible := now.Sub(node.Link.LastLinked) > -api.NodeSilence
+		hasLeft := node.State == api.NodeDecommissioned || node.Policy == api.PolicyExpunged
+		node.Link.Linked = isPlausible && !p.isSilent(now, node.Link) && !hasLeft
 		node.Link.Unconfirmed = node.Link.Unconfirmed && node.Link.Linked
 		if at := node.Link.LastLinked; node.LastSeen == nil || node.LastSeen.Before(at) {
 			node.LastSeen = &at
@@ -354,7 +354,7 @@ func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeL
 		l.LastLinked = now
 	}
 	switch {
-	case stored == nil, stored.LastLinked.Sub(now) > Grace:
+	case stored == nil, stored.LastLinked.Sub(now) > api.NodeSilence:
 		return l
 	case stored.PolledAt.After(n.polledAt) && !n.isPolling():
 		return stored
@@ -385,7 +385,7 @@ func allowedSilence(l *api.NodeLink) time.Duration {
 	if l.Broken {
 		return BrokenLinkGrace
 	}
-	return Grace
+	return api.NodeSilence
 }
 
 // NodeSeen records when a node's agent last polled the control plane, and the poll's

@@ -22,7 +22,7 @@ func TestPresenceSavesInBatches(t *testing.T) {
 			poll.End()
 		}
 	}
-	now = now.Add(Grace + time.Minute)
+	now = now.Add(api.NodeSilence + time.Minute)
 	seen := p.UnsavedNodes(now)
 	if len(seen) != 2 {
 		t.Fatalf("%d unsaved nodes, want 2", len(seen))

@@ -7,7 +7,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/pki"
-	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/clock"
 )
@@ -61,7 +60,7 @@ func (s *Service) observeClock(ctx context.Context) (clock.Observation, error) {
 	if o.Now.Before(pki.EarliestTime) {
 		o.Nodes.Agree = false // they have lost their time too
 	}
-	isStarting := o.Now.Sub(s.History.Opened()) < presence.Grace
+	isStarting := o.Now.Sub(s.History.Opened()) < api.NodeSilence
 	disagree := o.Nodes.Count > 0 && !o.Nodes.Agree
 	if !isStarting && !disagree {
 		return o, nil

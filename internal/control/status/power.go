@@ -53,7 +53,7 @@ func (s *Service) addChoices(ctx context.Context, x *api.Explanation, n api.Node
 	}
 	if m.Status == api.StatusDisconnected {
 		x.Status = append([]string{"machine " + m.Name + " is " + m.StatusText()}, x.Status...)
-		x.SuggestedActions = append(explain.LostNodeChoices(m.MachineView, status.Argument(&m.MachineView, m.Name)), x.SuggestedActions...)
+		x.SuggestedActions = append(explain.DisconnectedChoices(m.MachineView, status.Argument(&m.MachineView, m.Name)), x.SuggestedActions...)
 	}
 	return nil
 }

@@ -39,9 +39,9 @@ type Evidence struct {
 }
 
 const (
-	// booterTimeout is how long a booter may be silent before it counts as down.
-	// Booters report at least every 45 s.
-	booterTimeout = 2 * time.Minute
+	// booterDownAfter is how long a booter must be silent before a failed boot is blamed on it.
+	// It is longer than status.BooterSilence, after which the booter is merely shown as silent.
+	booterDownAfter = 2 * time.Minute
 	// stageTimeout is how long a boot stage may take before it counts as stuck.
 	// Firmware retries much sooner.
 	stageTimeout = 45 * time.Second
@@ -195,7 +195,7 @@ func (c *diagnosis) describeBooters() []api.ExplainedBooter {
 	}
 	for _, b := range c.Booters {
 		e := api.ExplainedBooter{Booter: b.Booter, LastSeen: b.LastSeen, Errors: b.Errors, Behind: max(0, c.Head-b.Seq),
-			Alive:  !b.Stopped && b.LastSeen != nil && c.Now.Sub(*b.LastSeen) < booterTimeout,
+			Alive:  !b.Stopped && b.LastSeen != nil && c.Now.Sub(*b.LastSeen) < booterDownAfter,
 			Staged: wants == nil || slices.Contains(b.Staged, wants.Digest),
 			Seen:   slices.ContainsFunc(c.Traces, func(t api.BootTrace) bool { return t.Booter == b.Booter && len(t.Steps) > 0 })}
 		out = append(out, e)

@@ -14,9 +14,9 @@ import (
 // before it counts as failed.
 const maxInterruptions = 3
 
-// disconnectTimeout is how long a node may be silent after a change before the change
+// reconnectTimeout is how long a node may be silent after a change before the change
 // counts as failed. Restarting the network or the agent disconnects it briefly.
-const disconnectTimeout = 2 * time.Minute
+const reconnectTimeout = 2 * time.Minute
 
 // minHealthy returns how long a placement of m must stay healthy to be verified.
 func (p *plan) minHealthy(m *module.Module) time.Duration {
@@ -190,7 +190,7 @@ func (p *plan) verificationFailure(m *module.Module, n *node, at int) string {
 			return fmt.Sprintf("its node disconnected after the change, and did not revert it and reconnect within %v; check its screen", revert)
 		}
 	case n.in.Disconnected:
-		if limit := min(deadline, disconnectTimeout); p.hasMissed(v.StartedAt, limit) && p.hasMissed(n.in.LastContact, limit) {
+		if limit := min(deadline, reconnectTimeout); p.hasMissed(v.StartedAt, limit) && p.hasMissed(n.in.LastContact, limit) {
 			return "its node disconnected after the change"
 		}
 	case seen != nil && (seen.Failed || seen.Kept):

@@ -158,7 +158,7 @@ func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
 		l.add(api.AttentionNodeDisconnected, node, "receives no updates because its registration is "+string(n.Held), "machine explain "+n.ServerUUID)
 	case s.isInFirstReboot(f.AsOf) && v.Power != api.PowerOff:
 	default:
-		f.checkLostNode(l, s, v, node, explainNode)
+		f.checkDisconnected(l, s, v, node, explainNode)
 	}
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)

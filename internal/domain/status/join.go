@@ -99,9 +99,6 @@ func valueOrZero[T any](p *T) (value T) {
 	return value
 }
 
-// heartbeatSilence is how long a node that sends only heartbeats counts as connected after one.
-const heartbeatSilence = 2 * time.Minute
-
 // view returns the parts of the server's view that come from its records.
 func (s *server) view(now time.Time) api.MachineView {
 	m, r, n, x := &s.identity, &s.registration, &s.node, &s.expected
@@ -140,7 +137,7 @@ func (s *server) view(now time.Time) api.MachineView {
 		v.Connected, v.LastLinked, v.RunningImage = l.Linked && n.Held == "", l.LastLinked, l.Image.Name
 		v.AgentVersion = l.Version
 	} else if n.SendsOnlyHeartbeats() && inFleet(&v) {
-		v.Connected, v.LastLinked = now.Sub(*n.LastSeen).Abs() < heartbeatSilence && n.Held == "", *n.LastSeen
+		v.Connected, v.LastLinked = now.Sub(*n.LastSeen).Abs() < api.NodeSilence && n.Held == "", *n.LastSeen
 	}
 	return v
 }

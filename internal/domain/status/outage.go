@@ -156,8 +156,8 @@ func (f *fleetFacts) findLosses(nodeID string) (down, others []string) {
 	return append(down, f.Nodes[nodeID].OwnGuests...), others
 }
 
-// checkLostNode lists a node that is out of contact, with what it took down.
-func (f *fleetFacts) checkLostNode(l *itemList, s *server, v *api.MachineView, node subject, command string) {
+// checkDisconnected lists a node that is out of contact, with what it took down.
+func (f *fleetFacts) checkDisconnected(l *itemList, s *server, v *api.MachineView, node subject, command string) {
 	down, others := f.findLosses(v.NodeID)
 	message := "disconnected since " + v.LastLinked.UTC().Format(time.DateTime) + " UTC"
 	switch {

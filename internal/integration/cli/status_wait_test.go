@@ -16,7 +16,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/cli/clitest"
 	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/control/presence"
 	"muster.internal/internal/domain/work"
 	"muster.internal/internal/sim"
 	"muster.internal/internal/sim/dev"
@@ -271,7 +270,7 @@ func (f *waitFleet) now() time.Time { return time.Now().Add(time.Duration(f.ahea
 // advance moves the clock in steps, and hears from the connected agents before each. One jump between two
 // polls would disconnect a node, and the planner stops the placements of such a node without waiting.
 func (f *waitFleet) advance(d time.Duration) {
-	const step = presence.Grace / 4
+	const step = api.NodeSilence / 4
 	for ; d > 0; d -= step {
 		now := f.now()
 		isSilent := func(n api.Node) bool { return n.Link != nil && n.Link.Linked && n.Link.LastLinked.Before(now) }

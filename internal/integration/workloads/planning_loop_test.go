@@ -11,7 +11,6 @@ import (
 	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/planning"
-	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/status"
 )
 
@@ -77,7 +76,7 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 			}
 			poll.End()
 		}},
-		{"a node disconnects", func() { clock.Advance(2 * presence.Grace) }},
+		{"a node disconnects", func() { clock.Advance(2 * api.NodeSilence) }},
 	} {
 		step.do()
 		if !replanned() {

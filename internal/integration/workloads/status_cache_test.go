@@ -8,7 +8,6 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/status"
 	"muster.internal/internal/testbed"
 )
@@ -31,7 +30,7 @@ func TestStatusFollowsConnections(t *testing.T) {
 	expect("at first", "disconnected")
 	connect()
 	expect("after a poll", "connected")
-	f.Advance(2 * presence.Grace)
+	f.Advance(2 * api.NodeSilence)
 	expect("after a silence", "disconnected")
 	connect()
 	expect("after another poll", "connected")

@@ -71,7 +71,7 @@ const (
 	planProbing = 4 * time.Second        // while probes are unanswered
 	planLate    = 10 * time.Second       // after a call from an agent
 
-	silenceTime = 2*time.Minute + planLate
+	silenceTime = api.NodeSilence + planLate
 )
 
 // databaseCount numbers the in-memory databases, whose names are global to the process.
@@ -454,7 +454,7 @@ func (p *controlPlane) dropPoll(q *parkedPoll) {
 func (p *controlPlane) dropAbandonedPoll(q *parkedPoll) {
 	p.dropPoll(q)
 	p.watchSilence()
-	p.w.scheduleAfter(delivery.DefaultDisconnectAfter, func() { // by then, the ticks are too rare to report the outage
+	p.w.scheduleAfter(delivery.DefaultOutageAfter, func() { // by then, the ticks are too rare to report the outage
 		if p.c != nil {
 			p.w.must(p.c.Delivery.SaveLinks(p.w.ctx))
 			p.auditPending = true

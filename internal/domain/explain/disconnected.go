@@ -5,9 +5,9 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// LostNodeChoices returns what an operator can do about a disconnected node, from the mildest choice to the most
+// DisconnectedChoices returns what an operator can do about a disconnected node, from the mildest choice to the most
 // final: power on, wait, expunge, replace. name is how a command names the machine.
-func LostNodeChoices(v api.MachineView, name string) []api.SuggestedAction {
+func DisconnectedChoices(v api.MachineView, name string) []api.SuggestedAction {
 	power := api.SuggestedAction{Command: "muster machine power on " + name, Effect: "power on: starts the machine through its BMC"}
 	expunge := api.SuggestedAction{Command: "muster machine expunge " + name + ` --reason "the server has died"`,
 		Effect: "expunge, if it will never return: gives up the data on its disks for good, and starts its replicas on other nodes"}

@@ -9,23 +9,23 @@ import (
 
 var staleNotice = notice{Tone: display.Warning, Text: "The node is disconnected, so what it last reported may no longer be true."}
 
-// lostNodes is the set of the IDs of disconnected nodes.
-type lostNodes map[string]bool
+// disconnectedNodes is the set of the IDs of disconnected nodes.
+type disconnectedNodes map[string]bool
 
-func findLostNodes(r *request) (lostNodes, error) {
-	lost := lostNodes{}
+func findDisconnectedNodes(r *request) (disconnectedNodes, error) {
+	disconnected := disconnectedNodes{}
 	for m, err := range eachMachine(r, api.MachineViewFilter{Status: api.StatusDisconnected}) {
 		if err != nil {
 			return nil, err
 		}
-		lost[m.NodeID] = true
+		disconnected[m.NodeID] = true
 	}
-	return lost, nil
+	return disconnected, nil
 }
 
 // qualify returns the status of a node's part, unless it is good news that the node cannot confirm.
-func (lost lostNodes) qualify(nodeID string, reported value) value {
-	if lost[nodeID] && reported.Badge == display.Good {
+func (disconnected disconnectedNodes) qualify(nodeID string, reported value) value {
+	if disconnected[nodeID] && reported.Badge == display.Good {
 		return value{Text: "Unknown", Badge: display.Neutral, Detail: "its node is disconnected"}
 	}
 	return reported
@@ -42,13 +42,13 @@ func startActions(m api.MachineView) []string {
 	return []string{"power-on"}
 }
 
-// lostNodeCard shows the choices of "muster machine explain" for a disconnected node.
-func lostNodeCard(r *request, m api.MachineView) card {
+// disconnectedCard shows the choices of "muster machine explain" for a disconnected node.
+func disconnectedCard(r *request, m api.MachineView) card {
 	buttons := [][]button{ // in the order of the choices
 		machineButtonsFor(r, m, startActions(m)...), nil, machineButtonsFor(r, m, "node-expunge"), {linkButton("Add machines", "/enrollment")},
 	}
 	var choices itemList
-	for i, c := range explain.LostNodeChoices(m, status.Argument(&m, m.Name)) {
+	for i, c := range explain.DisconnectedChoices(m, status.Argument(&m, m.Name)) {
 		choices = append(choices, item{Text: sentence(c.Effect), Command: c.Command, Buttons: buttons[i]})
 	}
 	return newCard("What you can do", choices)
