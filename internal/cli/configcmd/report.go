@@ -71,7 +71,9 @@ Exits with code 1 if the apply failed or, with --health, if a placement is unhea
 				a.PrintFields(w, "node", r.NodeID, "outcome", r.Report.Outcome,
 					"reported", r.ReportedAt, "trigger", r.Report.Trigger, "version", r.Report.Version,
 					"ok", r.Report.CountOutcomes()[resource.OutcomeOK])
-				WarnAgentRollback(a, w, r.Report.AgentRollback)
+				if rollback := r.Report.AgentRollback; rollback != nil {
+					a.Warn(w, "%s", rollback.String())
+				}
 				printReport(a, w, r.Report)
 				for _, remedy := range explain.Remedies(n.Ref(), r.Report) {
 					fmt.Fprintln(a.Stderr, display.Clean(remedy))
@@ -367,11 +369,4 @@ func reportNow(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node)
 		}
 		return "a report from " + n.Name(), nil
 	})
-}
-
-// WarnAgentRollback warns that an upgrade of the agent was taken back, unless b is nil.
-func WarnAgentRollback(a *cmdutil.App, w io.Writer, b *resource.AgentRollback) {
-	if b != nil {
-		a.Warn(w, "%s", b.String())
-	}
 }

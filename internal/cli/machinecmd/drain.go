@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 )
 
 func machineDrain(a *cmdutil.App) *cobra.Command {
@@ -67,17 +68,13 @@ func followDrain(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, was api.N
 	}
 	return a.PrintResultAndWait(ctx, n, done, func(w io.Writer) {
 		printResult(w)
-		warnForced(a, w, *n)
+		if warning := explain.BudgetOverride(*n); warning != "" {
+			a.Warn(w, "%s", warning)
+		}
 		if n.State != api.NodeDecommissioned {
 			configcmd.WarnHeld(a, was)
 		}
 		modulecmd.PrintClaims(a, w, claims, disks...)
 		a.PrintProgressHint(api.SubjectNode, n.Ref())
 	})
-}
-
-func warnForced(a *cmdutil.App, w io.Writer, n api.Node) {
-	if n.ForceReason != "" && n.State != api.NodeDecommissioned {
-		a.Warn(w, "the node ignores the disruption budget until its policy changes: %s", n.ForceReason)
-	}
 }

@@ -122,7 +122,7 @@ func (o *settingFlags) apply(a *cmdutil.App, c *cobra.Command, f cmdutil.Fleet, 
 	if reservesCapacity(c) {
 		r.Reservoir = o.reservoirChange(c)
 		r.describe("change the reserved capacity of machine "+m.Name,
-			"reserved capacity: "+cmp.Or(formatCapacity(r.Reservoir.Apply(m.Node.Reservoir)), "none"))
+			"reserved capacity: "+cmp.Or(display.Capacity(r.Reservoir.Apply(m.Node.Reservoir)), "none"))
 	}
 	if o.ownership != "" {
 		was, err := f.MachinePower(c.Context(), m.PowerID())
@@ -229,19 +229,4 @@ func (r *settingsRequest) setPassword(m api.MachineDetail, o *settingFlags) {
 	}
 	r.RootPassword = &o.password
 	r.describe("set the root password of machine "+m.Name, "root password set; it takes effect at the next boot")
-}
-
-// formatCapacity describes the nonzero amounts in c. It returns "" if there are none.
-func formatCapacity(c module.Capacity) string {
-	var words []string
-	if c.CPUMillis > 0 {
-		words = append(words, fmt.Sprintf("%d.%03d processors", c.CPUMillis/1000, c.CPUMillis%1000))
-	}
-	if c.MemoryMiB > 0 {
-		words = append(words, formatMemory(c.MemoryMiB)+" of memory")
-	}
-	if c.DiskMiB > 0 {
-		words = append(words, display.Size(c.DiskMiB<<20)+" of pool space")
-	}
-	return strings.Join(words, ", ")
 }

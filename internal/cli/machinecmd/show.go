@@ -17,6 +17,7 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/burnin"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/status"
 )
@@ -215,7 +216,7 @@ func nodeFields(a *cmdutil.App, d api.NodeDetail) []any {
 		fields = append(fields, "agent", formatLink(a, d.Node), "version", d.Link.Version, "shared data", d.SharedData())
 	}
 	return append(fields, "boots from", d.BootSources(), "overlay", d.Overlay.String(), "labels", cmdutil.FormatLabels(d.Labels),
-		"reserved", formatCapacity(d.Reservoir))
+		"reserved", display.Capacity(d.Reservoir))
 }
 
 func printInventoryWarnings(a *cmdutil.App, w io.Writer, warnings []api.InventoryWarning) {
@@ -257,29 +258,8 @@ func printTombstone(a *cmdutil.App, w io.Writer, x *api.Expunged) {
 	if x == nil {
 		return
 	}
-	line := fmt.Sprintf("expunged %s by %s", a.RelativeTime(&x.At), display.Clean(x.By))
-	if x.Reason != "" {
-		line += ": " + display.Clean(x.Reason)
+	fmt.Fprintln(w, a.Colorize(cmdutil.Red, explain.Tombstone(*x, a.RelativeTime)))
+	if confirmations := explain.BooterConfirmations(x.Booters, a.RelativeTime); confirmations != "" {
+		fmt.Fprintln(w, display.Clean(confirmations))
 	}
-	fmt.Fprintln(w, a.Colorize(cmdutil.Red, line))
-	if len(x.Booters) > 0 {
-		fmt.Fprintln(w, formatConfirmations(a, x.Booters))
-	}
-}
-
-func formatConfirmations(a *cmdutil.App, bs []api.BooterConfirmation) string {
-	n := 0
-	var late []string
-	for _, b := range bs {
-		if b.Confirmed {
-			n++
-			continue
-		}
-		late = append(late, fmt.Sprintf("%s has not confirmed, last seen %s", display.Clean(b.Booter), a.RelativeTime(b.LastSeen)))
-	}
-	line := fmt.Sprintf("confirmed by %d of %s", n, api.Count(len(bs), "booter"))
-	if len(late) > 0 {
-		line += "; " + strings.Join(late, "; ")
-	}
-	return line
 }

@@ -10,7 +10,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/cli/cmdutil"
-	"muster.internal/internal/cli/configcmd"
 	"muster.internal/internal/cli/diskcmd"
 	"muster.internal/internal/cli/modulecmd"
 	"muster.internal/internal/domain/display"
@@ -22,27 +21,19 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 	if d.Held != "" {
 		a.Warn(w, "the node is %s", explain.Held(d.Held))
 	}
-	if reason := d.ImageProblem(); reason != "" {
-		a.Warn(w, "%s", reason)
+	for _, warning := range explain.NodeWarnings(d) {
+		a.Warn(w, "%s", warning)
 	}
-	if problem := cmdutil.OrZero(d.LocalBoot).Problem; problem != "" {
-		a.Warn(w, "booting from disk: %s", problem)
+	if problem := d.Link.ClockProblem(); problem != "" {
+		a.Warn(w, "%s", problem)
 	}
-	warnClockSkew(a, w, d.Link)
-	configcmd.WarnAgentRollback(a, w, d.AgentRollback)
 	printKeptBootRecords(w, d.Node)
-	warnForced(a, w, d.Node)
-	for _, o := range d.Commands {
-		if o.Turn != nil {
-			fmt.Fprintf(w, "%s, requested %s by %s; see muster rollout status %s\n", display.Clean(o.Turn.Describe()),
-				a.RelativeTime(&o.RequestedAt), display.Clean(o.RequestedBy), api.ShortID(o.Turn.Rollout))
-			continue
+	for _, c := range d.Commands {
+		line := explain.PendingCommand(c, a.RelativeTime)
+		if c.Turn != nil {
+			line += "; see muster rollout status " + api.ShortID(c.Turn.Rollout)
 		}
-		status := "not delivered yet"
-		if o.DeliveredAt != nil {
-			status = "delivered " + a.RelativeTime(o.DeliveredAt)
-		}
-		fmt.Fprintf(w, "pending command, requested %s by %s: %s (%s)\n", a.RelativeTime(&o.RequestedAt), display.Clean(o.RequestedBy), o.Kind.Describe(), status)
+		fmt.Fprintln(w, display.Clean(line))
 	}
 	if d.DeliveryFailure != nil {
 		a.Warn(w, "%s", explain.DeliveryFailure(*d.DeliveryFailure))
@@ -95,12 +86,6 @@ func printNode(a *cmdutil.App, w io.Writer, d api.NodeDetail) {
 			continue
 		}
 		fmt.Fprintf(w, "%s %s runs on this node and is not managed by muster; acknowledged by %s\n", display.Clean(x.Kind), display.Clean(x.Name), display.Clean(x.AcknowledgedBy))
-	}
-}
-
-func warnClockSkew(a *cmdutil.App, w io.Writer, l *api.NodeLink) {
-	if problem := l.ClockProblem(); problem != "" {
-		a.Warn(w, "%s", problem)
 	}
 }
 

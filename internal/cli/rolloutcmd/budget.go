@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/cli/cmdutil"
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 )
 
 func budgetCmd(a *cmdutil.App) *cobra.Command {
@@ -157,19 +158,7 @@ func warnAboutUnlabeledNodes(ctx context.Context, a *cmdutil.App, f api.Fleet, l
 	if err != nil {
 		return
 	}
-	total, unlabeled := 0, 0
-	for _, n := range nodes {
-		if n.State != api.NodeDecommissioned {
-			if total++; n.Labels[label] == "" {
-				unlabeled++
-			}
-		}
-	}
-	const effect = "a node without it is drained or rebooted only while no other is; set it with muster machine label"
-	switch {
-	case unlabeled == total:
-		a.Warn(a.Stderr, "no node has the label %s; %s", label, effect)
-	case unlabeled > 0:
-		a.Warn(a.Stderr, "the label %s is missing on %d of %d nodes; %s", label, unlabeled, total, effect)
+	if warning := explain.UnlabeledNodes(nodes, label); warning != "" {
+		a.Warn(a.Stderr, "%s; set it with muster machine label", warning)
 	}
 }

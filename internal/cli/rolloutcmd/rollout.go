@@ -151,17 +151,13 @@ func printRolloutDetail(ctx context.Context, a *cmdutil.App, w io.Writer, f cmdu
 			undoes = fmt.Sprintf("%s (%s): %s", api.ShortID(undoes), explain.RolloutChange(failed.Rollout), failed.Reason)
 		}
 	}
-	deferred := ""
-	if len(d.Deferred) > 0 {
-		deferred = api.Count(len(d.Deferred), "node") + ", disconnected, drained or faulty"
-	}
 	override := ""
 	if d.IgnoresWindows && !d.State.Ended() {
 		override = "ignores the maintenance windows"
 	}
 	a.PrintFields(w, "rollout", d.ID, "module", d.Module, "change", explain.RolloutChange(d.Rollout), "rolls back", undoes,
 		"state", display.Rollout(d.Rollout), "reason", d.Reason, "override", override,
-		"progress", display.RolloutProgress(d.Rollout), "deferred", deferred,
+		"progress", display.RolloutProgress(d.Rollout), "deferred", display.RolloutDeferred(d.Rollout),
 		"started", audit.Attribute(a.RelativeTime(&d.StartedAt), d.StartedBy), "last change", d.ProgressAt)
 	printRolloutPlacements(a, w, d.Placements)
 	if d.Patch != nil {

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 )
 
 func budgetPage(r *request) (*page, error) {
@@ -67,18 +68,12 @@ func budgetPage(r *request) (*page, error) {
 
 // warnOfUnlabeledNodes warns if nodes lack the label that is the budget's domain.
 func (d *dialog) warnOfUnlabeledNodes(label string) error {
-	unlabeled := 0
-	for n, err := range api.Each(d.request.ctx, d.request.api.Nodes, api.NodeFilter{}) {
-		if err != nil {
-			return err
-		}
-		if n.State != api.NodeDecommissioned && n.Labels[label] == "" {
-			unlabeled++
-		}
+	nodes, err := api.All(d.request.ctx, d.request.api.Nodes, api.NodeFilter{})
+	if err != nil {
+		return err
 	}
-	if unlabeled > 0 {
-		d.Preview = []component{notice{Tone: display.Warning, Title: fmt.Sprintf("The label %s is missing on %s", label, api.Count(unlabeled, "node")),
-			Text: "A node without it is drained or rebooted only while no other is."}}
+	if warning := explain.UnlabeledNodes(nodes, label); warning != "" {
+		d.Preview = []component{notice{Tone: display.Warning, Text: sentence(warning)}}
 	}
 	return nil
 }

@@ -77,6 +77,14 @@ func relativeTime(t, now time.Time) string {
 	}
 }
 
+// relativeTime is the console's explain.TimeFormat.
+func (r *request) relativeTime(t *time.Time) string {
+	if t == nil {
+		return "never"
+	}
+	return relativeTime(*t, r.now)
+}
+
 // actorName shortens a caller such as operator:alice to the operator's name.
 func actorName(caller string) string { return strings.TrimPrefix(caller, "operator:") }
 

@@ -8,6 +8,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
+	"muster.internal/internal/domain/explain"
 )
 
 // machineTab returns the function for one tab of a machine's page.
@@ -107,13 +108,8 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		notices = append(notices, notice{Tone: display.Busy, Text: "Setup is running.", Buttons: []button{linkButton("View progress", href("/machines", m.ID, "setup"))}})
 	}
 	if x := cmp.Or(node.Expunged, orZero(m.RegistrationRecord).Tombstone); x != nil {
-		n := notice{Tone: display.Danger, Title: "Expunged " + relativeTime(x.At, r.now) + " by " + x.By, Text: sentence(x.Reason)}
-		for _, b := range x.Booters {
-			if !b.Confirmed {
-				n.Items = append(n.Items, "Booter "+b.Booter+" has not received the change.")
-			}
-		}
-		notices = append(notices, n)
+		notices = append(notices, notice{Tone: display.Danger, Title: sentenceCase(explain.Tombstone(*x, r.relativeTime)),
+			Text: sentence(explain.BooterConfirmations(x.Booters, r.relativeTime))})
 	}
 	if q := node.Quorum; q != nil && q.Detail != "" {
 		notices = append(notices, notice{Tone: display.Warning, Title: "Trust quorum: " + string(q.State), Text: sentence(q.Detail),
@@ -132,26 +128,15 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		}
 		notices = append(notices, n)
 	}
-	if node.ForceReason != "" && node.State != api.NodeDecommissioned {
-		notices = append(notices, notice{Tone: display.Warning, Title: "This node ignores the disruption budget until its policy changes", Text: node.ForceReason})
-	}
-	if problem := node.ImageProblem(); problem != "" {
-		notices = append(notices, notice{Tone: display.Warning, Text: sentence(problem)})
-	}
-	if b := node.LocalBoot; b != nil && b.Problem != "" {
-		notices = append(notices, notice{Tone: display.Warning, Title: "Booting from disk needs attention", Text: sentence(b.Problem)})
-	}
-	if b := node.AgentRollback; b != nil {
-		notices = append(notices, notice{Tone: display.Warning, Title: "The agent runs its previous version", Text: b.String() + "."})
+	for _, warning := range explain.NodeWarnings(node) {
+		notices = append(notices, notice{Tone: display.Warning, Text: sentence(warning)})
 	}
 	for _, c := range node.Commands {
+		n := notice{Tone: display.Busy, Text: sentence(explain.PendingCommand(c, r.relativeTime))}
 		if c.Turn != nil {
-			notices = append(notices, notice{Tone: display.Neutral, Title: sentenceCase(c.Turn.Describe()),
-				Text:    fmt.Sprintf("Requested %s by %s.", relativeTime(c.RequestedAt, r.now), actorName(c.RequestedBy)),
-				Buttons: []button{linkButton("View rollout", href("/rollouts", c.Turn.Rollout))}})
-			continue
+			n.Tone, n.Buttons = display.Neutral, []button{linkButton("View rollout", href("/rollouts", c.Turn.Rollout))}
 		}
-		notices = append(notices, notice{Tone: display.Busy, Text: fmt.Sprintf("%s asked the agent to %s %s. It has not finished.", c.RequestedBy, c.Kind.Describe(), relativeTime(c.RequestedAt, r.now))})
+		notices = append(notices, n)
 	}
 	if note := m.Note; note != "" {
 		notices = append(notices, notice{Tone: display.Neutral, Title: "Note", Text: note})
@@ -206,10 +191,6 @@ func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
 	case !m.Connected:
 		connection = badge("disconnected").withDetail("since " + node.Link.LastLinked.UTC().Format(time.DateTime) + " UTC")
 	}
-	var reserved []string
-	if c := node.Reservoir; c.CPUMillis > 0 || c.MemoryMiB > 0 || c.DiskMiB > 0 {
-		reserved = []string{formatCPUMillis(c.CPUMillis) + " CPUs", formatMebibytes(c.MemoryMiB) + " of memory", formatMebibytes(c.DiskMiB) + " of pool space"}
-	}
 	return properties{
 		{"Connection", connection},
 		{"Version", text(node.Link.Version)},
@@ -217,7 +198,7 @@ func agentProperties(m api.MachineDetail, node api.NodeDetail) properties {
 		{"Boots from", text(node.BootSources())},
 		{"Shared data", text(node.SharedData())},
 		{"Overlay", text(node.Overlay.String())},
-		{"Reserved capacity", text(joinNonEmpty(reserved...))},
+		{"Reserved capacity", text(display.Capacity(node.Reservoir))},
 	}.withoutEmpty()
 }
 

@@ -142,10 +142,7 @@ func rolloutPage(r *request) (*page, error) {
 // rolloutSummary shows a rollout's properties next to the planner's next steps.
 func rolloutSummary(d api.RolloutDetail, recent []api.Rollout) columns {
 	o := d.Rollout
-	var deferred value
-	if len(o.Deferred) > 0 {
-		deferred = text(api.Count(len(o.Deferred), "node")).withDetail("Disconnected, drained or faulty")
-	}
+	deferred := text(display.RolloutDeferred(o))
 	summary := columns{newCard("Summary", slices.Concat(
 		properties{{"Progress", rolloutProgress(o)}, {"Deferred", deferred}, {"Module", moduleLink(o.Module)}, {"Image", imageNameLink(o.Image.Name)}}, relatedRollouts(o, recent),
 		properties{{"Started", at(o.StartedAt).withDetail(strings.TrimLeft(audit.Attribute("", d.StartedBy), ": "))}, {"Last change", at(o.ProgressAt)}, {"ID", mono(o.ID)}}).withoutEmpty())}

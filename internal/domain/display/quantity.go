@@ -2,9 +2,11 @@ package display
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/api/module"
 )
 
 // Size formats a number of bytes with three digits, in the decimal units that are printed on disks:
@@ -62,6 +64,21 @@ func CPUSize(c api.CPU) string {
 		return api.Count(c.Threads, "thread")
 	}
 	return api.Count(c.Cores, "core") + ", " + api.Count(c.Threads, "thread")
+}
+
+// Capacity returns text such as "0.500 processors, 2 GiB of memory". It omits the amounts that are zero.
+func Capacity(c module.Capacity) string {
+	var parts []string
+	if c.CPUMillis > 0 {
+		parts = append(parts, fmt.Sprintf("%d.%03d processors", c.CPUMillis/1000, c.CPUMillis%1000))
+	}
+	if c.MemoryMiB > 0 {
+		parts = append(parts, BinarySize(c.MemoryMiB<<20)+" of memory")
+	}
+	if c.DiskMiB > 0 {
+		parts = append(parts, Size(c.DiskMiB<<20)+" of pool space")
+	}
+	return strings.Join(parts, ", ")
 }
 
 // ExactDuration formats a setting of whole seconds in the largest unit that divides it: "30 min", "7 d".

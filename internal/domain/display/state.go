@@ -165,6 +165,14 @@ func RolloutProgress(r api.Rollout) string {
 	return text
 }
 
+// RolloutDeferred counts the nodes that r has skipped for now. It returns "" if there are none.
+func RolloutDeferred(r api.Rollout) string {
+	if len(r.Deferred) == 0 {
+		return ""
+	}
+	return api.Count(len(r.Deferred), "node") + ", disconnected, drained or faulty"
+}
+
 // RolloutPlacements returns a copy of all in which those that need attention come first.
 func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
 	byName := slices.SortedFunc(slices.Values(all), func(a, b api.RolloutPlacement) int { // web-2 before web-10

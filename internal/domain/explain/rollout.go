@@ -30,6 +30,29 @@ func RolloutChange(r api.Rollout) string {
 	return fmt.Sprintf("version %d to %d", r.From.Version, r.To.Version)
 }
 
+// UnlabeledNodes returns a warning if some nodes of the fleet lack the label that is the domain of the
+// disruption budget, and otherwise "".
+func UnlabeledNodes(nodes []api.Node, label string) string {
+	total, unlabeled := 0, 0
+	for _, n := range nodes {
+		if n.State == api.NodeDecommissioned {
+			continue
+		}
+		total++
+		if n.Labels[label] == "" {
+			unlabeled++
+		}
+	}
+	const effect = "a node without it is drained or rebooted only while no other is"
+	switch unlabeled {
+	case total:
+		return fmt.Sprintf("no node has the label %s; %s", label, effect)
+	case 0:
+		return ""
+	}
+	return fmt.Sprintf("the label %s is missing on %d of %d nodes; %s", label, unlabeled, total, effect)
+}
+
 // PatchOutcome describes what a patch rollout does or did on a node, such as "3 updates; reboot: REASON".
 // It is empty until the node is prepared.
 func PatchOutcome(n api.RolloutNode) string {

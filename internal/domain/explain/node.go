@@ -1,0 +1,72 @@
+package explain
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"muster.internal/api"
+)
+
+// A TimeFormat formats a time relative to now, such as "5m ago". The CLI and the console each have their own.
+type TimeFormat func(*time.Time) string
+
+// NodeWarnings returns the warnings that the CLI and the console both show with the details of a node.
+func NodeWarnings(d api.NodeDetail) []string {
+	all := []string{d.ImageProblem()}
+	if d.LocalBoot != nil && d.LocalBoot.Problem != "" {
+		all = append(all, "booting from disk: "+d.LocalBoot.Problem)
+	}
+	if d.AgentRollback != nil {
+		all = append(all, d.AgentRollback.String())
+	}
+	all = append(all, BudgetOverride(d.Node))
+	return slices.DeleteFunc(all, func(warning string) bool { return warning == "" })
+}
+
+// BudgetOverride returns the warning that a node's drain or removal was forced, or "" if it was not.
+func BudgetOverride(n api.Node) string {
+	if n.ForceReason == "" || n.State == api.NodeDecommissioned {
+		return ""
+	}
+	return "the node ignores the disruption budget until its policy changes: " + n.ForceReason
+}
+
+// PendingCommand describes a command that a node has yet to carry out, or its turn in a rollout.
+func PendingCommand(c api.NodeCommand, relative TimeFormat) string {
+	requested := fmt.Sprintf("requested %s by %s", relative(&c.RequestedAt), c.RequestedBy)
+	if c.Turn != nil {
+		return c.Turn.Describe() + ", " + requested
+	}
+	delivery := "not delivered yet"
+	if c.DeliveredAt != nil {
+		delivery = "delivered " + relative(c.DeliveredAt)
+	}
+	return fmt.Sprintf("pending command, %s: %s (%s)", requested, c.Kind.Describe(), delivery)
+}
+
+// Tombstone says who expunged a machine, when and why.
+func Tombstone(x api.Expunged, relative TimeFormat) string {
+	text := fmt.Sprintf("expunged %s by %s", relative(&x.At), x.By)
+	if x.Reason != "" {
+		text += ": " + x.Reason
+	}
+	return text
+}
+
+// BooterConfirmations counts the booters that have confirmed an expunge, and names the others.
+// It returns "" if there are no booters.
+func BooterConfirmations(booters []api.BooterConfirmation, relative TimeFormat) string {
+	if len(booters) == 0 {
+		return ""
+	}
+	var late []string
+	for _, b := range booters {
+		if !b.Confirmed {
+			late = append(late, fmt.Sprintf("%s has not confirmed, last seen %s", b.Booter, relative(b.LastSeen)))
+		}
+	}
+	confirmed := fmt.Sprintf("confirmed by %d of %s", len(booters)-len(late), api.Count(len(booters), "booter"))
+	return strings.Join(slices.Insert(late, 0, confirmed), "; ")
+}
