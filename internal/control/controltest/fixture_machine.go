@@ -172,7 +172,7 @@ func AddBooter(t testing.TB, s *Fixture, name string, networks ...string) {
 func AnnounceAndSurvey(t testing.TB, s *Fixture, b Machine, now time.Time) {
 	t.Helper()
 	ctx := t.Context()
-	rs := Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, now, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC, Arch: 7, At: now}}))
+	rs := Must[[]api.BootRecord](t)(s.At(now, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: b.MAC, Arch: 7, At: now}}))
 	if len(rs) != 1 || rs[0].State != api.Enrolling || rs[0].Address == "" {
 		t.Fatalf("sighted: %+v", rs)
 	}

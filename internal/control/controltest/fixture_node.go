@@ -90,8 +90,8 @@ func ExerciseLink(t testing.TB, s *Fixture, node string) {
 	ctx, by := t.Context(), api.Caller{NodeID: node, KeyID: "k", Scope: api.ScopeAgent}
 	Must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, StartTime, Ada, node, SampleDeclaration(t, "hello")))
 	for _, err := range []error{
-		s.Delivery.SaveReport(ctx, StartTime, by, SampleReport(0, resource.OutcomeFailed, resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed})),
-		s.Delivery.SaveOwnedJSON(ctx, StartTime, by, EncodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: StartTime, Generation: 1})),
+		s.At(StartTime, by).LinkReport(ctx, SampleReport(0, resource.OutcomeFailed, resource.Line{Ref: "file:/etc/motd", Outcome: resource.OutcomeFailed})),
+		s.At(StartTime, by).SetLinkOwnedJSON(ctx, EncodeOwned(resource.Owned{Ref: "file:/etc/motd", Origin: resource.OriginCreated, Since: StartTime, Generation: 1}), 1),
 		s.At(StartTime, by).LinkProfile(ctx, api.Profile{Facts: map[string]string{"os": "debian"}}),
 		ErrorOf(s.At(StartTime, by).LinkSoftware(ctx, api.Software{})),
 		ErrorOf(s.Delivery.SaveHealth(ctx, StartTime, by, []api.PlacementHealth{{ID: "p1", Healthy: true, CaughtUp: true, Since: StartTime}}, true)),
@@ -233,7 +233,7 @@ func ReportRetired(t testing.TB, s *Fixture, node string) {
 	t.Helper()
 	r := SampleReport(time.Hour, resource.OutcomeOK)
 	r.Trigger = resource.TriggerRetire
-	if err := s.Delivery.SaveReport(t.Context(), StartTime.Add(time.Hour), api.Caller{NodeID: node, Scope: api.ScopeAgent}, r); err != nil {
+	if err := s.At(StartTime.Add(time.Hour), api.Caller{NodeID: node, Scope: api.ScopeAgent}).LinkReport(t.Context(), r); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -36,31 +36,27 @@ ON CONFLICT (node_id, kind) DO UPDATE SET reported_at = excluded.reported_at, di
 // outcome was not ok.
 const notableReportSlot = "notable"
 
+// LinkReport stores an apply report from the caller's agent. A duplicate or overtaken
+// report changes nothing.
 func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err error) {
 	if r.Lines, err = detachExcerpts(ctx, op, reportExcerpts, r.Lines, reportExcerpt); err != nil {
 		return err
 	}
-	return op.SaveReport(ctx, op.Now(), op.by, r)
-}
-
-// SaveReport stores an apply report from the caller's agent. A duplicate or overtaken
-// report changes nothing.
-func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, r resource.Report) error {
 	document, digest, err := encodeReport(r)
 	if err != nil {
 		return err
 	}
 	var stored []byte
 	answersCommand := false
-	if err := s.Read(ctx, "reading a report", func(from *db.ReadTx) error {
-		_, err := from.Get(reportDigestQuery, []any{by.NodeID, string(commandAnsweredBy(r))}, &stored, &answersCommand)
+	if err := op.Read(ctx, "reading a report", func(from *db.ReadTx) error {
+		_, err := from.Get(reportDigestQuery, []any{op.by.NodeID, string(commandAnsweredBy(r))}, &stored, &answersCommand)
 		return err
 	}); err != nil || store.ConstantTimeEqual(stored, digest) && !answersCommand {
 		return err
 	}
-	return s.Write(ctx, "saving a report", now, by, func(t *store.Tx) error {
+	return op.Write(ctx, "saving a report", op.Now(), op.by, func(t *store.Tx) error {
 		t.AllowOverAuditBudget() // its entries are notices, or answer an operator
-		prev, err := planning.FindReportOutline(t, by.NodeID)
+		prev, err := planning.FindReportOutline(t, op.by.NodeID)
 		if err != nil || prev.Found && store.ConstantTimeEqual(prev.Digest, digest) && !answersCommand {
 			return err
 		}
@@ -72,17 +68,17 @@ func (s *Service) SaveReport(ctx context.Context, now time.Time, by api.Caller, 
 			slots = append(slots, notableReportSlot)
 		}
 		for _, slot := range slots {
-			if _, err := t.Exec(putReportQuery, by.NodeID, slot, r.Generation, db.Micros(r.Finished), db.Micros(t.Now), digest, document); err != nil {
+			if _, err := t.Exec(putReportQuery, op.by.NodeID, slot, r.Generation, db.Micros(r.Finished), db.Micros(t.Now), digest, document); err != nil {
 				return err
 			}
 		}
 		if err := emitReportEvents(t, prev.Report, r); err != nil {
 			return err
 		}
-		if err := t.SettleOwnDeclaration(by.NodeID, r); err != nil {
+		if err := t.SettleOwnDeclaration(op.by.NodeID, r); err != nil {
 			return err
 		}
-		if err := s.settleHold(t, by.NodeID, r); err != nil {
+		if err := op.settleHold(t, op.by.NodeID, r); err != nil {
 			return err
 		}
 		if err := completeGiveUp(t, r); err != nil {
@@ -281,6 +277,8 @@ func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (a
 	return db.FromMicros(reportedAt), title, true, json.Unmarshal(document, v)
 }
 
+// SetLinkOwnedJSON stores the complete list of resources that the caller's agent manages. list is
+// the encoding of a []resource.Owned.
 func (op Operations) SetLinkOwnedJSON(ctx context.Context, list string, count int) error {
 	if err := op.LimitReports(op.by); err != nil {
 		return err
@@ -288,16 +286,10 @@ func (op Operations) SetLinkOwnedJSON(ctx context.Context, list string, count in
 	if count > 2*resource.MaxResources {
 		return api.Invalid("owned", "an agent may own at most %d resources", 2*resource.MaxResources)
 	}
-	return op.SaveOwnedJSON(ctx, op.Now(), op.by, list)
+	return op.saveEncodedMirror(ctx, op.Now(), op.by, store.OwnedMirror, list, nil)
 }
 
-// SaveOwnedJSON stores the complete list of resources that the caller's agent manages. list is
-// the encoding of a []resource.Owned.
-func (s *Service) SaveOwnedJSON(ctx context.Context, now time.Time, by api.Caller, list string) error {
-	return s.saveEncodedMirror(ctx, now, by, store.OwnedMirror, list, nil)
-}
-
-// LinkOwnedJSON returns what SaveOwnedJSON stored for the calling node, or an empty list.
+// LinkOwnedJSON returns what SetLinkOwnedJSON stored for the calling node, or an empty list.
 func (op Operations) LinkOwnedJSON(ctx context.Context) (json.RawMessage, error) {
 	list := []byte("[]")
 	err := op.Read(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {

@@ -312,6 +312,9 @@ func (s *Service) HasRebooted(ctx context.Context, nodeID, bootID string) (reboo
 	return rebooted, err
 }
 
+// LinkKey issues a pending agent key to a node that has a rekey command. The current
+// key is revoked when a certificate is signed for the new one. Until then, each call
+// replaces the pending key.
 func (op Operations) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 	if err := op.LimitReports(op.by); err != nil {
 		return k, err
@@ -319,37 +322,29 @@ func (op Operations) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return k, err
 	}
-	k.APIKey, err = op.IssuePendingKey(ctx, op.Now(), op.by)
-	return k, err
-}
-
-// IssuePendingKey issues a pending agent key to a node that has a rekey command. The current
-// key is revoked when a certificate is signed for the new one. Until then, each call
-// replaces the pending key.
-func (s *Service) IssuePendingKey(ctx context.Context, now time.Time, by api.Caller) (secret string, err error) {
-	err = s.Write(ctx, "creating a node's next key", now, by, func(t *store.Tx) error {
-		o, err := store.FindCommand(t, by.NodeID, api.CommandRekey)
+	err = op.Write(ctx, "creating a node's next key", op.Now(), op.by, func(t *store.Tx) error {
+		o, err := store.FindCommand(t, op.by.NodeID, api.CommandRekey)
 		if err != nil {
 			return err
 		}
 		if o == nil {
-			return api.Problemf(api.CodeConflict, "no rekey was requested for node %s (muster machine credential rekey)", by.NodeID)
+			return api.Problemf(api.CodeConflict, "no rekey was requested for node %s (muster machine credential rekey)", op.by.NodeID)
 		}
-		id, err := s.NewID()
+		id, err := op.NewID()
 		if err != nil {
 			return err
 		}
 		var hash []byte
-		if secret, hash, err = s.NewSecret(store.KeyPrefix, id); err != nil {
+		if k.APIKey, hash, err = op.NewSecret(store.KeyPrefix, id); err != nil {
 			return err
 		}
-		if err := t.UpdateOne(setPendingKeyQuery, by.NodeID, id, hash, by.KeyID); err != nil {
+		if err := t.UpdateOne(setPendingKeyQuery, op.by.NodeID, id, hash, op.by.KeyID); err != nil {
 			return err
 		}
-		_, err = t.Audit("next_key", store.NodeSubject(by.NodeID), db.Detail{"api_key": id, "replaces": by.KeyID})
+		_, err = t.Audit("next_key", store.NodeSubject(op.by.NodeID), db.Detail{"api_key": id, "replaces": op.by.KeyID})
 		return err
 	})
-	return secret, err
+	return k, err
 }
 
 // ActivatePendingKey makes the caller's pending key its machine's agent key. The old key, and

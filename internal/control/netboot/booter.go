@@ -102,16 +102,12 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 	return f, err
 }
 
-func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error {
-	b.ClockSkewSeconds, b.Time = int64(api.ClockSkew(b.Time, op.Now())/time.Second), time.Time{}
-	return op.SaveBooterStatus(ctx, op.Now(), op.by, b)
-}
-
-// SaveBooterStatus stores a booter's latest status. The status itself is not audited and
+// ReportBooter stores a booter's latest status. The status itself is not audited and
 // does not advance the change feed. A newly detected DHCP server and the end of a
 // machine's boot bus session are audited.
-func (s *Service) SaveBooterStatus(ctx context.Context, now time.Time, by api.Caller, b api.BooterStatus) error {
-	return s.Write(ctx, "saving a booter's status", now, by, func(t *store.Tx) error {
+func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error {
+	b.ClockSkewSeconds, b.Time = int64(api.ClockSkew(b.Time, op.Now())/time.Second), time.Time{}
+	return op.Write(ctx, "saving a booter's status", op.Now(), op.by, func(t *store.Tx) error {
 		t.AllowOverAuditBudget() // its entries are notices, or end a session whose announcement was counted
 		if err := reconcileBusSessions(t, b); err != nil {
 			return err

@@ -47,9 +47,47 @@ func (s *Service) MachineByNIC(ctx context.Context, mac string) (uuid string, er
 	return uuid, err
 }
 
-// ReportTraces validates and stores a booter's boot traces. One invalid trace rejects
-// the whole batch.
+// ReportTraces stores a booter's boot traces. They are not audited and do not advance the
+// feed. Future times are clamped to now, so that rows from a booter with a wrong clock
+// still expire.
 func (op Operations) ReportTraces(ctx context.Context, booter string, ts []api.BootTrace) error {
+	if err := validateTraces(ts); err != nil {
+		return err
+	}
+	now := op.Now()
+	type row struct {
+		mac, document string
+		at            time.Time
+	}
+	rows := make([]row, 0, len(ts))
+	for _, v := range ts {
+		mac, err := ParseMAC(v.MAC)
+		if err != nil {
+			return err
+		}
+		v.Booter, v.MAC = booter, mac
+		if v.At.After(now) {
+			v.At = now
+		}
+		document, err := encodeTrace(v)
+		if err != nil {
+			return err
+		}
+		rows = append(rows, row{mac, string(document), v.At})
+	}
+	return op.Write(ctx, "saving boot traces", now, op.by, func(t *store.Tx) error {
+		for _, r := range rows {
+			if _, err := t.Exec(setTraceQuery, booter, r.mac, db.Micros(r.at), r.document); err != nil {
+				return err
+			}
+		}
+		_, err := t.Exec(trimBooterTracesQuery, booter, maxBooterTraces)
+		return err
+	})
+}
+
+// validateTraces rejects the whole batch if one trace is invalid.
+func validateTraces(ts []api.BootTrace) error {
 	if len(ts) > api.TraceBatch {
 		return api.Invalid("traces", "a report may contain at most %d machines", api.TraceBatch)
 	}
@@ -76,42 +114,7 @@ func (op Operations) ReportTraces(ctx context.Context, booter string, ts []api.B
 			}
 		}
 	}
-	return op.SaveTraces(ctx, op.Now(), op.by, booter, ts)
-}
-
-// SaveTraces stores a booter's boot traces. They are not audited and do not advance the
-// feed. Future times are clamped to now, so that rows from a booter with a wrong clock
-// still expire.
-func (s *Service) SaveTraces(ctx context.Context, now time.Time, by api.Caller, booter string, ts []api.BootTrace) error {
-	type row struct {
-		mac, document string
-		at            time.Time
-	}
-	rows := make([]row, 0, len(ts))
-	for _, v := range ts {
-		mac, err := ParseMAC(v.MAC)
-		if err != nil {
-			return err
-		}
-		v.Booter, v.MAC = booter, mac
-		if v.At.After(now) {
-			v.At = now
-		}
-		document, err := encodeTrace(v)
-		if err != nil {
-			return err
-		}
-		rows = append(rows, row{mac, string(document), v.At})
-	}
-	return s.Write(ctx, "saving boot traces", now, by, func(t *store.Tx) error {
-		for _, r := range rows {
-			if _, err := t.Exec(setTraceQuery, booter, r.mac, db.Micros(r.at), r.document); err != nil {
-				return err
-			}
-		}
-		_, err := t.Exec(trimBooterTracesQuery, booter, maxBooterTraces)
-		return err
-	})
+	return nil
 }
 
 // encodeTrace leaves out the steps of other addresses, and then the oldest ones, until the trace

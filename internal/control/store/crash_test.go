@@ -47,7 +47,7 @@ func crashSteps() []crashStep {
 	// received.
 	sight := func(b Machine) crashStep {
 		return crashStep{"sight", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-			_, err := s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC, Arch: 7}})
+			_, err := s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: b.MAC, Arch: 7}})
 			return err
 		}}
 	}

@@ -193,7 +193,7 @@ func fillAllTables(t testing.TB, s *Fixture) {
 	AnnounceAndSurvey(t, s, MachineNo(2), StartTime)
 	Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, MachineNo(2).UUID, BuildApproval(t.Context(), s, MachineNo(2), StartTime)))
 	Must[api.RegisterReply](t)(s.Registration.SaveRegistration(ctx, StartTime, Anonymous, MachineNo(3).RegisterRequest()))
-	if err := s.Netboot.SaveBooterStatus(ctx, StartTime, BooterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
+	if err := s.At(StartTime, BooterCaller).ReportBooter(ctx, api.BooterStatus{Booter: "b1"}); err != nil {
 		t.Fatal(err)
 	}
 	fillLaterTables(t, s)
@@ -214,7 +214,7 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 		IDs: []string{MachineNo(1).UUID}, RootPassword: &api.RootPassword{Password: "a root password"},
 	}))
 	Must[api.SharedIdentity](t)(s.At(StartTime, Ada).AddSharedIdentity(ctx, api.SharedIdentity{Kind: api.SharedSerial, Value: "0123456789"}))
-	if err := s.Netboot.SaveTraces(ctx, StartTime, BooterCaller, "b1", []api.BootTrace{{MAC: MachineNo(1).MAC, At: StartTime, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {
+	if err := s.At(StartTime, BooterCaller).ReportTraces(ctx, "b1", []api.BootTrace{{MAC: MachineNo(1).MAC, At: StartTime, Steps: []api.BootStep{{Request: "discover", Packet: []byte{1, 2}}}}}); err != nil {
 		t.Fatal(err)
 	}
 	Must[api.ImportedMachines](t)(s.At(StartTime, Ada).ImportMachines(ctx, api.MachineImport{Rows: []api.ExpectedRow{

@@ -154,7 +154,7 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 			for j := range 3 { // 150 machines for 100 addresses, each seen twice
 				b := MachineNo(3*i + j)
 				for range 2 {
-					rs, err := s.Netboot.RecordSightings(t.Context(), StartTime, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC, Arch: 7}})
+					rs, err := s.At(StartTime, BooterCaller).ReportSightings(t.Context(), "b1", []api.Sighting{{MAC: b.MAC, Arch: 7}})
 					if err != nil {
 						return err
 					}
@@ -209,7 +209,7 @@ func TestNoAddressIsReservedTwice(t *testing.T) {
 		p.Networks[0].Start, p.Networks[0].End = "10.77.0.40", "10.77.0.250"
 		Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(t.Context(), p))
 		for i := range 150 {
-			rs := Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(t.Context(), StartTime, BooterCaller, "b1", []api.Sighting{{MAC: MachineNo(i).MAC}}))
+			rs := Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(t.Context(), "b1", []api.Sighting{{MAC: MachineNo(i).MAC}}))
 			if rs[0].State != api.Enrolling || rs[0].Note != "" {
 				t.Fatalf("%+v", rs[0])
 			}
@@ -248,7 +248,7 @@ func TestTwoProcessesShareOneDatabase(t *testing.T) {
 		t.Errorf("%d approvals for 6 machines", won)
 	}
 	for _, err := range RunConcurrently(20, func(i int) error {
-		_, err := stores[i%2].Netboot.RecordSightings(context.Background(), StartTime, BooterCaller, "b1", []api.Sighting{{MAC: MachineNo(100 + i).MAC}})
+		_, err := stores[i%2].At(StartTime, BooterCaller).ReportSightings(context.Background(), "b1", []api.Sighting{{MAC: MachineNo(100 + i).MAC}})
 		return err
 	}) {
 		if err != nil {

@@ -225,7 +225,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b Machine) (string, error) {
 	}
 	switch rapid.IntRange(0, 23).Draw(r, "event") {
 	case 0, 1:
-		_, err := s.Netboot.RecordSightings(ctx, now, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC}})
+		_, err := s.At(now, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: b.MAC}})
 		return "sight", err
 	case 2, 3:
 		if session == "" || rapid.IntRange(0, 3).Draw(r, "reconnect") == 0 {

@@ -90,8 +90,8 @@ func TestInvalidMACIsRejected(t *testing.T) {
 			calls := map[string]func() error{
 				"mac, read": func() error { _, err := s.Netboot.BootRecord(ctx, mac); return err },
 				"mac, set":  func() error { _, err := s.At(StartTime, Ada).SetBootRecord(ctx, mac, hostname); return err },
-				"mac, sighting": func() error {
-					_, err := s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: mac}})
+				"sightings[0].mac": func() error {
+					_, err := s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: mac}})
 					return err
 				},
 				"mac, conflicting machines": func() error { _, err := s.Registration.ConflictingMachines(ctx, mac); return err },

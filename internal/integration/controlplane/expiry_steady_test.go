@@ -50,11 +50,11 @@ func churnNode(t *testing.T, s *Fixture, now time.Time, id string, machine Machi
 	generation := Must[api.NodeDeclaration](t)(s.Delivery.SaveOwnDeclaration(ctx, now, Ada, id, SampleDeclaration(t, text))).Generation
 	for i, outcome := range []resource.Outcome{resource.OutcomeFailed, resource.OutcomeOK} {
 		at := now.Add(time.Duration(i) * time.Hour)
-		MustSucceed(t, s.Delivery.SaveReport(ctx, at, by, resource.Report{Generation: generation, Finished: at, Outcome: outcome,
+		MustSucceed(t, s.At(at, by).LinkReport(ctx, resource.Report{Generation: generation, Finished: at, Outcome: outcome,
 			Lines: []resource.Line{{Ref: "file:/etc/motd", Outcome: outcome, Reason: text}}}))
 		Must[int](t)(s.Delivery.SaveHealth(ctx, at, by, []api.PlacementHealth{{ID: id, Healthy: i == 1, Since: at}}, true))
 	}
-	MustSucceed(t, s.Delivery.SaveOwnedJSON(ctx, now, by, EncodeOwned(resource.Owned{Ref: "file:/etc/motd", Generation: generation})))
+	MustSucceed(t, s.At(now, by).SetLinkOwnedJSON(ctx, EncodeOwned(resource.Owned{Ref: "file:/etc/motd", Generation: generation}), 1))
 	MustSucceed(t, s.Delivery.WriteLinks(ctx, now, []presence.NodeSeen{{NodeID: id, At: now, Poll: api.LinkPoll{BootID: text}}}))
 	agent, h := s.At(now, by), HardwareWith(machine, PoolDisks(machine)...)
 	h.BIOS.Version = text

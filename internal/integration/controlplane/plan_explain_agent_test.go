@@ -81,7 +81,7 @@ func TestPreviewExplainAndRestore(t *testing.T) {
 	declared, err := p.Admin.Declaration(ctx, a.node)
 	f.ok(err)
 	ref := declared.Declaration.Resources[0].Ref()
-	f.ok(f.s.Delivery.SaveOwnedJSON(ctx, p.Now, api.Caller{NodeID: a.node}, `[{"ref":"`+string(ref)+`","origin":"adopted","conflict":true}]`))
+	f.ok(f.s.At(p.Now, api.Caller{NodeID: a.node}).SetLinkOwnedJSON(ctx, `[{"ref":"`+string(ref)+`","origin":"adopted","conflict":true}]`, 1))
 	_, err = p.Admin.ResolveConflict(ctx, a.node, api.ConflictResolution{Ref: ref, Resolve: resource.ResolveTake})
 	if c := p.WantProblem(err, api.CodeConflict); !strings.Contains(c.Detail, "resolve: take next to adopt: true in the module") || !strings.Contains(c.Detail, "muster-host adopt resolve "+string(ref)+" take") {
 		t.Errorf("unexpected error: %v", c)

@@ -58,7 +58,7 @@ func TestExpungedMachineIsNotPoweredOnForStaleBooter(t *testing.T) {
 	g := newMachineErasureFixture(t, s)
 	ConfirmBMC(t, s, g.UUID)
 	AddBooter(t, s, "b1", "admin")
-	MustSucceed(t, s.Netboot.SaveBooterStatus(t.Context(), g.Now, BooterCaller, api.BooterStatus{Booter: "b1"}))
+	MustSucceed(t, s.At(g.Now, BooterCaller).ReportBooter(t.Context(), api.BooterStatus{Booter: "b1"}))
 	MustSucceed(t, g.expunge(g.approval()))
 	g.wantPower(api.PowerActionOff, api.PowerOff)
 	g.wantPower("", api.PowerOff)
@@ -79,7 +79,7 @@ func TestErasureWaitsOnlyForItsOwnBooters(t *testing.T) {
 	ConfirmBMC(t, s, g.UUID)
 	for name, network := range map[string]string{"b1": "admin", "b2": "far"} {
 		AddBooter(t, s, name, network)
-		MustSucceed(t, s.Netboot.SaveBooterStatus(t.Context(), g.Now, BooterCaller, api.BooterStatus{Booter: name}))
+		MustSucceed(t, s.At(g.Now, BooterCaller).ReportBooter(t.Context(), api.BooterStatus{Booter: name}))
 	}
 	MustSucceed(t, g.expunge(g.approval()))
 	g.wantPower(api.PowerActionOff, api.PowerOff)

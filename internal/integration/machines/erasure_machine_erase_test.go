@@ -201,7 +201,7 @@ func TestMachineErasureAndFencingShareThePower(t *testing.T) {
 	g := newMachineErasureFixture(t, s)
 	ConfirmBMC(t, s, g.UUID)
 	AddBooter(t, s, "b1", "admin")
-	MustSucceed(t, s.Netboot.SaveBooterStatus(t.Context(), g.Now, BooterCaller, api.BooterStatus{Booter: "b1"}))
+	MustSucceed(t, s.At(g.Now, BooterCaller).ReportBooter(t.Context(), api.BooterStatus{Booter: "b1"}))
 	MustSucceed(t, g.expunge(g.approval()))
 	WantErrorText(t, g.registerKey(g.MAC, "old software"), "until its BMC has restarted it")
 	g.wantPower(api.PowerActionOff, api.PowerOff)

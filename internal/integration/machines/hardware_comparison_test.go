@@ -46,7 +46,7 @@ func reportParts(t *testing.T, s *Fixture, nodeID string, m *sim.Machine) {
 func announce(t *testing.T, s *Fixture, m *sim.Machine) error {
 	a := Machine{UUID: m.UUID, MAC: m.MACs[0]}.Announcement("s1")
 	a.Sysinfo, a.PublicKey = m.Sysinfo("1"), m.PublicKey()
-	Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(t.Context(), StartTime, BooterCaller, "b1",
+	Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(t.Context(), "b1",
 		[]api.Sighting{{MAC: a.MAC, Arch: 7, At: StartTime}}))
 	_, err := s.Registration.SaveAnnouncement(t.Context(), StartTime, BooterCaller, a)
 	return err

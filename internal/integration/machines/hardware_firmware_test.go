@@ -42,7 +42,7 @@ func TestEveryEnrollmentMethodWarnsOfFirmware(t *testing.T) {
 		Must[api.EnrollReply](t)(s.Registration.RedeemToken(ctx, StartTime, Anonymous, q))
 
 		b := MachineNo(3)
-		Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC, Arch: 7, At: StartTime}}))
+		Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: b.MAC, Arch: 7, At: StartTime}}))
 		a := b.Announcement("s1")
 		a.Sysinfo = sysinfo(b, "1.9")
 		Must[api.Announced](t)(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, a))

@@ -35,7 +35,7 @@ func randomAddressOperation(ctx context.Context, s *Fixture, d *rand.Rand) (mac,
 	op = []string{"see", "see", "see", "see", "enroll", "decommission", "reactivate", "address"}[d.IntN(8)]
 	switch op {
 	case "see":
-		_, err = s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: mac, Giaddr: fmt.Sprintf("10.9.%d.1", rack)}})
+		_, err = s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: mac, Giaddr: fmt.Sprintf("10.9.%d.1", rack)}})
 	case "address":
 		n := api.Networking{Address: fmt.Sprintf("10.9.%d.%d/27", rack, d.IntN(33))}
 		_, err = s.At(StartTime, Ada).SetBootRecord(ctx, mac, api.BootChange{Networking: &n})
@@ -129,10 +129,10 @@ func TestNoAddressOfABooterIsAssigned(t *testing.T) {
 		p.Networks = []api.AdminNetwork{{Name: "wide", Prefix: "10.64.0.0/16", Start: "10.64.1.0", End: "10.64.255.0"}}
 		Must[api.BootPolicy](t)(s.At(StartTime, Ada).SetBootPolicy(ctx, p))
 		AddBooter(t, s, "b1", Must[api.BootPolicy](t)(s.Netboot.BootPolicy(ctx)).Networks[0].Name)
-		if err := s.Netboot.SaveBooterStatus(ctx, StartTime, BooterCaller, api.BooterStatus{Booter: "b1", Address: "10.64.1.0", OtherAddresses: []string{"10.64.1.1"}}); err != nil {
+		if err := s.At(StartTime, BooterCaller).ReportBooter(ctx, api.BooterStatus{Booter: "b1", Address: "10.64.1.0", OtherAddresses: []string{"10.64.1.1"}}); err != nil {
 			t.Fatal(err)
 		}
-		got := Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: "52:54:01:00:00:01"}}))
+		got := Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: "52:54:01:00:00:01"}}))
 		if got[0].Address != "10.64.1.2" {
 			t.Errorf("address = %s, want 10.64.1.2", got[0].Address)
 		}
@@ -160,7 +160,7 @@ func TestTenThousandNICs(t *testing.T) {
 				n := from + i
 				seen = append(seen, api.Sighting{MAC: fmt.Sprintf("52:54:01:%02x:%02x:%02x", n>>16, n>>8&255, n&255)})
 			}
-			for _, r := range Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, fmt.Sprintf("b%d", from/500), seen)) {
+			for _, r := range Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, fmt.Sprintf("b%d", from/500), seen)) {
 				if r.Address != at.String() || given[r.Address] {
 					t.Fatalf("%s got %s, want %s", r.MAC, r.Address, at)
 				}

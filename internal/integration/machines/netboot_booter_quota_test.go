@@ -30,7 +30,7 @@ SELECT 'filler' || n, `+c.where+`, 'b1', 'normal', 0, 1, '', '', '', '', '', '',
 				defer ExecSQL(t, s, `DELETE FROM boot_records WHERE mac LIKE 'filler%'`) // they are not valid records
 				seen := []api.Sighting{{MAC: MachineNo(1).MAC}, {MAC: MachineNo(2).MAC}}
 				record := func(booter string) int {
-					return len(Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(t.Context(), StartTime, BooterCaller, booter, seen)))
+					return len(Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(t.Context(), booter, seen)))
 				}
 				if n := record("b1"); n != 1 {
 					t.Errorf("the booter with room for one NIC got %d records", n)
@@ -47,7 +47,7 @@ func TestBooterDisplacesOnlyItsOwnTraces(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		const limit = 5000
 		save := func(booter string, n int, at time.Time) {
-			MustSucceed(t, s.Netboot.SaveTraces(t.Context(), StartTime, BooterCaller, booter, []api.BootTrace{{MAC: MachineNo(n).MAC, At: at}}))
+			MustSucceed(t, s.At(StartTime, BooterCaller).ReportTraces(t.Context(), booter, []api.BootTrace{{MAC: MachineNo(n).MAC, At: at}}))
 		}
 		oldest := func() []api.BootTrace {
 			return Must[[]api.BootTrace](t)(s.Netboot.Traces(t.Context(), MachineNo(1).MAC))

@@ -21,7 +21,7 @@ func TestRemoveBooter(t *testing.T) {
 		now := StartTime
 		reports := func(name string, stopped bool) {
 			t.Helper()
-			if err := s.Netboot.SaveBooterStatus(ctx, now, BooterCaller, api.BooterStatus{Booter: name, Stopped: stopped}); err != nil {
+			if err := s.At(now, BooterCaller).ReportBooter(ctx, api.BooterStatus{Booter: name, Stopped: stopped}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -154,7 +154,7 @@ func TestSilentBooterSessionsEnd(t *testing.T) {
 		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, taken.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, k.Seal))
 		reportedAt := StartTime.Add(30 * time.Second)
 		AddBooter(t, s, "b1", "admin")
-		if err := s.Netboot.SaveBooterStatus(ctx, reportedAt, BooterCaller, api.BooterStatus{Booter: "b1"}); err != nil {
+		if err := s.At(reportedAt, BooterCaller).ReportBooter(ctx, api.BooterStatus{Booter: "b1"}); err != nil {
 			t.Fatal(err)
 		}
 		AnnounceAndSurvey(t, s, late, reportedAt.Add(40*time.Second)) // this machine announced itself later

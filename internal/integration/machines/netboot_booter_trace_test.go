@@ -19,7 +19,7 @@ func TestTraces(t *testing.T) {
 		at := func(sec int) time.Time { return StartTime.Add(time.Duration(sec) * time.Second) }
 		keep := func(booter, mac string, sec int, request string) {
 			t.Helper()
-			if err := s.Netboot.SaveTraces(ctx, at(100), Ada, booter, []api.BootTrace{{MAC: mac, At: at(sec), Steps: []api.BootStep{{Request: request, Packet: []byte{1, 2}}}}}); err != nil {
+			if err := s.At(at(100), Ada).ReportTraces(ctx, booter, []api.BootTrace{{MAC: mac, At: at(sec), Steps: []api.BootStep{{Request: request, Packet: []byte{1, 2}}}}}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -39,7 +39,7 @@ func TestTraces(t *testing.T) {
 			"[b1 52:54:00:77:00:01 third 3s b2 52:54:00:77:00:01 other 2s] [b2 52:54:00:77:00:02 from the future 1m40s]" {
 			t.Error(got)
 		}
-		if err := s.Netboot.SaveTraces(ctx, at(100), Ada, "b1", []api.BootTrace{{MAC: "nonsense"}}); !api.IsCode(err, api.CodeInvalid) {
+		if err := s.At(at(100), Ada).ReportTraces(ctx, "b1", []api.BootTrace{{MAC: "nonsense"}}); !api.IsCode(err, api.CodeInvalid) {
 			t.Errorf("a trace with an invalid MAC address: %v", err)
 		}
 		if now := Must[int64](t)(s.Head(ctx)); now != head {

@@ -14,7 +14,7 @@ import (
 
 func mustSight(t testing.TB, s *Fixture, v api.Sighting) api.BootRecord {
 	t.Helper()
-	rs := Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(t.Context(), StartTime, BooterCaller, "b1", []api.Sighting{v}))
+	rs := Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(t.Context(), "b1", []api.Sighting{v}))
 	if len(rs) != 1 {
 		t.Fatalf("%d records for one sighting", len(rs))
 	}
@@ -303,7 +303,7 @@ func TestBooterFeedIsIncremental(t *testing.T) {
 			t.Fatalf("%+v", f)
 		}
 		AddBooter(t, s, "b1", "admin")
-		if err := s.Netboot.SaveBooterStatus(ctx, StartTime, BooterCaller, api.BooterStatus{Booter: "b1", Seq: 3, Staged: []string{DigestNo(1)}}); err != nil {
+		if err := s.At(StartTime, BooterCaller).ReportBooter(ctx, api.BooterStatus{Booter: "b1", Seq: 3, Staged: []string{DigestNo(1)}}); err != nil {
 			t.Fatal(err)
 		}
 		if bs := Must[[]api.BooterStatus](t)(s.Netboot.Booters(ctx)); len(bs) != 1 || bs[0].Seq != 3 || !bs[0].LastSeen.Equal(StartTime) {
@@ -361,7 +361,7 @@ func TestOtherDHCPServersAreAudited(t *testing.T) {
 			{"gone", api.BooterStatus{Booter: "b1"}, 2},
 			{"back", api.BooterStatus{Booter: "b1", OtherServers: []api.OtherDHCPServer{foreign}}, 3},
 		} {
-			if err := s.Netboot.SaveBooterStatus(t.Context(), StartTime, BooterCaller, step.b); err != nil {
+			if err := s.At(StartTime, BooterCaller).ReportBooter(t.Context(), step.b); err != nil {
 				t.Fatal(err)
 			}
 			if n := CountAuditEntries(t, s, "booter/b1", "second_dhcp_server"); n != step.events {

@@ -29,7 +29,7 @@ func TestExpunge(t *testing.T) {
 		}))
 		for _, name := range []string{"b1", "b2", "b3"} {
 			AddBooter(t, s, name, "admin")
-			if err := s.Netboot.SaveBooterStatus(ctx, StartTime, BooterCaller, api.BooterStatus{Booter: name}); err != nil {
+			if err := s.At(StartTime, BooterCaller).ReportBooter(ctx, api.BooterStatus{Booter: name}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -86,7 +86,7 @@ func TestExpunge(t *testing.T) {
 					t.Errorf("%s, %s: %v", when, name, err)
 				}
 			}
-			rec := Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC, At: StartTime}}))
+			rec := Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: b.MAC, At: StartTime}}))
 			if rec[0].State != api.BootDecommissioned {
 				t.Errorf("%s: its record is %s", when, rec[0].State)
 			}

@@ -279,7 +279,7 @@ func TestReconnectDuringSetupRequiresNewSurvey(t *testing.T) {
 			ok(nil, s.Registration.RecordSurvey(ctx, StartTime, BooterCaller, b.UUID, api.Survey{Session: session, Disks: b.Disks()}))
 			ok(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(ctx, s, b, StartTime)))
 		}
-		ok(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC}}))
+		ok(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: b.MAC}}))
 		approve("s1")
 		ok(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, new(CapturedSecrets).Seal))
 		ok(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, b.Announcement("s2")))
@@ -328,7 +328,7 @@ func TestSetupDoesNotTakeAnotherMachinesNIC(t *testing.T) {
 		b, other, spare := MachineNo(1), MachineNo(2), MachineNo(3).MAC
 		AnnounceAndSurvey(t, s, b, StartTime)
 		AnnounceAndSurvey(t, s, other, StartTime)
-		Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{
+		Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{
 			{MAC: spare, Arch: 7, ServiceTag: b.Serial}, {MAC: other.MAC, Arch: 7, ServiceTag: b.Serial}}))
 		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		var k CapturedSecrets

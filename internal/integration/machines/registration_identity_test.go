@@ -20,7 +20,7 @@ func TestDuplicateUUIDIsSeparated(t *testing.T) {
 		b.UUID = a.UUID
 		AnnounceAndSurvey(t, s, a, StartTime)
 		prev := Must[api.Registration](t)(s.Registration.Registration(ctx, a.UUID))
-		Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC}}))
+		Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: b.MAC}}))
 		_, err := s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, b.Announcement("s2"))
 		WantCode(t, err, api.CodeConflict)
 		if !strings.Contains(err.Error(), "separate") {
@@ -56,7 +56,7 @@ func TestDefaultUUIDsAreReplaced(t *testing.T) {
 			b := MachineNo(i)
 			see := func(v api.Sighting) api.BootRecord {
 				v.MAC, v.UUID = b.MAC, shared
-				return Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{v}))[0]
+				return Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{v}))[0]
 			}
 			if r := see(api.Sighting{}); !r.AwaitsUUID || r.AssignedUUID != "" {
 				t.Fatalf("%+v", r)
@@ -87,7 +87,7 @@ func TestUnannouncedNICsExpire(t *testing.T) {
 		SetUpSite(t, s)
 		AnnounceAndSurvey(t, s, MachineNo(1), StartTime)
 		for i := range 20 {
-			Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: MachineNo(100 + i).MAC}}))
+			Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: MachineNo(100 + i).MAC}}))
 		}
 		done, err := s.Expiry.Expire(ctx, StartTime.Add(lifecycle.UnannouncedDeadline-time.Second))
 		if err != nil || done.NICs != 0 {

@@ -87,7 +87,7 @@ func TestConflictResolutions(t *testing.T) {
 					prev := Must[api.Registration](t)(s.Registration.Registration(ctx, known.UUID))
 					nic := Must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, known.MAC))
 					p := c.make(known, other)
-					before := Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: p.MAC, At: StartTime}}))[0]
+					before := Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: p.MAC, At: StartTime}}))[0]
 					_, err := s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, p.announcement("new"))
 					WantCode(t, err, api.CodeConflict)
 					now := Must[api.Registration](t)(s.Registration.Registration(ctx, known.UUID))

@@ -221,7 +221,7 @@ func TestDefaultUUIDResolutions(t *testing.T) {
 				if r := Must[api.BootRecord](t)(s.Netboot.BootRecord(ctx, in.MAC)); r.AssignedUUID != "" {
 					t.Errorf("it was assigned UUID %s", r.AssignedUUID)
 				}
-				Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: twin.MAC}}))
+				Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: twin.MAC}}))
 				_, err := s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, twin.Announcement("s3"))
 				WantCode(t, err, api.CodeConflict)
 				w := conflictWith(t, s, in.UUID)

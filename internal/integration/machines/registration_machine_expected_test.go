@@ -23,7 +23,7 @@ func TestImportedMachineIsMatched(t *testing.T) {
 			api.ExpectedRow{MACs: []string{token.MAC}, Hostname: "web2", Rack: "r2"},
 			api.ExpectedRow{Serial: claims.Serial, Hostname: "web3", Rack: "r3"})
 
-		Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", []api.Sighting{{MAC: boots.MAC, Arch: 7, At: StartTime}}))
+		Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: boots.MAC, Arch: 7, At: StartTime}}))
 		if x := ExpectedByHostname(t, s, "web1"); x.ServerUUID != "" || !strings.Contains(x.Note, boots.MAC+" requested a network boot and is enrolling") {
 			t.Errorf("after its NIC was seen: %+v", x)
 		}

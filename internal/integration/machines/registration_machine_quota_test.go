@@ -23,7 +23,7 @@ func TestNICFloodLeavesReservedAddresses(t *testing.T) {
 		for i := range 400 {
 			flood = append(flood, api.Sighting{MAC: MachineNo(1000 + i).MAC, At: StartTime})
 		}
-		Must[[]api.BootRecord](t)(s.Netboot.RecordSightings(ctx, StartTime, BooterCaller, "b1", flood))
+		Must[[]api.BootRecord](t)(s.At(StartTime, BooterCaller).ReportSightings(ctx, "b1", flood))
 		u := Must[[]api.NetworkUsage](t)(s.Netboot.NetworkUsage(ctx))[0]
 		if u.Free == 0 || u.Unannounced != u.UnannouncedCap || u.Used != u.Unannounced+1 {
 			t.Fatalf("after the flood: %+v", u)

@@ -71,7 +71,7 @@ func (n *mixedNode) report(trigger string, generation, reverted int64) {
 	if r.Trigger, r.Generation = trigger, generation; reverted != 0 {
 		r.Reverts = []resource.Revert{{Part: resource.OwnPart, Generation: reverted}}
 	}
-	if err := n.s.Delivery.SaveReport(n.Context(), StartTime.Add(n.reports), api.Caller{NodeID: n.id}, r); err != nil {
+	if err := n.s.At(StartTime.Add(n.reports), api.Caller{NodeID: n.id}).LinkReport(n.Context(), r); err != nil {
 		n.Fatal(err)
 	}
 }
@@ -293,7 +293,7 @@ func TestGivingUpLastsWhileTheAgentWaits(t *testing.T) {
 
 		r := SampleReport(0, resource.OutcomeUnknown, resource.Line{Ref: web, Outcome: resource.OutcomeUnknown, CanGiveUp: true})
 		ledger := `[{"ref":"container:web","origin":"created","exclusive":true}]`
-		if err := errors.Join(n.s.Delivery.SaveReport(ctx, StartTime, by, r), n.s.Delivery.SaveOwnedJSON(ctx, StartTime, by, ledger)); err != nil {
+		if err := errors.Join(n.s.At(StartTime, by).LinkReport(ctx, r), n.s.At(StartTime, by).SetLinkOwnedJSON(ctx, ledger, 1)); err != nil {
 			n.Fatal(err)
 		}
 		WantCode(n.T, giveUp(false), api.CodeConflict) // its replacement would start

@@ -191,7 +191,7 @@ func TestReports(t *testing.T) {
 			{"the clock was set back a long way", SampleReport(-time.Hour, resource.OutcomeFailed, failed), -time.Hour, -time.Hour, "apply_failed"},
 		} {
 			head := Must[int64](t)(s.Head(ctx))
-			err := s.Delivery.SaveReport(ctx, StartTime, by, step.report)
+			err := s.At(StartTime, by).LinkReport(ctx, step.report)
 			if api.IsCode(err, api.Code(step.events)) {
 				step.events = ""
 			} else if err != nil {
@@ -214,7 +214,7 @@ func TestReports(t *testing.T) {
 		}
 		// The clock was set back by minutes: no report can have been in transit for
 		// this long.
-		if err := s.Delivery.SaveReport(ctx, StartTime.Add(planning.LateReportWindow), by, SampleReport(-time.Hour-time.Minute, resource.OutcomeOK)); err != nil {
+		if err := s.At(StartTime.Add(planning.LateReportWindow), by).LinkReport(ctx, SampleReport(-time.Hour-time.Minute, resource.OutcomeOK)); err != nil {
 			t.Fatal(err)
 		}
 		if r := Must[api.NodeReport](t)(s.Delivery.LoadReport(ctx, node)); r.Report.Outcome != resource.OutcomeOK {
@@ -247,7 +247,7 @@ func TestMirrors(t *testing.T) {
 				owned[k] = resource.Owned{Ref: resource.NewRef(resource.KindFile, "/etc/"+strings.Repeat("f", k+1)), Origin: resource.OriginCreated, Since: StartTime}
 			}
 			at := StartTime.Add(time.Duration(i) * time.Minute)
-			if err := s.Delivery.SaveOwnedJSON(ctx, at, by, EncodeOwned(owned...)); err != nil {
+			if err := s.At(at, by).SetLinkOwnedJSON(ctx, EncodeOwned(owned...), len(owned)); err != nil {
 				t.Fatal(err)
 			}
 			if err := s.At(at, by).LinkProfile(ctx, api.Profile{Facts: map[string]string{"os": strings.Repeat("x", len(owned))}}); err != nil {
@@ -271,7 +271,7 @@ func TestHugeReportKeepsItsOutcomesInOutline(t *testing.T) {
 		reason := strings.Repeat("x", 1<<20)
 		report := resource.Report{Generation: 3, Outcome: resource.OutcomeFailed, Lines: []resource.Line{
 			{Ref: "file:/a", Outcome: resource.OutcomeFailed, Reason: reason}, {Ref: "file:/b", Outcome: resource.OutcomeChanged, Action: "removed"}}}
-		if err := s.Delivery.SaveReport(ctx, StartTime, api.Caller{NodeID: node}, report); err != nil {
+		if err := s.At(StartTime, api.Caller{NodeID: node}).LinkReport(ctx, report); err != nil {
 			t.Fatal(err)
 		}
 		if full := Must[api.NodeReport](t)(s.Delivery.LoadReport(ctx, node)); !reflect.DeepEqual(full.Report.Lines, report.Lines) {

@@ -43,7 +43,7 @@ func TestNodeCommands(t *testing.T) {
 		// A periodic report does not complete the command. The requested report is
 		// stored even though its content is the same.
 		r := SampleReport(time.Minute, resource.OutcomeOK)
-		if err := s.Delivery.SaveReport(ctx, StartTime.Add(time.Minute), by, r); err != nil {
+		if err := s.At(StartTime.Add(time.Minute), by).LinkReport(ctx, r); err != nil {
 			t.Fatal(err)
 		}
 		if got := PendingCommands(t, s, node); got != "report_now" {
@@ -51,7 +51,7 @@ func TestNodeCommands(t *testing.T) {
 		}
 		r.Trigger = resource.TriggerRequested
 		for range 2 { // duplicated in transit
-			if err := s.Delivery.SaveReport(ctx, StartTime.Add(2*time.Minute), by, r); err != nil {
+			if err := s.At(StartTime.Add(2*time.Minute), by).LinkReport(ctx, r); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -112,7 +112,7 @@ func TestRetire(t *testing.T) {
 		} {
 			r := SampleReport(time.Minute, k.outcome)
 			r.Trigger = k.trigger
-			if err := s.Delivery.SaveReport(ctx, StartTime.Add(time.Minute), by, r); err != nil {
+			if err := s.At(StartTime.Add(time.Minute), by).LinkReport(ctx, r); err != nil {
 				t.Fatal(err)
 			}
 			if d := Must[api.NodeDetail](t)(s.Nodes.LoadNode(ctx, node)); (d.State == api.NodeDecommissioned) != (k.state != "") {
@@ -140,11 +140,11 @@ func TestRekey(t *testing.T) {
 		node := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
 		ExerciseLink(t, s, node)
 		by := nodeCaller(t, s, k.APIKey, node)
-		_, err := s.Delivery.IssuePendingKey(ctx, StartTime, by)
+		_, err := s.At(StartTime, by).LinkKey(ctx)
 		WantCode(t, err, api.CodeConflict) // no rekey was requested
 		Must[api.NodeCommand](t)(s.Delivery.EnqueueCommand(ctx, StartTime, Ada, node, api.CommandRekey))
-		lost := Must[string](t)(s.Delivery.IssuePendingKey(ctx, StartTime, by)) // this response is lost
-		second := Must[string](t)(s.Delivery.IssuePendingKey(ctx, StartTime, by))
+		lost := Must[api.LinkKey](t)(s.At(StartTime, by).LinkKey(ctx)).APIKey // this response is lost
+		second := Must[api.LinkKey](t)(s.At(StartTime, by).LinkKey(ctx)).APIKey
 		_, err = s.CallerOf(ctx, StartTime, lost, "")
 		WantCode(t, err, api.CodeUnauthenticated)
 		c := Must[api.Caller](t)(s.CallerOf(ctx, StartTime, second, ""))
@@ -169,7 +169,7 @@ func TestRekey(t *testing.T) {
 		CheckStore(t, s)
 
 		Must[api.NodeCommand](t)(s.Delivery.EnqueueCommand(ctx, StartTime, Ada, node, api.CommandRekey))
-		third := Must[string](t)(s.Delivery.IssuePendingKey(ctx, StartTime, nodeCaller(t, s, second, node)))
+		third := Must[api.LinkKey](t)(s.At(StartTime, nodeCaller(t, s, second, node)).LinkKey(ctx)).APIKey
 		if text := DumpDB(t, RawDB(t, s)); strings.Contains(text, third[len(third)-20:]) {
 			t.Error("the key is in the database, in the clear")
 		}

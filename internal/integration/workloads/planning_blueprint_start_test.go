@@ -70,7 +70,7 @@ func TestAcceptedNodeWaitsForTheOtherCopy(t *testing.T) {
 		}
 		for _, outcome := range []resource.Outcome{resource.OutcomeFailed, resource.OutcomeChanged} {
 			r := resource.Report{Generation: 8, Outcome: outcome, Lines: []resource.Line{{Ref: "service:web.service", Outcome: outcome}}}
-			check(s.Delivery.SaveReport(ctx, StartTime, api.Caller{NodeID: nodes[1]}, r))
+			check(s.At(StartTime, api.Caller{NodeID: nodes[1]}).LinkReport(ctx, r))
 			if held, want := isHeld(0), outcome == resource.OutcomeFailed; held != want {
 				t.Errorf("after its removal was reported as %s: held %v, want %v", outcome, held, want)
 			}

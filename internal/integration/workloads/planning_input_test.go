@@ -45,9 +45,9 @@ func TestFleetReaderCachesIdleFleet(t *testing.T) {
 			do   func() error
 		}{
 			{"a report", func() error {
-				return s.Delivery.SaveReport(ctx, StartTime, host, resource.Report{Generation: 1, Outcome: resource.OutcomeOK})
+				return s.At(StartTime, host).LinkReport(ctx, resource.Report{Generation: 1, Outcome: resource.OutcomeOK})
 			}},
-			{"owned resources", func() error { return s.Delivery.SaveOwnedJSON(ctx, StartTime, host, `[{"ref":"file:/x"}]`) }},
+			{"owned resources", func() error { return s.At(StartTime, host).SetLinkOwnedJSON(ctx, `[{"ref":"file:/x"}]`, 1) }},
 			{"health", func() error {
 				_, err := s.Delivery.SaveHealth(ctx, StartTime, host, []api.PlacementHealth{{ID: "p1", Healthy: true}}, true)
 				return err
@@ -121,7 +121,7 @@ func TestFleetReaderReadsOnlyWhatChanged(t *testing.T) {
 		poll := api.LinkPoll{CurrentGeneration: 1, Version: "1", Capability: 1, BootID: "b"}
 		for name, change := range map[string]func() error{
 			"a report": func() error {
-				return other.Delivery.SaveReport(ctx, StartTime, api.Caller{NodeID: n[0]}, SampleReport(0, resource.OutcomeOK))
+				return other.At(StartTime, api.Caller{NodeID: n[0]}).LinkReport(ctx, SampleReport(0, resource.OutcomeOK))
 			},
 			"a connection": func() error {
 				return other.Delivery.WriteLinks(ctx, StartTime, []presence.NodeSeen{{NodeID: n[1], At: StartTime, Poll: poll}})
