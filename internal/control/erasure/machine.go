@@ -226,25 +226,22 @@ func machineDiskBlocker(from diskQuerier, m *store.Machine, d disklayout.Attache
 	return "", nil
 }
 
+// EraseMachine approves the erasure of a machine whose node has left or is being removed.
 func (op Operations) EraseMachine(ctx context.Context, nodeID string, r api.EraseMachineRequest) (api.NodeDetail, error) {
 	if err := op.CheckMayErase(ctx, &r); err != nil {
 		return api.NodeDetail{}, err
 	}
-	if err := op.SaveMachineApproval(ctx, op.Now(), op.by, nodeID, r); err != nil {
-		return api.NodeDetail{}, err
-	}
-	return op.Views(op.by).Node(ctx, nodeID)
-}
-
-// SaveMachineApproval approves the erasure of a machine whose node has left or is being removed.
-func (s *Service) SaveMachineApproval(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseMachineRequest) error {
-	return s.Write(ctx, "approving the erasure of a machine", now, by, func(t *store.Tx) error {
+	err := op.Write(ctx, "approving the erasure of a machine", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachineByNode(nodeID)
 		if err != nil {
 			return err
 		}
 		return ApproveMachineErasure(t, m, &r)
 	})
+	if err != nil {
+		return api.NodeDetail{}, err
+	}
+	return op.Views(op.by).Node(ctx, nodeID)
 }
 
 // ApproveMachineErasure records the approval to erase all disks of m. It does nothing if r is nil,

@@ -481,31 +481,30 @@ func (s *Service) NodeGrants(ctx context.Context, nodeID string) (all []api.Gran
 	return all, err
 }
 
+// RevokeGrant starts revoking a node's credential. It is idempotent. Only the revocation of a live
+// credential has impacts to confirm, because no placement works with any other.
 func (op Operations) RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (api.Grant, error) {
 	core.Assume(ctx, planner.WhatIf{Event: planner.WhatIfRevoke, Nodes: []string{nodeID}, Provider: provider})
 	in, _, err := op.planning.ReadInput(ctx, false)
 	if err != nil {
 		return api.Grant{}, err
 	}
-	return op.BeginRevocation(ctx, op.Now(), op.by, nodeID, provider, planning.Override{Impacts: planner.RevocationImpacts(in, []string{nodeID}, provider), Confirm: confirm})
-}
-
-// BeginRevocation starts revoking a node's credential. It is idempotent. o
-// applies only to a live credential, because no placement works with any other.
-func (s *Service) BeginRevocation(ctx context.Context, now time.Time, by api.Caller, nodeID, providerName string, o planning.Override) (g api.Grant, err error) {
-	err = s.Write(ctx, "revoking a grant", now, by, func(t *store.Tx) error {
+	override := planning.Override{Impacts: planner.RevocationImpacts(in, []string{nodeID}, provider), Confirm: confirm}
+	var g api.Grant
+	err = op.Write(ctx, "revoking a grant", op.Now(), op.by, func(t *store.Tx) error {
 		if _, err := store.FindNodeByID(t, nodeID); err != nil {
 			return err
 		}
-		active, err := findActiveGrant(t, nodeID, providerName)
+		active, err := findActiveGrant(t, nodeID, provider)
 		if err != nil {
 			return err
 		}
 		if active == nil {
-			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", store.NodeTitle(t, nodeID), providerName)
+			return api.Problemf(api.CodeNotFound, "node %s has no active grant at %.40q", store.NodeTitle(t, nodeID), provider)
 		}
 		if active.State == api.GrantLive {
-			if err := planning.RecordOverride(t, o, store.NodeSubject(nodeID), db.Detail{"operation": actionGrantRevoke, "provider": providerName}); err != nil {
+			detail := db.Detail{"operation": actionGrantRevoke, "provider": provider}
+			if err := planning.RecordOverride(t, override, store.NodeSubject(nodeID), detail); err != nil {
 				return err
 			}
 		}

@@ -419,11 +419,6 @@ func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) 
 	return pruned, err
 }
 
-// abandonData records an operator's decisions to give up data.
-func (s *Service) abandonData(ctx context.Context, now time.Time, by api.Caller, all []blueprint.Abandonment) error {
-	return s.Write(ctx, "giving up data", now, by, func(t *store.Tx) error { return abandonData(t, all) })
-}
-
 // HideValues returns a copy of a node's template variables without its own values, which
 // modules may use in secrets.
 func HideValues(variables map[string]string) map[string]string {

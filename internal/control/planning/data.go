@@ -35,7 +35,7 @@ func (op Operations) ReleaseData(ctx context.Context, module string, r api.Relea
 	for _, a := range all {
 		result.Released = append(result.Released, a.PlacementData)
 	}
-	return result, op.abandonData(ctx, op.Now(), op.by, all)
+	return result, op.Write(ctx, "giving up data", op.Now(), op.by, func(t *store.Tx) error { return abandonData(t, all) })
 }
 
 // actionAbandonData is the audit action for an operator's decision to give up data.

@@ -2,7 +2,6 @@ package planning
 
 import (
 	"context"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
@@ -49,21 +48,14 @@ func (op Operations) StartGuest(ctx context.Context, id string) (api.PlacementDe
 	return op.request(ctx, id, api.RequestStart)
 }
 
+// request records an operator's request for a placement in a new target blueprint. The planner does
+// the rest. Repeating a request changes nothing.
 func (op Operations) request(ctx context.Context, id string, what api.PlacementRequest) (api.PlacementDetail, error) {
 	if !requests[what].cancels && what != api.RequestStart {
 		core.Assume(ctx, planner.WhatIf{Request: what, Placements: []string{id}})
 	}
-	if err := op.RecordRequest(ctx, op.Now(), op.by, id, what); err != nil {
-		return api.PlacementDetail{}, err
-	}
-	return op.Views(op.by).Placement(ctx, id)
-}
-
-// RecordRequest records an operator's request for a placement in a new target blueprint. The planner does
-// the rest. Repeating a request changes nothing.
-func (s *Service) RecordRequest(ctx context.Context, now time.Time, by api.Caller, id string, what api.PlacementRequest) error {
-	return s.Write(ctx, "recording a request for a placement", now, by, func(t *store.Tx) error {
-		prev, parent, err := s.FindTargetBlueprint(t)
+	err := op.Write(ctx, "recording a request for a placement", op.Now(), op.by, func(t *store.Tx) error {
+		prev, parent, err := op.FindTargetBlueprint(t)
 		if err != nil {
 			return err
 		}
@@ -74,8 +66,12 @@ func (s *Service) RecordRequest(ctx context.Context, now time.Time, by api.Calle
 		if !r.Changed {
 			return nil
 		}
-		return s.saveRequests(t, prev, parent, what, r.Placement.Name, r)
+		return op.saveRequests(t, prev, parent, what, r.Placement.Name, r)
 	})
+	if err != nil {
+		return api.PlacementDetail{}, err
+	}
+	return op.Views(op.by).Placement(ctx, id)
 }
 
 func (op Operations) RestartModule(ctx context.Context, name string, r api.RestartRequest) (result api.ModuleRestart, err error) {

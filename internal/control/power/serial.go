@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/clock"
@@ -142,25 +143,29 @@ func (s *Service) CloseSerialSession(ctx context.Context, by api.Caller, session
 	}
 }
 
-// PutSerialInput queues input for the replica that serves a session.
-func (s *Service) PutSerialInput(ctx context.Context, now time.Time, by api.Caller, id string, in api.SerialInput) error {
+// SendSerialInput queues input for the replica that serves a session.
+func (op Operations) SendSerialInput(ctx context.Context, id string, in api.SerialInput) error {
+	if err := core.CheckText("id", id); err != nil {
+		return err
+	}
+	defer op.Watcher.Wake(serialSubject(id))
 	if len(in.Data) == 0 || len(in.Data) > api.MaxSerialInput || in.Offset < 0 {
 		return api.Invalid("data", "must have 1 to %d bytes, at an offset that is not negative", api.MaxSerialInput)
 	}
-	return s.Write(ctx, "saving serial console input", now, by, func(t *store.Tx) error {
+	return op.Write(ctx, "saving serial console input", op.Now(), op.by, func(t *store.Tx) error {
 		t.LastSeenOnly = true
 		row, err := findSerialRow(t, id)
 		switch {
 		case err != nil:
 			return err
-		case row.openedBy != by.String() || row.tokenID != by.TokenID:
+		case row.openedBy != op.by.String() || row.tokenID != op.by.TokenID:
 			return api.Problemf(api.CodeForbidden, "cannot type into the serial console session: another login opened it")
 		case in.Offset <= row.received-int64(len(in.Data)):
 			return nil // a repeated request
 		case in.Offset != row.received:
 			return api.Problemf(api.CodeConflict, "cannot type at offset %d: the serial console session has received %d bytes", in.Offset, row.received)
 		}
-		waiting, err := s.openSerialInput(id, row)
+		waiting, err := op.openSerialInput(id, row)
 		if err != nil {
 			return err
 		}

@@ -27,14 +27,6 @@ const (
 // serialSubject is the key under which a session's relay is woken.
 func serialSubject(id string) string { return "serial/" + id }
 
-func (op Operations) SendSerialInput(ctx context.Context, sessionID string, in api.SerialInput) error {
-	if err := core.CheckText("id", sessionID); err != nil {
-		return err
-	}
-	defer op.Watcher.Wake(serialSubject(sessionID))
-	return op.PutSerialInput(ctx, op.Now(), op.by, sessionID, in)
-}
-
 func (op Operations) OpenSerialConsole(ctx context.Context, machine string, r api.SerialConsoleRequest, f func(api.SerialOutput) error) (err error) {
 	if err := core.CheckText("id", machine); err != nil {
 		return err

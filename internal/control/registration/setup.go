@@ -173,23 +173,19 @@ func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e a
 	return t.SaveMachine(m, next, seq)
 }
 
+// SetupFailed ends a failed setup. The registration returns to awaiting_setup and its
+// keys are revoked.
 func (op Operations) SetupFailed(ctx context.Context, serverUUID string, o api.SetupOutcome) error {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
 		return err
 	}
-	return op.SaveSetupFailure(ctx, op.Now(), op.by, uuid, o)
-}
-
-// SaveSetupFailure ends a failed setup. The registration returns to awaiting_setup and its
-// keys are revoked.
-func (s *Service) SaveSetupFailure(ctx context.Context, now time.Time, by api.Caller, serverUUID string, o api.SetupOutcome) error {
 	reason := setup.CutReason(inventory.RedactLine(o.Reason))
 	if reason == "" {
 		reason = "the setup failed and gave no reason"
 	}
-	return s.Write(ctx, "recording a failed setup", now, by, func(t *store.Tx) error {
-		m, err := loadRegistered(t, serverUUID)
+	return op.Write(ctx, "recording a failed setup", op.Now(), op.by, func(t *store.Tx) error {
+		m, err := loadRegistered(t, uuid)
 		if err != nil {
 			return err
 		}

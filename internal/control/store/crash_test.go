@@ -117,7 +117,7 @@ func crashSteps() []crashStep {
 	return []crashStep{
 		sight(b), announce(b, "s1"), survey(b, "s1"), approveSetup(b), take(b, 1, "s1"),
 		{"setup_failed", func(ctx context.Context, _ testing.TB, s *Fixture) error {
-			return s.Registration.SaveSetupFailure(ctx, StartTime, BooterCaller, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "foreign pool"})
+			return s.At(StartTime, BooterCaller).SetupFailed(ctx, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "foreign pool"})
 		}},
 		approveSetup(b), announce(b, "s2"), // a new session voids the approval
 		survey(b, "s2"), approveSetup(b),

@@ -41,7 +41,7 @@ func TestNoSecretIsStoredInTheClear(t *testing.T) {
 		Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))
 		var failed CapturedSecrets
 		Must[api.TakenBundle](t)(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, failed.Seal))
-		if err := s.Registration.SaveSetupFailure(ctx, StartTime, BooterCaller, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "rabbitmq=guest:planted-bus-password:10.0.0.1:5672 refused"}); err != nil {
+		if err := s.At(StartTime, BooterCaller).SetupFailed(ctx, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "rabbitmq=guest:planted-bus-password:10.0.0.1:5672 refused"}); err != nil {
 			t.Fatal(err)
 		}
 		g := Must[api.SetupGrant](t)(s.Registration.SaveApproval(ctx, StartTime, Ada, b.UUID, BuildApproval(t.Context(), s, b, StartTime)))

@@ -225,7 +225,7 @@ func fillLaterTables(t testing.TB, s *Fixture) {
 	node := Must[api.Registration](t)(s.Registration.Registration(ctx, MachineNo(1).UUID)).NodeID
 	ExerciseLink(t, s, node)
 	ConfirmBMC(t, s, MachineNo(1).UUID)
-	if err := s.Power.PutSerialInput(ctx, StartTime, Ada, Must[power.SerialSession](t)(s.Power.OpenSerialSession(ctx, StartTime, Ada, MachineNo(1).UUID, api.SerialConsoleRequest{})).ID, api.SerialInput{Data: []byte("root\r")}); err != nil {
+	if err := s.At(StartTime, Ada).SendSerialInput(ctx, Must[power.SerialSession](t)(s.Power.OpenSerialSession(ctx, StartTime, Ada, MachineNo(1).UUID, api.SerialConsoleRequest{})).ID, api.SerialInput{Data: []byte("root\r")}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.At(StartTime, api.Caller{NodeID: node}).LinkHardware(ctx, HardwareWith(MachineNo(1), PoolDisks(MachineNo(1))...)); err != nil {

@@ -246,7 +246,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b Machine) (string, error) {
 	case 9:
 		return "setup_complete", s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Attempt: attempt, Proof: k.Proof(b, attempt), MACs: []string{b.MAC}})
 	case 10:
-		return "setup_failed", s.Registration.SaveSetupFailure(ctx, now, BooterCaller, b.UUID, api.SetupOutcome{Attempt: attempt, Reason: "no luck"})
+		return "setup_failed", s.At(now, BooterCaller).SetupFailed(ctx, b.UUID, api.SetupOutcome{Attempt: attempt, Reason: "no luck"})
 	case 11:
 		c, err := s.CallerOf(ctx, now, k.APIKey, "")
 		if err != nil {

@@ -113,7 +113,7 @@ func TestMachineErasureApproval(t *testing.T) {
 	ForEachEngine(t, func(t *testing.T, s *Fixture) {
 		ctx, g := t.Context(), newMachineErasureFixture(t, s)
 		r := g.approval()
-		WantErrorText(t, s.Erasure.SaveMachineApproval(ctx, g.Now, Ada, g.node, *r), "the node is in the fleet")
+		WantErrorText(t, ErrorOf(s.At(g.Now, Ada).EraseMachine(ctx, g.node, *r)), "the node is in the fleet")
 		WantCode(t, ErrorOf(s.At(g.Now, api.Caller{KeyID: "k", Scope: api.ScopeFull}).RemoveNode(ctx, g.node, api.RemoveNodeRequest{Erase: r})), api.CodeForbidden)
 		WantErrorText(t, g.expunge(&api.EraseMachineRequest{Plan: r.Plan, Confirm: "X1"}), "not the serial number")
 		ExecSQL(t, s, "UPDATE registrations SET enrollment_method = 'token'")
@@ -189,7 +189,7 @@ func TestMachineErasureNeedsTheMachine(t *testing.T) {
 		}
 
 		g.Now = g.Now.Add(time.Second)
-		MustSucceed(t, s.Erasure.SaveMachineApproval(t.Context(), g.Now, Ada, g.node, *g.approval()))
+		MustSucceed(t, ErrorOf(s.At(g.Now, Ada).EraseMachine(t.Context(), g.node, *g.approval())))
 		if x := g.state(); len(x.Erasures) != 1 || x.Erasures[0].Disk.Serial != gone.Disk.Serial || len(Must[[]api.Erasure](t)(s.Erasure.FailedErasures(t.Context(), g.Now))) > 0 {
 			t.Errorf("a second approval must cover only the failed disk, and clear its failure: %+v", x.Erasures)
 		}

@@ -283,7 +283,7 @@ func TestReconnectDuringSetupRequiresNewSurvey(t *testing.T) {
 		approve("s1")
 		ok(s.Registration.IssueBundle(ctx, StartTime, BooterCaller, b.UUID, api.TakeRequest{Attempt: 1, Session: "s1"}, new(CapturedSecrets).Seal))
 		ok(s.Registration.SaveAnnouncement(ctx, StartTime, BooterCaller, b.Announcement("s2")))
-		ok(nil, s.Registration.SaveSetupFailure(ctx, StartTime, BooterCaller, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "the script never came"}))
+		ok(nil, s.At(StartTime, BooterCaller).SetupFailed(ctx, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "the script never came"}))
 		approve("s2")
 	})
 }

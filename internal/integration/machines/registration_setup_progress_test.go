@@ -58,7 +58,7 @@ func TestInstallLog(t *testing.T) {
 			t.Errorf("the lines are %s", all)
 		}
 		secret := "MUSTER_X root_shadow=$6$abc\nmus_abcdefghijkl_secretsecret\n" + strings.Repeat("x", store.MaxInstallOutput) + "\nthe end"
-		if err := s.Registration.SaveSetupFailure(ctx, StartTime.Add(time.Minute), BooterCaller, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "no luck", Stdout: "out", Stderr: secret}); err != nil {
+		if err := s.At(StartTime.Add(time.Minute), BooterCaller).SetupFailed(ctx, b.UUID, api.SetupOutcome{Attempt: 1, Reason: "no luck", Stdout: "out", Stderr: secret}); err != nil {
 			t.Fatal(err)
 		}
 		l = Must[api.InstallLog](t)(s.Registration.LoadInstallLog(ctx, api.InstallQuery{ServerUUID: b.UUID, After: 11}))
@@ -119,7 +119,7 @@ func TestInstallLogsAreBounded(t *testing.T) {
 					t.Fatalf("%d lines, the last is %d", len(l.Lines), l.Last)
 				}
 			}
-			if err := s.Registration.SaveSetupFailure(ctx, now, BooterCaller, b.UUID, api.SetupOutcome{Attempt: attempt, Reason: "again"}); err != nil {
+			if err := s.At(now, BooterCaller).SetupFailed(ctx, b.UUID, api.SetupOutcome{Attempt: attempt, Reason: "again"}); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -8,7 +8,6 @@ import (
 	"muster.internal/api"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/grants"
-	"muster.internal/internal/control/planning"
 	"muster.internal/internal/domain/lifecycle"
 )
 
@@ -102,7 +101,7 @@ func TestGrants(t *testing.T) {
 		}
 		_, err = s.At(now, Ada).GrantNode(ctx, node, api.CreateGrantRequest{Provider: "app", MemberOf: "rw"})
 		WantCode(t, err, api.CodeConflict) // a disabled node gets no grant
-		_, err = s.Grants.BeginRevocation(ctx, now, Ada, node, "app", planning.Override{})
+		_, err = s.At(now, Ada).RevokeGrant(ctx, node, "app")
 		WantCode(t, err, api.CodeNotFound)
 		if err := s.At(now, Ada).RemoveProvider(ctx, "app"); err != nil {
 			t.Error(err)
@@ -172,7 +171,7 @@ func TestSlowCreationOfGrant(t *testing.T) {
 		if p := Must[api.Provider](t)(s.Grants.SaveProvider(ctx, now, Ada, moved)); p.Address != "db1:5432,db2:5432/app" || len(p.Roles) != 1 {
 			t.Errorf("%+v", p)
 		}
-		Must[api.Grant](t)(s.Grants.BeginRevocation(ctx, now, Ada, node, "app", planning.Override{}))
+		Must[api.Grant](t)(s.At(now, Ada).RevokeGrant(ctx, node, "app"))
 		revocation := due(0, 1)
 		if revocation.Secret != "later" || revocation.URL != moved.URL {
 			t.Errorf("%+v", revocation)

@@ -18,8 +18,8 @@ func TestMoveRequestsAndOverduePlacementsAreAudited(t *testing.T) {
 			b.Nodes[0].Placements[0].Progress = &api.PhaseProgress{Phase: api.PhaseStarting, Overdue: "it has not caught up"}
 			parent = s.MustSetTarget(t, b)
 		}
-		WantCode(t, s.Planning.RecordRequest(ctx, StartTime, Ada, "p2", api.RequestMove), api.CodeNotFound)
-		WantCode(t, s.Planning.RecordRequest(ctx, StartTime, Ada, "p1", api.RequestCancelRestart), api.CodeConflict)
+		WantCode(t, ErrorOf(s.At(StartTime, Ada).MovePlacement(ctx, "p2", api.MoveRequest{})), api.CodeNotFound)
+		WantCode(t, ErrorOf(s.At(StartTime, Ada).RestartPlacement(ctx, "p1", api.RestartRequest{Cancel: true})), api.CodeConflict)
 		for _, cancel := range []bool{false, false, true} {
 			if _, err := s.At(StartTime, Ada).MovePlacement(ctx, "p1", api.MoveRequest{Cancel: cancel}); err != nil {
 				t.Fatal(err)
