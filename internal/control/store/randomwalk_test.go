@@ -225,7 +225,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b Machine) (string, error) {
 	}
 	switch rapid.IntRange(0, 23).Draw(r, "event") {
 	case 0, 1:
-		_, err := s.Netboot.RecordSightings(ctx, now, BooterCaller, "b1", []api.Sighting{{MAC: b.MAC}})
+		_, err := s.At(now, BooterCaller).ReportSightings(ctx, "b1", []api.Sighting{{MAC: b.MAC}})
 		return "sight", err
 	case 2, 3:
 		if session == "" || rapid.IntRange(0, 3).Draw(r, "reconnect") == 0 {
@@ -246,7 +246,7 @@ func (w *randomWalk) randomEvent(r *rapid.T, b Machine) (string, error) {
 	case 9:
 		return "setup_complete", s.At(now, BooterCaller).SetupComplete(ctx, b.UUID, api.SetupOutcome{Attempt: attempt, Proof: k.Proof(b, attempt), MACs: []string{b.MAC}})
 	case 10:
-		return "setup_failed", s.Registration.SaveSetupFailure(ctx, now, BooterCaller, b.UUID, api.SetupOutcome{Attempt: attempt, Reason: "no luck"})
+		return "setup_failed", s.At(now, BooterCaller).SetupFailed(ctx, b.UUID, api.SetupOutcome{Attempt: attempt, Reason: "no luck"})
 	case 11:
 		c, err := s.CallerOf(ctx, now, k.APIKey, "")
 		if err != nil {
