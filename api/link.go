@@ -11,7 +11,7 @@ import (
 // NodeSilence is how long after its last poll or heartbeat a node becomes disconnected. It does so
 // sooner if its connection was closed, its replica has failed, or its BMC has seen it off.
 //
-// Being disconnected is not yet an outage, which raises the event node.disconnected after a longer,
+// Being disconnected is not yet an outage, which raises the event node.outage_began after a longer,
 // configurable silence. No length of silence makes a node lost: only an operator decides that.
 const NodeSilence = 2 * time.Minute
 

@@ -138,7 +138,7 @@ func (r AddWebhookRequest) Validate() error {
 	case len(r.Kinds) > MaxWebhookKinds:
 		return Invalid("kinds", "a webhook can have at most %d kinds; use prefixes such as node", MaxWebhookKinds)
 	case slices.ContainsFunc(r.Kinds, func(k string) bool { return !eventKindPrefix.MatchString(k) }):
-		return Invalid("kinds", "each must be an event kind or a prefix of one, without wildcards, such as node.disconnected or rollout")
+		return Invalid("kinds", "each must be an event kind or a prefix of one, without wildcards, such as node.outage_began or rollout")
 	}
 	return nil
 }

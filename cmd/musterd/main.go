@@ -156,7 +156,7 @@ func newRootCommand(stdout, stderr io.Writer) *cobra.Command {
 	own.Func("webhook-allow", "loopback, link-local or metadata `network` (CIDR) that webhooks may connect to; may be repeated", appendNetwork(&cfg.WebhookAllow))
 	own.Func("proxy-from", "`network` (CIDR) of load balancers, whose connections must begin with a PROXY protocol header (v1 or v2); may be repeated", appendNetwork(&cfg.ProxyFrom))
 	own.Func("audit-retention", fmt.Sprintf("`days` that audit entries stay in the database before they are archived (default %d)", events.DefaultAuditRetention/day), setDays(&cfg.AuditRetention))
-	own.Func("disconnect-after", fmt.Sprintf("`duration` of silence after which a node raises the event node.disconnected (default %v)", delivery.DefaultOutageAfter), func(text string) (err error) {
+	own.Func("outage-after", fmt.Sprintf("`duration` of silence after which a node raises the event node.outage_began (default %v)", delivery.DefaultOutageAfter), func(text string) (err error) {
 		if cfg.OutageAfter, err = api.ParseDuration(text); err != nil || cfg.OutageAfter < delivery.MinOutageAfter {
 			return fmt.Errorf("want a duration of at least %v, such as 15m or 2h", delivery.MinOutageAfter)
 		}

@@ -49,7 +49,7 @@ type Config struct {
 	// 30 seconds.
 	HeartbeatInterval time.Duration
 	// OutageAfter is how long a node must be silent for that to be an outage, which raises the
-	// event node.disconnected. The default is delivery.DefaultOutageAfter.
+	// event node.outage_began. The default is delivery.DefaultOutageAfter.
 	OutageAfter time.Duration
 	// Budget is the disruption budget until an operator sets one. The default is
 	// api.DefaultBudget.

@@ -83,8 +83,8 @@ func (m *replicaMetrics) addTransitions() {
 	for _, action := range planning.RolloutActions {
 		add("rollout", action)
 	}
-	add("node", "disconnected")
-	add("node", "reconnected")
+	add("node", "outage_began")
+	add("node", "outage_ended")
 }
 
 // objectKind returns the kind of object that an audit subject names: "node" for both

@@ -18,7 +18,7 @@ import (
 
 // auditTone colors an action. by is the person or other caller who asked for it.
 func auditTone(action, by string) display.Severity {
-	for _, word := range []string{"fail", "refused", "unhealthy", "overdue", "expunge", "conflict", "halt", "disconnected", "degraded", "placement_lost", "missing", "reverted"} {
+	for _, word := range []string{"fail", "refused", "unhealthy", "overdue", "expunge", "conflict", "halt", "outage_began", "degraded", "placement_lost", "missing", "reverted"} {
 		if strings.Contains(action, word) {
 			return display.Danger
 		}

@@ -53,10 +53,10 @@ func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time
 			case clock.IsFuture(c.contact, now):
 				err = resetFutureContact(t, c.node)
 			case c.since != nil:
-				err = recordOutage(t, c.node, nil, "reconnected", db.Detail{"away_since": *c.since})
+				err = recordOutage(t, c.node, nil, "outage_ended", db.Detail{"away_since": *c.since})
 			default:
 				begun++
-				err = recordOutage(t, c.node, db.Micros(c.contact), "disconnected", db.Detail{"since": c.contact, "seconds": int64(threshold / time.Second)})
+				err = recordOutage(t, c.node, db.Micros(c.contact), "outage_began", db.Detail{"since": c.contact, "seconds": int64(threshold / time.Second)})
 			}
 			if err != nil {
 				return err

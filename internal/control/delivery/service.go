@@ -43,7 +43,7 @@ type Service struct {
 }
 
 // New returns the service, and adds its tasks to c. A node that is silent for outageAfter, or
-// DefaultOutageAfter if that is zero, has an outage, which raises the event node.disconnected.
+// DefaultOutageAfter if that is zero, has an outage, which raises the event node.outage_began.
 func New(
 	c *core.Core, outageAfter time.Duration, secrets *secrets.Service, replicas *replicas.Service, auth *auth.Service,
 	keys *keys.Service, netboot *netboot.Service, quorums *quorums.Service, planning *planning.Service,

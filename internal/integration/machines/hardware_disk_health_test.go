@@ -199,7 +199,7 @@ func TestOutageOfNodesWithoutALink(t *testing.T) {
 			minute    time.Duration
 			heartbeat bool
 			want      string // the events of the two nodes
-		}{{9, true, "/"}, {10, false, "disconnected/"}, {18, false, "/"}, {19, false, "/disconnected"}, {600, false, "/"}, {601, true, "/reconnected"}, {611, false, "/disconnected"}} {
+		}{{9, true, "/"}, {10, false, "outage_began/"}, {18, false, "/"}, {19, false, "/outage_began"}, {600, false, "/"}, {601, true, "/outage_ended"}, {611, false, "/outage_began"}} {
 			now, head := StartTime.Add(c.minute*time.Minute), Must[int64](t)(s.Head(ctx))
 			if c.heartbeat {
 				s.RecordHeartbeat(now, MachineNo(2).UUID)

@@ -192,7 +192,7 @@ func linkEvents(p *Server, node string) string {
 	for _, e := range MustCall(p, func(ctx context.Context) ([]api.AuditEntry, error) {
 		return api.All(ctx, p.Admin.Audit, api.AuditFilter{Subject: "node/" + node})
 	}) {
-		if e.Action == "disconnected" || e.Action == "reconnected" {
+		if e.Action == "outage_began" || e.Action == "outage_ended" {
 			all = append(all, e.Action)
 		}
 	}
@@ -232,22 +232,22 @@ func TestLinkDisconnectEvents(t *testing.T) {
 		p.Advance(2 * time.Minute)
 		at("silent", false, "")
 		p.Advance(3 * time.Minute)
-		at("silent for six minutes", false, "disconnected")
+		at("silent for six minutes", false, "outage_began")
 		p.Advance(20 * time.Second)
 		poll()
-		at("polling again", true, "disconnected reconnected")
+		at("polling again", true, "outage_began outage_ended")
 		// The control plane is down for an hour, so no agent can connect.
 		p.OK(p.Control.Close())
 		p.Advance(time.Hour)
 		p.Start()
 		p.Login()
-		at("after a restart", false, "disconnected reconnected")
+		at("after a restart", false, "outage_began outage_ended")
 		p.Advance(time.Minute)
-		at("within the grace period", false, "disconnected reconnected")
+		at("within the grace period", false, "outage_began outage_ended")
 		redial(h, p)
 		poll()
 		p.Advance(90 * time.Second)
-		at("reconnected in time", true, "disconnected reconnected")
+		at("reconnected in time", true, "outage_began outage_ended")
 	})
 }
 
