@@ -77,6 +77,17 @@ const (
 // BootModes lists every mode.
 var BootModes = []BootMode{NormalMode, RescueMode}
 
+// A NoteCause is a reason why the boot policy has not admitted a NIC.
+type NoteCause string
+
+const (
+	NoteOwnSystem      NoteCause = "own_system" // its machine is a node that boots its own operating system
+	NoteAutoEnrollOff  NoteCause = "auto_enroll_off"
+	NoteAllowlist      NoteCause = "not_on_allowlist"
+	NoteUnknownNetwork NoteCause = "network_unknown"
+	NoteNoFreeAddress  NoteCause = "network_full"
+)
+
 // A BootRecord is the netboot identity of one admin NIC.
 type BootRecord struct {
 	MAC           string      `json:"mac"` // canonical form: lowercase, with colons
@@ -105,6 +116,8 @@ type BootRecord struct {
 	FirstSeen  *time.Time `json:"first_seen,omitempty"`
 	LastSeen   *time.Time `json:"last_seen,omitempty"`
 	Note       string     `json:"note,omitempty"` // human-readable reason why nothing can be served
+	// NoteCause is set if Note says why the boot policy has not admitted the NIC.
+	NoteCause NoteCause `json:"note_cause,omitempty"`
 	// Conflict is the latest claim that disagreed with the NIC's admitted machine. It may have expired.
 	Conflict *BootConflict `json:"conflict,omitempty"`
 	// Erase is set while the NIC boots the enrollment image to erase its machine, in any state.

@@ -60,18 +60,27 @@ type ExplainedMachine struct {
 	Conflicts   int               `json:"conflicts,omitempty"`
 }
 
+// A BootSender is the kind of software that sent a DHCP message.
+type BootSender string
+
+const (
+	SenderFirmware BootSender = "firmware"
+	SenderIPXE     BootSender = "iPXE"
+	SenderSystem   BootSender = "an operating system"
+)
+
 // BootFirmware describes the sender of a DHCP message.
 type BootFirmware struct {
-	Message          string `json:"message"` // DISCOVER, REQUEST, …
-	Stage            string `json:"stage"`   // firmware, iPXE or an operating system
-	Arch             int    `json:"arch"`    // option 93; negative if absent
-	Name             string `json:"name"`    // name of the architecture
-	Class            string `json:"class,omitempty"`
-	UUID             string `json:"uuid,omitempty"`
-	Giaddr           string `json:"giaddr,omitempty"`
-	Circuit          string `json:"circuit_id,omitempty"`
-	Server           string `json:"server,omitempty"` // option 54: the DHCP server that the client selected
-	RequestedAddress string `json:"requested_address,omitempty"`
+	Message          string     `json:"message"` // DISCOVER, REQUEST, …
+	Stage            BootSender `json:"stage"`
+	Arch             int        `json:"arch"` // option 93; negative if absent
+	Name             string     `json:"name"` // name of the architecture
+	Class            string     `json:"class,omitempty"`
+	UUID             string     `json:"uuid,omitempty"`
+	Giaddr           string     `json:"giaddr,omitempty"`
+	Circuit          string     `json:"circuit_id,omitempty"`
+	Server           string     `json:"server,omitempty"` // option 54: the DHCP server that the client selected
+	RequestedAddress string     `json:"requested_address,omitempty"`
 }
 
 // An ExplainedBooter is the status of a booter with respect to one NIC.

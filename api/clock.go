@@ -63,9 +63,12 @@ func (b *BooterStatus) ClockProblem() string {
 	return clockProblem(time.Duration(b.ClockSkewSeconds) * time.Second)
 }
 
+// ClockRemedy ends every description of a skewed clock.
+const ClockRemedy = "synchronize it with NTP"
+
 func clockProblem(skew time.Duration) string {
 	if skew == 0 {
 		return ""
 	}
-	return "its clock is " + DescribeClockSkew(skew) + " the control plane's; synchronize it with NTP"
+	return "its clock is " + DescribeClockSkew(skew) + " the control plane's; " + ClockRemedy
 }

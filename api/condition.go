@@ -65,7 +65,9 @@ type Condition struct {
 	// OneTime marks something that happened, such as an entry in an event log. It ends when it is
 	// acknowledged. Any other condition ends when its source no longer finds it, or up to four hours
 	// later if it keeps returning.
-	OneTime bool   `json:"one_time,omitempty"`
+	OneTime bool `json:"one_time,omitempty"`
+	// Held marks a condition that the last check did not find, and that is listed because it is likely to return.
+	Held    bool   `json:"held,omitempty"`
 	Message string `json:"message"`
 	Remedy  string `json:"remedy"`
 	// Since is when muster first observed it. ObservedAt is when its source last reported it.

@@ -271,12 +271,13 @@ const TypeUnconfirmed = "urn:muster:problem:unconfirmed"
 
 // Unconfirmed returns the CodeConflict problem that refuses a change with the given
 // impacts.
-func Unconfirmed(impacts []Impact) *Problem {
+// field names the part of the request that confirms them.
+func Unconfirmed(field string, impacts []Impact) *Problem {
 	sentences := make([]string, len(impacts))
 	for k, i := range impacts {
 		sentences[k] = i.String()
 	}
-	p := Problemf(CodeConflict, `nothing was changed: %s; to proceed, repeat the request with each module's name in "confirm"`, strings.Join(sentences, "; "))
+	p := Problemf(CodeConflict, `nothing was changed: %s; to proceed, repeat the request with each module's name in %q`, strings.Join(sentences, "; "), field)
 	p.Type, p.Impacts = TypeUnconfirmed, impacts
 	return p
 }

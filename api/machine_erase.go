@@ -18,6 +18,8 @@ type SkippedDisk struct {
 	// Failure is set if the disk is the machine's own and should have been erased. The erasure of the
 	// machine then fails, after the other disks are erased.
 	Failure bool `json:"failure,omitempty"`
+	// Missing is set if the disk was absent when the machine last reported its disks.
+	Missing bool `json:"missing,omitempty"`
 }
 
 // SkippedUnapproved is the Reason for a disk that was first seen when its machine booted to erase.

@@ -201,6 +201,9 @@ type BMCCertificate struct {
 	NotAfter    time.Time `json:"not_after"`
 }
 
+// TypeUnacceptedIdentity is the problem type for a BMC that is refused unless the request sets AcceptIdentity.
+const TypeUnacceptedIdentity = "urn:muster:problem:unaccepted-identity"
+
 // A ConfirmBMCRequest describes a BMC completely. Nothing is taken from an earlier
 // confirmation, so a stored password can never be sent to another address.
 type ConfirmBMCRequest struct {

@@ -144,6 +144,8 @@ type SetupPlan struct {
 	Requirements Requirements `json:"requirements,omitempty"`
 	// Warnings are about the data that is destroyed, the choice of disks, and the machine's hardware.
 	Warnings []string `json:"warnings,omitempty"`
+	// Hold repeats the warning that keeps the machine out of an approval of several, if there is one.
+	Hold string `json:"hold,omitempty"`
 	// Differences says how the machine differs from others of its model. The digest does not cover
 	// it, because it changes with every machine that arrives.
 	Differences []string `json:"differences,omitempty"`

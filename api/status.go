@@ -126,6 +126,8 @@ type AttentionItem struct {
 	Command string `json:"command"` // what to run next
 	// Approval is the event that Command raises if it approves the machine: approve or approve_setup.
 	Approval Event `json:"approval,omitempty"`
+	// BurnIn is the state of the burn-in, if that is what keeps a machine from being approved.
+	BurnIn BurnInState `json:"burn_in,omitempty"`
 }
 
 // An ObjectRef identifies the subject of an attention item.

@@ -37,14 +37,14 @@ var unsupportedKeys = map[reflect.Type]string{
 // unsupportedForm matches the flaws of the two values for which netplan has a second form: an
 // address with options, and a list of drivers.
 var unsupportedForm = regexp.MustCompile(
-	`(^|\.)(ethernets|bonds|vlans|bridges)\..+\.(addresses\[\d+\]: .* not an object|match\.driver: .* not a list)$`)
+	`(^|\.)(ethernets|bonds|vlans|bridges)\..+\.(addresses\[\d+\]: object|match\.driver: array)$`)
 
 // whyUnsupported returns a message if the flaw is valid netplan, and "" otherwise.
 func whyUnsupported(flaw *strictjson.Error) string {
 	switch {
 	case flaw.Flaw == strictjson.UnknownField && slices.Contains(strings.Fields(unsupportedKeys[flaw.In]), flaw.Name):
 		return "this netplan key is not supported in a network resource"
-	case flaw.Flaw != strictjson.WrongType || !unsupportedForm.MatchString(flaw.Field+": "+flaw.Message):
+	case flaw.Flaw != strictjson.WrongType || !unsupportedForm.MatchString(flaw.Field+": "+flaw.Found):
 		return ""
 	case flaw.Name == "driver":
 		return "netplan's list of drivers is not supported in a network resource"

@@ -123,8 +123,11 @@ func (r *Reader) decodeWhole(v reflect.Value) {
 	err := json.Unmarshal(text, v.Addr().Interface())
 	if wrong, is := errors.AsType[*json.UnmarshalTypeError](err); is {
 		r.report(WrongType, "must be "+describeType(wrong.Type)+", not "+describeValue(wrong.Value))
-		if n := len(r.flaws); n < maxFlaws && wrong.Type.Kind() == reflect.Struct {
-			r.flaws[n-1].Valid = fieldsOf(wrong.Type).names
+		if n := len(r.flaws); n < maxFlaws {
+			r.flaws[n-1].Found, _, _ = strings.Cut(wrong.Value, " ") // a number is followed by its value
+			if wrong.Type.Kind() == reflect.Struct {
+				r.flaws[n-1].Valid = fieldsOf(wrong.Type).names
+			}
 		}
 	} else if inner, is := errors.AsType[*Error](err); is && len(r.flaws) < maxFlaws { // an Unmarshaler uses this package
 		inner.Field = Join(r.path.String(), inner.Field)

@@ -34,6 +34,8 @@ type Error struct {
 	// Valid lists the fields that could stand in place of an UnknownField, or those of the object that
 	// a value of the WrongType should be. It must not be changed.
 	Valid []string
+	// Found is the JSON type of a value of the WrongType, such as "object" or "array", if it is known.
+	Found string
 	// In is the struct that lacks an UnknownField.
 	In reflect.Type
 }

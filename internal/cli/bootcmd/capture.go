@@ -214,7 +214,7 @@ func printCapture(a *cmdutil.App, w io.Writer, x explain.Wire) {
 func printBootAttempt(a *cmdutil.App, w io.Writer, t explain.Attempt) {
 	head := string(a.Colorize(cmdutil.Bold, t.MAC))
 	if t.Firmware != nil {
-		head += "  " + display.Clean(t.Firmware.Stage) + ", " + display.Clean(t.Firmware.Name)
+		head += "  " + display.Clean(string(t.Firmware.Stage)) + ", " + display.Clean(t.Firmware.Name)
 		if t.Firmware.UUID != "" {
 			head += "\n                   UUID " + display.Clean(t.Firmware.UUID)
 		}

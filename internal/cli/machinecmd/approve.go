@@ -17,7 +17,6 @@ import (
 	"muster.internal/internal/cli/trait"
 	"muster.internal/internal/domain/approval"
 	"muster.internal/internal/domain/disklayout"
-	"muster.internal/internal/domain/explain"
 )
 
 const approveLong = `Approve machines that await setup, which destroys the data on the planned disks. With
@@ -255,7 +254,7 @@ func (o *approver) approveOne(ctx context.Context, f api.Fleet, r api.Registrati
 		return o.PrintResult(p, func(w io.Writer) {
 			fmt.Fprintln(w, "\ndry run: nothing was changed")
 			serials := len(withData)
-			if explain.Hold(p) != "" {
+			if p.Hold != "" {
 				serials = 1
 			}
 			printConfirmHint(w, p.Digest, serials)

@@ -78,7 +78,7 @@ func printMachineConditions(a *cmdutil.App, w io.Writer, m api.MachineConditions
 		ends, acknowledged := "when it is no longer observed", ""
 		if c.OneTime {
 			ends = "when it is acknowledged"
-		} else if condition.IsHeld(c) {
+		} else if c.Held {
 			ends = "when it has stayed away for a while"
 		}
 		if k := c.Acknowledged; k != nil {

@@ -92,14 +92,14 @@ func (c claim) refuse(reported ...system) error {
 	switch {
 	case c.accepted != "":
 		return fmt.Errorf("%w: the accepted identity is %q, but the BMC reports %s; if that is right, %s",
-			ErrWrongMachine, c.accepted, found, accept)
+			ErrUnacceptedIdentity, c.accepted, found, accept)
 	case slices.ContainsFunc(reported, c.admits):
 		return fmt.Errorf("%w, as far as muster can tell: several of its systems match %s: %s; %s",
-			ErrWrongMachine, c.machine.describe(), found, accept)
+			ErrUnacceptedIdentity, c.machine.describe(), found, accept)
 	case slices.ContainsFunc(reported, func(s system) bool { return !s.isComparableTo(c.machine) }):
 		return fmt.Errorf("%w, as far as muster can tell: the machine has %s and the BMC reports %s, which leaves "+
-			"nothing to compare; if it is the machine's BMC, %s", ErrWrongMachine, c.machine.describe(), found, accept)
+			"nothing to compare; if it is the machine's BMC, %s", ErrUnacceptedIdentity, c.machine.describe(), found, accept)
 	}
 	return fmt.Errorf("%w: the machine has %s, but the BMC reports %s; if its address is right, %s",
-		ErrWrongMachine, c.machine.describe(), found, accept)
+		ErrUnacceptedIdentity, c.machine.describe(), found, accept)
 }

@@ -227,5 +227,5 @@ func (d *redfishDriver) checkIPMI(ctx context.Context, smbios, reversed system) 
 		return smbios, nil
 	}
 	return system{}, fmt.Errorf("%w: IPMI reports %q; if that is the same BMC, confirm it with --accept-identity %q",
-		ErrWrongMachine, smbios, own)
+		ErrUnacceptedIdentity, smbios, own)
 }

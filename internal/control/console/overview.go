@@ -118,7 +118,7 @@ func attentionItem(r *request, a api.AttentionItem) item {
 	case a.Kind == api.AttentionHardwareCritical, a.Kind == api.AttentionHardwareWarning,
 		a.Kind == api.AttentionSetupFailed:
 		i.Buttons = []button{linkButton("View conditions", href("/machines", a.Machine, "conditions"))}
-	case strings.Contains(a.Command, "machine burn-in show"):
+	case a.BurnIn != "":
 		i.Buttons = []button{linkButton("View burn-in", href("/machines", a.Machine, "conditions"))}
 	case a.Kind == api.AttentionFaultyLimit:
 		i.Buttons = []button{linkButton("View budget", "/rollouts/budget")}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"slices"
 	"strconv"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/disklayout"
@@ -119,10 +118,10 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 	}
 	// A disk that was adopted again has several records, and the newest describes it.
 	slices.SortFunc(disks, func(a, b api.NodeDisk) int { return b.CreatedAt.Compare(a.CreatedAt) })
-	health, reasons, _ := strings.Cut(pool.Health(), " (")
-	title := sentenceCase(health)
+	health, reasons := pool.Assess()
+	title := sentenceCase(string(health))
 	if p.Stale {
-		title = "Last reported as " + health
+		title = "Last reported as " + string(health)
 	}
 	diagram := poolDiagram{Title: title,
 		Detail: joinNonEmpty(string(pool.Kind), "scrub: "+inventory.DescribeScrub(pool.Scrub))}
@@ -140,8 +139,8 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 	}
 	c := newCard("Pool", diagram)
 	if reasons != "" {
-		n := notice{Tone: display.Warning, Text: sentence(strings.TrimSuffix(reasons, ")"))}
-		if health == "unreadable" || pool.Damaged != "" {
+		n := notice{Tone: display.Warning, Text: sentence(reasons)}
+		if health == inventory.PoolUnreadable || pool.Damaged != "" {
 			n.Tone = display.Danger
 		}
 		for _, k := range disks {

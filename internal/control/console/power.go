@@ -3,6 +3,7 @@ package console
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -205,9 +206,9 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 	d.Run = func(ctx context.Context) error {
 		if q.Protocol != api.BMCRedfish || q.Fingerprint != "" {
 			_, err := r.api.ConfirmBMC(ctx, power.ID, q)
-			const flag = "with --accept-identity"
-			if err != nil && strings.Contains(err.Error(), flag) { // the field may be out of view
-				return api.Invalid("accept_identity", "%s", strings.Replace(err.Error(), flag, "with this field", 1))
+			if p, ok := errors.AsType[*api.Problem](err); ok && p.Type == api.TypeUnacceptedIdentity { // the field may be out of view
+				message := strings.Replace(err.Error(), "with --accept-identity", "with this field", 1)
+				return api.Invalid("accept_identity", "%s", message)
 			}
 			return err
 		}

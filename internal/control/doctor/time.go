@@ -111,8 +111,8 @@ func (s *Service) checkClocksOf(ctx context.Context, kind api.RefKind, objects s
 	var findings []api.DoctorCheck
 	for _, item := range snapshot.Status(api.StatusFilter{All: true}).Attention {
 		if item.Kind == api.AttentionClockSkew && item.Object.Kind == kind {
-			problem, next, _ := strings.Cut(item.Message, "; ")
-			findings = append(findings, warningCheck(next, "%s: %s", item.Subject, problem))
+			problem := strings.TrimSuffix(item.Message, "; "+api.ClockRemedy)
+			findings = append(findings, warningCheck(api.ClockRemedy, "%s: %s", item.Subject, problem))
 		}
 	}
 	return summarize(findings, okCheck("%s agree with the control plane within a minute", objects)), nil

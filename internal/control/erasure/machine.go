@@ -106,7 +106,7 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 		p.Disks, covered = append(p.Disks, one), append(covered, d.PreciseIdentity(), d.Size, one.Attempt)
 	}
 	for _, d := range missing {
-		p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d, Reason: skippedMissing})
+		p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d, Reason: skippedMissing, Missing: true})
 	}
 	hidden, err := findHiddenDisks(from, m)
 	if err != nil {

@@ -194,7 +194,7 @@ func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk)
 	for _, d := range disks {
 		found := api.SkippedDisk{Disk: disklayout.AtRest(d), Reason: cmp.Or(d.Unusable, api.SkippedUnapproved), Failure: true}
 		switch i := slices.IndexFunc(x.Skipped, func(s api.SkippedDisk) bool { return s.Disk.Describe() == d.Describe() }); {
-		case i >= 0 && x.Skipped[i].Reason == skippedMissing:
+		case i >= 0 && x.Skipped[i].Missing:
 			x.Skipped[i] = found
 		case i < 0 && len(x.Skipped) < 2*api.MaxOpenErasures:
 			x.Skipped = append(x.Skipped, found)

@@ -102,7 +102,8 @@ func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: reason == ""})
 	switch {
 	case err != nil:
-		return d, explainPoolRejection(store.RefusalProblem(err, "disk "+d.Disk.Name()), reason)
+		hasPool := m.Registration == nil || m.Registration.Install() == nil
+		return d, explainPoolRejection(store.RefusalProblem(err, "disk "+d.Disk.Name()), reason, hasPool)
 	case next.Equal(old) && confirm != nil:
 		return d, store.CheckRepeatedExpunge(t, e, "disk/"+diskID, confirm.Reason)
 	case next.Equal(old):

@@ -84,12 +84,12 @@ func removesFromPool(e api.Event) bool {
 
 // explainPoolRejection extends a conflict error with the reason why the storage pool
 // needs a disk, and the alternatives.
-func explainPoolRejection(err error, reason string) error {
+func explainPoolRejection(err error, reason string, canReplace bool) error {
 	p, ok := err.(*api.Problem)
 	if ok && p.Code == api.CodeConflict && reason != "" {
 		p.Detail += ": " + reason
 		p.Allowed = slices.DeleteFunc(p.Allowed, func(verb string) bool { return verb == "graceful-remove" || verb == "expunge" })
-		if reason != reasonCloudImage {
+		if canReplace {
 			p.Detail += ". Replace it with another disk (muster disk replace), or remove the whole node (muster machine remove)"
 			p.Allowed = append(p.Allowed, "replace")
 		}

@@ -124,7 +124,8 @@ func rejoinNode(c *BootRecordChange, was api.BootRecord) error {
 	if _, err := c.Transition(lifecycle.JoinNIC, lifecycle.Facts{}); err != nil || c.Record.State != api.Enrolled {
 		return err
 	}
-	c.Record.AssignedImage, c.Record.KernelArgs, c.Record.Note = was.AssignedImage, was.KernelArgs, ""
+	c.Record.AssignedImage, c.Record.KernelArgs = was.AssignedImage, was.KernelArgs
+	c.Record.ClearNote()
 	return nil
 }
 
@@ -224,7 +225,7 @@ func expireRecord(t *store.Tx, mac string, e api.Event, due func(*store.BootReco
 		return false, err
 	}
 	if e == lifecycle.ExpireProbe {
-		c.Record.Note = "it never reported its service tag, which the allowlist requires"
+		c.Record.SetNote(api.NoteAllowlist, "it never reported its service tag, which the allowlist requires")
 	}
 	return c.Touched, c.Save(e, db.Detail{"state": c.Record.State})
 }

@@ -89,7 +89,7 @@ func (c *BootRecordChange) Enroll() error {
 		c.Record.ReserveAddress(net, free)
 	}
 	if c.Touched {
-		c.Record.Note = ""
+		c.Record.ClearNote()
 	}
 	return nil
 }
@@ -119,7 +119,8 @@ func (c *BootRecordChange) Apply(b api.BootChange) error {
 	if b.AssignedUUID != nil {
 		c.Record.AssignedUUID, _ = api.ParseUUID(*b.AssignedUUID) // already validated; "" clears it
 		if c.Record.AssignedUUID != "" {
-			c.Record.AwaitsUUID, c.Record.Note = false, ""
+			c.Record.AwaitsUUID = false
+			c.Record.ClearNote()
 			if claim := c.Record.Conflict; claim != nil { // the operator says that this firmware is the machine's
 				c.Record.SeenUUID = cmp.Or(claim.UUID, c.Record.SeenUUID)
 			}

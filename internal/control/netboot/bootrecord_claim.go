@@ -18,7 +18,7 @@ import (
 
 // Notes of an admitted machine's NIC that is not served.
 const (
-	ownSystemNote = "it is a node that runs " + lifecycle.NoteOwnSystem
+	ownSystemNote = "it is a node that runs its own operating system"
 	otherNICNote  = "it belongs to an admitted machine, and boots that machine's image once its firmware sends the machine's UUID"
 )
 
@@ -125,14 +125,14 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 
 // explainNotServed saves why a discovered NIC of an admitted machine stays so. It creates the record of a new one.
 func (a *admission) explainNotServed(owner *store.Registration, r *store.BootRecord) error {
-	note := ownSystemNote
+	cause, note := api.NoteOwnSystem, ownSystemNote
 	if owner.EnrollmentMethod == api.EnrollByNetboot {
-		note = otherNICNote
+		cause, note = "", otherNICNote
 	}
 	if r.State != api.Discovered || r.Note == note {
 		return nil
 	}
-	r.Note = note
+	r.SetNote(cause, note)
 	return a.saveRecord(r, lifecycle.Sight)
 }
 
@@ -209,7 +209,8 @@ func (a *admission) joinMachine(r, first *store.BootRecord, net *api.AdminNetwor
 		return nil
 	}
 	next.AssignedImage, next.KernelArgs, next.AssignedUUID = first.AssignedImage, first.KernelArgs, first.AssignedUUID
-	next.Arch, next.ServiceTag, next.AwaitsUUID, next.Note = first.Arch, first.ServiceTag, false, ""
+	next.Arch, next.ServiceTag, next.AwaitsUUID = first.Arch, first.ServiceTag, false
+	next.ClearNote()
 	if next.Mode == api.NormalMode { // a node in rescue mode must not start its workloads through another NIC
 		next.Mode, next.RescueUntil = first.Mode, first.RescueUntil
 	}
@@ -242,7 +243,7 @@ func ProtectOwnSystem(t *store.Tx, m *store.Machine) error {
 			}
 			r.ApplyState(next, "", nil)
 		}
-		r.Note = ownSystemNote
+		r.SetNote(api.NoteOwnSystem, ownSystemNote)
 		seq, err := t.Audit(string(lifecycle.Dismiss), store.BootRecordSubject(r.MAC), db.Detail{"state": r.State, "note": r.Note})
 		if err != nil {
 			return err

@@ -202,6 +202,7 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 		}
 		f.AddressFree = free.IsValid()
 	}
+	var cause api.NoteCause
 	note := ""
 	second := lifecycle.StartProbe
 	if r.ProbeSince != nil {
@@ -216,8 +217,9 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 		var rejection *lifecycle.Refusal
 		if errors.As(err, &rejection) {
 			if e == lifecycle.Admit {
-				if note = rejection.Reason(); quotaReason != "" && f.AutoEnroll && (f.OnAllowlist || f.TagWanted) {
-					note = quotaReason
+				cause, note = rejection.NoteCause(), rejection.Reason()
+				if quotaReason != "" && f.AutoEnroll && (f.OnAllowlist || f.TagWanted) {
+					cause, note = "", quotaReason
 				}
 			}
 			continue
@@ -228,17 +230,20 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 		if next == old {
 			return "", nil
 		}
-		a.applyTransition(r, e, next, net, free, note)
+		a.applyTransition(r, e, next, net, free)
+		if e == lifecycle.Dismiss {
+			r.SetNote(cause, note)
+		}
 		return e, nil
 	}
 	if r.Note == note {
 		return "", nil
 	}
-	r.Note = note
+	r.SetNote(cause, note)
 	return lifecycle.Sight, nil
 }
 
-func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr, note string) {
+func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr) {
 	hadAddress := r.Address
 	r.ApplyState(next, "", nil)
 	if next.Address == lifecycle.AddressReserved && hadAddress == "" {
@@ -254,15 +259,13 @@ func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifec
 			delete(a.reserved, old)
 		}
 	}
-	r.Note = ""
+	r.ClearNote()
 	if r.AwaitsUUID {
-		r.Note = awaitsUUIDNote
+		r.SetNote("", awaitsUUIDNote)
 	}
-	switch e {
-	case lifecycle.StartProbe:
-		r.ProbeSince, r.Note = &a.Tx.Now, "waiting for its first boot to report its service tag"
-	case lifecycle.Dismiss:
-		r.Note = note
+	if e == lifecycle.StartProbe {
+		r.ProbeSince = &a.Tx.Now
+		r.SetNote("", "waiting for its first boot to report its service tag")
 	}
 	r.Probe = r.ProbeSince != nil
 }
@@ -306,13 +309,14 @@ func (a *admission) assignUniqueUUID(r *store.BootRecord, v api.Sighting) (chang
 	if assigned == "" && (v.Script || v.ServiceTag != "") {
 		assigned, _ = a.Shared.DeriveUUID(v.ServiceTag, r.MAC)
 		if assigned == "" {
-			r.Note = fmt.Sprintf("its UUID is shared by many boards (%s), and neither its serial number nor its MAC address is unique; run muster boot set %s --uuid UUID", row.Vendor, r.MAC)
+			r.SetNote("", fmt.Sprintf("its UUID is shared by many boards (%s), and neither its serial number nor its MAC address is unique; run muster boot set %s --uuid UUID", row.Vendor, r.MAC))
 		}
 	}
 	if assigned != "" {
-		r.AssignedUUID, r.AwaitsUUID, r.Note = assigned, false, ""
+		r.AssignedUUID, r.AwaitsUUID = assigned, false
+		r.ClearNote()
 	} else if r.State == api.Enrolling && r.Note == "" {
-		r.Note = awaitsUUIDNote
+		r.SetNote("", awaitsUUIDNote)
 	}
 	return prev != r.AwaitsUUID || note != r.Note || assigned != "", nil
 }

@@ -3,7 +3,6 @@ package planning
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
@@ -115,9 +114,7 @@ func checkLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []stri
 	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandon, i.Module) }) {
 		return nil
 	}
-	p := api.Unconfirmed(impacts)
-	p.Detail = strings.Replace(p.Detail, `"confirm"`, `"abandon_data"`, 1)
-	return p
+	return api.Unconfirmed("abandon_data", impacts)
 }
 
 // checkKeepsData refuses a blueprint that gives up data which no operator has named, or that

@@ -88,7 +88,7 @@ func (r Review) Check(confirm []string) error {
 		return p
 	}
 	if slices.ContainsFunc(r.Impacts, func(i api.Impact) bool { return !slices.Contains(confirm, i.Module) }) {
-		return api.Unconfirmed(r.Impacts)
+		return api.Unconfirmed("confirm", r.Impacts)
 	}
 	return nil
 }

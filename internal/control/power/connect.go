@@ -73,7 +73,11 @@ func bmcProblem(err error) error {
 	if errors.As(err, new(*api.Problem)) {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "%s", describeBMCError(err))
+	p := api.Problemf(api.CodeConflict, "%s", describeBMCError(err))
+	if errors.Is(err, bmc.ErrUnacceptedIdentity) {
+		p.Type = api.TypeUnacceptedIdentity
+	}
+	return p
 }
 
 // describeBMCError returns one printable line. It may quote the BMC, which is untrusted.

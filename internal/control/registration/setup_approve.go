@@ -14,7 +14,6 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/disklayout"
-	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/installcheck"
 	"muster.internal/internal/domain/inventory"
 	"muster.internal/internal/domain/lifecycle"
@@ -58,6 +57,7 @@ type SetupInputs struct {
 	Reserved []api.UnusedDisk
 	// Warnings describe identity anomalies and outdated firmware.
 	Warnings []string
+	Hold     string // see api.SetupPlan
 	// MissingDrivers describes the controllers whose disks or ports the image cannot see.
 	MissingDrivers []string
 }
@@ -106,6 +106,7 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 			return err
 		}
 		g.Warnings = append(g.Warnings, fitness.SetupWarnings()...)
+		g.Hold = fitness.Hold()
 		if _, err := r.Get(store.SysinfoQuery, []any{m.UUID}, &sysinfo); err != nil {
 			return err
 		}
@@ -277,7 +278,7 @@ func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.
 	if err != nil {
 		return api.SetupGrant{}, err
 	}
-	if hold := explain.Hold(p.plan); hold != "" && strings.TrimSpace(a.Confirm) == "" {
+	if hold := p.plan.Hold; hold != "" && strings.TrimSpace(a.Confirm) == "" {
 		return api.SetupGrant{}, api.Problemf(api.CodeConflict, "cannot approve the setup of machine %s: %s", uuid, hold)
 	}
 	if p.Session.ID != "" && p.Session.PublicKey == "" {

@@ -89,6 +89,7 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 		return p, api.Invalid("pool", "after its setup the machine would boot the enrollment image %s, which could not import a ZFS pool: %s; use btrfs, or select another image with muster boot policy set --enrollment-image", image.Name, reason)
 	}
 	p.plan.Warnings = slices.Concat(p.plan.Warnings, p.MissingDrivers, p.Warnings)
+	p.plan.Hold = p.Hold
 	if image.Kind == api.SmartOSImage && p.Session.PublicKey == "" {
 		p.plan.Warnings = append(p.plan.Warnings, smartOSWarning)
 	}

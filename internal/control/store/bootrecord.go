@@ -14,19 +14,19 @@ import (
 
 const BootRecordColumns = `mac, seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
  kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase,
- conflict`
+ conflict, note_cause`
 
 var (
 	getRecordQuery        = db.Define("boot-records/get", `SELECT `+BootRecordColumns+` FROM boot_records WHERE mac = $1`)
 	RecordsOfMachineQuery = db.Define("boot-records/machine", `SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
 
 	addRecordQuery = db.Define("boot-records/add", `
-INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 26)+`)`)
+INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 27)+`)`)
 	setRecordQuery = db.Define("boot-records/set", `
 UPDATE boot_records SET (seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
  kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase,
- conflict) = (`+Placeholders(2, 26)+`)
-WHERE mac = $1 AND state = $27 AND seq = $28`)
+ conflict, note_cause) = (`+Placeholders(2, 27)+`)
+WHERE mac = $1 AND state = $28 AND seq = $29`)
 	bootConflictsQuery      = db.Define("boot-records/conflicts", `SELECT mac, conflict FROM boot_records WHERE conflict <> 'null'`)
 	setBootConflictQuery    = db.Define("boot-records/set-conflict", `UPDATE boot_records SET conflict = $2 WHERE mac = $1`)
 	DeleteRootPasswordQuery = db.Define("root-passwords/drop", `DELETE FROM root_passwords WHERE server_uuid = $1`)
@@ -46,6 +46,12 @@ type BootRecord struct {
 func newRecord(mac string) *BootRecord {
 	return &BootRecord{BootRecord: api.BootRecord{MAC: mac, State: lifecycle.Unseen, Mode: api.NormalMode}}
 }
+
+// SetNote records why nothing can be served to the NIC. cause is empty unless the boot policy is the reason.
+func (r *BootRecord) SetNote(cause api.NoteCause, text string) { r.NoteCause, r.Note = cause, text }
+
+// ClearNote removes the note and its cause.
+func (r *BootRecord) ClearNote() { r.SetNote("", "") }
 
 // LifecycleState returns the boot record's lifecycle state relative to the machine with
 // the given UUID.
@@ -105,7 +111,7 @@ func (r *BootRecord) rowValues() ([]any, error) {
 	return []any{
 		r.MAC, r.Seq, string(r.State), string(r.Mode), db.NullableMicros(r.RescueUntil), r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
 		string(list), db.NullableMicros(r.ProbeSince), r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, db.NullableMicros(r.FirstSeen), db.NullableMicros(r.LastSeen), r.Note,
-		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.Origin, boolToInt(r.Touched), boolToInt(r.Erase), string(conflict),
+		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.Origin, boolToInt(r.Touched), boolToInt(r.Erase), string(conflict), string(r.NoteCause),
 	}, nil
 }
 
@@ -119,7 +125,7 @@ func ScanBootRecord(scan func(...any) error) (*BootRecord, error) {
 	err := scan(
 		&r.MAC, &r.Seq, &r.State, &r.Mode, &rescue, &r.ServerUUID, &r.Network, &r.Address, &networking, &piName, &piDigest,
 		&args, &probe, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance, &first, &last, &r.Note,
-		&r.AssignedUUID, &awaits, &r.Origin, &touched, &erase, &conflict,
+		&r.AssignedUUID, &awaits, &r.Origin, &touched, &erase, &conflict, &r.NoteCause,
 	)
 	if err != nil {
 		return nil, err

@@ -176,6 +176,7 @@ func ScanCondition(scan func(...any) error, before ...any) (c condition.Record, 
 	err = scan(append(before, &c.Source, &c.Key, &c.Severity, &c.OneTime, &c.Message, &c.Remedy, &c.Occurrence,
 		&since, &observed, &acknowledged, &a.By, &a.Reason, &c.Phase, &phaseSince, &c.Returns)...)
 	c.Since, c.ObservedAt, c.PhaseSince = db.FromMicros(since), db.FromMicros(observed), db.FromMicros(phaseSince)
+	c.Held = c.Phase == condition.Held
 	if acknowledged != nil {
 		a.At, c.Acknowledged = db.FromMicros(*acknowledged), &a
 	}

@@ -91,8 +91,12 @@ func (t *Tx) SaveFirstBoot(m *Machine, b *api.FirstBoot) error {
 		return t.ResetFirstBoot(m)
 	}
 	if b == nil { // as in rescue mode, which must not replace an outcome
-		if wait, err := FindFirstBootWait(t, m.UUID); err != nil || wait != installcheck.Unfinished {
+		hasOutcome, err := hasFirstBootOutcome(t, m.UUID)
+		if err != nil {
 			return err
+		}
+		if hasOutcome {
+			return nil
 		}
 	}
 	report := installcheck.JudgeFirstBoot(b, m.Registration.DiskLayout.Members()[0])
@@ -100,6 +104,19 @@ func (t *Tx) SaveFirstBoot(m *Machine, b *api.FirstBoot) error {
 		return err
 	}
 	return t.updateFirstBootWait(m.UUID, b != nil && b.CloudInit == api.CloudInitDone)
+}
+
+// hasFirstBootOutcome reports whether a machine's first boot has ended well, or is known to have gone wrong.
+func hasFirstBootOutcome(t *Tx, uuid string) (bool, error) {
+	wait, err := FindFirstBootWait(t, uuid)
+	if err != nil {
+		return false, err
+	}
+	if wait == "" {
+		return true, nil
+	}
+	s, _, err := findConditionState(t, uuid, api.SourceInstall)
+	return len(condition.Current(s.Records)) > 0, err
 }
 
 func (t *Tx) updateFirstBootWait(uuid string, isDone bool) error {

@@ -17,7 +17,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
-	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/inventory"
 )
 
@@ -71,7 +70,7 @@ func Plan(machines []api.MachineDetail, q api.SetupRequest, plan Planner) (Revie
 		if r := m.RegistrationRecord; err == nil && r != nil && r.DisconnectReason != "" {
 			err = api.Problemf(api.CodeConflict, "it is disconnected: %s", r.DisconnectReason)
 		}
-		if hold := explain.Hold(p); err == nil && hold != "" {
+		if hold := p.Hold; err == nil && hold != "" {
 			err = api.Problemf(api.CodeConflict, "%s", hold)
 		}
 		switch {

@@ -8,19 +8,22 @@ import (
 	"muster.internal/api"
 )
 
+// An argRefusal is the reason why a kernel argument is not allowed.
+type argRefusal string
+
 // Reasons for rejecting a kernel argument.
 const (
-	reasonDestroysPools  = "it destroys every pool at boot"
-	reasonImportsPools   = "it controls which pools are imported, which the boot mode determines"
-	reasonReserved       = "it sets the machine's identity or its servers, which the booter manages"
-	reasonBlocksAnnounce = "it prevents the machine from announcing itself"
-	reasonOverridesImage = "it overrides what the image boots; assign another image instead"
+	reasonDestroysPools  argRefusal = "it destroys every pool at boot"
+	reasonImportsPools   argRefusal = "it controls which pools are imported, which the boot mode determines"
+	reasonReserved       argRefusal = "it sets the machine's identity or its servers, which the booter manages"
+	reasonBlocksAnnounce argRefusal = "it prevents the machine from announcing itself"
+	reasonOverridesImage argRefusal = "it overrides what the image boots; assign another image instead"
 )
 
 // forbiddenArgs maps each kernel argument that no boot record may have to the reason.
 // Names are case-insensitive, and a hyphen matches an underscore. Arguments that
 // destroy or import pools are also forbidden in images.
-var forbiddenArgs = map[string]string{
+var forbiddenArgs = map[string]argRefusal{
 	"destroy_zpools":             reasonDestroysPools,
 	"factoryreset":               reasonDestroysPools,
 	"smartdc:factoryreset":       reasonDestroysPools,
@@ -58,7 +61,7 @@ func CheckArg(arg string) error {
 
 // argFault returns why arg is not allowed, or "". It checks each comma-separated
 // property, and does not allocate for a valid argument.
-func argFault(arg string) string {
+func argFault(arg string) argRefusal {
 	if !api.ValidKernelArg(arg) {
 		return "it must be 1 to 256 printable ASCII characters without spaces, quotes, backslashes or ${, and not begin with # ; & or |, because the boot loader would interpret them"
 	}

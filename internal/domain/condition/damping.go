@@ -3,8 +3,6 @@ package condition
 import (
 	"strings"
 	"time"
-
-	"muster.internal/api"
 )
 
 // A lasting condition ends with the first report that lacks it, so that a repair shows at once. One that keeps
@@ -43,9 +41,6 @@ type Damping struct {
 	Returns    int // how often it has returned, or become critical again, in close succession
 }
 
-// IsHeld reports whether c is listed only because it is likely to return.
-func IsHeld(c api.Condition) bool { return strings.HasSuffix(c.Message, heldNote) }
-
 func (d Damping) isRecent(now time.Time) bool { return now.Sub(d.PhaseSince) < recall }
 
 // enter returns the damping of a condition that is in phase p at the time now.
@@ -68,7 +63,8 @@ func (r Record) hold(now time.Time) (_ Record, stays bool) {
 		return r, false
 	}
 	r.Damping = r.enter(Held, now)
-	if !IsHeld(r.Condition) {
+	if !r.Held {
+		r.Held = true
 		r.Message = strings.TrimSuffix(r.Message, intermittentNote) + heldNote
 	}
 	doublings := r.Returns - firstHeldReturn

@@ -8,7 +8,6 @@ import (
 	"muster.internal/api"
 	"muster.internal/internal/domain/boot"
 	"muster.internal/internal/domain/inventory"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 // adviseForReason adds the advice for a reason that a request went unanswered.
@@ -156,11 +155,9 @@ func (c *diagnosis) adviseDecommissioned() {
 	c.advise("See who decommissioned it, and when.", "muster audit ls --subject boot-record/"+c.mac)
 }
 
-// adviseDiscovered explains why the boot policy has not admitted the machine. It
-// matches the boot record's note, whose text comes from package lifecycle.
+// adviseDiscovered explains why the boot policy has not admitted the machine.
 func (c *diagnosis) adviseDiscovered() {
 	note := c.Record.Note
-	has := func(text string) bool { return strings.Contains(note, text) }
 	enroll := "muster boot enable " + c.mac
 	switch {
 	case c.Record.Probe:
@@ -174,29 +171,27 @@ func (c *diagnosis) adviseDiscovered() {
 		return
 	}
 	c.x.Summary = "The machine is discovered, but the boot policy does not admit it: " + strings.TrimSuffix(note, ".") + "."
-	switch {
-	case has(lifecycle.NoteOwnSystem):
-		c.x.Cause = "own_system"
+	if cause := c.Record.NoteCause; cause != "" {
+		c.x.Cause = string(cause)
+	}
+	switch c.Record.NoteCause {
+	case api.NoteOwnSystem:
 		c.advise("Nothing is wrong: its firmware goes on to the next boot entry. To reinstall it, reset it and restart it.", "muster machine factory-reset "+c.mac)
-	case has(lifecycle.NoteAutoEnrollOff):
-		c.x.Cause = "auto_enroll_off"
+	case api.NoteAutoEnrollOff:
 		c.advise("Enroll this machine.", enroll)
 		c.advise("In strict mode, an enrollment window must also be open when it announces itself.", "muster auth window open enrollment --for 30m")
 		c.advise("Or turn automatic enrollment back on.", "muster boot policy set --auto-enroll")
-	case has(lifecycle.NoteAllowlist):
-		c.x.Cause = "not_on_allowlist"
+	case api.NoteAllowlist:
 		c.advise("Enroll this machine.", enroll)
 		if inventory.RealSerial(c.Record.ServiceTag) != "" {
 			c.advise("Or add its service tag to the allowlist. --allow replaces the list, so include the existing entries.", "muster boot policy set --allow tag:"+c.Record.ServiceTag)
 		} else {
 			c.advise("Or add its MAC prefix to the allowlist. --allow replaces the list, so include the existing entries.", "muster boot policy set --allow mac:"+c.mac[:min(8, len(c.mac))])
 		}
-	case has(lifecycle.NoteUnknownNetwork):
-		c.x.Cause = "network_unknown"
+	case api.NoteUnknownNetwork:
 		c.advise("Add a network to the boot policy for the segment that the request came from"+c.ingressPath()+".", "muster boot policy set --network 'name=…,prefix=…,range=FIRST-LAST'")
 		c.advise("List the configured networks.", "muster boot policy show")
-	case has(lifecycle.NoteNoFreeAddress):
-		c.x.Cause = "network_full"
+	case api.NoteNoFreeAddress:
 		c.advise("Widen the network's address range.", "muster boot policy show")
 		c.advise("Decommissioned records keep their addresses. List them.", "muster boot ls --state decommissioned")
 	default:

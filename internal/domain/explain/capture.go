@@ -184,10 +184,7 @@ func (w *captureReader) readDHCP(f *capture.Frame) {
 // readRequest records a DHCP request. A restarted boot begins a new attempt.
 func (w *captureReader) readRequest(p *dhcp.Packet, mac string, l Line) {
 	fw := Firmware(p)
-	rank := map[string]int{"firmware": 0, "iPXE": 1}[fw.Stage]
-	if fw.Stage == "an operating system" {
-		rank = 2
-	}
+	rank := map[api.BootSender]int{api.SenderFirmware: 0, api.SenderIPXE: 1, api.SenderSystem: 2}[fw.Stage]
 	if a := w.current[mac]; a != nil && p.Type() == dhcp.Discover && (rank < a.rank || rank == a.rank && a.acked || l.At.Sub(a.To) > 2*time.Minute) {
 		delete(w.current, mac)
 	}
@@ -207,7 +204,7 @@ func (w *captureReader) readRequest(p *dhcp.Packet, mac string, l Line) {
 }
 
 func describeFirmware(f *api.BootFirmware) string {
-	s := f.Stage
+	s := string(f.Stage)
 	if f.Arch >= 0 {
 		s += ", " + f.Name
 	} else if f.Class != "" {

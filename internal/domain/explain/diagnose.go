@@ -333,7 +333,7 @@ func (c *diagnosis) checkRestart(name string) {
 
 // isBooting reports whether the last DHCP message came from firmware or iPXE.
 func (c *diagnosis) isBooting() bool {
-	return c.x.Firmware != nil && c.x.Firmware.Stage != "an operating system"
+	return c.x.Firmware != nil && c.x.Firmware.Stage != api.SenderSystem
 }
 
 // A stage that is served loopTimes times within loopTime is a boot loop.
@@ -345,7 +345,7 @@ const (
 // checkLoop diagnoses a boot that repeats one stage without advancing, and reports
 // whether it did.
 func (c *diagnosis) checkLoop() bool {
-	if strings.Contains(c.last.Reason, "loop") {
+	if c.last.Reason == boot.Looping.String() {
 		c.setVerdict(api.BootLoop, c.last.Reason, capitalize(c.last.Message)+".")
 		c.adviseForReason(c.last.Reason)
 		return true

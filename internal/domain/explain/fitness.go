@@ -3,7 +3,6 @@ package explain
 import (
 	"fmt"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/burnin"
@@ -23,16 +22,9 @@ const maxExplainedConditions = 3
 
 const holdSuffix = "; it can be approved only by itself, with its serial number"
 
-// Hold returns the warning of a plan that keeps its machine out of an approval of several, or "".
-func Hold(p api.SetupPlan) string {
-	if i := slices.IndexFunc(p.Warnings, func(w string) bool { return strings.HasSuffix(w, holdSuffix) }); i >= 0 {
-		return p.Warnings[i]
-	}
-	return ""
-}
-
-// hold quotes no readings and no progress, because a plan's digest covers its warnings.
-func (f Fitness) hold() string {
+// Hold returns the warning that keeps the machine out of an approval of several, or "". It quotes no
+// readings and no progress, because a plan's digest covers its warnings.
+func (f Fitness) Hold() string {
 	failed := func(c api.BurnInCheck) bool { return c.State == api.BurnInFailed }
 	switch b, critical := f.BurnIn, f.Critical(); {
 	case critical != nil:
@@ -62,7 +54,7 @@ func (f Fitness) SetupWarnings() (all []string) {
 	default:
 		all = append(all, describeBurnIn(*b))
 	}
-	if hold := f.hold(); hold != "" {
+	if hold := f.Hold(); hold != "" {
 		all = append(all, hold)
 	}
 	return all

@@ -58,7 +58,8 @@ func JoinNode(ofNode, ofMachine api.Explanation, n api.Node) api.Explanation {
 	if n.State != api.NodeDecommissioned && n.Held == "" && n.Policy != api.PolicyExpunged {
 		// That it is approved goes without saying, and revoking its key is nobody's next step.
 		status = status[min(1, len(status)):]
-		actions = slices.DeleteFunc(actions, func(s api.SuggestedAction) bool { return s.Effect == disableEffect })
+		disable := "muster machine disable " + ofMachine.ID
+		actions = slices.DeleteFunc(actions, func(s api.SuggestedAction) bool { return s.Command == disable })
 	}
 	status = slices.DeleteFunc(status, func(line string) bool {
 		return line == nodeIsHeld(n.Held) || slices.Contains(ofNode.Status, line)
@@ -71,8 +72,6 @@ func JoinNode(ofNode, ofMachine api.Explanation, n api.Node) api.Explanation {
 	ofNode.SuggestedActions = append(ofNode.SuggestedActions, actions...)
 	return ofNode
 }
-
-const disableEffect = "revokes its key immediately; its workloads keep running"
 
 func nodeIsHeld(s api.RegistrationState) string { return "its node is " + Held(s) }
 
@@ -208,7 +207,7 @@ func (s *machineExplainer) describeAwaitingSetup(r *api.Registration) {
 		s.suggest("boot explain "+s.ID, "shows its boot progress")
 	default:
 		s.addWait("waiting for an admin to approve its setup; nothing is written to its disks until then")
-		if hold := s.Fitness.hold(); hold != "" {
+		if hold := s.Fitness.Hold(); hold != "" {
 			s.addWait("%s", hold)
 		}
 		s.suggestVerb(approve+" --dry-run", "previews the pool without changing anything")
@@ -256,7 +255,7 @@ func (s *machineExplainer) describeApproved(r *api.Registration) {
 	if s.allows(lifecycle.ExpireKey) && r.ApprovedAt != nil {
 		s.addWait("it has not fetched its key and will be disabled at %s unless it does", formatTime(r.ApprovedAt.Add(lifecycle.CodeDeadline)))
 	}
-	s.suggestVerb("disable", disableEffect)
+	s.suggestVerb("disable", "revokes its key immediately; its workloads keep running")
 }
 
 // describeEvidence adds the conflicts and anomalies in the machine's hardware identity

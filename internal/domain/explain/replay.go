@@ -97,28 +97,27 @@ func ReplayWire(w Wire) []Change {
 			if l.Verdict == nil || l.Server != "" {
 				continue
 			}
-			c := Change{MAC: a.MAC, At: l.At, Via: l.Via, Asked: l.Text, Was: answerTo(&a, i), Now: summarizeWithQuirks(*l.Verdict), Verdict: *l.Verdict}
-			c.Changed = (c.Was == noAnswer) == l.Verdict.Serve
+			was, answered := answerTo(&a, i)
+			c := Change{MAC: a.MAC, At: l.At, Via: l.Via, Asked: l.Text, Was: was, Now: summarizeWithQuirks(*l.Verdict), Verdict: *l.Verdict}
+			c.Changed = answered != l.Verdict.Serve
 			out = append(out, c)
 		}
 	}
 	return out
 }
 
-const noAnswer = "no answer in the capture"
-
 // answerTo returns a server's answer to request i, looking no further than the next
 // request.
-func answerTo(a *Attempt, i int) string {
+func answerTo(a *Attempt, i int) (text string, answered bool) {
 	for _, l := range a.Lines[i+1:] {
 		if l.Server == "" {
 			break
 		}
 		if l.Via == a.Lines[i].Via && l.xid == a.Lines[i].xid {
-			return l.Server + " answers " + l.Text
+			return l.Server + " answers " + l.Text, true
 		}
 	}
-	return noAnswer
+	return "no answer in the capture", false
 }
 
 // SummarizeVerdict returns a short description of v.

@@ -74,16 +74,16 @@ func Addresses(b *api.BooterStatus) (all []netip.Addr) {
 
 // Firmware describes the sender of a DHCP message.
 func Firmware(p *dhcp.Packet) api.BootFirmware {
-	f := api.BootFirmware{Message: p.Type().String(), Stage: "an operating system", Arch: -1, Name: "unknown architecture",
+	f := api.BootFirmware{Message: p.Type().String(), Stage: api.SenderSystem, Arch: -1, Name: "unknown architecture",
 		Class: printable(p.Get(dhcp.OptClassID), 64), UUID: p.MachineUUID(), Circuit: printable(p.RelaySub(dhcp.RelayCircuitID), 64)}
 	if a, ok := boot.ArchOf(p); ok {
 		f.Arch, f.Name = int(a), boot.ArchName(a)
 	}
 	switch {
 	case p.IPXE():
-		f.Stage = "iPXE"
+		f.Stage = api.SenderIPXE
 	case p.Class() == dhcp.PXEClass || p.Class() == dhcp.HTTPClass || p.Class() == dhcp.UBootClass:
-		f.Stage = "firmware"
+		f.Stage = api.SenderFirmware
 	}
 	if !p.GIAddr.IsUnspecified() {
 		f.Giaddr = p.GIAddr.String()
@@ -102,7 +102,8 @@ func Firmware(p *dhcp.Packet) api.BootFirmware {
 // Reply summarizes a DHCP reply.
 func Reply(p *dhcp.Packet) string {
 	s := p.Type().String()
-	if s == "message type 6" {
+	const nak = 6 // package dhcp has no name for it, because muster never sends one
+	if p.Type() == nak {
 		s = "NAK"
 	}
 	if !p.YIAddr.IsUnspecified() {

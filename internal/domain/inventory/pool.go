@@ -385,9 +385,28 @@ func (g *PoolGroup) describeOnline() string {
 // Health returns "healthy", "degraded", "damaged" or "unreadable", followed by any details in
 // parentheses.
 func (p *Pool) Health() string {
-	status := "healthy"
+	status, reasons := p.Assess()
+	if reasons == "" {
+		return string(status)
+	}
+	return string(status) + " (" + reasons + ")"
+}
+
+// A PoolStatus summarizes the health of a pool in one word.
+type PoolStatus string
+
+const (
+	PoolHealthy    PoolStatus = "healthy"
+	PoolDegraded   PoolStatus = "degraded"
+	PoolDamaged    PoolStatus = "damaged"
+	PoolUnreadable PoolStatus = "unreadable"
+)
+
+// Assess returns the two parts of Health.
+func (p *Pool) Assess() (status PoolStatus, reasons string) {
+	status = PoolHealthy
 	if p.Damaged != "" {
-		status = "damaged"
+		status = PoolDamaged
 	}
 	var reason []string
 	for i := range p.Groups {
@@ -407,9 +426,9 @@ func (p *Pool) Health() string {
 		}
 		switch {
 		case !g.Readable():
-			status = "unreadable"
-		case g.isDegraded() && status == "healthy":
-			status = "degraded"
+			status = PoolUnreadable
+		case g.isDegraded() && status == PoolHealthy:
+			status = PoolDegraded
 		}
 	}
 	for _, text := range []string{p.Busy, p.Damaged} {
@@ -417,8 +436,5 @@ func (p *Pool) Health() string {
 			reason = append(reason, text)
 		}
 	}
-	if len(reason) == 0 {
-		return status
-	}
-	return status + " (" + strings.Join(reason, "; ") + ")"
+	return status, strings.Join(reason, "; ")
 }

@@ -112,17 +112,6 @@ func not(a *Fact) *Fact {
 		holds: func(s *State, m int, f *Facts) bool { return !a.holds(s, m, f) }}
 }
 
-// Phrases that identify why the boot policy did not admit a machine. They are stored
-// as part of a boot record's note, where package explain looks for them, so changing
-// one makes existing notes unrecognizable.
-const (
-	NoteAutoEnrollOff  = "auto_enroll is off"
-	NoteAllowlist      = "allowlist"
-	NoteUnknownNetwork = "of the boot policy's networks"
-	NoteNoFreeAddress  = "no free address"
-	NoteOwnSystem      = "its own operating system"
-)
-
 // Facts supplied by the caller.
 var (
 	attempt            = callerFact("attempt", "the setup attempt matches the approval", "the setup attempt does not match the approval", func(f *Facts) *bool { return &f.Attempt })
@@ -141,14 +130,14 @@ var (
 	sameMachine        = callerFact("same machine", "its identity does not conflict with another machine", "its identity conflicts with another machine", func(f *Facts) *bool { return &f.SameMachine })
 	overdue            = callerFact("overdue", "its deadline has passed or is not set", "its deadline has not passed", func(f *Facts) *bool { return &f.Overdue })
 	windowOpen         = callerFact("window open", "an auto-approve window is open, with a free slot", "no auto-approve window is open with a free slot", func(f *Facts) *bool { return &f.WindowOpen })
-	admitted           = gateFact("admitted", "auto_enroll is on, or an enrollment window has a free slot", NoteAutoEnrollOff+" in the boot policy and no enrollment window has a free slot; an admin can open one with \"muster auth window open enrollment\"", func(f *Facts) *bool { return &f.Admitted })
+	admitted           = gateFact("admitted", "auto_enroll is on, or an enrollment window has a free slot", "auto_enroll is off in the boot policy and no enrollment window has a free slot; an admin can open one with \"muster auth window open enrollment\"", func(f *Facts) *bool { return &f.Admitted })
 	tokenValid         = callerFact("token good", "its enrollment token is valid", "its enrollment token is used, revoked or expired", func(f *Facts) *bool { return &f.TokenValid })
 	mayReplace         = callerFact("may replace", "the token names its node or created its current key", "its node is active and the token does not name it; disable its registration first, or issue a token for that node (--as)", func(f *Facts) *bool { return &f.MayReplace })
-	autoEnroll         = callerFact("auto enroll", "auto_enroll is on in the boot policy", NoteAutoEnrollOff+" in the boot policy", func(f *Facts) *bool { return &f.AutoEnroll })
-	onAllowlist        = callerFact("on allowlist", "it matches the allowlist", "neither its service tag nor its MAC prefix is on the "+NoteAllowlist, func(f *Facts) *bool { return &f.OnAllowlist })
+	autoEnroll         = callerFact("auto enroll", "auto_enroll is on in the boot policy", "auto_enroll is off in the boot policy", func(f *Facts) *bool { return &f.AutoEnroll })
+	onAllowlist        = callerFact("on allowlist", "it matches the allowlist", "neither its service tag nor its MAC prefix is on the allowlist", func(f *Facts) *bool { return &f.OnAllowlist })
 	tagWanted          = callerFact("tag wanted", "the allowlist uses service tags and its tag is not known yet", "its service tag is already known or not needed", func(f *Facts) *bool { return &f.TagWanted })
-	networkKnown       = callerFact("network", "it is on one of the boot policy's networks", "it is not on any "+NoteUnknownNetwork, func(f *Facts) *bool { return &f.NetworkKnown })
-	addressFree        = callerFact("address free", "its network has a free address", "its network has "+NoteNoFreeAddress+" left", func(f *Facts) *bool { return &f.AddressFree })
+	networkKnown       = callerFact("network", "it is on one of the boot policy's networks", "it is not on any of the boot policy's networks", func(f *Facts) *bool { return &f.NetworkKnown })
+	addressFree        = callerFact("address free", "its network has a free address", "its network has no free address left", func(f *Facts) *bool { return &f.AddressFree })
 	nothingPlaced      = callerFact("nothing placed", "its node has only base modules", "its node still has placements; move or remove them, or expunge the node", func(f *Facts) *bool { return &f.NothingPlaced })
 	noReservation      = callerFact("no reservation", "no placement is reserved on its node",
 		"a placement is stopped or starting on its node; once it runs (after a drain: muster machine uncordon), "+

@@ -85,7 +85,6 @@ func (r *rules) withoutBlocked(unmet []*Fact, s *State, m int, es []api.Event) [
 
 // Error returns a message of the form "cannot VERB SUBJECT: REASON".
 func (r *Refusal) Error() string {
-	b := new(strings.Builder)
 	verb := r.verb
 	if verb == "" {
 		verb = strings.ReplaceAll(string(r.Event), "_", "-")
@@ -100,28 +99,37 @@ func (r *Refusal) Error() string {
 	if subject == "" {
 		subject = "this machine"
 	}
-	fmt.Fprintf(b, "cannot %s %s: ", verb, subject)
-	if r.stateText != "" && (len(r.Unmet) == 0 || r.State == string(api.NodeDecommissioned)) {
-		b.WriteString(r.stateText)
-		return b.String()
-	}
-	if len(r.Unmet) == 0 {
-		fmt.Fprintf(b, "the %s is %s", r.Lifecycle, r.State)
-		return b.String()
-	}
-	for i, f := range r.Unmet {
-		if i > 0 {
-			b.WriteString("; ")
-		}
-		b.WriteString(f.Else)
-	}
-	return b.String()
+	return fmt.Sprintf("cannot %s %s: %s", verb, subject, r.Reason())
 }
 
 // Reason returns the message without its "cannot VERB SUBJECT: " prefix.
 func (r *Refusal) Reason() string {
-	_, reason, _ := strings.Cut(r.Error(), ": ")
-	return reason
+	if r.stateText != "" && (len(r.Unmet) == 0 || r.State == string(api.NodeDecommissioned)) {
+		return r.stateText
+	}
+	if len(r.Unmet) == 0 {
+		return fmt.Sprintf("the %s is %s", r.Lifecycle, r.State)
+	}
+	var reasons []string
+	for _, f := range r.Unmet {
+		reasons = append(reasons, f.Else)
+	}
+	return strings.Join(reasons, "; ")
+}
+
+// NoteCause returns the first thing to correct after a refusal of Admit, or "" if the boot policy is not the cause.
+func (r *Refusal) NoteCause() api.NoteCause {
+	switch {
+	case slices.Contains(r.Unmet, autoEnroll):
+		return api.NoteAutoEnrollOff
+	case slices.Contains(r.Unmet, onAllowlist):
+		return api.NoteAllowlist
+	case slices.Contains(r.Unmet, onNetwork):
+		return api.NoteUnknownNetwork
+	case slices.Contains(r.Unmet, addressable):
+		return api.NoteNoFreeAddress
+	}
+	return ""
 }
 
 // Problem converts the refusal to an API error. By default it is a conflict that

@@ -108,6 +108,7 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView, burnIn api.Bur
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but disconnected: "+r.DisconnectReason, "machine explain "+ref)
 	case burnIn != "" && burnIn != api.BurnInPassed:
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup; burn-in: "+string(burnIn), "machine burn-in show "+ref)
+		(*l)[len(*l)-1].BurnIn = burnIn
 	case r.SurveyedAt == nil:
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but it has yet to report its disks", "boot explain "+ref)
 	default:

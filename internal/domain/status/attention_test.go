@@ -322,7 +322,7 @@ func TestAttention(t *testing.T) {
 			"setup_failed|node n1|m001-id|node web01: it failed|muster machine conditions web01"},
 		{withConditions(api.Condition{Source: api.SourceDisk, Severity: api.SeverityCritical}), ""},
 		{withConditions(api.Condition{Source: api.SourceDisk, Severity: api.SeverityCritical, Remedy: "see the status",
-			Message: "missing (comes and goes; not at the last check)"}),
+			Held: true, Message: "missing (comes and goes; not at the last check)"}),
 			"hardware_critical|node n1|m001-id|node web01: missing (comes and goes; not at the last check); " +
 				"look for a loose disk or cable, and acknowledge this after the repair|muster machine conditions web01"},
 		{func(f *Fleet, _ *Records) { f.Budget.Faulty, f.Budget.FaultyLimit = make([]api.FaultyNode, 1), 1 }, ""},

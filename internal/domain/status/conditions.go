@@ -27,7 +27,7 @@ func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView)
 	}
 	f.dropAcknowledgedWarnings(l, v.NodeID, all)
 	open := slices.DeleteFunc(slices.Clone(all), func(c api.Condition) bool {
-		return c.Acknowledged != nil || c.Source == api.SourceDisk && !condition.IsHeld(c) ||
+		return c.Acknowledged != nil || c.Source == api.SourceDisk && !c.Held ||
 			c.Source == api.SourceInstall
 	})
 	if len(open) == 0 {

@@ -25,7 +25,6 @@ const (
 	diskCheckTimeout    = 30 * time.Second
 	maxConcurrentChecks = 4
 
-	// timeoutReason marks a check that the next round repeats: the machine may only have been busy.
 	timeoutReason = "its check timed out"
 )
 
@@ -43,6 +42,7 @@ type DiskChecker struct {
 type diskCheck struct {
 	condition api.DiskCondition
 	reason    string
+	timedOut  bool      // the next round repeats the check, because the machine may only have been busy
 	at        time.Time // of the verdict
 	askedAt   time.Time
 	running   bool // stays set while a check hangs, so that processes do not pile up
@@ -71,7 +71,7 @@ func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, all bool) (wa
 		}
 		k := cmp.Or(known[deviceKey(d)], &diskCheck{condition: api.DiskPending})
 		c.disks[deviceKey(d)] = k
-		due := d.Transport == "NVMe" || k.at.IsZero() || k.reason == timeoutReason || time.Since(k.askedAt) >= smartInterval
+		due := d.Transport == "NVMe" || k.at.IsZero() || k.timedOut || time.Since(k.askedAt) >= smartInterval
 		if hasSMART(d) && !k.running && (all || due) {
 			k.running = true
 			started.Go(func() { c.run(ctx, d, k) })
@@ -99,7 +99,7 @@ func (c *DiskChecker) run(ctx context.Context, d api.Disk, k *diskCheck) {
 			result <- diskCheck{condition: condition, reason: reason}
 		}
 	}()
-	next := diskCheck{condition: api.DiskUnknown, reason: timeoutReason}
+	next := diskCheck{condition: api.DiskUnknown, reason: timeoutReason, timedOut: true}
 	select {
 	case next = <-result:
 	case <-ctx.Done():
@@ -113,6 +113,7 @@ func (c *DiskChecker) run(ctx context.Context, d api.Disk, k *diskCheck) {
 	// After a pause in the checks, the last verdict may have been reported as too old.
 	changed := k.condition != next.condition || k.reason != next.reason || next.at.Sub(k.at) >= api.DiskVerdictInterval
 	k.condition, k.reason, k.at, k.askedAt = next.condition, next.reason, next.at, time.Now()
+	k.timedOut = next.timedOut
 	c.mu.Unlock()
 	if changed {
 		c.changed()

@@ -69,16 +69,16 @@ const (
 func bootFailures() []bootFailure {
 	admitted := api.BootRecord{State: api.Enrolling, Mode: api.NormalMode, Network: "rack1", Address: "10.77.0.101"}
 	with := func(f func(r *api.BootRecord)) api.BootRecord { r := admitted; f(&r); return r }
-	unadmitted := func(note string) api.BootRecord {
-		return api.BootRecord{State: api.Discovered, Mode: api.NormalMode, Note: note}
+	unadmitted := func(cause api.NoteCause, note string) api.BootRecord {
+		return api.BootRecord{State: api.Discovered, Mode: api.NormalMode, Note: note, NoteCause: cause}
 	}
 	return []bootFailure{
 		{title: "The control plane has no record: the booter's reports do not arrive", pcap: uefiCapture},
-		{title: "Automatic enrollment is off", pcap: uefiCapture, record: unadmitted("auto_enroll is off in the boot policy"),
+		{title: "Automatic enrollment is off", pcap: uefiCapture, record: unadmitted(api.NoteAutoEnrollOff, "auto_enroll is off in the boot policy"),
 			policy: func(p *api.BootPolicy) { p.AutoEnroll = false }},
-		{title: "The machine is not on the allowlist", pcap: biosCapture, record: unadmitted("neither its service tag nor its MAC prefix is on the allowlist")},
-		{title: "The network has no free addresses", pcap: uefiCapture, record: unadmitted("its network has no free address left")},
-		{title: "The request came from a network that is not in the policy", pcap: "gold-f-relay-opt82-serverside.pcap", record: unadmitted("it is not on any of the boot policy's networks")},
+		{title: "The machine is not on the allowlist", pcap: biosCapture, record: unadmitted(api.NoteAllowlist, "neither its service tag nor its MAC prefix is on the allowlist")},
+		{title: "The network has no free addresses", pcap: uefiCapture, record: unadmitted(api.NoteNoFreeAddress, "its network has no free address left")},
+		{title: "The request came from a network that is not in the policy", pcap: "gold-f-relay-opt82-serverside.pcap", record: unadmitted(api.NoteUnknownNetwork, "it is not on any of the boot policy's networks")},
 		{title: "The boot record is decommissioned", pcap: uefiCapture, record: with(func(r *api.BootRecord) { r.State = api.BootDecommissioned })},
 		{title: "No image is set", pcap: uefiCapture, record: admitted, policy: func(p *api.BootPolicy) { p.EnrollmentImage = nil }},
 		{title: "The booter has not staged the image", pcap: uefiCapture, record: admitted, change: func(s *explain.Site) { s.Image = nil },

@@ -17,7 +17,6 @@ import (
 	"muster.internal/internal/control/registration"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/condition"
-	"muster.internal/internal/domain/explain"
 	"muster.internal/internal/domain/lifecycle"
 	"muster.internal/internal/domain/planner"
 	"muster.internal/internal/testbed"
@@ -166,7 +165,10 @@ func TestFaultyMachineNeedsItsSerialNumber(t *testing.T) {
 		wantHold := func(want string) {
 			t.Helper()
 			in := Must[registration.SetupInputs](t)(s.Registration.SetupInputs(ctx, m.machine.UUID))
-			hold := explain.Hold(api.SetupPlan{Warnings: in.Warnings})
+			hold := in.Hold
+			if hold != "" && !slices.Contains(in.Warnings, hold) {
+				t.Errorf("the warnings lack %q: %q", hold, in.Warnings)
+			}
 			if reason, _, _ := strings.Cut(hold, ";"); reason != want {
 				t.Errorf("got %q, want %q", hold, want)
 			}

@@ -44,6 +44,8 @@ type Frame struct {
 	Payload        []byte
 	// Fault is the reason why an IPv4 frame could not be decoded.
 	Fault string
+	// IsFragment is set if the Fault is that the frame is an IP fragment, which does not indicate a damaged capture.
+	IsFragment bool
 }
 
 // A File holds the relevant frames of a capture.
@@ -55,9 +57,6 @@ type File struct {
 	// corrupt or partially captured.
 	Fault string
 }
-
-// fragment is the Fault of an IP fragment. It does not indicate a damaged capture.
-const fragment = "IP fragment; firmware does not reassemble fragments"
 
 // ErrNotCapture is returned for a file that is not pcap or pcapng with a supported link
 // type.
@@ -115,7 +114,7 @@ func Read(r io.Reader) (f File, err error) {
 		switch {
 		case info.CaptureLength < info.Length:
 			short++
-		case frame.Fault != "" && frame.Fault != fragment:
+		case frame.Fault != "" && !frame.IsFragment:
 			broken++
 		}
 		frame.Number, frame.At = f.Total, info.Timestamp.UTC()
@@ -220,7 +219,7 @@ func parseIPv4(f Frame, data []byte) (Frame, bool) {
 		return f, false
 	}
 	if ip.FragOffset != 0 || ip.Flags&layers.IPv4MoreFragments != 0 {
-		f.Fault = fragment
+		f.Fault, f.IsFragment = "IP fragment; firmware does not reassemble fragments", true
 		return f, true
 	}
 	switch ip.Protocol {

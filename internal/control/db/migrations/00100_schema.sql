@@ -231,6 +231,7 @@ CREATE TABLE boot_records (
     first_seen        bigint,
     last_seen         bigint,
     note              text NOT NULL,
+    note_cause        text NOT NULL DEFAULT '',
     seq               bigint NOT NULL,
     assigned_uuid     text NOT NULL DEFAULT '',
     awaits_uuid       bigint NOT NULL DEFAULT 0,

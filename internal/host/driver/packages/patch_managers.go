@@ -125,7 +125,7 @@ func privateDnf(dir string) []string {
 func simulateDnf(r *patchRun, updates []api.PackageUpdate) error {
 	try := func(command []string) (string, error) {
 		out, err := r.run(r.manager, command)
-		if strings.Contains(out, "Operation aborted") {
+		if dnfDeclined(out) {
 			err = nil
 		}
 		return out, err

@@ -169,12 +169,15 @@ func (p *Driver) collectDnf(m *manager, s *api.Software) error {
 	return nil
 }
 
+// dnfDeclined reports whether dnf failed only because --assumeno declined its transaction.
+func dnfDeclined(output string) bool { return strings.Contains(output, "Operation aborted") }
+
 // simulateDnfUpgrade returns the names of the packages that an upgrade of everything would change.
 func (p *Driver) simulateDnfUpgrade(m *manager) (map[string]bool, error) {
 	// With -q, dnf hides the transaction.
 	command := []string{"dnf", "--setopt=exit_on_lock=True", "--setopt=obsoletes=False", "--cacheonly", "--nobest", "--assumeno", "upgrade"}
 	out, err := p.run(m, command)
-	if err != nil && !strings.Contains(out, "Operation aborted") {
+	if err != nil && !dnfDeclined(out) {
 		return nil, fmt.Errorf("dnf: %w", explainFailure(err, out))
 	}
 	transaction, _, _ := strings.Cut(out, "\nSkipping packages with")
