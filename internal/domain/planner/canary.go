@@ -86,7 +86,7 @@ func (p *plan) hasSoundNode(k *moduleState) bool {
 		if at >= 0 && !n.isDoubtful(at) && !p.failedAsExpected(k, n, at) {
 			return true
 		}
-		if at < 0 && (m.Place.EachNode || m.Place.EachDisk) && p.misfitReason(n, m) == "" {
+		if at < 0 && (m.Place.EachNode || m.Place.EachDisk) && p.misfitReason(n, m) == nil {
 			return true
 		}
 	}

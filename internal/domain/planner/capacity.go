@@ -41,37 +41,37 @@ func (p *plan) computeCapacity() {
 }
 
 // ineligibleReason returns why the node cannot take a new placement of module m,
-// or "" if it can.
-func (n *node) ineligibleReason(m *module.Module) string {
+// or nil if it can.
+func (n *node) ineligibleReason(m *module.Module) rejection {
 	reason, _ := n.eligibility(m)
 	return reason
 }
 
-// unmanagedReason returns why the node can take no placement of any module, or "".
-func (n *node) unmanagedReason() string {
+// unmanagedReason returns why the node can take no placement of any module, or nil.
+func (n *node) unmanagedReason() rejection {
 	switch {
 	case n.in == nil:
-		return "not in the database"
+		return notInDatabase
 	case n.isGone() || n.now.State == api.NodeDecommissioned:
-		return "removed"
+		return leftFleet
 	case n.isFrozen():
-		return "not approved (" + cmp.Or(string(n.in.Registration), "no registration") + ")"
+		return notApproved.with(cmp.Or(n.in.Registration, "no registration"))
 	case n.in.Illumos:
-		return "running SmartOS, which cannot apply declarations"
+		return runsSmartOS
 	case n.in.FirstBootWait != "":
-		return "waiting for its first boot to succeed"
+		return awaitsFirstBoot
 	case n.in.InitrdOnlyImage != "":
-		return "running image " + n.in.InitrdOnlyImage + ", which cannot apply declarations"
+		return runsInitrdOnly.with(n.in.InitrdOnlyImage)
 	case n.keepsPlacements():
-		return "blocked by an invalid declaration"
+		return declarationBlocked
 	}
-	return ""
+	return nil
 }
 
 // eligibility is ineligibleReason, and has all its rules. deferred means that only a cordon, a drain or
 // a critical condition is in the way, so that the node gets a module for each node once that ends.
-func (n *node) eligibility(m *module.Module) (reason string, deferred bool) {
-	if reason := n.unmanagedReason(); reason != "" {
+func (n *node) eligibility(m *module.Module) (reason rejection, deferred bool) {
+	if reason := n.unmanagedReason(); reason != nil {
 		return reason, false
 	}
 	kind := kindOf(m)
@@ -92,15 +92,15 @@ func (n *node) eligibility(m *module.Module) (reason string, deferred bool) {
 	ready := drained || n.in.State == api.NodeInService
 	switch {
 	case !accepts:
-		return describePolicy(n.in.Policy), deferred && n.in.Seen != nil
+		return closedByPolicy.with(describePolicy(n.in.Policy)), deferred && n.in.Seen != nil
 	case !ready && !(early && n.in.State == api.NodeInitializing):
-		return "still " + n.in.State.Describe(), false
+		return notInService.with(n.in.State.Describe()), false
 	case n.in.Seen == nil:
-		return "missing an inventory", false
+		return inventoryMissing, false
 	case avoided && kind != api.PlacementBase: // it still needs its accounts and its firewall
-		return faultyReason, true
+		return criticalCondition, true
 	}
-	return "", false
+	return nil, false
 }
 
 // noteDisputed adds a note to the plan report for each node whose self-reported IP
@@ -114,49 +114,49 @@ func (p *plan) noteDisputed() {
 }
 
 // unmetRequirement returns the first of module m's requirements that the node does not
-// meet, or "".
-func (p *plan) unmetRequirement(n *node, m *module.Module) string {
+// meet, or nil.
+func (p *plan) unmetRequirement(n *node, m *module.Module) rejection {
 	if !module.Selects(m.Place.Where, n.in.Labels) {
-		return "missing required labels"
+		return labelsMissing
 	}
 	if m.Place.ControlPlane && !n.in.KeyHolder {
-		return "not allowed the master key (see muster admin master-key allow)"
+		return masterKeyDenied
 	}
 	if n.fallback.modules[m.Name] {
-		return "where this module renders an invalid declaration"
+		return rendersInvalid
 	}
 	if len(m.Needs) > 0 {
 		if what := m.Needs.FirstUnmet(profileLookup(&n.in.Seen.Profile)); what != "" {
-			return "missing " + what
+			return needUnmet.with(what)
 		}
 	}
-	if reason := n.overlayRequirement(m); reason != "" {
+	if reason := n.overlayRequirement(m); reason != nil {
 		return reason
 	}
 	if m.Place.Spread != "" && n.in.Labels[m.Place.Spread] == "" {
-		return "missing label " + m.Place.Spread
+		return labelMissing.with(m.Place.Spread)
 	}
-	if what := p.inputsOf(m).missingVariable(n); what != "" {
-		return "missing " + what
+	if reason := p.inputsOf(m).missingVariable(n); reason != nil {
+		return reason
 	}
 	if m.Guest() != nil {
 		return n.hypervisorReason(m, nil)
 	}
-	return ""
+	return nil
 }
 
-// shortage returns what the node lacks for a placement whose demand grows from had to need, or "".
+// shortage returns what the node lacks for a placement whose demand grows from had to need, or nil.
 // A size that its inventory omits is unknown, and nothing fits into that.
-func (n *node) shortage(had, need module.Capacity) string {
+func (n *node) shortage(had, need module.Capacity) rejection {
 	var total module.Capacity
 	if s := n.seen(); s != nil {
 		total = s.Capacity
 	}
-	lacks := func(total int64, what, figure string) string {
+	lacks := func(total int64, what, figure string) rejection {
 		if total == 0 {
-			return "missing " + figure + " in the inventory"
+			return sizeUnknown.with(figure)
 		}
-		return "short of " + what
+		return capacityShort.with(what)
 	}
 	switch left := n.free.Plus(had).Minus(need); {
 	case left.CPUMillis < 0 && need.CPUMillis > had.CPUMillis:
@@ -166,34 +166,34 @@ func (n *node) shortage(had, need module.Capacity) string {
 	case left.DiskMiB < 0 && need.DiskMiB > had.DiskMiB:
 		return lacks(total.DiskMiB, "disk space", "a file system size")
 	}
-	return ""
+	return nil
 }
 
 // capacityShortfall returns the resource that the node is short of or the conflict that
-// excludes m, or "" if m fits.
-func (p *plan) capacityShortfall(n *node, m *module.Module) string {
-	if reason := n.shortage(module.Capacity{}, m.Demand()); reason != "" {
+// excludes m, or nil if m fits.
+func (p *plan) capacityShortfall(n *node, m *module.Module) rejection {
+	if reason := n.shortage(module.Capacity{}, m.Demand()); reason != nil {
 		return reason
 	}
-	if reason := p.conflictReason(n, m); reason != "" {
+	if reason := p.conflictReason(n, m); reason != nil {
 		return reason
 	}
 	if m.Ports != nil && n.freePort(m.Ports) == 0 {
-		return "out of free ports"
+		return portsExhausted
 	}
 	if m.Place.EachDisk {
-		return "" // the caller checks the specific disk
+		return nil // the caller checks the specific disk
 	}
 	durable := ""
 	if m.Requests.DurableMiB > 0 {
 		if durable = p.findDisk(n, m, module.DurableDisk, ""); durable == "" {
-			return p.noDiskReason(n, m, module.DurableDisk, "missing a disk with enough space")
+			return p.noDiskReason(n, m, module.DurableDisk, durableDiskMissing)
 		}
 	}
 	if m.Requests.TransientMiB > 0 && p.findDisk(n, m, module.TransientDisk, durable) == "" {
-		return p.noDiskReason(n, m, module.TransientDisk, "missing a transient disk with enough space")
+		return p.noDiskReason(n, m, module.TransientDisk, transientDiskMissing)
 	}
-	return ""
+	return nil
 }
 
 // findDisk returns the ID of a usable disk with room for a placement of m, other than exclude, or
@@ -206,7 +206,7 @@ func (p *plan) findDisk(n *node, m *module.Module, role module.DiskRole, exclude
 			continue
 		}
 		free, count := p.diskUsage(n, d)
-		if free < use.MiB || p.diskHolder(n, d, m, use, "") != "" {
+		if free < use.MiB || p.diskHolder(n, d, m, use, "") != nil {
 			continue
 		}
 		if best == "" || count < fewest || count == fewest && d.ID < best {
@@ -250,28 +250,28 @@ func (p *plan) diskUsage(n *node, d *Disk) (free int64, count int) {
 	return free, count
 }
 
-// conflictReason returns what on node n uses a resource or port that m needs, or "".
-func (p *plan) conflictReason(n *node, m *module.Module) string {
+// conflictReason returns what on node n uses a resource or port that m needs, or nil.
+func (p *plan) conflictReason(n *node, m *module.Module) rejection {
 	conflicts := p.conflictsOf(m)
 	for at := 0; len(conflicts) > 0 && at < len(n.now.Placements); at++ {
 		if pl := &n.now.Placements[at]; conflicts[pl.Module] != "" && !pl.Gone() {
-			return fmt.Sprintf("running %s, which also uses %s", pl.Module, conflicts[pl.Module])
+			return moduleConflict.with(pl.Module, conflicts[pl.Module])
 		}
 	}
 	if len(n.in.Own) == 0 {
-		return ""
+		return nil
 	}
 	if ref, port := n.in.Own.PortConflict(m, 0); ref != "" {
-		return fmt.Sprintf("using port %s for %s in its own declaration", port, ref)
+		return ownPortConflict.with(port, ref)
 	}
 	// Names that depend on the placement match nothing here; findInvalid checks those.
 	for _, list := range m.ResourceLists() {
 		filled, _ := module.Fill(list, func(string) (string, bool) { return "?", true }) // validated by Parse
 		if c := blueprint.FindConflict(n.in.Own, m.Name, filled); c != nil {
-			return fmt.Sprintf("using %s in its own declaration", c.Own)
+			return ownResourceConflict.with(c.Own)
 		}
 	}
-	return ""
+	return nil
 }
 
 // conflictsOf returns the modules that cannot share a node with m, each with something

@@ -22,7 +22,7 @@ type chooser struct {
 	k               *moduleState
 	m               *module.Module // the version to place
 	connectedOnly   bool
-	reject          func(*node) string // may be nil
+	reject          func(*node) rejection // may be nil
 	allowColocation bool
 	groups          groups
 	byLabel         map[string]*group
@@ -50,7 +50,7 @@ func (c candidate) compare(o candidate) int {
 		cmp.Compare(c.node, o.node))
 }
 
-func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, connectedOnly bool, reject func(*node) string) *chooser {
+func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, connectedOnly bool, reject func(*node) rejection) *chooser {
 	p.computeCapacity()
 	c := &chooser{p: p, k: k, m: m, connectedOnly: connectedOnly, reject: reject, byLabel: map[string]*group{}, allowColocation: m.AllowsTwoPerNode() && k.desired.AllowsTwoPerNode()}
 	stay := make([]int, len(p.nodes))
@@ -61,7 +61,7 @@ func (p *plan) newChooser(k *moduleState, m *module.Module, staying []ref, conne
 	count := c.replicaCounts()
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if c.rejectReason(n, count[i]) == "" {
+		if c.rejectReason(n, count[i]) == nil {
 			g := c.groupOf(n)
 			g.nodes = append(g.nodes, candidate{node: i, staying: stay[i], count: count[i], total: n.total})
 			if n.in.Disconnected {
@@ -110,27 +110,27 @@ func (c *chooser) groupOf(n *node) *group {
 	return g
 }
 
-// rejectReason returns why a node with count replicas cannot take another, or "" if it
+// rejectReason returns why a node with count replicas cannot take another, or nil if it
 // can.
-func (c *chooser) rejectReason(n *node, count int) string {
-	if reason := n.ineligibleReason(c.m); reason != "" {
+func (c *chooser) rejectReason(n *node, count int) rejection {
+	if reason := n.ineligibleReason(c.m); reason != nil {
 		return reason
 	}
 	if c.connectedOnly && n.in.Disconnected {
-		return "disconnected"
+		return nodeDisconnected
 	}
-	if reason := c.p.unmetRequirement(n, c.m); reason != "" {
+	if reason := c.p.unmetRequirement(n, c.m); reason != nil {
 		return reason
 	}
 	if c.reject != nil {
-		if reason := c.reject(n); reason != "" {
+		if reason := c.reject(n); reason != nil {
 			return reason
 		}
-	} else if reason := n.staleDataReason(c.k.name); reason != "" { // a guest that moves brings its own data
+	} else if reason := n.staleDataReason(c.k.name); reason != nil { // a guest that moves brings its own data
 		return reason
 	}
 	if count > 0 && !c.allowColocation {
-		return "already hosting a replica"
+		return hostsReplica
 	}
 	return c.p.capacityShortfall(n, c.m)
 }
@@ -154,7 +154,7 @@ func (c *chooser) commitChoice() {
 	g := c.groups[0]
 	best := &g.nodes[0]
 	g.staying, best.staying, best.count, best.total = g.staying+1, best.staying+1, best.count+1, best.total+1
-	if c.rejectReason(&c.p.nodes[best.node], best.count) == "" {
+	if c.rejectReason(&c.p.nodes[best.node], best.count) == nil {
 		heap.Fix(&g.nodes, 0)
 	} else if heap.Pop(&g.nodes); len(g.nodes) == 0 {
 		heap.Pop(&c.groups)
@@ -166,26 +166,26 @@ func (c *chooser) commitChoice() {
 // explainShortage summarizes why no node can take another replica.
 func (c *chooser) explainShortage() string {
 	count := c.replicaCounts()
-	return c.p.summarizeRejections(func(i int) string { return c.rejectReason(&c.p.nodes[i], count[i]) })
+	return c.p.summarizeRejections(func(i int) rejection { return c.rejectReason(&c.p.nodes[i], count[i]) })
 }
 
 // summarizeRejections counts the nodes by rejection reason, as in "0/3 nodes available:
-// 2 cordoned, 1 short of memory". The reasons must read well both after a count and
-// after "node is".
-func (p *plan) summarizeRejections(reason func(node int) string) string {
+// 2 cordoned, 1 short of memory".
+func (p *plan) summarizeRejections(reason func(node int) rejection) string {
 	if len(p.nodes) == 0 {
 		return "the fleet has no nodes"
 	}
-	reasons := map[string]int{}
+	counts := map[rejection]int{}
 	for i := range p.nodes {
-		reasons[reason(i)]++
+		counts[reason(i)]++
 	}
-	delete(reasons, "")
-	fields := slices.SortedFunc(maps.Keys(reasons), func(a, b string) int {
-		return cmp.Or(cmp.Compare(reasons[b], reasons[a]), strings.Compare(a, b))
-	})
-	for i, w := range fields {
-		fields[i] = fmt.Sprintf("%d %s", reasons[w], w)
+	delete(counts, nil)
+	byCountThenAlphabet := func(a, b rejection) int {
+		return cmp.Or(counts[b]-counts[a], strings.Compare(a.String(), b.String()))
+	}
+	var fields []string
+	for _, r := range slices.SortedFunc(maps.Keys(counts), byCountThenAlphabet) {
+		fields = append(fields, fmt.Sprintf("%d %s", counts[r], r))
 	}
 	return fmt.Sprintf("0/%d nodes available: %s", len(p.nodes), strings.Join(fields, ", "))
 }

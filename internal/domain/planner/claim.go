@@ -69,7 +69,7 @@ func (p *plan) couldHost(n *node, m *module.Module) bool {
 		return false
 	}
 	p.computeCapacity()
-	return p.unmetRequirement(n, m) == "" && (m.Requests.DurableMiB == 0 || p.findDisk(n, m, module.DurableDisk, "") != "")
+	return p.unmetRequirement(n, m) == nil && (m.Requests.DurableMiB == 0 || p.findDisk(n, m, module.DurableDisk, "") != "")
 }
 
 // acceptClaim gives g to its claimant, if an admin is accepting that node. It reports whether it did.

@@ -92,13 +92,12 @@ func (p *plan) needRelease(n *node, pl *api.BlueprintPlacement, reason string) s
 	return reason
 }
 
-// dropBlocker returns why pl may not get version m, which drops some of its data, or "".
-func (p *plan) dropBlocker(pl *api.BlueprintPlacement, m *module.Module) string {
+// dropBlocker returns why pl may not get version m, which drops some of its data, or nil.
+func (p *plan) dropBlocker(pl *api.BlueprintPlacement, m *module.Module) rejection {
 	if dropped := droppedData(pl, p.versionOf(pl), m); dropped != "" {
-		return fmt.Sprintf("holding data that this version drops (%s); add a corrected version, or abandon the data: muster %s",
-			dropped, api.ReleaseCommand(pl.ID))
+		return versionDropsData.with(dropped, api.ReleaseCommand(pl.ID))
 	}
-	return ""
+	return nil
 }
 
 // droppedData names what pl would lose by changing from version old to m, unless an operator has accepted that.
@@ -166,14 +165,14 @@ func (p *plan) unpinnedData(k *moduleState) (*node, *api.BlueprintPlacement) {
 	return nil, nil
 }
 
-// staleDataReason returns why a new placement of a module could pick up old data on node n, or "".
-func (n *node) staleDataReason(name string) string {
+// staleDataReason returns why a new placement of a module could pick up old data on node n, or nil.
+func (n *node) staleDataReason(name string) rejection {
 	for at := range n.now.Placements {
 		if pl := &n.now.Placements[at]; pl.LeftData() && pl.Module == name {
-			return "holding data that an earlier placement left behind (see muster module release)"
+			return holdsStaleData
 		}
 	}
-	return ""
+	return nil
 }
 
 // reuseData stops listing the data that a module left in the slot to which pl has returned. No other

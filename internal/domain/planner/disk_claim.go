@@ -24,11 +24,11 @@ func (p *plan) diskUse(m *module.Module, role module.DiskRole) module.DiskUse {
 	return use
 }
 
-// diskHolder returns what keeps a placement of m from using disk d like this, or "". It ignores the
+// diskHolder returns what keeps a placement of m from using disk d like this, or nil. It ignores the
 // placement with the ID except.
-func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse, except string) string {
+func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse, except string) rejection {
 	if own := n.in.ownDisk(d.ID); own != nil {
-		return "the node's own " + string(own.Ref)
+		return takenByOwn.with(own.Ref)
 	}
 	for at := range n.now.Placements {
 		pl, role := &n.now.Placements[at], module.DurableDisk
@@ -45,41 +45,41 @@ func (p *plan) diskHolder(n *node, d *Disk, m *module.Module, use module.DiskUse
 		switch {
 		case !use.Excludes(other):
 		case !pl.Gone():
-			return "module " + pl.Module
+			return takenByModule.with(pl.Module)
 		case leftData && (use.Whole || other.Whole): // otherwise its file system can be mounted in another place
-			return "the data that module " + pl.Module + " left behind"
+			return takenByLeftData.with(pl.Module)
 		}
 	}
-	return ""
+	return nil
 }
 
-// diskUpdateBlocker returns why pl cannot use its disks as version m would, or "".
-func (p *plan) diskUpdateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
+// diskUpdateBlocker returns why pl cannot use its disks as version m would, or nil.
+func (p *plan) diskUpdateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Module) rejection {
 	for role, id := range []string{module.DurableDisk: pl.Disk, module.TransientDisk: pl.Transient} {
 		d, use := n.disk(id), p.diskUse(m, module.DiskRole(role))
 		if d == nil || use == p.diskUse(p.versionOf(pl), module.DiskRole(role)) {
 			continue
 		}
-		if holder := p.diskHolder(n, d, m, use, pl.ID); holder != "" {
-			return "using disk " + d.title() + " also for " + holder + ", with which this version cannot share it"
+		if holder := p.diskHolder(n, d, m, use, pl.ID); holder != nil {
+			return diskNotShareable.with(d.title(), holder)
 		}
 	}
-	return ""
+	return nil
 }
 
 // noDiskReason returns the reason why a node has no disk for m, and adds that it has one that is failing
 // or taken. It names no disk, because equal reasons are counted together.
-func (p *plan) noDiskReason(n *node, m *module.Module, role module.DiskRole, reason string) string {
+func (p *plan) noDiskReason(n *node, m *module.Module, role module.DiskRole, reason rejection) rejection {
 	for i := range n.in.Disks {
 		d := &n.in.Disks[i]
 		if n.wouldUseIfHealthy(d, m) {
-			return reason + " (a failing disk does not count)"
+			return exceptFailingDisk.with(reason)
 		}
 		if !n.diskUsable(d) || !module.Selects(m.Place.WhereDisk, d.Labels) {
 			continue
 		}
-		if holder := p.diskHolder(n, d, m, p.diskUse(m, role), ""); holder != "" {
-			return reason + " (one is taken by " + holder + ")"
+		if holder := p.diskHolder(n, d, m, p.diskUse(m, role), ""); holder != nil {
+			return exceptTakenDisk.with(reason, holder)
 		}
 	}
 	return reason

@@ -251,7 +251,7 @@ func (p *plan) unpublish(r *record) {
 	case r.Port == 0:
 		r.reason = "it has no port"
 	case n.now.State == api.NodeQuiesced:
-		r.reason = nodeQuiesced
+		r.reason = nodeDrained.String()
 	default:
 		r.reason, r.failed = n.unavailableReason(pl, r.at), true
 	}

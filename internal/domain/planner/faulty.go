@@ -6,9 +6,6 @@ import (
 	"muster.internal/api"
 )
 
-// faultyReason reads well after a count, and after "node is".
-const faultyReason = "in critical condition (see muster machine conditions)"
-
 // avoidFaulty chooses the nodes that get no new placements because of a critical condition. The budget limits
 // their number, so that a hot room or a wrong rule cannot close the whole fleet. The oldest faults count, so that
 // a new one does not reopen a node. A node that is closed anyway does not use up the limit.

@@ -317,10 +317,10 @@ func (p *plan) assignGuest(k *moduleState, g *api.Guest, i int, m *module.Module
 
 // guestChooser returns a chooser for version m. Unless reject is nil, it skips disconnected nodes
 // and those for which reject gives a reason.
-func (p *plan) guestChooser(k *moduleState, m *module.Module, reject func(*node) string) *chooser {
+func (p *plan) guestChooser(k *moduleState, m *module.Module, reject func(*node) rejection) *chooser {
 	var staying []ref
 	for _, r := range k.all {
-		if n, pl := p.at(r); !pl.HasEnded() && pl.State != api.PlacementMoving && p.departureReason(n, pl, k.desired) == "" {
+		if n, pl := p.at(r); !pl.HasEnded() && pl.State != api.PlacementMoving && p.departureReason(n, pl, k.desired) == noDeparture {
 			staying = append(staying, r)
 		}
 	}
@@ -344,7 +344,7 @@ func (p *plan) restartGuest(k *moduleState, g *api.Guest) {
 		p.reportStartWait(about, w, "%s cannot restart on another node yet", g.Name)
 		return
 	}
-	c := p.guestChooser(k, k.starts, func(*node) string { return "" })
+	c := p.guestChooser(k, k.starts, func(*node) rejection { return nil })
 	i, ok := c.next()
 	if !ok {
 		p.refuseGuest(g, about, "%s cannot restart on another node; %s", g.Name, c.explainShortage())
@@ -362,7 +362,7 @@ func (p *plan) restartGuest(k *moduleState, g *api.Guest) {
 func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 	n, pl := owner.n, owner.placement()
 	reason, about := p.departureReason(n, pl, k.desired), n.subjectOf(pl)
-	if reason == "" && g.FailedOn != nil {
+	if reason == noDeparture && g.FailedOn != nil {
 		g.FailedOn, p.guestsChanged = nil, true
 		p.reportDone(about, "%s no longer has to leave %s", g.Name, n.title())
 	}
@@ -374,18 +374,18 @@ func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 	pl = owner.placement()
 	stopped := pl.Suspended || owner.guestState() == resource.GuestStopped
 	switch {
-	case reason == "":
-	case stopped && reason == nodeQuiesced:
+	case reason == noDeparture:
+	case stopped && reason == nodeDrained:
 		n.stoppable = append(n.stoppable, pl.ID)
 	case n.keepsStopped(pl) && g.Booted && k.desired.Guest().HasLocalDisks():
 		p.refuseGuest(g, about, "%s must leave %s (%s) but %s, and only a running guest takes its local disks along; start it with muster module start %[1]s", g.Name, n.title(), reason, stoppedByOperator)
 	case stopped && g.Booted && k.desired.Guest().HasLocalDisks():
 		p.refuseGuest(g, about, "%s must leave %s (%s) but is not running, and only a running guest takes its local disks along; see why with muster module explain %[1]s, or expunge to discard its data", g.Name, n.title(), reason)
 	case stopped:
-		p.stopPlacement(forDiscard, owner.ref(), reason+", and it is not running")
+		p.stopPlacement(forDiscard, owner.ref(), reason.String()+", and it is not running")
 		g.Placement, p.guestsChanged = "", true
 		p.restartGuest(k, g)
-	case !p.startMigration(k, g, owner, reason) && reason == nodeQuiesced && n.isForced():
+	case !p.startMigration(k, g, owner, reason) && reason == nodeDrained && n.isForced():
 		n.stoppable = append(n.stoppable, pl.ID)
 	}
 }
@@ -406,12 +406,12 @@ func (n *node) leavingGuest() string {
 	return ""
 }
 
-// hypervisorReason returns why node n cannot run the guest of m, or "". from is the
+// hypervisorReason returns why node n cannot run the guest of m, or nil. from is the
 // hypervisor that the guest migrates from, or nil.
-func (n *node) hypervisorReason(m *module.Module, from *resource.Hypervisor) string {
+func (n *node) hypervisorReason(m *module.Module, from *resource.Hypervisor) rejection {
 	h, v := n.in.Seen.Profile.Hypervisor, m.Guest()
 	if h == nil {
-		return "missing libvirt"
+		return libvirtMissing
 	}
 	filled, err := module.Fill([]resource.Resource{{VM: &resource.VM{Bridge: v.Bridge}}}, func(name string) (string, bool) {
 		value := n.in.Labels[strings.TrimPrefix(name, module.LabelPrefix)]
@@ -424,8 +424,8 @@ func (n *node) hypervisorReason(m *module.Module, from *resource.Hypervisor) str
 	if err == nil { // otherwise only the agent checks the bridge
 		needs.Bridge = filled[0].VM.Bridge
 	}
-	if reason := h.Blocker(needs, from); reason != "" {
-		return "unsuitable (" + reason + ")"
+	if lack := h.Blocker(needs, from); lack != "" {
+		return hypervisorUnsuitable.with(lack)
 	}
-	return ""
+	return nil
 }

@@ -94,7 +94,7 @@ func (p *plan) isUnwanted(n *node, pl *api.BlueprintPlacement, m *module.Module)
 		!module.Selects(m.Place.Where, n.in.Labels) ||
 		len(m.Place.Pinned) > 0 && !isPinnedTo(m, n) ||
 		d != nil && (d.Policy == api.DiskPolicyGracefulRemove || m.Place.EachDisk && !module.Selects(m.Place.WhereDisk, d.Labels)) ||
-		m.Place.Replicas > 0 && p.departureReason(n, pl, m) != ""
+		m.Place.Replicas > 0 && p.departureReason(n, pl, m) != noDeparture
 }
 
 func isEvacuating(pl *api.BlueprintPlacement) bool {
@@ -197,7 +197,8 @@ func (n *node) handOverOf(pl *api.BlueprintPlacement, in *Input) *api.HandOverSt
 	if pl.Evacuation == nil || pl.HasEnded() {
 		return nil
 	}
-	result, step := n.taskState(pl, blueprint.EvacuationTask(pl.Evacuation)), api.HandOverEvacuating
+	task := blueprint.EvacuationTask(pl.Evacuation)
+	result, step := n.taskState(pl, task), api.HandOverEvacuating
 	if pl.Evacuation.Canceled {
 		step = api.HandOverCanceling
 	} else if result.OK {
@@ -206,8 +207,9 @@ func (n *node) handOverOf(pl *api.BlueprintPlacement, in *Input) *api.HandOverSt
 	h := n.newHandOver(pl, step, result)
 	h.Since = pl.Evacuation.StartedAt
 	// An agent that has not even applied the request reports nothing.
-	h.Stalled = h.Stalled || result.Output == awaitingAgent && n.seen() != nil && n.seen().Reconciled < pl.Evacuation.Request &&
-		in.CreatedAt.Sub(h.Since) >= api.StallTime && in.CreatedAt.Sub(in.Parent.CreatedAt) >= api.StallTime
+	if n.awaitsResult(pl, task) && n.seen() != nil && n.seen().Reconciled < pl.Evacuation.Request {
+		h.Stalled = min(in.CreatedAt.Sub(h.Since), in.CreatedAt.Sub(in.Parent.CreatedAt)) >= api.StallTime
+	}
 	return h
 }
 

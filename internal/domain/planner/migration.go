@@ -53,17 +53,17 @@ func (p *plan) destinationChooser(k *moduleState, source site, avoid []string, b
 		m = new(*m)
 		m.Place.Where = where
 	}
-	return p.guestChooser(k, m, func(n *node) string {
+	return p.guestChooser(k, m, func(n *node) rejection {
 		at := slices.IndexFunc(n.now.Placements, func(o api.BlueprintPlacement) bool { return o.Guest == id && !o.Gone() })
 		switch {
 		case n == source.n:
-			return "already hosting the guest"
+			return hostsGuest
 		case n.in.Held || n.in.Unchecked:
-			return "held"
+			return nodeHeld
 		case n.migrationAddress() == "":
-			return "missing an address"
+			return addressMissing
 		case at >= 0 && busy, busy && n.countMigrations() >= maxMigrations, slices.Contains(avoid, n.now.ID):
-			return "busy"
+			return busyMigrating
 		}
 		return n.hypervisorReason(m, from)
 	})
@@ -85,7 +85,7 @@ func (p *plan) migrationBlocker(n *node) string {
 
 // startMigration begins an attempt to move g off its node, or reports why not. It returns false
 // if waiting may not help: the node is unreachable, no node fits, or an attempt has failed.
-func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason string) bool {
+func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason departure) bool {
 	n, pl := source.n, source.placement()
 	about := n.subjectOf(pl)
 	wait := func(format string, args ...any) {
@@ -105,7 +105,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 	}
 	if failures := len(g.FailedOn); failures > 0 && g.Migration != nil {
 		pause := backoff.Delay(minMigrationRetry, maxMigrationRetry, failures-1)
-		if n.isForced() && reason == nodeQuiesced {
+		if n.isForced() && reason == nodeDrained {
 			return false
 		} else if !p.in.assumeVerified && !p.hasPassed(g.Migration.ProgressAt.Add(pause)) {
 			p.refuseGuest(g, about, "%s stays on %s: attempt %d to migrate it failed, and is repeated after %v: %s", g.Name, n.title(), failures, pause, g.Migration.Error)
@@ -123,7 +123,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 	switch {
 	case !ok && !p.hasRoomLater(k, source):
 		advice := ""
-		if reason == nodeQuiesced {
+		if reason == nodeDrained {
 			advice = "; to stop it instead, drain with --force"
 		}
 		p.refuseGuest(g, about, "%s must leave %s (%s) but cannot be migrated; %s%s", g.Name, n.title(), reason, p.destinationChooser(k, source, nil, false).explainShortage(), advice)
@@ -141,7 +141,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 	made.Secrets, made.Unverified = pl.Secrets, nil
 	n.editPlacement(source.at).State = api.PlacementMoving
 	p.changeGuest(g, func() {
-		g.Migration = &api.MigrationAttempt{State: api.MigrationPreparing, Reason: reason, Attempt: len(g.FailedOn) + 1, ProgressAt: p.in.CreatedAt,
+		g.Migration = &api.MigrationAttempt{State: api.MigrationPreparing, Reason: reason.String(), Attempt: len(g.FailedOn) + 1, ProgressAt: p.in.CreatedAt,
 			Source:      api.MigrationEnd{Node: n.now.ID, Placement: pl.ID},
 			Destination: api.MigrationEnd{Node: to.n.now.ID, Placement: made.ID, Address: to.n.migrationAddress(), Action: resource.MigrationStart}}
 	})
@@ -285,7 +285,7 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 		return "the destination is " + string(a.destination.n.in.Registration), true
 	case a.received.Step == resource.MigrationFailed:
 		return cmp.Or(a.received.Error, "the destination gave no reason"), true
-	case desired.Guest() == nil || a.departureReason(a.source.n, a.source.placement(), desired) == "" || a.departureReason(a.destination.n, a.destination.placement(), desired) != "":
+	case desired.Guest() == nil || a.departureReason(a.source.n, a.source.placement(), desired) == noDeparture || a.departureReason(a.destination.n, a.destination.placement(), desired) != noDeparture:
 		return "", true
 	case m.State == api.MigrationPreparing && !a.destination.n.isReachable():
 		return "the destination disconnected", true

@@ -65,19 +65,19 @@ func (p *plan) placedOverlay(n *api.BlueprintNode) *module.Module {
 	return nil
 }
 
-// overlayRequirement returns why the node cannot join m's overlay, or "" if it can.
-func (n *node) overlayRequirement(m *module.Module) string {
+// overlayRequirement returns why the node cannot join m's overlay, or nil if it can.
+func (n *node) overlayRequirement(m *module.Module) rejection {
 	switch {
 	case m.Overlay == nil:
 	case inNetwork(n.now.Address, m.Overlay):
-		return "addressed inside the overlay's own network " + m.Overlay.Network
+		return insideOverlay.with(m.Overlay.Network)
 	case n.now.Overlay != nil && inNetwork(n.now.Overlay.Address, m.Overlay):
 	case !overlaykey.IsPublicKey(n.in.OverlayKey):
-		return "missing a WireGuard key (upgrade its agent)"
+		return overlayKeyMissing
 	default:
-		return "missing an overlay address"
+		return overlayAddressMissing
 	}
-	return ""
+	return nil
 }
 
 func inNetwork(address string, o *module.Overlay) bool {
@@ -104,7 +104,7 @@ func (p *plan) assignOverlayAddresses() {
 	}
 	for i := range p.nodes {
 		n := &p.nodes[i]
-		if n.now.Overlay != nil && inNetwork(n.now.Overlay.Address, m.Overlay) || !n.mayPeer() || n.seen() == nil || p.unmetRequirement(n, &plain) != "" {
+		if n.now.Overlay != nil && inNetwork(n.now.Overlay.Address, m.Overlay) || !n.mayPeer() || n.seen() == nil || p.unmetRequirement(n, &plain) != nil {
 			continue
 		}
 		if !overlaykey.IsPublicKey(n.in.OverlayKey) || inNetwork(n.now.Address, m.Overlay) {
@@ -157,7 +157,7 @@ func (p *plan) updateOverlayPeers() {
 	}
 	p.setOverlayMembers(func(n *node) api.OverlayMember {
 		is, m := *n.now.Overlay, p.placedOverlay(&n.now)
-		if m == nil && desired != nil && n.mayPeer() && n.seen() != nil && p.unmetRequirement(n, desired) == "" {
+		if m == nil && desired != nil && n.mayPeer() && n.seen() != nil && p.unmetRequirement(n, desired) == nil {
 			m = desired
 		}
 		if m == nil || !n.mayPeer() {

@@ -121,23 +121,23 @@ func (p *plan) reportNoFit(k *moduleState) {
 		return
 	}
 	for i := range p.nodes {
-		if p.misfitReason(&p.nodes[i], k.desired) == "" {
+		if p.misfitReason(&p.nodes[i], k.desired) == nil {
 			return
 		}
 	}
-	p.reportRefusal(subject{module: k.name}, "cannot place %s: %s", k.name, p.summarizeRejections(func(i int) string { return p.misfitReason(&p.nodes[i], k.desired) }))
+	p.reportRefusal(subject{module: k.name}, "cannot place %s: %s", k.name, p.summarizeRejections(func(i int) rejection { return p.misfitReason(&p.nodes[i], k.desired) }))
 }
 
-// misfitReason returns why a per-node or per-disk module does not fit node n, or "" if
+// misfitReason returns why a per-node or per-disk module does not fit node n, or nil if
 // it does.
-func (p *plan) misfitReason(n *node, m *module.Module) string {
-	if reason := n.ineligibleReason(m); reason != "" {
+func (p *plan) misfitReason(n *node, m *module.Module) rejection {
+	if reason := n.ineligibleReason(m); reason != nil {
 		return reason
 	}
-	if reason := p.unmetRequirement(n, m); reason != "" || !m.Place.EachDisk {
+	if reason := p.unmetRequirement(n, m); reason != nil || !m.Place.EachDisk {
 		return reason
 	}
-	reason := "missing an in-service disk outside the pool"
+	var reason rejection = usableDiskMissing
 	for i := range n.in.Disks {
 		d := &n.in.Disks[i]
 		if !n.diskUsable(d) {
@@ -145,11 +145,11 @@ func (p *plan) misfitReason(n *node, m *module.Module) string {
 		}
 		switch {
 		case !module.Selects(m.Place.WhereDisk, d.Labels):
-			reason = "missing a disk with the required labels"
-		case p.diskHolder(n, d, m, p.diskUse(m, module.DurableDisk), "") != "":
-			reason = "missing a free disk"
+			reason = labeledDiskMissing
+		case p.diskHolder(n, d, m, p.diskUse(m, module.DurableDisk), "") != nil:
+			reason = freeDiskMissing
 		default:
-			return ""
+			return nil
 		}
 	}
 	return p.noDiskReason(n, m, module.DurableDisk, reason)
@@ -176,9 +176,9 @@ func (p *plan) placeOnNode(k *moduleState, i int, there []ref) {
 		switch absent := disk.Policy == api.DiskPolicyInService && disk.State == api.DiskInService && !disk.Member && n.in.Seen != nil && !n.diskAttached(disk.ID); {
 		case len(here) > 0 || n.diskUsable(disk):
 			p.reconcileSlot(k, i, disk.ID, here)
-		case n.wouldUseIfHealthy(disk, m) && n.ineligibleReason(m) == "" && p.unmetRequirement(n, m) == "":
+		case n.wouldUseIfHealthy(disk, m) && n.ineligibleReason(m) == nil && p.unmetRequirement(n, m) == nil:
 			p.reportWait(subject{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is not placed on disk %s of %s: the disk is failing", k.name, disk.title(), n.title())
-		case absent && n.ineligibleReason(m) == "":
+		case absent && n.ineligibleReason(m) == nil:
 			p.reportWait(subject{node: n.now.ID, disk: disk.ID, module: k.name}, "%s is pending on disk %s of %s: the disk is not attached", k.name, disk.title(), n.title())
 		}
 	}
@@ -243,7 +243,7 @@ func (p *plan) startSuspended(k *moduleState, r ref) bool {
 	hasRun := pl.Since > 0
 	pl = p.restartPlacement(n, r.at)
 	pl.Suspended, pl.Paused, pl.AsOf, pl.Ready = false, false, 0, false
-	if (!hasRun || k.isProvenFor(n) || p.isSurplusCanary(k, pl)) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == "") {
+	if (!hasRun || k.isProvenFor(n) || p.isSurplusCanary(k, pl)) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == nil) {
 		p.setRevision(n, pl, k.startRevision)
 	}
 	k.markChanged(r.node)
@@ -254,7 +254,7 @@ func (p *plan) startSuspended(k *moduleState, r ref) bool {
 // isProvenFor reports whether a stopped placement on node n may get the desired revision. Until
 // then, one that has run keeps its own.
 func (k *moduleState) isProvenFor(n *node) bool {
-	return k.starts == k.desired && k.holdReason() == "" && (n.isReachable() || !k.isRollingOut())
+	return k.starts == k.desired && !k.isOnHold() && (n.isReachable() || !k.isRollingOut())
 }
 
 // isSurplusCanary reports whether pl was drained while it was the canary, has been
@@ -269,13 +269,13 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 	n, m := &p.nodes[i], k.starts
 	d := n.disk(disk)
 	ineligible, later := n.eligibility(m)
-	if p.invalid.modules[k.name] || ineligible != "" && !later || p.unmetRequirement(n, m) != "" ||
+	if p.invalid.modules[k.name] || ineligible != nil && !later || p.unmetRequirement(n, m) != nil ||
 		d != nil && !n.diskUsable(d) {
 		return
 	}
 	at := subject{node: n.now.ID, disk: disk, module: k.name}
 	if d != nil {
-		if holder := p.diskHolder(n, d, m, p.diskUse(m, module.DurableDisk), ""); holder != "" {
+		if holder := p.diskHolder(n, d, m, p.diskUse(m, module.DurableDisk), ""); holder != nil {
 			p.reportNote(at, "%s is not placed on disk %s of %s: the disk is taken by %s", k.name, d.title(), n.title(), holder)
 			return
 		}
@@ -302,18 +302,19 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		return
 	}
 	p.computeCapacity()
-	reason := p.capacityShortfall(n, m)
-	if reason == "" && d != nil {
+	shortfall := p.capacityShortfall(n, m)
+	if shortfall == nil && d != nil {
 		if free, _ := p.diskUsage(n, d); free < m.Requests.DurableMiB {
-			reason = "short of space on disk " + d.title()
+			shortfall = diskSpaceShort.with(d.title())
 		}
 	}
-	if reason != "" {
+	if shortfall != nil {
 		k.refused = true
-		p.reportRefusal(at, "cannot place %s on %s: node is %s", k.name, n.title(), reason)
+		p.reportRefusal(at, "cannot place %s on %s: node is %s", k.name, n.title(), shortfall)
 		return
 	}
-	if reason = p.newPlacementWait(k, n); reason == "" && !k.isForced() {
+	reason := p.newPlacementWait(k, n)
+	if reason == "" && !k.isForced() {
 		reason = p.agentRestartBlocker(k, n)
 	}
 	if reason != "" {
@@ -394,7 +395,7 @@ func (p *plan) notInitialized(n *node) string {
 		if k.desired == nil || !k.desired.Base {
 			continue
 		}
-		if p.unmetRequirement(n, k.desired) != "" && !n.fallback.modules[k.name] {
+		if p.unmetRequirement(n, k.desired) != nil && !n.fallback.modules[k.name] {
 			// The profile arrives after the inventory. Until then, every need looks unmet.
 			if n.in.Seen.Profile.Arch == "" && n.in.InitrdOnlyImage == "" && len(k.desired.Needs) > 0 && module.Selects(k.desired.Place.Where, n.in.Labels) {
 				return "it may need " + k.name + ", and its agent has not reported its operating system yet"
@@ -470,7 +471,7 @@ func (p *plan) repinWait(k *moduleState, old ref) string {
 func (p *plan) placePinnedOnNode(k *moduleState, i int, there []ref) {
 	n := &p.nodes[i]
 	if !slices.ContainsFunc(there, func(r ref) bool { _, pl := p.at(r); return !pl.Gone() }) {
-		if reason := cmp.Or(p.misfitReason(n, k.desired), n.staleDataReason(k.name)); reason != "" {
+		if reason := cmp.Or(p.misfitReason(n, k.desired), n.staleDataReason(k.name)); reason != nil {
 			k.refused = true
 			p.reportRefusal(subject{node: n.now.ID, module: k.name}, "cannot place %s on its pinned node %s: node is %s", k.name, n.title(), reason)
 			return

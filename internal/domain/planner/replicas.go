@@ -40,7 +40,7 @@ func (p *plan) cancelAbandoned(k *moduleState) {
 		if !pl.Declared() || k.isUpdated(pl) || k.isStable(pl) || n.keepsPlacements() || !s.isArriving(r) {
 			continue
 		}
-		if reason := p.updateBlocker(n, pl, k.desired); reason != "" {
+		if reason := p.updateBlocker(n, pl, k.desired); reason != nil {
 			p.stopPlacement(forDiscard, r, fmt.Sprintf("it never came up, and cannot be updated to version %d: node is %s", k.desired.Version, reason))
 		}
 	}
@@ -65,13 +65,8 @@ type service struct {
 // A departingReplica is a replica that must move or be replaced.
 type departingReplica struct {
 	ref
-	reason string
+	reason departure
 }
-
-const (
-	oldVersion   = "it has an old version"
-	nodeQuiesced = "its node is drained"
-)
 
 func (p *plan) classifyReplicas(k *moduleState) *service {
 	s := &service{p: p, k: k, staying: make([]ref, 0, len(k.all)), replacements: map[string]ref{}}
@@ -80,7 +75,7 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 	for _, r := range k.all {
 		n, pl := p.at(r)
 		if !pl.HasEnded() {
-			if reason := p.departureReason(n, pl, k.desired); reason != "" {
+			if reason := p.departureReason(n, pl, k.desired); reason != noDeparture {
 				s.departing = append(s.departing, departingReplica{r, reason})
 				continue
 			} else if pl.State == api.PlacementMoving {
@@ -107,7 +102,7 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 			continue
 		}
 		if has && n.keepsPlacements() {
-			s.departing = append(s.departing, departingReplica{r, "its move has already started"})
+			s.departing = append(s.departing, departingReplica{r, moveStarted})
 			continue
 		}
 		s.cancelMove(r)
@@ -132,7 +127,7 @@ func (s *service) findStopped() {
 func (s *service) unlinkDeparting() {
 	for _, l := range s.departing {
 		if _, pl := s.p.at(l.ref); s.isActiveReplacement(pl) {
-			s.unlink(l.ref, l.reason)
+			s.unlink(l.ref, l.reason.String())
 		}
 	}
 }
@@ -198,30 +193,30 @@ func movesOnDrain(pl *api.BlueprintPlacement, m *module.Module) bool {
 	return m.Movable() || pl.Guest != ""
 }
 
-// departureReason returns why a replica must leave its node or disk, or "" if it can stay.
-func (p *plan) departureReason(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
+// departureReason returns why a replica must leave its node or disk, or noDeparture if it can stay.
+func (p *plan) departureReason(n *node, pl *api.BlueprintPlacement, m *module.Module) departure {
 	if n.keepsPlacements() {
-		return ""
+		return noDeparture
 	}
 	switch {
 	case n.in.Policy == api.PolicyGracefulRemove:
-		return "its node is being removed"
+		return nodeRemoved
 	case n.in.Policy == api.PolicyQuiesce && movesOnDrain(pl, m):
-		return nodeQuiesced
+		return nodeDrained
 	case !module.Selects(m.Place.Where, n.in.Labels):
-		return "its node no longer has the required labels"
+		return labelsLost
 	case m.Place.ControlPlane && !n.in.KeyHolder:
-		return "its node is no longer allowed the master key"
+		return masterKeyLost
 	case pl.MoveRequested:
-		return "an operator asked to move it"
+		return moveRequested
 	}
 	if d := n.disk(pl.Disk); d != nil && d.Policy == api.DiskPolicyGracefulRemove {
-		return "its disk is being removed"
+		return diskRemoved
 	}
 	if d := n.disk(pl.Transient); d != nil && d.Policy == api.DiskPolicyGracefulRemove && p.findDisk(n, m, module.TransientDisk, pl.Disk) == "" {
-		return "its transient disk is being removed and its node has no other"
+		return transientDiskRemoved
 	}
-	return ""
+	return noDeparture
 }
 
 // addMissing creates missing replicas and replacements for departing ones. One that must
@@ -243,14 +238,14 @@ func (s *service) addMissing() {
 			continue
 		}
 		if p.lacksEvidence(k, pl) { // an empty replacement must not serve beside it
-			p.needRelease(n, pl, l.reason+", but "+noEvidence)
+			p.needRelease(n, pl, l.reason.String()+", but "+noEvidence)
 			s.cancelMove(l.ref)
 		} else if s.waitsOutReboot(l) {
 			p.reportNote(n.subjectOf(pl), "%s stays on %s during its reboot: a move would weaken its spread over %s", pl.Name, n.title(), k.desired.Place.Spread)
 			forecast(p.report.Notes, "%s stops during the %s, because a move would weaken its spread over %s",
 				pl.Name, p.drainPurpose(n), k.desired.Place.Spread)
 			s.cancelMove(l.ref)
-		} else if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason) == nil {
+		} else if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason.String()) == nil {
 			s.reportUnmoved(l)
 			s.cancelMove(l.ref)
 		}
@@ -274,7 +269,7 @@ func (s *service) reportUnmoved(l *departingReplica) {
 	n, pl := s.p.at(l.ref)
 	shortage := s.chooser.explainShortage()
 	stopsInPlace := pl.Suspended || s.k.pace().Minimum < s.k.desired.Place.Replicas
-	if l.reason == nodeQuiesced && stopsInPlace {
+	if l.reason == nodeDrained && stopsInPlace {
 		s.p.reportNote(n.subjectOf(pl), "%s stays on %s and stops for the drain, because no other node can take it; %s", pl.Name, n.title(), shortage)
 		forecast(s.p.report.Notes, "%s stops during the %s, because no other node has room", pl.Name, s.p.drainPurpose(n))
 		return
@@ -286,7 +281,7 @@ func (s *service) reportUnmoved(l *departingReplica) {
 // than moved. Only an operator rebalances replicas, so a move to a more crowded rack would last.
 func (s *service) waitsOutReboot(l *departingReplica) bool {
 	n, m := &s.p.nodes[l.node], s.k.desired
-	return n.rebooting && l.reason == nodeQuiesced && s.k.pace().Minimum < m.Place.Replicas && s.nodeChooser().crowdsGroup(n)
+	return n.rebooting && l.reason == nodeDrained && s.k.pace().Minimum < m.Place.Replicas && s.nodeChooser().crowdsGroup(n)
 }
 
 // nodeChooser returns the chooser for new replicas, creating it on first use.
@@ -394,7 +389,7 @@ func (s *service) removeDeparting(l departingReplica, detail string) string {
 	if l.reason == oldVersion {
 		cause = forSurge
 	}
-	return s.p.stopPlacement(cause, l.ref, l.reason+", and "+detail)
+	return s.p.stopPlacement(cause, l.ref, l.reason.String()+", and "+detail)
 }
 
 // removeUnreplaced removes a departing replica that needs no replacement because enough
@@ -501,7 +496,7 @@ func (s *service) surgeUpdate(old []ref) {
 		case n.keepsPlacements(): // the plan report already gives the reason
 		case n.isFrozen():
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
-		case p.departureReason(n, pl, k.desired) != "": // the plan report already gives the reason
+		case p.departureReason(n, pl, k.desired) != noDeparture: // the plan report already gives the reason
 		case len(s.staying) > k.desired.Place.Replicas:
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
 		case pl.Unverified != nil && (s.isActiveReplacement(pl) || !n.isServing(r.at)): // its version may be at fault, and it may hold the only spare node

@@ -80,7 +80,7 @@ func (p *plan) mayChangeNetwork(n *node, pl *api.BlueprintPlacement) bool {
 // restoreReverted makes the blueprint agree with the nodes that reverted a rollout which is now paused or halted.
 // It removes only a placement that has never worked.
 func (p *plan) restoreReverted(k *moduleState) {
-	for i := 0; k.isRollingOut() && k.holdReason() != "" && i < len(k.all); i++ {
+	for i := 0; k.isRollingOut() && k.isOnHold() && i < len(k.all); i++ {
 		r := k.all[i]
 		n, pl := p.at(r)
 		switch from := k.rollout.From; {

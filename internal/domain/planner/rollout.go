@@ -82,10 +82,16 @@ func (k *moduleState) isCatchingUp() bool {
 
 func (k *moduleState) isForced() bool { return k.isRollingOut() && k.rollout.Forced }
 
-// holdReason returns why the module's rollout may change nothing now, or "".
+// isOnHold reports whether the state of the module's rollout allows no change now.
+func (k *moduleState) isOnHold() bool {
+	r := k.rollout
+	return r != nil && !r.State.Running() && r.State != api.RolloutCompleted
+}
+
+// holdReason names the state that keeps the module's rollout on hold, or returns "" if it is not on hold.
 func (k *moduleState) holdReason() string {
-	if r := k.rollout; r != nil && !r.State.Running() && r.State != api.RolloutCompleted {
-		return "its rollout is " + strings.ReplaceAll(string(r.State), "_", " ")
+	if k.isOnHold() {
+		return "its rollout is " + strings.ReplaceAll(string(k.rollout.State), "_", " ")
 	}
 	return ""
 }
@@ -109,7 +115,7 @@ func (p *plan) beginRollouts() {
 			p.startRollout(k)
 		}
 		k.progress = p.measureProgress(k)
-		if k.progress.mixed && k.holdReason() == "" && !p.invalid.modules[k.name] && p.adoptVersion(k) {
+		if k.progress.mixed && !k.isOnHold() && !p.invalid.modules[k.name] && p.adoptVersion(k) {
 			k.progress = p.measureProgress(k)
 		}
 		if k.isRollingOut() {
@@ -424,7 +430,7 @@ func (p *plan) chooseStartRevision(k *moduleState) {
 	k.starts, k.startRevision = k.desired, k.target
 	// A module without placements may have none because its stable revision does not fit.
 	neverRan := k.rollout != nil && k.progress.total == 0 && k.rollout.Started == 0
-	if k.rollout == nil || k.holdReason() == "" && (k.canaryPassed() || neverRan) {
+	if k.rollout == nil || !k.isOnHold() && (k.canaryPassed() || neverRan) {
 		return
 	}
 	if old := p.defs[key{k.name, k.rollout.From.Version}]; old != nil && p.changesWorkload(k) {

@@ -37,7 +37,7 @@ func (p *plan) settledReplicas(k *moduleState) []ref {
 	for _, r := range k.all {
 		switch n, pl := p.at(r); {
 		case pl.Gone():
-		case n.in == nil || pl.HasEnded() || pl.State == api.PlacementMoving || p.departureReason(n, pl, k.desired) != "":
+		case n.in == nil || pl.HasEnded() || pl.State == api.PlacementMoving || p.departureReason(n, pl, k.desired) != noDeparture:
 			return nil
 		default:
 			all = append(all, r)

@@ -88,6 +88,11 @@ func (n *node) taskObstacle(pl *api.BlueprintPlacement) string {
 
 const awaitingAgent = "waiting for its agent to run the command"
 
+// awaitsResult reports whether the node's agent can run a task, and has not reported on it yet.
+func (n *node) awaitsResult(pl *api.BlueprintPlacement, id resource.TaskID) bool {
+	return n.taskObstacle(pl) == "" && n.findResult(pl.ID, id) == nil
+}
+
 // taskState returns a task's latest result. If there is none that counts, it returns a failure
 // that gives the reason.
 func (n *node) taskState(pl *api.BlueprintPlacement, id resource.TaskID) api.TaskResult {
@@ -102,8 +107,7 @@ func (n *node) taskState(pl *api.BlueprintPlacement, id resource.TaskID) api.Tas
 
 // pollTask is like taskState, for a step that waits for the task.
 func (p *plan) pollTask(n *node, pl *api.BlueprintPlacement, id resource.TaskID) api.TaskResult {
-	r := n.taskState(pl, id)
-	if id.Request != 0 && r.Output == awaitingAgent {
+	if id.Request != 0 && n.awaitsResult(pl, id) {
 		if p.in.assumeVerified {
 			return api.TaskResult{OK: true}
 		}
@@ -113,7 +117,7 @@ func (p *plan) pollTask(n *node, pl *api.BlueprintPlacement, id resource.TaskID)
 			p.requestProbe(n)
 		}
 	}
-	return r
+	return n.taskState(pl, id)
 }
 
 // confirmAnswers returns "" if the node's agent has just confirmed its results, and otherwise asks it to.

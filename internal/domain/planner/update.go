@@ -34,7 +34,7 @@ func (p *plan) adoptVersion(k *moduleState) (adopted bool) {
 			continue
 		}
 		if old := p.versionOf(pl); old == nil || !p.sameWorkload(old, k.desired) || !sameSecrets(revisionOf(pl), k.target) ||
-			p.dropBlocker(pl, k.desired) != "" {
+			p.dropBlocker(pl, k.desired) != nil {
 			continue
 		}
 		// An unverified placement gets a new deadline, which may have to wait for the budget.
@@ -55,7 +55,7 @@ func (k *moduleState) room() int {
 	switch {
 	case k.isForced():
 		return c.total + 1
-	case k.holdReason() != "" || c.lost > 0:
+	case k.isOnHold() || c.lost > 0:
 		return 0
 	case !k.canaryPassed():
 		return k.desired.Rollout.CanarySize() - (c.updated - c.expected) - c.stopping
@@ -66,7 +66,7 @@ func (k *moduleState) room() int {
 // paceReason explains why a module has no room for another change.
 func (k *moduleState) paceReason() string {
 	switch {
-	case k.holdReason() != "":
+	case k.isOnHold():
 		return k.holdReason()
 	case k.progress.lost > 0:
 		return fmt.Sprintf("%s disconnected after the update", api.Count(k.progress.lost, "node"))
@@ -147,8 +147,8 @@ func (p *plan) updatePaused(k *moduleState, r ref) {
 	if !pl.Ready || !n.isReachable() || n.keepsPlacements() || n.fallback.modules[k.name] {
 		return
 	}
-	allStopped := k.progress.stopped == k.progress.total && k.holdReason() == "" // no guest could prove it
-	if !k.isProvenFor(n) && !allStopped && !p.revokesWithoutCanary(k, pl) || p.updateBlocker(n, pl, k.desired) != "" {
+	allStopped := k.progress.stopped == k.progress.total && !k.isOnHold() // no guest could prove it
+	if !k.isProvenFor(n) && !allStopped && !p.revokesWithoutCanary(k, pl) || p.updateBlocker(n, pl, k.desired) != nil {
 		return
 	}
 	p.reportDone(n.subjectOf(pl), "%s on %s is updated to version %d while it is stopped", pl.Name, n.title(), k.target.Version)
@@ -162,7 +162,7 @@ func (p *plan) updatePaused(k *moduleState, r ref) {
 // revokesWithoutCanary reports whether the desired version takes an SSH key from the stopped placement
 // pl, and no running placement could prove it. The key would work for as long as the node is drained.
 func (p *plan) revokesWithoutCanary(k *moduleState, pl *api.BlueprintPlacement) bool {
-	if c := &k.progress; k.holdReason() != "" || c.outdated+c.updated > 0 {
+	if c := &k.progress; k.isOnHold() || c.outdated+c.updated > 0 {
 		return false
 	}
 	kept := blueprint.Keys(k.desired)
@@ -219,7 +219,7 @@ func (p *plan) updateInPlace(k *moduleState, r ref) {
 		wait(reason)
 		return
 	}
-	if reason := p.updateBlocker(n, pl, k.desired); reason != "" {
+	if reason := p.updateBlocker(n, pl, k.desired); reason != nil {
 		p.reportRefusal(n.subjectOf(pl), "cannot update %s on %s to version %d: node is %s", pl.Name, n.title(), k.desired.Version, reason)
 		return
 	}
@@ -278,7 +278,7 @@ func (p *plan) updateWait(k *moduleState, n *node, at int) (stopCause, string) {
 	pl := &n.now.Placements[at]
 	// What an abandoned revision left broken is repaired without pacing once the canary has
 	// passed, or at once if no member is serving and a canary could not pass alone.
-	repairs := pl.Unverified != nil && !k.isStable(pl) && !n.needsBudget(at) && k.holdReason() == "" &&
+	repairs := pl.Unverified != nil && !k.isStable(pl) && !n.needsBudget(at) && !k.isOnHold() &&
 		(k.canaryPassed() || p.mayNeedPeers(k.desired) && k.progress.serving == 0 && n.isReachable())
 	switch reason := p.deferReason(n, pl); {
 	case repairs && !n.isFrozen() && n.in.Disconnected:
@@ -316,7 +316,7 @@ func (p *plan) newPlacementWait(k *moduleState, n *node) string {
 	}
 	batched := m.Rollout.Batch != "" || m.IsConfirmed()
 	switch paced := batched || m.Rollout.Canary != nil || p.minHealthy(m) > 0 && !p.mayNeedPeers(m); {
-	case k.holdReason() != "" && (k.rollout.State == api.RolloutPaused || batched || !k.canaryPassed()):
+	case k.isOnHold() && (k.rollout.State == api.RolloutPaused || batched || !k.canaryPassed()):
 		return k.holdReason()
 	case !paced || k.canaryPassed() && !batched && n.isReachable():
 		return ""
@@ -340,7 +340,7 @@ func (p *plan) removeUnselected(k *moduleState, r ref, why string) string {
 	n, pl := p.at(r)
 	switch p.countRemovals(k); {
 	case k.isForced():
-	case k.holdReason() != "" && k.rollout.From.Version != 0 && !n.isUnhealthy(r.at):
+	case k.isOnHold() && k.rollout.From.Version != 0 && !n.isUnhealthy(r.at):
 		return k.holdReason()
 	case n.needsBudget(r.at) && !p.isWithdrawn(pl, api.WithdrawForRemoval) && k.removing >= k.batchSize():
 		return "waiting for other placements to be removed"
@@ -360,38 +360,38 @@ func (p *plan) countRemovals(k *moduleState) {
 	}
 }
 
-// updateBlocker returns why a placement cannot be changed to version m in place, or "".
+// updateBlocker returns why a placement cannot be changed to version m in place, or nil.
 // The capacity that it already has counts as free.
-func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
+func (p *plan) updateBlocker(n *node, pl *api.BlueprintPlacement, m *module.Module) rejection {
 	if n.in.Seen == nil {
-		return "missing an inventory"
+		return inventoryMissing
 	}
-	if reason := p.unmetRequirement(n, m); reason != "" {
+	if reason := p.unmetRequirement(n, m); reason != nil {
 		return reason
 	}
 	old := p.versionOf(pl)
 	if old == nil {
-		return ""
+		return nil
 	}
 	if m.Requests.DurableMiB != old.Requests.DurableMiB || m.Requests.TransientMiB != old.Requests.TransientMiB {
-		return "unable to change the placement's disks; a new version must keep its disk requests"
+		return diskRequestsChange
 	}
 	if pl.Guest != "" && m.Guest() != nil && m.GuestChange(old) != "" { // an undo returns to a version that was valid before
-		return "hosting a guest that would lose data, because that version " + m.GuestChange(old) + "; add a corrected version"
+		return guestLosesData.with(m.GuestChange(old))
 	}
-	if reason := p.dropBlocker(pl, m); reason != "" {
+	if reason := p.dropBlocker(pl, m); reason != nil {
 		return reason
 	}
-	if reason := p.diskUpdateBlocker(n, pl, m); reason != "" {
+	if reason := p.diskUpdateBlocker(n, pl, m); reason != nil {
 		return reason
 	}
 	p.computeCapacity()
-	if reason := n.shortage(old.Demand(), m.Demand()); reason != "" {
+	if reason := n.shortage(old.Demand(), m.Demand()); reason != nil {
 		return reason
 	}
 	sibling := func(o api.BlueprintPlacement) bool { return o.Module == pl.Module && o.ID != pl.ID && !o.Gone() }
 	if m.Place.Replicas > 0 && slices.ContainsFunc(n.now.Placements, sibling) && !m.AllowsTwoPerNode() {
-		return "hosting another replica, which this version does not allow"
+		return hostsSibling
 	}
 	return p.conflictReason(n, m)
 }

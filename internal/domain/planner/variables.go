@@ -47,20 +47,20 @@ func (p *plan) inputsOf(m *module.Module) *moduleInputs {
 	return in
 }
 
-// missingVariable returns what the module's templates need and the node has no value for, or "".
-func (in *moduleInputs) missingVariable(n *node) string {
+// missingVariable returns what the module's templates need and the node has no value for, or nil.
+func (in *moduleInputs) missingVariable(n *node) rejection {
 	for _, label := range in.requiredLabels {
 		if n.in.Labels[label] == "" {
-			return "label " + label
+			return labelMissing.with(label)
 		}
 	}
 	switch {
 	case in.usesHostname && n.now.Hostname == "":
-		return "a value for node.hostname"
+		return valueMissing.with("node.hostname")
 	case in.usesAddress && n.now.Address == "" && n.in.Loopback == "": // simulated nodes never have one
-		return "a value for node.address"
+		return valueMissing.with("node.address")
 	}
-	return ""
+	return nil
 }
 
 // updateVariables copies the labels and values that each node's placements use into

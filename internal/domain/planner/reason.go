@@ -1,0 +1,185 @@
+package planner
+
+import "fmt"
+
+// This file has the reasons that the planner decides on or counts, and their texts. To find the cause of a
+// message, search for the constant beside its text.
+//
+// A wait that is only reported is a string, which is empty if there is none. Nothing may depend on its wording.
+// If other code has to recognize a line of the report, give the line an api.PlanReason with subject.because.
+
+// A departure is why a replica or a guest must leave its node or disk.
+type departure int
+
+const (
+	noDeparture departure = iota
+	nodeRemoved
+	nodeDrained
+	labelsLost
+	masterKeyLost
+	moveRequested
+	diskRemoved
+	transientDiskRemoved
+	oldVersion
+	moveStarted
+)
+
+var departureTexts = [...]string{
+	nodeRemoved:          "its node is being removed",
+	nodeDrained:          "its node is drained",
+	labelsLost:           "its node no longer has the required labels",
+	masterKeyLost:        "its node is no longer allowed the master key",
+	moveRequested:        "an operator asked to move it",
+	diskRemoved:          "its disk is being removed",
+	transientDiskRemoved: "its transient disk is being removed and its node has no other",
+	oldVersion:           "it has an old version",
+	moveStarted:          "its move has already started",
+}
+
+func (d departure) String() string { return departureTexts[d] }
+
+// A rejection is why a node cannot take a placement or a new version of one. It is nil if the node can.
+// Otherwise it is a rejectionKind, or the result of rejectionKind.with. Rejections are comparable, so that
+// equal ones can be counted, and only those that reach the report are formatted.
+type rejection fmt.Stringer
+
+type rejectionKind int
+
+const (
+	notInDatabase rejectionKind = iota
+	leftFleet
+	notApproved
+	runsSmartOS
+	awaitsFirstBoot
+	runsInitrdOnly
+	declarationBlocked
+	closedByPolicy
+	notInService
+	inventoryMissing
+	criticalCondition
+	nodeDisconnected
+
+	labelsMissing
+	masterKeyDenied
+	rendersInvalid
+	needUnmet
+	labelMissing
+	valueMissing
+	insideOverlay
+	overlayKeyMissing
+	overlayAddressMissing
+	libvirtMissing
+	hypervisorUnsuitable
+
+	sizeUnknown
+	capacityShort
+	portsExhausted
+	moduleConflict
+	ownPortConflict
+	ownResourceConflict
+	hostsReplica
+	holdsStaleData
+
+	durableDiskMissing
+	transientDiskMissing
+	usableDiskMissing
+	labeledDiskMissing
+	freeDiskMissing
+	diskSpaceShort
+	exceptFailingDisk
+	exceptTakenDisk
+	takenByOwn
+	takenByModule
+	takenByLeftData
+
+	hostsGuest
+	nodeHeld
+	addressMissing
+	busyMigrating
+
+	diskRequestsChange
+	guestLosesData
+	versionDropsData
+	diskNotShareable
+	hostsSibling
+)
+
+// rejectionTexts must read well both after a count and after "node is".
+var rejectionTexts = [...]string{
+	notInDatabase:      "not in the database",
+	leftFleet:          "removed",
+	notApproved:        "not approved (%s)",
+	runsSmartOS:        "running SmartOS, which cannot apply declarations",
+	awaitsFirstBoot:    "waiting for its first boot to succeed",
+	runsInitrdOnly:     "running image %s, which cannot apply declarations",
+	declarationBlocked: "blocked by an invalid declaration",
+	closedByPolicy:     "%s", // see describePolicy
+	notInService:       "still %s",
+	inventoryMissing:   "missing an inventory",
+	criticalCondition:  "in critical condition (see muster machine conditions)",
+	nodeDisconnected:   "disconnected",
+
+	labelsMissing:         "missing required labels",
+	masterKeyDenied:       "not allowed the master key (see muster admin master-key allow)",
+	rendersInvalid:        "where this module renders an invalid declaration",
+	needUnmet:             "missing %s",
+	labelMissing:          "missing label %s",
+	valueMissing:          "missing a value for %s",
+	insideOverlay:         "addressed inside the overlay's own network %s",
+	overlayKeyMissing:     "missing a WireGuard key (upgrade its agent)",
+	overlayAddressMissing: "missing an overlay address",
+	libvirtMissing:        "missing libvirt",
+	hypervisorUnsuitable:  "unsuitable (%s)",
+
+	sizeUnknown:         "missing %s in the inventory",
+	capacityShort:       "short of %s",
+	portsExhausted:      "out of free ports",
+	moduleConflict:      "running %s, which also uses %s",
+	ownPortConflict:     "using port %s for %s in its own declaration",
+	ownResourceConflict: "using %s in its own declaration",
+	hostsReplica:        "already hosting a replica",
+	holdsStaleData:      "holding data that an earlier placement left behind (see muster module release)",
+
+	durableDiskMissing:   "missing a disk with enough space",
+	transientDiskMissing: "missing a transient disk with enough space",
+	usableDiskMissing:    "missing an in-service disk outside the pool",
+	labeledDiskMissing:   "missing a disk with the required labels",
+	freeDiskMissing:      "missing a free disk",
+	diskSpaceShort:       "short of space on disk %s",
+	exceptFailingDisk:    "%s (a failing disk does not count)",
+	exceptTakenDisk:      "%s (one is taken by %s)",
+	// These three follow "taken by" instead.
+	takenByOwn:      "the node's own %s",
+	takenByModule:   "module %s",
+	takenByLeftData: "the data that module %s left behind",
+
+	hostsGuest:     "already hosting the guest",
+	nodeHeld:       "held",
+	addressMissing: "missing an address",
+	busyMigrating:  "busy",
+
+	diskRequestsChange: "unable to change the placement's disks; a new version must keep its disk requests",
+	guestLosesData:     "hosting a guest that would lose data, because that version %s; add a corrected version",
+	versionDropsData:   "holding data that this version drops (%s); add a corrected version, or abandon the data: muster %s",
+	diskNotShareable:   "using disk %s also for %s, with which this version cannot share it",
+	hostsSibling:       "hosting another replica, which this version does not allow",
+}
+
+func (k rejectionKind) String() string { return rejectionTexts[k] }
+
+// with returns the rejection of a kind whose text has one or two arguments, which must be comparable.
+func (k rejectionKind) with(args ...any) rejection {
+	r := detailedRejection{kind: k}
+	r.count = copy(r.args[:], args)
+	return r
+}
+
+type detailedRejection struct {
+	kind  rejectionKind
+	args  [2]any
+	count int
+}
+
+func (r detailedRejection) String() string {
+	return fmt.Sprintf(rejectionTexts[r.kind], r.args[:r.count]...)
+}
