@@ -33,9 +33,6 @@ type Guest struct {
 	FailedOn []string `json:"failed_on,omitempty"`
 }
 
-// SourceLost is the error of an attempt whose source was expunged.
-const SourceLost = "the source was lost"
-
 // IsMigrating reports whether the guest has an attempt that has not ended.
 func (g *Guest) IsMigrating() bool { return g.Migration != nil && !g.Migration.State.Ended() }
 
@@ -88,6 +85,8 @@ type MigrationAttempt struct {
 	Reason  string         `json:"reason"`  // why the guest must leave its node
 	Attempt int            `json:"attempt"` // 1, plus the attempts that failed before it
 	Error   string         `json:"error,omitempty"`
+	// SourceLost is set if the cause of Error is that the source was expunged.
+	SourceLost bool `json:"source_lost,omitempty"`
 	// The ID of the destination's placement is also that of the attempt and of its Move.
 	Source      MigrationEnd `json:"source"`
 	Destination MigrationEnd `json:"destination"`

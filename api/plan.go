@@ -68,12 +68,17 @@ type PlanLine struct {
 	Disk      string `json:"disk_id,omitempty"`
 	Module    string `json:"module,omitempty"`
 	Placement string `json:"placement_id,omitempty"`
-	Text      string `json:"text"`
+	// Rollout is the ID of a rollout that is halted, or in which the node has yet to get its turn.
+	Rollout string `json:"rollout_id,omitempty"`
+	// Text is for people, and its wording may change. Reason is for programs, and is empty on most lines.
+	Text   string     `json:"text"`
+	Reason PlanReason `json:"reason,omitempty"`
 	// Guest is the name of the guest that a refusal leaves lost, or unable to leave its node.
 	Guest string `json:"guest,omitempty"`
 	// Attention is set on a wait or note that needs a person, and is the kind of its item in the fleet
-	// status. Command is then what that person can run. Text ends with ": " and the command.
+	// status. Need then describes the problem, Command is what that person can run, and Text has both.
 	Attention AttentionKind `json:"attention,omitempty"`
+	Need      string        `json:"need,omitempty"`
 	Command   string        `json:"command,omitempty"`
 	// Forecast says the same as Text to someone who has yet to make the request. Few lines have one, and it
 	// is known only inside the control plane.
@@ -82,6 +87,21 @@ type PlanLine struct {
 	// the control plane.
 	Since time.Time `json:"-"`
 }
+
+// A PlanReason identifies the cause of a PlanLine. The constants are those that programs act on. A line about
+// an unavailable placement can have others.
+type PlanReason string
+
+const (
+	PlanStopped            PlanReason = "planning_stopped"    // an operator has stopped planning
+	PlanDiscarded          PlanReason = "plan_discarded"      // the plan violated an invariant
+	PlanRolloutHalted      PlanReason = "rollout_halted"      // see PlanLine.Rollout
+	PlanDeclarationInvalid PlanReason = "declaration_invalid" // the node keeps its previous declaration
+	PlanChangeReverted     PlanReason = "change_reverted"     // the node reverted the change to the placement
+	PlanStopsInPlace       PlanReason = "stops_in_place"      // a drain stops a replica for which no other node has room
+	PlanAwaitsAcceptance   PlanReason = "awaits_acceptance"   // a start waits for an admin to accept a held node
+	PlanRetainedData       PlanReason = "retained_data"       // the data of a removed module blocks a removal
+)
 
 // A PlanRun is the most recent planner run of the control plane replica that answered.
 type PlanRun struct {

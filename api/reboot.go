@@ -64,6 +64,28 @@ func (s RebootStep) Finished() bool {
 	return s == RebootDone || s == RebootUnchanged || s == RebootSkipped
 }
 
+// A Deferral is why a reboot rollout passes over a node for now. It is empty if the rollout does not.
+type Deferral string
+
+const (
+	DeferredNotApproved      Deferral = "not_approved"
+	DeferredDisconnected     Deferral = "disconnected"
+	DeferredDrainInterrupted Deferral = "drain_interrupted"
+	DeferredHeld             Deferral = "held"
+	DeferredNotInService     Deferral = "not_in_service"
+)
+
+var deferralTexts = map[Deferral]string{
+	DeferredNotApproved:      "its registration is not approved",
+	DeferredDisconnected:     "it is disconnected",
+	DeferredDrainInterrupted: "it disconnected while draining",
+	DeferredHeld:             "it is held; see muster admin recovery show",
+	DeferredNotInService:     "it is not in service yet",
+}
+
+// Describe returns the deferral as a clause about its node, or "" if d is empty.
+func (d Deferral) Describe() string { return deferralTexts[d] }
+
 // A RolloutNode is one node's part of a reboot rollout.
 type RolloutNode struct {
 	ID     string     `json:"node_id"`
@@ -72,6 +94,8 @@ type RolloutNode struct {
 	StepAt time.Time  `json:"step_at,omitzero"`
 	// Reason is why the node failed, was skipped or is deferred.
 	Reason string `json:"reason,omitempty"`
+	// Deferral is set while the rollout passes over a pending node. Reason then has its description.
+	Deferral Deferral `json:"deferral,omitempty"`
 	// Repair is set once the node has failed in its turn. Its next turn needs no maintenance window.
 	Repair bool `json:"repair,omitempty"`
 	// Image is the image to boot, or zero if it does not change. Previous is assigned

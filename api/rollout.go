@@ -156,15 +156,17 @@ type Rollout struct {
 // An UndoneVersion is a version of a module that an older one has replaced.
 type UndoneVersion struct {
 	Version int64 `json:"version"`
-	// Reason is why it was rolled back. It is empty if an operator selected an older version, then or since.
-	Reason string `json:"reason,omitempty"`
+	// Unaccepted is set if it was rolled back, and no operator has selected an older version since. Reason
+	// then says why it was rolled back.
+	Unaccepted bool   `json:"unaccepted,omitempty"`
+	Reason     string `json:"reason,omitempty"`
 	// RevokedKeys lists the SSH keys that it removed. Placements of older versions do not get them.
 	RevokedKeys []resource.Access `json:"revoked_keys,omitempty"`
 }
 
-// WithoutReason returns a copy of u that no longer needs an operator's attention.
-func (u UndoneVersion) WithoutReason() *UndoneVersion {
-	u.Reason = ""
+// Accepted returns a copy of u that no longer needs an operator's attention.
+func (u UndoneVersion) Accepted() *UndoneVersion {
+	u.Unaccepted, u.Reason = false, ""
 	return &u
 }
 

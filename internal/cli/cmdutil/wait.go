@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"muster.internal/api"
@@ -207,7 +206,7 @@ func WithBlocker(ctx context.Context, f api.Fleet, kind api.Subject, id, pending
 func WithPolicyBlocker(ctx context.Context, f api.Fleet, n api.NodeDetail, pending string) (string, error) {
 	return withBlocker(ctx, f, api.SubjectNode, n.ID, pending, func(l api.PlanLine) bool {
 		return slices.ContainsFunc(n.Commands, func(c api.NodeCommand) bool {
-			return c.Turn != nil && strings.Contains(l.Text, c.Turn.Rollout)
+			return c.Turn != nil && l.Rollout == c.Turn.Rollout
 		})
 	})
 }

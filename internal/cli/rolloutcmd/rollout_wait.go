@@ -156,7 +156,7 @@ func nextTurnWait(d api.RolloutDetail) string {
 		}
 	}
 	for _, n := range d.Nodes {
-		if n.Step == api.RebootPending && n.Reason != "" {
+		if n.Deferral != "" {
 			return "node " + n.Title + " cannot begin its turn yet: " + n.Reason
 		}
 	}

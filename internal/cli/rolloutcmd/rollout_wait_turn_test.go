@@ -11,14 +11,14 @@ import (
 func TestRebootWaitsForItsOwnReason(t *testing.T) {
 	move := api.PlanLine{Node: "n1", Placement: "p1", Text: "db-1 needs an operator", Attention: api.AttentionDataWaiting}
 	for want, c := range map[string]struct {
-		reason string
-		waits  []api.PlanLine
+		deferral api.Deferral
+		waits    []api.PlanLine
 	}{
 		"the window is closed": {"", []api.PlanLine{move, {Node: "n1", Text: "the window is closed"}}},
-		"it is disconnected":   {"it is disconnected", []api.PlanLine{move}},
+		"it is disconnected":   {api.DeferredDisconnected, []api.PlanLine{move}},
 	} {
 		d := api.RolloutDetail{Waits: c.waits, Rollout: api.Rollout{Kind: api.RolloutReboot, State: api.RolloutProgressing,
-			Nodes: []api.RolloutNode{{ID: "n1", Title: "web1", Step: api.RebootPending, Reason: c.reason}}}}
+			Nodes: []api.RolloutNode{{ID: "n1", Title: "web1", Step: api.RebootPending, Deferral: c.deferral, Reason: c.deferral.Describe()}}}}
 		if pending, err := checkRollout(nil, d); err != nil || !strings.HasSuffix(pending, want) {
 			t.Errorf("got %q, %v; want a wait because %s", pending, err, want)
 		}

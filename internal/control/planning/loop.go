@@ -259,9 +259,6 @@ func (p *planLoop) awaitedNode(state *FleetState) string {
 	return ""
 }
 
-// PlanningStopped begins the only line of a report while planning is stopped.
-const PlanningStopped = "planning is stopped: "
-
 // planNext plans the next blueprint and, if there is one, makes it the target. It
 // records the time spent since began.
 func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.Time) error {
@@ -274,7 +271,8 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 	p.took = time.Since(began)
 	p.service.planDuration.Observe(p.took.Seconds())
 	if !state.Target.Planning {
-		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Text: PlanningStopped + state.Target.SetBy + " stopped it: " + state.Target.Reason}}}
+		text := "planning is stopped: " + state.Target.SetBy + " stopped it: " + state.Target.Reason
+		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Reason: api.PlanStopped, Text: text}}}
 		p.setReport(report)
 		return p.revokeOverlayPeers(ctx, state)
 	}
@@ -284,7 +282,7 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 	}
 	if violations := blueprint.LintPlanned(&b); len(violations) > 0 {
 		for _, text := range violations {
-			report.Refused = append(report.Refused, api.PlanLine{Text: "the plan is invalid and was discarded: " + text})
+			report.Refused = append(report.Refused, api.PlanLine{Reason: api.PlanDiscarded, Text: "the plan is invalid and was discarded: " + text})
 		}
 		p.service.planFailures.WithLabelValues(planFailedInvalid).Inc()
 		p.service.Log.Error("discarded a plan that violates an invariant", "rule", violations[0], "rules", len(violations))
@@ -420,13 +418,13 @@ func (before waitTimes) stamp(r *api.PlanReport, now time.Time) waitTimes {
 
 // eachTimedLine calls f for the waits and then the notes of r, with their keys in waitTimes.
 func eachTimedLine(r *api.PlanReport, f func(l *api.PlanLine, key api.PlanLine)) {
-	visit := func(l *api.PlanLine, text string) {
-		f(l, api.PlanLine{Node: l.Node, Disk: l.Disk, Module: l.Module, Placement: l.Placement, Text: text})
+	visit := func(l *api.PlanLine, reason api.PlanReason) {
+		f(l, api.PlanLine{Node: l.Node, Disk: l.Disk, Module: l.Module, Placement: l.Placement, Reason: reason})
 	}
 	for i := range r.Waits {
 		visit(&r.Waits[i], "") // a wait goes on although its reason changes
 	}
 	for i := range r.Notes {
-		visit(&r.Notes[i], r.Notes[i].Text)
+		visit(&r.Notes[i], "note/"+r.Notes[i].Reason) // the prefix keeps it apart from a wait about the same objects
 	}
 }

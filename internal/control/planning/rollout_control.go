@@ -72,7 +72,7 @@ func acknowledgeRollback(b *api.Blueprint, v api.ModuleVersion, by api.Caller) {
 		r.Acknowledged = true
 	}
 	if r.Undone != nil && v.Version < r.Undone.Version {
-		r.Undone = r.Undone.WithoutReason()
+		r.Undone = r.Undone.Accepted()
 	}
 	b.Reason = "the rollback of module " + v.Name + " was acknowledged by " + by.String()
 }

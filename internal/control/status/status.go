@@ -276,7 +276,7 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	f.PlannedAt, f.Waits, f.Notes = at.UTC(), report.Waits, report.Notes
 	// The target is a more recent source than the report for whether planning is stopped.
 	f.Refused = slices.DeleteFunc(slices.Concat(report.Refused, planner.DescribeOwnConflicts(in)), func(l api.PlanLine) bool {
-		return strings.HasPrefix(l.Text, planning.PlanningStopped)
+		return l.Reason == api.PlanStopped
 	})
 	return nil
 }

@@ -84,7 +84,7 @@ func TestLabels(t *testing.T) {
 }
 
 func TestRebootNodes(t *testing.T) {
-	all := []api.RolloutNode{{Step: api.RebootDone}, {Step: api.RebootPending, Reason: "disconnected"}, {Step: api.RebootFailed}}
+	all := []api.RolloutNode{{Step: api.RebootDone}, {Step: api.RebootPending, Deferral: api.DeferredDisconnected}, {Step: api.RebootFailed}}
 	got := RebootNodes(all)
 	if got[0].Step != api.RebootFailed || got[1].Step != "deferred" || all[1].Step != api.RebootPending {
 		t.Errorf("got %+v from %+v", got, all)

@@ -182,13 +182,13 @@ func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
 		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressStopped, api.ProgressPending, api.ProgressVerified)
 }
 
-// RebootNodes returns a copy of all in which those that need attention come first. A node that is
-// pending for a reason gets the step "deferred".
+// RebootNodes returns a copy of all in which those that need attention come first. A node with
+// a deferral gets the step "deferred".
 func RebootNodes(all []api.RolloutNode) []api.RolloutNode {
 	sorted := sortedByStage(all, func(n api.RolloutNode) api.RebootStep { return n.Step }, api.RebootFailed, api.RebootVerifying,
 		api.RebootRebooting, api.RebootInstalling, api.RebootDraining, api.RebootPreparing, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)
 	for i, n := range sorted {
-		if n.Step == api.RebootPending && n.Reason != "" {
+		if n.Deferral != "" {
 			sorted[i].Step = "deferred"
 		}
 	}

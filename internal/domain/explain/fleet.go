@@ -62,7 +62,8 @@ func Fleet(k FleetInput) api.Explanation {
 	}
 	for _, c := range k.Node.Commands {
 		if c.Turn != nil && x.Kind == api.SubjectNode && len(x.Waits) == 0 { // a plan reports only the next node's wait
-			x.Waits = []api.PlanLine{{Node: x.ID, Text: fmt.Sprintf("node %s is %s; see muster rollout status %s", k.Node.Title(), c.Turn.Describe(), c.Turn.Rollout)}}
+			text := fmt.Sprintf("node %s is %s; see muster rollout status %s", k.Node.Title(), c.Turn.Describe(), c.Turn.Rollout)
+			x.Waits = []api.PlanLine{{Node: x.ID, Rollout: c.Turn.Rollout, Text: text}}
 		}
 	}
 	if k.neverConnected() && k.Node.ImageProblem() == "" {

@@ -31,9 +31,11 @@ func (p *plan) confirmProgress(n *node) {
 		case pl.Declared() && n.up[at]:
 			p.markPlaced(n, at)
 		case pl.Declared() && pl.State == api.PlacementReserved:
-			p.reportWait(n.subjectOf(pl), "%s on %s is not up yet: %s", pl.Name, n.title(), n.unavailableReason(pl, at))
+			reason, text := n.unavailability(pl, at)
+			p.reportWait(n.subjectOf(pl).because(reason), "%s on %s is not up yet: %s", pl.Name, n.title(), text)
 		case pl.Declared():
-			p.reportNote(n.subjectOf(pl), "%s on %s is not available: %s", pl.Name, n.title(), n.unavailableReason(pl, at))
+			reason, text := n.unavailability(pl, at)
+			p.reportNote(n.subjectOf(pl).because(reason), "%s on %s is not available: %s", pl.Name, n.title(), text)
 		case pl.AsOf > 0 && !pl.Ready:
 			p.confirmGone(n, at)
 		}
@@ -93,10 +95,11 @@ func (p *plan) confirmGone(n *node, at int) {
 		return
 	}
 	if r := n.revertOf(pl); r != nil && !pl.Paused { // a stop is never reverted
+		about := n.subjectOf(pl).because(api.PlanChangeReverted)
 		if text := pl.Name + " " + pending + " " + n.title() + ": " + describeRevert(r); r.Retrying {
-			p.reportWait(n.subjectOf(pl), "%s", text)
+			p.reportWait(about, "%s", text)
 		} else {
-			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, resource.RetryCommand(n.now.ID), "%s; to try again", text)
+			p.reportNeed(about, api.AttentionApplyFailed, resource.RetryCommand(n.now.ID), "%s; to try again", text)
 		}
 		return
 	}

@@ -86,7 +86,11 @@ func (p *plan) needRelease(n *node, pl *api.BlueprintPlacement, reason string) s
 	}
 	if !p.unreleased[pl.ID] {
 		p.unreleased[pl.ID] = true
-		p.reportNeed(n.subjectOf(pl), api.AttentionDataWaiting, api.ReleaseCommand(pl.ID),
+		about := n.subjectOf(pl)
+		if pl.Retained {
+			about.reason = api.PlanRetainedData
+		}
+		p.reportNeed(about, api.AttentionDataWaiting, api.ReleaseCommand(pl.ID),
 			"%s on %s needs an operator: %s; to abandon the data", pl.Name, n.title(), reason)
 	}
 	return reason

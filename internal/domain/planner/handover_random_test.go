@@ -71,7 +71,7 @@ func TestRandomHistoriesWithHandOvers(t *testing.T) {
 // releaseBlockingData does what the report asks for when a removed module's data blocks a removal.
 func (f *fleet) releaseBlockingData() bool {
 	return slices.ContainsFunc(f.report.Waits, func(l api.PlanLine) bool {
-		return strings.Contains(l.Text, "the data that it left blocks a removal") && f.release(l.Module, api.ReleaseDataRequest{Node: l.Node}) > 0
+		return l.Reason == api.PlanRetainedData && f.release(l.Module, api.ReleaseDataRequest{Node: l.Node}) > 0
 	})
 }
 

@@ -138,7 +138,8 @@ func (p *plan) reportFallback(n *node) {
 	case fallbackModules:
 		p.reportRefusal(subject{node: n.now.ID}, "node %s does not get %s: its declaration would be invalid: %s", n.title(), strings.Join(slices.Sorted(maps.Keys(n.fallback.modules)), ", "), n.fallback.reason)
 	case fallbackPlacements, fallbackWithhold:
-		p.reportRefusal(subject{node: n.now.ID}, "node %s keeps its previous declaration: the new one is invalid: %s", n.title(), n.fallback.reason)
+		p.reportRefusal(subject{node: n.now.ID, reason: api.PlanDeclarationInvalid},
+			"node %s keeps its previous declaration: the new one is invalid: %s", n.title(), n.fallback.reason)
 	}
 }
 

@@ -155,7 +155,7 @@ func unblocksNode(first, next api.PlanReport) bool {
 // isBlocked reports whether the plan kept the node's previous declaration.
 func isBlocked(r api.PlanReport, node string) bool {
 	return slices.ContainsFunc(r.Refused, func(l api.PlanLine) bool {
-		return l.Node == node && strings.Contains(l.Text, "keeps its previous declaration")
+		return l.Node == node && l.Reason == api.PlanDeclarationInvalid
 	})
 }
 

@@ -160,6 +160,8 @@ func (p *plan) hasRoomLater(k *moduleState, source site) bool {
 	})
 }
 
+const sourceLostError = "the source was lost"
+
 // An attempt advances one migration during one plan.
 type attempt struct {
 	*plan
@@ -214,19 +216,19 @@ func (a *attempt) step() {
 	case m.State == api.MigrationCleaningUp:
 		a.cleanUp()
 	case a.sent.Step == resource.MigrationFailed:
-		a.stay(lifecycle.SettleMigration, a.failure())
+		a.stay(lifecycle.SettleMigration, a.failure(), m.SourceLost)
 	case a.source.isGone() && (a.destination.isGone() || a.received.Step == resource.MigrationFailed):
-		a.stay(lifecycle.SettleMigration, api.SourceLost)
+		a.stay(lifecycle.SettleMigration, sourceLostError, true)
 	case m.State == api.MigrationRecovering:
 	case m.State == api.MigrationPreparing && !gaveUp:
 		if failure, aborts := a.abortReason(); aborts {
-			a.stay(lifecycle.AbortMigration, failure)
+			a.stay(lifecycle.AbortMigration, failure, a.source.hasEnded())
 		} else if a.received.Step == resource.MigrationPrepared {
 			a.raise(lifecycle.SendGuest, func(m *api.MigrationAttempt) { m.Source.Action = resource.MigrationStart })
 		}
 	case (gaveUp || m.State == api.MigrationHandingOver) && (a.destination.isGone() || a.received.Step == resource.MigrationFailed):
 		a.raise(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
-			m.Source.Action = resource.MigrationRecover
+			m.Source.Action, m.SourceLost = resource.MigrationRecover, false
 			m.Error = cmp.Or(a.received.Error, "the destination was lost") + "; the guest boots again at the source, whose local disks are as they were at the hand-over"
 		})
 	case m.State == api.MigrationHandingOver:
@@ -234,7 +236,7 @@ func (a *attempt) step() {
 		a.raise(lifecycle.ReleaseGuest, func(m *api.MigrationAttempt) { m.Destination.Action = resource.MigrationFinish })
 	case a.source.isGone(): // its word may have reached the destination, so ask
 		a.raise(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
-			m.Destination.Action, m.Error = resource.MigrationCancel, api.SourceLost
+			m.Destination.Action, m.Error, m.SourceLost = resource.MigrationCancel, sourceLostError, true
 			if pl := a.destination.placement(); a.versionOf(pl).Guest().HasLocalDisks() {
 				m.Destination.Action = resource.MigrationRecover // it then keeps a complete copy for a manual rescue, and does not boot it
 			}
@@ -243,7 +245,9 @@ func (a *attempt) step() {
 		if m.WithProgress(&a.sent).CopiedMiB != m.CopiedMiB && a.isOverdue() {
 			a.raise("", func(*api.MigrationAttempt) {})
 		} else if failure, aborts := a.abortReason(); aborts {
-			a.raise(lifecycle.AbortMigration, func(m *api.MigrationAttempt) { m.Source.Action, m.Error = resource.MigrationCancel, failure })
+			a.raise(lifecycle.AbortMigration, func(m *api.MigrationAttempt) {
+				m.Source.Action, m.Error, m.SourceLost = resource.MigrationCancel, failure, a.source.hasEnded()
+			})
 		}
 	}
 }
@@ -278,7 +282,7 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 	m, desired := a.g.Migration, a.moduleState(a.g.Module).desired
 	switch {
 	case a.source.hasEnded():
-		return api.SourceLost, true
+		return sourceLostError, true
 	case a.destination.hasEnded():
 		return "the destination was lost", true
 	case a.destination.n.isFrozen(): // the source does not know that its certificate is revoked
@@ -338,14 +342,16 @@ func (a *attempt) arrive() {
 	}
 	a.raise(lifecycle.SettleMigration, func(m *api.MigrationAttempt) {
 		a.g.Node, a.g.Placement, a.g.FailedOn = m.Destination.Node, m.Destination.Placement, nil
-		m.Source.Action, m.Destination.Action, m.Error = resource.MigrationFinish, "", ""
+		m.Source.Action, m.Destination.Action = resource.MigrationFinish, ""
+		m.Error, m.SourceLost = "", false
 	})
 }
 
 // stay leaves the guest with the source, because the destination can no longer get it.
-func (a *attempt) stay(e api.Event, failure string) {
+func (a *attempt) stay(e api.Event, failure string, sourceLost bool) {
 	a.raise(e, func(m *api.MigrationAttempt) {
-		m.Source.Action, m.Destination.Action, m.Error = "", resource.MigrationCancel, failure
+		m.Source.Action, m.Destination.Action = "", resource.MigrationCancel
+		m.Error, m.SourceLost = failure, sourceLost
 	})
 }
 
@@ -384,7 +390,7 @@ func (a *attempt) abandon(reason string) {
 		}
 	}
 	if a.g.Migration.State != api.MigrationCleaningUp {
-		a.stay(lifecycle.SettleMigration, "")
+		a.stay(lifecycle.SettleMigration, "", false)
 	}
 	a.raise(lifecycle.WithdrawMigration, func(m *api.MigrationAttempt) { m.Source.Action, m.Destination.Action = "", "" })
 }

@@ -197,48 +197,55 @@ const heldReason = "its node is held; see muster admin recovery show"
 
 // unavailableReason returns why a placement is not available.
 func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
+	_, text := n.unavailability(pl, at)
+	return text
+}
+
+// unavailability is unavailableReason with a code for the report. The control plane times how long a
+// placement keeps the same code.
+func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.PlanReason, text string) {
 	switch s := n.seen(); {
 	case n.in == nil:
-		return "its node is not in the database"
+		return "node_unknown", "its node is not in the database"
 	case n.keepsStopped(pl):
-		return stoppedByOperator
+		return "stopped_by_operator", stoppedByOperator
 	case pl.Paused && pl.Ready:
-		return "it was stopped for its node's drain"
+		return "stopped_for_drain", "it was stopped for its node's drain"
 	case pl.Paused:
-		return "it is being stopped for its node's drain"
+		return "stopping_for_drain", "it is being stopped for its node's drain"
 	case pl.Suspended:
-		return "it has not been started yet"
+		return "not_started", "it has not been started yet"
 	case n.isFrozen():
-		return fmt.Sprintf("its node's registration is %s", n.in.Registration)
+		return "node_not_approved", fmt.Sprintf("its node's registration is %s", n.in.Registration)
 	case n.in.Disconnected:
-		return "its node is disconnected"
+		return "node_disconnected", "its node is disconnected"
 	case n.in.Held:
-		return heldReason
+		return "node_held", heldReason
 	case s == nil:
-		return "the agent has not reported yet"
+		return "no_report", "the agent has not reported yet"
 	case s.Unknown != "":
-		return s.Unknown
+		return "health_unknown", s.Unknown
 	case s.Reconciled < pl.Since:
-		return n.lagReason(pl.Since)
+		return "not_applied", n.lagReason(pl.Since)
 	case n.lacksStart(pl):
-		return describeRevert(n.revertOf(pl))
+		return api.PlanChangeReverted, describeRevert(n.revertOf(pl))
 	case pl.Disk != "" && !n.diskAttached(pl.Disk):
-		return fmt.Sprintf("its disk %s is not attached", n.diskTitle(pl.Disk))
+		return "disk_missing", fmt.Sprintf("its disk %s is not attached", n.diskTitle(pl.Disk))
 	case pl.Transient != "" && !n.diskAttached(pl.Transient):
-		return fmt.Sprintf("its transient disk %s is not attached", n.diskTitle(pl.Transient))
+		return "transient_disk_missing", fmt.Sprintf("its transient disk %s is not attached", n.diskTitle(pl.Transient))
 	default:
 		o := s.findPlacement(pl.ID, at)
 		switch {
 		case o == nil:
-			return "the agent does not report it"
+			return "not_reported", "the agent does not report it"
 		case o.Outdated:
-			return "its agent has not probed it since the last apply"
+			return "not_probed", "its agent has not probed it since the last apply"
 		case !o.Healthy:
-			return "it is unhealthy" + reasonSuffix(o.Reason)
+			return "unhealthy", "it is unhealthy" + reasonSuffix(o.Reason)
 		case o.Guest != nil && o.Guest.State == resource.GuestStopped:
-			return "its guest is not running"
+			return "guest_stopped", "its guest is not running"
 		}
-		return "it has not caught up" + reasonSuffix(o.Reason)
+		return "not_caught_up", "it has not caught up" + reasonSuffix(o.Reason)
 	}
 }
 

@@ -63,7 +63,7 @@ func (b *reboot) prepareNodes() (unfinished bool) {
 			entry.Image, b.rolloutsChanged = api.ImageRef{}, true // the image has nothing new for it, but its mirror may
 		}
 		switch {
-		case !b.r.Patches(*entry), b.deferReason(n) != "":
+		case !b.r.Patches(*entry), b.deferral(n) != "":
 		case n.in.Illumos:
 			b.setStep(entry, api.RebootSkipped, "it has neither apt nor dnf")
 		case n.in.Boot.changesImage():
@@ -102,7 +102,7 @@ func (b *reboot) awaitResult(entry *api.RolloutNode, n *node, doing string) *api
 func (b *reboot) followPatch(entry *api.RolloutNode, n *node) {
 	switch command := b.commandOf(entry, n); {
 	case entry.Step == api.RebootPreparing && command.Result == nil && !n.isReachable():
-		b.setStep(entry, api.RebootPending, cmp.Or(b.deferReason(n), "it is disconnected"))
+		b.deferNode(entry, cmp.Or(b.deferral(n), api.DeferredDisconnected))
 	case entry.Step == api.RebootPreparing:
 		if result := b.awaitResult(entry, n, "downloading its updates"); result != nil && result.NeedsTurn {
 			b.setStep(entry, api.RebootPending, "")

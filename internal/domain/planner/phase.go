@@ -118,20 +118,20 @@ func (p *plan) obstaclesByPlacement() map[string]api.PlanLine {
 // obstacle already does.
 func (p *plan) reportOverdue(n *node, at int, deadline time.Duration, obstacle api.PlanLine) {
 	pl := &n.now.Placements[at]
-	phase, reason := describePhase(pl.Progress.Phase), obstacle.Text
-	if pl.Progress.Phase == api.PhaseStarting && !n.up[at] || reason == "" {
-		reason = n.unavailableReason(pl, at)
+	phase, reason, text := describePhase(pl.Progress.Phase), obstacle.Reason, obstacle.Text
+	if pl.Progress.Phase == api.PhaseStarting && !n.up[at] || text == "" {
+		reason, text = n.unavailability(pl, at)
 	}
 	if pl.Progress.Overdue == "" {
 		overdue := *pl.Progress
-		overdue.Overdue = reason
+		overdue.Overdue = text
 		n.editPlacement(at).Progress = &overdue
 		p.reportDone(n.subjectOf(pl), "%s on %s is overdue: it is still %s after %v", pl.Name, n.title(), phase, deadline)
 	}
 	if obstacle.Attention == "" {
 		exit := work.PhaseExit(pl, n.now.ID, p.moduleState(pl.Module).hasNeverServed())
-		p.reportNeed(n.subjectOf(pl), api.AttentionPlacementOverdue, "module explain "+pl.ID,
-			"%s on %s is past its deadline and still %s: %s%s; for details", pl.Name, n.title(), phase, reason, exit.Suffix())
+		p.reportNeed(n.subjectOf(pl).because(reason), api.AttentionPlacementOverdue, "module explain "+pl.ID,
+			"%s on %s is past its deadline and still %s: %s%s; for details", pl.Name, n.title(), phase, text, exit.Suffix())
 	}
 }
 

@@ -281,7 +281,7 @@ func (c *change) checkTurns() (wait string, leftOut []string) {
 		if n == nil {
 			continue
 		}
-		reason := b.deferReason(n)
+		reason := b.deferral(n).Describe()
 		if i == 0 && reason == "" {
 			reason = b.fleetBudgetBlocker(n)
 		}

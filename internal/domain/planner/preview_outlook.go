@@ -131,7 +131,7 @@ func (c *change) findFirstTurn() {
 			if n == nil || drained != (n.in.Policy == api.PolicyQuiesce) {
 				continue
 			}
-			if b.deferReason(n) == "" && b.fleetBudgetBlocker(n) == "" {
+			if b.deferral(n) == "" && b.fleetBudgetBlocker(n) == "" {
 				c.Nodes = slices.Concat(c.Nodes[i:i+1], c.Nodes[:i], c.Nodes[i+1:])
 				return
 			}

@@ -315,7 +315,7 @@ func (w *randomFleet) checkConverged() {
 		})
 		// A drained node leaves no budget for restarts.
 		resumes = resumes || strings.Contains(l.Text, "available and needs at least") && slices.ContainsFunc(f.nodes, func(n planner.Node) bool { return n.State == api.NodeQuiesced })
-		lacksRoom := strings.Contains(joinLines(f.report.Notes), "no other node can take it")
+		lacksRoom := slices.ContainsFunc(f.report.Notes, func(l api.PlanLine) bool { return l.Reason == api.PlanStopsInPlace })
 		if len(f.report.Refused) == 0 && !lacksRoom && !resumes {
 			w.Errorf("waiting without any refusal: %s", l.Text)
 		}

@@ -135,10 +135,16 @@ func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason str
 		entry.Patch.Stage = ""
 	}
 	entry.Step, entry.StepAt, entry.Reason, entry.HealthyAt = step, b.in.CreatedAt, reason, time.Time{}
-	entry.Difference, entry.LastStart = nil, 0
+	entry.Deferral, entry.Difference, entry.LastStart = "", nil, 0
 	b.r.ProgressAt, b.rolloutsChanged = b.in.CreatedAt, true
 	b.reportDone(subject{node: entry.ID}, "node %s is %s in %s%s", entry.Title, step, describeRollout(b.r), reasonSuffix(reason))
 	b.transition(b.r, lifecycle.AdvanceRollout, "")
+}
+
+// deferNode takes a node back to the pending ones, where the rollout passes over it.
+func (b *reboot) deferNode(entry *api.RolloutNode, d api.Deferral) {
+	b.setStep(entry, api.RebootPending, d.Describe())
+	entry.Deferral = d
 }
 
 func (b *reboot) wait(entry *api.RolloutNode, format string, args ...any) {
@@ -187,7 +193,7 @@ func (b *reboot) recordProgress() {
 		switch entry := &r.Nodes[i]; {
 		case entry.Step == api.RebootDone || entry.Step == api.RebootUnchanged:
 			r.Started, r.Verified = r.Started+1, r.Verified+1
-		case entry.Step == api.RebootPending && entry.Reason != "":
+		case entry.Deferral != "":
 			r.Deferred = append(r.Deferred, entry.ID)
 			b.obstacle = cmp.Or(b.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
 		case entry.Step == api.RebootPending || entry.Step == api.RebootPreparing || entry.Step == api.RebootDraining:
@@ -214,7 +220,7 @@ func (b *reboot) recordProgress() {
 	case r.State == api.RolloutProgressing && !hasDeadline && b.stallReason(timeout) != "":
 		b.transition(r, lifecycle.StallRollout, b.stallReason(timeout)+": "+b.obstacle)
 	case r.State == api.RolloutHalted:
-		var about subject
+		about := subject{rollout: r.ID, reason: api.PlanRolloutHalted}
 		if i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed }); i >= 0 {
 			about.node = r.Nodes[i].ID
 		}

@@ -62,7 +62,7 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 		case !boot.Queued && patch.ID == "" && b.hasPassed(entry.StepAt.Add(time.Microsecond)): // the command is queued with the plan that begins the turn
 			b.setStep(entry, api.RebootSkipped, "its drain was canceled")
 		case !n.isReachable():
-			b.setStep(entry, api.RebootPending, "it disconnected while draining")
+			b.deferNode(entry, api.DeferredDrainInterrupted)
 		case patches:
 			b.wait(entry, "is draining before its updates; see muster machine explain %s", entry.ID)
 		case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command

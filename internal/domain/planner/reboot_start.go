@@ -35,12 +35,12 @@ func (b *reboot) startNodes() {
 			continue
 		}
 		n := b.findNode(entry.ID)
-		if reason := b.deferReason(n); reason != entry.Reason {
-			entry.Reason, b.rolloutsChanged = reason, true
-			b.reportDone(subject{node: entry.ID}, "node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(reason, "it is reachable again"))
+		if d := b.deferral(n); d != entry.Deferral {
+			entry.Deferral, entry.Reason, b.rolloutsChanged = d, d.Describe(), true
+			b.reportDone(subject{node: entry.ID}, "node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(entry.Reason, "it is reachable again"))
 		}
 		switch boot := &n.in.Boot; {
-		case entry.Reason != "", b.isUnprepared(entry):
+		case entry.Deferral != "", b.isUnprepared(entry):
 		case preparing && len(passed) == 0: // a fault on any node halts the rollout before it has disturbed one
 		case n.rebooting || boot.Queued:
 			b.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
@@ -50,11 +50,12 @@ func (b *reboot) startNodes() {
 			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case busy && !r.Forced && !passed[entry.Patch.Sources]:
 		default:
-			if reason := b.reserveNode(entry, n); reason == "" {
+			if w := b.reserveNode(entry, n); w.reason == "" {
 				b.startNode(entry, n)
 				busy = true
 			} else if !blocked && entry.Step == api.RebootPending { // one line is enough for a large fleet
-				b.wait(entry, "cannot %s yet: %s", b.verb(entry), reason)
+				b.wait(entry, "cannot %s yet: %s", b.verb(entry), w.reason)
+				b.report.Waits[len(b.report.Waits)-1].Rollout = w.rollout
 				blocked = true
 			}
 		}
@@ -71,30 +72,30 @@ func (b *reboot) verb(entry *api.RolloutNode) string {
 	return "reboot"
 }
 
-// deferReason returns why a node is left out of the rollout for now, or "".
-func (b *reboot) deferReason(n *node) string {
+// deferral returns why a node is left out of the rollout for now, or "".
+func (b *reboot) deferral(n *node) api.Deferral {
 	switch {
 	case n.in.Boot.Delivered && b.r.RollbackOf != "" && !b.hasMissed(b.r.StartedAt, b.r.Deadline()):
 		return "" // it may still return with the image that is being rolled back
 	case n.isFrozen():
-		return "its registration is not approved"
+		return api.DeferredNotApproved
 	case n.in.Disconnected:
-		return "it is disconnected"
+		return api.DeferredDisconnected
 	case n.in.Held:
-		return "it is held; see muster admin recovery show"
+		return api.DeferredHeld
 	case n.in.State == api.NodeInitializing || n.in.Seen == nil:
-		return "it is not in service yet"
+		return api.DeferredNotInService
 	}
 	return ""
 }
 
 // reserveNode takes the budget for the turn of a reachable node, or returns why not yet.
-func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) string {
+func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) stopWait {
 	// Even a forced rollout waits for the booters: the node would not come back.
 	image := cmp.Or(entry.Image, n.in.Boot.Assigned)
 	if reason := b.booterBlocker(&n.in.Boot, image); reason != "" && (image.Digest == "" || image.Digest != n.in.Boot.OnDisk.Digest) {
 		b.retryAt(b.in.CreatedAt.Add(booterRecheck))
-		return reason
+		return stopWait{reason: reason}
 	}
 	n.forcedReboot = b.r.Forced
 	// Guests, and replicas that move off the node first, are checked when they move.
@@ -113,7 +114,7 @@ func (b *reboot) reserveNode(entry *api.RolloutNode, n *node) string {
 		}
 		return b.lossBlocker(entry, n) // the answer came with its current services
 	}
-	return b.requestStop(stop{cause: cause, n: n, at: stopping, rollout: b.r.ID, ready: ready}).reason
+	return b.requestStop(stop{cause: cause, n: n, at: stopping, rollout: b.r.ID, ready: ready})
 }
 
 // aliveWait returns "" if a node has just answered, and otherwise asks it to.

@@ -270,7 +270,8 @@ func (s *service) reportUnmoved(l *departingReplica) {
 	shortage := s.chooser.explainShortage()
 	stopsInPlace := pl.Suspended || s.k.pace().Minimum < s.k.desired.Place.Replicas
 	if l.reason == nodeDrained && stopsInPlace {
-		s.p.reportNote(n.subjectOf(pl), "%s stays on %s and stops for the drain, because no other node can take it; %s", pl.Name, n.title(), shortage)
+		s.p.reportNote(n.subjectOf(pl).because(api.PlanStopsInPlace),
+			"%s stays on %s and stops for the drain, because no other node can take it; %s", pl.Name, n.title(), shortage)
 		forecast(s.p.report.Notes, "%s stops during the %s, because no other node has room", pl.Name, s.p.drainPurpose(n))
 		return
 	}

@@ -6,11 +6,20 @@ import (
 	"muster.internal/api"
 )
 
-// A subject identifies the objects that a report line is about.
-type subject struct{ node, disk, module, placement string }
+// A subject holds what programs read in a report line: the objects that it is about, and its reason.
+type subject struct {
+	node, disk, module, placement, rollout string
+	reason                                 api.PlanReason
+}
+
+func (l subject) because(reason api.PlanReason) subject {
+	l.reason = reason
+	return l
+}
 
 func (l subject) planLine(format string, args []any) api.PlanLine {
-	return api.PlanLine{Node: l.node, Disk: l.disk, Module: l.module, Placement: l.placement, Text: fmt.Sprintf(format, args...)}
+	return api.PlanLine{Node: l.node, Disk: l.disk, Module: l.module, Placement: l.placement, Rollout: l.rollout,
+		Reason: l.reason, Text: fmt.Sprintf(format, args...)}
 }
 
 // reportDone reports a change. Write it in the present tense, because previews show it too.
@@ -36,7 +45,7 @@ func (p *plan) reportAdvice(l subject, kind api.AttentionKind, command, format s
 
 func (l subject) needLine(kind api.AttentionKind, command, format string, args []any) api.PlanLine {
 	line := l.planLine(format, args)
-	line.Attention, line.Command = kind, "muster "+command
+	line.Attention, line.Need, line.Command = kind, line.Text, "muster "+command
 	line.Text += ": " + line.Command
 	return line
 }

@@ -109,7 +109,7 @@ func (p *plan) retryReverted(k *moduleState) {
 		case pl.Unverified.StartedAt.Before(k.rollout.ResumedAt):
 			p.retryPlacement(k.rollout, k.all[i])
 		case !n.revertOf(pl).Requested:
-			p.reportNeed(n.subjectOf(pl), api.AttentionApplyFailed, resource.RetryCommand(n.now.ID),
+			p.reportNeed(n.subjectOf(pl).because(api.PlanChangeReverted), api.AttentionApplyFailed, resource.RetryCommand(n.now.ID),
 				"%s on %s lacks version %d: %s; to try again", pl.Name, n.title(), pl.Version, describeRevert(n.revertOf(pl)))
 		}
 	}
@@ -151,7 +151,7 @@ func (p *plan) undoneAfter(k *moduleState) *api.UndoneVersion {
 	}
 	earlier := last.Undone
 	if earlier != nil && last.State != api.RolloutRolledBack && last.To.Version != k.target.Version {
-		earlier = earlier.WithoutReason() // an operator has chosen a version since
+		earlier = earlier.Accepted() // an operator has chosen a version since
 	}
 	left := p.defs[key{k.name, last.To.Version}]
 	if left == nil || left.Version <= k.target.Version {
@@ -159,7 +159,7 @@ func (p *plan) undoneAfter(k *moduleState) *api.UndoneVersion {
 	}
 	u := blueprint.Undo(earlier, left, blueprint.Keys(k.desired))
 	if u.Version == left.Version && last.State == api.RolloutRolledBack {
-		u.Reason = last.Reason
+		u.Unaccepted, u.Reason = true, last.Reason
 	}
 	return &u
 }

@@ -178,13 +178,13 @@ func TestRollbackReturnsNoKey(t *testing.T) {
 	f.add("n4", 0, "")
 	f.converge()
 	expectKeys(1)
-	if u := f.rolloutOf("ssh").Undone; u == nil || u.Version != 2 || !strings.Contains(u.Reason, "a typo") {
+	if u := f.rolloutOf("ssh").Undone; u == nil || u.Version != 2 || !u.Unaccepted || !strings.Contains(u.Reason, "a typo") {
 		t.Errorf("undone: %+v", u)
 	}
 	f.want(sshModule(3, aliceKey, formerKey))
 	f.converge()
 	expectKeys(2)
-	if u := f.rolloutOf("ssh").Undone; u == nil || u.Reason != "" || len(u.RevokedKeys) != 1 {
+	if u := f.rolloutOf("ssh").Undone; u == nil || u.Unaccepted || u.Reason != "" || len(u.RevokedKeys) != 1 {
 		t.Errorf("undone, after an operator chose a version: %+v", u)
 	}
 }

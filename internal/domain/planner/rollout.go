@@ -475,7 +475,9 @@ func (p *plan) finishRollouts() {
 			if r.From.Version == 0 { // there is no version to return to
 				undo = "module rm"
 			}
-			p.reportRefusal(subject{module: k.name}, "%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s %[3]s\"", describeRollout(r), r.Reason, k.name, undo)
+			p.reportRefusal(subject{module: k.name, rollout: r.ID, reason: api.PlanRolloutHalted},
+				"%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s %[3]s\"",
+				describeRollout(r), r.Reason, k.name, undo)
 		}
 	}
 }

@@ -15,6 +15,7 @@ type startWait struct {
 	reason  string
 	command string // what a person can run to end the wait, or ""
 	node    string // ID of the node that the command acts on
+	code    api.PlanReason
 }
 
 func (w startWait) String() string {
@@ -147,6 +148,7 @@ func (p *plan) copyWait(r ref) startWait {
 		w.reason = text + "; waiting for its agent to confirm that it stopped"
 	case !n.isFrozen() && n.in.Held:
 		w.reason, w.command = text+", which is held; to release it", "admin recovery accept "+id
+		w.code = api.PlanAwaitsAcceptance
 	default:
 		w.reason = text + "; waiting for its agent to reconnect; if the machine is off for good"
 		w.command = "machine expunge " + id + " --confirm-off --reason REASON"
@@ -166,6 +168,7 @@ func (p *plan) strayWait(nodeID string) startWait {
 		w.reason, w.command = w.reason+"; if you know that it is off", api.FenceCommand(nodeID)
 	case n.in.Held && !lost.Accepted:
 		w.reason, w.command = w.reason+"; check muster admin recovery show, and then", "admin recovery accept "+nodeID
+		w.code = api.PlanAwaitsAcceptance
 	case lost.Accepted && !n.in.Disconnected:
 		w.reason += "; waiting for its agent to confirm that it stopped"
 	case !n.in.Disconnected:
@@ -185,7 +188,7 @@ func (p *plan) reportStartWait(about subject, w startWait, format string, args .
 		return
 	}
 	p.awaitedNodes[need], about.node = true, w.node
-	p.reportNeed(about, api.AttentionFenceWaiting, w.command, "%s: %s", text, w.reason)
+	p.reportNeed(about.because(w.code), api.AttentionFenceWaiting, w.command, "%s: %s", text, w.reason)
 }
 
 // holdBackAccepted undeclares the exclusive placements that a held node would start as soon as it is

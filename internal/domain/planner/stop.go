@@ -107,6 +107,8 @@ type stopWait struct {
 	placement *api.BlueprintPlacement // the placement whose module objects, or nil
 	// withdrawing means that only DNS is left to wait for. The stop already uses the budget.
 	withdrawing bool
+	// rollout is stop.rollout if the node's turn waits for a maintenance window.
+	rollout string
 }
 
 // describe returns the reason, for a report about a node or disk.
@@ -138,7 +140,7 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 		w = p.checkModules(s, p.handOverBlocker)
 	}
 	if w.reason == "" && checksBudget && c.wholeNode {
-		w.reason = p.nodeBlocker(s)
+		w = p.nodeBlocker(s)
 	}
 	if w.reason == "" && checksBudget {
 		w = p.checkModules(s, func(k *moduleState, n *node, at ...int) string {
@@ -161,11 +163,12 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	return w
 }
 
-// nodeBlocker returns why the fleet cannot spare the node of a stop now, or "".
-func (p *plan) nodeBlocker(s stop) string {
+// nodeBlocker returns why the fleet cannot spare the node of a stop now. It is zero if the fleet can.
+func (p *plan) nodeBlocker(s stop) stopWait {
 	if s.cause.effect == reserve && !s.cause.skipWindow && p.in.Window.Closed {
 		p.retryAt(p.in.Window.OpensAt)
-		return "the maintenance window is " + p.in.Window.String() + "; to go on now, use muster rollout resume " + s.rollout + " --ignore-windows --reason TEXT"
+		return stopWait{rollout: s.rollout, reason: "the maintenance window is " + p.in.Window.String() +
+			"; to go on now, use muster rollout resume " + s.rollout + " --ignore-windows --reason TEXT"}
 	}
 	reason := p.fleetBudgetBlocker(s.n)
 	if reason == "" && s.cause.effect != remove { // a node that is being removed leaves its quorum later
@@ -174,7 +177,7 @@ func (p *plan) nodeBlocker(s stop) string {
 	if reason == "" && s.cause.effect == reserve {
 		reason = p.migrationBlocker(s.n)
 	}
-	return reason
+	return stopWait{reason: reason}
 }
 
 // checkModules runs a check for each module among the placements of a stop, and returns the first

@@ -354,7 +354,7 @@ func (f *Fleet) checkRollbacks(l *itemList) {
 	for i := 0; f.Target != nil && i < len(f.Target.Rollouts); i++ {
 		r := &f.Target.Rollouts[i]
 		u := r.Undone
-		if u == nil || u.Reason == "" || r.To.Version >= u.Version {
+		if u == nil || !u.Unaccepted || r.To.Version >= u.Version {
 			continue
 		}
 		message := fmt.Sprintf("version %d was rolled back: %s", u.Version, u.Reason)
@@ -493,7 +493,8 @@ func (f *Fleet) subjectOf(line api.PlanLine) subject {
 	case line.Node != "":
 		s = newSubject("node "+f.nodeTitle(line.Node), api.RefNode, line.Node)
 	}
-	if line.Node != "" && strings.HasPrefix(line.Command, "muster machine ") {
+	needsFence := line.Attention == api.AttentionFenceWaiting && line.Reason != api.PlanAwaitsAcceptance
+	if needsFence || line.Attention == api.AttentionApplyFailed {
 		s.object = api.ObjectRef{Kind: api.RefNode, ID: line.Node}
 	}
 	return s
@@ -506,13 +507,12 @@ func (f *Fleet) checkPlan(l *itemList) {
 	for _, line := range slices.Concat(f.Waits, f.Notes) {
 		isNamed := line.Attention == api.AttentionPlacementOverdue && f.Health.Placements[line.Placement].Health == api.Unhealthy
 		if line.Attention != "" && !isNamed {
-			l.add(line.Attention, f.subjectOf(line), strings.TrimSuffix(line.Text, ": "+line.Command), strings.TrimPrefix(line.Command, "muster "))
+			l.add(line.Attention, f.subjectOf(line), line.Need, strings.TrimPrefix(line.Command, "muster "))
 		}
 	}
 	for _, line := range f.Refused {
-		if slices.ContainsFunc(f.Rollouts, func(r api.Rollout) bool {
-			return r.State == api.RolloutHalted && strings.Contains(line.Text, r.Title()+" is halted")
-		}) {
+		isStillHalted := func(r api.Rollout) bool { return r.ID == line.Rollout && r.State == api.RolloutHalted }
+		if line.Reason == api.PlanRolloutHalted && slices.ContainsFunc(f.Rollouts, isStillHalted) {
 			continue // the rollout has its own item
 		}
 		if line.Guest != "" {

@@ -83,7 +83,7 @@ func TestAttention(t *testing.T) {
 		return []api.Rollout{{ID: "ro", Kind: api.RolloutModule, Module: "app", To: api.Revision{Version: 2}, State: state, Reason: "reason"}}
 	}
 	need := func(kind api.AttentionKind) []api.PlanLine {
-		return []api.PlanLine{{Node: "n1", Module: "app", Placement: "p1", Text: "it waits: muster help", Attention: kind, Command: "muster help"}}
+		return []api.PlanLine{{Node: "n1", Module: "app", Placement: "p1", Need: "it waits", Attention: kind, Command: "muster help"}}
 	}
 	waited := func(d time.Duration) []api.PlanLine {
 		return []api.PlanLine{{Node: "n1", Module: "app", Placement: "p1", Text: "no room", Since: now.Add(-d)}}
@@ -159,7 +159,7 @@ func TestAttention(t *testing.T) {
 			f.Storage = map[string]Storage{"n1": {Unadopted: []api.UnadoptedDisk{u}}}
 		}, "unused_disk_failing|node n1|m001-id|disk U: failing in node web01 as of 2026-05-04 10:00 UTC: worn; it is no longer used, so pull it once it is erased|muster disk erase web01 U"},
 		{func(f *Fleet, _ *Records) {
-			f.Rollouts, f.Refused = rollout(api.RolloutHalted), []api.PlanLine{{Text: "the rollout of app version 2 is halted"}}
+			f.Rollouts, f.Refused = rollout(api.RolloutHalted), []api.PlanLine{{Rollout: "ro", Reason: api.PlanRolloutHalted}}
 		}, "rollout_halted|rollout ro||rollout of app version 2: halted: reason; " +
 			"once the cause is fixed, run muster rollout resume app|muster rollout status app"},
 		{func(f *Fleet, _ *Records) { f.Rollouts = rollout(api.RolloutStalled) }, "rollout_stalled|rollout ro||rollout of app version 2: stalled: reason; " +
@@ -259,9 +259,9 @@ func TestAttention(t *testing.T) {
 			"access_withheld|node n1|m001-id|node web01: its declaration gives user:ops access that a later change revoked, so the agent withholds it; declare a new version, with or without that access|muster machine config report web01"},
 		{func(f *Fleet, _ *Records) {
 			f.Target = &api.Blueprint{Rollouts: []api.Rollout{
-				{Module: "fw", To: api.Revision{Version: 3}, Undone: &api.UndoneVersion{Version: 2, Reason: "corrected since"}},
+				{Module: "fw", To: api.Revision{Version: 3}, Undone: &api.UndoneVersion{Version: 2, Unaccepted: true, Reason: "corrected since"}},
 				{Module: "ntp", To: api.Revision{Version: 1}, Undone: &api.UndoneVersion{Version: 2}},
-				{Module: "ssh", To: api.Revision{Version: 1}, Undone: &api.UndoneVersion{Version: 2, Reason: "a typo"}},
+				{Module: "ssh", To: api.Revision{Version: 1}, Undone: &api.UndoneVersion{Version: 2, Unaccepted: true, Reason: "a typo"}},
 			}}
 		}, "module_rolled_back|module ssh||module ssh: version 2 was rolled back: a typo; add a new version, or accept that with muster module use ssh 1|muster rollout ls ssh"},
 		{func(_ *Fleet, r *Records) { r.Nodes[0].LostLabels = []string{"team"} },
@@ -383,13 +383,13 @@ func TestAttention(t *testing.T) {
 		},
 			"data_left_behind|module db||module db: data was left behind by db-1 on a, db-2 on b|muster module placements --module db"},
 		{func(f *Fleet, _ *Records) {
-			f.Waits = []api.PlanLine{{Module: "db", Placement: "p1", Text: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster module release p1"}}
+			f.Waits = []api.PlanLine{{Module: "db", Placement: "p1", Need: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster module release p1"}}
 		},
 			"data_waiting|placement p1||module db: db-1 has no copy|muster module release p1"},
 		{func(f *Fleet, r *Records) {
 			r.Nodes[0].Policy = api.PolicyGracefulRemove
 			f.Waits = []api.PlanLine{{Node: "n1", Text: "db-1 is still needed"},
-				{Node: "n1", Module: "db", Placement: "p1", Text: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster module release p1"}}
+				{Node: "n1", Module: "db", Placement: "p1", Need: "db-1 has no copy", Attention: api.AttentionDataWaiting, Command: "muster module release p1"}}
 		}, "data_waiting|placement p1||module db: db-1 has no copy|muster module release p1"},
 		{func(f *Fleet, _ *Records) {
 			f.HookReceivers = []api.Webhook{{Name: "db", Receiver: "https://a", Pending: 1, Failures: 3, Error: "refused"}}
@@ -400,7 +400,7 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) { f.Webhooks = []api.Webhook{{Name: "chat", Failed: 2}} },
 			"webhook_failing|webhook chat||webhook chat: 2 events could not be delivered|muster webhook deliveries chat --state failed"},
 		{func(f *Fleet, _ *Records) {
-			f.Waits = []api.PlanLine{{Node: "n9", Module: "cron", Placement: "p1", Text: "cron-1 may run; if it is off: muster machine fence n9",
+			f.Waits = []api.PlanLine{{Node: "n9", Module: "cron", Placement: "p1", Need: "cron-1 may run; if it is off",
 				Attention: api.AttentionFenceWaiting, Command: "muster machine fence n9"}}
 		},
 			"fence_waiting|node n9||module cron: cron-1 may run; if it is off|muster machine fence n9"},
@@ -447,7 +447,7 @@ func TestAttention(t *testing.T) {
 		{func(f *Fleet, _ *Records) {
 			f.Target.Nodes[0].Hostname = "web01"
 			f.Target.Guests = []api.Guest{{Module: "vm", Name: "vm-1"}, {Module: "vm", Name: "vm-2", Placement: "p9", Lost: "with node web2",
-				Migration: &api.MigrationAttempt{Error: api.SourceLost, Source: api.MigrationEnd{Placement: "p9"}, Destination: api.MigrationEnd{Node: "n1"}}}}
+				Migration: &api.MigrationAttempt{SourceLost: true, Source: api.MigrationEnd{Placement: "p9"}, Destination: api.MigrationEnd{Node: "n1"}}}}
 		}, "guest_lost|module vm||guest vm-2: was lost with node web2, and so were its local disks; if its migration to " + api.NodeTitle("n1", "web01", "") + " left a copy, the agent's log there names the directory; " +
 			"for an empty guest, lower the replicas in its module and raise them again|muster module show vm -o yaml"},
 		{func(f *Fleet, _ *Records) {

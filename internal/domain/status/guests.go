@@ -21,7 +21,7 @@ func (f *Fleet) checkLostGuests(l *itemList) {
 			continue
 		}
 		message := "was lost " + g.Lost + ", and so were its local disks; "
-		if m := g.Migration; m != nil && m.Error == api.SourceLost && m.Source.Placement == g.Placement {
+		if m := g.Migration; m != nil && m.SourceLost && m.Source.Placement == g.Placement {
 			message += "if its migration to " + f.nodeTitle(m.Destination.Node) + " left a copy, the agent's log there names the directory; "
 		}
 		// Removing the module would shut down the guests that survived.

@@ -186,7 +186,7 @@ func TestStatusIsCachedWhileNothingChanges(t *testing.T) {
 	if s := f.Status(); s.Machines["expected"] != 1 || !s.AsOf.Equal(f.Now()) {
 		t.Errorf("after an import: %+v", s)
 	}
-	f.A.Planning.SetReportForTest(api.PlanReport{Refused: []api.PlanLine{{Text: "no room"}, {Text: planning.PlanningStopped + "earlier"}}})
+	f.A.Planning.SetReportForTest(api.PlanReport{Refused: []api.PlanLine{{Text: "no room"}, {Reason: api.PlanStopped}}})
 	if s := f.Status(); s.AttentionTotals["plan_refused"] != 1 {
 		t.Errorf("after a plan: %+v", s.Attention)
 	}

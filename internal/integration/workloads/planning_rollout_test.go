@@ -252,7 +252,7 @@ func TestSelectingAVersionAcknowledgesARollback(t *testing.T) {
 		ctx, revoked := t.Context(), []resource.Access{{User: "ops"}}
 		addMotdVersions(t, s, 2)
 		back := motdRollout("back", 1, 1, api.RolloutCompleted)
-		back.RollbackOf, back.Undone = "r2", &api.UndoneVersion{Version: 2, Reason: "it crashed", RevokedKeys: revoked}
+		back.RollbackOf, back.Undone = "r2", &api.UndoneVersion{Version: 2, Unaccepted: true, Reason: "it crashed", RevokedKeys: revoked}
 		use := func() {
 			t.Helper()
 			Must[api.ModuleVersion](t)(s.At(StartTime, Ada).SetDesiredVersion(ctx, "motd", 1))

@@ -228,7 +228,7 @@ func (p *controlPlane) runPlanner() {
 		p.logPlan(report)
 	}
 	for _, l := range report.Refused {
-		if strings.HasPrefix(l.Text, "the plan is invalid") {
+		if l.Reason == api.PlanDiscarded {
 			p.w.fail("%s", l.Text)
 		}
 	}

@@ -23,7 +23,7 @@ func (w *simulation) checkConverged() {
 	report, _ := w.plane.c.Planning.LastPlan()
 	report.Refused = slices.Clone(report.Refused)
 	for _, l := range report.Notes { // a replica that stops in place also shows a lack of capacity
-		if strings.Contains(l.Text, "no other node can take it") {
+		if l.Reason == api.PlanStopsInPlace {
 			report.Refused = append(report.Refused, l)
 		}
 	}

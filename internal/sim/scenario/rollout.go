@@ -222,7 +222,8 @@ func (w *simulation) repairRollouts() {
 		}
 		report, _ := w.plane.c.Planning.LastPlan()
 		for _, l := range report.Waits {
-			if strings.HasPrefix(l.Command, "muster machine config report") {
+			mustRetry := l.Attention == api.AttentionApplyFailed && l.Reason == api.PlanChangeReverted
+			if mustRetry || l.Attention == api.AttentionPlanWaiting { // the latter is a disk whose release failed
 				steps = append(steps, "command "+w.nodes[l.Node].name+" report_now")
 			}
 		}
@@ -252,7 +253,7 @@ func (w *simulation) repairRollouts() {
 func (w *simulation) wasReverted(module string) bool {
 	report, _ := w.plane.c.Planning.LastPlan()
 	return slices.ContainsFunc(report.Waits, func(l api.PlanLine) bool {
-		return l.Module == module && strings.Contains(l.Text, "its node reverted the change")
+		return l.Module == module && l.Reason == api.PlanChangeReverted
 	})
 }
 
