@@ -165,6 +165,14 @@ func RolloutProgress(r api.Rollout) string {
 	return text
 }
 
+// RolloutDeferred counts the nodes that r has skipped for now. It returns "" if there are none.
+func RolloutDeferred(r api.Rollout) string {
+	if len(r.Deferred) == 0 {
+		return ""
+	}
+	return api.Count(len(r.Deferred), "node") + ", disconnected, drained or faulty"
+}
+
 // RolloutPlacements returns a copy of all in which those that need attention come first.
 func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
 	byName := slices.SortedFunc(slices.Values(all), func(a, b api.RolloutPlacement) int { // web-2 before web-10
@@ -174,13 +182,13 @@ func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
 		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressStopped, api.ProgressPending, api.ProgressVerified)
 }
 
-// RebootNodes returns a copy of all in which those that need attention come first. A node that is
-// pending for a reason gets the step "deferred".
+// RebootNodes returns a copy of all in which those that need attention come first. A node with
+// a deferral gets the step "deferred".
 func RebootNodes(all []api.RolloutNode) []api.RolloutNode {
 	sorted := sortedByStage(all, func(n api.RolloutNode) api.RebootStep { return n.Step }, api.RebootFailed, api.RebootVerifying,
 		api.RebootRebooting, api.RebootInstalling, api.RebootDraining, api.RebootPreparing, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)
 	for i, n := range sorted {
-		if n.Step == api.RebootPending && n.Reason != "" {
+		if n.Deferral != "" {
 			sorted[i].Step = "deferred"
 		}
 	}

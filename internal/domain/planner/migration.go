@@ -53,17 +53,17 @@ func (p *plan) destinationChooser(k *moduleState, source site, avoid []string, b
 		m = new(*m)
 		m.Place.Where = where
 	}
-	return p.guestChooser(k, m, func(n *node) string {
+	return p.guestChooser(k, m, func(n *node) rejection {
 		at := slices.IndexFunc(n.now.Placements, func(o api.BlueprintPlacement) bool { return o.Guest == id && !o.Gone() })
 		switch {
 		case n == source.n:
-			return "already hosting the guest"
+			return hostsGuest
 		case n.in.Held || n.in.Unchecked:
-			return "held"
+			return nodeHeld
 		case n.migrationAddress() == "":
-			return "missing an address"
+			return addressMissing
 		case at >= 0 && busy, busy && n.countMigrations() >= maxMigrations, slices.Contains(avoid, n.now.ID):
-			return "busy"
+			return busyMigrating
 		}
 		return n.hypervisorReason(m, from)
 	})
@@ -85,7 +85,7 @@ func (p *plan) migrationBlocker(n *node) string {
 
 // startMigration begins an attempt to move g off its node, or reports why not. It returns false
 // if waiting may not help: the node is unreachable, no node fits, or an attempt has failed.
-func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason string) bool {
+func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason departure) bool {
 	n, pl := source.n, source.placement()
 	about := n.subjectOf(pl)
 	wait := func(format string, args ...any) {
@@ -105,7 +105,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 	}
 	if failures := len(g.FailedOn); failures > 0 && g.Migration != nil {
 		pause := backoff.Delay(minMigrationRetry, maxMigrationRetry, failures-1)
-		if n.isForced() && reason == nodeQuiesced {
+		if n.isForced() && reason == nodeDrained {
 			return false
 		} else if !p.in.assumeVerified && !p.hasPassed(g.Migration.ProgressAt.Add(pause)) {
 			p.refuseGuest(g, about, "%s stays on %s: attempt %d to migrate it failed, and is repeated after %v: %s", g.Name, n.title(), failures, pause, g.Migration.Error)
@@ -123,7 +123,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 	switch {
 	case !ok && !p.hasRoomLater(k, source):
 		advice := ""
-		if reason == nodeQuiesced {
+		if reason == nodeDrained {
 			advice = "; to stop it instead, drain with --force"
 		}
 		p.refuseGuest(g, about, "%s must leave %s (%s) but cannot be migrated; %s%s", g.Name, n.title(), reason, p.destinationChooser(k, source, nil, false).explainShortage(), advice)
@@ -141,7 +141,7 @@ func (p *plan) startMigration(k *moduleState, g *api.Guest, source site, reason 
 	made.Secrets, made.Unverified = pl.Secrets, nil
 	n.editPlacement(source.at).State = api.PlacementMoving
 	p.changeGuest(g, func() {
-		g.Migration = &api.MigrationAttempt{State: api.MigrationPreparing, Reason: reason, Attempt: len(g.FailedOn) + 1, ProgressAt: p.in.CreatedAt,
+		g.Migration = &api.MigrationAttempt{State: api.MigrationPreparing, Reason: reason.String(), Attempt: len(g.FailedOn) + 1, ProgressAt: p.in.CreatedAt,
 			Source:      api.MigrationEnd{Node: n.now.ID, Placement: pl.ID},
 			Destination: api.MigrationEnd{Node: to.n.now.ID, Placement: made.ID, Address: to.n.migrationAddress(), Action: resource.MigrationStart}}
 	})
@@ -159,6 +159,8 @@ func (p *plan) hasRoomLater(k *moduleState, source site) bool {
 		return pl.Guest == source.placement().Guest && pl.State == api.PlacementRemoved && !pl.Ready && n.isReachable() && !n.isGone()
 	})
 }
+
+const sourceLostError = "the source was lost"
 
 // An attempt advances one migration during one plan.
 type attempt struct {
@@ -214,19 +216,19 @@ func (a *attempt) step() {
 	case m.State == api.MigrationCleaningUp:
 		a.cleanUp()
 	case a.sent.Step == resource.MigrationFailed:
-		a.stay(lifecycle.SettleMigration, a.failure())
+		a.stay(lifecycle.SettleMigration, a.failure(), m.SourceLost)
 	case a.source.isGone() && (a.destination.isGone() || a.received.Step == resource.MigrationFailed):
-		a.stay(lifecycle.SettleMigration, api.SourceLost)
+		a.stay(lifecycle.SettleMigration, sourceLostError, true)
 	case m.State == api.MigrationRecovering:
 	case m.State == api.MigrationPreparing && !gaveUp:
 		if failure, aborts := a.abortReason(); aborts {
-			a.stay(lifecycle.AbortMigration, failure)
+			a.stay(lifecycle.AbortMigration, failure, a.source.hasEnded())
 		} else if a.received.Step == resource.MigrationPrepared {
 			a.raise(lifecycle.SendGuest, func(m *api.MigrationAttempt) { m.Source.Action = resource.MigrationStart })
 		}
 	case (gaveUp || m.State == api.MigrationHandingOver) && (a.destination.isGone() || a.received.Step == resource.MigrationFailed):
 		a.raise(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
-			m.Source.Action = resource.MigrationRecover
+			m.Source.Action, m.SourceLost = resource.MigrationRecover, false
 			m.Error = cmp.Or(a.received.Error, "the destination was lost") + "; the guest boots again at the source, whose local disks are as they were at the hand-over"
 		})
 	case m.State == api.MigrationHandingOver:
@@ -234,7 +236,7 @@ func (a *attempt) step() {
 		a.raise(lifecycle.ReleaseGuest, func(m *api.MigrationAttempt) { m.Destination.Action = resource.MigrationFinish })
 	case a.source.isGone(): // its word may have reached the destination, so ask
 		a.raise(lifecycle.RecoverGuest, func(m *api.MigrationAttempt) {
-			m.Destination.Action, m.Error = resource.MigrationCancel, api.SourceLost
+			m.Destination.Action, m.Error, m.SourceLost = resource.MigrationCancel, sourceLostError, true
 			if pl := a.destination.placement(); a.versionOf(pl).Guest().HasLocalDisks() {
 				m.Destination.Action = resource.MigrationRecover // it then keeps a complete copy for a manual rescue, and does not boot it
 			}
@@ -243,7 +245,9 @@ func (a *attempt) step() {
 		if m.WithProgress(&a.sent).CopiedMiB != m.CopiedMiB && a.isOverdue() {
 			a.raise("", func(*api.MigrationAttempt) {})
 		} else if failure, aborts := a.abortReason(); aborts {
-			a.raise(lifecycle.AbortMigration, func(m *api.MigrationAttempt) { m.Source.Action, m.Error = resource.MigrationCancel, failure })
+			a.raise(lifecycle.AbortMigration, func(m *api.MigrationAttempt) {
+				m.Source.Action, m.Error, m.SourceLost = resource.MigrationCancel, failure, a.source.hasEnded()
+			})
 		}
 	}
 }
@@ -278,14 +282,14 @@ func (a *attempt) abortReason() (failure string, aborts bool) {
 	m, desired := a.g.Migration, a.moduleState(a.g.Module).desired
 	switch {
 	case a.source.hasEnded():
-		return api.SourceLost, true
+		return sourceLostError, true
 	case a.destination.hasEnded():
 		return "the destination was lost", true
 	case a.destination.n.isFrozen(): // the source does not know that its certificate is revoked
 		return "the destination is " + string(a.destination.n.in.Registration), true
 	case a.received.Step == resource.MigrationFailed:
 		return cmp.Or(a.received.Error, "the destination gave no reason"), true
-	case desired.Guest() == nil || a.departureReason(a.source.n, a.source.placement(), desired) == "" || a.departureReason(a.destination.n, a.destination.placement(), desired) != "":
+	case desired.Guest() == nil || a.departureReason(a.source.n, a.source.placement(), desired) == noDeparture || a.departureReason(a.destination.n, a.destination.placement(), desired) != noDeparture:
 		return "", true
 	case m.State == api.MigrationPreparing && !a.destination.n.isReachable():
 		return "the destination disconnected", true
@@ -338,14 +342,16 @@ func (a *attempt) arrive() {
 	}
 	a.raise(lifecycle.SettleMigration, func(m *api.MigrationAttempt) {
 		a.g.Node, a.g.Placement, a.g.FailedOn = m.Destination.Node, m.Destination.Placement, nil
-		m.Source.Action, m.Destination.Action, m.Error = resource.MigrationFinish, "", ""
+		m.Source.Action, m.Destination.Action = resource.MigrationFinish, ""
+		m.Error, m.SourceLost = "", false
 	})
 }
 
 // stay leaves the guest with the source, because the destination can no longer get it.
-func (a *attempt) stay(e api.Event, failure string) {
+func (a *attempt) stay(e api.Event, failure string, sourceLost bool) {
 	a.raise(e, func(m *api.MigrationAttempt) {
-		m.Source.Action, m.Destination.Action, m.Error = "", resource.MigrationCancel, failure
+		m.Source.Action, m.Destination.Action = "", resource.MigrationCancel
+		m.Error, m.SourceLost = failure, sourceLost
 	})
 }
 
@@ -384,7 +390,7 @@ func (a *attempt) abandon(reason string) {
 		}
 	}
 	if a.g.Migration.State != api.MigrationCleaningUp {
-		a.stay(lifecycle.SettleMigration, "")
+		a.stay(lifecycle.SettleMigration, "", false)
 	}
 	a.raise(lifecycle.WithdrawMigration, func(m *api.MigrationAttempt) { m.Source.Action, m.Destination.Action = "", "" })
 }
