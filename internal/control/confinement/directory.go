@@ -13,13 +13,15 @@ import (
 var (
 	lastChangeQuery   = db.Define("confinement/last-change", `SELECT COALESCE(MAX(seq), 0) FROM nodes`)
 	changedNodesQuery = db.Define("confinement/changed-nodes", `
-SELECT node_id, state = 'decommissioned', labels, lost_labels, server_uuid, hostname FROM nodes WHERE seq > $1`)
+SELECT node_id, state = 'decommissioned' AS decommissioned, labels, lost_labels, server_uuid, hostname
+FROM nodes
+WHERE seq > $1`)
 )
 
 // A nodeRow is what a directory is made from.
 type nodeRow struct {
-	decommissioned                           bool
-	labels, lostLabels, serverUUID, hostname string
+	Decommissioned                           bool
+	Labels, LostLabels, ServerUUID, Hostname string
 }
 
 // A directory holds the labels and names of all nodes. It is replaced when one of its rows has changed.
@@ -96,14 +98,7 @@ func (s *Service) catchUp(r *db.ReadTx) error {
 
 // readRows returns the nodes that have changed after an audit entry.
 func readRows(r *db.ReadTx, after int64) (map[string]nodeRow, error) {
-	rows := map[string]nodeRow{}
-	return rows, r.Each(changedNodesQuery, []any{after}, func(scan func(...any) error) error {
-		var id string
-		var n nodeRow
-		err := scan(&id, &n.decommissioned, &n.labels, &n.lostLabels, &n.serverUUID, &n.hostname)
-		rows[id] = n
-		return err
-	})
+	return db.Map[string, nodeRow](r, changedNodesQuery, after)
 }
 
 func readDirectory(r *db.ReadTx) (_ *directory, err error) {
@@ -115,17 +110,17 @@ func readDirectory(r *db.ReadTx) (_ *directory, err error) {
 		return nil, err
 	}
 	for id, n := range d.rows {
-		for _, key := range []string{id, api.ShortID(id), n.serverUUID} {
+		for _, key := range []string{id, api.ShortID(id), n.ServerUUID} {
 			d.byID[key] = append(d.byID[key], id)
 		}
-		if d.byName[n.hostname] = append(d.byName[n.hostname], id); n.decommissioned || n.labels == "" {
+		if d.byName[n.Hostname] = append(d.byName[n.Hostname], id); n.Decommissioned || n.Labels == "" {
 			continue
 		}
 		var labels map[string]string
-		if err := json.Unmarshal([]byte(n.labels), &labels); err != nil {
+		if err := json.Unmarshal([]byte(n.Labels), &labels); err != nil {
 			return nil, err
 		}
-		for key := range strings.FieldsSeq(n.lostLabels) {
+		for key := range strings.FieldsSeq(n.LostLabels) {
 			delete(labels, key)
 		}
 		d.labels[id] = labels

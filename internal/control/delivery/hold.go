@@ -360,14 +360,9 @@ func (s *Service) CountHolds(ctx context.Context) (held, unchecked int, err erro
 
 // HeldNodes returns the first api.MaxRecoveryItems held nodes, by hostname.
 func (s *Service) HeldNodes(ctx context.Context) (all []api.HeldNode, err error) {
-	err = s.Snapshot(ctx, "listing held nodes", func(r *db.ReadTx) error {
-		all = []api.HeldNode{}
-		if err := r.Each(heldNodesQuery, []any{api.MaxRecoveryItems}, func(scan func(...any) error) error {
-			var n api.HeldNode
-			err := scan(&n.NodeID, &n.Hostname)
-			all = append(all, n)
-			return err
-		}); err != nil {
+	err = s.Snapshot(ctx, "listing held nodes", func(r *db.ReadTx) (err error) {
+		all, err = db.OrEmpty(db.Select[api.HeldNode](r, heldNodesQuery, api.MaxRecoveryItems))
+		if err != nil {
 			return err
 		}
 		for i, n := range all {

@@ -31,8 +31,11 @@ ON CONFLICT (node_id) DO UPDATE SET linked_at = excluded.linked_at, current_gene
 	allLoadsQuery         = db.Define("links/loads", `SELECT node_id, load_summary FROM node_links WHERE load_summary <> ''`)
 	setNodeAuthorityQuery = db.Define("authorities/set-node", `UPDATE nodes SET ca_version = $2 WHERE node_id = $1 AND ca_version <> $2`)
 	agentVersionsQuery    = db.Define("links/versions", `
-SELECT l.version, l.capability, count(*) FROM node_links l JOIN nodes n ON n.node_id = l.node_id
-WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged' GROUP BY l.version, l.capability`)
+SELECT l.version, l.capability, count(*) AS nodes
+FROM node_links l
+JOIN nodes n ON n.node_id = l.node_id
+WHERE n.state <> 'decommissioned' AND n.policy <> 'expunged'
+GROUP BY l.version, l.capability`)
 )
 
 // WriteLinks stores when nodes were last connected.
@@ -121,13 +124,12 @@ func (s *Service) NodeLoad(ctx context.Context, nodeID string) (load *api.Load, 
 func (s *Service) NodeLoads(ctx context.Context) (map[string]*api.Load, error) {
 	return db.Load(ctx, s.Read, "reading the nodes' load", func(r *db.ReadTx) (map[string]*api.Load, error) {
 		loads := map[string]*api.Load{}
-		return loads, r.Each(allLoadsQuery, nil, func(scan func(...any) error) error {
-			var id, text string
-			if err := scan(&id, &text); err != nil {
-				return err
-			}
-			loads[id] = new(api.Load)
-			return json.Unmarshal([]byte(text), loads[id])
+		return loads, r.Each(allLoadsQuery, nil, func(scan db.Scan) error {
+			var id string
+			load := new(api.Load)
+			err := scan(&id, db.JSON(load))
+			loads[id] = load
+			return err
 		})
 	})
 }
@@ -171,10 +173,5 @@ type AgentVersion struct {
 
 // CountAgentVersions returns the agent versions of the nodes that have not been removed.
 func (s *Service) CountAgentVersions(ctx context.Context) ([]AgentVersion, error) {
-	return db.Load(ctx, s.Read, "counting agent versions", func(r *db.ReadTx) ([]AgentVersion, error) {
-		return db.Collect(r, agentVersionsQuery, nil, func(scan func(...any) error) (v AgentVersion, err error) {
-			err = scan(&v.Version, &v.Capability, &v.Nodes)
-			return v, err
-		})
-	})
+	return db.QueryRows[AgentVersion](ctx, s.DB, "counting agent versions", agentVersionsQuery)
 }

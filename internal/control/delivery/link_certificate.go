@@ -25,18 +25,8 @@ type IssuedCertificate struct {
 
 // FindOldCertificates returns the nodes whose newest certificate was issued before the given
 // time, oldest first. It misses a node whose audit entries have been archived.
-func (s *Service) FindOldCertificates(ctx context.Context, before time.Time) (all []IssuedCertificate, err error) {
-	err = s.Read(ctx, "finding old node certificates", func(r *db.ReadTx) error {
-		all = nil
-		return r.Each(oldCertificatesQuery, []any{db.Micros(before)}, func(scan func(...any) error) error {
-			var id string
-			var at int64
-			err := scan(&id, &at)
-			all = append(all, IssuedCertificate{id, db.FromMicros(at)})
-			return err
-		})
-	})
-	return all, err
+func (s *Service) FindOldCertificates(ctx context.Context, before time.Time) ([]IssuedCertificate, error) {
+	return db.QueryRows[IssuedCertificate](ctx, s.DB, "finding old node certificates", oldCertificatesQuery, before)
 }
 
 // LinkCertificate issues a client certificate to a node's agent.

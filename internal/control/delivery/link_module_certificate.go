@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"slices"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -96,10 +97,11 @@ func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err er
 	}
 	if err := from.Each(takenOverNodesQuery, since, func(scan func(...any) error) error {
 		var id string
-		var takeovers, at int64
+		var takeovers int64
+		var at time.Time
 		err := scan(&id, &takeovers, &at)
 		for earlier := range takeovers {
-			all = append(all, pki.Revocation{Holder: pki.Holder{NodeID: id, Takeovers: earlier}, At: db.FromMicros(at)})
+			all = append(all, pki.Revocation{Holder: pki.Holder{NodeID: id, Takeovers: earlier}, At: at})
 		}
 		return err
 	}); err != nil {

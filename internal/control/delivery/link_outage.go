@@ -74,11 +74,8 @@ func (s *Service) findOutageChanges(from db.Querier, now time.Time, threshold ti
 		silentSince = db.Micros(now.Add(-threshold))
 	}
 	err = from.Each(outageChangesQuery, []any{silentSince, db.Micros(clock.Horizon(now, 0))}, func(scan func(...any) error) error {
-		var node string
-		var contact int64
-		var since *int64
-		err := scan(&node, &contact, &since)
-		c := outageChange{node, db.FromMicros(contact), db.FromNullableMicros(since)}
+		var c outageChange
+		err := scan(&c.node, &c.contact, &c.since)
 		if c.since != nil || c.contact.After(now) || !now.Before(behind.SilenceDeadline(c.contact, threshold)) {
 			all = append(all, c)
 		}

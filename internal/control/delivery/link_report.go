@@ -257,7 +257,6 @@ func (s *Service) saveEncodedMirror(ctx context.Context, now time.Time, by api.C
 
 // readMirror decodes a document reported by a node's agent into v.
 func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (at time.Time, title string, found bool, err error) {
-	var reportedAt int64
 	var document []byte
 	err = s.Snapshot(ctx, "reading an agent's reported state", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
@@ -265,7 +264,7 @@ func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (a
 			return err
 		}
 		title = n.Title()
-		found, err = r.Get(store.MirrorQuery, []any{nodeID, kind}, &reportedAt, new([]byte), &document)
+		found, err = r.Get(store.MirrorQuery, []any{nodeID, kind}, &at, new([]byte), &document)
 		return err
 	})
 	if err != nil {
@@ -274,7 +273,7 @@ func (s *Service) readMirror(ctx context.Context, nodeID, kind string, v any) (a
 	if !found {
 		return at, title, false, nil
 	}
-	return db.FromMicros(reportedAt), title, true, json.Unmarshal(document, v)
+	return at, title, true, json.Unmarshal(document, v)
 }
 
 // SetLinkOwnedJSON stores the complete list of resources that the caller's agent manages. list is

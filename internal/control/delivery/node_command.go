@@ -256,16 +256,16 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 			if !r.isComplete(bootID) {
 				continue
 			}
-			if _, err := t.Exec(store.DeleteCommandQuery, by.NodeID, string(r.kind)); err != nil {
+			if _, err := t.Exec(store.DeleteCommandQuery, by.NodeID, string(r.Kind)); err != nil {
 				return err
 			}
-			if t.Cause, err = store.FindCommandCause(t, by.NodeID, r.kind); err != nil {
+			if t.Cause, err = store.FindCommandCause(t, by.NodeID, r.Kind); err != nil {
 				return err
 			}
-			if _, err := t.Audit("rebooted", store.NodeSubject(by.NodeID), db.Detail{"verb": r.kind}); err != nil {
+			if _, err := t.Audit("rebooted", store.NodeSubject(by.NodeID), db.Detail{"verb": r.Kind}); err != nil {
 				return err
 			}
-			if r.kind == api.CommandReboot {
+			if r.Kind == api.CommandReboot {
 				if err := t.MarkRestarted(by.NodeID); err != nil {
 					return err
 				}
@@ -274,7 +274,7 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 			if err := t.UpdateOne(countRebootQuery, by.NodeID); err != nil {
 				return err
 			}
-			if err := planning.EndRebootDrain(t, m, r.policy); err != nil {
+			if err := planning.EndRebootDrain(t, m, r.Policy); err != nil {
 				return err
 			}
 		}
@@ -284,21 +284,18 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 
 // deliveredReboot is a reboot command that has been delivered.
 type deliveredReboot struct {
-	kind   api.CommandKind
-	bootID string // boot ID at delivery
-	policy api.NodePolicy
+	Kind   api.CommandKind
+	BootID string // boot ID at delivery
+	Policy api.NodePolicy
 }
 
 // isComplete reports whether the machine has rebooted since the delivery.
 func (r deliveredReboot) isComplete(bootID string) bool {
-	return r.bootID != "" && bootID != "" && r.bootID != bootID
+	return r.BootID != "" && bootID != "" && r.BootID != bootID
 }
 
 func findReboots(from db.Querier, nodeID string) ([]deliveredReboot, error) {
-	return db.Collect(from, deliveredRebootsQuery, []any{nodeID}, func(scan func(...any) error) (r deliveredReboot, err error) {
-		err = scan(&r.kind, &r.bootID, &r.policy)
-		return r, err
-	})
+	return db.Select[deliveredReboot](from, deliveredRebootsQuery, nodeID)
 }
 
 // HasRebooted reports whether a node's machine has rebooted since it received a reboot

@@ -75,10 +75,7 @@ func (s *Service) OverdueCommands(ctx context.Context, now time.Time) (map[strin
 		err := r.Each(overdueCommandsQuery, []any{db.Micros(now.Add(-work.LongWait))}, func(scan func(...any) error) error {
 			var nodeID string
 			var c api.NodeCommand
-			var requestedAt int64
-			var deliveredAt *int64
-			err := scan(&nodeID, &c.Kind, &requestedAt, &deliveredAt)
-			c.RequestedAt, c.DeliveredAt = db.FromMicros(requestedAt), db.FromNullableMicros(deliveredAt)
+			err := scan(&nodeID, db.Fields(&c))
 			all[nodeID] = append(all[nodeID], c)
 			return err
 		})

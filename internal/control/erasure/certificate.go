@@ -57,7 +57,7 @@ func (s *Service) machineCertificates(ctx context.Context, uuid string) (api.Era
 // findErasedDisks sorts a machine's disks by the outcome of their newest erasure. An earlier one says
 // nothing about the data that the newest was meant to destroy.
 func findErasedDisks(from db.Querier, uuid string) (c api.ErasureCertificate, _ error) {
-	all, err := db.Collect(from, erasuresOfMachineQuery, []any{uuid}, store.ScanErasure)
+	all, err := db.Collect(from, erasuresOfMachineQuery, []any{uuid}, db.Document[api.Erasure])
 	if err != nil || len(all) == 0 {
 		return c, err
 	}

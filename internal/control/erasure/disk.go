@@ -297,7 +297,7 @@ func (s *Service) Erasures(ctx context.Context, f api.ErasureFilter) (api.Page[a
 	q.EqualReference("node_id", f.NodeID, store.NodeReference)
 	db.EqualOneOf(q, "state", "state", f.State, api.ErasureStates)
 	q.Search(strings.TrimSpace(f.Search), "erasure_id", "names")
-	return db.QueryPage(ctx, s.DB, "listing erasures", q, store.ScanErasure)
+	return db.QueryPage(ctx, s.DB, "listing erasures", q, db.Document[api.Erasure])
 }
 
 // countErasures returns the number of erasures in each state.

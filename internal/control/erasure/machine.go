@@ -185,11 +185,7 @@ func skipReason(from diskQuerier, m *store.Machine, d disklayout.Attached) (stri
 	if reason, err := machineDiskBlocker(from, m, d); err != nil || reason != "" {
 		return reason, err
 	}
-	var newest api.Erasure
-	err := from.Each(newestErasureQuery, []any{d.PreciseIdentity(), m.Node.ID}, func(scan func(...any) error) (err error) {
-		newest, err = store.ScanErasure(scan)
-		return err
-	})
+	newest, _, err := db.CollectOne(from, newestErasureQuery, []any{d.PreciseIdentity(), m.Node.ID}, db.Document[api.Erasure])
 	if newest.WholeMachine && newest.State == api.ErasureErased { // nothing has run on the machine since
 		return "it is already erased; see muster disk erasure show " + newest.ID, err
 	}
@@ -348,17 +344,11 @@ func (s *Service) LoadMachineErasure(ctx context.Context, nodeID string) (out *a
 
 // FailedErasures returns the recent erasures that failed or expired, unless their disk has a
 // newer one.
-func (s *Service) FailedErasures(ctx context.Context, now time.Time) (failed []api.Erasure, err error) {
-	err = s.Read(ctx, "listing failed erasures", func(r *db.ReadTx) error {
-		failed = nil
-		return r.Each(failedErasuresQuery, nil, func(scan func(...any) error) error {
-			e, err := store.ScanErasure(scan)
-			if err == nil && e.EndedAt != nil && now.Sub(*e.EndedAt) < failureShownFor {
-				failed = append(failed, e)
-			}
-			return err
-		})
+func (s *Service) FailedErasures(ctx context.Context, now time.Time) ([]api.Erasure, error) {
+	failed, err := db.Load(ctx, s.Read, "listing failed erasures", func(r *db.ReadTx) ([]api.Erasure, error) {
+		return db.Collect(r, failedErasuresQuery, nil, db.Document[api.Erasure])
 	})
+	failed = slices.DeleteFunc(failed, func(e api.Erasure) bool { return e.EndedAt == nil || now.Sub(*e.EndedAt) >= failureShownFor })
 	slices.SortFunc(failed, func(a, b api.Erasure) int { return cmp.Compare(a.ID, b.ID) })
 	return failed, err
 }

@@ -22,11 +22,14 @@ import (
 )
 
 var (
-	addProviderQuery       = db.Define("providers/add", `INSERT INTO providers (name, kind, address, sealed, added_at, added_by, roles) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
-	replaceProviderQuery   = db.Define("providers/replace", `UPDATE providers SET address = $2, sealed = $3, roles = $4 WHERE name = $1`)
-	setProviderRolesQuery  = db.Define("providers/set-roles", `UPDATE providers SET roles = $2 WHERE name = $1`)
-	allProvidersQuery      = db.Define("providers/all", `SELECT name, kind, address, sealed, added_at, added_by, roles FROM providers ORDER BY name`)
-	providerByNameQuery    = db.Define("providers/by-name", `SELECT name, kind, address, sealed, added_at, added_by, roles FROM providers WHERE name = $1`)
+	addProviderQuery      = db.Define("providers/add", `INSERT INTO providers (name, kind, address, sealed, added_at, added_by, roles) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	replaceProviderQuery  = db.Define("providers/replace", `UPDATE providers SET address = $2, sealed = $3, roles = $4 WHERE name = $1`)
+	setProviderRolesQuery = db.Define("providers/set-roles", `UPDATE providers SET roles = $2 WHERE name = $1`)
+	allProvidersQuery     = db.Define("providers/all", `SELECT name, kind, address, added_at, added_by, roles FROM providers ORDER BY name`)
+	providerByNameQuery   = db.Define("providers/by-name", `
+SELECT sealed, name, kind, address, added_at, added_by, roles
+FROM providers
+WHERE name = $1`)
 	dropProviderQuery      = db.Define("providers/drop", `DELETE FROM providers WHERE name = $1`)
 	countActiveGrantsQuery = db.Define("grants/count-active", `SELECT count(*) FROM grants WHERE provider = $1 AND state <> 'revoked'`)
 	dropRevokedQuery       = db.Define("grants/drop-revoked", `DELETE FROM grants WHERE provider = $1 AND state = 'revoked'`)
@@ -51,9 +54,10 @@ UPDATE grants SET state = $2, changed_at = $3, attempts = $4, retry_at = $5, err
 )
 
 const grantColumns = `
-SELECT g.node_id, g.provider, p.kind, g.name, g.member_of, g.state, g.created_at, g.created_by, g.changed_at, g.attempts, g.error, g.retry_at, g.sealed, p.sealed,
- g.creations, g.recheck_until
-FROM grants g JOIN providers p ON p.name = g.provider`
+SELECT g.sealed, p.sealed, g.creations, g.recheck_until,
+ g.node_id, g.provider, p.kind, g.name, g.member_of, g.state, g.created_at, g.created_by, g.changed_at, g.attempts, g.error, g.retry_at
+FROM grants g
+JOIN providers p ON p.name = g.provider`
 
 // Audit actions for nodes' credentials (grants).
 const (
@@ -190,10 +194,8 @@ func (s *Service) replaceProvider(t *store.Tx, p api.Provider, url string, seale
 func (s *Service) providerWithURL(ctx context.Context, name string) (p api.Provider, url string, err error) {
 	var sealed []byte
 	err = s.Read(ctx, "reading a provider", func(r *db.ReadTx) error {
-		return r.Each(providerByNameQuery, []any{name}, func(scan func(...any) error) (err error) {
-			p, sealed, err = scanProvider(scan)
-			return err
-		})
+		_, err := r.Get(providerByNameQuery, []any{name}, &sealed, db.Fields(&p))
+		return err
 	})
 	if err == nil && sealed == nil {
 		err = api.Problemf(api.CodeNotFound, "there is no provider %.40q", name)
@@ -299,37 +301,16 @@ func checkRoleOffered(p api.Provider, role string) error {
 	return api.Problemf(api.CodeForbidden, "cannot grant role %q: provider %s does not offer it; see muster secret provider ls, or ask an admin to run muster secret provider set-roles", role, p.Name)
 }
 
-func scanProvider(scan func(...any) error) (p api.Provider, sealed []byte, err error) {
-	var at int64
-	var roles string
-	if err = scan(&p.Name, &p.Kind, &p.Address, &sealed, &at, &p.AddedBy, &roles); err == nil {
-		err = json.Unmarshal([]byte(roles), &p.Roles)
-	}
-	p.AddedAt = db.FromMicros(at)
-	return p, sealed, err
-}
-
-func findProvider(from db.Querier, name string) (found *api.Provider, err error) {
-	err = from.Each(providerByNameQuery, []any{name}, func(scan func(...any) error) error {
-		p, _, err := scanProvider(scan)
-		found = &p
-		return err
-	})
-	return found, err
+func findProvider(from db.Querier, name string) (*api.Provider, error) {
+	var p api.Provider
+	found, err := from.Get(providerByNameQuery, []any{name}, new([]byte), db.Fields(&p))
+	return db.OrNil(p, found, err)
 }
 
 // Providers returns the services at which nodes can be granted access,
 // without their credentials.
-func (s *Service) Providers(ctx context.Context) (all []api.Provider, err error) {
-	err = s.Read(ctx, "listing providers", func(r *db.ReadTx) error {
-		all = []api.Provider{}
-		return r.Each(allProvidersQuery, nil, func(scan func(...any) error) error {
-			p, _, err := scanProvider(scan)
-			all = append(all, p)
-			return err
-		})
-	})
-	return all, err
+func (s *Service) Providers(ctx context.Context) ([]api.Provider, error) {
+	return db.OrEmpty(db.QueryRows[api.Provider](ctx, s.DB, "listing providers", allProvidersQuery))
 }
 
 // RemoveProvider deletes a provider and the records of its revoked
@@ -429,11 +410,9 @@ func createGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (
 
 func findGrants(from db.Querier, q *db.Query, args ...any) ([]grantRow, error) {
 	return db.Collect(from, q, args, func(scan func(...any) error) (g grantRow, err error) {
-		var created, changed, retryAt int64
-		err = scan(&g.NodeID, &g.Provider, &g.Kind, &g.Name, &g.MemberOf, &g.State, &created, &g.CreatedBy, &changed, &g.Attempts, &g.Error, &retryAt, &g.secret, &g.provider, &g.creations, &g.recheckUntil)
-		g.CreatedAt, g.ChangedAt = db.FromMicros(created), db.FromMicros(changed)
-		if g.State == api.GrantPending || g.State == api.GrantRevoking {
-			g.RetryAt = db.FromNullableMicros(&retryAt)
+		err = scan(&g.secret, &g.provider, &g.creations, &g.recheckUntil, db.Fields(&g.Grant))
+		if g.State != api.GrantPending && g.State != api.GrantRevoking {
+			g.RetryAt = nil
 		}
 		return g, err
 	})

@@ -177,13 +177,11 @@ func findComparedRows(r *db.ReadTx) (rows comparedRows, err error) {
 	return rows, r.Each(allAcceptancesQuery, nil, func(scan func(...any) error) error {
 		var uuid, property string
 		var a comparison.Accepted
-		var at int64
-		err := scan(&uuid, &property, &a.Value, &at, &a.By)
+		err := scan(&uuid, &property, &a.Value, &a.At, &a.By)
 		if m := byUUID[uuid]; m != nil {
 			if m.Accepted == nil {
 				m.Accepted = map[string]comparison.Accepted{}
 			}
-			a.At = db.FromMicros(at)
 			m.Accepted[property] = a
 		}
 		return err

@@ -53,7 +53,7 @@ func (s *Service) Conditions(ctx context.Context, f api.ConditionFilter) (api.Pa
 	db.EqualOneOf(q, "severity", "severity", f.Severity, api.ConditionSeverities)
 	return db.QueryPage(ctx, s.DB, "listing conditions", q,
 		func(scan func(...any) error) (m api.MachineCondition, err error) {
-			c, err := store.ScanCondition(scan, &m.ServerUUID, &m.NodeID, &m.Machine)
+			c, err := store.ScanCondition(db.WithColumns(scan, &m.ServerUUID, &m.NodeID, &m.Machine))
 			m.Condition = c.Condition
 			return m, err
 		})
@@ -90,16 +90,9 @@ func findMachineConditions(from db.Querier, uuid string, now time.Time) (m api.M
 	if err != nil {
 		return m, err
 	}
-	checks, err := db.Collect(from, machineChecksQuery, []any{uuid}, scanCheck)
+	checks, err := db.Select[api.ConditionCheck](from, machineChecksQuery, uuid)
 	m.ServerUUID, m.Conditions, m.Checks = uuid, condition.Current(records), condition.Checks(checks, now)
 	return m, err
-}
-
-func scanCheck(scan func(...any) error) (c api.ConditionCheck, err error) {
-	var at int64
-	err = scan(&c.Source, &at, &c.Unchecked)
-	c.CheckedAt = db.FromMicros(at)
-	return c, err
 }
 
 // AcknowledgeConditions implements api.ConditionService.
@@ -140,7 +133,7 @@ func (s *Service) FleetConditions(ctx context.Context) (map[string][]api.Conditi
 		all := map[string][]api.Condition{}
 		err := r.Each(listedConditionsQuery, nil, func(scan func(...any) error) error {
 			var uuid string
-			c, err := store.ScanCondition(scan, &uuid)
+			c, err := store.ScanCondition(db.WithColumns(scan, &uuid))
 			all[uuid] = append(all[uuid], c.Condition)
 			return err
 		})

@@ -16,7 +16,7 @@ import (
 
 var diskList = db.DefineList(&db.List{Name: "disks/list", Key: []db.Key{db.TextKey("node_id"), db.IntKey("created_at"), db.TextKey("disk_id")},
 	Within: "node_id IN " + db.LimitedNodes,
-	Select: `SELECT ` + store.NodeNameOf("disks.node_id") + `, ` + store.DiskColumns + ` FROM disks`})
+	Select: `SELECT ` + store.NodeNameOf("disks.node_id") + ` AS node_name, ` + store.DiskColumns + ` FROM disks`})
 
 // DiskTitle returns a disk's display name for error messages, or its ID if the disk
 // cannot be read.
@@ -148,7 +148,7 @@ func (s *Service) ListDisks(ctx context.Context, f api.DiskFilter) (page api.Pag
 		if err != nil {
 			return err
 		}
-		if page, err = db.ReadSelectedPage(r, q, store.ScanNamedDisk, selected, func(d api.NodeDisk) string { return d.ID }); err != nil {
+		if page, err = db.ReadSelectedPage(r, q, store.ScanNodeDisk, selected, func(d api.NodeDisk) string { return d.ID }); err != nil {
 			return err
 		}
 		if err := AddDiskHealth(r, page.Items); err != nil {
@@ -156,7 +156,7 @@ func (s *Service) ListDisks(ctx context.Context, f api.DiskFilter) (page api.Pag
 		}
 		on := map[string][]api.Claim{}
 		err = r.EachBatch(diskClaimsQuery, db.ColumnOf(page.Items, func(d api.NodeDisk) string { return d.NodeID }), func(scan func(...any) error) error {
-			c, err := store.ScanClaim(scan)
+			c, err := db.Row[api.Claim](scan)
 			on[c.DiskID] = append(on[c.DiskID], c)
 			return err
 		})

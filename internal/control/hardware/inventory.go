@@ -2,7 +2,6 @@ package hardware
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -61,13 +60,8 @@ func (s *Service) NodeInventory(ctx context.Context, nodeID string, number int64
 	return c, nil
 }
 
-func findCollection(from db.Querier, n inventoryTarget, number int64) (c api.Collection, err error) {
-	found := false
-	err = from.Each(collectionByNumberQuery, []any{n.uuid, number}, func(scan func(...any) error) error {
-		found = true
-		c, err = scanCollection(scan)
-		return err
-	})
+func findCollection(from db.Querier, n inventoryTarget, number int64) (api.Collection, error) {
+	c, found, err := db.CollectOne(from, collectionByNumberQuery, []any{n.uuid, number}, scanCollection)
 	switch {
 	case err != nil || found:
 	case number == 0:
@@ -78,14 +72,9 @@ func findCollection(from db.Querier, n inventoryTarget, number int64) (c api.Col
 	return c, err
 }
 
-func scanCollection(scan func(...any) error) (c api.Collection, err error) {
-	var at int64
-	var document string
-	if err := scan(&c.ServerUUID, &c.Number, &c.NodeID, &c.Source, &at, &document); err != nil {
-		return c, err
-	}
-	c.CollectedAt, c.Hardware = db.FromMicros(at), new(api.Hardware)
-	if err := json.Unmarshal([]byte(document), c.Hardware); err != nil {
+func scanCollection(scan db.Scan) (c api.Collection, err error) {
+	c.Hardware = new(api.Hardware)
+	if err := scan(db.Fields(&c)); err != nil {
 		return c, fmt.Errorf("inventory %d of %s: %w", c.Number, c.ServerUUID, err)
 	}
 	return c, nil
@@ -99,13 +88,8 @@ func (s *Service) NodeInventories(ctx context.Context, nodeID string) (cs []api.
 		if err != nil {
 			return err
 		}
-		cs = []api.Collection{}
-		return r.Each(machineCollectionsQuery, []any{n.uuid}, func(scan func(...any) error) error {
-			c, err := scanCollection(scan)
-			c.Hardware = nil
-			cs = append(cs, c)
-			return err
-		})
+		cs, err = db.OrEmpty(db.Select[api.Collection](r, machineCollectionsQuery, n.uuid))
+		return err
 	})
 	return cs, err
 }
@@ -174,18 +158,13 @@ func defaultDiffRange(nodeID string, all []api.Collection, from, to int64) (int6
 
 // findOtherLocation returns the other machine that has a disk now or had it most recently, or
 // nil.
-func findOtherLocation(from db.Querier, identity, except string) (at *api.DiskLocation, err error) {
-	if err = from.Each(otherDiskLocationsQuery, []any{identity, except}, func(scan func(...any) error) error {
-		if at != nil {
-			return nil
-		}
-		at = new(api.DiskLocation)
-		var until *int64
-		err := scan(&at.ServerUUID, &at.Slot, &until)
-		at.Until = db.FromNullableMicros(until)
-		return err
-	}); err != nil || at == nil {
+func findOtherLocation(from db.Querier, identity, except string) (*api.DiskLocation, error) {
+	at, err := db.OrNil(db.Get[api.DiskLocation](from, otherDiskLocationsQuery, identity, except))
+	if err != nil {
 		return nil, err
+	}
+	if at == nil {
+		return nil, nil
 	}
 	n, err := store.FindNode(from, at.ServerUUID)
 	at.NodeID, at.Hostname = n.ID, n.Hostname
@@ -210,7 +189,10 @@ var (
 	amendCollectionQuery = db.Define("collections/amend", `UPDATE collections SET digest = $3, document = $4 WHERE server_uuid = $1 AND number = $2`)
 	trimCollectionQuery  = db.Define("collections/trim", `DELETE FROM collections WHERE server_uuid = $1 AND number <= $2`)
 
-	diskLocationsQuery   = db.Define("disk-locations/machine", `SELECT identity, slot, until FROM disk_locations WHERE server_uuid = $1`)
+	diskLocationsQuery = db.Define("disk-locations/machine", `
+SELECT identity, slot, until IS NOT NULL AS removed
+FROM disk_locations
+WHERE server_uuid = $1`)
 	setDiskLocationQuery = db.Define("disk-locations/set", `
 INSERT INTO disk_locations (identity, server_uuid, slot, since, until) VALUES ($1, $2, $3, $4, NULL)
 ON CONFLICT (identity, server_uuid) DO UPDATE SET slot = excluded.slot, since = excluded.since, until = NULL`)
@@ -274,19 +256,11 @@ func SaveCollection(t *store.Tx, m *store.Machine, from api.CollectionSource, h 
 // SaveDiskLocations updates the location history of the machine's disks.
 func SaveDiskLocations(t *store.Tx, m *store.Machine, h api.Hardware) error {
 	type place struct {
-		slot    string
-		removed bool
+		Slot    string
+		Removed bool
 	}
-	known := map[string]place{}
-	if err := t.Each(diskLocationsQuery, []any{m.UUID}, func(scan func(...any) error) error {
-		var identity string
-		var p place
-		var until *int64
-		err := scan(&identity, &p.slot, &until)
-		p.removed = until != nil
-		known[identity] = p
-		return err
-	}); err != nil {
+	known, err := db.Map[string, place](t, diskLocationsQuery, m.UUID)
+	if err != nil {
 		return err
 	}
 	exists := map[string]bool{}
@@ -296,7 +270,7 @@ func SaveDiskLocations(t *store.Tx, m *store.Machine, h api.Hardware) error {
 			continue
 		}
 		exists[identity] = true
-		if prev, ok := known[identity]; ok && !prev.removed && prev.slot == d.Slot {
+		if prev, ok := known[identity]; ok && !prev.Removed && prev.Slot == d.Slot {
 			continue
 		}
 		if _, err := t.Exec(setDiskLocationQuery, identity, m.UUID, d.Slot, db.Micros(t.Now)); err != nil {
@@ -304,7 +278,7 @@ func SaveDiskLocations(t *store.Tx, m *store.Machine, h api.Hardware) error {
 		}
 	}
 	for _, identity := range slices.Sorted(maps.Keys(known)) {
-		if known[identity].removed || exists[identity] {
+		if known[identity].Removed || exists[identity] {
 			continue
 		}
 		if _, err := t.Exec(endDiskLocationQuery, identity, m.UUID, db.Micros(t.Now)); err != nil {
@@ -314,7 +288,7 @@ func SaveDiskLocations(t *store.Tx, m *store.Machine, h api.Hardware) error {
 	if len(known) <= MaxFormerDisks {
 		return nil
 	}
-	_, err := t.Exec(trimDiskLocationsQuery, m.UUID, MaxFormerDisks)
+	_, err = t.Exec(trimDiskLocationsQuery, m.UUID, MaxFormerDisks)
 	return err
 }
 

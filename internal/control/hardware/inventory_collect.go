@@ -15,13 +15,18 @@ import (
 
 const (
 	collectionHeadColumns = `server_uuid, number, node_id, source, collected_at`
-	collectionColumns     = collectionHeadColumns + `, document`
+	collectionColumns     = collectionHeadColumns + `, document AS hardware`
 )
 
 var (
 	collectionByNumberQuery = db.Define("collections/get", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 AND number = $2`)
-	machineCollectionsQuery = db.Define("collections/of", `SELECT `+collectionHeadColumns+`, '{}' FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
-	otherDiskLocationsQuery = db.Define("disk-locations/disk", `SELECT server_uuid, slot, until FROM disk_locations WHERE identity = $1 AND server_uuid <> $2 ORDER BY until IS NOT NULL, since DESC, server_uuid`)
+	machineCollectionsQuery = db.Define("collections/of", `SELECT `+collectionHeadColumns+` FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
+	otherDiskLocationsQuery = db.Define("disk-locations/disk", `
+SELECT server_uuid, slot, until
+FROM disk_locations
+WHERE identity = $1 AND server_uuid <> $2
+ORDER BY until IS NOT NULL, since DESC, server_uuid
+LIMIT 1`)
 
 	setDiskMissingQuery = db.Define("disks/missing", `UPDATE disks SET missing_since = $2 WHERE disk_id = $1`)
 )

@@ -3,7 +3,6 @@ package hardware
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -44,13 +43,9 @@ type nodeInventory struct {
 	disks        []api.HardwareDisk
 }
 
-func scanNodeInventory(scan func(...any) error) (n nodeInventory, err error) {
-	var document *string
-	if err := scan(&n.createdAt, &n.id, &n.hostname, &document); err != nil || document == nil {
-		return n, err
-	}
+func scanNodeInventory(scan db.Scan) (n nodeInventory, err error) {
 	var h struct{ Disks []api.HardwareDisk }
-	if err := json.Unmarshal([]byte(*document), &h); err != nil {
+	if err := scan(&n.createdAt, &n.id, &n.hostname, db.JSON(&h)); err != nil {
 		return n, fmt.Errorf("inventory of node %s: %w", n.id, err)
 	}
 	n.disks = h.Disks
@@ -230,9 +225,8 @@ func (s *Service) UnadoptedMachines(ctx context.Context, f api.UnadoptedMachineF
 
 func (s *Service) scanUnadoptedMachine(scan func(...any) error) (m api.UnadoptedMachine, err error) {
 	var id string
-	var seen int64
-	err = scan(&id, &m.ServerUUID, &m.Vendor, &m.Part, &m.Serial, &m.Hostname, &m.State, &seen)
-	m.LastSeen, m.Next = db.FromMicros(seen), nextEnrollmentStep[api.RegistrationState(m.State)]
+	err = scan(&id, &m.ServerUUID, &m.Vendor, &m.Part, &m.Serial, &m.Hostname, &m.State, &m.LastSeen)
+	m.Next = nextEnrollmentStep[api.RegistrationState(m.State)]
 	if m.State == string(api.MachineConflict) {
 		m.Next = "muster machine show " + id
 	} else if at, ok := s.LastHeartbeat(id); ok && at.After(m.LastSeen) {

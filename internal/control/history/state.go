@@ -8,7 +8,10 @@ import (
 	"muster.internal/internal/proto/checkpoint"
 )
 
-var getRecoveryQuery = db.Define("recovery/get", `SELECT active, since, cause, restored_seq, restored_at, lost, resumed, journaled FROM recovery WHERE id = 1`)
+var getRecoveryQuery = db.Define("recovery/get", `
+SELECT lost, active, since, cause, restored_seq, restored_at, resumed, journaled
+FROM recovery
+WHERE id = 1`)
 
 // A State is the stored state of recovery mode.
 type State struct {
@@ -29,13 +32,11 @@ type State struct {
 
 // FindState reads the state of recovery mode.
 func FindState(from db.Querier, signer *checkpoint.Signer) (st State, err error) {
-	var since, restoredAt int64
 	var lost string
-	found, err := from.Get(getRecoveryQuery, nil, &st.Active, &since, &st.Cause, &st.RestoredSeq, &restoredAt, &lost, &st.Resumed, &st.Journaled)
+	found, err := from.Get(getRecoveryQuery, nil, &lost, db.Fields(&st))
 	if err != nil || !found {
 		return st, err
 	}
-	st.Since, st.RestoredAt = db.FromMicros(since), db.FromMicros(restoredAt)
 	st.Lost, _ = checkpoint.Parse(lost)     // zero if there is none
 	resumed, _ := signer.Verify(st.Resumed) // likewise
 	st.Incarnation, st.ResumedAt = resumed.Incarnation, resumed.At

@@ -172,12 +172,11 @@ func (s *Service) BootImages(ctx context.Context) (digests map[string]bool, err 
 			digests[ref.Digest] = true
 		}
 		delete(digests, "")
-		return r.Each(assignedImagesQuery, nil, func(scan func(...any) error) error {
-			var digest string
-			err := scan(&digest)
+		assigned, err := db.Select[string](r, assignedImagesQuery)
+		for _, digest := range assigned {
 			digests[digest] = true
-			return err
-		})
+		}
+		return err
 	})
 	return digests, err
 }
@@ -327,16 +326,12 @@ func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 // FindRolloutImages returns the images of the unfinished reboot rollouts.
 func FindRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
 	err = from.Each(activeRebootsQuery, nil, func(scan func(...any) error) error {
-		var document string
-		if err := scan(&document); err != nil {
-			return err
-		}
 		type withImage struct{ Image api.ImageRef }
 		var r struct { // the part of an api.Rollout that names images
 			withImage
 			Nodes []withImage // in a rollback, each node has its own
 		}
-		err := json.Unmarshal([]byte(document), &r)
+		err := scan(db.JSON(&r))
 		for _, n := range append(r.Nodes, r.withImage) {
 			if n.Image.Digest != "" && !slices.Contains(all, n.Image) {
 				all = append(all, n.Image)

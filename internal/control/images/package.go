@@ -29,23 +29,15 @@ INSERT INTO packages (name, version, arch, format, digest, size, added_at, added
 	packageBlobsQuery = db.Define("packages/blobs", `SELECT digest, name FROM packages`)
 )
 
-func scanPackage(scan func(...any) error) (p api.AgentPackage, err error) {
-	var format string
-	var added int64
-	err = scan(&p.Name, &p.Version, &p.Arch, &format, &p.Digest, &p.Size, &added, &p.AddedBy)
-	p.Format, p.AddedAt = api.PackageFormat(format), db.FromMicros(added)
-	return p, err
-}
-
 func findPackages(from db.Querier, version string) ([]api.AgentPackage, error) {
-	return db.Collect(from, packagesOfVersionQuery, []any{version}, scanPackage)
+	return db.Select[api.AgentPackage](from, packagesOfVersionQuery, version)
 }
 
 // Packages returns one page of the agent's packages.
 func (s *Service) Packages(ctx context.Context, f api.PackageFilter) (api.Page[api.AgentPackage], error) {
 	q := packageList.Page(f.Paging)
 	q.Search(f.Search, "name")
-	return db.QueryPage(ctx, s.DB, "listing packages", q, scanPackage)
+	return db.QueryPage(ctx, s.DB, "listing packages", q, db.Row[api.AgentPackage])
 }
 
 func (s *Service) findPackage(ctx context.Context, ref api.PackageRef) (api.AgentPackage, error) {

@@ -83,7 +83,7 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		return r.Each(runningInstallsQuery, nil, func(scan func(...any) error) error {
 			var i api.Install
 			var bundle, booter string
-			var deadline *int64
+			var deadline *time.Time
 			err := scan(&i.ServerUUID, &i.Attempt, &i.Session, &bundle, &deadline, &i.OperationID, &i.CloudImage.Name, &i.CloudImage.Digest, &booter)
 			if err != nil {
 				return err
@@ -92,8 +92,8 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 				return nil
 			}
 			i.Taken = bundle == "taken"
-			if at := db.FromNullableMicros(deadline); at != nil {
-				i.Deadline = *at
+			if deadline != nil {
+				i.Deadline = *deadline
 			}
 			f.Installs = append(f.Installs, i)
 			return nil

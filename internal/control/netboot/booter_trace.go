@@ -141,23 +141,13 @@ func (s *Service) Traces(ctx context.Context, mac string) ([]api.BootTrace, erro
 	if err != nil {
 		return nil, err
 	}
-	var ts []api.BootTrace
-	err = s.Read(ctx, "reading boot traces", func(r *db.ReadTx) error {
-		ts = ts[:0]
-		return r.Each(tracesByMACQuery, []any{mac}, func(scan func(...any) error) error {
-			var document string
-			if err := scan(&document); err != nil {
-				return err
-			}
-			var v api.BootTrace
-			if err := json.Unmarshal([]byte(document), &v); err != nil {
-				return fmt.Errorf("trace of %s: %w", mac, err)
-			}
-			ts = append(ts, v)
-			return nil
-		})
+	return db.Load(ctx, s.Read, "reading boot traces", func(r *db.ReadTx) ([]api.BootTrace, error) {
+		traces, err := db.Collect(r, tracesByMACQuery, []any{mac}, db.Document[api.BootTrace])
+		if err != nil {
+			return nil, fmt.Errorf("trace of %s: %w", mac, err)
+		}
+		return traces, nil
 	})
-	return ts, err
 }
 
 // ExpireTraces deletes the boot traces that exceed the age or count limit. It writes

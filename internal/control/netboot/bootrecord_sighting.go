@@ -333,15 +333,11 @@ func (a *admission) machineForNIC(mac string) (uuid string, err error) {
 // macOwner returns the UUID of the only registered machine that has a NIC, or "" if
 // none or several do.
 func macOwner(from db.Querier, mac string) (uuid string, err error) {
-	n := 0
-	err = from.Each(store.EvidenceHoldersQuery, []any{"mac", mac}, func(scan func(...any) error) error {
-		n++
-		return scan(&uuid)
-	})
-	if n != 1 {
-		uuid = ""
+	holders, err := db.Select[string](from, store.EvidenceHoldersQuery, "mac", mac)
+	if len(holders) != 1 {
+		return "", err
 	}
-	return uuid, err
+	return holders[0], err
 }
 
 func describeProvenance(booter string, v api.Sighting) string {

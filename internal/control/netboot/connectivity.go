@@ -17,8 +17,10 @@ import (
 const BooterSilence = status.BooterSilence
 
 var booterSessionsQuery = db.Define("links/of-booter", `
-SELECT server_uuid, session, session_run FROM registrations
-WHERE session_booter = $1 AND session <> '' AND session_seq <= $2 AND state IN ('awaiting_setup', 'setting_up') ORDER BY server_uuid`)
+SELECT server_uuid AS uuid, session_booter AS booter, session, session_run AS run
+FROM registrations
+WHERE session_booter = $1 AND session <> '' AND session_seq <= $2 AND state IN ('awaiting_setup', 'setting_up')
+ORDER BY server_uuid`)
 
 // EndBusSession records that a machine's boot bus session ended. It cancels a setup
 // approval whose credential bundle was not fetched, since the bundle can no longer be
@@ -66,14 +68,8 @@ type OpenSession struct{ UUID, Booter, Session, Run string }
 
 // booterSessions returns the boot bus sessions announced through a booter up to a
 // change feed position.
-func booterSessions(t *store.Tx, booter string, upTo int64) (all []OpenSession, err error) {
-	err = t.Each(booterSessionsQuery, []any{booter, upTo}, func(scan func(...any) error) error {
-		h := OpenSession{Booter: booter}
-		err := scan(&h.UUID, &h.Session, &h.Run)
-		all = append(all, h)
-		return err
-	})
-	return all, err
+func booterSessions(t *store.Tx, booter string, upTo int64) ([]OpenSession, error) {
+	return db.Select[OpenSession](t, booterSessionsQuery, booter, upTo)
 }
 
 // reconcileBusSessions ends the boot bus sessions that are attributed to a booter but

@@ -20,7 +20,7 @@ var (
 INSERT INTO root_passwords (server_uuid, sealed, set_at, set_by) VALUES ($1, $2, $3, $4)
 ON CONFLICT (server_uuid) DO UPDATE SET sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by, last_nonce = NULL, fetched_at = NULL`)
 	markRootPasswordFetchedQuery = db.Define("root-passwords/taken", `UPDATE root_passwords SET last_nonce = $2, fetched_at = $3 WHERE server_uuid = $1`)
-	rootPasswordMachinesQuery    = db.Define("root-passwords/machines", `SELECT server_uuid FROM root_passwords`)
+	rootPasswordMachinesQuery    = db.Define("root-passwords/machines", `SELECT server_uuid, TRUE FROM root_passwords`)
 	rootPasswordQuery            = db.Define("root-passwords/get", `SELECT sealed, set_at, set_by, last_nonce, fetched_at FROM root_passwords WHERE server_uuid = $1`)
 )
 
@@ -115,13 +115,7 @@ func recordPasswordChange(t *store.Tx, m *store.Machine, action string) error {
 // markPasswords sets RootPassword on each enrolled boot record whose machine has a root
 // password.
 func markPasswords(from db.Querier, rs []api.BootRecord) error {
-	have := map[string]bool{}
-	err := from.Each(rootPasswordMachinesQuery, nil, func(scan func(...any) error) error {
-		var uuid string
-		err := scan(&uuid)
-		have[uuid] = true
-		return err
-	})
+	have, err := db.Map[string, bool](from, rootPasswordMachinesQuery)
 	for i := range rs {
 		rs[i].RootPassword = rs[i].State == api.Enrolled && have[rs[i].ServerUUID]
 	}
@@ -199,15 +193,9 @@ func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.Boo
 // if it has none.
 func FindRootPassword(from db.Querier, uuid string) (*api.RootPasswordSet, error) {
 	var sealed, nonce []byte
-	var at int64
-	var fetched *int64
-	p := new(api.RootPasswordSet)
-	found, err := from.Get(rootPasswordQuery, []any{uuid}, &sealed, &at, &p.SetBy, &nonce, &fetched)
-	if err != nil || !found {
-		return nil, err
-	}
-	p.SetAt, p.FetchedAt = db.FromMicros(at), db.FromNullableMicros(fetched)
-	return p, nil
+	var p api.RootPasswordSet
+	found, err := from.Get(rootPasswordQuery, []any{uuid}, &sealed, &p.SetAt, &p.SetBy, &nonce, &p.FetchedAt)
+	return db.OrNil(p, found, err)
 }
 
 // cryptHashPattern matches a stored root password: a SHA-512 crypt(3) hash whose

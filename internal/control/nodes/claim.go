@@ -21,7 +21,7 @@ VALUES ($1, $2, $3, $4, $5, 'active', $6, '', '', $6, $7, $8, $9)`)
 	claimByIDQuery  = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
 	claimList       = db.DefineList(&db.List{Name: "claims/list", Key: []db.Key{db.IntKey("c.created_at"), db.TextKey("c.claim_id")},
 		Within: "c.node_id IN " + db.LimitedNodes,
-		Select: `SELECT ` + store.NodeNameOf("c.node_id") + `, ` + store.ClaimColumns + ` FROM claims c`})
+		Select: `SELECT ` + store.NodeNameOf("c.node_id") + ` AS node_name, ` + store.ClaimColumns + ` FROM claims c`})
 	expiredClaimsQuery = db.Define("claims/due", store.SelectClaims+` WHERE c.state <> 'released' AND c.expires_at <= $1 ORDER BY c.expires_at, c.claim_id`)
 	OldClaimsQuery     = db.Define("expiry/claims-old", `SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)
 )
@@ -50,9 +50,7 @@ func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.C
 	q.Equal("c.holder", f.Holder)
 	q.Search(f.Search, "c.claim_id", "c.holder", "c.reason")
 	return db.QueryPage(ctx, s.DB, "listing claims", q, func(scan func(...any) error) (api.Claim, error) {
-		var node string
-		c, err := store.ScanClaim(db.WithColumns(scan, &node))
-		c.NodeName = node
+		c, err := db.Row[api.Claim](scan)
 		s.grace.setGraceUntil(&c)
 		return c, err
 	})

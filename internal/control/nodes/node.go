@@ -101,11 +101,7 @@ func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, 
 		if d.Link, err = store.FindLink(r, nodeID); err != nil {
 			return err
 		}
-		if err := r.Each(store.NodeDisksQuery, []any{nodeID}, func(scan func(...any) error) error {
-			k, err := store.ScanNodeDisk(scan)
-			d.Disks = append(d.Disks, k)
-			return err
-		}); err != nil {
+		if d.Disks, err = db.OrEmpty(store.FindNodeDisks(r, nodeID)); err != nil {
 			return err
 		}
 		if err := hardware.AddDiskHealth(r, d.Disks); err != nil {

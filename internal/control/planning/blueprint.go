@@ -20,7 +20,7 @@ import (
 
 var (
 	blueprintList = db.DefineList(&db.List{Name: "blueprints/list", Key: []db.Key{db.IntKey("number")}, Descending: true,
-		Select: store.SelectBlueprints + ` FROM blueprints`})
+		Select: `SELECT ` + store.BlueprintColumns + ` FROM blueprints`})
 	recentReportsQuery = db.Define("blueprints/reports", `SELECT number, created_at, created_by, reason, report FROM blueprints WHERE number > 0 ORDER BY number DESC LIMIT $1`)
 	setPlanningQuery   = db.Define("blueprints/planning", `UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)
 )
@@ -330,9 +330,8 @@ func (s *Service) LastChange(ctx context.Context, kind api.Subject, id string) (
 		found = nil
 		return r.Each(recentReportsQuery, []any{lastChangeSearchDepth}, func(scan func(...any) error) error {
 			c := &api.ExplainedChange{}
-			var at int64
 			var encodedReport []byte
-			if err := scan(&c.Number, &at, &c.By, &c.Reason, &encodedReport); err != nil || found != nil {
+			if err := scan(&c.Number, &c.At, &c.By, &c.Reason, &encodedReport); err != nil || found != nil {
 				return err
 			}
 			var report api.PlanReport
@@ -344,7 +343,7 @@ func (s *Service) LastChange(ctx context.Context, kind api.Subject, id string) (
 					c.Lines = append(c.Lines, report.Done[i])
 				}
 			}
-			if c.At = db.FromMicros(at); len(c.Lines) > 0 {
+			if len(c.Lines) > 0 {
 				found = c
 			}
 			return nil
@@ -361,7 +360,7 @@ func (s *Service) Blueprints(ctx context.Context, f api.BlueprintFilter) (page a
 			return err
 		}
 		page, err = db.ReadPage(r, blueprintList.Page(f.Paging), func(scan func(...any) error) (api.BlueprintEntry, error) {
-			e, err := store.ScanBlueprint(scan)
+			e, err := db.Row[api.BlueprintEntry](scan)
 			e.Target = e.Number == target.Number
 			return e, err
 		})

@@ -11,10 +11,15 @@ import (
 
 var (
 	newestChainQuery = db.Define("blueprints/newest-chain", `
-SELECT number, length(document) FROM blueprints
-WHERE number >= (SELECT number FROM blueprints WHERE number > 0 AND whole ORDER BY number DESC LIMIT 1) ORDER BY number`)
+SELECT number, length(document) AS bytes
+FROM blueprints
+WHERE number >= (SELECT number FROM blueprints WHERE number > 0 AND whole ORDER BY number DESC LIMIT 1)
+ORDER BY number`)
 	blueprintSizesQuery = db.Define("blueprints/sizes", `
-SELECT number, length(document) + length(report) FROM blueprints WHERE number > 0 ORDER BY number DESC`)
+SELECT number, length(document) + length(report) AS bytes
+FROM blueprints
+WHERE number > 0
+ORDER BY number DESC`)
 	oldestKeptQuery      = db.Define("blueprints/oldest-kept", `SELECT number, whole FROM blueprints WHERE number >= $1 ORDER BY number LIMIT 1`)
 	makeWholeQuery       = db.Define("blueprints/make-whole", `UPDATE blueprints SET whole = TRUE, document = $2 WHERE number = $1`)
 	pruneBlueprintsQuery = db.Define("blueprints/prune", `DELETE FROM blueprints WHERE number < $1`)
@@ -30,17 +35,12 @@ const (
 )
 
 // A storedSize is the size of a blueprint in the database.
-type storedSize struct{ number, bytes int64 }
-
-func scanStoredSize(scan func(...any) error) (s storedSize, err error) {
-	err = scan(&s.number, &s.bytes)
-	return s, err
-}
+type storedSize struct{ Number, Bytes int64 }
 
 // encodeDocument encodes b, a child of the target parent, as a delta or whole. It is whole once the
 // deltas since the last whole one have outgrown that, which bounds the work of loading any blueprint.
 func encodeDocument(from db.Querier, parent, b *api.Blueprint) (document []byte, whole bool, err error) {
-	chain, err := db.Collect(from, newestChainQuery, nil, scanStoredSize)
+	chain, err := db.Select[storedSize](from, newestChainQuery)
 	if err != nil {
 		return nil, false, err
 	}
@@ -54,11 +54,11 @@ func encodeDocument(from db.Querier, parent, b *api.Blueprint) (document []byte,
 
 // isChainFull reports whether a whole blueprint must follow chain, which is a whole one and its deltas.
 func isChainFull(chain []storedSize) bool {
-	room := chain[0].bytes
+	room := chain[0].Bytes
 	for _, delta := range chain[1:] {
-		room -= delta.bytes
+		room -= delta.Bytes
 	}
-	return room <= 0 || (chain[len(chain)-1].number+1)%BlueprintBatch == 0
+	return room <= 0 || (chain[len(chain)-1].Number+1)%BlueprintBatch == 0
 }
 
 // limitHistory prunes the batches of blueprints that exceed the limits. target is the number of the new target.
@@ -66,7 +66,7 @@ func limitHistory(t *store.Tx, target int64) error {
 	if target%BlueprintBatch != 0 {
 		return nil
 	}
-	all, err := db.Collect(t, blueprintSizesQuery, nil, scanStoredSize)
+	all, err := db.Select[storedSize](t, blueprintSizesQuery)
 	if err == nil {
 		_, err = pruneBlueprints(t, firstKept(all))
 	}
@@ -75,10 +75,10 @@ func limitHistory(t *store.Tx, target int64) error {
 
 // firstKept returns the number of the oldest blueprint to keep. all begins with the target.
 func firstKept(all []storedSize) int64 {
-	target, total := all[0].number, int64(0)
+	target, total := all[0].Number, int64(0)
 	for _, b := range all {
-		if total += b.bytes; total > MaxBlueprintBytes && b.number < target-BlueprintBatch {
-			return max(target-MaxBlueprints, b.number-b.number%BlueprintBatch+BlueprintBatch) // its whole batch goes
+		if total += b.Bytes; total > MaxBlueprintBytes && b.Number < target-BlueprintBatch {
+			return max(target-MaxBlueprints, b.Number-b.Number%BlueprintBatch+BlueprintBatch) // its whole batch goes
 		}
 	}
 	return target - MaxBlueprints

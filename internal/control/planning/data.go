@@ -83,18 +83,13 @@ func abandonData(t *store.Tx, all []blueprint.Abandonment) error {
 }
 
 var keptHardwareQuery = db.Define("impact/kept", `
-SELECT node_id FROM nodes WHERE state <> 'decommissioned' AND policy <> 'expunged' UNION ALL
-SELECT disk_id FROM disks WHERE state <> 'decommissioned' AND policy <> 'expunged'`)
+SELECT node_id, TRUE FROM nodes WHERE state <> 'decommissioned' AND policy <> 'expunged'
+UNION ALL
+SELECT disk_id, TRUE FROM disks WHERE state <> 'decommissioned' AND policy <> 'expunged'`)
 
 // findLostHardware returns a function that reports whether a node or disk is expunged or gone.
 func findLostHardware(t *store.Tx) (isLost func(id string) bool, err error) {
-	kept := map[string]bool{}
-	err = t.Each(keptHardwareQuery, nil, func(scan func(...any) error) error {
-		var id string
-		err := scan(&id)
-		kept[id] = true
-		return err
-	})
+	kept, err := db.Map[string, bool](t, keptHardwareQuery)
 	return func(id string) bool { return !kept[id] }, err
 }
 

@@ -1,7 +1,6 @@
 package planning
 
 import (
-	"encoding/json"
 	"slices"
 
 	"muster.internal/api"
@@ -145,11 +144,8 @@ func loadPlacementRules(t *store.Tx) (in *planner.Input, err error) {
 	disks := map[string][]planner.Disk{}
 	if err := t.Each(diskLabelsQuery, nil, func(scan func(...any) error) error {
 		var d planner.Disk
-		var node, labels string
-		if err := scan(&d.ID, &node, &labels); err != nil {
-			return err
-		}
-		err := json.Unmarshal([]byte(labels), &d.Labels)
+		var node string
+		err := scan(&d.ID, &node, db.JSON(&d.Labels))
 		disks[node] = append(disks[node], d)
 		return err
 	}); err != nil {

@@ -85,12 +85,10 @@ func (*skippedJSON) UnmarshalJSON([]byte) error { return nil }
 
 // FindReport returns the report in one of a node's slots, read with decode.
 func FindReport(from db.Querier, nodeID, slot string, decode func([]byte, *resource.Report) error) (k StoredReport, err error) {
-	var finished, reported int64
 	var document string
-	if k.Found, err = from.Get(getReportQuery, []any{nodeID, slot}, &k.generation, &finished, &reported, &k.Digest, &document); err != nil || !k.Found {
+	if k.Found, err = from.Get(getReportQuery, []any{nodeID, slot}, &k.generation, &k.finished, &k.ReportedAt, &k.Digest, &document); err != nil || !k.Found {
 		return k, err
 	}
-	k.finished, k.ReportedAt = db.FromMicros(finished), db.FromMicros(reported)
 	if err := decode(ReadOnlyBytes(document), &k.Report); err != nil {
 		return k, fmt.Errorf("report of node %s: %w", nodeID, err)
 	}

@@ -19,7 +19,7 @@ import (
 )
 
 // Module documents can be large, so listings omit them.
-const selectModuleSummaries = `SELECT name, version, '', place, desired, added_at, added_by FROM modules `
+const selectModuleSummaries = `SELECT name, version, place, desired, added_at, added_by FROM modules `
 
 var (
 	moduleList = db.DefineList(&db.List{Name: "modules/list", Key: []db.Key{db.TextKey("name")},

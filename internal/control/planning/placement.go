@@ -13,14 +13,17 @@ import (
 )
 
 const (
-	placementColumns = `placement_id, module, kind, state, node_id, name, version, disk_id, transient_id, created_at, changed_at`
+	placementColumns = `placement_id AS id, module, kind, state, node_id, name, version,
+ disk_id AS disk, transient_id AS transient, created_at, changed_at`
 	selectPlacements = `SELECT ` + placementColumns + ` FROM placements `
 )
 
 var (
 	placementList = db.DefineList(&db.List{Name: "placements/list", Key: []db.Key{db.TextKey("placement_id")},
 		Within: "node_id IN " + db.LimitedNodes,
-		Select: `SELECT ` + store.NodeNameOf("placements.node_id") + `, ` + nodeHeldOf("placements.node_id") + `, ` + placementColumns + ` FROM placements`})
+		Select: `SELECT ` + store.NodeNameOf("placements.node_id") + ` AS node_name,
+ ` + nodeHeldOf("placements.node_id") + ` AS node_held, ` + placementColumns + `
+FROM placements`})
 	placementByIDQuery  = db.Define("placements/by-id", selectPlacements+`WHERE placement_id = $1`)
 	placementsByIDQuery = db.DefineBatch("placements/some", func(n int) string {
 		return selectPlacements + `WHERE placement_id IN (` + store.Placeholders(1, n) + `)`
@@ -182,7 +185,7 @@ func (f *placementSync) applyBatch(all []placementChange) error {
 	}
 	stored := map[string]*api.PlacementRecord{}
 	if err := f.EachBatch(placementsByIDQuery, ids, func(scan func(...any) error) error {
-		p, err := scanPlacement(scan)
+		p, err := db.Row[api.PlacementRecord](scan)
 		stored[p.ID] = &p
 		return err
 	}); err != nil {
@@ -340,20 +343,8 @@ func (f *placementSync) nodeOf(placement string) string {
 	return f.nodes[placement]
 }
 
-func findPlacement(from db.Querier, id string) (found *api.PlacementRecord, err error) {
-	err = from.Each(placementByIDQuery, []any{id}, func(scan func(...any) error) error {
-		p, err := scanPlacement(scan)
-		found = &p
-		return err
-	})
-	return found, err
-}
-
-func scanPlacement(scan func(...any) error) (p api.PlacementRecord, err error) {
-	var created, changed int64
-	err = scan(&p.ID, &p.Module, &p.Kind, &p.State, &p.NodeID, &p.Name, &p.Version, &p.Disk, &p.Transient, &created, &changed)
-	p.CreatedAt, p.ChangedAt = db.FromMicros(created), db.FromMicros(changed)
-	return p, err
+func findPlacement(from db.Querier, id string) (*api.PlacementRecord, error) {
+	return db.OrNil(db.Get[api.PlacementRecord](from, placementByIDQuery, id))
 }
 
 // ListPlacements returns one page of placements, without their status. Ended ones are omitted
@@ -380,11 +371,9 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 	q.Named(f.Name, []string{"name"}, "placement_id")
 	q.Search(f.Search, "placement_id", "name", "module")
 	return db.QueryPage(ctx, s.DB, "listing placements", q, func(scan func(...any) error) (api.PlacementRecord, error) {
-		var node string
-		var held api.RegistrationState
-		p, err := scanPlacement(db.WithColumns(scan, &node, &held))
-		if p.NodeName = node; !placementEnded(p.State) {
-			p.NodeHeld = held
+		p, err := db.Row[api.PlacementRecord](scan)
+		if placementEnded(p.State) {
+			p.NodeHeld = ""
 		}
 		return p, err
 	})

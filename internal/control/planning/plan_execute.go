@@ -43,7 +43,7 @@ const (
 )
 
 func findDeliveryFailures(from db.Querier) ([]api.DeliveryFailure, error) {
-	return db.Collect(from, listDeliveryFailuresQuery, nil, store.ScanDeliveryFailure)
+	return db.Select[api.DeliveryFailure](from, listDeliveryFailuresQuery)
 }
 
 // PublishDeclaration publishes a blueprint's declaration for a node, merged with the

@@ -353,7 +353,7 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		var uuid, source string
 		var state api.RegistrationState
 		var rev int64
-		var refreshed *int64
+		var refreshed *time.Time
 		var layout *string
 		if err := scan(&uuid, &state, &rev, &source, &refreshed, &layout); err != nil {
 			return err
@@ -364,7 +364,7 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		}
 		n := &all[i]
 		n.Registration, n.SourceAddress = state, source
-		n.HasInventory = refreshed != nil && !db.FromMicros(*refreshed).Before(n.CreatedAt)
+		n.HasInventory = refreshed != nil && !refreshed.Before(n.CreatedAt)
 		k := f.cacheFor(n.ID)
 		if k.registrationRev == rev {
 			return nil
@@ -454,10 +454,10 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 	}
 	if err := r.Each(fleetFaultsQuery, nil, func(scan func(...any) error) error {
 		var id string
-		var micros int64
-		err := scan(&id, &micros)
+		var since time.Time
+		err := scan(&id, &since)
 		i, exists := at[id]
-		if since := db.FromMicros(micros); exists && (all[i].FaultySince.IsZero() || since.Before(all[i].FaultySince)) {
+		if exists && (all[i].FaultySince.IsZero() || since.Before(all[i].FaultySince)) {
 			all[i].FaultySince = since
 		}
 		return err
@@ -501,11 +501,10 @@ func (f *FleetReader) loadDisks(r *nodeScope, all []FleetNode, at map[string]int
 	if err := r.Each(fleetDisksQuery, nil, func(scan func(...any) error) error {
 		var d api.NodeDisk
 		var labels string
-		var missing *int64
-		if err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &missing, &d.ReplacedBy, &d.Encrypted); err != nil {
+		if err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &d.MissingSince, &d.ReplacedBy, &d.Encrypted); err != nil {
 			return err
 		}
-		seen[d.ID], d.MissingSince = true, db.FromNullableMicros(missing)
+		seen[d.ID] = true
 		old, read := f.disks[d.ID]
 		if !read {
 			toLoad = append(toLoad, d.ID)

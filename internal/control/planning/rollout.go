@@ -258,22 +258,8 @@ func haltRefusedRollback(b *api.Blueprint, err error) bool {
 	return false
 }
 
-func findRollouts(from db.Querier, q *db.Query, args ...any) (all []api.Rollout, err error) {
-	all = []api.Rollout{}
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		r, err := scanRollout(scan)
-		all = append(all, r)
-		return err
-	})
-	return all, err
-}
-
-func scanRollout(scan func(...any) error) (r api.Rollout, err error) {
-	var document string
-	if err = scan(&document); err == nil {
-		err = json.Unmarshal([]byte(document), &r)
-	}
-	return r, err
+func findRollouts(from db.Querier, q *db.Query, args ...any) ([]api.Rollout, error) {
+	return db.OrEmpty(db.Collect(from, q, args, db.Document[api.Rollout]))
 }
 
 // minRolloutPrefix is the length of the shortest ID prefix that selects a rollout.
@@ -306,7 +292,7 @@ func (s *Service) Rollouts(ctx context.Context, f api.RolloutFilter) (api.Page[a
 	q := rolloutList.Page(f.Paging)
 	q.EqualReference("module", f.Module, store.ModuleReference)
 	q.WhereIf(f.Active, "active")
-	return db.QueryPage(ctx, s.DB, "listing rollouts", q, scanRollout)
+	return db.QueryPage(ctx, s.DB, "listing rollouts", q, db.Document[api.Rollout])
 }
 
 func (s *Service) describeStarted(ctx context.Context, ref string) (d api.RolloutDetail, err error) {

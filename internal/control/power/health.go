@@ -50,9 +50,8 @@ type HealthCheck struct {
 func findDueChecks(from db.Querier, now time.Time, limit int) ([]HealthCheck, error) {
 	args := []any{db.Micros(now), limit}
 	return db.Collect(from, dueChecksQuery, args, func(scan func(...any) error) (HealthCheck, error) {
-		c, inventoryDue := HealthCheck{BMCLease: BMCLease{BMC: &store.BMC{}}}, int64(0)
-		err := scan(&c.ID, &c.logCursor, &inventoryDue)
-		c.inventoryDueAt = db.FromMicros(inventoryDue)
+		c := HealthCheck{BMCLease: BMCLease{BMC: &store.BMC{}}}
+		err := scan(&c.ID, &c.logCursor, &c.inventoryDueAt)
 		return c, err
 	})
 }

@@ -55,11 +55,9 @@ const refusalRetention = 2 * bmc.LockoutWindow
 
 // findNameRefusals returns what still counts of the refusals under one name of an account.
 func findNameRefusals(from db.Querier, now time.Time, name string) (r refusals, _ error) {
-	var micros int64
-	if _, err := from.Get(refusalsQuery, []any{name}, &r.count, &r.proven, &r.outdated, &micros); err != nil {
+	if _, err := from.Get(refusalsQuery, []any{name}, &r.count, &r.proven, &r.outdated, &r.lastAt); err != nil {
 		return r, err
 	}
-	r.lastAt = db.FromMicros(micros)
 	switch age := clock.Since(r.lastAt, now); {
 	case age >= refusalRetention:
 		return refusals{}, nil

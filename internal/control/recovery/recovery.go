@@ -218,12 +218,7 @@ func (s *Service) LatestRecovery(ctx context.Context) (out api.Recovery, err err
 		out = api.Recovery{Active: st.Active, Since: st.Since, Cause: st.Cause, RestoredSeq: st.RestoredSeq, RestoredAt: st.RestoredAt,
 			LostSeq: st.Lost.Seq, LostAt: st.Lost.At, LostChanges: []api.LostChange{}, RevocationsUnknown: !st.Since.IsZero() && !st.Journaled}
 		return r.Each(listLostChangesQuery, nil, func(scan func(...any) error) error {
-			var text string
-			var c api.LostChange
-			if err := scan(&text); err != nil {
-				return err
-			}
-			err := json.Unmarshal([]byte(text), &c)
+			c, err := db.Document[api.LostChange](scan)
 			if len(out.LostChanges) < api.MaxRecoveryItems || c.Revocation == api.RevocationNotRepeated {
 				out.LostChanges = append(out.LostChanges, c)
 			}

@@ -130,7 +130,7 @@ type booterState struct {
 
 func findBooterState(t *store.Tx, name string) (s booterState, err error) {
 	var document string
-	var last int64
+	var last time.Time
 	if _, err := t.Get(booterStateQuery, []any{name}, &document, &s.followed, &last); err != nil {
 		return s, err
 	}
@@ -141,7 +141,7 @@ func findBooterState(t *store.Tx, name string) (s booterState, err error) {
 	if err := json.Unmarshal([]byte(document), &status); err != nil {
 		return s, fmt.Errorf("decoding the status of booter %s: %w", name, err)
 	}
-	s.mayRun, s.seen = !status.Stopped, db.FromMicros(last)
+	s.mayRun, s.seen = !status.Stopped, last
 	if p, ok := t.Store.Seen.BooterPosition(name); ok && p.At.After(s.seen) {
 		s.seen = p.At
 	}

@@ -16,32 +16,25 @@ import (
 )
 
 var silentSessionsQuery = db.Define("links/silent", `
-SELECT server_uuid, session_booter FROM registrations r LEFT JOIN booters b ON b.name = r.session_booter
+SELECT server_uuid AS uuid, session_booter AS booter
+FROM registrations r
+LEFT JOIN booters b ON b.name = r.session_booter
 WHERE r.session <> '' AND r.session_booter <> '' AND r.state IN ('awaiting_setup', 'setting_up')
  AND r.last_seen <= $1 AND COALESCE(b.last_seen, 0) <= $1 ORDER BY server_uuid`)
 
 // EndSilentSessions ends the boot bus sessions of booters that have not reported for
 // BooterSilence. After startup, give booters time to report before calling it.
 func (s *Service) EndSilentSessions(ctx context.Context, now time.Time) (lost int, err error) {
-	since := db.Micros(now.Add(-netboot.BooterSilence))
-	silent := func(from db.Querier) (all []netboot.OpenSession, err error) {
-		err = from.Each(silentSessionsQuery, []any{since}, func(scan func(...any) error) error {
-			var h netboot.OpenSession
-			err := scan(&h.UUID, &h.Booter)
-			all = append(all, h)
-			return err
-		})
-		return all, err
-	}
+	since := now.Add(-netboot.BooterSilence)
 	if err := s.Read(ctx, "finding silent booters", func(r *db.ReadTx) error {
-		found, err := silent(r)
+		found, err := db.Select[netboot.OpenSession](r, silentSessionsQuery, since)
 		lost = len(found)
 		return err
 	}); err != nil || lost == 0 {
 		return 0, err
 	}
 	err = s.Write(ctx, "ending a silent booter's sessions", now, api.SystemCaller, func(t *store.Tx) error {
-		all, err := silent(t)
+		all, err := db.Select[netboot.OpenSession](t, silentSessionsQuery, since)
 		if err != nil {
 			return err
 		}

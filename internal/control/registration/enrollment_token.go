@@ -36,10 +36,8 @@ UPDATE enrollment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND 
 )
 
 func scanToken(scan func(...any) error, now time.Time) (e enrollmentToken, err error) {
-	var created, expires int64
-	var used, revoked *int64
-	err = scan(&e.ID, &e.SecretHash, &e.Comment, &e.AsNode, &created, &e.CreatedBy, &expires, &used, &e.UsedBy, &e.NonceHash, &e.AgentKeyID, &revoked, &e.RevokedBy)
-	e.CreatedAt, e.ExpiresAt, e.UsedAt, e.RevokedAt = db.FromMicros(created), db.FromMicros(expires), db.FromNullableMicros(used), db.FromNullableMicros(revoked)
+	err = scan(&e.ID, &e.SecretHash, &e.Comment, &e.AsNode, &e.CreatedAt, &e.CreatedBy, &e.ExpiresAt,
+		&e.UsedAt, &e.UsedBy, &e.NonceHash, &e.AgentKeyID, &e.RevokedAt, &e.RevokedBy)
 	switch {
 	case e.UsedAt != nil:
 		e.State = api.TokenUsed
@@ -54,12 +52,7 @@ func scanToken(scan func(...any) error, now time.Time) (e enrollmentToken, err e
 }
 
 func findToken(from db.Querier, id string, now time.Time) (e enrollmentToken, found bool, err error) {
-	err = from.Each(getTokenQuery, []any{id}, func(scan func(...any) error) error {
-		found = true
-		e, err = scanToken(scan, now)
-		return err
-	})
-	return e, found, err
+	return db.CollectOne(from, getTokenQuery, []any{id}, func(scan db.Scan) (enrollmentToken, error) { return scanToken(scan, now) })
 }
 
 // TokenSubject returns the audit subject of an enrollment token.
@@ -74,7 +67,7 @@ func (s *Service) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFil
 			return page, err
 		}
 		q.Where(`$1 = CASE WHEN used_at IS NOT NULL THEN 'used' WHEN revoked_at IS NOT NULL THEN 'revoked' WHEN expires_at <= $2 THEN 'expired' ELSE 'unused' END`,
-			string(f.State), now.UnixMicro())
+			string(f.State), now)
 	}
 	q.Search(f.Search, "id", "comment")
 	return db.QueryPage(ctx, s.DB, "listing enrollment tokens", q, func(scan func(...any) error) (api.EnrollmentToken, error) {
@@ -169,14 +162,11 @@ func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duratio
 // loadTokenNode loads the machine of the node that a token names. The node must not be
 // decommissioned or expunged.
 func loadTokenNode(t *store.Tx, node string) (*store.Machine, error) {
-	var n api.Node
-	if err := t.Each(store.NodeByIDQuery, []any{node}, func(scan func(...any) error) (err error) {
-		n, err = store.ScanNode(scan)
-		return err
-	}); err != nil {
+	n, found, err := db.CollectOne(t, store.NodeByIDQuery, []any{node}, store.ScanNode)
+	if err != nil {
 		return nil, err
 	}
-	if n.ID == "" {
+	if !found {
 		return nil, api.Invalid("as_node", "there is no node %.64q; list nodes with muster machine ls", node)
 	}
 	if n.State == api.NodeDecommissioned {

@@ -12,7 +12,9 @@ import (
 
 var (
 	getWindowQuery = db.Define("windows/get", `
-SELECT opened_by, opened_at, closes_at, slots, used, ended, ended_at FROM windows WHERE kind = $1`)
+SELECT opened_by, opened_at, closes_at, slots AS count, used, ended, ended_at
+FROM windows
+WHERE kind = $1`)
 	setWindowQuery = db.Define("windows/set", `
 INSERT INTO windows (kind, opened_by, opened_at, closes_at, slots, used, ended, ended_at, seq)
 VALUES ($1, $2, $3, $4, $5, 0, '', NULL, $6)
@@ -38,22 +40,19 @@ func WindowSubject(k api.WindowKind) string { return "window/" + string(k) }
 // time is closed, even if the expiry loop has not processed it yet.
 func findWindow(from db.Querier, k api.WindowKind, now time.Time) (api.Window, error) {
 	w := api.Window{Kind: k}
-	var opened, closes int64
-	var slots, ended *int64
-	found, err := from.Get(getWindowQuery, []any{string(k)}, &w.OpenedBy, &opened, &closes, &slots, &w.Used, &w.Ended, &ended)
-	if err != nil || !found {
+	found, err := from.Get(getWindowQuery, []any{string(k)}, db.Fields(&w))
+	if err != nil {
 		return w, err
 	}
-	openedAt, closesAt := db.FromMicros(opened), db.FromMicros(closes)
-	w.OpenedAt, w.ClosesAt, w.EndedAt = &openedAt, &closesAt, db.FromNullableMicros(ended)
-	w.Duration = int(closesAt.Sub(openedAt) / time.Second)
-	if slots != nil {
-		count := int(*slots)
-		left := count - w.Used
-		w.Count, w.Remaining = &count, &left
+	if !found {
+		return w, nil
 	}
-	if w.Ended == "" && !now.Before(closesAt) {
-		w.Ended, w.EndedAt = api.WindowExpired, &closesAt
+	w.Duration = int(w.ClosesAt.Sub(*w.OpenedAt) / time.Second)
+	if w.Count != nil {
+		w.Remaining = new(*w.Count - w.Used)
+	}
+	if w.Ended == "" && !now.Before(*w.ClosesAt) {
+		w.Ended, w.EndedAt = api.WindowExpired, w.ClosesAt
 	}
 	w.Open = w.Ended == ""
 	return w, nil

@@ -17,8 +17,12 @@ var (
 	listExpectedQuery             = db.Define("expected/list", `SELECT `+store.ExpectedColumns+` FROM expected_machines ORDER BY imported_at, expected_id`)
 	expectedByIDQuery             = db.Define("expected/get", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
 	machinesMatchingExpectedQuery = db.Define("expected/machines", `
-SELECT DISTINCT m.machine_id, m.server_uuid FROM expected_evidence w JOIN evidence e ON e.kind = w.kind AND e.value = w.value JOIN machines m ON m.machine_id = e.machine_id
-WHERE w.expected_id = $1 AND m.state = 'known' ORDER BY m.machine_id`)
+SELECT DISTINCT m.machine_id, m.server_uuid
+FROM expected_evidence w
+JOIN evidence e ON e.kind = w.kind AND e.value = w.value
+JOIN machines m ON m.machine_id = e.machine_id
+WHERE w.expected_id = $1 AND m.state = 'known'
+ORDER BY m.machine_id`)
 	putExpectedQuery = db.Define("expected/put", `
 INSERT INTO expected_machines (expected_id, document, hostname, imported_at, imported_by, seq) VALUES ($1, $2, $3, $4, $5, $6)
 ON CONFLICT (expected_id) DO UPDATE SET document = excluded.document, hostname = excluded.hostname, imported_at = excluded.imported_at,

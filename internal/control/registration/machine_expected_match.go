@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
 )
@@ -11,22 +12,17 @@ import (
 // matchKnownMachines binds an imported row to a machine that registered before the
 // import. It rejects a row that partly matches another machine.
 func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, st *inventory.ImportStep, sh *inventory.Shared) error {
-	type known struct{ machine, uuid string }
-	var all []known
-	if err := t.Each(machinesMatchingExpectedQuery, []any{x.ID}, func(scan func(...any) error) error {
-		var k known
-		err := scan(&k.machine, &k.uuid)
-		all = append(all, k)
-		return err
-	}); err != nil {
+	type known struct{ MachineID, ServerUUID string }
+	all, err := db.Select[known](t, machinesMatchingExpectedQuery, x.ID)
+	if err != nil {
 		return err
 	}
 	for _, k := range all {
-		r, err := store.FindRegistration(t, k.uuid)
+		r, err := store.FindRegistration(t, k.ServerUUID)
 		if err != nil {
 			return err
 		}
-		xs, err := store.FindExpectedByEvidence(t, k.machine)
+		xs, err := store.FindExpectedByEvidence(t, k.MachineID)
 		if err != nil || r == nil {
 			return err
 		}
@@ -38,9 +34,9 @@ func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, st *inventory.Impor
 		case err != nil:
 			return err
 		case v.Outcome == inventory.Conflict:
-			st.Refuse(identifyingColumn(*x), "machine %s is already known, and %s", k.uuid, v.Reason)
+			st.Refuse(identifyingColumn(*x), "machine %s is already known, and %s", k.ServerUUID, v.Reason)
 		case v.Outcome == inventory.Same && match.ID == x.ID:
-			st.Line.ServerUUID = k.uuid
+			st.Line.ServerUUID = k.ServerUUID
 			if err := t.MatchExpected(*x, r, v.Reason); err != nil {
 				return err
 			}

@@ -190,18 +190,13 @@ func (s *Service) findRegistered(r *db.ReadTx, uuid string, found *status.Record
 // changes, and may repeat an ID.
 func (s *Service) ChangedByOperators(ctx context.Context, after, upTo int64, limit int) (ids []string, err error) {
 	prefixes := []string{store.NodeSubject(""), store.RegistrationSubject(""), store.MachineSubject(""), store.BootRecordSubject(""), store.ExpectedSubject("")}
-	err = s.Read(ctx, "reading recent changes", func(r *db.ReadTx) error {
-		ids = nil
-		return r.Each(operatorChangesQuery, []any{after, upTo, limit}, func(scan func(...any) error) error {
-			var subject string
-			err := scan(&subject)
-			for _, prefix := range prefixes {
-				if id, found := strings.CutPrefix(subject, prefix); found {
-					ids = append(ids, id)
-				}
+	subjects, err := db.QueryRows[string](ctx, s.DB, "reading recent changes", operatorChangesQuery, after, upTo, limit)
+	for _, subject := range subjects {
+		for _, prefix := range prefixes {
+			if id, found := strings.CutPrefix(subject, prefix); found {
+				ids = append(ids, id)
 			}
-			return err
-		})
-	})
+		}
+	}
 	return ids, err
 }

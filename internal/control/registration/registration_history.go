@@ -2,7 +2,6 @@ package registration
 
 import (
 	"context"
-	"encoding/json"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
@@ -18,24 +17,17 @@ func (s *Service) ListMoves(ctx context.Context, f api.MoveFilter) (api.Page[api
 	q.WhereIf(f.Node != "", "v.move_id IN (SELECT move_id FROM moves WHERE from_node = $1 UNION SELECT move_id FROM moves WHERE to_node = $1)", f.Node)
 	q.WhereIf(f.ServerUUID != "", "v.move_id IN (SELECT move_id FROM moves WHERE from_machine IN ($1, $2) UNION SELECT move_id FROM moves WHERE to_machine IN ($1, $2))",
 		f.ServerUUID, api.SwapUUID(f.ServerUUID))
-	return db.QueryPage(ctx, s.DB, "listing moves", q, func(scan func(...any) error) (v api.MoveRecord, err error) {
-		var started int64
-		var ended *int64
-		var migration string
-		err = scan(&v.ID, &v.Placement, &v.From, &v.To, &v.FromMachine, &v.ToMachine, &v.Outcome, &started, &ended, &migration, &v.Module, &v.Name, &v.FromName, &v.ToName)
-		v.StartedAt, v.EndedAt = db.FromMicros(started), db.FromNullableMicros(ended)
-		if err == nil && migration != "" {
-			err = json.Unmarshal([]byte(migration), &v.Migration)
-		}
-		return v, err
-	})
+	return db.QueryPage(ctx, s.DB, "listing moves", q, db.Row[api.MoveRecord])
 }
 
 var (
 	moveList = db.DefineList(&db.List{Name: "moves/list", Key: []db.Key{db.TextKey("v.move_id")},
-		Select: `SELECT v.move_id, v.placement_id, v.from_node, v.to_node, v.from_machine, v.to_machine, v.outcome, v.started_at, v.ended_at, v.migration,
- COALESCE(p.module, ''), COALESCE(p.name, ''), ` + store.NodeNameOf("v.from_node") + `, ` + store.NodeNameOf("v.to_node") + `
-FROM moves v LEFT JOIN placements p ON p.placement_id = v.placement_id`})
+		Select: `SELECT v.move_id AS id, v.placement_id AS placement, v.from_node AS "from", v.to_node AS "to",
+ v.from_machine, v.to_machine, v.outcome, v.started_at, v.ended_at, NULLIF(v.migration, '') AS migration,
+ COALESCE(p.module, '') AS module, COALESCE(p.name, '') AS name,
+ ` + store.NodeNameOf("v.from_node") + ` AS from_name, ` + store.NodeNameOf("v.to_node") + ` AS to_name
+FROM moves v
+LEFT JOIN placements p ON p.placement_id = v.placement_id`})
 	machineAuditQuery = db.Define("audit/machine", db.SelectWithExcerpts(`subject IN ($1, $2)`)+` ORDER BY seq`)
 )
 

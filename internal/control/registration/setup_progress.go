@@ -20,7 +20,11 @@ SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 ORDE
 	logByAttemptQuery = db.Define("install-logs/by-attempt", `
 SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND setup_attempt = $2 ORDER BY started_at DESC LIMIT 1`)
 	runningLogsQuery = db.Define("install-logs/running", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE ended_at IS NULL ORDER BY operation_id`)
-	linesAfterQuery  = db.Define("install-lines/after", `SELECT n, at, step, percent, line FROM install_lines WHERE operation_id = $1 AND n > $2 ORDER BY n`)
+	linesAfterQuery  = db.Define("install-lines/after", `
+SELECT n, at, step, percent, line AS text
+FROM install_lines
+WHERE operation_id = $1 AND n > $2
+ORDER BY n`)
 )
 
 func (op Operations) SetupProgress(ctx context.Context, serverUUID string, p api.SetupProgress) error {
@@ -131,16 +135,7 @@ func logNotFound(q api.InstallQuery) error {
 }
 
 func findLogLines(from db.Querier, operation string, after int64) ([]api.InstallLine, error) {
-	lines := []api.InstallLine{}
-	err := from.Each(linesAfterQuery, []any{operation, after}, func(scan func(...any) error) error {
-		var l api.InstallLine
-		var at int64
-		err := scan(&l.N, &at, &l.Step, &l.Percent, &l.Text)
-		l.At = db.FromMicros(at)
-		lines = append(lines, l)
-		return err
-	})
-	return lines, err
+	return db.OrEmpty(db.Select[api.InstallLine](from, linesAfterQuery, operation, after))
 }
 
 // InstallProgressSince returns the lines added to running installs since seen, which maps

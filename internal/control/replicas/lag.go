@@ -2,7 +2,6 @@ package replicas
 
 import (
 	"context"
-	"encoding/json"
 	"time"
 
 	"muster.internal/internal/control/db"
@@ -30,13 +29,10 @@ func (s *Service) LoadLag(ctx context.Context) error {
 
 // scanLag returns a report with times by its replica's own clock.
 func scanLag(scan func(...any) error) (r presence.Report, err error) {
-	var host, periods string
-	var seen, offsetMillis int64
-	if err := scan(&host, &seen, &offsetMillis, &periods); err != nil {
-		return r, err
-	}
-	r.At = db.FromMicros(seen).Add(time.Duration(offsetMillis) * time.Millisecond)
-	err = json.Unmarshal([]byte(periods), &r.Periods)
+	var host string
+	var offsetMillis int64
+	err = scan(&host, &r.At, &offsetMillis, db.JSON(&r.Periods))
+	r.At = r.At.Add(time.Duration(offsetMillis) * time.Millisecond)
 	for i := range r.Periods {
 		r.Periods[i].Replica = host
 	}

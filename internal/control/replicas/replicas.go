@@ -227,7 +227,9 @@ func ID(dir, login string) string {
 
 var (
 	allReplicasQuery = db.Define("replicas/list", `
-SELECT replica_id, host, url, version, started_at, last_seen, clock_offset_ms, stopped, node_id FROM replicas ORDER BY replica_id`)
+SELECT stopped, replica_id AS id, host, url, version, started_at, last_seen, clock_offset_ms AS clock_offset_millis, node_id
+FROM replicas
+ORDER BY replica_id`)
 	saveReplicaQuery = db.Define("replicas/save", `
 INSERT INTO replicas (replica_id, host, url, version, started_at, last_seen, clock_offset_ms, stopped, node_id, lag)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)
@@ -261,10 +263,9 @@ func (s *Service) listReplicas(ctx context.Context, now time.Time) ([]api.Replic
 // FindReplicas is listReplicas within a transaction.
 func FindReplicas(from db.Querier, now time.Time) ([]api.Replica, error) {
 	return db.Collect(from, allReplicasQuery, nil, func(scan func(...any) error) (r api.Replica, err error) {
-		var started, seen int64
 		var stopped bool
-		err = scan(&r.ID, &r.Host, &r.URL, &r.Version, &started, &seen, &r.ClockOffsetMillis, &stopped, &r.NodeID)
-		r.StartedAt, r.LastSeen, r.Status = db.FromMicros(started), db.FromMicros(seen), api.ReplicaRunning
+		err = scan(&stopped, db.Fields(&r))
+		r.Status = api.ReplicaRunning
 		if stopped {
 			r.Status = api.ReplicaStopped
 		} else if now.Sub(r.LastSeen) >= api.ReplicaSilence {

@@ -147,7 +147,7 @@ func (s *Service) Secrets(ctx context.Context, f api.SecretFilter) (page api.Pag
 		maxNodes = allNodes
 	}
 	err = s.Snapshot(ctx, "listing secrets", func(r *db.ReadTx) error {
-		if page, err = db.ReadPage(r, q, scanSecret); err != nil {
+		if page, err = db.ReadPage(r, q, db.Row[api.Secret]); err != nil {
 			return err
 		}
 		found := make([]*api.Secret, len(page.Items))
@@ -160,13 +160,6 @@ func (s *Service) Secrets(ctx context.Context, f api.SecretFilter) (page api.Pag
 		return findSecretUses(r, maxNodes, found...)
 	})
 	return page, err
-}
-
-func scanSecret(scan func(...any) error) (x api.Secret, err error) {
-	var at int64
-	err = scan(&x.Name, &x.Version, &at, &x.SetBy)
-	x.SetAt = db.FromMicros(at)
-	return x, err
 }
 
 // RemoveSecret deletes a secret with all its versions. It fails if a module, node or

@@ -23,26 +23,21 @@ func findOwnNode(self store.Self, from db.Querier) (id string, certain bool, err
 	if self.BootID == "" {
 		return "", false, nil
 	}
-	type match struct{ nodeID, source string }
-	var matches []match
-	if err := from.Each(nodesByBootQuery, []any{self.BootID}, func(scan func(...any) error) error {
-		var m match
-		err := scan(&m.nodeID, &m.source)
-		matches = append(matches, m)
-		return err
-	}); err != nil {
+	type match struct{ NodeID, Source string }
+	matches, err := db.Select[match](from, nodesByBootQuery, self.BootID)
+	if err != nil {
 		return "", false, err
 	}
 	if len(matches) > 1 {
 		// Any node can claim a boot ID, but not the address from which it enrolled. If that does not
 		// decide, the agents share a kernel, and are not machines of their own.
-		matches = slices.DeleteFunc(matches, func(m match) bool { return !db.IsOwnAddress(parseAddress(m.source)) })
+		matches = slices.DeleteFunc(matches, func(m match) bool { return !db.IsOwnAddress(parseAddress(m.Source)) })
 		if len(matches) != 1 {
 			return "", false, nil
 		}
 	}
 	if len(matches) == 1 {
-		return matches[0].nodeID, true, nil
+		return matches[0].NodeID, true, nil
 	}
 	holders, err := store.FindKeyHolders(from)
 	if i := slices.IndexFunc(holders, func(h store.KeyHolder) bool { return h.ReplicaID == self.ReplicaID }); i >= 0 {

@@ -8,8 +8,12 @@ import (
 )
 
 var (
-	listAuthoritiesQuery = db.Define("authorities/list", `SELECT version, certificate, sealed_key, created_at, retired_at FROM authorities WHERE version > 0 ORDER BY version`)
-	addAuthorityQuery    = db.Define("authorities/add", `INSERT INTO authorities (version, certificate, sealed_key, created_at) VALUES ($1, $2, $3, $4)`)
+	listAuthoritiesQuery = db.Define("authorities/list", `
+SELECT sealed_key, version, certificate, created_at, retired_at
+FROM authorities
+WHERE version > 0
+ORDER BY version`)
+	addAuthorityQuery = db.Define("authorities/add", `INSERT INTO authorities (version, certificate, sealed_key, created_at) VALUES ($1, $2, $3, $4)`)
 )
 
 // An Authority is one version of the installation's CA.
@@ -24,21 +28,15 @@ type Authority struct {
 func authorityOwner(version int64) string { return fmt.Sprint("authority/", version) }
 
 // ReadAuthorities returns every version of the CA.
-func (s *Store) ReadAuthorities(q db.Querier) (all []Authority, err error) {
-	err = q.Each(listAuthoritiesQuery, nil, func(scan func(...any) error) error {
-		var a Authority
+func (s *Store) ReadAuthorities(q db.Querier) ([]Authority, error) {
+	return db.Collect(q, listAuthoritiesQuery, nil, func(scan db.Scan) (a Authority, err error) {
 		var sealed []byte
-		var created int64
-		var retired *int64
-		if err := scan(&a.Version, &a.Certificate, &sealed, &created, &retired); err != nil {
-			return err
+		if err := scan(&sealed, db.Fields(&a)); err != nil {
+			return a, err
 		}
 		a.Key, _ = s.Vault.Open(sealed, authorityOwner(a.Version))
-		a.CreatedAt, a.RetiredAt = db.FromMicros(created), db.FromNullableMicros(retired)
-		all = append(all, a)
-		return nil
+		return a, nil
 	})
-	return all, err
 }
 
 // AddAuthority stores a version of the CA, and encrypts its key.

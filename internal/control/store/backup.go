@@ -2,7 +2,6 @@ package store
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 	"time"
 
@@ -31,15 +30,11 @@ func (s *Store) RecordRestoredBackup(ctx context.Context, now time.Time, by api.
 // records no backup.
 func (s *Store) LastBackup(ctx context.Context) (at time.Time, err error) {
 	err = s.Read(ctx, "reading the time of the last backup", func(r *db.ReadTx) error {
-		var micros int64
-		var text string
-		if found, err := r.Get(db.LastAuditEntryQuery, []any{"store", "backup"}, &micros, new(string), &text); !found {
-			return err
-		}
-		detail := struct {
+		var detail struct {
 			CreatedAt time.Time `json:"created_at"`
-		}{db.FromMicros(micros)}
-		err := json.Unmarshal([]byte(text), &detail)
+		}
+		// A time in the detail replaces that of the entry.
+		_, err := r.Get(db.LastAuditEntryQuery, []any{"store", "backup"}, &detail.CreatedAt, new(string), db.JSON(&detail))
 		at = detail.CreatedAt
 		return err
 	})

@@ -10,12 +10,15 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-const SelectBlueprints = `SELECT number, blueprint_id, parent_id, created_at, created_by, reason, changes`
+const BlueprintColumns = `number, blueprint_id AS id, parent_id AS parent, created_at, created_by, reason, changes`
 
 var (
-	getTargetQuery         = db.Define("blueprints/target", `SELECT number, blueprint_id, planning, set_at, set_by, reason FROM blueprint_target WHERE id = 1`)
-	blueprintByIDQuery     = db.Define("blueprints/by-id", SelectBlueprints+`, report FROM blueprints WHERE blueprint_id = $1`)
-	blueprintByNumberQuery = db.Define("blueprints/by-number", SelectBlueprints+`, report FROM blueprints WHERE number = $1`)
+	getTargetQuery = db.Define("blueprints/target", `
+SELECT number, blueprint_id AS id, planning, set_at, set_by, reason
+FROM blueprint_target
+WHERE id = 1`)
+	blueprintByIDQuery     = db.Define("blueprints/by-id", `SELECT report, `+BlueprintColumns+` FROM blueprints WHERE blueprint_id = $1`)
+	blueprintByNumberQuery = db.Define("blueprints/by-number", `SELECT report, `+BlueprintColumns+` FROM blueprints WHERE number = $1`)
 	// The documents up to number $1, from the last whole one or the child of blueprint $2.
 	blueprintChainQuery = db.Define("blueprints/chain", `
 SELECT whole, document FROM blueprints WHERE number <= $1
@@ -28,13 +31,11 @@ const targetRef = "target"
 
 // FindTarget returns the reference to the target blueprint. Its ID is empty if there is
 // none.
-func FindTarget(from db.Querier) (t api.BlueprintTarget, err error) {
-	var at *int64
-	found, err := from.Get(getTargetQuery, nil, &t.Number, &t.ID, &t.Planning, &at, &t.SetBy, &t.Reason)
+func FindTarget(from db.Querier) (api.BlueprintTarget, error) {
+	t, found, err := db.Get[api.BlueprintTarget](from, getTargetQuery)
 	if err == nil && !found {
 		err = fmt.Errorf("the blueprint target row is missing")
 	}
-	t.SetAt = db.FromNullableMicros(at)
 	return t, err
 }
 
@@ -97,15 +98,11 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 	} else if ref == targetRef {
 		q, arg = blueprintByNumberQuery, target.Number
 	}
-	found := false
-	err = r.Each(q, []any{arg}, func(scan func(...any) error) error {
-		found = true
-		var report []byte
-		if d.BlueprintEntry, err = ScanBlueprint(scan, &report); err != nil {
-			return err
-		}
-		return DecodeCompressed(report, &d.Report)
-	})
+	var report []byte
+	found, err := r.Get(q, []any{arg}, &report, db.Fields(&d.BlueprintEntry))
+	if found {
+		err = DecodeCompressed(report, &d.Report)
+	}
 	if d.Target = d.Number == target.Number; err == nil && !found {
 		if ref == targetRef {
 			return d, api.Problemf(api.CodeNotFound, "there is no blueprint yet; the first is created once a node or module exists and planning is enabled")
@@ -120,14 +117,6 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 		d.Blueprint = *b
 	}
 	return d, err
-}
-
-// ScanBlueprint reads a row of SelectBlueprints. Additional columns go into more.
-func ScanBlueprint(scan func(...any) error, more ...any) (e api.BlueprintEntry, err error) {
-	var at int64
-	err = scan(append([]any{&e.Number, &e.ID, &e.Parent, &at, &e.CreatedBy, &e.Reason, &e.Changes}, more...)...)
-	e.CreatedAt = db.FromMicros(at)
-	return e, err
 }
 
 // ActionPlacement returns the audit action for a placement entering state s.

@@ -6,12 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 )
 
-const booterColumns = `name, key_id, enroll_key_id, networks, networks_seq, addresses`
+const booterColumns = `addresses, name, key_id, enroll_key_id, networks, networks_seq`
 
 var (
 	booterStatusesQuery  = db.Define("booters/list", `SELECT name, networks, document, last_seen FROM booters ORDER BY name`)
@@ -36,21 +37,16 @@ type Booter struct {
 // not a booter, and that no network limits.
 func (b *Booter) Serves(network string) bool { return b == nil || slices.Contains(b.Networks, network) }
 
-func scanBooter(scan func(...any) error) (*Booter, error) {
+func scanBooter(scan db.Scan) (*Booter, error) {
 	b := new(Booter)
-	var networks, addresses string
-	if err := scan(&b.Name, &b.KeyID, &b.EnrollKeyID, &networks, &b.NetworksSeq, &addresses); err != nil {
-		return nil, err
-	}
+	var addresses string
+	err := scan(&addresses, db.Fields(b))
 	b.Addresses = strings.Fields(addresses)
-	return b, json.Unmarshal([]byte(networks), &b.Networks)
+	return b, err
 }
 
-func findBooter(from db.Querier, q *db.Query, key string) (b *Booter, err error) {
-	err = from.Each(q, []any{key}, func(scan func(...any) error) (err error) {
-		b, err = scanBooter(scan)
-		return err
-	})
+func findBooter(from db.Querier, q *db.Query, key string) (*Booter, error) {
+	b, _, err := db.CollectOne(from, q, []any{key}, scanBooter)
 	return b, err
 }
 
@@ -132,7 +128,7 @@ func FindBootersElsewhere(from db.Querier, serverUUID string) (map[string]bool, 
 func FindBooterStatuses(from db.Querier) ([]api.BooterStatus, error) {
 	return db.Collect(from, booterStatusesQuery, nil, func(scan func(...any) error) (b api.BooterStatus, err error) {
 		var name, networks, document string
-		var seen int64
+		var seen time.Time
 		if err := scan(&name, &networks, &document, &seen); err != nil {
 			return b, err
 		}
@@ -141,7 +137,7 @@ func FindBooterStatuses(from db.Querier) ([]api.BooterStatus, error) {
 			if err := json.Unmarshal([]byte(document), &b); err != nil {
 				return b, fmt.Errorf("decoding the status of booter %s: %w", name, err)
 			}
-			b.LastSeen = new(db.FromMicros(seen))
+			b.LastSeen = &seen
 		}
 		b.Booter = name
 		err = json.Unmarshal([]byte(networks), &b.Networks)

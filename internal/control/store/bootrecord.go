@@ -116,51 +116,31 @@ func (r *BootRecord) rowValues() ([]any, error) {
 }
 
 // ScanBootRecord reads a row of BootRecordColumns.
-func ScanBootRecord(scan func(...any) error) (*BootRecord, error) {
+func ScanBootRecord(scan db.Scan) (*BootRecord, error) {
 	r := new(BootRecord)
-	var rescue, probe, first, last *int64
-	var networking *string
-	var piName, piDigest, args, conflict string
-	var awaits, touched, erase int64
+	var piName, piDigest string
 	err := scan(
-		&r.MAC, &r.Seq, &r.State, &r.Mode, &rescue, &r.ServerUUID, &r.Network, &r.Address, &networking, &piName, &piDigest,
-		&args, &probe, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance, &first, &last, &r.Note,
-		&r.AssignedUUID, &awaits, &r.Origin, &touched, &erase, &conflict, &r.NoteCause,
+		&r.MAC, &r.Seq, &r.State, &r.Mode, &r.RescueUntil, &r.ServerUUID, &r.Network, &r.Address, db.JSON(&r.Networking),
+		&piName, &piDigest, db.JSON(&r.KernelArgs), &r.ProbeSince, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance,
+		&r.FirstSeen, &r.LastSeen, &r.Note, &r.AssignedUUID, &r.AwaitsUUID, &r.Origin, &r.Touched, &r.Erase, db.JSON(&r.Conflict),
 	)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("boot record %s: %w", r.MAC, err)
 	}
 	r.StoredState, r.StoredSeq = r.State, r.Seq
-	r.AwaitsUUID, r.Touched, r.Erase = awaits != 0, touched != 0, erase != 0
-	r.RescueUntil, r.ProbeSince = db.FromNullableMicros(rescue), db.FromNullableMicros(probe)
-	r.FirstSeen, r.LastSeen = db.FromNullableMicros(first), db.FromNullableMicros(last)
 	r.AssignedImage, r.Probe = imageRefOrNil(piName, piDigest), r.ProbeSince != nil
-	if err := json.Unmarshal([]byte(args), &r.KernelArgs); err != nil {
-		return nil, fmt.Errorf("boot record %s: kernel arguments: %w", r.MAC, err)
-	}
 	if len(r.KernelArgs) == 0 {
 		r.KernelArgs = nil
-	}
-	if conflict != "null" {
-		if err := json.Unmarshal([]byte(conflict), &r.Conflict); err != nil {
-			return nil, fmt.Errorf("boot record %s: conflict: %w", r.MAC, err)
-		}
-	}
-	if networking != nil {
-		if err := json.Unmarshal([]byte(*networking), &r.Networking); err != nil {
-			return nil, fmt.Errorf("boot record %s: networking: %w", r.MAC, err)
-		}
 	}
 	return r, nil
 }
 
 // FindBootRecord returns a NIC's boot record, or a placeholder if there is none.
 func FindBootRecord(from db.Querier, mac string) (*BootRecord, error) {
-	r := newRecord(mac)
-	err := from.Each(getRecordQuery, []any{mac}, func(scan func(...any) error) (err error) {
-		r, err = ScanBootRecord(scan)
-		return err
-	})
+	r, found, err := db.CollectOne(from, getRecordQuery, []any{mac}, ScanBootRecord)
+	if !found {
+		r = newRecord(mac)
+	}
 	return r, err
 }
 

@@ -40,22 +40,15 @@ type BurnIn struct {
 }
 
 // ScanBurnIn reads a row of SelectBurnIns.
-func ScanBurnIn(scan func(...any) error) (*BurnIn, error) {
-	b, document, name := new(BurnIn), "", ""
-	if err := scan(&document, &b.Execution, &b.Parts, &b.Approved, &name); err != nil {
-		return nil, err
-	}
-	err := json.Unmarshal([]byte(document), &b.BurnIn)
-	b.Name = name
+func ScanBurnIn(scan db.Scan) (*BurnIn, error) {
+	b := new(BurnIn)
+	err := scan(db.JSON(&b.BurnIn), &b.Execution, &b.Parts, &b.Approved, &b.Name)
 	return b, err
 }
 
 func findOneBurnIn(from db.Querier, q *db.Query, id string) (*BurnIn, error) {
-	all, err := db.Collect(from, q, []any{id}, ScanBurnIn)
-	if err != nil || len(all) == 0 {
-		return nil, err
-	}
-	return all[0], nil
+	b, _, err := db.CollectOne(from, q, []any{id}, ScanBurnIn)
+	return b, err
 }
 
 // FindBurnIn returns a machine's newest burn-in, or nil.

@@ -5,8 +5,9 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// ClaimColumns are the columns of the table claims c that ScanClaim reads.
-const ClaimColumns = `c.claim_id, c.node_id, c.disk_id, c.holder, c.reason, c.state, c.since, c.state_reason, c.ended, c.created_at, c.created_by, c.lease_seconds, c.expires_at`
+// ClaimColumns are the columns of the table claims c that make an api.Claim.
+const ClaimColumns = `c.claim_id AS id, c.node_id, c.disk_id, c.holder, c.reason, c.state, c.since, c.state_reason, c.ended,
+ c.created_at, c.created_by, c.lease_seconds AS lease, c.expires_at`
 
 // SelectClaims selects workload claims.
 const SelectClaims = `SELECT ` + ClaimColumns + ` FROM claims c`
@@ -32,23 +33,9 @@ const (
 // ClaimSubject returns the audit subject of a workload claim.
 func ClaimSubject(id string) string { return "claim/" + id }
 
-// ScanClaim reads a row of SelectClaims.
-func ScanClaim(scan func(...any) error) (c api.Claim, err error) {
-	var since, created, expires int64
-	err = scan(&c.ID, &c.NodeID, &c.DiskID, &c.Holder, &c.Reason, &c.State, &since, &c.StateReason, &c.Ended, &created, &c.CreatedBy, &c.Lease, &expires)
-	c.Since, c.CreatedAt, c.ExpiresAt = db.FromMicros(since), db.FromMicros(created), db.FromMicros(expires)
-	return c, err
-}
-
 // FindClaims returns the workload claims that q selects.
-func FindClaims(from db.Querier, q *db.Query, args ...any) (all []api.Claim, err error) {
-	all = []api.Claim{}
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		c, err := ScanClaim(scan)
-		all = append(all, c)
-		return err
-	})
-	return all, err
+func FindClaims(from db.Querier, q *db.Query, args ...any) ([]api.Claim, error) {
+	return db.OrEmpty(db.Select[api.Claim](from, q, args...))
 }
 
 // ClaimDetail adds a workload claim's node, disk and holder to d, and returns d.
@@ -92,8 +79,8 @@ type ClaimStates struct {
 }
 
 type diskStatus struct {
-	policy api.DiskPolicy
-	state  api.DiskState
+	Policy api.DiskPolicy
+	State  api.DiskState
 }
 
 // DesiredClaimStates returns the states that workload claims on a node and its disks
@@ -102,14 +89,8 @@ func (t *Tx) DesiredClaimStates(nodeID string) (w ClaimStates, err error) {
 	if _, err = t.Get(nodePolicyQuery, []any{nodeID}, &w.policy, &w.state); err != nil {
 		return w, err
 	}
-	w.disks = map[string]diskStatus{}
-	return w, t.Each(diskPoliciesQuery, []any{nodeID}, func(scan func(...any) error) error {
-		var id string
-		var d diskStatus
-		err := scan(&id, &d.policy, &d.state)
-		w.disks[id] = d
-		return err
-	})
+	w.disks, err = db.Map[string, diskStatus](t, diskPoliciesQuery, nodeID)
+	return w, err
 }
 
 // For returns the state that a workload claim on the node or one of its disks should
@@ -121,15 +102,15 @@ func (w *ClaimStates) For(diskID string) (api.ClaimState, string) {
 		return api.ClaimReleased, "the node was expunged, which does not wait for claims"
 	case w.state == api.NodeDecommissioned:
 		return api.ClaimReleased, "the node is decommissioned"
-	case diskID != "" && (!found || d.policy == api.DiskPolicyExpunged):
+	case diskID != "" && (!found || d.Policy == api.DiskPolicyExpunged):
 		return api.ClaimReleased, "the disk was expunged, which does not wait for claims"
-	case d.state == api.DiskDecommissioned:
+	case d.State == api.DiskDecommissioned:
 		return api.ClaimReleased, "the disk is decommissioned"
 	case w.policy == api.PolicyGracefulRemove:
 		return api.ClaimDraining, "the node is being removed from the fleet"
 	case w.policy == api.PolicyQuiesce:
 		return api.ClaimDraining, "the node is being drained"
-	case d.policy == api.DiskPolicyGracefulRemove:
+	case d.Policy == api.DiskPolicyGracefulRemove:
 		return api.ClaimDraining, "the disk is being removed from the fleet"
 	}
 	return api.ClaimActive, ""

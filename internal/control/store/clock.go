@@ -43,11 +43,11 @@ func (s *Store) StartClockRecord(ctx context.Context, now time.Time) error {
 	}
 	return s.Write(ctx, "recording the time", now, api.SystemCaller, func(t *Tx) error {
 		t.LastSeenOnly = true
-		at := db.Micros(now)
+		at := now.UTC().Truncate(time.Microsecond)
 		if _, err := t.Get(newestTimeQuery, nil, &at); err != nil {
 			return err
 		}
-		return t.PutClockRecord(clock.Record{SeenAt: db.FromMicros(at)})
+		return t.PutClockRecord(clock.Record{SeenAt: at})
 	})
 }
 

@@ -124,7 +124,7 @@ func (t *Tx) endNodeConditions(uuid string) error {
 
 // FindConditions returns a machine's conditions, including those that have ended.
 func FindConditions(from db.Querier, uuid string) ([]condition.Record, error) {
-	return db.Collect(from, machineConditionsQuery, []any{uuid}, scanCondition)
+	return db.Collect(from, machineConditionsQuery, []any{uuid}, ScanCondition)
 }
 
 // FindFitness returns a machine's conditions and burn-in, with the burn-in that the boot policy asks for.
@@ -156,29 +156,24 @@ func findConditionUpdate(from db.Querier, uuid string, r condition.Report, now t
 func findConditionState(
 	from db.Querier, uuid string, source api.ConditionSource,
 ) (s condition.State, registered bool, err error) {
-	var checked *int64
+	var checked *time.Time
 	args := []any{uuid, string(source)}
 	if registered, err = from.Get(sourceCheckQuery, args, &checked, &s.Check.Unchecked); err != nil || checked == nil {
 		return s, registered, err
 	}
-	s.Check.Source, s.Check.CheckedAt = source, db.FromMicros(*checked)
-	s.Records, err = db.Collect(from, sourceConditionsQuery, args, scanCondition)
+	s.Check.Source, s.Check.CheckedAt = source, *checked
+	s.Records, err = db.Collect(from, sourceConditionsQuery, args, ScanCondition)
 	return s, true, err
 }
 
-func scanCondition(scan func(...any) error) (condition.Record, error) { return ScanCondition(scan) }
-
-// ScanCondition reads a row that has the columns for before, and then ConditionColumns.
-func ScanCondition(scan func(...any) error, before ...any) (c condition.Record, err error) {
-	var since, observed, phaseSince int64
-	var acknowledged *int64
+// ScanCondition reads a row of ConditionColumns.
+func ScanCondition(scan db.Scan) (c condition.Record, err error) {
+	var acknowledged *time.Time
 	var a api.Acknowledgement
-	err = scan(append(before, &c.Source, &c.Key, &c.Severity, &c.OneTime, &c.Message, &c.Remedy, &c.Occurrence,
-		&since, &observed, &acknowledged, &a.By, &a.Reason, &c.Phase, &phaseSince, &c.Returns)...)
-	c.Since, c.ObservedAt, c.PhaseSince = db.FromMicros(since), db.FromMicros(observed), db.FromMicros(phaseSince)
-	c.Held = c.Phase == condition.Held
+	err = scan(&c.Source, &c.Key, &c.Severity, &c.OneTime, &c.Message, &c.Remedy, &c.Occurrence,
+		&c.Since, &c.ObservedAt, &acknowledged, &a.By, &a.Reason, &c.Phase, &c.PhaseSince, &c.Returns)
 	if acknowledged != nil {
-		a.At, c.Acknowledged = db.FromMicros(*acknowledged), &a
+		a.At, c.Acknowledged = *acknowledged, &a
 	}
 	return c, err
 }

@@ -135,14 +135,12 @@ var ErrUndecryptable = errors.New("cannot decrypt the declaration")
 // FindDeclaration returns a node's latest declaration. The generation is 0 if there is
 // none.
 func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRow, err error) {
-	var at int64
 	var sealed []byte
 	d.NodeID = nodeID
-	found, err := from.Get(newestDeclarationQuery, []any{nodeID}, &d.Generation, &at, &d.DeclaredBy, &d.Digest, &sealed, &d.sealedShare, &d.Planned, &d.Lagging)
+	found, err := from.Get(newestDeclarationQuery, []any{nodeID}, &d.Generation, &d.DeclaredAt, &d.DeclaredBy, &d.Digest, &sealed, &d.sealedShare, &d.Planned, &d.Lagging)
 	if err != nil || !found {
 		return d, err
 	}
-	d.DeclaredAt = db.FromMicros(at)
 	text, err := s.Vault.Open(sealed, declarationOwner(nodeID, d.Generation))
 	if err != nil {
 		d.Digest = nil // never compares equal to a new declaration
@@ -333,20 +331,7 @@ func (s *Store) openShare(d DeclarationRow) (share resource.Declaration, err err
 	return share, err
 }
 
-// ScanDeliveryFailure reads a row of the table delivery_failures.
-func ScanDeliveryFailure(scan func(...any) error) (e api.DeliveryFailure, err error) {
-	var retryAt int64
-	err = scan(&e.NodeID, &e.Generation, &e.Attempts, &retryAt, &e.Error)
-	e.RetryAt = db.FromMicros(retryAt)
-	return e, err
-}
-
 // FindDeliveryFailure returns a node's delivery failure, or nil if there is none.
-func FindDeliveryFailure(from db.Querier, nodeID string) (found *api.DeliveryFailure, err error) {
-	err = from.Each(getDeliveryFailureQuery, []any{nodeID}, func(scan func(...any) error) error {
-		e, err := ScanDeliveryFailure(scan)
-		found = &e
-		return err
-	})
-	return found, err
+func FindDeliveryFailure(from db.Querier, nodeID string) (*api.DeliveryFailure, error) {
+	return db.OrNil(db.Get[api.DeliveryFailure](from, getDeliveryFailureQuery, nodeID))
 }

@@ -3,7 +3,6 @@ package store
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -15,7 +14,10 @@ import (
 
 var (
 	disksOfNodeQuery = db.Define("disks/node", `
-SELECT disk_id, identity, policy, state, missing_since FROM disks WHERE node_id = $1 ORDER BY created_at, disk_id`)
+SELECT disk_id AS id, identity, policy, state, missing_since
+FROM disks
+WHERE node_id = $1
+ORDER BY created_at, disk_id`)
 	addDiskQuery = db.Define("disks/add", `
 INSERT INTO disks (disk_id, node_id, identity, document, policy, state, created_at, seq, member, encrypted)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`)
@@ -43,22 +45,17 @@ func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, er
 	var ds []*Disk
 	at := map[string]*Disk{}
 	if nodeID != "" {
-		if err := from.Each(disksOfNodeQuery, []any{nodeID}, func(scan func(...any) error) error {
-			d := new(Disk)
-			var missing *int64
-			if err := scan(&d.ID, &d.Identity, &d.Policy, &d.State, &missing); err != nil {
-				return err
-			}
-			d.MissingSince = db.FromNullableMicros(missing)
-			if old := at[d.Identity]; old != nil {
-				*old = *d // adopted again: the newer row supersedes the older
-				return nil
-			}
-			at[d.Identity] = d
-			ds = append(ds, d)
-			return nil
-		}); err != nil {
+		stored, err := db.Select[Disk](from, disksOfNodeQuery, nodeID)
+		if err != nil {
 			return nil, err
+		}
+		for _, d := range stored {
+			if old := at[d.Identity]; old != nil {
+				*old = d // adopted again: the newer row supersedes the older
+				continue
+			}
+			at[d.Identity] = &d
+			ds = append(ds, &d)
 		}
 	}
 	if plan == nil {
@@ -129,16 +126,12 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 	return t.syncClaims(m.Node.ID)
 }
 
-const DiskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, replaces, encrypted`
+const DiskColumns = `disk_id AS id, node_id, document AS disk, policy, state, created_at, labels, member, missing_since,
+ replaced_by, replaces, encrypted`
 
 // FindDiskByID returns a disk, or a not-found error.
-func FindDiskByID(from db.Querier, diskID string) (d api.NodeDisk, err error) {
-	found := false
-	err = from.Each(diskByIDQuery, []any{diskID}, func(scan func(...any) error) (err error) {
-		found = true
-		d, err = ScanNodeDisk(scan)
-		return err
-	})
+func FindDiskByID(from db.Querier, diskID string) (api.NodeDisk, error) {
+	d, found, err := db.CollectOne(from, diskByIDQuery, []any{diskID}, ScanNodeDisk)
 	if err == nil && !found {
 		err = api.Problemf(api.CodeNotFound, "there is no disk %.64q", diskID)
 	}
@@ -146,19 +139,13 @@ func FindDiskByID(from db.Querier, diskID string) (d api.NodeDisk, err error) {
 }
 
 // ScanNodeDisk reads a row of DiskColumns.
-func ScanNodeDisk(scan func(...any) error) (d api.NodeDisk, err error) {
-	var document, labels, insteadOf string
-	var created int64
-	var missing *int64
-	if err := scan(&d.ID, &d.NodeID, &document, &d.Policy, &d.State, &created, &labels, &d.Member, &missing, &d.ReplacedBy, &insteadOf, &d.Encrypted); err != nil {
-		return d, err
-	}
-	d.CreatedAt, d.Encrypted = db.FromMicros(created), d.Encrypted && !d.Member
-	if d.State == api.DiskInService {
-		d.MissingSince, d.Replaces = db.FromNullableMicros(missing), insteadOf
-	}
-	if err := errors.Join(json.Unmarshal([]byte(document), &d.Disk), json.Unmarshal([]byte(labels), &d.Labels)); err != nil {
+func ScanNodeDisk(scan db.Scan) (d api.NodeDisk, err error) {
+	if err := scan(db.Fields(&d)); err != nil {
 		return d, fmt.Errorf("disk %s: %w", d.ID, err)
+	}
+	d.Encrypted = d.Encrypted && !d.Member
+	if d.State != api.DiskInService {
+		d.MissingSince, d.Replaces = nil, ""
 	}
 	return d, nil
 }

@@ -26,18 +26,8 @@ INSERT INTO erasures (erasure_id, node_id, identity, names, state, created_at, d
 	setErasureQuery = db.Define("erasures/set", `UPDATE erasures SET state = $3, deadline = $4, document = $5 WHERE erasure_id = $1 AND state = $2`)
 )
 
-// ScanErasure reads the document column of an erasure.
-func ScanErasure(scan func(...any) error) (e api.Erasure, err error) {
-	var document string
-	if err := scan(&document); err != nil {
-		return e, err
-	}
-	err = json.Unmarshal([]byte(document), &e)
-	return e, err
-}
-
 func findErasures(from db.Querier, q *db.Query, args ...any) ([]api.Erasure, error) {
-	return db.Collect(from, q, args, ScanErasure)
+	return db.Collect(from, q, args, db.Document[api.Erasure])
 }
 
 // FindErasure returns an erasure, or a not-found error.

@@ -1,6 +1,8 @@
 package store
 
 import (
+	"time"
+
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 )
@@ -31,10 +33,10 @@ type DiskHealthRows map[DiskKey]DiskHealthRow
 func (all DiskHealthRows) add(scan func(...any) error) error {
 	var k DiskKey
 	var row DiskHealthRow
-	var checked *int64
+	var checked *time.Time
 	err := scan(&k.NodeID, &k.Identity, &row.Slot, &row.Condition, &row.Reason, &checked, &row.Name)
 	if checked != nil {
-		row.CheckedAt = db.FromMicros(*checked)
+		row.CheckedAt = *checked
 	}
 	all[k] = row
 	return err

@@ -7,16 +7,8 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-var disksInServiceQuery = db.DefineLookup("disks/in-service", `SELECT `+NodeNameOf("disks.node_id")+`, `+DiskColumns+`
+var disksInServiceQuery = db.DefineLookup("disks/in-service", `SELECT `+NodeNameOf("disks.node_id")+` AS node_name, `+DiskColumns+`
 FROM disks WHERE identity IN %s AND state = 'in_service' ORDER BY node_id`)
-
-// ScanNamedDisk reads a row of a node's name and DiskColumns.
-func ScanNamedDisk(scan func(...any) error) (api.NodeDisk, error) {
-	var node string
-	d, err := ScanNodeDisk(db.WithColumns(scan, &node))
-	d.NodeName = node
-	return d, err
-}
 
 // FindNodeDisks returns a node's current and former disks, oldest first.
 func FindNodeDisks(from db.Querier, nodeID string) ([]api.NodeDisk, error) {
@@ -39,7 +31,7 @@ func FindDisksInService(from BatchQuerier, attached ...api.Disk) (DisksInService
 	}
 	all := DisksInService{}
 	err := from.EachBatch(disksInServiceQuery, db.ColumnOf(identities, func(id string) string { return id }), func(scan func(...any) error) error {
-		d, err := ScanNamedDisk(scan)
+		d, err := ScanNodeDisk(scan)
 		all[d.Disk.Identity()] = append(all[d.Disk.Identity()], d)
 		return err
 	})

@@ -30,16 +30,7 @@ var listFirmwareMinimumsQuery = db.Define("firmware/list", `SELECT vendor, part,
 
 // FindFirmwareMinimums returns all configured firmware minimums.
 func FindFirmwareMinimums(from db.Querier) ([]api.FirmwareMinimum, error) {
-	all := []api.FirmwareMinimum{}
-	err := from.Each(listFirmwareMinimumsQuery, nil, func(scan func(...any) error) error {
-		var m api.FirmwareMinimum
-		var at int64
-		err := scan(&m.Vendor, &m.Part, &m.Version, &at, &m.SetBy)
-		m.SetAt = db.FromMicros(at)
-		all = append(all, m)
-		return err
-	})
-	return all, err
+	return db.OrEmpty(db.Select[api.FirmwareMinimum](from, listFirmwareMinimumsQuery))
 }
 
 // FirmwareWarnings checks the machine's latest inventory against the firmware minimums and

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 
-	"muster.internal/api"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/blueprint"
@@ -14,8 +13,10 @@ import (
 var (
 	acceptedGenerationQuery = db.Define("node-holds/accepted", `SELECT generation FROM node_holds WHERE node_id = $1 AND accepted`)
 	restoredHoldsQuery      = db.Define("node-holds/restored", `
-SELECT h.node_id, h.baseline, h.generation, h.accepted, h.digests, n.state = 'decommissioned' OR n.policy = 'expunged'
-FROM node_holds h JOIN nodes n ON n.node_id = h.node_id WHERE h.restored`)
+SELECT h.node_id, h.baseline, h.generation, h.accepted, h.digests, n.state = 'decommissioned' OR n.policy = 'expunged' AS gone
+FROM node_holds h
+JOIN nodes n ON n.node_id = h.node_id
+WHERE h.restored`)
 	unsettledHoldQuery = db.Define("node-holds/unsettled",
 		`SELECT 1 FROM node_holds WHERE node_id = $1 AND (`+IsUnsettledHold+`)`)
 )
@@ -42,40 +43,39 @@ func (s *Store) OpenDigests(nodeID string, sealed []byte) (digests map[string]st
 // time. A hold that a node has caused by its own report is not among them.
 func (s *Store) FindLostStates(from db.Querier) (map[string]blueprint.LostState, error) {
 	type row struct {
-		node                 string
-		baseline, generation int64
-		accepted, gone       bool
-		digests              []byte
+		NodeID               string
+		Baseline, Generation int64
+		Accepted, Gone       bool
+		Digests              []byte
 	}
-	var rows []row
-	if err := from.Each(restoredHoldsQuery, nil, func(scan func(...any) error) error {
-		var r row
-		err := scan(&r.node, &r.baseline, &r.generation, &r.accepted, &r.digests, &r.gone)
-		rows = append(rows, r)
-		return err
-	}); err != nil || len(rows) == 0 {
+	rows, err := db.Select[row](from, restoredHoldsQuery)
+	if err != nil {
 		return nil, err
+	}
+	if len(rows) == 0 {
+		return nil, nil
 	}
 	all := map[string]blueprint.LostState{}
 	for _, r := range rows {
-		var n api.Node
-		var err error
-		if r.gone {
-			if n, err = FindNodeByID(from, r.node); err != nil {
+		if r.Gone {
+			n, err := FindNodeByID(from, r.NodeID)
+			if err != nil {
 				return nil, err
-			} else if !n.Unfenced() {
+			}
+			if !n.Unfenced() {
 				continue
 			}
 		}
-		digests, described := s.OpenDigests(r.node, r.digests)
-		lost := blueprint.LostState{Accepted: r.accepted, Released: r.accepted && r.generation < 0}
-		forgot := r.generation == 0 || lost.Released && r.baseline == 0
-		if lost.Unknown = !described || forgot; described {
-			if lost.Workloads, err = s.findLostWorkloads(from, r.node, digests, forgot); err != nil {
+		digests, described := s.OpenDigests(r.NodeID, r.Digests)
+		lost := blueprint.LostState{Accepted: r.Accepted, Released: r.Accepted && r.Generation < 0}
+		forgot := r.Generation == 0 || lost.Released && r.Baseline == 0
+		lost.Unknown = !described || forgot
+		if described {
+			if lost.Workloads, err = s.findLostWorkloads(from, r.NodeID, digests, forgot); err != nil {
 				return nil, err
 			}
 		}
-		all[r.node] = lost
+		all[r.NodeID] = lost
 	}
 	return all, nil
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
@@ -57,7 +58,7 @@ func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string
 // ScanImage reads a row of an image's manifest, digest, time of addition and whether it is current.
 func ScanImage(scan func(...any) error) (i api.Image, err error) {
 	var manifest, digest string
-	var added int64
+	var added time.Time
 	var current bool
 	if err := scan(&manifest, &digest, &added, &current); err != nil {
 		return i, err
@@ -65,19 +66,13 @@ func ScanImage(scan func(...any) error) (i api.Image, err error) {
 	if err := json.Unmarshal([]byte(manifest), &i); err != nil {
 		return i, fmt.Errorf("image %s: %w", digest, err)
 	}
-	at := db.FromMicros(added)
-	i.Digest, i.AddedAt, i.Replaced = digest, &at, !current
+	i.Digest, i.AddedAt, i.Replaced = digest, &added, !current
 	return i, nil
 }
 
 // FindImage returns the image that q selects for key.
 func FindImage(from db.Querier, q *db.Query, key string) (i api.Image, found bool, err error) {
-	err = from.Each(q, []any{key}, func(scan func(...any) error) error {
-		found = true
-		i, err = ScanImage(scan)
-		return err
-	})
-	return i, found, err
+	return db.CollectOne(from, q, []any{key}, ScanImage)
 }
 
 // ImageExists reports whether a manifest with the given digest exists.

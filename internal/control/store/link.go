@@ -24,12 +24,12 @@ var (
 // With the interval at which the others look for work, it bounds the delay by a frozen replica.
 const WorkLease = 8 * time.Second
 
-func scanLink(scan func(...any) error, dest ...any) (*api.NodeLink, error) {
+func scanLink(scan db.Scan) (*api.NodeLink, error) {
 	var l api.NodeLink
 	var at, polled, broken, probed, restarted int64
 	var image string
-	err := scan(append(dest, &at, &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image, &polled, &broken, &probed, &l.ClockSkewSeconds,
-		&l.Shared.Zone, &l.Shared.Peers, &l.Shared.Error, &l.Replica, &restarted)...)
+	err := scan(&at, &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image, &polled, &broken, &probed,
+		&l.ClockSkewSeconds, &l.Shared.Zone, &l.Shared.Peers, &l.Shared.Error, &l.Replica, &restarted)
 	l.LastLinked, l.Image, l.Broken = db.FromMicros(at), api.ParseImageRef(image), broken == at
 	if polled != 0 {
 		l.PolledAt = db.FromMicros(polled)
@@ -59,18 +59,15 @@ type linksByNode map[string]*api.NodeLink
 
 func (all linksByNode) add(scan func(...any) error) error {
 	var id string
-	l, err := scanLink(scan, &id)
+	l, err := scanLink(db.WithColumns(scan, &id))
 	all[id] = l
 	return err
 }
 
 // FindLink returns the connection status of a node's agent, or nil if it has never
 // connected.
-func FindLink(from db.Querier, nodeID string) (l *api.NodeLink, err error) {
-	err = from.Each(getLinkQuery, []any{nodeID}, func(scan func(...any) error) error {
-		l, err = scanLink(scan)
-		return err
-	})
+func FindLink(from db.Querier, nodeID string) (*api.NodeLink, error) {
+	l, _, err := db.CollectOne(from, getLinkQuery, []any{nodeID}, scanLink)
 	return l, err
 }
 

@@ -35,16 +35,8 @@ type MachineErasure struct {
 	KeepOn bool `json:"keep_on,omitempty"`
 }
 
-func findMachineErasures(from db.Querier, q *db.Query, args ...any) (all []MachineErasure, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		var document string
-		if err := scan(&document); err != nil {
-			return err
-		}
-		all = append(all, MachineErasure{})
-		return json.Unmarshal([]byte(document), &all[len(all)-1])
-	})
-	return all, err
+func findMachineErasures(from db.Querier, q *db.Query, args ...any) ([]MachineErasure, error) {
+	return db.Collect(from, q, args, db.Document[MachineErasure])
 }
 
 func findOneMachineErasure(from db.Querier, q *db.Query, id string) (*MachineErasure, error) {

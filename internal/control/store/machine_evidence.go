@@ -90,17 +90,7 @@ var listSharedIdentitiesQuery = db.Define("shared/list", `SELECT kind, value, ve
 
 // FindSharedIdentities returns the stored identities that several machines may share.
 func FindSharedIdentities(from db.Querier) ([]api.SharedIdentity, error) {
-	var rows []api.SharedIdentity
-	err := from.Each(listSharedIdentitiesQuery, nil, func(scan func(...any) error) error {
-		var r api.SharedIdentity
-		var at int64
-		err := scan(&r.Kind, &r.Value, &r.Vendor, &r.Comment, &r.AddedBy, &at)
-		added := db.FromMicros(at)
-		r.AddedAt = &added
-		rows = append(rows, r)
-		return err
-	})
-	return rows, err
+	return db.Select[api.SharedIdentity](from, listSharedIdentitiesQuery)
 }
 
 // SharedEvidence returns the UUIDs, serial numbers and MAC addresses that many machines

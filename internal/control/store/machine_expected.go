@@ -1,7 +1,6 @@
 package store
 
 import (
-	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -149,15 +148,8 @@ func FindExpected(from db.Querier, q *db.Query, args ...any) ([]api.ExpectedMach
 }
 
 // ScanExpected reads a row of ExpectedColumns.
-func ScanExpected(scan func(...any) error) (x api.ExpectedMachine, err error) {
-	var document string
-	var matched *int64
-	var at int64
-	if err := scan(&x.ID, &document, &x.ServerUUID, &matched, &at, &x.ImportedBy); err != nil {
-		return x, err
-	}
-	x.MatchedAt, x.ImportedAt = db.FromNullableMicros(matched), db.FromMicros(at)
-	if err := json.Unmarshal([]byte(document), &x.ExpectedRow); err != nil {
+func ScanExpected(scan db.Scan) (x api.ExpectedMachine, err error) {
+	if err := scan(&x.ID, db.JSON(&x.ExpectedRow), &x.ServerUUID, &x.MatchedAt, &x.ImportedAt, &x.ImportedBy); err != nil {
 		return x, fmt.Errorf("expected machine %s: %w", x.ID, err)
 	}
 	return x, nil

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -104,14 +103,9 @@ func (t *Tx) DeleteHardware(id string) error {
 
 // ScanHardware reads a row of the table machines. seq is the audit entry of its last change.
 func ScanHardware(scan func(...any) error) (m api.Machine, seq int64, err error) {
-	var key, macs, disks, labels string
-	var first, last int64
-	if err = scan(&m.ID, &m.State, &m.ServerUUID, &m.UUID, &key, &m.Serial, &macs, &disks, &m.KeyID, &m.Product, &m.Case, &m.Reason,
-		&m.Incumbent, &m.BootMAC, &m.Source, &first, &last, &seq, &m.Note, &m.Kept.Hostname, &labels); err != nil {
-		return m, 0, err
-	}
-	m.FirstSeen, m.LastSeen = db.FromMicros(first), db.FromMicros(last)
-	err = cmp.Or(json.Unmarshal([]byte(macs), &m.MACs), json.Unmarshal([]byte(disks), &m.Disks))
+	var key, labels string
+	err = scan(&m.ID, &m.State, &m.ServerUUID, &m.UUID, &key, &m.Serial, db.JSON(&m.MACs), db.JSON(&m.Disks), &m.KeyID, &m.Product,
+		&m.Case, &m.Reason, &m.Incumbent, &m.BootMAC, &m.Source, &m.FirstSeen, &m.LastSeen, &seq, &m.Note, &m.Kept.Hostname, &labels)
 	if err == nil && !m.Kept.IsZero() {
 		err = json.Unmarshal([]byte(labels), &m.Kept.Labels)
 	}
@@ -124,13 +118,10 @@ func ScanHardware(scan func(...any) error) (m api.Machine, seq int64, err error)
 
 // ListHardware returns the machines that q selects.
 func ListHardware(from db.Querier, q *db.Query, args ...any) ([]api.Machine, error) {
-	ms := []api.Machine{}
-	err := from.Each(q, args, func(scan func(...any) error) error {
+	return db.OrEmpty(db.Collect(from, q, args, func(scan db.Scan) (api.Machine, error) {
 		m, _, err := ScanHardware(scan)
-		ms = append(ms, m)
-		return err
-	})
-	return ms, err
+		return m, err
+	}))
 }
 
 // FindHardware returns the first machine that q selects, or nil.

@@ -1,45 +1,28 @@
 package store
 
 import (
-	"encoding/json"
 	"fmt"
 
 	"muster.internal/api"
-	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/domain/blueprint"
 )
 
 // SelectModules selects module versions with their documents.
-const SelectModules = `SELECT name, version, document, place, desired, added_at, added_by FROM modules `
+const SelectModules = `SELECT name, version, NULLIF(document, '') AS document, place, desired, added_at, added_by FROM modules `
 
 var DesiredModulesQuery = db.Define("modules/desired", SelectModules+`WHERE desired ORDER BY name`)
 
 // FindModules returns the module versions that q selects.
-func FindModules(from db.Querier, q *db.Query, args ...any) (all []api.ModuleVersion, err error) {
-	all = []api.ModuleVersion{}
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		v, err := ScanModule(scan)
-		all = append(all, v)
-		return err
-	})
-	return all, err
+func FindModules(from db.Querier, q *db.Query, args ...any) ([]api.ModuleVersion, error) {
+	return db.OrEmpty(db.Collect(from, q, args, ScanModule))
 }
 
-// ScanModule reads a row of SelectModules. If its document is empty, Document stays nil.
-func ScanModule(scan func(...any) error) (v api.ModuleVersion, err error) {
-	var document string
-	var at int64
-	if err := scan(&v.Name, &v.Version, &document, &v.Place, &v.Desired, &at, &v.AddedBy); err != nil {
-		return v, err
-	}
-	v.AddedAt = db.FromMicros(at)
-	if document != "" {
-		v.Document = &module.Module{}
-		if err := json.Unmarshal([]byte(document), v.Document); err != nil {
-			return v, fmt.Errorf("module %s version %d: %w", v.Name, v.Version, err)
-		}
+// ScanModule reads a row of SelectModules. If its document is NULL, Document stays nil.
+func ScanModule(scan db.Scan) (v api.ModuleVersion, err error) {
+	if err := scan(db.Fields(&v)); err != nil {
+		return v, fmt.Errorf("module %s version %d: %w", v.Name, v.Version, err)
 	}
 	return v, nil
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -43,24 +42,18 @@ WHERE node_id = $1 AND policy = $6 AND state = $7`)
 func ScanNode(scan func(...any) error) (api.Node, error) {
 	var n api.Node
 	var fence api.Fence
-	var created, expunged int64
-	var seen, fenced *int64
-	var labels, reservoir, lost string
-	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason, &created, &seen, &labels, &reservoir,
-		&lost, &fence.Evidence, &expunged, &fenced, &fence.By, &fence.Reason, &n.Serial, &n.Held); err != nil {
-		return n, err
+	var lost string
+	err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason,
+		&n.CreatedAt, &n.LastSeen, db.JSON(&n.Labels), db.JSON(&n.Reservoir), &lost,
+		&fence.Evidence, &fence.Since, &fence.At, &fence.By, &fence.Reason, &n.Serial, &n.Held)
+	if err != nil {
+		return n, fmt.Errorf("node %s: %w", n.ID, err)
 	}
 	if fence.Evidence != "" {
-		fence.Since, fence.At = db.FromMicros(expunged), db.FromNullableMicros(fenced)
 		n.Fence = new(fence)
 	}
 	n.LostLabels = slices.Collect(strings.FieldsSeq(lost))
 	n.KeepBootRecords = n.KeepBootRecords && n.Policy == api.PolicyGracefulRemove
-	n.CreatedAt, n.LastSeen = db.FromMicros(created), db.FromNullableMicros(seen)
-	err := errors.Join(json.Unmarshal([]byte(labels), &n.Labels), json.Unmarshal([]byte(reservoir), &n.Reservoir))
-	if err != nil {
-		return n, fmt.Errorf("node %s: %w", n.ID, err)
-	}
 	return n, nil
 }
 
@@ -152,13 +145,8 @@ func (t *Tx) LoadMachineByNode(nodeID string) (*Machine, error) {
 }
 
 // FindNodeByID returns a node, or a not-found error.
-func FindNodeByID(from db.Querier, nodeID string) (n api.Node, err error) {
-	found := false
-	err = from.Each(NodeByIDQuery, []any{nodeID}, func(scan func(...any) error) error {
-		found = true
-		n, err = ScanNode(scan)
-		return err
-	})
+func FindNodeByID(from db.Querier, nodeID string) (api.Node, error) {
+	n, found, err := db.CollectOne(from, NodeByIDQuery, []any{nodeID}, ScanNode)
 	if err == nil && !found {
 		err = api.Problemf(api.CodeNotFound, "there is no node %.64q", nodeID)
 	}

@@ -47,13 +47,7 @@ func FindCommandCause(from db.Querier, nodeID string, kind api.CommandKind) (api
 
 // FindCommands returns the commands that q selects for a node.
 func FindCommands(from db.Querier, q *db.Query, nodeID string) ([]api.NodeCommand, error) {
-	return db.Collect(from, q, []any{nodeID}, func(scan func(...any) error) (o api.NodeCommand, err error) {
-		var requestedAt int64
-		var deliveredAt *int64
-		err = scan(&o.Kind, &requestedAt, &o.RequestedBy, &deliveredAt)
-		o.RequestedAt, o.DeliveredAt = db.FromMicros(requestedAt), db.FromNullableMicros(deliveredAt)
-		return o, err
-	})
+	return db.Select[api.NodeCommand](from, q, nodeID)
 }
 
 // FindCommand returns a node's queued command of the given kind, or nil.

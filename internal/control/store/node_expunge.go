@@ -11,10 +11,13 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const selectTombstones = `SELECT server_uuid, at, set_by, reason, seq FROM tombstones`
+const selectTombstones = `SELECT server_uuid, at, set_by AS "by", reason, seq FROM tombstones`
 
 var (
-	getTombstoneQuery  = db.Define("tombstones/get", `SELECT node_id, at, set_by, reason, seq FROM tombstones WHERE server_uuid = $1`)
+	getTombstoneQuery = db.Define("tombstones/get", `
+SELECT node_id, at, set_by AS "by", reason, seq
+FROM tombstones
+WHERE server_uuid = $1`)
 	allTombstonesQuery = db.Define("tombstones/list", selectTombstones)
 	tombstonesQuery    = db.DefineLookup("tombstones/some", selectTombstones+` WHERE server_uuid IN %s`)
 	addTombstoneQuery  = db.Define("tombstones/add", `INSERT INTO tombstones (server_uuid, node_id, at, set_by, reason, seq) VALUES ($1, $2, $3, $4, $5, $6)`)
@@ -36,14 +39,7 @@ type Tombstone struct {
 
 // FindTombstone returns a machine's tombstone, or nil.
 func FindTombstone(from db.Querier, uuid string) (*Tombstone, error) {
-	var x Tombstone
-	var at int64
-	found, err := from.Get(getTombstoneQuery, []any{uuid}, &x.NodeID, &at, &x.By, &x.Reason, &x.Seq)
-	if err != nil || !found {
-		return nil, err
-	}
-	x.At = db.FromMicros(at)
-	return &x, nil
+	return db.OrNil(db.Get[Tombstone](from, getTombstoneQuery, uuid))
 }
 
 // tombstones holds tombstones by machine UUID.
@@ -52,10 +48,9 @@ type tombstones map[string]*api.Expunged
 // add reads a row of selectTombstones.
 func (all tombstones) add(scan func(...any) error) error {
 	var uuid string
-	var at int64
 	x := new(api.Expunged)
-	err := scan(&uuid, &at, &x.By, &x.Reason, &x.Seq)
-	x.At, all[uuid] = db.FromMicros(at), x
+	err := scan(&uuid, db.Fields(x))
+	all[uuid] = x
 	return err
 }
 
@@ -117,21 +112,17 @@ func (t *Tx) Readmit(m *Machine) error {
 // BooterConfirmations reports, for each booter, whether it has followed the change feed
 // up to seq.
 func (s *Store) BooterConfirmations(from db.Querier, seq int64) ([]api.BooterConfirmation, error) {
-	cs := []api.BooterConfirmation{}
-	err := from.Each(booterPositionsQuery, nil, func(scan func(...any) error) error {
-		var name string
-		var at, last int64
-		if err := scan(&name, &at, &last); err != nil {
-			return err
+	return db.OrEmpty(db.Collect(from, booterPositionsQuery, nil, func(scan db.Scan) (c api.BooterConfirmation, err error) {
+		var at int64
+		if err := scan(&c.Booter, &at, &c.LastSeen); err != nil {
+			return c, err
 		}
-		seen := db.FromMicros(last)
-		if p, ok := s.Seen.BooterPosition(name); ok && (p.Seq > at || p.At.After(seen)) {
-			at, seen = p.Seq, p.At
+		if p, ok := s.Seen.BooterPosition(c.Booter); ok && (p.Seq > at || p.At.After(*c.LastSeen)) {
+			at, c.LastSeen = p.Seq, &p.At
 		}
-		cs = append(cs, api.BooterConfirmation{Booter: name, Confirmed: at >= seq, LastSeen: &seen})
-		return nil
-	})
-	return cs, err
+		c.Confirmed = at >= seq
+		return c, nil
+	}))
 }
 
 // CheckRepeatedExpunge handles a repeated expunge. It succeeds if the reason is the same,
@@ -140,7 +131,7 @@ func (s *Store) BooterConfirmations(from db.Querier, seq int64) ([]api.BooterCon
 // subject instead, it returns a conflict: the caller must not assume that the machine
 // is locked out.
 func CheckRepeatedExpunge(t *Tx, e api.Event, subject, reason string) error {
-	var at int64
+	var at time.Time
 	var by, text string
 	found, err := t.Get(db.LastAuditEntryQuery, []any{subject, string(e)}, &at, &by, &text)
 	if err != nil {
@@ -157,7 +148,7 @@ func CheckRepeatedExpunge(t *Tx, e api.Event, subject, reason string) error {
 		return err
 	}
 	p := api.Problemf(api.CodeConflict, "%s was already expunged at %s by %s, for this reason: %s; nothing was changed",
-		label, db.FromMicros(at).Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))
+		label, at.Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))
 	p.State = string(api.PolicyExpunged)
 	return p
 }

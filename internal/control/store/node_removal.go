@@ -11,11 +11,16 @@ import (
 
 var (
 	nodePlacementsQuery = db.Define("placements/node", `
-SELECT placement_id, module, kind, state FROM placements WHERE node_id = $1 AND state <> 'removed' ORDER BY placement_id`)
+SELECT placement_id AS id, module, kind, state
+FROM placements
+WHERE node_id = $1 AND state <> 'removed'
+ORDER BY placement_id`)
 	setPlacementQuery    = db.Define("placements/set", `UPDATE placements SET state = $2, changed_at = $3, seq = $4 WHERE placement_id = $1 AND state = $5`)
 	unfinishedMovesQuery = db.Define("moves/unfinished", `
-SELECT move_id, placement_id, from_node, to_node, started_at FROM moves
-WHERE outcome = '' AND (from_node = $1 OR to_node = $1) ORDER BY started_at, move_id`)
+SELECT move_id AS id, placement_id AS placement, from_node AS "from", to_node AS "to", started_at
+FROM moves
+WHERE outcome = '' AND (from_node = $1 OR to_node = $1)
+ORDER BY started_at, move_id`)
 	failMovesQuery        = db.Define("moves/fail", `UPDATE moves SET outcome = 'failed', ended_at = $2 WHERE outcome = '' AND to_node = $1`)
 	foreignWorkloadsQuery = db.Define("foreign/machine", `
 SELECT kind, name, first_seen, acknowledged_at, acknowledged_by FROM foreign_workloads WHERE server_uuid = $1 ORDER BY kind, name`)
@@ -47,38 +52,18 @@ func FindRemovalBlockers(from db.Querier, m *Machine) (h RemovalBlockers, err er
 			}
 		}
 	}
-	h.Foreign = []api.ForeignWorkload{}
-	err = from.Each(foreignWorkloadsQuery, []any{m.UUID}, func(scan func(...any) error) error {
-		var w api.ForeignWorkload
-		var first int64
-		var at *int64
-		err := scan(&w.Kind, &w.Name, &first, &at, &w.AcknowledgedBy)
-		w.FirstSeen, w.AcknowledgedAt = db.FromMicros(first), db.FromNullableMicros(at)
-		h.Foreign = append(h.Foreign, w)
-		return err
-	})
+	h.Foreign, err = db.OrEmpty(db.Select[api.ForeignWorkload](from, foreignWorkloadsQuery, m.UUID))
 	return h, err
 }
 
 // LoadForNode reads a node's placements and moves into h.
-func (h *RemovalBlockers) LoadForNode(from db.Querier, nodeID string) error {
-	h.Placements, h.Moves = []api.Placement{}, []api.Move{}
-	if err := from.Each(nodePlacementsQuery, []any{nodeID}, func(scan func(...any) error) error {
-		var p api.Placement
-		err := scan(&p.ID, &p.Module, &p.Kind, &p.State)
-		h.Placements = append(h.Placements, p)
-		return err
-	}); err != nil {
+func (h *RemovalBlockers) LoadForNode(from db.Querier, nodeID string) (err error) {
+	h.Placements, err = db.OrEmpty(db.Select[api.Placement](from, nodePlacementsQuery, nodeID))
+	if err != nil {
 		return err
 	}
-	return from.Each(unfinishedMovesQuery, []any{nodeID}, func(scan func(...any) error) error {
-		var v api.Move
-		var started int64
-		err := scan(&v.ID, &v.Placement, &v.From, &v.To, &started)
-		v.StartedAt = db.FromMicros(started)
-		h.Moves = append(h.Moves, v)
-		return err
-	})
+	h.Moves, err = db.OrEmpty(db.Select[api.Move](from, unfinishedMovesQuery, nodeID))
+	return err
 }
 
 // serviceNames returns the names of the service placements that are in one of the given

@@ -111,14 +111,9 @@ func (b *BMC) OffSince(since, now time.Time) bool {
 // ScanBMC reads a row of SelectBMCs.
 func ScanBMC(scan func(...any) error) (*BMC, error) {
 	b := new(BMC)
-	var document, operation string
-	var observed, due, leased int64
-	if err := scan(&b.ID, &b.ServerUUID, &b.ExpectedID, &document, &b.Sealed, &b.State, &observed,
-		&b.Error, &b.Failures, &operation, &due, &leased, &b.Polling, &b.Ownership, &b.Hostname); err != nil {
-		return nil, err
-	}
-	b.ObservedAt, b.DueAt, b.LeasedUntil = db.FromMicros(observed), db.FromMicros(due), db.FromMicros(leased)
-	if err := cmp.Or(json.Unmarshal([]byte(document), &b.BMC), json.Unmarshal([]byte(operation), &b.Operation)); err != nil {
+	err := scan(&b.ID, &b.ServerUUID, &b.ExpectedID, db.JSON(&b.BMC), &b.Sealed, &b.State, &b.ObservedAt,
+		&b.Error, &b.Failures, db.JSON(&b.Operation), &b.DueAt, &b.LeasedUntil, &b.Polling, &b.Ownership, &b.Hostname)
+	if err != nil {
 		return nil, fmt.Errorf("BMC of machine %s: %w", b.MachineID(), err)
 	}
 	return b, nil

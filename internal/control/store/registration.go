@@ -122,44 +122,25 @@ func nilIfEmpty(b []byte) any {
 	return b
 }
 
-func scanRegistration(scan func(...any) error) (*Registration, error) {
+func scanRegistration(scan db.Scan) (*Registration, error) {
 	r := new(Registration)
-	var macs, disks, conflicts, warnings, piName, piDigest string
-	var registered, seen int64
-	var approved, refreshed, code, deadline, surveyed *int64
-	var layout *string
+	var piName, piDigest string
 	err := scan(
-		&r.ServerUUID, &r.rev, &r.State, &r.EnrollmentMethod, &r.Hostname, &r.Manufacturer, &r.Product, &r.Serial, &macs, &r.NodeID,
-		&registered, &seen, &approved, &refreshed,
-		&r.CodeHash, &code, &r.UsedCodeHash, &r.PollHash, &r.BoundKeyID, &r.CredentialState,
+		&r.ServerUUID, &r.rev, &r.State, &r.EnrollmentMethod, &r.Hostname, &r.Manufacturer, &r.Product, &r.Serial, db.JSON(&r.MACs), &r.NodeID,
+		&r.RegisteredAt, &r.LastSeen, &r.ApprovedAt, &r.RefreshedAt,
+		&r.CodeHash, &r.ApprovalCodeExpires, &r.UsedCodeHash, &r.PollHash, &r.BoundKeyID, &r.CredentialState,
 		&r.AnnouncedMAC, &r.SessionID, &r.SourceAddress, &r.AnnouncedKey,
-		&r.SetupAttempt, &deadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
-		&piName, &piDigest, &layout, &surveyed, &r.SurveySession, &disks,
-		&r.ConsolePort, &r.ConsolePin, &conflicts, &r.AgentVersion, &r.Seq, &r.wasDisabled,
-		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError, &r.ReportedHostname, &warnings,
+		&r.SetupAttempt, &r.SetupDeadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
+		&piName, &piDigest, db.JSON(&r.DiskLayout), &r.SurveyedAt, &r.SurveySession, db.JSON(&r.Disks),
+		&r.ConsolePort, &r.ConsolePin, db.JSON(&r.Conflicts), &r.AgentVersion, &r.Seq, &r.wasDisabled,
+		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError, &r.ReportedHostname, db.JSON(&r.Warnings),
 	)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("registration %s: %w", r.ServerUUID, err)
 	}
-	r.RegisteredAt, r.LastSeen = db.FromMicros(registered), db.FromMicros(seen)
-	r.ApprovedAt, r.RefreshedAt, r.ApprovalCodeExpires = db.FromNullableMicros(approved), db.FromNullableMicros(refreshed), db.FromNullableMicros(code)
-	r.SetupDeadline, r.SurveyedAt = db.FromNullableMicros(deadline), db.FromNullableMicros(surveyed)
 	r.AssignedImage = imageRefOrNil(piName, piDigest)
 	r.BundleTaken = r.BundleState == lifecycle.BundleTaken
 	r.Booter, r.DisconnectReason = r.Bus.Booter, r.UnreachableReason()
-	for _, d := range []struct {
-		text string
-		into any
-	}{{macs, &r.MACs}, {disks, &r.Disks}, {conflicts, &r.Conflicts}, {warnings, &r.Warnings}} {
-		if err := json.Unmarshal([]byte(d.text), d.into); err != nil {
-			return nil, fmt.Errorf("registration %s: %w", r.ServerUUID, err)
-		}
-	}
-	if layout != nil {
-		if err := json.Unmarshal([]byte(*layout), &r.DiskLayout); err != nil {
-			return nil, fmt.Errorf("registration %s: disk layout: %w", r.ServerUUID, err)
-		}
-	}
 	r.StoredEvidence, r.admitted = r.evidenceText(), r.NodeID != "" || r.State == api.SettingUp
 	return r, nil
 }
@@ -174,11 +155,8 @@ func FindRegistrationEitherOrder(from db.Querier, uuid string) (*Registration, e
 }
 
 // FindRegistration returns the registration with exactly this UUID, or nil.
-func FindRegistration(from db.Querier, uuid string) (r *Registration, err error) {
-	err = from.Each(getRegistrationQuery, []any{uuid}, func(scan func(...any) error) error {
-		r, err = scanRegistration(scan)
-		return err
-	})
+func FindRegistration(from db.Querier, uuid string) (*Registration, error) {
+	r, _, err := db.CollectOne(from, getRegistrationQuery, []any{uuid}, scanRegistration)
 	return r, err
 }
 

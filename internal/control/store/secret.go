@@ -7,7 +7,7 @@ import (
 )
 
 var (
-	getSecretQuery = db.Define("secrets/get", `SELECT version, set_at, set_by, sealed FROM secrets WHERE name = $1`)
+	getSecretQuery = db.Define("secrets/get", `SELECT sealed, version, set_at, set_by FROM secrets WHERE name = $1`)
 
 	addSecretUseQuery   = db.Define("secret-uses/add", `INSERT INTO secret_uses (node_id, name) VALUES ($1, $2)`)
 	dropSecretUsesQuery = db.Define("secret-uses/drop", `DELETE FROM secret_uses WHERE node_id = $1`)
@@ -25,9 +25,8 @@ SELECT v.name, v.version FROM secret_versions v WHERE NOT EXISTS (
 // FindSecret returns a secret and its encrypted value. The version is 0 if it does not
 // exist.
 func FindSecret(from db.Querier, name string) (x api.Secret, sealed []byte, err error) {
-	var at int64
-	_, err = from.Get(getSecretQuery, []any{name}, &x.Version, &at, &x.SetBy, &sealed)
-	x.Name, x.SetAt = name, db.FromMicros(at)
+	x.Name = name
+	_, err = from.Get(getSecretQuery, []any{name}, &sealed, db.Fields(&x))
 	return x, sealed, err
 }
 

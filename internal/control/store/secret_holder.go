@@ -84,10 +84,7 @@ func (s *Store) KnownSecrets(ctx context.Context, nodeID string, exposed bool) (
 }
 
 func findHeldSecrets(from db.Querier, nodeID string, exposed bool) ([]resource.SecretVersion, error) {
-	return db.Collect(from, nodeSecretsQuery, []any{nodeID, exposed}, func(scan func(...any) error) (v resource.SecretVersion, err error) {
-		err = scan(&v.Name, &v.Version)
-		return v, err
-	})
+	return db.Select[resource.SecretVersion](from, nodeSecretsQuery, nodeID, exposed)
 }
 
 // ExposeSecrets records that the machine which was given a node's secrets is no longer trusted.

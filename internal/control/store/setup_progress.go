@@ -18,7 +18,8 @@ const (
 	MaxInstallLogs      = 16 // logs per machine
 )
 
-const InstallLogColumns = `operation_id, server_uuid, setup_attempt, started_at, ended_at, outcome, reason, step, step_text, percent, lines, stdout, stderr`
+const InstallLogColumns = `operation_id, server_uuid, setup_attempt AS attempt, started_at, ended_at, outcome, reason,
+ step, step_text, percent, lines AS "last", stdout, stderr`
 
 var (
 	addLogQuery = db.Define("install-logs/add", `
@@ -40,22 +41,13 @@ UPDATE install_logs SET ended_at = $2, outcome = $3, reason = $4, percent = $5, 
 
 // FindInstallLog returns the install log that q selects, or nil.
 func FindInstallLog(from db.Querier, q *db.Query, args ...any) (*api.InstallLog, error) {
-	var found *api.InstallLog
-	err := from.Each(q, args, func(scan func(...any) error) error {
-		l, err := ScanInstallLog(scan)
-		found = &l
-		return err
-	})
-	return found, err
+	return db.OrNil(db.CollectOne(from, q, args, ScanInstallLog))
 }
 
 // ScanInstallLog reads an install log without its lines.
 func ScanInstallLog(scan func(...any) error) (api.InstallLog, error) {
 	l := api.InstallLog{Lines: []api.InstallLine{}}
-	var started int64
-	var ended *int64
-	err := scan(&l.OperationID, &l.ServerUUID, &l.Attempt, &started, &ended, &l.Outcome, &l.Reason, &l.Step, &l.StepText, &l.Percent, &l.Last, &l.Stdout, &l.Stderr)
-	l.StartedAt, l.EndedAt = db.FromMicros(started), db.FromNullableMicros(ended)
+	err := scan(db.Fields(&l))
 	return l, err
 }
 
