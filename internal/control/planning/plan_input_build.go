@@ -65,7 +65,7 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 			for k := range b.Nodes[i].Placements {
 				// The placement's cleanup was committed together with the blueprint
 				// that marks it as gone.
-				if p := &b.Nodes[i].Placements[k]; p.Gone() && p.Forget == nil {
+				if p := &b.Nodes[i].Placements[k]; planner.IsFinished(p) {
 					in.Cleaned[p.ID] = true
 				}
 			}

@@ -40,9 +40,14 @@ func (p *plan) confirmProgress(n *node) {
 	}
 }
 
+// IsFinished reports whether a placement is gone, is forgotten by its application, and has left no data.
+func IsFinished(pl *api.BlueprintPlacement) bool {
+	return pl.Gone() && pl.Forget == nil && !pl.LeftData()
+}
+
 // isCleaned reports whether nothing remains to be done for an ended placement.
 func (p *plan) isCleaned(pl *api.BlueprintPlacement) bool {
-	return pl.Gone() && pl.Forget == nil && !pl.LeftData() && p.in.Cleaned[pl.ID]
+	return IsFinished(pl) && p.in.Cleaned[pl.ID]
 }
 
 // dropCleaned removes placements that are gone and cleaned up.

@@ -29,7 +29,7 @@ func (p *plan) keepDependencies() {
 					continue
 				case m == k.desired:
 					p.reportRefusal(subject{module: name}, "cannot remove module %s: %s depends on it; remove that module first", name, k.name)
-				case slices.Contains(live[k.name], m.Version), rollout != nil && !rollout.State.Ended() && rollout.From.Version == m.Version:
+				case slices.Contains(live[k.name], m.Version), mayRestore(rollout, m.Version):
 					p.reportWait(subject{module: name}, "module %s is not removed yet: version %d of %s depends on it and is not fully replaced", name, m.Version, k.name)
 				default:
 					continue
@@ -38,6 +38,14 @@ func (p *plan) keepDependencies() {
 			}
 		}
 	}
+}
+
+// mayRestore reports whether a rollback of r, which may be nil, can bring a version back or is about to.
+func mayRestore(r *api.Rollout, version int64) bool {
+	if r == nil || r.From.Version != version {
+		return false
+	}
+	return !r.State.Ended() || r.State == api.RolloutRolledBack
 }
 
 // versionsOf returns the desired version of a module, then those in the parent blueprint.

@@ -93,8 +93,7 @@ func (p *plan) loadZone() {
 	p.confirmWithdrawals()
 }
 
-// findServers runs again once the plan has added and removed placements, so that the deadlines
-// which allow for DNS are those that the next plan would find.
+// findServers finds the placements that serve the zone, and how long they can delay a stop.
 func (p *plan) findServers() {
 	z, names := p.zone, map[string]bool{}
 	if z == nil {
@@ -281,7 +280,7 @@ func (p *plan) finishZone() (next *api.DNSZone, changed bool) {
 		return nil, false // removing the last server changes the blueprint anyway
 	}
 	p.expireWithdrawals()
-	p.refreshRecords()
+	p.refreshRecords() // again, for the placements that this pass has started and stopped
 	z.now.Records = make([]api.DNSRecord, 0, len(z.records))
 	for _, all := range z.byModule {
 		for _, r := range all {

@@ -72,15 +72,6 @@ func verifyDNS(t tester, in planner.Input, parent, b *api.Blueprint) {
 	}
 }
 
-// endsWithdrawal reports whether a withdrawal of parent, which may be nil, has ended in b.
-func endsWithdrawal(parent, b *api.Blueprint) bool {
-	return parent != nil && parent.DNS != nil && b.DNS != nil && slices.ContainsFunc(parent.DNS.Records, func(was api.DNSRecord) bool {
-		return was.Withdrawal != nil && !slices.ContainsFunc(b.DNS.Records, func(is api.DNSRecord) bool {
-			return is.Placement == was.Placement && is.Withdrawal != nil
-		})
-	})
-}
-
 // convergeDNS converges, and waits out everything that DNS waits for.
 func (f *fleet) convergeDNS() {
 	f.t.Helper()

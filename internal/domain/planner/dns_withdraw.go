@@ -193,7 +193,7 @@ func (p *plan) confirmWithdrawals() {
 			continue
 		}
 		w := *r.Withdrawal
-		if w.At.Equal(p.in.CreatedAt) { // with no server to wait for, planning twice would differ
+		if w.At.Equal(p.in.CreatedAt) { // an earlier pass of this plan began it, so no server can have loaded it
 			continue
 		}
 		if len(p.unconfirmedServers(&w, 1)) > 0 {

@@ -8,8 +8,9 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
-// finish assigns each changed node its new declaration generation and assembles the
-// blueprint.
+// finish is the last phase of a pass. It assigns each changed node its new declaration generation and
+// assembles the blueprint. It needs the placements to be final, because DNS records and overlay peers
+// follow them. bumpSuperseded comes last, because it is only for nodes that have no new generation yet.
 func (p *plan) finish() (api.Blueprint, api.PlanReport) {
 	zone, zoneChanged := p.finishZone()
 	p.updateOverlayPeers()

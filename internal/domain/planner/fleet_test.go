@@ -307,7 +307,7 @@ func (f *fleet) execute() {
 			}
 		}
 		for _, p := range b.Placements {
-			if p.Gone() && p.Forget == nil {
+			if planner.IsFinished(&p) {
 				f.cleaned[p.ID] = true
 			}
 		}

@@ -167,7 +167,7 @@ func (p *plan) placeGuests(k *moduleState) {
 		}
 	}
 	p.removeSurplusGuests(k)
-	p.retireGuests()
+	p.retireGuests() // again, so that addGuests can reuse the names of those that have just been retired
 	for _, g := range k.guests {
 		switch owner := p.ownerOf(g); {
 		case g.Retired || g.IsMigrating():

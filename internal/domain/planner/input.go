@@ -33,8 +33,8 @@ type Input struct {
 	Window api.WindowStatus
 	// Secrets holds the newest version of each secret.
 	Secrets map[string]int64
-	// Cleaned holds the IDs of placements that are gone and cleaned up. They are
-	// dropped from the blueprint.
+	// Cleaned holds the IDs of placements that a stored blueprint shows as finished (see IsFinished),
+	// and that are cleaned up. They are dropped from the blueprint.
 	Cleaned map[string]bool
 	// Lost says, by node ID, what nodes may be running since the database went back in time.
 	Lost map[string]blueprint.LostState

@@ -76,23 +76,30 @@ func (k fallback) escalate(offending []string, reason error) fallback {
 }
 
 // A Planner is like Plan but caches the invalid declarations it found, so that it needs
-// only one pass while the relevant input is unchanged. The zero value is ready to use.
+// only one attempt while the relevant input is unchanged. The zero value is ready to use.
 type Planner struct {
 	cached *invalidDeclarations
 	digest [sha256.Size]byte // digest of the input that the cache is valid for
 }
 
-// Plan returns the next blueprint and its report.
-func (k *Planner) Plan(in Input) (api.Blueprint, api.PlanReport) {
+// passUntilValid runs a pass. If the result has invalid declarations, it runs the pass again on the
+// same input, without the changes that caused them.
+func passUntilValid(in *Input, invalid *invalidDeclarations) (api.Blueprint, api.PlanReport) {
+	invalid.attempts = 0
+	b, report, found := runPass(in, invalid)
+	for found && invalid.attempts < maxAttempts {
+		b, report, found = runPass(in, invalid)
+	}
+	return b, report
+}
+
+// firstPass is passUntilValid with the cache. Later passes have another parent, for which that does not hold.
+func (k *Planner) firstPass(in Input) (api.Blueprint, api.PlanReport) {
 	invalid, cacheHit := newInvalidDeclarations(), k.cached != nil && k.digest == validityDigest(&in)
 	if cacheHit {
 		invalid = k.cached
 	}
-	invalid.attempts = 0
-	b, report, found := planOnce(&in, invalid)
-	for found && invalid.attempts < maxAttempts {
-		b, report, found = planOnce(&in, invalid)
-	}
+	b, report := passUntilValid(&in, invalid)
 	if k.cached = nil; len(invalid.nodes) > 0 {
 		k.cached = invalid
 		if !cacheHit {

@@ -146,12 +146,6 @@ func TestInvalidDeclarationTooManyChecks(t *testing.T) {
 	}
 }
 
-// unblocksNode reports whether next changes a node that was blocked by an invalid
-// declaration in first. Changes on other nodes can make its declaration valid.
-func unblocksNode(first, next api.PlanReport) bool {
-	return slices.ContainsFunc(next.Done, func(l api.PlanLine) bool { return isBlocked(first, l.Node) && !isBlocked(next, l.Node) })
-}
-
 // isBlocked reports whether the plan kept the node's previous declaration.
 func isBlocked(r api.PlanReport, node string) bool {
 	return slices.ContainsFunc(r.Refused, func(l api.PlanLine) bool {

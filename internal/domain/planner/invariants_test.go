@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/api/module"
@@ -30,24 +29,8 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 		t.Errorf("lint: %s", l)
 	}
 	next := in
-	next.Parent, next.ID, next.Modules = &b, in.ID+"again", afterRollbacks(in.Modules, &b, b.Modules)
-	rolledBack := slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.State == api.RolloutRolledBack })
-	keptDependency := strings.Contains(reportText(report), "is not fully replaced")
-	// A node that leaves in this plan returns its part of the budget only to the next one.
-	freedBudget := strings.Contains(reportText(report), "is decommissioned") && strings.Contains(reportText(report), "the disruption budget allows")
-	freedBudget = freedBudget || endsWithdrawal(in.Parent, &b) // and so does a withdrawal from DNS that ends
-	// And so does a placement that is removed, or whose node becomes quiesced, for its own module.
-	freedBudget = freedBudget || slices.ContainsFunc(report.Done, func(l api.PlanLine) bool {
-		return strings.Contains(l.Text, " is removed: ") && strings.Contains(reportText(report), ": "+l.Module+" is already restarting on") ||
-			strings.Contains(l.Text, " is drained: ") && strings.Contains(reportText(report), " is already restarting on")
-	})
-	// A placement that returns on an unreachable node starts with its old version, and then adopts an equivalent one.
-	adopts := func(r api.PlanReport) bool {
-		return strings.Contains(reportText(report), "is starting on") && len(r.Done) > 0 && strings.HasSuffix(r.Done[0].Text, "without a restart")
-	}
-	if twice, r := planner.Plan(next); r.Blueprint != "" && (rolledBack || (adopts(r) || followsUp(report, r) || keptDependency || freedBudget || unblocksNode(report, r)) && strings.Count(in.ID, "again") < len(in.Nodes)) {
-		verify(t, next, twice, r)
-	} else if r.Blueprint != "" {
+	next.Parent, next.ID = &b, in.ID+"again"
+	if twice, r := planner.Plan(next); r.Blueprint != "" {
 		t.Fatalf("a second plan changed something:\n%s%s\nafter the first:\n%s%s\nafter the second:\n%s", reportText(r), blueprint.Text(blueprint.Diff(&b, &twice)), reportText(report), zoneText(&b), zoneText(&twice))
 	}
 	parent := &api.Blueprint{}
@@ -70,29 +53,6 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 	verifyFencing(t, in, parent, &b)
 	verifyStarts(t, in, &b)
 	verifyDNS(t, in, parent, &b)
-}
-
-// followsUp reports whether a second plan only does what the last steps of the first made possible.
-func followsUp(first, second api.PlanReport) bool {
-	after := reportText(first)
-	return len(second.Done) > 0 && !slices.ContainsFunc(second.Done, func(l api.PlanLine) bool {
-		switch {
-		case strings.HasSuffix(l.Text, "is no longer asked whether it may stop"): // a later step took the budget
-			return false
-		case strings.HasSuffix(l.Text, "is asked whether it may stop"): // not in the plan that starts it
-			return !slices.ContainsFunc(first.Done, func(d api.PlanLine) bool { return d.Node == l.Node && d.Module == l.Module })
-		case l.Text == "the state of the DNS records is updated": // a withdrawal is idle until the new answer
-			return !strings.Contains(after, "asked")
-		case strings.HasSuffix(l.Text, "dropped from the blueprint"): // it was cleaned up before it was lost
-			return !slices.ContainsFunc([]string{"is forgotten by", "needs no forgetting", "is no longer in the fleet", "finds the data"},
-				func(cause string) bool { return strings.Contains(after, cause) })
-		case strings.Contains(l.Text, " is scheduled on "): // a rollout that has ended no longer defers it
-			return !slices.ContainsFunc(first.Waits, func(w api.PlanLine) bool {
-				return w.Node == l.Node && w.Module == l.Module && strings.Contains(w.Text, " is pending on ") && strings.HasSuffix(w.Text, "its node is disconnected")
-			})
-		}
-		return true
-	})
 }
 
 // verifyFencing checks that a placement which must not run twice is not given up without

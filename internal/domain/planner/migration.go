@@ -33,7 +33,7 @@ const (
 // isOutcomeStored reports whether the outcome of the guest's last attempt is in a stored blueprint, so
 // that its record may be replaced.
 func (p *plan) isOutcomeStored(g *api.Guest) bool {
-	return g.Migration == nil || p.in.assumeVerified || p.hasPassed(g.Migration.ProgressAt.Add(time.Microsecond))
+	return g.Migration == nil || p.in.assumeVerified || p.isStored(g.Migration.ProgressAt)
 }
 
 // migrationAddress returns where the node receives guests. Simulated nodes have only loopback addresses.

@@ -2,7 +2,6 @@ package planner
 
 import (
 	"cmp"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -45,11 +44,6 @@ func keepsInstruction(from, to api.RebootStep) bool {
 	return to == api.RebootInstalling || from == api.RebootInstalling && to == api.RebootFailed || from == api.RebootFailed && to == api.RebootPending
 }
 
-// isUnprepared reports whether a node has yet to select its updates.
-func (b *reboot) isUnprepared(entry *api.RolloutNode) bool {
-	return b.r.Patches(*entry) && entry.Patch.Sources == ""
-}
-
 // prepareNodes lets the reachable nodes select and download their updates. It reports whether any has not finished.
 func (b *reboot) prepareNodes() (unfinished bool) {
 	preparing := b.count(func(s api.RebootStep) bool { return s == api.RebootPreparing })
@@ -69,7 +63,7 @@ func (b *reboot) prepareNodes() (unfinished bool) {
 		case n.in.Boot.changesImage():
 			b.setStep(entry, api.RebootSkipped, "its next boot replaces its root with that of image "+n.in.Boot.Assigned.Name+
 				", which would undo the updates; reboot it first")
-		case b.isUnprepared(entry) && preparing < maxPreparing:
+		case b.turnOf(entry).unprepared && preparing < maxPreparing:
 			b.setStep(entry, api.RebootPreparing, "")
 			b.instruct(entry, api.PatchPrepare)
 			preparing++
@@ -98,8 +92,34 @@ func (b *reboot) awaitResult(entry *api.RolloutNode, n *node, doing string) *api
 	return nil
 }
 
-// followPatch moves a node through the steps that only a patch has.
+// followPatch moves a node through the steps of a turn that installs its updates.
 func (b *reboot) followPatch(entry *api.RolloutNode, n *node) {
+	if entry.Step == api.RebootDraining {
+		b.awaitPatchDelivery(entry, n)
+	}
+	b.followUpdates(entry, n)
+	if entry.Step == api.RebootRebooting && b.hasReturned(entry, n) {
+		b.setStep(entry, api.RebootVerifying, "")
+		b.instruct(entry, api.PatchVerify)
+	}
+	if entry.Step == api.RebootVerifying && b.isPatchVerified(entry, n) {
+		b.verifyNode(entry, n)
+	}
+}
+
+// awaitPatchDelivery waits for a draining node to receive the instruction to install its updates.
+func (b *reboot) awaitPatchDelivery(entry *api.RolloutNode, n *node) {
+	if b.commandOf(entry, n).Delivered {
+		b.setStep(entry, api.RebootInstalling, "")
+		return
+	}
+	if !b.endLostDrain(entry, n) {
+		b.wait(entry, "is draining before its updates; see muster machine explain %s", entry.ID)
+	}
+}
+
+// followUpdates follows the download and the installation of a node's updates, until its reboot is delivered.
+func (b *reboot) followUpdates(entry *api.RolloutNode, n *node) {
 	switch command := b.commandOf(entry, n); {
 	case entry.Step == api.RebootPreparing && command.Result == nil && !n.isReachable():
 		b.setStep(entry, api.RebootPending, cmp.Or(b.deferReason(n), "it is disconnected"))
@@ -124,7 +144,7 @@ func (b *reboot) followPatch(entry *api.RolloutNode, n *node) {
 		}
 		entry.BootID, entry.Reboots = n.in.Boot.ID, n.in.Boot.Completed
 		b.setStep(entry, api.RebootRebooting, "")
-	case entry.Step == api.RebootRebooting && !n.in.Boot.Queued && n.in.Boot.Completed == entry.Reboots && b.hasPassed(entry.StepAt.Add(time.Microsecond)):
+	case entry.Step == api.RebootRebooting && !n.in.Boot.Queued && n.in.Boot.Completed == entry.Reboots && b.isStored(entry.StepAt):
 		b.setStep(entry, api.RebootSkipped, "its updates are installed, but its reboot was canceled")
 	}
 }

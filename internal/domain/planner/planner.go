@@ -3,11 +3,11 @@
 // that explains every change, wait and refusal.
 //
 // Planning is pure: it uses no I/O, clock or randomness, and the same input yields the
-// same bytes. Planning again on the result changes nothing, unless the result rolled a
-// module back, released a dependency or made an invalid declaration valid. Planning never
-// fails: a problem with one node or module goes in the report and does not affect the rest.
+// same bytes. A plan repeats its steps until they change nothing, so planning again on the
+// result changes nothing either. Planning never fails: a problem with one node or module
+// goes in the report and does not affect the rest.
 //
-// planOnce lists the steps in order. The inventory may be stale, so each step compares
+// pass.go lists the steps in order. The inventory may be stale, so each step compares
 // its generation with the blueprint's before trusting it.
 //
 // stop.go is the gate for stopping a placement, evidence.go asks for the probes that this needs,
@@ -29,78 +29,6 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
 )
-
-// Plan returns the next blueprint, or the current one (in.Parent) if nothing needs to
-// change. If the result has invalid declarations, it plans again without the changes
-// that caused them.
-func Plan(in Input) (api.Blueprint, api.PlanReport) { return new(Planner).Plan(in) }
-
-// loadPlan runs the steps that establish the fleet's current state.
-func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
-	p := &plan{in: in, invalid: invalid, moduleStates: map[string]*moduleState{}, defs: versionsOf(in.Parent),
-		inputs: map[*module.Module]*moduleInputs{}, workloads: map[[2]*module.Module]bool{}}
-	p.strays, p.wasExclusive, p.awaitedNodes = blueprint.FindStrays(in.Parent, in.Lost), map[string]bool{}, map[[2]string]bool{}
-	p.stopped = findStoppedGuests(in.Parent)
-	p.loadRollouts()
-	p.loadModules()
-	p.loadGuests()
-	p.loadNodes()
-	p.updateAddresses()
-	p.assignOverlayAddresses()
-	for i := range p.nodes {
-		n := &p.nodes[i]
-		p.confirmProgress(n)
-		p.handleExpunged(n)
-		p.indexPlacements(n)
-	}
-	p.indexed = true
-	p.confirmForgotten()
-	p.noteDisputed()
-	p.noteBelowMinimum()
-	p.markRebooting()
-	p.loadZone()
-	p.countUnavailable()
-	p.avoidFaulty()
-	return p
-}
-
-// planOnce runs every planning step. found reports whether it discovered new invalid
-// declarations.
-func planOnce(in *Input, invalid *invalidDeclarations) (b api.Blueprint, report api.PlanReport, found bool) {
-	p := loadPlan(in, invalid)
-	p.holdBackAccepted()
-	p.withdrawAbandonments()
-	p.followGuests()
-	p.removeUnwanted()
-	p.retireGuests()
-	p.restoreRetained()
-	p.beginRollouts()
-	p.placeEverywhere(api.PlacementBase)
-	p.activateNodes()
-	p.placeEverywhere(api.PlacementPerDisk)
-	p.placeEverywhere(api.PlacementPerNode)
-	p.placePinned()
-	p.placeReplicas()
-	p.advanceReboots()
-	for _, i := range p.inRequestOrder() {
-		p.quiesce(i)
-		p.removeNode(i)
-		p.removeDisks(i)
-		p.reportExpungedOwn(&p.nodes[i])
-	}
-	p.updatePlacements()
-	p.restartRequested()
-	p.withdrawAbandonments()
-	p.updateVariables()
-	p.refreshInputs()
-	p.updateTasks()
-	p.findServers()
-	p.finishRollouts()
-	p.reportLostSpread()
-	p.trackPhases()
-	b, report = p.finish()
-	return b, report, p.findInvalid(&b)
-}
 
 type plan struct {
 	in           *Input

@@ -72,7 +72,7 @@ func (in Input) afterApplying(b *api.Blueprint) Input {
 	for i := range b.Nodes {
 		share := &b.Nodes[i]
 		for k := range share.Placements {
-			if p := &share.Placements[k]; p.Gone() && p.Forget == nil {
+			if p := &share.Placements[k]; IsFinished(p) {
 				in.Cleaned[p.ID] = true
 			}
 		}

@@ -130,6 +130,25 @@ type reboot struct {
 	probes   int    // waiting nodes that were asked to confirm that they are alive
 }
 
+// A turn holds what differs between a turn that only reboots a node and one that installs its updates.
+type turn struct {
+	verb             string         // as in "cannot reboot yet"
+	change           string         // as in "healthy after its reboot"
+	mayReboot        bool           // it can end in a reboot
+	unprepared       bool           // the node has yet to select its updates
+	firstInstruction api.PatchStage // given when the turn begins, or ""
+	follow           func(*reboot, *api.RolloutNode, *node)
+}
+
+// turnOf returns the kind of a node's turn. A patch only reboots a node whose updates come with an image.
+func (b *reboot) turnOf(entry *api.RolloutNode) turn {
+	if !b.r.Patches(*entry) {
+		return turn{verb: "reboot", change: "its reboot", mayReboot: true, follow: (*reboot).followReboot}
+	}
+	return turn{verb: "be patched", change: "its updates", mayReboot: !b.r.Patch.NoReboot,
+		unprepared: entry.Patch.Sources == "", firstInstruction: api.PatchInstall, follow: (*reboot).followPatch}
+}
+
 func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
 	if !keepsInstruction(entry.Step, step) {
 		entry.Patch.Stage = ""
@@ -149,7 +168,7 @@ func (b *reboot) wait(entry *api.RolloutNode, format string, args ...any) {
 
 func (b *reboot) fail(entry *api.RolloutNode, format string, args ...any) {
 	b.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
-	entry.Repair = !b.isUnprepared(entry) // a failed download has disturbed nothing
+	entry.Repair = !b.turnOf(entry).unprepared // a failed download has disturbed nothing
 	if b.r.Forced {
 		return
 	}
@@ -192,7 +211,7 @@ func (b *reboot) recordProgress() {
 			b.obstacle = cmp.Or(b.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
 		case entry.Step == api.RebootPending || entry.Step == api.RebootPreparing || entry.Step == api.RebootDraining:
 			left++
-		case entry.Step == api.RebootFailed && b.isUnprepared(entry) && !r.Forced:
+		case entry.Step == api.RebootFailed && b.turnOf(entry).unprepared && !r.Forced:
 			left++
 		case entry.Step != api.RebootSkipped:
 			r.Started++

@@ -51,37 +51,54 @@ func (b *reboot) followNode(entry *api.RolloutNode, n *node) {
 			b.setStep(entry, api.RebootRebooting, "")
 		}
 	}
+	b.turnOf(entry).follow(b, entry, n)
+}
+
+// followReboot moves a node through the steps of a turn that only reboots it.
+func (b *reboot) followReboot(entry *api.RolloutNode, n *node) {
 	if entry.Step == api.RebootDraining {
-		stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.mayServe(boot) && booter.Seq < boot.RecordSeq })
-		patches, patch := b.r.Patches(*entry), b.commandOf(entry, n)
-		switch {
-		case patch.Delivered:
-			b.setStep(entry, api.RebootInstalling, "")
-		case !patches && (boot.Delivered || boot.Completed > entry.Reboots):
-			b.setStep(entry, api.RebootRebooting, "")
-		case !boot.Queued && patch.ID == "" && b.hasPassed(entry.StepAt.Add(time.Microsecond)): // the command is queued with the plan that begins the turn
-			b.setStep(entry, api.RebootSkipped, "its drain was canceled")
-		case !n.isReachable():
-			b.setStep(entry, api.RebootPending, "it disconnected while draining")
-		case patches:
-			b.wait(entry, "is draining before its updates; see muster machine explain %s", entry.ID)
-		case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command
-			b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster boot booter ls", b.in.Booters[stale].Name)
-		case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot, boot.Assigned) != "": // it withholds the command here too
-			b.wait(entry, "cannot reboot yet: %s", b.booterBlocker(boot, boot.Assigned))
-		default:
-			b.wait(entry, "is draining before its reboot; see muster machine explain %s", entry.ID)
-		}
+		b.awaitRebootDelivery(entry, n)
 	}
-	if b.r.Patches(*entry) {
-		b.followPatch(entry, n)
+	if entry.Step == api.RebootRebooting && b.hasReturned(entry, n) {
+		b.checkImage(entry, &n.in.Boot)
 	}
-	if entry.Step == api.RebootRebooting {
-		b.awaitReturn(entry, n)
-	}
-	if entry.Step == api.RebootVerifying && (!b.r.Patches(*entry) || b.isPatchVerified(entry, n)) {
+	if entry.Step == api.RebootVerifying {
 		b.verifyNode(entry, n)
 	}
+}
+
+// awaitRebootDelivery waits for a draining node to receive its reboot command.
+func (b *reboot) awaitRebootDelivery(entry *api.RolloutNode, n *node) {
+	boot := &n.in.Boot
+	if boot.Delivered || boot.Completed > entry.Reboots {
+		b.setStep(entry, api.RebootRebooting, "")
+		return
+	}
+	if b.endLostDrain(entry, n) {
+		return
+	}
+	stale := slices.IndexFunc(b.in.Booters, func(booter Booter) bool { return booter.mayServe(boot) && booter.Seq < boot.RecordSeq })
+	switch {
+	case n.in.State == api.NodeQuiesced && stale >= 0: // the control plane withholds the command
+		b.wait(entry, "cannot reboot yet: booter %s has not applied its boot record; see muster boot booter ls", b.in.Booters[stale].Name)
+	case n.in.State == api.NodeQuiesced && boot.OnDisk.Digest == "" && b.booterBlocker(boot, boot.Assigned) != "": // it withholds the command here too
+		b.wait(entry, "cannot reboot yet: %s", b.booterBlocker(boot, boot.Assigned))
+	default:
+		b.wait(entry, "is draining before its reboot; see muster machine explain %s", entry.ID)
+	}
+}
+
+// endLostDrain ends the turn of a draining node whose command was canceled, or that has disconnected.
+// It reports whether it did.
+func (b *reboot) endLostDrain(entry *api.RolloutNode, n *node) bool {
+	hasCommand := n.in.Boot.Queued || b.commandOf(entry, n).ID != ""
+	switch {
+	case !hasCommand && b.isStored(entry.StepAt): // the command is queued with the plan that begins the turn
+		b.setStep(entry, api.RebootSkipped, "its drain was canceled")
+	case !n.isReachable():
+		b.setStep(entry, api.RebootPending, "it disconnected while draining")
+	}
+	return entry.Step != api.RebootDraining
 }
 
 // wasRestartedInstead reports whether the reboot that a node is waiting for has lost its purpose.
@@ -94,9 +111,9 @@ func (b *reboot) wasRestartedInstead(entry *api.RolloutNode, boot *Boot) bool {
 	return onlyReboots && waits && restarted
 }
 
-// awaitReturn waits for a node to connect from a new boot, and checks its image.
-func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
-	boot, want := &n.in.Boot, entry.Image
+// hasReturned reports whether a node has connected from a new boot. Otherwise it waits, or fails the node.
+func (b *reboot) hasReturned(entry *api.RolloutNode, n *node) bool {
+	boot := &n.in.Boot
 	switch returned := boot.Completed > entry.Reboots && boot.ID != entry.BootID; {
 	case boot.Queued && !boot.Delivered && b.isOverdue(entry): // a patched node is at this step before the delivery
 		b.fail(entry, "its reboot could not begin within %v; see muster boot booter ls, and muster machine explain %s", b.r.Deadline(), entry.ID)
@@ -104,9 +121,15 @@ func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 		b.fail(entry, "it did not return within %v; check its screen and power-cycle it", b.r.Deadline())
 	case !returned:
 		b.wait(entry, "has not returned from its reboot yet")
-	case b.r.Patches(*entry):
-		b.setStep(entry, api.RebootVerifying, "")
-		b.instruct(entry, api.PatchVerify)
+	default:
+		return true
+	}
+	return false
+}
+
+// checkImage begins the verification of a node that has returned, unless it booted the wrong image.
+func (b *reboot) checkImage(entry *api.RolloutNode, boot *Boot) {
+	switch want := entry.Image; {
 	case want.Digest == "" || boot.Running.Digest == want.Digest:
 		b.setStep(entry, api.RebootVerifying, "")
 	case boot.Running.Digest == "":
@@ -121,10 +144,7 @@ func (b *reboot) awaitReturn(entry *api.RolloutNode, n *node) {
 // placements that were paused have their own verification, but its other resources do not.
 func (b *reboot) verifyNode(entry *api.RolloutNode, n *node) {
 	problem, unverified := n.rebootProblem(entry)
-	change := "its reboot"
-	if b.r.Patches(*entry) {
-		change = "its updates"
-	}
+	change := b.turnOf(entry).change
 	services := b.checkServices(entry, n)
 	if b.failForServices(entry, n, services, change) {
 		return

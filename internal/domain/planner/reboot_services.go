@@ -35,15 +35,10 @@ type Services struct {
 	Before, Now *api.Services
 }
 
-// endsInReboot reports whether a node's turn may reboot it.
-func (b *reboot) endsInReboot(entry *api.RolloutNode) bool {
-	return !b.r.Patches(*entry) || !b.r.Patch.NoReboot
-}
-
 // lossBlocker returns why a turn that is otherwise ready must not begin, or "". A recurring patch then
 // skips the node, and any other rollout halts. That holds for a forced one too, because forcing names no workloads.
 func (b *reboot) lossBlocker(entry *api.RolloutNode, n *node) string {
-	if !b.endsInReboot(entry) || b.r.RollbackOf != "" {
+	if !b.turnOf(entry).mayReboot || b.r.RollbackOf != "" {
 		return ""
 	}
 	losses := limitDifference(withoutGivenUp(n.in.Boot.Services.Losses, entry))
@@ -122,7 +117,7 @@ func (b *reboot) checkServices(entry *api.RolloutNode, n *node) (v serviceVerdic
 	case s.Now.Unchecked != "":
 		v.problem = "its services are unknown: " + s.Now.Unchecked
 	default:
-		v = compareServices(s.Before, s.Now, entry, b.endsInReboot(entry))
+		v = compareServices(s.Before, s.Now, entry, b.turnOf(entry).mayReboot)
 		v.settled = v.settled && !readAt.Before(entry.StepAt.Add(servicesGrace)) && n.isFresh()
 	}
 	if v.problem != "" {

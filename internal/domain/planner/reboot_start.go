@@ -40,12 +40,12 @@ func (b *reboot) startNodes() {
 			b.reportDone(subject{node: entry.ID}, "node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(reason, "it is reachable again"))
 		}
 		switch boot := &n.in.Boot; {
-		case entry.Reason != "", b.isUnprepared(entry):
+		case entry.Reason != "", b.turnOf(entry).unprepared:
 		case preparing && len(passed) == 0: // a fault on any node halts the rollout before it has disturbed one
 		case n.rebooting || boot.Queued:
 			b.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
 		case boot.OtherWork != "" && entry.Patch.Stage == "": // a retry replaces the node's own installation
-			b.wait(entry, "cannot %s yet: %s", b.verb(entry), boot.OtherWork)
+			b.wait(entry, "cannot %s yet: %s", b.turnOf(entry).verb, boot.OtherWork)
 		case entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "":
 			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case busy && !r.Forced && !passed[entry.Patch.Sources]:
@@ -54,7 +54,7 @@ func (b *reboot) startNodes() {
 				b.startNode(entry, n)
 				busy = true
 			} else if !blocked && entry.Step == api.RebootPending { // one line is enough for a large fleet
-				b.wait(entry, "cannot %s yet: %s", b.verb(entry), reason)
+				b.wait(entry, "cannot %s yet: %s", b.turnOf(entry).verb, reason)
 				blocked = true
 			}
 		}
@@ -62,13 +62,6 @@ func (b *reboot) startNodes() {
 	if !r.State.Running() { // a node may have halted it after others had begun
 		b.withdrawDrains()
 	}
-}
-
-func (b *reboot) verb(entry *api.RolloutNode) string {
-	if b.r.Patches(*entry) {
-		return "be patched"
-	}
-	return "reboot"
 }
 
 // deferReason returns why a node is left out of the rollout for now, or "".
@@ -178,7 +171,8 @@ func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 		}
 	}
 	entry.BootID, entry.Reboots = boot.ID, boot.Completed
-	if b.setStep(entry, api.RebootDraining, ""); b.r.Patches(*entry) {
-		b.instruct(entry, api.PatchInstall)
+	b.setStep(entry, api.RebootDraining, "")
+	if stage := b.turnOf(entry).firstInstruction; stage != "" {
+		b.instruct(entry, stage)
 	}
 }

@@ -140,7 +140,15 @@ func (p *plan) desiredRevision(m *module.Module) api.Revision {
 
 func (p *plan) needsRollout(k *moduleState) bool {
 	if last := k.rollout; last != nil {
-		return !last.To.Equal(k.target) || last.State == api.RolloutRolledBack
+		if !last.To.Equal(k.target) {
+			return true
+		}
+		if last.State != api.RolloutRolledBack {
+			return false
+		}
+		// Storing a rollback makes the earlier version the desired one. Until then the failed version
+		// only seems to be desired again.
+		return last.From.Version == last.To.Version || p.isStored(last.ProgressAt)
 	}
 	// A removed module that returns to its placements needs one only to update them.
 	live := false
