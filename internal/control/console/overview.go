@@ -118,7 +118,7 @@ func attentionItem(r *request, a api.AttentionItem) item {
 	case a.Kind == api.AttentionHardwareCritical, a.Kind == api.AttentionHardwareWarning,
 		a.Kind == api.AttentionSetupFailed:
 		i.Buttons = []button{linkButton("View conditions", href("/machines", a.Machine, "conditions"))}
-	case strings.Contains(a.Command, "machine burn-in show"):
+	case a.BurnIn != "":
 		i.Buttons = []button{linkButton("View burn-in", href("/machines", a.Machine, "conditions"))}
 	case a.Kind == api.AttentionFaultyLimit:
 		i.Buttons = []button{linkButton("View budget", "/rollouts/budget")}
@@ -185,8 +185,8 @@ func healthTiles(s api.FleetStatus) tiles {
 		return t
 	}
 	disks := ratio("Disks", "/disks", s.Disks, string(api.DiskInService), "missing or leaving", api.RefDisk)
-	if lost := s.Nodes["disconnected"]; lost > 0 && disks.Tone == display.Good {
-		disks.Detail, disks.Tone = "Unknown on "+api.Count(lost, "node"), display.Neutral
+	if disconnected := s.Nodes["disconnected"]; disconnected > 0 && disks.Tone == display.Good {
+		disks.Detail, disks.Tone = "Unknown on "+api.Count(disconnected, "node"), display.Neutral
 	}
 	return tiles{
 		ratio("Nodes", "/machines", s.Nodes, "connected", "disconnected", api.RefNode),

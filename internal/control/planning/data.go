@@ -3,7 +3,6 @@ package planning
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
@@ -35,7 +34,7 @@ func (op Operations) ReleaseData(ctx context.Context, module string, r api.Relea
 	for _, a := range all {
 		result.Released = append(result.Released, a.PlacementData)
 	}
-	return result, op.abandonData(ctx, op.Now(), op.by, all)
+	return result, op.Write(ctx, "giving up data", op.Now(), op.by, func(t *store.Tx) error { return abandonData(t, all) })
 }
 
 // actionAbandonData is the audit action for an operator's decision to give up data.
@@ -115,9 +114,7 @@ func checkLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []stri
 	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandon, i.Module) }) {
 		return nil
 	}
-	p := api.Unconfirmed(impacts)
-	p.Detail = strings.Replace(p.Detail, `"confirm"`, `"abandon_data"`, 1)
-	return p
+	return api.Unconfirmed("abandon_data", impacts)
 }
 
 // checkKeepsData refuses a blueprint that gives up data which no operator has named, or that

@@ -56,7 +56,7 @@ func (k *Planner) planUntilStable(in Input, limit int) (api.Blueprint, api.PlanR
 		next.ID, next.Parent = b.ID, b.Parent
 		b, report = next, mergeReports(report, later)
 	}
-	note := subject{}.planLine("the plan ends after %d passes, and the next one continues from it", []any{limit})
+	note := subject{}.planLine("the plan ends at its limit of passes (%d), and the next one continues from it", []any{limit})
 	report.Notes = append(report.Notes, note)
 	return b, report
 }

@@ -96,7 +96,7 @@ func (b *reboot) endLostDrain(entry *api.RolloutNode, n *node) bool {
 	case !hasCommand && b.isStored(entry.StepAt): // the command is queued with the plan that begins the turn
 		b.setStep(entry, api.RebootSkipped, "its drain was canceled")
 	case !n.isReachable():
-		b.setStep(entry, api.RebootPending, "it disconnected while draining")
+		b.deferNode(entry, api.DeferredDrainInterrupted)
 	}
 	return entry.Step != api.RebootDraining
 }

@@ -108,6 +108,7 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView, burnIn api.Bur
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but disconnected: "+r.DisconnectReason, "machine explain "+ref)
 	case burnIn != "" && burnIn != api.BurnInPassed:
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup; burn-in: "+string(burnIn), "machine burn-in show "+ref)
+		(*l)[len(*l)-1].BurnIn = burnIn
 	case r.SurveyedAt == nil:
 		l.add(api.AttentionAwaitingApproval, machine, "awaiting setup, but it has yet to report its disks", "boot explain "+ref)
 	default:
@@ -158,7 +159,7 @@ func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
 		l.add(api.AttentionNodeDisconnected, node, "receives no updates because its registration is "+string(n.Held), "machine explain "+n.ServerUUID)
 	case s.isInFirstReboot(f.AsOf) && v.Power != api.PowerOff:
 	default:
-		f.checkLostNode(l, s, v, node, explainNode)
+		f.checkDisconnected(l, s, v, node, explainNode)
 	}
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)
@@ -354,7 +355,7 @@ func (f *Fleet) checkRollbacks(l *itemList) {
 	for i := 0; f.Target != nil && i < len(f.Target.Rollouts); i++ {
 		r := &f.Target.Rollouts[i]
 		u := r.Undone
-		if u == nil || u.Reason == "" || r.To.Version >= u.Version {
+		if u == nil || !u.Unaccepted || r.To.Version >= u.Version {
 			continue
 		}
 		message := fmt.Sprintf("version %d was rolled back: %s", u.Version, u.Reason)
@@ -493,7 +494,8 @@ func (f *Fleet) subjectOf(line api.PlanLine) subject {
 	case line.Node != "":
 		s = newSubject("node "+f.nodeTitle(line.Node), api.RefNode, line.Node)
 	}
-	if line.Node != "" && strings.HasPrefix(line.Command, "muster machine ") {
+	needsFence := line.Attention == api.AttentionFenceWaiting && line.Reason != api.PlanAwaitsAcceptance
+	if needsFence || line.Attention == api.AttentionApplyFailed {
 		s.object = api.ObjectRef{Kind: api.RefNode, ID: line.Node}
 	}
 	return s
@@ -506,13 +508,12 @@ func (f *Fleet) checkPlan(l *itemList) {
 	for _, line := range slices.Concat(f.Waits, f.Notes) {
 		isNamed := line.Attention == api.AttentionPlacementOverdue && f.Health.Placements[line.Placement].Health == api.Unhealthy
 		if line.Attention != "" && !isNamed {
-			l.add(line.Attention, f.subjectOf(line), strings.TrimSuffix(line.Text, ": "+line.Command), strings.TrimPrefix(line.Command, "muster "))
+			l.add(line.Attention, f.subjectOf(line), line.Need, strings.TrimPrefix(line.Command, "muster "))
 		}
 	}
 	for _, line := range f.Refused {
-		if slices.ContainsFunc(f.Rollouts, func(r api.Rollout) bool {
-			return r.State == api.RolloutHalted && strings.Contains(line.Text, r.Title()+" is halted")
-		}) {
+		isStillHalted := func(r api.Rollout) bool { return r.ID == line.Rollout && r.State == api.RolloutHalted }
+		if line.Reason == api.PlanRolloutHalted && slices.ContainsFunc(f.Rollouts, isStillHalted) {
 			continue // the rollout has its own item
 		}
 		if line.Guest != "" {
