@@ -142,8 +142,8 @@ func loadPlan(in *Input, invalid *invalidDeclarations) *plan {
 // settleDesired is the second phase. It decides which placements and guests still belong to a desired
 // module, and which revision each module runs. It needs the health and the counts of loadPlan.
 func (p *plan) settleDesired() {
-	// A placement that is held back must be stopped before a step relies on it, and a lapsed decision
-	// about data must be gone before a removal could use it.
+	// A placement that is held back must be stopped before placeModules takes it through the gate for
+	// starts. A lapsed decision about data must be gone before a removal could use it.
 	p.holdBackAccepted()
 	p.withdrawAbandonments()
 
@@ -162,11 +162,11 @@ func (p *plan) settleDesired() {
 // placeModules is the third phase. It creates, starts, moves and removes placements until each module is
 // where it should be. It needs each module's rollout and the revision for new placements, from settleDesired.
 func (p *plan) placeModules() {
-	// A node enters service on its base modules, and gets those for each disk only afterwards.
+	// Capacity goes first to the base modules, without which a node never enters service, and last to
+	// replicas, which can go elsewhere. activateNodes ends the drain of a node that must hand over its
+	// data, so that the steps after it can start the placements there.
 	p.placeEverywhere(api.PlacementBase)
 	p.activateNodes()
-
-	// Capacity goes first to the modules with no choice of node. Replicas can go elsewhere.
 	p.placeEverywhere(api.PlacementPerDisk)
 	p.placeEverywhere(api.PlacementPerNode)
 	p.placePinned()
