@@ -153,15 +153,10 @@ type BlueprintPlacement struct {
 	// Since is the first generation of the node's declaration that contains the
 	// placement in its current form.
 	Since int64 `json:"since,omitempty"`
-	// Suspended is set while the placement's capacity is reserved but it must not run. It is left
-	// out of the node's declaration unless it is also Paused: then it stays there, with its
-	// workloads declared as stopped.
-	Suspended bool `json:"suspended,omitempty"`
-	Paused    bool `json:"paused,omitempty"`
 	// AsOf is the first generation of the node's declaration that stops or omits the placement.
-	// Ready is set once the agent has confirmed that. An ended placement can then be cleaned up.
-	AsOf  int64 `json:"as_of,omitempty"`
-	Ready bool  `json:"ready,omitempty"`
+	AsOf int64 `json:"as_of,omitempty"`
+	// RunState is omitted while the placement is declared as running.
+	RunState RunState `json:"run_state,omitempty"`
 	// Replaces is the ID of the placement that this one replaces.
 	Replaces string `json:"replaces,omitempty"`
 	// Guest is the ID of the entry in Blueprint.Guests that the placement runs.
@@ -233,14 +228,6 @@ type Verification struct {
 	Interruptions int       `json:"interruptions,omitempty"`
 }
 
-// InDeclaration reports whether the placement is in its node's declaration, running or stopped.
-func (p *BlueprintPlacement) InDeclaration() bool { return p.Paused || p.Declared() }
-
-// Declared reports whether the placement is declared as running.
-func (p *BlueprintPlacement) Declared() bool {
-	return !p.Suspended && (p.State == PlacementReserved || p.State == PlacementPlaced || p.State == PlacementMoving)
-}
-
 // HasEnded reports whether the placement is removed or lost. It may still be running.
 func (p *BlueprintPlacement) HasEnded() bool {
 	return p.State == PlacementRemoved || p.State == PlacementLost
@@ -248,11 +235,6 @@ func (p *BlueprintPlacement) HasEnded() bool {
 
 // LeftData reports whether the placement has ended and left data that is not released yet.
 func (p *BlueprintPlacement) LeftData() bool { return (p.Retained || p.Abandoned) && p.HasEnded() }
-
-// Gone reports whether the placement is confirmed absent from its node.
-func (p *BlueprintPlacement) Gone() bool {
-	return p.Ready && (p.State == PlacementRemoved || p.State == PlacementLost)
-}
 
 // A BlueprintDisk is a disk that is being removed. The node's declaration stops using
 // it at generation AsOf. Once that is confirmed, the disk is Ready to be

@@ -102,7 +102,7 @@ func restartFailure(asked api.RestartTarget, p *api.BlueprintPlacement) string {
 	switch {
 	case p.RestartRequested:
 		return ""
-	case p.Suspended:
+	case p.IsSuspended():
 		return "it has been stopped"
 	case p.RestartedIn <= asked.RestartedIn:
 		return "the request was withdrawn"

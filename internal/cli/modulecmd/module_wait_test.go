@@ -20,7 +20,10 @@ func (removedFleet) Placements(context.Context, api.PlacementFilter) (api.Page[a
 
 func (f removedFleet) Blueprint(context.Context, string) (d api.BlueprintDetail, err error) {
 	var p api.BlueprintPlacement
-	p.Module, p.State, p.Ready = "web", api.PlacementRemoved, f.confirmed
+	p.Module, p.State, p.RunState = "web", api.PlacementRemoved, api.RunRemoving
+	if f.confirmed {
+		p.RunState = api.RunGone
+	}
 	d.Blueprint.Nodes = []api.BlueprintNode{{ID: "n1", Placements: []api.BlueprintPlacement{p}}}
 	return d, nil
 }

@@ -211,7 +211,7 @@ func isCarriedOut(f cmdutil.Fleet, d *api.PlacementDetail, what api.PlacementReq
 		case stopped != (what == api.RequestStop), what == api.RequestMove && !p.MoveRequested,
 			what == api.RequestRestart && !p.RestartRequested && p.RestartedIn <= restartedIn:
 			reason = "the request was withdrawn"
-		case what == api.RequestStop && p.Suspended && (p.Ready || p.AsOf == 0),
+		case what == api.RequestStop && p.IsSuspended() && !p.IsStopping(),
 			what == api.RequestStart && isVerified(&p), what == api.RequestRestart && !p.RestartRequested && isVerified(&p):
 			return "", nil
 		case !p.RestartRequested && what != api.RequestMove:

@@ -42,9 +42,13 @@ func ChildBlueprint(parent *api.Blueprint, id string, nodes []string, on ...[]st
 		if i < len(on) {
 			for _, spec := range on[i] {
 				words := append(strings.Fields(spec), "")
-				bn.Placements = append(bn.Placements, api.BlueprintPlacement{
+				p := api.BlueprintPlacement{
 					Placement: api.Placement{ID: words[0], Module: "web", Kind: api.PlacementService, State: api.PlacementState(words[1])},
-					Name:      "web-" + words[0], Version: 1, Since: 1, Replaces: words[2]})
+					Name:      "web-" + words[0], Version: 1, Since: 1, Replaces: words[2]}
+				if p.HasEnded() {
+					p.RunState = api.RunRemoving
+				}
+				bn.Placements = append(bn.Placements, p)
 			}
 		}
 		b.Nodes = append(b.Nodes, bn)

@@ -71,7 +71,7 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 // stoppedPlacements returns api.NodeDetail.Stopped for n, which may be nil.
 func stoppedPlacements(n *api.BlueprintNode) (ids []string) {
 	for i := 0; n != nil && i < len(n.Placements); i++ {
-		if p := &n.Placements[i]; p.Paused && p.Ready {
+		if p := &n.Placements[i]; p.RunState == api.RunPaused {
 			ids = append(ids, p.ID)
 		}
 	}

@@ -159,7 +159,10 @@ func TestLint(t *testing.T) {
 			p(b, 0, 0).State, p(b, 0, 0).Since, p(b, 0, 0).AsOf = api.PlacementRemoved, 3, 2
 		}},
 		{"node n1: time-n1: lost without a removal generation", func(b *api.Blueprint) { p(b, 0, 0).State = api.PlacementLost }},
-		{"node n1: time-n1: placed but suspended", func(b *api.Blueprint) { p(b, 0, 0).Suspended = true }},
+		{"node n1: time-n1: placed but suspended", func(b *api.Blueprint) { p(b, 0, 0).RunState = api.RunUnstarted }},
+		{`node n1: time-n1: placed, declared since generation 1 and gone as of 0, but its run state is "gone"`, func(b *api.Blueprint) {
+			p(b, 0, 0).RunState = api.RunGone
+		}},
 		{"node n2: time-n2: placed on a decommissioned node", func(b *api.Blueprint) { n(b, 1).State = api.NodeDecommissioned }},
 		{"node n2: db-2: declared on a quiesced node", func(b *api.Blueprint) { n(b, 1).State = api.NodeQuiesced }},
 		{"db-1 and db-2 both replace p8", func(b *api.Blueprint) { p(b, 0, 2).Replaces, p(b, 1, 2).Replaces = "p8", "p8" }},

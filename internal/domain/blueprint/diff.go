@@ -101,11 +101,13 @@ func placementNames(p *api.BlueprintPlacement) (string, string) { return p.ID, p
 
 func placementFields(p *api.BlueprintPlacement) []field {
 	removed := p.AsOf
-	if p.Paused {
+	if p.DeclaredStopped() {
 		removed = 0
 	}
 	return []field{{"module", p.Module}, {"version", formatNumber(p.Version)}, {"state", string(p.State)}, {"disk", p.Disk}, {"transient disk", p.Transient}, {"port", formatNumber(int64(p.Port))},
-		{"first", formatFlag(p.First)}, {"since generation", formatNumber(p.Since)}, {"suspended", formatFlag(p.Suspended)}, {"declared as stopped", formatFlag(p.Paused)}, {"removed in generation", formatNumber(removed)}, {"ready for clean-up", formatFlag(p.Ready)}, {"replaces", p.Replaces},
+		{"first", formatFlag(p.First)}, {"since generation", formatNumber(p.Since)},
+		{"suspended", formatFlag(p.IsSuspended())}, {"declared as stopped", formatFlag(p.DeclaredStopped())},
+		{"removed in generation", formatNumber(removed)}, {"ready for clean-up", formatFlag(p.StopConfirmed())}, {"replaces", p.Replaces},
 		{"hand-over", describeHandOver(p)}, {"data abandoned", formatFlag(p.Abandoned)}, {"data abandoned for version", formatNumber(p.AbandonedFor)},
 		{"data abandoned at its path", formatFlag(p.AbandonedPath)},
 		{"move requested", formatFlag(p.MoveRequested)}, {"restart requested", formatFlag(p.RestartRequested)}}

@@ -9,7 +9,7 @@ import (
 
 // MayRun reports whether a placement is declared as running, or was and has not been read back
 // as stopped.
-func MayRun(p *api.BlueprintPlacement) bool { return p.Declared() || p.Since > 0 && !p.Ready }
+func MayRun(p *api.BlueprintPlacement) bool { return p.Declared() || p.StopPending() }
 
 // IsExclusive reports whether a placement must not run twice, given its own version of its module and
 // the desired one. Either may be nil. Both count, so that a new version cannot end a wait.

@@ -173,7 +173,7 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 	switch {
 	case !ended && !slices.Contains([]api.PlacementState{api.PlacementReserved, api.PlacementPlaced, api.PlacementMoving}, p.State):
 		add("unknown state %q", p.State)
-	case p.Declared() && (p.AsOf != 0 || p.Ready):
+	case p.Declared() && p.AsOf != 0:
 		add("%s and declared, but gone as of generation %d", p.State, p.AsOf)
 	case p.Declared() && p.Since < 1, p.Since > n.Generation, p.AsOf > n.Generation:
 		add("declared since generation %d and gone as of %d, but its node is at generation %d", p.Since, p.AsOf, n.Generation)
@@ -181,15 +181,31 @@ func (l *linter) checkPlacement(n *api.BlueprintNode, p *api.BlueprintPlacement,
 		add("declared since generation %d and gone as of %d", p.Since, p.AsOf)
 	case ended && p.Since > 0 && p.AsOf == 0:
 		add("%s without a removal generation", p.State)
-	case p.Suspended && p.State != api.PlacementReserved && !ended:
+	case p.IsSuspended() && p.State != api.PlacementReserved:
 		add("%s but suspended", p.State)
-	case p.Paused && (!p.Suspended || ended || p.Since == 0 || p.AsOf == 0):
-		add("paused, but not suspended after having been declared")
+	case !fitsRunState(p):
+		add("%s, declared since generation %d and gone as of %d, but its run state is %q", p.State, p.Since, p.AsOf, p.RunState)
 	case n.State == api.NodeDecommissioned && !ended: // an ended one may wait for the node to be fenced
 		add("%s on a decommissioned node", p.State)
 	case n.State == api.NodeQuiesced && p.Declared() && !m.Place.EachNode:
 		add("declared on a quiesced node")
 	}
+}
+
+// fitsRunState reports whether a placement's state and generations are possible in its run state.
+func fitsRunState(p *api.BlueprintPlacement) bool {
+	wasStopped := p.Since > 0 && p.AsOf > 0
+	switch p.RunState {
+	case api.RunActive:
+		return !p.HasEnded()
+	case api.RunUnstarted:
+		return p.Since == 0 && p.AsOf == 0
+	case api.RunRemoving:
+		return p.HasEnded() && wasStopped
+	case api.RunGone:
+		return p.HasEnded()
+	}
+	return p.IsSuspendedAfterStart() && wasStopped
 }
 
 // checkMoves checks that each moving placement has exactly one replacement.

@@ -148,24 +148,24 @@ func (r *Renderer) render(n *api.BlueprintNode, without map[string]bool) (resour
 			continue
 		}
 		m := r.modules[key{p.Module, p.Version}]
-		if m.Health != nil && m.Health.Clock && !p.Paused {
+		if m.Health != nil && m.Health.Clock && !p.DeclaredStopped() {
 			d.ClockChecks = append(d.ClockChecks, p.ID)
 		}
-		if h := m.Health; h.ProbesPort() && !p.Paused {
+		if h := m.Health; h.ProbesPort() && !p.DeclaredStopped() {
 			d.Checks = append(d.Checks, resource.Check{ID: p.ID, Port: cmp.Or(h.Port, p.Port), Path: h.Path, CaughtUp: h.CaughtUp})
 		}
 		if own := (resource.Declaration{Confirm: m.Confirm}); own.ConfirmTimeout() > d.ConfirmTimeout() {
 			d.Confirm = m.Confirm
 		}
 		filled, err := module.Fill(currentResources(m, p), r.templateValues(n, p))
-		if err == nil && !p.Paused {
+		if err == nil && !p.DeclaredStopped() {
 			err = r.appendCommands(&d, n, p, m)
 		}
 		if err != nil {
 			return d, fmt.Errorf("node %s, placement %s of module %s: %w", n.ID, p.Name, p.Module, err)
 		}
 		r.fillGuest(p, filled)
-		markWorkloads(filled, p.Paused, m)
+		markWorkloads(filled, p.DeclaredStopped(), m)
 		d.Parts = append(d.Parts, r.part(p, m, filled))
 		for i := 0; r.undone[p.Module] != nil && i < len(filled); i++ {
 			d.Revocations = append(d.Revocations, r.undone[p.Module].Revocations(p.Version, filled[i].Access(p.Module))...)

@@ -9,6 +9,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // Restore returns a child of target that has the placements of the older blueprint old,
@@ -107,7 +108,7 @@ func (r *restorer) isFixed(p *api.BlueprintPlacement) bool {
 
 // sameIntent reports whether two placements are the same, ignoring their progress.
 func sameIntent(a, b api.BlueprintPlacement) bool {
-	return a.ID == b.ID && a.Version == b.Version && a.Disk == b.Disk && a.Transient == b.Transient && a.Suspended == b.Suspended
+	return a.ID == b.ID && a.Version == b.Version && a.Disk == b.Disk && a.Transient == b.Transient && a.IsSuspended() == b.IsSuspended()
 }
 
 // restoreNode restores the placements that a node had and removes those added since.
@@ -131,20 +132,14 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 			all = append(all, *now)
 			continue
 		}
-		p.State, p.AsOf, p.Ready, p.Replaces, p.Since = api.PlacementReserved, 0, false, "", next
+		p.Replaces = ""
+		restoreRunState(&p, now, next)
 		p.Progress, p.Flaps, p.MoveRequested, p.RestartRequested, p.RestartedIn = nil, nil, false, false, 0
 		p.Unverified = &api.Verification{}  // the planner starts the clock
 		if p.Secrets != nil && now != nil { // older secret values may have been deleted
 			p.Secrets = now.Secrets
 		} else {
 			p.Secrets = nil
-		}
-		if p.Paused = p.Suspended && now != nil && now.InDeclaration(); p.Paused || p.Suspended && now != nil && MayRun(now) {
-			p.Since, p.AsOf = now.Since, next
-		} else if p.Suspended {
-			p.Since = 0
-		} else if now != nil && now.Declared() {
-			p.State = now.State
 		}
 		r.reportDone(n, &p, "%s on %s is restored to version %d", p.Name, title, p.Version)
 		all = append(all, p)
@@ -168,12 +163,12 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		p.Abandoned = p.Abandoned || !p.HasEnded() && HasData(&p, m) // so that it is listed
 		if p.StopCheck = nil; p.InDeclaration() {
 			p.State, p.AsOf, p.Replaces = api.PlacementRemoved, next, ""
-			p.Suspended, p.Paused, p.Ready = false, false, false
 			r.reportDone(n, &p, "%s on %s is removed: it was added later", p.Name, title)
-		} else if p.Suspended {
-			p.State, p.Suspended, p.Ready = api.PlacementRemoved, false, p.Ready || p.AsOf == 0
+		} else if p.IsSuspended() {
+			p.State = api.PlacementRemoved
 			r.reportDone(n, &p, "%s on %s is canceled: it was reserved later", p.Name, title)
 		}
+		lifecycle.AdvancePlacement(&p, lifecycle.RemovePlacement)
 		all = append(all, p)
 	}
 	if len(was.Variables) > 0 {
@@ -182,6 +177,28 @@ func (r *restorer) restoreNode(was, n *api.BlueprintNode) {
 		n.Variables = variables
 	}
 	n.Placements, n.IDCounter = all, max(n.IDCounter, was.IDCounter)
+}
+
+// restoreRunState takes a placement from its current state to what the older blueprint intended, as of
+// generation next. p is its entry in the older blueprint, and now its counterpart, or nil.
+func restoreRunState(p, now *api.BlueprintPlacement, next int64) {
+	if now == nil {
+		now = &api.BlueprintPlacement{RunState: api.RunUnstarted}
+	}
+	event := lifecycle.RestoreActive
+	if p.IsSuspended() {
+		event = lifecycle.RestoreSuspended
+	}
+	p.State, p.RunState, p.Since, p.AsOf = api.PlacementReserved, now.RunState, next, 0
+	lifecycle.AdvancePlacement(p, event)
+	switch {
+	case p.IsStopping():
+		p.Since, p.AsOf = now.Since, next
+	case p.RunState == api.RunUnstarted:
+		p.Since = 0
+	case now.Declared():
+		p.State = now.State
+	}
 }
 
 // wasHandedOver reports whether p, of the older blueprint, has since ended after an evacuation or with a

@@ -21,7 +21,7 @@ func summarize(b *api.Blueprint) (all []string) {
 		for _, p := range n.Placements {
 			line += fmt.Sprintf(" %s v%d %s", p.Name, p.Version, p.State)
 			switch {
-			case p.Suspended:
+			case p.IsSuspended():
 				line += " suspended"
 			case p.Declared():
 				line += fmt.Sprintf(" since %d", p.Since)
@@ -72,8 +72,9 @@ func TestRestore(t *testing.T) {
 		{"one placement being removed, another suspended", func(b *api.Blueprint) {
 			n := &b.Nodes[1]
 			n.Generation, n.Placements[1].State, n.Placements[1].AsOf = 6, api.PlacementRemoved, 6
+			n.Placements[1].RunState = api.RunRemoving
 			n.Placements = append(n.Placements, api.BlueprintPlacement{Placement: api.Placement{ID: "p8", Module: "store", Kind: api.PlacementPerDisk, State: api.PlacementReserved},
-				Name: "store-d8", Version: 1, Disk: "d8", Suspended: true})
+				Name: "store-d8", Version: 1, Disk: "d8", RunState: api.RunUnstarted})
 		}, nil, []string{
 			"n1 in_service 3: time-n1 v1 placed since 1, names-n1 v1 placed since 1, db-1 v2 placed since 1, store-d9 v1 placed since 1",
 			"n2 in_service 7: time-n2 v1 placed since 1, names-n2 v1 reserved since 7, db-2 v2 placed since 1, store-d8 v1 removed as of 0"}, []string{

@@ -139,7 +139,7 @@ func (k *FleetInput) describePlacement() (is []string) {
 func Request(d api.PlacementDetail) string {
 	switch p := d.Target; {
 	case p == nil || p.HasEnded():
-	case d.Guest != nil && d.Guest.Stopped && p.Suspended:
+	case d.Guest != nil && d.Guest.Stopped && p.IsSuspended():
 		return "an operator has stopped it; to start it: muster module start " + d.Name
 	case d.Guest != nil && d.Guest.Stopped:
 		return "an operator has asked to stop it; to cancel that: muster module start " + d.Name
@@ -157,9 +157,9 @@ func Target(p *api.BlueprintPlacement) string {
 	switch {
 	case p == nil:
 		return "it has ended and been cleaned up"
-	case p.Paused:
+	case p.DeclaredStopped():
 		return "it is declared as stopped, and keeps its files, accounts and data"
-	case p.Suspended:
+	case p.IsSuspended():
 		return "its capacity is reserved, but it is not in its node's declaration yet"
 	case p.Declared():
 		return "it is in its node's declaration"

@@ -34,9 +34,9 @@ func TestFleet(t *testing.T) {
 	removing.Policy, removing.Link = api.PolicyGracefulRemove, nil
 	removing.Placements = []api.Placement{{ID: "p1", State: api.PlacementPlaced}, {ID: "p2", State: api.PlacementMoving}, {ID: "p3", State: api.PlacementPlaced}, {ID: "p4", State: api.PlacementRemoved}}
 	suspended := target(0, 0, api.PlacementReserved)
-	suspended.Suspended = true
+	suspended.RunState = api.RunUnstarted
 	ready := target(1, 3, api.PlacementLost)
-	ready.Ready = true
+	ready.RunState = api.RunGone
 	untold := serving()
 	untold.DeliveryFailure = &api.DeliveryFailure{NodeID: "n1", Generation: 5, Attempts: 3, RetryAt: at, Error: "the agent is too old"}
 	lost := placed(api.PlacementLost, nil)

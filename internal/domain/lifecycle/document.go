@@ -1,6 +1,7 @@
 package lifecycle
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,10 +15,10 @@ import (
 func (l *lifecycle) mermaid() string {
 	b := new(strings.Builder)
 	b.WriteString("stateDiagram-v2\n")
-	id := func(state string) string { return strings.ReplaceAll(stateName(state), " ", "_") }
+	id := func(state string) string { return strings.ReplaceAll(l.stateName(state), " ", "_") }
 	for _, p := range l.states {
-		if id(p.State) != stateName(p.State) {
-			fmt.Fprintf(b, "    state %q as %s\n", stateName(p.State), id(p.State))
+		if id(p.State) != l.stateName(p.State) {
+			fmt.Fprintf(b, "    state %q as %s\n", l.stateName(p.State), id(p.State))
 		}
 	}
 	for _, e := range l.edges() {
@@ -27,12 +28,7 @@ func (l *lifecycle) mermaid() string {
 }
 
 // stateName returns the display name of a state.
-func stateName(state string) string {
-	if state == "" {
-		return "none"
-	}
-	return state
-}
+func (l *lifecycle) stateName(state string) string { return cmp.Or(state, l.zeroName, "none") }
 
 // Document returns the Markdown reference page generated from the transition table.
 func Document() string {
@@ -62,6 +58,8 @@ func Document() string {
 	d.writeLifecycle(placementLifecycle)
 	d.writeLine("\nThe timeouts are for the default `rollout.deadline`, and follow the module's. Operators raise `%s` with `muster module rm`, and `%s` with `muster machine fence`. "+
 		"See [Health](../concepts/health.md#deadlines).", RemoveModule, FenceNode)
+	d.writeLifecycle(runLifecycle)
+	d.writeLine("\nA blueprint stores this state as `run_state`. A placement's phase, above, is derived from it, and has the deadlines.")
 	return d.String()
 }
 
@@ -123,7 +121,7 @@ func (d *document) writeDeadlines() {
 				if e.Unless != nil {
 					lasts += ", unless " + e.Unless.Is
 				}
-				d.writeRow(l.name, codeSpan(stateName(p.State)), lasts, codeSpan(e.Raises), codeSpan(stateName(e.Leads)), codeSpan(e.Out))
+				d.writeRow(l.name, codeSpan(l.stateName(p.State)), lasts, codeSpan(e.Raises), codeSpan(l.stateName(e.Leads)), codeSpan(e.Out))
 			}
 		}
 	}
@@ -136,7 +134,7 @@ func (d *document) writeDeadlines() {
 				if p.End.Out != "" {
 					out = codeSpan(p.End.Out)
 				}
-				d.writeRow(l.name, codeSpan(stateName(p.State)), p.End.Unless.Is, codeSpan(p.End.Raises), out)
+				d.writeRow(l.name, codeSpan(l.stateName(p.State)), p.End.Unless.Is, codeSpan(p.End.Raises), out)
 			}
 		}
 	}
@@ -163,23 +161,23 @@ func (d *document) writeTransactions() {
 
 func (d *document) writeLifecycle(l *lifecycle) {
 	d.writeHeading(2, "%s", capitalize(l.name))
-	d.writeLine("%s (one %s).\n", capitalize(l.doc), [...]string{"per machine", "per NIC", "per disk", "per change", "per approval"}[l.scope])
+	d.writeLine("%s (one %s).\n", capitalize(l.doc), [...]string{"per machine", "per NIC", "per disk", "per change", "per approval", "per placement"}[l.scope])
 	d.writeLine("```mermaid\n%s```\n", l.mermaid())
 	d.writeTableHeader("state", "meaning")
 	for _, p := range l.states {
-		d.writeRow(codeSpan(stateName(p.State)), p.Doc)
+		d.writeRow(codeSpan(l.stateName(p.State)), p.Doc)
 	}
 	d.writeLine("")
 	d.writeTableHeader("event", "from", "to", "conditions", "notes")
 	for _, r := range l.rows {
-		to := codeSpan(stateName(r.To))
+		to := codeSpan(l.stateName(r.To))
 		switch {
 		case r.Already:
 			to = "(already done)"
 		case r.Stay:
 			to = "(unchanged)"
 		}
-		d.writeRow(codeSpan(r.On), codeSpans(r.From), to, formatConditions(r), r.Doc)
+		d.writeRow(codeSpan(r.On), l.codeSpans(r.From), to, formatConditions(r), r.Doc)
 	}
 }
 
@@ -193,10 +191,10 @@ func formatConditions(r anyRow) string {
 
 func codeSpan[S ~string](s S) string { return "`" + string(s) + "`" }
 
-func codeSpans(states []string) string {
+func (l *lifecycle) codeSpans(states []string) string {
 	var cs []string
 	for _, s := range states {
-		cs = append(cs, codeSpan(stateName(s)))
+		cs = append(cs, codeSpan(l.stateName(s)))
 	}
 	return strings.Join(cs, ", ")
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // scope is whether a lifecycle exists per machine, per boot record, per disk, per
-// rolled-out change or per approval.
+// rolled-out change, per approval or per placement.
 type scope int
 
 const (
@@ -18,6 +18,7 @@ const (
 	perDisk
 	perChange
 	perApproval
+	perPlacement
 )
 
 // A row is one transition of one lifecycle. States are typed, so using another
@@ -91,6 +92,8 @@ type lifecycle struct {
 	set    func(s *State, m int, to string)
 	states []anyStateDef
 	rows   []anyRow
+	// zeroName is what the documentation calls the state "", if not "none".
+	zeroName string
 }
 
 // define builds an untyped lifecycle from typed states and rows.

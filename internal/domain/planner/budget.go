@@ -116,7 +116,7 @@ func (p *plan) evidenceOf(k *moduleState) *evidence {
 		case !n.isReachable() || k.desired.Place.Replicas > 0:
 		case p.isLeavingDNS(pl):
 			e.disrupted[r.node] = true
-		case pl.Suspended && pl.AsOf > 0 && (n.now.State != api.NodeQuiesced || !pl.Ready),
+		case pl.IsSuspendedAfterStart() && (n.now.State != api.NodeQuiesced || !pl.StopConfirmed()),
 			pl.Declared() && p.isRestarting(k, n, r.at):
 			e.disrupted[r.node] = true
 		}
@@ -290,7 +290,7 @@ func (p *plan) isBeingEmptied(n *node) (emptying bool) {
 		if !pl.HasEnded() {
 			return false
 		}
-		emptying = emptying || !pl.Ready && !p.isReplica(pl)
+		emptying = emptying || !pl.Gone() && !p.isReplica(pl)
 	}
 	return emptying
 }

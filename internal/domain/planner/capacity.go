@@ -9,6 +9,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // computeCapacity computes each node's free capacity. It runs at most once, and only if
@@ -336,7 +337,10 @@ func (p *plan) createPlacement(i int, k *moduleState, m *module.Module, pl api.B
 	}
 	pl.DiskIdentity, pl.TransientIdentity = n.diskIdentity(pl.Disk), n.diskIdentity(pl.Transient)
 	n.changed = true
-	if pl.Suspended = pl.Suspended || p.startBlocker(k, n, &pl).reason != ""; !pl.Suspended {
+	mayStart := !pl.IsSuspended() && p.startBlocker(k, n, &pl).reason == ""
+	pl.RunState = api.RunUnstarted
+	if mayStart {
+		p.advanceRunState(n, &pl, lifecycle.StartPlacement)
 		pl.Since, pl.Unverified = n.bumpGeneration(), p.newVerification(n, false)
 		n.noteFailingNode(&pl)
 		k.markChanged(i)

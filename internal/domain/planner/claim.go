@@ -7,6 +7,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // After the database went back in time, a held node may have a guest that moved there since. That
@@ -89,7 +90,8 @@ func (p *plan) acceptClaim(k *moduleState, g *api.Guest) bool {
 	for _, r := range k.all {
 		if other, pl := p.at(r); pl.Guest == g.ID { // claimant has checked that none of them runs
 			pl = other.editPlacement(r.at)
-			pl.Retained, pl.Ready = false, true
+			pl.Retained = false
+			p.advanceRunState(other, pl, lifecycle.WriteOffPlacement)
 		}
 	}
 	g.Lost, g.Booted = "", true

@@ -8,6 +8,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // confirmProgress advances placements according to what the agents report: reserved
@@ -34,7 +35,7 @@ func (p *plan) confirmProgress(n *node) {
 			p.reportWait(n.subjectOf(pl), "%s on %s is not up yet: %s", pl.Name, n.title(), n.unavailableReason(pl, at))
 		case pl.Declared():
 			p.reportNote(n.subjectOf(pl), "%s on %s is not available: %s", pl.Name, n.title(), n.unavailableReason(pl, at))
-		case pl.AsOf > 0 && !pl.Ready:
+		case pl.StopPending():
 			p.confirmGone(n, at)
 		}
 	}
@@ -77,12 +78,11 @@ func (p *plan) markPlaced(n *node, at int) {
 	p.reportDone(n.subjectOf(pl), "%s on %s is up", pl.Name, n.title())
 }
 
-// confirmGone marks a placement as ready once the agent confirms that it is gone or, if it is
-// paused, stopped.
+// confirmGone completes a placement's stop or removal once the agent confirms it.
 func (p *plan) confirmGone(n *node, at int) {
 	pl, s := &n.now.Placements[at], n.seen()
 	pending, done := "is still being removed from", "is gone from"
-	if pl.Paused {
+	if pl.DeclaredStopped() {
 		pending, done = "is still being stopped on", "has stopped on"
 	}
 	if s == nil || s.Reconciled < pl.AsOf {
@@ -92,7 +92,7 @@ func (p *plan) confirmGone(n *node, at int) {
 	if n.in.Policy == api.PolicyGracefulRemove && p.abandonNetworkRemoval(n, at) { // it needs that network to leave the fleet
 		return
 	}
-	if r := n.revertOf(pl); r != nil && !pl.Paused { // a stop is never reverted
+	if r := n.revertOf(pl); r != nil && !pl.DeclaredStopped() { // a stop is never reverted
 		if text := pl.Name + " " + pending + " " + n.title() + ": " + describeRevert(r); r.Retrying {
 			p.reportWait(n.subjectOf(pl), "%s", text)
 		} else {
@@ -112,7 +112,7 @@ func (p *plan) confirmGone(n *node, at int) {
 		return
 	}
 	pl = n.editPlacement(at)
-	pl.Ready = true
+	p.advanceRunState(n, pl, lifecycle.ConfirmPlacement)
 	p.reportDone(n.subjectOf(pl), "%s %s %s", pl.Name, done, n.title())
 }
 
@@ -181,12 +181,14 @@ func (p *plan) endPlacement(n *node, at int, state api.PlacementState) {
 	case declared:
 		pl.AsOf = n.bumpGeneration()
 		p.moduleState(pl.Module).markChanged(n.index)
-	case pl.Paused: // it stays stopped on a node that cannot confirm its removal
-		pl.AsOf, pl.Ready = n.bumpGeneration(), pl.Ready && (n.isGone() || !n.isReachable())
-	case pl.AsOf == 0: // never part of the node's declaration, so the agent has no removal to confirm
-		pl.Ready = true
+	case pl.DeclaredStopped():
+		pl.AsOf = n.bumpGeneration()
 	}
-	pl.Suspended, pl.Paused = false, false
+	event := lifecycle.RemovePlacement
+	if pl.RunState == api.RunPaused && (n.isGone() || !n.isReachable()) {
+		event = lifecycle.DiscardPlacement // it stays stopped on a node that cannot confirm its removal
+	}
+	p.advanceRunState(n, pl, event)
 	p.endTasks(n, pl)
 }
 
@@ -221,12 +223,12 @@ func (p *plan) otherTransient(n *node, pl *api.BlueprintPlacement) string {
 
 // switchTransient restarts a placement with another transient disk.
 func (p *plan) switchTransient(cause stopCause, n *node, at int, disk, reason string) (w stopWait) {
-	if !n.now.Placements[at].Suspended {
+	if !n.now.Placements[at].IsSuspended() {
 		w = p.requestStop(stop{cause: cause, n: n, at: []int{at}})
 	}
 	if w.reason == "" {
 		pl := n.editPlacement(at)
-		if pl.Transient, pl.TransientIdentity = disk, n.diskIdentity(disk); pl.Paused {
+		if pl.Transient, pl.TransientIdentity = disk, n.diskIdentity(disk); pl.DeclaredStopped() {
 			n.bumpGeneration()
 		}
 		p.reportDone(n.subjectOf(pl), "%s on %s is restarted on disk %s: %s", pl.Name, n.title(), n.diskTitle(disk), reason)

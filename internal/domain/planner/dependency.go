@@ -121,7 +121,7 @@ func (p *plan) readinessOf(k *moduleState) *readiness {
 		case pl.State == api.PlacementPlaced || n.up[r.at]: // a moving placement may never have been up
 			k.readiness.ready = true
 			return k.readiness
-		case k.readiness.stopped == nil && pl.Suspended && n.in != nil && (n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove):
+		case k.readiness.stopped == nil && pl.IsSuspended() && n.in != nil && (n.in.Policy == api.PolicyQuiesce || n.in.Policy == api.PolicyGracefulRemove):
 			k.readiness.stopped = &r
 		}
 	}

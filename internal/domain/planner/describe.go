@@ -103,7 +103,7 @@ func (p *plan) placementProgress(k *moduleState, r ref) (progress api.PlacementP
 		return api.ProgressDeferred, deferred
 	}
 	switch {
-	case !updated || pl.Suspended || m == nil:
+	case !updated || pl.IsSuspended() || m == nil:
 		return api.ProgressPending, reason
 	case pl.Unverified != nil:
 		if failure := p.verificationFailure(m, n, r.at); failure != "" {

@@ -104,7 +104,7 @@ func (p *plan) stopsForDrain(pl *api.BlueprintPlacement) bool {
 // stillRunning returns the name of a placement that has to stop or leave before node n is quiesced, or "".
 func (p *plan) stillRunning(n *node) (name string) {
 	for at := range n.now.Placements {
-		if pl := &n.now.Placements[at]; (pl.Declared() || pl.AsOf > 0 && !pl.Ready) && (pl.Paused || !p.runsWhileDrained(pl)) {
+		if pl := &n.now.Placements[at]; (pl.Declared() || pl.StopPending()) && (pl.DeclaredStopped() || !p.runsWhileDrained(pl)) {
 			name = pl.Name
 		}
 	}
@@ -115,7 +115,7 @@ func (p *plan) stillRunning(n *node) (name string) {
 func (n *node) isDrained() bool {
 	return n.drained || n.in != nil && n.in.Policy == api.PolicyQuiesce &&
 		(n.now.State == api.NodeQuiesced || slices.ContainsFunc(n.now.Placements, func(pl api.BlueprintPlacement) bool {
-			return pl.Paused && !n.keepsStopped(&pl)
+			return pl.DeclaredStopped() && !n.keepsStopped(&pl)
 		}))
 }
 
@@ -171,7 +171,7 @@ func (p *plan) removeNode(i int) {
 			stays("%s", w.describe())
 			return
 		}
-		if n.isReachable() && slices.ContainsFunc(removing, func(at int) bool { return !n.now.Placements[at].Ready }) {
+		if n.isReachable() && slices.ContainsFunc(removing, func(at int) bool { return !n.now.Placements[at].Gone() }) {
 			p.markUnavailable(n)
 		}
 	}

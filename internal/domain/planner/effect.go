@@ -121,7 +121,7 @@ func (s *effectSum) addData(n *node, pl *api.BlueprintPlacement, m *module.Modul
 		s.losesData, s.losesGuest, s.checksCopies = true, pl.Guest != "", m.ChecksCopies()
 		s.avoidable = s.avoidable || e.avoidable
 	default:
-		s.hasCopy = s.hasCopy || healthy || pl.Suspended && n.isAlive()
+		s.hasCopy = s.hasCopy || healthy || pl.IsSuspended() && n.isAlive()
 	}
 }
 

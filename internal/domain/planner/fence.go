@@ -4,6 +4,7 @@ import (
 	"muster.internal/api"
 	"muster.internal/api/module"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // isExclusive reports whether pl must not run twice.
@@ -19,7 +20,7 @@ func (p *plan) isExclusive(pl *api.BlueprintPlacement) bool {
 // may still be running.
 func (p *plan) isUnfenced(n *node, pl *api.BlueprintPlacement) bool {
 	lost := pl.State == api.PlacementLost || pl.State == api.PlacementRemoved && n.isGone()
-	return lost && !pl.Ready && p.isExclusive(pl)
+	return lost && !pl.Gone() && p.isExclusive(pl)
 }
 
 // releaseIfFenced marks an ended placement of a node that left the fleet as gone, unless
@@ -33,12 +34,12 @@ func (p *plan) releaseIfFenced(n *node, at int) {
 		p.reportNeed(n.subjectOf(pl), api.AttentionFenceWaiting, w.command, "%s", w.reason)
 		return
 	}
-	if n.now.State == api.NodeDecommissioned && !pl.Ready {
+	if n.now.State == api.NodeDecommissioned && !pl.Gone() {
 		reason := "its node is fenced"
 		if n.in.Unfenced {
 			reason = "its module may run twice"
 		}
 		p.reportDone(n.subjectOf(pl), "%s on %s is no longer waited for: %s", pl.Name, n.title(), reason)
 	}
-	n.editPlacement(at).Ready = true
+	p.advanceRunState(n, n.editPlacement(at), lifecycle.WriteOffPlacement)
 }

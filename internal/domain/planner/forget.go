@@ -98,7 +98,7 @@ func (p *plan) setForget(k *moduleState, r ref, f *api.Forget, what string) {
 func (p *plan) updateForgets(k *moduleState) {
 	for _, r := range k.all {
 		n, pl := p.at(r)
-		stopped := pl.Ready || pl.State == api.PlacementLost || n.isGone()
+		stopped := pl.StopConfirmed() || pl.State == api.PlacementLost || n.isGone()
 		if pl.Forget != nil && !p.dropForget(k, r) && stopped && k.desired != nil {
 			p.updateForget(k, r)
 		}
@@ -152,7 +152,7 @@ func (p *plan) nextSurvivor(all []ref, current, attempts int) ref {
 // forgetState returns the result of forgetting a placement. survivor may be nil.
 func forgetState(gone *api.BlueprintPlacement, n *node, survivor *api.BlueprintPlacement) api.TaskResult {
 	switch {
-	case gone.Forget.Survivor == "" && gone.State == api.PlacementRemoved && !gone.Ready:
+	case gone.Forget.Survivor == "" && gone.State == api.PlacementRemoved && !gone.Gone():
 		return api.TaskResult{Output: "it has to stop first"}
 	case survivor == nil || !survivor.Declared():
 		return api.TaskResult{Output: "no placement of " + gone.Module + " is running on a connected node with a current agent"}

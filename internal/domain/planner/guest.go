@@ -47,7 +47,7 @@ func (s site) ref() ref                           { return ref{s.n.index, s.at} 
 
 // hasEnded reports whether the placement is removed or lost. It may still be running.
 func (s site) hasEnded() bool {
-	return s.n == nil || !s.placement().Declared() && !s.placement().Suspended
+	return s.n == nil || !s.placement().Declared() && !s.placement().IsSuspended()
 }
 
 // isGone reports whether the placement is known not to run.
@@ -310,7 +310,11 @@ func (p *plan) addSite(k *moduleState, g *api.Guest, i int, m *module.Module, te
 
 // assignGuest gives g to a new placement on node i, which runs it unless stopped is set.
 func (p *plan) assignGuest(k *moduleState, g *api.Guest, i int, m *module.Module, stopped bool) site {
-	s := p.addSite(k, g, i, m, api.BlueprintPlacement{Suspended: stopped})
+	var template api.BlueprintPlacement
+	if stopped {
+		template.RunState = api.RunUnstarted
+	}
+	s := p.addSite(k, g, i, m, template)
 	g.Node, g.Placement, g.FailedOn, p.guestsChanged = s.n.now.ID, s.placement().ID, nil, true
 	return s
 }
@@ -366,13 +370,13 @@ func (p *plan) keepOrMove(k *moduleState, g *api.Guest, owner site) {
 		g.FailedOn, p.guestsChanged = nil, true
 		p.reportDone(about, "%s no longer has to leave %s", g.Name, n.title())
 	}
-	if pl.Suspended {
+	if pl.IsSuspended() {
 		p.startSuspended(k, owner.ref())
 	} else if g.Stopped {
 		p.stopGuest(owner)
 	}
 	pl = owner.placement()
-	stopped := pl.Suspended || owner.guestState() == resource.GuestStopped
+	stopped := pl.IsSuspended() || owner.guestState() == resource.GuestStopped
 	switch {
 	case reason == "":
 	case stopped && reason == nodeQuiesced:

@@ -41,7 +41,7 @@ func (p *plan) evacuationWait(k *moduleState, r ref) string {
 	}
 	k.tasks.active, k.tasks.leaving[r] = true, true
 	n, pl := p.at(r)
-	if pl.Suspended && !p.isReplica(pl) && p.startSuspended(k, r) { // service.startSuspended starts replicas
+	if pl.IsSuspended() && !p.isReplica(pl) && p.startSuspended(k, r) { // service.startSuspended starts replicas
 		_, pl = p.at(r)
 	}
 	if !p.versionOf(pl).Evacuates() {
@@ -72,7 +72,7 @@ func (p *plan) departureInProgress(k *moduleState) string {
 	for _, r := range k.all {
 		switch n, pl := p.at(r); {
 		case !pl.HasEnded():
-		case !pl.Ready && !n.isGone() && (pl.State == api.PlacementRemoved || n.isReachable()):
+		case !pl.StopConfirmed() && !n.isGone() && (pl.State == api.PlacementRemoved || n.isReachable()):
 			return pl.Name + " on " + n.title() + " has to stop first"
 		case pl.Forget != nil:
 			return pl.Name + " has to be forgotten first"

@@ -68,8 +68,8 @@ func (f *fleet) verifyHandOvers(in planner.Input, b *api.Blueprint) {
 				continue
 			}
 			n := &in.Nodes[k]
-			arriving := was.Replaces != "" && was.State == api.PlacementReserved && !was.Suspended
-			if m.Evacuates() && (was.Declared() || was.Suspended) && is.State == api.PlacementRemoved && !arriving && n.State != api.NodeDecommissioned {
+			arriving := was.Replaces != "" && was.State == api.PlacementReserved && !was.IsSuspended()
+			if m.Evacuates() && (was.Declared() || was.IsSuspended()) && is.State == api.PlacementRemoved && !arriving && n.State != api.NodeDecommissioned {
 				if was.Evacuation == nil || was.Evacuation.Canceled {
 					f.t.Fatalf("%s was removed without an evacuation", was.Name)
 				}

@@ -161,13 +161,13 @@ func (n *node) placementStatus(pl *api.BlueprintPlacement, at int, now time.Time
 	o := s.findPlacement(pl.ID, at)
 	recent := pl.Unverified != nil && now.Sub(pl.Unverified.StartedAt) < startupGrace
 	switch {
-	case pl.Paused && !pl.Ready && s.Reconciled < pl.AsOf:
+	case pl.RunState == api.RunPausing && s.Reconciled < pl.AsOf:
 		status.Health = api.HealthUnknown
-	case pl.Paused && o != nil && s.Reconciled >= n.now.Generation:
+	case pl.DeclaredStopped() && o != nil && s.Reconciled >= n.now.Generation:
 		status.Reason = "it should be stopped: " + o.Reason
-	case pl.Suspended && pl.Since == 0 && !n.keepsStopped(pl):
+	case pl.RunState == api.RunUnstarted && !n.keepsStopped(pl):
 		status.Health = api.HealthPending
-	case pl.Suspended:
+	case pl.IsSuspended():
 		status.Health = api.HealthStopped
 	case pl.InMigration():
 		status.Health, status.Reason = api.HealthStarting, "its guest is being migrated"

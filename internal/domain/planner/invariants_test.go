@@ -61,6 +61,7 @@ func verify(t tester, in planner.Input, b api.Blueprint, report api.PlanReport) 
 		t.Errorf("the blueprint is unchanged, but the report lists %v", report.Done)
 	}
 	verifyGenerations(t, in, parent, &b)
+	verifyTransitions(t, report)
 	verifyNodes(t, in, parent, &b)
 	verifyPorts(t, parent, &b)
 	if lost := blueprint.DataGivenUp(parent, &b); len(lost) > 0 {
@@ -105,10 +106,10 @@ func verifyFencing(t tester, in planner.Input, parent, b *api.Blueprint) {
 		for _, p := range n.Placements {
 			m, now := findModule(parent, p.Module, p.Version), findPlacement(b, p.ID)
 			switch {
-			case i < 0 || p.Since == 0 || p.Ready || m == nil || !m.IsExclusive():
-			case in.Nodes[i].Unfenced && (now == nil || now.Ready):
+			case i < 0 || p.Since == 0 || p.StopConfirmed() || m == nil || !m.IsExclusive():
+			case in.Nodes[i].Unfenced && (now == nil || now.StopConfirmed()):
 				t.Errorf("%s was given up, but %s is not fenced", p.Name, n.ID)
-			case in.Nodes[i].Unfenced || now != nil && now.State == api.PlacementLost && !now.Ready:
+			case in.Nodes[i].Unfenced || now != nil && now.State == api.PlacementLost && !now.StopConfirmed():
 				unfenced[p.Module]++
 			}
 		}

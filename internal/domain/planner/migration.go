@@ -156,7 +156,7 @@ func (p *plan) hasRoomLater(k *moduleState, source site) bool {
 	_, ok := p.destinationChooser(k, source, nil, false).next()
 	return ok || slices.ContainsFunc(k.all, func(r ref) bool {
 		n, pl := p.at(r)
-		return pl.Guest == source.placement().Guest && pl.State == api.PlacementRemoved && !pl.Ready && n.isReachable() && !n.isGone()
+		return pl.Guest == source.placement().Guest && pl.State == api.PlacementRemoved && !pl.Gone() && n.isReachable() && !n.isGone()
 	})
 }
 

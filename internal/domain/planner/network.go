@@ -1,6 +1,9 @@
 package planner
 
-import "muster.internal/api"
+import (
+	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
+)
 
 // Removing a network can cut a node off just as changing it can. The node then reverts the removal.
 
@@ -12,7 +15,7 @@ func (p *plan) hasNetwork(pl *api.BlueprintPlacement) bool {
 // isRemovingNetwork reports whether a node has yet to confirm the removal of a placement with a
 // network. If it is disconnected, the removal may be the cause.
 func (p *plan) isRemovingNetwork(n *node, pl *api.BlueprintPlacement) bool {
-	return pl.State == api.PlacementRemoved && !pl.Ready && !n.isFrozen() && p.hasNetwork(pl)
+	return pl.State == api.PlacementRemoved && !pl.Gone() && !n.isFrozen() && p.hasNetwork(pl)
 }
 
 // networkRemovalWait returns why a placement of a module that is no longer desired must stay for
@@ -37,7 +40,7 @@ func (p *plan) abandonNetworkRemoval(n *node, at int) bool {
 	if !p.isRemovingNetwork(n, pl) || !n.wasReverted(pl) || pl.Forget != nil || p.versionOf(pl).HoldsData() {
 		return false
 	}
-	n.editPlacement(at).Ready = true
+	p.advanceRunState(n, n.editPlacement(at), lifecycle.WriteOffPlacement)
 	p.reportDone(n.subjectOf(pl), "%s stays on %s: its node reverted the removal", pl.Module, n.title())
 	return true
 }

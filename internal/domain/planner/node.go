@@ -202,11 +202,11 @@ func (n *node) unavailableReason(pl *api.BlueprintPlacement, at int) string {
 		return "its node is not in the database"
 	case n.keepsStopped(pl):
 		return stoppedByOperator
-	case pl.Paused && pl.Ready:
+	case pl.RunState == api.RunPaused:
 		return "it was stopped for its node's drain"
-	case pl.Paused:
+	case pl.DeclaredStopped():
 		return "it is being stopped for its node's drain"
-	case pl.Suspended:
+	case pl.IsSuspended():
 		return "it has not been started yet"
 	case n.isFrozen():
 		return fmt.Sprintf("its node's registration is %s", n.in.Registration)

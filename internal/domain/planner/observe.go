@@ -236,7 +236,7 @@ func (o *observer) observePlacements(r *blueprint.Renderer, n *api.BlueprintNode
 				}
 				all = append(all, seen)
 			}
-		case p.Paused, p.AsOf > 0 && !p.Ready:
+		case p.DeclaredStopped(), p.StopPending():
 			stops = append(stops, p)
 		}
 	}

@@ -19,7 +19,7 @@ func (o *observer) observeStops(r *blueprint.Renderer, n *api.BlueprintNode, sto
 		if p := &n.Placements[i]; p.InDeclaration() {
 			refs, _, _ := r.Refs(n, p) // a paused placement's error is reported below
 			for _, ref := range refs {
-				if p.Paused {
+				if p.DeclaredStopped() {
 					paused[ref] = true
 				} else {
 					running[ref] = p.Module

@@ -32,15 +32,15 @@ resources:
 		t.Fatal(err)
 	}
 	b := &api.Blueprint{ID: "b", Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 7, State: api.NodeInService, Placements: []api.BlueprintPlacement{
-		webPlacement(1, api.PlacementPlaced, 5, 0, false), webPlacement(2, api.PlacementReserved, 7, 0, false),
-		webPlacement(3, api.PlacementRemoved, 2, 7, false), webPlacement(4, api.PlacementLost, 2, 6, true),
+		webPlacement(1, api.PlacementPlaced, 5, 0, api.RunActive), webPlacement(2, api.PlacementReserved, 7, 0, api.RunActive),
+		webPlacement(3, api.PlacementRemoved, 2, 7, api.RunRemoving), webPlacement(4, api.PlacementLost, 2, 6, api.RunGone),
 	}}}}
 	return blueprint.NewRenderer(b)
 }
 
-func webPlacement(n int, state api.PlacementState, since, asOf int64, ready bool) api.BlueprintPlacement {
+func webPlacement(n int, state api.PlacementState, since, asOf int64, run api.RunState) api.BlueprintPlacement {
 	return api.BlueprintPlacement{Placement: api.Placement{ID: fmt.Sprint(n), Module: "web", Kind: api.PlacementService, State: state},
-		Name: fmt.Sprintf("web-%d", n), Number: n, Version: 1, Since: since, AsOf: asOf, Ready: ready}
+		Name: fmt.Sprintf("web-%d", n), Number: n, Version: 1, Since: since, AsOf: asOf, RunState: run}
 }
 
 // parseReport parses a report in the form "7 timer: ok file:/a, failed file:/b reason".
@@ -173,7 +173,7 @@ func TestObserveHealth(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := blueprint.NewRenderer(&api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 1, Placements: []api.BlueprintPlacement{webPlacement(1, api.PlacementReserved, 1, 0, false)}}}})
+	r := blueprint.NewRenderer(&api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 1, Placements: []api.BlueprintPlacement{webPlacement(1, api.PlacementReserved, 1, 0, api.RunActive)}}}})
 	for _, c := range []struct {
 		name, line string
 		health     []api.PlacementHealth
@@ -210,7 +210,7 @@ hand_over:
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := webPlacement(1, api.PlacementRemoved, 2, 4, false)
+	p := webPlacement(1, api.PlacementRemoved, 2, 4, api.RunRemoving)
 	p.Module, p.Name = "vm", "vm-1"
 	b := &api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 4, Placements: []api.BlueprintPlacement{p}}}}
 	for owned, want := range map[resource.Ref]int{"file:/vm/vm-1": 1, "file:/vm/vm-1.out": 1, "file:/vm/vm-1.in": 1, "file:/vm/vm-2": 0} {
@@ -257,7 +257,7 @@ func TestObserveAgentUpgrade(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := blueprint.NewRenderer(&api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 1, Placements: []api.BlueprintPlacement{webPlacement(1, api.PlacementReserved, 1, 0, false)}}}})
+	r := blueprint.NewRenderer(&api.Blueprint{Modules: []module.Module{m}, Nodes: []api.BlueprintNode{{ID: "n", Generation: 1, Placements: []api.BlueprintPlacement{webPlacement(1, api.PlacementReserved, 1, 0, api.RunActive)}}}})
 	for restarting, want := range map[bool]planner.SeenPlacement{
 		true:  {ID: "1", Doubtful: true, Reason: "the new version of the agent has not connected yet"},
 		false: {ID: "1", Healthy: true, CaughtUp: true},

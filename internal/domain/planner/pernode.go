@@ -6,6 +6,7 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/api/module"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // removeUnwanted removes the placements of modules that are no longer desired.
@@ -39,7 +40,7 @@ func (p *plan) removeUnwanted() {
 					p.reportWait(n.subjectOf(pl), "%s is not removed from %s yet: %s", pl.Name, n.title(), reason)
 					continue
 				}
-				arriving := pl.State == api.PlacementReserved && !pl.Suspended && wasLive[pl.Replaces]
+				arriving := pl.State == api.PlacementReserved && !pl.IsSuspended() && wasLive[pl.Replaces]
 				hasData := started && p.versionOf(pl).HoldsData() && pl.Since > 0 && !pl.Abandoned && !arriving
 				if p.stopPlacement(forModuleRemoval, r, "its module is no longer desired") == "" { // it has left DNS
 					n.editPlacement(r.at).Retained = hasData
@@ -52,7 +53,7 @@ func (p *plan) removeUnwanted() {
 // mayHoldData reports whether a placement has been up, or was allowed to start empty.
 func (p *plan) mayHoldData(pl *api.BlueprintPlacement) bool {
 	if !pl.Declared() {
-		return pl.Suspended && pl.Since > 0 || pl.Retained
+		return pl.IsSuspendedAfterStart() || pl.Retained
 	}
 	return pl.First || pl.Guest != "" || !p.isReplica(pl) || pl.State != api.PlacementReserved || pl.Unverified == nil || pl.Unverified.Restarted
 }
@@ -75,7 +76,8 @@ func (p *plan) restoreRetained() {
 				}
 			}
 			pl = n.editPlacement(k.all[i].at)
-			pl.State, pl.Suspended, pl.Retained, pl.Replaces, pl.Port = api.PlacementReserved, true, false, "", port
+			pl.State, pl.Retained, pl.Replaces, pl.Port = api.PlacementReserved, false, "", port
+			p.advanceRunState(n, pl, lifecycle.ReturnPlacement)
 			p.reportDone(n.subjectOf(pl), "%s returns to %s, where its data is", pl.Name, n.title())
 			if pl.Transient != "" && n.in != nil && !n.diskInService(pl.Transient) && p.otherTransient(n, pl) != "" {
 				p.switchTransient(forCatchUp, n, k.all[i].at, p.otherTransient(n, pl), "its transient disk is no longer in service")
@@ -208,11 +210,11 @@ func (p *plan) reconcileSlot(k *moduleState, i int, disk string, there []ref) {
 				p.reportWait(n.subjectOf(pl), "%s on %s no longer matches the labels, but cannot be removed yet: %s", pl.Name, n.title(), reason)
 			}
 			return
-		case pl.Suspended && n.disk(pl.Disk).isReleased() && !p.needsEvacuation(pl) &&
+		case pl.IsSuspended() && n.disk(pl.Disk).isReleased() && !p.needsEvacuation(pl) &&
 			p.stopPlacement(forDeparture, r, "its disk is being removed") == "": // no point in restarting it just to remove it
 			return
 		default:
-			if pl.Suspended {
+			if pl.IsSuspended() {
 				p.startSuspended(k, r)
 			}
 			return
@@ -233,16 +235,17 @@ func (p *plan) startSuspended(k *moduleState, r ref) bool {
 	if n.keepsStopped(pl) {
 		return false
 	}
-	if n.in.Policy == api.PolicyGracefulRemove && (pl.Since == 0 || n.now.State == api.NodeQuiesced || !p.runsToEvacuate(n)) {
+	if n.in.Policy == api.PolicyGracefulRemove && (pl.RunState == api.RunUnstarted || n.now.State == api.NodeQuiesced || !p.runsToEvacuate(n)) {
 		return false
 	}
 	if w := p.startBlocker(k, n, pl); w.reason != "" {
 		p.reportStartWait(n.subjectOf(pl), w, "%s is pending on %s", pl.Name, n.title())
 		return false
 	}
-	hasRun := pl.Since > 0
+	hasRun := pl.IsSuspendedAfterStart()
 	pl = p.restartPlacement(n, r.at)
-	pl.Suspended, pl.Paused, pl.AsOf, pl.Ready = false, false, 0, false
+	pl.AsOf = 0
+	p.advanceRunState(n, pl, lifecycle.StartPlacement)
 	if (!hasRun || k.isProvenFor(n) || p.isSurplusCanary(k, pl)) && (pl.Version == k.starts.Version || p.updateBlocker(n, pl, k.starts) == "") {
 		p.setRevision(n, pl, k.startRevision)
 	}
@@ -326,7 +329,7 @@ func (p *plan) placeNew(k *moduleState, i int, disk string) {
 		return
 	}
 	pl := p.createPlacement(i, k, m, api.BlueprintPlacement{Disk: disk})
-	if k.progress.total++; pl.Suspended {
+	if k.progress.total++; pl.IsSuspended() {
 		p.reportDone(n.subjectOf(pl), "%s is reserved on %s: %s runs %s", pl.Name, n.title(), k.name, describePlacement(m))
 		p.reuseData(n, pl)
 		p.startSuspended(k, k.all[len(k.all)-1]) // reports what it waits for

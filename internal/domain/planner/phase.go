@@ -22,11 +22,11 @@ func (n *node) phaseOf(pl *api.BlueprintPlacement) api.PlacementPhase {
 			return api.PhaseAwaitingFence
 		}
 		return api.PhaseRemoving
-	case pl.Suspended && pl.AsOf > 0 && !pl.Ready:
+	case pl.IsStopping():
 		return api.PhaseStopping
-	case pl.Suspended && (n.in.Policy == api.PolicyQuiesce || n.now.State == api.NodeQuiesced || n.keepsStopped(pl)):
+	case pl.IsSuspended() && (n.in.Policy == api.PolicyQuiesce || n.now.State == api.NodeQuiesced || n.keepsStopped(pl)):
 		return api.PhaseStopped
-	case pl.Suspended:
+	case pl.IsSuspended():
 		return api.PhasePending
 	case pl.State == api.PlacementMoving:
 		return api.PhaseMoving

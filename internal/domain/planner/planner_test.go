@@ -158,7 +158,7 @@ func TestFirstReplica(t *testing.T) {
 	firsts := func() (all []string) {
 		for _, n := range f.target.Nodes {
 			for _, p := range n.Placements {
-				if p.First && (p.Declared() || p.Suspended) {
+				if p.First && (p.Declared() || p.IsSuspended()) {
 					all = append(all, p.Name)
 				}
 			}

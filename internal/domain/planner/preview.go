@@ -106,7 +106,7 @@ func (n *Node) simulateApply(b *api.Blueprint, share *api.BlueprintNode) {
 	used := map[string]bool{}
 	for i := range share.Placements {
 		if p := &share.Placements[i]; p.InDeclaration() {
-			if used[p.Disk], used[p.Transient] = true, true; p.Paused {
+			if used[p.Disk], used[p.Transient] = true, true; p.DeclaredStopped() {
 				continue
 			}
 			next := SeenPlacement{ID: p.ID, Healthy: true, CaughtUp: true}

@@ -356,7 +356,7 @@ func (c *change) plannedEffects() effectFunc {
 			e.fate = fateMoves
 		case c.Reboots(), c.Event == WhatIfReboot && !m.RunsWhileDrained(): // a patch without a reboot only drains
 			e.fate, e.inTurn = fateStops, true
-		case final.Suspended:
+		case final.IsSuspended():
 			e.fate = fateStops
 		case final.Since != pl.Since && pl.Since > 0 && !replaced:
 			e.fate = fateRestarts

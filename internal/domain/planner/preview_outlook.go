@@ -89,7 +89,7 @@ func (c *change) findUnfinished(impacts []api.Impact) unfinished {
 
 // awaitsAgent reports whether the change stops or removes pl, and its agent has not confirmed that in the end.
 func (c *change) awaitsAgent(pl *api.BlueprintPlacement) bool {
-	if pl.Ready {
+	if pl.StopConfirmed() {
 		return false
 	}
 	if c.Request == api.RequestStop && c.placements[pl.ID] {

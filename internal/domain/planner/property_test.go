@@ -325,7 +325,7 @@ func (w *randomFleet) checkConverged() {
 			if p.Declared() && p.State == api.PlacementReserved {
 				w.Errorf("%s on %s never came up", p.Name, n.ID)
 			}
-			if !p.Declared() && !p.Suspended && !p.Ready {
+			if !p.Declared() && !p.IsSuspended() && !p.StopConfirmed() {
 				w.Errorf("%s on %s was never removed", p.Name, n.ID)
 			}
 		}
@@ -338,7 +338,7 @@ func (w *randomFleet) checkConverged() {
 		there := 0
 		for _, n := range f.target.Nodes {
 			for _, p := range n.Placements {
-				if p.Module == m.Name && (p.Declared() || p.Suspended) {
+				if p.Module == m.Name && (p.Declared() || p.IsSuspended()) {
 					there++
 				}
 			}

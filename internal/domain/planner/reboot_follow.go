@@ -178,7 +178,7 @@ func (n *node) rebootProblem(entry *api.RolloutNode) (problem string, unverified
 	}
 	for at := range n.now.Placements {
 		switch pl := &n.now.Placements[at]; {
-		case !pl.Declared() && (!pl.Suspended || drained || n.keepsStopped(pl)), slices.Contains(entry.AlreadyDown, pl.ID):
+		case !pl.Declared() && (!pl.IsSuspended() || drained || n.keepsStopped(pl)), slices.Contains(entry.AlreadyDown, pl.ID):
 		case !n.up[at]:
 			return pl.Name + " is not up: " + n.unavailableReason(pl, at), nil
 		case !n.isVerified(at):

@@ -172,7 +172,7 @@ func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 	if entry.BootID == "" || !entry.Repair {
 		entry.ApplyFailed, entry.AlreadyDown = boot.ApplyFailed, nil
 		for at, pl := range n.now.Placements {
-			if !pl.Gone() && !n.isServing(at) && pl.Unverified == nil && (!pl.Suspended || n.in.Policy != api.PolicyQuiesce) {
+			if !pl.Gone() && !n.isServing(at) && pl.Unverified == nil && (!pl.IsSuspended() || n.in.Policy != api.PolicyQuiesce) {
 				entry.AlreadyDown = append(entry.AlreadyDown, pl.ID)
 			}
 		}

@@ -121,7 +121,7 @@ func (s *service) findStopped() {
 		return
 	}
 	for _, r := range s.k.all {
-		if n, pl := s.p.at(r); pl.Suspended && pl.Since > 0 {
+		if n, pl := s.p.at(r); pl.IsSuspendedAfterStart() {
 			s.stopped = n.title()
 		}
 	}
@@ -168,7 +168,7 @@ func (s *service) unlink(r ref, reason string) {
 	pl := n.editPlacement(r.at)
 	pl.Replaces = ""
 	s.p.reportDone(n.subjectOf(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), reason)
-	if s.hasMoveResources(pl) && pl.State == api.PlacementReserved && !pl.Suspended {
+	if s.hasMoveResources(pl) && pl.State == api.PlacementReserved && !pl.IsSuspended() {
 		pl.Since = n.bumpGeneration()
 	}
 }
@@ -273,7 +273,7 @@ func (s *service) addMissing() {
 func (s *service) reportUnmoved(l *departingReplica) {
 	n, pl := s.p.at(l.ref)
 	shortage := s.chooser.explainShortage()
-	stopsInPlace := pl.Suspended || s.k.pace().Minimum < s.k.desired.Place.Replicas
+	stopsInPlace := pl.IsSuspended() || s.k.pace().Minimum < s.k.desired.Place.Replicas
 	if l.reason == nodeQuiesced && stopsInPlace {
 		s.p.reportNote(n.subjectOf(pl), "%s stays on %s and stops for the drain, because no other node can take it; %s", pl.Name, n.title(), shortage)
 		forecast(s.p.report.Notes, "%s stops during the %s, because no other node has room", pl.Name, s.p.drainPurpose(n))
@@ -307,7 +307,10 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if !ok {
 		return nil
 	}
-	pl := api.BlueprintPlacement{Suspended: s.stopped != ""}
+	var pl api.BlueprintPlacement
+	if s.stopped != "" {
+		pl.RunState = api.RunUnstarted
+	}
 	if old != nil {
 		pl.Replaces = old.ID
 	}
@@ -319,7 +322,7 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if reason == "" {
 		reason = "one of " + api.Count(k.desired.Place.Replicas, "replica")
 	}
-	if reason += n.encryptionNote(made); made.Suspended {
+	if reason += n.encryptionNote(made); made.IsSuspended() {
 		p.reportDone(n.subjectOf(made), "%s is reserved on %s: %s", made.Name, n.title(), reason)
 	} else {
 		p.reportDone(n.subjectOf(made), "%s is scheduled on %s: %s", made.Name, n.title(), reason)
@@ -432,14 +435,14 @@ func (s *service) markMoving(r ref) {
 func (s *service) startSuspended() {
 	var suspended []ref
 	for _, r := range s.staying {
-		if _, pl := s.p.at(r); pl.Suspended {
+		if _, pl := s.p.at(r); pl.IsSuspended() {
 			suspended = append(suspended, r)
 		}
 	}
 	s.startStaying(suspended, true)
 	for _, l := range s.departing {
 		_, pl := s.p.at(l.ref)
-		if (s.stopped != "" || s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)) && pl.Suspended && pl.Since > 0 && s.p.startSuspended(s.k, l.ref) {
+		if (s.stopped != "" || s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)) && pl.IsSuspendedAfterStart() && s.p.startSuspended(s.k, l.ref) {
 			if _, has := s.replacements[pl.ID]; has {
 				s.markMoving(l.ref)
 			}
@@ -453,8 +456,8 @@ func (s *service) startStaying(suspended []ref, hasRun bool) {
 	for _, r := range suspended {
 		n, pl := s.p.at(r)
 		switch {
-		case !pl.Suspended || (pl.Since > 0) != hasRun:
-		case pl.Since == 0 && s.stopped != "":
+		case !pl.IsSuspended() || pl.IsSuspendedAfterStart() != hasRun:
+		case !hasRun && s.stopped != "":
 			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: uncordon that node first", pl.Name, n.title(), s.stopped)
 		default:
 			s.p.startSuspended(s.k, r)

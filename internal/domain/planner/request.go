@@ -47,12 +47,12 @@ func (s *stoppedGuests) minimumOf(m *module.Module) int {
 
 // keepsStopped reports whether a placement does not run because an operator has stopped its guest.
 func (n *node) keepsStopped(pl *api.BlueprintPlacement) bool {
-	return pl.Suspended && n.stopped != nil && n.stopped.ids[pl.Guest]
+	return pl.IsSuspended() && n.stopped != nil && n.stopped.ids[pl.Guest]
 }
 
 // isStoppedForDrain reports whether a placement has run, and only a drain can have stopped it.
 func (n *node) isStoppedForDrain(pl *api.BlueprintPlacement) bool {
-	return pl.Suspended && pl.Since > 0 && !n.keepsStopped(pl)
+	return pl.IsSuspendedAfterStart() && !n.keepsStopped(pl)
 }
 
 const stoppedByOperator = "an operator has stopped it"
@@ -119,7 +119,7 @@ func (p *plan) isInRequestedRestart(r ref) bool {
 // restartOnRequest restarts one placement, or reports what that waits for. room is what is left of its module's batch.
 func (p *plan) restartOnRequest(r ref, room *int) {
 	n, pl := p.at(r)
-	if pl.Suspended {
+	if pl.IsSuspended() {
 		n.editPlacement(r.at).RestartRequested = false
 		p.reportDone(n.subjectOf(pl), "%s on %s needs no restart: it has been stopped", pl.Name, n.title())
 		return

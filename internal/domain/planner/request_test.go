@@ -85,7 +85,7 @@ func TestStopIsRepeatedAfterDatabaseRestore(t *testing.T) {
 	f.target, f.cleaned = backup, map[string]bool{}
 	f.node("n1").Held, f.lost = true, map[string]blueprint.LostState{"n1": {}}
 	f.request("vm-1", api.RequestStop)
-	if p := f.on("vm", "n1"); !p.Suspended || p.Ready {
+	if p := f.on("vm", "n1"); !p.IsSuspended() || p.StopConfirmed() {
 		t.Fatalf("the stop must be declared, and not confirmed yet: %+v\n%s", p, f.lastReport())
 	}
 	f.node("n1").Held, f.lost = false, nil

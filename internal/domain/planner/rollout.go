@@ -359,9 +359,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		switch v := pl.Unverified; {
 		case n.keepsStopped(pl):
 			c.stopped++
-		case updated && v == nil && !pl.Suspended:
+		case updated && v == nil && !pl.IsSuspended():
 			c.updated, c.verified = c.updated+1, c.verified+1
-		case updated && !pl.Suspended && !v.StartedAt.IsZero() && !n.isFrozen():
+		case updated && !pl.IsSuspended() && !v.StartedAt.IsZero() && !n.isFrozen():
 			c.updated++
 			// After the rollout, only a placement that muster took down holds up the rest.
 			if rollingOut || v.Restarted && n.isReachable() {
@@ -379,10 +379,10 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 			if rollingOut && n.in.Disconnected {
 				c.lost++
 			}
-		case updated && pl.Suspended && p.deferReason(n, pl) == "":
+		case updated && pl.IsSuspended() && p.deferReason(n, pl) == "":
 			c.outdated++
 		case updated || p.deferReason(n, pl) != "":
-			if c.deferred = append(c.deferred, n.now.ID); updated && pl.Suspended && pl.AsOf > 0 && !pl.Ready && n.isReachable() {
+			if c.deferred = append(c.deferred, n.now.ID); updated && pl.IsStopping() && n.isReachable() {
 				c.stopping++
 			}
 		default:

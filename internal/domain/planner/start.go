@@ -94,11 +94,11 @@ func (p *plan) placementsOfGuest(k *moduleState, guest string) []ref {
 // first start of pl.
 func (p *plan) keepsPlace(k *moduleState, n *node, other, pl *api.BlueprintPlacement) bool {
 	switch {
-	case !other.Suspended || other.Since == 0 || pl.Since > 0:
+	case !other.IsSuspendedAfterStart() || pl.Since > 0:
 		return false
 	case other.ID == pl.Replaces, len(k.desired.Place.Pinned) > 0 && !isPinnedTo(k.desired, n):
 		// It must run even to leave, or it is about to be removed, which its agent has to confirm again.
-		return !k.desired.StartsFirst() && (p.needsEvacuation(other) || other.Paused && n.isReachable())
+		return !k.desired.StartsFirst() && (p.needsEvacuation(other) || other.DeclaredStopped() && n.isReachable())
 	}
 	return true
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // This file is the gate through which the planner stops, restarts or removes a placement by choice.
@@ -256,7 +257,8 @@ func (p *plan) pausePlacement(n *node, at int) {
 func (p *plan) holdPlacement(n *node, at int) *api.BlueprintPlacement {
 	p.markDown(n, at)
 	pl := n.editPlacement(at)
-	pl.State, pl.Suspended, pl.Paused, pl.AsOf, pl.Unverified = api.PlacementReserved, true, true, n.bumpGeneration(), nil
+	pl.State, pl.AsOf, pl.Unverified = api.PlacementReserved, n.bumpGeneration(), nil
+	p.advanceRunState(n, pl, lifecycle.StopPlacement)
 	p.moduleState(pl.Module).markChanged(n.index)
 	return pl
 }
@@ -268,7 +270,7 @@ func (p *plan) removePlacement(n *node, at int, reason string) {
 	counted := p.isWithdrawn(pl, api.WithdrawForRemoval)
 	p.reportDone(n.subjectOf(pl), "%s on %s is removed: %s", pl.Name, n.title(), reason)
 	p.endPlacement(n, at, api.PlacementRemoved)
-	if !counted && !n.now.Placements[at].Ready {
+	if !counted && !n.now.Placements[at].Gone() {
 		k.countRemoval(n)
 	}
 }

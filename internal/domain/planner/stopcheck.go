@@ -108,7 +108,7 @@ func (p *plan) disruptionInProgress(k *moduleState, asking *node, ids []string) 
 	for _, r := range k.all {
 		n, pl := p.at(r)
 		switch {
-		case n.isGone() || pl.Ready || n == asking && slices.Contains(ids, pl.ID):
+		case n.isGone() || pl.StopConfirmed() || n == asking && slices.Contains(ids, pl.ID):
 		case n.rebooting && !asking.rebooting:
 			return "waiting for " + n.title() + " to finish its reboot"
 		case n != asking && pl.Declared() && n.isDrained() && n.needsBudget(r.at): // the application still counts on it

@@ -78,9 +78,9 @@ func (n *node) taskObstacle(pl *api.BlueprintPlacement) string {
 		return "its node is disconnected"
 	case n.in.Held:
 		return heldReason
-	case pl.Suspended && n.in.Policy == api.PolicyQuiesce:
+	case pl.IsSuspended() && n.in.Policy == api.PolicyQuiesce:
 		return "it is stopped; start it with: muster machine uncordon " + n.now.ID
-	case pl.Suspended:
+	case pl.IsSuspended():
 		return "it is stopped"
 	}
 	return ""

@@ -113,7 +113,7 @@ func (p *plan) updatePlacements() {
 		for _, r := range k.all {
 			if _, pl := p.at(r); !k.isUpdated(pl) && runsInPlace(pl) && !pl.InMigration() {
 				old = append(old, r)
-			} else if pl.Paused && !k.isUpdated(pl) {
+			} else if pl.DeclaredStopped() && !k.isUpdated(pl) {
 				p.updatePaused(k, r)
 			}
 		}
@@ -144,7 +144,7 @@ func (p *plan) updatePlacements() {
 // it. Its files and accounts are in force, so they must not wait for the node to be resumed.
 func (p *plan) updatePaused(k *moduleState, r ref) {
 	n, pl := p.at(r)
-	if !pl.Ready || !n.isReachable() || n.keepsPlacements() || n.fallback.modules[k.name] {
+	if !pl.StopConfirmed() || !n.isReachable() || n.keepsPlacements() || n.fallback.modules[k.name] {
 		return
 	}
 	allStopped := k.progress.stopped == k.progress.total && k.holdReason() == "" // no guest could prove it
@@ -353,7 +353,7 @@ func (p *plan) countRemovals(k *moduleState) {
 	if k.removing < 0 {
 		k.removing = 0
 		for _, r := range k.all {
-			if other, pl := p.at(r); p.isRemovingNetwork(other, pl) || (pl.State == api.PlacementRemoved && !pl.Ready || p.isWithdrawn(pl, api.WithdrawForRemoval)) && other.isReachable() {
+			if other, pl := p.at(r); p.isRemovingNetwork(other, pl) || (pl.State == api.PlacementRemoved && !pl.Gone() || p.isWithdrawn(pl, api.WithdrawForRemoval)) && other.isReachable() {
 				k.removing++
 			}
 		}

@@ -170,10 +170,10 @@ func (p *plan) refreshPlacement(k *moduleState, r ref, restarting *int) {
 	case pl.Since == n.newGeneration: // it starts in this plan anyway
 		setInputs(n.editPlacement(r.at), inputs)
 		return
-	case pl.Paused && n.newGeneration > 0 && !n.keepsPlacements(): // nothing restarts, and a new version may pin other variables
+	case pl.DeclaredStopped() && n.newGeneration > 0 && !n.keepsPlacements(): // nothing restarts, and a new version may pin other variables
 		setInputs(n.editPlacement(r.at), inputs)
 		return
-	case pl.Paused || n.keepsPlacements() || k.desired == nil || pl.InMigration():
+	case pl.DeclaredStopped() || n.keepsPlacements() || k.desired == nil || pl.InMigration():
 		return
 	}
 	changed := ""

@@ -51,7 +51,7 @@ func (p *plan) newVerification(n *node, restarted bool) *api.Verification {
 // starts or restarts.
 func (p *plan) restartPlacement(n *node, at int) *api.BlueprintPlacement {
 	pl := &n.now.Placements[at]
-	restarted := n.needsBudget(at) || pl.Suspended && pl.Since > 0 || pl.Unverified != nil && pl.Unverified.Restarted
+	restarted := n.needsBudget(at) || pl.IsSuspendedAfterStart() || pl.Unverified != nil && pl.Unverified.Restarted
 	// While it is still withdrawn, or the budget would give it up a second time.
 	p.markDown(n, at)
 	if p.isWithdrawn(pl, api.WithdrawForRestart) { // also if it was not serving

@@ -68,7 +68,7 @@ func (f *Fleet) surveyUnavailableModules() map[string]*survey {
 		n := &f.Target.Nodes[i]
 		for k := range n.Placements {
 			if p := &n.Placements[k]; surveys[p.Module] != nil {
-				f.addToSurvey(surveys[p.Module], n, p, p.Paused || stoppedGuests[p.ID])
+				f.addToSurvey(surveys[p.Module], n, p, p.DeclaredStopped() || stoppedGuests[p.ID])
 			}
 		}
 	}

@@ -29,7 +29,7 @@ func TestModuleIsDown(t *testing.T) {
 		"its start is overdue":   {api.HealthStarting, func(_ *Fleet, p *P) { p.Progress = &api.PhaseProgress{Overdue: "slow"} }, true},
 		"it has yet to start":    {api.HealthPending, same, false},
 		"it waits for long":      {api.HealthPending, func(f *Fleet, _ *P) { f.Waits = line(firstStartWait) }, true},
-		"it is drained":          {api.HealthStopped, func(f *Fleet, p *P) { p.Paused, f.Refused = true, line(0) }, false},
+		"it is drained":          {api.HealthStopped, func(f *Fleet, p *P) { p.RunState, f.Refused = api.RunPaused, line(0) }, false},
 		"its guest was stopped": {api.HealthUnknown, func(f *Fleet, p *P) {
 			unreachable(f, p)
 			f.Target.Guests = []api.Guest{{Placement: p.ID, Stopped: true}}

@@ -19,7 +19,7 @@ func AddWarnings(h *api.FleetHealth, target *api.Blueprint, reported map[string]
 			}
 			at := slices.IndexFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.ID == result.ID })
 			status, active := h.Placements[result.ID]
-			if at < 0 || !active || n.Placements[at].Paused {
+			if at < 0 || !active || n.Placements[at].DeclaredStopped() {
 				continue
 			}
 			p := &n.Placements[at]

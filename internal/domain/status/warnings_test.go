@@ -14,7 +14,7 @@ func TestOnlyCurrentWarningsAreMerged(t *testing.T) {
 		return api.Warning{Level: level, Code: "FULL", Text: "add a disk", Since: now.Add(-age)}
 	}
 	failed := api.Warning{Level: api.LevelWarning, Code: api.WarningUnchecked, Text: "timeout", Since: now}
-	f.Target.Nodes[5].Placements[0].Paused = true
+	f.Target.Nodes[5].Placements[0].RunState = api.RunPaused
 	AddWarnings(&f.Health, f.Target, map[string][]api.PlacementHealth{
 		"n1": {{ID: "p1", Warnings: []api.Warning{full(api.LevelWarning, 3*time.Hour)}}},
 		"n2": {{ID: "p2", Warnings: []api.Warning{full(api.LevelError, 0)}}, {ID: "p3", Warnings: []api.Warning{failed}, Healthy: true}},

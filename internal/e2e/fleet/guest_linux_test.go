@@ -385,7 +385,7 @@ func TestOperatedGuest(t *testing.T) {
 	wantBoots("2 1")
 
 	f.mustSucceed(f.Admin.StopGuest(ctx, id))
-	f.waitUntil("the stop is confirmed", func() bool { return placement(id).Target.Ready })
+	f.waitUntil("the stop is confirmed", func() bool { return placement(id).Target.StopConfirmed() })
 	wantLogged("Power down")
 	first.drain()
 	first.mustExec("systemctl", "restart", "muster-host")

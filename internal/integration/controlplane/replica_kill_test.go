@@ -214,7 +214,7 @@ func (f *workerFleet) converged() bool {
 			return false
 		}
 		for _, p := range n.Placements {
-			if p.State != api.PlacementPlaced || p.Suspended || p.Version != newest[p.Module] {
+			if p.State != api.PlacementPlaced || p.IsSuspended() || p.Version != newest[p.Module] {
 				return false
 			}
 			placed[p.Module]++

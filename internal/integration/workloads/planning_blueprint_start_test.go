@@ -22,7 +22,7 @@ func TestTargetStartsNoSecondCopy(t *testing.T) {
 		moved.Modules = first.Modules
 		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, moved, api.PlanReport{}, time.Time{})), "starts web-p2, which must not run twice")
 
-		moved.Nodes[0].Placements[0].Ready = true
+		moved.Nodes[0].Placements[0].RunState = api.RunGone
 		s.MustSetTarget(t, moved)
 	})
 }

@@ -88,7 +88,7 @@ func (b *invariants) recordDecisions(w *simulation, target *api.Blueprint, n *ap
 	stopped := n.State == api.NodeQuiesced
 	for i := range n.Placements {
 		pl := &n.Placements[i]
-		stopped = stopped || pl.Suspended && pl.Since > 0
+		stopped = stopped || pl.IsSuspendedAfterStart()
 		generation := max(pl.Since, pl.AsOf)
 		if _, pending := m.decisions[pl.ID]; !pending && generation > m.generation {
 			d := m.decide(pl.ID, generation)
@@ -104,7 +104,7 @@ func (b *invariants) recordDecisions(w *simulation, target *api.Blueprint, n *ap
 		m.removal = nil
 	}
 	if r := m.removal; r != nil && n.State != api.NodeQuiesced {
-		r.decided = !slices.ContainsFunc(n.Placements, func(pl api.BlueprintPlacement) bool { return pl.Declared() || pl.Suspended })
+		r.decided = !slices.ContainsFunc(n.Placements, func(pl api.BlueprintPlacement) bool { return pl.Declared() || pl.IsSuspended() })
 		r.exempt = r.exempt || r.decided && !m.isConnected()
 	}
 }

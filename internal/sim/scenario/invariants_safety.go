@@ -169,7 +169,7 @@ func (w *simulation) checkData(target *api.Blueprint) {
 		for _, pl := range n.Placements {
 			switch p := copies[pl.ID]; {
 			case p == nil:
-			case pl.Declared() || pl.Suspended || pl.Retained:
+			case pl.Declared() || pl.IsSuspended() || pl.Retained:
 				kept[pl.Module] = true
 			case pl.State == api.PlacementRemoved && !p.m.gone && !w.invariants.safety.ended[pl.ID]:
 				removed = append(removed, p)
