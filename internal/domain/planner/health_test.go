@@ -37,7 +37,10 @@ func TestHealthOfPlacements(t *testing.T) {
 		{"node has restarted long ago", func(n *N, _ *P) { crash(n); n.Seen.RestartedAt = now.Add(-time.Minute) }, api.Unhealthy, 1},
 		{"guest has just booted", func(n *N, _ *P) { n.Seen.Placements[0].BootedAt = now }, api.HealthStarting, 1},
 		{"not applied", func(_ *N, p *P) { p.Since = 4 }, api.HealthStarting, 0},
-		{"drained", func(_ *N, p *P) { p.State, p.RunState = api.PlacementReserved, api.RunPaused }, api.HealthStopped, 0},
+		{"drained", func(n *N, p *P) {
+			p.State, p.RunState, n.Seen.Placements = api.PlacementReserved, api.RunPaused, nil
+		}, api.HealthStopped, 0},
+		{"returned", func(_ *N, p *P) { p.State, p.RunState = api.PlacementReserved, api.RunUndeployed }, api.HealthStopped, 0},
 		{"never started", func(_ *N, p *P) { p.State, p.RunState, p.Since = api.PlacementReserved, api.RunUnstarted, 0 }, api.HealthPending, 0},
 		{"reverted", func(n *N, p *P) { p.Unverified, n.Seen.Reverts = &api.Verification{}, []resource.Revert{{Part: p.ID}} }, api.Unhealthy, 0},
 		{"crashed", func(n *N, _ *P) { crash(n) }, api.Unhealthy, 1},
