@@ -20,14 +20,15 @@ const MaxRows = 20
 // Of a long report, it leaves out only lines that need no operator.
 func (a *App) PrintPlanLines(w io.Writer, r api.PlanReport, steps string) {
 	for _, part := range []struct {
-		title string
-		style Style
-		lines []api.PlanLine
-	}{{"refused", Red, r.Refused}, {"waiting", Yellow, r.Waits}, {steps, Green, r.Done}, {"note", Dim, r.Notes}} {
+		title   string
+		style   Style
+		lines   []api.PlanLine
+		showAll bool
+	}{{"refused", Red, r.Refused, true}, {"waiting", Yellow, r.Waits, false}, {steps, Green, r.Done, false}, {"note", Dim, r.Notes, false}} {
 		title := fmt.Sprintf("%s%s", a.Colorize(part.style, part.title), strings.Repeat(" ", len("refused")-len(part.title)))
 		hidden := 0
 		for i, l := range part.lines {
-			if i >= MaxRows && a.Output != "wide" && part.title != "refused" && l.Attention == "" {
+			if i >= MaxRows && a.Output != "wide" && !part.showAll && l.Attention == "" {
 				hidden++
 				continue
 			}

@@ -107,12 +107,13 @@ var (
 	ErrTLS          = errors.New("the TLS handshake failed")
 	ErrCredentials  = errors.New("the BMC refused the user name or password")
 	ErrWrongMachine = errors.New("the BMC does not belong to this machine")
-	// ErrUnacceptedIdentity is an ErrWrongMachine that the operator can overrule by accepting the BMC's identity.
-	ErrUnacceptedIdentity = fmt.Errorf("%w", ErrWrongMachine)
-	ErrNoEffect           = errors.New("the BMC accepted the request, but its effect was not seen")
-	ErrUnsupported        = errors.New("not supported")
-	ErrConsoleInUse       = errors.New("another session has the serial console")
+	ErrNoEffect     = errors.New("the BMC accepted the request, but its effect was not seen")
+	ErrUnsupported  = errors.New("not supported")
+	ErrConsoleInUse = errors.New("another session has the serial console")
 )
+
+// ErrUnacceptedIdentity is an ErrWrongMachine that the operator can overrule by accepting the BMC's identity.
+var ErrUnacceptedIdentity = fmt.Errorf("%w", ErrWrongMachine)
 
 // Connect logs in to a BMC. It returns ErrWrongMachine unless the BMC reports the
 // expected identity, or the accepted one.

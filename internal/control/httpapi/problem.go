@@ -66,19 +66,26 @@ func newRequestError(ctx huma.Context, status int, msg string, errs ...error) hu
 func newError(status int, msg string, errs ...error) huma.StatusError {
 	// huma keeps this slice in a pool, and each error holds the decoded value that it is about.
 	defer clear(errs)
+	isUnreadable := msg == "cannot read request body"
 	if status == http.StatusUnsupportedMediaType {
 		return (*Problem)(api.Invalid("Content-Type", "must be application/json"))
 	}
-	if p := new(api.Problem); msg == "cannot read request body" && errors.As(errors.Join(errs...), &p) { // from a meteredBody
+	if p := new(api.Problem); isUnreadable && errors.As(errors.Join(errs...), &p) { // from a meteredBody
 		return (*Problem)(p)
 	}
 	code := api.CodeForStatus(status)
-	if msg == "cannot read request body" { // the client disconnected or sent a wrong length
+	if isUnreadable { // the client disconnected or sent a wrong length
 		code = api.CodeInvalid
 	}
-	p := api.Problemf(code, "%s", problemDetail(status, msg))
+	p := api.Problemf(code, "%s", msg)
+	switch {
+	case status == http.StatusRequestTimeout:
+		p.Detail = fmt.Sprintf("timed out reading the request body (the limit is %s)", ratelimit.BodyTimeout)
+	case msg == "validation failed", msg == "request body is required":
+		p.Detail = "the request is not valid"
+	}
 	for _, err := range errs {
-		if err == nil || code == api.CodeInternal || msg == "cannot read request body" {
+		if err == nil || code == api.CodeInternal || isUnreadable {
 			continue
 		}
 		if len(p.Errors) == maxErrors {
@@ -90,16 +97,6 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 		p.Errors = []api.FieldError{{Field: "body", Message: msg}}
 	}
 	return (*Problem)(p)
-}
-
-func problemDetail(status int, msg string) string {
-	if status == http.StatusRequestTimeout {
-		return fmt.Sprintf("timed out reading the request body (the limit is %s)", ratelimit.BodyTimeout)
-	}
-	if msg == "validation failed" || msg == "request body is required" {
-		return "the request is not valid"
-	}
-	return msg
 }
 
 const missingPropertyPrefix = "expected required property "

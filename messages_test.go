@@ -1,0 +1,285 @@
+package muster_test
+
+import (
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"io/fs"
+	"os"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// This file enforces that no code branches on the text of one of muster's own messages, so that any
+// message can be reworded. Put a typed reason, a code or a sentinel error beside the message instead.
+
+// outputReaders lists the functions that may match text, each with the program or library that wrote it.
+var outputReaders = map[string]string{
+	"api/resource.ReadError":                           "go-yaml",
+	"bench/control.Log":                                "muster-host, whose log the benchmark counts",
+	"cmd/musterd.hideConnectionString":                 "cobra",
+	"internal/control/bmc.handshakeError":              "crypto/tls",
+	"internal/control/db.classifyConnError":            "pgx, on a lost connection",
+	"internal/control/db.hideRejectedSetting":          "PgBouncer",
+	"internal/control/db.parsePostgres":                "pgx, on a connection string",
+	"internal/control/httpapi.fieldError":              "huma, on a field",
+	"internal/control/httpapi.newError":                "huma, on a request",
+	"internal/control/sso.checkRedirect":               "an OpenID Connect provider",
+	"internal/domain/installcheck.locateSyntaxError":   "go-yaml, for the line of an error",
+	"internal/domain/installcheck.parseYAML":           "go-yaml, where it differs from PyYAML",
+	"internal/host/burnjob.TestMemory":                 "stressapptest",
+	"internal/host/burnjob.parseFio":                   "fio",
+	"internal/host/cloudinit.addLine":                  "cloud-init",
+	"internal/host/cloudinit.addWarning":               "cloud-init, on a warning",
+	"internal/host/driver/packages.aptProviders":       "apt",
+	"internal/host/driver/packages.simulateDnfUpgrade": "dnf",
+	"internal/host/initrd.modprobeFailures":            "modprobe",
+	"internal/host/storage.parseScrub":                 "zpool, on a scrub",
+	"internal/host/storage.parseStatus":                "zpool",
+	"internal/host/vm.size":                            "qemu-img",
+}
+
+// formatMarkers lists the constants that read like sentences, but are fixed parts of a file or a protocol.
+var formatMarkers = []string{
+	"checkpoint.origin", "dev.placeholder", "erasure.format", "initrd.generatedHeader", "network.resolversEnd",
+	"setup.BurnInScript", "setup.Script", "setup.SurveyScript",
+}
+
+// testSupport lists the directories whose code checks messages on behalf of tests.
+var testSupport = []string{
+	"internal/cli/clitest", "internal/control/controltest", "internal/e2e", "internal/host/driver/packages/packagetest",
+	"internal/integration", "internal/testbed",
+}
+
+var (
+	// Shorter constants, such as "no carrier", are usually the values of a field and not messages.
+	sentencePattern = regexp.MustCompile(`[A-Za-z][,:;]? [A-Za-z']+[,:;]? [A-Za-z]`)
+	phrasePattern   = regexp.MustCompile(`[A-Za-z][,:;]? [a-z]`)
+	wordPattern     = regexp.MustCompile(`[a-z]{3}`)
+	messageField    = regexp.MustCompile(`^(Message|Reason|Detail|Error|Summary|Why|Note|Effect|Problem)$`)
+	matchFunction   = regexp.MustCompile(`^(Contains|HasPrefix|HasSuffix|Cut|CutPrefix|CutSuffix|Index|EqualFold)$`)
+	regexpMethod    = regexp.MustCompile(`^(MatchString|FindString.*)$`)
+	// templateBranch matches eq or ne with a message field or a quoted phrase among its operands.
+	templateBranch = regexp.MustCompile(
+		`\{\{[^}]*\b(eq|ne) ([^})]* )?(\S*\.(Message|Reason|Detail|Error|Text|Summary|Why)\b|"\w+ \w[^"]*")`)
+)
+
+// A sourceFile is a parsed Go file. Its path is relative to the module.
+type sourceFile struct {
+	path   string
+	syntax *ast.File
+}
+
+// A textBranch is a place where a function decides by the text of a message.
+type textBranch struct {
+	function string // as in outputReaders
+	at       token.Pos
+}
+
+// A branchFinder looks at syntax only, which keeps it fast. It knows the untyped constants of each
+// package, by "package.name". A typed constant belongs to an enumeration, and may be compared whatever its value.
+type branchFinder struct {
+	constants  map[string]string
+	pkg        string          // of the current file
+	errorTexts map[string]bool // the variables of the current function that were assigned the text of an error
+}
+
+func findTextBranches(files []sourceFile) (found []textBranch) {
+	f := branchFinder{constants: map[string]string{}}
+	for _, file := range files {
+		f.pkg = file.syntax.Name.Name
+		for _, declaration := range file.syntax.Decls {
+			f.collectConstants(declaration)
+		}
+	}
+	for _, name := range formatMarkers {
+		delete(f.constants, name)
+	}
+	for _, file := range files {
+		f.pkg = file.syntax.Name.Name
+		for _, declaration := range file.syntax.Decls {
+			name := path.Dir(file.path)
+			if function, ok := declaration.(*ast.FuncDecl); ok {
+				name += "." + function.Name.Name
+			}
+			f.errorTexts = map[string]bool{}
+			ast.Inspect(declaration, func(n ast.Node) bool {
+				if assignment, ok := n.(*ast.AssignStmt); ok && callsError(assignment.Rhs[0]) {
+					f.errorTexts[types.ExprString(assignment.Lhs[0])] = true
+				}
+				if f.branchesOnText(n) {
+					found = append(found, textBranch{name, n.Pos()})
+				}
+				return true
+			})
+		}
+	}
+	return found
+}
+
+func (f *branchFinder) collectConstants(d ast.Decl) {
+	declaration, ok := d.(*ast.GenDecl)
+	if !ok || declaration.Tok != token.CONST {
+		return
+	}
+	for _, spec := range declaration.Specs {
+		if spec := spec.(*ast.ValueSpec); spec.Type == nil {
+			for i, value := range spec.Values {
+				f.constants[f.pkg+"."+spec.Names[i].Name] = f.fixedText(value)
+			}
+		}
+	}
+}
+
+// fixedText returns the parts of a string expression that are literals or untyped constants.
+func (f *branchFinder) fixedText(e ast.Expr) string {
+	switch e := e.(type) {
+	case *ast.BasicLit:
+		text, _ := strconv.Unquote(e.Value) // a number has no text
+		return text
+	case *ast.Ident:
+		return f.constants[f.pkg+"."+e.Name]
+	case *ast.SelectorExpr:
+		if pkg, ok := e.X.(*ast.Ident); ok {
+			return f.constants[pkg.Name+"."+e.Sel.Name]
+		}
+	case *ast.BinaryExpr:
+		return f.fixedText(e.X) + f.fixedText(e.Y)
+	}
+	return ""
+}
+
+func (f *branchFinder) branchesOnText(n ast.Node) bool {
+	switch n := n.(type) {
+	case *ast.BinaryExpr:
+		isComparison := n.Op == token.EQL || n.Op == token.NEQ
+		return isComparison && (f.matchesText(n.X, n.Y) || f.matchesText(n.Y, n.X))
+	case *ast.SwitchStmt:
+		return n.Tag != nil && slices.ContainsFunc(n.Body.List, func(clause ast.Stmt) bool {
+			return slices.ContainsFunc(clause.(*ast.CaseClause).List, func(e ast.Expr) bool { return f.matchesText(n.Tag, e) })
+		})
+	case *ast.IndexExpr:
+		return callsError(n.Index)
+	case *ast.CallExpr:
+		function, ok := n.Fun.(*ast.SelectorExpr)
+		if !ok {
+			return false
+		}
+		if len(n.Args) == 2 && matchFunction.MatchString(function.Sel.Name) {
+			return callsError(n.Args[0]) || f.matchesText(n.Args[0], n.Args[1])
+		}
+		return regexpMethod.MatchString(function.Sel.Name) && slices.ContainsFunc(n.Args, callsError)
+	}
+	return false
+}
+
+// matchesText reports whether comparing subject with pattern depends on the wording of a message. Comparing
+// two variables does not: it tells whether a message has changed, as before logging it again.
+func (f *branchFinder) matchesText(subject, pattern ast.Expr) bool {
+	text := f.fixedText(pattern)
+	field, isField := subject.(*ast.SelectorExpr)
+	isMessageField := isField && messageField.MatchString(field.Sel.Name)
+	variable, isVariable := subject.(*ast.Ident)
+	if isMessageField || isVariable && f.errorTexts[variable.Name] {
+		_, isLiteral := pattern.(*ast.BasicLit)
+		return phrasePattern.MatchString(text) || isLiteral && wordPattern.MatchString(text)
+	}
+	return sentencePattern.MatchString(text) || callsError(subject) && text != ""
+}
+
+// callsError reports whether e contains a call of an Error method.
+func callsError(e ast.Expr) bool {
+	for n := range ast.Preorder(e) {
+		if call, ok := n.(*ast.CallExpr); ok && len(call.Args) == 0 {
+			if method, ok := call.Fun.(*ast.SelectorExpr); ok && method.Sel.Name == "Error" {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func TestNoBranchOnMessageText(t *testing.T) {
+	positions := token.NewFileSet()
+	var files []sourceFile
+	err := fs.WalkDir(os.DirFS("."), ".", func(name string, entry fs.DirEntry, err error) error {
+		switch {
+		case err != nil:
+			return err
+		case slices.Contains(testSupport, name), entry.Name() == "testdata":
+			return fs.SkipDir
+		case entry.IsDir() && name != "." && strings.HasPrefix(entry.Name(), "."):
+			return fs.SkipDir
+		case strings.HasSuffix(name, ".html"):
+			template, err := os.ReadFile(name)
+			if branch := templateBranch.Find(template); branch != nil {
+				t.Errorf("%s branches on the text of a message: %s", name, branch)
+			}
+			return err
+		case strings.HasSuffix(name, ".go") && !strings.HasSuffix(name, "_test.go"):
+			syntax, err := parser.ParseFile(positions, name, nil, parser.SkipObjectResolution)
+			files = append(files, sourceFile{name, syntax})
+			return err
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	used := map[string]bool{}
+	for _, branch := range findTextBranches(files) {
+		used[branch.function] = true
+		if outputReaders[branch.function] == "" {
+			t.Errorf("%s: %s branches on the text of a message; use a typed reason or a sentinel error",
+				positions.Position(branch.at), branch.function)
+		}
+	}
+	for function, program := range outputReaders {
+		if !used[function] {
+			t.Errorf("%s no longer matches the output of %s; remove it from outputReaders", function, program)
+		}
+	}
+}
+
+func TestTextBranchesAreFound(t *testing.T) {
+	for statement, want := range map[string]bool{
+		`_ = why == "its node is drained"`:                true,
+		`_ = drained != why`:                              true,
+		`switch why { case drained: }`:                    true,
+		`_ = slices.Contains(reasons, drained)`:           true,
+		`_ = strings.HasPrefix(item.Message, "waiting")`:  true,
+		`_ = strings.Contains(err.Error(), flag)`:         true,
+		`text := err.Error(); _ = text == "refused"`:      true,
+		`_ = err.Error() == "EOF"`:                        true,
+		`_ = pattern.MatchString(err.Error())`:            true,
+		`_ = advice[err.Error()]`:                         true,
+		`_ = item.Message == ""`:                          false,
+		`_ = err.Error() != logged`:                       false,
+		`_ = item.Reason == typed`:                        false,
+		`_ = strings.HasPrefix(subject, "registration/")`: false,
+	} {
+		source := `package p; const drained = "its node is drained"; const typed reason = "it is too old"; func f() { ` +
+			statement + ` }`
+		syntax, err := parser.ParseFile(token.NewFileSet(), "p.go", source, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := len(findTextBranches([]sourceFile{{"p.go", syntax}})) > 0; got != want {
+			t.Errorf("%s: found is %v, want %v", statement, got, want)
+		}
+	}
+	for action, want := range map[string]bool{
+		`{{if eq .Status "not answering"}}`: true,
+		`{{if ne $item.Message $other}}`:    true,
+		`{{if eq .Kind "file" "select"}}`:   false,
+	} {
+		if got := templateBranch.MatchString(action); got != want {
+			t.Errorf("%s: found is %v, want %v", action, got, want)
+		}
+	}
+}
