@@ -36,6 +36,7 @@ var outputReaders = map[string]string{
 	"internal/host/burnjob.parseFio":                   "fio",
 	"internal/host/cloudinit.addLine":                  "cloud-init",
 	"internal/host/cloudinit.addWarning":               "cloud-init, on a warning",
+	"internal/host/driver/container.isAuthFailure":     "Docker and Podman",
 	"internal/host/driver/packages.aptProviders":       "apt",
 	"internal/host/driver/packages.simulateDnfUpgrade": "dnf",
 	"internal/host/initrd.modprobeFailures":            "modprobe",

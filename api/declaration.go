@@ -154,7 +154,7 @@ type PlacementHealth struct {
 	// change the verdict.
 	Failing bool `json:"failing,omitempty"`
 	// Unknown says why this result no longer describes the placement, or is empty. The control plane sets it.
-	Unknown string `json:"unknown,omitempty"`
+	Unknown HealthGap `json:"unknown,omitempty"`
 	// Guest is set if the placement has a virtual machine. It is not delayed like the verdict.
 	Guest *resource.GuestStatus `json:"guest,omitempty"`
 	// RanCommand is set if the verdict includes the module's health command.

@@ -77,12 +77,15 @@ type NodeStatus struct {
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
 }
 
+// A HealthGap is the reason why a node's last health report cannot be relied on.
+type HealthGap string
+
 // HealthBeforeRestart is the PlacementHealth.Unknown of a result from an earlier boot of its node.
-const HealthBeforeRestart = "its node has restarted, and has not reported its health since"
+const HealthBeforeRestart HealthGap = "its node has restarted, and has not reported its health since"
 
 // WhyHealthIsUnknown returns why the stored results of a node do not describe its present, or "" if they do.
 // link may be nil. Everything that shows or uses the results asks this function.
-func WhyHealthIsUnknown(link *NodeLink, stored []PlacementHealth) string {
+func WhyHealthIsUnknown(link *NodeLink, stored []PlacementHealth) HealthGap {
 	switch {
 	case link == nil:
 		return ""

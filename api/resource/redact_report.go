@@ -7,6 +7,9 @@ import (
 	"strings"
 )
 
+// DifferenceFormat describes a field, its value and its declared value. stateHash must match its wording.
+const DifferenceFormat = "%s is %s and should be %s"
+
 // A hash after "@" identifies an image.
 var (
 	anyHash   = regexp.MustCompile(`(^|[^@])sha256:[0-9a-f]{64}`)

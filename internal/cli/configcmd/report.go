@@ -283,7 +283,7 @@ func showHealth(ctx context.Context, a *cmdutil.App, f cmdutil.Fleet, n api.Node
 			Columns: []string{"PLACEMENT", "HEALTHY", "CAUGHT UP", "SINCE", "REASON"},
 			Row: func(p api.PlacementHealth) []any {
 				if p.Unknown != "" {
-					return []any{p.ID, "unknown", "unknown", "-", p.Unknown}
+					return []any{p.ID, "unknown", "unknown", "-", string(p.Unknown)}
 				}
 				return []any{p.ID, cmdutil.YesNo(p.Healthy), cmdutil.YesNo(p.CaughtUp), p.Since, p.Reason}
 			},

@@ -248,7 +248,7 @@ func healthCheck(h *api.PlacementHealth) value {
 	case h == nil:
 		return value{}
 	case h.Unknown != "":
-		return text("Unknown").withDetail(h.Unknown)
+		return text("Unknown").withDetail(string(h.Unknown))
 	case !h.Healthy:
 		return text("Failing").withDetail(h.Reason)
 	case !h.CaughtUp:

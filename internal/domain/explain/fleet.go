@@ -176,7 +176,7 @@ func Health(h api.PlacementHealth) string {
 	since := h.Since.UTC().Format(time.RFC3339)
 	switch {
 	case h.Unknown != "":
-		return "has no current result for it: " + h.Unknown
+		return "has no current result for it: " + string(h.Unknown)
 	case !h.Healthy:
 		return fmt.Sprintf("reports it unhealthy since %s: %s", since, cmp.Or(h.Reason, "no response"))
 	case !h.CaughtUp:

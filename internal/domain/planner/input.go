@@ -155,7 +155,7 @@ type Seen struct {
 	// HealthAt is when the control plane received the latest change to that health.
 	HealthAt time.Time
 	// Unknown is api.WhyHealthIsUnknown for a connected node. While it is set, all placements are Outdated.
-	Unknown string
+	Unknown api.HealthGap
 	// RestartedAt is when the agent first connected after the node's latest restart, or zero.
 	RestartedAt time.Time
 	// HealthClock is the latest time in that health, by the node's clock.

@@ -33,8 +33,8 @@ type Observed struct {
 	Age      time.Duration         // see Seen.Age
 	HealthAt time.Time             // see Seen.HealthAt
 
-	Unknown     string    // see Seen.Unknown
-	RestartedAt time.Time // see Seen.RestartedAt
+	Unknown     api.HealthGap // see Seen.Unknown
+	RestartedAt time.Time     // see Seen.RestartedAt
 }
 
 // Owned is the part of a resource.Owned that the planner reads, and decodes from the same JSON.

@@ -574,7 +574,7 @@ func formatDifferences(all []resource.Difference) string {
 		if current == "" {
 			current = "nothing"
 		}
-		fmt.Fprintf(b, "%s is %s and should be %s", d.Field, current, d.Want)
+		fmt.Fprintf(b, resource.DifferenceFormat, d.Field, current, d.Want)
 	}
 	return b.String()
 }
