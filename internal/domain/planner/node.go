@@ -209,11 +209,11 @@ func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.Plan
 		return "node_unknown", "its node is not in the database"
 	case n.keepsStopped(pl):
 		return "stopped_by_operator", stoppedByOperator
-	case pl.Paused && pl.Ready:
+	case pl.RunState == api.RunPaused:
 		return "stopped_for_drain", "it was stopped for its node's drain"
-	case pl.Paused:
+	case pl.DeclaredStopped():
 		return "stopping_for_drain", "it is being stopped for its node's drain"
-	case pl.Suspended:
+	case pl.IsSuspended():
 		return "not_started", "it has not been started yet"
 	case n.isFrozen():
 		return "node_not_approved", fmt.Sprintf("its node's registration is %s", n.in.Registration)
@@ -224,7 +224,7 @@ func (n *node) unavailability(pl *api.BlueprintPlacement, at int) (code api.Plan
 	case s == nil:
 		return "no_report", "the agent has not reported yet"
 	case s.Unknown != "":
-		return "health_unknown", s.Unknown
+		return "health_unknown", string(s.Unknown)
 	case s.Reconciled < pl.Since:
 		return "not_applied", n.lagReason(pl.Since)
 	case n.lacksStart(pl):
