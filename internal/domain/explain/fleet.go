@@ -140,7 +140,7 @@ func (k *FleetInput) describePlacement() (is []string) {
 func Request(d api.PlacementDetail) string {
 	switch p := d.Target; {
 	case p == nil || p.HasEnded():
-	case d.Guest != nil && d.Guest.Stopped && p.Suspended:
+	case d.Guest != nil && d.Guest.Stopped && p.IsSuspended():
 		return "an operator has stopped it; to start it: muster module start " + d.Name
 	case d.Guest != nil && d.Guest.Stopped:
 		return "an operator has asked to stop it; to cancel that: muster module start " + d.Name
@@ -158,9 +158,9 @@ func Target(p *api.BlueprintPlacement) string {
 	switch {
 	case p == nil:
 		return "it has ended and been cleaned up"
-	case p.Paused:
+	case p.DeclaredStopped():
 		return "it is declared as stopped, and keeps its files, accounts and data"
-	case p.Suspended:
+	case p.IsSuspended():
 		return "its capacity is reserved, but it is not in its node's declaration yet"
 	case p.Declared():
 		return "it is in its node's declaration"
@@ -176,7 +176,7 @@ func Health(h api.PlacementHealth) string {
 	since := h.Since.UTC().Format(time.RFC3339)
 	switch {
 	case h.Unknown != "":
-		return "has no current result for it: " + h.Unknown
+		return "has no current result for it: " + string(h.Unknown)
 	case !h.Healthy:
 		return fmt.Sprintf("reports it unhealthy since %s: %s", since, cmp.Or(h.Reason, "no response"))
 	case !h.CaughtUp:

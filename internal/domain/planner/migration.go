@@ -33,7 +33,7 @@ const (
 // isOutcomeStored reports whether the outcome of the guest's last attempt is in a stored blueprint, so
 // that its record may be replaced.
 func (p *plan) isOutcomeStored(g *api.Guest) bool {
-	return g.Migration == nil || p.in.assumeVerified || p.hasPassed(g.Migration.ProgressAt.Add(time.Microsecond))
+	return g.Migration == nil || p.in.assumeVerified || p.isStored(g.Migration.ProgressAt)
 }
 
 // migrationAddress returns where the node receives guests. Simulated nodes have only loopback addresses.
@@ -156,7 +156,7 @@ func (p *plan) hasRoomLater(k *moduleState, source site) bool {
 	_, ok := p.destinationChooser(k, source, nil, false).next()
 	return ok || slices.ContainsFunc(k.all, func(r ref) bool {
 		n, pl := p.at(r)
-		return pl.Guest == source.placement().Guest && pl.State == api.PlacementRemoved && !pl.Ready && n.isReachable() && !n.isGone()
+		return pl.Guest == source.placement().Guest && pl.State == api.PlacementRemoved && !pl.Gone() && n.isReachable() && !n.isGone()
 	})
 }
 

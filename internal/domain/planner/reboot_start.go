@@ -40,12 +40,12 @@ func (b *reboot) startNodes() {
 			b.reportDone(subject{node: entry.ID}, "node %s in %s: %s", entry.Title, describeRollout(r), cmp.Or(entry.Reason, "it is reachable again"))
 		}
 		switch boot := &n.in.Boot; {
-		case entry.Deferral != "", b.isUnprepared(entry):
+		case entry.Deferral != "", b.turnOf(entry).unprepared:
 		case preparing && len(passed) == 0: // a fault on any node halts the rollout before it has disturbed one
 		case n.rebooting || boot.Queued:
 			b.wait(entry, "has not finished an earlier reboot; power-cycle it if it is stuck")
 		case boot.OtherWork != "" && entry.Patch.Stage == "": // a retry replaces the node's own installation
-			b.wait(entry, "cannot %s yet: %s", b.verb(entry), boot.OtherWork)
+			b.wait(entry, "cannot %s yet: %s", b.turnOf(entry).verb, boot.OtherWork)
 		case entry.Image.Digest != "" && entry.Image.Digest == boot.Running.Digest && entry.Previous.Digest == "":
 			b.setStep(entry, api.RebootUnchanged, "it already runs "+entry.Image.Name)
 		case busy && !r.Forced && !passed[entry.Patch.Sources]:
@@ -54,7 +54,7 @@ func (b *reboot) startNodes() {
 				b.startNode(entry, n)
 				busy = true
 			} else if !blocked && entry.Step == api.RebootPending { // one line is enough for a large fleet
-				b.wait(entry, "cannot %s yet: %s", b.verb(entry), w.reason)
+				b.wait(entry, "cannot %s yet: %s", b.turnOf(entry).verb, w.reason)
 				b.report.Waits[len(b.report.Waits)-1].Rollout = w.rollout
 				blocked = true
 			}
@@ -63,13 +63,6 @@ func (b *reboot) startNodes() {
 	if !r.State.Running() { // a node may have halted it after others had begun
 		b.withdrawDrains()
 	}
-}
-
-func (b *reboot) verb(entry *api.RolloutNode) string {
-	if b.r.Patches(*entry) {
-		return "be patched"
-	}
-	return "reboot"
 }
 
 // deferral returns why a node is left out of the rollout for now, or "".
@@ -173,13 +166,14 @@ func (b *reboot) startNode(entry *api.RolloutNode, n *node) {
 	if entry.BootID == "" || !entry.Repair {
 		entry.ApplyFailed, entry.AlreadyDown = boot.ApplyFailed, nil
 		for at, pl := range n.now.Placements {
-			if !pl.Gone() && !n.isServing(at) && pl.Unverified == nil && (!pl.Suspended || n.in.Policy != api.PolicyQuiesce) {
+			if !pl.Gone() && !n.isServing(at) && pl.Unverified == nil && (!pl.IsSuspended() || n.in.Policy != api.PolicyQuiesce) {
 				entry.AlreadyDown = append(entry.AlreadyDown, pl.ID)
 			}
 		}
 	}
 	entry.BootID, entry.Reboots = boot.ID, boot.Completed
-	if b.setStep(entry, api.RebootDraining, ""); b.r.Patches(*entry) {
-		b.instruct(entry, api.PatchInstall)
+	b.setStep(entry, api.RebootDraining, "")
+	if stage := b.turnOf(entry).firstInstruction; stage != "" {
+		b.instruct(entry, stage)
 	}
 }

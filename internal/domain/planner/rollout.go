@@ -146,7 +146,15 @@ func (p *plan) desiredRevision(m *module.Module) api.Revision {
 
 func (p *plan) needsRollout(k *moduleState) bool {
 	if last := k.rollout; last != nil {
-		return !last.To.Equal(k.target) || last.State == api.RolloutRolledBack
+		if !last.To.Equal(k.target) {
+			return true
+		}
+		if last.State != api.RolloutRolledBack {
+			return false
+		}
+		// Storing a rollback makes the earlier version the desired one. Until then the failed version
+		// only seems to be desired again.
+		return last.From.Version == last.To.Version || p.isStored(last.ProgressAt)
 	}
 	// A removed module that returns to its placements needs one only to update them.
 	live := false
@@ -365,9 +373,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		switch v := pl.Unverified; {
 		case n.keepsStopped(pl):
 			c.stopped++
-		case updated && v == nil && !pl.Suspended:
+		case updated && v == nil && !pl.IsSuspended():
 			c.updated, c.verified = c.updated+1, c.verified+1
-		case updated && !pl.Suspended && !v.StartedAt.IsZero() && !n.isFrozen():
+		case updated && !pl.IsSuspended() && !v.StartedAt.IsZero() && !n.isFrozen():
 			c.updated++
 			// After the rollout, only a placement that muster took down holds up the rest.
 			if rollingOut || v.Restarted && n.isReachable() {
@@ -385,10 +393,10 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 			if rollingOut && n.in.Disconnected {
 				c.lost++
 			}
-		case updated && pl.Suspended && p.deferReason(n, pl) == "":
+		case updated && pl.IsSuspended() && p.deferReason(n, pl) == "":
 			c.outdated++
 		case updated || p.deferReason(n, pl) != "":
-			if c.deferred = append(c.deferred, n.now.ID); updated && pl.Suspended && pl.AsOf > 0 && !pl.Ready && n.isReachable() {
+			if c.deferred = append(c.deferred, n.now.ID); updated && pl.IsStopping() && n.isReachable() {
 				c.stopping++
 			}
 		default:
