@@ -208,7 +208,7 @@ func (op Operations) BurnIn(ctx context.Context, serverUUID string) (out api.Bur
 func (op Operations) BurnIns(ctx context.Context, f api.BurnInFilter) (api.Page[api.BurnIn], error) {
 	q := burnInList.Page(f.Paging)
 	db.EqualOneOf(q, "state", "state", f.State, api.BurnInStates)
-	return db.QueryPage(ctx, op.DB, "listing burn-ins", q, func(scan func(...any) error) (api.BurnIn, error) {
+	return db.QueryPage(ctx, op.DB, "listing burn-ins", q, func(scan db.Scan) (api.BurnIn, error) {
 		b, err := store.ScanBurnIn(scan)
 		if err != nil {
 			return api.BurnIn{}, err

@@ -5,29 +5,12 @@ import (
 	"time"
 )
 
-// Micros converts t to microseconds since the Unix epoch, which both engines store
-// exactly.
+// Micros converts t to microseconds since the Unix epoch, which both engines store exactly. Statements
+// convert times themselves, so only code that computes with stored numbers needs it.
 func Micros(t time.Time) int64 { return t.UnixMicro() }
 
 // FromMicros converts a stored time to UTC.
 func FromMicros(n int64) time.Time { return time.UnixMicro(n).UTC() }
-
-// NullableMicros converts an optional time to microseconds or NULL.
-func NullableMicros(t *time.Time) any {
-	if t == nil {
-		return nil
-	}
-	return t.UnixMicro()
-}
-
-// FromNullableMicros converts a stored time that may be NULL.
-func FromNullableMicros(n *int64) *time.Time {
-	if n == nil {
-		return nil
-	}
-	t := FromMicros(*n)
-	return &t
-}
 
 // ClockOffset returns how far the clock now is ahead of the PostgreSQL server's. It fails with
 // SQLite.

@@ -66,7 +66,7 @@ func (s *Service) saveLinks(ctx context.Context, now time.Time, seen []presence.
 		}
 		type link struct{ at, polledAt int64 }
 		stored := map[string]link{}
-		if err := t.EachBatch(linksByNodeQuery, keys, func(scan func(...any) error) error {
+		if err := t.EachBatch(linksByNodeQuery, keys, func(scan db.Scan) error {
 			var id string
 			var l link
 			err := scan(&id, &l.at, &l.polledAt)

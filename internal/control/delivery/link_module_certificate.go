@@ -82,11 +82,11 @@ func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err er
 	if err != nil {
 		return nil, err
 	}
-	since := []any{db.Micros(now.Add(-pki.RevocationTTL))}
+	since := []any{now.Add(-pki.RevocationTTL)}
 	if !record.AllowsExpiry(now) { // the nodes' clocks may still accept the certificates
 		since[0] = int64(0)
 	}
-	if err := from.Each(departedNodesQuery, since, func(scan func(...any) error) error {
+	if err := from.Each(departedNodesQuery, since, func(scan db.Scan) error {
 		var h pki.Holder
 		var seen, expunged int64
 		err := scan(&h.NodeID, &h.Takeovers, &seen, &expunged)
@@ -95,7 +95,7 @@ func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err er
 	}); err != nil {
 		return nil, err
 	}
-	if err := from.Each(takenOverNodesQuery, since, func(scan func(...any) error) error {
+	if err := from.Each(takenOverNodesQuery, since, func(scan db.Scan) error {
 		var id string
 		var takeovers int64
 		var at time.Time
@@ -107,7 +107,7 @@ func (s *Service) findRevocations(from db.Querier) (all []pki.Revocation, err er
 	}); err != nil {
 		return nil, err
 	}
-	err = from.Each(disabledNodesQuery, nil, func(scan func(...any) error) error {
+	err = from.Each(disabledNodesQuery, nil, func(scan db.Scan) error {
 		r := pki.Revocation{At: now, Temporary: true}
 		err := scan(&r.NodeID, &r.Takeovers)
 		all = append(all, r)

@@ -56,7 +56,7 @@ func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time
 				err = recordOutage(t, c.node, nil, "outage_ended", db.Detail{"away_since": *c.since})
 			default:
 				begun++
-				err = recordOutage(t, c.node, db.Micros(c.contact), "outage_began", db.Detail{"since": c.contact, "seconds": int64(threshold / time.Second)})
+				err = recordOutage(t, c.node, c.contact, "outage_began", db.Detail{"since": c.contact, "seconds": int64(threshold / time.Second)})
 			}
 			if err != nil {
 				return err
@@ -73,7 +73,7 @@ func (s *Service) findOutageChanges(from db.Querier, now time.Time, threshold ti
 	if threshold > 0 {
 		silentSince = db.Micros(now.Add(-threshold))
 	}
-	err = from.Each(outageChangesQuery, []any{silentSince, db.Micros(clock.Horizon(now, 0))}, func(scan func(...any) error) error {
+	err = from.Each(outageChangesQuery, []any{silentSince, clock.Horizon(now, 0)}, func(scan db.Scan) error {
 		var c outageChange
 		err := scan(&c.node, &c.contact, &c.since)
 		if c.since != nil || c.contact.After(now) || !now.Before(behind.SilenceDeadline(c.contact, threshold)) {
@@ -95,10 +95,10 @@ func recordOutage(t *store.Tx, node string, since any, action string, d db.Detai
 // resetFutureContact sets a node's last contact to now. It came from a clock that was ahead,
 // so the true time is unknown.
 func resetFutureContact(t *store.Tx, node string) error {
-	if _, err := t.Exec(resetFutureLinkQuery, node, db.Micros(t.Now)); err != nil {
+	if _, err := t.Exec(resetFutureLinkQuery, node, t.Now); err != nil {
 		return err
 	}
-	_, err := t.Exec(resetFutureSeenQuery, node, db.Micros(t.Now))
+	_, err := t.Exec(resetFutureSeenQuery, node, t.Now)
 	return err
 }
 

@@ -68,7 +68,7 @@ func (op Operations) LinkReport(ctx context.Context, r resource.Report) (err err
 			slots = append(slots, notableReportSlot)
 		}
 		for _, slot := range slots {
-			if _, err := t.Exec(putReportQuery, op.by.NodeID, slot, r.Generation, db.Micros(r.Finished), db.Micros(t.Now), digest, document); err != nil {
+			if _, err := t.Exec(putReportQuery, op.by.NodeID, slot, r.Generation, r.Finished, t.Now, digest, document); err != nil {
 				return err
 			}
 		}

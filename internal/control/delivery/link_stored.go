@@ -20,7 +20,7 @@ UNION ALL SELECT 'refresh', y.refresh_digest FROM sysinfos y JOIN registrations 
 func (op Operations) LinkStored(ctx context.Context, q api.StoredQuery) (stored api.StoredDocuments, err error) {
 	err = op.Read(ctx, "reading the digests of an agent's documents", func(r *db.ReadTx) error {
 		stored.Digests = map[api.Document]string{}
-		return r.Each(storedDigestsQuery, []any{op.by.NodeID, op.by.ServerUUID}, func(scan func(...any) error) error {
+		return r.Each(storedDigestsQuery, []any{op.by.NodeID, op.by.ServerUUID}, func(scan db.Scan) error {
 			var kind string
 			var digest []byte
 			err := scan(&kind, &digest)

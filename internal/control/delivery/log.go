@@ -82,14 +82,14 @@ func (s *Service) addLogStream(t *store.Tx, n api.Node, kind api.TicketKind, r a
 	if err != nil {
 		return err
 	}
-	_, err = t.Exec(addLogStreamQuery, r.ID, n.ID, db.Micros(t.Now.Add(LogStreamLease)), sealed)
+	_, err = t.Exec(addLogStreamQuery, r.ID, n.ID, t.Now.Add(LogStreamLease), sealed)
 	return err
 }
 
 // checkLogStreamLimits deletes abandoned streams, and returns a problem if there is no
 // room for another one to node n.
 func checkLogStreamLimits(t *store.Tx, n api.Node) error {
-	if _, err := t.Exec(expireLogStreamsQuery, db.Micros(t.Now), db.Micros(clock.Horizon(t.Now, LogStreamLease))); err != nil {
+	if _, err := t.Exec(expireLogStreamsQuery, t.Now, clock.Horizon(t.Now, LogStreamLease)); err != nil {
 		return err
 	}
 	var all, ofNode int
@@ -108,7 +108,7 @@ func checkLogStreamLimits(t *store.Tx, n api.Node) error {
 func (s *Service) PendingLogRequests(ctx context.Context, now time.Time, nodeID string) (all []api.LogRequest, err error) {
 	err = s.Read(ctx, "reading a node's log requests", func(r *db.ReadTx) error {
 		all = nil
-		return r.Each(newLogStreamsQuery, []any{nodeID, db.Micros(now)}, func(scan func(...any) error) error {
+		return r.Each(newLogStreamsQuery, []any{nodeID, now}, func(scan db.Scan) error {
 			var id string
 			var sealed []byte
 			if err := scan(&id, &sealed); err != nil {
@@ -130,7 +130,7 @@ func (s *Service) PutLogBatch(ctx context.Context, now time.Time, by api.Caller,
 	var seq int64
 	var found, full bool
 	err = s.Read(ctx, "reading a log stream", func(r *db.ReadTx) (err error) {
-		found, err = r.Get(getLogStreamQuery, []any{u.ID, by.NodeID, db.Micros(now)}, &seq, &full)
+		found, err = r.Get(getLogStreamQuery, []any{u.ID, by.NodeID, now}, &seq, &full)
 		return err
 	})
 	switch {
@@ -168,7 +168,7 @@ func (s *Service) takeLogBatch(ctx context.Context, now time.Time, id string) (*
 		return nil, fmt.Errorf("log stream %s: %w (do all musterd replicas have the same master key?)", id, err)
 	}
 	return u, s.writeWithoutPlanning(ctx, "taking log lines", now, func(t *store.Tx) error {
-		_, err := t.Exec(clearLogBatchQuery, id, db.Micros(t.Now.Add(LogStreamLease)))
+		_, err := t.Exec(clearLogBatchQuery, id, t.Now.Add(LogStreamLease))
 		return err
 	})
 }

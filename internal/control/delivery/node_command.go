@@ -165,7 +165,7 @@ func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by a
 }
 
 func markDelivered(t *store.Tx, nodeID, bootID string, command api.CommandKind) error {
-	marked, err := t.Exec(markCommandsDeliveredQuery, nodeID, db.Micros(t.Now), bootID, string(command))
+	marked, err := t.Exec(markCommandsDeliveredQuery, nodeID, t.Now, bootID, string(command))
 	if err != nil {
 		return err
 	}
@@ -359,7 +359,7 @@ func (s *Service) ActivatePendingKey(ctx context.Context, now time.Time, by api.
 		if _, err := t.Exec(store.DeleteAgentKeyQuery, n.UUID); err != nil {
 			return err
 		}
-		if _, err := t.Exec(auth.InsertKeyQuery, by.KeyID, string(api.ScopeAgent), n.Hash, "", n.UUID, db.Micros(t.Now), "node:"+n.NodeID, nil); err != nil {
+		if _, err := t.Exec(auth.InsertKeyQuery, by.KeyID, string(api.ScopeAgent), n.Hash, "", n.UUID, t.Now, "node:"+n.NodeID, nil); err != nil {
 			return err
 		}
 		if _, err := t.Exec(store.DeleteCommandQuery, n.NodeID, string(api.CommandRekey)); err != nil {

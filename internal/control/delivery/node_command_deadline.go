@@ -72,7 +72,7 @@ func ExpireAbandonedReboot(t *store.Tx, nodeID string) (expired bool, err error)
 func (s *Service) OverdueCommands(ctx context.Context, now time.Time) (map[string][]api.NodeCommand, error) {
 	return db.Load(ctx, s.Read, "finding overdue commands", func(r *db.ReadTx) (map[string][]api.NodeCommand, error) {
 		all := map[string][]api.NodeCommand{}
-		err := r.Each(overdueCommandsQuery, []any{db.Micros(now.Add(-work.LongWait))}, func(scan func(...any) error) error {
+		err := r.Each(overdueCommandsQuery, []any{now.Add(-work.LongWait)}, func(scan db.Scan) error {
 			var nodeID string
 			var c api.NodeCommand
 			err := scan(&nodeID, db.Fields(&c))

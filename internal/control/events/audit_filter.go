@@ -233,7 +233,7 @@ func (s *Service) onceNamed(ctx context.Context, name string, types []string) (s
 	}
 	err = s.Read(ctx, "searching for a former name", func(r *db.ReadTx) error {
 		subjects = nil
-		return r.Each(formerNamesQuery, []any{"%" + strings.ToLower(name) + "%"}, func(scan func(...any) error) error {
+		return r.Each(formerNamesQuery, []any{"%" + strings.ToLower(name) + "%"}, func(scan db.Scan) error {
 			var subject, detail string
 			var d struct{ From, Hostname, Serial string }
 			err := scan(&subject, &detail)

@@ -98,7 +98,7 @@ func (s *Service) Expire(ctx context.Context, now time.Time) (Expired, error) {
 	}
 	for _, w := range rules {
 		keys, err := db.Load(ctx, s.Read, "finding overdue items", func(r *db.ReadTx) ([]string, error) {
-			return db.Select[string](r, w.q, db.Micros(w.until))
+			return db.Select[string](r, w.q, w.until)
 		})
 		for _, key := range keys {
 			ended := false

@@ -155,7 +155,7 @@ func (s *Service) SaveProvider(ctx context.Context, now time.Time, by api.Caller
 			detail["replace"], err = true, s.replaceProvider(t, p, n.URL, sealed)
 		} else {
 			p.AddedAt, p.AddedBy = t.Now, by.String()
-			_, err = t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, sealed, db.Micros(t.Now), p.AddedBy, encodeRoles(p.Roles))
+			_, err = t.Exec(addProviderQuery, p.Name, string(p.Kind), p.Address, sealed, t.Now, p.AddedBy, encodeRoles(p.Roles))
 		}
 		if err != nil {
 			return err
@@ -401,7 +401,7 @@ func createGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (
 	if err != nil {
 		return g, err
 	}
-	if _, err := t.Exec(addGrantQuery, g.Name, g.Provider, nodeID, memberOf, sealed, db.Micros(t.Now), g.CreatedBy); err != nil {
+	if _, err := t.Exec(addGrantQuery, g.Name, g.Provider, nodeID, memberOf, sealed, t.Now, g.CreatedBy); err != nil {
 		return g, err
 	}
 	_, err = t.Audit(actionGrant, store.NodeSubject(nodeID), db.Detail{"provider": g.Provider, "role": g.Name, "member_of": memberOf})
@@ -409,7 +409,7 @@ func createGrant(t *store.Tx, nodeID string, at api.Provider, memberOf string) (
 }
 
 func findGrants(from db.Querier, q *db.Query, args ...any) ([]grantRow, error) {
-	return db.Collect(from, q, args, func(scan func(...any) error) (g grantRow, err error) {
+	return db.Collect(from, q, args, func(scan db.Scan) (g grantRow, err error) {
 		err = scan(&g.secret, &g.provider, &g.creations, &g.recheckUntil, db.Fields(&g.Grant))
 		if g.State != api.GrantPending && g.State != api.GrantRevoking {
 			g.RetryAt = nil
@@ -511,7 +511,7 @@ func setGrant(t *store.Tx, g *grantRow) error {
 		retryAt = *g.RetryAt
 	}
 	secret := append([]byte{}, g.secret...) // SQLite reads an empty value as nil, which is NULL
-	_, err := t.Exec(updateGrantQuery, g.Name, string(g.State), db.Micros(g.ChangedAt), g.Attempts, db.Micros(retryAt), g.Error, secret, g.creations, g.recheckUntil)
+	_, err := t.Exec(updateGrantQuery, g.Name, string(g.State), g.ChangedAt, g.Attempts, retryAt, g.Error, secret, g.creations, g.recheckUntil)
 	return err
 }
 

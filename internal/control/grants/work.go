@@ -45,7 +45,7 @@ func (s *Service) GrantsDue(ctx context.Context, now time.Time) (due []GrantWork
 	err = s.Snapshot(ctx, "finding due grants", func(r *db.ReadTx) error {
 		due = nil
 		for _, q := range []*db.Query{grantsDueQuery, grantsToRecheckQuery} {
-			all, err := findGrants(r, q, db.Micros(now), db.Micros(clock.Horizon(now, maxGrantRetryDelay)))
+			all, err := findGrants(r, q, now, clock.Horizon(now, maxGrantRetryDelay))
 			if err != nil {
 				return err
 			}

@@ -142,7 +142,7 @@ func acceptDifferences(t *store.Tx, m *store.Machine, c api.AcceptanceChange) er
 	still := missing
 	var accepted []string
 	for _, name := range slices.Sorted(maps.Keys(c.Accept)) {
-		_, err := t.Exec(putAcceptanceQuery, m.UUID, name, c.Accept[name], db.Micros(t.Now), t.Caller.String())
+		_, err := t.Exec(putAcceptanceQuery, m.UUID, name, c.Accept[name], t.Now, t.Caller.String())
 		if err != nil {
 			return err
 		}

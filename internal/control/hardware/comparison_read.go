@@ -141,7 +141,7 @@ func (s *Service) readCompared(ctx context.Context, next, old decodedHardware) (
 }
 
 func findComparedRows(r *db.ReadTx) (rows comparedRows, err error) {
-	if err := r.Each(comparedMachinesQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(comparedMachinesQuery, nil, func(scan db.Scan) error {
 		var m comparison.Machine
 		var serial, missing string
 		var digest []byte
@@ -163,7 +163,7 @@ func findComparedRows(r *db.ReadTx) (rows comparedRows, err error) {
 		byUUID[rows.machines[i].UUID] = &rows.machines[i]
 	}
 	var allowance comparison.Allowance
-	if err := r.Each(comparedSettingsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(comparedSettingsQuery, nil, func(scan db.Scan) error {
 		var uuid string
 		var l listRow
 		err := scan(&uuid, &l.set.kind, &l.set.id, &l.own)
@@ -174,7 +174,7 @@ func findComparedRows(r *db.ReadTx) (rows comparedRows, err error) {
 	}); err != nil {
 		return rows, err
 	}
-	return rows, r.Each(allAcceptancesQuery, nil, func(scan func(...any) error) error {
+	return rows, r.Each(allAcceptancesQuery, nil, func(scan db.Scan) error {
 		var uuid, property string
 		var a comparison.Accepted
 		err := scan(&uuid, &property, &a.Value, &a.At, &a.By)

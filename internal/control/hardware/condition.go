@@ -52,7 +52,7 @@ func (s *Service) Conditions(ctx context.Context, f api.ConditionFilter) (api.Pa
 	db.EqualOneOf(q, "source", "source", f.Source, api.ConditionSources)
 	db.EqualOneOf(q, "severity", "severity", f.Severity, api.ConditionSeverities)
 	return db.QueryPage(ctx, s.DB, "listing conditions", q,
-		func(scan func(...any) error) (m api.MachineCondition, err error) {
+		func(scan db.Scan) (m api.MachineCondition, err error) {
 			c, err := store.ScanCondition(db.WithColumns(scan, &m.ServerUUID, &m.NodeID, &m.Machine))
 			m.Condition = c.Condition
 			return m, err
@@ -131,7 +131,7 @@ func (op Operations) AcknowledgeConditions(
 func (s *Service) FleetConditions(ctx context.Context) (map[string][]api.Condition, error) {
 	return db.Load(ctx, s.Read, "reading the fleet's conditions", func(r *db.ReadTx) (map[string][]api.Condition, error) {
 		all := map[string][]api.Condition{}
-		err := r.Each(listedConditionsQuery, nil, func(scan func(...any) error) error {
+		err := r.Each(listedConditionsQuery, nil, func(scan db.Scan) error {
 			var uuid string
 			c, err := store.ScanCondition(db.WithColumns(scan, &uuid))
 			all[uuid] = append(all[uuid], c.Condition)
@@ -148,7 +148,7 @@ func (s *Service) FleetConditions(ctx context.Context) (map[string][]api.Conditi
 func (s *Service) CountCheckedNodes(ctx context.Context) (map[api.ConditionSource]int, error) {
 	return db.Load(ctx, s.Read, "counting checked nodes", func(r *db.ReadTx) (map[api.ConditionSource]int, error) {
 		counts, since := map[api.ConditionSource]int{}, db.Micros(s.Now().Add(-condition.CheckTTL))
-		return counts, r.Each(countChecksQuery, []any{since}, func(scan func(...any) error) error {
+		return counts, r.Each(countChecksQuery, []any{since}, func(scan db.Scan) error {
 			var source api.ConditionSource
 			var ever, recently int
 			err := scan(&source, &ever, &recently)

@@ -155,7 +155,7 @@ func (s *Service) ListDisks(ctx context.Context, f api.DiskFilter) (page api.Pag
 			return err
 		}
 		on := map[string][]api.Claim{}
-		err = r.EachBatch(diskClaimsQuery, db.ColumnOf(page.Items, func(d api.NodeDisk) string { return d.NodeID }), func(scan func(...any) error) error {
+		err = r.EachBatch(diskClaimsQuery, db.ColumnOf(page.Items, func(d api.NodeDisk) string { return d.NodeID }), func(scan db.Scan) error {
 			c, err := db.Row[api.Claim](scan)
 			on[c.DiskID] = append(on[c.DiskID], c)
 			return err

@@ -34,7 +34,7 @@ func findErasedAfterUse(r *db.ReadTx, disks []api.UnadoptedDisk) (map[string]boo
 // the fleet cannot be used.
 func DescribeErasures(from store.BatchQuerier, disks ...api.Disk) (map[string]string, error) {
 	reasons := map[string]string{}
-	err := from.EachBatch(disksInErasureQuery, db.ColumnOf(disks, api.Disk.PreciseIdentity), func(scan func(...any) error) error {
+	err := from.EachBatch(disksInErasureQuery, db.ColumnOf(disks, api.Disk.PreciseIdentity), func(scan db.Scan) error {
 		var identity, id string
 		err := scan(&identity, &id)
 		reasons[identity] = "it is being erased; see muster disk erasure show " + id

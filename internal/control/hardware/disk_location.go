@@ -16,7 +16,7 @@ SELECT server_uuid FROM disk_locations WHERE identity = $1 AND until IS NULL AND
 func findMissingDisk(from db.Querier, k api.NodeDisk) (*api.DiskLocation, error) {
 	reported := k.Disk
 	reported.KnownAs = ""
-	machines, err := db.Select[string](from, laterDiskLocationsQuery, reported.Identity(), db.Micros(k.CreatedAt))
+	machines, err := db.Select[string](from, laterDiskLocationsQuery, reported.Identity(), k.CreatedAt)
 	if err != nil {
 		return nil, err
 	}

@@ -184,7 +184,7 @@ func describeDiskUse(t *store.Tx, d api.NodeDisk) (reason string, err error) {
 	for _, c := range store.BlockingClaims(claims, d.ID, false) {
 		return "it is claimed by " + c.Holder + " (muster module claim ls)", nil
 	}
-	err = t.Each(placementsOnDiskQuery, []any{d.NodeID, d.ID}, func(scan func(...any) error) error {
+	err = t.Each(placementsOnDiskQuery, []any{d.NodeID, d.ID}, func(scan db.Scan) error {
 		var name, module, id string
 		err := scan(&name, &module, &id)
 		reason = "module " + module + " is placed on it (" + id + "); evacuate it first (muster disk remove)"

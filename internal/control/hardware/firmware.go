@@ -53,7 +53,7 @@ func (op Operations) SetFirmwareMinimum(ctx context.Context, m api.FirmwareMinim
 			}
 		}
 		m.SetAt, m.SetBy = t.Now, op.by.String()
-		if _, err := t.Exec(setMinimumQuery, m.Vendor, m.Part, m.Version, db.Micros(t.Now), m.SetBy); err != nil {
+		if _, err := t.Exec(setMinimumQuery, m.Vendor, m.Part, m.Version, t.Now, m.SetBy); err != nil {
 			return err
 		}
 		_, err = t.Audit(actionSetFirmwareMinimum, "firmware", db.Detail{"vendor": m.Vendor, "part": m.Part, "version": m.Version})

@@ -243,7 +243,7 @@ func SaveCollection(t *store.Tx, m *store.Machine, from api.CollectionSource, h 
 		_, err := t.Exec(amendCollectionQuery, m.UUID, last.Number, digest, document)
 		return err
 	}
-	if _, err := t.Exec(addCollectionQuery, m.UUID, last.Number+1, node, string(from), db.Micros(t.Now), digest, document); err != nil {
+	if _, err := t.Exec(addCollectionQuery, m.UUID, last.Number+1, node, string(from), t.Now, digest, document); err != nil {
 		return err
 	}
 	if last.Number < limit {
@@ -273,7 +273,7 @@ func SaveDiskLocations(t *store.Tx, m *store.Machine, h api.Hardware) error {
 		if prev, ok := known[identity]; ok && !prev.Removed && prev.Slot == d.Slot {
 			continue
 		}
-		if _, err := t.Exec(setDiskLocationQuery, identity, m.UUID, d.Slot, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(setDiskLocationQuery, identity, m.UUID, d.Slot, t.Now); err != nil {
 			return err
 		}
 	}
@@ -281,7 +281,7 @@ func SaveDiskLocations(t *store.Tx, m *store.Machine, h api.Hardware) error {
 		if known[identity].Removed || exists[identity] {
 			continue
 		}
-		if _, err := t.Exec(endDiskLocationQuery, identity, m.UUID, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(endDiskLocationQuery, identity, m.UUID, t.Now); err != nil {
 			return err
 		}
 	}
@@ -313,7 +313,7 @@ func SaveForeignWorkloads(t *store.Tx, m *store.Machine, h api.Hardware) error {
 		h.Foreign = h.Foreign[:min(len(h.Foreign), max(0, MaxForeignWorkloads-len(blockers.Foreign)))]
 	}
 	for _, w := range h.Foreign {
-		if _, err := t.Exec(addForeignWorkloadQuery, m.UUID, w.Kind, w.Name, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(addForeignWorkloadQuery, m.UUID, w.Kind, w.Name, t.Now); err != nil {
 			return err
 		}
 	}

@@ -135,7 +135,7 @@ type knownDisks struct {
 func findKnownDisks(r *db.ReadTx, nodes []nodeInventory) (k knownDisks, err error) {
 	k.records = map[string][]api.NodeDisk{}
 	ids := db.ColumnOf(nodes, func(n nodeInventory) string { return n.id })
-	if err := r.EachBatch(disksOfNodesQuery, ids, func(scan func(...any) error) error {
+	if err := r.EachBatch(disksOfNodesQuery, ids, func(scan db.Scan) error {
 		d, err := store.ScanNodeDisk(scan)
 		k.records[d.NodeID] = append(k.records[d.NodeID], d)
 		return err
@@ -223,7 +223,7 @@ func (s *Service) UnadoptedMachines(ctx context.Context, f api.UnadoptedMachineF
 	return api.Page[api.UnadoptedMachine]{Items: append(page.Items, rest.Items...), Next: rest.Next}, err
 }
 
-func (s *Service) scanUnadoptedMachine(scan func(...any) error) (m api.UnadoptedMachine, err error) {
+func (s *Service) scanUnadoptedMachine(scan db.Scan) (m api.UnadoptedMachine, err error) {
 	var id string
 	err = scan(&id, &m.ServerUUID, &m.Vendor, &m.Part, &m.Serial, &m.Hostname, &m.State, &m.LastSeen)
 	m.Next = nextEnrollmentStep[api.RegistrationState(m.State)]

@@ -35,7 +35,7 @@ INSERT INTO blob_leases (digest, deleting, expires_at) VALUES ($1, true, $2) ON 
 func (s *Service) writeBlobLeases(ctx context.Context, name string, now time.Time, f func(*db.Tx) error) error {
 	return s.DB.Write(ctx, name, now, api.SystemCaller, func(t *db.Tx) error {
 		t.LastSeenOnly = true
-		if _, err := t.Exec(expireBlobLeasesQuery, db.Micros(now)); err != nil {
+		if _, err := t.Exec(expireBlobLeasesQuery, now); err != nil {
 			return err
 		}
 		return f(t)
@@ -46,7 +46,7 @@ func (s *Service) writeBlobLeases(ctx context.Context, name string, now time.Tim
 // stored yet. It fails if the blob is being deleted.
 func (s *Service) LeaseBlob(ctx context.Context, now, until time.Time, digest string) error {
 	return s.writeBlobLeases(ctx, "reserving a blob", now, func(t *db.Tx) error {
-		n, err := t.Exec(keepBlobQuery, digest, db.Micros(until))
+		n, err := t.Exec(keepBlobQuery, digest, until)
 		if err != nil {
 			return err
 		}
@@ -70,7 +70,7 @@ func (s *Service) BeginBlobDeletion(ctx context.Context, now, until time.Time, d
 		if used, err := PackageBlobs(t); err != nil || used[digest] != "" {
 			return err
 		}
-		n, err := t.Exec(beginBlobDeletionQuery, digest, db.Micros(until))
+		n, err := t.Exec(beginBlobDeletionQuery, digest, until)
 		allowed = n == 1
 		return err
 	})
@@ -81,7 +81,7 @@ func (s *Service) BeginBlobDeletion(ctx context.Context, now, until time.Time, d
 func (s *Service) endBlobDeletion(ctx context.Context, now, until time.Time, digest string) error {
 	return s.writeBlobLeases(ctx, "deleting a blob", now, func(t *db.Tx) error {
 		t.Essential = true
-		_, err := t.Exec(endBlobDeletionQuery, digest, db.Micros(until))
+		_, err := t.Exec(endBlobDeletionQuery, digest, until)
 		return err
 	})
 }

@@ -231,7 +231,7 @@ func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i
 		if _, err := t.Exec(retireImageQuery, i.Name); err != nil {
 			return err
 		}
-		if _, err := t.Exec(addImageQuery, i.Digest, i.Name, string(i.Kind), string(manifest), db.Micros(*added.AddedAt)); err != nil {
+		if _, err := t.Exec(addImageQuery, i.Digest, i.Name, string(i.Kind), string(manifest), *added.AddedAt); err != nil {
 			return err
 		}
 		_, err = t.Audit("add_image", "image/"+i.Name, db.Detail{"digest": i.Digest, "kind": i.Kind})
@@ -325,7 +325,7 @@ func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 
 // FindRolloutImages returns the images of the unfinished reboot rollouts.
 func FindRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
-	err = from.Each(activeRebootsQuery, nil, func(scan func(...any) error) error {
+	err = from.Each(activeRebootsQuery, nil, func(scan db.Scan) error {
 		type withImage struct{ Image api.ImageRef }
 		var r struct { // the part of an api.Rollout that names images
 			withImage
@@ -346,7 +346,7 @@ func FindRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
 // image. Superseded manifests count, because machines may still boot them.
 func ImageBlobs(from db.Querier) (map[string]string, error) {
 	used := map[string]string{}
-	err := from.Each(store.StoredImagesQuery, nil, func(scan func(...any) error) error {
+	err := from.Each(store.StoredImagesQuery, nil, func(scan db.Scan) error {
 		i, err := store.ScanImage(scan)
 		for _, f := range image.Files(i) {
 			used[f.Digest] = i.Name

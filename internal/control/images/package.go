@@ -111,7 +111,7 @@ func (s *Service) SavePackage(ctx context.Context, now time.Time, by api.Caller,
 			return nil
 		}
 		p = api.AgentPackage{PackageRef: ref, PackageFile: f, AddedAt: t.Now, AddedBy: by.String()}
-		if _, err := t.Exec(addPackageQuery, p.Name, p.Version, p.Arch, string(p.Format), p.Digest, p.Size, db.Micros(p.AddedAt), p.AddedBy); err != nil {
+		if _, err := t.Exec(addPackageQuery, p.Name, p.Version, p.Arch, string(p.Format), p.Digest, p.Size, p.AddedAt, p.AddedBy); err != nil {
 			return err
 		}
 		_, err = t.Audit("add_package", "package/"+p.Version, db.Detail{"name": p.Name, "digest": p.Digest})

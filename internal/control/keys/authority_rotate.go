@@ -62,7 +62,7 @@ func (op Operations) RetireCA(ctx context.Context, r api.RetireCARequest) (api.C
 			return api.Problemf(api.CodeConflict, "cannot retire the old CA: it is still needed by %s; see muster admin ca show, and wait for them or use --force", dependents)
 		}
 		newest := all[len(all)-1].Version
-		if _, err := t.Exec(RetireAuthoritiesQuery, newest, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(RetireAuthoritiesQuery, newest, t.Now); err != nil {
 			return err
 		}
 		_, err = t.Audit("retire_ca", "store", db.Detail{"before_version": newest, "dependents": status.DependentCounts})
@@ -91,7 +91,7 @@ func (s *Service) findAuthorityStatus(from db.Querier, now time.Time) (all []sto
 		}
 	}
 	addRows := func(kind string, q *db.Query, args ...any) error {
-		return from.Each(q, args, func(scan func(...any) error) error {
+		return from.Each(q, args, func(scan db.Scan) error {
 			d := api.CADependent{Kind: kind}
 			err := scan(&d.ID, &d.Name)
 			add(d)
@@ -117,7 +117,7 @@ func (s *Service) findAuthorityStatus(from db.Querier, now time.Time) (all []sto
 			add(api.CADependent{Kind: "booter", ID: b.Booter})
 		}
 	}
-	err = addRows("token", dependentTokensQuery, db.Micros(newest.CreatedAt), db.Micros(now))
+	err = addRows("token", dependentTokensQuery, newest.CreatedAt, now)
 	return all, status, err
 }
 

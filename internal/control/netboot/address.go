@@ -76,7 +76,7 @@ func hasRelay(n api.AdminNetwork, relay string) bool {
 func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 	if a.reserved == nil {
 		a.reserved = map[netip.Addr]bool{}
-		if err := a.Tx.Each(reservedAddressesQuery, nil, func(scan func(...any) error) error {
+		if err := a.Tx.Each(reservedAddressesQuery, nil, func(scan db.Scan) error {
 			var s string
 			if err := scan(&s); err != nil {
 				return err

@@ -99,7 +99,7 @@ func SaveStaticAddresses(t *store.Tx, user AddressUser, addresses []netip.Addr) 
 
 // addStaticAddresses adds those of all cloud images and network resources to a set.
 func addStaticAddresses(from db.Querier, set map[netip.Addr]bool) error {
-	return from.Each(staticAddressesQuery, nil, func(scan func(...any) error) error {
+	return from.Each(staticAddressesQuery, nil, func(scan db.Scan) error {
 		var list string
 		err := scan(new(string), new(string), &list)
 		for text := range strings.FieldsSeq(list) {

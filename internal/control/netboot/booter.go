@@ -68,7 +68,7 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		if f.Prefetch, err = images.FindRolloutImages(r); err != nil {
 			return err
 		}
-		err = r.Each(busBurnInsQuery, nil, func(scan func(...any) error) error {
+		err = r.Each(busBurnInsQuery, nil, func(scan db.Scan) error {
 			var b api.BusBurnIn
 			var booter string
 			err := scan(&b.ID, &b.Seconds, &b.Session, &booter)
@@ -80,7 +80,7 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		if err != nil {
 			return err
 		}
-		return r.Each(runningInstallsQuery, nil, func(scan func(...any) error) error {
+		return r.Each(runningInstallsQuery, nil, func(scan db.Scan) error {
 			var i api.Install
 			var bundle, booter string
 			var deadline *time.Time
@@ -124,7 +124,7 @@ func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error
 		if len(document) > maxStatusBytes {
 			return api.Invalid("body", "a booter's status may take at most %d KiB, and this one takes %d", maxStatusBytes>>10, len(document)>>10)
 		}
-		return t.UpdateOne(setStatusQuery, b.Booter, string(document), strings.Join(b.Addresses(), " "), db.Micros(t.Now))
+		return t.UpdateOne(setStatusQuery, b.Booter, string(document), strings.Join(b.Addresses(), " "), t.Now)
 	})
 }
 

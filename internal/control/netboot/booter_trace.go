@@ -77,7 +77,7 @@ func (op Operations) ReportTraces(ctx context.Context, booter string, ts []api.B
 	}
 	return op.Write(ctx, "saving boot traces", now, op.by, func(t *store.Tx) error {
 		for _, r := range rows {
-			if _, err := t.Exec(setTraceQuery, booter, r.mac, db.Micros(r.at), r.document); err != nil {
+			if _, err := t.Exec(setTraceQuery, booter, r.mac, r.at, r.document); err != nil {
 				return err
 			}
 		}

@@ -33,7 +33,7 @@ func (s *Service) BootRecords(ctx context.Context, f api.BootFilter) (api.Page[a
 	})
 }
 
-func scanAPIRecord(scan func(...any) error) (api.BootRecord, error) {
+func scanAPIRecord(scan db.Scan) (api.BootRecord, error) {
 	r, err := store.ScanBootRecord(scan)
 	if err != nil {
 		return api.BootRecord{}, err

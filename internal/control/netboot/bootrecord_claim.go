@@ -106,7 +106,7 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 	if isOwnUUID && r.SeenUUID == "" {
 		r.SeenUUID = v.UUID
 	}
-	if _, err := a.Tx.Exec(touchRecordQuery, r.MAC, db.Micros(*r.LastSeen), r.Arch, r.SeenUUID); err != nil {
+	if _, err := a.Tx.Exec(touchRecordQuery, r.MAC, *r.LastSeen, r.Arch, r.SeenUUID); err != nil {
 		return err
 	}
 	// The UUID must agree. Otherwise a NIC that was moved to a new machine, or one that a node

@@ -50,7 +50,7 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 		for at := range static {
 			used[at] = ""
 		}
-		if err := r.Each(usedAddressesQuery, nil, func(scan func(...any) error) error {
+		if err := r.Each(usedAddressesQuery, nil, func(scan db.Scan) error {
 			var network, address string
 			if err := scan(&network, &address); err != nil {
 				return err
@@ -133,7 +133,7 @@ const nicsPerAuditEntry = 500
 // announced itself, in batches. This frees their addresses.
 func (s *Service) ExpireUnannouncedNICs(ctx context.Context, now time.Time) (int, error) {
 	macs, err := db.Load(ctx, s.Read, "finding expired NICs", func(r *db.ReadTx) ([]string, error) {
-		return db.Select[string](r, expiredNICsQuery, db.Micros(now.Add(-lifecycle.UnannouncedDeadline)), db.Micros(now.Add(-lifecycle.UnapprovedDeadline)))
+		return db.Select[string](r, expiredNICsQuery, now.Add(-lifecycle.UnannouncedDeadline), now.Add(-lifecycle.UnapprovedDeadline))
 	})
 	n := 0
 	for chunk := range slices.Chunk(macs, nicsPerAuditEntry) {
@@ -211,7 +211,7 @@ type unannouncedCounts struct {
 // countUnannounced counts the NICs that have no identified machine.
 func countUnannounced(from db.Querier) (unannouncedCounts, error) {
 	n := unannouncedCounts{ByBooter: map[string]int{}, AllByBooter: map[string]int{}, ByNetwork: map[string]int{}}
-	err := from.Each(countUnannouncedQuery, nil, func(scan func(...any) error) error {
+	err := from.Each(countUnannouncedQuery, nil, func(scan db.Scan) error {
 		var origin, network string
 		var has, count int
 		if err := scan(&origin, &network, &has, &count); err != nil {

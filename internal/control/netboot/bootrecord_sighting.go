@@ -155,7 +155,7 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	changed := tagged || identified || r.Network != network
 	if e == "" && !isNew && !changed {
 		// Only the last-seen data changed, so write no audit entry.
-		_, err := a.Tx.Exec(touchRecordQuery, r.MAC, db.Micros(at), r.Arch, r.SeenUUID)
+		_, err := a.Tx.Exec(touchRecordQuery, r.MAC, at, r.Arch, r.SeenUUID)
 		return r, err
 	}
 	if e == "" {

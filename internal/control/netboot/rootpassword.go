@@ -48,7 +48,7 @@ func SetRootPassword(t *store.Tx, uuid, hash string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(setRootPasswordQuery, m.UUID, sealed, db.Micros(t.Now), t.Caller.String()); err != nil {
+	if _, err := t.Exec(setRootPasswordQuery, m.UUID, sealed, t.Now, t.Caller.String()); err != nil {
 		return err
 	}
 	return recordPasswordChange(t, m, "set_root_password")
@@ -176,7 +176,7 @@ func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.Boo
 		if err != nil {
 			return fmt.Errorf("root password of %s: %w (was the master key changed?)", b.ServerUUID, err)
 		}
-		if _, err := t.Exec(markRootPasswordFetchedQuery, b.ServerUUID, store.HashSecret(q.Nonce), db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(markRootPasswordFetchedQuery, b.ServerUUID, store.HashSecret(q.Nonce), t.Now); err != nil {
 			return err
 		}
 		secret = api.BootSecret{RootPasswordHash: string(hash)}

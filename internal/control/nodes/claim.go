@@ -49,7 +49,7 @@ func (s *Service) Claims(ctx context.Context, f api.ClaimFilter) (api.Page[api.C
 	q.EqualReference("c.node_id", f.NodeID, store.NodeReference)
 	q.Equal("c.holder", f.Holder)
 	q.Search(f.Search, "c.claim_id", "c.holder", "c.reason")
-	return db.QueryPage(ctx, s.DB, "listing claims", q, func(scan func(...any) error) (api.Claim, error) {
+	return db.QueryPage(ctx, s.DB, "listing claims", q, func(scan db.Scan) (api.Claim, error) {
 		c, err := db.Row[api.Claim](scan)
 		s.grace.setGraceUntil(&c)
 		return c, err
@@ -148,7 +148,7 @@ func (op Operations) AddClaim(ctx context.Context, n api.CreateClaimRequest) (c 
 		}
 		c = api.Claim{ID: id, NodeID: nodeID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason, State: api.ClaimActive, Since: t.Now,
 			CreatedAt: t.Now, CreatedBy: op.by.String(), Lease: int(lease / time.Second), ExpiresAt: t.Now.Add(lease)}
-		if _, err := t.Exec(addClaimQuery, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, db.Micros(t.Now), c.CreatedBy, c.Lease, db.Micros(c.ExpiresAt)); err != nil {
+		if _, err := t.Exec(addClaimQuery, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, t.Now, c.CreatedBy, c.Lease, c.ExpiresAt); err != nil {
 			return err
 		}
 		_, err = t.Audit(actionClaim, store.ClaimSubject(id), store.ClaimDetail(&c, db.Detail{"reason": c.Reason, "lease_seconds": c.Lease}))
@@ -188,7 +188,7 @@ func (s *Service) extendClaim(t *store.Tx, c *api.Claim, lease time.Duration, re
 	if reason != "" {
 		c.Reason = reason
 	}
-	return t.UpdateOne(renewClaimQuery, c.ID, c.Lease, db.Micros(c.ExpiresAt), c.Reason)
+	return t.UpdateOne(renewClaimQuery, c.ID, c.Lease, c.ExpiresAt, c.Reason)
 }
 
 // checkClaimOwner returns an error unless the caller created the workload claim.
@@ -305,7 +305,7 @@ func (c *leaseGrace) setGraceUntil(k *api.Claim) {
 func (s *Service) ExpireClaims(ctx context.Context, now time.Time) (ended int, err error) {
 	var due []api.Claim
 	if err := s.Read(ctx, "finding expired claims", func(r *db.ReadTx) (err error) {
-		due, err = store.FindClaims(r, expiredClaimsQuery, db.Micros(now))
+		due, err = store.FindClaims(r, expiredClaimsQuery, now)
 		return err
 	}); err != nil {
 		s.grace.recordFailure()

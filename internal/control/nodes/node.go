@@ -188,7 +188,7 @@ func (op Operations) AcknowledgeForeign(ctx context.Context, nodeID string, r ap
 			if !isNew {
 				continue
 			}
-			if _, err := t.Exec(acknowledgeForeignQuery, m.UUID, db.Micros(t.Now), op.by.String(), w.Kind, w.Name); err != nil {
+			if _, err := t.Exec(acknowledgeForeignQuery, m.UUID, t.Now, op.by.String(), w.Kind, w.Name); err != nil {
 				return err
 			}
 			names, unacknowledged[w] = append(names, w.Kind+" "+w.Name), false

@@ -328,7 +328,7 @@ func (s *Service) LastChange(ctx context.Context, kind api.Subject, id string) (
 	}[kind]
 	err = s.Read(ctx, "finding the last change", func(r *db.ReadTx) error {
 		found = nil
-		return r.Each(recentReportsQuery, []any{lastChangeSearchDepth}, func(scan func(...any) error) error {
+		return r.Each(recentReportsQuery, []any{lastChangeSearchDepth}, func(scan db.Scan) error {
 			c := &api.ExplainedChange{}
 			var encodedReport []byte
 			if err := scan(&c.Number, &c.At, &c.By, &c.Reason, &encodedReport); err != nil || found != nil {
@@ -359,7 +359,7 @@ func (s *Service) Blueprints(ctx context.Context, f api.BlueprintFilter) (page a
 		if err != nil {
 			return err
 		}
-		page, err = db.ReadPage(r, blueprintList.Page(f.Paging), func(scan func(...any) error) (api.BlueprintEntry, error) {
+		page, err = db.ReadPage(r, blueprintList.Page(f.Paging), func(scan db.Scan) (api.BlueprintEntry, error) {
 			e, err := db.Row[api.BlueprintEntry](scan)
 			e.Target = e.Number == target.Number
 			return e, err
@@ -382,7 +382,7 @@ func (op Operations) SetPlanning(ctx context.Context, c api.PlanningChange) (tar
 			return err
 		}
 		target.Planning, target.SetAt, target.SetBy, target.Reason = c.Planning, &t.Now, op.by.String(), reason
-		if err := t.UpdateOne(setPlanningQuery, c.Planning, db.Micros(t.Now), target.SetBy, reason); err != nil {
+		if err := t.UpdateOne(setPlanningQuery, c.Planning, t.Now, target.SetBy, reason); err != nil {
 			return err
 		}
 		_, err := t.Audit(actionPlanning, "blueprint/target", db.Detail{"planning": c.Planning, "reason": reason})

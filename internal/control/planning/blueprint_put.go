@@ -51,7 +51,7 @@ func putTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b e
 		return e, 0, err
 	}
 	e = api.BlueprintEntry{Number: prev.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: t.Caller.String(), Reason: b.Reason, Changes: b.changes, Target: true}
-	if _, err := t.Exec(addBlueprintQuery, e.Number, e.ID, e.Parent, db.Micros(e.CreatedAt), e.CreatedBy, e.Reason, e.Changes, b.whole, b.document, b.report); err != nil {
+	if _, err := t.Exec(addBlueprintQuery, e.Number, e.ID, e.Parent, e.CreatedAt, e.CreatedBy, e.Reason, e.Changes, b.whole, b.document, b.report); err != nil {
 		return e, 0, err
 	}
 	seq, err = t.Audit(ActionSetTarget, "blueprint/"+e.ID, db.Detail{"number": e.Number, "parent": e.Parent, "why": e.Reason, "changes": e.Changes})

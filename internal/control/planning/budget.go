@@ -67,7 +67,7 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 		if err != nil {
 			return err
 		}
-		if _, err := t.Exec(setBudgetQuery, string(document), db.Micros(dueFrom)); err != nil {
+		if _, err := t.Exec(setBudgetQuery, string(document), dueFrom); err != nil {
 			return err
 		}
 		_, err = t.Audit(ActionSetBudget, "budget/fleet", db.Detail{"from": prev, "to": b})

@@ -142,7 +142,7 @@ func loadPlacementRules(t *store.Tx) (in *planner.Input, err error) {
 		in.Modules = append(in.Modules, *v.Document)
 	}
 	disks := map[string][]planner.Disk{}
-	if err := t.Each(diskLabelsQuery, nil, func(scan func(...any) error) error {
+	if err := t.Each(diskLabelsQuery, nil, func(scan db.Scan) error {
 		var d planner.Disk
 		var node string
 		err := scan(&d.ID, &node, db.JSON(&d.Labels))
@@ -151,7 +151,7 @@ func loadPlacementRules(t *store.Tx) (in *planner.Input, err error) {
 	}); err != nil {
 		return nil, err
 	}
-	err = t.Each(store.LiveNodesQuery, nil, func(scan func(...any) error) error {
+	err = t.Each(store.LiveNodesQuery, nil, func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
 		in.Nodes = append(in.Nodes, planner.Node{ID: n.ID, Hostname: n.Hostname, Serial: n.Serial, Policy: n.Policy, State: n.State, Labels: n.Labels, Disks: disks[n.ID]})
 		return err

@@ -52,7 +52,7 @@ func saveMigration(t *store.Tx, g *api.Guest, newState bool) error {
 		return err
 	}
 	if m.State.Ended() {
-		if _, err := t.Exec(endMigrationQuery, id, string(migrationOutcomes[m.State]), db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(endMigrationQuery, id, string(migrationOutcomes[m.State]), t.Now); err != nil {
 			return err
 		}
 	}

@@ -224,7 +224,7 @@ func putModule(t *store.Tx, m module.Module) (v api.ModuleVersion, err error) {
 		return v, err
 	}
 	v = api.ModuleVersion{Name: m.Name, Version: m.Version, Place: m.Place.String(), AddedAt: t.Now, AddedBy: t.Caller.String(), Document: &m}
-	if _, err := t.Exec(addModuleQuery, v.Name, v.Version, string(document), v.Place, false, db.Micros(t.Now), v.AddedBy); err != nil {
+	if _, err := t.Exec(addModuleQuery, v.Name, v.Version, string(document), v.Place, false, t.Now, v.AddedBy); err != nil {
 		return v, err
 	}
 	_, err = t.Audit(actionAddModule, "module/"+v.Name, db.Detail{"version": v.Version, "place": v.Place, "resources": len(m.Resources)})

@@ -45,7 +45,7 @@ func (s *Service) StartPatch(ctx context.Context, now time.Time, by api.Caller, 
 
 // loadPatches fills in the state of each node's patch instruction.
 func loadPatches(r *nodeScope, all []FleetNode, at map[string]int) error {
-	return r.Each(fleetPatchesQuery, nil, func(scan func(...any) error) error {
+	return r.Each(fleetPatchesQuery, nil, func(scan db.Scan) error {
 		var id, instruction, result string
 		var c planner.PatchCommand
 		if err := scan(&id, &c.Delivered, &instruction, &result); err != nil {

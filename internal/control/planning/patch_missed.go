@@ -114,6 +114,6 @@ func makeUpForMissedPatch(t *store.Tx, old, r api.Rollout) error {
 	if len(selected) == 0 || slices.ContainsFunc(selected, func(id string) bool { return !patched[id] }) {
 		return nil
 	}
-	_, err = t.Exec(setDueFromQuery, db.Micros(missed.Window.Add(time.Second)))
+	_, err = t.Exec(setDueFromQuery, missed.Window.Add(time.Second))
 	return err
 }

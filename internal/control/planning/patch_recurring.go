@@ -89,7 +89,7 @@ func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 		return err
 	}
 	if len(selected) == 0 { // this ends the window's attempt, so that a later change of a label starts nothing unasked
-		if _, err := t.Exec(setPatchedQuery, db.Micros(t.Now), true); err != nil {
+		if _, err := t.Exec(setPatchedQuery, t.Now, true); err != nil {
 			return err
 		}
 		return p.recordObstacle(t, "the selector "+p.PatchSelector+" matched no node that can be patched")
@@ -113,7 +113,7 @@ func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 	b.Rollouts = slices.DeleteFunc(b.Rollouts, func(old api.Rollout) bool { // see explainsUnpatchedNodes
 		return old.Recurring && old.State == api.RolloutCompleted && !old.ChangedImages()
 	})
-	if _, err := t.Exec(setPatchedQuery, db.Micros(t.Now), false); err != nil {
+	if _, err := t.Exec(setPatchedQuery, t.Now, false); err != nil {
 		return err
 	}
 	_, err = t.Audit(actionRecurringPatch, "budget/fleet", db.Detail{"selector": p.PatchSelector, "nodes": len(free), "held": len(selected) - len(free)})
@@ -156,7 +156,7 @@ func (p patchSchedule) recordObstacle(t *store.Tx, obstacle string) error {
 	if obstacle == p.obstacle && !p.obstacleAt.Before(p.window.OpenedAt) {
 		return nil
 	}
-	if _, err := t.Exec(setObstacleQuery, obstacle, db.Micros(t.Now)); err != nil {
+	if _, err := t.Exec(setObstacleQuery, obstacle, t.Now); err != nil {
 		return err
 	}
 	_, err := t.Audit(actionRecurringPatchBlocked, "budget/fleet", db.Detail{"reason": obstacle})

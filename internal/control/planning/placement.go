@@ -123,7 +123,7 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 func (f *placementSync) checkGenerationsUnused(nodeIDs []any) error {
 	var taken string
 	var newest int64
-	err := f.EachBatch(latestGenerationsQuery, nodeIDs, func(scan func(...any) error) error {
+	err := f.EachBatch(latestGenerationsQuery, nodeIDs, func(scan db.Scan) error {
 		var id string
 		var generation int64
 		err := scan(&id, &generation)
@@ -184,7 +184,7 @@ func (f *placementSync) applyBatch(all []placementChange) error {
 		ids = append(ids, c.next.ID)
 	}
 	stored := map[string]*api.PlacementRecord{}
-	if err := f.EachBatch(placementsByIDQuery, ids, func(scan func(...any) error) error {
+	if err := f.EachBatch(placementsByIDQuery, ids, func(scan db.Scan) error {
 		p, err := db.Row[api.PlacementRecord](scan)
 		stored[p.ID] = &p
 		return err
@@ -247,7 +247,7 @@ func (f *placementSync) bufferChange(w *placementWrites, c placementChange, row 
 		}
 		f.endMove(w, p)
 	}
-	w.updateRows = append(w.updateRows, p.ID, p.Disk, p.Transient, p.Version, string(p.State), db.Micros(f.Now), seq, string(row.State), string(p.Kind))
+	w.updateRows = append(w.updateRows, p.ID, p.Disk, p.Transient, p.Version, string(p.State), f.Now, seq, string(row.State), string(p.Kind))
 	return nil
 }
 
@@ -259,9 +259,9 @@ func (f *placementSync) bufferInsert(w *placementWrites, c placementChange) erro
 		return err
 	}
 	w.inserted = append(w.inserted, c)
-	w.insertRows = append(w.insertRows, p.ID, c.node, p.Disk, p.Transient, p.Module, string(p.Kind), p.Name, p.Version, string(p.State), db.Micros(f.Now), seq)
+	w.insertRows = append(w.insertRows, p.ID, c.node, p.Disk, p.Transient, p.Module, string(p.Kind), p.Name, p.Version, string(p.State), f.Now, seq)
 	if from := f.nodeOf(p.Replaces); from != "" && from != c.node {
-		w.newMoveRows = append(w.newMoveRows, p.ID, p.Replaces, from, c.node, "", db.Micros(f.Now))
+		w.newMoveRows = append(w.newMoveRows, p.ID, p.Replaces, from, c.node, "", f.Now)
 	}
 	return nil
 }
@@ -271,7 +271,7 @@ func (f *placementSync) bufferInsert(w *placementWrites, c placementChange) erro
 func (f *placementSync) endMove(w *placementWrites, p *api.BlueprintPlacement) {
 	outcome := map[api.PlacementState]api.MoveOutcome{api.PlacementPlaced: api.MoveDone, api.PlacementRemoved: api.MoveCancelled, api.PlacementLost: api.MoveFailed}[p.State]
 	if outcome != "" {
-		w.endedMoveRows = append(w.endedMoveRows, p.ID, string(outcome), db.Micros(f.Now))
+		w.endedMoveRows = append(w.endedMoveRows, p.ID, string(outcome), f.Now)
 	}
 }
 
@@ -370,7 +370,7 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 	q.EqualReference("module", f.Module, store.ModuleReference)
 	q.Named(f.Name, []string{"name"}, "placement_id")
 	q.Search(f.Search, "placement_id", "name", "module")
-	return db.QueryPage(ctx, s.DB, "listing placements", q, func(scan func(...any) error) (api.PlacementRecord, error) {
+	return db.QueryPage(ctx, s.DB, "listing placements", q, func(scan db.Scan) (api.PlacementRecord, error) {
 		p, err := db.Row[api.PlacementRecord](scan)
 		if placementEnded(p.State) {
 			p.NodeHeld = ""

@@ -137,7 +137,7 @@ func (s *Service) RecordDeliveryFailure(ctx context.Context, now time.Time, by a
 			pause = DeliverySlowRetryInterval
 		}
 		e.RetryAt = t.Now.Add(pause)
-		if _, err := t.Exec(putDeliveryFailureQuery, nodeID, generation, e.Attempts, db.Micros(e.RetryAt), e.Error); err != nil {
+		if _, err := t.Exec(putDeliveryFailureQuery, nodeID, generation, e.Attempts, e.RetryAt, e.Error); err != nil {
 			return err
 		}
 		if err := t.PublishWaitingOwnDeclaration(nodeID); err != nil || e.Attempts != 1 && e.Attempts != DeliveryRetryBudget {

@@ -276,13 +276,13 @@ func (f *FleetReader) loadNodes(r *nodeScope, b *api.Blueprint) ([]FleetNode, er
 	}
 	at := make(map[string]int, size) // index by node ID
 	all := slices.Grow([]FleetNode(nil), size)
-	add := func(scan func(...any) error) error {
+	add := func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
 		at[n.ID] = len(all)
 		all = append(all, FleetNode{Node: n})
 		return err
 	}
-	if err := r.Each(fleetNodesQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetNodesQuery, nil, func(scan db.Scan) error {
 		var policySeq int64
 		if err := add(func(columns ...any) error { return scan(append(columns, &policySeq)...) }); err != nil {
 			return err
@@ -325,7 +325,7 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 			indexByUUID[all[i].ServerUUID] = i
 		}
 	}
-	if err := r.Each(fleetAddressesQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetAddressesQuery, nil, func(scan db.Scan) error {
 		var mac, uuid, address string
 		err := scan(&mac, &uuid, &address)
 		i, exists := indexByUUID[uuid]
@@ -349,7 +349,7 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		all[i].InitrdOnlyImage = images[uuid]
 	}
 	var outdated []int
-	if err := r.Each(fleetRegistrationsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetRegistrationsQuery, nil, func(scan db.Scan) error {
 		var uuid, source string
 		var state api.RegistrationState
 		var rev int64
@@ -441,7 +441,7 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 			all[i].KeyHolder = h.State == api.HolderAllowed
 		}
 	}
-	if err := r.Each(fleetHoldsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetHoldsQuery, nil, func(scan db.Scan) error {
 		var id string
 		var generation int64
 		err := scan(&id, &generation)
@@ -452,7 +452,7 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 	}); err != nil {
 		return err
 	}
-	if err := r.Each(fleetFaultsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetFaultsQuery, nil, func(scan db.Scan) error {
 		var id string
 		var since time.Time
 		err := scan(&id, &since)
@@ -498,7 +498,7 @@ func (f *FleetReader) loadDisks(r *nodeScope, all []FleetNode, at map[string]int
 			all[i].Disks = append(all[i].Disks, d)
 		}
 	}
-	if err := r.Each(fleetDisksQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetDisksQuery, nil, func(scan db.Scan) error {
 		var d api.NodeDisk
 		var labels string
 		if err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &d.MissingSince, &d.ReplacedBy, &d.Encrypted); err != nil {

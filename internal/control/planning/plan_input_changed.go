@@ -60,7 +60,7 @@ func (s *nodeScope) setMachines(live []FleetNode) {
 }
 
 // Each implements db.Querier.
-func (s *nodeScope) Each(q *db.Query, args []any, f func(scan func(...any) error) error) error {
+func (s *nodeScope) Each(q *db.Query, args []any, f func(scan db.Scan) error) error {
 	some, narrows := narrowQueries[q]
 	switch {
 	case s.whole || !narrows:
@@ -169,7 +169,7 @@ func (f *FleetReader) findStale(r *db.ReadTx, b *api.Blueprint, w db.Writes) (*n
 		}
 	}
 	delete(ids, "") // for disks and boot records of no node
-	if err := r.EachBatch(recordMachinesQuery, asKeys(macs), func(scan func(...any) error) error {
+	if err := r.EachBatch(recordMachinesQuery, asKeys(macs), func(scan db.Scan) error {
 		var uuid string
 		err := scan(&uuid)
 		machines[uuid] = true

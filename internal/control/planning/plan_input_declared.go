@@ -22,7 +22,7 @@ func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, at map[str
 	if err := f.loadGenerations(r, all, at); err != nil {
 		return err
 	}
-	if err := r.Each(fleetLaggingQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetLaggingQuery, nil, func(scan db.Scan) error {
 		var id string
 		var generation, planned int64
 		err := scan(&id, &generation, &planned)
@@ -37,7 +37,7 @@ func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, at map[str
 		return err
 	}
 	var outdated []string
-	if err := r.Each(fleetOwnQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetOwnQuery, nil, func(scan db.Scan) error {
 		var id, state string
 		var digest []byte
 		err := scan(&id, &state, &digest)
@@ -80,7 +80,7 @@ func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, at map[str
 func (f *FleetReader) loadGenerations(r *nodeScope, all []FleetNode, at map[string]int) error {
 	var id string
 	var generation int64
-	if err := r.Each(fleetGenerationsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetGenerationsQuery, nil, func(scan db.Scan) error {
 		err := scan(&id, &generation)
 		if i, exists := at[id]; exists {
 			all[i].DeclaredGeneration = generation
@@ -111,7 +111,7 @@ func (f *FleetReader) loadQuorums(r *db.ReadTx, state *FleetState) (err error) {
 		cached[q.Name()] = q
 	}
 	var names []string
-	if err := r.Each(openQuorumsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(openQuorumsQuery, nil, func(scan db.Scan) error {
 		var name string
 		var rev int64
 		err := scan(&name, &rev)

@@ -63,7 +63,7 @@ func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, at map[string]i
 			*prev = digest
 		}
 	}
-	if err := r.Each(fleetReportsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetReportsQuery, nil, func(scan db.Scan) error {
 		var id string
 		var digest []byte
 		err := scan(&id, &digest)
@@ -74,7 +74,7 @@ func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, at map[string]i
 	}); err != nil {
 		return err
 	}
-	if err := r.Each(fleetMirrorsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetMirrorsQuery, nil, func(scan db.Scan) error {
 		var id, kind string
 		var digest []byte
 		err := scan(&id, &kind, &digest)

@@ -58,13 +58,14 @@ func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Bluepr
 	if !hasReboots(b) {
 		return nil
 	}
-	if err := r.Each(fleetRebootsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetRebootsQuery, nil, func(scan db.Scan) error {
 		var id string
-		var completed, restarted int64
+		var completed int64
+		var restarted time.Time
 		var requested, delivered *int64
 		err := scan(&id, &completed, &restarted, &requested, &delivered)
 		if i, exists := at[id]; exists {
-			all[i].Reboot = RebootState{Queued: requested != nil, Delivered: delivered != nil, Completed: completed, RestartedAt: db.FromMicros(restarted)}
+			all[i].Reboot = RebootState{Queued: requested != nil, Delivered: delivered != nil, Completed: completed, RestartedAt: restarted}
 		}
 		return err
 	}); err != nil {
@@ -76,7 +77,7 @@ func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Bluepr
 	if err := loadServices(r, all, at); err != nil {
 		return err
 	}
-	return r.Each(fleetAssignedImagesQuery, nil, func(scan func(...any) error) error {
+	return r.Each(fleetAssignedImagesQuery, nil, func(scan db.Scan) error {
 		var id, network string
 		var image api.ImageRef
 		var seq int64
@@ -203,7 +204,7 @@ func findBootableImage(from db.Querier, name string) (api.Image, error) {
 // reads many at once, because all other writers wait meanwhile.
 func findRebootable(t *store.Tx, ids []string) (map[string]api.Node, error) {
 	nodes := map[string]api.Node{}
-	err := t.EachBatch(linkedNodesQuery, lookupKeys(slices.Values(ids)), func(scan func(...any) error) error {
+	err := t.EachBatch(linkedNodesQuery, lookupKeys(slices.Values(ids)), func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
 		drainable := n.State != api.NodeDecommissioned && (n.Policy == api.PolicyQuiesce || lifecycle.Accepts(lifecycle.Quiesce, n.Policy))
 		if drainable {
@@ -232,7 +233,7 @@ func findNetbooted(t *store.Tx, nodes map[string]api.Node, image api.Image) (map
 	}
 	netbooted := map[string]bool{}
 	var refusal error
-	err := t.EachBatch(netbootedNodesQuery, lookupKeys(maps.Keys(nodes)), func(scan func(...any) error) error {
+	err := t.EachBatch(netbootedNodesQuery, lookupKeys(maps.Keys(nodes)), func(scan db.Scan) error {
 		var id, layout, profile string
 		if err := scan(&id, &layout, &profile); err != nil {
 			return err

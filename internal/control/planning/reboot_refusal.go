@@ -15,7 +15,7 @@ var nodeHeldQuery = db.Define("node-holds/is-held", `SELECT 1 FROM node_holds WH
 // findRollbackHolds returns the nodes whose agents receive nothing until an admin accepts their rollback.
 func findRollbackHolds(from db.Querier) (map[string]bool, error) {
 	held := map[string]bool{}
-	err := from.Each(fleetHoldsQuery, nil, func(scan func(...any) error) error {
+	err := from.Each(fleetHoldsQuery, nil, func(scan db.Scan) error {
 		var id string
 		var generation int64
 		err := scan(&id, &generation)

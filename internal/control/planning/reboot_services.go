@@ -43,7 +43,7 @@ INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document) VALUES (
 // findServices returns what the turns of the nodes in scope depend on, by node ID.
 func findServices(r *nodeScope) (map[string]planner.Services, error) {
 	foreign := map[string][]api.ForeignName{}
-	if err := r.Each(fleetForeignQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetForeignQuery, nil, func(scan db.Scan) error {
 		var id string
 		var w api.ForeignName
 		err := scan(&id, &w.Kind, &w.Name)
@@ -56,7 +56,7 @@ func findServices(r *nodeScope) (map[string]planner.Services, error) {
 	for id, workloads := range foreign {
 		all[id] = planner.Services{Losses: api.Services{}.Losses(workloads)}
 	}
-	err := r.Each(fleetServicesQuery, nil, func(scan func(...any) error) error {
+	err := r.Each(fleetServicesQuery, nil, func(scan db.Scan) error {
 		var id, current, before string
 		if err := scan(&id, &current, &before); err != nil {
 			return err
@@ -191,7 +191,7 @@ func (s *Service) addLosses(ctx context.Context, p *api.ImpactPreview) error {
 func (s *Service) readServices(ctx context.Context, ids map[string]bool) (map[string]planner.Services, error) {
 	return db.Load(ctx, s.Snapshot, "reading the nodes' services", func(r *db.ReadTx) (map[string]planner.Services, error) {
 		scope := newNodeScope(r, ids)
-		if err := r.EachBatch(nodeMachinesQuery, scope.keys, func(scan func(...any) error) error {
+		if err := r.EachBatch(nodeMachinesQuery, scope.keys, func(scan db.Scan) error {
 			var uuid string
 			err := scan(&uuid)
 			scope.machines = append(scope.machines, uuid)

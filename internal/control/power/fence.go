@@ -95,7 +95,7 @@ func findFenceWork(from db.Querier, b *store.BMC, now time.Time) (w fenceWork, e
 		return w, nil
 	}
 	unfenced := false
-	if err := from.Each(unfencedNodesQuery, []any{b.ServerUUID}, func(scan func(...any) error) error {
+	if err := from.Each(unfencedNodesQuery, []any{b.ServerUUID}, func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
 		unfenced = true
 		if err == nil && b.OffSince(n.Fence.Since, now) {
@@ -142,5 +142,5 @@ func Fence(t *store.Tx, n api.Node, evidence api.FenceEvidence, reason string) e
 	if err != nil {
 		return err
 	}
-	return t.UpdateOne(closeFenceQuery, n.ID, string(evidence), db.Micros(t.Now), t.Caller.String(), reason, seq)
+	return t.UpdateOne(closeFenceQuery, n.ID, string(evidence), t.Now, t.Caller.String(), reason, seq)
 }

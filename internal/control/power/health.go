@@ -48,8 +48,8 @@ type HealthCheck struct {
 }
 
 func findDueChecks(from db.Querier, now time.Time, limit int) ([]HealthCheck, error) {
-	args := []any{db.Micros(now), limit}
-	return db.Collect(from, dueChecksQuery, args, func(scan func(...any) error) (HealthCheck, error) {
+	args := []any{now, limit}
+	return db.Collect(from, dueChecksQuery, args, func(scan db.Scan) (HealthCheck, error) {
 		c := HealthCheck{BMCLease: BMCLease{BMC: &store.BMC{}}}
 		err := scan(&c.ID, &c.logCursor, &c.inventoryDueAt)
 		return c, err
@@ -96,7 +96,7 @@ func (s *Service) ClaimHealthChecks(ctx context.Context, now time.Time, limit in
 				}
 				checks = append(checks, c)
 			}
-			if _, err := t.Exec(scheduleCheckQuery, c.ID, db.Micros(next)); err != nil {
+			if _, err := t.Exec(scheduleCheckQuery, c.ID, next); err != nil {
 				return err
 			}
 		}
@@ -215,7 +215,7 @@ func (s *Service) saveHealthCheck(ctx context.Context, c HealthCheck, health bmc
 				return err
 			}
 		}
-		if _, err := t.Exec(saveCheckQuery, c.ID, health.LogCursor, db.Micros(inventoryDue)); err != nil {
+		if _, err := t.Exec(saveCheckQuery, c.ID, health.LogCursor, inventoryDue); err != nil {
 			return err
 		}
 		return t.ReportConditions(c.ServerUUID, health.Report)

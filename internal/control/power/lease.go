@@ -70,18 +70,18 @@ type PowerObservation struct {
 func (s *Service) LeaseBMCs(ctx context.Context, now time.Time, fill store.LinkFiller) (leases []BMCLease, err error) {
 	due := false
 	if err := s.Read(ctx, "looking for due BMCs", func(r *db.ReadTx) (err error) {
-		due, err = r.Get(anyDueBMCQuery, []any{db.Micros(now)}, new(int))
+		due, err = r.Get(anyDueBMCQuery, []any{now}, new(int))
 		return err
 	}); err != nil || !due {
 		return nil, err
 	}
 	err = s.Write(ctx, "leasing BMCs", now, api.SystemCaller, func(t *store.Tx) error {
 		leases = nil
-		operations, err := store.FindBMCs(t, dueBMCsQuery, true, db.Micros(t.Now), 10*api.MaxPowerMachines)
+		operations, err := store.FindBMCs(t, dueBMCsQuery, true, t.Now, 10*api.MaxPowerMachines)
 		if err != nil {
 			return err
 		}
-		polls, err := store.FindBMCs(t, dueBMCsQuery, false, db.Micros(t.Now), maxPollsPerLease)
+		polls, err := store.FindBMCs(t, dueBMCsQuery, false, t.Now, maxPollsPerLease)
 		if err != nil {
 			return err
 		}

@@ -76,7 +76,7 @@ func countRefusal(t *store.Tx, name string, proven bool) error {
 	if proven {
 		r.proven++
 	}
-	_, err = t.Exec(putRefusalsQuery, name, int64(r.count+1), int64(r.proven), r.outdated, db.Micros(t.Now))
+	_, err = t.Exec(putRefusalsQuery, name, int64(r.count+1), int64(r.proven), r.outdated, t.Now)
 	return err
 }
 
@@ -225,7 +225,7 @@ func (l *loginRecord) Save(ctx context.Context, accepted bool) error {
 	ctx, cancel := withTimeToSave(ctx)
 	defer cancel()
 	return l.s.Write(ctx, "saving a BMC's login", l.s.Now(), api.SystemCaller, func(t *store.Tx) (err error) {
-		if _, err := t.Exec(expireRefusalsQuery, db.Micros(t.Now.Add(-refusalRetention)), db.Micros(clock.Horizon(t.Now, 0))); err != nil {
+		if _, err := t.Exec(expireRefusalsQuery, t.Now.Add(-refusalRetention), clock.Horizon(t.Now, 0)); err != nil {
 			return err
 		}
 		if accepted {

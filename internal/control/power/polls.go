@@ -24,7 +24,7 @@ func (s *Service) stopPollsInTheWay(ctx context.Context) error {
 		return nil
 	}
 	return s.Read(ctx, "looking for power actions", func(r *db.ReadTx) error {
-		acting, err := db.Select[string](r, actingBMCsQuery, true, db.Micros(s.Now()))
+		acting, err := db.Select[string](r, actingBMCsQuery, true, s.Now())
 		slices.Sort(acting)
 		for stop, id := range polls {
 			if _, found := slices.BinarySearch(acting, id.(string)); found {

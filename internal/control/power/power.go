@@ -118,7 +118,7 @@ func findReportedBMC(from db.Querier, uuid string) (string, error) {
 // PowerStates returns one page of the machines that have a BMC.
 func (s *Service) PowerStates(ctx context.Context, f api.PowerFilter) (api.Page[api.MachinePower], error) {
 	now := s.Now()
-	return db.QueryPage(ctx, s.DB, "listing power states", bmcList.Page(f.Paging), func(scan func(...any) error) (api.MachinePower, error) {
+	return db.QueryPage(ctx, s.DB, "listing power states", bmcList.Page(f.Paging), func(scan db.Scan) (api.MachinePower, error) {
 		b, err := store.ScanBMC(scan)
 		if err != nil {
 			return api.MachinePower{}, err

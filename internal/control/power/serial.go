@@ -94,7 +94,7 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 
 // Reserve stores the session for the transaction's caller, and audits that with the given detail.
 func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, detail db.Detail) (err error) {
-	if _, err := t.Exec(expireSerialQuery, db.Micros(t.Now), db.Micros(clock.Horizon(t.Now, serialLease))); err != nil {
+	if _, err := t.Exec(expireSerialQuery, t.Now, clock.Horizon(t.Now, serialLease)); err != nil {
 		return err
 	}
 	var other, holder string
@@ -117,7 +117,7 @@ func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, d
 	if open >= maxSerialSessions {
 		return api.Problemf(api.CodeConflict, "cannot open the serial console of %s: %d serial consoles are open, which is the limit; close one", session.Title, open)
 	}
-	if _, err := t.Exec(addSerialQuery, session.ID, session.Target, t.Caller.String(), t.Caller.TokenID, db.Micros(t.Now.Add(serialLease))); err != nil {
+	if _, err := t.Exec(addSerialQuery, session.ID, session.Target, t.Caller.String(), t.Caller.TokenID, t.Now.Add(serialLease)); err != nil {
 		return err
 	}
 	_, err = t.Audit(ActionOpenSerialConsole, session.Subject, detail)
@@ -251,7 +251,7 @@ func (s *Service) KeepSerialSession(id string) func(context.Context) error {
 		renewed = now
 		return s.Write(ctx, "renewing a serial console session", now, api.SystemCaller, func(t *store.Tx) error {
 			t.LastSeenOnly = true
-			_, err := t.Exec(extendSerialQuery, id, db.Micros(now.Add(serialLease)))
+			_, err := t.Exec(extendSerialQuery, id, now.Add(serialLease))
 			return err
 		})
 	}

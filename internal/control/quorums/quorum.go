@@ -310,7 +310,7 @@ func sortQuorumNodes(all []membership.Node) []membership.Node {
 
 // findQuorumNodes returns the nodes that a query with selectQuorumNodes selects, sorted by ID.
 func findQuorumNodes(from db.Querier, q *db.Query, args ...any) (all []membership.Node, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) (err error) {
+	err = from.Each(q, args, func(scan db.Scan) (err error) {
 		var n membership.Node
 		var report string
 		if n.Node, err = store.ScanNode(db.WithColumns(scan, &n.Standing, &report, &n.HasEncryptedDisks)); err == nil && report != "" {

@@ -47,7 +47,7 @@ func restoreGrant(c lostChange) (outcome, error) {
 
 func revokeGrant(c lostChange) (outcome, error) {
 	g := detailOf[lostGrant](c)
-	n, err := c.Exec(revokeGrantQuery, g.Role, db.Micros(c.Now))
+	n, err := c.Exec(revokeGrantQuery, g.Role, c.Now)
 	if err == nil && n > 0 {
 		_, err = c.Audit("revoke_grant", store.NodeSubject(c.name), db.Detail{"provider": g.Provider, "role": g.Role})
 	}

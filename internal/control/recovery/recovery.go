@@ -48,7 +48,7 @@ ON CONFLICT (node_id) DO UPDATE SET restored = TRUE, accepted = FALSE, digests =
 )
 
 func putState(t *store.Tx, st history.State) error {
-	_, err := t.Exec(putRecoveryQuery, st.Active, db.Micros(st.Since), st.Cause, st.RestoredSeq, db.Micros(st.RestoredAt), st.Lost.String(), st.Resumed, st.Journaled)
+	_, err := t.Exec(putRecoveryQuery, st.Active, st.Since, st.Cause, st.RestoredSeq, st.RestoredAt, st.Lost.String(), st.Resumed, st.Journaled)
 	return err
 }
 
@@ -217,7 +217,7 @@ func (s *Service) LatestRecovery(ctx context.Context) (out api.Recovery, err err
 		}
 		out = api.Recovery{Active: st.Active, Since: st.Since, Cause: st.Cause, RestoredSeq: st.RestoredSeq, RestoredAt: st.RestoredAt,
 			LostSeq: st.Lost.Seq, LostAt: st.Lost.At, LostChanges: []api.LostChange{}, RevocationsUnknown: !st.Since.IsZero() && !st.Journaled}
-		return r.Each(listLostChangesQuery, nil, func(scan func(...any) error) error {
+		return r.Each(listLostChangesQuery, nil, func(scan db.Scan) error {
 			c, err := db.Document[api.LostChange](scan)
 			if len(out.LostChanges) < api.MaxRecoveryItems || c.Revocation == api.RevocationNotRepeated {
 				out.LostChanges = append(out.LostChanges, c)
@@ -232,7 +232,7 @@ func (s *Service) LatestRecovery(ctx context.Context) (out api.Recovery, err err
 // holdAllNodes records each node's generation as of a time. A node whose agent turns out to
 // have a higher one has a declaration that the database lost.
 func holdAllNodes(t *store.Tx, asOf time.Time) error {
-	_, err := t.Exec(holdAllNodesQuery, db.Micros(asOf))
+	_, err := t.Exec(holdAllNodesQuery, asOf)
 	return err
 }
 

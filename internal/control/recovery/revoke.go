@@ -51,11 +51,11 @@ DELETE FROM tokens WHERE operator IN (SELECT name FROM operators WHERE issuer <>
 // longer knows whether they were used or ended: the tokens of machines and booters, enrollment windows,
 // approval codes, rescue mode, power actions, and approvals to wipe disks.
 func withdrawSingleUse(t *store.Tx) error {
-	if _, err := t.Exec(revokeUnusedTokensQuery, db.Micros(t.Now), t.Caller.String()); err != nil {
+	if _, err := t.Exec(revokeUnusedTokensQuery, t.Now, t.Caller.String()); err != nil {
 		return err
 	}
 	for _, q := range endDeadlinesQueries {
-		if _, err := t.Exec(q, db.Micros(t.Now)); err != nil {
+		if _, err := t.Exec(q, t.Now); err != nil {
 			return err
 		}
 	}
@@ -244,7 +244,7 @@ func supersedeMachine(c lostChange) (outcome, error) {
 	if c.kind != "node" {
 		return disableMachine(c)
 	}
-	n, err := c.Exec(store.CountTakeoverQuery, c.name, db.Micros(c.Now))
+	n, err := c.Exec(store.CountTakeoverQuery, c.name, c.Now)
 	return repeated(n > 0, "the module certificates of the node's previous machine are revoked"), err
 }
 
@@ -369,6 +369,6 @@ func retireAuthoritiesBefore(t *store.Tx, version int64) (bool, error) {
 	if err != nil || int64(len(all)) < version {
 		return false, err
 	}
-	_, err = t.Exec(keys.RetireAuthoritiesQuery, version, db.Micros(t.Now))
+	_, err = t.Exec(keys.RetireAuthoritiesQuery, version, t.Now)
 	return true, err
 }

@@ -95,7 +95,7 @@ func supersedeMachine(t *store.Tx, old *store.Machine, f lifecycle.Facts, by str
 	if err := t.UpdateOne(transferNodeQuery, old.Node.ID, by, old.UUID, string(api.NodeInitializing), seq); err != nil {
 		return err
 	}
-	if err := t.UpdateOne(store.CountTakeoverQuery, old.Node.ID, db.Micros(t.Now)); err != nil {
+	if err := t.UpdateOne(store.CountTakeoverQuery, old.Node.ID, t.Now); err != nil {
 		return err
 	}
 	if err := t.EndMembership(old.UUID); err != nil {

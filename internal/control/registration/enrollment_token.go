@@ -35,7 +35,7 @@ WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2`)
 UPDATE enrollment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL`)
 )
 
-func scanToken(scan func(...any) error, now time.Time) (e enrollmentToken, err error) {
+func scanToken(scan db.Scan, now time.Time) (e enrollmentToken, err error) {
 	err = scan(&e.ID, &e.SecretHash, &e.Comment, &e.AsNode, &e.CreatedAt, &e.CreatedBy, &e.ExpiresAt,
 		&e.UsedAt, &e.UsedBy, &e.NonceHash, &e.AgentKeyID, &e.RevokedAt, &e.RevokedBy)
 	switch {
@@ -70,7 +70,7 @@ func (s *Service) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFil
 			string(f.State), now)
 	}
 	q.Search(f.Search, "id", "comment")
-	return db.QueryPage(ctx, s.DB, "listing enrollment tokens", q, func(scan func(...any) error) (api.EnrollmentToken, error) {
+	return db.QueryPage(ctx, s.DB, "listing enrollment tokens", q, func(scan db.Scan) (api.EnrollmentToken, error) {
 		e, err := scanToken(scan, now)
 		return e.EnrollmentToken, err
 	})
@@ -148,7 +148,7 @@ func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duratio
 	now := t.Store.CredentialTime(t.Now)
 	issued.EnrollmentToken = api.EnrollmentToken{ID: id, State: api.TokenUnused, Comment: n.Comment, AsNode: n.AsNode,
 		CreatedAt: now, CreatedBy: t.Caller.String(), ExpiresAt: now.Add(ttl)}
-	if _, err := t.Exec(addTokenQuery, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, db.Micros(now), issued.CreatedBy, db.Micros(issued.ExpiresAt)); err != nil {
+	if _, err := t.Exec(addTokenQuery, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, now, issued.CreatedBy, issued.ExpiresAt); err != nil {
 		return issued, nil, err
 	}
 	d := db.Detail{"expires_at": issued.ExpiresAt, "comment": n.Comment, "as_node": n.AsNode}
@@ -199,7 +199,7 @@ func (op Operations) RevokeEnrollmentToken(ctx context.Context, id string) error
 		if _, err := t.Audit("revoke_token", TokenSubject(id), db.Detail{"comment": e.Comment}); err != nil {
 			return err
 		}
-		return t.UpdateOne(revokeTokenQuery, id, db.Micros(t.Now), op.by.String())
+		return t.UpdateOne(revokeTokenQuery, id, t.Now, op.by.String())
 	})
 }
 
@@ -392,7 +392,7 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 		d["again"] = true
 		err = t.UpdateOne(replaceTokenKeyQuery, e.ID, e.AgentKeyID, r.BoundKeyID)
 	} else {
-		err = t.UpdateOne(useTokenQuery, e.ID, db.Micros(t.Now), m.UUID, store.HashSecret(q.Nonce), r.BoundKeyID)
+		err = t.UpdateOne(useTokenQuery, e.ID, t.Now, m.UUID, store.HashSecret(q.Nonce), r.BoundKeyID)
 	}
 	if err != nil {
 		return reply, err

@@ -114,7 +114,7 @@ func (op Operations) OpenWindow(ctx context.Context, k api.WindowKind, n api.Ope
 		if n.Count != nil {
 			slots = int64(*n.Count)
 		}
-		if _, err := t.Exec(setWindowQuery, string(k), op.by.String(), db.Micros(t.Now), db.Micros(closes), slots, seq); err != nil {
+		if _, err := t.Exec(setWindowQuery, string(k), op.by.String(), t.Now, closes, slots, seq); err != nil {
 			return err
 		}
 		w, err = findWindow(t, k, t.Now)
@@ -159,7 +159,7 @@ func endWindow(t *store.Tx, w api.Window, how api.WindowEnded, action string) er
 	if how == api.WindowExpired {
 		at = *w.ClosesAt
 	}
-	return t.UpdateOne(markWindowEndedQuery, string(w.Kind), string(how), db.Micros(at), seq)
+	return t.UpdateOne(markWindowEndedQuery, string(w.Kind), string(how), at, seq)
 }
 
 // ExpireWindow records that an enrollment window has expired. This is only for the
@@ -187,7 +187,7 @@ func takeSlot(t *store.Tx, w api.Window, uuid string) error {
 	if err != nil {
 		return err
 	}
-	if err := t.UpdateOne(useWindowSlotQuery, string(w.Kind), db.Micros(t.Now), seq); err != nil || !last {
+	if err := t.UpdateOne(useWindowSlotQuery, string(w.Kind), t.Now, seq); err != nil || !last {
 		return err
 	}
 	return endWindow(t, w, api.WindowUsedUp, "use_up_window")

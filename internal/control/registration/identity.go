@@ -83,7 +83,7 @@ func (op Operations) AddSharedIdentity(ctx context.Context, a api.SharedIdentity
 	}
 	a.Value, a.Builtin, a.AddedBy, a.AddedAt = value, false, op.by.String(), &now
 	err = op.Write(ctx, "adding a shared identity", now, op.by, func(t *store.Tx) error {
-		if n, err := t.Exec(addSharedIdentityQuery, string(a.Kind), a.Value, a.Vendor, a.Comment, a.AddedBy, db.Micros(now)); err != nil || n == 0 {
+		if n, err := t.Exec(addSharedIdentityQuery, string(a.Kind), a.Value, a.Vendor, a.Comment, a.AddedBy, now); err != nil || n == 0 {
 			return err
 		}
 		_, err := t.Audit("share", "shared-identity/"+string(a.Kind)+"/"+a.Value, db.Detail{"vendor": a.Vendor, "comment": a.Comment})

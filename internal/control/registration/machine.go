@@ -304,7 +304,7 @@ func (s *Service) Machines(ctx context.Context, f api.MachineFilter) (api.Page[a
 		db.EqualOneOf(q, "state", "state", f.State, api.MachineStates)
 	}
 	q.Search(f.Search, "machine_id", "server_uuid", "uuid", "serial", "product", "macs")
-	return db.QueryPage(ctx, s.DB, "listing machines", q, func(scan func(...any) error) (api.Machine, error) {
+	return db.QueryPage(ctx, s.DB, "listing machines", q, func(scan db.Scan) (api.Machine, error) {
 		m, _, err := store.ScanHardware(scan)
 		return m, err
 	})

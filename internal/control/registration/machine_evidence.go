@@ -24,7 +24,7 @@ WHERE e.kind = 'mac' AND e.value IN %s AND m.state = 'known'`)
 // are ignored.
 func findConflict(t *store.Tx, uuid string, sh *inventory.Shared, evidence inventory.Evidence, except ...string) (*store.Machine, inventory.Verdict, error) {
 	var holders []string
-	addHolder := func(scan func(...any) error) error {
+	addHolder := func(scan db.Scan) error {
 		holders = append(holders, "")
 		return scan(&holders[len(holders)-1])
 	}
@@ -194,7 +194,7 @@ var (
 )
 
 func hardwareSeq(t *store.Tx, id string) (found bool, seq int64, err error) {
-	err = t.Each(store.HardwareByIDQuery, []any{id}, func(scan func(...any) error) error {
+	err = t.Each(store.HardwareByIDQuery, []any{id}, func(scan db.Scan) error {
 		found = true
 		_, seq, err = store.ScanHardware(scan)
 		return err

@@ -76,14 +76,14 @@ func addExpectedProgress(from *db.ReadTx, all []api.ExpectedMachine) error {
 		ids[i], at[x.ID] = x.ID, &all[i]
 	}
 	var id, a, b, c string
-	if err := from.EachBatch(expectedRegisteredQuery, ids, func(scan func(...any) error) error {
+	if err := from.EachBatch(expectedRegisteredQuery, ids, func(scan db.Scan) error {
 		err := scan(&id, &a, &b)
 		at[id].State, at[id].NodeID = api.RegistrationState(a), b
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := from.EachBatch(expectedBootRecordsQuery, ids, func(scan func(...any) error) error {
+	if err := from.EachBatch(expectedBootRecordsQuery, ids, func(scan db.Scan) error {
 		err := scan(&id, &a, &b)
 		if x := at[id]; x.ServerUUID == "" {
 			x.Note = fmt.Sprintf("NIC %s requested a network boot and is %s", a, b)
@@ -92,7 +92,7 @@ func addExpectedProgress(from *db.ReadTx, all []api.ExpectedMachine) error {
 	}); err != nil {
 		return err
 	}
-	return from.EachBatch(expectedAnomaliesQuery, ids, func(scan func(...any) error) error {
+	return from.EachBatch(expectedAnomaliesQuery, ids, func(scan db.Scan) error {
 		err := scan(&id, &a, &b, &c)
 		if x := at[id]; x.ServerUUID != b {
 			x.Note = fmt.Sprintf("machine %s has appeared: %s (muster machine show %s)", b, c, a)
@@ -193,7 +193,7 @@ func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep
 func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 	type holder struct{ node, uuid string }
 	byHostname := map[string]holder{}
-	if err := t.Each(liveHostnamesQuery, nil, func(scan func(...any) error) error {
+	if err := t.Each(liveHostnamesQuery, nil, func(scan db.Scan) error {
 		var h holder
 		var name string
 		err := scan(&h.node, &h.uuid, &name)
@@ -249,7 +249,7 @@ func saveExpected(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) e
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(putExpectedQuery, x.ID, string(document), r.Hostname, db.Micros(t.Now), t.Caller.String(), seq); err != nil {
+	if _, err := t.Exec(putExpectedQuery, x.ID, string(document), r.Hostname, t.Now, t.Caller.String(), seq); err != nil {
 		return err
 	}
 	if err := putExpectedEvidence(t, x); err != nil {

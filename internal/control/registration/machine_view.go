@@ -82,7 +82,7 @@ func (s *Service) findAllRecords(r *db.ReadTx) (all status.Records, err error) {
 	if err != nil {
 		return all, err
 	}
-	err = r.Each(allNodesQuery, nil, func(scan func(...any) error) error {
+	err = r.Each(allNodesQuery, nil, func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
 		n.Link = links[n.ID]
 		all.Nodes = append(all.Nodes, n)
@@ -93,7 +93,7 @@ func (s *Service) findAllRecords(r *db.ReadTx) (all status.Records, err error) {
 
 func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]status.Hardware, error) {
 	newest := make(map[string]inventorySummary, len(v.inventories))
-	if err := r.Each(allCollectionsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(allCollectionsQuery, nil, func(scan db.Scan) error {
 		var uuid string
 		var k inventorySummary
 		err := scan(&uuid, &k.number, &k.collectedAt)

@@ -158,7 +158,7 @@ func saveAnnouncement(t *store.Tx, m *store.Machine, next lifecycle.State, a api
 		reply.Survey, err = saveAwaitingMachine(t, m, next, a, info)
 		return reply, err
 	}
-	if _, err := t.Exec(store.TouchRegistrationQuery, m.UUID, db.Micros(t.Now)); err != nil {
+	if _, err := t.Exec(store.TouchRegistrationQuery, m.UUID, t.Now); err != nil {
 		return reply, err
 	}
 	if m.StoredState == api.SettingUp && m.Registration.SessionID != a.Session {

@@ -41,7 +41,7 @@ func (s *Service) StateHistory(ctx context.Context, serverUUID string) (all []ap
 	}
 	err = s.Read(ctx, "reading a registration's history", func(r *db.ReadTx) error {
 		all = nil
-		return r.Each(machineAuditQuery, []any{store.RegistrationSubject(uuid), store.RegistrationSubject(api.SwapUUID(uuid))}, func(scan func(...any) error) error {
+		return r.Each(machineAuditQuery, []any{store.RegistrationSubject(uuid), store.RegistrationSubject(api.SwapUUID(uuid))}, func(scan db.Scan) error {
 			e, err := db.ScanAuditEntry(scan)
 			if err == nil {
 				all, err = lifecycle.Extend(all, e)

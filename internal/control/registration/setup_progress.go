@@ -145,7 +145,7 @@ func (s *Service) InstallProgressSince(ctx context.Context, seen map[string]int6
 	err = s.Snapshot(ctx, "following installs", func(r *db.ReadTx) error {
 		logs, next = nil, map[string]int64{}
 		var moved []api.InstallLog
-		if err := r.Each(runningLogsQuery, nil, func(scan func(...any) error) error {
+		if err := r.Each(runningLogsQuery, nil, func(scan db.Scan) error {
 			l, err := store.ScanInstallLog(scan)
 			next[l.OperationID] = l.Last
 			if l.Last > seen[l.OperationID] {

@@ -19,7 +19,7 @@ SELECT host, last_seen, clock_offset_ms, lag FROM replicas WHERE replica_id <> $
 func (s *Service) LoadLag(ctx context.Context) error {
 	since := s.Now().Add(-s.set.clockOffset() - lagReportLifetime)
 	reports, err := db.Load(ctx, s.Read, "reading the replicas' lag", func(tx *db.ReadTx) ([]presence.Report, error) {
-		return db.Collect(tx, lagQuery, []any{s.set.id, db.Micros(since)}, scanLag)
+		return db.Collect(tx, lagQuery, []any{s.set.id, since}, scanLag)
 	})
 	if err == nil {
 		s.Presence.Lag.SetReported(s.Now(), reports)
@@ -28,7 +28,7 @@ func (s *Service) LoadLag(ctx context.Context) error {
 }
 
 // scanLag returns a report with times by its replica's own clock.
-func scanLag(scan func(...any) error) (r presence.Report, err error) {
+func scanLag(scan db.Scan) (r presence.Report, err error) {
 	var host string
 	var offsetMillis int64
 	err = scan(&host, &r.At, &offsetMillis, db.JSON(&r.Periods))

@@ -244,12 +244,12 @@ func (s *Service) SaveReplica(ctx context.Context, r api.Replica) error {
 		behind, _ = json.Marshal(periods) // it has only times and strings
 	}
 	return s.WriteBookkeeping(ctx, "saving a replica's report", saveReplicaQuery,
-		r.ID, r.Host, r.URL, r.Version, db.Micros(r.StartedAt), db.Micros(r.LastSeen), r.ClockOffsetMillis, r.Status == api.ReplicaStopped, r.NodeID, string(behind))
+		r.ID, r.Host, r.URL, r.Version, r.StartedAt, r.LastSeen, r.ClockOffsetMillis, r.Status == api.ReplicaStopped, r.NodeID, string(behind))
 }
 
 // deleteReplica deletes a replica, unless it has reported since r was read.
 func (s *Service) deleteReplica(ctx context.Context, r api.Replica) error {
-	return s.WriteBookkeeping(ctx, "deleting an expired replica", dropReplicaQuery, r.ID, db.Micros(r.LastSeen))
+	return s.WriteBookkeeping(ctx, "deleting an expired replica", dropReplicaQuery, r.ID, r.LastSeen)
 }
 
 // listReplicas returns every stored replica with its status at now, which is by the database
@@ -262,7 +262,7 @@ func (s *Service) listReplicas(ctx context.Context, now time.Time) ([]api.Replic
 
 // FindReplicas is listReplicas within a transaction.
 func FindReplicas(from db.Querier, now time.Time) ([]api.Replica, error) {
-	return db.Collect(from, allReplicasQuery, nil, func(scan func(...any) error) (r api.Replica, err error) {
+	return db.Collect(from, allReplicasQuery, nil, func(scan db.Scan) (r api.Replica, err error) {
 		var stopped bool
 		err = scan(&stopped, db.Fields(&r))
 		r.Status = api.ReplicaRunning

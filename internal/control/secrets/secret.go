@@ -58,7 +58,7 @@ func findSecretUses(from db.Querier, maxNodes int, all ...*api.Secret) error {
 				x.Modules = append(x.Modules, v.Name)
 			}
 		}
-		if err := from.Each(secretUsersQuery, []any{x.Name, maxNodes + 1}, func(scan func(...any) error) error {
+		if err := from.Each(secretUsersQuery, []any{x.Name, maxNodes + 1}, func(scan db.Scan) error {
 			if x.MoreNodes = len(x.Nodes) == maxNodes; x.MoreNodes {
 				return nil
 			}
@@ -312,7 +312,7 @@ func PutSecret(t *store.Tx, x *api.Secret, value string) error {
 		return err
 	}
 	x.Version, x.SetAt, x.SetBy = x.Version+1, t.Now, t.Caller.String()
-	if _, err := t.Exec(putSecretQuery, x.Name, x.Version, sealed, db.Micros(t.Now), x.SetBy, first, digests); err != nil {
+	if _, err := t.Exec(putSecretQuery, x.Name, x.Version, sealed, t.Now, x.SetBy, first, digests); err != nil {
 		return err
 	}
 	_, err = t.Audit(ActionSetSecret, "secret/"+x.Name, db.Detail{"version": x.Version, "nodes": len(x.Nodes)})

@@ -231,7 +231,7 @@ func FindKeyHolder(from db.Querier, nodeID string) (store.KeyHolder, error) {
 
 // putKeyHolder stores a node's row.
 func putKeyHolder(t *store.Tx, h store.KeyHolder) error {
-	_, err := t.Exec(putKeyHolderQuery, h.NodeID, string(h.State), db.Micros(h.ChangedAt), h.ChangedBy, h.ReplicaID, h.Login)
+	_, err := t.Exec(putKeyHolderQuery, h.NodeID, string(h.State), h.ChangedAt, h.ChangedBy, h.ReplicaID, h.Login)
 	return err
 }
 

@@ -116,7 +116,7 @@ func lacksFix(versions map[string]string, u api.PackageUpdate) bool {
 // findInsecure returns the names of the packages that markInsecure has recorded, by the image's digest.
 func findInsecure(from db.Querier) (map[string][]string, error) {
 	all := map[string][]string{}
-	err := from.Each(insecurePackagesQuery, nil, func(scan func(...any) error) error {
+	err := from.Each(insecurePackagesQuery, nil, func(scan db.Scan) error {
 		var digest, names string
 		err := scan(&digest, &names)
 		all[digest] = strings.Fields(names)

@@ -35,7 +35,7 @@ func AddList(t *store.Tx, s api.Software) error {
 	for _, p := range s.Packages { // admission has replaced tabs and line breaks
 		packages.WriteString(p.Name + "\t" + p.Arch + "\t" + p.Version + "\t" + p.SourceVersion + "\t" + p.Source + "\n")
 	}
-	if _, err := t.Exec(addListQuery, s.ListDigest, db.Micros(t.Now), string(updates), packages.String()); err != nil {
+	if _, err := t.Exec(addListQuery, s.ListDigest, t.Now, string(updates), packages.String()); err != nil {
 		return err
 	}
 	return markInsecure(t, s)
@@ -52,7 +52,7 @@ func UseList(t *store.Tx, nodeID, digest string) error {
 	} else if !found {
 		return ErrNoList
 	}
-	if _, err := t.Exec(useListQuery, nodeID, digest, db.Micros(t.Now)); err != nil {
+	if _, err := t.Exec(useListQuery, nodeID, digest, t.Now); err != nil {
 		return err
 	}
 	_, err := t.Exec(dropListQuery, previous)

@@ -24,7 +24,7 @@ var (
 WHERE n.node_id > $1 AND n.state <> 'decommissioned' AND n.policy <> 'expunged' ORDER BY n.node_id LIMIT $2`)
 )
 
-func scanSoftware(scan func(...any) error) (s api.NodeSoftware, err error) {
+func scanSoftware(scan db.Scan) (s api.NodeSoftware, err error) {
 	var reportedAt int64
 	var summary []byte
 	if err := scan(&s.NodeID, &s.Hostname, &reportedAt, &summary); err != nil || reportedAt == 0 {

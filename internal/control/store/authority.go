@@ -45,7 +45,7 @@ func (t *Tx) AddAuthority(a Authority) error {
 	if err != nil {
 		return err
 	}
-	_, err = t.Exec(addAuthorityQuery, a.Version, string(a.Certificate), sealed, db.Micros(t.Now))
+	_, err = t.Exec(addAuthorityQuery, a.Version, string(a.Certificate), sealed, t.Now)
 	return err
 }
 

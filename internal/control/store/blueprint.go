@@ -60,7 +60,7 @@ func findDocument(r db.Querier, number int64, id string, known *api.Blueprint) (
 	if b.ID == id {
 		return b, nil
 	}
-	err := r.Each(blueprintChainQuery, []any{number, b.ID}, func(scan func(...any) error) (err error) {
+	err := r.Each(blueprintChainQuery, []any{number, b.ID}, func(scan db.Scan) (err error) {
 		var whole bool
 		var document []byte
 		if err := scan(&whole, &document); err != nil {

@@ -126,7 +126,7 @@ func FindBootersElsewhere(from db.Querier, serverUUID string) (map[string]bool, 
 // FindBooterStatuses returns the latest status of every booter, sorted by name. LastSeen is nil for
 // one that has never reported.
 func FindBooterStatuses(from db.Querier) ([]api.BooterStatus, error) {
-	return db.Collect(from, booterStatusesQuery, nil, func(scan func(...any) error) (b api.BooterStatus, err error) {
+	return db.Collect(from, booterStatusesQuery, nil, func(scan db.Scan) (b api.BooterStatus, err error) {
 		var name, networks, document string
 		var seen time.Time
 		if err := scan(&name, &networks, &document, &seen); err != nil {

@@ -109,8 +109,8 @@ func (r *BootRecord) rowValues() ([]any, error) {
 	}
 	pi := ImageRefOrZero(r.AssignedImage)
 	return []any{
-		r.MAC, r.Seq, string(r.State), string(r.Mode), db.NullableMicros(r.RescueUntil), r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
-		string(list), db.NullableMicros(r.ProbeSince), r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, db.NullableMicros(r.FirstSeen), db.NullableMicros(r.LastSeen), r.Note,
+		r.MAC, r.Seq, string(r.State), string(r.Mode), r.RescueUntil, r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
+		string(list), r.ProbeSince, r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, r.FirstSeen, r.LastSeen, r.Note,
 		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.Origin, boolToInt(r.Touched), boolToInt(r.Erase), string(conflict), string(r.NoteCause),
 	}, nil
 }

@@ -67,7 +67,7 @@ func (t *Tx) PutBurnIn(b *BurnIn) error {
 	document, err := json.Marshal(b.BurnIn)
 	if err == nil {
 		_, err = t.Exec(putBurnInQuery, b.ServerUUID, b.NodeID, b.ID, int64(b.Seconds), b.Model, string(b.State),
-			db.Micros(b.RequestedAt), db.NullableMicros(b.Deadline), b.Execution, string(document), b.Parts)
+			b.RequestedAt, b.Deadline, b.Execution, string(document), b.Parts)
 	}
 	return err
 }

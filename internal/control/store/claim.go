@@ -63,7 +63,7 @@ func (t *Tx) setClaimState(c *api.Claim, to api.ClaimState, reason, action strin
 		c.Since = t.Now
 	}
 	c.State, c.StateReason = to, reason
-	if err := t.UpdateOne(setClaimQuery, c.ID, string(to), db.Micros(c.Since), reason, string(c.Ended), string(prev)); err != nil {
+	if err := t.UpdateOne(setClaimQuery, c.ID, string(to), c.Since, reason, string(c.Ended), string(prev)); err != nil {
 		return err
 	}
 	_, err := t.Audit(action, ClaimSubject(c.ID), ClaimDetail(c, db.Detail{"from": prev, "to": to, "why": reason}))

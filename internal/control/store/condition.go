@@ -63,7 +63,7 @@ func (t *Tx) ReportConditions(uuid string, r condition.Report) error {
 		return err
 	}
 	if c := u.Check; c != nil {
-		if _, err := t.Exec(putCheckQuery, uuid, string(c.Source), db.Micros(c.CheckedAt), c.Unchecked); err != nil {
+		if _, err := t.Exec(putCheckQuery, uuid, string(c.Source), c.CheckedAt, c.Unchecked); err != nil {
 			return err
 		}
 	}
@@ -182,11 +182,11 @@ func (t *Tx) putCondition(uuid string, c condition.Record) error {
 	var at any
 	var a api.Acknowledgement
 	if c.Acknowledged != nil {
-		a, at = *c.Acknowledged, db.Micros(c.Acknowledged.At)
+		a, at = *c.Acknowledged, c.Acknowledged.At
 	}
 	_, err := t.Exec(putConditionQuery, uuid, string(c.Source), c.Key, string(c.Severity), c.OneTime,
-		c.Message, c.Remedy, c.Occurrence, db.Micros(c.Since), db.Micros(c.ObservedAt), at, a.By, a.Reason,
-		string(c.Phase), db.Micros(c.PhaseSince), int64(c.Returns))
+		c.Message, c.Remedy, c.Occurrence, c.Since, c.ObservedAt, at, a.By, a.Reason,
+		string(c.Phase), c.PhaseSince, int64(c.Returns))
 	return err
 }
 

@@ -184,7 +184,7 @@ func (t *Tx) PutDeclaration(
 	sum := sha256.Sum256(text)
 	out = api.NodeDeclaration{NodeID: nodeID, Generation: next, DeclaredAt: t.Now, DeclaredBy: t.Caller.String(), Declaration: d}
 	out.Declaration.Generation = next
-	if _, err := t.Exec(addDeclarationQuery, nodeID, next, db.Micros(t.Now), out.DeclaredBy, sum[:], sealed, share, o.Planned, o.Lagging, string(modules)); err != nil {
+	if _, err := t.Exec(addDeclarationQuery, nodeID, next, t.Now, out.DeclaredBy, sum[:], sealed, share, o.Planned, o.Lagging, string(modules)); err != nil {
 		return out, err
 	}
 	if _, err := t.Exec(pruneDeclarationsQuery, nodeID, next-MaxDeclarations); err != nil {

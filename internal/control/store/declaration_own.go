@@ -58,7 +58,7 @@ func FindOwnDeclaration(from db.Querier, nodeID string) (o OwnDeclarationRow, er
 // a declaration. They hold only what OpenOwnInEffect needs.
 func FindActiveOwnDeclarations(from db.Querier) (map[string]OwnDeclarationRow, error) {
 	all := map[string]OwnDeclarationRow{}
-	err := from.Each(activeOwnDeclarationsQuery, nil, func(scan func(...any) error) error {
+	err := from.Each(activeOwnDeclarationsQuery, nil, func(scan db.Scan) error {
 		o := OwnDeclarationRow{Found: true}
 		err := scan(&o.nodeID, &o.state, &o.sealed, &o.fallback)
 		o.Reverted = o.state == OwnReverted

@@ -113,7 +113,7 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 			return err
 		}
 		d.ID, d.Policy, d.State = id, to.Policy, to.State
-		if _, err := t.Exec(addDiskQuery, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State), db.Micros(t.Now), seq, d.ToAdopt == nil, d.ToAdopt != nil && policy.Enabled); err != nil {
+		if _, err := t.Exec(addDiskQuery, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State), t.Now, seq, d.ToAdopt == nil, d.ToAdopt != nil && policy.Enabled); err != nil {
 			return err
 		}
 	}

@@ -66,7 +66,7 @@ func (t *Tx) AddErasure(e *api.Erasure) error {
 		return err
 	}
 	names := strings.Join([]string{e.Disk.Serial, e.Disk.WWN, e.NodeName, e.MachineSerial}, " ")
-	if _, err := t.Exec(addErasureQuery, e.ID, e.NodeID, e.Disk.PreciseIdentity(), names, string(e.State), db.Micros(t.Now), deadline, document); err != nil {
+	if _, err := t.Exec(addErasureQuery, e.ID, e.NodeID, e.Disk.PreciseIdentity(), names, string(e.State), t.Now, deadline, document); err != nil {
 		return err
 	}
 	return t.auditErasure(ActionApproveErasure, e, db.Detail{"reason": e.Reason, "attempt": e.Attempt, "plan": e.Digest})

@@ -30,7 +30,7 @@ type DiskHealthRow struct {
 // DiskHealthRows holds rows of the table disk_health.
 type DiskHealthRows map[DiskKey]DiskHealthRow
 
-func (all DiskHealthRows) add(scan func(...any) error) error {
+func (all DiskHealthRows) add(scan db.Scan) error {
 	var k DiskKey
 	var row DiskHealthRow
 	var checked *time.Time

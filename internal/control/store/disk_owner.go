@@ -20,7 +20,7 @@ type DisksInService map[string][]api.NodeDisk
 
 // A BatchQuerier is a transaction of either kind.
 type BatchQuerier interface {
-	EachBatch(q *db.BatchQuery, keys []any, f func(scan func(...any) error) error) error
+	EachBatch(q *db.BatchQuery, keys []any, f func(scan db.Scan) error) error
 }
 
 // FindDisksInService returns the disks in service whose identity one of attached answers to.
@@ -30,7 +30,7 @@ func FindDisksInService(from BatchQuerier, attached ...api.Disk) (DisksInService
 		identities = append(identities, d.Identities()...)
 	}
 	all := DisksInService{}
-	err := from.EachBatch(disksInServiceQuery, db.ColumnOf(identities, func(id string) string { return id }), func(scan func(...any) error) error {
+	err := from.EachBatch(disksInServiceQuery, db.ColumnOf(identities, func(id string) string { return id }), func(scan db.Scan) error {
 		d, err := ScanNodeDisk(scan)
 		all[d.Disk.Identity()] = append(all[d.Disk.Identity()], d)
 		return err

@@ -49,7 +49,7 @@ WHERE r.state IN ('pending', 'disabled') AND r.server_uuid IN %s`)
 
 func findUnapprovedLiveNodes(from *db.ReadTx, uuids []any) (map[string]api.Node, error) {
 	all := map[string]api.Node{}
-	err := from.EachBatch(unapprovedLiveNodesQuery, uuids, func(scan func(...any) error) error {
+	err := from.EachBatch(unapprovedLiveNodesQuery, uuids, func(scan db.Scan) error {
 		var n api.Node
 		err := scan(&n.ServerUUID, &n.ID, &n.State)
 		all[n.ServerUUID] = n

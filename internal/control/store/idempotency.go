@@ -81,7 +81,7 @@ func (s *Store) findUse(r db.Querier, now time.Time, k *IdempotencyKey, keys []L
 		var fingerprint, response []byte
 		var execution string
 		h := k.hashes(key)
-		found, err := r.Get(getIdempotencyKeyQuery, []any{h.lookup, db.Micros(now.Add(-api.IdempotencyTTL))}, &fingerprint, &execution, &response)
+		found, err := r.Get(getIdempotencyKeyQuery, []any{h.lookup, now.Add(-api.IdempotencyTTL)}, &fingerprint, &execution, &response)
 		if err != nil {
 			return nil, err
 		}
@@ -130,7 +130,7 @@ func (t *Tx) writeOnce(ctx context.Context, f func(*Tx) error) error {
 	}
 	h := k.hashes(keys[0])
 	k.recorded.Store(h)
-	if _, err := t.Exec(addIdempotencyKeyQuery, h.lookup, k.caller, last+1, h.fingerprint, k.execution, db.Micros(t.Now)); err != nil || last < MaxIdempotencyKeys {
+	if _, err := t.Exec(addIdempotencyKeyQuery, h.lookup, k.caller, last+1, h.fingerprint, k.execution, t.Now); err != nil || last < MaxIdempotencyKeys {
 		return err
 	}
 	_, err = t.Exec(evictIdempotencyKeysQuery, k.caller, last+1-MaxIdempotencyKeys)
@@ -187,7 +187,7 @@ func (u *IdempotencyKeyUse) DecodeResponse(v any) (bool, error) {
 func (s *Store) PurgeIdempotencyKeys(ctx context.Context, now time.Time) error {
 	return s.Write(ctx, "purging idempotency keys", now, api.SystemCaller, func(t *Tx) error {
 		t.LastSeenOnly = true
-		_, err := t.Exec(purgeIdempotencyKeysQuery, db.Micros(t.Now.Add(-api.IdempotencyTTL)))
+		_, err := t.Exec(purgeIdempotencyKeysQuery, t.Now.Add(-api.IdempotencyTTL))
 		return err
 	})
 }

@@ -33,7 +33,7 @@ const BootsFromNetwork = `r.pi_digest <> '' AND NOT EXISTS (SELECT 1 FROM images
 // boots an initrd-only image from all its NICs. q extends SelectSetupImages.
 func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string]string, error) {
 	initrdOnly := map[string]string{} // image name by digest
-	err := from.Each(StoredImagesQuery, nil, func(scan func(...any) error) error {
+	err := from.Each(StoredImagesQuery, nil, func(scan db.Scan) error {
 		i, err := ScanImage(scan)
 		if i.InitrdOnly() {
 			initrdOnly[i.Digest] = i.Name
@@ -44,7 +44,7 @@ func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string
 		return nil, err
 	}
 	names := map[string]string{}
-	err = from.Each(q, args, func(scan func(...any) error) error {
+	err = from.Each(q, args, func(scan db.Scan) error {
 		var uuid, digest string
 		err := scan(&uuid, &digest)
 		if name, seen := names[uuid]; !seen || name != "" {
@@ -56,7 +56,7 @@ func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string
 }
 
 // ScanImage reads a row of an image's manifest, digest, time of addition and whether it is current.
-func ScanImage(scan func(...any) error) (i api.Image, err error) {
+func ScanImage(scan db.Scan) (i api.Image, err error) {
 	var manifest, digest string
 	var added time.Time
 	var current bool

@@ -39,7 +39,7 @@ func FindKeyHolders(from db.Querier) ([]KeyHolder, error) {
 
 // QueryKeyHolders returns the key holders that q, which extends SelectKeyHolders, selects.
 func QueryKeyHolders(from db.Querier, q *db.Query, args ...any) ([]KeyHolder, error) {
-	return db.Collect(from, q, args, func(scan func(...any) error) (h KeyHolder, err error) {
+	return db.Collect(from, q, args, func(scan db.Scan) (h KeyHolder, err error) {
 		err = scan(&h.NodeID, &h.State, &h.ChangedAt, &h.ChangedBy, &h.ReplicaID, &h.Login, &h.Exposed, &h.Node)
 		h.Exposed = h.Exposed || h.State == api.HolderRevoking
 		return h, err

@@ -122,20 +122,20 @@ func (s *Store) FlushLastSeen(ctx context.Context, now time.Time) error {
 	err := s.Write(ctx, "saving last-seen times", now, api.SystemCaller, func(t *Tx) error {
 		t.LastSeenOnly = true
 		for id, at := range keys {
-			if _, err := t.Exec(touchKeyQuery, id, db.Micros(at)); err != nil {
+			if _, err := t.Exec(touchKeyQuery, id, at); err != nil {
 				return err
 			}
 		}
 		for name, p := range booters {
-			if _, err := t.Exec(setBooterPositionQuery, name, p.Seq, db.Micros(p.At)); err != nil {
+			if _, err := t.Exec(setBooterPositionQuery, name, p.Seq, p.At); err != nil {
 				return err
 			}
 		}
 		for id, at := range machines {
-			if _, err := t.Exec(TouchRegistrationQuery, id, db.Micros(at)); err != nil {
+			if _, err := t.Exec(TouchRegistrationQuery, id, at); err != nil {
 				return err
 			}
-			if _, err := t.Exec(touchNodeQuery, id, db.Micros(at)); err != nil {
+			if _, err := t.Exec(touchNodeQuery, id, at); err != nil {
 				return err
 			}
 		}

@@ -57,7 +57,7 @@ func FindLinksOf(from *db.ReadTx, nodeIDs []any) (map[string]*api.NodeLink, erro
 
 type linksByNode map[string]*api.NodeLink
 
-func (all linksByNode) add(scan func(...any) error) error {
+func (all linksByNode) add(scan db.Scan) error {
 	var id string
 	l, err := scanLink(db.WithColumns(scan, &id))
 	all[id] = l

@@ -100,7 +100,7 @@ func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, reason string
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(matchExpectedQuery, x.ID, r.ServerUUID, db.Micros(t.Now), seq); err != nil {
+	if _, err := t.Exec(matchExpectedQuery, x.ID, r.ServerUUID, t.Now, seq); err != nil {
 		return err
 	}
 	if err := t.attachExpectedBMC(x.ID, r); err != nil {

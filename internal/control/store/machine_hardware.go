@@ -54,7 +54,7 @@ func (t *Tx) PutHardware(m *api.Machine, seq int64, isNew bool) error {
 		return err
 	}
 	if _, err := t.Exec(setMachineQuery, m.ID, string(m.State), m.ServerUUID, m.UUID, inventory.UUIDKey(m.UUID), m.Serial, string(macs), string(disks),
-		m.KeyID, m.Product, m.Case, m.Reason, m.Incumbent, m.BootMAC, m.Source, db.Micros(m.FirstSeen), db.Micros(m.LastSeen), seq); err != nil {
+		m.KeyID, m.Product, m.Case, m.Reason, m.Incumbent, m.BootMAC, m.Source, m.FirstSeen, m.LastSeen, seq); err != nil {
 		return err
 	}
 	if !isNew && m.State != api.MachineConflict {
@@ -102,7 +102,7 @@ func (t *Tx) DeleteHardware(id string) error {
 }
 
 // ScanHardware reads a row of the table machines. seq is the audit entry of its last change.
-func ScanHardware(scan func(...any) error) (m api.Machine, seq int64, err error) {
+func ScanHardware(scan db.Scan) (m api.Machine, seq int64, err error) {
 	var key, labels string
 	err = scan(&m.ID, &m.State, &m.ServerUUID, &m.UUID, &key, &m.Serial, db.JSON(&m.MACs), db.JSON(&m.Disks), &m.KeyID, &m.Product,
 		&m.Case, &m.Reason, &m.Incumbent, &m.BootMAC, &m.Source, &m.FirstSeen, &m.LastSeen, &seq, &m.Note, &m.Kept.Hostname, &labels)

@@ -54,7 +54,7 @@ func storageBudgets(source string) []storageBudget {
 // FindFullStorageBudgets returns the budgets that may refuse the next ordinary machine, in MiB.
 func FindFullStorageBudgets(from db.Querier) (full []api.DiscoveryQuota, err error) {
 	var sources []string
-	err = from.Each(largeTotalsQuery, []any{ratelimit.SourceStorage - ratelimit.LargeMachineStorage}, func(scan func(...any) error) error {
+	err = from.Each(largeTotalsQuery, []any{ratelimit.SourceStorage - ratelimit.LargeMachineStorage}, func(scan db.Scan) error {
 		var source string
 		var used int64
 		if err := scan(&source, &used); err != nil {
@@ -183,6 +183,6 @@ const EndedRetention = 30 * 24 * time.Hour
 // PurgeEnded deletes an ended enrollment token, enrollment window or workload claim. It
 // rechecks the time, because another process may have reopened the window.
 func (t *Tx) PurgeEnded(drop *db.Query, key string) (bool, error) {
-	n, err := t.Exec(drop, key, db.Micros(t.Now.Add(-EndedRetention)))
+	n, err := t.Exec(drop, key, t.Now.Add(-EndedRetention))
 	return n > 0, err
 }

@@ -39,7 +39,7 @@ WHERE node_id = $1 AND policy = $6 AND state = $7`)
 )
 
 // ScanNode reads a row of NodeColumns.
-func ScanNode(scan func(...any) error) (api.Node, error) {
+func ScanNode(scan db.Scan) (api.Node, error) {
 	var n api.Node
 	var fence api.Fence
 	var lost string
@@ -67,7 +67,7 @@ func FindNode(from db.Querier, uuid string) (n api.Node, err error) {
 		}
 		return 1
 	}
-	err = from.Each(nodesByMachineQuery, []any{uuid}, func(scan func(...any) error) error {
+	err = from.Each(nodesByMachineQuery, []any{uuid}, func(scan db.Scan) error {
 		next, err := ScanNode(scan)
 		if n.ID == "" || cmp.Or(cmp.Compare(live(next), live(n)), next.CreatedAt.Compare(n.CreatedAt), cmp.Compare(next.ID, n.ID)) > 0 {
 			n = next
@@ -118,7 +118,7 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 	}
 	*n = api.Node{ID: id, ServerUUID: m.Registration.ServerUUID, Hostname: m.Registration.Hostname, Policy: next.NodePolicy, State: next.NodeState, CreatedAt: t.Now, LastSeen: &t.Now}
 	m.Registration.NodeID = id
-	if _, err = t.Exec(addNodeQuery, id, n.ServerUUID, n.Hostname, string(n.Policy), string(n.State), db.Micros(t.Now), db.Micros(t.Now), seq); err != nil {
+	if _, err = t.Exec(addNodeQuery, id, n.ServerUUID, n.Hostname, string(n.Policy), string(n.State), t.Now, t.Now, seq); err != nil {
 		return err
 	}
 	t.newNodes = append(t.newNodes, *n)

@@ -33,7 +33,7 @@ const (
 
 // QueueCommand stores a command, with the node policy that was in effect when it was issued.
 func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePolicy) error {
-	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), db.Micros(t.Now), cmp.Or(t.Cause.By, t.Caller.String()), string(wanted)); err != nil {
+	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), t.Now, cmp.Or(t.Cause.By, t.Caller.String()), string(wanted)); err != nil {
 		return err
 	}
 	_, err := t.Audit(ActionCommand, NodeSubject(nodeID), db.Detail{"verb": kind})

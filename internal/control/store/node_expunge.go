@@ -46,7 +46,7 @@ func FindTombstone(from db.Querier, uuid string) (*Tombstone, error) {
 type tombstones map[string]*api.Expunged
 
 // add reads a row of selectTombstones.
-func (all tombstones) add(scan func(...any) error) error {
+func (all tombstones) add(scan db.Scan) error {
 	var uuid string
 	x := new(api.Expunged)
 	err := scan(&uuid, db.Fields(x))
@@ -83,7 +83,7 @@ func (t *Tx) saveTombstone(m *Machine, next lifecycle.State, seq int64) error {
 	switch {
 	case next.Tombstone == lifecycle.Tombstoned && m.Tombstone == nil:
 		m.Tombstone = &Tombstone{api.Expunged{At: t.Now, By: t.Caller.String(), Reason: m.ExpungeReason, Seq: seq}, m.Node.ID}
-		_, err := t.Exec(addTombstoneQuery, m.UUID, m.Node.ID, db.Micros(t.Now), t.Caller.String(), m.ExpungeReason, seq)
+		_, err := t.Exec(addTombstoneQuery, m.UUID, m.Node.ID, t.Now, t.Caller.String(), m.ExpungeReason, seq)
 		return err
 	case next.Tombstone == lifecycle.NoTombstone && m.Tombstone != nil:
 		m.Tombstone = nil

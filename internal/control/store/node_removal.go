@@ -147,12 +147,12 @@ func (t *Tx) EndPlacements(m *Machine, to api.PlacementState) error {
 		if err != nil {
 			return err
 		}
-		if err := t.UpdateOne(setPlacementQuery, p.ID, string(to), db.Micros(t.Now), seq, string(p.State)); err != nil {
+		if err := t.UpdateOne(setPlacementQuery, p.ID, string(to), t.Now, seq, string(p.State)); err != nil {
 			return err
 		}
 	}
 	if len(h.Moves) > 0 {
-		_, err := t.Exec(failMovesQuery, m.Node.ID, db.Micros(t.Now))
+		_, err := t.Exec(failMovesQuery, m.Node.ID, t.Now)
 		return err
 	}
 	return nil

@@ -109,7 +109,7 @@ func (b *BMC) OffSince(since, now time.Time) bool {
 }
 
 // ScanBMC reads a row of SelectBMCs.
-func ScanBMC(scan func(...any) error) (*BMC, error) {
+func ScanBMC(scan db.Scan) (*BMC, error) {
 	b := new(BMC)
 	err := scan(&b.ID, &b.ServerUUID, &b.ExpectedID, db.JSON(&b.BMC), &b.Sealed, &b.State, &b.ObservedAt,
 		&b.Error, &b.Failures, db.JSON(&b.Operation), &b.DueAt, &b.LeasedUntil, &b.Polling, &b.Ownership, &b.Hostname)
@@ -178,8 +178,8 @@ func (t *Tx) PutBMC(b *BMC) error {
 	if err != nil {
 		return err
 	}
-	_, err = t.Exec(putBMCQuery, b.ID, b.ServerUUID, b.ExpectedID, string(document), b.Sealed, string(b.State), db.Micros(b.ObservedAt), b.Error, b.Failures,
-		string(operation), b.Operation.IsPending(), db.Micros(b.DueAt), db.Micros(b.LeasedUntil), b.Polling)
+	_, err = t.Exec(putBMCQuery, b.ID, b.ServerUUID, b.ExpectedID, string(document), b.Sealed, string(b.State), b.ObservedAt, b.Error, b.Failures,
+		string(operation), b.Operation.IsPending(), b.DueAt, b.LeasedUntil, b.Polling)
 	return err
 }
 
@@ -292,7 +292,7 @@ func (t *Tx) endPowerControl(m *Machine, old, next lifecycle.State) error {
 // openFence starts the wait for evidence that a node has stopped.
 func (t *Tx) openFence(n *api.Node) error {
 	n.Fence = &api.Fence{Evidence: api.FencePending, Since: t.Now}
-	return t.UpdateOne(openFenceQuery, n.ID, db.Micros(t.Now))
+	return t.UpdateOne(openFenceQuery, n.ID, t.Now)
 }
 
 // recordRevokedKey records a machine's agent key. Its earlier keys may have been revoked
@@ -301,6 +301,6 @@ func (t *Tx) recordRevokedKey(m *Machine) error {
 	if _, err := t.Exec(detachRevokedKeysQuery, m.UUID); err != nil {
 		return err
 	}
-	_, err := t.Exec(recordRevokedKeyQuery, m.UUID, db.Micros(t.Now), m.Node.ID)
+	_, err := t.Exec(recordRevokedKeyQuery, m.UUID, t.Now, m.Node.ID)
 	return err
 }

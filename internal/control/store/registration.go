@@ -105,11 +105,11 @@ func (r *Registration) rowValues() ([]any, error) {
 	pi := ImageRefOrZero(r.AssignedImage)
 	return []any{
 		r.ServerUUID, r.rev, string(r.State), string(r.EnrollmentMethod), r.Hostname, r.Manufacturer, r.Product, r.Serial, text(r.MACs), r.NodeID,
-		db.Micros(r.RegisteredAt), db.Micros(r.LastSeen), db.NullableMicros(r.ApprovedAt), db.NullableMicros(r.RefreshedAt),
-		nilIfEmpty(r.CodeHash), db.NullableMicros(r.ApprovalCodeExpires), nilIfEmpty(r.UsedCodeHash), nilIfEmpty(r.PollHash), r.BoundKeyID, string(r.CredentialState),
+		r.RegisteredAt, r.LastSeen, r.ApprovedAt, r.RefreshedAt,
+		nilIfEmpty(r.CodeHash), r.ApprovalCodeExpires, nilIfEmpty(r.UsedCodeHash), nilIfEmpty(r.PollHash), r.BoundKeyID, string(r.CredentialState),
 		r.AnnouncedMAC, r.SessionID, r.SourceAddress, r.AnnouncedKey,
-		r.SetupAttempt, db.NullableMicros(r.SetupDeadline), string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
-		pi.Name, pi.Digest, layout, db.NullableMicros(r.SurveyedAt), r.SurveySession, text(r.Disks),
+		r.SetupAttempt, r.SetupDeadline, string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
+		pi.Name, pi.Digest, layout, r.SurveyedAt, r.SurveySession, text(r.Disks),
 		r.ConsolePort, r.ConsolePin, text(r.Conflicts), r.AgentVersion, r.Seq, r.wasDisabled,
 		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason, r.SurveyError, r.ReportedHostname, text(r.Warnings),
 	}, encodeErr
@@ -303,7 +303,7 @@ func (s *Store) FindAllRegistrations(from db.Querier) (all []api.Registration, e
 	if err := from.Each(allTombstonesQuery, nil, expunged.add); err != nil {
 		return nil, err
 	}
-	err = from.Each(allRegistrationsQuery, nil, func(scan func(...any) error) error {
+	err = from.Each(allRegistrationsQuery, nil, func(scan db.Scan) error {
 		r, err := scanRegistration(scan)
 		if err == nil {
 			r.Tombstone = expunged[r.ServerUUID]

@@ -69,7 +69,7 @@ type sealedValue struct {
 func (s *Store) readSealed(ctx context.Context, c *SealedColumn, after []any) (page []sealedValue, err error) {
 	err = s.Read(ctx, "reading encrypted values", func(r *db.ReadTx) error {
 		page = nil
-		return r.Each(c.page, after, func(scan func(...any) error) error {
+		return r.Each(c.page, after, func(scan db.Scan) error {
 			var v sealedValue
 			var dest []any
 			for _, part := range c.first {

@@ -57,7 +57,7 @@ func (s SecretVersionSet) add(versions map[string]int64) {
 // FindSecretVersions runs a query for the names and versions of secrets.
 func FindSecretVersions(from db.Querier, q *db.Query, args ...any) (SecretVersionSet, error) {
 	all := SecretVersionSet{}
-	err := from.Each(q, args, func(scan func(...any) error) error {
+	err := from.Each(q, args, func(scan db.Scan) error {
 		var v resource.SecretVersion
 		err := scan(&v.Name, &v.Version)
 		all[v] = true

@@ -127,7 +127,7 @@ func FindSecretExposure(from db.Querier, name string) (*api.SecretExposure, erro
 		return nil, err
 	}
 	since := func(version int64) ([]string, error) {
-		return db.Collect(from, exposedToQuery, []any{name, version}, func(scan func(...any) error) (string, error) {
+		return db.Collect(from, exposedToQuery, []any{name, version}, func(scan db.Scan) (string, error) {
 			var id, hostname string
 			err := scan(&id, &hostname)
 			return api.NodeTitle(id, hostname, ""), err

@@ -212,7 +212,7 @@ func findSelectableNodes(from db.Querier, selector string) (selectableNodes, err
 	return all, selectableNodes(all).addBoots(from)
 }
 
-func scanSelectableNode(scan func(...any) error) (*selectableNode, error) {
+func scanSelectableNode(scan db.Scan) (*selectableNode, error) {
 	n := new(selectableNode)
 	var labels, hostname, tombstone, image, software string
 	err := scan(&n.NodeID, &n.ServerUUID, &labels, &hostname, &n.NodePolicy, &n.NodeState, &n.Registration, &n.EnrolledBy,

@@ -65,7 +65,7 @@ func FindFirstBootWait(from db.Querier, uuid string) (reason string, err error) 
 
 // EachFirstBootWait is FindFirstBootWait for all nodes that wait.
 func EachFirstBootWait(from db.Querier, visit func(nodeID, reason string)) error {
-	return from.Each(firstBootWaitsQuery, nil, func(scan func(...any) error) error {
+	return from.Each(firstBootWaitsQuery, nil, func(scan db.Scan) error {
 		var id, reason string
 		err := scan(&id, &reason)
 		visit(id, reason)

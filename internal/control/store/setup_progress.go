@@ -45,7 +45,7 @@ func FindInstallLog(from db.Querier, q *db.Query, args ...any) (*api.InstallLog,
 }
 
 // ScanInstallLog reads an install log without its lines.
-func ScanInstallLog(scan func(...any) error) (api.InstallLog, error) {
+func ScanInstallLog(scan db.Scan) (api.InstallLog, error) {
 	l := api.InstallLog{Lines: []api.InstallLine{}}
 	err := scan(db.Fields(&l))
 	return l, err
@@ -80,7 +80,7 @@ func (t *Tx) beginLog(m *Machine) error {
 			return err
 		}
 	}
-	_, err = t.Exec(addLogQuery, m.Registration.OperationID, m.UUID, m.Registration.SetupAttempt, db.Micros(t.Now))
+	_, err = t.Exec(addLogQuery, m.Registration.OperationID, m.UUID, m.Registration.SetupAttempt, t.Now)
 	return err
 }
 
@@ -104,7 +104,7 @@ func (t *Tx) finishLog(m *Machine, next api.RegistrationState) error {
 	if err := t.AppendSetupSteps(m.UUID, []api.SetupStep{last}, 0); err != nil {
 		return err
 	}
-	_, err = t.Exec(endLogQuery, l.OperationID, db.Micros(t.Now), string(outcome), reason, percent, OutputTail(m.Stdout, MaxInstallOutput), OutputTail(m.Stderr, MaxInstallOutput))
+	_, err = t.Exec(endLogQuery, l.OperationID, t.Now, string(outcome), reason, percent, OutputTail(m.Stdout, MaxInstallOutput), OutputTail(m.Stderr, MaxInstallOutput))
 	return err
 }
 
@@ -126,7 +126,7 @@ func (t *Tx) AppendSetupSteps(uuid string, steps []api.SetupStep, dropped int) e
 		if s.At.IsZero() {
 			s.At = t.Now
 		}
-		if _, err := t.Exec(addLineQuery, l.OperationID, l.Last, db.Micros(s.At), sanitizeLine(s.Step), l.Percent, text); err != nil {
+		if _, err := t.Exec(addLineQuery, l.OperationID, l.Last, s.At, sanitizeLine(s.Step), l.Percent, text); err != nil {
 			return err
 		}
 	}

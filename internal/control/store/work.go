@@ -139,7 +139,7 @@ func FindTurnObstacles(from db.Querier, turn work.Kind) (map[string]work.Obstacl
 
 // MarkRestarted records a restart outside a rollout. The planner then drops the reboot that the node is waiting for.
 func (t *Tx) MarkRestarted(nodeID string) error {
-	return t.UpdateOne(markRestartedQuery, nodeID, db.Micros(t.Now))
+	return t.UpdateOne(markRestartedQuery, nodeID, t.Now)
 }
 
 // BeginWork ends the work that has to make way for new work. Call it when the new work is carried out, and
