@@ -10,6 +10,7 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
+// BlueprintColumns are the columns of the table blueprints that make an api.BlueprintEntry.
 const BlueprintColumns = `number, blueprint_id AS id, parent_id AS parent, created_at, created_by, reason, changes`
 
 var (
