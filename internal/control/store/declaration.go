@@ -137,7 +137,8 @@ var ErrUndecryptable = errors.New("cannot decrypt the declaration")
 func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRow, err error) {
 	var sealed []byte
 	d.NodeID = nodeID
-	found, err := from.Get(newestDeclarationQuery, []any{nodeID}, &d.Generation, &d.DeclaredAt, &d.DeclaredBy, &d.Digest, &sealed, &d.sealedShare, &d.Planned, &d.Lagging)
+	found, err := from.Get(newestDeclarationQuery, []any{nodeID},
+		&d.Generation, &d.DeclaredAt, &d.DeclaredBy, &d.Digest, &sealed, &d.sealedShare, &d.Planned, &d.Lagging)
 	if err != nil || !found {
 		return d, err
 	}
