@@ -1,28 +1,33 @@
 package api
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // Role determines an operator's permissions.
 type Role string
 
 const (
 	Admin Role = "admin"
-	// Maintainer may do what Viewer may, read logs, and within the disruption budget cordon, drain, patch and
-	// reboot nodes and operate placements.
+	// Maintainer has the permissions of Viewer, and may also read logs. Within the disruption
+	// budget, a maintainer may cordon, drain, patch and reboot nodes, and operate placements.
 	Maintainer Role = "maintainer"
 	Viewer     Role = "viewer"
 )
 
-// GrantableScopes returns the scopes that an operator may give a new key. The other keys are created
-// by approving a machine, inside a booter's token, and when a booter joins.
+// GrantableScopes returns the scopes that an operator may give a new key. muster itself creates the
+// keys of the other scopes: when a machine is approved, when a booter's token is issued, and when a
+// booter joins.
 func GrantableScopes() []Scope {
 	return slices.DeleteFunc(slices.Clone(Scopes), func(s Scope) bool { return Caller{Scope: s}.IsMachine() })
 }
 
-// Roles lists every role. Each includes those after it.
+// Roles lists every role. Each role has all permissions of the roles after it in the list.
 var Roles = []Role{Admin, Maintainer, Viewer}
 
-// Includes reports whether r has every permission of o. An unknown role includes none.
+// Includes reports whether r has every permission of the role o. It is false if either role is
+// unknown.
 func (r Role) Includes(o Role) bool {
 	i := slices.Index(Roles, r)
 	return i >= 0 && slices.Contains(Roles[i:], o)
@@ -45,7 +50,10 @@ const (
 )
 
 // Scopes lists every scope.
-var Scopes = []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly, ScopeClaims, ScopeMetrics, ScopeAuditOnly, ScopeAgent, ScopeBooter, ScopeURenroll, ScopeJoin}
+var Scopes = []Scope{
+	ScopeFull, ScopeDeploy, ScopeReadOnly, ScopeClaims, ScopeMetrics, ScopeAuditOnly,
+	ScopeAgent, ScopeBooter, ScopeURenroll, ScopeJoin,
+}
 
 // A Caller identifies the sender of a request. It is an operator (Operator and Role),
 // an API key (KeyID and Scope), a node (NodeID, plus the agent key that its certificate
@@ -53,8 +61,8 @@ var Scopes = []Scope{ScopeFull, ScopeDeploy, ScopeReadOnly, ScopeClaims, ScopeMe
 type Caller struct {
 	Operator string
 	Role     Role
-	Selector string // the operator's NodeLimit, or "" for the whole fleet
-	TokenID  string // the operator's token
+	Selector string // the text of the operator's NodeLimit, or "" for the whole fleet
+	TokenID  string // ID of the token that the operator presented
 	KeyID    string
 	Scope    Scope
 	// ServerUUID is the machine that an agent key is bound to.
@@ -71,7 +79,11 @@ type Caller struct {
 // IsMachine reports whether the caller is a machine or booter rather than an operator
 // or an operator's program.
 func (c Caller) IsMachine() bool {
-	return c.NodeID != "" || c.Scope == ScopeAgent || c.Scope == ScopeBooter || c.Scope == ScopeURenroll || c.Scope == ScopeJoin
+	switch c.Scope {
+	case ScopeAgent, ScopeBooter, ScopeURenroll, ScopeJoin:
+		return true
+	}
+	return c.NodeID != ""
 }
 
 // String returns the caller's name in the audit log.
@@ -89,8 +101,7 @@ func (c Caller) String() string {
 	return "anonymous"
 }
 
-// SystemCaller is the caller of operations that the control plane starts by itself,
-// such as expiry. Audit entries from early versions call it "clock".
+// SystemCaller is the caller of operations that the control plane starts by itself, such as expiry.
 var SystemCaller = Caller{KeyID: "system"}
 
 // An Action is a permission that a caller has or lacks.
@@ -104,7 +115,7 @@ const (
 	ActHeartbeat           Action = "agent_heartbeat"
 	ActRegistrationRead    Action = "registration_read"
 	ActRegistrationApprove Action = "registration_approve"
-	ActRegistrationChange  Action = "registration_change" // disable, reset or delete; ending a node also takes ActExpunge
+	ActRegistrationChange  Action = "registration_change" // disable, reset or delete; a change that ends a node also needs ActExpunge
 	ActSetupPlan           Action = "setup_plan"
 	ActSetupApprove        Action = "setup_approve"
 	ActBootRead            Action = "boot_read"
@@ -120,23 +131,23 @@ const (
 	ActNodeMaintain        Action = "node_maintain"  // cordon, drain, uncordon, patch and reboot nodes within the disruption budget
 	ActLogRead             Action = "log_read"       // read logs, which may contain secrets
 	ActExpunge             Action = "expunge"        // expunge a node or disk, or readmit an expunged machine
-	ActErase               Action = "erase"          // erase a disk, or cancel that
+	ActErase               Action = "erase"          // erase a disk, or cancel an erasure
 	ActQuorumManage        Action = "quorum_manage"  // change the quorum policy and the recovery key, start and abort epochs
 	ActRootPassword        Action = "root_password"  // set root's credentials: a machine's password, or the boot policy's SSH keys
 	ActPower               Action = "power"          // switch machines through their BMCs
 	ActBMCManage           Action = "bmc_manage"     // confirm and remove BMCs, and mark machines as fleet-owned or shared
-	ActSerialConsole       Action = "serial_console" // use a machine's firmware, boot loader and login prompt, or a guest's
+	ActSerialConsole       Action = "serial_console" // use the serial console of a machine or of a virtual machine
 	ActTicketIssue         Action = "ticket_issue"
 	ActEnrollmentRead      Action = "enrollment_read" // read enrollment windows and enrollment tokens
 	ActEnrollmentChange    Action = "enrollment_change"
 	ActImageRead           Action = "image_read"
 	ActImageChange         Action = "image_change"
 	ActPackageRead         Action = "package_read"
-	ActPackageChange       Action = "package_change" // choose what nodes install as their agent
+	ActPackageChange       Action = "package_change" // choose the agent packages that nodes install
 	ActKeyRead             Action = "key_read"
 	ActKeyManage           Action = "key_manage"
 	ActCARotate            Action = "ca_rotate"
-	ActMasterKey           Action = "master_key" // choose the nodes that receive it, and rotate it
+	ActMasterKey           Action = "master_key" // rotate the master key, and choose the nodes that receive it
 	ActOperatorManage      Action = "operator_manage"
 	ActAuditRead           Action = "audit_read"
 	ActRecoveryRead        Action = "recovery_read"
@@ -162,9 +173,9 @@ const (
 	ActLinkCertificate     Action = "link_certificate"
 )
 
-// accessTable defines all permissions. An action can be open to anonymous callers, to
-// operators by role, to keys by scope, and to nodes by certificate. expired admits
-// expired credentials as well. A maintainer has every permission of a viewer.
+// accessTable defines all permissions. An action can be open to anonymous callers, to operators by
+// role, to keys by scope, and to nodes by certificate. A row with expired set also admits an
+// expired key or certificate. A row that lists Viewer admits maintainers too.
 //
 // Permissions are about effects. If a route that is open to keys or maintainers can have an effect
 // that is reserved for admins, the code that causes the effect calls Caller.Require.
@@ -248,36 +259,31 @@ func (c Caller) May(a Action) bool {
 	if c.Operator != "" {
 		return slices.ContainsFunc(row.roles, c.Role.Includes)
 	}
+	if c.Expired && !row.expired {
+		return false
+	}
 	if c.NodeID != "" {
-		return row.node && (row.expired || !c.Expired)
+		return row.node
 	}
-	for _, s := range row.scopes {
-		if c.KeyID != "" && s == c.Scope && (row.expired || !c.Expired) {
-			return true
-		}
-	}
-	return false
+	return c.KeyID != "" && slices.Contains(row.scopes, c.Scope)
 }
 
-// Require returns a CodeForbidden problem unless c may perform a. operation completes the
-// phrase "cannot".
+// Require returns a CodeForbidden problem unless c may perform a. operation is a verb phrase that
+// follows "cannot" in the message.
 func (c Caller) Require(a Action, operation string) error {
 	switch {
 	case c.May(a):
 		return nil
 	case len(accessTable[a].scopes) == 0:
-		return Problemf(CodeForbidden, "cannot %s: only an admin operator may (permission %s); log in with muster auth login", operation, a)
+		return Problemf(CodeForbidden,
+			"cannot %s: only an admin operator may (permission %s); log in with muster auth login", operation, a)
 	case c.Operator != "":
 		return Problemf(CodeForbidden, "cannot %s: the role %s lacks the permission %s; ask an admin", operation, c.Role, a)
 	}
-	return Problemf(CodeForbidden, "cannot %s: %s lacks the permission %s; use an admin account, or a key of scope %s", operation, c, a, accessTable[a].scopes[0])
+	return Problemf(CodeForbidden,
+		"cannot %s: %s lacks the permission %s; use an admin account, or a key of scope %s",
+		operation, c, a, accessTable[a].scopes[0])
 }
 
 // Actions returns all actions in no particular order, for documentation and tests.
-func Actions() []Action {
-	as := make([]Action, 0, len(accessTable))
-	for a := range accessTable {
-		as = append(as, a)
-	}
-	return as
-}
+func Actions() []Action { return slices.Collect(maps.Keys(accessTable)) }

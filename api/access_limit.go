@@ -5,45 +5,47 @@ import (
 	"strings"
 )
 
-// A NodeLimit confines a maintainer or viewer to the nodes that match any of its selectors. Its text
-// is the selectors, separated by semicolons.
+// A NodeLimit confines a maintainer or viewer to the nodes that match any of its selectors. It is
+// written as a list of selectors, separated by semicolons.
 //
-// It matches labels only, because a machine chooses the properties that it reports. It has no negated
-// terms, so a node belongs to nobody until it is labeled, and removing a label never gives access.
+// A limit matches only labels, which admins set, because a machine can choose the properties that
+// it reports. A limit has no negated terms. So no limited operator can reach a node until the node
+// is labeled, and removing a label never gives access.
 type NodeLimit []Selector
 
 // NodeLimitSeparator separates the selectors of a NodeLimit.
 const NodeLimitSeparator = ";"
 
 // ParseNodeLimit parses a limit, which cannot be empty. The error is a CodeInvalid problem.
-func ParseNodeLimit(text string) (l NodeLimit, err error) {
-	keys := MachineSelectorKeys
+func ParseNodeLimit(text string) (limit NodeLimit, err error) {
+	properties := MachineSelectorKeys
 	for part := range strings.SplitSeq(text, NodeLimitSeparator) {
-		s, err := ParseSelector(strings.TrimSpace(part))
+		selector, err := ParseSelector(strings.TrimSpace(part))
 		if err != nil {
 			return nil, err
 		}
-		if len(s) == 0 {
+		if len(selector) == 0 {
 			return nil, Invalid("selector", "%.70q has an empty selector; write one such as team=storage", text)
 		}
-		for _, t := range s {
+		for _, t := range selector {
 			switch {
 			case t.negated:
 				return nil, Invalid("selector", "cannot limit an operator by a negated term for %.70q, "+
 					"because every unlabeled node would match; name the values to allow", t.key)
-			case slices.Contains(keys.Texts, t.key) || slices.Contains(keys.Names, t.key) || keys.States[t.key] != nil:
+			case slices.Contains(properties.Texts, t.key), slices.Contains(properties.Names, t.key), properties.States[t.key] != nil:
 				return nil, Invalid("selector", "cannot limit an operator by the property %s; "+
 					"use a label that an admin sets, such as team=storage", t.key)
 			}
+			// The valid value "any" is added so that the key is checked even in a term without values.
 			for _, v := range append([]string{"any"}, t.values...) {
 				if ValidateLabel(t.key, v) != nil {
 					return nil, Invalid("selector", "no label can match %.70q; write a selector such as team=storage", part)
 				}
 			}
 		}
-		l = append(l, s)
+		limit = append(limit, selector)
 	}
-	return l, nil
+	return limit, nil
 }
 
 // Matches reports whether a node with these labels is within the limit.
@@ -51,17 +53,21 @@ func (l NodeLimit) Matches(labels map[string]string) bool {
 	return slices.ContainsFunc(l, func(s Selector) bool { return s.Matches(Attributes{Labels: labels}) })
 }
 
-// Limited says how an operation treats an operator who has a NodeLimit. Whatever it says, objects with
-// the node_id of another node are removed from the response, and that node's IDs and NodeTitle become
-// HiddenNode in every text. A bare hostname cannot be told from other words, so a text must use NodeTitle
-// for any node but the one that it is about.
+// Limited says how an operation treats an operator who has a NodeLimit.
 //
-// Two struct tags refine this. limited:"refused" marks a parameter that reaches beyond the caller's nodes.
-// limited:"node names" marks a field of a response in which every string is the name of a node.
+// With every value, the response hides the nodes outside the limit: objects that have such a node's
+// node_id are removed, and the node's IDs and NodeTitle become HiddenNode in every text. A bare
+// hostname cannot be told from other words, and so is not hidden. A text that mentions a node other
+// than its own subject must therefore use NodeTitle.
+//
+// Two struct tags refine this. limited:"refused" marks a parameter that a limited operator may not
+// use, because it reaches beyond their nodes. limited:"node names" marks a field of a response in
+// which every string is the name of a node.
 type Limited string
 
 const (
-	// LimitedRefused is the default. It suits operations that concern the whole fleet.
+	// LimitedRefused, the default, refuses the request. It suits operations that concern the whole
+	// fleet.
 	LimitedRefused Limited = ""
 	// LimitedUnaffected is for operations that concern no node, such as logging out.
 	LimitedUnaffected Limited = "unaffected"
@@ -69,21 +75,25 @@ const (
 	// The operation must not plan or change anything, because its queries do not see other nodes.
 	LimitedFiltered Limited = "filtered"
 
-	// The remaining values give the kind of object that the path names. Unless that belongs to one of the
-	// caller's nodes, it is not found. So is any other node in a node parameter or a node_ids field.
-	// LimitedToMachine is also filtered, because a machine may have been another team's node before.
+	// The remaining values give the kind of object that the request's path names. The request fails
+	// with CodeNotFound unless that object belongs to one of the caller's nodes. It also fails if a
+	// node parameter or a node_ids field names a node outside the limit.
+	//
+	// LimitedToMachine and LimitedToBootRecord also filter queries as LimitedFiltered does, because
+	// a machine may have been another team's node before, and because teams share the boot network.
 	LimitedToNode       Limited = "node"
 	LimitedToMachine    Limited = "machine" // by machine ID, server UUID or node ID
 	LimitedToPlacement  Limited = "placement"
-	LimitedToBootRecord Limited = "boot-record" // also filtered, because the boot network is shared
+	LimitedToBootRecord Limited = "boot-record" // by MAC address
 	LimitedToRollout    Limited = "rollout"     // see Rollout.OnlyOn
-	LimitedToNamedKind  Limited = "any kind"    // the path has the kind too, as {kind}
+	LimitedToNamedKind  Limited = "any kind"    // the path parameter {kind} gives the kind of object
 )
 
 // HiddenNode replaces the name or ID of a node that is outside the caller's limit.
 const HiddenNode = "(hidden)"
 
-// OnlyOn reports whether r reboots or upgrades nodes, and all of them are among the given IDs.
+// OnlyOn reports whether r is a rollout over nodes, such as reboots or upgrades, and every one of
+// its nodes is in the given set of node IDs.
 func (r Rollout) OnlyOn(nodes map[string]bool) bool {
 	return len(r.Nodes) > 0 && !slices.ContainsFunc(r.Nodes, func(n RolloutNode) bool { return !nodes[n.ID] })
 }

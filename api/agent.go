@@ -23,7 +23,9 @@ type AgentService interface {
 	// ConfirmStopped reports that an expunged machine has stopped its work. It needs only the
 	// revoked agent key, which no other call accepts.
 	ConfirmStopped(ctx context.Context, c StopConfirmation) (StopReceipt, error)
-	// ReportMachineErasure is the only call that an erasure key allows.
+	// ReportMachineErasure is called by a machine that has booted to erase its disks. It asks which
+	// disks to erase, or reports on one of them. It needs the machine's erasure key, which no other
+	// call accepts.
 	ReportMachineErasure(ctx context.Context, r MachineErasureReport) (MachineErasureReceipt, error)
 }
 
@@ -34,7 +36,8 @@ var (
 		ID: "register", Summary: "Register a machine and get an approval code",
 		Limits: Limits{Body: DefaultBodyLimit, Stores: storesUnapproved},
 	}
-	// OpRegisterStatus is not retried, because a lost response may have held the key.
+	// The client does not retry OpRegisterStatus by itself, because a lost response may have held
+	// the agent key, which is delivered only once.
 	OpRegisterStatus = &Operation{
 		Route: "GET /v1/agent/register/status", Actions: []Action{ActRegister},
 		ID: "register-status", Summary: "Wait for approval; the agent key is returned only once",
@@ -117,7 +120,8 @@ type RefreshRequest struct {
 	Version  string          `json:"version,omitempty"` // version of the agent
 	// FirstBoot is set by a node that runs a cloud image.
 	FirstBoot *FirstBoot `json:"first_boot,omitempty"`
-	// Warnings is known only inside the control plane, while it processes the request.
+	// Warnings lists the values of this request that had to be repaired or ignored. The control
+	// plane sets it while it processes the request; it is never transmitted.
 	Warnings []InventoryWarning `json:"-"`
 }
 

@@ -52,8 +52,8 @@ type NodeLabels struct {
 // An ApplyRequest is a configuration and the options for applying it.
 type ApplyRequest struct {
 	Configuration
-	// Prune removes the objects that the configuration omits, but only of the kinds that
-	// it contains.
+	// Prune also removes the existing objects that the configuration omits. A kind of which the
+	// configuration has no object is left alone.
 	Prune bool `json:"prune,omitempty"`
 	// DryRun returns the result, including any impacts, and changes nothing.
 	DryRun bool `json:"dry_run,omitempty"`
@@ -68,7 +68,7 @@ type ApplyResult struct {
 	// Versions holds the desired version of each module in the request.
 	Versions map[string]int64 `json:"versions,omitempty"`
 	Impacts  []Impact         `json:"impacts,omitempty"`
-	Notes    []string         `json:"notes,omitempty"` // as in ModuleVersion
+	Notes    []string         `json:"notes,omitempty"` // see ModuleVersion.Notes
 }
 
 // An ObjectKind is a kind of object in a Configuration. In a file, it is the key that

@@ -10,10 +10,12 @@ import (
 
 // AuditService reads the audit log.
 type AuditService interface {
-	// Audit returns one page of audit entries, oldest first unless f.NewestFirst is set. Without
-	// f.Archived, it omits archived entries and returns CodeGone for a cursor among them. A subject,
-	// actor or kind that does not exist is a CodeInvalid problem. One call examines a limited number
-	// of entries, so a page of a rare match can be empty and still have a next one.
+	// Audit returns one page of audit entries, oldest first unless f.NewestFirst is set. Unless
+	// f.Archived is set, it omits archived entries, and returns CodeGone if the cursor points at
+	// one. A subject, actor or kind that does not exist is a CodeInvalid problem.
+	//
+	// One call examines a limited number of entries. If few entries match the filter, a page can be
+	// empty although more pages follow.
 	Audit(ctx context.Context, f AuditFilter) (Page[AuditEntry], error)
 	// VerifyAudit verifies the hash chain of the audit log, including its archives.
 	VerifyAudit(ctx context.Context) (AuditVerdict, error)
@@ -41,8 +43,8 @@ var (
 	}
 )
 
-// An AuditCheckpoint proves that the audit log had an entry, and so all entries before it. It is
-// also the last line of an export.
+// An AuditCheckpoint is a signed statement that the audit log contained a certain entry. Because of
+// the hash chain, it also covers all earlier entries. An export of the log ends with a checkpoint.
 type AuditCheckpoint struct {
 	Checkpoint string `json:"checkpoint" doc:"A signed note (c2sp.org/signed-note) with the entry's sequence number and hash"`
 	PublicKey  string `json:"public_key" doc:"The Ed25519 key that verifies the note"`
@@ -59,8 +61,9 @@ type AuditEntry struct {
 	Detail   json.RawMessage `json:"detail,omitempty"`
 	PrevHash string          `json:"prev_hash"`
 	Hash     string          `json:"hash"`
-	// SubjectName and ActorName are the current names of what has only an ID above. They are set by
-	// AuditFilter.WithNames, and are not part of the log.
+	// SubjectName and ActorName are the current names of a subject or actor that the entry
+	// identifies only by ID. They are set only if AuditFilter.WithNames is, and are not part of the
+	// log.
 	SubjectName string `json:"subject_name,omitempty"`
 	ActorName   string `json:"actor_name,omitempty"`
 }
@@ -89,9 +92,13 @@ type AuditVerdict struct {
 // An AuditFilter selects audit entries. The cursor is a sequence number; see AfterSeq.
 type AuditFilter struct {
 	Paging
-	Subject     string `query:"subject" maxLength:"256" doc:"Subject or its name, such as node/ID or node/web1. A machine's hostname, serial number or ID alone selects all its subjects"`
-	Kind        string `query:"kind" maxLength:"256" doc:"Type of subject, such as node, optionally with an action, such as node.quiesce"`
-	Actor       string `query:"actor" maxLength:"256" doc:"Actor or its name, such as operator:ada, ada or system. Also selects what was done at the actor's request"`
+	// Subject is a subject such as node/ID, or its name such as node/web1. A machine's hostname,
+	// serial number or ID by itself selects all subjects that belong to that machine.
+	Subject string `query:"subject" maxLength:"256" doc:"Such as node/ID or node/web1. A machine's hostname, serial number or ID selects all its subjects"`
+	Kind    string `query:"kind" maxLength:"256" doc:"Type of subject, such as node, optionally with an action, such as node.quiesce"`
+
+	Actor string `query:"actor" maxLength:"256" doc:"Actor or its name, such as operator:ada, ada or system. Also selects what was done at the actor's request"`
+
 	People      bool   `query:"people" doc:"Only what operators did. With a subject, also what was done at their request"`
 	Search      string `query:"search" maxLength:"256" limited:"refused" doc:"Text in the actor, action, subject or detail, ignoring case"`
 	Since       string `query:"since" maxLength:"64" doc:"Earliest time: an age such as 12h or 7d, or in UTC 2026-11-30 or 2026-11-30 14:00, or RFC 3339"`
@@ -103,5 +110,5 @@ type AuditFilter struct {
 	Wait time.Duration `query:"wait" minimum:"0" maximum:"60" doc:"Seconds to wait if there are no entries yet"`
 }
 
-// AfterSeq selects the audit entries that follow the one with this sequence number.
+// AfterSeq returns the Paging that selects the audit entries after sequence number seq.
 func AfterSeq(seq int64) Paging { return Paging{After: strconv.FormatInt(seq, 10)} }

@@ -18,9 +18,10 @@ type BlueprintService interface {
 	BlueprintDiff(ctx context.Context, from, to string) (BlueprintDiff, error)
 	// Target returns the target blueprint and whether planning is enabled.
 	Target(ctx context.Context) (BlueprintTarget, error)
-	// SetTarget restores the content of an older blueprint. It creates a child of the current
-	// target, because agents reject generations older than their own. Planning must be stopped, or
-	// the planner would return to the desired modules.
+	// SetTarget restores the content of an older blueprint. It copies that content into a new child
+	// of the current target, because an agent rejects a generation older than the one it has.
+	// Planning must be stopped first, or the planner would change the fleet back to the desired
+	// modules.
 	SetTarget(ctx context.Context, n SetTargetRequest) (BlueprintEntry, error)
 	// SetPlanning enables or stops planning. The target blueprint is executed either
 	// way.
@@ -82,16 +83,17 @@ type Blueprint struct {
 	// version, so that the blueprint is self-contained.
 	Modules []module.Module `json:"modules"`
 	Nodes   []BlueprintNode `json:"nodes"` // sorted by ID
-	// Rollouts holds the latest rollout of each desired module, and the reboot rollouts.
-	// A rollout that is dropped before it has ended was superseded.
+	// Rollouts holds the latest rollout of each desired module, and the reboot rollouts. If a
+	// rollout disappears from this list before it has ended, a newer rollout has superseded it.
 	Rollouts []Rollout `json:"rollouts,omitempty"`
 	// Guests holds the virtual machines of all modules, sorted by module and number.
 	Guests []Guest `json:"guests,omitempty"`
 	// Groups holds the member lists that BlueprintPlacement.Inputs refer to, by digest.
 	Groups map[string][]GroupMember `json:"groups,omitempty"`
 	DNS    *DNSZone                 `json:"dns,omitempty"`
-	// Shared has the version of each shared set that was ever used, by name. Their entries follow from
-	// DNS and from the nodes' Overlay.
+	// Shared has the version of each shared set (the DNS zone and the overlay's peers) that was
+	// ever used, by name. The entries of the sets are not stored here: they are derived from the
+	// field DNS and from each node's Overlay.
 	Shared map[string]SharedVersion `json:"shared,omitempty"`
 	// LastOverlayAddress is the overlay address that was assigned most recently.
 	LastOverlayAddress string `json:"last_overlay_address,omitempty"`
@@ -116,7 +118,8 @@ type BlueprintNode struct {
 	Address  string `json:"address,omitempty"`
 	// AddressAt is when Address last changed from one address to another.
 	AddressAt time.Time `json:"address_at,omitzero"`
-	// Overlay is nil if the node has never had an overlay address. It must not be modified.
+	// Overlay is the node's membership of the WireGuard overlay network, or nil if the node has
+	// never had an overlay address. It is shared between blueprints and must not be modified.
 	Overlay *OverlayMember `json:"overlay,omitempty"`
 	// Variables holds the node's labels and values that templates use, by variable name.
 	Variables map[string]string `json:"variables,omitempty"`
@@ -125,8 +128,8 @@ type BlueprintNode struct {
 	// It increases with every change to the declaration, including a new module
 	// version.
 	Generation int64 `json:"generation"`
-	// IDCounter counts the IDs that the planner has generated from this node's seeded
-	// random stream, so that none repeats.
+	// IDCounter is the number of IDs that the planner has generated from this node's seeded random
+	// stream. The next plan continues the stream from there, so that no ID repeats.
 	IDCounter  int64                `json:"drawn"`
 	Placements []BlueprintPlacement `json:"placements,omitempty"`
 	Disks      []BlueprintDisk      `json:"disks,omitempty"` // disks that are being removed
@@ -138,11 +141,12 @@ type BlueprintPlacement struct {
 	Name    string `json:"name"` // a single DNS label
 	Number  int    `json:"number,omitempty"`
 	Version int64  `json:"version"`
-	// First is set if the module had no other replica when this one was created. Only
-	// such a replica may start empty; all others join an existing one.
+	// First is set if the module had no other replica when this placement was created. Only such a
+	// replica may start without data; every other replica joins an existing one.
 	First bool `json:"first,omitempty"`
-	// Disk holds the placement's durable data, and Transient the data that it can
-	// afford to lose. The agent finds the disks by their identities.
+	// Disk is the ID of the disk that holds the placement's durable data. Transient is the ID of
+	// the disk for data that the placement can afford to lose. The agent finds the two disks by
+	// DiskIdentity and TransientIdentity; see Disk.Identity.
 	Disk              string `json:"disk_id,omitempty"`
 	DiskIdentity      string `json:"disk_identity,omitempty"`
 	Transient         string `json:"transient_disk_id,omitempty"`
@@ -161,68 +165,78 @@ type BlueprintPlacement struct {
 	Replaces string `json:"replaces,omitempty"`
 	// Guest is the ID of the entry in Blueprint.Guests that the placement runs.
 	Guest string `json:"guest_id,omitempty"`
-	// Inputs and Secrets fix the template variables and secret versions whose change
-	// would restart the placement, so that they change only within the disruption
-	// budget. For a group such as peers, the value is a key of Blueprint.Groups.
+	// Inputs and Secrets pin the values of the template variables, and the versions of the secrets,
+	// whose change would restart the placement. The planner updates them only when the disruption
+	// budget allows a restart. For a group variable such as peers, the value in Inputs is a key of
+	// Blueprint.Groups.
 	Inputs  map[string]string `json:"inputs,omitempty"`
 	Secrets map[string]int64  `json:"secrets,omitempty"`
 	// Unverified is set from a start or restart until the placement has stayed healthy
 	// for the minimum time. It is shared between blueprints and must not be modified.
 	Unverified *Verification `json:"unverified,omitempty"`
-	// Progress is set while the placement is in a transitional phase, and Flaps once it has been
-	// interrupted. Like Unverified, they must not be modified.
+	// Progress is set while the placement is in a transitional phase. Flaps is set once the
+	// placement has been interrupted. Both are shared between blueprints and must not be modified.
 	Progress *PhaseProgress `json:"progress,omitempty"`
 	Flaps    *Flaps         `json:"flaps,omitempty"`
 	// MoveRequested is set on a replica that an operator has asked to leave its node.
 	MoveRequested bool `json:"move_requested,omitempty"`
-	// RestartRequested is set while an operator's restart waits for the budget. RestartedIn is the
-	// generation that last ordered one; see resource.Workload.
+	// RestartRequested is set while a restart that an operator has asked for waits for the
+	// disruption budget. RestartedIn is the generation of the node's declaration that last ordered
+	// a restart; see resource.Workload.
 	RestartRequested bool  `json:"restart_requested,omitempty"`
 	RestartedIn      int64 `json:"restarted_in,omitempty"`
 	// Retained is set on a placement that held data when its module was removed. If the module is
 	// desired again, the placement returns with the same identity. Until then, or until an operator
 	// releases the data, its node and disk cannot be removed gracefully.
 	Retained bool `json:"retained,omitempty"`
-	// Abandoned means that an operator lets the placement leave without a copy of its data. It stays
-	// set on the ended placement until the data is released.
+	// Abandoned means that an operator has allowed the placement to end although its data has no
+	// known copy. It stays set on the ended placement until an operator releases the data.
 	Abandoned bool `json:"abandoned,omitempty"`
-	// AbandonedFor is a version that an operator lets the placement get although it drops data.
+	// AbandonedFor is a module version that no longer keeps some of the placement's data. An
+	// operator has allowed the placement to be updated to that version all the same.
 	AbandonedFor int64 `json:"abandoned_for_version,omitempty"`
-	// AbandonedPath means that an operator lets the placement get Inputs that change the path of its data.
+	// AbandonedPath means that an operator has allowed a change of Inputs that gives the
+	// placement's data another path, and so leaves the existing data behind.
 	AbandonedPath bool `json:"abandoned_path,omitempty"`
-	// Evacuation, StopCheck and Forget are the module commands that the planner is waiting for. Like
-	// Unverified, they must not be modified.
+	// Evacuation, StopCheck and Forget are set while the planner waits for the result of the
+	// module's evacuate, ok_to_stop or forget command. They are shared between blueprints and must
+	// not be modified.
 	Evacuation *Evacuation `json:"evacuation,omitempty"`
 	StopCheck  *StopCheck  `json:"stop_check,omitempty"`
 	Forget     *Forget     `json:"forget,omitempty"`
 }
 
-// A PhaseProgress times a placement's stay in a transitional phase.
+// A PhaseProgress records since when a placement has been in a transitional phase, so that the
+// planner can tell when the phase is overdue.
 type PhaseProgress struct {
 	Phase PlacementPhase `json:"phase"`
-	// Generation is that of the declaration which the placement waits for. With a newer one, the
-	// phase begins again.
+	// Generation is the generation of the declaration that the placement is waiting for. If it
+	// comes to wait for a newer generation, the phase is timed from the start again.
 	Generation int64     `json:"generation,omitempty"`
 	BeganAt    time.Time `json:"began_at"`
-	// Overdue is set once the phase has outlasted its deadline, to the reason at that time.
+	// Overdue is empty until the phase has outlasted its deadline. It then says what the placement
+	// was waiting for when the deadline passed.
 	Overdue string `json:"overdue,omitempty"`
 }
 
 // Flaps counts the recent interruptions of a placement that changed the blueprint.
 type Flaps struct {
 	Count int       `json:"count"`
-	At    time.Time `json:"at"` // of the latest
+	At    time.Time `json:"at"` // time of the latest interruption
 }
 
-// A Verification tracks a placement that was started or restarted.
+// A Verification tracks a placement that was started or restarted, until it has stayed healthy for
+// the minimum time.
 type Verification struct {
 	StartedAt time.Time `json:"started_at"`
-	// Restarted is set if the placement was available before.
+	// Restarted is set if the placement was available before this start.
 	Restarted bool `json:"restarted,omitempty"`
-	// AlreadyFailing is set if the node was failing before, so a failure may not be this change's fault.
+	// AlreadyFailing is set if the node was already failing when the placement was started, so that
+	// a failure of the placement may not be the fault of this change.
 	AlreadyFailing bool `json:"already_failing,omitempty"`
-	// HealthyAt is when the current healthy period was first seen. HealthySince is its
-	// start by the node's clock, and serves only to detect interruptions.
+	// HealthyAt is when the control plane first saw the current healthy period. HealthySince is the
+	// start of that period by the node's clock. It serves only to detect interruptions, which
+	// change it.
 	HealthyAt     time.Time `json:"healthy_at,omitzero"`
 	HealthySince  time.Time `json:"healthy_since,omitzero"`
 	Interruptions int       `json:"interruptions,omitempty"`
@@ -236,12 +250,12 @@ func (p *BlueprintPlacement) HasEnded() bool {
 // LeftData reports whether the placement has ended and left data that is not released yet.
 func (p *BlueprintPlacement) LeftData() bool { return (p.Retained || p.Abandoned) && p.HasEnded() }
 
-// A BlueprintDisk is a disk that is being removed. The node's declaration stops using
-// it at generation AsOf. Once that is confirmed, the disk is Ready to be
+// A BlueprintDisk is a disk that is being removed. The node's declaration stops using the disk at
+// generation AsOf. Ready is set once the agent has confirmed that generation; the disk can then be
 // decommissioned.
 type BlueprintDisk struct {
 	ID     string `json:"disk_id"`
-	Unused bool   `json:"unused,omitempty"` // no placement uses it from generation AsOf on
+	Unused bool   `json:"unused,omitempty"` // no placement uses the disk from generation AsOf on
 	AsOf   int64  `json:"as_of,omitempty"`
 	Ready  bool   `json:"ready,omitempty"`
 }
@@ -251,7 +265,8 @@ type BlueprintDiff struct {
 	From    string                `json:"from"`
 	To      string                `json:"to"`
 	Modules []BlueprintDifference `json:"modules,omitempty"`
-	// Rollouts is empty in a preview, whose report describes them.
+	// Rollouts is empty in the diff of a plan preview, because the preview's report describes the
+	// rollouts.
 	Rollouts []BlueprintDifference `json:"rollouts,omitempty"`
 	Nodes    []BlueprintNodeDiff   `json:"nodes,omitempty"`
 }
@@ -268,8 +283,8 @@ type BlueprintDifference struct {
 	Change string `json:"change"` // added, removed, changed
 	ID     string `json:"id"`
 	Name   string `json:"name"` // human-readable
-	// Fields lists the changed fields, or the most informative ones of an added or
-	// removed object.
+	// Fields lists the fields that changed. For an added or removed object, it lists the most
+	// informative fields.
 	Fields []FieldChange `json:"fields,omitempty"`
 }
 

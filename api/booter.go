@@ -12,15 +12,17 @@ import (
 type BooterAdminService interface {
 	// Booters returns every booter that has joined, with its last status if it has reported one.
 	Booters(ctx context.Context) ([]BooterStatus, error)
-	// RemoveBooter revokes the keys of a retired booter, and withdraws what it reported. It rejects
-	// a booter that is still reporting. Revoking one of the keys has the same effect, at any time.
+	// RemoveBooter revokes the keys of a retired booter, and withdraws what the booter reported. It
+	// refuses to remove a booter that is still reporting. Revoking one of a booter's keys has the
+	// same effect, and works even while the booter is reporting.
 	RemoveBooter(ctx context.Context, name string) error
 	// SetBooterNetworks replaces the networks that a booter serves.
 	SetBooterNetworks(ctx context.Context, name string, n BooterNetworks) error
-	// IssueBooterToken creates the token with which one booter joins. Only this response contains it.
+	// IssueBooterToken creates a token with which one booter can join. Only this response contains
+	// the token.
 	IssueBooterToken(ctx context.Context, n BooterNetworks) (BooterToken, error)
-	// JoinBooter revokes the calling key, which a BooterToken contains, and creates a booter with
-	// the token's networks and two keys.
+	// JoinBooter is called with the key from a BooterToken. It revokes that key, creates a booter
+	// that serves the token's networks, and returns the new booter's two keys.
 	JoinBooter(ctx context.Context, r JoinRequest) (BooterKeys, error)
 }
 
@@ -53,8 +55,9 @@ var (
 // BooterTokenTTL is the lifetime of a BooterToken.
 const BooterTokenTTL = time.Hour
 
-// BooterNetworks names the networks of the boot policy that a booter serves, including those that
-// reach it through a DHCP relay. A token may omit them if the policy has at most one.
+// BooterNetworks names the networks of the boot policy that a booter serves, including networks
+// whose requests reach the booter through a DHCP relay. A request for a token may leave the list
+// empty if the boot policy has at most one network.
 type BooterNetworks struct {
 	Networks []string `json:"networks,omitempty" maxItems:"4096"`
 }
@@ -65,7 +68,7 @@ type BooterToken struct {
 	KeyID     string    `json:"key_id"`
 	Token     string    `json:"token"`
 	ExpiresAt time.Time `json:"expires_at"`
-	Networks  []string  `json:"networks,omitempty"` // that the booter will serve
+	Networks  []string  `json:"networks,omitempty"` // the networks that the booter will serve
 }
 
 // A JoinRequest names the booter that joins. No other booter may have that name.
@@ -79,14 +82,14 @@ type BooterKeys struct {
 	Enroll string `json:"enroll_key"` // scope ur_enroll
 }
 
-// BooterService is the API that booters call. A booter has two API keys: one with scope
-// ur_enroll for Announce, Survey, ReportBurnIn and SessionChanged, and one with scope
-// booter for everything else. The key tells which booter calls. A request may leave out the
-// booter's name, and is refused if it has another.
+// BooterService is the API that booters call. A booter has two API keys: one with scope ur_enroll
+// for Announce, Survey, ReportBurnIn and SessionChanged, and one with scope booter for everything
+// else. The key identifies the calling booter. A request may therefore leave out the booter's name;
+// it is refused if it names a different booter.
 type BooterService interface {
-	// Feed returns the changes to boot records, boot policy and approved setups since
-	// the change feed position after, waiting up to wait for one. Position 0 returns
-	// everything.
+	// Feed returns the changes to boot records, the boot policy and approved setups that follow the
+	// change feed position after. If there are none, it waits up to wait for a change. Position 0
+	// returns everything.
 	Feed(ctx context.Context, booter string, after int64, wait time.Duration) (BooterFeed, error)
 	// ReportSightings reports boot requests seen on the network and returns the resulting boot
 	// records.
@@ -121,7 +124,9 @@ type BooterService interface {
 	// TakeRootPassword returns the crypt(3) hash of a machine's root password, for one
 	// network boot from an enrolled NIC. Each nonce works once.
 	TakeRootPassword(ctx context.Context, mac string, q BootSecretRequest) (BootSecret, error)
-	// RegisterErasureKey registers the key of a machine that has booted from a NIC to erase its disks.
+	// RegisterErasureKey stores the hash of the erasure key for a machine that boots from the NIC
+	// mac in order to erase its disks. It replaces the key of an earlier boot, and returns what the
+	// machine needs to contact the control plane.
 	RegisterErasureKey(ctx context.Context, mac string, r ErasureKeyRequest) (ErasureContact, error)
 }
 
@@ -152,8 +157,8 @@ var (
 		ID: "booter-status", Summary: "Report the booter's status and staged images",
 		Limits: Limits{Body: DefaultBodyLimit, Stores: "the newest status of each booter, of at most 256 KiB"},
 	}
-	// OpReportTraces allows more than the largest batch. Each trace has up to 16 steps, each with a
-	// decision and two base64-encoded packets of 640 bytes.
+	// The limits of OpReportTraces are above the size of the largest batch. Each trace has up to 16
+	// steps, each with a decision and two base64-encoded packets of 640 bytes.
 	OpReportTraces = &Operation{
 		Route: "POST /v1/booter/traces", Actions: []Action{ActBooterFeed},
 		ID: "booter-traces", Summary: "Report the booter's recent exchanges with machines",
@@ -228,7 +233,8 @@ type BooterFeed struct {
 	Records  []BootRecord `json:"records"`
 	Policy   *BootPolicy  `json:"policy,omitempty"`
 	Installs []Install    `json:"installs"`
-	// BurnIns is the complete list of open burn-ins of machines on the boot bus.
+	// BurnIns is the complete list of the pending and running burn-ins of machines that are
+	// connected to the boot bus.
 	BurnIns []BusBurnIn `json:"burn_ins,omitempty"`
 	// Prefetch is the complete list of images that unfinished rollouts will assign. A
 	// rollout waits until the booters have staged its image.
@@ -262,23 +268,24 @@ type BooterStatus struct {
 	Staged   []string         `json:"staged"`            // manifest digests of the images that it can serve
 	Errors   []string         `json:"errors,omitempty"`
 	Counters map[string]int64 `json:"counters,omitempty"`
-	// Networks are those that an admin gave the booter. The control plane ignores them in a report.
+	// Networks names the networks that an admin has assigned to the booter. The control plane fills
+	// it in, and ignores the value in a booter's report.
 	Networks []string `json:"networks,omitempty"`
-	// Version is that of muster-booter.
+	// Version is the version of muster-booter.
 	Version string `json:"version,omitempty" maxLength:"256"`
-	// OtherAddresses are the addresses at which it serves further networks.
+	// OtherAddresses are the booter's addresses on the further networks that it serves.
 	OtherAddresses []string `json:"other_addresses,omitempty" maxItems:"4096"`
-	// Offline is set while it has no working interface and address, and so serves no
-	// machine. The first of Errors is the reason.
+	// Offline is set while the booter has no working interface and address, and so serves no
+	// machine. The first entry of Errors gives the reason.
 	Offline bool `json:"offline,omitempty"`
 	// CA is the CAConfirmation of the certificates that the booter has saved.
 	CA string `json:"ca,omitempty" maxLength:"64"`
 	// Proxy is set if the site's DHCP server, not the booter, assigns addresses.
 	Proxy bool `json:"proxy,omitempty"`
-	// SignedLoaders is set if it has shim and GRUB for x64, which Secure Boot requires.
+	// SignedLoaders is set if the booter has shim and GRUB for x64, which Secure Boot requires.
 	SignedLoaders bool `json:"signed_loaders,omitempty"`
-	// Run identifies this booter process. Sessions lists its open boot bus sessions as
-	// of Seq; sessions that are not listed or belong to an earlier process have ended.
+	// Run identifies this booter process. Sessions lists the process's open boot bus sessions as of
+	// Seq. A session that is not listed, or that belongs to an earlier process, has ended.
 	// Operators see only SessionCount.
 	Run          string   `json:"run,omitempty"`
 	Sessions     []string `json:"sessions,omitempty"`
@@ -289,8 +296,9 @@ type BooterStatus struct {
 	OtherServers []OtherDHCPServer `json:"other_servers,omitempty"`
 	Loops        []LoopingMachine  `json:"loops,omitempty"`
 	LastSeen     *time.Time        `json:"last_seen,omitempty"`
-	// Time is the reading of the booter's clock. Operators see only
-	// ClockSkewSeconds, which is like that of a NodeLink.
+	// Time is the reading of the booter's clock. Operators see only ClockSkewSeconds, which is how
+	// far that clock was ahead of the control plane's, or 0 if they differed by less than
+	// MinClockSkew.
 	Time             time.Time `json:"time,omitzero"`
 	ClockSkewSeconds int64     `json:"clock_skew_seconds,omitempty"`
 }
@@ -306,8 +314,9 @@ func (b *BooterStatus) Addresses() []string {
 	return append([]string{b.Address}, b.OtherAddresses...)
 }
 
-// IsElsewhere reports whether a booter with the networks served has no part in booting a machine
-// whose boot records are in the given networks.
+// IsElsewhere reports whether a booter has no part in booting a machine. served names the booter's
+// networks, and networks names those of the machine's boot records. If the machine has no boot
+// record, or one without a network, any booter may be involved, and the result is false.
 func IsElsewhere(served []string, networks ...string) bool {
 	if len(networks) == 0 {
 		return false
@@ -318,10 +327,10 @@ func IsElsewhere(served []string, networks ...string) bool {
 // An OtherDHCPServer is a DHCP server other than the booter that was seen on a boot
 // segment.
 type OtherDHCPServer struct {
-	Address string `json:"address"` // its server identifier
-	// Same counts the server's DHCP replies that agree with the boot records, as
-	// another booter's would. Differs counts replies that disagree or went to machines
-	// without a boot record.
+	Address string `json:"address"` // the server identifier (DHCP option 54)
+	// Same counts the server's DHCP replies that agree with the boot records, as the replies of
+	// another muster booter would. Differs counts the replies that disagree, or that went to
+	// machines without a boot record.
 	Same    int64 `json:"same"`
 	Differs int64 `json:"differs"`
 	// MAC and Offered are an example of a differing reply. Offered is empty if the
@@ -332,9 +341,9 @@ type OtherDHCPServer struct {
 	LastSeen  time.Time `json:"last_seen"`
 }
 
-// ConflictingServers returns the DHCP servers whose offers contradict the boot records
-// and can divert machines from this booter. It returns none in proxy mode, where
-// another server is expected.
+// ConflictingServers returns the DHCP servers whose offers contradict the boot records and can
+// divert machines from this booter. It returns nil in proxy mode, where the site's own DHCP server
+// is expected to answer.
 func (b *BooterStatus) ConflictingServers() []OtherDHCPServer {
 	var all []OtherDHCPServer
 	for _, s := range b.OtherServers {
@@ -387,8 +396,8 @@ type Survey struct {
 // A SessionChange reports that a machine's boot bus session ended or was contested by
 // another connection.
 type SessionChange struct {
-	Session   string `json:"session"`        // the new session; empty if it was rejected or there is none
-	Lost      string `json:"lost,omitempty"` // the session that ended; empty if the new one was rejected and none ended
+	Session   string `json:"session"`        // the new session; empty if there is none, or if it was rejected
+	Lost      string `json:"lost,omitempty"` // the session that ended; empty if none did
 	MAC       string `json:"mac"`
 	Source    string `json:"source"`
 	PublicKey string `json:"public_key,omitempty"`

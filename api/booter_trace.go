@@ -23,8 +23,9 @@ type BootTrace struct {
 	MAC    string     `json:"mac"`
 	At     time.Time  `json:"at"` // time of the last exchange
 	Steps  []BootStep `json:"steps"`
-	// Others holds the latest TFTP and HTTP requests for this machine's files that came
-	// from other addresses. They are not evidence about the machine.
+	// Others holds the latest TFTP and HTTP requests for this machine's files that came from an
+	// address other than the machine's. Another client may have sent them, so they say nothing
+	// about the machine's boot.
 	Others []BootStep `json:"others,omitempty"`
 }
 
@@ -59,7 +60,7 @@ type BootVerdict struct {
 	Reason       string    `json:"reason"` // "served", or the name of the reason for not serving
 	Rule         string    `json:"rule,omitempty"`
 	Quirk        string    `json:"quirk,omitempty"`         // the firmware quirks that applied, separated by commas
-	QuirkEffects string    `json:"quirk_effects,omitempty"` // their effects, as KEY=VALUE
+	QuirkEffects string    `json:"quirk_effects,omitempty"` // the effects of those quirks, as KEY=VALUE
 	Detail       string    `json:"detail,omitempty"`        // why the request was invalid or its transfer failed
 	Message      string    `json:"why"`                     // human-readable
 	Record       BootState `json:"record,omitempty"`        // state of the boot record; empty if there was none

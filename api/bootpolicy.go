@@ -8,7 +8,8 @@ type BootPolicyService interface {
 	BootPolicy(ctx context.Context) (BootPolicy, error)
 	// SetBootPolicy replaces the whole policy. It returns a conflict of TypeStale if p.Seq is outdated.
 	SetBootPolicy(ctx context.Context, p BootPolicy) (BootPolicy, error)
-	// BootUsage returns how much of what the policy grants to booting machines is in use.
+	// BootUsage returns how many addresses of each admin network are in use, and how full the
+	// quotas on unapproved boot records and registrations are.
 	BootUsage(ctx context.Context) (BootUsage, error)
 }
 
@@ -28,7 +29,7 @@ var (
 	}
 )
 
-// BootUsage is the usage of addresses, and of the quotas on unapproved records.
+// BootUsage is the usage of the admin networks' addresses, and of the quotas on unapproved records.
 type BootUsage struct {
 	Networks []NetworkUsage   `json:"networks"`
 	Quotas   []DiscoveryQuota `json:"quotas"`
@@ -50,13 +51,15 @@ type BootPolicy struct {
 	Quirks []FirmwareQuirk `json:"quirks,omitempty"`
 	// AdoptDisks determines how newly attached disks are adopted.
 	AdoptDisks DiskAdoption `json:"adopt_disks,omitempty"`
-	// BurnInSeconds is the duration of the burn-in that each new machine gets while it awaits setup, or 0
-	// for none. While it is set, a machine that has not passed one can be approved only by itself.
+	// BurnInSeconds is the duration of the burn-in that each new machine gets while it awaits
+	// setup, or 0 for no burn-in. While it is set, a machine that has not passed a burn-in can be
+	// approved only individually, not in a batch.
 	BurnInSeconds int `json:"burn_in_seconds,omitempty"`
 	// SSHKeys lists OpenSSH public keys that may log in as root on nodes that run one of
 	// muster's images, and in rescue mode. Only an admin operator may change the list.
 	SSHKeys []string `json:"ssh_keys,omitempty"`
-	// Seq is the change feed position of the last change. For its meaning in a request, see ExpectSeq.
+	// Seq is the change feed position of the policy's last change. In a request, a Seq other than 0
+	// makes the change fail if the policy has changed since; see ExpectSeq.
 	Seq int64 `json:"seq,omitempty"`
 }
 
@@ -86,13 +89,15 @@ type AllowEntry struct {
 // free address from Start to End.
 type AdminNetwork struct {
 	Name      string   `json:"name"`
-	Prefix    string   `json:"prefix"`            // CIDR
-	Start     string   `json:"start"`             // first assignable address
-	End       string   `json:"end"`               // last assignable address
-	Gateway   string   `json:"gateway,omitempty"` //
+	Prefix    string   `json:"prefix"` // CIDR
+	Start     string   `json:"start"`  // first assignable address
+	End       string   `json:"end"`    // last assignable address
+	Gateway   string   `json:"gateway,omitempty"`
 	Resolvers []string `json:"resolvers,omitempty"`
-	// A DHCP request belongs to this network if it arrived on Interface, carries CircuitID, or came through a relay
-	// whose giaddr is in Prefix or Giaddrs. With none of the three, also if its booter has an address in Prefix.
+	// A DHCP request belongs to this network if it carries CircuitID, came through a relay whose
+	// giaddr is in Prefix or Giaddrs, or arrived on Interface. If Interface, Giaddrs and CircuitID
+	// are all empty, a request also belongs to this network if the booter that saw it has an
+	// address in Prefix.
 	Interface string   `json:"interface,omitempty"`
 	Giaddrs   []string `json:"giaddrs,omitempty"`
 	CircuitID string   `json:"circuit_id,omitempty"`

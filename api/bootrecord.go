@@ -81,7 +81,7 @@ var BootModes = []BootMode{NormalMode, RescueMode}
 type NoteCause string
 
 const (
-	NoteOwnSystem      NoteCause = "own_system" // its machine is a node that boots its own operating system
+	NoteOwnSystem      NoteCause = "own_system" // the NIC's machine is a node that boots its own operating system
 	NoteAutoEnrollOff  NoteCause = "auto_enroll_off"
 	NoteAllowlist      NoteCause = "not_on_allowlist"
 	NoteUnknownNetwork NoteCause = "network_unknown"
@@ -118,24 +118,29 @@ type BootRecord struct {
 	Note       string     `json:"note,omitempty"` // human-readable reason why nothing can be served
 	// NoteCause is set if Note says why the boot policy has not admitted the NIC.
 	NoteCause NoteCause `json:"note_cause,omitempty"`
-	// Conflict is the latest claim that disagreed with the NIC's admitted machine. It may have expired.
+	// Conflict is the latest boot request in this NIC's name that disagreed with what is known
+	// about its admitted machine, or nil. The conflict may have expired; see
+	// BootConflict.IsCurrent.
 	Conflict *BootConflict `json:"conflict,omitempty"`
-	// Erase is set while the NIC boots the enrollment image to erase its machine, in any state.
+	// Erase is set while the NIC is served the enrollment image so that its machine can be erased.
+	// This applies whatever State is.
 	Erase bool `json:"erase,omitempty"`
-	// RootPassword tells booters that the machine has a root password. They fetch its
-	// hash separately for each boot.
+	// RootPassword tells booters that the machine has a root password. A booter fetches the
+	// password's hash separately for each boot.
 	RootPassword bool  `json:"root_password,omitempty"`
 	Synthesized  bool  `json:"synthesized,omitempty"` // the NIC was never seen, and no record is stored
 	Seq          int64 `json:"seq,omitempty"`         // change feed position of the record's last change
 }
 
-// A BootConflict is something that was observed on the boot network in the name of an admitted machine,
-// and that disagrees with what is known about it. It has no effect. An operator's change of the record ends it.
+// A BootConflict records that a booter saw a request in the name of an admitted machine, and that
+// the request disagreed with what is known about that machine. The conflict is only shown to
+// operators, and does not change how the machine boots. It ends when it expires, or when an
+// operator changes the boot record.
 type BootConflict struct {
-	Booter  string    `json:"booter,omitempty"` // that reported it
+	Booter  string    `json:"booter,omitempty"` // the booter that saw the request
 	Reason  string    `json:"reason"`
-	UUID    string    `json:"uuid,omitempty"`    // that the request had, if it is not the machine's
-	Network string    `json:"network,omitempty"` // from which the request came
+	UUID    string    `json:"uuid,omitempty"`    // the UUID in the request, if it is not the machine's
+	Network string    `json:"network,omitempty"` // the network from which the request came
 	Expires time.Time `json:"expires"`
 }
 
@@ -168,6 +173,8 @@ type BootChange struct {
 	KernelArgs    *[]string   `json:"kernel_args,omitempty"`
 	Networking    *Networking `json:"networking,omitempty"`
 	AssignedUUID  *string     `json:"own_uuid,omitempty"` // "" clears
-	// Seq makes the change conditional on the record's; see ExpectSeq. Use it to change a part of Networking.
+	// Seq, unless it is 0, makes the change fail if the record has changed since it had that Seq;
+	// see ExpectSeq. Networking is replaced as a whole, so set Seq when reading it and changing a
+	// part.
 	Seq int64 `json:"seq,omitempty"`
 }

@@ -24,8 +24,8 @@ type BootExplanation struct {
 	Now     *BootVerdict      `json:"now,omitempty"`
 	Booters []ExplainedBooter `json:"booters"`
 	Steps   []ExplainedStep   `json:"steps"` // from all booters, oldest first
-	// Others lists requests for this NIC's files from other addresses. They do not affect
-	// the verdict.
+	// Others lists the requests for this NIC's files that came from an address other than the
+	// NIC's. They do not affect the verdict.
 	Others []ExplainedStep `json:"others,omitempty"`
 	Advice []BootAdvice    `json:"advice"`
 }

@@ -12,8 +12,9 @@ import (
 type BudgetService interface {
 	// Budget returns the budget and how much of it is in use.
 	Budget(ctx context.Context) (BudgetStatus, error)
-	// SetBudget changes the settings that c names, and keeps the others. It refuses a change that starts
-	// patching with TypeUnconfirmedPatch, unless c confirms it.
+	// SetBudget changes the settings that c names, and keeps the others. A change that would start
+	// recurring patching is refused with a problem of TypeUnconfirmedPatch, unless c.Confirm is
+	// set.
 	SetBudget(ctx context.Context, c BudgetChange) (Budget, error)
 }
 
@@ -35,20 +36,23 @@ type Budget struct {
 	// MaxUnavailable is how many nodes may be drained, rebooting or being emptied for
 	// removal at once. Empty means no limit.
 	MaxUnavailable module.Amount `json:"max_unavailable"`
-	// Domain is an optional label, such as rack. All unavailable nodes must then have
-	// the same value for it.
+	// Domain is the name of a label that defines a failure domain, such as rack. If it is set, all
+	// nodes that are unavailable at one time must have the same value of that label.
 	Domain string `json:"domain,omitempty"`
 	// MinHealthySeconds is how long a placement must stay healthy after a start or
 	// restart before muster relies on it, unless its module sets rollout.min_healthy.
 	MinHealthySeconds int `json:"min_healthy_seconds"`
-	// Windows, if there are any, are the only times at which a node begins its turn in a rollout
-	// of reboots or patches. They do not delay a rollback, or another attempt on a node that failed.
+	// Windows are the only times at which a rollout may begin to reboot or patch a node. An empty
+	// list allows any time. The windows do not delay a rollback, or another attempt on a node that
+	// failed.
 	Windows MaintenanceWindows `json:"windows,omitempty"`
-	// PatchSelector, if set, selects the nodes that get their security updates in each window.
+	// PatchSelector selects the nodes that get their security updates in each maintenance window
+	// (recurring patching). If it is empty, no node does.
 	PatchSelector string `json:"patch_selector,omitempty"`
-	// PatchNoReboot is Patch.NoReboot for those updates.
+	// PatchNoReboot sets Patch.NoReboot for recurring patching.
 	PatchNoReboot bool `json:"patch_no_reboot,omitempty"`
-	// MaxFaulty is how many nodes the planner avoids because of a critical condition. Empty means 10%.
+	// MaxFaulty is the most nodes that the planner keeps new placements away from because they have
+	// a critical hardware condition. Empty means 10%.
 	MaxFaulty module.Amount `json:"max_faulty,omitempty"`
 }
 
@@ -72,14 +76,16 @@ func (b Budget) Validate() error {
 	if b.Domain != "" && ValidateLabel(b.Domain, "any") != nil {
 		return Invalid("domain", "%.70q is not a label name; use the label that groups nodes, such as rack", b.Domain)
 	}
-	if limit := int(MaxMinHealthy.Seconds()); b.MinHealthySeconds < 0 || b.MinHealthySeconds > limit {
+	limit := int(MaxMinHealthy.Seconds())
+	if b.MinHealthySeconds < 0 || b.MinHealthySeconds > limit {
 		return Invalid("min_healthy_seconds", "must be from 0 to %d; a module that needs longer can set rollout.min_healthy", limit)
 	}
 	if len(b.Windows) > MaxMaintenanceWindows {
 		return Invalid("windows", "there can be at most %d; one window can have several days", MaxMaintenanceWindows)
 	}
 	if b.PatchSelector != "" && len(b.Windows) == 0 {
-		return Invalid("patch_selector", "recurring patching needs a maintenance window; set one with muster maintenance set --window, or clear the selector")
+		return Invalid("patch_selector", "recurring patching needs a maintenance window; "+
+			"set one with muster maintenance set --window, or clear the selector")
 	}
 	if b.PatchNoReboot && b.PatchSelector == "" {
 		return Invalid("patch_no_reboot", "applies to recurring patching; select the nodes to patch in each window")
@@ -122,7 +128,9 @@ func (c BudgetChange) Apply(b Budget) Budget {
 	}
 	if c.PatchSelector != nil {
 		b.PatchSelector = *c.PatchSelector
-		b.PatchNoReboot = b.PatchNoReboot && b.PatchSelector != ""
+		if b.PatchSelector == "" {
+			b.PatchNoReboot = false // the option is invalid without recurring patching
+		}
 	}
 	if c.PatchNoReboot != nil {
 		b.PatchNoReboot = *c.PatchNoReboot
@@ -140,12 +148,14 @@ type BudgetStatus struct {
 	Limit int `json:"limit"`
 	// Window says whether a maintenance window is open.
 	Window WindowStatus `json:"window,omitzero"`
-	// MissedPatch is set if the last window has passed without its recurring patch.
+	// MissedPatch is set if the last maintenance window passed without the recurring patch
+	// starting, or closed before all of its nodes were patched.
 	MissedPatch *MissedPatch `json:"missed_patch,omitempty"`
 	// Unavailable lists the nodes that count against Limit.
 	Unavailable []UnavailableNode    `json:"unavailable,omitempty"`
 	Modules     []ModuleAvailability `json:"modules,omitempty"`
-	// FaultyLimit is MaxFaulty as a number of nodes. Faulty lists the nodes that count against it, oldest fault first.
+	// FaultyLimit is MaxFaulty as a number of nodes. Faulty lists the nodes that count against that
+	// limit, oldest fault first.
 	FaultyLimit int          `json:"faulty_limit"`
 	Faulty      []FaultyNode `json:"faulty,omitempty"`
 }
@@ -155,11 +165,13 @@ type FaultyNode struct {
 	ID    string    `json:"node_id"`
 	Node  string    `json:"node"` // human-readable
 	Since time.Time `json:"since"`
-	// Avoided is false if the node is beyond the limit, and so still gets new placements.
+	// Avoided is set if the planner gives the node no new placements. It is false for the faulty
+	// nodes beyond Budget.MaxFaulty.
 	Avoided bool `json:"avoided"`
 }
 
-// An UnavailableNode is a node that muster has taken out of service by choice.
+// An UnavailableNode is a node that muster has taken out of service on purpose, as for a drain or a
+// reboot.
 type UnavailableNode struct {
 	ID     string `json:"node_id"`
 	Node   string `json:"node"`             // human-readable

@@ -16,13 +16,15 @@ var weekdays = []string{"sun", "mon", "tue", "wed", "thu", "fri", "sat"}
 
 const clockLayout = "15:04"
 
-// A MaintenanceWindow is a weekly period in which nodes may begin their turn in a rollout.
+// A MaintenanceWindow is a weekly period in which a rollout may begin to reboot or patch a node.
 type MaintenanceWindow struct {
-	// Weekdays lists the days on which it opens, from mon to sun.
+	// Weekdays lists the days on which the window opens, each as mon, tue, wed, thu, fri, sat or
+	// sun.
 	Weekdays []string `json:"weekdays"`
-	// Start is the local time at which it opens, such as 02:00.
+	// Start is the time of day in TimeZone at which the window opens, such as 02:00.
 	Start string `json:"start"`
-	// LengthSeconds is elapsed time, from a minute to a week, so daylight saving never shortens a window.
+	// LengthSeconds is how long the window stays open, from a minute to a week. It is elapsed time,
+	// so a change to daylight saving time never shortens a window.
 	LengthSeconds int `json:"length_seconds"`
 	// TimeZone is a name from the IANA database, such as Europe/Berlin or UTC.
 	TimeZone string `json:"time_zone"`
@@ -49,6 +51,7 @@ func ParseMaintenanceWindows(s string) (MaintenanceWindows, error) {
 func (all MaintenanceWindows) String() string {
 	texts := make([]string, len(all))
 	for i, w := range all {
+		// Shorten 4h0m0s to 4h, and 1h30m0s to 1h30m.
 		length := strings.NewReplacer("h0m0s", "h", "m0s", "m").Replace(w.Length().String())
 		texts[i] = fmt.Sprintf("%s %s %s %s", strings.Join(w.Weekdays, ","), w.Start, length, w.TimeZone)
 	}
@@ -68,11 +71,13 @@ func parseMaintenanceWindow(s string) (w MaintenanceWindow, err error) {
 	for days := range strings.SplitSeq(strings.ToLower(words[0]), ",") {
 		first, last, _ := strings.Cut(days, "-")
 		from, to := slices.Index(weekdays, first), slices.Index(weekdays, last)
-		if from < 0 || to < 0 { // one day, or an error for Validate
+		if from < 0 || to < 0 {
+			// This is no range. It is a single day, or a mistake that Validate reports below.
 			w.Weekdays = append(w.Weekdays, days)
 			continue
 		}
-		for i := range (to-from+7)%7 + 1 {
+		dayCount := (to-from+7)%7 + 1 // a range such as fri-mon wraps around the end of the week
+		for i := range dayCount {
 			w.Weekdays = append(w.Weekdays, weekdays[(from+i)%7])
 		}
 	}
@@ -92,7 +97,8 @@ func (w MaintenanceWindow) Validate() error {
 	for i, day := range w.Weekdays {
 		if !slices.Contains(weekdays, day) {
 			return fmt.Errorf("%.20q is not a day; use mon, tue, wed, thu, fri, sat or sun", day)
-		} else if slices.Contains(w.Weekdays[:i], day) {
+		}
+		if slices.Contains(w.Weekdays[:i], day) {
 			return fmt.Errorf("the day %s is given twice", day)
 		}
 	}
@@ -102,23 +108,27 @@ func (w MaintenanceWindow) Validate() error {
 	if w.LengthSeconds < 60 || w.LengthSeconds > 7*24*3600 || w.LengthSeconds%60 != 0 {
 		return errors.New("the length must be whole minutes, from 1m to 168h")
 	}
-	if w.TimeZone == "" || w.TimeZone == "Local" { // replicas could disagree about it
+	// "Local" is refused because the replicas of musterd may run in different time zones.
+	if w.TimeZone == "" || w.TimeZone == "Local" {
 		return errors.New("name the time zone, such as Europe/Berlin or UTC")
 	}
 	return nil
 }
 
-// Openings returns when a valid window last opened, up to now, and when it opens next. zone is its
-// TimeZone. A start that daylight saving skips or repeats still opens it once on that day.
+// Openings returns the last time at or before now when the window opened, and the next time when it
+// opens. w must be valid, and zone must be the location that w.TimeZone names. If a daylight saving
+// change skips or repeats the start time, the window still opens exactly once on that day.
 func (w MaintenanceWindow) Openings(zone *time.Location, now time.Time) (last, next time.Time) {
 	start, _ := time.Parse(clockLayout, w.Start)
 	year, month, today := now.In(zone).Date()
 	for day := today - 7; day <= today+8 && next.IsZero(); day++ {
-		if !slices.Contains(w.Weekdays, weekdays[time.Date(year, month, day, 0, 0, 0, 0, time.UTC).Weekday()]) {
+		weekday := time.Date(year, month, day, 0, 0, 0, 0, time.UTC).Weekday()
+		if !slices.Contains(w.Weekdays, weekdays[weekday]) {
 			continue
 		}
 		at := time.Date(year, month, day, start.Hour(), start.Minute(), 0, 0, zone)
-		// West of UTC, time.Date resolves a skipped start to the hour before it.
+		// If daylight saving skips the start time in a zone west of UTC, time.Date returns a time
+		// before the gap. Reading the start with that time's offset gives the time after the gap.
 		_, offset := at.Zone()
 		if later := time.Date(year, month, day, start.Hour(), start.Minute(), -offset, 0, time.UTC); later.After(at) {
 			at = later.In(zone)
@@ -134,16 +144,17 @@ func (w MaintenanceWindow) Openings(zone *time.Location, now time.Time) (last, n
 
 // A WindowStatus is the state of a budget's maintenance windows. It is zero if there are none.
 type WindowStatus struct {
-	// Closed is set while none of them is open.
+	// Closed is set while no window is open.
 	Closed bool `json:"closed,omitempty"`
-	// OpenedAt is when one last opened, and OpensAt when one opens next.
+	// OpenedAt is when a window last opened, and OpensAt is when the next window opens.
 	OpenedAt time.Time `json:"opened_at,omitzero"`
 	OpensAt  time.Time `json:"opens_at,omitzero"`
-	// ClosesAt is when the last of the open ones ends. Another may have opened by then.
+	// ClosesAt is when the last of the currently open windows closes. Another window may have
+	// opened by then.
 	ClosesAt time.Time `json:"closes_at,omitzero"`
 }
 
-// String describes the state, in the time zone of the next window.
+// String returns "open", or "closed until" and the next opening in the time zone of that window.
 func (s WindowStatus) String() string {
 	if !s.Closed {
 		return "open"

@@ -8,10 +8,12 @@ import (
 
 // BurnInService tests the memory and disks of machines under load. It keeps each machine's newest burn-in.
 type BurnInService interface {
-	// StartBurnIn starts a burn-in of a machine that awaits setup, or whose node is drained. It returns
-	// the machine's open burn-in if that has the requested duration.
+	// StartBurnIn starts a burn-in of a machine that awaits setup, or whose node is drained. If a
+	// burn-in of the requested duration is already pending or running on the machine, StartBurnIn
+	// returns that burn-in.
 	StartBurnIn(ctx context.Context, serverUUID string, r BurnInRequest) (BurnIn, error)
-	// CancelBurnIn ends a machine's burn-in, unless it has ended.
+	// CancelBurnIn cancels a machine's burn-in. It changes nothing if the burn-in has already
+	// ended.
 	CancelBurnIn(ctx context.Context, serverUUID string) (BurnIn, error)
 	// BurnIn returns a machine's newest burn-in.
 	BurnIn(ctx context.Context, serverUUID string) (BurnIn, error)
@@ -62,7 +64,7 @@ var BurnInStates = []BurnInState{
 	BurnInPending, BurnInRunning, BurnInPassed, BurnInFailed, BurnInIncomplete, BurnInCanceled,
 }
 
-// IsOpen reports whether the state is not final.
+// IsOpen reports whether the burn-in or check is pending or running.
 func (s BurnInState) IsOpen() bool { return s == BurnInPending || s == BurnInRunning }
 
 // The duration of a burn-in.
@@ -74,7 +76,8 @@ const (
 // BurnInSilence is how long a burn-in survives without contact between the machine and the control plane.
 const BurnInSilence = 15 * time.Minute
 
-// CheckBurnInSeconds returns a CodeInvalid problem for a field unless seconds is 0 or a valid duration.
+// CheckBurnInSeconds returns a CodeInvalid problem unless seconds is from 0 to MaxBurnInDuration.
+// field is the name of the request's field, for the problem.
 func CheckBurnInSeconds(field string, seconds int) error {
 	if seconds < 0 || seconds > int(MaxBurnInDuration/time.Second) {
 		return Invalid(field, "a burn-in may last from 1 second to %d days", MaxBurnInDuration/(24*time.Hour))
@@ -84,20 +87,23 @@ func CheckBurnInSeconds(field string, seconds int) error {
 
 // A BurnInRequest starts a burn-in.
 type BurnInRequest struct {
-	// Seconds is the duration. 0 means that of the boot policy, or else DefaultBurnInDuration.
+	// Seconds is the duration of the burn-in. 0 means BootPolicy.BurnInSeconds or, if that is 0
+	// too, DefaultBurnInDuration.
 	Seconds int `json:"duration_seconds,omitempty"`
 }
 
-// A BurnInOrder is what a machine is asked to do. The zero value asks it to stop.
+// A BurnInOrder tells a machine to run a burn-in. The zero value tells the machine to stop its
+// burn-in.
 type BurnInOrder struct {
 	ID      string `json:"burn_in_id"`
-	Seconds int    `json:"duration_seconds"` // of each check; they all run at once
+	Seconds int    `json:"duration_seconds"` // duration of each check; all checks run at the same time
 }
 
 // Duration returns how long each check must run.
 func (o BurnInOrder) Duration() time.Duration { return time.Duration(o.Seconds) * time.Second }
 
-// ReportInterval returns the time between two reports of the machine.
+// ReportInterval returns how often the machine reports its progress: every hundredth of the
+// duration, but at most twice a second and at least every 30 seconds.
 func (o BurnInOrder) ReportInterval() time.Duration {
 	return min(max(o.Duration()/100, 500*time.Millisecond), 30*time.Second)
 }
@@ -106,22 +112,24 @@ func (o BurnInOrder) ReportInterval() time.Duration {
 type BurnIn struct {
 	BurnInOrder
 	ServerUUID string `json:"server_uuid"`
-	NodeID     string `json:"node_id,omitempty"` // empty if the machine awaited setup
+	NodeID     string `json:"node_id,omitempty"` // empty if the machine was awaiting setup
 	// Name is the machine's present hostname, or else its serial number or UUID.
 	Name        string      `json:"name"`
 	Model       string      `json:"model,omitempty"` // vendor and product; machines without one are not compared
 	State       BurnInState `json:"state"`
 	RequestedBy string      `json:"requested_by"`
 	RequestedAt time.Time   `json:"requested_at"`
-	// Deadline is when it ends as incomplete unless the machine reports. It is nil once it has ended.
+	// Deadline is when the burn-in ends as BurnInIncomplete unless the machine reports before then.
+	// It is nil once the burn-in has ended.
 	Deadline *time.Time    `json:"deadline,omitempty"`
 	EndedAt  *time.Time    `json:"ended_at,omitempty"`
 	Percent  int           `json:"percent"`
 	Checks   []BurnInCheck `json:"checks,omitempty"`
-	Problem  string        `json:"problem,omitempty"` // why it did not pass
+	Problem  string        `json:"problem,omitempty"` // why the burn-in did not pass
 }
 
-// IsSlow reports whether any part of the machine is much slower than its peers.
+// IsSlow reports whether any part of the machine is much slower than the same part in other
+// machines of its model.
 func (b BurnIn) IsSlow() bool {
 	return slices.ContainsFunc(b.Checks, func(c BurnInCheck) bool { return c.Slow })
 }
@@ -134,20 +142,22 @@ const MaxBurnInChecks = 256
 
 // A BurnInCheck is the test of one part of a machine.
 type BurnInCheck struct {
-	// Part is BurnInMemory, or "disk/" and the first of the disk's serial number, WWN and path that no other disk has.
+	// Part is BurnInMemory, or "disk/" followed by a name of the disk. That name is the disk's
+	// serial number, WWN or path, whichever comes first that no other disk of the machine has.
 	Part string `json:"part"`
 	// Kind is equal for parts that should be equally fast: a disk's model, or the number of processors.
 	Kind    string      `json:"kind,omitempty"`
 	State   BurnInState `json:"state"`
 	Problem string      `json:"problem,omitempty"`
-	// Bytes is how much of the part was tested, and Size is the whole.
+	// Bytes is how many bytes of the part were tested, and Size is how many bytes the part has.
 	Bytes int64 `json:"bytes,omitempty"`
 	Size  int64 `json:"size,omitempty"`
-	// Seconds is how long the tool ran, by its own account. Speed is in bytes per second.
+	// Seconds is the running time that the test program reported. Speed is in bytes per second.
 	Seconds float64 `json:"seconds,omitempty"`
 	Speed   int64   `json:"speed,omitempty"`
-	// PeerSpeed is the median of other machines of the model, or 0 while too few have been tested. The control
-	// plane sets it, and Slow.
+	// PeerSpeed is the median Speed of this kind of part in other machines of the model, or 0 while
+	// too few of them have been tested. Slow is set if Speed is far below PeerSpeed. The control
+	// plane sets both fields.
 	PeerSpeed int64 `json:"peer_speed,omitempty"`
 	Slow      bool  `json:"slow,omitempty"`
 }
@@ -158,7 +168,7 @@ type BurnInFilter struct {
 	State BurnInState `query:"state" enum:"pending,running,passed,failed,incomplete,canceled" doc:"State"`
 }
 
-// A BurnInReport is all that a machine knows about its burn-in.
+// A BurnInReport is a machine's complete account of its burn-in so far.
 type BurnInReport struct {
 	ID string `json:"burn_in_id" maxLength:"64"`
 	// Execution is chosen at random when the tests start, so it changes if the agent has restarted.
@@ -169,7 +179,8 @@ type BurnInReport struct {
 	Problem   string        `json:"problem,omitempty"` // why the tests did not start
 }
 
-// A BusBurnIn is an open burn-in of a machine on the boot bus.
+// A BusBurnIn is a pending or running burn-in of a machine that awaits setup. The booter runs it
+// over the machine's boot bus session.
 type BusBurnIn struct {
 	BurnInOrder
 	Session string `json:"session"`

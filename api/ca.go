@@ -10,7 +10,8 @@ import (
 
 // CAService rotates the control plane's certificate authority (CA).
 type CAService interface {
-	// CAStatus returns the CA's versions and, during a rotation, what depends on the old one.
+	// CAStatus returns the CA's versions. During a rotation, it also lists the nodes, booters and
+	// tokens that still depend on the old CA.
 	CAStatus(ctx context.Context) (CAStatus, error)
 	// RotateCA adds a new CA. The old one stays valid until RetireCA. It returns CodeConflict if
 	// a rotation is in progress.
@@ -60,8 +61,8 @@ type CAVersion struct {
 	RetiredAt   *time.Time `json:"retired_at,omitempty"`
 }
 
-// A CADependent is a node or booter that has not confirmed the current CA, or an unused
-// enrollment token that names an old one.
+// A CADependent is a node or booter that has not confirmed the current CA, or an unused enrollment
+// token that names an old CA.
 type CADependent struct {
 	Kind string `json:"kind"` // one of CADependentKinds
 	ID   string `json:"id"`
@@ -83,38 +84,38 @@ type CAStatus struct {
 }
 
 // DescribeDependents returns a phrase such as "2 nodes, 1 booter", or "" if there are none.
-func (s CAStatus) DescribeDependents() (text string) {
+func (s CAStatus) DescribeDependents() string {
+	var counts []string
 	for _, kind := range CADependentKinds {
 		if n := s.DependentCounts[kind]; n > 0 {
-			if text != "" {
-				text += ", "
-			}
-			text += Count(n, kind)
+			counts = append(counts, Count(n, kind))
 		}
 	}
-	return text
+	return JoinList(counts)
 }
 
-// CAHeader is the response header that holds the CADigest of Version.CA. A client that trusts
-// other certificates should fetch that.
+// CAHeader is the response header that holds the CADigest of the server's current CA certificates.
+// A client whose saved certificates have another digest should fetch the current ones from
+// Version.CA.
 const CAHeader = "Muster-Ca"
 
-// CAProtocolPrefix and the hex fingerprint of a CA form an ALPN protocol name. A client offers one
-// for each CA that it trusts, and the server picks its certificate accordingly. Cross-signing
-// cannot serve this purpose, because muster's CAs allow no intermediates.
+// CAProtocolPrefix and the hex fingerprint of a CA form an ALPN protocol name. A client offers such
+// a name for each CA that it trusts, and the server presents a certificate from one of those CAs.
+// Cross-signing cannot serve this purpose, because muster's CAs allow no intermediates.
 const CAProtocolPrefix = "muster-ca/"
 
 // CANamePrefix begins the common name of every muster CA.
 const CANamePrefix = "muster CA"
 
-// CADigest identifies a list of PEM certificates.
+// CADigest returns 32 hex digits that identify a list of PEM certificates.
 func CADigest(certificates []byte) string {
 	digest, _ := digestCAs(certificates)
 	return digest
 }
 
-// CAConfirmation returns the value with which a client confirms that it has saved these
-// certificates. It is empty outside a rotation, when there is nothing to confirm.
+// CAConfirmation returns the value with which a client confirms that it has saved these PEM
+// certificates. It is their CADigest if there are several, as during a rotation of the CA. With a
+// single certificate there is nothing to confirm, and the result is empty.
 func CAConfirmation(certificates []byte) string {
 	if digest, count := digestCAs(certificates); count > 1 {
 		return digest
@@ -122,6 +123,8 @@ func CAConfirmation(certificates []byte) string {
 	return ""
 }
 
+// digestCAs returns the first 128 bits of the SHA-256 hash of PEM certificates, in hex, and the
+// number of certificates.
 func digestCAs(certificates []byte) (digest string, count int) {
 	h := sha256.New()
 	for block, rest := pem.Decode(certificates); block != nil; block, rest = pem.Decode(rest) {

@@ -10,7 +10,7 @@ import (
 type Cause struct {
 	By      string `json:"requested_by,omitempty"` // operator:NAME or key:ID; empty if muster decided
 	Reason  string `json:"reason,omitempty"`
-	Rollout string `json:"rollout_id,omitempty"` // the rollout that carried it out
+	Rollout string `json:"rollout_id,omitempty"` // ID of the rollout that made the change
 }
 
 // MaxReasonBytes is the length of the longest reason.
@@ -18,8 +18,9 @@ const MaxReasonBytes = 512
 
 type reasonKey struct{}
 
-// WithReason returns a context whose changes are audited with a reason, which is one line of text.
-// It applies to the operations for which Operation.AcceptsReason is true. An empty reason is none.
+// WithReason returns a context whose changes are recorded in the audit log with a reason, which
+// must be one line of text. It applies to the operations for which Operation.AcceptsReason is true.
+// With an empty reason, it returns ctx unchanged.
 func WithReason(ctx context.Context, reason string) context.Context {
 	if reason == "" {
 		return ctx
@@ -33,19 +34,21 @@ func ReasonOf(ctx context.Context) string {
 	return reason
 }
 
-// AcceptsReason reports whether o has the parameter reason. Every change by an operator does.
+// AcceptsReason reports whether o takes the parameter "reason" for the audit log. Every operation
+// by which an operator changes something does.
 func (o *Operation) AcceptsReason() bool { return o.AcceptsIdempotencyKey() }
 
 // A HistoryEntry is one thing that happened to a machine.
 type HistoryEntry struct {
-	Seq    int64     `json:"seq"` // of its audit entry
+	Seq    int64     `json:"seq"` // sequence number of the audit entry
 	At     time.Time `json:"at"`
-	Action string    `json:"action"` // of its audit entry
+	Action string    `json:"action"` // action of the audit entry
 	// Text says what happened, who asked for it and why, as in "rebooted by ada: kernel update".
 	Text string `json:"text"`
 	Cause
-	// State is the state that the machine's registration entered, or "deleted". It is empty if that
-	// did not change. Until is when the registration left it, or nil.
+	// State is the state that the machine's registration entered, or "deleted". It is empty if the
+	// registration's state did not change. Until is when the registration left that state, or nil
+	// if it has not.
 	State string     `json:"state,omitempty"`
 	Until *time.Time `json:"until,omitempty"`
 }

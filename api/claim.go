@@ -16,8 +16,8 @@ import (
 type ClaimService interface {
 	// Claims returns one page of workload claims, oldest first.
 	Claims(ctx context.Context, f ClaimFilter) (Page[Claim], error)
-	// Claim returns one workload claim. With a non-zero w, it first waits for the
-	// claim's state to change.
+	// Claim returns one workload claim. If w is not zero, it first waits up to w.Wait for the claim
+	// to leave the state w.Unless.
 	Claim(ctx context.Context, id string, w ClaimWait) (Claim, error)
 	// AddClaim records that the caller's workloads need a node or disk. If the caller
 	// already has that claim, it is renewed.
@@ -66,8 +66,8 @@ var (
 type ClaimState string
 
 const (
-	// ClaimActive and ClaimDraining last until the lease expires at most. The holder of a
-	// draining claim should evacuate its workloads and release the claim.
+	// A claim in state ClaimActive or ClaimDraining ends when its lease expires, at the latest. The
+	// holder of a draining claim should evacuate its workloads and release the claim.
 	ClaimActive   ClaimState = "active"
 	ClaimDraining ClaimState = "draining"
 	// ClaimReleased is the final state. Claim.Ended gives the cause.
@@ -112,9 +112,9 @@ type Claim struct {
 	// the current lease.
 	Lease     int       `json:"lease_seconds"`
 	ExpiresAt time.Time `json:"expires_at"`
-	// GraceUntil extends the claim beyond ExpiresAt after a control plane outage. The
-	// holder could not renew during the outage, so it gets one full lease from the end
-	// of it.
+	// GraceUntil extends the claim beyond ExpiresAt after an outage of the control plane. The
+	// holder could not renew during the outage, so it gets one full lease from the end of the
+	// outage.
 	GraceUntil *time.Time `json:"grace_until,omitempty"`
 	// NodeName is the hostname or else the serial number of the node. Only lists set it.
 	NodeName string `json:"node_name,omitempty"`
@@ -132,8 +132,8 @@ func (c Claim) Deadline(now time.Time) time.Time {
 // node or disk.
 func (c Claim) Live() bool { return c.State != ClaimReleased }
 
-// A CreateClaimRequest creates a workload claim on either a node or a disk. A holder
-// has at most one claim on each.
+// A CreateClaimRequest creates a workload claim on either a node or a disk. A holder has at most
+// one claim on each node or disk.
 type CreateClaimRequest struct {
 	NodeID string `json:"node_id,omitempty"`
 	DiskID string `json:"disk_id,omitempty"`

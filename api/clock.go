@@ -10,18 +10,20 @@ const (
 	// enrolls: a day, and an hour for daylight saving time.
 	MaxEnrollmentSkew = 25 * time.Hour
 	// MinClockSkew is the smallest difference between two clocks that is reported. A smaller
-	// one may be the delay of a request.
+	// difference may be only the time that a request took.
 	MinClockSkew = time.Minute
 )
 
-// ClockSkew returns how far the clock that read theirs is ahead of the one that read ours, in
-// whole minutes. It is 0 if they differ by less than MinClockSkew, or if theirs is zero.
+// ClockSkew returns how far a remote clock, which read theirs, is ahead of the local clock, which
+// read ours, rounded to minutes. It is negative if the remote clock is behind. It is 0 if the two
+// differ by less than MinClockSkew, or if theirs is the zero time.
 func ClockSkew(theirs, ours time.Time) time.Duration {
 	skew := theirs.Sub(ours)
 	if theirs.IsZero() || skew.Abs() < MinClockSkew {
 		return 0
 	}
-	const limit = 200 * 365 * 24 * time.Hour // leaves room for rounding
+	// A Duration holds at most 292 years. Clamping to less keeps the rounding from overflowing.
+	const limit = 200 * 365 * 24 * time.Hour
 	return min(max(skew, -limit), limit).Round(time.Minute)
 }
 
@@ -30,10 +32,15 @@ func ClockSkew(theirs, ours time.Time) time.Duration {
 func DescribeClockSkew(skew time.Duration) string {
 	var words []string
 	minutes := int64(skew.Abs() / time.Minute)
-	for _, part := range []struct {
+	parts := []struct {
 		count int64
 		unit  string
-	}{{minutes / (24 * 60), "day"}, {minutes / 60 % 24, "hour"}, {minutes % 60, "minute"}} {
+	}{
+		{minutes / (24 * 60), "day"},
+		{minutes / 60 % 24, "hour"},
+		{minutes % 60, "minute"},
+	}
+	for _, part := range parts {
 		if part.count > 0 {
 			words = append(words, Count(part.count, part.unit))
 		}

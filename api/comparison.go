@@ -6,15 +6,17 @@ import (
 )
 
 // ComparisonService compares the parts, firmware and BIOS settings of machines of the same model.
-// Every nodeID parameter also accepts a server UUID, which works before the machine is approved.
-// In a fleet of more than 1,000 machines, a result may miss the reports of the last ten seconds.
+// Every nodeID parameter also accepts a server UUID, which works before the machine is approved. In
+// a fleet of more than 1,000 machines, a result may not reflect what machines reported in the last
+// ten seconds.
 type ComparisonService interface {
 	// CompareModels returns the comparison of each model, ordered by name.
 	CompareModels(ctx context.Context) ([]ModelComparison, error)
 	// CompareMachine compares one machine with the others of its model.
 	CompareMachine(ctx context.Context, nodeID string) (MachineComparison, error)
-	// AcceptDifferences records that differences of a machine are deliberate, or withdraws that. The
-	// error is CodeConflict if the machine does not differ by one of the given values.
+	// AcceptDifferences records that certain differences of a machine are deliberate, or withdraws
+	// earlier acceptances. It returns CodeConflict if a value in c.Accept is not one of the
+	// machine's current differences.
 	AcceptDifferences(ctx context.Context, nodeID string, c AcceptanceChange) error
 }
 
@@ -48,14 +50,17 @@ type ModelComparison struct {
 	Model   string `json:"model"` // vendor and product; empty for the machines that cannot be compared
 	Nodes   int    `json:"nodes"`
 	Waiting int    `json:"waiting"` // machines that are not nodes yet
-	// Compared counts the properties that have a usual value. It is 0 if there are too few machines.
+	// Compared counts the properties for which the model has a usual value. It is 0 if the model
+	// has too few machines.
 	Compared int `json:"compared"`
 	// Differing counts the machines with a difference that has not been accepted.
 	Differing int `json:"differing"`
-	// Differences begins with those that have not been accepted. DifferenceTotal includes those that were left out.
+	// Differences lists up to MaxModelDifferences differences, starting with those that have not
+	// been accepted. DifferenceTotal also counts the differences beyond that limit.
 	Differences     []HardwareDifference `json:"differences,omitempty"`
 	DifferenceTotal int                  `json:"difference_total"`
-	// Unread counts the machines that did not report something, such as "BIOS settings".
+	// Unread maps a kind of information, such as "BIOS settings", to the number of machines that
+	// did not report it.
 	Unread map[string]int `json:"unread,omitempty"`
 }
 
@@ -63,7 +68,7 @@ type ModelComparison struct {
 type HardwareDifference struct {
 	ComparedProperty
 	Machines     []DifferingMachine `json:"machines"`
-	MachineTotal int                `json:"machine_total"` // includes those that were left out
+	MachineTotal int                `json:"machine_total"` // also counts the machines beyond MaxDifferenceMachines
 }
 
 // A DifferingMachine is a machine in a HardwareDifference.
@@ -78,18 +83,20 @@ type MachineComparison struct {
 	Name       string `json:"name"`
 	Model      string `json:"model,omitempty"`
 	Peers      int    `json:"peers"` // other machines of the model
-	// Unchecked is the reason why nothing was compared, if that is so.
+	// Unchecked is the reason why nothing was compared. It is empty if the machine was compared.
 	Unchecked  string             `json:"unchecked,omitempty"`
 	Properties []ComparedProperty `json:"properties,omitempty"`
 }
 
-// A ComparedProperty is a machine's value of a property, and the usual one.
+// A ComparedProperty is a machine's value of a property, together with the value that is usual for
+// its model.
 type ComparedProperty struct {
 	Property string            `json:"property"` // such as DIMMs, or BIOS setting LogicalProc
 	Setting  bool              `json:"setting,omitempty"`
 	Verdict  ComparisonVerdict `json:"verdict"`
 	Value    string            `json:"value"`
-	// UsualCount of the Compared machines have the value Usual. It is 0 if no value is usual.
+	// Compared is the number of machines that were compared, and UsualCount is how many of them
+	// have the value Usual. UsualCount is 0 if no value is usual.
 	Usual      string `json:"usual,omitempty"`
 	UsualCount int    `json:"usual_count,omitempty"`
 	Compared   int    `json:"compared,omitempty"`
@@ -107,7 +114,7 @@ const (
 	ComparedDiffers   ComparisonVerdict = "differs"
 	ComparedAccepted  ComparisonVerdict = "acknowledged"
 	ComparedIgnored   ComparisonVerdict = "ignored"   // the value varies, or follows from another difference
-	ComparedUnchecked ComparisonVerdict = "unchecked" // it was not read, or too few machines have it
+	ComparedUnchecked ComparisonVerdict = "unchecked" // the property was not read, or too few machines have it
 )
 
 // An Acceptance records who accepted a difference. The machine's history has the reason.
@@ -118,7 +125,8 @@ type Acceptance struct {
 
 // An AcceptanceChange accepts differences of one machine, and withdraws earlier acceptances.
 type AcceptanceChange struct {
-	// Accept holds ComparedProperty.Value by property. An acceptance covers only that value.
+	// Accept maps the name of each accepted property to its ComparedProperty.Value. An acceptance
+	// covers only that value.
 	Accept   map[string]string `json:"accept,omitempty"`
-	Withdraw []string          `json:"withdraw,omitempty"` // properties
+	Withdraw []string          `json:"withdraw,omitempty"` // names of the properties whose acceptance ends
 }

@@ -5,15 +5,18 @@ import (
 	"time"
 )
 
-// ConditionService lists the faults in machines' hardware. A node with an unacknowledged critical condition
-// gets no new placements, within Budget.MaxFaulty, and a new machine with one is approved only with its serial number.
+// ConditionService lists the faults in machines' hardware.
+//
+// A node with an unacknowledged critical condition gets no new placements, up to the limit
+// Budget.MaxFaulty. To approve a new machine that has such a condition, an operator must also give
+// its serial number.
 type ConditionService interface {
 	// Conditions returns one page of the conditions of all machines, except those that have left the fleet.
 	Conditions(ctx context.Context, f ConditionFilter) (Page[MachineCondition], error)
 	// MachineConditions returns a machine's conditions, and what was not checked.
 	MachineConditions(ctx context.Context, serverUUID string) (MachineConditions, error)
-	// AcknowledgeConditions records that the caller accepts conditions of a machine, and any reason from
-	// WithReason. It changes nothing for one that is already acknowledged.
+	// AcknowledgeConditions records that the caller accepts conditions of a machine, together with
+	// the reason from WithReason, if any. A condition that is already acknowledged stays unchanged.
 	AcknowledgeConditions(ctx context.Context, serverUUID string, r AcknowledgeRequest) (MachineConditions, error)
 }
 
@@ -59,21 +62,23 @@ var ConditionSeverities = []Severity{SeverityCritical, SeverityWarning}
 // A Condition is a fault in a machine's hardware. Its texts may quote the machine, and are untrusted.
 type Condition struct {
 	Source ConditionSource `json:"source"`
-	// Key identifies it among the machine's conditions from that source.
+	// Key identifies the condition among the machine's conditions from the same Source.
 	Key      string   `json:"key"`
 	Severity Severity `json:"severity"` // critical or warning
-	// OneTime marks something that happened, such as an entry in an event log. It ends when it is
-	// acknowledged. Any other condition ends when its source no longer finds it, or up to four hours
-	// later if it keeps returning.
+	// OneTime marks a condition that reports a past event, such as an entry in an event log. Such a
+	// condition ends when it is acknowledged. Any other condition ends when its source no longer
+	// finds the fault, or up to four hours later if the fault keeps returning.
 	OneTime bool `json:"one_time,omitempty"`
 	// Held marks a condition that the last check did not find, and that is listed because it is likely to return.
 	Held    bool   `json:"held,omitempty"`
 	Message string `json:"message"`
 	Remedy  string `json:"remedy"`
-	// Since is when muster first observed it. ObservedAt is when its source last reported it.
+	// Since is when muster first observed the condition. ObservedAt is when its source last
+	// reported it.
 	Since      time.Time `json:"since"`
 	ObservedAt time.Time `json:"observed_at"`
-	// Acknowledged is withdrawn when the condition gets worse.
+	// Acknowledged is nil until an operator acknowledges the condition. It becomes nil again if the
+	// condition gets worse.
 	Acknowledged *Acknowledgement `json:"acknowledged,omitempty"`
 }
 
@@ -87,12 +92,13 @@ type Acknowledgement struct {
 	Reason string    `json:"reason,omitempty"`
 }
 
-// A ConditionCheck says how far a source has checked a machine.
+// A ConditionCheck says when a source last checked a machine, and what it could not check.
 type ConditionCheck struct {
 	Source ConditionSource `json:"source"`
 	// CheckedAt is when the source last reported, to within an hour. It is zero if it never has.
 	CheckedAt time.Time `json:"checked_at,omitzero"`
-	// Unchecked says what was not checked, and why. If it is set, a lack of conditions proves nothing.
+	// Unchecked says what was not checked, and why. If it is set, the machine may have faults for
+	// which no condition is listed.
 	Unchecked string `json:"unchecked,omitempty"`
 }
 
@@ -133,17 +139,18 @@ type AcknowledgeRequest struct {
 	Conditions []string `json:"conditions"` // see Condition.Name
 }
 
-// MemoryErrors is what a kernel has counted since it booted.
+// MemoryErrors holds the memory errors that a machine's kernel has counted since it booted.
 type MemoryErrors struct {
 	BootID string `json:"boot_id"`
 	// Controllers is the number of memory controllers whose errors are counted. It is 0 without an EDAC driver.
 	Controllers int             `json:"controllers"`
-	Counters    []MemoryCounter `json:"counters,omitempty"` // only those that are not zero
+	Counters    []MemoryCounter `json:"counters,omitempty"` // only the counters that are not zero
 	// RetiredKiB is the memory that the kernel has stopped using because of errors.
 	RetiredKiB int64 `json:"retired_kib,omitempty"`
 }
 
-// A MemoryCounter counts the errors of a DIMM, or those that a controller cannot attribute to one.
+// A MemoryCounter counts the errors of one DIMM, or the errors that a memory controller cannot
+// attribute to any DIMM.
 type MemoryCounter struct {
 	Location    string `json:"location"`        // as in sysfs, such as mc0/dimm3 or mc0
 	Label       string `json:"label,omitempty"` // the DIMM's slot

@@ -10,7 +10,8 @@ type PlacementData struct {
 	Disk      string `json:"disk_id,omitempty"`
 	// Ended means that the placement has ended, and has left the data behind.
 	Ended bool `json:"ended,omitempty"`
-	// Retained is as in BlueprintPlacement.
+	// Retained means that the placement ended because its module was removed, and that it returns
+	// to the data if the module is deployed again. See BlueprintPlacement.Retained.
 	Retained bool `json:"retained,omitempty"`
 }
 
@@ -28,7 +29,8 @@ func (d PlacementData) Summary() string {
 // ReleaseCommand returns the command, without the leading "muster", that gives up a placement's data.
 func ReleaseCommand(placementID string) string { return "module release " + placementID }
 
-// ListData names up to five of the placements.
+// ListData returns the titles of the first five placements, and the number of the others, separated
+// by commas.
 func ListData(all []PlacementData) string {
 	const maxNames = 5
 	var names []string
@@ -41,8 +43,8 @@ func ListData(all []PlacementData) string {
 	return JoinList(names)
 }
 
-// A ReleaseDataRequest selects the data of a module to give up. At most one field is set. With
-// none, it selects all that the module has left behind.
+// A ReleaseDataRequest selects the data of a module to give up. At most one field may be set. An
+// empty request selects all data that the module has left behind.
 type ReleaseDataRequest struct {
 	Placement string `json:"placement_id,omitempty"`
 	Node      string `json:"node_id,omitempty"`

@@ -10,19 +10,26 @@ import (
 
 // DeclarationService manages node declarations and returns what agents report about them.
 type DeclarationService interface {
-	// Declare replaces a node's own declaration: the resources and values that it has in
-	// addition to its modules. It fails if a resource conflicts with a module on the node.
-	// If d has a generation, the own declaration must be unchanged since then. Hashes from
-	// Declaration stand for the current secrets. Declaring the current content again is a
-	// no-op. Action resources, which run commands, are rejected: they can reach a machine
-	// only in a setup bundle or a local file. The result's generation contains d.
+	// Declare replaces a node's own declaration: the resources and values that the node has in
+	// addition to those of its modules. The result has the generation that contains d. Declaring
+	// the current content again changes nothing.
+	//
+	// If d has a generation, Declare fails if the own declaration has changed since that
+	// generation. A secret that d gives as a hash, as Declaration returns it, keeps its current
+	// content.
+	//
+	// Declare also fails if a resource conflicts with a module on the node, or if d has action
+	// resources. Those run commands, and can reach a machine only in a setup bundle or a local
+	// file.
 	Declare(ctx context.Context, nodeID string, d resource.Declaration) (NodeDeclaration, error)
 	// Declaration returns the newest declaration, with secret contents replaced by hashes.
 	Declaration(ctx context.Context, nodeID string) (NodeDeclaration, error)
 	// ResolveConflict records an operator's decision on an adopted resource that differs from its
-	// declaration. The agent receives it with the next generation. The decision "forget" gives up a
-	// resource that the agent cannot remove or stop, and reaches the agent as a command. Vouching that
-	// a workload has stopped lets its replacement start, as a fence does, and so also needs ActExpunge.
+	// declaration. The agent receives the decision with the next generation.
+	//
+	// The decision "forget" instead gives up a resource that the agent cannot remove or stop, and
+	// reaches the agent as a command. Setting r.Stopped lets the replacement of a workload start,
+	// as fencing a node does, and so also needs ActExpunge.
 	ResolveConflict(ctx context.Context, nodeID string, r ConflictResolution) (NodeDeclaration, error)
 	// NodeReport returns the agent's newest apply report.
 	NodeReport(ctx context.Context, nodeID string) (NodeReport, error)
@@ -106,11 +113,12 @@ func (d NodeDeclaration) OwnResources() []resource.Resource {
 
 // An OwnDeclaration is what an operator last declared for one node.
 type OwnDeclaration struct {
-	Generation int64     `json:"generation"` // the first generation that contains it
+	Generation int64     `json:"generation"` // the first generation that contains this declaration
 	DeclaredAt time.Time `json:"declared_at"`
 	DeclaredBy string    `json:"declared_by"`
-	// Reverted is set if the agent could not confirm it. The previous one stays in effect
-	// until an operator declares again or sends CommandReportNow.
+	// Reverted is set if the agent could not confirm this declaration, and so reverted it. The
+	// previous declaration stays in effect until an operator declares again or sends
+	// CommandReportNow.
 	Reverted    bool                 `json:"reverted,omitempty"`
 	Declaration resource.Declaration `json:"declaration"`
 }
@@ -119,8 +127,8 @@ type OwnDeclaration struct {
 type ConflictResolution struct {
 	Ref     resource.Ref        `json:"ref"`
 	Resolve resource.Resolution `json:"resolve"`
-	// Stopped is the operator's word that the resource does not run. Forgetting a workload that must
-	// not run twice needs it, because its replacement then starts.
+	// Stopped is the operator's assertion that the resource is not running. It is required to
+	// forget a workload that must not run twice, because the workload's replacement then starts.
 	Stopped bool `json:"stopped,omitempty"`
 }
 
@@ -147,22 +155,27 @@ type PlacementHealth struct {
 	CaughtUp bool      `json:"caught_up"`        // also true if there is nothing to catch up with
 	Reason   string    `json:"reason,omitempty"` // why it is unhealthy or not caught up
 	Since    time.Time `json:"since"`            // when this status began, by the node's clock
-	// Generation identifies the declaration that had been applied at the first probe after the
-	// placement last changed. It is 0 between an apply that changes it and that probe.
+	// Generation is the generation of the declaration that was in effect when the placement was
+	// first probed after its last change. It is 0 from an apply that changes the placement until
+	// that probe.
 	Generation int64 `json:"generation,omitempty"`
-	// Failing is set while the latest probe failed, but too few have failed in a row to
-	// change the verdict.
+	// Failing is set if the latest probe failed, but too few probes have failed in a row to change
+	// Healthy.
 	Failing bool `json:"failing,omitempty"`
-	// Unknown says why this result no longer describes the placement, or is empty. The control plane sets it.
+	// Unknown says why this result no longer describes the placement. It is empty if the result is
+	// current. The control plane sets it.
 	Unknown HealthGap `json:"unknown,omitempty"`
-	// Guest is set if the placement has a virtual machine. It is not delayed like the verdict.
+	// Guest is set if the placement has a virtual machine. Unlike Healthy, which changes only after
+	// several failed probes, it shows a change at once.
 	Guest *resource.GuestStatus `json:"guest,omitempty"`
-	// RanCommand is set if the verdict includes the module's health command.
+	// RanCommand is set if Healthy also reflects the result of the module's health command.
 	RanCommand bool `json:"ran_command,omitempty"`
-	// Tasks holds the results of the placement's other commands.
+	// Tasks holds the results of the module commands that the planner has requested, such as
+	// evacuate and ok_to_stop.
 	Tasks []TaskResult `json:"tasks,omitempty"`
 	// Warnings holds what the module's warnings command reports. WarningsPending is set until that
-	// command has answered. The control plane keeps the earlier warnings meanwhile, and while it fails.
+	// command has answered. While the command is pending or fails, the control plane keeps the
+	// earlier warnings.
 	Warnings        []Warning `json:"warnings,omitempty"`
 	WarningsPending bool      `json:"warnings_pending,omitempty"`
 	// Log holds the placement's last log lines from when it became unhealthy. Only

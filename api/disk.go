@@ -11,8 +11,8 @@ import (
 type DiskService interface {
 	// Disks returns one page of adopted disks, ordered by node.
 	Disks(ctx context.Context, f DiskFilter) (Page[NodeDisk], error)
-	// UnadoptedDisks returns one page of the disks that are attached to nodes but not
-	// adopted. A page covers at most f.Limit nodes, so it may be empty although more follow.
+	// UnadoptedDisks returns one page of the disks that are attached to nodes but not adopted. A
+	// page covers at most f.Limit nodes, so it may be empty although more pages follow.
 	UnadoptedDisks(ctx context.Context, f UnadoptedDiskFilter) (Page[UnadoptedDisk], error)
 	// AdoptDisk adds a disk from a node's inventory to the fleet.
 	AdoptDisk(ctx context.Context, nodeID string, a AdoptDiskRequest) (AdoptedDisk, error)
@@ -24,7 +24,8 @@ type DiskService interface {
 	// same node. The old disk leaves the fleet once the agent reports that the new one
 	// has all its data.
 	ReplaceDisk(ctx context.Context, diskID string, r ReplaceDiskRequest) (NodeDisk, error)
-	// LabelDisks labels all the disks or none, and judges the Impact of the whole change.
+	// LabelDisks changes the labels of several disks in one transaction. The Impact that must be
+	// confirmed is that of all the changes together.
 	LabelDisks(ctx context.Context, c BulkLabelChange) ([]NodeDisk, error)
 }
 
@@ -80,7 +81,7 @@ const (
 	DiskPolicyExpunged       DiskPolicy = "expunged"
 )
 
-// Describe returns a predicate for messages, as in "disk S1 has policy
+// Describe returns a phrase that follows the disk's name in a message, as in "disk S1 has policy
 // graceful_remove".
 func (p DiskPolicy) Describe() string { return NodePolicy(p).Describe() }
 
@@ -110,8 +111,8 @@ type Disk struct {
 	Warning string `json:"warning,omitempty"`
 	// Unusable is the reason why the machine can neither read nor write the drive. Size is then 0.
 	Unusable string `json:"unusable,omitempty"`
-	// KnownAs is the disk's identity if another disk has the same WWN. The control plane
-	// sets it.
+	// KnownAs overrides the disk's Identity. The control plane sets it if another disk has the same
+	// WWN.
 	KnownAs string `json:"known_as,omitempty"`
 }
 
@@ -160,28 +161,32 @@ type NodeDisk struct {
 	// Member is set if the disk belongs to the node's storage pool and is not available
 	// for placements.
 	Member bool `json:"pool_member,omitempty"`
-	// Encrypted is set if the disk was adopted under the quorum policy. A pool member never is.
+	// Encrypted is set if the disk was adopted while the quorum policy applied to its node, so that
+	// its key comes from a trust quorum. A pool member is never encrypted.
 	Encrypted bool              `json:"encrypted,omitempty"`
 	Labels    map[string]string `json:"labels,omitempty"`
 	Claims    []Claim           `json:"claims,omitempty"`
-	// MissingSince is set while the agent does not see the disk. The disk may return;
-	// neither event changes its policy or state.
+	// MissingSince is set while the agent does not see the disk. Neither the disk's disappearance
+	// nor its return changes Policy or State.
 	MissingSince *time.Time `json:"missing_since,omitempty"`
-	// Health and Slot, where the disk was last seen, are set in lists, for disks in service.
+	// Slot is where the disk was last seen. Only lists set Health and Slot, and only for disks in
+	// service.
 	Health DiskHealth `json:"health,omitzero"`
 	Slot   string     `json:"slot,omitempty"`
-	// FoundIn is the other machine that reports a missing disk. Only lists set it.
+	// FoundIn is set if the disk is missing from its node and another machine reports it. Only
+	// lists set it.
 	FoundIn *DiskLocation `json:"found_in,omitempty"`
 	// ReplacedBy is the ID of the disk that is replacing, or has replaced, this one in
 	// the pool.
 	ReplacedBy string `json:"replaced_by,omitempty"`
-	// Replaces is the ID of the pool member that this disk is to replace, until the
-	// agent reports completion. On a disk that is being removed, it means that the
+	// Replaces is the ID of the pool member that this disk is to replace. It stays set until the
+	// agent reports that the replacement is complete. If this disk is itself being removed, the
 	// replacement was canceled.
 	Replaces string `json:"replaces,omitempty"`
 	// NodeName is the hostname or else the serial number of the node. Only lists set it.
 	NodeName string `json:"node_name,omitempty"`
-	// HandOvers lists its placements that are being evacuated or forgotten. Only lists set it.
+	// HandOvers lists the disk's placements for which the module's evacuate or forget command is in
+	// progress. Only lists set it.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
 }
 
@@ -195,7 +200,8 @@ func (d NodeDisk) Title() string { return DiskTitle(d.ID, d.Disk) }
 // DiskTitle returns a disk's display name: its serial number or WWN, followed by enough
 // of its ID to select it on the command line.
 func DiskTitle(id string, d Disk) string {
-	d.Path = "" // it may change, and the ID does not
+	// The title leaves out the path, because a path may change while the ID stays the same.
+	d.Path = ""
 	name := d.Name()
 	if name == "" || name == id {
 		return id
@@ -221,7 +227,8 @@ type UnadoptedDisk struct {
 	// Refused is the reason why the disk cannot be adopted, if any.
 	Refused string     `json:"refused,omitempty"`
 	Health  DiskHealth `json:"health,omitzero"`
-	// Warnings lists outdated firmware and faults. Only a person adopts such a disk.
+	// Warnings lists outdated firmware and faults. A disk with a warning is never adopted
+	// automatically.
 	Warnings []string `json:"warnings,omitempty"`
 }
 

@@ -9,8 +9,9 @@ import (
 
 // ErasureService erases disks and certifies that they were erased.
 type ErasureService interface {
-	// PlanErasure returns the disk of a node that a name selects, for a person to review. It
-	// does not check whether the disk may be erased; a dry run of EraseDisk does.
+	// PlanErasure returns the disk that an erasure would destroy, for a person to review. disk is
+	// the serial number, WWN, path or ID of one of the node's disks. PlanErasure does not check
+	// whether the disk may be erased; a dry run of EraseDisk does.
 	PlanErasure(ctx context.Context, nodeID, disk string) (ErasurePlan, error)
 	// EraseDisk approves the erasure of a planned disk. The node's agent erases it later.
 	EraseDisk(ctx context.Context, nodeID string, r EraseDiskRequest) (Erasure, error)
@@ -18,13 +19,15 @@ type ErasureService interface {
 	// the machine cannot be erased.
 	PlanMachineErasure(ctx context.Context, nodeID string) (MachineErasurePlan, error)
 	// EraseMachine approves the erasure of a machine whose node has left the fleet or is being
-	// removed. RemoveNode and ExpungeNode take the same request, and do both in one transaction.
+	// removed. RemoveNode and ExpungeNode accept an EraseMachineRequest too, and then remove the
+	// node and approve the erasure in one transaction.
 	EraseMachine(ctx context.Context, nodeID string, r EraseMachineRequest) (NodeDetail, error)
 	// Erasures returns one page of erasures, newest first.
 	Erasures(ctx context.Context, f ErasureFilter) (Page[Erasure], error)
 	// Erasure returns one erasure.
 	Erasure(ctx context.Context, id string) (Erasure, error)
-	// CancelErasure ends an erasure that has not started, and the others of its MachineErasure.
+	// CancelErasure cancels an erasure that has not started. If the erasure is part of a
+	// MachineErasure, the erasures of the machine's other disks are canceled too.
 	CancelErasure(ctx context.Context, id string, r CancelErasureRequest) (Erasure, error)
 	// ErasureCertificate returns the certificate of a verified erasure, signed by the fleet's CA.
 	// Given a server UUID, it returns the certificates of that machine's disks, as one document.
@@ -75,7 +78,7 @@ var (
 type ErasureState string
 
 const (
-	ErasureWaiting  ErasureState = "waiting" // for the disk's removal, or its machine's boot
+	ErasureWaiting  ErasureState = "waiting" // the disk has yet to be removed, or its machine has yet to boot
 	ErasurePending  ErasureState = "pending" // the agent may start
 	ErasureRunning  ErasureState = "running"
 	ErasureErased   ErasureState = "erased"
@@ -85,15 +88,17 @@ const (
 )
 
 // ErasureStates lists every state.
-var ErasureStates = []ErasureState{ErasureWaiting, ErasurePending, ErasureRunning, ErasureErased, ErasureFailed, ErasureCanceled, ErasureExpired}
+var ErasureStates = []ErasureState{
+	ErasureWaiting, ErasurePending, ErasureRunning, ErasureErased, ErasureFailed, ErasureCanceled, ErasureExpired,
+}
 
 // Ended reports whether the state is final.
 func (s ErasureState) Ended() bool {
 	return s != ErasureWaiting && s != ErasurePending && s != ErasureRunning
 }
 
-// MaxOpenErasures is the number of erasures that a node can have before any has ended. Their
-// IDs must fit in a LinkPoll.
+// MaxOpenErasures is the most unfinished erasures that a node can have at one time. The limit
+// exists because their IDs must fit in a LinkPoll.
 const MaxOpenErasures = 64
 
 // An ErasurePlan is the disk that an erasure would destroy.
@@ -102,13 +107,15 @@ type ErasurePlan struct {
 	NodeName string `json:"node_name,omitempty"`
 	Disk     Disk   `json:"disk"`              // with the contents that the agent last reported
 	DiskID   string `json:"disk_id,omitempty"` // empty if the node never adopted the disk
-	// Attempt numbers the erasures of this disk on this node, so that an approval works once.
+	// Attempt numbers the erasures of this disk on this node. It is part of Digest, so an approval
+	// cannot be used for a second erasure.
 	Attempt int64 `json:"attempt"`
 	// Digest covers the other fields, except for the node's name and the disk's path.
 	Digest string `json:"digest"`
 }
 
-// Confirmation returns what a person types to approve the plan, and its name.
+// Confirmation returns the text that a person must type to approve the plan, and what a prompt
+// calls that text: "serial number", or "WWN" if the disk has a WWN but no real serial number.
 func (p ErasurePlan) Confirmation() (text, name string) {
 	if p.Disk.RealSerial() == "" && p.Disk.WWN != "" {
 		return strings.TrimSpace(p.Disk.WWN), "WWN"
@@ -126,7 +133,8 @@ type EraseDiskRequest struct {
 	// Removal is remove_disk or expunge_disk for a disk that is in service. The removal starts in
 	// the same transaction, and the erasure waits until it is complete.
 	Removal Event `json:"removal,omitempty"`
-	// AbandonData is as in ExpungeRequest, for the removal expunge_disk.
+	// AbandonData has the meaning of ExpungeRequest.AbandonData. It applies if Removal is
+	// expunge_disk.
 	AbandonData []string `json:"abandon_data,omitempty"`
 }
 
@@ -148,22 +156,24 @@ type Erasure struct {
 	Reason        string        `json:"reason,omitempty"`
 	ApprovedBy    string        `json:"approved_by"`
 	ApprovedAt    time.Time     `json:"approved_at"`
-	// WholeMachine is set if it is part of a MachineErasure. Restarts counts the boots of the
-	// machine at which it started again from the beginning.
+	// WholeMachine is set if the erasure is part of a MachineErasure. Restarts counts how often the
+	// erasure started again from the beginning because the machine rebooted.
 	WholeMachine bool `json:"whole_machine,omitempty"`
 	Restarts     int  `json:"restarts,omitempty"`
 	// Deadline is when the current state times out. It is nil once the erasure has ended.
 	Deadline *time.Time       `json:"deadline,omitempty"`
 	EndedAt  *time.Time       `json:"ended_at,omitempty"`
-	Progress *ErasureProgress `json:"progress,omitempty"` // while it is running
+	Progress *ErasureProgress `json:"progress,omitempty"` // set while the erasure is running
 	Result   *ErasureResult   `json:"result,omitempty"`
 	// Problem says why the erasure ended without a certificate, and what became of the data.
 	Problem string `json:"problem,omitempty"`
-	// OutcomeUnknown is set if it ended without a word from the agent, which may have erased the disk.
+	// OutcomeUnknown is set if the erasure ended without a result from the agent. The disk may or
+	// may not be erased.
 	OutcomeUnknown bool `json:"outcome_unknown,omitempty"`
 }
 
-// DescribeFailure says what became of the disk of an erasure without a certificate, as a phrase that follows its name.
+// DescribeFailure describes the outcome of an erasure that ended without a certificate. The phrase
+// follows the disk's name in a message.
 func (e Erasure) DescribeFailure() string {
 	if e.OutcomeUnknown {
 		return "is not known to be erased: " + e.Problem
@@ -192,7 +202,8 @@ func (e Erasure) Summary() string {
 	case p == nil:
 		return string(ErasurePhasePreparing)
 	case p.Total > 0:
-		return fmt.Sprintf("%s, %.0f%%", p.Phase, 100*float64(min(max(p.Done, 0), p.Total))/float64(p.Total))
+		done := min(max(p.Done, 0), p.Total)
+		return fmt.Sprintf("%s, %.0f%%", p.Phase, 100*float64(done)/float64(p.Total))
 	default:
 		return string(p.Phase)
 	}
@@ -209,18 +220,20 @@ type ErasureFilter struct {
 // An ErasureCertificate holds a signed JSON document that can be verified offline.
 type ErasureCertificate struct {
 	Document string `json:"document"`
-	// Erasures are those that the document certifies. For a machine, that is the newest of each disk.
+	// Erasures lists the erasures that the document certifies. For a machine, these are the newest
+	// erasures of its disks.
 	Erasures []Erasure `json:"erasures"`
 	// Uncertified lists the machine's disks whose newest erasure is not verified, or that the erasure of
 	// the whole machine left out.
 	Uncertified []SkippedDisk `json:"uncertified,omitempty"`
 }
 
-// An ErasureReport is an agent's message about an erasure. It has one of the optional fields.
+// An ErasureReport is an agent's message about an erasure. Exactly one of Start, Refusal, Progress
+// and Result is set.
 type ErasureReport struct {
 	ID string `json:"id" maxLength:"64"`
-	// Start asks for permission to start or resume, and describes the disk as it is now. Its
-	// Path is empty if it is not attached.
+	// Start asks for permission to start or resume, and describes the disk as it is now. Start.Path
+	// is empty if the disk is not attached.
 	Start *Disk `json:"start,omitempty"`
 	// Refusal is the reason why the agent will not start, or has stopped.
 	Refusal  string           `json:"refusal,omitempty"`

@@ -8,8 +8,8 @@ type DiskCondition string
 
 const (
 	DiskHealthy DiskCondition = "healthy"
-	// DiskWarning means that the disk has errors or is unusable, but does not predict its failure.
-	// It keeps its placements.
+	// DiskWarning means that the disk has errors or is unusable, but that the drive does not
+	// predict its own failure. Placements stay on such a disk.
 	DiskWarning DiskCondition = "warning"
 	// DiskFailing means that the drive predicts or reports its own failure.
 	DiskFailing DiskCondition = "failing"
@@ -21,7 +21,7 @@ const (
 const (
 	// DiskVerdictInterval is how often an agent repeats verdicts that have not changed.
 	DiskVerdictInterval = time.Hour
-	// DiskVerdictTTL is the age at which a healthy verdict becomes unknown.
+	// DiskVerdictTTL is the age at which the verdict DiskHealthy counts as DiskUnknown.
 	DiskVerdictTTL = 3 * DiskVerdictInterval
 )
 
@@ -56,8 +56,9 @@ func (h DiskHealth) Faulty() bool { return h.Failing() || h.Condition == DiskWar
 // A Scrub describes the periodic check of all data in a pool or a btrfs file system. Its times
 // are read from the machine's clock.
 type Scrub struct {
-	// FinishedAt is when the last complete scrub ended, or zero if none has. It rewrote RepairedBytes
-	// from another copy, and found no good copy for Unrepaired errors.
+	// FinishedAt is when the last complete scrub ended, or zero if none has. RepairedBytes is how
+	// much that scrub rewrote from another copy. Unrepaired counts the errors for which it found no
+	// good copy.
 	FinishedAt    time.Time `json:"finished_at,omitzero"`
 	RepairedBytes int64     `json:"repaired_bytes,omitempty"`
 	Unrepaired    int64     `json:"unrepaired,omitempty"`

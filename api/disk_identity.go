@@ -5,12 +5,12 @@ import (
 	"strings"
 )
 
-// Identity returns a stable identifier for the disk: its WWN, EUI-64 or NGUID, or else
-// its vendor, model and serial number. Placeholders do not count, and KnownAs takes
-// precedence. It returns "" if the disk has no identifier; such a disk can be listed but
-// not used.
+// Identity returns a stable identifier for the disk: KnownAs if it is set, or else the WWN, EUI-64
+// or NGUID, or else the vendor, model and serial number. It ignores a WWN or serial number that is
+// a placeholder, such as all zeros. It returns "" if the disk has no identifier; such a disk can be
+// listed but not used.
 //
-// Different disks can report one identity. To find a disk, use Matches or AnswersTo and
+// Different disks can report the same identity. To find a disk, use Matches or AnswersTo and
 // require a single result.
 func (d Disk) Identity() string {
 	switch {
@@ -33,7 +33,7 @@ func (d Disk) PreciseIdentity() string {
 	return d.reportedIdentity()
 }
 
-// reportedIdentity returns the Identity that follows from the disk's identifiers alone.
+// reportedIdentity returns the Identity that follows from what the disk reports, ignoring KnownAs.
 func (d Disk) reportedIdentity() string {
 	d.KnownAs = ""
 	return d.Identity()
@@ -43,8 +43,9 @@ func (d Disk) serialIdentity() string {
 	return "serial " + normalizeField(d.Vendor) + "|" + normalizeField(d.Model) + "|" + normalizeField(d.Serial)
 }
 
-// Identities returns every identity under which the disk may have been recorded: the usual one,
-// and PreciseIdentity if that differs. A placeholder is never among them.
+// Identities returns every identity under which the disk may have been recorded: its Identity
+// without regard to KnownAs, and its PreciseIdentity if that differs. The list is empty if the disk
+// reports only placeholders.
 func (d Disk) Identities() []string {
 	all := slices.Compact([]string{d.reportedIdentity(), d.PreciseIdentity()})
 	return slices.DeleteFunc(all, func(id string) bool { return id == "" })
@@ -55,9 +56,9 @@ func (d Disk) AnswersTo(identity string) bool {
 	return identity != "" && (identity == d.reportedIdentity() || identity == d.PreciseIdentity())
 }
 
-// IsNamedBy is like AnswersTo for an identity that a person wrote. It ignores case, accepts any
-// spelling of a WWN, and accepts "serial X" without the vendor and model. Several disks may have
-// one such name, so require a single result.
+// IsNamedBy is like AnswersTo, but for an identity that a person wrote. It ignores case, accepts a
+// WWN with any prefix and separators, and accepts "serial X" without the vendor and model. Such a
+// name may fit several disks, so the caller must require a single result.
 func (d Disk) IsNamedBy(identity string) bool {
 	identity = normalizeField(identity)
 	if d.AnswersTo(identity) {
@@ -75,24 +76,29 @@ func (d Disk) IsNamedBy(identity string) bool {
 	return false
 }
 
-// WithIdentity returns d with the given identity. It sets KnownAs unless the disk's identifiers
-// give that identity anyway.
+// WithIdentity returns a copy of d whose Identity is the given one. It sets KnownAs only if what
+// the disk reports would give a different identity.
 func (d Disk) WithIdentity(identity string) Disk {
-	if d.KnownAs = ""; identity != d.Identity() {
+	d.KnownAs = ""
+	if identity != d.Identity() {
 		d.KnownAs = identity
 	}
 	return d
 }
 
-// Matches reports whether found, an attached disk, can be the planned or adopted disk d:
-// it answers to d's identity, and the serial numbers do not differ.
+// Matches reports whether found, an attached disk, can be the planned or adopted disk d. That
+// requires d's identity to be one of found's Identities, and the serial numbers to be equal if both
+// disks have one.
 func (d Disk) Matches(found Disk) bool {
-	a, b := normalizeField(d.Serial), normalizeField(found.Serial)
-	return (a == b || a == "" || b == "") && found.AnswersTo(d.Identity())
+	wantedSerial, foundSerial := normalizeField(d.Serial), normalizeField(found.Serial)
+	if wantedSerial != "" && foundSerial != "" && wantedSerial != foundSerial {
+		return false
+	}
+	return found.AnswersTo(d.Identity())
 }
 
-// DeviceKeys returns the evidence for the physical device that an attached disk is part
-// of. Disks of one machine with a key in common fail together, as do the namespaces of an
+// DeviceKeys returns strings that identify the physical device of which an attached disk is a part.
+// Disks of one machine that have a key in common fail together. Examples are the namespaces of an
 // NVMe drive and the halves of a dual-actuator drive.
 func (d Disk) DeviceKeys() (keys []string) {
 	if d.RealSerial() != "" {
@@ -101,8 +107,8 @@ func (d Disk) DeviceKeys() (keys []string) {
 	if controller := d.NVMeController(); controller != "" {
 		keys = append(keys, controller)
 	}
-	// Seagate's dual-actuator SAS drives give each half its own serial number. The first
-	// half of their NAA 6 names identifies the drive.
+	// Seagate's dual-actuator SAS drives give each half its own serial number, so the key above
+	// does not connect them. Their WWNs (32 digits, NAA format 6) share the first 16 digits.
 	if w := d.RealWWN(); len(w) == 32 && strings.HasPrefix(w, "6000c50") {
 		keys = append(keys, w[:16])
 	}
@@ -127,22 +133,25 @@ func (d Disk) NVMeController() string {
 // RealWWN returns the WWN in lowercase without its prefix and separators, or "" if it is
 // a placeholder.
 func (d Disk) RealWWN() string {
-	w := BareWWN(d.WWN)
-	if isFiller(w) {
+	wwn := BareWWN(d.WWN)
+	if isFiller(wwn) {
 		return ""
 	}
-	if len(w) < 16 {
-		return w
+	if len(wwn) < 16 {
+		return wwn // the placeholders below all have at least 64 bits
 	}
-	if isFiller(w[1:]) || len(strings.Trim(w, "0")) < 2 || hasAnyPrefix(w, placeholderWWNPrefixes) {
+	hasOnlyFormat := isFiller(wwn[1:]) // the first digit names the NAA format
+	hasOneDigit := len(strings.Trim(wwn, "0")) < 2
+	if hasOnlyFormat || hasOneDigit || hasAnyPrefix(wwn, placeholderWWNPrefixes) {
 		return ""
 	}
-	return w
+	return wwn
 }
 
 // BareWWN returns a WWN in lowercase, without separators or a prefix such as "naa." or "0x".
 func BareWWN(wwn string) string {
 	w := strings.TrimPrefix(normalizeField(wwn), "wwn-")
+	// Text before a dot is a prefix such as "naa" or "eui", unless it consists of hex digits.
 	if kind, rest, ok := strings.Cut(w, "."); ok && strings.Trim(kind, "0123456789abcdef") != "" {
 		w = rest
 	}
@@ -152,16 +161,22 @@ func BareWWN(wwn string) string {
 // RealSerial returns the serial number in lowercase, or "" if it is a placeholder.
 func (d Disk) RealSerial() string {
 	serial := normalizeField(d.Serial)
-	s := withoutSeparators(strings.TrimPrefix(serial, "0x"))
-	counts := len(s) >= 6 && (strings.Contains("0123456789abcdefghij", s) || strings.Contains("01234567890123456789", s))
-	oneDigit := len(s) >= 12 && len(strings.Trim(s, "0")) < 2
-	if isFiller(s) || counts || oneDigit || slices.Contains(placeholderSerials, s) || hasAnyPrefix(s, placeholderSerialPrefixes) {
+	bare := withoutSeparators(strings.TrimPrefix(serial, "0x"))
+	if isFiller(bare) {
+		return ""
+	}
+	countsUp := len(bare) >= 6 &&
+		(strings.Contains("0123456789abcdefghij", bare) || strings.Contains("01234567890123456789", bare))
+	hasOneDigit := len(bare) >= 12 && len(strings.Trim(bare, "0")) < 2 // such as 000000000001
+	isKnownPlaceholder := slices.Contains(placeholderSerials, bare) || hasAnyPrefix(bare, placeholderSerialPrefixes)
+	if countsUp || hasOneDigit || isKnownPlaceholder {
 		return ""
 	}
 	return serial
 }
 
-// Identifiers that many devices report, without separators.
+// These are placeholders that many devices report instead of a real identifier. They are written
+// without separators.
 var (
 	placeholderWWNPrefixes = []string{
 		"0123456789abcdef", "1234567890",
@@ -170,16 +185,19 @@ var (
 		"52540000000000", // QEMU's default for NVMe namespaces
 	}
 	placeholderSerials = []string{
-		"none", "null", "na", "unknown", "noserial", "notavailable", "notspecified", "defaultstring", "tobefilledbyoem", "deadbeef",
+		"none", "null", "na", "unknown", "noserial", "notavailable", "notspecified",
+		"defaultstring", "tobefilledbyoem", "deadbeef",
 	}
 	placeholderSerialPrefixes = []string{
 		"dd56419883", "aaaabbbb", // USB bridges
 		// Hypervisors name a disk without a serial number after its position.
-		"qm000", "drivescsi", "drivesata", "driveide", "drivevirtio", "vmwarenvme", "persistentdisk", "localssd", "nvmecard", "01000000000000000001",
+		"qm000", "drivescsi", "drivesata", "driveide", "drivevirtio",
+		"vmwarenvme", "persistentdisk", "localssd", "nvmecard", "01000000000000000001",
 	}
 )
 
-// isFiller reports whether s is empty, all zeros or all ones.
+// isFiller reports whether the hex string s is empty, consists of zeros, or consists of at least
+// four f digits.
 func isFiller(s string) bool {
 	return strings.Trim(s, "0") == "" || len(s) >= 4 && strings.Trim(s, "f") == ""
 }
@@ -197,4 +215,6 @@ func withoutSeparators(s string) string {
 	}, s)
 }
 
+// normalizeField returns s in lowercase, without surrounding white space, and with single spaces
+// between words.
 func normalizeField(s string) string { return strings.ToLower(strings.Join(strings.Fields(s), " ")) }

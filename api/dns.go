@@ -2,24 +2,26 @@ package api
 
 import "time"
 
-// A DNSZone is the set of records that the fleet's DNS servers receive. A blueprint has one
-// only while a module that serves it is placed.
+// A DNSZone is the set of records that the fleet's DNS servers receive. A blueprint has a zone only
+// while a module that serves DNS has a placement.
 type DNSZone struct {
 	// ChangedAt is when the answers last changed.
 	ChangedAt time.Time `json:"changed_at"`
-	// Isolated is set while the control plane reaches no node. ReconnectedAt is when that last ended.
+	// Isolated is set while the control plane is in contact with no node at all. ReconnectedAt is
+	// when the last such period ended.
 	Isolated      bool        `json:"isolated,omitempty"`
 	ReconnectedAt time.Time   `json:"reconnected_at,omitzero"`
 	Records       []DNSRecord `json:"records,omitempty"` // sorted by module and name
 }
 
-// A DNSRecord is one placement in a DNSZone. Its own name always resolves.
+// A DNSRecord is one placement in a DNSZone. The placement's own name always resolves; the name of
+// its module resolves to it only while Published is set.
 type DNSRecord struct {
 	Placement string `json:"placement_id"`
 	Module    string `json:"module"`
 	Name      string `json:"name"`
 	Address   string `json:"address"`
-	Port      int    `json:"port,omitempty"` // without one, the placement is never published
+	Port      int    `json:"port,omitempty"` // a placement without a port is never published
 	// Published is set while the module's name resolves to the placement.
 	Published bool `json:"published,omitempty"`
 	// Since is the placement's BlueprintPlacement.Since. Restarting is set from a restart until the
@@ -34,11 +36,12 @@ type DNSRecord struct {
 type Withdrawal struct {
 	Cause WithdrawalCause `json:"cause"`
 	At    time.Time       `json:"at"`
-	// Version is the first version of the zone that lacks the record.
+	// Version is the first version of the zone in which the placement is no longer published.
 	Version int64 `json:"version,omitempty"`
 	// ConfirmedAt is when the DNS servers had loaded the change. The TTL counts from then.
 	ConfirmedAt time.Time `json:"confirmed_at,omitzero"`
-	// IdleAt is when the stop was canceled or blocked. If that lasts, the placement is published again.
+	// IdleAt is when the planned stop was canceled or became blocked, or zero while it proceeds. If
+	// the stop does not resume after a while, the placement is published again.
 	IdleAt time.Time `json:"idle_at,omitzero"`
 }
 
@@ -48,7 +51,7 @@ type WithdrawalCause string
 const (
 	WithdrawForRestart WithdrawalCause = "restart" // the placement returns at the same address
 	WithdrawForRemoval WithdrawalCause = "removal"
-	WithdrawForDrain   WithdrawalCause = "drain" // its whole node leaves service
+	WithdrawForDrain   WithdrawalCause = "drain" // the placement's whole node leaves service
 )
 
 // A DNSStatus says whether a module's name resolves to a placement.
@@ -56,8 +59,8 @@ type DNSStatus string
 
 const (
 	DNSPublished   DNSStatus = "published"
-	DNSWithdrawn   DNSStatus = "withdrawn"   // it is about to be stopped or restarted
-	DNSUnpublished DNSStatus = "unpublished" // it is not healthy, or has failed repeatedly
+	DNSWithdrawn   DNSStatus = "withdrawn"   // the placement is about to be stopped or restarted
+	DNSUnpublished DNSStatus = "unpublished" // the placement is not healthy, or has failed repeatedly
 )
 
 // Status returns the record's status, or "" if it has no port.

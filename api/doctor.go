@@ -7,8 +7,8 @@ import (
 
 // DoctorService checks the control plane itself. StatusService describes the fleet.
 type DoctorService interface {
-	// Diagnose runs every check on the answering replica. A check that cannot run is a failed
-	// check, not an error.
+	// Diagnose runs every check on the replica of musterd that answers the request. A check that
+	// cannot run is reported with CheckFailed, and does not make Diagnose return an error.
 	Diagnose(ctx context.Context) (Diagnosis, error)
 }
 
@@ -25,8 +25,8 @@ var (
 	}
 )
 
-// A Diagnosis holds the results of the checks. It contains no secret, and no text that a
-// machine or an operator supplied other than names, so it can be given to others.
+// A Diagnosis holds the results of the checks. It is safe to share with others: it contains no
+// secret, and apart from names no text that a machine or an operator supplied.
 type Diagnosis struct {
 	Checks   []DoctorCheck   `json:"checks" nullable:"false"`
 	Settings ReplicaSettings `json:"settings,omitzero"`
@@ -54,7 +54,7 @@ func (s CheckStatus) Rank() int {
 	return slices.Index([]CheckStatus{CheckOK, CheckWarning, CheckFailed}, s)
 }
 
-// Count returns the number of checks with a status.
+// Count returns the number of checks whose status is s.
 func (d Diagnosis) Count(s CheckStatus) (n int) {
 	for _, c := range d.Checks {
 		if c.Status == s {
@@ -69,7 +69,7 @@ type ReplicaSettings struct {
 	Listen       string   `json:"listen"`
 	URL          string   `json:"url"`
 	ConsoleURL   string   `json:"console_url"`
-	Names        []string `json:"names,omitempty"` // given for the server certificate
+	Names        []string `json:"names,omitempty"` // the names that were configured for the server certificate
 	Dir          string   `json:"dir"`
 	Database     string   `json:"database"` // SQLite or PostgreSQL
 	SharedBlobs  bool     `json:"shared_blobs"`

@@ -39,14 +39,16 @@ type DryRunRequest struct {
 type DryRunResult struct {
 	// Impact is nil if the requests are of a kind that cannot disturb a workload.
 	Impact *ImpactPreview `json:"impact,omitempty"`
-	// Plan has the planner's steps. It is nil for an operator with a selector, because it covers the whole fleet.
+	// Plan has the steps that the planner would take. It covers the whole fleet, so it is nil for
+	// an operator who is limited to some nodes.
 	Plan *PlanPreview `json:"plan,omitempty"`
 }
 
 type recordingKey struct{}
 
-// Record returns the changes that send asks a client to make. The client sends none of them, and answers
-// each with ErrDryRun. send must not make calls concurrently.
+// Record calls send, and returns the changing requests that send makes through the HTTP client with
+// the given context. The client does not transmit these requests, and answers each with ErrDryRun,
+// which Record does not treat as a failure. send must not make calls concurrently.
 func Record(ctx context.Context, send func(context.Context) error) (all []Request, err error) {
 	err = send(context.WithValue(WithDryRun(ctx), recordingKey{}, &all))
 	if errors.Is(err, ErrDryRun) {
@@ -55,8 +57,8 @@ func Record(ctx context.Context, send func(context.Context) error) (all []Reques
 	return all, err
 }
 
-// Recording returns the list to which a client must add its changes instead of sending them, or nil
-// unless ctx comes from Record.
+// Recording returns the list to which a client must append its changing requests instead of
+// transmitting them. It returns nil unless ctx comes from Record.
 func Recording(ctx context.Context) *[]Request {
 	all, _ := ctx.Value(recordingKey{}).(*[]Request)
 	return all

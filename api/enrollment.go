@@ -97,16 +97,16 @@ type OpenWindowRequest struct {
 	Count    *int `json:"count,omitempty"`
 }
 
-// A Window is a period during which new machines are admitted. It describes the open
-// window of a kind, or how the last one ended.
+// A Window is a period during which new machines are admitted. It describes the open window of a
+// kind or, if there is none, how the last window of that kind ended.
 type Window struct {
 	Kind     WindowKind `json:"kind"`
 	Open     bool       `json:"open"`
 	OpenedBy string     `json:"opened_by,omitempty"`
 	OpenedAt *time.Time `json:"opened_at,omitempty"`
 	ClosesAt *time.Time `json:"closes_at,omitempty"`
-	// Duration is the effective duration in seconds. Clamped is set if more was
-	// requested.
+	// Duration is the effective duration in seconds. Clamped is set if the request asked for more
+	// than MaxWindowDuration.
 	Duration  int         `json:"duration_seconds,omitempty"`
 	Clamped   bool        `json:"clamped,omitempty"`
 	Count     *int        `json:"count,omitempty"`     // nil means unlimited
@@ -144,15 +144,15 @@ const (
 	TokenRevoked TokenState = "revoked"
 )
 
-// An IssueEnrollmentTokenRequest describes a new token. If AsNode names a live node,
-// the machine that redeems the token becomes that node and the node's old key is
-// revoked. If it is different hardware, the previous machine is removed.
+// An IssueEnrollmentTokenRequest describes a new token. If AsNode names a live node, the machine
+// that redeems the token becomes that node, and the node's old key is revoked. If the redeeming
+// machine is different hardware, the node's previous machine is removed.
 type IssueEnrollmentTokenRequest struct {
 	Comment   string `json:"comment,omitempty"`
 	ExpiresIn int    `json:"expires_in_seconds,omitempty"` // 0 means one hour
 	AsNode    string `json:"as_node,omitempty"`
-	// ConfirmOff asserts that the machine of AsNode is off. Different hardware needs that to
-	// take over a placement which must not run twice.
+	// ConfirmOff asserts that the previous machine of AsNode is off. It is required if different
+	// hardware is to take over a placement that must not run twice.
 	ConfirmOff bool `json:"confirm_off,omitempty"`
 }
 
@@ -186,8 +186,9 @@ type EnrollmentOutcome struct {
 	NodeID  string `json:"node_id,omitempty"`
 	// Reason is a human-readable explanation. For a rejection it includes the remedies.
 	Reason string `json:"why"`
-	// DroppedLabels lists the labels of a former node as KEY=VALUE words. Only a setup offers them again, so
-	// a token, window or approval code drops them. A list of registrations omits this.
+	// DroppedLabels lists, as KEY=VALUE words, the labels that the machine had as a former node and
+	// does not get back. Only a setup offers such labels again; enrollment by token, window or
+	// approval code drops them. A list of registrations omits this field.
 	DroppedLabels string `json:"dropped_labels,omitempty"`
 }
 

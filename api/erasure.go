@@ -2,8 +2,8 @@ package api
 
 import "time"
 
-// An ErasureMethod is a way to erase a disk. The empty method asks for the strongest one that
-// is safe for the disk.
+// An ErasureMethod is a way to erase a disk. The empty method asks for the strongest method that is
+// safe for the disk.
 type ErasureMethod string
 
 const (
@@ -38,7 +38,8 @@ type ErasureRequest struct {
 	// Disk is the disk that a person approved. The agent requires exactly one attached disk
 	// with its Identity, serial number and size. It ignores the path and the contents.
 	Disk Disk `json:"disk"`
-	// Method is empty to let the agent choose. A named method never falls back to another.
+	// Method is empty to let the agent choose. If the requested method fails, the agent does not
+	// try another.
 	Method ErasureMethod `json:"method,omitempty"`
 }
 
@@ -73,7 +74,7 @@ type ErasureResult struct {
 	// Technique is the variant of the method, such as "block erase" or "crypto erase".
 	Technique    string              `json:"technique,omitempty"`
 	Category     ErasureCategory     `json:"category,omitempty"` // empty after a failure
-	Bytes        int64               `json:"bytes,omitempty"`    // erased; 0 after a failure
+	Bytes        int64               `json:"bytes,omitempty"`    // number of bytes erased; 0 after a failure
 	Verification ErasureVerification `json:"verification,omitzero"`
 	// Tools lists the programs that were used, with their versions.
 	Tools []string `json:"tools,omitempty"`
@@ -112,7 +113,7 @@ type ErasureFailureReason string
 const (
 	ErasureReasonInvalid      ErasureFailureReason = "invalid_request"
 	ErasureReasonNotFound     ErasureFailureReason = "not_found"
-	ErasureReasonIdentity     ErasureFailureReason = "identity" // ambiguous, or another disk
+	ErasureReasonIdentity     ErasureFailureReason = "identity" // several disks match, or the disk is not the approved one
 	ErasureReasonInUse        ErasureFailureReason = "in_use"
 	ErasureReasonReadOnly     ErasureFailureReason = "read_only"
 	ErasureReasonUnsupported  ErasureFailureReason = "unsupported" // the method cannot be used

@@ -11,10 +11,10 @@ import (
 type EventService interface {
 	// Events calls f for each event until ctx ends or f returns an error.
 	//
-	// An event with an empty Kind is a checkpoint: all events up to its ID have been delivered.
-	// One follows the requested past events, and more are sent periodically. A consumer that falls
-	// behind gets CodeUnavailable and should resume after the last ID it received. It gets
-	// CodeGone if the events that follow q.After have been archived.
+	// An event with an empty Kind is a checkpoint: all events up to its ID have been delivered. The
+	// first checkpoint follows the requested past events, and more are sent periodically. A
+	// consumer that falls behind gets CodeUnavailable, and should resume after the last ID that it
+	// received. Events returns CodeGone if the events that follow q.After have been archived.
 	Events(ctx context.Context, q EventQuery, f func(FeedEvent) error) error
 }
 
@@ -41,8 +41,9 @@ type FeedEvent struct {
 
 // Event returns the event that reports e.
 func (e AuditEntry) Event() FeedEvent {
-	on, _, _ := strings.Cut(e.Subject, "/")
-	return FeedEvent{ID: e.Seq, Kind: on + "." + e.Action, Subject: e.Subject, At: e.At, Actor: e.Actor, Detail: e.Detail}
+	subjectType, _, _ := strings.Cut(e.Subject, "/")
+	kind := subjectType + "." + e.Action
+	return FeedEvent{ID: e.Seq, Kind: kind, Subject: e.Subject, At: e.At, Actor: e.Actor, Detail: e.Detail}
 }
 
 // ProgressKind is the kind of setup progress events. Their Detail is a ProgressDetail.

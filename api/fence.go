@@ -12,8 +12,9 @@ const (
 	FenceOperator FenceEvidence = "operator"  // an operator asserted that it is off
 )
 
-// A Fence records whether the work of an expunged node has stopped. Until it has, placements
-// that must not run twice are not replaced. The first evidence is final.
+// A Fence records whether the work of an expunged node is known to have stopped. Until then, the
+// node's placements that must not run twice are not replaced. Once a fence has evidence, later
+// evidence does not change it.
 type Fence struct {
 	Evidence FenceEvidence `json:"evidence"`
 	Since    time.Time     `json:"since"` // when the node was expunged
@@ -67,7 +68,7 @@ const (
 	StepPowerOff           ExpungeStepName = "power_off"
 	StepFenced             ExpungeStepName = "fenced"
 	StepPlacementsReplaced ExpungeStepName = "placements_replaced"
-	StepSecretsChanged     ExpungeStepName = "secrets_changed" // only while the node knows a secret that is in use
+	StepSecretsChanged     ExpungeStepName = "secrets_changed" // only while a secret that the node received is still in use
 )
 
 // StepState is the progress of an ExpungeStep.
@@ -76,6 +77,6 @@ type StepState string
 const (
 	StepDone    StepState = "done"
 	StepWaiting StepState = "waiting"
-	StepSkipped StepState = "skipped" // not done, and nothing waits for it
+	StepSkipped StepState = "skipped" // the step was not done, and nothing waits for it
 	StepFailed  StepState = "failed"
 )

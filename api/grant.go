@@ -16,8 +16,8 @@ type GrantService interface {
 	// Providers returns the services at which nodes can be granted access,
 	// without their credentials.
 	Providers(ctx context.Context) ([]Provider, error)
-	// SetProviderRoles replaces the roles that nodes may be granted at a provider. Live
-	// grants of other roles stay until they are revoked.
+	// SetProviderRoles replaces the roles that nodes may be granted at a provider. A live grant of
+	// a role that is no longer listed stays until it is revoked.
 	SetProviderRoles(ctx context.Context, name string, r ProviderRoles) (Provider, error)
 	// RemoveProvider deletes a provider. It fails while nodes have unrevoked
 	// credentials (grants) there.
@@ -28,9 +28,9 @@ type GrantService interface {
 	// NodeGrants returns a node's current and past credentials (grants), starting with
 	// the two built-in ones: its agent key and its connection to the control plane.
 	NodeGrants(ctx context.Context, nodeID string) ([]Grant, error)
-	// RevokeGrant starts revoking a node's credential. The credential stops
-	// working once the grant's state is GrantRevoked. It does not wait for the disruption
-	// budget, so confirm must name each module that uses the credential on the node.
+	// RevokeGrant starts revoking a node's credential. The credential stops working once the
+	// grant's state is GrantRevoked. A revocation does not wait for the disruption budget, so
+	// confirm must name each module that uses the credential on the node.
 	RevokeGrant(ctx context.Context, nodeID, provider string, confirm ...string) (Grant, error)
 }
 
@@ -116,21 +116,23 @@ type AddProviderRequest struct {
 	Kind  ProviderKind `json:"kind"`
 	URL   string       `json:"url"`
 	Roles []string     `json:"roles,omitempty"` // see ProviderRoles
-	// Replace changes the URL of an existing provider, such as after its password or its
-	// servers changed. Its grants stay, and so do its roles if Roles is empty.
+	// Replace changes the URL of an existing provider, for example after its password or its
+	// servers have changed. The provider keeps its grants. It also keeps its roles if Roles is
+	// empty.
 	Replace bool `json:"replace,omitempty"`
 }
 
 // ProviderRoles lists the existing roles that nodes may be granted: PostgreSQL roles, RabbitMQ
-// users whose permissions are copied, or IAM groups. All others are refused, because a
-// provider's credential can often grant far more than is intended.
+// users whose permissions are copied, or IAM groups. A grant of any other role is refused, because
+// the provider's credential can often grant far more than is intended.
 type ProviderRoles struct {
 	Roles []string `json:"roles"`
 }
 
 const maxProviderRoles = 256
 
-// Validate returns a CodeInvalid problem if a name cannot be that of a role.
+// Validate returns a CodeInvalid problem if there are too many roles, or if a role's name is
+// invalid.
 func (r ProviderRoles) Validate() error {
 	if len(r.Roles) > maxProviderRoles {
 		return Invalid("roles", "a provider may offer at most %d roles", maxProviderRoles)
@@ -158,22 +160,23 @@ type Grant struct {
 	NodeID   string       `json:"node_id"`
 	Provider string       `json:"provider"`
 	Kind     ProviderKind `json:"kind"`
-	// Name is the node's role at the provider, or the ID of its key. MemberOf is the
-	// role whose privileges it inherits.
+	// Name is the node's own role at the provider, or the ID of its key. MemberOf is the role whose
+	// privileges the node inherits.
 	Name      string     `json:"name"`
 	MemberOf  string     `json:"member_of,omitempty"`
 	State     GrantState `json:"state"`
 	CreatedAt time.Time  `json:"created_at"`
 	CreatedBy string     `json:"created_by,omitempty"`
 	ChangedAt time.Time  `json:"changed_at"`
-	// Attempts counts consecutive failures, Error is the last one, and RetryAt is the
-	// time of the next attempt.
+	// Attempts counts the consecutive failures to create or revoke the credential. Error describes
+	// the last failure, and RetryAt is the time of the next attempt.
 	Attempts int        `json:"attempts,omitempty"`
 	Error    string     `json:"error,omitempty"`
 	RetryAt  *time.Time `json:"retry_at,omitempty"`
 }
 
-// RevocationGrace is how long a revocation may take, if no attempt fails, until it is overdue.
+// RevocationGrace is how long a revocation may take before it counts as overdue, provided that no
+// attempt has failed.
 const RevocationGrace = 30 * time.Second
 
 // A CreateGrantRequest names the provider and the role whose privileges the
@@ -184,20 +187,26 @@ type CreateGrantRequest struct {
 }
 
 func isProviderName(name string) bool {
-	return name != "" && len(name) <= 31 && name[0] >= 'a' && name[0] <= 'z' && strings.Trim(name, lowercaseLetters+digits+"_") == ""
+	if name == "" || len(name) > 31 {
+		return false
+	}
+	startsWithLetter := name[0] >= 'a' && name[0] <= 'z'
+	return startsWithLetter && strings.Trim(name, lowercaseLetters+digits+"_") == ""
 }
 
-// Validate checks the kind, the roles and the name, which must be usable in templates. It returns
-// a CodeInvalid problem.
+// Validate checks the kind, the roles and the name. The name must be usable in the names of
+// template variables. The error is a CodeInvalid problem.
 func (n AddProviderRequest) Validate() error {
 	switch {
 	case !isProviderName(n.Name):
-		return Invalid("name", "invalid provider name %.40q: use at most 31 lowercase letters, digits and underscores, starting with a letter", n.Name)
+		return Invalid("name", "invalid provider name %.40q: "+
+			"use at most 31 lowercase letters, digits and underscores, starting with a letter", n.Name)
 	case n.Kind.URLForm() == "":
 		return Invalid("kind", "unsupported provider kind %.40q: must be postgresql, rabbitmq or s3", n.Kind)
 	}
 	return ProviderRoles{n.Roles}.Validate()
 }
 
-// GrantValue returns the template variable for one part of a credential, such as password.
+// GrantValue returns the name of the template variable for one part of a node's credential at a
+// provider, as in "grant_db_password".
 func GrantValue(provider, part string) string { return "grant_" + provider + "_" + part }

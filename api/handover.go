@@ -6,25 +6,30 @@ import (
 	"muster.internal/api/resource"
 )
 
-// An Evacuation records that a placement is leaving for good, or was until recently.
+// An Evacuation records that a placement is copying its data elsewhere before it is removed. If the
+// removal is called off, the record stays, with Canceled set, until the module's cancel command has
+// succeeded.
 type Evacuation struct {
-	StartedAt time.Time `json:"started_at"` // of the evacuation, or of its cancellation
+	StartedAt time.Time `json:"started_at"` // when the evacuation began, or when it was canceled
 	// Request is the resource.TaskID.Request of the module's evacuate or cancel command. It is 0
-	// until the agent can be asked.
+	// until the planner can ask the agent to run the command.
 	Request  int64 `json:"request,omitempty"`
 	Canceled bool  `json:"canceled,omitempty"`
-	// Outdated means that another placement of the module has gone since the request. The
-	// command keeps running, but its result does not count.
+	// Outdated means that the situation has changed since the request, for example because another
+	// placement of the module has gone. The command keeps running, but its result does not count,
+	// and the planner asks again.
 	Outdated bool `json:"outdated,omitempty"`
 }
 
-// A StopCheck records that a placement's agent runs the module's ok_to_stop command.
+// A StopCheck records that the planner has asked a placement's agent to run the module's ok_to_stop
+// command.
 type StopCheck struct {
 	AskedAt time.Time `json:"asked_at"`
 	Request int64     `json:"request"`
 	// Together lists the IDs of the placements that would stop together, including this one.
 	Together []string `json:"together"`
-	// Leaving is set if they would leave the node for good, and not pause or restart.
+	// Leaving is set if those placements would be removed from their nodes, rather than paused or
+	// restarted.
 	Leaving bool `json:"leaving,omitempty"`
 }
 
@@ -32,11 +37,11 @@ type StopCheck struct {
 // has ended. The placement stays in the blueprint until then, so its name is not reused.
 type Forget struct {
 	EndedAt time.Time `json:"ended_at"`
-	// Hostname and Address are those of the placement's node at that time.
+	// Hostname and Address are those that the placement's node had when the placement ended.
 	Hostname string `json:"hostname,omitempty"`
 	Address  string `json:"address,omitempty"`
-	// Survivor is the ID of the placement beside which the command runs, if there is one.
-	// Attempts counts the survivors that were asked.
+	// Survivor is the ID of a remaining placement of the module, on whose node the command runs. It
+	// is empty if there is none. Attempts counts the survivors that were asked.
 	Survivor string    `json:"survivor,omitempty"`
 	Request  int64     `json:"request,omitempty"`
 	AskedAt  time.Time `json:"asked_at,omitzero"`
@@ -46,8 +51,8 @@ type Forget struct {
 // A TaskResult is the latest result of a resource.Task.
 type TaskResult struct {
 	resource.TaskID
-	// OK is true if the command succeeded. For evacuate and ok_to_stop, the agent withdraws it
-	// unless the command keeps succeeding.
+	// OK is true if the command succeeded. The agent keeps repeating evacuate and ok_to_stop, and
+	// clears OK again if a later run fails.
 	OK bool `json:"ok"`
 	// Output is the last line that the command printed, or else why it failed.
 	Output string `json:"output,omitempty"`
@@ -55,15 +60,17 @@ type TaskResult struct {
 	Stalled bool `json:"stalled,omitempty"`
 }
 
-// StallTime is how long a hand-over may show no progress before it counts as stalled.
+// StallTime is how long a hand-over (a module's evacuate, cancel or forget command) may show no
+// progress before it counts as stalled.
 const StallTime = 2 * time.Minute
 
-// HandOverStep is what a hand-over is waiting for.
+// HandOverStep is what a hand-over is waiting for. A hand-over is the work that a module's commands
+// do before and after one of its placements is removed.
 type HandOverStep string
 
 const (
 	HandOverEvacuating HandOverStep = "evacuating" // the evacuate command has yet to succeed
-	HandOverEvacuated  HandOverStep = "evacuated"  // it succeeds, and the placement has yet to stop
+	HandOverEvacuated  HandOverStep = "evacuated"  // the evacuate command succeeds, and the placement has yet to stop
 	HandOverCanceling  HandOverStep = "canceling"  // the cancel command has yet to succeed
 	HandOverForgetting HandOverStep = "forgetting" // the forget command has yet to succeed
 )
@@ -71,8 +78,8 @@ const (
 // HandOverSteps lists every step.
 var HandOverSteps = []HandOverStep{HandOverEvacuating, HandOverEvacuated, HandOverCanceling, HandOverForgetting}
 
-// A HandOverStatus is the progress of a placement that is leaving, or that has gone and is not
-// forgotten yet.
+// A HandOverStatus is the progress of a placement that is being evacuated, or of an ended placement
+// for which the module's forget command has yet to succeed.
 type HandOverStatus struct {
 	Placement string       `json:"placement_id"`
 	Name      string       `json:"name"`
@@ -84,7 +91,7 @@ type HandOverStatus struct {
 	Since     time.Time    `json:"since"`
 	// Progress is the last line of the command's output, or the reason why there is none.
 	Progress string `json:"progress,omitempty"`
-	// Stalled means that it shows no progress, and may need an operator.
+	// Stalled means that the command shows no progress, and may need an operator.
 	Stalled bool `json:"stalled,omitempty"`
 }
 

@@ -12,7 +12,9 @@ const (
 	HealthStopped  HealthStatus = "stopped"  // kept stopped on purpose, as on a drained node or by an operator
 	HealthFlapping HealthStatus = "flapping" // interrupted repeatedly, so each recovery counts only after a delay
 	Unhealthy      HealthStatus = "unhealthy"
-	HealthUnknown  HealthStatus = "unknown" // its node is disconnected or has yet to report after a restart, or its verdict is outdated
+	// HealthUnknown means that the placement's node is disconnected or has yet to report after a
+	// restart, or that the last result is outdated.
+	HealthUnknown HealthStatus = "unknown"
 )
 
 // FleetHealth is the health of the fleet at one moment, as the planner sees it.
@@ -20,9 +22,11 @@ type FleetHealth struct {
 	Modules    map[string]ModuleStatus    `json:"modules"`    // desired modules, by name
 	Nodes      map[string]NodeStatus      `json:"nodes"`      // by node ID; excludes decommissioned nodes
 	Placements map[string]PlacementStatus `json:"placements"` // by placement ID; excludes ended placements
-	// HandOvers lists the placements that are being evacuated or forgotten.
+	// HandOvers lists the placements for which the module's evacuate or forget command is in
+	// progress.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
-	// LeftBehind lists the data that ended placements have left, until it is released.
+	// LeftBehind lists the data that ended placements have left, and that no operator has released
+	// yet.
 	LeftBehind []PlacementData `json:"left_behind,omitempty"`
 	// Warnings lists what modules report about their applications, by module.
 	Warnings []ModuleWarning `json:"warnings,omitempty"`
@@ -34,19 +38,19 @@ type PlacementStatus struct {
 	Reason string       `json:"health_reason,omitempty"` // why it is not healthy
 	// DNS is empty if the fleet has no DNS module, or the placement has no port or is stopped.
 	DNS DNSStatus `json:"dns,omitempty"`
-	// HandOver is the Summary of its HandOverStatus, if it has one.
+	// HandOver is the Summary of the placement's HandOverStatus, or empty if it has none.
 	HandOver string `json:"hand_over,omitempty"`
-	// Warnings holds the codes of its current warnings.
+	// Warnings holds the Warning.Code of each current warning about the placement.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
 // A ModuleStatus counts the placements of a module.
 type ModuleStatus struct {
-	Desired int `json:"desired"` // placements that its rule asks for, less the guests that operators have stopped
+	Desired int `json:"desired"` // placements that the module asks for, less the guests that operators have stopped
 	Updated int `json:"updated"` // placements that have the desired version, and were verified with it
 	Healthy int `json:"healthy"` // healthy placements of any version
 	Minimum int `json:"minimum"`
-	// Down is set if the module should run and has no available placement, whatever its minimum.
+	// Down is set if the module should run and has no available placement, even if Minimum is 0.
 	Down bool `json:"down,omitempty"`
 	// Returning counts the placements that have yet to report, or to start, after a restart of their node or of musterd.
 	Returning int `json:"returning,omitempty"`
@@ -65,15 +69,16 @@ type NodeStatus struct {
 	FailedResources int              `json:"failed_resources,omitempty"`
 	// Reverted says which changes the agent has reverted and why. It is empty if there are none.
 	Reverted string `json:"reverted,omitempty"`
-	// Unenforced is the first resource that the agent has stopped correcting, and Unreleased the first
-	// that it cannot remove or stop.
+	// Unenforced is the first resource whose drift the agent has stopped correcting. Unreleased is
+	// the first resource that the agent cannot remove or stop.
 	Unenforced resource.Ref `json:"unenforced,omitempty"`
 	Unreleased resource.Ref `json:"unreleased,omitempty"`
-	// Withheld is the first user that lacks declared access because a later change revoked it.
+	// Withheld is the first user account from which the agent withholds access that the declaration
+	// in effect grants, because a later change revoked that access.
 	Withheld resource.Ref `json:"withheld,omitempty"`
 	Pool     string       `json:"pool,omitempty"`  // health of the storage pool, if there is one
-	Scrub    *Scrub       `json:"scrub,omitempty"` // of the storage pool
-	// AgentRollback is set while the agent runs in place of an update that failed.
+	Scrub    *Scrub       `json:"scrub,omitempty"` // scrub of the storage pool
+	// AgentRollback is set if an update of the agent failed, and the previous version runs instead.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
 }
 
@@ -83,8 +88,9 @@ type HealthGap string
 // HealthBeforeRestart is the PlacementHealth.Unknown of a result from an earlier boot of its node.
 const HealthBeforeRestart HealthGap = "its node has restarted, and has not reported its health since"
 
-// WhyHealthIsUnknown returns why the stored results of a node do not describe its present, or "" if they do.
-// link may be nil. Everything that shows or uses the results asks this function.
+// WhyHealthIsUnknown returns the reason why the stored health results of a node may be out of date,
+// or "" if they are current. link is the node's connection status, and may be nil. All code that
+// shows or uses the results must call this function.
 func WhyHealthIsUnknown(link *NodeLink, stored []PlacementHealth) HealthGap {
 	switch {
 	case link == nil:
@@ -93,7 +99,8 @@ func WhyHealthIsUnknown(link *NodeLink, stored []PlacementHealth) HealthGap {
 		return "its node is disconnected"
 	case link.Unconfirmed:
 		return "its node has not reported since its musterd restarted or fell silent"
-	case len(stored) > 0 && stored[0].Unknown != "": // a restart marks all of them
+	// A restart of the node marks all of its stored results, so checking the first is enough.
+	case len(stored) > 0 && stored[0].Unknown != "":
 		return HealthBeforeRestart
 	}
 	return ""

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"strings"
 	"time"
 )
 
@@ -26,8 +27,8 @@ const (
 const (
 	// TypeIdempotencyKeyReused means that the key was used for a different request.
 	TypeIdempotencyKeyReused = "urn:muster:problem:idempotency-key-reused"
-	// TypeAlreadyApplied means that an earlier request with the key made its change, but its
-	// response is not available.
+	// TypeAlreadyApplied means that an earlier request with the same key made the change, but that
+	// the response to that request is not available.
 	TypeAlreadyApplied = "urn:muster:problem:already-applied"
 )
 
@@ -50,11 +51,8 @@ func IdempotencyKey(ctx context.Context) string {
 // ValidateIdempotencyKey returns a CodeInvalid problem unless key is printable ASCII of an
 // allowed length.
 func ValidateIdempotencyKey(key string) error {
-	valid := key != "" && len(key) <= MaxIdempotencyKeyLen
-	for _, r := range key {
-		valid = valid && r >= ' ' && r <= '~'
-	}
-	if !valid {
+	hasOtherCharacter := strings.ContainsFunc(key, func(r rune) bool { return r < ' ' || r > '~' })
+	if key == "" || len(key) > MaxIdempotencyKeyLen || hasOtherCharacter {
 		return Invalid(IdempotencyKeyHeader, "must be 1 to %d printable ASCII characters, such as a UUID", MaxIdempotencyKeyLen)
 	}
 	return nil

@@ -1,31 +1,45 @@
 package api
 
 import (
-	"encoding/hex"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 )
 
 // ParseUUID returns a machine UUID in canonical form (lowercase, with hyphens). It
 // rejects the nil and all-ones UUIDs, which indicate unprogrammed firmware.
 func ParseUUID(s string) (string, error) {
-	t := strings.ToLower(strings.TrimSpace(s))
-	if len(t) != 36 || t[8] != '-' || t[13] != '-' || t[18] != '-' || t[23] != '-' {
+	uuid := strings.ToLower(strings.TrimSpace(s))
+	if !hasHexLayout(uuid, "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx") {
 		return "", fmt.Errorf("%q is not a UUID", truncateInput(s))
 	}
-	raw, err := hex.DecodeString(strings.ReplaceAll(t, "-", ""))
-	if err != nil || len(raw) != 16 {
-		return "", fmt.Errorf("%q is not a UUID", truncateInput(s))
+	if uuid == "00000000-0000-0000-0000-000000000000" || uuid == "ffffffff-ffff-ffff-ffff-ffffffffffff" {
+		return "", fmt.Errorf("UUID %s is the placeholder of unprogrammed firmware", uuid)
 	}
-	same := true
-	for _, b := range raw {
-		same = same && b == raw[0]
+	return uuid, nil
+}
+
+// hasHexLayout reports whether s equals layout, in which each x stands for one lowercase hex digit.
+func hasHexLayout(s, layout string) bool {
+	if len(s) != len(layout) {
+		return false
 	}
-	if same && (raw[0] == 0 || raw[0] == 0xff) {
-		return "", fmt.Errorf("UUID %s is the placeholder of unprogrammed firmware", t)
+	for i := range len(s) {
+		c := s[i]
+		if layout[i] != 'x' {
+			if c != layout[i] {
+				return false
+			}
+			continue
+		}
+		isDigit := c >= '0' && c <= '9'
+		isHexLetter := c >= 'a' && c <= 'f'
+		if !isDigit && !isHexLetter {
+			return false
+		}
 	}
-	return t, nil
+	return true
 }
 
 // ErrNotNICAddress is wrapped by ParseMAC's error for a well-formed address that cannot
@@ -37,52 +51,40 @@ var ErrNotNICAddress = errors.New("not a valid NIC address")
 // without a leading zero. It returns ErrNotNICAddress for the all-zero, broadcast and
 // multicast addresses (IEEE 802: the first octet is odd).
 func ParseMAC(s string) (string, error) {
-	t := strings.ToLower(strings.TrimSpace(s))
-	if isCanonicalMAC(t) {
-		return validateNICAddress(t)
+	text := strings.ToLower(strings.TrimSpace(s))
+	if hasHexLayout(text, "xx:xx:xx:xx:xx:xx") {
+		return validateNICAddress(text) // the common case: the address is canonical already
 	}
 	var octets []string
 	switch {
-	case strings.Contains(t, ":"):
-		octets = strings.Split(t, ":")
-	case strings.Contains(t, "-"):
-		octets = strings.Split(t, "-")
-	case len(t) == 14 && t[4] == '.' && t[9] == '.':
-		t = t[:4] + t[5:9] + t[10:]
+	case strings.Contains(text, ":"):
+		octets = strings.Split(text, ":")
+	case strings.Contains(text, "-"):
+		octets = strings.Split(text, "-")
+	case len(text) == 14 && text[4] == '.' && text[9] == '.': // Cisco's form, such as 5254.0012.3456
+		text = text[:4] + text[5:9] + text[10:]
 		fallthrough
-	case len(t) == 12:
+	case len(text) == 12:
 		for i := 0; i < 12; i += 2 {
-			octets = append(octets, t[i:i+2])
+			octets = append(octets, text[i:i+2])
 		}
 	}
 	if len(octets) != 6 {
 		return "", fmt.Errorf("%q is not a MAC address", truncateInput(s))
 	}
-	for i, o := range octets {
-		if len(o) == 1 {
-			o = "0" + o
+	for i, octet := range octets {
+		if len(octet) == 1 {
+			octet = "0" + octet
 		}
-		if _, err := hex.DecodeString(o); err != nil || len(o) != 2 {
+		if !hasHexLayout(octet, "xx") {
 			return "", fmt.Errorf("%q is not a MAC address", truncateInput(s))
 		}
-		octets[i] = o
+		octets[i] = octet
 	}
 	return validateNICAddress(strings.Join(octets, ":"))
 }
 
-// isCanonicalMAC reports whether s is already in canonical form, which is the common
-// case.
-func isCanonicalMAC(s string) bool {
-	for i := range len(s) {
-		c := s[i]
-		if i%3 == 2 && c != ':' || i%3 != 2 && (c < '0' || c > '9') && (c < 'a' || c > 'f') {
-			return false
-		}
-	}
-	return len(s) == len("00:00:00:00:00:00")
-}
-
-// validateNICAddress rejects addresses that cannot belong to a NIC.
+// validateNICAddress returns mac, which must be canonical, or an error if it cannot belong to a NIC.
 func validateNICAddress(mac string) (string, error) {
 	switch {
 	case mac == "00:00:00:00:00:00":
@@ -97,42 +99,51 @@ func validateNICAddress(mac string) (string, error) {
 
 // isAlphanumeric reports whether r is an ASCII letter or digit.
 func isAlphanumeric(r rune) bool {
-	return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9'
+	isLower := r >= 'a' && r <= 'z'
+	isUpper := r >= 'A' && r <= 'Z'
+	isDigit := r >= '0' && r <= '9'
+	return isLower || isUpper || isDigit
 }
 
 // ValidStamp reports whether s is safe as a name in a boot script: a letter or digit,
 // followed by up to 63 letters, digits, dots, hyphens and underscores.
 func ValidStamp(s string) bool {
-	if len(s) == 0 || len(s) > 64 {
+	if len(s) == 0 || len(s) > 64 || !isAlphanumeric(rune(s[0])) {
 		return false
 	}
-	for i, r := range s {
-		if !isAlphanumeric(r) && (i == 0 || r != '.' && r != '-' && r != '_') {
+	for _, r := range s {
+		if !isAlphanumeric(r) && !strings.ContainsRune(".-_", r) {
 			return false
 		}
 	}
 	return true
 }
 
-// ValidKernelArg reports whether iPXE and Linux both take s as one literal argument. iPXE
-// expands ${...}, joins lines at a backslash, and takes a word that is ;, && or ||, or
-// that begins with #, as syntax. Linux joins arguments inside quotes. It does not
-// allocate.
+// ValidKernelArg reports whether iPXE and Linux both take s as one literal argument. iPXE expands
+// ${...}, joins lines at a backslash, and takes a word that is ;, && or ||, or that begins with #,
+// as syntax. Linux joins arguments inside quotes. The function does not allocate.
 func ValidKernelArg(s string) bool {
-	if len(s) == 0 || len(s) > 256 || strings.IndexByte("#;&|", s[0]) >= 0 || strings.Contains(s, "${") {
+	if len(s) == 0 || len(s) > 256 {
+		return false
+	}
+	startsWithSyntax := strings.IndexByte("#;&|", s[0]) >= 0
+	if startsWithSyntax || strings.Contains(s, "${") {
 		return false
 	}
 	for i := range len(s) {
-		if c := s[i]; c <= ' ' || c > '~' || c == '"' || c == '\'' || c == '\\' {
+		c := s[i]
+		isVisibleASCII := c > ' ' && c <= '~'
+		isQuoteOrEscape := c == '"' || c == '\'' || c == '\\'
+		if !isVisibleASCII || isQuoteOrEscape {
 			return false
 		}
 	}
 	return true
 }
 
-// ValidArg reports whether s is safe as any token of a boot script, including a SmartOS
-// boot property. It allows 1 to 256 letters, digits and . _ , : = / @ + - %, none of
-// which a boot loader expands or splits on. It does not allocate.
+// ValidArg reports whether s is safe as any token of a boot script, including a SmartOS boot
+// property. It allows 1 to 256 letters, digits and . _ , : = / @ + - %, none of which a boot loader
+// expands or splits on. The function does not allocate.
 func ValidArg(s string) bool {
 	if len(s) == 0 || len(s) > 256 {
 		return false
@@ -149,7 +160,10 @@ func ValidArg(s string) bool {
 // ValidHostname reports whether s is a single RFC 1123 label (section 2.1). Hostnames
 // must be safe because they are written to files that are evaluated at boot.
 func ValidHostname(s string) bool {
-	if len(s) == 0 || len(s) > 63 || s[0] == '-' || s[len(s)-1] == '-' {
+	if len(s) == 0 || len(s) > 63 {
+		return false
+	}
+	if strings.HasPrefix(s, "-") || strings.HasSuffix(s, "-") {
 		return false
 	}
 	for _, r := range s {
@@ -191,6 +205,7 @@ func ParseApprovalCode(s string) (string, error) {
 	return t, nil
 }
 
+// truncateInput shortens invalid input so that an error message can quote it.
 func truncateInput(s string) string {
 	if len(s) > 40 {
 		return s[:40] + "…"
@@ -206,9 +221,11 @@ func SwapUUID(uuid string) string {
 		return uuid
 	}
 	b := []byte(uuid)
-	for _, f := range [][2]int{{0, 8}, {9, 13}, {14, 18}} {
-		for i, j := f[0], f[1]-2; i < j; i, j = i+2, j-2 {
-			b[i], b[i+1], b[j], b[j+1] = b[j], b[j+1], b[i], b[i+1]
+	for _, field := range [][]byte{b[0:8], b[9:13], b[14:18]} {
+		// Reversing the text reverses the bytes, but also the two digits of each byte.
+		slices.Reverse(field)
+		for i := 0; i < len(field); i += 2 {
+			field[i], field[i+1] = field[i+1], field[i]
 		}
 	}
 	return string(b)
@@ -217,12 +234,16 @@ func SwapUUID(uuid string) string {
 // SameUUID reports whether two canonical UUIDs are equal in either byte order.
 func SameUUID(a, b string) bool { return a == b || a == SwapUUID(b) }
 
-// ShortIDLength is the length of a ShortID. Twelve digits would also be a MAC address.
+// ShortIDLength is the length of a ShortID. It is less than twelve, because twelve hex digits could
+// be mistaken for a MAC address.
 const ShortIDLength = 10
 
-// ShortID returns the last digits of a UUID, which are random: a version 7 UUID (RFC 9562) begins
-// with a time that objects created together share. Other IDs are returned unchanged. It is only for
-// the IDs that muster assigns: no part of a machine's own UUID need be random.
+// ShortID returns the last ShortIDLength digits of a UUID, or id unchanged if it is no UUID. The
+// last digits are used because they are random, whereas a version 7 UUID (RFC 9562) begins with a
+// timestamp that objects created together share.
+//
+// Use ShortID only for the IDs that muster assigns. The UUID in a machine's firmware may have no
+// random part.
 func ShortID(id string) string {
 	if _, err := ParseUUID(id); err != nil {
 		return id
@@ -230,7 +251,11 @@ func ShortID(id string) string {
 	return id[len(id)-ShortIDLength:]
 }
 
-// MatchesID reports whether ref, in lower case, is id, its ShortID, or a prefix of at least MinIDPrefix characters.
+// MatchesID reports whether ref selects id: ref is the whole ID, its ShortID, or a prefix of at
+// least MinIDPrefix characters. ref must be in lowercase.
 func MatchesID(id, ref string) bool {
-	return len(ref) >= MinIDPrefix && strings.HasPrefix(id, ref) || len(ref) == ShortIDLength && strings.HasSuffix(id, ref)
+	if len(ref) >= MinIDPrefix && strings.HasPrefix(id, ref) {
+		return true
+	}
+	return len(ref) == ShortIDLength && strings.HasSuffix(id, ref)
 }

@@ -10,7 +10,8 @@ import (
 // ImageService manages boot images and the blobs that they consist of. Digests have the form
 // "sha256:" followed by 64 hex digits.
 type ImageService interface {
-	// Images returns one page of images, ordered by name. It includes those that were replaced.
+	// Images returns one page of images, ordered by name. It includes images whose name has passed
+	// to a newer image.
 	Images(ctx context.Context, f ImageFilter) (Page[Image], error)
 	// Image returns the image with this name or manifest digest. The first 12 or more digits of a digest
 	// are enough, here and wherever else an image is named.
@@ -19,8 +20,9 @@ type ImageService interface {
 	HasBlob(ctx context.Context, digest string) (bool, error)
 	// PutBlob stores the content of r, which must match digest and size (in bytes).
 	PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error
-	// AddImage stores a manifest. All its blobs must be stored first. A name that refers to another
-	// image is a conflict, unless replace is set and both are of one kind.
+	// AddImage stores a manifest, whose blobs must all be stored already. If another image has the
+	// same name, AddImage returns CodeConflict, unless replace is set and both images are of the
+	// same kind.
 	AddImage(ctx context.Context, i Image, replace bool) (Image, error)
 	// RemoveImage deletes every image with this name, or the one with this digest.
 	RemoveImage(ctx context.Context, name string) error
@@ -93,12 +95,13 @@ type Image struct {
 	AddedAt  *time.Time     `json:"added_at,omitempty"`
 	// Build is nil unless "muster image build" made the image.
 	Build *ImageBuild `json:"build,omitempty"`
-	// Replaced is set if the name has passed to another image. Only its digest selects this one.
+	// Replaced is set if the name has passed to another image. This image can then be selected only
+	// by its digest.
 	Replaced bool `json:"replaced,omitempty"`
 }
 
 // An ImageBuild holds the options of "muster image build", so that an image can be built again from
-// current packages. The architectures are those of the variants.
+// current packages. It has no list of architectures, because Image.Variants gives them.
 type ImageBuild struct {
 	Release        string   `json:"release"`    // such as trixie
 	OSVersion      string   `json:"os_version"` // the number of Release, such as 13
@@ -109,13 +112,14 @@ type ImageBuild struct {
 	Mirror         string   `json:"mirror,omitempty"`
 	SecurityMirror string   `json:"security_mirror,omitempty"`
 	Modules        []string `json:"modules,omitempty"`
-	Firmware       []string `json:"firmware,omitempty"`       // packages
+	Firmware       []string `json:"firmware,omitempty"`       // names of firmware packages
 	LocalFirmware  []string `json:"local_firmware,omitempty"` // names of files, without their directories
 	RootPackages   []string `json:"root_packages,omitempty"`
 	Args           []string `json:"args,omitempty"`
 }
 
-// KernelPackage stands for the kernel in ImageVariant.Packages, because Debian's name for it changes with its version.
+// KernelPackage is the key of the kernel in ImageVariant.Packages. Debian's own name for the kernel
+// package cannot serve, because it changes with the kernel's version.
 const KernelPackage = "linux"
 
 // ImageKind selects how an image is presented to the boot loader.
@@ -135,15 +139,18 @@ type ImageVariant struct {
 	Arch  string      `json:"arch"`
 	Files []ImageFile `json:"files"`
 	Args  []string    `json:"args,omitempty"` // kernel arguments for every boot
-	// ZFS is nil if the image's manifest names none, as for SmartOS.
+	// ZFS is the ZFS implementation in the image. It is nil if the manifest names none, as for
+	// SmartOS.
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
-	// LocalBoot is set if the image can open a pool whose disks have EFI partitions.
+	// LocalBoot is set if the image can open a pool whose disks also have EFI partitions, as they
+	// do on a node that can boot without a booter.
 	LocalBoot bool `json:"local_boot,omitempty"`
 	// Packages holds the versions of the Debian packages in the initrd and the root, by name.
 	Packages map[string]string `json:"packages,omitempty"`
 	// Disk is set only for a cloud image.
 	Disk *DiskImage `json:"disk,omitempty"`
-	// System is nil unless an import has looked into the file systems of a cloud image.
+	// System describes the operating system in a cloud image. It is nil unless the image's file
+	// systems were inspected when it was imported.
 	System *ImageSystem `json:"system,omitempty"`
 }
 
@@ -151,14 +158,16 @@ type ImageVariant struct {
 type DiskImage struct {
 	Size   int64  `json:"size"`   // bytes; a multiple of the sector size
 	Digest string `json:"digest"` // "sha256:" and 64 hex digits
-	// Firmware lists what the image has a boot loader for: bios, uefi or both.
+	// Firmware lists the kinds of firmware for which the image has a boot loader: bios, uefi or
+	// both.
 	Firmware []string `json:"firmware"`
 	// EFIVolume is the serial number of the EFI system partition's file system, such as 1A2B-3C4D.
 	EFIVolume string `json:"efi_volume,omitempty"`
 	// SectorSize is the logical sector size that the target disk must have: 4096, or 0 for 512.
 	SectorSize int `json:"sector_size,omitempty"`
-	// Contents lists the partition table, file systems and volume groups, as a survey would. The
-	// installed system finds them by label or UUID on any disk. It is empty if they are unknown.
+	// Contents lists the image's partition table, file systems and volume groups, as a survey of a
+	// disk would. It is empty if they are unknown. The list matters because the installed system
+	// looks for these volumes by label or UUID on every disk of the machine.
 	Contents []Content `json:"contents,omitempty"`
 }
 
@@ -166,36 +175,42 @@ type DiskImage struct {
 // and are untrusted.
 type ImageSystem struct {
 	OS string `json:"os,omitempty"` // PRETTY_NAME from os-release
-	// Kernel is the newest one. It is nil if the image's modules were not found.
+	// Kernel is the newest kernel in the image. It is nil if the image's kernel modules were not
+	// found.
 	Kernel *ImageKernel `json:"kernel,omitempty"`
-	// Obstacles are the reasons why the agent would not be installed, each with its remedy. No
-	// setup accepts an image that has one.
+	// Obstacles lists the reasons why the agent could not be installed in this image, each with its
+	// remedy. A setup refuses an image that has any obstacle.
 	Obstacles []string `json:"obstacles,omitempty"`
 	// NetworkDisabledBy is the file that makes cloud-init ignore the network of a setup, if any.
 	NetworkDisabledBy string `json:"network_disabled_by,omitempty"`
-	// Netplan is set if netplan was found. cloud-init then hands it the network of a setup unchanged.
+	// Netplan is set if the image has netplan. cloud-init then passes the network configuration of
+	// a setup to netplan unchanged.
 	Netplan bool `json:"netplan,omitempty"`
 	// Unchecked says what the import could not read, and why.
 	Unchecked []string `json:"unchecked,omitempty"`
 }
 
-// The limits on the obstacles and on the unchecked parts of an ImageSystem, and on the bytes of each text.
+// MaxImageNotes limits the entries in each of ImageSystem.Obstacles and ImageSystem.Unchecked, and
+// MaxImageNoteLength limits the bytes of each entry.
 const (
 	MaxImageNotes      = 16
 	MaxImageNoteLength = 400
 )
 
-// An ImageKernel lists a kernel's drivers. It leaves out those that no installation needs, such as
-// sound. Each list has module names with underscores, separated by spaces, because it can have thousands.
+// An ImageKernel lists a kernel's drivers, except those that no installation needs, such as sound
+// drivers. A list can have thousands of entries, so each is one string of module names, separated
+// by spaces. The names are written with underscores.
 type ImageKernel struct {
 	Release string `json:"release"`
 	Modules string `json:"modules"` // including the built-in ones
-	// Early has the modules that are built in or in the initramfs. It is empty if that could not be read.
+	// Early has the modules that are built in or in the initramfs. It is empty if the initramfs
+	// could not be read.
 	Early string `json:"early,omitempty"`
 	// WithoutFirmware has the modules that cannot work, because the image lacks their firmware.
 	WithoutFirmware string `json:"without_firmware,omitempty"`
-	// Devices holds the PCI devices of each Ethernet and storage driver, as modules.alias lists them: 8086:1521,
-	// 1af4:* for all of a vendor, * for a whole class, or 9005:028f? if only some cards with that chip are listed.
+	// Devices maps each Ethernet and storage driver to the PCI devices that modules.alias lists for
+	// it. A device is written as 8086:1521, as 1af4:* for all devices of a vendor, as * for a whole
+	// class, or as 9005:028f? if only some cards with that chip are listed.
 	Devices map[string]string `json:"devices,omitempty"`
 }
 

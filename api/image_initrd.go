@@ -19,12 +19,13 @@ func (i Image) InitrdOnly() bool {
 // RunsAgent reports whether a node that boots i from the network can apply declarations.
 func (i Image) RunsAgent() bool { return i.Kind == LinuxImage && !i.InitrdOnly() }
 
-// ImageProblem explains why the node's image keeps it from applying declarations
-// and running commands, and how to fix that. It returns "" if the image is no
-// obstacle. A connected agent is proof of that: an initrd-only image assigned to
-// a running node only takes effect at the next boot.
+// ImageProblem explains why the node's image keeps it from applying declarations and running
+// commands, and how to fix that. It returns "" if the image is no obstacle. That is also the case
+// while the agent is connected, because an initrd-only image that is assigned to a running node
+// takes effect only at the next boot.
 func (d NodeDetail) ImageProblem() string {
-	if d.InitrdOnlyImage == "" || d.Link != nil && d.Link.Linked {
+	isConnected := d.Link != nil && d.Link.Linked
+	if d.InitrdOnlyImage == "" || isConnected {
 		return ""
 	}
 	return fmt.Sprintf(`its image %s has no root file system, so the node cannot apply declarations or run commands; `+

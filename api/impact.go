@@ -26,33 +26,40 @@ type ImpactPreview struct {
 	Unchecked []string `json:"unchecked,omitempty"`
 }
 
-// Include adds the impacts that must be confirmed. What the preview already knows about the
-// placements of their modules is kept.
+// Include adds impacts that must be confirmed to p.Modules. An impact replaces the entry that p
+// already has for the same module, but keeps that entry's Effect.
 func (p *ImpactPreview) Include(impacts []Impact) {
-	for _, i := range impacts {
-		at := slices.IndexFunc(p.Modules, func(o Impact) bool { return o.Module == i.Module })
+	for _, impact := range impacts {
+		at := slices.IndexFunc(p.Modules, func(known Impact) bool { return known.Module == impact.Module })
 		if at < 0 {
-			p.Modules = append(p.Modules, i)
+			p.Modules = append(p.Modules, impact)
 			continue
 		}
-		if known := p.Modules[at].Effect; known != nil {
-			if i.Effect == nil && i.Total == 0 { // it names only data
-				i.Total, i.Ended, i.Nodes = p.Modules[at].Total, p.Modules[at].Ended, p.Modules[at].Nodes
+		if known := p.Modules[at]; known.Effect != nil {
+			// An impact that only names data counts no placements, so the known counts stay.
+			if impact.Effect == nil && impact.Total == 0 {
+				impact.Total = known.Total
+				impact.Ended = known.Ended
+				impact.Nodes = known.Nodes
 			}
-			i.Effect = known
+			impact.Effect = known.Effect
 		}
-		p.Modules[at] = i
+		p.Modules[at] = impact
 	}
 }
 
-// IncludeNew is Include for the impacts that p does not warn of already. They may be those of
-// one target each, while p is about all targets together.
+// IncludeNew is like Include, but skips each impact whose module p already warns about. The given
+// impacts may each describe a single target of the change, and must not replace an entry that
+// describes all targets together. An impact that abandons data is still included if p's entry does
+// not.
 func (p *ImpactPreview) IncludeNew(impacts []Impact) {
-	p.Include(slices.DeleteFunc(slices.Clone(impacts), func(g Impact) bool {
-		return slices.ContainsFunc(p.Modules, func(i Impact) bool {
-			return i.Module == g.Module && i.IsHarmful() && (i.AbandonsData || !g.AbandonsData)
+	isWarnedOf := func(impact Impact) bool {
+		return slices.ContainsFunc(p.Modules, func(known Impact) bool {
+			addsDataLoss := impact.AbandonsData && !known.AbandonsData
+			return known.Module == impact.Module && known.IsHarmful() && !addsDataLoss
 		})
-	}))
+	}
+	p.Include(slices.DeleteFunc(slices.Clone(impacts), isWarnedOf))
 }
 
 // A NodeImpact is what a change means for one node.
@@ -72,7 +79,8 @@ type NodeImpact struct {
 	Stopped   []resource.Ref `json:"stopped,omitempty"`
 	Restarted []resource.Ref `json:"restarted,omitempty"`
 	Kept      []resource.Ref `json:"kept,omitempty"`
-	// Lost lists what a reboot would stop for good; see Services.Losses.
+	// Lost lists the services and workloads that would not start again after a reboot; see
+	// Services.Losses.
 	Lost []string `json:"lost,omitempty"`
 	// Other lists other effects, as in "run the pending command reboot".
 	Other []string `json:"other,omitempty"`
@@ -93,18 +101,22 @@ const (
 	CertaintyUnknown Certainty = "unknown"
 )
 
-// An Impact is what a change would do to one module. If it leaves the module matching no node,
-// ends most of its placements, removes host configuration, abandons data, or interrupts placements
-// outside the disruption budget, the change is refused unless the request confirms it by naming the module.
+// An Impact is what a change would do to one module. A change is refused, unless the request
+// confirms it by naming the module, if it would leave the module matching no node, end most of its
+// placements, remove host configuration, abandon data, or interrupt placements outside the
+// disruption budget.
 type Impact struct {
-	// Module is the module's name, or QuorumImpactPrefix and the name of a trust quorum that would
-	// have too few members to unlock. Total, Ended and Effect then count members. The impact
-	// of an expunge, which has Ended set, is only a warning. For the data in a node's own declaration, it is
-	// OwnImpactPrefix and the node's name. For nodes that join the recurring patch, it is PatchImpact.
+	// Module is the module's name, or one of these:
+	//   - QuorumImpactPrefix and the name of a trust quorum that would have too few members to unlock
+	//     disks. Total, Ended and Effect then count members. Ended is set for an expunge, whose impact
+	//     on a quorum is only a warning.
+	//   - OwnImpactPrefix and a node's name, for the data in that node's own declaration.
+	//   - PatchImpact, for nodes that join the recurring patch.
 	Module string `json:"module"`
 	// MatchesNoNode is set if no node has the labels that the module requires.
 	MatchesNoNode bool `json:"matches_no_node,omitempty"`
-	// Ended of the module's Total placements would end without a replacement.
+	// Ended is the number of placements that would end without a replacement. Total is the number
+	// of placements that the module has.
 	Ended int `json:"ended"`
 	Total int `json:"total"`
 	// Nodes names the nodes that would lose a placement. It is empty for a scale-down,
@@ -116,28 +128,32 @@ type Impact struct {
 	// AbandonsData is set if the ended placements hold data. The data is not erased,
 	// but nothing uses it any more.
 	AbandonsData bool `json:"abandons_data,omitempty"`
-	// Data names that data where it is known. It includes replicas whose replacements start empty.
+	// Data lists the abandoned data by placement, where that is known. It includes the data of
+	// replicas whose replacements would start empty.
 	Data []PlacementData `json:"data,omitempty"`
 	// OwnData lists a node's own resources whose data would be lost.
 	OwnData []resource.Ref `json:"own_data,omitempty"`
 	// Drops names data that the new version no longer has, or marks as disposable.
 	Drops string `json:"drops,omitempty"`
-	// Patch is set for PatchImpact, and lists only the nodes that join.
+	// Patch is set if Module is PatchImpact. It lists only the nodes that would join the recurring
+	// patch.
 	Patch *RecurringPatch `json:"patch,omitempty"`
-	// Effect is nil if only the placement rules were compared.
+	// Effect is nil if the impact was found by comparing placement rules, without running the
+	// planner.
 	Effect *Effect `json:"effect,omitempty" limited:"node names"`
 }
 
-// QuorumImpactPrefix marks the Impact on a trust quorum.
+// QuorumImpactPrefix begins Impact.Module for the impact on a trust quorum.
 const QuorumImpactPrefix = "quorum/"
 
-// OwnImpactPrefix marks the Impact on a node's own declaration.
+// OwnImpactPrefix begins Impact.Module for the impact on a node's own declaration.
 const OwnImpactPrefix = "own/"
 
-// PatchImpact names the Impact of labels that add nodes to the recurring patch.
+// PatchImpact is Impact.Module for a change of labels that adds nodes to the recurring patch.
 const PatchImpact = "patch/recurring"
 
-// ImpactKind returns what kind of object an Impact with this Module gives up the data of.
+// ImpactKind returns the word for the object that an Impact.Module names, for messages about
+// abandoned data: "declaration" for a node's own declaration, and otherwise "module".
 func ImpactKind(name string) string {
 	if strings.HasPrefix(name, OwnImpactPrefix) {
 		return "declaration"
@@ -145,41 +161,44 @@ func ImpactKind(name string) string {
 	return "module"
 }
 
-// An Effect is what happens to the placements of one module, besides those that end. The lists
-// name the node of each placement.
+// An Effect is what would happen to the placements of one module, apart from the placements that
+// end. Each list has one node name for each placement.
 type Effect struct {
-	Stops     []string     `json:"stops,omitempty"` // they keep their place and their data
+	Stops     []string     `json:"stops,omitempty"` // placements that stop, and keep their node and their data
 	Restarts  []string     `json:"restarts,omitempty"`
 	Moves     []ImpactMove `json:"moves,omitempty"`
-	Starts    []string     `json:"starts,omitempty"`    // new ones, without the data of any that ended
-	Waits     []string     `json:"waits,omitempty"`     // they have to stop or leave, but cannot yet
-	Unmanaged []string     `json:"unmanaged,omitempty"` // they keep running, but get no updates
-	Kept      []string     `json:"kept,omitempty"`      // they keep running on a drained node, but are not available
+	Starts    []string     `json:"starts,omitempty"`    // new placements, which get no data from those that ended
+	Waits     []string     `json:"waits,omitempty"`     // placements that have to stop or leave, but cannot yet
+	Unmanaged []string     `json:"unmanaged,omitempty"` // placements that keep running, but get no updates
+	Kept      []string     `json:"kept,omitempty"`      // placements that keep running on a drained node, but are not available
 
-	// Interrupted placements restart, stop or lose a credential outside the disruption budget.
+	// Interrupted counts the placements that restart, stop or lose a credential outside the
+	// disruption budget.
 	Interrupted int `json:"interrupted,omitempty"`
-	// Available placements are healthy and remain in service.
+	// Available counts the placements that are healthy and remain in service.
 	Available int `json:"available"`
 	Minimum   int `json:"minimum"`
-	// HeldBack is set if a reboot has to wait until more placements are available, to keep the minimum.
+	// HeldBack is set if a reboot has to wait for more placements to become available, because the
+	// module would otherwise fall below Minimum.
 	HeldBack bool `json:"held_back,omitempty"`
 	// StaysStopped is set if the placements in Stops stay stopped until an operator starts them.
 	StaysStopped bool `json:"stays_stopped,omitempty"`
 	// Estimate is set if a rollout restarts or replaces placements.
 	Estimate *Estimate `json:"estimate,omitempty"`
 
-	// LastCopy is set if placements with data end, and no other is known to have it.
-	// CopiesUnchecked is set instead if others remain, but the module cannot show that they have it.
+	// LastCopy is set if placements with data end, and no other placement is known to have that
+	// data. CopiesUnchecked is set instead if other placements remain, but the module cannot show
+	// that they have the data.
 	LastCopy        bool `json:"last_copy,omitempty"`
 	CopiesUnchecked bool `json:"copies_unchecked,omitempty"`
 }
 
-// An Estimate is how long a module's rollout would take if nothing fails. It lacks the time that
-// the placements need to start, which adds to every batch.
+// An Estimate is how long a module's rollout would take if nothing fails. It does not include the
+// time that the placements need to start, which adds to every batch.
 type Estimate struct {
 	Seconds   int64 `json:"seconds"`
-	Batches   int   `json:"batches"`    // the canary is one of them
-	BatchSize int   `json:"batch_size"` // of the largest
+	Batches   int   `json:"batches"`    // the canary counts as one batch
+	BatchSize int   `json:"batch_size"` // number of placements in the largest batch
 	// Reason says why a module's defaults allow only one placement at a time, as in "it holds data".
 	Reason string `json:"reason,omitempty"`
 }
@@ -193,8 +212,15 @@ type ImpactMove struct {
 // IsHarmful reports whether the impact deserves a warning.
 func (i Impact) IsHarmful() bool {
 	e := i.Effect
-	return e == nil || i.MatchesNoNode || i.AbandonsData || len(i.Data) > 0 || 2*i.Ended > i.Total || i.HostConfiguration ||
-		e.Interrupted > 0 || e.LastCopy || e.CopiesUnchecked || strings.HasPrefix(i.Module, QuorumImpactPrefix)
+	if e == nil || strings.HasPrefix(i.Module, QuorumImpactPrefix) {
+		return true
+	}
+	endsMostPlacements := 2*i.Ended > i.Total
+	removesWork := i.MatchesNoNode || endsMostPlacements || i.HostConfiguration
+	givesUpData := i.AbandonsData || len(i.Data) > 0
+	risksLastCopy := e.LastCopy || e.CopiesUnchecked
+	harmsData := givesUpData || risksLastCopy
+	return removesWork || harmsData || e.Interrupted > 0
 }
 
 // String describes the impact in one sentence.
@@ -203,46 +229,52 @@ func (i Impact) String() string {
 		return i.describeQuorum(name)
 	}
 	if i.Patch != nil {
-		return "the recurring patch would " + i.Patch.schedule() + ", also on " + JoinNames(i.Nodes) + "; " + RecurringPatchWarning
+		return "the recurring patch would " + i.Patch.schedule() + ", also on " + JoinNames(i.Nodes) + "; " +
+			RecurringPatchWarning
 	}
 	if len(i.OwnData) > 0 {
 		return "declaration " + i.Module + " would lose the data in " + JoinList(i.OwnData) + "; muster knows of no other copy"
 	}
-	var effects []string
+
+	// Each phrase completes "module NAME would".
+	var phrases []string
 	if i.MatchesNoNode {
-		effects = append(effects, "match no node")
+		phrases = append(phrases, "match no node")
 	}
-	o := cmp.Or(i.Effect, &Effect{})
-	if o.Interrupted > 0 {
-		effects = append(effects, fmt.Sprintf("have %d of %s interrupted at once, outside the disruption budget (%d left available, minimum %d)",
-			o.Interrupted, Count(i.Total, "placement"), o.Available, o.Minimum))
+	effect := cmp.Or(i.Effect, &Effect{})
+	if effect.Interrupted > 0 {
+		phrases = append(phrases, fmt.Sprintf(
+			"have %d of %s interrupted at once, outside the disruption budget (%d left available, minimum %d)",
+			effect.Interrupted, Count(i.Total, "placement"), effect.Available, effect.Minimum))
 	}
 	if i.Ended > 0 {
 		loss := fmt.Sprintf("lose %d of %s", i.Ended, Count(i.Total, "placement"))
 		if len(i.Nodes) > 0 {
 			loss += " (on " + JoinNames(i.Nodes) + ")"
 		}
-		effects = append(effects, loss)
+		phrases = append(phrases, loss)
 	}
 	if i.Drops != "" {
-		effects = append(effects, "no longer keep "+i.Drops)
+		phrases = append(phrases, "no longer keep "+i.Drops)
 	}
 	if len(i.Data) > 0 {
-		effects = append(effects, "abandon the data of "+ListData(i.Data))
+		phrases = append(phrases, "abandon the data of "+ListData(i.Data))
 	} else if i.AbandonsData {
-		effects = append(effects, "abandon the data there")
+		phrases = append(phrases, "abandon the data there")
 	}
-	sentence := "module " + i.Module + " would " + strings.Join(effects, " and ")
+
+	sentence := "module " + i.Module + " would " + strings.Join(phrases, " and ")
 	switch {
-	case o.LastCopy:
+	case effect.LastCopy:
 		sentence += "; this gives up the LAST COPY of its data"
-	case o.CopiesUnchecked:
+	case effect.CopiesUnchecked:
 		sentence += "; this may give up the last copy of its data, because nothing shows that other placements have it"
 	}
 	return sentence
 }
 
-// JoinNames lists the first few names, and counts the rest.
+// JoinNames joins the first five names with commas, and counts the rest, as in "a, b, c, d, e and 2
+// more".
 func JoinNames(names []string) string {
 	const limit = 5
 	if len(names) > limit {
@@ -251,33 +283,36 @@ func JoinNames(names []string) string {
 	return strings.Join(names, ", ")
 }
 
+// describeQuorum describes the impact on the trust quorum with this name. i.Effect must not be nil.
 func (i Impact) describeQuorum(name string) string {
-	o := i.Effect
+	available, needed := i.Effect.Available, i.Effect.Minimum
 	if i.Ended == 0 {
-		return fmt.Sprintf("quorum %s would have %d of %s available, and needs %d to unlock disks", name, o.Available, Count(i.Total, "member"), o.Minimum)
+		return fmt.Sprintf("quorum %s would have %d of %s available, and needs %d to unlock disks",
+			name, available, Count(i.Total, "member"), needed)
 	}
-	effect := "a member that restarts would need the recovery key"
-	if o.Available >= o.Minimum {
-		effect = "it would have no margin for another failure"
-	} else if i.Total-i.Ended >= o.Minimum {
-		effect += ", unless absent members return"
+	consequence := "a member that restarts would need the recovery key"
+	if available >= needed {
+		consequence = "it would have no margin for another failure"
+	} else if i.Total-i.Ended >= needed {
+		consequence += ", unless absent members return"
 	}
-	return fmt.Sprintf("quorum %s would have %s available, and needs %d to unlock disks: %s", name, Count(o.Available, "member"), o.Minimum, effect)
+	return fmt.Sprintf("quorum %s would have %s available, and needs %d to unlock disks: %s",
+		name, Count(available, "member"), needed, consequence)
 }
 
 // TypeUnconfirmed is the problem type of a change that was refused because of its
 // impact.
 const TypeUnconfirmed = "urn:muster:problem:unconfirmed"
 
-// Unconfirmed returns the CodeConflict problem that refuses a change with the given
-// impacts.
-// field names the part of the request that confirms them.
+// Unconfirmed returns the CodeConflict problem that refuses a change with the given impacts. field
+// names the part of the request in which the caller can confirm them.
 func Unconfirmed(field string, impacts []Impact) *Problem {
 	sentences := make([]string, len(impacts))
-	for k, i := range impacts {
-		sentences[k] = i.String()
+	for i, impact := range impacts {
+		sentences[i] = impact.String()
 	}
-	p := Problemf(CodeConflict, `nothing was changed: %s; to proceed, repeat the request with each module's name in %q`, strings.Join(sentences, "; "), field)
+	p := Problemf(CodeConflict, `nothing was changed: %s; to proceed, repeat the request with each module's name in %q`,
+		strings.Join(sentences, "; "), field)
 	p.Type, p.Impacts = TypeUnconfirmed, impacts
 	return p
 }
@@ -285,7 +320,7 @@ func Unconfirmed(field string, impacts []Impact) *Problem {
 // ImpactsOf returns the impacts for which a change was refused, or nil for any other
 // error.
 func ImpactsOf(err error) []Impact {
-	if p := new(Problem); errors.As(err, &p) {
+	if p, ok := errors.AsType[*Problem](err); ok {
 		return p.Impacts
 	}
 	return nil

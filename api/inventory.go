@@ -93,31 +93,34 @@ type Hardware struct {
 	NICs      []NIC          `json:"nics,omitempty"`  // sorted by permanent MAC address
 	Disks     []HardwareDisk `json:"disks,omitempty"` // sorted by path
 	PCI       []PCIDevice    `json:"pci,omitempty"`   // sorted by address
-	// BMCFirmware is the version that the BMC tells the machine.
+	// BMCFirmware is the version of the BMC's firmware, as the BMC reports it to its machine.
 	BMCFirmware string `json:"bmc_firmware,omitempty"`
 	// Settings holds the BIOS settings by name. It is set only in an agent's report; see ComparisonService.
 	Settings map[string]string `json:"settings,omitempty"`
 	// DiskVerdicts is set only in an agent's report. It is not part of a stored inventory.
 	DiskVerdicts []DiskVerdict `json:"disk_verdicts,omitempty"`
-	// MemoryErrors is likewise only in an agent's report.
+	// MemoryErrors is set only in an agent's report. It is not part of a stored inventory.
 	MemoryErrors *MemoryErrors `json:"memory_errors,omitempty"`
-	// BMCAddress is where the machine says that its BMC is. It is only a suggestion.
+	// BMCAddress is the address that the machine reports for its BMC. muster only suggests it to an
+	// operator, who must confirm it.
 	BMCAddress string `json:"bmc_address,omitempty"`
-	// WithoutDriver lists the controllers whose disks or ports are missing above.
+	// WithoutDriver lists the controllers for which the kernel has no driver. Their disks and ports
+	// are missing from Disks and NICs.
 	WithoutDriver []Controller `json:"without_driver,omitempty"`
 	// Foreign lists running workloads that muster does not manage. It is meaningful
 	// only if ForeignScanned is set.
 	Foreign        []ForeignName `json:"foreign,omitempty"`
 	ForeignScanned bool          `json:"foreign_looked_for,omitempty"`
-	// Warnings is known only inside the control plane, while it processes the report.
+	// Warnings lists the values of this report that had to be repaired or ignored. The control
+	// plane sets it while it processes the report; it is never transmitted.
 	Warnings []InventoryWarning `json:"-"`
 }
 
 // An InventoryWarning names a value that a machine reported and that muster repaired, ignored
 // or could not use.
 type InventoryWarning struct {
-	// Source is a CollectionSource, SourceHostname or SourceSerial. The next report from the same source
-	// replaces its warnings.
+	// Source is the kind of report that had the value, or SourceHostname or SourceSerial. The next
+	// report from a source replaces all earlier warnings from that source.
 	Source  CollectionSource `json:"source,omitempty"`
 	Field   string           `json:"field"` // such as sysinfo.Serial Number or disks[2].size
 	Message string           `json:"message"`
@@ -125,13 +128,15 @@ type InventoryWarning struct {
 	Pending string `json:"pending,omitempty"`
 }
 
-// The sources of the warnings that a machine did not get the hostname or serial number that it reported.
+// SourceHostname and SourceSerial mark a warning that the control plane has not adopted the
+// hostname or serial number that a machine reported.
 const (
 	SourceHostname CollectionSource = "hostname"
 	SourceSerial   CollectionSource = "serial"
 )
 
-// Pending returns InventoryWarning.Pending of the machine's warning from a source, or "".
+// Pending returns the hostname or serial number that the machine has reported and that awaits an
+// admin's acceptance, or "". from is SourceHostname or SourceSerial.
 func (r *Registration) Pending(from CollectionSource) string {
 	for _, w := range r.Warnings {
 		if w.Source == from {
@@ -180,12 +185,12 @@ type DIMM struct {
 	SpeedMTs int64 `json:"speed_mts,omitempty"`
 }
 
-// A PCIDevice is a card or an onboard controller. One with several functions is listed once.
+// A PCIDevice is a card or an onboard controller. A device with several functions is listed once.
 type PCIDevice struct {
 	Kind    PCIKind  `json:"kind"`
-	Address string   `json:"address"`          // of its first function: 0000:3b:00.0
+	Address string   `json:"address"`          // PCI address of the first function, such as 0000:3b:00.0
 	Part    string   `json:"part"`             // vendor and device: 10de:2330
-	Driver  string   `json:"driver,omitempty"` // empty if none has claimed it
+	Driver  string   `json:"driver,omitempty"` // empty if no driver has claimed the device
 	Link    PCIeLink `json:"link,omitzero"`    // as negotiated; zero while the device is suspended
 	// MaxLink is the best that both the device and its slot support.
 	MaxLink PCIeLink `json:"max_link,omitzero"`
@@ -195,7 +200,7 @@ type PCIDevice struct {
 type PCIKind string
 
 const (
-	PCIGPU     PCIKind = "gpu" // or another accelerator, but not a BMC's display adapter
+	PCIGPU     PCIKind = "gpu" // a GPU or another accelerator, but not a BMC's display adapter
 	PCINetwork PCIKind = "network"
 	PCIStorage PCIKind = "storage" // a controller that disks are attached to
 	PCINVMe    PCIKind = "nvme"
@@ -204,7 +209,7 @@ const (
 // A PCIeLink is the width and speed of a PCI Express link. Unknown values are 0.
 type PCIeLink struct {
 	Width    int64 `json:"width,omitempty"`     // lanes
-	SpeedMTs int64 `json:"speed_mts,omitempty"` // of one lane, in megatransfers per second
+	SpeedMTs int64 `json:"speed_mts,omitempty"` // speed of one lane, in megatransfers per second
 }
 
 // A NIC is a physical network adapter, or one port of it.
@@ -237,7 +242,8 @@ func (n *Neighbor) Describe() (device, port string) {
 	if n == nil {
 		return "", ""
 	}
-	if port = n.Port; n.PortDescription != "" && n.PortDescription != n.Port {
+	port = n.Port
+	if n.PortDescription != "" && n.PortDescription != n.Port {
 		port += " (" + n.PortDescription + ")"
 	}
 	return cmp.Or(n.Name, n.Chassis), port
@@ -272,8 +278,9 @@ const (
 	SourceHost    CollectionSource = "host"    // reported by the node's running agent
 )
 
-// A Collection is a snapshot of a machine's hardware. A new one with the next number is
-// stored whenever the hardware changes. A change of neighbors or link speeds only updates the newest.
+// A Collection is a snapshot of a machine's hardware. Whenever the hardware changes, a new snapshot
+// with the next number is stored. A change of LLDP neighbors or link speeds only updates the newest
+// snapshot.
 type Collection struct {
 	Number      int64            `json:"number"`
 	ServerUUID  string           `json:"server_uuid"`

@@ -90,14 +90,21 @@ const (
 	TokenPrefix = "musop_"
 )
 
-// CheckKeyFormat returns an error unless s looks like an API key or an operator token, so that
-// a client can tell a damaged one from a revoked one. The error does not quote s.
+// CheckKeyFormat returns an error unless s looks like an API key or an operator token. A client can
+// thus tell a secret that was copied wrongly from one that was revoked. The error does not quote s.
 func CheckKeyFormat(s string) error {
 	const alphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+	// The prefix is followed by an ID, an underscore and the secret.
+	const idLength, secretLength = 12, 43
 	for _, prefix := range []string{KeyPrefix, TokenPrefix} {
-		if rest, ok := strings.CutPrefix(s, prefix); ok && len(rest) == 12+1+43 && rest[12] == '_' && strings.Trim(rest, alphabet) == "" {
+		rest, ok := strings.CutPrefix(s, prefix)
+		if !ok || len(rest) != idLength+1+secretLength {
+			continue
+		}
+		if rest[idLength] == '_' && strings.Trim(rest, alphabet) == "" {
 			return nil
 		}
 	}
-	return errors.New("this is not an API key or operator token, which is " + KeyPrefix + " or " + TokenPrefix + " and 56 more characters; copy it again")
+	return errors.New("this is not an API key or operator token, which is " + KeyPrefix + " or " + TokenPrefix +
+		" and 56 more characters; copy it again")
 }

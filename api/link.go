@@ -8,8 +8,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// NodeSilence is how long after its last poll or heartbeat a node becomes disconnected. It does so
-// sooner if its connection was closed, its replica has failed, or its BMC has seen it off.
+// NodeSilence is how long after its last poll or heartbeat a node counts as disconnected. A node is
+// disconnected sooner if its connection was closed, if the replica of musterd that it polled has
+// failed, or if its BMC reports that it is off.
 //
 // Being disconnected is not yet an outage, which raises the event node.outage_began after a longer,
 // configurable silence. No length of silence makes a node lost: only an operator decides that.
@@ -22,14 +23,14 @@ type LinkService interface {
 	// LinkCertificate signs a new node certificate. It accepts the agent key or the
 	// current certificate, and is the only method that accepts an expired one.
 	LinkCertificate(ctx context.Context, r CertificateRequest) (Certificate, error)
-	// LinkModuleCertificate signs a certificate for one of the node's placements, with the CA of its
-	// module or of one that it lists in after.
+	// LinkModuleCertificate signs a certificate for one of the node's placements. It uses the CA of
+	// the placement's module, or the CA of a module that this module lists in its "after" field.
 	LinkModuleCertificate(ctx context.Context, r ModuleCertificateRequest) (ModuleCertificate, error)
 	// LinkNext waits for a new declaration or command. The control plane chooses the timeout, up
 	// to MaxLinkWait.
 	LinkNext(ctx context.Context, p LinkPoll) (LinkResponse, error)
-	// LinkStored returns the digests of the documents that the control plane has for the node, so
-	// that the agent uploads only the others.
+	// LinkStored returns the digests of the documents that the control plane has stored for the
+	// node, so that the agent can skip uploading those that have not changed.
 	LinkStored(ctx context.Context, q StoredQuery) (StoredDocuments, error)
 	// LinkReport submits the result of applying a declaration. A late or duplicate
 	// report is not an error.
@@ -40,9 +41,10 @@ type LinkService interface {
 	// changes.
 	LinkHardware(ctx context.Context, h Hardware) error
 	// LinkSoftware submits the machine's software. The agent leaves out the PackageList, unless the
-	// receipt has asked for it.
+	// receipt for its previous call asked for that list.
 	LinkSoftware(ctx context.Context, s Software) (SoftwareReceipt, error)
-	// LinkServices submits the machine's units. The agent reads them for each probe, and calls it when they change.
+	// LinkServices submits the state of the machine's systemd units. The agent reads the units for
+	// each probe, and calls LinkServices when they have changed.
 	LinkServices(ctx context.Context, s Services) error
 	// SetLinkOwned replaces the control plane's copy of the resources that the agent manages.
 	SetLinkOwned(ctx context.Context, owned []resource.Owned) error
@@ -52,11 +54,12 @@ type LinkService interface {
 	// SetLinkHealth replaces the results of all placement health checks. The agent calls it when a
 	// result changes.
 	SetLinkHealth(ctx context.Context, all []PlacementHealth) error
-	// SetLinkDigests describes the declaration of a held node, so that an admin can see what
-	// accepting the rollback would change.
+	// SetLinkDigests submits the digests of a held node's declaration. A node is held if its
+	// declaration is newer than the control plane's, as after the database was restored. The
+	// digests let an admin see what accepting the rollback would change on the node.
 	SetLinkDigests(ctx context.Context, d DeclarationDigests) error
-	// LinkKey returns the next agent key to an agent that was asked to rekey. The key is valid
-	// only for LinkCertificate, which makes it replace the current key.
+	// LinkKey returns the next agent key to an agent that was asked to rekey. At first the new key
+	// is valid only for LinkCertificate. That call makes it replace the current key.
 	LinkKey(ctx context.Context) (LinkKey, error)
 	// LinkLogs submits a batch of log lines. It returns CodeGone once the reader has left.
 	LinkLogs(ctx context.Context, u LogUpload) (LogReceipt, error)
@@ -66,11 +69,13 @@ type LinkService interface {
 	LinkBurnIn(ctx context.Context, r BurnInReport) error
 	// LinkPatch submits the result of a PatchInstruction. A late or duplicate result is not an error.
 	LinkPatch(ctx context.Context, r PatchResult) error
-	// LinkQuorum submits the state of the node's member of the trust quorum, and returns what it must do.
+	// LinkQuorum submits the state of the node's member of the trust quorum, and returns what that
+	// member must do.
 	LinkQuorum(ctx context.Context, r QuorumReport) (QuorumAssignment, error)
 	// LinkPackage returns the signed description of one of the agent's own packages.
 	LinkPackage(ctx context.Context, ref PackageRef) (SignedPackage, error)
-	// LinkPackageFile opens the file of that package. The caller must verify its content.
+	// LinkPackageFile opens the file of one of the agent's own packages. The caller must verify the
+	// content against the result of LinkPackage.
 	LinkPackageFile(ctx context.Context, ref PackageRef) (io.ReadCloser, error)
 }
 
@@ -96,7 +101,8 @@ var (
 		ID: "link-stored", Summary: "Get the digests of the node's stored documents",
 		Lenient: true, Limits: Limits{Body: SmallBodyLimit, Queue: NodeQueue, Stores: storesNothing},
 	}
-	// OpLinkReport limits objects so that an agent's report reaches the limit on values first.
+	// The limit on objects of OpLinkReport is so high that a real agent's report reaches the limit
+	// on values first.
 	OpLinkReport = &Operation{
 		Route: "POST /v1/link/report", Actions: []Action{ActLink},
 		ID: "link-report", Summary: "Report the result of an apply",
@@ -161,7 +167,8 @@ var (
 		ID: "link-key", Summary: "Get the next agent key after a rekey command",
 		Limits: Limits{Stores: "one key, after a rekey command"},
 	}
-	// OpLinkLogs allows at most MediumBodyLimit, so that logs never delay reports.
+	// The body limit of OpLinkLogs is at most MediumBodyLimit. Log uploads therefore need no share
+	// of the memory budget, and never delay reports.
 	OpLinkLogs = &Operation{
 		Route: "POST /v1/link/logs", Actions: []Action{ActLink},
 		ID: "link-logs", Summary: "Send log lines that a reader requested",
@@ -246,10 +253,10 @@ type LinkPoll struct {
 	// SSHKeysDigest identifies the boot policy's SSH keys that the node has. It is empty if
 	// muster did not boot the machine, which then gets no keys.
 	SSHKeysDigest string `json:"ssh_keys_digest,omitempty"`
-	// Busy marks a keepalive sent during a long apply, so that the node is not
-	// considered disconnected. It gets an immediate response that has only Logs.
+	// Busy marks a keepalive sent during a long apply, so that the node is not considered
+	// disconnected. The response comes at once, and has no work other than Logs and Quorum.
 	Busy bool `json:"busy,omitempty"`
-	// Missed is set if the agent may have lost a response, because it just started or
+	// Missed is set if the agent may have lost a response, because the agent has just started or
 	// its last poll was interrupted. Pending commands are then redelivered immediately.
 	Missed bool `json:"missed,omitempty"`
 	// Probed is set if the agent has just probed its placements, as LinkResponse.Probe
@@ -264,8 +271,8 @@ type LinkPoll struct {
 	// Quorum is the Version of the agent's QuorumAssignment. It is empty until the agent has
 	// submitted a QuorumReport since it started.
 	Quorum string `json:"quorum,omitempty"`
-	// Shared describes the agent's copies of the shared sets, and acknowledges the versions that it
-	// has loaded. A Busy poll leaves it out.
+	// Shared describes the agent's copies of the shared sets (the DNS zone and the overlay's
+	// peers), and acknowledges the versions that the node has loaded. It is empty in a Busy poll.
 	Shared SharedCopies `json:"shared,omitzero"`
 	// Load is nil if the agent could not measure it.
 	Load *Load `json:"load,omitempty"`
@@ -301,18 +308,21 @@ type LinkResponse struct {
 	// Erasures lists the erasures that are due and missing from LinkPoll.Erasing. The agent must
 	// call LinkErasure before it touches a disk.
 	Erasures []ErasureRequest `json:"erasures,omitempty"`
-	// BurnIn is set if the node's open burn-in is not LinkPoll.BurnIn. It is zero if there is none.
+	// BurnIn is set if the burn-in that the node should be running differs from LinkPoll.BurnIn. It
+	// points to the zero order if the node should be running none.
 	BurnIn *BurnInOrder `json:"burn_in,omitempty"`
-	// Patch is the instruction that is due, unless LinkPoll.Patching names it.
+	// Patch is the patch instruction that is due. It is nil if there is none, or if
+	// LinkPoll.Patching shows that the agent already has it.
 	Patch *PatchInstruction `json:"patch,omitempty"`
-	// Quorum asks for a QuorumReport, because the node's QuorumAssignment has another version than
-	// LinkPoll.Quorum. It is also set in the response to a Busy poll.
+	// Quorum asks the agent to send a QuorumReport, because the version of the node's
+	// QuorumAssignment differs from LinkPoll.Quorum. Unlike most fields, it is also set in the
+	// response to a Busy poll.
 	Quorum bool `json:"quorum,omitempty"`
 	// SSHKeys is set if the boot policy's keys differ from LinkPoll.SSHKeysDigest. An
 	// empty list revokes all keys.
 	SSHKeys *[]string `json:"ssh_keys,omitempty"`
-	// Time is the reading of the control plane's clock, by which the agent checks the tickets
-	// in Logs. It is set only along with them.
+	// Time is the reading of the control plane's clock, against which the agent checks the tickets
+	// in Logs. It is set only if Logs is not empty.
 	Time time.Time `json:"time,omitzero"`
 	// Checkpoint is a signed position in the audit log that covers this response. The agent
 	// keeps it and sends it back; see CheckpointHeader.
@@ -322,17 +332,20 @@ type LinkResponse struct {
 	NextSeconds int `json:"next_seconds"`
 }
 
-// HasNews reports whether the response tells the node to change something. Checkpoint then covers that
-// change, and the agent saves it before it acts. Requests for a probe or for logs change nothing.
+// HasNews reports whether the response tells the node to change something. If so, Checkpoint covers
+// that change, and the agent saves the checkpoint before it acts. A request for a probe or for logs
+// does not count as a change.
 func (a LinkResponse) HasNews() bool {
-	return a.Declaration != nil || len(a.Shared) > 0 || len(a.Commands) > 0 || len(a.Erasures) > 0 ||
-		a.Patch != nil || a.BurnIn != nil || a.Quorum || a.SSHKeys != nil
+	changesConfiguration := a.Declaration != nil || len(a.Shared) > 0 || a.SSHKeys != nil
+	hasJob := len(a.Erasures) > 0 || a.Patch != nil || a.BurnIn != nil
+	hasInstruction := len(a.Commands) > 0 || a.Quorum
+	return changesConfiguration || hasJob || hasInstruction
 }
 
 // A NodeLink is the connection status of a node's agent.
 type NodeLink struct {
 	Linked            bool      `json:"linked"`
-	LastLinked        time.Time `json:"last_linked"`        // start of the disconnection, unless Linked
+	LastLinked        time.Time `json:"last_linked"`        // if Linked is false, when the disconnection began
 	CurrentGeneration int64     `json:"current_generation"` // generation of the agent's declaration
 	Version           string    `json:"version,omitempty"`
 	Capability        int       `json:"capability,omitempty"`
@@ -343,10 +356,12 @@ type NodeLink struct {
 	// ClockSkewSeconds is how far the node's clock was ahead of the control plane's at its last
 	// poll. It is 0 if that is less than MinClockSkew.
 	ClockSkewSeconds int64 `json:"clock_skew_seconds,omitempty"`
-	// Unconfirmed is set if the musterd that the agent last polled has restarted or is silent since. The
-	// node may have restarted with it, and has a limited time to poll again.
+	// Unconfirmed is set if the replica of musterd that the agent last polled has since restarted
+	// or fallen silent. The node may have gone down together with that replica, and has a limited
+	// time to poll again.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
-	// Shared may be a minute old on a replica that the agent does not poll.
+	// Shared is the state of the node's copies of the shared sets. On a replica of musterd other
+	// than the one that the agent polls, it may be a minute old.
 	Shared SharedStatus `json:"shared,omitzero"`
 
 	// The remaining fields are known only inside the control plane. PolledAt is when the
@@ -356,8 +371,8 @@ type NodeLink struct {
 	PolledAt time.Time `json:"-"`
 	Broken   bool      `json:"-"`
 	ProbedAt time.Time `json:"-"`
-	// Replica is the ID of the replica that received that poll. RestartedAt is when the agent first
-	// polled after the node's latest restart, or zero if none is known.
+	// Replica is the ID of the replica of musterd that received the latest poll. RestartedAt is
+	// when the agent first polled after the node's latest restart, or zero if no restart is known.
 	Replica     string    `json:"-"`
 	RestartedAt time.Time `json:"-"`
 }

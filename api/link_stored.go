@@ -10,7 +10,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Document is a kind of upload of which the control plane keeps a node's newest.
+// A Document is a kind of data that agents upload. The control plane keeps each node's newest
+// upload of each kind.
 type Document string
 
 // The documents, with their types.
@@ -26,12 +27,14 @@ const (
 
 // A StoredQuery asks which documents the control plane has.
 type StoredQuery struct {
-	// Starting is set on an agent's first query. The machine then counts as seen, as after a refresh.
+	// Starting is set on the first query after an agent has started. The control plane then records
+	// that the machine was seen, as it does for a RefreshRequest.
 	Starting bool `json:"starting,omitempty"`
 }
 
-// StoredDocuments describes what the control plane has stored for a node. The digests are of the
-// stored content, so a document that was changed on arrival differs from the one that was sent.
+// StoredDocuments describes what the control plane has stored for a node. The digests cover the
+// stored content. If the control plane altered a document on arrival, its digest therefore differs
+// from that of the document that the agent sent.
 type StoredDocuments struct {
 	Digests map[Document]string `json:"digests,omitempty"` // as from DocumentDigest
 }
@@ -57,7 +60,9 @@ func DocumentDigest(v any) (kind Document, digest string) {
 	case Services:
 		kind = ServicesDocument
 	case RefreshRequest:
-		d.Disks = nil // the control plane normalizes them, and Sysinfo has them too
+		// The digest leaves out the disks, because the control plane normalizes them before storing
+		// them. Sysinfo describes the disks too, so a change is still noticed.
+		d.Disks = nil
 		kind, v = RefreshDocument, d
 	default:
 		return "", ""
@@ -70,6 +75,7 @@ func DocumentDigest(v any) (kind Document, digest string) {
 	return kind, hex.EncodeToString(sum[:])
 }
 
+// nonNil returns an empty list in place of nil, so that both have the same JSON encoding.
 func nonNil[T any](list []T) []T {
 	if list == nil {
 		return []T{}
@@ -77,9 +83,9 @@ func nonNil[T any](list []T) []T {
 	return list
 }
 
-// ReportDigest returns the SHA-256 digest of a report without its times and trigger, so that repeated
-// applies with the same result compare equal. It passes the JSON encoding of each line to use, which
-// must not keep it.
+// ReportDigest returns the SHA-256 digest of a report without its times and trigger, so that
+// repeated applies with the same result have the same digest. It also calls use with the JSON
+// encoding of each of the report's lines. use must not keep the slice, which is reused.
 func ReportDigest(r resource.Report, use func(line []byte)) ([]byte, error) {
 	var text bytes.Buffer
 	sum, encoder := sha256.New(), json.NewEncoder(&text)
@@ -91,7 +97,9 @@ func ReportDigest(r resource.Report, use func(line []byte)) ([]byte, error) {
 		sum.Write(text.Bytes())
 		use(text.Bytes())
 	}
-	r.Started, r.Finished, r.Trigger, r.Lines = time.Time{}, time.Time{}, "", nil
+	r.Lines = nil // they were hashed above
+	r.Started, r.Finished = time.Time{}, time.Time{}
+	r.Trigger = ""
 	err := json.NewEncoder(sum).Encode(r)
 	return sum.Sum(nil), err
 }

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// EFIPartitionSize is the size in bytes of the EFI partition on each disk of a pool that
-// boots locally. It holds two images while one replaces the other.
+// EFIPartitionSize is the size in bytes of the EFI partition on each disk of a pool that boots
+// locally. The partition has room for two images, which it needs while a new image replaces the
+// old.
 const EFIPartitionSize = 512 << 20
 
 // SupportsLocalBoot reports whether the image can open a pool whose disks have EFI partitions.
@@ -16,9 +17,10 @@ func (i Image) SupportsLocalBoot() bool {
 
 // LocalBoot describes what a node boots from its own disks when no booter answers.
 type LocalBoot struct {
-	// Image is the last image with which the agent linked. It is zero until a disk has it.
+	// Image is the last image that the node booted and from which its agent then connected to the
+	// control plane. It is zero until that image has been written to a disk.
 	Image ImageRef `json:"image,omitzero"`
-	// Ready is how many of the pool's disks can boot Image, and Disks how many it has.
+	// Ready is how many of the pool's disks can boot Image. Disks is how many disks the pool has.
 	Ready int `json:"ready"`
 	Disks int `json:"disks"`
 	// Problem is why the agent could not update a disk or the firmware's boot order.

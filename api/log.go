@@ -9,14 +9,14 @@ import (
 	"muster.internal/api/resource"
 )
 
-// LogService reads logs from nodes through their agents. Both methods require ActLogRead
-// and are audited.
+// LogService reads logs from nodes through their agents. Both methods require ActLogRead and are
+// audited.
 //
-// They call f with batches of lines, oldest first, and return nil after the last one.
-// With LogQuery.Follow they continue until ctx ends or f returns an error, and call f at
-// least every LogKeepalive, with an empty batch if nothing was logged. They return
-// CodeConflict if the node is disconnected or cannot provide the log, CodeTooMany if too
-// many streams are open, and CodeTooLarge when a stream reaches its size or time limit.
+// The methods call f with batches of lines, oldest first, and return nil after the last batch. With
+// LogQuery.Follow they continue until ctx ends or f returns an error, and call f at least every
+// LogKeepalive, with an empty batch if nothing was logged. They return CodeConflict if the node is
+// disconnected or cannot provide the log, CodeTooMany if too many streams are open, and
+// CodeTooLarge when a stream reaches its size or time limit.
 type LogService interface {
 	// NodeLogs reads a node's journal, or the log of one of its units or containers.
 	NodeLogs(ctx context.Context, nodeID string, q LogQuery, f func(LogBatch) error) error
@@ -55,7 +55,7 @@ const (
 	MaxLogMessage    = 4096     // bytes per line
 	MaxLogUpload     = 64 << 10 // bytes of JSON per LogUpload
 	MaxConsoleOutput = 32 << 10 // bytes of LogUpload.Output
-	MaxLogStreams    = 32       // open at once, on one replica of musterd
+	MaxLogStreams    = 32       // streams that are open at once on one replica of musterd
 	MaxLogSources    = 32       // services and containers per stream
 	LogKeepalive     = 5 * time.Second
 	// LogSilence is how long each end of a stream waits for the other before it gives up.
@@ -113,7 +113,7 @@ var LogPriorities = []string{"emerg", "alert", "crit", "err", "warning", "notice
 
 // Sanitized returns l without terminal escapes and within the size limits.
 func (l LogLine) Sanitized() LogLine {
-	if _, err := l.Time.MarshalText(); err != nil { // the year has more than four digits
+	if _, err := l.Time.MarshalText(); err != nil { // JSON cannot encode a year of more than four digits
 		l.Time = time.Time{}
 	}
 	l.Source, _ = truncateText(OneLine(CleanLogText(l.Source)), 128)
@@ -127,8 +127,8 @@ func (l LogLine) Sanitized() LogLine {
 
 // A LogBatch is a part of a log stream.
 type LogBatch struct {
-	// Older is set on the first lines of a stream if earlier lines match the query, but
-	// exceed its Tail or the size limit.
+	// Older is set on the first batch of a stream if earlier lines match the query too, but were
+	// left out because of LogQuery.Tail or the size limit.
 	Older bool `json:"older,omitempty"`
 	// Dropped counts the lines directly before Lines that the agent discarded, because
 	// they were logged faster than they could be delivered.
@@ -156,18 +156,21 @@ type LogUpload struct {
 	LogBatch
 	End   bool   `json:"end,omitempty"`
 	Error string `json:"error,omitempty"` // with End: why the stream failed
-	// Output is what the guest of a console has written, and Typed how much input it has been given in all.
-	// Typed is nil for a log. It also counts in a repeated upload, which is how the agent asks for input.
+	// Output and Typed are set only if the stream is the serial console of a guest. Output is what
+	// the guest has written. Typed is the total number of input bytes that the agent has passed to
+	// the guest. The control plane reads Typed even in a repeated upload, so the agent repeats an
+	// upload to ask for more input.
 	Output []byte `json:"output,omitempty"`
 	Typed  *int64 `json:"typed,omitempty"`
 }
 
 // A LogReceipt answers a LogUpload.
 type LogReceipt struct {
-	// Accepted is false while the reader has not taken the previous batch. The agent
-	// repeats the upload.
+	// Accepted is false while the reader has not taken the previous batch. The agent must then
+	// repeat the upload.
 	Accepted bool `json:"accepted"`
-	// Input is the input of a console that follows LogUpload.Typed.
+	// Input is what the operator has typed into a guest's console after the first LogUpload.Typed
+	// bytes.
 	Input []byte `json:"input,omitempty"`
 }
 
@@ -178,7 +181,9 @@ func (l *NodeLink) LogBlocker() string {
 	case l == nil:
 		return "its agent has never connected"
 	case !l.Linked:
-		return fmt.Sprintf("its agent has been disconnected since %s; check the machine's power and network, or run journalctl on its serial console", l.LastLinked.UTC().Format(time.RFC3339))
+		return fmt.Sprintf("its agent has been disconnected since %s; "+
+			"check the machine's power and network, or run journalctl on its serial console",
+			l.LastLinked.UTC().Format(time.RFC3339))
 	}
 	return ""
 }
@@ -218,36 +223,50 @@ func removeEscapes(s string) string {
 	var out strings.Builder
 	for {
 		text, rest, found := strings.Cut(s, "\x1b")
-		if out.WriteString(text); !found {
+		out.WriteString(text)
+		if !found {
 			return out.String()
 		}
 		n := escapeLength(rest)
 		if n == 0 {
-			out.WriteByte(0x1b)
+			out.WriteByte(0x1b) // an ESC that starts no complete sequence stays in the text
 		}
 		s = rest[n:]
 	}
 }
 
-// escapeLength returns the length of the sequence at the start of s, which follows an ESC,
-// or 0 if there is none.
+// escapeLength returns the length in bytes of the escape sequence at the start of s, or 0 if s
+// starts with no complete sequence. s is the text that follows an ESC, and the length does not
+// count that ESC.
 func escapeLength(s string) int {
 	switch {
 	case strings.HasPrefix(s, "["):
-		if i := 1 + strings.IndexFunc(s[1:], func(r rune) bool { return r < ' ' || r > '?' }); i > 0 && s[i] >= '@' && s[i] <= '~' {
-			return i + 1
+		// A control sequence has parameter bytes from ' ' to '?', then one final byte from '@' to '~'.
+		parameters := strings.IndexFunc(s[1:], func(r rune) bool { return r < ' ' || r > '?' })
+		if parameters < 0 {
+			return 0
+		}
+		if final := s[1+parameters]; final >= '@' && final <= '~' {
+			return 1 + parameters + 1
 		}
 	case strings.HasPrefix(s, "]"):
-		if i := strings.IndexAny(s, "\a\x1b"); i > 0 && s[i] == '\a' {
-			return i + 1
-		} else if i > 0 && strings.HasPrefix(s[i:], "\x1b\\") {
-			return i + 2
+		// An operating system command ends with BEL, or with ESC and a backslash.
+		end := strings.IndexAny(s, "\a\x1b")
+		if end < 0 {
+			return 0
+		}
+		if s[end] == '\a' {
+			return end + 1
+		}
+		if strings.HasPrefix(s[end:], "\x1b\\") {
+			return end + 2
 		}
 	}
 	return 0
 }
 
-// truncateText cuts valid UTF-8 to at most limit bytes.
+// truncateText cuts s, which must be valid UTF-8, to at most limit bytes without splitting a
+// character. It also reports whether it cut anything.
 func truncateText(s string, limit int) (_ string, cut bool) {
 	if len(s) <= limit {
 		return s, false

@@ -101,8 +101,7 @@ type Machine struct {
 	Actions []string `json:"actions,omitempty"`
 	// Incumbent is the registration that this machine conflicts with.
 	Incumbent string `json:"incumbent,omitempty"`
-	// ConflictingMachines lists the machines that are blocked by a conflict with this
-	// one.
+	// ConflictingMachines lists the machines that are blocked by a conflict with this machine.
 	ConflictingMachines []string `json:"conflicting_machines,omitempty"`
 
 	BootMAC   string    `json:"boot_mac,omitempty"`
@@ -110,22 +109,25 @@ type Machine struct {
 	FirstSeen time.Time `json:"first_seen"`
 	LastSeen  time.Time `json:"last_seen"`
 	Note      string    `json:"note,omitempty"` // set by operators
-	// Kept is zero while the machine has a node, and after an expunge.
+	// Kept holds the name and labels of the machine's former node. It is zero while the machine has
+	// a node, and after an expunge.
 	Kept Kept `json:"kept,omitzero"`
 }
 
-// Kept holds the name and labels that a machine had when its node ended. They grant nothing: the
-// plan of its next setup offers them.
+// Kept holds the name and labels that a machine had when its node ended. They have no effect by
+// themselves. The plan of the machine's next setup offers them, and they apply again only if an
+// operator approves that plan.
 type Kept struct {
 	Hostname string            `json:"hostname"`
 	Labels   map[string]string `json:"labels,omitempty"`
 }
 
-// IsZero reports whether nothing was kept. Every node has a name.
+// IsZero reports whether nothing was kept. Checking the name is enough, because every node has one.
 func (k Kept) IsZero() bool { return k.Hostname == "" }
 
-// OfferedLabels returns the labels that a setup offers: the kept ones, which include every change
-// that an import has made, or else the imported ones.
+// OfferedLabels returns the labels that the machine's next setup offers. imported holds the labels
+// from the import of expected machines, which apply only if nothing was kept. The kept labels
+// already include every change that an import has made.
 func (k Kept) OfferedLabels(imported map[string]string) map[string]string {
 	if k.IsZero() {
 		return imported
@@ -158,7 +160,7 @@ type SharedIdentity struct {
 	Kind    SharedKind `json:"kind"`
 	Value   string     `json:"value"`
 	Vendor  string     `json:"vendor,omitempty"`
-	Comment string     `json:"comment,omitempty"` // for built-in values, the source
+	Comment string     `json:"comment,omitempty"` // for a built-in value, the source of that knowledge
 	Builtin bool       `json:"builtin,omitempty"`
 	AddedBy string     `json:"added_by,omitempty"`
 	AddedAt *time.Time `json:"added_at,omitempty"`

@@ -7,7 +7,7 @@ type MachineErasurePlan struct {
 	Disks   []ErasurePlan `json:"disks"`
 	Skipped []SkippedDisk `json:"skipped,omitempty"`
 	// Digest covers the machine, and the identity, size and attempt of each disk. It does not cover
-	// their contents, which change until the node has left.
+	// the disks' contents, which keep changing until the node has left the fleet.
 	Digest string `json:"digest"`
 }
 
@@ -15,8 +15,8 @@ type MachineErasurePlan struct {
 type SkippedDisk struct {
 	Disk   Disk   `json:"disk"`
 	Reason string `json:"reason"`
-	// Failure is set if the disk is the machine's own and should have been erased. The erasure of the
-	// machine then fails, after the other disks are erased.
+	// Failure is set if the disk is the machine's own and should have been erased. The other disks
+	// are still erased, but the erasure of the machine then counts as failed.
 	Failure bool `json:"failure,omitempty"`
 	// Missing is set if the disk was absent when the machine last reported its disks.
 	Missing bool `json:"missing,omitempty"`
@@ -42,12 +42,12 @@ type MachineErasure struct {
 	Skipped    []SkippedDisk `json:"skipped,omitempty"`
 	// DueAt is when the node left the fleet or, if it had already left, the time of the approval.
 	DueAt *time.Time `json:"due_at,omitempty"`
-	// BootedAt is when the machine last started to erase, and BootProblem is why a boot since
-	// then was refused.
+	// BootedAt is when the machine last booted and started to erase. BootProblem is the reason why
+	// a later boot was refused, if one was.
 	BootedAt    *time.Time `json:"booted_at,omitempty"`
 	BootProblem string     `json:"boot_problem,omitempty"`
-	// KeptOffBy is who switched the machine off while its erasure was due. muster leaves the power
-	// alone until someone switches it on.
+	// KeptOffBy is the caller who switched the machine off while its erasure was due. muster then
+	// does not switch the machine on again; the erasure waits until someone does.
 	KeptOffBy string     `json:"kept_off_by,omitempty"`
 	EndedAt   *time.Time `json:"ended_at,omitempty"`
 	// PoweredOffAt is when the machine was told to power itself off.
