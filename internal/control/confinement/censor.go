@@ -11,23 +11,26 @@ import (
 	"muster.internal/api"
 )
 
-// A censor removes other nodes from a response of any type, so that a new field cannot be forgotten. Even
-// the caller's own objects mention them: a drain waits for another node, or a replica moves to one.
+// A censor removes the nodes outside the caller's limit ("other nodes") from a response. It uses
+// reflection, so that a new field cannot be forgotten. Even the caller's own objects mention other
+// nodes, for example when a drain waits for another node or a replica moves to another node.
 type censor struct {
 	*request
-	known   string // what the caller has sent, if that must stay
-	inNames bool   // within a field whose strings are the names of nodes
+	known   string // text that the caller has sent; the IDs in it are not hidden
+	inNames bool   // the censor is within a field whose strings are the names of nodes
 	err     error
 }
 
-// clean removes the parts of v that are about other nodes, and hides their IDs in the rest. It returns
-// false if v as a whole is about another node. It copies what v points to, which may be cached.
+// clean removes the parts of v that are about nodes outside the caller's limit, and hides the IDs of
+// those nodes in the rest. It returns false if v as a whole is about such a node. Values that v points
+// to may be cached, so clean replaces them with copies instead of changing them.
 func (c *censor) clean(v reflect.Value) (keep bool) {
 	switch v.Kind() {
 	case reflect.String:
-		if text := v.String(); !c.inNames {
+		text := v.String()
+		if !c.inNames {
 			v.SetString(c.hideIDs(text))
-		} else if text != "" && !c.limit.Nodes[text] && !slices.ContainsFunc(c.directory.byName[text], c.limit.Allows) {
+		} else if text != "" && !c.isOwnName(text) {
 			v.SetString(api.HiddenNode)
 		}
 	case reflect.Struct:
@@ -50,12 +53,23 @@ func (c *censor) clean(v reflect.Value) (keep bool) {
 	return true
 }
 
+// isOwnName reports whether name is the ID or the hostname of a node within the caller's limit.
+func (c *censor) isOwnName(name string) bool {
+	return c.limit.Nodes[name] || slices.ContainsFunc(c.directory.byName[name], c.limit.Allows)
+}
+
+// isOtherID reports whether nodeID is set, and is not a node within the caller's limit.
+func (c *censor) isOtherID(nodeID string) bool { return nodeID != "" && !c.limit.Nodes[nodeID] }
+
+// cleanCopy is like clean, but leaves v unchanged and returns a cleaned copy.
 func (c *censor) cleanCopy(v reflect.Value) (copied reflect.Value, keep bool) {
 	copied = reflect.New(v.Type()).Elem()
 	copied.Set(v)
 	return copied, c.clean(copied)
 }
 
+// cleanStruct cleans each field of the struct v, and zeroes the fields that are wholly about a node
+// outside the caller's limit. It returns false if the struct itself is about such a node.
 func (c *censor) cleanStruct(v reflect.Value) (keep bool) {
 	if !c.maySee(v.Addr().Interface()) {
 		return false
@@ -65,34 +79,41 @@ func (c *censor) cleanStruct(v reflect.Value) (keep bool) {
 		f, value := t.Field(i), v.Field(i)
 		switch {
 		case !f.IsExported():
-		case jsonName(f) == "node_id" && value.String() != "" && !c.limit.Nodes[value.String()]:
+		case jsonName(f) == "node_id" && c.isOtherID(value.String()):
 			return false
 		case f.Tag.Get("limited") == "node names":
 			names := censor{request: c.request, inNames: true}
 			names.clean(value)
-		case c.clean(value):
-		case f.Anonymous || f.Name == "Body":
-			return false
 		default:
+			if c.clean(value) {
+				continue
+			}
+			if f.Anonymous || f.Name == "Body" {
+				return false // the field is the struct's main content
+			}
 			value.SetZero()
 		}
 	}
 	return true
 }
 
-// maySee decides about the objects that name their node other than in a field node_id.
+// maySee reports whether the caller may see an object of one of the types that do not name their node
+// in a field node_id. It returns true for every other type.
 func (c *censor) maySee(object any) bool {
-	own, err := true, error(nil)
+	own := true
+	var err error
 	switch o := object.(type) {
 	case *api.AuditEntry:
 		own, err = c.ownsEntry(o.Subject, o.Seq)
 	case *api.FeedEvent:
 		own, err = c.ownsEntry(o.Subject, o.ID)
-	case *api.HardwareDiff: // its changes describe both collections
-		own = (o.From.NodeID == "" || c.limit.Nodes[o.From.NodeID]) && (o.To.NodeID == "" || c.limit.Nodes[o.To.NodeID])
+	case *api.HardwareDiff: // its changes reveal both of the compared inventories
+		own = !c.isOtherID(o.From.NodeID) && !c.isOtherID(o.To.NodeID)
 	case *api.Rollout:
-		if own = o.OnlyOn(c.limit.Nodes); o.Kind == api.RolloutReboot && len(o.Nodes) == 0 { // lists omit the nodes
-			own, err = c.ownsRollout(o.ID)
+		if o.Kind == api.RolloutReboot && len(o.Nodes) == 0 {
+			own, err = c.ownsRollout(o.ID) // a list of rollouts omits their nodes, so load them
+		} else {
+			own = o.OnlyOn(c.limit.Nodes)
 		}
 	}
 	c.err = cmp.Or(c.err, err)
@@ -130,8 +151,10 @@ func (c *censor) cleanMap(v reflect.Value) {
 	v.Set(kept)
 }
 
+// cleanJSON applies clean to an encoded JSON document.
 func (c *censor) cleanJSON(raw json.RawMessage) json.RawMessage {
-	if text := string(raw); c.hideIDs(text) == text && !strings.Contains(text, `\`) { // an escape could disguise an ID
+	// Decoding is needed only if the text has an ID to hide, or an escape that could disguise an ID.
+	if text := string(raw); c.hideIDs(text) == text && !strings.Contains(text, `\`) {
 		return raw
 	}
 	var tree any
@@ -139,15 +162,16 @@ func (c *censor) cleanJSON(raw json.RawMessage) json.RawMessage {
 	d.UseNumber()
 	c.err = cmp.Or(c.err, d.Decode(&tree))
 	c.clean(reflect.ValueOf(&tree).Elem())
-	raw, _ = json.Marshal(tree) // it has just been decoded
+	raw, _ = json.Marshal(tree) // a tree that was decoded from JSON always encodes
 	return raw
 }
 
-// hideIDs replaces the IDs of other nodes in a text, and with a short ID the rest of its api.NodeTitle. IDs
-// do not occur by chance, so the caller's own data stays as it is, whatever other nodes are called.
+// hideIDs replaces the IDs of nodes outside the caller's limit with api.HiddenNode. Where a short ID
+// is part of a title such as "web1 (SHORTID)", it replaces the whole title. It searches for IDs and
+// not for hostnames, because an ID does not occur by chance in the caller's own data.
 func (c *censor) hideIDs(text string) string {
 	var out strings.Builder
-	copied := 0
+	copied := 0 // text[:copied] has been written to out
 	for start, end := 0, 0; start < len(text); start = end + 1 {
 		for end = start; end < len(text) && inWord(text[end]); {
 			end++
@@ -161,13 +185,19 @@ func (c *censor) hideIDs(text string) string {
 		copied = end
 		name, opens := strings.CutSuffix(before, " (")
 		if opens && len(word) == api.ShortIDLength && strings.HasPrefix(text[end:], ")") {
-			before, copied = name[:strings.LastIndexAny(name, " \n\"(")+1], end+1
+			titleStart := strings.LastIndexAny(name, " \n\"(") + 1
+			before = name[:titleStart]
+			copied = end + len(")")
 		}
 		out.WriteString(before + api.HiddenNode)
 	}
 	return out.String() + text[copied:]
 }
 
+// inWord reports whether b can be part of an ID or a hostname label.
 func inWord(b byte) bool {
-	return b == '-' || b == '_' || '0' <= b && b <= '9' || 'a' <= b && b <= 'z' || 'A' <= b && b <= 'Z'
+	isDigit := '0' <= b && b <= '9'
+	isLetter := ('a' <= b && b <= 'z') || ('A' <= b && b <= 'Z')
+	isSeparator := b == '-' || b == '_'
+	return isDigit || isLetter || isSeparator
 }

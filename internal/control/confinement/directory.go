@@ -18,23 +18,25 @@ FROM nodes
 WHERE seq > $1`)
 )
 
-// A nodeRow is what a directory is made from.
+// A nodeRow holds the columns of a node that a directory is built from.
 type nodeRow struct {
 	Decommissioned                           bool
 	Labels, LostLabels, ServerUUID, Hostname string
 }
 
-// A directory holds the labels and names of all nodes. It is replaced when one of its rows has changed.
+// A directory holds the labels and names of all nodes. When any nodeRow changes, a new directory is
+// built.
 type directory struct {
 	rows map[string]nodeRow // by node ID
 	// labels is by node ID. It omits decommissioned nodes, whose machines may have gone to another team.
 	labels map[string]map[string]string
-	// These give the IDs of the nodes that have an ID, short ID or server UUID, and that have a hostname.
+	// byID maps a node ID, a short ID or a server UUID to the IDs of the nodes that have it. byName
+	// does the same for a hostname.
 	byID, byName map[string][]string
 	limits       map[string]*db.Limit // by selector
 }
 
-// limitOf returns the current directory, and the nodes that a selector matches in it.
+// limitOf returns the current directory of nodes, and the set of nodes that the selector matches.
 func (s *Service) limitOf(ctx context.Context, selector string) (*directory, *db.Limit, error) {
 	seq, err := db.Load(ctx, s.Read, "checking for changed nodes", lastChange)
 	if err != nil {
@@ -64,12 +66,14 @@ func (s *Service) limitOf(ctx context.Context, selector string) (*directory, *db
 	return d, d.limits[selector], nil
 }
 
+// lastChange returns the audit sequence number of the latest change to any node.
 func lastChange(r *db.ReadTx) (seq int64, err error) {
 	_, err = r.Get(lastChangeQuery, nil, &seq)
 	return seq, err
 }
 
-// catchUp makes the directory current. Most changes to nodes, such as drains, leave it as it is.
+// catchUp rebuilds s.latest if the labels or names of a node have changed. Most changes to nodes, such
+// as drains, affect neither. The caller must hold s.mu.
 func (s *Service) catchUp(r *db.ReadTx) error {
 	seq, err := lastChange(r)
 	if err != nil {
@@ -96,7 +100,8 @@ func (s *Service) catchUp(r *db.ReadTx) error {
 	return nil
 }
 
-// readRows returns the nodes that have changed after an audit entry.
+// readRows returns, by ID, the nodes that have changed since the audit entry with sequence number
+// after.
 func readRows(r *db.ReadTx, after int64) (map[string]nodeRow, error) {
 	return db.Map[string, nodeRow](r, changedNodesQuery, after)
 }
@@ -113,13 +118,15 @@ func readDirectory(r *db.ReadTx) (_ *directory, err error) {
 		for _, key := range []string{id, api.ShortID(id), n.ServerUUID} {
 			d.byID[key] = append(d.byID[key], id)
 		}
-		if d.byName[n.Hostname] = append(d.byName[n.Hostname], id); n.Decommissioned || n.Labels == "" {
+		d.byName[n.Hostname] = append(d.byName[n.Hostname], id)
+		if n.Decommissioned || n.Labels == "" {
 			continue
 		}
 		var labels map[string]string
 		if err := json.Unmarshal([]byte(n.Labels), &labels); err != nil {
 			return nil, err
 		}
+		// A label whose latest change was lost in a restore may be outdated, so it grants no access.
 		for key := range strings.FieldsSeq(n.LostLabels) {
 			delete(labels, key)
 		}
@@ -138,18 +145,26 @@ func (r *request) owns(kind, id string) (bool, error) {
 	case kind == "machine" && r.directory.isNode(id):
 		kind = "node"
 	}
-	o, err := r.OwnerOf(r.ctx, kind+"/"+id)
-	if err == nil && kind == "machine" && o.NodeID == "" {
-		o, err = r.OwnerOf(r.ctx, "registration/"+id)
+	owner, err := r.OwnerOf(r.ctx, kind+"/"+id)
+	if err != nil {
+		return false, err
 	}
-	return r.limit.Nodes[o.NodeID], err
+	if kind == "machine" && owner.NodeID == "" { // the ID may be the machine's server UUID
+		owner, err = r.OwnerOf(r.ctx, "registration/"+id)
+	}
+	return r.limit.Nodes[owner.NodeID], err
 }
 
-// ownsEntry reports whether the audit entry seq about a subject belongs to the caller's nodes. seq is 0 for the present.
+// ownsEntry reports whether the audit entry with this subject and sequence number belongs to the
+// caller's nodes. With seq 0, it reports whether the subject belongs to them now.
 func (r *request) ownsEntry(subject string, seq int64) (bool, error) {
-	o, err := r.OwnerOf(r.ctx, subject)
-	if err != nil || !r.limit.Nodes[o.NodeID] || seq != 0 && seq < o.Since {
+	owner, err := r.OwnerOf(r.ctx, subject)
+	if err != nil {
 		return false, err
+	}
+	predatesOwner := seq != 0 && seq < owner.Since
+	if !r.limit.Nodes[owner.NodeID] || predatesOwner {
+		return false, nil
 	}
 	if id, isRollout := strings.CutPrefix(subject, "rollout/"); isRollout {
 		return r.ownsRollout(id)
@@ -157,6 +172,7 @@ func (r *request) ownsEntry(subject string, seq int64) (bool, error) {
 	return true, nil
 }
 
+// ownsRollout reports whether the rollout exists and concerns only the caller's nodes.
 func (r *request) ownsRollout(ref string) (bool, error) {
 	rollout, err := r.planning.LoadRollout(r.ctx, ref)
 	if api.IsCode(err, api.CodeNotFound) || api.IsCode(err, api.CodeInvalid) {

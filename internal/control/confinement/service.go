@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"reflect"
+	"slices"
 	"strings"
 	"sync"
 
@@ -18,14 +19,14 @@ import (
 	"muster.internal/internal/control/planning"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service confines the requests of limited operators on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	planning *planning.Service
 
-	mu     sync.Mutex // guards the following, and the limits of latest
+	mu     sync.Mutex // guards latest, latest.limits and seq
 	latest *directory // nil until a limited operator calls
-	seq    int64      // the last change to a node that latest covers
+	seq    int64      // audit sequence number of the last change to a node that latest includes
 }
 
 // New returns the service.
@@ -45,7 +46,8 @@ type request struct {
 	limit     *db.Limit
 }
 
-// Confine implements httpapi.ConfineFunc.
+// Confine checks that a request names only objects of the nodes that the selector matches. It returns
+// the context to run the request in, and a filter for the response. It implements httpapi.ConfineFunc.
 func (s *Service) Confine(ctx context.Context, selector string, o *api.Operation, input any) (_ context.Context, _ httpapi.Filter, err error) {
 	r := &request{Service: s, ctx: ctx, selector: selector, operation: o, input: input}
 	if r.directory, r.limit, err = s.limitOf(ctx, selector); err != nil {
@@ -60,8 +62,9 @@ func (s *Service) Confine(ctx context.Context, selector string, o *api.Operation
 	return ctx, r.filter, nil
 }
 
-// admit checks the objects that the request names. It also answers for those that do not exist, so that the
-// caller cannot tell them from those of other nodes.
+// admit returns an error unless every object that the request names is within the caller's limit. An
+// object that does not exist gets the same error as an object of another node, so that the caller
+// cannot tell the two apart.
 func (r *request) admit() error {
 	var named arguments
 	named.collect(reflect.ValueOf(r.input).Elem())
@@ -87,14 +90,19 @@ func (r *request) admit() error {
 	return api.Problemf(api.CodeForbidden, "an operator who is limited to %s may do this only for nodes that the request names", r.selector)
 }
 
+// require returns a CodeNotFound problem unless the object belongs to the caller's nodes.
 func (r *request) require(kind, id string) error {
-	if own, err := r.owns(kind, id); err != nil || own {
+	own, err := r.owns(kind, id)
+	if err != nil {
 		return err
+	}
+	if own {
+		return nil
 	}
 	return api.Problemf(api.CodeNotFound, "there is no %.20s %.64q within your limit, %s", kind, id, r.selector)
 }
 
-// arguments holds what a request names.
+// arguments holds the objects and nodes that a request's parameters name.
 type arguments struct {
 	kind, object string // from the path
 	nodes        []string
@@ -112,7 +120,7 @@ func (a *arguments) collect(v reflect.Value) {
 			a.refused = cmp.Or(f.Tag.Get("query"), jsonName(f))
 		case path == "kind":
 			a.kind = value.String()
-		case path == "id" || path == "uuid" || path == "ref" || path == "mac":
+		case slices.Contains([]string{"id", "uuid", "ref", "mac"}, path):
 			a.object = value.String()
 		case f.Tag.Get("query") == "node" && value.String() != "":
 			a.nodes = append(a.nodes, value.String())
@@ -127,9 +135,12 @@ func jsonName(f reflect.StructField) string {
 	return name
 }
 
-// filter implements httpapi.Filter.
+// filter removes the nodes outside the caller's limit from a response. It fails if the whole response
+// is about such a node, or if the limit has changed during a read. It implements httpapi.Filter.
 func (r *request) filter(response any) error {
-	// Most events are about other nodes. If this one is not any more, the stream's next checkpoint fails.
+	// Most events are about other nodes, so reject those before reading the directory again. If the
+	// event's node has just joined the limit, the stream notices the changed limit at its next
+	// checkpoint, and fails.
 	if e, isEvent := response.(*api.FeedEvent); isEvent {
 		if own, err := r.ownsEntry(e.Subject, e.ID); !own {
 			return cmp.Or(err, r.notFound())
@@ -148,13 +159,18 @@ func (r *request) filter(response any) error {
 		p.RetryAfter = 1
 		return p
 	}
-	if r.directory, r.limit = directory, limit; response == nil {
+	r.directory, r.limit = directory, limit
+	if response == nil {
 		return nil
 	}
-	if kept := c.clean(reflect.ValueOf(response).Elem()); c.err == nil && !kept {
+	kept := c.clean(reflect.ValueOf(response).Elem())
+	if c.err != nil {
+		return c.err
+	}
+	if !kept {
 		return r.notFound()
 	}
-	return c.err
+	return nil
 }
 
 func (r *request) notFound() error {

@@ -16,15 +16,16 @@ import (
 // Setting the system clock therefore neither expires nor prolongs anything.
 type Clock struct {
 	Now func() time.Time
-	// Checked says that the clock can be in doubt. A simulated one may jump as it likes, unless its
-	// simulation sets this and checks the clock itself.
+	// Checked is set if the clock is compared with the time recorded in the database, and can thus be
+	// found implausible. A simulated clock is unchecked and may jump freely, unless its simulation sets
+	// this field and runs the check itself.
 	Checked    bool
 	steady     *steady.Clock // nil if the clock is simulated
 	loggedStep time.Duration
 }
 
-// NewClock returns a clock that reads simulated or, if that is nil, starts at system. The default of
-// system is time.Now.
+// NewClock returns a clock that reads simulated. If simulated is nil, it returns a steady clock that
+// starts at the time of system, which defaults to time.Now.
 func NewClock(simulated, system func() time.Time) *Clock {
 	if simulated != nil {
 		return &Clock{Now: simulated}
@@ -47,18 +48,19 @@ func (c *Clock) Offset() time.Duration {
 	return c.steady.Offset()
 }
 
-// Step is like Offset, but rounded and 0 if it is too small to report.
+// Step returns Offset rounded for display, or 0 if the offset is too small to report.
 func (c *Clock) Step() time.Duration {
 	now := c.Now()
 	return api.ClockSkew(now.Add(c.Offset()), now)
 }
 
-// Latest returns the later of the control plane's and the system's time. After a step,
-// either may be the right one.
+// Latest returns the later of the control plane's time and the system's time. After the system clock
+// was set, either of the two may be the correct time.
 func (c *Clock) Latest() time.Time { return c.Now().Add(max(c.Offset(), 0)) }
 
-// SetClockFloor lets the clock follow one correction of the system clock if that is provably
-// behind, as on a server without a battery-backed clock that starts musterd before NTP.
+// SetClockFloor gives the clock the latest time that is known to have passed. If the clock started
+// before that time, it follows the next correction of the system clock instead of ignoring it. That
+// happens on a server without a battery-backed clock that starts musterd before NTP.
 func (c *Core) SetClockFloor(ctx context.Context) error {
 	if c.Clock.Simulated() {
 		return nil
@@ -71,7 +73,8 @@ func (c *Core) SetClockFloor(ctx context.Context) error {
 		return err
 	}
 	floor := pki.EarliestTime
-	if at := record.SeenAt.Add(-clock.MaxSkew); at.After(floor) { // another replica may have written it
+	// The recorded time may come from another replica, whose clock can be up to MaxSkew ahead.
+	if at := record.SeenAt.Add(-clock.MaxSkew); at.After(floor) {
 		floor = at
 	}
 	c.Clock.steady.SetFloor(floor)
@@ -85,7 +88,8 @@ func (c *Core) SetClockFloor(ctx context.Context) error {
 	return nil
 }
 
-// LogClockStep logs a step of the system clock once. It is not safe for concurrent use.
+// LogClockStep logs a message if the system clock's offset has changed since the last call. It is not
+// safe for concurrent use.
 func (c *Core) LogClockStep() {
 	step := c.Clock.Step()
 	switch {
@@ -100,7 +104,8 @@ func (c *Core) LogClockStep() {
 	c.Presence.Changes.Add(1) // the cached status shows the step
 }
 
-// ClockRecord returns what the replicas share about the time. It is zero unless the clock is Checked.
+// ClockRecord returns the record in which the replicas share their readings of the time. It returns
+// the zero record unless the clock is Checked.
 func (c *Core) ClockRecord(ctx context.Context) (clock.Record, error) {
 	if !c.Clock.Checked {
 		return clock.Record{}, nil
@@ -114,7 +119,8 @@ func (c *Core) ClockDoubt(ctx context.Context) (clock.Doubt, error) {
 	return record.DoubtAt(c.Now()), err
 }
 
-// MayExpire reports whether the clock can be trusted to delete records for their age. Everything that does so must ask.
+// MayExpire reports whether the clock is trustworthy enough to delete records because of their age.
+// All code that deletes records for their age must call it first.
 func (c *Core) MayExpire(ctx context.Context) (bool, error) {
 	record, err := c.ClockRecord(ctx)
 	if err != nil {
@@ -123,7 +129,7 @@ func (c *Core) MayExpire(ctx context.Context) (bool, error) {
 	return record.AllowsExpiry(c.Now()), nil
 }
 
-// IfMayExpire returns a function that calls f, which deletes records for their age, if MayExpire allows that.
+// IfMayExpire wraps f, which deletes old records, so that f runs only when MayExpire allows it.
 func (c *Core) IfMayExpire(f func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		allowed, err := c.MayExpire(ctx)

@@ -23,7 +23,7 @@ import (
 	"muster.internal/internal/sys/metrics"
 )
 
-// A Core is one replica's share of the control plane, without any feature.
+// A Core holds the state that all features of one musterd replica share.
 type Core struct {
 	*store.Store
 	Dir     string // the state directory
@@ -36,15 +36,16 @@ type Core struct {
 	Tasks    *task.Scheduler
 	Watcher  *feed.Watcher
 
-	// FleetQueue is where the reports and polls of nodes take turns. Operators do not wait in it.
+	// FleetQueue limits how many reports and polls of nodes are handled at once. Operators' requests
+	// bypass it.
 	FleetQueue *ratelimit.Queue
 
 	SecretLimiter *ratelimit.FailureLimiter // limits invalid API keys and operator tokens
 	reportLimiter *ratelimit.ReportLimiter
 
-	// These are set while the control plane opens, and are zero for offline commands.
-	URL       string // at which machines reach this replica
-	SiteURL   string // at which browsers do, if it differs
+	// The following fields are set while the control plane starts, and are zero for offline commands.
+	URL       string // the URL at which machines reach this replica
+	SiteURL   string // the URL for browsers, if it differs from URL
 	Authority *pki.Authority
 	SiteCert  *pki.SiteCertificate // nil unless configured
 	Blobs     *blob.Storage
@@ -56,8 +57,9 @@ type Core struct {
 	onStop   []func()
 }
 
-// Views join several features. Package status implements them, above all others. An operation of
-// a lower feature may answer with one, but must not base a decision on it.
+// Views are API responses that combine data from several features. Package status implements them, and
+// imports those features. An operation of such a feature may return a view, but must not base a
+// decision on it.
 type Views interface {
 	Node(ctx context.Context, nodeID string) (api.NodeDetail, error)
 	Placement(ctx context.Context, id string) (api.PlacementDetail, error)
@@ -82,7 +84,7 @@ func New(s *store.Store, dir string, clock *Clock, log *slog.Logger) *Core {
 	return c
 }
 
-// OnStop has Stop call f.
+// OnStop registers f to be called by Stop.
 func (c *Core) OnStop(f func()) { c.onStop = append(c.onStop, f) }
 
 // Stop ends the goroutines and connections that requests have started. No request may be running.
@@ -95,7 +97,7 @@ func (c *Core) Stop() {
 // Now returns the control plane's time.
 func (c *Core) Now() time.Time { return c.Clock.Now() }
 
-// AtNow returns a task's function that calls f with the current time.
+// AtNow adapts f for the task scheduler: the returned function calls f with the current time.
 func (c *Core) AtNow(f func(context.Context, time.Time) error) func(context.Context) error {
 	return func(ctx context.Context) error { return f(ctx, c.Now()) }
 }
@@ -110,7 +112,8 @@ func (c *Core) MarkConnected(n *api.Node) { c.Presence.FillLink(c.Now(), n) }
 // exceeded its rate limit.
 func (c *Core) LimitReports(by api.Caller) error { return c.reportLimiter.Take(c.Now(), by.NodeID) }
 
-// DurationBuckets are few, because every route has its own histogram.
+// DurationBuckets are the bounds of latency histograms, in seconds. There are few, because every route
+// has its own histogram.
 var DurationBuckets = []float64{.005, .025, .1, .5, 2.5, 10}
 
 // scrapeTimeout bounds the database reads of a scrape. It is below Prometheus's default

@@ -2,7 +2,8 @@ package core
 
 import "muster.internal/internal/sys/diskspace"
 
-// FullestDisk describes the disk of the state directory or that of a SQLite database, whichever is worse off.
+// FullestDisk returns the usage of the disk that holds the state directory or of the disk that holds
+// the SQLite database, whichever has less space to spare.
 func (c *Core) FullestDisk() (diskspace.Usage, error) {
 	state, err := diskspace.Measure(c.Dir)
 	if err != nil {

@@ -8,8 +8,9 @@ import (
 
 type assumeKey struct{}
 
-// Assume tells a dry run what the request would do to workloads. Every operation that can stop, move or
-// end one calls it, before its transaction if it can. It does nothing unless the caller wants the impact.
+// Assume records what a request would change, so that a dry run can preview its impact on workloads.
+// Every operation that can stop, move or remove a workload calls Assume, if possible before its
+// transaction. It does nothing unless ctx comes from WithAssumptions.
 func Assume(ctx context.Context, w planner.WhatIf) {
 	if collect, wanted := ctx.Value(assumeKey{}).(func(planner.WhatIf)); wanted {
 		collect(w)

@@ -10,19 +10,23 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// WhileLeased calls work and renews its lease meanwhile. It cancels work's context if renew
-// reports that another replica has taken over, and reports whether the lease is still held.
+// WhileLeased calls work, and calls renew periodically to extend the lease on that work. If renew
+// reports that another replica has taken over, it cancels work's context and returns false.
 //
-// Renewal lets a lease be shorter than its work, so that a frozen replica soon loses it.
+// Renewal lets a lease be shorter than its work, so that a frozen replica soon loses the lease.
 func (c *Core) WhileLeased(ctx context.Context, renew func(context.Context, time.Time) (held bool, err error), work func(context.Context)) (held bool) {
 	working, cancel := context.WithCancel(ctx)
-	defer cancel() // or the lease of work that panics would be renewed forever
+	defer cancel() // stops the renewals if work panics
 	var renewing sync.WaitGroup
 	held = true
 	safego.Go(&renewing, func() {
 		for held && ctxtime.Sleep(working, store.WorkLease/4) == nil {
-			// After an error, which the database has logged, the work is at worst done twice.
-			if still, err := renew(ctx, c.Now()); err == nil && !still {
+			stillHeld, err := renew(ctx, c.Now())
+			if err != nil {
+				// Package db has logged the error. If the lease runs out, the work is at worst done twice.
+				continue
+			}
+			if !stillHeld {
 				held = false
 				cancel()
 			}

@@ -13,7 +13,8 @@ import (
 )
 
 var (
-	// LastAuditEntryQuery finds an archived entry only if it was kept as an excerpt.
+	// LastAuditEntryQuery selects the newest entry with a subject ($1) and an action ($2). It finds an
+	// archived entry only if a copy was kept in audit_excerpts.
 	LastAuditEntryQuery = Define("audit/last-of-kind", `
 SELECT at, actor, detail FROM (`+SelectWithExcerpts(`subject = $1 AND action = $2`)+`) given ORDER BY seq DESC LIMIT 1`)
 	HeadSeqQuery = Define("audit/head", `SELECT seq FROM audit_head WHERE id = 1`)
@@ -44,7 +45,7 @@ type auditHead struct {
 	seq        int64
 	hash       string
 	waiting    int   // number of unapproved machines
-	refusals   int64 // number of refusal entries since the last change
+	refusals   int64 // number of entries for refused requests at the end of the log
 }
 
 // save stores the new head of the audit log's hash chain.
@@ -53,26 +54,30 @@ func (h auditHead) save(ctx context.Context, c *writeConn) error {
 		return nil
 	}
 	n, err := c.exec(ctx, setHeadQuery, h.seq, h.hash, h.waiting, h.refusals, h.initialSeq)
-	if err == nil && n != 1 {
+	if err != nil {
+		return err
+	}
+	if n != 1 {
 		return c.recordError(errLostRace)
 	}
-	return err
+	return nil
 }
 
 // Detail holds an audit entry's data besides actor, action and subject. Its JSON
 // encoding has sorted keys.
 type Detail map[string]any
 
+// entryColumns is the number of columns in auditColumns.
 const entryColumns = 8
 
 // Audit appends an audit entry and returns its sequence number, which is also its
 // position in the change feed. The detail must not contain secrets.
 func (t *Tx) Audit(action, subject string, d Detail) (int64, error) {
 	e, row, err := t.NextAuditEntry(action, subject, d)
-	if err == nil {
-		err = t.WriteAuditRows(row)
+	if err != nil {
+		return 0, err
 	}
-	return e.Seq, err
+	return e.Seq, t.WriteAuditRows(row)
 }
 
 // NextAuditEntry builds the next entry of the audit log's hash chain and its row. The
@@ -83,16 +88,20 @@ func (t *Tx) NextAuditEntry(action, subject string, d Detail) (e api.AuditEntry,
 		cause.By = ""
 	}
 	if t.Caller.Source != "" || cause != (api.Cause{}) {
-		with := Detail{}
-		maps.Copy(with, d)
-		for _, field := range [][2]string{
-			{"source", t.Caller.Source}, {"requested_by", cause.By}, {"reason", cause.Reason}, {"rollout_id", cause.Rollout},
-		} {
-			if own := with[field[0]]; field[1] != "" && (own == nil || own == "") {
-				with[field[0]] = field[1]
+		// Add the request's source and cause to a copy of the detail, unless it has its own values.
+		extended := Detail{}
+		maps.Copy(extended, d)
+		setDefault := func(key, value string) {
+			isUnset := extended[key] == nil || extended[key] == ""
+			if isUnset && value != "" {
+				extended[key] = value
 			}
 		}
-		d = with
+		setDefault("source", t.Caller.Source)
+		setDefault("requested_by", cause.By)
+		setDefault("reason", cause.Reason)
+		setDefault("rollout_id", cause.Rollout)
+		d = extended
 	}
 	return t.nextEntry(actor, action, subject, d)
 }
@@ -106,17 +115,22 @@ func (t *Tx) ActFor(c api.Cause) (restore func()) {
 
 var causeQuery = Define("audit/cause", selectAudit+` WHERE subject = $1 AND action = $2 AND detail LIKE $3 ORDER BY seq DESC LIMIT 1`)
 
-// FindCause returns the cause of the newest entry with this subject and action, so that the work which
-// the entry asked for can be attributed. Its detail must contain pattern, in the syntax of LIKE. The
-// cause is zero if the entry has been archived.
+// FindCause returns who made a request and why, so that work done later can be attributed to the
+// request. It reads the newest audit entry with this subject and action whose detail contains pattern,
+// in the syntax of LIKE. The cause is zero if there is no such entry, or it has been archived.
 func FindCause(from Querier, subject, action, pattern string) (api.Cause, error) {
 	found, err := Collect(from, causeQuery, []any{subject, action, "%" + pattern + "%"}, ScanAuditEntry)
-	if err != nil || len(found) == 0 {
+	if err != nil {
 		return api.Cause{}, err
+	}
+	if len(found) == 0 {
+		return api.Cause{}, nil
 	}
 	return audit.CauseOf(found[0]), nil
 }
 
+// nextEntry builds the next audit entry and advances the transaction's head of the hash chain. row
+// holds the values that the caller must pass to WriteAuditRows.
 func (t *Tx) nextEntry(actor, action, subject string, d Detail) (e api.AuditEntry, row []any, err error) {
 	if err := t.readHead(); err != nil {
 		return e, nil, err
@@ -131,14 +145,17 @@ func (t *Tx) nextEntry(actor, action, subject string, d Detail) (e api.AuditEntr
 	}
 	e.Hash = audit.Hash(e)
 	t.auditHead.seq, t.auditHead.hash = e.Seq, e.Hash
-	if t.auditHead.refusals++; !api.IsRefusalSubject(subject) {
+	if api.IsRefusalSubject(subject) {
+		t.auditHead.refusals++
+	} else {
 		t.auditHead.refusals = 0
 	}
 	t.audited = append(t.audited, e)
 	return e, append(auditRow(e), requesterOf(e)), nil
 }
 
-// requesterOf returns the caller for whom another carried e out, or "".
+// requesterOf returns the operator or key that requested the action in e, if a different actor carried
+// the action out. Otherwise it returns "".
 func requesterOf(e api.AuditEntry) string {
 	if bytes.Contains(e.Detail, []byte(`"requested_by"`)) { // most entries need no decoding
 		if by := audit.CauseOf(e).By; by != e.Actor {
@@ -179,6 +196,8 @@ func (r *ReadTx) WaitingMachines() (int, error) {
 // must already have appended an audit entry.
 func (t *Tx) AddWaitingMachines(delta int) { t.auditHead.waiting += delta }
 
+// readHead loads the head of the audit chain, once per batch. It fails if the database has lost
+// entries that this process has already seen.
 func (t *Tx) readHead() error {
 	if t.auditHead.loaded {
 		return nil
@@ -201,15 +220,21 @@ func (t *Tx) readHead() error {
 
 const selectAudit = `SELECT seq, at, actor, action, subject, detail, prev_hash, hash FROM audit`
 
-// HasAuditSubject reports whether an entry that is not archived has a subject within the limit of ctx.
+// HasAuditSubject reports whether any unarchived audit entry has this subject. It returns false for a
+// subject outside the Limit of ctx.
 func (d *DB) HasAuditSubject(ctx context.Context, subject string) (bool, error) {
-	if first, err := d.FirstVisible(ctx, subject); err != nil || first == neverVisible {
+	first, err := d.FirstVisible(ctx, subject)
+	if err != nil {
 		return false, err
+	}
+	if first == neverVisible {
+		return false, nil
 	}
 	return d.hasAuditEntry(ctx, "subject", subject)
 }
 
-// HasAuditActor reports whether an entry that is not archived has an actor. It ignores the limit of ctx.
+// HasAuditActor reports whether any unarchived audit entry has this actor. It ignores the Limit of
+// ctx.
 func (d *DB) HasAuditActor(ctx context.Context, actor string) (bool, error) {
 	return d.hasAuditEntry(ctx, "actor", actor)
 }
@@ -258,13 +283,16 @@ func (d *DB) VerifyAudit(ctx context.Context) (api.AuditVerdict, error) {
 	return v, err
 }
 
-// WalkAudit is like VerifyAudit, but calls visit for each valid entry and also returns the archive
-// that they follow. It may start over with the first entry.
+// WalkAudit is like VerifyAudit, but calls visit for each valid entry. It also returns the newest
+// archive, which those entries follow. If more entries are archived during the walk, it starts over,
+// and visit is again called with first set.
 func (d *DB) WalkAudit(ctx context.Context, visit func(e api.AuditEntry, first bool)) (v api.AuditVerdict, newest Archive, err error) {
 	// Start below every number, so that a row inserted before the chain is found.
 	const start = int64(math.MinInt64)
 	for after := start; ; {
-		part, err := Load(ctx, d.Snapshot, "verifying the audit log", func(r *ReadTx) (auditPart, error) { return readAuditPart(r, after) })
+		part, err := Load(ctx, d.Snapshot, "verifying the audit log", func(r *ReadTx) (auditPart, error) {
+			return readAuditPart(r, after)
+		})
 		if err != nil {
 			return v, newest, err
 		}
@@ -298,8 +326,9 @@ func (d *DB) WalkAudit(ctx context.Context, visit func(e api.AuditEntry, first b
 	}
 }
 
-// An auditPart is a run of entries, with both ends of the log at the time when it was read. The log is
-// verified in parts, because reading all of it would hold a reader for minutes.
+// An auditPart holds consecutive audit entries, with the newest archive and the head of the log from
+// the same snapshot. The log is verified in parts, because reading all of it at once would occupy a
+// connection for minutes.
 type auditPart struct {
 	entries []api.AuditEntry
 	archive Archive

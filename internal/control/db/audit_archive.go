@@ -13,9 +13,10 @@ const selectArchives = `SELECT first_seq AS "first", last_seq AS "last", hash, d
 var (
 	archivesAfterQuery = Define("audit-archives/after", selectArchives+`WHERE last_seq > $1 ORDER BY last_seq LIMIT $2`)
 	newestArchiveQuery = Define("audit-archives/newest", selectArchives+`WHERE last_seq > 0 ORDER BY last_seq DESC LIMIT 1`)
-	addArchiveQuery    = Define("audit-archives/add", `INSERT INTO audit_archives (first_seq, last_seq, hash, digest, seal) VALUES ($1, $2, $3, $4, $5)`)
-	dropArchivedQuery  = Define("audit/drop-archived", `DELETE FROM audit WHERE seq >= $1 AND seq <= $2`)
-	addExcerptsQuery   = DefineBatch("audit-excerpts/add", func(n int) string {
+	addArchiveQuery    = Define("audit-archives/add", `
+INSERT INTO audit_archives (first_seq, last_seq, hash, digest, seal) VALUES ($1, $2, $3, $4, $5)`)
+	dropArchivedQuery = Define("audit/drop-archived", `DELETE FROM audit WHERE seq >= $1 AND seq <= $2`)
+	addExcerptsQuery  = DefineBatch("audit-excerpts/add", func(n int) string {
 		return `INSERT INTO audit_excerpts (` + auditColumns + `) VALUES ` + ValuesList(n, entryColumns)
 	})
 )
@@ -37,14 +38,16 @@ type Archive struct {
 	Seal        string // see checkpoint.Signer.Seal
 }
 
-// Sealed reports whether a's end was signed by the installation that v belongs to. Anyone who
-// can write to the database can add a row; only a seal shows that its entries were archived.
+// Sealed reports whether the archive's last entry was signed by the installation whose key v holds.
+// Anyone who can write to the database can add an archive's row, so only the seal proves that musterd
+// archived the entries.
 func (a Archive) Sealed(v checkpoint.Verifier) bool { return v.VerifySeal(a.Seal, a.Last, a.Hash) }
 
-// FindNewestArchive returns the archive that the audit table follows, or the zero Archive.
+// FindNewestArchive returns the archive that ends just before the first entry of the audit table. It
+// returns the zero Archive if nothing has been archived.
 func FindNewestArchive(from Querier) (Archive, error) {
-	all, err := Select[Archive](from, newestArchiveQuery)
-	return append(all, Archive{})[0], err
+	newest, _, err := Get[Archive](from, newestArchiveQuery)
+	return newest, err
 }
 
 // NewestArchive is FindNewestArchive in a read of its own.
@@ -61,18 +64,23 @@ func (d *DB) ArchivesAfter(ctx context.Context, seq int64, limit int) ([]Archive
 	})
 }
 
-// CheckNotArchived returns a CodeGone problem if the entry that follows a cursor has been
-// archived. Call it after reading from the cursor, so that an archive in between is noticed.
+// CheckNotArchived returns a CodeGone problem if audit entry after+1 has been archived. Call it after
+// reading the entries from there, so that it also notices an archiving during that read.
 func (d *DB) CheckNotArchived(ctx context.Context, after int64) error {
 	a, err := d.NewestArchive(ctx)
-	if err != nil || after >= a.Last {
+	if err != nil {
 		return err
 	}
-	return api.Problemf(api.CodeGone, "cannot read audit entry %d: entries up to %d have been archived; continue after %[2]d, and read the earlier ones with muster audit export", after+1, a.Last)
+	if after >= a.Last {
+		return nil
+	}
+	return api.Problemf(api.CodeGone, "cannot read audit entry %d: entries up to %d have been archived; "+
+		"continue after %[2]d, and read the earlier ones with muster audit export", after+1, a.Last)
 }
 
-// AddArchive replaces audit entries with the archive that holds them, and keeps copies of the
-// excerpts among them. It returns CodeConflict if another replica has archived them first.
+// AddArchive records an archive and deletes its entries from the audit table. excerpts are those of
+// the entries that must stay readable; they are copied to audit_excerpts. It returns CodeConflict if
+// another replica has archived the entries first.
 func (t *Tx) AddArchive(a Archive, excerpts []api.AuditEntry) error {
 	newest, err := FindNewestArchive(t)
 	if err != nil {

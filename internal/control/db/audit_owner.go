@@ -11,10 +11,12 @@ import (
 
 // An ownedType is a type of audit subject that belongs to a node, directly or through the node's machine.
 type ownedType struct {
-	name      string
-	table, id string // the row that has the subject's ID; without a table, the ID is the link itself
-	link      string // the column that it shares with nodes: node_id or server_uuid
-	isWork    bool   // it is what a machine does, and not one of its parts
+	name string // the subject's prefix, before the slash
+	// table and id are the table and column in which the subject's ID is looked up. If they are empty,
+	// the subject's ID is itself a value of link.
+	table, id string
+	link      string // the column that joins table with nodes: node_id or server_uuid
+	isWork    bool   // the subject is work that runs on a machine, and not a part of the machine
 }
 
 // ownedTypes is the definition of what belongs to a node. Any other subject concerns the whole fleet.
@@ -22,7 +24,7 @@ var ownedTypes = []ownedType{
 	{"node", "nodes", "node_id", "node_id", false},
 	{"disk", "disks", "disk_id", "node_id", false},
 	{"placement", "placements", "placement_id", "node_id", true},
-	{"rollout", "rollouts", "rollout_id", "node_id", true}, // by one of its nodes; see api.Rollout.OnlyOn
+	{"rollout", "rollouts", "rollout_id", "node_id", true}, // finds only one of its nodes; see api.Rollout.OnlyOn
 	{"registration", "", "", "server_uuid", false},
 	{"machine-of", "", "", "server_uuid", false},
 	{"condition", "", "", "server_uuid", false},
@@ -32,18 +34,22 @@ var ownedTypes = []ownedType{
 	{"expected-machine", "expected_machines", "expected_id", "server_uuid", false},
 }
 
-// owner returns SQL for the live node n of the subject with an ID, and for Owner.Since.
+// owner returns two SQL fragments for the subject whose ID is the SQL expression id. from is a FROM
+// and WHERE clause that finds the subject's node, as n, unless that node is decommissioned. since is
+// the expression for Owner.Since.
 func (t ownedType) owner(id string) (from, since string) {
 	if t.table != "" {
 		id = fmt.Sprintf("(SELECT t.%s FROM %s t WHERE t.%s = %s)", t.link, t.table, t.id, id)
 	}
-	if since = "0"; t.link == "server_uuid" {
+	since = "0"
+	if t.link == "server_uuid" {
 		since = "n.joined_seq"
 	}
 	return fmt.Sprintf("FROM nodes n WHERE n.state <> 'decommissioned' AND n.%s = %s", t.link, id), since
 }
 
-// ownerQueries are by type of subject. auditWithin selects the entries that belong to LimitedNodes.
+// ownerQueries holds the query for a subject's Owner, by type of subject. auditWithin is the SQL
+// condition for the audit entries that belong to the nodes in LimitedNodes.
 var ownerQueries, auditWithin = func() (map[string]*Query, string) {
 	queries, within := map[string]*Query{}, "CASE"
 	for _, t := range ownedTypes {
@@ -60,13 +66,13 @@ var ownerQueries, auditWithin = func() (map[string]*Query, string) {
 // An Owner is the node to which an audit subject belongs.
 type Owner struct {
 	NodeID string // empty if there is none
-	// Since is the subject's first entry that belongs to the node. The machine may have been another
-	// team's before that.
+	// Since is the sequence number from which the subject's audit entries belong to the node. Before
+	// that, the machine may have been another team's.
 	Since int64
 }
 
-// OwnerOf returns the owner of an audit subject, which is also how objects are named here. A node owns
-// itself, whether or not it exists.
+// OwnerOf returns the node that an object belongs to. The object is named by its audit subject, such
+// as "disk/ID". A node owns itself, whether or not it exists.
 func (d *DB) OwnerOf(ctx context.Context, subject string) (Owner, error) {
 	subjectType, id, _ := strings.Cut(subject, "/")
 	switch {
@@ -84,7 +90,8 @@ func (d *DB) OwnerOf(ctx context.Context, subject string) (Owner, error) {
 // neverVisible is the result of FirstVisible for a subject outside the limit.
 const neverVisible = math.MaxInt64
 
-// FirstVisible returns the sequence number from which a subject's entries are within the limit of ctx.
+// FirstVisible returns the sequence number from which a limited operator may see a subject's audit
+// entries, or neverVisible. It returns 0 if ctx has no Limit.
 func (d *DB) FirstVisible(ctx context.Context, subject string) (int64, error) {
 	limit := LimitOf(ctx)
 	if limit == nil {
@@ -97,10 +104,12 @@ func (d *DB) FirstVisible(ctx context.Context, subject string) (int64, error) {
 	return o.Since, err
 }
 
-// machineSubjectsQuery takes a UUID in both byte orders.
+// machineSubjectsQuery lists the audit subjects of a machine. Its arguments are the machine's UUID in
+// both byte orders.
 var machineSubjectsQuery = func() *Query {
 	const ofMachine = "server_uuid <> '' AND server_uuid IN ($1, $2)"
-	// A BMC can be confirmed before its machine appears.
+	// A BMC can be confirmed before its machine appears. Its subject then has the expected machine's
+	// ID.
 	parts := []string{"SELECT 'power/' || expected_id FROM expected_machines WHERE " + ofMachine}
 	for _, t := range ownedTypes {
 		selected := fmt.Sprintf("SELECT '%s/' || ", t.name)
@@ -117,8 +126,9 @@ var machineSubjectsQuery = func() *Query {
 	return Define("audit/machine-subjects", strings.Join(parts, "\nUNION "))
 }()
 
-// MachineSubjects returns the audit subjects of a machine, and of all its nodes, disks, NICs and its BMC.
-// It covers both byte orders of the UUID, because a deleted machine may have returned with the other one.
+// MachineSubjects returns the audit subjects of a machine and of its nodes, disks, NICs and BMC. It
+// covers both byte orders of the UUID, because a deleted machine may have registered again with the
+// other byte order.
 func (d *DB) MachineSubjects(ctx context.Context, uuid string) ([]string, error) {
 	return Load(ctx, d.Read, "listing what belongs to a machine", func(r *ReadTx) ([]string, error) {
 		return Select[string](r, machineSubjectsQuery, uuid, api.SwapUUID(uuid))

@@ -13,8 +13,8 @@ type Refusal struct {
 	Detail           Detail
 }
 
-// AuditRefusals appends entries for refused requests. They are not changes: they neither
-// close Changed nor advance ChangeHead or ChangeCount.
+// AuditRefusals appends audit entries for refused requests. Such entries do not count as changes: they
+// neither close the channel of Changed nor advance ChangeHead or ChangeCount.
 func (d *DB) AuditRefusals(ctx context.Context, now time.Time, refusals []Refusal) error {
 	return d.Write(ctx, "recording refused requests", now, api.SystemCaller, func(t *Tx) error {
 		t.LastSeenOnly = true

@@ -30,9 +30,10 @@ type AuditPage struct {
 	End string // the cursor that follows the last entry that was examined
 }
 
-// SearchAudit returns one page of the audit entries that are within the limit of ctx and not archived.
-// Indexes find those of a subject, an actor, people and a period. Among them, it gives up after
-// MaxAuditScan, with a cursor to continue from.
+// SearchAudit returns one page of the unarchived audit entries that match q and are within the Limit
+// of ctx. The subject, the actor, the restriction to people and the period are found through indexes;
+// the other filters are applied to each entry. After examining MaxAuditScan entries, it returns what
+// it has found and a cursor to continue from.
 func (d *DB) SearchAudit(ctx context.Context, q audit.Query, p api.Paging, newestFirst bool) (AuditPage, error) {
 	limit, err := PageSize(p)
 	if err != nil {
@@ -43,7 +44,9 @@ func (d *DB) SearchAudit(ctx context.Context, q audit.Query, p api.Paging, newes
 		return AuditPage{}, err
 	}
 	read := d.Read
-	if len(sources) > 1 { // an entry that commits between two of the queries could be skipped
+	// Each source is a query of its own. Without a snapshot, an entry that commits between two of the
+	// queries could be skipped.
+	if len(sources) > 1 {
 		read = d.Snapshot
 	}
 	page, err := Load(ctx, read, "listing the audit log", func(r *ReadTx) (AuditPage, error) {
@@ -56,34 +59,42 @@ func (d *DB) SearchAudit(ctx context.Context, q audit.Query, p api.Paging, newes
 		}
 		return s.run(p.After, limit)
 	})
-	if err != nil || p.After == "" {
+	if err != nil {
 		return page, err
 	}
+	if p.After == "" {
+		return page, nil
+	}
+
+	// Fail if archiving has removed the entries at the cursor.
 	after, err := DecodeAuditCursor(p.After)
-	if newestFirst { // the cursor's own entry must still be there
+	if err != nil {
+		return page, err
+	}
+	if newestFirst { // when reading backward, the cursor's own entry must not be archived either
 		after = max(after, 1) - 1
 	}
-	if err == nil {
-		err = d.CheckNotArchived(ctx, after)
-	}
-	return page, err
+	return page, d.CheckNotArchived(ctx, after)
 }
 
 // An auditSource selects candidates for a query from one index.
 type auditSource struct {
 	condition string // empty for all entries
 	args      []any
-	first     int64
+	first     int64 // the lowest sequence number that the caller may see
 }
 
-// auditSources returns the best sources for a query. No entry is in two of them.
+// auditSources chooses the indexes from which the candidates for q are read. No audit entry is in two
+// of the sources.
 func (d *DB) auditSources(ctx context.Context, q audit.Query) (all []auditSource, _ error) {
 	switch {
 	case len(q.Subjects) > 0:
 		for _, subject := range q.Subjects {
-			if first, err := d.FirstVisible(ctx, subject); err != nil {
+			first, err := d.FirstVisible(ctx, subject)
+			if err != nil {
 				return nil, err
-			} else if first != neverVisible {
+			}
+			if first != neverVisible {
 				all = append(all, auditSource{"subject = $1", []any{subject}, first})
 			}
 		}
@@ -94,20 +105,23 @@ func (d *DB) auditSources(ctx context.Context, q audit.Query) (all []auditSource
 			{condition: "requested_by <> '' AND requested_by = $1", args: []any{q.Actor}},
 		}, nil
 	case q.People:
-		return []auditSource{{condition: "substr(actor, 1, 9) = 'operator:'"}}, nil // as in the index audit_of_people
+		// The condition must have the same text as that of the partial index audit_of_people.
+		return []auditSource{{condition: "substr(actor, 1, 9) = 'operator:'"}}, nil
 	}
 	return []auditSource{{}}, nil
 }
 
+// An auditSearch is one call of SearchAudit within its read.
 type auditSearch struct {
 	*ReadTx
 	query      audit.Query
 	sources    []auditSource
-	within     *Limit // set if the sources have entries outside it
+	within     *Limit // the caller's limit, or nil if the sources have no entries outside that limit
 	list       *List
-	first, end int64 // the entries to examine; end is exclusive, and 0 is no bound
+	first, end int64 // the sequence numbers to examine; end is exclusive, and 0 means unbounded
 }
 
+// run returns up to limit matching entries that follow the cursor after.
 func (s auditSearch) run(after string, limit int) (page AuditPage, err error) {
 	if s.first, err = s.seqAt(s.query.Since, -auditDisorder); err != nil {
 		return page, err
@@ -122,40 +136,54 @@ func (s auditSearch) run(after string, limit int) (page AuditPage, err error) {
 	if err != nil {
 		return page, err
 	}
-	if page, err = s.scan(after, limit); page.Next == "" {
-		if page.End = api.AfterSeq(end).After; more {
+	page, err = s.scan(after, limit)
+	if page.Next == "" { // the narrowed range is exhausted, so the next page starts at its end
+		page.End = api.AfterSeq(end).After
+		if more {
 			page.Next = page.End
 		}
 	}
 	return page, err
 }
 
-// narrow keeps the search to the MaxAuditScan entries that follow a cursor, because scan cannot count those
-// that SQL skips for a limit. It returns the last of them, and whether the search goes on there.
+// narrow restricts s.first and s.end to the MaxAuditScan entries that follow the cursor after. A
+// search with a Limit needs that bound, because the database skips the entries of other nodes and scan
+// cannot count them. narrow returns the sequence number at which the range ends, in the direction of
+// the search, and whether more entries lie beyond it.
 func (s *auditSearch) narrow(after string) (last int64, more bool, err error) {
 	archive, err := FindNewestArchive(s)
 	if err != nil {
 		return 0, false, err
 	}
 	var head, cursor int64
-	if _, err = s.Get(HeadSeqQuery, nil, &head); err == nil && after != "" {
-		cursor, err = DecodeAuditCursor(after)
+	if _, err := s.Get(HeadSeqQuery, nil, &head); err != nil {
+		return 0, false, err
 	}
-	s.first, s.end = max(s.first, archive.Last+1), cmp.Or(s.end, head+1)
+	if after != "" {
+		if cursor, err = DecodeAuditCursor(after); err != nil {
+			return 0, false, err
+		}
+	}
+	s.first = max(s.first, archive.Last+1)
+	s.end = cmp.Or(s.end, head+1)
 	if s.list.Descending {
 		s.end = min(s.end, cmp.Or(cursor, s.end))
-		more, s.first = s.end-s.first > MaxAuditScan, max(s.first, s.end-MaxAuditScan)
-		return s.first, more, err
+		more = s.end-s.first > MaxAuditScan
+		s.first = max(s.first, s.end-MaxAuditScan)
+		return s.first, more, nil
 	}
 	s.first = max(s.first, min(cursor, head)+1)
-	more, s.end = s.end-s.first > MaxAuditScan, min(s.end, s.first+MaxAuditScan)
-	return max(cursor, s.end-1), more, err
+	more = s.end-s.first > MaxAuditScan
+	s.end = min(s.end, s.first+MaxAuditScan)
+	return max(cursor, s.end-1), more, nil
 }
 
+// scan reads candidates in batches, from the cursor after, until it has limit matches or has examined
+// MaxAuditScan entries. The first batch is small, because often every candidate matches.
 func (s auditSearch) scan(after string, limit int) (page AuditPage, _ error) {
 	page.Items, page.End = []api.AuditEntry{}, after
-	for scanned, batch := 0, limit+1; scanned < MaxAuditScan; scanned, batch = scanned+batch, api.MaxPageSize {
-		batch = min(batch, api.MaxPageSize)
+	batch := min(limit+1, api.MaxPageSize)
+	for scanned := 0; scanned < MaxAuditScan; {
 		entries, more, err := s.candidates(api.Paging{After: page.End, Limit: batch})
 		if err != nil {
 			return page, err
@@ -173,15 +201,18 @@ func (s auditSearch) scan(after string, limit int) (page AuditPage, _ error) {
 		if !more {
 			return page, nil
 		}
-		if len(page.Items) == api.MaxPageSize { // looking ahead would read a whole batch for one entry
-			break
+		if len(page.Items) == api.MaxPageSize {
+			break // the page is full, and finding out whether another match follows would take a whole batch
 		}
+		scanned += batch
+		batch = api.MaxPageSize
 	}
 	page.Next = page.End
 	return page, nil
 }
 
-// candidates returns the next entries of the sources.
+// candidates merges the next entries of all sources in the order of the search, and returns at most
+// p.Limit of them.
 func (s auditSearch) candidates(p api.Paging) (entries []api.AuditEntry, more bool, _ error) {
 	for _, source := range s.sources {
 		q, first := s.list.Page(p), max(s.first, source.first)
@@ -195,31 +226,38 @@ func (s auditSearch) candidates(p api.Paging) (entries []api.AuditEntry, more bo
 		if err != nil {
 			return nil, false, err
 		}
-		entries, more = append(entries, page.Items...), more || page.Next != ""
+		entries = append(entries, page.Items...)
+		more = more || page.Next != ""
 	}
-	if slices.SortFunc(entries, func(a, b api.AuditEntry) int { return cmp.Compare(a.Seq, b.Seq) }); s.list.Descending {
+	slices.SortFunc(entries, func(a, b api.AuditEntry) int { return cmp.Compare(a.Seq, b.Seq) })
+	if s.list.Descending {
 		slices.Reverse(entries)
 	}
 	return entries[:min(len(entries), p.Limit)], more || len(entries) > p.Limit, nil
 }
 
-// seqAt returns where the log reaches the time t plus margin, or 0 if t is zero. It bisects the
-// sequence, which saves every write an index on the time.
+// seqAt returns the sequence number at which the audit log reaches the time t plus margin, or 0 if t
+// is zero. It uses a binary search, because an index on the time would slow every write.
 func (s auditSearch) seqAt(t time.Time, margin time.Duration) (int64, error) {
 	if t.IsZero() {
 		return 0, nil
 	}
 	var head int64
-	_, err := s.Get(HeadSeqQuery, nil, &head)
+	if _, err := s.Get(HeadSeqQuery, nil, &head); err != nil {
+		return 0, err
+	}
 	low, high := int64(1), head+1
-	for low < high && err == nil {
+	for low < high {
 		var at int64
 		middle := low + (high-low)/2
-		if _, err = s.Get(auditTimeQuery, []any{middle}, &at); FromMicros(at).Before(t.Add(margin)) {
+		if _, err := s.Get(auditTimeQuery, []any{middle}, &at); err != nil {
+			return 0, err
+		}
+		if FromMicros(at).Before(t.Add(margin)) {
 			low = middle + 1
 		} else {
 			high = middle
 		}
 	}
-	return low, err
+	return low, nil
 }

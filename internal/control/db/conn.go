@@ -23,9 +23,9 @@ func newConn(ctx context.Context, e engine, pool *sql.DB) (*conn, error) {
 	return &conn{engine: e, sql: c, stmts: map[*Query]*sql.Stmt{}}, nil
 }
 
-// statementContext returns the context for a statement of the writer, or for the start of a transaction.
-// SQLite waits only for locks, which its busy timeout bounds, and watching for cancellation would cost
-// a goroutine per statement.
+// statementContext returns the context for a statement of the writer, or for the start of a
+// transaction. On SQLite that context is never canceled: SQLite waits only for locks, its busy timeout
+// bounds that wait, and watching for cancellation would cost a goroutine per statement.
 func statementContext(ctx context.Context, e engine) context.Context {
 	if e.isShared() {
 		return ctx
@@ -44,10 +44,11 @@ func (c *conn) prepare(ctx context.Context, q *Query) (*sql.Stmt, error) {
 		return st, nil
 	}
 	st, err := c.sql.PrepareContext(ctx, c.engine.rewritePlaceholders(q.Text))
-	if err == nil {
-		c.stmts[q] = st
+	if err != nil {
+		return nil, err
 	}
-	return st, err
+	c.stmts[q] = st
+	return st, nil
 }
 
 func (c *conn) exec(ctx context.Context, q *Query, args []any) (changed int64, err error) {
@@ -56,6 +57,7 @@ func (c *conn) exec(ctx context.Context, q *Query, args []any) (changed int64, e
 	if err != nil {
 		return 0, err
 	}
+	// Shrink SQLite's page cache meanwhile, so that a huge value does not fill it; see smallCache.
 	if !c.engine.isShared() && slices.ContainsFunc(args, isHugeValue) {
 		if err := c.execSimple(ctx, "PRAGMA "+smallCache); err != nil {
 			return 0, err
@@ -86,13 +88,14 @@ func (c *conn) queryRows(ctx context.Context, q *Query, args []any) (*sql.Rows, 
 // close discards the connection instead of returning it to the pool, so the
 // database rolls back any open transaction.
 func (c *conn) close() {
-	// SQLite keeps the write lock until the last prepared statement is closed.
-	// PostgreSQL drops them with the connection, which may be unresponsive.
+	// SQLite keeps the write lock until the last prepared statement is closed. PostgreSQL drops the
+	// statements with the connection, and closing each could hang if the server is unresponsive.
 	if !c.engine.isShared() {
 		for _, st := range c.stmts {
 			st.Close()
 		}
 	}
+	// Returning ErrBadConn makes database/sql close the underlying connection.
 	c.sql.Raw(func(any) error { return driver.ErrBadConn })
 	c.sql.Close()
 }

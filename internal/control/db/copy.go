@@ -10,8 +10,9 @@ import (
 	"muster.internal/internal/sys/diskspace"
 )
 
-// CopySQLite writes a consistent copy of the SQLite database at url to the file to, which only
-// its owner can read. It replaces that file once the copy is durable, and does not migrate.
+// CopySQLite writes a consistent copy of the SQLite database at url to the path to, readable only by
+// its owner. An existing file at that path is replaced only once the copy is durable. The database is
+// not migrated.
 func CopySQLite(ctx context.Context, url, to string) error {
 	d, err := openPools(ctx, url, nil)
 	if err != nil {
@@ -29,7 +30,8 @@ func CopySQLite(ctx context.Context, url, to string) error {
 	if err := diskspace.Check(filepath.Dir(partial), size); err != nil {
 		return err
 	}
-	// SQLite would create the file with wider permissions. It accepts an empty one, but does not sync it.
+	// Create the file here, because SQLite would give it wider permissions. VACUUM INTO accepts an
+	// existing empty file, but does not sync it.
 	f, err := os.OpenFile(partial, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err

@@ -33,7 +33,7 @@ type DB struct {
 	reservedReaders chan struct{}     // see WithPriority
 	maxReadTime     time.Duration     // MaxReadTime, except in tests
 	readStmts       sync.Map          // *Query to *sql.Stmt, prepared on readPool
-	lastWriteFailed atomic.Bool       // the last write failed
+	lastWriteFailed atomic.Bool       // see Ping
 	newerSchema     atomic.Int64      // see Outdated
 	feed, commits   *notifier         // see Changed and Committed
 	changes         atomic.Uint64     // see ChangeCount
@@ -58,7 +58,8 @@ func OpenCurrent(ctx context.Context, url string, log *slog.Logger) (*DB, error)
 	return open(ctx, url, log, openCurrent)
 }
 
-// OpenImported is like Open, for the process that has yet to call FinishImport.
+// OpenImported is like Open, but accepts a database between Import and FinishImport. Only the process
+// that is restoring the database may use it.
 func OpenImported(ctx context.Context, url string, log *slog.Logger) (*DB, error) {
 	return open(ctx, url, log, openImporting)
 }
@@ -73,12 +74,11 @@ const (
 
 func open(ctx context.Context, url string, log *slog.Logger, mode openMode) (*DB, error) {
 	d, err := openPools(ctx, url, log)
-	if err == nil {
-		if err = d.checkOpenable(ctx, mode); err != nil {
-			d.closePools()
-		}
-	}
 	if err != nil {
+		return nil, fmt.Errorf("open the store: %w", err)
+	}
+	if err := d.checkOpenable(ctx, mode); err != nil {
+		d.closePools()
 		return nil, fmt.Errorf("open the store: %w", err)
 	}
 	if err := migrate(ctx, d.writePool, d.engine); err != nil {
@@ -98,15 +98,23 @@ func openPools(ctx context.Context, url string, log *slog.Logger) (d *DB, err er
 	if err != nil {
 		return nil, err
 	}
-	d = &DB{engine: &sqlite{}, log: log, feed: newNotifier(), commits: newNotifier()}
-	d.history.lost, d.jobTimeout = make(chan struct{}), jobTimeout
+	d = &DB{
+		engine:          &sqlite{},
+		log:             log,
+		feed:            newNotifier(),
+		commits:         newNotifier(),
+		history:         history{lost: make(chan struct{})},
+		jobTimeout:      jobTimeout,
+		maxReadTime:     MaxReadTime,
+		reservedReaders: make(chan struct{}, ReservedReaders),
+	}
 	readers := sqliteReaders
 	if at.postgres != nil {
 		d.engine = &postgres{log: log}
 		readers = max(int(at.postgres.MaxConns)-1, 1) // the writer keeps a connection of the same pool
 		at.postgres.MaxConns = int32(readers + 1 + ReservedReaders)
 	}
-	d.readers, d.reservedReaders, d.maxReadTime = make(chan struct{}, readers), make(chan struct{}, ReservedReaders), MaxReadTime
+	d.readers = make(chan struct{}, readers)
 	d.writePool, d.readPool, err = d.engine.open(ctx, at)
 	if err != nil && d.IsDiskFull() {
 		err = fmt.Errorf("%w; its disk is full: delete files there until df shows available space", err)
@@ -138,15 +146,18 @@ func (d *DB) closePools() error {
 // Ping checks that the database responds, that its schema is still known and, if the last write
 // failed, that it is writable again.
 func (d *DB) Ping(ctx context.Context) error {
-	if err := d.Read(ctx, "ping", func(r *ReadTx) error {
-		var n int64
+	err := d.Read(ctx, "ping", func(r *ReadTx) error {
 		if err := d.checkSchema(r); err != nil {
 			return err
 		}
-		_, err := r.Get(HeadSeqQuery, nil, &n)
+		_, err := r.Get(HeadSeqQuery, nil, new(int64))
 		return err
-	}); err != nil || !d.lastWriteFailed.Load() {
+	})
+	if err != nil {
 		return err
+	}
+	if !d.lastWriteFailed.Load() {
+		return nil
 	}
 	return d.Write(ctx, "ping", time.Time{}, api.SystemCaller, func(t *Tx) error {
 		_, err := t.Exec(touchHeadQuery)

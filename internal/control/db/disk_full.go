@@ -13,20 +13,25 @@ import (
 	"muster.internal/internal/sys/diskspace"
 )
 
-// When the disk of a SQLite database is full, the writer commits only the transactions that a person
-// needs to regain control. Their room comes from a ballast beside the database.
+// When the disk of a SQLite database is full, the writer commits only essential transactions: those
+// that a person needs to regain control. It frees space for them by deleting pieces of a ballast,
+// which is a directory of filler files beside the database (the "emergency room").
 
 const (
-	// tightBelow is the free space below which the write-ahead log must not grow to its usual 16 MiB.
+	// tightBelow is the free space, in bytes, below which the write-ahead log is reused after every
+	// commit instead of growing to its usual 16 MiB.
 	tightBelow = 32 << 20
-	// logHeadroom is allocated beyond the end of the write-ahead log. On ext4, root can fill the disk so
-	// far that other users do not get back what they delete.
+	// logHeadroom is the number of bytes that are preallocated beyond the end of the write-ahead log.
+	// The ballast alone is not enough: on ext4, root can fill the disk so far that deleting a file
+	// gives other users no space.
 	logHeadroom = 1 << 20
-	// maxFullAttempts limits the commits of one batch, because another program may take each piece of the ballast first.
+	// maxFullAttempts limits the attempts to commit one batch on a full disk. Several are needed,
+	// because another program may take the space that a piece of the ballast has freed.
 	maxFullAttempts = 4
 )
 
-// ballast has a name that muster.db* does not match, because people copy and delete the database with that pattern.
+// ballast returns the filler files that reserve space for essential transactions. Their directory's
+// name does not match muster.db*, because people copy and delete the database with that pattern.
 func (e *sqlite) ballast() diskspace.Ballast {
 	return diskspace.Ballast(filepath.Join(filepath.Dir(e.path), "emergency-room"))
 }
@@ -39,8 +44,9 @@ func (d *DB) onDisk() *sqlite {
 	return nil
 }
 
-// KeepEmergencyRoom creates the ballast of a SQLite database on disk. Every process that writes to the
-// database then uses and refills it.
+// KeepEmergencyRoom creates the ballast, which reserves disk space for essential transactions, if the
+// database is a SQLite file. Every process that writes to the database then uses and refills the
+// ballast.
 func (d *DB) KeepEmergencyRoom() error {
 	e := d.onDisk()
 	if e == nil {
@@ -55,7 +61,8 @@ func (d *DB) KeepEmergencyRoom() error {
 	return e.ballast().Refill()
 }
 
-// DiskUsage describes the disk of a SQLite database. known is false for other databases, and if it cannot be read.
+// DiskUsage describes the disk of a SQLite database. known is false for other databases, and if the
+// disk cannot be measured.
 func (d *DB) DiskUsage() (u diskspace.Usage, known bool) {
 	e := d.onDisk()
 	if e == nil {
@@ -71,25 +78,30 @@ func (d *DB) IsDiskFull() bool {
 	return known && u.IsFull()
 }
 
-// checkEssential returns an error unless the transaction may use the emergency room.
+// checkEssential returns an error unless the transaction may be committed on a full disk. It may if it
+// is marked Essential, or if a person takes an action that helps to regain control, such as logging
+// in.
 func (t *Tx) checkEssential() error {
 	byPersonsKey := t.Caller.KeyID != "" && t.Caller != api.SystemCaller && !t.Caller.IsMachine()
 	byPerson := t.Caller.Operator != "" || byPersonsKey
 	regainsControl := slices.ContainsFunc(t.audited, func(e api.AuditEntry) bool { return audit.IsEssential(e.Action) })
-	if t.Essential || byPerson && regainsControl {
+	if t.Essential || (byPerson && regainsControl) {
 		return nil
 	}
-	return api.Problemf(api.CodeUnavailable, "musterd's disk is full, so it only lets people log in, revoke access and remove images or packages; "+
-		"nothing was changed: free space on its host, or run muster image rm")
+	return api.Problemf(api.CodeUnavailable,
+		"musterd's disk is full, so it only lets people log in, revoke access and remove images or packages; "+
+			"nothing was changed: free space on its host, or run muster image rm")
 }
 
 // diskState is what the writer knows about the disk during one transaction.
 type diskState struct {
-	tight, full bool
-	released    bool // the transaction has used the ballast
+	tight    bool // less than tightBelow is free
+	full     bool // only essential transactions are committed
+	released bool // the transaction has used the ballast
 }
 
-// checkDisk runs before each transaction. It restores the emergency room as soon as there is space.
+// checkDisk measures the disk before each transaction. Unless the disk is full, it also refills the
+// ballast and preallocates space for the write-ahead log.
 func (l *groupWriter) checkDisk() {
 	u, known := l.db.DiskUsage()
 	l.disk = diskState{tight: known && u.Free < tightBelow, full: known && u.IsFull()}
@@ -103,12 +115,13 @@ func (l *groupWriter) checkDisk() {
 	if err := e.ballast().Refill(); err != nil {
 		l.db.log.Warn("cannot set aside the room for logins on a full disk", "error", err)
 	}
-	_ = diskspace.Preallocate(e.path+"-wal", logHeadroom) // without it, there is still the ballast
+	_ = diskspace.Preallocate(e.path+"-wal", logHeadroom) // if this fails, the ballast still reserves space
 }
 
-// makeRoom runs before a commit. If the disk is full, all that is to be committed is essential. Logins first
-// try the space that the write-ahead log already has, because another program may take whatever is released.
-// Other actions also need room in the journal of revocations.
+// makeRoom frees a piece of the ballast before a commit on a full disk, where only essential jobs get
+// this far. A batch of logins first tries to fit in the space that the write-ahead log already has,
+// because another program may take whatever is freed. Other actions always get a piece, since they
+// also write to the journal of revocations.
 func (l *groupWriter) makeRoom() {
 	onlyLogins := !slices.ContainsFunc(l.audited, func(e api.AuditEntry) bool { return e.Action != "login" })
 	mayFit := onlyLogins && !l.starved
@@ -133,11 +146,12 @@ func (l *groupWriter) reuseLog(ctx context.Context) {
 	if errors.Join(sizeErr, statErr) != nil || !known {
 		return
 	}
+	// A checkpoint grows the database file by this many bytes, which must come from the ballast.
 	growth := size - file.Size()
 	if growth > 0 {
 		mayRelease := l.disk.released || !l.disk.full
 		if !mayRelease || growth > u.Free+e.ballast().Held()/2 {
-			return // the room lasts longer if the log grows
+			return // letting the log grow uses less of the remaining space than a checkpoint
 		}
 		e.ballast().Release(growth)
 	}

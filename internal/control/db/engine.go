@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -34,7 +35,8 @@ type engine interface {
 	dialect() goose.Dialect
 	// rewritePlaceholders converts $1 placeholders to the engine's syntax.
 	rewritePlaceholders(text string) string
-	// beginWriteSQL returns the statement that starts a write transaction. slow asks other processes for patience.
+	// beginWriteSQL returns the statement that starts a write transaction. With slow, other replicas
+	// wait longer before they end the transaction as stalled; see slowStalledAfter.
 	beginWriteSQL(slow bool) string
 	classifyError(err error) errorClass
 	// checkPresent returns an error if the open database was removed or replaced, or is known
@@ -76,13 +78,16 @@ func (e *sqlite) checkPresent() error {
 		return nil
 	}
 	now, err := os.Stat(e.path)
-	if err == nil && os.SameFile(now, e.file) {
-		return nil
+	if errors.Is(err, os.ErrNotExist) {
+		return errFileReplaced
 	}
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err != nil {
 		return fmt.Errorf("%w: %w", errFileReplaced, err)
 	}
-	return errFileReplaced
+	if !os.SameFile(now, e.file) {
+		return errFileReplaced
+	}
+	return nil
 }
 
 func (e *sqlite) open(ctx context.Context, at Location) (*sql.DB, *sql.DB, error) {
@@ -106,7 +111,9 @@ func (e *sqlite) open(ctx context.Context, at Location) (*sql.DB, *sql.DB, error
 		return nil, nil, err
 	}
 	e.uri = SQLiteURI(path)
-	e.ballast().Release(diskspace.PieceBytes) // even reading creates the index of the write-ahead log
+	// Free some space in case the disk is full: even a read creates the index file of the write-ahead
+	// log.
+	e.ballast().Release(diskspace.PieceBytes)
 	return e.openPools(ctx, "journal_mode(WAL)", "synchronous(FULL)", "wal_autocheckpoint(4000)", walLimit, writerCache)
 }
 
@@ -114,9 +121,9 @@ func (e *sqlite) open(ctx context.Context, at Location) (*sql.DB, *sql.DB, error
 // it grow. SQLite would otherwise keep its greatest size until the next restart.
 const walLimit = "journal_size_limit(67108864)"
 
-// The writer's page cache takes twice its nominal size, because the allocator rounds each page
-// up. A statement that stores a huge value would fill it with pages that nobody reads again, so
-// it runs with the small cache.
+// These pragmas set the size of the writer's page cache, in KiB. The cache takes twice its nominal
+// size, because the allocator rounds each page up. A statement that stores a huge value would fill the
+// cache with pages that nobody reads again, so such a statement runs with smallCache.
 const (
 	writerCache = "cache_size(-16000)"
 	smallCache  = "cache_size(-1000)"
@@ -138,16 +145,18 @@ func (e *sqlite) openMemory(ctx context.Context, name string) (writer, reader *s
 // busyTimeout is how long to wait for another process's lock.
 const busyTimeout = 10 * time.Second
 
-func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, reader *sql.DB, err error) {
+// openPools opens a pool of one connection for writing, with the given pragmas, and a read-only pool.
+func (e *sqlite) openPools(ctx context.Context, writerPragmas ...string) (writer, reader *sql.DB, err error) {
 	common := []string{fmt.Sprintf("busy_timeout(%d)", busyTimeout.Milliseconds()), "foreign_keys(1)"}
-	pragmas := append(append(journal, "temp_store(MEMORY)"), common...)
-	w := url.Values{"_txlock": {"immediate"}, "_dqs": {"0"}, "_pragma": pragmas}
-	r := url.Values{"_dqs": {"0"}, "_pragma": append([]string{"query_only(1)"}, common...)}
-	with := "?"
+	writerPragmas = slices.Concat(writerPragmas, []string{"temp_store(MEMORY)"}, common)
+	// _dqs=0 makes double quotes denote only identifiers, as in PostgreSQL.
+	writerOptions := url.Values{"_txlock": {"immediate"}, "_dqs": {"0"}, "_pragma": writerPragmas}
+	readerOptions := url.Values{"_dqs": {"0"}, "_pragma": append([]string{"query_only(1)"}, common...)}
+	separator := "?"
 	if strings.Contains(e.uri, "?") {
-		with = "&"
+		separator = "&"
 	}
-	if writer, err = sql.Open("sqlite", e.uri+with+w.Encode()); err != nil {
+	if writer, err = sql.Open("sqlite", e.uri+separator+writerOptions.Encode()); err != nil {
 		return nil, nil, err
 	}
 	writer.SetMaxOpenConns(1)
@@ -155,11 +164,12 @@ func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, read
 		writer.Close()
 		return nil, nil, fmt.Errorf("%s: %w", e.uri, err)
 	}
-	if reader, err = sql.Open("sqlite", e.uri+with+r.Encode()); err != nil {
+	if reader, err = sql.Open("sqlite", e.uri+separator+readerOptions.Encode()); err != nil {
 		writer.Close()
 		return nil, nil, err
 	}
-	const connections = sqliteReaders + ReservedReaders + 1 // the last is for the anchor, and for statements outside a Read
+	// The extra connection is for e.anchor, and for statements that run outside a Read.
+	const connections = sqliteReaders + ReservedReaders + 1
 	reader.SetMaxOpenConns(connections)
 	reader.SetMaxIdleConns(connections)
 	e.writer = writer
@@ -167,8 +177,8 @@ func (e *sqlite) openPools(ctx context.Context, journal ...string) (writer, read
 }
 
 func (e *sqlite) connect(ctx context.Context) (*conn, error) {
-	// The steps of opening the database share a connection, because each new one parses the schema.
-	// From now on, a connection that is given up must really close.
+	// While the database was being opened, the pool kept its connection, because each new connection
+	// parses the schema. From now on, a connection that the writer discards must really be closed.
 	e.writer.SetMaxIdleConns(0)
 	return newConn(ctx, e, e.writer)
 }
@@ -178,8 +188,8 @@ func SQLiteURI(path string) string {
 	return "file:" + (&url.URL{Path: path}).EscapedPath()
 }
 
-// memoryURI returns the URI of an in-memory database. The leading slash makes it
-// shared.
+// memoryURI returns the URI of an in-memory database. The leading slash makes SQLite share the
+// database among the connections of this process.
 func memoryURI(name string) string {
 	return "file:/" + url.PathEscape(name) + "?vfs=memdb"
 }
@@ -259,8 +269,8 @@ func (p *postgres) connect(ctx context.Context) (*conn, error) {
 		return nil, err
 	}
 	for _, set := range []string{
-		// PostgreSQL caches a sequential scan planned while a table was small. Every
-		// lookup on this connection has an index.
+		// PostgreSQL would keep using a sequential scan that it planned while a table was small. Every
+		// lookup on this connection has an index, so no such scan is needed.
 		"SET enable_seqscan = off",
 		// With sequential scans disabled, a plan that needs one looks so costly that
 		// PostgreSQL would JIT-compile it, which takes a hundred times longer than
@@ -277,7 +287,7 @@ func (p *postgres) connect(ctx context.Context) (*conn, error) {
 }
 
 func (p *postgres) close() error {
-	p.pool.Close() // first, because it may need the monitor to give up on a silent server
+	p.pool.Close() // before the monitor stops, because only the monitor can close connections to a silent server
 	p.monitor.stop()
 	return nil
 }
@@ -300,9 +310,9 @@ func (*postgres) classifyError(err error) errorClass {
 		return classifyConnError(err)
 	}
 	switch e.Code {
-	case "40001", "40P01":
+	case "40001", "40P01": // serialization failure, deadlock
 		return retryable
-	case "23505":
+	case "23505": // unique violation
 		// Two processes took the same audit sequence number.
 		if e.TableName == "audit" {
 			return retryable

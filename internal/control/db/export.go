@@ -20,7 +20,7 @@ type Chunk struct {
 	Rows    [][]any
 }
 
-// chunkBytes is the size at which a chunk is complete.
+// chunkBytes is the estimated size in memory at which a Chunk is passed on and the next is begun.
 const chunkBytes = 1 << 20
 
 // An Export is a consistent snapshot of a database of any schema version.
@@ -97,6 +97,7 @@ func (e *Export) EachChunkOf(table string, f func(Chunk) error) error {
 	return e.exportTable(table, f)
 }
 
+// exportTable calls f with the rows of a table, in chunks of about chunkBytes.
 func (e *Export) exportTable(table string, f func(Chunk) error) error {
 	rows, err := e.tx.QueryContext(e.ctx, "SELECT * FROM "+quoteName(table))
 	if err != nil {
@@ -107,7 +108,9 @@ func (e *Export) exportTable(table string, f func(Chunk) error) error {
 	if err != nil {
 		return err
 	}
-	chunk, size, dest := Chunk{Table: table}, 0, make([]any, len(columns))
+	chunk := Chunk{Table: table}
+	size := 0
+	dest := make([]any, len(columns))
 	for _, c := range columns {
 		chunk.Columns = append(chunk.Columns, c.Name())
 	}
@@ -125,21 +128,25 @@ func (e *Export) exportTable(table string, f func(Chunk) error) error {
 			}
 			size += valueSize(row[i])
 		}
-		if chunk.Rows = append(chunk.Rows, row); size >= chunkBytes {
+		chunk.Rows = append(chunk.Rows, row)
+		if size >= chunkBytes {
 			if err := f(chunk); err != nil {
 				return err
 			}
 			chunk.Rows, size = nil, 0
 		}
 	}
-	if err := rows.Err(); err != nil || len(chunk.Rows) == 0 {
+	if err := rows.Err(); err != nil {
 		return err
+	}
+	if len(chunk.Rows) == 0 {
+		return nil
 	}
 	return f(chunk)
 }
 
-// portableValue converts v to the Go type of its column. SQLite stores booleans as integers,
-// and any value in any column.
+// portableValue converts v to the Go type that matches its column's declared type. That is needed
+// because SQLite stores booleans as integers, and allows a value of any type in any column.
 func portableValue(v any, column *sql.ColumnType) (any, error) {
 	kind := strings.ToLower(column.DatabaseTypeName())
 	switch v := v.(type) {
@@ -171,7 +178,8 @@ func portableValue(v any, column *sql.ColumnType) (any, error) {
 func valueSize(v any) int {
 	text, _ := v.(string)
 	binary, _ := v.([]byte)
-	return 32 + len(text) + len(binary)
+	const overhead = 32 // of the interface value and the string or slice header
+	return overhead + len(text) + len(binary)
 }
 
 // allowLongTransaction lifts PostgreSQL's time limits, which suit requests but not a copy of
@@ -197,11 +205,12 @@ func (d *DB) listTables(ctx context.Context, from sqlQuerier) ([]string, error) 
 	return queryColumn[string](ctx, from, `SELECT name FROM sqlite_schema WHERE type = 'table' AND substr(name, 1, 7) <> 'sqlite_' ORDER BY name`)
 }
 
-// dataTables returns tables without those that describe the database itself.
+// dataTables returns tables without the table of applied migrations and the marker of a restore.
 func dataTables(tables []string) []string {
 	return slices.DeleteFunc(slices.Clone(tables), func(name string) bool { return name == goose.DefaultTablename || name == importMarker })
 }
 
+// queryColumn returns the values that a query of one column selects.
 func queryColumn[T any](ctx context.Context, from sqlQuerier, query string) (all []T, err error) {
 	rows, err := from.QueryContext(ctx, query)
 	if err != nil {

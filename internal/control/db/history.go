@@ -20,8 +20,8 @@ type Position struct {
 	Hash string
 }
 
-// history holds the newest position that this process has seen. If the database later lacks
-// it, everything that the process remembers about the database is suspect.
+// history holds the newest audit position that this process has seen. If the database later lacks that
+// entry, it has gone back in time, and nothing that the process has cached can be trusted.
 type history struct {
 	mu      sync.Mutex
 	newest  Position
@@ -43,12 +43,16 @@ func (h *history) advance(p Position) {
 	}
 }
 
-// check fails, now and for good, if the log that ends at head lacks seen. seen must have been
-// read from h before head was read from the database.
+// check returns an error if the audit log that ends at head lacks the position seen. It then closes
+// h.lost, so that every later operation fails too. The caller must have read seen from h before it
+// read head from the database.
 func (h *history) check(from Querier, head, seen Position) error {
 	found, err := h.contains(from, head, seen)
-	if err != nil || found {
+	if err != nil {
 		return err
+	}
+	if found {
+		return nil
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -58,10 +62,12 @@ func (h *history) check(from Querier, head, seen Position) error {
 	return h.err()
 }
 
+// err returns an error once the database has been found to have gone back in time.
 func (h *history) err() error {
 	select {
 	case <-h.lost:
-		p := api.Problemf(api.CodeUnavailable, "the database went back in time while musterd was running; nothing was changed: try again when musterd has entered recovery mode")
+		p := api.Problemf(api.CodeUnavailable, "the database went back in time while musterd was running; "+
+			"nothing was changed: try again when musterd has entered recovery mode")
 		p.RetryAfter = 1
 		return p
 	default:
@@ -69,25 +75,34 @@ func (h *history) err() error {
 	}
 }
 
-// contains reports whether the log that ends at head includes p. Archived entries count, without
-// a look at their hashes, if the archive is sealed: the log had passed this check by then.
+// contains reports whether the audit log that ends at head includes p. A position within a sealed
+// archive counts as included without a comparison of its hash, because the log had passed this check
+// when the archive was sealed.
 func (h *history) contains(from Querier, head, p Position) (bool, error) {
 	if p.Seq == 0 || p.Seq >= head.Seq {
 		return p.Seq == 0 || p == head, nil
 	}
 	var hash string
-	if found, err := from.Get(entryHashQuery, []any{p.Seq}, &hash); err != nil || found {
-		return hash == p.Hash, err
+	found, err := from.Get(entryHashQuery, []any{p.Seq}, &hash)
+	if err != nil {
+		return false, err
 	}
-	a, err := FindNewestArchive(from)
+	if found {
+		return hash == p.Hash, nil
+	}
+	archive, err := FindNewestArchive(from)
+	if err != nil {
+		return false, err
+	}
 	h.mu.Lock()
 	key := h.sealKey
 	h.mu.Unlock()
-	return (p.Seq < a.Last || p == Position{a.Last, a.Hash}) && a.Sealed(key), err
+	isArchived := p.Seq < archive.Last || p == Position{archive.Last, archive.Hash}
+	return isArchived && archive.Sealed(key), nil
 }
 
-// TrustSeals sets the key that verifies the seals of archives. Without it, the log contains no
-// archived position.
+// TrustSeals sets the key that verifies the seals of archives. Until it is called, Contains reports
+// false for every archived position.
 func (d *DB) TrustSeals(key checkpoint.Verifier) {
 	d.history.mu.Lock()
 	defer d.history.mu.Unlock()
@@ -100,8 +115,8 @@ func FindPosition(from Querier) (head Position, err error) {
 	return head, err
 }
 
-// Position returns the position of the last committed change, after verifying that the log
-// still has every entry that this process has seen. If it does not, see WentBack.
+// Position returns the position of the last audit entry. It first verifies that the log still has
+// every entry that this process has seen; WentBack describes what happens otherwise.
 func (d *DB) Position(ctx context.Context) (head Position, err error) {
 	err = d.Read(ctx, "reading the audit log's position", func(r *ReadTx) (err error) {
 		seen := d.history.position()
@@ -110,19 +125,21 @@ func (d *DB) Position(ctx context.Context) (head Position, err error) {
 		}
 		return d.history.check(r, head, seen)
 	})
-	if err == nil {
-		d.history.advance(head)
+	if err != nil {
+		return head, err
 	}
-	return head, err
+	d.history.advance(head)
+	return head, nil
 }
 
 // Contains reports whether the audit log includes p.
 func (d *DB) Contains(ctx context.Context, p Position) (found bool, err error) {
 	err = d.Read(ctx, "finding an audit entry", func(r *ReadTx) error {
 		head, err := FindPosition(r)
-		if err == nil {
-			found, err = d.history.contains(r, head, p)
+		if err != nil {
+			return err
 		}
+		found, err = d.history.contains(r, head, p)
 		return err
 	})
 	return found, err
@@ -137,7 +154,8 @@ func (d *DB) WentBack() <-chan struct{} { return d.history.lost }
 // LastSeenPosition returns the newest position that this process has read or written.
 func (d *DB) LastSeenPosition() Position { return d.history.position() }
 
-// checkUsable returns an error if the database is no longer the one that was opened.
+// checkUsable returns an error if, since it was opened, the database has gone back in time, was
+// migrated by a newer musterd, or was replaced or became unreachable.
 func (d *DB) checkUsable() error {
 	if err := cmp.Or(d.history.err(), d.Outdated()); err != nil {
 		return err

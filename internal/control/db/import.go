@@ -9,14 +9,16 @@ import (
 	"strings"
 )
 
-// importMarker is a table that exists from the start of a restore to its end. It keeps every
-// replica from starting on a part of the data.
+// importMarker names a table that exists only while a restore is running. No replica starts while it
+// exists, because the data is incomplete.
 const importMarker = "restore_in_progress"
 
 // ErrIncompleteRestore is returned for a database whose restore has not finished.
-var ErrIncompleteRestore = errors.New("a restore into this database is running or was interrupted; if it was interrupted, empty the state directory and the database, and run musterd restore again")
+var ErrIncompleteRestore = errors.New("a restore into this database is running or was interrupted; " +
+	"if it was interrupted, empty the state directory and the database, and run musterd restore again")
 
-// maxImportParameters bounds an INSERT. The SQLite driver takes quadratic time to bind them.
+// maxImportParameters limits the parameters of one INSERT, because the SQLite driver takes quadratic
+// time to bind them.
 const maxImportParameters = 400
 
 // CheckEmpty returns an error unless the database at url has no tables. It creates nothing.
@@ -34,13 +36,16 @@ func CheckEmpty(ctx context.Context, url string) error {
 
 func (d *DB) checkEmpty(ctx context.Context) error {
 	tables, err := d.listTables(ctx, d.readPool)
+	if err != nil {
+		return err
+	}
 	if slices.Contains(tables, importMarker) {
 		return ErrIncompleteRestore
 	}
 	if len(tables) > 0 {
 		return fmt.Errorf("the database is not empty: it has the table %s; restore into a new database", tables[0])
 	}
-	return err
+	return nil
 }
 
 // Import runs the given migrations on the empty database at url, and then replaces its rows
@@ -73,7 +78,7 @@ func Import(ctx context.Context, url string, migrations []int64, load func(inser
 			return err
 		}
 		tables = dataTables(tables)
-		for _, table := range tables { // migrations insert a few rows
+		for _, table := range tables { // remove the few rows that the migrations have inserted
 			if _, err := tx.ExecContext(ctx, "DELETE FROM "+quoteName(table)); err != nil {
 				return err
 			}
@@ -134,19 +139,27 @@ func checkSQLiteForeignKeysAfter(ctx context.Context, tx *sql.Tx, f func(*sql.Tx
 		return err
 	}
 	broken, err := queryColumn[string](ctx, tx, `SELECT "table" || ' refers to a missing row of ' || parent FROM pragma_foreign_key_check LIMIT 1`)
+	if err != nil {
+		return err
+	}
 	if len(broken) > 0 {
 		return fmt.Errorf("a row of %s", broken[0])
 	}
-	return err
+	return nil
 }
 
-// withoutPostgresForeignKeys drops the keys and adds them again. Disabling them would take a
-// superuser.
+// withoutPostgresForeignKeys drops all foreign keys, calls f, and adds the keys again, which checks
+// them. Only a superuser could disable the keys instead.
 func withoutPostgresForeignKeys(ctx context.Context, tx *sql.Tx, f func(*sql.Tx) error) error {
 	const foreignKeys = ` FROM pg_constraint JOIN pg_namespace n ON n.oid = connamespace WHERE contype = 'f' AND nspname = current_schema()`
-	drop, dropErr := queryColumn[string](ctx, tx, `SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname)`+foreignKeys)
-	add, addErr := queryColumn[string](ctx, tx, `SELECT format('ALTER TABLE %s ADD CONSTRAINT %I %s', conrelid::regclass, conname, pg_get_constraintdef(pg_constraint.oid))`+foreignKeys)
-	if err := errors.Join(dropErr, addErr); err != nil {
+	drop, err := queryColumn[string](ctx, tx,
+		`SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname)`+foreignKeys)
+	if err != nil {
+		return err
+	}
+	add, err := queryColumn[string](ctx, tx,
+		`SELECT format('ALTER TABLE %s ADD CONSTRAINT %I %s', conrelid::regclass, conname, pg_get_constraintdef(pg_constraint.oid))`+foreignKeys)
+	if err != nil {
 		return err
 	}
 	if _, err := tx.ExecContext(ctx, strings.Join(drop, ";")); err != nil {
@@ -155,7 +168,7 @@ func withoutPostgresForeignKeys(ctx context.Context, tx *sql.Tx, f func(*sql.Tx)
 	if err := f(tx); err != nil {
 		return err
 	}
-	_, err := tx.ExecContext(ctx, strings.Join(append(add, "ANALYZE"), ";"))
+	_, err = tx.ExecContext(ctx, strings.Join(append(add, "ANALYZE"), ";"))
 	return err
 }
 

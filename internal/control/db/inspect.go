@@ -43,19 +43,23 @@ func (d *DB) VerifyRecentAudit(ctx context.Context, limit int) (v api.AuditVerdi
 	err = d.Snapshot(ctx, "verifying the newest audit entries", func(r *ReadTx) error {
 		var seq int64
 		var hash string
-		if _, err := r.Get(headHashQuery, nil, &seq, &hash); err != nil {
+		if _, err := r.Get(headPositionQuery, nil, &seq, &hash); err != nil {
 			return err
 		}
 		v, read = api.AuditVerdict{OK: true}, 0
 		if err := r.Each(auditAfterQuery, []any{seq - int64(limit), limit + 1}, func(scan Scan) error {
 			e, err := ScanAuditEntry(scan)
-			if read++; read == 1 {
+			if err != nil {
+				return err
+			}
+			read++
+			if read == 1 { // the chain is trusted up to the first entry that is read
 				v.VerifiedTo, v.Head = e.Seq-1, e.PrevHash
 			}
-			if err == nil && v.OK {
+			if v.OK {
 				audit.VerifyNext(&v, e)
 			}
-			return err
+			return nil
 		}); err != nil {
 			return err
 		}
@@ -66,5 +70,3 @@ func (d *DB) VerifyRecentAudit(ctx context.Context, limit int) (v api.AuditVerdi
 	})
 	return v, read, err
 }
-
-var headHashQuery = Define("audit/head-hash", `SELECT seq, hash FROM audit_head WHERE id = 1`)

@@ -23,8 +23,8 @@ type List struct {
 	Select     string // SELECT and FROM, without WHERE
 	Key        []Key  // unique, immutable and indexed
 	Descending bool
-	// Within is the condition for the rows of the nodes in LimitedNodes. It applies if the context has a
-	// Limit. A list that limited operators can read needs it.
+	// Within is the SQL condition that selects the rows of the nodes in LimitedNodes. It is added if
+	// the context has a Limit. Every list that limited operators can read must set it.
 	Within string
 
 	statements sync.Map // *Query by text: one for each combination of filters in use
@@ -50,26 +50,32 @@ func DefineList(l *List) *List {
 	return l
 }
 
-// A PageQuery selects one page of a list. Its methods add conditions. Their SQL must be
-// constant, with placeholders that start at $1. ReadPage reports invalid input.
+// A PageQuery selects one page of a list. Its methods add conditions, whose SQL must be constant and
+// number its placeholders from $1. An invalid page size, cursor or filter is reported later, by
+// ReadPage.
 type PageQuery struct {
 	list       *List
 	limit      int
 	conditions []string
 	args       []any
-	ifEmpty    []func(Querier) error
+	ifEmpty    []func(Querier) error // checks that run if the page is empty; see EqualReference
 	err        error
 }
 
 // Page starts a query for the page that p selects.
 func (l *List) Page(p api.Paging) *PageQuery {
 	q := &PageQuery{list: l}
-	if q.limit, q.err = PageSize(p); q.err == nil && p.After != "" {
-		var key []any
-		if key, q.err = DecodeCursor(l.Name, l.Key, p.After); q.err == nil {
-			q.seek(key)
-		}
+	if q.limit, q.err = PageSize(p); q.err != nil {
+		return q
 	}
+	if p.After == "" {
+		return q
+	}
+	var key []any
+	if key, q.err = DecodeCursor(l.Name, l.Key, p.After); q.err != nil {
+		return q
+	}
+	q.seek(key)
 	return q
 }
 
@@ -89,6 +95,7 @@ func (l *List) keyColumns() string {
 	return strings.Join(columns, ", ")
 }
 
+// seek restricts the query to the rows that follow key in the list's order.
 func (q *PageQuery) seek(key []any) {
 	operator := ">"
 	if q.list.Descending {
@@ -97,6 +104,8 @@ func (q *PageQuery) seek(key []any) {
 	q.Where("("+q.list.keyColumns()+") "+operator+" "+ValuesList(1, len(key)), key...)
 }
 
+// text returns the query's SQL. It selects the key columns before those of the list's Select, and
+// takes the row limit as its last argument.
 func (q *PageQuery) text() string {
 	text := "SELECT " + q.list.keyColumns() + "," + strings.TrimPrefix(strings.TrimSpace(q.list.Select), "SELECT")
 	if len(q.conditions) > 0 {
@@ -106,7 +115,8 @@ func (q *PageQuery) text() string {
 	if q.list.Descending {
 		direction = " DESC"
 	}
-	positions := make([]string, len(q.list.Key)) // a name would be ambiguous if Select has it too
+	// Order by position, because a key's name is ambiguous if the list's Select has that column too.
+	positions := make([]string, len(q.list.Key))
 	for i := range positions {
 		positions[i] = strconv.Itoa(i+1) + direction
 	}
@@ -115,7 +125,7 @@ func (q *PageQuery) text() string {
 
 var placeholderPattern = regexp.MustCompile(`\$\d+`)
 
-// Where adds a condition.
+// Where adds a condition. It renumbers the condition's placeholders to follow the earlier arguments.
 func (q *PageQuery) Where(condition string, args ...any) {
 	q.conditions = append(q.conditions, "("+placeholderPattern.ReplaceAllStringFunc(condition, func(p string) string {
 		n, _ := strconv.Atoi(p[1:])
@@ -134,10 +144,11 @@ func (q *PageQuery) WhereIf(enabled bool, condition string, args ...any) {
 // Equal requires column to equal value, unless value is empty.
 func (q *PageQuery) Equal(column, value string) { q.WhereIf(value != "", column+" = $1", value) }
 
-// EqualOneOf is like Equal for the filter field with this name, which must be one of allowed.
+// EqualOneOf is like Equal, but makes the query fail unless value is empty or one of allowed. field is
+// the name of the filter in that error.
 func EqualOneOf[S ~string](q *PageQuery, field, column string, value S, allowed []S) {
-	if value != "" && q.err == nil {
-		q.err = api.OneOf(field, value, allowed)
+	if value != "" {
+		q.err = cmp.Or(q.err, api.OneOf(field, value, allowed))
 	}
 	q.Equal(column, string(value))
 }
@@ -153,8 +164,9 @@ func (q *PageQuery) Search(text string, columns ...string) {
 	q.WhereIf(text != "", strings.Join(matches, " OR "), "%"+likeEscaper.Replace(text)+"%")
 }
 
-// Named requires name to equal one of the columns in names or to match one of those in ids as
-// api.MatchesID does, ignoring case. It does nothing if name is empty.
+// Named selects the rows that an operator could mean by name, ignoring case. name must equal one of
+// the columns in names, or be a prefix or the short form of one of the columns in ids, as for
+// api.MatchesID. It does nothing if name is empty.
 func (q *PageQuery) Named(name string, names []string, ids ...string) {
 	if name == "" {
 		return
@@ -175,30 +187,41 @@ func (q *PageQuery) Named(name string, names []string, ids ...string) {
 	q.Where(strings.Join(matches, " OR "), name)
 }
 
-// A Reference describes the objects that a filter names.
+// A Reference describes a kind of object that a filter can name, so that a misspelled name gives an
+// error instead of an empty page.
 type Reference struct {
-	Missing string // format of the problem, with the name and those that exist
-	Exists  *Query // takes a name
-	List    *Query // returns some names
+	Missing string // format of the error; its arguments are the name and a list of existing names
+	Exists  *Query // selects a row if the name in $1 exists
+	List    *Query // selects existing names to suggest
 }
 
 // EqualReference is like Equal for a value that names an object. If the page is empty and the
 // object does not exist, that is a CodeNotFound problem.
 func (q *PageQuery) EqualReference(column, name string, to *Reference) {
-	if q.Equal(column, name); name != "" {
+	q.Equal(column, name)
+	if name != "" {
 		q.ifEmpty = append(q.ifEmpty, func(from Querier) error { return to.check(from, name) })
 	}
 }
 
+// check returns a CodeNotFound problem if no object has the name.
 func (r *Reference) check(from Querier, name string) error {
-	if found, err := from.Get(r.Exists, []any{name}, new(int)); err != nil || found {
+	found, err := from.Get(r.Exists, []any{name}, new(int))
+	if err != nil {
 		return err
 	}
+	if found {
+		return nil
+	}
 	names, err := Select[string](from, r.List)
-	return cmp.Or(err, error(api.Problemf(api.CodeNotFound, r.Missing, name, api.ListSome(names))))
+	if err != nil {
+		return err
+	}
+	return api.Problemf(api.CodeNotFound, r.Missing, name, api.ListSome(names))
 }
 
-// ReadSelectedPage is ReadPage for the rows whose ID is selected. A nil map selects all.
+// ReadSelectedPage is like ReadPage, but returns only the items for which selected[id(item)] is true.
+// A nil map selects all items.
 func ReadSelectedPage[T any](from Querier, q *PageQuery, scanRow func(scan Scan) (T, error),
 	selected map[string]bool, id func(T) string) (api.Page[T], error) {
 	if selected == nil {
@@ -212,24 +235,29 @@ func ReadPage[T any](from Querier, q *PageQuery, scanRow func(scan Scan) (T, err
 	return readPage(from, q, q.limit+1, scanRow, nil) // one extra row tells whether another page follows
 }
 
+// readPage reads at most rows rows, and returns a page of the items that keep accepts. A nil keep
+// accepts all items.
 func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan Scan) (T, error), keep func(T) bool) (api.Page[T], error) {
 	if q.err != nil {
 		return api.Page[T]{}, q.err
 	}
 	if limit := LimitOfRead(from); limit != nil {
-		// The copy keeps q usable for a retry. It checks no reference, whose error would list other objects.
+		// Add the limit to a copy, so that q stays usable for a retry. The copy omits the checks in
+		// ifEmpty, whose errors would list objects outside the limit.
 		q = &PageQuery{list: q.list, limit: q.limit, conditions: slices.Clip(q.conditions), args: slices.Clip(q.args)}
 		q.WhereIf(q.list.Within != "", q.list.Within, limit.encoded)
 	}
 	l, text := q.list, q.text()
 	statement, _ := l.statements.LoadOrStore(text, &Query{l.Name, text})
+	// key receives the sort key of each row that is scanned, and becomes the cursor of the next page.
 	key, dest := make([]any, len(l.Key)), make([]any, len(l.Key))
 	for i := range key {
 		dest[i] = &key[i]
 	}
 	page := api.Page[T]{Items: []T{}}
 	err := from.Each(statement.(*Query), append(slices.Clip(q.args), rows), func(scan Scan) error {
-		if len(page.Items) == q.limit { // with keep, the next page may turn out to be empty
+		if len(page.Items) == q.limit {
+			// A row follows the full page. If keep rejects all such rows, the next page will be empty.
 			if page.Next == "" {
 				page.Next = EncodeCursor(l.Name, key...)
 			}
@@ -241,12 +269,17 @@ func readPage[T any](from Querier, q *PageQuery, rows int, scanRow func(scan Sca
 		}
 		return err
 	})
-	for _, check := range q.ifEmpty {
-		if err == nil && len(page.Items) == 0 {
-			err = check(from)
+	if err != nil {
+		return page, err
+	}
+	if len(page.Items) == 0 {
+		for _, check := range q.ifEmpty {
+			if err := check(from); err != nil {
+				return page, err
+			}
 		}
 	}
-	return page, err
+	return page, nil
 }
 
 // QueryPage is ReadPage for a list that needs no other statement. name describes the
@@ -255,12 +288,14 @@ func QueryPage[T any](ctx context.Context, d *DB, name string, q *PageQuery, sca
 	return Load(ctx, d.Read, name, func(r *ReadTx) (api.Page[T], error) { return ReadPage(r, q, scanRow) })
 }
 
-// ColumnOf returns one value of each item, as the keys of a batch query.
+// ColumnOf returns the distinct results of value for the items, in the form that EachBatch takes as
+// keys.
 func ColumnOf[T any](items []T, value func(T) string) []any {
 	keys, seen := make([]any, 0, len(items)), make(map[string]bool, len(items))
 	for _, item := range items {
 		if v := value(item); !seen[v] {
-			keys, seen[v] = append(keys, v), true
+			seen[v] = true
+			keys = append(keys, v)
 		}
 	}
 	return keys
@@ -287,20 +322,26 @@ func DecodeCursor(list string, columns []Key, cursor string) ([]any, error) {
 	parts := []string{cursor}
 	if len(columns) > 1 || !columns[0].integer {
 		text, err := base64.RawURLEncoding.DecodeString(cursor)
-		rest, ok := strings.CutPrefix(string(text), list+"\x00")
-		if parts = strings.Split(rest, "\x00"); err != nil || !ok || len(parts) != len(columns) {
+		if err != nil {
+			return nil, invalid
+		}
+		rest, isOfList := strings.CutPrefix(string(text), list+"\x00")
+		parts = strings.Split(rest, "\x00")
+		if !isOfList || len(parts) != len(columns) {
 			return nil, invalid
 		}
 	}
 	key := make([]any, len(parts))
 	for i, part := range parts {
-		n, err := strconv.ParseUint(part, 10, 63)
-		switch {
-		case columns[i].integer && err == nil:
+		if columns[i].integer {
+			n, err := strconv.ParseUint(part, 10, 63)
+			if err != nil {
+				return nil, invalid
+			}
 			key[i] = int64(n)
-		case !columns[i].integer && isStorableText(part):
+		} else if isStorableText(part) {
 			key[i] = part
-		default:
+		} else {
 			return nil, invalid
 		}
 	}

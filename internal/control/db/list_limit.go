@@ -5,14 +5,14 @@ import (
 	"encoding/json"
 )
 
-// LimitedNodes is SQL for the IDs of a limit's nodes, in List.Within. Both engines have json_each, and
-// give the keys of an object the same column name.
+// LimitedNodes is a subquery for use in List.Within. It selects the node IDs of a Limit, which $1
+// holds as a JSON object. Both engines have json_each, and both name its column of keys "key".
 const LimitedNodes = "(SELECT key FROM json_each($1))"
 
 // A Limit is the set of nodes that a limited operator may see. It is immutable.
 type Limit struct {
 	Nodes   map[string]bool // by ID; every value is true
-	encoded string
+	encoded string          // Nodes in JSON, as the argument of LimitedNodes
 }
 
 // NewLimit returns the limit to some nodes. nodes must not be nil.
@@ -26,8 +26,9 @@ func (l *Limit) Allows(nodeID string) bool { return l == nil || l.Nodes[nodeID] 
 
 type limitKey struct{}
 
-// WithLimit returns a context in which lists have only the rows of the limit's nodes. What is read with
-// it must not be cached for other callers, or used for a decision about the fleet.
+// WithLimit returns a context in which lists have only the rows of the limit's nodes. Data that is
+// read with that context is incomplete, so it must not be cached for other callers or used for a
+// decision about the fleet.
 func WithLimit(ctx context.Context, l *Limit) context.Context {
 	return context.WithValue(ctx, limitKey{}, l)
 }
@@ -38,7 +39,8 @@ func LimitOf(ctx context.Context) *Limit {
 	return l
 }
 
-// LimitOfRead returns the limit of the context in which from reads, or nil.
+// LimitOfRead returns the Limit in the context of a ReadTx. It returns nil if there is none, and for a
+// write transaction.
 func LimitOfRead(from Querier) *Limit {
 	if r, isRead := from.(*ReadTx); isRead {
 		return LimitOf(r.ctx)

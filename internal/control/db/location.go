@@ -20,8 +20,8 @@ import (
 const (
 	// FilePrefix precedes the path of a file.
 	FilePrefix = "sqlite:"
-	// Memory precedes the name of an in-memory database, which exists for as long as this
-	// process has it open.
+	// Memory precedes the name of an in-memory database, which exists for as long as this process has
+	// it open.
 	Memory = "memory:"
 )
 
@@ -39,12 +39,13 @@ var (
 	explicitPath     = regexp.MustCompile(`^\.{0,2}/`)
 	// notAPath matches the parts of a connection string: a scheme, credentials or a parameter.
 	notAPath = regexp.MustCompile(`(?i)://|:.*@|[\s?;]\w+\s*=|password\s*=`)
-	// notARelativePath is stricter, because most mistyped connection strings are valid file names.
+	// notARelativePath matches more than notAPath. It applies to a path that does not begin with /, ./
+	// or ../, because most mistyped connection strings are valid relative file names.
 	notARelativePath = regexp.MustCompile(`(?i)[:=@$"'\s]|//|^postgres(ql)?(/|$)`)
 )
 
-// ParseLocation interprets a PostgreSQL connection string in URI or keyword form, the path of a
-// SQLite file, or memory:NAME. Its errors never quote text: any part of a malformed string may
+// ParseLocation interprets a PostgreSQL connection string in URI or keyword form, the path of a SQLite
+// file, or memory:NAME. Its errors never quote the input, because any part of a malformed string may
 // belong to a password.
 func ParseLocation(text string) (Location, error) {
 	if trimmed := strings.TrimSpace(text); postgresURI.MatchString(trimmed) || postgresKeywords.MatchString(trimmed) {
@@ -88,7 +89,10 @@ func (l Location) String() string {
 // IsMissingFile reports whether url names a SQLite file that does not exist.
 func IsMissingFile(url string) bool {
 	l, err := ParseLocation(url)
-	if err != nil || l.File == "" {
+	if err != nil {
+		return false
+	}
+	if l.File == "" {
 		return false
 	}
 	_, err = os.Stat(l.File)
@@ -118,22 +122,27 @@ var parseFailures = map[string]string{
 var (
 	credentialParameter = regexp.MustCompile(`[?&](user|password)=[^&]*`)
 	hostOrSocket        = regexp.MustCompile(`^([\pL\d_.-]+|/[^=]*)$`)
-	// misplacedPassword matches a name that has swallowed a URI, credentials or the password setting.
+	// misplacedPassword matches a user or database name that contains a URI, credentials or a password
+	// setting.
 	misplacedPassword = regexp.MustCompile(`(?i)://|:.*@|(pass(word|wd)?|pwd)\s*=`)
 	// passwordSetting matches the keyword or URI parameter, even with an empty value.
 	passwordSetting  = regexp.MustCompile(`(^|[\s?&])password\s*=`)
 	userinfoPassword = regexp.MustCompile(`^postgres(ql)?://[^/@]*:[^/@]*@`)
 )
 
-// parsePostgres also rejects a string that pgx accepts, if a password may have ended up in the
-// host, user or database. Those appear in logs, connection errors and DNS queries.
+// parsePostgres parses a PostgreSQL connection string. It is stricter than pgx: it rejects a string
+// whose password may have been parsed as part of the host, user or database, because those names
+// appear in logs, connection errors and DNS queries.
 func parsePostgres(text string) (*pgxpool.Config, error) {
 	onlyUser := false // the URI has USER@, without a password
 	if postgresURI.MatchString(text) {
 		authority, rest, _ := strings.Cut(postgresURI.ReplaceAllString(text, ""), "/")
 		userinfo, _, hasUser := strings.Cut(authority, "@")
-		if strings.Count(authority, "@") > 1 || hasUser && credentialParameter.MatchString(userinfo) ||
-			strings.Contains(credentialParameter.ReplaceAllString(rest, ""), "@") {
+		// An unescaped @, / or ? in the password makes one of these true.
+		hasSeveralAts := strings.Count(authority, "@") > 1
+		hasParameterBeforeAt := hasUser && credentialParameter.MatchString(userinfo)
+		hasAtAfterHost := strings.Contains(credentialParameter.ReplaceAllString(rest, ""), "@")
+		if hasSeveralAts || hasParameterBeforeAt || hasAtAfterHost {
 			return nil, malformedPostgres("it is unclear where the password ends")
 		}
 		onlyUser = hasUser && !strings.Contains(userinfo, ":")
@@ -157,7 +166,8 @@ func parsePostgres(text string) (*pgxpool.Config, error) {
 	if onlyUser && c.Password == "" && strings.ContainsAny(c.User, ":=;?") {
 		return nil, malformedPostgres("the user's name seems to include the password (write USER:PASSWORD@, or USER:@ if there is none)")
 	}
-	if c.Password == "" && strings.Contains(c.User, ":") && !passwordSetting.MatchString(text) && !userinfoPassword.MatchString(text) {
+	statesPassword := passwordSetting.MatchString(text) || userinfoPassword.MatchString(text)
+	if c.Password == "" && strings.Contains(c.User, ":") && !statesPassword {
 		return nil, malformedPostgres("the user's name seems to include the password (use the setting password, with an empty value if there is none)")
 	}
 	for _, s := range servers(c) {
@@ -168,11 +178,18 @@ func parsePostgres(text string) (*pgxpool.Config, error) {
 	return config, nil
 }
 
-// hideRejectedSetting replaces a server's complaint about a setting of the connection string. pgx
-// sends every unknown keyword as a setting, which may be the second half of an unquoted password.
+// hideRejectedSetting replaces an error in which the server rejects a setting of the connection
+// string, because that error quotes the setting. pgx sends every unknown keyword as a setting, and
+// such a keyword may be the second half of an unquoted password.
 func hideRejectedSetting(err error) error {
 	var e *pgconn.PgError
-	if errors.As(err, &e) && (slices.Contains([]string{"42704", "42602", "42601", "22023"}, e.Code) || strings.Contains(e.Message, "startup parameter")) {
+	if !errors.As(err, &e) {
+		return err
+	}
+	// The codes mean undefined object, invalid name, syntax error and invalid parameter value.
+	rejectedByServer := slices.Contains([]string{"42704", "42602", "42601", "22023"}, e.Code)
+	rejectedByPooler := strings.Contains(e.Message, "startup parameter")
+	if rejectedByServer || rejectedByPooler {
 		return malformedPostgres("the server or connection pooler rejects one of its settings (its log says which)")
 	}
 	return err

@@ -24,8 +24,12 @@ func migrate(ctx context.Context, db *sql.DB, e engine) error {
 		return err
 	}
 	_, err = p.Up(ctx)
-	if err != nil && e.isShared() && ctx.Err() == nil && e.classifyError(err) == unavailable {
-		_, err = p.Up(ctx) // another replica may have ended the session while this one was frozen
+	if err == nil {
+		return nil
+	}
+	// If this replica was frozen while it migrated, another replica may have ended its session.
+	if e.isShared() && ctx.Err() == nil && e.classifyError(err) == unavailable {
+		_, err = p.Up(ctx)
 	}
 	return err
 }

@@ -34,8 +34,9 @@ func (r *notifier) nextChange() <-chan struct{} {
 // before reading the state to wait on, so that no change is missed.
 func (d *DB) Changed() <-chan struct{} { return d.feed.nextChange() }
 
-// Committed is like Changed, but the channel is closed by every commit that adds audit entries,
-// even if they only record refused requests, and by no other. It is for readers of the audit log.
+// Committed returns a channel that is closed by this process's next commit that adds audit entries.
+// Unlike for Changed, entries for refused requests count, and a commit without entries does not. It is
+// for readers of the audit log.
 func (d *DB) Committed() <-chan struct{} { return d.commits.nextChange() }
 
 // Wait blocks until ChangeHead advances past position after or ctx ends, which is
@@ -47,16 +48,15 @@ func (d *DB) Wait(ctx context.Context, after int64) error {
 		if ctx.Err() != nil {
 			return nil
 		}
-		if err != nil || seq > after {
+		if err != nil {
 			return err
 		}
-		var tick <-chan time.Time
-		if d.engine.isShared() {
-			tick = time.After(sharedPollInterval)
+		if seq > after {
+			return nil
 		}
 		select {
 		case <-changed:
-		case <-tick:
+		case <-d.PollTimer():
 		case <-ctx.Done():
 			return nil
 		}

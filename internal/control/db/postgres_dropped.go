@@ -16,9 +16,10 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// A firewall or relay can drop one connection while the monitor's still works, and may go on
-// acknowledging its TCP segments. A time limit would also end slow statements. Instead, the
-// monitor looks for connections on which both ends wait for the other.
+// A firewall or relay can drop one connection while the monitor's own connection still works, and may
+// even go on acknowledging TCP segments. A time limit would detect that, but would also end slow
+// statements. Instead, the monitor looks for connections on which this process and the server both
+// wait for each other.
 
 // droppedAfterPolls is the number of consecutive polls that must find both ends waiting.
 const droppedAfterPolls = 6
@@ -31,13 +32,14 @@ type trackedConn struct {
 	waiting  atomic.Int32 // writes in progress, and reads whose result a caller awaits
 	finished atomic.Int64 // reads and writes that have returned
 
-	// Only the monitor uses these.
-	lastFinished int64
-	stuckPolls   int
+	// Only the monitor's goroutine uses the following fields.
+	lastFinished int64 // finished, at the previous poll
+	stuckPolls   int   // consecutive polls that found both ends waiting
 }
 
-// Read does not count as waiting. After a slow write, pgx can leave a background read pending on
-// an idle connection. An awaitedReader counts the reads that matter.
+// Read counts as progress when it returns, but not as waiting while it blocks: after a slow write, pgx
+// can leave a background read pending on an idle connection. An awaitedReader counts the reads that a
+// caller really waits for.
 func (c *trackedConn) Read(p []byte) (int, error) {
 	defer c.finished.Add(1)
 	return c.Conn.Read(p)
@@ -50,7 +52,8 @@ func (c *trackedConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// An awaitedReader sits between pgx's protocol decoder and its background reader.
+// An awaitedReader marks its connection as waiting during each read. It sits between pgx's protocol
+// decoder and pgx's background reader, so it sees only reads that a caller waits for.
 type awaitedReader struct {
 	io.Reader
 	conn *trackedConn
@@ -82,7 +85,7 @@ func (c *trackedConn) Close() error {
 	return c.Conn.Close()
 }
 
-// track watches c until it is closed, and closes it when conns ends.
+// track wraps c so that the monitor watches it until it is closed. Canceling conns closes c.
 func (m *monitor) track(conns context.Context, c net.Conn) net.Conn {
 	t := &trackedConn{Conn: c}
 	stop := safego.OnDone(conns, func() { c.Close() })
@@ -101,24 +104,28 @@ func (m *monitor) track(conns context.Context, c net.Conn) net.Conn {
 // identifyBackend records which server process serves c.
 func identifyBackend(ctx context.Context, c *pgconn.PgConn) error {
 	t := trackedConnOf(c.Conn())
-	t.backend.Store(-1) // no process has this ID, so the query below is watched too
+	// The monitor ignores a connection whose backend is 0. No process has the ID -1, so this lets the
+	// monitor notice if the following query is never answered.
+	t.backend.Store(-1)
 	pid, err := backendPID(ctx, c)
 	t.backend.Store(pid)
 	return err
 }
 
+// workingBackendsSQL selects this user's server processes that are not waiting for their client.
 const workingBackendsSQL = `
 SELECT pid::bigint FROM pg_stat_activity WHERE usename = session_user AND coalesce(wait_event, '') NOT IN ('ClientRead', 'ClientWrite')`
 
-// closeDropped closes the connections that wait for a server process which is gone, or which
-// waits for them.
+// closeDropped closes each connection on which this process has waited for droppedAfterPolls polls,
+// while the connection's server process was gone or was itself waiting for this process.
 func (m *monitor) closeDropped(ctx context.Context, server *pgx.Conn) error {
 	m.mu.Lock()
 	all := slices.Collect(maps.Keys(m.tracked))
 	m.mu.Unlock()
 	var stuck []*trackedConn
 	for _, c := range all {
-		if finished := c.finished.Load(); finished == c.lastFinished && c.waiting.Load() > 0 && c.backend.Load() != 0 {
+		finished := c.finished.Load()
+		if finished == c.lastFinished && c.waiting.Load() > 0 && c.backend.Load() != 0 {
 			stuck = append(stuck, c)
 		} else {
 			c.lastFinished, c.stuckPolls = finished, 0
@@ -133,9 +140,11 @@ func (m *monitor) closeDropped(ctx context.Context, server *pgx.Conn) error {
 		return err
 	}
 	for _, c := range stuck {
-		if c.stuckPolls++; slices.Contains(working, c.backend.Load()) {
+		if slices.Contains(working, c.backend.Load()) {
 			c.stuckPolls = 0
+			continue
 		}
+		c.stuckPolls++
 		if c.stuckPolls >= droppedAfterPolls {
 			m.log.Warn("a database connection was dropped silently; reconnecting", "server_address", c.RemoteAddr().String())
 			m.onReset() // idle connections were probably dropped too

@@ -19,10 +19,11 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// Each replica can have a login of its own, so that it can be revoked alone. Only the replica knows
-// its password: the database has a verifier, in a catalog that muster cannot read.
+// Each replica can have its own PostgreSQL login, so that one replica's access can be revoked without
+// affecting the others. Only the replica knows its password: the database stores a SCRAM verifier, in
+// a catalog that muster cannot read.
 
-// loginPrefix begins the name of every such login.
+// loginPrefix begins the name of every replica's own PostgreSQL login.
 const loginPrefix = "muster_replica_"
 
 //go:embed postgres_logins.sql
@@ -31,7 +32,8 @@ var loginsSQL string
 // NewLoginName returns an unused name for a replica's login.
 func NewLoginName() string { return loginPrefix + strings.ToLower(rand.Text()[:12]) }
 
-// OwnLogin returns the login of this process if it is one that DisableLogin can end, or "".
+// OwnLogin returns the PostgreSQL login of this process if it is a replica's own login, which
+// DisableLogin can revoke. Otherwise it returns "".
 func (d *DB) OwnLogin() string {
 	if p, is := d.engine.(*postgres); is {
 		return replicaLogin(p.monitor.config)
@@ -55,8 +57,8 @@ func replicaLogin(config *pgx.ConnConfig) string {
 }
 
 // Prepare connects to adminURL as an administrator, creates a database and its owner unless they
-// exist, and lets the owner manage logins. It returns the URL of the machine's login, whose
-// password it replaces with this one.
+// exist, and lets the owner manage replicas' logins. It then creates or updates the login for the
+// named machine, with verifier as the SCRAM verifier of password, and returns a URL for that login.
 func Prepare(ctx context.Context, adminURL, database, machine, password, verifier string) (string, error) {
 	at, err := ParseLocation(adminURL)
 	if err != nil {
@@ -73,22 +75,30 @@ func Prepare(ctx context.Context, adminURL, database, machine, password, verifie
 	}); err != nil {
 		return "", fmt.Errorf("cannot create the database %s: %w", database, hideRejectedSetting(err))
 	}
-	preferHost(ctx, config, primary) // pgx gives up at a standby that lacks the database or the login
+	// Try the primary first: pgx gives up at a standby that does not have the database or the login
+	// yet.
+	preferHost(ctx, config, primary)
 	config.Database = database
 	var login string
 	if err := withConnection(ctx, config, func(c *pgx.Conn) error {
 		var owner string
 		var superuser bool
 		var id uint32
-		if err := c.QueryRow(ctx, `SELECT rolname, rolsuper, d.oid FROM pg_database d JOIN pg_roles r ON r.oid = datdba WHERE datname = current_database()`).Scan(&owner, &superuser, &id); err != nil {
+		const ownerSQL = `
+SELECT rolname, rolsuper, d.oid
+FROM pg_database d JOIN pg_roles r ON r.oid = datdba
+WHERE datname = current_database()`
+		if err := c.QueryRow(ctx, ownerSQL).Scan(&owner, &superuser, &id); err != nil {
 			return err
-		} else if superuser {
+		}
+		if superuser {
 			return fmt.Errorf("it belongs to the superuser %s, which every replica would become; give it an owner of its own", owner)
 		}
 		if _, err := c.Exec(ctx, strings.ReplaceAll(loginsSQL, "@OWNER@", pgx.Identifier{owner}.Sanitize())); err != nil {
 			return err
 		}
-		// Roles are shared by all databases of a server, and outlast them.
+		// The name includes the database's OID, because roles are shared by all databases of a server
+		// and survive when a database is dropped.
 		login = fmt.Sprintf("%s%.8x", loginPrefix, sha256.Sum256(fmt.Appendf(nil, "%d %s", id, machine)))
 		_, err := c.Exec(ctx, setLoginSQL, login, verifier)
 		return err
@@ -108,14 +118,24 @@ func withConnection(ctx context.Context, config *pgx.ConnConfig, f func(*pgx.Con
 	return f(c)
 }
 
-// createDatabase creates a database that only a role of the same name can use, unless it exists.
+// createDatabase creates a database that only the role of the same name can use. It does nothing if
+// the database exists.
 func createDatabase(ctx context.Context, c *pgx.Conn, database string) error {
 	var hasDatabase, hasRole bool
-	if err := c.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1), EXISTS (SELECT FROM pg_roles WHERE rolname = $1)`, database).Scan(&hasDatabase, &hasRole); err != nil || hasDatabase {
+	const existsSQL = `
+SELECT EXISTS (SELECT FROM pg_database WHERE datname = $1), EXISTS (SELECT FROM pg_roles WHERE rolname = $1)`
+	if err := c.QueryRow(ctx, existsSQL, database).Scan(&hasDatabase, &hasRole); err != nil {
 		return err
 	}
+	if hasDatabase {
+		return nil
+	}
 	name := pgx.Identifier{database}.Sanitize()
-	statements := []string{"CREATE ROLE " + name, "CREATE DATABASE " + name + " OWNER " + name, "REVOKE ALL ON DATABASE " + name + " FROM PUBLIC"}
+	statements := []string{
+		"CREATE ROLE " + name,
+		"CREATE DATABASE " + name + " OWNER " + name,
+		"REVOKE ALL ON DATABASE " + name + " FROM PUBLIC",
+	}
 	if hasRole {
 		statements = statements[1:]
 	}
@@ -132,7 +152,8 @@ const (
 	setLoginSQL  = `SELECT muster_logins.set_login($1, $2)`
 	hasLoginsSQL = `SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = 'muster_logins')`
 	endLoginSQL  = `SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = $1`
-	// Tables that a replica creates must not belong to its login.
+	// becomeOwnerSQL switches to the role that owns the database, so that the tables which a replica
+	// creates do not belong to that replica's login.
 	becomeOwnerSQL = `SELECT set_config('role', pg_get_userbyid(datdba), false) FROM pg_database WHERE datname = current_database()`
 )
 
@@ -145,19 +166,23 @@ func (d *DB) HasLogins(ctx context.Context) (has bool, err error) {
 	return has, d.publicError("looking for the replicas' logins", err)
 }
 
-// SetLogin creates a login, or changes its password to the one with this SCRAM verifier. As part of
-// the transaction that decides it, it cannot overtake a revocation.
+// SetLogin creates a replica's login, or changes its password, using a SCRAM verifier. It runs in the
+// transaction that grants the login, so that it cannot undo a concurrent revocation.
 func (t *Tx) SetLogin(login, verifier string) error {
 	t.wrote = true
 	_, err := t.conn.conn.sql.ExecContext(t.ctx, setLoginSQL, login, verifier)
 	return t.conn.recordError(err)
 }
 
-// DisableLogin returns once a login can no longer connect and has no session on the primary. It
-// also ends its sessions on the standbys that it can reach.
+// DisableLogin revokes a replica's login. It returns once the login can no longer connect and has no
+// session on the primary. It also ends the login's sessions on the standbys that it can reach.
 func (d *DB) DisableLogin(ctx context.Context, login string) error {
-	if has, err := d.HasLogins(ctx); !has { // as after a restore to another server
+	hasLogins, err := d.HasLogins(ctx)
+	if err != nil {
 		return err
+	}
+	if !hasLogins {
+		return nil // for example, the database was restored to a server that Prepare has not set up
 	}
 	if _, err := d.readPool.ExecContext(ctx, setLoginSQL, login, nil); err != nil {
 		return err
@@ -180,7 +205,8 @@ func (d *DB) DisableLogin(ctx context.Context, login string) error {
 	return nil
 }
 
-// endSessionsEverywhere ignores failures: the standby of an expunged node may never answer.
+// endSessionsEverywhere ends a login's sessions on every configured server, including standbys. It
+// ignores failures, because a standby on an expunged node may never answer.
 func (m *monitor) endSessionsEverywhere(ctx context.Context, login string) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -190,7 +216,8 @@ func (m *monitor) endSessionsEverywhere(ctx context.Context, login string) {
 	var all sync.WaitGroup
 	for _, s := range servers(&target.Config) {
 		config := target.Copy()
-		config.Host, config.Port, config.TLSConfig, config.Fallbacks, config.ValidateConnect = s.Host, s.Port, s.TLSConfig, nil, nil
+		config.Host, config.Port, config.TLSConfig = s.Host, s.Port, s.TLSConfig
+		config.Fallbacks, config.ValidateConnect = nil, nil // connect to this server even if it is a standby
 		safego.Go(&all, func() {
 			_ = withConnection(ctx, config, func(c *pgx.Conn) error {
 				_, first := c.Exec(ctx, endLoginSQL, login)

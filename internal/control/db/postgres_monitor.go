@@ -24,30 +24,37 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// The kernel of a frozen process still acknowledges TCP segments, so neither side of a
-// connection notices a frozen peer. A monitor in each replica deals with both directions.
+// The kernel of a frozen process still acknowledges TCP segments, so neither side of a connection
+// notices a frozen peer. Each replica therefore runs a monitor, which detects both a frozen server and
+// other replicas that are frozen while they hold a lock.
 const (
 	monitorInterval = time.Second
-	// stalledAfter is how long a replica may leave its session waiting while it blocks another.
+	// stalledAfter is how long a replica's session may wait for that replica while it holds a lock that
+	// another replica needs. After that, the session is ended.
 	stalledAfter = 4 * time.Second
-	// slowStalledAfter replaces it for the transactions of a replica that has come back from that, and so is slow
-	// rather than frozen. It might otherwise never finish one. It must be less than lockTimeout.
+	// slowStalledAfter replaces stalledAfter for a replica whose last transaction took that long. Such
+	// a replica is slow rather than frozen, and might otherwise never finish a transaction. It must be
+	// less than lockTimeout.
 	slowStalledAfter = 15 * time.Second
-	// slowApplication is the application_name of those transactions.
+	// slowApplication is the application_name with which a transaction asks for slowStalledAfter.
 	slowApplication = "muster (slow)"
 	// serverSilence is how long the server may take to answer the monitor.
 	serverSilence = 8 * time.Second
-	// timelineMemory is how long a former primary is refused after its successor was last seen.
-	// It is limited, because a database that was restored from files also has an older timeline.
+	// timelineMemory is how long a former primary is refused after its successor was last seen. The
+	// refusal must end eventually, because a database that was restored from files also has an older
+	// timeline.
 	timelineMemory = time.Minute
 )
 
-// evictStalledSQL ends the sessions of replicas that hold a lock which another replica waits
-// for, while the server waits for them. Unlike PostgreSQL's own timeouts, this covers every kind
-// of lock and every point in the protocol, and spares slow sessions that block nobody.
+// evictStalledSQL ends each session that holds a lock which another replica needs, and whose own
+// replica has stopped talking to the server. Unlike PostgreSQL's timeouts, this covers every kind of
+// lock and every point in the protocol, and spares slow sessions that block nobody. Its arguments are
+// stalledAfter, slowApplication and slowStalledAfter, with the times in seconds.
 const evictStalledSQL = `
 SELECT coalesce(host(client_addr), 'local'), pg_terminate_backend(pid) FROM pg_stat_activity
-WHERE application_name IN ('muster', $2) AND (usename = session_user OR pg_has_role('pg_signal_backend', 'USAGE') AND usename LIKE 'muster%') AND wait_event IN ('ClientRead', 'ClientWrite')
+WHERE application_name IN ('muster', $2)
+AND (usename = session_user OR pg_has_role('pg_signal_backend', 'USAGE') AND usename LIKE 'muster%')
+AND wait_event IN ('ClientRead', 'ClientWrite')
 AND state_change < clock_timestamp() - make_interval(secs => CASE WHEN application_name = $2 THEN $3::float8 ELSE $1::float8 END)
 AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity
  WHERE application_name IN ('muster', $2) AND datname = current_database() AND wait_event_type = 'Lock')`
@@ -66,10 +73,10 @@ type monitor struct {
 	closeConns context.CancelFunc
 	target     *pgx.ConnConfig // has the servers to connect to; see DB.SetHosts
 	tracked    map[*trackedConn]bool
-	primary    string // address of the server that was last accepted
-	cluster    string // its cluster_name
-	timeline   uint64 // of that server; every failover increases it
-	timelineAt time.Time
+	primary    string    // address of the server that was last accepted
+	cluster    string    // the primary's cluster_name
+	timeline   uint64    // the primary's timeline; every failover increases it
+	timelineAt time.Time // when the primary was last seen
 }
 
 // newMonitor hooks a monitor into config. With primaryOnly, connections are made only to the
@@ -91,16 +98,19 @@ func newMonitor(config *pgx.ConnConfig, primaryOnly bool, log *slog.Logger) *mon
 	return m
 }
 
-// beforeConnect prepares the configuration of one connection, so that abandonServer can close it.
+// beforeConnect adjusts the configuration of a new connection. It selects the current hosts, with the
+// last known primary first, and has the connection tracked so that the monitor can close it.
 func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) error {
 	m.mu.Lock()
-	conns, primary, target := m.conns, m.primary, m.target.Copy()
+	conns, primary := m.conns, m.primary
+	target := m.target.Copy()
 	m.mu.Unlock()
 	config.Host, config.Port, config.TLSConfig, config.Fallbacks = target.Host, target.Port, target.TLSConfig, target.Fallbacks
 	preferHost(ctx, config, primary)
 	trackReads(&config.Config)
-	// pgx dials again to send a cancel request for a broken connection. For an abandoned one that
-	// must fail, or the request would occupy its place in the pool for 15 seconds.
+	// pgx dials again to send a cancel request for a broken connection. After abandonServer, that dial
+	// must fail at once, or the cancel request would occupy the connection's place in the pool for 15
+	// seconds.
 	dial := config.DialFunc
 	config.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
 		if conns.Err() != nil {
@@ -123,16 +133,22 @@ func (m *monitor) beforeConnect(ctx context.Context, config *pgx.ConnConfig) err
 func (m *monitor) checkPrimary(ctx context.Context, c *pgconn.PgConn) error {
 	results, err := c.Exec(ctx, `SELECT pg_is_in_recovery(); SHOW cluster_name;
 SELECT CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) END`).ReadAll()
+	// value returns the result of statement i, or "" if that statement failed.
 	value := func(i int) string {
 		if i >= len(results) || len(results[i].Rows) == 0 {
 			return ""
 		}
 		return string(results[i].Rows[0][0])
 	}
-	switch {
-	case value(0) == "t":
+	inRecovery := value(0)
+	if inRecovery == "t" {
 		return errors.New("the server is a read-only standby; list the primary in the store's URL")
-	case value(0) == "", err != nil && !errors.As(err, new(*pgconn.PgError)): // some hosted services hide the WAL
+	}
+	if inRecovery == "" {
+		return err
+	}
+	// An SQL error in the later statements is tolerated, because some hosted services hide the WAL.
+	if err != nil && !errors.As(err, new(*pgconn.PgError)) {
 		return err
 	}
 	timeline, _ := strconv.ParseUint(value(2), 16, 32)
@@ -141,7 +157,8 @@ SELECT CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_
 	if timeline < m.timeline && time.Since(m.timelineAt) < timelineMemory {
 		return fmt.Errorf("the server is a former primary: it is on timeline %d, and %s was on timeline %d", timeline, m.primary, m.timeline)
 	}
-	m.primary, m.cluster, m.timeline, m.timelineAt = c.Conn().RemoteAddr().String(), value(1), timeline, time.Now()
+	m.primary, m.cluster = c.Conn().RemoteAddr().String(), value(1)
+	m.timeline, m.timelineAt = timeline, time.Now()
 	return nil
 }
 
@@ -149,12 +166,15 @@ SELECT CASE WHEN NOT pg_is_in_recovery() THEN substr(pg_walfile_name(pg_current_
 // every new connection would first wait for a dead host that is listed before the primary.
 func preferHost(ctx context.Context, config *pgx.ConnConfig, address string) {
 	ip, port, _ := net.SplitHostPort(address)
-	if ip == "" || !slices.ContainsFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool { return f.Host != config.Host || f.Port != config.Port }) {
+	hasSeveralHosts := slices.ContainsFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool {
+		return f.Host != config.Host || f.Port != config.Port
+	})
+	if ip == "" || !hasSeveralHosts {
 		return
 	}
 	var first, rest []*pgconn.FallbackConfig
 	for _, f := range servers(&config.Config) {
-		// Connecting reports the error of a failed lookup.
+		// A failed lookup is ignored here, because the attempt to connect will report it.
 		if ips, _ := config.LookupFunc(ctx, f.Host); slices.Contains(ips, ip) && strconv.Itoa(int(f.Port)) == port {
 			first = append(first, f)
 		} else {
@@ -165,7 +185,8 @@ func preferHost(ctx context.Context, config *pgx.ConnConfig, address string) {
 	config.Host, config.Port, config.TLSConfig, config.Fallbacks = all[0].Host, all[0].Port, all[0].TLSConfig, all[1:]
 }
 
-// start runs the monitor until stop is called.
+// start runs the monitor until m.stop is called. The monitor calls onReset after it has closed
+// connections.
 func (m *monitor) start(onReset func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -177,8 +198,9 @@ func (m *monitor) start(onReset func()) {
 	})
 }
 
-// watch connects and polls until the connection fails. It logs no connection errors, because
-// the operations that they affect do.
+// watch connects to the server, and looks for stalled replicas and dropped connections until its own
+// connection fails. It does not log connection errors, because the operations that they affect already
+// do.
 func (m *monitor) watch(ctx context.Context) {
 	config := m.config.Copy()
 	_ = m.beforeConnect(ctx, config) // it never fails
@@ -189,9 +211,11 @@ func (m *monitor) watch(ctx context.Context) {
 	defer c.PgConn().Conn().Close()
 	m.abandoned.Store(false)
 	for {
-		silent := safego.After(serverSilence, m.abandonServer) // which also ends the poll
-		err := cmp.Or(m.evictStalled(ctx, c), m.closeDropped(ctx, c))
+		silent := safego.After(serverSilence, m.abandonServer) // closes c too, which ends the two queries below
+		evictErr := m.evictStalled(ctx, c)
+		closeErr := m.closeDropped(ctx, c)
 		silent.Stop()
+		err := cmp.Or(evictErr, closeErr)
 		if refused := new(pgconn.PgError); errors.As(err, &refused) && refused.Severity == "ERROR" {
 			m.log.Warn("cannot look for frozen replicas and dropped database connections", "error", err)
 		} else if err != nil {
@@ -206,13 +230,15 @@ func (m *monitor) watch(ctx context.Context) {
 	}
 }
 
+// evictStalled ends the sessions of frozen replicas that block other replicas, and logs each.
 func (m *monitor) evictStalled(ctx context.Context, c *pgx.Conn) error {
 	// ForEachRow returns the error.
 	rows, _ := c.Query(ctx, evictStalledSQL, stalledAfter.Seconds(), slowApplication, slowStalledAfter.Seconds())
 	var address string
 	var ended bool
 	_, err := pgx.ForEachRow(rows, []any{&address, &ended}, func() error {
-		m.log.Warn("ended a database session of a replica that held a lock and had stopped responding; its transaction was rolled back", "replica_address", address)
+		m.log.Warn("ended a database session of a replica that held a lock and had stopped responding; "+
+			"its transaction was rolled back", "replica_address", address)
 		return nil
 	})
 	return err
@@ -241,8 +267,9 @@ func (m *monitor) check() error {
 	return nil
 }
 
-// afterConnect makes the server end the session if this replica loses power or its network. The
-// session would otherwise count against max_connections for two hours.
+// afterConnect sets up a new connection. Among other things it enables TCP keepalives, so that the
+// server ends the session if this replica loses power or its network. The session would otherwise
+// count against max_connections for two hours.
 func (m *monitor) afterConnect(ctx context.Context, c *pgx.Conn) error {
 	m.abandoned.Store(false)
 	if err := identifyBackend(ctx, c.PgConn()); err != nil {
@@ -257,14 +284,17 @@ func (m *monitor) afterConnect(ctx context.Context, c *pgx.Conn) error {
 	return err
 }
 
-// beginPostgresWrite starts a transaction that holds the write lock, which migrations take too. Writers
-// extend one audit chain, so of two that overlapped, one would lose and run its batch again. The session
-// takes the lock first: a transaction that waited for it would have a snapshot from before its turn.
+// beginPostgresWrite starts a transaction that holds the write lock, which migrations also take. All
+// writers extend the same audit chain, so if two overlapped, one would fail and have to run its batch
+// again.
+//
+// The lock is first taken for the session, and then handed to the transaction. If the transaction
+// itself waited for the lock, its snapshot would lack the previous writer's commit.
 var beginPostgresWrite = fmt.Sprintf(`BEGIN; SELECT pg_advisory_lock(%d); COMMIT;
 BEGIN ISOLATION LEVEL SERIALIZABLE; SELECT pg_advisory_xact_lock(%[1]d), pg_advisory_unlock(%[1]d)`, lock.DefaultLockID)
 
-// migrationLock is goose's session lock, except that it waits inside the server instead of
-// polling. The monitor can then see a replica that is frozen while holding it.
+// migrationLock is goose's session lock, except that it waits inside the server instead of polling.
+// That lets the monitor see when a frozen replica holds the lock and blocks another replica.
 type migrationLock struct{}
 
 func (migrationLock) SessionLock(ctx context.Context, c *sql.Conn) error {

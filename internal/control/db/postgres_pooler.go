@@ -13,12 +13,14 @@ import (
 var errSharedSessions = errors.New("the connection pooler is in transaction or statement mode, but muster needs session mode " +
 	"for its prepared statements, settings and locks; set pool_mode = session for this database, or connect to PostgreSQL directly")
 
-// probeTimeout limits checkOwnSessions after its first connection. A full pool makes clients wait.
+// probeTimeout limits checkOwnSessions once its first connection is open. Without it, the check would
+// wait indefinitely for a pooler that has no free session.
 const probeTimeout = 15 * time.Second
 
-// checkOwnSessions fails if a pooler lets clients take turns on a server session. A pooler does
-// not tell its mode, so two connections compare the server processes that answer them. They
-// prepare and set nothing, because other clients would inherit it.
+// checkOwnSessions fails if a connection pooler lets several clients share one server session. A
+// pooler does not reveal its mode, so two connections compare the IDs of the server processes that
+// answer them. They prepare no statements and change no settings, because other clients of the pooler
+// would inherit those.
 func checkOwnSessions(ctx context.Context, config *pgconn.Config) error {
 	config = config.Copy()
 	delete(config.RuntimeParams, "application_name")
@@ -29,26 +31,33 @@ func checkOwnSessions(ctx context.Context, config *pgconn.Config) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	defer first.Close(ctx)
-	if pid, err := backendPID(ctx, first); err != nil || pid == int64(first.PID()) { // a pooler announces an ID of its own
+	pid, err := backendPID(ctx, first)
+	if err != nil {
 		return err
 	}
-	second, err := pgconn.ConnectConfig(ctx, config)
-	if err == nil {
-		defer second.Close(ctx)
-		err = compareSessions(ctx, first, second)
+	if pid == int64(first.PID()) {
+		return nil // there is no pooler: a pooler would have announced a process ID of its own
 	}
+	err = compareWithSecondSession(ctx, config, first)
 	if err != nil && err != errSharedSessions {
 		return fmt.Errorf("the connection pooler does not serve a second session; check its pool size: %w", err)
 	}
 	return err
 }
 
-// compareSessions exposes a pooler that reuses the last session by alternating between a and b,
-// and one that takes sessions in turn by asking twice.
-func compareSessions(ctx context.Context, a, b *pgconn.PgConn) error {
-	owners := map[int64]*pgconn.PgConn{}
+// compareWithSecondSession opens a second connection, and returns errSharedSessions unless each of
+// the two is always answered by a server process of its own. Alternating between the connections
+// exposes a pooler that reuses the last session. Asking twice in a row exposes a pooler that
+// rotates through its sessions.
+func compareWithSecondSession(ctx context.Context, config *pgconn.Config, first *pgconn.PgConn) error {
+	second, err := pgconn.ConnectConfig(ctx, config)
+	if err != nil {
+		return err
+	}
+	defer second.Close(ctx)
+	owners := map[int64]*pgconn.PgConn{} // by server process
 	for range 4 {
-		for _, c := range []*pgconn.PgConn{a, a, b, b} {
+		for _, c := range []*pgconn.PgConn{first, first, second, second} {
 			pid, err := backendPID(ctx, c)
 			if err != nil {
 				return err

@@ -47,23 +47,28 @@ func (d *DB) Servers() Servers {
 		}
 	}
 	primary, err := netip.ParseAddrPort(address)
-	s.Primary, s.Local = primary, address != "" && (err != nil || IsOwnAddress(primary.Addr()))
+	if err != nil {
+		s.Local = address != "" // an address without a port is the path of a UNIX socket
+		return s
+	}
+	s.Primary, s.Local = primary, IsOwnAddress(primary.Addr())
 	return s
 }
 
 // IsOwnAddress reports whether a is an address of this machine.
 func IsOwnAddress(a netip.Addr) bool {
-	own, _ := net.InterfaceAddrs() // without them, only loopback is recognized
+	own, _ := net.InterfaceAddrs() // after an error, only loopback addresses are recognized
 	return a.IsLoopback() || slices.ContainsFunc(own, func(o net.Addr) bool {
 		n, is := o.(*net.IPNet)
 		return is && n.IP.Equal(a.AsSlice())
 	})
 }
 
-// withSettings returns a PostgreSQL connection string in which settings replace those that it has.
-// The values must need no quoting in the keyword form.
+// withSettings appends settings to the PostgreSQL connection string text, where they override earlier
+// settings of the same name. The values must need no quoting in the keyword form.
 func withSettings(text string, settings url.Values) string {
-	if text = strings.TrimSpace(text); !postgresURI.MatchString(text) {
+	text = strings.TrimSpace(text)
+	if !postgresURI.MatchString(text) {
 		for name := range settings {
 			text += " " + name + "=" + settings.Get(name)
 		}
@@ -94,7 +99,8 @@ func (d *DB) SetHosts(hosts []string) error {
 	return nil
 }
 
-// portableSetting matches the settings that mean the same on another machine, and sslrootcert.
+// portableSetting matches the settings of a connection string that loginURL copies. All mean the same
+// on another machine, except sslrootcert, which RemoteURL replaces with the file's content.
 var portableSetting = regexp.MustCompile(`(?:^|[?&\s])(sslmode|sslrootcert|channel_binding|require_auth|connect_timeout)\s*=\s*'?([^\s&']+)`)
 
 // loginURL returns a URL for another login at the servers of config. It has none of config's
@@ -118,19 +124,22 @@ func loginURL(config *pgx.ConnConfig, user *url.Userinfo, database string) (u ur
 	return url.URL{Scheme: "postgres", User: user, Host: strings.Join(slices.Compact(hosts), ","), Path: "/" + database, RawQuery: settings.Encode()}
 }
 
-// RemoteURL returns the URL at which another replica reaches a shared database as login. If this
-// process verifies the server with a file of certificates, rootCA is its content, and the URL
-// names no such file.
+// RemoteURL returns the URL with which another replica reaches the PostgreSQL database as login.
+// sameMachine says that the other replica runs on this machine, and so can use a local address. If
+// this process verifies the server with a file of CA certificates, rootCA is the content of that file,
+// and the URL omits its path.
 func (d *DB) RemoteURL(login, password string, sameMachine bool) (text, rootCA string, err error) {
 	m := d.engine.(*postgres).monitor
 	m.mu.Lock()
 	config := m.target
 	m.mu.Unlock()
-	if !sameMachine && slices.ContainsFunc(servers(&config.Config), func(s *pgconn.FallbackConfig) bool {
+	isLocal := func(s *pgconn.FallbackConfig) bool {
 		a, _ := netip.ParseAddr(s.Host)
 		return strings.HasPrefix(s.Host, "/") || s.Host == "localhost" || a.IsLoopback()
-	}) {
-		return "", "", fmt.Errorf("this replica reaches PostgreSQL at %s, which other machines cannot; put the server's address in MUSTER_STORE", config.Host)
+	}
+	if !sameMachine && slices.ContainsFunc(servers(&config.Config), isLocal) {
+		return "", "", fmt.Errorf("this replica reaches PostgreSQL at %s, which other machines cannot; "+
+			"put the server's address in MUSTER_STORE", config.Host)
 	}
 	u := loginURL(config, url.UserPassword(login, password), config.Database)
 	settings := u.Query()

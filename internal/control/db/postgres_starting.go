@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	// startingSessionsSQL selects the sessions that have logged in, but whose user is not shown
-	// yet. Each holds a lock on its database. $1 is empty, or an array that limits the process IDs.
+	// startingSessionsSQL selects the sessions that have logged in, but whose user pg_stat_activity
+	// does not show yet. They are found by the lock that each holds on its database. $1 is empty, or an
+	// array of the only process IDs to consider.
 	startingSessionsSQL = `(
 SELECT DISTINCT pid FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_database'::regclass
  AND ($1::text = '' OR pid = ANY (NULLIF($1::text, '')::int[]))
@@ -23,19 +24,23 @@ SELECT DISTINCT pid FROM pg_locks WHERE locktype = 'object' AND classid = 'pg_da
 	startingPolls = 30
 )
 
-// SettleStartingSessions waits for the sessions that are starting at a PostgreSQL server, and
-// terminates those that take seconds, whoever they belong to. Any client can hide in that state
-// for half an hour, with the option post_auth_delay. Call it between disabling a login and the
-// last search for its sessions.
+// SettleStartingSessions waits until the sessions that are now starting at a PostgreSQL server show
+// their user. It terminates any session that takes seconds to do so, whoever it belongs to, because a
+// client can hide in that state for half an hour with the option post_auth_delay. Call it after
+// disabling a login, and before the last search for that login's sessions.
 func SettleStartingSessions(ctx context.Context, queryRow func(sql, arg string) pgx.Row) error {
 	pids := ""
 	for i := range 2 * startingPolls {
-		// Also at first, because a session takes its lock a moment after it was authenticated.
+		// Sleep before the first query too, because a session takes its lock a moment after it was
+		// authenticated.
 		if err := ctxtime.Sleep(ctx, startingPollInterval); err != nil {
 			return err
 		}
-		if err := queryRow("SELECT coalesce(array_agg(pid)::text, '') FROM "+startingSessionsSQL, pids).Scan(&pids); err != nil || pids == "" {
+		if err := queryRow("SELECT coalesce(array_agg(pid)::text, '') FROM "+startingSessionsSQL, pids).Scan(&pids); err != nil {
 			return err
+		}
+		if pids == "" {
+			return nil
 		}
 		if i == startingPolls {
 			if err := queryRow("SELECT count(pg_terminate_backend(pid)) FROM "+startingSessionsSQL, pids).Scan(new(int)); err != nil {

@@ -6,8 +6,8 @@ package db
 // otherwise neither engine can tell that the index applies.
 type Query struct{ Name, Text string }
 
-// ForShare ends a SELECT whose rows no other transaction may change until this one ends. SQLite
-// does without it, because it has one writer at a time.
+// ForShare is appended to a SELECT to keep other transactions from changing the selected rows until
+// this transaction ends. It is removed for SQLite, which has one writer at a time.
 const ForShare = " FOR SHARE"
 
 // queries lists every statement, so that a test can prepare each on both engines.

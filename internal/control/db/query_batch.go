@@ -50,10 +50,12 @@ func ValuesList(n, columns int, casts ...string) string {
 // forEachBatch splits args into batches and calls run with each batch and its statement.
 func (m *BatchQuery) forEachBatch(columns int, args []any, run func(q *Query, args []any) error) error {
 	for i, n := range batchSizes {
-		for n *= columns; len(args) >= n; args = args[n:] {
-			if err := run(m[i], args[:n]); err != nil {
+		size := n * columns
+		for len(args) >= size {
+			if err := run(m[i], args[:size]); err != nil {
 				return err
 			}
+			args = args[size:]
 		}
 	}
 	return nil

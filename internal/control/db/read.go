@@ -12,15 +12,16 @@ import (
 )
 
 const (
-	// readTimeout is how long a read waits for a reader, and for a connected but unresponsive database.
-	// Nothing else would end the wait.
+	// readTimeout is how long a read waits for a free connection (a "reader"), and for a database that
+	// is connected but does not respond. Nothing else would end those waits.
 	readTimeout = 10 * time.Second
-	// MaxReadTime is how long a read may hold its reader.
+	// MaxReadTime is how long a read may hold its connection.
 	MaxReadTime = 30 * time.Second
 
-	// sqliteReaders is the number of connections with which anything may read from SQLite.
+	// sqliteReaders is the number of SQLite connections that any read may use.
 	sqliteReaders = 4
-	// ReservedReaders is the number of further connections, on both engines, that need WithPriority.
+	// ReservedReaders is the number of further connections, on both engines, that only reads with
+	// WithPriority may use.
 	ReservedReaders = 1
 )
 
@@ -32,7 +33,8 @@ func WithPriority(ctx context.Context) context.Context {
 	return context.WithValue(ctx, priorityKey{}, true)
 }
 
-// acquireReader waits for a free reader, until ctx ends or the time is reached.
+// acquireReader waits for the right to use a read connection. It fails when ctx ends or the time until
+// is reached.
 func (d *DB) acquireReader(ctx context.Context, until time.Time) (release func(), err error) {
 	var reserved chan struct{}
 	if ctx.Value(priorityKey{}) != nil {
@@ -52,10 +54,11 @@ func (d *DB) acquireReader(ctx context.Context, until time.Time) (release func()
 	}
 }
 
-// withReader calls use with a reader. Every read passes through it. use must return its connection
-// when its context ends, which it does with the caller's or after limit, unless that is 0. The
-// reader is free again at that moment, even if use is still computing. The database should have
-// responded by respondBy.
+// withReader reserves a read connection and calls use. Every read passes through it.
+//
+// The context of use ends with the caller's context, or after limit unless that is 0. At that moment
+// the reservation ends, even if use is still computing, so use must give up its connection then.
+// respondBy is the time by which the database should have responded.
 func (d *DB) withReader(caller context.Context, name string, limit time.Duration, use func(ctx context.Context, respondBy time.Time) error) error {
 	respondBy := time.Now().Add(readTimeout)
 	release, err := d.acquireReader(caller, respondBy)
@@ -78,7 +81,8 @@ func (d *DB) withReader(caller context.Context, name string, limit time.Duration
 
 var errHeldTooLong = errors.New("the read has held its reader for too long")
 
-// runOnceAtEnd calls f when ctx ends or end is called, whichever is first. end waits for f.
+// runOnceAtEnd calls f once: when ctx ends or when end is called, whichever is first. end returns only
+// after f has returned.
 func runOnceAtEnd(ctx context.Context, f func()) (end func()) {
 	once := sync.OnceFunc(f)
 	stop := safego.OnDone(ctx, once)
@@ -88,11 +92,13 @@ func runOnceAtEnd(ctx context.Context, f func()) (end func()) {
 	}
 }
 
-// Read runs f without a transaction. It is for a single statement: a commit can fall
-// between two, so use Snapshot for more. f should only copy rows; see Snapshot.
+// Read runs f without a transaction. It is meant for a single statement, because a commit can fall
+// between two statements; use Snapshot for more. f should only copy rows; see Snapshot.
 func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) error {
 	err := d.withReader(caller, name, d.maxReadTime, func(ctx context.Context, respondBy time.Time) error {
-		if d.engine.isShared() { // SQLite runs in this process, where a slow read is making progress
+		// Only PostgreSQL gets a deadline. SQLite runs in this process, so a slow read is making
+		// progress.
+		if d.engine.isShared() {
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithDeadline(ctx, respondBy)
 			defer cancel()
@@ -112,14 +118,16 @@ func (d *DB) Read(caller context.Context, name string, f func(*ReadTx) error) er
 	return d.publicReadError(caller, name, err)
 }
 
-// Snapshot runs f on a consistent snapshot of the database. Readers are few, so f should only copy rows,
-// and leave computing to its caller. The snapshot ends with ctx or after MaxReadTime, and then fails.
+// Snapshot runs f on a consistent snapshot of the database. There are few read connections, so f
+// should only copy rows, and leave computing to its caller. Snapshot fails when ctx ends or after
+// MaxReadTime.
 func (d *DB) Snapshot(ctx context.Context, name string, f func(*ReadTx) error) error {
 	return d.snapshot(ctx, name, d.maxReadTime, f)
 }
 
-// LongSnapshot is Snapshot without a time limit, for the planner and the status. Each makes one such read at a
-// time, and would never finish one on an overloaded replica if that had a limit.
+// LongSnapshot is Snapshot without a time limit, for the planner and the fleet status. Each of them
+// makes one such read at a time, and with a limit that read might never finish on an overloaded
+// replica.
 func (d *DB) LongSnapshot(ctx context.Context, name string, f func(*ReadTx) error) error {
 	return d.snapshot(ctx, name, 0, f)
 }
@@ -133,6 +141,8 @@ func (d *DB) snapshot(caller context.Context, name string, limit time.Duration, 
 	return d.publicReadError(caller, name, err)
 }
 
+// runSnapshot runs f in a read-only transaction. It fails if the transaction has not begun by
+// respondBy, and rolls the transaction back as soon as ctx ends.
 func (d *DB) runSnapshot(ctx context.Context, respondBy time.Time, f func(*ReadTx) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -147,29 +157,37 @@ func (d *DB) runSnapshot(ctx context.Context, respondBy time.Time, f func(*ReadT
 	if err != nil {
 		return err
 	}
+
+	// On SQLite, use the pool's prepared statements. A query that the pool has not prepared yet is
+	// prepared for this transaction only.
 	bound := map[*Query]*sql.Stmt{}
 	var unprepared []*Query
-	if err := f(&ReadTx{ctx: ctx, rows: func(q *Query, args []any) (*sql.Rows, error) {
+	queryRows := func(q *Query, args []any) (*sql.Rows, error) {
 		if d.engine.isShared() { // see preparedRead
 			return tx.QueryContext(ctx, q.Text, args...)
 		}
 		if bound[q] == nil {
 			if st, ok := d.readStmts.Load(q); ok {
 				bound[q] = tx.Stmt(st.(*sql.Stmt))
-			} else if st, err := tx.Prepare(d.engine.rewritePlaceholders(q.Text)); err != nil {
-				return nil, err
 			} else {
-				bound[q], unprepared = st, append(unprepared, q)
+				st, err := tx.Prepare(d.engine.rewritePlaceholders(q.Text))
+				if err != nil {
+					return nil, err
+				}
+				bound[q] = st
+				unprepared = append(unprepared, q)
 			}
 		}
 		return bound[q].QueryContext(ctx, args...)
-	}}); err != nil {
+	}
+	if err := f(&ReadTx{ctx: ctx, rows: queryRows}); err != nil {
 		return err
 	}
 	if err := tx.Commit(); err != nil {
 		return err
 	}
-	// Preparing takes a connection from the pool, so it could deadlock during the snapshot.
+	// Prepare the new queries for later snapshots. That takes another connection from the pool, so
+	// doing it during the transaction could deadlock.
 	for _, q := range unprepared {
 		d.preparedRead(ctx, q) // after an error, the next snapshot tries again
 	}

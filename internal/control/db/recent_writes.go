@@ -9,9 +9,9 @@ import (
 	"strings"
 )
 
-// This file records which rows each commit wrote, so that a cache of the fleet reads only those again.
-// The audit log cannot tell, because agents' reports are not audited. The keys are derived from the
-// statements, so that no writer can forget them.
+// This file records which rows each commit wrote, so that a cache of the fleet reads only those rows
+// again. The audit log cannot provide that, because agents' reports are not audited. The rows' keys
+// are derived from the SQL statements, so that no code that writes can forget to record them.
 
 // watchedTables lists the tables whose writes are recorded, with the columns that may identify their rows.
 var watchedTables = map[string][]string{
@@ -31,14 +31,18 @@ var watchedTables = map[string][]string{
 	"images":            nil,
 }
 
-// RecentKeys is about how many keys are kept. A reader that is further behind reads everything.
+// RecentKeys is about how many row keys the table recent_writes retains. A cache that is further
+// behind must read everything again.
 const RecentKeys = 50_000
 
-const pruneStep = 1000 // keys between two deletions
+// pruneStep is the number of row keys that are recorded between two deletions of old records.
+const pruneStep = 1000
 
 var (
 	addWriteQuery = Define("recent-writes/add", `
-INSERT INTO recent_writes (number, changed, row_keys) VALUES ((SELECT COALESCE(max(number), 0) FROM recent_writes) + $1, $2, $3) RETURNING number`)
+INSERT INTO recent_writes (number, changed, row_keys)
+VALUES ((SELECT COALESCE(max(number), 0) FROM recent_writes) + $1, $2, $3)
+RETURNING number`)
 	pruneWritesQuery   = Define("recent-writes/prune", `DELETE FROM recent_writes WHERE number < $1`)
 	writesFromQuery    = Define("recent-writes/from", `SELECT number, changed, row_keys FROM recent_writes WHERE number >= $1 ORDER BY number`)
 	lastWriteQuery     = Define("recent-writes/last", `SELECT number, row_keys FROM recent_writes WHERE number = (SELECT max(number) FROM recent_writes)`)
@@ -62,34 +66,40 @@ var (
 	innermostPattern = regexp.MustCompile(`\([^()]*\)`)
 )
 
-// findEffect recognizes an INSERT of values, and an UPDATE or DELETE whose condition begins with a key.
-// It assumes that any other write to a watched table concerns every row.
+// findEffect determines from a statement's SQL which rows of a watched table it writes. It recognizes
+// an INSERT with VALUES, and an UPDATE or DELETE whose condition begins with a key column. It assumes
+// that any other write to a watched table concerns every row.
 func findEffect(text string) writeEffect {
 	text = strings.Join(strings.Fields(text), " ")
 	write := writePattern.FindStringSubmatch(text)
 	if write == nil {
 		return writeEffect{}
 	}
-	keys, watched := watchedTables[write[2]]
+	verb, table := write[1], write[2]
+	keys, watched := watchedTables[table]
 	if !watched {
 		return writeEffect{}
 	}
-	e := writeEffect{table: write[2]}
-	if write[1] == "INSERT INTO" {
+	e := writeEffect{table: table}
+	if verb == "INSERT INTO" {
 		e.column, e.args = insertedKeys(text, keys)
 		return e
 	}
+	// Remove everything in parentheses, so that the WHERE clause of a subquery is not mistaken for the
+	// statement's own.
 	for innermostPattern.MatchString(text) {
 		text = innermostPattern.ReplaceAllString(text, "_")
 	}
-	if where := wherePattern.FindStringSubmatch(text); where != nil && slices.Contains(keys, where[1]) && !strings.Contains(text, " OR ") {
-		n, _ := strconv.Atoi(where[2]) // it has only digits
+	where := wherePattern.FindStringSubmatch(text)
+	if where != nil && slices.Contains(keys, where[1]) && !strings.Contains(text, " OR ") {
+		n, _ := strconv.Atoi(where[2]) // the pattern matches only digits
 		e.column, e.args = where[1], []int{n - 1}
 	}
 	return e
 }
 
-// insertedKeys returns the first of keys that an INSERT sets, and the arguments that it is set to.
+// insertedKeys returns the first of the key columns that the INSERT in text sets, and for each row the
+// index of the argument that holds that column's value. It returns "" if it cannot tell.
 func insertedKeys(text string, keys []string) (column string, args []int) {
 	insert := insertPattern.FindStringSubmatch(text)
 	if insert == nil {
@@ -106,8 +116,11 @@ func insertedKeys(text string, keys []string) (column string, args []int) {
 			return "", nil
 		}
 		number, isArg := strings.CutPrefix(values[slices.Index(columns, keys[k])], "$")
+		if !isArg {
+			return "", nil
+		}
 		n, err := strconv.Atoi(number)
-		if !isArg || err != nil {
+		if err != nil {
 			return "", nil
 		}
 		args = append(args, n-1)
@@ -115,8 +128,8 @@ func insertedKeys(text string, keys []string) (column string, args []int) {
 	return keys[k], args
 }
 
-// noteWrite records the rows that a statement writes. Those of a job that is rolled back stay
-// recorded, which only costs a read.
+// noteWrite records the keys of the rows that a statement writes. If the statement's job is rolled
+// back, the keys stay recorded, which only makes caches read those rows again.
 func (c *writeConn) noteWrite(q *Query, args []any) {
 	e, known := c.effects[q]
 	if !known {
@@ -129,21 +142,24 @@ func (c *writeConn) noteWrite(q *Query, args []any) {
 	if c.written == nil {
 		c.written = RowKeys{}
 	}
+	wholeTable := e.table + "."
 	if e.column == "" {
-		c.written[e.table+"."] = nil
+		c.written[wholeTable] = nil
 	}
 	name := e.table + "." + e.column
 	for _, i := range e.args {
 		if key, isText := args[i].(string); isText {
 			c.written[name] = append(c.written[name], key)
 		} else {
-			c.written[e.table+"."] = nil
+			c.written[wholeTable] = nil
 		}
 	}
 }
 
-// saveRecentWrite records a commit, unless it is bookkeeping in tables that are not watched. Writers
-// take turns, so the numbers follow the order of commits.
+// saveRecentWrite adds a row for the current commit to recent_writes. changed says that the commit is
+// more than bookkeeping; a commit that is not, and wrote no watched table, is left out. Each row's
+// number exceeds the previous number by its count of keys. Writers take turns, so the numbers follow
+// the order of commits.
 func saveRecentWrite(t *Tx, written RowKeys, changed bool) error {
 	if !changed && len(written) == 0 {
 		return nil
@@ -162,7 +178,8 @@ func saveRecentWrite(t *Tx, written RowKeys, changed bool) error {
 	if _, err := t.Get(addWriteQuery, []any{count, changed, string(text)}, &number); err != nil {
 		return err
 	}
-	if number > RecentKeys && number/pruneStep != (number-count)/pruneStep {
+	crossedStep := number/pruneStep != (number-count)/pruneStep
+	if number > RecentKeys && crossedStep {
 		_, err = t.Exec(pruneWritesQuery, number-RecentKeys)
 	}
 	return err
@@ -171,40 +188,50 @@ func saveRecentWrite(t *Tx, written RowKeys, changed bool) error {
 // A WriteMark identifies a commit. The zero value precedes all.
 type WriteMark struct {
 	Position int64
-	keys     string // tells it from a commit that got the same position after a failover
+	keys     string // distinguishes the commit from another that got the same position after a failover
 }
 
 // Writes describes the commits of all processes since a mark.
 type Writes struct {
-	Mark    WriteMark // the last of them
-	Unknown bool      // they are no longer recorded, so anything may have changed
-	Changed bool      // one of them was more than bookkeeping; see Tx.LastSeenOnly
+	Mark    WriteMark // the last commit
+	Unknown bool      // the commits are no longer recorded, so anything may have changed
+	Changed bool      // at least one commit was more than bookkeeping; see Tx.LastSeenOnly
 	Keys    RowKeys
 }
 
 // FindWritesAfter returns the commits that follow mark in r's snapshot.
 func FindWritesAfter(r *ReadTx, mark WriteMark) (w Writes, err error) {
 	var last WriteMark
-	if _, err := r.Get(lastWriteQuery, nil, &last.Position, &last.keys); err != nil || last == mark {
+	if _, err := r.Get(lastWriteQuery, nil, &last.Position, &last.keys); err != nil {
 		return Writes{Mark: last}, err
 	}
-	if w = (Writes{Mark: last, Unknown: true, Keys: RowKeys{}}); mark.Position == 0 || last.Position-mark.Position > RecentKeys {
+	if last == mark {
+		return Writes{Mark: last}, nil
+	}
+	w = Writes{Mark: last, Unknown: true, Keys: RowKeys{}}
+	if mark.Position == 0 || last.Position-mark.Position > RecentKeys {
 		return w, nil
 	}
 	err = r.Each(writesFromQuery, []any{mark.Position}, func(scan Scan) error {
 		var row WriteMark
 		var changed bool
-		if err := scan(&row.Position, &changed, &row.keys); err != nil || w.Unknown {
-			w.Unknown = row != mark
+		if err := scan(&row.Position, &changed, &row.keys); err != nil {
 			return err
 		}
+		if w.Unknown {
+			// The record is complete only if it still has the commit of mark, which is the first row.
+			w.Unknown = row != mark
+			return nil
+		}
 		var written RowKeys
-		err := json.Unmarshal([]byte(row.keys), &written)
+		if err := json.Unmarshal([]byte(row.keys), &written); err != nil {
+			return err
+		}
 		for name, keys := range written {
 			w.Keys[name] = append(w.Keys[name], keys...)
 		}
 		w.Changed = w.Changed || changed
-		return err
+		return nil
 	})
 	return w, err
 }

@@ -87,6 +87,7 @@ func (s *rowScanner) scan(dest ...any) error {
 	return s.rows.Scan(s.dest...)
 }
 
+// add appends a destination for the next column. It wraps a time, which is stored as microseconds.
 func (s *rowScanner) add(dest any) {
 	switch d := dest.(type) {
 	case *time.Time:
@@ -97,13 +98,15 @@ func (s *rowScanner) add(dest any) {
 	s.dest = append(s.dest, dest)
 }
 
+// addFields appends the fields of the struct row as the destinations of all remaining columns.
 func (s *rowScanner) addFields(row reflect.Value) error {
 	if s.rowType != row.Type() {
 		columns, err := s.rows.Columns()
 		if err != nil {
 			return err
 		}
-		s.fields, err = matchFields(row.Type(), columns[min(len(s.dest), len(columns)):])
+		taken := min(len(s.dest), len(columns))
+		s.fields, err = matchFields(row.Type(), columns[taken:])
 		if err != nil {
 			return err
 		}
@@ -162,7 +165,8 @@ func matchFields(row reflect.Type, columns []string) ([]field, error) {
 	return fields, nil
 }
 
-// isComposite reports whether t has parts, so that a column can hold it only as JSON.
+// isComposite reports whether t is, or points to, a struct, map or slice that a column can hold only
+// as JSON. time.Time and []byte are stored directly.
 func isComposite(t reflect.Type) bool {
 	switch t.Kind() {
 	case reflect.Pointer:

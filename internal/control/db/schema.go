@@ -35,8 +35,8 @@ func without(all, some []int64) []int64 {
 	return slices.DeleteFunc(slices.Clone(all), func(v int64) bool { return slices.Contains(some, v) })
 }
 
-// CheckMigrations reports whether applied is the schema of this version. It returns an error
-// if the schema is newer, or too old to be migrated.
+// CheckMigrations reports whether applied lists exactly the migrations of this program. It returns an
+// error if the schema is newer, or too old to be migrated.
 func CheckMigrations(applied []int64) (current bool, err error) {
 	known := knownMigrations
 	if len(applied) > 0 && slices.Max(applied) < known[0] {
@@ -54,7 +54,7 @@ func CheckMigrations(applied []int64) (current bool, err error) {
 // An OlderSchemaError reports that a database lacks some of this program's migrations.
 type OlderSchemaError struct {
 	Version int64 // the database's newest migration
-	Known   int64 // this program's
+	Known   int64 // this program's newest migration
 }
 
 func (e *OlderSchemaError) Error() string {
@@ -62,35 +62,49 @@ func (e *OlderSchemaError) Error() string {
 		"run this command with the older musterd, or first start the new one as a server, which migrates the database", e.Version, e.Known)
 }
 
-// checkOpenable refuses a database that CheckMigrations refuses, one between Import and
-// FinishImport unless mode is openImporting, and an older one if mode is openCurrent.
+// checkOpenable returns an error if the database must not be opened: if a restore is incomplete,
+// unless mode is openImporting; if CheckMigrations refuses its schema; or if it needs a migration and
+// mode is openCurrent.
 func (d *DB) checkOpenable(ctx context.Context, mode openMode) error {
 	tables, err := d.listTables(ctx, d.readPool)
+	if err != nil {
+		return err
+	}
 	if mode != openImporting && slices.Contains(tables, importMarker) {
 		return ErrIncompleteRestore
 	}
-	if err != nil || !slices.Contains(tables, goose.DefaultTablename) {
-		return err
+	if !slices.Contains(tables, goose.DefaultTablename) {
+		return nil // the database is new
 	}
 	applied, err := appliedMigrations(ctx, d.readPool)
-	if err != nil || len(applied) == 0 {
+	if err != nil {
 		return err
 	}
+	if len(applied) == 0 {
+		return nil
+	}
 	current, err := CheckMigrations(applied)
-	if err == nil && !current && mode == openCurrent {
+	if err != nil {
+		return err
+	}
+	if !current && mode == openCurrent {
 		return &OlderSchemaError{Version: slices.Max(applied), Known: slices.Max(knownMigrations)}
 	}
-	return err
+	return nil
 }
 
-// Open applies every known migration, so one that is applied later is both unknown and the last.
+// lastMigrationQuery selects the migration that was applied last. That is enough to notice a newer
+// musterd: Open has applied every known migration, so any migration applied afterward is unknown.
 var lastMigrationQuery = Define("schema/last", `SELECT version_id FROM goose_db_version WHERE id = (SELECT max(id) FROM goose_db_version)`)
 
 // checkSchema fails if a newer musterd has migrated the open database. The failure is permanent.
 func (d *DB) checkSchema(from Querier) error {
 	var last int64
-	if _, err := from.Get(lastMigrationQuery, nil, &last); err != nil || slices.Contains(knownMigrations, last) {
+	if _, err := from.Get(lastMigrationQuery, nil, &last); err != nil {
 		return err
+	}
+	if slices.Contains(knownMigrations, last) {
+		return nil
 	}
 	if d.newerSchema.Swap(last) == 0 {
 		d.log.Error("a newer musterd has migrated the database; this one refuses all requests until it is upgraded and restarted",

@@ -5,7 +5,7 @@ import (
 	"reflect"
 )
 
-// Select returns the rows that q selects, or nil if there are none. Row describes T.
+// Select returns the rows that q selects, or nil if there are none. Each row is read into a T by Row.
 func Select[T any](from Querier, q *Query, args ...any) ([]T, error) {
 	return Collect(from, q, args, Row[T])
 }
@@ -20,8 +20,8 @@ func QueryRows[T any](ctx context.Context, d *DB, name string, q *Query, args ..
 	return Load(ctx, d.Read, name, func(r *ReadTx) ([]T, error) { return Select[T](r, q, args...) })
 }
 
-// Row reads a row into a T. A struct is filled by the rules of Fields. Any other type, and a time,
-// takes the only column.
+// Row reads a row into a T. A struct is filled by the rules of Fields. For any other type, and for
+// time.Time, the row must have a single column.
 func Row[T any](scan Scan) (row T, err error) {
 	var dest any = &row
 	if t := reflect.TypeFor[T](); t.Kind() == reflect.Struct && isComposite(t) {
@@ -37,7 +37,8 @@ func Document[T any](scan Scan) (document T, err error) {
 	return document, err
 }
 
-// Collect is Select for rows that need more than Row does. scanRow reads one.
+// Collect is like Select, but reads each row with scanRow. It is for rows that Row cannot read, such
+// as those with derived fields.
 func Collect[T any](from Querier, q *Query, args []any, scanRow func(Scan) (T, error)) (all []T, err error) {
 	err = from.Each(q, args, func(scan Scan) error {
 		row, err := scanRow(scan)
@@ -59,7 +60,8 @@ func CollectOne[T any](from Querier, q *Query, args []any, scanRow func(Scan) (T
 	return all[0], true, err
 }
 
-// Map returns the rows of a query by their first column. The other columns are a V, as for Row.
+// Map returns the rows of a query, keyed by their first column. Row reads the remaining columns into a
+// V.
 func Map[K comparable, V any](from Querier, q *Query, args ...any) (map[K]V, error) {
 	all := map[K]V{}
 	return all, from.Each(q, args, func(scan Scan) error {
@@ -70,7 +72,8 @@ func Map[K comparable, V any](from Querier, q *Query, args ...any) (map[K]V, err
 	})
 }
 
-// WithColumns returns a Scan for the columns that follow the first ones, which it copies to dest.
+// WithColumns returns a Scan that copies the first columns of a row to dest, and the remaining columns
+// to its own arguments.
 func WithColumns(scan Scan, dest ...any) Scan {
 	return func(rest ...any) error { return scan(append(dest, rest...)...) }
 }

@@ -17,8 +17,8 @@ type CommitStats struct {
 	Audited []api.AuditEntry
 }
 
-// OnCommit has f called after every group commit, before the callers of Write return. It
-// must be called before there are concurrent writes, and f must not block.
+// OnCommit registers f to be called after every group commit, before the callers of Write return. Call
+// OnCommit before there are concurrent writes. f must not block.
 func (d *DB) OnCommit(f func(CommitStats)) { d.onCommit = f }
 
 // PendingWrites returns the number of write transactions that are queued or running.

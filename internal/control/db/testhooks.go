@@ -40,7 +40,8 @@ func (d *DB) IsUniqueViolation(err error) bool { return d.engine.classifyError(e
 // Queries returns every statement defined by the linked packages. It is for tests.
 func Queries() []*Query { return slices.Clone(queries) }
 
-// WritesUnknownRows reports whether q makes the caches of the fleet read every node. It is for tests.
+// WritesUnknownRows reports whether q writes a watched table in a way that does not reveal which rows,
+// so that the caches of the fleet must read every node again. It is for tests.
 func WritesUnknownRows(q *Query) bool {
 	e := findEffect(q.Text)
 	return e.table != "" && e.column == ""
@@ -64,8 +65,9 @@ func WithMigrator(ctx context.Context, url string, f func(*goose.Provider, *sql.
 	}
 	defer d.closePools()
 	p, err := newMigrator(d.writePool, d.engine)
-	if err == nil {
-		f(p, d.writePool)
+	if err != nil {
+		return err
 	}
-	return err
+	f(p, d.writePool)
+	return nil
 }

@@ -12,14 +12,15 @@ func Micros(t time.Time) int64 { return t.UnixMicro() }
 // FromMicros converts a stored time to UTC.
 func FromMicros(n int64) time.Time { return time.UnixMicro(n).UTC() }
 
-// ClockOffset returns how far the clock now is ahead of the PostgreSQL server's. It fails with
-// SQLite.
+// ClockOffset returns how far the clock that now reads is ahead of the PostgreSQL server's clock. It
+// fails with SQLite.
 func (d *DB) ClockOffset(caller context.Context, now func() time.Time) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(caller, readTimeout)
 	defer cancel()
 	var offset time.Duration
 	err := d.retryRead(ctx, func() error {
-		conn, err := d.readPool.Conn(ctx) // first, so that waiting for it is not measured
+		// Get the connection first, so that the wait for it is not part of the measurement.
+		conn, err := d.readPool.Conn(ctx)
 		if err != nil {
 			return err
 		}
@@ -27,7 +28,8 @@ func (d *DB) ClockOffset(caller context.Context, now func() time.Time) (time.Dur
 		var server time.Time
 		before := now()
 		err = conn.QueryRowContext(ctx, "SELECT clock_timestamp()").Scan(&server)
-		offset = before.Add(now().Sub(before) / 2).Sub(server)
+		midpoint := before.Add(now().Sub(before) / 2)
+		offset = midpoint.Sub(server)
 		return err
 	})
 	return offset, d.publicReadError(caller, "reading the database's clock", err)

@@ -18,7 +18,7 @@ import (
 type writeConn struct {
 	db       *DB
 	conn     *conn
-	seen     Position    // the newest that this process had seen when the transaction began
+	seen     Position    // the newest audit position that this process had seen when the transaction began
 	firstErr error       // first database error; once set, the transaction is lost
 	timeout  *time.Timer // cancels the transaction's jobs; nil before they begin
 
@@ -28,13 +28,14 @@ type writeConn struct {
 
 // recordError records the first database error and returns err.
 func (c *writeConn) recordError(err error) error {
-	if err != nil && c.firstErr == nil {
+	if c.firstErr == nil {
 		c.firstErr = err
 	}
 	return err
 }
 
-// beginStatement restarts the time limit. It is also where a test may simulate a crash.
+// beginStatement restarts the jobTimeout timer before a statement. It also lets a test simulate a
+// crash at that point; see InjectFault.
 func (c *writeConn) beginStatement(name string) error {
 	if c.timeout != nil {
 		c.timeout.Reset(c.db.jobTimeout)
@@ -101,7 +102,7 @@ func (c *writeConn) queryRows(ctx context.Context, q *Query, args []any) (*sql.R
 	if err := c.beginStatement(q.Name); err != nil {
 		return nil, err
 	}
-	c.noteWrite(q, args) // it may have a RETURNING clause
+	c.noteWrite(q, args) // a query can be a write with a RETURNING clause
 	r, err := c.conn.queryRows(ctx, q, args)
 	return r, c.recordError(err)
 }
@@ -122,9 +123,9 @@ type Tx struct {
 	auditHead    auditHead
 	audited      []api.AuditEntry
 	wrote        bool
-	ChangedRows  int64 // by Exec so far
+	ChangedRows  int64 // the number of rows that Exec has changed so far
 	LastSeenOnly bool  // only last-seen times or similar bookkeeping were written; see ChangeCount
-	Essential    bool  // it is committed on a full disk too, whoever the caller is
+	Essential    bool  // commit the transaction even on a full disk, whoever the caller is
 }
 
 // Exec runs a statement and returns the number of rows it changed.
@@ -139,10 +140,13 @@ func (t *Tx) Exec(q *Query, args ...any) (int64, error) {
 // matches, another process changed it and the transaction is retried.
 func (t *Tx) UpdateOne(q *Query, args ...any) error {
 	n, err := t.Exec(q, args...)
-	if err == nil && n != 1 {
+	if err != nil {
+		return err
+	}
+	if n != 1 {
 		return t.LostRace()
 	}
-	return err
+	return nil
 }
 
 // LostRace aborts the transaction because another process changed a row that it
@@ -250,9 +254,10 @@ func (r *ReadTx) Each(q *Query, args []any, f func(scan Scan) error) error {
 	})
 }
 
-// WriteHint runs one statement on a shared database at once, without queueing for the writer or
-// the write lock, and reports whether it changed a row. It is for a table that only spares replicas
-// duplicate work: nothing audits it or wakes for it, and no transaction may use it.
+// WriteHint runs one statement on a shared database at once, without queueing for the writer or the
+// write lock, and reports whether it changed a row. Use it only for a table whose sole purpose is to
+// spare replicas duplicate work: the write is not audited and wakes no waiters, and no transaction may
+// use that table.
 func (d *DB) WriteHint(caller context.Context, name string, q *Query, args ...any) (changed bool, err error) {
 	args, err = storedArgs(args)
 	if err != nil {
@@ -280,8 +285,12 @@ func (d *DB) retryRead(ctx context.Context, f func() error) error {
 	}
 	err := f()
 	for range 3 {
-		if err == nil || d.engine.classifyError(err) != unavailable || ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) {
-			break
+		if err == nil {
+			return nil
+		}
+		isOutOfTime := ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded)
+		if isOutOfTime || d.engine.classifyError(err) != unavailable {
+			return err
 		}
 		err = f()
 	}
@@ -302,8 +311,9 @@ func (d *DB) publicReadError(ctx context.Context, name string, err error) error 
 
 var errReadTimeout = fmt.Errorf("no response within %s: %w", readTimeout, driver.ErrBadConn)
 
-// preparedRead returns q as a statement of SQLite's read pool. The PostgreSQL driver caches
-// statements itself, whereas database/sql would prepare and deallocate one for every use.
+// preparedRead returns q as a prepared statement of the read pool. It is used only with SQLite. The
+// PostgreSQL driver caches statements itself, and going through database/sql would prepare and
+// deallocate the statement for every use.
 func (d *DB) preparedRead(ctx context.Context, q *Query) (*sql.Stmt, error) {
 	if st, ok := d.readStmts.Load(q); ok {
 		return st.(*sql.Stmt), nil
@@ -319,7 +329,8 @@ func (d *DB) preparedRead(ctx context.Context, q *Query) (*sql.Stmt, error) {
 	return st, nil
 }
 
-// Load returns the result of f, which it calls through read: a DB's Read or Snapshot.
+// Load calls f within a read and returns f's result. read is a DB's Read or Snapshot method, and name
+// describes the operation in errors.
 func Load[T any](
 	ctx context.Context, read func(context.Context, string, func(*ReadTx) error) error, name string, f func(*ReadTx) (T, error),
 ) (v T, err error) {

@@ -21,11 +21,12 @@ const (
 	maxBatchJobs      = 64 // maximum transactions per commit
 	maxCommitAttempts = 12 // maximum attempts after conflicts with another process
 
-	// maxBatchTime is how long a batch starts further jobs. The rest form the next batch, so that
-	// slow jobs neither use up the time of later ones nor keep the write lock from other replicas.
+	// maxBatchTime is the time after which a batch starts no further jobs. The remaining jobs form the
+	// next batch, so that slow jobs do not keep the write lock from other replicas or use up the time
+	// of later jobs.
 	maxBatchTime = 2 * time.Second
-	// jobTimeout is the time that each statement of a job is allowed, and so are the start and the end of a
-	// batch. A job as a whole has no limit, or a large plan would never commit on a slow machine.
+	// jobTimeout limits each statement of a job, and also the start and the end of a batch. A job as a
+	// whole has no limit, because a large plan would then never commit on a slow machine.
 	jobTimeout = 30 * time.Second
 	// lockTimeout limits each wait for a lock on PostgreSQL. A frozen replica loses its locks much
 	// sooner; see stalledAfter.
@@ -61,7 +62,7 @@ type job struct {
 	err  error
 	done chan struct{}
 
-	timedOut bool // it exceeded jobTimeout, and its batch is run again without it
+	timedOut bool // a statement exceeded jobTimeout, so the batch is run again without this job
 }
 
 func newGroupWriter(d *DB) *groupWriter {
@@ -101,6 +102,7 @@ func (d *DB) Write(ctx context.Context, name string, now time.Time, by api.Calle
 	case <-j.done:
 		return j.err
 	case <-d.writer.stopped:
+		// The writer may have completed the job just before it stopped.
 		select {
 		case <-j.done:
 			return j.err
@@ -112,7 +114,8 @@ func (d *DB) Write(ctx context.Context, name string, now time.Time, by api.Calle
 
 type skipKey struct{}
 
-// SkipDryRunsIf returns a context in which a dry run passes without its transaction, if skips returns true.
+// SkipDryRunsIf returns a context in which Write ends a dry run successfully without running its
+// transaction, whenever skips returns true.
 func SkipDryRunsIf(ctx context.Context, skips func() bool) context.Context {
 	return context.WithValue(ctx, skipKey{}, skips)
 }
@@ -121,6 +124,8 @@ func errClosed() error {
 	return api.Problemf(api.CodeUnavailable, "the control plane is shutting down; try again")
 }
 
+// loop commits the queued jobs in batches. When the writer is closed, it finishes the jobs that are
+// already queued.
 func (l *groupWriter) loop() {
 	defer close(l.stopped)
 	defer l.discardConn()
@@ -157,7 +162,8 @@ func (l *groupWriter) nextBatch(first *job) []*job {
 	return batch
 }
 
-// runSafely is runBatch, and keeps a panic outside the jobs from leaving the write lock held or a caller waiting.
+// runSafely calls runBatch and recovers from a panic in the writer's own code. It then releases the
+// write lock and fails the unfinished jobs, so that no caller waits forever.
 func (l *groupWriter) runSafely(batch []*job) {
 	err := safego.Do(func() { l.runBatch(batch) })
 	if err == nil {
@@ -182,7 +188,8 @@ func (l *groupWriter) runBatch(batch []*job) {
 		began := time.Now()
 		l.stats = CommitStats{}
 		part, err := l.commitWithRetry(batch)
-		if batch = batch[len(part):]; err != nil && len(part) > 1 && l.mayBeOneJob(err) {
+		batch = batch[len(part):]
+		if err != nil && len(part) > 1 && l.mayBeOneJob(err) {
 			// One job may have caused the failure, so run each on its own.
 			for _, j := range part {
 				l.runBatch([]*job{j})
@@ -196,7 +203,10 @@ func (l *groupWriter) runBatch(batch []*job) {
 
 // complete reports the result of a commit to its jobs and to the observers.
 func (l *groupWriter) complete(batch []*job, err error) {
-	l.stats.Failed = err != nil || slices.ContainsFunc(batch, func(j *job) bool { return j.timedOut })
+	l.stats.Failed = slices.ContainsFunc(batch, func(j *job) bool { return j.timedOut })
+	if err != nil {
+		l.stats.Failed = true
+	}
 	l.db.lastWriteFailed.Store(l.stats.Failed)
 	if l.db.onCommit != nil {
 		if err == nil {
@@ -209,30 +219,36 @@ func (l *groupWriter) complete(batch []*job, err error) {
 	if !onlyRefusals(len(batch), l.audited) {
 		l.db.feed.wakeAll()
 	}
-	if err != nil || len(l.audited) > 0 { // a commit that failed may still have happened
+	if err != nil {
+		l.db.commits.wakeAll() // a commit that reported an error may still have happened
+	} else if len(l.audited) > 0 {
 		l.db.commits.wakeAll()
 	}
 	for _, j := range batch {
 		if err != nil {
-			j.err = l.db.problemFor(j.name, err) // a deadline is jobTimeout here, never the caller's
+			// Unlike publicError, problemFor also converts an exceeded deadline. Here that is always the
+			// writer's own timeout, and never the caller's.
+			j.err = l.db.problemFor(j.name, err)
 		}
 		close(j.done)
 	}
 }
 
-// mayBeOneJob reports whether a batch that failed with err should be run again job by job. After
-// a commit with an unknown outcome, that could make each change twice. During an outage or behind
-// a lock, each job would wait for its own timeout.
+// mayBeOneJob reports whether a single job may have caused err, so that the failed batch should be run
+// again job by job. That is wrong after a commit with an unknown outcome, because each change could be
+// made twice. It is also wrong during an outage or behind a lock, because each job would wait for its
+// own timeout.
 func (l *groupWriter) mayBeOneJob(err error) bool {
 	if errors.Is(err, ErrInjectedCrash) || errors.Is(err, errCommitUnknown) {
 		return false
 	}
 	class := l.db.engine.classifyError(err)
-	return !l.db.engine.isShared() || class != unavailable && class != busy
+	return !l.db.engine.isShared() || (class != unavailable && class != busy)
 }
 
-// commitWithRetry commits the first jobs of a batch, usually all, and returns those that the result
-// applies to. It retries on conflicts, and reconnects once if the connection fails before the commit.
+// commitWithRetry commits as many jobs of a batch as fit in maxBatchTime, usually all, and returns
+// those jobs; err applies to all of them. It retries on conflicts, and reconnects once if the
+// connection fails before the commit.
 func (l *groupWriter) commitWithRetry(batch []*job) (part []*job, err error) {
 	reconnected := false
 	for try := 1; ; try++ {
@@ -241,13 +257,15 @@ func (l *groupWriter) commitWithRetry(batch []*job) (part []*job, err error) {
 			return part, nil
 		}
 		l.starved = l.db.IsDiskFull()
-		switch f := l.db.engine.classifyError(err); {
-		case err == errSlowJob: // the next attempt leaves it out
-		case (f == retryable || f == uniqueViolation) && try < maxCommitAttempts:
+		switch class := l.db.engine.classifyError(err); {
+		case err == errSlowJob:
+		// The next attempt leaves the slow job out.
+		case (class == retryable || class == uniqueViolation) && try < maxCommitAttempts:
 			l.stats.Retries++
 			time.Sleep(rand.N(backoff.Delay(time.Millisecond, 64*time.Millisecond, try)))
-		case f == outOfSpace && try < maxFullAttempts && l.starved: // the next attempt uses the emergency room
-		case f == unavailable && !outcomeUnknown && !reconnected:
+		case class == outOfSpace && try < maxFullAttempts && l.starved:
+		// The next attempt frees a piece of the ballast; see makeRoom.
+		case class == unavailable && !outcomeUnknown && !reconnected:
 			reconnected = true
 		case outcomeUnknown:
 			return part, fmt.Errorf("%w: %w", errCommitUnknown, err)
@@ -264,9 +282,9 @@ var (
 	errSlowJob       = errors.New("a job in the batch exceeded its time limit")
 )
 
-// tryCommit runs the first jobs of a batch in one database transaction, optionally with a savepoint
-// per job, and returns those that the result applies to. After an error nothing was committed,
-// unless the outcome is unknown.
+// tryCommit runs as many jobs of a batch as fit in maxBatchTime in one database transaction, and
+// returns those jobs. With savepoints, a job that fails is rolled back alone. After an error nothing
+// was committed, unless outcomeUnknown is set.
 func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, outcomeUnknown bool, err error) {
 	defer func() {
 		if err != nil && !l.rollBackConflict(err) {
@@ -274,7 +292,9 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, out
 		}
 	}()
 	l.audited = l.audited[:0]
-	began := time.Now() // the session can be ended before begin returns
+	// Start timing before begin, because another replica can end a stalled session before begin
+	// returns.
+	began := time.Now()
 	defer func() { l.slow = time.Since(began) >= stalledAfter }()
 	if err = l.begin(); err != nil {
 		return batch, false, err
@@ -300,19 +320,25 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, out
 		}
 		t := &Tx{ctx: ctx, conn: c, Now: j.now.UTC().Truncate(time.Microsecond), Caller: j.by, auditHead: chain}
 		t.Cause.Reason = api.ReasonOf(j.ctx)
-		if err = l.runJob(t, j, savepoints, len(batch) == 1); err == errPartialJob {
+		err = l.runJob(t, j, savepoints, len(batch) == 1)
+		if err == errPartialJob {
+			// The failed job's writes cannot be undone alone, so start over with a savepoint for each job.
 			if err = c.execSimple(ctx, "ROLLBACK"); err == nil {
 				return l.tryCommit(batch, true)
 			}
 		}
 		if err != nil && ctx.Err() != nil && l.db.engine.isShared() { // SQLite's statements have no time limit
-			j.timedOut, j.err, err = true, l.db.problemFor(j.name, context.DeadlineExceeded), errSlowJob
+			j.timedOut = true
+			j.err = l.db.problemFor(j.name, context.DeadlineExceeded)
+			return batch, false, errSlowJob
 		}
 		if err != nil {
 			return batch, false, err
 		}
 		if j.err == nil {
-			chain, wrote, changed = t.auditHead, wrote || t.wrote, changed || t.wrote && !t.LastSeenOnly
+			chain = t.auditHead
+			wrote = wrote || t.wrote
+			changed = changed || (t.wrote && !t.LastSeenOnly)
 			l.audited = append(l.audited, t.audited...)
 		}
 	}
@@ -336,15 +362,18 @@ func (l *groupWriter) begin() error {
 		l.conn = &writeConn{db: l.db, conn: c, effects: map[*Query]writeEffect{}}
 	}
 	c, asked := l.conn, time.Now()
-	c.seen, c.written, c.timeout = l.db.history.position(), nil, nil
+	c.seen = l.db.history.position()
+	c.written, c.timeout = nil, nil
 	err := c.execSimple(ctx, l.db.engine.beginWriteSQL(l.slow))
-	if l.stats.Waited += time.Since(asked); err != nil {
+	l.stats.Waited += time.Since(asked)
+	if err != nil {
 		return err
 	}
 	return l.db.checkSchema(&Tx{ctx: ctx, conn: c})
 }
 
-// end commits the transaction, or rolls it back if no job wrote.
+// end commits the transaction, or rolls it back if no job wrote. chain is the new head of the audit
+// log, and changed says that a job wrote more than bookkeeping.
 func (l *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown bool, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
@@ -380,7 +409,8 @@ func (l *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown 
 	return false, nil
 }
 
-// runJob runs one job. A returned error fails the whole batch.
+// runJob runs one job and stores the job's own error in j.err. An error that runJob returns fails the
+// whole batch.
 func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 	if savepoints {
 		if err := t.conn.execSimple(t.ctx, "SAVEPOINT job"); err != nil {
@@ -391,11 +421,14 @@ func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 	if t.conn.firstErr != nil {
 		return t.conn.firstErr
 	}
-	if err == nil && l.disk.full && t.wrote {
-		err = t.checkEssential()
-	}
-	if err != nil && t.wrote && !savepoints && !onlyJob {
-		return errPartialJob
+	if t.wrote {
+		if l.disk.full {
+			err = cmp.Or(err, t.checkEssential())
+		}
+		canRollBackAlone := savepoints || onlyJob
+		if err != nil && !canRollBackAlone {
+			return errPartialJob
+		}
 	}
 	j.err = l.db.publicError(j.name, err)
 	if !savepoints {
@@ -409,8 +442,9 @@ func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 	return t.conn.execSimple(t.ctx, "RELEASE SAVEPOINT job")
 }
 
-// rollBackConflict rolls back after a conflict with another process, and reports whether it
-// did. A new connection would have to prepare every statement again.
+// rollBackConflict rolls the transaction back if cause is a conflict with another process, and reports
+// whether it did. That keeps the connection usable; a new connection would have to prepare every
+// statement again.
 func (l *groupWriter) rollBackConflict(cause error) bool {
 	if l.conn == nil || !l.db.engine.isShared() || l.db.engine.classifyError(cause) != retryable {
 		return false
@@ -428,7 +462,8 @@ func (l *groupWriter) discardConn() {
 	}
 }
 
-// publicError is problemFor for an error that may come from the caller's context, which it keeps.
+// publicError is like problemFor, but returns a context's cancellation or deadline error unchanged,
+// because that context may be the caller's.
 func (d *DB) publicError(name string, err error) error {
 	if (errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)) && !isConnectError(err) {
 		return err
@@ -439,21 +474,25 @@ func (d *DB) publicError(name string, err error) error {
 // problemFor converts a database error into one that is safe to show to callers, and logs
 // the cause.
 func (d *DB) problemFor(name string, err error) error {
+	if err == nil {
+		return nil
+	}
 	var p *api.Problem
-	if err == nil || errors.As(err, &p) || errors.Is(err, api.ErrDryRun) || errors.Is(err, ErrInjectedCrash) {
+	if errors.As(err, &p) || errors.Is(err, api.ErrDryRun) || errors.Is(err, ErrInjectedCrash) {
 		return err
 	}
 	d.log.Error("database operation failed", "operation", name, "cause", err.Error())
-	switch f := d.engine.classifyError(err); {
+	switch class := d.engine.classifyError(err); {
 	case errors.Is(err, errCommitUnknown):
-		p = api.Problemf(api.CodeUnavailable, "the database connection was lost during the commit, so the change may or may not have happened; check the current state, then try again")
+		p = api.Problemf(api.CodeUnavailable, "the database connection was lost during the commit, "+
+			"so the change may or may not have happened; check the current state, then try again")
 	case errors.Is(err, errFileReplaced):
 		p = api.Problemf(api.CodeUnavailable, "%v; nothing was changed: restore the file, or restart musterd to use the new one", errFileReplaced)
-	case f == outOfSpace:
+	case class == outOfSpace:
 		p = api.Problemf(api.CodeUnavailable, "the database is out of space; nothing was changed: free disk space on its host, then try again")
-	case f == unavailable:
+	case class == unavailable:
 		p = api.Problemf(api.CodeUnavailable, "the database is not responding; nothing was changed: try again")
-	case f == busy || f == retryable || f == uniqueViolation:
+	case class == busy || class == retryable || class == uniqueViolation:
 		p = api.Problemf(api.CodeUnavailable, "the database is busy with other writers; nothing was changed: try again")
 	default:
 		return api.Problemf(api.CodeInternal, "%s failed with an internal error; nothing was changed: see the musterd log for the cause", name)

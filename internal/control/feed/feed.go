@@ -37,8 +37,9 @@ func NewWatcher(d *db.DB, log *slog.Logger) *Watcher {
 	return &Watcher{db: d, log: log, waiting: map[string]map[chan struct{}]struct{}{}}
 }
 
-// Observe has f called after every read of the feed, with the new entries, if any, and before their
-// subjects are woken. Observers run in the order in which they were added, which must precede any use of w.
+// Observe registers f to be called after every read of the feed, with the new entries, if any. f runs
+// before the subscribers of those entries are woken. Observers run in the order in which they were
+// added, and must all be added before w is used.
 func (w *Watcher) Observe(f func(context.Context, []api.AuditEntry)) {
 	w.observers = append(w.observers, f)
 }
@@ -60,7 +61,8 @@ func (w *Watcher) Retain(ctx context.Context) (release func(), err error) {
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if w.users--; w.users == 0 {
+		w.users--
+		if w.users == 0 {
 			w.stop()
 		}
 	}, nil
@@ -71,7 +73,7 @@ const anySubject = ""
 
 // WaitUntil calls check now and after each change to subject, until check returns true
 // or an error. Reaching the timeout or the end of ctx is not an error.
-func (w *Watcher) WaitUntil(ctx context.Context, subject string, wait time.Duration, check func() (content bool, err error)) error {
+func (w *Watcher) WaitUntil(ctx context.Context, subject string, wait time.Duration, check func() (done bool, err error)) error {
 	if wait <= 0 {
 		_, err := check()
 		return err
@@ -83,8 +85,12 @@ func (w *Watcher) WaitUntil(ctx context.Context, subject string, wait time.Durat
 	defer leave()
 	timeout := time.After(wait)
 	for {
-		if content, err := check(); content || err != nil {
+		done, err := check()
+		if err != nil {
 			return err
+		}
+		if done {
+			return nil
 		}
 		select {
 		case <-updates:
@@ -97,9 +103,9 @@ func (w *Watcher) WaitUntil(ctx context.Context, subject string, wait time.Durat
 	}
 }
 
-// Subscribe returns a channel that signals entries for a subject or, given a bare node
-// ID, updates for that node's agent. Earlier entries are not signaled, so read the
-// database after subscribing.
+// Subscribe returns a channel that signals each new audit entry with this subject. If subject is a
+// bare node ID, the channel signals updates for that node's agent instead. Earlier changes are not
+// signaled, so read the database after subscribing. The caller must call leave.
 func (w *Watcher) Subscribe(ctx context.Context, subject string) (updates <-chan struct{}, leave func(), err error) {
 	end, err := w.Retain(ctx)
 	if err != nil {
@@ -133,12 +139,16 @@ func (w *Watcher) Close() {
 	w.work.Wait()
 }
 
+// run reads the audit entries after sequence number pos until ctx ends, and passes each to the
+// observers and subscribers.
 func (w *Watcher) run(ctx context.Context, pos int64) {
 	for ctx.Err() == nil {
 		changed := w.db.Committed()
 		entries, err := w.db.AuditAfter(ctx, pos, "", PageSize)
 		if err != nil {
-			if w.db.Outdated() != nil { // the polls then fail, and their clients move to an upgraded replica
+			if w.db.Outdated() != nil {
+				// A newer musterd has migrated the database. The woken polls fail, and their clients move
+				// to an upgraded replica.
 				w.WakeAll()
 			}
 			if ctx.Err() == nil {
@@ -188,5 +198,6 @@ func (w *Watcher) Wake(subject string) {
 	}
 }
 
-// CommitBatchDelay lets closely spaced commits be read together.
+// CommitBatchDelay is how long a reader of the feed waits after a commit, so that it can read closely
+// spaced commits together.
 const CommitBatchDelay = 20 * time.Millisecond

@@ -12,7 +12,8 @@ const RetrySeconds = 5
 
 // ErrRecovering returns the refusal of a request in recovery mode.
 func ErrRecovering() error {
-	p := api.Problemf(api.CodeUnavailable, "the control plane is in recovery mode because its database went back in time; an admin must review it with muster admin recovery show, and resume")
+	p := api.Problemf(api.CodeUnavailable, "the control plane is in recovery mode because its database went back in time; "+
+		"an admin must review it with muster admin recovery show, and resume")
 	p.Type, p.RetryAfter = api.TypeRecovery, RetrySeconds
 	return p
 }
@@ -20,10 +21,13 @@ func ErrRecovering() error {
 // CheckNotRecovering returns ErrRecovering in recovery mode.
 func (h *Cache) CheckNotRecovering(ctx context.Context) error {
 	v, err := h.Recent(ctx)
-	if err == nil && v.Active {
+	if err != nil {
+		return err
+	}
+	if v.Active {
 		return ErrRecovering()
 	}
-	return err
+	return nil
 }
 
 // ServingSince returns when this replica began to serve booters: at its start, or at the end of
@@ -38,13 +42,21 @@ func (h *Cache) ServingSince() time.Time {
 // Recovering reports whether the control plane is in recovery mode. The answer is at most MaxLag old.
 func (h *Cache) Recovering(ctx context.Context) (bool, error) {
 	v, err := h.Recent(ctx)
-	return err == nil && v.Active, err
+	if err != nil {
+		return false, err
+	}
+	return v.Active, nil
 }
 
-// UnlessRecovering calls work, except in recovery mode. Background tasks do not need it.
+// UnlessRecovering calls work, except in recovery mode. Background tasks need not use it, because the
+// scheduler pauses them in that mode.
 func (h *Cache) UnlessRecovering(ctx context.Context, work func(context.Context) error) error {
-	if recovering, err := h.Recovering(ctx); err != nil || recovering {
+	recovering, err := h.Recovering(ctx)
+	if err != nil {
 		return err
+	}
+	if recovering {
+		return nil
 	}
 	return work(ctx)
 }

@@ -22,8 +22,9 @@ var template = sync.OnceValues(func() (*db.DB, error) {
 	return db.Open(context.Background(), db.Memory+"dbtest-template", nil)
 })
 
-// AddMigration makes this process act as a newer musterd, with one more migration, until remove
-// is called. The databases that this package creates do not have it. Parallel tests must not use it.
+// AddMigration makes this process act as a newer musterd, with one more migration, until remove is
+// called. The databases that this package creates lack the added migration. Parallel tests must not
+// call AddMigration.
 func AddMigration(version int64, statement string) (remove func(), err error) {
 	if _, err := template(); err != nil {
 		return nil, err
@@ -84,10 +85,11 @@ func templateFile(ctx context.Context) ([]byte, error) {
 		return nil, err
 	}
 	content, err := os.ReadFile(path)
-	if err == nil {
-		cachedFile.content = content
+	if err != nil {
+		return nil, err
 	}
-	return content, err
+	cachedFile.content = content
+	return content, nil
 }
 
 // CreateMemory creates the empty, migrated database db.Memory+name. The database exists
@@ -96,16 +98,18 @@ func CreateMemory(ctx context.Context, name string) (release func() error, err e
 	return createMemory(ctx, name, copyTemplate)
 }
 
+// createMemory creates an in-memory database and calls fill with its URI. One connection stays open
+// until release is called, because SQLite deletes the database with its last connection.
 func createMemory(ctx context.Context, name string, fill func(ctx context.Context, uri string) error) (release func() error, err error) {
 	uri := memoryURI(name)
 	anchor, err := sql.Open("sqlite", uri)
 	if err != nil {
 		return nil, err
 	}
-	if err = anchor.PingContext(ctx); err == nil {
-		err = fill(ctx, uri)
+	if err := anchor.PingContext(ctx); err != nil {
+		return nil, errors.Join(err, anchor.Close())
 	}
-	if err != nil {
+	if err := fill(ctx, uri); err != nil {
 		return nil, errors.Join(err, anchor.Close())
 	}
 	return anchor.Close, nil
