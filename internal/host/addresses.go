@@ -12,19 +12,22 @@ import (
 // addressFile returns the path of the learned control plane addresses in a state directory.
 func addressFile(state string) string { return filepath.Join(state, "addresses") }
 
-// learnAddresses returns the addresses for a running agent, and saves those that it learns.
-// Without a state directory it keeps them in memory.
+// learnAddresses returns the control plane's addresses for a running agent, starting with those in
+// the credential. Addresses that the agent learns later are saved in the state directory, or only
+// kept in memory if state is "".
 func (e *env) learnAddresses(state string, c setup.Credential) (addresses *client.Addresses, err error) {
 	if state == "" {
 		addresses, err = client.NewAddresses(c.Addresses(), nil, nil)
 	} else {
-		addresses, err = clientfile.OpenAddresses(addressFile(state), c.Addresses(), func(err error) { e.logf("%v", err) })
+		logError := func(err error) { e.logf("%v", err) }
+		addresses, err = clientfile.OpenAddresses(addressFile(state), c.Addresses(), logError)
 	}
-	if err == nil {
-		addresses.OnFailover = func(f client.Failover) { e.logLimited(f.String()) }
-		useProxy(addresses, state)
+	if err != nil {
+		return addresses, err
 	}
-	return addresses, err
+	addresses.OnFailover = func(f client.Failover) { e.logLimited(f.String()) }
+	useProxy(addresses, state)
+	return addresses, nil
 }
 
 // newCommandClient returns a client for a command that runs beside the agent. It uses the
@@ -38,7 +41,8 @@ func newCommandClient(state string, c setup.Credential, t client.Trust) (*client
 	return client.NewWithAddresses(addresses, "", t)
 }
 
-// useProxy makes the clients of addresses follow the proxy setting in a state directory.
+// useProxy makes every client that uses addresses follow the proxy setting saved in the state
+// directory. Requests to this machine itself bypass the proxy.
 func useProxy(addresses *client.Addresses, state string) {
 	proxy.UseStateDir(state)
 	addresses.Proxy = client.ExceptThisHost(proxy.ForRequest)

@@ -16,11 +16,13 @@ import (
 
 // A Pool is a storage pool found on the machine's disks, whether or not it is imported.
 type Pool struct {
-	Kind     api.PoolKind
-	Name     string
-	GUID     string
-	Stamp    string // server UUID of the machine that created the pool, stored on the pool; empty if muster did not create it
-	Imported bool   // whether the pool is in use
+	Kind api.PoolKind
+	Name string
+	GUID string
+	// Stamp is the server UUID of the machine that created the pool, as stored on the pool. It is
+	// empty if muster did not create the pool.
+	Stamp    string
+	Imported bool // whether the pool is in use
 }
 
 // A SetupDriver performs the steps of Setup on a machine. Each call performs one change
@@ -40,7 +42,7 @@ type SetupDriver interface {
 	DryRun(p api.SetupPlan) error
 	// Destroy destroys a pool that belongs to this machine.
 	Destroy(p Pool) error
-	// Wipe erases the approved contents of the planned disks.
+	// Wipe erases the contents of the planned disks, whose loss the operator has approved.
 	Wipe(p api.SetupPlan) error
 	// Create creates the pool, marked from the start as belonging to this machine.
 	Create(p api.SetupPlan) error

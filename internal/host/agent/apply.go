@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path"
@@ -18,12 +19,12 @@ type Resources interface {
 	// Read returns the current state of ref, or nil if it does not exist. It is never
 	// called for actions.
 	Read(ref resource.Ref) (resource.State, error)
-	// Create creates a missing resource. It fails if the resource has appeared in the
-	// meantime.
+	// Create creates a missing resource, and fails if the resource has appeared in the meantime.
+	// text is the rendered content of a file, and empty for other kinds.
 	Create(r *resource.Resource, text string) error
-	// Update changes an existing resource to match its declaration. It fails if an
-	// object of another type is in its place.
-	Update(r *resource.Resource, text string, is resource.State) error
+	// Update changes an existing resource from the state current to its declared state. It fails
+	// if an object of another type is in the resource's place.
+	Update(r *resource.Resource, text string, current resource.State) error
 	// Restart restarts a service or container. Reload makes a running service reread its
 	// configuration.
 	Restart(ref resource.Ref) error
@@ -31,23 +32,22 @@ type Resources interface {
 	// Done reports whether an action can be skipped. Run runs it.
 	Done(a *resource.Action) (bool, error)
 	Run(a *resource.Action) error
-	// Backup durably copies the original of a resource before it is adopted, and
-	// returns the location of the copy.
+	// Backup durably copies a resource before it is adopted, and returns the location of the copy.
 	Backup(ref resource.Ref) (string, error)
-	// Remove deletes a resource that the agent created or that is declared absent,
-	// including leftovers of an interrupted creation. Stop stops a service or container, if it exists, and
-	// disables it at boot.
+	// Remove deletes a resource that the agent created or that is declared absent, including
+	// leftovers of an interrupted creation.
 	Remove(ref resource.Ref) error
+	// Stop stops a service or container, if it exists, and disables it at boot.
 	Stop(ref resource.Ref) error
 	// RemoveTemporary deletes, if it can, the temporary copy that an interrupted change left
 	// next to a file, link or directory. It ignores other kinds.
 	RemoveTemporary(ref resource.Ref)
-	// Halt stops a service or container but leaves it enabled at boot. Restore returns
-	// an adopted resource to its original state.
+	// Halt stops a service or container but leaves it enabled at boot.
 	Halt(ref resource.Ref) error
+	// Restore returns an adopted resource to its original state.
 	Restore(o resource.Owned) error
-	// Pause stops a workload, also an adopted one, and keeps anything from starting it until the
-	// next Update. A service then reads as resource.Blocked, even if it has no unit.
+	// Pause stops a workload, even an adopted one, and keeps anything from starting it until the
+	// next Update. Read then reports a service as resource.Blocked, even if it has no unit file.
 	Pause(ref resource.Ref) error
 	// Sync makes all changes durable across a power loss.
 	Sync() error
@@ -89,13 +89,16 @@ type Work struct {
 	// Local marks an apply started by an operator on the machine. Undeclared resources
 	// are not removed, and new resources are recorded as local.
 	Local bool
-	// Saved is the control plane's declaration if Declaration is a local one, which must not
-	// start its exclusive workloads either. It may be nil.
+	// Saved is the control plane's declaration if Declaration is a local one, and may be nil. It
+	// keeps a local apply from starting exclusive workloads that the control plane has not confirmed.
 	Saved *resource.Declaration
-	// AfterPatch is set if a patch has run package scripts since the last apply. What differs is then not drift.
+	// AfterPatch is set if a patch has run package scripts since the last apply. Those scripts may
+	// have changed managed resources, so no difference counts as drift in this apply.
 	AfterPatch *PatchBaseline
 	// DryRun reports what would change without changing anything.
-	DryRun  bool
+	DryRun bool
+	// Resolve holds the decisions, take or keep, that an operator has made with a local command
+	// about adopted resources that differ from their declarations.
 	Resolve map[resource.Ref]resource.Resolution
 	// Begin, if not nil, is called before each resource is read.
 	Begin func(index int, ref resource.Ref)
@@ -109,23 +112,38 @@ const syncInterval = 64
 // An applier holds the state of one apply.
 type applier struct {
 	Work
-	machine    Resources
-	ledger     Ledger
-	failures   map[resource.Ref]resource.Outcome // resources whose failure blocks their dependents
-	missing    map[resource.Ref]bool             // missing disks and the resources that depend on them
-	locked     map[resource.Ref]bool             // those of them that only wait for a key
-	changed    map[resource.Ref]bool
-	dependents map[resource.Ref][]dependent   // by trigger; nil until something changes
-	workloads  int                            // number of services and containers whose turn has come
-	released   map[resource.Ref]bool          // undeclared resources that are no longer owned
-	intended   map[resource.Ref]bool          // resources that this apply first recorded in the ledger as about to be created or adopted
-	absent     map[resource.Ref]bool          // those of them that it read as absent
-	intact     map[resource.Ref]bool          // see noteIntact
-	stops      map[resource.Ref]resource.Line // results of stopDeclared
-	unsynced   int
-	report     resource.Report
+	machine  Resources
+	ledger   Ledger
+	report   resource.Report
+	unsynced int // number of ledger entries written since the last sync
 
-	packagesBefore map[resource.Ref]resource.State // nil until a package changes
+	// failures holds the resources whose failure blocks their dependents.
+	failures map[resource.Ref]resource.Outcome
+	// lacksDisk holds the disks that are missing or locked, and the resources that depend on them.
+	lacksDisk map[resource.Ref]bool
+	// locked holds the resources in lacksDisk whose disk only waits for its encryption key.
+	locked map[resource.Ref]bool
+	// changed holds the resources that this apply has changed, or would change in a dry run.
+	changed map[resource.Ref]bool
+	// dependents maps a resource to the workloads that restart or reload when it changes. It is nil
+	// until the first change.
+	dependents map[resource.Ref][]dependent
+	// workloadCount counts the declared workloads that the apply has reached so far.
+	workloadCount int
+	// released holds the undeclared resources that the agent has stopped owning in this apply.
+	released map[resource.Ref]bool
+	// intended holds the resources for which this apply has recorded the intent to create them.
+	intended map[resource.Ref]bool
+	// absent holds the resources in intended that did not exist when the intent was recorded.
+	absent map[resource.Ref]bool
+	// intact holds the resources that had not drifted before this apply first changed a package,
+	// archive or account. It is nil until noteIntact fills it.
+	intact map[resource.Ref]bool
+	// stops holds the report lines of the workloads that stopDeclared has handled.
+	stops map[resource.Ref]resource.Line
+	// packagesBefore holds the states of the declared packages before this apply first changed a
+	// package. It is nil until then.
+	packagesBefore map[resource.Ref]resource.State
 }
 
 // Apply makes the machine match the declaration. It first removes resources that are no
@@ -134,16 +152,26 @@ type applier struct {
 // only its dependents. A ledger error aborts the apply and is returned, because a
 // change that cannot be recorded must not be made.
 func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
-	a := &applier{Work: w, machine: m, ledger: ledger, failures: map[resource.Ref]resource.Outcome{}, missing: map[resource.Ref]bool{}, locked: map[resource.Ref]bool{}, released: map[resource.Ref]bool{}, changed: map[resource.Ref]bool{}, intended: map[resource.Ref]bool{}}
-	a.stops, a.absent = map[resource.Ref]resource.Line{}, map[resource.Ref]bool{}
+	a := &applier{
+		Work:      w,
+		machine:   m,
+		ledger:    ledger,
+		failures:  map[resource.Ref]resource.Outcome{},
+		lacksDisk: map[resource.Ref]bool{},
+		locked:    map[resource.Ref]bool{},
+		changed:   map[resource.Ref]bool{},
+		released:  map[resource.Ref]bool{},
+		intended:  map[resource.Ref]bool{},
+		absent:    map[resource.Ref]bool{},
+		stops:     map[resource.Ref]resource.Line{},
+	}
 	a.report = resource.Report{Generation: w.Declaration.Generation, Trigger: w.Trigger, Started: m.Now(), Version: w.Version}
-	if reader, is := m.(DeclarationReader); is {
+	if reader, ok := m.(DeclarationReader); ok {
 		reader.Expect(w.Declaration, w.Names, a.mayChangePackage)
 	}
 	err := a.applyAll()
-	if e := a.sync(); err == nil {
-		err = e
-	}
+	syncErr := a.sync() // also after a failure, to keep the record of what was done
+	err = cmp.Or(err, syncErr)
 	a.report.Finished = m.Now()
 	outcomes := make([]resource.Outcome, 0, len(a.report.Lines))
 	for _, l := range a.report.Lines {
@@ -156,6 +184,8 @@ func Apply(w Work, m Resources, ledger Ledger) (resource.Report, error) {
 	return a.report, err
 }
 
+// applyAll runs the stages of an apply and adds one line per resource to the report. It returns
+// only errors of the ledger.
 func (a *applier) applyAll() error {
 	if a.Trigger == TriggerCutOff {
 		return a.stopAll()
@@ -163,7 +193,7 @@ func (a *applier) applyAll() error {
 	if err := a.recordGivenUp(); err != nil {
 		return err
 	}
-	last, err := a.removeUndeclared()
+	releaseLast, err := a.removeUndeclared()
 	if err != nil {
 		return err
 	}
@@ -176,6 +206,7 @@ func (a *applier) applyAll() error {
 	if err := a.stopDeclared(); err != nil {
 		return err
 	}
+
 	dirs := a.declaredDirectories()
 	a.report.Lines = slices.Grow(a.report.Lines, len(a.Declaration.Resources))
 	for i := range a.Declaration.Resources {
@@ -185,40 +216,67 @@ func (a *applier) applyAll() error {
 			a.Begin(i, ref)
 		}
 		if r.IsWorkload() {
-			a.workloads++
+			a.workloadCount++
 		}
-		before, _ := a.ledger.Get(ref)
-		line, err := a.applyGuarded(r, dirs)
-		if err != nil {
+		if err := a.applyAndReport(r, ref, dirs); err != nil {
 			return ledgerError(ref, err)
 		}
-		if err := a.recordNotCreated(ref, before); err != nil {
-			return ledgerError(ref, err)
-		}
-		line.Ref = ref
-		if err := a.reportJointChange(r, &line); err != nil {
-			return ledgerError(ref, err)
-		}
-		if err := a.protectPackage(r, &line); err != nil {
-			return ledgerError(ref, err)
-		}
-		if err := a.revokeKeysAnyway(r, &line); err != nil {
-			return ledgerError(ref, err)
-		}
-		if line.Outcome == resource.OutcomeFailed && !line.Crashed || line.Outcome == resource.OutcomeUnknown {
-			a.failures[line.Ref] = line.Outcome
-			if r.Disk != nil && line.Outcome == resource.OutcomeFailed || line.Locked {
-				a.missing[line.Ref], a.locked[line.Ref] = true, line.Locked
-			}
-		}
-		a.report.Lines = append(a.report.Lines, a.withRemarks(line))
 	}
-	for _, ref := range last {
+
+	for _, ref := range releaseLast {
 		if err := a.release(ref); err != nil {
 			return ledgerError(ref, err)
 		}
 	}
 	return nil
+}
+
+// applyAndReport applies the declared resource r, whose reference is ref, and adds its line to the
+// report. dirs comes from declaredDirectories. It returns only errors of the ledger.
+func (a *applier) applyAndReport(r *resource.Resource, ref resource.Ref, dirs map[string]resource.Ref) error {
+	entryBefore, _ := a.ledger.Get(ref)
+	line, err := a.applyGuarded(r, dirs)
+	if err != nil {
+		return err
+	}
+	if err := a.recordNotCreated(ref, entryBefore); err != nil {
+		return err
+	}
+	line.Ref = ref
+	if err := a.reportJointChange(r, &line); err != nil {
+		return err
+	}
+	if err := a.protectPackage(r, &line); err != nil {
+		return err
+	}
+	if err := a.revokeKeysAnyway(r, &line); err != nil {
+		return err
+	}
+	if isApplyFailure(line) {
+		a.failures[ref] = line.Outcome
+		diskFailed := r.Disk != nil && line.Outcome == resource.OutcomeFailed
+		if diskFailed || line.Locked {
+			a.lacksDisk[ref] = true
+			a.locked[ref] = line.Locked
+		}
+	}
+	a.report.Lines = append(a.report.Lines, a.withRemarks(line))
+	return nil
+}
+
+// isApplyFailure reports whether the agent failed to apply or to verify the resource of a report
+// line. A workload that crashed by itself is not a failure of the apply.
+func isApplyFailure(l resource.Line) bool {
+	return l.Outcome == resource.OutcomeUnknown || (l.Outcome == resource.OutcomeFailed && !l.Crashed)
+}
+
+func isFailedOrUnknown(o resource.Outcome) bool {
+	return o == resource.OutcomeFailed || o == resource.OutcomeUnknown
+}
+
+// isAsDeclared reports whether a resource with this outcome matches its declaration.
+func isAsDeclared(o resource.Outcome) bool {
+	return o == resource.OutcomeOK || o == resource.OutcomeChanged
 }
 
 func ledgerError(ref resource.Ref, err error) error {
@@ -246,7 +304,9 @@ func (a *applier) declaredDirectories() map[string]resource.Ref {
 	return dirs
 }
 
-// failedDependency returns an earlier resource that r depends on and that failed.
+// failedDependency returns an earlier resource that r depends on and that failed in this apply. r
+// depends on the resources in r.After, and on the declared directories above its path. dirs comes
+// from declaredDirectories.
 func (a *applier) failedDependency(r *resource.Resource, dirs map[string]resource.Ref) (resource.Ref, bool) {
 	if len(a.failures) == 0 {
 		return "", false
@@ -284,7 +344,8 @@ func (a *applier) recordIntents() error {
 			continue
 		}
 		o, known := a.ledgerEntry(ref)
-		if known && (o.Origin != resource.OriginFound || !r.Adopt || a.resolution(r, o) == resource.ResolveKeep) {
+		wantsAdoption := o.Origin == resource.OriginFound && a.wantsAdoption(r, o)
+		if known && !wantsAdoption {
 			if err := a.noteDeclared(r, o); err != nil {
 				return ledgerError(ref, err)
 			}
@@ -292,7 +353,7 @@ func (a *applier) recordIntents() error {
 		}
 		o, owned, err := a.claimResource(r)
 		switch {
-		case err != nil: // applyResource reports it later
+		case err != nil: // applyResource meets the same error later, and reports it
 			err = a.recordUnreadAdoption(r)
 		case owned:
 			err = a.record(o)
@@ -306,8 +367,15 @@ func (a *applier) recordIntents() error {
 	return a.sync()
 }
 
-// ledgerEntry returns the ledger entry for ref. It ignores a resource that was only found
-// in another root, so that the agent creates it if this root lacks it.
+// wantsAdoption reports whether r is declared as adopted, and no operator has chosen to keep the
+// existing state instead. o is the ledger entry of r.
+func (a *applier) wantsAdoption(r *resource.Resource, o resource.Owned) bool {
+	return r.Adopt && a.resolution(r, o) != resource.ResolveKeep
+}
+
+// ledgerEntry returns the ledger entry for ref. It ignores an entry that only says that the resource
+// already existed in another root file system, so that the agent creates the resource if the
+// current root lacks it.
 func (a *applier) ledgerEntry(ref resource.Ref) (resource.Owned, bool) {
 	o, known := a.ledger.Get(ref)
 	if o.Root != a.Root && o.Origin == resource.OriginFound && o.Resolved == "" {
@@ -316,23 +384,38 @@ func (a *applier) ledgerEntry(ref resource.Ref) (resource.Owned, bool) {
 	return o, known
 }
 
-// claimResource decides whether the agent may take ownership of a resource that is not
-// yet in its ledger of owned resources.
-func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, error) {
-	o := resource.Owned{Ref: r.Ref(), Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Origin: resource.OriginCreated, Pending: true, Root: a.Root}
+// claimResource decides whether the agent may take ownership of a resource that is not yet in its
+// ledger. If owned is true, o is the ledger entry for the caller to record. A path that is being
+// adopted is backed up.
+func (a *applier) claimResource(r *resource.Resource) (o resource.Owned, owned bool, err error) {
+	o = resource.Owned{
+		Ref:        r.Ref(),
+		Origin:     resource.OriginCreated,
+		Pending:    true,
+		Local:      a.Local,
+		Since:      a.machine.Now(),
+		Generation: a.Declaration.Generation,
+		Root:       a.Root,
+	}
 	want, err := r.DesiredState(a.Names)
 	if err != nil {
 		return o, false, err
 	}
 	for _, dir := range a.StateDirs {
-		if rest, in := strings.CutPrefix(r.Path(), dir); in && r.Disk == nil && (rest == "" || rest[0] == '/') {
-			return o, false, fmt.Errorf("%s is the agent's state directory, which it needs to stay reachable; remove this resource from the declaration", dir)
+		rest, hasPrefix := strings.CutPrefix(r.Path(), dir)
+		inStateDir := hasPrefix && (rest == "" || rest[0] == '/')
+		if inStateDir && r.Disk == nil {
+			return o, false, fmt.Errorf("%s is the agent's state directory, which it needs to stay reachable; "+
+				"remove this resource from the declaration", dir)
 		}
 	}
-	o.Applied, o.RestartOn, o.ReloadOn, o.Exclusive = want, r.RestartOn(), r.ReloadOn(), r.Exclusive
+	o.Applied = want
+	o.RestartOn, o.ReloadOn = r.RestartOn(), r.ReloadOn()
+	o.Exclusive = r.Exclusive
 	if r.Kind() == resource.KindAction {
 		return o, false, nil // an action is recorded in the ledger when it runs
 	}
+
 	current, err := a.machine.Read(r.Ref())
 	switch {
 	case err != nil:
@@ -340,31 +423,38 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 	case r.Absent && current == nil:
 		return o, false, nil // there is nothing to own
 	case isUnclaimed(r, current):
-		a.intended[o.Ref], a.absent[o.Ref] = true, current == nil
+		a.intended[o.Ref] = true
+		a.absent[o.Ref] = current == nil
 		return o, true, nil
 	case r.Adopt && r.Path() != "" && !r.Kind().CanAdopt(current[resource.FieldType]):
 		return o, false, fmt.Errorf("cannot adopt the existing path: want a %s, found type %s", r.Kind(), current[resource.FieldType])
 	case r.Adopt:
-		o.Origin, o.Found, o.Pending = resource.OriginAdopted, current, false
-		_, o.Applied = keepUnnamedAccess(r, resource.Owned{Origin: o.Origin}, current, want)
-		if o.Conflict = !current.Satisfies(o.Applied); o.Conflict {
+		o.Origin, o.Found = resource.OriginAdopted, current
+		o.Pending = false
+		_, o.Applied = keepUndeclaredPermissions(r, resource.Owned{Origin: o.Origin}, current, want)
+		o.Conflict = !current.Satisfies(o.Applied)
+		if o.Conflict {
 			o.Applied = current // nothing has been applied yet
 		}
-		if was, known := a.ledger.Get(o.Ref); known { // a restart may be pending
-			o.RestartDigest, o.ReloadDigest, o.WasAutomatic = was.RestartDigest, was.ReloadDigest, was.WasAutomatic
+		// An earlier entry may record a restart or reload that is still due.
+		if earlier, known := a.ledger.Get(o.Ref); known {
+			o.RestartDigest, o.ReloadDigest = earlier.RestartDigest, earlier.ReloadDigest
+			o.WasAutomatic = earlier.WasAutomatic
 		}
-		if a.DryRun {
+		if a.DryRun || r.Path() == "" {
 			return o, true, nil
 		}
-		if r.Path() != "" {
-			o.Original, err = a.machine.Backup(r.Ref())
-		}
+		o.Original, err = a.machine.Backup(r.Ref())
 		return o, err == nil, err
-	case current.Satisfies(want) && r.IsStorage(): // the declared disk ID proves that the agent owns this storage
+	case current.Satisfies(want) && r.IsStorage():
+		// The declared disk ID proves that the agent owns this storage.
 		o.Pending = false
 		return o, true, nil
-	case current.Satisfies(want), r.Exclusive && r.VM == nil: // it must be seen to stop when it leaves
-		o.Origin, o.Found, o.Pending = resource.OriginFound, current, false
+	case current.Satisfies(want), r.Exclusive && r.VM == nil:
+		// An exclusive workload gets an entry even if it differs, because the agent must confirm
+		// that it has stopped once its placement leaves this node.
+		o.Origin, o.Found = resource.OriginFound, current
+		o.Pending = false
 		return o, true, nil
 	}
 	return o, false, nil
@@ -375,7 +465,12 @@ func (a *applier) claimResource(r *resource.Resource) (resource.Owned, bool, err
 // disabled counts as unclaimed. So does a virtual machine that has the agent's marker, and
 // the network, which exists only as the agent's files.
 func isUnclaimed(r *resource.Resource, current resource.State) bool {
-	return current == nil || r.Network != nil || r.Kind() == resource.KindService && !isActive(current) || current[resource.FieldType] == string(resource.KindVM)
+	if current == nil || r.Network != nil {
+		return true
+	}
+	isInactiveService := r.Kind() == resource.KindService && !isActive(current)
+	isMarkedVM := current[resource.FieldType] == string(resource.KindVM)
+	return isInactiveService || isMarkedVM
 }
 
 // record writes an entry to the ledger of owned resources and syncs when needed. Files
@@ -389,10 +484,17 @@ func (a *applier) record(o resource.Owned) error {
 		return err
 	}
 	a.unsynced++
-	if k := o.Ref.Kind(); !o.Pending && !k.IsLeaf() && k != resource.KindDirectory || a.unsynced >= syncInterval {
-		return a.sync()
+	kind := o.Ref.Kind()
+	isBatched := o.Pending || kind.IsLeaf() || kind == resource.KindDirectory
+	if isBatched && a.unsynced < syncInterval {
+		return nil
 	}
-	return nil
+	return a.sync()
+}
+
+// recordDurably writes a ledger entry and syncs at once. The caller must handle a dry run.
+func (a *applier) recordDurably(o resource.Owned) error {
+	return errors.Join(a.ledger.Write(o), a.sync())
 }
 
 // sync makes the changes to the machine durable, then the ledger entries that record

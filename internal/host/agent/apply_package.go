@@ -2,25 +2,31 @@ package agent
 
 import "muster.internal/api/resource"
 
-// A DeclarationReader is a Resources that needs the whole declaration. Packages that depend
-// on each other must change in one transaction, a new account must not take an ID that a
-// later one declares, and a file that is too large to match need not be read.
+// A DeclarationReader is a Resources that needs to see the whole declaration before an apply. It
+// uses the declaration to change packages that depend on each other in one transaction, to avoid
+// giving a new account an ID that another account declares, and to skip reading a file that is too
+// large to match its declared content.
 type DeclarationReader interface {
-	// Expect is called before an apply, with its template variables. mayChange reports
-	// whether the agent would change a declared package if it were that package's turn.
+	// Expect is called before d is applied. names holds the template variables. mayChange reports
+	// whether the agent is allowed to change a declared package right now.
 	Expect(d *resource.Declaration, names map[string]string, mayChange func(*resource.Resource) bool)
 }
 
+// mayChangePackage reports whether the agent would change the declared package r if the apply had
+// reached it. A package driver asks this before it adds r to another package's transaction.
 func (a *applier) mayChangePackage(r *resource.Resource) bool {
 	current, err := a.machine.Read(r.Ref())
-	if _, blocked := a.firstFailed(r.After); blocked || err != nil || a.RolledBack.blocksInstall(r, current) {
+	if err != nil {
+		return false
+	}
+	if _, blocked := a.firstFailed(r.After); blocked || a.RolledBack.blocksInstall(r, current) {
 		return false
 	}
 	o, known := a.ledgerEntry(r.Ref())
 	if !known || o.Origin == resource.OriginFound {
 		return current == nil && o.Resolved == ""
 	}
-	return !o.Conflict || a.resolution(r, o) == resource.ResolveTake
+	return !a.awaitsResolution(r, o)
 }
 
 // notePackages saves the state of the declared packages before the first of them changes.
@@ -38,19 +44,25 @@ func (a *applier) notePackages() {
 	}
 }
 
-// reportJointChange corrects the line of a package that needed no change at its turn
-// because it had changed together with an earlier one.
+// reportJointChange corrects the report line of a package that was already up to date when the apply
+// reached it, because it was changed in the same transaction as an earlier package. It also marks
+// the workloads that must react to the package, and returns only errors of the ledger.
 func (a *applier) reportJointChange(r *resource.Resource, line *resource.Line) error {
 	before, noted := a.packagesBefore[line.Ref]
-	if !noted || a.hasChanged(line.Ref) || line.Outcome != resource.OutcomeOK && line.Outcome != resource.OutcomeChanged {
+	if !noted || a.hasChanged(line.Ref) || !isAsDeclared(line.Outcome) {
 		return nil
 	}
 	want, err := r.DesiredState(nil)
-	if err != nil || before.Satisfies(want) {
+	if err != nil {
+		return nil // without a desired state there is nothing to compare
+	}
+	if before.Satisfies(want) {
 		return nil
 	}
-	line.Outcome, line.Action = resource.OutcomeChanged, changeAction(r, resource.Owned{}, before, want)
-	line.Differences, line.Reason = resource.Differences(before, want), "together with an earlier package"
+	line.Outcome = resource.OutcomeChanged
+	line.Action = changeAction(r, resource.Owned{}, before, want)
+	line.Differences = resource.Differences(before, want)
+	line.Reason = "together with an earlier package"
 	_, err = a.markDependents(line.Ref)
 	return err
 }

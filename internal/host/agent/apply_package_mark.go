@@ -2,16 +2,18 @@ package agent
 
 import "muster.internal/api/resource"
 
-// A PackageMarker is a Resources whose package manager marks the packages that only others need. Its
-// autoremove command deletes them with the last of those.
+// A PackageMarker is a Resources whose package manager marks a package as automatically installed if
+// it was installed only as a dependency. The manager's autoremove command deletes such a package once
+// no other package needs it.
 type PackageMarker interface {
-	// IsAutomatic reports whether a package is installed and has that mark.
+	// IsAutomatic reports whether a package is installed and marked as automatically installed.
 	IsAutomatic(name string) (bool, error)
 	SetAutomatic(name string, automatic bool) error
 }
 
-// protectPackage marks a declared package as manually installed, and says so in its line. The mark is no
-// part of the package's state, so it is neither drift nor a reason to restart anything. An error is the ledger's.
+// protectPackage marks a declared package as manually installed, so that autoremove keeps it, and
+// says so in the report line. The mark is not part of the package's state, so changing it is neither
+// drift nor a reason to restart anything. It returns only errors of the ledger.
 func (a *applier) protectPackage(r *resource.Resource, line *resource.Line) error {
 	marker, canMark := a.machine.(PackageMarker)
 	if !canMark || r.Package == nil || a.DryRun {
@@ -44,8 +46,9 @@ func (a *applier) protectPackage(r *resource.Resource, line *resource.Line) erro
 	return nil
 }
 
-// restoreMark returns the mark that protectPackage took from a package, and says so in its line. A failure
-// leaves the package safe from autoremove, so it does not hold up the release.
+// restoreMark marks a package as automatically installed again, if protectPackage changed that, and
+// says so in the report line. A failure only means that autoremove keeps the package, so it does not
+// keep the agent from releasing the package.
 func restoreMark(o resource.Owned, m Resources, dryRun bool, line *resource.Line) {
 	marker, canMark := m.(PackageMarker)
 	if !canMark || !o.WasAutomatic || dryRun {
@@ -53,7 +56,7 @@ func restoreMark(o resource.Owned, m Resources, dryRun bool, line *resource.Line
 	}
 	current, err := m.Read(o.Ref)
 	if err == nil && current == nil {
-		return
+		return // the package is known to be uninstalled
 	}
 	if err := marker.SetAutomatic(o.Ref.Key(), true); err != nil {
 		line.AddReason("it could not be marked as automatically installed again: " + err.Error())

@@ -16,7 +16,7 @@ const (
 	// maxDriftReverts is how many times the agent reverts the same external change.
 	// After that it reports the change and leaves it.
 	maxDriftReverts = 2
-	// driftResetAfter is how long the change must stay away for the count to reset.
+	// driftResetAfter is how long after the last revert the count of reverts starts over.
 	driftResetAfter = 24 * time.Hour
 )
 
@@ -31,22 +31,24 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 		return failedLine("this version of muster-host does not support %s; update it", r.Unknown.Reason), nil
 	}
 	ref := r.Ref()
-	if on, blocked := a.failedDependency(r, dirs); blocked {
-		if a.missing[on] {
-			a.missing[ref] = true
-			return a.haltDependent(r, on)
+	if dependency, blocked := a.failedDependency(r, dirs); blocked {
+		if a.lacksDisk[dependency] {
+			a.lacksDisk[ref] = true
+			return a.haltDependent(r, dependency)
 		}
-		return unknownLine("skipped: dependency %s failed", on), nil
+		return unknownLine("skipped: dependency %s failed", dependency), nil
 	}
 	if r.Action != nil {
 		return a.applyAction(r)
 	}
 	if ref == agentService {
-		return failedLine("the agent cannot manage its own service: its package enables it, and it restarts by itself when its binary changes; remove it from the declaration"), nil
+		return failedLine("the agent cannot manage its own service: its package enables it, " +
+			"and it restarts by itself when its binary changes; remove it from the declaration"), nil
 	}
 	if name := a.missingSharedSet(r); name != "" {
 		return unknownLine("waiting for the control plane to send %s", name), nil
 	}
+
 	want, err := r.DesiredState(a.Names)
 	if err != nil {
 		return failedLine("%v", err), nil
@@ -56,8 +58,11 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 		return unknownLine("cannot read its state: %v", err), nil
 	}
 	if b := a.RolledBack; b.blocksInstall(r, current) {
-		return failedLine("version %s was rolled back on %s and will not be reinstalled: %s. Declare another version", b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
+		return failedLine("version %s was rolled back on %s and will not be reinstalled: %s. Declare another version",
+			b.Package, b.At.UTC().Format(time.DateTime), b.Reason), nil
 	}
+
+	// Establish whether the agent owns the resource, and record that before changing it.
 	o, known := a.ledgerEntry(ref)
 	if !known || a.needsNewClaim(r, o, current, want) {
 		claimed, owned, err := a.claimResource(r)
@@ -67,12 +72,14 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 		if !owned {
 			return a.leaveUnmanaged(r, known, current, want)
 		}
-		if o = claimed; !a.DryRun {
-			if err := errors.Join(a.ledger.Write(o), a.sync()); err != nil {
+		o = claimed
+		if !a.DryRun {
+			if err := a.recordDurably(o); err != nil {
 				return resource.Line{}, err
 			}
 		}
 	}
+	// An operator's local "keep" overrules a declared "take" only until a declaration omits "take".
 	if o.Overruled && !a.Local && r.Resolve != resource.ResolveTake {
 		o.Overruled = false
 		if err := a.record(o); err != nil {
@@ -85,25 +92,33 @@ func (a *applier) applyResource(r *resource.Resource, dirs map[string]resource.R
 	return a.applyOwned(r, o, current, want)
 }
 
-// needsNewClaim reports whether the ledger entry o no longer says who owns the resource,
-// as when a package earlier in this apply has created or replaced it.
+// needsNewClaim reports whether the ledger entry o no longer tells who owns the resource r, so that
+// claimResource must decide again. That happens, for example, if a package earlier in this apply has
+// created or replaced the resource.
 func (a *applier) needsNewClaim(r *resource.Resource, o resource.Owned, current, want resource.State) bool {
 	switch {
 	case o.Origin == resource.OriginFound:
+		if o.Resolved != "" {
+			return false
+		}
+		// An exclusive workload was recorded although it differed, and has since been stopped.
 		freed := r.Exclusive && isUnclaimed(r, current) && !o.Found.Satisfies(want)
-		return o.Resolved == "" && (current == nil || freed || r.Absent || r.Adopt && a.resolution(r, o) != resource.ResolveKeep)
+		isAvailable := current == nil || freed
+		return isAvailable || r.Absent || a.wantsAdoption(r, o)
 	case o.Origin == resource.OriginAdopted:
 		return false
 	case r.Absent && current == nil:
 		return true
 	case !isUnproven(o) || current == nil:
 		return false
+	case a.intended[o.Ref]:
+		return true // the resource has appeared since this apply recorded its intent
 	}
-	return a.intended[o.Ref] || !wasCreatedAs(o.Ref, current, o.Applied) && !wasCreatedAs(o.Ref, current, want)
+	return !wasCreatedAs(o.Ref, current, o.Applied) && !wasCreatedAs(o.Ref, current, want)
 }
 
-// leaveUnmanaged reports a resource that the agent does not own, and deletes its ledger
-// entry if it has one.
+// leaveUnmanaged returns the report line of a resource that the agent does not own. known means that
+// the resource has a ledger entry, which is then deleted.
 func (a *applier) leaveUnmanaged(r *resource.Resource, known bool, current, want resource.State) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	if !r.Absent || current != nil {
@@ -127,22 +142,30 @@ func lockedLine(reason string) resource.Line {
 	return resource.Line{Outcome: resource.OutcomeUnknown, Locked: true, Reason: reason}
 }
 
-// haltDependent stops a managed workload whose disk is missing or locked. It is restarted when
-// the disk returns. Workloads that the agent does not own are left alone.
-func (a *applier) haltDependent(r *resource.Resource, on resource.Ref) (resource.Line, error) {
-	line := unknownLine("skipped: dependency %s failed", on)
-	if a.locked[on] {
-		line = lockedLine(fmt.Sprintf("waiting for %s, because an encrypted disk is locked", on))
+// haltDependent returns the report line of a resource whose dependency is, or needs, a missing or
+// locked disk. If r is a running workload that the agent manages, it also stops r. A later apply
+// starts r again when the disk has returned.
+func (a *applier) haltDependent(r *resource.Resource, dependency resource.Ref) (resource.Line, error) {
+	line := unknownLine("skipped: dependency %s failed", dependency)
+	if a.locked[dependency] {
+		line = lockedLine(fmt.Sprintf("waiting for %s, because an encrypted disk is locked", dependency))
 	}
 	o, known := a.ledger.Get(r.Ref())
-	if !known || o.Origin == resource.OriginFound || o.Conflict || !r.IsWorkload() || r.Ref() == agentService {
+	if !known || !isManaged(o) {
+		return line, nil
+	}
+	if !r.IsWorkload() || r.Ref() == agentService {
 		return line, nil
 	}
 	current, err := a.machine.Read(r.Ref())
-	if err != nil || current[resource.FieldRunning] != resource.Yes {
+	if err != nil {
+		return line, nil // the line already reports an unknown outcome
+	}
+	if !isRunning(current) {
 		return line, nil
 	}
-	if line.Action = "stopped"; a.DryRun {
+	line.Action = "stopped"
+	if a.DryRun {
 		return line, nil
 	}
 	o.Halted = true
@@ -153,9 +176,15 @@ func (a *applier) haltDependent(r *resource.Resource, on resource.Ref) (resource
 		return line, err
 	}
 	if err := a.machine.Halt(r.Ref()); err != nil {
-		return failedLine("dependency %s failed, and stopping this resource also failed: %v", on, err), nil
+		return failedLine("dependency %s failed, and stopping this resource also failed: %v", dependency, err), nil
 	}
 	return line, nil
+}
+
+// isManaged reports whether the agent may change the resource of the ledger entry o. It may not if
+// the resource already existed and was not adopted, or if its adoption awaits an operator's decision.
+func isManaged(o resource.Owned) bool {
+	return o.Origin != resource.OriginFound && !o.Conflict
 }
 
 // unmanagedLine returns the report line for an existing resource that the agent has
@@ -175,7 +204,8 @@ func (a *applier) unmanagedLine(r *resource.Resource, current, want resource.Sta
 	return line
 }
 
-// adoptionRemedy returns what lets the agent apply a resource that it does not own. Adoption alone changes nothing.
+// adoptionRemedy returns the advice for the report line of a resource that the agent does not own.
+// Adoption alone never changes a resource, so one that differs also needs the resolution "take".
 func adoptionRemedy(line resource.Line) string {
 	if len(line.Differences) == 0 {
 		return `set "adopt": true to manage it`
@@ -185,8 +215,9 @@ func adoptionRemedy(line resource.Line) string {
 
 // withUnmanagedCrash turns the line of an unmanaged workload into a failure if it has crashed.
 func withUnmanagedCrash(line resource.Line, current, want resource.State) resource.Line {
-	if failure := current[resource.FieldFailure]; failure != "" && want[resource.FieldRunning] == resource.Yes {
-		markCrashed(&line, failure+`; the agent does not manage it, so start it yourself or set "adopt": true and "resolve": "take"`)
+	if hasCrashed(current, want) {
+		const remedy = `; the agent does not manage it, so start it yourself or set "adopt": true and "resolve": "take"`
+		markCrashed(&line, current[resource.FieldFailure]+remedy)
 	}
 	return line
 }
@@ -194,13 +225,14 @@ func withUnmanagedCrash(line resource.Line, current, want resource.State) resour
 // applyOwned applies a resource that is already in the agent's ledger of owned
 // resources.
 func (a *applier) applyOwned(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
-	r, want = keepUnnamedAccess(r, o, current, want)
+	r, want = keepUndeclaredPermissions(r, o, current, want)
 	if o.Origin == resource.OriginFound && !current.Satisfies(want) {
 		line := a.unmanagedLine(r, current, want)
 		if o.Resolved == resource.ResolveKeep {
 			line.Reason = reasonKeptByOperator
 		} else if o.Found.Satisfies(o.Applied) {
-			line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, and it has since changed; %s", r.Kind(), adoptionRemedy(line))
+			line.Reason = fmt.Sprintf("this %s already existed as declared, so the agent does not manage it, "+
+				"and it has since changed; %s", r.Kind(), adoptionRemedy(line))
 		}
 		return withUnmanagedCrash(line, current, want), nil
 	}
@@ -233,70 +265,94 @@ func (a *applier) applyConflict(r *resource.Resource, o resource.Owned, current,
 	case resolution == resource.ResolveTake:
 		return a.takeOver(r, o, current, want)
 	case resolution == resource.ResolveKeep:
-		o.Origin, o.Conflict, o.Resolved, o.Generation = resource.OriginFound, false, resolution, a.Declaration.Generation
+		o.Origin = resource.OriginFound
+		o.Conflict = false
+		o.Resolved, o.Generation = resolution, a.Declaration.Generation
 		o.Overruled = r.Resolve == resource.ResolveTake
 		line := a.unmanagedLine(r, current, want)
 		line.Reason = reasonKeptByOperator
 		return line, a.record(o)
 	}
 	line := resource.Line{Outcome: resource.OutcomeKept, Action: "adopted", Differences: resource.Differences(current, want)}
-	line.Reason = "adopted, but differs from the declaration; set \"resolve\": \"take\" to change it, or choose take or keep with `muster-host adopt resolve` or `muster machine config resolve`"
+	line.Reason = "adopted, but differs from the declaration; set \"resolve\": \"take\" to change it, " +
+		"or choose take or keep with `muster-host adopt resolve` or `muster machine config resolve`"
 	return line, nil
 }
 
-// takeOver makes the first change to an adopted resource. It ends the conflict durably
-// beforehand, because a resource in conflict is never restored, and the change may fail or
-// be interrupted halfway.
+// takeOver makes the first change to an adopted resource that is in conflict with its declaration.
+// It durably clears the conflict beforehand. The change may fail or be interrupted halfway, and the
+// agent never restores the original of a resource that is still in conflict.
 func (a *applier) takeOver(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
 	taken := o
-	if taken.Conflict = false; a.DryRun {
+	taken.Conflict = false
+	if a.DryRun {
 		return a.applyChange(r, taken, current, want)
 	}
-	if err := errors.Join(a.ledger.Write(taken), a.sync()); err != nil {
+	if err := a.recordDurably(taken); err != nil {
 		return resource.Line{}, err
 	}
 	line, err := a.applyChange(r, taken, current, want)
-	if err == nil && !a.hasChanged(o.Ref) { // it failed without any effect
-		err = a.record(o)
+	if err != nil {
+		return line, err
 	}
-	return line, err
+	if !a.hasChanged(o.Ref) {
+		// The change failed without any effect, so the resource is in conflict again.
+		return line, a.record(o)
+	}
+	return line, nil
 }
 
-const reasonKeptByOperator = "an operator chose to keep the existing state; use `muster-host adopt resolve` or `muster machine config resolve` to apply the declaration instead"
+const reasonKeptByOperator = "an operator chose to keep the existing state; " +
+	"use `muster-host adopt resolve` or `muster machine config resolve` to apply the declaration instead"
 
 // resolution returns the operator's latest decision (take or keep) about an adopted
 // resource that differs from its declaration. In order of precedence it comes from the
 // local command, a newer declaration, or the ledger entry.
 func (a *applier) resolution(r *resource.Resource, o resource.Owned) resource.Resolution {
-	switch w := a.Resolve[o.Ref]; {
-	case w != "":
-		return w
-	case o.Overruled && !a.Local:
-	case r.Resolve != "" && (o.Resolved == "" || a.Local || a.Declaration.Generation > o.Generation):
+	if local := a.Resolve[o.Ref]; local != "" {
+		return local
+	}
+	if o.Overruled && !a.Local {
+		return o.Resolved
+	}
+	declarationIsNewer := o.Resolved == "" || a.Local || a.Declaration.Generation > o.Generation
+	if r.Resolve != "" && declarationIsNewer {
 		return r.Resolve
 	}
 	return o.Resolved
 }
 
+// awaitsResolution reports whether the adopted resource r, whose ledger entry is o, is in conflict
+// with its declaration, and no operator has allowed the agent to change it.
+func (a *applier) awaitsResolution(r *resource.Resource, o resource.Owned) bool {
+	return o.Conflict && a.resolution(r, o) != resource.ResolveTake
+}
+
 // applyUnchanged handles a resource that already matches its declaration. It may still
 // need a restart or a ledger update.
 func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
-	line, before := resource.Line{Outcome: resource.OutcomeOK}, o
+	line := resource.Line{Outcome: resource.OutcomeOK}
+	before := o
 	if o.Pending && (r.Service == nil || isActive(want)) {
 		line.Outcome, line.Action = resource.OutcomeChanged, changeAction(r, o, nil, want)
-		if !a.intended[o.Ref] { // otherwise an earlier resource did it, such as a package that starts its service
+		// If this apply recorded the intent, an earlier resource has made the change as a side
+		// effect, as when a package starts its service.
+		if !a.intended[o.Ref] {
 			line.Reason = line.Action + " by an earlier apply that was interrupted"
 		}
 	}
 	a.moveToRoot(&o)
-	o.NotCreated = false
-	o.Pending, o.Halted, o.Local, o.Applied = false, false, o.Local && a.Local, recordedState(r, want)
+	o.NotCreated, o.Pending, o.Halted = false, false, false
+	o.Local = o.Local && a.Local
+	o.Applied = recordedState(r, want)
 	if r.IsWorkload() {
 		var err error
 		if line, err = a.finishWorkload(r, &o, line, current); err != nil {
 			return line, err
 		}
-		if failure := current[resource.FieldFailure]; failure != "" && current[resource.FieldRunning] == resource.Yes && line.Outcome == resource.OutcomeOK {
+		// A workload that runs but also reports a failure is in a crash loop.
+		failure := current[resource.FieldFailure]
+		if failure != "" && isRunning(current) && line.Outcome == resource.OutcomeOK {
 			markCrashed(&line, failure)
 		}
 	}
@@ -309,83 +365,129 @@ func (a *applier) applyUnchanged(r *resource.Resource, o resource.Owned, current
 
 // sameEntry reports whether x and y agree in the fields that applyUnchanged sets.
 func sameEntry(x, y resource.Owned) bool {
-	return x.Root == y.Root && x.Pending == y.Pending && x.Halted == y.Halted && x.Local == y.Local && maps.Equal(x.Applied, y.Applied) &&
-		x.Position == y.Position && slices.Equal(x.RestartOn, y.RestartOn) && slices.Equal(x.ReloadOn, y.ReloadOn) &&
-		x.RestartDigest == y.RestartDigest && x.ReloadDigest == y.ReloadDigest && x.OutdatedInstance == y.OutdatedInstance && x.Restarted == y.Restarted
+	return x.Root == y.Root &&
+		x.Pending == y.Pending &&
+		x.Halted == y.Halted &&
+		x.Local == y.Local &&
+		maps.Equal(x.Applied, y.Applied) &&
+		x.Position == y.Position &&
+		slices.Equal(x.RestartOn, y.RestartOn) &&
+		slices.Equal(x.ReloadOn, y.ReloadOn) &&
+		x.RestartDigest == y.RestartDigest &&
+		x.ReloadDigest == y.ReloadDigest &&
+		x.OutdatedInstance == y.OutdatedInstance &&
+		x.Restarted == y.Restarted
 }
 
-// finishWorkload completes the apply of a service or container that now matches its
-// declaration. before is its state at the start of its turn. It updates o, and returns
-// line unless there is a restart or reload to report.
+// finishWorkload restarts or reloads a workload that now matches its declaration, if one of its
+// triggers (the resources in restart_on and reload_on) has changed. before is the workload's state
+// before this apply changed it. It updates the ledger entry o, and returns line with any restart or
+// reload added.
 func (a *applier) finishWorkload(r *resource.Resource, o *resource.Owned, line resource.Line, before resource.State) (resource.Line, error) {
-	o.RestartOn, o.ReloadOn, o.Position = r.RestartOn(), r.ReloadOn(), a.workloads
+	o.RestartOn, o.ReloadOn = r.RestartOn(), r.ReloadOn()
+	o.Position = a.workloadCount
 	recreated := r.Container != nil && !before.Satisfies(o.Applied)
-	if v := r.VM; v != nil && v.Migration != nil && v.Migration.Role == resource.MigrationSource {
-		return line, nil // a restart waits for the migration to end
-	} else if v != nil { // an arriving guest counts as having loaded its triggers
-		recreated = v.Migration != nil || len(resource.VMRestartFields(before, o.Applied)) > 0
+	if vm := r.VM; vm != nil {
+		if vm.Migration != nil && vm.Migration.Role == resource.MigrationSource {
+			return line, nil // a restart waits for the migration to end
+		}
+		// A guest that migrates to this node counts as having loaded its triggers.
+		recreated = vm.Migration != nil || len(resource.VMRestartFields(before, o.Applied)) > 0
 	}
-	if recreated || before[resource.FieldRunning] != resource.Yes || o.Applied[resource.FieldRunning] != resource.Yes {
-		a.markLoaded(r, o) // it has just started, or will load its triggers when it does
+	if recreated || !isRunning(before) || !isRunning(o.Applied) {
+		// The workload has just started with its current triggers, or will when it next starts.
+		a.markLoaded(r, o)
 		return line, nil
 	}
 	reacted, err := a.loadTriggers(r, o, before)
 	if reacted.Outcome != "" {
-		line.Outcome, line.Action, line.Reason, line.Crashed = reacted.Outcome, reacted.Action, reacted.Reason, false
+		line.Outcome, line.Action, line.Reason = reacted.Outcome, reacted.Action, reacted.Reason
+		line.Crashed = false
 	}
 	return line, err
 }
 
-// applyChange puts a resource into its declared state and reads it back.
+// applyChange changes the resource r from the state current to want, reads it back, and records the
+// result in its ledger entry o. A failure of the resource goes into the returned line; an error means
+// that the ledger could not be written.
 func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
-	line := resource.Line{Outcome: resource.OutcomeChanged, Action: changeAction(r, o, current, want), Differences: resource.Differences(current, want)}
-	if fields := resource.VMRestartFields(current, want); r.VM != nil && len(fields) > 0 && current[resource.FieldRunning] == resource.Yes {
+	line := resource.Line{
+		Outcome:     resource.OutcomeChanged,
+		Action:      changeAction(r, o, current, want),
+		Differences: resource.Differences(current, want),
+	}
+	if fields := resource.VMRestartFields(current, want); r.VM != nil && len(fields) > 0 && isRunning(current) {
 		line.Reason = "needs a restart of the guest to change " + strings.Join(fields, ", ")
 	}
-	if on, failed := a.firstFailed(r.Triggers()); failed && o.Pending {
-		return unknownLine("not started: %s failed", on), nil
+	if trigger, failed := a.firstFailed(r.Triggers()); failed && o.Pending {
+		return unknownLine("not started: %s failed", trigger), nil
 	}
-	if newRoot := a.moveToRoot(&o); !newRoot && !a.expectsDifference(r, o, want) && (r.VM == nil || hasCrashed(current, want)) {
+
+	// A difference that the agent did not cause is a crash or drift. A virtual machine never counts
+	// as drifted: it also stops when its machine does, and only the agent starts it.
+	isNewRoot := a.moveToRoot(&o)
+	if !isNewRoot && !a.expectsDifference(r, o, want) {
 		if hasCrashed(current, want) {
 			markCrashed(&line, current[resource.FieldFailure]+"; the agent starts it again")
 			line.Action = "started"
-		} else if line.Drift = true; a.recordDrift(r, &o, &line, current) {
-			return line, nil
+		} else if r.VM == nil {
+			line.Drift = true
+			leaveDrift := a.recordDrift(r, &o, &line, current)
+			if leaveDrift {
+				return line, nil
+			}
 		}
 	}
-	undo, err := a.markDependents(o.Ref)
-	if err != nil || a.DryRun {
+
+	// Record what the change implies before making it, so that a crash loses nothing.
+	unmarkDependents, err := a.markDependents(o.Ref)
+	if err != nil {
 		return line, err
+	}
+	if a.DryRun {
+		return line, nil
 	}
 	if err := a.renewIntent(o, current, want); err != nil {
 		return line, err
 	}
 	o.NotCreated = false
-	if r.Package != nil || current != nil && (r.Archive != nil || r.Kind().IsAccount()) {
+	replacesArchiveOrAccount := current != nil && (r.Archive != nil || r.Kind().IsAccount())
+	if r.Package != nil || replacesArchiveOrAccount {
 		a.noteIntact(o.Ref)
 	}
+
 	changeErr := a.change(r, current)
-	now, err := a.machine.Read(o.Ref)
+	after, readErr := a.machine.Read(o.Ref)
 	switch {
 	case errors.Is(changeErr, ErrLocked):
-		return lockedLine(changeErr.Error()), undo()
+		return lockedLine(changeErr.Error()), unmarkDependents()
 	case changeErr != nil:
-		bad := failedLine("%v", changeErr)
-		bad.Differences, bad.Drift = line.Differences, line.Drift
-		if err == nil && maps.Equal(now, current) { // for example, a file that did not pass validation
-			return bad, undo()
+		failure := failedLine("%v", changeErr)
+		failure.Differences, failure.Drift = line.Differences, line.Drift
+		if readErr == nil && maps.Equal(after, current) {
+			// Nothing has changed, as when a new file did not pass validation.
+			return failure, unmarkDependents()
 		}
-		return bad, nil
-	case err != nil:
-		return unknownLine("cannot read its state after changing it: %v", err), nil
-	case !now.Satisfies(want):
-		bad := failedLine("still differs after being changed: %s", formatDifferences(resource.Differences(now, want)))
-		return bad, a.noteCreatedAs(o.Ref, now)
-	case r.Absent && (o.Origin == resource.OriginCreated || r.Path() == ""): // nothing to restore, and whatever appears next is not the agent's
+		return failure, nil
+	case readErr != nil:
+		return unknownLine("cannot read its state after changing it: %v", readErr), nil
+	case !after.Satisfies(want):
+		failure := failedLine("still differs after being changed: %s", formatDifferences(resource.Differences(after, want)))
+		return failure, a.noteCreatedAs(o.Ref, after)
+	case r.Absent && (o.Origin == resource.OriginCreated || r.Path() == ""):
+		// The deleted resource has no original to restore. The agent forgets it, because it would
+		// not own a resource that someone creates in its place.
 		return line, a.ledger.Forget(o.Ref)
 	}
-	o.Local = a.Local && (o.Local || o.Pending || current == nil || r.Disk != nil)
-	o.Pending, o.Halted, o.Conflict, o.Applied, o.Generation = false, false, false, recordedState(r, want), a.Declaration.Generation
+
+	// A local apply makes only new resources and disks local. An apply of the control plane's
+	// declaration takes a local resource over.
+	isNew := o.Pending || current == nil
+	mayBeLocal := o.Local || isNew || r.Disk != nil
+	o.Local = a.Local && mayBeLocal
+	o.Pending, o.Halted, o.Conflict = false, false, false
+	o.Applied = recordedState(r, want)
+	o.Generation = a.Declaration.Generation
 	if r.IsWorkload() {
 		if line, err = a.finishWorkload(r, &o, line, current); err != nil {
 			return line, err
@@ -394,26 +496,35 @@ func (a *applier) applyChange(r *resource.Resource, o resource.Owned, current, w
 	return line, a.record(o)
 }
 
-// hasCrashed reports whether a workload that should run has stopped by itself. A virtual machine
-// has no other drift: it also stops with its machine, and nothing else starts it.
+// hasCrashed reports whether a workload that should be running has failed by itself.
 func hasCrashed(current, want resource.State) bool {
-	return current[resource.FieldFailure] != "" && want[resource.FieldRunning] == resource.Yes
+	return current[resource.FieldFailure] != "" && isRunning(want)
 }
 
-// expectsDifference reports whether the agent itself can account for a resource that
-// differs from want. Otherwise the resource has crashed or was changed outside muster. The network
-// also differs after a lost link or a failed change, and its revert must never be given up as drift.
+// expectsDifference reports whether the agent itself can account for a resource that differs from
+// want. Otherwise the resource has crashed or was changed outside muster. o is its ledger entry.
 func (a *applier) expectsDifference(r *resource.Resource, o resource.Owned, want resource.State) bool {
-	if a.AfterPatch != nil {
+	switch {
+	case a.AfterPatch != nil, a.intact[o.Ref]:
+		return true // the difference is a side effect of a patch, or of an earlier change in this apply
+	case o.Pending, o.Halted, r.IsStorage():
 		return true
+	case r.Network != nil:
+		// The network also differs after a lost link or a failed change. If that counted as drift,
+		// the agent would stop correcting it after a few attempts.
+		return true
+	case !maps.Equal(o.Applied, want):
+		return true // the declaration has changed
+	case r.IsWorkload():
+		return a.dueReaction(r, o) != noReaction || slices.ContainsFunc(r.After, a.hasChanged)
 	}
-	return o.Pending || o.Halted || r.IsStorage() || r.Network != nil || a.intact[o.Ref] || !maps.Equal(o.Applied, want) ||
-		r.IsWorkload() && (a.dueReaction(r, o) != noReaction || slices.ContainsFunc(r.After, a.hasChanged))
+	return false
 }
 
-// noteIntact runs before a package, archive or account changes. The first time, it notes
-// which of the later resources are still as last applied, so that the effects on them are not
-// taken for drift. Running services and containers are left out: one that stops may have crashed.
+// noteIntact runs before a package, archive or account changes, since that can alter other resources.
+// On its first call, it notes which of the resources declared after changing are still as last
+// applied, so that such side effects are not taken for drift. It leaves out workloads that should be
+// running, because a workload that stops later may have crashed.
 func (a *applier) noteIntact(changing resource.Ref) {
 	if a.intact != nil {
 		return
@@ -421,20 +532,28 @@ func (a *applier) noteIntact(changing resource.Ref) {
 	a.intact = map[resource.Ref]bool{}
 	for i := len(a.Declaration.Resources) - 1; a.Declaration.Resources[i].Ref() != changing; i-- {
 		r := &a.Declaration.Resources[i]
-		if o, known := a.ledger.Get(r.Ref()); known && !o.Pending && r.Unknown == nil && r.Action == nil && !r.IsStorage() && o.Applied[resource.FieldRunning] != resource.Yes {
-			current, err := a.machine.Read(o.Ref)
-			a.intact[o.Ref] = err == nil && current.Satisfies(o.Applied)
+		if r.Unknown != nil || r.Action != nil || r.IsStorage() {
+			continue
 		}
+		o, known := a.ledger.Get(r.Ref())
+		if !known || o.Pending || isRunning(o.Applied) {
+			continue
+		}
+		current, err := a.machine.Read(o.Ref)
+		a.intact[o.Ref] = err == nil && current.Satisfies(o.Applied)
 	}
 }
 
 func markCrashed(l *resource.Line, reason string) {
-	l.Outcome, l.Crashed, l.Reason = resource.OutcomeFailed, true, "crashed: "+reason
+	l.Outcome = resource.OutcomeFailed
+	l.Crashed = true
+	l.Reason = "crashed: " + reason
 }
 
 // changeAction names the change that takes r from current to want.
 func changeAction(r *resource.Resource, o resource.Owned, current, want resource.State) string {
-	starts := want[resource.FieldRunning] == resource.Yes && current[resource.FieldRunning] != resource.Yes
+	starts := isRunning(want) && !isRunning(current)
+	isNew := current == nil || o.Pending
 	switch {
 	case r.Absent:
 		return "deleted"
@@ -444,9 +563,9 @@ func changeAction(r *resource.Resource, o resource.Owned, current, want resource
 		return "put into the pool"
 	case r.FormerMember != nil:
 		return "taken out"
-	case o.Halted, starts && (r.Service != nil || r.VM != nil && current != nil && !o.Pending):
+	case o.Halted, starts && r.Service != nil, starts && r.VM != nil && !isNew:
 		return "started"
-	case r.Service == nil && (current == nil || o.Pending):
+	case r.Service == nil && isNew:
 		return "created"
 	}
 	return "updated"
@@ -458,7 +577,8 @@ func (a *applier) moveToRoot(o *resource.Owned) bool {
 	if o.Root == a.Root {
 		return false
 	}
-	o.Root, o.Drift, o.RevertCount, o.RevertedAt = a.Root, "", 0, nil
+	o.Root = a.Root
+	o.Drift, o.RevertCount, o.RevertedAt = "", 0, nil
 	return true
 }
 
@@ -483,30 +603,34 @@ func (a *applier) change(r *resource.Resource, current resource.State) error {
 	return a.machine.Update(r, text, current)
 }
 
-// recordDrift counts an external change to a managed resource, and reports whether to
-// leave it in place. The same change is reverted twice and after that only reported, so
-// that two tools do not fight forever. Access is never left, because the other party may be an intruder.
-func (a *applier) recordDrift(r *resource.Resource, o *resource.Owned, line *resource.Line, current resource.State) (left bool) {
+// recordDrift counts an external change to a managed resource in its ledger entry o, explains it in
+// line, and reports whether to leave the change in place. The same change is reverted twice and after
+// that only reported, so that two tools do not fight forever. A change to a resource that controls
+// logins is always reverted, because it may come from an intruder.
+func (a *applier) recordDrift(r *resource.Resource, o *resource.Owned, line *resource.Line, current resource.State) (leave bool) {
 	now := a.machine.Now()
-	what := resource.Hash(formatDifferences(resource.Differences(current, o.Applied)))
-	if o.Drift != what || o.RevertedAt == nil || clock.Since(*o.RevertedAt, now) > driftResetAfter {
-		o.Drift, o.RevertCount = what, 0
+	driftHash := resource.Hash(formatDifferences(resource.Differences(current, o.Applied)))
+	if o.Drift != driftHash || o.RevertedAt == nil || clock.Since(*o.RevertedAt, now) > driftResetAfter {
+		o.Drift, o.RevertCount = driftHash, 0
 	}
 	line.Reason = "changed outside muster since it was last applied"
 	isRequested := a.Local || a.Trigger == resource.TriggerRequested
 	if o.RevertCount >= maxDriftReverts && !isRequested && !r.ControlsAccess() {
-		line.Outcome, line.Action, line.RecurringDrift = resource.OutcomeKept, "", true
+		line.Outcome, line.Action = resource.OutcomeKept, ""
+		line.RecurringDrift = true
 		line.Reason = fmt.Sprintf("the same external change keeps recurring; the agent reverted it %d times and now leaves it. "+
-			"Find its source (another configuration tool?). To enforce this resource again, run `muster %s`", o.RevertCount, resource.RetryCommand("MACHINE"))
+			"Find its source (another configuration tool?). To enforce this resource again, run `muster %s`",
+			o.RevertCount, resource.RetryCommand("MACHINE"))
 		return true
 	}
 	o.RevertCount++
 	o.RevertedAt = &now
-	if line.RecurringDrift = o.RevertCount > 1; line.RecurringDrift {
+	line.RecurringDrift = o.RevertCount > 1
+	if line.RecurringDrift {
 		line.Reason = fmt.Sprintf("the same external change recurred after the agent reverted it; reverted %d times so far", o.RevertCount)
 	}
 	if a.Trigger == resource.TriggerRequested && o.RevertCount > maxDriftReverts {
-		o.RevertCount = 1 // later applies correct it again too
+		o.RevertCount = 1 // after an operator's request, periodic applies resume reverting the change
 	}
 	return false
 }
@@ -516,7 +640,7 @@ func (a *applier) recordDrift(r *resource.Resource, o *resource.Owned, line *res
 func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 	act := r.Action
 	o, known := a.ledger.Get(r.Ref())
-	form := resource.State{resource.FieldCommand: strings.Join(act.Command, "\x00")}
+	commandState := resource.State{resource.FieldCommand: strings.Join(act.Command, "\x00")}
 	done := false
 	switch {
 	case len(act.Unless) > 0:
@@ -524,7 +648,7 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 		if done, err = a.machine.Done(act); err != nil {
 			return unknownLine("cannot determine whether it is done: %v", err), nil
 		}
-	case known && o.Applied.Satisfies(form):
+	case known && o.Applied.Satisfies(commandState):
 		if o.Pending {
 			return unknownLine("interrupted with an unknown result, and will not be run twice; add an \"unless\" check or run it manually"), nil
 		}
@@ -532,30 +656,45 @@ func (a *applier) applyAction(r *resource.Resource) (resource.Line, error) {
 	}
 	if done {
 		var err error
-		if local := o.Local && a.Local; known && (o.Pending || o.Local != local) {
+		// Complete an interrupted entry, and let the control plane's declaration take over a local one.
+		local := o.Local && a.Local
+		if known && (o.Pending || o.Local != local) {
 			o.Pending, o.Local = false, local
 			err = a.record(o)
 		}
 		return resource.Line{Outcome: resource.OutcomeOK}, err
 	}
+
 	line := resource.Line{Outcome: resource.OutcomeChanged, Action: "ran"}
-	if _, err := a.markDependents(r.Ref()); err != nil || a.DryRun {
+	if _, err := a.markDependents(r.Ref()); err != nil {
 		return line, err
 	}
-	o = resource.Owned{Ref: r.Ref(), Origin: resource.OriginCreated, Local: a.Local, Since: a.machine.Now(), Generation: a.Declaration.Generation, Applied: form, Pending: true}
-	err := a.ledger.Write(o)
-	if err == nil {
-		err = a.sync()
+	if a.DryRun {
+		return line, nil
 	}
-	if err != nil {
+	// A pending entry is durable before the command starts, so that a crash cannot make it run twice.
+	o = resource.Owned{
+		Ref:        r.Ref(),
+		Origin:     resource.OriginCreated,
+		Pending:    true,
+		Local:      a.Local,
+		Since:      a.machine.Now(),
+		Generation: a.Declaration.Generation,
+		Applied:    commandState,
+	}
+	if err := a.ledger.Write(o); err != nil {
+		return line, err
+	}
+	if err := a.sync(); err != nil {
 		return line, err
 	}
 	if err := a.machine.Run(act); err != nil {
-		e := a.ledger.Forget(o.Ref) // allow a retry
-		if e == nil {
-			e = a.sync()
+		// Without a ledger entry, the next apply runs the action again.
+		line = failedLine("%v", err)
+		if err := a.ledger.Forget(o.Ref); err != nil {
+			return line, err
 		}
-		return failedLine("%v", err), e
+		return line, a.sync()
 	}
 	o.Pending = false
 	return line, a.record(o)

@@ -11,11 +11,11 @@ import (
 
 // A KeyRestorer is a Resources that keeps a user's SSH keys in its home directory.
 type KeyRestorer interface {
-	// RestoreKeys takes the declared keys out of the home that the user had in the state
-	// former, and puts back the original ones.
+	// RestoreKeys removes the declared keys from the home directory named in former, an earlier
+	// state of the user, and puts back the keys that were there before the user was adopted.
 	RestoreKeys(o resource.Owned, former resource.State) error
-	// RevokeKeys removes the user's keys that are not declared, and adds none. If declared is nil,
-	// it keeps the original ones. It reports whether there was anything to remove.
+	// RevokeKeys removes the user's keys that are not in declared, and adds none. If declared is
+	// nil, the keys from before the adoption stay. It reports whether it removed any key.
 	RevokeKeys(o resource.Owned, declared []string) (bool, error)
 }
 
@@ -23,29 +23,38 @@ type KeyRestorer interface {
 // a user's declaration names, and o.Applied lists them. A field that is no longer named
 // goes back to what it was, so that dropping the last key or group revokes it too.
 func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, want resource.State) (resource.Line, error) {
-	undecided := o.Conflict && !current.Satisfies(want) && a.resolution(r, o) != resource.ResolveTake
+	undecided := a.awaitsResolution(r, o) && !current.Satisfies(want)
 	if r.Absent || undecided || o.Origin == resource.OriginFound {
 		return a.applyOwned(r, o, current, want)
 	}
-	if _, hadKeys := o.Applied[resource.FieldSSHKeys]; hadKeys && current == nil && r.User.SSHKeys == nil && !o.Conflict {
-		// In a new root the user is missing, but its home still has the dropped keys.
-		user, keyless := *r.User, *r
-		user.SSHKeys, keyless.User = []string{}, &user
-		r, want = &keyless, user.State()
+	_, hadKeys := o.Applied[resource.FieldSSHKeys]
+	keysDropped := hadKeys && r.User.SSHKeys == nil && !o.Conflict
+	if keysDropped && current == nil {
+		// In a new root file system the user does not exist yet, but its home directory still has
+		// the keys that are no longer declared. Creating the user with an empty list removes them.
+		r = new(*r)
+		r.User = new(*r.User)
+		r.User.SSHKeys = []string{}
+		want = r.User.State()
 	}
+
+	// Update the ledger's list of managed fields before applying them.
 	stored, before := o, current
 	o.Applied, o.Found = maps.Clone(o.Applied), maps.Clone(o.Found)
-	if o.Conflict { // nothing has been applied yet
-		o.Conflict, o.Applied = false, resource.State{}
+	if o.Conflict {
+		o.Conflict = false
+		o.Applied = resource.State{} // nothing has been applied yet
 	}
 	released, err := a.releaseFields(&o, current, want)
-	if err == nil && len(released) > 0 && !a.DryRun {
-		current, err = a.machine.Read(o.Ref)
-	}
-	if err == nil {
-		err = a.claimFields(&o, current, want)
-	}
 	if err != nil {
+		return failedLine("%v", err), nil
+	}
+	if len(released) > 0 && !a.DryRun {
+		if current, err = a.machine.Read(o.Ref); err != nil {
+			return failedLine("%v", err), nil
+		}
+	}
+	if err := a.claimFields(&o, current, want); err != nil {
 		return failedLine("%v", err), nil
 	}
 	if !maps.Equal(o.Applied, stored.Applied) || o.Conflict != stored.Conflict || o.Original != stored.Original {
@@ -53,6 +62,7 @@ func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, wan
 			return resource.Line{}, err
 		}
 	}
+
 	line, err := a.applyOwned(r, o, current, want)
 	if len(released) > 0 && line.Outcome == resource.OutcomeOK {
 		line.Outcome, line.Action = resource.OutcomeChanged, "updated"
@@ -61,19 +71,21 @@ func (a *applier) applyUser(r *resource.Resource, o resource.Owned, current, wan
 	if effect := describeRestoredAccess(stored, released); effect != "" {
 		line.AddReason(effect)
 	}
-	if e := a.clearFormerHome(stored, before); e != nil {
-		line = failedLine("its home has changed, but the declared keys are still in %s; delete them there: %v", before[resource.FieldHome], e)
+	if err := a.clearFormerHome(stored, before); err != nil {
+		line = failedLine("its home has changed, but the declared keys are still in %s; delete them there: %v",
+			before[resource.FieldHome], err)
 	}
 	return line, err
 }
 
-// describeRestoredAccess names the access that an adopted user regains by the given changes to its
-// original state, or returns "".
+// describeRestoredAccess describes, for a report, the SSH keys and groups that an adopted user gets
+// back when changes return its fields to their original values. It returns "" if there are none.
 func describeRestoredAccess(o resource.Owned, changes []resource.Difference) string {
 	var effects []string
 	for _, d := range changes {
 		switch {
 		case o.Applied[d.Field] == "" || d.Want == resource.EmptyList:
+			// The agent never managed the field, or its original value gives no access.
 		case d.Field == resource.FieldSSHKeys && o.OriginalLost:
 			effects = append(effects, "its original SSH keys were lost with the agent's state, so it has none now")
 		case d.Field == resource.FieldSSHKeys:
@@ -85,62 +97,74 @@ func describeRestoredAccess(o resource.Owned, changes []resource.Difference) str
 	return strings.Join(effects, "; ")
 }
 
-// clearFormerHome revokes the keys in a home that the user has just left. They would work
-// again if the user returned to it.
+// clearFormerHome revokes the declared SSH keys in a user's previous home directory, if this apply
+// has given the user another home. The keys would work again if the user ever moved back. o and
+// before are the user's ledger entry and state from before the apply.
 func (a *applier) clearFormerHome(o resource.Owned, before resource.State) error {
-	m, can := a.machine.(KeyRestorer)
-	if _, managed := o.Applied[resource.FieldSSHKeys]; !can || !managed || o.Conflict || before == nil || !a.hasChanged(o.Ref) {
+	restorer, ok := a.machine.(KeyRestorer)
+	_, managesKeys := o.Applied[resource.FieldSSHKeys]
+	if !ok || !managesKeys || o.Conflict {
 		return nil
 	}
-	now, err := a.machine.Read(o.Ref)
-	if err != nil || now == nil || now[resource.FieldHome] == before[resource.FieldHome] {
-		return nil // the report has the error
+	if before == nil || !a.hasChanged(o.Ref) {
+		return nil
 	}
-	return m.RestoreKeys(o, before)
+	after, err := a.machine.Read(o.Ref)
+	if err != nil {
+		return nil // the user's report line already has this error
+	}
+	if after == nil || after[resource.FieldHome] == before[resource.FieldHome] {
+		return nil
+	}
+	return restorer.RestoreKeys(o, before)
 }
 
-// revokeKeysAnyway runs after the turn of a resource, whose line it completes. r is nil if that is no longer
-// declared. A user that was skipped or has failed still loses its undeclared keys, because a missing group or an
-// open session must not prolong anyone's access. It gets no new key, since its restrictions may be what failed.
+// revokeKeysAnyway removes the undeclared SSH keys of a user whose apply or removal failed or was
+// skipped, and says so in line. A missing group or an open session must not prolong anyone's access.
+// It adds no key, because the user's restrictions may be the part that failed. r is nil if the
+// resource is no longer declared. It returns only errors of the ledger.
 func (a *applier) revokeKeysAnyway(r *resource.Resource, line *resource.Line) error {
-	m, can := a.machine.(KeyRestorer)
-	isUnfinished := line.Outcome == resource.OutcomeFailed || line.Outcome == resource.OutcomeUnknown
-	if !can || !isUnfinished || a.DryRun {
+	restorer, ok := a.machine.(KeyRestorer)
+	if !ok || !isFailedOrUnknown(line.Outcome) || a.DryRun {
 		return nil
 	}
-	if r != nil && r.User == nil { // it may be a user with a field that this version does not understand
+	if r != nil && r.User == nil {
+		// r is of another kind, or is a user that this version cannot decode and whose declared
+		// keys are therefore unknown.
 		return nil
 	}
 	o, _ := a.ledger.Get(line.Ref)
 	_, hasKeys := o.Applied[resource.FieldSSHKeys]
-	if !hasKeys || o.Origin == resource.OriginFound || o.Conflict || o.Pending {
+	if !hasKeys || !isManaged(o) || o.Pending {
 		return nil
 	}
 	var declared []string
 	switch {
 	case r == nil:
+		// A nil list keeps the keys that the user had before it was adopted.
 	case r.Absent:
 		declared = []string{}
 	default:
 		declared = r.User.SSHKeys
 	}
-	found, err := m.RevokeKeys(o, declared)
+	removedAny, err := restorer.RevokeKeys(o, declared)
 	if err != nil {
 		line.AddReason("its undeclared SSH keys may still work: " + err.Error())
 		return nil
 	}
-	if !found {
+	if !removedAny {
 		return nil
 	}
 	line.AddReason("its undeclared SSH keys were removed all the same")
-	now, _ := a.machine.Read(o.Ref) // if that fails, the next change only looks like drift
+	// If the read fails, the ledger keeps the old keys, and the next apply merely reports drift.
+	after, _ := a.machine.Read(o.Ref)
 	o.Applied = maps.Clone(o.Applied)
-	o.Applied[resource.FieldSSHKeys] = cmp.Or(now[resource.FieldSSHKeys], o.Applied[resource.FieldSSHKeys])
+	o.Applied[resource.FieldSSHKeys] = cmp.Or(after[resource.FieldSSHKeys], o.Applied[resource.FieldSSHKeys])
 	return a.record(o)
 }
 
-// releaseFields restores the fields of o.Applied that want lacks, deletes them from
-// o.Applied, and returns the changes.
+// releaseFields stops managing the fields of a user that are in o.Applied but no longer in want. It
+// deletes them from o.Applied, restores their original values on the machine, and returns those changes.
 func (a *applier) releaseFields(o *resource.Owned, current, want resource.State) ([]resource.Difference, error) {
 	original := o.Found
 	if o.Origin == resource.OriginCreated {
@@ -159,17 +183,21 @@ func (a *applier) releaseFields(o *resource.Owned, current, want resource.State)
 	if len(dropped) == 0 {
 		return nil, nil
 	}
-	if _, err := a.markDependents(o.Ref); err != nil || a.DryRun {
-		return resource.Differences(current, dropped), err
+	changes := resource.Differences(current, dropped)
+	if _, err := a.markDependents(o.Ref); err != nil {
+		return changes, err
 	}
-	part := *o
-	part.Applied, part.Found = dropped, dropped
-	return resource.Differences(current, dropped), a.machine.Restore(part)
+	if a.DryRun {
+		return changes, nil
+	}
+	onlyDropped := *o
+	onlyDropped.Applied, onlyDropped.Found = dropped, dropped
+	return changes, a.machine.Restore(onlyDropped)
 }
 
-// claimFields adds the fields that want newly names to o, with their current values as
-// the originals. This is recorded before they change, so that they are released even if
-// the change fails halfway.
+// claimFields adds the fields that are new in want to the user's ledger entry o, with their current
+// values as the originals. The caller records o before the fields change, so that they can be restored
+// even if the change fails halfway.
 func (a *applier) claimFields(o *resource.Owned, current, want resource.State) (err error) {
 	for _, field := range slices.Sorted(maps.Keys(want)) {
 		_, claimed := o.Applied[field]
@@ -179,7 +207,8 @@ func (a *applier) claimFields(o *resource.Owned, current, want resource.State) (
 		if o.Origin != resource.OriginAdopted {
 			continue
 		}
-		needsBackup := field == resource.FieldSSHKeys && (!claimed || o.Original == "" && !o.OriginalLost)
+		neverBackedUp := o.Original == "" && !o.OriginalLost
+		needsBackup := field == resource.FieldSSHKeys && (!claimed || neverBackedUp)
 		if current != nil && (!claimed || needsBackup) {
 			o.Found[field] = current[field]
 		}
@@ -193,8 +222,8 @@ func (a *applier) claimFields(o *resource.Owned, current, want resource.State) (
 	return nil
 }
 
-// isPrimaryGroup reports whether ref is the primary group of a declared user. Such a
-// group can be removed only after that user has moved to another.
+// isPrimaryGroup reports whether ref is currently the primary group of a declared user. Such a group
+// can be removed only after the user has been given another primary group.
 func (a *applier) isPrimaryGroup(ref resource.Ref) bool {
 	return ref.Kind() == resource.KindGroup && slices.ContainsFunc(a.Declaration.Resources, func(r resource.Resource) bool {
 		if r.User == nil {

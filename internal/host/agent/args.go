@@ -18,8 +18,10 @@ type Args struct {
 	MAC     string // canonical MAC address of the boot NIC
 	Address netip.Prefix
 	Gateway netip.Addr // invalid if there is no gateway
-	Mode    string     // enroll, node, rescue or erase
-	Time    time.Time  // the booter's clock when it rendered the command line
+	// Mode is the Role that the booter chose: enroll, node, rescue or erase.
+	Mode string
+	// Time is what the booter's clock read when it rendered the command line.
+	Time time.Time
 	// Keys is the URL of the boot policy's SSH keys.
 	Keys string
 	// UUID is the server UUID that the machine must use. If empty, it uses the
@@ -28,14 +30,16 @@ type Args struct {
 	// Once is a URL, valid only for this boot, that serves the hash of the root
 	// password. It is empty if the machine has no root password.
 	Once string
-	// Root is the URL of the node's root file system, and ends in its SHA-256, RootSum.
-	// If Root is empty, the node runs from its initrd.
+	// Root is the URL of the node's root file system. Its last element is the file's SHA-256, which
+	// is copied to RootSum. If Root is empty, the node runs from its initrd.
 	Root, RootSum string
-	// ToolsSum is the SHA-256 of the root file system of a machine that enrolls, which needs that only for a burn-in.
+	// ToolsSum is the SHA-256 of the root file system that an enrolling machine fetches if it is
+	// asked to run a burn-in.
 	ToolsSum string
 	// Image is the image that Root belongs to, as NAME@DIGEST.
 	Image string
-	// KernelSum and InitrdSum are the SHA-256 of the image's other files, which are next to Root.
+	// KernelSum and InitrdSum are the SHA-256 of the image's kernel and initrd, which the booter
+	// serves from the same directory as Root.
 	KernelSum, InitrdSum string
 	// Local is set if the machine booted from its own disks. It then has no Time, Once or boot bus.
 	Local bool
@@ -67,15 +71,18 @@ func ParseArgs(cmdline string) (Args, error) {
 	if a.MAC, err = api.ParseMAC(params["muster.mac"]); err != nil {
 		return Args{}, fmt.Errorf("muster.mac: %w", err)
 	}
-	if a.Address, err = parseAddress(params["muster.ip"]); err != nil || !a.Address.Addr().Is4() {
+	a.Address = parseAddress(params["muster.ip"])
+	if !a.Address.Addr().Is4() {
 		return Args{}, fmt.Errorf("muster.ip=%q is not an IPv4 address with its prefix length", params["muster.ip"])
 	}
 	if gw := params["muster.gw"]; gw != "" {
-		if a.Gateway, err = netip.ParseAddr(gw); err != nil || !a.Gateway.Is4() {
+		a.Gateway, _ = netip.ParseAddr(gw) // an error yields the zero address, which is not IPv4
+		if !a.Gateway.Is4() {
 			return Args{}, fmt.Errorf("muster.gw=%q is not an IPv4 address", gw)
 		}
 	}
-	switch a.Mode = params["muster.mode"]; Role(a.Mode) {
+	a.Mode = params["muster.mode"]
+	switch Role(a.Mode) {
 	case RoleEnroll, RoleNode, RoleRescue, RoleErase:
 	default:
 		return Args{}, fmt.Errorf("muster.mode=%q must be enroll, node, rescue or erase", a.Mode)
@@ -85,10 +92,12 @@ func ParseArgs(cmdline string) (Args, error) {
 			return Args{}, fmt.Errorf("muster.uuid: %w", err)
 		}
 	}
-	if a.Once = params["muster.once"]; a.Once != "" && !strings.HasPrefix(a.Once, "http://") {
+	a.Once = params["muster.once"]
+	if a.Once != "" && !strings.HasPrefix(a.Once, "http://") {
 		return Args{}, fmt.Errorf("muster.once is not an http URL")
 	}
-	if a.Keys = params["muster.keys"]; a.Keys != "" && !strings.HasPrefix(a.Keys, "http://") {
+	a.Keys = params["muster.keys"]
+	if a.Keys != "" && !strings.HasPrefix(a.Keys, "http://") {
 		return Args{}, fmt.Errorf("muster.keys is not an http URL")
 	}
 	if sum := params["muster.tools_sum"]; isSHA256(sum) {
@@ -97,35 +106,53 @@ func ParseArgs(cmdline string) (Args, error) {
 	if err := a.parseRoot(params); err != nil {
 		return Args{}, err
 	}
-	if a.Local = params["muster.local"] != ""; a.Local {
+	a.Local = params["muster.local"] != ""
+	if a.Local {
 		return a, nil
 	}
-	secs, err := strconv.ParseInt(params["muster.time"], 10, 64)
-	if err != nil || secs < 0 || secs > 253402300799 {
+
+	// Only a network boot has the booter's time and a boot bus.
+	var ok bool
+	a.Time, ok = parseUnixTime(params["muster.time"])
+	if !ok {
 		return Args{}, fmt.Errorf("muster.time=%q is not a time in seconds since 1970", params["muster.time"])
 	}
-	a.Time = time.Unix(secs, 0).UTC()
 	bus := strings.Split(params["muster.bus"], ":")
 	if len(bus) != 4 || bus[0] == "" || bus[1] == "" {
 		return Args{}, fmt.Errorf("muster.bus is not USER:PASSWORD:ADDRESS:PORT")
 	}
-	at, err := netip.ParseAddrPort(bus[2] + ":" + bus[3])
-	if err != nil || at.Port() == 0 {
+	busAddr, _ := netip.ParseAddrPort(bus[2] + ":" + bus[3]) // an error yields port 0
+	if busAddr.Port() == 0 {
 		return Args{}, fmt.Errorf("muster.bus has no address and port")
 	}
-	a.BusUser, a.BusPassword, a.BusAddr = bus[0], bus[1], at.String()
+	a.BusUser, a.BusPassword = bus[0], bus[1]
+	a.BusAddr = busAddr.String()
 	return a, nil
 }
 
-// ErasureURL returns where the machine asks the booter about its erasure, or "".
+// parseUnixTime parses a number of seconds since 1970, and reports whether it is valid.
+func parseUnixTime(s string) (time.Time, bool) {
+	const endOfYear9999 = 253402300799
+	secs, err := strconv.ParseInt(s, 10, 64)
+	if err != nil {
+		return time.Time{}, false
+	}
+	return time.Unix(secs, 0).UTC(), secs >= 0 && secs <= endOfYear9999
+}
+
+// ErasureURL returns the URL at which the machine asks the booter about its erasure, or "" if unknown.
 func (a Args) ErasureURL() string { return a.booterURL("erasure") }
 
-// ModeURL returns where the machine asks the booter what its next network boot would start, or "".
+// ModeURL returns the URL at which the machine asks the booter for the mode of its next network boot,
+// or "" if unknown.
 func (a Args) ModeURL() string { return a.booterURL("mode") }
 
-// LocalBootURL returns where the machine asks the booter whether it may boot from disk, or "".
+// LocalBootURL returns the URL at which the machine asks the booter whether it may boot from disk, or
+// "" if unknown.
 func (a Args) LocalBootURL() string { return a.booterURL("local-boot") }
 
+// booterURL returns the URL of one of the booter's endpoints for this machine, or "" if the command
+// line has no muster.keys. All those endpoints are in the same directory as the keys.
 func (a Args) booterURL(name string) string {
 	if dir, _ := path.Split(a.Keys); dir != "" {
 		return dir + name
@@ -133,22 +160,26 @@ func (a Args) booterURL(name string) string {
 	return ""
 }
 
-// FileURL returns where the booter serves the machine a file of an image, or "".
+// FileURL returns the URL at which the booter serves the image file with the given hash, or "" if unknown.
 func (a Args) FileURL(sha256 string) string { return a.booterURL("file/" + sha256) }
 
 func isSHA256(s string) bool { return len(s) == 64 && strings.Trim(s, "0123456789abcdef") == "" }
 
 // parseRoot parses the parameters that describe the root file system.
 func (a *Args) parseRoot(params map[string]string) error {
-	if a.Root = params["muster.root"]; a.Root == "" {
+	a.Root = params["muster.root"]
+	if a.Root == "" {
 		return nil
 	}
-	at, sum := path.Split(a.Root)
-	server, http := strings.CutPrefix(at, "http://")
-	if !http || len(server) < 2 || !isSHA256(sum) {
+	dir, sum := path.Split(a.Root)
+	hostAndDir, isHTTP := strings.CutPrefix(dir, "http://")
+	hasHost := len(hostAndDir) > 1 // more than the final slash
+	if !isHTTP || !hasHost || !isSHA256(sum) {
 		return fmt.Errorf("muster.root=%q is not an http URL that ends in a SHA-256", a.Root)
 	}
-	a.RootSum, a.Image, a.Leased = sum, params["muster.image"], params["muster.dhcp"] != ""
+	a.RootSum = sum
+	a.Image = params["muster.image"]
+	a.Leased = params["muster.dhcp"] != ""
 	if kernel, initrd := params["muster.kernel_sum"], params["muster.initrd_sum"]; isSHA256(kernel) && isSHA256(initrd) {
 		a.KernelSum, a.InitrdSum = kernel, initrd
 	}
@@ -162,22 +193,25 @@ func (a *Args) parseRoot(params map[string]string) error {
 	return nil
 }
 
-// parseAddress parses an address followed by a prefix length or, as boot loaders write
-// it, a netmask.
-func parseAddress(s string) (netip.Prefix, error) {
-	addr, mask, _ := strings.Cut(s, "/")
-	m, err := netip.ParseAddr(mask)
-	if err != nil || !m.Is4() {
-		return netip.ParsePrefix(s)
+// parseAddress parses an address followed by a prefix length or, as boot loaders write it, by a
+// netmask. It returns the zero prefix if s is invalid.
+func parseAddress(s string) netip.Prefix {
+	if prefix, err := netip.ParsePrefix(s); err == nil {
+		return prefix
 	}
-	b := m.As4()
-	ones := bits.LeadingZeros32(^binary.BigEndian.Uint32(b[:]))
-	if binary.BigEndian.Uint32(b[:])<<ones != 0 {
-		return netip.Prefix{}, fmt.Errorf("%s is not a valid netmask", mask)
-	}
-	a, err := netip.ParseAddr(addr)
+	addrText, maskText, _ := strings.Cut(s, "/")
+	addr, err := netip.ParseAddr(addrText)
 	if err != nil {
-		return netip.Prefix{}, err
+		return netip.Prefix{}
 	}
-	return netip.PrefixFrom(a, ones), nil
+	mask, _ := netip.ParseAddr(maskText) // an error yields the zero address, which is not IPv4
+	if !mask.Is4() {
+		return netip.Prefix{}
+	}
+	maskBits := binary.BigEndian.Uint32(mask.AsSlice())
+	leadingOnes := bits.LeadingZeros32(^maskBits)
+	if bits.OnesCount32(maskBits) != leadingOnes {
+		return netip.Prefix{} // the ones of a netmask must be contiguous
+	}
+	return netip.PrefixFrom(addr, leadingOnes)
 }

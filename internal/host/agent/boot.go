@@ -41,7 +41,7 @@ type PoolOpener interface {
 // credential on its own storage pool is a node even if it was booted to enroll, because
 // the control plane may have missed the report that its setup succeeded. Start never
 // wipes or writes.
-func Start(mode, serverUUID string, k PoolOpener) (Boot, setup.Credential) {
+func Start(mode, serverUUID string, opener PoolOpener) (Boot, setup.Credential) {
 	none := setup.Credential{}
 	if mode == string(RoleRescue) {
 		return Boot{Role: RoleRescue, Reason: "booted in rescue mode"}, none
@@ -52,7 +52,7 @@ func Start(mode, serverUUID string, k PoolOpener) (Boot, setup.Credential) {
 	enroll := func(format string, args ...any) (Boot, setup.Credential) {
 		return Boot{Role: RoleEnroll, Reason: fmt.Sprintf(format, args...)}, none
 	}
-	pools, err := k.Pools()
+	pools, err := opener.Pools()
 	if err != nil {
 		return enroll("cannot list pools: %v", err)
 	}
@@ -68,21 +68,23 @@ func Start(mode, serverUUID string, k PoolOpener) (Boot, setup.Credential) {
 	case len(own) == 0:
 		return enroll("pool '%s' (guid %s) is not stamped with this machine's UUID", pools[0].Name, pools[0].GUID)
 	case len(own) > 1:
-		return enroll("two pools named '%s' (guid %s and %s) are stamped with this machine's UUID; remove one of them", api.PoolName, own[0].GUID, own[1].GUID)
+		return enroll("two pools named '%s' (guid %s and %s) are stamped with this machine's UUID; remove one of them",
+			api.PoolName, own[0].GUID, own[1].GUID)
 	}
 	p := own[0]
-	if err := k.Import(p); err != nil {
+	if err := opener.Import(p); err != nil {
 		return enroll("cannot import pool '%s' (guid %s): %v", p.Name, p.GUID, err)
 	}
-	c, err := k.ReadCredential()
+	c, err := opener.ReadCredential()
 	if err == nil && !api.SameUUID(c.ServerUUID, serverUUID) {
 		err = fmt.Errorf("it belongs to machine %s", c.ServerUUID)
 	}
 	if err == nil {
-		return Boot{Role: RoleNode, Pool: p, Reason: fmt.Sprintf("pool '%s' (guid %s) contains this machine's credential", p.Name, p.GUID)}, c
+		reason := fmt.Sprintf("pool '%s' (guid %s) contains this machine's credential", p.Name, p.GUID)
+		return Boot{Role: RoleNode, Pool: p, Reason: reason}, c
 	}
 	reason := fmt.Sprintf("pool '%s' (guid %s) has no usable credential: %v", p.Name, p.GUID, err)
-	if err := k.Release(p); err != nil {
+	if err := opener.Release(p); err != nil {
 		reason += fmt.Sprintf("; closing the pool also failed: %v", err)
 	}
 	return enroll("%s", reason)

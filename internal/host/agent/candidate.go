@@ -31,29 +31,30 @@ type RolledBack struct {
 	Package string    `json:"package,omitempty"` // version as reported by the package manager
 	Reason  string    `json:"reason"`
 	At      time.Time `json:"at"`
-	// Restored is the digest of the version that took its place.
+	// Restored is the digest of the earlier version that was put back.
 	Restored string `json:"restored,omitempty"`
 }
 
-// InEffect returns the rollback for a report, or nil if there is none or an operator has
-// ended it by installing another version. running is the digest of the running agent, and
-// installedPackage the version that the package manager reports.
+// InEffect describes the rollback for a report. It returns nil if there was no rollback, or if an
+// operator has ended it by installing another version. running is the digest of the running agent,
+// and installedPackage is the version that the package manager reports.
 func (b RolledBack) InEffect(running, installedPackage string) *resource.AgentRollback {
-	if b.Digest == "" || b.Restored != running || b.Package != "" && b.Package != installedPackage {
+	packageReplaced := b.Package != "" && b.Package != installedPackage
+	if b.Digest == "" || b.Restored != running || packageReplaced {
 		return nil
 	}
 	return &resource.AgentRollback{Version: b.Package, Reason: b.Reason, At: b.At}
 }
 
-// A RollbackReader is a Link of an agent whose updates can be rolled back.
+// A RollbackReader is a Link that can tell whether an update of the agent was rolled back.
 type RollbackReader interface {
-	// Rollback returns the rollback that is in effect, or nil, and reports whether this
-	// machine has ever had one.
+	// Rollback returns the rollback that is in effect, or nil. ever reports whether any update was
+	// ever rolled back on this machine.
 	Rollback() (current *resource.AgentRollback, ever bool)
 }
 
 func (n *node) rollback() (current *resource.AgentRollback, ever bool) {
-	if r, is := n.link.(RollbackReader); is {
+	if r, ok := n.link.(RollbackReader); ok {
 		return r.Rollback()
 	}
 	return nil, false
@@ -69,12 +70,12 @@ const (
 	Rejected                 // roll back to the previous version
 )
 
-// Judge compares the installed agent version with the last one that reached the control
-// plane (the proven version). It returns the updated candidate, a verdict and the
-// reason for a rollback. failed means that the process has just exited abnormally.
-// Crashes count against a version; failing to connect while the control plane is
-// unreachable does not.
-func (c Candidate) Judge(installed, proven string, last RolledBack, failed bool, within time.Duration, now Moment) (Candidate, Verdict, string) {
+// Judge decides whether the installed agent version must be rolled back. installed is its digest,
+// proven is the digest of the last version that reached the control plane, and last is the most
+// recent rollback. failed means that the process has just exited abnormally, and timeout is how long
+// a new version has to connect. It returns the updated candidate, a verdict and the reason for a
+// rollback. Crashes count against a version; failing to reach a control plane that is down does not.
+func (c Candidate) Judge(installed, proven string, last RolledBack, failed bool, timeout time.Duration, now Moment) (Candidate, Verdict, string) {
 	switch {
 	case proven == "" || installed == proven:
 		return Candidate{}, Proven, ""
@@ -91,8 +92,8 @@ func (c Candidate) Judge(installed, proven string, last RolledBack, failed bool,
 	switch {
 	case c.Failures >= maxCandidateFailures:
 		return c, Rejected, fmt.Sprintf("it failed %d times and never connected", c.Failures)
-	case now.Up-c.Since.Up >= within:
-		return c, Overdue, fmt.Sprintf("it did not connect within %v, but the previous version can", within)
+	case now.Up-c.Since.Up >= timeout:
+		return c, Overdue, fmt.Sprintf("it did not connect within %v, but the previous version can", timeout)
 	}
 	return c, Probation, ""
 }
@@ -104,9 +105,15 @@ func IsAgentVersion(installed, declared string) bool {
 	return installed == declared || installed == declared+"-1"
 }
 
-// blocksInstall reports whether r declares the version that was rolled back. That
-// version is never reinstalled, whatever an operator has installed since.
+// blocksInstall reports whether r declares the version of the agent's package that was rolled back.
+// The agent never reinstalls that version, even if an operator has installed another since. A
+// declaration without a version is blocked while current shows that version as installed.
 func (b RolledBack) blocksInstall(r *resource.Resource, current resource.State) bool {
-	return b.Package != "" && r.Ref() == resource.AgentPackage &&
-		(IsAgentVersion(b.Package, r.Package.Version) || r.Package.Version == "" && current[resource.FieldVersion] == b.Package)
+	if b.Package == "" || r.Ref() != resource.AgentPackage {
+		return false
+	}
+	if IsAgentVersion(b.Package, r.Package.Version) {
+		return true
+	}
+	return r.Package.Version == "" && current[resource.FieldVersion] == b.Package
 }

@@ -8,24 +8,35 @@ import (
 	"muster.internal/api/resource"
 )
 
-// handleDeclaration accepts a declaration and schedules its apply.
+// handleDeclaration accepts and saves a declaration from the control plane, and schedules its apply.
 func (n *node) handleDeclaration(d resource.Declaration) {
-	h, err := n.state.Accept(d, n.link.Moment())
-	if err == nil && h.Equal(n.state) {
-		return // duplicate delivery
-	}
-	same := err == nil && h.Digest == n.state.Digest
-	if err == nil {
-		err = n.save(h)
-	}
+	next, err := n.state.Accept(d, n.link.Moment())
 	if err != nil {
 		n.reportRejection(d.Generation, err)
 		return
 	}
-	if same { // same content, and the previous agent version had already understood all of it
+	if next.Equal(n.state) {
+		return // duplicate delivery
+	}
+	sameContent := next.Digest == n.state.Digest
+	if err := n.save(next); err != nil {
+		n.reportRejection(d.Generation, err)
 		return
 	}
-	n.trigger, n.accepted, n.pollAt, n.lastRejection = triggerDeclaration, true, 0, ""
+	if sameContent {
+		// An updated agent has fetched the declaration again, and found nothing that the previous
+		// version had missed.
+		return
+	}
+	n.lastRejection = ""
+	n.scheduleFirstApply()
+}
+
+// scheduleFirstApply makes the main loop apply a changed declaration, and then report on it at once.
+func (n *node) scheduleFirstApply() {
+	n.trigger = triggerDeclaration
+	n.awaitsFirstApply = true
+	n.pollAt = 0
 }
 
 // reportRejection reports a declaration that will not be applied. Repeats of the same
@@ -44,7 +55,9 @@ func (n *node) reportRejection(generation int64, reason error) {
 // failedReport marks the apply report r as failed and adds a line with the reason, so
 // that local problems such as a full disk are visible on the control plane.
 func (n *node) failedReport(r resource.Report, reason string) resource.Report {
-	r.Finished, r.Version, r.Outcome = n.link.Moment().Wall, api.Build, resource.OutcomeFailed
+	r.Finished = n.link.Moment().Wall
+	r.Version = api.Build
+	r.Outcome = resource.OutcomeFailed
 	if r.Started.IsZero() {
 		r.Started = r.Finished
 	}
@@ -73,7 +86,8 @@ func (n *node) handleCommand(kind api.CommandKind) {
 		if n.rebooting { // the command is resent until the machine has rebooted
 			return
 		}
-		if kind == api.CommandRebootDrained && n.link.IsPackageManagerRunning() { // it would leave packages half installed
+		// A reboot would leave packages half installed. The command arrives again with the next poll.
+		if kind == api.CommandRebootDrained && n.link.IsPackageManagerRunning() {
 			n.link.Log("the reboot waits for the package manager to finish")
 			return
 		}

@@ -25,11 +25,11 @@ const (
 // stopProgress tracks the confirmation that an expunged machine's workloads have stopped.
 // It is not saved: after a restart, the agent verifies and confirms everything again.
 type stopProgress struct {
-	verified     bool // a tombstone for the current credential was verified
-	stopped      bool // every workload was read back as stopped
-	acknowledged bool
-	confirmAt    time.Duration
-	delay        time.Duration
+	verified     bool          // the notice of the expunge (a tombstone) is valid for the current credential
+	stopped      bool          // every workload was read back as stopped
+	acknowledged bool          // the control plane has received the confirmation
+	confirmAt    time.Duration // time since boot of the next attempt to confirm
+	delay        time.Duration // current backoff between attempts
 }
 
 func (s *stopProgress) needsConfirmation() bool { return s.verified && s.stopped && !s.acknowledged }
@@ -38,12 +38,15 @@ func (s *stopProgress) needsConfirmation() bool { return s.verified && s.stopped
 // was expunged.
 func (n *node) isTombstone(err error) bool {
 	var p *api.Problem
-	return errors.As(err, &p) && isCredentialRejected(p) && p.Type == api.TypeExpunged && n.link.Expunged(p.Tombstone)
+	if !errors.As(err, &p) || !isCredentialRejected(p) {
+		return false
+	}
+	return p.Type == api.TypeExpunged && n.link.Expunged(p.Tombstone)
 }
 
-// askIfExpunged keeps an expunged machine from starting its workloads. Without an answer
-// they start, because a fleet must be able to boot while its control plane is down. Only
-// exclusive placements wait.
+// askIfExpunged asks the control plane at startup whether this machine was expunged, so that an
+// expunged machine does not start its workloads. If no answer comes, the workloads start, because a
+// fleet must be able to boot while its control plane is down. Only exclusive placements wait for one.
 func (n *node) askIfExpunged() {
 	if n.state.Declaration == nil || n.state.CutOff != "" {
 		return
@@ -63,10 +66,11 @@ func (n *node) confirmStop() {
 		n.link.Log("powering off, because this machine belongs to the fleet that expunged it")
 		err = n.link.PowerOff()
 	}
-	if n.stop.acknowledged = err == nil; err == nil {
+	n.stop.acknowledged = err == nil
+	if n.stop.acknowledged {
 		return
 	}
-	if n.stop.delay == 0 {
+	if n.stop.delay == 0 { // log only the first failure
 		n.link.Log("the workloads have stopped, but completing the expunge failed and will be retried: " + err.Error())
 	}
 	n.stop.delay = backoff.Next(n.stop.delay, minConfirmDelay, maxConfirmDelay)
@@ -77,24 +81,27 @@ func (n *node) confirmStop() {
 // machine was expunged. It saves the fact before stopping anything, so that an agent
 // that is killed midway resumes stopping and restarts nothing.
 func (n *node) cutOff(reason error) {
-	known := n.state.CutOff != ""
+	alreadyCutOff := n.state.CutOff != ""
 	n.stop.verified = true
-	n.state.CutOff, n.state.PendingConfirm = cmp.Or(n.state.CutOff, reason.Error()), nil
-	if !known || n.unsaved {
+	n.state.CutOff = cmp.Or(n.state.CutOff, reason.Error())
+	n.state.PendingConfirm = nil
+	if !alreadyCutOff || n.unsaved {
 		err := n.link.Save(n.state)
-		if n.unsaved = err != nil; n.unsaved {
+		n.unsaved = err != nil
+		if err != nil {
 			n.link.Log("cannot record that this machine was expunged, will retry: " + err.Error())
 		}
 	}
-	if known {
+	if alreadyCutOff {
 		return
 	}
-	n.link.Log("this machine was permanently cut off from the fleet; stopping its workloads, keeping its data and applying no further declarations: " + n.state.CutOff)
+	n.link.Log("this machine was permanently cut off from the fleet; " +
+		"stopping its workloads, keeping its data and applying no further declarations: " + n.state.CutOff)
 	n.trigger = TriggerCutOff
 }
 
-// stopWork runs in place of reconcile on a machine that was expunged from the fleet.
-// Its report is not sent.
+// stopWork stops the workloads of a machine that was expunged from the fleet, and runs in place of a
+// reconcile. It notes whether all have stopped, but sends no report.
 func (n *node) stopWork() {
 	d := &resource.Declaration{Generation: n.state.Newest}
 	if last := n.state.Declaration; last != nil {
@@ -104,8 +111,10 @@ func (n *node) stopWork() {
 	if err != nil {
 		n.link.Log(err.Error())
 	}
-	failed := r.Outcome == resource.OutcomeFailed || r.Outcome == resource.OutcomeUnknown
-	if n.stop.stopped = err == nil && !failed; failed { // a replacement may be waiting
+	failed := isFailedOrUnknown(r.Outcome)
+	n.stop.stopped = err == nil && !failed
+	if failed {
+		// Retry soon, because a replacement on another node may not start before these workloads stop.
 		n.reconcileAt = min(n.reconcileAt, n.link.Moment().Up+workloadRetry)
 	}
 }
@@ -114,18 +123,26 @@ func (n *node) stopWork() {
 // since moved to other nodes. They stay in the ledger of owned resources in case the
 // machine enrolls again. Ledger errors do not prevent anything from stopping.
 func (a *applier) stopAll() (err error) {
-	all, handled := a.ledger.All(), map[resource.Ref]bool{agentService: true}
-	slices.SortStableFunc(all, func(x, y resource.Owned) int { return y.Position - x.Position })          // a workload may depend on earlier ones
-	for _, kind := range []resource.Kind{resource.KindVM, resource.KindContainer, resource.KindService} { // services last: a runtime may be one
+	handled := map[resource.Ref]bool{agentService: true}
+	// Workloads stop in the reverse of their declared order, because each may depend on earlier ones.
+	// Services stop last, because the container runtime and libvirt are services too.
+	all := a.ledger.All()
+	slices.SortStableFunc(all, func(x, y resource.Owned) int { return y.Position - x.Position })
+	for _, kind := range []resource.Kind{resource.KindVM, resource.KindContainer, resource.KindService} {
 		for _, o := range all {
-			if o.Ref.Kind() != kind || !startedByAgent(o) || o.Local || o.Ref == agentService || !isActive(o.Applied) && kind != resource.KindVM {
+			if o.Ref.Kind() != kind || o.Local || o.Ref == agentService {
+				continue
+			}
+			mayBeActive := isActive(o.Applied) || kind == resource.KindVM
+			if !mayBeActive || !startedByAgent(o) {
 				continue
 			}
 			line := a.stopWorkload(o)
-			line.Ref, handled[o.Ref] = o.Ref, true
+			line.Ref = o.Ref
+			handled[o.Ref] = true
 			a.report.Lines = append(a.report.Lines, line)
-			if !o.Halted { // so that the stop is not mistaken for drift
-				o.Halted = true
+			if !o.Halted {
+				o.Halted = true // so that a later apply does not mistake the stop for drift
 				err = errors.Join(err, a.record(o))
 			}
 		}
@@ -134,15 +151,18 @@ func (a *applier) stopAll() (err error) {
 	return err
 }
 
-// reportStillActive fails the apply, and so withholds the confirmation, while a placement has
-// an active workload that the agent may not stop. Its replacement would run beside it.
+// reportStillActive adds a failure to the report for each workload of a placement that is still
+// active, apart from those in handled. These are workloads that the agent may not stop. The failure
+// keeps the expunged machine from confirming its stop, so that no replacement runs at the same time.
 func (a *applier) reportStillActive(handled map[resource.Ref]bool) {
 	var refs []resource.Ref
 	for _, w := range a.Declaration.Workloads {
 		refs = append(refs, w.Resources...)
 	}
 	for _, o := range a.ledger.All() {
-		if o.Exclusive && !o.Stopped { // its placement may be paused or removed, and waiting for it
+		// The declaration no longer lists the workloads of a paused or removed placement, but an
+		// exclusive one may not have stopped yet.
+		if o.Exclusive && !o.Stopped {
 			refs = append(refs, o.Ref)
 		}
 	}
@@ -155,13 +175,16 @@ func (a *applier) reportStillActive(handled map[resource.Ref]bool) {
 		case err != nil:
 			line = unknownLine("cannot confirm that this expunged machine's work has stopped: %v", err)
 		case isActive(current):
-			line = failedLine("cannot confirm that this expunged machine's work has stopped: this resource is running or enabled, and the agent did not start it; stop and disable it, or power off the machine and fence its node")
+			line = failedLine("cannot confirm that this expunged machine's work has stopped: " +
+				"this resource is running or enabled, and the agent did not start it; " +
+				"stop and disable it, or power off the machine and fence its node")
 		case current[resource.FieldLeftover] != "":
 			line = failedLine("cannot confirm that this expunged machine's work has stopped: %s", current[resource.FieldLeftover])
 		default:
 			continue
 		}
-		line.Ref, handled[ref] = ref, true
+		line.Ref = ref
+		handled[ref] = true
 		a.report.Lines = append(a.report.Lines, line)
 	}
 }
@@ -169,25 +192,30 @@ func (a *applier) reportStillActive(handled map[resource.Ref]bool) {
 // startedByAgent reports whether a workload runs only because the agent started it, or has been
 // taken over by an exclusive placement.
 func startedByAgent(o resource.Owned) bool {
-	if o.Exclusive && o.Origin == resource.OriginAdopted && !o.Conflict {
-		return true
+	if o.Origin != resource.OriginAdopted {
+		return o.Origin == resource.OriginCreated
 	}
-	return o.Origin == resource.OriginCreated || o.Origin == resource.OriginAdopted && o.Ref.Kind() == resource.KindService && !isActive(o.Found)
+	takenOver := o.Exclusive && !o.Conflict
+	wasInactiveService := o.Ref.Kind() == resource.KindService && !isActive(o.Found)
+	return takenOver || wasInactiveService
 }
 
-// stopWorkload stops o regardless of its current state, because a workload that is
-// waiting to restart does not read as running.
+// stopWorkload stops a workload of an expunged machine and reads it back. It stops the workload
+// whatever its current state, because one that is waiting to restart does not read as running.
 func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 	const reason = "this machine was expunged from its fleet"
 	ref, stop := o.Ref, a.machine.Stop
-	// Stop insists on the agent's label on a container, and lets a socket or timer start a service again.
-	if o.Origin == resource.OriginAdopted && ref.Kind() == resource.KindContainer || o.Exclusive && ref.Kind() == resource.KindService {
+	// Two cases need Pause. Stop refuses an adopted container, which lacks the agent's label, and it
+	// does not keep a socket or timer from starting an exclusive service again.
+	isAdoptedContainer := o.Origin == resource.OriginAdopted && ref.Kind() == resource.KindContainer
+	isExclusiveService := o.Exclusive && ref.Kind() == resource.KindService
+	if isAdoptedContainer || isExclusiveService {
 		stop = a.machine.Pause
 	}
-	was, err := a.machine.Read(ref)
+	before, err := a.machine.Read(ref)
 	stopErr := stop(ref)
-	if why := whyNotAwaited(o); err != nil && why != "" {
-		return resource.Line{Outcome: resource.OutcomeKept, Reason: why + ", and its state is unknown: " + err.Error()}
+	if excuse := whyNotAwaited(o); err != nil && excuse != "" {
+		return resource.Line{Outcome: resource.OutcomeKept, Reason: excuse + ", and its state is unknown: " + err.Error()}
 	}
 	if stopErr != nil {
 		return failedLine("%s, but stopping this resource failed and will be retried: %v", reason, stopErr)
@@ -199,7 +227,7 @@ func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 		return failedLine("%s, but this resource is still running or enabled after being stopped; will retry", reason)
 	case current[resource.FieldLeftover] != "" && o.Exclusive:
 		return failedLine("%s, but %s", reason, current[resource.FieldLeftover])
-	case isActive(was):
+	case isActive(before):
 		return resource.Line{Outcome: resource.OutcomeChanged, Action: "stopped", Reason: reason}
 	}
 	return resource.Line{Outcome: resource.OutcomeKept, Reason: "remains stopped: " + reason}
@@ -207,5 +235,7 @@ func (a *applier) stopWorkload(o resource.Owned) resource.Line {
 
 // isActive reports whether s is running or enabled at boot.
 func isActive(s resource.State) bool {
-	return s[resource.FieldRunning] == resource.Yes || s[resource.FieldEnabled] == resource.Yes
+	return isRunning(s) || s[resource.FieldEnabled] == resource.Yes
 }
+
+func isRunning(s resource.State) bool { return s[resource.FieldRunning] == resource.Yes }

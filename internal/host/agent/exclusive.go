@@ -7,17 +7,19 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A machine that was off may have been fenced, and its exclusive placements replaced. They
-// therefore start only after the control plane has accepted the node's credential in this boot.
-// Apply starts none of them unless Declaration.MayStart lists it, whoever calls it.
+// An exclusive placement must never run on two nodes at once. While a machine was off, it may have
+// been fenced and its exclusive placements started elsewhere. Such placements therefore start only
+// after the control plane has accepted the node's credential in the current boot. Apply enforces this
+// for every caller: it starts only the exclusive placements that Declaration.MayStart lists.
 
 const reasonMayBeReplaced = "not started: it must not run twice, and the control plane has not confirmed " +
 	"that it still belongs on this machine; to start it anyway: muster-host reconcile --allow-second-copy"
 
-// ToApply returns the saved declaration, or nil, with the exclusive placements that may start in
-// the given boot.
+// ToApply returns the saved declaration, or nil if there is none. If exclusive placements were
+// allowed to start in the boot with the given ID, it returns a copy whose MayStart lists them all.
 func (h PersistedState) ToApply(boot string) *resource.Declaration {
-	if h.Declaration == nil || h.CutOff != "" || boot == "" || h.MemberBoot != boot {
+	mayStartExclusive := h.CutOff == "" && boot != "" && h.MemberBoot == boot
+	if h.Declaration == nil || !mayStartExclusive {
 		return h.Declaration
 	}
 	d := *h.Declaration
@@ -25,8 +27,9 @@ func (h PersistedState) ToApply(boot string) *resource.Declaration {
 	return &d
 }
 
-// mayBeReplaced reports whether the declaration has exclusive placements that must not start yet.
-func (n *node) mayBeReplaced() bool {
+// exclusiveMustWait reports whether the declaration has exclusive placements that must not start yet,
+// because the control plane has not accepted the node's credential since the machine booted.
+func (n *node) exclusiveMustWait() bool {
 	d := n.state.Declaration
 	if n.credentialAccepted || d == nil || len(d.Exclusive) == 0 {
 		return false
@@ -34,8 +37,8 @@ func (n *node) mayBeReplaced() bool {
 	return n.state.MemberBoot == "" || n.state.MemberBoot != n.link.Moment().Boot
 }
 
-// declarationToApply returns the saved declaration. If its exclusive placements may run, it
-// records that for the rest of this boot.
+// declarationToApply returns the saved declaration, with the exclusive placements that may start. Once
+// the control plane has accepted the credential, it saves that permission for the rest of this boot.
 func (n *node) declarationToApply() *resource.Declaration {
 	h, boot := n.state, n.link.Moment().Boot
 	if n.credentialAccepted && len(h.Declaration.Exclusive) > 0 {
@@ -45,25 +48,26 @@ func (n *node) declarationToApply() *resource.Declaration {
 	return h.ToApply(boot)
 }
 
-// markCredentialAccepted records that the control plane has accepted the credential.
+// markCredentialAccepted records that the control plane has accepted the credential, and schedules an
+// apply if exclusive placements were waiting for that.
 func (n *node) markCredentialAccepted() {
-	if n.mayBeReplaced() && n.trigger == "" {
+	if n.exclusiveMustWait() && n.trigger == "" {
 		n.trigger = triggerReconnect
 	}
 	n.credentialAccepted = true
 }
 
-// startExclusive checks the credential again and starts the waiting placements, so that they
-// need not wait for a long poll to return.
+// startExclusive asks the control plane to accept the credential if exclusive placements are waiting
+// for that, and then starts them. Otherwise they would wait until a long poll returns.
 func (n *node) startExclusive() {
-	if n.mayBeReplaced() && n.state.CutOff == "" && n.link.CheckCredential() == nil {
+	if n.exclusiveMustWait() && n.state.CutOff == "" && n.link.CheckCredential() == nil {
 		n.markCredentialAccepted()
 		n.reconcile()
 	}
 }
 
-// exclusivity reports whether only exclusive placements keep r running, and whether one of them
-// may start.
+// exclusivity reports whether every placement that keeps the workload r running is exclusive, and if
+// so, whether any of those placements may start.
 func (a *applier) exclusivity(r *resource.Resource) (exclusive, mayStart bool) {
 	d := cmp.Or(a.Saved, a.Declaration)
 	if len(d.Exclusive) == 0 || !r.KeepsRunning() {
@@ -77,13 +81,14 @@ func (a *applier) exclusivity(r *resource.Resource) (exclusive, mayStart bool) {
 		if !slices.Contains(d.Exclusive, w.ID) {
 			return false, false
 		}
-		exclusive, mayStart = true, mayStart || slices.Contains(d.MayStart, w.ID)
+		exclusive = true
+		mayStart = mayStart || slices.Contains(d.MayStart, w.ID)
 	}
 	return exclusive, mayStart
 }
 
-// applyGuarded is applyResource, except for a workload that is declared as stopped, or is
-// exclusive and may not start.
+// applyGuarded applies r with applyResource, unless r is a workload that must not run now. That is the
+// case if r is declared as stopped, or belongs to exclusive placements that may not start yet.
 func (a *applier) applyGuarded(r *resource.Resource, dirs map[string]resource.Ref) (resource.Line, error) {
 	if r.Stopped {
 		return a.applyStopped(r)
@@ -93,18 +98,14 @@ func (a *applier) applyGuarded(r *resource.Resource, dirs map[string]resource.Re
 		return a.applyResource(r, dirs)
 	}
 	o, known := a.ledger.Get(r.Ref())
-	managed := known && o.Origin != resource.OriginFound && (!o.Conflict || a.resolution(r, o) == resource.ResolveTake)
-	if managed && a.Trigger == triggerStart && !o.Halted {
-		current, err := a.machine.Read(o.Ref)
-		o.Halted = err == nil && current[resource.FieldRunning] != resource.Yes &&
-			(current[resource.FieldFailure] == "" || r.Container != nil) // a power cut ends a container like a crash
-		if o.Halted {
-			if err := a.record(o); err != nil { // so that starting it is not mistaken for reverting drift
+	managed := known && o.Origin != resource.OriginFound && !a.awaitsResolution(r, o)
+	if managed {
+		if a.Trigger == triggerStart && !o.Halted && a.isDownAfterBoot(r) {
+			o.Halted = true // so that starting the workload is not mistaken for reverting drift
+			if err := a.record(o); err != nil {
 				return resource.Line{}, err
 			}
 		}
-	}
-	if managed {
 		r = withoutAutostart(r)
 	}
 	if mayStart {
@@ -113,18 +114,31 @@ func (a *applier) applyGuarded(r *resource.Resource, dirs map[string]resource.Re
 	if !managed || r.Container == nil || o.Applied[resource.FieldRestart] == neverRestart {
 		return unknownLine(reasonMayBeReplaced), nil
 	}
-	line, err := a.haltDependent(r, agentService) // its runtime may have started it
+	// The container has a restart policy, so its runtime may have started it at boot. Stop it as if
+	// a dependency had failed.
+	line, err := a.haltDependent(r, agentService)
 	if line.Outcome == resource.OutcomeUnknown {
 		line.Reason = reasonMayBeReplaced
 	}
 	return line, err
 }
 
+// isDownAfterBoot reports whether the workload r is not running, and a reboot can explain that. A
+// failed container counts too, because a power cut leaves a container in the same state as a crash.
+func (a *applier) isDownAfterBoot(r *resource.Resource) bool {
+	current, err := a.machine.Read(r.Ref())
+	if err != nil {
+		return false
+	}
+	return !isRunning(current) && (current[resource.FieldFailure] == "" || r.Container != nil)
+}
+
 // neverRestart is the restart policy of a container that only the agent starts.
 const neverRestart = "no"
 
-// withoutAutostart returns r such that neither systemd nor the container runtime starts it at boot,
-// before the credential is checked. A restart policy that the module has chosen stays.
+// withoutAutostart returns a copy of the workload r that neither systemd nor the container runtime
+// starts at boot, which would be before the agent has checked its credential. A container keeps a
+// restart policy that its module has set explicitly.
 func withoutAutostart(r *resource.Resource) *resource.Resource {
 	manual := *r
 	switch {
@@ -138,8 +152,8 @@ func withoutAutostart(r *resource.Resource) *resource.Resource {
 	return &manual
 }
 
-// Supervised returns the placements with a container that the agent must restart, because its
-// runtime does not.
+// Supervised returns the IDs of the exclusive placements in d.MayStart that have a container without
+// a restart policy. The runtime does not restart such a container when it exits, so the agent must.
 func Supervised(d *resource.Declaration) []string {
 	return slices.DeleteFunc(slices.Clone(d.MayStart), func(id string) bool {
 		return !slices.ContainsFunc(d.WorkloadOf(id), func(ref resource.Ref) bool {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"sort"
 	"strings"
 	"time"
 
@@ -16,8 +15,9 @@ const (
 	// failureThreshold is the number of consecutive failed probes that make a healthy
 	// placement unhealthy. A single lost response is not an outage.
 	failureThreshold = 3
-	// minMissInterval keeps probes that the control plane requests from reaching
-	// failureThreshold sooner than scheduled ones could.
+	// minMissInterval is the least time between two failed probes that both count toward
+	// failureThreshold. Without it, extra probes that the control plane requests would make a
+	// placement unhealthy sooner than scheduled probes can.
 	minMissInterval = time.Second
 	probeInterval   = 10 * time.Second
 	// For startupPeriod after an apply, placements that are not yet known to be
@@ -34,7 +34,8 @@ type Probe struct {
 	// Instance identifies the current run of the placement's services and containers, and
 	// changes when one restarts. It is empty if unknown.
 	Instance string
-	// NoAnswer is set if the probe or its caught_up check failed only for lack of an answer, as on a busy node.
+	// NoAnswer is set if the health check or the caught_up check failed only because no answer
+	// came, which also happens to a healthy placement on a busy node.
 	NoAnswer bool
 }
 
@@ -44,7 +45,7 @@ type Target struct {
 	resource.Check
 	Running []resource.Ref // services and containers that must be running
 	Clock   bool           // the node's clock must be synchronized
-	// Command is the module's health command, or nil, and Environment its variables.
+	// Command is the module's health command, or nil. Environment holds the command's variables.
 	Command, Environment []string
 }
 
@@ -59,29 +60,34 @@ const (
 type RunState struct {
 	Problem  string // why it is not running; empty if it is
 	Instance string // changes with every start; empty if unknown
-	Unknown  bool   // Problem says why the state could not be read
+	// Unknown means that the state could not be read. Problem then holds the error.
+	Unknown bool
 }
 
-// Judge returns the target's probe result, given the state of the node's services and
-// containers and the result of the target's health check, if it has one. A check takes
-// precedence over that state, and a health command over a state that is unknown.
+// Judge returns the target's probe result. checked is the result of the target's health check, if it
+// has one, and states holds the states of the node's services and containers. A health check alone
+// decides whether the target is healthy; without one, all its workloads must be running. A workload
+// whose state is unknown is ignored if the target has a health command.
 func (t Target) Judge(checked Probe, states map[resource.Ref]RunState) Probe {
-	var stopped, unknown string
+	var stopped, unknown string // the first problem of each sort
 	var instances []string
 	for _, ref := range t.Running {
 		s := states[ref]
-		if instances = append(instances, s.Instance); !s.Unknown {
+		instances = append(instances, s.Instance)
+		if !s.Unknown {
 			stopped = cmp.Or(stopped, s.Problem)
 		} else if t.Command == nil {
 			unknown = cmp.Or(unknown, s.Problem)
 		}
 	}
-	p, problem := checked, cmp.Or(stopped, unknown)
+	problem := cmp.Or(stopped, unknown)
+	p := checked
 	switch {
 	case t.Port == 0:
 		p = Probe{Healthy: problem == "", CaughtUp: problem == "", Reason: problem, NoAnswer: stopped == "" && unknown != ""}
 	case !p.Healthy && problem != "":
-		p.Reason, p.NoAnswer = p.Reason+"; "+problem, p.NoAnswer && stopped == ""
+		p.Reason += "; " + problem
+		p.NoAnswer = p.NoAnswer && stopped == ""
 	}
 	p.Reason = fmt.Sprintf("%.200s", p.Reason) // the control plane rejects long texts
 	if !slices.Contains(instances, "") {
@@ -90,8 +96,8 @@ func (t Target) Judge(checked Probe, states map[resource.Ref]RunState) Probe {
 	return p
 }
 
-// JudgeClock returns the result p of Judge, made unhealthy if the target needs a
-// synchronized clock and the node has none.
+// JudgeClock returns the probe result p, or an unhealthy result if the target needs a synchronized
+// clock and the node's clock is not synchronized.
 func (t Target) JudgeClock(p Probe, synchronized bool) Probe {
 	if t.Clock && p.Healthy && !synchronized {
 		return Probe{Reason: "the clock is not synchronized; check that the node can reach its time servers", Instance: p.Instance}
@@ -105,37 +111,39 @@ func probeTargets(d *resource.Declaration) (all []Target) {
 	for _, c := range d.Checks {
 		all = append(all, Target{Check: c})
 	}
-	declared := map[resource.Ref]bool{}
+	keptRunning := map[resource.Ref]bool{}
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.KeepsRunning() {
-			declared[r.Ref()] = true
+			keptRunning[r.Ref()] = true
 		}
 	}
-	target := func(id string) *Target {
+	findOrAdd := func(id string) *Target {
 		i := slices.IndexFunc(all, func(t Target) bool { return t.ID == id })
 		if i < 0 {
-			i, all = len(all), append(all, Target{Check: resource.Check{ID: id}})
+			i = len(all)
+			all = append(all, Target{Check: resource.Check{ID: id}})
 		}
 		return &all[i]
 	}
 	for _, w := range d.Workloads {
-		target(w.ID).Running = slices.DeleteFunc(slices.Clone(w.Resources), func(ref resource.Ref) bool { return !declared[ref] })
+		findOrAdd(w.ID).Running = slices.DeleteFunc(slices.Clone(w.Resources), func(ref resource.Ref) bool { return !keptRunning[ref] })
 	}
 	if own := ownWorkloads(d); len(own) > 0 {
-		t := target(resource.OwnPart)
+		t := findOrAdd(resource.OwnPart)
 		t.Running = append(t.Running, own...)
 	}
 	for _, id := range d.ClockChecks {
-		target(id).Clock = true
+		findOrAdd(id).Clock = true
 	}
 	for _, c := range d.Commands {
-		t := target(c.ID)
+		t := findOrAdd(c.ID)
 		t.Command, t.Environment = c.Health, c.Env()
 	}
 	return all
 }
 
-// ownWorkloads returns what the node's own declaration keeps running, apart from what d.Workloads lists.
+// ownWorkloads returns the services and containers that the node's own resources keep running, as
+// opposed to those of placements. It leaves out any that d.Workloads already lists.
 func ownWorkloads(d *resource.Declaration) (all []resource.Ref) {
 	if !slices.ContainsFunc(d.Parts, func(p resource.Part) bool { return p.ID == resource.OwnPart }) {
 		return nil
@@ -157,23 +165,27 @@ type HealthTracker struct {
 	appliedAt  time.Duration // time since boot
 	verdicts   map[string]*verdict
 	revisions  map[string]string // by placement; see revisionOf
-	probeSoon  bool              // an apply has changed something since the last probes
+	// probeSoon means that an apply has changed something since the last probes.
+	probeSoon bool
 }
 
+// A verdict is the health of one placement, as concluded from its probes so far.
 type verdict struct {
 	Probe
-	generation int64 // see api.PlacementHealth.Generation
-	since      time.Time
-	misses     int       // consecutive probes that disagree with the current health verdict
-	missedAt   time.Time // when misses last increased
-	ranCommand bool
-	commandDue time.Duration // time since boot; see DueChecks
-	failing    bool          // the latest probe was worse than the healthy verdict
+	// generation is that of the declaration under which the verdict was reached. It is 0 while the
+	// verdict is stale, because an apply has changed the placement since.
+	generation int64
+	since      time.Time     // start of the period in which the verdict has held without interruption
+	misses     int           // consecutive probes that disagree with the verdict
+	missedAt   time.Time     // when misses last increased
+	ranCommand bool          // the latest probe included the module's health command
+	commandDue time.Duration // time since boot at which the health command is next due
+	failing    bool          // the latest probe was worse than the verdict
 }
 
-// Applied records that declaration d was applied with the result r. That makes a placement's
-// verdict stale if it has another revision or the apply may have restarted it, because the probed
-// processes may no longer run. The other placements keep theirs.
+// Applied records that declaration d was applied with the result r. A placement's verdict becomes
+// stale if the placement has a new revision or the apply may have restarted it, because the probed
+// processes may no longer run. All other verdicts stay valid.
 func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now Moment) {
 	touched := map[resource.Ref]bool{}
 	for _, l := range r.Lines {
@@ -182,22 +194,28 @@ func (t *HealthTracker) Applied(d *resource.Declaration, r resource.Report, now 
 		}
 	}
 	t.probeSoon = t.probeSoon || d.Generation != t.generation || len(touched) > 0
-	t.checks, t.generation, t.appliedAt = probeTargets(d), d.Generation, now.Up
-	parts, kept, revisions := d.Split(), map[string]*verdict{}, map[string]string{}
+	t.checks = probeTargets(d)
+	t.generation, t.appliedAt = d.Generation, now.Up
+
+	parts := d.Split()
+	verdicts := map[string]*verdict{}
+	revisions := map[string]string{}
 	for _, c := range t.checks {
-		part := cmp.Or(parts[c.ID], parts[resource.OwnPart]) // the node's own checks have IDs that its operator chose
+		// A check that belongs to no placement is one of the node's own, with an ID that an operator chose.
+		part := cmp.Or(parts[c.ID], parts[resource.OwnPart])
 		revisions[c.ID] = revisionOf(c, part, d.Values)
 		if v := t.verdicts[c.ID]; v != nil {
 			if revisions[c.ID] != t.revisions[c.ID] || part.Has(func(r *resource.Resource) bool { return touched[r.Ref()] }) {
-				v.generation = 0
+				v.generation = 0 // stale
 			}
-			kept[c.ID] = v
+			verdicts[c.ID] = v
 		}
 	}
-	t.verdicts, t.revisions = kept, revisions
+	t.verdicts, t.revisions = verdicts, revisions
 }
 
-// revisionOf identifies what a verdict is about: a placement's latest start, its resources and its checks.
+// revisionOf returns a string that changes whenever a placement is started anew, or its resources or
+// checks change. A health verdict is valid for only one such revision.
 func revisionOf(c Target, part *resource.Contents, values map[string]string) string {
 	return fmt.Sprintf("%d %s %v %v %t %q", part.Since, part.Digest(values), c.Check, c.Running, c.Clock, c.Command)
 }
@@ -208,21 +226,32 @@ func (t *HealthTracker) Generation() int64 { return t.generation }
 // Checks returns what to probe for the declaration applied last.
 func (t *HealthTracker) Checks() []Target { return t.checks }
 
-// DueChecks returns Checks for a scheduled probe. While one placement is starting, probes are
-// frequent, so it leaves out the others' health commands between their usual turns. Those can be costly.
+// DueChecks returns the targets for a scheduled round of probes. Rounds are frequent while any
+// placement is starting, and health commands can be costly. A placement that is known to be healthy
+// therefore has its command left out until the usual probe interval has passed.
 func (t *HealthTracker) DueChecks(now Moment) []Target {
 	all := slices.Clone(t.checks)
 	for i, c := range all {
 		if v := t.verdicts[c.ID]; v.isSettled() && !v.failing && now.Up < v.commandDue {
 			all[i].Command = nil
 		} else if v != nil {
-			v.commandDue = now.Up + probeInterval*8/10 // before the earliest regular probe
+			// With jitter, the next regular round comes after 90% of the interval at the earliest.
+			v.commandDue = now.Up + probeInterval*8/10
 		}
 	}
 	return all
 }
 
-func (v *verdict) isSettled() bool { return v != nil && v.generation != 0 && v.Healthy && v.CaughtUp }
+// isSettled reports whether v, which may be nil, is a current verdict of healthy and caught up.
+func (v *verdict) isSettled() bool {
+	if v == nil || v.isStale() {
+		return false
+	}
+	return v.Healthy && v.CaughtUp
+}
+
+// isStale reports whether an apply has changed the placement since the verdict was reached.
+func (v *verdict) isStale() bool { return v.generation == 0 }
 
 // NextProbe returns the delay before the next probes, spread by jitter in [0, 1).
 // ok is false if there is nothing to probe.
@@ -231,7 +260,9 @@ func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Durati
 		return 0, false
 	}
 	interval := probeInterval
-	if t.probeSoon { // or applies in quick succession would put the probes off for ever
+	// Each apply restarts the wait, so with the long interval a series of applies would postpone the
+	// probes indefinitely.
+	if t.probeSoon {
 		interval = startupProbeInterval
 	}
 	for _, c := range t.checks {
@@ -239,12 +270,12 @@ func (t *HealthTracker) NextProbe(now Moment, jitter float64) (delay time.Durati
 			interval = startupProbeInterval
 		}
 	}
-	return interval - interval/10 + time.Duration(jitter*float64(interval/5)), true
+	return withJitter(interval, jitter), true
 }
 
-// Record stores one probe result per health check, in the order of Checks, and reports
-// whether any placement's health changed. An improvement takes effect at once, and so
-// does the first answer after an apply made the previous one stale.
+// Record stores one probe result per target, in the order of Checks, and reports whether any
+// placement's health changed. An improvement takes effect at once, and so does the first answer after
+// an apply has made a verdict stale. Otherwise a verdict changes after failureThreshold probes.
 func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 	t.probeSoon = false
 	for i, c := range t.checks[:min(len(t.checks), len(results))] {
@@ -253,46 +284,66 @@ func (t *HealthTracker) Record(results []Probe, now time.Time) (changed bool) {
 			v = &verdict{Probe: p, since: now}
 			t.verdicts[c.ID] = v
 		}
-		if v.countMiss(p, now); v.awaitsAnswer(p) {
+		v.countMiss(p, now)
+		if v.awaitsAnswer(p) {
 			continue
 		}
 		changed = v.record(p, now) || changed
-		v.generation, v.ranCommand = cmp.Or(v.generation, t.generation), c.Command != nil
+		v.generation = cmp.Or(v.generation, t.generation)
+		v.ranCommand = c.Command != nil
 	}
 	return changed
 }
 
-// countMiss notes whether p disagrees with the verdict.
+// countMiss updates the number of consecutive probes that disagree with the verdict, given the latest
+// probe p. Probes that follow each other within minMissInterval count once.
 func (v *verdict) countMiss(p Probe, now time.Time) {
-	if p.Instance = v.Instance; v.Probe == p {
+	p.Instance = v.Instance // a restart alone is no disagreement
+	if v.Probe == p {
 		v.misses = 0
 	} else if v.misses == 0 || now.Sub(v.missedAt).Abs() >= minMissInterval {
-		v.misses, v.missedAt = v.misses+1, now
+		v.misses++
+		v.missedAt = now
 	}
 }
 
-// awaitsAnswer reports whether a stale verdict stays so after p. The apply that made it stale also
-// keeps the node busy, so a healthy placement gets its usual chances to answer.
+// awaitsAnswer reports whether a stale verdict must stay stale because the probe p got no answer. The
+// apply that made the verdict stale also keeps the node busy, so a placement that was healthy gets
+// failureThreshold chances to answer before it counts as unhealthy.
 func (v *verdict) awaitsAnswer(p Probe) bool {
-	return v.generation == 0 && v.Healthy && p.NoAnswer && v.misses > 0 && v.misses < failureThreshold
+	hasChancesLeft := v.misses > 0 && v.misses < failureThreshold
+	wasHealthyBeforeApply := v.isStale() && v.Healthy
+	return wasHealthyBeforeApply && p.NoAnswer && hasChancesLeft
 }
 
-// record updates the verdict with a counted probe and reports whether it changed. since
-// restarts after every interruption, even one too short to change the verdict.
+// record updates the verdict with the probe p, which countMiss has already counted, and reports
+// whether the control plane must be told. v.since starts over after every restart or failed probe,
+// even if the interruption was too short to change the verdict.
 func (v *verdict) record(p Probe, now time.Time) (changed bool) {
 	restarted := v.Instance != "" && p.Instance != "" && v.Instance != p.Instance
 	p.Instance = cmp.Or(p.Instance, v.Instance)
 	v.Instance = p.Instance
-	outdated, wasFailing := v.generation == 0, v.failing
-	improved := p.Healthy && (!v.Healthy || p.CaughtUp && !v.CaughtUp)
-	if v.misses > 0 && (outdated || improved || v.misses == failureThreshold) {
-		v.Probe, v.since, v.misses, changed = p, now, 0, true
+	wasStale, wasFailing := v.isStale(), v.failing
+
+	hasCaughtUp := p.CaughtUp && !v.CaughtUp
+	improved := p.Healthy && (!v.Healthy || hasCaughtUp)
+	isConclusive := wasStale || improved || v.misses == failureThreshold
+	if v.misses > 0 && isConclusive {
+		v.Probe = p
+		v.since = now
+		v.misses = 0
+		changed = true
 	}
-	v.failing = v.Healthy && !p.Healthy || v.CaughtUp && !p.CaughtUp
-	if v.Healthy && (restarted || wasFailing && !v.failing) {
-		v.since, changed = now, true
+
+	losesHealth := v.Healthy && !p.Healthy
+	fallsBehind := v.CaughtUp && !p.CaughtUp
+	v.failing = losesHealth || fallsBehind
+	recovered := wasFailing && !v.failing
+	if v.Healthy && (restarted || recovered) {
+		v.since = now
+		changed = true
 	}
-	return changed || outdated || v.failing != wasFailing
+	return changed || wasStale || v.failing != wasFailing
 }
 
 // Health returns the health of each placement, sorted by placement. complete is false
@@ -301,8 +352,17 @@ func (v *verdict) record(p Probe, now time.Time) (changed bool) {
 func (t *HealthTracker) Health() (all []api.PlacementHealth, complete bool) {
 	all = make([]api.PlacementHealth, 0, len(t.verdicts))
 	for id, v := range t.verdicts {
-		all = append(all, api.PlacementHealth{ID: id, Generation: v.generation, Healthy: v.Healthy, CaughtUp: v.CaughtUp, Reason: v.Reason, Since: v.since.UTC(), Failing: v.failing, RanCommand: v.ranCommand})
+		all = append(all, api.PlacementHealth{
+			ID:         id,
+			Generation: v.generation,
+			Healthy:    v.Healthy,
+			CaughtUp:   v.CaughtUp,
+			Reason:     v.Reason,
+			Since:      v.since.UTC(),
+			Failing:    v.failing,
+			RanCommand: v.ranCommand,
+		})
 	}
-	sort.Slice(all, func(i, k int) bool { return all[i].ID < all[k].ID })
+	slices.SortFunc(all, func(x, y api.PlacementHealth) int { return strings.Compare(x.ID, y.ID) })
 	return all, len(all) == len(t.checks)
 }

@@ -22,27 +22,30 @@ type Transport interface {
 // ErrRefused means that the control plane rejected the credential.
 var ErrRefused = errors.New("the control plane rejected this machine's credential")
 
-// RunHeartbeat sends the machine's inventory (a refresh) until the control plane
-// accepts it, then sends heartbeats until the program is asked to stop. It waits for an
-// unreachable control plane, and slowly retries a rejected credential indefinitely. If
-// once is set, it instead returns ErrRefused when the first response rejects the
-// credential or reports that the machine was expunged, since an expunged key stays
-// invalid even after readmission.
-func RunHeartbeat(l Transport, once bool) error {
+// RunHeartbeat sends the machine's inventory (a refresh) until the control plane accepts it, then
+// sends heartbeats until the program is asked to stop. It waits for an unreachable control plane, and
+// slowly retries a rejected credential indefinitely.
+//
+// If stopIfRefused is set, it instead returns ErrRefused when the control plane answers the refresh by
+// rejecting the credential or reporting that the machine was expunged. An expunged machine's key stays
+// invalid even if the machine is admitted again, so retrying would not help.
+func RunHeartbeat(l Transport, stopIfRefused bool) error {
 	failures, refreshed := 0, false
 	for {
-		next, err := 0, error(nil)
+		var nextSeconds int
+		var err error
 		if !refreshed {
 			err = l.Refresh()
 		} else {
-			next, err = l.Beat()
+			nextSeconds, err = l.Beat()
 		}
-		if once && !refreshed && (api.IsCode(err, api.CodeUnauthenticated) || api.IsCode(err, api.CodeGone)) {
+		refused := api.IsCode(err, api.CodeUnauthenticated) || api.IsCode(err, api.CodeGone)
+		if refused && stopIfRefused && !refreshed {
 			return ErrRefused
 		}
-		p := ScheduleHeartbeat(next, err, failures, l.Rand())
-		if p.Message != "" {
-			l.Log(p.Message)
+		schedule := ScheduleHeartbeat(nextSeconds, err, failures, l.Rand())
+		if schedule.Message != "" {
+			l.Log(schedule.Message)
 		}
 		switch {
 		case err != nil:
@@ -50,13 +53,13 @@ func RunHeartbeat(l Transport, once bool) error {
 		case !refreshed:
 			refreshed, failures = true, 0
 			l.Log("refreshed: this machine is a node of the fleet")
-			p.After = 0 // send a heartbeat at once; its response gives the interval
+			schedule.After = 0 // send a heartbeat at once; its response gives the interval
 		case failures > 0:
 			failures = 0
 			l.Log("reconnected to the control plane")
 		}
-		if p.After > 0 {
-			if err := l.Pause(p.After); err != nil {
+		if schedule.After > 0 {
+			if err := l.Pause(schedule.After); err != nil {
 				return err
 			}
 		}

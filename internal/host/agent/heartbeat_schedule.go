@@ -25,40 +25,52 @@ type NextHeartbeat struct {
 	Message string
 }
 
-// ScheduleHeartbeat returns the delay that follows a heartbeat or refresh. failures is
-// the number of consecutive failures before this attempt. jitter is in [0, 1) and
-// spreads out machines that were disconnected together. An unreachable control plane is
-// retried indefinitely, and a rejected credential changes nothing on the machine.
-func ScheduleHeartbeat(next int, err error, failures int, jitter float64) NextHeartbeat {
+// ScheduleHeartbeat returns the delay that follows a heartbeat or refresh. nextSeconds is the delay
+// that the control plane asked for, or 0, and err is the request's error. failures is the number of
+// consecutive failures before this attempt. jitter is in [0, 1) and spreads out machines that were
+// disconnected together. Every error leads to a retry, even a rejected credential.
+func ScheduleHeartbeat(nextSeconds int, err error, failures int, jitter float64) NextHeartbeat {
 	if err == nil {
-		after := time.Duration(min(next, 3600)) * time.Second
-		if next <= 0 {
-			after = defaultHeartbeat
+		after := defaultHeartbeat
+		if nextSeconds > 0 {
+			after = heartbeatDelay(nextSeconds)
 		}
-		after = min(max(after, minHeartbeat), maxHeartbeat)
-		return NextHeartbeat{After: after - after/10 + time.Duration(jitter*float64(after/5))}
+		return NextHeartbeat{After: withJitter(after, jitter)}
 	}
+	share := func(d time.Duration) time.Duration { return time.Duration(jitter * float64(d)) }
+	var message string // only the first of consecutive failures is logged
 	var p *api.Problem
-	msg := ""
 	if errors.As(err, &p) {
 		switch {
 		case isCredentialRejected(p):
 			if failures == 0 {
-				msg = fmt.Sprintf("the control plane rejected this machine's credential (%s); leaving the machine unchanged and retrying every few minutes", p.Error())
+				message = fmt.Sprintf("the control plane rejected this machine's credential (%s); "+
+					"leaving the machine unchanged and retrying every few minutes", p.Error())
 			}
-			return NextHeartbeat{rejectedRetryInterval + time.Duration(jitter*float64(rejectedRetryInterval)), msg}
+			return NextHeartbeat{After: rejectedRetryInterval + share(rejectedRetryInterval), Message: message}
 		case p.Code == api.CodeTooMany, p.Code == api.CodeUnavailable:
 			if p.RetryAfter > 0 {
-				after := min(time.Duration(min(p.RetryAfter, 3600))*time.Second, maxHeartbeat)
-				return NextHeartbeat{after + time.Duration(jitter*float64(after)), msg}
+				after := heartbeatDelay(p.RetryAfter)
+				return NextHeartbeat{After: after + share(after)}
 			}
 		}
 	}
 	if failures == 0 {
-		msg = fmt.Sprintf("request to the control plane failed, retrying: %v", err)
+		message = fmt.Sprintf("request to the control plane failed, retrying: %v", err)
 	}
 	limit := backoff.Delay(minBackoff, maxBackoff, failures)
-	return NextHeartbeat{minHeartbeat + time.Duration(jitter*float64(limit)), msg}
+	return NextHeartbeat{After: minHeartbeat + share(limit), Message: message}
+}
+
+// heartbeatDelay converts a positive number of seconds from the control plane to a delay of at most
+// maxHeartbeat. It applies the limit before multiplying, so that a huge number cannot overflow.
+func heartbeatDelay(seconds int) time.Duration {
+	return min(time.Duration(seconds), maxHeartbeat/time.Second) * time.Second
+}
+
+// withJitter returns a delay between 90% and 110% of d, for a jitter in [0, 1).
+func withJitter(d time.Duration, jitter float64) time.Duration {
+	return d - d/10 + time.Duration(jitter*float64(d/5))
 }
 
 // isCredentialRejected reports whether p rejects the credential rather than the

@@ -12,13 +12,12 @@ import (
 // A GuestReader returns the status of a placement's virtual machine, or nil if that is unknown.
 type GuestReader func(name, placement string) *resource.GuestStatus
 
-// DigestsToSend returns what a held node must tell the control plane about its declaration after the
-// refusal p, or nil. sent is what this process has sent during the hold, if anything. peers is
-// the version of the node's copy of the overlay's peers.
+// DigestsToSend returns the digests of the node's declaration if the control plane needs them, and
+// otherwise nil. After a restore of its database, the control plane holds a node (it sends the node no
+// declarations) and compares these digests with its own records.
 //
-// The two agents carry on with a migration that the database has lost, so the declaration alone does not
-// say which has the guest. One that is elsewhere is described as stopped, and a source describes nothing
-// while it is sending.
+// p is the error with which the control plane refused a poll. sent is what this process has already
+// sent during the hold, or nil. peers is the version of the node's copy of the overlay's peers.
 func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, peers api.SharedVersion, guest GuestReader) map[string]string {
 	if p.Type != api.TypeHeld {
 		return nil
@@ -31,11 +30,14 @@ func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, pe
 			if r == nil || r.VM == nil || r.VM.Migration == nil {
 				continue
 			}
-			s := guest(r.VM.Name, w.ID)
-			if s == nil || isSending(r.VM.Migration, s) {
+			// Two agents continue a migration even if the restored database has no record of it, so the
+			// declaration does not tell which node has the guest. A guest on the other node is described
+			// as stopped. While the outcome is open, nothing is sent.
+			status := guest(r.VM.Name, w.ID)
+			if status == nil || isSending(r.VM.Migration, status) {
 				return nil
 			}
-			r.Stopped = r.Stopped || isElsewhere(r.VM.Migration, s)
+			r.Stopped = r.Stopped || isElsewhere(r.VM.Migration, status)
 		}
 	}
 	digests := d.Digests()
@@ -48,16 +50,19 @@ func (h PersistedState) DigestsToSend(p *api.Problem, sent map[string]string, pe
 	return nil
 }
 
+// isSending reports whether this node is the source of a migration that is copying the guest.
 func isSending(m *resource.Migration, s *resource.GuestStatus) bool {
 	return m.Role == resource.MigrationSource && m.Action == resource.MigrationStart && s.Step == resource.MigrationCopying
 }
 
-// isElsewhere reports whether the guest has left the source, or is not on its way to the destination.
+// isElsewhere reports whether the other node of a migration has the guest. On the source, that means
+// that the guest has left. On the destination, it means that the guest is neither here nor arriving.
 func isElsewhere(m *resource.Migration, s *resource.GuestStatus) bool {
 	if m.Role == resource.MigrationSource {
 		return s.Step == resource.MigrationGivenUp || s.Step == resource.MigrationReleased || s.Step == resource.MigrationDone
 	}
-	if s.State == resource.GuestRunning { // also if it was booted after a failed attempt
+	// A running guest is here even if the migration failed, because it may have been booted here since.
+	if s.State == resource.GuestRunning {
 		return false
 	}
 	return s.Step == "" || s.Step == resource.MigrationPrepared || s.Step == resource.MigrationFailed

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"errors"
 	"maps"
 
 	"muster.internal/api/resource"
@@ -11,50 +10,58 @@ import (
 // Applied state is the only evidence that what exists is the agent's work, so it must describe
 // everything that the agent has done to the resource.
 
-// isUnproven reports whether o owns its resource only if that matches the intent. Services and
-// packages need not match, because a declared package may start or install them.
+// isUnproven reports whether the ledger entry o is only an intent, so that an existing resource is the
+// agent's only if it matches that intent. Services and packages need not match, because a declared
+// package may start or install them as a side effect.
 func isUnproven(o resource.Owned) bool {
 	return o.Pending && o.Ref.Kind() != resource.KindService && o.Ref.Kind() != resource.KindPackage
 }
 
-// isForeign reports whether someone else has created what the agent was about to create.
+// isForeign reports whether someone else has created the resource that the agent intended to create.
+// o is the resource's ledger entry, and current is its state.
 func isForeign(o resource.Owned, current resource.State) bool {
 	return isUnproven(o) && current != nil && !wasCreatedAs(o.Ref, current, o.Applied)
 }
 
-// wasCreatedAs reports whether an attempt to create a resource with the intended state
-// can have left the current one.
+// wasCreatedAs reports whether current can be the result of the agent's attempt, possibly interrupted,
+// to create the resource in the intended state.
 func wasCreatedAs(ref resource.Ref, current, intended resource.State) bool {
-	switch k := ref.Kind(); k {
-	case resource.KindContainer: // it may have exited, or the agent may have stopped it
+	switch kind := ref.Kind(); kind {
+	case resource.KindContainer:
+		// The container may have exited, or the agent may have stopped it.
 		intended = allowingStop(intended, current)
-	case resource.KindVM, resource.KindNetwork: // the domain's mark, or the agent's own files, prove it
-		intended = resource.State{resource.FieldType: string(k)}
-	case resource.KindArchive: // it is in place before the cleanup, and its manifest proves it
+	case resource.KindVM, resource.KindNetwork:
+		// These have their type only if the agent's marker or files exist, which is proof enough.
+		intended = resource.State{resource.FieldType: string(kind)}
+	case resource.KindArchive:
+		// An archive is in place before its cleanup is done, and its manifest shows who unpacked it.
 		intended = withoutFields(intended, resource.FieldFiles)
-	case resource.KindUser: // it exists before its keys do
+	case resource.KindUser:
+		// A user is created before its SSH keys are written.
 		intended = withoutFields(intended, resource.FieldSSHKeys)
-	case resource.KindDisk: // it is mounted before it counts as unlocked
+	case resource.KindDisk:
+		// An encrypted disk is mounted before it counts as unlocked.
 		intended = withoutFields(intended, resource.FieldUnlocked)
 	}
 	return current.Satisfies(intended)
 }
 
-// allowingStop returns applied with those differences of current that Halt, Stop or Pause can
-// cause: the workload does not run, or does not start at boot.
+// allowingStop returns a copy of a workload's applied state that tolerates the effects of Halt, Stop
+// and Pause. If current says that the workload does not run or does not start at boot, so does the copy.
 func allowingStop(applied, current resource.State) resource.State {
 	s := maps.Clone(applied)
 	for _, field := range []string{resource.FieldRunning, resource.FieldEnabled, resource.FieldRestart} {
-		if is := current[field]; s[field] != "" && (is == resource.No || is == resource.Blocked) {
-			s[field] = is
+		if value := current[field]; s[field] != "" && (value == resource.No || value == resource.Blocked) {
+			s[field] = value
 		}
 	}
 	return s
 }
 
-// renewIntent runs before a resource is changed to want. That differs from the intent if the
-// declaration has changed since, or if the workload is exclusive and must not start at boot.
-// From here on, the resource may exist.
+// renewIntent updates a pending ledger entry o just before its resource is changed from current to
+// want. want differs from the recorded intent if the declaration has changed since, or if the workload
+// is exclusive and must not start at boot. It also clears NotCreated, because the change may create the
+// resource.
 func (a *applier) renewIntent(o resource.Owned, current, want resource.State) error {
 	isOutdated := isUnproven(o) && !maps.Equal(o.Applied, want)
 	if !isOutdated && !o.NotCreated {
@@ -63,14 +70,17 @@ func (a *applier) renewIntent(o resource.Owned, current, want resource.State) er
 	o.NotCreated = false
 	if isOutdated && current == nil {
 		o.Applied = want
-	} else if isOutdated { // it is known to be the agent's, and a crash may leave either state
+	} else if isOutdated {
+		// The existing resource has been recognized as the agent's. A crash may leave it in the old
+		// state or the new one, so its ownership must no longer depend on matching an intent.
 		o.Pending = false
 	}
-	return errors.Join(a.ledger.Write(o), a.sync())
+	return a.recordDurably(o)
 }
 
-// recordNotCreated runs after the turn of a resource, which had the ledger entry before. If the intent
-// has still had no effect, it records that, because the resource may be unreadable when it is undeclared.
+// recordNotCreated updates the NotCreated flag in the ledger after a resource was applied. before is the
+// resource's entry from before that. The flag says that the agent's attempts have had no effect yet. It
+// lets the agent forget the resource once it is undeclared, even if the resource is then unreadable.
 func (a *applier) recordNotCreated(ref resource.Ref, before resource.Owned) error {
 	o, known := a.ledger.Get(ref)
 	if !known {
@@ -87,9 +97,9 @@ func (a *applier) recordNotCreated(ref resource.Ref, before resource.Owned) erro
 	return a.record(o)
 }
 
-// recordUnreadAdoption runs for a resource that could not be claimed. An exclusive workload that is to be
-// adopted may already run, and without a ledger entry it would count as stopped. It is therefore recorded
-// as found, and claimed once it can be read.
+// recordUnreadAdoption runs for a resource that claimResource failed on, usually because it was
+// unreadable. An exclusive workload that is to be adopted may already be running, and without a ledger
+// entry it would count as stopped. It is therefore recorded as found, and claimed in a later apply.
 func (a *applier) recordUnreadAdoption(r *resource.Resource) error {
 	if !r.Exclusive || !r.Adopt {
 		return nil
@@ -103,7 +113,8 @@ func (a *applier) recordUnreadAdoption(r *resource.Resource) error {
 	})
 }
 
-// recordGivenUp records the resources that an operator has given up.
+// recordGivenUp marks in the ledger the resources for which an operator has told the agent not to wait
+// until they are removed or stopped.
 func (a *applier) recordGivenUp() error {
 	for _, ref := range a.Declaration.GiveUp {
 		o, known := a.ledger.Get(ref)
@@ -118,8 +129,8 @@ func (a *applier) recordGivenUp() error {
 	return nil
 }
 
-// whyNotAwaited returns why nothing has to wait for a resource that cannot be read, or "". o has no
-// origin if the resource is not in the ledger.
+// whyNotAwaited returns the reason why the agent need not confirm the stop or removal of an unreadable
+// resource, or "" if it must. o is the resource's ledger entry, with an empty Origin if there is none.
 func whyNotAwaited(o resource.Owned) string {
 	switch {
 	case o.Origin == "", o.NotCreated:
@@ -130,44 +141,47 @@ func whyNotAwaited(o resource.Owned) string {
 	return ""
 }
 
-// judgeFailedRemoval decides whether the agent still owns a resource whose removal has failed with
-// the given cause.
+// judgeFailedRemoval returns the report line of a resource whose removal has failed with the given
+// cause. If the line has CanGiveUp, the agent keeps the resource in its ledger and retries. Otherwise
+// the agent forgets the resource.
 func judgeFailedRemoval(o resource.Owned, m Resources, cause string) resource.Line {
-	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Action: "forgotten"}
 	current, err := m.Read(o.Ref)
-	switch {
-	case err != nil && whyNotAwaited(o) != "":
-		line.Reason = whyNotAwaited(o) + ", and its state is unknown: " + err.Error()
-	case err != nil:
-		line.Outcome, line.Action, line.CanGiveUp = resource.OutcomeUnknown, "", true
-		line.Reason = "no longer declared, but its state is unknown: " + err.Error()
-	case current == nil && !outlastsAbsence(o):
-		line.Reason = "it does not exist, but cleaning up after it failed: " + cause
-	case o.GivenUp:
-		line.Reason = "an operator gave it up, so it stays on the machine: " + cause
-	default:
-		line.Outcome, line.Action, line.Reason, line.CanGiveUp = resource.OutcomeFailed, "", cause, true
+	if err != nil {
+		if excuse := whyNotAwaited(o); excuse != "" {
+			return forgottenLine(o.Ref, resource.OutcomeOK, excuse+", and its state is unknown: "+err.Error())
+		}
+		reason := "no longer declared, but its state is unknown: " + err.Error()
+		return resource.Line{Ref: o.Ref, Outcome: resource.OutcomeUnknown, Reason: reason, CanGiveUp: true}
 	}
-	return line
+	switch {
+	case current == nil && !needsCleanupWhenAbsent(o):
+		return forgottenLine(o.Ref, resource.OutcomeOK, "it does not exist, but cleaning up after it failed: "+cause)
+	case o.GivenUp:
+		return forgottenLine(o.Ref, resource.OutcomeOK, "an operator gave it up, so it stays on the machine: "+cause)
+	}
+	return resource.Line{Ref: o.Ref, Outcome: resource.OutcomeFailed, Reason: cause, CanGiveUp: true}
 }
 
-// outlastsAbsence reports whether the agent still holds something when a resource reads as absent: the
-// original of a path, or the open mapping of an encrypted disk that is not mounted.
-func outlastsAbsence(o resource.Owned) bool {
+// needsCleanupWhenAbsent reports whether a removal has work left even if the resource reads as absent.
+// An adopted path still has its original to restore, and an encrypted disk that is not mounted may
+// still have an open mapping.
+func needsCleanupWhenAbsent(o resource.Owned) bool {
 	hasOriginal := o.Ref.Kind().IsPath() && o.Removal() == resource.RemovalRestore
-	return hasOriginal || o.Applied[resource.FieldEncrypted] == resource.Yes && !o.Pending
+	mayHaveMapping := o.Applied[resource.FieldEncrypted] == resource.Yes && !o.Pending
+	return hasOriginal || mayHaveMapping
 }
 
-// noteCreatedAs corrects the intent for a resource that the agent has created, but that reads
-// back differently.
-func (a *applier) noteCreatedAs(ref resource.Ref, now resource.State) error {
+// noteCreatedAs runs when a resource that the agent has just changed reads back as actual instead of
+// its declared state. It records actual as the intent, so that a later apply does not take the resource
+// for someone else's.
+func (a *applier) noteCreatedAs(ref resource.Ref, actual resource.State) error {
 	o, _ := a.ledger.Get(ref)
-	if !isForeign(o, now) {
+	if !isForeign(o, actual) {
 		return nil
 	}
 	o.Applied = maps.Clone(o.Applied)
-	for _, d := range resource.Differences(now, withoutFields(o.Applied, resource.FieldRunning)) {
-		o.Applied[d.Field] = now[d.Field]
+	for _, d := range resource.Differences(actual, withoutFields(o.Applied, resource.FieldRunning)) {
+		o.Applied[d.Field] = actual[d.Field]
 	}
-	return errors.Join(a.ledger.Write(o), a.sync())
+	return a.recordDurably(o)
 }

@@ -22,7 +22,8 @@ const (
 	TriggerDisk = "disk"
 	// TriggerGuest means that a virtual machine has stopped by itself.
 	TriggerGuest = "guest"
-	// TriggerContainer means that a placement whose container the agent restarts has become unhealthy.
+	// TriggerContainer means that a placement has become unhealthy whose container only the agent
+	// restarts. See Supervised.
 	TriggerContainer = "container"
 )
 
@@ -39,10 +40,10 @@ type Link interface {
 	Moment() Moment
 	Rand() float64 // in [0, 1)
 	Log(text string)
-	// Pause sleeps for d. It returns an error if the program is asked to stop, or
-	// ErrReplaced. Like Next, it returns early on a local event. TakeTrigger returns
-	// and clears the reconcile trigger that the event caused, if any.
+	// Pause sleeps for d. It returns an error if the program is asked to stop, or ErrReplaced. Like
+	// Next, it returns early on a local event, such as a disk that disappears.
 	Pause(d time.Duration) error
+	// TakeTrigger returns and clears the reason to reconcile that a local event has given, or "".
 	TakeTrigger() (trigger string)
 
 	// Load returns the last saved state. Save replaces it, and the new state is durable
@@ -54,11 +55,14 @@ type Link interface {
 	LedgerLost() (bool, error)
 	// Apply makes the machine match d.
 	Apply(d *resource.Declaration, trigger string) (resource.Report, error)
-	// SharedCopy returns the version of the node's copy of a shared set, or zero if it has none.
-	// UpdateShared changes the copy as shared.Set.Apply does, durably. Apply fills the copies into
-	// the files, and so does ApplyShared, for one set and as the function of that name does.
+	// SharedCopy returns the version of the node's copy of a shared set (the DNS zone or the
+	// overlay's peers), or zero if the node has no copy.
 	SharedCopy(name string) api.SharedVersion
+	// UpdateShared applies an update to the node's copy of a shared set, and saves the copy durably.
+	// It returns shared.ErrMismatch if the update does not fit the copy.
 	UpdateShared(u api.SharedUpdate) error
+	// ApplyShared writes the copy of one shared set into the files of d that contain it. See the
+	// function ApplyShared. Apply does the same for all sets.
 	ApplyShared(d *resource.Declaration, name string) error
 	// Updated reports whether another agent version has been installed and a supervisor
 	// will start it when this process exits.
@@ -77,9 +81,10 @@ type Link interface {
 
 	// Certify ensures that the node has a valid certificate. renew forces a new
 	// certificate, and rekey a new key pair as well.
-	Certify(anew, rekey bool) error
-	// Recover rebuilds the ledger of owned resources from the control plane's copy (the
-	// mirror), using only entries that are still accurate. It returns a line for each of the others.
+	Certify(renew, rekey bool) error
+	// Recover rebuilds the ledger of owned resources from the control plane's copy (the mirror),
+	// using only entries that are still accurate. It returns a report line for each entry that it
+	// left out.
 	Recover() ([]resource.Line, error)
 	// Node returns the ID of this node. It is valid after Certify succeeds.
 	Node() string
@@ -102,8 +107,8 @@ type Link interface {
 	// Probe probes every placement once, so that the next Health is current.
 	Probe()
 	Report(r resource.Report) error
-	// Next long-polls for a newer declaration, shared data or commands. p has the generation, the
-	// shared sets and the answer to a probe; the link adds the other fields.
+	// Next long-polls for a newer declaration, shared data or commands. The caller fills in the
+	// fields CurrentGeneration, Shared and Probed of p, and Next fills in the rest.
 	Next(p api.LinkPoll) (api.LinkResponse, error)
 }
 
@@ -144,37 +149,43 @@ func Run(l Link) error {
 	}
 }
 
-// A node holds the state of Run between iterations.
+// A node holds the state of Run between iterations. Its points in time count from the machine's boot.
 type node struct {
-	link               Link
-	state              PersistedState
-	unsaved            bool // state has not been written to disk yet
-	ledgerLost         bool
-	accepted           bool          // a new declaration is waiting for its first apply
-	trigger            string        // reason to reconcile now; if empty, wait for the timer
-	reconcileAt        time.Duration // time of the next periodic reconcile, as time since boot
-	pollAt             time.Duration
-	report             *resource.Report // report awaiting delivery
-	unrecovered        []resource.Line  // ledger entries that were lost, until a report has said so
-	clean              bool             // the last apply had no failed or unknown resources
-	failing            []resource.Ref   // resources that failed in the last apply
-	hasDeferred        bool             // the last apply left resources for finishRetirement
-	giveUp             []resource.Ref   // as in the last response
-	retryDelay         time.Duration    // current delay before retrying failed workloads
-	failures           int              // consecutive failures to reach the control plane
-	disconnected       bool             // those failures were more than one timeout
-	tried              bool             // a connection was attempted since the unconfirmed declaration was applied
-	recertify          bool
-	rebooting          bool // a reboot is in progress
-	rekey              bool
-	lastRejection      string // last declaration rejection that was reported
-	loadError          string // why the saved state cannot be read
-	applied            bool   // an apply has run since the last check for an agent update
-	proven             bool
-	probeWanted        bool // the control plane asked for a probe
-	stop               stopProgress
-	credentialAccepted bool                       // by the control plane, since this process started
-	shared             map[string]*sharedProgress // by name
+	link       Link
+	state      PersistedState
+	unsaved    bool   // state has not been written to disk yet
+	loadError  string // why the saved state cannot be read
+	ledgerLost bool   // the ledger must be recovered before anything is applied
+	rebooting  bool   // a reboot is in progress
+	stop       stopProgress
+	shared     map[string]*sharedProgress // by the name of the shared set
+
+	// Applying the declaration.
+	trigger          string         // reason to reconcile now; if empty, wait for the timer
+	reconcileAt      time.Duration  // time of the next periodic reconcile
+	awaitsFirstApply bool           // a new declaration has not been applied yet
+	clean            bool           // the last apply had no failed or unknown resources
+	failing          []resource.Ref // resources that failed in the last apply
+	hasDeferred      bool           // the last apply left resources for finishRetirement
+	giveUp           []resource.Ref // resources that an operator has given up, from the last poll
+	retryDelay       time.Duration  // current delay before retrying failed workloads
+	updateCheckDue   bool           // an apply has run since the last check for an agent update
+
+	// Reporting to the control plane.
+	report        *resource.Report // report awaiting delivery
+	unrecovered   []resource.Line  // lost ledger entries that no delivered report has mentioned yet
+	lastRejection string           // reason for the last rejection of a declaration that was reported
+	probeWanted   bool             // the control plane asked for a probe of the placements' health
+
+	// The connection to the control plane.
+	pollAt             time.Duration // time of the next poll
+	failures           int           // consecutive failures to reach the control plane
+	reconcileOnConnect bool          // the connection was lost, as opposed to timing out once
+	triedToConfirm     bool          // a poll has failed since the unconfirmed declaration was applied
+	recertify          bool          // the next poll must first get a new certificate
+	rekey              bool          // the next poll must first create a new key pair
+	credentialAccepted bool          // the control plane has accepted the credential since this process started
+	markedProven       bool          // this process has called Link.MarkProven
 }
 
 // loadState reads the saved state and checks the ledger of owned resources. Until that
@@ -196,8 +207,11 @@ func (n *node) loadState() {
 		n.loadError = reason
 		return
 	}
-	n.state, n.ledgerLost, n.loadError = saved, lost, ""
-	if n.trigger = triggerStart; n.state.CutOff != "" {
+	n.state = saved
+	n.ledgerLost = lost
+	n.loadError = ""
+	n.trigger = triggerStart
+	if n.state.CutOff != "" {
 		n.link.Log("not applying declarations: " + n.state.CutOff)
 	}
 	if n.ledgerLost && n.state.Declaration != nil {
@@ -213,13 +227,15 @@ func (n *node) runOnce() error {
 	if n.unsaved {
 		n.unsaved = n.link.Save(n.state) != nil
 	}
-	// A newly received declaration is always applied once, however long it took to
-	// save.
-	if t := n.state.PendingConfirm; t != nil && t.Remaining(n.link.Moment()) <= 0 && !n.accepted {
-		if t.Applied && !n.tried {
-			n.pollAt = 0 // try the control plane once before reverting the declaration: the machine may just have been off for a long time
+	// Revert a declaration that was not confirmed in time. A newly received declaration is always
+	// applied once, however long it took to save.
+	pending := n.state.PendingConfirm
+	if pending != nil && pending.Remaining(n.link.Moment()) <= 0 && !n.awaitsFirstApply {
+		if pending.Applied && !n.triedToConfirm {
+			// Try the control plane once first: the machine may just have been off for a long time.
+			n.pollAt = 0
 		} else {
-			n.revert(n.state.revertsForCutOff())
+			n.revert(n.state.revertsForLostConnection())
 		}
 	}
 	if t := n.link.TakeTrigger(); t != "" && n.trigger == "" {
@@ -249,10 +265,10 @@ func (n *node) runOnce() error {
 // wasUpdated reports whether the agent binary was replaced. It checks once per apply,
 // and not while a declaration awaits confirmation.
 func (n *node) wasUpdated() bool {
-	if !n.applied || n.state.PendingConfirm != nil {
+	if !n.updateCheckDue || n.state.PendingConfirm != nil {
 		return false
 	}
-	n.applied = false
+	n.updateCheckDue = false
 	return n.link.Updated()
 }
 
@@ -267,8 +283,8 @@ func (n *node) idleTime() time.Duration {
 	if n.stop.needsConfirmation() {
 		wait = min(wait, n.stop.confirmAt-now.Up)
 	}
-	if t := n.state.PendingConfirm; t != nil {
-		wait = min(wait, max(t.Remaining(now), 0))
+	if pending := n.state.PendingConfirm; pending != nil {
+		wait = min(wait, max(pending.Remaining(now), 0))
 	}
 	return wait
 }
@@ -298,7 +314,8 @@ func (n *node) saveBestEffort(h PersistedState) {
 func (n *node) reconcile() {
 	trigger := n.trigger
 	switch {
-	case n.state.Retiring: // whatever the trigger, the report must show that retirement is complete
+	// The control plane recognizes the end of a retirement by this trigger in the report.
+	case n.state.Retiring:
 		trigger = resource.TriggerRetire
 	case trigger == "":
 		trigger = triggerTimer
@@ -311,7 +328,8 @@ func (n *node) reconcile() {
 	case n.ledgerLost, n.loadError != "":
 		return
 	case n.state.Declaration == nil:
-		// An empty report answers a request, and carries the start and the end of a rollback.
+		// There is nothing to apply. An empty report is still needed to answer an operator's request,
+		// and to tell the control plane when a rollback of the agent begins or ends.
 		if _, rolledBack := n.rollback(); rolledBack || trigger == resource.TriggerRequested {
 			now := n.link.Moment().Wall
 			n.report = &resource.Report{Trigger: trigger, Started: now, Finished: now, Version: api.Build, Outcome: resource.OutcomeOK}
@@ -321,27 +339,35 @@ func (n *node) reconcile() {
 	n.apply(trigger)
 }
 
-// scheduleReconcile schedules the next periodic reconcile.
+// scheduleReconcile clears the pending trigger and schedules the next periodic reconcile.
 func (n *node) scheduleReconcile() {
-	n.trigger, n.accepted = "", false
-	n.reconcileAt = n.link.Moment().Up + reconcileInterval - reconcileInterval/10 + time.Duration(n.link.Rand()*float64(reconcileInterval/5))
+	n.trigger = ""
+	n.awaitsFirstApply = false
+	n.reconcileAt = n.link.Moment().Up + withJitter(reconcileInterval, n.link.Rand())
 }
 
-// apply applies the saved declaration and keeps the report until it is delivered.
+// apply applies the saved declaration and queues the report. If the declaration awaits confirmation,
+// it then reverts the parts that failed, or else starts the confirmation period.
 func (n *node) apply(trigger string) {
 	d := n.declarationToApply()
-	// At the start, the root file system may be new. An explicit order still holds then.
-	if network := d.Find(resource.NetworkRef); trigger == resource.TriggerRevert || trigger == triggerStart && network != nil && len(network.After) == 0 {
+	// After a boot, the root file system may be new and have no network configuration yet. The
+	// network then goes first, unless its declaration orders it after other resources.
+	network := d.Find(resource.NetworkRef)
+	networkMayGoFirst := network != nil && len(network.After) == 0
+	if trigger == resource.TriggerRevert || (trigger == triggerStart && networkMayGoFirst) {
 		d = withNetworkFirst(d)
 	}
-	if t := n.state.PendingConfirm; t != nil && d.Confirm == "" { // makes the link open a new connection
+	if pending := n.state.PendingConfirm; pending != nil && d.Confirm == "" {
+		// Confirm makes the link open a new connection. An established one may survive a change
+		// that blocks new connections.
 		d = new(*d)
-		d.Confirm = t.Within.String()
+		d.Confirm = pending.Within.String()
 	}
 	if len(n.giveUp) > 0 {
 		d = new(*d)
 		d.GiveUp = n.giveUp
 	}
+
 	r, err := n.link.Apply(d, trigger)
 	if errors.Is(err, ErrLost) {
 		n.markLedgerLost()
@@ -352,30 +378,35 @@ func (n *node) apply(trigger string) {
 		r.Trigger = trigger
 		r = n.failedReport(r, err.Error())
 	}
-	n.clean = err == nil && r.Outcome != resource.OutcomeFailed && r.Outcome != resource.OutcomeUnknown
+	r.Generation = d.Generation
+	n.clean = !isFailedOrUnknown(r.Outcome)
 	n.hasDeferred = slices.ContainsFunc(r.Lines, func(l resource.Line) bool { return l.Deferred })
-	r.Generation, n.applied = d.Generation, true
-	failing := n.failing
+	n.updateCheckDue = true
+	failedBefore := n.failing
 	n.scheduleRetry(r)
-	n.keepReport(r)
-	t := n.state.PendingConfirm
-	if t == nil || t.Applied {
+	n.queueReport(r)
+
+	pending := n.state.PendingConfirm
+	if pending == nil || pending.Applied {
 		return
 	}
-	if reverts := n.state.revertsForFailures(r, failing); len(reverts) > 0 {
+	if reverts := n.state.revertsForFailures(r, failedBefore); len(reverts) > 0 {
 		n.revert(reverts)
 		n.report.Outcome = resource.OutcomeFailed
 		return
 	}
-	h, applied := n.state, *t
-	applied.Since, applied.Applied = n.link.Moment(), true
-	h.PendingConfirm, n.tried = &applied, false
-	n.saveBestEffort(h) // if the save fails, the confirmation period on disk counts from before the apply
+	next := n.state
+	next.PendingConfirm = new(*pending)
+	next.PendingConfirm.Since = n.link.Moment()
+	next.PendingConfirm.Applied = true
+	n.triedToConfirm = false
+	// If the save fails, the confirmation period on disk counts from before the apply.
+	n.saveBestEffort(next)
 }
 
-// keepReport makes r the report to deliver. It keeps the changes from a report that is still waiting,
-// which the control plane would otherwise never hear of.
-func (n *node) keepReport(r resource.Report) {
+// queueReport makes r the report that the next poll delivers. If an earlier report is still
+// undelivered, the changes that it lists are merged into r, so that the control plane learns of them.
+func (n *node) queueReport(r resource.Report) {
 	r.Lines = slices.Clone(r.Lines)
 	n.state.annotate(&r)
 	for _, l := range n.unrecovered {
@@ -386,11 +417,14 @@ func (n *node) keepReport(r resource.Report) {
 	}
 	if n.report != nil {
 		if n.report.Trigger == resource.TriggerRequested && r.Trigger == resource.TriggerRevert {
-			r.Trigger = resource.TriggerRequested // it ends the command, which would otherwise retry this revert too
+			// Only this trigger completes the operator's request. Otherwise the control plane would
+			// send the request again, and the agent would retry the change that it has just reverted.
+			r.Trigger = resource.TriggerRequested
 		}
-		earlier := resource.Report{Started: r.Started, Lines: slices.DeleteFunc(n.report.Lines, func(l resource.Line) bool {
+		earlierChanges := slices.DeleteFunc(n.report.Lines, func(l resource.Line) bool {
 			return l.Outcome != resource.OutcomeChanged || l.Withheld
-		})}
+		})
+		earlier := resource.Report{Started: r.Started, Lines: earlierChanges}
 		r = earlier.Merge(r)
 	}
 	n.report = &r
@@ -400,11 +434,14 @@ func (n *node) keepReport(r resource.Report) {
 // plane before doing anything else.
 func (n *node) markLedgerLost() {
 	n.link.Log(ErrLost.Error())
-	n.ledgerLost, n.clean, n.pollAt = true, false, n.link.Moment().Up+commandDelay
+	n.ledgerLost = true
+	n.clean = false
+	n.pollAt = n.link.Moment().Up + commandDelay
 }
 
-// scheduleRetry records the failures of an apply. If a workload or the network failed, it
-// brings the next reconcile forward, with backoff. A node whose revert has failed may be cut off.
+// scheduleRetry records which resources failed in an apply. If a workload or the network failed, it
+// brings the next reconcile forward, with backoff. The network is retried because a failed revert can
+// leave the node unable to reach the control plane.
 func (n *node) scheduleRetry(r resource.Report) {
 	n.failing = nil
 	retry := false

@@ -11,10 +11,11 @@ import (
 
 // This file is the part of Run that talks to the control plane.
 
-// poll sends pending reports and handles the response. An error from poll ends Run.
+// poll sends pending reports, long-polls the control plane, handles the response and schedules the
+// next poll. It returns only the errors that end Run.
 func (n *node) poll() error {
 	began := n.link.Moment().Up
-	a, err := n.exchange()
+	response, err := n.exchange()
 	if errors.Is(err, ErrLost) {
 		n.markLedgerLost()
 		return nil
@@ -25,93 +26,106 @@ func (n *node) poll() error {
 	if n.failures > 0 {
 		n.link.Log("reconnected to the control plane")
 	}
-	if n.disconnected {
+	if n.reconcileOnConnect {
 		n.trigger = triggerReconnect
 	}
-	n.failures, n.disconnected = 0, false
-	n.pollAt = n.link.Moment().Up + ScheduleHeartbeat(a.NextSeconds, nil, 0, n.link.Rand()).After
+	n.failures = 0
+	n.reconcileOnConnect = false
+	n.pollAt = n.link.Moment().Up + ScheduleHeartbeat(response.NextSeconds, nil, 0, n.link.Rand()).After
 	if n.loadError != "" {
 		n.pollAt = n.link.Moment().Up + maxBackoff
 		return nil
 	}
-	for _, u := range a.Shared {
+
+	for _, u := range response.Shared {
 		n.receiveShared(u)
 	}
-	if a.Probe {
-		n.probeWanted, n.pollAt = true, n.link.Moment().Up
+	if response.Probe {
+		n.probeWanted = true
+		n.pollAt = n.link.Moment().Up
 	}
-	if d := a.Declaration; d != nil {
+	if d := response.Declaration; d != nil {
 		n.handleDeclaration(*d)
 	}
-	n.giveUp = a.GiveUp
-	for _, o := range a.Commands {
-		n.handleCommand(o)
+	n.giveUp = response.GiveUp
+	for _, command := range response.Commands {
+		n.handleCommand(command)
 	}
-	if n.trigger != resource.TriggerRequested { // its report must first end the command, or that would be sent again
+	// The control plane repeats an operator's request for an apply until it gets that apply's report.
+	// A retry would replace the trigger by which it recognizes the report, so the retry waits.
+	if n.trigger != resource.TriggerRequested {
 		n.retryRevert()
 	}
 	return nil
 }
 
-func (n *node) exchange() (a api.LinkResponse, err error) {
+// exchange performs the requests of one poll. It renews the certificate, recovers a lost ledger,
+// uploads whatever the control plane lacks, and finally long-polls for news. The response is empty if
+// it skips the long poll.
+func (n *node) exchange() (response api.LinkResponse, err error) {
 	if err := n.link.Certify(n.recertify, n.rekey); err != nil {
-		return a, err
+		return response, err
 	}
 	n.recertify, n.rekey = false, false
 	n.dropForeignState()
 	if n.ledgerLost {
 		if n.unrecovered, err = n.link.Recover(); err != nil {
-			return a, err
+			return response, err
 		}
-		n.ledgerLost, n.trigger = false, triggerStart
+		n.ledgerLost = false
+		n.trigger = triggerStart
 		n.reconcile() // do not wait for the next long poll to return
 		n.loadShared()
 	}
 	n.startExclusive()
+
 	// Send health first: the control plane must learn that the earlier health results
 	// are stale before it learns that the apply succeeded.
 	if err := n.ignoreRejection(n.link.Health()); err != nil {
-		return a, err
+		return response, err
 	}
 	reported := n.report != nil
 	if reported {
 		n.report.AgentRollback, _ = n.rollback()
 		if err := n.ignoreRejection(n.link.Report(*n.report)); err != nil {
-			return a, err
+			return response, err
 		}
 		n.report, n.unrecovered = nil, nil
 		n.markConnected()
 	}
 	if n.loadError == "" {
 		if err := n.ignoreRejection(n.link.Mirror()); err != nil {
-			return a, err
+			return response, err
 		}
 	}
 	if n.state.Retiring && n.clean {
-		return a, n.finishRetirement()
+		return response, n.finishRetirement()
 	}
 	if err := n.ignoreRejection(n.link.Describe()); err != nil {
-		return a, err
+		return response, err
 	}
-	if n.wasUpdated() { // everything is reported, and the long poll could take a minute
-		return a, ErrUpdated
+
+	// Everything is reported now. The long poll can take a minute, so it must not delay the start of
+	// a new agent version or the retry of a reverted change.
+	if n.wasUpdated() {
+		return response, ErrUpdated
 	}
-	if n.state.nextRetry() >= 0 && reported { // do not wait for a long poll to return
-		return a, nil
+	if n.state.nextRetry() >= 0 && reported {
+		return response, nil
 	}
 	p := api.LinkPoll{CurrentGeneration: n.state.currentGeneration(), Shared: n.sharedCopies()}
 	if err := n.answerProbe(&p); err != nil {
-		return a, err
+		return response, err
 	}
-	if a, err = n.link.Next(p); err != nil {
-		return a, err
+	if response, err = n.link.Next(p); err != nil {
+		return response, err
 	}
 	n.markConnected()
-	return a, nil
+	return response, nil
 }
 
-// answerProbe probes the placements if the control plane asked for it, and says so in p once that has
-// accepted the results.
+// answerProbe probes the placements' health and uploads the results, if the control plane has asked
+// for that. It sets p.Probed only if the control plane has accepted the results.
 func (n *node) answerProbe(p *api.LinkPoll) error {
 	if !n.probeWanted {
 		return nil
@@ -133,7 +147,8 @@ func (n *node) dropForeignState() {
 		return
 	}
 	if h.Node != "" {
-		n.link.Log(fmt.Sprintf("the saved declaration belongs to node %s, but this machine is now node %s; discarding it and requesting a new one", h.Node, nodeID))
+		n.link.Log(fmt.Sprintf("the saved declaration belongs to node %s, but this machine is now node %s; "+
+			"discarding it and requesting a new one", h.Node, nodeID))
 		h, n.report = PersistedState{}, nil
 	}
 	h.Node = nodeID
@@ -169,16 +184,17 @@ func isTimeout(err error) bool {
 	return errors.As(err, &timeout) && timeout.Timeout()
 }
 
-// markConnected records that the control plane was reached. It confirms a declaration
-// that would otherwise be reverted, and clears an expunged status (CutOff) that no
-// longer applies.
+// markConnected records that the control plane has accepted a request. That confirms an applied
+// declaration that would otherwise be reverted, and makes this agent version the rollback target. It
+// also shows that a machine which was expunged earlier is a node again.
 func (n *node) markConnected() {
 	n.markCredentialAccepted()
 	if n.state.CutOff != "" {
-		n.trigger, n.stop = triggerReconnect, stopProgress{}
+		n.trigger = triggerReconnect
+		n.stop = stopProgress{}
 	}
-	if !n.proven {
-		n.proven = true
+	if !n.markedProven {
+		n.markedProven = true
 		if err := n.link.MarkProven(); err != nil {
 			n.link.Log("cannot save this version as the rollback target: " + err.Error())
 		}
@@ -186,41 +202,51 @@ func (n *node) markConnected() {
 	n.saveBestEffort(n.state.Confirmed())
 }
 
-// handleFailure schedules a retry after a request that failed in took. It returns only
-// the errors that end Run.
-func (n *node) handleFailure(err error, took time.Duration) error {
+// handleFailure schedules the next poll after one that failed with err. elapsed is how long the failed
+// poll took. It returns only the errors that end Run.
+func (n *node) handleFailure(err error, elapsed time.Duration) error {
 	if errors.Is(err, ErrRetired) || errors.Is(err, ErrReplaced) || errors.Is(err, ErrUpdated) {
 		return err
 	}
 	var problem *api.Problem
 	refused := errors.As(err, &problem) && isCredentialRejected(problem)
-	cutOff := n.isTombstone(err)
-	if refused && n.state.Retiring && n.clean { // the final report of the retirement can no longer be delivered
+	expunged := n.isTombstone(err)
+	if refused && n.state.Retiring && n.clean {
+		// The final report of the retirement can no longer be delivered, so do not wait for that.
 		return n.finishRetirement()
 	}
-	p := ScheduleHeartbeat(0, err, n.failures, n.link.Rand())
+	retry := ScheduleHeartbeat(0, err, n.failures, n.link.Rand())
+
+	// A control plane that is busy or limits the node's rate is reachable, so that is no failure.
 	busy := problem != nil && problem.Type == api.TypeBusy
-	if !busy && (problem == nil || problem.Code != api.CodeTooMany) { // a limit shows that the control plane is reachable
-		// One timeout may mean overload, which an apply and its report from every node would add to.
-		n.disconnected = n.failures > 0 || !isTimeout(err)
+	rateLimited := problem != nil && problem.Code == api.CodeTooMany
+	if !busy && !rateLimited {
+		// A single timeout may mean that the control plane is overloaded. If every node then applied
+		// and reported, the load would grow.
+		n.reconcileOnConnect = n.failures > 0 || !isTimeout(err)
 		n.failures++
 	}
-	if busy && n.state.PendingConfirm != nil { // the declaration has not cut the node off
+	if busy && n.state.PendingConfirm != nil {
+		// The answer proves that the unconfirmed declaration has not broken the connection.
 		n.saveBestEffort(n.state.Confirmed())
 	}
-	refused = refused && !cutOff // a new certificate would not help
-	if refused && !n.recertify {
-		p.After = commandDelay // perhaps only the certificate was rejected
+
+	// Perhaps only the certificate was rejected, so the next poll requests a new one. After the first
+	// refusal, it does so almost at once. A new certificate cannot help an expunged machine.
+	recertify := refused && !expunged
+	if recertify && !n.recertify {
+		retry.After = commandDelay
 	}
-	if t := n.state.PendingConfirm; t != nil {
-		p.After = t.retryDelay(n.link.Moment(), p.After, took)
+	if pending := n.state.PendingConfirm; pending != nil {
+		retry.After = pending.retryDelay(n.link.Moment(), retry.After, elapsed)
 	}
-	n.tried, n.recertify = true, refused
-	n.pollAt = n.link.Moment().Up + p.After
-	if cutOff {
+	n.triedToConfirm = true
+	n.recertify = recertify
+	n.pollAt = n.link.Moment().Up + retry.After
+	if expunged {
 		n.cutOff(err)
-	} else if p.Message != "" {
-		n.link.Log(p.Message)
+	} else if retry.Message != "" {
+		n.link.Log(retry.Message)
 	}
 	return nil
 }

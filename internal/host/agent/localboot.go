@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// LocalArgs returns the kernel arguments with which a machine boots from its disks, given
-// the command line of a network boot. It drops the secrets and whatever holds for one boot.
+// LocalArgs returns the kernel arguments with which a machine boots from its disks, given the command
+// line of a network boot. It drops the secrets, and the arguments that are valid for only that boot.
 func LocalArgs(cmdline string) []string {
 	args := slices.DeleteFunc(strings.Fields(cmdline), func(arg string) bool {
 		key, _, _ := strings.Cut(arg, "=")
@@ -16,23 +16,31 @@ func LocalArgs(cmdline string) []string {
 	return append(args, "muster.local=1")
 }
 
-// The deadlines of a new image. A machine that misses one restarts, and so falls back.
+// These deadlines apply to the first boot of a new image. A machine that misses one reboots into the
+// last working image on its disks.
 const (
-	// TrialDeadline is how long its initrd has to open the pool, and how long its root has to
-	// reach the control plane.
+	// TrialDeadline is how long the new initrd has to open the storage pool, and also how long the
+	// new root file system has to reach the control plane.
 	TrialDeadline = 10 * time.Minute
-	// TrialRootDeadline is how long its initrd has to fetch and mount the root.
+	// TrialRootDeadline is how long the new initrd has to fetch and mount the root file system.
 	TrialRootDeadline = 30 * time.Minute
-	// TrialLinkDeadline is how long its root has to link, which follows the first apply.
+	// TrialLinkDeadline is how long the agent in the new root file system has to complete its first
+	// apply and then connect to the control plane as a node.
 	TrialLinkDeadline = time.Hour
 )
 
-// A Trial is the first network boot of an image with which the agent has not linked.
+// A Trial is the first network boot of an image from which the agent has never connected to the
+// control plane.
 type Trial struct{ Image, BootID string }
 
-// IsDue reports whether boot t is a trial. good is the image on the EFI partitions, or "", and
-// last is the latest trial that ended in neither a link nor a fallback. An image whose fallback
-// failed runs without a trial, so that a machine never reboots endlessly.
-func (t Trial) IsDue(good string, last Trial) bool {
-	return good != "" && good != t.Image && (last.Image != t.Image || last == t) // the agent may restart within a boot
+// IsDue reports whether the boot t must be watched as a trial. goodImage is the last working image,
+// which is on the EFI partitions, or "". last is the latest trial that ended with neither a connection
+// nor a fallback to goodImage. If the fallback from an image has failed, that image runs without a
+// trial, so that a machine never reboots endlessly.
+func (t Trial) IsDue(goodImage string, last Trial) bool {
+	if goodImage == "" || goodImage == t.Image {
+		return false
+	}
+	// last equals t if the agent has restarted within this boot.
+	return last.Image != t.Image || last == t
 }

@@ -8,8 +8,9 @@ import (
 	"muster.internal/api/resource"
 )
 
-// confirmTimeout returns the period within which d must be confirmed when it replaces before, or
-// zero. A change of the network always has one, including its removal.
+// confirmTimeout returns how long the agent has to reach the control plane after replacing the
+// declaration before with d, or zero if d needs no confirmation. Any change to the network resource
+// needs one, and so does its removal.
 func confirmTimeout(d, before *resource.Declaration) time.Duration {
 	if d.ChangesNetwork(before) {
 		return cmp.Or(d.ConfirmTimeout(), resource.NetworkConfirm)
@@ -17,16 +18,18 @@ func confirmTimeout(d, before *resource.Declaration) time.Duration {
 	return d.ConfirmTimeout()
 }
 
-// unappliedNetwork returns the reason if the pending declaration changes the network and the apply r
-// did not complete that change, even if the network was failing before. A confirmation would prove
-// nothing then, and a later apply could cut the node off for good.
+// unappliedNetwork reports whether the unconfirmed declaration changes the network and the apply r did
+// not complete that change. If so, it also returns a line with the reason. Such a change must be
+// reverted even if the network was failing before: reaching the control plane now would not test the
+// change, and a later apply could disconnect the node with no revert pending.
 func (h PersistedState) unappliedNetwork(r resource.Report) (resource.Line, bool) {
 	if !h.Declaration.ChangesNetwork(h.PendingConfirm.Before) {
 		return resource.Line{}, false
 	}
 	for _, l := range r.Lines {
-		if l.Ref == resource.NetworkRef && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged ||
-			l.Ref == resource.DeclarationRef && l.Outcome == resource.OutcomeFailed {
+		networkFailed := l.Ref == resource.NetworkRef && !isAsDeclared(l.Outcome)
+		wholeApplyFailed := l.Ref == resource.DeclarationRef && l.Outcome == resource.OutcomeFailed
+		if networkFailed || wholeApplyFailed {
 			return resource.Line{Ref: resource.NetworkRef, Reason: l.Reason}, true
 		}
 	}

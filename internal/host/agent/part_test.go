@@ -291,8 +291,8 @@ func TestRevocationsAreBounded(t *testing.T) {
 
 func TestUndeliveredChangesAreReported(t *testing.T) {
 	n := &node{state: stateWith(newDeclaration(1, "")), unrecovered: []resource.Line{{Ref: "file:/gone", Reason: "it has changed"}}}
-	n.keepReport(resource.Report{Lines: []resource.Line{{Ref: "file:/a", Outcome: resource.OutcomeChanged, Action: "updated"}}})
-	n.keepReport(resource.Report{Lines: []resource.Line{{Ref: "file:/a", Outcome: resource.OutcomeOK}}})
+	n.queueReport(resource.Report{Lines: []resource.Line{{Ref: "file:/a", Outcome: resource.OutcomeChanged, Action: "updated"}}})
+	n.queueReport(resource.Report{Lines: []resource.Line{{Ref: "file:/a", Outcome: resource.OutcomeOK}}})
 	if l := n.report.Lines; len(l) != 2 || l[0].Action != "updated" || !l[1].Released() || !strings.Contains(l[1].Reason, "did not recover it") {
 		t.Errorf("%+v", l)
 	}

@@ -10,8 +10,8 @@ import (
 // TriggerPatch means that a patch has just run package scripts.
 const TriggerPatch = "patch"
 
-// A PatchBaseline is what was true before a patch first ran package scripts. The apply that follows
-// the installation is compared with it.
+// A PatchBaseline records the state of the machine before a patch first ran package scripts. The apply
+// that follows the installation is compared with this state.
 type PatchBaseline struct {
 	// Versions holds the installed versions of the declared packages.
 	Versions map[resource.Ref]string `json:"versions,omitempty"`
@@ -22,27 +22,28 @@ type PatchBaseline struct {
 // FaultyResources returns the resources that an apply did not leave as declared.
 func FaultyResources(r resource.Report) (refs []resource.Ref) {
 	for _, l := range r.Lines {
-		if l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged {
+		if !isAsDeclared(l.Outcome) {
 			refs = append(refs, l.Ref)
 		}
 	}
 	return refs
 }
 
-// Check returns an error if the apply r has found a fault that b lacks. Whether workloads keep
-// running is judged at the end of the turn.
+// Check returns an error if the apply r, which follows a patch, has found a faulty resource that was
+// not faulty before the patch. It ignores crashed workloads: whether those keep running is checked
+// later, at the end of the node's turn in the rollout.
 func (b PatchBaseline) Check(r resource.Report) error {
 	for _, l := range r.Lines {
-		failed := l.Outcome == resource.OutcomeUnknown || l.Outcome == resource.OutcomeFailed && !l.Crashed
 		unrepaired := l.Outcome == resource.OutcomeKept && !l.Ref.Kind().IsWorkload() && len(l.Differences) > 0
-		if (failed || unrepaired) && !slices.Contains(b.Faulty, l.Ref) {
+		if (isApplyFailure(l) || unrepaired) && !slices.Contains(b.Faulty, l.Ref) {
 			return fmt.Errorf("%s: %s", l.Ref, l.Reason)
 		}
 	}
 	return nil
 }
 
-// markUpdatedPackages marks the workloads that must react to the packages which a patch has updated.
+// markUpdatedPackages finds the declared packages that a patch has updated, and marks the workloads that
+// have them as triggers for a restart or reload.
 func (a *applier) markUpdatedPackages() error {
 	if a.AfterPatch == nil {
 		return nil
@@ -67,15 +68,16 @@ func (a *applier) markUpdatedPackages() error {
 	return nil
 }
 
-// maxFormerServices bounds the result of FormerServices, since instances of a template may never repeat.
+// maxFormerServices limits the list that FormerServices returns. It could otherwise grow forever,
+// because each instance of a template unit may have a new name.
 const maxFormerServices = 200
 
-// FormerServices returns the units that the agent once kept running, oldest first. It adds to known those of
-// owned that d no longer declares, and leaves out those that it declares again.
+// FormerServices returns the names of the services that the agent once kept running and that d does
+// not declare, oldest first. known is the previous result, and owned holds the ledger's entries.
 func FormerServices(known []string, owned []resource.Owned, d *resource.Declaration) []string {
 	names := slices.Clone(known)
 	for _, o := range owned {
-		keptRunning := o.Ref.Kind() == resource.KindService && o.Applied[resource.FieldRunning] == resource.Yes
+		keptRunning := o.Ref.Kind() == resource.KindService && isRunning(o.Applied)
 		if keptRunning && !o.Local && !slices.Contains(names, o.Ref.Key()) {
 			names = append(names, o.Ref.Key())
 		}

@@ -11,22 +11,22 @@ import (
 
 // A Remarker is a Resources that can add to the report line of a resource.
 type Remarker interface {
-	// Remarks returns what an operator might not expect, such as a directory link that
-	// leads elsewhere, or a side effect of the last change.
+	// Remarks returns facts about a resource that an operator might not expect, such as a parent
+	// directory that is a symbolic link, or a side effect of the last change.
 	Remarks(ref resource.Ref) []string
 }
 
-// withRemarks adds the loss of an original to a line, and the machine's remarks to one
-// that is not simply ok.
+// withRemarks returns a report line with further explanations. It notes if the backup of an adopted
+// resource was lost. Unless the outcome is ok, it also adds the remarks of the resource's driver.
 func (a *applier) withRemarks(line resource.Line) resource.Line {
 	if o, _ := a.ledger.Get(line.Ref); o.OriginalLost && !line.Released() {
 		line.AddReason("its original was lost with the agent's state, and cannot be restored")
 	}
-	m, can := a.machine.(Remarker)
-	if !can || line.Outcome == resource.OutcomeOK {
+	remarker, ok := a.machine.(Remarker)
+	if !ok || line.Outcome == resource.OutcomeOK {
 		return line
 	}
-	all := m.Remarks(line.Ref)
+	all := remarker.Remarks(line.Ref)
 	if line.Reason != "" {
 		all = slices.Insert(all, 0, line.Reason)
 	}
@@ -34,29 +34,31 @@ func (a *applier) withRemarks(line resource.Line) resource.Line {
 	return line
 }
 
-// keepUnnamedAccess adjusts an adopted file or directory so that it keeps the mode, owner
-// and group that its declaration leaves out. It returns a copy of r with their present
-// values, and want without them. Other resources are returned as they are.
-func keepUnnamedAccess(r *resource.Resource, o resource.Owned, current, want resource.State) (*resource.Resource, resource.State) {
-	adopted := o.Origin == resource.OriginAdopted || o.Origin == resource.OriginFound && r.Adopt
-	if !adopted || r.Absent || r.File == nil && r.Directory == nil {
+// keepUndeclaredPermissions makes an adopted file or directory keep the mode, owner and group that its
+// declaration leaves out. It returns a copy of r in which they are filled in from the existing path, and
+// a copy of want that does not require them. For any other resource it returns r and want unchanged.
+func keepUndeclaredPermissions(r *resource.Resource, o resource.Owned, current, want resource.State) (*resource.Resource, resource.State) {
+	adopted := o.Origin == resource.OriginAdopted || (o.Origin == resource.OriginFound && r.Adopt)
+	hasPermissions := r.File != nil || r.Directory != nil
+	if !adopted || r.Absent || !hasPermissions {
 		return r, want
 	}
-	from := current
-	if from[resource.FieldType] != string(r.Kind()) { // it was deleted or replaced
-		from = o.Found
+	existing := current
+	if existing[resource.FieldType] != string(r.Kind()) {
+		existing = o.Found // the path was deleted or replaced, so use its state at the adoption
 	}
-	if from[resource.FieldType] != string(r.Kind()) { // a link has nothing to pass on
-		return r, want
+	if existing[resource.FieldType] != string(r.Kind()) {
+		return r, want // the adopted path was a symbolic link, which has no permissions to keep
 	}
+
 	filled := *r
 	var mode, owner, group *string
 	if r.File != nil {
-		f := *r.File
-		filled.File, mode, owner, group = &f, &f.Mode, &f.Owner, &f.Group
+		filled.File = new(*r.File)
+		mode, owner, group = &filled.File.Mode, &filled.File.Owner, &filled.File.Group
 	} else {
-		d := *r.Directory
-		filled.Directory, mode, owner, group = &d, &d.Mode, &d.Owner, &d.Group
+		filled.Directory = new(*r.Directory)
+		mode, owner, group = &filled.Directory.Mode, &filled.Directory.Owner, &filled.Directory.Group
 	}
 	want = maps.Clone(want)
 	keep := func(declared *string, field, value string) {
@@ -64,54 +66,60 @@ func keepUnnamedAccess(r *resource.Resource, o resource.Owned, current, want res
 			return
 		}
 		*declared = value
-		// An earlier declaration may have named the default. Dropping one that still holds would
-		// change the ledger entry, and so restart the file's services.
-		if o.Conflict || o.Applied[field] != want[field] || from[field] != want[field] {
+		// want has the field's default. If an earlier declaration set that same value and the path
+		// still has it, the field stays. Dropping it would change the ledger entry, and so restart the
+		// services that have the file as a trigger.
+		defaultStillHolds := !o.Conflict && o.Applied[field] == want[field] && existing[field] == want[field]
+		if !defaultStillHolds {
 			delete(want, field)
 		}
 	}
-	keep(owner, resource.FieldOwner, cmp.Or(from[resource.FieldOwnerID], from[resource.FieldOwner]))
-	keep(group, resource.FieldGroup, cmp.Or(from[resource.FieldGroupID], from[resource.FieldGroup]))
-	unnamed := *mode == ""
-	keep(mode, resource.FieldMode, inheritedMode(r, from, want))
-	if unnamed && r.IsSecret() {
-		want[resource.FieldMode] = *mode
+	keep(owner, resource.FieldOwner, cmp.Or(existing[resource.FieldOwnerID], existing[resource.FieldOwner]))
+	keep(group, resource.FieldGroup, cmp.Or(existing[resource.FieldGroupID], existing[resource.FieldGroup]))
+	modeIsUndeclared := *mode == ""
+	keep(mode, resource.FieldMode, inheritedMode(r, existing, want))
+	if modeIsUndeclared && r.IsSecret() {
+		want[resource.FieldMode] = *mode // the mode of a secret file is always enforced
 	}
 	return &filled, want
 }
 
-// inheritedMode returns the mode in from, less the bits that would be unsafe for r.
-func inheritedMode(r *resource.Resource, from, want resource.State) string {
-	mode, err := resource.ParseMode(from[resource.FieldMode])
+// inheritedMode returns the mode of an existing path without the bits that would be unsafe once the
+// path is changed to r, whose desired state is want. It returns "" if the mode is unknown.
+func inheritedMode(r *resource.Resource, existing, want resource.State) string {
+	mode, err := resource.ParseMode(existing[resource.FieldMode])
 	if err != nil {
 		return ""
 	}
-	if r.IsSecret() && mode&0o007 != 0 {
-		mode &^= 0o077 // the group of a public file was not chosen to guard it
+	const groupBits, otherBits, setuidAndSetgid = 0o070, 0o007, 0o6000
+	if r.IsSecret() && mode&otherBits != 0 {
+		// Nobody chose the group of a world-accessible file with a secret in mind, so it loses access too.
+		mode &^= groupBits | otherBits
 	}
-	ownerChanges := !from.Satisfies(withoutFields(want, resource.FieldContent, resource.FieldMode))
+	ownerChanges := !existing.Satisfies(withoutFields(want, resource.FieldContent, resource.FieldMode))
 	if r.File != nil && ownerChanges {
-		mode &^= 0o6000 // as chown does; otherwise a user's setuid file would become root's
+		// chown clears these bits too. Otherwise a user's setuid program could become setuid root.
+		mode &^= setuidAndSetgid
 	}
 	return resource.FormatMode(mode)
 }
 
-// comparePathRemovals orders two undeclared paths. Directories that were declared absent
-// return first, parents before children, so that their contents can return too. Then come
+// comparePathRemovals orders two undeclared paths for release. Directories that were declared absent
+// are restored first, parents before children, so that their contents can be restored too. Then come
 // files and links, and last the other directories and archives, children before parents.
 func comparePathRemovals(x, y resource.Owned) int {
-	const returning, leaf, container = 0, 1, 2
+	const absentDirectory, leaf, directory = 0, 1, 2
 	rank := func(o resource.Owned) int {
 		switch {
 		case o.Ref.Kind().IsLeaf():
 			return leaf
 		case o.Applied[resource.FieldType] == resource.TypeAbsent:
-			return returning
+			return absentDirectory
 		}
-		return container
+		return directory
 	}
-	byPath := strings.Compare(y.Ref.Key(), x.Ref.Key())
-	if rank(x) == returning {
+	byPath := strings.Compare(y.Ref.Key(), x.Ref.Key()) // children before parents
+	if rank(x) == absentDirectory {
 		byPath = -byPath
 	}
 	return cmp.Or(rank(x)-rank(y), byPath)

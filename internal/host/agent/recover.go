@@ -6,36 +6,42 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Confirm decides whether an agent that has lost its ledger of owned resources may
-// restore entry o from the control plane's copy (the mirror). It may only if the
-// current state matches what the entry records; otherwise the resource may belong to
-// someone else by now. kept reports whether the backup of an adopted file still exists.
-// Without the backup the agent goes on managing it, but cannot restore it.
-func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owned, error) {
-	left := o.Applied
-	if o.Conflict { // adopted but never changed
-		left = withoutRunDetails(o.Found)
+// Confirm decides whether an agent that has lost its ledger of owned resources may restore the entry o
+// from the control plane's copy (the mirror). It returns the entry to restore, or the reason not to.
+// The resource's current state must match what the entry records; otherwise the resource may belong to
+// someone else by now. hasBackup tells whether the backup of an adopted file still exists. Without the
+// backup the agent goes on managing the file, but cannot restore the original.
+func Confirm(o resource.Owned, current resource.State, hasBackup bool) (resource.Owned, error) {
+	expected := o.Applied
+	if o.Conflict { // the resource was adopted but never changed
+		expected = withoutRunDetails(o.Found)
 	}
-	if left[resource.FieldRestart] == neverRestart && current[resource.FieldRunning] == resource.No { // it stops with its machine
-		left, o.Halted = withoutFields(left, resource.FieldRunning), true
+	if expected[resource.FieldRestart] == neverRestart && current[resource.FieldRunning] == resource.No {
+		// A container without a restart policy is down after every reboot.
+		expected = withoutFields(expected, resource.FieldRunning)
+		o.Halted = true
 	}
-	if o.Halted || o.Stopped { // the entry records how it ran before
-		left = allowingStop(left, current)
+	if o.Halted || o.Stopped {
+		// The entry describes the workload as it was before the agent stopped it.
+		expected = allowingStop(expected, current)
 	}
 	switch {
 	case o.Ref.Kind() == resource.KindAction:
 		return o, fmt.Errorf("the effect of an action cannot be verified")
-	case current == nil && left[resource.FieldType] != resource.TypeAbsent:
+	case current == nil && expected[resource.FieldType] != resource.TypeAbsent:
 		return o, fmt.Errorf("it no longer exists")
-	case len(left) == 0:
+	case len(expected) == 0:
 		return o, fmt.Errorf("the control plane's copy of the ledger does not record its applied state")
-	case isUnproven(o) && !current.Satisfies(left) && !isForeign(o, current): // the next apply finishes it
-		return o, nil
-	case !current.Satisfies(left):
-		return o, fmt.Errorf("it has changed since the agent applied it: %s", formatDifferences(resource.Differences(current, left)))
+	case isUnproven(o) && !current.Satisfies(expected) && !isForeign(o, current):
+		return o, nil // its creation was interrupted, and the next apply finishes it
+	case !current.Satisfies(expected):
+		return o, fmt.Errorf("it has changed since the agent applied it: %s", formatDifferences(resource.Differences(current, expected)))
 	}
-	if o.Original != "" && !kept {
-		if o.Original, o.OriginalLost = "", !o.Conflict; o.Conflict { // it is unchanged, and can be adopted again
+	if o.Original != "" && !hasBackup {
+		o.Original = ""
+		o.OriginalLost = !o.Conflict
+		if o.Conflict {
+			// The resource is still the original, so it can be adopted and backed up again.
 			o.Origin = resource.OriginFound
 		}
 	}
@@ -43,39 +49,44 @@ func Confirm(o resource.Owned, current resource.State, kept bool) (resource.Owne
 	return o, nil
 }
 
-// Recover restores entries that are missing from the agent's ledger of owned resources,
-// using the control plane's copy (the mirror). It accepts only entries that match the
-// machine's current state. It returns the number restored, and a line with the reason
-// for each entry that was rejected.
-func Recover(mirror []resource.Owned, m Resources, ledger Ledger, kept func(original string) bool) (taken int, left []resource.Line, err error) {
+// Recover restores entries that are missing from the agent's ledger of owned resources, using the
+// control plane's copy (the mirror). It accepts only entries that match the machine's current state.
+// hasBackup reports whether the backup that an entry's Original field names still exists. Recover
+// returns the number of restored entries, and a line with the reason for each rejected one.
+func Recover(
+	mirror []resource.Owned, m Resources, ledger Ledger, hasBackup func(original string) bool,
+) (restored int, rejected []resource.Line, err error) {
 	for _, o := range mirror {
 		if _, known := ledger.Get(o.Ref); known {
 			continue
 		}
 		var current resource.State
-		reason := error(nil)
+		var reason error
 		if o.Ref.Kind() != resource.KindAction {
 			current, reason = m.Read(o.Ref)
 		}
 		if reason == nil {
-			o, reason = Confirm(o, current, o.Original != "" && kept(o.Original))
+			o, reason = Confirm(o, current, o.Original != "" && hasBackup(o.Original))
 		} else if o.Exclusive {
-			// Without an entry it would count as stopped. As an intent, it is checked once it can be read.
-			o.Pending, reason = o.Origin == resource.OriginCreated, nil
-			o.NotCreated, o.Stopped, o.GivenUp = false, false, false // it may have started since the mirror was sent
+			// Without a ledger entry, this unreadable exclusive workload would count as stopped. If the
+			// agent created it, it is restored as an intent, which a later apply verifies.
+			reason = nil
+			o.Pending = o.Origin == resource.OriginCreated
+			// The workload may have started since the mirror was uploaded.
+			o.NotCreated, o.Stopped, o.GivenUp = false, false, false
 		}
 		if reason != nil {
 			line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reason.Error()}
-			if o.Original != "" && !o.Conflict && !kept(o.Original) {
+			if o.Original != "" && !o.Conflict && !hasBackup(o.Original) {
 				line.AddReason("its original is lost too")
 			}
-			left = append(left, line)
+			rejected = append(rejected, line)
 			continue
 		}
 		if err := ledger.Write(o); err != nil {
-			return taken, left, err
+			return restored, rejected, err
 		}
-		taken++
+		restored++
 	}
-	return taken, left, ledger.Sync()
+	return restored, rejected, ledger.Sync()
 }

@@ -37,48 +37,56 @@ var ErrNotApproved = errors.New("the approval code was not approved within an ho
 
 // Register registers this machine, displays its approval code, and waits for an operator to
 // approve that code. It always hides the code before returning.
-func Register(d RegisterClient) error {
-	if err := d.Ready(); err != nil {
+func Register(c RegisterClient) error {
+	if err := c.Ready(); err != nil {
 		return fmt.Errorf("not requesting a credential because it could not be stored: %w", err)
 	}
 	var reply api.RegisterReply
-	err := retryTransient(d, func() (err error) { reply, err = d.Register(); return err })
+	err := retryTransient(c, func() (err error) {
+		reply, err = c.Register()
+		return err
+	})
 	if err != nil {
 		return fmt.Errorf("registering: %w", err)
 	}
-	defer d.HideCode()
+	defer c.HideCode()
 	if reply.ApprovalCode != "" {
-		d.ShowCode(reply.ApprovalCode)
+		c.ShowCode(reply.ApprovalCode)
 	}
 	for {
-		left := RegisterTimeout - d.Elapsed()
-		if left <= 0 {
+		remaining := RegisterTimeout - c.Elapsed()
+		if remaining <= 0 {
 			return ErrNotApproved
 		}
-		var s api.RegisterStatus
-		err := retryTransient(d, func() (err error) { s, err = d.Status(reply.PollToken, min(registerPollTimeout, left)); return err })
+		var status api.RegisterStatus
+		err := retryTransient(c, func() (err error) {
+			status, err = c.Status(reply.PollToken, min(registerPollTimeout, remaining))
+			return err
+		})
 		if err != nil {
 			return fmt.Errorf("polling for approval: %w", err)
 		}
 		switch {
-		case s.APIKey != "":
-			if err := d.Store(s.APIKey); err != nil {
-				return fmt.Errorf("cannot store the key, which is delivered only once; ask an operator to disable this registration, then register again: %w", err)
+		case status.APIKey != "":
+			if err := c.Store(status.APIKey); err != nil {
+				return fmt.Errorf("cannot store the key, which is delivered only once; "+
+					"ask an operator to disable this registration, then register again: %w", err)
 			}
 			return nil
-		case s.Delivered:
-			return errors.New("the key for this approval was already delivered and has been lost; ask an operator to disable this registration, then register again")
-		case s.State == api.Disabled:
+		case status.Delivered:
+			return errors.New("the key for this approval was already delivered and has been lost; " +
+				"ask an operator to disable this registration, then register again")
+		case status.State == api.Disabled:
 			return errors.New("an operator disabled this registration; register again if that was a mistake")
 		}
-		if err := d.Pause(registerPollInterval); err != nil {
+		if err := c.Pause(registerPollInterval); err != nil {
 			return err
 		}
 	}
 }
 
 // retryTransient retries fn after transient errors until RegisterTimeout expires.
-func retryTransient(d RegisterClient, fn func() error) error {
+func retryTransient(c RegisterClient, fn func() error) error {
 	logged := false
 	for {
 		err := fn()
@@ -89,14 +97,14 @@ func retryTransient(d RegisterClient, fn func() error) error {
 		if !transient {
 			return err
 		}
-		if d.Elapsed()+delay >= RegisterTimeout {
+		if c.Elapsed()+delay >= RegisterTimeout {
 			return fmt.Errorf("the control plane did not respond: %w", err)
 		}
 		if !logged {
-			d.Log(fmt.Sprintf("the control plane is not responding, retrying: %v", err))
+			c.Log(fmt.Sprintf("the control plane is not responding, retrying: %v", err))
 			logged = true
 		}
-		if err := d.Pause(delay); err != nil {
+		if err := c.Pause(delay); err != nil {
 			return err
 		}
 	}
@@ -110,7 +118,8 @@ func retryDelay(err error) (time.Duration, bool) {
 	}
 	switch p.Code {
 	case api.CodeUnavailable, api.CodeInternal, api.CodeTooMany:
-		return max(registerRetryDelay, time.Duration(min(p.RetryAfter, 600))*time.Second), true
+		const maxRetryAfterSeconds = 600
+		return max(registerRetryDelay, time.Duration(min(p.RetryAfter, maxRetryAfterSeconds))*time.Second), true
 	}
 	return 0, false
 }

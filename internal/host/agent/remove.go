@@ -11,48 +11,57 @@ import (
 	"muster.internal/api/resource"
 )
 
-// removeUndeclared deletes, stops, restores or leaves each owned resource that is no
-// longer declared, depending on its kind and on whether the agent created or adopted
-// it. It returns the workloads that will keep running. The caller releases those last,
-// once their configuration is final.
-func (a *applier) removeUndeclared() (last []resource.Ref, err error) {
+// removeUndeclared deletes, stops, restores or leaves each owned resource that is no longer declared,
+// depending on its kind and on whether the agent created or adopted it. It returns the resources that
+// the caller must release after applying the declared ones: workloads that keep running and so need
+// their final configuration, and groups that are still a user's primary group.
+func (a *applier) removeUndeclared() (releaseLast []resource.Ref, err error) {
 	if a.Local {
 		return nil, nil
 	}
-	all, unclear := a.ledger.All(), a.Declaration.FirstUnidentified()
+	all := a.ledger.All()
+	unidentified := a.Declaration.FirstUnidentified()
 	undeclared := a.undeclared(all)
 	var deferred map[resource.Ref]bool
 	if a.Trigger == resource.TriggerRetire {
 		deferred = findDeferred(undeclared)
 	}
 	for _, o := range undeclared {
-		// A workload that still runs would keep a disk busy. It stops no earlier, because it may be the
-		// runtime of an undeclared one.
+		// Workloads that are declared as stopped must stop before a disk is unmounted, or they would keep
+		// it busy. They stop no earlier, because removing an undeclared container may need their runtime.
 		if o.Ref.Kind() == resource.KindDisk {
 			if err := a.stopDeclared(); err != nil {
 				return nil, err
 			}
 		}
-		if unclear != "" {
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: fmt.Sprintf("no longer declared, but it may have been replaced by %s, which this version of muster-host does not understand; a newer version will check again", unclear)})
+		postponed := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK}
+		if unidentified != "" {
+			postponed.Outcome = resource.OutcomeKept
+			postponed.Reason = fmt.Sprintf("no longer declared, but it may have been replaced by %s, "+
+				"which this version of muster-host does not understand; a newer version will check again", unidentified)
 		} else if deferred[o.Ref] {
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reasonDeferred, Deferred: true})
-		} else if in, found := a.findOwnedChild(o, all); found {
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", in)})
+			postponed.Outcome = resource.OutcomeKept
+			postponed.Reason, postponed.Deferred = reasonDeferred, true
+		} else if child, found := a.findOwnedChild(o, all); found {
+			postponed.Reason = fmt.Sprintf("will be removed once the agent no longer manages %s, which is inside it", child)
 		} else if unit, found := a.findUnstoppedUnit(o.Ref); found {
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeOK, Reason: fmt.Sprintf("will be removed once %s has stopped", unit)})
+			postponed.Reason = fmt.Sprintf("will be removed once %s has stopped", unit)
+		}
+		if postponed.Reason != "" {
+			a.report.Lines = append(a.report.Lines, postponed)
 		} else if isRestoredLast(o) || a.isPrimaryGroup(o.Ref) {
-			last = append(last, o.Ref)
+			releaseLast = append(releaseLast, o.Ref)
 		} else if err := a.release(o.Ref); err != nil {
 			return nil, ledgerError(o.Ref, err)
 		}
 	}
-	slices.Reverse(last)
-	return last, nil
+	slices.Reverse(releaseLast)
+	return releaseLast, nil
 }
 
-// findUnstoppedUnit returns the exclusive service that the file ref defines, if stopping it has failed.
-// Without the file, systemd no longer knows what a socket or timer has started.
+// findUnstoppedUnit returns the exclusive service whose unit file is ref, if this apply has failed to
+// stop that service. The file must then stay: without it, systemd no longer knows which service a
+// socket or timer has started.
 func (a *applier) findUnstoppedUnit(ref resource.Ref) (resource.Ref, bool) {
 	unit := resource.NewRef(resource.KindService, path.Base(ref.Key()))
 	if !ref.Kind().IsPath() || a.failures[unit] == "" {
@@ -62,13 +71,18 @@ func (a *applier) findUnstoppedUnit(ref resource.Ref) (resource.Ref, bool) {
 	return unit, o.Exclusive
 }
 
-// isRestoredLast reports whether o is a workload that will be started or enabled, which
-// needs its files restored and any mask removed. One that must stop goes first instead.
+// isRestoredLast reports whether releasing the workload o leaves it running, or starts or enables it
+// again, because it was found that way. Its files must be restored and any mask removed before that. A
+// workload that has to stop is released before its files instead.
 func isRestoredLast(o resource.Owned) bool {
-	return !o.Conflict && !o.Exclusive && (o.Found[resource.FieldRunning] == resource.Yes || isActive(o.Found) && o.Applied[resource.FieldRunning] != resource.Yes)
+	if o.Conflict || o.Exclusive {
+		return false
+	}
+	return isRunning(o.Found) || (isActive(o.Found) && !isRunning(o.Applied))
 }
 
-// undeclared returns the entries that are no longer declared, in the order of removal.
+// undeclared returns the ledger entries in all that are no longer declared, in the order of removal. It
+// leaves out resources from a local apply, and notes those in the report of a retirement.
 func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
 	declared := map[resource.Ref]bool{}
 	for i := range a.Declaration.Resources {
@@ -80,7 +94,8 @@ func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
 		case !o.Local:
 			gone = append(gone, o)
 		case a.Trigger == resource.TriggerRetire:
-			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: "created by a local apply, so it stays on the machine"})
+			const reason = "created by a local apply, so it stays on the machine"
+			a.report.Lines = append(a.report.Lines, resource.Line{Ref: o.Ref, Outcome: resource.OutcomeKept, Reason: reason})
 		}
 	}
 	slices.SortFunc(gone, func(x, y resource.Owned) int {
@@ -89,7 +104,7 @@ func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
 		}
 		return cmp.Or(
 			slices.Index(resource.RemovalOrder, x.Ref.Kind())-slices.Index(resource.RemovalOrder, y.Ref.Kind()),
-			triggerRank(y.Ref)-triggerRank(x.Ref),
+			activatorRank(y.Ref)-activatorRank(x.Ref),
 			y.Position-x.Position,                     // a workload may depend on earlier ones
 			strings.Compare(y.Ref.Key(), x.Ref.Key()), // deeper mount points first
 		)
@@ -97,23 +112,27 @@ func (a *applier) undeclared(all []resource.Owned) (gone []resource.Owned) {
 	return gone
 }
 
-// triggerRank is 1 for a unit that starts another, and so has to stop before it.
-func triggerRank(ref resource.Ref) int {
+// activatorRank returns 1 for a socket, timer or path unit, and 0 for anything else. Such a unit must
+// stop before the service that it activates.
+func activatorRank(ref resource.Ref) int {
 	if ref.Kind() == resource.KindService && slices.Contains([]string{".socket", ".timer", ".path"}, path.Ext(ref.Key())) {
 		return 1
 	}
 	return 0
 }
 
-// findOwnedChild returns an owned resource that still exists inside o, a directory or
-// archive that the agent created.
+// findOwnedChild looks inside o, if that is a directory or archive to be deleted, for another path that
+// the agent created and has not removed yet. all holds the ledger's entries.
 func (a *applier) findOwnedChild(o resource.Owned, all []resource.Owned) (resource.Ref, bool) {
-	if k := o.Ref.Kind(); k != resource.KindDirectory && k != resource.KindArchive || o.Removal() != resource.RemovalRemove {
+	holdsPaths := o.Ref.Kind() == resource.KindDirectory || o.Ref.Kind() == resource.KindArchive
+	if !holdsPaths || o.Removal() != resource.RemovalRemove {
 		return "", false
 	}
-	for _, in := range all {
-		if in.Ref.Kind().IsPath() && !a.released[in.Ref] && in.Removal() == resource.RemovalRemove && strings.HasPrefix(in.Ref.Key(), o.Ref.Key()+"/") {
-			return in.Ref, true
+	prefix := o.Ref.Key() + "/"
+	for _, child := range all {
+		isInside := child.Ref.Kind().IsPath() && strings.HasPrefix(child.Ref.Key(), prefix)
+		if isInside && !a.released[child.Ref] && child.Removal() == resource.RemovalRemove {
+			return child.Ref, true
 		}
 	}
 	return "", false
@@ -133,14 +152,15 @@ func (a *applier) release(ref resource.Ref) error {
 		err = a.revokeKeysAnyway(nil, &line)
 	}
 	a.report.Lines = append(a.report.Lines, a.withRemarks(line))
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case line.Outcome == resource.OutcomeFailed, line.Outcome == resource.OutcomeUnknown:
+	}
+	if isFailedOrUnknown(line.Outcome) {
 		a.failures[ref] = line.Outcome
 		return nil
 	}
-	if a.released[ref] = true; a.DryRun {
+	a.released[ref] = true
+	if a.DryRun {
 		return nil
 	}
 	return a.ledger.Forget(ref)
@@ -150,38 +170,44 @@ func (a *applier) release(ref resource.Ref) error {
 // removed or restored, it also restarts or reloads it.
 func (a *applier) removeAndReact(o resource.Owned) (resource.Line, error) {
 	due := noReaction
-	if o.Found[resource.FieldRunning] == resource.Yes && !o.Conflict {
-		if on, failed := a.firstFailed(slices.Concat(o.RestartOn, o.ReloadOn)); failed {
-			return unknownLine("no longer declared, but not released yet: %s failed", on), nil
+	if isRunning(o.Found) && !o.Conflict {
+		if trigger, failed := a.firstFailed(slices.Concat(o.RestartOn, o.ReloadOn)); failed {
+			return unknownLine("no longer declared, but not released yet: %s failed", trigger), nil
 		}
 		due = a.dueAfterRemoval(o)
 	}
-	undo, err := a.markDependents(o.Ref)
+	unmarkDependents, err := a.markDependents(o.Ref)
 	if err != nil {
 		return resource.Line{}, err
 	}
 	line := Remove(o, a.machine, a.DryRun)
 	if line.Outcome != resource.OutcomeChanged {
-		err = undo()
+		if err := unmarkDependents(); err != nil {
+			return line, err
+		}
 	}
-	switch {
-	case err != nil, due == noReaction, line.CanGiveUp, o.GivenUp:
-		return line, err
-	case o.Origin == resource.OriginFound:
-		line.Outcome, line.Reason = resource.OutcomeKept, "its configuration has changed, but it is not managed by the agent; restart it yourself"
+	if due == noReaction || line.CanGiveUp || o.GivenUp {
 		return line, nil
 	}
-	if line, err = a.react(o.Ref, due); line.Outcome == resource.OutcomeChanged {
-		line.Action, line.Reason = "restored", line.Action+" to load its restored configuration"
+	if o.Origin == resource.OriginFound {
+		line.Outcome = resource.OutcomeKept
+		line.Reason = "its configuration has changed, but it is not managed by the agent; restart it yourself"
+		return line, nil
+	}
+	line, err = a.react(o.Ref, due)
+	if line.Outcome == resource.OutcomeChanged {
+		line.Reason = line.Action + " to load its restored configuration"
+		line.Action = "restored"
 	}
 	line.CanGiveUp = line.Outcome == resource.OutcomeFailed
 	return line, err
 }
 
-// dueAfterRemoval returns what an undeclared workload needs in order to load its
-// triggers. One that is not running will load them when it is started.
+// dueAfterRemoval returns whether an undeclared workload needs a restart or a reload, because the
+// resources in its restart_on or reload_on were removed or restored. A workload that is not running
+// needs neither.
 func (a *applier) dueAfterRemoval(o resource.Owned) reaction {
-	if current, err := a.machine.Read(o.Ref); err == nil && current[resource.FieldRunning] != resource.Yes {
+	if current, err := a.machine.Read(o.Ref); err == nil && !isRunning(current) {
 		return noReaction
 	}
 	switch {
@@ -205,74 +231,68 @@ func Remove(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	return judgeFailedRemoval(o, m, line.Reason)
 }
 
+// tryRemoval carries out the removal that Remove describes, and returns its report line. It leaves the
+// judgment of a failure to Remove.
 func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
-	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeChanged}
-	if !dryRun { // also if the resource itself stays: nothing will look there again
+	if !dryRun {
+		// This is the last chance to delete a temporary copy, even if the resource itself stays.
 		m.RemoveTemporary(o.Ref)
 	}
 	how := o.Removal()
-	if o.Conflict || o.Ref == agentService { // the agent never changed this resource
-		how = resource.RemovalForget
+	neverChanged := o.Conflict || o.Ref == agentService
+	if neverChanged || how == resource.RemovalForget {
+		return forgetResource(o, m, dryRun)
 	}
-	if how == resource.RemovalForget {
-		line.Outcome, line.Action = resource.OutcomeOK, "forgotten"
-		switch kind := o.Ref.Kind(); {
-		case o.OriginalLost:
-			line.Outcome, line.Reason = resource.OutcomeKept, "its original was lost with the agent's state, so it stays as last declared"
-		case kind == resource.KindPackage && o.Origin == resource.OriginCreated && !o.Pending:
-			line.Reason = "it stays installed"
-		case kind.IsWorkload() && o.Applied[resource.FieldRunning] == resource.Yes && o.Ref != agentService:
-			line.Reason = "it is not stopped, because the agent did not create it"
-		}
-		restoreMark(o, m, dryRun, &line)
-		return line
+	failed := func(reason string) resource.Line {
+		return resource.Line{Ref: o.Ref, Outcome: resource.OutcomeFailed, Reason: reason}
 	}
+
+	// Leave the resource alone if it is gone, or is no longer the one that the agent managed.
 	current, err := m.Read(o.Ref)
+	if err != nil {
+		return failed(fmt.Sprintf("cannot read its state: %v", err))
+	}
+	mountedID := current[resource.FieldID]
 	switch {
-	case err != nil:
-		line.Outcome, line.Reason = resource.OutcomeFailed, fmt.Sprintf("cannot read its state: %v", err)
-		return line
 	case current == nil && (how != resource.RemovalRestore || o.Ref.Kind().IsAccount()):
-		line.Outcome, line.Action, line.Reason = resource.OutcomeOK, "forgotten", "already removed"
-		if how == resource.RemovalRejoin {
-			line.Reason = "the pool uses it"
-		}
 		// Clean up after an interrupted creation, or the mount point of a locked disk.
 		if (how == resource.RemovalRemove || o.Applied[resource.FieldEncrypted] == resource.Yes) && !dryRun {
 			if err := m.Remove(o.Ref); err != nil && !errors.Is(err, ErrNotEmpty) {
-				line.Outcome, line.Action, line.Reason = resource.OutcomeFailed, "", err.Error()
+				return failed(err.Error())
 			}
 		}
-		return line
+		if how == resource.RemovalRejoin {
+			return forgottenLine(o.Ref, resource.OutcomeOK, "the pool uses it")
+		}
+		return forgottenLine(o.Ref, resource.OutcomeOK, "already removed")
 	case isForeign(o, current):
-		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", "it is not the resource that the agent was about to create"
-		return line
-	case how == resource.RemovalUnmount && current[resource.FieldID] != o.Applied[resource.FieldID] && current[resource.FieldID] != resource.Gone:
-		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", "another file system is now mounted there"
-		return line
+		return forgottenLine(o.Ref, resource.OutcomeKept, "it is not the resource that the agent was about to create")
+	case how == resource.RemovalUnmount && mountedID != o.Applied[resource.FieldID] && mountedID != resource.Gone:
+		return forgottenLine(o.Ref, resource.OutcomeKept, "another file system is now mounted there")
 	case how == resource.RemovalRestore && isAsFound(o, current):
-		line.Outcome, line.Action = resource.OutcomeOK, "forgotten"
-		return line
+		return forgottenLine(o.Ref, resource.OutcomeOK, "")
 	case current != nil && o.Applied[resource.FieldType] == resource.TypeAbsent:
-		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", "the original was not restored, because something else has created it again"
-		return line
+		return forgottenLine(o.Ref, resource.OutcomeKept, "the original was not restored, because something else has created it again")
 	case current != nil && o.Applied[resource.FieldType] != current[resource.FieldType]:
-		line.Outcome, line.Action = resource.OutcomeKept, "forgotten"
-		line.Reason = fmt.Sprintf("the agent created a %s there, but it is now a %s", o.Applied[resource.FieldType], current[resource.FieldType])
-		return line
+		reason := fmt.Sprintf("the agent created a %s there, but it is now a %s", o.Applied[resource.FieldType], current[resource.FieldType])
+		return forgottenLine(o.Ref, resource.OutcomeKept, reason)
 	}
-	line.Action = removalActions[how]
+
+	line := resource.Line{Ref: o.Ref, Outcome: resource.OutcomeChanged, Action: removalActions[how]}
 	if o.Ref.Kind() == resource.KindUser {
-		if line.Reason = "its processes are ended, and its files stay"; how == resource.RemovalRestore {
+		line.Reason = "its processes are ended, and its files stay"
+		if how == resource.RemovalRestore {
 			line.Reason = describeRestoredAccess(o, resource.Differences(current, o.Found))
 		}
 	}
 	if how == resource.RemovalStop && !isActive(current) && current[resource.FieldFailure] == "" {
-		line.Outcome, line.Action = resource.OutcomeOK, "forgotten" // Stop still runs, to cancel a start in progress
+		// The service is already stopped. Stop is called all the same, to cancel a start in progress.
+		line.Outcome, line.Action = resource.OutcomeOK, "forgotten"
 	}
 	if dryRun {
 		return line
 	}
+
 	switch how {
 	case resource.RemovalRemove, resource.RemovalUnmount, resource.RemovalRejoin:
 		err = m.Remove(o.Ref)
@@ -281,41 +301,84 @@ func tryRemoval(o resource.Owned, m Resources, dryRun bool) resource.Line {
 	case resource.RemovalRestore:
 		err = m.Restore(o)
 	}
-	switch {
-	case errors.Is(err, ErrNotEmpty):
-		line.Outcome, line.Action, line.Reason = resource.OutcomeKept, "forgotten", err.Error()
-	case err == nil && how == resource.RemovalRemove:
-		if current, err = m.Read(o.Ref); err == nil && current != nil {
-			err = errors.New("still exists after removal; will retry")
-		}
-	case err == nil && how == resource.RemovalStop:
-		if current, err = m.Read(o.Ref); err == nil && current[resource.FieldRunning] == resource.Yes {
-			err = errors.New("still running after being stopped; will retry")
-		} else if left := current[resource.FieldLeftover]; left != "" {
-			line.Reason = left
-		} else if current[resource.FieldEnabled] == resource.Blocked {
-			line.Reason = "another unit would start it, so it keeps the drop-in muster-stopped.conf; delete that to use it again"
-		}
-	case err == nil && how == resource.RemovalRestore && o.Ref.Kind() == resource.KindService:
-		if current, err = m.Read(o.Ref); err == nil && !isAsFound(o, current) {
-			err = errors.New("not in its original state after being restored; will retry")
-		}
-	case err == nil && how == resource.RemovalUnmount:
-		id := current[resource.FieldID]
-		if current, err = m.Read(o.Ref); err == nil && current != nil && current[resource.FieldID] == id {
-			err = errors.New("still mounted after unmounting; will retry")
-		}
+	if errors.Is(err, ErrNotEmpty) {
+		return forgottenLine(o.Ref, resource.OutcomeKept, err.Error())
 	}
-	if err != nil && line.Outcome != resource.OutcomeKept {
-		line.Outcome, line.Action, line.Reason = resource.OutcomeFailed, "", err.Error()
+	if err != nil {
+		return failed(err.Error())
+	}
+	if err := verifyRemoval(o, m, current, &line); err != nil {
+		return failed(err.Error())
 	}
 	return line
 }
 
+// forgetResource returns the report line of an undeclared resource that stays on the machine as it is.
+// A package gets back its mark as automatically installed.
+func forgetResource(o resource.Owned, m Resources, dryRun bool) resource.Line {
+	line := forgottenLine(o.Ref, resource.OutcomeOK, "")
+	switch kind := o.Ref.Kind(); {
+	case o.OriginalLost:
+		line.Outcome = resource.OutcomeKept
+		line.Reason = "its original was lost with the agent's state, so it stays as last declared"
+	case kind == resource.KindPackage && o.Origin == resource.OriginCreated && !o.Pending:
+		line.Reason = "it stays installed"
+	case kind.IsWorkload() && isRunning(o.Applied) && o.Ref != agentService:
+		line.Reason = "it is not stopped, because the agent did not create it"
+	}
+	restoreMark(o, m, dryRun, &line)
+	return line
+}
+
+// forgottenLine returns the report line of a resource that leaves the ledger without being changed.
+func forgottenLine(ref resource.Ref, outcome resource.Outcome, reason string) resource.Line {
+	return resource.Line{Ref: ref, Outcome: outcome, Action: "forgotten", Reason: reason}
+}
+
+// verifyRemoval reads back a resource that was just deleted, stopped, restored or unmounted, and returns
+// an error if that had no effect. before is the resource's previous state. If something remains of a
+// stopped service, it says so in line.
+func verifyRemoval(o resource.Owned, m Resources, before resource.State, line *resource.Line) error {
+	how := o.Removal()
+	if how == resource.RemovalRejoin || (how == resource.RemovalRestore && o.Ref.Kind() != resource.KindService) {
+		return nil // these are not read back
+	}
+	after, err := m.Read(o.Ref)
+	if err != nil {
+		return err
+	}
+	switch how {
+	case resource.RemovalRemove:
+		if after != nil {
+			return errors.New("still exists after removal; will retry")
+		}
+	case resource.RemovalStop:
+		if isRunning(after) {
+			return errors.New("still running after being stopped; will retry")
+		}
+		if leftover := after[resource.FieldLeftover]; leftover != "" {
+			line.Reason = leftover
+		} else if after[resource.FieldEnabled] == resource.Blocked {
+			line.Reason = "another unit would start it, so it keeps the drop-in muster-stopped.conf; delete that to use it again"
+		}
+	case resource.RemovalRestore:
+		if !isAsFound(o, after) {
+			return errors.New("not in its original state after being restored; will retry")
+		}
+	case resource.RemovalUnmount:
+		if after != nil && after[resource.FieldID] == before[resource.FieldID] {
+			return errors.New("still mounted after unmounting; will retry")
+		}
+	}
+	return nil
+}
+
 // isAsFound reports whether an adopted resource is in its original state.
 func isAsFound(o resource.Owned, current resource.State) bool {
-	if o.Ref.Kind().IsAccount() { // only the declared fields are the agent's
-		return !slices.ContainsFunc(resource.Differences(current, o.Found), func(d resource.Difference) bool { return o.Applied[d.Field] != "" })
+	if o.Ref.Kind().IsAccount() {
+		// The agent manages only those fields of an account that were declared.
+		isManagedField := func(d resource.Difference) bool { return o.Applied[d.Field] != "" }
+		return !slices.ContainsFunc(resource.Differences(current, o.Found), isManagedField)
 	}
 	return current != nil && current.Satisfies(withoutRunDetails(o.Found))
 }
@@ -325,4 +388,11 @@ func withoutRunDetails(s resource.State) resource.State {
 	return withoutFields(s, resource.FieldInstance, resource.FieldFailure, resource.FieldLeftover)
 }
 
-var removalActions = map[resource.Removal]string{resource.RemovalUnmount: "unmounted", resource.RemovalRejoin: "taken back", resource.RemovalRemove: "removed", resource.RemovalStop: "stopped", resource.RemovalRestore: "restored"}
+// removalActions holds the word with which a report describes each kind of removal.
+var removalActions = map[resource.Removal]string{
+	resource.RemovalUnmount: "unmounted",
+	resource.RemovalRejoin:  "taken back",
+	resource.RemovalRemove:  "removed",
+	resource.RemovalStop:    "stopped",
+	resource.RemovalRestore: "restored",
+}

@@ -10,27 +10,31 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A node is removed once its agent reports that it has released its resources. Those that connect
-// the machine are therefore released after that report.
+// The control plane removes a retiring node once its agent reports that it has released its resources.
+// Releasing the network configuration could keep that report from arriving, so the agent defers such
+// resources until the report is delivered.
 
-// triggerLeave marks the apply that releases them. Its report is not sent.
+// triggerLeave marks the last apply of a retirement, which releases the deferred resources. Its report
+// is not sent.
 const triggerLeave = "leave"
 
 const reasonDeferred = "will be released after this report, because the machine may lose its connection with it"
 
-// networkPaths lists the beginnings of the paths that configure a machine's connections, and
-// networkServices those of the services that read them. Any program may read resolverFiles.
 var (
+	// networkPaths holds prefixes of the paths that configure a machine's network connections.
 	networkPaths = []string{
 		"/etc/systemd/network", "/etc/systemd/resolved", "/etc/netplan", "/etc/network", "/etc/NetworkManager", "/etc/sysconfig/network",
 		"/etc/wireguard", "/etc/openvpn",
 	}
-	resolverFiles   = []string{"/etc/resolv.conf", "/etc/hosts"}
+	// resolverFiles configure name resolution, and any program may read them.
+	resolverFiles = []string{"/etc/resolv.conf", "/etc/hosts"}
+	// networkServices holds prefixes of the names of the services that read networkPaths.
 	networkServices = []string{"systemd-networkd", "systemd-resolved", "NetworkManager", "networking", "wg-quick@", "openvpn"}
 )
 
-// findDeferred returns the resources that a retiring agent releases after its report: those that
-// mayDisconnect, and what the workloads among them need until they are stopped.
+// findDeferred returns the resources that a retiring agent releases only after its final report. These
+// are the resources whose release may disconnect the machine, and the files and disks that the
+// workloads among them need until they stop.
 func findDeferred(undeclared []resource.Owned) map[resource.Ref]bool {
 	deferred := map[resource.Ref]bool{}
 	for _, o := range undeclared {
@@ -54,7 +58,7 @@ func findDeferred(undeclared []resource.Owned) map[resource.Ref]bool {
 func mayDisconnect(o resource.Owned) bool {
 	triggers := slices.Concat(o.RestartOn, o.ReloadOn)
 	if isRestoredLast(o) && slices.ContainsFunc(triggers, isResolverFile) {
-		return true // it keeps running, and must load the restored file
+		return true // the workload keeps running, and must load the resolver file once that is restored
 	}
 	return isResolverFile(o.Ref) || configuresNetwork(o.Ref) || slices.ContainsFunc(triggers, configuresNetwork)
 }
@@ -62,10 +66,12 @@ func mayDisconnect(o resource.Owned) bool {
 // mayNeed reports whether the deferred workload o may depend on ref while it runs.
 func mayNeed(o resource.Owned, ref resource.Ref) bool {
 	switch {
-	case ref.Kind() == resource.KindDisk: // unlike the known network services, it may keep a disk busy
+	case ref.Kind() == resource.KindDisk:
+		// The known network services use no data disk, but any other workload may keep one busy.
 		return !configuresNetwork(o.Ref) && !isRestoredLast(o)
 	case ref.Kind().IsPath():
-		return path.Base(ref.Key()) == o.Ref.Key() || slices.Contains(o.RestartOn, ref) || slices.Contains(o.ReloadOn, ref)
+		isUnitFile := path.Base(ref.Key()) == o.Ref.Key()
+		return isUnitFile || slices.Contains(o.RestartOn, ref) || slices.Contains(o.ReloadOn, ref)
 	}
 	return false
 }
@@ -75,18 +81,19 @@ func isResolverFile(ref resource.Ref) bool {
 }
 
 func configuresNetwork(ref resource.Ref) bool {
-	beginsKey := func(prefix string) bool { return strings.HasPrefix(ref.Key(), prefix) }
+	keyHasPrefix := func(prefix string) bool { return strings.HasPrefix(ref.Key(), prefix) }
 	switch kind := ref.Kind(); {
 	case kind.IsPath():
-		return slices.ContainsFunc(networkPaths, beginsKey)
+		return slices.ContainsFunc(networkPaths, keyHasPrefix)
 	case kind == resource.KindService:
-		return slices.ContainsFunc(networkServices, beginsKey)
+		return slices.ContainsFunc(networkServices, keyHasPrefix)
 	}
 	return ref == resource.NetworkRef
 }
 
-// finishRetirement releases what was deferred, deletes the node's identity and returns ErrRetired. The
-// control plane has already removed the node, so only that error can tell what stays on the machine.
+// finishRetirement releases the deferred resources, deletes the node's identity and returns ErrRetired.
+// The control plane has already removed the node and takes no more reports, so the error names any
+// resource that could not be released.
 func (n *node) finishRetirement() error {
 	failure := n.releaseDeferred()
 	if err := n.link.DeleteIdentity(); err != nil {
@@ -98,13 +105,15 @@ func (n *node) finishRetirement() error {
 	return ErrRetired
 }
 
+// releaseDeferred releases the resources that had to wait for the final report of a retirement, and
+// returns an error for each that failed.
 func (n *node) releaseDeferred() error {
 	if !n.hasDeferred {
 		return nil
 	}
 	r, err := n.link.Apply(n.state.Declaration, triggerLeave)
 	for _, l := range r.Lines {
-		if l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown {
+		if isFailedOrUnknown(l.Outcome) {
 			err = errors.Join(err, fmt.Errorf("%s: %s", l.Ref, l.Reason))
 		}
 	}

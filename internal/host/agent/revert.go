@@ -11,23 +11,29 @@ import (
 	"muster.internal/api/resource"
 )
 
-// This file decides which parts of a declaration are reverted. A reverted part stays as it was, also
-// in later declarations, until the control plane changes it again. So one mistake does not hold up
-// the node's other changes. A change that restarts a running placement takes effect again only when the
-// planner, which has the disruption budget, starts that placement anew.
+// This file decides which parts of a declaration are reverted. A part holds the resources of one
+// placement, or the node's own resources. A reverted part keeps its earlier content, even in later
+// declarations, until the control plane changes that part again. One mistake therefore does not hold up
+// the node's other changes.
+//
+// The agent never retries by itself a change that restarts a running placement. Only the planner knows
+// the disruption budget, so the agent waits until the planner starts that placement anew.
 
-// A RevertedPart is a revert, with the change that it undid.
+// A RevertedPart records that one part of a declaration was reverted, and which change that undid.
 type RevertedPart struct {
 	resource.Revert
-	Change string `json:"change"`          // see changeDigest
-	Since  int64  `json:"since,omitempty"` // the start of the placement that the change belongs to
+	// Change is the changeDigest of the reverted change.
+	Change string `json:"change"`
+	// Since is the generation that started the placement with that change.
+	Since int64 `json:"since,omitempty"`
 }
 
 // Sent returns the newest declaration as the control plane sent it, or nil.
 func (h PersistedState) Sent() *resource.Declaration { return cmp.Or(h.Delivered, h.Declaration) }
 
-// withDeclaration returns h with sent in effect, except for the reverted parts, which are taken
-// from before, and for revoked access. Nothing else puts a declaration into effect.
+// withDeclaration returns h with the declaration sent in effect. Reverted parts keep the content that
+// they have in before, and revoked SSH keys, groups and accounts are left out. Every declaration takes
+// effect through this method.
 func (h PersistedState) withDeclaration(sent, before *resource.Declaration) PersistedState {
 	d := sent
 	if len(h.Reverts) > 0 {
@@ -39,21 +45,24 @@ func (h PersistedState) withDeclaration(sent, before *resource.Declaration) Pers
 		keepStopped(d, sent)
 	}
 	h.Declaration, h.Withheld = d.WithoutRevoked(h.Revocations)
-	if h.Delivered = nil; h.Declaration != sent {
+	h.Delivered = nil
+	if h.Declaration != sent {
 		h.Delivered = sent
 	}
 	return h
 }
 
-// keepStopped stops the workloads that a revert put back in d, if sent pauses their placement.
+// keepStopped keeps a revert from restarting a paused placement. d is the declaration sent with some
+// parts reverted. In each placement that sent pauses, the workloads that the revert would run again are
+// marked as stopped in d.
 func keepStopped(d, sent *resource.Declaration) {
-	asked := sent.Split()
-	for id, c := range d.Split() {
-		if !asked[id].Has(isDeclaredStopped) {
+	sentParts := sent.Split()
+	for id, part := range d.Split() {
+		if !sentParts[id].Has(isDeclaredStopped) {
 			continue
 		}
-		for _, r := range c.All {
-			if now := sent.Find(r.Ref()); r.KeepsRunning() && (now == nil || !now.KeepsRunning()) {
+		for _, r := range part.All {
+			if asSent := sent.Find(r.Ref()); r.KeepsRunning() && (asSent == nil || !asSent.KeepsRunning()) {
 				r.Stopped = true
 			}
 		}
@@ -62,24 +71,26 @@ func keepStopped(d, sent *resource.Declaration) {
 
 func isDeclaredStopped(r *resource.Resource) bool { return r.Stopped }
 
-// changeDigest identifies what sent asks of a part. For a removal, that is which of the part's
-// resources in effect others take over. A pause does not count, or a drain would bring a reverted
-// change back. Neither does a new start, which asks for the same change again.
+// changeDigest returns a hash of what the declaration sent asks of the part with the given ID, so that
+// a reverted change is recognized in later declarations. If sent removes the part, the hash covers
+// which of the part's resources in inEffect stay declared by other parts.
 func changeDigest(sent, inEffect *resource.Declaration, id string) string {
-	var what []any
-	if c := sent.Split()[id]; c != nil {
-		for i, r := range c.All {
-			c.All[i] = new(*r)
-			c.All[i].Stopped = false
+	var hashed []any
+	if part := sent.Split()[id]; part != nil {
+		// Pausing a placement or starting it anew is not a different change. Otherwise draining the node
+		// would put a reverted change back into effect.
+		for i, r := range part.All {
+			part.All[i] = new(*r)
+			part.All[i].Stopped = false
 		}
-		c.Since = 0
-		what = []any{c.Part, c.Digest(sent.Values)}
-	} else if c := inEffect.Split()[id]; c != nil {
-		for _, ref := range c.Resources {
-			what = append(what, sent.Find(ref) != nil)
+		part.Since = 0
+		hashed = []any{part.Part, part.Digest(sent.Values)}
+	} else if part := inEffect.Split()[id]; part != nil {
+		for _, ref := range part.Resources {
+			hashed = append(hashed, sent.Find(ref) != nil)
 		}
 	}
-	text, _ := json.Marshal(what) // strings and numbers
+	text, _ := json.Marshal(hashed) // strings, numbers and booleans cannot fail
 	return resource.Hash(string(text))
 }
 
@@ -91,89 +102,100 @@ func startOf(d *resource.Declaration, id string) int64 {
 	return 0
 }
 
-// restartsPlacement reports whether going from inEffect to sent restarts a running placement, so that
-// the planner has to allow it.
+// restartsPlacement reports whether replacing the declaration inEffect with sent restarts the running
+// placement with the given ID. Such a restart needs the planner's permission.
 func restartsPlacement(inEffect, sent *resource.Declaration, id string) bool {
-	was, is := inEffect.Split()[id], sent.Split()[id]
+	before, after := inEffect.Split()[id], sent.Split()[id]
 	runs := func(c *resource.Contents) bool { return c != nil && !c.Has(isDeclaredStopped) }
-	return runs(was) && runs(is) && was.Since != is.Since
+	return runs(before) && runs(after) && before.Since != after.Since
 }
 
-// standingReverts returns the reverts that remain with d.
-func (h PersistedState) standingReverts(d *resource.Declaration) (all []RevertedPart) {
+// standingReverts returns the reverts that stay in force when the new declaration d arrives.
+func (h PersistedState) standingReverts(d *resource.Declaration) (standing []RevertedPart) {
 	for _, r := range h.Reverts {
 		switch change := changeDigest(d, h.Declaration, r.Part); {
 		case startOf(d, r.Part) != r.Since:
+			// The planner has started the placement anew, which ends the revert.
 		case change == r.Change:
-			all = append(all, r)
-		case restartsPlacement(h.Declaration, d, r.Part): // a new value would bring the reverted restart with it
-			r.Change, r.Requested = change, true
-			all = append(all, r)
+			standing = append(standing, r)
+		case restartsPlacement(h.Declaration, d, r.Part):
+			// The part has changed, perhaps in just one value, but applying it would also repeat the
+			// reverted restart. The revert stays, and asks the planner for another attempt.
+			r.Change = change
+			r.Requested = true
+			standing = append(standing, r)
 		}
 	}
-	return all
+	return standing
 }
 
-// isRetriedBy reports whether the planner begins, with d, the second attempt at a change that may have
-// cut the node off.
+// isRetriedBy reports whether the new declaration d is the planner's second attempt at a change that
+// was reverted on suspicion of having disconnected the node.
 func (h PersistedState) isRetriedBy(d *resource.Declaration) bool {
 	return slices.ContainsFunc(h.Reverts, func(r RevertedPart) bool {
 		return r.Retrying && startOf(d, r.Part) != r.Since && changeDigest(d, h.Declaration, r.Part) == r.Change
 	})
 }
 
-// A change is a part that differs between two declarations. One of its sides may be nil.
-type change struct{ was, is *resource.Contents }
+// A change is a part that differs between two declarations. before is nil if the part is new, and after
+// is nil if it was removed.
+type change struct{ before, after *resource.Contents }
 
-func (c change) part() resource.Part { return cmp.Or(c.is, c.was).Part }
+func (c change) part() resource.Part { return cmp.Or(c.after, c.before).Part }
 
+// has reports whether the part has a matching resource before or after the change.
 func (c change) has(match func(*resource.Resource) bool) bool {
-	return c.is.Has(match) || c.was.Has(match)
+	return c.after.Has(match) || c.before.Has(match)
 }
 
 func isNetwork(r *resource.Resource) bool { return r.Network != nil }
 
-// stops reports whether the change pauses a placement. An update of one that is already paused does
-// not, and may cut the node off like any other.
+// stops reports whether the change pauses a placement. Updating a placement that is already paused does
+// not count, because that can disconnect the node like any other change.
 func (c change) stops() bool {
-	return c.is.Has(isDeclaredStopped) && (!c.was.Has(isDeclaredStopped) || c.was.Has((*resource.Resource).KeepsRunning))
+	return c.after.Has(isDeclaredStopped) && (!c.before.Has(isDeclaredStopped) || c.before.Has((*resource.Resource).KeepsRunning))
 }
 
-// isProtected reports whether the part is known to be able to cut a node off.
+// isProtected reports whether the part is known to be able to disconnect a node: it asks for
+// confirmation, or configures the network.
 func (c change) isProtected() bool { return c.part().Confirm != "" || c.has(isNetwork) }
 
-// revertibleChanges returns the changes from before, which may be nil, to d, with removals last. It
-// leaves out guests and stops, because the control plane may have started their work elsewhere.
+// revertibleChanges returns the changes from the declaration before, which may be nil, to d. Removed
+// parts come last. It leaves out changes to placements of virtual machines, and changes that stop a
+// placement or remove an exclusive one. Reverting those could start work that the control plane has
+// since started on another node.
 func revertibleChanges(before, d *resource.Declaration) (all []change) {
 	before = cmp.Or(before, &resource.Declaration{})
-	was, is := before.Split(), d.Split()
-	ids := slices.Sorted(maps.Keys(is))
-	for _, id := range slices.Sorted(maps.Keys(was)) {
-		if is[id] == nil {
+	oldParts, newParts := before.Split(), d.Split()
+	ids := slices.Sorted(maps.Keys(newParts))
+	for _, id := range slices.Sorted(maps.Keys(oldParts)) {
+		if newParts[id] == nil {
 			ids = append(ids, id)
 		}
 	}
 	for _, id := range ids {
-		c := change{was[id], is[id]}
-		switch {
-		case id != resource.OwnPart && c.has(func(r *resource.Resource) bool { return r.VM != nil }):
-		case c.stops():
-		case slices.Contains(before.Exclusive, id) && !slices.Contains(d.Exclusive, id):
-		case c.was.Digest(before.Values) != c.is.Digest(d.Values):
+		c := change{before: oldParts[id], after: newParts[id]}
+		hasGuest := id != resource.OwnPart && c.has(func(r *resource.Resource) bool { return r.VM != nil })
+		noLongerExclusive := slices.Contains(before.Exclusive, id) && !slices.Contains(d.Exclusive, id)
+		if hasGuest || c.stops() || noLongerExclusive {
+			continue
+		}
+		if c.before.Digest(before.Values) != c.after.Digest(d.Values) {
 			all = append(all, c)
 		}
 	}
 	return all
 }
 
-// reverting returns h after a revert of some unconfirmed changes. The others still await confirmation.
+// reverting returns h with the given parts put back as they were before the unconfirmed declaration.
+// Any other changes of that declaration still await confirmation.
 func (h PersistedState) reverting(reverts []resource.Revert) PersistedState {
 	sent, before := h.Sent(), h.PendingConfirm.Before
 	h.Reverts = slices.Clone(h.Reverts)
 	for _, r := range reverts {
 		r.Generation = h.Newest
 		r.Requested = r.Retrying && restartsPlacement(before, sent, r.Part)
-		h.Reverts = append(h.Reverts, RevertedPart{r, changeDigest(sent, before, r.Part), startOf(sent, r.Part)})
+		h.Reverts = append(h.Reverts, RevertedPart{Revert: r, Change: changeDigest(sent, before, r.Part), Since: startOf(sent, r.Part)})
 	}
 	h = h.withDeclaration(sent, before)
 	if len(h.unconfirmed()) == 0 {
@@ -182,44 +204,58 @@ func (h PersistedState) reverting(reverts []resource.Revert) PersistedState {
 	return h
 }
 
-// unconfirmed returns the changes that await confirmation. A reverted part is not one of them, although
-// it may differ by the access that it revoked.
+// unconfirmed returns the changes that await confirmation. It leaves out reverted parts, which can still
+// differ from the earlier declaration because a revert does not bring back revoked access.
 func (h PersistedState) unconfirmed() []change {
 	return slices.DeleteFunc(revertibleChanges(h.PendingConfirm.Before, h.Declaration), func(c change) bool {
 		return slices.ContainsFunc(h.Reverts, func(r RevertedPart) bool { return r.Part == c.part().ID })
 	})
 }
 
-// revertsForCutOff returns the reverts for a node that cannot reach the control plane. A change is
-// blamed only if it was the only one, and is either protected or has failed this way before.
-func (h PersistedState) revertsForCutOff() (all []resource.Revert) {
-	t, changes := h.PendingConfirm, h.unconfirmed()
+// revertsForLostConnection returns a revert for each unconfirmed change, for a node that could not reach
+// the control plane in time. A change is blamed only if it was the only one, and either is known to be
+// able to disconnect a node or has failed this way before. All other changes are marked for a retry.
+func (h PersistedState) revertsForLostConnection() (all []resource.Revert) {
+	pending, changes := h.PendingConfirm, h.unconfirmed()
 	for _, c := range changes {
+		isToBlame := len(changes) == 1 && (pending.Retry || c.isProtected())
 		all = append(all, resource.Revert{
-			Part: c.part().ID, Module: c.part().Module,
-			Reason:   fmt.Sprintf("the agent could not reach the control plane within %v of applying it", t.Within),
-			Retrying: len(changes) > 1 || !t.Retry && !c.isProtected(),
+			Part:     c.part().ID,
+			Module:   c.part().Module,
+			Reason:   fmt.Sprintf("the agent could not reach the control plane within %v of applying it", pending.Within),
+			Retrying: !isToBlame,
 		})
 	}
 	return all
 }
 
-// revertsForFailures returns the reverts that the apply r calls for. failing lists the resources that
-// failed before it.
-func (h PersistedState) revertsForFailures(r resource.Report, failing []resource.Ref) (all []resource.Revert) {
-	network, unapplied := h.unappliedNetwork(r)
+// revertsForFailures returns the reverts of the unconfirmed changes that failed in the apply r. A part
+// that asks for confirmation is reverted if one of its resources fails, unless that resource is in
+// failedBefore. A change to the network is reverted whenever it was not completed.
+func (h PersistedState) revertsForFailures(r resource.Report, failedBefore []resource.Ref) (all []resource.Revert) {
+	networkLine, networkFailed := h.unappliedNetwork(r)
 	for _, c := range h.unconfirmed() {
-		at := slices.IndexFunc(r.Lines, func(l resource.Line) bool {
-			if c.part().Confirm == "" || l.Outcome != resource.OutcomeFailed || l.Crashed || slices.Contains(failing, l.Ref) {
+		i := slices.IndexFunc(r.Lines, func(l resource.Line) bool {
+			if c.part().Confirm == "" || l.Outcome != resource.OutcomeFailed {
 				return false
 			}
-			same := func(r *resource.Resource) bool { return r.Ref() == l.Ref }
-			return l.Ref == resource.DeclarationRef || c.is.Has(same) || c.was.Has(same) && h.Declaration.Find(l.Ref) == nil
+			if l.Crashed || slices.Contains(failedBefore, l.Ref) {
+				return false
+			}
+			isFailedResource := func(r *resource.Resource) bool { return r.Ref() == l.Ref }
+			if l.Ref == resource.DeclarationRef || c.after.Has(isFailedResource) {
+				return true
+			}
+			// The part is also to blame if the removal of one of its former resources failed.
+			return c.before.Has(isFailedResource) && h.Declaration.Find(l.Ref) == nil
 		})
-		cause := network
-		if at >= 0 {
-			cause = r.Lines[at]
-		} else if !unapplied || !c.has(isNetwork) {
+		var cause resource.Line
+		switch {
+		case i >= 0:
+			cause = r.Lines[i]
+		case networkFailed && c.has(isNetwork):
+			cause = networkLine
+		default:
 			continue
 		}
 		reason := fmt.Sprintf("%s failed: %.1000s", cause.Ref, cause.Reason)
@@ -228,7 +264,8 @@ func (h PersistedState) revertsForFailures(r resource.Report, failing []resource
 	return all
 }
 
-// retryingAll returns h with every revert due for another attempt.
+// retryingAll returns h with every reverted change marked for another attempt. The agent retries a
+// change itself, unless that restarts a running placement; then it requests the attempt from the planner.
 func (h PersistedState) retryingAll() PersistedState {
 	h.Reverts = slices.Clone(h.Reverts)
 	for i := range h.Reverts {
@@ -247,7 +284,7 @@ func (h PersistedState) nextRetry() int {
 	return slices.IndexFunc(h.Reverts, func(r RevertedPart) bool { return r.Retrying && !r.Requested })
 }
 
-// revert undoes changes that were not confirmed.
+// revert puts the given parts back as they were before the unconfirmed declaration, and applies the result.
 func (n *node) revert(reverts []resource.Revert) {
 	n.saveBestEffort(n.state.reverting(reverts)) // the machine must reconnect even if the save fails
 	for _, r := range reverts {
@@ -255,29 +292,34 @@ func (n *node) revert(reverts []resource.Revert) {
 	}
 	n.scheduleReconcile()
 	n.apply(resource.TriggerRevert)
-	n.pollAt, n.failures = 0, min(n.failures, 1) // connectivity should return shortly, so reset the backoff
+	// Connectivity should return shortly, so poll at once and reset the backoff.
+	n.pollAt = 0
+	n.failures = min(n.failures, 1)
 }
 
-// retryRevert puts one of the changes that were reverted together back into effect, to be confirmed by
-// itself.
+// retryRevert puts the next reverted change that is marked for a retry back into effect, and requires
+// confirmation for it. Trying the changes one at a time shows which of them disconnects the node.
 func (n *node) retryRevert() {
-	h, at := n.state, n.state.nextRetry()
-	if at < 0 {
+	h, i := n.state, n.state.nextRetry()
+	if i < 0 {
 		return
 	}
 	before := h.Declaration
-	h.Reverts = slices.Delete(slices.Clone(h.Reverts), at, at+1)
+	h.Reverts = slices.Delete(slices.Clone(h.Reverts), i, i+1)
 	h = h.withDeclaration(h.Sent(), before)
 	within := cmp.Or(h.Sent().ConfirmTimeout(), resource.NetworkConfirm)
 	h.PendingConfirm = &PendingConfirm{Before: before, Within: within, Since: n.link.Moment(), Retry: true}
-	if err := n.save(h); err != nil { // without that record, a crash would confirm the change
+	// The change must not be applied unless PendingConfirm is durable. Otherwise the agent would not
+	// revert it after a crash.
+	if err := n.save(h); err != nil {
 		n.link.Log(err.Error())
 		return
 	}
-	n.trigger, n.accepted, n.pollAt = triggerDeclaration, true, 0
+	n.scheduleFirstApply()
 }
 
-// annotate adds what is not in effect as it was sent to the report of an apply.
+// annotate adds to the report r how the declaration in effect differs from the one that the control
+// plane sent: which parts are reverted, and which revoked access is withheld from users.
 func (h PersistedState) annotate(r *resource.Report) {
 	r.Reverts = nil
 	for _, x := range h.Reverts {

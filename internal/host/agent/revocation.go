@@ -7,61 +7,74 @@ import (
 	"muster.internal/api/resource"
 )
 
-// The agent remembers the access that declarations took away, because it is the only party that
-// outlasts a revert, a rollback and a restore of the control plane's database.
+// A revocation records that a declaration took away some access to the machine: an account, an SSH key
+// or a group membership. The agent keeps these records itself, because only its state survives a revert,
+// the rollback of a module and a restore of the control plane's database.
 
-// maxRevocations bounds that memory. The oldest are forgotten first.
+// maxRevocations is the number of revocations that the agent keeps. The oldest are dropped first.
 const maxRevocations = 4096
 
-// revocationsAfter returns the revocations once d has replaced the newest declaration. It adds what d
-// takes away, and drops what d gives again by a later decision.
+// revocationsAfter returns the revocations once d has replaced the newest declaration. It adds the
+// access that d takes away, and drops the access that d grants again by a later decision.
 func (h PersistedState) revocationsAfter(d *resource.Declaration) []resource.Revocation {
-	was, is := h.Sent().Split(), d.Split()
-	own := is[resource.OwnPart].Version
-	given, newest := map[resource.Access]*resource.Part{}, map[string]int64{}
-	for _, c := range is {
-		newest[c.Module] = max(newest[c.Module], c.Version)
-		for _, r := range c.All {
-			for _, a := range r.Access(c.Module) {
-				if other := given[a]; other == nil || other.Version < c.Version {
-					given[a] = &c.Part
+	oldParts, newParts := h.Sent().Split(), d.Split()
+	ownVersion := newParts[resource.OwnPart].Version
+
+	// Find the access that d grants, and the newest version of each module in d.
+	grantedBy := map[resource.Access]*resource.Part{} // the part with the highest version
+	newestVersion := map[string]int64{}
+	for _, part := range newParts {
+		newestVersion[part.Module] = max(newestVersion[part.Module], part.Version)
+		for _, r := range part.All {
+			for _, access := range r.Access(part.Module) {
+				if other := grantedBy[access]; other == nil || other.Version < part.Version {
+					grantedBy[access] = &part.Part
 				}
 			}
 		}
 	}
+
+	// Collect the access that the previous declaration granted and d does not.
 	added := slices.Clone(d.Revocations)
-	for _, id := range slices.Sorted(maps.Keys(was)) {
-		revocation := resource.Revocation{Version: was[id].Version, Placement: id}
-		if now := is[id]; now != nil {
-			revocation = resource.Revocation{Version: now.Version, OwnVersion: own}
-		} else if was[id].Resumable {
-			continue
+	for _, id := range slices.Sorted(maps.Keys(oldParts)) {
+		oldPart := oldParts[id]
+		revocation := resource.Revocation{Version: oldPart.Version, Placement: id}
+		if newPart := newParts[id]; newPart != nil {
+			revocation = resource.Revocation{Version: newPart.Version, OwnVersion: ownVersion}
+		} else if oldPart.Resumable {
+			continue // the placement may return with the same ID, and needs its access then
 		}
-		for _, r := range was[id].All {
-			for _, revocation.Access = range r.Access(was[id].Module) {
-				if given[revocation.Access] == nil && !r.User.IsService() {
+		for _, r := range oldPart.All {
+			for _, access := range r.Access(oldPart.Module) {
+				if grantedBy[access] == nil && !r.User.IsService() {
+					revocation.Access = access
 					added = append(added, revocation)
 				}
 			}
 		}
 	}
-	all, position := slices.Clone(h.Revocations), map[resource.Access]int{}
+
+	// Merge these with the earlier revocations, keeping the highest version for each access.
+	all := slices.Clone(h.Revocations)
+	position := map[resource.Access]int{}
 	for i, r := range all {
 		position[r.Access] = i
-		// The module has returned without the access, so no placement of an older version may give it.
-		if r.Placement != "" && given[r.Access] == nil && newest[r.Module] > r.Version {
-			all[i] = resource.Revocation{Access: r.Access, Version: newest[r.Module], OwnVersion: own}
+		// This access ended with the removal of a placement, and a newer version of the module has
+		// since arrived without it. From now on, no placement of an older version may grant it.
+		if r.Placement != "" && grantedBy[r.Access] == nil && newestVersion[r.Module] > r.Version {
+			all[i] = resource.Revocation{Access: r.Access, Version: newestVersion[r.Module], OwnVersion: ownVersion}
 		}
 	}
 	for _, r := range added {
 		if i, known := position[r.Access]; !known {
-			position[r.Access], all = len(all), append(all, r)
+			position[r.Access] = len(all)
+			all = append(all, r)
 		} else if r.Version > all[i].Version {
 			all[i] = r
 		}
 	}
 	all = slices.DeleteFunc(all, func(r resource.Revocation) bool {
-		return given[r.Access] != nil && r.YieldsTo(given[r.Access], own)
+		return grantedBy[r.Access] != nil && r.YieldsTo(grantedBy[r.Access], ownVersion)
 	})
 	return all[max(0, len(all)-maxRevocations):]
 }

@@ -11,16 +11,16 @@ import (
 	"muster.internal/api/resource"
 )
 
-// This file decides which units a reboot or patch is expected to bring back.
+// This file decides which systemd units must be running again after a reboot or a patch.
 
 // A UnitState is what a systemd unit is doing.
 type UnitState int
 
 const (
 	UnitInactive   UnitState = iota
-	UnitActive               // without a process of its own, such as a target or a finished oneshot
-	UnitStarting             // or waiting to start
-	UnitRunning              // a service with a process, or one that keeps something up until it is stopped
+	UnitActive               // active without a process of its own, like a target or a finished oneshot service
+	UnitStarting             // starting, or queued to start
+	UnitRunning              // a service that has a process, or that keeps something up until it is stopped
 	UnitRestarting           // its process has exited, and systemd will start it again
 	UnitFailed
 )
@@ -29,17 +29,17 @@ const (
 type Unit struct {
 	State    UnitState
 	Aliases  []string
-	WantedBy []string // the units whose start starts it
-	Triggers []string // what it activates, if it is a socket, timer or path unit
+	WantedBy []string // the units that start this unit when they start
+	Triggers []string // the units that this socket, timer or path unit activates
 
 	Disabled, Transient bool
-	HasBusName          bool // D-Bus can activate it
+	HasBusName          bool // D-Bus can start the unit on demand
 	StartedAt           time.Duration
 	Uptime              time.Duration
-	Restarts            int // by systemd, since the last explicit start
+	Restarts            int // automatic restarts by systemd since the last explicit start
 }
 
-// IsBootTarget reports whether the unit of that name is a target that every boot reaches.
+// IsBootTarget reports whether u, whose name is given, is a systemd target that every boot reaches.
 func (u Unit) IsBootTarget(name string) bool {
 	return path.Ext(name) == ".target" && u.State == UnitActive && !u.Disabled
 }
@@ -49,7 +49,8 @@ func (u Unit) isFailing() bool {
 	return looping || u.State == UnitRestarting || u.State == UnitFailed
 }
 
-// DeclaredUnits returns the units that d declares, and whether it keeps each running.
+// DeclaredUnits returns the names of the systemd units that d declares. The value for a name is true if
+// d keeps that unit running.
 func DeclaredUnits(d *resource.Declaration) map[string]bool {
 	declared := map[string]bool{}
 	for i := range d.Resources {
@@ -60,7 +61,8 @@ func DeclaredUnits(d *resource.Declaration) map[string]bool {
 	return declared
 }
 
-// sessionPrefixes begin the names of the units that come and go with logins and with calls on D-Bus.
+// sessionPrefixes holds the name prefixes of the units that systemd starts and stops for logins and
+// D-Bus calls.
 var sessionPrefixes = []string{
 	"user@", "user-runtime-dir@", "getty@", "autovt@", "serial-getty@", "container-getty@", "console-getty.", "dbus-:",
 }
@@ -68,12 +70,13 @@ var sessionPrefixes = []string{
 // A unitGraph holds a machine's units by name.
 type unitGraph struct {
 	units     map[string]Unit
-	declared  map[string]bool // as from DeclaredUnits
-	triggered map[string]bool // by an active socket, timer or path unit
+	declared  map[string]bool // the result of DeclaredUnits
+	triggered map[string]bool // units that an active socket, timer or path unit can start
 }
 
-// DescribeServices returns the report on a machine's units, without its boot ID. installed has the
-// names of the services' unit files, and declared is from DeclaredUnits.
+// DescribeServices returns the report on which services are running, starting, failed and installed. The
+// caller adds the boot ID. installed holds the names of the services' unit files, and declared is the
+// result of DeclaredUnits.
 func DescribeServices(units map[string]Unit, installed []string, declared map[string]bool) (s api.Services) {
 	g := unitGraph{units: units, declared: declared, triggered: map[string]bool{}}
 	for _, u := range units {
@@ -89,7 +92,8 @@ func DescribeServices(units map[string]Unit, installed []string, declared map[st
 			continue
 		}
 		s.Installed = append(s.Installed, name)
-		// A service that an update has renamed counts as removed only if it has come up under its new name.
+		// An update may rename a service and keep the old name as an alias. Listing the old name while
+		// the service is inactive makes the control plane see a stopped service, not a removed one.
 		if u := units[name]; u.State == UnitInactive {
 			s.Installed = append(s.Installed, u.Aliases...)
 		}
@@ -107,7 +111,8 @@ func DescribeServices(units map[string]Unit, installed []string, declared map[st
 	return s
 }
 
-// describe adds one unit to s, unless it comes and goes by itself.
+// describe adds the named unit to the running, starting or failed services in s. It leaves out units
+// that start on demand, because they need not be running after a reboot.
 func (g unitGraph) describe(s *api.Services, name string) {
 	u := g.units[name]
 	if u.State == UnitInactive || u.State == UnitActive {
@@ -117,31 +122,36 @@ func (g unitGraph) describe(s *api.Services, name string) {
 	switch {
 	case starter == onDemand:
 	case u.isFailing():
-		// systemd gives up on the socket of a service that is kept from starting.
+		// A socket fails when the agent keeps its service from starting, which is not a fault.
 		if !u.Transient && !slices.ContainsFunc(u.Triggers, g.isDeclaredStopped) {
 			s.Failed = append(s.Failed, name)
 		}
-	case starter == atBoot && g.triggered[name]: // it may exit while it is idle, but must not fail
+	case starter == atBoot && g.triggered[name]:
+		// A service that can be activated may exit when it is idle, so only its failure is reported.
 	case u.State == UnitStarting:
 		s.Starting = append(s.Starting, name)
 	default:
 		s.Running = append(s.Running, api.RunningService{
-			Name: name, StartedAt: u.StartedAt.Microseconds(), For: declaredUnit, Manual: starter == byHand,
+			Name:      name,
+			StartedAt: u.StartedAt.Microseconds(),
+			For:       declaredUnit,
+			Manual:    starter == manually,
 		})
 	}
 }
 
-// A starter is what starts a unit. A later one takes precedence.
+// A starter says what causes a unit to start. If several apply, the highest value counts.
 type starter int
 
 const (
-	byHand   starter = iota
-	onDemand         // or it is not meant to run
-	byAgent
-	atBoot
+	manually starter = iota // nothing but an operator starts the unit
+	onDemand                // a login, socket, timer or D-Bus call starts the unit, or it is declared as stopped
+	byAgent                 // the unit is declared as running, or is wanted by such a unit
+	atBoot                  // a boot target or a device wants the unit
 )
 
-// findStarter follows the units that want a unit. For byAgent, it also returns the declared one.
+// findStarter determines what starts the named unit, by a breadth-first search through the units that
+// want it. If the result is byAgent, declaredUnit is the declared unit that starts it.
 func (g unitGraph) findStarter(name string) (found starter, declaredUnit string) {
 	if g.isSession(name) {
 		return onDemand, ""
@@ -173,7 +183,8 @@ func (g unitGraph) findStarter(name string) (found starter, declaredUnit string)
 	return found, declaredUnit
 }
 
-// declaration returns the name by which a unit is declared, or "", and whether it is declared as running.
+// declaration returns the name or alias under which the named unit is declared, or "" if it is not
+// declared. keptRunning reports whether it is declared as running.
 func (g unitGraph) declaration(name string) (declaredAs string, keptRunning bool) {
 	for _, alias := range append([]string{name}, g.units[name].Aliases...) {
 		if running, found := g.declared[alias]; found {
@@ -188,8 +199,9 @@ func (g unitGraph) isDeclaredStopped(name string) bool {
 	return declaredAs != "" && !keptRunning
 }
 
-// isSession reports whether a unit serves one login or connection. systemd forgets at each reload which
-// instances a socket has started, but those are named after it.
+// isSession reports whether a unit serves a single login or connection. The instances that a socket
+// starts are recognized by name (foo@1.service for foo.socket), because systemd forgets at each reload
+// which instances a socket has started.
 func (g unitGraph) isSession(name string) bool {
 	if template, _, isInstance := strings.Cut(name, "@"); isInstance && g.units[template+".socket"].State == UnitActive {
 		return true

@@ -34,7 +34,7 @@ type setupJob struct {
 	order   setup.Order
 	bundle  setup.Bundle
 	plan    api.SetupPlan // the plan with the disks' current paths
-	cleared []api.Disk    // likewise, the other disks whose signatures it erases
+	cleared []api.Disk    // other disks whose signatures are erased, with their current paths
 	oldPool *Pool         // this machine's existing pool, to be replaced
 	built   bool          // the new pool exists and is open
 }
@@ -45,7 +45,7 @@ type setupStep struct {
 	do         func(*setupJob) error
 }
 
-// oldPoolStep is skipped unless the step before has found a pool of this machine.
+// oldPoolStep names the step that is skipped unless checkPools has found an existing pool of this machine.
 const oldPoolStep = "old-pool"
 
 // setupSteps lists the steps in order. Every check comes before the first destructive
@@ -64,20 +64,20 @@ var setupSteps = []setupStep{
 	{"close", "closing the pool", func(j *setupJob) error { return j.Export(j.plan) }},
 }
 
-// Setup carries out an approved order to build the machine's storage pool or install a cloud
-// image, and to store its credential, or rejects the order. It calls progress before each step. After a power
-// loss at any point, Start and a new approval can recover the machine.
-func Setup(o setup.Order, h SetupDriver, progress func(Progress)) Result {
-	j := &setupJob{SetupDriver: h, order: o}
+// Setup carries out an approved order, or rejects it if it does not fit the machine. It builds the
+// storage pool or installs a cloud image, and stores the node's credential. It calls progress before
+// each step. After a power loss at any point, the machine either boots as a node or can be approved again.
+func Setup(order setup.Order, driver SetupDriver, progress func(Progress)) Result {
+	j := &setupJob{SetupDriver: driver, order: order}
 	steps := setupSteps
-	if o.Plan.Install != nil {
+	if order.Plan.Install != nil {
 		steps = installSteps
 	}
 	for i, s := range steps {
 		if s.name == oldPoolStep && j.oldPool == nil {
 			continue
 		}
-		progress(Progress{i + 1, len(steps), s.name, s.text})
+		progress(Progress{Step: i + 1, Of: len(steps), Name: s.name, Text: s.text})
 		if err := s.do(j); err != nil {
 			if j.built { // close the pool so that a later disk survey can read its contents
 				err = errors.Join(err, j.Export(j.plan))
@@ -86,16 +86,17 @@ func Setup(o setup.Order, h SetupDriver, progress func(Progress)) Result {
 		}
 	}
 	return Result{
-		Line: setup.Sentinel(o.Attempt, setup.Proof(j.bundle.ProofKey, o.ServerUUID, o.Attempt)),
-		Exit: setup.ExitReboot, OK: true,
+		Line: setup.Sentinel(order.Attempt, setup.Proof(j.bundle.ProofKey, order.ServerUUID, order.Attempt)),
+		Exit: setup.ExitReboot,
+		OK:   true,
 	}
 }
 
 // Failed returns the result of a setup that failed with err.
 func Failed(err error) Result { return Result{Line: setup.FailureLine(err.Error()), Exit: 1} }
 
-// setClock fails closed. With a wrong clock the machine could not validate
-// certificates, and so could not connect after booting.
+// setClock sets the clock to the time in the order and reads it back. A failure ends the setup: with a
+// wrong clock the machine could not validate certificates, and so could not connect after booting.
 func (j *setupJob) setClock() error {
 	if err := j.SetClock(j.order.Time); err != nil {
 		return err
@@ -126,65 +127,68 @@ func (j *setupJob) verifyDisks() error {
 		return err
 	}
 	disks := disklayout.Identify(found)
-	var wrong []string
+	var problems []string
 	taken := map[string]bool{}
 	find := func(d api.Disk) api.Disk {
-		now, problem := findPlanned(d, disks)
-		if problem == "" && taken[now.Path] {
+		attached, problem := findPlanned(d, disks)
+		if problem == "" && taken[attached.Path] {
 			problem = fmt.Sprintf("%s (%s) is planned twice", d.Path, d.Describe())
 		}
-		if taken[now.Path] = true; problem != "" {
-			wrong = append(wrong, problem)
+		taken[attached.Path] = true
+		if problem != "" {
+			problems = append(problems, problem)
 		}
-		return now
+		return attached
 	}
 	j.plan = mapDisks(j.order.Plan, find)
 	for _, d := range disklayout.ClearedDisks(j.order.Plan) {
 		j.cleared = append(j.cleared, find(d))
 	}
 	if len(j.plan.Members()) == 0 {
-		wrong = append(wrong, "the plan has no disks")
+		problems = append(problems, "the plan has no disks")
 	}
-	if len(wrong) > 0 {
-		return fmt.Errorf("the disks differ from the approved plan: %s", strings.Join(wrong, "; "))
+	if len(problems) > 0 {
+		return fmt.Errorf("the disks differ from the approved plan: %s", strings.Join(problems, "; "))
 	}
 	return nil
 }
 
-// findPlanned returns the one attached disk that is the planned disk d, or a problem.
-func findPlanned(d api.Disk, attached []disklayout.Identified) (now api.Disk, problem string) {
+// findPlanned returns the attached disk that has the identity of the planned disk d. problem is not
+// empty if there is no such disk, if there are several, or if the disk differs from the approved one.
+func findPlanned(d api.Disk, attached []disklayout.Identified) (disk api.Disk, problem string) {
 	found := slices.DeleteFunc(slices.Clone(attached), func(a disklayout.Identified) bool { return !d.Matches(a.Disk) })
 	switch {
 	case d.Identity() == "":
-		return now, fmt.Sprintf("%s has no stable identity", d.Path)
+		return disk, fmt.Sprintf("%s has no stable identity", d.Path)
 	case len(found) == 0:
-		return now, fmt.Sprintf("%s (%s) is missing", d.Path, d.Describe())
+		return disk, fmt.Sprintf("%s (%s) is missing", d.Path, d.Describe())
 	case len(found) > 1:
 		problem = fmt.Sprintf("%s and %s both have its identity", found[0].Path, found[1].Path)
 	default:
-		now, problem = found[0].WithIdentity(d.Identity()), cmp.Or(found[0].Problem, disklayout.Mismatch(d, found[0].Disk))
+		disk = found[0].WithIdentity(d.Identity())
+		problem = cmp.Or(found[0].Problem, disklayout.Mismatch(d, found[0].Disk))
 	}
 	if problem != "" {
 		problem = fmt.Sprintf("%s (%s): %s", d.Path, d.Describe(), problem)
 	}
-	return now, problem
+	return disk, problem
 }
 
-// mapDisks returns a copy of p with each disk d replaced by now(d).
-func mapDisks(p api.SetupPlan, now func(api.Disk) api.Disk) api.SetupPlan {
-	all := func(ds []api.Disk) []api.Disk {
+// mapDisks returns a copy of p with each disk d replaced by replace(d).
+func mapDisks(p api.SetupPlan, replace func(api.Disk) api.Disk) api.SetupPlan {
+	replaceAll := func(ds []api.Disk) []api.Disk {
 		var out []api.Disk
 		for _, d := range ds {
-			out = append(out, now(d))
+			out = append(out, replace(d))
 		}
 		return out
 	}
 	vdevs := p.VDevs
 	p.VDevs = nil
 	for _, v := range vdevs {
-		p.VDevs = append(p.VDevs, api.VDev{Type: v.Type, Disks: all(v.Disks)})
+		p.VDevs = append(p.VDevs, api.VDev{Type: v.Type, Disks: replaceAll(v.Disks)})
 	}
-	p.Spares, p.Logs, p.Cache = all(p.Spares), all(p.Logs), all(p.Cache)
+	p.Spares, p.Logs, p.Cache = replaceAll(p.Spares), replaceAll(p.Logs), replaceAll(p.Cache)
 	return p
 }
 
@@ -201,19 +205,23 @@ func (j *setupJob) checkPools() error {
 		}
 		switch {
 		case p.Stamp == "":
-			return fmt.Errorf("found %s pool '%s' (guid %s) without a stamp; refusing to replace a pool that may not belong to this machine", p.Kind, p.Name, p.GUID)
+			return fmt.Errorf("found %s pool '%s' (guid %s) without a stamp; "+
+				"refusing to replace a pool that may not belong to this machine", p.Kind, p.Name, p.GUID)
 		case !api.SameUUID(p.Stamp, j.order.ServerUUID):
-			return fmt.Errorf("found %s pool '%s' (guid %s) of machine %s; refusing to replace another machine's pool", p.Kind, p.Name, p.GUID, p.Stamp)
+			return fmt.Errorf("found %s pool '%s' (guid %s) of machine %s; refusing to replace another machine's pool",
+				p.Kind, p.Name, p.GUID, p.Stamp)
 		case !j.plan.Rebuild:
-			return fmt.Errorf("this machine already has %s pool '%s' (guid %s), and the approval does not allow a rebuild", p.Kind, p.Name, p.GUID)
+			return fmt.Errorf("this machine already has %s pool '%s' (guid %s), and the approval does not allow a rebuild",
+				p.Kind, p.Name, p.GUID)
 		case j.oldPool != nil:
-			return fmt.Errorf("two pools named '%s' (guid %s and %s) are stamped with this machine's UUID; remove one of them", p.Name, j.oldPool.GUID, p.GUID)
+			return fmt.Errorf("two pools named '%s' (guid %s and %s) are stamped with this machine's UUID; remove one of them",
+				p.Name, j.oldPool.GUID, p.GUID)
 		}
 		if !planShowsPool(j.plan, p) {
-			return fmt.Errorf("this machine's %s pool '%s' (guid %s) was not present when the setup was approved; review the plan again", p.Kind, p.Name, p.GUID)
+			return fmt.Errorf("this machine's %s pool '%s' (guid %s) was not present when the setup was approved; "+
+				"review the plan again", p.Kind, p.Name, p.GUID)
 		}
-		own := p
-		j.oldPool = &own
+		j.oldPool = &p
 	}
 	return nil
 }

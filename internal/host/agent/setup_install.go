@@ -10,7 +10,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// An Installation is a cloud image, its approved disk, and what the installed system receives.
+// An Installation describes the writing of a cloud image: the image, the approved disk, and the user
+// data and credential that the installed system receives.
 type Installation struct {
 	api.ImageInstall
 	Target     api.Disk // with its current path
@@ -39,7 +40,8 @@ var installSteps = []setupStep{
 	{"image", "writing the image", func(j *setupJob) error { return j.SetupDriver.(ImageDriver).WriteImage(j.installation()) }},
 }
 
-// wipedDisks returns the other disks first, so that a failure there leaves the system disk as it was.
+// wipedDisks returns all disks that an installation wipes. The system disk comes last, so that a failure
+// on another disk leaves the system disk untouched.
 func (j *setupJob) wipedDisks() []api.Disk { return slices.Concat(j.cleared, j.plan.Members()) }
 
 func (j *setupJob) wipeForImage() error {
@@ -47,9 +49,15 @@ func (j *setupJob) wipeForImage() error {
 }
 
 func (j *setupJob) installation() Installation {
-	return Installation{ImageInstall: *j.plan.Install, Target: j.plan.Members()[0], UserData: j.bundle.UserData, Credential: j.credential()}
+	return Installation{
+		ImageInstall: *j.plan.Install,
+		Target:       j.plan.Members()[0],
+		UserData:     j.bundle.UserData,
+		Credential:   j.credential(),
+	}
 }
 
+// checkImage verifies, without changing anything, that the cloud image can be installed as approved.
 func (j *setupJob) checkImage() error {
 	driver, ok := j.SetupDriver.(ImageDriver)
 	if !ok {
@@ -58,9 +66,10 @@ func (j *setupJob) checkImage() error {
 	if n := len(j.plan.Members()); n != 1 {
 		return fmt.Errorf("the plan has %d disks, but an image is written to one", n)
 	}
-	i := j.installation()
-	if len(i.UserData) != i.UserDataSize {
-		return fmt.Errorf("the setup bundle has %d bytes of user data, but the plan has %d; approve the setup again", len(i.UserData), i.UserDataSize)
+	install := j.installation()
+	if len(install.UserData) != install.UserDataSize {
+		return fmt.Errorf("the setup bundle has %d bytes of user data, but the plan has %d; approve the setup again",
+			len(install.UserData), install.UserDataSize)
 	}
 	disks, err := j.Disks()
 	if err != nil {
@@ -69,10 +78,10 @@ func (j *setupJob) checkImage() error {
 	for _, d := range disks {
 		isWiped := slices.ContainsFunc(j.wipedDisks(),
 			func(w api.Disk) bool { return slices.Contains(w.AllPaths(), d.Path) })
-		if conflict := disklayout.InstallConflict(d, i.Disk); conflict != "" && !isWiped {
+		if conflict := disklayout.InstallConflict(d, install.Disk); conflict != "" && !isWiped {
 			return fmt.Errorf("%s (%s) has %s, which the new system could use instead of its own; "+
 				"review the plan again", d.Path, d.Describe(), conflict)
 		}
 	}
-	return driver.CheckImage(i)
+	return driver.CheckImage(install)
 }

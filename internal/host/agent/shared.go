@@ -12,55 +12,62 @@ import (
 	"muster.internal/internal/domain/shared"
 )
 
-// This file keeps the node's copies of the shared sets current. A new version needs no full apply
-// and no report: the next poll acknowledges it.
+// This file keeps the node's copies of the shared sets (the DNS zone and the overlay's peers) up to
+// date. A new version needs no full apply and no report: the next poll acknowledges it.
 
-// sharedRetryDelay keeps a node that cannot save a set from fetching it without a pause.
+// sharedRetryDelay is the pause before the next poll after the node has failed to save a shared set.
+// Without it, the node would fetch the same update in a tight loop.
 const sharedRetryDelay = 10 * time.Second
 
-// slowFailurePause is how long the agent leaves a set alone after it failed to load, in multiples of
-// the time that took. Otherwise a reload that hangs would keep the agent from all its other work.
+// slowFailurePause determines how long the agent waits after failing to load a shared set, as a
+// multiple of the time that the attempt took. Without that pause, a reload that hangs would keep the
+// agent from all its other work.
 const slowFailurePause = 2
 
-// sharedProgress is what the agent knows about one set, apart from the copy itself.
+// sharedProgress tracks how far the node has got with saving and loading one shared set. Loading means
+// writing the set into its files and reloading the workloads that read them.
 type sharedProgress struct {
-	loaded               int64
-	loadAt               time.Duration // no attempt before this time since boot
-	needsSnapshot        bool
-	saveError, loadError string
+	loaded               int64         // the version that is in effect, or 0
+	loadAt               time.Duration // earliest time since boot for the next attempt to load
+	needsSnapshot        bool          // the last update did not fit the copy, so the whole set is needed
+	saveError, loadError string        // the current failures, or ""
 }
 
-// receiveShared saves an update. loadShared puts it into effect before the next poll.
+// receiveShared saves an update to a shared set. loadShared puts it into effect before the next poll.
 func (n *node) receiveShared(u api.SharedUpdate) {
 	p := n.shared[u.Name]
-	if p == nil { // from a newer control plane
-		return
+	if p == nil {
+		return // a newer control plane has sent a set that this version does not know
 	}
-	first := n.link.SharedCopy(u.Name).Version == 0
+	isFirstCopy := n.link.SharedCopy(u.Name).Version == 0
 	err := n.link.UpdateShared(u)
-	if p.needsSnapshot = errors.Is(err, shared.ErrMismatch); p.needsSnapshot {
-		err = nil
+	p.needsSnapshot = errors.Is(err, shared.ErrMismatch)
+	if p.needsSnapshot {
+		err = nil // the next poll asks for the whole set
 	}
 	n.noteError(&p.saveError, err, "cannot save version %d of %s", u.Version, u.Name)
 	if err != nil {
 		n.pollAt = n.link.Moment().Up + sharedRetryDelay
 		return
 	}
-	if u.Name == resource.SharedPeers { // it may revoke one
-		p.loadAt = 0
+	if u.Name == resource.SharedPeers {
+		p.loadAt = 0 // the update may revoke a peer, so it must not wait out an earlier failure
 	}
-	if n.pollAt = 0; first && n.state.Declaration.NamesSharedSet(u.Name) { // the last apply left out what needs it
+	n.pollAt = 0
+	if isFirstCopy && n.state.Declaration.NamesSharedSet(u.Name) {
+		// The last apply had to skip the resources that need this set.
 		n.trigger = cmp.Or(n.trigger, triggerDeclaration)
 	}
 }
 
-// loadShared writes the copies that are not in effect into their files. It runs before every poll,
-// and so retries a failure, also while the control plane is down.
+// loadShared writes each shared set whose saved version is not in effect yet into its files. It runs
+// before every attempt to poll, and so retries a failure even while the control plane is down.
 func (n *node) loadShared() {
 	if n.state.CutOff != "" || n.ledgerLost || n.loadError != "" {
 		return
 	}
-	for _, name := range slices.Backward(resource.SharedSets) { // the peers first, since one may be revoked
+	// In reverse order the overlay's peers come first. They are more urgent, since a peer may be revoked.
+	for _, name := range slices.Backward(resource.SharedSets) {
 		p, version := n.shared[name], n.link.SharedCopy(name).Version
 		switch began := n.link.Moment().Up; {
 		case !n.state.Declaration.NamesSharedSet(name):
@@ -69,7 +76,8 @@ func (n *node) loadShared() {
 			p.loaded, p.loadError = 0, ""
 		case version != p.loaded && began >= p.loadAt:
 			err := n.link.ApplyShared(n.state.Declaration, name)
-			if n.noteError(&p.loadError, err, "cannot load version %d of %s", version, name); err == nil {
+			n.noteError(&p.loadError, err, "cannot load version %d of %s", version, name)
+			if err == nil {
 				p.loaded = version
 			} else {
 				now := n.link.Moment().Up
@@ -79,7 +87,8 @@ func (n *node) loadShared() {
 	}
 }
 
-// noteError sets *last to the text of err, which may be nil, and logs it unless it is a repetition.
+// noteError stores a message about err in *last, and logs it unless *last already held that message.
+// format and args describe the failed operation. If err is nil, it clears *last.
 func (n *node) noteError(last *string, err error, format string, args ...any) {
 	if err == nil {
 		*last = ""
@@ -89,12 +98,15 @@ func (n *node) noteError(last *string, err error, format string, args ...any) {
 	}
 }
 
-// sharedCopies describes the copies for a poll.
+// sharedCopies returns, for a poll, which version of each shared set the node has saved and loaded, and
+// the first error in doing so.
 func (n *node) sharedCopies() (all api.SharedCopies) {
 	for _, name := range resource.SharedSets {
 		p, c := n.shared[name], all.Of(name)
-		if c.SharedVersion, c.Loaded = n.link.SharedCopy(name), p.loaded; p.needsSnapshot {
-			c.Digest = ""
+		c.SharedVersion = n.link.SharedCopy(name)
+		c.Loaded = p.loaded
+		if p.needsSnapshot {
+			c.Digest = "" // makes the control plane send the whole set
 		}
 		all.Error = fmt.Sprintf("%.400s", cmp.Or(all.Error, p.saveError, p.loadError))
 	}

@@ -23,13 +23,14 @@ type PersistedState struct {
 	// Capability is the capability level of the agent version that accepted the
 	// declaration. That version may have ignored fields that a later one understands.
 	Capability int `json:"capability,omitempty"`
-	// Declaration is the declaration in effect: the newest, except for Reverts and Withheld. If
-	// there are any, Delivered is the newest as it was sent.
+	// Declaration is the declaration in effect: the newest one, with the parts in Reverts put back
+	// and the access in Withheld left out.
 	Declaration *resource.Declaration `json:"declaration,omitempty"`
-	Delivered   *resource.Declaration `json:"delivered,omitempty"`
-	Reverts     []RevertedPart        `json:"reverts,omitempty"`
-	// Revocations is the access that declarations have taken away, oldest first. Withheld is what
-	// that removes from Declaration.
+	// Delivered is the newest declaration as it was sent, or nil if that is the same as Declaration.
+	Delivered *resource.Declaration `json:"delivered,omitempty"`
+	Reverts   []RevertedPart        `json:"reverts,omitempty"`
+	// Revocations lists the accounts, SSH keys and group memberships that declarations have taken
+	// away, oldest first. Withheld lists those that were removed from Declaration as a result.
 	Revocations []resource.Revocation `json:"revocations,omitempty"`
 	Withheld    []resource.Access     `json:"withheld,omitempty"`
 	// PendingConfirm is set if the newest declaration requires confirmation. It is
@@ -41,8 +42,8 @@ type PersistedState struct {
 	// CutOff is set to the reason once the agent has verified that this machine was
 	// expunged. From then on nothing is applied and the fleet's workloads stay stopped.
 	CutOff string `json:"cut_off,omitempty"`
-	// MemberBoot is the boot in which exclusive placements were last allowed to start, so that
-	// they do not depend on the control plane when only the agent restarts.
+	// MemberBoot is the ID of the last boot in which exclusive placements were allowed to start. If
+	// only the agent restarts, they therefore need not wait for the control plane again.
 	MemberBoot string `json:"member_boot,omitempty"`
 }
 
@@ -76,20 +77,21 @@ func (t *PendingConfirm) Remaining(now Moment) time.Duration {
 	return t.Within - max(0, now.Wall.Sub(t.Since.Wall))
 }
 
-// retryDelay shortens the usual retry delay while a declaration awaits confirmation.
-// took is how long the failed request lasted. The agent must not sleep through a
-// control plane that returns before the deadline, and a request that would hang past
-// the deadline must not delay the revert.
-func (t *PendingConfirm) retryDelay(now Moment, usual, took time.Duration) time.Duration {
-	left := t.Remaining(now)
-	if left < took+minHeartbeat {
-		return max(left, 0)
+// retryDelay shortens the usual delay after a failed poll while a declaration awaits confirmation.
+// elapsed is how long that poll took. The agent must retry often enough to notice a control plane that
+// returns before the deadline. But if another poll of that length would outlast the deadline, the agent
+// just waits for the deadline, so that a hanging request does not delay the revert.
+func (t *PendingConfirm) retryDelay(now Moment, usual, elapsed time.Duration) time.Duration {
+	remaining := t.Remaining(now)
+	if remaining < elapsed+minHeartbeat {
+		return max(remaining, 0)
 	}
-	return min(usual, max((left-took)/2, minHeartbeat))
+	return min(usual, max((remaining-elapsed)/2, minHeartbeat))
 }
 
-// currentGeneration returns the generation to send when polling for a newer one. A
-// declaration accepted by an older agent version is requested again.
+// currentGeneration returns the generation to send when polling for a newer one. If an older agent
+// version accepted the declaration, it may have dropped fields that it did not know. The result is then
+// one lower, which makes the control plane send the declaration again.
 func (h PersistedState) currentGeneration() int64 {
 	if h.Capability < api.Capability && !h.Retiring {
 		return max(0, h.Newest-1)
@@ -115,25 +117,39 @@ func (h PersistedState) Accept(d resource.Declaration, now Moment) (PersistedSta
 	case d.Generation < 1:
 		return refuse("it has no generation")
 	case d.Generation < h.Newest:
-		return refuse("this machine already has the newer generation %d; if the control plane was restored from a backup, see muster admin recovery show", h.Newest)
+		return refuse("this machine already has the newer generation %d; "+
+			"if the control plane was restored from a backup, see muster admin recovery show", h.Newest)
 	case d.Generation == h.Newest && digest == h.Digest:
 		h.Capability = api.Capability
 		return h, nil
 	case d.Generation == h.Newest && h.Capability >= api.Capability:
-		return refuse("this machine has a different declaration with the same generation; if the control plane was restored from a backup, declare again")
+		return refuse("this machine has a different declaration with the same generation; " +
+			"if the control plane was restored from a backup, declare again")
 	case len(d.LocalOnly()) > 0:
 		return refuse("it contains %s, which is not allowed in a declaration from the control plane", d.LocalOnly()[0])
 	}
 	if err := d.Validate(); err != nil {
 		return refuse("%v", err)
 	}
-	next := PersistedState{Node: h.Node, Newest: d.Generation, Digest: digest, Capability: api.Capability, Declaration: &d, MemberBoot: h.MemberBoot}
-	if h.Retiring { // rotating a secret creates a new generation, which must not bring back a retiring node's resources
+
+	next := PersistedState{
+		Node:        h.Node,
+		Newest:      d.Generation,
+		Digest:      digest,
+		Capability:  api.Capability,
+		Declaration: &d,
+		MemberBoot:  h.MemberBoot,
+	}
+	if h.Retiring {
+		// Rotating a secret creates a new generation, which must not bring back a retiring node's resources.
 		return next.Retired(), nil
 	}
 	next.Reverts, next.Revocations = h.standingReverts(&d), h.revocationsAfter(&d)
 	next = next.withDeclaration(&d, h.Declaration)
-	within, retry := confirmTimeout(next.Declaration, h.Declaration), h.isRetriedBy(&d)
+
+	// Decide whether the changes must be confirmed. The retry of a reverted change always must.
+	within := confirmTimeout(next.Declaration, h.Declaration)
+	retry := h.isRetriedBy(&d)
 	if retry {
 		within = cmp.Or(within, resource.NetworkConfirm)
 	}
@@ -158,13 +174,16 @@ func (h PersistedState) Confirmed() PersistedState {
 // Retired returns the state of a machine that must release all its resources.
 func (h PersistedState) Retired() PersistedState {
 	h.Declaration = &resource.Declaration{Generation: h.Newest, Resources: []resource.Resource{}}
-	h.PendingConfirm, h.Delivered, h.Reverts, h.Withheld, h.Retiring = nil, nil, nil, nil, true
+	h.PendingConfirm, h.Delivered, h.Reverts, h.Withheld = nil, nil, nil, nil
+	h.Retiring = true
 	return h
 }
 
 // Equal reports whether h and o are identical, in which case a save can be skipped.
 func (h PersistedState) Equal(o PersistedState) bool {
-	if h.Declaration == o.Declaration { // as after every poll; it is by far the largest part
+	// After most polls both states point to the same declaration. It is by far their largest part, so
+	// avoid encoding it.
+	if h.Declaration == o.Declaration {
 		h.Declaration, o.Declaration = nil, nil
 	}
 	a, errA := json.Marshal(h)

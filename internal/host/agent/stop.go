@@ -15,8 +15,9 @@ import (
 const reasonNotOurs = "still running or enabled, and the agent stops only what it has created or adopted; " +
 	"stop and disable it, or declare it in an each_node module if it must keep running"
 
-// stopDeclared stops the workloads that are declared as stopped, each before those that it may
-// depend on. It runs before the other changes, so that no new package starts one of them.
+// stopDeclared stops the workloads that are declared as stopped. It goes through them in reverse order,
+// because a workload may depend on earlier ones. It runs before the other changes, so that installing a
+// package cannot start one of them.
 func (a *applier) stopDeclared() error {
 	for i := range slices.Backward(a.Declaration.Resources) {
 		if r := &a.Declaration.Resources[i]; r.Stopped {
@@ -30,7 +31,8 @@ func (a *applier) stopDeclared() error {
 	return nil
 }
 
-// applyStopped is applyResource for a workload that is declared as stopped.
+// applyStopped makes sure that r, a workload that is declared as stopped, does not run. It can be called
+// several times in one apply, and then keeps the result of an earlier failure or stop.
 func (a *applier) applyStopped(r *resource.Resource) (resource.Line, error) {
 	earlier := a.stops[r.Ref()]
 	if earlier.Outcome == resource.OutcomeFailed {
@@ -40,7 +42,7 @@ func (a *applier) applyStopped(r *resource.Resource) (resource.Line, error) {
 	if !known {
 		o.Ref = r.Ref()
 	}
-	o.Conflict = o.Conflict && a.resolution(r, o) != resource.ResolveTake
+	o.Conflict = a.awaitsResolution(r, o)
 	line, err := a.ensureStopped(o)
 	if line.Outcome == resource.OutcomeOK && earlier.Outcome == resource.OutcomeChanged {
 		line = earlier
@@ -48,30 +50,32 @@ func (a *applier) applyStopped(r *resource.Resource) (resource.Line, error) {
 	return line, err
 }
 
-// ensureStopped stops a workload if the agent may, and reads it back. o has no origin if the
-// workload is not in the ledger.
+// ensureStopped stops a workload if the agent is allowed to, verifies that it has stopped, and records
+// that in the ledger. o is the workload's ledger entry, with an empty Origin if there is none.
 func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
 	current, err := a.machine.Read(o.Ref)
 	if err != nil {
 		return a.judgeUnreadableStop(o, err)
 	}
+	isOurs := mayStop(o, current)
 	switch {
-	case !mayStop(o, current) && isActive(current):
+	case !isOurs && isActive(current):
 		return failedLine(reasonNotOurs), nil
-	case !mayStop(o, current) && mayStillRun(current) != "":
-		return failedLine("the agent stops only what it has created or adopted, and %s", mayStillRun(current)), nil
+	case !isOurs && whyMayStillRun(current) != "":
+		return failedLine("the agent stops only what it has created or adopted, and %s", whyMayStillRun(current)), nil
 	case o.Origin == "", o.Stopped && isStopped(o.Ref, current):
 		return line, nil
-	case mayStop(o, current):
+	case isOurs:
 		if isActive(current) {
 			line.Outcome, line.Action = resource.OutcomeChanged, "stopped"
 		}
 		if a.DryRun {
 			return line, nil
 		}
-		o.Halted, o.Stopped = true, false // so that its next start is not mistaken for reverting drift
-		if err := errors.Join(a.ledger.Write(o), a.sync()); err != nil {
+		o.Halted = true   // so that the workload's next start is not mistaken for reverting drift
+		o.Stopped = false // until the stop is verified
+		if err := a.recordDurably(o); err != nil {
 			return line, err
 		}
 		if err := a.pause(o.Ref); err != nil {
@@ -91,13 +95,17 @@ func (a *applier) ensureStopped(o resource.Owned) (resource.Line, error) {
 	return line, a.record(o)
 }
 
-// judgeUnreadableStop is ensureStopped for a workload that cannot be read because of cause.
+// judgeUnreadableStop returns the report line of a workload that must be stopped, but whose state could
+// not be read because of cause. That is a failure, unless the ledger entry o gives a reason to treat the
+// workload as stopped.
 func (a *applier) judgeUnreadableStop(o resource.Owned, cause error) (resource.Line, error) {
 	line := resource.Line{Outcome: resource.OutcomeOK}
-	switch why := whyNotAwaited(o); {
-	case why != "":
-		line.Reason = why + ", and its state is unknown: " + cause.Error()
-	case o.Stopped && o.Ref.Kind() != resource.KindService: // its runtime may have stopped with it
+	switch excuse := whyNotAwaited(o); {
+	case excuse != "":
+		line.Reason = excuse + ", and its state is unknown: " + cause.Error()
+	case o.Stopped && o.Ref.Kind() != resource.KindService:
+		// A container or guest is unreadable while its runtime is down, and the same declaration may
+		// have stopped the runtime.
 		line.Reason = "it was read back as stopped, and cannot be read now: " + cause.Error()
 	default:
 		line = failedLine("cannot confirm that it has stopped, because its state is unknown: %v", cause)
@@ -111,56 +119,69 @@ func (a *applier) judgeUnreadableStop(o resource.Owned, cause error) (resource.L
 	return line, a.record(o)
 }
 
-// isAbsent reports whether a reading succeeds and does not find the resource.
+// isAbsent reports whether the resource is known not to exist. It returns false if the read fails.
 func (a *applier) isAbsent(ref resource.Ref) bool {
 	current, err := a.machine.Read(ref)
 	return err == nil && current == nil
 }
 
+// pause stops a workload with Resources.Pause, and returns an error unless it then reads as stopped.
 func (a *applier) pause(ref resource.Ref) error {
 	if err := a.machine.Pause(ref); err != nil {
 		return err
 	}
 	current, err := a.machine.Read(ref)
-	if err == nil && !isStopped(ref, current) {
+	if err != nil {
+		return err
+	}
+	if !isStopped(ref, current) {
 		return errors.New(cmp.Or(current[resource.FieldLeftover], "it is still running or enabled"))
 	}
-	return err
+	return nil
 }
 
-// mayStillRun returns why a workload that is neither running nor enabled cannot be left alone as
-// stopped, or "".
-func mayStillRun(s resource.State) string {
+// whyMayStillRun explains why a workload that is neither running nor enabled still cannot count as
+// stopped: part of it remains active, or the next boot starts it. It returns "" if neither is the case.
+func whyMayStillRun(s resource.State) string {
 	if s[resource.FieldLeftover] == "" && s[resource.FieldRestart] == "always" {
 		return `its restart policy "always" starts it at the next boot; change that, or remove the container`
 	}
 	return s[resource.FieldLeftover]
 }
 
-// mayStop reports whether the workload in the given state is the agent's to stop.
+// mayStop reports whether the agent is allowed to stop a workload, because it has created or fully
+// adopted it. o is the workload's ledger entry, and current is its state.
 func mayStop(o resource.Owned, current resource.State) bool {
-	if isForeign(o, current) {
+	if isForeign(o, current) || o.Ref == agentService {
 		return false
 	}
-	return o.Ref != agentService && (o.Origin == resource.OriginCreated || o.Origin == resource.OriginAdopted && !o.Conflict)
+	return o.Origin == resource.OriginCreated || (o.Origin == resource.OriginAdopted && !o.Conflict)
 }
 
-// isStopped reports whether a workload is as Resources.Pause leaves it.
+// isStopped reports whether a workload in state s is as Resources.Pause leaves it: nothing of it is
+// active, and a service is blocked from starting.
 func isStopped(ref resource.Ref, s resource.State) bool {
-	return !isActive(s) && s[resource.FieldLeftover] == "" &&
-		(ref.Kind() != resource.KindService || s[resource.FieldEnabled] == resource.Blocked)
+	if isActive(s) || s[resource.FieldLeftover] != "" {
+		return false
+	}
+	return ref.Kind() != resource.KindService || s[resource.FieldEnabled] == resource.Blocked
 }
 
-// removeExclusive is removeAndReact for an exclusive workload. Its replacement starts once the
-// ledger entry is gone, so the entry stays until the workload has stopped, whatever its origin.
+// removeExclusive releases an exclusive workload that is no longer declared. The control plane starts
+// the replacement on another node once the ledger entry is gone. The removal therefore fails, and the
+// entry stays, until the workload has stopped, even if the agent never managed it.
 func (a *applier) removeExclusive(o resource.Owned) (resource.Line, error) {
 	stop, err := a.ensureStopped(o)
-	if err != nil || stop.Outcome == resource.OutcomeFailed {
+	if err != nil {
 		return stop, err
 	}
-	if o.Removal() == resource.RemovalForget && !a.DryRun { // the agent will not stop it again after a boot
-		if current, _ := a.machine.Read(o.Ref); mayStillRun(current) != "" {
-			return failedLine("it must not run twice, but %s", mayStillRun(current)), nil
+	if stop.Outcome == resource.OutcomeFailed {
+		return stop, nil
+	}
+	if o.Removal() == resource.RemovalForget && !a.DryRun {
+		// The workload stays on the machine, and the agent will not stop it again if a boot starts it.
+		if current, _ := a.machine.Read(o.Ref); whyMayStillRun(current) != "" {
+			return failedLine("it must not run twice, but %s", whyMayStillRun(current)), nil
 		}
 	}
 	line, err := a.removeAndReact(o)
@@ -172,7 +193,7 @@ func (a *applier) removeExclusive(o resource.Owned) (resource.Line, error) {
 
 // noteDeclared updates the fields of a ledger entry that follow from the declaration of r.
 func (a *applier) noteDeclared(r *resource.Resource, o resource.Owned) error {
-	exclusive := r.Exclusive || a.Local && o.Exclusive
+	exclusive := r.Exclusive || (a.Local && o.Exclusive) // a local apply cannot make a workload non-exclusive
 	stopped, givenUp := o.Stopped && r.Stopped, o.GivenUp && r.Stopped
 	if o.Exclusive == exclusive && o.Stopped == stopped && o.GivenUp == givenUp {
 		return nil

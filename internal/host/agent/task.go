@@ -11,27 +11,29 @@ import (
 const (
 	// HealthCommandTimeout limits a module's health command.
 	HealthCommandTimeout = 10 * time.Second
-	// taskInterval is the time between the starts of two runs of a task. A slow command is
-	// followed by a pause of only minTaskPause, because its answer is already old.
+	// taskInterval is the least time between the starts of two runs of a task.
 	taskInterval = 5 * time.Second
+	// minTaskPause is the least time between the end of one run and the start of the next. It is
+	// short, because the answer of a slow command is already old when the command ends.
 	minTaskPause = time.Second
-	// maxAnswerAge is how long a successful evacuate or ok_to_stop counts, beyond the time that its run
-	// took. The next run takes as long, and a stop needs a yes that lasts: from several commands at
-	// once, and while the placement leaves DNS.
+	// maxAnswerAge is how long a successful evacuate or ok_to_stop command stays valid, in addition
+	// to the duration of its run, which the next run will need too. Stopping a placement requires
+	// the successes of several commands to overlap, and to last while the placement leaves DNS.
 	maxAnswerAge = 15 * time.Second
 )
 
-// A Task is a module command that the agent repeats for one placement.
+// A Task is a module command that the agent repeats for one placement. Its times count from the
+// machine's boot.
 type Task struct {
-	resource.Task // with the placement's environment variables
+	resource.Task // with the placement's environment variables added
 	Placement     string
 
 	result    api.TaskResult
-	ran       bool
-	startedAt time.Duration // of the newest run; all times are since boot
-	endedAt   time.Duration // of the last run that has ended
-	expiresAt time.Duration // when its yes no longer counts
-	changedAt time.Duration // when the output last changed
+	ran       bool          // at least one run has ended
+	startedAt time.Duration // when the latest run started
+	endedAt   time.Duration // when a run last ended
+	expiresAt time.Duration // when the success of a question stops being valid
+	changedAt time.Duration // when the command last succeeded or its output changed
 }
 
 // Timeout returns how long one run may take.
@@ -42,27 +44,43 @@ func (t *Task) Timeout() time.Duration {
 	return time.Minute
 }
 
-// isQuestion reports whether the task's success describes a state that may end. The other tasks
-// are done once they succeed.
+// isQuestion reports whether the task asks about a state that may end, so that its success expires and
+// it has to be repeated. Any other task is done once it has succeeded.
 func (t *Task) isQuestion() bool {
 	return t.Kind == resource.TaskEvacuate || t.Kind == resource.TaskOKToStop
 }
 
-func (t *Task) equals(o *Task) bool {
-	return t.Placement == o.Placement && t.TaskID == o.TaskID && slices.Equal(t.Command, o.Command) && slices.Equal(t.Environment, o.Environment)
+// isDone reports whether the task has succeeded and need not run again.
+func (t *Task) isDone() bool { return t.result.OK && !t.isQuestion() }
+
+// isDue reports whether it is time for the task's next run.
+func (t *Task) isDue(now time.Duration) bool {
+	if !t.ran {
+		return true
+	}
+	return !t.isDone() && now-t.startedAt >= taskInterval && now-t.endedAt >= minTaskPause
 }
 
-// excludes reports whether two tasks must not run at the same time. An evacuation that overlapped with
-// its cancellation could have the last word.
+func (t *Task) equals(o *Task) bool {
+	sameTask := t.Placement == o.Placement && t.TaskID == o.TaskID
+	return sameTask && slices.Equal(t.Command, o.Command) && slices.Equal(t.Environment, o.Environment)
+}
+
+// excludes reports whether two tasks must not run at the same time. That applies to tasks of the same
+// kind, and to an evacuation and its cancellation: if those overlapped, the evacuation could finish
+// last and undo the cancellation.
 func (t *Task) excludes(o *Task) bool {
-	undoes := func(k resource.TaskKind) bool { return k == resource.TaskEvacuate || k == resource.TaskCancel }
-	return t.Placement == o.Placement && t.Gone == o.Gone && (t.Kind == o.Kind || undoes(t.Kind) && undoes(o.Kind))
+	if t.Placement != o.Placement || t.Gone != o.Gone {
+		return false
+	}
+	isEvacuation := func(k resource.TaskKind) bool { return k == resource.TaskEvacuate || k == resource.TaskCancel }
+	return t.Kind == o.Kind || (isEvacuation(t.Kind) && isEvacuation(o.Kind))
 }
 
 // A TaskOutcome is the result of running a task once.
 type TaskOutcome struct {
 	OK     bool
-	Output string // a single line that is fit to be shown
+	Output string // one sanitized line of the command's output
 	// Broken means that the command gave no answer: it could not start, or it timed out.
 	Broken bool
 }
@@ -73,20 +91,21 @@ type TaskTracker struct {
 	generation int64
 	current    bool // the control plane has confirmed that it has no newer declaration
 	tasks      []*Task
-	running    []*Task // including those that were withdrawn
+	running    []*Task // includes tasks that are no longer declared, until they finish
 }
 
-// Applied records that declaration d was applied, and returns the running tasks that it withdraws.
+// Applied switches to the tasks of the applied declaration d. A task that is unchanged keeps its result.
+// It returns the running tasks that d no longer has, which the caller should cancel.
 func (t *TaskTracker) Applied(d *resource.Declaration, trigger string, now time.Duration) (withdrawn []*Task) {
-	was := t.tasks
+	previous := t.tasks
 	t.tasks, t.generation = nil, d.Generation
 	t.current = t.current || trigger == triggerDeclaration
 	for _, c := range d.Commands {
 		for _, declared := range c.Tasks {
 			declared.Environment = append(c.Env(), declared.Environment...)
 			task := &Task{Task: declared, Placement: c.ID, changedAt: now}
-			if i := slices.IndexFunc(was, task.equals); i >= 0 {
-				task = was[i]
+			if i := slices.IndexFunc(previous, task.equals); i >= 0 {
+				task = previous[i]
 			}
 			t.tasks = append(t.tasks, task)
 		}
@@ -94,10 +113,11 @@ func (t *TaskTracker) Applied(d *resource.Declaration, trigger string, now time.
 	return slices.DeleteFunc(slices.Clone(t.running), func(o *Task) bool { return slices.Contains(t.tasks, o) })
 }
 
-// Polled records the outcome of a poll. Tasks run only while the declaration is known to be the
-// newest. Otherwise an evacuation may have been canceled, or the name to forget may be in use again.
-func (t *TaskTracker) Polled(a api.LinkResponse, err error) {
-	t.current = err == nil && a.Generation <= t.generation
+// Polled records the result of a poll. Tasks run only while the applied declaration is known to be the
+// newest. A newer one may have canceled an evacuation, or reused the name of a placement that a task is
+// about to remove from its cluster.
+func (t *TaskTracker) Polled(response api.LinkResponse, err error) {
+	t.current = err == nil && response.Generation <= t.generation
 }
 
 // Idle reports whether there is no task.
@@ -106,9 +126,10 @@ func (t *TaskTracker) Idle() bool { return len(t.tasks) == 0 }
 // Start returns the tasks that are due. The caller must run each and call Finish.
 func (t *TaskTracker) Start(now time.Duration) (due []*Task) {
 	for _, task := range t.tasks {
-		waits := task.ran && (now-task.startedAt < taskInterval || now-task.endedAt < minTaskPause || task.result.OK && !task.isQuestion())
-		if t.current && !waits && !slices.ContainsFunc(t.running, task.excludes) {
-			task.startedAt, t.running, due = now, append(t.running, task), append(due, task)
+		if t.current && task.isDue(now) && !slices.ContainsFunc(t.running, task.excludes) {
+			task.startedAt = now
+			t.running = append(t.running, task)
+			due = append(due, task)
 		}
 	}
 	return due
@@ -120,7 +141,10 @@ func (t *TaskTracker) Finish(task *Task, o TaskOutcome, now time.Duration) {
 	if o.OK || o.Output != task.result.Output {
 		task.changedAt = now
 	}
-	task.ran, task.endedAt, task.expiresAt = true, now, now+(now-task.startedAt)+maxAnswerAge
+	duration := now - task.startedAt
+	task.ran = true
+	task.endedAt = now
+	task.expiresAt = now + duration + maxAnswerAge
 	task.result = api.TaskResult{OK: o.OK, Output: o.Output, Stalled: o.Broken || now-task.changedAt >= api.StallTime}
 }
 
@@ -146,22 +170,29 @@ func (t *TaskTracker) Results(now time.Duration) (all []api.TaskResult) {
 	return all
 }
 
-// hasResult reports whether there is anything to report about a task. A suspended one has no
-// result, which makes the control plane end the next poll at once.
+// hasResult reports whether there is anything to report about a task. While the declaration is not known
+// to be the newest, an unfinished task is suspended and reports nothing. The missing result makes the
+// control plane answer the next poll at once, which lets the task resume.
 func (t *TaskTracker) hasResult(task *Task) bool {
-	return t.current && (task.ran || slices.Contains(t.running, task)) || task.result.OK && !task.isQuestion()
+	if task.isDone() {
+		return true
+	}
+	return t.current && (task.ran || slices.Contains(t.running, task))
 }
 
+// currentResult returns the task's last result, or a placeholder if it has none or its success has expired.
 func (t *Task) currentResult(now time.Duration) api.TaskResult {
 	r := t.result
-	if !t.ran || r.OK && t.isQuestion() && now > t.expiresAt {
+	expired := r.OK && t.isQuestion() && now > t.expiresAt
+	if !t.ran || expired {
 		r = api.TaskResult{Output: "the command has not finished yet"}
 	}
 	r.TaskID = t.TaskID
 	return r
 }
 
-// JudgeCommand returns the result p of Judge, made unhealthy if the target's health command failed.
+// JudgeCommand returns the probe result p, or an unhealthy result if the target has a health command and
+// its outcome o is a failure.
 func (t Target) JudgeCommand(p Probe, o TaskOutcome) Probe {
 	if t.Command != nil && p.Healthy && !o.OK {
 		return Probe{Reason: "health command: " + o.Output, Instance: p.Instance, NoAnswer: o.Broken}

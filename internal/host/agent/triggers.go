@@ -10,9 +10,12 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A trigger is a resource that a workload (a service or container) names in restart_on
-// or reload_on. The workload's ledger entry holds a digest of each list as it was when
-// the workload last loaded it, or outdated from just before a trigger is changed.
+// A trigger is a resource that a workload (a service or container) names in restart_on or reload_on.
+// For each of the two lists, the workload's ledger entry holds a digest of the triggers as they were when
+// the workload last loaded them.
+
+// outdated replaces such a digest just before one of the triggers changes, and stays until the workload
+// has restarted or reloaded.
 const outdated = "outdated"
 
 // A reaction is what a workload needs in order to load its triggers.
@@ -31,7 +34,7 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 	if a.dependents == nil {
 		a.indexDependents()
 	}
-	var before []resource.Owned
+	var unmarked []resource.Owned
 	for _, d := range a.dependents[ref] {
 		o, known := a.ledger.Get(d.workload)
 		if a.DryRun || !known {
@@ -49,17 +52,17 @@ func (a *applier) markDependents(ref resource.Ref) (undo func() error, err error
 		if err := a.ledger.Write(marked); err != nil {
 			return nil, err
 		}
-		before = append(before, o)
+		unmarked = append(unmarked, o)
 	}
 	a.changed[ref] = true
 	undo = func() (err error) {
 		delete(a.changed, ref)
-		for _, o := range slices.Backward(before) {
+		for _, o := range slices.Backward(unmarked) {
 			err = errors.Join(err, a.ledger.Write(o))
 		}
 		return err
 	}
-	if len(before) == 0 {
+	if len(unmarked) == 0 {
 		return undo, nil
 	}
 	return undo, a.sync()
@@ -71,8 +74,9 @@ type dependent struct {
 	reaction reaction
 }
 
-// indexDependents indexes workloads by trigger. It includes the triggers in the ledger,
-// because a workload must also react when it and its trigger stop being declared.
+// indexDependents fills a.dependents, which maps each trigger to the workloads that react to it. It
+// includes the triggers recorded in the ledger, because a workload must also react when it and its
+// trigger stop being declared.
 func (a *applier) indexDependents() {
 	a.dependents = map[resource.Ref][]dependent{}
 	add := func(workload resource.Ref, how reaction, triggers []resource.Ref) {
@@ -92,11 +96,16 @@ func (a *applier) indexDependents() {
 	}
 }
 
-// dueReaction returns what r needs in order to load its triggers.
+// dueReaction returns whether the workload r needs a restart or a reload, because one of its triggers has
+// changed or an operator has asked for a restart. o is its ledger entry.
 func (a *applier) dueReaction(r *resource.Resource, o resource.Owned) reaction {
 	isDue := func(triggers []resource.Ref, digest string) bool {
-		return digest == outdated || slices.ContainsFunc(triggers, a.hasChanged) ||
-			digest != a.triggerDigest(triggers) && slices.ContainsFunc(triggers, a.wasModified)
+		if digest == outdated || slices.ContainsFunc(triggers, a.hasChanged) {
+			return true
+		}
+		// The digest also differs if only the list of triggers has changed. That matters only if the
+		// agent has ever modified one of them.
+		return digest != a.triggerDigest(triggers) && slices.ContainsFunc(triggers, a.wasModified)
 	}
 	switch {
 	case isDue(r.RestartOn(), o.RestartDigest), a.isRestartRequested(o):
@@ -107,17 +116,23 @@ func (a *applier) dueReaction(r *resource.Resource, o resource.Owned) reaction {
 	return noReaction
 }
 
-// isRestartRequested reports whether a workload has yet to restart for an operator's request. One that the
-// agent does not manage is left out, unless nothing else would restart: then the report must say so.
+// isRestartRequested reports whether an operator has asked to restart the placement of the workload o,
+// and o has not restarted yet. Workloads that several placements share are never restarted this way.
 func (a *applier) isRestartRequested(o resource.Owned) bool {
-	w, d := a.lastRestartOf(o.Ref), cmp.Or(a.Saved, a.Declaration)
-	isOwn := func(ref resource.Ref) bool { return ref.RunsProgram() && !d.IsShared(ref) }
-	if w.Restart <= o.Restarted || !isOwn(o.Ref) {
+	placement := a.lastRestartOf(o.Ref)
+	d := cmp.Or(a.Saved, a.Declaration)
+	isRestartable := func(ref resource.Ref) bool { return ref.RunsProgram() && !d.IsShared(ref) }
+	if placement.Restart <= o.Restarted || !isRestartable(o.Ref) {
 		return false
 	}
-	return o.Origin != resource.OriginFound || !slices.ContainsFunc(w.Resources, func(ref resource.Ref) bool {
+	if o.Origin != resource.OriginFound {
+		return true
+	}
+	// The agent cannot restart a workload that it does not manage. The request applies to such a
+	// workload only if the placement has no managed one, so that the report says why nothing restarted.
+	return !slices.ContainsFunc(placement.Resources, func(ref resource.Ref) bool {
 		other, _ := a.ledger.Get(ref)
-		return isOwn(ref) && other.Origin != resource.OriginFound
+		return isRestartable(ref) && other.Origin != resource.OriginFound
 	})
 }
 
@@ -137,7 +152,10 @@ func (a *applier) hasChanged(ref resource.Ref) bool { return a.changed[ref] }
 // wasModified reports whether ref differs from how the agent found it.
 func (a *applier) wasModified(ref resource.Ref) bool {
 	o, _ := a.ledger.Get(ref)
-	return o.Origin == resource.OriginCreated && !o.Pending || o.Origin == resource.OriginAdopted && !o.Found.Satisfies(o.Applied)
+	if o.Origin == resource.OriginAdopted {
+		return !o.Found.Satisfies(o.Applied)
+	}
+	return o.Origin == resource.OriginCreated && !o.Pending
 }
 
 // triggerDigest hashes the last applied state of each trigger. A trigger that is not in
@@ -156,13 +174,14 @@ func (a *applier) triggerDigest(triggers []resource.Ref) string {
 
 // markLoaded records in o that r runs with its triggers as they are now.
 func (a *applier) markLoaded(r *resource.Resource, o *resource.Owned) {
-	o.RestartDigest, o.ReloadDigest, o.OutdatedInstance = a.triggerDigest(r.RestartOn()), a.triggerDigest(r.ReloadOn()), ""
+	o.RestartDigest = a.triggerDigest(r.RestartOn())
+	o.ReloadDigest = a.triggerDigest(r.ReloadOn())
+	o.OutdatedInstance = ""
 	o.Restarted = max(o.Restarted, a.lastRestartOf(o.Ref).Restart)
 }
 
-// loadTriggers restarts or reloads r, which has been running since before its turn, if
-// one of its triggers has changed. It updates o, and returns a line with an empty outcome
-// if there was nothing to do.
+// loadTriggers restarts or reloads the already running workload r if one of its triggers has changed. It
+// updates the ledger entry o, and returns a line with an empty outcome if there was nothing to do.
 func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current resource.State) (resource.Line, error) {
 	due := a.dueReaction(r, *o)
 	instance := current[resource.FieldInstance]
@@ -173,14 +192,16 @@ func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current 
 	}
 	if o.Origin == resource.OriginFound {
 		cause := "its configuration has changed"
-		if o.OutdatedInstance = instance; a.isRestartRequested(*o) {
+		o.OutdatedInstance = instance // so that a later apply can tell when someone has restarted it
+		if a.isRestartRequested(*o) {
 			cause = "an operator asked for it"
 		}
-		reason := fmt.Sprintf("%s pending: %s, but this %s was already running and is not managed by the agent; set \"adopt\": true, or restart it yourself", due, cause, r.Kind())
+		reason := fmt.Sprintf("%s pending: %s, but this %s was already running and is not managed by the agent; "+
+			"set \"adopt\": true, or restart it yourself", due, cause, r.Kind())
 		return resource.Line{Outcome: resource.OutcomeKept, Reason: reason}, nil
 	}
-	if on, failed := a.firstFailed(r.Triggers()); failed {
-		return unknownLine("%s postponed: %s failed", due, on), nil
+	if trigger, failed := a.firstFailed(r.Triggers()); failed {
+		return unknownLine("%s postponed: %s failed", due, trigger), nil
 	}
 	line, err := a.react(o.Ref, due)
 	if line.Outcome == resource.OutcomeChanged {
@@ -189,7 +210,8 @@ func (a *applier) loadTriggers(r *resource.Resource, o *resource.Owned, current 
 	return line, err
 }
 
-// react restarts or reloads a workload, which may itself be the trigger of another.
+// react restarts or reloads a workload, as how says. It first marks the workloads that have this one as
+// a trigger, so that they follow.
 func (a *applier) react(ref resource.Ref, how reaction) (resource.Line, error) {
 	if _, err := a.markDependents(ref); err != nil {
 		return resource.Line{}, err

@@ -8,30 +8,32 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Uploads decides which documents a node sends: only those that the control plane lacks. It learns
-// what that has from api.LinkService.LinkStored, so nothing is saved on the node. It asks after a
-// start, after a failure, and in place of a report that repeats the last one. A database that has
-// lost a document therefore gets it again, also if nobody noticed the loss.
+// Uploads keeps a node from sending documents, such as reports, that the control plane already has. It
+// asks the control plane for the digests of the stored documents, so it saves nothing on the node. It
+// asks after a start, after a failure, and instead of sending a report that repeats the last one. A
+// database that has lost a document therefore gets it again, even if nobody noticed the loss.
 //
 // The zero value is ready to use. It is not safe for concurrent use.
 type Uploads struct {
-	stored   map[api.Document]string // digests; nil if unknown
+	stored   map[api.Document]string // digests of the control plane's documents; nil if unknown
 	started  bool                    // a query has been answered
-	reported bool                    // a report was offered since the last query
+	reported bool                    // Send was called with a report since the last query
 }
 
-// Send calls upload unless the control plane has document. ask calls LinkStored. What has no
-// api.DocumentDigest is always sent.
+// Send calls upload unless the control plane already has document. ask must call
+// api.LinkService.LinkStored. A value for which api.DocumentDigest returns no digest is always sent.
 func (u *Uploads) Send(document any, ask func(api.StoredQuery) (api.StoredDocuments, error), upload func() error) error {
 	kind, digest := api.DocumentDigest(document)
 	if kind == "" {
 		return upload()
 	}
 	r, isReport := document.(resource.Report)
-	// The first two complete a command. A failure comes with the latest log lines.
-	always := isReport &&
-		(r.Trigger == resource.TriggerRequested || r.Trigger == resource.TriggerRetire || r.Outcome == resource.OutcomeFailed)
-	if u.stored == nil || isReport && !always && u.reported && u.Has(kind, digest) {
+	// A report is sent even if it is unchanged when it completes a command, and when it is a failure,
+	// which comes with the latest log lines.
+	completesCommand := r.Trigger == resource.TriggerRequested || r.Trigger == resource.TriggerRetire
+	always := isReport && (completesCommand || r.Outcome == resource.OutcomeFailed)
+	isRepeatedReport := isReport && u.reported && u.Has(kind, digest)
+	if u.stored == nil || (isRepeatedReport && !always) {
 		if err := u.query(ask); err != nil {
 			return err
 		}
@@ -41,21 +43,25 @@ func (u *Uploads) Send(document any, ask func(api.StoredQuery) (api.StoredDocume
 		return nil
 	}
 	if err := upload(); err != nil {
-		u.Forget() // it may have arrived all the same
+		u.Forget() // the document may have arrived despite the error
 		return err
 	}
-	u.stored[kind] = digest // also if it was trimmed: sending it again at once would change nothing
+	// The control plane may have trimmed the document, but sending it again would not change that.
+	u.stored[kind] = digest
 	return nil
 }
 
+// query replaces u.stored with the digests that the control plane reports.
 func (u *Uploads) query(ask func(api.StoredQuery) (api.StoredDocuments, error)) error {
 	u.Forget()
-	a, err := ask(api.StoredQuery{Starting: !u.started})
-	if err != nil && !isRejection(err) { // a rejected query must not withhold the documents
+	stored, err := ask(api.StoredQuery{Starting: !u.started})
+	// If the control plane rejects the query, assume that it has nothing, and send every document.
+	if err != nil && !isRejection(err) {
 		return err
 	}
-	u.stored, u.started, u.reported = map[api.Document]string{}, true, false
-	maps.Copy(u.stored, a.Digests)
+	u.started, u.reported = true, false
+	u.stored = map[api.Document]string{}
+	maps.Copy(u.stored, stored.Digests)
 	return nil
 }
 
@@ -64,29 +70,34 @@ func (u *Uploads) Has(kind api.Document, digest string) bool {
 	return u.stored != nil && u.stored[kind] == digest
 }
 
-// Polled notes the result of a poll. After a failure, the next answer may come from a database that
-// was restored. Such a database drops health that it has issued no declaration for, so a
-// declaration asks for the health again.
-func (u *Uploads) Polled(a api.LinkResponse, err error) {
+// Polled updates what the control plane is assumed to have after a poll. A failed poll resets
+// everything, because the database may have been restored meanwhile. A new declaration makes the node
+// send its health again, because a restored database drops health that refers to a declaration that it
+// has not issued yet.
+func (u *Uploads) Polled(response api.LinkResponse, err error) {
 	if err != nil {
 		u.Forget()
-	} else if a.Declaration != nil {
+	} else if response.Declaration != nil {
 		delete(u.stored, api.HealthDocument)
 	}
 }
 
-// Forget makes the next Send ask again.
+// Forget makes the next Send ask the control plane again which documents it has.
 func (u *Uploads) Forget() { u.stored = nil }
 
 // ErrListNeeded means that the control plane lacks a package list which the agent no longer holds.
 var ErrListNeeded = errors.New("the control plane asked for the package list")
 
-// SendSoftware sends the summary of s, and its package list only if the control plane has it from no node.
-// send calls LinkSoftware.
+// SendSoftware sends the summary of a node's software. It sends the full package list only if the control
+// plane asks for it, which it does unless some node has sent the same list. send must call
+// api.LinkService.LinkSoftware.
 func SendSoftware(s api.Software, send func(api.Software) (api.SoftwareReceipt, error)) error {
 	receipt, err := send(api.Software{SoftwareSummary: s.SoftwareSummary})
-	if err != nil || !receipt.WantsList {
+	if err != nil {
 		return err
+	}
+	if !receipt.WantsList {
+		return nil
 	}
 	if len(s.Packages) == 0 {
 		return ErrListNeeded

@@ -12,14 +12,16 @@ import (
 const (
 	// WarningInterval is the pause between two rounds of the modules' warnings commands.
 	WarningInterval = 30 * time.Second
-	// WarningTimeout limits one run.
+	// WarningTimeout limits one run of a warnings command.
 	WarningTimeout = 30 * time.Second
-	// warningPatience is the number of consecutive runs after which a failure or the absence of a
-	// warning counts. A command often fails while its placement starts.
-	warningPatience = 2
-	// warningTextInterval keeps a number in a warning's text from causing an upload after every run.
+	// warningThreshold is the number of consecutive runs after which a failure of the command is
+	// reported, or a warning that it no longer prints is cleared. It is more than one because a
+	// command often fails while its placement starts.
+	warningThreshold = 2
+	// warningTextInterval is the least time between two updates of a warning's text. Otherwise a
+	// changing number in the text would cause an upload after every run.
 	warningTextInterval = 5 * time.Minute
-	// maxWarningText is within what the control plane stores unchanged.
+	// maxWarningText limits a warning's text, in bytes, so that the control plane need not shorten it.
 	maxWarningText = 480
 )
 
@@ -27,15 +29,15 @@ const (
 type WarningCheck struct {
 	Command, Environment []string
 
-	answered bool
-	failures int // consecutive
+	answered bool // the command has succeeded, or has failed often enough to report that
+	failures int  // consecutive failed runs
 	active   []activeWarning
 }
 
 type activeWarning struct {
 	api.Warning
-	textAt time.Duration // since boot
-	absent int           // consecutive runs that lacked it
+	textAt time.Duration // time since boot at which the text was last updated
+	absent int           // consecutive runs that did not print the warning
 }
 
 // A WarningTracker keeps the results of the warnings commands of a declaration. The zero value has none.
@@ -43,74 +45,94 @@ type WarningTracker struct {
 	checks map[string]*WarningCheck // by placement ID
 }
 
-// Applied switches to the commands of d, and reports whether any is new.
+// Applied switches to the warnings commands of the applied declaration d, and reports whether any of
+// them is new or changed. An unchanged command keeps its results.
 func (t *WarningTracker) Applied(d *resource.Declaration) (added bool) {
-	was := t.checks
+	previous := t.checks
 	t.checks = map[string]*WarningCheck{}
 	for _, c := range d.Commands {
 		if len(c.Warnings) == 0 {
 			continue
 		}
-		check := was[c.ID]
+		check := previous[c.ID]
 		if check == nil || !slices.Equal(check.Command, c.Warnings) {
-			check, added = &WarningCheck{Command: c.Warnings, Environment: c.Env()}, true
+			check = &WarningCheck{Command: c.Warnings, Environment: c.Env()}
+			added = true
 		}
 		t.checks[c.ID] = check
 	}
 	return added
 }
 
-// Checks returns the commands to run, by placement ID. Applied does not modify the result.
+// Checks returns the commands to run, by placement ID. The caller may keep the map, because Applied
+// replaces it instead of modifying it.
 func (t *WarningTracker) Checks() map[string]*WarningCheck { return t.checks }
 
 // Annotate adds the warnings to the health of their placements.
 func (t *WarningTracker) Annotate(all []api.PlacementHealth) []api.PlacementHealth {
 	for i := range all {
 		c := t.checks[all[i].ID]
-		all[i].Warnings, all[i].WarningsPending = c.warnings(), c != nil && !c.answered
+		all[i].Warnings = c.warnings()
+		all[i].WarningsPending = c != nil && !c.answered
 	}
 	api.BoundWarnings(all)
 	return all
 }
 
+// warnings returns the active warnings of c, which may be nil.
 func (c *WarningCheck) warnings() (all []api.Warning) {
-	for i := 0; c != nil && i < len(c.active); i++ {
-		all = append(all, c.active[i].Warning)
+	if c == nil {
+		return nil
+	}
+	for _, a := range c.active {
+		all = append(all, a.Warning)
 	}
 	return all
 }
 
-// Record takes the outcome of one run, and the sanitized lines of its standard output. It reports
-// whether there is news for the control plane.
+// Record updates the active warnings after one run of the command. lines is the command's sanitized
+// standard output. It reports whether the result differs from what the control plane was last told.
 func (c *WarningCheck) Record(o TaskOutcome, lines []string, now time.Duration) (changed bool) {
 	found := parseWarnings(lines)
 	if o.OK {
 		c.failures = 0
-	} else if c.failures++; c.failures < warningPatience {
-		return false
 	} else {
-		found = []api.Warning{{Level: api.LevelWarning, Code: api.WarningUnchecked, Text: "the module's warnings command fails: " + o.Output}}
+		c.failures++
+		if c.failures < warningThreshold {
+			return false
+		}
+		text := "the module's warnings command fails: " + o.Output
+		found = []api.Warning{{Level: api.LevelWarning, Code: api.WarningUnchecked, Text: text}}
 	}
-	before, was, first := c.warnings(), c.active, !c.answered
-	c.active, c.answered = nil, true
+	warningsBefore, previous := c.warnings(), c.active
+	isFirstAnswer := !c.answered
+	c.answered = true
+	c.active = nil
+
+	// A warning that was already active keeps its old text until warningTextInterval has passed.
 	for _, w := range found {
 		next := activeWarning{Warning: w, textAt: now}
-		i := slices.IndexFunc(was, func(a activeWarning) bool { return a.Code == w.Code && a.Level == w.Level })
-		if i >= 0 && (was[i].Text == w.Text || now-was[i].textAt < warningTextInterval) {
-			next.Text, next.textAt = was[i].Text, was[i].textAt
+		i := slices.IndexFunc(previous, func(a activeWarning) bool { return a.Code == w.Code && a.Level == w.Level })
+		if i >= 0 && (previous[i].Text == w.Text || now-previous[i].textAt < warningTextInterval) {
+			next.Text, next.textAt = previous[i].Text, previous[i].textAt
 		}
 		c.active = append(c.active, next)
 	}
-	for _, a := range was {
-		if a.absent++; o.OK && a.absent < warningPatience && a.Code != api.WarningUnchecked && api.FindWarning(found, a.Code) == nil {
+
+	// A warning that the command no longer prints stays until warningThreshold runs have lacked it.
+	for _, a := range previous {
+		a.absent++
+		disappeared := o.OK && a.Code != api.WarningUnchecked && api.FindWarning(found, a.Code) == nil
+		if disappeared && a.absent < warningThreshold {
 			c.active = append(c.active, a)
 		}
 	}
 	slices.SortFunc(c.active, func(a, b activeWarning) int { return a.Compare(b.Warning) })
-	return first || !slices.Equal(before, c.warnings())
+	return isFirstAnswer || !slices.Equal(warningsBefore, c.warnings())
 }
 
-// parseWarnings turns a line that is not a warning into one, so that a misspelled level hides nothing.
+// parseWarnings parses the output of a warnings command, whose lines have the form "LEVEL CODE text". A
+// malformed line becomes a warning itself, so that a misspelled level hides nothing.
 func parseWarnings(lines []string) []api.Warning {
 	var found []api.Warning
 	for _, line := range lines {
@@ -126,12 +148,13 @@ func parseWarnings(lines []string) []api.Warning {
 			w = api.Warning{Level: api.LevelWarning, Code: "INVALID_OUTPUT",
 				Text: `the module's warnings command must print "warning CODE text" or "error CODE text", but printed: ` + line}
 		}
-		if n := len(w.Text); n > maxWarningText { // the end has the remedy
+		// A long text loses its middle, because the end usually has the remedy.
+		if n := len(w.Text); n > maxWarningText {
 			w.Text = strings.ToValidUTF8(w.Text[:maxWarningText/2]+"…"+w.Text[n-maxWarningText/2:], "")
 		}
 		found = append(found, w)
 	}
-	one := []api.PlacementHealth{{Warnings: found}}
-	api.BoundWarnings(one)
-	return one[0].Warnings
+	health := []api.PlacementHealth{{Warnings: found}}
+	api.BoundWarnings(health)
+	return health[0].Warnings
 }
