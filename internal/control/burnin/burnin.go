@@ -164,7 +164,7 @@ func (s *Service) StartPolicyBurnIns(ctx context.Context, now time.Time) error {
 		if policy, err = store.FindBootPolicy(r); err != nil || policy.BurnInSeconds == 0 {
 			return nil, err
 		}
-		return db.Column[string](r, untestedQuery, []any{int64(policy.BurnInSeconds)})
+		return db.Select[string](r, untestedQuery, int64(policy.BurnInSeconds))
 	})
 	for _, uuid := range untested {
 		failure := s.Write(ctx, "starting a burn-in", now, api.SystemCaller, func(t *store.Tx) error {
@@ -208,7 +208,7 @@ func (op Operations) BurnIn(ctx context.Context, serverUUID string) (out api.Bur
 func (op Operations) BurnIns(ctx context.Context, f api.BurnInFilter) (api.Page[api.BurnIn], error) {
 	q := burnInList.Page(f.Paging)
 	db.EqualOneOf(q, "state", "state", f.State, api.BurnInStates)
-	return db.QueryPage(ctx, op.DB, "listing burn-ins", q, func(scan func(...any) error) (api.BurnIn, error) {
+	return db.QueryPage(ctx, op.DB, "listing burn-ins", q, func(scan db.Scan) (api.BurnIn, error) {
 		b, err := store.ScanBurnIn(scan)
 		if err != nil {
 			return api.BurnIn{}, err
@@ -220,6 +220,6 @@ func (op Operations) BurnIns(ctx context.Context, f api.BurnInFilter) (api.Page[
 // WaitingStates returns the states of the burn-ins of the machines that await setup, by their UUIDs.
 func (s *Service) WaitingStates(ctx context.Context) (map[string]api.BurnInState, error) {
 	return db.Load(ctx, s.Read, "reading burn-in states", func(r *db.ReadTx) (map[string]api.BurnInState, error) {
-		return db.Map[string, api.BurnInState](r, waitingStatesQuery, nil)
+		return db.Map[string, api.BurnInState](r, waitingStatesQuery)
 	})
 }

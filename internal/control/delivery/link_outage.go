@@ -6,7 +6,6 @@ import (
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
-	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/clock"
 )
@@ -54,10 +53,10 @@ func (s *Service) EmitOutages(ctx context.Context, now time.Time, threshold time
 			case clock.IsFuture(c.contact, now):
 				err = resetFutureContact(t, c.node)
 			case c.since != nil:
-				err = recordOutage(t, c.node, nil, "reconnected", db.Detail{"away_since": *c.since})
+				err = recordOutage(t, c.node, nil, "outage_ended", db.Detail{"away_since": *c.since})
 			default:
 				begun++
-				err = recordOutage(t, c.node, db.Micros(c.contact), "disconnected", db.Detail{"since": c.contact, "seconds": int64(threshold / time.Second)})
+				err = recordOutage(t, c.node, c.contact, "outage_began", db.Detail{"since": c.contact, "seconds": int64(threshold / time.Second)})
 			}
 			if err != nil {
 				return err
@@ -74,12 +73,9 @@ func (s *Service) findOutageChanges(from db.Querier, now time.Time, threshold ti
 	if threshold > 0 {
 		silentSince = db.Micros(now.Add(-threshold))
 	}
-	err = from.Each(outageChangesQuery, []any{silentSince, db.Micros(clock.Horizon(now, 0))}, func(scan func(...any) error) error {
-		var node string
-		var contact int64
-		var since *int64
-		err := scan(&node, &contact, &since)
-		c := outageChange{node, db.FromMicros(contact), db.FromNullableMicros(since)}
+	err = from.Each(outageChangesQuery, []any{silentSince, clock.Horizon(now, 0)}, func(scan db.Scan) error {
+		var c outageChange
+		err := scan(&c.node, &c.contact, &c.since)
 		if c.since != nil || c.contact.After(now) || !now.Before(behind.SilenceDeadline(c.contact, threshold)) {
 			all = append(all, c)
 		}
@@ -99,18 +95,18 @@ func recordOutage(t *store.Tx, node string, since any, action string, d db.Detai
 // resetFutureContact sets a node's last contact to now. It came from a clock that was ahead,
 // so the true time is unknown.
 func resetFutureContact(t *store.Tx, node string) error {
-	if _, err := t.Exec(resetFutureLinkQuery, node, db.Micros(t.Now)); err != nil {
+	if _, err := t.Exec(resetFutureLinkQuery, node, t.Now); err != nil {
 		return err
 	}
-	_, err := t.Exec(resetFutureSeenQuery, node, db.Micros(t.Now))
+	_, err := t.Exec(resetFutureSeenQuery, node, t.Now)
 	return err
 }
 
 const (
-	// DefaultDisconnectAfter is the default of Config.DisconnectAfter.
-	DefaultDisconnectAfter = 5 * time.Minute
-	// MinDisconnectAfter is its minimum. A replica learns of the others' agents a minute late.
-	MinDisconnectAfter = presence.Grace
+	// DefaultOutageAfter is the default of Config.OutageAfter.
+	DefaultOutageAfter = 5 * time.Minute
+	// MinOutageAfter is the minimum of Config.OutageAfter. A replica learns of the others' agents a minute late.
+	MinOutageAfter = api.NodeSilence
 )
 
 // flushContacts saves when machines were last seen and which nodes are connected.
@@ -127,12 +123,12 @@ func (s *Service) flushContacts(ctx context.Context) error {
 	return s.SaveLinks(ctx)
 }
 
-// emitOutages emits the events for nodes that have disconnected or returned. After a start of
-// the control plane, agents get presence.Grace to reconnect, which is longer than their backoff.
+// emitOutages emits the events for outages that have begun or ended. After a start of
+// the control plane, agents get api.NodeSilence to reconnect, which is longer than their backoff.
 func (s *Service) emitOutages(ctx context.Context, now time.Time) error {
 	return s.History.UnlessRecovering(ctx, func(ctx context.Context) error {
-		threshold := s.disconnectAfter
-		if now.Sub(s.History.ServingSince()) < presence.Grace {
+		threshold := s.outageAfter
+		if now.Sub(s.History.ServingSince()) < api.NodeSilence {
 			threshold = 0
 		}
 		_, err := s.EmitOutages(ctx, now, threshold)

@@ -165,7 +165,7 @@ func (s *Service) MarkCommandsDelivered(ctx context.Context, now time.Time, by a
 }
 
 func markDelivered(t *store.Tx, nodeID, bootID string, command api.CommandKind) error {
-	marked, err := t.Exec(markCommandsDeliveredQuery, nodeID, db.Micros(t.Now), bootID, string(command))
+	marked, err := t.Exec(markCommandsDeliveredQuery, nodeID, t.Now, bootID, string(command))
 	if err != nil {
 		return err
 	}
@@ -256,16 +256,16 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 			if !r.isComplete(bootID) {
 				continue
 			}
-			if _, err := t.Exec(store.DeleteCommandQuery, by.NodeID, string(r.kind)); err != nil {
+			if _, err := t.Exec(store.DeleteCommandQuery, by.NodeID, string(r.Kind)); err != nil {
 				return err
 			}
-			if t.Cause, err = store.FindCommandCause(t, by.NodeID, r.kind); err != nil {
+			if t.Cause, err = store.FindCommandCause(t, by.NodeID, r.Kind); err != nil {
 				return err
 			}
-			if _, err := t.Audit("rebooted", store.NodeSubject(by.NodeID), db.Detail{"verb": r.kind}); err != nil {
+			if _, err := t.Audit("rebooted", store.NodeSubject(by.NodeID), db.Detail{"verb": r.Kind}); err != nil {
 				return err
 			}
-			if r.kind == api.CommandReboot {
+			if r.Kind == api.CommandReboot {
 				if err := t.MarkRestarted(by.NodeID); err != nil {
 					return err
 				}
@@ -274,7 +274,7 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 			if err := t.UpdateOne(countRebootQuery, by.NodeID); err != nil {
 				return err
 			}
-			if err := planning.EndRebootDrain(t, m, r.policy); err != nil {
+			if err := planning.EndRebootDrain(t, m, r.Policy); err != nil {
 				return err
 			}
 		}
@@ -284,21 +284,18 @@ func (s *Service) RecordReboot(ctx context.Context, now time.Time, by api.Caller
 
 // deliveredReboot is a reboot command that has been delivered.
 type deliveredReboot struct {
-	kind   api.CommandKind
-	bootID string // boot ID at delivery
-	policy api.NodePolicy
+	Kind   api.CommandKind
+	BootID string // boot ID at delivery
+	Policy api.NodePolicy
 }
 
 // isComplete reports whether the machine has rebooted since the delivery.
 func (r deliveredReboot) isComplete(bootID string) bool {
-	return r.bootID != "" && bootID != "" && r.bootID != bootID
+	return r.BootID != "" && bootID != "" && r.BootID != bootID
 }
 
 func findReboots(from db.Querier, nodeID string) ([]deliveredReboot, error) {
-	return db.Collect(from, deliveredRebootsQuery, []any{nodeID}, func(scan func(...any) error) (r deliveredReboot, err error) {
-		err = scan(&r.kind, &r.bootID, &r.policy)
-		return r, err
-	})
+	return db.Select[deliveredReboot](from, deliveredRebootsQuery, nodeID)
 }
 
 // HasRebooted reports whether a node's machine has rebooted since it received a reboot
@@ -312,6 +309,9 @@ func (s *Service) HasRebooted(ctx context.Context, nodeID, bootID string) (reboo
 	return rebooted, err
 }
 
+// LinkKey issues a pending agent key to a node that has a rekey command. The current
+// key is revoked when a certificate is signed for the new one. Until then, each call
+// replaces the pending key.
 func (op Operations) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 	if err := op.LimitReports(op.by); err != nil {
 		return k, err
@@ -319,37 +319,29 @@ func (op Operations) LinkKey(ctx context.Context) (k api.LinkKey, err error) {
 	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return k, err
 	}
-	k.APIKey, err = op.IssuePendingKey(ctx, op.Now(), op.by)
-	return k, err
-}
-
-// IssuePendingKey issues a pending agent key to a node that has a rekey command. The current
-// key is revoked when a certificate is signed for the new one. Until then, each call
-// replaces the pending key.
-func (s *Service) IssuePendingKey(ctx context.Context, now time.Time, by api.Caller) (secret string, err error) {
-	err = s.Write(ctx, "creating a node's next key", now, by, func(t *store.Tx) error {
-		o, err := store.FindCommand(t, by.NodeID, api.CommandRekey)
+	err = op.Write(ctx, "creating a node's next key", op.Now(), op.by, func(t *store.Tx) error {
+		o, err := store.FindCommand(t, op.by.NodeID, api.CommandRekey)
 		if err != nil {
 			return err
 		}
 		if o == nil {
-			return api.Problemf(api.CodeConflict, "no rekey was requested for node %s (muster machine credential rekey)", by.NodeID)
+			return api.Problemf(api.CodeConflict, "no rekey was requested for node %s (muster machine credential rekey)", op.by.NodeID)
 		}
-		id, err := s.NewID()
+		id, err := op.NewID()
 		if err != nil {
 			return err
 		}
 		var hash []byte
-		if secret, hash, err = s.NewSecret(store.KeyPrefix, id); err != nil {
+		if k.APIKey, hash, err = op.NewSecret(store.KeyPrefix, id); err != nil {
 			return err
 		}
-		if err := t.UpdateOne(setPendingKeyQuery, by.NodeID, id, hash, by.KeyID); err != nil {
+		if err := t.UpdateOne(setPendingKeyQuery, op.by.NodeID, id, hash, op.by.KeyID); err != nil {
 			return err
 		}
-		_, err = t.Audit("next_key", store.NodeSubject(by.NodeID), db.Detail{"api_key": id, "replaces": by.KeyID})
+		_, err = t.Audit("next_key", store.NodeSubject(op.by.NodeID), db.Detail{"api_key": id, "replaces": op.by.KeyID})
 		return err
 	})
-	return secret, err
+	return k, err
 }
 
 // ActivatePendingKey makes the caller's pending key its machine's agent key. The old key, and
@@ -367,7 +359,7 @@ func (s *Service) ActivatePendingKey(ctx context.Context, now time.Time, by api.
 		if _, err := t.Exec(store.DeleteAgentKeyQuery, n.UUID); err != nil {
 			return err
 		}
-		if _, err := t.Exec(auth.InsertKeyQuery, by.KeyID, string(api.ScopeAgent), n.Hash, "", n.UUID, db.Micros(t.Now), "node:"+n.NodeID, nil); err != nil {
+		if _, err := t.Exec(auth.InsertKeyQuery, by.KeyID, string(api.ScopeAgent), n.Hash, "", n.UUID, t.Now, "node:"+n.NodeID, nil); err != nil {
 			return err
 		}
 		if _, err := t.Exec(store.DeleteCommandQuery, n.NodeID, string(api.CommandRekey)); err != nil {

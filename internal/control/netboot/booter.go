@@ -68,7 +68,7 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		if f.Prefetch, err = images.FindRolloutImages(r); err != nil {
 			return err
 		}
-		err = r.Each(busBurnInsQuery, nil, func(scan func(...any) error) error {
+		err = r.Each(busBurnInsQuery, nil, func(scan db.Scan) error {
 			var b api.BusBurnIn
 			var booter string
 			err := scan(&b.ID, &b.Seconds, &b.Session, &booter)
@@ -80,10 +80,10 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		if err != nil {
 			return err
 		}
-		return r.Each(runningInstallsQuery, nil, func(scan func(...any) error) error {
+		return r.Each(runningInstallsQuery, nil, func(scan db.Scan) error {
 			var i api.Install
 			var bundle, booter string
-			var deadline *int64
+			var deadline *time.Time
 			err := scan(&i.ServerUUID, &i.Attempt, &i.Session, &bundle, &deadline, &i.OperationID, &i.CloudImage.Name, &i.CloudImage.Digest, &booter)
 			if err != nil {
 				return err
@@ -92,8 +92,8 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 				return nil
 			}
 			i.Taken = bundle == "taken"
-			if at := db.FromNullableMicros(deadline); at != nil {
-				i.Deadline = *at
+			if deadline != nil {
+				i.Deadline = *deadline
 			}
 			f.Installs = append(f.Installs, i)
 			return nil
@@ -102,16 +102,12 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 	return f, err
 }
 
-func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error {
-	b.ClockSkewSeconds, b.Time = int64(api.ClockSkew(b.Time, op.Now())/time.Second), time.Time{}
-	return op.SaveBooterStatus(ctx, op.Now(), op.by, b)
-}
-
-// SaveBooterStatus stores a booter's latest status. The status itself is not audited and
+// ReportBooter stores a booter's latest status. The status itself is not audited and
 // does not advance the change feed. A newly detected DHCP server and the end of a
 // machine's boot bus session are audited.
-func (s *Service) SaveBooterStatus(ctx context.Context, now time.Time, by api.Caller, b api.BooterStatus) error {
-	return s.Write(ctx, "saving a booter's status", now, by, func(t *store.Tx) error {
+func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error {
+	b.ClockSkewSeconds, b.Time = int64(api.ClockSkew(b.Time, op.Now())/time.Second), time.Time{}
+	return op.Write(ctx, "saving a booter's status", op.Now(), op.by, func(t *store.Tx) error {
 		t.AllowOverAuditBudget() // its entries are notices, or end a session whose announcement was counted
 		if err := reconcileBusSessions(t, b); err != nil {
 			return err
@@ -128,7 +124,7 @@ func (s *Service) SaveBooterStatus(ctx context.Context, now time.Time, by api.Ca
 		if len(document) > maxStatusBytes {
 			return api.Invalid("body", "a booter's status may take at most %d KiB, and this one takes %d", maxStatusBytes>>10, len(document)>>10)
 		}
-		return t.UpdateOne(setStatusQuery, b.Booter, string(document), strings.Join(b.Addresses(), " "), db.Micros(t.Now))
+		return t.UpdateOne(setStatusQuery, b.Booter, string(document), strings.Join(b.Addresses(), " "), t.Now)
 	})
 }
 

@@ -16,58 +16,18 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// ReportSightings validates and records the network boot requests (sightings) that a
-// booter saw. One invalid sighting rejects the whole batch, with an error that names
-// the field.
+// ReportSightings records the boot requests that a booter saw, applies the boot policy, and
+// returns the resulting boot records. One invalid sighting rejects the whole batch.
 func (op Operations) ReportSightings(ctx context.Context, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
-	for i, v := range seen {
-		at := fmt.Sprintf("sightings[%d]", i)
-		if _, err := api.ParseMAC(v.MAC); err != nil {
-			return nil, api.Invalid(at+".mac", "%v", err)
-		}
-		for field, text := range map[string]string{"interface": v.Interface, "giaddr": v.Giaddr, "circuit_id": v.CircuitID, "class": v.Class} {
-			if err := core.CheckText(at+"."+field, text); err != nil {
-				return nil, err
-			}
-		}
-		if v.Arch < 0 || v.Arch > 0xffff {
-			return nil, api.Invalid(at+".arch", "%d is not a valid value of DHCP option 93", v.Arch)
-		}
-	}
-	rs, err := op.RecordSightings(ctx, op.Now(), op.by, booter, seen)
+	canonical, err := parseSightings(seen)
 	if err != nil {
 		return nil, err
 	}
-	return rs, op.markPasswords(ctx, rs)
-}
-
-// RecordSightings records the boot requests that a booter saw, applies the boot policy, and
-// returns the resulting boot records. One invalid sighting rejects the whole call,
-// since booters validate before they report.
-func (s *Service) RecordSightings(ctx context.Context, now time.Time, by api.Caller, booter string, seen []api.Sighting) ([]api.BootRecord, error) {
 	if err := store.ValidateLines("booter", booter); err != nil {
 		return nil, err
 	}
-	canonical := make([]api.Sighting, len(seen))
-	for i, v := range seen {
-		mac, err := api.ParseMAC(v.MAC)
-		if err != nil {
-			return nil, api.Invalid("mac", "%v", err)
-		}
-		v.MAC = mac
-		v.ServiceTag = strings.TrimSpace(v.ServiceTag)
-		if len(v.ServiceTag) > 64 || !api.Printable(v.ServiceTag) {
-			v.ServiceTag = "" // firmware data is untrusted; ignore an invalid tag
-		}
-		if id, err := api.ParseUUID(v.UUID); err == nil {
-			v.UUID = id
-		} else {
-			v.UUID = ""
-		}
-		canonical[i] = v
-	}
 	var found []api.BootRecord
-	err := s.Write(ctx, "recording sightings", now, by, func(t *store.Tx) error {
+	err = op.Write(ctx, "recording sightings", op.Now(), op.by, func(t *store.Tx) error {
 		found = found[:0]
 		policy, err := store.FindBootPolicy(t)
 		if err != nil {
@@ -90,7 +50,42 @@ func (s *Service) RecordSightings(ctx context.Context, now time.Time, by api.Cal
 		}
 		return nil
 	})
-	return found, err
+	if err != nil {
+		return nil, err
+	}
+	return found, op.markPasswords(ctx, found)
+}
+
+// parseSightings validates sightings and returns them in canonical form. Its error names the invalid field.
+func parseSightings(seen []api.Sighting) ([]api.Sighting, error) {
+	canonical := make([]api.Sighting, len(seen))
+	for i, v := range seen {
+		at := fmt.Sprintf("sightings[%d]", i)
+		mac, err := api.ParseMAC(v.MAC)
+		if err != nil {
+			return nil, api.Invalid(at+".mac", "%v", err)
+		}
+		for field, text := range map[string]string{"interface": v.Interface, "giaddr": v.Giaddr, "circuit_id": v.CircuitID, "class": v.Class} {
+			if err := core.CheckText(at+"."+field, text); err != nil {
+				return nil, err
+			}
+		}
+		if v.Arch < 0 || v.Arch > 0xffff {
+			return nil, api.Invalid(at+".arch", "%d is not a valid value of DHCP option 93", v.Arch)
+		}
+		v.MAC = mac
+		v.ServiceTag = strings.TrimSpace(v.ServiceTag)
+		if len(v.ServiceTag) > 64 || !api.Printable(v.ServiceTag) {
+			v.ServiceTag = "" // firmware data is untrusted; ignore an invalid tag
+		}
+		if id, err := api.ParseUUID(v.UUID); err == nil {
+			v.UUID = id
+		} else {
+			v.UUID = ""
+		}
+		canonical[i] = v
+	}
+	return canonical, nil
 }
 
 // admission applies the boot policy to newly seen NICs within one transaction.
@@ -160,7 +155,7 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	changed := tagged || identified || r.Network != network
 	if e == "" && !isNew && !changed {
 		// Only the last-seen data changed, so write no audit entry.
-		_, err := a.Tx.Exec(touchRecordQuery, r.MAC, db.Micros(at), r.Arch, r.SeenUUID)
+		_, err := a.Tx.Exec(touchRecordQuery, r.MAC, at, r.Arch, r.SeenUUID)
 		return r, err
 	}
 	if e == "" {
@@ -207,6 +202,7 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 		}
 		f.AddressFree = free.IsValid()
 	}
+	var cause api.NoteCause
 	note := ""
 	second := lifecycle.StartProbe
 	if r.ProbeSince != nil {
@@ -221,8 +217,9 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 		var rejection *lifecycle.Refusal
 		if errors.As(err, &rejection) {
 			if e == lifecycle.Admit {
-				if note = rejection.Reason(); quotaReason != "" && f.AutoEnroll && (f.OnAllowlist || f.TagWanted) {
-					note = quotaReason
+				cause, note = rejection.NoteCause(), rejection.Reason()
+				if quotaReason != "" && f.AutoEnroll && (f.OnAllowlist || f.TagWanted) {
+					cause, note = "", quotaReason
 				}
 			}
 			continue
@@ -233,17 +230,20 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 		if next == old {
 			return "", nil
 		}
-		a.applyTransition(r, e, next, net, free, note)
+		a.applyTransition(r, e, next, net, free)
+		if e == lifecycle.Dismiss {
+			r.SetNote(cause, note)
+		}
 		return e, nil
 	}
 	if r.Note == note {
 		return "", nil
 	}
-	r.Note = note
+	r.SetNote(cause, note)
 	return lifecycle.Sight, nil
 }
 
-func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr, note string) {
+func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr) {
 	hadAddress := r.Address
 	r.ApplyState(next, "", nil)
 	if next.Address == lifecycle.AddressReserved && hadAddress == "" {
@@ -259,15 +259,13 @@ func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifec
 			delete(a.reserved, old)
 		}
 	}
-	r.Note = ""
+	r.ClearNote()
 	if r.AwaitsUUID {
-		r.Note = awaitsUUIDNote
+		r.SetNote("", awaitsUUIDNote)
 	}
-	switch e {
-	case lifecycle.StartProbe:
-		r.ProbeSince, r.Note = &a.Tx.Now, "waiting for its first boot to report its service tag"
-	case lifecycle.Dismiss:
-		r.Note = note
+	if e == lifecycle.StartProbe {
+		r.ProbeSince = &a.Tx.Now
+		r.SetNote("", "waiting for its first boot to report its service tag")
 	}
 	r.Probe = r.ProbeSince != nil
 }
@@ -311,13 +309,14 @@ func (a *admission) assignUniqueUUID(r *store.BootRecord, v api.Sighting) (chang
 	if assigned == "" && (v.Script || v.ServiceTag != "") {
 		assigned, _ = a.Shared.DeriveUUID(v.ServiceTag, r.MAC)
 		if assigned == "" {
-			r.Note = fmt.Sprintf("its UUID is shared by many boards (%s), and neither its serial number nor its MAC address is unique; run muster boot set %s --uuid UUID", row.Vendor, r.MAC)
+			r.SetNote("", fmt.Sprintf("its UUID is shared by many boards (%s), and neither its serial number nor its MAC address is unique; run muster boot set %s --uuid UUID", row.Vendor, r.MAC))
 		}
 	}
 	if assigned != "" {
-		r.AssignedUUID, r.AwaitsUUID, r.Note = assigned, false, ""
+		r.AssignedUUID, r.AwaitsUUID = assigned, false
+		r.ClearNote()
 	} else if r.State == api.Enrolling && r.Note == "" {
-		r.Note = awaitsUUIDNote
+		r.SetNote("", awaitsUUIDNote)
 	}
 	return prev != r.AwaitsUUID || note != r.Note || assigned != "", nil
 }
@@ -334,15 +333,11 @@ func (a *admission) machineForNIC(mac string) (uuid string, err error) {
 // macOwner returns the UUID of the only registered machine that has a NIC, or "" if
 // none or several do.
 func macOwner(from db.Querier, mac string) (uuid string, err error) {
-	n := 0
-	err = from.Each(store.EvidenceHoldersQuery, []any{"mac", mac}, func(scan func(...any) error) error {
-		n++
-		return scan(&uuid)
-	})
-	if n != 1 {
-		uuid = ""
+	holders, err := db.Select[string](from, store.EvidenceHoldersQuery, "mac", mac)
+	if len(holders) != 1 {
+		return "", err
 	}
-	return uuid, err
+	return holders[0], err
 }
 
 func describeProvenance(booter string, v api.Sighting) string {

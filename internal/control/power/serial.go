@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"muster.internal/api"
+	"muster.internal/internal/control/core"
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/clock"
@@ -93,7 +94,7 @@ func (s *Service) OpenSerialSession(ctx context.Context, now time.Time, by api.C
 
 // Reserve stores the session for the transaction's caller, and audits that with the given detail.
 func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, detail db.Detail) (err error) {
-	if _, err := t.Exec(expireSerialQuery, db.Micros(t.Now), db.Micros(clock.Horizon(t.Now, serialLease))); err != nil {
+	if _, err := t.Exec(expireSerialQuery, t.Now, clock.Horizon(t.Now, serialLease)); err != nil {
 		return err
 	}
 	var other, holder string
@@ -116,7 +117,7 @@ func (session *SerialSession) Reserve(t *store.Tx, r api.SerialConsoleRequest, d
 	if open >= maxSerialSessions {
 		return api.Problemf(api.CodeConflict, "cannot open the serial console of %s: %d serial consoles are open, which is the limit; close one", session.Title, open)
 	}
-	if _, err := t.Exec(addSerialQuery, session.ID, session.Target, t.Caller.String(), t.Caller.TokenID, db.Micros(t.Now.Add(serialLease))); err != nil {
+	if _, err := t.Exec(addSerialQuery, session.ID, session.Target, t.Caller.String(), t.Caller.TokenID, t.Now.Add(serialLease)); err != nil {
 		return err
 	}
 	_, err = t.Audit(ActionOpenSerialConsole, session.Subject, detail)
@@ -142,25 +143,29 @@ func (s *Service) CloseSerialSession(ctx context.Context, by api.Caller, session
 	}
 }
 
-// PutSerialInput queues input for the replica that serves a session.
-func (s *Service) PutSerialInput(ctx context.Context, now time.Time, by api.Caller, id string, in api.SerialInput) error {
+// SendSerialInput queues input for the replica that serves a session.
+func (op Operations) SendSerialInput(ctx context.Context, id string, in api.SerialInput) error {
+	if err := core.CheckText("id", id); err != nil {
+		return err
+	}
+	defer op.Watcher.Wake(serialSubject(id))
 	if len(in.Data) == 0 || len(in.Data) > api.MaxSerialInput || in.Offset < 0 {
 		return api.Invalid("data", "must have 1 to %d bytes, at an offset that is not negative", api.MaxSerialInput)
 	}
-	return s.Write(ctx, "saving serial console input", now, by, func(t *store.Tx) error {
+	return op.Write(ctx, "saving serial console input", op.Now(), op.by, func(t *store.Tx) error {
 		t.LastSeenOnly = true
 		row, err := findSerialRow(t, id)
 		switch {
 		case err != nil:
 			return err
-		case row.openedBy != by.String() || row.tokenID != by.TokenID:
+		case row.openedBy != op.by.String() || row.tokenID != op.by.TokenID:
 			return api.Problemf(api.CodeForbidden, "cannot type into the serial console session: another login opened it")
 		case in.Offset <= row.received-int64(len(in.Data)):
 			return nil // a repeated request
 		case in.Offset != row.received:
 			return api.Problemf(api.CodeConflict, "cannot type at offset %d: the serial console session has received %d bytes", in.Offset, row.received)
 		}
-		waiting, err := s.openSerialInput(id, row)
+		waiting, err := op.openSerialInput(id, row)
 		if err != nil {
 			return err
 		}
@@ -246,7 +251,7 @@ func (s *Service) KeepSerialSession(id string) func(context.Context) error {
 		renewed = now
 		return s.Write(ctx, "renewing a serial console session", now, api.SystemCaller, func(t *store.Tx) error {
 			t.LastSeenOnly = true
-			_, err := t.Exec(extendSerialQuery, id, db.Micros(now.Add(serialLease)))
+			_, err := t.Exec(extendSerialQuery, id, now.Add(serialLease))
 			return err
 		})
 	}

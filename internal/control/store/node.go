@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -40,27 +39,21 @@ WHERE node_id = $1 AND policy = $6 AND state = $7`)
 )
 
 // ScanNode reads a row of NodeColumns.
-func ScanNode(scan func(...any) error) (api.Node, error) {
+func ScanNode(scan db.Scan) (api.Node, error) {
 	var n api.Node
 	var fence api.Fence
-	var created, expunged int64
-	var seen, fenced *int64
-	var labels, reservoir, lost string
-	if err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason, &created, &seen, &labels, &reservoir,
-		&lost, &fence.Evidence, &expunged, &fenced, &fence.By, &fence.Reason, &n.Serial, &n.Held); err != nil {
-		return n, err
+	var lost string
+	err := scan(&n.ID, &n.ServerUUID, &n.Hostname, &n.Policy, &n.State, &n.KeepBootRecords, &n.ForceReason,
+		&n.CreatedAt, &n.LastSeen, db.JSON(&n.Labels), db.JSON(&n.Reservoir), &lost,
+		&fence.Evidence, &fence.Since, &fence.At, &fence.By, &fence.Reason, &n.Serial, &n.Held)
+	if err != nil {
+		return n, fmt.Errorf("node %s: %w", n.ID, err)
 	}
 	if fence.Evidence != "" {
-		fence.Since, fence.At = db.FromMicros(expunged), db.FromNullableMicros(fenced)
 		n.Fence = new(fence)
 	}
 	n.LostLabels = slices.Collect(strings.FieldsSeq(lost))
 	n.KeepBootRecords = n.KeepBootRecords && n.Policy == api.PolicyGracefulRemove
-	n.CreatedAt, n.LastSeen = db.FromMicros(created), db.FromNullableMicros(seen)
-	err := errors.Join(json.Unmarshal([]byte(labels), &n.Labels), json.Unmarshal([]byte(reservoir), &n.Reservoir))
-	if err != nil {
-		return n, fmt.Errorf("node %s: %w", n.ID, err)
-	}
 	return n, nil
 }
 
@@ -74,7 +67,7 @@ func FindNode(from db.Querier, uuid string) (n api.Node, err error) {
 		}
 		return 1
 	}
-	err = from.Each(nodesByMachineQuery, []any{uuid}, func(scan func(...any) error) error {
+	err = from.Each(nodesByMachineQuery, []any{uuid}, func(scan db.Scan) error {
 		next, err := ScanNode(scan)
 		if n.ID == "" || cmp.Or(cmp.Compare(live(next), live(n)), next.CreatedAt.Compare(n.CreatedAt), cmp.Compare(next.ID, n.ID)) > 0 {
 			n = next
@@ -125,7 +118,7 @@ func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 	}
 	*n = api.Node{ID: id, ServerUUID: m.Registration.ServerUUID, Hostname: m.Registration.Hostname, Policy: next.NodePolicy, State: next.NodeState, CreatedAt: t.Now, LastSeen: &t.Now}
 	m.Registration.NodeID = id
-	if _, err = t.Exec(addNodeQuery, id, n.ServerUUID, n.Hostname, string(n.Policy), string(n.State), db.Micros(t.Now), db.Micros(t.Now), seq); err != nil {
+	if _, err = t.Exec(addNodeQuery, id, n.ServerUUID, n.Hostname, string(n.Policy), string(n.State), t.Now, t.Now, seq); err != nil {
 		return err
 	}
 	t.newNodes = append(t.newNodes, *n)
@@ -152,13 +145,8 @@ func (t *Tx) LoadMachineByNode(nodeID string) (*Machine, error) {
 }
 
 // FindNodeByID returns a node, or a not-found error.
-func FindNodeByID(from db.Querier, nodeID string) (n api.Node, err error) {
-	found := false
-	err = from.Each(NodeByIDQuery, []any{nodeID}, func(scan func(...any) error) error {
-		found = true
-		n, err = ScanNode(scan)
-		return err
-	})
+func FindNodeByID(from db.Querier, nodeID string) (api.Node, error) {
+	n, found, err := db.CollectOne(from, NodeByIDQuery, []any{nodeID}, ScanNode)
 	if err == nil && !found {
 		err = api.Problemf(api.CodeNotFound, "there is no node %.64q", nodeID)
 	}
@@ -257,11 +245,6 @@ func SwappedUUID(column string) string {
 		parts = append(parts, fmt.Sprintf("substr(%s, %d, %d)", column, p[0], p[1]))
 	}
 	return strings.Join(parts, " || ")
-}
-
-// WithColumns returns a scan function that also reads the columns in front of a row into dest.
-func WithColumns(scan func(...any) error, dest ...any) func(...any) error {
-	return func(rest ...any) error { return scan(append(dest, rest...)...) }
 }
 
 // FindLiveNodes returns the nodes that are not decommissioned, sorted by ID.

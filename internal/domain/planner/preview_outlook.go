@@ -89,7 +89,7 @@ func (c *change) findUnfinished(impacts []api.Impact) unfinished {
 
 // awaitsAgent reports whether the change stops or removes pl, and its agent has not confirmed that in the end.
 func (c *change) awaitsAgent(pl *api.BlueprintPlacement) bool {
-	if pl.Ready {
+	if pl.StopConfirmed() {
 		return false
 	}
 	if c.Request == api.RequestStop && c.placements[pl.ID] {
@@ -131,7 +131,7 @@ func (c *change) findFirstTurn() {
 			if n == nil || drained != (n.in.Policy == api.PolicyQuiesce) {
 				continue
 			}
-			if b.deferReason(n) == "" && b.fleetBudgetBlocker(n) == "" {
+			if b.deferral(n) == "" && b.fleetBudgetBlocker(n) == "" {
 				c.Nodes = slices.Concat(c.Nodes[i:i+1], c.Nodes[:i], c.Nodes[i+1:])
 				return
 			}

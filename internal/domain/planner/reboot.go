@@ -130,15 +130,40 @@ type reboot struct {
 	probes   int    // waiting nodes that were asked to confirm that they are alive
 }
 
+// A turn holds what differs between a turn that only reboots a node and one that installs its updates.
+type turn struct {
+	verb             string         // as in "cannot reboot yet"
+	change           string         // as in "healthy after its reboot"
+	mayReboot        bool           // it can end in a reboot
+	unprepared       bool           // the node has yet to select its updates
+	firstInstruction api.PatchStage // given when the turn begins, or ""
+	follow           func(*reboot, *api.RolloutNode, *node)
+}
+
+// turnOf returns the kind of a node's turn. A patch only reboots a node whose updates come with an image.
+func (b *reboot) turnOf(entry *api.RolloutNode) turn {
+	if !b.r.Patches(*entry) {
+		return turn{verb: "reboot", change: "its reboot", mayReboot: true, follow: (*reboot).followReboot}
+	}
+	return turn{verb: "be patched", change: "its updates", mayReboot: !b.r.Patch.NoReboot,
+		unprepared: entry.Patch.Sources == "", firstInstruction: api.PatchInstall, follow: (*reboot).followPatch}
+}
+
 func (b *reboot) setStep(entry *api.RolloutNode, step api.RebootStep, reason string) {
 	if !keepsInstruction(entry.Step, step) {
 		entry.Patch.Stage = ""
 	}
 	entry.Step, entry.StepAt, entry.Reason, entry.HealthyAt = step, b.in.CreatedAt, reason, time.Time{}
-	entry.Difference, entry.LastStart = nil, 0
+	entry.Deferral, entry.Difference, entry.LastStart = "", nil, 0
 	b.r.ProgressAt, b.rolloutsChanged = b.in.CreatedAt, true
 	b.reportDone(subject{node: entry.ID}, "node %s is %s in %s%s", entry.Title, step, describeRollout(b.r), reasonSuffix(reason))
 	b.transition(b.r, lifecycle.AdvanceRollout, "")
+}
+
+// deferNode takes a node back to the pending ones, where the rollout passes over it.
+func (b *reboot) deferNode(entry *api.RolloutNode, d api.Deferral) {
+	b.setStep(entry, api.RebootPending, d.Describe())
+	entry.Deferral = d
 }
 
 func (b *reboot) wait(entry *api.RolloutNode, format string, args ...any) {
@@ -149,7 +174,7 @@ func (b *reboot) wait(entry *api.RolloutNode, format string, args ...any) {
 
 func (b *reboot) fail(entry *api.RolloutNode, format string, args ...any) {
 	b.setStep(entry, api.RebootFailed, fmt.Sprintf(format, args...))
-	entry.Repair = !b.isUnprepared(entry) // a failed download has disturbed nothing
+	entry.Repair = !b.turnOf(entry).unprepared // a failed download has disturbed nothing
 	if b.r.Forced {
 		return
 	}
@@ -187,12 +212,12 @@ func (b *reboot) recordProgress() {
 		switch entry := &r.Nodes[i]; {
 		case entry.Step == api.RebootDone || entry.Step == api.RebootUnchanged:
 			r.Started, r.Verified = r.Started+1, r.Verified+1
-		case entry.Step == api.RebootPending && entry.Reason != "":
+		case entry.Deferral != "":
 			r.Deferred = append(r.Deferred, entry.ID)
 			b.obstacle = cmp.Or(b.obstacle, "node "+entry.Title+" is deferred: "+entry.Reason)
 		case entry.Step == api.RebootPending || entry.Step == api.RebootPreparing || entry.Step == api.RebootDraining:
 			left++
-		case entry.Step == api.RebootFailed && b.isUnprepared(entry) && !r.Forced:
+		case entry.Step == api.RebootFailed && b.turnOf(entry).unprepared && !r.Forced:
 			left++
 		case entry.Step != api.RebootSkipped:
 			r.Started++
@@ -214,7 +239,7 @@ func (b *reboot) recordProgress() {
 	case r.State == api.RolloutProgressing && !hasDeadline && b.stallReason(timeout) != "":
 		b.transition(r, lifecycle.StallRollout, b.stallReason(timeout)+": "+b.obstacle)
 	case r.State == api.RolloutHalted:
-		var about subject
+		about := subject{rollout: r.ID, reason: api.PlanRolloutHalted}
 		if i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed }); i >= 0 {
 			about.node = r.Nodes[i].ID
 		}

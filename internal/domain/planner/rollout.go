@@ -82,10 +82,16 @@ func (k *moduleState) isCatchingUp() bool {
 
 func (k *moduleState) isForced() bool { return k.isRollingOut() && k.rollout.Forced }
 
-// holdReason returns why the module's rollout may change nothing now, or "".
+// isOnHold reports whether the state of the module's rollout allows no change now.
+func (k *moduleState) isOnHold() bool {
+	r := k.rollout
+	return r != nil && !r.State.Running() && r.State != api.RolloutCompleted
+}
+
+// holdReason names the state that keeps the module's rollout on hold, or returns "" if it is not on hold.
 func (k *moduleState) holdReason() string {
-	if r := k.rollout; r != nil && !r.State.Running() && r.State != api.RolloutCompleted {
-		return "its rollout is " + strings.ReplaceAll(string(r.State), "_", " ")
+	if k.isOnHold() {
+		return "its rollout is " + strings.ReplaceAll(string(k.rollout.State), "_", " ")
 	}
 	return ""
 }
@@ -109,7 +115,7 @@ func (p *plan) beginRollouts() {
 			p.startRollout(k)
 		}
 		k.progress = p.measureProgress(k)
-		if k.progress.mixed && k.holdReason() == "" && !p.invalid.modules[k.name] && p.adoptVersion(k) {
+		if k.progress.mixed && !k.isOnHold() && !p.invalid.modules[k.name] && p.adoptVersion(k) {
 			k.progress = p.measureProgress(k)
 		}
 		if k.isRollingOut() {
@@ -140,7 +146,15 @@ func (p *plan) desiredRevision(m *module.Module) api.Revision {
 
 func (p *plan) needsRollout(k *moduleState) bool {
 	if last := k.rollout; last != nil {
-		return !last.To.Equal(k.target) || last.State == api.RolloutRolledBack
+		if !last.To.Equal(k.target) {
+			return true
+		}
+		if last.State != api.RolloutRolledBack {
+			return false
+		}
+		// Storing a rollback makes the earlier version the desired one. Until then the failed version
+		// only seems to be desired again.
+		return last.From.Version == last.To.Version || p.isStored(last.ProgressAt)
 	}
 	// A removed module that returns to its placements needs one only to update them.
 	live := false
@@ -359,9 +373,9 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 		switch v := pl.Unverified; {
 		case n.keepsStopped(pl):
 			c.stopped++
-		case updated && v == nil && !pl.Suspended:
+		case updated && v == nil && !pl.IsSuspended():
 			c.updated, c.verified = c.updated+1, c.verified+1
-		case updated && !pl.Suspended && !v.StartedAt.IsZero() && !n.isFrozen():
+		case updated && !pl.IsSuspended() && !v.StartedAt.IsZero() && !n.isFrozen():
 			c.updated++
 			// After the rollout, only a placement that muster took down holds up the rest.
 			if rollingOut || v.Restarted && n.isReachable() {
@@ -379,10 +393,10 @@ func (p *plan) measureProgress(k *moduleState) (c progress) {
 			if rollingOut && n.in.Disconnected {
 				c.lost++
 			}
-		case updated && pl.Suspended && p.deferReason(n, pl) == "":
+		case updated && pl.IsSuspended() && p.deferReason(n, pl) == "":
 			c.outdated++
 		case updated || p.deferReason(n, pl) != "":
-			if c.deferred = append(c.deferred, n.now.ID); updated && pl.Suspended && pl.AsOf > 0 && !pl.Ready && n.isReachable() {
+			if c.deferred = append(c.deferred, n.now.ID); updated && pl.IsStopping() && n.isReachable() {
 				c.stopping++
 			}
 		default:
@@ -424,7 +438,7 @@ func (p *plan) chooseStartRevision(k *moduleState) {
 	k.starts, k.startRevision = k.desired, k.target
 	// A module without placements may have none because its stable revision does not fit.
 	neverRan := k.rollout != nil && k.progress.total == 0 && k.rollout.Started == 0
-	if k.rollout == nil || k.holdReason() == "" && (k.canaryPassed() || neverRan) {
+	if k.rollout == nil || !k.isOnHold() && (k.canaryPassed() || neverRan) {
 		return
 	}
 	if old := p.defs[key{k.name, k.rollout.From.Version}]; old != nil && p.changesWorkload(k) {
@@ -469,7 +483,9 @@ func (p *plan) finishRollouts() {
 			if r.From.Version == 0 { // there is no version to return to
 				undo = "module rm"
 			}
-			p.reportRefusal(subject{module: k.name}, "%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s %[3]s\"", describeRollout(r), r.Reason, k.name, undo)
+			p.reportRefusal(subject{module: k.name, rollout: r.ID, reason: api.PlanRolloutHalted},
+				"%s is halted: %s; add a corrected version, or run \"muster rollout resume %s\" or \"muster %s %[3]s\"",
+				describeRollout(r), r.Reason, k.name, undo)
 		}
 	}
 }

@@ -78,15 +78,20 @@ func (n *node) taskObstacle(pl *api.BlueprintPlacement) string {
 		return "its node is disconnected"
 	case n.in.Held:
 		return heldReason
-	case pl.Suspended && n.in.Policy == api.PolicyQuiesce:
+	case pl.IsSuspended() && n.in.Policy == api.PolicyQuiesce:
 		return "it is stopped; start it with: muster machine uncordon " + n.now.ID
-	case pl.Suspended:
+	case pl.IsSuspended():
 		return "it is stopped"
 	}
 	return ""
 }
 
 const awaitingAgent = "waiting for its agent to run the command"
+
+// awaitsResult reports whether the node's agent can run a task, and has not reported on it yet.
+func (n *node) awaitsResult(pl *api.BlueprintPlacement, id resource.TaskID) bool {
+	return n.taskObstacle(pl) == "" && n.findResult(pl.ID, id) == nil
+}
 
 // taskState returns a task's latest result. If there is none that counts, it returns a failure
 // that gives the reason.
@@ -102,8 +107,7 @@ func (n *node) taskState(pl *api.BlueprintPlacement, id resource.TaskID) api.Tas
 
 // pollTask is like taskState, for a step that waits for the task.
 func (p *plan) pollTask(n *node, pl *api.BlueprintPlacement, id resource.TaskID) api.TaskResult {
-	r := n.taskState(pl, id)
-	if id.Request != 0 && r.Output == awaitingAgent {
+	if id.Request != 0 && n.awaitsResult(pl, id) {
 		if p.in.assumeVerified {
 			return api.TaskResult{OK: true}
 		}
@@ -113,7 +117,7 @@ func (p *plan) pollTask(n *node, pl *api.BlueprintPlacement, id resource.TaskID)
 			p.requestProbe(n)
 		}
 	}
-	return r
+	return n.taskState(pl, id)
 }
 
 // confirmAnswers returns "" if the node's agent has just confirmed its results, and otherwise asks it to.

@@ -68,7 +68,7 @@ func (f *Fleet) surveyUnavailableModules() map[string]*survey {
 		n := &f.Target.Nodes[i]
 		for k := range n.Placements {
 			if p := &n.Placements[k]; surveys[p.Module] != nil {
-				f.addToSurvey(surveys[p.Module], n, p, p.Paused || stoppedGuests[p.ID])
+				f.addToSurvey(surveys[p.Module], n, p, p.DeclaredStopped() || stoppedGuests[p.ID])
 			}
 		}
 	}
@@ -156,8 +156,8 @@ func (f *fleetFacts) findLosses(nodeID string) (down, others []string) {
 	return append(down, f.Nodes[nodeID].OwnGuests...), others
 }
 
-// checkLostNode lists a node that is out of contact, with what it took down.
-func (f *fleetFacts) checkLostNode(l *itemList, s *server, v *api.MachineView, node subject, command string) {
+// checkDisconnected lists a node that is out of contact, with what it took down.
+func (f *fleetFacts) checkDisconnected(l *itemList, s *server, v *api.MachineView, node subject, command string) {
 	down, others := f.findLosses(v.NodeID)
 	message := "disconnected since " + v.LastLinked.UTC().Format(time.DateTime) + " UTC"
 	switch {

@@ -22,7 +22,7 @@ func TestTargetStartsNoSecondCopy(t *testing.T) {
 		moved.Modules = first.Modules
 		WantErrorText(t, ErrorOf(s.Planning.AdvanceTarget(ctx, StartTime, Ada, moved, api.PlanReport{}, time.Time{})), "starts web-p2, which must not run twice")
 
-		moved.Nodes[0].Placements[0].Ready = true
+		moved.Nodes[0].Placements[0].RunState = api.RunGone
 		s.MustSetTarget(t, moved)
 	})
 }
@@ -70,7 +70,7 @@ func TestAcceptedNodeWaitsForTheOtherCopy(t *testing.T) {
 		}
 		for _, outcome := range []resource.Outcome{resource.OutcomeFailed, resource.OutcomeChanged} {
 			r := resource.Report{Generation: 8, Outcome: outcome, Lines: []resource.Line{{Ref: "service:web.service", Outcome: outcome}}}
-			check(s.Delivery.SaveReport(ctx, StartTime, api.Caller{NodeID: nodes[1]}, r))
+			check(s.At(StartTime, api.Caller{NodeID: nodes[1]}).LinkReport(ctx, r))
 			if held, want := isHeld(0), outcome == resource.OutcomeFailed; held != want {
 				t.Errorf("after its removal was reported as %s: held %v, want %v", outcome, held, want)
 			}

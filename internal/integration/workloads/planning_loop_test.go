@@ -11,7 +11,6 @@ import (
 	"muster.internal/internal/control"
 	. "muster.internal/internal/control/controltest"
 	"muster.internal/internal/control/planning"
-	"muster.internal/internal/control/presence"
 	"muster.internal/internal/control/status"
 )
 
@@ -77,7 +76,7 @@ func TestPlanSkipsIdleFleet(t *testing.T) {
 			}
 			poll.End()
 		}},
-		{"a node disconnects", func() { clock.Advance(2 * presence.Grace) }},
+		{"a node disconnects", func() { clock.Advance(2 * api.NodeSilence) }},
 	} {
 		step.do()
 		if !replanned() {
@@ -187,7 +186,7 @@ func TestStatusIsCachedWhileNothingChanges(t *testing.T) {
 	if s := f.Status(); s.Machines["expected"] != 1 || !s.AsOf.Equal(f.Now()) {
 		t.Errorf("after an import: %+v", s)
 	}
-	f.A.Planning.SetReportForTest(api.PlanReport{Refused: []api.PlanLine{{Text: "no room"}, {Text: planning.PlanningStopped + "earlier"}}})
+	f.A.Planning.SetReportForTest(api.PlanReport{Refused: []api.PlanLine{{Text: "no room"}, {Reason: api.PlanStopped}}})
 	if s := f.Status(); s.AttentionTotals["plan_refused"] != 1 {
 		t.Errorf("after a plan: %+v", s.Attention)
 	}
