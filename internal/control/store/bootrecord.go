@@ -123,6 +123,7 @@ func ScanBootRecord(scan db.Scan) (*BootRecord, error) {
 		&r.MAC, &r.Seq, &r.State, &r.Mode, &r.RescueUntil, &r.ServerUUID, &r.Network, &r.Address, db.JSON(&r.Networking),
 		&piName, &piDigest, db.JSON(&r.KernelArgs), &r.ProbeSince, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance,
 		&r.FirstSeen, &r.LastSeen, &r.Note, &r.AssignedUUID, &r.AwaitsUUID, &r.Origin, &r.Touched, &r.Erase, db.JSON(&r.Conflict),
+		&r.NoteCause,
 	)
 	if err != nil {
 		return nil, fmt.Errorf("boot record %s: %w", r.MAC, err)
