@@ -95,13 +95,13 @@ type ErasureContact struct {
 	CA     string   `json:"ca"` // PEM
 }
 
-// A MachineErasureReport is a message from a machine that has booted to erase its disks. It has
-// either Machine or Erasure.
+// A MachineErasureReport is a message from a machine that has booted to erase its disks. Either
+// Machine or Erasure is set.
 type MachineErasureReport struct {
 	NodeID string `json:"node_id" maxLength:"64"`
 	Key    string `json:"key" maxLength:"128"`
-	// Machine asks which erasures are left. The key allows nothing else until the control plane
-	// has recognized the machine.
+	// Machine describes the machine, and asks which erasures are left. The control plane accepts no
+	// other report with this key until it has recognized the machine from that description.
 	Machine *ErasingMachine `json:"machine,omitempty"`
 	Erasure *ErasureReport  `json:"erasure,omitempty"`
 }
@@ -117,6 +117,7 @@ type ErasingMachine struct {
 type MachineErasureReceipt struct {
 	ErasureReceipt
 	Erasures []ErasureRequest `json:"erasures,omitempty"`
-	// PowerOff is set if no erasure is left, unless the machine is now shared or was readmitted.
+	// PowerOff tells the machine to power itself off, because no erasure is left. It is not set if
+	// the machine has meanwhile been marked as shared or been readmitted.
 	PowerOff bool `json:"power_off,omitempty"`
 }

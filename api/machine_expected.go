@@ -68,8 +68,8 @@ type ExpectedRow struct {
 type MachineImport struct {
 	Rows   []ExpectedRow `json:"rows"`
 	DryRun bool          `json:"dry_run,omitempty"`
-	// Confirm names the modules whose Impact is accepted. An import changes the labels
-	// of the nodes that its rows have matched.
+	// Confirm names the modules whose Impact is accepted. An import can have an impact because it
+	// changes the labels of the nodes that its rows have matched.
 	Confirm []string `json:"confirm,omitempty"`
 }
 

@@ -5,24 +5,26 @@ import "muster.internal/api/module"
 // A MachineChange changes the settings of one or more machines. A field with its zero value leaves
 // that setting as it is. Each field needs the permission that its comment names.
 type MachineChange struct {
-	// IDs has a node ID, machine ID or server UUID for each machine. They are tried in that order, because
-	// a machine chooses its own UUID.
+	// IDs has a node ID, machine ID or server UUID for each machine. Each entry is looked up in
+	// that order, because a machine chooses its own UUID and could imitate an ID that muster has
+	// assigned.
 	IDs []string `json:"ids"`
-	// Hostname renames a node, until its machine reports a different hostname than before. It is an
-	// RFC 1123 label that no other machine has, and needs ActNodeChange.
+	// Hostname renames a node. The name lasts until the machine reports a hostname that differs
+	// from the one it reported before. It must be an RFC 1123 label that no other machine has. It
+	// needs ActNodeChange.
 	Hostname *string `json:"hostname,omitempty"`
-	// Note is free text for operators, and an empty one removes it. It needs ActMachineChange, or
-	// ActNodeChange if the machine is a node.
+	// Note is free text for operators. An empty string removes the note. It needs ActMachineChange,
+	// or ActNodeChange if the machine is a node.
 	Note *string `json:"note,omitempty"`
-	// Labels need ActPlanChange, because modules select nodes and spread replicas by them. Their Impact
-	// is judged for all the machines together.
+	// Labels needs ActPlanChange, because modules select nodes and spread replicas by labels. The
+	// Impact that must be confirmed is that of changing all the machines together.
 	Labels LabelChange `json:"labels,omitzero"`
 	// Reservoir withholds part of a node's capacity from all placements, and needs ActNodeChange.
 	Reservoir ReservoirChange `json:"reservoir,omitzero"`
 	// Ownership needs ActBMCManage. Marking a machine as shared removes its BMC and ends its erasures.
 	Ownership Ownership `json:"ownership,omitempty"`
-	// RootPassword and ClearRootPassword need ActRootPassword. The password's hash is released only
-	// for the machine's own boots.
+	// RootPassword and ClearRootPassword need ActRootPassword. The password's hash is handed out
+	// only to a booter that is booting this machine.
 	RootPassword      *RootPassword `json:"root_password,omitempty"`
 	ClearRootPassword bool          `json:"clear_root_password,omitempty"`
 }

@@ -6,16 +6,17 @@ import (
 	"time"
 )
 
-// MachineStatus says in one word what is true of a server now. It is for people: a program that
-// depends on the state of a record reads that state from the MachineView.
+// MachineStatus summarizes the current situation of a server in one word. It is meant for people. A
+// program that depends on the state of a registration, boot record or node should read that state
+// from the MachineView.
 type MachineStatus string
 
 const (
-	StatusExpected         MachineStatus = "expected"   // an operator has announced it, and it has not been seen
-	StatusDiscovered       MachineStatus = "discovered" // it has asked to boot, and has not registered
+	StatusExpected         MachineStatus = "expected"   // imported as an expected machine, and not seen yet
+	StatusDiscovered       MachineStatus = "discovered" // has asked to boot, and has not registered
 	StatusAwaitingApproval MachineStatus = "awaiting_approval"
-	StatusSettingUp        MachineStatus = "setting_up" // it is approved, and not yet in service
-	StatusFailed           MachineStatus = "failed"     // it cannot join the fleet without a person
+	StatusSettingUp        MachineStatus = "setting_up" // approved, and not yet in service
+	StatusFailed           MachineStatus = "failed"     // cannot join the fleet without an operator's help
 	StatusInService        MachineStatus = "in_service"
 	StatusCordoned         MachineStatus = "cordoned"
 	StatusDraining         MachineStatus = "draining"
@@ -31,7 +32,8 @@ var MachineStatuses = []MachineStatus{
 	StatusCordoned, StatusDraining, StatusDrained, StatusDisconnected, StatusDisabled, StatusRemoved,
 }
 
-// mistakenStatuses has the words that are not a status, with the status and the selector that may be meant.
+// mistakenStatuses maps the words that people may mistake for a MachineStatus, such as the state of
+// a registration, to what they probably mean: a status and, if there is one, an exact selector.
 var mistakenStatuses = map[MachineStatus]struct {
 	status   MachineStatus
 	selector string
@@ -54,7 +56,8 @@ var mistakenStatuses = map[MachineStatus]struct {
 	"off":             {status: StatusDisconnected},
 }
 
-// CheckChoice returns an error unless s is a status. For the state of a record, it says what to use instead.
+// CheckChoice returns an error unless s is one of MachineStatuses. If s is a likely mistake, such
+// as the state of a registration or node, the error names the status or selector to use instead.
 func (s MachineStatus) CheckChoice() error {
 	meant, isKnown := mistakenStatuses[s]
 	switch {
@@ -76,13 +79,15 @@ func (v MachineView) StatusText() string {
 	return string(v.Status) + " (" + v.StatusDetail + ")"
 }
 
-// OffAfter returns when the BMC last saw the machine off, if that was no earlier than its last sign of life.
-// A BMC is read only now and then, so a later sign of life outdates its reading.
+// OffAfter returns when the BMC last saw the machine off, or the zero time if it has not.
+// signOfLife is when the machine was last known to be running. isOff is true only if the BMC's
+// observation is not older than signOfLife, because a BMC is read only now and then.
 func (p MachinePower) OffAfter(signOfLife time.Time) (seenOff time.Time, isOff bool) {
 	switch {
 	case p.State == PowerOff:
 		seenOff = p.ObservedAt
-	case p.Operation != nil && !p.Operation.OffAt.IsZero(): // a power cycle has ended the agent's connection too
+	case p.Operation != nil && !p.Operation.OffAt.IsZero():
+		// The machine is on again after a power cycle, which has ended its agent's connection.
 		seenOff = p.Operation.OffAt
 	default:
 		return time.Time{}, false
@@ -90,8 +95,9 @@ func (p MachinePower) OffAfter(signOfLife time.Time) (seenOff time.Time, isOff b
 	return seenOff, !seenOff.Before(signOfLife)
 }
 
-// ApplyPower marks the node as disconnected, and returns true, if its machine has been seen off since its agent last
-// polled. A machine that loses power closes no connection, so the link alone takes minutes to show that.
+// ApplyPower marks the node as disconnected if its BMC has seen the machine off since the agent
+// last polled, and reports whether it did so. A machine that loses power does not close its
+// connections, so without the BMC it would take minutes to notice the disconnection.
 func (n *Node) ApplyPower(p MachinePower) bool {
 	if n.Link == nil || !n.Link.Linked {
 		return false

@@ -6,17 +6,19 @@ import "time"
 // node and imported row. Any of these may be missing: a server that has only asked to boot has
 // nothing but a boot record. Most of its strings were reported by the machine and are untrusted.
 type MachineView struct {
-	// ID is the first that the server has of MachineID, ServerUUID, ExpectedID and MAC.
+	// ID is the first of MachineID, ServerUUID, ExpectedID and MAC that is not empty.
 	ID string `json:"id"`
-	// Name is the hostname, or else the serial number or another identifier. A removed server gives up its
-	// hostname once a successor has it.
+	// Name is the hostname, or else the serial number or another identifier. A removed server no
+	// longer uses its hostname here once another server has taken that name.
 	Name string `json:"name"`
-	// SharedNames has those of Name, Serial and ServerUUID that can stand for another server. Use ID instead.
+	// SharedNames lists the values among Name, Serial and ServerUUID that could also select another
+	// server. To refer to this server, use ID instead of them.
 	SharedNames []string      `json:"shared_names,omitempty"`
 	Status      MachineStatus `json:"status"`
 	// StatusDetail is a short phrase for people, such as "powered off". It may be empty.
 	StatusDetail string `json:"status_detail,omitempty"`
-	// Attention is the most urgent of the server's AttentionCount items.
+	// Attention is the most urgent of the server's attention items, and AttentionCount is the
+	// number of those items.
 	Attention      *AttentionItem `json:"attention,omitempty"`
 	AttentionCount int            `json:"attention_count,omitempty"`
 
@@ -25,11 +27,12 @@ type MachineView struct {
 	Vendor  string `json:"vendor,omitempty"`
 	Product string `json:"product,omitempty"`
 	HardwareSummary
-	// Labels are the node's, or else those that a setup would offer. Rack is the value of RackLabel.
+	// Labels are the node's labels or, if the server is not a node, the labels that its setup would
+	// offer. Rack is the value of the label RackLabel.
 	Rack   string            `json:"rack,omitempty"`
 	Labels map[string]string `json:"labels,omitempty"`
 
-	// MAC belongs to the NIC that the server boots from, or else to its first.
+	// MAC is the address of the NIC that the server boots from, or else of its first NIC.
 	MAC     string   `json:"mac,omitempty"`
 	MACs    []string `json:"macs,omitempty"`
 	Address string   `json:"address,omitempty"` // reserved in its boot record, or else the source of its requests
@@ -41,30 +44,35 @@ type MachineView struct {
 
 	// OS is the ID and version from the node's os-release, such as "debian 13".
 	OS string `json:"os,omitempty"`
-	// Kernel, SecurityUpdates and NeedsReboot are from the node's SoftwareSummary. SecurityUpdates is nil if it is unknown.
+	// Kernel, SecurityUpdates and NeedsReboot are from the node's SoftwareSummary. SecurityUpdates
+	// is nil if the number of security updates is unknown.
 	Kernel          string `json:"kernel,omitempty"`
 	SecurityUpdates *int   `json:"security_update_count,omitempty"`
 	NeedsReboot     bool   `json:"needs_reboot,omitempty"`
 
 	Note string `json:"note,omitempty"`
-	// BMC is the address of the confirmed BMC, and Power is as in MachinePower.State, or on if the
-	// server has been heard from since. Both are empty without one.
+	// BMC is the address of the confirmed BMC. Power is MachinePower.State, except that it is
+	// PowerOn if the server has made contact since the BMC was read. Both are empty if the server
+	// has no confirmed BMC.
 	BMC   string     `json:"bmc,omitempty"`
 	Power PowerState `json:"power,omitempty"`
 	// Load is set while the node is connected. It omits the file systems.
 	Load *Load `json:"load,omitempty"`
 
-	// Connected reports whether the agent is connected and receives updates, or still sends
-	// heartbeats if it applies no declarations, and its BMC has not seen it off since. LastLinked is
-	// when it last was, or zero if the node is decommissioned or its agent has never connected.
+	// Connected reports whether the agent is connected and receives updates. An agent that applies
+	// no declarations counts as connected while it sends heartbeats. Connected is false if the BMC
+	// has seen the machine off since the agent's last contact.
+	//
+	// LastLinked is when the agent was last connected. It is zero if the node is decommissioned or
+	// its agent has never connected.
 	Connected         bool      `json:"connected"`
 	LastLinked        time.Time `json:"last_linked,omitzero"`
 	AgentVersion      string    `json:"agent_version,omitempty"`
 	Placements        int       `json:"placements"`
 	HealthyPlacements int       `json:"healthy_placements"`
 
-	// The remaining fields are the IDs and states of the server's records, for looking up its
-	// transitions. They are empty if there is no such record.
+	// The remaining fields are the IDs and states of the server's records, from which a client can
+	// tell which operations the server allows. They are empty if there is no such record.
 	MachineID       string            `json:"machine_id,omitempty"`
 	MachineState    MachineState      `json:"machine_state,omitempty"`
 	ConflictActions []string          `json:"conflict_actions,omitempty"` // see Machine.Actions
@@ -77,7 +85,7 @@ type MachineView struct {
 	NodeState       NodeState         `json:"node_state,omitempty"`
 	NodeHeld        RegistrationState `json:"node_held,omitempty"` // see Node.Held
 	ExpectedID      string            `json:"expected_id,omitempty"`
-	Boots           []BootSummary     `json:"boots,omitempty"` // the enrolled one first
+	Boots           []BootSummary     `json:"boots,omitempty"` // the enrolled boot record first
 }
 
 // A HardwareSummary holds the totals of a machine's newest inventory.
@@ -112,8 +120,8 @@ type MachineRecords struct {
 	Identity *Machine `json:"identity,omitempty"`
 	// RegistrationRecord omits the sysinfo, the root password and the enrollment outcome.
 	RegistrationRecord *Registration    `json:"registration,omitempty"`
-	BootRecords        []BootRecord     `json:"boot_records,omitempty"` // the enrolled one first
-	Node               *Node            `json:"node,omitempty"`         // the live node, or else the newest
+	BootRecords        []BootRecord     `json:"boot_records,omitempty"` // the enrolled record first
+	Node               *Node            `json:"node,omitempty"`         // the live node, or else the newest former node
 	Expected           *ExpectedMachine `json:"expected,omitempty"`
 }
 
@@ -131,25 +139,33 @@ const (
 )
 
 // MachineSorts lists every sort order.
-var MachineSorts = []MachineSort{SortByName, SortByStatus, SortByRack, SortBySerial, SortByCPUs, SortByMemory, SortByLastSeen}
+var MachineSorts = []MachineSort{
+	SortByName, SortByStatus, SortByRack, SortBySerial, SortByCPUs, SortByMemory, SortByLastSeen,
+}
 
 // A MachineViewFilter selects and orders servers; zero fields match everything.
 type MachineViewFilter struct {
-	// Name is like the ref of StatusService.MachineView, but returns every server that it can stand for.
+	// Name takes the same values as the ref of StatusService.MachineView, but selects every server
+	// that the value can stand for.
 	Name string `query:"name" maxLength:"512" doc:"Return only the servers that this ID, UUID, name, serial number, MAC address or IP address can stand for"`
-	// Current is for choosing what to change. In a large fleet, the request can then take seconds.
+	// Current asks for a result that includes every audited change. Set it if the result decides
+	// which servers to change. In a large fleet, the request can then take seconds.
 	Current bool `query:"current" doc:"Wait until the result includes every audited change, also in a large fleet"`
-	// Search ignores case.
-	Search string        `query:"search" maxLength:"256" doc:"Words that must each occur in the name, an ID, a serial number of the machine or a disk, an address of the machine or its BMC, the model, the note, or the name of a switch or guest"`
+	// Search has words that must each occur, ignoring case, in the name, an ID, a serial number of the
+	// machine or a disk, an address of the machine or its BMC, the model, the note, or the name of a
+	// switch or guest.
+	Search string `query:"search" maxLength:"256" doc:"Words that must each occur in a name, ID, serial number, address, model, note, switch or guest name"`
+
 	Status MachineStatus `query:"status" maxLength:"64" doc:"Filter by status, such as in_service"`
 	// Selector matches labels and MachineSelectorKeys.
 	Selector       string      `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as rack=r1,host!=web3"`
 	NeedsAttention bool        `query:"needs_attention" doc:"Return only servers that have an attention item"`
 	Sort           MachineSort `query:"sort" enum:"name,status,rack,serial,cpus,memory,last_seen" doc:"Sort order; name by default"`
 	Descending     bool        `query:"descending" doc:"Reverse the order"`
-	// ImageDigest tells apart the images of one name, which the selector does not.
+	// ImageDigest selects an image by its digest. Unlike the selector key "image", it tells apart
+	// images that have had the same name.
 	ImageDigest string `query:"image_digest" maxLength:"128" doc:"Return only nodes that run this image, or are assigned to boot it"`
-	// After must come from a page in the same order.
+	// After must come from a page that was requested with the same sort order.
 	After string `query:"after" maxLength:"4096" doc:"Cursor: the value of next in the previous page"`
 	Limit int    `query:"limit" minimum:"1" maximum:"1000" doc:"Page size; 100 by default"`
 }

@@ -7,12 +7,14 @@ import (
 	"time"
 )
 
-// MasterKeyService decides which nodes have the master key, and replaces it. No method returns it.
+// MasterKeyService decides which nodes have the master key, and rotates that key. No method returns
+// the key.
 type MasterKeyService interface {
 	// MasterKey describes the key and the nodes that have it.
 	MasterKey(ctx context.Context) (MasterKeyStatus, error)
-	// SetKeyHolder lets a node run a replica of the control plane, and so fetch the master key, or
-	// withdraws that permission. The node's replica is then replaced first.
+	// SetKeyHolder allows a node to run a replica of the control plane, and therefore to fetch the
+	// master key, or withdraws that permission. If the permission is withdrawn, the node's replica
+	// is first replaced by a replica on another node.
 	SetKeyHolder(ctx context.Context, nodeID string, allowed bool) (MasterKeyStatus, error)
 	// RotateMasterKey gives every running replica a new key, and encrypts the database with it. It
 	// resumes a rotation that was interrupted.
@@ -42,12 +44,14 @@ var (
 // MasterKeyStatus describes the master key.
 type MasterKeyStatus struct {
 	Fingerprint string `json:"fingerprint"` // identifies the key without revealing it
-	// Unfinished is set while some values are encrypted with the previous key.
+	// Unfinished is set during a rotation, while some values are still encrypted with the previous
+	// key.
 	Unfinished bool        `json:"unfinished,omitempty"`
 	Holders    []KeyHolder `json:"holders" nullable:"false"`
 }
 
-// Exposed returns the names of the nodes that have left with a key that is still in use.
+// Exposed returns the names of the nodes that are no longer trusted, but know a master key that is
+// still in use.
 func (s MasterKeyStatus) Exposed() (names []string) {
 	for _, h := range s.Holders {
 		if h.Exposed {
@@ -62,10 +66,10 @@ type KeyHolder struct {
 	NodeID    string      `json:"node_id"`
 	Node      string      `json:"node,omitempty"` // its hostname or serial number
 	State     HolderState `json:"state" enum:"allowed,installed,leaving,revoking,released"`
-	Login     string      `json:"login,omitempty"` // its own role in PostgreSQL
+	Login     string      `json:"login,omitempty"` // the node's own role in PostgreSQL
 	ChangedAt time.Time   `json:"changed_at"`
 	ChangedBy string      `json:"changed_by"`
-	// Exposed is set from the end of the node's trust until the key is rotated.
+	// Exposed is set if the node is no longer trusted, and the key has not been rotated since.
 	Exposed bool `json:"exposed,omitempty"`
 }
 
@@ -76,11 +80,11 @@ func (h KeyHolder) Title() string { return cmp.Or(h.Node, h.NodeID) }
 type HolderState string
 
 const (
-	HolderAllowed   HolderState = "allowed"   // an admin chose it
-	HolderInstalled HolderState = "installed" // a musterd that was installed by hand has run there
-	HolderLeaving   HolderState = "leaving"   // an admin denied it, and its replica has not gone yet
-	HolderRevoking  HolderState = "revoking"  // it is no longer trusted, and may still reach the database
-	HolderReleased  HolderState = "released"  // it is no longer trusted, and has no login of its own
+	HolderAllowed   HolderState = "allowed"   // an admin chose the node
+	HolderInstalled HolderState = "installed" // a manually installed musterd has run on the node
+	HolderLeaving   HolderState = "leaving"   // an admin withdrew the permission, and the replica has not gone yet
+	HolderRevoking  HolderState = "revoking"  // the node is no longer trusted, and may still reach the database
+	HolderReleased  HolderState = "released"  // the node is no longer trusted, and has no database login of its own
 )
 
 // ReplicaLinkService is what a node calls, with its certificate, before it starts a replica. Both
@@ -88,7 +92,8 @@ const (
 type ReplicaLinkService interface {
 	// LinkReplica returns the replica's secrets, and sets the password of its database login.
 	LinkReplica(ctx context.Context, r ReplicaRequest) (ReplicaSetup, error)
-	// LinkReplicaProgram opens the program of the answering musterd.
+	// LinkReplicaProgram opens the executable file of the musterd that answers. The caller must
+	// close it.
 	LinkReplicaProgram(ctx context.Context) (io.ReadCloser, error)
 }
 
@@ -110,7 +115,8 @@ var (
 	}
 )
 
-// A ReplicaRequest has the password that a node has chosen. The control plane does not keep it.
+// A ReplicaRequest has the password that a node has chosen for its database login. The control
+// plane does not keep the password.
 type ReplicaRequest struct {
 	Password string `json:"password" maxLength:"128"` // at least 26 letters and digits
 }

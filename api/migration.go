@@ -7,38 +7,47 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Guest is a module's virtual machine. It outlives its placements: each migration or restart
-// on another node gives it a new one, with the same name and number.
+// A Guest is a module's virtual machine. It outlives its placements: each migration or restart on
+// another node gives the guest a new placement, with the same name and number.
 type Guest struct {
 	ID     string `json:"guest_id"` // also the UUID of the virtual machine
 	Module string `json:"module"`
 	Name   string `json:"name"`
 	Number int    `json:"number"`
-	// Placement is the only placement that may run the guest, or was the last that could. It is
-	// empty while a stopped guest that leaves no data behind waits for another node.
+	// Placement is the ID of the only placement that may run the guest or, if none may, of the last
+	// placement that could. It is empty while a stopped guest without local data waits to be placed
+	// on another node.
 	Placement string `json:"placement_id,omitempty"`
-	Node      string `json:"node_id"` // of Placement
-	// Booted is set once the guest has been seen running. Its disks are never created again.
+	Node      string `json:"node_id"` // the node of Placement
+	// Booted is set once the guest has been seen running. From then on its disks must already
+	// exist, and an agent never creates them afresh.
 	Booted bool `json:"booted,omitempty"`
-	// Stopped is set from an operator's request to stop the guest until one to start it. The planner
-	// never changes it.
+	// Stopped is set when an operator asks to stop the guest, and cleared when an operator asks to
+	// start it. The planner never changes this field.
 	Stopped bool `json:"stopped,omitempty"`
-	// Lost says how the guest lost its local disks. It is not replaced.
+	// Lost is set if the guest has lost its local disks, and says how. Such a guest is not started
+	// elsewhere.
 	Lost string `json:"lost,omitempty"`
-	// Retired is set once the guest is no longer desired. It is dropped when it has stopped.
+	// Retired is set once the guest is no longer desired. The guest is dropped from the blueprint
+	// when it has stopped.
 	Retired bool `json:"retired,omitempty"`
-	// Migration is the latest attempt. It is shared between blueprints and must not be modified.
+	// Migration is the latest attempt to migrate the guest. It is shared between blueprints and
+	// must not be modified.
 	Migration *MigrationAttempt `json:"migration,omitempty"`
-	// FailedOn lists the destination of each failed attempt since the guest had to leave its node.
+	// FailedOn lists the destination node of each migration that has failed since the guest had to
+	// leave its node.
 	FailedOn []string `json:"failed_on,omitempty"`
 }
 
-// IsMigrating reports whether the guest has an attempt that has not ended.
+// IsMigrating reports whether a migration of the guest is in progress.
 func (g *Guest) IsMigrating() bool { return g.Migration != nil && !g.Migration.State.Ended() }
 
 // Guest returns the guest with the given ID, or nil.
 func (b *Blueprint) Guest(id string) *Guest {
-	for i := 0; id != "" && i < len(b.Guests); i++ {
+	if id == "" {
+		return nil
+	}
+	for i := range b.Guests {
 		if b.Guests[i].ID == id {
 			return &b.Guests[i]
 		}
@@ -46,13 +55,15 @@ func (b *Blueprint) Guest(id string) *Guest {
 	return nil
 }
 
-// IsIncoming reports whether p is the destination of a migration, and does not have the guest.
+// IsIncoming reports whether p is the destination of a migration, and has not received the guest
+// yet.
 func (p *BlueprintPlacement) IsIncoming() bool { return p.Guest != "" && p.Replaces != "" }
 
 // InMigration reports whether p is the source or destination of a migration. Only the migration may
 // then change or remove p.
 func (p *BlueprintPlacement) InMigration() bool {
-	return p.IsIncoming() || p.Guest != "" && p.State == PlacementMoving
+	isSource := p.Guest != "" && p.State == PlacementMoving
+	return isSource || p.IsIncoming()
 }
 
 // MigrationState is the lifecycle state of one attempt to migrate a guest.
@@ -71,8 +82,10 @@ const (
 )
 
 // MigrationStates lists every state.
-var MigrationStates = []MigrationState{MigrationPreparing, MigrationCopying, MigrationCanceling, MigrationHandingOver, MigrationRecovering, MigrationCleaningUp,
-	MigrationCompleted, MigrationFailed, MigrationCanceled}
+var MigrationStates = []MigrationState{
+	MigrationPreparing, MigrationCopying, MigrationCanceling, MigrationHandingOver, MigrationRecovering,
+	MigrationCleaningUp, MigrationCompleted, MigrationFailed, MigrationCanceled,
+}
 
 // Ended reports whether s is final.
 func (s MigrationState) Ended() bool {
@@ -85,9 +98,9 @@ type MigrationAttempt struct {
 	Reason  string         `json:"reason"`  // why the guest must leave its node
 	Attempt int            `json:"attempt"` // 1, plus the attempts that failed before it
 	Error   string         `json:"error,omitempty"`
-	// SourceLost is set if the cause of Error is that the source was expunged.
+	// SourceLost is set if the attempt failed because the source node was expunged.
 	SourceLost bool `json:"source_lost,omitempty"`
-	// The ID of the destination's placement is also that of the attempt and of its Move.
+	// Destination.Placement also serves as the ID of the attempt, and of the Move that records it.
 	Source      MigrationEnd `json:"source"`
 	Destination MigrationEnd `json:"destination"`
 	// CopiedMiB and TotalMiB count memory and local disks. TotalMiB grows while the guest writes.
@@ -103,20 +116,25 @@ type MigrationAttempt struct {
 type MigrationEnd struct {
 	Node      string `json:"node_id"`
 	Placement string `json:"placement_id"`
-	Address   string `json:"address,omitempty"` // of the destination
+	Address   string `json:"address,omitempty"` // set only for the destination
 	// Action is the instruction in the node's declaration, if there is one.
 	Action resource.MigrationAction `json:"action,omitempty"`
 }
 
-// WithProgress returns m with the figures in its source's report, which may be nil.
+// WithProgress returns m with the copy progress from s, which is the guest's status as the source
+// node reported it. It returns m unchanged if s is nil, is about another attempt, or has no
+// progress.
 func (m MigrationAttempt) WithProgress(s *resource.GuestStatus) MigrationAttempt {
 	if s != nil && s.Attempt == m.Destination.Placement && s.TotalMiB > 0 {
-		m.CopiedMiB, m.TotalMiB, m.PauseMillis = min(max(s.CopiedMiB, 0), s.TotalMiB), s.TotalMiB, max(s.PauseMillis, 0)
+		m.CopiedMiB = min(max(s.CopiedMiB, 0), s.TotalMiB)
+		m.TotalMiB = s.TotalMiB
+		m.PauseMillis = max(s.PauseMillis, 0)
 	}
 	return m
 }
 
-// Details describes the attempt beyond its state: why it began, how far it came, and its error.
+// Details describes why the attempt began, how far it came, and its error. It does not include the
+// state.
 func (m *MigrationAttempt) Details() string {
 	text := "live migration: " + m.Reason
 	if m.Attempt > 1 {

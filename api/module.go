@@ -19,14 +19,15 @@ type ModuleService interface {
 	// ModuleVersions returns one page of a module's versions with their documents, newest
 	// first. It returns CodeNotFound if the module has none.
 	ModuleVersions(ctx context.Context, f ModuleVersionFilter) (Page[ModuleVersion], error)
-	// SetDesiredVersion selects the stored version that the planner deploys. After a rollback, that
-	// also acknowledges it, even if the version is already the desired one.
+	// SetDesiredVersion selects the stored version that the planner deploys. After a rollback, the
+	// call also acknowledges that rollback, even if the version is already the desired one.
 	SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (ModuleVersion, error)
 	// RemoveModule clears the desired version, so the planner removes the module's placements. The
 	// versions stay stored.
 	RemoveModule(ctx context.Context, name string, confirm ...string) error
-	// ReleaseData gives up data of a module: placements that must leave do so without a copy, and what
-	// ended placements left behind is no longer listed or protected. Nothing is erased.
+	// ReleaseData gives up data of a module. Placements that must leave their node then do so
+	// although their data has no copy, and the data that ended placements left behind is no longer
+	// listed or protected. Nothing is erased.
 	ReleaseData(ctx context.Context, name string, r ReleaseDataRequest) (ReleasedData, error)
 }
 
@@ -68,8 +69,8 @@ var (
 
 const confirmParam = `query:"confirm" doc:"Modules whose impact is accepted"`
 
-// An AddModuleRequest adds a module version. If the module has no version number, it
-// gets the next one, unless it equals the newest version.
+// An AddModuleRequest adds a module version. A module without a version number gets the next
+// number, unless its content equals that of the newest version.
 type AddModuleRequest struct {
 	Module    module.Module
 	StoreOnly bool     // do not make it the desired version
@@ -84,8 +85,8 @@ type ModuleVersion struct {
 	Place   string    `json:"place"`             // human-readable placement rule
 	AddedAt time.Time `json:"added_at"`
 	AddedBy string    `json:"added_by"`
-	// Notes tells the caller who made the version desired what to expect, such as whether
-	// a removed module returns to its data.
+	// Notes is set in the response to a call that made this version the desired one. It says what
+	// to expect, such as whether a module that was removed earlier gets its data back.
 	Notes []string `json:"notes,omitempty"`
 	// Document is the full module. Lists omit it.
 	Document *module.Module `json:"document,omitempty"`

@@ -18,10 +18,11 @@ type NodeService interface {
 	// Node returns a node with its disks, placements and claims. It also returns decommissioned
 	// nodes.
 	Node(ctx context.Context, nodeID string) (NodeDetail, error)
-	// TransitionNode applies the event no_provision or resume. The events quiesce and graceful_remove
-	// are DrainNode and RemoveNode without options, and take their routes.
+	// TransitionNode applies the event no_provision or resume. It also accepts the events quiesce
+	// and graceful_remove, which call DrainNode and RemoveNode without options.
 	TransitionNode(ctx context.Context, nodeID string, e Event) (Node, error)
-	// DrainNode is like the event quiesce, with an optional override.
+	// DrainNode starts to drain a node, as the event quiesce does. o can override the disruption
+	// budget.
 	DrainNode(ctx context.Context, nodeID string, o Override) (Node, error)
 	// RebootNodes starts a rolling reboot or image upgrade.
 	RebootNodes(ctx context.Context, r RebootRequest) (Rollout, error)
@@ -29,8 +30,8 @@ type NodeService interface {
 	PatchNodes(ctx context.Context, r PatchRequest) (Rollout, error)
 	// ForceReboot reboots nodes at once. It is an audited emergency override.
 	ForceReboot(ctx context.Context, r ForceRebootRequest) (RebootImpact, error)
-	// RemoveNode starts a graceful removal. Calling it again changes the options, until the node
-	// has left the fleet.
+	// RemoveNode starts a graceful removal. Until the node has left the fleet, calling RemoveNode
+	// again changes the options of that removal.
 	RemoveNode(ctx context.Context, nodeID string, r RemoveNodeRequest) (Node, error)
 	// ExpungeNode permanently cuts a node off from the fleet, without waiting for its
 	// agent or workloads.
@@ -125,7 +126,8 @@ const (
 // NodePolicies lists every policy.
 var NodePolicies = []NodePolicy{PolicyInService, PolicyNoProvision, PolicyQuiesce, PolicyGracefulRemove, PolicyExpunged}
 
-// Describe returns a predicate for messages, as in "node web1 is expunged".
+// Describe returns a phrase that follows the node's name in a message, as in "node web1 is
+// expunged".
 func (p NodePolicy) Describe() string {
 	if p == PolicyExpunged {
 		return "is expunged"
@@ -176,20 +178,24 @@ type Node struct {
 	CreatedAt   time.Time  `json:"created_at"`
 	LastSeen    *time.Time `json:"last_seen,omitempty"`
 	Link        *NodeLink  `json:"link,omitempty"` // nil if the agent has never connected
-	// Labels and Reservoir are set by operators.
+	// Labels and Reservoir are set by operators. Reservoir is the capacity that the planner must
+	// not give to placements.
 	Labels    map[string]string `json:"labels,omitempty"`
 	Reservoir module.Capacity   `json:"reservoir,omitzero"`
-	// LostLabels lists the keys of the labels whose change a restore has lost. Until they are set or
-	// removed again, they count for no operator's selector.
+	// LostLabels lists the keys of labels whose latest change was lost when the database was
+	// restored. Their values may be outdated, so no operator's NodeLimit matches them until they
+	// are set or removed again.
 	LostLabels []string `json:"lost_labels,omitempty"`
 	// Fence is set once the node is expunged.
 	Fence *Fence `json:"fence,omitempty"`
-	// Status is set only in lists, by NodeFilter.WithStatus, unless the node is decommissioned.
+	// Status is set only in lists that were requested with NodeFilter.WithStatus, and never for a
+	// decommissioned node.
 	Status *NodeStatus `json:"status,omitempty"`
 }
 
-// SendsOnlyHeartbeats reports whether the node's agent has been heard from but has never asked for
-// a declaration, as on SmartOS or in an initrd-only image. LastSeen is then its last heartbeat.
+// SendsOnlyHeartbeats reports whether the node's agent has made contact but has never asked for a
+// declaration, as on SmartOS or in an initrd-only image. LastSeen is then the time of its last
+// heartbeat.
 func (n Node) SendsOnlyHeartbeats() bool {
 	return n.Link == nil && n.LastSeen != nil && n.LastSeen.After(n.CreatedAt)
 }
@@ -197,8 +203,9 @@ func (n Node) SendsOnlyHeartbeats() bool {
 // Title returns the node's display name. See NodeTitle.
 func (n Node) Title() string { return NodeTitle(n.ID, n.Hostname, n.Serial) }
 
-// Name returns the hostname while that selects the node, and otherwise its Title. The CLI's own messages use it. Those of
-// the control plane use Title, by whose ID they are censored for operators with a selector.
+// Name returns the hostname if a command can select the node by it, and otherwise the node's Title.
+// Name is for the CLI's own messages. The control plane's messages must use Title, whose ID lets it
+// hide the node from operators who are limited to other nodes.
 func (n Node) Name() string {
 	if n.Ref() == n.Hostname {
 		return n.Hostname
@@ -216,8 +223,9 @@ func NodeTitle(id, hostname, serial string) string {
 	return name + " (" + ShortID(id) + ")"
 }
 
-// Ref returns how a suggested command names the node: by its hostname, which is unique in the
-// fleet, or else by its ID. A node that is leaving can lose its name to another.
+// Ref returns how a suggested command should name the node. That is normally its hostname, which is
+// unique in the fleet. It is the ID if the node has no valid hostname, or if it is decommissioned
+// or expunged, because another node may then take the name.
 func (n Node) Ref() string {
 	if n.State == NodeDecommissioned || n.Policy == PolicyExpunged || !ValidHostname(n.Hostname) {
 		return n.ID
@@ -259,13 +267,15 @@ type NodeDetail struct {
 	Claims []Claim `json:"claims"`
 	// Health holds the agent's placement health check results.
 	Health []PlacementHealth `json:"health,omitempty"`
-	// Stopped lists the IDs of its placements that are declared as stopped and were read back as stopped.
+	// Stopped lists the IDs of the node's placements that are declared as stopped, and that the
+	// agent has confirmed to be stopped.
 	Stopped []string `json:"stopped,omitempty"`
 	// PlacementNames has the name of each of its placements in the target blueprint, by ID.
 	PlacementNames map[string]string `json:"placement_names,omitempty"`
-	// HandOvers lists its placements that are being evacuated or forgotten.
+	// HandOvers lists the node's placements for which the module's evacuate or forget command is in
+	// progress.
 	HandOvers []HandOverStatus `json:"hand_overs,omitempty"`
-	// LeftBehind lists the data that ended placements have left on it.
+	// LeftBehind lists the data that ended placements have left on the node.
 	LeftBehind []PlacementData `json:"left_behind,omitempty"`
 	// Load is the agent's latest load summary, or nil. It is kept while the node is
 	// disconnected, so check its age.
@@ -278,14 +288,14 @@ type NodeDetail struct {
 	Quorum *QuorumMember `json:"quorum,omitempty"`
 	// Overlay is set if the node has an address in the WireGuard overlay.
 	Overlay *OverlayMember `json:"overlay,omitempty"`
-	// SharedVersions has the current version of each shared set that the node receives, by name.
-	// Link has the versions that it has loaded.
+	// SharedVersions has the current version of each shared set (the DNS zone, the overlay's peers)
+	// that the node receives, by name. Link.Shared has the versions that the node has loaded.
 	SharedVersions map[string]int64 `json:"shared_versions,omitempty"`
 	// ExpungeSteps is the progress of the node's expunge.
 	ExpungeSteps []ExpungeStep `json:"expunge_steps,omitempty"`
 	// Erasure is the newest erasure of the node's whole machine, or nil.
 	Erasure *MachineErasure `json:"erasure,omitempty"`
-	// AgentRollback is set while the agent runs in place of an update that failed.
+	// AgentRollback is set if an update of the agent failed, and the previous version runs instead.
 	AgentRollback *resource.AgentRollback `json:"agent_rollback,omitempty"`
 	// LocalBoot is nil unless the node's pool has EFI partitions.
 	LocalBoot *LocalBoot `json:"local_boot,omitempty"`
@@ -303,8 +313,8 @@ type ForeignWorkload struct {
 	AcknowledgedBy string     `json:"acknowledged_by,omitempty"`
 }
 
-// An AcknowledgeForeignRequest names the workloads whose loss is accepted, so that it never covers one
-// that the operator has not seen.
+// An AcknowledgeForeignRequest names the workloads whose loss is accepted. They are named
+// individually, so that the request never covers a workload that the operator has not seen.
 type AcknowledgeForeignRequest struct {
 	Workloads []ForeignName `json:"workloads"`
 }
@@ -335,12 +345,13 @@ type RemoveNodeRequest struct {
 type ExpungeRequest struct {
 	Confirm string `json:"confirm"`
 	Reason  string `json:"reason"` // one line, for the audit log
-	// ConfirmOff also fences a node, like a FenceRequest. It is invalid for a disk.
+	// ConfirmOff asserts that the node's machine is off, and so fences the node as a FenceRequest
+	// does. It is invalid for a disk.
 	ConfirmOff bool `json:"confirm_off,omitempty"`
 	// Erase also erases a node's machine. It is invalid for a disk; see EraseDiskRequest.Removal.
 	Erase *EraseMachineRequest `json:"erase,omitempty"`
-	// AbandonData names the modules whose last copy of data may be given up although its node and
-	// disk still work.
+	// AbandonData names the modules whose last copy of data may be given up. It is needed if the
+	// node and disk that hold such a copy still work.
 	AbandonData []string `json:"abandon_data,omitempty"`
 }
 

@@ -14,14 +14,17 @@ const (
 	// CommandRebootDrained is delivered once the node is drained, and the agent lets a running
 	// package manager finish first. The node returns to service afterwards.
 	CommandRebootDrained CommandKind = "reboot_drained"
-	// CommandPatch and CommandPatchDrained carry a PatchInstruction, the second once the node is drained.
+	// CommandPatch and CommandPatchDrained carry a PatchInstruction. CommandPatchDrained is
+	// delivered only once the node is drained.
 	CommandPatch        CommandKind = "patch"
 	CommandPatchDrained CommandKind = "patch_drained"
-	// CommandGiveUp carries LinkResponse.GiveUp. DeclarationService.ResolveConflict queues it.
+	// CommandGiveUp makes the agent stop managing the resources in LinkResponse.GiveUp.
+	// DeclarationService.ResolveConflict queues it.
 	CommandGiveUp CommandKind = "give_up"
 )
 
-// CommandKinds lists the kinds that an operator can send. Other operations and rollouts send the rest.
+// CommandKinds lists the kinds that an operator can send. The remaining kinds are queued only by
+// rollouts and by other operations.
 var CommandKinds = []CommandKind{CommandReportNow, CommandRetire, CommandRekey, CommandReboot, CommandRebootDrained}
 
 // Describe returns a verb phrase that completes "the agent was asked to".
@@ -54,15 +57,16 @@ type NodeCommand struct {
 	RequestedAt time.Time   `json:"requested_at"`
 	RequestedBy string      `json:"requested_by"`
 	DeliveredAt *time.Time  `json:"delivered_at,omitempty"`
-	// Turn is set if a rollout has yet to queue the command.
+	// Turn is set if the command is not queued yet, because the node is still waiting for its turn
+	// in a rollout.
 	Turn *RebootTurn `json:"turn,omitempty"`
 }
 
 // A RebootTurn is what a node waits for in a reboot rollout.
 type RebootTurn struct {
 	Rollout string `json:"rollout_id"`
-	Image   string `json:"image,omitempty"` // the name of the image that it will boot, if the rollout selects one
-	Patch   bool   `json:"patch,omitempty"` // it installs updates first
+	Image   string `json:"image,omitempty"` // name of the image that the node will boot, if the rollout selects an image
+	Patch   bool   `json:"patch,omitempty"` // the node installs updates first
 }
 
 // Describe returns what the node is doing.

@@ -5,10 +5,10 @@ import "context"
 // NodeEndpointService tells other tools, such as Prometheus and Ansible, where the nodes
 // are.
 type NodeEndpointService interface {
-	// NodeEndpoints returns the nodes that have all the labels in selector, which has the
-	// form KEY=VALUE[,KEY=VALUE]... and may be empty. It omits nodes that are
-	// decommissioned or expunged. The result is one snapshot, ordered by ID. It has no
-	// pages, because these tools treat a missing node as removed.
+	// NodeEndpoints returns the nodes that match selector, which is a Selector and may be empty. It
+	// omits nodes that are decommissioned or expunged. The result is one snapshot, ordered by ID.
+	// It has no pages, because tools such as Prometheus treat a node that is missing from a
+	// response as removed.
 	NodeEndpoints(ctx context.Context, selector string) ([]NodeEndpoint, error)
 }
 
@@ -34,8 +34,8 @@ type NodeEndpoint struct {
 	// Hostname and Serial come from the machine, and need not be true.
 	Hostname string `json:"hostname,omitempty"`
 	Serial   string `json:"serial,omitempty"`
-	// Address is the IP address that modules see as well. It is empty if it is unknown,
-	// or if the agent reports one that belongs to another node.
+	// Address is the node's IP address, the same that modules' templates see. It is empty if the
+	// address is unknown, or if the agent reports an address that belongs to another node.
 	Address   string            `json:"address,omitempty"`
 	State     NodeState         `json:"state"`
 	Policy    NodePolicy        `json:"policy"`

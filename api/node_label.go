@@ -22,7 +22,7 @@ type BulkLabelChange struct {
 	LabelChange
 }
 
-// ByID returns the change of each node or disk, by its ID.
+// ByID returns a map from each of c.IDs to the change.
 func (c BulkLabelChange) ByID() map[string]LabelChange {
 	all := make(map[string]LabelChange, len(c.IDs))
 	for _, id := range c.IDs {
@@ -43,20 +43,25 @@ const (
 	digits           = "0123456789"
 )
 
-// isLabel reports whether word has 1 to 63 characters from ends and others, and starts
-// and ends with a character from ends.
-func isLabel(word, ends, others string) bool {
-	return word != "" && len(word) <= 63 && strings.Trim(word, ends+others) == "" &&
-		strings.Contains(ends, word[:1]) && strings.Contains(ends, word[len(word)-1:])
+// isLabel reports whether word has 1 to 63 characters from the sets alphanumerics and punctuation,
+// and both starts and ends with a character from alphanumerics.
+func isLabel(word, alphanumerics, punctuation string) bool {
+	if word == "" || len(word) > 63 || strings.Trim(word, alphanumerics+punctuation) != "" {
+		return false
+	}
+	first, last := word[:1], word[len(word)-1:]
+	return strings.Contains(alphanumerics, first) && strings.Contains(alphanumerics, last)
 }
 
 // ValidateLabel returns a CodeInvalid problem if key=value is not a valid label.
 func ValidateLabel(key, value string) error {
 	if !isLabel(key, lowercaseLetters+digits, "._/-") {
-		return Invalid("labels", "invalid label name %.70q: use at most 63 lowercase letters, digits and . / - _, starting and ending with a letter or digit", key)
+		return Invalid("labels", "invalid label name %.70q: "+
+			"use at most 63 lowercase letters, digits and . / - _, starting and ending with a letter or digit", key)
 	}
 	if !isLabel(value, allLetters+digits, "._:/@+-") {
-		return Invalid("labels", "%.70q is not a valid value of label %s: use at most 63 letters, digits and . _ : / @ + -, starting and ending with a letter or digit", value, key)
+		return Invalid("labels", "%.70q is not a valid value of label %s: "+
+			"use at most 63 letters, digits and . _ : / @ + -, starting and ending with a letter or digit", value, key)
 	}
 	return nil
 }

@@ -22,15 +22,16 @@ import (
 type Operation struct {
 	Route   string   // method and path, as for http.ServeMux
 	Actions []Action // any one of them permits the operation
-	// Limited says how an operator with a NodeLimit is treated. By default, they are refused.
+	// Limited says how an operator with a NodeLimit is treated. By default, such an operator is
+	// refused.
 	Limited Limited
-	// DryRun accepts the dry_run parameter. The operation must make its change in one
-	// transaction and have no other effect until that has committed.
+	// DryRun is set if the operation accepts the dry_run parameter. The operation must then make
+	// its change in one transaction, and have no other effect until that transaction has committed.
 	DryRun bool
 
 	ID, Summary string // in the OpenAPI document
 
-	Status   int  // of a success; 0 means 200, or 204 without a result
+	Status   int  // HTTP status of a success; 0 means 200, or 204 if there is no result
 	LongPoll bool // the response may wait for a change
 	Lenient  bool // the body is not validated against its schema, so that newer agents can send unknown fields
 	// OptionalBody lets a request without a body stand for the zero value.
@@ -44,7 +45,8 @@ type Operation struct {
 	BodySchema string // names the body that Params assembles from arguments with a json tag
 	BareList   bool   // the result is a JSON array, not an object with items
 
-	// Custom is set if the client's method and the binding are written by hand, as those of streams are.
+	// Custom is set if the client's method and the server's binding are written by hand instead of
+	// generated, as they are for streams.
 	Custom bool
 	// Consumes and Produces are the media types of a request and a response that are not JSON.
 	Consumes, Produces string
@@ -53,8 +55,9 @@ type Operation struct {
 // LongTimeout is the Timeout of operations whose work grows with the fleet, or that wait for the blob store.
 const LongTimeout = 5 * time.Minute
 
-// Params maps the names of a method's arguments to struct tags, written as in a filter. A path,
-// query or json tag says where the argument travels; the others constrain and describe it.
+// Params maps the names of a method's arguments to struct tags, written like the tags on a filter's
+// fields. A path, query or json tag says where in the request the argument travels. Other tags
+// constrain and describe the argument.
 type Params map[string]string
 
 // Media types of the bodies that are streamed.
@@ -93,15 +96,20 @@ func (o *Operation) IsRead() bool { return o.Method() == "GET" || o.Method() == 
 // Permits reports whether c may call o.
 func (o *Operation) Permits(c Caller) bool {
 	if c.Selector != "" && o.Limited == LimitedRefused {
-		c = Caller{}
+		c = Caller{} // the limited operator may still call o if an anonymous caller may
 	}
 	return slices.ContainsFunc(o.Actions, c.May)
 }
 
-// AcceptsIdempotencyKey reports whether o is a change that operators and their programs make.
-// Machines have protocols of their own for retries, anonymous callers have no identity to
-// scope a key to, and blobs are named by their content.
+// AcceptsIdempotencyKey reports whether o takes an idempotency key, which it does if it is a change
+// that operators and their programs make. Other operations do not: machines have their own
+// protocols for retries, an anonymous caller has no identity to which a key could belong, and
+// uploading a blob twice is harmless because blobs are named by their content.
 func (o *Operation) AcceptsIdempotencyKey() bool {
-	return !o.IsRead() && o.Consumes == "" && o.Produces == "" && !o.LongPoll &&
-		o.Permits(Caller{Operator: "admin", Role: Admin}) && !o.Permits(Caller{})
+	isStreamed := o.Consumes != "" || o.Produces != ""
+	if o.IsRead() || isStreamed || o.LongPoll {
+		return false
+	}
+	admin, anonymous := Caller{Operator: "admin", Role: Admin}, Caller{}
+	return o.Permits(admin) && !o.Permits(anonymous)
 }

@@ -1,29 +1,34 @@
 package api
 
 // Limits bound what the callers of one operation can make the control plane do.
-// docs/reference/limits.md lists them, with those that apply to every request.
+// docs/reference/limits.md lists them, together with the limits that apply to every request.
 type Limits struct {
 	Body   int64 // bytes of JSON; 0 means DefaultBodyLimit. Blobs have no limit; they are verified by digest.
 	Values int   // JSON values; 0 means DefaultValueLimit
-	// Objects limits JSON objects further, if it is not 0. An empty one can decode into a large
-	// struct, and fail validation once for each required field.
+	// Objects is the most JSON objects in the body, or 0 if only Values limits them. Objects need a
+	// limit of their own because even an empty object can decode into a large struct, and fail
+	// validation once for each required field.
 	Objects int
 	Queue   Queue
-	// Stores says what a caller can make the control plane store, and what bounds that. An operation
-	// that an anonymous client, a node or a booter can call must set it, and Body if it has one.
+	// Stores describes, for the documentation, what a caller can make the control plane store, and
+	// what bounds the amount. An operation that an anonymous client, a node or a booter can call
+	// must set Stores. If such an operation has a request body, it must also set Body.
 	Stores string
 }
 
 // Values of Limits.Body, in bytes.
 const (
 	DefaultBodyLimit = 1 << 20
-	// SmallBodyLimit is for bodies that cannot decode into much, whatever they contain.
+	// SmallBodyLimit is so small that a body needs little memory when decoded, whatever it
+	// contains.
 	SmallBodyLimit = 4 << 10
-	// MediumBodyLimit is the largest body of a node or booter that needs no share of a memory budget.
+	// MediumBodyLimit is the largest body that a node or booter can send without taking a share of
+	// the memory budget for large requests.
 	MediumBodyLimit = 64 << 10
 	// SysinfoBodyLimit is for bodies that carry a machine's sysinfo.
 	SysinfoBodyLimit = 6 << 20
-	// MirrorBodyLimit allows 400 bytes for each resource of the largest declaration.
+	// MirrorBodyLimit is for bodies with an entry for each resource of a node, such as apply
+	// reports. It allows 400 bytes for each resource of the largest declaration.
 	MirrorBodyLimit = 8 << 20
 )
 
@@ -39,7 +44,7 @@ type Queue int
 
 const (
 	NoQueue        Queue = iota
-	NodeQueue            // one request of each node at a time, because it loads the node's stored document
+	NodeQueue            // one request per node at a time, because each loads the node's stored document
 	LargeReadQueue       // the response may be as large as the largest body
 	ExpensiveQueue       // an operator's request that reads or plans the whole fleet
 )

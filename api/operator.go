@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// OperatorService manages operator accounts. Login needs no credentials. CurrentOperator,
-// Logout and ChangePassword are open to every operator. The other methods require an admin operator, not an API key.
+// OperatorService manages operator accounts. Login needs no credentials. CurrentOperator, Logout
+// and ChangePassword are open to every operator. The other methods require an admin operator, not
+// an API key.
 type OperatorService interface {
 	// Login exchanges a name and password for a token.
 	Login(ctx context.Context, l Login) (Token, error)
@@ -76,8 +77,9 @@ var (
 type Login struct {
 	Name     string `json:"name"`
 	Password string `json:"password"`
-	// Device is Token.Device of an earlier login, if the client has one. With it, failed logins
-	// by others at the same address do not delay this one. An invalid value is ignored.
+	// Device is the Token.Device from an earlier login, if the client has saved it. With it, other
+	// people's failed logins from the same address do not delay this login. An invalid value is
+	// ignored.
 	Device string `json:"device,omitempty"`
 }
 
@@ -87,7 +89,8 @@ type Token struct {
 	Operator  string    `json:"operator"`
 	Role      Role      `json:"role"`
 	ExpiresAt time.Time `json:"expires_at"`
-	// Device is for Login.Device, until the password changes. It does not authenticate.
+	// Device is a value that the client can save and send as Login.Device in later logins. It is
+	// valid until the password changes, and does not authenticate the client.
 	Device string `json:"device,omitempty"`
 }
 
@@ -108,7 +111,8 @@ func (o Operator) Caller() Caller {
 // An OperatorChange updates an operator. Empty fields are left unchanged.
 type OperatorChange struct {
 	Role Role `json:"role,omitempty"`
-	// Selector replaces the operator's NodeLimit unless it is nil. An empty one removes the limit.
+	// Selector replaces the operator's NodeLimit unless it is nil. An empty string removes the
+	// limit.
 	Selector *string `json:"selector,omitempty" maxLength:"1024"`
 	Password string  `json:"password,omitempty"`
 }

@@ -4,9 +4,11 @@ import "time"
 
 // An OverlayMember is a node's place in the fleet's WireGuard network.
 type OverlayMember struct {
-	// Address stays the same for as long as the node exists and the network contains it.
+	// Address is the node's address in the overlay. It stays the same for as long as the node
+	// exists and the overlay's address range contains it.
 	Address string `json:"address"`
-	// PublicKey is empty while the node is not a peer of the others.
+	// PublicKey is the node's WireGuard key. It is empty while the other nodes do not have this
+	// node as a peer.
 	PublicKey string `json:"public_key,omitempty"`
 	// Endpoint is the address at which peers reach the node, if it is known.
 	Endpoint string `json:"endpoint,omitempty"`

@@ -51,7 +51,8 @@ const (
 	RPMPackage     PackageFormat = "rpm"
 	PacmanPackage  PackageFormat = "pacman"
 	TarballPackage PackageFormat = "tarball"
-	// ServerPackage is the Debian package muster, from which replicas of a module take musterd.
+	// ServerPackage is the Debian package named muster. It provides musterd to the replicas of the
+	// control plane that run as a module.
 	ServerPackage PackageFormat = "server"
 )
 
@@ -75,12 +76,13 @@ func (r PackageRef) String() string {
 
 // PackageConflict is the error for a file whose package already exists with other content.
 func PackageConflict(name string, ref PackageRef) error {
-	return Problemf(CodeConflict, "cannot add %s: %s already exists with other content; build another version, or run muster image agent rm %s first", name, ref, ref.Version)
+	return Problemf(CodeConflict, "cannot add %s: %s already exists with other content; "+
+		"build another version, or run muster image agent rm %s first", name, ref, ref.Version)
 }
 
 // A PackageFile is the name and content of a package.
 type PackageFile struct {
-	Name   string `json:"name" maxLength:"128"`  // as written by make package; see ParsePackageName
+	Name   string `json:"name" maxLength:"128"`  // file name, as "make package" writes it; see ParsePackageName
 	Digest string `json:"digest" maxLength:"71"` // "sha256:" and 64 hex digits
 	Size   int64  `json:"size"`                  // in bytes
 }
@@ -116,8 +118,8 @@ var packageNames = map[PackageFormat]string{
 	TarballPackage: `^muster-host-V-linux-A\.tar\.gz$`,
 }
 
-// ParsePackageName returns the package that a file of this name holds, and reports whether
-// make package gives that name to a package of the agent.
+// ParsePackageName returns the version, architecture and format that a package's file name states.
+// It returns false if name is not one of the file names that "make package" writes.
 func ParsePackageName(name string) (PackageRef, bool) {
 	parts := strings.NewReplacer("V", `([0-9][0-9A-Za-z.+~_-]{0,63})`, "A", `(x86_64|[a-z0-9]{3,12})`)
 	for format, pattern := range packageNames {
@@ -128,7 +130,8 @@ func ParsePackageName(name string) (PackageRef, bool) {
 	return PackageRef{}, false
 }
 
-// PackageArch converts a package manager's name of an architecture to that in GOARCH.
+// PackageArch converts a package manager's name of an architecture, such as x86_64, to the GOARCH
+// name. Other names are returned unchanged.
 func PackageArch(name string) string {
 	switch name {
 	case "x86_64":

@@ -20,8 +20,8 @@ type Paging struct {
 
 func (p *Paging) paging() *Paging { return p }
 
-// A Page is one page of a list. It may have fewer items than the limit, or none, although
-// more follow: only an empty Next marks the end.
+// A Page is one page of a list. It may have fewer items than the limit, or none at all, even if
+// more items follow. Only an empty Next marks the end.
 type Page[T any] struct {
 	Items []T    `json:"items" nullable:"false"`
 	Next  string `json:"next,omitempty" doc:"The after parameter for the next page; absent on the last page"`
@@ -33,20 +33,23 @@ type pagedFilter[F any] interface {
 	paging() *Paging
 }
 
-// Each iterates over every item of a list that matches filter, fetching pages as needed.
-// It ends after yielding an error. filter.Limit sets the page size, MaxPageSize by default.
+// Each iterates over every item of a list that matches filter, fetching pages as needed. It ends
+// after yielding an error. filter.Limit sets the page size, MaxPageSize by default.
 //
-// An item that exists throughout is yielded exactly once. One that is added or removed
-// meanwhile is yielded at most once.
-func Each[T, F any, P pagedFilter[F]](ctx context.Context, list func(context.Context, F) (Page[T], error), filter F) iter.Seq2[T, error] {
+// An item that exists throughout the iteration is yielded exactly once. An item that is added or
+// removed during the iteration is yielded at most once.
+func Each[T, F any, P pagedFilter[F]](
+	ctx context.Context, list func(context.Context, F) (Page[T], error), filter F,
+) iter.Seq2[T, error] {
 	return func(yield func(T, error) bool) {
-		f := filter
-		p := P(&f).paging()
-		if p.Limit == 0 {
-			p.Limit = MaxPageSize
+		// Each run of the iterator advances its own copy of the filter, into which paging points.
+		query := filter
+		paging := P(&query).paging()
+		if paging.Limit == 0 {
+			paging.Limit = MaxPageSize
 		}
 		for {
-			page, err := list(ctx, f)
+			page, err := list(ctx, query)
 			if err != nil {
 				yield(*new(T), err)
 				return
@@ -56,14 +59,16 @@ func Each[T, F any, P pagedFilter[F]](ctx context.Context, list func(context.Con
 					return
 				}
 			}
-			if p.After = page.Next; p.After == "" {
+			if page.Next == "" {
 				return
 			}
+			paging.After = page.Next
 		}
 	}
 }
 
-// All returns the items that Each yields, or an error and none of them:
+// All returns every item of a list that matches filter, fetching pages as Each does. If a page cannot
+// be fetched, it returns the error and no items. For example:
 //
 //	nodes, err := api.All(ctx, fleet.Nodes, api.NodeFilter{Selector: "rack=r1"})
 func All[T, F any, P pagedFilter[F]](ctx context.Context, list func(context.Context, F) (Page[T], error), filter F) ([]T, error) {

@@ -10,7 +10,7 @@ import (
 // Limits of patch rollouts.
 const (
 	MaxPatchPackages = 100  // names in a Patch
-	MaxPatchUpdates  = 5000 // updates of one node, and fixed versions of one set of package sources
+	MaxPatchUpdates  = 5000 // updates of one node, and versions that a rollout pins for one set of package sources
 )
 
 // A Patch selects the package updates that a rollout installs. The zero value selects the security updates.
@@ -20,8 +20,9 @@ type Patch struct {
 	// Packages selects the updates of these packages, whether or not they are security updates. The name
 	// of a source package stands for the packages that are built from it.
 	Packages []string `json:"packages,omitempty"`
-	// NoReboot declines the reboot that ends the turn of a node. Services then restart only as their
-	// package scripts and restart_on say, and the node needs a reboot until it has had one.
+	// NoReboot skips the reboot that normally follows the updates on each node. Services then
+	// restart only if their package scripts or restart_on say so, and the node is reported as
+	// needing a reboot until it has had one.
 	NoReboot bool `json:"no_reboot,omitempty"`
 }
 
@@ -39,24 +40,32 @@ func (p Patch) Validate() error {
 	return nil
 }
 
-// Select returns the updates that p selects. It leaves out new packages, which follow as dependencies.
+// Select returns the updates in l that p selects. It leaves out packages that are not installed
+// yet, because the package manager adds those as dependencies.
 func (p Patch) Select(l PackageList) (selected []PackageUpdate) {
 	named := map[string]bool{}
-	for _, k := range l.Packages {
-		if slices.Contains(p.Packages, k.Name) || slices.Contains(p.Packages, k.Source) {
-			named[k.Name] = true
+	for _, installed := range l.Packages {
+		if slices.Contains(p.Packages, installed.Name) || slices.Contains(p.Packages, installed.Source) {
+			named[installed.Name] = true
 		}
 	}
 	for _, u := range l.Updates {
-		if u.Installed != "" && (named[u.Name] || len(p.Packages) == 0 && (p.All || u.Security)) {
+		if u.Installed == "" {
+			continue
+		}
+		isSelected := p.All || u.Security
+		if len(p.Packages) > 0 {
+			isSelected = named[u.Name]
+		}
+		if isSelected {
 			selected = append(selected, u)
 		}
 	}
 	return selected
 }
 
-// Missing returns a note for each package that p names and l lacks, so that a misspelled name does not
-// pass for one that is up to date.
+// Missing returns a note for each package that p names and that is not installed according to l.
+// Without it, a misspelled name would look like a package that is up to date.
 func (p Patch) Missing(l PackageList) (notes []string) {
 	for _, name := range p.Packages {
 		if !slices.ContainsFunc(l.Packages, func(k InstalledPackage) bool { return k.Name == name || k.Source == name }) {
@@ -82,12 +91,14 @@ func (p Patch) Describe() string {
 type PatchRequest struct {
 	NodeIDs []string `json:"node_ids"`
 	Patch
-	// Image is the name of an image. If it is set, the nodes that run one of muster's images reboot into
-	// it instead, which also updates their kernels.
+	// Image is the name of an image, or empty. If it is set, the nodes that run one of muster's
+	// images reboot into that image instead of installing updates, which also updates their
+	// kernels.
 	Image string `json:"image,omitempty"`
 	// DeadlineSeconds replaces DefaultRebootDeadline, which also limits the download and the installation.
 	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
-	// GiveUp is as in RebootRequest.
+	// GiveUp lists, by node ID, the services and workloads whose loss in a reboot is accepted. See
+	// RebootRequest.GiveUp.
 	GiveUp map[string][]string `json:"give_up,omitempty"`
 }
 
@@ -105,9 +116,10 @@ type PatchStage string
 const (
 	// PatchPrepare selects the updates and downloads them. It changes no package and no service.
 	PatchPrepare PatchStage = "prepare"
-	// PatchInstall installs them on the drained node, and then applies its declaration.
+	// PatchInstall installs the updates on the drained node, and then applies the node's
+	// declaration.
 	PatchInstall PatchStage = "install"
-	// PatchVerify confirms after a reboot that they are in effect.
+	// PatchVerify confirms after a reboot that the updates are in effect.
 	PatchVerify PatchStage = "verify"
 )
 
@@ -121,29 +133,38 @@ func (s PatchStage) Command() CommandKind {
 
 // A NodePatch is one node's progress in a patch rollout.
 type NodePatch struct {
-	// Stage is the instruction that the node has, if any. Instructions counts them.
+	// Stage is the stage of the node's current instruction, or empty if it has none. Instructions
+	// counts the instructions that the node has been given.
 	Stage        PatchStage `json:"stage,omitempty"`
 	Instructions int        `json:"instructions,omitempty"`
-	// Sources is as in PatchResult. It is empty until the node is prepared.
+	// Sources identifies the node's package sources; see PatchResult.Sources. It is empty until the
+	// node has completed PatchPrepare.
 	Sources string `json:"sources,omitempty"`
 	// Updates is the number of packages to update, or that were updated.
 	Updates int `json:"updates,omitempty"`
-	// Reboot is why the node was rebooted. It is empty if it was not.
+	// Reboot is the reason why the node was rebooted, or empty if it was not.
 	Reboot string `json:"reboot,omitempty"`
-	// DeclinedReboot is why the node needs the reboot that the rollout has declined.
+	// DeclinedReboot is the reason why the node needs a reboot, if the rollout skipped that reboot
+	// because of Patch.NoReboot.
 	DeclinedReboot string `json:"declined_reboot,omitempty"`
-	// Skipped names what was selected and is not updated, with the reasons.
+	// Skipped names the packages that were selected but are not updated, with the reasons.
 	Skipped string `json:"skipped,omitempty"`
 }
 
-// Patches reports whether r updates the packages of its node n, rather than only rebooting it.
+// Patches reports whether r updates the packages of its node n. It is false if r only reboots the
+// node, or boots it into another image.
 func (r Rollout) Patches(n RolloutNode) bool { return r.Patch != nil && n.Image.Digest == "" }
 
-// Instruction returns the instruction that r has for its node n, without the versions.
+// Instruction returns the current instruction of the patch rollout r for its node n. It leaves
+// PatchInstruction.Versions empty. r.Patch must not be nil.
 func (r Rollout) Instruction(n RolloutNode) PatchInstruction {
 	return PatchInstruction{
-		ID: r.ID + "/" + strconv.Itoa(n.Patch.Instructions), Rollout: r.ID, Stage: n.Patch.Stage, Patch: *r.Patch,
-		Repair: !r.ResumedAt.IsZero(), Sources: n.Patch.Sources,
+		ID:      r.ID + "/" + strconv.Itoa(n.Patch.Instructions),
+		Rollout: r.ID,
+		Stage:   n.Patch.Stage,
+		Patch:   *r.Patch,
+		Repair:  !r.ResumedAt.IsZero(), // an operator has resumed the rollout
+		Sources: n.Patch.Sources,
 	}
 }
 
@@ -154,10 +175,12 @@ type PatchInstruction struct {
 	Rollout string     `json:"rollout_id"`
 	Stage   PatchStage `json:"stage"`
 	Patch
-	// Repair lets PatchPrepare pass on a node whose dpkg was interrupted, so that PatchInstall completes that run.
+	// Repair lets PatchPrepare succeed on a node where an earlier run of dpkg was interrupted, so
+	// that PatchInstall can complete that run.
 	Repair bool `json:"repair,omitempty"`
-	// Versions holds, by package name, what the rollout has fixed for nodes with these Sources. It replaces the
-	// version of an update that the node has selected, and never adds one.
+	// Versions holds, by package name, the versions that the rollout has pinned for all nodes with
+	// the same Sources. A pinned version replaces that of an update which the node has selected. It
+	// never makes the node update an additional package.
 	Sources  string            `json:"sources,omitempty"`
 	Versions map[string]string `json:"versions,omitempty"`
 }
@@ -176,19 +199,23 @@ func (i PatchInstruction) Validate() error {
 // A PatchResult is an agent's answer to a PatchInstruction.
 type PatchResult struct {
 	ID string `json:"id"`
-	// Error is why the stage failed, with the remedy. Unsupported is set too if the node cannot be patched at all.
+	// Error is why the stage failed, with the remedy. Unsupported is set as well if the node cannot
+	// be patched at all.
 	Error       string `json:"error,omitempty"`
 	Unsupported bool   `json:"unsupported,omitempty"`
-	// Sources identifies the node's release, architecture and package sources. Nodes that share it get the same versions.
+	// Sources identifies the node's release, architecture and package sources. Nodes with the same
+	// Sources get the same package versions.
 	Sources string `json:"sources,omitempty"`
 	// Versions holds the selected updates by package name, and Updates is their number.
 	Versions map[string]string `json:"versions,omitempty"`
 	Updates  int               `json:"updates,omitempty"`
-	// Skipped is as in NodePatch.
+	// Skipped names the packages that were selected but are not updated, with the reasons.
 	Skipped string `json:"skipped,omitempty"`
-	// NeedsTurn is set by PatchPrepare if there is anything to install or repair, or a reason to reboot.
+	// NeedsTurn is set in the result of PatchPrepare if the rollout has work to do on the node:
+	// something to install or repair, or a reason to reboot.
 	NeedsTurn bool `json:"needs_turn,omitempty"`
-	// Reboot is set by PatchInstall to why the node needs a reboot, also if the patch declines that.
+	// Reboot is set in the result of PatchInstall, to the reason why the node needs a reboot. It is
+	// set even if Patch.NoReboot skips that reboot.
 	Reboot string `json:"reboot,omitempty"`
 }
 

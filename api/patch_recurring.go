@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// TypeUnconfirmedPatch accompanies CodeConflict. It refuses a BudgetChange that starts patching and lacks Confirm.
+// TypeUnconfirmedPatch is the type of the CodeConflict problem that refuses a BudgetChange which
+// would start recurring patching and does not set Confirm.
 const TypeUnconfirmedPatch = "urn:muster:problem:unconfirmed-patch"
 
 // RecurringPatchWarning is what an operator should know before confirming a RecurringPatch.
@@ -17,7 +18,8 @@ const windowLayout = "Mon 2006-01-02 15:04 Z07:00"
 type RecurringPatch struct {
 	Selector string `json:"selector"`
 	NoReboot bool   `json:"no_reboot,omitempty"`
-	// NodeIDs lists the nodes that match now. Each window selects them again.
+	// NodeIDs lists the nodes that match Selector now. The selector is evaluated again for each
+	// maintenance window.
 	NodeIDs []string `json:"node_ids,omitempty"`
 	// Now is set if the first rollout is due at once. Otherwise it is due at NextWindow.
 	Now        bool      `json:"now,omitempty"`
@@ -29,15 +31,17 @@ func (p RecurringPatch) Action() string {
 	return p.schedule() + ", on the nodes that match " + p.Selector + " (" + Count(len(p.NodeIDs), "node") + " at present)"
 }
 
+// schedule describes what p does in each maintenance window, and from when, as a verb phrase.
 func (p RecurringPatch) schedule() string {
-	what, first := "install security updates and reboot", p.NextWindow.Format(windowLayout)
+	action := "install security updates and reboot"
 	if p.NoReboot {
-		what = "install security updates without a reboot"
+		action = "install security updates without a reboot"
 	}
+	start := p.NextWindow.Format(windowLayout)
 	if p.Now {
-		first = "now"
+		start = "now"
 	}
-	return what + " in each maintenance window, beginning " + first
+	return action + " in each maintenance window, beginning " + start
 }
 
 // UnconfirmedPatch returns the problem that refuses a change which starts p.
@@ -49,7 +53,7 @@ func UnconfirmedPatch(p RecurringPatch) *Problem {
 
 // RecurringPatchOf returns the patching for which a change was refused, or nil for any other error.
 func RecurringPatchOf(err error) *RecurringPatch {
-	if p := new(Problem); errors.As(err, &p) {
+	if p, ok := errors.AsType[*Problem](err); ok {
 		return p.Patch
 	}
 	return nil
@@ -57,9 +61,9 @@ func RecurringPatchOf(err error) *RecurringPatch {
 
 // A MissedPatch is a maintenance window that has passed without its recurring patch.
 type MissedPatch struct {
-	Window time.Time `json:"window"` // when it opened
+	Window time.Time `json:"window"` // when the window opened
 	Cause  string    `json:"cause"`
-	// Rollout is set if a patch has started.
+	// Rollout is the ID of the patch rollout, if one started but did not reach all its nodes.
 	Rollout string `json:"rollout_id,omitempty"`
 }
 

@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// PlacementQueryService reports placements, their moves and their hook calls, and takes operators'
-// requests about them. The planner carries those out. Each is idempotent.
+// PlacementQueryService reports placements, their moves and their hook calls. It also takes
+// operators' requests to move, restart, stop or start a placement, which the planner carries out
+// later. Repeating such a request changes nothing.
 type PlacementQueryService interface {
 	// Placements returns one page of placements, ordered by ID.
 	Placements(ctx context.Context, f PlacementFilter) (Page[PlacementRecord], error)
@@ -18,13 +19,14 @@ type PlacementQueryService interface {
 	// RestartPlacement asks the planner to restart a placement's services, containers or guest on its
 	// node, within the disruption budget.
 	RestartPlacement(ctx context.Context, id string, r RestartRequest) (PlacementDetail, error)
-	// RestartModule is RestartPlacement for all running placements of a module, in one transaction. They
-	// restart in batches, as in a rollout. It fails only if none of them can be restarted.
+	// RestartModule does what RestartPlacement does for all running placements of a module, in one
+	// transaction. The placements restart in batches, as in a rollout. RestartModule fails only if
+	// none of them can be restarted.
 	RestartModule(ctx context.Context, name string, r RestartRequest) (ModuleRestart, error)
-	// StopGuest asks the planner to shut a placement's guest down, within the disruption budget. It stays
-	// stopped until StartGuest, and keeps its disks and its capacity.
+	// StopGuest asks the planner to shut a placement's guest down, within the disruption budget.
+	// The guest stays stopped until StartGuest, and keeps its disks and its reserved capacity.
 	StopGuest(ctx context.Context, id string) (PlacementDetail, error)
-	// StartGuest undoes StopGuest, also before the guest has stopped.
+	// StartGuest undoes StopGuest, even if the guest has not stopped yet.
 	StartGuest(ctx context.Context, id string) (PlacementDetail, error)
 	// FleetHealth returns the health of every placement, with totals for each module and
 	// node. It is as recent as the results of StatusService.
@@ -153,8 +155,8 @@ type PlacementRecord struct {
 	NodeHeld RegistrationState `json:"node_held,omitempty"`
 	// NodeName is the hostname or else the serial number of the node. Only lists set it.
 	NodeName string `json:"node_name,omitempty"`
-	// Status is set only in lists, by PlacementFilter.WithStatus, until the placement has ended
-	// and is forgotten.
+	// Status is set only in lists that were requested with PlacementFilter.WithStatus. It is nil
+	// once the placement has ended and the module's forget command, if any, has succeeded.
 	Status *PlacementStatus `json:"status,omitempty"`
 }
 
@@ -168,7 +170,8 @@ type PlacementDetail struct {
 	DNS    DNSStatus        `json:"dns,omitempty"` // as in PlacementStatus
 	// Guest is set if the placement runs a virtual machine, and is in the target blueprint.
 	Guest *GuestDetail `json:"guest,omitempty"`
-	// HandOver is set while the placement is being evacuated or forgotten.
+	// HandOver is set while the module's evacuate or forget command is in progress for the
+	// placement.
 	HandOver *HandOverStatus `json:"hand_over,omitempty"`
 	// Hooks lists the hook calls made after the placement was lost.
 	Hooks []HookCall `json:"hooks,omitempty"`
@@ -176,15 +179,17 @@ type PlacementDetail struct {
 	Target *BlueprintPlacement `json:"target,omitempty"`
 }
 
-// A GuestDetail describes the virtual machine of a placement, by the placement's version of its module.
+// A GuestDetail describes the virtual machine of a placement, as the module version that the
+// placement runs declares it.
 type GuestDetail struct {
 	CPUs      int         `json:"cpus"`
 	MemoryMiB int64       `json:"memory_mib"`
 	Disks     []GuestDisk `json:"disks"`
 	MAC       string      `json:"mac,omitempty"` // empty if it has no network
-	// Addresses are as in resource.GuestStatus.
+	// Addresses lists the guest's IP addresses; see resource.GuestStatus.
 	Addresses []string `json:"addresses,omitempty"`
-	// Stopped is set from an operator's request to stop it until one to start it.
+	// Stopped is set when an operator asks to stop the guest, and cleared when an operator asks to
+	// start it.
 	Stopped bool `json:"stopped,omitempty"`
 	// Placement is the ID of the placement that has the guest now. A move changes it.
 	Placement string `json:"placement_id,omitempty"`

@@ -10,13 +10,13 @@ const (
 	RunActive RunState = ""
 	// RunUnstarted means that the placement has its capacity, but has never been declared.
 	RunUnstarted RunState = "unstarted"
-	// RunPausing and RunPaused mean that the placement stays in the declaration with its workloads
-	// declared as stopped, before and after the agent has confirmed that.
+	// RunPausing and RunPaused mean that the placement stays in the declaration, with its workloads
+	// declared as stopped. RunPausing becomes RunPaused when the agent confirms the stop.
 	RunPausing RunState = "pausing"
 	RunPaused  RunState = "paused"
-	// RunUndeploying and RunUndeployed mean that the placement has run and has its capacity, but is left
-	// out of the declaration, before and after the agent has confirmed that. A removed placement
-	// returns in one of these states.
+	// RunUndeploying and RunUndeployed mean that the placement has run and keeps its capacity, but
+	// is left out of the declaration. RunUndeploying becomes RunUndeployed when the agent confirms
+	// that. A removed placement that is desired again returns in one of these states.
 	RunUndeploying RunState = "undeploying"
 	RunUndeployed  RunState = "undeployed"
 	// RunRemoving means that the placement has ended but may still run. RunGone means that the planner
@@ -39,7 +39,7 @@ func (p *BlueprintPlacement) DeclaredStopped() bool {
 // InDeclaration reports whether the placement is in its node's declaration, running or stopped.
 func (p *BlueprintPlacement) InDeclaration() bool { return p.Declared() || p.DeclaredStopped() }
 
-// IsSuspended reports whether the placement's capacity is reserved, but it must not run.
+// IsSuspended reports whether the placement keeps its capacity on the node but must not run.
 func (p *BlueprintPlacement) IsSuspended() bool {
 	return p.RunState == RunUnstarted || p.IsSuspendedAfterStart()
 }

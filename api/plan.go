@@ -9,9 +9,10 @@ import (
 type PlanService interface {
 	// Plan returns what the planner would do next.
 	Plan(ctx context.Context) (PlanPreview, error)
-	// DryRun runs requests without changing anything, and returns their impact. Each needs the permission
-	// that it would need for real. One that would be refused is left out; if all would be, DryRun
-	// returns the first refusal. An impact that has yet to be confirmed is no refusal.
+	// DryRun runs requests without changing anything, and returns their combined impact. Each
+	// request needs the permission that it would need for real. A request that would be refused is
+	// left out of the impact; if all would be refused, DryRun returns the first refusal. A request
+	// that only lacks the confirmation of its impact does not count as refused.
 	DryRun(ctx context.Context, r DryRunRequest) (DryRunResult, error)
 	// Explain returns why a machine, node, disk, module or placement is in its current state, what happens
 	// next, and what it is waiting for.
@@ -30,7 +31,7 @@ var (
 		Route: "POST /v1/dry-runs", Actions: []Action{ActPlanRead},
 		ID: "dry-run", Summary: "Run requests without changing anything, and return the impact of all of them together",
 		Retry: RetryNever, Limits: Limits{Body: MaxApplyBytes + SmallBodyLimit, Values: 2 * DefaultValueLimit, Queue: ExpensiveQueue},
-		Limited: LimitedUnaffected, // each of the requests is confined by itself
+		Limited: LimitedUnaffected, // the operator's limit is checked for each of the requests
 		Timeout: LongTimeout,
 	}
 	OpExplain = &Operation{
@@ -56,8 +57,9 @@ type PlanReport struct {
 	Refused []PlanLine `json:"refused,omitempty"`
 	Notes   []PlanLine `json:"notes,omitempty"`
 
-	// Probes lists the nodes whose health the planner needs afresh. RetryAt is when the
-	// plan may change with no other input than time, or zero.
+	// Probes lists the nodes that should probe their placements now, because the planner needs
+	// fresh health results. RetryAt is when the plan may change merely because time has passed, or
+	// zero if it cannot.
 	Probes  []string  `json:"-"`
 	RetryAt time.Time `json:"-"`
 }
@@ -73,23 +75,25 @@ type PlanLine struct {
 	// Text is for people, and its wording may change. Reason is for programs, and is empty on most lines.
 	Text   string     `json:"text"`
 	Reason PlanReason `json:"reason,omitempty"`
-	// Guest is the name of the guest that a refusal leaves lost, or unable to leave its node.
+	// Guest is set on a refusal that concerns a virtual machine which is lost or cannot leave its
+	// node. It is the name of that guest.
 	Guest string `json:"guest,omitempty"`
-	// Attention is set on a wait or note that needs a person, and is the kind of its item in the fleet
-	// status. Need then describes the problem, Command is what that person can run, and Text has both.
+	// Attention is set on a wait or note that needs a person. It is the kind of the attention item
+	// that the line becomes in the fleet status. Need then describes the problem, Command is what
+	// the person can run, and Text contains both.
 	Attention AttentionKind `json:"attention,omitempty"`
 	Need      string        `json:"need,omitempty"`
 	Command   string        `json:"command,omitempty"`
-	// Forecast says the same as Text to someone who has yet to make the request. Few lines have one, and it
-	// is known only inside the control plane.
+	// Forecast rewords Text for a preview, whose reader has not made the request yet. Few lines
+	// have a forecast. It is known only inside the control plane.
 	Forecast string `json:"-"`
-	// Since is when this replica first saw a wait about the same objects. It is known only inside
-	// the control plane.
+	// Since is when this replica of musterd first saw a wait about the same objects. It is known
+	// only inside the control plane.
 	Since time.Time `json:"-"`
 }
 
-// A PlanReason identifies the cause of a PlanLine. The constants are those that programs act on. A line about
-// an unavailable placement can have others.
+// A PlanReason identifies the cause of a PlanLine. The constants below are the reasons that
+// programs act on. A line about an unavailable placement can have other values.
 type PlanReason string
 
 const (

@@ -18,17 +18,17 @@ type PowerService interface {
 	PowerStates(ctx context.Context, f PowerFilter) (Page[MachinePower], error)
 	// MachinePower returns one machine, whether or not it has a BMC.
 	MachinePower(ctx context.Context, machine string) (MachinePower, error)
-	// ReadPower is like MachinePower, but first has the BMC read and waits up to 10 seconds
-	// for that. It returns the last observation if that is only seconds old, or the BMC is
-	// busy or failing.
+	// ReadPower is like MachinePower, but first asks the BMC for the power state, and waits up to
+	// 10 seconds for the answer. It returns the last observation instead if that is only seconds
+	// old, or if the BMC is busy or failing.
 	ReadPower(ctx context.Context, machine string) (MachinePower, error)
 	// RequestPower queues an action for all the machines or for none. The outcome appears in
 	// each machine's Operation.
 	RequestPower(ctx context.Context, r PowerRequest) (RequestedPower, error)
 	// ProbeBMC returns the certificate at a Redfish address. It sends no credentials.
 	ProbeBMC(ctx context.Context, r ProbeBMCRequest) (BMCCertificate, error)
-	// ConfirmBMC logs in to a BMC, checks that it belongs to the machine, and stores it in
-	// place of any other.
+	// ConfirmBMC logs in to a BMC, checks that it belongs to the machine, and stores it. It
+	// replaces any BMC that the machine had before.
 	ConfirmBMC(ctx context.Context, machine string, r ConfirmBMCRequest) (MachinePower, error)
 	// RemoveBMC ends power control. It succeeds if the machine has no BMC.
 	RemoveBMC(ctx context.Context, machine string) error
@@ -94,13 +94,14 @@ type MachinePower struct {
 	ID        string    `json:"id"`
 	Name      string    `json:"name"`
 	Ownership Ownership `json:"ownership"`
-	// SuggestedAddress is set while there is no BMC. muster calls it only once it is confirmed.
+	// SuggestedAddress is where the machine's BMC is thought to be. It is set only while no BMC is
+	// confirmed. muster does not log in there until an operator confirms the BMC.
 	SuggestedAddress string           `json:"suggested_address,omitempty"`
 	SuggestedBy      SuggestionSource `json:"suggested_by,omitempty"`
 	BMC              *BMC             `json:"bmc,omitempty"` // nil until an operator confirms one
 
-	// State is what the BMC reported at ObservedAt. It is unknown if the last call failed,
-	// or is older than MaxPowerAge.
+	// State is what the BMC reported at ObservedAt. It is PowerUnknown if the last call to the BMC
+	// failed, or if the observation is older than MaxPowerAge.
 	State      PowerState `json:"state"`
 	ObservedAt time.Time  `json:"observed_at,omitzero"`
 	Error      string     `json:"error,omitempty"` // why the last call failed
@@ -123,6 +124,8 @@ var (
 	bmcHostName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,252}$`)
 	// mistypedIPv4 keeps an invalid address, such as 10.0.9.256, from passing as a host name.
 	mistypedIPv4 = regexp.MustCompile(`^[0-9.]+$`)
+
+	errMalformedBMCAddress = errors.New("a BMC's address must have the form HOST or HOST:PORT")
 )
 
 // SplitBMCAddress splits HOST or HOST:PORT. port is empty for the protocol's default. The
@@ -130,19 +133,30 @@ var (
 func SplitBMCAddress(address string) (host, port string, err error) {
 	host = address
 	if inner, bracketed := strings.CutPrefix(address, "["); bracketed && strings.HasSuffix(inner, "]") {
-		host = strings.TrimSuffix(inner, "]")
+		host = strings.TrimSuffix(inner, "]") // an IPv6 address in brackets, without a port
 	} else if addrPort, err := netip.ParseAddrPort(address); err == nil {
 		host, port = addrPort.Addr().String(), strconv.Itoa(int(addrPort.Port()))
 	} else if name, after, _ := strings.Cut(address, ":"); after != "" && !strings.Contains(after, ":") {
-		host, port = name, after
+		host, port = name, after // with more than one colon, it would be a bare IPv6 address
 	}
-	ip, ipErr := netip.ParseAddr(host)
-	n, portErr := strconv.ParseUint(cmp.Or(port, "1"), 10, 16)
-	if ipErr != nil && mistypedIPv4.MatchString(host) {
+
+	ip, err := netip.ParseAddr(host)
+	isName := err != nil
+	switch {
+	case isName && mistypedIPv4.MatchString(host):
 		return "", "", errors.New("a BMC's IPv4 address must have four numbers from 0 to 255, without leading zeros")
+	case isName && !bmcHostName.MatchString(host), ip.Zone() != "":
+		return "", "", errMalformedBMCAddress
+	case port == "":
+		return host, "", nil
 	}
-	if portErr != nil || n == 0 || ipErr != nil && !bmcHostName.MatchString(host) || ip.Zone() != "" {
-		return "", "", errors.New("a BMC's address must have the form HOST or HOST:PORT")
+
+	number, err := strconv.ParseUint(port, 10, 16)
+	if err != nil {
+		return "", "", errMalformedBMCAddress
+	}
+	if number == 0 {
+		return "", "", errMalformedBMCAddress
 	}
 	return host, port, nil
 }
@@ -155,18 +169,21 @@ type BMC struct {
 	Fingerprint       string      `json:"fingerprint,omitempty"`  // hex SHA-256 of the pinned certificate
 	CipherSuite       int         `json:"cipher_suite,omitempty"` // the IPMI suite that worked at confirmation
 	AllowCipherSuite3 bool        `json:"allow_cipher_suite_3,omitempty"`
-	// SystemPath is the machine's Redfish system. Sessions is set if the BMC lacks Basic authentication.
+	// SystemPath is the path of the machine's Redfish system resource. Sessions is set if muster
+	// must log in with Redfish sessions, because the BMC lacks Basic authentication.
 	SystemPath string `json:"system_path,omitempty"`
 	Sessions   bool   `json:"sessions,omitempty"`
-	// UUID and Serial identify the machine. The BMC must prove them before every action, or else
-	// AcceptedIdentity if an admin has set that.
+	// UUID and Serial identify the machine. Before every action, muster checks that the BMC still
+	// reports this identity. If an admin has set AcceptedIdentity, the BMC must report that value
+	// instead.
 	UUID             string    `json:"uuid,omitempty"`
 	Serial           string    `json:"serial,omitempty"`
 	AcceptedIdentity string    `json:"accepted_identity,omitempty"`
 	ConfirmedAt      time.Time `json:"confirmed_at"`
 	ConfirmedBy      string    `json:"confirmed_by"`
-	// ClockSkewSeconds is how far a Redfish BMC's clock was ahead at confirmation, or behind if
-	// it is negative. It is 0 below MinBMCClockSkew. muster never uses that clock.
+	// ClockSkewSeconds is how far a Redfish BMC's clock was ahead when the BMC was confirmed, and
+	// is negative if the clock was behind. It is 0 if the difference was less than MinBMCClockSkew.
+	// muster never relies on the BMC's clock.
 	ClockSkewSeconds int64 `json:"clock_skew_seconds,omitempty"`
 }
 
@@ -216,8 +233,10 @@ type ConfirmBMCRequest struct {
 	// AllowCipherSuite3 permits IPMI's SHA-1 suite, for a BMC that lacks suite 17. With Redfish,
 	// it applies to the serial console.
 	AllowCipherSuite3 bool `json:"allow_cipher_suite_3,omitempty"`
-	// AcceptIdentity binds a BMC that does not report the machine's UUID or serial number. It is
-	// one of the values that the refusal of such a BMC lists, and the BMC must keep reporting it.
+	// AcceptIdentity confirms a BMC that does not report the machine's UUID or serial number. A
+	// request without it is refused with TypeUnacceptedIdentity, and that problem lists the values
+	// which the BMC does report. AcceptIdentity must be one of them, and the BMC must keep
+	// reporting it.
 	AcceptIdentity string `json:"accept_identity,omitempty"`
 }
 
@@ -235,7 +254,10 @@ const (
 )
 
 // PowerActions lists every PowerAction.
-var PowerActions = []PowerAction{PowerActionOn, PowerActionOff, PowerActionShutdown, PowerActionCycle, PowerActionNextBoot, PowerActionIdentifyOn, PowerActionIdentifyOff}
+var PowerActions = []PowerAction{
+	PowerActionOn, PowerActionOff, PowerActionShutdown, PowerActionCycle,
+	PowerActionNextBoot, PowerActionIdentifyOn, PowerActionIdentifyOff,
+}
 
 // CutsPower reports whether a stops whatever runs on the machine.
 func (a PowerAction) CutsPower() bool {
@@ -245,7 +267,8 @@ func (a PowerAction) CutsPower() bool {
 // PowersOn reports whether a leaves the machine switched on.
 func (a PowerAction) PowersOn() bool { return a == PowerActionOn || a == PowerActionCycle }
 
-// DefaultPowerStagger separates the machines of a request that powers them on.
+// DefaultPowerStagger is the delay from one machine to the next in a request that powers several
+// machines on.
 const DefaultPowerStagger = 2 * time.Second
 
 // MaxPowerMachines is the maximum number of machines in a PowerRequest.

@@ -2,7 +2,6 @@ package api
 
 import (
 	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
 	"math"
 	"regexp"
@@ -11,7 +10,8 @@ import (
 	"time"
 )
 
-// This file and identity.go have the one parser of each value that people copy from one command to another.
+// People copy some values from the output of one command into another, such as fingerprints,
+// digests and durations. Each such value has a single parser, in this file or in identity.go.
 
 // fingerprintLabel matches what muster and openssl print before a fingerprint.
 var fingerprintLabel = regexp.MustCompile(`^sha-?256(:|fingerprint=)`)
@@ -21,23 +21,25 @@ var fingerprintLabel = regexp.MustCompile(`^sha-?256(:|fingerprint=)`)
 func ParseFingerprint(s string) (string, error) {
 	digits := strings.ToLower(strings.Join(strings.Fields(s), ""))
 	digits = strings.ReplaceAll(fingerprintLabel.ReplaceAllString(digits, ""), ":", "")
-	if sum, _ := hex.DecodeString(digits); len(sum) != sha256.Size || len(digits) != 2*sha256.Size {
+	if len(digits) != 2*sha256.Size || strings.Trim(digits, "0123456789abcdef") != "" {
 		return "", fmt.Errorf("%.120q is not a SHA-256 fingerprint of 64 hex digits", s)
 	}
 	return digits, nil
 }
 
-// DigestDigits returns the lowercase hex digits of a SHA-256 digest that is given in full or abbreviated,
-// with or without "sha256:". It returns "" if s has fewer than least digits, or is no digest.
-func DigestDigits(s string, least int) string {
+// DigestDigits returns the lowercase hex digits of a SHA-256 digest that is given in full or
+// abbreviated, with or without "sha256:". It returns "" if s has fewer than minDigits digits, or is
+// not a digest.
+func DigestDigits(s string, minDigits int) string {
 	digits := strings.TrimPrefix(strings.ToLower(strings.TrimSpace(s)), "sha256:")
-	if len(digits) < least || len(digits) > 2*sha256.Size || strings.Trim(digits, "0123456789abcdef") != "" {
+	if len(digits) < minDigits || len(digits) > 2*sha256.Size || strings.Trim(digits, "0123456789abcdef") != "" {
 		return ""
 	}
 	return digits
 }
 
-// wholeUnits matches a duration in the units that muster prints and time.ParseDuration lacks.
+// wholeUnits matches a duration as muster prints it: a whole number and one unit.
+// time.ParseDuration accepts neither the space nor the units "min", "d" and "days".
 var wholeUnits = regexp.MustCompile(`^(\d+) ?(s|min|h|d|days?)$`)
 
 var unitLengths = map[string]time.Duration{
@@ -55,10 +57,12 @@ func ParseDuration(s string) (time.Duration, error) {
 		}
 		return d, nil
 	}
-	unit := unitLengths[parts[2]]
-	n, _ := strconv.ParseInt(parts[1], 10, 64) // if it is too large, it is the largest int64
-	if most := int64(math.MaxInt64 / unit); n > most {
-		return 0, fmt.Errorf("%.40q exceeds the maximum of %d%s", s, most, parts[2])
+	number, unitName := parts[1], parts[2]
+	unit := unitLengths[unitName]
+	// The only possible error is an overflow. ParseInt then returns the largest int64, which fails below.
+	n, _ := strconv.ParseInt(number, 10, 64)
+	if limit := int64(math.MaxInt64 / unit); n > limit {
+		return 0, fmt.Errorf("%.40q exceeds the maximum of %d%s", s, limit, unitName)
 	}
 	return time.Duration(n) * unit, nil
 }

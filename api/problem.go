@@ -27,8 +27,8 @@ type Problem struct {
 	Impacts []Impact `json:"impacts,omitempty"`
 	// Patch accompanies TypeUnconfirmedPatch.
 	Patch *RecurringPatch `json:"patch,omitempty"`
-	// Unable accompanies the CodeConflict of a reboot or patch. It lists up to MaxUnableNodes of the
-	// requested nodes that cannot begin it.
+	// Unable accompanies the CodeConflict that refuses a reboot or patch rollout. It lists up to
+	// MaxUnableNodes of the requested nodes that cannot be rebooted or patched.
 	Unable []UnableNode `json:"unable,omitempty"`
 	// RetryAfter is a delay in seconds. It accompanies CodeTooMany and CodeUnavailable.
 	RetryAfter int `json:"retry_after,omitempty"`
@@ -40,8 +40,9 @@ type Problem struct {
 // MaxUnableNodes limits Problem.Unable.
 const MaxUnableNodes = 100
 
-// LeaveOutUnable repeats request without the nodes because of which it is refused. It returns those
-// nodes, and the last error. That is still a refusal if no node is left.
+// LeaveOutUnable calls request with nodeIDs. As long as the request is refused with a Problem that
+// lists nodes in Unable, it repeats the request without those nodes. It returns all nodes that were
+// left out, and the error of the last call. If no node remains, that error is still the refusal.
 func LeaveOutUnable(nodeIDs []string, request func(nodeIDs []string) error) (unable []UnableNode, err error) {
 	for {
 		err = request(nodeIDs)
@@ -50,20 +51,20 @@ func LeaveOutUnable(nodeIDs []string, request func(nodeIDs []string) error) (una
 			return unable, err
 		}
 		unable = append(unable, p.Unable...)
-		left := slices.DeleteFunc(slices.Clone(nodeIDs), func(id string) bool {
+		remaining := slices.DeleteFunc(slices.Clone(nodeIDs), func(id string) bool {
 			return slices.ContainsFunc(p.Unable, func(u UnableNode) bool { return u.NodeID == id })
 		})
-		if len(left) == 0 || len(left) == len(nodeIDs) {
-			return unable, err
+		if len(remaining) == 0 || len(remaining) == len(nodeIDs) {
+			return unable, err // no node is left, or the same request would be refused again
 		}
-		nodeIDs = left
+		nodeIDs = remaining
 	}
 }
 
-// An UnableNode is a node because of which a request is refused.
+// An UnableNode is a node that causes a request for several nodes to be refused.
 type UnableNode struct {
 	NodeID string `json:"node_id"`
-	Detail string `json:"detail"` // as in the Problem of a request for this node alone
+	Detail string `json:"detail"` // the Problem.Detail that a request for this node alone would get
 }
 
 // Code is the machine-readable kind of a problem.
@@ -126,8 +127,9 @@ func InvalidDocument(detail string, errs []resource.FieldError) *Problem {
 	return p
 }
 
-// DocumentErrors returns the errors in a document that err lists, whether they come from parsing it
-// or from the control plane. resource.Locate finds their lines. For any other error, it returns nil.
+// DocumentErrors returns the field errors that err lists for a module or declaration. err may come
+// from parsing the document, or be a CodeInvalid problem from the control plane. For any other
+// error, the result is nil. resource.Locate can find the lines of the returned errors.
 func DocumentErrors(err error) (errs []resource.FieldError) {
 	if e, is := errors.AsType[*resource.DocumentError](err); is {
 		return e.Errors
@@ -140,7 +142,8 @@ func DocumentErrors(err error) (errs []resource.FieldError) {
 	return errs
 }
 
-// ErrorsInFile returns the errors of a file, each with its Field as "FILE:LINE: FIELD".
+// ErrorsInFile converts the errors found in a file for display. Each Field of the result has the
+// form "FILE:LINE: FIELD".
 func ErrorsInFile(file string, errs []resource.FieldError) (described []FieldError) {
 	for _, e := range errs {
 		field := strings.TrimSuffix(e.Position(file)+": "+e.Field, ": ")
@@ -167,7 +170,12 @@ func (p *Problem) Error() string {
 // Problemf returns a problem with code c. The message should give the operation, the
 // object, the cause and the next step.
 func Problemf(c Code, format string, args ...any) *Problem {
-	return &Problem{Title: strings.ReplaceAll(string(c), "_", " "), Status: httpStatusByCode[c], Code: c, Detail: fmt.Sprintf(format, args...)}
+	return &Problem{
+		Title:  strings.ReplaceAll(string(c), "_", " "),
+		Status: httpStatusByCode[c],
+		Code:   c,
+		Detail: fmt.Sprintf(format, args...),
+	}
 }
 
 // TypeExpunged is the problem type returned to an expunged machine that presents its

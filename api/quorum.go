@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// QuorumService manages the trust quorums, whose secrets encrypt adopted disks. A quorum is
-// named by its name, or by its label value if no other has that value.
+// QuorumService manages the trust quorums, whose secrets encrypt adopted disks. A name parameter is
+// a quorum's name, or its label value if no other quorum has that value.
 type QuorumService interface {
 	// QuorumStatus returns the policy and the quorums.
 	QuorumStatus(ctx context.Context, f QuorumFilter) (QuorumStatus, error)
@@ -56,17 +56,21 @@ const quorumNameParam = `path:"name" maxLength:"256"`
 
 // A QuorumPolicy determines whether nodes form quorums and encrypt the disks that they adopt.
 type QuorumPolicy struct {
-	// Enabled covers every node. Clearing it leaves existing quorums and encrypted disks as they are.
+	// Enabled turns the policy on for every node. Clearing it leaves existing quorums and encrypted
+	// disks as they are.
 	Enabled bool `json:"enabled"`
-	// RecoveryKey is an age recipient, whose private half is kept offline.
+	// RecoveryKey is the public key (an age recipient) of the recovery key. The private key is kept
+	// offline.
 	RecoveryKey string `json:"recovery_key,omitempty"`
-	// Label groups the nodes, with one quorum for each value. Without it, there is one quorum.
+	// Label is the name of a node label. The nodes with the same value of that label form one
+	// quorum. If Label is empty, all nodes form one quorum.
 	Label string `json:"label,omitempty"`
-	// AllowStandalone accepts quorums of one or two nodes, each of which can unlock alone.
+	// AllowStandalone accepts quorums of one or two nodes. In such a quorum, each node can unlock
+	// its disks alone.
 	AllowStandalone bool `json:"allow_standalone"`
 }
 
-// IsPrivateRecoveryKey reports whether text contains the half of a recovery key that must stay offline.
+// IsPrivateRecoveryKey reports whether text contains a private age key, which must stay offline.
 func IsPrivateRecoveryKey(text string) bool {
 	return strings.Contains(strings.ToUpper(text), "AGE-SECRET-KEY-")
 }
@@ -108,30 +112,34 @@ const MaxQuorumWaiting = 50
 type QuorumStatus struct {
 	Policy  QuorumPolicy `json:"policy"`
 	Quorums []Quorum     `json:"quorums"` // sorted by name, without the closed ones
-	// Waiting lists the first of the WaitingTotal nodes that need a quorum and are assigned to none.
+	// WaitingTotal counts the nodes that need a quorum and are not assigned to one. Waiting lists
+	// up to MaxQuorumWaiting of them.
 	Waiting      []QuorumMember `json:"waiting,omitempty"`
 	WaitingTotal int            `json:"waiting_total,omitempty"`
 }
 
-// A Quorum is a group of nodes, any Threshold of which can unlock their disks.
+// A Quorum is a group of nodes that share a secret. Any Threshold of its members together can
+// reconstruct the secret, and so unlock their disks.
 type Quorum struct {
 	Name       string `json:"name"`
-	LabelValue string `json:"label_value"` // of the nodes that join it
+	LabelValue string `json:"label_value"` // the value of QuorumPolicy.Label on the nodes that join this quorum
 	// Closed is set once all its members have left the fleet.
 	Closed    bool   `json:"closed,omitempty"`
 	Epoch     uint64 `json:"epoch"` // 0 until the quorum has formed
 	Threshold int    `json:"threshold"`
-	Size      int    `json:"size"` // members of Epoch
-	// Margin is how many more members may fail. If it is negative, a member that restarts stays
-	// locked. It has no meaning if Threshold is 1 or less, because each member then unlocks itself.
+	Size      int    `json:"size"` // number of members in Epoch
+	// Margin is how many more members may fail before the quorum falls below Threshold. If it is
+	// negative, a member that restarts stays locked. It has no meaning if Threshold is 1 or less,
+	// because each member then unlocks itself.
 	Margin  int           `json:"margin"`
 	Pending *PendingEpoch `json:"pending,omitempty"`
 	// Changing is set while a new epoch is needed or being prepared.
 	Changing bool `json:"changing,omitempty"`
-	// Retiring lists the replaced epochs of which enough shares may remain to unlock them.
+	// Retiring lists the replaced epochs whose secret could still be reconstructed, because enough
+	// of their shares may remain on members.
 	Retiring    []uint64       `json:"retiring,omitempty"`
-	RecoveryKey string         `json:"recovery_key,omitempty"` // of Epoch
-	Members     []QuorumMember `json:"members"`                // also those that are joining
+	RecoveryKey string         `json:"recovery_key,omitempty"` // the public recovery key of Epoch
+	Members     []QuorumMember `json:"members"`                // includes the nodes that are joining
 	// Next says what the quorum is waiting for, or what an operator should do.
 	Next string `json:"next,omitempty"`
 }
@@ -172,11 +180,14 @@ func (q *Quorum) DescribeThreshold() string {
 	return fmt.Sprintf("%d of %d", q.Threshold, q.Size)
 }
 
-// DescribeDisks counts the disks that are locked, not rekeyed or unencrypted.
+// DescribeDisks says how many of the quorum's disks are locked, not rekeyed or unencrypted, as in
+// "2 locked; 1 unencrypted".
 func (q *Quorum) DescribeDisks() string {
 	var all QuorumMember
 	for _, m := range q.Members {
-		all.Locked, all.NotRekeyed, all.Unencrypted = append(all.Locked, m.Locked...), append(all.NotRekeyed, m.NotRekeyed...), append(all.Unencrypted, m.Unencrypted...)
+		all.Locked = append(all.Locked, m.Locked...)
+		all.NotRekeyed = append(all.NotRekeyed, m.NotRekeyed...)
+		all.Unencrypted = append(all.Unencrypted, m.Unencrypted...)
 	}
 	return all.describeDisks(func(state string, disks []string) string { return fmt.Sprintf("%d %s", len(disks), state) })
 }
@@ -186,13 +197,18 @@ func (m *QuorumMember) DescribeDisks() string {
 	return m.describeDisks(func(state string, disks []string) string { return state + ": " + strings.Join(disks, ", ") })
 }
 
+// describeDisks calls format for each of m's lists of disks that is not empty, and joins the
+// results with semicolons.
 func (m *QuorumMember) describeDisks(format func(state string, disks []string) string) string {
 	var parts []string
-	for i, disks := range [][]string{m.Locked, m.NotRekeyed, m.Unencrypted} {
+	add := func(state string, disks []string) {
 		if len(disks) > 0 {
-			parts = append(parts, format([]string{"locked", "not rekeyed", "unencrypted"}[i], disks))
+			parts = append(parts, format(state, disks))
 		}
 	}
+	add("locked", m.Locked)
+	add("not rekeyed", m.NotRekeyed)
+	add("unencrypted", m.Unencrypted)
 	return strings.Join(parts, "; ")
 }
 
@@ -211,8 +227,9 @@ type QuorumMember struct {
 	Quorum string      `json:"quorum,omitempty"`
 	State  MemberState `json:"state"`
 	Detail string      `json:"detail,omitempty"`
-	// The lists name disks. Locked ones wait for the quorum, NotRekeyed ones still open with the key
-	// of an older epoch, and Unencrypted ones were adopted while the policy was off.
+	// Locked names the disks that wait for the quorum to unlock them. NotRekeyed names the disks
+	// that still open with the key of an older epoch. Unencrypted names the disks that were adopted
+	// while the policy was off.
 	Locked      []string `json:"locked_disks,omitempty"`
 	NotRekeyed  []string `json:"not_rekeyed_disks,omitempty"`
 	Unencrypted []string `json:"unencrypted_disks,omitempty"`
@@ -225,7 +242,7 @@ type MemberState string
 const (
 	MemberJoining      MemberState = "joining" // not in the committed epoch yet
 	MemberUnlocked     MemberState = "unlocked"
-	MemberLocked       MemberState = "locked"      // has its share, and waits for those of its peers
+	MemberLocked       MemberState = "locked"      // has its share of the secret, and waits for its peers' shares
 	MemberCatchingUp   MemberState = "catching-up" // lacks its share
 	MemberDisconnected MemberState = "disconnected"
 	MemberRevoked      MemberState = "revoked" // expunged, and listed until the next epoch commits
@@ -234,20 +251,22 @@ const (
 
 // A RotateQuorumRequest has the options of a new epoch.
 type RotateQuorumRequest struct {
-	// Force commits the epoch once its threshold of members has prepared, with no margin. It also
-	// lets a removal leave only two members.
+	// Force commits the epoch as soon as its threshold of members has prepared, without waiting for
+	// a margin of further members. It also allows a removal that leaves only two members.
 	Force bool `json:"force,omitempty"`
-	// Revoke lists the node IDs of members that the database lost in a restore, and that
-	// therefore cannot be expunged.
+	// Revoke lists the node IDs of members to revoke. It is for nodes that cannot be expunged,
+	// because the database lost them when it was restored.
 	Revoke []string `json:"revoke,omitempty" maxItems:"32"`
 }
 
-// An AbortEpochRequest names the epoch, so that a late request cannot abort the next one.
+// An AbortEpochRequest names the epoch to abort, so that a delayed request cannot abort a later
+// epoch.
 type AbortEpochRequest struct {
 	Epoch uint64 `json:"epoch"`
 }
 
-// A QuorumCertificate holds only hashes and ciphertext.
+// A QuorumCertificate is the certificate of a quorum's committed epoch. It holds only hashes and
+// ciphertext, which the private recovery key opens.
 type QuorumCertificate struct {
 	Quorum      string          `json:"quorum"`
 	Epoch       uint64          `json:"epoch"`

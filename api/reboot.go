@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// DefaultRebootDeadline is how long a node may take to return from a reboot, and then
-// again to become healthy.
+// DefaultRebootDeadline is how long a node may take to return from a reboot. After its return, it
+// has the same time again to become healthy.
 const DefaultRebootDeadline = 20 * time.Minute
 
 // A RebootRequest starts a rollout that drains, reboots and verifies nodes within the
@@ -18,8 +18,9 @@ type RebootRequest struct {
 	Image string `json:"image,omitempty"`
 	// DeadlineSeconds replaces DefaultRebootDeadline.
 	DeadlineSeconds int `json:"deadline_seconds,omitempty"`
-	// GiveUp holds, by node ID, the NodeImpact.Lost that a person has accepted. The rollout halts before
-	// a turn that would stop anything else for good.
+	// GiveUp lists, by node ID, the services and workloads that would not start again after the
+	// reboot, and whose loss a person has accepted; see NodeImpact.Lost. The rollout halts before
+	// it reboots a node that would lose anything else.
 	GiveUp map[string][]string `json:"give_up,omitempty"`
 }
 
@@ -43,10 +44,10 @@ type RebootStep string
 
 const (
 	RebootPending    RebootStep = "pending"
-	RebootPreparing  RebootStep = "preparing" // it selects and downloads its updates, and is then pending again
+	RebootPreparing  RebootStep = "preparing" // the node selects and downloads its updates, and is then pending again
 	RebootDraining   RebootStep = "draining"
-	RebootInstalling RebootStep = "installing" // the agent has received the instruction to install them
-	RebootRebooting  RebootStep = "rebooting"  // the agent has received the command
+	RebootInstalling RebootStep = "installing" // the agent has received the instruction to install the updates
+	RebootRebooting  RebootStep = "rebooting"  // the agent has received the reboot command
 	RebootVerifying  RebootStep = "verifying"  // the node has returned with the expected image
 	RebootDone       RebootStep = "done"
 	RebootUnchanged  RebootStep = "unchanged" // the node already ran the image, or had the updates
@@ -56,7 +57,11 @@ const (
 
 // InFlight reports whether a node at this step uses the disruption budget.
 func (s RebootStep) InFlight() bool {
-	return s == RebootDraining || s == RebootInstalling || s == RebootRebooting || s == RebootVerifying
+	switch s {
+	case RebootDraining, RebootInstalling, RebootRebooting, RebootVerifying:
+		return true
+	}
+	return false
 }
 
 // Finished reports whether the rollout has nothing more to do on a node at this step.
@@ -64,7 +69,8 @@ func (s RebootStep) Finished() bool {
 	return s == RebootDone || s == RebootUnchanged || s == RebootSkipped
 }
 
-// A Deferral is why a reboot rollout passes over a node for now. It is empty if the rollout does not.
+// A Deferral is the reason why a reboot rollout postpones a node. It is empty if the node is not
+// postponed.
 type Deferral string
 
 const (
@@ -94,37 +100,44 @@ type RolloutNode struct {
 	StepAt time.Time  `json:"step_at,omitzero"`
 	// Reason is why the node failed, was skipped or is deferred.
 	Reason string `json:"reason,omitempty"`
-	// Deferral is set while the rollout passes over a pending node. Reason then has its description.
+	// Deferral is set while the rollout postpones a pending node. Reason then describes the
+	// deferral.
 	Deferral Deferral `json:"deferral,omitempty"`
-	// Repair is set once the node has failed in its turn. Its next turn needs no maintenance window.
+	// Repair is set once the node has failed while the rollout was rebooting or patching it. The
+	// next attempt on the node does not wait for a maintenance window.
 	Repair bool `json:"repair,omitempty"`
-	// Image is the image to boot, or zero if it does not change. Previous is assigned
-	// again if the node fails or the rollout is undone. It is zero in a rollback.
+	// Image is the image to boot, or zero if the node's image does not change. Previous is the
+	// image that is assigned to the node again if the node fails or the rollout is undone. Previous
+	// is zero if the rollout is itself a rollback.
 	Image    ImageRef `json:"image,omitzero"`
 	Previous ImageRef `json:"previous_image,omitzero"`
-	// Patch is zero unless the rollout Patches the node.
+	// Patch is the progress of the node's package updates. It is zero unless Rollout.Patches is
+	// true for the node.
 	Patch NodePatch `json:"patch,omitzero"`
 
-	// The node's state when its turn began: the kernel's boot ID, the number of drained
-	// reboots it had completed, the placements that were already down, and whether its
-	// last apply had failed.
+	// These fields record the node's state when the rollout began to work on it: the kernel's boot
+	// ID, the number of drained reboots that the node had completed, the placements that were
+	// already down, and whether the node's last apply had failed.
 	BootID      string   `json:"boot_id,omitempty"`
 	Reboots     int64    `json:"reboots,omitempty"`
 	AlreadyDown []string `json:"already_down,omitempty"`
 	ApplyFailed bool     `json:"apply_failed,omitempty"`
 	// HealthyAt is when the node's current healthy period was first seen.
 	HealthyAt time.Time `json:"healthy_at,omitzero"`
-	// LastStart is the latest RunningService.StartedAt at that time, among the services that must run.
+	// LastStart is the latest RunningService.StartedAt among the services that must run, as of
+	// HealthyAt. A later start shows that a service has restarted since.
 	LastStart int64 `json:"last_start,omitempty"`
 
-	// Difference names the units that have failed the node's turn, or what kept it from beginning because a
-	// reboot would stop it for good. GivenUp names those that a person has accepted. Neither may be modified.
+	// Difference names the units because of which the node failed its verification. If the rollout
+	// halted before rebooting the node, it instead names the services and workloads that the reboot
+	// would stop for good. GivenUp names the entries whose loss a person has accepted. Both lists
+	// are shared between blueprints and must not be modified.
 	Difference []string `json:"difference,omitempty"`
 	GivenUp    []string `json:"given_up,omitempty"`
 }
 
-// ChangedImage reports whether the node's turn has begun, with another image than the
-// previous one.
+// ChangedImage reports whether the rollout has begun to work on the node, and gives it an image
+// that differs from its previous image.
 func (n RolloutNode) ChangedImage() bool {
 	return n.BootID != "" && n.Previous.Digest != "" && n.Previous.Digest != n.Image.Digest
 }
@@ -134,7 +147,8 @@ func (r Rollout) ChangedImages() bool { return slices.ContainsFunc(r.Nodes, Roll
 
 // FollowsWindows reports whether the rollout's nodes wait for a maintenance window.
 func (r Rollout) FollowsWindows() bool {
-	return r.Kind != RolloutModule && r.RollbackOf == "" && !r.Forced && !r.IgnoresWindows
+	isOverridden := r.Forced || r.IgnoresWindows
+	return r.Kind != RolloutModule && r.RollbackOf == "" && !isOverridden
 }
 
 // Deadline returns the deadline of each step of a reboot rollout.
@@ -145,9 +159,9 @@ func (r Rollout) Deadline() time.Duration {
 	return time.Duration(r.DeadlineSeconds) * time.Second
 }
 
-// An Override exempts a drain or removal from the disruption budget, in an emergency. It
-// is audited, and lasts until the node's policy changes. Force requires a reason; without it, a reason
-// is only recorded.
+// An Override exempts a drain or removal from the disruption budget, in an emergency. It is
+// audited, and lasts until the node's policy changes. Force requires a Reason. Without Force,
+// Reason is only recorded in the audit log.
 type Override struct {
 	Force  bool   `json:"force,omitempty"`
 	Reason string `json:"reason,omitempty"`

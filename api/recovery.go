@@ -10,24 +10,25 @@ import (
 	"muster.internal/api/resource"
 )
 
-// RecoveryService handles a database that went back in time, through a restore, a copied file
-// or a failover to a lagging replica.
+// RecoveryService handles a database that went back in time, through a restore, a copied file or a
+// failover to a lagging replica.
 //
-// In recovery mode only operators are served, and nothing is planned, delivered or expired.
-// After it, a node that has a declaration which the database lost stays held: it keeps that
-// declaration and receives nothing until an admin accepts the difference.
+// In recovery mode only operators are served, and nothing is planned, delivered or expired. After
+// recovery mode has ended, a node whose declaration is newer than the database's stays held: it
+// keeps that declaration and receives nothing until an admin accepts the rollback.
 type RecoveryService interface {
 	// Recovery returns the state of recovery mode, the lost changes and the held nodes.
 	Recovery(ctx context.Context) (Recovery, error)
 	// ResumeFromRecovery ends recovery mode. It does nothing if the mode is not active.
 	ResumeFromRecovery(ctx context.Context) error
-	// AcceptRollback releases held nodes, which then apply the database's declaration and keep
-	// the guests that they claim. It returns CodeConflict in recovery mode, if one of the nodes
-	// is not held, and if a claimed guest may also be running elsewhere.
+	// AcceptRollback releases held nodes. They then apply the database's declaration, but keep the
+	// guests in HeldNode.ReportedGuests. It returns CodeConflict in recovery mode, if one of the
+	// nodes is not held, or if a reported guest may also be running elsewhere.
 	AcceptRollback(ctx context.Context, r AcceptRollbackRequest) error
-	// ConfirmClock ends the control plane's doubt about its clock, during which it deletes no record as
-	// expired. It does nothing if there is no doubt. It returns CodeConflict if the replica that receives
-	// the request, or a running one whose clock is in doubt, does not have the confirmed time.
+	// ConfirmClock tells the control plane that its clock is right. While the control plane finds
+	// its clock implausible, it deletes no record as expired; at other times ConfirmClock does
+	// nothing. It returns CodeConflict if r.Time does not match the clock of the replica that
+	// receives the request, or the clock of a running replica that finds its own clock implausible.
 	ConfirmClock(ctx context.Context, r ConfirmClockRequest) error
 }
 
@@ -91,14 +92,15 @@ const (
 	TypeHeld = "urn:muster:problem:held"
 )
 
-// HeldUncompared is the state of a TypeHeld problem that asks the agent to call SetLinkDigests.
+// HeldUncompared is the Problem.State of a TypeHeld problem if the control plane has not yet
+// compared the node's declaration with its own. It asks the agent to call SetLinkDigests.
 const HeldUncompared = "uncompared"
 
 // MaxRecoveryItems limits the lost changes and the held nodes that a Recovery lists.
 const MaxRecoveryItems = 1000
 
-// A Recovery describes the latest time that the database went back. All but Held and HeldTotal
-// is zero if that has never happened.
+// A Recovery describes the most recent occasion on which the database went back in time. If that
+// has never happened, all fields except Held and HeldTotal are zero.
 type Recovery struct {
 	Active bool      `json:"active"`
 	Since  time.Time `json:"since,omitzero"`
@@ -106,14 +108,16 @@ type Recovery struct {
 	// RestoredSeq and RestoredAt give the last audit entry that the database had.
 	RestoredSeq int64     `json:"restored_seq,omitempty"`
 	RestoredAt  time.Time `json:"restored_at,omitzero"`
-	// LostSeq and LostAt give the newest checkpoint so far that the database lacks.
+	// LostSeq and LostAt give the audit entry of the newest checkpoint that has been seen so far
+	// and that the database lacks.
 	LostSeq int64     `json:"lost_seq,omitempty"`
 	LostAt  time.Time `json:"lost_at,omitzero"`
-	// LostChanges lists the newest of the lost changes that replicas had recorded in their state
-	// directories, oldest first, and any older revocation that was not repeated.
+	// LostChanges lists lost changes that replicas had recorded in their state directories, oldest
+	// first. If there are too many, it has the newest changes, and every older revocation that was
+	// not repeated.
 	LostChanges []LostChange `json:"lost_changes" nullable:"false"`
 	// RevocationsUnknown is set if no replica had recorded all the lost changes, as after a restore
-	// to a new machine. Whatever was revoked by the others is valid again.
+	// to a new machine. Any access that an unrecorded change revoked is valid again.
 	RevocationsUnknown bool       `json:"revocations_unknown,omitempty"`
 	Held               []HeldNode `json:"held" nullable:"false"`
 	HeldTotal          int        `json:"held_total"`
@@ -136,7 +140,8 @@ const (
 	RevocationNotRepeated RevocationState = "not_repeated"
 )
 
-// Repeated says whether the change was repeated, and what that means.
+// Repeated says for display whether muster repeated the lost revocation, followed by Note. It
+// returns "no" for a change that revoked nothing.
 func (c LostChange) Repeated() string {
 	switch c.Revocation {
 	case RevocationRepeated:
@@ -161,10 +166,12 @@ type HeldNode struct {
 	Remove []string `json:"remove,omitempty"`
 	Change []string `json:"change,omitempty"`
 	Add    []string `json:"add,omitempty"`
-	// Commands lists the pending commands, which may have been carried out or canceled since.
+	// Commands lists the commands that the restored database shows as pending. They may have been
+	// carried out or canceled in the history that was lost.
 	Commands []CommandKind `json:"commands,omitempty"`
-	// ReportedGuests lists the guests that the node says it has, and that the database has elsewhere.
-	// Accepting gives them to the node, with their secrets, instead of removing them.
+	// ReportedGuests lists the guests that the node reports to have, and that the database places
+	// on another node. Accepting the rollback assigns these guests to this node, with their
+	// secrets, instead of removing them from it.
 	ReportedGuests []string `json:"reported_guests,omitempty"`
 }
 
@@ -194,13 +201,15 @@ func (r Recovery) Warning() string {
 		}
 	}
 	if pending > 0 {
-		warnings = append(warnings, "muster could not repeat "+Count(pending, "lost revocation")+"; follow the steps in muster admin recovery show")
+		warnings = append(warnings, "muster could not repeat "+Count(pending, "lost revocation")+
+			"; follow the steps in muster admin recovery show")
 	}
 	return strings.Join(warnings, "; ")
 }
 
-// RollbackImpact returns the impact of accepting the rollback of held nodes. It comes from their
-// agents, because the planner does not know the declarations that the database lost.
+// RollbackImpact returns the impact of accepting the rollback of held nodes. It is based on what
+// their agents have reported, because the planner does not know the declarations that the database
+// lost.
 func RollbackImpact(held ...HeldNode) (p ImpactPreview) {
 	refs := func(names []string) (all []resource.Ref) {
 		for _, name := range names {
@@ -209,8 +218,14 @@ func RollbackImpact(held ...HeldNode) (p ImpactPreview) {
 		return all
 	}
 	for _, n := range held {
-		p.Nodes = append(p.Nodes, NodeImpact{ID: n.NodeID, Name: cmp.Or(n.Hostname, n.NodeID),
-			Removed: refs(n.Remove), Changed: refs(n.Change), Added: refs(n.Add), Other: n.otherEffects()})
+		p.Nodes = append(p.Nodes, NodeImpact{
+			ID:      n.NodeID,
+			Name:    cmp.Or(n.Hostname, n.NodeID),
+			Removed: refs(n.Remove),
+			Changed: refs(n.Change),
+			Added:   refs(n.Add),
+			Other:   n.otherEffects(),
+		})
 	}
 	p.Unchecked = []string{"the availability and the data of modules: the nodes change at once, outside the disruption budget"}
 	return p
@@ -218,26 +233,31 @@ func RollbackImpact(held ...HeldNode) (p ImpactPreview) {
 
 // Effects describes what accepting the node's rollback would do, one line each.
 func (n HeldNode) Effects() (lines []string) {
-	for _, e := range []struct {
-		verb  string
-		names []string
-	}{{"remove ", n.Remove}, {"change ", n.Change}, {"add ", n.Add}} {
-		for _, name := range e.names {
-			lines = append(lines, e.verb+name)
+	list := func(verb string, names []string) {
+		for _, name := range names {
+			lines = append(lines, verb+" "+name)
 		}
 	}
-	if lines = append(lines, n.otherEffects()...); len(lines) == 0 {
+	list("remove", n.Remove)
+	list("change", n.Change)
+	list("add", n.Add)
+	lines = append(lines, n.otherEffects()...)
+	if len(lines) == 0 {
 		return []string{"none"}
 	}
 	return lines
 }
 
+// otherEffects describes what accepting the node's rollback would do, apart from removing, changing
+// and adding resources.
 func (n HeldNode) otherEffects() (lines []string) {
 	for _, name := range n.ReportedGuests {
 		lines = append(lines, "keep the guest "+name+" and its resources instead; only this node's word says that it moved here")
 	}
 	if !n.Compared {
-		lines = append(lines, fmt.Sprintf("unknown changes: the agent has not described its generation %d, and the database has %d", n.AgentGeneration, n.Generation))
+		lines = append(lines, fmt.Sprintf(
+			"unknown changes: the agent has not described its generation %d, and the database has %d",
+			n.AgentGeneration, n.Generation))
 	}
 	if n.AgentGeneration == 0 {
 		lines = append(lines, "leave in place what the node was given after the backup, if its agent has lost its state; "+

@@ -15,21 +15,24 @@ type RegistrationService interface {
 	// Registration returns one registration.
 	Registration(ctx context.Context, serverUUID string) (Registration, error)
 	// RegistrationHistory returns one page of what happened to a machine, newest first. The history
-	// outlives the registration, so a deleted machine can also be named by its last hostname or
+	// outlives the registration. For a deleted machine, serverUUID may also be its last hostname or
 	// serial number. A caller who may not read the audit log gets only the changes of state.
 	RegistrationHistory(ctx context.Context, serverUUID string, f HistoryFilter) (Page[HistoryEntry], error)
 	// ApproveCode approves the pending registration that has this approval code.
 	ApproveCode(ctx context.Context, a CodeApproval) (Registration, error)
-	// TransitionRegistration applies an operator event that takes no input: disable,
-	// cancel_setup or readmit, which also needs ActExpunge. The event factory_reset is ResetMachine without a restart.
+	// TransitionRegistration applies an operator event that takes no input: disable, cancel_setup,
+	// readmit or factory_reset. The event readmit also needs ActExpunge. The event factory_reset
+	// does what ResetMachine does without a restart.
 	TransitionRegistration(ctx context.Context, serverUUID string, e Event) (Registration, error)
 	// PlanReset returns what a factory reset would keep and lose, and how the machine can be restarted.
 	PlanReset(ctx context.Context, serverUUID string) (ResetPlan, error)
-	// ResetMachine performs a factory reset. restart is empty, or the method of the plan. It changes
-	// nothing if the machine cannot be restarted that way.
+	// ResetMachine performs a factory reset. restart is ResetPlan.Restart to also restart the
+	// machine, or empty to leave it running. If the machine cannot be restarted by the given
+	// method, nothing is changed.
 	ResetMachine(ctx context.Context, serverUUID string, restart RestartMethod) (Registration, error)
-	// DeleteRegistration deletes a registration. Deleting an unknown one succeeds. If the machine still
-	// has a node, which is then decommissioned, confirm must be its serial number or UUID.
+	// DeleteRegistration deletes a registration. Deleting an unknown registration succeeds. If the
+	// machine still has a node, that node is decommissioned, and confirm must be the machine's
+	// serial number or UUID.
 	DeleteRegistration(ctx context.Context, serverUUID, confirm string) error
 }
 
@@ -113,7 +116,7 @@ type Registration struct {
 	RegisteredAt time.Time  `json:"registered_at"`
 	LastSeen     time.Time  `json:"last_seen"`
 	ApprovedAt   *time.Time `json:"approved_at,omitempty"`
-	RefreshedAt  *time.Time `json:"refreshed_at,omitempty"` // last authenticated refresh; an agent may omit one that changes nothing
+	RefreshedAt  *time.Time `json:"refreshed_at,omitempty"` // last authenticated refresh; an agent may skip a refresh that changes nothing
 
 	ApprovalCodeExpires *time.Time `json:"approval_code_expires_at,omitempty"`
 	BoundKeyID          string     `json:"bound_api_key_id,omitempty"`
@@ -152,8 +155,8 @@ type Registration struct {
 	Sysinfo   json.RawMessage    `json:"sysinfo,omitempty"` // redacted
 }
 
-// A Conflict is another live machine that claims this machine's identity. The existing
-// machine keeps its registration, and the other one is blocked.
+// A Conflict is another live machine that claims this machine's identity. The existing machine
+// keeps its registration, and the other machine is blocked.
 type Conflict struct {
 	MAC    string    `json:"mac"`
 	Serial string    `json:"serial,omitempty"`

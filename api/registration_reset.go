@@ -6,7 +6,8 @@ type RestartMethod string
 const (
 	// RestartByBMC is a power cycle. The machine's MachinePower shows its outcome.
 	RestartByBMC RestartMethod = "bmc"
-	// RestartByAgent is a reboot, which the agent begins once the booter would enroll the machine.
+	// RestartByAgent is a reboot by the machine's agent. The agent waits until the booter is ready
+	// to serve the machine the enrollment image.
 	RestartByAgent RestartMethod = "agent"
 )
 
@@ -18,14 +19,15 @@ func (m RestartMethod) Describe() string {
 	return "its agent"
 }
 
-// TypeRestart is the problem type with which the key of a reset machine is rejected, if its agent
-// is to restart it.
+// TypeRestart is a problem type for an agent that presents its key after a factory reset of its
+// machine. It tells the agent to restart the machine, as RestartByAgent requires.
 const TypeRestart = "urn:muster:problem:restart"
 
 // A ResetPlan says what a factory reset would do to a machine.
 type ResetPlan struct {
-	// Offered, Kept and Lost name what operators have recorded, in phrases such as "the name web1". The next
-	// setup's plan has what is offered. What is kept stays in effect.
+	// Offered, Kept and Lost say what becomes of the settings that operators have recorded for the
+	// machine, each as a phrase such as "the name web1". Offered settings appear in the plan of the
+	// next setup. Kept settings stay in effect. Lost settings are deleted.
 	Offered []string `json:"offered,omitempty"`
 	Kept    []string `json:"kept,omitempty"`
 	Lost    []string `json:"lost,omitempty"`

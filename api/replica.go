@@ -48,7 +48,7 @@ const (
 	// ReplicaSilence is how long a replica may fail to report before it counts as silent.
 	ReplicaSilence = 20 * time.Second
 	// ReplicaTTL is how long a replica is listed and advertised after its last report, so that
-	// clients do not forget one that is down for maintenance.
+	// clients do not forget a replica that is down for maintenance.
 	ReplicaTTL = 24 * time.Hour
 )
 
@@ -59,14 +59,14 @@ const (
 	// MaxAddresses is the most addresses in AddressesHeader.
 	MaxAddresses = 16
 
-	// KeepaliveHeader, set to "1" in a request, asks for the interim response 102 every
-	// KeepaliveInterval until the final one. It lets a client tell a slow request or a long
-	// poll from a frozen replica.
+	// KeepaliveHeader, set to "1" in a request, asks the server to send the interim response 102
+	// every KeepaliveInterval until the final response. A client can thus tell a slow request or a
+	// long poll from a frozen replica.
 	KeepaliveHeader   = "Muster-Keepalive"
 	KeepaliveInterval = 4 * time.Second
 	// SlowKeepalives is the value of KeepaliveHeader that asks for SlowKeepaliveInterval instead.
-	// One interim response per long poll lets an agent with a single address notice a dropped
-	// connection.
+	// It is for an agent that knows only one address, and so cannot fail over. One interim response
+	// per long poll is enough for it to notice a dropped connection.
 	SlowKeepalives        = "slow"
 	SlowKeepaliveInterval = 30 * time.Second
 )

@@ -10,10 +10,10 @@ import (
 	"muster.internal/api/resource"
 )
 
-// RolloutService follows and controls rollouts. A ref is a rollout ID, or a module name
-// for that module's latest rollout. After a change to the module, that is the rollout of
-// the change, even if the planner has not run yet. If it cannot start, as while planning
-// is stopped, it has no ID and cannot be paused, resumed or undone.
+// RolloutService follows and controls rollouts. A ref is a rollout ID, or a module name for that
+// module's latest rollout. After a change to the module, the name selects the rollout of that
+// change, even if the planner has not run yet. If that rollout cannot start, as while planning is
+// stopped, it has no ID and cannot be paused, resumed or undone.
 type RolloutService interface {
 	// Rollouts returns one page of current and recent rollouts, newest first, without their
 	// Nodes and Deferred.
@@ -25,8 +25,8 @@ type RolloutService interface {
 	// ResumeRollout continues a paused, halted or stalled rollout, and restarts its
 	// deadlines.
 	ResumeRollout(ctx context.Context, ref string, r ResumeRolloutRequest) (Rollout, error)
-	// UndoRollout abandons a rollout and makes the previous version the desired one. The
-	// planner then starts another rollout to restore it.
+	// UndoRollout abandons a rollout and makes the previous version the desired one. The planner
+	// then starts another rollout to restore that version.
 	UndoRollout(ctx context.Context, ref string, r RolloutRequest) (Rollout, error)
 }
 
@@ -103,7 +103,8 @@ type Rollout struct {
 	ID    string       `json:"rollout_id"`
 	Kind  RolloutKind  `json:"kind"`
 	State RolloutState `json:"state"`
-	// Reason is why the rollout is stalled, paused, halted or rolled back, or that it waits for a maintenance window.
+	// Reason says why the rollout is stalled, paused, halted or rolled back. It also says so if the
+	// rollout is waiting for a maintenance window.
 	Reason string `json:"reason,omitempty"`
 
 	// Module, From and To describe a module rollout. From is the last revision that was
@@ -117,19 +118,23 @@ type Rollout struct {
 	Nodes           []RolloutNode `json:"nodes,omitempty"`
 	// Patch is set if a reboot rollout installs package updates. It must not be modified.
 	Patch *Patch `json:"patch,omitempty"`
-	// Recurring is set if a maintenance window started the patch, so nobody has seen its preview.
+	// Recurring is set if the patch rollout started automatically in a maintenance window, so that
+	// no operator has seen a preview of it.
 	Recurring bool `json:"recurring,omitempty"`
-	// KeepsImages is set if whoever started a reboot rollout may not choose images. It then assigns none,
-	// not even the previous one to a node that fails.
+	// KeepsImages is set if the caller who started a reboot rollout lacks the permission to choose
+	// images. The rollout then never assigns an image, not even the previous image to a node that
+	// fails.
 	KeepsImages bool `json:"keeps_images,omitempty"`
-	// Limited is set if an operator with a selector started the rollout. It then holds back no other nodes.
+	// Limited is set if an operator with a NodeLimit started the rollout. If such a patch rollout
+	// halts, recurring patching of the rest of the fleet continues.
 	Limited bool `json:"limited,omitempty"`
 	// RollbackOf is the ID of the rollout that this one undoes.
 	RollbackOf string `json:"rollback_of,omitempty"`
 	// Acknowledged is set once an operator has selected the version that this rollback returns to.
 	Acknowledged bool `json:"acknowledged,omitempty"`
-	// Undone is the newest version that the module has returned from, or nil. Each rollout of the
-	// module passes it on to the next. It must not be modified.
+	// Undone is the newest version of the module that was replaced by an older version, or nil.
+	// Each rollout of the module copies it from the previous rollout. It is shared between
+	// blueprints and must not be modified.
 	Undone *UndoneVersion `json:"undone,omitempty"`
 
 	StartedAt time.Time `json:"started_at"`
@@ -140,11 +145,13 @@ type Rollout struct {
 	// Forced is an operator's emergency override: the rollout ignores the disruption
 	// budget, its batch size and failures.
 	Forced bool `json:"forced,omitempty"`
-	// IgnoresWindows is an operator's override of the maintenance windows alone.
+	// IgnoresWindows is set if an operator lets the rollout proceed outside the maintenance
+	// windows. Unlike Forced, it leaves the disruption budget in effect.
 	IgnoresWindows bool `json:"ignores_windows,omitempty"`
 
-	// Total is the number of placements or nodes to change. The change has begun on Started of them, and may
-	// have failed. Only the Verified ones count as updated: they have it, and stayed healthy for the minimum time.
+	// Total is the number of placements or nodes to change. Started counts those on which the
+	// change has begun, including those on which it has failed. Verified counts those that have the
+	// change and have stayed healthy for the minimum time; only these count as updated.
 	Total    int `json:"total"`
 	Started  int `json:"started"`
 	Verified int `json:"verified"`
@@ -153,14 +160,15 @@ type Rollout struct {
 	Deferred []string `json:"deferred,omitempty"`
 }
 
-// An UndoneVersion is a version of a module that an older one has replaced.
+// An UndoneVersion is a version of a module that was replaced by an older version.
 type UndoneVersion struct {
 	Version int64 `json:"version"`
-	// Unaccepted is set if it was rolled back, and no operator has selected an older version since. Reason
-	// then says why it was rolled back.
+	// Unaccepted is set if the version was rolled back, and no operator has since accepted that by
+	// selecting an older version. Reason then says why the version was rolled back.
 	Unaccepted bool   `json:"unaccepted,omitempty"`
 	Reason     string `json:"reason,omitempty"`
-	// RevokedKeys lists the SSH keys that it removed. Placements of older versions do not get them.
+	// RevokedKeys lists the SSH keys that this version removed. They stay removed: placements that
+	// return to an older version do not get these keys back.
 	RevokedKeys []resource.Access `json:"revoked_keys,omitempty"`
 }
 
@@ -170,10 +178,15 @@ func (u UndoneVersion) Accepted() *UndoneVersion {
 	return &u
 }
 
-// Revocations returns what u, which may be nil, takes from the access that a version gives.
+// Revocations returns the access that must be withheld from placements of a module version. given
+// is the access that this version declares. If the version is older than u, the result has a
+// revocation for each entry of given that u removed. u may be nil.
 func (u *UndoneVersion) Revocations(version int64, given []resource.Access) (all []resource.Revocation) {
+	if u == nil || version >= u.Version {
+		return nil
+	}
 	for _, a := range given {
-		if u != nil && version < u.Version && slices.Contains(u.RevokedKeys, a) {
+		if slices.Contains(u.RevokedKeys, a) {
 			all = append(all, resource.Revocation{Access: a, Version: u.Version})
 		}
 	}
@@ -226,20 +239,23 @@ type ResumeRolloutRequest struct {
 	Force         bool   `json:"force,omitempty"`
 	IgnoreWindows bool   `json:"ignore_windows,omitempty"`
 	Reason        string `json:"reason,omitempty"`
-	// AcceptDifferences holds the RolloutNode.DifferenceCode of each node whose difference is given up.
+	// AcceptDifferences holds a RolloutNode.DifferenceCode for each node on which the operator
+	// accepts the loss of the services and workloads in RolloutNode.Difference.
 	AcceptDifferences []string `json:"accept_differences,omitempty"`
 	// Confirm names the modules whose Impact is accepted. Only Force has an impact.
 	Confirm []string `json:"confirm,omitempty"`
 }
 
-// A RolloutDetail is a rollout with its current progress. A rollout that has been
-// followed by another has no details.
+// A RolloutDetail is a rollout with its current progress. If a newer rollout has followed it, the
+// fields that describe progress are empty.
 type RolloutDetail struct {
 	Rollout
-	// StartedBy is who asked for the change, and why. It is zero once its audit entry is archived.
+	// StartedBy says who asked for the change, and why. It is zero once the audit entry of that
+	// request has been archived.
 	StartedBy  Cause              `json:"started_by,omitzero"`
 	Placements []RolloutPlacement `json:"placements,omitempty"`
-	// Versions holds the package versions that a patch rollout has fixed, by NodePatch.Sources and package name.
+	// Versions holds the package versions that a patch rollout has pinned, by NodePatch.Sources and
+	// then by package name.
 	Versions map[string]map[string]string `json:"versions,omitempty"`
 	// Next lists what a plan would do now, Waits the conditions that it waits for, and
 	// Refused the steps that need an operator.

@@ -13,9 +13,9 @@ import (
 // value is substituted only when a declaration is delivered to a node that references it, and
 // appears in no other response.
 type SecretService interface {
-	// SetSecret stores a value and delivers it to the nodes that reference it: by a rollout where
-	// it restarts a module's placements, and otherwise at once. Setting the current value again is
-	// a no-op.
+	// SetSecret stores a value and delivers it to the nodes that reference it. If the change
+	// restarts a module's placements, it reaches them through a rollout; otherwise it is delivered
+	// at once. Setting the current value again changes nothing.
 	SetSecret(ctx context.Context, name string, v SecretValue) (Secret, error)
 	// Secrets returns one page of secrets, ordered by name, without their values.
 	Secrets(ctx context.Context, f SecretFilter) (Page[Secret], error)
@@ -26,7 +26,8 @@ type SecretService interface {
 // The operations of SecretService.
 var (
 	// OpSetSecret needs only the permission to declare, because a declaration can already put any
-	// secret on a node. Its limit allows for JSON escaping, which takes up to six bytes per byte.
+	// secret on a node. Its body limit allows for JSON escaping, which can turn one byte of the
+	// value into six.
 	OpSetSecret = &Operation{
 		Route: "PUT /v1/secrets/{name}", Actions: []Action{ActDeclare}, DryRun: true,
 		ID: "set-secret", Summary: "Set a secret and deliver it to the nodes that reference it",
@@ -58,14 +59,17 @@ type Secret struct {
 	Unreached []string `json:"unreached,omitempty"`
 	// MoreNodes is set in lists if Nodes and Unreached cover only the first MaxListedNodes.
 	MoreNodes bool `json:"more_nodes,omitempty"`
-	// Exposed is set while a machine that is no longer trusted knows a value that is in use.
+	// Exposed is set while a machine that is no longer trusted knows a value of the secret that is
+	// still in use.
 	Exposed *SecretExposure `json:"exposed,omitempty"`
 }
 
-// A SecretExposure names the nodes that were expunged or taken over, and know a value of a secret.
+// A SecretExposure names the nodes that know a value of a secret although they are no longer
+// trusted, because they were expunged or taken over by other hardware.
 type SecretExposure struct {
 	Nodes []string `json:"nodes"`
-	// Changed is set if they lack the newest value, but some placement still has an earlier one.
+	// Changed is set if the secret has been changed since, but some placement still uses an earlier
+	// value that those nodes know.
 	Changed bool `json:"changed,omitempty"`
 }
 
@@ -78,7 +82,8 @@ func (e SecretExposure) String() string {
 	return "is known to " + who + "; change it as its module's guide describes, and wherever else it is accepted"
 }
 
-// MaxListedNodes is the most nodes that a secret names in a list. See SecretFilter.Name.
+// MaxListedNodes is the most nodes that each Secret in a list names. To get all nodes of a secret,
+// set SecretFilter.Name.
 const MaxListedNodes = 100
 
 // A SecretValue is text of at most MaxSecret bytes.
@@ -90,8 +95,8 @@ type SecretValue struct {
 // certificate chain.
 const MaxSecret = 64 << 10
 
-// Validate returns a CodeInvalid problem if the name or value is invalid. The message
-// quotes neither, in case the caller swapped them.
+// Validate returns a CodeInvalid problem if the name or the value is invalid. The message quotes
+// neither of them, because the caller may have swapped the two and would then expose the secret.
 func (v SecretValue) Validate(name string) error {
 	if err := ValidateSecretName(name); err != nil {
 		return err

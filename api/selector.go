@@ -42,12 +42,14 @@ func ParseSelector(text string) (s Selector, err error) {
 		if m := existsTerm.FindStringSubmatch(part); m != nil {
 			t = selectorTerm{key: m[2], negated: m[1] == "!"}
 		} else if m := equalsTerm.FindStringSubmatch(part); m != nil {
-			t = selectorTerm{m[1], []string{m[3]}, m[2] == "!="}
+			t = selectorTerm{key: m[1], values: []string{m[3]}, negated: m[2] == "!="}
 		} else if m := setTerm.FindStringSubmatch(part); m != nil {
-			t = selectorTerm{m[1], splitAtCommas(m[3]), m[2] == "notin"}
+			t = selectorTerm{key: m[1], values: splitAtCommas(m[3]), negated: m[2] == "notin"}
 		}
-		isMalformed := func(v string) bool {
-			return v == "" || strings.Count(v, "(") != strings.Count(v, ")") || strings.Index(v, ")") < strings.Index(v, "(")
+		isMalformed := func(value string) bool {
+			isUnbalanced := strings.Count(value, "(") != strings.Count(value, ")")
+			closesFirst := strings.Index(value, ")") < strings.Index(value, "(")
+			return value == "" || isUnbalanced || closesFirst
 		}
 		if t.key == "" || slices.ContainsFunc(t.values, isMalformed) {
 			return nil, Invalid("selector", "%.70q is not one of KEY=VALUE, KEY!=VALUE, KEY in (A,B), KEY notin (A,B), KEY and !KEY", part)
@@ -55,16 +57,24 @@ func ParseSelector(text string) (s Selector, err error) {
 		if slices.ContainsFunc(s, t.contradicts) {
 			return nil, Invalid("selector", "%.70q has conflicting values; to match any of them, write %.70[1]s in (A,B)", t.key)
 		}
-		if s = append(s, t); len(s) > MaxSelectorTerms {
+		s = append(s, t)
+		if len(s) > MaxSelectorTerms {
 			return nil, Invalid("selector", "has more than %d terms", MaxSelectorTerms)
 		}
 	}
 	return s, nil
 }
 
+// contradicts reports whether t and o require different values of one key, as a=1 and a=2 do.
 func (t selectorTerm) contradicts(o selectorTerm) bool {
-	return t.key == o.key && !t.negated && !o.negated && len(t.values) == 1 && len(o.values) == 1 && t.values[0] != o.values[0]
+	if !t.isEquality() || !o.isEquality() {
+		return false
+	}
+	return t.key == o.key && t.values[0] != o.values[0]
 }
+
+// isEquality reports whether t requires exactly one value, as KEY=VALUE does.
+func (t selectorTerm) isEquality() bool { return !t.negated && len(t.values) == 1 }
 
 // splitAtCommas splits text at the commas outside parentheses, and trims the parts.
 func splitAtCommas(text string) (parts []string) {
@@ -76,21 +86,25 @@ func splitAtCommas(text string) (parts []string) {
 		case c == ')':
 			depth--
 		case c == ',' && depth == 0:
-			parts, start = append(parts, strings.TrimSpace(text[start:i])), i+1
+			parts = append(parts, strings.TrimSpace(text[start:i]))
+			start = i + 1
 		}
 	}
 	return append(parts, strings.TrimSpace(text[start:]))
 }
 
-// Attributes are what a selector matches of an object. A label hides a property with the same
-// key, and an empty value counts as absent.
+// Attributes are the labels and properties of an object, which a selector matches. A label hides a
+// property with the same key, and an empty value counts as absent.
 type Attributes struct {
 	Labels   map[string]string
 	Property func(key string) string // may be nil
 
-	machineLabels map[string]string // that Property also returns, for listing the keys in use
+	// machineLabels holds the labels of the machine that a disk or boot record belongs to. Property
+	// returns them too; this map only serves to list the keys in use in an error message.
+	machineLabels map[string]string
 }
 
+// get returns the value of the label key, or else of the property key, or "" if there is neither.
 func (a Attributes) get(key string) string {
 	if value, found := a.Labels[key]; found || a.Property == nil {
 		return value
@@ -102,8 +116,9 @@ func (a Attributes) get(key string) string {
 func (s Selector) Matches(a Attributes) bool {
 	for _, t := range s {
 		value := a.get(t.key)
-		if has := value != "" && (t.values == nil || slices.Contains(t.values, value)); has == t.negated {
-			return false
+		hasValue := value != "" && (t.values == nil || slices.Contains(t.values, value))
+		if hasValue == t.negated {
+			return false // a plain term needs the value, and a negated term needs its absence
 		}
 	}
 	return true
@@ -131,54 +146,65 @@ func Strings[S ~string](of []S) []string {
 	return all
 }
 
-// Parse parses a selector for some objects. A key, name or state that does not exist is a
-// CodeInvalid problem, because a mistyped term would match nothing or, if negated, everything.
+// Parse parses a selector, and checks it against all, the attributes of the objects that it will be
+// applied to. A key, name or state that does not exist is a CodeInvalid problem, because a mistyped
+// term would match nothing or, if negated, everything.
 func (k SelectorKeys) Parse(text string, all iter.Seq[Attributes]) (Selector, error) {
 	s, err := ParseSelector(text)
+	if err != nil {
+		return nil, err
+	}
 	for _, t := range s {
-		if err == nil {
-			err = k.check(t, all)
+		if err := k.check(t, all); err != nil {
+			return s, err
 		}
 	}
-	return s, err
+	return s, nil
 }
 
+// check returns a CodeInvalid problem if the key or a value of t looks like a typing mistake, given
+// the attributes of all objects that the selector could match.
 func (k SelectorKeys) check(t selectorTerm, all iter.Seq[Attributes]) error {
-	used := map[string]bool{}
+	valuesInUse := map[string]bool{}
 	for a := range all {
-		used[a.get(t.key)] = true
+		valuesInUse[a.get(t.key)] = true
 	}
-	delete(used, "")
-	properties := slices.Concat(k.Texts, k.Names, slices.Collect(maps.Keys(k.States)))
-	if len(used) == 0 && !slices.Contains(properties, t.key) {
+	delete(valuesInUse, "")
+
+	// The key must be a property, or a label that some object has.
+	knownKeys := slices.Concat(k.Texts, k.Names, slices.Collect(maps.Keys(k.States)))
+	if len(valuesInUse) == 0 && !slices.Contains(knownKeys, t.key) {
 		for a := range all {
-			properties = slices.AppendSeq(properties, maps.Keys(a.Labels))
-			properties = slices.AppendSeq(properties, maps.Keys(a.machineLabels))
+			knownKeys = slices.AppendSeq(knownKeys, maps.Keys(a.Labels))
+			knownKeys = slices.AppendSeq(knownKeys, maps.Keys(a.machineLabels))
 		}
-		return Invalid("selector", "no %s has the label %.70q; keys in use: %s", k.Noun, t.key, ListSome(properties))
+		return Invalid("selector", "no %s has the label %.70q; keys in use: %s", k.Noun, t.key, ListSome(knownKeys))
 	}
+
+	// A value that no object has must at least be possible for its key.
+	states, isState := k.States[t.key]
 	for _, v := range t.values {
-		var err error
-		switch states, isState := k.States[t.key]; {
-		case used[v] || slices.Contains(k.Texts, t.key):
+		switch {
+		case valuesInUse[v] || slices.Contains(k.Texts, t.key):
+			continue
 		case isState && !slices.Contains(states, v):
-			err = Invalid("selector", "%.70q is not a value of %s; use one of %s", v, t.key, JoinList(states))
+			return Invalid("selector", "%.70q is not a value of %s; use one of %s", v, t.key, JoinList(states))
 		case slices.Contains(k.Names, t.key):
-			err = Invalid("selector", "no %s has the %s %.70q; in use: %s", k.Noun, t.key, v, ListSome(slices.Collect(maps.Keys(used))))
+			names := ListSome(slices.Collect(maps.Keys(valuesInUse)))
+			return Invalid("selector", "no %s has the %s %.70q; in use: %s", k.Noun, t.key, v, names)
 		case !isState && ValidateLabel("any", v) != nil:
-			err = Invalid("selector", "%.70q cannot be the value of a label; to match several values, write %s in (A,B)", v, t.key)
-		}
-		if err != nil {
-			return err
+			return Invalid("selector", "%.70q cannot be the value of a label; to match several values, write %s in (A,B)", v, t.key)
 		}
 	}
 	return nil
 }
 
-// ListSome lists the first few of some names in sorted order, for an error message.
+// ListSome joins up to 30 distinct names in sorted order, for an error message. It returns "none"
+// for an empty list.
 func ListSome(names []string) string {
 	const limit = 30
-	switch names = slices.Compact(slices.Sorted(slices.Values(names))); {
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	switch {
 	case len(names) == 0:
 		return "none"
 	case len(names) > limit:

@@ -7,22 +7,32 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Every selector has the keys of a machine. That of a disk or boot record has some of the object's own too,
-// which take precedence, and otherwise matches the machine that the object belongs to.
+// A selector for any kind of object can use the keys of a machine. A selector for disks or boot
+// records also has keys of its own, which take precedence. Its other keys match the machine that
+// the disk or boot record belongs to.
 var (
 	// MachineSelectorKeys are the properties in MachineView.Attributes.
 	MachineSelectorKeys = SelectorKeys{
-		Noun: "machine", Texts: []string{"image", "model", "vendor", "os", "os_version", "kernel"}, Names: []string{"host", "serial"},
+		Noun:  "machine",
+		Texts: []string{"image", "model", "vendor", "os", "os_version", "kernel"},
+		Names: []string{"host", "serial"},
 		States: map[string][]string{
-			"policy": Strings(NodePolicies), "state": Strings(NodeStates), "registration": Strings(RegistrationStates),
-			"boot": Strings(BootStates), "mode": Strings(BootModes), "method": Strings(EnrollmentMethods), "expunged": {"yes", "no"},
-			"security_updates": {"yes", "no", "unknown"}, "reboot_needed": {"yes", "no", "unknown"},
+			"policy":           Strings(NodePolicies),
+			"state":            Strings(NodeStates),
+			"registration":     Strings(RegistrationStates),
+			"boot":             Strings(BootStates),
+			"mode":             Strings(BootModes),
+			"method":           Strings(EnrollmentMethods),
+			"expunged":         {"yes", "no"},
+			"security_updates": {"yes", "no", "unknown"},
+			"reboot_needed":    {"yes", "no", "unknown"},
 		},
 	}
 	// DiskSelectorKeys are the properties in NodeDisk.Attributes.
 	DiskSelectorKeys = MachineSelectorKeys.with(SelectorKeys{Noun: "disk", States: map[string][]string{
 		"policy": Strings([]DiskPolicy{DiskPolicyInService, DiskPolicyGracefulRemove, DiskPolicyExpunged}),
-		"state":  Strings([]DiskState{DiskInService, DiskDecommissioned}), "pool": {"member"},
+		"state":  Strings([]DiskState{DiskInService, DiskDecommissioned}),
+		"pool":   {"member"},
 	}})
 	// BootSelectorKeys are the properties in BootRecord.Attributes.
 	BootSelectorKeys = MachineSelectorKeys.with(SelectorKeys{
@@ -30,15 +40,22 @@ var (
 	})
 )
 
-// with returns the keys of an object that has its own and those of its machine, k.
+// with returns the keys of a kind of object that belongs to a machine: the machine's keys k,
+// combined with the object's own keys.
 func (k SelectorKeys) with(own SelectorKeys) SelectorKeys {
 	states := maps.Clone(k.States)
 	maps.Copy(states, own.States)
-	return SelectorKeys{Noun: k.Noun + " or " + own.Noun, Texts: k.Texts, Names: slices.Concat(k.Names, own.Names), States: states}
+	return SelectorKeys{
+		Noun:   k.Noun + " or " + own.Noun,
+		Texts:  k.Texts,
+		Names:  slices.Concat(k.Names, own.Names),
+		States: states,
+	}
 }
 
-// Attributes returns what a selector matches of a machine. software is called only for a key that needs it,
-// and returns nil unless the machine is a node in the fleet.
+// Attributes returns the labels and properties of a machine, for a selector to match. software is
+// called only if a selector asks for a property of the software. It must return nil unless the
+// machine is a node in the fleet.
 func (v *MachineView) Attributes(software func() *SoftwareSummary) Attributes {
 	return Attributes{Labels: v.Labels, Property: func(key string) string {
 		var boot BootSummary
@@ -81,7 +98,8 @@ func (v *MachineView) Attributes(software func() *SoftwareSummary) Attributes {
 	}}
 }
 
-// Attributes returns what a selector matches of a disk in a machine.
+// Attributes returns the labels and properties of a disk, for a selector to match. Keys that the
+// disk lacks are looked up in machine, the attributes of the disk's machine.
 func (d NodeDisk) Attributes(machine Attributes) Attributes {
 	return Attributes{Labels: d.Labels, machineLabels: machine.Labels, Property: func(key string) string {
 		switch key {
@@ -103,8 +121,9 @@ func (d NodeDisk) Attributes(machine Attributes) Attributes {
 	}}
 }
 
-// Attributes returns what a selector matches of a boot record. machine is the one that it is bound to, or
-// the zero value. A UUID that the NIC merely reports does not count.
+// Attributes returns the properties of a boot record, for a selector to match. Other keys are
+// looked up in machine, the attributes of the machine that the record is bound to. Pass the zero
+// value for an unbound record, even if its NIC has reported the UUID of a machine.
 func (r BootRecord) Attributes(machine Attributes) Attributes {
 	return Attributes{machineLabels: machine.Labels, Property: func(key string) string {
 		switch key {

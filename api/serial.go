@@ -5,17 +5,20 @@ import (
 	"time"
 )
 
-// SerialConsoleService relays a machine's serial console from its BMC, and a guest's from its
-// node. Each has one session at a time. Opening and closing are audited; keys and output are not recorded.
+// SerialConsoleService relays a machine's serial console from its BMC, and a guest's from its node.
+// Each console has one session at a time. Opening and closing a session are audited; keystrokes and
+// output are not recorded.
 type SerialConsoleService interface {
-	// OpenSerialConsole starts a session and calls f with its output until ctx ends, f
-	// fails, or the caller's credential is revoked. The first call of f has no data, nor
-	// have those that keep the connection alive. A machine is named as in PowerService.
+	// OpenSerialConsole starts a session and calls f with its output until ctx ends, f fails, or
+	// the caller's credential is revoked. The first call of f has no data, and neither do the later
+	// calls that only keep the connection alive. machine is a server UUID or the ID of an expected
+	// machine.
 	OpenSerialConsole(ctx context.Context, machine string, r SerialConsoleRequest, f func(SerialOutput) error) error
 	// OpenGuestConsole is OpenSerialConsole for the guest of a placement. The session also ends when the
 	// guest stops or moves.
 	OpenGuestConsole(ctx context.Context, placementID string, r SerialConsoleRequest, f func(SerialOutput) error) error
-	// SendSerialInput types into a session. It needs the credential that opened it.
+	// SendSerialInput types into a session. The caller must use the credential that opened the
+	// session.
 	SendSerialInput(ctx context.Context, sessionID string, in SerialInput) error
 }
 

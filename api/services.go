@@ -10,8 +10,9 @@ import (
 // MaxUnits limits each list of a Services report.
 const MaxUnits = 4096
 
-// Services is a node's report on its systemd units, by which a turn of a reboot or patch is verified.
-// It leaves out what comes and goes by itself, such as logins and the jobs of timers. Each list is sorted by name.
+// Services is a node's report on its systemd units. A rollout verifies a reboot or patch by
+// comparing the reports from before and after. The report leaves out units that come and go by
+// themselves, such as logins and the jobs of timers. Each list is sorted by name.
 type Services struct {
 	BootID string `json:"boot_id"` // the kernel's boot ID
 	// Unchecked is why the units could not be read. The lists are then empty.
@@ -27,19 +28,21 @@ type Services struct {
 	Declared []string `json:"declared,omitempty"`
 }
 
-// A RunningService is a service that has a process, or a oneshot that keeps something up.
+// A RunningService is a service that has a running process, or a oneshot service that stays active
+// after it has set something up.
 type RunningService struct {
 	Name string `json:"name"`
-	// StartedAt is when it last started, in microseconds of the node's monotonic clock.
+	// StartedAt is when the service last started, in microseconds of the node's monotonic clock.
 	StartedAt int64 `json:"started_at,omitempty"`
-	// For is the declared unit for whose sake it runs, which may be itself.
+	// For is the declared unit because of which the service runs. It may be the service itself, and
+	// is empty if no declared unit needs the service.
 	For string `json:"for,omitempty"`
-	// Manual is set if nothing would start it after a reboot.
+	// Manual is set if nothing would start the service after a reboot.
 	Manual bool `json:"manual,omitempty"`
 }
 
-// Losses returns what a reboot would stop for good on a node, in sorted order: the names of its manual
-// services, and KIND:NAME for each foreign workload.
+// Losses returns the sorted names of what would not start again after a reboot of the node: each
+// service with Manual set, and each workload in foreign, written as KIND:NAME.
 func (s Services) Losses(foreign []ForeignName) (names []string) {
 	for _, service := range s.Running {
 		if service.Manual {
@@ -53,8 +56,8 @@ func (s Services) Losses(foreign []ForeignName) (names []string) {
 	return names
 }
 
-// DifferenceCode returns the short code by which a person accepts exactly n.Difference on this node,
-// or "" if there is none.
+// DifferenceCode returns a short hash of the node's ID and n.Difference, or "" if Difference is
+// empty. An operator passes the code back to accept exactly that difference on this node.
 func (n RolloutNode) DifferenceCode() string {
 	if len(n.Difference) == 0 {
 		return ""
@@ -63,7 +66,7 @@ func (n RolloutNode) DifferenceCode() string {
 	return hex.EncodeToString(sum[:5])
 }
 
-// AcceptingDifference returns n with its Difference given up.
+// AcceptingDifference returns a copy of n in which the entries of Difference are added to GivenUp.
 func (n RolloutNode) AcceptingDifference() RolloutNode {
 	n.GivenUp = slices.Concat(n.GivenUp, n.Difference)
 	slices.Sort(n.GivenUp)
@@ -71,7 +74,8 @@ func (n RolloutNode) AcceptingDifference() RolloutNode {
 	return n
 }
 
-// Losses returns each node's Lost by its ID, as RebootRequest.GiveUp takes them. It is nil if nothing is lost.
+// Losses returns NodeImpact.Lost for each node that would lose something, by node ID, in the form
+// that RebootRequest.GiveUp takes. It returns nil if nothing would be lost.
 func (p ImpactPreview) Losses() (all map[string][]string) {
 	for _, n := range p.Nodes {
 		if len(n.Lost) == 0 {

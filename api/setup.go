@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"time"
 )
@@ -88,21 +89,24 @@ type SetupRequest struct {
 	Exclude     []string `json:"exclude,omitempty"`
 	Compression string   `json:"disk_compress,omitempty"` // one of Compressions
 	Hostname    string   `json:"hostname,omitempty"`      // RFC 1123 label; by default, the plan chooses a free one
-	// Labels are given to the new node, beside those that the machine has kept or was imported with.
-	// DropLabels has the keys of those to leave out.
+	// Labels are given to the new node, in addition to the labels that the machine has kept from a
+	// former node or was imported with. DropLabels has the keys of the kept or imported labels to
+	// leave out.
 	Labels     map[string]string `json:"labels,omitempty"`
 	DropLabels []string          `json:"drop_labels,omitempty"`
-	// Note replaces the machine's note when the setup is complete. An empty one removes it.
+	// Note replaces the machine's note when the setup is complete. An empty string removes the
+	// note.
 	Note *string `json:"note,omitempty"`
 	// Rebuild allows replacing an existing pool that is stamped with this machine's
 	// server UUID. Any other pool is never replaced.
 	Rebuild bool `json:"rebuild,omitempty"`
 
-	// Image names a cloud image to write to one disk, instead of building a pool. The
-	// remaining fields need it.
+	// Image names a cloud image to write to one disk, instead of building a pool. The fields below
+	// are valid only if Image is set.
 	Image string `json:"image,omitempty"`
-	// Clear names, like Disks, the other disks whose signatures are erased, because the image could
-	// take them for its own. A disk that has no such conflict is refused.
+	// Clear names other disks whose file system and partition signatures the setup erases, because
+	// the installed system could mistake their volumes for its own. Disks are named as in Disks.
+	// Naming a disk that has no such conflict is an error.
 	Clear []string `json:"clear,omitempty"`
 	// SSHKeys are OpenSSH public keys, in addition to those of the boot policy.
 	SSHKeys []string `json:"ssh_keys,omitempty"`
@@ -129,25 +133,29 @@ type SetupPlan struct {
 	Hostname    string       `json:"hostname,omitempty"`
 	Rebuild     bool         `json:"rebuild,omitempty"`
 	Image       *ImageRef    `json:"assigned_pi,omitempty"`
-	// Booter is the booter through which the machine arrived. Only it vouches for the machine.
+	// Booter is the booter through which the machine announced itself. The machine's identity rests
+	// on that booter's report alone.
 	Booter string `json:"booter,omitempty"`
-	// Labels are all that the new node gets.
+	// Labels is the complete set of labels that the new node gets.
 	Labels map[string]string `json:"labels,omitempty"`
 	// NewNote is the Note of the request.
 	NewNote *string `json:"new_note,omitempty"`
-	// Note is the note that the machine will have. The digest does not cover it, and the machine does not receive it.
+	// Note is the note that the machine will have. Digest does not cover it, and it is not sent to
+	// the machine.
 	Note string `json:"note,omitempty"`
-	// PublicKey is the key that the machine announced during this boot. It binds the
-	// plan to this boot, so that a machine reporting the same identity cannot use it.
+	// PublicKey is the key that the machine announced during this boot. It binds the plan to this
+	// boot, so that another machine which reports the same identity cannot use the approval.
 	PublicKey string `json:"public_key,omitempty"`
-	// Requirements is the fixed list of what a cloud image needs, and is empty for a pool.
+	// Requirements lists what the installation of a cloud image depends on, and whether each
+	// requirement is met. It is empty if the plan builds a pool.
 	Requirements Requirements `json:"requirements,omitempty"`
 	// Warnings are about the data that is destroyed, the choice of disks, and the machine's hardware.
 	Warnings []string `json:"warnings,omitempty"`
-	// Hold repeats the warning that keeps the machine out of an approval of several, if there is one.
+	// Hold is set if the machine must be approved individually, not in a batch. It repeats the
+	// warning that is the reason.
 	Hold string `json:"hold,omitempty"`
-	// Differences says how the machine differs from others of its model. The digest does not cover
-	// it, because it changes with every machine that arrives.
+	// Differences says how the machine differs from others of its model. Digest does not cover this
+	// field, because it can change whenever another machine arrives.
 	Differences []string `json:"differences,omitempty"`
 	// ZFS is the implementation that builds a ZFS pool, if the machine reported one.
 	ZFS *ZFSImplementation `json:"zfs,omitempty"`
@@ -155,8 +163,8 @@ type SetupPlan struct {
 	Install *ImageInstall `json:"install,omitempty"`
 	// LocalBoot gives each disk an EFI partition, from which the node boots when no booter answers.
 	LocalBoot bool `json:"local_boot,omitempty"`
-	// Digest covers all fields above, so that an approval applies to exactly the plan
-	// that the operator saw.
+	// Digest covers the fields above, except where their comments say otherwise, so that an
+	// approval applies to exactly the plan that the operator saw.
 	Digest string `json:"digest"`
 }
 
@@ -171,17 +179,17 @@ type VDev struct {
 type UnusedDisk struct {
 	Disk
 	Reason string `json:"why"`
-	// Clear is set if the setup erases its signatures; see SetupRequest.Clear.
+	// Clear is set if the setup erases the disk's signatures; see SetupRequest.Clear.
 	Clear bool `json:"clear,omitempty"`
 }
 
 // Members returns every disk that the plan would use.
 func (p *SetupPlan) Members() []Disk {
-	var ds []Disk
+	var dataDisks []Disk
 	for _, v := range p.VDevs {
-		ds = append(ds, v.Disks...)
+		dataDisks = append(dataDisks, v.Disks...)
 	}
-	return append(append(append(ds, p.Spares...), p.Logs...), p.Cache...)
+	return slices.Concat(dataDisks, p.Spares, p.Logs, p.Cache)
 }
 
 // A SetupApproval authorizes destroying the data on the planned disks. Plan is the
@@ -191,9 +199,9 @@ type SetupApproval struct {
 	SetupRequest
 	Plan    string `json:"plan"`
 	Confirm string `json:"confirm"`
-	// Review is the digest of a review of several plans that the operator confirmed as a whole.
-	// The audit log records it. With it, Confirm may be empty if all of the machine's disks
-	// were read and found empty.
+	// Review is set if the operator confirmed several plans together, and is the digest of that
+	// review. The audit log records it. If Review is set, Confirm may be empty, provided that all
+	// of the machine's disks were read and found empty.
 	Review string `json:"review,omitempty" pattern:"^sha256:[0-9a-f]{64}$"`
 }
 
@@ -225,9 +233,9 @@ type TakeRequest struct {
 	Session string `json:"session"`
 }
 
-// A TakenBundle is sent to the machine to run its setup. Script is identical for all
-// nodes, and Env holds the node-specific values. Its secrets are encrypted to the
-// public key that the machine announced. SmartOS announces none, and gets them unencrypted.
+// A TakenBundle is sent to the machine to run its setup. Script is identical for all nodes, and Env
+// holds the node-specific values. The secrets in Env are encrypted to the public key that the
+// machine announced. A SmartOS machine announces no key, and gets the secrets unencrypted.
 type TakenBundle struct {
 	Attempt int64             `json:"setup_attempt"`
 	Script  string            `json:"script"`

@@ -20,8 +20,8 @@ type ImageInstall struct {
 	SSHKeys []string `json:"ssh_keys,omitempty"`
 	// NetworkConfig is the content of cloud-init's network-config file, in version 2.
 	NetworkConfig string `json:"network_config"`
-	// UserDataSize is in bytes. The user data can hold secrets, so neither it nor its hash is
-	// part of the plan.
+	// UserDataSize is the size of the cloud-init user data in bytes. The user data can hold
+	// secrets, so the plan contains neither the data nor its hash.
 	UserDataSize int `json:"user_data_size,omitempty"`
 }
 
@@ -33,13 +33,14 @@ func (r Registration) Install() *ImageInstall {
 	return r.DiskLayout.Install
 }
 
-// A FirstBoot is what a node that runs a cloud image says about the outcome of its installation.
+// A FirstBoot is a node's report on the first boot of the cloud image that its setup installed.
 type FirstBoot struct {
 	CloudInit CloudInitState `json:"cloud_init"`
-	// Errors name what failed. They never quote cloud-init, whose messages can quote the user data.
+	// Errors name what failed. They never quote cloud-init's messages, which can contain parts of
+	// the user data.
 	Errors []string `json:"errors,omitempty"`
-	// Mounts describes the root and boot file systems of the current boot. It leaves out those
-	// whose disks are unknown.
+	// Mounts describes the root and boot file systems of the current boot. It leaves out a file
+	// system whose disks are unknown.
 	Mounts []MountedDisks `json:"mounts,omitempty"`
 }
 
@@ -48,7 +49,7 @@ type CloudInitState string
 
 const (
 	CloudInitRunning CloudInitState = "running"
-	CloudInitOverdue CloudInitState = "overdue" // it is still running long after the boot
+	CloudInitOverdue CloudInitState = "overdue" // cloud-init is still running long after the boot
 	CloudInitDone    CloudInitState = "done"
 	CloudInitFailed  CloudInitState = "failed"
 )

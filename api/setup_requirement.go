@@ -8,12 +8,12 @@ type RequirementName string
 const (
 	RequireBootLoader     RequirementName = "boot_loader"     // the firmware starts the image
 	RequireSystemDisk     RequirementName = "system_disk"     // the image fits the disk
-	RequireDiskController RequirementName = "disk_controller" // the image's initramfs can drive that disk
-	RequireOtherDisks     RequirementName = "other_disks"     // none is taken for the system disk, or overwritten
-	RequireNICDrivers     RequirementName = "nic_drivers"     // the image can drive the NICs
+	RequireDiskController RequirementName = "disk_controller" // the image's initramfs has a driver for the system disk
+	RequireOtherDisks     RequirementName = "other_disks"     // no other disk is mistaken for the system disk, or overwritten
+	RequireNICDrivers     RequirementName = "nic_drivers"     // the image has drivers for the NICs
 	RequireNetwork        RequirementName = "network"         // the installed system gets an address on the boot network
 	RequireImageSettings  RequirementName = "image_settings"  // the image's cloud-init installs the agent
-	RequireUserData       RequirementName = "user_data"       // cloud-init accepts it, and it leaves the node working
+	RequireUserData       RequirementName = "user_data"       // cloud-init accepts the user data, which leaves the node working
 	RequireLogin          RequirementName = "login"           // somebody can log in
 )
 
@@ -26,21 +26,23 @@ const (
 	RequirementUnchecked RequirementState = "unchecked"
 )
 
-// A Requirement is one line of an installation's plan. If it is not met in a way that only another
-// installation could repair, the plan is refused instead.
+// A Requirement is one item of the checklist in the plan for installing a cloud image. A plan can
+// list a requirement as not met only if the fault can be repaired afterwards. If it would take
+// another installation, the plan is refused instead.
 type Requirement struct {
 	Name  RequirementName  `json:"name"`
 	State RequirementState `json:"state" enum:"met,not_met,unchecked"`
-	// Faults say why it is not met, and what to do.
+	// Faults say why the requirement is not met, and what to do.
 	Faults []string `json:"faults,omitempty"`
 	// Unchecked says what muster could not verify.
 	Unchecked []string `json:"unchecked,omitempty"`
 }
 
-// Requirements holds every requirement once. The order of the calls of its methods does not affect the states.
+// Requirements holds every requirement once. The final state of a requirement does not depend on
+// the order in which Checked, AddFault and AddUnchecked are called.
 type Requirements []Requirement
 
-// NewRequirements returns the fixed list. Each is unchecked until a check says otherwise.
+// NewRequirements returns all requirements, each in the state RequirementUnchecked.
 func NewRequirements() (all Requirements) {
 	for _, name := range []RequirementName{
 		RequireBootLoader, RequireSystemDisk, RequireDiskController, RequireOtherDisks, RequireNICDrivers,
@@ -51,7 +53,7 @@ func NewRequirements() (all Requirements) {
 	return all
 }
 
-// Get returns the requirement with this name.
+// Get returns the requirement with this name. It panics if the list lacks that requirement.
 func (all Requirements) Get(name RequirementName) *Requirement {
 	return &all[slices.IndexFunc(all, func(r Requirement) bool { return r.Name == name })]
 }
@@ -65,7 +67,8 @@ func (r *Requirement) Checked() {
 
 // AddFault records why the requirement is not met.
 func (r *Requirement) AddFault(text string) {
-	r.State, r.Faults = RequirementNotMet, appendNote(r.Faults, text)
+	r.State = RequirementNotMet
+	r.Faults = appendNote(r.Faults, text)
 }
 
 // AddUnchecked records a part of the requirement that could not be verified.
@@ -76,8 +79,9 @@ func (r *Requirement) AddUnchecked(text string) {
 	}
 }
 
+// appendNote appends text to notes as one printable line, unless notes already has that line.
 func appendNote(notes []string, text string) []string {
-	text = OneLine(text) // it can quote a machine or an image
+	text = OneLine(text) // the text may quote untrusted data from a machine or an image
 	if slices.Contains(notes, text) {
 		return notes
 	}

@@ -18,8 +18,8 @@ type SoftwareService interface {
 	FleetSoftware(ctx context.Context, f SoftwareFilter) (Page[NodeSoftware], error)
 	// NodeSoftware returns a node's software with all its packages and updates.
 	NodeSoftware(ctx context.Context, nodeID string) (NodeSoftware, error)
-	// ImageUpdates compares an image's packages with the versions that nodes have or are offered.
-	// It is as recent as the results of StatusService.
+	// ImageUpdates compares an image's packages with the versions that nodes have installed or that
+	// their package sources offer. It is as recent as the results of StatusService.
 	ImageUpdates(ctx context.Context, ref string) (ImageUpdates, error)
 }
 
@@ -47,8 +47,9 @@ var (
 type SoftwareFilter struct {
 	Paging
 	Selector string `query:"selector" maxLength:"1024" doc:"Filter by labels or properties, such as os=debian,security_updates=yes"`
-	// Package also selects the nodes whose packages are unknown, which have no Packages.
-	Package string `query:"package" maxLength:"128" doc:"Return only nodes that have this package or one built from this source package, and those whose packages are unknown"`
+	// Package selects the nodes that have this package, or a package built from the source package
+	// of this name. Nodes whose packages are unknown are returned too, with empty Packages.
+	Package string `query:"package" maxLength:"128" doc:"Only nodes that have this package or one built from this source, or whose packages are unknown"`
 	Below   string `query:"below" maxLength:"128" doc:"With package, count only older versions; epochs are ignored unless it has one"`
 }
 
@@ -56,7 +57,7 @@ type SoftwareFilter struct {
 type NodeSoftware struct {
 	NodeID     string    `json:"node_id"`
 	Hostname   string    `json:"hostname"`
-	ReportedAt time.Time `json:"reported_at,omitzero"` // when it last changed; zero if the node has sent none
+	ReportedAt time.Time `json:"reported_at,omitzero"` // when the report last changed; zero if the node has sent none
 	Software
 }
 
@@ -73,8 +74,8 @@ type SoftwareReceipt struct {
 	WantsList bool `json:"wants_list,omitempty"`
 }
 
-// A node's package lists are stale at this age, or once refreshing them has failed for this long.
-// Agents refresh them daily, and retry about hourly.
+// A node's package lists count as stale when they are older than maxListAge, or when refreshing
+// them has failed for maxRefreshFailure. Agents refresh the lists daily, and retry about hourly.
 const (
 	maxListAge        = 3 * 24 * time.Hour
 	maxRefreshFailure = 6 * time.Hour
@@ -83,8 +84,8 @@ const (
 // MaxPackages is the most installed packages, and the most updates, that a node may report.
 const MaxPackages = 20_000
 
-// Software is what a node reports about its operating system and packages. Like every report, it
-// is the node's own claim.
+// Software is what a node reports about its operating system and packages. The control plane cannot
+// verify it.
 type Software struct {
 	SoftwareSummary
 	PackageList
@@ -95,8 +96,8 @@ type SoftwareSummary struct {
 	OS        string `json:"os"` // ID from os-release
 	OSVersion string `json:"os_version,omitempty"`
 	Arch      string `json:"arch"`             // GOARCH value
-	Kernel    string `json:"kernel,omitempty"` // the running one, as from uname -r
-	// Manager is apt, dnf, pacman or apk. Updates are checked only with the first two.
+	Kernel    string `json:"kernel,omitempty"` // release of the running kernel, as from uname -r
+	// Manager is apt, dnf, pacman or apk. Updates are checked only with apt and dnf.
 	Manager string `json:"manager,omitempty"`
 	BootID  string `json:"boot_id,omitempty"` // the boot that Kernel and RebootReasons describe
 
@@ -104,18 +105,19 @@ type SoftwareSummary struct {
 	ListDigest      string `json:"list_digest"`
 	PackageCount    int    `json:"package_count"`
 	UpdateCount     int    `json:"update_count"`                   // updates of installed packages
-	SecurityUpdates int    `json:"security_update_count"`          // those of them with a security fix
-	BlockedUpdates  int    `json:"blocked_update_count,omitempty"` // those of them that cannot be installed
+	SecurityUpdates int    `json:"security_update_count"`          // how many of those updates have a security fix
+	BlockedUpdates  int    `json:"blocked_update_count,omitempty"` // how many of those updates cannot be installed
 	// SecurityBlocks holds the causes for which security updates cannot be installed.
 	SecurityBlocks []UpdateBlock `json:"security_blocks,omitempty"`
 
 	// UpdatesChecked is false if the pending updates are unknown. Unchecked then says why.
 	UpdatesChecked bool `json:"updates_checked"`
-	// SecuritySource reports whether a package source marks security updates. Without one, no
-	// update counts as such.
+	// SecuritySource reports whether any package source marks security updates. Without such a
+	// source, no update counts as a security update.
 	SecuritySource bool `json:"security_source"`
 	// RefreshedAt is when the agent last downloaded all package lists, or zero if it never has.
-	// RefreshError is why the latest attempt failed, and FailingSince when the first of those was made.
+	// RefreshError is why the latest attempt failed. FailingSince is when the current series of
+	// failed attempts began.
 	RefreshedAt  time.Time `json:"refreshed_at,omitzero"`
 	RefreshError string    `json:"refresh_error,omitempty"`
 	FailingSince time.Time `json:"failing_since,omitzero"`
@@ -124,7 +126,8 @@ type SoftwareSummary struct {
 	// provides the node's kernel, as in muster's images.
 	NewestKernel string `json:"newest_kernel,omitempty"`
 
-	// AutomaticUpdates is UnattendedUpgrades or DnfAutomatic, if that installs updates on the node by itself.
+	// AutomaticUpdates is UnattendedUpgrades or DnfAutomatic if that tool installs updates on the
+	// node by itself, and otherwise empty.
 	AutomaticUpdates string `json:"automatic_updates,omitempty"`
 
 	// RebootReasons says why the node needs a reboot. It is empty if it needs none.
@@ -142,17 +145,19 @@ const (
 // NeedsReboot reports whether installed software takes effect only after a reboot.
 func (s SoftwareSummary) NeedsReboot() bool { return len(s.RebootReasons) > 0 }
 
-// IsStale reports whether the package lists are too old to find updates in. Lists that the agent has
-// yet to try to refresh are not.
+// IsStale reports whether the node's package lists are too old to show the available updates. It is
+// false if the agent has never tried to refresh them.
 func (s SoftwareSummary) IsStale(now time.Time) bool {
-	return !s.RefreshedAt.IsZero() && now.Sub(s.RefreshedAt).Abs() > maxListAge ||
-		!s.FailingSince.IsZero() && now.Sub(s.FailingSince).Abs() > maxRefreshFailure
+	isTooOld := !s.RefreshedAt.IsZero() && now.Sub(s.RefreshedAt).Abs() > maxListAge
+	keepsFailing := !s.FailingSince.IsZero() && now.Sub(s.FailingSince).Abs() > maxRefreshFailure
+	return isTooOld || keepsFailing
 }
 
 // Property returns the value of one of the MachineSelectorKeys that describe software, or "" for another key.
 func (s SoftwareSummary) Property(key string) string {
-	answer := func(yes, known bool) string {
-		if !yes && !known {
+	// A "yes" is always reliable, but a "no" only if the check behind it was complete.
+	answer := func(yes, wasChecked bool) string {
+		if !yes && !wasChecked {
 			return "unknown"
 		}
 		return resource.YesNo(yes)
@@ -173,7 +178,7 @@ func (s SoftwareSummary) Property(key string) string {
 }
 
 // A PackageList holds a node's packages and their updates, each sorted by name and architecture.
-// Many nodes have the same one.
+// Many nodes have identical lists.
 type PackageList struct {
 	Packages []InstalledPackage `json:"packages,omitempty"`
 	Updates  []PackageUpdate    `json:"updates,omitempty"`
@@ -184,21 +189,23 @@ type InstalledPackage struct {
 	Name    string `json:"name"`           // without an architecture
 	Arch    string `json:"arch,omitempty"` // in the package manager's words, such as amd64 or noarch
 	Version string `json:"version"`        // with the epoch, if it has one
-	// Source and SourceVersion describe the source package, which advisories name. Each is empty if it is
-	// the package's own. rpm does not record the epoch of a source.
+	// Source and SourceVersion describe the source package, which is what security advisories name.
+	// Source is empty if it equals Name, and SourceVersion if it equals Version. rpm does not
+	// record the epoch of a source package.
 	Source        string `json:"source,omitempty"`
 	SourceVersion string `json:"source_version,omitempty"`
 }
 
-// A PackageUpdate is a newer version that a node's package sources offer. A package has two if one can be
-// installed and a still newer one is blocked.
+// A PackageUpdate is a newer version that a node's package sources offer. A package has two updates
+// if one version can be installed and a still newer version is blocked.
 type PackageUpdate struct {
 	Name string `json:"name"`
 	Arch string `json:"arch,omitempty"`
 	// Installed is empty for a new package that an update depends on, such as Debian's next kernel.
 	Installed string `json:"installed,omitempty"`
 	Version   string `json:"version"`
-	// Security is set if Version, or a version between Installed and it, is a security update.
+	// Security is set if Version, or any version between Installed and Version, is a security
+	// update.
 	Security bool `json:"security,omitempty"`
 	// Blocked is why the update cannot be installed. It is empty if it can.
 	Blocked UpdateBlock `json:"blocked,omitempty"`
@@ -224,16 +231,18 @@ var UpdateBlocks = []UpdateBlock{UpdateHeld, UpdateKeptBack, UpdateOutranked, Up
 // Summarize sets the digest and the counts from the package list.
 func (s *Software) Summarize() {
 	sum := sha256.New()
-	encoder := json.NewEncoder(sum) // one item at a time, which needs little memory and cannot fail
+	// Encoding one item at a time needs little memory. Encoding these types into a hash cannot fail.
+	encoder := json.NewEncoder(sum)
 	for i := range s.Packages {
 		_ = encoder.Encode(&s.Packages[i])
 	}
-	sum.Write([]byte{0})
-	s.PackageCount, s.UpdateCount, s.SecurityUpdates, s.BlockedUpdates = len(s.Packages), 0, 0, 0
+	sum.Write([]byte{0}) // separates the packages from the updates
+	s.PackageCount = len(s.Packages)
+	s.UpdateCount, s.SecurityUpdates, s.BlockedUpdates = 0, 0, 0
 	for i, u := range s.Updates {
 		_ = encoder.Encode(&s.Updates[i])
 		if u.Installed == "" {
-			continue
+			continue // a new dependency does not count as an update
 		}
 		s.UpdateCount++
 		if u.Security {

@@ -39,7 +39,8 @@ func AuthorizedKeys(keys []string) []byte {
 // nor comments. It does not validate them.
 func ParseAuthorizedKeys(file string) (keys []string) {
 	for line := range strings.Lines(file) {
-		if line = strings.Join(strings.Fields(line), " "); line != "" && line[0] != '#' {
+		line = strings.Join(strings.Fields(line), " ")
+		if line != "" && line[0] != '#' {
 			keys = append(keys, line)
 		}
 	}

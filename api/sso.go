@@ -6,9 +6,8 @@ import (
 	"time"
 )
 
-// SSOService logs operators in through the site's OpenID Connect provider (single
-// sign-on). It needs no credentials. A login may start on one control plane and finish
-// on another.
+// SSOService logs operators in through the site's OpenID Connect provider (single sign-on). It
+// needs no credentials. A login may start on one replica of musterd and finish on another.
 type SSOService interface {
 	// LoginMethods returns the ways to log in. It does not contact the identity provider.
 	LoginMethods(ctx context.Context) (LoginMethods, error)
@@ -33,8 +32,8 @@ var (
 		ID: "start-sso-login", Summary: "Start a login through the identity provider",
 		Limits: Limits{Body: SmallBodyLimit, Stores: storesNothing},
 	}
-	// OpFinishSSOLogin leaves room for authorization and device codes, which some providers make
-	// several kilobytes long.
+	// The body limit of OpFinishSSOLogin leaves room for authorization and device codes, which some
+	// providers make several kilobytes long.
 	OpFinishSSOLogin = &Operation{
 		Route: "POST /v1/login/sso/finish", Actions: []Action{ActLogin},
 		ID: "finish-sso-login", Summary: "Exchange a login that the identity provider approved for a token",

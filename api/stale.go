@@ -5,14 +5,18 @@ import (
 	"errors"
 )
 
-// TypeStale is the problem type of a change that was based on an object that has changed since.
+// TypeStale is the problem type that refuses a change because its object has changed since the
+// caller read it.
 const TypeStale = "urn:muster:problem:stale"
 
-// ExpectSeq returns the Seq of a request that may take effect only while its object is still at seq.
-// A request with 0 is unconditional, so -1 stands for an object that was never stored.
+// ExpectSeq returns the value for a request's Seq field that makes the request fail unless its
+// object still has the Seq seq. That is seq itself, with one exception: an object that was never
+// stored has the Seq 0, which in a request means "unconditional", and so is expected as -1.
 func ExpectSeq(seq int64) int64 { return cmp.Or(seq, -1) }
 
-// CheckSeq returns a conflict of TypeStale unless a request's Seq permits a change to an object at current.
+// CheckSeq returns a CodeConflict problem of TypeStale if an object has changed since the caller
+// read it. expected is the request's Seq, where 0 skips the check; see ExpectSeq. current is the
+// object's Seq, and object names it in the message.
 func CheckSeq(object string, expected, current int64) error {
 	if expected == 0 || expected == ExpectSeq(current) {
 		return nil
@@ -28,9 +32,11 @@ func IsStale(err error) bool {
 	return ok && p.Type == TypeStale
 }
 
-// RetryIfStale calls change, which reads an object and changes it, until no other change has come between the two.
+// RetryIfStale calls change, which must read an object and then change it conditionally. It calls
+// change again, up to 100 times in all, while the error is of TypeStale. It returns the last error.
 func RetryIfStale(change func() error) (err error) {
-	for range 100 { // each refusal means that another caller has succeeded
+	// There is no need to pause, because each refusal means that another caller has made progress.
+	for range 100 {
 		if err = change(); !IsStale(err) {
 			break
 		}

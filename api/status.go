@@ -7,23 +7,26 @@ import (
 	"muster.internal/api/module"
 )
 
-// StatusService summarizes the fleet for people. Its results come from a read cache and say
-// how recent they are, so do not base a change on them without MachineViewFilter.Current.
+// StatusService summarizes the fleet for people. Its results come from a read cache, and say how
+// recent they are. Base a change on them only if the request set MachineViewFilter.Current.
 //
-// In a fleet of up to 1,000 machines, a result reflects every completed request. In a larger
-// one it reflects operators' changes to individual machines that it already lists, and may
-// lag other changes by up to a minute. An overloaded control plane treats every fleet as a large
-// one, and may lag by more.
+// In a fleet of up to 1,000 machines, a result reflects every completed request. In a larger fleet,
+// a result reflects operators' changes to individual machines that are already in the cache, and
+// may lag other changes by up to a minute. An overloaded control plane treats every fleet as large,
+// and may lag by more.
 type StatusService interface {
 	// FleetStatus returns the fleet's counts, its capacity and what needs attention.
 	FleetStatus(ctx context.Context, f StatusFilter) (FleetStatus, error)
 	// MachineViews returns one page of servers.
 	MachineViews(ctx context.Context, f MachineViewFilter) (MachineViewPage, error)
-	// MachineView returns one server with all its records. ref is a MachineView.ID, a prefix of
-	// a machine ID or UUID, a UUID, a node ID, a name, a serial number, a MAC address or an IP
-	// address. A full ID always names its server. The error is CodeInvalid if any other ref matches
-	// several machines. Among records that may be of one machine, such as a conflict with its serial
-	// number, the node is preferred, and then the conflict.
+	// MachineView returns one server with all its records. ref is a MachineView.ID, a prefix of a
+	// machine ID or UUID, a UUID, a node ID, a name, a serial number, a MAC address or an IP
+	// address.
+	//
+	// A full ID always selects its own server. Any other ref that matches several machines gives
+	// CodeInvalid. Several matching records may describe the same machine, as when a machine in
+	// conflict reports the serial number of a node. The node is then preferred, and after it the
+	// machine in conflict.
 	MachineView(ctx context.Context, ref string) (MachineDetail, error)
 }
 
@@ -49,8 +52,9 @@ var (
 	}
 )
 
-// MaxStatusItems limits each kind of attention item, the installs and the rollouts of a
-// FleetStatus, so that one outage does not hide other problems. Modules that are down are all listed.
+// MaxStatusItems is the most attention items of each kind that a FleetStatus lists, so that one
+// outage does not hide other problems. It also limits the lists of installs and rollouts. Modules
+// that are down are exempt, and all listed.
 const MaxStatusItems = 10
 
 // A StatusFilter selects the contents of a FleetStatus.
@@ -124,9 +128,11 @@ type AttentionItem struct {
 	Machine string `json:"machine,omitempty"`
 	Message string `json:"message"`
 	Command string `json:"command"` // what to run next
-	// Approval is the event that Command raises if it approves the machine: approve or approve_setup.
+	// Approval is set if Command approves the machine. It is the event that Command applies:
+	// approve or approve_setup.
 	Approval Event `json:"approval,omitempty"`
-	// BurnIn is the state of the burn-in, if that is what keeps a machine from being approved.
+	// BurnIn is the state of the machine's burn-in. It is set only if the burn-in keeps the machine
+	// from being approved.
 	BurnIn BurnInState `json:"burn_in,omitempty"`
 }
 
@@ -155,7 +161,7 @@ const (
 	RefBootPolicy   RefKind = "boot_policy"   // has no ID
 	RefControlPlane RefKind = "control_plane" // the answering replica; has no ID
 	RefImage        RefKind = "image"         // by digest
-	RefSoftware     RefKind = "software"      // of the nodes that its ID, a selector, matches
+	RefSoftware     RefKind = "software"      // the software of some nodes; the ID is a selector that matches them
 	RefPlanner      RefKind = "planner"       // has no ID
 )
 
@@ -250,35 +256,38 @@ const (
 
 // AttentionKinds lists every kind, most urgent first.
 var AttentionKinds = []AttentionKind{
-	AttentionModuleDown, AttentionStorageFull,
-	AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
-	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
-	AttentionHardwareCritical, AttentionFaultyLimit,
-	AttentionBehind, AttentionClockImplausible, AttentionStorageLow,
-	AttentionMasterKeyExposed, AttentionSecretExposed,
-	AttentionNodeDisconnected, AttentionPlacementUnhealthy, AttentionModuleReturning, AttentionApplyFailed, AttentionDeliveryFailed, AttentionSetupFailed,
-	AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing, AttentionConflict, AttentionNameReported,
-	AttentionDiskWarning, AttentionScrubOverdue,
+	AttentionModuleDown, AttentionStorageFull, AttentionRecovery, AttentionNodesHeld,
+	AttentionFenceWaiting, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
+	AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing,
+	AttentionDisksLocked, AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown,
+	AttentionHardwareCritical, AttentionFaultyLimit, AttentionBehind, AttentionClockImplausible,
+	AttentionStorageLow, AttentionMasterKeyExposed, AttentionSecretExposed, AttentionNodeDisconnected,
+	AttentionPlacementUnhealthy, AttentionModuleReturning, AttentionApplyFailed, AttentionDeliveryFailed,
+	AttentionSetupFailed, AttentionModuleWarning, AttentionErasureFailed, AttentionUnusedDiskFailing,
+	AttentionConflict, AttentionNameReported, AttentionDiskWarning, AttentionScrubOverdue,
 	AttentionPlacementOverdue, AttentionPlacementFlapping, AttentionSpreadLost, AttentionPlanWaiting,
-	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionBootLimit, AttentionNoEnrollmentImage,
-	AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
-	AttentionDataWaiting, AttentionHardwareWarning, AttentionPatchMissed,
-	AttentionPlanningStopped, AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped, AttentionClockSkew, AttentionWebhookFailing,
-	AttentionModuleRolledBack, AttentionAccessWithheld, AttentionLabelsLost,
-	AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource, AttentionAutomaticUpdates, AttentionRebootNeeded, AttentionImageOutdated,
-	AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind, AttentionGuestStopped,
-	AttentionHardwareDiffers,
+	AttentionBooterError, AttentionCannotBoot, AttentionBootLoop, AttentionBootLimit,
+	AttentionNoEnrollmentImage, AttentionRolloutStalled, AttentionHandOverStalled, AttentionGuestStuck,
+	AttentionDataWaiting, AttentionHardwareWarning, AttentionPatchMissed, AttentionPlanningStopped,
+	AttentionPlanRefused, AttentionQuorumWaiting, AttentionAgentRolledBack, AttentionClockStepped,
+	AttentionClockSkew, AttentionWebhookFailing, AttentionModuleRolledBack, AttentionAccessWithheld,
+	AttentionLabelsLost, AttentionSecurityUpdates, AttentionUpdatesUnknown, AttentionNoSecuritySource,
+	AttentionAutomaticUpdates, AttentionRebootNeeded, AttentionImageOutdated, AttentionAwaitingApproval,
+	AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
+	AttentionGuestStopped, AttentionHardwareDiffers,
 }
 
 // Severity returns the severity of the items of this kind.
 func (k AttentionKind) Severity() Severity {
 	switch k {
-	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum, AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked, AttentionQuorumAtRisk,
-		AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue, AttentionGuestLost, AttentionModuleError,
-		AttentionHardwareCritical, AttentionFaultyLimit, AttentionStorageFull, AttentionModuleDown:
+	case AttentionRecovery, AttentionNodesHeld, AttentionFenceWaiting, AttentionBelowMinimum,
+		AttentionPoolUnhealthy, AttentionDiskMissing, AttentionDiskFailing, AttentionDisksLocked,
+		AttentionQuorumAtRisk, AttentionRolloutHalted, AttentionBooterDown, AttentionRevocationOverdue,
+		AttentionGuestLost, AttentionModuleError, AttentionHardwareCritical, AttentionFaultyLimit,
+		AttentionStorageFull, AttentionModuleDown:
 		return SeverityCritical
-	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending, AttentionDataLeftBehind,
-		AttentionGuestStopped, AttentionHardwareDiffers:
+	case AttentionAwaitingApproval, AttentionRolloutPaused, AttentionDrainWaiting, AttentionForgetPending,
+		AttentionDataLeftBehind, AttentionGuestStopped, AttentionHardwareDiffers:
 		return SeverityInfo
 	}
 	return SeverityWarning

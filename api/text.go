@@ -55,11 +55,15 @@ func Times[N ~int | ~int64](n N) string {
 	return fmt.Sprintf("%d times", n)
 }
 
-// Mask replaces invalid UTF-8, and each control or format character that is not in keep, with the rune
-// mask. A negative mask removes them.
+// Mask returns s with the rune mask in place of invalid UTF-8, and of each control or format
+// character that is not in keep. A negative mask removes these characters instead.
 func Mask(s string, mask rune, keep string) string {
 	return strings.Map(func(r rune) rune {
-		if (r < ' ' || r > '~') && (r == utf8.RuneError || IsControlOrFormat(r)) && !strings.ContainsRune(keep, r) {
+		if r >= ' ' && r <= '~' {
+			return r // printable ASCII needs no lookup in the Unicode tables
+		}
+		isUnprintable := r == utf8.RuneError || IsControlOrFormat(r)
+		if isUnprintable && !strings.ContainsRune(keep, r) {
 			return mask
 		}
 		return r

@@ -39,8 +39,9 @@ var (
 type Version struct {
 	Version    string `json:"version"`
 	Capability int    `json:"capability"`
-	// URL and CA are what a machine needs to connect. CA is PEM-encoded, and has
-	// several certificates during a rotation. Enrollment tokens carry the last one's fingerprint.
+	// URL and CA are what a machine needs to connect. CA is PEM-encoded, and has several
+	// certificates during a rotation. Enrollment tokens carry the fingerprint of the last
+	// certificate.
 	URL string `json:"url,omitempty"`
 	CA  string `json:"ca,omitempty"`
 	// Time is the control plane's clock, which determines the validity of its

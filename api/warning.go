@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// A Warning is a problem of an application, as its module's health.warnings command reports it.
-// It comes from a node, and no decision depends on it.
+// A Warning is a problem of an application, as the health.warnings command of its module reports
+// it. It comes from a node, and is only displayed: muster bases no decision on it.
 type Warning struct {
 	Level WarningLevel `json:"level"`
 	Code  string       `json:"code"` // unique within a placement
@@ -35,13 +35,16 @@ const (
 	MaxNodeWarnings      = 256
 )
 
-// Valid reports whether w has a level, and a code of 1 to 64 letters, digits, dots, hyphens and underscores.
+// Valid reports whether w has a known level, and a code of 1 to 64 letters, digits, dots, hyphens
+// and underscores.
 func (w Warning) Valid() bool {
-	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-"
-	return (w.Level == LevelWarning || w.Level == LevelError) && w.Code != "" && len(w.Code) <= 64 && strings.Trim(w.Code, allowed) == ""
+	if w.Level != LevelWarning && w.Level != LevelError {
+		return false
+	}
+	return w.Code != "" && len(w.Code) <= 64 && strings.Trim(w.Code, allLetters+digits+"._-") == ""
 }
 
-// Compare orders errors first, and then by code.
+// Compare orders warnings for sorting: those of LevelError first, and then by code.
 func (w Warning) Compare(o Warning) int {
 	return cmp.Or(cmp.Compare(w.Level, o.Level), cmp.Compare(w.Code, o.Code))
 }
@@ -49,26 +52,30 @@ func (w Warning) Compare(o Warning) int {
 // String formats a stored warning for messages.
 func (w Warning) String() string { return w.format("") }
 
+// format formats the warning for messages. source follows the code, and is empty or a phrase with a
+// leading space, such as " from db1".
 func (w Warning) format(source string) string {
 	return fmt.Sprintf("%s %s%s since %s UTC: %s", w.Level, w.Code, source, w.Since.UTC().Format(time.DateTime), w.Text)
 }
 
-// BoundWarnings sorts the warnings in a node's health, and removes those that are invalid, repeated or
-// beyond the limits.
+// BoundWarnings sorts the warnings of each placement in a node's health report. It removes the
+// warnings that are invalid, that repeat a code, or that exceed MaxPlacementWarnings or
+// MaxNodeWarnings. It modifies all in place.
 func BoundWarnings(all []PlacementHealth) {
-	room := MaxNodeWarnings
+	remaining := MaxNodeWarnings
 	for i := range all {
 		var kept []Warning
 		for _, w := range slices.SortedStableFunc(slices.Values(all[i].Warnings), Warning.Compare) {
-			if w.Valid() && len(kept) < min(room, MaxPlacementWarnings) && FindWarning(kept, w.Code) == nil {
+			if w.Valid() && len(kept) < min(remaining, MaxPlacementWarnings) && FindWarning(kept, w.Code) == nil {
 				kept = append(kept, w)
 			}
 		}
-		all[i].Warnings, room = kept, room-len(kept)
+		all[i].Warnings = kept
+		remaining -= len(kept)
 	}
 }
 
-// FindWarning returns the warning with a code, or nil.
+// FindWarning returns the warning in all that has the given code, or nil.
 func FindWarning(all []Warning, code string) *Warning {
 	if i := slices.IndexFunc(all, func(w Warning) bool { return w.Code == code }); i >= 0 {
 		return &all[i]
@@ -76,14 +83,14 @@ func FindWarning(all []Warning, code string) *Warning {
 	return nil
 }
 
-// A ModuleWarning stands for the current warnings of a module's placements that have the same code.
-// Its fields are those of the oldest with the highest level.
+// A ModuleWarning combines the current warnings of a module's placements that have the same code.
+// Warning, Placement and Name come from the oldest of the warnings with the highest level.
 type ModuleWarning struct {
 	Warning
 	Module     string `json:"module"`
 	Placement  string `json:"placement"`  // ID
 	Name       string `json:"name"`       // of that placement
-	Placements int    `json:"placements"` // how many report the code
+	Placements int    `json:"placements"` // how many placements report the code
 }
 
 // String formats the warning for messages.

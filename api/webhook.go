@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// WebhookService manages event webhooks, which post changes from the audit log to other
-// systems. The calls of modules' hooks are not among them; see HookCall.
+// WebhookService manages event webhooks, which post changes from the audit log to other systems. It
+// does not cover the calls of modules' on_expunge hooks; see HookCall for those.
 type WebhookService interface {
 	// Webhooks returns all webhooks, sorted by name. There are at most MaxWebhooks.
 	Webhooks(ctx context.Context) ([]Webhook, error)
-	// AddWebhook creates a webhook that receives later events. Only this response contains
-	// the signing secret.
+	// AddWebhook creates a webhook, which receives the events from then on. Only this response
+	// contains the signing secret.
 	AddWebhook(ctx context.Context, r AddWebhookRequest) (CreatedWebhook, error)
 	// RemoveWebhook deletes a webhook and its deliveries, including pending ones.
 	RemoveWebhook(ctx context.Context, name string) error
@@ -50,7 +50,8 @@ var (
 		ID: "test-webhook", Summary: "Queue a test event, which is attempted once",
 		Status: 202,
 	}
-	// OpWebhookDeliveries needs the permission of the audit log, because deliveries reveal its entries.
+	// OpWebhookDeliveries needs the permission to read the audit log, because deliveries reveal
+	// audit entries.
 	OpWebhookDeliveries = &Operation{
 		Route: "GET /v1/webhooks/{name}/deliveries", Actions: []Action{ActAuditRead},
 		ID: "list-webhook-deliveries", Summary: "List a webhook's deliveries, newest first",
@@ -86,7 +87,8 @@ const WebhookTestKind = "webhook.test"
 // A Webhook describes a receiver of events without revealing its URL or signing secret.
 type Webhook struct {
 	Name string `json:"name"`
-	// Receiver is the scheme and host of the URL. The rest may contain credentials.
+	// Receiver is the scheme and host of the URL. The rest is hidden because it may contain
+	// credentials.
 	Receiver  string    `json:"receiver"`
 	Kinds     []string  `json:"kinds,omitempty"` // event kinds or prefixes; empty means all
 	CreatedAt time.Time `json:"created_at"`
@@ -94,8 +96,8 @@ type Webhook struct {
 	// Pending and Failed count the deliveries in those states. Failed excludes tests.
 	Pending int `json:"pending"`
 	Failed  int `json:"failed"`
-	// Failures counts the failed attempts since the last successful one, and Error is the
-	// cause of the latest.
+	// Failures counts the failed attempts since the last successful attempt, and Error is the cause
+	// of the latest failure.
 	Failures    int        `json:"consecutive_failures"`
 	Error       string     `json:"error,omitempty"`
 	DeliveredAt *time.Time `json:"delivered_at,omitempty"` // the last successful attempt
@@ -104,8 +106,8 @@ type Webhook struct {
 // Failing reports whether the receiver has failed often enough in a row to need attention.
 func (w Webhook) Failing() bool { return w.Failures >= 3 }
 
-// Matches reports whether w subscribes to events of a kind. A test is sent only to the
-// webhook under test.
+// Matches reports whether w subscribes to events of a kind. It is always false for WebhookTestKind,
+// because a test event is sent only to the webhook under test.
 func (w Webhook) Matches(kind string) bool {
 	if kind == WebhookTestKind {
 		return false
@@ -197,7 +199,7 @@ type WebhookDeliveryFilter struct {
 	State   DeliveryState `query:"state" enum:"pending,delivered,failed"`
 }
 
-// FindWebhook returns the webhook that has a name, or a CodeNotFound problem.
+// FindWebhook returns the webhook with the given name, or a CodeNotFound problem.
 func FindWebhook(ctx context.Context, s WebhookService, name string) (Webhook, error) {
 	all, err := s.Webhooks(ctx)
 	if err != nil {

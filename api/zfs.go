@@ -50,9 +50,9 @@ func (p SetupPlan) FileSystem() string {
 	return string(p.Pool)
 }
 
-// PoolBlocker returns the reason why a machine that boots the image could not import the
-// pool that p builds, or "" if it can. The version of OpenZFS does not matter, because
-// setup enables only the features of 2.1, the oldest that images have.
+// PoolBlocker returns the reason why a machine that boots the image could not import the pool that
+// p builds, or "" if it can. The version of OpenZFS does not matter, because setup enables only the
+// features of OpenZFS 2.1, which is the oldest version in any image.
 func (i Image) PoolBlocker(p SetupPlan) string {
 	if p.Pool != ZFS || i.Kind != LinuxImage {
 		return ""
@@ -68,7 +68,9 @@ func (i Image) PoolBlocker(p SetupPlan) string {
 		case needsOpenZFS && v.ZFS.Name != OpenZFS:
 			reason = fmt.Sprintf("the pool needs OpenZFS, and the image has %s", v.ZFS)
 		default:
-			return "" // variants differ only where an architecture lacks zfs-fuse
+			// One suitable variant is enough. An image's variants differ in their ZFS only if
+			// zfs-fuse is not available for one of the architectures.
+			return ""
 		}
 	}
 	return reason
