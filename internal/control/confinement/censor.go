@@ -197,7 +197,8 @@ func (c *censor) hideIDs(text string) string {
 // inWord reports whether b can be part of an ID or a hostname label.
 func inWord(b byte) bool {
 	isDigit := '0' <= b && b <= '9'
-	isLetter := ('a' <= b && b <= 'z') || ('A' <= b && b <= 'Z')
-	isSeparator := b == '-' || b == '_'
-	return isDigit || isLetter || isSeparator
+	isLower := 'a' <= b && b <= 'z'
+	isUpper := 'A' <= b && b <= 'Z'
+	isAlphanumeric := isDigit || isLower || isUpper
+	return isAlphanumeric || b == '-' || b == '_'
 }

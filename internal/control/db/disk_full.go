@@ -102,18 +102,18 @@ type diskState struct {
 
 // checkDisk measures the disk before each transaction. Unless the disk is full, it also refills the
 // ballast and preallocates space for the write-ahead log.
-func (l *groupWriter) checkDisk() {
-	u, known := l.db.DiskUsage()
-	l.disk = diskState{tight: known && u.Free < tightBelow, full: known && u.IsFull()}
-	if !known || l.disk.full {
+func (w *groupWriter) checkDisk() {
+	u, known := w.db.DiskUsage()
+	w.disk = diskState{tight: known && u.Free < tightBelow, full: known && u.IsFull()}
+	if !known || w.disk.full {
 		return
 	}
-	e := l.db.onDisk()
+	e := w.db.onDisk()
 	if !e.ballast().Exists() {
 		return
 	}
 	if err := e.ballast().Refill(); err != nil {
-		l.db.log.Warn("cannot set aside the room for logins on a full disk", "error", err)
+		w.db.log.Warn("cannot set aside the room for logins on a full disk", "error", err)
 	}
 	_ = diskspace.Preallocate(e.path+"-wal", logHeadroom) // if this fails, the ballast still reserves space
 }
@@ -122,34 +122,34 @@ func (l *groupWriter) checkDisk() {
 // this far. A batch of logins first tries to fit in the space that the write-ahead log already has,
 // because another program may take whatever is freed. Other actions always get a piece, since they
 // also write to the journal of revocations.
-func (l *groupWriter) makeRoom() {
-	onlyLogins := !slices.ContainsFunc(l.audited, func(e api.AuditEntry) bool { return e.Action != "login" })
-	mayFit := onlyLogins && !l.starved
-	if l.disk.full && !mayFit {
-		l.db.onDisk().ballast().Release(diskspace.PieceBytes)
-		l.disk.released = true
+func (w *groupWriter) makeRoom() {
+	onlyLogins := !slices.ContainsFunc(w.audited, func(e api.AuditEntry) bool { return e.Action != "login" })
+	mayFit := onlyLogins && !w.failedOnFullDisk
+	if w.disk.full && !mayFit {
+		w.db.onDisk().ballast().Release(diskspace.PieceBytes)
+		w.disk.released = true
 	}
-	l.starved = false
+	w.failedOnFullDisk = false
 }
 
 // reuseLog runs after a commit. If space is tight, it moves the write-ahead log's pages to the database
 // file, so that the next transaction overwrites the log instead of extending it.
-func (l *groupWriter) reuseLog(ctx context.Context) {
-	if !l.disk.tight {
+func (w *groupWriter) reuseLog(ctx context.Context) {
+	if !w.disk.tight {
 		return
 	}
-	e, conn := l.db.onDisk(), l.conn.conn
+	e, conn := w.db.onDisk(), w.conn.conn
 	var size int64
 	sizeErr := conn.sql.QueryRowContext(ctx, sqliteSizeSQL).Scan(&size)
 	file, statErr := os.Stat(e.path)
-	u, known := l.db.DiskUsage()
+	u, known := w.db.DiskUsage()
 	if errors.Join(sizeErr, statErr) != nil || !known {
 		return
 	}
 	// A checkpoint grows the database file by this many bytes, which must come from the ballast.
 	growth := size - file.Size()
 	if growth > 0 {
-		mayRelease := l.disk.released || !l.disk.full
+		mayRelease := w.disk.released || !w.disk.full
 		if !mayRelease || growth > u.Free+e.ballast().Held()/2 {
 			return // letting the log grow uses less of the remaining space than a checkpoint
 		}

@@ -38,18 +38,18 @@ const (
 // fails after it has written, the whole batch is rerun with a savepoint around each
 // transaction.
 type groupWriter struct {
-	db      *DB
-	jobs    chan *job
-	quit    chan struct{}
-	stopped chan struct{}
-	once    sync.Once
-	conn    *writeConn       // nil before first use and after an error
-	pending atomic.Int64     // see PendingWrites
-	audited []api.AuditEntry // audit entries of the current attempt to commit
-	stats   CommitStats      // of the current batch
-	disk    diskState        // see checkDisk
-	starved bool             // a commit failed on a full disk; see makeRoom
-	slow    bool             // the last transaction took stalledAfter or longer; see slowStalledAfter
+	db               *DB
+	jobs             chan *job
+	quit             chan struct{}
+	stopped          chan struct{}
+	once             sync.Once
+	conn             *writeConn       // nil before first use and after an error
+	pending          atomic.Int64     // see PendingWrites
+	audited          []api.AuditEntry // audit entries of the current attempt to commit
+	stats            CommitStats      // of the current batch
+	disk             diskState        // see checkDisk
+	failedOnFullDisk bool             // a commit failed on a full disk; see makeRoom
+	slow             bool             // the last transaction took stalledAfter or longer; see slowStalledAfter
 }
 
 // job is one caller's transaction.
@@ -66,14 +66,14 @@ type job struct {
 }
 
 func newGroupWriter(d *DB) *groupWriter {
-	l := &groupWriter{db: d, jobs: make(chan *job, maxBatchJobs), quit: make(chan struct{}), stopped: make(chan struct{})}
-	safego.Go(nil, l.loop)
-	return l
+	w := &groupWriter{db: d, jobs: make(chan *job, maxBatchJobs), quit: make(chan struct{}), stopped: make(chan struct{})}
+	safego.Go(nil, w.loop)
+	return w
 }
 
-func (l *groupWriter) close() {
-	l.once.Do(func() { close(l.quit) })
-	<-l.stopped
+func (w *groupWriter) close() {
+	w.once.Do(func() { close(w.quit) })
+	<-w.stopped
 }
 
 // Write runs f atomically and returns once the result is durable. f may run more than
@@ -126,18 +126,18 @@ func errClosed() error {
 
 // loop commits the queued jobs in batches. When the writer is closed, it finishes the jobs that are
 // already queued.
-func (l *groupWriter) loop() {
-	defer close(l.stopped)
-	defer l.discardConn()
+func (w *groupWriter) loop() {
+	defer close(w.stopped)
+	defer w.discardConn()
 	for {
 		select {
-		case j := <-l.jobs:
-			l.runSafely(l.nextBatch(j))
-		case <-l.quit:
+		case j := <-w.jobs:
+			w.runSafely(w.nextBatch(j))
+		case <-w.quit:
 			for {
 				select {
-				case j := <-l.jobs:
-					l.runSafely(l.nextBatch(j))
+				case j := <-w.jobs:
+					w.runSafely(w.nextBatch(j))
 				default:
 					return
 				}
@@ -148,12 +148,12 @@ func (l *groupWriter) loop() {
 
 // nextBatch yields once so that runnable callers can enqueue, then takes up to a full
 // batch of jobs without blocking.
-func (l *groupWriter) nextBatch(first *job) []*job {
+func (w *groupWriter) nextBatch(first *job) []*job {
 	runtime.Gosched()
 	batch := []*job{first}
 	for len(batch) < maxBatchJobs {
 		select {
-		case j := <-l.jobs:
+		case j := <-w.jobs:
 			batch = append(batch, j)
 		default:
 			return batch
@@ -164,14 +164,14 @@ func (l *groupWriter) nextBatch(first *job) []*job {
 
 // runSafely calls runBatch and recovers from a panic in the writer's own code. It then releases the
 // write lock and fails the unfinished jobs, so that no caller waits forever.
-func (l *groupWriter) runSafely(batch []*job) {
-	err := safego.Do(func() { l.runBatch(batch) })
+func (w *groupWriter) runSafely(batch []*job) {
+	err := safego.Do(func() { w.runBatch(batch) })
 	if err == nil {
 		return
 	}
-	l.discardConn()
-	l.db.feed.wakeAll()
-	l.db.commits.wakeAll()
+	w.discardConn()
+	w.db.feed.wakeAll()
+	w.db.commits.wakeAll()
 	for _, j := range batch {
 		select {
 		case <-j.done:
@@ -183,52 +183,52 @@ func (l *groupWriter) runSafely(batch []*job) {
 }
 
 // runBatch commits a batch, in several parts if it is slow, and completes each of its jobs.
-func (l *groupWriter) runBatch(batch []*job) {
+func (w *groupWriter) runBatch(batch []*job) {
 	for len(batch) > 0 {
 		began := time.Now()
-		l.stats = CommitStats{}
-		part, err := l.commitWithRetry(batch)
+		w.stats = CommitStats{}
+		part, err := w.commitWithRetry(batch)
 		batch = batch[len(part):]
-		if err != nil && len(part) > 1 && l.mayBeOneJob(err) {
+		if err != nil && len(part) > 1 && w.mayBeOneJob(err) {
 			// One job may have caused the failure, so run each on its own.
 			for _, j := range part {
-				l.runBatch([]*job{j})
+				w.runBatch([]*job{j})
 			}
 			continue
 		}
-		l.stats.Took = time.Since(began)
-		l.complete(part, err)
+		w.stats.Took = time.Since(began)
+		w.complete(part, err)
 	}
 }
 
 // complete reports the result of a commit to its jobs and to the observers.
-func (l *groupWriter) complete(batch []*job, err error) {
-	l.stats.Failed = slices.ContainsFunc(batch, func(j *job) bool { return j.timedOut })
+func (w *groupWriter) complete(batch []*job, err error) {
+	w.stats.Failed = slices.ContainsFunc(batch, func(j *job) bool { return j.timedOut })
 	if err != nil {
-		l.stats.Failed = true
+		w.stats.Failed = true
 	}
-	l.db.lastWriteFailed.Store(l.stats.Failed)
-	if l.db.onCommit != nil {
+	w.db.lastWriteFailed.Store(w.stats.Failed)
+	if w.db.onCommit != nil {
 		if err == nil {
-			l.stats.Audited = l.audited
+			w.stats.Audited = w.audited
 		}
-		l.db.onCommit(l.stats)
+		w.db.onCommit(w.stats)
 	}
 	// Wake watchers first, so that a revoked key is no longer cached when the
 	// revocation returns.
-	if !onlyRefusals(len(batch), l.audited) {
-		l.db.feed.wakeAll()
+	if !onlyRefusals(len(batch), w.audited) {
+		w.db.feed.wakeAll()
 	}
 	if err != nil {
-		l.db.commits.wakeAll() // a commit that reported an error may still have happened
-	} else if len(l.audited) > 0 {
-		l.db.commits.wakeAll()
+		w.db.commits.wakeAll() // a commit that reported an error may still have happened
+	} else if len(w.audited) > 0 {
+		w.db.commits.wakeAll()
 	}
 	for _, j := range batch {
 		if err != nil {
 			// Unlike publicError, problemFor also converts an exceeded deadline. Here that is always the
 			// writer's own timeout, and never the caller's.
-			j.err = l.db.problemFor(j.name, err)
+			j.err = w.db.problemFor(j.name, err)
 		}
 		close(j.done)
 	}
@@ -238,32 +238,32 @@ func (l *groupWriter) complete(batch []*job, err error) {
 // again job by job. That is wrong after a commit with an unknown outcome, because each change could be
 // made twice. It is also wrong during an outage or behind a lock, because each job would wait for its
 // own timeout.
-func (l *groupWriter) mayBeOneJob(err error) bool {
+func (w *groupWriter) mayBeOneJob(err error) bool {
 	if errors.Is(err, ErrInjectedCrash) || errors.Is(err, errCommitUnknown) {
 		return false
 	}
-	class := l.db.engine.classifyError(err)
-	return !l.db.engine.isShared() || (class != unavailable && class != busy)
+	class := w.db.engine.classifyError(err)
+	return !w.db.engine.isShared() || (class != unavailable && class != busy)
 }
 
 // commitWithRetry commits as many jobs of a batch as fit in maxBatchTime, usually all, and returns
 // those jobs; err applies to all of them. It retries on conflicts, and reconnects once if the
 // connection fails before the commit.
-func (l *groupWriter) commitWithRetry(batch []*job) (part []*job, err error) {
+func (w *groupWriter) commitWithRetry(batch []*job) (part []*job, err error) {
 	reconnected := false
 	for try := 1; ; try++ {
-		part, outcomeUnknown, err := l.tryCommit(batch, false)
+		part, outcomeUnknown, err := w.tryCommit(batch, false)
 		if err == nil {
 			return part, nil
 		}
-		l.starved = l.db.IsDiskFull()
-		switch class := l.db.engine.classifyError(err); {
+		w.failedOnFullDisk = w.db.IsDiskFull()
+		switch class := w.db.engine.classifyError(err); {
 		case err == errSlowJob:
 		// The next attempt leaves the slow job out.
 		case (class == retryable || class == uniqueViolation) && try < maxCommitAttempts:
-			l.stats.Retries++
+			w.stats.Retries++
 			time.Sleep(rand.N(backoff.Delay(time.Millisecond, 64*time.Millisecond, try)))
-		case class == outOfSpace && try < maxFullAttempts && l.starved:
+		case class == outOfSpace && try < maxFullAttempts && w.failedOnFullDisk:
 		// The next attempt frees a piece of the ballast; see makeRoom.
 		case class == unavailable && !outcomeUnknown && !reconnected:
 			reconnected = true
@@ -285,25 +285,25 @@ var (
 // tryCommit runs as many jobs of a batch as fit in maxBatchTime in one database transaction, and
 // returns those jobs. With savepoints, a job that fails is rolled back alone. After an error nothing
 // was committed, unless outcomeUnknown is set.
-func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, outcomeUnknown bool, err error) {
+func (w *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, outcomeUnknown bool, err error) {
 	defer func() {
-		if err != nil && !l.rollBackConflict(err) {
-			l.discardConn() // rolls back; a suspect connection is never reused
+		if err != nil && !w.rollBackConflict(err) {
+			w.discardConn() // rolls back; a suspect connection is never reused
 		}
 	}()
-	l.audited = l.audited[:0]
+	w.audited = w.audited[:0]
 	// Start timing before begin, because another replica can end a stalled session before begin
 	// returns.
 	began := time.Now()
-	defer func() { l.slow = time.Since(began) >= stalledAfter }()
-	if err = l.begin(); err != nil {
+	defer func() { w.slow = time.Since(began) >= stalledAfter }()
+	if err = w.begin(); err != nil {
 		return batch, false, err
 	}
-	c := l.conn
+	c := w.conn
 	began = time.Now()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	c.timeout = safego.After(l.db.jobTimeout, cancel)
+	c.timeout = safego.After(w.db.jobTimeout, cancel)
 	defer c.timeout.Stop()
 	var chain auditHead
 	wrote, changed := false, false
@@ -320,16 +320,16 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, out
 		}
 		t := &Tx{ctx: ctx, conn: c, Now: j.now.UTC().Truncate(time.Microsecond), Caller: j.by, auditHead: chain}
 		t.Cause.Reason = api.ReasonOf(j.ctx)
-		err = l.runJob(t, j, savepoints, len(batch) == 1)
+		err = w.runJob(t, j, savepoints, len(batch) == 1)
 		if err == errPartialJob {
 			// The failed job's writes cannot be undone alone, so start over with a savepoint for each job.
 			if err = c.execSimple(ctx, "ROLLBACK"); err == nil {
-				return l.tryCommit(batch, true)
+				return w.tryCommit(batch, true)
 			}
 		}
-		if err != nil && ctx.Err() != nil && l.db.engine.isShared() { // SQLite's statements have no time limit
+		if err != nil && ctx.Err() != nil && w.db.engine.isShared() { // SQLite's statements have no time limit
 			j.timedOut = true
-			j.err = l.db.problemFor(j.name, context.DeadlineExceeded)
+			j.err = w.db.problemFor(j.name, context.DeadlineExceeded)
 			return batch, false, errSlowJob
 		}
 		if err != nil {
@@ -339,70 +339,70 @@ func (l *groupWriter) tryCommit(batch []*job, savepoints bool) (part []*job, out
 			chain = t.auditHead
 			wrote = wrote || t.wrote
 			changed = changed || (t.wrote && !t.LastSeenOnly)
-			l.audited = append(l.audited, t.audited...)
+			w.audited = append(w.audited, t.audited...)
 		}
 	}
-	outcomeUnknown, err = l.end(chain, wrote, changed)
+	outcomeUnknown, err = w.end(chain, wrote, changed)
 	return batch, outcomeUnknown, err
 }
 
 // begin connects if necessary, and starts a transaction once it has the write lock.
-func (l *groupWriter) begin() error {
+func (w *groupWriter) begin() error {
 	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
-	if err := l.db.checkUsable(); err != nil {
+	if err := w.db.checkUsable(); err != nil {
 		return err
 	}
-	l.checkDisk()
-	if l.conn == nil {
-		c, err := l.db.engine.connect(ctx)
+	w.checkDisk()
+	if w.conn == nil {
+		c, err := w.db.engine.connect(ctx)
 		if err != nil {
 			return err
 		}
-		l.conn = &writeConn{db: l.db, conn: c, effects: map[*Query]writeEffect{}}
+		w.conn = &writeConn{db: w.db, conn: c, effects: map[*Query]writeEffect{}}
 	}
-	c, asked := l.conn, time.Now()
-	c.seen = l.db.history.position()
+	c, asked := w.conn, time.Now()
+	c.seen = w.db.history.position()
 	c.written, c.timeout = nil, nil
-	err := c.execSimple(ctx, l.db.engine.beginWriteSQL(l.slow))
-	l.stats.Waited += time.Since(asked)
+	err := c.execSimple(ctx, w.db.engine.beginWriteSQL(w.slow))
+	w.stats.Waited += time.Since(asked)
 	if err != nil {
 		return err
 	}
-	return l.db.checkSchema(&Tx{ctx: ctx, conn: c})
+	return w.db.checkSchema(&Tx{ctx: ctx, conn: c})
 }
 
 // end commits the transaction, or rolls it back if no job wrote. chain is the new head of the audit
 // log, and changed says that a job wrote more than bookkeeping.
-func (l *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown bool, err error) {
+func (w *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown bool, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
-	c := l.conn
+	c := w.conn
 	if !wrote {
 		return false, c.execSimple(ctx, "ROLLBACK")
 	}
-	l.makeRoom()
+	w.makeRoom()
 	if err = chain.save(ctx, c); err != nil {
 		return false, err
 	}
-	audited := slices.ContainsFunc(l.audited, func(e api.AuditEntry) bool { return !api.IsRefusalSubject(e.Subject) })
+	audited := slices.ContainsFunc(w.audited, func(e api.AuditEntry) bool { return !api.IsRefusalSubject(e.Subject) })
 	if err = saveRecentWrite(&Tx{ctx: ctx, conn: c}, c.written, changed || audited); err != nil {
 		return false, err
 	}
-	if err = l.db.checkUsable(); err != nil {
+	if err = w.db.checkUsable(); err != nil {
 		return false, err
 	}
 	err = c.execSimple(ctx, "COMMIT")
 	if changed {
-		l.db.changes.Add(1) // count it even on error: the commit may have succeeded
+		w.db.changes.Add(1) // count it even on error: the commit may have succeeded
 	}
 	if err != nil {
-		return l.db.engine.classifyError(err) == unavailable, err
+		return w.db.engine.classifyError(err) == unavailable, err
 	}
-	l.db.history.advance(Position{chain.seq, chain.hash})
-	l.reuseLog(ctx)
-	if l.db.fault != nil {
-		if err = l.db.fault(c.conn.sql, "committed"); err != nil {
+	w.db.history.advance(Position{chain.seq, chain.hash})
+	w.reuseLog(ctx)
+	if w.db.fault != nil {
+		if err = w.db.fault(c.conn.sql, "committed"); err != nil {
 			return true, ErrInjectedCrash
 		}
 	}
@@ -411,7 +411,7 @@ func (l *groupWriter) end(chain auditHead, wrote, changed bool) (outcomeUnknown 
 
 // runJob runs one job and stores the job's own error in j.err. An error that runJob returns fails the
 // whole batch.
-func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
+func (w *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 	if savepoints {
 		if err := t.conn.execSimple(t.ctx, "SAVEPOINT job"); err != nil {
 			return err
@@ -422,7 +422,7 @@ func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 		return t.conn.firstErr
 	}
 	if t.wrote {
-		if l.disk.full {
+		if w.disk.full {
 			err = cmp.Or(err, t.checkEssential())
 		}
 		canRollBackAlone := savepoints || onlyJob
@@ -430,7 +430,7 @@ func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 			return errPartialJob
 		}
 	}
-	j.err = l.db.publicError(j.name, err)
+	j.err = w.db.publicError(j.name, err)
 	if !savepoints {
 		return nil
 	}
@@ -445,20 +445,20 @@ func (l *groupWriter) runJob(t *Tx, j *job, savepoints, onlyJob bool) error {
 // rollBackConflict rolls the transaction back if cause is a conflict with another process, and reports
 // whether it did. That keeps the connection usable; a new connection would have to prepare every
 // statement again.
-func (l *groupWriter) rollBackConflict(cause error) bool {
-	if l.conn == nil || !l.db.engine.isShared() || l.db.engine.classifyError(cause) != retryable {
+func (w *groupWriter) rollBackConflict(cause error) bool {
+	if w.conn == nil || !w.db.engine.isShared() || w.db.engine.classifyError(cause) != retryable {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
-	l.conn.firstErr = nil
-	return l.conn.conn.execSimple(ctx, "ROLLBACK") == nil
+	w.conn.firstErr = nil
+	return w.conn.conn.execSimple(ctx, "ROLLBACK") == nil
 }
 
-func (l *groupWriter) discardConn() {
-	if l.conn != nil {
-		l.conn.conn.close()
-		l.conn = nil
+func (w *groupWriter) discardConn() {
+	if w.conn != nil {
+		w.conn.conn.close()
+		w.conn = nil
 	}
 }
 

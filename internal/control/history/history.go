@@ -1,5 +1,6 @@
-// Package history tells where the audit log stands, signs checkpoints of that position, and is the
-// gate that closes in recovery mode. Package recovery enters and leaves that mode.
+// Package history caches the position of the audit log and signs checkpoints of that position. It also
+// refuses requests while the control plane is in recovery mode. Package recovery enters and leaves
+// that mode.
 package history
 
 import (
@@ -19,7 +20,7 @@ import (
 // takes effect on the next request.
 const MaxLag = 250 * time.Millisecond
 
-// maxKnownCheckpoints bounds the checkpoints that need no second verification.
+// maxKnownCheckpoints limits how many verified checkpoints a Cache remembers.
 const maxKnownCheckpoints = 50_000
 
 // A Cache holds the audit log's position and the state of recovery mode, so that most
@@ -41,14 +42,14 @@ type Cache struct {
 	known map[[sha256.Size]byte]struct{} // hashes of signed checkpoints that need no further check
 }
 
-// A View is the result of one read.
+// A View is the audit log's position and the state of recovery mode, as of one read of the database.
 type View struct {
 	State
 	Head   db.Position
-	signed func() (string, error) // the checkpoint of head
+	signed func() (string, error) // returns the signed checkpoint of Head
 
 	readAt time.Time
-	number int64 // of the read
+	number int64 // the value of Cache.readsStarted when the read began
 }
 
 // New returns a cache of the history of s, for a replica that starts now.
@@ -59,11 +60,12 @@ func New(s *store.Store, now func() time.Time) *Cache {
 // Opened returns when this replica started.
 func (h *Cache) Opened() time.Time { return h.opened }
 
-// OnChange has f called when recovery mode begins or ends, and after each change during it. Call it
-// before any other use of h.
+// OnChange registers f to be called when recovery mode begins or ends, and when the audit log advances
+// during recovery mode. Call OnChange before any other use of h.
 func (h *Cache) OnChange(f func()) { h.onChange = append(h.onChange, f) }
 
-// Incarnation returns the incarnation of the latest view, without a query. There must have been a view.
+// Incarnation returns the incarnation number of the latest view, without a query. Recent or Current
+// must have succeeded before.
 func (h *Cache) Incarnation() int64 { return h.latest.Load().Incarnation }
 
 // Recent returns a view that is at most MaxLag old.
@@ -87,22 +89,27 @@ func (h *Cache) Current(ctx context.Context) (*View, error) {
 	if time.Since(h.failedAt) < MaxLag {
 		return nil, h.failure
 	}
-	v, err := h.read(db.WithPriority(ctx), prev) // key checks wait for this read
+	v, err := h.read(db.WithPriority(ctx), prev) // checks of API keys wait for this read
 	if err != nil {
 		if ctx.Err() == nil {
 			h.failedAt, h.failure = time.Now(), err
 		}
 		return nil, err
 	}
-	if prev != nil && (prev.Active != v.Active || prev.Incarnation != v.Incarnation || v.Active && prev.Head != v.Head) { // nodes may need another check
-		for _, f := range h.onChange {
-			f()
+	if prev != nil {
+		modeChanged := prev.Active != v.Active || prev.Incarnation != v.Incarnation
+		changedDuringRecovery := v.Active && prev.Head != v.Head // nodes may then need another check
+		if modeChanged || changedDuringRecovery {
+			for _, f := range h.onChange {
+				f()
+			}
 		}
 	}
 	h.latest.Store(v)
 	return v, nil
 }
 
+// read reads a new view from the database. prev is the latest view, or nil.
 func (h *Cache) read(ctx context.Context, prev *View) (v *View, err error) {
 	v = &View{readAt: time.Now(), number: h.readsStarted.Add(1)}
 	if v.Head, err = h.store.Position(ctx); err != nil {
@@ -136,7 +143,8 @@ func (h *Cache) IsKnown(sum [sha256.Size]byte) bool {
 	return known
 }
 
-// Remember notes that a checkpoint has been verified, so that it need not be again.
+// Remember records the digest of a checkpoint that has been verified, so that it need not be verified
+// again.
 func (h *Cache) Remember(sum [sha256.Size]byte) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -157,6 +165,8 @@ func (h *Cache) RecentCheckpoint(ctx context.Context) (string, error) {
 	return signedView(h.Recent(ctx))
 }
 
+// signedView returns the signed checkpoint of v, or ErrRecovering in recovery mode. It passes err
+// through.
 func signedView(v *View, err error) (string, error) {
 	if err != nil {
 		return "", err

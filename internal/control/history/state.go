@@ -16,29 +16,37 @@ WHERE id = 1`)
 // A State is the stored state of recovery mode.
 type State struct {
 	Active bool
-	// Incarnation is that of the checkpoints to sign. See checkpoint.Checkpoint.
+	// Incarnation is the number that new checkpoints carry. It increases whenever recovery mode ends;
+	// see checkpoint.Checkpoint.
 	Incarnation int64
-	// ResumedAt is when the incarnation began, and RestoredSeq the last audit entry before the latest
-	// recovery. They are zero if there has been none.
+	// ResumedAt is when the current incarnation began. RestoredSeq is the audit log's last entry at the
+	// start of the latest recovery. Both are zero if there has been no recovery.
 	ResumedAt   time.Time
 	RestoredSeq int64
 
-	Since, RestoredAt time.Time
-	Cause             string
-	Lost              checkpoint.Checkpoint
-	Resumed           string // signed, so that write access to the database cannot raise Incarnation
-	Journaled         bool   // a replica's journal had all the lost changes
+	Since      time.Time // when the latest recovery began
+	RestoredAt time.Time // the time of audit entry RestoredSeq
+	Cause      string
+	Lost       checkpoint.Checkpoint // the newest checkpoint that the database lacks; may be zero
+	// Resumed is the checkpoint that began the current incarnation. It is signed, so that write access
+	// to the database is not enough to raise Incarnation.
+	Resumed   string
+	Journaled bool // a replica's journal had all the changes that the database lost
 }
 
 // FindState reads the state of recovery mode.
 func FindState(from db.Querier, signer *checkpoint.Signer) (st State, err error) {
 	var lost string
 	found, err := from.Get(getRecoveryQuery, nil, &lost, db.Fields(&st))
-	if err != nil || !found {
+	if err != nil {
 		return st, err
 	}
-	st.Lost, _ = checkpoint.Parse(lost)     // zero if there is none
-	resumed, _ := signer.Verify(st.Resumed) // likewise
+	if !found {
+		return st, nil // there has never been a recovery
+	}
+	// Either checkpoint may be empty, which gives the zero value.
+	st.Lost, _ = checkpoint.Parse(lost)
+	resumed, _ := signer.Verify(st.Resumed)
 	st.Incarnation, st.ResumedAt = resumed.Incarnation, resumed.At
 	return st, nil
 }

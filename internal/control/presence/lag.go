@@ -12,21 +12,25 @@ import (
 const (
 	// FlushInterval is how often last-seen times and agents' connection states are saved.
 	FlushInterval = 5 * time.Second
-	// maxFlushGap is the time between two successful flushes that counts as a stall of this replica or its
-	// database. It must not exceed BrokenLinkGrace, or a node would be blamed first.
+	// maxFlushGap is the time between two successful flushes that counts as a stall of this replica or
+	// its database. It must not exceed BrokenLinkGrace, or a node would count as disconnected before
+	// the stall is noticed.
 	maxFlushGap = 3 * FlushInterval
-	// MinDelay is the shortest wait for a turn, or planning pass, that counts as being behind.
+	// MinDelay is the shortest delay that counts as being behind. It applies to agents' wait in the
+	// queue and to the duration of a planning pass.
 	MinDelay = ratelimit.HandshakeQueueTimeout
 )
 
-// A Lag notices when this replica is behind, and learns when others are. Nodes are not to blame for what they
-// miss in that time.
-// A simulated clock jumps, so nothing should be recorded by one.
+// A Lag records the periods in which this replica or another replica was behind, that is, overloaded
+// or stalled. Nodes' deadlines are postponed for those periods. Callers should record nothing with a
+// simulated clock, whose jumps would look like stalls.
 type Lag struct {
-	mu                   sync.Mutex
-	own, all             lag.Periods // of this replica, and of any
-	reported             lag.Periods // what the others currently report
-	lastFlush, passBegan time.Time   // zero if there is none
+	mu        sync.Mutex
+	own       lag.Periods // when this replica was behind
+	all       lag.Periods // when any replica was behind
+	reported  lag.Periods // what the other replicas currently report
+	lastFlush time.Time   // zero before the first flush
+	passBegan time.Time   // zero unless a planning pass is running
 }
 
 // Flushed records that the database has just answered.
@@ -59,9 +63,10 @@ func (l *Lag) TimePass(now func() time.Time) (end func()) {
 	}
 }
 
-// SetReported records the periods that the other replicas currently report.
-// Those that lasted until about the time of their report postpone deadlines from now on. They do not reach
-// back: a replica that returns after an hour would revive the nodes that have died meanwhile.
+// SetReported records the periods in which the other replicas report being behind. A period that
+// lasted until about the time of its report postpones deadlines, but only from now on. If it applied
+// retroactively, a replica that returns after an hour would make the nodes that have died meanwhile
+// count as connected again.
 func (l *Lag) SetReported(now time.Time, reports []Report) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -70,7 +75,9 @@ func (l *Lag) SetReported(now time.Time, reports []Report) {
 		l.reported = append(l.reported, r.Periods...)
 		for _, p := range r.Periods {
 			cause := p.Cause
-			if cause == lag.Stalled { // this replica has heard its own agents, so lag.MaxPostponement applies
+			// This replica could still hear its own agents during another's stall. So count the stall as
+			// a queue delay, whose effect lag.MaxPostponement limits.
+			if cause == lag.Stalled {
 				cause = lag.Queue
 			}
 			if r.At.Sub(p.Until) <= 2*FlushInterval {
@@ -80,13 +87,14 @@ func (l *Lag) SetReported(now time.Time, reports []Report) {
 	}
 }
 
-// A Report is how another replica was behind at some time.
+// A Report holds the periods in which another replica was behind, as that replica reported them at
+// time At.
 type Report struct {
 	At      time.Time
 	Periods lag.Periods
 }
 
-// Own returns the ways in which this replica is behind now.
+// Own returns this replica's current periods of being behind.
 func (l *Lag) Own(now time.Time) lag.Periods {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -94,7 +102,7 @@ func (l *Lag) Own(now time.Time) lag.Periods {
 	return l.own.Current(now)
 }
 
-// Current returns the ways in which this replica and the others are behind now.
+// Current returns the current periods of being behind of all replicas.
 func (l *Lag) Current(now time.Time) lag.Periods {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -102,8 +110,8 @@ func (l *Lag) Current(now time.Time) lag.Periods {
 	return slices.Concat(l.own.Current(now), l.reported)
 }
 
-// Periods returns when any replica was behind. It includes a stall that no flush has ended yet, because
-// any task may be the first to run after one.
+// Periods returns the periods in which any replica was behind. It includes a stall that no flush has
+// ended yet, because after a stall the caller may run before the next flush does.
 func (l *Lag) Periods(now time.Time) lag.Periods {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -111,13 +119,14 @@ func (l *Lag) Periods(now time.Time) lag.Periods {
 	return l.all
 }
 
+// update records an ongoing stall or slow planning pass. The caller must hold l.mu.
 func (l *Lag) update(now time.Time) {
 	l.record(lag.Stalled, l.lastFlush, now, maxFlushGap)
 	l.record(lag.Planning, l.passBegan, now, MinDelay)
 }
 
-// record notes a delay that has lasted from since, unless it is shorter than least. It does so once a
-// second, because Periods is called for many nodes in a row.
+// record adds a delay that has lasted from since until now, unless it is shorter than least. It
+// updates each cause at most once a second, because Periods is called for many nodes in a row.
 func (l *Lag) record(cause lag.Cause, since, now time.Time, least time.Duration) {
 	if since.IsZero() || now.Sub(since) < least {
 		return

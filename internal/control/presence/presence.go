@@ -1,5 +1,5 @@
-// Package presence tracks which nodes are connected to this replica, and merges that with what
-// other replicas have saved. It is in memory only; package delivery saves it.
+// Package presence tracks which nodes are connected to this replica, and merges that with what other
+// replicas have saved. Its state is in memory only; package delivery writes it to the database.
 package presence
 
 import (
@@ -12,15 +12,19 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-// BrokenLinkGrace replaces api.NodeSilence after a poll's connection was closed. It leaves
-// time for the agent to poll another replica, and for that one to save its state.
+// BrokenLinkGrace is how long a node still counts as connected after its poll's connection was closed,
+// in place of the longer api.NodeSilence. It leaves time for the agent to poll another replica, and
+// for that replica to save the node's state.
 const BrokenLinkGrace = 15 * time.Second
 
 const linkSaveInterval = time.Minute // resolution of the stored last-connected time
 
-const probeRequestInterval = 2 * time.Second // per node; stays within pollRate
+// probeRequestInterval is the least time between two requests to a node for a health probe. Each
+// request causes a poll, so the interval must stay within pollRate.
+const probeRequestInterval = 2 * time.Second
 
-const evidenceLifetime = api.NodeSilence // well beyond the age at which the planner ignores a probe
+// evidenceLifetime is an upper bound on how long the planner may rely on a health probe.
+const evidenceLifetime = api.NodeSilence
 
 const maxConcurrentPolls = 8 // per node: one live poll plus some broken ones
 
@@ -49,28 +53,31 @@ func NewTracker(opened time.Time) *Tracker {
 	return &Tracker{nodes: map[string]*nodePresence{}, opened: opened}
 }
 
+// A nodePresence is what this replica knows about the connection of one node's agent.
 type nodePresence struct {
-	polls         int // polls in progress
-	arrival       ratelimit.ArrivalTime
-	last, savedAt time.Time
-	request       api.LinkPoll
-	changed       bool
-	skew          time.Duration // of the node's clock
-	load          *api.Load     // saved only along with other state, so it causes no writes
+	polls   int // polls in progress
+	arrival ratelimit.ArrivalTime
+	last    time.Time     // when the agent was last known to be connected
+	savedAt time.Time     // the value of last that was saved most recently
+	request api.LinkPoll  // the latest poll, without its transient fields
+	changed bool          // the state must be saved with the next batch
+	skew    time.Duration // how far the node's clock is ahead
+	load    *api.Load     // saved only along with other state, so it causes no writes
 
-	shared    api.SharedStatus // likewise, unless it has a new error or SaveZoneSoon is called
-	savedZone int64
+	// shared is saved only along with other state too, unless it has a new error or SaveZoneSoon is called.
+	shared    api.SharedStatus
+	savedZone int64 // the version of the DNS zone in the last saved shared
 
 	latest   int       // number of the latest poll
-	polledAt time.Time // when it began
-	broken   bool      // its connection was closed before the response
+	polledAt time.Time // when the latest poll began
+	broken   bool      // the latest poll's connection was closed before the response
 
-	// probedAt is when the agent was sent the request with which it last confirmed its placements' health. It
-	// is zero if that no longer holds.
+	// probedAt dates the agent's latest confirmation of its placements' health: it is when the request
+	// for that probe was sent. It is zero if the confirmation has become invalid.
 	probedAt     time.Time
-	probeAskedAt time.Time
+	probeAskedAt time.Time // when a probe was last requested or answered
 	probeWanted  bool      // the next response must ask for a probe
-	probeSentAt  time.Time // when the first response since the agent's last poll did, or zero
+	probeSentAt  time.Time // when the unanswered request for a probe was first sent, or zero
 }
 
 // CountPolling returns the number of agents that are waiting for a response from this
@@ -86,7 +93,8 @@ func (p *Tracker) CountPolling() (count int) {
 	return count
 }
 
-// KnowsBoot reports whether the node has polled this replica recently, and did so in the given boot.
+// KnowsBoot reports whether the node has polled this replica recently, and its latest poll had this
+// boot ID.
 func (p *Tracker) KnowsBoot(node, bootID string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -94,7 +102,7 @@ func (p *Tracker) KnowsBoot(node, bootID string) bool {
 	return n != nil && n.request.BootID == bootID
 }
 
-// A Poll identifies a poll to the Tracker.
+// A Poll is one long poll of an agent, from BeginPoll until End.
 type Poll struct {
 	p      *Tracker
 	n      *nodePresence
@@ -119,21 +127,34 @@ func (p *Tracker) BeginPoll(now func() time.Time, node string, reported api.Link
 	}
 	n.arrival = pollRate.Add(n.arrival, now())
 	n.polls++
+
+	// Leave out the transient fields, so that a poll with no news compares equal to the previous poll.
 	stored := reported
-	stored.Busy, stored.Missed, stored.Probed, stored.Time = false, false, false, time.Time{} // transient fields
-	stored.Erasing, stored.Load, n.load = "", nil, cmp.Or(reported.Load, n.load)
-	if stored.Shared = (api.SharedCopies{}); !reported.Busy {
+	stored.Busy, stored.Missed, stored.Probed = false, false, false
+	stored.Time = time.Time{}
+	stored.Erasing = ""
+	stored.Load = nil
+	stored.Shared = api.SharedCopies{}
+
+	n.load = cmp.Or(reported.Load, n.load)
+	if !reported.Busy {
 		n.changed = n.changed || n.shared.Error != reported.Shared.Error
 		n.shared = reported.Shared.Status()
 	}
+	hasNews := n.request != stored || n.skew != skew
 	// After a missed response, any replica may have recorded the previous poll as broken.
-	n.changed = n.changed || n.request != stored || n.broken || reported.Missed || n.skew != skew
-	n.skew = skew
-	if n.changed || n.polls == 1 && now().Sub(n.last) >= api.NodeSilence {
+	mayBeSavedAsBroken := n.broken || reported.Missed
+	n.changed = n.changed || hasNews || mayBeSavedAsBroken
+	if n.changed || (n.polls == 1 && now().Sub(n.last) >= api.NodeSilence) {
 		p.Changes.Add(1)
 	}
-	n.last, n.request = now(), stored
-	n.latest, n.polledAt, n.broken = n.latest+1, n.last, false
+
+	n.skew = skew
+	n.request = stored
+	n.last = now()
+	n.polledAt = n.last
+	n.latest++
+	n.broken = false
 	n.recordEvidence(reported)
 	return &Poll{p: p, n: n, now: now, number: n.latest, AnswersProbe: reported.Probed}, nil
 }
@@ -164,18 +185,23 @@ func (n *nodePresence) checkPollRate(now time.Time, node string) error {
 	return nil
 }
 
-// RecordMissedTurn records that a node's request got no turn. An agent polls only once its reports are accepted,
-// so this is its only sign of life during an overload. It is no evidence of health.
+// RecordMissedTurn records that a node's request was turned away by the queue. That counts as contact
+// with the node: an agent polls only once its reports are accepted, so during an overload there is no
+// other sign of life. It is no evidence of the node's health.
 func (p *Tracker) RecordMissedTurn(now time.Time, node string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if n := p.nodes[node]; n != nil {
-		n.last, n.changed, n.broken = now, n.changed || n.broken, false
+		n.last = now
+		n.changed = n.changed || n.broken
+		n.broken = false
 	}
 }
 
-// recordEvidence updates probedAt for a poll that has just begun. The arrival of an answer cannot date it: it may
-// have waited for a handshake, or in the socket of a frozen process. So an answer to another replica is no evidence.
+// recordEvidence updates probedAt for a poll that has just begun. A probe is dated by when this
+// replica asked for it, and not by when the answer arrived, because the answer may have been delayed
+// by a handshake or in the socket of a frozen process. An answer to another replica's request
+// therefore does not count.
 func (n *nodePresence) recordEvidence(p api.LinkPoll) {
 	if p.Probed && !n.probeSentAt.IsZero() {
 		n.probedAt, n.probeWanted = n.probeSentAt, false
@@ -192,13 +218,15 @@ func (n *nodePresence) recordEvidence(p api.LinkPoll) {
 func (h *Poll) End() {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
-	if h.n.polls--; !h.n.broken {
+	h.n.polls--
+	if !h.n.broken {
 		h.n.last = h.now()
 	}
 }
 
-// MarkBroken records that the poll's connection was closed, unless the agent has polled
-// again. It reports whether that invalidates evidence that the planner could still use.
+// MarkBroken records that the poll's connection was closed, unless the agent has polled again. That
+// invalidates the node's latest health probe. MarkBroken reports whether the probe was recent enough
+// for the planner to be relying on it.
 func (h *Poll) MarkBroken() (invalidated bool) {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
@@ -213,7 +241,8 @@ func (h *Poll) MarkBroken() (invalidated bool) {
 	return invalidated
 }
 
-// SaveZoneSoon has the next batch save the version of the DNS zone that the node has loaded, if it is new.
+// SaveZoneSoon makes the next batch save the node's state if the node has loaded a version of the DNS
+// zone that is not saved yet.
 func (h *Poll) SaveZoneSoon() {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
@@ -227,14 +256,16 @@ func (h *Poll) IsProbeWanted() bool {
 	return h.n.probeWanted
 }
 
-// TakeProbeRequest reports whether the poll's response must ask for a probe.
+// TakeProbeRequest reports whether the poll's response must ask the agent for a health probe, and if
+// so marks the request as sent.
 func (h *Poll) TakeProbeRequest() bool {
 	h.p.mu.Lock()
 	defer h.p.mu.Unlock()
 	if !h.n.probeWanted {
 		return false
 	}
-	if h.n.probeWanted = false; h.n.probeSentAt.IsZero() {
+	h.n.probeWanted = false
+	if h.n.probeSentAt.IsZero() {
 		h.n.probeSentAt = h.now()
 	}
 	return true
@@ -248,7 +279,17 @@ func (h *Poll) Seen(node string) NodeSeen {
 }
 
 func (n *nodePresence) seen(node string) NodeSeen {
-	return NodeSeen{NodeID: node, At: n.last, Poll: n.request, Load: n.load, Shared: n.shared, ClockSkew: n.skew, PolledAt: n.polledAt, ProbedAt: n.probedAt, Broken: n.broken}
+	return NodeSeen{
+		NodeID:    node,
+		At:        n.last,
+		Poll:      n.request,
+		Load:      n.load,
+		Shared:    n.shared,
+		ClockSkew: n.skew,
+		PolledAt:  n.polledAt,
+		ProbedAt:  n.probedAt,
+		Broken:    n.broken,
+	}
 }
 
 // isPolling reports whether the agent is waiting for a response from this replica.
@@ -264,8 +305,9 @@ func (p *Tracker) ClockSkews() (skews []time.Duration) {
 	return skews
 }
 
-// RequestProbe has the node's current or next poll ask for a probe. It returns false if
-// the node does not poll this replica or has been asked, or has answered, recently.
+// RequestProbe makes the response to the node's current or next poll ask for a health probe. It
+// returns false if the node does not poll this replica, or if a probe was requested or answered within
+// probeRequestInterval.
 func (p *Tracker) RequestProbe(now time.Time, node string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -302,7 +344,11 @@ func (p *Tracker) MarkSaved(now time.Time, seen []NodeSeen) {
 			continue // disconnected, and dropped with an earlier batch
 		}
 		n.savedZone = s.Shared.Zone
-		n.savedAt, n.changed = s.At, n.request != s.Poll || n.broken != s.Broken || n.changed && !n.polledAt.Equal(s.PolledAt)
+		n.savedAt = s.At
+		// The node stays unsaved if its state has changed while s was being written.
+		differs := n.request != s.Poll || n.broken != s.Broken
+		polledSince := !n.polledAt.Equal(s.PolledAt)
+		n.changed = differs || (n.changed && polledSince)
 	}
 	behind := p.Lag.Periods(now)
 	for id, n := range p.nodes {
@@ -339,39 +385,54 @@ func (p *Tracker) FillLink(now time.Time, node *api.Node) {
 func (p *Tracker) NewerLoad(node string, stored *api.Load) *api.Load {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if n := p.nodes[node]; n != nil && n.load != nil && (stored == nil || !stored.ObservedAt.After(n.load.ObservedAt)) {
+	n := p.nodes[node]
+	if n == nil || n.load == nil {
+		return stored
+	}
+	if stored == nil || !stored.ObservedAt.After(n.load.ObservedAt) {
 		return n.load
 	}
 	return stored
 }
 
-// mergeLink returns the newer of this replica's view of a connection and the stored one,
-// which may be nil.
+// mergeLink combines this replica's view of a node's connection with the stored state, which another
+// replica may have written and which may be nil. The newer of the two wins.
 func (n *nodePresence) mergeLink(now time.Time, stored *api.NodeLink) *api.NodeLink {
-	l := &api.NodeLink{LastLinked: n.last, CurrentGeneration: n.request.CurrentGeneration, Version: n.request.Version, Capability: n.request.Capability,
-		BootID: n.request.BootID, Image: api.ParseImageRef(n.request.Image), PolledAt: n.polledAt, Broken: n.broken, ClockSkewSeconds: int64(n.skew / time.Second)}
-	if l.Shared = n.shared; n.isPolling() {
+	l := &api.NodeLink{
+		LastLinked:        n.last,
+		CurrentGeneration: n.request.CurrentGeneration,
+		Version:           n.request.Version,
+		Capability:        n.request.Capability,
+		BootID:            n.request.BootID,
+		Image:             api.ParseImageRef(n.request.Image),
+		PolledAt:          n.polledAt,
+		Broken:            n.broken,
+		ClockSkewSeconds:  int64(n.skew / time.Second),
+		Shared:            n.shared,
+	}
+	if n.isPolling() {
 		l.LastLinked = now
 	}
 	switch {
-	case stored == nil, stored.LastLinked.Sub(now) > api.NodeSilence:
+	case stored == nil, stored.LastLinked.Sub(now) > api.NodeSilence: // a clock that was ahead stored that time
 		return l
 	case stored.PolledAt.After(n.polledAt) && !n.isPolling():
 		return stored
 	}
 	l.RestartedAt = stored.RestartedAt
-	if stored.PolledAt.After(n.polledAt) { // the agent has abandoned its poll here
+	if stored.PolledAt.After(n.polledAt) { // the agent has moved to another replica, though its poll here is still open
 		l.Shared = stored.Shared
 	}
-	// Evidence must come from the same database snapshot as the health that it confirms,
-	// so this replica's view can only withdraw it.
+	// The time of a probe must come from the same database snapshot as the health that it confirms. So
+	// this replica's view never advances ProbedAt, and can only leave it zero.
 	if !n.probedAt.IsZero() || stored.PolledAt.After(n.polledAt) {
 		l.ProbedAt = stored.ProbedAt
 	}
 	return l
 }
 
-// isSilent reports whether a node has been silent for too long, by its own fault.
+// isSilent reports whether a node has gone too long without polling. Periods in which the control
+// plane was behind postpone that deadline.
 func (p *Tracker) isSilent(now time.Time, l *api.NodeLink) bool {
 	if p.missedFailover(now, l) {
 		return true

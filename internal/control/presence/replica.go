@@ -6,18 +6,20 @@ import (
 	"muster.internal/api"
 )
 
-// FailoverGrace is how long the nodes of a replica have to poll another, once it counts as silent. It is
-// twice BrokenLinkGrace because no connection was closed: their agents must first notice the silence too.
+// FailoverGrace is how long the nodes of a replica have to poll another replica, once their own counts
+// as silent. It is twice BrokenLinkGrace because no connection was closed, so the agents must first
+// notice the silence themselves.
 const FailoverGrace = 2 * BrokenLinkGrace
 
 // A Replica is the latest report of another replica.
 type Replica struct {
 	ID        string
-	StartedAt time.Time // by its own clock, like the contacts that it has saved
+	StartedAt time.Time // by that replica's clock, like the times of the polls that it has saved
 	LastSeen  time.Time // by this replica's clock
 	Silent    bool      // it has not reported for api.ReplicaSilence
 }
 
+// A replicaRun describes the current process of another replica, and when its previous process ended.
 type replicaRun struct {
 	Replica
 	previousEnd time.Time // the last report before StartedAt, or zero if this replica has not seen one
@@ -31,7 +33,9 @@ func (p *Tracker) SetReplicas(all []Replica) {
 	for _, r := range all {
 		was := p.replicas[r.ID]
 		run := replicaRun{r, was.previousEnd}
-		if r.StartedAt.Sub(was.StartedAt) > time.Second { // it is converted with a measured offset, which varies a little
+		// A later start means that the replica has restarted. Allow a second, because StartedAt is
+		// converted with a measured clock offset, which varies a little.
+		if r.StartedAt.Sub(was.StartedAt) > time.Second {
 			run.previousEnd = was.LastSeen
 		}
 		next[r.ID] = run
@@ -39,7 +43,8 @@ func (p *Tracker) SetReplicas(all []Replica) {
 	p.replicas = next
 }
 
-// isUnconfirmed reports whether the process that last heard from a node has ended or is silent.
+// isUnconfirmed reports whether the musterd process that the node last polled has since restarted or
+// fallen silent.
 func (p *Tracker) isUnconfirmed(l *api.NodeLink) bool {
 	r, isOther := p.replicas[l.Replica]
 	if !isOther {
@@ -48,7 +53,8 @@ func (p *Tracker) isUnconfirmed(l *api.NodeLink) bool {
 	return r.Silent || l.LastLinked.Before(r.StartedAt)
 }
 
-// MissedFailover reports whether a node has lost its replica, and its time to poll another is over.
+// MissedFailover reports whether the replica that a node last polled has restarted or fallen silent,
+// and the node has not polled again within the time allowed for that.
 func (p *Tracker) MissedFailover(now time.Time, l *api.NodeLink) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -57,14 +63,16 @@ func (p *Tracker) MissedFailover(now time.Time, l *api.NodeLink) bool {
 
 func (p *Tracker) missedFailover(now time.Time, l *api.NodeLink) bool {
 	r := p.replicas[l.Replica]
-	var end time.Time
+	var end time.Time // the last report of the process that the node polled; zero if that is still running
 	switch {
 	case l.LastLinked.Before(r.StartedAt):
 		end = r.previousEnd
 	case r.Silent:
 		end = r.LastSeen
 	}
-	// If it was silent before this replica started, the agents may have had no replica to poll, and pause for up to a minute.
+	// If that replica fell silent before this replica started, there may have been no replica to poll
+	// at all. Agents then pause for up to a minute between attempts, so the short deadline does not
+	// apply.
 	if end.IsZero() || end.Add(api.ReplicaSilence).Before(p.opened) {
 		return false
 	}

@@ -17,11 +17,14 @@ func (e *FieldErrors) Addf(path, format string, args ...any) {
 	*e = append(*e, api.FieldError{Field: path, Message: fmt.Sprintf(format, args...)})
 }
 
-// Collect records err against the object at path if the object caused it, and otherwise
-// returns it.
+// Collect records err as an error of the object at path, and returns nil, if err says that the object
+// is invalid, conflicts or refers to something missing. It returns any other error unchanged.
 func (e *FieldErrors) Collect(path string, err error) error {
 	var p *api.Problem
-	if !errors.As(err, &p) || p.Code != api.CodeInvalid && p.Code != api.CodeConflict && p.Code != api.CodeNotFound {
+	if !errors.As(err, &p) {
+		return err
+	}
+	if p.Code != api.CodeInvalid && p.Code != api.CodeConflict && p.Code != api.CodeNotFound {
 		return err
 	}
 	if len(p.Errors) == 0 {

@@ -9,15 +9,16 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-// auditLimit is the state of a transaction's audit budget.
+// auditLimit says how a transaction is subject to its caller's audit budget, which limits the rate of
+// audit entries that a machine or an anonymous client can cause.
 type auditLimit struct {
-	counted  bool // the entries count against the caller's budget
-	enforced bool // and the transaction fails if that is spent
-	omitted  []api.AuditEntry
+	counted  bool             // the entries count against the caller's budget
+	enforced bool             // the transaction fails if the budget is spent
+	omitted  []api.AuditEntry // the notices that were left out; see AuditNotice
 }
 
-// LimitAudit applies the audit budget to an anonymous caller's transaction. Those of nodes
-// and booters always have it.
+// LimitAudit subjects the transaction to the caller's audit budget. Call it for an anonymous caller;
+// Store.Write calls it for nodes and booters.
 func (t *Tx) LimitAudit() {
 	on := t.Store.auditLimiter != nil
 	t.auditLimit.counted, t.auditLimit.enforced = on, on
@@ -28,8 +29,9 @@ func (t *Tx) LimitAudit() {
 // answering an operator's command.
 func (t *Tx) AllowOverAuditBudget() { t.auditLimit.enforced = false }
 
-// AuditNotice appends an audit entry that only draws attention to reported state. If the
-// caller's budget is spent, the entry is left out, and the next such entry counts it.
+// AuditNotice appends an audit entry that only draws attention to reported state. If the caller's
+// budget is spent, the entry is left out, and the next notice with this subject and action says how
+// many were omitted.
 func (t *Tx) AuditNotice(action, subject string, d db.Detail) error {
 	if t.auditLimit.counted {
 		wait, omitted := t.Store.auditLimiter.Wait(t.Now, t.Caller, subject, action)
@@ -55,7 +57,8 @@ func (t *Tx) checkAuditBudget() error {
 	shortest := time.Duration(math.MaxInt64)
 	for _, e := range entries {
 		wait, _ := t.Store.auditLimiter.Wait(t.Now, t.Caller, e.Subject, e.Action)
-		if shortest = min(shortest, wait); shortest == 0 {
+		shortest = min(shortest, wait)
+		if shortest == 0 {
 			return nil
 		}
 	}

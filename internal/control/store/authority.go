@@ -49,14 +49,21 @@ func (t *Tx) AddAuthority(a Authority) error {
 	return err
 }
 
-// replaceLostAuthority adds a version of the CA if the key of the newest cannot be
-// decrypted, and reports whether it did. The older versions stay trusted.
+// replaceLostAuthority adds a version of the CA if the newest version's key cannot be decrypted, and
+// reports whether it did. The older versions stay trusted.
 func (t *Tx) replaceLostAuthority(create func(version int64) (Authority, error)) (bool, error) {
 	all, err := t.Store.ReadAuthorities(t)
-	if err != nil || len(all) == 0 || all[len(all)-1].Key != nil {
+	if err != nil {
 		return false, err
 	}
-	a, err := create(all[len(all)-1].Version + 1)
+	if len(all) == 0 {
+		return false, nil
+	}
+	newest := all[len(all)-1]
+	if newest.Key != nil {
+		return false, nil
+	}
+	a, err := create(newest.Version + 1)
 	if err != nil {
 		return false, err
 	}

@@ -17,8 +17,8 @@ func (s *Store) RecordBackup(ctx context.Context, now time.Time, by api.Caller, 
 	})
 }
 
-// RecordRestoredBackup audits the backup that the database was restored from. The entry of
-// RecordBackup is written after the archive, so the archive lacks it.
+// RecordRestoredBackup audits the backup that the database was restored from. A backup does not
+// contain its own audit entry, because RecordBackup runs after the backup is written.
 func (s *Store) RecordRestoredBackup(ctx context.Context, now time.Time, by api.Caller, seq, size int64, createdAt time.Time) error {
 	return s.Write(ctx, "recording the restored backup", now, by, func(t *Tx) error {
 		_, err := t.Audit("backup", "store", db.Detail{"seq": seq, "bytes": size, "created_at": createdAt.UTC().Format(time.RFC3339)})
@@ -33,7 +33,8 @@ func (s *Store) LastBackup(ctx context.Context) (at time.Time, err error) {
 		var detail struct {
 			CreatedAt time.Time `json:"created_at"`
 		}
-		// A time in the detail replaces that of the entry.
+		// The entry's time is scanned first. The entry of a restored backup has the backup's real time
+		// in its detail, which then overwrites it.
 		_, err := r.Get(db.LastAuditEntryQuery, []any{"store", "backup"}, &detail.CreatedAt, new(string), db.JSON(&detail))
 		at = detail.CreatedAt
 		return err
@@ -41,15 +42,19 @@ func (s *Store) LastBackup(ctx context.Context) (at time.Time, err error) {
 	return at, err
 }
 
-// CheckExportedMasterKeys returns ErrWrongMasterKey if c shows that the database is encrypted
-// with a key that is not among masters. It accepts the chunks of all other tables.
+// CheckExportedMasterKeys returns ErrWrongMasterKey if c is the table master_key of a backup, and
+// names a key in use that is not among masters. It returns nil for the chunks of all other tables.
 func CheckExportedMasterKeys(c db.Chunk, masters [][]byte) error {
 	if c.Table != "master_key" {
 		return nil
 	}
 	for i, column := range c.Columns {
-		inUse := column == "fingerprint" || column == "previous_fingerprint"
-		if fingerprint := c.Rows[0][i]; inUse && fingerprint != "" && !slices.ContainsFunc(masters, func(m []byte) bool { return fingerprint == MasterKeyFingerprint(m) }) {
+		if column != "fingerprint" && column != "previous_fingerprint" {
+			continue
+		}
+		fingerprint := c.Rows[0][i]
+		isKnown := slices.ContainsFunc(masters, func(m []byte) bool { return fingerprint == MasterKeyFingerprint(m) })
+		if fingerprint != "" && !isKnown {
 			return ErrWrongMasterKey
 		}
 	}

@@ -20,7 +20,8 @@ FROM blueprint_target
 WHERE id = 1`)
 	blueprintByIDQuery     = db.Define("blueprints/by-id", `SELECT report, `+BlueprintColumns+` FROM blueprints WHERE blueprint_id = $1`)
 	blueprintByNumberQuery = db.Define("blueprints/by-number", `SELECT report, `+BlueprintColumns+` FROM blueprints WHERE number = $1`)
-	// The documents up to number $1, from the last whole one or the child of blueprint $2.
+	// blueprintChainQuery selects the documents that are needed to rebuild blueprint number $1. They
+	// begin with the nearest blueprint that is stored whole, or whose parent has the ID $2.
 	blueprintChainQuery = db.Define("blueprints/chain", `
 SELECT whole, document FROM blueprints WHERE number <= $1
  AND number >= (SELECT number FROM blueprints WHERE number <= $1 AND (whole OR parent_id = $2) ORDER BY number DESC LIMIT 1)
@@ -34,28 +35,38 @@ const targetRef = "target"
 // none.
 func FindTarget(from db.Querier) (api.BlueprintTarget, error) {
 	t, found, err := db.Get[api.BlueprintTarget](from, getTargetQuery)
-	if err == nil && !found {
-		err = fmt.Errorf("the blueprint target row is missing")
+	if err != nil {
+		return t, err
 	}
-	return t, err
+	if !found {
+		return t, fmt.Errorf("the blueprint target row is missing")
+	}
+	return t, nil
 }
 
 // FindTargetBlueprint returns the reference to the target blueprint and the blueprint
 // itself, which is nil if there is none. The blueprint is cached and must not be
 // modified.
 func (s *Store) FindTargetBlueprint(r db.Querier) (target api.BlueprintTarget, b *api.Blueprint, err error) {
-	if target, err = FindTarget(r); err != nil || target.ID == "" {
+	if target, err = FindTarget(r); err != nil {
 		return target, nil, err
 	}
+	if target.ID == "" {
+		return target, nil, nil
+	}
 	cached := s.CachedTarget.Load()
-	if b, err = findDocument(r, target.Number, target.ID, cached); err == nil && b != cached {
+	if b, err = findDocument(r, target.Number, target.ID, cached); err != nil {
+		return target, nil, err
+	}
+	if b != cached {
 		s.CachedTarget.Store(b)
 	}
-	return target, b, err
+	return target, b, nil
 }
 
-// findDocument returns the blueprint with this number and ID. If known is an ancestor, only the
-// changes since then are read.
+// findDocument returns the blueprint with this number and ID, which it rebuilds from stored deltas.
+// known is a blueprint that the caller already has, or nil. If it is an ancestor, only the deltas
+// since then are read.
 func findDocument(r db.Querier, number int64, id string, known *api.Blueprint) (*api.Blueprint, error) {
 	b := cmp.Or(known, new(api.Blueprint))
 	if b.ID == id {
@@ -72,15 +83,16 @@ func findDocument(r db.Querier, number int64, id string, known *api.Blueprint) (
 			return DecodeCompressed(document, b)
 		}
 		var delta blueprint.Delta
-		if err = DecodeCompressed(document, &delta); err == nil {
-			b, err = delta.Apply(b)
+		if err := DecodeCompressed(document, &delta); err != nil {
+			return err
 		}
+		b, err = delta.Apply(b)
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("blueprint %s: %w", id, err)
 	}
-	if b.ID != id { // outside a snapshot, it may just have been pruned
+	if b.ID != id { // unless r is a snapshot, the blueprint may just have been pruned
 		return nil, api.Problemf(api.CodeNotFound, "blueprint %s is no longer stored", id)
 	}
 	return b, nil
@@ -101,23 +113,25 @@ func (s *Store) FindBlueprint(r db.Querier, ref string) (d api.BlueprintDetail, 
 	}
 	var report []byte
 	found, err := r.Get(q, []any{arg}, &report, db.Fields(&d.BlueprintEntry))
-	if found {
-		err = DecodeCompressed(report, &d.Report)
-	}
-	if d.Target = d.Number == target.Number; err == nil && !found {
-		if ref == targetRef {
-			return d, api.Problemf(api.CodeNotFound, "there is no blueprint yet; the first is created once a node or module exists and planning is enabled")
-		}
-		err = api.Problemf(api.CodeNotFound, "there is no blueprint %.64q; use a number, an ID or \"target\" (old blueprints are pruned)", ref)
-	}
 	if err != nil {
 		return d, err
 	}
-	b, err := findDocument(r, d.Number, d.ID, s.CachedTarget.Load())
-	if err == nil {
-		d.Blueprint = *b
+	if !found {
+		if ref == targetRef {
+			return d, api.Problemf(api.CodeNotFound, "there is no blueprint yet; the first is created once a node or module exists and planning is enabled")
+		}
+		return d, api.Problemf(api.CodeNotFound, "there is no blueprint %.64q; use a number, an ID or \"target\" (old blueprints are pruned)", ref)
 	}
-	return d, err
+	d.Target = d.Number == target.Number
+	if err := DecodeCompressed(report, &d.Report); err != nil {
+		return d, err
+	}
+	b, err := findDocument(r, d.Number, d.ID, s.CachedTarget.Load())
+	if err != nil {
+		return d, err
+	}
+	d.Blueprint = *b
+	return d, nil
 }
 
 // ActionPlacement returns the audit action for a placement entering state s.

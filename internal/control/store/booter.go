@@ -24,17 +24,17 @@ var (
 	getPolicyQuery       = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
 )
 
-// A Booter is the record that joining creates.
+// A Booter is the record of a muster-booter that has joined the control plane.
 type Booter struct {
 	Name               string
 	KeyID, EnrollKeyID string
-	Networks           []string // the names that an admin chose
-	NetworksSeq        int64    // the change feed position at which they last changed
-	Addresses          []string // as it last reported them, so they may be in any network
+	Networks           []string // the names of the networks that an admin has assigned to it
+	NetworksSeq        int64    // the change feed position at which Networks last changed
+	Addresses          []string // as the booter last reported them; they need not be in its Networks
 }
 
-// Serves reports whether the booter was given a network. A nil Booter stands for a caller that is
-// not a booter, and that no network limits.
+// Serves reports whether the network is assigned to the booter. A nil Booter stands for a caller that
+// is not a booter, and serves every network.
 func (b *Booter) Serves(network string) bool { return b == nil || slices.Contains(b.Networks, network) }
 
 func scanBooter(scan db.Scan) (*Booter, error) {
@@ -67,10 +67,13 @@ func FindCallingBooter(from db.Querier, by api.Caller) (*Booter, error) {
 		return nil, nil
 	}
 	b, err := FindBooterOfKey(from, by.KeyID)
-	if err == nil && b == nil {
-		err = api.Problemf(api.CodeUnauthenticated, "booter %s has been removed, and its keys are revoked", by.Booter)
+	if err != nil {
+		return nil, err
 	}
-	return b, err
+	if b == nil {
+		return nil, api.Problemf(api.CodeUnauthenticated, "booter %s has been removed, and its keys are revoked", by.Booter)
+	}
+	return b, nil
 }
 
 // FindJoinedBooters returns all booters, sorted by name.
@@ -87,7 +90,8 @@ func (t *Tx) SaveBooterNetworks(booter string, networks []string, seq int64) err
 	return t.UpdateOne(booterNetworksQuery, booter, string(encoded), seq)
 }
 
-// RenameBooterNetworks replaces the names of networks in every booter. It keeps those that newName lacks.
+// RenameBooterNetworks renames networks in the list of every booter. newName maps old names to new
+// names; a name that it lacks stays unchanged.
 func (t *Tx) RenameBooterNetworks(newName map[string]string, seq int64) error {
 	all, err := FindJoinedBooters(t)
 	if err != nil {
@@ -109,7 +113,8 @@ func (t *Tx) RenameBooterNetworks(newName map[string]string, seq int64) error {
 	return nil
 }
 
-// FindBootersElsewhere returns the names of the booters that serve none of a machine's networks.
+// FindBootersElsewhere reports, by booter name, whether the booter serves none of a machine's
+// networks.
 func FindBootersElsewhere(from db.Querier, serverUUID string) (map[string]bool, error) {
 	networks, err := db.Select[string](from, machineNetworksQuery, serverUUID)
 	if err != nil {
@@ -123,8 +128,8 @@ func FindBootersElsewhere(from db.Querier, serverUUID string) (map[string]bool, 
 	return elsewhere, err
 }
 
-// FindBooterStatuses returns the latest status of every booter, sorted by name. LastSeen is nil for
-// one that has never reported.
+// FindBooterStatuses returns the latest status of every booter, sorted by name. LastSeen is nil for a
+// booter that has never reported.
 func FindBooterStatuses(from db.Querier) ([]api.BooterStatus, error) {
 	return db.Collect(from, booterStatusesQuery, nil, func(scan db.Scan) (b api.BooterStatus, err error) {
 		var name, networks, document string
@@ -160,8 +165,11 @@ func FindBootPolicy(from db.Querier) (api.BootPolicy, error) {
 	var document string
 	var seq int64
 	found, err := from.Get(getPolicyQuery, nil, &document, &seq)
-	if err != nil || !found {
+	if err != nil {
 		return p, err
+	}
+	if !found {
+		return p, nil
 	}
 	p = api.BootPolicy{}
 	if err := json.Unmarshal([]byte(document), &p); err != nil {

@@ -12,13 +12,15 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+// BootRecordColumns are the columns that ScanBootRecord reads and rowValues supplies, in order.
 const BootRecordColumns = `mac, seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
  kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase,
  conflict, note_cause`
 
 var (
 	getRecordQuery        = db.Define("boot-records/get", `SELECT `+BootRecordColumns+` FROM boot_records WHERE mac = $1`)
-	RecordsOfMachineQuery = db.Define("boot-records/machine", `SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
+	RecordsOfMachineQuery = db.Define("boot-records/machine", `
+SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
 
 	addRecordQuery = db.Define("boot-records/add", `
 INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 27)+`)`)
@@ -86,6 +88,7 @@ func (r *BootRecord) Public() api.BootRecord {
 	return b
 }
 
+// rowValues returns the values of BootRecordColumns.
 func (r *BootRecord) rowValues() ([]any, error) {
 	args := r.KernelArgs
 	if args == nil {
@@ -107,9 +110,9 @@ func (r *BootRecord) rowValues() ([]any, error) {
 	if err != nil {
 		return nil, err
 	}
-	pi := ImageRefOrZero(r.AssignedImage)
+	image := ImageRefOrZero(r.AssignedImage)
 	return []any{
-		r.MAC, r.Seq, string(r.State), string(r.Mode), r.RescueUntil, r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
+		r.MAC, r.Seq, string(r.State), string(r.Mode), r.RescueUntil, r.ServerUUID, r.Network, r.Address, networking, image.Name, image.Digest,
 		string(list), r.ProbeSince, r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, r.FirstSeen, r.LastSeen, r.Note,
 		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.Origin, boolToInt(r.Touched), boolToInt(r.Erase), string(conflict), string(r.NoteCause),
 	}, nil
@@ -118,10 +121,10 @@ func (r *BootRecord) rowValues() ([]any, error) {
 // ScanBootRecord reads a row of BootRecordColumns.
 func ScanBootRecord(scan db.Scan) (*BootRecord, error) {
 	r := new(BootRecord)
-	var piName, piDigest string
+	var imageName, imageDigest string
 	err := scan(
 		&r.MAC, &r.Seq, &r.State, &r.Mode, &r.RescueUntil, &r.ServerUUID, &r.Network, &r.Address, db.JSON(&r.Networking),
-		&piName, &piDigest, db.JSON(&r.KernelArgs), &r.ProbeSince, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance,
+		&imageName, &imageDigest, db.JSON(&r.KernelArgs), &r.ProbeSince, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance,
 		&r.FirstSeen, &r.LastSeen, &r.Note, &r.AssignedUUID, &r.AwaitsUUID, &r.Origin, &r.Touched, &r.Erase, db.JSON(&r.Conflict),
 		&r.NoteCause,
 	)
@@ -129,7 +132,7 @@ func ScanBootRecord(scan db.Scan) (*BootRecord, error) {
 		return nil, fmt.Errorf("boot record %s: %w", r.MAC, err)
 	}
 	r.StoredState, r.StoredSeq = r.State, r.Seq
-	r.AssignedImage, r.Probe = imageRefOrNil(piName, piDigest), r.ProbeSince != nil
+	r.AssignedImage, r.Probe = imageRefOrNil(imageName, imageDigest), r.ProbeSince != nil
 	if len(r.KernelArgs) == 0 {
 		r.KernelArgs = nil
 	}
@@ -192,7 +195,8 @@ func (t *Tx) WithdrawBootConflicts(booter string) error {
 	return nil
 }
 
-// auditBootConflict makes the booter the subject if the NIC is bound to no machine.
+// auditBootConflict audits a conflict on a boot record. The entry's subject is the machine with
+// serverUUID or, if there is no such machine, the calling booter.
 func (t *Tx) auditBootConflict(serverUUID string, detail db.Detail) error {
 	if serverUUID != "" {
 		machine, err := FindHardware(t, HardwareByUUIDQuery, serverUUID)
@@ -206,8 +210,10 @@ func (t *Tx) auditBootConflict(serverUUID string, detail db.Detail) error {
 	return t.AuditNotice("conflict", "booter/"+t.Caller.Booter, detail)
 }
 
-// RecordBootConflict notes c on a boot record of a machine. The record keeps its position in the change
-// feed, because reboots wait until the booters have reached that, and anyone can cause a conflict.
+// RecordBootConflict stores a conflict on the boot record r of a machine, and audits it unless r
+// already has a current conflict. The record keeps its position in the change feed: a reboot waits
+// until the booters have reached that position, and anyone on the boot network could otherwise delay
+// it by causing conflicts.
 func (t *Tx) RecordBootConflict(serverUUID string, r *BootRecord, c api.BootConflict) error {
 	if !r.Conflict.IsCurrent(t.Now) {
 		if err := t.auditBootConflict(serverUUID, db.Detail{"mac": r.MAC, "reason": c.Reason}); err != nil {
@@ -224,7 +230,7 @@ func (t *Tx) RecordBootConflict(serverUUID string, r *BootRecord, c api.BootConf
 	return err
 }
 
-// boolToInt encodes a boolean as an integer, which both engines can store.
+// boolToInt encodes a boolean for a column of an integer type.
 func boolToInt(b bool) int64 {
 	if b {
 		return 1
@@ -232,10 +238,12 @@ func boolToInt(b bool) int64 {
 	return 0
 }
 
-// ApplyState updates the boot record to a new lifecycle state. It assigns no image or
-// address: the event that needs one supplies it.
+// ApplyState updates the boot record to the lifecycle state next. uuid is the machine to which next
+// may bind the record, and pinned is that machine's image, or nil. Apart from pinned at enrollment, it
+// assigns no image or address: the caller must supply those where an event needs them.
 func (r *BootRecord) ApplyState(next lifecycle.Boot, uuid string, pinned *api.ImageRef) {
-	// Only enrollment assigns the pinned image. The record may have been upgraded since.
+	// Only enrollment assigns the pinned image, because an enrolled record may since have been upgraded
+	// to another image.
 	enrolls := r.State != api.Enrolled && next.State == api.Enrolled
 	r.State, r.Mode = next.State, next.Mode
 	if next.Mode == api.NormalMode {

@@ -34,9 +34,9 @@ ON CONFLICT (server_uuid) DO UPDATE SET node_id = $2, burn_in_id = $3, seconds =
 // A BurnIn is a machine's newest burn-in.
 type BurnIn struct {
 	api.BurnIn
-	Execution string // of its first report
-	Parts     string // burnin.Parts.Digest at its last report
-	Approved  bool   // whether its machine is now; this is not saved
+	Execution string // identifies the run on the machine, as given in its first report
+	Parts     string // the burnin.Parts.Digest of the tested parts, as of the last report
+	Approved  bool   // the machine is approved now; derived when reading, and not saved
 }
 
 // ScanBurnIn reads a row of SelectBurnIns.
@@ -56,7 +56,7 @@ func FindBurnIn(from db.Querier, uuid string) (*BurnIn, error) {
 	return findOneBurnIn(from, burnInQuery, uuid)
 }
 
-// FindOpenBurnIn returns the burn-in of a node that has not ended, or nil.
+// FindOpenBurnIn returns a node's unfinished burn-in, or nil.
 func FindOpenBurnIn(from db.Querier, nodeID string) (*BurnIn, error) {
 	return findOneBurnIn(from, nodeBurnInQuery, nodeID)
 }
@@ -65,14 +65,16 @@ func FindOpenBurnIn(from db.Querier, nodeID string) (*BurnIn, error) {
 func (t *Tx) PutBurnIn(b *BurnIn) error {
 	b.Deadline = burnin.Deadline(&b.BurnIn, t.Now)
 	document, err := json.Marshal(b.BurnIn)
-	if err == nil {
-		_, err = t.Exec(putBurnInQuery, b.ServerUUID, b.NodeID, b.ID, int64(b.Seconds), b.Model, string(b.State),
-			b.RequestedAt, b.Deadline, b.Execution, string(document), b.Parts)
+	if err != nil {
+		return err
 	}
+	_, err = t.Exec(putBurnInQuery, b.ServerUUID, b.NodeID, b.ID, int64(b.Seconds), b.Model, string(b.State),
+		b.RequestedAt, b.Deadline, b.Execution, string(document), b.Parts)
 	return err
 }
 
-// RewindBurnIns corrects the open burn-ins that a clock stored while it was ahead by lead. They keep the time that they have run.
+// RewindBurnIns corrects the times of the open burn-ins that were stored while the control plane's
+// clock was ahead by lead. Each burn-in keeps the running time that it has accumulated.
 func (t *Tx) RewindBurnIns(lead time.Duration) error {
 	open, err := db.Collect(t, openBurnInsQuery, nil, ScanBurnIn)
 	if err != nil {
@@ -109,7 +111,7 @@ func (t *Tx) AuditBurnIn(action string, b *BurnIn) (err error) {
 	return err
 }
 
-// EndBurnIn ends b, if it is open, and updates its machine's conditions. b may be nil.
+// EndBurnIn ends b with the event e, if b is open, and updates its machine's conditions. b may be nil.
 func (t *Tx) EndBurnIn(b *BurnIn, e api.Event, problem string) error {
 	if b == nil || !b.State.IsOpen() {
 		return nil
@@ -118,6 +120,7 @@ func (t *Tx) EndBurnIn(b *BurnIn, e api.Event, problem string) error {
 	if err != nil {
 		return err
 	}
+	// A result is attributed to whoever requested the burn-in, but a cancellation is not.
 	if e != lifecycle.CancelBurnIn && e != lifecycle.WithdrawBurnIn {
 		defer t.ActFor(api.Cause{By: b.RequestedBy})()
 	}
@@ -152,14 +155,22 @@ func FindBurnInParts(from db.Querier, r *Registration) (burnin.Parts, error) {
 	return burnin.PartsOf(h, disks), err
 }
 
-// ForgetOutdatedBurnIn forgets the pass of a machine that has just been surveyed, if that was a test of other parts.
+// ForgetOutdatedBurnIn deletes a machine's passed burn-in if the machine's parts have changed since.
+// Call it after a survey of the machine.
 func (t *Tx) ForgetOutdatedBurnIn(r *Registration) error {
 	b, err := FindBurnIn(t, r.ServerUUID)
-	if err != nil || b == nil || b.State != api.BurnInPassed {
+	if err != nil {
 		return err
 	}
-	if parts, err := FindBurnInParts(t, r); err != nil || parts.Digest == b.Parts {
+	if b == nil || b.State != api.BurnInPassed {
+		return nil
+	}
+	parts, err := FindBurnInParts(t, r)
+	if err != nil {
 		return err
+	}
+	if parts.Digest == b.Parts {
+		return nil
 	}
 	b.Problem = "the machine's parts have changed since it passed"
 	if err := t.AuditBurnIn(string(lifecycle.WithdrawBurnIn), b); err != nil {
@@ -173,28 +184,36 @@ func (t *Tx) ForgetOutdatedBurnIn(r *Registration) error {
 
 // IsIdle reports whether a machine in state s awaits setup or is drained, and so can have a burn-in.
 func IsIdle(s lifecycle.State) bool {
-	return s.Registration == api.AwaitingSetup ||
-		s.Registration == api.Approved && s.NodePolicy == api.PolicyQuiesce && s.NodeState == api.NodeQuiesced
+	isDrained := s.Registration == api.Approved && s.NodePolicy == api.PolicyQuiesce && s.NodeState == api.NodeQuiesced
+	return s.Registration == api.AwaitingSetup || isDrained
 }
 
-// syncBurnIn ends a machine's burn-in when its state changes. A reset also forgets the result, so that the
-// boot policy asks for a new one.
+// syncBurnIn ends a machine's burn-in when the machine stops being idle. If the machine is reset or
+// deleted, it also deletes the result, so that the boot policy asks for a new burn-in.
 func (t *Tx) syncBurnIn(m *Machine, old, next lifecycle.State) error {
-	forget := old.Registration != next.Registration && (next.Registration == lifecycle.NoRegistration ||
-		next.Registration == api.AwaitingSetup && old.Registration != api.SettingUp)
-	if !forget && (!IsIdle(old) || IsIdle(next)) {
+	// A machine that awaits setup again after a failed setup has not been reset.
+	isReset := next.Registration == api.AwaitingSetup && old.Registration != api.SettingUp
+	dropsResult := old.Registration != next.Registration && (isReset || next.Registration == lifecycle.NoRegistration)
+	stopsIdling := IsIdle(old) && !IsIdle(next)
+	if !dropsResult && !stopsIdling {
 		return nil
 	}
 	b, err := FindBurnIn(t, m.UUID)
-	if err != nil || b == nil {
+	if err != nil {
 		return err
+	}
+	if b == nil {
+		return nil
 	}
 	problem := "the machine was disabled, reset or removed"
 	if next.Registration == api.Approved {
 		problem = "the node's drain ended"
 	}
-	if err := t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem); err != nil || !forget {
+	if err := t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem); err != nil {
 		return err
+	}
+	if !dropsResult {
+		return nil
 	}
 	_, err = t.Exec(dropBurnInQuery, m.UUID)
 	return err
@@ -209,16 +228,22 @@ func (t *Tx) withdrawBurnIn(uuid, problem string) error {
 	return t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem)
 }
 
-// WithdrawBurnIns ends every open burn-in. It forgets those of the boot policy that have found no fault, so
-// that the policy starts them again.
+// WithdrawBurnIns ends every open burn-in. If the boot policy had started a burn-in and it has found
+// no fault, it is also deleted, so that the policy starts it again.
 func (t *Tx) WithdrawBurnIns(problem string) error {
 	open, err := db.Collect(t, openBurnInsQuery, nil, ScanBurnIn)
-	for i := 0; i < len(open) && err == nil; i++ {
-		b := open[i]
-		err = t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem)
-		if err == nil && b.State == api.BurnInCanceled && b.RequestedBy == api.SystemCaller.String() {
-			_, err = t.Exec(dropBurnInQuery, b.ServerUUID)
+	if err != nil {
+		return err
+	}
+	for _, b := range open {
+		if err := t.EndBurnIn(b, lifecycle.WithdrawBurnIn, problem); err != nil {
+			return err
+		}
+		if b.State == api.BurnInCanceled && b.RequestedBy == api.SystemCaller.String() {
+			if _, err := t.Exec(dropBurnInQuery, b.ServerUUID); err != nil {
+				return err
+			}
 		}
 	}
-	return err
+	return nil
 }

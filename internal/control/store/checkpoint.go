@@ -19,9 +19,10 @@ const checkpointKeyName = "checkpoints"
 
 func installationKeyOwner(name string) string { return "installation key " + name }
 
-// openSigner loads the key that signs checkpoints. The key is stored so that it survives a
-// rotation of the master key. It is first derived from the master key, so that a backup from
-// before it was stored yields the same key and still recognizes later checkpoints.
+// openSigner loads the key that signs checkpoints, and creates it on first use. The key is stored, so
+// that it survives a rotation of the master key. It is derived from the master key instead of being
+// random, so that a backup from before its creation yields the same key and still recognizes later
+// checkpoints.
 func (s *Store) openSigner(ctx context.Context, master []byte) error {
 	var sealed []byte
 	if err := s.Read(ctx, "reading the checkpoint key", func(r *db.ReadTx) error {
@@ -32,7 +33,7 @@ func (s *Store) openSigner(ctx context.Context, master []byte) error {
 	}
 	owner := installationKeyOwner(checkpointKeyName)
 	seed, err := s.Vault.Open(sealed, owner)
-	if err != nil { // there is none yet, or it was lost with its master key
+	if err != nil { // no key is stored yet, or the stored key was encrypted with a lost master key
 		seed = deriveKey(master, "muster checkpoints")
 		if err := s.Write(ctx, "saving the checkpoint key", time.Time{}, api.SystemCaller, func(t *Tx) error {
 			sealed, err := t.sealKey(seed, owner)
@@ -45,8 +46,9 @@ func (s *Store) openSigner(ctx context.Context, master []byte) error {
 			return err
 		}
 	}
-	if s.Signer, err = checkpoint.NewSigner(seed); err == nil {
-		s.TrustSeals(s.Signer.Verifier)
+	if s.Signer, err = checkpoint.NewSigner(seed); err != nil {
+		return err
 	}
-	return err
+	s.TrustSeals(s.Signer.Verifier)
+	return nil
 }

@@ -5,7 +5,7 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// ClaimColumns are the columns of the table claims c that make an api.Claim.
+// ClaimColumns are the columns that make an api.Claim. The table claims must have the alias c.
 const ClaimColumns = `c.claim_id AS id, c.node_id, c.disk_id, c.holder, c.reason, c.state, c.since, c.state_reason, c.ended,
  c.created_at, c.created_by, c.lease_seconds AS lease, c.expires_at`
 
@@ -83,8 +83,8 @@ type diskStatus struct {
 	State  api.DiskState
 }
 
-// DesiredClaimStates returns the states that workload claims on a node and its disks
-// should have.
+// DesiredClaimStates reads the policies and states of a node and its disks. The result's For method
+// gives the state that each workload claim should have.
 func (t *Tx) DesiredClaimStates(nodeID string) (w ClaimStates, err error) {
 	if _, err = t.Get(nodePolicyQuery, []any{nodeID}, &w.policy, &w.state); err != nil {
 		return w, err
@@ -93,8 +93,8 @@ func (t *Tx) DesiredClaimStates(nodeID string) (w ClaimStates, err error) {
 	return w, err
 }
 
-// For returns the state that a workload claim on the node or one of its disks should
-// have, and the reason. A claim on a removed node or disk is released.
+// For returns the state that a workload claim should have, and the reason. diskID is the claimed disk,
+// or empty for a claim on the whole node. A claim on a removed node or disk is released.
 func (w *ClaimStates) For(diskID string) (api.ClaimState, string) {
 	d, found := w.disks[diskID]
 	switch {
@@ -129,7 +129,7 @@ func (t *Tx) syncClaims(nodeID string) error {
 		if !c.Live() {
 			continue
 		}
-		if w.disks == nil {
+		if w.disks == nil { // read the states only once a live claim needs them
 			if w, err = t.DesiredClaimStates(nodeID); err != nil {
 				return err
 			}
@@ -152,12 +152,13 @@ func (t *Tx) syncClaims(nodeID string) error {
 	return nil
 }
 
-// BlockingClaims returns the workload claims that block the removal of a node or of one
-// of its disks. After the removal it returns the claims that the removal ended.
+// BlockingClaims returns the workload claims that block the removal of a disk, or of the node if
+// diskID is empty. If removed is set, it also returns the claims that the removal has ended.
 func BlockingClaims(all []api.Claim, diskID string, removed bool) []api.Claim {
 	found := []api.Claim{}
 	for _, c := range all {
-		if c.DiskID == diskID && (c.Live() || removed && c.Ended == api.ClaimGone) {
+		endedByRemoval := removed && c.Ended == api.ClaimGone
+		if c.DiskID == diskID && (c.Live() || endedByRemoval) {
 			found = append(found, c)
 		}
 	}

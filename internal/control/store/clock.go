@@ -17,7 +17,7 @@ var (
 	newestTimeQuery = db.Define("clock/newest-entry", `SELECT at FROM audit WHERE seq = (SELECT seq FROM audit_head WHERE id = 1)`)
 )
 
-// FindClockRecord returns what the replicas share about the time.
+// FindClockRecord returns the record in which the replicas share their readings of the time.
 func FindClockRecord(from db.Querier) (r clock.Record, err error) {
 	document := "{}"
 	if _, err := from.Get(getClockQuery, nil, &document); err != nil {
@@ -30,7 +30,8 @@ func FindClockRecord(from db.Querier) (r clock.Record, err error) {
 	return r, err
 }
 
-// StartClockRecord creates the record from the newest audit entry, unless it exists.
+// StartClockRecord creates the clock record with the time of the newest audit entry, unless the record
+// exists.
 func (s *Store) StartClockRecord(ctx context.Context, now time.Time) error {
 	exists, err := db.Load(ctx, s.Read, "reading the recorded time", func(r *db.ReadTx) (bool, error) {
 		return r.Get(getClockQuery, nil, new(string))
@@ -64,7 +65,8 @@ func (t *Tx) PutClockRecord(r clock.Record) error {
 // A passedTime is a time that is known to have passed, and the moment at which that was learned.
 type passedTime struct{ at, learned time.Time }
 
-// SetPassedTime tells CredentialTime that a time has passed. The zero time withdraws that.
+// SetPassedTime records that the time at has passed although the clock reads less; see CredentialTime.
+// The zero time clears the record.
 func (s *Store) SetPassedTime(at time.Time) {
 	if at.IsZero() {
 		s.passed.Store(nil)
@@ -73,9 +75,10 @@ func (s *Store) SetPassedTime(at time.Time) {
 	s.passed.Store(&passedTime{at: at, learned: time.Now()})
 }
 
-// CredentialTime returns the time by which sessions, API keys and enrollment tokens are dated and expire. It is now,
-// unless the clock started behind the record. It then counts on from the record, so that nothing expired becomes
-// valid again, and an admin can still sign in.
+// CredentialTime returns the time by which sessions, API keys and enrollment tokens are dated and
+// expire. Normally that is now. If the clock is behind a time that is known to have passed (see
+// SetPassedTime), it counts on from that time instead. An expired credential thus never becomes valid
+// again, and an admin can still sign in.
 func (s *Store) CredentialTime(now time.Time) time.Time {
 	passed := s.passed.Load()
 	if passed == nil {

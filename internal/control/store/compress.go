@@ -7,7 +7,8 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// The options are valid, so neither constructor fails. The small window bounds the memory that the encoder keeps.
+// compressor and decompressor return shared instances. Their options are valid, so neither constructor
+// fails. The small window bounds the memory that the encoder keeps.
 var (
 	compressor = sync.OnceValue(func() *zstd.Encoder {
 		e, _ := zstd.NewWriter(nil,

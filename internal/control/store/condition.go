@@ -20,7 +20,8 @@ const (
 const ConditionColumns = `source, condition_key, severity, one_time, message, remedy, occurrence, since, observed_at,
  acknowledged_at, acknowledged_by, reason, phase, phase_since, return_count`
 
-// IsOpenCritical is true of a row of conditions that is critical, has not ended and is not acknowledged.
+// IsOpenCritical is the SQL test for a row of the table conditions that is critical, has not ended and
+// is not acknowledged.
 const IsOpenCritical = `severity = 'critical' AND acknowledged_at IS NULL AND phase <> 'gone'`
 
 var (
@@ -40,7 +41,8 @@ ON CONFLICT (server_uuid, source, condition_key) DO UPDATE SET severity = $4, on
 UPDATE conditions SET acknowledged_at = NULL, acknowledged_by = '', reason = ''
 WHERE server_uuid = $1 AND NOT one_time`)
 
-	// There is no row for a machine without a registration.
+	// sourceCheckQuery selects when a source last checked a machine. It selects no row if the machine
+	// has no registration.
 	sourceCheckQuery = db.Define("condition-checks/get", `
 SELECT c.checked_at, COALESCE(c.unchecked, '') FROM registrations r
 LEFT JOIN condition_checks c ON c.server_uuid = r.server_uuid AND c.source = $2 WHERE r.server_uuid = $1`)
@@ -54,8 +56,9 @@ ON CONFLICT (server_uuid, source) DO UPDATE SET checked_at = $3, unchecked = $4`
 // ConditionSubject returns the audit subject of a machine's conditions.
 func ConditionSubject(uuid string) string { return "condition/" + uuid }
 
-// ReportConditions replaces what one source says about a machine, and emits an event for each condition
-// that begins, gets worse or ends. It writes nothing if the report is no news, or if the machine has no registration.
+// ReportConditions replaces a machine's conditions from one source, and audits each condition that
+// begins, gets worse or ends. It writes nothing if the report changes nothing, or if the machine has
+// no registration.
 func (t *Tx) ReportConditions(uuid string, r condition.Report) error {
 	r.Deliberate = t.Caller.Operator != ""
 	u, err := findConditionUpdate(t, uuid, r, t.Now)
@@ -70,13 +73,15 @@ func (t *Tx) ReportConditions(uuid string, r condition.Report) error {
 	return t.saveConditions(uuid, u)
 }
 
-// ConditionsDiffer reports whether ReportConditions would write anything. It spares a poll its write transaction.
+// ConditionsDiffer reports whether ReportConditions would write anything, so that a poll can skip its
+// write transaction.
 func ConditionsDiffer(from db.Querier, uuid string, r condition.Report, now time.Time) (bool, error) {
 	u, err := findConditionUpdate(from, uuid, r, now)
 	return !u.IsEmpty(), err
 }
 
-// ForgetConditions ends a machine's conditions from sources that no longer check it, which then count as unchecked.
+// ForgetConditions ends a machine's conditions from sources that no longer check the machine. For
+// those sources, the machine then counts as unchecked.
 func (t *Tx) ForgetConditions(uuid string, sources ...api.ConditionSource) error {
 	for _, source := range sources {
 		s, _, err := findConditionState(t, uuid, source)
@@ -96,7 +101,8 @@ func (t *Tx) ForgetConditions(uuid string, sources ...api.ConditionSource) error
 	return nil
 }
 
-// AcknowledgeCondition records that the caller accepts a condition, unless someone has.
+// AcknowledgeCondition records that the caller accepts a condition. It does nothing if the condition
+// is already acknowledged.
 func (t *Tx) AcknowledgeCondition(uuid string, c condition.Record) error {
 	if c.Acknowledged != nil {
 		return nil
@@ -105,15 +111,20 @@ func (t *Tx) AcknowledgeCondition(uuid string, c condition.Record) error {
 	if _, err := t.Audit(actionConditionAcknowledged, ConditionSubject(uuid), conditionDetail(c)); err != nil {
 		return err
 	}
-	if err := t.putCondition(uuid, c); err != nil || c.Source != api.SourceInstall {
+	if err := t.putCondition(uuid, c); err != nil {
 		return err
 	}
+	if c.Source != api.SourceInstall {
+		return nil
+	}
+	// Accepting a fault of the first boot may let the node enter service.
 	return t.updateFirstBootWait(uuid, false)
 }
 
-// endNodeConditions is for a machine that leaves the fleet. Only its node's agent could end the conditions of its
-// disks, first boot and missing parts. The others stay with the hardware, and whoever takes that back decides anew
-// whether to accept them.
+// endNodeConditions updates the conditions of a machine that leaves the fleet. It ends those about
+// disks, the first boot and missing parts, because only the node's agent could otherwise end them. The
+// other conditions stay with the hardware. Lasting ones lose their acknowledgements, so that whoever
+// enrolls the machine again decides anew whether to accept them.
 func (t *Tx) endNodeConditions(uuid string) error {
 	if err := t.ForgetConditions(uuid, api.SourceDisk, api.SourceInstall, api.SourceComparison); err != nil {
 		return err
@@ -127,7 +138,8 @@ func FindConditions(from db.Querier, uuid string) ([]condition.Record, error) {
 	return db.Collect(from, machineConditionsQuery, []any{uuid}, ScanCondition)
 }
 
-// FindFitness returns a machine's conditions and burn-in, with the burn-in that the boot policy asks for.
+// FindFitness returns a machine's current conditions, its newest burn-in, and the length of burn-in
+// that the boot policy asks for.
 func FindFitness(from db.Querier, uuid string) (f explain.Fitness, err error) {
 	records, err := FindConditions(from, uuid)
 	if err != nil {
@@ -145,21 +157,31 @@ func FindFitness(from db.Querier, uuid string) (f explain.Fitness, err error) {
 	return f, err
 }
 
+// findConditionUpdate returns the changes that a report makes to a machine's stored conditions. They
+// are empty if the machine has no registration.
 func findConditionUpdate(from db.Querier, uuid string, r condition.Report, now time.Time) (condition.Update, error) {
 	s, registered, err := findConditionState(from, uuid, r.Source)
-	if err != nil || !registered {
+	if err != nil {
 		return condition.Update{}, err
+	}
+	if !registered {
+		return condition.Update{}, nil
 	}
 	return condition.Apply(s, r, now), nil
 }
 
+// findConditionState returns a machine's stored conditions from one source, and the source's last
+// check. registered reports whether the machine has a registration.
 func findConditionState(
 	from db.Querier, uuid string, source api.ConditionSource,
 ) (s condition.State, registered bool, err error) {
 	var checked *time.Time
 	args := []any{uuid, string(source)}
-	if registered, err = from.Get(sourceCheckQuery, args, &checked, &s.Check.Unchecked); err != nil || checked == nil {
+	if registered, err = from.Get(sourceCheckQuery, args, &checked, &s.Check.Unchecked); err != nil {
 		return s, registered, err
+	}
+	if checked == nil {
+		return s, registered, nil // the source has never checked the machine
 	}
 	s.Check.Source, s.Check.CheckedAt = source, *checked
 	s.Records, err = db.Collect(from, sourceConditionsQuery, args, ScanCondition)
@@ -190,10 +212,12 @@ func (t *Tx) putCondition(uuid string, c condition.Record) error {
 	return err
 }
 
+// saveConditions writes an update of a machine's conditions, and audits those that it raises or
+// clears.
 func (t *Tx) saveConditions(uuid string, u condition.Update) error {
-	defer t.ActFor(api.Cause{})() // nobody asks for a fault
+	defer t.ActFor(api.Cause{})() // a fault must not be attributed to the request that revealed it
 	if len(u.Raised)+len(u.Cleared) > 0 {
-		t.LastSeenOnly = false // the planner must see this
+		t.LastSeenOnly = false // make the commit count as a change, so that the planner sees it
 	}
 	for _, c := range u.Put {
 		if err := t.putCondition(uuid, c); err != nil {

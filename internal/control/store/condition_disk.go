@@ -12,24 +12,29 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// The conditions of disks are derived from the tables disks and disk_health, and from the pool that the
-// agent reported. They add only their age and acknowledgement.
+// The conditions of disks are derived from the tables disks and disk_health, and from the pool that
+// the agent reported. Storing them as conditions adds only their age and acknowledgement.
 
 var (
-	// There is no row for a node that has left the fleet.
+	// storageOwnerQuery selects no row for a node that has left the fleet.
 	storageOwnerQuery = db.Define("conditions/storage-owner", `
 SELECT server_uuid, pool_degraded FROM nodes WHERE node_id = $1 AND state <> 'decommissioned' AND policy <> 'expunged'`)
 	nodeOfDiskQuery = db.Define("conditions/node-of-disk", `SELECT node_id FROM disks WHERE disk_id = $1`)
 )
 
-// FindDiskConditions derives the conditions of a node's disks. pool is nil if it is unknown, or if there is none.
-// uuid is the node's machine, or "" if the node has left the fleet.
+// FindDiskConditions derives the conditions of a node's disks. pool is the node's storage pool, or nil
+// if that is unknown or does not exist. The result uuid is that of the node's machine, or "" if the
+// node has left the fleet.
 func FindDiskConditions(
 	from db.Querier, nodeID string, pool *inventory.Pool,
 ) (uuid string, r condition.Report, err error) {
 	s := condition.Storage{Pool: pool}
-	if found, err := from.Get(storageOwnerQuery, []any{nodeID}, &uuid, &s.Recovering); err != nil || !found {
+	found, err := from.Get(storageOwnerQuery, []any{nodeID}, &uuid, &s.Recovering)
+	if err != nil {
 		return "", r, err
+	}
+	if !found {
+		return "", r, nil
 	}
 	disks, err := FindNodeDisks(from, nodeID)
 	if err != nil {
@@ -43,15 +48,19 @@ func FindDiskConditions(
 		if d.State == api.DiskInService {
 			row := rows.Of(nodeID, d.Disk)
 			d.Health, d.Slot = row.DiskHealth, row.Slot
-			s.Adopted, s.HasPool = append(s.Adopted, d), s.HasPool || d.Member
+			s.Adopted = append(s.Adopted, d)
+			s.HasPool = s.HasPool || d.Member
 			delete(rows, DiskKey{nodeID, d.Disk.Identity()})
 		}
 	}
+	// The remaining rows are those of attached disks that are not in service.
 	for key, row := range rows {
 		s.Unused = append(s.Unused, condition.UnusedDisk{Identity: key.Identity, Name: row.Name, Slot: row.Slot, Health: row.DiskHealth})
 	}
 	slices.SortFunc(s.Unused, func(a, b condition.UnusedDisk) int { return cmp.Compare(a.Identity, b.Identity) })
-	if pool == nil && s.HasPool { // the system disk of a cloud image counts as a member
+	// A machine that was installed from a cloud image has no pool, although its system disk is marked
+	// as a member.
+	if pool == nil && s.HasPool {
 		reg, err := FindRegistration(from, uuid)
 		if err != nil {
 			return "", r, err
@@ -62,8 +71,9 @@ func FindDiskConditions(
 	return uuid, condition.OfStorage(s), nil
 }
 
-// restateDiskConditions derives the conditions of the disks that the transaction has changed. It finds those
-// in the audit entries, so that no writer can forget it.
+// restateDiskConditions updates the disk conditions of each node whose disks the transaction has
+// changed. It finds those disks in the audit entries, so that no code that changes a disk can forget
+// the update.
 func (t *Tx) restateDiskConditions() error {
 	nodes := map[string]bool{}
 	for _, e := range t.Audited() {
@@ -76,11 +86,16 @@ func (t *Tx) restateDiskConditions() error {
 		}
 	}
 	for _, nodeID := range slices.Sorted(maps.Keys(nodes)) {
-		uuid, r, err := FindDiskConditions(t, nodeID, nil) // which leaves the pool's condition as it is
-		if r.Restated = true; err == nil && uuid != "" {
-			err = t.ReportConditions(uuid, r)
-		}
+		// Passing no pool leaves the pool's own condition as it is.
+		uuid, r, err := FindDiskConditions(t, nodeID, nil)
 		if err != nil {
+			return err
+		}
+		if uuid == "" {
+			continue // the node has left the fleet
+		}
+		r.Restated = true
+		if err := t.ReportConditions(uuid, r); err != nil {
 			return err
 		}
 	}

@@ -9,13 +9,13 @@ import (
 // Self identifies the musterd that has opened a store. It is zero for commands and simulations.
 type Self struct {
 	ReplicaID string
-	BootID    string     // the kernel's, which the machine's agent reports too
+	BootID    string     // the kernel's boot ID, which an agent on the same machine reports too
 	FillLink  LinkFiller // may be nil
 }
 
-// A ControlPlaneGuard keeps a control plane that runs on its own fleet from removing itself. The
-// methods run in the transaction of a change, and those that return only an error refuse it with a
-// conflict. Package selfhost implements it.
+// A ControlPlaneGuard keeps a control plane that runs on its own fleet from removing itself. Its
+// methods run in the transaction of a change. Each Guard method refuses the change by returning a
+// conflict. Package selfhost implements the interface.
 type ControlPlaneGuard interface {
 	// GuardMachine runs before a machine's transition to next is saved.
 	GuardMachine(t *Tx, m *Machine, next lifecycle.State) error

@@ -25,7 +25,8 @@ SELECT generation FROM declarations WHERE node_id = $1 ORDER BY generation DESC 
 INSERT INTO declarations (node_id, generation, declared_at, declared_by, digest, sealed, share, planned, lagging, modules)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`)
 	pruneDeclarationsQuery  = db.Define("declarations/prune", `DELETE FROM declarations WHERE node_id = $1 AND generation <= $2`)
-	getDeliveryFailureQuery = db.Define("delivery-failures/get", `SELECT node_id, generation, attempts, retry_at, error FROM delivery_failures WHERE node_id = $1`)
+	getDeliveryFailureQuery = db.Define("delivery-failures/get", `
+SELECT node_id, generation, attempts, retry_at, error FROM delivery_failures WHERE node_id = $1`)
 )
 
 // ActionDeclare is the audit action for declaring a node.
@@ -78,10 +79,11 @@ func ModuleVersions(parts []resource.Part) map[string]int64 {
 	return versions
 }
 
-// An Origin identifies the share of the blueprint that a declaration contains.
+// An Origin identifies the share that a declaration contains. A node's share is the part of a
+// blueprint that the node's modules contribute.
 type Origin struct {
-	// Planned is the node's generation in that blueprint, or 0. The declaration's own
-	// generation is higher if it has been amended since.
+	// Planned is the node's generation in the blueprint that the share comes from, or 0. The
+	// declaration's own generation is higher if it has been amended since.
 	Planned int64
 	// Lagging is set if the target had a newer share that could not be published.
 	Lagging bool
@@ -99,8 +101,9 @@ func shareOwner(nodeID string, generation int64) string {
 	return fmt.Sprintf("share %s %d", nodeID, generation)
 }
 
-// ComposeDeclaration returns what a node's agent should receive: share, which comes from
-// its modules, then its own declaration and the changes to its pool.
+// ComposeDeclaration returns what a node's agent should receive. It merges share, which holds the
+// resources of the node's modules, with the node's own declaration and the changes to its storage
+// pool.
 func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resource.Declaration) (c ComposedDeclaration, err error) {
 	own, err := FindOwnDeclaration(from, nodeID)
 	if err != nil {
@@ -113,6 +116,8 @@ func (s *Store) ComposeDeclaration(from db.Querier, nodeID string, share resourc
 		if err != nil {
 			return c, err
 		}
+		// The own declaration's version is its time. The fallback of a reverted declaration is older,
+		// and gets version 0.
 		version := own.DeclaredAt.UnixMicro()
 		if own.Reverted {
 			version = 0
@@ -139,13 +144,19 @@ func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRo
 	d.NodeID = nodeID
 	found, err := from.Get(newestDeclarationQuery, []any{nodeID},
 		&d.Generation, &d.DeclaredAt, &d.DeclaredBy, &d.Digest, &sealed, &d.sealedShare, &d.Planned, &d.Lagging)
-	if err != nil || !found {
+	if err != nil {
 		return d, err
+	}
+	if !found {
+		return d, nil
 	}
 	text, err := s.Vault.Open(sealed, declarationOwner(nodeID, d.Generation))
 	if err != nil {
 		d.Digest = nil // never compares equal to a new declaration
-		return d, errors.Join(ErrUndecryptable, api.Problemf(api.CodeConflict, "declaration %d of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again, or add a new version of one of its modules", d.Generation, api.ShortID(nodeID)))
+		return d, errors.Join(ErrUndecryptable, api.Problemf(api.CodeConflict,
+			"declaration %d of node %s was sealed with another master key, and the agent keeps its current declaration; "+
+				"declare the node again, or add a new version of one of its modules",
+			d.Generation, api.ShortID(nodeID)))
 	}
 	if text, err = decompress(text); err != nil {
 		return d, fmt.Errorf("declaration %d of node %s: %w", d.Generation, nodeID, err)
@@ -155,7 +166,8 @@ func (s *Store) FindDeclaration(from db.Querier, nodeID string) (d DeclarationRo
 	return d, err
 }
 
-// PutDeclaration stores c as the generation after last, and audits it with the changes that it brings.
+// PutDeclaration encrypts and stores c as the node's next generation after last, and records the
+// secrets and addresses that it uses. changes are listed in the audit entry.
 func (t *Tx) PutDeclaration(
 	nodeID string, last int64, c ComposedDeclaration, o Origin, changes ...audit.ModuleChange,
 ) (out api.NodeDeclaration, err error) {
@@ -215,7 +227,8 @@ var (
 		`INSERT INTO declared_addresses (node_id, address) VALUES ($1, $2)`)
 )
 
-// saveDeclaredAddresses makes the addresses in a sealed declaration searchable.
+// saveDeclaredAddresses copies a declaration's static IP addresses to a table of their own, because
+// the encrypted declaration cannot be searched.
 func (t *Tx) saveDeclaredAddresses(nodeID string, d *resource.Declaration) error {
 	if _, err := t.Exec(dropDeclaredAddressesQuery, nodeID); err != nil {
 		return err
@@ -245,16 +258,17 @@ func (m *Machine) CheckNodeActive() error {
 	return p
 }
 
-// NextGeneration returns the declaration generation that follows last. If an admin has accepted
-// that the node loses a newer declaration, it is above that one's too.
+// NextGeneration returns the declaration generation that follows last. After a restore, the node may
+// have a newer declaration than the database. Once an admin has accepted its loss, the result is above
+// that declaration's generation too.
 func (t *Tx) NextGeneration(nodeID string, last int64) (int64, error) {
 	var accepted int64
 	_, err := t.Get(acceptedGenerationQuery, []any{nodeID}, &accepted)
 	return max(last, accepted) + 1, err
 }
 
-// declarationDetail returns a declaration's audit detail: counts, but neither content nor
-// a digest, against which guesses of a secret could be tested.
+// declarationDetail returns a declaration's audit detail, which counts its resources. It includes
+// neither their content nor a digest, because a digest would let a reader test guesses of a secret.
 func declarationDetail(d resource.Declaration, generation int64) db.Detail {
 	kinds := map[resource.Kind]int{}
 	for i := range d.Resources {
@@ -267,14 +281,14 @@ func declarationDetail(d resource.Declaration, generation int64) db.Detail {
 	return detail
 }
 
-// AmendDeclaration publishes a new generation of a node's declaration after a change to
-// its own declaration, secrets, database credentials or pool members. The modules' part
-// stays the same. It returns the generation that carries the change.
+// AmendDeclaration publishes a new generation of a node's declaration after a change to its own
+// declaration, secrets, database credentials or pool members. The modules' part stays the same. It
+// returns the generation that carries the change.
 //
-// If the target blueprint has an undelivered generation for the node, nothing is
-// published and the change arrives with that generation: using up its number would
-// prevent it from being delivered. Only if that delivery has failed does the change go
-// ahead, under a higher number, and the planner then assigns a new one.
+// If the target blueprint has an undelivered generation for the node, nothing is published, and the
+// change arrives with that generation. Publishing now would use up that generation's number and so
+// prevent its delivery. Only if that delivery has failed is the change published, under a higher
+// number; the planner then assigns a new generation.
 func (t *Tx) AmendDeclaration(nodeID string) (generation int64, err error) {
 	prev, err := t.Store.FindDeclaration(t, nodeID)
 	lost := errors.Is(err, ErrUndecryptable)
@@ -285,14 +299,18 @@ func (t *Tx) AmendDeclaration(nodeID string) (generation int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	last, origin, planned := prev.Generation, prev.Origin, int64(0)
+	last, origin := prev.Generation, prev.Origin
+	var planned int64 // the node's generation in the target blueprint
 	if n := blueprint.FindNode(b, nodeID); n != nil && n.State != api.NodeDecommissioned {
 		planned = n.Generation
 	}
 	if planned > last {
 		failure, err := FindDeliveryFailure(t, nodeID)
-		if err != nil || failure == nil || failure.Generation != planned {
+		if err != nil {
 			return planned, err
+		}
+		if failure == nil || failure.Generation != planned {
+			return planned, nil // the change arrives with the planned generation
 		}
 		last, origin.Lagging = planned, true
 	}
@@ -305,7 +323,7 @@ func (t *Tx) AmendDeclaration(nodeID string) (generation int64, err error) {
 	case planned == 0 && own.Found: // the node has no modules
 	case !lost:
 		share, err = t.Store.openShare(prev)
-	case planned > 0:
+	case planned > 0: // the previous declaration cannot be decrypted, so render the share again
 		share, err = blueprint.NewRenderer(b).Declaration(nodeID)
 		origin = Origin{Planned: planned}
 	}
@@ -326,9 +344,10 @@ func (s *Store) openShare(d DeclarationRow) (share resource.Declaration, err err
 		return d.Declaration, nil
 	}
 	text, err := s.Vault.Open(d.sealedShare, shareOwner(d.NodeID, d.Generation))
-	if err == nil {
-		err = DecodeCompressed(text, &share)
+	if err != nil {
+		return share, err
 	}
+	err = DecodeCompressed(text, &share)
 	return share, err
 }
 

@@ -23,7 +23,8 @@ ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, state = ex
  declared_by = excluded.declared_by, digest = excluded.digest, sealed = excluded.sealed, fallback = excluded.fallback`)
 	setOwnGenerationQuery = db.Define("own-declarations/set-generation", `UPDATE own_declarations SET generation = $2 WHERE node_id = $1`)
 	retryOwnQuery         = db.Define("own-declarations/retry", `UPDATE own_declarations SET state = 'pending' WHERE node_id = $1 AND state = 'reverted'`)
-	settleOwnQuery        = db.Define("own-declarations/settle", `UPDATE own_declarations SET state = $3 WHERE node_id = $1 AND state = 'pending' AND generation <= $2`)
+	settleOwnQuery        = db.Define("own-declarations/settle", `
+UPDATE own_declarations SET state = $3 WHERE node_id = $1 AND state = 'pending' AND generation <= $2`)
 )
 
 // States of a node's own declaration.
@@ -54,8 +55,8 @@ func FindOwnDeclaration(from db.Querier, nodeID string) (o OwnDeclarationRow, er
 	return o, err
 }
 
-// FindActiveOwnDeclarations returns, by node ID, the rows of the nodes that can still receive
-// a declaration. They hold only what OpenOwnInEffect needs.
+// FindActiveOwnDeclarations returns, by node ID, the own declarations of the nodes that are neither
+// decommissioned nor expunged. The rows hold only what OpenOwnInEffect needs.
 func FindActiveOwnDeclarations(from db.Querier) (map[string]OwnDeclarationRow, error) {
 	all := map[string]OwnDeclarationRow{}
 	err := from.Each(activeOwnDeclarationsQuery, nil, func(scan db.Scan) error {
@@ -73,8 +74,8 @@ func (s *Store) OpenOwn(o OwnDeclarationRow) (resource.Declaration, error) {
 	return s.openOwn(o.nodeID, o.sealed)
 }
 
-// OpenOwnInEffect decrypts the own declaration that a node should have: the last one
-// that its agent has not reverted.
+// OpenOwnInEffect decrypts the own declaration that a node should have. That is the newest declaration
+// or, if the agent has reverted it, the last declaration that the agent applied.
 func (s *Store) OpenOwnInEffect(o OwnDeclarationRow) (resource.Declaration, error) {
 	if o.Reverted {
 		return s.openOwn(o.nodeID, o.fallback)
@@ -87,8 +88,12 @@ func (s *Store) openOwn(nodeID string, sealed []byte) (d resource.Declaration, e
 		return d, nil
 	}
 	text, err := s.Vault.Open(sealed, ownDeclarationOwner(nodeID))
-	if err != nil { // going on without it would remove its resources from the machine
-		return d, errors.Join(ErrUndecryptable, api.Problemf(api.CodeInvalid, "the own declaration of node %s was sealed with another master key, and the agent keeps its current declaration; declare the node again (muster machine config set)", api.ShortID(nodeID)))
+	if err != nil {
+		// Treating the declaration as empty would remove its resources from the machine.
+		return d, errors.Join(ErrUndecryptable, api.Problemf(api.CodeInvalid,
+			"the own declaration of node %s was sealed with another master key, and the agent keeps its current declaration; "+
+				"declare the node again (muster machine config set)",
+			api.ShortID(nodeID)))
 	}
 	err = json.Unmarshal(text, &d)
 	return d, err
@@ -110,13 +115,16 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 	if err != nil {
 		return err
 	}
+	// A previous declaration that cannot be read is no error here: it counts as empty, and is replaced.
 	old, err := t.Store.OpenOwnInEffect(prev)
-	if err == nil && !prev.Reverted && ConstantTimeEqual(prev.Digest, digest) {
+	isReadable := err == nil
+	if isReadable && !prev.Reverted && ConstantTimeEqual(prev.Digest, digest) {
 		return nil
 	}
 	if err := t.AuditRevokedAccess(NodeSubject(id), old.Resources, d.Resources); err != nil {
 		return err
 	}
+	// Keep the last declaration that the agent applied, in case the agent reverts the new declaration.
 	var fallback any
 	if prev.state == ownApplied {
 		fallback = prev.sealed
@@ -128,7 +136,8 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 		return err
 	}
 	declaredAt := db.Micros(t.Now)
-	if prev.Found { // the agent orders revocations by this time, so it must advance even if the clock was set back
+	// The agent orders revocations by this time, so it must advance even if the clock was set back.
+	if prev.Found {
 		declaredAt = max(declaredAt, db.Micros(prev.DeclaredAt)+1)
 	}
 	if _, err := t.Exec(putOwnDeclarationQuery, id, 0, ownPending, declaredAt, t.Caller.String(), digest, sealed, fallback); err != nil {
@@ -141,16 +150,22 @@ func (t *Tx) PutOwnDeclaration(prev OwnDeclarationRow, d resource.Declaration) e
 	if err := t.UpdateOne(setOwnGenerationQuery, id, generation); err != nil {
 		return err
 	}
-	if published, err := FindLatestGeneration(t, id); err != nil || published >= generation {
+	published, err := FindLatestGeneration(t, id)
+	if err != nil {
 		return err
 	}
-	// Publishing is audited, but the planner will do that under its own name.
+	if published >= generation {
+		return nil // AmendDeclaration has published and audited the change
+	}
+	// The change waits for a planned generation. Its publication will be audited as the planner's
+	// action, so audit the caller's request now.
 	_, err = t.Audit(ActionDeclare, NodeSubject(id), declarationDetail(d, generation))
 	return err
 }
 
-// RetryOwnDeclaration delivers a node's own declaration again if its agent has reverted it. It keeps
-// its time, because it is no new decision and must not return access that was revoked since.
+// RetryOwnDeclaration delivers a node's own declaration again if its agent has reverted it. The
+// declaration keeps its original time: with a new time, it would restore access that has been revoked
+// since.
 func (t *Tx) RetryOwnDeclaration(nodeID string) error {
 	changed, err := t.Exec(retryOwnQuery, nodeID)
 	if err != nil {
@@ -166,15 +181,22 @@ func (t *Tx) RetryOwnDeclaration(nodeID string) error {
 	return t.UpdateOne(setOwnGenerationQuery, nodeID, generation)
 }
 
-// PublishWaitingOwnDeclaration publishes a node's own declaration if it was left to a
-// planned generation whose delivery has failed.
+// PublishWaitingOwnDeclaration publishes a node's own declaration if it is not published yet. Call it
+// when the planned generation that was to carry the declaration has failed to be delivered.
 func (t *Tx) PublishWaitingOwnDeclaration(nodeID string) error {
 	own, err := FindOwnDeclaration(t, nodeID)
-	if err != nil || !own.Found {
+	if err != nil {
 		return err
 	}
-	if published, err := FindLatestGeneration(t, nodeID); err != nil || published >= own.Generation {
+	if !own.Found {
+		return nil
+	}
+	published, err := FindLatestGeneration(t, nodeID)
+	if err != nil {
 		return err
+	}
+	if published >= own.Generation {
+		return nil
 	}
 	if _, err = t.AmendDeclaration(nodeID); errors.Is(err, ErrUndecryptable) {
 		return nil // already recorded as the delivery failure
@@ -182,9 +204,9 @@ func (t *Tx) PublishWaitingOwnDeclaration(nodeID string) error {
 	return err
 }
 
-// SettleOwnDeclaration marks a node's own declaration as applied or reverted, according
-// to an apply report. A reverted one is withdrawn, also from newer generations that were
-// published while the agent was cut off.
+// SettleOwnDeclaration marks a node's pending own declaration as applied or reverted, according to the
+// agent's apply report. If newer generations were published while the agent was cut off, they contain
+// the reverted declaration too, so it publishes another generation without it.
 func (t *Tx) SettleOwnDeclaration(nodeID string, r resource.Report) error {
 	revert := r.RevertOf(resource.OwnPart)
 	switch {
@@ -194,11 +216,19 @@ func (t *Tx) SettleOwnDeclaration(nodeID string, r resource.Report) error {
 	case revert == nil || revert.Retrying:
 		return nil
 	}
-	if n, err := t.Exec(settleOwnQuery, nodeID, revert.Generation, OwnReverted); err != nil || n == 0 {
+	settled, err := t.Exec(settleOwnQuery, nodeID, revert.Generation, OwnReverted)
+	if err != nil {
 		return err
 	}
-	if published, err := FindLatestGeneration(t, nodeID); err != nil || published <= r.Generation {
+	if settled == 0 {
+		return nil // the reverted declaration was settled or replaced earlier
+	}
+	published, err := FindLatestGeneration(t, nodeID)
+	if err != nil {
 		return err
+	}
+	if published <= r.Generation {
+		return nil
 	}
 	if _, err := t.AmendDeclaration(nodeID); !errors.Is(err, ErrUndecryptable) {
 		return err

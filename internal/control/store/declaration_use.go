@@ -26,8 +26,10 @@ func FindOwnDisks(from db.Querier, nodeID string, own blueprint.Own) ([]blueprin
 	return own.Disks(records), nil
 }
 
-// withoutExpungedDisks returns resources that use none of the node's expunged disks, whoever declared
-// them. It skips a disk that placements still have: the planner ends those, and then declares the node again.
+// withoutExpungedDisks returns all without the node's expunged disks and the paths on them, and with
+// the workloads that depend on them stopped. That applies whether a module or an operator declared
+// them. It leaves in a disk that a placement still has: the planner first ends that placement, and
+// then declares the node again.
 func withoutExpungedDisks(from db.Querier, nodeID string, all []resource.Resource) ([]resource.Resource, error) {
 	disks, err := FindOwnDisks(from, nodeID, all)
 	if err != nil {
@@ -65,7 +67,8 @@ func (s *Store) FindOwnInEffect(from db.Querier, nodeID string) (blueprint.Own, 
 	return withoutExpungedDisks(from, nodeID, d.Resources)
 }
 
-// CheckNoOwnData returns a conflict if a node's own resources keep data. verb is what would end the node.
+// CheckNoOwnData returns a conflict if the resources of a node's own declaration keep data. verb names
+// the refused operation in the error, such as "remove".
 func (t *Tx) CheckNoOwnData(verb string, n *api.Node) error {
 	own, err := t.Store.FindOwnInEffect(t, n.ID)
 	if err != nil {
@@ -78,7 +81,8 @@ func (t *Tx) CheckNoOwnData(verb string, n *api.Node) error {
 	return nil
 }
 
-// DescribeOwnUse says how a node's own resources use an attached disk, or returns "".
+// DescribeOwnUse returns a message, with a remedy, if a node's own declaration uses the attached disk
+// d. Otherwise it returns "".
 func (t *Tx) DescribeOwnUse(nodeID string, d api.Disk) (string, error) {
 	own, err := t.Store.FindOwnInEffect(t, nodeID)
 	if err != nil {

@@ -31,9 +31,9 @@ UPDATE disks SET policy = $2, state = $3, seq = $4 WHERE disk_id = $1 AND policy
 type Disk struct {
 	ID           string // empty if not adopted
 	Identity     string
-	planned      *api.Disk
-	ToAdopt      *api.Disk // set if it is being adopted now, under the ID in the next field
-	NextID       string
+	planned      *api.Disk  // set if the setup plan uses the disk
+	ToAdopt      *api.Disk  // set if this transaction adopts the disk
+	NextID       string     // the ID to adopt it under; if empty, a new ID is generated
 	MissingSince *time.Time // when it went missing
 	Policy       api.DiskPolicy
 	State        api.DiskState
@@ -43,18 +43,18 @@ type Disk struct {
 // disks of the setup plan.
 func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, error) {
 	var ds []*Disk
-	at := map[string]*Disk{}
+	byIdentity := map[string]*Disk{}
 	if nodeID != "" {
 		stored, err := db.Select[Disk](from, disksOfNodeQuery, nodeID)
 		if err != nil {
 			return nil, err
 		}
 		for _, d := range stored {
-			if old := at[d.Identity]; old != nil {
+			if old := byIdentity[d.Identity]; old != nil {
 				*old = d // adopted again: the newer row supersedes the older
 				continue
 			}
-			at[d.Identity] = &d
+			byIdentity[d.Identity] = &d
 			ds = append(ds, &d)
 		}
 	}
@@ -62,10 +62,10 @@ func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, er
 		return ds, nil
 	}
 	for _, m := range plan.Members() {
-		d := at[m.Identity()]
+		d := byIdentity[m.Identity()]
 		if d == nil {
 			d = &Disk{Identity: m.Identity()}
-			at[d.Identity] = d
+			byIdentity[d.Identity] = d
 			ds = append(ds, d)
 		}
 		d.planned = &m
@@ -85,7 +85,8 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 		if to.Policy == d.Policy && to.State == d.State {
 			continue
 		}
-		if d.State == api.DiskInService || d.ID != "" && to.State != api.DiskInService {
+		keepsRow := d.State == api.DiskInService || (d.ID != "" && to.State != api.DiskInService)
+		if keepsRow {
 			if err := t.UpdateOne(setDiskQuery, d.ID, string(to.Policy), string(to.State), seq, string(d.Policy), string(d.State)); err != nil {
 				return err
 			}
@@ -93,27 +94,7 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 			changed = true
 			continue
 		}
-		adopted := cmp.Or(d.ToAdopt, d.planned)
-		if adopted == nil || m.Node.ID == "" {
-			return fmt.Errorf("machine %s: cannot adopt a disk that is in no plan or has no node", m.Registration.ServerUUID)
-		}
-		document, err := json.Marshal(adopted.WithIdentity(d.Identity))
-		if err != nil {
-			return err
-		}
-		id := d.NextID
-		if id == "" {
-			id, err = t.Store.NewUUID(t.Now.UnixMilli())
-		}
-		if err != nil {
-			return err
-		}
-		policy, err := FindQuorumPolicy(t)
-		if err != nil {
-			return err
-		}
-		d.ID, d.Policy, d.State = id, to.Policy, to.State
-		if _, err := t.Exec(addDiskQuery, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State), t.Now, seq, d.ToAdopt == nil, d.ToAdopt != nil && policy.Enabled); err != nil {
+		if err := t.addDisk(m, d, to, seq); err != nil {
 			return err
 		}
 	}
@@ -126,16 +107,49 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 	return t.syncClaims(m.Node.ID)
 }
 
+// addDisk inserts the row of a disk that the machine's node adopts, and gives d its new ID and the
+// state to.
+func (t *Tx) addDisk(m *Machine, d *Disk, to lifecycle.Disk, seq int64) error {
+	adopted := cmp.Or(d.ToAdopt, d.planned)
+	if adopted == nil || m.Node.ID == "" {
+		return fmt.Errorf("machine %s: cannot adopt a disk that is in no plan or has no node", m.Registration.ServerUUID)
+	}
+	document, err := json.Marshal(adopted.WithIdentity(d.Identity))
+	if err != nil {
+		return err
+	}
+	id := d.NextID
+	if id == "" {
+		if id, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
+			return err
+		}
+	}
+	policy, err := FindQuorumPolicy(t)
+	if err != nil {
+		return err
+	}
+	d.ID, d.Policy, d.State = id, to.Policy, to.State
+	isPoolMember := d.ToAdopt == nil // the disks of the setup plan form the pool
+	isEncrypted := !isPoolMember && policy.Enabled
+	_, err = t.Exec(addDiskQuery, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State),
+		t.Now, seq, isPoolMember, isEncrypted)
+	return err
+}
+
+// DiskColumns are the columns that ScanNodeDisk reads.
 const DiskColumns = `disk_id AS id, node_id, document AS disk, policy, state, created_at, labels, member, missing_since,
  replaced_by, replaces, encrypted`
 
 // FindDiskByID returns a disk, or a not-found error.
 func FindDiskByID(from db.Querier, diskID string) (api.NodeDisk, error) {
 	d, found, err := db.CollectOne(from, diskByIDQuery, []any{diskID}, ScanNodeDisk)
-	if err == nil && !found {
-		err = api.Problemf(api.CodeNotFound, "there is no disk %.64q", diskID)
+	if err != nil {
+		return d, err
 	}
-	return d, err
+	if !found {
+		return d, api.Problemf(api.CodeNotFound, "there is no disk %.64q", diskID)
+	}
+	return d, nil
 }
 
 // ScanNodeDisk reads a row of DiskColumns.

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// ActionApproveErasure is the audit action that creates an erasure. Its later entries are named
-// after the events of its lifecycle.
+// ActionApproveErasure is the audit action that creates an erasure. The erasure's later audit entries
+// are named after the events of its lifecycle.
 const ActionApproveErasure = "approve_erasure"
 
 var (
@@ -47,7 +47,8 @@ func FindOpenErasures(from db.Querier, nodeID string) ([]api.Erasure, error) {
 	return findErasures(from, openErasuresQuery, nodeID)
 }
 
-// encodeErasure sets the times that follow from the state of e, and returns its columns.
+// encodeErasure sets the deadline or the end time of e, according to its state, and returns the values
+// of the columns deadline and document. deadline is nil once e has ended.
 func (t *Tx) encodeErasure(e *api.Erasure) (deadline any, document string, err error) {
 	if e.State.Ended() {
 		e.Deadline, e.Progress, e.EndedAt = nil, nil, new(t.Now.UTC())
@@ -74,6 +75,7 @@ func (t *Tx) AddErasure(e *api.Erasure) error {
 
 func (t *Tx) auditErasure(action string, e *api.Erasure, detail db.Detail) error {
 	detail["erasure_id"], detail["disk"], detail["to"] = e.ID, e.Disk.Describe(), e.State
+	// Progress is attributed to whoever approved the erasure, but an early end is not.
 	if action != string(lifecycle.CancelErasure) && action != string(lifecycle.AbandonErasure) && action != string(lifecycle.WithdrawErasure) {
 		defer t.ActFor(api.Cause{By: e.ApprovedBy, Reason: cmp.Or(e.Reason, t.Cause.Reason)})()
 	}
@@ -81,7 +83,7 @@ func (t *Tx) auditErasure(action string, e *api.Erasure, detail db.Detail) error
 	return err
 }
 
-// PutErasure saves an erasure that is stored in state from, and restarts its timeout.
+// PutErasure saves e and restarts its timeout. from is the state in which e is currently stored.
 func (t *Tx) PutErasure(e *api.Erasure, from api.ErasureState) error {
 	deadline, document, err := t.encodeErasure(e)
 	if err != nil {
@@ -90,7 +92,9 @@ func (t *Tx) PutErasure(e *api.Erasure, from api.ErasureState) error {
 	return t.UpdateOne(setErasureQuery, e.ID, string(from), string(e.State), deadline, document)
 }
 
-// RewindErasures restarts the timeouts that a clock set while it was ahead, and dates the machines that became due then.
+// RewindErasures corrects the times that were stored while the control plane's clock was ahead. It
+// restarts the timeouts of open erasures that end too late, and moves a machine's due time back to now
+// if it lies in the future.
 func (t *Tx) RewindErasures() error {
 	open, err := findErasures(t, allOpenErasuresQuery)
 	if err != nil {
@@ -108,7 +112,8 @@ func (t *Tx) RewindErasures() error {
 		return err
 	}
 	for _, x := range machines {
-		if x.IsDue() && clock.IsFuture(*x.DueAt, t.Now) { // no power action would count as having come after it
+		// With a due time in the future, no power action would count as having happened after it.
+		if x.IsDue() && clock.IsFuture(*x.DueAt, t.Now) {
 			x.DueAt = new(t.Now.UTC())
 			if err := t.PutMachineErasure(&x); err != nil {
 				return err
@@ -118,8 +123,8 @@ func (t *Tx) RewindErasures() error {
 	return nil
 }
 
-// TransitionErasure applies and audits an event. If the event ends the erasure without a
-// certificate, problem says why.
+// TransitionErasure applies an event to an erasure, and saves and audits the result. If the event ends
+// the erasure without a certificate, problem says why.
 func (t *Tx) TransitionErasure(e *api.Erasure, event api.Event, problem string) error {
 	from := e.State
 	next, allowed := lifecycle.ApplyErasure(from, event)
@@ -152,35 +157,46 @@ func (t *Tx) TransitionErasure(e *api.Erasure, event api.Event, problem string) 
 	if err := t.PutErasure(e, from); err != nil {
 		return err
 	}
-	if err := t.auditErasure(string(event), e, detail); err != nil || !e.WholeMachine || !next.Ended() {
+	if err := t.auditErasure(string(event), e, detail); err != nil {
 		return err
+	}
+	if !e.WholeMachine || !next.Ended() {
+		return nil
 	}
 	return t.endMachineErasureIfDone(e)
 }
 
-// syncErasures makes a node's erasures follow a change of the node or of its disks.
+// syncErasures updates a node's open erasures after a change of the node or of its disks. It withdraws
+// an erasure that can no longer run, and releases a waiting erasure once its disk is decommissioned.
 func (t *Tx) syncErasures(n *api.Node, disks []*Disk) error {
 	open, err := FindOpenErasures(t, n.ID)
+	if err != nil {
+		return err
+	}
 	for _, e := range open {
 		i := slices.IndexFunc(disks, func(d *Disk) bool { return d.ID == e.DiskID })
 		switch {
-		case err != nil || e.WholeMachine: // see SyncMachineErasure
+		case e.WholeMachine: // SyncMachineErasure handles these
 		case n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned:
 			err = t.TransitionErasure(&e, lifecycle.WithdrawErasure, "the node left the fleet")
 		case e.State != api.ErasureWaiting || i < 0:
 		case disks[i].Policy == api.DiskPolicyInService:
 			err = t.TransitionErasure(&e, lifecycle.WithdrawErasure, "the disk's removal was canceled")
-		case disks[i].Policy == api.DiskPolicyExpunged && e.Removal == lifecycle.RemoveDisk: // it may have the only copy
+		case disks[i].Policy == api.DiskPolicyExpunged && e.Removal == lifecycle.RemoveDisk:
+			// The disk may hold the only copy of its data.
 			err = t.TransitionErasure(&e, lifecycle.WithdrawErasure, "the disk was expunged before its data had moved")
 		case disks[i].State == api.DiskDecommissioned:
 			err = t.TransitionErasure(&e, lifecycle.ReleaseErasure, "")
 		}
+		if err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
-// WithdrawErasures ends every open erasure of a database that went back in time. Whatever their
-// states say, they may have run since.
+// WithdrawErasures ends every open erasure after the database went back in time. Their outcomes are
+// recorded as unknown, because they may have run in the period that the database has lost.
 func (t *Tx) WithdrawErasures(problem string) error {
 	open, err := findErasures(t, allOpenErasuresQuery)
 	if err != nil {
@@ -192,7 +208,7 @@ func (t *Tx) WithdrawErasures(problem string) error {
 	return t.withdrawErasures(open, problem)
 }
 
-// WithdrawNodeErasures ends the erasures of one node that have not ended.
+// WithdrawNodeErasures ends the open erasures of one node.
 func (t *Tx) WithdrawNodeErasures(nodeID, problem string) error {
 	open, err := FindOpenErasures(t, nodeID)
 	if err != nil {

@@ -42,7 +42,7 @@ func (all DiskHealthRows) add(scan db.Scan) error {
 	return err
 }
 
-// Of returns the row of a node's disk. The health of a disk without one is unknown.
+// Of returns the health of a node's disk. If the disk has no row, its health is unknown.
 func (all DiskHealthRows) Of(nodeID string, d api.Disk) DiskHealthRow {
 	if row, found := all[DiskKey{nodeID, d.Identity()}]; found {
 		return row

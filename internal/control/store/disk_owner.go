@@ -18,12 +18,13 @@ func FindNodeDisks(from db.Querier, nodeID string) ([]api.NodeDisk, error) {
 // DisksInService holds disks that are in service anywhere in the fleet, by identity.
 type DisksInService map[string][]api.NodeDisk
 
-// A BatchQuerier is a transaction of either kind.
+// A BatchQuerier runs batch queries. Both write transactions and reads implement it.
 type BatchQuerier interface {
 	EachBatch(q *db.BatchQuery, keys []any, f func(scan db.Scan) error) error
 }
 
-// FindDisksInService returns the disks in service whose identity one of attached answers to.
+// FindDisksInService returns the disks that are in service anywhere in the fleet under an identity of
+// one of the attached disks.
 func FindDisksInService(from BatchQuerier, attached ...api.Disk) (DisksInService, error) {
 	var identities []string
 	for _, d := range attached {
@@ -38,8 +39,7 @@ func FindDisksInService(from BatchQuerier, attached ...api.Disk) (DisksInService
 	return all, err
 }
 
-// Elsewhere returns the record of an attached disk that is in service on a node other than
-// nodeID.
+// Elsewhere returns the record of the attached disk d if d is in service on a node other than nodeID.
 func (all DisksInService) Elsewhere(d api.Disk, nodeID string) (api.NodeDisk, bool) {
 	for _, identity := range d.Identities() {
 		for _, k := range all[identity] {
@@ -51,8 +51,8 @@ func (all DisksInService) Elsewhere(d api.Disk, nodeID string) (api.NodeDisk, bo
 	return api.NodeDisk{}, false
 }
 
-// DescribeMisplaced returns the owner of disk k, which was found in another machine, and
-// the next step.
+// DescribeMisplaced returns a message about disk k, which was found in another machine. The message
+// names the node that owns the disk, and the next step.
 func DescribeMisplaced(k api.NodeDisk) string {
 	node := api.NodeTitle(k.NodeID, k.NodeName, "")
 	whose := fmt.Sprintf("it is still in service on node %s, as disk %s", node, k.Title())

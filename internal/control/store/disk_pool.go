@@ -16,13 +16,16 @@ func FindPoolMembers(from db.Querier, nodeID string) (all []api.NodeDisk, err er
 	return slices.DeleteFunc(all, func(d api.NodeDisk) bool { return !d.Member }), err
 }
 
-// poolMembershipResources returns the resources that declare which disks leave a node's pool and
-// which replace them. A completed replacement is no longer declared: that would let the
-// agent overwrite the new disk whenever the pool loses it.
-func poolMembershipResources(from db.Querier, nodeID string) (all []resource.Resource, err error) {
+// poolMembershipResources returns the resources that declare which disks leave a node's pool and which
+// disks replace them. A completed replacement is no longer declared, because the agent could then
+// overwrite the new disk whenever the pool loses that disk.
+func poolMembershipResources(from db.Querier, nodeID string) ([]resource.Resource, error) {
 	disks, err := FindPoolMembers(from, nodeID)
-	if err != nil || !slices.ContainsFunc(disks, func(d api.NodeDisk) bool { return d.Policy != api.DiskPolicyInService }) {
+	if err != nil {
 		return nil, err
+	}
+	if !slices.ContainsFunc(disks, func(d api.NodeDisk) bool { return d.Policy != api.DiskPolicyInService }) {
+		return nil, nil // no disk leaves the pool
 	}
 	claims, err := FindClaims(from, NodeClaimsQuery, nodeID)
 	if err != nil {
@@ -32,49 +35,59 @@ func poolMembershipResources(from db.Querier, nodeID string) (all []resource.Res
 	for _, d := range disks {
 		byID[d.ID] = d
 	}
-	replacing := func(d api.NodeDisk) bool {
-		by := byID[d.ReplacedBy]
-		return by.Replaces == d.ID && by.Policy == api.DiskPolicyInService
+	isBeingReplaced := func(d api.NodeDisk) bool {
+		replacement := byID[d.ReplacedBy]
+		return replacement.Replaces == d.ID && replacement.Policy == api.DiskPolicyInService
 	}
-	out := formerMembers(disks, claims, replacing)
-	var members, left []resource.Resource
-	for _, d := range out {
+
+	// A disk without a replacement simply leaves. Otherwise it leaves after its replacement has joined.
+	leaving := formerMembers(disks, claims, isBeingReplaced)
+	var removed, replacements, replaced []resource.Resource
+	for _, d := range leaving {
 		former := resource.Resource{FormerMember: &resource.FormerMember{Identity: d.Disk.Identity()}}
 		if IsWithdrawnReplacement(d) {
 			former.FormerMember.UnlessReplaced = byID[d.Replaces].Disk.Identity()
 		}
-		if !replacing(d) {
-			all = append(all, former)
+		if !isBeingReplaced(d) {
+			removed = append(removed, former)
 			continue
 		}
 		member := resource.Resource{PoolMember: &resource.PoolMember{Identity: byID[d.ReplacedBy].Disk.Identity(), Replaces: d.Disk.Identity()}}
-		for _, other := range out { // a canceled replacement must leave before the new one joins
+		for _, other := range leaving { // a canceled replacement must leave before the new replacement joins
 			if other.Replaces == d.ID {
 				member.After = append(member.After, resource.NewRef(resource.KindFormerMember, other.Disk.Identity()))
 			}
 		}
 		former.After = []resource.Ref{member.Ref()}
-		members, left = append(members, member), append(left, former)
+		replacements = append(replacements, member)
+		replaced = append(replaced, former)
 	}
-	return slices.Concat(all, members, left), nil
+	return slices.Concat(removed, replacements, replaced), nil
 }
 
 // formerMembers returns the disks that must be out of the storage pool, one per disk
 // identity. A disk with a workload claim is omitted until the claim ends. A
 // decommissioned disk stays out unless it was adopted again, in which case the new
 // row's policy applies.
-func formerMembers(disks []api.NodeDisk, claims []api.Claim, replacing func(api.NodeDisk) bool) (out []api.NodeDisk) {
-	counts := map[string]api.NodeDisk{} // the deciding row for each identity
+func formerMembers(disks []api.NodeDisk, claims []api.Claim, isBeingReplaced func(api.NodeDisk) bool) (out []api.NodeDisk) {
+	// A disk that was adopted several times has several rows. The row in service decides, or else a
+	// row that is being replaced, or else the first.
+	deciding := map[string]api.NodeDisk{} // by identity
 	for _, d := range disks {
-		prev, known := counts[d.Disk.Identity()]
-		if !known || d.State == api.DiskInService || prev.State != api.DiskInService && replacing(d) {
-			counts[d.Disk.Identity()] = d
+		prev, known := deciding[d.Disk.Identity()]
+		outranksPrev := d.State == api.DiskInService || (prev.State != api.DiskInService && isBeingReplaced(d))
+		if !known || outranksPrev {
+			deciding[d.Disk.Identity()] = d
 		}
 	}
 	for _, d := range disks {
+		identity := d.Disk.Identity()
+		if identity == "" || deciding[identity].ID != d.ID {
+			continue
+		}
 		claimed := d.Policy != api.DiskPolicyExpunged && d.State == api.DiskInService &&
 			slices.ContainsFunc(claims, func(c api.Claim) bool { return c.DiskID == d.ID && c.Live() })
-		if identity := d.Disk.Identity(); identity != "" && counts[identity].ID == d.ID && d.Policy != api.DiskPolicyInService && !claimed {
+		if d.Policy != api.DiskPolicyInService && !claimed {
 			out = append(out, d)
 		}
 	}
@@ -101,8 +114,8 @@ func (s *Store) CompleteDeclaration(from db.Querier, nodeID string, d resource.D
 	return d, text, err
 }
 
-// withoutPoolMembership returns a copy of all, never nil, without the resources that only
-// the control plane declares.
+// withoutPoolMembership returns a copy of all without the resources that add or remove pool members,
+// which only the control plane may declare. The result is never nil.
 func withoutPoolMembership(all []resource.Resource) []resource.Resource {
 	return slices.DeleteFunc(append([]resource.Resource{}, all...), func(r resource.Resource) bool { return r.IsPoolMembership() })
 }
@@ -121,7 +134,9 @@ func (t *Tx) RedeclarePool(m *Machine) error {
 	if err != nil {
 		return err
 	}
-	if sum := sha256.Sum256(text); ConstantTimeEqual(prev.Digest, sum[:]) || prev.Generation == 0 && len(d.Resources) == 0 {
+	sum := sha256.Sum256(text)
+	hasNothingToDeclare := prev.Generation == 0 && len(d.Resources) == 0
+	if ConstantTimeEqual(prev.Digest, sum[:]) || hasNothingToDeclare {
 		return nil
 	}
 	_, err = t.AmendDeclaration(m.Node.ID)

@@ -15,14 +15,16 @@ func (m *Machine) EnrollmentOutcome(named bool) api.EnrollmentOutcome {
 	s := m.State()
 	r := lifecycle.PredictEnrollment(s, named)
 	c := api.EnrollmentOutcome{Outcome: string(r)}
-	if m.Node.ID != "" && m.Node.State != api.NodeDecommissioned {
+	if m.HasLiveNode() {
 		c.NodeID = m.Node.ID
 	}
 	switch r {
 	case lifecycle.AsSame:
 		c.Reason = fmt.Sprintf("it would be node %s again, with its placements, disks and labels; its old key stays revoked", c.NodeID)
 	case lifecycle.RefusedLive:
-		c.Reason = fmt.Sprintf("it is node %s, which is live; to re-enroll the machine as that node, disable its registration first or issue an enrollment token for the node (--as %s); to enroll it as a new node, decommission this one first", c.NodeID, c.NodeID)
+		c.Reason = fmt.Sprintf("it is node %s, which is live; "+
+			"to re-enroll the machine as that node, disable its registration first or issue an enrollment token for the node (--as %s); "+
+			"to enroll it as a new node, decommission this one first", c.NodeID, c.NodeID)
 	case lifecycle.RefusedExpunged:
 		c.Reason = "it was expunged; an operator must readmit it first"
 	default:
@@ -58,8 +60,9 @@ func findUnapprovedLiveNodes(from *db.ReadTx, uuids []any) (map[string]api.Node,
 	return all, err
 }
 
-// listedOutcome predicts a machine's enrollment outcome for a listing. It ignores
-// decommissioned nodes.
+// listedOutcome predicts a machine's enrollment outcome for the list of registrations, or returns nil
+// if the machine cannot enroll. live is the machine's live node, or zero; decommissioned nodes are
+// ignored.
 func listedOutcome(r *Registration, live api.Node, tombstone *api.Expunged) *api.EnrollmentOutcome {
 	m := &Machine{UUID: r.ServerUUID, Registration: r, StoredState: r.State, Node: live}
 	if !m.CanEnroll() {

@@ -10,15 +10,20 @@ import (
 // below a configured minimum.
 const ActionFirmwareWarning = "firmware_warning"
 
-// auditFirmwareWarnings audits firmware warnings for the nodes created in this transaction. It
-// runs last, because some enrollment methods create the node before they store its
-// inventory. The warning is an event because most enrollment methods are unattended.
+// auditFirmwareWarnings audits firmware warnings for the nodes created in this transaction. It runs
+// after the transaction's own work, because some enrollment methods create the node before they store
+// its inventory. The warning is an audit entry because most enrollments are unattended, so nobody
+// would see a response.
 func (t *Tx) auditFirmwareWarnings() error {
 	for _, n := range t.newNodes {
 		below, err := FirmwareWarnings(t, n.ServerUUID)
-		if err == nil && len(below) > 0 {
-			_, err = t.Audit(ActionFirmwareWarning, NodeSubject(n.ID), db.Detail{"server_uuid": n.ServerUUID, "warnings": below})
+		if err != nil {
+			return err
 		}
+		if len(below) == 0 {
+			continue
+		}
+		_, err = t.Audit(ActionFirmwareWarning, NodeSubject(n.ID), db.Detail{"server_uuid": n.ServerUUID, "warnings": below})
 		if err != nil {
 			return err
 		}
@@ -37,12 +42,18 @@ func FindFirmwareMinimums(from db.Querier) ([]api.FirmwareMinimum, error) {
 // returns warnings.
 func FirmwareWarnings(from db.Querier, uuid string) ([]string, error) {
 	minimums, err := FindFirmwareMinimums(from)
-	if err != nil || len(minimums) == 0 {
+	if err != nil {
 		return nil, err
 	}
+	if len(minimums) == 0 {
+		return nil, nil
+	}
 	last, err := FindLatestCollection(from, uuid)
-	if err != nil || last.Number == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if last.Number == 0 {
+		return nil, nil // the machine has no inventory yet
 	}
 	h, err := last.Hardware()
 	return inventory.BelowMinimum(h, minimums), err

@@ -21,10 +21,12 @@ WHERE h.restored`)
 		`SELECT 1 FROM node_holds WHERE node_id = $1 AND (`+IsUnsettledHold+`)`)
 )
 
-// IsUnsettledHold is true of a row of node_holds whose node is held, or has not reported since a restore.
+// IsUnsettledHold is the SQL test for a row of node_holds whose node is held, and so receives no
+// declarations, or has not reported since a restore.
 const IsUnsettledHold = `generation >= 0 OR restored AND NOT accepted`
 
-// MayRunLostDeclaration reports whether a node's state in the database proves nothing about what it runs.
+// MayRunLostDeclaration reports whether a node may be running a declaration that the database has
+// lost, for example in a restore. The node's stored state then proves nothing about what it runs.
 func MayRunLostDeclaration(from db.Querier, nodeID string) (bool, error) {
 	return from.Get(unsettledHoldQuery, []any{nodeID}, new(int))
 }
@@ -36,11 +38,16 @@ func DigestsOwner(nodeID string) string { return "digests " + nodeID }
 // not sent them, or if their master key is lost.
 func (s *Store) OpenDigests(nodeID string, sealed []byte) (digests map[string]string, ok bool) {
 	text, err := s.Vault.Open(sealed, DigestsOwner(nodeID))
-	return digests, err == nil && json.Unmarshal(text, &digests) == nil
+	if err != nil {
+		return nil, false
+	}
+	err = json.Unmarshal(text, &digests)
+	return digests, err == nil
 }
 
-// FindLostStates returns, by node ID, what nodes may be running since the database went back in
-// time. A hold that a node has caused by its own report is not among them.
+// FindLostStates returns, by node ID, what nodes may be running since the database went back in time.
+// It covers only the holds that recovery mode created, and not a hold that a node caused by its own
+// report.
 func (s *Store) FindLostStates(from db.Querier) (map[string]blueprint.LostState, error) {
 	type row struct {
 		NodeID               string
@@ -57,7 +64,7 @@ func (s *Store) FindLostStates(from db.Querier) (map[string]blueprint.LostState,
 	}
 	all := map[string]blueprint.LostState{}
 	for _, r := range rows {
-		if r.Gone {
+		if r.Gone { // a node that has left the fleet may still run workloads until it is fenced
 			n, err := FindNodeByID(from, r.NodeID)
 			if err != nil {
 				return nil, err
@@ -68,10 +75,12 @@ func (s *Store) FindLostStates(from db.Querier) (map[string]blueprint.LostState,
 		}
 		digests, described := s.OpenDigests(r.NodeID, r.Digests)
 		lost := blueprint.LostState{Accepted: r.Accepted, Released: r.Accepted && r.Generation < 0}
-		forgot := r.Generation == 0 || lost.Released && r.Baseline == 0
-		lost.Unknown = !described || forgot
+		// An agent that has forgotten its declaration reports generation 0, although its workloads may
+		// still run. Once the node is released, its last reported generation is in Baseline.
+		forgotDeclaration := r.Generation == 0 || (lost.Released && r.Baseline == 0)
+		lost.Unknown = !described || forgotDeclaration
 		if described {
-			if lost.Workloads, err = s.findLostWorkloads(from, r.NodeID, digests, forgot); err != nil {
+			if lost.Workloads, err = s.findLostWorkloads(from, r.NodeID, digests, forgotDeclaration); err != nil {
 				return nil, err
 			}
 		}
@@ -80,19 +89,21 @@ func (s *Store) FindLostStates(from db.Querier) (map[string]blueprint.LostState,
 	return all, nil
 }
 
-// findLostWorkloads returns blueprint.LostState.Workloads. An agent that forgot its declaration may
-// still have its ledger.
-func (s *Store) findLostWorkloads(from db.Querier, nodeID string, digests map[string]string, forgot bool) ([]resource.Ref, error) {
+// findLostWorkloads returns the workloads that a held node's agent says it runs, apart from those of
+// the node's own declaration. digests describes the agent's declaration. If the agent has forgotten
+// that declaration, its stored list of managed resources (its ledger) is consulted too.
+func (s *Store) findLostWorkloads(from db.Querier, nodeID string, digests map[string]string, forgotDeclaration bool) ([]resource.Ref, error) {
 	refs := resource.RunningWorkloads(digests)
-	if forgot {
+	if forgotDeclaration {
 		var document string
 		var owned []resource.Owned
 		if _, err := from.Get(MirrorQuery, []any{nodeID, OwnedMirror}, new(int64), new([]byte), &document); err != nil {
 			return nil, err
 		}
-		_ = json.Unmarshal([]byte(document), &owned) // there may be none
+		_ = json.Unmarshal([]byte(document), &owned) // the agent may not have reported a ledger
 		for _, o := range owned {
-			if o.Ref.RunsProgram() && !o.Local && !o.Stopped && o.Applied[resource.FieldRunning] != resource.No {
+			isStopped := o.Stopped || o.Applied[resource.FieldRunning] == resource.No
+			if o.Ref.RunsProgram() && !o.Local && !isStopped {
 				refs = append(refs, o.Ref)
 			}
 		}

@@ -23,11 +23,12 @@ SELECT server_uuid FROM registrations WHERE state = 'setting_up' AND lower(hostn
 	expectedByHostnameQuery = db.Define("expected/hostname", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE hostname = $1 AND hostname <> ''`)
 )
 
-// A HostnameOwner is what holds a hostname: a live node, a running setup or an imported row.
+// A HostnameOwner is what holds a hostname: a live node, a running setup, or an expected machine that
+// an operator has imported.
 type HostnameOwner struct {
 	NodeID     string               // empty unless a node holds the name
 	ServerUUID string               // of the node or the setup
-	Expected   *api.ExpectedMachine // nil unless a row holds the name
+	Expected   *api.ExpectedMachine // nil unless an expected machine holds the name
 }
 
 // Describe returns the words that follow the name in a message, as in "belongs to node 1".
@@ -41,45 +42,67 @@ func (o *HostnameOwner) Describe() string {
 	return fmt.Sprintf("belongs to machine %s, which is being set up", o.ServerUUID)
 }
 
-// IsRowOf reports whether the owner is an unclaimed imported row that describes the machine.
+// IsRowOf reports whether the owner is an expected machine that is not matched yet, and whose serial
+// number or MAC addresses fit the registration r.
 func (o *HostnameOwner) IsRowOf(r *Registration) bool {
 	x := o.Expected
 	return x != nil && x.ServerUUID == "" && inventory.MatchExpected(x.ExpectedRow, inventory.Evidence{Serial: r.Serial, MACs: r.MACs}).Outcome != inventory.New
 }
 
-// FindHostnameOwner returns what holds a hostname apart from the machine uuid, or nil. Case is
-// ignored. The name that an unapproved machine reports does not count, because anyone on the
-// boot network can send one.
+// FindHostnameOwner returns what holds a hostname, other than the machine with this uuid, or nil. A
+// node also holds its ID and its serial number as names. Case is ignored. The name that an unapproved
+// machine reports does not count, because anyone on the boot network can report any name.
 func FindHostnameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, error) {
 	o, err := findNameOwner(from, hostname, uuid)
-	if err != nil || o != nil {
-		return o, err
+	if err != nil {
+		return nil, err
+	}
+	if o != nil {
+		return o, nil
 	}
 	o = new(HostnameOwner)
-	if found, err := from.Get(nodeBySerialQuery, []any{inventory.Hostname(hostname), uuid}, &o.NodeID, &o.ServerUUID); err != nil || found {
-		return o, err
-	}
-	return nil, nil
-}
-
-// FindSerialOwner returns what holds a machine's serial number as its name, or nil. The blades of a
-// chassis may share a serial number, so one that is named after it does not count.
-func FindSerialOwner(from db.Querier, serial, uuid string) (*HostnameOwner, error) {
-	o, err := findNameOwner(from, serial, uuid)
-	if err != nil || o == nil || o.ServerUUID == "" {
-		return o, err
-	}
-	if r, err := FindRegistration(from, o.ServerUUID); err != nil || r != nil && strings.EqualFold(r.Serial, serial) {
+	found, err := from.Get(nodeBySerialQuery, []any{inventory.Hostname(hostname), uuid}, &o.NodeID, &o.ServerUUID)
+	if err != nil {
 		return nil, err
+	}
+	if !found {
+		return nil, nil
 	}
 	return o, nil
 }
 
-// FindFreeHostname returns the first of the names, counted from 0, that the machine uuid can have.
+// FindSerialOwner returns what has the serial number of the machine uuid as its name, or nil. The
+// blades of a chassis may share a serial number, so an owner that has the same serial number itself
+// does not count.
+func FindSerialOwner(from db.Querier, serial, uuid string) (*HostnameOwner, error) {
+	o, err := findNameOwner(from, serial, uuid)
+	if err != nil {
+		return nil, err
+	}
+	if o == nil || o.ServerUUID == "" {
+		return o, nil
+	}
+	r, err := FindRegistration(from, o.ServerUUID)
+	if err != nil {
+		return nil, err
+	}
+	if r != nil && strings.EqualFold(r.Serial, serial) {
+		return nil, nil
+	}
+	return o, nil
+}
+
+// FindFreeHostname returns the first of name(0), name(1) and so on that nothing but the machine with
+// this uuid holds.
 func FindFreeHostname(from db.Querier, uuid string, name func(attempt int) string) (string, error) {
 	for attempt := 0; ; attempt++ {
-		if owner, err := FindHostnameOwner(from, name(attempt), uuid); err != nil || owner == nil {
-			return name(attempt), err
+		candidate := name(attempt)
+		owner, err := FindHostnameOwner(from, candidate, uuid)
+		if err != nil {
+			return "", err
+		}
+		if owner == nil {
+			return candidate, nil
 		}
 	}
 }
@@ -91,12 +114,20 @@ func findNameOwner(from db.Querier, hostname, uuid string) (*HostnameOwner, erro
 		return nil, nil
 	}
 	for _, q := range []*db.Query{nodeByHostnameQuery, nodeIDOwnerQuery} {
-		if found, err := from.Get(q, []any{name, uuid}, &o.NodeID, &o.ServerUUID); err != nil || found {
-			return o, err
+		found, err := from.Get(q, []any{name, uuid}, &o.NodeID, &o.ServerUUID)
+		if err != nil {
+			return nil, err
+		}
+		if found {
+			return o, nil
 		}
 	}
-	if found, err := from.Get(setupByHostnameQuery, []any{name, uuid}, &o.ServerUUID); err != nil || found {
-		return o, err
+	found, err := from.Get(setupByHostnameQuery, []any{name, uuid}, &o.ServerUUID)
+	if err != nil {
+		return nil, err
+	}
+	if found {
+		return o, nil
 	}
 	xs, err := FindExpected(from, expectedByHostnameQuery, name)
 	for i := range xs {
@@ -114,14 +145,15 @@ var hostnamePattern = regexp.MustCompile(`^\w[\w.-]*$`)
 const maxHostnameLen = 253
 
 // ReportHostname records the hostname that the machine reports, or returns a warning if it is
-// unusable. Only a change of the reported name renames the machine. Otherwise a name that
-// was taken would pass to this machine, unnoticed, when its owner leaves the fleet.
+// unusable. The machine is renamed only when the name that it reports changes. Otherwise a machine
+// that keeps reporting a taken name would silently get that name when its owner leaves the fleet.
 func (r *Registration) ReportHostname(name string) []api.InventoryWarning {
 	switch label, _, _ := strings.Cut(name, "."); {
 	case name == "": // a bare machine reports no hostname and keeps its approved one
 	case len(name) > maxHostnameLen || !hostnamePattern.MatchString(name):
 		return []api.InventoryWarning{{Field: "hostname", Message: fmt.Sprintf("%.64q is not a host name; it was ignored", name)}}
 	case r.Hostname != "" && (name == r.ReportedHostname || strings.EqualFold(label, "localhost")):
+		// The machine keeps its name.
 	default:
 		r.ReportedHostname = name
 		r.SetHostname(name)
@@ -135,10 +167,10 @@ func (r *Registration) SetHostname(name string) {
 	r.SetWarnings(api.SourceHostname, nil)
 }
 
-// keepHostnameUnique runs before a machine's name becomes that of its node. If the name is
-// taken, a node keeps its current one and a new node gets a distinct one, with a warning.
-// Refusing it would keep out every machine that still has a default name, such as debian.
-// A machine without a name gets the default.
+// keepHostnameUnique adjusts the registration's hostname before it becomes the node's name. If the
+// name is taken, an existing node keeps its current name and a new node gets a distinct name, with a
+// warning. Refusing the machine instead would keep out every machine that still has a default name,
+// such as debian. A machine without a name gets inventory.DefaultHostname.
 func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) (err error) {
 	r, current := m.Registration, m.Node.Hostname
 	if m.Node.State == api.NodeDecommissioned {
@@ -147,10 +179,14 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) (err error) {
 	if next.NodeState == "" || next.NodeState == api.NodeDecommissioned {
 		return nil
 	}
-	if !m.HasLiveNode() { // a serial number selects a node too; its first refresh shows this one to an admin
-		if owner, err := FindSerialOwner(t, r.Serial, m.UUID); err != nil {
+	// A serial number selects a node too, so a new node starts without a serial number that is the name
+	// of something else. Its first refresh reports the number again, which an admin must then accept.
+	if !m.HasLiveNode() {
+		owner, err := FindSerialOwner(t, r.Serial, m.UUID)
+		if err != nil {
 			return err
-		} else if owner != nil && !owner.IsRowOf(r) {
+		}
+		if owner != nil && !owner.IsRowOf(r) {
 			r.Serial = ""
 		}
 	}
@@ -163,10 +199,14 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) (err error) {
 	}
 	wanted := r.Hostname
 	owner, err := FindHostnameOwner(t, wanted, m.UUID)
-	if err != nil || owner == nil {
+	if err != nil {
 		return err
 	}
-	// A machine is matched to its row only after its registration has been saved.
+	if owner == nil {
+		return nil
+	}
+	// The name may be reserved for this very machine by an import. The import does not show that yet,
+	// because it is matched to the machine only after the registration has been saved.
 	if !r.admitted && owner.IsRowOf(r) {
 		return nil
 	}
@@ -182,12 +222,13 @@ func (t *Tx) keepHostnameUnique(m *Machine, next lifecycle.State) (err error) {
 	return nil
 }
 
-// A node's hostname and serial number select it in commands and files, and so decide which labels
-// and secrets it gets. Once a machine is admitted, a different one that it reports is therefore
-// only kept in a warning, until an admin accepts it.
+// A node's hostname and serial number select it in commands and files, and so decide which labels and
+// secrets it gets. If an admitted machine reports a different name or number, that is therefore only
+// kept in a warning until an admin accepts it.
 
-// WithholdSerial keeps a changed serial number in a warning, and puts that into f. The first
-// change stays until an admin has decided, so that what is accepted is what was shown.
+// WithholdSerial stores the serial number that f reports in a warning if it differs from the
+// registration's, for an admin to accept. While such a number is pending, it stays and replaces
+// f.Serial, so that the admin accepts the number that was shown.
 func (r *Registration) WithholdSerial(f *inventory.Facts) {
 	switch pending := r.Pending(api.SourceSerial); {
 	case pending != "" && pending != r.Serial:

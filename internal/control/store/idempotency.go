@@ -19,7 +19,7 @@ var (
 	getIdempotencyKeyQuery = db.Define("idempotency/get", `
 SELECT fingerprint, execution, response FROM idempotency_keys WHERE key_hash = $1 AND created_at > $2`)
 	lastIdempotencyKeyQuery = db.Define("idempotency/last", `SELECT number FROM idempotency_keys WHERE caller = $1 ORDER BY number DESC LIMIT 1`)
-	// The conflict is with an expired row that has not been purged.
+	// An existing row with the same key has expired but is not purged yet, so it is overwritten.
 	addIdempotencyKeyQuery = db.Define("idempotency/add", `
 INSERT INTO idempotency_keys (key_hash, caller, number, fingerprint, execution, created_at) VALUES ($1, $2, $3, $4, $5, $6)
 ON CONFLICT (key_hash) DO UPDATE SET number = $3, fingerprint = $4, execution = $5, created_at = $6, response = NULL`)
@@ -30,8 +30,9 @@ ON CONFLICT (key_hash) DO UPDATE SET number = $3, fingerprint = $4, execution = 
 
 // An IdempotencyKey is one execution of a request that has an idempotency key.
 //
-// The key itself is not stored. The response is encrypted under both it and the master key,
-// so a copy of the database and the master key does not reveal the credentials in responses.
+// The key itself is not stored. The response is encrypted twice, with the idempotency key and with the
+// master key. Someone who has the database and the master key therefore still cannot read the
+// credentials in responses.
 type IdempotencyKey struct {
 	caller, execution string
 	scope             string // the caller and the key
@@ -42,8 +43,8 @@ type IdempotencyKey struct {
 // idempotencyHashes are derived from an idempotency key and one master key.
 type idempotencyHashes struct{ lookup, fingerprint, responseKey []byte }
 
-// responseOwnerFormat gives the owner of a response's outer encryption, which uses only the
-// master key, so that a rotation can replace it.
+// responseOwnerFormat is the owner, for Tx.Seal, of a response's outer encryption. That layer uses
+// only the master key, so that a rotation can re-encrypt it without the idempotency key.
 const responseOwnerFormat = "response %x"
 
 // NewIdempotencyKey returns a caller's key for the request with the given digest. execution
@@ -55,8 +56,9 @@ func (s *Store) NewIdempotencyKey(by api.Caller, key string, digest []byte, exec
 func (k *IdempotencyKey) hashes(keys LookupKeys) *idempotencyHashes {
 	scoped := deriveKey(keys.Idempotency, k.scope)
 	return &idempotencyHashes{
-		lookup:      deriveKey(scoped, "lookup"),
-		fingerprint: deriveKey(scoped, fmt.Sprintf("request %x", k.digest)), // keyed: the request may contain a password
+		lookup: deriveKey(scoped, "lookup"),
+		// The fingerprint is a keyed hash, because the request may contain a password.
+		fingerprint: deriveKey(scoped, fmt.Sprintf("request %x", k.digest)),
 		responseKey: deriveKey(scoped, "response"),
 	}
 }
@@ -76,6 +78,8 @@ type IdempotencyKeyUse struct {
 	response, responseKey []byte
 }
 
+// findUse returns the unexpired use of k, or nil. It tries each of keys, because the master key may
+// have been rotated since that use.
 func (s *Store) findUse(r db.Querier, now time.Time, k *IdempotencyKey, keys []LookupKeys) (*IdempotencyKeyUse, error) {
 	for _, key := range keys {
 		var fingerprint, response []byte
@@ -89,7 +93,7 @@ func (s *Store) findUse(r db.Querier, now time.Time, k *IdempotencyKey, keys []L
 			continue
 		}
 		if response, err = s.Vault.Open(response, fmt.Sprintf(responseOwnerFormat, h.lookup)); err != nil {
-			response = nil // none has been saved yet
+			response = nil // no response has been saved yet
 		}
 		return &IdempotencyKeyUse{ConstantTimeEqual(fingerprint, h.fingerprint), execution == k.execution, response, h.responseKey}, nil
 	}
@@ -121,8 +125,11 @@ func (t *Tx) writeOnce(ctx context.Context, f func(*Tx) error) error {
 	if use != nil && !use.SameExecution {
 		return api.Problemf(api.CodeConflict, "another request with this idempotency key has made its change; nothing was changed: retry to get its response")
 	}
-	if err := f(t); err != nil || use != nil {
+	if err := f(t); err != nil {
 		return err
+	}
+	if use != nil {
+		return nil // an earlier transaction of this execution has recorded the key
 	}
 	var last int64
 	if _, err := t.Get(lastIdempotencyKeyQuery, []any{k.caller}, &last); err != nil {
@@ -130,8 +137,11 @@ func (t *Tx) writeOnce(ctx context.Context, f func(*Tx) error) error {
 	}
 	h := k.hashes(keys[0])
 	k.recorded.Store(h)
-	if _, err := t.Exec(addIdempotencyKeyQuery, h.lookup, k.caller, last+1, h.fingerprint, k.execution, t.Now); err != nil || last < MaxIdempotencyKeys {
+	if _, err := t.Exec(addIdempotencyKeyQuery, h.lookup, k.caller, last+1, h.fingerprint, k.execution, t.Now); err != nil {
 		return err
+	}
+	if last < MaxIdempotencyKeys {
+		return nil
 	}
 	_, err = t.Exec(evictIdempotencyKeysQuery, k.caller, last+1-MaxIdempotencyKeys)
 	return err

@@ -26,11 +26,13 @@ const SelectSetupImages = `
 SELECT b.server_uuid, b.pi_digest FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
 WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND ` + BootsFromNetwork
 
-// BootsFromNetwork is the condition that registration r was set up for a network boot image.
+// BootsFromNetwork is the SQL condition that the registration with the alias r was set up with a
+// network boot image, and not with a cloud image.
 const BootsFromNetwork = `r.pi_digest <> '' AND NOT EXISTS (SELECT 1 FROM images i WHERE i.digest = r.pi_digest AND i.kind = 'cloud')`
 
-// FindInitrdOnlyImages returns, by server UUID, the image name of each machine that
-// boots an initrd-only image from all its NICs. q extends SelectSetupImages.
+// FindInitrdOnlyImages returns, by server UUID, the image name of each machine that boots an
+// initrd-only image from all its NICs. The other machines have an empty name or no entry. q extends
+// SelectSetupImages.
 func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string]string, error) {
 	initrdOnly := map[string]string{} // image name by digest
 	err := from.Each(StoredImagesQuery, nil, func(scan db.Scan) error {
@@ -40,13 +42,17 @@ func FindInitrdOnlyImages(from db.Querier, q *db.Query, args ...any) (map[string
 		}
 		return err
 	})
-	if err != nil || len(initrdOnly) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(initrdOnly) == 0 {
+		return nil, nil
 	}
 	names := map[string]string{}
 	err = from.Each(q, args, func(scan db.Scan) error {
 		var uuid, digest string
 		err := scan(&uuid, &digest)
+		// Once one of the machine's NICs boots another kind of image, the name stays empty.
 		if name, seen := names[uuid]; !seen || name != "" {
 			names[uuid] = initrdOnly[digest]
 		}
@@ -84,22 +90,27 @@ func ImageExists(from db.Querier, digest string) (bool, error) {
 // MinDigestDigits is the length of the shortest digest that selects an image.
 const MinDigestDigits = 12
 
-// FindImageByReference finds an image by name or by the digest of its manifest, which may be short,
-// or follow the name as in NAME@DIGEST.
+// FindImageByReference finds an image by its name, by the digest of its manifest, or by both as in
+// NAME@DIGEST. The digest may be abbreviated; an ambiguous abbreviation finds nothing.
 func FindImageByReference(from db.Querier, ref string) (api.Image, bool, error) {
 	if named := api.ParseImageRef(ref); named.Digest != "" {
 		i, found, err := FindImageByReference(from, "sha256:"+api.DigestDigits(named.Digest, MinDigestDigits))
 		return i, found && i.Name == named.Name, err
 	}
-	if digits := api.DigestDigits(ref, MinDigestDigits); digits != "" { // first, so that nobody can divert a digest by using it as a name
+	// Try ref as a digest first, so that nobody can hijack a digest by using it as another image's
+	// name.
+	if digits := api.DigestDigits(ref, MinDigestDigits); digits != "" {
 		prefix := "sha256:" + digits
 		if len(digits) == 2*sha256.Size {
 			return FindImage(from, ImageByDigestQuery, prefix)
 		}
 		all, err := db.Collect(from, StoredImagesQuery, nil, ScanImage)
-		all = slices.DeleteFunc(all, func(i api.Image) bool { return !strings.HasPrefix(i.Digest, prefix) })
-		if err != nil || len(all) > 1 {
+		if err != nil {
 			return api.Image{}, false, err
+		}
+		all = slices.DeleteFunc(all, func(i api.Image) bool { return !strings.HasPrefix(i.Digest, prefix) })
+		if len(all) > 1 {
+			return api.Image{}, false, nil
 		}
 		if len(all) == 1 {
 			return all[0], true, nil
@@ -111,22 +122,19 @@ func FindImageByReference(from db.Querier, ref string) (api.Image, bool, error) 
 	return FindImage(from, CurrentImageQuery, ref)
 }
 
-// ResolveImage completes an image reference with both name and digest. If both are given,
-// the digest may be any manifest of that name, so a policy that is read, edited and
-// written back keeps its images.
+// ResolveImage returns an image reference with both name and digest, or nil if r is empty. If r has
+// both, the digest may be that of any stored version of the name, so a policy that is read, edited and
+// written back keeps its images. field names the reference in an error.
 func ResolveImage(from db.Querier, field string, r *api.ImageRef) (*api.ImageRef, error) {
-	if r == nil || r.Name == "" && r.Digest == "" {
+	if r == nil || (r.Name == "" && r.Digest == "") {
 		return nil, nil
 	}
-	key := r.Name
-	if r.Digest != "" {
-		key = r.Digest
-	}
-	i, found, err := FindImageByReference(from, key)
+	i, found, err := FindImageByReference(from, cmp.Or(r.Digest, r.Name))
 	if err != nil {
 		return nil, err
 	}
-	if !found || r.Name != "" && r.Digest != "" && i.Name != r.Name {
+	hasOtherName := r.Name != "" && r.Digest != "" && i.Name != r.Name
+	if !found || hasOtherName {
 		return nil, api.Invalid(field, "there is no image %s; list images with muster image ls", strings.TrimSpace(r.Name+" "+r.Digest))
 	}
 	return &api.ImageRef{Name: i.Name, Digest: i.Digest}, nil
@@ -139,7 +147,8 @@ func (m *Machine) CheckPoolImportable(field string, image api.Image) error {
 		return nil
 	}
 	if m.Registration.DiskLayout.LocalBoot && !image.SupportsLocalBoot() {
-		return api.Invalid(field, "image %s could not open the pool of machine %s, whose disks have EFI partitions; use an image built by this version of muster image build",
+		return api.Invalid(field, "image %s could not open the pool of machine %s, whose disks have EFI partitions; "+
+			"use an image built by this version of muster image build",
 			image.Name, cmp.Or(m.Registration.Serial, m.UUID))
 	}
 	if reason := image.PoolBlocker(*m.Registration.DiskLayout); reason != "" {

@@ -12,7 +12,8 @@ import (
 var (
 	newestCollectionQuery = db.Define("collections/newest", `
 SELECT number, node_id, source, digest, document FROM collections WHERE server_uuid = $1 ORDER BY number DESC LIMIT 1`)
-	// Keep the hardware snapshots of a former node as its history.
+	// dropCollectionsQuery spares the hardware snapshots of a machine that was ever a node, as that
+	// node's history.
 	dropCollectionsQuery = db.Define("collections/drop", `
 DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = collections.server_uuid)`)
 	dropAcceptancesQuery = db.Define("accepted-differences/drop",
@@ -21,7 +22,8 @@ DELETE FROM collections WHERE server_uuid = $1 AND NOT EXISTS (SELECT 1 FROM nod
 	dropDiskLocationsQuery = db.Define("disk-locations/drop", `DELETE FROM disk_locations WHERE server_uuid = $1`)
 )
 
-// EncodeHardware returns the JSON encoding of h and its SHA-256 digest. Settings are stored apart.
+// EncodeHardware returns the JSON encoding of h and its SHA-256 digest. It leaves out h.Settings,
+// which SaveSettings stores.
 func EncodeHardware(h api.Hardware) (document string, digest []byte, err error) {
 	h.Settings = nil
 	b, err := json.Marshal(h)
@@ -45,10 +47,12 @@ func FindLatestCollection(from db.Querier, uuid string) (n Collection, err error
 	return n, err
 }
 
-// Repeats reports whether a snapshot with this origin and digest would add nothing to n.
-// An agent's report belongs to its node, so a machine's next node needs its own.
+// Repeats reports whether a new hardware snapshot with this node, source and digest would only repeat
+// n. An agent's report belongs to its node, so it never repeats the report of the machine's former
+// node.
 func (n Collection) Repeats(nodeID string, from api.CollectionSource, digest []byte) bool {
-	return n.Source == from && ConstantTimeEqual(n.Digest, digest) && (from != api.SourceHost || n.NodeID == nodeID)
+	isOfOtherNode := from == api.SourceHost && n.NodeID != nodeID
+	return n.Source == from && ConstantTimeEqual(n.Digest, digest) && !isOfOtherNode
 }
 
 // Hardware decodes the stored hardware snapshot.
@@ -60,14 +64,17 @@ func (n Collection) Hardware() (h api.Hardware, err error) {
 	return h, err
 }
 
-// DiffersOnlyInLinks reports whether h would repeat n if its NICs had the same neighbors, and its
-// NICs and PCI devices the same links.
+// DiffersOnlyInLinks reports whether the hardware h repeats n, apart from the neighbors and speeds of
+// NICs and the links of PCI devices.
 func (n Collection) DiffersOnlyInLinks(nodeID string, from api.CollectionSource, h api.Hardware) bool {
 	if n.Source != from {
 		return false
 	}
 	was, err := n.Hardware()
-	if err != nil || len(was.NICs) != len(h.NICs) || len(was.PCI) != len(h.PCI) {
+	if err != nil {
+		return false
+	}
+	if len(was.NICs) != len(h.NICs) || len(was.PCI) != len(h.PCI) {
 		return false
 	}
 	h.NICs, h.PCI = slices.Clone(h.NICs), slices.Clone(h.PCI)

@@ -8,9 +8,12 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// A key holder is a node that has the master key or may fetch it. Only package selfhost makes a
-// node eligible, and it stops being eligible whenever it leaves the fleet.
+// A key holder is a node that has the master key or may fetch it, because it runs a musterd replica.
+// Only package selfhost makes a node eligible, and the node stops being eligible whenever it leaves
+// the fleet.
 
+// SelectKeyHolders begins a query for QueryKeyHolders. The query must continue with the node's name as
+// the last column, and select from key_holders h.
 const SelectKeyHolders = `
 SELECT h.node_id, h.state, h.changed_at, h.changed_by, h.replica_id, h.login, h.exposed_key <> '' AND EXISTS (
  SELECT 1 FROM master_key k WHERE k.id = 1 AND h.exposed_key IN (k.fingerprint, k.previous_fingerprint)), `
@@ -53,7 +56,8 @@ func (s *Store) KeyHolders(ctx context.Context) ([]KeyHolder, error) {
 	})
 }
 
-// SharesLogin reports whether a node that is still trusted uses h's login.
+// SharesLogin reports whether any of the key holders in all that is still trusted uses h's database
+// login.
 func SharesLogin(all []KeyHolder, h KeyHolder) bool {
 	return slices.ContainsFunc(all, func(o KeyHolder) bool { return o.Holds() && o.Login == h.Login })
 }

@@ -17,15 +17,17 @@ const masterKeyRowSQL = `SELECT fingerprint, next_fingerprint, previous_fingerpr
 
 var (
 	getMasterKeyQuery = db.Define("master/get", masterKeyRowSQL)
-	// The lock makes a rotation wait for the transactions that use the old key, and fails
-	// those that began before it.
+	// lockMasterKeyQuery locks the row, so that a rotation waits for the transactions that use the old
+	// key. A transaction whose snapshot is from before a rotation fails on the lock.
 	lockMasterKeyQuery = db.Define("master/lock", masterKeyRowSQL+db.ForShare)
 )
 
 // A masterKeyRow says which master keys the database uses.
 type masterKeyRow struct {
-	current, next, previous string // fingerprints; see the migration
-	replaced                []byte
+	// These are fingerprints. next is that of a proposed key that is not in use yet, and previous that of
+	// a key with which some values are still encrypted. Both may be empty.
+	current, next, previous string
+	replaced                []byte // a []replacedKey in JSON, encrypted with the current key
 }
 
 func findMasterKeyRow(from db.Querier, q *db.Query) (row masterKeyRow, err error) {
@@ -39,14 +41,16 @@ func (s *Store) readMasterKeyRow(ctx context.Context) (masterKeyRow, error) {
 	})
 }
 
-// A replacedKey is what remains of a master key after a rotation. It decrypts no stored value.
+// A replacedKey is what is kept of a master key after a rotation: the derived keys with which earlier
+// hashes can still be looked up. It cannot decrypt any stored value.
 type replacedKey struct {
 	Fingerprint string     `json:"fingerprint"`
 	Lookup      LookupKeys `json:"lookup"`
 	Until       time.Time  `json:"until"` // when everything that Lookup can find has expired
 }
 
-// lookupGrace outlasts approval codes, logins in progress and idempotency keys.
+// lookupGrace is how long the lookup keys of a replaced master key stay in use. It exceeds the
+// lifetimes of approval codes, logins in progress and idempotency keys.
 const lookupGrace = api.IdempotencyTTL + time.Hour
 
 const replacedKeysOwner = "replaced master keys"
@@ -63,12 +67,14 @@ type keyring struct {
 func (v *Vault) keyring(row masterKeyRow) (*keyring, error) {
 	for _, fingerprint := range []string{row.current, row.previous} {
 		if fingerprint != "" && v.find(fingerprint) == nil {
-			p := api.Problemf(api.CodeUnavailable, "this replica lacks the master key %.8s, which the database uses since a rotation; copy the master key file from the musterd replica where the rotation ran", fingerprint)
+			p := api.Problemf(api.CodeUnavailable, "this replica lacks the master key %.8s, which the database uses since a rotation; "+
+				"copy the master key file from the musterd replica where the rotation ran", fingerprint)
 			p.RetryAfter = 2
 			return nil, p
 		}
 	}
-	// A database that was emptied or replaced under this process has no row.
+	// If the database was emptied or replaced while this process ran, it has no row. The key that was
+	// current until now then stays current.
 	ring := &keyring{current: cmp.Or(v.find(row.current), v.ring.Load().current), next: v.find(row.next)}
 	if text, err := ring.current.open(row.replaced, replacedKeysOwner); err == nil {
 		return ring, json.Unmarshal(text, &ring.replaced)
@@ -91,7 +97,8 @@ func (r *keyring) lookupKeys(now time.Time) []LookupKeys {
 	return all
 }
 
-// LookupKeys is like Tx.LookupKeys, as of the last RefreshKeys or transaction that used a key.
+// LookupKeys is like Tx.LookupKeys, but does not read the database. It reflects the last
+// RefreshKeyring, or the last transaction that used a master key.
 func (v *Vault) LookupKeys(now time.Time) []LookupKeys { return v.ring.Load().lookupKeys(now) }
 
 // LookupKeys returns the keys under which a value may have been hashed. New values use the first.
@@ -113,10 +120,11 @@ func (t *Tx) keyring() (*keyring, error) {
 	if err != nil {
 		return nil, err
 	}
-	if t.ring, err = t.Store.Vault.keyring(row); err == nil {
-		t.Store.Vault.ring.Store(t.ring)
+	if t.ring, err = t.Store.Vault.keyring(row); err != nil {
+		return nil, err
 	}
-	return t.ring, err
+	t.Store.Vault.ring.Store(t.ring)
+	return t.ring, nil
 }
 
 // Seal encrypts a secret with the master key and binds it to owner, so that it cannot be
@@ -138,8 +146,9 @@ func (t *Tx) SealJSON(v any, owner string) ([]byte, error) {
 	return t.Seal(text, owner)
 }
 
-// sealKey is like Seal for a key of the installation. It does not draw from Options.Rand, so
-// that creating one does not change the IDs of a simulation.
+// sealKey is like Seal, for one of the installation's own keys, such as the CA's. It takes its nonce
+// from crypto/rand instead of Options.Rand, so that creating such a key does not change the IDs in a
+// simulation.
 func (t *Tx) sealKey(key []byte, owner string) ([]byte, error) {
 	ring, err := t.keyring()
 	if err != nil {
@@ -158,8 +167,9 @@ func (s *Store) sealWith(k *vaultKey, secret []byte, owner string) ([]byte, erro
 	return k.seal(nonce, secret, owner), nil
 }
 
-// checkUnreadableIsLost fails t if this process lacks a master key. Callers treat a value that
-// does not decrypt as lost and replace it, which is right only if no replica can read it.
+// checkUnreadableIsLost returns an error if a value has failed to decrypt, and this process lacks a
+// master key that the database uses. Callers treat a value that does not decrypt as lost and replace
+// it, which would be wrong if another replica can still read it.
 func (t *Tx) checkUnreadableIsLost() error {
 	if !t.Store.Vault.sawUnreadable.Load() {
 		return nil
@@ -174,28 +184,35 @@ func (s *Store) CheckMasterKey(ctx context.Context) error {
 	return err
 }
 
+// loadKeyring reads which master keys the database uses, and makes them the vault's keyring. It fails
+// if this process lacks a key that is in use.
 func (s *Store) loadKeyring(ctx context.Context) (masterKeyRow, error) {
 	row, err := s.readMasterKeyRow(ctx)
 	if err != nil {
 		return row, err
 	}
 	ring, err := s.Vault.keyring(row)
-	if err == nil {
-		s.Vault.ring.Store(ring)
+	if err != nil {
+		return row, err
 	}
-	return row, err
+	s.Vault.ring.Store(ring)
+	return row, nil
 }
 
-// RefreshKeyring follows a rotation of the master key. If a key is proposed that this process
-// lacks, it records the name replica, which stops the rotation.
+// RefreshKeyring reloads which master keys the database uses, so that this process follows a rotation.
+// If a rotation proposes a key that this process lacks, it stores replica as the name of the replica
+// that lacks it, which stops the rotation, and returns an error.
 func (s *Store) RefreshKeyring(ctx context.Context, now time.Time, replica string) error {
 	row, err := s.loadKeyring(ctx)
-	if err != nil || row.next == "" || s.Vault.find(row.next) != nil {
+	if err != nil {
 		return err
+	}
+	if row.next == "" || s.Vault.find(row.next) != nil {
+		return nil
 	}
 	if err := s.Write(ctx, "reporting a missing master key", now, api.SystemCaller, func(t *Tx) error {
 		t.LastSeenOnly = true
-		_, err := t.Exec(objectToKeyQuery, row.next, replica)
+		_, err := t.Exec(reportMissingKeyQuery, row.next, replica)
 		return err
 	}); err != nil {
 		return err

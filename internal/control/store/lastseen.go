@@ -141,7 +141,7 @@ func (s *Store) FlushLastSeen(ctx context.Context, now time.Time) error {
 		}
 		return nil
 	})
-	if err != nil {
+	if err != nil { // put the updates back into the buffer
 		for id, at := range keys {
 			s.Seen.RecordKeyUse(id, at)
 		}

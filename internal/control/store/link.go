@@ -20,17 +20,21 @@ var (
 	MirrorQuery   = db.Define("mirrors/get", `SELECT reported_at, digest, document FROM node_mirrors WHERE node_id = $1 AND kind = $2`)
 )
 
-// WorkLease is how long a replica keeps a webhook or a hook call without renewing its lease.
-// With the interval at which the others look for work, it bounds the delay by a frozen replica.
+// WorkLease is how long a replica keeps a webhook delivery or a hook call to itself without renewing
+// its lease. A frozen replica delays such work by at most this time, plus the interval at which the
+// other replicas look for work.
 const WorkLease = 8 * time.Second
 
+// scanLink reads a row of linkColumns, in which 0 stands for a time that is not set.
 func scanLink(scan db.Scan) (*api.NodeLink, error) {
 	var l api.NodeLink
 	var at, polled, broken, probed, restarted int64
 	var image string
 	err := scan(&at, &l.CurrentGeneration, &l.Version, &l.Capability, &l.BootID, &image, &polled, &broken, &probed,
 		&l.ClockSkewSeconds, &l.Shared.Zone, &l.Shared.Peers, &l.Shared.Error, &l.Replica, &restarted)
-	l.LastLinked, l.Image, l.Broken = db.FromMicros(at), api.ParseImageRef(image), broken == at
+	l.LastLinked = db.FromMicros(at)
+	l.Image = api.ParseImageRef(image)
+	l.Broken = broken == at // the last contact was the closing of a poll's connection
 	if polled != 0 {
 		l.PolledAt = db.FromMicros(polled)
 	}
@@ -71,10 +75,9 @@ func FindLink(from db.Querier, nodeID string) (*api.NodeLink, error) {
 	return l, err
 }
 
-// Keys of the stored apply reports (slots) and of the other documents that agents
-// report (mirrors).
+// The kinds of documents that agents report and that the table node_mirrors stores.
 const (
-	OwnedMirror    = "owned"
-	ProfileMirror  = "profile"
+	OwnedMirror    = "owned"    // the agent's list of the resources that it manages
+	ProfileMirror  = "profile"  // api.Profile
 	SoftwareMirror = "software" // api.SoftwareSummary
 )

@@ -32,11 +32,14 @@ type Machine struct {
 // reported, and the records of macs.
 func (t *Tx) LoadMachine(uuid string, macs ...string) (*Machine, error) {
 	m, err := FindMachine(t, uuid, macs...)
-	if err == nil && m.StoredState == lifecycle.NoRegistration {
+	t.loaded = m
+	if err != nil {
+		return m, err
+	}
+	if m.StoredState == lifecycle.NoRegistration {
 		m.Registration.RegisteredAt = t.Now
 	}
-	t.loaded = m
-	return m, err
+	return m, nil
 }
 
 // FindMachine reads a machine like Tx.LoadMachine, and also works in a read
@@ -137,9 +140,17 @@ func (m *Machine) State() lifecycle.State {
 // Transition returns the lifecycle state that results from an event, without saving it.
 // changed is false if the event has no effect.
 func (m *Machine) Transition(e api.Event, f lifecycle.Facts) (next lifecycle.State, changed bool, err error) {
+	return m.transition(e, f, "machine "+m.UUID)
+}
+
+// transition implements Transition. title names the machine in the error if the event is refused.
+func (m *Machine) transition(e api.Event, f lifecycle.Facts, title string) (next lifecycle.State, changed bool, err error) {
 	old := m.State()
 	next, err = lifecycle.Apply(old, e, -1, f)
-	return next, err == nil && !next.Equal(old), RefusalProblem(err, "machine "+m.UUID)
+	if err != nil {
+		return next, false, RefusalProblem(err, title)
+	}
+	return next, !next.Equal(old), nil
 }
 
 // RefusalProblem converts a lifecycle rejection into an API problem about subject.
@@ -156,7 +167,8 @@ func RefusalProblem(err error, subject string) error {
 // with any other changes to its registration, at change feed position seq.
 func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	old := m.State()
-	if old.NodePolicy != api.PolicyExpunged && next.NodePolicy == api.PolicyExpunged { // also by a reset or deletion
+	// A factory reset or a deletion can expunge the node too, so the permission is checked here.
+	if old.NodePolicy != api.PolicyExpunged && next.NodePolicy == api.PolicyExpunged {
 		if err := t.Caller.Require(api.ActExpunge, "expunge node "+m.Node.Title()+" together with its registration"); err != nil {
 			return err
 		}
@@ -206,7 +218,8 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	if err := t.saveRegistration(m, next, seq); err != nil {
 		return err
 	}
-	if old.Registration != next.Registration || old.NodePolicy != next.NodePolicy || old.NodeState != next.NodeState || old.Tombstone != next.Tombstone {
+	nodeChanged := old.NodePolicy != next.NodePolicy || old.NodeState != next.NodeState
+	if nodeChanged || old.Registration != next.Registration || old.Tombstone != next.Tombstone {
 		if err := t.SyncMachineErasure(m, old); err != nil {
 			return err
 		}
@@ -214,7 +227,9 @@ func (t *Tx) SaveMachine(m *Machine, next lifecycle.State, seq int64) error {
 	return t.syncInstallLog(m, prev, next.Registration)
 }
 
-// EndMembership ends what a machine had only as a part of the fleet, so that it inherits none of it if it returns.
+// EndMembership removes what a machine had only as a member of the fleet: its open burn-in, root
+// password, missing parts and its node's conditions. If the machine enrolls again, it inherits none of
+// them.
 func (t *Tx) EndMembership(uuid string) error {
 	if err := t.withdrawBurnIn(uuid, "the machine left the fleet"); err != nil {
 		return err
@@ -229,12 +244,14 @@ func (t *Tx) EndMembership(uuid string) error {
 
 // endsMembership reports whether a transition ends the machine's membership in the fleet.
 func endsMembership(old, next lifecycle.State) bool {
-	return next.Registration == lifecycle.NoRegistration ||
-		next.Registration == api.AwaitingSetup && (old.Registration == api.Approved || old.Registration == api.Disabled) ||
-		old.NodeState != api.NodeDecommissioned && next.NodeState == api.NodeDecommissioned ||
-		old.Tombstone != next.Tombstone
+	isReset := next.Registration == api.AwaitingSetup && (old.Registration == api.Approved || old.Registration == api.Disabled)
+	losesRegistration := isReset || next.Registration == lifecycle.NoRegistration
+	losesNode := old.NodeState != api.NodeDecommissioned && next.NodeState == api.NodeDecommissioned
+	return losesRegistration || losesNode || old.Tombstone != next.Tombstone
 }
 
+// saveRegistration updates the machine's registration to match next, and stores or deletes it. It also
+// removes the credentials, codes and user data that next no longer has.
 func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error {
 	r := m.Registration
 	if r.CredentialState != lifecycle.NoCredential && next.Credential == lifecycle.NoCredential {
@@ -256,7 +273,8 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		}
 	}
 	r.State, r.CredentialState, r.BundleState = next.Registration, next.Credential, next.Bundle
-	r.BundleTaken, r.wasDisabled = r.BundleState == lifecycle.BundleTaken, next.Past == lifecycle.WasDisabled
+	r.BundleTaken = r.BundleState == lifecycle.BundleTaken
+	r.wasDisabled = next.Past == lifecycle.WasDisabled
 	if next.Code == lifecycle.NoCode {
 		r.CodeHash, r.ApprovalCodeExpires = nil, nil
 	}
@@ -288,35 +306,40 @@ func (t *Tx) saveRegistration(m *Machine, next lifecycle.State, seq int64) error
 		if m.StoredState == lifecycle.NoRegistration {
 			return nil
 		}
-		for _, q := range []*db.Query{
-			dropForeignWorkloadsQuery, dropRevokedKeysQuery, dropCollectionsQuery, dropDiskLocationsQuery,
-			dropAcceptancesQuery,
-		} {
-			if _, err := t.Exec(q, m.UUID); err != nil {
-				return err
-			}
-		}
-		if err := t.ForgetConditions(m.UUID, api.ConditionSources...); err != nil {
-			return err
-		}
-		if err := t.dropSettings(m.UUID); err != nil {
-			return err
-		}
-		if _, err := t.Exec(dropSysinfoQuery, m.UUID); err != nil {
-			return err
-		}
-		if err := t.deleteEvidence(m.UUID); err != nil {
-			return err
-		}
-		return t.UpdateOne(dropRegistrationQuery, m.UUID, r.rev, string(m.StoredState))
+		return t.deleteRegistration(m)
 	}
 	prev := m.StoredState
 	m.StoredState = r.State
 	return t.PutRegistration(r, prev)
 }
 
-// updateWaitingCount updates the count of unapproved machines, and frees the storage budget
-// of one that no longer waits.
+// deleteRegistration deletes a machine's stored registration and the rows that depend on it.
+func (t *Tx) deleteRegistration(m *Machine) error {
+	for _, q := range []*db.Query{
+		dropForeignWorkloadsQuery, dropRevokedKeysQuery, dropCollectionsQuery, dropDiskLocationsQuery,
+		dropAcceptancesQuery,
+	} {
+		if _, err := t.Exec(q, m.UUID); err != nil {
+			return err
+		}
+	}
+	if err := t.ForgetConditions(m.UUID, api.ConditionSources...); err != nil {
+		return err
+	}
+	if err := t.dropSettings(m.UUID); err != nil {
+		return err
+	}
+	if _, err := t.Exec(dropSysinfoQuery, m.UUID); err != nil {
+		return err
+	}
+	if err := t.deleteEvidence(m.UUID); err != nil {
+		return err
+	}
+	return t.UpdateOne(dropRegistrationQuery, m.UUID, m.Registration.rev, string(m.StoredState))
+}
+
+// updateWaitingCount updates the count of unapproved machines when a registration changes state. A
+// machine that no longer waits for approval also stops counting against the storage budget.
 func (t *Tx) updateWaitingCount(uuid string, prev, next api.RegistrationState) error {
 	switch {
 	case isWaiting(next) && !isWaiting(prev):

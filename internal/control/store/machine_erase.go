@@ -27,11 +27,12 @@ ON CONFLICT (node_id) DO UPDATE SET server_uuid = $2, active = $3, document = $4
 type MachineErasure struct {
 	api.MachineErasure
 	DueSeq int64 `json:"due_seq,omitempty"` // change feed position at DueAt
-	// KeyHash identifies the key of the machine's latest boot. Recognized is set once its holder
-	// has described the approved machine.
+	// KeyHash identifies the key that the machine used at its latest boot. Recognized is set once the
+	// holder of that key has reported the hardware of the machine whose erasure was approved.
 	KeyHash    []byte `json:"key_hash,omitempty"`
 	Recognized bool   `json:"recognized,omitempty"`
-	// KeepOn is set if the erasure ended because the machine is wanted again.
+	// KeepOn is set if the erasure ended early, for example because the machine was readmitted, so that
+	// the machine should stay powered on.
 	KeepOn bool `json:"keep_on,omitempty"`
 }
 
@@ -40,11 +41,7 @@ func findMachineErasures(from db.Querier, q *db.Query, args ...any) ([]MachineEr
 }
 
 func findOneMachineErasure(from db.Querier, q *db.Query, id string) (*MachineErasure, error) {
-	all, err := findMachineErasures(from, q, id)
-	if err != nil || len(all) == 0 {
-		return nil, err
-	}
-	return &all[0], nil
+	return db.OrNil(db.CollectOne(from, q, []any{id}, db.Document[MachineErasure]))
 }
 
 // FindMachineErasure returns the newest erasure of a node's machine, or nil.
@@ -52,28 +49,30 @@ func FindMachineErasure(from db.Querier, nodeID string) (*MachineErasure, error)
 	return findOneMachineErasure(from, machineErasureQuery, nodeID)
 }
 
-// FindOpenMachineErasure returns the erasure of a machine that has not ended, or nil.
+// FindOpenMachineErasure returns a machine's unfinished erasure, or nil.
 func FindOpenMachineErasure(from db.Querier, uuid string) (*MachineErasure, error) {
 	return findOneMachineErasure(from, openMachineErasureQuery, uuid)
 }
 
-// FindOpenMachineErasures returns all erasures of machines that have not ended.
+// FindOpenMachineErasures returns the unfinished erasures of all machines.
 func FindOpenMachineErasures(from db.Querier) ([]MachineErasure, error) {
 	return findMachineErasures(from, allOpenMachineErasuresQuery)
 }
 
-// IsErasureDue reports whether a machine should be on, and erasing its disks.
+// IsErasureDue reports whether a machine's erasure is due, so that the machine should be powered on
+// and erasing its disks.
 func IsErasureDue(from db.Querier, uuid string) (bool, error) {
 	x, err := FindOpenMachineErasure(from, uuid)
 	return x != nil && x.IsDue(), err
 }
 
-// PutMachineErasure saves x, in place of its node's earlier one.
+// PutMachineErasure saves x, replacing any earlier machine erasure of the same node.
 func (t *Tx) PutMachineErasure(x *MachineErasure) error {
 	document, err := json.Marshal(x)
-	if err == nil {
-		_, err = t.Exec(putMachineErasureQuery, x.NodeID, x.ServerUUID, x.IsOpen(), string(document))
+	if err != nil {
+		return err
 	}
+	_, err = t.Exec(putMachineErasureQuery, x.NodeID, x.ServerUUID, x.IsOpen(), string(document))
 	return err
 }
 
@@ -82,7 +81,8 @@ func (m *Machine) HasLeft() bool {
 	return m.Node.Policy == api.PolicyExpunged || m.Node.State == api.NodeDecommissioned
 }
 
-// BootsFromNetwork reports whether muster can choose what the machine boots.
+// BootsFromNetwork reports whether the machine has a boot record with a reserved address, so that
+// muster can choose what it boots.
 func (m *Machine) BootsFromNetwork() bool {
 	for _, r := range m.BootRecords {
 		if r.ServerUUID == m.UUID && r.Address != "" {
@@ -92,12 +92,16 @@ func (m *Machine) BootsFromNetwork() bool {
 	return false
 }
 
-// SyncMachineErasure makes the erasure of a machine follow a change from the state was. It
-// becomes due when the node leaves, and ends if the machine is wanted again.
+// SyncMachineErasure updates a machine's open erasure after the machine has changed from the state
+// was. The erasure becomes due when the node has left the fleet. It is withdrawn if the machine is to
+// be used again, or if erasing it is no longer safe.
 func (t *Tx) SyncMachineErasure(m *Machine, was lifecycle.State) error {
 	x, err := FindOpenMachineErasure(t, m.UUID)
-	if err != nil || x == nil {
+	if err != nil {
 		return err
+	}
+	if x == nil {
+		return nil
 	}
 	problem := ""
 	switch state := m.Registration.State; {
@@ -107,13 +111,15 @@ func (t *Tx) SyncMachineErasure(m *Machine, was lifecycle.State) error {
 		problem = "the machine's registration was deleted"
 	case m.Node.ID != x.NodeID:
 		problem = "the machine and its node were separated"
-	case m.HasLeft() && state != api.Disabled && state != api.Pending: // an anonymous boot can make it pending, and must not end the erasure
+	case m.HasLeft() && state != api.Disabled && state != api.Pending:
+		// Pending does not count as a reset: an anonymous boot can cause it, and must not end the erasure.
 		problem = "the machine was reset"
 	case !m.HasLeft() && m.Node.Policy != api.PolicyGracefulRemove:
 		problem = "the node's removal was canceled"
 	case !m.HasLeft() || x.IsDue():
 		return nil
-	case was.NodePolicy == api.PolicyGracefulRemove && m.Node.Policy == api.PolicyExpunged: // it may have the only copy
+	case was.NodePolicy == api.PolicyGracefulRemove && m.Node.Policy == api.PolicyExpunged:
+		// The machine may hold the only copy of its data.
 		problem = "the node was expunged before its data had moved (to erase it anyway, run muster machine erase " + x.NodeID + ")"
 	default:
 		x.DueAt = new(t.Now.UTC())
@@ -126,7 +132,8 @@ func (t *Tx) SyncMachineErasure(m *Machine, was lifecycle.State) error {
 	return t.WithdrawNodeErasures(x.NodeID, problem)
 }
 
-// publishMachineErasure saves and audits x, and tells the booters whether it is due.
+// publishMachineErasure saves and audits x. It also sets or clears the Erase flag of the machine's
+// boot records, from which the booters learn whether the erasure is due.
 func (t *Tx) publishMachineErasure(m *Machine, x *MachineErasure, action string) error {
 	seq, err := t.Audit(action, NodeSubject(x.NodeID), db.Detail{"server_uuid": x.ServerUUID})
 	if err != nil {
@@ -147,14 +154,21 @@ func (t *Tx) publishMachineErasure(m *Machine, x *MachineErasure, action string)
 	return t.PutMachineErasure(x)
 }
 
-// endMachineErasureIfDone ends the erasure of e's machine if e was the last of its disks.
+// endMachineErasureIfDone ends the erasure of e's machine if no erasure of its disks is open any more.
 func (t *Tx) endMachineErasureIfDone(e *api.Erasure) error {
 	x, err := FindOpenMachineErasure(t, e.ServerUUID)
-	if err != nil || x == nil {
+	if err != nil {
 		return err
 	}
-	if open, err := FindOpenErasures(t, x.NodeID); err != nil || len(open) > 0 {
+	if x == nil {
+		return nil
+	}
+	open, err := FindOpenErasures(t, x.NodeID)
+	if err != nil {
 		return err
+	}
+	if len(open) > 0 {
+		return nil
 	}
 	m, err := t.LoadMachine(x.ServerUUID)
 	if err != nil {
@@ -163,6 +177,8 @@ func (t *Tx) endMachineErasureIfDone(e *api.Erasure) error {
 	return t.endMachineErasure(m, x)
 }
 
+// endMachineErasure marks x as ended. If the machine's node was removed gracefully, it also removes
+// the BMC, which endPowerControl has kept only for the erasure.
 func (t *Tx) endMachineErasure(m *Machine, x *MachineErasure) error {
 	x.EndedAt = new(t.Now.UTC())
 	if err := t.publishMachineErasure(m, x, actionMachineErasureEnded); err != nil {
@@ -171,7 +187,7 @@ func (t *Tx) endMachineErasure(m *Machine, x *MachineErasure) error {
 	if m.Node.State != api.NodeDecommissioned || m.Node.Policy == api.PolicyExpunged {
 		return nil
 	}
-	b, err := FindBMC(t, m.UUID) // endPowerControl kept it for the erasure
+	b, err := FindBMC(t, m.UUID)
 	if err != nil {
 		return err
 	}

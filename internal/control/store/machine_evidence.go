@@ -18,10 +18,14 @@ func (r *Registration) evidenceText() string {
 	for _, d := range r.Disks {
 		ids = append(ids, d.Identity())
 	}
-	return strings.Join([]string{r.ServerUUID, r.Serial, strings.Join(r.MACs, " "), strings.Join(ids, "\x00"), r.BoundKeyID, r.Product, r.AnnouncedMAC, r.SourceAddress}, "\x01")
+	return strings.Join([]string{
+		r.ServerUUID, r.Serial, strings.Join(r.MACs, " "), strings.Join(ids, "\x00"),
+		r.BoundKeyID, r.Product, r.AnnouncedMAC, r.SourceAddress,
+	}, "\x01")
 }
 
-// DiskIdentities returns the distinct identities of the disks that have one and are not removable.
+// DiskIdentities returns the distinct identities of the disks. It skips removable disks, and disks
+// without an identity.
 func DiskIdentities(ds []api.Disk) []string {
 	ids := []string{}
 	for _, d := range ds {
@@ -35,11 +39,11 @@ func DiskIdentities(ds []api.Disk) []string {
 // saveEvidence updates the machine row of a registration if its hardware identifiers
 // changed. Each registration has exactly one machine row.
 func (t *Tx) saveEvidence(r *Registration) error {
-	now := r.evidenceText()
-	if now == r.StoredEvidence {
+	evidence := r.evidenceText()
+	if evidence == r.StoredEvidence {
 		return nil
 	}
-	r.StoredEvidence = now
+	r.StoredEvidence = evidence
 	m, err := FindHardware(t, HardwareByUUIDQuery, r.ServerUUID)
 	if err != nil {
 		return err
@@ -52,16 +56,19 @@ func (t *Tx) saveEvidence(r *Registration) error {
 		}
 		m = &api.Machine{ID: id, State: api.MachineKnown, ServerUUID: r.ServerUUID, FirstSeen: r.RegisteredAt}
 	}
-	m.UUID, m.Serial, m.MACs, m.Disks = r.ServerUUID, r.Serial, r.MACs, DiskIdentities(r.Disks)
-	m.KeyID, m.Product, m.BootMAC, m.Source, m.LastSeen = r.BoundKeyID, r.Product, r.AnnouncedMAC, r.SourceAddress, r.LastSeen
+	m.UUID, m.Serial, m.Product = r.ServerUUID, r.Serial, r.Product
+	m.MACs, m.BootMAC = r.MACs, r.AnnouncedMAC
+	m.Disks = DiskIdentities(r.Disks)
+	m.KeyID = r.BoundKeyID
+	m.Source, m.LastSeen = r.SourceAddress, r.LastSeen
 	if err := t.PutHardware(m, r.Seq, isNew); err != nil {
 		return err
 	}
 	return t.matchImported(m.ID, r)
 }
 
-// deleteEvidence deletes the machine row of a registration that is ending, and the
-// machines that conflicted with it. Those are admitted at their next announcement.
+// deleteEvidence deletes the machine row of a registration that is being deleted. It also deletes the
+// rows of the machines that conflicted with it, which can then register at their next announcement.
 func (t *Tx) deleteEvidence(uuid string) error {
 	m, err := FindHardware(t, HardwareByUUIDQuery, uuid)
 	if err != nil {

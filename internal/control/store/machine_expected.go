@@ -13,90 +13,105 @@ import (
 
 var (
 	matchExpectedQuery   = db.Define("expected/match", `UPDATE expected_machines SET server_uuid = $2, matched_at = $3, seq = $4 WHERE expected_id = $1`)
-	UnmatchExpectedQuery = db.Define("expected/unmatch", `UPDATE expected_machines SET server_uuid = '', matched_at = NULL WHERE server_uuid = $1 AND server_uuid <> ''`)
+	UnmatchExpectedQuery = db.Define("expected/unmatch", `
+UPDATE expected_machines SET server_uuid = '', matched_at = NULL WHERE server_uuid = $1 AND server_uuid <> ''`)
 	MatchedExpectedQuery = db.Define("expected/matched", `SELECT `+ExpectedColumns+` FROM expected_machines WHERE server_uuid = $1 AND server_uuid <> ''`)
-	// Lookups by hardware identifier: from a machine to imported rows, and the reverse.
+	// expectedByEvidenceQuery selects the expected machines that share a hardware identifier with a
+	// machine.
 	expectedByEvidenceQuery = db.Define("expected/of-machine", `
 SELECT x.expected_id, x.document, x.server_uuid, x.matched_at, x.imported_at, x.imported_by
 FROM evidence e JOIN expected_evidence w ON w.kind = e.kind AND w.value = e.value JOIN expected_machines x ON x.expected_id = w.expected_id
 WHERE e.machine_id = $1`)
 )
 
-// matchImported matches a registered machine against the imported rows. A match neither approves
-// the machine nor changes its registration; the imported values become the defaults at
-// approval. A partial match is recorded as an identity anomaly. So is one that arises after
+// matchImported matches a registered machine against the expected machines that an operator has
+// imported. A match neither approves the machine nor changes its registration; the imported values
+// become the defaults at approval.
+//
+// A partial match is recorded as an identity anomaly. So is a full match that arises only after
 // approval, because a node could otherwise choose its labels, and with them its modules and secrets.
 func (t *Tx) matchImported(machineID string, r *Registration) error {
 	xs, err := FindExpectedByEvidence(t, machineID)
-	if err != nil || len(xs) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(xs) == 0 {
+		return nil
 	}
 	sh, err := t.SharedEvidence()
 	if err != nil {
 		return err
 	}
 	x, v, err := t.SelectExpected(xs, r, sh)
+	if err != nil {
+		return err
+	}
 	if v.Outcome == inventory.Same && r.admitted {
 		v = inventory.Verdict{Outcome: inventory.Conflict, Case: inventory.ImportDiffers,
 			Reason: fmt.Sprintf("it reported %s, which was imported for %s, only after it was approved", v.Reason, inventory.ExpectedName(x.ExpectedRow))}
 	}
-	switch {
-	case err != nil:
-		return err
-	case v.Outcome == inventory.Conflict:
+	switch v.Outcome {
+	case inventory.Conflict:
 		return t.RecordIdentityAnomaly(r.ServerUUID, v, inventory.Facts{Serial: r.Serial, MACs: r.MACs})
-	case v.Outcome == inventory.Same:
+	case inventory.Same:
 		return t.MatchExpected(x, r, v.Reason)
 	}
 	return nil
 }
 
-// SelectExpected returns the imported row that matches a machine, or a verdict
-// describing a conflict.
-func (t *Tx) SelectExpected(xs []api.ExpectedMachine, r *Registration, sh *inventory.Shared) (match api.ExpectedMachine, anomaly inventory.Verdict, err error) {
-	e := sh.EvidenceOf(r.Registration)
-	match, anomaly = api.ExpectedMachine{}, inventory.Verdict{Outcome: inventory.New}
+// SelectExpected chooses the expected machine among xs that matches the registration r. The verdict's
+// outcome is Same for a new match, and Conflict for a partial or ambiguous match. It is New if nothing
+// matches, or if r was already matched and that match still holds.
+func (t *Tx) SelectExpected(
+	xs []api.ExpectedMachine, r *Registration, sh *inventory.Shared,
+) (match api.ExpectedMachine, verdict inventory.Verdict, err error) {
+	evidence := sh.EvidenceOf(r.Registration)
+	verdict = inventory.Verdict{Outcome: inventory.New}
 	if i := slices.IndexFunc(xs, func(x api.ExpectedMachine) bool { return x.ServerUUID == r.ServerUUID }); i >= 0 {
 		match = xs[i]
 	}
-	matched := match.ID != ""
+	wasMatched := match.ID != ""
 	for _, x := range xs {
 		if x.ServerUUID == r.ServerUUID {
 			continue
 		}
-		var key string
-		if separated, err := t.Get(SeparatedMachinesQuery, []any{x.ID, inventory.UUIDKey(r.ServerUUID)}, &key); err != nil || separated {
-			if err != nil {
-				return match, anomaly, err
-			}
-			continue
+		separated, err := t.Get(SeparatedMachinesQuery, []any{x.ID, inventory.UUIDKey(r.ServerUUID)}, new(string))
+		if err != nil {
+			return match, verdict, err
 		}
-		v := inventory.MatchExpected(x.ExpectedRow, e)
+		if separated {
+			continue // an operator has said that these are different machines
+		}
+		v := inventory.MatchExpected(x.ExpectedRow, evidence)
 		name := inventory.ExpectedName(x.ExpectedRow)
 		switch {
 		case v.Outcome == inventory.New:
 			continue
 		case v.Outcome == inventory.Same && x.ServerUUID != "":
-			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf("%s was imported for %s, which is already matched to machine %s", v.Reason, name, x.ServerUUID)}
+			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf(
+				"%s was imported for %s, which is already matched to machine %s", v.Reason, name, x.ServerUUID)}
 		case v.Outcome == inventory.Same && match.ID != "":
-			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf("it partly matches two imported machines: %s and, by its %s, %s", inventory.ExpectedName(match.ExpectedRow), v.Reason, name)}
+			v = inventory.Verdict{Outcome: inventory.Conflict, Reason: fmt.Sprintf(
+				"it partly matches two imported machines: %s and, by its %s, %s", inventory.ExpectedName(match.ExpectedRow), v.Reason, name)}
 		case v.Outcome == inventory.Same:
-			match, anomaly = x, v
+			match, verdict = x, v
 			continue
 		}
 		v.Case = inventory.ImportDiffers
 		return match, v, nil
 	}
-	if matched {
-		anomaly = inventory.Verdict{Outcome: inventory.New} // the existing match still holds
+	if wasMatched {
+		verdict = inventory.Verdict{Outcome: inventory.New} // the existing match still holds
 	}
-	return match, anomaly, nil
+	return match, verdict, nil
 }
 
-// MatchExpected binds a machine to its imported row. An existing node gets the row's labels
-// now; otherwise the setup plan offers them.
+// MatchExpected binds a registered machine to the expected machine x. If the machine is already a
+// node, it gets x's labels now; otherwise its setup plan offers them.
 func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, reason string) error {
-	seq, err := t.Audit(actionExpectedMatched, ExpectedSubject(x.ID), db.Detail{"server_uuid": r.ServerUUID, "why": reason, "door": r.EnrollmentMethod, "hostname": x.Hostname})
+	seq, err := t.Audit(actionExpectedMatched, ExpectedSubject(x.ID), db.Detail{
+		"server_uuid": r.ServerUUID, "why": reason, "door": r.EnrollmentMethod, "hostname": x.Hostname,
+	})
 	if err != nil {
 		return err
 	}
@@ -109,8 +124,9 @@ func (t *Tx) MatchExpected(x api.ExpectedMachine, r *Registration, reason string
 	return t.UpdateImportedLabels(r.ServerUUID, nil, x.Labels)
 }
 
-// applyInitialLabels gives a new node the labels of its approved plan. One that enrolled without
-// a setup gets only those that an admin imported for it, and never those of a former node.
+// applyInitialLabels gives a new node the labels of its approved setup plan. A node that enrolled
+// without a setup gets only the labels that an admin imported for it, and never those of the machine's
+// former node.
 func (t *Tx) applyInitialLabels(m *Machine) error {
 	if plan := m.Registration.DiskLayout; plan != nil && m.StoredState == api.SettingUp {
 		return t.applySetupRecord(m, plan)
@@ -125,6 +141,7 @@ func (t *Tx) applyInitialLabels(m *Machine) error {
 	return t.LabelNode(&m.Node, api.LabelChange{Set: xs[0].Labels})
 }
 
+// ExpectedColumns are the columns that ScanExpected reads.
 const ExpectedColumns = `expected_id, document, server_uuid, matched_at, imported_at, imported_by`
 
 // Audit actions for expected machines.
@@ -155,8 +172,9 @@ func ScanExpected(scan db.Scan) (x api.ExpectedMachine, err error) {
 	return x, nil
 }
 
-// UpdateImportedLabels applies a change in imported labels to the machine's node, or to the labels
-// that its former node has left.
+// UpdateImportedLabels applies a change of a machine's imported labels, from prev to now, to the
+// machine's node. If that node is decommissioned, it changes the labels that were kept from the node
+// instead.
 func (t *Tx) UpdateImportedLabels(uuid string, prev, now map[string]string) error {
 	n, err := FindNode(t, uuid)
 	if err != nil {
@@ -181,13 +199,15 @@ func (t *Tx) UpdateImportedLabels(uuid string, prev, now map[string]string) erro
 	return t.setKept(uuid, kept)
 }
 
-// importedChange returns what a change in imported labels does to labels. Those that an operator has
-// changed or removed are left alone.
+// importedChange returns how to change a node's labels when its imported labels change from prev to
+// now. A label that an operator has changed or removed since the previous import is left alone.
 func importedChange(labels, prev, now map[string]string) api.LabelChange {
 	c := api.LabelChange{Set: map[string]string{}}
 	for key, value := range now {
 		before, imported := prev[key]
-		if has, ok := labels[key]; ok == imported && has == before && value != before {
+		current, isSet := labels[key]
+		isUntouched := isSet == imported && current == before
+		if isUntouched && value != before {
 			c.Set[key] = value
 		}
 	}

@@ -10,17 +10,19 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// evidenceColumns are those that PutHardware writes.
+// evidenceColumns are the columns of the table machines that PutHardware writes.
 const evidenceColumns = `machine_id, state, server_uuid, uuid, uuid_key, serial, macs, disks, key_id, product, anomaly, reason,
  incumbent, boot_mac, source, first_seen, last_seen, seq`
 
-// HardwareColumns are those that ScanHardware reads.
+// HardwareColumns are the columns of the table machines that ScanHardware reads.
 const HardwareColumns = evidenceColumns + `, note, hostname, labels`
 
 var (
 	HardwareByIDQuery   = db.Define("machines/get", `SELECT `+HardwareColumns+` FROM machines WHERE machine_id = $1`)
-	HardwareByUUIDQuery = db.Define("machines/registration", `SELECT `+HardwareColumns+` FROM machines WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
-	ConflictsWithQuery  = db.Define("machines/conflicts", `SELECT `+HardwareColumns+` FROM machines WHERE incumbent = $1 AND state = 'conflict' ORDER BY machine_id`)
+	HardwareByUUIDQuery = db.Define("machines/registration", `
+SELECT `+HardwareColumns+` FROM machines WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
+	ConflictsWithQuery = db.Define("machines/conflicts", `
+SELECT `+HardwareColumns+` FROM machines WHERE incumbent = $1 AND state = 'conflict' ORDER BY machine_id`)
 	CountConflictsQuery = db.Define("machines/count", `SELECT count(*) FROM machines WHERE state = 'conflict'`)
 	setMachineQuery     = db.Define("machines/set", `
 INSERT INTO machines (`+evidenceColumns+`) VALUES (`+Placeholders(1, 18)+`)
@@ -36,14 +38,15 @@ SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine
 WHERE e.kind = $1 AND e.value = $2 AND m.state = 'known' ORDER BY e.machine_id LIMIT 16`)
 	SeparatedMachinesQuery = db.Define("machines/distinct", `SELECT uuid_key FROM distinct_machines WHERE server_uuid = $1 AND uuid_key = $2`)
 	DeleteSeparationsQuery = db.Define("machines/distinct-drop", `DELETE FROM distinct_machines WHERE server_uuid = $1`)
-	SetAnomalyQuery        = db.Define("machines/anomaly", `UPDATE machines SET anomaly = $2, reason = $3, seq = $4 WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
+	SetAnomalyQuery        = db.Define("machines/anomaly", `
+UPDATE machines SET anomaly = $2, reason = $3, seq = $4 WHERE server_uuid = $1 AND server_uuid <> '' AND state = 'known'`)
 )
 
 // MachineSubject returns the audit subject of a machine.
 func MachineSubject(id string) string { return "machine/" + id }
 
-// PutHardware writes a machine row and its hardware identifiers. fresh indicates that
-// the row does not exist yet.
+// PutHardware writes a machine row and its hardware identifiers. isNew says that the row does not
+// exist yet.
 func (t *Tx) PutHardware(m *api.Machine, seq int64, isNew bool) error {
 	macs, err := json.Marshal(m.MACs)
 	if err != nil {
@@ -57,6 +60,7 @@ func (t *Tx) PutHardware(m *api.Machine, seq int64, isNew bool) error {
 		m.KeyID, m.Product, m.Case, m.Reason, m.Incumbent, m.BootMAC, m.Source, m.FirstSeen, m.LastSeen, seq); err != nil {
 		return err
 	}
+	// A machine that was in conflict and no longer is stops counting against the storage budget.
 	if !isNew && m.State != api.MachineConflict {
 		if err := t.releaseStorage(m.ID); err != nil {
 			return err
@@ -69,22 +73,25 @@ func (t *Tx) PutHardware(m *api.Machine, seq int64, isNew bool) error {
 	}
 	var args []any
 	for _, e := range evidenceRows(m) {
-		args = append(args, e[0], e[1], m.ID)
+		args = append(args, e.kind, e.value, m.ID)
 	}
 	_, err = t.ExecBatch(addEvidenceQuery, 3, args)
 	return err
 }
 
-func evidenceRows(m *api.Machine) (all [][2]string) {
-	all = append(all, [2]string{"uuid", inventory.UUIDKey(m.UUID)})
+// An evidenceRow is one hardware identifier of a machine, as the table evidence stores it.
+type evidenceRow struct{ kind, value string }
+
+func evidenceRows(m *api.Machine) []evidenceRow {
+	all := []evidenceRow{{"uuid", inventory.UUIDKey(m.UUID)}}
 	if m.Serial != "" {
-		all = append(all, [2]string{"serial", strings.ToLower(m.Serial)})
+		all = append(all, evidenceRow{"serial", strings.ToLower(m.Serial)})
 	}
 	for _, mac := range m.MACs {
-		all = append(all, [2]string{"mac", mac})
+		all = append(all, evidenceRow{"mac", mac})
 	}
 	for _, d := range m.Disks {
-		all = append(all, [2]string{"disk", d})
+		all = append(all, evidenceRow{"disk", d})
 	}
 	return all
 }
@@ -106,11 +113,13 @@ func ScanHardware(scan db.Scan) (m api.Machine, seq int64, err error) {
 	var key, labels string
 	err = scan(&m.ID, &m.State, &m.ServerUUID, &m.UUID, &key, &m.Serial, db.JSON(&m.MACs), db.JSON(&m.Disks), &m.KeyID, &m.Product,
 		&m.Case, &m.Reason, &m.Incumbent, &m.BootMAC, &m.Source, &m.FirstSeen, &m.LastSeen, &seq, &m.Note, &m.Kept.Hostname, &labels)
-	if err == nil && !m.Kept.IsZero() {
-		err = json.Unmarshal([]byte(labels), &m.Kept.Labels)
-	}
 	if err != nil {
 		return m, 0, fmt.Errorf("machine %s: %w", m.ID, err)
+	}
+	if !m.Kept.IsZero() {
+		if err := json.Unmarshal([]byte(labels), &m.Kept.Labels); err != nil {
+			return m, 0, fmt.Errorf("machine %s: %w", m.ID, err)
+		}
 	}
 	m.Actions = inventory.Case(m.Case).Verbs()
 	return m, seq, nil
@@ -127,8 +136,11 @@ func ListHardware(from db.Querier, q *db.Query, args ...any) ([]api.Machine, err
 // FindHardware returns the first machine that q selects, or nil.
 func FindHardware(from db.Querier, q *db.Query, args ...any) (*api.Machine, error) {
 	ms, err := ListHardware(from, q, args...)
-	if err != nil || len(ms) == 0 {
+	if err != nil {
 		return nil, err
+	}
+	if len(ms) == 0 {
+		return nil, nil
 	}
 	return &ms[0], nil
 }
@@ -138,14 +150,24 @@ func MachineNotFound(id string) error {
 	return api.Problemf(api.CodeNotFound, "no machine has the ID %.64s; a conflicting machine loses its ID once it is admitted, forgotten or expired", id)
 }
 
-// RecordIdentityAnomaly stores a registered machine's identity anomaly. A duplicate NIC anomaly
-// clears when the machine stops reporting the NIC; other anomalies need an operator.
+// RecordIdentityAnomaly stores and audits the identity anomaly that v describes for a registered
+// machine. A verdict without a case clears an anomaly about a duplicate NIC; other anomalies stay
+// until an operator resolves them.
 func (t *Tx) RecordIdentityAnomaly(uuid string, v inventory.Verdict, f inventory.Facts) error {
-	n, err := FindHardware(t, HardwareByUUIDQuery, uuid)
-	if err != nil || n == nil || n.Case == string(v.Case) && n.Reason == v.Reason || v.Case == "" && n.Case != string(inventory.NICTwice) {
+	stored, err := FindHardware(t, HardwareByUUIDQuery, uuid)
+	if err != nil {
 		return err
 	}
+	if stored == nil {
+		return nil
+	}
+	if stored.Case == string(v.Case) && stored.Reason == v.Reason {
+		return nil
+	}
 	if v.Case == "" {
+		if stored.Case != string(inventory.NICTwice) {
+			return nil
+		}
 		v.Reason = ""
 	}
 	seq, err := t.Audit("hardware_changed", "machine-of/"+uuid, db.Detail{"case": v.Case, "reason": v.Reason, "serial": f.Serial, "macs": f.MACs})

@@ -9,11 +9,13 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// What an operator has recorded about a machine belongs to its row in the table machines.
+// What an operator has recorded about a machine (its note, name and labels) outlives its node, in the
+// machine's row of the table machines.
 //
-// The note is always there. The name and labels select modules, secrets and operators, so they have an
-// effect only while a node holds them. When the node ends, they return to the machine's row, which
-// nothing but a setup plan reads. A new node gets exactly the labels of the plan that an admin approved.
+// The note is always stored there. The name and labels select modules, secrets and operators, so they
+// have an effect only while a node holds them. When the node is decommissioned, they are copied to the
+// machine's row, where only a setup plan reads them. A new node gets exactly the labels of the plan
+// that an admin approved.
 
 var (
 	setKeptQuery = db.Define("machines/keep", `UPDATE machines SET hostname = $2, labels = $3 WHERE server_uuid = $1 AND server_uuid <> ''`)
@@ -23,7 +25,7 @@ var (
 
 const actionNote = "note"
 
-// findKept returns the name and labels that the former node of a machine has left to it.
+// findKept returns the name and labels that were kept from a machine's former node.
 func findKept(from db.Querier, uuid string) (api.Kept, error) {
 	h, err := FindHardware(from, HardwareByUUIDQuery, uuid)
 	if err != nil {
@@ -41,11 +43,13 @@ func (t *Tx) setKept(uuid string, k api.Kept) error {
 	return err
 }
 
-// syncRecord makes what was recorded about a machine follow its transition from old to next. The node
-// has been saved, and the registration has not.
+// syncRecord updates a machine's note and its kept name and labels for the transition from old to
+// next. An expunge clears all three. Decommissioning a node keeps its name and labels, until the
+// machine has a node again. Call it after the node has been saved, and before the registration is.
 func (t *Tx) syncRecord(m *Machine, old, next lifecycle.State) error {
 	hadNode := old.NodeState != "" && old.NodeState != api.NodeDecommissioned
-	nodeEnds, before := hadNode && m.Node.State == api.NodeDecommissioned, m.Kept
+	nodeEnds := hadNode && m.Node.State == api.NodeDecommissioned
+	before := m.Kept
 	switch {
 	case old.Tombstone != lifecycle.Tombstoned && m.Tombstone != nil:
 		if _, err := t.Exec(endNoteQuery, m.UUID); err != nil {
@@ -64,8 +68,9 @@ func (t *Tx) syncRecord(m *Machine, old, next lifecycle.State) error {
 	return t.setKept(m.UUID, m.Kept)
 }
 
-// restoreName gives a machine that awaits setup its kept name, in place of one that it has reported or
-// that a failed setup has left. If the name was ended, the machine loses it when it is reset.
+// restoreName gives a machine that awaits setup the name of its former node. That replaces a name that
+// the machine has reported or that a failed setup has left. If a former node is reset and its name was
+// not kept, as after an expunge, the machine's name is cleared.
 func (m *Machine) restoreName(old, next lifecycle.State) {
 	if next.Registration != api.AwaitingSetup {
 		return
@@ -81,7 +86,8 @@ func (t *Tx) applySetupRecord(m *Machine, plan *api.SetupPlan) error {
 	if len(plan.Labels) == 0 && plan.NewNote == nil {
 		return nil
 	}
-	// The caller is the machine, which did not choose them.
+	// The caller is the machine, so attribute the labels and the note to the operator who approved the
+	// plan.
 	cause, err := db.FindCause(t, RegistrationSubject(m.UUID), string(lifecycle.ApproveSetup), "")
 	if err != nil {
 		return err

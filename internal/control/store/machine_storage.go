@@ -11,7 +11,9 @@ import (
 )
 
 var (
-	// Identifiers count several times, because machine rows, evidence and indexes repeat them.
+	// machineSizeQuery estimates the bytes that are stored about a machine. MAC addresses and disk
+	// identities count several times, because the machine row, the table evidence and their indexes
+	// repeat them.
 	machineSizeQuery = db.Define("unapproved-storage/measure", `
 SELECT CAST(4 * (octet_length(macs) + octet_length(disks))
  + coalesce((SELECT octet_length(document) FROM sysinfos WHERE server_uuid = $1), 0)
@@ -38,12 +40,15 @@ const (
 	allAnonymous    = "anonymous clients"
 )
 
+// A storageBudget limits the bytes that are stored about the unapproved machines from one source. A
+// source is a booter's key, a prefix of anonymous clients' addresses, or allAnonymous.
 type storageBudget struct {
 	source string
 	bytes  int64
 }
 
-// storageBudgets returns the budgets against which a source's machines count.
+// storageBudgets returns the budgets against which the unapproved machines from a source count. An
+// anonymous source has its own budget, and also shares one with all anonymous clients.
 func storageBudgets(source string) []storageBudget {
 	if strings.HasPrefix(source, keySourcePrefix) {
 		return []storageBudget{{source, ratelimit.BooterStorage}}
@@ -51,7 +56,8 @@ func storageBudgets(source string) []storageBudget {
 	return []storageBudget{{source, ratelimit.SourceStorage}, {allAnonymous, ratelimit.AnonymousStorage}}
 }
 
-// FindFullStorageBudgets returns the budgets that may refuse the next ordinary machine, in MiB.
+// FindFullStorageBudgets returns the storage budgets that are so full that they may refuse the next
+// unapproved machine of ordinary size. The quantities are in MiB.
 func FindFullStorageBudgets(from db.Querier) (full []api.DiscoveryQuota, err error) {
 	var sources []string
 	err = from.Each(largeTotalsQuery, []any{ratelimit.SourceStorage - ratelimit.LargeMachineStorage}, func(scan db.Scan) error {
@@ -107,18 +113,21 @@ func (t *Tx) ChargeWaitingMachine(m *Machine) error {
 func (t *Tx) ChargeConflict(m *api.Machine) error {
 	var size int64
 	for _, e := range evidenceRows(m) {
-		size += int64(100 + 4*len(e[1]))
+		size += int64(100 + 4*len(e.value)) // estimates the identifier's rows and index entries
 	}
 	return t.chargeStorage(m.ID, size)
 }
 
-// ChargedToKey returns the UUIDs of the waiting machines, and the IDs of the conflicting ones, that a key reported last.
+// ChargedToKey returns the machines that count against the storage budget of a key, because that key
+// reported them last. It gives the UUID of a waiting machine, and the ID of a conflicting machine.
 func (t *Tx) ChargedToKey(keyID string) ([]string, error) {
 	return db.Select[string](t, chargedToQuery, keySourcePrefix+keyID)
 }
 
 func isWaiting(s api.RegistrationState) bool { return s == api.Pending || s == api.AwaitingSetup }
 
+// chargeStorage counts size bytes for the machine with this ID against the caller's storage budgets,
+// in place of any earlier charge. It fails with CodeTooMany if that exceeds a budget.
 func (t *Tx) chargeStorage(id string, size int64) error {
 	size = max(size, ratelimit.MinMachineStorage)
 	source := "address " + ratelimit.SourcePrefix(t.Caller.Source)
@@ -127,8 +136,11 @@ func (t *Tx) chargeStorage(id string, size int64) error {
 	}
 	var prevSource string
 	var prevSize int64
-	if _, err := t.Get(chargeQuery, []any{id}, &prevSource, &prevSize); err != nil || prevSource == source && prevSize >= size {
+	if _, err := t.Get(chargeQuery, []any{id}, &prevSource, &prevSize); err != nil {
 		return err
+	}
+	if prevSource == source && prevSize >= size {
+		return nil // the existing charge covers it
 	}
 	if err := t.releaseStorage(id); err != nil {
 		return err
@@ -139,10 +151,12 @@ func (t *Tx) chargeStorage(id string, size int64) error {
 			return err
 		}
 		if size > ratelimit.LargeMachineStorage {
-			b.bytes /= 4
+			b.bytes /= 4 // so that a few padded reports cannot keep ordinary machines out
 		}
 		if used+size > b.bytes {
-			p := api.Problemf(api.CodeTooMany, "cannot store this machine's %d KiB: unapproved machines from %s already take %d of %d MiB; approve or delete some, enroll with a token, or wait: inactive ones expire after %s",
+			p := api.Problemf(api.CodeTooMany,
+				"cannot store this machine's %d KiB: unapproved machines from %s already take %d of %d MiB; "+
+					"approve or delete some, enroll with a token, or wait: inactive ones expire after %s",
 				size>>10, b.source, used>>20, b.bytes>>20, FormatDays(lifecycle.UnapprovedDeadline))
 			p.RetryAfter = 600
 			return p
@@ -155,12 +169,16 @@ func (t *Tx) chargeStorage(id string, size int64) error {
 	return err
 }
 
-// releaseStorage returns the bytes that a machine was charged, if any.
+// releaseStorage removes a machine's charge, if it has any, from the storage budgets.
 func (t *Tx) releaseStorage(id string) error {
 	var source string
 	var size int64
-	if found, err := t.Get(chargeQuery, []any{id}, &source, &size); err != nil || !found {
+	found, err := t.Get(chargeQuery, []any{id}, &source, &size)
+	if err != nil {
 		return err
+	}
+	if !found {
+		return nil
 	}
 	if err := t.UpdateOne(dropChargeQuery, id); err != nil {
 		return err
@@ -180,8 +198,9 @@ func (t *Tx) releaseStorage(id string) error {
 // claim is retained. Its audit entries are kept.
 const EndedRetention = 30 * 24 * time.Hour
 
-// PurgeEnded deletes an ended enrollment token, enrollment window or workload claim. It
-// rechecks the time, because another process may have reopened the window.
+// PurgeEnded deletes an ended enrollment token, enrollment window or workload claim, and reports
+// whether it did. drop takes the row's key and the time before which the row must have ended. That
+// check is repeated here because another process may have reopened a window.
 func (t *Tx) PurgeEnded(drop *db.Query, key string) (bool, error) {
 	n, err := t.Exec(drop, key, t.Now.Add(-EndedRetention))
 	return n > 0, err

@@ -43,8 +43,11 @@ func (s *Store) openVault(ctx context.Context, o Options) (err error) {
 			return err
 		}
 	}
-	if s.Vault, err = NewVault(masters...); err != nil || o.SkipMasterKeyCheck {
+	if s.Vault, err = NewVault(masters...); err != nil {
 		return err
+	}
+	if o.SkipMasterKeyCheck {
+		return nil
 	}
 	if o.LoadMasterKeys != nil {
 		s.Vault.load = func() ([][]byte, error) { return o.LoadMasterKeys(true) }
@@ -65,7 +68,8 @@ func (s *Store) openVault(ctx context.Context, o Options) (err error) {
 		return ErrWrongMasterKey
 	}
 	if row.previous != "" && s.Vault.find(row.previous) == nil {
-		return errors.New("a rotation of the master key is unfinished, and the previous key is missing; put both keys in the master key file, and run musterd rotate-master-key again")
+		return errors.New("a rotation of the master key is unfinished, and the previous key is missing; " +
+			"put both keys in the master key file, and run musterd rotate-master-key again")
 	}
 	ring, err := s.Vault.keyring(row)
 	if err != nil {
@@ -83,7 +87,7 @@ func (s *Store) openVault(ctx context.Context, o Options) (err error) {
 // it adds a version from createCA. It opens and closes the store itself.
 func AdoptMasterKey(ctx context.Context, o Options, now time.Time, by api.Caller, createCA func(version int64) (Authority, error)) (newCA bool, err error) {
 	o.SkipMasterKeyCheck = true
-	s, err := Open(ctx, o, nil) // no machine or module changes
+	s, err := Open(ctx, o, nil) // no guard is needed, because no machine or module is changed
 	if err != nil {
 		return false, err
 	}

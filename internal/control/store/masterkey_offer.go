@@ -16,10 +16,11 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// A new master key reaches the running replicas through their rows. Each has a key pair that exists
-// only in its memory, so neither the old master key nor a copy of the database reveals the new one.
-// An offer is also sealed with the current key, so that write access to the database is not enough
-// to make one or to receive one.
+// A new master key reaches the running replicas through their rows in the table replicas. Each replica
+// has a key pair whose private key exists only in its memory, and the new master key is encrypted for
+// that pair. So neither the old master key nor a copy of the database reveals the new key. An offer is
+// also sealed with the current master key, so that write access to the database is not enough to make
+// or receive an offer.
 
 var (
 	getOfferQuery     = db.Define("replicas/offer", `SELECT recipient, offered_key FROM replicas WHERE replica_id = $1`)
@@ -29,8 +30,9 @@ var (
 
 const offerOwner = "offered master key"
 
-// OfferMasterKey encrypts key for each of the replicas. It refuses while a node that is no longer
-// trusted could receive it. It returns the nodes that may learn the key, for SwitchMasterKey.
+// OfferMasterKey encrypts a new master key for each of the replicas, and stores it in their rows. It
+// refuses while a node that is no longer trusted could receive the key. It returns the IDs of the
+// nodes that may learn the key, for SwitchMasterKey.
 func (s *Store) OfferMasterKey(ctx context.Context, now time.Time, by api.Caller, key []byte, replicas []api.Replica) (trusted []string, err error) {
 	err = s.Write(ctx, "offering a master key", now, by, func(t *Tx) error {
 		holders, err := FindKeyHolders(t)
@@ -43,11 +45,17 @@ func (s *Store) OfferMasterKey(ctx context.Context, now time.Time, by api.Caller
 			case h.Holds():
 				trusted = append(trusted, h.NodeID)
 			case h.Login != "" && h.Login == s.OwnLogin() && !SharesLogin(holders, h):
-				return api.Problemf(api.CodeConflict, "cannot rotate the master key: this replica uses the database login of node %s, which has left; use another replica, or give this one a new login with musterd prepare-database", name)
+				return api.Problemf(api.CodeConflict,
+					"cannot rotate the master key: this replica uses the database login of node %s, which has left; "+
+						"use another replica, or give this one a new login with musterd prepare-database", name)
 			case h.State == api.HolderRevoking:
-				return api.Problemf(api.CodeConflict, "cannot rotate the master key: the database login of node %s is not revoked yet; try again in a moment, or see the musterd log", name)
+				return api.Problemf(api.CodeConflict,
+					"cannot rotate the master key: the database login of node %s is not revoked yet; "+
+						"try again in a moment, or see the musterd log", name)
 			case slices.ContainsFunc(replicas, func(r api.Replica) bool { return r.NodeID == h.NodeID || r.ID == h.ReplicaID }):
-				return api.Problemf(api.CodeConflict, "cannot rotate the master key: the replica on node %s still reaches the database, with a login that muster cannot revoke; stop it, and change that login's password", name)
+				return api.Problemf(api.CodeConflict,
+					"cannot rotate the master key: the replica on node %s still reaches the database, with a login that muster cannot revoke; "+
+						"stop it, and change that login's password", name)
 			}
 		}
 		sealed, err := t.sealKey(key, offerOwner)
@@ -61,7 +69,9 @@ func (s *Store) OfferMasterKey(ctx context.Context, now time.Time, by api.Caller
 			}
 			recipient, err := age.ParseX25519Recipient(text)
 			if err != nil {
-				return api.Problemf(api.CodeConflict, "cannot rotate the master key: the replica on %s cannot receive a key, because it has just started or its key file was given to it; try again, or use musterd rotate-master-key", r.Host)
+				return api.Problemf(api.CodeConflict,
+					"cannot rotate the master key: the replica on %s cannot receive a key, because it has just started or its key file was given to it; "+
+						"try again, or use musterd rotate-master-key", r.Host)
 			}
 			offer, err := encryptFor(recipient, sealed)
 			if err != nil {
@@ -90,14 +100,20 @@ func (s *Store) readOffer(ctx context.Context, replicaID string) (recipient, off
 	return recipient, offer, err
 }
 
-// AcceptMasterKey publishes this replica's recipient, and passes a key that was offered to it to save.
+// AcceptMasterKey stores the public key of identity in this replica's row, so that a new master key
+// can be offered to the replica. If the row has such an offer, it passes the master key to save and
+// clears the offer.
 func (s *Store) AcceptMasterKey(ctx context.Context, identity *age.X25519Identity, save func(key []byte) error) error {
 	own := identity.Recipient().String()
 	recipient, offer, err := s.readOffer(ctx, s.Self.ReplicaID)
-	if err != nil || recipient == own && offer == "" {
+	if err != nil {
 		return err
 	}
-	// An offer to an earlier process is dropped. The rotation then stops, because this one objects.
+	if recipient == own && offer == "" {
+		return nil
+	}
+	// An offer that does not decrypt, such as an offer to an earlier process of this replica, is
+	// dropped. The rotation then stops, because this replica reports that it lacks the key.
 	if sealed, err := decryptWith(identity, offer); err == nil {
 		if key, err := s.Vault.ring.Load().current.open(sealed, offerOwner); err == nil {
 			if err := save(key); err != nil {
@@ -108,7 +124,8 @@ func (s *Store) AcceptMasterKey(ctx context.Context, identity *age.X25519Identit
 	return s.WriteBookkeeping(ctx, "accepting a master key", setRecipientQuery, s.Self.ReplicaID, own, offer)
 }
 
-// NeededMasterKeys returns those of keys that the database uses or may come to use.
+// NeededMasterKeys returns keys without the master keys that a finished rotation has replaced. It
+// fails if keys lacks the current key.
 func (s *Store) NeededMasterKeys(ctx context.Context, keys [][]byte) ([][]byte, error) {
 	row, err := s.loadKeyring(ctx)
 	if err != nil {
@@ -124,8 +141,8 @@ func (s *Store) NeededMasterKeys(ctx context.Context, keys [][]byte) ([][]byte, 
 	}), nil
 }
 
-// MasterKeyState returns the fingerprint of the current key, and whether values may still be
-// encrypted with the one before.
+// MasterKeyState returns the fingerprint of the current master key, and whether values may still be
+// encrypted with the previous key.
 func (s *Store) MasterKeyState(ctx context.Context) (fingerprint string, unfinished bool, err error) {
 	row, err := s.readMasterKeyRow(ctx)
 	return row.current, row.previous != "", err

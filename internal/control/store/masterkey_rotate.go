@@ -12,33 +12,41 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// A rotation has three steps, and can resume after a crash in any of them: ProposeMasterKey,
-// SwitchMasterKey and Reencrypt. The database never has the new key in a form that the old
-// one could reveal.
+// A rotation of the master key has three steps: ProposeMasterKey, SwitchMasterKey and Reencrypt. It
+// can resume after a crash in any of them. The database never holds the new key in a form that the old
+// key could decrypt.
 
 var (
-	proposeKeyQuery  = db.Define("master/propose", `UPDATE master_key SET next_fingerprint = $1, next_missing_at = '' WHERE id = 1`)
-	objectToKeyQuery = db.Define("master/object", `UPDATE master_key SET next_missing_at = $2 WHERE id = 1 AND next_fingerprint = $1 AND next_missing_at = ''`)
-	objectionQuery   = db.Define("master/objection", `SELECT next_missing_at FROM master_key WHERE id = 1`)
-	switchKeyQuery   = db.Define("master/switch", `
+	proposeKeyQuery       = db.Define("master/propose", `UPDATE master_key SET next_fingerprint = $1, next_missing_at = '' WHERE id = 1`)
+	reportMissingKeyQuery = db.Define("master/object", `
+UPDATE master_key SET next_missing_at = $2 WHERE id = 1 AND next_fingerprint = $1 AND next_missing_at = ''`)
+	missingKeyReportQuery = db.Define("master/objection", `SELECT next_missing_at FROM master_key WHERE id = 1`)
+	switchKeyQuery        = db.Define("master/switch", `
 UPDATE master_key SET previous_fingerprint = fingerprint, fingerprint = next_fingerprint, next_fingerprint = '', replaced_keys = $1 WHERE id = 1`)
-	finishRotationQuery = db.Define("master/finish", `UPDATE master_key SET previous_fingerprint = '' WHERE id = 1 AND fingerprint = $1 AND previous_fingerprint <> ''`)
+	finishRotationQuery = db.Define("master/finish", `
+UPDATE master_key SET previous_fingerprint = '' WHERE id = 1 AND fingerprint = $1 AND previous_fingerprint <> ''`)
 )
 
 // ErrNoNewMasterKey means that the database has used every master key that this process has.
 var ErrNoNewMasterKey = errors.New("there is no new master key")
 
-// ErrReplicaLacksKey is wrapped by the error of a rotation to which a replica has objected.
+// ErrReplicaLacksKey is wrapped by the error of a rotation that stopped because a replica reported
+// that it lacks the new key.
 var ErrReplicaLacksKey = errors.New("lacks the new master key")
 
-// ProposeMasterKey asks the replicas whether they have the last of this process's master keys
-// that the database has never used. If a rotation is unfinished, it reports that instead.
+// ProposeMasterKey proposes the newest of this process's master keys that the database has never used.
+// Each replica then checks that it has the key; see RefreshKeyring. If an earlier rotation is
+// unfinished, it proposes nothing and returns true.
 func (s *Store) ProposeMasterKey(ctx context.Context, now time.Time, by api.Caller) (unfinished bool, err error) {
 	s.Vault.reload()
 	err = s.Write(ctx, "proposing a master key", now, by, func(t *Tx) error {
 		row, ring, err := t.masterKeyState()
-		if unfinished = row.previous != ""; err != nil || unfinished {
+		unfinished = row.previous != ""
+		if err != nil {
 			return err
+		}
+		if unfinished {
+			return nil
 		}
 		for _, k := range slices.Backward(s.Vault.held()) {
 			if k.fingerprint != row.current && !slices.ContainsFunc(ring.replaced, func(r replacedKey) bool { return r.Fingerprint == k.fingerprint }) {
@@ -46,6 +54,7 @@ func (s *Store) ProposeMasterKey(ctx context.Context, now time.Time, by api.Call
 				return err
 			}
 		}
+		// Write would hide any error that is not a problem, so the sentinel is restored below.
 		return api.Problemf(api.CodeNotFound, "%v", ErrNoNewMasterKey)
 	})
 	if api.IsCode(err, api.CodeNotFound) {
@@ -63,9 +72,10 @@ func (t *Tx) masterKeyState() (masterKeyRow, *keyring, error) {
 	return row, ring, err
 }
 
-// SwitchMasterKey makes every replica write with the proposed key. If one has reported that it
-// lacks the key, the proposal is withdrawn instead. knownTo lists the nodes that may already have
-// the key; for one that has left meanwhile, the request for a rotation stays.
+// SwitchMasterKey makes every replica write with the proposed key. If a replica has reported that it
+// lacks the key, the proposal is withdrawn instead. knownTo lists the nodes that may already have the
+// new key. If such a node has left the fleet meanwhile, the new key counts as exposed too, so another
+// rotation is still called for.
 func (s *Store) SwitchMasterKey(ctx context.Context, now time.Time, by api.Caller, knownTo ...string) error {
 	var missingAt string
 	err := s.Write(ctx, "switching to a new master key", now, by, func(t *Tx) error {
@@ -76,13 +86,15 @@ func (s *Store) SwitchMasterKey(ctx context.Context, now time.Time, by api.Calle
 		if ring.next == nil || row.previous != "" {
 			return api.Problemf(api.CodeConflict, "another rotation of the master key is running; wait for it to finish")
 		}
-		if _, err := t.Get(objectionQuery, nil, &missingAt); err != nil {
+		if _, err := t.Get(missingKeyReportQuery, nil, &missingAt); err != nil {
 			return err
 		}
 		if missingAt != "" {
 			_, err := t.Exec(proposeKeyQuery, "")
 			return err
 		}
+		// Discard the lookup keys that have expired. The fingerprints stay, so that no key is used
+		// twice.
 		for i, k := range ring.replaced {
 			if !t.Now.Before(k.Until) {
 				ring.replaced[i].Lookup = LookupKeys{}
@@ -107,10 +119,14 @@ func (s *Store) SwitchMasterKey(ctx context.Context, now time.Time, by api.Calle
 		_, err = t.Audit("rotate_master_key", "store", db.Detail{"from": row.current, "to": row.next})
 		return err
 	})
-	if err == nil && missingAt != "" {
-		return fmt.Errorf("the replica %s %w; nothing was changed: add the key to the master key file of every replica, then run this command again", missingAt, ErrReplicaLacksKey)
+	if err != nil {
+		return err
 	}
-	return err
+	if missingAt != "" {
+		return fmt.Errorf("the replica %s %w; nothing was changed: "+
+			"add the key to the master key file of every replica, then run this command again", missingAt, ErrReplicaLacksKey)
+	}
+	return nil
 }
 
 // Reencrypted counts the values that Reencrypt found under an old key.
@@ -139,22 +155,31 @@ func (s *Store) Reencrypt(ctx context.Context, now func() time.Time, by api.Call
 		again = done.Values > before
 	}
 	return done, s.Write(ctx, "finishing the rotation of the master key", now(), by, func(t *Tx) error {
-		if n, err := t.Exec(finishRotationQuery, key.fingerprint); err != nil || n == 0 {
+		finished, err := t.Exec(finishRotationQuery, key.fingerprint)
+		if err != nil {
 			return err
+		}
+		if finished == 0 {
+			return nil // no rotation to this key is unfinished
 		}
 		if _, err := t.Exec(dropKeyHoldersQuery, key.fingerprint); err != nil {
 			return err
 		}
-		_, err := t.Audit("reencrypt", "store", db.Detail{"key": key.fingerprint, "unreadable": done.Unreadable})
+		_, err = t.Audit("reencrypt", "store", db.Detail{"key": key.fingerprint, "unreadable": done.Unreadable})
 		return err
 	})
 }
 
+// reencryptColumn re-encrypts the values of one column that are not encrypted with key, a page at a
+// time, and counts them in done.
 func (s *Store) reencryptColumn(ctx context.Context, now func() time.Time, c *SealedColumn, key *vaultKey, done *Reencrypted) error {
 	for after := c.first; ; {
 		page, err := s.readSealed(ctx, c, after)
-		if err != nil || len(page) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(page) == 0 {
+			return nil
 		}
 		after = page[len(page)-1].key
 		var stale []sealedValue
@@ -178,12 +203,15 @@ func (s *Store) reencryptColumn(ctx context.Context, now func() time.Time, c *Se
 	}
 }
 
-// reseal replaces each value, unless it has changed since it was read.
+// reseal stores each value encrypted with key, unless its row has changed since it was read. It fails
+// if key is no longer the current master key.
 func (t *Tx) reseal(c *SealedColumn, key *vaultKey, all []sealedValue) error {
 	t.LastSeenOnly = true
-	if ring, err := t.keyring(); err != nil {
+	ring, err := t.keyring()
+	if err != nil {
 		return err
-	} else if ring.current != key {
+	}
+	if ring.current != key {
 		return api.Problemf(api.CodeConflict, "the master key was changed again; run the command again")
 	}
 	for _, v := range all {

@@ -27,12 +27,13 @@ func ScanModule(scan db.Scan) (v api.ModuleVersion, err error) {
 	return v, nil
 }
 
-// ActionRevokeAccounts records that a module or a node's own declaration no longer has some
-// accounts, groups of accounts or SSH keys.
+// ActionRevokeAccounts is the audit action for removing accounts, group memberships or SSH keys from a
+// module or from a node's own declaration.
 const ActionRevokeAccounts = "revoke_accounts"
 
-// AuditRevokedAccess records the access that a change of resources takes away. Agents remember that
-// too, but after a restore it must also stay away from the nodes that the change never reached.
+// AuditRevokedAccess audits the access that is taken away when resources change from before to after.
+// Agents remember revoked access too, but only if the change has reached them. The audit entry lets a
+// restore revoke the access on the other nodes as well.
 func (t *Tx) AuditRevokedAccess(subject string, before, after []resource.Resource) error {
 	revoked := blueprint.RevokedAccess(before, after)
 	if len(revoked) == 0 {

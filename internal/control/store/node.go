@@ -14,6 +14,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+// NodeColumns are the columns that ScanNode reads.
 const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_records, force_reason, created_at, last_seen, labels, reservoir,
  lost_labels, fence, fence_since, fenced_at, fenced_by, fence_reason,
  COALESCE((SELECT r.serial FROM registrations r WHERE r.server_uuid = nodes.server_uuid), ''),
@@ -21,11 +22,13 @@ const NodeColumns = `node_id, server_uuid, hostname, policy, state, keep_boot_re
 
 // HeldCondition is the SQL condition that joins a node to its registration r when that
 // registration is pending or disabled, which prevents the node from serving.
-const HeldCondition = `r.server_uuid = nodes.server_uuid AND r.state IN ('pending', 'disabled') AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
+const HeldCondition = `r.server_uuid = nodes.server_uuid AND r.state IN ('pending', 'disabled')
+ AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
 
 var (
 	nodesByMachineQuery = db.Define("nodes/machine", `SELECT `+NodeColumns+` FROM nodes WHERE server_uuid = $1 ORDER BY created_at`)
-	// CountTakeoverQuery revokes the module certificates of a node's present machine, at the time $2.
+	// CountTakeoverQuery records that another machine took over a node at the time $2. That revokes the
+	// module certificates of the node's previous machine.
 	CountTakeoverQuery = db.Define("nodes/count-takeover", `UPDATE nodes SET takeovers = takeovers + 1, taken_over_at = $2 WHERE node_id = $1`)
 	addNodeQuery       = db.Define("nodes/add", `
 INSERT INTO nodes (node_id, server_uuid, hostname, policy, state, created_at, last_seen, seq, joined_seq)
@@ -69,7 +72,8 @@ func FindNode(from db.Querier, uuid string) (n api.Node, err error) {
 	}
 	err = from.Each(nodesByMachineQuery, []any{uuid}, func(scan db.Scan) error {
 		next, err := ScanNode(scan)
-		if n.ID == "" || cmp.Or(cmp.Compare(live(next), live(n)), next.CreatedAt.Compare(n.CreatedAt), cmp.Compare(next.ID, n.ID)) > 0 {
+		order := cmp.Or(cmp.Compare(live(next), live(n)), next.CreatedAt.Compare(n.CreatedAt), cmp.Compare(next.ID, n.ID))
+		if n.ID == "" || order > 0 {
 			n = next
 		}
 		return err
@@ -80,43 +84,68 @@ func FindNode(from db.Querier, uuid string) (n api.Node, err error) {
 // putNode creates or updates the machine's node to match next.
 func (t *Tx) putNode(m *Machine, next lifecycle.State, seq int64) error {
 	n := &m.Node
-	if next.NodeState == n.State && next.NodePolicy == n.Policy && (n.ID == "" || n.Hostname == m.Registration.Hostname || m.Registration.Hostname == "") {
+	isRenamed := n.ID != "" && m.Registration.Hostname != "" && m.Registration.Hostname != n.Hostname
+	if next.NodeState == n.State && next.NodePolicy == n.Policy && !isRenamed {
 		return nil
 	}
-	isNew := n.ID == "" || n.State == api.NodeDecommissioned && next.NodeState != api.NodeDecommissioned
-	if !isNew {
-		prev := *n
-		n.Policy, n.State = next.NodePolicy, next.NodeState
-		if n.Policy != prev.Policy {
-			n.ForceReason = ""
-		}
-		if m.Registration.Hostname != "" && n.State != api.NodeDecommissioned {
-			n.Hostname = m.Registration.Hostname
-		}
-		if err := t.UpdateOne(setNodeQuery, n.ID, string(n.Policy), string(n.State), n.Hostname, seq, string(prev.Policy), string(prev.State), n.ForceReason); err != nil {
-			return err
-		}
-		if n.Policy == api.PolicyExpunged && prev.Policy != n.Policy { // also by a reset or deletion
-			if err := t.openFence(n); err != nil {
-				return err
-			}
-		}
-		if err := t.syncQuorum(n, prev.Policy); err != nil {
-			return err
-		}
-		if err := t.cancelObsoleteCommands(n); err != nil {
-			return err
-		}
-		if err := t.syncErasures(n, nil); err != nil {
-			return err
-		}
-		return t.syncClaims(n.ID)
+	// A decommissioned node never returns: its machine becomes a new node.
+	rejoins := n.State == api.NodeDecommissioned && next.NodeState != api.NodeDecommissioned
+	if n.ID == "" || rejoins {
+		return t.addNode(m, next, seq)
 	}
+	return t.updateNode(m, next, seq)
+}
+
+// updateNode saves the policy, state and name of the machine's existing node. It then updates what
+// depends on them: the node's fence, quorum, commands, erasures and workload claims.
+func (t *Tx) updateNode(m *Machine, next lifecycle.State, seq int64) error {
+	n := &m.Node
+	prev := *n
+	n.Policy, n.State = next.NodePolicy, next.NodeState
+	if n.Policy != prev.Policy {
+		n.ForceReason = ""
+	}
+	if m.Registration.Hostname != "" && n.State != api.NodeDecommissioned {
+		n.Hostname = m.Registration.Hostname
+	}
+	err := t.UpdateOne(setNodeQuery, n.ID, string(n.Policy), string(n.State), n.Hostname, seq,
+		string(prev.Policy), string(prev.State), n.ForceReason)
+	if err != nil {
+		return err
+	}
+	if n.Policy == api.PolicyExpunged && prev.Policy != n.Policy { // a factory reset or a deletion can expunge it too
+		if err := t.openFence(n); err != nil {
+			return err
+		}
+	}
+	if err := t.syncQuorum(n, prev.Policy); err != nil {
+		return err
+	}
+	if err := t.cancelObsoleteCommands(n); err != nil {
+		return err
+	}
+	if err := t.syncErasures(n, nil); err != nil {
+		return err
+	}
+	return t.syncClaims(n.ID)
+}
+
+// addNode creates a new node for the machine, with its initial labels, and stores it in m.Node.
+func (t *Tx) addNode(m *Machine, next lifecycle.State, seq int64) error {
 	id, err := t.Store.NewUUID(t.Now.UnixMilli())
 	if err != nil {
 		return err
 	}
-	*n = api.Node{ID: id, ServerUUID: m.Registration.ServerUUID, Hostname: m.Registration.Hostname, Policy: next.NodePolicy, State: next.NodeState, CreatedAt: t.Now, LastSeen: &t.Now}
+	m.Node = api.Node{
+		ID:         id,
+		ServerUUID: m.Registration.ServerUUID,
+		Hostname:   m.Registration.Hostname,
+		Policy:     next.NodePolicy,
+		State:      next.NodeState,
+		CreatedAt:  t.Now,
+		LastSeen:   &t.Now,
+	}
+	n := &m.Node
 	m.Registration.NodeID = id
 	if _, err = t.Exec(addNodeQuery, id, n.ServerUUID, n.Hostname, string(n.Policy), string(n.State), t.Now, t.Now, seq); err != nil {
 		return err
@@ -136,21 +165,27 @@ func (t *Tx) LoadMachineByNode(nodeID string) (*Machine, error) {
 		return nil, err
 	}
 	m, err := t.LoadMachine(n.ServerUUID)
-	if err == nil && m.Node.ID != nodeID {
+	if err != nil {
+		return m, err
+	}
+	if m.Node.ID != nodeID {
 		p := api.Problemf(api.CodeConflict, "node %s is permanently decommissioned: its machine %s is now node %s", n.Title(), n.ServerUUID, m.Node.ID)
 		p.State = string(n.State)
 		return nil, p
 	}
-	return m, err
+	return m, nil
 }
 
 // FindNodeByID returns a node, or a not-found error.
 func FindNodeByID(from db.Querier, nodeID string) (api.Node, error) {
 	n, found, err := db.CollectOne(from, NodeByIDQuery, []any{nodeID}, ScanNode)
-	if err == nil && !found {
-		err = api.Problemf(api.CodeNotFound, "there is no node %.64q", nodeID)
+	if err != nil {
+		return n, err
 	}
-	return n, err
+	if !found {
+		return n, api.Problemf(api.CodeNotFound, "there is no node %.64q", nodeID)
+	}
+	return n, nil
 }
 
 // NodeTitle returns a node's display name for error messages, or its ID if the node
@@ -165,19 +200,22 @@ func NodeTitle(from db.Querier, nodeID string) string {
 // TransitionNode returns the lifecycle state that results from an event. Its errors name the
 // node rather than the machine.
 func (m *Machine) TransitionNode(e api.Event, f lifecycle.Facts) (next lifecycle.State, changed bool, err error) {
-	old := m.State()
-	next, err = lifecycle.Apply(old, e, -1, f)
-	return next, err == nil && !next.Equal(old), RefusalProblem(err, "node "+m.Node.Title())
+	return m.transition(e, f, "node "+m.Node.Title())
 }
 
 // ApplyNodeEvent applies, audits and saves an event that changes a node's policy or state.
 func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 	next, changed, err := m.TransitionNode(e, f)
-	if err != nil || !changed {
+	if err != nil {
 		return err
 	}
+	if !changed {
+		return nil
+	}
 	isRemoval := m.Node.Policy == api.PolicyGracefulRemove || next.NodePolicy == api.PolicyGracefulRemove
-	if isRemoval && t.Caller.May(api.ActNodeMaintain) { // agents and the control plane only advance a removal
+	// Starting or canceling a removal takes more than the permission to maintain nodes. Agents and the
+	// control plane lack even that permission, and only advance a removal that was already requested.
+	if isRemoval && t.Caller.May(api.ActNodeMaintain) {
 		if err := t.Caller.Require(api.ActNodeChange, "start or cancel the removal of node "+m.Node.Title()); err != nil {
 			return err
 		}
@@ -187,6 +225,7 @@ func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 			return err
 		}
 	}
+	// Attribute an automatic event to the operator whose request it completes.
 	if request := requestOf(e, m.Node); request != "" {
 		cause, err := db.FindCause(t, NodeSubject(m.Node.ID), string(request), "")
 		if err != nil {
@@ -209,7 +248,8 @@ func (t *Tx) ApplyNodeEvent(m *Machine, e api.Event, f lifecycle.Facts) error {
 		if err := t.EndPlacements(m, api.PlacementRemoved); err != nil {
 			return err
 		}
-		if seq, err = t.Audit(string(e), RegistrationSubject(m.UUID), db.Detail{"node_id": m.Node.ID, "from": m.StoredState, "to": next.Registration}); err != nil {
+		detail := db.Detail{"node_id": m.Node.ID, "from": m.StoredState, "to": next.Registration}
+		if seq, err = t.Audit(string(e), RegistrationSubject(m.UUID), detail); err != nil {
 			return err
 		}
 	}
@@ -238,11 +278,18 @@ func NodeNameOf(column string) string {
  FROM nodes n WHERE n.node_id = ` + column + `), '')`
 }
 
-// SwappedUUID returns SQL for api.SwapUUID of a column.
+// SwappedUUID returns SQL for api.SwapUUID of a column: the UUID with the bytes of its first three
+// fields reversed.
 func SwappedUUID(column string) string {
 	var parts []string
-	for _, p := range [][2]int{{7, 2}, {5, 2}, {3, 2}, {1, 2}, {9, 1}, {12, 2}, {10, 2}, {14, 1}, {17, 2}, {15, 2}, {19, 18}} {
-		parts = append(parts, fmt.Sprintf("substr(%s, %d, %d)", column, p[0], p[1]))
+	substrings := []struct{ start, length int }{
+		{7, 2}, {5, 2}, {3, 2}, {1, 2}, {9, 1}, // the first field, and a hyphen
+		{12, 2}, {10, 2}, {14, 1}, // the second field, and a hyphen
+		{17, 2}, {15, 2}, // the third field
+		{19, 18}, // the rest
+	}
+	for _, s := range substrings {
+		parts = append(parts, fmt.Sprintf("substr(%s, %d, %d)", column, s.start, s.length))
 	}
 	return strings.Join(parts, " || ")
 }
@@ -252,27 +299,37 @@ func FindLiveNodes(from db.Querier) ([]api.Node, error) {
 	return db.Collect(from, LiveNodesQuery, nil, ScanNode)
 }
 
-// dropOverlayKey removes the WireGuard key from the stored profile of a node that is approved
-// again. The key may be a thief's, and would otherwise be a peer until the agent reports another.
+// dropOverlayKey removes the WireGuard key from the stored profile of a node whose machine is approved
+// again. Someone who stole the node's old credential may have reported that key, and it would
+// otherwise be a peer of the overlay until the agent reports another key.
 func (t *Tx) dropOverlayKey(nodeID string) error {
 	var document []byte
-	if found, err := t.Get(MirrorQuery, []any{nodeID, ProfileMirror}, new(int64), new([]byte), &document); err != nil || !found {
+	found, err := t.Get(MirrorQuery, []any{nodeID, ProfileMirror}, new(int64), new([]byte), &document)
+	if err != nil {
 		return err
+	}
+	if !found {
+		return nil
 	}
 	var p api.Profile
 	var system inventory.Profile
-	if json.Unmarshal(document, &p) != nil || json.Unmarshal(p.Profile, &system) != nil || system.OverlayKey == "" {
-		return nil // the planner sees no key either
+	if json.Unmarshal(document, &p) != nil || json.Unmarshal(p.Profile, &system) != nil {
+		return nil // the planner cannot read a key from this profile either
+	}
+	if system.OverlayKey == "" {
+		return nil
 	}
 	system.OverlayKey, system.OverlayProof = "", ""
-	p.Profile, _ = json.Marshal(system) // both were just decoded
+	// Values that were just decoded from JSON always encode.
+	p.Profile, _ = json.Marshal(system)
 	document, _ = json.Marshal(p)
 	sum := sha256.Sum256(document)
-	_, err := t.Exec(setProfileQuery, nodeID, sum[:], string(document))
+	_, err = t.Exec(setProfileQuery, nodeID, sum[:], string(document))
 	return err
 }
 
-// SetAuditedField writes an audit entry, then runs q to store value as JSON.
+// SetAuditedField writes an audit entry, and then runs q to update one row. q takes id, value as JSON,
+// and the entry's sequence number.
 func (t *Tx) SetAuditedField(action, subject string, d db.Detail, q *db.Query, id string, value any) error {
 	seq, err := t.Audit(action, subject, d)
 	if err != nil {

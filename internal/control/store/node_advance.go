@@ -26,6 +26,8 @@ func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) Targe
 		return nil, err
 	}
 	planned := b != nil
+	// Without a target, the planner will create one if a module is desired or a quorum member is
+	// draining.
 	for _, q := range []*db.Query{anyDesiredModuleQuery, AnyDrainingMemberQuery} {
 		if planned {
 			break
@@ -39,11 +41,13 @@ func (s *Store) TargetShares(from db.Querier) (shareOf func(nodeID string) Targe
 	}, nil
 }
 
-// AllowsTransition reports whether the target blueprint allows a node's state
-// transition. While the blueprint has placements on a node, only it records what runs
-// there. Without a target, the stored state alone decides.
+// AllowsTransition reports whether the target blueprint allows the automatic event e of a node, such
+// as the end of its drain. The planner must have reached the same state, because only the blueprint
+// records what runs on the node. If there is no target, and none is about to be created, the node's
+// stored state alone decides.
 func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
-	if e == lifecycle.Resumed && n.Policy == api.PolicyGracefulRemove { // only to evacuate its placements
+	// A node that is being removed resumes only if the planner needs it to evacuate its placements.
+	if e == lifecycle.Resumed && n.Policy == api.PolicyGracefulRemove {
 		return s.share != nil && s.share.State == api.NodeInService
 	}
 	if !s.Planned {
@@ -57,17 +61,24 @@ func (s TargetShare) AllowsTransition(n api.Node, e api.Event) bool {
 	}
 	switch e {
 	case lifecycle.Confirm:
-		return state == api.NodeInService || !s.Planning && !placed
+		return state == api.NodeInService || (!s.Planning && !placed)
 	case lifecycle.Quiesced:
-		return state == api.NodeQuiesced || !s.Planning && !placed // an empty node also uses the disruption budget
+		// While planning is enabled, even an empty node waits for the planner, because its drain uses
+		// the disruption budget.
+		return state == api.NodeQuiesced || (!s.Planning && !placed)
 	case lifecycle.DecommissionNode:
-		return n.Policy == api.PolicyExpunged || (state == api.NodeDecommissioned || !placed) && len(blueprint.ProtectedData(s.target, n.ID, "")) == 0
+		if n.Policy == api.PolicyExpunged {
+			return true
+		}
+		isVacated := state == api.NodeDecommissioned || !placed
+		return isVacated && len(blueprint.ProtectedData(s.target, n.ID, "")) == 0
 	}
 	return true
 }
 
-// AwaitsErasures reports whether a node's removal must wait for erasures that need its agent. That
-// of the whole machine starts only after the removal.
+// AwaitsErasures reports whether a node's removal must wait for erasures of disks, which its agent
+// carries out. An erasure of the whole machine does not count, because it starts only after the
+// removal.
 func AwaitsErasures(from db.Querier, nodeID string) (bool, error) {
 	open, err := FindOpenErasures(from, nodeID)
 	return len(open) > 0 && !open[0].WholeMachine, err

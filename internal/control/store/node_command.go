@@ -7,16 +7,18 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// EverLinkedCondition is the SQL condition that the agent of a row of nodes has ever connected.
+// EverLinkedCondition is the SQL condition, on a row of nodes, that the node's agent has ever
+// connected. It checks the agent's stored reports too, because connection times are saved later than
+// reports.
 const EverLinkedCondition = `EXISTS (SELECT 1 FROM node_mirrors m WHERE m.node_id = nodes.node_id
  UNION ALL SELECT 1 FROM node_links l WHERE l.node_id = nodes.node_id)`
 
 var (
-	NodeCommandsQuery = db.Define("node-commands/of", `SELECT kind, requested_at, requested_by, delivered_at FROM node_commands WHERE node_id = $1 ORDER BY kind`)
-	// Check the agent's stored reports too, because last-connected times are saved
-	// later than reports.
-	EverLinkedQuery    = db.Define("node-commands/linked", `SELECT 1 FROM nodes WHERE node_id = $1 AND `+EverLinkedCondition)
-	addCommandQuery    = db.Define("node-commands/add", `INSERT INTO node_commands (node_id, kind, requested_at, requested_by, policy) VALUES ($1, $2, $3, $4, $5)`)
+	NodeCommandsQuery = db.Define("node-commands/of", `
+SELECT kind, requested_at, requested_by, delivered_at FROM node_commands WHERE node_id = $1 ORDER BY kind`)
+	EverLinkedQuery = db.Define("node-commands/linked", `SELECT 1 FROM nodes WHERE node_id = $1 AND `+EverLinkedCondition)
+	addCommandQuery = db.Define("node-commands/add", `
+INSERT INTO node_commands (node_id, kind, requested_at, requested_by, policy) VALUES ($1, $2, $3, $4, $5)`)
 	DeleteCommandQuery = db.Define("node-commands/drop", `DELETE FROM node_commands WHERE node_id = $1 AND kind = $2`)
 	// A pending agent key is valid only as long as the key that it replaces is valid.
 	pendingKeyQuery = db.Define("node-commands/next-key", `
@@ -32,8 +34,8 @@ const (
 )
 
 // QueueCommand stores a command, with the node policy that was in effect when it was issued.
-func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePolicy) error {
-	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), t.Now, cmp.Or(t.Cause.By, t.Caller.String()), string(wanted)); err != nil {
+func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, policy api.NodePolicy) error {
+	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), t.Now, cmp.Or(t.Cause.By, t.Caller.String()), string(policy)); err != nil {
 		return err
 	}
 	_, err := t.Audit(ActionCommand, NodeSubject(nodeID), db.Detail{"verb": kind})
@@ -61,9 +63,9 @@ func FindCommand(from db.Querier, nodeID string, kind api.CommandKind) (*api.Nod
 	return nil, err
 }
 
-// cancelObsoleteCommands cancels commands that no longer apply. For an expunged or decommissioned
-// node that is all of them. A node that is being removed never becomes quiesced, so its
-// drained reboot is canceled unless already delivered.
+// cancelObsoleteCommands cancels the commands that no longer apply to a node. For an expunged or
+// decommissioned node, that is all of them. A node that is being removed never becomes quiesced, so a
+// reboot that waits for its drain is canceled, unless the agent has already received it.
 func (t *Tx) cancelObsoleteCommands(n *api.Node) error {
 	removed := n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
 	if !removed && n.Policy != api.PolicyGracefulRemove {

@@ -96,8 +96,11 @@ func (t *Tx) saveTombstone(m *Machine, next lifecycle.State, seq int64) error {
 // Its revoked keys stay revoked.
 func (t *Tx) Readmit(m *Machine) error {
 	next, changed, err := m.Transition(lifecycle.Readmit, lifecycle.Facts{})
-	if err != nil || !changed {
+	if err != nil {
 		return err
+	}
+	if !changed {
+		return nil
 	}
 	seq, err := t.Audit(string(lifecycle.Readmit), RegistrationSubject(m.UUID), db.Detail{"expunged_at": m.Tombstone.At, "expunged_by": m.Tombstone.By})
 	if err != nil {
@@ -113,23 +116,24 @@ func (t *Tx) Readmit(m *Machine) error {
 // up to seq.
 func (s *Store) BooterConfirmations(from db.Querier, seq int64) ([]api.BooterConfirmation, error) {
 	return db.OrEmpty(db.Collect(from, booterPositionsQuery, nil, func(scan db.Scan) (c api.BooterConfirmation, err error) {
-		var at int64
-		if err := scan(&c.Booter, &at, &c.LastSeen); err != nil {
+		var followed int64
+		if err := scan(&c.Booter, &followed, &c.LastSeen); err != nil {
 			return c, err
 		}
-		if p, ok := s.Seen.BooterPosition(c.Booter); ok && (p.Seq > at || p.At.After(*c.LastSeen)) {
-			at, c.LastSeen = p.Seq, &p.At
+		// This replica may have a newer position that it has not flushed yet.
+		if p, ok := s.Seen.BooterPosition(c.Booter); ok && (p.Seq > followed || p.At.After(*c.LastSeen)) {
+			followed, c.LastSeen = p.Seq, &p.At
 		}
-		c.Confirmed = at >= seq
+		c.Confirmed = followed >= seq
 		return c, nil
 	}))
 }
 
-// CheckRepeatedExpunge handles a repeated expunge. It succeeds if the reason is the same,
-// since the first response may have been lost. A different reason would not be stored,
-// so the caller is told who expunged first. If a factory reset or deletion ended the
-// subject instead, it returns a conflict: the caller must not assume that the machine
-// is locked out.
+// CheckRepeatedExpunge answers a request to expunge a subject that is already expunged. It returns nil
+// if the reason is the same, since the first response may have been lost. A different reason would not
+// be stored, so it returns a conflict that says who expunged first. It also returns a conflict if a
+// factory reset or deletion ended the subject instead, because the caller must not assume that the
+// machine is locked out.
 func CheckRepeatedExpunge(t *Tx, e api.Event, subject, reason string) error {
 	var at time.Time
 	var by, text string
@@ -139,13 +143,17 @@ func CheckRepeatedExpunge(t *Tx, e api.Event, subject, reason string) error {
 	}
 	label := strings.Replace(subject, "/", " ", 1)
 	if !found {
-		p := api.Problemf(api.CodeConflict, "%s was removed with its node or registration, without being expunged; nothing was changed, and its machine is not locked out; if the machine returns, expunge its new node", label)
+		p := api.Problemf(api.CodeConflict, "%s was removed with its node or registration, without being expunged; "+
+			"nothing was changed, and its machine is not locked out; if the machine returns, expunge its new node", label)
 		p.State = string(api.PolicyExpunged)
 		return p
 	}
 	var d struct{ Reason string }
-	if err := json.Unmarshal([]byte(text), &d); err != nil || d.Reason == reason {
+	if err := json.Unmarshal([]byte(text), &d); err != nil {
 		return err
+	}
+	if d.Reason == reason {
+		return nil
 	}
 	p := api.Problemf(api.CodeConflict, "%s was already expunged at %s by %s, for this reason: %s; nothing was changed",
 		label, at.Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))

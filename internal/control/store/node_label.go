@@ -17,15 +17,18 @@ const (
 	actionDistrustLabels = "distrust_labels"
 )
 
-// LabelNode applies a change to a node's labels. A lost label that it sets or removes counts again, even
-// with the same value.
+// LabelNode applies and audits a change to a node's labels. Setting or removing a label that is in
+// api.Node.LostLabels makes that label trusted again, even if its value stays the same.
 func (t *Tx) LabelNode(n *api.Node, c api.LabelChange) error {
 	labels, changed, err := c.Apply(n.Labels)
+	if err != nil {
+		return err
+	}
 	lost := slices.DeleteFunc(slices.Clone(n.LostLabels), func(key string) bool {
 		return c.Set[key] != "" || slices.Contains(c.Remove, key)
 	})
-	if err != nil || !changed && len(lost) == len(n.LostLabels) {
-		return err
+	if !changed && len(lost) == len(n.LostLabels) {
+		return nil
 	}
 	n.Labels, n.LostLabels = labels, lost
 	if err := t.TouchQuorum(n.ID); err != nil {
@@ -34,8 +37,8 @@ func (t *Tx) LabelNode(n *api.Node, c api.LabelChange) error {
 	return t.saveLabels(n, ActionLabel, LabelDetail(c))
 }
 
-// MarkLabelsLost adds to a node's api.Node.LostLabels. Repeating the lost change instead could move or
-// end placements.
+// MarkLabelsLost records that a restore has lost a change to these labels of a node; see
+// api.Node.LostLabels. The lost change is not repeated, because that could move or remove placements.
 func (t *Tx) MarkLabelsLost(n *api.Node, keys []string) error {
 	n.LostLabels = slices.Compact(slices.Sorted(slices.Values(append(n.LostLabels, keys...))))
 	return t.saveLabels(n, actionDistrustLabels, db.Detail{"labels": keys})

@@ -2,6 +2,7 @@ package store
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -38,7 +39,7 @@ type RemovalBlockers struct {
 // FindRemovalBlockers loads the removal blockers of a machine. A decommissioned node
 // contributes none.
 func FindRemovalBlockers(from db.Querier, m *Machine) (h RemovalBlockers, err error) {
-	if m.Node.ID != "" && m.Node.State != api.NodeDecommissioned {
+	if m.HasLiveNode() {
 		if err = h.LoadForNode(from, m.Node.ID); err != nil {
 			return h, err
 		}
@@ -70,10 +71,8 @@ func (h *RemovalBlockers) LoadForNode(from db.Querier, nodeID string) (err error
 // states.
 func (h *RemovalBlockers) serviceNames(states ...api.PlacementState) (names []string) {
 	for _, p := range h.Placements {
-		for _, s := range states {
-			if p.Kind == api.PlacementService && p.State == s {
-				names = append(names, p.Module+" ("+p.ID+")")
-			}
+		if p.Kind == api.PlacementService && slices.Contains(states, p.State) {
+			names = append(names, p.Module+" ("+p.ID+")")
 		}
 	}
 	return names
@@ -95,8 +94,11 @@ func (h *RemovalBlockers) SetFacts(e api.Event, f *lifecycle.Facts) {
 	placed := h.serviceNames(api.PlacementPlaced, api.PlacementMoving)
 	reserved := h.serviceNames(api.PlacementReserved)
 	f.NothingPlaced = len(placed) == 0 && (e == lifecycle.FactoryReset || len(reserved) == 0)
-	f.NoReservation, f.NoMove, f.Acknowledged = len(reserved) == 0, len(h.Moves) == 0, len(h.Unacknowledged()) == 0
-	f.NothingRuns, f.Unclaimed = len(placed) == 0, len(h.claims) == 0
+	f.NothingRuns = len(placed) == 0
+	f.NoReservation = len(reserved) == 0
+	f.NoMove = len(h.Moves) == 0
+	f.Acknowledged = len(h.Unacknowledged()) == 0
+	f.Unclaimed = len(h.claims) == 0
 }
 
 // Annotate appends the list of blockers to a conflict error.
@@ -106,8 +108,9 @@ func (h *RemovalBlockers) Annotate(err error) error {
 		return err
 	}
 	add := func(label string, names []string) {
-		if n := len(names); n > 5 {
-			names = append(names[:5:5], fmt.Sprintf("and %d more", n-5))
+		const maxListed = 5
+		if more := len(names) - maxListed; more > 0 {
+			names = append(slices.Clip(names[:maxListed]), fmt.Sprintf("and %d more", more))
 		}
 		if len(names) > 0 {
 			p.Detail += "; " + label + ": " + strings.Join(names, ", ")

@@ -17,14 +17,16 @@ const (
 var keepDrainedQuery = db.Define("node-commands/keep-drained", `
 UPDATE node_commands SET policy = 'quiesce' WHERE node_id = $1 AND kind IN ('reboot_drained', 'patch_drained') AND policy <> 'quiesce'`)
 
-// audited returns f with the rule that no request about a machine changes the database without an audit entry.
-// If f has written none, one with the name of the transaction is added.
-func audited(name string, f func(*Tx) error) func(*Tx) error {
+// withRequestAudit wraps the transaction f, so that no operator's request changes a machine without an
+// audit entry. If f loads a machine and changes rows but audits nothing, the wrapper adds an entry
+// with name, which describes the transaction.
+func withRequestAudit(name string, f func(*Tx) error) func(*Tx) error {
 	return func(t *Tx) error {
 		if err := f(t); err != nil {
 			return err
 		}
-		isRequest := t.Caller != api.SystemCaller && !t.Caller.IsMachine() && (t.Caller.Operator != "" || t.Caller.KeyID != "")
+		isAuthenticated := t.Caller.Operator != "" || t.Caller.KeyID != ""
+		isRequest := isAuthenticated && t.Caller != api.SystemCaller && !t.Caller.IsMachine()
 		isSilent := t.ChangedRows > 0 && !t.LastSeenOnly && len(t.Audited()) == 0
 		if !isRequest || !isSilent || t.loaded == nil {
 			return nil
@@ -39,8 +41,10 @@ func audited(name string, f func(*Tx) error) func(*Tx) error {
 	}
 }
 
-// RequestNodeEvent is ApplyNodeEvent for an operator's request. That also decides what becomes of the node after
-// a reboot or patch for which it is drained, so it can be a change although the node's policy stays.
+// RequestNodeEvent is ApplyNodeEvent for an operator's request. It also adjusts a reboot or patch for
+// which the node is being drained: ending the drain cancels the undelivered command, and requesting a
+// drain keeps the node drained afterward. So the request can change something even if the node's
+// policy stays the same.
 func (t *Tx) RequestNodeEvent(m *Machine, e api.Event) error {
 	wasDrained := m.Node.Policy == api.PolicyQuiesce
 	cordonEndsDrain := e == lifecycle.NoProvision && wasDrained
@@ -59,7 +63,7 @@ func (t *Tx) RequestNodeEvent(m *Machine, e api.Event) error {
 	if err != nil {
 		return err
 	}
-	if kept > 0 && wasDrained { // otherwise the drain has its usual entry
+	if kept > 0 && wasDrained { // if the node was not drained, ApplyNodeEvent has audited the drain
 		_, err = t.Audit(actionKeepDrained, NodeSubject(m.Node.ID), db.Detail{"server_uuid": m.UUID})
 	}
 	return err

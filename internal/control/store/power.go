@@ -14,13 +14,16 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// OwnershipOf returns SQL for a machine's ownership, which is NULL if muster does not know it.
+// OwnershipOf returns SQL for the api.Ownership of the machine whose UUID is the SQL expression uuid.
+// Unless an operator has set it, it follows from the enrollment method. It is NULL for an unknown
+// machine.
 func OwnershipOf(uuid string) string {
 	return `COALESCE((SELECT o.ownership FROM machine_ownership o WHERE o.server_uuid = ` + uuid + `),
  (SELECT CASE r.enrollment_method WHEN 'netboot' THEN 'fleet' ELSE 'shared' END FROM registrations r WHERE r.server_uuid = ` + uuid + `))`
 }
 
-// SelectBMCs reads the columns that ScanBMC expects. A machine whose name has passed to another node has none.
+// SelectBMCs selects the columns that ScanBMC reads. The hostname is empty for a machine whose name
+// now belongs to another machine's node.
 var SelectBMCs = `SELECT bmc_id, server_uuid, expected_id, document, sealed, state, observed_at, error, failures, operation, due_at, leased_until,
  polling, COALESCE(` + OwnershipOf("bmcs.server_uuid") + `, 'fleet'),
  COALESCE((SELECT NULLIF(r.hostname, '') FROM registrations r WHERE r.server_uuid = bmcs.server_uuid AND NOT EXISTS (
@@ -72,7 +75,7 @@ type BMC struct {
 	Operation  *api.PowerOperation
 
 	DueAt, LeasedUntil time.Time
-	Polling            bool // the lease is a poll's
+	Polling            bool // the lease was taken for a poll, and not for an operation
 }
 
 // MachineID returns the ID by which the API names the BMC's machine.
@@ -125,11 +128,8 @@ func FindBMCs(from db.Querier, q *db.Query, args ...any) ([]*BMC, error) {
 }
 
 func findOneBMC(from db.Querier, q *db.Query, id string) (*BMC, error) {
-	all, err := FindBMCs(from, q, id)
-	if err != nil || len(all) == 0 {
-		return nil, err
-	}
-	return all[0], nil
+	b, _, err := db.CollectOne(from, q, []any{id}, ScanBMC)
+	return b, err
 }
 
 // FindBMC returns the BMC of the machine with a server UUID, or nil.
@@ -208,13 +208,17 @@ func (t *Tx) DeleteBMC(b *BMC) error {
 // ActionRequestPower is the audit action for a queued power operation.
 const ActionRequestPower = "request_power"
 
-// FinishPower ends the pending operation of b, which the caller saves. failure is empty if it succeeded.
+// FinishPower ends and audits the pending power operation of b. failure is empty if the operation
+// succeeded. The caller must save b.
 func (t *Tx) FinishPower(b *BMC, failure string) error {
 	o := b.Operation
-	action, d := actionPowerSucceeded, db.Detail{"operation_id": o.ID, "action": o.Action, "requested_by": o.RequestedBy, "power": b.StateAt(t.Now)}
+	action := actionPowerSucceeded
+	d := db.Detail{"operation_id": o.ID, "action": o.Action, "requested_by": o.RequestedBy, "power": b.StateAt(t.Now)}
 	o.Outcome, o.Error, o.FinishedAt = api.PowerSucceeded, failure, t.Now
 	if failure != "" {
-		o.Outcome, action, d["error"] = api.PowerFailed, actionPowerFailed, failure
+		action = actionPowerFailed
+		o.Outcome = api.PowerFailed
+		d["error"] = failure
 	}
 	cause, err := db.FindCause(t, PowerSubject(b.MachineID()), ActionRequestPower, o.ID)
 	if err != nil {
@@ -228,13 +232,17 @@ func (t *Tx) FinishPower(b *BMC, failure string) error {
 // cancelFencingPowerOff cancels a pending power-off that no operator requested.
 func (t *Tx) cancelFencingPowerOff(uuid string) error {
 	b, err := FindBMC(t, uuid)
-	if err != nil || b == nil || !b.Operation.IsPending() || b.Operation.RequestedBy != api.SystemCaller.String() {
+	if err != nil {
 		return err
+	}
+	if b == nil || !b.Operation.IsPending() || b.Operation.RequestedBy != api.SystemCaller.String() {
+		return nil
 	}
 	if err := t.FinishPower(b, "it was canceled because the machine was readmitted, but may have been carried out"); err != nil {
 		return err
 	}
-	b.State = api.PowerUnknown // it may have replaced an action that is powering the machine on
+	// The power-off may have replaced an action that is still powering the machine on.
+	b.State = api.PowerUnknown
 	return t.PutBMC(b)
 }
 
@@ -242,16 +250,24 @@ func (t *Tx) cancelFencingPowerOff(uuid string) error {
 // The registration must have the serial number and UUID that the BMC reported.
 func (t *Tx) attachExpectedBMC(expectedID string, r *Registration) error {
 	b, err := FindExpectedBMC(t, expectedID)
-	if err != nil || b == nil || b.ServerUUID != "" || !strings.EqualFold(b.Serial, r.Serial) {
+	if err != nil {
 		return err
+	}
+	if b == nil || b.ServerUUID != "" || !strings.EqualFold(b.Serial, r.Serial) {
+		return nil
 	}
 	if b.UUID != "" && !api.SameUUID(b.UUID, r.ServerUUID) {
 		return nil
 	}
-	if own, err := FindBMC(t, r.ServerUUID); err != nil || own != nil {
-		return cmp.Or(err, t.RemoveBMC(b, "its machine already has a BMC"))
+	own, err := FindBMC(t, r.ServerUUID)
+	if err != nil {
+		return err
 	}
-	// The conditions of an earlier registration were deleted with it, so the event log is read anew.
+	if own != nil {
+		return t.RemoveBMC(b, "its machine already has a BMC")
+	}
+	// If the machine was registered before, its conditions were deleted with that registration. So read
+	// the BMC's event log again from the start.
 	if _, err := t.Exec(restartChecksQuery, b.ID); err != nil {
 		return err
 	}
@@ -260,16 +276,23 @@ func (t *Tx) attachExpectedBMC(expectedID string, r *Registration) error {
 }
 
 // endPowerControl removes the BMC of a machine that a transition deletes or removes gracefully,
-// because it may then be someone else's. An expunged machine keeps its BMC, for fencing.
+// because the machine may then belong to someone else. An expunged machine keeps its BMC, for fencing.
 func (t *Tx) endPowerControl(m *Machine, old, next lifecycle.State) error {
 	deleted := old.Registration != lifecycle.NoRegistration && next.Registration == lifecycle.NoRegistration
 	removed := old.NodeState != api.NodeDecommissioned && next.NodeState == api.NodeDecommissioned && next.NodePolicy != api.PolicyExpunged
 	expired := deleted && t.Caller == api.SystemCaller
-	if !deleted && !removed || expired && m.Tombstone != nil {
+	if !deleted && !removed {
 		return nil
 	}
-	if x, err := FindOpenMachineErasure(t, m.UUID); err != nil || x != nil && !deleted { // the BMC is removed when the erasure ends
+	if expired && m.Tombstone != nil {
+		return nil // only the registration of an expunged machine has expired
+	}
+	erasure, err := FindOpenMachineErasure(t, m.UUID)
+	if err != nil {
 		return err
+	}
+	if erasure != nil && !deleted {
+		return nil // the BMC is removed when the erasure ends
 	}
 	reason := "its node was removed"
 	if deleted {
@@ -279,10 +302,13 @@ func (t *Tx) endPowerControl(m *Machine, old, next lifecycle.State) error {
 		}
 	}
 	b, err := FindBMC(t, m.UUID)
-	if err != nil || b == nil {
+	if err != nil {
 		return err
 	}
-	if expired && b.ExpectedID != "" { // the machine is expected again
+	if b == nil {
+		return nil
+	}
+	if expired && b.ExpectedID != "" { // the BMC returns to the expected machine for which it was confirmed
 		b.ServerUUID = ""
 		return t.PutBMC(b)
 	}
@@ -295,8 +321,9 @@ func (t *Tx) openFence(n *api.Node) error {
 	return t.UpdateOne(openFenceQuery, n.ID, t.Now)
 }
 
-// recordRevokedKey records a machine's agent key. Its earlier keys may have been revoked
-// because they leaked, so they can no longer confirm that a node has stopped.
+// recordRevokedKey copies a machine's agent key to the table revoked_keys, where it can still confirm
+// that the machine's node has stopped. The machine's earlier revoked keys lose that ability, because
+// they may have been revoked after a leak.
 func (t *Tx) recordRevokedKey(m *Machine) error {
 	if _, err := t.Exec(detachRevokedKeysQuery, m.UUID); err != nil {
 		return err

@@ -14,28 +14,33 @@ import (
 	"muster.internal/internal/domain/membership"
 )
 
-// CanJoinQuorumSQL is the SQL condition that a row of nodes does not run SmartOS, where no agent
-// could be a member or format a disk.
+// CanJoinQuorumSQL is the SQL condition, on a row of nodes, that the node does not run SmartOS. There,
+// the agent can neither be a member of a trust quorum nor format a disk.
 const CanJoinQuorumSQL = `COALESCE((SELECT y.document FROM sysinfos y WHERE y.server_uuid = nodes.server_uuid), '') NOT LIKE '%"System Type"%"SunOS"%'`
 
-// AwaitsQuorumSQL is the SQL condition that a row of nodes must join a quorum before it serves.
+// AwaitsQuorumSQL is the SQL condition, on a row of nodes, that the node must still join a trust
+// quorum before it enters service.
 const AwaitsQuorumSQL = `(EXISTS (SELECT 1 FROM quorum_policy p WHERE p.id = 1 AND p.enabled)
  AND NOT EXISTS (SELECT 1 FROM quorum_members m WHERE m.node_id = nodes.node_id AND m.standing = 'member') AND ` + CanJoinQuorumSQL + `)`
 
 var (
 	getQuorumPolicyQuery = db.Define("quorum-policy/get", `SELECT enabled, recovery_key, label, allow_standalone FROM quorum_policy WHERE id = 1`)
-	touchQuorumQuery     = db.Define("quorums/touch", `UPDATE quorums SET rev = rev + 1, due = TRUE WHERE name = (SELECT quorum FROM quorum_members WHERE node_id = $1)`)
-	standingQuery        = db.Define("quorum-members/standing", `SELECT quorum, standing FROM quorum_members WHERE node_id = $1`)
-	awaitsJoinQuery      = db.Define("quorum-members/awaited", `SELECT 1 FROM nodes WHERE node_id = $1 AND `+AwaitsQuorumSQL)
-	// AnyDrainingMemberQuery finds a drain that needs the planner's consent even if there are no modules.
+	touchQuorumQuery     = db.Define("quorums/touch", `
+UPDATE quorums SET rev = rev + 1, due = TRUE WHERE name = (SELECT quorum FROM quorum_members WHERE node_id = $1)`)
+	standingQuery   = db.Define("quorum-members/standing", `SELECT quorum, standing FROM quorum_members WHERE node_id = $1`)
+	awaitsJoinQuery = db.Define("quorum-members/awaited", `SELECT 1 FROM nodes WHERE node_id = $1 AND `+AwaitsQuorumSQL)
+	// AnyDrainingMemberQuery selects a row if a member of a trust quorum is being drained. Such a drain
+	// needs the planner's consent even if there are no modules.
 	AnyDrainingMemberQuery = db.Define("quorum-members/draining", `
 SELECT 1 FROM quorum_members m WHERE m.standing = 'member' AND (SELECT n.policy FROM nodes n WHERE n.node_id = m.node_id) = 'quiesce' LIMIT 1`)
-	// The update applies only if no other replica has stored a key since this one looked.
+	// replaceInstallationKeyQuery replaces a key only if its stored value is still $3, so that it never
+	// overwrites a key that another replica has just stored.
 	replaceInstallationKeyQuery = db.Define("installation-keys/replace", `
 INSERT INTO installation_keys (name, sealed) VALUES ($1, $2) ON CONFLICT (name) DO UPDATE SET sealed = excluded.sealed WHERE installation_keys.sealed = $3`)
 )
 
-// FindQuorumPolicy returns the policy, which is off by default.
+// FindQuorumPolicy returns the policy for trust quorums and disk encryption, which is disabled by
+// default.
 func FindQuorumPolicy(from db.Querier) (p api.QuorumPolicy, err error) {
 	_, err = from.Get(getQuorumPolicyQuery, nil, &p.Enabled, &p.RecoveryKey, &p.Label, &p.AllowStandalone)
 	return p, err
@@ -50,35 +55,48 @@ func FindStanding(from db.Querier, nodeID string) (name string, s membership.Sta
 	return name, s, err
 }
 
-// TouchQuorum has a node's quorum reviewed, and fails a concurrent review that missed this change.
+// TouchQuorum marks the trust quorum of a node as due for review. It also increases the quorum's
+// revision, which fails a concurrent review that has missed this change.
 func (t *Tx) TouchQuorum(nodeID string) error {
 	_, err := t.Exec(touchQuorumQuery, nodeID)
 	return err
 }
 
-// syncQuorum follows a change of a node. A removal cannot be canceled once the quorum may have
-// dropped the node, because its disks would not open again.
+// syncQuorum marks a changed node's trust quorum for review. was is the node's previous policy. It
+// refuses to cancel the node's removal once the quorum may have dropped the node, because the node's
+// encrypted disks would not open again.
 func (t *Tx) syncQuorum(n *api.Node, was api.NodePolicy) error {
-	if err := t.TouchQuorum(n.ID); err != nil || was != api.PolicyGracefulRemove || n.Policy == was || n.Policy == api.PolicyExpunged {
+	if err := t.TouchQuorum(n.ID); err != nil {
 		return err
 	}
+	cancelsRemoval := was == api.PolicyGracefulRemove && n.Policy != was && n.Policy != api.PolicyExpunged
+	if !cancelsRemoval {
+		return nil
+	}
 	name, standing, err := FindStanding(t, n.ID)
+	if err != nil {
+		return err
+	}
 	switch standing {
 	case membership.Leaving:
 		return api.Problemf(api.CodeConflict,
 			"cannot cancel the removal of node %s: it is leaving its quorum; run muster disk encryption rotate %s --cancel first", n.Title(), name)
 	case membership.Left:
-		return api.Problemf(api.CodeConflict, "cannot cancel the removal of node %s: it has left quorum %s, so its encrypted disks do not open again; after the removal, enroll its machine as a new node", n.Title(), name)
+		return api.Problemf(api.CodeConflict,
+			"cannot cancel the removal of node %s: it has left quorum %s, so its encrypted disks do not open again; "+
+				"after the removal, enroll its machine as a new node", n.Title(), name)
 	}
-	return err
+	return nil
 }
 
-// MustJoinQuorum reports whether the policy covers a node that is not a member.
+// MustJoinQuorum reports whether the quorum policy requires a node to join a trust quorum, and the
+// node is not a member yet.
 func MustJoinQuorum(from db.Querier, nodeID string) (bool, error) {
 	return from.Get(awaitsJoinQuery, []any{nodeID}, new(int))
 }
 
-// awaitsQuorum reports whether an automatic transition must wait for a new epoch.
+// awaitsQuorum reports whether the automatic event e of a node must wait until the node has joined or
+// left its trust quorum.
 func awaitsQuorum(from db.Querier, n *api.Node, e api.Event) (bool, error) {
 	switch {
 	case e == lifecycle.Confirm && n.State == api.NodeInitializing:
@@ -90,28 +108,39 @@ func awaitsQuorum(from db.Querier, n *api.Node, e api.Event) (bool, error) {
 	return false, nil
 }
 
-// markEncrypted asks for encryption in each resource for a disk that was adopted under the policy.
-// It replaces the Disk pointers in all, and does not modify the values that they pointed to.
+// markEncrypted sets Encrypted in each disk resource whose disk was adopted while the quorum policy
+// was enabled. It replaces the Disk pointers in all, and does not modify the values that they pointed
+// to.
 func markEncrypted(from db.Querier, nodeID string, all []resource.Resource) error {
 	if !slices.ContainsFunc(all, func(r resource.Resource) bool { return r.Disk != nil }) {
 		return nil
 	}
 	disks, err := FindNodeDisks(from, nodeID)
+	if err != nil {
+		return err
+	}
 	for i := range all {
-		if k := all[i].Disk; k != nil && slices.ContainsFunc(disks, func(d api.NodeDisk) bool {
-			return d.Encrypted && (d.ID == k.ID || d.State == api.DiskInService && d.Disk.IsNamedBy(k.Identity))
-		}) {
-			all[i].Disk = new(*k)
+		declared := all[i].Disk
+		if declared == nil {
+			continue
+		}
+		isEncrypted := slices.ContainsFunc(disks, func(d api.NodeDisk) bool {
+			isDeclared := d.ID == declared.ID || (d.State == api.DiskInService && d.Disk.IsNamedBy(declared.Identity))
+			return d.Encrypted && isDeclared
+		})
+		if isEncrypted {
+			all[i].Disk = new(*declared)
 			all[i].Disk.Encrypted = true
 		}
 	}
-	return err
+	return nil
 }
 
 const quorumKeyName = "quorums"
 
-// openQuorumKey loads the key that signs the epochs of trust quorums. It is created long before it
-// is needed, so that a backup from before the first quorum can still verify its certificates.
+// openQuorumKey loads the key that signs the epochs of trust quorums, and creates the key if there is
+// none. That happens long before the key is needed, so that even a backup from before the first quorum
+// has the key to verify that quorum's certificates.
 func (s *Store) openQuorumKey(ctx context.Context) error {
 	owner := installationKeyOwner(quorumKeyName)
 	for {
@@ -126,7 +155,8 @@ func (s *Store) openQuorumKey(ctx context.Context) error {
 			s.QuorumKey = ed25519.NewKeyFromSeed(seed)
 			return nil
 		}
-		// There is none yet, or it was lost with its master key.
+		// No key is stored yet, or the stored key was encrypted with a lost master key. Store a new key
+		// and read again, because another replica may have stored its own first.
 		if err := s.Write(ctx, "saving the quorum key", time.Time{}, api.SystemCaller, func(t *Tx) error {
 			seed := make([]byte, ed25519.SeedSize)
 			rand.Read(seed)

@@ -89,6 +89,7 @@ type Registration struct {
 	StoredEvidence string // last stored hardware identifiers, for change detection
 }
 
+// rowValues returns the values of registrationColumns.
 func (r *Registration) rowValues() ([]any, error) {
 	var encodeErr error
 	text := func(v any) string {
@@ -102,14 +103,14 @@ func (r *Registration) rowValues() ([]any, error) {
 	if r.DiskLayout != nil {
 		layout = text(r.DiskLayout)
 	}
-	pi := ImageRefOrZero(r.AssignedImage)
+	image := ImageRefOrZero(r.AssignedImage)
 	return []any{
 		r.ServerUUID, r.rev, string(r.State), string(r.EnrollmentMethod), r.Hostname, r.Manufacturer, r.Product, r.Serial, text(r.MACs), r.NodeID,
 		r.RegisteredAt, r.LastSeen, r.ApprovedAt, r.RefreshedAt,
 		nilIfEmpty(r.CodeHash), r.ApprovalCodeExpires, nilIfEmpty(r.UsedCodeHash), nilIfEmpty(r.PollHash), r.BoundKeyID, string(r.CredentialState),
 		r.AnnouncedMAC, r.SessionID, r.SourceAddress, r.AnnouncedKey,
 		r.SetupAttempt, r.SetupDeadline, string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
-		pi.Name, pi.Digest, layout, r.SurveyedAt, r.SurveySession, text(r.Disks),
+		image.Name, image.Digest, layout, r.SurveyedAt, r.SurveySession, text(r.Disks),
 		r.ConsolePort, r.ConsolePin, text(r.Conflicts), r.AgentVersion, r.Seq, r.wasDisabled,
 		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason, r.SurveyError, r.ReportedHostname, text(r.Warnings),
 	}, encodeErr
@@ -124,34 +125,38 @@ func nilIfEmpty(b []byte) any {
 
 func scanRegistration(scan db.Scan) (*Registration, error) {
 	r := new(Registration)
-	var piName, piDigest string
+	var imageName, imageDigest string
 	err := scan(
 		&r.ServerUUID, &r.rev, &r.State, &r.EnrollmentMethod, &r.Hostname, &r.Manufacturer, &r.Product, &r.Serial, db.JSON(&r.MACs), &r.NodeID,
 		&r.RegisteredAt, &r.LastSeen, &r.ApprovedAt, &r.RefreshedAt,
 		&r.CodeHash, &r.ApprovalCodeExpires, &r.UsedCodeHash, &r.PollHash, &r.BoundKeyID, &r.CredentialState,
 		&r.AnnouncedMAC, &r.SessionID, &r.SourceAddress, &r.AnnouncedKey,
 		&r.SetupAttempt, &r.SetupDeadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
-		&piName, &piDigest, db.JSON(&r.DiskLayout), &r.SurveyedAt, &r.SurveySession, db.JSON(&r.Disks),
+		&imageName, &imageDigest, db.JSON(&r.DiskLayout), &r.SurveyedAt, &r.SurveySession, db.JSON(&r.Disks),
 		&r.ConsolePort, &r.ConsolePin, db.JSON(&r.Conflicts), &r.AgentVersion, &r.Seq, &r.wasDisabled,
 		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError, &r.ReportedHostname, db.JSON(&r.Warnings),
 	)
 	if err != nil {
 		return nil, fmt.Errorf("registration %s: %w", r.ServerUUID, err)
 	}
-	r.AssignedImage = imageRefOrNil(piName, piDigest)
+	r.AssignedImage = imageRefOrNil(imageName, imageDigest)
 	r.BundleTaken = r.BundleState == lifecycle.BundleTaken
 	r.Booter, r.DisconnectReason = r.Bus.Booter, r.UnreachableReason()
-	r.StoredEvidence, r.admitted = r.evidenceText(), r.NodeID != "" || r.State == api.SettingUp
+	r.StoredEvidence = r.evidenceText()
+	r.admitted = r.NodeID != "" || r.State == api.SettingUp
 	return r, nil
 }
 
 // FindRegistrationEitherOrder returns the registration for a UUID in either byte order, or nil.
 func FindRegistrationEitherOrder(from db.Querier, uuid string) (*Registration, error) {
 	r, err := FindRegistration(from, uuid)
-	if other := api.SwapUUID(uuid); err == nil && r == nil && other != uuid {
+	if err != nil {
+		return nil, err
+	}
+	if other := api.SwapUUID(uuid); r == nil && other != uuid {
 		return FindRegistration(from, other)
 	}
-	return r, err
+	return r, nil
 }
 
 // FindRegistration returns the registration with exactly this UUID, or nil.
@@ -160,7 +165,8 @@ func FindRegistration(from db.Querier, uuid string) (*Registration, error) {
 	return r, err
 }
 
-// PutRegistration inserts a new registration, or updates the revision that was read.
+// PutRegistration inserts a new registration, or updates the revision that was read. prev is the state
+// in which the registration is currently stored.
 func (t *Tx) PutRegistration(r *Registration, prev api.RegistrationState) error {
 	if err := t.saveEvidence(r); err != nil {
 		return err
@@ -259,8 +265,11 @@ func RegistrationNotFound(uuid string) error {
 // kept until the next approval. It is idempotent.
 func (t *Tx) EndWithReason(m *Machine, e api.Event, f lifecycle.Facts, reason string) error {
 	next, changed, err := m.Transition(e, f)
-	if err != nil || !changed {
+	if err != nil {
 		return err
+	}
+	if !changed {
+		return nil
 	}
 	d := db.Detail{"from": m.StoredState, "to": next.Registration}
 	if reason != "" {
@@ -305,11 +314,12 @@ func (s *Store) FindAllRegistrations(from db.Querier) (all []api.Registration, e
 	}
 	err = from.Each(allRegistrationsQuery, nil, func(scan db.Scan) error {
 		r, err := scanRegistration(scan)
-		if err == nil {
-			r.Tombstone = expunged[r.ServerUUID]
-			all = append(all, s.PublicRegistration(r))
+		if err != nil {
+			return err
 		}
-		return err
+		r.Tombstone = expunged[r.ServerUUID]
+		all = append(all, s.PublicRegistration(r))
+		return nil
 	})
 	return all, err
 }

@@ -21,7 +21,7 @@ func (r *Registration) ApplySysinfo(s Sysinfo) {
 	r.MACs = append([]string{}, s.Facts.MACs...)
 	r.AddMAC(s.Facts.AdminMAC)
 	r.SetWarnings(api.SourceSysinfo, inventory.MergeWarnings(r.ReportHostname(s.Facts.Hostname), s.Facts.Warnings))
-	if r.NodeID == "" { // no agent will replace them
+	if r.NodeID == "" { // the machine has no agent that would replace an earlier agent's warnings
 		r.SetWarnings(api.SourceHost, nil)
 	}
 }
@@ -39,7 +39,8 @@ func (r *Registration) SetWarnings(from api.CollectionSource, list []api.Invento
 		all = append(all, w)
 	}
 	slices.SortStableFunc(all, func(a, b api.InventoryWarning) int { return cmp.Compare(a.Source, b.Source) })
-	changed, r.Warnings = !slices.Equal(r.Warnings, all), all
+	changed = !slices.Equal(r.Warnings, all)
+	r.Warnings = all
 	return changed
 }
 

@@ -17,8 +17,9 @@ func (s *Store) WriteBookkeeping(ctx context.Context, name string, q *db.Query, 
 	})
 }
 
-// RenewLease extends a WorkLease that ends at *until, and reports false if it was lost. q sets
-// the lease of row $1 to $2 if it is $3.
+// RenewLease extends the lease on a row by WorkLease, and reports false if the lease was lost. *until
+// is the lease's current end, in microseconds, and is updated. q must set the lease of row $1 to $2 if
+// it is still $3.
 func (s *Store) RenewLease(ctx context.Context, now time.Time, q *db.Query, row string, until *int64) (held bool, err error) {
 	next := db.Micros(now.Add(WorkLease))
 	err = s.Write(ctx, "renewing a lease", now, api.SystemCaller, func(t *Tx) error {
@@ -27,8 +28,11 @@ func (s *Store) RenewLease(ctx context.Context, now time.Time, q *db.Query, row 
 		held = n == 1
 		return err
 	})
-	if err == nil && held {
+	if err != nil {
+		return held, err
+	}
+	if held {
 		*until = next
 	}
-	return held, err
+	return held, nil
 }

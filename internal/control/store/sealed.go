@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// SealedColumns lists every column whose values come from Tx.Seal, so that a rotation of the
-// master key re-encrypts them. A column comes after those from which its values are copied.
+// SealedColumns lists every column whose values come from Tx.Seal, so that a rotation of the master
+// key re-encrypts them. If values are copied from one column to another, the source must come first.
 var SealedColumns = []*SealedColumn{
 	sealedColumn("authorities", "sealed_key", "authority/%d", "version", int64(0)),
 	sealedColumn("bmcs", "sealed", "bmc %s", "bmc_id", ""),
@@ -45,9 +45,12 @@ type SealedColumn struct {
 	page, replace *db.Query
 }
 
-// sealedPage is small because a declaration can have megabytes.
+// sealedPage is the number of values that are re-encrypted at a time. It is small because a
+// declaration can have megabytes.
 const sealedPage = 32
 
+// sealedColumn describes an encrypted column. owner is the format of the string that its values are
+// sealed for, with the primary key as arguments. first is a primary key that sorts before all others.
 func sealedColumn(table, column, owner, primaryKey string, first ...any) *SealedColumn {
 	n, name := len(first), "sealed/"+strings.ReplaceAll(table+"-"+column, "_", "-")
 	return &SealedColumn{
@@ -71,6 +74,8 @@ func (s *Store) readSealed(ctx context.Context, c *SealedColumn, after []any) (p
 		page = nil
 		return r.Each(c.page, after, func(scan db.Scan) error {
 			var v sealedValue
+			// Scan each part of the primary key into a new value of the same type as that part of
+			// c.first.
 			var dest []any
 			for _, part := range c.first {
 				dest = append(dest, reflect.New(reflect.TypeOf(part)).Interface())

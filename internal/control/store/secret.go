@@ -34,9 +34,11 @@ func FindSecret(from db.Querier, name string) (x api.Secret, sealed []byte, err 
 // reported to its author instead of failing across the fleet.
 func CheckSecretsExist(from db.Querier, names []string) error {
 	for _, name := range names {
-		if x, _, err := FindSecret(from, name); err != nil {
+		x, _, err := FindSecret(from, name)
+		if err != nil {
 			return err
-		} else if x.Version == 0 {
+		}
+		if x.Version == 0 {
 			return api.Invalid("resources", "a template refers to secret %s, which does not exist; run muster secret set %[1]s", name)
 		}
 	}
@@ -98,10 +100,15 @@ func (t *Tx) PruneSecretVersionsFor(b *api.Blueprint) error {
 	return t.pruneSecretVersions(func() (*api.Blueprint, error) { return b, nil })
 }
 
+// pruneSecretVersions implements PruneSecretVersions. It calls target only if there may be something
+// to delete.
 func (t *Tx) pruneSecretVersions(target func() (*api.Blueprint, error)) error {
 	unused, err := FindSecretVersions(t, unpinnedSecretVersionsQuery)
-	if err != nil || len(unused) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(unused) == 0 {
+		return nil
 	}
 	b, err := target()
 	if err != nil {
@@ -133,6 +140,7 @@ func (t *Tx) saveSecretUses(nodeID string, d *resource.Declaration) error {
 	if err := t.noteSecretsHeld(nodeID, d); err != nil {
 		return err
 	}
+	// Start with the node's previous pins, and take out those that d still has. The rest are released.
 	released, err := FindSecretVersions(t, nodeSecretPinsQuery, nodeID)
 	if err != nil {
 		return err

@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// A machine may keep whatever it was given. Like the master key, a secret therefore counts as exposed
-// from the moment that such a machine loses the fleet's trust, until its value is out of use.
+// A machine may keep every secret that it was ever given. So when a machine loses the fleet's trust,
+// its secrets count as exposed, until the values that it knew are no longer in use.
 
 // ActionSecretExposed is the audit action for a secret that an untrusted machine knows.
 const ActionSecretExposed = "secret_exposed"
@@ -37,12 +37,13 @@ SELECT v.first_version FROM secret_versions v WHERE v.name = $1 AND EXISTS (
  SELECT 1 FROM secret_pins p JOIN nodes n ON n.node_id = p.node_id
  WHERE p.name = v.name AND p.version = v.version AND n.state <> 'decommissioned' AND n.policy <> 'expunged')
 ORDER BY v.first_version LIMIT 1`)
-	// DropSecretHoldersQuery forgets the holders of a deleted secret, whose versions start again at 1.
+	// DropSecretHoldersQuery deletes the record of which nodes were given a secret. Run it when the
+	// secret is deleted, because a new secret of that name starts again at version 1.
 	DropSecretHoldersQuery = db.Define("secret-holders/drop", `DELETE FROM secret_holders WHERE name = $1`)
 )
 
-// noteSecretsHeld records that a node is given the secrets of d. It assumes their newest
-// versions, which take the place of a pinned one that is gone.
+// noteSecretsHeld records that a node is given the secrets of d. It records the newest version of
+// each, because the node receives that version if a pinned version no longer exists.
 func (t *Tx) noteSecretsHeld(nodeID string, d *resource.Declaration) error {
 	for _, name := range d.SharedSecrets() {
 		if _, err := t.Exec(holdSecretQuery, nodeID, name); err != nil {
@@ -52,13 +53,15 @@ func (t *Tx) noteSecretsHeld(nodeID string, d *resource.Declaration) error {
 	return nil
 }
 
-// oldestVersionInUse returns the oldest version of a secret that is its newest, or that a node still gets.
-// A value that was set again counts as the version that first had it.
+// oldestVersionInUse returns the oldest version of a secret that is still in use, as the current value
+// or pinned by a node, and the version of the current value. A value that was set again unchanged
+// counts as the version that first had it.
 func oldestVersionInUse(from db.Querier, name string) (oldest, newest int64, err error) {
-	_, err = from.Get(firstVersionQuery, []any{name}, &newest)
-	if oldest = newest; err == nil {
-		_, err = from.Get(oldestPinQuery, []any{name}, &oldest)
+	if _, err := from.Get(firstVersionQuery, []any{name}, &newest); err != nil {
+		return 0, 0, err
 	}
+	oldest = newest // unless a node pins a version
+	_, err = from.Get(oldestPinQuery, []any{name}, &oldest)
 	return min(oldest, newest), newest, err
 }
 
@@ -87,8 +90,9 @@ func findHeldSecrets(from db.Querier, nodeID string, exposed bool) ([]resource.S
 	return db.Select[resource.SecretVersion](from, nodeSecretsQuery, nodeID, exposed)
 }
 
-// ExposeSecrets records that the machine which was given a node's secrets is no longer trusted.
-// That includes earlier values, to which an undone rollout could return.
+// ExposeSecrets marks every secret that a node was given as exposed, because its machine is no longer
+// trusted. That includes the secrets' earlier values, which undoing a rollout could bring back into
+// use.
 func (t *Tx) ExposeSecrets(nodeID string) error {
 	held, err := findHeldSecrets(t, nodeID, false)
 	if err != nil {
@@ -105,8 +109,9 @@ func (t *Tx) ExposeSecrets(nodeID string) error {
 	return nil
 }
 
-// ExposeSecretsOfReplaced is ExposeSecrets for a machine whose node lives on in other hardware. The values
-// that were derived for the node stay in use too, so it includes the secrets that they come from.
+// ExposeSecretsOfReplaced is ExposeSecrets for a machine whose node has been taken over by another
+// machine. The values that were derived for that node stay in use, so it also marks the secrets that
+// those values were derived from.
 func (t *Tx) ExposeSecretsOfReplaced(nodeID string) error {
 	if _, err := t.Exec(holdUsedSecretsQuery, nodeID); err != nil {
 		return err
@@ -126,16 +131,21 @@ func FindSecretExposure(from db.Querier, name string) (*api.SecretExposure, erro
 	if err != nil {
 		return nil, err
 	}
-	since := func(version int64) ([]string, error) {
+	nodesThatKnow := func(version int64) ([]string, error) {
 		return db.Collect(from, exposedToQuery, []any{name, version}, func(scan db.Scan) (string, error) {
 			var id, hostname string
 			err := scan(&id, &hostname)
 			return api.NodeTitle(id, hostname, ""), err
 		})
 	}
+	// Prefer the nodes that know the current value to those that know only an earlier value.
 	for _, version := range slices.Compact([]int64{newest, oldest}) {
-		if nodes, err := since(version); err != nil || len(nodes) > 0 {
-			return &api.SecretExposure{Nodes: nodes, Changed: version < newest}, err
+		nodes, err := nodesThatKnow(version)
+		if err != nil {
+			return nil, err
+		}
+		if len(nodes) > 0 {
+			return &api.SecretExposure{Nodes: nodes, Changed: version < newest}, nil
 		}
 	}
 	return nil, nil
@@ -145,13 +155,19 @@ func FindSecretExposure(from db.Querier, name string) (*api.SecretExposure, erro
 func (s *Store) SecretExposures(ctx context.Context) (map[string]api.SecretExposure, error) {
 	return db.Load(ctx, s.Snapshot, "listing the exposed secrets", func(r *db.ReadTx) (map[string]api.SecretExposure, error) {
 		names, err := db.Select[string](r, everExposedQuery)
+		if err != nil {
+			return nil, err
+		}
 		all := map[string]api.SecretExposure{}
-		for i := 0; err == nil && i < len(names); i++ {
-			var e *api.SecretExposure
-			if e, err = FindSecretExposure(r, names[i]); e != nil {
-				all[names[i]] = *e
+		for _, name := range names {
+			e, err := FindSecretExposure(r, name)
+			if err != nil {
+				return nil, err
+			}
+			if e != nil {
+				all[name] = *e
 			}
 		}
-		return all, err
+		return all, nil
 	})
 }

@@ -27,7 +27,8 @@ FROM nodes n LEFT JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOI
 // OfLimitedMachines is the db.List.Within of a table that has the column server_uuid.
 const OfLimitedMachines = "server_uuid IN (SELECT n.server_uuid FROM nodes n WHERE n.node_id IN " + db.LimitedNodes + ")"
 
-// What the filters of lists refer to.
+// NodeReference and ModuleReference let a list report that its filter names a node or module that does
+// not exist.
 var (
 	NodeReference = &db.Reference{Missing: "there is no node with the ID %.70q; IDs: %s",
 		Exists: db.Define("nodes/exists", `SELECT 1 FROM nodes WHERE node_id = $1`),
@@ -37,7 +38,9 @@ var (
 		List:   db.Define("modules/names", `SELECT DISTINCT name FROM modules ORDER BY name LIMIT 100`)}
 )
 
-// SelectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
+// SelectNodes reports, by node ID, whether each node matches a selector. It returns nil if the
+// selector is empty. A selector that uses an unknown label or name is an error, because that is
+// probably a typo.
 func SelectNodes(from db.Querier, selector string) (map[string]bool, error) {
 	if selector == "" {
 		return nil, nil
@@ -54,8 +57,8 @@ func SelectNodes(from db.Querier, selector string) (map[string]bool, error) {
 	return matchEach(s, all), nil
 }
 
-// MatchNodes is SelectNodes for a selector that was checked when it was stored. A label or name that
-// no node has any longer is no typing error there, and the rest of the selector still applies.
+// MatchNodes is SelectNodes for a stored selector, which was checked when it was stored. It accepts a
+// label or name that no node has any longer, and still applies the rest of the selector.
 func MatchNodes(from db.Querier, selector string) (map[string]bool, error) {
 	if selector == "" {
 		return nil, nil
@@ -88,7 +91,8 @@ func SelectDisks(from db.Querier, selector string) (map[string]bool, error) {
 }
 
 // DiskMatcher returns a function that reports whether a disk matches a selector. The disk need not be
-// adopted. It also returns the adopted disks, against whose labels it has checked the selector.
+// adopted. It also returns the adopted disks, which it has read to check the selector for unknown
+// labels.
 func DiskMatcher(from db.Querier, selector string) (matches func(api.NodeDisk) bool, adopted []api.NodeDisk, err error) {
 	nodes, err := findSelectableNodes(from, selector)
 	if err != nil {
@@ -104,7 +108,8 @@ func DiskMatcher(from db.Querier, selector string) (matches func(api.NodeDisk) b
 	for _, d := range adopted {
 		known = append(known, d.Attributes(machines[d.NodeID]))
 	}
-	for _, m := range machines { // naming a machine that has no disk is no mistake
+	// The selector may also name a machine that has no disk.
+	for _, m := range machines {
 		known = append(known, api.NodeDisk{}.Attributes(m))
 	}
 	s, err := parseSelector(api.DiskSelectorKeys, selector, slices.Values(known))
@@ -130,7 +135,8 @@ func SelectBootRecords(from db.Querier, selector string) (map[string]bool, error
 	var known []api.Attributes
 	machines := map[string]*selectableNode{} // by server UUID: the live node, or else the newest
 	for _, n := range nodes {
-		known = append(known, api.BootRecord{}.Attributes(n.attributes())) // naming a machine that has no record is no mistake
+		// The selector may also name a machine that has no boot record.
+		known = append(known, api.BootRecord{}.Attributes(n.attributes()))
 		other := machines[n.ServerUUID]
 		if n.Registration != "" && (other == nil || other.NodeState == api.NodeDecommissioned) {
 			machines[n.ServerUUID] = n
@@ -151,14 +157,19 @@ func SelectBootRecords(from db.Querier, selector string) (map[string]bool, error
 	return matchEach(s, all), nil
 }
 
-// parseSelector is keys.Parse, with advice for the key status, which only the list of machines has.
+// parseSelector parses a selector and checks it against the attributes of all objects, as keys.Parse
+// does. If the selector fails because it uses the key status, which only the list of machines has, the
+// error says what to use instead.
 func parseSelector(keys api.SelectorKeys, selector string, all iter.Seq[api.Attributes]) (api.Selector, error) {
 	s, err := keys.Parse(selector, all)
-	if err == nil || !s.Mentions("status") {
+	if err == nil {
+		return s, nil
+	}
+	if !s.Mentions("status") {
 		return s, err
 	}
-	if _, notALabel := keys.Parse("status", all); notALabel == nil {
-		return s, err
+	if _, statusErr := keys.Parse("status", all); statusErr == nil {
+		return s, err // status is the name of a label, so the error has another cause
 	}
 	return s, api.Invalid("selector", "a machine's status cannot be selected here; use a state behind it, "+
 		"such as registration=awaiting_setup, policy=no_provision (cordoned) or policy=quiesce (drained); see muster machine ls -o wide")
@@ -184,7 +195,7 @@ func (n *selectableNode) attributes() api.Attributes { return n.Attributes(n.sof
 
 type selectableNodes []*selectableNode
 
-// attributes returns those of each node, by its ID.
+// attributes returns the attributes of each node, by its ID.
 func (all selectableNodes) attributes() map[string]api.Attributes {
 	byID := make(map[string]api.Attributes, len(all))
 	for _, n := range all {
@@ -193,8 +204,9 @@ func (all selectableNodes) attributes() map[string]api.Attributes {
 	return byID
 }
 
-// findSelectableNodes returns the nodes, oldest first, with what a selector needs of them. It omits those
-// outside the reader's limit, so that no error mentions them.
+// findSelectableNodes returns the nodes, oldest first, with the fields that the selector needs. It
+// omits the nodes outside a limited operator's db.Limit, so that no error about the selector mentions
+// them.
 func findSelectableNodes(from db.Querier, selector string) (selectableNodes, error) {
 	s, err := api.ParseSelector(selector)
 	if err != nil {
@@ -238,8 +250,8 @@ func scanSelectableNode(scan db.Scan) (*selectableNode, error) {
 	return n, json.Unmarshal([]byte(labels), &n.Labels)
 }
 
-// addBoots gives each node the first of its api.MachineView.Boots: an enrolled record, or else that with
-// the lowest MAC address.
+// addBoots sets each node's Boots to the one boot record that selectors look at: the machine's first
+// enrolled record, or else its record with the lowest MAC address.
 func (all selectableNodes) addBoots(from db.Querier) error {
 	byUUID, byMAC := map[string][]*selectableNode{}, map[string][]*selectableNode{}
 	for _, n := range all {
@@ -262,7 +274,7 @@ func (all selectableNodes) addBoots(from db.Querier) error {
 			owners = byUUID[r.ServerUUID]
 		}
 		for _, n := range owners {
-			if len(n.Boots) == 0 || r.State == api.Enrolled && n.Boots[0].State != api.Enrolled {
+			if len(n.Boots) == 0 || (r.State == api.Enrolled && n.Boots[0].State != api.Enrolled) {
 				n.Boots = []api.BootSummary{{MAC: r.MAC, State: r.State, Mode: r.Mode}}
 			}
 		}

@@ -16,11 +16,11 @@ import (
 var (
 	settingSetQuery    = db.Define("setting-sets/get", `SELECT document FROM setting_sets WHERE set_id = $1`)
 	addSettingSetQuery = db.Define("setting-sets/add", `INSERT INTO setting_sets (set_id, document) VALUES ($1, $2)`)
-	// The last machine that uses a set deletes it.
+	// dropSettingSetQuery deletes a shared set of settings, unless a machine still uses it.
 	dropSettingSetQuery = db.Define("setting-sets/drop", `
 DELETE FROM setting_sets WHERE set_id = $1 AND NOT EXISTS (SELECT 1 FROM machine_settings m WHERE m.set_id = $1)`)
 
-	// There is no row for a machine without a registration.
+	// settingsDigestQuery selects no row for a machine without a registration.
 	settingsDigestQuery = db.Define("machine-settings/get", `
 SELECT COALESCE(m.set_id, ''), COALESCE(m.digest, '') FROM registrations r
 LEFT JOIN machine_settings m ON m.server_uuid = r.server_uuid AND m.kind = $2 WHERE r.server_uuid = $1`)
@@ -31,9 +31,9 @@ ON CONFLICT (server_uuid, kind) DO UPDATE SET set_id = $3, digest = $4, own = $5
 		`DELETE FROM machine_settings WHERE server_uuid = $1 AND kind = $2`)
 )
 
-// SaveBMCInventory stores the BIOS settings and firmware versions that a machine's BMC reports, without
-// secrets. A nil argument means that it could not be read, and keeps what is stored. It writes nothing
-// if they are unchanged, or if the machine has no registration.
+// SaveBMCInventory stores the BIOS settings and firmware versions that a machine's BMC reports,
+// without secrets. If settings or firmware is nil, the BMC could not be read, and the stored values
+// are kept. It writes nothing if the values are unchanged, or if the machine has no registration.
 func (t *Tx) SaveBMCInventory(uuid string, settings map[string]string, firmware []inventory.Firmware) error {
 	if settings != nil {
 		if err := t.SaveSettings(uuid, comparison.BMCSettings, inventory.CleanSettings(settings)); err != nil {
@@ -46,29 +46,38 @@ func (t *Tx) SaveBMCInventory(uuid string, settings map[string]string, firmware 
 	return t.SaveSettings(uuid, comparison.BMCFirmware, inventory.FirmwareVersions(firmware))
 }
 
-// SaveSettings replaces a list of a machine's values, which have passed inventory.CleanSettings.
+// SaveSettings replaces a machine's settings of one kind, such as its BIOS settings. values must have
+// passed inventory.CleanSettings.
 //
-// Machines that have the same names share one set, which has the values of the first of them, and store
-// only the values in which they differ from it. Sharing only equal lists would save nothing, because
-// most contain a serial number.
+// To save space, machines whose settings have the same names share one set, which holds the values of
+// the first such machine. Each machine stores only the values in which it differs from that set.
+// Sharing only identical settings would save nothing, because most contain a serial number.
 func (t *Tx) SaveSettings(uuid string, kind comparison.Source, values map[string]string) error {
 	var previousSet, previousDigest string
 	digest := settingsDigest(values)
 	registered, err := t.Get(settingsDigestQuery, []any{uuid, string(kind)}, &previousSet, &previousDigest)
-	if err != nil || !registered || digest == previousDigest {
+	if err != nil {
 		return err
+	}
+	if !registered || digest == previousDigest {
+		return nil
 	}
 	if len(values) == 0 {
 		_, err = t.Exec(dropSettingsQuery, uuid, string(kind))
 	} else {
 		err = t.putSettings(uuid, kind, digest, values)
 	}
-	if err == nil && previousSet != "" {
+	if err != nil {
+		return err
+	}
+	if previousSet != "" {
 		_, err = t.Exec(dropSettingSetQuery, previousSet)
 	}
 	return err
 }
 
+// putSettings stores a machine's settings as their differences from the shared set that has the same
+// names. It creates that set if there is none.
 func (t *Tx) putSettings(uuid string, kind comparison.Source, digest string, values map[string]string) error {
 	id := digestOfJSON(slices.Sorted(maps.Keys(values)))
 	shared, err := FindSettingSet(t, id)
@@ -97,8 +106,12 @@ func SettingsDiffer(from db.Querier, uuid string, kind comparison.Source, values
 // FindSettingSet returns the values of a shared set, or nil if there is no such set.
 func FindSettingSet(from db.Querier, id string) (values map[string]string, err error) {
 	var document string
-	if found, err := from.Get(settingSetQuery, []any{id}, &document); err != nil || !found {
+	found, err := from.Get(settingSetQuery, []any{id}, &document)
+	if err != nil {
 		return nil, err
+	}
+	if !found {
+		return nil, nil
 	}
 	if err := json.Unmarshal([]byte(document), &values); err != nil {
 		return nil, fmt.Errorf("set of settings %s: %w", id, err)
@@ -106,7 +119,8 @@ func FindSettingSet(from db.Querier, id string) (values map[string]string, err e
 	return values, nil
 }
 
-// dropSettings deletes all lists of a machine that still has its registration.
+// dropSettings deletes a machine's settings of every kind. Call it before the registration is deleted,
+// because SaveSettings ignores a machine without a registration.
 func (t *Tx) dropSettings(uuid string) error {
 	for _, kind := range comparison.Sources {
 		if err := t.SaveSettings(uuid, kind, nil); err != nil {
@@ -121,7 +135,7 @@ func encodeSettings(values map[string]string) string {
 	return string(b)
 }
 
-// settingsDigest returns "" if there are no values.
+// settingsDigest returns a digest of values for detecting changes, or "" if there are no values.
 func settingsDigest(values map[string]string) string {
 	if len(values) == 0 {
 		return ""

@@ -20,15 +20,17 @@ var (
 
 const userDataOwner = "user data "
 
-// SaveUserData keeps the user data of an approved setup until its bundle is fetched or void.
+// SaveUserData stores the cloud-init user data of an approved setup, encrypted. It is deleted when the
+// machine has fetched its setup bundle, or the bundle becomes invalid.
 func (t *Tx) SaveUserData(uuid, data string) error {
 	if data == "" {
 		return nil
 	}
 	sealed, err := t.Seal([]byte(data), userDataOwner+uuid)
-	if err == nil {
-		_, err = t.Exec(setUserDataQuery, uuid, sealed)
+	if err != nil {
+		return err
 	}
+	_, err = t.Exec(setUserDataQuery, uuid, sealed)
 	return err
 }
 
@@ -44,7 +46,8 @@ func (t *Tx) UserData(m *Machine) ([]byte, error) {
 	return t.Store.Vault.Open(sealed, userDataOwner+m.UUID)
 }
 
-// SelectFirstBootWaits selects the server_uuid of each machine whose node gets no work yet.
+// SelectFirstBootWaits selects the server_uuid of each machine whose node gets no work until the first
+// boot of its cloud image has succeeded.
 const SelectFirstBootWaits = `SELECT server_uuid FROM registrations WHERE first_boot_wait <> ''`
 
 var (
@@ -56,8 +59,10 @@ var (
 		`UPDATE registrations SET first_boot_wait = $2 WHERE server_uuid = $1 AND first_boot_wait <> $2`)
 )
 
-// FindFirstBootWait returns why a machine's node gets neither placements nor a declaration, and does not enter
-// service, or "". The wait begins with the approval of a cloud image, and only another approval brings it back.
+// FindFirstBootWait returns why a machine's node still waits for the first boot of its cloud image, or
+// "". While it waits, the node gets neither placements nor a declaration, and does not enter service.
+// The wait begins when the setup is approved; once it has ended, only another approval starts it
+// again.
 func FindFirstBootWait(from db.Querier, uuid string) (reason string, err error) {
 	_, err = from.Get(firstBootWaitQuery, []any{uuid}, &reason)
 	return reason, err
@@ -73,7 +78,8 @@ func EachFirstBootWait(from db.Querier, visit func(nodeID, reason string)) error
 	})
 }
 
-// ResetFirstBoot forgets a machine's first boot. If the machine gets a cloud image, its node waits for the next.
+// ResetFirstBoot clears the conditions of a machine's first boot. If the machine is set up with a
+// cloud image, its node then waits for that image's first boot.
 func (t *Tx) ResetFirstBoot(m *Machine) error {
 	wait := ""
 	if m.Registration.Install() != nil {
@@ -85,12 +91,14 @@ func (t *Tx) ResetFirstBoot(m *Machine) error {
 	return t.ForgetConditions(m.UUID, api.SourceInstall)
 }
 
-// SaveFirstBoot stores what a machine's agent says about its first boot, which is nil if it says nothing.
+// SaveFirstBoot stores what a machine's agent reports about its first boot. b is nil if the agent
+// reports nothing about it.
 func (t *Tx) SaveFirstBoot(m *Machine, b *api.FirstBoot) error {
 	if m.Registration.Install() == nil {
 		return t.ResetFirstBoot(m)
 	}
-	if b == nil { // as in rescue mode, which must not replace an outcome
+	// An agent in rescue mode reports no first boot either. That must not replace a known outcome.
+	if b == nil {
 		hasOutcome, err := hasFirstBootOutcome(t, m.UUID)
 		if err != nil {
 			return err
@@ -119,22 +127,34 @@ func hasFirstBootOutcome(t *Tx, uuid string) (bool, error) {
 	return len(condition.Current(s.Records)) > 0, err
 }
 
+// updateFirstBootWait derives from a machine's conditions whether its node must still wait for the
+// first boot, and why. isDone says that cloud-init has finished. A wait that has ended stays ended.
 func (t *Tx) updateFirstBootWait(uuid string, isDone bool) error {
-	if wait, err := FindFirstBootWait(t, uuid); err != nil || wait == "" {
+	wait, err := FindFirstBootWait(t, uuid)
+	if err != nil {
 		return err
 	}
-	s, _, err := findConditionState(t, uuid, api.SourceInstall)
-	if err == nil {
-		_, err = t.Exec(setFirstBootWaitQuery, uuid, installcheck.FirstBootWait(condition.Current(s.Records), isDone))
+	if wait == "" {
+		return nil
 	}
+	s, _, err := findConditionState(t, uuid, api.SourceInstall)
+	if err != nil {
+		return err
+	}
+	_, err = t.Exec(setFirstBootWaitQuery, uuid, installcheck.FirstBootWait(condition.Current(s.Records), isDone))
 	return err
 }
 
 // MustWait reports whether an automatic transition of a node waits for its first boot or for its quorum.
 func MustWait(from db.Querier, n *api.Node, e api.Event) (bool, error) {
-	if e == lifecycle.Confirm && n.State == api.NodeInitializing || e == lifecycle.Resumed {
-		if wait, err := FindFirstBootWait(from, n.ServerUUID); err != nil || wait != "" {
+	entersService := (e == lifecycle.Confirm && n.State == api.NodeInitializing) || e == lifecycle.Resumed
+	if entersService {
+		wait, err := FindFirstBootWait(from, n.ServerUUID)
+		if err != nil {
 			return true, err
+		}
+		if wait != "" {
+			return true, nil
 		}
 	}
 	return awaitsQuorum(from, n, e)
@@ -146,14 +166,16 @@ func (m *Machine) CheckAssignable(field string, image api.Image) error {
 	name := cmp.Or(m.Registration.Serial, m.UUID)
 	switch installed := m.Registration.Install() != nil; {
 	case installed && image.Digest != ImageRefOrZero(m.Registration.AssignedImage).Digest:
-		return api.Invalid(field, "machine %s boots a cloud image from its disk; to install another, run muster machine factory-reset %[1]s and approve its setup again", name)
+		return api.Invalid(field, "machine %s boots a cloud image from its disk; "+
+			"to install another, run muster machine factory-reset %[1]s and approve its setup again", name)
 	case !installed && image.Kind == api.CloudImage:
 		return NotNetbootable(field, image.Name)
 	}
 	return m.CheckPoolImportable(field, image)
 }
 
-// NotNetbootable returns the problem for a cloud image where one for network boot is needed.
+// NotNetbootable returns the problem for a field that names a cloud image but needs a network boot
+// image.
 func NotNetbootable(field, image string) error {
 	return api.Invalid(field, "%s is a cloud image, which cannot boot from the network; install it with muster machine approve MACHINE --image %[1]s", image)
 }

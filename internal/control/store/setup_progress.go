@@ -18,6 +18,7 @@ const (
 	MaxInstallLogs      = 16 // logs per machine
 )
 
+// InstallLogColumns are the columns that ScanInstallLog reads.
 const InstallLogColumns = `operation_id, server_uuid, setup_attempt AS attempt, started_at, ended_at, outcome, reason,
  step, step_text, percent, lines AS "last", stdout, stderr`
 
@@ -67,12 +68,15 @@ func (t *Tx) syncInstallLog(m *Machine, prev, next api.RegistrationState) error 
 	return nil
 }
 
+// beginLog creates the install log of a machine's new setup. It first deletes the machine's oldest
+// logs, so that at most MaxInstallLogs remain.
 func (t *Tx) beginLog(m *Machine) error {
 	old, err := db.Select[string](t, oldLogsQuery, m.UUID)
 	if err != nil {
 		return err
 	}
-	for _, id := range old[min(len(old), MaxInstallLogs-1):] {
+	kept := min(len(old), MaxInstallLogs-1)
+	for _, id := range old[kept:] {
 		if _, err := t.Exec(dropLinesQuery, id); err != nil {
 			return err
 		}
@@ -84,35 +88,44 @@ func (t *Tx) beginLog(m *Machine) error {
 	return err
 }
 
+// finishLog closes the log of a machine's running setup. The setup has succeeded if the registration's
+// next state is approved, and has failed otherwise.
 func (t *Tx) finishLog(m *Machine, next api.RegistrationState) error {
 	l, err := FindInstallLog(t, runningLogQuery, m.UUID)
-	if err != nil || l == nil {
+	if err != nil {
 		return err
 	}
-	outcome, reason, percent := api.InstallFailed, m.Registration.LastSetupError, l.Percent
-	last := api.SetupStep{At: t.Now, Step: "failed", Percent: percent}
-	switch {
-	case next == api.Approved:
-		outcome, reason, percent = api.InstallComplete, "", 100
-		last = api.SetupStep{At: t.Now, Step: "complete", Percent: 100, Text: "the setup is verified"}
-	case reason == "":
-		reason = "the setup was ended by " + t.Caller.String()
+	if l == nil {
+		return nil
 	}
-	if outcome == api.InstallFailed {
-		last.Text = reason
+	outcome, reason := api.InstallComplete, ""
+	last := api.SetupStep{At: t.Now, Step: "complete", Percent: 100, Text: "the setup is verified"}
+	if next != api.Approved {
+		outcome = api.InstallFailed
+		reason = m.Registration.LastSetupError
+		if reason == "" {
+			reason = "the setup was ended by " + t.Caller.String()
+		}
+		last = api.SetupStep{At: t.Now, Step: "failed", Percent: l.Percent, Text: reason}
 	}
 	if err := t.AppendSetupSteps(m.UUID, []api.SetupStep{last}, 0); err != nil {
 		return err
 	}
-	_, err = t.Exec(endLogQuery, l.OperationID, t.Now, string(outcome), reason, percent, OutputTail(m.Stdout, MaxInstallOutput), OutputTail(m.Stderr, MaxInstallOutput))
+	_, err = t.Exec(endLogQuery, l.OperationID, t.Now, string(outcome), reason, last.Percent,
+		OutputTail(m.Stdout, MaxInstallOutput), OutputTail(m.Stderr, MaxInstallOutput))
 	return err
 }
 
-// AppendSetupSteps appends lines to the log of a machine's running setup.
+// AppendSetupSteps appends lines to the log of a machine's running setup, if it has one. dropped is
+// the number of lines that were lost before steps; their line numbers are skipped. A long log keeps
+// only its first and last lines.
 func (t *Tx) AppendSetupSteps(uuid string, steps []api.SetupStep, dropped int) error {
 	l, err := FindInstallLog(t, runningLogQuery, uuid)
-	if err != nil || l == nil {
+	if err != nil {
 		return err
+	}
+	if l == nil {
+		return nil
 	}
 	before := l.Last
 	l.Last += int64(dropped)

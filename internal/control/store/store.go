@@ -12,7 +12,6 @@
 package store
 
 import (
-	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -125,17 +124,23 @@ type Tx struct {
 func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Caller, f func(*Tx) error) error {
 	var t *Tx
 	err := s.DB.Write(ctx, name, now, by, func(inner *db.Tx) error {
-		if t = (&Tx{Tx: inner, Store: s}); by.IsMachine() {
+		t = &Tx{Tx: inner, Store: s}
+		if by.IsMachine() {
 			t.LimitAudit()
 		}
-		booter, err := FindCallingBooter(t, by) // a request in flight must not undo its booter's removal
+		// Check the booter again here, so that a request in flight cannot undo its booter's removal.
+		booter, err := FindCallingBooter(t, by)
 		if err != nil {
 			return err
 		}
 		t.Booter = booter
-		err = t.writeOnce(ctx, audited(name, guarded(ctx, f)))
-		if err := cmp.Or(t.checkUnreadableIsLost(), err); err != nil {
+		changeErr := t.writeOnce(ctx, withRequestAudit(name, guarded(ctx, f)))
+		// A missing master key may be the cause of changeErr, so it is reported first.
+		if err := t.checkUnreadableIsLost(); err != nil {
 			return err
+		}
+		if changeErr != nil {
+			return changeErr
 		}
 		if err := t.auditFirmwareWarnings(); err != nil {
 			return err
@@ -145,10 +150,11 @@ func (s *Store) Write(ctx context.Context, name string, now time.Time, by api.Ca
 		}
 		return t.checkAuditBudget()
 	})
-	if err == nil {
-		t.spendAuditBudget()
+	if err != nil {
+		return err
 	}
-	return err
+	t.spendAuditBudget()
+	return nil
 }
 
 type guardContextKey struct{}
@@ -159,6 +165,7 @@ func WithGuard(ctx context.Context, guard func(*Tx) error) context.Context {
 	return context.WithValue(ctx, guardContextKey{}, guard)
 }
 
+// guarded wraps f with the guard that WithGuard has put in ctx, if any.
 func guarded(ctx context.Context, f func(*Tx) error) func(*Tx) error {
 	guard, _ := ctx.Value(guardContextKey{}).(func(*Tx) error)
 	if guard == nil {
@@ -166,6 +173,10 @@ func guarded(ctx context.Context, f func(*Tx) error) func(*Tx) error {
 	}
 	return func(t *Tx) error {
 		refusal := guard(t)
-		return cmp.Or(f(t), refusal) // if the change itself is refused, no confirmation would help
+		// f's own error takes precedence, because satisfying the guard would not help with it.
+		if err := f(t); err != nil {
+			return err
+		}
+		return refusal
 	}
 }

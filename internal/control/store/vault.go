@@ -22,8 +22,8 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-// A Vault holds the keys derived from the master keys that this process has. There are several
-// during a rotation. It decrypts; to encrypt, use Tx.Seal.
+// A Vault holds the keys derived from the master keys that this process has. There are several master
+// keys during a rotation. A Vault only decrypts; to encrypt, use Tx.Seal.
 type Vault struct {
 	load func() ([][]byte, error) // reads the master keys again; may be nil
 
@@ -31,7 +31,7 @@ type Vault struct {
 	keys []*vaultKey // oldest first; only appended to
 
 	ring          atomic.Pointer[keyring] // as last read from the database
-	sawUnreadable atomic.Bool
+	sawUnreadable atomic.Bool             // some value has failed to decrypt; see checkUnreadableIsLost
 }
 
 // A vaultKey holds the keys derived from one master key.
@@ -75,7 +75,9 @@ func newVaultKey(master []byte) (*vaultKey, error) {
 		return nil, err
 	}
 	return &vaultKey{MasterKeyFingerprint(master), gcm, LookupKeys{
-		ApprovalCode: deriveKey(master, "muster claim codes"), Idempotency: deriveKey(master, "muster idempotency keys"), Login: deriveKey(master, "muster logins"),
+		ApprovalCode: deriveKey(master, "muster claim codes"),
+		Idempotency:  deriveKey(master, "muster idempotency keys"),
+		Login:        deriveKey(master, "muster logins"),
 	}}, nil
 }
 
@@ -107,8 +109,8 @@ func (v *Vault) held() []*vaultKey {
 	return v.keys
 }
 
-// reload adds the keys that an operator has provided since the start. A failure shows as a
-// missing key.
+// reload adds the master keys that an operator has provided since this process started. It ignores
+// errors: the caller then finds that the key is still missing.
 func (v *Vault) reload() {
 	if v.load == nil {
 		return
@@ -118,7 +120,8 @@ func (v *Vault) reload() {
 	}
 }
 
-// find returns the key with a fingerprint, or nil.
+// find returns the key with a fingerprint, or nil. If the vault lacks the key, it first reloads the
+// master keys.
 func (v *Vault) find(fingerprint string) *vaultKey {
 	if k := keyWithFingerprint(v.held(), fingerprint); k != nil || fingerprint == "" {
 		return k
@@ -139,9 +142,14 @@ func keyWithFingerprint(keys []*vaultKey, fingerprint string) *vaultKey {
 // Open decrypts a secret that was sealed for owner.
 func (v *Vault) Open(sealed []byte, owner string) ([]byte, error) {
 	secret, err := v.ring.Load().current.open(sealed, owner)
-	if err == nil || len(sealed) == 0 {
-		return secret, err
+	if err == nil {
+		return secret, nil
 	}
+	if len(sealed) == 0 {
+		return nil, err
+	}
+	// During a rotation, the secret may be sealed with another key. Try every key, and try again after
+	// reloading them.
 	for range 2 {
 		for _, k := range v.held() {
 			if secret, err := k.open(sealed, owner); err == nil {
@@ -207,11 +215,20 @@ const (
 	TokenPrefix = api.TokenPrefix
 )
 
+// The lengths of the two parts of a secret that follow its prefix.
+const (
+	idLength     = 12
+	randomLength = 43 // 32 bytes in base64
+)
+
 // NewID returns the public part of a key: 12 characters that cannot be mistaken for a
 // command-line option.
 func (s *Store) NewID() (string, error) {
 	b, err := s.RandomBytes(8)
-	return strings.ToLower(base32.StdEncoding.EncodeToString(b))[:12], err
+	if err != nil {
+		return "", err
+	}
+	return strings.ToLower(base32.StdEncoding.EncodeToString(b))[:idLength], nil
 }
 
 // NewSecret returns a full secret for an ID, and the hash to store.
@@ -228,10 +245,10 @@ func (s *Store) NewSecret(prefix, id string) (secret string, hash []byte, err er
 // parts may contain underscores.
 func ParseSecretID(prefix, s string) (id string, ok bool) {
 	rest, ok := strings.CutPrefix(s, prefix)
-	if !ok || len(rest) != 12+1+43 || rest[12] != '_' {
+	if !ok || len(rest) != idLength+len("_")+randomLength || rest[idLength] != '_' {
 		return "", false
 	}
-	return rest[:12], true
+	return rest[:idLength], true
 }
 
 // NewUUID returns a version 7 UUID (RFC 9562, section 5.7) for a time in Unix
@@ -243,11 +260,11 @@ func (s *Store) NewUUID(milli int64) (string, error) {
 	}
 	var u uuid.UUID
 	copy(u[:], b)
-	for i := range 6 {
+	for i := range 6 { // the first 48 bits are the time, in big-endian order
 		u[i] = byte(milli >> (40 - 8*i))
 	}
-	u[6] = u[6]&0x0f | 0x70
-	u[8] = u[8]&0x3f | 0x80
+	u[6] = u[6]&0x0f | 0x70 // version 7
+	u[8] = u[8]&0x3f | 0x80 // the variant of RFC 9562
 	return u.String(), nil
 }
 
@@ -260,8 +277,12 @@ var (
 // has none.
 func (s *Store) FindTicketKey(from db.Querier, serverUUID string, kind api.TicketKind) ([]byte, error) {
 	var sealed []byte
-	if found, err := from.Get(getTicketQuery, []any{serverUUID, string(kind)}, &sealed); err != nil || !found {
+	found, err := from.Get(getTicketQuery, []any{serverUUID, string(kind)}, &sealed)
+	if err != nil {
 		return nil, err
+	}
+	if !found {
+		return nil, nil
 	}
 	key, err := s.Vault.Open(sealed, TicketOwner(serverUUID, string(kind)))
 	if err != nil {

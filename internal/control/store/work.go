@@ -9,7 +9,8 @@ import (
 )
 
 var (
-	// An answered patch instruction keeps its row until the planner has acted on it.
+	// unansweredCommandsQuery leaves out a patch command that the agent has answered. Such a command
+	// keeps its row until the planner has acted on the result.
 	unansweredCommandsQuery = db.Define("work/commands", `
 SELECT kind, requested_at, requested_by, delivered_at FROM node_commands WHERE node_id = $1 AND result = '' ORDER BY kind`)
 	busyMachinesQuery = db.Define("work/busy", `
@@ -21,7 +22,8 @@ UNION SELECT server_uuid FROM bmcs WHERE pending = TRUE AND server_uuid <> ''`)
 	markRestartedQuery = db.Define("nodes/restarted", `UPDATE nodes SET restarted_at = $2 WHERE node_id = $1`)
 )
 
-// CommandWork returns the kind of work that a command is. The other commands run beside any work.
+// CommandWork returns the kind of work that a command to an agent is. isWork is false for the commands
+// that may run beside any work.
 func CommandWork(c api.CommandKind) (kind work.Kind, isWork bool) {
 	switch c {
 	case api.CommandReboot:
@@ -34,7 +36,8 @@ func CommandWork(c api.CommandKind) (kind work.Kind, isWork bool) {
 	return 0, false
 }
 
-// PowerWork returns the kind of work that a power operation is. Only those that cut the power are any.
+// PowerWork returns the kind of work that a power operation is. isWork is false unless the operation
+// has yet to cut the machine's power.
 func PowerWork(o *api.PowerOperation) (kind work.Kind, isWork bool) {
 	switch {
 	case !o.Action.CutsPower() || !o.OffAt.IsZero():
@@ -99,22 +102,23 @@ func FindWork(from db.Querier, m *Machine) ([]work.Item, error) {
 	return all, nil
 }
 
-// CheckWork returns a conflict if the machine's current work refuses new work. operation completes "cannot",
-// as in "reboot node web1". It changes nothing: see Tx.BeginWork.
-func CheckWork(from db.Querier, m *Machine, newcomer work.Kind, operation string) error {
+// CheckWork returns a conflict if the machine's current work excludes newWork. operation follows
+// "cannot" in the error, as in "reboot node web1". CheckWork changes nothing; see Tx.BeginWork.
+func CheckWork(from db.Querier, m *Machine, newWork work.Kind, operation string) error {
 	current, err := FindWork(from, m)
 	if err != nil {
 		return err
 	}
-	if o := work.FindObstacle(newcomer, current); o.Outcome == work.Refuse {
+	if o := work.FindObstacle(newWork, current); o.Outcome == work.Refuse {
 		return api.Problemf(api.CodeConflict, "cannot %s: %s", operation, o.Item)
 	}
 	return nil
 }
 
-// FindTurnObstacles returns what holds up a node's turn in a rollout, by node ID. It reads only the few
-// machines that are busy, so that its cost does not grow with the fleet. It may leave out a drained
-// reboot, which the planner follows itself.
+// FindTurnObstacles returns, by node ID, the current work that keeps a node from taking its turn in a
+// rollout of the given kind. It reads only the few machines that are busy, so that its cost does not
+// grow with the fleet. It may leave out a reboot that waits for a drain, which the planner tracks
+// itself.
 func FindTurnObstacles(from db.Querier, turn work.Kind) (map[string]work.Obstacle, error) {
 	busy, err := db.Select[string](from, busyMachinesQuery)
 	if err != nil {
@@ -137,15 +141,17 @@ func FindTurnObstacles(from db.Querier, turn work.Kind) (map[string]work.Obstacl
 	return obstacles, nil
 }
 
-// MarkRestarted records a restart outside a rollout. The planner then drops the reboot that the node is waiting for.
+// MarkRestarted records that a node was restarted outside a rollout. The planner then drops a reboot
+// that the node is still waiting for.
 func (t *Tx) MarkRestarted(nodeID string) error {
 	return t.UpdateOne(markRestartedQuery, nodeID, t.Now)
 }
 
-// BeginWork ends the work that has to make way for new work. Call it when the new work is carried out, and
-// never when it is only requested. reason says what has happened, as in "its power was cut".
-func (t *Tx) BeginWork(m *Machine, newcomer work.Kind, reason string) error {
-	ends := func(current work.Kind) bool { return work.Decide(newcomer, current) == work.End }
+// BeginWork ends the machine's current work that must make way for newWork. Call it when newWork is
+// carried out, and never when it is only requested. reason says what has happened, as in "its power
+// was cut".
+func (t *Tx) BeginWork(m *Machine, newWork work.Kind, reason string) error {
+	ends := func(current work.Kind) bool { return work.Decide(newWork, current) == work.End }
 	if ends(work.BurnIn) {
 		if err := t.withdrawBurnIn(m.UUID, reason); err != nil {
 			return err
@@ -154,7 +160,9 @@ func (t *Tx) BeginWork(m *Machine, newcomer work.Kind, reason string) error {
 	if !m.HasLiveNode() {
 		return nil
 	}
-	if ends(work.Reboot) && newcomer != work.ForcedReboot { // the agent may never act on that, so only its next boot counts
+	// A forced reboot is not recorded yet: the agent may never carry it out, so only the node's next
+	// boot counts.
+	if ends(work.Reboot) && newWork != work.ForcedReboot {
 		if err := t.MarkRestarted(m.Node.ID); err != nil {
 			return err
 		}
@@ -166,7 +174,7 @@ func (t *Tx) BeginWork(m *Machine, newcomer work.Kind, reason string) error {
 	if err != nil {
 		return err
 	}
-	if c == nil || c.DeliveredAt != nil { // the next boot completes a delivered one
+	if c == nil || c.DeliveredAt != nil { // a command that was delivered is completed by the node's next boot
 		return nil
 	}
 	return t.CancelCommand(&m.Node, *c)

@@ -15,15 +15,15 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// Tick is the interval of work that should follow its cause at once.
+// Tick is the interval for tasks that should react to a change almost at once.
 const Tick = time.Second
 
-// relogAfter is how long a failure that repeats is not logged again.
+// relogAfter is the least time between two log messages about the same error of a task.
 const relogAfter = 10 * time.Minute
 
-// A Task is work that is repeated while the control plane serves. Its runs never overlap, and a panic fails
-// only one of them. It does not run in recovery mode, when the database may lack revocations,
-// unless it sets DuringRecovery.
+// A Task is work that is repeated while the control plane serves. Its runs never overlap, and a panic
+// fails only the current run. Unless it sets DuringRecovery, it does not run in recovery mode, when
+// the database may lack revocations.
 type Task struct {
 	Name    string // the label of its metrics
 	Run     func(context.Context) error
@@ -38,7 +38,7 @@ type Task struct {
 	OnFailure      func() // may be nil
 }
 
-// A Scheduler runs tasks, each in its own goroutine, so that one that hangs delays no other.
+// A Scheduler runs each task in its own goroutine, so that a task that hangs delays no other task.
 type Scheduler struct {
 	recovering func(context.Context) (bool, error)
 	log        *slog.Logger
@@ -48,9 +48,10 @@ type Scheduler struct {
 
 type state struct {
 	Task
-	lastSuccess, failures atomic.Int64 // in Unix seconds; a count
+	lastSuccess atomic.Int64 // in Unix seconds
+	failures    atomic.Int64
 
-	logged   string // the error of the current outage that was last logged
+	logged   string // the last error that was logged; empty after a success
 	loggedAt time.Time
 }
 
@@ -69,12 +70,14 @@ func (s *Scheduler) Start(ctx context.Context) {
 	}
 }
 
-// Spawn calls f in a goroutine that may outlast the run that starts it, and that Wait waits for.
+// Spawn calls f in a new goroutine. The goroutine may outlast the run of the task that starts it, but
+// Wait waits for it.
 func (s *Scheduler) Spawn(f func()) { safego.Go(&s.running, f) }
 
 // Wait waits for the tasks to stop, after the context of Start has ended.
 func (s *Scheduler) Wait() { s.running.Wait() }
 
+// repeat runs a task, with its pauses, until ctx ends.
 func (s *Scheduler) repeat(ctx context.Context, t *state) {
 	wait := t.Wait
 	if wait == nil {
@@ -88,6 +91,7 @@ func (s *Scheduler) repeat(ctx context.Context, t *state) {
 		}
 	}
 	pause := func() {
+		// If the task's Wait panics, sleep instead, so that the task does not spin.
 		if panicked := safego.Do(func() { wait(ctx) }); panicked != nil {
 			ctxtime.Sleep(ctx, Tick)
 		}
@@ -105,8 +109,12 @@ func (s *Scheduler) repeat(ctx context.Context, t *state) {
 
 func (s *Scheduler) runOnce(ctx context.Context, t *state) error {
 	if !t.DuringRecovery {
-		if recovering, err := s.recovering(ctx); err != nil || recovering {
+		recovering, err := s.recovering(ctx)
+		if err != nil {
 			return err
+		}
+		if recovering {
+			return nil
 		}
 	}
 	if err := t.Run(ctx); err != nil {
@@ -118,7 +126,8 @@ func (s *Scheduler) runOnce(ctx context.Context, t *state) error {
 }
 
 func (s *Scheduler) recordFailure(t *state, err error) {
-	if t.failures.Add(1); t.OnFailure != nil {
+	t.failures.Add(1)
+	if t.OnFailure != nil {
 		t.OnFailure()
 	}
 	if err.Error() != t.logged || time.Since(t.loggedAt) >= relogAfter {
@@ -141,14 +150,16 @@ func (s *Scheduler) Collect(scrape metrics.Scrape) {
 	}
 }
 
-// PerKey returns a task's Run that gives the work for each key to a worker of its own, and does not
-// wait for it. A key has at most one worker, so work that hangs delays only its own key.
+// PerKey returns a Run function for a task. Each run calls find, starts a goroutine that calls work
+// for each key found, and returns without waiting. A key has at most one such worker, so work that
+// hangs delays only its own key.
 func PerKey[K comparable, W any](
 	s *Scheduler, find func(context.Context) (map[K]W, error), work func(context.Context, K, W),
 ) func(context.Context) error {
-	workers := map[K]*atomic.Bool{} // whether each has finished
+	workers := map[K]*atomic.Bool{} // by key, whether the worker has finished
 	return func(ctx context.Context) error {
-		// This precedes find, which may return work that a running worker is about to finish.
+		// Remove the finished workers before calling find. Otherwise find could return work that a
+		// running worker is about to finish, and that work would be started a second time.
 		maps.DeleteFunc(workers, func(_ K, done *atomic.Bool) bool { return done.Load() })
 		due, err := find(ctx)
 		for key, w := range due {
