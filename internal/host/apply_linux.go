@@ -28,7 +28,8 @@ import (
 	"muster.internal/internal/proto/textfile"
 )
 
-const showBytes = 256 << 10 // maximum size of a file shown as a diff
+// maxDiffBytes is the size of the largest file that is shown as a diff.
+const maxDiffBytes = 256 << 10
 
 // applyFile implements "muster-host apply". It applies a local declaration alongside
 // the one from the control plane.
@@ -56,24 +57,26 @@ func (e *env) loadDeclaration(file string) (resource.Declaration, error) {
 		return resource.Declaration{}, err
 	}
 	d, err := resource.Parse(file, text)
-	if err == nil && d.Confirm != "" {
-		err = fmt.Errorf("%s: confirm: only a declaration from the control plane can be confirmed", file)
+	if err != nil {
+		return d, err
 	}
-	if err == nil {
-		err = readSources(&d, file)
+	if d.Confirm != "" {
+		return d, fmt.Errorf("%s: confirm: only a declaration from the control plane can be confirmed", file)
 	}
+	err = readSources(&d, file)
 	return d, err
 }
 
-// readSources loads the content of each file resource that has a source, relative to
-// the declaration's file.
+// readSources fills in the content of each file resource of d that names a source file. file is the path
+// from which d was read, and sources are relative to its directory.
 func readSources(d *resource.Declaration, file string) error {
 	for _, r := range d.Resources {
 		if r.File == nil || r.File.Source == "" {
 			continue
 		}
 		if file == "-" {
-			return fmt.Errorf("%s: source: cannot resolve a source when the declaration is read from standard input; pass the declaration as a file", r.Ref())
+			return fmt.Errorf("%s: source: cannot resolve a source when the declaration is read from standard input; "+
+				"pass the declaration as a file", r.Ref())
 		}
 		text := new(strings.Builder)
 		if err := copyFile(text, filepath.Join(filepath.Dir(file), r.File.Source)); err != nil {
@@ -91,16 +94,17 @@ func copyFile(to *strings.Builder, name string) error {
 		return err
 	}
 	defer f.Close()
-	i, err := f.Stat()
+	info, err := f.Stat()
 	if err != nil {
 		return err
 	}
-	to.Grow(int(i.Size()))
+	to.Grow(int(info.Size()))
 	_, err = io.Copy(to, f)
 	return err
 }
 
-// readInput reads a file, or standard input if name is "-".
+// readInput reads a declaration's text from a file, or from standard input if name is "-". It stops one
+// byte after resource.MaxBytes, so that the parser can reject an input that is too large.
 func (e *env) readInput(name string) ([]byte, error) {
 	in := e.in
 	b := new(bytes.Buffer)
@@ -110,23 +114,26 @@ func (e *env) readInput(name string) ([]byte, error) {
 			return nil, err
 		}
 		defer f.Close()
-		if i, err := f.Stat(); err == nil && i.Size() <= resource.MaxBytes {
-			b = bytes.NewBuffer(make([]byte, 0, i.Size()+bytes.MinRead)) // presize the buffer, since growing it would briefly double the memory
+		// Presize the buffer, since growing it would briefly double the memory.
+		if info, err := f.Stat(); err == nil && info.Size() <= resource.MaxBytes {
+			b = bytes.NewBuffer(make([]byte, 0, info.Size()+bytes.MinRead))
 		}
 		in = f
 	}
 	_, err := b.ReadFrom(io.LimitReader(in, resource.MaxBytes+1))
-	if b.Len() > resource.MaxBytes { // decoding could hide that it is truncated
+	if b.Len() > resource.MaxBytes {
+		// Converting the encoding could shrink the truncated text below the limit, and so hide the truncation.
 		return b.Bytes(), err
 	}
 	return textfile.From(b.Bytes(), err)
 }
 
-// applyAndPrint applies w and prints the report. The worst outcome determines the exit
-// status.
+// applyAndPrint applies w with the state directory dir, and prints the report. The worst outcome
+// determines the exit status.
 func (e *env) applyAndPrint(dir string, w agent.Work) error {
 	defer limitMemory(w.Declaration)()
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // the work is sequential, so more threads only add wakeups
+	threads := runtime.GOMAXPROCS(1) // the work is sequential, so more threads only add wakeups
+	defer runtime.GOMAXPROCS(threads)
 	s, err := openStore(dir)
 	if err != nil {
 		return err
@@ -139,14 +146,11 @@ func (e *env) applyAndPrint(dir string, w agent.Work) error {
 		}
 		w.Saved = declarationToApply(h)
 	}
-	r, err := s.apply(e, w)
-	if e := s.close(); err == nil {
-		err = e
-	}
-	if e := e.print(r, func(out io.Writer) { printReport(out, r, w) }); err == nil {
-		err = e
-	}
-	if err != nil {
+	// The report is printed even after an error, because it shows what was changed.
+	r, applyErr := s.apply(e, w)
+	closeErr := s.close()
+	printErr := e.print(r, func(out io.Writer) { printReport(out, r, w) })
+	if err := cmp.Or(applyErr, closeErr, printErr); err != nil {
 		return err
 	}
 	return statusOf(r.Outcome)
@@ -154,7 +158,7 @@ func (e *env) applyAndPrint(dir string, w agent.Work) error {
 
 // declarationToApply returns the control plane's declaration, or nil, as the agent would apply it now.
 func declarationToApply(h agent.PersistedState) *resource.Declaration {
-	boot, _ := bootID() // without it, exclusive placements wait
+	boot, _ := bootID() // without a boot ID, no exclusive placement starts, which is safe
 	return h.ToApply(boot)
 }
 
@@ -183,7 +187,18 @@ func (e *env) templateValues(dir string, d *resource.Declaration) map[string]str
 // nodeFacts returns the facts available to every template. Unknown facts are empty.
 func (e *env) nodeFacts(dir string) map[string]string {
 	p := e.machine.Profile()
-	names := map[string]string{"address": linux.Address(), "arch": p.Arch, "firmware": p.Firmware, "kernel": p.Kernel, "os": p.OS, "os_codename": p.OSCodename, "os_version": p.OSVersion, "hostname": "", "node_id": "", "server_uuid": ""}
+	names := map[string]string{
+		"address":     linux.Address(),
+		"arch":        p.Arch,
+		"firmware":    p.Firmware,
+		"kernel":      p.Kernel,
+		"os":          p.OS,
+		"os_codename": p.OSCodename,
+		"os_version":  p.OSVersion,
+		"hostname":    "",
+		"node_id":     "",
+		"server_uuid": "",
+	}
 	if h, err := os.Hostname(); err == nil {
 		names["hostname"] = h
 	}
@@ -207,21 +222,23 @@ func printReport(out io.Writer, r resource.Report, w agent.Work) {
 			printDifferences(out, l, w)
 		}
 	}
-	sum := r.CountOutcomes()
-	var words []string
-	for _, o := range []resource.Outcome{resource.OutcomeOK, resource.OutcomeChanged, resource.OutcomeKept, resource.OutcomeUnknown, resource.OutcomeFailed} {
-		if n := sum[o]; n > 0 {
-			words = append(words, fmt.Sprintf("%d %s", n, o))
+	counts := r.CountOutcomes()
+	var summary []string
+	for _, o := range []resource.Outcome{
+		resource.OutcomeOK, resource.OutcomeChanged, resource.OutcomeKept, resource.OutcomeUnknown, resource.OutcomeFailed,
+	} {
+		if n := counts[o]; n > 0 {
+			summary = append(summary, fmt.Sprintf("%d %s", n, o))
 		}
 	}
-	if len(words) == 0 {
-		words = []string{"nothing is declared"}
+	if len(summary) == 0 {
+		summary = []string{"nothing is declared"}
 	}
-	what := "outcome"
+	label := "outcome"
 	if w.DryRun {
-		what = "would be"
+		label = "would be"
 	}
-	fmt.Fprintf(out, "%s: %s (%s)\n", what, r.Outcome, strings.Join(words, ", "))
+	fmt.Fprintf(out, "%s: %s (%s)\n", label, r.Outcome, strings.Join(summary, ", "))
 }
 
 // printDifferences prints a content change as a diff, and other fields as current and
@@ -236,14 +253,10 @@ func printDifferences(out io.Writer, l resource.Line, w agent.Work) {
 				continue
 			}
 		}
-		is := d.Is
 		if l.Action == "created" {
 			continue // every field of a new resource differs
 		}
-		if is == "" {
-			is = "-"
-		}
-		fmt.Fprintf(t, "    %s\t%s\t→ %s\n", d.Field, is, d.Want)
+		fmt.Fprintf(t, "    %s\t%s\t→ %s\n", d.Field, cmp.Or(d.Is, "-"), d.Want)
 	}
 	t.Flush()
 }
@@ -261,31 +274,49 @@ func indent(text []byte) []byte {
 // for secret, downloaded, large or binary files, which are shown only by hash.
 func contentDiff(ref resource.Ref, w agent.Work) ([]byte, bool) {
 	r := w.Declaration.Find(ref)
-	if r == nil || r.File == nil || r.IsSecret() || r.File.URL != "" {
+	if r == nil || r.File == nil {
+		return nil, false
+	}
+	if r.IsSecret() || r.File.URL != "" {
 		return nil, false
 	}
 	want, err := r.File.Text(w.Names)
-	if err != nil || len(want) > showBytes || !resource.IsText(want) {
+	if err != nil {
 		return nil, false
 	}
-	is, err := readToShow(r.File.Path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) || len(is) > showBytes || !resource.IsText(string(is)) {
+	if !isSmallText(want) {
 		return nil, false
 	}
-	_, text, _ := bytes.Cut(diff.Diff(r.File.Path, is, r.File.Path+" (declared)", []byte(want)), []byte("\n")) // drop the first line, which repeats the file names
+	current, err := readForDiff(r.File.Path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a missing file counts as empty
+		return nil, false
+	}
+	if !isSmallText(string(current)) {
+		return nil, false
+	}
+	unified := diff.Diff(r.File.Path, current, r.File.Path+" (declared)", []byte(want))
+	_, text, _ := bytes.Cut(unified, []byte("\n")) // drop the first line, which repeats the file names
 	return text, true
 }
 
-// readToShow reads up to showBytes+1 bytes of a regular file. It rejects other file
+func isSmallText(content string) bool {
+	return len(content) <= maxDiffBytes && resource.IsText(content)
+}
+
+// readForDiff reads up to maxDiffBytes+1 bytes of a regular file. It rejects other file
 // types, which could be endless or block.
-func readToShow(name string) ([]byte, error) {
+func readForDiff(name string) ([]byte, error) {
 	f, err := os.OpenFile(name, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	if i, err := f.Stat(); err != nil || !i.Mode().IsRegular() {
-		return nil, cmp.Or(err, fs.ErrInvalid)
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
 	}
-	return io.ReadAll(io.LimitReader(f, showBytes+1))
+	if !info.Mode().IsRegular() {
+		return nil, fs.ErrInvalid
+	}
+	return io.ReadAll(io.LimitReader(f, maxDiffBytes+1))
 }

@@ -46,76 +46,86 @@ func runInit() error {
 // runNetbooted determines the role of a netbooted machine and runs it.
 func runNetbooted(ctx context.Context, e *env) error {
 	m := e.linuxMachine()
-	others := initrd.SecondaryConsoles(m.Sys)
-	e.out, e.err = io.MultiWriter(others, e.out), io.MultiWriter(others, e.err)
+	consoles := initrd.SecondaryConsoles(m.Sys)
+	e.out, e.err = io.MultiWriter(consoles, e.out), io.MultiWriter(consoles, e.err)
 	drivers := initrd.StartDriverLoader(ctx, m.Sys, "/modules.list", e.logf)
-	line, err := os.ReadFile("/proc/cmdline")
+	cmdline, err := os.ReadFile("/proc/cmdline")
 	if err != nil {
 		return err
 	}
-	args, err := agent.ParseArgs(string(line))
+	args, err := agent.ParseArgs(string(cmdline))
 	if err != nil {
 		return err
 	}
 	if args.Mode == string(agent.RoleRescue) {
-		return runRescue(ctx, e, args, string(line))
+		return runRescue(ctx, e, args, string(cmdline))
 	}
 	poolOpened := e.beginTrial(args)
-	if args.Root != "" && !slices.Contains(strings.Fields(string(line)), "net.ifnames=0") {
+
+	// Bring up the boot network. A machine that has booted from its disks can do without it.
+	if args.Root != "" && !slices.Contains(strings.Fields(string(cmdline)), "net.ifnames=0") {
 		if err := initrd.NameBootNIC(ctx, m.Sys, args.MAC); err != nil {
 			e.logf("systemd-networkd may not manage the boot NIC: %v", err)
 		}
 	}
 	err = e.startNetwork(ctx, args)
 	drivers.Settle(ctx)
-	// Without its NIC's driver, the console is all that a machine can report to.
+	// These warnings go to the console, because a machine that lacks its NIC's driver cannot send them.
 	for _, warning := range inventory.MissingDrivers(m.ControllersWithoutDriver()) {
 		e.logf("%s", warning)
 	}
-	if err != nil && !args.Local {
-		return err
-	} else if err != nil {
+	if err != nil {
+		if !args.Local {
+			return err
+		}
 		e.logf("continuing without the boot network: %v", err)
 	}
+
+	// Identify the machine, and choose its role from the boot mode and the contents of its disks.
 	m.UUID = args.UUID // if empty, the firmware's UUID is used
-	f, err := m.Facts()
+	facts, err := m.Facts()
 	if err != nil {
 		return err
 	}
-	if args.Local && args.UUID != "" && !slices.Contains(f.MACs, args.MAC) { // the UUID came from the disk, so it proves nothing
-		return e.refuseLocalBoot(ctx, "the disk belongs to the machine with the NIC "+args.MAC+"; if that NIC was replaced, boot from the network once")
+	// In a boot from disk, a UUID on the command line was read from that disk. Only the MAC address
+	// can then show that the disk is still in the same machine.
+	if args.Local && args.UUID != "" && !slices.Contains(facts.MACs, args.MAC) {
+		return e.refuseLocalBoot(ctx, "the disk belongs to the machine with the NIC "+args.MAC+
+			"; if that NIC was replaced, boot from the network once")
 	}
-	f.AdminMAC, f.AdminIP, f.Version = args.MAC, args.Address.Addr().String(), api.Build
-	if err := initrd.WriteHostID(f.UUID); err != nil {
+	facts.AdminMAC, facts.AdminIP = args.MAC, args.Address.Addr().String()
+	facts.Version = api.Build
+	if err := initrd.WriteHostID(facts.UUID); err != nil {
 		return err
 	}
-	b, cred := agent.Start(args.Mode, f.UUID, m)
-	e.logf("this machine (%s) starts as %s: %s", f.UUID, b.Role, b.Reason)
+	boot, cred := agent.Start(args.Mode, facts.UUID, m)
+	e.logf("this machine (%s) starts as %s: %s", facts.UUID, boot.Role, boot.Reason)
 	if args.Local {
-		if b.Role != agent.RoleNode {
-			return e.refuseLocalBoot(ctx, b.Reason)
+		if boot.Role != agent.RoleNode {
+			return e.refuseLocalBoot(ctx, boot.Reason)
 		}
 		if reason := e.localBootBlocker(ctx, args, cred); reason != "" {
 			return e.refuseLocalBoot(ctx, reason)
 		}
 	}
-	if b.Role == agent.RoleErase {
-		return runErasure(ctx, e, args, f)
+
+	if boot.Role == agent.RoleErase {
+		return runErasure(ctx, e, args, facts)
 	}
-	if b.Role == agent.RoleNode {
+	if boot.Role == agent.RoleNode {
 		go e.rebootWhenAsked(ctx)
 		e.logf("pool imported")
-		password := "" // a boot from disk keeps the last one
+		password := "" // a boot from disk keeps the current root password
 		if !args.Local {
 			password = e.setRootPassword(ctx, args.Once)
 		}
-		m.UUID = cred.ServerUUID // the firmware may report it in the other byte order
-		if err := m.SetHostname(cmp.Or(cred.Hostname, f.Hostname)); err != nil {
+		m.UUID = cred.ServerUUID // the firmware may report the same UUID in the opposite byte order
+		if err := m.SetHostname(cmp.Or(cred.Hostname, facts.Hostname)); err != nil {
 			e.logf("%v", err)
 		}
 		if args.Root != "" {
 			poolOpened()
-			return enterRootWithRetry(ctx, e, b.Pool, args, password, cred)
+			return enterRootWithRetry(ctx, e, boot.Pool, args, password, cred)
 		}
 		// If the control plane rejects the credential of a machine that was booted to
 		// enroll, the machine announces itself on the boot bus again.
@@ -125,11 +135,11 @@ func runNetbooted(ctx context.Context, e *env) error {
 		}
 		e.logf("%v; leaving the pool unchanged and announcing the machine for a new approval", err)
 		e.disableLocalBoot()
-		if err := m.Release(b.Pool); err != nil {
+		if err := m.Release(boot.Pool); err != nil {
 			return err
 		}
 	}
-	return announceAndServe(ctx, e, args, f)
+	return announceAndServe(ctx, e, args, facts)
 }
 
 // startNetwork configures the boot NIC, and then takes the time and the SSH keys from the
@@ -146,8 +156,7 @@ func (e *env) startNetwork(ctx context.Context, args agent.Args) error {
 // bootedImage returns the image that the booter named on the kernel command line, or ""
 // if muster did not boot this machine.
 func bootedImage() string {
-	line, _ := os.ReadFile("/proc/cmdline")
-	args, _ := agent.ParseArgs(string(line))
+	args, _ := kernelArgs()
 	return args.Image
 }
 
@@ -155,8 +164,9 @@ func bootedImage() string {
 // file system.
 const rootRetryInterval = 2 * time.Minute
 
-// enterRootWithRetry mounts the root file system of a node whose image has one. Until
-// that succeeds, the node stays in the initrd and sends heartbeats with its own key.
+// enterRootWithRetry mounts the root file system of a node whose image has one, and then returns
+// exitRootReady. Between failed attempts, the node stays in the initrd and sends heartbeats with the
+// credential c. password is the result of setRootPassword.
 func enterRootWithRetry(ctx context.Context, e *env, pool agent.Pool, args agent.Args, password string, c setup.Credential) error {
 	m := e.linuxMachine()
 	logf := func(s string) { e.logf("%s", s) }
@@ -167,10 +177,10 @@ func enterRootWithRetry(ctx context.Context, e *env, pool agent.Pool, args agent
 			return exitRootReady
 		}
 		e.logf("staying in the initrd and retrying in %s: the root file system is unavailable: %v", rootRetryInterval, err)
-		part, cancel := context.WithTimeout(ctx, rootRetryInterval)
-		err = runHeartbeat(part, e, "", c, false)
+		untilRetry, cancel := context.WithTimeout(ctx, rootRetryInterval)
+		err = runHeartbeat(untilRetry, e, "", c, false)
 		cancel()
-		if part.Err() == nil {
+		if untilRetry.Err() == nil {
 			return err
 		}
 	}
@@ -188,7 +198,9 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	if err := saveBootKey(machine, private); err != nil {
 		return fmt.Errorf("saving this boot's key: %w", err)
 	}
-	f.PublicKey, f.ZFS = setup.EncodePublicKey(public), machine.ZFS()
+
+	f.PublicKey = setup.EncodePublicKey(public)
+	f.ZFS = machine.ZFS()
 	f.InstallArch = runtime.GOARCH
 	f.LocalBoot = machine.LocalBoot.SupportsLocalBoot()
 	if f.Disks, err = machine.Disks(); err != nil {
@@ -202,19 +214,26 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 	go machine.RaiseIdleNICs(neighbors.Annotate(f.Revisions.NICs)) // some drivers take seconds
 	burnIn := burnjob.NewRunner(ctx, e.netbootBurnInTools(args), e.logLimited)
 	defer burnIn.Stop()
-	output := false
-	var agent *busclient.Agent
-	agent = &busclient.Agent{
-		Options: busclient.Options{Addr: args.BusAddr, User: args.BusUser, Password: args.BusPassword, UUID: f.UUID, MAC: args.MAC,
-			LocalAddr: &net.TCPAddr{IP: args.Address.Addr().AsSlice()}},
+
+	announced := false
+	var bus *busclient.Agent
+	bus = &busclient.Agent{
+		Options: busclient.Options{
+			Addr:      args.BusAddr,
+			User:      args.BusUser,
+			Password:  args.BusPassword,
+			UUID:      f.UUID,
+			MAC:       args.MAC,
+			LocalAddr: &net.TCPAddr{IP: args.Address.Addr().AsSlice()},
+		},
 		Log: machine.Log,
 		Sysinfo: func(context.Context) (json.RawMessage, error) {
-			if !output {
+			if !announced {
 				e.logf("announced as %s at %s", f.UUID, args.BusAddr)
 				e.logf("waiting for approval before changing anything; run: muster machine approve %s", displayName(f))
-				output = true
+				announced = true
 			}
-			f.Disks = machine.RelistDisks(f.Disks) // a change makes the control plane ask for a survey
+			f.Disks = machine.RelistDisks(f.Disks) // if they have changed, the control plane asks for a survey
 			f.Revisions.NICs = neighbors.Annotate(f.Revisions.NICs)
 			machine.UpdateLinkSpeeds(f.Revisions.NICs)
 			return f.Sysinfo(), nil
@@ -224,13 +243,14 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 			switch m.Script {
 			case setup.BurnInScript:
 				return busclient.Reply{Stdout: burnIn.Answer(m.Env)}
-			case setup.Script: // it can arrive before the order to stop
+			case setup.Script:
+				// A setup can arrive before the order to stop a burn-in, and both use the disks.
 				burnIn.Stop()
 			}
-			return runScript(ctx, e.out, m, func(p setup.Progress) error { return agent.Progress(m.ID, p) })
+			return runScript(ctx, e.out, m, func(p setup.Progress) error { return bus.Progress(m.ID, p) })
 		},
 	}
-	if err := agent.Run(ctx); !errors.Is(err, busclient.ErrReboot) {
+	if err := bus.Run(ctx); !errors.Is(err, busclient.ErrReboot) {
 		return ignoreIfCanceled(ctx, err)
 	}
 	e.logf("restarting")
@@ -238,12 +258,7 @@ func announceAndServe(ctx context.Context, e *env, args agent.Args, f inventory.
 }
 
 // displayName returns the name by which an operator refers to this machine.
-func displayName(f inventory.Facts) string {
-	if f.Serial != "" {
-		return f.Serial
-	}
-	return f.UUID
-}
+func displayName(f inventory.Facts) string { return cmp.Or(f.Serial, f.UUID) }
 
 // saveBootKey stores the private key generated for this boot where only root can read
 // it, until the next boot.
@@ -277,29 +292,35 @@ func runScript(ctx context.Context, console io.Writer, m busclient.Message, repo
 			cmd.Env = append(cmd.Env, k+"="+v)
 		}
 	}
-	out, bad := &tailBuffer{limit: busclient.MaxOutput}, &tailBuffer{limit: busclient.MaxOutput}
-	cmd.Stdout, cmd.Stderr = out, bad
+	stdout, stderr := &tailBuffer{limit: busclient.MaxOutput}, &tailBuffer{limit: busclient.MaxOutput}
+	cmd.Stdout, cmd.Stderr = stdout, stderr
 	if m.Script == setup.Script {
-		cmd.Stdout, cmd.Stderr = io.MultiWriter(out, &consoleWriter{to: console}), io.MultiWriter(bad, &consoleWriter{to: console})
+		cmd.Stdout = io.MultiWriter(stdout, &consoleWriter{to: console})
+		cmd.Stderr = io.MultiWriter(stderr, &consoleWriter{to: console})
 	}
-	if t := startProgress(m, report); t != nil {
-		cmd.Stdout, cmd.Stderr = io.MultiWriter(cmd.Stdout, t.newWriter()), io.MultiWriter(cmd.Stderr, t.newWriter())
-		defer t.flush()
+	if progress := startProgress(m, report); progress != nil {
+		cmd.Stdout = io.MultiWriter(cmd.Stdout, progress.newWriter())
+		cmd.Stderr = io.MultiWriter(cmd.Stderr, progress.newWriter())
+		defer progress.flush()
 	}
-	// A background process may keep the pipes open.
+	// Do not wait indefinitely for a background process of the script that keeps the output pipes open.
 	cmd.WaitDelay = 5 * time.Second
 	err = cmd.Run()
+
+	reply := busclient.Reply{Stdout: stdout.String(), Stderr: stderr.String()}
 	var exit *exec.ExitError
 	switch {
 	case errors.As(err, &exit) && exit.ExitCode() >= 0:
-		return busclient.Reply{ExitStatus: exit.ExitCode(), Stdout: out.String(), Stderr: bad.String()}
+		reply.ExitStatus = exit.ExitCode()
 	case err != nil && !errors.Is(err, exec.ErrWaitDelay):
-		return busclient.Reply{ExitStatus: 1, Stdout: out.String(), Stderr: bad.String() + "muster-host: " + err.Error() + "\n"}
+		reply.ExitStatus = 1
+		reply.Stderr += "muster-host: " + err.Error() + "\n"
 	}
-	return busclient.Reply{Stdout: out.String(), Stderr: bad.String()}
+	return reply
 }
 
-// A tailBuffer keeps the end of its input, at most twice limit bytes.
+// A tailBuffer keeps the end of its input. Whenever it exceeds twice limit bytes, it drops all but the
+// last limit bytes.
 type tailBuffer struct {
 	b     bytes.Buffer
 	limit int
@@ -307,7 +328,7 @@ type tailBuffer struct {
 
 func (t *tailBuffer) Write(p []byte) (int, error) {
 	t.b.Write(p)
-	if over := t.b.Len() - 2*t.limit; over > 0 {
+	if t.b.Len() > 2*t.limit {
 		t.b.Next(t.b.Len() - t.limit)
 	}
 	return len(p), nil
@@ -327,7 +348,8 @@ func (s *consoleWriter) Write(p []byte) (int, error) {
 	for {
 		i := bytes.IndexByte(s.line, '\n')
 		if i < 0 {
-			if len(s.line) > 64<<10 {
+			const maxLineLength = 64 << 10
+			if len(s.line) > maxLineLength {
 				s.line = nil
 			}
 			return len(p), nil

@@ -17,22 +17,22 @@ const (
 
 // A booterReply is the booter's response to a request for the boot policy's SSH keys.
 type booterReply struct {
-	keys []byte // in the format of authorized_keys
-	// date is the booter's clock, in whole seconds, at some moment after sent.
-	date, sent time.Time
+	keys []byte    // in the format of authorized_keys
+	sent time.Time // this machine's clock when it sent the request
+	date time.Time // the booter's clock when it answered, in whole seconds
 }
 
 // askBooter fetches the SSH keys and the time from the booter.
 func askBooter(ctx context.Context, args agent.Args) (booterReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, booterTimeout)
 	defer cancel()
-	q, err := http.NewRequestWithContext(ctx, http.MethodGet, args.Keys, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, args.Keys, nil)
 	if err != nil {
 		return booterReply{}, err
 	}
-	q.Close = true // an idle connection would occupy one of the booter's slots
+	req.Close = true // an idle connection would count against the booter's connection limit
 	r := booterReply{sent: time.Now()}
-	resp, err := http.DefaultClient.Do(q)
+	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return booterReply{}, err
 	}
@@ -49,9 +49,9 @@ func askBooter(ctx context.Context, args agent.Args) (booterReply, error) {
 	return r, nil
 }
 
-// bootClockStep returns how far to move the clock of a machine whose kernel started at
-// uptime before now. Without a reply from the booter, only the time of the boot script is
-// known, and the boot may have taken long since.
+// bootClockStep returns how far to move a clock that reads now, on a machine that has been up for uptime.
+// It compares the clock with the booter's reply r. If r is zero, it falls back to the time on the kernel
+// command line, which is less exact because loading the kernel may have taken long.
 func bootClockStep(now time.Time, uptime time.Duration, args agent.Args, r booterReply) time.Duration {
 	if r.date.IsZero() && args.Local {
 		return 0
@@ -73,7 +73,7 @@ func (e *env) syncWithBooter(ctx context.Context, args agent.Args) error {
 	if err != nil {
 		e.logf("continuing without the boot policy's SSH keys: %v", err)
 	}
-	step := bootClockStep(time.Now(), momentOf("").Up, args, r)
+	step := bootClockStep(time.Now(), uptime(), args, r)
 	if step == 0 {
 		return nil
 	}

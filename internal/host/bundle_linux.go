@@ -25,31 +25,37 @@ const (
 	bundleRecord = "bundle"
 )
 
-// selectBundle returns the bundle file to bootstrap a control plane from, or "" if the
-// machine is already a node.
+// selectBundle returns the bundle file to bootstrap a control plane from, or "" if the machine is already
+// a node. name is the value of --bundle, or "". Except in a dry run, it records a named bundle, so that
+// later runs continue with the same one.
 func (s *store) selectBundle(name string, dryRun bool) (string, error) {
 	if _, err := os.Lstat(credentialFile(s.path)); err == nil {
 		if name != "" {
-			return "", errors.New("this machine is already a node, and bundles are only for machines without a control plane; use `muster-host apply FILE` to apply a file")
+			return "", errors.New("this machine is already a node, and bundles are only for machines without a control plane; " +
+				"use `muster-host apply FILE` to apply a file")
 		}
 		return "", nil
 	}
-	begun := ""
-	if err := s.dir.Load(bundleRecord, &begun); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	recorded := ""
+	if err := s.dir.Load(bundleRecord, &recorded); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", err
 	}
-	file, err := bundleFile(name, begun)
+	file, err := bundleFile(name, recorded)
 	if err != nil {
 		return "", err
 	}
-	if begun != "" && begun != file {
-		return "", fmt.Errorf("already bootstrapping a control plane from %s, so cannot switch to %s; run muster-host reconcile to continue", begun, file)
+	if recorded != "" && recorded != file {
+		return "", fmt.Errorf("already bootstrapping a control plane from %s, so cannot switch to %s; "+
+			"run muster-host reconcile to continue", recorded, file)
 	}
 	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("this machine has no declaration from a control plane, and no bundle %s to bootstrap one from (%s). Run `muster-host enroll` to make it a node, or `muster-host apply FILE` to apply a file", file, describeBundles(filepath.Dir(file)))
+		return "", fmt.Errorf("this machine has no declaration from a control plane, and no bundle %s to bootstrap one from (%s). "+
+			"Run `muster-host enroll` to make it a node, or `muster-host apply FILE` to apply a file",
+			file, describeBundles(filepath.Dir(file)))
 	}
-	// The default is not a choice. It fails until muster init has run, which may then name another bundle.
-	if begun == file || dryRun || name == "" {
+	// The default bundle is not recorded. It fails until "muster init" has run, and that command must still
+	// be free to choose another bundle.
+	if recorded == file || dryRun || name == "" {
 		return file, nil
 	}
 	return file, s.dir.Save(bundleRecord, file)
@@ -68,10 +74,12 @@ func describeBundles(dir string) string {
 	return "available: " + strings.Join(names, ", ")
 }
 
-func bundleFile(name, begun string) (string, error) {
+// bundleFile returns the path of the bundle that name selects. name is a path or the name of a packaged
+// bundle. If it is empty, the recorded bundle of an earlier run is used, or else the default.
+func bundleFile(name, recorded string) (string, error) {
 	switch {
-	case name == "" && begun != "":
-		return begun, nil
+	case name == "" && recorded != "":
+		return recorded, nil
 	case name == "":
 		name = defaultBundle
 	case strings.ContainsRune(name, filepath.Separator):
@@ -95,8 +103,11 @@ func (e *env) bootstrap(dir, file string, dryRun bool) error {
 			fmt.Fprintf(e.err, "muster-host: %d of %d: %s\n", i+1, len(d.Resources), ref)
 		}
 	}
-	if err := e.applyAndPrint(dir, w); err != nil || dryRun {
+	if err := e.applyAndPrint(dir, w); err != nil {
 		return err
+	}
+	if dryRun {
+		return nil
 	}
 	fmt.Fprint(e.err, "muster-host: the control plane is up. To enroll this machine as a node, run:\n"+
 		"  muster auth token issue | muster-host enroll --token -\n")

@@ -16,7 +16,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// burnInTools returns the tools of a node, which are installed on it.
+// burnInTools returns what a burn-in needs on a node, where stressapptest and fio are installed locally.
 func (e *env) burnInTools() *burnjob.Tools {
 	m := e.linuxMachine()
 	return &burnjob.Tools{
@@ -25,11 +25,16 @@ func (e *env) burnInTools() *burnjob.Tools {
 	}
 }
 
-// A booter that serves a whole rack at once may turn a download away.
-const toolsAttempts, toolsRetryDelay = 6, 20 * time.Second
+// The download of the burn-in tools is retried, because a booter that serves a whole rack at once may
+// refuse a request.
+const (
+	toolsAttempts   = 6
+	toolsRetryDelay = 20 * time.Second
+)
 
-// netbootBurnInTools returns the tools of a machine that awaits setup. They run from its image's root file
-// system, because fio's libraries would make every boot load an initrd of up to twice the size.
+// netbootBurnInTools returns what a burn-in needs on a machine that awaits setup. The programs come from
+// the image's root file system, which is loaded into memory on demand. They are not in the initrd, because
+// fio's libraries would nearly double its size for every boot.
 func (e *env) netbootBurnInTools(args agent.Args) *burnjob.Tools {
 	const root = "/burn-in"
 	t := e.burnInTools()
@@ -43,8 +48,12 @@ func (e *env) netbootBurnInTools(args agent.Args) *burnjob.Tools {
 			if err == nil {
 				return root, unload, nil
 			}
-			if attempt == toolsAttempts || errors.Is(err, unix.ENOSPC) || ctxtime.Sleep(ctx, toolsRetryDelay) != nil {
-				return "", nil, fmt.Errorf("cannot load the tools into memory: %w", err)
+			err = fmt.Errorf("cannot load the tools into memory: %w", err)
+			if attempt == toolsAttempts || errors.Is(err, unix.ENOSPC) {
+				return "", nil, err
+			}
+			if ctxtime.Sleep(ctx, toolsRetryDelay) != nil {
+				return "", nil, err
 			}
 		}
 	}

@@ -9,7 +9,8 @@ import (
 	"muster.internal/internal/host/state"
 )
 
-// trust returns the TLS settings of the link's clients, which pass a rotated CA to saveNewCA.
+// trust returns the TLS settings for a client of the control plane. If the client learns that the CA was
+// rotated, it leaves the new CA in c.newCA for saveNewCA.
 func (c *credentials) trust() client.Trust {
 	return client.Trust{CA: []byte(c.credential.CA), OnChange: func(ca []byte) { c.newCA.Store(&ca) }}
 }
@@ -21,7 +22,8 @@ func (c *credentials) certificateTrust() client.Trust {
 	return t
 }
 
-// saveNewCA stores the CA that a client has learned, if any. It goes into the credential.
+// saveNewCA writes a rotated CA into the credential file, if a client has learned of one, and recreates
+// the client that authenticates with the agent key.
 func (l *link) saveNewCA() error {
 	ca := l.newCA.Load()
 	if ca == nil {
@@ -34,20 +36,20 @@ func (l *link) saveNewCA() error {
 			return fmt.Errorf("cannot save the control plane's new CA: %w", err)
 		}
 		l.credential = c
-		key, err := l.newClient(c.APIKey, l.trust())
+		keyClient, err := l.newClient(c.APIKey, l.trust())
 		if err != nil {
 			return err
 		}
 		l.keyClient.Close()
-		l.keyClient = key
+		l.keyClient = keyClient
 		l.e.logf("the control plane's CA has changed; saved it")
 	}
-	l.newCA.CompareAndSwap(ca, nil)
+	l.newCA.CompareAndSwap(ca, nil) // unless a client has learned of another CA meanwhile
 	return nil
 }
 
-// mustConfirmCA reports whether a rotation is in progress and this process has not yet
-// requested a certificate under it. The request tells the control plane that the CA is saved.
+// mustConfirmCA reports whether the CA is being rotated and this process has not requested a certificate
+// since it saved the new CA. That request tells the control plane that the node trusts the new CA.
 func (c *credentials) mustConfirmCA() bool {
 	confirmation := api.CAConfirmation([]byte(c.credential.CA))
 	return confirmation != "" && confirmation != c.confirmedCA

@@ -143,7 +143,7 @@ func (b *testHost) storeNextKey(key string) {
 		b.t.Fatal(err)
 	}
 	c.APIKey = key
-	if err := credential.Store(nextFile(b.state), c); err != nil {
+	if err := credential.Store(nextCredentialFile(b.state), c); err != nil {
 		b.t.Fatal(err)
 	}
 }

@@ -2,7 +2,6 @@ package host
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -14,27 +13,30 @@ import (
 )
 
 const (
-	// minStoragePollInterval spaces the searches for changes that create or remove no device.
+	// minStoragePollInterval is the least time between two polls for storage changes that cause no
+	// device event, such as a pool that becomes degraded.
 	minStoragePollInterval = api.MaxLinkWait / 2
 	// deviceSettleTime lets the kernel finish adding a disk, and merges a burst of events.
 	deviceSettleTime = time.Second
 )
 
-// A diskWatcher notices changes of the machine's disks, their health and its pool between two
+// A diskWatcher notices changes in the machine's disks, their health and its pool between the periodic
 // inventories.
 type diskWatcher struct {
-	// changed and newVerdict are set by a change, and cleared by the main loop.
+	// changed is set when the disks or the pool have changed, and newVerdict when there is a new result
+	// of a disk's health check. The main loop clears both.
 	changed, newVerdict atomic.Bool
 
 	checker  *hardware.DiskChecker
-	requests chan struct{} // to check every disk now
-	polls    chan struct{} // to look for changes, and start the checks that are due
-	polledAt time.Duration
-	counted  []*inventory.Pool // the file systems that count errors, as last described
+	requests chan struct{} // a signal makes the watcher check every disk's health now
+	polls    chan struct{} // a signal makes it look for changes, and start the checks that are due
+	polledAt time.Duration // time since boot of the last signal on polls
+	// fileSystems holds the pool and the btrfs data disks, with their error counters as of the last inventory.
+	fileSystems []*inventory.Pool
 }
 
-// pollIfDue is called by the main loop before each long poll. A timer would wake an idle agent
-// once more.
+// pollIfDue makes the watcher look for changes, unless it did so recently. up is the time since boot. The
+// main loop calls it before each long poll, because a timer of its own would wake an idle agent more often.
 func (w *diskWatcher) pollIfDue(up time.Duration) {
 	if up-w.polledAt >= minStoragePollInterval {
 		w.polledAt = up
@@ -42,12 +44,13 @@ func (w *diskWatcher) pollIfDue(up time.Duration) {
 	}
 }
 
-// start watches in the background until ctx is done, and calls wake after each change. The
-// entries of dirs are the devices.
+// start watches the disks in the background until ctx is done, and calls wake after each change. dirs are
+// the directories whose entries appear and disappear with devices.
 func (w *diskWatcher) start(ctx context.Context, m *hardware.System, wake func(), dirs ...string) {
 	events := make(chan struct{}, 1)
 	hardware.WatchDevices(ctx, events, dirs...)
-	w.requests, w.polls = make(chan struct{}, 1), make(chan struct{}, 1)
+	w.requests = make(chan struct{}, 1)
+	w.polls = make(chan struct{}, 1)
 	w.checker = m.NewDiskChecker(func() {
 		if !w.newVerdict.Swap(true) {
 			wake()
@@ -69,8 +72,13 @@ func (w *diskWatcher) start(ctx context.Context, m *hardware.System, wake func()
 			}
 			disks, state := m.StorageState()
 			wait := w.checker.Start(ctx, disks, requested)
-			if requested { // even a verdict that has not changed is younger afterward
-				go func() { wait(); w.newVerdict.Store(true); wake() }()
+			if requested {
+				// The results of a requested check are sent even if they are unchanged, to show their new age.
+				go func() {
+					wait()
+					w.newVerdict.Store(true)
+					wake()
+				}()
 			}
 			if state != last {
 				last = state
@@ -81,16 +89,20 @@ func (w *diskWatcher) start(ctx context.Context, m *hardware.System, wake func()
 	}()
 }
 
-// startScrubber scrubs in the background until stop is called.
+// startScrubber runs the periodic scrubs of the pool and the btrfs data disks in the background, until
+// stop is called.
 func (l *link) startScrubber() (stop func()) {
 	l.scrubber = &storage.Scrubber{
-		Pools: l.e.linuxMachine().PoolManager, StateDir: l.dir, DataDisks: l.monitor.btrfsDisks, Now: time.Now,
-		Changed: func() { l.disks.changed.Store(true); notify(l.monitor.updates) },
+		Pools:     l.e.linuxMachine().PoolManager,
+		StateDir:  l.dir,
+		DataDisks: l.monitor.btrfsDisks,
+		Now:       time.Now,
+		Changed: func() {
+			l.disks.changed.Store(true)
+			notify(l.monitor.updates)
+		},
 	}
-	ctx, cancel := context.WithCancel(l.ctx)
-	var running sync.WaitGroup
-	running.Go(func() { l.scrubber.Run(ctx) })
-	return func() { cancel(); running.Wait() }
+	return runInBackground(l.ctx, l.scrubber.Run)
 }
 
 // btrfsDisks returns the mount points of the declared disks that have a btrfs file system.
@@ -105,30 +117,36 @@ func (m *monitor) btrfsDisks() (paths []string) {
 	return paths
 }
 
-// describeScrubs adds the scrubs of the data disks to a profile, and keeps their error counters and
-// the pool's for the verdicts.
-func (l *link) describeScrubs(is *inventory.Profile) {
-	l.disks.counted, is.DiskScrubs = nil, map[string]api.Scrub{}
-	if is.Pool != nil {
-		l.disks.counted = append(l.disks.counted, is.Pool)
+// describeScrubs adds the scrub status of the data disks to a profile. It also remembers the error
+// counters of those disks and of the pool, which are reported with the disks' health.
+func (l *link) describeScrubs(profile *inventory.Profile) {
+	l.disks.fileSystems = nil
+	if profile.Pool != nil {
+		l.disks.fileSystems = append(l.disks.fileSystems, profile.Pool)
 	}
-	for at, p := range l.scrubber.DataDiskStatus() {
-		l.disks.counted, is.DiskScrubs[at] = append(l.disks.counted, p), p.Scrub
+	profile.DiskScrubs = map[string]api.Scrub{}
+	for mountPoint, status := range l.scrubber.DataDiskStatus() {
+		l.disks.fileSystems = append(l.disks.fileSystems, status)
+		profile.DiskScrubs[mountPoint] = status.Scrub
 	}
 }
 
-// verdicts returns the last verdicts on the disks, and a digest of them without their ages.
-// perishable reports whether one of them came from a drive.
-func (w *diskWatcher) verdicts(disks []api.HardwareDisk) (all []api.DiskVerdict, d digest, perishable bool) {
-	var ageless []api.DiskVerdict
+// verdicts returns the latest health verdict on each disk, and a digest of the verdicts that ignores their
+// ages. canExpire reports whether any drive has given a definite answer. The control plane needs such an
+// answer again periodically, even if it is unchanged.
+func (w *diskWatcher) verdicts(disks []api.HardwareDisk) (all []api.DiskVerdict, d digest, canExpire bool) {
+	var withoutAges []api.DiskVerdict
 	for _, disk := range disks {
 		v := w.checker.Verdict(disk.Disk)
-		for _, p := range w.counted {
-			v.FileSystemErrors += p.ErrorsOn(disk.Disk).String()
+		for _, fileSystem := range w.fileSystems {
+			v.FileSystemErrors += fileSystem.ErrorsOn(disk.Disk).String()
 		}
 		all = append(all, v)
-		v.AgeSeconds, perishable = 0, perishable || v.Condition != api.DiskUnknown && v.Condition != api.DiskPending
-		ageless = append(ageless, v)
+		if v.Condition != api.DiskUnknown && v.Condition != api.DiskPending {
+			canExpire = true
+		}
+		v.AgeSeconds = 0
+		withoutAges = append(withoutAges, v)
 	}
-	return all, digestOf(ageless), perishable
+	return all, digestOf(withoutAges), canExpire
 }

@@ -74,8 +74,8 @@ flags:
 	}
 }
 
-// checkNotEnrolled returns an error with the next step if the machine already has a
-// credential.
+// checkNotEnrolled returns an error if the state directory already has a credential. The error tells the
+// operator what to do, depending on whether the credential is for the same fleet as the token t.
 func checkNotEnrolled(state string, t enrolltoken.Token) error {
 	path := credentialFile(state)
 	c, err := credential.Load(path)
@@ -83,15 +83,20 @@ func checkNotEnrolled(state string, t enrolltoken.Token) error {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case err != nil:
-		return fmt.Errorf("this machine was enrolled before, but its credential cannot be read (%w); nothing was sent. Use --again to replace it", err)
+		return fmt.Errorf("this machine was enrolled before, but its credential cannot be read (%w); nothing was sent. "+
+			"Use --again to replace it", err)
 	case !sameFleet(c.CA, t.Fingerprint):
-		return fmt.Errorf("this machine already has a credential (%s) for a different control plane, %s; nothing was sent. Retire the node there (muster machine retire), or use --again to leave that fleet", path, c.URL)
+		return fmt.Errorf("this machine already has a credential (%s) for a different control plane, %s; nothing was sent. "+
+			"Retire the node there (muster machine retire), or use --again to leave that fleet", path, c.URL)
 	}
 	node := "NODE"
 	if id, err := credential.LoadIdentity(identityFile(state)); err == nil && id.NodeID() != "" {
 		node = id.NodeID()
 	}
-	return fmt.Errorf("this machine already has a credential (%s) for the token's control plane; nothing was sent. Use --again if its registration was disabled, if the token names its node (muster auth token issue --as %s), or if it was expunged and readmitted (it then becomes a new node). To enroll an active node as a new one, retire it first (muster machine retire %s)", path, node, node)
+	return fmt.Errorf("this machine already has a credential (%s) for the token's control plane; nothing was sent. "+
+		"Use --again if its registration was disabled, if the token names its node (muster auth token issue --as %s), "+
+		"or if it was expunged and readmitted (it then becomes a new node). "+
+		"To enroll an active node as a new one, retire it first (muster machine retire %s)", path, node, node)
 }
 
 // sameFleet reports whether a certificate in ca has the fingerprint in a token.

@@ -11,12 +11,12 @@ import (
 	"muster.internal/internal/host/erase"
 )
 
-// inventoryWait is how long the result of an erasure waits for the main loop, which may be busy
-// with an apply, to send the inventory.
+// inventoryWait is how long a finished erasure waits for the main loop to send a new inventory before it
+// reports its result. The main loop may be busy with an apply.
 const inventoryWait = 30 * time.Second
 
-// An erasingMachine implements erasejob.Machine. It runs beside the main loop, so it uses only
-// the fields of the link that never change.
+// An erasingMachine implements erasejob.Machine on a running node. Its methods run concurrently with the
+// main loop, so they use only those fields of the link that never change.
 type erasingMachine struct{ l *link }
 
 func (m erasingMachine) Disks() ([]api.Disk, error)     { return m.l.e.linuxMachine().ScanDisks() }
@@ -31,6 +31,7 @@ func (m erasingMachine) Erase(ctx context.Context, req api.ErasureRequest, progr
 	return erase.Run(ctx, dir, req, progress)
 }
 
+// SendInventory asks the main loop to send the inventory, and waits for that for at most inventoryWait.
 func (m erasingMachine) SendInventory(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, inventoryWait)
 	defer cancel()
@@ -40,18 +41,20 @@ func (m erasingMachine) SendInventory(ctx context.Context) {
 	case <-ctx.Done():
 		return
 	}
-	notify(m.l.monitor.updates) // interrupts the poll
+	notify(m.l.monitor.updates) // interrupts the main loop's long poll
 	select {
 	case <-sent:
 	case <-ctx.Done():
 	}
 }
 
-// Describe sends the inventory if it is due, or if an erasure has changed a disk.
+// Describe sends the inventory if it is due or an erasure has changed a disk, and then any news about the
+// machine's packages.
 func (l *link) Describe() error {
 	for len(l.inventoryRequests) > 0 {
-		defer close(<-l.inventoryRequests)
-		l.reporting.describedAt = 0
+		sent := <-l.inventoryRequests
+		defer close(sent) // tells the waiting erasure to go on
+		l.reporting.makeInventoryDue()
 	}
 	if err := l.describeIfDue(); err != nil {
 		return err

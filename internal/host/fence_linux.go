@@ -17,11 +17,12 @@ func (l *link) CheckCredential() error {
 	return err
 }
 
-// ConfirmStopped also tries the next key, which an interrupted key rotation may have activated.
+// ConfirmStopped tells the control plane that this expunged machine's workloads have stopped. If the
+// current agent key is unknown there, it tries the next key, which an interrupted rotation may have activated.
 func (l *link) ConfirmStopped() (api.StopReceipt, error) {
 	r, err := l.keyClient.ConfirmStopped(l.ctx, api.StopConfirmation{APIKey: l.credential.APIKey})
-	if l.next != nil && api.IsCode(err, api.CodeUnauthenticated) {
-		return l.keyClient.ConfirmStopped(l.ctx, api.StopConfirmation{APIKey: l.next.APIKey})
+	if l.nextCredential != nil && api.IsCode(err, api.CodeUnauthenticated) {
+		return l.keyClient.ConfirmStopped(l.ctx, api.StopConfirmation{APIKey: l.nextCredential.APIKey})
 	}
 	return r, err
 }

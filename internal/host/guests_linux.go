@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"slices"
-	"sync"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -16,27 +15,29 @@ import (
 	"muster.internal/internal/host/vm"
 )
 
-// startGuests lets the node's virtual machines migrate. That happens beside the main loop, so a
-// hand-over needs neither an apply nor the control plane.
+// startGuests starts the service that migrates the node's virtual machines, and runs it until stop is
+// called. It works concurrently with the main loop, so handing over a guest needs neither an apply nor the
+// control plane.
 func (l *link) startGuests() (stop func()) {
-	guests, changed := driver.NewGuestHost(l.dir), make(chan struct{}, 1)
-	l.e.linuxMachine().Guests, l.monitor.guests = guests, guests
+	guests := driver.NewGuestHost(l.dir)
+	l.e.linuxMachine().Guests = guests
+	l.monitor.guests = guests
+	changed := make(chan struct{}, 1)
 	stopServing := guests.Serve(l.ctx, vm.Agent{
-		Identity: l.loadPeerIdentity, Log: l.Log,
-		Changed: func() { notify(changed) },
-		Apply:   func() { l.monitor.requestApplyFor(agent.TriggerGuest) },
+		Identity: l.loadPeerIdentity,
+		Log:      l.Log,
+		Changed:  func() { notify(changed) },
+		Apply:    func() { l.monitor.requestApplyFor(agent.TriggerGuest) },
 	})
-	ctx, cancel := context.WithCancel(l.ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() { l.monitor.watchGuests(ctx, changed) })
+	stopWatching := runInBackground(l.ctx, func(ctx context.Context) { l.monitor.watchGuests(ctx, changed) })
 	return func() {
-		cancel()
-		watching.Wait()
+		stopWatching()
 		stopServing()
 	}
 }
 
-// loadPeerIdentity reads the files, because the main loop owns the copies in memory.
+// loadPeerIdentity returns the node's certificate and the trusted CAs, for a connection to another agent.
+// It reads them from disk, because only the main loop may use the copies in memory.
 func (l *link) loadPeerIdentity() (*tls.Certificate, *x509.CertPool, error) {
 	id, err := credential.LoadIdentity(identityFile(l.dir))
 	if err != nil {
@@ -53,9 +54,10 @@ func (l *link) loadPeerIdentity() (*tls.Certificate, *x509.CertPool, error) {
 	return id.TLS(), authorities, nil
 }
 
-// watchGuests has the progress of migrations reported, and probes when a guest starts or stops.
+// watchGuests reacts to each signal on changed until ctx ends. It wakes the main loop to report the
+// progress of migrations, and probes the placements at once if a guest has started or stopped.
 func (m *monitor) watchGuests(ctx context.Context, changed <-chan struct{}) {
-	var probed []resource.GuestState
+	var statesAtLastProbe []resource.GuestState
 	for {
 		select {
 		case <-changed:
@@ -69,8 +71,8 @@ func (m *monitor) watchGuests(ctx context.Context, changed <-chan struct{}) {
 				states = append(states, s.State)
 			}
 		}
-		if !slices.Equal(states, probed) {
-			probed = states
+		if !slices.Equal(states, statesAtLastProbe) {
+			statesAtLastProbe = states
 			m.probeOnce(ctx)
 		}
 	}
@@ -82,7 +84,7 @@ func (m *monitor) targets() []agent.Target {
 	return m.tracker.Checks()
 }
 
-// guestStatus returns nil if the placement has no virtual machine.
+// guestStatus returns the status of the virtual machine of the placement t, or nil if it has none.
 func (m *monitor) guestStatus(t agent.Target) *resource.GuestStatus {
 	i := slices.IndexFunc(t.Running, func(ref resource.Ref) bool { return ref.Kind() == resource.KindVM })
 	if i < 0 {
@@ -91,7 +93,8 @@ func (m *monitor) guestStatus(t agent.Target) *resource.GuestStatus {
 	return m.readGuest(t.Running[i].Key(), t.ID)
 }
 
-// readGuest is an agent.GuestReader.
+// readGuest returns the status of a placement's virtual machine, or nil if that is unknown. It implements
+// agent.GuestReader.
 func (m *monitor) readGuest(name, placement string) *resource.GuestStatus {
 	if m.guests == nil {
 		return nil
@@ -99,7 +102,7 @@ func (m *monitor) readGuest(name, placement string) *resource.GuestStatus {
 	return m.guests.Status(name, placement)
 }
 
-// addGuests adds the status of each placement's virtual machine.
+// addGuests adds the status of each placement's virtual machine to the placement's entry in all.
 func (m *monitor) addGuests(all []api.PlacementHealth) {
 	for _, t := range m.targets() {
 		if s := m.guestStatus(t); s != nil {
@@ -110,7 +113,8 @@ func (m *monitor) addGuests(all []api.PlacementHealth) {
 	}
 }
 
-// describeHypervisor keeps the last description while libvirt does not answer.
+// describeHypervisor returns the description of the machine's hypervisor. If libvirt does not answer, it
+// returns the previous description.
 func (l *link) describeHypervisor() *resource.Hypervisor {
 	h, err := vm.Hypervisor()
 	if err != nil {
@@ -121,10 +125,14 @@ func (l *link) describeHypervisor() *resource.Hypervisor {
 	return h
 }
 
-// withoutOwnGuests removes the virtual machines that the agent manages from a list of workloads.
+// withoutOwnGuests removes the virtual machines that the agent manages from a list of unmanaged workloads.
+// owned holds the workloads in the ledger.
 func (l *link) withoutOwnGuests(all []api.ForeignName, owned map[resource.Ref]bool) []api.ForeignName {
 	guests := l.e.linuxMachine().Guests
 	return slices.DeleteFunc(all, func(w api.ForeignName) bool {
-		return w.Kind == "vm" && guests != nil && owned[resource.NewRef(resource.KindVM, w.Name)] && !guests.IsForeign(w.Name)
+		if w.Kind != "vm" || guests == nil {
+			return false
+		}
+		return owned[resource.NewRef(resource.KindVM, w.Name)] && !guests.IsForeign(w.Name)
 	})
 }

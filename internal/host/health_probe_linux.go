@@ -29,29 +29,28 @@ const (
 	diskPollInterval    = 10 * time.Second
 )
 
-// A monitor runs the placements' health checks and polls declared disks in the
-// background. It sets no timer while the declaration has neither.
+// A monitor runs the placements' health checks and polls the declared disks in the background. It sets no
+// timer while the declaration has neither.
 type monitor struct {
-	boot         string
+	boot         string                           // the kernel's boot ID
 	diskPresence func([]resource.DataDisk) string // summarizes which disks are present
 	runCommand   commandFunc
 	tasks        *taskRunner
 	warnings     *warningRunner
-	updates      chan struct{} // signals new health to report, or a reason to reconcile
+	updates      chan struct{} // wakes the main loop: there is something to report, or a reason to reconcile
 	reconfigured chan struct{} // signals a new declaration
 
 	guests *vm.Host // nil in some tests
 
 	round sync.Mutex // serializes probes, so that results are recorded in order
 
-	mu       sync.Mutex
-	tracker  agent.HealthTracker
-	disks    []resource.DataDisk
-	presence string // result of the last diskPresence call
-	trigger  string
-	applies  int // counts calls of setDeclaration
-
-	supervised []string // see agent.Supervised
+	mu         sync.Mutex // guards the fields below
+	tracker    agent.HealthTracker
+	disks      []resource.DataDisk
+	presence   string   // result of the last diskPresence call
+	trigger    string   // the reason to reconcile that the main loop has yet to take, or ""
+	applies    int      // counts calls of setDeclaration
+	supervised []string // IDs of the placements whose containers only the agent restarts
 }
 
 func newMonitor(boot string, diskPresence func([]resource.DataDisk) string) *monitor {
@@ -63,15 +62,11 @@ func newMonitor(boot string, diskPresence func([]resource.DataDisk) string) *mon
 
 // run probes in the background until stop is called.
 func (m *monitor) run(ctx context.Context) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
+	return runInBackground(ctx, func(ctx context.Context) {
 		for m.waitUntilDue(ctx) {
 			m.probe(ctx, func() []agent.Target { return m.tracker.DueChecks(momentOf(m.boot)) })
 		}
-	}()
-	return func() { cancel(); <-ended }
+	})
 }
 
 // waitUntilDue blocks until the next probes are due. It returns false if ctx ends
@@ -92,6 +87,8 @@ func (m *monitor) waitUntilDue(ctx context.Context) bool {
 	}
 }
 
+// nextDelay returns the time until the next probes or the next poll of the disks. It returns false if
+// there is nothing to monitor.
 func (m *monitor) nextDelay() (time.Duration, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -114,14 +111,15 @@ func (m *monitor) setDeclaration(d *resource.Declaration, r resource.Report) {
 	defer m.mu.Unlock()
 	m.tracker.Applied(d, r, momentOf(m.boot))
 	m.applies++
-	m.disks, m.presence, m.supervised = disks, presence, agent.Supervised(d)
+	m.disks, m.presence = disks, presence
+	m.supervised = agent.Supervised(d)
 	notify(m.reconfigured)
 }
 
 func declaredDisks(d *resource.Declaration) (all []resource.DataDisk) {
 	for i := range d.Resources {
-		if k := d.Resources[i].Disk; k != nil {
-			all = append(all, *k)
+		if disk := d.Resources[i].Disk; disk != nil {
+			all = append(all, *disk)
 		}
 	}
 	return all
@@ -142,36 +140,48 @@ func notify(c chan struct{}) {
 	}
 }
 
-// probeOnce probes every placement in full.
+// probeOnce probes every placement now, including the health commands that are not due yet.
 func (m *monitor) probeOnce(ctx context.Context) { m.probe(ctx, m.tracker.Checks) }
 
-// probe probes the targets, which it asks for with m.mu held.
+// probe runs one round of probes, polls the declared disks, and wakes the main loop if anything has
+// changed. It calls targets, with m.mu held, to learn what to probe.
 func (m *monitor) probe(ctx context.Context, targets func() []agent.Target) {
 	m.round.Lock()
 	defer m.round.Unlock()
 	m.mu.Lock()
 	checks, disks, applies := targets(), m.disks, m.applies
 	m.mu.Unlock()
+
 	results := probeAll(ctx, checks, m.guests)
 	m.runHealthCommands(ctx, checks, results)
 	presence := ""
 	if len(disks) > 0 {
 		presence = m.diskPresence(disks)
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if ctx.Err() != nil || m.applies != applies {
-		return // the results predate the latest apply
+		return // the probes were canceled, or their results predate the latest apply
 	}
-	healthy := m.countHealthySupervised()
+	healthyBefore := m.countHealthySupervised()
 	if m.tracker.Record(results, time.Now()) {
-		if m.countHealthySupervised() < healthy { // if it keeps failing, the agent retries with backoff
+		// An apply restarts a supervised container that has just become unhealthy. If the container
+		// keeps failing, the main loop retries with backoff.
+		if m.countHealthySupervised() < healthyBefore {
 			m.trigger = agent.TriggerContainer
 		}
 		notify(m.updates)
 	}
+	m.recordDiskPresence(presence)
+}
+
+// recordDiskPresence stores a result of m.diskPresence, and requests an apply if it differs from the
+// previous one. m.mu must be held.
+func (m *monitor) recordDiskPresence(presence string) {
 	if presence != m.presence {
-		m.presence, m.trigger = presence, agent.TriggerDisk
+		m.presence = presence
+		m.trigger = agent.TriggerDisk
 		notify(m.updates)
 	}
 }
@@ -195,17 +205,12 @@ func (m *monitor) countHealthySupervised() (n int) {
 func (m *monitor) checkDisks() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(m.disks) == 0 {
-		return
-	}
-	if presence := m.diskPresence(m.disks); presence != m.presence {
-		m.presence, m.trigger = presence, agent.TriggerDisk
-		notify(m.updates)
+	if len(m.disks) > 0 {
+		m.recordDiskPresence(m.diskPresence(m.disks))
 	}
 }
 
-func (m *monitor) requestApply() { m.requestApplyFor(agent.TriggerDisk) }
-
+// requestApplyFor wakes the main loop and makes it reconcile, with the given reason.
 func (m *monitor) requestApplyFor(trigger string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -220,8 +225,9 @@ func (m *monitor) takeTrigger() (trigger string) {
 	return trigger
 }
 
-// health returns the current verdicts for reporting. It clears the signal for them,
-// which would otherwise interrupt the next poll.
+// health returns the placements' current health, and whether every placement has been probed. The caller
+// reports this health, so it drops a pending wake-up, which would needlessly interrupt the next poll. A
+// wake-up that requests an apply stays.
 func (m *monitor) health() ([]api.PlacementHealth, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -234,8 +240,8 @@ func (m *monitor) health() ([]api.PlacementHealth, bool) {
 	return m.tracker.Health()
 }
 
-// runHealthCommands runs the health command of each target that is otherwise healthy, and amends
-// its result.
+// runHealthCommands runs the health command of each target whose entry in results is healthy so far, and
+// makes that entry unhealthy if the command fails.
 func (m *monitor) runHealthCommands(ctx context.Context, checks []agent.Target, results []agent.Probe) {
 	slots := make(chan struct{}, maxConcurrentProbes)
 	var all sync.WaitGroup
@@ -266,8 +272,9 @@ func probeAll(ctx context.Context, checks []agent.Target, guests *vm.Host) []age
 	var all sync.WaitGroup
 	var running []resource.Ref
 	for i, c := range checks {
-		if running = append(running, c.Running...); c.Port == 0 {
-			continue
+		running = append(running, c.Running...)
+		if c.Port == 0 {
+			continue // the target has no health check
 		}
 		slots <- struct{}{}
 		all.Go(func() {
@@ -276,16 +283,19 @@ func probeAll(ctx context.Context, checks []agent.Target, guests *vm.Host) []age
 		})
 	}
 	all.Wait()
-	states, synchronized := driver.RunStates(ctx, running, guests), linux.ClockSynchronized()
+	states := driver.RunStates(ctx, running, guests)
+	synchronized := linux.ClockSynchronized()
 	for i, c := range checks {
 		results[i] = c.JudgeClock(c.Judge(results[i], states), synchronized)
 	}
 	return results
 }
 
+// probeOne runs the health check c and, if that passes, its check of whether the placement has caught up.
 func probeOne(ctx context.Context, c resource.Check) (p agent.Probe) {
 	p.Reason, p.NoAnswer = probeEndpoint(ctx, c.Port, c.Path)
-	if p.Healthy = p.Reason == ""; p.Healthy && c.CaughtUp != "" {
+	p.Healthy = p.Reason == ""
+	if p.Healthy && c.CaughtUp != "" {
 		p.Reason, p.NoAnswer = probeEndpoint(ctx, c.Port, c.CaughtUp)
 	}
 	p.CaughtUp = p.Reason == ""
@@ -299,42 +309,46 @@ func probeEndpoint(ctx context.Context, port int, path string) (reason string, t
 	defer cancel()
 	if path == "" {
 		c, err := dialLocal(ctx, port)
-		if err == nil {
-			c.Close()
-			return "", false
+		if err != nil {
+			return describeProbeError(port, err)
 		}
-		return describeProbeError(port, err)
+		c.Close()
+		return "", false
 	}
-	q, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost:"+strconv.Itoa(port)+path, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost:"+strconv.Itoa(port)+path, nil)
 	if err != nil {
 		return "invalid health check path: " + err.Error(), false
 	}
-	q.Header.Set("User-Agent", "muster-host")
-	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return dialLocal(ctx, port) }}
-	a, err := transport.RoundTrip(q) // does not follow redirects
+	req.Header.Set("User-Agent", "muster-host")
+	transport := &http.Transport{
+		DisableKeepAlives: true,
+		DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return dialLocal(ctx, port) },
+	}
+	resp, err := transport.RoundTrip(req) // does not follow redirects
 	if err != nil {
 		return describeProbeError(port, err)
 	}
-	defer a.Body.Close()
-	io.CopyN(io.Discard, a.Body, 4<<10) // drain, so that the server does not see an aborted request
-	if a.StatusCode/100 != 2 {
-		return fmt.Sprintf("GET %s on port %d returned %d", path, port, a.StatusCode), false
+	defer resp.Body.Close()
+	io.CopyN(io.Discard, resp.Body, 4<<10) // drain, so that the server does not see an aborted request
+	if resp.StatusCode/100 != 2 {
+		return fmt.Sprintf("GET %s on port %d returned %d", path, port, resp.StatusCode), false
 	}
 	return "", false
 }
 
 // dialLocal connects to a port on this machine, trying loopback first and then the
 // machine's primary address.
-func dialLocal(ctx context.Context, port int) (c net.Conn, err error) {
-	var d net.Dialer
-	for _, a := range []string{"127.0.0.1", "::1", linux.Address()} {
-		c, e := d.DialContext(ctx, "tcp", net.JoinHostPort(a, strconv.Itoa(port)))
-		if e == nil {
-			return c, nil
+func dialLocal(ctx context.Context, port int) (net.Conn, error) {
+	var dialer net.Dialer
+	var firstErr error // the first error is the most informative
+	for _, address := range []string{"127.0.0.1", "::1", linux.Address()} {
+		conn, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(address, strconv.Itoa(port)))
+		if err == nil {
+			return conn, nil
 		}
-		err = cmp.Or(err, e) // the first error is the most informative
+		firstErr = cmp.Or(firstErr, err)
 	}
-	return nil, err
+	return nil, firstErr
 }
 
 // describeProbeError returns a stable description of err, so that a repeated failure

@@ -17,24 +17,24 @@ import (
 // credentials holds what a node authenticates with, and the clients that use it.
 type credentials struct {
 	credential     setup.Credential
-	next           *setup.Credential // new credential from a key rotation, not yet activated
-	identity       credential.Identity
-	renewalOverdue bool // certificate renewal is overdue
+	nextCredential *setup.Credential   // new credential from a key rotation, not yet activated
+	identity       credential.Identity // the node's key pair and certificate
+	renewalOverdue bool                // renewing the certificate has failed, and that was logged
 
-	addresses  *client.Addresses // see newClient
+	addresses  *client.Addresses // of the control plane; shared, so that all clients fail over together
 	keyClient  *client.Client    // authenticates with the agent key
 	certClient *client.Client    // authenticates with the certificate; nil until there is one
 
-	newCA        atomic.Pointer[[]byte] // learned by a client, and not yet saved
-	cannotSaveCA bool
-	confirmedCA  string // see mustConfirmCA
+	newCA        atomic.Pointer[[]byte] // a rotated CA that a client has learned of, until it is saved
+	cannotSaveCA bool                   // saving newCA has failed, and that was logged
+	confirmedCA  string                 // the api.CAConfirmation sent with the last certificate request
 }
 
 // Node returns the ID in the node's certificate.
 func (c *credentials) Node() string { return c.identity.NodeID() }
 
-// ownIdentity loads this machine's key pair, creating it if needed.
-func ownIdentity(dir string) (credential.Identity, error) {
+// loadOrCreateIdentity loads this machine's key pair, creating it if needed.
+func loadOrCreateIdentity(dir string) (credential.Identity, error) {
 	id, err := credential.LoadIdentity(identityFile(dir))
 	if !errors.Is(err, fs.ErrNotExist) {
 		return id, err
@@ -45,8 +45,9 @@ func ownIdentity(dir string) (credential.Identity, error) {
 	return id, id.Store(identityFile(dir))
 }
 
-// Certify renews the certificate halfway through its lifetime. If renewal fails, it
-// keeps using a certificate that is still valid.
+// Certify makes sure that the node has a valid certificate, and a client that uses it. It renews the
+// certificate halfway through its lifetime, or at once if renew is set. If a routine renewal fails, it keeps
+// using a certificate that is still valid. rekey replaces the key pair and the agent key as well.
 func (l *link) Certify(renew, rekey bool) error {
 	now := time.Now()
 	if renew && l.credentialReplaced() {
@@ -54,11 +55,12 @@ func (l *link) Certify(renew, rekey bool) error {
 	}
 	saveErr := l.saveNewCA()
 	if saveErr != nil && !l.cannotSaveCA {
-		l.Log(saveErr.Error()) // the clients use it regardless
+		l.Log(saveErr.Error()) // not fatal: the existing clients already trust the new CA
 	}
 	l.cannotSaveCA = saveErr != nil
-	if l.next != nil {
-		l.next.CA = l.credential.CA
+
+	if l.nextCredential != nil { // finish an interrupted key rotation
+		l.nextCredential.CA = l.credential.CA
 		if err := l.activateNextKey(); err != nil {
 			return err
 		}
@@ -70,10 +72,14 @@ func (l *link) Certify(renew, rekey bool) error {
 	if l.identity.Fresh(now) && !renew && !l.mustConfirmCA() {
 		return l.connect()
 	}
+
 	err := l.renewCertificate()
-	if err != nil && l.identity.Valid(now) && !renew && !api.IsCode(err, api.CodeUnauthenticated) && !api.IsCode(err, api.CodeGone) {
+	rejected := api.IsCode(err, api.CodeUnauthenticated) || api.IsCode(err, api.CodeGone)
+	certificateIsUsable := l.identity.Valid(now) && !renew && !rejected
+	if err != nil && certificateIsUsable {
 		if !l.renewalOverdue {
-			l.e.logf("cannot renew the certificate, which is valid until %s: %v", l.identity.Certificate.NotAfter.Local().Format(time.DateTime), err)
+			validUntil := l.identity.Certificate.NotAfter.Local().Format(time.DateTime)
+			l.e.logf("cannot renew the certificate, which is valid until %s: %v", validUntil, err)
 		}
 		l.renewalOverdue = true
 		return l.connect()
@@ -93,43 +99,50 @@ func (l *link) credentialReplaced() bool {
 // valid for this machine. It also checks the next key, which an interrupted key
 // rotation may have activated.
 func (l *link) Expunged(tombstone string) bool {
-	of := func(key string) bool { return credential.VerifyTombstone([]byte(l.credential.CA), key, tombstone) }
-	expunged := !l.credentialReplaced() && (of(l.credential.APIKey) || l.next != nil && of(l.next.APIKey))
+	if l.credentialReplaced() {
+		return false // the tombstone concerns the node that this machine was before it re-enrolled
+	}
+	isFor := func(key string) bool { return credential.VerifyTombstone([]byte(l.credential.CA), key, tombstone) }
+	expunged := isFor(l.credential.APIKey) || (l.nextCredential != nil && isFor(l.nextCredential.APIKey))
 	if expunged {
 		l.e.standing.HasLeft.Store(true)
 	}
 	return expunged
 }
 
-// renewCertificate requests a certificate for the current key pair. It authenticates
-// with the existing certificate, even an expired one, and falls back to the agent key
-// if there is none or it is rejected.
+// renewCertificate gets and installs a new certificate for the current key pair.
 func (l *link) renewCertificate() error {
 	next := credential.Identity{Key: l.identity.Key}
-	q, err := newCertificateRequest(next)
+	request, err := newCertificateRequest(next)
 	if err != nil {
 		return err
 	}
-	q.CA = api.CAConfirmation([]byte(l.credential.CA))
-	var c api.Certificate
-	err = errNoCertificate
-	if l.identity.Certificate != nil {
-		if err = l.connect(); err == nil {
-			c, err = l.certClient.LinkCertificate(l.ctx, q)
-		}
-	}
-	if errors.Is(err, errNoCertificate) || api.IsCode(err, api.CodeUnauthenticated) {
-		c, err = l.keyClient.LinkCertificate(l.ctx, q)
-	}
+	request.CA = api.CAConfirmation([]byte(l.credential.CA))
+	issued, err := l.requestCertificate(request)
 	l.e.standing.Note(err)
 	if err != nil {
 		return err
 	}
-	if err := l.installCertificate(next, c); err != nil {
+	if err := l.installCertificate(next, issued); err != nil {
 		return err
 	}
-	l.confirmedCA = q.CA
+	l.confirmedCA = request.CA
 	return nil
+}
+
+// requestCertificate sends a certificate request. It authenticates with the existing certificate, even an
+// expired one, and falls back to the agent key if there is no certificate or it is rejected.
+func (l *link) requestCertificate(request api.CertificateRequest) (api.Certificate, error) {
+	if l.identity.Certificate != nil {
+		if err := l.connect(); err != nil {
+			return api.Certificate{}, err
+		}
+		issued, err := l.certClient.LinkCertificate(l.ctx, request)
+		if !api.IsCode(err, api.CodeUnauthenticated) {
+			return issued, err
+		}
+	}
+	return l.keyClient.LinkCertificate(l.ctx, request)
 }
 
 func newCertificateRequest(id credential.Identity) (q api.CertificateRequest, err error) {
@@ -154,9 +167,9 @@ func (l *link) installCertificate(next credential.Identity, c api.Certificate) e
 	return l.connect()
 }
 
-// nextFile returns the path that holds the new credential during a key rotation (muster
+// nextCredentialFile returns the path that holds the new credential during a key rotation (muster
 // machine credential rekey).
-func nextFile(dir string) string { return credentialFile(dir) + ".next" }
+func nextCredentialFile(dir string) string { return credentialFile(dir) + ".next" }
 
 // rotateKey requests the next agent key. It stores the key before using it, because its
 // first use revokes the current key.
@@ -173,11 +186,11 @@ func (l *link) rotateKey() error {
 	}
 	next := l.credential
 	next.APIKey = k.APIKey
-	if err := l.withLock(func(*state.Dir) error { return credential.Store(nextFile(l.dir), next) }); err != nil {
+	if err := l.withLock(func(*state.Dir) error { return credential.Store(nextCredentialFile(l.dir), next) }); err != nil {
 		l.Log("cannot store the next key, so the current one stays in use: " + err.Error())
 		return nil // the command stays pending and is delivered again
 	}
-	l.next = &next
+	l.nextCredential = &next
 	return l.activateNextKey()
 }
 
@@ -185,7 +198,7 @@ func (l *link) rotateKey() error {
 // current key. It is safe to repeat after an interruption. If the next key is rejected,
 // it was never activated and the current key remains valid.
 func (l *link) activateNextKey() error {
-	key, err := l.newClient(l.next.APIKey, l.trust())
+	keyClient, err := l.newClient(l.nextCredential.APIKey, l.trust())
 	if err != nil {
 		return err
 	}
@@ -193,31 +206,33 @@ func (l *link) activateNextKey() error {
 	if err != nil {
 		return err
 	}
-	q, err := newCertificateRequest(id)
+	request, err := newCertificateRequest(id)
 	if err != nil {
 		return err
 	}
-	c, err := key.LinkCertificate(l.ctx, q)
+	issued, err := keyClient.LinkCertificate(l.ctx, request)
 	if api.IsCode(err, api.CodeUnauthenticated) {
-		key.Close()
-		l.next = nil
-		return credential.Drop(nextFile(l.dir))
+		keyClient.Close()
+		l.nextCredential = nil
+		return credential.Drop(nextCredentialFile(l.dir))
 	}
 	if err != nil {
-		key.Close()
+		keyClient.Close()
 		return err
 	}
-	if err := l.installCertificate(id, c); err != nil {
+	if err := l.installCertificate(id, issued); err != nil {
 		return err
 	}
-	if err := l.withLock(func(*state.Dir) error { return credential.Store(credentialFile(l.dir), *l.next) }); err != nil {
+	if err := l.withLock(func(*state.Dir) error { return credential.Store(credentialFile(l.dir), *l.nextCredential) }); err != nil {
 		return err
 	}
 	l.keyClient.Close()
-	l.keyClient, l.credential, l.next, l.confirmedCA = key, *l.next, nil, ""
-	l.reporting.describedAt = 0 // replace the WireGuard key now
+	l.keyClient = keyClient
+	l.credential, l.nextCredential = *l.nextCredential, nil
+	l.confirmedCA = ""
+	l.reporting.makeInventoryDue() // the next inventory generates and reports a new WireGuard key
 	l.e.logf("rotated the key pair, certificate and agent key; the old ones are revoked")
-	return credential.Drop(nextFile(l.dir))
+	return credential.Drop(nextCredentialFile(l.dir))
 }
 
 var errNoCertificate = errors.New("there is no certificate yet")

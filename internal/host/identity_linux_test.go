@@ -34,7 +34,7 @@ func (b *testHost) newLink() (*link, *strings.Builder) {
 	l.erasures = erasejob.NewRunner(l.ctx, erasingMachine{l}, erasejob.DefaultInterval)
 	var errs [3]error
 	l.credential, errs[0] = credential.Load(credentialFile(b.state))
-	l.identity, errs[1] = ownIdentity(b.state)
+	l.identity, errs[1] = loadOrCreateIdentity(b.state)
 	l.keyClient, errs[2] = client.New(l.credential.URL, l.credential.APIKey, client.Trust{CA: []byte(l.credential.CA)})
 	if err := errors.Join(errs[:]...); err != nil {
 		b.t.Fatal(err)
@@ -91,7 +91,7 @@ func TestRekeyStoreFailureKeepsLink(t *testing.T) {
 	t.Parallel()
 	b := newTestHost(t)
 	l, output := newRealPlane(t, nil).linkAwaitingRekey(b)
-	os.MkdirAll(filepath.Join(nextFile(b.state), "in the way"), 0o700)
+	os.MkdirAll(filepath.Join(nextCredentialFile(b.state), "in the way"), 0o700)
 	if err := l.Certify(false, true); err != nil || !strings.Contains(output.String(), "stays in use") {
 		t.Fatalf("%v: %s", err, output)
 	}

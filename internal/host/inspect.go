@@ -19,14 +19,17 @@ func profileCommand(_ context.Context, e *env) error {
 	}
 	p := e.machine.Profile()
 	return e.print(p, func(w io.Writer) {
-		for _, l := range [][2]string{{"architecture", p.Arch}, {"system", p.OS + " " + p.OSVersion}, {"kernel", p.Kernel}, {"firmware", p.Firmware},
-			{"services", p.ServiceManager}, {"packages", p.PackageManager}, {"containers", p.ContainerRuntime}, {"ZFS", p.Pools},
-			{"graphical", fmt.Sprint(p.Graphical)}, {"virtualised", fmt.Sprint(p.Virtualised)}} {
-			if l[1] == "" {
-				l[1] = "none"
-			}
-			fmt.Fprintf(w, "%-13s %s\n", l[0], l[1])
-		}
+		row := func(label, value string) { fmt.Fprintf(w, "%-13s %s\n", label, cmp.Or(value, "none")) }
+		row("architecture", p.Arch)
+		row("system", p.OS+" "+p.OSVersion)
+		row("kernel", p.Kernel)
+		row("firmware", p.Firmware)
+		row("services", p.ServiceManager)
+		row("packages", p.PackageManager)
+		row("containers", p.ContainerRuntime)
+		row("ZFS", p.Pools)
+		row("graphical", fmt.Sprint(p.Graphical))
+		row("virtualised", fmt.Sprint(p.Virtualised))
 	})
 }
 
@@ -54,11 +57,11 @@ func inventoryCommand(_ context.Context, e *env) error {
 		return err
 	}
 	return e.print(info, func(w io.Writer) {
-		output := func(text string) string { return cmp.Or(strings.TrimSpace(text), "unknown") }
+		orUnknown := func(text string) string { return cmp.Or(strings.TrimSpace(text), "unknown") }
 		fmt.Fprintf(w, "UUID     %s\nmachine  %s\nserial   %s\nmemory   %d MiB\nCPUs     %d\nfirmware %s\n",
-			output(f.UUID), output(f.Manufacturer+" "+f.Product), output(f.Serial), f.MemoryMiB, f.CPUs, output(f.Firmware))
-		for _, m := range f.MACs {
-			fmt.Fprintf(w, "NIC      %s\n", m)
+			orUnknown(f.UUID), orUnknown(f.Manufacturer+" "+f.Product), orUnknown(f.Serial), f.MemoryMiB, f.CPUs, orUnknown(f.Firmware))
+		for _, mac := range f.MACs {
+			fmt.Fprintf(w, "NIC      %s\n", mac)
 		}
 		printDisks(w, f.Disks)
 	})

@@ -30,25 +30,28 @@ import (
 const (
 	// cloudProgram is where the agent is installed on a cloud image.
 	cloudProgram = "/usr/local/bin/muster-host"
-	// netbootFile, in the seed and the state directory, holds the device path of the UEFI entry
-	// that booted the machine for its setup. It is empty under BIOS.
+	// netbootFile holds the device path of the UEFI entry that booted the machine for its setup, and is
+	// empty under BIOS. It is in the cloud-init seed, and later in the state directory.
 	netbootFile = "netboot-entry"
-	// booterFile, in the same places, holds agent.Args.ModeURL of that boot.
+	// booterFile holds the URL at which the machine asks the booter for the mode of its next network
+	// boot. It is in the same places as netbootFile.
 	booterFile = "booter-url"
-	// rebootsFile, in the state directory, has a line for each of at most maxReboots reboots that
-	// were meant to reach the network. Firmware that boots the disk first would never get there.
-	rebootsFile, maxReboots = "netboot-attempts", 3
+	// rebootsFile, in the state directory, has a line for each reboot that was meant to netboot the machine.
+	rebootsFile = "netboot-attempts"
+	// maxReboots limits those reboots. Firmware that tries the disk first would otherwise loop forever.
+	maxReboots = 3
 	// downloadTimeout is how long an installation waits for the booter.
 	downloadTimeout = 2 * time.Minute
 )
 
-// installHook is the seed's vendor data. It leaves the user data entirely to the operator.
+// installHook is the script that installs the agent on a cloud image. It goes into cloud-init's vendor
+// data, so that the user data is left entirely to the operator.
 //
 //go:embed install_hook.sh
 var installHook string
 
-// defaultLoaders are the files that firmware boots from a disk without a boot entry. A cloud image
-// must have one, since a new virtual machine has no entries.
+// defaultLoaders holds, by architecture, the file that UEFI firmware boots from a disk that has no boot
+// entry. Every cloud image has that file, since a new virtual machine has no boot entries.
 var defaultLoaders = map[string]string{"amd64": `\EFI\BOOT\BOOTX64.EFI`, "arm64": `\EFI\BOOT\BOOTAA64.EFI`}
 
 // An imageInstaller implements agent.ImageDriver.
@@ -59,6 +62,8 @@ type imageInstaller struct {
 
 var _ agent.ImageDriver = imageInstaller{}
 
+// CheckImage verifies, without writing, that the image suits this machine's architecture and the target
+// disk's sector size, and that the image and its seed fit on the disk.
 func (m imageInstaller) CheckImage(i agent.Installation) error {
 	if i.Arch != runtime.GOARCH {
 		return fmt.Errorf("the image is for %s, but this machine is %s; choose another image", i.Arch, runtime.GOARCH)
@@ -86,6 +91,8 @@ func (m imageInstaller) CheckImage(i agent.Installation) error {
 	return err
 }
 
+// WriteImage writes the image and its cloud-init seed to the target disk. It then tries to add a UEFI boot
+// entry for the disk, and to save the clock.
 func (m imageInstaller) WriteImage(i agent.Installation) error {
 	image, err := booterImage(i)
 	if err != nil {
@@ -112,12 +119,13 @@ func (m imageInstaller) WriteImage(i agent.Installation) error {
 		return err
 	}
 
-	// Most machines boot without the following, so a failure is only a warning.
+	// Most machines boot even without a boot entry or a saved clock, so these failures are only warnings.
 	if efiErr == nil && layout.ESP.Number != 0 {
 		efiErr = variables.SetEntries(netboot, efiboot.LoaderPath(efiboot.Partition(layout.ESP), defaultLoaders[i.Arch]))
 	}
 	if efiErr != nil && !isBIOS {
-		m.e.logf("warning: cannot add a UEFI boot entry: %v; if the disk does not boot, put it after the network in the firmware's boot order", efiErr)
+		m.e.logf("warning: cannot add a UEFI boot entry: %v; "+
+			"if the disk does not boot, put it after the network in the firmware's boot order", efiErr)
 	}
 	if err := m.SaveClock(); err != nil { // the installed system does not take the time from the booter
 		m.e.logf("warning: %v", err)
@@ -127,7 +135,7 @@ func (m imageInstaller) WriteImage(i agent.Installation) error {
 
 func sectorSize(i agent.Installation) int64 { return disklayout.SectorSize(i.Disk.SectorSize) }
 
-// progressLogger returns a function that logs every tenth of size.
+// progressLogger returns a function that logs the progress of writing size bytes, in steps of 10%.
 func (m imageInstaller) progressLogger(size int64) func(written int64) {
 	var logged int64
 	return func(written int64) {
@@ -140,14 +148,16 @@ func (m imageInstaller) progressLogger(size int64) func(written int64) {
 
 // openTarget opens the approved disk exclusively, and verifies that its path still leads to it.
 func (m imageInstaller) openTarget(i agent.Installation, mode int) (*os.File, error) {
+	const failure = "cannot use %s (%s): %w"
 	disk, err := os.OpenFile(i.Target.Path, mode|unix.O_EXCL|unix.O_NOFOLLOW, 0)
-	if err == nil {
-		if err = m.CheckOpenDisk(i.Target, disk); err == nil {
-			return disk, nil
-		}
-		disk.Close()
+	if err != nil {
+		return nil, fmt.Errorf(failure, i.Target.Path, i.Target.Describe(), err)
 	}
-	return nil, fmt.Errorf("cannot use %s (%s): %w", i.Target.Path, i.Target.Describe(), err)
+	if err := m.CheckOpenDisk(i.Target, disk); err != nil {
+		disk.Close()
+		return nil, fmt.Errorf(failure, i.Target.Path, i.Target.Describe(), err)
+	}
+	return disk, nil
 }
 
 // kernelArgs returns the arguments that the booter passed to this boot.
@@ -168,13 +178,15 @@ func booterImage(i agent.Installation) (diskimage.Image, error) {
 	sum := strings.TrimPrefix(i.File.Digest, "sha256:")
 	url := args.FileURL(sum)
 	if url == "" {
-		return diskimage.Image{}, errors.New("the kernel arguments have no muster.keys, so the booter's URL is unknown; upgrade the booter and reboot the machine")
+		return diskimage.Image{}, errors.New("the kernel arguments have no muster.keys, so the booter's URL is unknown; " +
+			"upgrade the booter and reboot the machine")
 	}
 	open := func() (io.ReadCloser, error) { return diskimage.Download(url, downloadTimeout), nil }
 	return diskimage.Image{Open: open, SHA256: sum, RawSize: i.Disk.Size, SectorSize: sectorSize(i)}, nil
 }
 
-// newSeed returns the seed with this program as the agent.
+// newSeed builds the cloud-init seed for an installation. The seed includes the running executable, which
+// becomes the installed system's agent. netboot is the UEFI entry that booted this machine, or nil.
 func newSeed(i agent.Installation, netboot efiboot.DevicePath) (*diskimage.Seed, error) {
 	program, err := os.Open("/proc/self/exe")
 	if err != nil {
@@ -196,8 +208,8 @@ func newSeed(i agent.Installation, netboot efiboot.DevicePath) (*diskimage.Seed,
 	return diskimage.NewSeed(readers, sectorSize(i))
 }
 
-// seedFiles returns the seed's files, except for the agent. The credential has a file of its own,
-// because cloud-init copies and logs the others.
+// seedFiles returns the generated files of the cloud-init seed, by name. The credential is in a file of its
+// own, because cloud-init copies and logs the files that it knows.
 func seedFiles(i agent.Installation, netboot efiboot.DevicePath) (map[string][]byte, error) {
 	c := i.Credential
 	metadata, err := json.Marshal(map[string]any{ // JSON is YAML
@@ -213,8 +225,12 @@ func seedFiles(i agent.Installation, netboot efiboot.DevicePath) (map[string][]b
 		return nil, err
 	}
 	files := map[string][]byte{
-		"meta-data": metadata, "user-data": i.UserData, "network-config": []byte(i.NetworkConfig), "vendor-data": []byte(installHook),
-		"credential": append(credential, '\n'), netbootFile: netboot,
+		"meta-data":      metadata,
+		"user-data":      i.UserData,
+		"network-config": []byte(i.NetworkConfig),
+		"vendor-data":    []byte(installHook),
+		"credential":     append(credential, '\n'),
+		netbootFile:      netboot,
 	}
 	if len(i.UserData) == 0 {
 		files["user-data"] = []byte("#cloud-config\n{}\n")
@@ -225,30 +241,34 @@ func seedFiles(i agent.Installation, netboot efiboot.DevicePath) (map[string][]b
 	return files, nil
 }
 
-// firstBoot returns nil, unless the machine runs a cloud image.
+// firstBoot returns the result of cloud-init's first run, or nil if the machine does not run a cloud image.
 func (e *env) firstBoot() *api.FirstBoot {
 	m, ok := e.machine.(linuxSystem)
 	if !ok {
 		return nil
 	}
-	b := cloudinit.Result(m.Root)
-	if b != nil {
-		b.Mounts = m.BootMounts()
+	result := cloudinit.Result(m.Root)
+	if result != nil {
+		result.Mounts = m.BootMounts()
 	}
-	return b
+	return result
 }
 
 // rebootWhenNetbootIsDue reboots a machine that runs a cloud image, once its node has left the fleet
 // and the booter would erase or enroll it. It returns at once on other machines.
 func (e *env) rebootWhenNetbootIsDue(ctx context.Context, state string) {
 	url, _ := os.ReadFile(filepath.Join(state, booterFile)) // other nodes have no such file
+	if len(url) == 0 {
+		return
+	}
 	whyEnroll := func() string {
-		if _, err := os.Stat(credentialFile(state)); err != nil { // a retired machine has none, and may be in other use
+		// A retired machine has no credential. It must not reboot, because it may now serve another purpose.
+		if _, err := os.Stat(credentialFile(state)); err != nil {
 			return ""
 		}
 		return e.standing.WhyEnrollInstalled()
 	}
-	for len(url) > 0 {
+	for {
 		reason, err := newNetboot(string(url)).AwaitMode(ctx, e.standing.HasLeft.Load, whyEnroll)
 		if err != nil {
 			return
@@ -268,12 +288,14 @@ func (e *env) rebootWhenNetbootIsDue(ctx context.Context, state string) {
 	}
 }
 
-// countReboot records a reboot in rebootsFile, unless there have been too many.
+// countReboot records a reboot and its reason in rebootsFile. It returns an error instead if the file
+// already lists maxReboots.
 func countReboot(state, reason string) error {
 	file := filepath.Join(state, rebootsFile)
-	earlier, _ := os.ReadFile(file) // missing at first
+	earlier, _ := os.ReadFile(file) // the file is missing before the first reboot
 	if bytes.Count(earlier, []byte("\n")) >= maxReboots {
-		return fmt.Errorf("%d reboots have not reached the network; put it first in the firmware's boot order, and restart the machine", maxReboots)
+		return fmt.Errorf("%d reboots have not reached the network; "+
+			"put it first in the firmware's boot order, and restart the machine", maxReboots)
 	}
 	return atomicfile.Replace(file, append(earlier, reason+"\n"...), 0o600)
 }

@@ -25,21 +25,27 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// runNode runs a node that has a state directory and receives declarations from the
-// control plane. It returns when ctx ends, or with one of the errors of agent.Run.
+// runNode runs a node that has the state directory dir and receives declarations from the control plane.
+// supervised means that a service manager restarts the agent when it exits, which lets the agent update
+// itself. It returns when ctx ends, or with one of the errors of agent.Run.
 func runNode(ctx context.Context, e *env, dir string, c setup.Credential, supervised bool) error {
 	checkpoint := credential.LoadCheckpoint(dir)
 	ctx, stop := context.WithCancel(api.WithCheckpoint(ctx, checkpoint.Get))
 	defer stop()
 	l := &link{
-		ctx: ctx, checkpoint: checkpoint, stop: stop, e: e, dir: dir,
-		restart: e.linuxMachine().Restart, powerOff: e.linuxMachine().PowerOff,
 		credentials: credentials{credential: c},
+		ctx:         ctx,
+		stop:        stop,
+		e:           e,
+		dir:         dir,
+		restart:     e.linuxMachine().Restart,
+		powerOff:    e.linuxMachine().PowerOff,
+		checkpoint:  checkpoint,
 	}
 	if err := l.acquireRunLock(); err != nil {
 		return err
 	}
-	defer func() { l.releaseRunLock() }()
+	defer func() { l.releaseRunLock() }() // moveState may replace this function
 	var err error
 	l.keyClient, err = l.newClient(c.APIKey, l.trust())
 	if err != nil {
@@ -54,12 +60,13 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 			return err
 		}
 	}
-	if l.identity, err = ownIdentity(dir); err != nil {
+	if l.identity, err = loadOrCreateIdentity(dir); err != nil {
 		return err
 	}
-	defer l.startSubsystems()()
-	if next, err := credential.Load(nextFile(dir)); err == nil {
-		l.next = &next
+	stopSubsystems := l.startSubsystems()
+	defer stopSubsystems()
+	if next, err := credential.Load(nextCredentialFile(dir)); err == nil {
+		l.nextCredential = &next
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -73,14 +80,14 @@ func runNode(ctx context.Context, e *env, dir string, c setup.Credential, superv
 // acquireRunLock ensures that no other "muster-host run" uses the state directory.
 func (l *link) acquireRunLock() error {
 	l.releaseRunLock = func() error { return nil }
-	end, err := state.LockRun(l.dir)
+	unlock, err := state.LockRun(l.dir)
 	switch {
 	case errors.Is(err, state.ErrAlreadyRunning):
 		return exitError{exitAlreadyRunning, err}
 	case err != nil:
 		l.e.logf("cannot check whether another muster-host is running: %v", err)
 	default:
-		l.releaseRunLock = end
+		l.releaseRunLock = unlock
 	}
 	return nil
 }
@@ -104,29 +111,35 @@ type link struct {
 	releaseRunLock func() error
 	fatalErr       error // why this process may no longer use the state directory
 
-	boot  string
-	image string // see api.LinkPoll.Image
+	boot  string // the kernel's boot ID
+	image string // the image that muster booted this machine from, as NAME@DIGEST, or ""
 	// program is the executable as it was at startup. It is nil unless a supervisor
 	// restarts the agent.
 	program  fs.FileInfo
 	restart  func() error // reboots the machine
 	powerOff func() error
 
-	ledgerWasIntact bool                         // the ledger of owned resources was intact after the last apply
-	shared          map[string]api.SharedVersion // of the copies on disk; set by Load
-	checkpoint      *credential.Checkpoint
-	answered        bool   // the last poll succeeded
-	refusedAs       string // the type of the recovery refusal that was logged last
+	ledgerWasIntact   bool                         // the ledger of owned resources was intact after the last apply
+	shared            map[string]api.SharedVersion // versions of the shared sets on disk; set by Load
+	checkpoint        *credential.Checkpoint
+	lastPollSucceeded bool
+	loggedRefusal     string // type of the last logged error with which a recovering control plane refused a poll
 }
 
 func (l *link) Moment() agent.Moment { return momentOf(l.boot) }
 
+// momentOf returns the current time, in the boot with the given ID.
 func momentOf(boot string) agent.Moment {
+	return agent.Moment{Wall: time.Now(), Boot: boot, Up: uptime()}
+}
+
+// uptime returns the time since the machine booted, including any time in suspend.
+func uptime() time.Duration {
 	var t unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &t); err != nil {
 		panic(err) // every Linux kernel supports this clock
 	}
-	return agent.Moment{Wall: time.Now(), Boot: boot, Up: time.Duration(t.Nano())}
+	return time.Duration(t.Nano())
 }
 
 func (l *link) Rand() float64                 { return rand.Float64() }
@@ -191,27 +204,34 @@ func (l *link) withLock(do func(*state.Dir) error) error {
 	return do(d)
 }
 
+// Load reads the saved state and the versions of the shared sets. A damaged state counts as empty, so that
+// the control plane sends the declaration again.
 func (l *link) Load() (h agent.PersistedState, err error) {
 	err = l.withStore(func(s *store) (err error) {
-		if err = l.rememberShared(s.dir); err == nil {
-			h, err = s.loadState()
+		if err := l.loadSharedVersions(s.dir); err != nil {
+			return err
 		}
+		h, err = s.loadState()
 		return err
 	})
 	if errors.Is(err, state.ErrDamaged) {
 		l.e.logf("the saved declaration is damaged; requesting it again: %v", err)
 		return agent.PersistedState{}, nil
 	}
-	if err == nil { // its disks are in use even if it cannot be applied
-		l.erasures.SetDeclaration(h.Declaration)
-		l.patches.SetDeclaration(h.Declaration)
+	if err != nil {
+		return h, err
 	}
-	return h, err
+	// Erasures and patches must respect the declared disks and packages even if no apply succeeds.
+	l.erasures.SetDeclaration(h.Declaration)
+	l.patches.SetDeclaration(h.Declaration)
+	return h, nil
 }
 
 func (l *link) Save(h agent.PersistedState) error {
 	return l.withStore(func(s *store) error {
-		if h.Declaration == nil { // the machine is a new node, or another one
+		if h.Declaration == nil {
+			// The machine has just become a node, or a different node. Any shared sets on disk were
+			// sent to its previous identity.
 			clear(l.shared)
 			if err := dropShared(s.dir); err != nil {
 				return err
@@ -227,14 +247,21 @@ func (l *link) Save(h agent.PersistedState) error {
 func (l *link) LedgerLost() (lost bool, err error) {
 	err = l.withStore(func(s *store) error {
 		h, err := s.loadState()
-		lost = s.ledger.Lost != "" || len(s.ledger.All()) == 0 && (err != nil || !h.Retiring)
+		if err != nil {
+			h = agent.PersistedState{} // an unreadable state does not show that the node is retiring
+		}
+		lost = s.ledger.Lost != "" || (s.ledger.Len() == 0 && !h.Retiring)
 		return nil
 	})
 	return lost, err
 }
 
+// Apply makes the machine match d, keeps the control plane informed while that takes, and then passes d on
+// to the subsystems that monitor it.
 func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report, err error) {
-	defer func() { // reconnect to confirm the declaration: a firewall may block only new connections
+	// A change that needs confirmation is tested with a new connection, because a firewall may block only
+	// new connections.
+	defer func() {
 		touchedNetwork := func(line resource.Line) bool {
 			return line.Ref == resource.NetworkRef && line.Outcome != resource.OutcomeOK
 		}
@@ -244,75 +271,97 @@ func (l *link) Apply(d *resource.Declaration, trigger string) (r resource.Report
 	}()
 	l.logs.SetDeclaration(d)
 	l.erasures.SetDeclaration(d)
-	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)()
+	stopKeepalives := l.sendKeepalives(api.LinkBusyInterval, d.Generation)
+	defer stopKeepalives()
 	stopVerdicts := l.sendVerdicts(busyHealthInterval)
 	endApply := l.patches.BeginApply(d)
 	defer func() { endApply(r, err) }()
 	defer debug.FreeOSMemory() // the next apply is minutes away
-	defer limitMemory(d)()
+	liftMemoryLimit := limitMemory(d)
+	defer liftMemoryLimit()
 	if trigger == agent.TriggerCutOff {
-		defer l.leaveQuorum()()
+		closeEncryptedDisks := l.leaveQuorum()
+		defer closeEncryptedDisks()
 		defer l.clearEFIPartitions()
 	}
-	available := l.e.linuxMachine().DataDisks.DiskAvailability(declaredDisks(d))
-	r, err = l.applyAndMoveState(l.e.linuxMachine().DataDisks, func(s *store) (resource.Report, error) {
-		lost := l.checkLedger(s)
-		if lost != nil && trigger != resource.TriggerRevert { // reverting may be the only way to reach the control plane and recover the ledger
-			return resource.Report{}, lost
+
+	dataDisks := l.e.linuxMachine().DataDisks
+	availableBefore := dataDisks.DiskAvailability(declaredDisks(d))
+	r, err = l.applyAndMoveState(dataDisks, func(s *store) (resource.Report, error) {
+		// Without its ledger the agent applies only a revert, which may be the only way to reach the
+		// control plane and recover the ledger.
+		lostErr := l.checkLedger(s)
+		if lostErr != nil && trigger != resource.TriggerRevert {
+			return resource.Report{}, lostErr
 		}
-		r, err := s.applyAfterPatch(l.e, agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d), Trigger: trigger, Version: api.Build})
-		l.ledgerWasIntact = lost != nil || s.ledgerIntact()
-		return r, cmp.Or(lost, err)
+		w := agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d), Trigger: trigger, Version: api.Build}
+		r, err := s.applyAfterPatch(l.e, w)
+		if lostErr != nil {
+			// ledgerWasIntact stays set, so that checkLedger keeps failing until the ledger is recovered.
+			return r, lostErr
+		}
+		l.ledgerWasIntact = s.ledgerIntact()
+		return r, err
 	})
 	stopVerdicts()
+
 	r.Restarting = l.Updated()
 	l.monitor.setDeclaration(d, r)
 	l.reporting.services = serviceWatch{declared: agent.DeclaredUnits(d)}
 	l.monitor.tasks.setDeclaration(d, trigger)
 	l.monitor.warnings.setDeclaration(d)
 	l.reportDiskKeys(d)
-	if available != l.e.linuxMachine().DataDisks.DiskAvailability(declaredDisks(d)) { // the monitor misses what changes during an apply
-		l.monitor.requestApply()
+	// The monitor notices only what changes from now on, so a disk that came or went during the apply
+	// needs another apply.
+	if availableBefore != dataDisks.DiskAvailability(declaredDisks(d)) {
+		l.monitor.requestApplyFor(agent.TriggerDisk)
 	}
 	if slices.ContainsFunc(d.Resources, func(r resource.Resource) bool { return r.IsPoolMembership() }) {
-		l.reporting.describedAt = 0 // send the inventory again: the pool may have changed
+		l.reporting.makeInventoryDue() // the pool may have changed
 	}
-	if news := r.Summary(); news != "" && err == nil {
-		l.Log(news)
+	if err != nil {
+		return r, err
 	}
-	return r, err
+	if summary := r.Summary(); summary != "" {
+		l.Log(summary)
+	}
+	return r, nil
 }
 
-// firstKeepalive comes early because the agent may have interrupted its poll for this
-// apply, and the control plane soon takes a broken poll for a disconnection.
+// firstKeepalive is the delay before the first keepalive of an apply. It is short because the agent may
+// have interrupted its poll for the apply, and the control plane soon takes that for a disconnection.
 const firstKeepalive = 4 * time.Second
 
-// sendKeepalives periodically reports that the agent is busy, until done is called.
-// This keeps a slow apply, such as a package installation, from looking like a
-// disconnection.
-func (l *link) sendKeepalives(every time.Duration, holds int64) (done func()) {
+// sendKeepalives tells the control plane at the given interval that the agent is busy, until stop is called.
+// This keeps a slow apply, such as a package installation, from looking like a disconnection. generation is
+// that of the declaration which the agent has.
+func (l *link) sendKeepalives(interval time.Duration, generation int64) (stop func()) {
 	if l.certClient == nil || l.identity.Certificate == nil {
 		return func() {}
 	}
-	ctx, cancel := context.WithCancel(l.ctx)
-	line, node, cred, ended := l.certClient, l.Node(), l.credential, make(chan struct{})
-	go func() {
-		defer close(ended)
-		for wait := min(every, firstKeepalive); ctxtime.Sleep(ctx, wait) == nil; wait = every {
-			a, _ := l.poll(ctx, line, node, l.completePoll(api.LinkPoll{CurrentGeneration: holds, Busy: true})) // the next keepalive retries
-			l.logs.Start(a, cred, line)
+	// The goroutine works on copies, because the main loop may replace these fields.
+	remote, node, cred := l.certClient, l.Node(), l.credential
+	return runInBackground(l.ctx, func(ctx context.Context) {
+		for wait := min(interval, firstKeepalive); ctxtime.Sleep(ctx, wait) == nil; wait = interval {
+			keepalive := l.completePoll(api.LinkPoll{CurrentGeneration: generation, Busy: true})
+			response, _ := l.poll(ctx, remote, node, keepalive) // the next keepalive retries
+			l.logs.Start(response, cred, remote)
 		}
-	}()
-	return func() { cancel(); <-ended }
+	})
 }
 
-// Updated reports whether the executable was replaced. Like MarkProven, it applies only
-// to a supervised agent.
+// Updated reports whether the executable was replaced since the agent started. It always returns false
+// unless a supervisor would restart the agent.
 func (l *link) Updated() bool {
-	now, err := ownProgram()
-	return l.program != nil && err == nil && !os.SameFile(now, l.program)
+	if l.program == nil {
+		return false
+	}
+	installed, err := ownProgram()
+	return err == nil && !os.SameFile(installed, l.program)
 }
 
+// MarkProven records that the booted image and the running agent version have reached the control plane.
+// That cancels the fallback from a new image, and makes a supervised agent the target of later rollbacks.
 func (l *link) MarkProven() error {
 	if l.image != "" {
 		if err := l.e.linuxMachine().LocalBoot.EndTrial(); err != nil {
@@ -346,7 +395,7 @@ func (l *link) DeleteIdentity() error {
 
 // Recover fetches the control plane's copy of the ledger of owned resources, and
 // restores the entries that are still accurate.
-func (l *link) Recover() (left []resource.Line, err error) {
+func (l *link) Recover() (rejected []resource.Line, err error) {
 	mirror, err := l.certClient.LinkOwned(l.ctx)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return nil, err
@@ -357,25 +406,27 @@ func (l *link) Recover() (left []resource.Line, err error) {
 			return err
 		}
 		defer drivers.Close()
-		kept := func(original string) bool { // accept only backups in the agent's own directory
+		hasBackup := func(original string) bool { // accept only backups in the agent's own directory
 			_, err := os.Lstat(original)
 			return err == nil && filepath.Dir(original) == s.dir.Originals()
 		}
-		var taken int
-		taken, left, err = agent.Recover(mirror, drivers, s.ledger, kept)
+		var restored int
+		restored, rejected, err = agent.Recover(mirror, drivers, s.ledger, hasBackup)
 		if err != nil {
 			return err
 		}
 		if len(mirror) > 0 {
-			l.e.logf("the ledger of managed resources was lost; the control plane's copy lists %d resources, of which %d were recovered", len(mirror), taken)
+			l.e.logf("the ledger of managed resources was lost; "+
+				"the control plane's copy lists %d resources, of which %d were recovered", len(mirror), restored)
 		}
-		for _, x := range left {
-			l.e.logf("%s is no longer managed: %s", x.Ref, x.Reason)
+		for _, line := range rejected {
+			l.e.logf("%s is no longer managed: %s", line.Ref, line.Reason)
 		}
-		l.reporting.owned, l.ledgerWasIntact = ledgerDigest(s.ledger.All()), false
+		l.reporting.owned = ledgerDigest(s.ledger.All())
+		l.ledgerWasIntact = false
 		return s.ledger.Recovered()
 	})
-	return left, err
+	return rejected, err
 }
 
 // checkLedger returns agent.ErrLost if the ledger of owned resources was intact and is
@@ -388,9 +439,11 @@ func (l *link) checkLedger(s *store) error {
 	return nil
 }
 
-// Next long-polls the control plane, and returns early on a local event. It checks for
-// a new credential only after the response, so that an idle agent stays asleep.
+// Next long-polls the control plane, and returns early on a local event. It hands the parts of the response
+// that concern subsystems, such as log requests and erasures, to those subsystems. It checks for a new
+// credential only after the response, so that an idle agent stays asleep.
 func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
+	// A local event cancels the poll.
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
 	interrupted := false
@@ -404,64 +457,73 @@ func (l *link) Next(p api.LinkPoll) (api.LinkResponse, error) {
 		case <-ctx.Done():
 		}
 	}()
-	q := l.completePoll(p)
-	q.Missed, q.Erasing, q.Patching = !l.answered, l.erasures.Erasing(), l.patches.Patching()
-	q.BurnIn = l.burnIn.Current()
+
+	p = l.completePoll(p)
+	p.Missed = !l.lastPollSucceeded
+	p.Erasing = l.erasures.Erasing()
+	p.Patching = l.patches.Patching()
+	p.BurnIn = l.burnIn.Current()
 	if l.image != "" {
-		q.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
+		p.SSHKeysDigest = api.SSHKeysDigest(l.e.linuxMachine().SSHKeys())
 	}
-	a, err := l.poll(ctx, l.certClient, l.Node(), q)
+	response, err := l.poll(ctx, l.certClient, l.Node(), p)
 	l.e.standing.Note(err)
-	if l.answered = err == nil; l.answered {
-		l.refusedAs, l.reporting.sentDigests = "", nil
+	l.lastPollSucceeded = err == nil
+	if err == nil {
+		l.loggedRefusal = ""
+		l.reporting.sentDigests = nil
 	}
 	cancel()
 	<-done
 	if l.credentialReplaced() {
 		return api.LinkResponse{}, agent.ErrReplaced
 	}
-	l.keepCheckpoint(a)
-	l.logs.Start(a, l.credential, l.certClient)
-	l.burnIn.Follow(a.BurnIn, l.certClient)
-	l.erasures.Start(a.Erasures, l.certClient)
-	l.patches.Start(a, l.certClient)
-	if a.SSHKeys != nil {
-		l.setSSHKeys(*a.SSHKeys)
+
+	l.saveCheckpoint(response)
+	l.logs.Start(response, l.credential, l.certClient)
+	l.burnIn.Follow(response.BurnIn, l.certClient)
+	l.erasures.Start(response.Erasures, l.certClient)
+	l.patches.Start(response, l.certClient)
+	if response.SSHKeys != nil {
+		l.setSSHKeys(*response.SSHKeys)
 	}
 	if err != nil && interrupted && l.ctx.Err() == nil {
-		return api.LinkResponse{NextSeconds: 1}, nil
+		return api.LinkResponse{NextSeconds: 1}, nil // canceling the poll for a local event is not a failure
 	}
-	l.reporting.uploads.Polled(a, err)
-	if l.monitor.tasks.polled(a, err); err != nil {
+	l.reporting.uploads.Polled(response, err)
+	l.monitor.tasks.polled(response, err)
+	if err != nil {
 		l.handleRecovery(err)
 	}
-	return a, err
+	return response, err
 }
 
 // checkpointSaveInterval keeps an idle agent from writing to its disk after every poll.
 const checkpointSaveInterval = time.Hour
 
-// keepCheckpoint keeps the checkpoint of a response. It is on disk before the agent acts on the
-// response, so that a control plane that has lost the response is recognized after a restart too.
-func (l *link) keepCheckpoint(a api.LinkResponse) {
+// saveCheckpoint stores the checkpoint of a response, a signed statement of how far the control plane's
+// audit log has come. If the response has news, the checkpoint is on disk before the agent acts.
+// Even after a restart, the agent can then show that a restored control plane has lost that response.
+func (l *link) saveCheckpoint(response api.LinkResponse) {
 	maxAge := checkpointSaveInterval
-	if a.HasNews() {
+	if response.HasNews() {
 		maxAge = 0
 	}
-	if err := l.checkpoint.Set(a.Checkpoint, maxAge); err != nil {
+	if err := l.checkpoint.Set(response.Checkpoint, maxAge); err != nil {
 		l.Log("cannot save the control plane's checkpoint: " + err.Error())
 	}
 }
 
-// handleRecovery helps a control plane whose database went back in time. err is the refusal of
-// a poll.
+// handleRecovery checks whether a poll failed with err because the control plane's database was restored
+// to an earlier state. If so, it logs that once, schedules the inventory to be sent again, and describes the
+// node's declaration if the control plane needs that.
 func (l *link) handleRecovery(err error) {
-	var p *api.Problem
-	if !errors.As(err, &p) || p.Type != api.TypeRecovery && p.Type != api.TypeHeld {
+	p, ok := errors.AsType[*api.Problem](err)
+	if !ok || (p.Type != api.TypeRecovery && p.Type != api.TypeHeld) {
 		return
 	}
-	if l.refusedAs != p.Type {
-		l.refusedAs = p.Type
+	if l.loggedRefusal != p.Type {
+		l.loggedRefusal = p.Type
 		l.Log("receiving no declarations or commands: " + p.Error())
 	}
 	l.reporting.resendAfterRecovery(l.checkpoint.Get())
@@ -470,6 +532,8 @@ func (l *link) handleRecovery(err error) {
 	}
 }
 
+// sendDigests sends the digests of the node's declaration to a control plane that has refused a poll
+// because it holds the node after a restore. It sends nothing if the control plane already has them.
 func (l *link) sendDigests(refusal *api.Problem) error {
 	h, err := l.Load()
 	if err != nil {
@@ -496,9 +560,11 @@ func (l *link) setSSHKeys(keys []string) {
 	l.Log("the boot policy now has " + api.Count(len(keys), "SSH key"))
 }
 
-// completePoll adds what every poll says about the machine.
+// completePoll returns p with the fields that describe the machine in every poll and keepalive.
 func (l *link) completePoll(p api.LinkPoll) api.LinkPoll {
-	p.Version, p.Capability, p.BootID, p.Image = api.Build, api.Capability, l.boot, l.image
-	p.Load, p.Time = l.meter.Measure(), time.Now().UTC()
+	p.Version, p.Capability = api.Build, api.Capability
+	p.BootID, p.Image = l.boot, l.image
+	p.Load = l.meter.Measure()
+	p.Time = time.Now().UTC()
 	return p
 }

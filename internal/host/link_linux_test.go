@@ -199,7 +199,7 @@ func TestTombstoneVerification(t *testing.T) {
 	p, other := newLinkPlane(t), newLinkPlane(t)
 	l := &link{
 		e: new(env), dir: t.TempDir(),
-		credentials: credentials{credential: setup.Credential{CA: p.caPEM, APIKey: "mus_own_se_cret"}, next: &setup.Credential{APIKey: "mus_next_secret"}},
+		credentials: credentials{credential: setup.Credential{CA: p.caPEM, APIKey: "mus_own_se_cret"}, nextCredential: &setup.Credential{APIKey: "mus_next_secret"}},
 	}
 	signed := func(by *linkPlane, keyID string) string {
 		s, err := credential.SignTombstone(by.key, keyID)

@@ -20,42 +20,50 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// reporting records what the node has sent to the control plane, so that it sends only changes.
+// reporting records what the node has sent to the control plane, so that it sends only changes. Its
+// durations are times since boot.
 type reporting struct {
 	uploads agent.Uploads
 
-	owned         string // the ledgerDigest when the ledger was last read; empty if it may have changed
-	ledgerWritten time.Time
+	owned         string    // digest of the ledger when it was last read; empty if it may have changed
+	ledgerWritten time.Time // modification time of the ledger's files when owned was last reset
 
-	described   digest        // of the profile at the last refresh
-	describedAt time.Duration // when the inventory was last sent; 0 makes it due
-	// These are as they were at describedAt. A change is reported immediately.
+	described   digest        // digest of the profile that was last sent
+	describedAt time.Duration // when the inventory was last sent, or 0 if it is due now
+	// These four values are from the last inventory. A change in any of them makes the inventory due.
 	describedDisks      string // which declared disks were present
-	describedHypervisor string // vm.Fingerprint
+	describedHypervisor string // the result of vm.Fingerprint
 	describedCloudInit  api.CloudInitState
 	describedLocalBoot  *api.LocalBoot
-	hypervisor          *resource.Hypervisor
 
-	scanned        *api.Hardware // the last inventory
+	hypervisor *resource.Hypervisor // the last description that libvirt gave
+
+	scanned        *api.Hardware // result of the last hardware scan
 	contents       hardware.ContentCache
-	hardware       digest
+	hardware       digest // digest of the hardware report that was last sent
 	hardwareSentAt time.Duration
 
-	software api.Software // its list is kept only until the control plane has it
+	software api.Software // the newest software report; its package list is dropped once it is sent
 
 	lastHealth []api.PlacementHealth
 	services   serviceWatch
 
-	resentFor   string            // the checkpoint at the last recovery of the control plane
-	sentDigests map[string]string // of the declaration, while the node is held
+	resentFor   string            // the checkpoint with which resendAfterRecovery was last called
+	sentDigests map[string]string // digests of the declaration, sent while the control plane holds the node
 }
 
-// resendAfterRecovery makes the inventory due, once for each checkpoint that the
-// control plane has lost. Its database has an older copy.
-func (r *reporting) resendAfterRecovery(lost string) {
-	if r.resentFor != lost {
-		r.resentFor, r.described, r.hardware, r.describedAt = lost, digest{}, digest{}, 0
+// makeInventoryDue makes the next Describe collect and send the inventory.
+func (r *reporting) makeInventoryDue() { r.describedAt = 0 }
+
+// resendAfterRecovery makes the whole inventory due, because a control plane that was restored from a backup
+// has an old copy. It does so once per recovery, which it recognizes by the node's checkpoint.
+func (r *reporting) resendAfterRecovery(checkpoint string) {
+	if r.resentFor == checkpoint {
+		return
 	}
+	r.resentFor = checkpoint
+	r.described, r.hardware = digest{}, digest{}
+	r.makeInventoryDue()
 }
 
 // A digest identifies data that was sent, so that it is not sent again. Zero means
@@ -76,18 +84,21 @@ func ledgerDigest(all []resource.Owned) string {
 	return sum
 }
 
-// upload calls send unless the control plane has document.
+// upload calls send unless the control plane already has document.
 func (l *link) upload(ctx context.Context, document any, send func() error) error {
 	ask := func(q api.StoredQuery) (api.StoredDocuments, error) { return l.certClient.LinkStored(ctx, q) }
 	return l.reporting.uploads.Send(document, ask, send)
 }
 
+// Mirror sends a copy of the ledger of owned resources, unless the control plane already has it.
 func (l *link) Mirror() error {
-	// The ledger changed, possibly through a local muster-host command.
-	if at := state.LedgerWritten(l.dir); !at.Equal(l.reporting.ledgerWritten) {
-		if d, err := state.Open(l.dir, 0); err == nil { // do not wait for that command to finish
+	// A local muster-host command may have changed the ledger. If such a command still holds the lock,
+	// a later call picks up the change, so that the main loop need not wait.
+	if writtenAt := state.LedgerWritten(l.dir); !writtenAt.Equal(l.reporting.ledgerWritten) {
+		if d, err := state.Open(l.dir, 0); err == nil {
 			d.Close()
-			l.reporting.owned, l.reporting.ledgerWritten = "", at
+			l.reporting.owned = ""
+			l.reporting.ledgerWritten = writtenAt
 		}
 	}
 	if l.reporting.owned != "" && l.reporting.uploads.Has(api.OwnedDocument, l.reporting.owned) {
@@ -104,65 +115,78 @@ func (l *link) Mirror() error {
 	return l.upload(l.ctx, all, func() error { return l.certClient.SetLinkOwned(l.ctx, all) })
 }
 
+// describeIfDue sends the machine's inventory (its profile and hardware) periodically, and whenever a cheap
+// check shows that it has changed. In between, it sends only news about the health of the hardware.
 func (l *link) describeIfDue() error {
-	if now := vm.Fingerprint(); now != l.reporting.describedHypervisor {
-		l.reporting.describedHypervisor, l.reporting.describedAt = now, 0
+	sent := &l.reporting
+	if fingerprint := vm.Fingerprint(); fingerprint != sent.describedHypervisor {
+		sent.describedHypervisor = fingerprint
+		sent.makeInventoryDue()
 	}
-	if b := cloudinit.Result(l.e.linuxMachine().Root); b != nil && b.CloudInit != l.reporting.describedCloudInit {
-		l.reporting.describedCloudInit, l.reporting.described, l.reporting.describedAt = b.CloudInit, digest{}, 0
+	if result := cloudinit.Result(l.e.linuxMachine().Root); result != nil && result.CloudInit != sent.describedCloudInit {
+		sent.describedCloudInit = result.CloudInit
+		sent.described = digest{} // forces a refresh, which carries cloud-init's result
+		sent.makeInventoryDue()
 	}
 	if l.disks.changed.Swap(false) {
-		l.reporting.describedAt = 0
+		sent.makeInventoryDue()
 	}
 	up := l.Moment().Up
 	l.disks.pollIfDue(up)
 	disks := l.monitor.lastDiskPresence()
-	if l.efiUpdater.status.Load() == l.reporting.describedLocalBoot && disks == l.reporting.describedDisks &&
-		l.reporting.describedAt != 0 && up-l.reporting.describedAt < describeInterval {
+	unchanged := l.efiUpdater.status.Load() == sent.describedLocalBoot && disks == sent.describedDisks
+	isRecent := sent.describedAt != 0 && up-sent.describedAt < inventoryInterval
+	if unchanged && isRecent {
 		return l.sendHardware()
 	}
-	if l.reporting.describedAt == 0 { // only a periodic inventory spares the disks that may be asleep
-		l.reporting.contents = hardware.ContentCache{}
+	if sent.describedAt == 0 {
+		// A periodic inventory uses the cached contents of disks, so as not to wake sleeping ones. An
+		// inventory that was made due reads them again.
+		sent.contents = hardware.ContentCache{}
 	}
-	is := l.e.machine.Profile()
-	is.Hypervisor = l.describeHypervisor()
+
+	profile := l.e.machine.Profile()
+	profile.Hypervisor = l.describeHypervisor()
 	var err error
-	if is.Pool, err = l.e.linuxMachine().Pool(); err != nil {
+	if profile.Pool, err = l.e.linuxMachine().Pool(); err != nil {
 		l.e.logf("cannot inspect this machine's pool: %v", err) // the profile omits the pool
 	}
-	l.describeScrubs(&is)
+	l.describeScrubs(&profile)
 	key, err := loadOverlayKey(l.dir, l.Node(), l.credential.APIKey)
 	if err != nil {
 		l.e.logf("cannot load or save this node's WireGuard key: %v", err) // the profile omits the key
 	}
-	is.OverlayKey, is.OverlayProof = key.Public, key.Proof
+	profile.OverlayKey, profile.OverlayProof = key.Public, key.Proof
 	localBoot := l.efiUpdater.status.Load()
-	is.LocalBoot = l.localBootStatus(is.Pool)
-	profile, err := json.Marshal(is)
+	profile.LocalBoot = l.localBootStatus(profile.Pool)
+	encoded, err := json.Marshal(profile)
 	if err != nil {
 		return err
 	}
-	p := api.Profile{Profile: profile, Facts: l.e.nodeFacts(l.dir)}
-	d := digestOf(p)
-	if d != l.reporting.described {
+
+	document := api.Profile{Profile: encoded, Facts: l.e.nodeFacts(l.dir)}
+	documentDigest := digestOf(document)
+	if documentDigest != sent.described {
 		if err := l.refresh(); err != nil {
 			return err
 		}
 	}
-	if err := l.upload(l.ctx, p, func() error { return l.certClient.LinkProfile(l.ctx, p) }); err != nil {
+	if err := l.upload(l.ctx, document, func() error { return l.certClient.LinkProfile(l.ctx, document) }); err != nil {
 		return err
 	}
-	l.reporting.described = d
-	l.updateEFIPartitions(is)
+	sent.described = documentDigest
+	l.updateEFIPartitions(profile)
 	if err := l.describeHardware(); err != nil {
 		return err
 	}
-	l.reporting.describedAt, l.reporting.describedDisks, l.reporting.describedLocalBoot = up, disks, localBoot
+	sent.describedAt = up
+	sent.describedDisks = disks
+	sent.describedLocalBoot = localBoot
 	return nil
 }
 
-// refresh sends the inventory on the link's connection. A second connection would double the
-// handshakes when a whole site starts at once.
+// refresh sends the machine's system information and disks, unless the control plane has them. It uses the
+// link's existing connection, because a second one would double the TLS handshakes when a whole site starts.
 func (l *link) refresh() error {
 	r, _, err := newRefreshRequest(l.e, l.credential.Attempt)
 	if err != nil {
@@ -176,8 +200,10 @@ func (l *link) refresh() error {
 	return err
 }
 
+// Probe probes every placement now, and makes the next Health read the systemd units again.
 func (l *link) Probe() {
-	defer l.sendKeepalives(api.LinkBusyInterval, l.monitor.generation())() // health commands may be slow
+	stopKeepalives := l.sendKeepalives(api.LinkBusyInterval, l.monitor.generation()) // health commands may be slow
+	defer stopKeepalives()
 	l.monitor.probeOnce(l.ctx)
 	l.reporting.services.dueAt = 0
 }
@@ -190,6 +216,8 @@ func (l *link) Health() error {
 	return l.sendServices()
 }
 
+// sendHealth sends the health of the placements, with the state of their guests, tasks and warnings, unless
+// the control plane already has it.
 func (l *link) sendHealth() error {
 	all, complete := l.monitor.health()
 	if !complete {
@@ -205,12 +233,14 @@ func (l *link) sendHealth() error {
 		return nil
 	}
 	err := l.upload(l.ctx, all, func() error { return l.certClient.SetLinkHealth(l.ctx, l.logs.AnnotateHealth(all)) })
-	if err == nil {
-		l.reporting.lastHealth = all
-	} else {
-		l.monitor.tasks.polled(api.LinkResponse{}, err) // no poll follows
+	if err != nil {
+		// Tasks must pause while the control plane is unreachable. This error ends the exchange before
+		// the poll that would tell them so.
+		l.monitor.tasks.polled(api.LinkResponse{}, err)
+		return err
 	}
-	return err
+	l.reporting.lastHealth = all
+	return nil
 }
 
 const (
@@ -218,39 +248,40 @@ const (
 	busyHealthTimeout  = 10 * time.Second
 )
 
-// sendVerdicts reports changes of health until done is called, while the main loop is in an apply.
-// Installing packages takes minutes, for which a failed placement would otherwise stay in DNS.
-func (l *link) sendVerdicts(every time.Duration) (done func()) {
+// sendVerdicts reports changes in the placements' health at the given interval, until stop is called. It
+// runs while the main loop is busy with an apply. Installing packages takes minutes, and a placement that
+// fails meanwhile would otherwise stay in DNS.
+func (l *link) sendVerdicts(interval time.Duration) (stop func()) {
 	if l.certClient == nil || len(l.reporting.lastHealth) == 0 {
 		return func() {}
 	}
-	ctx, cancel := context.WithCancel(l.ctx)
-	line, ended := l.certClient, make(chan struct{})
-	go func() {
-		defer close(ended)
-		for ctxtime.Sleep(ctx, every) == nil {
+	remote := l.certClient
+	return runInBackground(l.ctx, func(ctx context.Context) {
+		for ctxtime.Sleep(ctx, interval) == nil {
 			all := l.monitor.withCurrentVerdicts(l.reporting.lastHealth)
-			// done waits for the request. A canceled one could arrive after the apply's own results.
-			request, release := context.WithTimeout(l.ctx, busyHealthTimeout)
-			if l.upload(request, all, func() error { return line.SetLinkHealth(request, l.logs.AnnotateHealth(all)) }) == nil {
+			// stop waits for this request instead of canceling it. A canceled request could still arrive,
+			// and overwrite the health that is reported after the apply.
+			requestCtx, cancel := context.WithTimeout(l.ctx, busyHealthTimeout)
+			send := func() error { return remote.SetLinkHealth(requestCtx, l.logs.AnnotateHealth(all)) }
+			if err := l.upload(requestCtx, all, send); err == nil {
 				l.reporting.lastHealth = all
 			}
-			release()
+			cancel()
 		}
-	}()
-	return func() { cancel(); <-ended }
+	})
 }
 
-// withCurrentVerdicts returns an updated copy of a health report. It leaves guests as they were,
-// because the planner must not act on a step of a migration that is half applied.
+// withCurrentVerdicts returns a copy of an earlier health report with the placements' current health.
+// Placements with a virtual machine keep their earlier entries, because the planner must not act on a step
+// of a migration that is only half applied.
 func (m *monitor) withCurrentVerdicts(reported []api.PlacementHealth) []api.PlacementHealth {
 	m.mu.Lock()
 	current, _ := m.tracker.Health()
 	m.mu.Unlock()
 	all := slices.Clone(reported)
-	for i, was := range all {
-		if at := slices.IndexFunc(current, func(h api.PlacementHealth) bool { return h.ID == was.ID }); at >= 0 && was.Guest == nil {
-			all[i] = current[at]
+	for i, earlier := range all {
+		if j := slices.IndexFunc(current, func(h api.PlacementHealth) bool { return h.ID == earlier.ID }); j >= 0 && earlier.Guest == nil {
+			all[i] = current[j]
 		}
 		all[i].Tasks = nil
 	}
@@ -260,30 +291,30 @@ func (m *monitor) withCurrentVerdicts(reported []api.PlacementHealth) []api.Plac
 // describeHardware sends the hardware inventory. If the hardware is unreadable or the
 // control plane does not accept the inventory, the agent stays connected.
 func (l *link) describeHardware() error {
-	ours := map[resource.Ref]bool{}
+	owned := map[resource.Ref]bool{}
 	if err := l.withStore(func(s *store) error {
 		for _, o := range s.ledger.All() {
 			if o.Ref.Kind().IsWorkload() {
-				ours[o.Ref] = true
+				owned[o.Ref] = true
 			}
 		}
 		return nil
 	}); err != nil {
 		return err
 	}
-	isOurs := func(name string) bool { return ours[resource.NewRef(resource.KindContainer, name)] }
-	h, err := l.e.linuxMachine().Hardware(isOurs, l.reporting.contents)
+	isOwnedContainer := func(name string) bool { return owned[resource.NewRef(resource.KindContainer, name)] }
+	h, err := l.e.linuxMachine().Hardware(isOwnedContainer, l.reporting.contents)
 	if err != nil {
 		l.Log("cannot read the hardware inventory: " + err.Error())
 		return nil
 	}
-	h.Foreign = l.withoutOwnGuests(h.Foreign, ours)
+	h.Foreign = l.withoutOwnGuests(h.Foreign, owned)
 	l.reporting.scanned = &h
 	return l.sendHardware()
 }
 
-// sendHardware sends the last inventory with the current verdicts on its disks and the memory's
-// errors, if one of these has changed or they are due to be confirmed. It reads no disk.
+// sendHardware sends the last hardware scan together with the current health of the disks and the memory.
+// It does so if any of these has changed, or if the health results are due to be confirmed. It reads no disk.
 func (l *link) sendHardware() error {
 	if l.disks.newVerdict.Swap(false) {
 		l.reporting.hardware = digest{}
@@ -291,18 +322,23 @@ func (l *link) sendHardware() error {
 	if l.reporting.scanned == nil {
 		return nil
 	}
-	h, up := *l.reporting.scanned, l.Moment().Up
+	h := *l.reporting.scanned
+	up := l.Moment().Up
 	h.NICs = l.neighbors.Annotate(h.NICs)
-	verdicts, verdictDigest, perishable := l.disks.verdicts(h.Disks)
+	verdicts, verdictDigest, verdictsCanExpire := l.disks.verdicts(h.Disks)
 	memory := l.e.linuxMachine().MemoryErrors()
-	perishable = perishable || memory.Controllers > 0
+	canExpire := verdictsCanExpire || memory.Controllers > 0
+	confirmationDue := canExpire && up-l.reporting.hardwareSentAt >= api.DiskVerdictInterval
 	d := digestOf([]any{h, verdictDigest, memory.Controllers, condition.OfMemory(memory).Occurrences()})
-	if d == l.reporting.hardware && (!perishable || up-l.reporting.hardwareSentAt < api.DiskVerdictInterval) {
+	if d == l.reporting.hardware && !confirmationDue {
 		return nil
 	}
+
 	h.DiskVerdicts, h.MemoryErrors = verdicts, &memory
 	err := l.certClient.LinkHardware(l.ctx, h)
-	if err != nil && !api.IsCode(err, api.CodeNotFound) && !api.IsCode(err, api.CodeNotAllowed) {
+	// A control plane that does not take this report must not keep the agent from polling.
+	notAccepted := api.IsCode(err, api.CodeNotFound) || api.IsCode(err, api.CodeNotAllowed)
+	if err != nil && !notAccepted {
 		return err
 	}
 	l.reporting.hardware, l.reporting.hardwareSentAt = d, up
@@ -312,30 +348,34 @@ func (l *link) sendHardware() error {
 // sendSoftware sends the newest report on the machine's software, unless the control plane has it.
 func (l *link) sendSoftware() error {
 	s := &l.reporting.software
-	if l.packages.Poll(); l.packages.Take(s) {
-		defer debug.FreeOSMemory() // the next list is hours away
+	l.packages.Poll()
+	if l.packages.Take(s) {
+		defer debug.FreeOSMemory() // a package list is large, and the next one is hours away
 	}
 	if s.ListDigest == "" {
 		return nil
 	}
-	err := l.upload(l.ctx, s.SoftwareSummary, func() error {
-		return agent.SendSoftware(*s, func(s api.Software) (api.SoftwareReceipt, error) { return l.certClient.LinkSoftware(l.ctx, s) })
-	})
+	send := func(s api.Software) (api.SoftwareReceipt, error) { return l.certClient.LinkSoftware(l.ctx, s) }
+	err := l.upload(l.ctx, s.SoftwareSummary, func() error { return agent.SendSoftware(*s, send) })
 	switch {
 	case err == nil:
-		s.PackageList = api.PackageList{}
+		s.PackageList = api.PackageList{} // only the summary is needed from now on
 	case errors.Is(err, agent.ErrListNeeded):
-		*s, err = api.Software{}, nil
-		l.packages.Request(false)
-	case api.IsCode(err, api.CodeInvalid), api.IsCode(err, api.CodeTooLarge): // it would be refused again
+		// The list was already dropped from memory, so have the watcher collect it again.
 		*s = api.Software{}
+		l.packages.Request(false)
+		return nil
+	case api.IsCode(err, api.CodeInvalid), api.IsCode(err, api.CodeTooLarge):
+		*s = api.Software{} // the same report would be refused again
 	}
 	return err
 }
 
+// Report sends the report of an apply. If an operator requested that apply, it also schedules a new
+// inventory, a check of the disks' health and a refresh of the package lists.
 func (l *link) Report(r resource.Report) error {
 	if r.Trigger == resource.TriggerRequested {
-		l.reporting.describedAt = 0 // a request covers the inventory too, even if there was nothing to apply
+		l.reporting.makeInventoryDue()
 		notify(l.disks.requests)
 		l.packages.Request(true)
 	}

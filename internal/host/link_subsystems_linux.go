@@ -1,6 +1,9 @@
 package host
 
 import (
+	"context"
+	"sync"
+
 	"muster.internal/api"
 	"muster.internal/internal/host/burnjob"
 	"muster.internal/internal/host/driver"
@@ -14,7 +17,7 @@ import (
 	"muster.internal/internal/host/vm"
 )
 
-// subsystems holds the parts of a node that work beside the agent's main loop.
+// subsystems holds the parts of a node that work concurrently with the agent's main loop.
 type subsystems struct {
 	monitor    *monitor
 	disks      diskWatcher
@@ -30,12 +33,26 @@ type subsystems struct {
 	quorum    *quorumpeer.Peer
 	quorumDir quorumpeer.Dir
 
-	erasures          *erasejob.Runner
-	inventoryRequests chan chan struct{} // from erasures; each is closed once the inventory was sent
+	erasures *erasejob.Runner
+	// inventoryRequests carries the requests of finished erasures for a new inventory. Describe closes
+	// each request's channel once it has tried to send the inventory.
+	inventoryRequests chan chan struct{}
 }
 
-// startPackageWatcher is replaced in tests, which must not refresh the package lists of the machine that runs them.
+// startPackageWatcher is replaced in tests, which must not refresh the package lists of the machine that
+// runs them.
 var startPackageWatcher = (*packages.Watcher).Start
+
+// runInBackground calls run in a new goroutine. stop cancels run's context and waits for run to return.
+func runInBackground(ctx context.Context, run func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { run(ctx) })
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
 
 // startSubsystems starts the subsystems. stop ends them and closes the link's clients.
 func (l *link) startSubsystems() (stop func()) {
@@ -51,7 +68,7 @@ func (l *link) startSubsystems() (stop func()) {
 	stopGuests := l.startGuests()
 	l.monitor.runCommand = l.runModuleCommand
 	stopMonitor := l.monitor.run(ctx)
-	// sysfs sends no events, but a container's substitute for it does.
+	// The real sysfs sends no inotify events, but the ordinary directory that replaces it in a container does.
 	l.disks.start(ctx, m.System, func() { notify(l.monitor.updates) }, m.Dev, "/sys/block")
 	stopScrubber := l.startScrubber()
 	l.neighbors = m.WatchNeighbors(ctx)

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -36,12 +35,13 @@ const (
 	trialContactRetry = 15 * time.Second
 )
 
-// refuseLocalBoot ends a boot from disk before any workload has started.
+// refuseLocalBoot ends a boot from disk before any workload has started. It logs the reason, waits for
+// refusedBootDelay, and reboots from the network.
 func (e *env) refuseLocalBoot(ctx context.Context, reason string) error {
 	e.logf("refusing to boot from disk: %s; trying the network again in %s", reason, refusedBootDelay)
-	v, err := efiboot.Open()
+	variables, err := efiboot.Open()
 	if err == nil {
-		err = v.BootNextFromNetwork()
+		err = variables.BootNextFromNetwork()
 	}
 	if err != nil {
 		e.logf("cannot ask the firmware to boot from the network: %v", err)
@@ -52,12 +52,14 @@ func (e *env) refuseLocalBoot(ctx context.Context, reason string) error {
 	return linux.Reboot()
 }
 
-// localBootBlocker returns why a node that has booted from its disks must not enter its root,
-// or "". It asks in the initrd, because systemd starts enabled workloads before the agent.
-// Silence allows the boot.
+// localBootBlocker asks the control plane and the booter whether a node that has booted from its disks may
+// enter its root file system. It returns the reason if not, and "" if both allow it or do not answer. It
+// runs in the initrd, because systemd in the root would start enabled workloads before the agent.
 func (e *env) localBootBlocker(ctx context.Context, args agent.Args, c setup.Credential) string {
 	dir := filepath.Dir(filepath.Join(e.linuxMachine().Root, api.PoolName, setup.CredentialPath))
-	if hasTombstone(dir) { // this disk was absent, or the power failed, when the others were cleared
+	if hasTombstone(dir) {
+		// The agent clears the EFI partitions after an expunge. This one was missed, because its disk was
+		// absent or the power failed.
 		e.disableLocalBoot()
 		return "this node was expunged"
 	}
@@ -71,7 +73,7 @@ func (e *env) localBootBlocker(ctx context.Context, args agent.Args, c setup.Cre
 	return booterRefusal(ctx, args.LocalBootURL())
 }
 
-// hasTombstone reports whether the agent whose state is in dir has learned of its expunge.
+// hasTombstone reports whether the state in dir records that this machine was expunged.
 func hasTombstone(dir string) bool {
 	d, err := state.Open(dir, lockWait)
 	if err != nil {
@@ -82,8 +84,9 @@ func hasTombstone(dir string) bool {
 	return d.Load(stateRecord, &saved) == nil && saved.CutOff != ""
 }
 
+// checkCredential sends a heartbeat with the credential c, and returns its error. dir is the state directory.
 func (e *env) checkCredential(ctx context.Context, dir string, c setup.Credential) error {
-	if _, err := os.Stat(nextFile(dir)); err == nil {
+	if _, err := os.Stat(nextCredentialFile(dir)); err == nil {
 		// An interrupted key rotation may have revoked c, and only the agent can complete it.
 		return nil
 	}
@@ -98,16 +101,17 @@ func (e *env) checkCredential(ctx context.Context, dir string, c setup.Credentia
 	return err
 }
 
-// booterRefusal returns the booter's reason for refusing a boot from disk, or "".
+// booterRefusal asks the booter at url whether this machine may boot from disk. It returns the booter's
+// reason for refusing, or "" if the booter allows the boot or cannot be reached.
 func booterRefusal(ctx context.Context, url string) string {
 	ctx, cancel := context.WithTimeout(ctx, booterTimeout)
 	defer cancel()
-	q, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return ""
 	}
-	q.Close = true
-	resp, err := http.DefaultClient.Do(q)
+	req.Close = true
+	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return ""
 	}
@@ -115,56 +119,73 @@ func booterRefusal(ctx context.Context, url string) string {
 	if resp.StatusCode != http.StatusConflict {
 		return ""
 	}
-	reason, _ := io.ReadAll(io.LimitReader(resp.Body, 300))
+	const maxReasonSize = 300
+	reason, _ := io.ReadAll(io.LimitReader(resp.Body, maxReasonSize))
 	return fmt.Sprintf("the booter answers %q", strings.TrimSpace(string(reason)))
 }
 
-// beginTrial arranges for a fallback if this is the first boot of a new image. It needs neither a
-// NIC nor a disk, whose drivers the image may lack. Call the result once the pool is open.
+// beginTrial arranges for a fallback to the image on the disks if this is the first boot of a new image,
+// and reboots the machine if the new image misses a deadline. It needs neither a NIC nor a disk, since the
+// new image may lack their drivers. The caller must call poolOpened once the storage pool is open.
 func (e *env) beginTrial(args agent.Args) (poolOpened func()) {
-	m, name := e.linuxMachine(), api.ParseImageRef(args.Image).Name
-	report := func(err error) {
+	m := e.linuxMachine()
+	name := api.ParseImageRef(args.Image).Name
+	logFailure := func(err error) {
 		if err != nil {
 			e.logf("cannot update the fallback from image %s: %v", name, err)
 		}
 	}
-	if args.Local { // the trial, if there was one, has ended in its fallback
-		return func() { report(m.LocalBoot.EndTrial()) }
+	if args.Local {
+		// If a new image was on trial, this boot from disk is its fallback, and the trial is over.
+		return func() { logFailure(m.LocalBoot.EndTrial()) }
 	}
 	if args.Mode != string(agent.RoleNode) || args.Root == "" {
 		return func() {}
 	}
 	id, _ := bootID()
 	isTrial, err := m.LocalBoot.BeginTrial(agent.Trial{Image: args.Image, BootID: id})
-	if report(err); !isTrial {
+	logFailure(err)
+	if !isTrial {
 		return func() {}
 	}
 	e.logf("trying the new image %s; until its agent links, any restart falls back to the disks", name)
-	// The deadlines count from the kernel's start, because this process restarts after a failure.
-	// It ends when the root is mounted.
-	deadline := time.AfterFunc(agent.TrialDeadline-momentOf("").Up, func() {
+	// The deadlines count from the kernel's start, because this process is restarted after a failure.
+	// Nothing stops the timer: the process exits once the root file system is mounted.
+	deadline := time.AfterFunc(agent.TrialDeadline-uptime(), func() {
 		e.logf("image %s has not mounted its root in time; restarting", name)
-		report(linux.Reboot())
+		logFailure(linux.Reboot())
 	})
 	return func() {
-		deadline.Reset(agent.TrialRootDeadline - momentOf("").Up)
-		report(m.LocalBoot.ContinueTrial())
+		deadline.Reset(agent.TrialRootDeadline - uptime())
+		logFailure(m.LocalBoot.ContinueTrial())
 	}
 }
 
-// contactDuringTrial shows that a new image reaches the control plane. The agent links only after
-// its first apply, which takes long in a fresh root.
+// contactDuringTrial sends heartbeats during the trial of a new image until one succeeds, and records that
+// the image can reach the control plane. The agent's main loop connects only after its first apply, which
+// can take long in a fresh root file system.
 func (l *link) contactDuringTrial(remote *client.Client) {
-	for m := l.e.linuxMachine(); m.LocalBoot.AwaitsTrialContact(); {
+	localBoot := l.e.linuxMachine().LocalBoot
+	contact := func() error {
 		ctx, cancel := context.WithTimeout(l.ctx, trialContactRetry)
-		_, err := remote.Heartbeat(ctx, api.Heartbeat{})
-		if cancel(); err == nil && m.LocalBoot.RecordTrialContact() == nil || ctxtime.Sleep(l.ctx, trialContactRetry) != nil {
+		defer cancel()
+		if _, err := remote.Heartbeat(ctx, api.Heartbeat{}); err != nil {
+			return err
+		}
+		return localBoot.RecordTrialContact()
+	}
+	for localBoot.AwaitsTrialContact() {
+		if err := contact(); err == nil {
+			return
+		}
+		if err := ctxtime.Sleep(l.ctx, trialContactRetry); err != nil {
 			return
 		}
 	}
 }
 
-// disableLocalBoot makes a machine that has left the fleet depend on the booter again.
+// disableLocalBoot clears the EFI partitions, so that a machine that has left the fleet can boot only from
+// the network. It logs any failure.
 func (e *env) disableLocalBoot() {
 	if n, err := e.linuxMachine().LocalBoot.DisableLocalBoot(); err != nil {
 		e.logf("cannot make the disks unbootable: %v", err)
@@ -176,12 +197,13 @@ func (e *env) disableLocalBoot() {
 // An efiUpdater keeps the EFI partitions of a linked node up to date, in the background.
 type efiUpdater struct {
 	status atomic.Pointer[api.LocalBoot]
-	pool   digest // at the last update
+	pool   digest // digest of the pool's description at the last update
 	wake   chan struct{}
-	stop   func() // nil unless it is running
+	stop   func() // nil unless the updater is running
 }
 
-// localBootStatus returns nil for a node that has no EFI partitions.
+// localBootStatus returns the state of the EFI partitions on the disks of the pool p, for the inventory. The
+// result is empty before their first update, and nil if the node has no such partitions.
 func (l *link) localBootStatus(p *inventory.Pool) *api.LocalBoot {
 	if status := l.efiUpdater.status.Load(); status != nil {
 		return status
@@ -192,44 +214,51 @@ func (l *link) localBootStatus(p *inventory.Pool) *api.LocalBoot {
 	return &api.LocalBoot{}
 }
 
-// updateEFIPartitions updates the EFI partitions if the pool has changed. It must be called only
-// once the control plane has accepted a request on the link, which makes the image good.
+// updateEFIPartitions starts or wakes the background update of the EFI partitions if the pool has changed.
+// The update copies the running image to them, so call it only after the control plane has accepted a
+// request from this agent, which proves that the image works.
 func (l *link) updateEFIPartitions(profile inventory.Profile) {
-	k := &l.efiUpdater
-	if profile.LocalBoot == nil || digestOf(profile.Pool) == k.pool {
+	updater := &l.efiUpdater
+	if profile.LocalBoot == nil || digestOf(profile.Pool) == updater.pool {
 		return
 	}
-	if k.pool = digestOf(profile.Pool); k.stop != nil {
-		notify(k.wake)
+	updater.pool = digestOf(profile.Pool)
+	if updater.stop != nil {
+		notify(updater.wake)
 		return
 	}
-	ctx, cancel := context.WithCancel(l.ctx)
-	var running sync.WaitGroup
-	k.wake, k.stop = make(chan struct{}, 1), func() { cancel(); running.Wait() }
-	running.Go(func() { l.runEFIUpdater(ctx) })
+	updater.wake = make(chan struct{}, 1)
+	updater.stop = runInBackground(l.ctx, l.runEFIUpdater)
 }
 
+// runEFIUpdater saves the running network boot as the last good one, and copies the last good boot to the
+// EFI partitions. It repeats that when it is woken and after a failure, until ctx ends.
 func (l *link) runEFIUpdater(ctx context.Context) {
-	m, k := l.e.linuxMachine(), &l.efiUpdater
-	line, _ := os.ReadFile("/proc/cmdline")
-	args, _ := agent.ParseArgs(string(line))
-	for saved := args.Local; ; {
-		var err error
+	localBoot := l.e.linuxMachine().LocalBoot
+	updater := &l.efiUpdater
+	cmdline, _ := os.ReadFile("/proc/cmdline")
+	args, _ := agent.ParseArgs(string(cmdline))
+	saved := args.Local // a boot from disk already runs the last good boot
+	for {
+		var saveErr error
 		if !saved {
-			err = m.LocalBoot.SaveGoodBoot(ctx, string(line))
-			saved = err == nil
+			saveErr = localBoot.SaveGoodBoot(ctx, string(cmdline))
+			saved = saveErr == nil
 		}
-		status, syncErr := m.LocalBoot.SyncBootDisks(!args.Local)
+		status, syncErr := localBoot.SyncBootDisks(!args.Local)
+		if saveErr != nil && errors.Is(syncErr, storage.ErrNoGoodBoot) {
+			syncErr = nil // saveErr already says why there is nothing to copy
+		}
 		var retry <-chan time.Time
-		if err != nil && errors.Is(syncErr, storage.ErrNoGoodBoot) { // report only why there is nothing to copy
-			syncErr = nil
+		err := errors.Join(saveErr, syncErr)
+		if err != nil {
+			status.Problem = setup.CutReason(strings.ReplaceAll(err.Error(), "\n", "; "))
+			retry = time.After(bootDiskRetry)
 		}
-		if err = errors.Join(err, syncErr); err != nil {
-			status.Problem, retry = setup.CutReason(strings.ReplaceAll(err.Error(), "\n", "; ")), time.After(bootDiskRetry)
-		}
-		if old := k.status.Load(); old == nil || *old != status {
-			k.status.Store(&status)
-			if l.Log("boots from: " + api.NodeDetail{LocalBoot: &status}.BootSources()); err != nil {
+		if old := updater.status.Load(); old == nil || *old != status {
+			updater.status.Store(&status)
+			l.Log("boots from: " + api.NodeDetail{LocalBoot: &status}.BootSources())
+			if err != nil {
 				l.Log(status.Problem)
 			}
 			notify(l.monitor.updates)
@@ -237,26 +266,30 @@ func (l *link) runEFIUpdater(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-k.wake:
+		case <-updater.wake:
 		case <-retry:
 		}
 	}
 }
 
 func (l *link) stopEFIUpdater() {
-	if k := &l.efiUpdater; k.stop != nil {
-		k.stop()
-		k.stop = nil
+	if updater := &l.efiUpdater; updater.stop != nil {
+		updater.stop()
+		updater.stop = nil
 	}
 }
 
-// clearEFIPartitions clears the EFI partitions. If the node is accepted again, they are written anew.
+// clearEFIPartitions stops the updater and clears the EFI partitions of a node that has left the fleet. If
+// the control plane accepts the node again, they are written anew.
 func (l *link) clearEFIPartitions() {
-	if l.stopEFIUpdater(); l.image != "" {
+	l.stopEFIUpdater()
+	if l.image != "" {
 		l.e.disableLocalBoot()
 	}
 	l.efiUpdater.status.Store(nil)
-	// The control plane must accept a profile first.
-	l.efiUpdater.pool, l.reporting.described, l.reporting.describedAt = digest{}, digest{}, 0
+	l.efiUpdater.pool = digest{}
+	// Forget what was uploaded, so that the updater starts again only after a successful request.
+	l.reporting.described = digest{}
+	l.reporting.makeInventoryDue()
 	l.reporting.uploads.Forget()
 }

@@ -15,17 +15,21 @@ import (
 	"muster.internal/internal/host/linux"
 )
 
+// newNetboot returns a client for the booter's endpoint at url.
 func newNetboot(url string) erasejob.Netboot {
-	// No proxy: the booter knows a machine by its address.
+	// The client uses no proxy, because the booter identifies a machine by its source address.
 	direct := &http.Client{Transport: &http.Transport{IdleConnTimeout: 90 * time.Second}}
 	return erasejob.Netboot{HTTP: direct, URL: url, Interval: erasejob.DefaultInterval}
 }
 
-// rebootWhenAsked reboots a netbooted machine whose node has left the fleet, once its erasure is approved
-// or its reset has asked for a restart. It returns at once on other machines.
+// rebootWhenAsked waits until a netbooted machine's node has left the fleet, and reboots the machine once
+// its erasure is approved or a factory reset asks for a restart. It returns at once on other machines.
 func (e *env) rebootWhenAsked(ctx context.Context) {
 	args, _ := kernelArgs()
-	for args.ModeURL() != "" {
+	if args.ModeURL() == "" {
+		return
+	}
+	for {
 		reason, err := newNetboot(args.ModeURL()).AwaitMode(ctx, e.standing.HasLeft.Load, e.standing.WhyEnroll)
 		if err != nil {
 			return
@@ -40,7 +44,7 @@ func (e *env) rebootWhenAsked(ctx context.Context) {
 // runErasure runs a machine that was booted to erase its disks. It opens no pool.
 func runErasure(ctx context.Context, e *env, args agent.Args, f inventory.Facts) error {
 	e.disableLocalBoot() // an interrupted erasure must not leave a disk that boots
-	powerOff, err := newNetboot(args.ErasureURL()).Erase(ctx, leavingMachine{e}, f.UUID, f.Serial)
+	powerOff, err := newNetboot(args.ErasureURL()).Erase(ctx, initrdErasingMachine{e}, f.UUID, f.Serial)
 	if err != nil {
 		return ignoreIfCanceled(ctx, err)
 	}
@@ -52,19 +56,20 @@ func runErasure(ctx context.Context, e *env, args agent.Args, f inventory.Facts)
 	return linux.Reboot()
 }
 
-// A leavingMachine implements erasejob.Machine in the initrd.
-type leavingMachine struct{ e *env }
+// A initrdErasingMachine implements erasejob.Machine in the initrd.
+type initrdErasingMachine struct{ e *env }
 
-// Disks does not read the disks, because one that is still erasing itself would block.
-func (m leavingMachine) Disks() ([]api.Disk, error) {
+// Disks lists the disks without reading their contents, because a disk that is still erasing itself would
+// block the read.
+func (m initrdErasingMachine) Disks() ([]api.Disk, error) {
 	machine := m.e.linuxMachine()
 	return hardware.ReadAllDisks(machine.Sys, machine.Proc, machine.Dev)
 }
 
-func (m leavingMachine) Pool() (*inventory.Pool, error) { return nil, nil }
-func (m leavingMachine) SendInventory(context.Context)  {}
-func (m leavingMachine) Log(text string)                { m.e.logf("%s", text) }
+func (m initrdErasingMachine) Pool() (*inventory.Pool, error) { return nil, nil }
+func (m initrdErasingMachine) SendInventory(context.Context)  {}
+func (m initrdErasingMachine) Log(text string)                { m.e.logf("%s", text) }
 
-func (m leavingMachine) Erase(ctx context.Context, req api.ErasureRequest, progress func(api.ErasureProgress)) (api.ErasureResult, error) {
+func (m initrdErasingMachine) Erase(ctx context.Context, req api.ErasureRequest, progress func(api.ErasureProgress)) (api.ErasureResult, error) {
 	return erase.Run(ctx, filepath.Join(m.e.linuxMachine().Run, "erasures"), req, progress)
 }

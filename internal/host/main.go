@@ -38,7 +38,7 @@ const (
 	exitNotApproved    = 3 // register: the approval code was not approved in time
 	exitIncomplete     = 4 // apply: a resource was kept as it is, or its state is unknown
 	exitAlreadyRunning = 6 // run: another agent is using this state directory
-	// run --boot: PID 1 should switch to the node's root file system.
+	// exitRootReady is how "run --boot" tells PID 1 to switch to the node's root file system.
 	exitRootReady exitStatus = 5
 )
 
@@ -56,7 +56,8 @@ const usage = `usage: muster-host COMMAND [flags]
 Run muster-host COMMAND -h for details.
 `
 
-// gcPercent is half the default, with which the garbage of probes alone keeps the heap at 4 MiB or more.
+// gcPercent is half of Go's default. With the default, the garbage from health probes alone keeps the heap
+// of an idle agent at 4 MiB or more.
 const gcPercent = 50
 
 // Main runs muster-host with the arguments of the process, or as init if it is PID 1. It does not return.
@@ -94,8 +95,8 @@ type env struct {
 	out, err io.Writer
 	machine  system
 	output   string            // json or text
-	repeats  logrepeat.Limiter // see logLimited
-	standing erasejob.Standing
+	repeats  logrepeat.Limiter // suppresses repeated messages in logLimited
+	standing erasejob.Standing // whether the control plane still accepts this machine's credential
 }
 
 // An exitStatus is an error that only sets the exit status. Any message has already
@@ -116,41 +117,43 @@ func runCommand(ctx context.Context, args []string, in io.Reader, out, errOut io
 	return runCommandOn(ctx, newMachine, args, in, out, errOut)
 }
 
-// runCommandOn runs a command on the machine returned by make.
-func runCommandOn(ctx context.Context, make func(*slog.Logger) system, args []string, in io.Reader, out, errOut io.Writer) int {
-	if len(args) == 0 || args[0] == "help" || args[0] == "-h" || args[0] == "--help" {
+// runCommandOn runs the command in args on the machine that openMachine returns, prints any error, and
+// returns the exit status.
+func runCommandOn(ctx context.Context, openMachine func(*slog.Logger) system, args []string, in io.Reader, out, errOut io.Writer) int {
+	if len(args) == 0 || slices.Contains([]string{"help", "-h", "--help"}, args[0]) {
 		fmt.Fprint(out, usage)
 		return 0
 	}
-	do := commands[args[0]]
-	if do == nil {
-		do = systemCommands[args[0]]
+	command := commands[args[0]]
+	if command == nil {
+		command = systemCommands[args[0]]
 	}
-	if do == nil {
+	if command == nil {
 		fmt.Fprintf(errOut, "muster-host: unknown command %q%s; run `muster-host help` for a list\n", args[0], suggestCommand(args[0]))
 		return exitUsage
 	}
 	log := slog.New(logrepeat.NewHandler(slog.NewTextHandler(errOut, &slog.HandlerOptions{Level: slog.LevelInfo})))
-	e := &env{args: args[1:], in: in, out: out, err: errOut, machine: make(log)}
-	err := do(ctx, e)
-	var s exitStatus
+	e := &env{args: args[1:], in: in, out: out, err: errOut, machine: openMachine(log)}
+	err := command(ctx, e)
+	var status exitStatus
 	switch {
-	case err == nil || errors.Is(err, flag.ErrHelp):
+	case err == nil, errors.Is(err, flag.ErrHelp):
 		return 0
-	case errors.As(err, &s):
-		return int(s)
+	case errors.As(err, &status):
+		return int(status)
 	case errors.Is(err, agent.ErrNotApproved):
 		fmt.Fprintf(errOut, "muster-host: %v\n", err)
 		return exitNotApproved
 	}
 	fmt.Fprintf(e.err, "muster-host: %v\n", err)
-	if x := (exitError{}); errors.As(err, &x) {
-		return x.status
+	if exit, ok := errors.AsType[exitError](err); ok {
+		return exit.status
 	}
 	return exitFailed
 }
 
-// suggestCommand suggests a command of which word is a prefix or an extension.
+// suggestCommand returns the text that suggests a command for a mistyped input, or "". It looks for a
+// command that begins with input, or with which input begins.
 func suggestCommand(input string) string {
 	for _, name := range append(slices.Sorted(maps.Keys(commands)), slices.Sorted(maps.Keys(systemCommands))...) {
 		if strings.HasPrefix(name, input) || strings.HasPrefix(input, name) {
@@ -160,10 +163,10 @@ func suggestCommand(input string) string {
 	return ""
 }
 
-// parseFlags parses the flags of a command without arguments. more defines flags in
-// addition to --output.
-func (e *env) parseFlags(name string, more func(*flag.FlagSet)) error {
-	_, err := e.flagsAndArgs(name, "", 0, more)
+// parseFlags parses the flags of a command that takes no arguments. define, which may be nil, adds flags
+// other than --output.
+func (e *env) parseFlags(name string, define func(*flag.FlagSet)) error {
+	_, err := e.flagsAndArgs(name, "", 0, define)
 	return err
 }
 
@@ -176,18 +179,21 @@ func parseInterspersed(f *flag.FlagSet, in []string) (args []string, err error) 
 		if f.NArg() == 0 {
 			return args, nil
 		}
-		args, in = append(args, f.Arg(0)), f.Args()[1:]
+		args = append(args, f.Arg(0))
+		in = f.Args()[1:]
 	}
 }
 
-// flagsAndArgs parses the flags of a command that takes count arguments.
-func (e *env) flagsAndArgs(name, what string, count int, more func(*flag.FlagSet)) ([]string, error) {
+// flagsAndArgs parses the command line of the named command, and returns its count arguments. argNames names
+// them in the error about a missing one. define, which may be nil, adds flags other than --output. If there
+// is a --state flag, the proxy setting is read from that directory.
+func (e *env) flagsAndArgs(name, argNames string, count int, define func(*flag.FlagSet)) ([]string, error) {
 	f := flag.NewFlagSet("muster-host "+name, flag.ContinueOnError)
 	f.SetOutput(e.err)
 	f.StringVar(&e.output, "output", "text", "text or json")
 	setUsage(name, f)
-	if more != nil {
-		more(f)
+	if define != nil {
+		define(f)
 	}
 	args, err := parseInterspersed(f, e.args)
 	switch {
@@ -199,7 +205,7 @@ func (e *env) flagsAndArgs(name, what string, count int, more func(*flag.FlagSet
 		fmt.Fprintf(e.err, "muster-host %s: unexpected argument %q\n", name, args[count])
 		return nil, exitStatus(exitUsage)
 	case len(args) < count:
-		fmt.Fprintf(e.err, "muster-host %s: missing %s\n", name, what)
+		fmt.Fprintf(e.err, "muster-host %s: missing %s\n", name, argNames)
 		return nil, exitStatus(exitUsage)
 	case e.output != "text" && e.output != "json":
 		fmt.Fprintf(e.err, "muster-host %s: --output must be text or json, not %q\n", name, e.output)
@@ -230,9 +236,11 @@ func (e *env) logf(format string, args ...any) {
 	fmt.Fprintf(e.out, "muster-host: "+format+"\n", args...)
 }
 
-// logLimited is like logf, for a running agent. It summarizes a text that keeps recurring.
+// logLimited prints a message of the running agent. If the same text keeps recurring, it prints a count of
+// the repetitions instead.
 func (e *env) logLimited(text string) {
-	if e.repeats.Allow(text, "", func(omitted int) { e.logf("%s (repeated %s in the last minute)", text, api.Times(omitted)) }) {
+	summarize := func(omitted int) { e.logf("%s (repeated %s in the last minute)", text, api.Times(omitted)) }
+	if e.repeats.Allow(text, "", summarize) {
 		e.logf("%s", text)
 	}
 }

@@ -25,17 +25,20 @@ import (
 )
 
 const (
-	// Servers ask more often than clients, because they enforce the revocations.
+	// These are the intervals between refreshes of a certificate. The module's own placements, its
+	// servers, refresh more often than its clients, because they enforce the list of revoked certificates.
 	serverCertificateInterval = 30 * time.Second
 	clientCertificateInterval = time.Hour
-	// caCheckInterval is short, so that a new CA is in use before the old one can be retired.
+	// caCheckInterval is how often the credential file is checked for a rotated CA. It is short, so
+	// that certificates from a new CA are in use before the old CA can be retired.
 	caCheckInterval          = 2 * time.Second
 	moduleCertificateTimeout = 20 * time.Second
 	// moduleCertificateAge is the age at which a certificate and its key are replaced.
 	moduleCertificateAge = 30 * 24 * time.Hour
 )
 
-// certificateCommand keeps a placement's certificate current until it is stopped.
+// certificateCommand implements "muster-host certificate". It keeps a placement's TLS certificate up to
+// date in a directory, until it is stopped.
 func certificateCommand(ctx context.Context, e *env) error {
 	state, group := stateDir, "root"
 	var request api.ModuleCertificateRequest
@@ -56,12 +59,12 @@ func certificateCommand(ctx context.Context, e *env) error {
 	if err := dir.create(group); err != nil {
 		return fmt.Errorf("cannot prepare the directory for certificates: %w", err)
 	}
-	trusted := func() string {
-		c, _ := credential.Load(credentialFile(state)) // openNodeClient reports the error
+	readCA := func() string {
+		c, _ := credential.Load(credentialFile(state)) // refreshFrom meets and reports the same error
 		return c.CA
 	}
 	for failures := 0; ; {
-		ca := trusted()
+		ca := readCA()
 		wait, err := dir.refreshFrom(ctx, state, request)
 		if err == nil {
 			failures = 0
@@ -70,8 +73,11 @@ func certificateCommand(ctx context.Context, e *env) error {
 			wait = backoff.Delay(caCheckInterval, serverCertificateInterval, failures)
 			failures++
 		}
-		for ; ctx.Err() == nil && wait > 0 && trusted() == ca; wait -= caCheckInterval {
-			_ = ctxtime.Sleep(ctx, caCheckInterval)
+		// Wait for the next refresh, but no longer than until the CA changes.
+		for ; wait > 0 && readCA() == ca; wait -= caCheckInterval {
+			if ctxtime.Sleep(ctx, caCheckInterval) != nil {
+				break
+			}
 		}
 		if ctx.Err() != nil {
 			return nil
@@ -84,7 +90,8 @@ type certificateDir string
 
 func (d certificateDir) file(name string) string { return filepath.Join(string(d), name) }
 
-// create makes new files inherit the group, so that they are readable from the moment they appear.
+// create creates the directory and gives it to the named group. The setgid bit makes new files inherit that
+// group, so that the group can read them from the moment they appear.
 func (d certificateDir) create(group string) error {
 	g, err := user.LookupGroup(group)
 	if err != nil {
@@ -100,7 +107,8 @@ func (d certificateDir) create(group string) error {
 	return errors.Join(os.Chown(string(d), os.Getuid(), gid), os.Chmod(string(d), 0o750|fs.ModeSetgid))
 }
 
-// refreshFrom returns how long to wait for the next refresh.
+// refreshFrom requests a certificate from the control plane, using the node's credential in the directory
+// state, and saves the result. It returns how long to wait before the next refresh.
 func (d certificateDir) refreshFrom(ctx context.Context, state string, r api.ModuleCertificateRequest) (time.Duration, error) {
 	remote, _, err := openNodeClient(state)
 	if err != nil {
@@ -116,7 +124,8 @@ func (d certificateDir) refreshFrom(ctx context.Context, state string, r api.Mod
 	if r.CSR, err = id.Request(); err != nil {
 		return 0, err
 	}
-	if crl, _ := os.ReadFile(d.file("crl.pem")); len(crl) < api.DefaultBodyLimit/2 { // a larger one must not stop renewals
+	// The current revocation list goes with the request, unless it is so large that the request would fail.
+	if crl, _ := os.ReadFile(d.file("crl.pem")); len(crl) < api.DefaultBodyLimit/2 {
 		r.CRL = string(crl)
 	}
 	issued, err := remote.LinkModuleCertificate(ctx, r)
@@ -129,8 +138,9 @@ func (d certificateDir) refreshFrom(ctx context.Context, state string, r api.Mod
 	return serverCertificateInterval, d.save(id, issued)
 }
 
-// save writes identity.pem last, so that the other files exist once it does. The key is in the same
-// file as its certificate, so that a power loss cannot separate them.
+// save writes the issued CA, revocation list and certificate, where they differ from the existing files. id
+// holds the certificate's key. The key and the certificate share identity.pem, so that a power loss cannot
+// separate them. That file is written last, so that the other files exist once it does.
 func (d certificateDir) save(id credential.Identity, issued api.ModuleCertificate) error {
 	id, err := id.WithPEM(issued.Chain)
 	if err != nil {
@@ -148,15 +158,20 @@ func (d certificateDir) save(id credential.Identity, issued api.ModuleCertificat
 		}
 	}
 	file := d.file("identity.pem")
-	if old, err := tls.LoadX509KeyPair(file, file); err == nil && isAsGood(old.Leaf, id.Certificate) {
+	if old, err := tls.LoadX509KeyPair(file, file); err == nil && canKeepCertificate(old.Leaf, id.Certificate) {
 		return nil
 	}
-	return atomicfile.Replace(file, append(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), issued.Chain...), 0o640)
+	keyPEM := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})
+	return atomicfile.Replace(file, append(keyPEM, issued.Chain...), 0o640)
 }
 
-// isAsGood reports whether old differs from fresh only by its key and a little age.
-func isAsGood(old, fresh *x509.Certificate) bool {
-	return old.SerialNumber.Cmp(fresh.SerialNumber) == 0 && // the machine may have the disks of one that it took over
-		slices.Equal(old.RawSubject, fresh.RawSubject) && slices.Equal(old.AuthorityKeyId, fresh.AuthorityKeyId) &&
-		slices.EqualFunc(old.IPAddresses, fresh.IPAddresses, net.IP.Equal) && fresh.NotAfter.Sub(old.NotAfter) < moduleCertificateAge
+// canKeepCertificate reports whether the certificate old can stay in use. It can if it differs from fresh,
+// which was just issued, only by its key and by an age of less than moduleCertificateAge.
+func canKeepCertificate(old, fresh *x509.Certificate) bool {
+	// The serial number can differ if this machine has taken over the disks of another.
+	sameHolder := old.SerialNumber.Cmp(fresh.SerialNumber) == 0 &&
+		slices.Equal(old.RawSubject, fresh.RawSubject) &&
+		slices.EqualFunc(old.IPAddresses, fresh.IPAddresses, net.IP.Equal)
+	sameIssuer := slices.Equal(old.AuthorityKeyId, fresh.AuthorityKeyId)
+	return sameHolder && sameIssuer && fresh.NotAfter.Sub(old.NotAfter) < moduleCertificateAge
 }

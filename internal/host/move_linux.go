@@ -9,33 +9,41 @@ type stateMover interface {
 	EraseOldState(state string) (at string, err error)
 }
 
-// applyAndMoveState runs an apply, and moves the agent's state off a disk that is being
-// removed. It returns one report for all the work, including why the state could not be
-// moved.
+// applyAndMoveState runs apply. If the apply could not remove a disk because the agent's state is on it, it
+// moves the state off that disk and applies again. It returns one report for all the work, including why the
+// state could not be moved.
 func (l *link) applyAndMoveState(m stateMover, apply func(*store) (resource.Report, error)) (r resource.Report, err error) {
 	stateDisk := ""
-	once := func(s *store) (err error) {
+	applyOnce := func(s *store) (err error) {
 		r, err = apply(s)
-		l.reporting.owned, stateDisk = ledgerDigest(s.ledger.All()), s.stateDisk
+		l.reporting.owned = ledgerDigest(s.ledger.All())
+		stateDisk = s.stateDisk
 		return err
 	}
-	disk, cause := m.EraseOldState(l.dir)
-	if cause != nil {
-		l.e.logf("%v", cause) // log it too, since the report may never be delivered
+	// An earlier move may have been interrupted before it erased the old copy of the state.
+	disk, moveErr := m.EraseOldState(l.dir)
+	if moveErr != nil {
+		l.e.logf("%v", moveErr) // log it too, since the report may never be delivered
 	}
-	if err = l.withStore(once); err != nil || cause == nil && stateDisk == "" {
+	if err := l.withStore(applyOnce); err != nil {
 		return r, err
 	}
-	if cause == nil {
-		disk, cause = stateDisk, l.moveState(m, stateDisk)
+	if moveErr == nil {
+		if stateDisk == "" {
+			return r, nil // the usual case: there is nothing to move
+		}
+		disk = stateDisk
+		moveErr = l.moveState(m, disk)
 	}
-	if cause != nil {
-		r.Fail(resource.NewRef(resource.KindDisk, disk), cause.Error())
+
+	if moveErr != nil {
+		r.Fail(resource.NewRef(resource.KindDisk, disk), moveErr.Error())
 	} else {
 		l.e.logf("moved the agent's state (%s) from the disk at %s to the file system below it", l.dir, disk)
 		first := r
-		err = l.withStore(once) // the disk can now be removed
-		if r = first.Merge(r); err != nil {
+		err := l.withStore(applyOnce) // the disk can now be removed
+		r = first.Merge(r)
+		if err != nil {
 			return r, err
 		}
 	}
@@ -46,15 +54,16 @@ func (l *link) applyAndMoveState(m stateMover, apply func(*store) (resource.Repo
 // run" meanwhile, because the lock keeps the disk busy. The agent exits if it cannot
 // take the lock again.
 func (l *link) moveState(m stateMover, disk string) error {
-	l.quorumDir.Lock() // a write during the move could be lost
+	l.quorumDir.Lock() // the trust quorum must not save its state during the move, or the write could be lost
 	defer l.quorumDir.Unlock()
 	l.releaseRunLock()
-	cause := m.MoveState(l.dir, disk)
-	if l.fatalErr = m.RecoverState(l.dir); l.fatalErr == nil {
+	moveErr := m.MoveState(l.dir, disk)
+	l.fatalErr = m.RecoverState(l.dir)
+	if l.fatalErr == nil {
 		l.fatalErr = l.acquireRunLock()
 	}
 	if l.fatalErr != nil {
 		l.stop()
 	}
-	return cause
+	return moveErr
 }

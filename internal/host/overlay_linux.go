@@ -13,9 +13,11 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// overlayKeyFile is in the format of wg(8), so that the wireguard module can load it as it is.
 const (
-	overlayKeyFile   = "wireguard.conf"
+	// overlayKeyFile is in the format of wg(8), so that the wireguard module can load it as it is.
+	overlayKeyFile = "wireguard.conf"
+	// overlayKeyHeader is the format of the comments that begin the file. They hold a hash of the agent key
+	// for which the WireGuard key was generated, and the seed from which it is derived.
 	overlayKeyHeader = "# credential %x\n# seed %x\n"
 )
 
@@ -27,15 +29,17 @@ func loadOverlayKey(dir, nodeID, apiKey string) (overlaykey.Key, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return overlaykey.Key{}, err
 	}
-	credential := sha256.Sum256([]byte(overlayKeyFile + apiKey))
+	credentialHash := sha256.Sum256([]byte(overlayKeyFile + apiKey))
 	var seed overlaykey.Seed
-	var savedCredential, savedSeed []byte
-	fmt.Sscanf(string(saved), overlayKeyHeader, &savedCredential, &savedSeed) // a damaged file is replaced
-	if string(savedCredential) != string(credential[:]) || copy(seed[:], savedSeed) != len(seed) {
+	var savedHash, savedSeed []byte
+	fmt.Sscanf(string(saved), overlayKeyHeader, &savedHash, &savedSeed) // a damaged file is replaced
+	if string(savedHash) == string(credentialHash[:]) && len(savedSeed) >= len(seed) {
+		copy(seed[:], savedSeed)
+	} else {
 		rand.Read(seed[:])
 	}
 	key := overlaykey.Derive(seed, nodeID)
-	text := fmt.Sprintf(overlayKeyHeader+"[Interface]\nPrivateKey = %s\n", credential, seed, key.Private)
+	text := fmt.Sprintf(overlayKeyHeader+"[Interface]\nPrivateKey = %s\n", credentialHash, seed, key.Private)
 	if text != string(saved) {
 		if err := atomicfile.Replace(file, []byte(text), 0o600); err != nil {
 			return overlaykey.Key{}, err

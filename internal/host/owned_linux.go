@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -70,6 +71,8 @@ func restoreCommand(_ context.Context, e *env) error {
 	case o.Origin != resource.OriginAdopted:
 		return fmt.Errorf("cannot restore %s: it was %s, not adopted, so there is no original", ref, o.Origin)
 	}
+	// If the declaration says "take", the operator's choice must overrule it, or the next apply would
+	// change the resource again.
 	if h, err := s.loadState(); err != nil {
 		o.Overruled = true // the saved declaration is unreadable and might resolve the conflict with "take"
 	} else if h.Declaration != nil {
@@ -81,13 +84,16 @@ func restoreCommand(_ context.Context, e *env) error {
 		return err
 	}
 	defer drivers.Close()
-	o.Exclusive, o.GivenUp = false, false // the operator asks for the original state
+	// With either flag, Remove could return without restoring the original.
+	o.Exclusive, o.GivenUp = false, false
 	line := agent.Remove(o, drivers, false)
 	if line.CanGiveUp {
 		return fmt.Errorf("%s: %s", ref, line.Reason)
 	}
 	// From now on the resource is unmanaged, whatever is declared.
-	o.Origin, o.Conflict, o.Resolved = resource.OriginFound, false, resource.ResolveKeep
+	o.Origin = resource.OriginFound
+	o.Conflict = false
+	o.Resolved = resource.ResolveKeep
 	if err := errors.Join(drivers.Sync(), s.ledger.Write(o), s.ledger.Sync()); err != nil {
 		return err
 	}
@@ -122,35 +128,38 @@ func adoptCommand(_ context.Context, e *env) error {
 		return err
 	}
 	w, err := e.resolutionWork(s, ref, file)
-	if e := s.close(); err == nil {
-		err = e
-	}
-	if err != nil {
+	closeErr := s.close()
+	if err := cmp.Or(err, closeErr); err != nil {
 		return err
 	}
 	w.Resolve = map[resource.Ref]resource.Resolution{ref: resolution}
 	return e.applyAndPrint(dir, w)
 }
 
-// resolutionWork returns the apply that resolves the conflict on ref.
+// resolutionWork checks that ref has a conflict, and returns the apply that will resolve it. That applies
+// the local declaration in file or, if file is "", the control plane's declaration.
 func (e *env) resolutionWork(s *store, ref resource.Ref, file string) (agent.Work, error) {
 	w := agent.Work{Trigger: "local", Version: api.Build, Local: file != ""}
-	if o, known := s.ledger.Get(ref); !known || !o.Conflict && o.Resolved == "" {
+	if o, known := s.ledger.Get(ref); !known || (!o.Conflict && o.Resolved == "") {
 		return w, fmt.Errorf("%s has no conflict; run `muster-host owned` to list conflicts", ref)
 	}
 	if file != "" {
 		d, err := e.loadDeclaration(file)
-		w.Declaration = &d
-		if err == nil && d.Find(ref) == nil {
-			err = fmt.Errorf("%s does not declare %s", file, ref)
+		if err != nil {
+			return w, err
 		}
-		return w, err
+		if d.Find(ref) == nil {
+			return w, fmt.Errorf("%s does not declare %s", file, ref)
+		}
+		w.Declaration = &d
+		return w, nil
 	}
 	h, err := s.loadState()
 	if err != nil {
 		return w, err
 	}
-	if w.Declaration = declarationToApply(h); w.Declaration == nil || w.Declaration.Find(ref) == nil {
+	w.Declaration = declarationToApply(h)
+	if w.Declaration == nil || w.Declaration.Find(ref) == nil {
 		return w, fmt.Errorf("%s is not in the control plane's declaration; use --file to name the file that declares it", ref)
 	}
 	return w, nil

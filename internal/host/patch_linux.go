@@ -14,7 +14,7 @@ import (
 	"muster.internal/internal/host/driver/systemd"
 )
 
-// A savedPatch is the record of the latest installation.
+// A savedPatch is the state record of the latest installation of package updates.
 type savedPatch struct {
 	Rollout string `json:"rollout_id"`
 	agent.PatchBaseline
@@ -22,18 +22,25 @@ type savedPatch struct {
 	AwaitsApply bool `json:"awaits_apply,omitempty"`
 }
 
-// patch is the machine's patchjob.Func.
+// patch carries out one patch instruction on a machine with the declaration d, which may be nil. It
+// implements patchjob.Func. After installing updates, it has the main loop apply d, and fails if that finds
+// a resource that the updates have broken.
 func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchResult {
 	if l.e.machine.Profile().ServiceManager != "systemd" {
-		return api.PatchResult{Error: "it does not run systemd, so package scripts could start the services of stopped and moved placements", Unsupported: true}
+		return api.PatchResult{
+			Error:       "it does not run systemd, so package scripts could start the services of stopped and moved placements",
+			Unsupported: true,
+		}
 	}
-	defer debug.FreeOSMemory() // the next instruction may be hours away
-	defer l.packages.Request(false)
+	defer debug.FreeOSMemory()      // the next instruction may be hours away
+	defer l.packages.Request(false) // report the packages as they are afterward
 	carryOut := func() api.PatchResult { return packages.New().Patch(i, d, api.ParseImageRef(l.image).Name) }
 	if i.Stage != api.PatchInstall || d == nil {
 		return carryOut()
 	}
-	requestApply := func() { l.monitor.requestApplyFor(agent.TriggerPatch) } // that also ends the suspension of units
+
+	// An apply must follow even a failure, because it unblocks the units that beginInstallation suspends.
+	requestApply := func() { l.monitor.requestApplyFor(agent.TriggerPatch) }
 	baseline, err := l.beginInstallation(i.Rollout, d)
 	if err != nil {
 		requestApply()
@@ -55,9 +62,10 @@ func (l *link) patch(i api.PatchInstruction, d *resource.Declaration) api.PatchR
 	return result
 }
 
-// beginInstallation saves what the next apply must know, and keeps package scripts from starting the
-// units of stopped and moved placements. A later attempt keeps the first one's list of faults, so
-// that it does not excuse what that one broke.
+// beginInstallation prepares the installation of updates for a rollout. It saves and returns the state of
+// the machine for comparison by the next apply, and keeps package scripts from starting the units of stopped
+// and moved placements. A second attempt in the same rollout keeps the first attempt's list of faulty
+// resources, so that what the first attempt broke still counts as a failure.
 func (l *link) beginInstallation(rollout string, d *resource.Declaration) (agent.PatchBaseline, error) {
 	s, err := openStore(l.dir)
 	if err != nil {
@@ -68,7 +76,9 @@ func (l *link) beginInstallation(rollout string, d *resource.Declaration) (agent
 	if saved.Rollout != rollout {
 		saved = savedPatch{Rollout: rollout, PatchBaseline: agent.PatchBaseline{Faulty: l.patches.Faulty()}}
 	}
-	if !saved.AwaitsApply { // otherwise workloads have yet to react to what an earlier attempt updated
+	// If no apply has followed an earlier attempt, the versions from before that attempt stay, because
+	// workloads have yet to restart for the packages that it updated.
+	if !saved.AwaitsApply {
 		if saved.Versions, err = declaredPackageVersions(d); err != nil {
 			return agent.PatchBaseline{}, err
 		}
@@ -84,8 +94,10 @@ func (l *link) beginInstallation(rollout string, d *resource.Declaration) (agent
 	return saved.PatchBaseline, services.Suspend(agent.StoppedServices(d, s.ledger), former)
 }
 
+// declaredPackageVersions returns the installed version of each package that d declares.
 func declaredPackageVersions(d *resource.Declaration) (map[resource.Ref]string, error) {
-	driver, versions := packages.New(), map[resource.Ref]string{}
+	driver := packages.New()
+	versions := map[resource.Ref]string{}
 	for i := range d.Resources {
 		r := &d.Resources[i]
 		if r.Package == nil {
@@ -100,22 +112,23 @@ func declaredPackageVersions(d *resource.Declaration) (map[resource.Ref]string, 
 	return versions, nil
 }
 
-// applyAfterPatch is apply for the running agent. It completes the installation that came before it, if any.
+// applyAfterPatch applies w for the running agent. If package updates were installed since the last apply,
+// it passes on the state from before them, and afterward unblocks the units that were suspended for them.
 func (s *store) applyAfterPatch(e *env, w agent.Work) (resource.Report, error) {
 	saved := loadRecord[savedPatch](e, s, patchRecord)
 	if saved.AwaitsApply {
 		w.AfterPatch = &saved.PatchBaseline
 	}
 	r, err := s.apply(e, w)
-	if saved.AwaitsApply && err == nil {
+	if err == nil && saved.AwaitsApply {
 		saved.AwaitsApply = false
 		err = s.dir.Save(patchRecord, saved)
 	}
 	return r, errors.Join(err, endSuspension(w))
 }
 
-// endSuspension lets the units start that were suspended for package scripts. After a restart of the
-// agent, the package manager that its predecessor started may still be running them.
+// endSuspension unblocks the units that were kept from starting while package scripts ran. It does nothing
+// while a package manager is running, which can be the case if the agent restarted during an installation.
 func endSuspension(w agent.Work) error {
 	if len(systemd.SuspendedUnits()) == 0 {
 		return nil
@@ -129,8 +142,9 @@ func endSuspension(w agent.Work) error {
 	return services.EndSuspension()
 }
 
-// rememberFormerServices runs before an apply, which forgets the services that are no longer declared.
-// A failure must not keep the apply from stopping them, so it is only logged.
+// rememberFormerServices saves the names of the services that the agent once ran and d does not declare, so
+// that a later patch can keep package scripts from starting them. It must run before the apply of d, which
+// removes them from the ledger. A failure is only logged, so that the apply still stops them.
 func (s *store) rememberFormerServices(e *env, d *resource.Declaration) {
 	known := loadRecord[[]string](e, s, formerServicesRecord)
 	former := agent.FormerServices(known, s.ledger.All(), d)
@@ -142,7 +156,8 @@ func (s *store) rememberFormerServices(e *env, d *resource.Declaration) {
 	}
 }
 
-// loadRecord returns a record that the agent can work without. It is zero if it is missing or damaged.
+// loadRecord reads a state record that the agent can work without. It returns the zero value if the record
+// is missing or damaged.
 func loadRecord[T any](e *env, s *store, name string) (record T) {
 	err := s.dir.Load(name, &record)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -14,11 +14,11 @@ import (
 // Limits on the live output of a setup. Excess lines are dropped and counted. The final
 // reply still carries the end of the output.
 const (
-	progressBurst        = 200
+	progressBurst        = 200 // lines sent before the rate limit applies
 	progressRate         = 50  // lines per second
 	progressQueue        = 256 // lines queued for sending
 	progressFlushTimeout = 2 * time.Second
-	maxOneLine           = 4 << 10
+	maxProgressLine      = 4 << 10 // bytes buffered while waiting for the end of a line
 )
 
 // A progressReporter streams the output of a running setup line by line, without ever
@@ -27,16 +27,19 @@ type progressReporter struct {
 	attempt int64
 	report  func(setup.Progress) error
 	lines   chan string
-	lost    atomic.Int64
-	percent int
+	lost    atomic.Int64 // lines dropped since the last one that was sent
+	percent int          // highest progress reported so far
 	done    chan struct{}
 }
 
 // startProgress starts a reporter for the script in m. It returns nil if the script is
 // not a setup.
 func startProgress(m busclient.Message, report func(setup.Progress) error) *progressReporter {
+	if m.Script != setup.Script || report == nil {
+		return nil
+	}
 	attempt, err := strconv.ParseInt(m.Env[setup.EnvAttempt], 10, 64)
-	if m.Script != setup.Script || err != nil || report == nil {
+	if err != nil {
 		return nil
 	}
 	t := &progressReporter{attempt: attempt, report: report, lines: make(chan string, progressQueue), done: make(chan struct{})}
@@ -44,21 +47,24 @@ func startProgress(m busclient.Message, report func(setup.Progress) error) *prog
 	return t
 }
 
+// run sends the queued lines until the queue is closed. A token bucket limits their rate, but a line that
+// announces a new step is always sent.
 func (t *progressReporter) run() {
 	defer close(t.done)
-	budget, last := float64(progressBurst), time.Now()
+	tokens, last := float64(progressBurst), time.Now()
 	for line := range t.lines {
 		now := time.Now()
-		budget, last = min(progressBurst, budget+now.Sub(last).Seconds()*progressRate), now
+		tokens = min(progressBurst, tokens+now.Sub(last).Seconds()*progressRate)
+		last = now
 		p, ok := setup.ParseLine(t.attempt, t.percent, line)
 		if !ok {
 			continue
 		}
-		if budget < 1 && p.Step == "" {
+		if tokens < 1 && p.Step == "" {
 			t.lost.Add(1)
 			continue
 		}
-		budget--
+		tokens--
 		if n := t.lost.Swap(0); n > 0 {
 			t.report(setup.Progress{Attempt: t.attempt, Percent: t.percent, Text: fmt.Sprintf("(%d lines omitted)", n)})
 		}
@@ -67,8 +73,8 @@ func (t *progressReporter) run() {
 	}
 }
 
-// flush waits briefly for queued lines to be sent. It must precede the reply, after
-// which progress is ignored.
+// flush waits briefly for the queued lines to be sent. Call it before sending the script's final reply,
+// because progress that arrives after the reply is ignored.
 func (t *progressReporter) flush() {
 	close(t.lines)
 	select {
@@ -80,9 +86,10 @@ func (t *progressReporter) flush() {
 // newWriter returns a writer for one of the script's output streams.
 func (t *progressReporter) newWriter() *progressWriter { return &progressWriter{t: t} }
 
+// A progressWriter splits one output stream into lines and queues them. It drops lines instead of blocking.
 type progressWriter struct {
 	t    *progressReporter
-	part []byte
+	part []byte // the beginning of a line that has not ended yet
 }
 
 func (w *progressWriter) Write(b []byte) (int, error) {
@@ -90,7 +97,7 @@ func (w *progressWriter) Write(b []byte) (int, error) {
 	for {
 		line, rest, complete := bytes.Cut(w.part, []byte("\n"))
 		if !complete {
-			if len(w.part) > maxOneLine {
+			if len(w.part) > maxProgressLine {
 				w.part = nil
 				w.t.lost.Add(1)
 			}

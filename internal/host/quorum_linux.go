@@ -3,7 +3,6 @@ package host
 import (
 	"context"
 	"os"
-	"sync"
 
 	"muster.internal/api"
 	"muster.internal/api/resource"
@@ -13,19 +12,17 @@ import (
 	"muster.internal/internal/host/storage"
 )
 
-// quorumRetrySeconds delays the next poll after a failed report. Otherwise the control plane would
-// ask for the report again at once.
+// quorumRetrySeconds delays the next poll after the report on the trust quorum has failed. Otherwise the
+// control plane would ask for that report again at once.
 const quorumRetrySeconds = 5
 
-// startQuorum starts the node's member of the trust quorum from its saved state. It runs beside the
-// main loop, so that it answers its peers during an apply and without the control plane.
+// startQuorum starts the node's member of the trust quorum from its saved state. The member runs
+// concurrently with the main loop, so that it answers its peers during an apply and without the control plane.
 func (l *link) startQuorum() (stop func()) {
 	l.quorumDir.Path = l.dir
 	network := quorumpeer.TCP{Address: os.Getenv(quorumpeer.ListenVariable), Primary: linux.Address}
 	l.quorum = quorumpeer.Start(l.ctx, quorumpeer.Config{Store: &l.quorumDir, Network: network, Log: l.Log})
-	ctx, cancel := context.WithCancel(l.ctx)
-	var watching sync.WaitGroup
-	watching.Go(func() {
+	stopWatching := runInBackground(l.ctx, func(ctx context.Context) {
 		for {
 			select {
 			case <-l.quorum.KeysChanged():
@@ -36,8 +33,7 @@ func (l *link) startQuorum() (stop func()) {
 		}
 	})
 	return func() {
-		cancel()
-		watching.Wait()
+		stopWatching()
 		l.quorum.Close()
 	}
 }
@@ -55,34 +51,38 @@ func (k diskKeys) Key(from storage.KeySource, disk string) ([]byte, error) {
 	return k.peer.Keys().DiskKey(from.Quorum, from.Epoch, from.Node, disk)
 }
 
-// poll calls LinkNext, and sends the quorum's report if the response asks for it. Keepalives use it too.
-func (l *link) poll(ctx context.Context, c *client.Client, node string, q api.LinkPoll) (api.LinkResponse, error) {
-	q.Quorum = l.quorum.Connect(node, c)
-	a, err := c.LinkNext(ctx, q)
-	if a.Quorum {
+// poll sends one long poll or keepalive for the given node. If the response asks for the node's report on the
+// trust quorum, it sends that too.
+func (l *link) poll(ctx context.Context, remote *client.Client, node string, p api.LinkPoll) (api.LinkResponse, error) {
+	p.Quorum = l.quorum.Connect(node, remote)
+	response, err := remote.LinkNext(ctx, p)
+	if response.Quorum {
 		if err := l.quorum.Sync(ctx); err != nil && ctx.Err() == nil {
 			l.Log("cannot report on the trust quorum: " + err.Error())
-			a.NextSeconds = max(a.NextSeconds, quorumRetrySeconds)
+			response.NextSeconds = max(response.NextSeconds, quorumRetrySeconds)
 		}
 	}
-	return a, err
+	return response, err
 }
 
-// reportDiskKeys passes on the state of the encrypted disks of d, which was just applied.
+// reportDiskKeys tells the node's member of the trust quorum which epoch's key each encrypted disk of d uses,
+// and whether the disk is open. d must have just been applied.
 func (l *link) reportDiskKeys(d *resource.Declaration) {
-	m, declared := l.e.linuxMachine(), storage.EncryptedDisks(d)
+	m := l.e.linuxMachine()
+	declared := storage.EncryptedDisks(d)
 	sources := m.DataDisks.DiskKeySources(declared)
 	var disks []api.QuorumDisk
-	for _, k := range declared {
-		if from, formatted := sources[k.ID]; formatted {
-			disks = append(disks, api.QuorumDisk{ID: k.ID, Epoch: from.Epoch, Open: m.DataDisks.IsVolumeOpen(k.ID)})
+	for _, disk := range declared {
+		if source, formatted := sources[disk.ID]; formatted {
+			disks = append(disks, api.QuorumDisk{ID: disk.ID, Epoch: source.Epoch, Open: m.DataDisks.IsVolumeOpen(disk.ID)})
 		}
 	}
 	l.quorum.SetDisks(disks)
 }
 
-// leaveQuorum deletes an expunged node's share. Call closeDisks once its work has been stopped.
-// Neither may delay the confirmation of that stop, so their failures are only logged.
+// leaveQuorum deletes an expunged node's share of the trust quorum's secret. Call closeDisks once the node's
+// workloads have stopped, to lock its encrypted disks. Failures of both are only logged, because they must
+// not delay the confirmation that the workloads have stopped.
 func (l *link) leaveQuorum() (closeDisks func()) {
 	if err := l.quorum.Leave(); err != nil {
 		l.Log("cannot delete this node's share of the trust quorum, will retry: " + err.Error())

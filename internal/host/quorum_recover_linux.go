@@ -41,7 +41,7 @@ func quorumCommand(ctx context.Context, e *env) error {
 	return exitStatus(exitUsage)
 }
 
-// recoveryFlags are the flags of both commands.
+// recoveryFlags holds the flags that "quorum recover" and "quorum disk-key" share.
 type recoveryFlags struct{ dir, keyFile string }
 
 func (r *recoveryFlags) define(f *flag.FlagSet) {
@@ -49,11 +49,15 @@ func (r *recoveryFlags) define(f *flag.FlagSet) {
 	f.StringVar(&r.keyFile, "key-file", "-", `file with the recovery key, or "-" for standard input`)
 }
 
+// readKey reads the recovery key from the file that --key-file names, or from standard input. On a terminal
+// it prompts for the key, and does not echo it.
 func (r *recoveryFlags) readKey(e *env) ([]byte, error) {
 	in := e.in
 	if strings.HasPrefix(r.keyFile, "AGE-SECRET-KEY-") {
-		return nil, errors.New("--key-file takes a file, not the key itself, which other users may have seen in the process list; consider replacing the key")
-	} else if r.keyFile != "-" {
+		return nil, errors.New("--key-file takes a file, not the key itself, which other users may have seen in the process list; " +
+			"consider replacing the key")
+	}
+	if r.keyFile != "-" {
 		f, err := os.Open(r.keyFile)
 		if err != nil {
 			return nil, fmt.Errorf("cannot read the recovery key: %w", err)
@@ -76,6 +80,7 @@ func terminalOf(stream any) (fd int, ok bool) {
 	return 0, false
 }
 
+// recoverCommand implements "muster-host quorum recover". It unlocks the running agent with the recovery key.
 func recoverCommand(ctx context.Context, e *env) error {
 	var flags recoveryFlags
 	if err := e.parseFlags("quorum recover", flags.define); err != nil {
@@ -94,12 +99,15 @@ func recoverCommand(ctx context.Context, e *env) error {
 	})
 }
 
+// diskKeyCommand implements "muster-host quorum disk-key". It derives the key of an encrypted disk from the
+// recovery key, and writes it to standard output.
 func diskKeyCommand(e *env) error {
 	var flags recoveryFlags
 	var certificateFile string
 	args, err := e.flagsAndArgs("quorum disk-key", "DEVICE", 1, func(f *flag.FlagSet) {
 		flags.define(f)
-		f.StringVar(&certificateFile, "certificate", "", "file with the quorum's certificate (default: this machine's "+quorumpeer.CertificateFile+")")
+		f.StringVar(&certificateFile, "certificate", "",
+			"file with the quorum's certificate (default: this machine's "+quorumpeer.CertificateFile+")")
 	})
 	if err != nil {
 		return err
@@ -111,31 +119,38 @@ func diskKeyCommand(e *env) error {
 	if err != nil {
 		return fmt.Errorf("cannot derive the key of %s: %w", args[0], err)
 	}
-	c, err := readCertificate(cmp.Or(certificateFile, filepath.Join(flags.dir, quorumpeer.CertificateFile)))
+	certificate, err := readCertificate(cmp.Or(certificateFile, filepath.Join(flags.dir, quorumpeer.CertificateFile)))
 	if err != nil {
-		return fmt.Errorf("cannot read the quorum's certificate: %w; pass one with --certificate, as described by `muster-host quorum disk-key -h`", err)
+		return fmt.Errorf("cannot read the quorum's certificate: %w; "+
+			"pass one with --certificate, as described by `muster-host quorum disk-key -h`", err)
 	}
-	i := slices.IndexFunc(sources, func(s storage.KeySource) bool { return s.Quorum == c.Quorum && quorum.Epoch(s.Epoch) <= c.Epoch })
+	// A certificate unlocks the keys of its own epoch and of all earlier ones.
+	i := slices.IndexFunc(sources, func(s storage.KeySource) bool {
+		return s.Quorum == certificate.Quorum && quorum.Epoch(s.Epoch) <= certificate.Epoch
+	})
 	if i < 0 {
-		return fmt.Errorf("%s needs a certificate of quorum %s, epoch %d or later, but this one is of quorum %s, epoch %d; pass another with --certificate",
-			args[0], sources[0].Quorum, sources[0].Epoch, c.Quorum, c.Epoch)
+		return fmt.Errorf("%s needs a certificate of quorum %s, epoch %d or later, but this one is of quorum %s, epoch %d; "+
+			"pass another with --certificate",
+			args[0], sources[0].Quorum, sources[0].Epoch, certificate.Quorum, certificate.Epoch)
 	}
 	recoveryKey, err := flags.readKey(e)
 	if err != nil {
 		return err
 	}
-	keys, err := quorumpeer.Unlock(c, recoveryKey)
+	keys, err := quorumpeer.Unlock(certificate, recoveryKey)
 	if err != nil {
 		return err
 	}
 	key, err := keys.DiskKey(sources[i].Quorum, sources[i].Epoch, sources[i].Node, disk)
-	if err == nil {
-		_, err = e.out.Write(key)
+	if err != nil {
+		return err
 	}
+	_, err = e.out.Write(key)
 	return err
 }
 
-// readCertificate accepts a member's copy, or the control plane's description of the quorum.
+// readCertificate reads a trust quorum's certificate. The file is either a member's copy of the certificate,
+// or the control plane's description of the quorum, which contains it.
 func readCertificate(file string) (*quorum.Certificate, error) {
 	data, err := os.ReadFile(file)
 	if err != nil {
@@ -144,12 +159,17 @@ func readCertificate(file string) (*quorum.Certificate, error) {
 	var described struct{ Certificate json.RawMessage }
 	if err := strictjson.UnmarshalKnown(data, &described); err != nil {
 		return nil, fmt.Errorf("%s does not contain one: %w", file, err)
-	} else if described.Certificate != nil {
+	}
+	if described.Certificate != nil {
 		data = described.Certificate
 	}
 	var c quorum.Certificate
-	if strictjson.UnmarshalKnown(data, &c) != nil || len(c.Recovery) == 0 {
-		return nil, fmt.Errorf("%s does not contain one", file)
+	errNotCertificate := fmt.Errorf("%s does not contain one", file)
+	if err := strictjson.UnmarshalKnown(data, &c); err != nil {
+		return nil, errNotCertificate
+	}
+	if len(c.Recovery) == 0 {
+		return nil, errNotCertificate
 	}
 	return &c, nil
 }

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -18,45 +19,55 @@ import (
 // not that is reachable. On a machine without a control plane it applies a packaged
 // declaration (a bundle) instead, which is how the first control plane is bootstrapped.
 func reconcileCommand(_ context.Context, e *env) error {
-	dir, name, dryRun, secondCopy := stateDir, "", false, false
+	var dir, bundle string
+	var dryRun, secondCopy bool
 	if err := e.parseFlags("reconcile", func(f *flag.FlagSet) {
 		f.StringVar(&dir, "state", stateDir, "the agent's state directory")
-		f.StringVar(&name, "bundle", "", "bundle to bootstrap a control plane from, on a machine that has none: embedded, postgresql or a file (default: the bundle used last, else embedded)")
+		f.StringVar(&bundle, "bundle", "", "bundle to bootstrap a control plane from, on a machine that has none: "+
+			"embedded, postgresql or a file (default: the bundle used last, else embedded)")
 		f.BoolVar(&dryRun, "dry-run", false, "show what would change without changing anything")
 		f.BoolVar(&secondCopy, "allow-second-copy", false, "also start what must not run twice and waits for the control plane; "+
 			"if it runs on another node, the two copies can destroy its data")
 	}); err != nil {
 		return err
 	}
+
 	s, err := openStore(dir)
 	if err != nil {
 		return err
 	}
-	h, err := s.loadState()
+	saved, err := s.loadState()
+	if err != nil {
+		s.close()
+		return err
+	}
 	lost := s.ledger.Lost
 	file := ""
-	if err == nil && h.Declaration == nil && h.CutOff == "" && lost == "" {
-		file, err = s.selectBundle(name, dryRun)
+	if saved.Declaration == nil && saved.CutOff == "" && lost == "" {
+		file, err = s.selectBundle(bundle, dryRun)
 	}
-	if e := s.close(); err == nil {
-		err = e
-	}
-	switch {
-	case err != nil:
+	closeErr := s.close()
+	if err := cmp.Or(err, closeErr); err != nil {
 		return err
-	case h.CutOff != "":
-		return fmt.Errorf("not applying: this machine was permanently cut off from the fleet: %s", h.CutOff)
-	case lost != "":
-		return fmt.Errorf("not applying: the ledger of managed resources is incomplete (%s); muster-host run recovers it from the control plane", lost)
-	case h.Declaration == nil && file == "":
-		fmt.Fprintln(e.err, "muster-host: nothing to do: this node has not received a declaration yet. Use `muster-host apply FILE` to apply a file")
-		return nil
-	case h.Declaration == nil:
-		return e.bootstrap(dir, file, dryRun)
-	case name != "":
-		return errors.New("this machine has a declaration from a control plane, and bundles are only for machines without one; use `muster-host apply FILE` to apply a file as well")
 	}
-	d := declarationToApply(h)
+
+	switch {
+	case saved.CutOff != "":
+		return fmt.Errorf("not applying: this machine was permanently cut off from the fleet: %s", saved.CutOff)
+	case lost != "":
+		return fmt.Errorf("not applying: the ledger of managed resources is incomplete (%s); "+
+			"muster-host run recovers it from the control plane", lost)
+	case saved.Declaration == nil && file == "":
+		fmt.Fprintln(e.err, "muster-host: nothing to do: this node has not received a declaration yet. "+
+			"Use `muster-host apply FILE` to apply a file")
+		return nil
+	case saved.Declaration == nil:
+		return e.bootstrap(dir, file, dryRun)
+	case bundle != "":
+		return errors.New("this machine has a declaration from a control plane, and bundles are only for machines without one; " +
+			"use `muster-host apply FILE` to apply a file as well")
+	}
+	d := declarationToApply(saved)
 	if secondCopy && len(d.MayStart) < len(d.Exclusive) {
 		fmt.Fprintln(e.err, "muster-host: warning: starting workloads that must not run twice, without knowing whether another node runs them")
 		d.MayStart = d.Exclusive

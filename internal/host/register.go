@@ -71,9 +71,16 @@ func registerCommand(ctx context.Context, e *env) error {
 		return err
 	}
 	urls := strings.Split(url, ",")
-	d := &enrollClient{ctx: ctx, e: e, remote: remote, facts: f, start: time.Now(), state: state,
-		credential: setup.Credential{URL: urls[0], OtherURLs: urls[1:], CA: string(ca), ServerUUID: f.UUID}}
-	if err := agent.Register(d); err != nil {
+	enroller := &enrollClient{
+		ctx:        ctx,
+		e:          e,
+		remote:     remote,
+		facts:      f,
+		start:      time.Now(),
+		state:      state,
+		credential: setup.Credential{URL: urls[0], OtherURLs: urls[1:], CA: string(ca), ServerUUID: f.UUID},
+	}
+	if err := agent.Register(enroller); err != nil {
 		return err
 	}
 	e.logf("approved; the credential is in %s", path)
@@ -83,9 +90,10 @@ func registerCommand(ctx context.Context, e *env) error {
 // newAnonymousClient returns a client for a machine that is not enrolled yet. An error
 // means that an argument or the proxy setting is malformed.
 func newAnonymousClient(url string, t client.Trust) (*client.Client, error) {
-	addresses, err := client.NewAddresses(url, nil, nil)
-	if _, proxyErr := proxy.Load(); err != nil || proxyErr != nil {
-		return nil, exitError{exitUsage, errors.Join(err, proxyErr)}
+	addresses, urlErr := client.NewAddresses(url, nil, nil)
+	_, proxyErr := proxy.Load()
+	if err := errors.Join(urlErr, proxyErr); err != nil {
+		return nil, exitError{exitUsage, err}
 	}
 	addresses.Proxy = client.ExceptThisHost(proxy.ForRequest)
 	remote, err := client.NewWithAddresses(addresses, "", t)
@@ -95,8 +103,9 @@ func newAnonymousClient(url string, t client.Trust) (*client.Client, error) {
 	return remote, nil
 }
 
-// saveProxy keeps the proxy that enrollment used for the service. A failure must not
-// discard the key, which is delivered only once.
+// saveProxy copies the proxy setting from the environment of the enrollment to the state directory, where
+// the agent's service finds it. A failure is only logged, because the caller must go on to store the agent
+// key, which is delivered only once.
 func (e *env) saveProxy(state string) {
 	if saved, err := proxy.SaveEnvironment(state); err != nil {
 		e.logf("warning: cannot save the proxy setting: %v; write %s yourself", err, proxy.File(state))
@@ -111,14 +120,15 @@ func (e *env) saveProxy(state string) {
 func (e *env) fetchCA(ctx context.Context, url, fingerprint, file string) ([]byte, error) {
 	if file != "" {
 		ca, err := textfile.From(os.ReadFile(file))
-		if block, _ := pem.Decode(ca); err == nil && block == nil {
-			err = fmt.Errorf("%s is not a PEM certificate", file)
-		}
 		if err != nil {
 			return nil, exitError{exitUsage, fmt.Errorf("--ca: %w", err)}
 		}
+		if block, _ := pem.Decode(ca); block == nil {
+			return nil, exitError{exitUsage, fmt.Errorf("--ca: %s is not a PEM certificate", file)}
+		}
 		return ca, nil
 	}
+
 	want, err := api.ParseFingerprint(fingerprint)
 	if err != nil {
 		return nil, exitError{exitUsage, fmt.Errorf("--ca-fingerprint: %w; musterd ca prints it", err)}
@@ -128,29 +138,32 @@ func (e *env) fetchCA(ctx context.Context, url, fingerprint, file string) ([]byt
 		return nil, err
 	}
 	defer remote.Close()
-	v, err := remote.Version(ctx)
+	version, err := remote.Version(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if v.Time != nil {
-		here := time.Now()
-		switch skew := api.ClockSkew(here, *v.Time); {
+	if version.Time != nil {
+		now := time.Now()
+		switch skew := api.ClockSkew(now, *version.Time); {
 		case skew.Abs() > api.MaxEnrollmentSkew:
-			return nil, exitError{exitClock, fmt.Errorf("this machine's clock is wrong: it reads %s, but the control plane's reads %s. They may differ by at most a day, so set the clock (timedatectl set-ntp true) and try again. Only a request for the time was sent",
-				here.UTC().Format(time.RFC3339), v.Time.UTC().Format(time.RFC3339))}
+			return nil, exitError{exitClock, fmt.Errorf("this machine's clock is wrong: it reads %s, but the control plane's reads %s. "+
+				"They may differ by at most a day, so set the clock (timedatectl set-ntp true) and try again. "+
+				"Only a request for the time was sent",
+				now.UTC().Format(time.RFC3339), version.Time.UTC().Format(time.RFC3339))}
 		case skew != 0:
-			e.logf("warning: this machine's clock is %s the control plane's; synchronize it (timedatectl set-ntp true)", api.DescribeClockSkew(skew))
+			e.logf("warning: this machine's clock is %s the control plane's; synchronize it (timedatectl set-ntp true)",
+				api.DescribeClockSkew(skew))
 		}
 	}
-	for rest := []byte(v.CA); ; {
-		var block *pem.Block
-		if block, rest = pem.Decode(rest); block == nil {
-			return nil, fmt.Errorf("the control plane at %s has no CA with the fingerprint %s; if that CA was retired, get a new token or fingerprint", url, fingerprint)
-		}
+
+	// During a rotation the control plane has several CAs. Only the one with the fingerprint is trusted.
+	for block, rest := pem.Decode([]byte(version.CA)); block != nil; block, rest = pem.Decode(rest) {
 		if sum := sha256.Sum256(block.Bytes); hex.EncodeToString(sum[:]) == want {
 			return pem.EncodeToMemory(block), nil
 		}
 	}
+	return nil, fmt.Errorf("the control plane at %s has no CA with the fingerprint %s; "+
+		"if that CA was retired, get a new token or fingerprint", url, fingerprint)
 }
 
 // An enrollClient implements agent.RegisterClient. Token enrollment uses it too.
@@ -160,7 +173,7 @@ type enrollClient struct {
 	remote     api.AgentService
 	facts      inventory.Facts
 	start      time.Time
-	state      string
+	state      string // the state directory
 	credential setup.Credential
 }
 
@@ -169,7 +182,12 @@ func (d *enrollClient) Register() (api.RegisterReply, error) {
 	if err != nil {
 		return api.RegisterReply{}, err
 	}
-	return d.remote.Register(d.ctx, api.RegisterRequest{ServerUUID: d.facts.UUID, Hostname: d.facts.Hostname, AdminIP: d.facts.AdminIP, Sysinfo: info})
+	return d.remote.Register(d.ctx, api.RegisterRequest{
+		ServerUUID: d.facts.UUID,
+		Hostname:   d.facts.Hostname,
+		AdminIP:    d.facts.AdminIP,
+		Sysinfo:    info,
+	})
 }
 
 func (d *enrollClient) Status(token string, wait time.Duration) (api.RegisterStatus, error) {
@@ -189,7 +207,8 @@ func (d *enrollClient) Ready() error {
 // because the key is delivered only once.
 func (d *enrollClient) Store(key string) error {
 	d.credential.APIKey = key
-	d.e.saveProxy(d.state) // first, because the credential starts the agent
+	// The proxy setting is saved first, because a waiting agent connects as soon as the credential appears.
+	d.e.saveProxy(d.state)
 	return replaceIdentity(d.state, d.Log, func() error { return credential.Store(credentialFile(d.state), d.credential) })
 }
 

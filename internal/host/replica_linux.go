@@ -23,17 +23,20 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// The master key travels only here, and never in a declaration.
+// This file fetches the files that a replica of musterd needs when a module runs it on a node. It is the
+// only way in which the master key reaches a node: the key is never part of a declaration.
 
 const (
-	// replicaSetupTimeout is how long a cold start waits for a control plane that is not there.
+	// replicaSetupTimeout is how long fetch-replica waits for the control plane. If all replicas are
+	// starting at once, none can answer, and each then uses the files that it already has.
 	replicaSetupTimeout = 20 * time.Second
-	// runningVersion selects the program of the replica that answers.
+	// runningVersion is the value of --version that copies musterd from the replica that answers.
 	runningVersion = "running"
 )
 
-// A replicaDir is the state directory of a musterd that a module runs. Its owner can replace any
-// file with a link, so root must not follow one to write or to disclose a file.
+// A replicaDir is the state directory of a musterd that a module runs. Its unprivileged owner can replace
+// any file with a symbolic link, so this code, which runs as root, must not follow links to write or
+// disclose a file.
 type replicaDir struct {
 	path     string
 	uid, gid int // of its owner, who runs musterd
@@ -41,7 +44,7 @@ type replicaDir struct {
 
 // fetchReplicaCommand fills or refreshes the state directory of a replica.
 func fetchReplicaCommand(ctx context.Context, e *env) error {
-	state, version := stateDir, runningVersion
+	var state, version string
 	args, err := e.flagsAndArgs("fetch-replica", "DIR", 1, func(f *flag.FlagSet) {
 		f.StringVar(&state, "state", stateDir, "the agent's state directory")
 		f.StringVar(&version, "version", runningVersion, "version of an uploaded package of musterd, or that of the running replicas")
@@ -54,22 +57,26 @@ func fetchReplicaCommand(ctx context.Context, e *env) error {
 		return err
 	}
 	owner := info.Sys().(*syscall.Stat_t)
-	d := replicaDir{args[0], int(owner.Uid), int(owner.Gid)}
+	d := replicaDir{path: args[0], uid: int(owner.Uid), gid: int(owner.Gid)}
+
 	remote, ca, err := openNodeClient(state)
 	var setup api.ReplicaSetup
 	if err == nil {
 		defer remote.Close()
 		setup, err = d.fetchSetup(ctx, remote)
 	}
-	if err != nil && d.has("store.env") && d.has("musterd") {
-		fmt.Fprintf(e.err, "muster-host: starting the musterd replica with the files that it has: %v\n", err)
-		return nil
-	} else if err != nil {
+	if err != nil {
+		// This replica may be the one that has to bring the control plane back.
+		if d.has("store.env") && d.has("musterd") {
+			fmt.Fprintf(e.err, "muster-host: starting the musterd replica with the files that it has: %v\n", err)
+			return nil
+		}
 		return fmt.Errorf("cannot get the replica's key and database login: %w", err)
 	}
 	if err := d.saveSetup(setup); err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, packageDownloadTimeout)
 	defer cancel()
 	if version == runningVersion {
@@ -106,7 +113,8 @@ func (d replicaDir) write(name, text string) error {
 	return os.Lchown(d.file(name), d.uid, d.gid)
 }
 
-// fetchSetup keeps the password, so that store.env stays valid if a response is lost.
+// fetchSetup asks the control plane for the master key and a database login. The login's password is
+// generated here once and saved, so that an existing store.env stays valid even if a response is lost.
 func (d replicaDir) fetchSetup(ctx context.Context, from api.ReplicaLinkService) (api.ReplicaSetup, error) {
 	password, err := d.read("password")
 	if err != nil {
@@ -120,6 +128,7 @@ func (d replicaDir) fetchSetup(ctx context.Context, from api.ReplicaLinkService)
 	return from.LinkReplica(ctx, api.ReplicaRequest{Password: string(password)})
 }
 
+// saveSetup writes the master key, the database's CA and the database URL to the directory.
 func (d replicaDir) saveSetup(s api.ReplicaSetup) error {
 	if s.StoreCA != "" {
 		if err := d.write("database-ca.pem", s.StoreCA); err != nil {
@@ -134,23 +143,21 @@ func (d replicaDir) saveSetup(s api.ReplicaSetup) error {
 	if err := d.write("master.key", s.MasterKeys); err != nil {
 		return err
 	}
-	// The URL has the present servers, so those that musterd saved are older.
+	// The new URL lists the current database servers, so the list that musterd saved earlier is obsolete.
 	if err := os.Remove(d.file("database-hosts")); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return d.write("store.env", "MUSTER_STORE='"+s.Store+"'\n")
 }
 
+// copyRunningProgram downloads the executable of the replica that sent s, unless the directory already has it.
 func (d replicaDir) copyRunningProgram(ctx context.Context, from api.ReplicaLinkService, s api.ReplicaSetup) error {
 	if s.Arch != runtime.GOARCH {
-		return fmt.Errorf("the running replica is built for %s, and this machine is %s; upload the package muster with muster image agent add, and set the module's musterd_version", s.Arch, runtime.GOARCH)
+		return fmt.Errorf("the running replica is built for %s, and this machine is %s; "+
+			"upload the package muster with muster image agent add, and set the module's musterd_version", s.Arch, runtime.GOARCH)
 	}
-	if f, err := os.Open(d.file("musterd")); err == nil {
-		sum := sha256.New()
-		_, err := io.Copy(sum, f)
-		if f.Close(); err == nil && fmt.Sprintf("sha256:%x", sum.Sum(nil)) == s.Program.Digest {
-			return nil
-		}
+	if digest, err := digestFile(d.file("musterd")); err == nil && "sha256:"+digest == s.Program.Digest {
+		return nil
 	}
 	body, err := from.LinkReplicaProgram(ctx)
 	if err != nil {
@@ -160,7 +167,8 @@ func (d replicaDir) copyRunningProgram(ctx context.Context, from api.ReplicaLink
 	return d.replaceProgram(io.LimitReader(body, s.Program.Size+1), s.Program.Digest)
 }
 
-// installPackage takes musterd out of the package muster, without installing the rest.
+// installPackage downloads the Debian package ref from the control plane, and extracts only musterd from it
+// into the directory. ca holds the certificates that may have signed the package.
 func (d replicaDir) installPackage(ctx context.Context, from *client.Client, ca []byte, ref api.PackageRef) error {
 	private, err := os.MkdirTemp("", "muster-replica-")
 	if err != nil {
@@ -173,26 +181,30 @@ func (d replicaDir) installPackage(ctx context.Context, from *client.Client, ca 
 	}
 	unpack := exec.CommandContext(ctx, "dpkg-deb", "--fsys-tarfile", file)
 	out, err := unpack.StdoutPipe()
-	if err == nil {
-		err = unpack.Start()
-	}
 	if err != nil {
+		return err
+	}
+	if err := unpack.Start(); err != nil {
 		return err
 	}
 	defer func() {
 		out.Close()
-		_ = unpack.Wait() // it fails once the pipe is closed
+		_ = unpack.Wait() // dpkg-deb fails if the pipe is closed before the archive's end
 	}()
-	for files := tar.NewReader(out); ; {
-		if h, err := files.Next(); err != nil {
+	files := tar.NewReader(out)
+	for {
+		h, err := files.Next()
+		if err != nil {
 			return fmt.Errorf("cannot find usr/bin/musterd in %s: %w", ref, err)
-		} else if filepath.Clean("/"+h.Name) == "/usr/bin/musterd" {
+		}
+		if filepath.Clean("/"+h.Name) == "/usr/bin/musterd" {
 			return d.replaceProgram(files, "")
 		}
 	}
 }
 
-// replaceProgram installs content, if it has the digest or that is empty.
+// replaceProgram atomically replaces the file musterd with content. Unless digest is empty, content must
+// have that digest.
 func (d replicaDir) replaceProgram(content io.Reader, digest string) error {
 	fresh := d.file("musterd.new")
 	os.Remove(fresh)

@@ -26,21 +26,26 @@ const rescueInterval = 10 * time.Second
 type rescue struct {
 	env      // its output goes to every console
 	args     agent.Args
-	identity string
+	identity string       // the name by which an operator recognizes the machine
 	status   atomic.Value // string: the latest message about the tools and SSH
 }
 
 // runRescue runs a machine in rescue mode until ctx ends. The consoles come first, because
 // they must work without a network.
 func runRescue(ctx context.Context, e *env, args agent.Args, cmdline string) error {
-	r := &rescue{env: env{args: e.args, in: e.in, out: e.out, err: e.err, machine: e.machine, output: e.output}, args: args, identity: args.MAC}
+	r := &rescue{
+		env:      env{args: e.args, in: e.in, out: e.out, err: e.err, machine: e.machine, output: e.output},
+		args:     args,
+		identity: args.MAC,
+	}
 	r.status.Store("starting the network")
 	identifyErr := r.identify()
 	m := e.linuxMachine()
 	consoles := initrd.AllConsoles(m.Sys, cmdline)
 	r.out = consoles
 	for _, c := range consoles {
-		if tty, err := c.Open(); err == nil { // set the speed before the first message
+		// Opening a serial console sets its speed, which must happen before the first message.
+		if tty, err := c.Open(); err == nil {
 			tty.Close()
 		}
 		go r.serveConsole(ctx, c)
@@ -59,8 +64,8 @@ func runRescue(ctx context.Context, e *env, args agent.Args, cmdline string) err
 	return nil
 }
 
-// identify names the machine, so that the operator can tell that it is the right one, and
-// sets the host ID that its pool expects.
+// identify determines the machine's name and sets the hostname, so that an operator can tell that this is
+// the right machine. It also sets the host ID that ZFS expects when the operator imports the pool.
 func (r *rescue) identify() error {
 	m := r.linuxMachine()
 	m.UUID = r.args.UUID
@@ -87,6 +92,7 @@ func (r *rescue) start(ctx context.Context) error {
 	r.report("loading the repair tools into memory")
 	keys := r.linuxMachine().SSHKeysFile()
 	if err := r.retry(ctx, func() error { return initrd.LoadRescueTools(ctx, r.args, keys) }); err != nil {
+		// retry gives up only if memory runs out, or ctx ends and the error is ignored.
 		return fmt.Errorf("the image's root file system does not fit in this machine's memory: %w", err)
 	}
 	if err := initrd.StartRescueUdev(ctx); err != nil {
@@ -120,15 +126,17 @@ func (r *rescue) reportFailure(err error) {
 	r.report("only the initrd's shell is available, without repair tools or SSH: %v", err)
 }
 
+// runSSHD runs the SSH server, and restarts it whenever it exits, until ctx ends.
 func (r *rescue) runSSHD(ctx context.Context) {
 	for ctx.Err() == nil {
-		r.logf("rescue: sshd exited; restarting it: %v", initrd.RunRescueSSHD(ctx))
+		err := initrd.RunRescueSSHD(ctx)
+		r.logf("rescue: sshd exited; restarting it: %v", err)
 		ctxtime.Sleep(ctx, rescueInterval)
 	}
 }
 
-// followKeys keeps the SSH keys equal to the booter's. While the booter is unreachable,
-// the keys stay as they are.
+// followKeys periodically installs the booter's SSH keys, and keeps the status message about SSH access up to
+// date. While the booter is unreachable, the keys stay as they are. fingerprint is that of the host key.
 func (r *rescue) followKeys(ctx context.Context, fingerprint string) {
 	m := r.linuxMachine()
 	for ctx.Err() == nil {
@@ -155,10 +163,12 @@ func (r *rescue) report(format string, args ...any) {
 
 // serveConsole runs one shell after another on a console.
 func (r *rescue) serveConsole(ctx context.Context, c initrd.Console) {
-	for prompt := ""; ctx.Err() == nil; prompt = "muster-host: rescue: press Enter for a shell\n" {
+	prompt := "" // runRescue prints the first one
+	for ctx.Err() == nil {
 		if err := r.runShell(ctx, c, prompt); err != nil {
 			ctxtime.Sleep(ctx, time.Second)
 		}
+		prompt = "muster-host: rescue: press Enter for a shell\n"
 	}
 }
 
@@ -170,7 +180,8 @@ func (r *rescue) runShell(ctx context.Context, c initrd.Console, prompt string) 
 		return err
 	}
 	defer tty.Close()
-	io.WriteString(tty, prompt) // only now, because a closed port drops its input
+	// The prompt appears only once the console is open, because a closed serial port drops what is typed.
+	io.WriteString(tty, prompt)
 	if _, err := bufio.NewReader(tty).ReadString('\n'); err != nil {
 		return err
 	}

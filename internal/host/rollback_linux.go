@@ -42,21 +42,23 @@ const installedProgram = "/usr/bin/muster-host"
 // plane. If it succeeds, the new version is to blame for not connecting.
 const connectTimeout = 20 * time.Second
 
-// A rollback is one check of whether to undo an agent update. The last version that
-// reached the control plane runs it before each start of the agent's unit, after each
-// exit, and periodically until the new version connects.
+// A rollback is one check of whether to undo an agent update. The last version that reached the control
+// plane runs it before each start of the agent's unit, after each exit, and periodically until the new
+// version connects.
 type rollback struct {
-	e                 *env
-	dir, program      string
-	within            time.Duration
-	failed            bool // the agent has just exited abnormally
-	proven, installed string
-	last              agent.RolledBack
+	e         *env
+	dir       string           // the state directory
+	program   string           // path of the installed executable
+	within    time.Duration    // how long a new version may take to connect
+	failed    bool             // the agent has just exited abnormally
+	proven    string           // digest of the last version that reached the control plane
+	installed string           // digest of the installed executable
+	last      agent.RolledBack // the most recent rollback
 }
 
-// rollbackCommand is run by the agent's systemd unit, not by operators.
+// rollbackCommand implements "muster-host rollback". The agent's systemd unit runs it, not operators.
 func rollbackCommand(ctx context.Context, e *env) error {
-	r := rollback{e: e, failed: badResult(os.Getenv("SERVICE_RESULT"))}
+	r := rollback{e: e, failed: isAbnormalExit(os.Getenv("SERVICE_RESULT"))}
 	if err := e.parseFlags("rollback", func(f *flag.FlagSet) {
 		f.Usage = func() {
 			fmt.Fprint(f.Output(), `usage: muster-host rollback [flags]
@@ -80,10 +82,11 @@ flags:
 	return r.check(ctx)
 }
 
-// badResult reports whether systemd's SERVICE_RESULT shows an abnormal exit. It is
+// isAbnormalExit reports whether systemd's SERVICE_RESULT shows an abnormal exit. It is
 // empty if the process has not exited.
-func badResult(result string) bool { return result != "" && result != "success" }
+func isAbnormalExit(result string) bool { return result != "" && result != "success" }
 
+// check judges the installed agent version, and then rolls it back or updates its record as a candidate.
 func (r *rollback) check(ctx context.Context) (err error) {
 	if r.installed, err = digestFile(r.program); err != nil {
 		return err // the program was removed or is being replaced
@@ -91,8 +94,8 @@ func (r *rollback) check(ctx context.Context) (err error) {
 	if r.proven, err = digestFile(filepath.Join(r.dir, provenFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	var was agent.Candidate
-	for file, into := range map[string]any{candidateFile: &was, rolledBackFile: &r.last} {
+	var saved agent.Candidate
+	for file, into := range map[string]any{candidateFile: &saved, rolledBackFile: &r.last} {
 		if err := loadFile(filepath.Join(r.dir, file), into); err != nil {
 			r.e.logf("%v", err) // continue as if the file were missing
 		}
@@ -101,25 +104,38 @@ func (r *rollback) check(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	c, verdict, cause := was.Judge(r.installed, r.proven, r.last, r.failed, r.within, momentOf(boot))
+
+	candidate, verdict, cause := saved.Judge(r.installed, r.proven, r.last, r.failed, r.within, momentOf(boot))
 	if verdict == agent.Overdue {
+		// The new version is to blame only if this version can connect, and no outage explains the delay.
 		if err := r.tryConnect(ctx); err != nil {
 			r.e.logf("the installed version did not connect within %v, but the previous one cannot either: %v", r.within, err)
-			verdict, c.Outage = agent.Probation, true
-		} else if c.Outage { // the new version may still be waiting for its next attempt
+			verdict = agent.Probation
+			candidate.Outage = true
+		} else if candidate.Outage {
+			// An outage has just ended, and the new version may still be waiting for its next attempt.
 			r.e.logf("the control plane is reachable again; the installed version has another %v to connect", r.within)
-			verdict, c.Outage, c.Since = agent.Probation, false, momentOf(boot)
-		} else if now, err := digestFile(filepath.Join(r.dir, provenFile)); err != nil || now != r.proven {
-			return err // the new version connected in the meantime
+			verdict = agent.Probation
+			candidate.Outage = false
+			candidate.Since = momentOf(boot)
+		} else {
+			proven, err := digestFile(filepath.Join(r.dir, provenFile))
+			if err != nil {
+				return err
+			}
+			if proven != r.proven {
+				return nil // the new version connected in the meantime
+			}
 		}
 	}
+
 	switch {
 	case verdict == agent.Rejected || verdict == agent.Overdue:
 		return r.restoreProven(cause)
 	case verdict == agent.Proven:
 		return credential.Drop(filepath.Join(r.dir, candidateFile))
-	case c != was:
-		return storeFile(filepath.Join(r.dir, candidateFile), c)
+	case candidate != saved:
+		return storeFile(filepath.Join(r.dir, candidateFile), candidate)
 	}
 	return nil
 }
@@ -160,11 +176,13 @@ func openNodeClient(dir string) (remote *client.Client, ca []byte, err error) {
 // loss loses nothing.
 func (r *rollback) restoreProven(cause string) error {
 	if r.installed != r.last.Digest || r.proven != r.last.Restored {
-		b := agent.RolledBack{Digest: r.installed, Package: packageVersion(r.dir), Reason: cause, At: time.Now(), Restored: r.proven}
-		if agent.IsAgentVersion(b.Package, api.Build) { // the executable was replaced manually, so the package is not to blame
-			b.Package = ""
+		record := agent.RolledBack{Digest: r.installed, Package: packageVersion(r.dir), Reason: cause, At: time.Now(), Restored: r.proven}
+		// If the package still has this working version, someone replaced the executable manually. The
+		// package's version must then not be blocked.
+		if agent.IsAgentVersion(record.Package, api.Build) {
+			record.Package = ""
 		}
-		if err := storeFile(filepath.Join(r.dir, rolledBackFile), b); err != nil {
+		if err := storeFile(filepath.Join(r.dir, rolledBackFile), record); err != nil {
 			return err
 		}
 	}
@@ -184,17 +202,22 @@ var ownDigest = sync.OnceValue(func() string {
 	return digest
 })
 
-// readRollback is agent.RollbackReader's method for the state directory dir. A record that
-// is damaged, or unreadable because the caller is not root, counts as none.
+// readRollback returns the rollback of the agent that is in effect according to the state directory dir, or
+// nil. ever reports whether any rollback is recorded there. A record that is damaged, or unreadable because
+// the caller is not root, counts as none.
 func readRollback(dir string) (current *resource.AgentRollback, ever bool) {
-	var b agent.RolledBack
-	if err := loadFile(filepath.Join(dir, rolledBackFile), &b); err != nil || b.Digest == "" {
+	var record agent.RolledBack
+	if err := loadFile(filepath.Join(dir, rolledBackFile), &record); err != nil {
 		return nil, false
 	}
-	if b.Restored != ownDigest() { // spares reading the package database
+	if record.Digest == "" {
+		return nil, false
+	}
+	if record.Restored != ownDigest() {
+		// InEffect would return nil too, but only after the package database has been read.
 		return nil, true
 	}
-	return b.InEffect(ownDigest(), packageVersion(dir)), true
+	return record.InEffect(ownDigest(), packageVersion(dir)), true
 }
 
 var _ agent.RollbackReader = (*link)(nil)
@@ -213,11 +236,11 @@ func packageVersion(dir string) string {
 		return ""
 	}
 	defer drivers.Close()
-	is, err := drivers.Read(resource.AgentPackage)
+	current, err := drivers.Read(resource.AgentPackage)
 	if err != nil {
 		return ""
 	}
-	return is[resource.FieldVersion]
+	return current[resource.FieldVersion]
 }
 
 // killReplaced kills the processes still running the replaced executable. The service
@@ -227,15 +250,16 @@ func killReplaced(program string) error {
 	if err != nil {
 		return err
 	}
-	for _, l := range links {
-		if runs, err := os.Readlink(l); err != nil || runs != program+" (deleted)" {
+	for _, link := range links {
+		executable, _ := os.Readlink(link) // fails for kernel threads, and for a process that has exited
+		if executable != program+" (deleted)" {
 			continue
 		}
-		pid, err := strconv.Atoi(filepath.Base(filepath.Dir(l)))
-		if err == nil {
-			err = syscall.Kill(pid, syscall.SIGKILL)
+		pid, err := strconv.Atoi(filepath.Base(filepath.Dir(link)))
+		if err != nil {
+			return err
 		}
-		if err != nil && !errors.Is(err, syscall.ESRCH) {
+		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return err
 		}
 	}
@@ -254,11 +278,12 @@ func ownProgram() (fs.FileInfo, error) {
 // saveProven saves the running executable as the last version that connected.
 func saveProven(dir string) error {
 	file := filepath.Join(dir, provenFile)
-	now, err := digestFile("/proc/self/exe")
+	running, err := digestFile("/proc/self/exe")
 	if err != nil {
 		return err
 	}
-	if kept, err := digestFile(file); err != nil || kept != now {
+	saved, _ := digestFile(file) // a missing or unreadable copy is replaced
+	if saved != running {
 		if err := copyProgram("/proc/self/exe", file, 0o700); err != nil {
 			return err
 		}
@@ -266,7 +291,8 @@ func saveProven(dir string) error {
 	return credential.Drop(filepath.Join(dir, candidateFile))
 }
 
-// copyProgram streams the file, which is as large as the rest of the agent's memory.
+// copyProgram atomically replaces the file to with a copy of the executable from. It streams the content,
+// because reading it whole would double the agent's memory.
 func copyProgram(from, to string, mode fs.FileMode) error {
 	program, err := os.Open(from)
 	if err != nil {
@@ -276,6 +302,7 @@ func copyProgram(from, to string, mode fs.FileMode) error {
 	return atomicfile.ReplaceFrom(to, program, mode)
 }
 
+// digestFile returns the SHA-256 of a file in hexadecimal.
 func digestFile(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -295,10 +322,10 @@ func loadFile(path string, into any) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err == nil {
-		err = json.Unmarshal(text, into)
-	}
 	if err != nil {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	if err := json.Unmarshal(text, into); err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	return nil

@@ -20,7 +20,7 @@ func (e *env) setRootPassword(ctx context.Context, url string) string {
 	if url == "" {
 		return passwd.NoPassword
 	}
-	hash, err := fetchOnce(ctx, url)
+	hash, err := fetchPasswordHash(ctx, url)
 	if err == nil {
 		err = passwd.SetRootPassword("/etc", hash)
 	}
@@ -32,14 +32,16 @@ func (e *env) setRootPassword(ctx context.Context, url string) string {
 	return hash
 }
 
-func fetchOnce(ctx context.Context, url string) (string, error) {
+// fetchPasswordHash fetches the root password's hash from a URL that works only once. It does not wrap the
+// errors of net/http, because they would include the secret URL.
+func fetchPasswordHash(ctx context.Context, url string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	r, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return "", errors.New("invalid URL from the boot server")
 	}
-	resp, err := http.DefaultClient.Do(r)
+	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return "", errors.New("cannot reach the boot server")
 	}
@@ -48,9 +50,9 @@ func fetchOnce(ctx context.Context, url string) (string, error) {
 	if err != nil {
 		return "", errors.New("the boot server's response was truncated")
 	}
-	output := strings.TrimSpace(string(body))
+	text := strings.TrimSpace(string(body))
 	if resp.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("the boot server responded: %s", output)
+		return "", fmt.Errorf("the boot server responded: %s", text)
 	}
-	return output, nil
+	return text, nil
 }

@@ -23,7 +23,8 @@ import (
 // stateDir is the state directory of a machine that was not booted from an image.
 const stateDir = "/var/lib/muster-host"
 
-// shortRunsFile is where muster-host.service counts the runs that ended early.
+// shortRunsFile is where the unit muster-host.service counts how often the agent has exited soon after
+// starting. The unit uses the count to delay the next start.
 const shortRunsFile = "/run/muster-host.starts"
 
 // A stateRecoverer is a system on which the agent's state can move off a disk.
@@ -36,32 +37,38 @@ type stateRecoverer interface {
 // directory and then runs as a node. In an initrd, the disks and the boot parameters
 // determine the role instead.
 func runAgent(ctx context.Context, e *env) (err error) {
-	state, boot, supervised := stateDir, false, false
+	var state string
+	var boot, supervised bool
 	err = e.parseFlags("run", func(f *flag.FlagSet) {
 		f.StringVar(&state, "state", stateDir, "state directory that holds the credential")
-		f.BoolVar(&supervised, "supervised", false, "a supervisor restarts the agent: exit when another version is installed, and save the last version that connected for rollback")
+		f.BoolVar(&supervised, "supervised", false, "a supervisor restarts the agent: exit when another version is installed, "+
+			"and save the last version that connected for rollback")
 		f.BoolVar(&boot, "boot", false, "this machine was booted from an image")
 	})
 	if err != nil {
 		return err
 	}
 	defer func() {
-		if supervised && err == nil { // it was stopped or updated, so the next start need not wait
+		if supervised && err == nil {
+			// The agent was stopped or updated, not failing, so its next start need not be delayed.
 			os.Remove(shortRunsFile)
 		}
 	}()
 	if boot {
 		return runNetbooted(ctx, e)
 	}
-	if m, moves := e.machine.(stateRecoverer); moves { // must precede any read of the state
+	// An interrupted move of the state directory must be cleaned up before anything reads the state.
+	if m, ok := e.machine.(stateRecoverer); ok {
 		if err := m.RecoverState(state); err != nil {
 			return err
 		}
 	}
 	go e.rebootWhenAsked(ctx)
 	go e.rebootWhenNetbootIsDue(ctx, state)
+
+	// Each iteration runs the machine as one node, until it is retired or re-enrolled.
 	for {
-		e.standing.HasLeft.Store(true)
+		e.standing.HasLeft.Store(true) // until there is a credential, the machine is not in any fleet
 		c, err := awaitCredential(ctx, e, credentialFile(state))
 		e.standing.HasLeft.Store(false)
 		if err != nil {
@@ -69,16 +76,18 @@ func runAgent(ctx context.Context, e *env) (err error) {
 		}
 		e.machine.Identify(c.ServerUUID)
 		if err := e.machine.Prepare(); err != nil {
-			e.logf("%v", err) // not fatal: the node works without it
+			e.logf("%v", err) // not fatal: the node works without this preparation
 		}
-		if err = runNode(ctx, e, state, c, supervised); !errors.Is(err, agent.ErrRetired) && !errors.Is(err, agent.ErrReplaced) {
-			if errors.Is(err, agent.ErrUpdated) {
-				e.logf("%v", err)
-				return nil
-			}
+		err = runNode(ctx, e, state, c, supervised)
+		switch {
+		case errors.Is(err, agent.ErrRetired), errors.Is(err, agent.ErrReplaced):
+			e.logf("%v", err)
+		case errors.Is(err, agent.ErrUpdated):
+			e.logf("%v", err)
+			return nil
+		default:
 			return ignoreIfCanceled(ctx, err)
 		}
-		e.logf("%v", err)
 	}
 }
 
@@ -116,15 +125,16 @@ func ignoreIfCanceled(ctx context.Context, err error) error {
 	return err
 }
 
-// runHeartbeat runs a node that applies no declarations. It only sends its inventory and
-// heartbeats, until ctx ends. state is empty if there is no state directory.
-func runHeartbeat(ctx context.Context, e *env, state string, c setup.Credential, once bool) error {
+// runHeartbeat runs a node that applies no declarations. It only sends its inventory and heartbeats, until
+// ctx ends. state is the state directory, or "" if there is none. With stopIfRefused, it returns
+// agent.ErrRefused if the control plane rejects the credential from the start.
+func runHeartbeat(ctx context.Context, e *env, state string, c setup.Credential, stopIfRefused bool) error {
 	remote, err := e.newKeyClient(state, c)
 	if err != nil {
 		return err
 	}
 	defer remote.Close()
-	return agent.RunHeartbeat(&heartbeatClient{ctx: ctx, e: e, remote: remote, attempt: c.Attempt}, once)
+	return agent.RunHeartbeat(&heartbeatClient{ctx: ctx, e: e, remote: remote, attempt: c.Attempt}, stopIfRefused)
 }
 
 // newKeyClient returns a client that authenticates with the agent key.
@@ -141,14 +151,14 @@ type heartbeatClient struct {
 	ctx     context.Context
 	e       *env
 	remote  api.AgentService
-	attempt int64
+	attempt int64 // number of the setup attempt that created the credential
 
 	foreign   []api.ForeignName // unmanaged workloads last sent to the control plane
 	checkedAt time.Time         // when foreign was last checked
 }
 
-// describeInterval is how often a node checks whether its inventory has changed.
-const describeInterval = 10 * time.Minute
+// inventoryInterval is how often a node checks whether its inventory has changed.
+const inventoryInterval = 10 * time.Minute
 
 // newRefreshRequest describes the machine. It also returns the unmanaged workloads in that description.
 func newRefreshRequest(e *env, attempt int64) (r api.RefreshRequest, foreign []api.ForeignName, err error) {
@@ -166,25 +176,30 @@ func newRefreshRequest(e *env, attempt int64) (r api.RefreshRequest, foreign []a
 	return r, f.Foreign, err
 }
 
+// Refresh sends the machine's inventory.
 func (l *heartbeatClient) Refresh() error {
 	r, foreign, err := newRefreshRequest(l.e, l.attempt)
 	if err != nil {
 		return err
 	}
-	if _, err = l.remote.Refresh(l.ctx, r); err == nil {
-		l.foreign, l.checkedAt = foreign, time.Now()
-	}
+	_, err = l.remote.Refresh(l.ctx, r)
 	l.e.standing.Note(err)
-	return err
+	if err != nil {
+		return err
+	}
+	l.foreign, l.checkedAt = foreign, time.Now()
+	return nil
 }
 
 // Beat sends a heartbeat. It first resends the inventory if the unmanaged workloads
 // have changed, because the safety check before a factory reset relies on them.
 func (l *heartbeatClient) Beat() (int, error) {
-	if time.Since(l.checkedAt) >= describeInterval {
-		if now := l.e.machine.Foreign(); now != nil && (l.foreign == nil || !slices.Equal(now, l.foreign)) {
+	if time.Since(l.checkedAt) >= inventoryInterval {
+		foreign := l.e.machine.Foreign() // nil if unknown
+		changed := l.foreign == nil || !slices.Equal(foreign, l.foreign)
+		if foreign != nil && changed {
 			if err := l.Refresh(); err != nil {
-				l.checkedAt = time.Now().Add(time.Minute - describeInterval) // retry in a minute, with heartbeats in between
+				l.checkedAt = time.Now().Add(time.Minute - inventoryInterval) // retry in a minute, with heartbeats in between
 				return 0, err
 			}
 		}

@@ -23,7 +23,8 @@ const (
 // plainPath matches the paths that need no quoting in a unit or in a shell command.
 var plainPath = regexp.MustCompile(`^/[A-Za-z0-9/._+-]+$`)
 
-// installServiceCommand does for the tarball what a package does when it is installed.
+// installServiceCommand implements "muster-host install-service". It installs, enables and starts the agent's
+// systemd units for a program that was unpacked from the tarball, as installing a package would.
 func installServiceCommand(ctx context.Context, e *env) error {
 	if err := e.parseFlags("install-service", nil); err != nil {
 		return err
@@ -50,7 +51,8 @@ func installServiceCommand(ctx context.Context, e *env) error {
 	})
 }
 
-// checkServiceInstall returns an error if the system at root should not run program as its agent.
+// checkServiceInstall returns an error if program must not be installed as the agent's service on the system
+// whose root directory is root.
 func checkServiceInstall(root, program string) error {
 	for _, dir := range []string{"usr/lib/systemd/system", "lib/systemd/system"} {
 		if _, err := os.Stat(filepath.Join(root, dir, agentUnit)); err == nil {
@@ -58,7 +60,8 @@ func checkServiceInstall(root, program string) error {
 		}
 	}
 	if _, err := os.Stat(filepath.Join(root, "run/systemd/system")); err != nil {
-		return fmt.Errorf("systemd is not running; have your service manager run %s run --supervised, and restart it whenever it exits", program)
+		return fmt.Errorf("systemd is not running; "+
+			"have your service manager run %s run --supervised, and restart it whenever it exits", program)
 	}
 	if !plainPath.MatchString(program) {
 		return fmt.Errorf("the path %q has special characters; move the program to /usr/local/bin", program)
@@ -67,13 +70,15 @@ func checkServiceInstall(root, program string) error {
 	if err != nil {
 		return err
 	}
-	if info.Sys().(*syscall.Stat_t).Uid != 0 || info.Mode()&0o022 != 0 {
+	const writableByGroupOrOthers = 0o022
+	if info.Sys().(*syscall.Stat_t).Uid != 0 || info.Mode()&writableByGroupOrOthers != 0 {
 		return fmt.Errorf("users other than root can change %s; unpack it as root into /usr/local/bin", program)
 	}
 	return nil
 }
 
-// agentUnits returns the package's units by name, changed to run and roll back program.
+// agentUnits returns the agent's systemd units by name. They are those of the package, adapted to an agent
+// whose executable is at the path program.
 func agentUnits(program string) map[string]string {
 	rollback := provenFile + " rollback"
 	r := strings.NewReplacer(installedProgram, program, rollback, rollback+" --program "+program)

@@ -7,30 +7,31 @@ import (
 	"muster.internal/internal/host/driver/systemd"
 )
 
-// A serviceWatch decides when the units are read: after an apply, for each probe, and otherwise as often
-// as the inventory. The planner asks for a probe whenever a turn depends on them.
+// A serviceWatch decides when the agent reads the state of the systemd units: after an apply, for each probe
+// that the control plane requests, and otherwise as often as the inventory. That is enough, because the
+// planner requests a probe whenever a reboot or patch depends on the units.
 type serviceWatch struct {
-	declared map[string]bool // see agent.DeclaredUnits
-	dueAt    time.Duration   // time since boot
+	declared map[string]bool // the declared units, and whether each is kept running
+	dueAt    time.Duration   // time since boot of the next reading
 }
 
 // sendServices reads the units if that is due, and sends them unless the control plane has them.
 func (l *link) sendServices() error {
-	w, up := &l.reporting.services, l.Moment().Up
-	if up < w.dueAt {
+	watch, up := &l.reporting.services, l.Moment().Up
+	if up < watch.dueAt {
 		return nil
 	}
-	s := systemd.Survey(l.ctx, w.declared)
-	s.BootID = l.boot
-	send := func() error { return l.certClient.LinkServices(l.ctx, s) }
-	err := l.upload(l.ctx, s, send)
+	services := systemd.Survey(l.ctx, watch.declared)
+	services.BootID = l.boot
+	send := func() error { return l.certClient.LinkServices(l.ctx, services) }
+	err := l.upload(l.ctx, services, send)
 	if api.IsCode(err, api.CodeInvalid) || api.IsCode(err, api.CodeTooLarge) { // the same list would be rejected again
-		s = api.Services{BootID: l.boot, Unchecked: "the control plane rejected their list: " + err.Error()}
-		err = l.upload(l.ctx, s, send)
+		services = api.Services{BootID: l.boot, Unchecked: "the control plane rejected their list: " + err.Error()}
+		err = l.upload(l.ctx, services, send)
 	}
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return err
 	}
-	w.dueAt = up + describeInterval
+	watch.dueAt = up + inventoryInterval
 	return nil
 }

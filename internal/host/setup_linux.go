@@ -29,6 +29,7 @@ func setupCommand(_ context.Context, e *env) error {
 	return exitStatus(r.Exit)
 }
 
+// trySetup reads the setup order from the MUSTER_* environment variables, and carries it out.
 func trySetup(e *env) agent.Result {
 	m := e.linuxMachine()
 	vars := map[string]string{}
@@ -37,24 +38,25 @@ func trySetup(e *env) agent.Result {
 			vars[k] = value
 		}
 	}
-	o, err := setup.ParseOrder(vars)
+	order, err := setup.ParseOrder(vars)
 	if err != nil {
 		return agent.Failed(fmt.Errorf("cannot read the setup order: %w", err))
 	}
 	// The boot bus may deliver a second setup order during a setup, and the two would
 	// overwrite each other's disks.
-	alone, err := lockSetup(filepath.Join(m.Run, lockFile))
+	lock, err := lockSetup(filepath.Join(m.Run, lockFile))
 	if err != nil {
 		return agent.Failed(err)
 	}
-	defer alone.Close()
+	defer lock.Close()
 	if _, err := m.Facts(); err != nil {
 		return agent.Failed(err)
 	}
 	if m.Key, err = os.ReadFile(filepath.Join(m.Run, keyFile)); err != nil {
 		return agent.Failed(fmt.Errorf("this boot's key: %w", err))
 	}
-	r := agent.Setup(o, imageInstaller{m, e}, func(p agent.Progress) { e.logf("%s", setup.StepLine(p.Step, p.Of, p.Name, p.Text)) })
+	logStep := func(p agent.Progress) { e.logf("%s", setup.StepLine(p.Step, p.Of, p.Name, p.Text)) }
+	r := agent.Setup(order, imageInstaller{m, e}, logStep)
 	if r.OK {
 		e.logf("setup is complete; rebooting")
 	}

@@ -14,15 +14,18 @@ import (
 // sharedRecord returns the name of the record that holds a shared.Set.
 func sharedRecord(name string) string { return "shared-" + name }
 
-// loadShared returns the node's copy of a set. A damaged one counts as none, and is sent again.
+// loadShared returns the node's copy of a shared set (the DNS zone or the overlay's peers). A missing or
+// damaged copy yields an empty set with version 0, which makes the control plane send the set again.
 func loadShared(d *state.Dir, name string) (set shared.Set, err error) {
-	if err = d.Load(sharedRecord(name), &set); errors.Is(err, fs.ErrNotExist) || errors.Is(err, state.ErrDamaged) {
+	err = d.Load(sharedRecord(name), &set)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, state.ErrDamaged) {
 		return shared.Set{}, nil
 	}
 	return set, err
 }
 
-// dropShared deletes the copies, whose versions mean nothing to another node's control plane.
+// dropShared deletes the node's copies of all shared sets. That is needed when the machine becomes another
+// node, because their version numbers may come from a different control plane.
 func dropShared(d *state.Dir) (err error) {
 	for _, name := range resource.SharedSets {
 		err = errors.Join(err, d.Drop(sharedRecord(name)))
@@ -30,7 +33,7 @@ func dropShared(d *state.Dir) (err error) {
 	return err
 }
 
-// addShared adds the sets that w's declaration names to its template variables.
+// addShared adds the text of each shared set that w's declaration uses to the template variables in w.Names.
 func (s *store) addShared(w agent.Work) error {
 	for _, name := range resource.SharedSets {
 		if !w.Declaration.NamesSharedSet(name) {
@@ -40,7 +43,8 @@ func (s *store) addShared(w agent.Work) error {
 		if err != nil {
 			return err
 		}
-		if s.shared != nil { // a copy that was lost or damaged is then sent again
+		if s.shared != nil {
+			// If the copy was lost or damaged, the next poll thus reports version 0 and gets a new one.
 			s.shared[name] = set.SharedVersion
 		}
 		if set.Version > 0 {
@@ -50,9 +54,9 @@ func (s *store) addShared(w agent.Work) error {
 	return nil
 }
 
-// rememberShared notes the versions on disk. The entries stay there, because a large fleet's peers
-// take megabytes.
-func (l *link) rememberShared(d *state.Dir) error {
+// loadSharedVersions fills l.shared with the versions of the shared sets on disk. The contents are not kept
+// in memory, because the peers of a large fleet take megabytes.
+func (l *link) loadSharedVersions(d *state.Dir) error {
 	l.shared = map[string]api.SharedVersion{}
 	for _, name := range resource.SharedSets {
 		set, err := loadShared(d, name)
@@ -68,24 +72,30 @@ func (l *link) SharedCopy(name string) api.SharedVersion { return l.shared[name]
 
 func (l *link) UpdateShared(u api.SharedUpdate) error {
 	return l.withLock(func(d *state.Dir) error {
-		was, err := loadShared(d, u.Name)
+		current, err := loadShared(d, u.Name)
 		if err != nil {
 			return err
 		}
-		next, err := was.Apply(u)
-		if err == nil && next.SharedVersion != was.SharedVersion {
-			err = d.Save(sharedRecord(u.Name), next)
+		next, err := current.Apply(u)
+		if err != nil {
+			return err
 		}
-		if err == nil {
-			l.shared[u.Name] = next.SharedVersion
+		if next.SharedVersion != current.SharedVersion {
+			if err := d.Save(sharedRecord(u.Name), next); err != nil {
+				return err
+			}
 		}
-		return err
+		l.shared[u.Name] = next.SharedVersion
+		return nil
 	})
 }
 
 func (l *link) ApplyShared(d *resource.Declaration, name string) error {
-	defer l.sendKeepalives(api.LinkBusyInterval, d.Generation)() // a reload may hang
-	defer l.sendVerdicts(busyHealthInterval)()
+	// Reloading a workload may hang, so keep the control plane informed, as during a full apply.
+	stopKeepalives := l.sendKeepalives(api.LinkBusyInterval, d.Generation)
+	defer stopKeepalives()
+	stopVerdicts := l.sendVerdicts(busyHealthInterval)
+	defer stopVerdicts()
 	return l.withStore(func(s *store) error {
 		w := agent.Work{Declaration: d, Names: l.e.templateValues(l.dir, d)}
 		if err := errors.Join(l.checkLedger(s), s.addShared(w)); err != nil {

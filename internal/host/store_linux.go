@@ -20,8 +20,9 @@ import (
 const (
 	lockWait = 30 * time.Second // time to wait for another muster-host on this machine
 
-	// The memory limit for an apply, in bytes. It applies only up to a typical number of
-	// resources, because a larger declaration would keep the collector running constantly.
+	// applyMemoryLimit is the soft memory limit during an apply, in bytes. It is set only for a declaration
+	// of up to typicalResourceCount resources, because a larger one would keep the garbage collector
+	// running constantly.
 	applyMemoryLimit     = 16 << 20
 	typicalResourceCount = 1500
 )
@@ -51,8 +52,8 @@ type store struct {
 	path   string
 	dir    *state.Dir
 	ledger *state.Ledger
-	// stateDisk is the mount point of a disk that can be removed once the state is
-	// moved off it.
+	// stateDisk is set by an apply that could not remove a disk because the agent's state is on it. It
+	// holds that disk's mount point.
 	stateDisk string
 	// shared, unless nil, receives the version of each shared set that is read.
 	shared map[string]api.SharedVersion
@@ -80,13 +81,15 @@ func (s *store) ledgerIntact() bool { return s.ledger.Lost == "" && s.ledger.Len
 // loadState returns the state received from the control plane, or the zero value if
 // there is none.
 func (s *store) loadState() (h agent.PersistedState, err error) {
-	if err = s.dir.Load(stateRecord, &h); errors.Is(err, fs.ErrNotExist) {
+	err = s.dir.Load(stateRecord, &h)
+	if errors.Is(err, fs.ErrNotExist) {
 		return agent.PersistedState{}, nil
 	}
 	return h, err
 }
 
-// apply applies w and saves the report.
+// apply completes w with what the state directory and the machine know, applies it with the real drivers,
+// and saves the report.
 func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	drivers, err := e.linuxMachine().Resources(s.dir.Originals())
 	if err != nil {
@@ -110,15 +113,21 @@ func (s *store) apply(e *env, w agent.Work) (resource.Report, error) {
 	}
 	w.Root = initrd.RootID(e.linuxMachine().Root)
 	w.Declaration = e.linuxMachine().DataDisks.GuardEncryptedDisks(w.Declaration)
+
 	r, err := agent.Apply(w, newAgentUpdater(drivers, s.path), s.ledger)
 	s.stateDisk = drivers.StateOn()
-	if err == nil && !w.DryRun {
-		e.linuxMachine().DataDisks.RekeyDisks(w.Declaration, &r)
-		err = s.saveReport(e, r)
+	if err != nil {
+		return r, err
 	}
-	return r, err
+	if w.DryRun {
+		return r, nil
+	}
+	e.linuxMachine().DataDisks.RekeyDisks(w.Declaration, &r)
+	return r, s.saveReport(e, r)
 }
 
+// saveReport saves the report of an apply. If this is the machine's default state directory, it also updates
+// the message that is shown at login.
 func (s *store) saveReport(e *env, r resource.Report) error {
 	err := s.dir.Save(reportRecord, r)
 	if s.path == stateDir {
@@ -139,11 +148,12 @@ func writeMOTD(file string, r resource.Report) error {
 	return atomicfile.Replace(file, []byte(r.Briefing().LoginNote()), 0o644)
 }
 
-// deleteIdentity completes a retirement. It deletes the credential before the key pair
-// and the saved state, which records the retirement, so that an interrupted run is
-// repeated.
+// deleteIdentity completes a retirement by deleting the node's credential, keys and saved state. The saved
+// state, which records the retirement, goes after the credential. An agent that is interrupted while it still
+// has the credential therefore resumes the retirement.
 func deleteIdentity(dir string, d *state.Dir) error {
-	for _, file := range []string{candidateFile, provenFile} { // the agent will not connect again, so it has no use for rollback files
+	// The agent will not connect again, so it has no use for the files that roll back an update.
+	for _, file := range []string{candidateFile, provenFile} {
 		if err := credential.Drop(filepath.Join(dir, file)); err != nil {
 			return err
 		}
@@ -178,7 +188,7 @@ func replaceIdentity(dir string, logf func(string), store func() error) error {
 // deleteNodeState deletes the state that belongs to one node identity and must not
 // carry over to another. It keeps the ledger of owned resources.
 func deleteNodeState(dir string, d *state.Dir) error {
-	if err := credential.Drop(nextFile(dir)); err != nil {
+	if err := credential.Drop(nextCredentialFile(dir)); err != nil {
 		return err
 	}
 	if err := credential.Drop(addressFile(dir)); err != nil {

@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// A system provides the operations that every supported operating system has. The
-// others are in the files named for each system.
+// A system provides the operations that muster-host has on every supported operating system. Operations
+// that only one system has are in the files named after it, such as system_linux.go.
 type system interface {
 	Profile() inventory.Profile
 	// Facts returns the machine's facts, without its disks.
@@ -21,8 +21,8 @@ type system interface {
 	// Survey returns a disk list that is reliable enough to approve destroying data, or
 	// an error if this system cannot provide one.
 	Survey() ([]api.Disk, error)
-	// Foreign returns the workloads that muster does not manage, for the inventory sent
-	// with heartbeats. Nil means that they are not reported this way.
+	// Foreign returns the workloads that muster does not manage, for the inventory of a node that only
+	// sends heartbeats. It returns nil if they are unknown, or if this system reports them in another way.
 	Foreign() []api.ForeignName
 	// Describe returns the sysinfo object for the facts, with secrets redacted.
 	Describe(inventory.Facts) (json.RawMessage, error)

@@ -55,14 +55,14 @@ func runNetbooted(context.Context, *env) error { return illumos.ErrBoot }
 
 func runInit() error { return illumos.ErrBoot }
 
-// readRollback finds none, because only the systemd unit rolls back updates.
+// readRollback reports that no update was rolled back, because only the systemd unit on Linux does that.
 func readRollback(string) (*resource.AgentRollback, bool) { return nil, false }
 
-// rebootWhenAsked does nothing, because only a BMC or a person restarts such a machine.
+// rebootWhenAsked does nothing, because only a BMC or a person restarts an illumos machine.
 func (e *env) rebootWhenAsked(context.Context) {}
 
 // rebootWhenNetbootIsDue does nothing, because cloud images run Linux.
 func (e *env) rebootWhenNetbootIsDue(context.Context, string) {}
 
-// firstBoot returns nil, for the same reason.
+// firstBoot returns nil, because only cloud images have a first boot to report, and those run Linux.
 func (e *env) firstBoot() *api.FirstBoot { return nil }

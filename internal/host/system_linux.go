@@ -34,11 +34,20 @@ const systemUsage = `  apply FILE apply a local declaration in JSON or YAML (pre
   setup      run the setup described by the environment (sent over the boot bus)
 `
 
+// systemCommands holds the commands that are specific to this system.
 var systemCommands = map[string]func(context.Context, *env) error{
-	"setup": setupCommand, "apply": applyFile, "owned": ownedCommand, "restore": restoreCommand,
-	"adopt": adoptCommand, "reconcile": reconcileCommand, "briefing": briefingCommand,
-	"rollback": rollbackCommand, "install-service": installServiceCommand, "quorum": quorumCommand,
-	"fetch-replica": fetchReplicaCommand, "certificate": certificateCommand,
+	"setup":           setupCommand,
+	"apply":           applyFile,
+	"owned":           ownedCommand,
+	"restore":         restoreCommand,
+	"adopt":           adoptCommand,
+	"reconcile":       reconcileCommand,
+	"briefing":        briefingCommand,
+	"rollback":        rollbackCommand,
+	"install-service": installServiceCommand,
+	"quorum":          quorumCommand,
+	"fetch-replica":   fetchReplicaCommand,
+	"certificate":     certificateCommand,
 }
 
 func newMachine(log *slog.Logger) system { return linuxSystem{linux.New(log)} }
@@ -46,8 +55,8 @@ func newMachine(log *slog.Logger) system { return linuxSystem{linux.New(log)} }
 // linuxSystem implements system for Linux.
 type linuxSystem struct{ *linux.Machine }
 
-// Devices and Disks are used to identify the machine, so they omit disk serial numbers
-// and WWNs that other machines may also see. Survey includes them.
+// Devices lists the disks without reading them. Like Disks, its result is used to identify the machine, so it
+// omits the serial numbers and WWNs of disks that other machines may also see. Survey includes them.
 func (m linuxSystem) Devices() ([]api.Disk, error) {
 	disks, err := hardware.ReadAllDisks(m.Sys, m.Proc, m.Dev)
 	return m.ClearSharedIdentities(disks), err

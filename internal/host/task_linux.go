@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// taskTick is how often due tasks are started, and expired results noticed.
+	// taskTick is how often the runner starts the tasks that are due and looks for expired results.
 	taskTick = time.Second
-	// withdrawnTaskGrace is how long a run may go on after its task was withdrawn.
+	// withdrawnTaskGrace is how long a command may keep running after its task has left the declaration.
 	withdrawnTaskGrace = 5 * time.Second
 )
 
@@ -27,11 +27,11 @@ type taskRunner struct {
 
 	mu       sync.Mutex
 	tracker  agent.TaskTracker
-	kill     map[*agent.Task]context.CancelFunc
-	reported []api.TaskResult
+	kill     map[*agent.Task]context.CancelFunc // for each running task
+	reported []api.TaskResult                   // the results when the main loop was last woken
 }
 
-// A commandFunc runs a module command, and returns an outcome that is fit to be reported.
+// A commandFunc runs a module command. The output in its outcome has secrets masked, and can be reported.
 type commandFunc func(ctx context.Context, command, environment []string, timeout time.Duration) agent.TaskOutcome
 
 // runModuleCommand implements commandFunc.
@@ -40,8 +40,6 @@ func (l *link) runModuleCommand(ctx context.Context, command, environment []stri
 	o.Output = l.logs.SanitizeOutput(o.Output)
 	return o
 }
-
-func (r *taskRunner) now() time.Duration { return momentOf(r.monitor.boot).Up }
 
 // start runs tasks until stop is called.
 func (r *taskRunner) start(ctx context.Context) (stop func()) {
@@ -63,15 +61,16 @@ func (r *taskRunner) start(ctx context.Context) (stop func()) {
 	return func() { cancel(); work.Wait() }
 }
 
-// startDue announces changed results, and starts the tasks that are due.
+// startDue wakes the main loop if a task's result has changed, and starts the tasks that are due, as
+// goroutines of work. It reports whether the declaration has no tasks at all.
 func (r *taskRunner) startDue(ctx context.Context, work *sync.WaitGroup) (idle bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if results := r.tracker.Results(r.now()); !slices.Equal(results, r.reported) {
+	if results := r.tracker.Results(uptime()); !slices.Equal(results, r.reported) {
 		r.reported = results
 		notify(r.monitor.updates)
 	}
-	for _, task := range r.tracker.Start(r.now()) {
+	for _, task := range r.tracker.Start(uptime()) {
 		ctx, kill := context.WithCancel(ctx)
 		r.kill[task] = kill
 		work.Go(func() {
@@ -86,7 +85,7 @@ func (r *taskRunner) finish(task *agent.Task, o agent.TaskOutcome) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.kill, task)
-	r.tracker.Finish(task, o, r.now())
+	r.tracker.Finish(task, o, uptime())
 	notify(r.wake)
 }
 
@@ -94,17 +93,19 @@ func (r *taskRunner) finish(task *agent.Task, o agent.TaskOutcome) {
 func (r *taskRunner) setDeclaration(d *resource.Declaration, trigger string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, task := range r.tracker.Applied(d, trigger, r.now()) {
+	for _, task := range r.tracker.Applied(d, trigger, uptime()) {
 		time.AfterFunc(withdrawnTaskGrace, r.kill[task])
 	}
 	notify(r.wake)
 }
 
-// polled passes on the outcome of a poll.
-func (r *taskRunner) polled(a api.LinkResponse, err error) {
+// polled passes the result of a poll to the tracker, which runs tasks only while the declaration is known to
+// be the newest.
+func (r *taskRunner) polled(response api.LinkResponse, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.tracker.Polled(a, err); !r.tracker.Idle() {
+	r.tracker.Polled(response, err)
+	if !r.tracker.Idle() {
 		notify(r.wake)
 	}
 }
@@ -113,5 +114,5 @@ func (r *taskRunner) polled(a api.LinkResponse, err error) {
 func (r *taskRunner) annotate(all []api.PlacementHealth) []api.PlacementHealth {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.tracker.Annotate(all, r.now())
+	return r.tracker.Annotate(all, uptime())
 }

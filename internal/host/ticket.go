@@ -48,25 +48,33 @@ func checkTicket(ctx context.Context, e *env) error {
 	if err != nil && err != io.EOF {
 		return err
 	}
-	key := map[api.TicketKind][]byte{api.TicketLog: c.Tickets.Log, api.TicketMetadata: c.Tickets.Metadata, api.TicketMove: c.Tickets.Move}[api.TicketKind(kind)]
-	holder, until, err := ticket.Verify(key, api.TicketKind(kind), c.ServerUUID, strings.TrimSpace(token), time.Now())
-	if errors.As(err, new(ticket.TimeError)) { // this machine's clock may be wrong
+	token = strings.TrimSpace(token)
+
+	keys := map[api.TicketKind][]byte{
+		api.TicketLog:      c.Tickets.Log,
+		api.TicketMetadata: c.Tickets.Metadata,
+		api.TicketMove:     c.Tickets.Move,
+	}
+	key := keys[api.TicketKind(kind)]
+	holder, until, err := ticket.Verify(key, api.TicketKind(kind), c.ServerUUID, token, time.Now())
+	if errors.As(err, new(ticket.TimeError)) {
+		// This machine's clock may be wrong, so check again with the control plane's time.
 		if now, known := controlPlaneTime(ctx, dir, c); known {
-			holder, until, err = ticket.Verify(key, api.TicketKind(kind), c.ServerUUID, strings.TrimSpace(token), now)
+			holder, until, err = ticket.Verify(key, api.TicketKind(kind), c.ServerUUID, token, now)
 		}
 	}
 	if err != nil {
 		return err
 	}
-	good := struct {
+	result := struct {
 		Holder    string    `json:"holder"`
 		ExpiresAt time.Time `json:"expires_at"`
 	}{holder, until}
-	return e.print(good, func(w io.Writer) { fmt.Fprintf(w, "valid until %s, held by %s\n", until.Format(time.RFC3339), holder) })
+	return e.print(result, func(w io.Writer) { fmt.Fprintf(w, "valid until %s, held by %s\n", until.Format(time.RFC3339), holder) })
 }
 
-// controlPlaneTime asks the control plane for the time. It gives up soon, because a caller of
-// a workload is waiting.
+// controlPlaneTime asks the control plane for the time. It gives up after a few seconds, because a workload's
+// client is waiting for its ticket to be checked.
 func controlPlaneTime(ctx context.Context, dir string, c setup.Credential) (now time.Time, known bool) {
 	remote, err := newCommandClient(dir, c, client.Trust{CA: []byte(c.CA)})
 	if err != nil {
@@ -76,7 +84,10 @@ func controlPlaneTime(ctx context.Context, dir string, c setup.Credential) (now 
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	v, err := remote.Version(ctx)
-	if err != nil || v.Time == nil {
+	if err != nil {
+		return now, false
+	}
+	if v.Time == nil {
 		return now, false
 	}
 	return *v.Time, true
@@ -90,7 +101,8 @@ func ownCredential(path string) (c setup.Credential, dir string, err error) {
 		paths = []string{filepath.Join("/", api.PoolName, setup.CredentialPath), filepath.Join(stateDir, "credential")}
 	}
 	for _, p := range paths {
-		if c, err = credential.Load(p); !errors.Is(err, fs.ErrNotExist) {
+		c, err = credential.Load(p)
+		if !errors.Is(err, fs.ErrNotExist) {
 			return c, filepath.Dir(p), err
 		}
 	}

@@ -24,13 +24,13 @@ const (
 	packageDownloadTimeout = 30 * time.Minute
 )
 
-// An agentUpdater is the machine's resources, except that it gets the agent's own package from
-// the control plane.
+// An agentUpdater wraps the machine's resource drivers. It handles the agent's own package, which it gets
+// from the control plane, and passes all other resources through.
 type agentUpdater struct {
 	*driver.Resources
 	dir      string // the state directory
-	program  string // the agent's path if it was installed from the tarball
-	declared string // version of the agent's package
+	program  string // path of the agent if it was installed from the tarball, and otherwise ""
+	declared string // declared version of the agent's package
 }
 
 func newAgentUpdater(drivers *driver.Resources, dir string) *agentUpdater {
@@ -47,21 +47,24 @@ func (u *agentUpdater) Expect(d *resource.Declaration, names map[string]string, 
 	u.Resources.Expect(d, names, mayChange)
 }
 
+// Read returns the current state of a resource. For the agent's package, it reports the declared version if
+// the installed one differs only by the release suffix that rpm and pacman append.
 func (u *agentUpdater) Read(ref resource.Ref) (resource.State, error) {
 	if ref == resource.AgentPackage && u.program != "" {
 		return readTarballState(u.dir, u.program)
 	}
-	is, err := u.Resources.Read(ref)
-	if ref == resource.AgentPackage && is != nil && agent.IsAgentVersion(is[resource.FieldVersion], u.declared) {
-		is[resource.FieldVersion] = u.declared
+	current, err := u.Resources.Read(ref)
+	if ref == resource.AgentPackage && current != nil && agent.IsAgentVersion(current[resource.FieldVersion], u.declared) {
+		current[resource.FieldVersion] = u.declared
 	}
-	return is, err
+	return current, err
 }
 
 func (u *agentUpdater) Create(r *resource.Resource, text string) error { return u.Update(r, text, nil) }
 
-// Update turns to the machine's package sources only if the control plane has no such package.
-// Otherwise an outage, or someone who blocks the link, would decide which file is installed.
+// Update changes a resource to match its declaration. It installs the agent's package from the control plane,
+// and turns to the machine's package sources only if the control plane says that it lacks that version.
+// Otherwise an outage, or someone who blocks the connection, would decide which file is installed.
 func (u *agentUpdater) Update(r *resource.Resource, text string, current resource.State) error {
 	if r.Ref() != resource.AgentPackage || r.Package.Version == "" {
 		return u.Resources.Update(r, text, current)
@@ -74,25 +77,28 @@ func (u *agentUpdater) Update(r *resource.Resource, text string, current resourc
 		return u.Resources.Update(r, text, current)
 	}
 	err := u.install(ref)
-	switch notOffered := errors.As(err, new(notOfferedError)); {
-	case err == nil:
+	if err == nil {
 		return nil
-	case !notOffered || u.program != "":
+	}
+	canUseSources := errors.As(err, new(notOfferedError)) && u.program == ""
+	if !canUseSources {
 		return fmt.Errorf("cannot install muster-host %s: %w", ref.Version, err)
 	}
-	if fromSources := u.Resources.Update(r, text, current); fromSources != nil {
-		return fmt.Errorf("%w. From this machine's package sources: %w", err, fromSources)
+	if sourcesErr := u.Resources.Update(r, text, current); sourcesErr != nil {
+		return fmt.Errorf("%w. From this machine's package sources: %w", err, sourcesErr)
 	}
 	return nil
 }
 
+// install downloads the agent's package ref from the control plane, verifies it and installs it.
 func (u *agentUpdater) install(ref api.PackageRef) error {
 	ctx, cancel := context.WithTimeout(context.Background(), packageDownloadTimeout)
 	defer cancel()
 	remote, ca, err := openNodeClient(u.dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return notOfferedError{errors.New("this machine has no control plane")}
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	defer remote.Close()
@@ -119,13 +125,14 @@ type packageSource interface {
 	LinkPackageFile(ctx context.Context, ref api.PackageRef) (io.ReadCloser, error)
 }
 
-// downloadPackage writes a package to file. It returns nil only if the content is what one of
-// the PEM certificates in ca has signed for ref.
+// downloadPackage writes the package ref to file. It returns nil only if one of the PEM certificates in ca has
+// signed exactly this content for ref.
 func downloadPackage(ctx context.Context, from packageSource, ca []byte, ref api.PackageRef, file string) error {
 	p, err := from.LinkPackage(ctx, ref)
 	if api.IsCode(err, api.CodeNotFound) {
 		return notOfferedError{err}
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	if !credential.VerifyPackage(ca, ref, p) {
@@ -145,11 +152,14 @@ func downloadPackage(ctx context.Context, from packageSource, ca []byte, ref api
 	if err = errors.Join(err, out.Close()); err != nil {
 		return fmt.Errorf("the download of %s failed: %w", p.Name, err)
 	}
-	if size < p.Size { // a response without a length ends normally if the storage fails
-		return fmt.Errorf("the download of %s ended after %d of %d bytes; if that repeats, check blob %s in the control plane's storage", p.Name, size, p.Size, p.Digest)
+	// If the control plane's storage fails midway, a response without a length ends with no error.
+	if size < p.Size {
+		return fmt.Errorf("the download of %s ended after %d of %d bytes; "+
+			"if that repeats, check blob %s in the control plane's storage", p.Name, size, p.Size, p.Digest)
 	}
 	if fmt.Sprintf("sha256:%x", sum.Sum(nil)) != p.Digest {
-		return fmt.Errorf("%s does not match its signed digest; delete blob %s from the control plane's storage, and upload the package again", p.Name, p.Digest)
+		return fmt.Errorf("%s does not match its signed digest; "+
+			"delete blob %s from the control plane's storage, and upload the package again", p.Name, p.Digest)
 	}
 	return nil
 }

@@ -29,7 +29,8 @@ type tarballRecord struct {
 	Digest  string `json:"digest"` // of the executable
 }
 
-// tarballProgram returns the program that install-service set up in unitDir, or "".
+// tarballProgram returns the path of the agent's executable if install-service has written its unit to
+// unitDir, and "" otherwise.
 func tarballProgram(unitDir string) string {
 	unit, _ := os.ReadFile(filepath.Join(unitDir, agentUnit))
 	_, rest, _ := strings.Cut(string(unit), "\nExecStart=")
@@ -40,16 +41,23 @@ func tarballProgram(unitDir string) string {
 	return program
 }
 
-// tarballVersion returns the version of the last update, or "" if the executable, whose digest
-// is given, was replaced manually. As with a package, a rollback does not change the result.
+// tarballVersion returns the version of the last update from a tarball, according to the state directory dir.
+// digest is that of the installed executable. The result is "" if someone has replaced the executable
+// manually. Like a package database, it still names the update's version after a rollback.
 func tarballVersion(dir, digest string) string {
-	var last tarballRecord
-	var b agent.RolledBack
-	if loadFile(filepath.Join(dir, tarballFile), &last) != nil {
+	var update tarballRecord
+	if err := loadFile(filepath.Join(dir, tarballFile), &update); err != nil {
 		return ""
 	}
-	if digest == last.Digest || loadFile(filepath.Join(dir, rolledBackFile), &b) == nil && b.Digest == last.Digest && b.Restored == digest {
-		return last.Version
+	if digest == update.Digest {
+		return update.Version
+	}
+	var rollback agent.RolledBack
+	if err := loadFile(filepath.Join(dir, rolledBackFile), &rollback); err != nil {
+		return ""
+	}
+	if rollback.Digest == update.Digest && rollback.Restored == digest {
+		return update.Version
 	}
 	return ""
 }
@@ -67,7 +75,8 @@ func readTarballState(dir, program string) (resource.State, error) {
 	return resource.State{resource.FieldType: "installed", resource.FieldVersion: version}, nil
 }
 
-// installTarball replaces program with the one in a verified tarball.
+// installTarball replaces the executable at the path program with the one in file, a verified tarball. It
+// first records the new version in the state directory dir.
 func installTarball(dir, program, file, version string) error {
 	content, err := extractProgram(file)
 	if err != nil {
@@ -76,12 +85,14 @@ func installTarball(dir, program, file, version string) error {
 	if err := checkArchitecture(content); err != nil {
 		return err
 	}
-	if err := storeFile(filepath.Join(dir, tarballFile), tarballRecord{version, fmt.Sprintf("%x", sha256.Sum256(content))}); err != nil {
+	record := tarballRecord{Version: version, Digest: fmt.Sprintf("%x", sha256.Sum256(content))}
+	if err := storeFile(filepath.Join(dir, tarballFile), record); err != nil {
 		return err
 	}
 	return atomicfile.Replace(program, content, 0o755)
 }
 
+// extractProgram returns the content of the executable muster-host in a gzipped tar file.
 func extractProgram(file string) ([]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {
@@ -106,9 +117,14 @@ func extractProgram(file string) ([]byte, error) {
 	}
 }
 
-// checkArchitecture returns an error unless program is for the same machine as the running one.
+// checkArchitecture returns an error unless the ELF executable program is built for the same architecture as
+// the running one.
 func checkArchitecture(program []byte) error {
-	const identEnd, machineAt, machineEnd = 6, 18, 20 // in an ELF header: magic, class and byte order; e_machine
+	// These are offsets in an ELF header.
+	const (
+		identEnd              = 6      // end of the magic number, word size and byte order
+		machineAt, machineEnd = 18, 20 // the field e_machine
+	)
 	f, err := os.Open("/proc/self/exe")
 	if err != nil {
 		return err
@@ -118,8 +134,12 @@ func checkArchitecture(program []byte) error {
 	if _, err := io.ReadFull(f, own); err != nil {
 		return err
 	}
-	if len(program) < machineEnd || !bytes.Equal(program[:identEnd], own[:identEnd]) || !bytes.Equal(program[machineAt:machineEnd], own[machineAt:]) {
-		return fmt.Errorf("the tarball's program is not for %s; remove that version with muster image agent rm, and upload the files under their original names", runtime.GOARCH)
+	matches := len(program) >= machineEnd &&
+		bytes.Equal(program[:identEnd], own[:identEnd]) &&
+		bytes.Equal(program[machineAt:machineEnd], own[machineAt:])
+	if !matches {
+		return fmt.Errorf("the tarball's program is not for %s; "+
+			"remove that version with muster image agent rm, and upload the files under their original names", runtime.GOARCH)
 	}
 	return nil
 }

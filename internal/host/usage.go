@@ -20,7 +20,9 @@ var helpTexts = map[string]helpText{
 	"profile":   {"profile", "Shows this machine's operating system and tools, which modules may require.\n"},
 	"inventory": {"inventory", "Shows this machine's hardware: firmware, NICs and disks. It changes nothing.\n"},
 	"survey":    {"survey", "Shows this machine's disks and their contents. It changes nothing.\n"},
-	"ticket":    {"ticket", "Reads a ticket from standard input, verifies that the control plane issued it for\nthis machine, and prints its holder. Workloads use it to authenticate callers.\n"},
+	"ticket": {"ticket", `Reads a ticket from standard input, verifies that the control plane issued it for
+this machine, and prints its holder. Workloads use it to authenticate callers.
+`},
 	"register": {"register --url URL --ca-fingerprint FINGERPRINT", `Registers this machine with a control plane and shows an approval code. The command
 waits for an operator to approve the code (muster machine approve --code), then
 stores the credential. Exit status 3: the code was not approved in time.
@@ -100,12 +102,12 @@ worst of these.
 
 // setUsage makes -h print the command's help text.
 func setUsage(name string, f *flag.FlagSet) {
-	l, is := helpTexts[name]
-	if !is {
+	help, ok := helpTexts[name]
+	if !ok {
 		return
 	}
 	f.Usage = func() {
-		fmt.Fprintf(f.Output(), "usage: muster-host %s [flags]\n\n%s\nflags:\n", l.synopsis, l.text)
+		fmt.Fprintf(f.Output(), "usage: muster-host %s [flags]\n\n%s\nflags:\n", help.synopsis, help.text)
 		printFlags(f)
 	}
 }

@@ -12,11 +12,12 @@ import (
 	"muster.internal/internal/host/logstream"
 )
 
-// maxConcurrentWarnings is low because such a command often starts an interpreter.
+// maxConcurrentWarnings is the number of warnings commands that run at once. It is low because such a command
+// often starts an interpreter.
 const maxConcurrentWarnings = 4
 
-// A warningRunner runs the warnings commands of modules in the background, apart from the probes,
-// which must not wait for them. It sets no timer while the declaration has none.
+// A warningRunner runs the warnings commands of modules in the background. It is separate from the health
+// probes, which must not wait for these commands. It sets no timer while the declaration has no such command.
 type warningRunner struct {
 	monitor *monitor
 	wake    chan struct{}
@@ -27,12 +28,10 @@ type warningRunner struct {
 
 // start runs the commands until stop is called. logs masks the secrets in their output.
 func (r *warningRunner) start(ctx context.Context, logs *logstream.Server) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var work sync.WaitGroup
-	work.Go(func() {
+	return runInBackground(ctx, func(ctx context.Context) {
 		for ctx.Err() == nil {
 			var due <-chan time.Time
-			if r.runAll(ctx, logs) > 0 {
+			if commands := r.runAll(ctx, logs); commands > 0 {
 				due = time.After(agent.WarningInterval)
 			}
 			select {
@@ -42,7 +41,6 @@ func (r *warningRunner) start(ctx context.Context, logs *logstream.Server) (stop
 			}
 		}
 	})
-	return func() { cancel(); work.Wait() }
 }
 
 // runAll runs each command once, and returns how many there are.
@@ -63,7 +61,7 @@ func (r *warningRunner) runAll(ctx context.Context, logs *logstream.Server) int 
 			}
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			if ctx.Err() == nil && c.Record(o, lines, momentOf(r.monitor.boot).Up) {
+			if ctx.Err() == nil && c.Record(o, lines, uptime()) {
 				notify(r.monitor.updates)
 			}
 		})

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// MakeTar builds a tar file from "NAME=CONTENT", "NAME->TARGET", "NAME=>HARDLINK" and "FIFO|".
+// MakeTar builds a tar file. An entry "NAME=CONTENT" is a regular file, "NAME->TARGET" a symbolic link,
+// "NAME=>TARGET" a hard link, and "NAME|" a named pipe.
 func MakeTar(t *testing.T, entries ...string) string {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
@@ -17,7 +18,7 @@ func MakeTar(t *testing.T, entries ...string) string {
 		name, content, _ := strings.Cut(e, "=")
 		h := &tar.Header{Name: name, Mode: 0o4777, Size: int64(len(content)), Uid: 99}
 		for mark, flag := range map[string]byte{"->": tar.TypeSymlink, "=>": tar.TypeLink, "|": tar.TypeFifo} {
-			if name, target, is := strings.Cut(e, mark); is {
+			if name, target, found := strings.Cut(e, mark); found {
 				h, content = &tar.Header{Name: name, Linkname: target, Typeflag: flag}, ""
 			}
 		}

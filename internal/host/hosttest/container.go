@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// Debian is testbed.DebianRoot for a test, which it ends if the root cannot be built.
+// Debian returns the path of a shared Debian root file system, as testbed.DebianRoot does. It fails the
+// test if the root cannot be built.
 func Debian(t *testing.T, release, packages string, options ...string) string {
 	t.Helper()
 	RequirePrograms(t, "mmdebstrap")
@@ -57,19 +58,25 @@ func InContainer(t *testing.T, packages, test string) {
 	if out, err := exec.Command("cp", program, filepath.Join(shared, "test")).CombinedOutput(); err != nil {
 		t.Fatalf("%s", out)
 	}
-	boot := exec.Command(filepath.Join(repositoryRoot(t), "scripts/nspawn"), "-b", "-D", root, "--volatile=overlay", "--private-network", "--console=read-only",
-		fmt.Sprintf("--machine=muster-%d", os.Getpid()), "--bind="+shared+":/shared", "--bind-ro="+shared+"/inside.service:/etc/systemd/system/inside.service", "systemd.wants=inside.service")
-	response := &bytes.Buffer{}
-	boot.Stdout, boot.Stderr = response, response
+
+	boot := exec.Command(filepath.Join(repositoryRoot(t), "scripts/nspawn"),
+		"-b", "-D", root, "--volatile=overlay", "--private-network", "--console=read-only",
+		fmt.Sprintf("--machine=muster-%d", os.Getpid()),
+		"--bind="+shared+":/shared",
+		"--bind-ro="+shared+"/inside.service:/etc/systemd/system/inside.service",
+		"systemd.wants=inside.service")
+	console := &bytes.Buffer{}
+	boot.Stdout, boot.Stderr = console, console
 	boot.WaitDelay = 10 * time.Second
-	late := time.AfterFunc(3*testbed.Patience, func() { boot.Process.Kill() })
+	timeout := time.AfterFunc(3*testbed.Patience, func() { boot.Process.Kill() })
 	err = boot.Run()
-	late.Stop()
+	timeout.Stop()
+
 	log, _ := os.ReadFile(filepath.Join(shared, "log"))
-	status, e := os.ReadFile(filepath.Join(shared, "status"))
+	status, statusErr := os.ReadFile(filepath.Join(shared, "status"))
 	t.Logf("%s", log)
 	if strings.TrimSpace(string(status)) != "0" || !strings.Contains(string(log), "--- PASS: "+test) {
-		t.Fatalf("%v, %v, status %q\n%s", err, e, status, response)
+		t.Fatalf("%v, %v, status %q\n%s", err, statusErr, status, console)
 	}
 }
 

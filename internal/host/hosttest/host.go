@@ -17,10 +17,11 @@ type Host struct {
 	dir       *state.Dir
 	Ledger    *state.Ledger
 	resources func(originals string) (agent.Resources, error)
-	Root      string // agent.Work.Root
+	Root      string // identifies the root file system; passed on as agent.Work.Root
 }
 
-// NewHost returns a host with an empty ledger. It calls resources for each apply.
+// NewHost returns a host with an empty ledger. For each apply it calls resources to get the drivers,
+// passing the directory for the backups of adopted files.
 func NewHost(t *testing.T, resources func(originals string) (agent.Resources, error)) *Host {
 	t.Helper()
 	dir, err := state.Open(t.TempDir(), 0)
@@ -35,8 +36,9 @@ func NewHost(t *testing.T, resources func(originals string) (agent.Resources, er
 	return &Host{T: t, dir: dir, Ledger: ledger, resources: resources}
 }
 
-// Apply applies resources in YAML's flow style. Each line of the report, formatted as
-// "OUTCOME ACTION: REASON", must contain the corresponding text of want.
+// Apply applies a list of resources in YAML's flow style, and checks the report. Each line of the report,
+// formatted as "OUTCOME ACTION: REASON", must contain the corresponding text of want, and be short. A line
+// must report drift if and only if that text contains "outside".
 func (h *Host) Apply(resources string, want ...string) {
 	h.Helper()
 	d, err := resource.Parse("test", []byte("resources: ["+resources+"]"))
@@ -52,7 +54,11 @@ func (h *Host) Apply(resources string, want ...string) {
 	matches := err == nil && len(report.Lines) == len(want)
 	for i, l := range report.Lines {
 		line := fmt.Sprintf("%s: %s", strings.TrimSpace(string(l.Outcome)+" "+l.Action), l.Reason)
-		matches = matches && strings.Contains(line, want[i]) && len(line) < 350 && !l.Drift == !strings.Contains(want[i], "outside")
+		if matches {
+			const maxLineLength = 350
+			wantDrift := strings.Contains(want[i], "outside")
+			matches = strings.Contains(line, want[i]) && len(line) < maxLineLength && l.Drift == wantDrift
+		}
 		got = append(got, string(l.Ref)+" "+line)
 	}
 	if !matches {
@@ -61,5 +67,5 @@ func (h *Host) Apply(resources string, want ...string) {
 	h.Log(strings.Join(got, "\n"))
 }
 
-// TakeAbsent holds the fields with which a resource removes what the agent did not create.
+// TakeAbsent holds the YAML fields that make the agent delete a resource that it did not create.
 const TakeAbsent = "absent: true, adopt: true, resolve: take"

@@ -12,8 +12,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// InNamespaces reruns the test in new namespaces, and reports whether this process
-// is that rerun.
+// InNamespaces reruns the test in a child process with new namespaces, which flags selects as for
+// clone(2). In the child, it calls before and returns true. In the parent, it waits for the child, calls
+// leave to clean up, takes over the child's result and returns false.
 func InNamespaces(t *testing.T, flags uintptr, before func(), leave func()) bool {
 	const mark = "MUSTER_TEST_NAMESPACE"
 	if os.Getenv(mark) == t.Name() {
@@ -30,12 +31,14 @@ func InNamespaces(t *testing.T, flags uintptr, before func(), leave func()) bool
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: flags}
 	out, err := cmd.CombinedOutput()
 	leave()
-	if err == nil && strings.Contains(string(out), "--- SKIP: "+t.Name()+" ") {
-		t.Skipf("%s", out)
-	}
-	if err != nil || !strings.Contains(string(out), "--- PASS: "+t.Name()) {
+	switch output := string(out); {
+	case err != nil:
 		t.Errorf("%v\n%s", err, out)
-	} else if strings.Contains(string(out), "--- SKIP: ") {
+	case strings.Contains(output, "--- SKIP: "+t.Name()+" "):
+		t.Skipf("%s", out)
+	case !strings.Contains(output, "--- PASS: "+t.Name()):
+		t.Errorf("the test did not run in the new namespaces:\n%s", out)
+	case strings.Contains(output, "--- SKIP: "):
 		t.Logf("%s", out) // scripts/suite must see a skipped subtest
 	}
 	return false

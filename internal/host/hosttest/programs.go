@@ -40,13 +40,13 @@ func Run(t testing.TB, c *exec.Cmd, env ...string) string {
 func SparseFile(t testing.TB, path string, size int64) string {
 	t.Helper()
 	f, err := os.Create(path)
-	if err == nil {
-		err = f.Truncate(size)
-	}
-	if err == nil {
-		err = f.Close()
-	}
 	if err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Truncate(size); err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Close(); err != nil {
 		t.Fatal(err)
 	}
 	return path

@@ -17,7 +17,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// PackRoot builds a root file system archive from entries, in the format of an image.
+// PackRoot builds a root file system archive in the format of an image, and returns it with its SHA-256.
+// The entry of a regular file carries the file's content in Linkname, as FileEntry does.
 func PackRoot(t *testing.T, entries ...tar.Header) (content []byte, sum string) {
 	t.Helper()
 	var b bytes.Buffer
@@ -31,7 +32,9 @@ func PackRoot(t *testing.T, entries ...tar.Header) (content []byte, sum string) 
 		if h.Typeflag == tar.TypeReg {
 			h.Linkname, body = "", h.Linkname
 		}
-		h.Size, h.ModTime, h.Format = int64(len(body)), time.Unix(1700000000, 0), tar.FormatPAX
+		h.Size = int64(len(body))
+		h.ModTime = time.Unix(1700000000, 0)
+		h.Format = tar.FormatPAX
 		if err := w.WriteHeader(&h); err != nil {
 			t.Fatal(err)
 		}
@@ -45,8 +48,8 @@ func PackRoot(t *testing.T, entries ...tar.Header) (content []byte, sum string) 
 	if err := z.Close(); err != nil {
 		t.Fatal(err)
 	}
-	of := sha256.Sum256(b.Bytes())
-	return b.Bytes(), hex.EncodeToString(of[:])
+	digest := sha256.Sum256(b.Bytes())
+	return b.Bytes(), hex.EncodeToString(digest[:])
 }
 
 // DirEntry returns a directory for PackRoot.

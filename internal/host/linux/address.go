@@ -8,15 +8,18 @@ import (
 // Address returns this machine's best guess at its reachable address: the source
 // address of the default route, else any global unicast address, else loopback.
 func Address() string {
-	for _, far := range []string{"192.0.2.1:9", "[2001:db8::1]:9"} { // documentation addresses; no packet is sent
-		if c, err := net.Dial("udp", far); err == nil {
+	// Connecting a UDP socket sends no packet, but selects a route. These addresses are reserved for
+	// documentation, so they match only the default route.
+	for _, remote := range []string{"192.0.2.1:9", "[2001:db8::1]:9"} {
+		if c, err := net.Dial("udp", remote); err == nil {
 			defer c.Close()
 			return c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().String()
 		}
 	}
 	links, _ := net.Interfaces() // on error, fall back to loopback
 	for _, link := range links {
-		if link.Flags&net.FlagPointToPoint != 0 { // a tunnel, such as the overlay, needs another address to carry it
+		// Skip tunnels. The overlay, for example, needs this address as its own endpoint.
+		if link.Flags&net.FlagPointToPoint != 0 {
 			continue
 		}
 		all, _ := link.Addrs()

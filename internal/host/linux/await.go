@@ -28,9 +28,11 @@ func Await(ctx context.Context, file string) error {
 	}
 	events := os.NewFile(uintptr(fd), "inotify") // non-blocking, so reads go through the runtime poller
 	defer events.Close()
-	if _, err := unix.InotifyAddWatch(fd, dir, awaitEvents); errors.Is(err, unix.ENOENT) {
+	_, err = unix.InotifyAddWatch(fd, dir, awaitEvents)
+	if errors.Is(err, unix.ENOENT) {
 		return nil // the directory was removed before the watch started
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("inotify on %s: %w", dir, err)
 	}
 	if _, err := os.Lstat(file); err == nil {

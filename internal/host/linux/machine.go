@@ -31,7 +31,7 @@ type Machine struct {
 	DataDisks *storage.DataDisks
 	LocalBoot *storage.LocalBoot
 
-	// Guests is nil in a process that takes no part in migrations.
+	// Guests migrates virtual machines. It is nil except in the running agent.
 	Guests *vm.Host
 	// Key is the private key generated for this boot.
 	Key []byte
@@ -57,20 +57,21 @@ func (m *Machine) Resources(originals string) (*driver.Resources, error) {
 	return driver.NewResources(driver.Config{Originals: originals, Pools: m.PoolManager, DataDisks: m.DataDisks, Guests: m.Guests})
 }
 
-// Hardware returns the machine's hardware, its virtual machines, and the running
-// containers for which ours returns false. Anything unreadable is omitted.
-func (m *Machine) Hardware(ours func(container string) bool, cache hardware.ContentCache) (api.Hardware, error) {
+// Hardware returns the machine's hardware, its virtual machines, and the running containers for which
+// isManaged returns false. Anything unreadable is omitted.
+func (m *Machine) Hardware(isManaged func(container string) bool, cache hardware.ContentCache) (api.Hardware, error) {
 	h, err := m.Inventory(cache)
 	if err != nil {
 		return h, err
 	}
-	containers, complete := container.Foreign(ours)
-	h.Foreign, h.ForeignScanned = inventory.TruncateWorkloads(append(containers, h.Foreign...)), complete
+	containers, complete := container.Foreign(isManaged)
+	h.Foreign = inventory.TruncateWorkloads(append(containers, h.Foreign...))
+	h.ForeignScanned = complete
 	return h, nil
 }
 
-// MountRoot installs the root file system that args names on the open pool p, if needed, and
-// mounts it for initrd.SwitchRoot. password is as for initrd.Roots.EnterRoot.
+// MountRoot installs the root file system that args names on the open pool p, if needed, and mounts it for
+// initrd.SwitchRoot. password is the hash of root's password, or "" to keep the current one.
 func (m *Machine) MountRoot(ctx context.Context, p agent.Pool, args agent.Args, password string, logf func(string)) error {
 	pool, err := m.Roots(p.Kind)
 	if err != nil {

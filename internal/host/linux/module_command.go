@@ -17,17 +17,18 @@ import (
 // maxCommandOutput is how much of the end of a module command's output is kept.
 const maxCommandOutput = 16 << 10
 
-// RunModuleCommand runs a command of a module, and kills its process group when ctx ends or after
-// the timeout. The outcome's output is the last line that it printed, and is not sanitized.
+// RunModuleCommand runs a command of a module, and kills its process group when ctx ends or after the
+// timeout. The outcome's Output is the last line that the command printed, and may contain secrets.
 func RunModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration) agent.TaskOutcome {
 	out := &tool.Tail{Limit: maxCommandOutput}
 	return runModuleCommand(ctx, command, environment, timeout, out, out)
 }
 
 // ReadModuleCommand is like RunModuleCommand, but also returns the lines of the standard output. The
-// outcome's output is from the standard error, unless that is empty.
+// outcome's Output comes from the standard error, unless that is empty. Too much output is a failure.
 func ReadModuleCommand(ctx context.Context, command, environment []string, timeout time.Duration) (agent.TaskOutcome, []string) {
-	stdout, stderr := &tool.Tail{Limit: 4 * maxCommandOutput}, &tool.Tail{Limit: maxCommandOutput}
+	stdout := &tool.Tail{Limit: 4 * maxCommandOutput}
+	stderr := &tool.Tail{Limit: maxCommandOutput}
 	o := runModuleCommand(ctx, command, environment, timeout, stdout, stderr)
 	if len(stdout.Bytes()) == stdout.Limit {
 		return agent.TaskOutcome{Output: fmt.Sprintf("it printed %d KiB or more", stdout.Limit>>10)}, nil
@@ -39,28 +40,33 @@ func runModuleCommand(ctx context.Context, command, environment []string, timeou
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	cmd := tool.Command(ctx, command, environment)
-	cmd.Stdout, cmd.Stderr, cmd.Dir, cmd.WaitDelay = stdout, stderr, "/", time.Second
+	cmd.Stdout, cmd.Stderr = stdout, stderr
+	cmd.Dir = "/"
+	cmd.WaitDelay = time.Second
 	err := cmd.Run()
 	line := cmp.Or(lastLine(stderr), lastLine(stdout))
 	var exit *exec.ExitError
 	switch {
 	case ctx.Err() != nil:
-		return agent.TaskOutcome{Broken: true, Output: strings.TrimSuffix(fmt.Sprintf("the command did not finish within %v: %s", timeout, line), ": ")}
-	case err == nil || errors.Is(err, exec.ErrWaitDelay): // it may have left a child running
+		output := fmt.Sprintf("the command did not finish within %v: %s", timeout, line)
+		return agent.TaskOutcome{Broken: true, Output: strings.TrimSuffix(output, ": ")}
+	case err == nil, errors.Is(err, exec.ErrWaitDelay):
+		// ErrWaitDelay means that the command succeeded, but left a child process running.
 		return agent.TaskOutcome{OK: true, Output: line}
 	case !errors.As(err, &exit):
 		return agent.TaskOutcome{Broken: true, Output: "cannot run the command: " + err.Error()}
 	case line == "":
 		line = exit.Error()
 	}
-	// A module's script ends with its own verdict, which may not have the cause.
+	// The last line of a module's script is often a summary that does not name the cause of the failure.
 	if first := firstError(stderr); first != "" && !strings.Contains(first, line) {
 		line += " (first error: " + first + ")"
 	}
 	return agent.TaskOutcome{Output: line}
 }
 
-// firstError returns the first error among the whole lines of the output; see lastLine.
+// firstError returns the first line of the output that looks like an error, or "". It skips a first line
+// whose beginning was dropped, because that may start with the end of a secret, which could not be masked.
 func firstError(out *tool.Tail) string {
 	text := out.String()
 	if len(out.Bytes()) == out.Limit {

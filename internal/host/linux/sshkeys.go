@@ -9,8 +9,8 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// SSHKeysFile returns the file with the boot policy's SSH keys, which the sshd
-// configuration of an image names. It is in memory, so no key outlasts a boot.
+// SSHKeysFile returns the path of the file with the boot policy's SSH keys. The sshd configuration of an
+// image refers to this path. The file is in memory, so no key survives a reboot.
 func (m *Machine) SSHKeysFile() string { return filepath.Join(m.Run, "authorized_keys") }
 
 // SSHKeys returns the installed keys of the boot policy, or nil if it cannot read them.

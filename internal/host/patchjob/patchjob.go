@@ -1,5 +1,5 @@
-// Package patchjob carries out patch instructions beside the agent's main loop, so that a slow
-// mirror delays neither declarations nor health checks.
+// Package patchjob carries out patch instructions concurrently with the agent's main loop, so that a
+// slow package mirror delays neither declarations nor health checks.
 package patchjob
 
 import (
@@ -19,7 +19,7 @@ import (
 // leaves the result's ID empty.
 type Func func(i api.PatchInstruction, d *resource.Declaration) api.PatchResult
 
-// A ControlPlane receives results.
+// A ControlPlane receives the results of patch instructions.
 type ControlPlane interface {
 	LinkPatch(ctx context.Context, r api.PatchResult) error
 }
@@ -32,13 +32,13 @@ type Runner struct {
 	log   func(string)
 
 	changing sync.Mutex                   // held by an installation or an apply; it guards the next two fields
-	faulty   []resource.Ref               // after the last apply
+	faulty   []resource.Ref               // the resources that the last apply did not leave as declared
 	onApply  func(resource.Report, error) // set while an installation waits for an apply
 
 	mu          sync.Mutex
 	declaration *resource.Declaration
 	plane       ControlPlane
-	newest      *api.PatchInstruction // nil while idle
+	newest      *api.PatchInstruction // the latest unfinished instruction; nil while idle
 }
 
 // NewRunner returns a runner that stops reporting when ctx ends. It never interrupts a package manager.
@@ -46,8 +46,9 @@ func NewRunner(ctx context.Context, patch Func, log func(string)) *Runner {
 	return &Runner{ctx: ctx, patch: patch, log: log}
 }
 
-// BeginApply waits until no installation is running, and keeps others from starting until end is called
-// with the result. An apply would take a package that is being replaced for a missing one.
+// BeginApply must be called before d is applied. It waits until no installation is running, and keeps any
+// from starting until end is called with the apply's result. Otherwise the apply would take a package that
+// is being replaced for a missing one.
 func (r *Runner) BeginApply(d *resource.Declaration) (end func(resource.Report, error)) {
 	r.changing.Lock()
 	r.SetDeclaration(d)
@@ -61,19 +62,20 @@ func (r *Runner) BeginApply(d *resource.Declaration) (end func(resource.Report, 
 	}
 }
 
-// Faulty returns the resources that the last apply did not leave as declared. Only a Func may call it,
-// and only for api.PatchInstall.
+// Faulty returns the resources that the last apply did not leave as declared. Only a Func may call it, and
+// only for api.PatchInstall, because the runner then holds the lock that guards the list.
 func (r *Runner) Faulty() []resource.Ref { return r.faulty }
 
 // applyWait is how long the main loop may take to begin an apply. The apply itself has no limit.
 const applyWait = 5 * time.Minute
 
-// AwaitApply lets applies run, calls request to ask for one, and returns the result of the first.
-// Only a Func may call it, and only for api.PatchInstall.
+// AwaitApply pauses an installation so that an apply can run. It calls request to ask for the apply, and
+// returns that apply's result. Only a Func may call it, and only for api.PatchInstall, because it releases
+// and retakes the lock that an installation holds.
 func (r *Runner) AwaitApply(request func()) (report resource.Report, err error) {
 	ctx, cancel := context.WithTimeout(r.ctx, applyWait)
 	defer cancel()
-	err = fmt.Errorf("the agent began no apply within %v", applyWait)
+	err = fmt.Errorf("the agent began no apply within %v", applyWait) // unless onApply replaces it
 	r.onApply = func(applied resource.Report, applyErr error) {
 		report, err = applied, applyErr
 		cancel()
@@ -93,7 +95,7 @@ func (r *Runner) SetDeclaration(d *resource.Declaration) {
 	r.declaration = d
 }
 
-// Patching returns the value of api.LinkPoll.Patching.
+// Patching returns the ID of the instruction that the runner is working on, or "".
 func (r *Runner) Patching() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -103,22 +105,30 @@ func (r *Runner) Patching() string {
 	return r.newest.ID
 }
 
-// Start begins the instruction of a poll's response, if it has one, and sends results to plane from now on.
-func (r *Runner) Start(a api.LinkResponse, plane ControlPlane) {
+// Start begins the patch instruction in a poll's response, if there is a new one. If an earlier instruction
+// is still running, the new one follows it. From now on, results are sent to plane.
+func (r *Runner) Start(response api.LinkResponse, plane ControlPlane) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.plane = plane; a.Patch == nil || r.newest != nil && r.newest.ID == a.Patch.ID {
+	r.plane = plane
+	if response.Patch == nil {
 		return
 	}
-	if a.Declaration != nil { // it may be newer than the one in effect, and declare a version
-		r.declaration = a.Declaration
+	if r.newest != nil && r.newest.ID == response.Patch.ID {
+		return
+	}
+	if response.Declaration != nil {
+		// This declaration is not applied yet, but may pin the version of a package.
+		r.declaration = response.Declaration
 	}
 	if r.newest == nil {
-		go r.run(a.Patch)
+		go r.run(response.Patch)
 	}
-	r.newest = a.Patch
+	r.newest = response.Patch
 }
 
+// run carries out the instruction i and reports its result. It then goes on with the newest instruction that
+// has arrived meanwhile, until there is none.
 func (r *Runner) run(i *api.PatchInstruction) {
 	for i != nil && r.ctx.Err() == nil {
 		r.report(i, r.carryOut(*i))
@@ -131,6 +141,8 @@ func (r *Runner) run(i *api.PatchInstruction) {
 	}
 }
 
+// carryOut validates and executes one instruction, and logs its result. An installation first waits for any
+// running apply.
 func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 	if i.Stage == api.PatchInstall {
 		r.changing.Lock()
@@ -144,7 +156,8 @@ func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 	} else {
 		result = r.patch(i, d)
 	}
-	if result.ID = i.ID; result.Error != "" {
+	result.ID = i.ID
+	if result.Error != "" {
 		r.log("cannot " + string(i.Stage) + " " + i.Describe() + ": " + result.Error)
 	} else if i.Stage == api.PatchInstall {
 		r.log("installed " + api.Count(result.Updates, "package update") + " for rollout " + i.Rollout)
@@ -152,9 +165,12 @@ func (r *Runner) carryOut(i api.PatchInstruction) (result api.PatchResult) {
 	return result
 }
 
-// report sends a result until the control plane has it, or has sent another instruction.
+// report sends the result of i, and retries until the control plane has accepted it or has sent another
+// instruction. If the control plane rejects the result's content, it sends that rejection as the result.
 func (r *Runner) report(i *api.PatchInstruction, result api.PatchResult) {
-	for delay := time.Duration(0); ctxtime.Sleep(r.ctx, delay) == nil; delay = backoff.Next(delay, time.Second, 30*time.Second) {
+	var delay time.Duration
+	for ctxtime.Sleep(r.ctx, delay) == nil {
+		delay = backoff.Next(delay, time.Second, 30*time.Second)
 		r.mu.Lock()
 		plane, replaced := r.plane, r.newest != i
 		r.mu.Unlock()

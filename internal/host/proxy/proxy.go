@@ -2,7 +2,8 @@
 // no_proxy, from the environment or else from a file in the state directory.
 //
 // Like the environment, the setting belongs to the process. The file is read at every use, so
-// a running agent follows enrollment and edits. Errors must never quote a value.
+// a running agent follows enrollment and edits. Errors must never quote a value, because a
+// proxy's URL may contain a password.
 package proxy
 
 import (
@@ -40,12 +41,15 @@ type Settings struct{ config httpproxy.Config }
 // IsSet reports whether there is a proxy.
 func (s Settings) IsSet() bool { return s.config.HTTPProxy+s.config.HTTPSProxy != "" }
 
-// Load returns the setting in effect.
+// Load returns the proxy setting from the environment, or else the one saved in the state directory.
 func Load() (Settings, error) {
 	s, err := parse(os.Getenv)
-	state, _ := stateDir.Load().(string)
-	if err != nil || s.IsSet() || state == "" {
+	if err != nil {
 		return s, err
+	}
+	state, _ := stateDir.Load().(string)
+	if s.IsSet() || state == "" {
+		return s, nil
 	}
 	text, err := textfile.From(os.ReadFile(File(state)))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -60,11 +64,15 @@ func Load() (Settings, error) {
 	return s, nil
 }
 
-// SaveEnvironment stores the environment's proxy in the state directory, if there is one.
+// SaveEnvironment stores the environment's proxy setting in the state directory. It reports false if the
+// environment sets no proxy.
 func SaveEnvironment(state string) (saved bool, err error) {
 	s, err := parse(os.Getenv)
-	if err != nil || !s.IsSet() {
+	if err != nil {
 		return false, err
+	}
+	if !s.IsSet() {
+		return false, nil
 	}
 	text := fmt.Sprintf("http_proxy=%s\nhttps_proxy=%s\nno_proxy=%s\n", s.config.HTTPProxy, s.config.HTTPSProxy, s.config.NoProxy)
 	err = atomicfile.Replace(File(state), []byte(text), 0o600)
@@ -74,7 +82,8 @@ func SaveEnvironment(state string) (saved bool, err error) {
 func parseFile(text string) (Settings, error) {
 	values := map[string]string{}
 	for i, line := range strings.Split(text, "\n") {
-		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+		line = strings.TrimSpace(line)
+		if line == "" || line[0] == '#' {
 			continue
 		}
 		name, value, ok := strings.Cut(line, "=")
@@ -87,7 +96,8 @@ func parseFile(text string) (Settings, error) {
 	return parse(func(name string) string { return values[name] })
 }
 
-// parse brings the variables into the form on which Go, apt and libcurl agree.
+// parse reads the proxy variables through lookup, and normalizes them to a form that Go, apt and libcurl all
+// interpret alike. A variable in upper case takes precedence over the one in lower case.
 func parse(lookup func(string) string) (s Settings, err error) {
 	get := func(name string) string {
 		return strings.TrimSpace(cmp.Or(lookup(strings.ToUpper(name)), lookup(name)))
@@ -112,18 +122,21 @@ func ForRequest(r *http.Request) (*url.URL, error) {
 	return s.config.ProxyFunc()(r.URL)
 }
 
-// Environment returns the variables for a program that downloads, in both cases of letters.
-// Like the agent, the program reaches this machine directly.
+// Environment returns the proxy variables for a program that downloads, each in lower and upper case. It adds
+// localhost to no_proxy, so that the program, like the agent, reaches this machine directly.
 func (s Settings) Environment() (all []string) {
-	if !s.IsSet() || slices.Contains(strings.Split(s.config.NoProxy, ","), "*") { // apt does not know *
-		return nil
+	if !s.IsSet() || slices.Contains(strings.Split(s.config.NoProxy, ","), "*") {
+		return nil // no_proxy=* disables the proxy, but apt does not understand that value
 	}
 	direct := strings.TrimPrefix(s.config.NoProxy+",localhost,127.0.0.1", ",")
-	for _, v := range [][2]string{{"http_proxy", s.config.HTTPProxy}, {"https_proxy", s.config.HTTPSProxy}, {"no_proxy", direct}} {
-		if v[1] != "" {
-			all = append(all, v[0]+"="+v[1], strings.ToUpper(v[0])+"="+v[1])
+	add := func(name, value string) {
+		if value != "" {
+			all = append(all, name+"="+value, strings.ToUpper(name)+"="+value)
 		}
 	}
+	add("http_proxy", s.config.HTTPProxy)
+	add("https_proxy", s.config.HTTPSProxy)
+	add("no_proxy", direct)
 	return all
 }
 

@@ -36,12 +36,12 @@ type entry struct {
 type Ledger struct {
 	dir     *Dir
 	owned   map[resource.Ref]*resource.Owned
-	files   [2]*os.File
-	sizes   [2]int64
-	number  int64
-	lines   int    // lines in each file
-	pending []byte // lines not yet written
-	dirty   bool
+	files   [2]*os.File // the two copies; nil until they are opened for writing
+	sizes   [2]int64    // their sizes, up to the last complete write
+	number  int64       // sequence number of the last entry
+	lines   int         // lines in each file
+	pending []byte      // lines not yet written
+	dirty   bool        // the files may have changes that are not durable
 	// Lost describes what could not be read, and is empty if the ledger is complete. It
 	// persists until Recovered is called.
 	Lost string
@@ -52,43 +52,48 @@ type Ledger struct {
 // both are rewritten to match it.
 func (d *Dir) Ledger() (*Ledger, error) {
 	l := &Ledger{dir: d, owned: map[resource.Ref]*resource.Owned{}}
-	var best, entries []entry
-	var last [2]int64
-	var before []byte
-	bad, damaged := "", 0
+	var (
+		newest        []entry  // the entries of the copy that wins
+		lastNumbers   [2]int64 // the number of each copy's last valid entry
+		damagedCopies int      // counts missing copies too
+
+		// These describe the copy that was read last.
+		content []byte
+		entries []entry
+		found   damage
+	)
 	for i, path := range d.copyPaths(ledgerName) {
 		b, err := os.ReadFile(path)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		missing := errors.Is(err, fs.ErrNotExist)
+		if err != nil && !missing {
 			return nil, err
 		}
-		if i == 0 || !bytes.Equal(b, before) { // the copies are usually identical
-			entries, bad = readEntries(b)
+		if i == 0 || !bytes.Equal(b, content) { // the copies are usually identical, so parse only one
+			entries, found = readEntries(b)
 		}
-		before = b
-		if bad != "" || err != nil {
-			damaged++
-			last[i] = -1
+		content = b
+		if missing || found != undamaged {
+			damagedCopies++
 		}
-		if bad == midway {
+		if found == corruptLine {
 			l.Lost = fmt.Sprintf("%s is damaged after %d lines", path, len(entries))
 		}
 		if len(entries) == 0 {
 			continue
 		}
-		if bad == "" {
-			last[i] = entries[len(entries)-1].Number
-		}
-		if n := len(best); n == 0 || entries[len(entries)-1].Number > best[n-1].Number {
-			best = entries
+		lastNumbers[i] = entries[len(entries)-1].Number
+		if len(newest) == 0 || lastNumbers[i] > newest[len(newest)-1].Number {
+			newest = entries
 		}
 	}
-	if damaged < 2 {
-		l.Lost = "" // the other copy is intact
+	if damagedCopies < 2 {
+		l.Lost = "" // one copy is intact
 	}
 	if err := l.persistLoss(); err != nil {
 		return nil, err
 	}
-	for _, e := range best {
+
+	for _, e := range newest {
 		if e.Put != nil {
 			l.owned[e.Put.Ref] = e.Put
 		} else {
@@ -96,9 +101,9 @@ func (d *Dir) Ledger() (*Ledger, error) {
 		}
 		l.number = e.Number
 	}
-	l.lines = len(best)
+	l.lines = len(newest)
 	l.dirty = true // a killed process may have left unsynced writes
-	if damaged == 0 && last[0] == last[1] {
+	if damagedCopies == 0 && lastNumbers[0] == lastNumbers[1] {
 		return l, nil // the files are opened on the first write, so read-only use works
 	}
 	return l, l.rewrite()
@@ -106,8 +111,8 @@ func (d *Dir) Ledger() (*Ledger, error) {
 
 const lostName = "lost"
 
-// persistLoss records that ledger entries were lost, before the two copies are
-// repaired, or loads such a record from an earlier run.
+// persistLoss makes l.Lost survive the repair of the ledger's files. If l.Lost is set, it saves it in a
+// record of its own. Otherwise it loads l.Lost from a record that an earlier run has saved.
 func (l *Ledger) persistLoss() error {
 	if l.Lost != "" {
 		return l.dir.Save(lostName, l.Lost)
@@ -129,32 +134,45 @@ func (l *Ledger) Recovered() error {
 	return l.dir.Drop(lostName)
 }
 
-// Kinds of damage: a truncated last line, as a crash leaves, or a corrupt line.
+// A damage says what is wrong with one copy of the ledger.
+type damage int
+
 const (
-	atEnd  = "at its end"
-	midway = "midway"
+	undamaged     damage = iota
+	truncatedLine        // the last line is incomplete, as after a crash; no durable entry is lost
+	corruptLine          // a complete line is invalid; it and all later entries are lost
 )
 
-// readEntries parses lines up to the first that is damaged or out of sequence.
-func readEntries(b []byte) (entries []entry, bad string) {
+// readEntries parses one copy of the ledger, up to the first line that is damaged or out of sequence.
+func readEntries(b []byte) (entries []entry, found damage) {
 	for len(b) > 0 {
 		line, rest, ended := bytes.Cut(b, []byte("\n"))
 		if !ended {
-			return entries, atEnd
+			return entries, truncatedLine
+		}
+		text, intact := stripChecksum(line)
+		if !intact {
+			return entries, corruptLine
 		}
 		var e entry
-		text, intact := stripChecksum(line)
-		if !intact || json.Unmarshal(text, &e) != nil || (e.Put == nil || e.Put.Ref == "") == (e.Forget == "") {
-			return entries, midway
+		if err := json.Unmarshal(text, &e); err != nil {
+			return entries, corruptLine
+		}
+		puts := e.Put != nil && e.Put.Ref != ""
+		forgets := e.Forget != ""
+		if puts == forgets { // an entry does exactly one of the two
+			return entries, corruptLine
 		}
 		if n := len(entries); n > 0 && e.Number <= entries[n-1].Number {
-			return entries, midway
+			return entries, corruptLine
 		}
-		entries, b = append(entries, e), rest
+		entries = append(entries, e)
+		b = rest
 	}
-	return entries, ""
+	return entries, undamaged
 }
 
+// open opens both copies of the ledger for appending, and notes their sizes.
 func (l *Ledger) open() (err error) {
 	defer func() {
 		if err != nil {
@@ -291,7 +309,9 @@ func (l *Ledger) Close() error {
 		return nil
 	}
 	err := l.Sync()
-	if err == nil && l.lines > 64+len(l.owned)+len(l.owned)/4 {
+	obsoleteLines := l.lines - len(l.owned)
+	maxObsoleteLines := 64 + len(l.owned)/4
+	if err == nil && obsoleteLines > maxObsoleteLines {
 		err = l.rewrite()
 	}
 	l.close()
@@ -311,8 +331,8 @@ func (l *Ledger) close() {
 // if that is unknown. It does not need the lock.
 func LedgerWritten(path string) (at time.Time) {
 	for _, file := range (&Dir{path: path}).copyPaths(ledgerName) {
-		if i, err := os.Stat(file); err == nil && i.ModTime().After(at) {
-			at = i.ModTime()
+		if info, err := os.Stat(file); err == nil && info.ModTime().After(at) {
+			at = info.ModTime()
 		}
 	}
 	return at

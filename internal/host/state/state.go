@@ -44,7 +44,8 @@ func Open(path string, wait time.Duration) (*Dir, error) {
 		return nil, err
 	}
 	if _, err := os.Lstat(filepath.Join(path, atomicfile.CopyMark)); err == nil {
-		return nil, fmt.Errorf("%s is an unfinished copy of the agent's state, left by an interrupted move off a disk; start muster-host run to recover it", path)
+		return nil, fmt.Errorf("%s is an unfinished copy of the agent's state, left by an interrupted move off a disk; "+
+			"start muster-host run to recover it", path)
 	}
 	f, err := openLockFile(filepath.Join(path, "lock"))
 	if err != nil {
@@ -55,10 +56,12 @@ func Open(path string, wait time.Duration) (*Dir, error) {
 	l, err := flock.Wait(ctx, f)
 	if errors.Is(err, flock.ErrHeld) {
 		return nil, fmt.Errorf("%w (it holds %s)", ErrBusy, f.Name())
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	d := &Dir{path, l}
+	// Delete the temporary files of writes that were interrupted.
 	atomicfile.Sweep(d.path)
 	atomicfile.Sweep(d.Originals())
 	return d, nil
@@ -79,14 +82,13 @@ func openLockFile(path string) (*os.File, error) {
 // LockRun takes the lock that a running agent holds on its state directory. Short-lived
 // commands can still call Open. It returns ErrAlreadyRunning if another agent holds the
 // lock.
-func LockRun(path string) (end func() error, err error) {
+func LockRun(path string) (unlock func() error, err error) {
 	return lockExclusive(path, "live", ErrAlreadyRunning)
 }
 
-// LockEnrollment takes the lock that is held from requesting a key until storing it.
-// With two concurrent enrollments the first key is revoked, but could be the one stored
-// last.
-func LockEnrollment(path string) (end func() error, err error) {
+// LockEnrollment takes the lock that an enrollment holds from requesting an agent key until storing it.
+// Without it, a second enrollment could revoke the first one's key, which might still be stored last.
+func LockEnrollment(path string) (unlock func() error, err error) {
 	const name = "enrolling"
 	release, err := lockExclusive(path, name, errors.New("another muster-host is enrolling this machine"))
 	if err != nil {
@@ -96,7 +98,9 @@ func LockEnrollment(path string) (end func() error, err error) {
 	return func() error { return errors.Join(os.Remove(filepath.Join(path, name)), release()) }, nil
 }
 
-func lockExclusive(path, name string, taken error) (end func() error, err error) {
+// lockExclusive locks the named file in the directory path without waiting. It returns errHeld if another
+// process holds the lock.
+func lockExclusive(path, name string, errHeld error) (unlock func() error, err error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
@@ -107,12 +111,13 @@ func lockExclusive(path, name string, taken error) (end func() error, err error)
 	l, err := flock.Take(f)
 	switch {
 	case errors.Is(err, flock.ErrHeld):
-		return nil, fmt.Errorf("%w (it holds %s)", taken, f.Name())
+		return nil, fmt.Errorf("%w (it holds %s)", errHeld, f.Name())
 	case err != nil:
 		return nil, err
 	case l.Removed():
+		// The previous holder has deleted the file, so this lock would not exclude anyone.
 		l.Close()
-		return nil, taken
+		return nil, errHeld
 	}
 	return l.Close, nil
 }
@@ -142,9 +147,12 @@ func addChecksum(line []byte) []byte {
 
 // stripChecksum removes the checksum from a line, and reports whether it matched.
 func stripChecksum(line []byte) ([]byte, bool) {
-	sum, rest, found := bytes.Cut(line, []byte(" "))
-	was, err := hex.DecodeString(string(sum))
-	return rest, found && err == nil && len(was) == 4 && binary.BigEndian.Uint32(was) == crc32.Checksum(rest, castagnoli)
+	sumText, rest, found := bytes.Cut(line, []byte(" "))
+	sum, err := hex.DecodeString(string(sumText))
+	if err != nil {
+		return rest, false
+	}
+	return rest, found && len(sum) == crc32.Size && binary.BigEndian.Uint32(sum) == crc32.Checksum(rest, castagnoli)
 }
 
 // Save stores v as JSON in both copies of the named record.
@@ -172,7 +180,11 @@ func (d *Dir) Load(name string, v any) error {
 			continue
 		}
 		exists = true
-		if line, intact := stripChecksum(bytes.TrimSuffix(b, []byte("\n"))); err == nil && intact && json.Unmarshal(line, v) == nil {
+		if err != nil {
+			continue // an unreadable copy counts as damaged
+		}
+		line, intact := stripChecksum(bytes.TrimSuffix(b, []byte("\n")))
+		if intact && json.Unmarshal(line, v) == nil {
 			return nil
 		}
 	}

@@ -2,8 +2,8 @@ package tool
 
 import "fmt"
 
-// Remarks holds the side effects of a driver's changes until a report mentions them, by the key of
-// the resource. The zero value is empty.
+// Remarks collects descriptions of the side effects of a driver's changes, until a report takes them. They
+// are grouped by the key of the changed resource, such as its path or name. The zero value is ready to use.
 type Remarks struct{ byKey map[string][]string }
 
 // Add records a side effect.

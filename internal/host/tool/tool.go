@@ -33,8 +33,9 @@ func RunTo(out *Tail, command []string, timeout time.Duration, environment []str
 	return run(context.Background(), out, command, timeout, environment)
 }
 
-// RunDetached is like RunTo, for a command that must finish even if this process ends. It is killed when ctx ends. Its output
-// passes through a relay that then discards it, because writing to a closed pipe would kill the command.
+// RunDetached is like RunTo, for a command that must finish even if this process exits. It is still killed
+// when ctx ends. A command that writes to a closed pipe would be killed by SIGPIPE, so its output passes
+// through a relay process, which discards the output once this process is gone.
 func RunDetached(ctx context.Context, out *Tail, command []string, timeout time.Duration, environment []string) error {
 	source, sink, err := os.Pipe()
 	if err != nil {
@@ -42,6 +43,7 @@ func RunDetached(ctx context.Context, out *Tail, command []string, timeout time.
 	}
 	relayCtx, stopRelay := context.WithCancel(context.Background())
 	defer stopRelay()
+	// The first cat fails when this process exits, and the second then drains the pipe.
 	relay := Command(relayCtx, []string{"/bin/sh", "-c", "cat; exec cat >/dev/null"}, nil)
 	relay.Stdin, relay.Stdout = source, out
 	err = relay.Start()
@@ -52,8 +54,10 @@ func RunDetached(ctx context.Context, out *Tail, command []string, timeout time.
 	}
 	err = run(ctx, sink, command, timeout, environment)
 	sink.Close()
-	defer time.AfterFunc(outputWait, stopRelay).Stop()
-	_ = relay.Wait() // it is killed if the command has left a child running, such as a daemon
+	// The relay never ends by itself if the command has left a child running, such as a daemon.
+	killRelay := time.AfterFunc(outputWait, stopRelay)
+	defer killRelay.Stop()
+	_ = relay.Wait()
 	return err
 }
 
@@ -85,7 +89,8 @@ func Command(ctx context.Context, command, environment []string) *exec.Cmd {
 	return cmd
 }
 
-// WithOutput appends the cause in a command's output to its error.
+// WithOutput adds to err, the error of a command, the part of the command's output that explains the failure.
+// It returns nil if err is nil.
 func WithOutput(err error, out string) error {
 	if err == nil {
 		return nil
@@ -108,18 +113,20 @@ type Tail struct {
 // Write appends b, and drops the oldest bytes beyond Limit. It never fails.
 func (t *Tail) Write(b []byte) (int, error) {
 	t.b = append(t.b, b...)
-	if over := len(t.b) - t.Limit; over > 0 {
+	if excess := len(t.b) - t.Limit; excess > 0 {
 		if t.droppedError == "" {
-			// A line that is cut off is left out, because a part of a secret could not be redacted.
+			// Search the lines that are being dropped for an error. The search extends to the end of the
+			// last of them. It never includes an incomplete line, in which a partial secret could not be
+			// redacted.
 			const maxLine = 512
-			searched := t.b[:min(over+maxLine, len(t.b))]
+			searched := t.b[:min(excess+maxLine, len(t.b))]
 			end := bytes.LastIndexByte(searched, '\n')
-			if next := bytes.IndexByte(searched[over:], '\n'); next >= 0 {
-				end = over + next
+			if next := bytes.IndexByte(searched[excess:], '\n'); next >= 0 {
+				end = excess + next
 			}
 			t.droppedError, _ = toolout.FirstError(string(searched[:end+1]))
 		}
-		t.b = append(t.b[:0], t.b[over:]...)
+		t.b = append(t.b[:0], t.b[excess:]...)
 	}
 	return len(b), nil
 }
@@ -130,7 +137,8 @@ func (t *Tail) Bytes() []byte { return t.b }
 // String returns the bytes that were kept, without those that are not UTF-8.
 func (t *Tail) String() string { return strings.ToValidUTF8(string(t.b), "") }
 
-// WithFirstError is like String, but begins with the first error if that was dropped.
+// WithFirstError is like String. If an error line was among the dropped output, it puts the first such line
+// in front.
 func (t *Tail) WithFirstError() string {
 	return strings.TrimPrefix(t.droppedError+"\n"+t.String(), "\n")
 }
@@ -145,19 +153,20 @@ func Output(log *slog.Logger, name string, args ...string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = []string{"PATH=" + Path, "LC_ALL=C"}
-	if name == "zpool" { // otherwise an import in the initrd waits for udev, three seconds for each disk
+	if name == "zpool" {
+		// Without this, importing a pool in the initrd waits three seconds per disk for udev.
 		cmd.Env = append(cmd.Env, "ZFS_VDEV_DEVID_OPT_OUT=YES")
 	}
-	var out, bad strings.Builder
-	cmd.Stdout, cmd.Stderr = &out, &bad
+	var stdout, stderr strings.Builder
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()
 	log.Debug("ran a tool", "tool", name, "args", args, "error", err)
 	if err == nil {
-		return out.String(), nil
+		return stdout.String(), nil
 	}
 	if errors.Is(err, exec.ErrNotFound) {
 		return "", fmt.Errorf("%s is not in this image", name)
 	}
-	text := toolout.Cause(bad.String()+"\n"+out.String(), 400)
-	return out.String(), fmt.Errorf("%s %s: %s (%v)", name, args[0], text, err)
+	text := toolout.Cause(stderr.String()+"\n"+stdout.String(), 400)
+	return stdout.String(), fmt.Errorf("%s %s: %s (%v)", name, args[0], text, err)
 }
