@@ -14,8 +14,9 @@ func ParseUUID(s string) (string, error) {
 	if len(t) != 36 || t[8] != '-' || t[13] != '-' || t[18] != '-' || t[23] != '-' {
 		return "", fmt.Errorf("%q is not a UUID", truncateInput(s))
 	}
-	raw, err := hex.DecodeString(strings.ReplaceAll(t, "-", ""))
-	if err != nil || len(raw) != 16 {
+	var raw [16]byte
+	digits := t[:8] + t[9:13] + t[14:18] + t[19:23] + t[24:]
+	if _, err := hex.Decode(raw[:], []byte(digits)); err != nil {
 		return "", fmt.Errorf("%q is not a UUID", truncateInput(s))
 	}
 	same := true

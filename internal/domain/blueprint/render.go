@@ -23,7 +23,7 @@ type Renderer struct {
 	modules map[key]*module.Module
 	order   []*module.Module             // base modules first, then dependency order
 	lists   map[string]string            // cached member lists, by group or digest and field
-	members map[string][]api.GroupMember // by module name
+	members map[string][]api.GroupMember // by module name; nil until a template needs a list
 	nodes   map[string]*api.BlueprintNode
 	guests  map[string]*api.Guest
 	undone  map[string]*api.UndoneVersion // by module name
@@ -38,7 +38,7 @@ type key struct {
 
 // NewRenderer returns a Renderer for b.
 func NewRenderer(b *api.Blueprint) *Renderer {
-	r := &Renderer{b: b, modules: map[key]*module.Module{}, lists: map[string]string{}, members: Members(b.Nodes), nodes: map[string]*api.BlueprintNode{}}
+	r := &Renderer{b: b, modules: map[key]*module.Module{}, lists: map[string]string{}, nodes: make(map[string]*api.BlueprintNode, len(b.Nodes))}
 	for i := range b.Modules {
 		m := &b.Modules[i]
 		r.modules[key{m.Name, m.Version}] = m
@@ -404,6 +404,9 @@ func (r *Renderer) templateValues(n *api.BlueprintNode, p *api.BlueprintPlacemen
 
 // memberList formats one field of a group's members, as placement p sees them.
 func (r *Renderer) memberList(p *api.BlueprintPlacement, group, what string) string {
+	if r.members == nil {
+		r.members = Members(r.b.Nodes)
+	}
 	id, members := group, r.members[group]
 	if group == module.Peers {
 		members = r.members[p.Module]
