@@ -22,33 +22,38 @@ import (
 // MaxFileBytes is the size of the largest file that the agent downloads or backs up.
 const MaxFileBytes = 1 << 30
 
-// Limits bounds a download, which holds up the rest of the apply.
+// Limits bounds a download, because the agent applies no other resource until the download ends.
 type Limits struct {
-	Bytes       int64
-	Idle, Total time.Duration
+	Bytes int64         // the largest size
+	Idle  time.Duration // the longest time without receiving data
+	Total time.Duration // the longest time for the whole download
 }
 
 // DefaultLimits applies to declared files and archives.
 var DefaultLimits = Limits{Bytes: MaxFileBytes, Idle: 30 * time.Second, Total: 15 * time.Minute}
 
 // Verified streams a URL to w, and returns an error unless the content has the given
-// hash. The caller must then discard what was written. Errors contain no credentials.
+// hash. After an error the caller must discard what was written. Errors contain no credentials.
 func Verified(w io.Writer, address, hash string, limits Limits) error {
 	got, err := fetch(w, address, limits)
+	// A url.Error repeats the URL, which may contain credentials.
 	var withURL *url.Error
 	for errors.As(err, &withURL) {
 		err = withURL.Err
 	}
 	if err != nil {
-		// Not wrapped: an errno from the network is not an error in writing the file.
+		// The error is not wrapped, or the caller would take an errno from the network for a failure
+		// to write the file.
 		return fmt.Errorf("cannot download %s: %v", resource.PublicURL(address), err)
 	}
 	if got != hash {
-		return fmt.Errorf("the download from %s has the checksum %s, not the declared %s, so nothing was changed; check url and sha256", resource.PublicURL(address), got, hash)
+		return fmt.Errorf("the download from %s has the checksum %s, not the declared %s, so nothing was changed; "+
+			"check url and sha256", resource.PublicURL(address), got, hash)
 	}
 	return nil
 }
 
+// fetch copies the content at address to w, within the limits, and returns the content's hash.
 func fetch(w io.Writer, address string, limits Limits) (hash string, err error) {
 	ctx, stop := context.WithTimeoutCause(context.Background(), limits.Total, fmt.Errorf("it did not finish within %v", limits.Total))
 	defer stop()
@@ -75,7 +80,8 @@ func fetch(w io.Writer, address string, limits Limits) (hash string, err error) 
 		return "", tooLarge
 	}
 	sum := sha256.New()
-	n, err := io.Copy(io.MultiWriter(w, sum, timerReset{idle, limits.Idle}), io.LimitReader(response.Body, limits.Bytes+1))
+	sink := io.MultiWriter(w, sum, timerReset{idle, limits.Idle})
+	n, err := io.Copy(sink, io.LimitReader(response.Body, limits.Bytes+1))
 	if n > limits.Bytes {
 		err = tooLarge
 	}
@@ -103,7 +109,8 @@ func newDownloadClient() *http.Client {
 			MaxResponseHeaderBytes: 1 << 20,
 		},
 		CheckRedirect: func(next *http.Request, earlier []*http.Request) error {
-			next.Header.Del("Referer") // it would pass the query on
+			// The Referer would reveal the query of the previous URL, which may contain a token.
+			next.Header.Del("Referer")
 			if len(earlier) > 10 {
 				return errors.New("too many redirects")
 			}
@@ -112,8 +119,9 @@ func newDownloadClient() *http.Client {
 	}
 }
 
-// currentRootCAs reads the machine's CA bundle. crypto/x509 reads it only once, and would
-// miss a CA that an earlier resource installed. A nil result selects that default.
+// currentRootCAs reads the machine's CA bundle anew. crypto/x509 reads the bundle only once, and
+// would miss a CA that an earlier resource has installed. A nil result makes TLS use the default
+// pool of crypto/x509.
 func currentRootCAs() *x509.CertPool {
 	if os.Getenv("SSL_CERT_DIR") != "" {
 		return nil

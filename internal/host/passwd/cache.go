@@ -16,11 +16,11 @@ import (
 // A Cache holds /etc/passwd or /etc/group. Network directories such as LDAP are not
 // consulted: a root process must not hang on them, and declared accounts are local.
 type Cache struct {
-	File  string
-	Rows  map[string][]string // by name; nil until first use and after Forget
-	Names map[uint32]string
-	Err   error       // of the last load
-	read  fileVersion // of the file when it was cached
+	File    string
+	Rows    map[string][]string // by name; nil until first use and after Forget
+	Names   map[uint32]string   // by ID; the first account, if several share an ID
+	Err     error               // the error of the last load
+	version fileVersion         // the version of the file that is cached
 }
 
 // A fileVersion changes when a file is replaced. It may miss a write in place, because
@@ -47,9 +47,9 @@ func LoadLocal() (users, groups *Cache, err error) {
 // Forget drops the cached file.
 func (a *Cache) Forget() { a.Rows = nil }
 
-// ForgetIfReplaced drops the cached file if its name now leads to another.
+// ForgetIfReplaced drops the cached content if the file has been replaced since it was read.
 func (a *Cache) ForgetIfReplaced() {
-	if a.Rows != nil && versionOf(a.File) != a.read {
+	if a.Rows != nil && versionOf(a.File) != a.version {
 		a.Forget()
 	}
 }
@@ -60,7 +60,9 @@ func (a *Cache) Load() error {
 	if a.Rows != nil {
 		return a.Err
 	}
-	a.Rows, a.Names, a.read = map[string][]string{}, map[uint32]string{}, versionOf(a.File)
+	a.Rows = map[string][]string{}
+	a.Names = map[uint32]string{}
+	a.version = versionOf(a.File)
 	text, err := os.ReadFile(a.File)
 	if errors.Is(err, fs.ErrNotExist) {
 		text, err = []byte("root:x:0:0"), nil
@@ -75,7 +77,7 @@ func (a *Cache) Load() error {
 			continue
 		}
 		a.Rows[row[NameColumn]] = row
-		if _, twice := a.Names[uint32(id)]; !twice {
+		if _, taken := a.Names[uint32(id)]; !taken {
 			a.Names[uint32(id)] = row[NameColumn]
 		}
 	}
@@ -107,7 +109,7 @@ func (a *Cache) LookupID(name string) (int, error) {
 	return strconv.Atoi(row[IDColumn])
 }
 
-// LookupName returns the name of account n, or its number if it has no name.
+// LookupName returns the name of the account with ID n, or n in decimal if there is no such account.
 func (a *Cache) LookupName(n uint32) string {
 	if name := a.Holder(int(n)); name != "" {
 		return name

@@ -44,15 +44,15 @@ func SetRootPassword(etc, hash string) error {
 	if text == string(old) {
 		return nil
 	}
-	if err := replaceLike(name, []byte(text), 0o600); err != nil {
+	if err := replaceKeepingAccess(name, []byte(text), 0o600); err != nil {
 		return fmt.Errorf("cannot write the shadow file: %w", err)
 	}
 	return nil
 }
 
-// replaceLike replaces a file, keeping its owner, group and mode but removing world
+// replaceKeepingAccess replaces a file, keeping its owner, group and mode but removing world
 // access. A new file is owned by root and has the given mode.
-func replaceLike(name string, content []byte, mode fs.FileMode) error {
+func replaceKeepingAccess(name string, content []byte, mode fs.FileMode) error {
 	owner, group := 0, 0
 	if st, err := os.Lstat(name); err == nil && st.Mode().IsRegular() {
 		s := st.Sys().(*syscall.Stat_t)

@@ -16,9 +16,10 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// Debian assigns system accounts the next free ID in this range, so the same account can
-// have different IDs in two roots. The shared data keeps its numeric owners, because the
-// IDs in container volumes are not the host's. Each root is adapted to the data instead.
+// Debian gives a system account the next free ID in this range, so the same account can have
+// different IDs in two root file systems. The data that those share, such as /var/lib, keeps its
+// numeric owners, because the IDs in container volumes are not the host's. The accounts of a new
+// root file system are renumbered to match the data instead.
 const FirstSystemID, lastSystemID = 100, 999
 
 // Columns of passwd(5) and group(5).
@@ -29,7 +30,7 @@ const (
 	MembersColumn = 3 // group and gshadow
 )
 
-// An Table holds the rows of passwd, group, shadow or gshadow.
+// A Table holds the rows of passwd, group, shadow or gshadow.
 type Table [][]string
 
 // ReadTable reads the file with this name in root's /etc. A missing file has no rows.
@@ -54,7 +55,7 @@ func (t Table) write(root, name string) error {
 		return nil
 	}
 	if strings.HasSuffix(name, "shadow") {
-		return replaceLike(file, []byte(text.String()), 0o600)
+		return replaceKeepingAccess(file, []byte(text.String()), 0o600)
 	}
 	return atomicfile.Ensure(file, text.String(), 0o644)
 }
@@ -77,8 +78,9 @@ func isSystemAccount(row []string) bool {
 	return err == nil && FirstSystemID <= id && id <= lastSystemID
 }
 
-// renumber gives t's system accounts the IDs that they have in previous, and moves others
-// off the IDs that previous uses. It returns the new ID for each old one that changed.
+// renumber gives t's system accounts the IDs that they have in previous. A system account that
+// previous lacks gets a free ID if previous uses its ID for another account. The result maps each
+// ID that changed to the new ID.
 func (t Table) renumber(previous Table) (map[string]string, error) {
 	changed, next := map[string]string{}, FirstSystemID
 	for _, row := range t {
@@ -89,11 +91,12 @@ func (t Table) renumber(previous Table) (map[string]string, error) {
 		if same := previous.Find(NameColumn, row[NameColumn]); isSystemAccount(same) {
 			id = same[IDColumn]
 		} else if previous.Find(IDColumn, id) != nil {
-			for ; previous.Find(IDColumn, id) != nil || t.Find(IDColumn, id) != nil; next++ {
+			for previous.Find(IDColumn, id) != nil || t.Find(IDColumn, id) != nil {
 				if next > lastSystemID {
 					return nil, fmt.Errorf("no system ID is free for %s", row[NameColumn])
 				}
 				id = strconv.Itoa(next)
+				next++
 			}
 		}
 		if id != row[IDColumn] {
@@ -104,6 +107,7 @@ func (t Table) renumber(previous Table) (map[string]string, error) {
 	return changed, nil
 }
 
+// replace replaces each value in a column that is a key of changed with that key's value.
 func (t Table) replace(column int, changed map[string]string) {
 	for _, row := range t {
 		if column < len(row) && changed[row[column]] != "" {
@@ -122,8 +126,11 @@ func Renumber(root, previous string) error {
 	oldGroups, err4 := ReadTable(previous, "group")
 	uids, err5 := users.renumber(oldUsers)
 	gids, err6 := groups.renumber(oldGroups)
-	if err := errors.Join(err1, err2, err3, err4, err5, err6); err != nil || len(uids)+len(gids) == 0 {
+	if err := errors.Join(err1, err2, err3, err4, err5, err6); err != nil {
 		return err
+	}
+	if len(uids)+len(gids) == 0 {
+		return nil // the two roots already agree
 	}
 	users.replace(GIDColumn, gids)
 	if err := changeOwners(root, uids, gids); err != nil {
@@ -132,13 +139,13 @@ func Renumber(root, previous string) error {
 	return errors.Join(users.write(root, "passwd"), groups.write(root, "group"))
 }
 
-// changeOwners replaces user and group IDs on all files below root.
+// changeOwners replaces user and group IDs on all files below root. uids and gids map old IDs to new IDs.
 func changeOwners(root string, uids, gids map[string]string) error {
 	newID := func(changed map[string]string, id uint32) int {
 		if to, err := strconv.Atoi(changed[strconv.Itoa(int(id))]); err == nil {
 			return to
 		}
-		return -1 // unchanged
+		return -1 // tells chown to leave this ID unchanged
 	}
 	done := map[uint64]bool{} // by inode: a file with several links must be changed once
 	return filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
@@ -155,15 +162,22 @@ func changeOwners(root string, uids, gids map[string]string) error {
 			return nil
 		}
 		done[st.Ino] = true
-		// chown clears the setuid and setgid bits and file capabilities.
+		// chown clears the setuid and setgid bits and the file's capabilities, so restore them afterward.
 		const capability = "security.capability"
 		value := make([]byte, 64)
-		size, absent := unix.Lgetxattr(path, capability, value)
-		if err := os.Lchown(path, uid, gid); err != nil || e.Type() == fs.ModeSymlink {
+		size, err := unix.Lgetxattr(path, capability, value)
+		hasCapabilities := err == nil
+		if err := os.Lchown(path, uid, gid); err != nil {
 			return err
 		}
-		if err := os.Chmod(path, info.Mode()); err != nil || absent != nil {
+		if e.Type() == fs.ModeSymlink {
+			return nil // chmod would follow the link
+		}
+		if err := os.Chmod(path, info.Mode()); err != nil {
 			return err
+		}
+		if !hasCapabilities {
+			return nil
 		}
 		return unix.Lsetxattr(path, capability, value[:size], 0)
 	})
@@ -171,9 +185,14 @@ func changeOwners(root string, uids, gids map[string]string) error {
 
 // Inherit adds the system accounts that only the previous root has, without
 // passwords. A package that is installed later then finds its account with the ID that
-// owns its data. It can be repeated.
+// owns its data. Inherit is idempotent.
 func Inherit(root, previous string, logf func(string)) error {
-	for _, file := range []struct{ name, shadow, locked string }{{"group", "gshadow", ":!::"}, {"passwd", "shadow", ":!:::::::"}} {
+	// locked is what follows the name in the shadow entry of an account without a password.
+	files := []struct{ name, shadow, locked string }{
+		{"group", "gshadow", ":!::"},
+		{"passwd", "shadow", ":!:::::::"},
+	}
+	for _, file := range files {
 		table, err1 := ReadTable(root, file.name)
 		shadow, err2 := ReadTable(root, file.shadow)
 		old, err3 := ReadTable(previous, file.name)
@@ -186,14 +205,20 @@ func Inherit(root, previous string, logf func(string)) error {
 				continue
 			}
 			name, id := row[NameColumn], row[IDColumn]
-			if same, holder := table.Find(NameColumn, name), table.Find(IDColumn, id); same != nil || holder != nil {
+			holder := table.Find(IDColumn, id)
+			if holder != nil || table.Find(NameColumn, name) != nil {
 				if holder == nil || holder[NameColumn] != name {
-					logf(fmt.Sprintf("%s had ID %s in the previous root's /etc/%s but not in this one; check the owners of its files in /var/lib", name, id, file.name))
+					logf(fmt.Sprintf("%s had ID %s in the previous root's /etc/%s but not in this one; "+
+						"check the owners of its files in /var/lib", name, id, file.name))
 				}
 				continue
 			}
-			if row[1] = "x"; file.name == "group" { // login accounts are not inherited
-				members := slices.DeleteFunc(strings.Split(row[MembersColumn], ","), func(user string) bool { return !isSystemAccount(oldUsers.Find(NameColumn, user)) })
+			row[1] = "x" // the password is in the shadow file
+			if file.name == "group" {
+				// Login accounts are not inherited, so they cannot stay members.
+				members := slices.DeleteFunc(strings.Split(row[MembersColumn], ","), func(user string) bool {
+					return !isSystemAccount(oldUsers.Find(NameColumn, user))
+				})
 				row[MembersColumn] = strings.Join(members, ",")
 			}
 			table = append(table, row)

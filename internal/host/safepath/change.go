@@ -13,8 +13,8 @@ type Permissions struct {
 	UID, GID int
 }
 
-// SetAccess changes the owner and mode of an existing path without following symbolic
-// links.
+// SetAccess changes the owner and mode of name in the open directory dir, without following a
+// symbolic link. flags are added to the flags for opening name, such as O_DIRECTORY.
 func SetAccess(dir int, name string, flags int, a Permissions) error {
 	fd, err := unix.Openat(dir, name, flags|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -25,7 +25,8 @@ func SetAccess(dir int, name string, flags int, a Permissions) error {
 	if err := unix.Fstat(fd, &st); err != nil {
 		return err
 	}
-	if int(st.Uid) != a.UID || int(st.Gid) != a.GID { // even a chown that changes nothing drops file capabilities
+	// Avoid a chown that changes nothing, because even that drops the file's capabilities.
+	if int(st.Uid) != a.UID || int(st.Gid) != a.GID {
 		if err := unix.Fchown(fd, a.UID, a.GID); err != nil {
 			return ExplainWrite(dir, name, err)
 		}
@@ -33,8 +34,8 @@ func SetAccess(dir int, name string, flags int, a Permissions) error {
 	return ExplainWrite(dir, name, unix.Fchmod(fd, a.Mode))
 }
 
-// RenameInDir renames a file within a directory. On file systems without
-// RENAME_NOREPLACE it checks for the target first.
+// RenameInDir renames a file within a directory. flags is 0 or RENAME_NOREPLACE. On a file system
+// that lacks RENAME_NOREPLACE, it checks that the target does not exist, and then renames.
 func RenameInDir(dir int, from, to string, flags uint) error {
 	err := unix.Renameat2(dir, from, dir, to, flags)
 	if flags != 0 && (errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOSYS)) {
@@ -54,7 +55,8 @@ func ExplainWrite(dir int, name string, err error) error {
 	}
 	for what, at := range map[string]string{"the file": name, "its directory": "."} {
 		var st unix.Statx_t
-		if unix.Statx(dir, at, unix.AT_SYMLINK_NOFOLLOW, 0, &st) == nil && st.Attributes&(unix.STATX_ATTR_IMMUTABLE|unix.STATX_ATTR_APPEND) != 0 {
+		const protected = unix.STATX_ATTR_IMMUTABLE | unix.STATX_ATTR_APPEND
+		if unix.Statx(dir, at, unix.AT_SYMLINK_NOFOLLOW, 0, &st) == nil && st.Attributes&protected != 0 {
 			return fmt.Errorf("%s is marked immutable or append-only (check with lsattr, clear with chattr -i -a): %w", what, err)
 		}
 	}

@@ -23,6 +23,7 @@ func OpenParent(p string) (dir int, name string, err error) {
 	parent, name := path.Split(p)
 	dir, err = openWithoutLinks(parent)
 	if errors.Is(err, unix.ELOOP) || errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EPERM) {
+		// The path has a link, or openat2 is not available.
 		dir, err = walkPath(parent)
 	}
 	if err != nil {
@@ -31,16 +32,19 @@ func OpenParent(p string) (dir int, name string, err error) {
 	return dir, name, nil
 }
 
-// openWithoutLinks opens a directory in one system call, unless its path has a link.
+// openWithoutLinks opens a directory in one system call. It fails with ELOOP if the path has a link.
 func openWithoutLinks(dir string) (int, error) {
 	return unix.Openat2(unix.AT_FDCWD, dir, &unix.OpenHow{
-		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_MAGICLINKS})
+		Flags:   unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_MAGICLINKS,
+	})
 }
 
-// ResolveParents returns full with the links among its directories resolved, or full itself
-// if they cannot be.
+// ResolveParents resolves the symbolic links in the path full, except in its last element. It returns
+// full unchanged if the links cannot be resolved.
 func ResolveParents(full string) string {
-	if fd, err := openWithoutLinks(path.Dir(full)); err == nil { // cheaper than inspecting each element
+	// Most paths have no links, and one system call shows that faster than inspecting each element.
+	if fd, err := openWithoutLinks(path.Dir(full)); err == nil {
 		unix.Close(fd)
 		return full
 	}
@@ -61,14 +65,15 @@ func WrapErrno(op, p string, err error) error {
 	return err
 }
 
-// walkPath opens a path one element at a time.
+// walkPath opens a path one element at a time, and follows only the links that readTrustedLink
+// accepts. It returns a descriptor opened with O_PATH.
 func walkPath(p string) (int, error) {
 	links := 0
 	at, err := openRoot()
 	if err != nil {
 		return -1, err
 	}
-	seen := "/"
+	walked := "/" // the path of the descriptor at, for error messages
 	rest := strings.Split(strings.Trim(p, "/"), "/")
 	for len(rest) > 0 {
 		name := rest[0]
@@ -89,22 +94,26 @@ func walkPath(p string) (int, error) {
 		}
 		if st.Mode&unix.S_IFMT != unix.S_IFLNK {
 			unix.Close(at)
-			at, seen = next, path.Join(seen, name)
+			at, walked = next, path.Join(walked, name)
 			continue
 		}
 		unix.Close(next)
-		target, err := readTrustedLink(at, name, path.Join(seen, name), st)
-		if links++; err == nil && links > maxLinks {
-			err = unix.ELOOP
-		}
-		if err == nil && path.IsAbs(target) {
-			unix.Close(at)
-			seen = "/"
-			at, err = openRoot()
-		}
+		target, err := readTrustedLink(at, name, path.Join(walked, name), st)
 		if err != nil {
 			unix.Close(at)
 			return -1, err
+		}
+		links++
+		if links > maxLinks {
+			unix.Close(at)
+			return -1, unix.ELOOP
+		}
+		if path.IsAbs(target) {
+			unix.Close(at)
+			walked = "/"
+			if at, err = openRoot(); err != nil {
+				return -1, err
+			}
 		}
 		rest = append(strings.Split(target, "/"), rest...)
 	}
@@ -116,14 +125,16 @@ func openRoot() (int, error) {
 }
 
 // readTrustedLink reads a symbolic link if it is owned by root or the current user and
-// no one else could have replaced it.
+// no one else could have replaced it. st describes the link, and full is its path for the error.
 func readTrustedLink(dir int, name, full string, st unix.Stat_t) (string, error) {
-	ours := func(uid uint32) bool { return uid == 0 || int(uid) == os.Geteuid() }
-	var d unix.Stat_t
-	if err := unix.Fstat(dir, &d); err != nil {
+	isTrusted := func(uid uint32) bool { return uid == 0 || int(uid) == os.Geteuid() }
+	var parent unix.Stat_t
+	if err := unix.Fstat(dir, &parent); err != nil {
 		return "", err
 	}
-	if !ours(st.Uid) || !ours(d.Uid) || d.Mode&0o022 != 0 && d.Mode&unix.S_ISVTX == 0 {
+	// In a sticky directory, such as /tmp, others can write but cannot replace the link.
+	othersCanReplace := parent.Mode&0o022 != 0 && parent.Mode&unix.S_ISVTX == 0
+	if !isTrusted(st.Uid) || !isTrusted(parent.Uid) || othersCanReplace {
 		return "", fmt.Errorf("refusing to follow symbolic link %s, which account %d could have created", full, st.Uid)
 	}
 	return ReadLink(dir, name)

@@ -18,8 +18,8 @@ type Driver struct {
 	Remarks tool.Remarks // by user
 
 	users, groups *passwd.Cache
-	originals     string
-	declared      []resource.Resource // from agent.DeclarationReader
+	originals     string              // the directory for backups of SSH keys
+	declared      []resource.Resource // the resources being applied, which Expect sets
 }
 
 // New returns a driver that keeps the backups of SSH keys in the directory originals.
@@ -34,13 +34,13 @@ func (d *Driver) Expect(declaration *resource.Declaration) { d.declared = declar
 // when the user's ID changes.
 const accountToolTimeout = 10 * time.Minute
 
-// Exit statuses of the tools.
+// Exit statuses of the tools of shadow-utils, such as useradd and userdel.
 const (
 	exitIDInUse  = 4
 	exitUserBusy = 8
 )
 
-// run runs a tool that changes accounts.
+// run runs a tool that changes accounts, and then drops the cached account files.
 func (d *Driver) run(command ...string) error {
 	defer d.users.Forget()
 	defer d.groups.Forget()

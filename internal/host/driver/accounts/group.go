@@ -11,8 +11,11 @@ import (
 // ReadGroup returns the state of a group, or nil if it does not exist.
 func (d *Driver) ReadGroup(name string) (resource.State, error) {
 	row, err := d.groups.Row(name)
-	if row == nil {
+	if err != nil {
 		return nil, err
+	}
+	if row == nil {
+		return nil, nil
 	}
 	return resource.State{resource.FieldType: string(resource.KindGroup), resource.FieldGID: row[passwd.IDColumn]}, nil
 }
@@ -24,7 +27,7 @@ func (d *Driver) PutGroup(g *resource.Group, current resource.State) error {
 		return err
 	}
 	_, groups := d.idSpaces(ids)
-	gid, err := groups.choose(g.Name, g.GID, -1, g.System)
+	gid, err := groups.choose(g.Name, g.GID, noID, g.System)
 	if err != nil {
 		return err
 	}
@@ -35,12 +38,13 @@ func (d *Driver) PutGroup(g *resource.Group, current resource.State) error {
 	if err := d.run(tool, "--gid", strconv.Itoa(gid), "--", g.Name); err != nil {
 		return explainIDInUse(err, "gid")
 	}
-	ids.Groups[g.Name], ids.SharedGroups[g.Name] = gid, true
+	ids.Groups[g.Name] = gid
+	ids.SharedGroups[g.Name] = true
 	return d.saveIDs(ids)
 }
 
-// explainIDInUse adds the next step to the error for an ID that only a network directory
-// knows.
+// explainIDInUse adds advice to a tool's error that an ID is taken. The agent checks only the local
+// files, so this happens when the ID belongs to an account in a network directory such as LDAP.
 func explainIDInUse(err error, field string) error {
 	if exitedWith(err, exitIDInUse) {
 		return fmt.Errorf("%w; declare a %s that is not in use", err, field)
@@ -48,11 +52,15 @@ func explainIDInUse(err error, field string) error {
 	return err
 }
 
-// RemoveGroup deletes a group. groupdel refuses a user's primary group.
+// RemoveGroup deletes a group, and records its ID so that the agent gives it to no other group. It
+// fails for a user's primary group, which groupdel refuses to delete.
 func (d *Driver) RemoveGroup(name string) error {
 	row, err := d.groups.Row(name)
-	if row == nil {
+	if err != nil {
 		return err
+	}
+	if row == nil {
+		return nil
 	}
 	ids, err := d.loadIDs()
 	if err != nil {
@@ -65,11 +73,14 @@ func (d *Driver) RemoveGroup(name string) error {
 	return d.run("groupdel", "--", name)
 }
 
-// RestoreGroup gives an adopted group its original ID, if the declaration set one.
+// RestoreGroup gives an adopted group its original ID back, if the declaration has changed the ID.
 func (d *Driver) RestoreGroup(o resource.Owned) error {
 	current, err := d.ReadGroup(o.Ref.Key())
-	if current == nil || o.Applied[resource.FieldGID] == "" || current[resource.FieldGID] == o.Found[resource.FieldGID] {
+	if err != nil {
 		return err
+	}
+	if current == nil || o.Applied[resource.FieldGID] == "" || current[resource.FieldGID] == o.Found[resource.FieldGID] {
+		return nil
 	}
 	gid, err := strconv.ParseInt(o.Found[resource.FieldGID], 10, 64)
 	if err != nil {

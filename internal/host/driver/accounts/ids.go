@@ -19,9 +19,13 @@ import (
 // assignedIDsFile is the file in the agent's state directory that holds assignedIDs.
 const assignedIDsFile = "account-ids.json"
 
-// assignedIDs records the ID of every account that the agent has created, changed or
-// removed. Files outlive their account: a new image brings a fresh /etc/passwd, and a
-// removed user's home stays. So a name gets its ID back, and no other name gets it.
+// noID stands for a user ID or group ID that is not known.
+const noID = -1
+
+// assignedIDs records the ID of every account that the agent has created, changed or removed.
+// Files outlive their account: a new image brings a fresh /etc/passwd, and a removed user's home
+// stays. An account that is created again therefore gets its former ID, and the agent chooses that
+// ID for no other account.
 type assignedIDs struct {
 	Users  map[string]int `json:"users"`
 	Groups map[string]int `json:"groups"`
@@ -61,17 +65,18 @@ func (d *Driver) saveIDs(ids assignedIDs) error {
 type idSpace struct {
 	field    string // "uid" or "gid"
 	accounts *passwd.Cache
-	assigned map[string]int
-	declared map[int]bool
-	// homes holds the owners of the directories in /home.
-	homes map[int]bool
+	assigned map[string]int // the IDs that the agent has recorded, by account name
+	declared map[int]bool   // the IDs that the declaration sets explicitly
+	homes    map[int]bool   // the owners of the directories in /home
 }
 
+// idSpaces collects the user IDs and the group IDs that are taken on this machine.
 func (d *Driver) idSpaces(ids assignedIDs) (users, groups idSpace) {
 	users = idSpace{"uid", d.users, ids.Users, map[int]bool{}, map[int]bool{}}
 	groups = idSpace{"gid", d.groups, ids.Groups, map[int]bool{}, map[int]bool{}}
 	for i := range d.declared {
-		if r := &d.declared[i]; r.User != nil && r.User.UID != nil {
+		r := &d.declared[i]
+		if r.User != nil && r.User.UID != nil {
 			users.declared[int(*r.User.UID)] = true
 		} else if r.Group != nil && r.Group.GID != nil {
 			groups.declared[int(*r.Group.GID)] = true
@@ -79,14 +84,17 @@ func (d *Driver) idSpaces(ids assignedIDs) (users, groups idSpace) {
 	}
 	homes, _ := filepath.Glob("/home/*")
 	for _, home := range homes {
-		if st := (unix.Stat_t{}); unix.Lstat(home, &st) == nil {
-			users.homes[int(st.Uid)], groups.homes[int(st.Gid)] = true, true
+		var st unix.Stat_t
+		if unix.Lstat(home, &st) == nil {
+			users.homes[int(st.Uid)] = true
+			groups.homes[int(st.Gid)] = true
 		}
 	}
 	return users, groups
 }
 
-// isUnassigned reports whether no account has, had or will get id.
+// isUnassigned reports whether id is not recorded for an earlier account, not used by an existing
+// account, and not declared for any account.
 func (s idSpace) isUnassigned(id int) bool {
 	for _, assigned := range s.assigned {
 		if assigned == id {
@@ -96,11 +104,12 @@ func (s idSpace) isUnassigned(id int) bool {
 	return s.accounts.Holder(id) == "" && !s.declared[id]
 }
 
-// isFree reports whether a new account can have id without gaining another's files.
+// isFree reports whether a new account can have id without becoming the owner of another account's files.
 func (s idSpace) isFree(id int) bool { return s.isUnassigned(id) && !s.homes[id] }
 
-// choose returns the ID for a new account: the declared one, else the one that the name
-// had before, else the preferred one unless it is negative, else a free one.
+// choose returns the ID for a new account. In order of preference, that is the declared ID unless
+// it is nil, the ID that an account of this name had before, the preferred ID unless it is noID,
+// or a free ID in the range for system accounts or login accounts.
 func (s idSpace) choose(name string, declared *int64, preferred int, system bool) (int, error) {
 	id, known := s.assigned[name]
 	if declared != nil {
@@ -110,13 +119,16 @@ func (s idSpace) choose(name string, declared *int64, preferred int, system bool
 	case declared != nil && holder != "":
 		return 0, fmt.Errorf("%s %d belongs to %s; declare another one", s.field, id, holder)
 	case known && holder != "":
-		return 0, fmt.Errorf("%s had %s %d, which now belongs to %s; declare another %[2]s and change the owner of its files", name, s.field, id, holder)
+		return 0, fmt.Errorf("%s had %s %d, which now belongs to %s; declare another %[2]s and change the owner of its files",
+			name, s.field, id, holder)
 	case declared != nil || known:
 		return id, nil
-	case preferred >= 0:
+	case preferred != noID:
 		return preferred, nil
 	}
-	// Like useradd, count up from the highest login account and down for system accounts.
+
+	// Like useradd, search upward from the highest ID of a login account, and wrap around. For a
+	// system account, search downward from the end of the range.
 	first, last := loginDefsRange(strings.ToUpper(s.field), system)
 	start, size := 0, last-first+1
 	for used := range s.accounts.Names {
@@ -125,7 +137,8 @@ func (s idSpace) choose(name string, declared *int64, preferred int, system bool
 		}
 	}
 	for i := range size {
-		if id = first + (start+i)%size; system {
+		id = first + (start+i)%size
+		if system {
 			id = last - i
 		}
 		if s.isFree(id) {
@@ -149,7 +162,8 @@ func loginDefsRange(kind string, system bool) (first, last int) {
 	if !system {
 		return limits[kind+"_MIN"], limits[kind+"_MAX"]
 	}
-	if last = limits["SYS_"+kind+"_MAX"]; last == 0 {
+	last = limits["SYS_"+kind+"_MAX"]
+	if last == 0 {
 		last = limits[kind+"_MIN"] - 1
 	}
 	return limits["SYS_"+kind+"_MIN"], last

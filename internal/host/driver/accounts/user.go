@@ -28,12 +28,19 @@ type localUser struct {
 func (d *Driver) findUser(name string) (*localUser, error) {
 	const homeColumn, shellColumn = 5, 6
 	row, err := d.users.Row(name)
-	if row == nil {
+	if err != nil {
 		return nil, err
 	}
+	if row == nil {
+		return nil, nil
+	}
+	const malformed = "the entry of %s in %s is malformed; check it with pwck"
+	if len(row) <= shellColumn {
+		return nil, fmt.Errorf(malformed, name, d.users.File)
+	}
 	gid, err := strconv.Atoi(row[passwd.GIDColumn])
-	if err != nil || len(row) <= shellColumn {
-		return nil, fmt.Errorf("the entry of %s in %s is malformed; check it with pwck", name, d.users.File)
+	if err != nil {
+		return nil, fmt.Errorf(malformed, name, d.users.File)
 	}
 	uid, err := strconv.Atoi(row[passwd.IDColumn])
 	return &localUser{name, row[homeColumn], row[shellColumn], uid, gid}, err
@@ -42,26 +49,37 @@ func (d *Driver) findUser(name string) (*localUser, error) {
 // ReadUser returns the state of a user, or nil if it does not exist.
 func (d *Driver) ReadUser(name string) (resource.State, error) {
 	u, err := d.findUser(name)
-	if u == nil {
+	if err != nil {
 		return nil, err
+	}
+	if u == nil {
+		return nil, nil
 	}
 	if err := d.groups.Load(); err != nil {
 		return nil, err
 	}
 	var groups []string
 	for group, row := range d.groups.Rows {
-		if members := row[passwd.MembersColumn]; strings.Contains(members, name) && slices.Contains(strings.Split(members, ","), name) {
+		// The first test is only a shortcut, which saves splitting the members of most groups.
+		members := row[passwd.MembersColumn]
+		if strings.Contains(members, name) && slices.Contains(strings.Split(members, ","), name) {
 			groups = append(groups, group)
 		}
 	}
 	state := resource.State{
-		resource.FieldType: string(resource.KindUser), resource.FieldUID: strconv.Itoa(u.uid),
-		resource.FieldGroup: d.groups.LookupName(uint32(u.gid)), resource.FieldGroupID: strconv.Itoa(u.gid),
-		resource.FieldGroups: resource.FormatGroups(groups), resource.FieldHome: u.home, resource.FieldShell: u.shell,
+		resource.FieldType:    string(resource.KindUser),
+		resource.FieldUID:     strconv.Itoa(u.uid),
+		resource.FieldGroup:   d.groups.LookupName(uint32(u.gid)),
+		resource.FieldGroupID: strconv.Itoa(u.gid),
+		resource.FieldGroups:  resource.FormatGroups(groups),
+		resource.FieldHome:    u.home,
+		resource.FieldShell:   u.shell,
 		resource.FieldSSHKeys: u.keysState(),
 	}
 	const expiryColumn = 7
-	shadow, _ := passwd.ReadTable("/", "shadow") // only root can read it, and only root can have begun a removal
+	// Only root can read the shadow file. The error does not matter, because an agent that is not
+	// root cannot have begun to remove a user either.
+	shadow, _ := passwd.ReadTable("/", "shadow")
 	if row := shadow.Find(passwd.NameColumn, name); len(row) > expiryColumn && row[expiryColumn] == removalExpiry {
 		state[resource.FieldRemoving] = resource.Yes
 	}
@@ -75,19 +93,26 @@ const removalExpiry = "2"
 // PutUser creates a user if current is nil, and updates it otherwise.
 func (d *Driver) PutUser(want *resource.User, current resource.State) error {
 	err := d.checkPrerequisites(want)
-	if err == nil && current == nil {
+	if err != nil {
+		return err
+	}
+	if current == nil {
 		err = d.addUser(want)
-	} else if err == nil {
+	} else {
 		err = d.modifyUser(want.Name, want.State(), current)
 	}
 	if err != nil {
 		return err
 	}
 	u, err := d.findUser(want.Name)
-	if u == nil {
-		return err // the agent's read-back reports a missing user
+	if err != nil {
+		return err
 	}
-	if want.Home != "" && want.Home != current[resource.FieldHome] && want.Home != noHome || len(want.SSHKeys) > 0 {
+	if u == nil {
+		return nil // the agent reads the user again afterward, and reports that it is missing
+	}
+	hasNewHome := want.Home != "" && want.Home != noHome && want.Home != current[resource.FieldHome]
+	if hasNewHome || len(want.SSHKeys) > 0 {
 		if err := u.ensureHome(); err != nil {
 			return err
 		}
@@ -110,7 +135,7 @@ func (d *Driver) PutUser(want *resource.User, current resource.State) error {
 	return nil
 }
 
-// noHome is Debian's home for accounts that have none. It must never exist.
+// noHome is the path that Debian gives accounts without a home directory. It must never exist.
 const noHome = "/nonexistent"
 
 // checkPrerequisites verifies that the user's groups and shell exist. useradd accepts a
@@ -118,10 +143,16 @@ const noHome = "/nonexistent"
 func (d *Driver) checkPrerequisites(u *resource.User) error {
 	for _, group := range append([]string{u.Group}, u.Groups...) {
 		if _, err := d.groups.LookupID(group); err != nil {
-			return cmp.Or(d.groups.Err, fmt.Errorf("this machine has no group %q; declare it, or the package that creates it, before this user", group))
+			if d.groups.Err != nil {
+				return d.groups.Err
+			}
+			return fmt.Errorf("this machine has no group %q; declare it, or the package that creates it, before this user", group)
 		}
 	}
-	if _, err := os.Stat(u.Shell); err != nil && u.Shell != "" && path.Base(u.Shell) != "nologin" {
+	if u.Shell == "" || path.Base(u.Shell) == "nologin" {
+		return nil
+	}
+	if _, err := os.Stat(u.Shell); err != nil {
 		return fmt.Errorf("this machine has no shell %s; declare its package before this user", u.Shell)
 	}
 	return nil
@@ -134,23 +165,29 @@ func (d *Driver) addUser(u *resource.User) error {
 		return err
 	}
 	users, groups := d.idSpaces(ids)
-	// The owner of a leftover home directory gives the IDs, even if the agent's state was lost.
-	home, homeUID, homeGID := cmp.Or(u.Home, "/home/"+u.Name), -1, -1
+
+	// If the home directory is left from an earlier account, prefer the IDs of its owner. The user
+	// then keeps its files even if the agent has lost its record of the IDs.
+	home := cmp.Or(u.Home, "/home/"+u.Name)
+	preferredUID, preferredGID := noID, noID
 	var st unix.Stat_t
 	if unix.Lstat(home, &st) == nil && st.Uid != 0 && users.isUnassigned(int(st.Uid)) {
-		if homeUID = int(st.Uid); groups.isUnassigned(int(st.Gid)) {
-			homeGID = int(st.Gid)
+		preferredUID = int(st.Uid)
+		if groups.isUnassigned(int(st.Gid)) {
+			preferredGID = int(st.Gid)
 		}
 	}
-	uid, err := users.choose(u.Name, u.UID, homeUID, u.System)
+	uid, err := users.choose(u.Name, u.UID, preferredUID, u.System)
 	if err != nil {
 		return err
 	}
 	canLogIn := !u.System || len(u.SSHKeys) > 0
 	if canLogIn && st.Uid != 0 && int(st.Uid) != uid {
-		return fmt.Errorf("%s already belongs to user %s; declare that uid or another home, or change the directory's owner to %d", home, d.users.LookupName(st.Uid), uid)
+		return fmt.Errorf("%s already belongs to user %s; declare that uid or another home, or change the directory's owner to %d",
+			home, d.users.LookupName(st.Uid), uid)
 	}
 	ids.Users[u.Name] = uid
+
 	// Without a password, useradd locks the account, and sshd without PAM then refuses keys.
 	command := []string{"useradd", "--uid", strconv.Itoa(uid), "--password", passwd.NoPassword}
 	switch {
@@ -159,14 +196,15 @@ func (d *Driver) addUser(u *resource.User) error {
 	case d.groups.Rows[u.Name] != nil:
 		command = append(command, "--gid", u.Name)
 	default:
-		if homeGID < 0 && groups.isFree(uid) {
-			homeGID = uid
+		if preferredGID == noID && groups.isFree(uid) {
+			preferredGID = uid
 		}
-		gid, err := groups.choose(u.Name, nil, homeGID, u.System)
+		gid, err := groups.choose(u.Name, nil, preferredGID, u.System)
 		if err != nil {
 			return err
 		}
-		// useradd has no option for the ID of the group that it creates.
+		// useradd has no option for the ID of the group that it creates, so narrow the range from
+		// which it chooses to that one ID.
 		command = append(command, "--user-group")
 		for _, limit := range []string{"GID_MIN", "GID_MAX", "SYS_GID_MIN", "SYS_GID_MAX"} {
 			command = append(command, "--key", fmt.Sprintf("%s=%d", limit, gid))
@@ -208,8 +246,16 @@ func nologinShell() string {
 	return "/bin/false"
 }
 
-var usermodOptions = map[string]string{resource.FieldUID: "--uid", resource.FieldGroup: "--gid", resource.FieldGroupID: "--gid",
-	resource.FieldGroups: "--groups", resource.FieldHome: "--home", resource.FieldShell: "--shell", resource.FieldRemoving: "--expiredate"}
+// usermodOptions maps each field of a user's state to the option of usermod that changes it.
+var usermodOptions = map[string]string{
+	resource.FieldUID:      "--uid",
+	resource.FieldGroup:    "--gid",
+	resource.FieldGroupID:  "--gid",
+	resource.FieldGroups:   "--groups",
+	resource.FieldHome:     "--home",
+	resource.FieldShell:    "--shell",
+	resource.FieldRemoving: "--expiredate",
+}
 
 // modifyUser changes the fields of /etc/passwd and /etc/group that differ from want.
 func (d *Driver) modifyUser(name string, want, current resource.State) error {
@@ -226,8 +272,11 @@ func (d *Driver) modifyUser(name string, want, current resource.State) error {
 	if exitedWith(err, exitUserBusy) {
 		return fmt.Errorf("%w; its uid and home can change only while it has no processes", err)
 	}
-	if err != nil || !slices.Contains(options, "--uid") {
+	if err != nil {
 		return err
+	}
+	if !slices.Contains(options, "--uid") {
+		return nil // there is no new ID to record
 	}
 	ids, err := d.loadIDs()
 	if err != nil {
@@ -237,26 +286,36 @@ func (d *Driver) modifyUser(name string, want, current resource.State) error {
 	return d.saveIDs(ids)
 }
 
-// allowKeyLogin marks a user that never had a password as having none, instead of as
-// locked. A password that an administrator has locked stays locked.
+// allowKeyLogin unlocks an account that is locked only because it never had a password, since sshd
+// without PAM refuses keys for a locked account. No password matches afterward. An account whose
+// password an administrator has locked stays locked.
 func (d *Driver) allowKeyLogin(name string) error {
+	const hashColumn = 1
 	shadow, err := passwd.ReadTable("/", "shadow")
-	if row := shadow.Find(passwd.NameColumn, name); len(row) > 1 && (row[1] == "!" || row[1] == "!!") {
+	if err != nil {
+		return err
+	}
+	row := shadow.Find(passwd.NameColumn, name)
+	if len(row) > hashColumn && (row[hashColumn] == "!" || row[hashColumn] == "!!") {
 		if err := d.run("usermod", "--password", passwd.NoPassword, "--", name); err != nil {
 			return err
 		}
 		d.Remarks.Add(name, "its account was locked, and now accepts keys but no password")
 	}
-	return err
+	return nil
 }
 
-// RestoreUser gives each field of o.Applied its value in o.Found. The keys come from
-// the backup, and are removed if there is none.
+// RestoreUser undoes the agent's changes to a user: each field that the agent has set (o.Applied)
+// gets the value that it had before (o.Found). The SSH keys come from their backup, and are removed
+// if there is no backup.
 func (d *Driver) RestoreUser(o resource.Owned) error {
 	name := o.Ref.Key()
 	current, err := d.ReadUser(name)
-	if current == nil {
+	if err != nil {
 		return err
+	}
+	if current == nil {
+		return nil // someone has deleted the user
 	}
 	original := resource.State{}
 	for field := range o.Applied {
@@ -265,9 +324,11 @@ func (d *Driver) RestoreUser(o resource.Owned) error {
 		}
 	}
 	if groups, named := original[resource.FieldGroups]; named {
-		original[resource.FieldGroups] = resource.FormatGroups(slices.DeleteFunc(strings.Split(groups, ","), func(g string) bool { return d.groups.Rows[g] == nil }))
+		existing := slices.DeleteFunc(strings.Split(groups, ","), func(g string) bool { return d.groups.Rows[g] == nil })
+		original[resource.FieldGroups] = resource.FormatGroups(existing)
 	}
-	// The keys go first: they are in the declared home, and must be revoked even if usermod fails.
+	// Restore the keys first. They are in the declared home directory, which usermod may change, and
+	// they must be revoked even if usermod fails.
 	if _, named := original[resource.FieldSSHKeys]; named {
 		if err := RestoreKeys(o, current); err != nil {
 			return err
@@ -283,12 +344,16 @@ func (d *Driver) RemoveUser(name string) error {
 		return err
 	}
 	u, err := d.findUser(name)
-	if uid, known := ids.Users[name]; u == nil && err == nil && known && d.users.Holder(uid) == "" {
-		// In a new root the user is missing, but its home still has the keys.
-		return (&localUser{name: name, home: "/home/" + name, uid: uid, gid: -1}).retireKeys()
+	if err != nil {
+		return err
 	}
 	if u == nil {
-		return err
+		// A new image has replaced /etc/passwd, for example, but the user's home still has the keys.
+		if uid, known := ids.Users[name]; known && d.users.Holder(uid) == "" {
+			former := localUser{name: name, home: "/home/" + name, uid: uid, gid: noID}
+			return former.retireKeys()
+		}
+		return nil
 	}
 	for other, row := range d.users.Rows {
 		if other != name && row[passwd.IDColumn] == strconv.Itoa(u.uid) {
@@ -298,16 +363,20 @@ func (d *Driver) RemoveUser(name string) error {
 	if u.uid == 0 {
 		return errors.New("refusing to remove the user with uid 0")
 	}
+
+	// Record the IDs, so that no other account gets them and with them the user's files.
 	group, err := d.groups.Row(name)
 	if err != nil {
 		return err
 	}
-	if ids.Users[name] = u.uid; group != nil {
+	ids.Users[name] = u.uid
+	if group != nil {
 		ids.Groups[name], _ = strconv.Atoi(group[passwd.IDColumn])
 	}
 	if err := d.saveIDs(ids); err != nil {
 		return err
 	}
+
 	// An expired account cannot log in again while its processes are being killed.
 	if err := d.run("usermod", "--expiredate", removalExpiry, "--", name); err != nil {
 		return err
@@ -319,23 +388,29 @@ func (d *Driver) RemoveUser(name string) error {
 	if err := u.retireKeys(); err != nil {
 		return err
 	}
-	if err = d.run("userdel", "--", name); exitedWith(err, exitUserBusy) { // a zombie, or a service that restarts
+	err = d.run("userdel", "--", name)
+	if exitedWith(err, exitUserBusy) {
+		// userdel still sees a process of the user, such as a zombie or a service that was restarted.
 		err = d.run("userdel", "--force", "--", name)
 	}
 	if err != nil {
 		return err
 	}
-	// userdel also deletes the group of the same name.
-	if left, _ := d.groups.Row(name); left == nil && group != nil && (ids.SharedGroups[name] || d.isPrimaryGroup(group[passwd.IDColumn])) {
-		err = d.run("groupadd", "--gid", group[passwd.IDColumn], "--", name)
-	} else if left == nil && group != nil {
-		d.Remarks.Add(name, "its group %s was deleted with it", name)
+
+	// userdel also deletes the group of the same name. Create that group again if others need it.
+	if remaining, _ := d.groups.Row(name); group != nil && remaining == nil {
+		gid := group[passwd.IDColumn]
+		if ids.SharedGroups[name] || d.isPrimaryGroup(gid) {
+			err = d.run("groupadd", "--gid", gid, "--", name)
+		} else {
+			d.Remarks.Add(name, "its group %s was deleted with it", name)
+		}
 	}
 	return errors.Join(err, killProcesses(u.uid))
 }
 
 func (d *Driver) isPrimaryGroup(gid string) bool {
-	_ = d.users.Load() // no users, if the file is unreadable
+	_ = d.users.Load() // an unreadable file counts as having no users
 	for _, row := range d.users.Rows {
 		if row[passwd.GIDColumn] == gid {
 			return true
@@ -350,7 +425,7 @@ func endSessions(name string) {
 	if _, err := exec.LookPath("loginctl"); err != nil {
 		return
 	}
-	// These fail for a user without sessions.
+	// The errors are ignored, because these commands fail for a user without sessions.
 	for _, command := range [][]string{{"loginctl", "disable-linger"}, {"loginctl", "kill-user", "--signal=KILL"}} {
 		_, _ = tool.Run(append(command, "--", name), killTimeout, nil)
 	}

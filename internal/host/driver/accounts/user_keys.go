@@ -30,6 +30,12 @@ var (
 	errUnsafeKeysFile     = errors.New(keysName + " is a link, a special file, too large, or another user's")
 )
 
+// isKeysObstacle reports whether err means that ~/.ssh or authorized_keys is something that the
+// agent refuses to read, such as a link.
+func isKeysObstacle(err error) bool {
+	return errors.Is(err, errUnsafeKeysFile) || errors.Is(err, errSSHDirNotDirectory)
+}
+
 func (u *localUser) sshDir() string { return path.Join("/", u.home, sshDirName) }
 
 // ensureHome creates the user's home directory if it is missing.
@@ -48,13 +54,15 @@ func (u *localUser) ensureHome() error {
 	return safepath.WrapErrno("create", u.home, u.makeDir(parent, name))
 }
 
-// makeDir creates a directory that only the user can enter.
+// makeDir creates a directory that only the user can enter. The directory gets its name only after
+// its owner and mode are set.
 func (u *localUser) makeDir(parent int, name string) error {
 	temp := uniqueName(name, "new")
 	if err := unix.Mkdirat(parent, temp, 0o700); err != nil {
 		return err
 	}
-	err := safepath.SetAccess(parent, temp, unix.O_RDONLY|unix.O_DIRECTORY, safepath.Permissions{Mode: 0o700, UID: u.uid, GID: u.gid})
+	private := safepath.Permissions{Mode: 0o700, UID: u.uid, GID: u.gid}
+	err := safepath.SetAccess(parent, temp, unix.O_RDONLY|unix.O_DIRECTORY, private)
 	if err == nil {
 		err = safepath.RenameInDir(parent, temp, name, unix.RENAME_NOREPLACE)
 	}
@@ -64,7 +72,7 @@ func (u *localUser) makeDir(parent int, name string) error {
 	return err
 }
 
-// uniqueName returns a name that the user cannot have occupied in advance.
+// uniqueName returns a file name with a random suffix, so that the user cannot create the file first.
 func uniqueName(name, purpose string) string {
 	return name + ".muster-" + purpose + "-" + rand.Text()[:8]
 }
@@ -74,7 +82,8 @@ func moveAside(dir int, name string) error {
 	return unix.Renameat(dir, name, dir, uniqueName(name, "old"))
 }
 
-// openSSHDir opens ~/.ssh. If create is set, it first replaces anything else of that name.
+// openSSHDir returns a descriptor of ~/.ssh. If create is set, it creates a missing directory, and
+// first moves aside a file or link that has the directory's name.
 func (u *localUser) openSSHDir(create bool) (int, error) {
 	home, name, err := safepath.OpenParent(u.sshDir())
 	if err != nil {
@@ -83,14 +92,17 @@ func (u *localUser) openSSHDir(create bool) (int, error) {
 	defer unix.Close(home)
 	const flags = unix.O_RDONLY | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
 	dir, err := unix.Openat(home, name, flags, 0)
-	if errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP) {
+	switch {
+	case errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP):
 		if !create {
 			return -1, errSSHDirNotDirectory
 		}
 		if err := moveAside(home, name); err != nil {
 			return -1, err
 		}
-	} else if !create || !errors.Is(err, unix.ENOENT) {
+	case errors.Is(err, unix.ENOENT) && create:
+		// The directory is created below.
+	default:
 		return dir, err
 	}
 	if err := u.makeDir(home, name); err != nil {
@@ -100,7 +112,8 @@ func (u *localUser) openSSHDir(create bool) (int, error) {
 }
 
 // canRead reports whether a file or directory belongs to the user, or to root and is
-// readable by all. sshd accepts no other, and a hard link to a secret file is neither.
+// readable by all. sshd ignores keys that belong to anyone else. The test also stops a user from
+// making the agent read a secret file through a hard link.
 func (u *localUser) canRead(st *unix.Stat_t) bool {
 	return int(st.Uid) == u.uid || st.Uid == 0 && st.Mode&0o004 != 0
 }
@@ -112,7 +125,8 @@ func (u *localUser) readKeysIn(dir int) (text string, st unix.Stat_t, err error)
 	}
 	if err := unix.Fstatat(dir, keysName, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return "", st, err
-	} else if !isPlain() {
+	}
+	if !isPlain() {
 		return "", st, errUnsafeKeysFile
 	}
 	fd, err := unix.Openat(dir, keysName, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
@@ -121,7 +135,8 @@ func (u *localUser) readKeysIn(dir int) (text string, st unix.Stat_t, err error)
 	}
 	f := os.NewFile(uintptr(fd), keysName)
 	defer f.Close()
-	if unix.Fstat(fd, &st) != nil || !isPlain() { // replaced in the meantime
+	// Check the open file again, because the user may have replaced it since the first check.
+	if unix.Fstat(fd, &st) != nil || !isPlain() {
 		return "", st, errUnsafeKeysFile
 	}
 	b, err := io.ReadAll(io.LimitReader(f, resource.MaxSSHKeyBytes))
@@ -132,28 +147,40 @@ func (u *localUser) readKeysIn(dir int) (text string, st unix.Stat_t, err error)
 // ignored reports whether sshd would ignore it because of owners or modes.
 func (u *localUser) readKeys() (text string, ignored bool, err error) {
 	dir, err := u.openSSHDir(false)
-	var file, parent, home unix.Stat_t
-	if err == nil {
-		defer unix.Close(dir)
-		text, file, err = u.readKeysIn(dir)
-	}
 	if safepath.IsNotExist(err) {
 		return "", false, nil
 	}
-	if err == nil {
-		err = errors.Join(unix.Fstat(dir, &parent), unix.Fstatat(dir, "..", &home, 0))
+	if err != nil {
+		return "", false, err
 	}
-	return text, (file.Mode|parent.Mode)&0o022 != 0 || !u.canRead(&parent) || !u.isSafeHome(&home), err
+	defer unix.Close(dir)
+	text, file, err := u.readKeysIn(dir)
+	if safepath.IsNotExist(err) {
+		return "", false, nil
+	}
+	if err != nil {
+		return text, false, err
+	}
+	var sshDir, home unix.Stat_t
+	if err := errors.Join(unix.Fstat(dir, &sshDir), unix.Fstatat(dir, "..", &home, 0)); err != nil {
+		return text, false, err
+	}
+	othersCanWrite := (file.Mode|sshDir.Mode)&0o022 != 0
+	return text, othersCanWrite || !u.canRead(&sshDir) || !u.isSafeHome(&home), nil
 }
 
 // isSafeHome reports whether sshd reads keys from a home directory. Debian's sshd lets
 // the user's own group write to it.
 func (u *localUser) isSafeHome(st *unix.Stat_t) bool {
-	return (st.Uid == 0 || int(st.Uid) == u.uid) && st.Mode&0o002 == 0 && (st.Mode&0o020 == 0 || int(st.Gid) == u.gid)
+	hasSafeOwner := st.Uid == 0 || int(st.Uid) == u.uid
+	worldCanWrite := st.Mode&0o002 != 0
+	otherGroupCanWrite := st.Mode&0o020 != 0 && int(st.Gid) != u.gid
+	return hasSafeOwner && !worldCanWrite && !otherGroupCanWrite
 }
 
-// keysState returns the value of resource.FieldSSHKeys. A problem is a value and not an
-// error, so that it is repaired if keys are declared, and is harmless otherwise.
+// keysState returns the value of resource.FieldSSHKeys. A problem with the keys file is described
+// in the value instead of being an error. If keys are declared, the value then differs from them and
+// the agent rewrites the file. If no keys are declared, the problem does not fail the user.
 func (u *localUser) keysState() string {
 	text, ignored, err := u.readKeys()
 	state := resource.FormatSSHKeys(text)
@@ -169,7 +196,8 @@ func (u *localUser) keysState() string {
 // describeKeysObstacle names what writeKeys will move aside, or returns "".
 func (u *localUser) describeKeysObstacle() string {
 	obstacle := u.sshDir()
-	switch _, _, err := u.readKeys(); {
+	_, _, err := u.readKeys()
+	switch {
 	case errors.Is(err, errUnsafeKeysFile):
 		obstacle = path.Join(obstacle, keysName)
 	case !errors.Is(err, errSSHDirNotDirectory):
@@ -183,8 +211,8 @@ func (u *localUser) describeKeysObstacle() string {
 
 // writeKeys replaces authorized_keys atomically, or removes it if text is empty.
 func (u *localUser) writeKeys(text string) error {
-	if old, _, err := u.readKeys(); text == "" && old == "" && err == nil {
-		return nil
+	if old, _, err := u.readKeys(); err == nil && old == "" && text == "" {
+		return nil // there are no keys to remove, so do not create ~/.ssh
 	}
 	dir, err := u.openSSHDir(true)
 	if err != nil {
@@ -212,6 +240,8 @@ func (u *localUser) writeKeys(text string) error {
 	return nil
 }
 
+// replaceKeysIn replaces authorized_keys in dir with text, or deletes the file if text is empty. A
+// link or another unsafe file of that name is moved aside first.
 func (u *localUser) replaceKeysIn(dir int, text string) error {
 	if _, _, err := u.readKeysIn(dir); errors.Is(err, errUnsafeKeysFile) {
 		if err := moveAside(dir, keysName); err != nil {
@@ -231,7 +261,8 @@ func (u *localUser) replaceKeysIn(dir int, text string) error {
 	}
 	f := os.NewFile(uintptr(fd), temp)
 	_, err = f.WriteString(text)
-	if err = errors.Join(err, f.Chown(u.uid, u.gid), f.Sync(), f.Close()); err == nil {
+	err = errors.Join(err, f.Chown(u.uid, u.gid), f.Sync(), f.Close())
+	if err == nil {
 		err = unix.Renameat(dir, temp, dir, keysName)
 	}
 	if err != nil {
@@ -241,8 +272,9 @@ func (u *localUser) replaceKeysIn(dir int, text string) error {
 	return unix.Fsync(dir)
 }
 
-// retireKeys renames the keys of a user that is being removed. Otherwise they would open
-// a later account of the same name, or the account in an older root file system.
+// retireKeys renames the authorized_keys of a user that is being removed. The home directory stays,
+// so the keys would otherwise give access to a later account of the same name, or to this account
+// after the machine boots an older root file system.
 func (u *localUser) retireKeys() error {
 	home, name, err := safepath.OpenParent(u.sshDir())
 	if err != nil {
@@ -251,14 +283,15 @@ func (u *localUser) retireKeys() error {
 	defer unix.Close(home)
 	var st unix.Stat_t
 	if unix.Fstatat(home, name, &st, unix.AT_SYMLINK_NOFOLLOW) != nil || int(st.Uid) != u.uid {
-		return nil // no keys, or those of another user with the same home
+		return nil // ~/.ssh is missing, or belongs to another user who has the same home
 	}
 	dir, err := u.openSSHDir(true)
 	if err != nil {
 		return safepath.WrapErrno("open", u.sshDir(), err)
 	}
 	defer unix.Close(dir)
-	// This replaces the keys of an earlier removal. The user may have put a directory there.
+	// The rename overwrites the keys that an earlier removal left. It fails if the user has created a
+	// directory of that name, and the keys then get a random name.
 	if err = unix.Renameat(dir, keysName, dir, keysName+".muster-removed"); err != nil {
 		err = moveAside(dir, keysName)
 	}
@@ -268,15 +301,15 @@ func (u *localUser) retireKeys() error {
 	return unix.Fsync(dir)
 }
 
-// BackupKeys copies an adopted user's authorized_keys. The copy is empty if the user has
-// none, or has something in its place that writeKeys will move aside.
+// BackupKeys copies an adopted user's authorized_keys, and returns the path of the copy. The copy is
+// empty if the file is missing, or if something that writeKeys will move aside is in its place.
 func (d *Driver) BackupKeys(ref resource.Ref) (string, error) {
 	u, err := d.findUser(ref.Key())
 	text := ""
 	if u != nil {
 		text, _, err = u.readKeys()
 	}
-	if err != nil && !errors.Is(err, errUnsafeKeysFile) && !errors.Is(err, errSSHDirNotDirectory) {
+	if err != nil && !isKeysObstacle(err) {
 		return "", err
 	}
 	if err := os.MkdirAll(d.originals, 0o700); err != nil {
@@ -286,7 +319,8 @@ func (d *Driver) BackupKeys(ref resource.Ref) (string, error) {
 	return to, atomicfile.Replace(to, []byte(text), 0o600)
 }
 
-// RestoreKeys puts the original keys into the home that the user has in the given state.
+// RestoreKeys replaces a user's authorized_keys with the backup, or removes the file if the user
+// had no keys before. state gives the user's home directory and IDs.
 func RestoreKeys(o resource.Owned, state resource.State) error {
 	u := &localUser{name: o.Ref.Key(), home: state[resource.FieldHome]}
 	if _, err := fmt.Sscan(state[resource.FieldUID]+" "+state[resource.FieldGroupID], &u.uid, &u.gid); err != nil {
@@ -306,7 +340,7 @@ func RestoreKeys(o resource.Owned, state resource.State) error {
 }
 
 // awaitsBackup reports whether o is an adopted user whose keys have no backup yet. The agent makes
-// one before it changes them.
+// the backup before its first change, so such a user still has the original keys.
 func awaitsBackup(o resource.Owned) bool {
 	return o.Origin == resource.OriginAdopted && o.Original == "" && !o.OriginalLost
 }
@@ -323,8 +357,9 @@ func readOriginalKeys(o resource.Owned) (string, error) {
 	return string(text), nil
 }
 
-// RevokeKeys removes a user's keys that are not declared, and adds none. If declared is nil, it
-// keeps the original ones. It reports whether there was anything to remove.
+// RevokeKeys removes those of a user's keys that are not in declared. It never adds a key. If
+// declared is nil, it keeps the keys that the user had before the agent changed them. It reports
+// whether there was anything to remove.
 func (d *Driver) RevokeKeys(o resource.Owned, declared []string) (bool, error) {
 	u, err := d.findUser(o.Ref.Key())
 	if err != nil {
@@ -343,10 +378,12 @@ func (d *Driver) RevokeKeys(o resource.Owned, declared []string) (bool, error) {
 	return u.keepOnlyKeys(declared)
 }
 
-// keepOnlyKeys removes the other lines of authorized_keys, and reports whether one of them was a key.
+// keepOnlyKeys removes the keys that are not in allowed from authorized_keys, and reports whether
+// there were any.
 func (u *localUser) keepOnlyKeys(allowed []string) (bool, error) {
 	text, _, err := u.readKeys()
-	if errors.Is(err, errUnsafeKeysFile) || errors.Is(err, errSSHDirNotDirectory) { // sshd may follow a link
+	if isKeysObstacle(err) {
+		// sshd may follow a link to keys that the agent cannot check, so move the link aside.
 		return true, u.writeKeys("")
 	}
 	if err != nil {
@@ -372,6 +409,7 @@ func (u *localUser) keepOnlyKeys(allowed []string) (bool, error) {
 	if err := u.writeKeys(""); err != nil {
 		return true, err
 	}
-	_ = u.writeKeys(kept.String()) // the revocation holds either way, and a later apply adds what is missing
+	// The keys are revoked even if this write fails, and a later apply adds the allowed keys again.
+	_ = u.writeKeys(kept.String())
 	return true, nil
 }

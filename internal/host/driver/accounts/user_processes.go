@@ -22,13 +22,16 @@ func killProcesses(uid int) error {
 		survivor := 0
 		for _, e := range entries {
 			pid, err := strconv.Atoi(e.Name())
-			if err != nil || !isProcessOf(pid, uid) {
+			if err != nil {
+				continue // the entry is not a process
+			}
+			if !isProcessOf(pid, uid) {
 				continue
 			}
 			// Check again with the process's handle open, in case its ID was reused.
 			if p, err := os.FindProcess(pid); err == nil {
 				if isProcessOf(pid, uid) {
-					_ = p.Kill() // the next pass verifies it
+					_ = p.Kill() // the next pass checks that the process has ended
 				}
 				_ = p.Release()
 			}
@@ -43,8 +46,8 @@ func killProcesses(uid int) error {
 	}
 }
 
-// isProcessOf reports whether pid is a live process of this machine's user uid. A
-// process in a container that root started is not, even if it has the same number.
+// isProcessOf reports whether pid is a live process of this machine's user uid. A process in a
+// container that root started does not count, even if it runs with the same user ID.
 func isProcessOf(pid, uid int) bool {
 	dir := "/proc/" + strconv.Itoa(pid)
 	status, _ := os.ReadFile(dir + "/status")
@@ -58,11 +61,12 @@ func isProcessOf(pid, uid int) bool {
 	if ids := fields["Uid"]; len(ids) == 0 || ids[0] != strconv.Itoa(uid) || isZombie {
 		return false
 	}
-	isForeign := func(namespace string) bool {
-		ours, _ := os.Readlink("/proc/self/ns/" + namespace)
-		its, err := os.Readlink(dir + "/ns/" + namespace)
-		return err == nil && its != ours
+	hasOtherNamespace := func(kind string) bool {
+		ours, _ := os.Readlink("/proc/self/ns/" + kind)
+		theirs, err := os.Readlink(dir + "/ns/" + kind)
+		return err == nil && theirs != ours
 	}
-	// A user can leave the PID namespace only together with the user namespace.
-	return !isForeign("pid") || isForeign("user")
+	// An ordinary user can create a PID namespace only inside a new user namespace. So a process with
+	// another PID namespace but the same user namespace is in a container that root started.
+	return !hasOtherNamespace("pid") || hasOtherNamespace("user")
 }

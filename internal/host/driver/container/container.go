@@ -28,15 +28,15 @@ const (
 	// which settings were declared, since the runtime merges them with the image's
 	// defaults.
 	declaredLabel = "internal.muster.declared"
-	// A replacement container is created as NAME + freshSuffix. The old one is kept as
-	// NAME + formerSuffix until the new one is running.
-	freshSuffix  = ".muster-new"
-	formerSuffix = ".muster-old"
-	// keptSuffix is given to a replaced container that the agent did not create. It is
-	// stopped but never removed.
+	// A replacement container is created as NAME + newSuffix. The old container is kept as
+	// NAME + oldSuffix until the replacement is running.
+	newSuffix = ".muster-new"
+	oldSuffix = ".muster-old"
+	// keptSuffix is appended to the name of a replaced container that the agent did not create.
+	// Such a container is stopped but never removed.
 	keptSuffix = ".before-muster"
-	// containerSettle is how long a container is watched after it starts.
-	containerSettle = time.Second
+	// startWatchTime is how long a container is watched after it starts.
+	startWatchTime = time.Second
 )
 
 // Driver manages container resources.
@@ -71,7 +71,7 @@ func (c *Driver) Close() {
 	}
 }
 
-// TakeRemarks returns the side effects of changing a container.
+// TakeRemarks returns and clears the notes about side effects of the changes to the named container.
 func (c *Driver) TakeRemarks(name string) []string {
 	if c.cached == nil {
 		return nil
@@ -79,7 +79,8 @@ func (c *Driver) TakeRemarks(name string) []string {
 	return c.cached.remarks.Take(name)
 }
 
-// Read returns the state of a container in the fields of a declaration.
+// Read returns the state of a container in the fields of a declaration. It returns nil if the
+// container does not exist, or if the machine has no container runtime.
 func (c *Driver) Read(name string) (resource.State, error) {
 	e, err := c.findRuntime()
 	if errors.Is(err, errNoRuntime) {
@@ -89,8 +90,11 @@ func (c *Driver) Read(name string) (resource.State, error) {
 		return nil, err
 	}
 	i, err := e.inspect(name)
-	if i == nil || err != nil {
+	if err != nil {
 		return nil, err
+	}
+	if i == nil {
+		return nil, nil
 	}
 	var config imageConfig
 	if !i.isManaged() {
@@ -110,10 +114,10 @@ func (c *Driver) Read(name string) (resource.State, error) {
 	return state, nil
 }
 
-// Put makes a container match its declaration. A container that differs is replaced:
-// the new one is created first, and the old one is restarted if the new one fails to
-// run.
-func (c *Driver) Put(r *resource.Container, was resource.State) error {
+// Put makes a container match its declaration. A container that differs is replaced: the new
+// container is created first, and the old container is restarted if the new one fails to run.
+// previous is the state that the caller read before, or nil if the container did not exist then.
+func (c *Driver) Put(r *resource.Container, previous resource.State) error {
 	e, err := c.findRuntime()
 	if err != nil {
 		return err
@@ -125,60 +129,77 @@ func (c *Driver) Put(r *resource.Container, was resource.State) error {
 	if err != nil {
 		return err
 	}
-	if current != nil && was == nil && !current.isManaged() {
-		return fmt.Errorf("container %s has appeared, and the agent did not create it", r.Name)
-	}
 	if current != nil {
-		now, err := c.Read(r.Name)
+		if previous == nil && !current.isManaged() {
+			return fmt.Errorf("container %s has appeared, and the agent did not create it", r.Name)
+		}
+		state, err := c.Read(r.Name)
 		if err != nil {
 			return err
 		}
-		d := resource.Differences(now, r.State(current.isRunning()))
-		paused := len(d) == 1 && d[0].Field == resource.FieldRestart && d[0].Is == "no" && !current.isRunning()
-		if len(d) == 0 || paused && e.setRestart(current, container.RestartPolicyMode(d[0].Want)) == nil {
+		diffs := resource.Differences(state, r.State(current.isRunning()))
+		if len(diffs) == 0 {
 			return e.start(current)
 		}
+		// Pause stops a container and clears its restart policy. If that is the only difference, set
+		// the policy again. If the runtime cannot do that, the container is replaced below.
+		onlyLacksPolicy := len(diffs) == 1 && diffs[0].Field == resource.FieldRestart && diffs[0].Is == "no"
+		if onlyLacksPolicy && !current.isRunning() {
+			if err := e.setRestart(current, container.RestartPolicyMode(diffs[0].Want)); err == nil {
+				return e.start(current)
+			}
+		}
 	}
+
 	defer c.pulled.deleteUnused(e)
-	if _, exists, err := e.inspectImage(r.Image); err != nil {
+	_, hasImage, err := e.inspectImage(r.Image)
+	if err != nil {
 		return fmt.Errorf("cannot inspect image %s: %w", r.Image, err)
-	} else if !exists {
+	}
+	if !hasImage {
 		if err := e.pull(r); err != nil {
 			return err
 		}
 		c.pulled.add(e, r.Image)
 	}
-	if current == nil {
-		if err := e.create(r, r.Name, nil); err != nil {
-			return err
-		}
-		made, err := e.inspect(r.Name)
-		if err == nil && made != nil {
-			err = e.start(made)
-		}
+	if current != nil {
+		return e.replace(r, current)
+	}
+	if err := e.create(r, r.Name, nil); err != nil {
 		return err
 	}
-	return e.replace(r, current)
+	created, err := e.inspect(r.Name)
+	if err != nil {
+		return err
+	}
+	if created == nil {
+		return nil // the agent reads the container again afterward, and reports that it is missing
+	}
+	return e.start(created)
 }
 
-// recoverReplace cleans up after an interrupted replacement. It keeps the new container
-// if that is running under the final name, and restores the old one otherwise.
+// recoverReplace cleans up after an interrupted replacement. It keeps the new container if that
+// container is running under the final name, and restores the old container otherwise.
 func (e *engine) recoverReplace(name string) error {
-	if err := e.removeManaged(name + freshSuffix); err != nil {
+	if err := e.removeManaged(name + newSuffix); err != nil {
 		return err
 	}
-	former, err := e.inspect(name + formerSuffix)
-	if former == nil || err != nil {
+	former, err := e.inspect(name + oldSuffix)
+	if err != nil {
 		return err
+	}
+	if former == nil {
+		return nil // no replacement got as far as renaming the old container
 	}
 	current, err := e.inspect(name)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case current == nil:
-	case current.isRunning():
-		return e.disposeReplaced(former, name)
-	default: // the new container is not known to have run
+	}
+	if current != nil {
+		if current.isRunning() {
+			return e.disposeReplaced(former, name)
+		}
+		// The new container has its final name, but may never have run.
 		if err := e.removeManaged(name); err != nil {
 			return err
 		}
@@ -186,53 +207,62 @@ func (e *engine) recoverReplace(name string) error {
 	if err := e.rename(former, name); err != nil {
 		return err
 	}
-	_ = e.start(former) // best effort: it can serve until it is replaced again
+	_ = e.start(former) // best effort, so that the old container serves until the next replacement
 	return nil
 }
 
 // replace replaces a container, and rolls back if the new one does not run.
 func (e *engine) replace(r *resource.Container, current *containerInfo) error {
-	if err := e.create(r, r.Name+freshSuffix, current.anonymousVolumes(r)); err != nil {
+	if err := e.create(r, r.Name+newSuffix, current.anonymousVolumes(r)); err != nil {
 		return err
 	}
-	made, err := e.inspect(r.Name + freshSuffix)
-	if err == nil && made == nil {
-		err = errors.New("the new container disappeared before it was started")
-	}
+	created, err := e.inspect(r.Name + newSuffix)
 	if err != nil {
 		return err
 	}
-	if err = e.swapContainers(r.Name, current, made); err == nil {
-		return e.disposeReplaced(current, r.Name)
+	if created == nil {
+		return errors.New("the new container disappeared before it was started")
 	}
-	back := e.remove(made)
-	if back == nil {
-		back = e.rename(current, r.Name)
+	if err := e.swapContainers(r.Name, current, created); err != nil {
+		if undoErr := e.undoSwap(r.Name, current, created); undoErr != nil {
+			return fmt.Errorf("%w; restoring the previous container %s also failed: %w", err, current.name(), undoErr)
+		}
+		return fmt.Errorf("%w; the previous container was restored", err)
 	}
-	if back == nil && current.State.Running {
-		back = e.start(current)
-	}
-	if back != nil {
-		return fmt.Errorf("%w; restoring the previous container %s also failed: %w", err, current.name(), back)
-	}
-	return fmt.Errorf("%w; the previous container was restored", err)
+	return e.disposeReplaced(current, r.Name)
 }
 
-func (e *engine) swapContainers(name string, current, made *containerInfo) error {
+// undoSwap removes the new container after swapContainers has failed. It gives the previous
+// container its name back, and starts that container if it was running before the swap.
+func (e *engine) undoSwap(name string, previous, created *containerInfo) error {
+	if err := e.remove(created); err != nil {
+		return err
+	}
+	if err := e.rename(previous, name); err != nil {
+		return err
+	}
+	if !previous.State.Running {
+		return nil
+	}
+	return e.start(previous)
+}
+
+// swapContainers stops the current container, and starts the newly created container under its name.
+func (e *engine) swapContainers(name string, current, created *containerInfo) error {
 	if err := e.stop(current); err != nil {
 		return err
 	}
-	if err := e.rename(current, name+formerSuffix); err != nil {
+	if err := e.rename(current, name+oldSuffix); err != nil {
 		return err
 	}
-	if err := e.rename(made, name); err != nil {
+	if err := e.rename(created, name); err != nil {
 		return err
 	}
-	return e.start(made)
+	return e.start(created)
 }
 
-// disposeReplaced removes a container that has been replaced. If the agent did not
-// create it, it is disabled and renamed instead, to preserve its data.
+// disposeReplaced removes a container that has been replaced. A container that the agent did not
+// create is disabled and renamed instead, to preserve its data.
 func (e *engine) disposeReplaced(former *containerInfo, name string) error {
 	if former.isManaged() {
 		return e.remove(former)
@@ -251,34 +281,47 @@ func (e *engine) disposeReplaced(former *containerInfo, name string) error {
 func createOptions(r *resource.Container) client.ContainerCreateOptions {
 	variables := slices.Sorted(maps.Keys(r.Environment))
 	label, _ := json.Marshal(declaredSettings{Command: len(r.Command) > 0, User: r.User != "", Environment: variables})
-	c := &container.Config{Image: r.Image, Cmd: r.Command, User: r.User, Labels: map[string]string{declaredLabel: string(label)}, ExposedPorts: network.PortSet{}}
+	config := &container.Config{
+		Image:        r.Image,
+		Cmd:          r.Command,
+		User:         r.User,
+		Labels:       map[string]string{declaredLabel: string(label)},
+		ExposedPorts: network.PortSet{},
+	}
 	for _, name := range variables {
-		c.Env = append(c.Env, name+"="+r.Environment[name])
+		config.Env = append(config.Env, name+"="+r.Environment[name])
 	}
 	state := r.State(true)
-	h := &container.HostConfig{NetworkMode: container.NetworkMode(state[resource.FieldNetwork]), PidMode: container.PidMode(r.PID), PortBindings: network.PortMap{}}
-	h.RestartPolicy.Name = container.RestartPolicyMode(state[resource.FieldRestart])
+	host := &container.HostConfig{
+		NetworkMode:  container.NetworkMode(state[resource.FieldNetwork]),
+		PidMode:      container.PidMode(r.PID),
+		PortBindings: network.PortMap{},
+	}
+	host.RestartPolicy.Name = container.RestartPolicyMode(state[resource.FieldRestart])
 	for _, m := range r.Mounts {
 		kind := mounttypes.TypeBind
 		if m.IsVolume() {
 			kind = mounttypes.TypeVolume
 		}
-		h.Mounts = append(h.Mounts, mounttypes.Mount{Type: kind, Source: m.Source, Target: m.Target, ReadOnly: m.ReadOnly})
+		host.Mounts = append(host.Mounts, mounttypes.Mount{Type: kind, Source: m.Source, Target: m.Target, ReadOnly: m.ReadOnly})
 	}
-	for _, p := range r.Ports { // validated when parsed
+	// The ports were validated when the declaration was parsed.
+	for _, p := range r.Ports {
 		inside, _ := network.PortFrom(uint16(p.Container), network.IPProtocol(cmp.Or(p.Protocol, "tcp")))
 		address, _ := netip.ParseAddr(p.Address)
-		c.ExposedPorts[inside] = struct{}{}
-		h.PortBindings[inside] = append(h.PortBindings[inside], network.PortBinding{HostIP: address, HostPort: strconv.Itoa(p.Host)})
+		config.ExposedPorts[inside] = struct{}{}
+		binding := network.PortBinding{HostIP: address, HostPort: strconv.Itoa(p.Host)}
+		host.PortBindings[inside] = append(host.PortBindings[inside], binding)
 	}
-	return client.ContainerCreateOptions{Config: c, HostConfig: h}
+	return client.ContainerCreateOptions{Config: config, HostConfig: host}
 }
 
-// create creates a container without starting it. more lists mounts to add to the
-// declared ones.
-func (e *engine) create(r *resource.Container, name string, more []mounttypes.Mount) error {
+// create creates a container under the given name, without starting it. The container gets
+// extraMounts in addition to the declared mounts.
+func (e *engine) create(r *resource.Container, name string, extraMounts []mounttypes.Mount) error {
 	o := createOptions(r)
-	o.Name, o.HostConfig.Mounts = name, append(o.HostConfig.Mounts, more...)
+	o.Name = name
+	o.HostConfig.Mounts = append(o.HostConfig.Mounts, extraMounts...)
 	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
 	defer cancel()
 	if _, err := e.api.ContainerCreate(ctx, o); err != nil {
@@ -303,17 +346,18 @@ func (e *engine) start(i *containerInfo) (err error) {
 // watchStart verifies that a container keeps running after its start.
 func (e *engine) watchStart(i *containerInfo) error {
 	name := i.name()
-	restarts := -1
-	for until := time.Now().Add(containerSettle); ; time.Sleep(containerSettle / 10) {
-		now, err := e.lookUp(context.Background(), i.ID)
+	restarts := -1 // the runtime's count at the first poll
+	for until := time.Now().Add(startWatchTime); ; time.Sleep(startWatchTime / 10) {
+		latest, err := e.lookUp(context.Background(), i.ID)
 		if err != nil {
 			return fmt.Errorf("cannot inspect container %s after starting it: %w", name, err)
 		}
 		if restarts < 0 {
-			restarts = now.RestartCount
+			restarts = latest.RestartCount
 		}
-		if !now.isRunning() || now.RestartCount > restarts {
-			return fmt.Errorf("container %s exited with exit status %d right after starting; see the runtime's logs command for its output", name, e.exitStatus(now))
+		if !latest.isRunning() || latest.RestartCount > restarts {
+			return fmt.Errorf("container %s exited with exit status %d right after starting; "+
+				"see the runtime's logs command for its output", name, e.exitStatus(latest))
 		}
 		if time.Now().After(until) {
 			return nil
@@ -323,15 +367,17 @@ func (e *engine) watchStart(i *containerInfo) error {
 
 // exitStatus polls briefly for a container's exit status. Podman reports the exit
 // before the status, and a restarted container has no status while it runs.
-func (e *engine) exitStatus(now *containerInfo) int {
-	for until := time.Now().Add(2 * containerSettle); (now.isRunning() || now.State.ExitCode == 0) && time.Now().Before(until); time.Sleep(containerSettle / 20) {
-		next, err := e.lookUp(context.Background(), now.ID)
+func (e *engine) exitStatus(i *containerInfo) int {
+	deadline := time.Now().Add(2 * startWatchTime)
+	for (i.isRunning() || i.State.ExitCode == 0) && time.Now().Before(deadline) {
+		next, err := e.lookUp(context.Background(), i.ID)
 		if err != nil {
 			break
 		}
-		now = next
+		i = next
+		time.Sleep(startWatchTime / 20)
 	}
-	return now.State.ExitCode
+	return i.State.ExitCode
 }
 
 func (e *engine) stop(i *containerInfo) error {
@@ -366,8 +412,10 @@ func (e *engine) remove(i *containerInfo) error {
 func (e *engine) removeManaged(name string) error {
 	i, err := e.inspect(name)
 	switch {
-	case i == nil || err != nil:
+	case err != nil:
 		return err
+	case i == nil:
+		return nil
 	case !i.isManaged():
 		return fmt.Errorf("container %s lacks muster's label, so the agent did not create it; leaving it alone", name)
 	}
@@ -384,11 +432,11 @@ func (c *Driver) Restart(name string) error {
 		return err
 	}
 	i, err := e.inspect(name)
-	if err == nil && i == nil {
-		err = fmt.Errorf("container %s does not exist", name)
-	}
 	if err != nil {
 		return err
+	}
+	if i == nil {
+		return fmt.Errorf("container %s does not exist", name)
 	}
 	if _, err := callEngine(e.api.ContainerRestart, i.ID, client.ContainerRestartOptions{Timeout: new(stopGrace)}); err != nil {
 		return fmt.Errorf("container %s failed to restart: %w", name, err)

@@ -41,19 +41,27 @@ var engineSockets = []string{"/run/docker.sock", "/run/podman/podman.sock"}
 // findEngine returns the runtime that is listening on this machine, preferring Docker.
 func findEngine(sockets []string) (*engine, error) {
 	for _, socket := range sockets {
-		if st, err := os.Stat(socket); err == nil && st.Mode()&os.ModeSocket != 0 {
+		if isSocket(socket) {
 			return newEngine(socket)
 		}
 	}
 	for _, program := range []string{"dockerd", "podman"} {
 		if _, err := exec.LookPath(program); err == nil {
-			return nil, fmt.Errorf("%s is installed but not listening at %s; declare its service (docker.service or podman.socket) before its containers", program, strings.Join(sockets, " or "))
+			return nil, fmt.Errorf("%s is installed but not listening at %s; "+
+				"declare its service (docker.service or podman.socket) before its containers",
+				program, strings.Join(sockets, " or "))
 		}
 	}
 	return nil, errNoRuntime
 }
 
-var errNoRuntime = errors.New("this machine has no container runtime; declare a package (docker.io, or podman) and its service (docker.service, or podman.socket) before its containers")
+func isSocket(file string) bool {
+	st, err := os.Stat(file)
+	return err == nil && st.Mode()&os.ModeSocket != 0
+}
+
+var errNoRuntime = errors.New("this machine has no container runtime; " +
+	"declare a package (docker.io, or podman) and its service (docker.service, or podman.socket) before its containers")
 
 func newEngine(socket string, options ...client.Opt) (*engine, error) {
 	api, err := client.New(append(options, client.WithHost("unix://"+socket))...)
@@ -64,8 +72,10 @@ func newEngine(socket string, options ...client.Opt) (*engine, error) {
 	return &engine{api: api, isPodman: filepath.Base(target) == "podman.sock"}, nil
 }
 
-// callEngine makes one call about a container or image, with a timeout.
-func callEngine[Options, Result any](call func(context.Context, string, Options) (Result, error), name string, options Options) (Result, error) {
+// callEngine calls a method of the runtime's client for the named container or image, with a timeout.
+func callEngine[Options, Result any](
+	call func(context.Context, string, Options) (Result, error), name string, options Options,
+) (Result, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
 	defer cancel()
 	return call(ctx, name, options)
@@ -76,14 +86,17 @@ func (e *engine) inspect(name string) (*containerInfo, error) {
 	return e.inspectContext(context.Background(), name)
 }
 
-// inspectContext is like inspect. Both ignore the runtime's matches on ID prefixes.
+// inspectContext returns the container with this name, or nil if there is none.
 func (e *engine) inspectContext(ctx context.Context, name string) (*containerInfo, error) {
 	i, err := e.lookUp(ctx, name)
-	if errdefs.IsNotFound(err) || err == nil && i.name() != name {
+	if errdefs.IsNotFound(err) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cannot inspect container %s: %w", name, err)
+	}
+	if i.name() != name {
+		return nil, nil // the runtime has returned another container, whose ID begins with name
 	}
 	return i, nil
 }
@@ -97,7 +110,9 @@ func (e *engine) lookUp(ctx context.Context, nameOrID string) (*containerInfo, e
 		return nil, err
 	}
 	i := &containerInfo{result.Container}
-	if i.Config == nil || i.HostConfig == nil || i.State == nil || i.NetworkSettings == nil {
+	hasConfig := i.Config != nil && i.HostConfig != nil
+	hasStatus := i.State != nil && i.NetworkSettings != nil
+	if !hasConfig || !hasStatus {
 		return nil, errors.New("the runtime's description is incomplete")
 	}
 	return i, nil
@@ -130,10 +145,13 @@ func (e *engine) inspectImage(name string) (c imageConfig, exists bool, err erro
 	if errdefs.IsNotFound(err) {
 		return c, false, nil
 	}
+	if err != nil {
+		return c, false, err
+	}
 	if image.Config != nil {
 		c = imageConfig{image.Config.Cmd, image.Config.Env, image.Config.User}
 	}
-	return c, err == nil, err
+	return c, true, nil
 }
 
 // pull downloads a container's image.

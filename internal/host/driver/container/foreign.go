@@ -1,7 +1,6 @@
 package container
 
 import (
-	"os"
 	"slices"
 	"sort"
 	"strings"
@@ -10,20 +9,20 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// Foreign returns the running containers that lack the agent's label and for
-// which ours returns false. The boolean is false if a runtime did not respond.
+// Foreign returns the running containers that muster does not manage: they lack the agent's label,
+// and ours returns false for their name. complete is false if a runtime did not respond.
 func Foreign(ours func(name string) bool) (all []api.ForeignName, complete bool) {
 	return foreignContainers(engineSockets, ours)
 }
 
 func foreignContainers(sockets []string, ours func(string) bool) (all []api.ForeignName, complete bool) {
 	for _, socket := range sockets {
-		if st, err := os.Stat(socket); err != nil || st.Mode()&os.ModeSocket == 0 {
+		if !isSocket(socket) {
 			continue
 		}
 		running, err := listContainers(socket)
 		if err != nil {
-			return nil, false // retried at the next inventory
+			return nil, false // the agent tries again with its next inventory
 		}
 		for _, c := range running {
 			if len(c.Names) == 0 {

@@ -16,9 +16,9 @@ import (
 // keptImages is the number of unused images that stay, so that a rollback needs no registry.
 const keptImages = 5
 
-// pulledImages names a file that lists the images that the agent has pulled, least recently used
-// first. The agent deletes no other image. Its methods ignore failures, which only leave an image
-// on the disk.
+// pulledImages is the path of a file that lists the images that the agent has pulled, least recently
+// used first. The agent deletes only images on this list. The methods ignore errors, because a
+// failure only leaves an unused image on the disk.
 type pulledImages string
 
 type pulledImage struct {
@@ -45,7 +45,8 @@ func (p pulledImages) add(e *engine, name string) {
 	}
 }
 
-// deleteUnused deletes the pulled images that no container has, except those that were used last.
+// deleteUnused deletes the pulled images that no container uses, except for the keptImages most
+// recently used of them.
 func (p pulledImages) deleteUnused(e *engine) {
 	all := p.load()
 	if len(all) == 0 {
@@ -66,14 +67,16 @@ func (p pulledImages) deleteUnused(e *engine) {
 		}
 	}
 	for n, i := range unused {
-		if n >= len(unused)-keptImages || e.deleteImage(i) != nil {
+		if n >= len(unused)-keptImages {
 			left = append(left, i)
+		} else if err := e.deleteImage(i); err != nil {
+			left = append(left, i) // the next call tries again
 		}
 	}
 	p.save(append(left, used...))
 }
 
-// imageID returns "" if the image does not exist.
+// imageID returns the ID of the named image, or "" if the image does not exist.
 func (e *engine) imageID(name string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), engineTimeout)
 	defer cancel()
@@ -84,11 +87,15 @@ func (e *engine) imageID(name string) (string, error) {
 	return image.ID, err
 }
 
-// deleteImage does nothing if someone has deleted the image, or given its name to another.
+// deleteImage deletes an image that the agent has pulled.
 func (e *engine) deleteImage(i pulledImage) error {
 	id, err := e.imageID(i.Name)
-	if err == nil && id == i.ID {
-		_, err = callEngine(e.api.ImageRemove, i.Name, client.ImageRemoveOptions{})
+	if err != nil {
+		return err
 	}
+	if id != i.ID {
+		return nil // someone has deleted the image, or has given its name to another image
+	}
+	_, err = callEngine(e.api.ImageRemove, i.Name, client.ImageRemoveOptions{})
 	return err
 }

@@ -19,14 +19,14 @@ import (
 // A containerInfo is a container as described by its runtime.
 type containerInfo struct{ container.InspectResponse }
 
-// isAnonymous reports whether m is an anonymous volume. Images request these, and their
-// names are 64 hex digits.
+// isAnonymous reports whether m is an anonymous volume. The runtime creates one for each volume that
+// an image requests, and names it with 64 hex digits.
 func isAnonymous(m container.MountPoint) bool {
 	return m.Type == mounttypes.TypeVolume && len(m.Name) == 64 && strings.Trim(m.Name, "0123456789abcdef") == ""
 }
 
-// anonymousVolumes returns the volumes that a replacement container must inherit,
-// because nothing else would find them again.
+// anonymousVolumes returns the container's anonymous volumes, except at paths where r declares a
+// mount. A replacement container must mount them, or it would start with new, empty volumes.
 func (i *containerInfo) anonymousVolumes(r *resource.Container) (all []mounttypes.Mount) {
 	for _, m := range i.Mounts {
 		declared := slices.ContainsFunc(r.Mounts, func(d resource.Mount) bool { return d.Target == m.Destination })
@@ -37,7 +37,8 @@ func (i *containerInfo) anonymousVolumes(r *resource.Container) (all []mounttype
 	return all
 }
 
-// declaredSettings is the value of declaredLabel.
+// declaredSettings records which of a container's settings were declared, as opposed to being
+// defaults of the image. It is stored as JSON in the label declaredLabel.
 type declaredSettings struct {
 	Command     bool     `json:"command,omitempty"`
 	User        bool     `json:"user,omitempty"`
@@ -47,7 +48,10 @@ type declaredSettings struct {
 func (i *containerInfo) name() string { return strings.TrimPrefix(i.Name, "/") }
 
 // isManaged reports whether the agent created the container.
-func (i *containerInfo) isManaged() bool { _, ok := i.Config.Labels[declaredLabel]; return ok }
+func (i *containerInfo) isManaged() bool {
+	_, ok := i.Config.Labels[declaredLabel]
+	return ok
+}
 
 func (i *containerInfo) isRunning() bool {
 	return i.State.Running && !i.State.Paused && !i.State.Restarting
@@ -56,9 +60,9 @@ func (i *containerInfo) isRunning() bool {
 // instance identifies the container's current or last run.
 func (i *containerInfo) instance() string { return i.ID + "/" + i.State.StartedAt }
 
-// failure returns why the container stopped by itself or keeps doing so. It returns "" if
-// it runs steadily or may have been stopped by someone, which ends it with status 0, or by
-// SIGKILL (137) or SIGTERM (143).
+// failure returns why the container has crashed or keeps crashing. It returns "" if the container
+// runs steadily, or if someone may have stopped it on purpose. Such a stop leaves the exit status 0,
+// 137 (SIGKILL) or 143 (SIGTERM).
 func (i *containerInfo) failure(now time.Time) string {
 	started, _ := time.Parse(time.RFC3339Nano, i.State.StartedAt)
 	switch s := i.State; {
@@ -78,12 +82,18 @@ func (i *containerInfo) failure(now time.Time) string {
 // image's defaults.
 func (i *containerInfo) asDeclared(image imageConfig) *resource.Container {
 	c := &resource.Container{Image: i.Config.Image, Environment: map[string]string{}, Network: i.networkName(), Restart: i.restartSetting()}
+	// The agent's label says which settings were declared. For a container without that label,
+	// every setting that differs from the image's default counts as declared.
 	var declared declaredSettings
-	ours := i.isManaged() && json.Unmarshal([]byte(i.Config.Labels[declaredLabel]), &declared) == nil
-	if ours && declared.Command || !ours && !slices.Equal(i.Config.Cmd, image.Cmd) {
+	hasLabel := json.Unmarshal([]byte(i.Config.Labels[declaredLabel]), &declared) == nil
+	if !hasLabel {
+		declared.Command = !slices.Equal(i.Config.Cmd, image.Cmd)
+		declared.User = i.Config.User != image.User
+	}
+	if declared.Command {
 		c.Command = i.Config.Cmd
 	}
-	if ours && declared.User || !ours && i.Config.User != image.User {
+	if declared.User {
 		c.User = i.Config.User
 	}
 	if i.HostConfig.PidMode.IsHost() {
@@ -91,7 +101,11 @@ func (i *containerInfo) asDeclared(image imageConfig) *resource.Container {
 	}
 	for _, variable := range i.Config.Env {
 		name, value, _ := strings.Cut(variable, "=")
-		if ours && slices.Contains(declared.Environment, name) || !ours && !slices.Contains(image.Env, variable) && !slices.Contains(runtimeEnv, name) {
+		isDeclared := slices.Contains(declared.Environment, name)
+		if !hasLabel {
+			isDeclared = !slices.Contains(image.Env, variable) && !slices.Contains(runtimeEnv, name)
+		}
+		if isDeclared {
 			c.Environment[name] = value
 		}
 	}
@@ -130,14 +144,14 @@ func (i *containerInfo) restartSetting() string {
 	return string(r.Name)
 }
 
-// networkName returns the requested network. Podman reports the mode "bridge" for every
-// network it creates, and calls its default network "podman".
+// networkName returns the network that the container was created with, or "" for the default network.
+// Podman reports the mode "bridge" for every network it creates, and calls its default network "podman".
 func (i *containerInfo) networkName() string {
 	mode := string(i.HostConfig.NetworkMode)
+	if mode == "podman" {
+		return ""
+	}
 	if mode != "" && mode != "default" && mode != "bridge" {
-		if mode == "podman" {
-			return ""
-		}
 		return mode
 	}
 	names := slices.Sorted(maps.Keys(i.NetworkSettings.Networks))

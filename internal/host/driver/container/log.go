@@ -24,12 +24,12 @@ const reattachInterval = time.Second
 type containerLog struct {
 	sockets []string
 	name    string
-	// last is the newest timestamp read, and atLast the number of lines that had it. Podman
-	// before version 5 gives whole seconds.
+	// last is the newest timestamp read, and atLast the number of lines that had it. Many lines can
+	// share a timestamp, because Podman before version 5 gives whole seconds.
 	last   time.Time
 	atLast int
-	// finished identifies a stopped run whose log was read to its end. The runtime would
-	// scan the whole log again for every attempt.
+	// finished identifies a stopped run of the container whose log was read to its end. That log is
+	// not requested again, because the runtime would scan all of it for every request.
 	finished string
 }
 
@@ -45,11 +45,13 @@ func (c *containerLog) Tail(ctx context.Context, n int, emit func(api.LogLine)) 
 	return err
 }
 
-// Follow outlasts restarts and replacements of the container, each of which ends the
-// runtime's stream. It reports each new error as a line.
+// Follow emits new lines until ctx ends. The runtime ends its stream when the container is restarted
+// or replaced, so Follow reconnects. It emits an error as a line, unless that repeats the last error.
 func (c *containerLog) Follow(ctx context.Context, emit func(api.LogLine)) error {
-	for reported := ""; ; {
-		err := c.read(ctx, client.ContainerLogsOptions{Follow: true, Since: strconv.FormatInt(c.last.Unix()-1, 10)}, emit)
+	reported := ""
+	for {
+		since := strconv.FormatInt(c.last.Unix()-1, 10)
+		err := c.read(ctx, client.ContainerLogsOptions{Follow: true, Since: since}, emit)
 		if err != nil && ctx.Err() == nil && err.Error() != reported {
 			reported = err.Error()
 			emit(api.LogLine{Time: time.Now().UTC(), Source: "muster-host", Priority: "warning", Message: reported})
@@ -93,24 +95,28 @@ func (c *containerLog) read(ctx context.Context, query client.ContainerLogsOptio
 	return nil
 }
 
+// emitNew emits the records of a log stream, and skips those that an earlier stream has delivered.
+// tty says whether the container has a terminal.
 func (c *containerLog) emitNew(in *bufio.Reader, tty bool, emit func(api.LogLine)) error {
-	known, repeats := c.last, c.atLast
+	// Earlier streams delivered all lines before the time known, and the first lines of that very time.
+	known, toSkip := c.last, c.atLast
 	for {
 		record, err := readContainerRecord(in, tty)
 		if err == io.EOF {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		stamp, message, _ := strings.Cut(string(record), " ")
 		at, err := time.Parse(time.RFC3339Nano, stamp)
 		switch {
-		case err != nil: // the runtime's own error message
+		case err != nil: // a record without a timestamp is an error message from the runtime
 			return fmt.Errorf("%.200s", record)
 		case at.Before(known):
 			continue
-		case at.Equal(known) && repeats > 0:
-			repeats--
+		case at.Equal(known) && toSkip > 0:
+			toSkip--
 			continue
 		case at.Equal(c.last):
 			c.atLast++
@@ -121,8 +127,8 @@ func (c *containerLog) emitNew(in *bufio.Reader, tty bool, emit func(api.LogLine
 	}
 }
 
-// readContainerRecord reads one log record. Without a terminal, each has a header of 8
-// bytes that ends in its size.
+// readContainerRecord reads one log record. If the container has a terminal, a record is a line.
+// Otherwise each record has a header of 8 bytes, of which the last 4 give the record's size.
 func readContainerRecord(in *bufio.Reader, tty bool) ([]byte, error) {
 	if tty {
 		return logstream.ReadLine(in, logstream.MaxRawMessage)

@@ -17,8 +17,8 @@ import (
 	"muster.internal/internal/host/tool"
 )
 
-// pullWithPodman pulls an image through a proxy. The API has no proxy option, and a Podman
-// service with the variables in its environment would pass them on to every container.
+// pullWithPodman pulls an image through a proxy, by running the podman command. The API has no proxy
+// option, and a Podman service with proxy variables in its environment would pass them on to every container.
 // auth is the result of registryAuth.
 func pullWithPodman(podman []string, image, auth string, via proxy.Settings) error {
 	name, err := reference.ParseNormalizedNamed(image) // as the Docker-compatible API does
@@ -42,10 +42,10 @@ func pullWithPodman(podman []string, image, auth string, via proxy.Settings) err
 func newAuthFile(domain, auth string) (*os.File, error) {
 	var login registry.AuthConfig
 	text, err := base64.URLEncoding.DecodeString(auth)
-	if err == nil {
-		err = json.Unmarshal(text, &login)
-	}
 	if err != nil {
+		return nil, err
+	}
+	if err := json.Unmarshal(text, &login); err != nil {
 		return nil, err
 	}
 	fd, err := unix.MemfdCreate("auth.json", unix.MFD_CLOEXEC)
@@ -53,7 +53,10 @@ func newAuthFile(domain, auth string) (*os.File, error) {
 		return nil, err
 	}
 	file := os.NewFile(uintptr(fd), "auth.json")
-	entry := map[string]string{"auth": base64.StdEncoding.EncodeToString([]byte(login.Username + ":" + login.Password)), "identitytoken": login.IdentityToken}
+	entry := map[string]string{
+		"auth":          base64.StdEncoding.EncodeToString([]byte(login.Username + ":" + login.Password)),
+		"identitytoken": login.IdentityToken,
+	}
 	if err := json.NewEncoder(file).Encode(map[string]any{"auths": map[string]any{domain: entry}}); err != nil {
 		file.Close()
 		return nil, err

@@ -3,7 +3,6 @@ package container
 import (
 	"encoding/base64"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -25,8 +24,8 @@ var savedLogins = []string{"/root/.docker/config.json", "/run/containers/0/auth.
 // maxLoginBytes bounds a password file or a file of saved logins.
 const maxLoginBytes = 1 << 20
 
-// registryAuth returns the encoded credentials for pulling r's image: the declared ones,
-// those in the first of the files that has any, or "".
+// registryAuth returns the encoded login for pulling r's image. It uses the login that r declares,
+// or else the first login for the image's registry that is saved in files. Without either it returns "".
 func registryAuth(r *resource.Container, files []string) (string, error) {
 	image, err := reference.ParseNormalizedNamed(r.Image)
 	if err != nil {
@@ -38,7 +37,11 @@ func registryAuth(r *resource.Container, files []string) (string, error) {
 		if err != nil {
 			return "", fmt.Errorf("cannot read the registry password: %w; declare it as a secret file before the container", err)
 		}
-		return authconfig.Encode(registry.AuthConfig{ServerAddress: host, Username: l.Username, Password: strings.TrimRight(string(password), "\r\n")})
+		return authconfig.Encode(registry.AuthConfig{
+			ServerAddress: host,
+			Username:      l.Username,
+			Password:      strings.TrimRight(string(password), "\r\n"),
+		})
 	}
 	for _, file := range files {
 		if user, password, found := findSavedLogin(file, host); found {
@@ -53,7 +56,11 @@ func findSavedLogin(file, host string) (user, password string, found bool) {
 	var saved struct {
 		Auths map[string]struct{ Auth string }
 	}
-	if text, err := textfile.From(readLoginFile(file)); err != nil || json.Unmarshal(text, &saved) != nil {
+	text, err := textfile.From(readLoginFile(file))
+	if err != nil {
+		return "", "", false
+	}
+	if err := json.Unmarshal(text, &saved); err != nil {
 		return "", "", false
 	}
 	keys := []string{host, "https://" + host, "http://" + host}
@@ -62,22 +69,27 @@ func findSavedLogin(file, host string) (user, password string, found bool) {
 	}
 	for _, key := range keys {
 		pair, _ := base64.StdEncoding.DecodeString(saved.Auths[key].Auth)
-		if user, password, found = strings.Cut(string(pair), ":"); found {
+		user, password, found = strings.Cut(string(pair), ":")
+		if found {
 			break
 		}
 	}
 	return user, password, found
 }
 
-// readLoginFile reads a small regular file. Other types could block or never end.
+// readLoginFile reads a small regular file. Reading a pipe or a device could block or never end.
 func readLoginFile(name string) ([]byte, error) {
 	f, err := os.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() || info.Size() > maxLoginBytes {
-		return nil, errors.Join(err, fmt.Errorf("%s is not a regular file of at most 1 MiB", name))
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	if !info.Mode().IsRegular() || info.Size() > maxLoginBytes {
+		return nil, fmt.Errorf("%s is not a regular file of at most 1 MiB", name)
 	}
 	return io.ReadAll(io.LimitReader(f, maxLoginBytes))
 }

@@ -16,8 +16,11 @@ func (c *Driver) Halt(name string) error {
 		return err
 	}
 	i, err := e.inspect(name)
-	if i == nil || err != nil {
+	if err != nil {
 		return err
+	}
+	if i == nil {
+		return nil
 	}
 	return e.stop(i)
 }
@@ -26,7 +29,7 @@ func (c *Driver) Halt(name string) error {
 // prevents them from starting at boot. Their data is kept.
 func (c *Driver) Stop(name string) error { return c.stopAndDisable(name, false) }
 
-// Pause is like stop, but accepts a container that was adopted.
+// Pause is like Stop, but also stops an adopted container, which lacks the agent's label.
 func (c *Driver) Pause(name string) error { return c.stopAndDisable(name, true) }
 
 func (c *Driver) stopAndDisable(name string, adopted bool) error {
@@ -37,10 +40,13 @@ func (c *Driver) stopAndDisable(name string, adopted bool) error {
 	if err != nil {
 		return err
 	}
-	for _, suffix := range []string{formerSuffix, freshSuffix, ""} {
-		switch i, failure := e.inspect(name + suffix); {
-		case i == nil || failure != nil:
-			err = errors.Join(err, failure)
+	for _, suffix := range []string{oldSuffix, newSuffix, ""} {
+		i, inspectErr := e.inspect(name + suffix)
+		switch {
+		case inspectErr != nil:
+			err = errors.Join(err, inspectErr)
+		case i == nil:
+			// No container has this name.
 		case i.isManaged(), adopted && suffix == "":
 			err = errors.Join(err, e.disable(i), e.stop(i))
 		case suffix == "":
@@ -54,7 +60,8 @@ func (c *Driver) stopAndDisable(name string, adopted bool) error {
 // before version 5 does not.
 func (e *engine) disable(i *containerInfo) error {
 	err := e.setRestart(i, container.RestartPolicyDisabled)
-	if errdefs.IsNotFound(err) || errdefs.IsInvalidArgument(err) { // 404 or 405, depending on the version
+	// An old Podman responds with 404 or 405, depending on its version.
+	if errdefs.IsNotFound(err) || errdefs.IsInvalidArgument(err) {
 		return nil
 	}
 	return err
