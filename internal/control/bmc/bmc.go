@@ -112,6 +112,9 @@ var (
 	ErrConsoleInUse = errors.New("another session has the serial console")
 )
 
+// ErrUnacceptedIdentity is an ErrWrongMachine that the operator can overrule by accepting the BMC's identity.
+var ErrUnacceptedIdentity = fmt.Errorf("%w", ErrWrongMachine)
+
 // Connect logs in to a BMC. It returns ErrWrongMachine unless the BMC reports the
 // expected identity, or the accepted one.
 func Connect(ctx context.Context, e Endpoint, expected Identity) (Controller, error) {

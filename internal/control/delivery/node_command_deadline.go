@@ -72,13 +72,10 @@ func ExpireAbandonedReboot(t *store.Tx, nodeID string) (expired bool, err error)
 func (s *Service) OverdueCommands(ctx context.Context, now time.Time) (map[string][]api.NodeCommand, error) {
 	return db.Load(ctx, s.Read, "finding overdue commands", func(r *db.ReadTx) (map[string][]api.NodeCommand, error) {
 		all := map[string][]api.NodeCommand{}
-		err := r.Each(overdueCommandsQuery, []any{db.Micros(now.Add(-work.LongWait))}, func(scan func(...any) error) error {
+		err := r.Each(overdueCommandsQuery, []any{now.Add(-work.LongWait)}, func(scan db.Scan) error {
 			var nodeID string
 			var c api.NodeCommand
-			var requestedAt int64
-			var deliveredAt *int64
-			err := scan(&nodeID, &c.Kind, &requestedAt, &deliveredAt)
-			c.RequestedAt, c.DeliveredAt = db.FromMicros(requestedAt), db.FromNullableMicros(deliveredAt)
+			err := scan(&nodeID, db.Fields(&c))
 			all[nodeID] = append(all[nodeID], c)
 			return err
 		})

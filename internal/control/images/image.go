@@ -172,12 +172,11 @@ func (s *Service) BootImages(ctx context.Context) (digests map[string]bool, err 
 			digests[ref.Digest] = true
 		}
 		delete(digests, "")
-		return r.Each(assignedImagesQuery, nil, func(scan func(...any) error) error {
-			var digest string
-			err := scan(&digest)
+		assigned, err := db.Select[string](r, assignedImagesQuery)
+		for _, digest := range assigned {
 			digests[digest] = true
-			return err
-		})
+		}
+		return err
 	})
 	return digests, err
 }
@@ -232,7 +231,7 @@ func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i
 		if _, err := t.Exec(retireImageQuery, i.Name); err != nil {
 			return err
 		}
-		if _, err := t.Exec(addImageQuery, i.Digest, i.Name, string(i.Kind), string(manifest), db.Micros(*added.AddedAt)); err != nil {
+		if _, err := t.Exec(addImageQuery, i.Digest, i.Name, string(i.Kind), string(manifest), *added.AddedAt); err != nil {
 			return err
 		}
 		_, err = t.Audit("add_image", "image/"+i.Name, db.Detail{"digest": i.Digest, "kind": i.Kind})
@@ -320,23 +319,19 @@ func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 			users = append(users, "the "+r.Title())
 		}
 	}
-	machines, err := db.Column[string](t, imageUsersQuery, []any{digest})
+	machines, err := db.Select[string](t, imageUsersQuery, digest)
 	return append(users, machines...), err
 }
 
 // FindRolloutImages returns the images of the unfinished reboot rollouts.
 func FindRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
-	err = from.Each(activeRebootsQuery, nil, func(scan func(...any) error) error {
-		var document string
-		if err := scan(&document); err != nil {
-			return err
-		}
+	err = from.Each(activeRebootsQuery, nil, func(scan db.Scan) error {
 		type withImage struct{ Image api.ImageRef }
 		var r struct { // the part of an api.Rollout that names images
 			withImage
 			Nodes []withImage // in a rollback, each node has its own
 		}
-		err := json.Unmarshal([]byte(document), &r)
+		err := scan(db.JSON(&r))
 		for _, n := range append(r.Nodes, r.withImage) {
 			if n.Image.Digest != "" && !slices.Contains(all, n.Image) {
 				all = append(all, n.Image)
@@ -351,7 +346,7 @@ func FindRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
 // image. Superseded manifests count, because machines may still boot them.
 func ImageBlobs(from db.Querier) (map[string]string, error) {
 	used := map[string]string{}
-	err := from.Each(store.StoredImagesQuery, nil, func(scan func(...any) error) error {
+	err := from.Each(store.StoredImagesQuery, nil, func(scan db.Scan) error {
 		i, err := store.ScanImage(scan)
 		for _, f := range image.Files(i) {
 			used[f.Digest] = i.Name

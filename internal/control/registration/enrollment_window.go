@@ -12,7 +12,9 @@ import (
 
 var (
 	getWindowQuery = db.Define("windows/get", `
-SELECT opened_by, opened_at, closes_at, slots, used, ended, ended_at FROM windows WHERE kind = $1`)
+SELECT opened_by, opened_at, closes_at, slots AS count, used, ended, ended_at
+FROM windows
+WHERE kind = $1`)
 	setWindowQuery = db.Define("windows/set", `
 INSERT INTO windows (kind, opened_by, opened_at, closes_at, slots, used, ended, ended_at, seq)
 VALUES ($1, $2, $3, $4, $5, 0, '', NULL, $6)
@@ -38,22 +40,19 @@ func WindowSubject(k api.WindowKind) string { return "window/" + string(k) }
 // time is closed, even if the expiry loop has not processed it yet.
 func findWindow(from db.Querier, k api.WindowKind, now time.Time) (api.Window, error) {
 	w := api.Window{Kind: k}
-	var opened, closes int64
-	var slots, ended *int64
-	found, err := from.Get(getWindowQuery, []any{string(k)}, &w.OpenedBy, &opened, &closes, &slots, &w.Used, &w.Ended, &ended)
-	if err != nil || !found {
+	found, err := from.Get(getWindowQuery, []any{string(k)}, db.Fields(&w))
+	if err != nil {
 		return w, err
 	}
-	openedAt, closesAt := db.FromMicros(opened), db.FromMicros(closes)
-	w.OpenedAt, w.ClosesAt, w.EndedAt = &openedAt, &closesAt, db.FromNullableMicros(ended)
-	w.Duration = int(closesAt.Sub(openedAt) / time.Second)
-	if slots != nil {
-		count := int(*slots)
-		left := count - w.Used
-		w.Count, w.Remaining = &count, &left
+	if !found {
+		return w, nil
 	}
-	if w.Ended == "" && !now.Before(closesAt) {
-		w.Ended, w.EndedAt = api.WindowExpired, &closesAt
+	w.Duration = int(w.ClosesAt.Sub(*w.OpenedAt) / time.Second)
+	if w.Count != nil {
+		w.Remaining = new(*w.Count - w.Used)
+	}
+	if w.Ended == "" && !now.Before(*w.ClosesAt) {
+		w.Ended, w.EndedAt = api.WindowExpired, w.ClosesAt
 	}
 	w.Open = w.Ended == ""
 	return w, nil
@@ -115,7 +114,7 @@ func (op Operations) OpenWindow(ctx context.Context, k api.WindowKind, n api.Ope
 		if n.Count != nil {
 			slots = int64(*n.Count)
 		}
-		if _, err := t.Exec(setWindowQuery, string(k), op.by.String(), db.Micros(t.Now), db.Micros(closes), slots, seq); err != nil {
+		if _, err := t.Exec(setWindowQuery, string(k), op.by.String(), t.Now, closes, slots, seq); err != nil {
 			return err
 		}
 		w, err = findWindow(t, k, t.Now)
@@ -160,7 +159,7 @@ func endWindow(t *store.Tx, w api.Window, how api.WindowEnded, action string) er
 	if how == api.WindowExpired {
 		at = *w.ClosesAt
 	}
-	return t.UpdateOne(markWindowEndedQuery, string(w.Kind), string(how), db.Micros(at), seq)
+	return t.UpdateOne(markWindowEndedQuery, string(w.Kind), string(how), at, seq)
 }
 
 // ExpireWindow records that an enrollment window has expired. This is only for the
@@ -188,7 +187,7 @@ func takeSlot(t *store.Tx, w api.Window, uuid string) error {
 	if err != nil {
 		return err
 	}
-	if err := t.UpdateOne(useWindowSlotQuery, string(w.Kind), db.Micros(t.Now), seq); err != nil || !last {
+	if err := t.UpdateOne(useWindowSlotQuery, string(w.Kind), t.Now, seq); err != nil || !last {
 		return err
 	}
 	return endWindow(t, w, api.WindowUsedUp, "use_up_window")

@@ -14,19 +14,19 @@ import (
 
 const BootRecordColumns = `mac, seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
  kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase,
- conflict`
+ conflict, note_cause`
 
 var (
 	getRecordQuery        = db.Define("boot-records/get", `SELECT `+BootRecordColumns+` FROM boot_records WHERE mac = $1`)
 	RecordsOfMachineQuery = db.Define("boot-records/machine", `SELECT `+BootRecordColumns+` FROM boot_records WHERE server_uuid = $1 AND server_uuid <> '' ORDER BY mac`)
 
 	addRecordQuery = db.Define("boot-records/add", `
-INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 26)+`)`)
+INSERT INTO boot_records (`+BootRecordColumns+`) VALUES (`+Placeholders(1, 27)+`)`)
 	setRecordQuery = db.Define("boot-records/set", `
 UPDATE boot_records SET (seq, state, mode, rescue_until, server_uuid, network, address, networking, pi_name, pi_digest,
  kernel_args, probe_since, service_tag, seen_uuid, arch, provenance, first_seen, last_seen, note, assigned_uuid, awaits_uuid, origin, operator_modified, erase,
- conflict) = (`+Placeholders(2, 26)+`)
-WHERE mac = $1 AND state = $27 AND seq = $28`)
+ conflict, note_cause) = (`+Placeholders(2, 27)+`)
+WHERE mac = $1 AND state = $28 AND seq = $29`)
 	bootConflictsQuery      = db.Define("boot-records/conflicts", `SELECT mac, conflict FROM boot_records WHERE conflict <> 'null'`)
 	setBootConflictQuery    = db.Define("boot-records/set-conflict", `UPDATE boot_records SET conflict = $2 WHERE mac = $1`)
 	DeleteRootPasswordQuery = db.Define("root-passwords/drop", `DELETE FROM root_passwords WHERE server_uuid = $1`)
@@ -46,6 +46,12 @@ type BootRecord struct {
 func newRecord(mac string) *BootRecord {
 	return &BootRecord{BootRecord: api.BootRecord{MAC: mac, State: lifecycle.Unseen, Mode: api.NormalMode}}
 }
+
+// SetNote records why nothing can be served to the NIC. cause is empty unless the boot policy is the reason.
+func (r *BootRecord) SetNote(cause api.NoteCause, text string) { r.NoteCause, r.Note = cause, text }
+
+// ClearNote removes the note and its cause.
+func (r *BootRecord) ClearNote() { r.SetNote("", "") }
 
 // LifecycleState returns the boot record's lifecycle state relative to the machine with
 // the given UUID.
@@ -103,58 +109,38 @@ func (r *BootRecord) rowValues() ([]any, error) {
 	}
 	pi := ImageRefOrZero(r.AssignedImage)
 	return []any{
-		r.MAC, r.Seq, string(r.State), string(r.Mode), db.NullableMicros(r.RescueUntil), r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
-		string(list), db.NullableMicros(r.ProbeSince), r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, db.NullableMicros(r.FirstSeen), db.NullableMicros(r.LastSeen), r.Note,
-		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.Origin, boolToInt(r.Touched), boolToInt(r.Erase), string(conflict),
+		r.MAC, r.Seq, string(r.State), string(r.Mode), r.RescueUntil, r.ServerUUID, r.Network, r.Address, networking, pi.Name, pi.Digest,
+		string(list), r.ProbeSince, r.ServiceTag, r.SeenUUID, r.Arch, r.Provenance, r.FirstSeen, r.LastSeen, r.Note,
+		r.AssignedUUID, boolToInt(r.AwaitsUUID), r.Origin, boolToInt(r.Touched), boolToInt(r.Erase), string(conflict), string(r.NoteCause),
 	}, nil
 }
 
 // ScanBootRecord reads a row of BootRecordColumns.
-func ScanBootRecord(scan func(...any) error) (*BootRecord, error) {
+func ScanBootRecord(scan db.Scan) (*BootRecord, error) {
 	r := new(BootRecord)
-	var rescue, probe, first, last *int64
-	var networking *string
-	var piName, piDigest, args, conflict string
-	var awaits, touched, erase int64
+	var piName, piDigest string
 	err := scan(
-		&r.MAC, &r.Seq, &r.State, &r.Mode, &rescue, &r.ServerUUID, &r.Network, &r.Address, &networking, &piName, &piDigest,
-		&args, &probe, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance, &first, &last, &r.Note,
-		&r.AssignedUUID, &awaits, &r.Origin, &touched, &erase, &conflict,
+		&r.MAC, &r.Seq, &r.State, &r.Mode, &r.RescueUntil, &r.ServerUUID, &r.Network, &r.Address, db.JSON(&r.Networking),
+		&piName, &piDigest, db.JSON(&r.KernelArgs), &r.ProbeSince, &r.ServiceTag, &r.SeenUUID, &r.Arch, &r.Provenance,
+		&r.FirstSeen, &r.LastSeen, &r.Note, &r.AssignedUUID, &r.AwaitsUUID, &r.Origin, &r.Touched, &r.Erase, db.JSON(&r.Conflict),
 	)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("boot record %s: %w", r.MAC, err)
 	}
 	r.StoredState, r.StoredSeq = r.State, r.Seq
-	r.AwaitsUUID, r.Touched, r.Erase = awaits != 0, touched != 0, erase != 0
-	r.RescueUntil, r.ProbeSince = db.FromNullableMicros(rescue), db.FromNullableMicros(probe)
-	r.FirstSeen, r.LastSeen = db.FromNullableMicros(first), db.FromNullableMicros(last)
 	r.AssignedImage, r.Probe = imageRefOrNil(piName, piDigest), r.ProbeSince != nil
-	if err := json.Unmarshal([]byte(args), &r.KernelArgs); err != nil {
-		return nil, fmt.Errorf("boot record %s: kernel arguments: %w", r.MAC, err)
-	}
 	if len(r.KernelArgs) == 0 {
 		r.KernelArgs = nil
-	}
-	if conflict != "null" {
-		if err := json.Unmarshal([]byte(conflict), &r.Conflict); err != nil {
-			return nil, fmt.Errorf("boot record %s: conflict: %w", r.MAC, err)
-		}
-	}
-	if networking != nil {
-		if err := json.Unmarshal([]byte(*networking), &r.Networking); err != nil {
-			return nil, fmt.Errorf("boot record %s: networking: %w", r.MAC, err)
-		}
 	}
 	return r, nil
 }
 
 // FindBootRecord returns a NIC's boot record, or a placeholder if there is none.
 func FindBootRecord(from db.Querier, mac string) (*BootRecord, error) {
-	r := newRecord(mac)
-	err := from.Each(getRecordQuery, []any{mac}, func(scan func(...any) error) (err error) {
-		r, err = ScanBootRecord(scan)
-		return err
-	})
+	r, found, err := db.CollectOne(from, getRecordQuery, []any{mac}, ScanBootRecord)
+	if !found {
+		r = newRecord(mac)
+	}
 	return r, err
 }
 
@@ -186,7 +172,7 @@ func (t *Tx) PutBootRecord(r *BootRecord, seq int64) error {
 
 // WithdrawBootConflicts removes the conflicts that a booter reported from the boot records.
 func (t *Tx) WithdrawBootConflicts(booter string) error {
-	conflicts, err := db.Map[string, string](t, bootConflictsQuery, nil)
+	conflicts, err := db.Map[string, string](t, bootConflictsQuery)
 	if err != nil {
 		return err
 	}

@@ -109,16 +109,11 @@ func (b *BMC) OffSince(since, now time.Time) bool {
 }
 
 // ScanBMC reads a row of SelectBMCs.
-func ScanBMC(scan func(...any) error) (*BMC, error) {
+func ScanBMC(scan db.Scan) (*BMC, error) {
 	b := new(BMC)
-	var document, operation string
-	var observed, due, leased int64
-	if err := scan(&b.ID, &b.ServerUUID, &b.ExpectedID, &document, &b.Sealed, &b.State, &observed,
-		&b.Error, &b.Failures, &operation, &due, &leased, &b.Polling, &b.Ownership, &b.Hostname); err != nil {
-		return nil, err
-	}
-	b.ObservedAt, b.DueAt, b.LeasedUntil = db.FromMicros(observed), db.FromMicros(due), db.FromMicros(leased)
-	if err := cmp.Or(json.Unmarshal([]byte(document), &b.BMC), json.Unmarshal([]byte(operation), &b.Operation)); err != nil {
+	err := scan(&b.ID, &b.ServerUUID, &b.ExpectedID, db.JSON(&b.BMC), &b.Sealed, &b.State, &b.ObservedAt,
+		&b.Error, &b.Failures, db.JSON(&b.Operation), &b.DueAt, &b.LeasedUntil, &b.Polling, &b.Ownership, &b.Hostname)
+	if err != nil {
 		return nil, fmt.Errorf("BMC of machine %s: %w", b.MachineID(), err)
 	}
 	return b, nil
@@ -183,8 +178,8 @@ func (t *Tx) PutBMC(b *BMC) error {
 	if err != nil {
 		return err
 	}
-	_, err = t.Exec(putBMCQuery, b.ID, b.ServerUUID, b.ExpectedID, string(document), b.Sealed, string(b.State), db.Micros(b.ObservedAt), b.Error, b.Failures,
-		string(operation), b.Operation.IsPending(), db.Micros(b.DueAt), db.Micros(b.LeasedUntil), b.Polling)
+	_, err = t.Exec(putBMCQuery, b.ID, b.ServerUUID, b.ExpectedID, string(document), b.Sealed, string(b.State), b.ObservedAt, b.Error, b.Failures,
+		string(operation), b.Operation.IsPending(), b.DueAt, b.LeasedUntil, b.Polling)
 	return err
 }
 
@@ -297,7 +292,7 @@ func (t *Tx) endPowerControl(m *Machine, old, next lifecycle.State) error {
 // openFence starts the wait for evidence that a node has stopped.
 func (t *Tx) openFence(n *api.Node) error {
 	n.Fence = &api.Fence{Evidence: api.FencePending, Since: t.Now}
-	return t.UpdateOne(openFenceQuery, n.ID, db.Micros(t.Now))
+	return t.UpdateOne(openFenceQuery, n.ID, t.Now)
 }
 
 // recordRevokedKey records a machine's agent key. Its earlier keys may have been revoked
@@ -306,6 +301,6 @@ func (t *Tx) recordRevokedKey(m *Machine) error {
 	if _, err := t.Exec(detachRevokedKeysQuery, m.UUID); err != nil {
 		return err
 	}
-	_, err := t.Exec(recordRevokedKeyQuery, m.UUID, db.Micros(t.Now), m.Node.ID)
+	_, err := t.Exec(recordRevokedKeyQuery, m.UUID, t.Now, m.Node.ID)
 	return err
 }

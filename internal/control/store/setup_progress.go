@@ -18,7 +18,8 @@ const (
 	MaxInstallLogs      = 16 // logs per machine
 )
 
-const InstallLogColumns = `operation_id, server_uuid, setup_attempt, started_at, ended_at, outcome, reason, step, step_text, percent, lines, stdout, stderr`
+const InstallLogColumns = `operation_id, server_uuid, setup_attempt AS attempt, started_at, ended_at, outcome, reason,
+ step, step_text, percent, lines AS "last", stdout, stderr`
 
 var (
 	addLogQuery = db.Define("install-logs/add", `
@@ -40,22 +41,13 @@ UPDATE install_logs SET ended_at = $2, outcome = $3, reason = $4, percent = $5, 
 
 // FindInstallLog returns the install log that q selects, or nil.
 func FindInstallLog(from db.Querier, q *db.Query, args ...any) (*api.InstallLog, error) {
-	var found *api.InstallLog
-	err := from.Each(q, args, func(scan func(...any) error) error {
-		l, err := ScanInstallLog(scan)
-		found = &l
-		return err
-	})
-	return found, err
+	return db.OrNil(db.CollectOne(from, q, args, ScanInstallLog))
 }
 
 // ScanInstallLog reads an install log without its lines.
-func ScanInstallLog(scan func(...any) error) (api.InstallLog, error) {
+func ScanInstallLog(scan db.Scan) (api.InstallLog, error) {
 	l := api.InstallLog{Lines: []api.InstallLine{}}
-	var started int64
-	var ended *int64
-	err := scan(&l.OperationID, &l.ServerUUID, &l.Attempt, &started, &ended, &l.Outcome, &l.Reason, &l.Step, &l.StepText, &l.Percent, &l.Last, &l.Stdout, &l.Stderr)
-	l.StartedAt, l.EndedAt = db.FromMicros(started), db.FromNullableMicros(ended)
+	err := scan(db.Fields(&l))
 	return l, err
 }
 
@@ -76,7 +68,7 @@ func (t *Tx) syncInstallLog(m *Machine, prev, next api.RegistrationState) error 
 }
 
 func (t *Tx) beginLog(m *Machine) error {
-	old, err := db.Column[string](t, oldLogsQuery, []any{m.UUID})
+	old, err := db.Select[string](t, oldLogsQuery, m.UUID)
 	if err != nil {
 		return err
 	}
@@ -88,7 +80,7 @@ func (t *Tx) beginLog(m *Machine) error {
 			return err
 		}
 	}
-	_, err = t.Exec(addLogQuery, m.Registration.OperationID, m.UUID, m.Registration.SetupAttempt, db.Micros(t.Now))
+	_, err = t.Exec(addLogQuery, m.Registration.OperationID, m.UUID, m.Registration.SetupAttempt, t.Now)
 	return err
 }
 
@@ -112,7 +104,7 @@ func (t *Tx) finishLog(m *Machine, next api.RegistrationState) error {
 	if err := t.AppendSetupSteps(m.UUID, []api.SetupStep{last}, 0); err != nil {
 		return err
 	}
-	_, err = t.Exec(endLogQuery, l.OperationID, db.Micros(t.Now), string(outcome), reason, percent, OutputTail(m.Stdout, MaxInstallOutput), OutputTail(m.Stderr, MaxInstallOutput))
+	_, err = t.Exec(endLogQuery, l.OperationID, t.Now, string(outcome), reason, percent, OutputTail(m.Stdout, MaxInstallOutput), OutputTail(m.Stderr, MaxInstallOutput))
 	return err
 }
 
@@ -134,7 +126,7 @@ func (t *Tx) AppendSetupSteps(uuid string, steps []api.SetupStep, dropped int) e
 		if s.At.IsZero() {
 			s.At = t.Now
 		}
-		if _, err := t.Exec(addLineQuery, l.OperationID, l.Last, db.Micros(s.At), sanitizeLine(s.Step), l.Percent, text); err != nil {
+		if _, err := t.Exec(addLineQuery, l.OperationID, l.Last, s.At, sanitizeLine(s.Step), l.Percent, text); err != nil {
 			return err
 		}
 	}

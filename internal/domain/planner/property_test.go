@@ -315,7 +315,7 @@ func (w *randomFleet) checkConverged() {
 		})
 		// A drained node leaves no budget for restarts.
 		resumes = resumes || strings.Contains(l.Text, "available and needs at least") && slices.ContainsFunc(f.nodes, func(n planner.Node) bool { return n.State == api.NodeQuiesced })
-		lacksRoom := strings.Contains(joinLines(f.report.Notes), "no other node can take it")
+		lacksRoom := slices.ContainsFunc(f.report.Notes, func(l api.PlanLine) bool { return l.Reason == api.PlanStopsInPlace })
 		if len(f.report.Refused) == 0 && !lacksRoom && !resumes {
 			w.Errorf("waiting without any refusal: %s", l.Text)
 		}
@@ -325,7 +325,7 @@ func (w *randomFleet) checkConverged() {
 			if p.Declared() && p.State == api.PlacementReserved {
 				w.Errorf("%s on %s never came up", p.Name, n.ID)
 			}
-			if !p.Declared() && !p.Suspended && !p.Ready {
+			if !p.Declared() && !p.IsSuspended() && !p.StopConfirmed() {
 				w.Errorf("%s on %s was never removed", p.Name, n.ID)
 			}
 		}
@@ -338,7 +338,7 @@ func (w *randomFleet) checkConverged() {
 		there := 0
 		for _, n := range f.target.Nodes {
 			for _, p := range n.Placements {
-				if p.Module == m.Name && (p.Declared() || p.Suspended) {
+				if p.Module == m.Name && (p.Declared() || p.IsSuspended()) {
 					there++
 				}
 			}

@@ -40,7 +40,7 @@ func (p *plan) cancelAbandoned(k *moduleState) {
 		if !pl.Declared() || k.isUpdated(pl) || k.isStable(pl) || n.keepsPlacements() || !s.isArriving(r) {
 			continue
 		}
-		if reason := p.updateBlocker(n, pl, k.desired); reason != "" {
+		if reason := p.updateBlocker(n, pl, k.desired); reason != nil {
 			p.stopPlacement(forDiscard, r, fmt.Sprintf("it never came up, and cannot be updated to version %d: node is %s", k.desired.Version, reason))
 		}
 	}
@@ -65,13 +65,8 @@ type service struct {
 // A departingReplica is a replica that must move or be replaced.
 type departingReplica struct {
 	ref
-	reason string
+	reason departure
 }
-
-const (
-	oldVersion   = "it has an old version"
-	nodeQuiesced = "its node is drained"
-)
 
 func (p *plan) classifyReplicas(k *moduleState) *service {
 	s := &service{p: p, k: k, staying: make([]ref, 0, len(k.all)), replacements: map[string]ref{}}
@@ -80,7 +75,7 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 	for _, r := range k.all {
 		n, pl := p.at(r)
 		if !pl.HasEnded() {
-			if reason := p.departureReason(n, pl, k.desired); reason != "" {
+			if reason := p.departureReason(n, pl, k.desired); reason != noDeparture {
 				s.departing = append(s.departing, departingReplica{r, reason})
 				continue
 			} else if pl.State == api.PlacementMoving {
@@ -107,7 +102,7 @@ func (p *plan) classifyReplicas(k *moduleState) *service {
 			continue
 		}
 		if has && n.keepsPlacements() {
-			s.departing = append(s.departing, departingReplica{r, "its move has already started"})
+			s.departing = append(s.departing, departingReplica{r, moveStarted})
 			continue
 		}
 		s.cancelMove(r)
@@ -121,7 +116,7 @@ func (s *service) findStopped() {
 		return
 	}
 	for _, r := range s.k.all {
-		if n, pl := s.p.at(r); pl.Suspended && pl.Since > 0 {
+		if n, pl := s.p.at(r); pl.IsSuspendedAfterStart() {
 			s.stopped = n.title()
 		}
 	}
@@ -132,7 +127,7 @@ func (s *service) findStopped() {
 func (s *service) unlinkDeparting() {
 	for _, l := range s.departing {
 		if _, pl := s.p.at(l.ref); s.isActiveReplacement(pl) {
-			s.unlink(l.ref, l.reason)
+			s.unlink(l.ref, l.reason.String())
 		}
 	}
 }
@@ -168,7 +163,7 @@ func (s *service) unlink(r ref, reason string) {
 	pl := n.editPlacement(r.at)
 	pl.Replaces = ""
 	s.p.reportDone(n.subjectOf(pl), "%s on %s is no longer a replacement: %s", pl.Name, n.title(), reason)
-	if s.hasMoveResources(pl) && pl.State == api.PlacementReserved && !pl.Suspended {
+	if s.hasMoveResources(pl) && pl.State == api.PlacementReserved && !pl.IsSuspended() {
 		pl.Since = n.bumpGeneration()
 	}
 }
@@ -198,30 +193,30 @@ func movesOnDrain(pl *api.BlueprintPlacement, m *module.Module) bool {
 	return m.Movable() || pl.Guest != ""
 }
 
-// departureReason returns why a replica must leave its node or disk, or "" if it can stay.
-func (p *plan) departureReason(n *node, pl *api.BlueprintPlacement, m *module.Module) string {
+// departureReason returns why a replica must leave its node or disk, or noDeparture if it can stay.
+func (p *plan) departureReason(n *node, pl *api.BlueprintPlacement, m *module.Module) departure {
 	if n.keepsPlacements() {
-		return ""
+		return noDeparture
 	}
 	switch {
 	case n.in.Policy == api.PolicyGracefulRemove:
-		return "its node is being removed"
+		return nodeRemoved
 	case n.in.Policy == api.PolicyQuiesce && movesOnDrain(pl, m):
-		return nodeQuiesced
+		return nodeDrained
 	case !module.Selects(m.Place.Where, n.in.Labels):
-		return "its node no longer has the required labels"
+		return labelsLost
 	case m.Place.ControlPlane && !n.in.KeyHolder:
-		return "its node is no longer allowed the master key"
+		return masterKeyLost
 	case pl.MoveRequested:
-		return "an operator asked to move it"
+		return moveRequested
 	}
 	if d := n.disk(pl.Disk); d != nil && d.Policy == api.DiskPolicyGracefulRemove {
-		return "its disk is being removed"
+		return diskRemoved
 	}
 	if d := n.disk(pl.Transient); d != nil && d.Policy == api.DiskPolicyGracefulRemove && p.findDisk(n, m, module.TransientDisk, pl.Disk) == "" {
-		return "its transient disk is being removed and its node has no other"
+		return transientDiskRemoved
 	}
-	return ""
+	return noDeparture
 }
 
 // addMissing creates missing replicas and replacements for departing ones. One that must
@@ -243,14 +238,14 @@ func (s *service) addMissing() {
 			continue
 		}
 		if p.lacksEvidence(k, pl) { // an empty replacement must not serve beside it
-			p.needRelease(n, pl, l.reason+", but "+noEvidence)
+			p.needRelease(n, pl, l.reason.String()+", but "+noEvidence)
 			s.cancelMove(l.ref)
 		} else if s.waitsOutReboot(l) {
 			p.reportNote(n.subjectOf(pl), "%s stays on %s during its reboot: a move would weaken its spread over %s", pl.Name, n.title(), k.desired.Place.Spread)
 			forecast(p.report.Notes, "%s stops during the %s, because a move would weaken its spread over %s",
 				pl.Name, p.drainPurpose(n), k.desired.Place.Spread)
 			s.cancelMove(l.ref)
-		} else if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason) == nil {
+		} else if s.addReplica(pl, "it replaces "+pl.Name+" on "+n.title()+": "+l.reason.String()) == nil {
 			s.reportUnmoved(l)
 			s.cancelMove(l.ref)
 		}
@@ -273,9 +268,10 @@ func (s *service) addMissing() {
 func (s *service) reportUnmoved(l *departingReplica) {
 	n, pl := s.p.at(l.ref)
 	shortage := s.chooser.explainShortage()
-	stopsInPlace := pl.Suspended || s.k.pace().Minimum < s.k.desired.Place.Replicas
-	if l.reason == nodeQuiesced && stopsInPlace {
-		s.p.reportNote(n.subjectOf(pl), "%s stays on %s and stops for the drain, because no other node can take it; %s", pl.Name, n.title(), shortage)
+	stopsInPlace := pl.IsSuspended() || s.k.pace().Minimum < s.k.desired.Place.Replicas
+	if l.reason == nodeDrained && stopsInPlace {
+		s.p.reportNote(n.subjectOf(pl).because(api.PlanStopsInPlace),
+			"%s stays on %s and stops for the drain, because no other node can take it; %s", pl.Name, n.title(), shortage)
 		forecast(s.p.report.Notes, "%s stops during the %s, because no other node has room", pl.Name, s.p.drainPurpose(n))
 		return
 	}
@@ -286,7 +282,7 @@ func (s *service) reportUnmoved(l *departingReplica) {
 // than moved. Only an operator rebalances replicas, so a move to a more crowded rack would last.
 func (s *service) waitsOutReboot(l *departingReplica) bool {
 	n, m := &s.p.nodes[l.node], s.k.desired
-	return n.rebooting && l.reason == nodeQuiesced && s.k.pace().Minimum < m.Place.Replicas && s.nodeChooser().crowdsGroup(n)
+	return n.rebooting && l.reason == nodeDrained && s.k.pace().Minimum < m.Place.Replicas && s.nodeChooser().crowdsGroup(n)
 }
 
 // nodeChooser returns the chooser for new replicas, creating it on first use.
@@ -307,7 +303,10 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if !ok {
 		return nil
 	}
-	pl := api.BlueprintPlacement{Suspended: s.stopped != ""}
+	var pl api.BlueprintPlacement
+	if s.stopped != "" {
+		pl.RunState = api.RunUnstarted
+	}
 	if old != nil {
 		pl.Replaces = old.ID
 	}
@@ -319,7 +318,7 @@ func (s *service) addReplica(old *api.BlueprintPlacement, reason string) *api.Bl
 	if reason == "" {
 		reason = "one of " + api.Count(k.desired.Place.Replicas, "replica")
 	}
-	if reason += n.encryptionNote(made); made.Suspended {
+	if reason += n.encryptionNote(made); made.IsSuspended() {
 		p.reportDone(n.subjectOf(made), "%s is reserved on %s: %s", made.Name, n.title(), reason)
 	} else {
 		p.reportDone(n.subjectOf(made), "%s is scheduled on %s: %s", made.Name, n.title(), reason)
@@ -394,7 +393,7 @@ func (s *service) removeDeparting(l departingReplica, detail string) string {
 	if l.reason == oldVersion {
 		cause = forSurge
 	}
-	return s.p.stopPlacement(cause, l.ref, l.reason+", and "+detail)
+	return s.p.stopPlacement(cause, l.ref, l.reason.String()+", and "+detail)
 }
 
 // removeUnreplaced removes a departing replica that needs no replacement because enough
@@ -432,14 +431,14 @@ func (s *service) markMoving(r ref) {
 func (s *service) startSuspended() {
 	var suspended []ref
 	for _, r := range s.staying {
-		if _, pl := s.p.at(r); pl.Suspended {
+		if _, pl := s.p.at(r); pl.IsSuspended() {
 			suspended = append(suspended, r)
 		}
 	}
 	s.startStaying(suspended, true)
 	for _, l := range s.departing {
 		_, pl := s.p.at(l.ref)
-		if (s.stopped != "" || s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)) && pl.Suspended && pl.Since > 0 && s.p.startSuspended(s.k, l.ref) {
+		if (s.stopped != "" || s.p.needsEvacuation(pl) || s.p.lacksEvidence(s.k, pl)) && pl.IsSuspendedAfterStart() && s.p.startSuspended(s.k, l.ref) {
 			if _, has := s.replacements[pl.ID]; has {
 				s.markMoving(l.ref)
 			}
@@ -453,8 +452,8 @@ func (s *service) startStaying(suspended []ref, hasRun bool) {
 	for _, r := range suspended {
 		n, pl := s.p.at(r)
 		switch {
-		case !pl.Suspended || (pl.Since > 0) != hasRun:
-		case pl.Since == 0 && s.stopped != "":
+		case !pl.IsSuspended() || pl.IsSuspendedAfterStart() != hasRun:
+		case !hasRun && s.stopped != "":
 			s.p.reportWait(n.subjectOf(pl), "%s is pending on %s: no replica is up to copy from, and one was stopped on %s: uncordon that node first", pl.Name, n.title(), s.stopped)
 		default:
 			s.p.startSuspended(s.k, r)
@@ -501,7 +500,7 @@ func (s *service) surgeUpdate(old []ref) {
 		case n.keepsPlacements(): // the plan report already gives the reason
 		case n.isFrozen():
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d: its node's registration is not approved", pl.Name, n.title(), pl.Version)
-		case p.departureReason(n, pl, k.desired) != "": // the plan report already gives the reason
+		case p.departureReason(n, pl, k.desired) != noDeparture: // the plan report already gives the reason
 		case len(s.staying) > k.desired.Place.Replicas:
 			p.reportWait(n.subjectOf(pl), "%s on %s stays at version %d until surplus replicas are removed", pl.Name, n.title(), pl.Version)
 		case pl.Unverified != nil && (s.isActiveReplacement(pl) || !n.isServing(r.at)): // its version may be at fault, and it may hold the only spare node
