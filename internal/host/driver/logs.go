@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/host/vm"
 )
 
-// LogSources returns the logs of the given services, containers and guests, or the whole journal
-// if there are none.
+// LogSources returns the logs of the given services, containers and virtual machines, or the whole
+// journal if refs is empty.
 func LogSources(refs []resource.Ref) (all []logstream.Source) {
 	var units []string
 	for _, ref := range refs {

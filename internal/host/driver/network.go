@@ -11,7 +11,8 @@ import (
 )
 
 func newNetworkDriver() driver {
-	// A port that runs the spanning tree protocol takes 30 seconds, and slow LACP as long again.
+	// A switch port that runs the spanning tree protocol takes 30 seconds to forward traffic, and a
+	// bond with slow LACP can take another 30 seconds.
 	h := &network.Host{Run: runNetworkCommand, Settle: 75 * time.Second}
 	return driver{
 		read:   func(string) (resource.State, error) { return h.Read() },

@@ -24,8 +24,8 @@ import (
 	"muster.internal/internal/host/vm"
 )
 
-// A driver holds the operations on one kind of resource. The key is that of the
-// resource's reference. An operation that the kind does not support is nil.
+// A driver holds the operations on one kind of resource. key identifies the resource within its kind,
+// such as a path or a unit's name. An operation that the kind does not support is nil.
 type driver struct {
 	read    func(key string) (resource.State, error)
 	remove  func(key string) error
@@ -168,8 +168,8 @@ func newDrivers(m *Resources) map[resource.Kind]driver {
 	}
 }
 
-// Resources implements agent.Resources for a real machine. Use a new one for
-// each apply, because it caches the installed packages and the accounts, and close it.
+// Resources implements agent.Resources for a real machine. It caches the installed packages and the
+// accounts, so create a new one for each apply, and close it afterward.
 type Resources struct {
 	drivers    map[resource.Kind]driver
 	paths      *files.Driver
@@ -246,8 +246,9 @@ func (m *Resources) afterChange(err error) error {
 	return m.afterPathChange(err)
 }
 
-// afterPathChange is afterChange for a file, directory or link that the agent wrote itself.
-// It never writes in place, so the accounts need not be parsed again after each file.
+// afterPathChange drops stale caches after the agent has written a file, directory or link without
+// running a program, and returns err. The agent never writes a file in place, so the account files need
+// to be parsed again only if they were replaced.
 func (m *Resources) afterPathChange(err error) error {
 	m.users.ForgetIfReplaced()
 	m.groups.ForgetIfReplaced()
@@ -315,19 +316,22 @@ func (m *Resources) Read(ref resource.Ref) (resource.State, error) {
 	return read(ref.Key())
 }
 
-// Create creates a missing resource.
+// Create creates a missing resource. text is the rendered content if r is a file.
 func (m *Resources) Create(r *resource.Resource, text string) error {
 	return m.Update(r, text, nil)
 }
 
-// Update changes a resource from its current state to the declared one.
+// Update changes a resource from its current state to the declared one. text is the rendered content if
+// r is a file.
 func (m *Resources) Update(r *resource.Resource, text string, current resource.State) error {
 	put := m.drivers[r.Kind()].put
 	if put == nil {
 		return unsupportedError("apply", r.Ref())
 	}
 	m.services.NoteChange(r.Ref())
-	if r.File != nil && len(r.File.Validate) == 0 || r.Directory != nil || r.Symlink != nil {
+	// These changes run no program, unlike that of a file with a validate command.
+	isPlainFile := r.File != nil && len(r.File.Validate) == 0
+	if isPlainFile || r.Directory != nil || r.Symlink != nil {
 		return m.afterPathChange(put(r, text, current))
 	}
 	return m.afterChange(put(r, text, current))
@@ -402,7 +406,8 @@ func unsupportedError(verb string, ref resource.Ref) error {
 func (m *Resources) Done(a *resource.Action) (bool, error) {
 	_, err := tool.Run(a.Unless, a.TimeoutDuration(), nil)
 	var exit *exec.ExitError
-	if errors.As(err, &exit) && exit.Exited() || errors.Is(err, exec.ErrNotFound) {
+	hasFailureStatus := errors.As(err, &exit) && exit.Exited()
+	if hasFailureStatus || errors.Is(err, exec.ErrNotFound) {
 		return false, nil
 	}
 	return err == nil, err
@@ -417,7 +422,7 @@ func (m *Resources) Run(a *resource.Action) error {
 
 // Sync makes changes to names, owners and modes durable. File contents are synced when
 // written, and package managers and container runtimes sync their own changes. It also
-// makes systemd load changed unit files, before the ledger records them as applied.
+// makes systemd load changed unit files, before the agent records them as applied.
 func (m *Resources) Sync() error {
 	m.services.LoadChangedUnits()
 	return m.paths.Sync()

@@ -18,8 +18,8 @@ import (
 // runStateTimeout limits how long systemd and the container runtime each have to answer.
 const runStateTimeout = 5 * time.Second
 
-// RunStates returns the state of the given workloads. One whose state
-// cannot be read does not count as running.
+// RunStates returns the state of the given services, containers and virtual machines. A workload whose
+// state cannot be read is marked Unknown, and does not count as running.
 func RunStates(ctx context.Context, refs []resource.Ref, guests *vm.Host) map[resource.Ref]agent.RunState {
 	names := map[resource.Kind][]string{}
 	for _, ref := range slices.Compact(slices.Sorted(slices.Values(refs))) {
@@ -32,8 +32,10 @@ func RunStates(ctx context.Context, refs []resource.Ref, guests *vm.Host) map[re
 		}
 		states, err := read(names[kind])
 		for i, name := range names[kind] {
-			if ref := resource.NewRef(kind, name); err != nil {
-				all[ref] = agent.RunState{Unknown: true, Problem: fmt.Sprintf("cannot get the state of %s: %.150s", ref, strings.Join(strings.Fields(err.Error()), " "))}
+			ref := resource.NewRef(kind, name)
+			if err != nil {
+				cause := strings.Join(strings.Fields(err.Error()), " ")
+				all[ref] = agent.RunState{Unknown: true, Problem: fmt.Sprintf("cannot get the state of %s: %.150s", ref, cause)}
 			} else {
 				all[ref] = states[i]
 			}
@@ -49,7 +51,7 @@ func RunStates(ctx context.Context, refs []resource.Ref, guests *vm.Host) map[re
 	return all
 }
 
-// guestStates probes the guests together, so that a hung libvirtd costs one timeout.
+// guestStates probes virtual machines concurrently, so that a hung libvirtd costs only one timeout.
 func guestStates(guests *vm.Host, names []string) []agent.RunState {
 	all := make([]agent.RunState, len(names))
 	var probes sync.WaitGroup

@@ -13,12 +13,13 @@ import (
 
 var diskImageLimits = download.Limits{Bytes: 64 << 30, Idle: download.DefaultLimits.Idle, Total: time.Hour}
 
-// NewGuestHost returns the virtual machines of an agent with the given state directory.
+// NewGuestHost returns the manager of this machine's virtual machines, for an agent with the given state directory.
 func NewGuestHost(stateDir string) *vm.Host {
 	return vm.NewHost(stateDir, func(w io.Writer, url, hash string) error { return download.Verified(w, url, hash, diskImageLimits) })
 }
 
-// A vmDriver adds what the declaration says about a guest.
+// A vmDriver adapts vm.Host to the operations of a driver. It looks up what vm.Host needs to know about a
+// virtual machine in the declaration that is being applied.
 type vmDriver struct {
 	*vm.Host
 	declaration *resource.Declaration
@@ -44,7 +45,7 @@ func (d *vmDriver) restart(name string) error {
 
 func (d *vmDriver) pause(name string) error {
 	if state, err := d.Read(name); err == nil && state == nil {
-		return nil // Halt would create a record
+		return nil // the virtual machine does not exist, and Halt would create a state file for it
 	}
 	return d.Halt(name)
 }

@@ -22,8 +22,9 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// An archiveDir is the place where an archive is unpacked. An upgrade goes through these
-// steps, and finish completes or undoes it from any point:
+// An archiveDir is the directory into which an archive is unpacked, with the sibling directories
+// and the manifests (lists of unpacked files) that an upgrade uses. An upgrade goes through these
+// steps, which are described in terms of the fields. finish completes or undoes it from any point.
 //
 //  1. Unpack into temp, and write the manifest next.
 //  2. Exchange temp and name. From here on, next describes name.
@@ -31,31 +32,55 @@ import (
 //  4. Delete the files of the manifest current from old, and move the rest into name.
 //  5. Rename next to current.
 type archiveDir struct {
-	p                         *Driver
-	full                      string
-	parent                    int
-	name, temp, old, original string // in parent
-	current, next             string // manifests
+	driver *Driver
+	full   string // the declared path
+	parent int    // a descriptor of the parent directory
+
+	// These are names in the parent directory.
+	name     string // the directory itself
+	temp     string // the new version while it is unpacked, and the replaced one after the exchange
+	old      string // the replaced version, while its files are deleted or moved
+	original string // a directory that was in this place before the agent adopted the path
+
+	// These are the paths of manifests, in the agent's state directory.
+	current string // lists the files of the installed version
+	next    string // lists the files of the new version, until the upgrade is finished
 }
 
+// openArchiveDir opens the parent directory of the declared path full with open, which is
+// safepath.OpenParent or a stricter variant. The directory full itself need not exist.
 func (p *Driver) openArchiveDir(full string, open func(string) (int, string, error)) (*archiveDir, error) {
 	parent, name, err := open(full)
 	if err != nil {
 		return nil, err
 	}
 	current := p.manifestFile(full)
-	return &archiveDir{p, full, parent, name, tempName(name), siblingName(name, "old"), siblingName(name, "original"), current, current + ".next"}, nil
+	return &archiveDir{
+		driver:   p,
+		full:     full,
+		parent:   parent,
+		name:     name,
+		temp:     tempName(name),
+		old:      siblingName(name, "old"),
+		original: siblingName(name, "original"),
+		current:  current,
+		next:     current + ".next",
+	}, nil
 }
 
 func (p *Driver) manifestFile(full string) string {
 	return path.Join(path.Dir(p.originals), "archives", state.OriginalName(resource.NewRef(resource.KindArchive, full)))
 }
 
-// dropStaleManifest makes a directory that is about to be adopted count as someone
-// else's, unless it is exactly what the agent once unpacked there.
+// dropStaleManifest deletes the list of files that the agent once unpacked into a directory that
+// it is about to adopt. The directory then counts as someone else's, and is preserved as the original.
 func (p *Driver) dropStaleManifest(full string) error {
-	if s, err := p.ReadArchive(full); err != nil || s[resource.FieldFiles] == resource.FilesIntact {
+	s, err := p.ReadArchive(full)
+	if err != nil {
 		return err
+	}
+	if s[resource.FieldFiles] == resource.FilesIntact {
+		return nil // the directory still matches the list
 	}
 	return atomicfile.RemoveIfExists(p.manifestFile(full))
 }
@@ -71,6 +96,9 @@ func (d *archiveDir) inode(name string) uint64 {
 	return st.Ino
 }
 
+// hasDir reports whether the parent has a directory of this name.
+func (d *archiveDir) hasDir(name string) bool { return d.inode(name) != 0 }
+
 func openDirectory(parent int, name string) (*os.File, error) {
 	fd, err := unix.Openat(parent, name, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -79,7 +107,8 @@ func openDirectory(parent int, name string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), name), nil
 }
 
-// inRoot calls do with a directory in the parent, which must not be a link.
+// inRoot opens the directory name in the parent as an os.Root, and calls do with it. It fails if
+// name is a symbolic link.
 func (d *archiveDir) inRoot(name string, do func(*os.Root) error) error {
 	dir, err := openDirectory(d.parent, name)
 	if err != nil {
@@ -94,7 +123,8 @@ func (d *archiveDir) inRoot(name string, do func(*os.Root) error) error {
 	return do(root)
 }
 
-// openNext returns the manifest next if the exchange has happened, and otherwise nil.
+// openNext returns the manifest of an unfinished upgrade whose new directory is already in place.
+// It returns nil if there is no such upgrade.
 func (d *archiveDir) openNext() (*manifest, error) {
 	m, err := openManifest(d.next)
 	if m != nil && m.Inode != d.inode(d.name) {
@@ -104,11 +134,13 @@ func (d *archiveDir) openNext() (*manifest, error) {
 	return m, err
 }
 
-// vacatedHeader returns the whole manifest of a directory that stays after its archive is
-// removed. It lets an archive return there, as when a declaration is reverted.
+// vacatedHeader returns the manifest for a directory that stays after its archive is removed,
+// because it holds other files. That manifest is only a header, which identifies the directory. It
+// lets the agent unpack there again without adopting it, for example when a declaration is reverted.
 func (d *archiveDir) vacatedHeader() manifestHeader {
 	var st unix.Statx_t
-	_ = unix.Statx(d.parent, d.name, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_BTIME, &st) // not every file system has the time
+	// Not every file system records the creation time. The inode alone then identifies the directory.
+	_ = unix.Statx(d.parent, d.name, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_BTIME, &st)
 	return manifestHeader{Inode: d.inode(d.name), Born: time.Unix(st.Btime.Sec, int64(st.Btime.Nsec)).UnixNano()}
 }
 
@@ -116,39 +148,54 @@ func (d *archiveDir) vacatedHeader() manifestHeader {
 // unpacked it. It costs one lstat for each unpacked file.
 func (p *Driver) ReadArchive(full string) (resource.State, error) {
 	s, err := p.Read(full)
+	if err != nil {
+		return nil, err
+	}
 	if s[resource.FieldType] != string(resource.KindDirectory) {
-		return s, err
+		return s, nil
 	}
 	d, err := p.openArchiveDir(full, safepath.OpenParent)
 	if err != nil {
 		return nil, err
 	}
 	defer d.close()
+
+	// Find the manifest that describes the directory.
 	m, err := d.openNext()
-	change := ""
-	if m != nil && d.inode(d.temp)|d.inode(d.old) != 0 {
-		change = "upgrade not finished"
-	}
-	if m == nil && err == nil {
-		m, err = openManifest(d.current)
-	}
-	if m == nil {
+	if err != nil {
 		return s, err
 	}
+	change := ""
+	if m == nil {
+		if m, err = openManifest(d.current); err != nil {
+			return s, err
+		}
+	} else if d.hasDir(d.temp) || d.hasDir(d.old) {
+		change = "upgrade not finished"
+	}
+	if m == nil {
+		return s, nil // the agent did not unpack this directory
+	}
 	defer m.close()
-	if m.Hash == "" && m.manifestHeader == d.vacatedHeader() {
-		return nil, nil
-	} else if m.Hash == "" {
+	if m.Hash == "" {
+		// An archive was removed from this path. If the directory is still the one that the removal
+		// left behind, report it as missing, so that an archive can be unpacked here again.
+		if m.manifestHeader == d.vacatedHeader() {
+			return nil, nil
+		}
 		return s, nil
 	}
+
 	if change == "" {
 		err = d.inRoot(d.name, func(root *os.Root) (err error) {
 			change, err = p.firstChange(full, root, m)
 			return err
 		})
 	}
-	s[resource.FieldType], s[resource.FieldContent] = string(resource.KindArchive), m.Hash
-	s[resource.FieldStripComponents], s[resource.FieldFiles] = strconv.Itoa(m.Strip), cmp.Or(change, resource.FilesIntact)
+	s[resource.FieldType] = string(resource.KindArchive)
+	s[resource.FieldContent] = m.Hash
+	s[resource.FieldStripComponents] = strconv.Itoa(m.Strip)
+	s[resource.FieldFiles] = cmp.Or(change, resource.FilesIntact)
 	return s, err
 }
 
@@ -167,29 +214,40 @@ func (p *Driver) PutArchive(a *resource.Archive, adopt bool, current resource.St
 		return err
 	}
 	defer d.close()
+
+	// Finishing an interrupted upgrade may be all that is needed.
 	if err := d.finish(); err != nil {
 		return err
 	}
 	want, _ := (&resource.Resource{Archive: a}).DesiredState(nil) // only templates can fail
-	now, err := p.ReadArchive(a.Path)
-	if err != nil || current != nil && now.Satisfies(want) {
+	latest, err := p.ReadArchive(a.Path)
+	if err != nil {
 		return err
 	}
-	vacated := now == nil && d.inode(d.name) != 0
-	if current[resource.FieldType] == string(resource.KindDirectory) && d.inode(d.original) != 0 {
-		return fmt.Errorf("cannot move the existing directory aside, because %s is in the way; remove one of them", d.sibling(d.original))
+	if current != nil && latest.Satisfies(want) {
+		return nil
+	}
+
+	// ReadArchive reports a directory that a removed archive left behind as missing.
+	isVacated := latest == nil && d.hasDir(d.name)
+	if current[resource.FieldType] == string(resource.KindDirectory) && d.hasDir(d.original) {
+		return fmt.Errorf("cannot move the existing directory aside, because %s is in the way; remove one of them",
+			d.sibling(d.original))
 	}
 	if err = d.prepare(a, access); err == nil {
-		err = safepath.WrapErrno("replace", a.Path, d.exchange(current != nil || vacated))
+		err = safepath.WrapErrno("replace", a.Path, d.exchange(current != nil || isVacated))
 	}
-	return cmp.Or(err, d.finish())
+	finishErr := d.finish() // after a failure, this deletes what was unpacked
+	return cmp.Or(err, finishErr)
 }
 
 func (d *archiveDir) sibling(name string) string { return path.Join(path.Dir(d.full), name) }
 
-// prepare unpacks an archive into temp and writes the manifest next.
+// prepare downloads an archive, unpacks it into the directory d.temp, and lists its files in the
+// manifest d.next.
 func (d *archiveDir) prepare(a *resource.Archive, access safepath.Permissions) error {
-	// The download has no name, so a crash leaves nothing, and is on the destination's disk.
+	// Download to a file on the destination's disk. Unlink that file at once, so that a crash leaves
+	// nothing behind.
 	fd, err := unix.Openat(d.parent, d.temp, unix.O_RDWR|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return safepath.WrapErrno("create", d.sibling(d.temp), err)
@@ -204,13 +262,21 @@ func (d *archiveDir) prepare(a *resource.Archive, access safepath.Permissions) e
 		return err
 	}
 	size, err := file.Seek(0, io.SeekCurrent)
-	if err = cmp.Or(err, unix.Mkdirat(d.parent, d.temp, 0o700)); err != nil {
+	if err != nil {
+		return err
+	}
+
+	// Unpack into a directory that stays private until everything in it is listed.
+	if err := unix.Mkdirat(d.parent, d.temp, 0o700); err != nil {
 		return safepath.WrapErrno("create", file.Name(), err)
 	}
 	err = d.inRoot(d.temp, func(root *os.Root) error {
 		top, err := statEntry(root, ".")
-		if err != nil || int(top.UID) != os.Geteuid() || top.Mode&0o077 != 0 {
-			return cmp.Or(err, errors.New("another account replaced the temporary directory"))
+		if err != nil {
+			return err
+		}
+		if int(top.UID) != os.Geteuid() || top.Mode&0o077 != 0 {
+			return errors.New("another account replaced the temporary directory")
 		}
 		if err := extractArchive(root, file, size, a.StripComponents); err != nil {
 			return err
@@ -222,7 +288,13 @@ func (d *archiveDir) prepare(a *resource.Archive, access safepath.Permissions) e
 		if err := d.saveNext(root, header, access); err != nil {
 			return err
 		}
-		return cmp.Or(root.Chown(".", access.UID, access.GID), root.Chmod(".", fs.FileMode(access.Mode)), unix.Syncfs(fd))
+		if err := root.Chown(".", access.UID, access.GID); err != nil {
+			return err
+		}
+		if err := root.Chmod(".", fs.FileMode(access.Mode)); err != nil {
+			return err
+		}
+		return unix.Syncfs(fd)
 	})
 	if err != nil {
 		return fmt.Errorf("cannot unpack %s, so nothing was changed: %w", resource.PublicURL(a.URL), err)
@@ -230,8 +302,8 @@ func (d *archiveDir) prepare(a *resource.Archive, access safepath.Permissions) e
 	return nil
 }
 
-// chownUnpacked sets the owner of everything below root. Now that all links exist, it
-// also rejects those that leave root by way of another link.
+// chownUnpacked sets the owner of everything below root. It also rejects a symbolic link that leads
+// out of root through another link, which can be detected only after all links are unpacked.
 func chownUnpacked(root *os.Root, a safepath.Permissions) error {
 	return walkBelow(root, func(name string, d fs.DirEntry) error {
 		if d.Type()&fs.ModeSymlink != 0 {
@@ -243,6 +315,7 @@ func chownUnpacked(root *os.Root, a safepath.Permissions) error {
 	})
 }
 
+// saveNext lists the files in root in the manifest d.next, which it writes atomically and durably.
 func (d *archiveDir) saveNext(root *os.Root, h manifestHeader, a safepath.Permissions) error {
 	dir := path.Dir(d.next)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -252,13 +325,22 @@ func (d *archiveDir) saveNext(root *os.Root, h manifestHeader, a safepath.Permis
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(d.p.writeManifest(f, root, h, a), f.Sync(), f.Close()); err != nil {
+	writeErr := d.driver.writeManifest(f, root, h, a)
+	closeErr := syncAndClose(f)
+	if err := cmp.Or(writeErr, closeErr); err != nil {
 		return errors.Join(err, os.Remove(f.Name()))
 	}
-	return cmp.Or(os.Rename(f.Name(), d.next), atomicfile.SyncDir(dir), atomicfile.SyncDir(path.Dir(dir)))
+	if err := os.Rename(f.Name(), d.next); err != nil {
+		return err
+	}
+	if err := atomicfile.SyncDir(dir); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(path.Dir(dir)) // dir itself may be new
 }
 
-// exchange puts temp in place.
+// exchange moves the newly unpacked directory, d.temp, to the declared path. If replace is set, a
+// directory is already there, and the two are swapped atomically.
 func (d *archiveDir) exchange(replace bool) error {
 	if replace {
 		err := unix.Renameat2(d.parent, d.temp, d.parent, d.name, unix.RENAME_EXCHANGE)
@@ -268,7 +350,7 @@ func (d *archiveDir) exchange(replace bool) error {
 		if !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOSYS) {
 			return err
 		}
-		// NFS and ZFS before 2.2 cannot exchange, so the path is missing for a moment.
+		// NFS, and ZFS before 2.2, lack RENAME_EXCHANGE. Use two renames, between which the path is missing.
 		if err := d.moveAside(d.name); err != nil {
 			return err
 		}
@@ -276,44 +358,59 @@ func (d *archiveDir) exchange(replace bool) error {
 	return safepath.RenameInDir(d.parent, d.temp, d.name, unix.RENAME_NOREPLACE)
 }
 
-// moveAside renames the directory that an archive replaces.
+// moveAside renames the directory that an archive replaces. If the agent unpacked that directory,
+// it becomes d.old, which finish deletes. Otherwise it becomes d.original, which is kept.
 func (d *archiveDir) moveAside(name string) error {
 	to := d.old
 	if _, err := os.Stat(d.current); errors.Is(err, fs.ErrNotExist) {
 		to = d.original
-		d.p.remarks.Add(d.full, "the original directory is now %s", d.sibling(to))
+		d.driver.remarks.Add(d.full, "the original directory is now %s", d.sibling(to))
 	} else if err != nil {
 		return err
 	}
 	return safepath.RenameInDir(d.parent, name, to, unix.RENAME_NOREPLACE)
 }
 
-// finish completes an upgrade whose exchange has happened, and undoes any other.
+// finish completes an upgrade whose new directory is already in place. If an upgrade did not get
+// that far, finish deletes its temporary directory and its manifest.
 func (d *archiveDir) finish() error {
 	next, err := d.openNext()
 	if err != nil {
 		return err
 	}
 	if next == nil {
-		err := d.inRoot(".", func(parent *os.Root) error { return parent.RemoveAll(d.temp) })
-		return cmp.Or(err, atomicfile.RemoveIfExists(d.next))
+		tempErr := d.inRoot(".", func(parent *os.Root) error { return parent.RemoveAll(d.temp) })
+		manifestErr := atomicfile.RemoveIfExists(d.next)
+		return cmp.Or(tempErr, manifestErr)
 	}
 	next.close()
-	if d.inode(d.temp) != 0 {
-		err = d.moveAside(d.temp)
-	}
-	if err == nil {
-		err = d.syncParent()
-	}
-	if err == nil && d.inode(d.old) != 0 {
-		if err = d.removeUnpacked(d.old); err == nil {
-			err = d.mergeInto(d.old, d.name)
-		}
-	}
-	if err != nil {
+	if err := d.disposeReplaced(); err != nil {
 		return fmt.Errorf("the archive is in place, but the directory that it replaced cannot be cleared: %w", err)
 	}
-	return cmp.Or(os.Rename(d.next, d.current), atomicfile.SyncDir(path.Dir(d.current)))
+	if err := os.Rename(d.next, d.current); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(path.Dir(d.current))
+}
+
+// disposeReplaced moves the directory that an upgrade has replaced aside. If the agent unpacked that
+// directory, it deletes the unpacked files, and moves all other files into the new directory.
+func (d *archiveDir) disposeReplaced() error {
+	if d.hasDir(d.temp) {
+		if err := d.moveAside(d.temp); err != nil {
+			return err
+		}
+	}
+	if err := d.syncParent(); err != nil {
+		return err
+	}
+	if !d.hasDir(d.old) {
+		return nil
+	}
+	if err := d.removeUnpacked(d.old); err != nil {
+		return err
+	}
+	return d.mergeInto(d.old, d.name)
 }
 
 func (d *archiveDir) syncParent() error {
@@ -321,28 +418,36 @@ func (d *archiveDir) syncParent() error {
 	if err != nil {
 		return err
 	}
-	return cmp.Or(parent.Sync(), parent.Close())
+	return syncAndClose(parent)
 }
 
-// removeUnpacked deletes the files of the manifest current from a directory.
+// removeUnpacked deletes the files that the manifest d.current lists from the directory name in the parent.
 func (d *archiveDir) removeUnpacked(name string) error {
 	m, err := openManifest(d.current)
-	if m == nil {
+	if err != nil {
 		return err
+	}
+	if m == nil {
+		return nil // the agent has unpacked nothing here
 	}
 	defer m.close()
 	return d.inRoot(name, func(root *os.Root) error { return removeListed(root, m) })
 }
 
-// mergeInto moves everything in one directory of the parent into another, and removes the first.
+// mergeInto moves everything in the directory from into the directory to, and removes from. Both
+// are names in the parent directory.
 func (d *archiveDir) mergeInto(from, to string) error {
 	return d.merge(d.parent, from, d.parent, to, d.full, time.Now().Add(mergeTimeout))
 }
 
-// mergeTimeout keeps an account that keeps adding files from holding up the agent.
+// mergeTimeout limits mergeInto, so that a process that keeps adding files cannot block the agent.
 const mergeTimeout = time.Minute
 
+// merge recursively moves the entries of one directory into another, and removes the emptied source.
+// Each directory is given as a descriptor of its parent and a name. An entry whose name is taken in
+// the destination gets a suffix. shown is the destination's path, for messages.
 func (d *archiveDir) merge(fromParent int, fromName string, toParent int, toName, shown string, deadline time.Time) error {
+	const maxRemarks = 3
 	from, err := openDirectory(fromParent, fromName)
 	if err != nil {
 		return err
@@ -357,27 +462,31 @@ func (d *archiveDir) merge(fromParent int, fromName string, toParent int, toName
 	for {
 		entries, err := from.ReadDir(256)
 		if err == io.EOF {
-			return cmp.Or(to.Sync(), unix.Unlinkat(fromParent, fromName, unix.AT_REMOVEDIR))
-		}
-		if err == nil && time.Now().After(deadline) {
-			err = fmt.Errorf("moving the other files took more than %v; the next apply continues", mergeTimeout)
+			if err := to.Sync(); err != nil {
+				return err
+			}
+			return unix.Unlinkat(fromParent, fromName, unix.AT_REMOVEDIR)
 		}
 		if err != nil {
 			return err
 		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("moving the other files took more than %v; the next apply continues", mergeTimeout)
+		}
 		for _, e := range entries {
 			name := e.Name()
 			var st unix.Stat_t
+			isTaken := unix.Fstatat(toFD, name, &st, unix.AT_SYMLINK_NOFOLLOW) == nil
 			switch {
-			case unix.Fstatat(toFD, name, &st, unix.AT_SYMLINK_NOFOLLOW) != nil:
+			case !isTaken:
 				err = unix.Renameat(fromFD, name, toFD, name)
 			case e.IsDir() && st.Mode&unix.S_IFMT == unix.S_IFDIR:
 				err = d.merge(fromFD, name, toFD, name, path.Join(shown, name), deadline)
 			default:
 				saved := fmt.Sprintf("%.200s.muster-saved-%d", name, time.Now().Unix())
 				err = unix.Renameat(fromFD, name, toFD, saved)
-				if d.p.remarks.Count(d.full) < 3 {
-					d.p.remarks.Add(d.full, "a file that was in the way is now %s", printableName(path.Join(shown, saved)))
+				if d.driver.remarks.Count(d.full) < maxRemarks {
+					d.driver.remarks.Add(d.full, "a file that was in the way is now %s", printableName(path.Join(shown, saved)))
 				}
 			}
 			if err != nil {
@@ -401,27 +510,38 @@ func (p *Driver) RemoveArchive(full string) error {
 		return err
 	}
 	p.pending.addName(full)
-	switch err = unix.Unlinkat(d.parent, d.name, unix.AT_REMOVEDIR); {
-	case errors.Is(err, unix.ENOTEMPTY), errors.Is(err, unix.EEXIST):
-		stays := fmt.Errorf("the unpacked files were removed, but %s stays: %w", full, agent.ErrNotEmpty)
-		header, _ := json.Marshal(d.vacatedHeader())
-		return cmp.Or(d.syncParent(), atomicfile.Replace(d.current, header, 0o600), stays)
-	case err != nil && !safepath.IsNotExist(err):
+	err = unix.Unlinkat(d.parent, d.name, unix.AT_REMOVEDIR)
+	hasOtherFiles := errors.Is(err, unix.ENOTEMPTY) || errors.Is(err, unix.EEXIST)
+	if err != nil && !hasOtherFiles && !safepath.IsNotExist(err) {
 		return safepath.WrapErrno("remove", full, err)
 	}
-	return cmp.Or(d.syncParent(), atomicfile.RemoveIfExists(d.current))
+	if err := d.syncParent(); err != nil {
+		return err
+	}
+	if !hasOtherFiles {
+		return atomicfile.RemoveIfExists(d.current)
+	}
+	// Record that the directory is left from an archive, so that an archive can be unpacked there again.
+	header, _ := json.Marshal(d.vacatedHeader())
+	if err := atomicfile.Replace(d.current, header, 0o600); err != nil {
+		return err
+	}
+	return fmt.Errorf("the unpacked files were removed, but %s stays: %w", full, agent.ErrNotEmpty)
 }
 
 // clear deletes the unpacked files, and what an interrupted upgrade left.
 func (d *archiveDir) clear() error {
-	if err := d.finish(); err != nil || d.inode(d.name) == 0 {
+	if err := d.finish(); err != nil {
 		return err
+	}
+	if !d.hasDir(d.name) {
+		return nil
 	}
 	return d.removeUnpacked(d.name)
 }
 
 // RestoreArchive deletes what the agent unpacked and puts the original directory back.
-// Files that were added in the meantime move into it.
+// Files that others have added to the archive's directory are moved into the original.
 func (p *Driver) RestoreArchive(o resource.Owned) error {
 	d, err := p.openArchiveDir(o.Ref.Key(), safepath.OpenParent)
 	if err != nil {
@@ -431,20 +551,35 @@ func (p *Driver) RestoreArchive(o resource.Owned) error {
 	if err := d.finish(); err != nil {
 		return err
 	}
-	if d.inode(d.original) == 0 {
-		// The directory was already this archive when it was adopted, so it stays.
-		return cmp.Or(atomicfile.RemoveIfExists(d.current), fmt.Errorf("there is no original at %s: %w", d.sibling(d.original), agent.ErrNotEmpty))
+	if !d.hasDir(d.original) {
+		// The directory already held this archive when the agent adopted it, so it stays.
+		if err := atomicfile.RemoveIfExists(d.current); err != nil {
+			return err
+		}
+		return fmt.Errorf("there is no original at %s: %w", d.sibling(d.original), agent.ErrNotEmpty)
 	}
-	if err = d.clear(); err == nil && d.inode(d.name) != 0 {
-		err = d.mergeInto(d.name, d.original)
+	return safepath.WrapErrno("restore", d.full, d.restoreOriginal())
+}
+
+// restoreOriginal deletes the unpacked files, moves the remaining files into the original
+// directory, and renames that directory to the declared path.
+func (d *archiveDir) restoreOriginal() error {
+	if err := d.clear(); err != nil {
+		return err
 	}
-	// The manifest goes first, so that it never describes the original.
-	if err == nil {
-		err = cmp.Or(atomicfile.RemoveIfExists(d.current), atomicfile.SyncDir(path.Dir(d.current)))
+	if d.hasDir(d.name) {
+		if err := d.mergeInto(d.name, d.original); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		p.pending.addName(d.full)
-		err = safepath.RenameInDir(d.parent, d.original, d.name, unix.RENAME_NOREPLACE)
+	// Delete the manifest before the rename. After a crash, the agent could otherwise take the
+	// original's files for unpacked ones.
+	if err := atomicfile.RemoveIfExists(d.current); err != nil {
+		return err
 	}
-	return safepath.WrapErrno("restore", d.full, err)
+	if err := atomicfile.SyncDir(path.Dir(d.current)); err != nil {
+		return err
+	}
+	d.driver.pending.addName(d.full)
+	return safepath.RenameInDir(d.parent, d.original, d.name, unix.RENAME_NOREPLACE)
 }

@@ -18,9 +18,10 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// Backup copies a file, or the target of a link, before the agent adopts it. The type,
-// owner and mode are stored in the ledger of owned resources. That is all a directory
-// needs, and an archive moves the directory that it replaces aside.
+// Backup saves the content of a file, or the target path of a symbolic link, before the agent adopts
+// it, and returns the path of the copy. The agent records the type, owner and mode separately, in its
+// list of managed resources. Backup returns "" for a directory, which has nothing else to save, and
+// for an archive, which moves the directory that it replaces aside.
 func (p *Driver) Backup(ref resource.Ref) (string, error) {
 	if ref.Kind() == resource.KindArchive {
 		return "", p.dropStaleManifest(ref.Key())
@@ -38,12 +39,14 @@ func (p *Driver) Backup(ref resource.Ref) (string, error) {
 	}
 	to := path.Join(p.originals, state.OriginalName(ref))
 	temp := path.Join(p.originals, "."+path.Base(to))
-	_ = os.Remove(temp) // left by a crash
+	_ = os.Remove(temp) // a crash may have left this file
 	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return "", err
 	}
-	if err = cmp.Or(p.copyOriginal(f, dir, name), f.Sync(), f.Close()); err == nil {
+	copyErr := p.copyOriginal(f, dir, name)
+	closeErr := syncAndClose(f)
+	if err = cmp.Or(copyErr, closeErr); err == nil {
 		err = os.Rename(temp, to)
 	}
 	if err != nil {
@@ -53,6 +56,8 @@ func (p *Driver) Backup(ref resource.Ref) (string, error) {
 	return to, atomicfile.SyncDir(p.originals)
 }
 
+// copyOriginal writes the content of the file name in dir to the backup file to. For a symbolic link
+// it writes the target path.
 func (p *Driver) copyOriginal(to *os.File, dir int, name string) error {
 	if target, err := safepath.ReadLink(dir, name); err == nil {
 		_, err = to.WriteString(target)
@@ -64,12 +69,14 @@ func (p *Driver) copyOriginal(to *os.File, dir int, name string) error {
 	}
 	defer unix.Close(from)
 	if st.Size > download.MaxFileBytes {
-		return fmt.Errorf("it has %d bytes, and the agent adopts files of at most %d MiB; move it away first", st.Size, download.MaxFileBytes>>20)
+		return fmt.Errorf("it has %d bytes, and the agent adopts files of at most %d MiB; move it away first",
+			st.Size, download.MaxFileBytes>>20)
 	}
 	if err := p.copySparse(to, from, st.Size); err != nil {
 		return err
 	}
-	// The state directory may not accept them. Replacing the file keeps them in any case.
+	// The file system of the state directory may not support extended attributes. That is no reason
+	// to fail, because the file that replaces the original inherits its attributes anyway.
 	_ = copyAttributes(from, int(to.Fd()), []string{"security.evm"})
 	return nil
 }
@@ -98,7 +105,7 @@ func (p *Driver) copySparse(to *os.File, from int, size int64) error {
 	return to.Truncate(size)
 }
 
-// originalPermissions returns the mode and owner that a path had when it was adopted.
+// originalPermissions returns the mode, owner and group that a path had when it was adopted.
 func originalPermissions(o resource.Owned) (a safepath.Permissions, err error) {
 	if a.Mode, err = resource.ParseMode(o.Found[resource.FieldMode]); err != nil {
 		return a, fmt.Errorf("the agent's ledger does not record the original mode: %w", err)
@@ -134,8 +141,15 @@ func (p *Driver) Restore(o resource.Owned) error {
 		return fmt.Errorf("refusing to replace the %s at %s with the original %s", current[resource.FieldType], full, kind)
 	}
 	if kind == resource.KindDirectory {
-		return p.PutDirectory(&resource.Directory{Path: full, Mode: resource.FormatMode(a.Mode), Owner: strconv.Itoa(a.UID), Group: strconv.Itoa(a.GID)}, current)
+		return p.PutDirectory(&resource.Directory{
+			Path:  full,
+			Mode:  resource.FormatMode(a.Mode),
+			Owner: strconv.Itoa(a.UID),
+			Group: strconv.Itoa(a.GID),
+		}, current)
 	}
+
+	// The backup holds a file's content, or the target path of a link.
 	from, saved, err := openRegular(unix.AT_FDCWD, o.Original)
 	if err != nil {
 		return fmt.Errorf("cannot open the backup of the original, %s: %w", o.Original, err)
@@ -158,8 +172,10 @@ func (p *Driver) Restore(o resource.Owned) error {
 		replace:     current != nil,
 		write:       func(to *os.File) error { return p.copySparse(to, from, saved.Size) },
 		label: func(fd int) error {
-			// The file in place is the better source of labels: a backup loses them in a state
-			// directory that has moved or cannot store them. It alone has those of the content.
+			// Copy the backup's extended attributes, because only the backup has those that belong to
+			// the original content, such as capabilities. Then copy the other attributes from the file
+			// that is being replaced, because the backup loses its attributes if the state directory
+			// has moved or cannot store them.
 			if err := copyAttributes(from, fd, nil); err != nil {
 				return err
 			}

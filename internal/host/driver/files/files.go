@@ -30,22 +30,22 @@ import (
 
 const (
 	// alwaysHashBytes is the size up to which a file is hashed even if it cannot match its
-	// declaration. The hash identifies recurring drift.
+	// declaration. The agent uses the hash to recognize that the same outside change keeps recurring.
 	alwaysHashBytes = 8 << 20
 	validateTimeout = time.Minute
 )
 
 // A Driver manages files, directories, symbolic links and archives.
 type Driver struct {
-	originals     string
+	originals     string // the directory for backups of adopted files
 	users, groups *passwd.Cache
-	buffer        []byte
+	buffer        []byte // reused for copying and hashing
 	pending       pendingSyncs
-	// declared holds the paths of the declaration being applied, and names its template
-	// variables. Both are nil outside an apply.
-	declared map[string]*resource.Resource
-	names    map[string]string
-	remarks  tool.Remarks
+	// declared holds the resources of the declaration being applied, by path, and variables holds
+	// the values for its templates. Both are nil outside an apply.
+	declared  map[string]*resource.Resource
+	variables map[string]string
+	remarks   tool.Remarks
 }
 
 // New returns a driver that keeps the backups of adopted files in the directory originals.
@@ -57,8 +57,9 @@ func New(originals string, users, groups *passwd.Cache) *Driver {
 }
 
 // Expect sets the declaration that is about to be applied, and its template variables.
-func (p *Driver) Expect(d *resource.Declaration, names map[string]string) {
-	p.declared, p.names = map[string]*resource.Resource{}, names
+func (p *Driver) Expect(d *resource.Declaration, variables map[string]string) {
+	p.declared = map[string]*resource.Resource{}
+	p.variables = variables
 	for i := range d.Resources {
 		if r := &d.Resources[i]; r.Kind().IsPath() {
 			p.declared[r.Path()] = r
@@ -81,9 +82,11 @@ func (p *Driver) Read(file string) (resource.State, error) {
 	}
 	defer unix.Close(dir)
 	var st unix.Stat_t
-	if err := unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW); safepath.IsNotExist(err) {
+	err = unix.Fstatat(dir, name, &st, unix.AT_SYMLINK_NOFOLLOW)
+	if safepath.IsNotExist(err) {
 		return nil, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, safepath.WrapErrno("stat", file, err)
 	}
 	s := p.stateFromStat(&st)
@@ -96,7 +99,8 @@ func (p *Driver) Read(file string) (resource.State, error) {
 		if p.shouldHash(file, st.Size) {
 			s[resource.FieldContent], err = p.hashFile(dir, name, st.Size)
 		} else {
-			s[resource.FieldContent] = fmt.Sprintf("%d bytes, modified %s", st.Size, time.Unix(st.Mtim.Unix()).UTC().Format(time.RFC3339Nano))
+			modified := time.Unix(st.Mtim.Unix()).UTC().Format(time.RFC3339Nano)
+			s[resource.FieldContent] = fmt.Sprintf("%d bytes, modified %s", st.Size, modified)
 		}
 	}
 	if err != nil {
@@ -106,23 +110,26 @@ func (p *Driver) Read(file string) (resource.State, error) {
 	return s, nil
 }
 
-// shouldHash reports whether a file of this size is worth reading. Its owner can make it
-// terabytes long at no cost.
+// shouldHash reports whether a file of this size is small, or could match its declaration. Other
+// files are not read, because their owner can make them terabytes long at no cost, as sparse files.
 func (p *Driver) shouldHash(file string, size int64) bool {
 	r := p.declared[file]
 	switch {
 	case size <= alwaysHashBytes:
 		return true
-	case p.declared == nil || r != nil && r.File != nil && r.File.URL != "":
+	case p.declared == nil: // outside an apply, the declared content is not known
 		return size <= download.MaxFileBytes
 	case r == nil || r.File == nil:
 		return false
+	case r.File.URL != "": // a download has no declared size
+		return size <= download.MaxFileBytes
 	}
-	text, err := r.File.Text(p.names)
+	text, err := r.File.Text(p.variables)
 	return err == nil && size == int64(len(text))
 }
 
-// useDeclaredNames reports an owner or group that has several names by the declared one.
+// useDeclaredNames puts the declared names of the owner and group into s, if they stand for the
+// file's IDs. Several accounts can share an ID, and another of their names would look like a difference.
 func (p *Driver) useDeclaredNames(file string, s resource.State, st *unix.Stat_t) {
 	var owner, group string
 	switch r := p.declared[file]; {
@@ -143,14 +150,13 @@ func (p *Driver) useDeclaredNames(file string, s resource.State, st *unix.Stat_t
 }
 
 func (p *Driver) stateFromStat(st *unix.Stat_t) resource.State {
-	kind := fileTypes[st.Mode&unix.S_IFMT]
-	if kind == "" {
-		kind = "other"
-	}
 	return resource.State{
-		resource.FieldType: kind, resource.FieldMode: resource.FormatMode(st.Mode),
-		resource.FieldOwner: p.users.LookupName(st.Uid), resource.FieldOwnerID: strconv.Itoa(int(st.Uid)),
-		resource.FieldGroup: p.groups.LookupName(st.Gid), resource.FieldGroupID: strconv.Itoa(int(st.Gid)),
+		resource.FieldType:    cmp.Or(fileTypes[st.Mode&unix.S_IFMT], "other"),
+		resource.FieldMode:    resource.FormatMode(st.Mode),
+		resource.FieldOwner:   p.users.LookupName(st.Uid),
+		resource.FieldOwnerID: strconv.Itoa(int(st.Uid)),
+		resource.FieldGroup:   p.groups.LookupName(st.Gid),
+		resource.FieldGroupID: strconv.Itoa(int(st.Gid)),
 	}
 }
 
@@ -162,9 +168,13 @@ func openRegular(dir int, name string) (int, unix.Stat_t, error) {
 	if err != nil {
 		return -1, st, err
 	}
-	if err = unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
+	if err := unix.Fstat(fd, &st); err != nil {
 		unix.Close(fd)
-		return -1, st, cmp.Or(err, fmt.Errorf("%s is not a regular file: %w", name, fs.ErrInvalid))
+		return -1, st, err
+	}
+	if st.Mode&unix.S_IFMT != unix.S_IFREG {
+		unix.Close(fd)
+		return -1, st, fmt.Errorf("%s is not a regular file: %w", name, fs.ErrInvalid)
 	}
 	return fd, st, nil
 }
@@ -180,6 +190,7 @@ func (p *Driver) hashFile(dir int, name string, size int64) (string, error) {
 	return p.hash(fdReader(fd), size)
 }
 
+// hash returns the SHA-256 of the first size bytes of from, in the format of a declaration.
 func (p *Driver) hash(from io.Reader, size int64) (string, error) {
 	sum := sha256.New()
 	_, err := io.CopyBuffer(sum, io.LimitReader(from, size), p.buffer)
@@ -191,8 +202,10 @@ type fdReader int
 
 func (fd fdReader) Read(b []byte) (int, error) {
 	for {
-		switch n, err := unix.Read(int(fd), b); {
+		n, err := unix.Read(int(fd), b)
+		switch {
 		case errors.Is(err, unix.EINTR):
+			continue
 		case err != nil:
 			return 0, err
 		case n == 0:
@@ -203,11 +216,9 @@ func (fd fdReader) Read(b []byte) (int, error) {
 	}
 }
 
-func (p *Driver) resolvePermissions(mode, usual, owner, group string) (a safepath.Permissions, err error) {
-	if mode == "" {
-		mode = usual
-	}
-	if a.Mode, err = resource.ParseMode(mode); err != nil {
+// resolvePermissions converts a declared mode, owner and group to numbers. An empty owner or group means root.
+func (p *Driver) resolvePermissions(mode, defaultMode, owner, group string) (a safepath.Permissions, err error) {
+	if a.Mode, err = resource.ParseMode(cmp.Or(mode, defaultMode)); err != nil {
 		return a, err
 	}
 	if a.UID, err = p.users.LookupID(owner); err != nil {
@@ -223,6 +234,8 @@ func (p *Driver) resolvePermissions(mode, usual, owner, group string) (a safepat
 // name is deterministic, so that leftovers of a crash can be found and removed.
 func tempName(name string) string { return siblingName(name, "new") }
 
+// siblingName returns a hidden name for a file that the agent keeps next to name. A long name is
+// replaced with its hash, so that the result stays within the limit of 255 bytes.
 func siblingName(name, purpose string) string {
 	if len(name) > 200 {
 		sum := sha256.Sum256([]byte(name))
@@ -235,7 +248,10 @@ func siblingName(name, purpose string) string {
 // current. Only adoption replaces a path of another type.
 func checkReplaceable(kind resource.Kind, full string, adopt bool, current resource.State) error {
 	found := current[resource.FieldType]
-	if current == nil || found == string(kind) || adopt && kind.CanAdopt(found) {
+	if current == nil || found == string(kind) {
+		return nil
+	}
+	if adopt && kind.CanAdopt(found) {
 		return nil
 	}
 	article := "a"
@@ -264,12 +280,13 @@ func (p *Driver) PutFile(f *resource.File, text string, adopt bool, current reso
 		_, err := to.WriteString(text)
 		return err
 	}}
-	content := resource.Hash(text)
+	hash := resource.Hash(text)
 	if f.URL != "" {
-		content = resource.ChecksumHash(f.SHA256)
-		file.write = func(to *os.File) error { return download.Verified(to, f.URL, content, download.DefaultLimits) }
+		hash = resource.ChecksumHash(f.SHA256)
+		file.write = func(to *os.File) error { return download.Verified(to, f.URL, hash, download.DefaultLimits) }
 	}
-	if current[resource.FieldContent] == content {
+	if current[resource.FieldContent] == hash {
+		// The content is already right, so only the owner and mode need to be set.
 		p.pending.addMetadata(f.Path)
 		return safepath.WrapErrno("change", f.Path, safepath.SetAccess(dir, name, unix.O_RDONLY, a))
 	}
@@ -294,20 +311,40 @@ func runValidator(f *resource.File, temp string) error {
 	if f.Secret {
 		out = "(the output for a secret file is not shown)"
 	}
-	// Not wrapped: an errno from starting the command is not an error in writing the file.
-	return fmt.Errorf("validation with %s failed, so nothing was changed: %v", command[0], tool.WithOutput(err, strings.ReplaceAll(out, temp, f.Path)))
+	// The error is not wrapped, or the caller would take an errno from starting the command for a
+	// failure to write the file.
+	cause := tool.WithOutput(err, strings.ReplaceAll(out, temp, f.Path))
+	return fmt.Errorf("validation with %s failed, so nothing was changed: %v", command[0], cause)
 }
 
 // A newFile describes a file for writeAtomically.
 type newFile struct {
 	safepath.Permissions
-	replace bool // otherwise a path that has appeared in the meantime stays
-	write   func(*os.File) error
+	replace bool                    // whether the file may replace something that exists at its path
+	write   func(*os.File) error    // writes the content
 	label   func(fd int) error      // sets extended attributes
 	check   func(temp string) error // optional; can reject the finished temporary file
 }
 
-// writeAtomically writes a temporary file and renames it into place.
+// fill gives a newly created file its content, owner, extended attributes and mode, and syncs it.
+func (file newFile) fill(to *os.File, fd int) error {
+	if err := file.write(to); err != nil {
+		return err
+	}
+	if err := unix.Fchown(fd, file.UID, file.GID); err != nil {
+		return err
+	}
+	if err := file.label(fd); err != nil {
+		return err
+	}
+	// Set the mode last, because chown clears the setuid bit, and so that the file is private until now.
+	if err := unix.Fchmod(fd, file.Mode); err != nil {
+		return err
+	}
+	return unix.Fdatasync(fd)
+}
+
+// writeAtomically writes a temporary file in dir and renames it to name. full is the resulting path.
 func (p *Driver) writeAtomically(dir int, name, full string, file newFile) error {
 	return p.replaceAtomically(dir, name, full, file.replace, func(temp string) error {
 		fd, err := unix.Openat(dir, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o600)
@@ -315,29 +352,20 @@ func (p *Driver) writeAtomically(dir int, name, full string, file newFile) error
 			return err
 		}
 		to := os.NewFile(uintptr(fd), temp)
-		// The mode comes last: chown clears the setuid bit, and until then the file is private.
-		err = file.write(to)
-		if err == nil {
-			err = unix.Fchown(fd, file.UID, file.GID)
+		fillErr := file.fill(to, fd)
+		closeErr := to.Close()
+		if err := cmp.Or(fillErr, closeErr); err != nil {
+			return err
 		}
-		if err == nil {
-			err = file.label(fd)
+		if file.check == nil {
+			return nil
 		}
-		if err == nil {
-			err = unix.Fchmod(fd, file.Mode)
-		}
-		if err == nil {
-			err = unix.Fdatasync(fd)
-		}
-		if err = cmp.Or(err, to.Close()); err == nil && file.check != nil {
-			err = file.check(path.Join(path.Dir(full), temp))
-		}
-		return err
+		return file.check(path.Join(path.Dir(full), temp))
 	})
 }
 
-// replaceAtomically has prepare create a file or link under a temporary name, and renames
-// it into place. Unless replace is set, it leaves a path that has appeared in the meantime.
+// replaceAtomically calls prepare to create a file or link in dir under a temporary name, and renames
+// the result to name. full is the resulting path. Unless replace is set, it fails if that path exists.
 func (p *Driver) replaceAtomically(dir int, name, full string, replace bool, prepare func(temp string) error) error {
 	temp := tempName(name)
 	if err := unix.Unlinkat(dir, temp, 0); err != nil && !errors.Is(err, unix.ENOENT) {
@@ -364,15 +392,17 @@ func (p *Driver) replaceAtomically(dir int, name, full string, replace bool, pre
 	return nil
 }
 
-// describeReplacement returns what renaming temp to name does besides changing a content or a target.
+// describeReplacement returns notes for the operator about the side effects of renaming temp to
+// name, which are a change of the file type and a broken hard link.
 func describeReplacement(dir int, name, temp string) (sideEffects []string) {
 	var old, next unix.Stat_t
 	if unix.Fstatat(dir, name, &old, unix.AT_SYMLINK_NOFOLLOW) != nil || unix.Fstatat(dir, temp, &next, unix.AT_SYMLINK_NOFOLLOW) != nil {
 		return nil
 	}
-	switch was := old.Mode & unix.S_IFMT; {
-	case was == next.Mode&unix.S_IFMT:
-	case was == unix.S_IFLNK:
+	switch old.Mode & unix.S_IFMT {
+	case next.Mode & unix.S_IFMT:
+		// The type stays the same.
+	case unix.S_IFLNK:
 		target, _ := safepath.ReadLink(dir, name) // its owner may have removed it meanwhile
 		sideEffects = append(sideEffects, "it replaced a symbolic link to "+printableName(target))
 	default:
@@ -398,8 +428,8 @@ func (p *Driver) PutSymlink(l *resource.Symlink, adopt bool, current resource.St
 	return p.replaceAtomically(dir, name, l.Path, current != nil, func(temp string) error { return unix.Symlinkat(l.Target, dir, temp) })
 }
 
-// TakeRemarks returns what a report should add about a path: its real location if a
-// directory link leads elsewhere, and the side effects of changing it.
+// TakeRemarks returns and clears the notes about side effects of the changes to a path. It adds the
+// real path if one of the parent directories is a symbolic link.
 func (p *Driver) TakeRemarks(full string) []string {
 	all := p.remarks.Take(full)
 	if real := safepath.ResolveParents(full); real != full {
@@ -408,8 +438,8 @@ func (p *Driver) TakeRemarks(full string) []string {
 	return all
 }
 
-// PutDirectory creates a directory atomically with its owner and mode, or updates those
-// of an existing one.
+// PutDirectory creates a directory, which appears atomically with its owner and mode. If the
+// directory exists, which means that current is not nil, it only sets the owner and mode.
 func (p *Driver) PutDirectory(d *resource.Directory, current resource.State) error {
 	a, err := p.resolvePermissions(d.Mode, "0755", d.Owner, d.Group)
 	if err != nil {
@@ -471,7 +501,8 @@ func (p *Driver) Remove(ref resource.Ref) error {
 }
 
 // RemoveTemporary deletes the temporary copy that a crash left next to a file, link or directory.
-// That of an archive is not its concern, because it can hold the directory that was replaced.
+// It leaves an archive's temporary directory alone, because after an interrupted upgrade that is the
+// replaced directory, which may hold other people's files.
 func (p *Driver) RemoveTemporary(ref resource.Ref) {
 	if !ref.Kind().IsLeaf() && ref.Kind() != resource.KindDirectory {
 		return
@@ -489,26 +520,36 @@ func unlinkFlags(ref resource.Ref) int {
 	return 0
 }
 
-// openParentToWrite is like safepath.OpenParent, but explains a missing directory, and refuses a
-// path that a link leads into the agent's state directory.
+// openParentToWrite is like safepath.OpenParent, but explains a missing directory. It also refuses
+// a path that leads into the agent's state directory through a symbolic link.
 func (p *Driver) openParentToWrite(full string) (dir int, name string, err error) {
-	if real := safepath.ResolveParents(full); real != full && strings.HasPrefix(real, path.Dir(safepath.ResolveParents(p.originals))+"/") {
-		return -1, "", fmt.Errorf("its real path, %s, is in the agent's state directory; remove this resource from the declaration", real)
+	if real := safepath.ResolveParents(full); real != full {
+		stateDir := path.Dir(safepath.ResolveParents(p.originals))
+		if strings.HasPrefix(real, stateDir+"/") {
+			return -1, "", fmt.Errorf("its real path, %s, is in the agent's state directory; "+
+				"remove this resource from the declaration", real)
+		}
 	}
 	dir, name, err = safepath.OpenParent(full)
 	if errors.Is(err, unix.ENOENT) {
+		// Name the topmost missing directory, which must be declared first.
 		missing := path.Dir(full)
-		for _, err := os.Lstat(path.Dir(missing)); safepath.IsNotExist(err); _, err = os.Lstat(path.Dir(missing)) {
+		for {
+			if _, err := os.Lstat(path.Dir(missing)); !safepath.IsNotExist(err) {
+				break
+			}
 			missing = path.Dir(missing)
 		}
-		err = fmt.Errorf("the directory %s does not exist; declare it before this resource, as in \"- directory: {path: %s}\"", missing, missing)
+		err = fmt.Errorf("the directory %s does not exist; "+
+			"declare it before this resource, as in \"- directory: {path: %s}\"", missing, missing)
 	}
 	return dir, name, err
 }
 
 // printableName quotes a name from the file system if JSON or a terminal would alter it.
 func printableName(name string) string {
-	if !utf8.ValidString(name) || strings.ContainsFunc(name, func(r rune) bool { return r < utf8.RuneSelf && unicode.IsControl(r) }) {
+	isASCIIControl := func(r rune) bool { return r < utf8.RuneSelf && unicode.IsControl(r) }
+	if !utf8.ValidString(name) || strings.ContainsFunc(name, isASCIIControl) {
 		return strconv.Quote(name)
 	}
 	return name

@@ -29,9 +29,10 @@ type manifest struct {
 type manifestHeader struct {
 	Hash  string `json:"hash"`
 	Strip int    `json:"strip_components"`
-	Inode uint64 `json:"inode"` // of the directory; shows whether an upgrade took effect
-	// Born is the directory's creation time, since inodes are reused. It is set only in the
-	// empty manifest of a directory that outlived its archive.
+	// Inode identifies the unpacked directory. It shows whether an upgrade has put that directory in place.
+	Inode uint64 `json:"inode"`
+	// Born is the directory's creation time in Unix nanoseconds, which tells it from a later directory
+	// with the same inode. It is set only for a directory that stays after its archive is removed.
 	Born int64 `json:"born,omitempty"`
 }
 
@@ -41,8 +42,8 @@ type manifestEntry struct {
 	UID  uint32 `json:"uid"`
 	GID  uint32 `json:"gid"`
 	Size int64  `json:"size,omitempty"`
-	// Content is the hash of a file or the target of a link. It is compared only if the
-	// times differ. The owner of a file cannot forge its change time.
+	// Content is the hash of a file or the target of a link. The file is read and compared with it
+	// only if its mtime or ctime has changed. That is safe, because a file's owner cannot forge the ctime.
 	Content  string `json:"content,omitempty"`
 	Modified int64  `json:"mtime,omitempty"`
 	Changed  int64  `json:"ctime,omitempty"`
@@ -50,7 +51,13 @@ type manifestEntry struct {
 
 func (e manifestEntry) isDir() bool { return e.Mode&unix.S_IFMT == unix.S_IFDIR }
 
-// openManifest returns nil if the file does not exist.
+// hasSameMetadata reports whether two entries have the same type, mode, owner, group and size.
+func (e manifestEntry) hasSameMetadata(other manifestEntry) bool {
+	sameOwner := e.UID == other.UID && e.GID == other.GID
+	return sameOwner && e.Mode == other.Mode && e.Size == other.Size
+}
+
+// openManifest opens a manifest and reads its header. It returns nil if the file does not exist.
 func openManifest(file string) (*manifest, error) {
 	f, err := os.Open(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -73,13 +80,15 @@ func (m *manifest) close() {
 	}
 }
 
-// each calls do for the remaining entries, until it returns false.
+// each calls do for each entry that has not been read yet. It stops when do returns false.
 func (m *manifest) each(do func(manifestEntry) bool) error {
 	for {
 		var e manifestEntry
-		if err := m.in.Decode(&e); err == io.EOF {
+		err := m.in.Decode(&e)
+		if err == io.EOF {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return fmt.Errorf("cannot read the list of unpacked files, %s: %w", m.file.Name(), err)
 		}
 		if !do(e) {
@@ -102,7 +111,8 @@ func statEntry(root *os.Root, name string) (manifestEntry, error) {
 	return e, nil
 }
 
-// entryContent returns the Content of e, and reads at most e.Size bytes.
+// entryContent returns the hash of the first e.Size bytes of a file, the target of a symbolic link,
+// or "" for a directory.
 func (p *Driver) entryContent(root *os.Root, e manifestEntry) (string, error) {
 	switch e.Mode & unix.S_IFMT {
 	case unix.S_IFDIR:
@@ -116,51 +126,69 @@ func (p *Driver) entryContent(root *os.Root, e manifestEntry) (string, error) {
 		return "", err
 	}
 	defer f.Close()
-	if info, err := f.Stat(); err != nil || !info.Mode().IsRegular() {
-		return "", cmp.Or(err, fs.ErrInvalid)
+	info, err := f.Stat()
+	if err != nil {
+		return "", err
+	}
+	if !info.Mode().IsRegular() {
+		return "", fs.ErrInvalid
 	}
 	return p.hash(f, e.Size)
 }
 
-// writeManifest lists the freshly unpacked files in root, which belong to a.
+// writeManifest writes the header h and an entry for each newly unpacked file in root. a holds the
+// owner and mode that root itself will get.
 func (p *Driver) writeManifest(to io.Writer, root *os.Root, h manifestHeader, a safepath.Permissions) error {
 	buffered := bufio.NewWriter(to)
 	out := json.NewEncoder(buffered)
-	// The root itself stays private until the list is complete.
-	if err := cmp.Or(out.Encode(h), out.Encode(manifestEntry{Name: ".", Mode: unix.S_IFDIR | a.Mode, UID: uint32(a.UID), GID: uint32(a.GID)})); err != nil {
+	if err := out.Encode(h); err != nil {
+		return err
+	}
+	// The top directory is still private, so its entry is built from a instead of being read.
+	top := manifestEntry{Name: ".", Mode: unix.S_IFDIR | a.Mode, UID: uint32(a.UID), GID: uint32(a.GID)}
+	if err := out.Encode(top); err != nil {
 		return err
 	}
 	err := walkBelow(root, func(name string, _ fs.DirEntry) error {
 		e, err := statEntry(root, name)
-		if err == nil {
-			e.Content, err = p.entryContent(root, e)
+		if err != nil {
+			return err
 		}
-		return cmp.Or(err, out.Encode(e))
+		if e.Content, err = p.entryContent(root, e); err != nil {
+			return err
+		}
+		return out.Encode(e)
 	})
-	return cmp.Or(err, buffered.Flush())
+	if err != nil {
+		return err
+	}
+	return buffered.Flush()
 }
 
 // walkBelow calls do for everything in root, parents first.
 func walkBelow(root *os.Root, do func(name string, d fs.DirEntry) error) error {
 	return fs.WalkDir(root.FS(), ".", func(name string, d fs.DirEntry, err error) error {
-		if err != nil || name == "." {
+		if err != nil {
 			return err
+		}
+		if name == "." {
+			return nil
 		}
 		return do(name, d)
 	})
 }
 
-// firstChange describes the first unpacked file that is no longer as listed, or returns "".
-// A file that is declared by itself belongs to that resource.
+// firstChange describes the first unpacked file in root that differs from the manifest m, or returns
+// "". It skips a file that is also declared as a resource of its own. full is the path of root.
 func (p *Driver) firstChange(full string, root *os.Root, m *manifest) (change string, err error) {
 	err = m.each(func(want manifestEntry) bool {
 		if p.declared[full+"/"+want.Name] != nil {
 			return true
 		}
-		is, err := statEntry(root, want.Name)
-		same := err == nil && is.Mode == want.Mode && is.UID == want.UID && is.GID == want.GID && is.Size == want.Size
-		if same && (is.Modified != want.Modified || is.Changed != want.Changed) {
-			content, err := p.entryContent(root, is)
+		found, err := statEntry(root, want.Name)
+		same := err == nil && found.hasSameMetadata(want)
+		if same && (found.Modified != want.Modified || found.Changed != want.Changed) {
+			content, err := p.entryContent(root, found)
 			same = err == nil && content == want.Content
 		}
 		if safepath.IsNotExist(err) {
@@ -179,8 +207,12 @@ func removeListed(root *os.Root, m *manifest) error {
 	var dirs []string
 	var failure error
 	err := m.each(func(e manifestEntry) bool {
-		switch is, err := statEntry(root, e.Name); {
-		case err != nil || e.Name == "." || is.isDir() != e.isDir(): // gone, or not the agent's
+		found, err := statEntry(root, e.Name)
+		switch {
+		case err != nil:
+			// The file is gone.
+		case e.Name == "." || found.isDir() != e.isDir():
+			// Keep root, and whatever someone has put in the place of an unpacked file or directory.
 		case e.isDir():
 			dirs = append(dirs, e.Name)
 		default:
@@ -189,7 +221,7 @@ func removeListed(root *os.Root, m *manifest) error {
 		return failure == nil
 	})
 	for _, dir := range slices.Backward(dirs) {
-		_ = root.Remove(dir) // stays if it holds other files
+		_ = root.Remove(dir) // this fails for a directory that holds other files, which must stay
 	}
 	return cmp.Or(err, failure)
 }

@@ -1,7 +1,8 @@
 package files
 
 import (
-	"errors"
+	"cmp"
+	"os"
 	"path"
 	"path/filepath"
 	"slices"
@@ -23,32 +24,39 @@ func (l pendingSyncs) addMetadata(full string) { l[full] = unix.O_NOFOLLOW }
 // AddUnitLinks makes the next Sync include the links that enable services.
 func (p *Driver) AddUnitLinks() { p.pending[systemd.UnitDir] = unix.O_DIRECTORY }
 
-// ignoredSyncErrors are the errors for a path that has changed type, a path that this
+// ignoredSyncErrors are the errors for a path that is gone or has changed type, a path that this
 // user cannot open, and a file system without fsync.
-var ignoredSyncErrors = []unix.Errno{unix.ELOOP, unix.EACCES, unix.EINVAL, unix.ENOSYS}
+var ignoredSyncErrors = []error{unix.ENOENT, unix.ENOTDIR, unix.ELOOP, unix.EACCES, unix.EINVAL, unix.ENOSYS}
 
 // Sync makes the recorded changes durable. It skips paths that are gone or have changed
 // type.
 func (p *Driver) Sync() error {
-	l := p.pending
-	if _, units := l[systemd.UnitDir]; units {
+	if _, ok := p.pending[systemd.UnitDir]; ok {
+		// The links that enable services are in these subdirectories.
 		for _, pattern := range []string{"*.wants", "*.requires"} {
 			dirs, _ := filepath.Glob(path.Join(systemd.UnitDir, pattern))
 			for _, dir := range dirs {
-				l[dir] = unix.O_DIRECTORY
+				p.pending[dir] = unix.O_DIRECTORY
 			}
 		}
 	}
-	for full, how := range l {
-		fd, err := unix.Open(full, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC|how, 0)
+	for full, flags := range p.pending {
+		fd, err := unix.Open(full, unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOCTTY|unix.O_CLOEXEC|flags, 0)
 		if err == nil {
 			err = unix.Fsync(fd)
 			unix.Close(fd)
 		}
-		if err != nil && !safepath.IsNotExist(err) && !slices.ContainsFunc(ignoredSyncErrors, func(e unix.Errno) bool { return errors.Is(err, e) }) {
+		if err != nil && !slices.Contains(ignoredSyncErrors, err) {
 			return safepath.WrapErrno("sync", full, err)
 		}
-		delete(l, full)
+		delete(p.pending, full)
 	}
 	return nil
+}
+
+// syncAndClose syncs f, closes it even if that fails, and returns the first error.
+func syncAndClose(f *os.File) error {
+	syncErr := f.Sync()
+	closeErr := f.Close()
+	return cmp.Or(syncErr, closeErr)
 }

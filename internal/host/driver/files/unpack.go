@@ -47,12 +47,12 @@ type archiveEntry struct {
 // An extractor unpacks an archive into a root that no name or link can leave.
 type extractor struct {
 	root     *os.Root
-	strip    int
-	limit    int64 // on the unpacked size
-	written  int64
-	entries  int
-	unpacked int
-	lastDir  string // known to exist
+	strip    int    // how many leading directories to drop from each name
+	limit    int64  // the most bytes that may be unpacked
+	written  int64  // the bytes unpacked so far
+	entries  int    // the entries read so far, and the directories that they imply
+	unpacked int    // the entries that strip did not drop
+	lastDir  string // the most recent parent directory, which is known to exist
 }
 
 // extractArchive unpacks a tar or zip file, which it recognizes by its content.
@@ -60,31 +60,34 @@ func extractArchive(root *os.Root, file io.ReaderAt, size int64, strip int) erro
 	x := &extractor{root: root, strip: strip, limit: min(maxUnpackedBytes, max(minUnpackedLimit, maxUnpackRatio*size))}
 	in := bufio.NewReaderSize(io.NewSectionReader(file, 0, size), 64<<10)
 	magic, _ := in.Peek(6) // a shorter file is no archive, which extractTar reports
-	is := func(prefix string) bool { return bytes.HasPrefix(magic, []byte(prefix)) }
+	beginsWith := func(prefix string) bool { return bytes.HasPrefix(magic, []byte(prefix)) }
 	var err error
 	switch {
-	case is("PK\x03\x04"):
+	case beginsWith("PK\x03\x04"):
 		err = x.extractZip(file, size)
-	case is("\x1f\x8b"):
+	case beginsWith("\x1f\x8b"):
 		var z *gzip.Reader
 		if z, err = gzip.NewReader(in); err == nil {
 			err = x.extractTar(z)
 		}
-	case is("\x28\xb5\x2f\xfd"):
+	case beginsWith("\x28\xb5\x2f\xfd"):
 		var z *zstd.Decoder
 		if z, err = zstd.NewReader(in, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(maxZstdWindowBytes)); err == nil {
 			defer z.Close()
 			err = x.extractTar(z)
 		}
-	case is("BZh"):
+	case beginsWith("BZh"):
 		err = x.extractTar(bzip2.NewReader(in))
 	default:
 		err = x.extractTar(in)
 	}
-	if err == nil && x.unpacked == 0 {
-		err = fmt.Errorf("it has no files below the %d directories that strip_components drops", strip)
+	if err != nil {
+		return err
 	}
-	return err
+	if x.unpacked == 0 {
+		return fmt.Errorf("it has no files below the %d directories that strip_components drops", strip)
+	}
+	return nil
 }
 
 func (x *extractor) tooLarge() error {
@@ -92,14 +95,25 @@ func (x *extractor) tooLarge() error {
 }
 
 func (x *extractor) extractTar(stream io.Reader) error {
-	limited := &io.LimitedReader{R: stream, N: x.limit} // also covers headers and skipped entries
-	for in := tar.NewReader(limited); ; {
+	// Limit the whole stream, so that headers and skipped entries count too.
+	limited := &io.LimitedReader{R: stream, N: x.limit}
+	in := tar.NewReader(limited)
+	for {
 		h, err := in.Next()
-		if err == nil && h.Typeflag != tar.TypeXGlobalHeader {
-			err = x.add(archiveEntry{h.Name, h.FileInfo().Mode(), h.ModTime, h.Linkname, h.Typeflag == tar.TypeLink, in})
-		} else if err != nil && x.entries == 0 {
+		if err != nil && x.entries == 0 {
 			return errors.New("it is not a zip file or a tar file (plain, gzip, bzip2 or zstd)")
 		}
+		if err == nil && h.Typeflag != tar.TypeXGlobalHeader {
+			err = x.add(archiveEntry{
+				name:     h.Name,
+				mode:     h.FileInfo().Mode(),
+				modified: h.ModTime,
+				link:     h.Linkname,
+				hardLink: h.Typeflag == tar.TypeLink,
+				content:  in,
+			})
+		}
+		// Check the limit before the error, because reaching the limit looks like the end of the stream.
 		switch {
 		case limited.N <= 0:
 			return x.tooLarge()
@@ -118,38 +132,47 @@ type meteredReaderAt struct {
 }
 
 func (m *meteredReaderAt) ReadAt(b []byte, offset int64) (int, error) {
-	if m.left -= int64(len(b)); m.left < 0 {
+	m.left -= int64(len(b))
+	if m.left < 0 {
 		return 0, errors.New("it has too many entries")
 	}
 	return m.ReaderAt.ReadAt(b, offset)
 }
 
 func (x *extractor) extractZip(file io.ReaderAt, size int64) error {
-	metered := &meteredReaderAt{file, maxZipIndexBytes} // the whole index is held in memory
+	// NewReader keeps the whole index of the zip file in memory, so limit how much it may read.
+	metered := &meteredReaderAt{file, maxZipIndexBytes}
 	in, err := zip.NewReader(metered, size)
 	if err != nil {
 		return err
 	}
-	metered.left = size + x.limit // entries can overlap
+	// Entries can overlap, so that unpacking reads the same bytes many times. Limit that too.
+	metered.left = size + x.limit
 	for _, f := range in.File {
 		content, err := f.Open()
 		if err != nil {
 			return fmt.Errorf("%q: %w", f.Name, err)
 		}
-		e := archiveEntry{name: f.Name, mode: f.Mode(), modified: f.Modified, content: content}
-		if e.mode&fs.ModeSymlink != 0 {
-			var target []byte
-			target, err = io.ReadAll(io.LimitReader(content, unix.PathMax))
-			e.link = string(target)
-		}
-		if err == nil {
-			err = x.add(e)
-		}
-		if err = cmp.Or(err, content.Close()); err != nil {
+		addErr := x.addZipEntry(f, content)
+		closeErr := content.Close()
+		if err := cmp.Or(addErr, closeErr); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// addZipEntry unpacks one member of a zip file. The content of a symbolic link is its target.
+func (x *extractor) addZipEntry(f *zip.File, content io.Reader) error {
+	e := archiveEntry{name: f.Name, mode: f.Mode(), modified: f.Modified, content: content}
+	if e.mode&fs.ModeSymlink != 0 {
+		target, err := io.ReadAll(io.LimitReader(content, unix.PathMax))
+		if err != nil {
+			return err
+		}
+		e.link = string(target)
+	}
+	return x.add(e)
 }
 
 // localName returns a name from the archive without its stripped directories, or "" if
@@ -164,27 +187,39 @@ func (x *extractor) localName(name string) (string, error) {
 	case len(parts) > maxArchiveDepth:
 		return "", fmt.Errorf("the name has more than %d directories", maxArchiveDepth)
 	}
-	if name = path.Join(parts[min(x.strip, len(parts)):]...); name == "." {
-		name = ""
+	stripped := min(x.strip, len(parts))
+	name = path.Join(parts[stripped:]...)
+	if name == "." {
+		return "", nil
 	}
 	return name, nil
 }
 
+// add counts an entry against the limit, and unpacks it.
 func (x *extractor) add(e archiveEntry) error {
-	if x.entries++; x.entries > maxArchiveEntries {
+	x.entries++
+	if x.entries > maxArchiveEntries {
 		return fmt.Errorf("it has more than %d entries", maxArchiveEntries)
 	}
-	name, err := x.localName(e.name)
-	if err == nil && name != "" {
-		x.unpacked++
-		if err = x.makeParents(name); err == nil {
-			err = x.create(name, e)
-		}
-	}
-	if err != nil {
+	if err := x.unpack(e); err != nil {
 		return fmt.Errorf("%.200q: %w", e.name, err)
 	}
 	return nil
+}
+
+func (x *extractor) unpack(e archiveEntry) error {
+	name, err := x.localName(e.name)
+	if err != nil {
+		return err
+	}
+	if name == "" {
+		return nil // the entry is the top directory, or strip_components drops it
+	}
+	x.unpacked++
+	if err := x.makeParents(name); err != nil {
+		return err
+	}
+	return x.create(name, e)
 }
 
 // makeParents creates the directories that the archive implies but does not list.
@@ -195,10 +230,11 @@ func (x *extractor) makeParents(name string) error {
 	}
 	_, err := x.root.Stat(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		if err = x.makeParents(dir); err == nil {
-			x.entries++
-			err = x.makeDirectory(dir, 0o755)
+		if err := x.makeParents(dir); err != nil {
+			return err
 		}
+		x.entries++
+		err = x.makeDirectory(dir, 0o755)
 	}
 	x.lastDir = dir
 	return err
@@ -211,12 +247,13 @@ func (x *extractor) makeDirectory(name string, mode fs.FileMode) error {
 	return x.root.Chmod(name, mode|0o700)
 }
 
+// create creates the directory, link or file e under the given name, whose parent must exist.
 func (x *extractor) create(name string, e archiveEntry) error {
 	mode := e.mode & 0o755 // no setuid, and writable only by the owner
 	if e.mode.IsDir() {
 		return x.makeDirectory(name, mode)
 	}
-	_ = x.root.Remove(name) // a later entry replaces an earlier one
+	_ = x.root.Remove(name) // an archive may repeat a name, and the last entry wins
 	switch {
 	case e.hardLink:
 		target, err := x.localName(e.link)
@@ -236,9 +273,20 @@ func (x *extractor) create(name string, e archiveEntry) error {
 	if err != nil {
 		return err
 	}
+	defer f.Close()
 	n, err := io.Copy(f, io.LimitReader(e.content, x.limit-x.written+1))
-	if x.written += n; x.written > x.limit {
-		err = x.tooLarge()
+	x.written += n
+	if x.written > x.limit {
+		return x.tooLarge()
 	}
-	return cmp.Or(err, f.Chmod(mode|0o400), f.Close(), x.root.Chtimes(name, e.modified, e.modified))
+	if err != nil {
+		return err
+	}
+	if err := f.Chmod(mode | 0o400); err != nil {
+		return err
+	}
+	if err := f.Close(); err != nil {
+		return err
+	}
+	return x.root.Chtimes(name, e.modified, e.modified)
 }

@@ -33,10 +33,11 @@ func inheritAttributes(dir int, name string, to int) error {
 	return copyAttributes(from, to, contentAttributes)
 }
 
-// copyAttributes copies the extended attributes that are not in except. A copied ACL
-// grants nothing until the next chmod.
+// copyAttributes copies extended attributes between two open files, except those listed in except.
+// A copied ACL grants nothing until the next chmod.
 func copyAttributes(from, to int, except []string) error {
-	_ = unix.Fremovexattr(to, aclAttribute) // inherited from the directory, if there is one
+	// A new file may have inherited an ACL from its directory.
+	_ = unix.Fremovexattr(to, aclAttribute)
 	list := make([]byte, 64<<10)
 	n, err := unix.Flistxattr(from, list)
 	if errors.Is(err, unix.ENOTSUP) {
@@ -71,7 +72,7 @@ func disableACL(acl []byte) {
 	const headerBytes, entryBytes, tagMask, tagOther = 4, 8, 0x10, 0x20
 	for i := headerBytes; i+entryBytes <= len(acl); i += entryBytes {
 		if tag := binary.LittleEndian.Uint16(acl[i:]); tag == tagMask || tag == tagOther {
-			clear(acl[i+2 : i+4])
+			clear(acl[i+2 : i+4]) // the permission bits follow the tag
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package packages
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -11,21 +12,22 @@ import (
 	"strings"
 )
 
-// apt-get reads more into its arguments than a name, and resolves a conflict by removing
-// or replacing whatever is in the way. So every change is simulated first, and runs only
-// if the simulation does what the declaration says.
+// apt-get may take an argument for a virtual package or a pattern instead of an exact name, and it
+// resolves a conflict by removing or replacing whatever is in the way. So every change is simulated
+// first, and runs only if the simulation does what the declaration says.
 
-// An aptSolver finds the apt-get command that carries out one declared package.
+// An aptSolver finds the apt-get command that installs or removes one declared package, the target.
 type aptSolver struct {
 	driver    *Driver
 	manager   *manager
-	installed map[string]string
+	installed map[string]string // the installed versions, by name
 	target    packageRule
-	others    []packageRule
+	others    []packageRule // the other declared packages
 	// unavailable holds the other packages that cannot be requested yet, for example
 	// because their repository is declared later.
 	unavailable map[string]bool
-	// reinstall is set if the target is half installed. apt would take it for installed, and do nothing.
+	// reinstall is set if the target is half installed. Without --reinstall, apt would consider the
+	// target installed and do nothing.
 	reinstall bool
 }
 
@@ -52,10 +54,13 @@ func (p *Driver) changeWithApt(m *manager, target packageRule, others []packageR
 		return "", err
 	}
 	name, _, _ := strings.Cut(target.name, ":")
-	s.reinstall = !target.absent && slices.ContainsFunc(unfinished, func(r dpkgRecord) bool { return r.name == name && r.needsReinstall() })
+	isHalfInstalled := slices.ContainsFunc(unfinished, func(r dpkgRecord) bool { return r.name == name && r.needsReinstall() })
+	s.reinstall = isHalfInstalled && !target.absent
+
 	plan := s.solve()
 	if plan.err != nil {
-		// Unlike a real run, a simulation does not notice that dpkg was interrupted.
+		// Unlike a real run, a simulation does not notice that dpkg was interrupted. If dpkg has left
+		// its journal, return the output of a real run, which makes the caller repair dpkg.
 		if journal, _ := os.ReadDir(filepath.Join(p.root, "var/lib/dpkg/updates")); len(journal) > 0 {
 			return string(m.broken), plan.err
 		}
@@ -68,7 +73,8 @@ func (p *Driver) changeWithApt(m *manager, target packageRule, others []packageR
 	return p.run(m, command)
 }
 
-// canonicalName returns a name as apt prints it: with an architecture only if that is foreign.
+// canonicalName returns a package's name as apt prints it. apt omits the suffix ":ARCH" for "all"
+// and for the native architecture, which is the architecture of dpkg itself.
 func (s *aptSolver) canonicalName(name string) string {
 	bare, arch, _ := strings.Cut(name, ":")
 	if arch == "all" || s.installed["dpkg:"+arch] != "" {
@@ -78,34 +84,42 @@ func (s *aptSolver) canonicalName(name string) string {
 }
 
 func (s *aptSolver) canonicalRule(r packageRule) packageRule {
-	r.name, r.replaces = s.canonicalName(r.name), slices.Clone(r.replaces)
+	r.name = s.canonicalName(r.name)
+	r.replaces = slices.Clone(r.replaces)
 	for i, name := range r.replaces {
 		r.replaces[i] = s.canonicalName(name)
 	}
 	return r
 }
 
-// solve returns a plan for the target. Other declared packages join it only if necessary,
-// because the resources that are declared before them may not exist yet.
+// solve returns a plan for the target. It adds other declared packages to the plan only if that is
+// necessary, because they may depend on resources that the agent has not applied yet.
 func (s *aptSolver) solve() aptPlan {
 	plan := s.resolve([]packageRule{s.target})
-	if plan.err == nil && len(s.undeclaredInstalls(plan)) == 0 || errors.Is(plan.err, errNotInIndex) {
+	if errors.Is(plan.err, errNotInIndex) {
 		return plan
 	}
-	// Where a dependency has alternatives, apt may have chosen one although another is
-	// declared later. The plan for the whole declaration does not contain that choice.
+	if plan.err == nil && len(s.undeclaredInstalls(plan)) == 0 {
+		return plan
+	}
+
+	// Where a dependency has alternatives, apt may have chosen one alternative although another is
+	// declared later. To find such needless packages, simulate all pending packages together.
 	later := slices.DeleteFunc(s.candidates(plan), func(r packageRule) bool { return r.isMet(s.installed) })
 	if len(later) == 0 {
 		return plan
 	}
 	whole := s.simulate(slices.Concat(plan.request, later))
 	if whole.failed {
+		// Try again without the packages whose dependencies apt cannot meet.
 		later = slices.DeleteFunc(later, func(r packageRule) bool { return mentions(unmetDependencies(whole.output), r.name) })
-		if whole = s.simulate(slices.Concat(plan.request, later)); whole.failed {
+		whole = s.simulate(slices.Concat(plan.request, later))
+		if whole.failed {
 			return plan
 		}
 	}
-	detours := func(p aptPlan) (n int) {
+	// A package is needless if a plan installs it, but the simulation of all pending packages does not.
+	countNeedless := func(p aptPlan) (n int) {
 		if p.err != nil {
 			return math.MaxInt
 		}
@@ -116,36 +130,50 @@ func (s *aptSolver) solve() aptPlan {
 		}
 		return n
 	}
+
+	// Add each pending package that lowers the number of needless packages.
 	for _, r := range later {
-		if detours(plan) == 0 {
+		if countNeedless(plan) == 0 {
 			break
 		}
 		if s.unavailable[r.name] || hasRule(plan.request, r.name) {
 			continue
 		}
-		if joint := s.resolve(slices.Concat(plan.request, []packageRule{r})); detours(joint) < detours(plan) {
-			plan = joint
+		extended := s.resolve(slices.Concat(plan.request, []packageRule{r}))
+		if countNeedless(extended) < countNeedless(plan) {
+			plan = extended
 		}
 	}
 	return plan
 }
 
-// resolve simulates a request, and adds to it each declared package that the result
-// touches or complains about, until there is none. It returns the best plan on the way.
+// resolve simulates a request. As long as the result involves other declared packages, it adds those
+// packages to the request and simulates again. It returns the last plan that may run. If no plan may
+// run, it prefers a plan for which apt found a solution, because that has the more precise error.
 func (s *aptSolver) resolve(request []packageRule) aptPlan {
 	best := s.simulate(request)
-	for plan := best; ; {
-		involved := slices.DeleteFunc(s.candidates(plan), func(r packageRule) bool {
-			upgradeIsFine := r.version == "" && r.isMet(s.installed) && !r.absent
-			return (plan.installs[r.name] == "" || upgradeIsFine) && !slices.Contains(plan.removals, r.name) && !mentions(unmetDependencies(plan.output), r.name)
-		})
+	plan := best
+	for {
+		involved := slices.DeleteFunc(s.candidates(plan), func(r packageRule) bool { return !s.involves(plan, r) })
 		if len(involved) == 0 {
 			return best
 		}
-		if plan = s.simulate(slices.Concat(plan.request, involved)); plan.err == nil || best.failed && !plan.failed {
+		plan = s.simulate(slices.Concat(plan.request, involved))
+		isFirstSolution := best.failed && !plan.failed
+		if plan.err == nil || isFirstSolution {
 			best = plan
 		}
 	}
+}
+
+// involves reports whether a plan installs or removes the declared package r, or fails on one of its
+// dependencies. An upgrade of an installed package whose version is not pinned does not count.
+func (s *aptSolver) involves(plan aptPlan, r packageRule) bool {
+	upgradeIsFine := r.version == "" && r.isMet(s.installed) && !r.absent
+	if plan.installs[r.name] != "" && !upgradeIsFine {
+		return true
+	}
+	return slices.Contains(plan.removals, r.name) || mentions(unmetDependencies(plan.output), r.name)
 }
 
 // candidates returns the declared packages that could be added to a plan's request.
@@ -155,6 +183,7 @@ func (s *aptSolver) candidates(plan aptPlan) []packageRule {
 	})
 }
 
+// command returns the apt-get command for a request. A name that ends in "-" tells apt to remove the package.
 func (s *aptSolver) command(request []packageRule) []string {
 	command := s.manager.installCommand(s.target)
 	if s.reinstall {
@@ -180,8 +209,9 @@ func (s *aptSolver) simulate(request []packageRule) aptPlan {
 	output, err := s.driver.run(s.manager, append(s.command(request), "--simulate", "-o", "quiet=0"))
 	plan := aptPlan{request: request, installs: map[string]string{}, output: output, failed: err != nil}
 	for line := range strings.Lines(output) {
-		// "Inst NAME [OLD] (NEW ...", "Conf NAME (NEW ..." or "Remv NAME [OLD]"
-		switch f := strings.Fields(line); {
+		// The lines of interest are "Inst NAME [OLD] (NEW ...", "Conf NAME (NEW ..." and "Remv NAME [OLD]".
+		f := strings.Fields(line)
+		switch {
 		case len(f) < 2:
 		case f[0] == "Remv" || f[0] == "Purg":
 			plan.removals = append(plan.removals, f[1])
@@ -199,35 +229,46 @@ func (s *aptSolver) simulate(request []packageRule) aptPlan {
 	})
 	switch {
 	case !s.isOffered(plan, s.target):
-		plan.failed, plan.err = true, notOfferedError(s.target, aptProviders(output, s.target.name))
+		plan.failed = true
+		plan.err = notOfferedError(s.target, aptProviders(output, s.target.name))
 		plan.output = ""
 	case len(available) < len(request):
 		return s.simulate(available)
 	case err != nil:
 		plan.err = err
 	default:
-		plan.err = s.check(plan)
+		plan.err = cmp.Or(s.checkRemovals(plan), s.checkInstalls(plan))
 	}
 	return plan
 }
 
-// isOffered reports whether apt took r for the package of exactly that name and version.
+// isOffered reports whether, in the simulation plan, apt found a package with exactly the name and
+// version of r. That is false for a virtual package, for which apt installs a provider instead.
 func (s *aptSolver) isOffered(plan aptPlan, r packageRule) bool {
 	if plan.failed {
 		name := regexp.QuoteMeta(r.name)
-		return !pattern(`(?m)^E: (Unable to locate package ` + name + `$|Package '` + name + `' has no installation|Version '.*' for '` + name + `' was not)`).matches(plan.output)
+		notFound := pattern(`(?m)^E: (Unable to locate package ` + name + `$` +
+			`|Package '` + name + `' has no installation` +
+			`|Version '.*' for '` + name + `' was not)`)
+		return !notFound.matches(plan.output)
 	}
-	return r.absent || r.isMet(plan.installs) || r.isMet(s.installed) && !slices.Contains(plan.removals, r.name)
+	if r.absent || r.isMet(plan.installs) {
+		return true
+	}
+	return r.isMet(s.installed) && !slices.Contains(plan.removals, r.name)
 }
 
-// check returns an error if a plan would undo a declared package or remove an undeclared one.
-func (s *aptSolver) check(plan aptPlan) error {
+// checkRemovals returns an error if a plan removes a package without the declaration's permission.
+func (s *aptSolver) checkRemovals(plan aptPlan) error {
 	var inTheWay []string
 	for _, name := range plan.removals {
 		r, declared := findRule(s.others, name)
 		replaced := slices.ContainsFunc(plan.request, func(by packageRule) bool { return slices.Contains(by.replaces, name) })
 		switch {
-		case name == s.target.name, r.absent && !r.blocked, replaced && (!declared || r.absent):
+		case name == s.target.name, r.absent && !r.blocked:
+			// The declaration asks for this removal.
+		case replaced && (!declared || r.absent):
+			// The field "replaces" of a requested package allows this removal.
 		case !declared || s.target.absent:
 			inTheWay = append(inTheWay, name)
 		case r.absent:
@@ -241,11 +282,20 @@ func (s *aptSolver) check(plan aptPlan) error {
 	case len(inTheWay) > 0 && s.target.absent:
 		return fmt.Errorf("it is needed by %s; declare those absent too", listNames(inTheWay))
 	case len(inTheWay) > 0:
-		return fmt.Errorf(`that would remove %s; to allow that, declare it with "replaces: [%s]"`, listNames(inTheWay), listNames(slices.Concat(s.target.replaces, inTheWay)))
+		return fmt.Errorf(`that would remove %s; to allow that, declare it with "replaces: [%s]"`,
+			listNames(inTheWay), listNames(slices.Concat(s.target.replaces, inTheWay)))
 	}
+	return nil
+}
+
+// checkInstalls returns an error if a plan installs a package against that package's declaration, or
+// installs an undeclared substitute for a package that it removes.
+func (s *aptSolver) checkInstalls(plan aptPlan) error {
 	for _, r := range s.others {
-		switch version := plan.installs[r.name]; {
+		version := plan.installs[r.name]
+		switch {
 		case version == "" || !r.isMet(s.installed) || r.isMet(plan.installs):
+			// The plan does not break a rule that is met now.
 		case r.absent:
 			return fmt.Errorf("it needs %s, which is declared absent", r.name)
 		default:
@@ -253,7 +303,8 @@ func (s *aptSolver) check(plan aptPlan) error {
 		}
 	}
 	isNew := func(r packageRule) bool { return !r.absent && s.installed[r.name] == "" }
-	if extra := s.undeclaredInstalls(plan); s.target.absent && len(extra) > 0 && !slices.ContainsFunc(plan.request, isNew) {
+	extra := s.undeclaredInstalls(plan)
+	if s.target.absent && len(extra) > 0 && !slices.ContainsFunc(plan.request, isNew) {
 		return fmt.Errorf("other packages need it, and apt would install %s in its place; declare the replacement", listNames(extra))
 	}
 	return nil
@@ -278,16 +329,17 @@ func unmetDependencies(output string) string {
 
 // aptProviders returns the packages that apt's output offers for a virtual package.
 func aptProviders(output, name string) (providers []string) {
-	if m := regexp.MustCompile(`selecting '(.*)' instead of '` + regexp.QuoteMeta(name) + `'`).FindStringSubmatch(output); m != nil {
+	onlyProvider := regexp.MustCompile(`selecting '(.*)' instead of '` + regexp.QuoteMeta(name) + `'`)
+	if m := onlyProvider.FindStringSubmatch(output); m != nil {
 		return m[1:]
 	}
 	_, list, _ := strings.Cut(output, "Package "+name+" is a virtual package provided by:\n")
 	for line := range strings.Lines(list) {
-		if f := strings.Fields(line); len(f) > 0 && line[0] == ' ' {
-			providers = append(providers, f[0])
-		} else {
-			break
+		f := strings.Fields(line)
+		if len(f) == 0 || line[0] != ' ' {
+			break // the indented list has ended
 		}
+		providers = append(providers, f[0])
 	}
 	return providers
 }

@@ -11,9 +11,14 @@ import (
 
 // This file finds out whether the distribution's own automatic updates install packages.
 
-// timerFiles returns the patterns of the paths that decide whether the timers with a name start their services.
+// timerFiles returns three glob patterns for the systemd timer with this name. They match the link that
+// enables the timer, the file that shows that it is running, and the unit files of the timer and its service.
 func timerFiles(name string) []string {
-	return []string{"*/systemd/system/*.wants/" + name + ".timer", "run/systemd/units/invocation:" + name + ".timer", "*/systemd/system/" + name + ".*"}
+	return []string{
+		"*/systemd/system/*.wants/" + name + ".timer",
+		"run/systemd/units/invocation:" + name + ".timer",
+		"*/systemd/system/" + name + ".*",
+	}
 }
 
 // isTimerOn reports whether a timer is enabled or running, and neither it nor its service is masked.
@@ -27,6 +32,7 @@ func (p *Driver) isTimerOn(name string) bool {
 	return len(enabled)+len(running) > 0 && !isMasked
 }
 
+// findUnattendedUpgrades sets s.AutomaticUpdates if Debian's unattended-upgrades is installed and enabled.
 func (p *Driver) findUnattendedUpgrades(m *manager, s *api.Software) {
 	hasPackage := slices.ContainsFunc(s.Packages, func(k api.InstalledPackage) bool { return k.Name == api.UnattendedUpgrades })
 	isInstalled := hasPackage || len(p.glob("usr/bin/unattended-upgrade")) > 0
@@ -46,9 +52,11 @@ func (p *Driver) findUnattendedUpgrades(m *manager, s *api.Software) {
 	}
 }
 
+// findDnfAutomatic sets s.AutomaticUpdates if dnf-automatic installs updates. By default it only
+// downloads them, unless it is started by the timer dnf-automatic-install.
 func (p *Driver) findDnfAutomatic(s *api.Software) {
 	const applies pattern = `(?mi)^apply_updates\s*=\s*(yes|true|on|1)\s*$`
-	configuration, _ := os.ReadFile(filepath.Join(p.root, "etc/dnf/automatic.conf")) // by default, it only downloads
+	configuration, _ := os.ReadFile(filepath.Join(p.root, "etc/dnf/automatic.conf"))
 	followsConfiguration := p.isTimerOn("dnf-automatic") || p.isTimerOn("dnf5-automatic")
 	if p.isTimerOn("dnf-automatic-install") || followsConfiguration && applies.matches(string(configuration)) {
 		s.AutomaticUpdates = api.DnfAutomatic

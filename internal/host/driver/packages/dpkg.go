@@ -29,11 +29,13 @@ func (p *Driver) readDpkgRecords() ([]dpkgRecord, error) {
 	}
 	for _, path := range p.glob("var/lib/dpkg/updates/[0-9]*") {
 		err := scanDpkgFile(path, add)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // a running dpkg deletes its journal
+		// A running dpkg may have deleted this journal file since it was listed.
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
 	}
-	return slices.DeleteFunc(records, func(r dpkgRecord) bool { return r.state() == "not-installed" || r.state() == "config-files" }), nil
+	isRemoved := func(r dpkgRecord) bool { return r.state() == "not-installed" || r.state() == "config-files" }
+	return slices.DeleteFunc(records, isRemoved), nil
 }
 
 func scanDpkgFile(path string, use func(dpkgRecord)) error {
@@ -71,8 +73,11 @@ func (r dpkgRecord) isHalfInstalled() bool {
 }
 
 func (r dpkgRecord) installedPackage() api.InstalledPackage {
+	// The field Source has the form "NAME" or "NAME (VERSION)".
 	source, version, _ := strings.Cut(strings.TrimSuffix(r.source, ")"), " (")
-	if isKernelMetapackage(r.name) { // advisories name this source, not the one that signs it
+	if isKernelMetapackage(r.name) {
+		// The metapackage is built from a source that only signs the kernel, such as
+		// linux-signed-amd64. Security advisories name the kernel's real source.
 		source, version = api.KernelPackage, ""
 	}
 	return withSource(api.InstalledPackage{Name: r.name, Arch: r.arch, Version: r.version}, source, version)

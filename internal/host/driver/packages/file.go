@@ -32,10 +32,21 @@ func (p *Driver) InstallAgentFile(file string, want api.PackageRef) error {
 		return fmt.Errorf("the file is not a valid package: %w", explainFailure(err, out))
 	}
 	lines := strings.Split(strings.TrimSpace(out), "\n") // warnings come first
-	is := strings.Fields(lines[len(lines)-1])
-	if len(is) < 2 || is[0] != resource.AgentPackage.Key() || !agent.IsAgentVersion(is[1], want.Version) || len(is) > 2 && api.PackageArch(is[2]) != want.Arch {
-		return fmt.Errorf("the file holds %.100q, not %s; remove that version with muster image agent rm, and upload the files under their original names", strings.Join(is, " "), want)
+	description := strings.Fields(lines[len(lines)-1])
+	if !describesAgent(description, want) {
+		return fmt.Errorf("the file holds %.100q, not %s; remove that version with muster image agent rm, "+
+			"and upload the files under their original names", strings.Join(description, " "), want)
 	}
 	out, err = p.run(manager, slices.Concat(manager.installFile, []string{file}))
 	return explainFailure(err, out)
+}
+
+// describesAgent reports whether fields are the name, version and architecture of the agent's package
+// want. The architecture may be missing, because pacman does not print it.
+func describesAgent(fields []string, want api.PackageRef) bool {
+	if len(fields) < 2 {
+		return false
+	}
+	hasOtherArch := len(fields) > 2 && api.PackageArch(fields[2]) != want.Arch
+	return fields[0] == resource.AgentPackage.Key() && agent.IsAgentVersion(fields[1], want.Version) && !hasOtherArch
 }

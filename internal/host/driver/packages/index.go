@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// sourcesStamp holds the digest of the package sources at the last complete refresh of
-// the index. Losing it at a reboot costs one more refresh.
+// sourcesStamp is the file that holds the digest of the package sources at the last complete refresh
+// of the index. A reboot deletes the file, which only costs one more refresh.
 const sourcesStamp = "run/muster-host-package-sources"
 
 // sourcesDigest identifies the state of the files that say where packages come from. It
@@ -25,10 +25,14 @@ func (p *Driver) sourcesDigest(m *manager) string {
 	for _, source := range m.sources {
 		_ = filepath.WalkDir(filepath.Join(p.root, source), func(path string, _ fs.DirEntry, _ error) error {
 			info, err := os.Stat(path)
-			if err != nil || !info.Mode().IsRegular() {
+			if err != nil {
+				return nil // most machines lack some of these paths
+			}
+			if !info.Mode().IsRegular() {
 				return nil
 			}
-			// The content, because times can repeat. The limit is for a stray large file.
+			// Hash the content, because a changed file can have the same modification time. A large
+			// file is no configuration, and counts only by its size.
 			var content []byte
 			if info.Size() < 1<<20 {
 				content, _ = os.ReadFile(path)
@@ -43,7 +47,8 @@ func (p *Driver) sourcesDigest(m *manager) string {
 	return fmt.Sprintf("%x", sha256.Sum256(list))
 }
 
-// refreshIfSourcesChanged refreshes the index if it was built from other sources or keys.
+// refreshIfSourcesChanged refreshes the index if the package sources or their signing keys have changed
+// since the last refresh, or since the last attempt at one.
 func (p *Driver) refreshIfSourcesChanged(m *manager) {
 	stamp, _ := os.ReadFile(filepath.Join(p.root, sourcesStamp))
 	if digest := p.sourcesDigest(m); digest != string(stamp) && digest != p.triedSources {
@@ -54,35 +59,51 @@ func (p *Driver) refreshIfSourcesChanged(m *manager) {
 // refreshIndex downloads the package index. A failure is only saved in refreshErr, since
 // the repository that failed may not be the one needed.
 func (p *Driver) refreshIndex(m *manager) {
-	p.refreshed, p.triedSources = true, p.sourcesDigest(m)
+	p.refreshed = true
+	p.triedSources = p.sourcesDigest(m)
 	out, err := p.run(m, m.refresh)
 	if isBusy(err) {
-		p.refreshed, p.triedSources, p.refreshErr = false, "", err
+		// The package manager was not free, so this does not count as an attempt.
+		p.refreshed = false
+		p.triedSources = ""
+		p.refreshErr = err
 		return
 	}
-	record, now := p.lastRefresh(), time.Now().UTC().Truncate(time.Second)
-	if p.refreshErr = explainRefresh(m, out, err); p.refreshErr != nil {
-		record.Error, record.FailingSince = p.refreshErr.Error(), cmp.Or(record.FailingSince, now)
+
+	record := p.lastRefresh()
+	now := time.Now().UTC().Truncate(time.Second)
+	p.refreshErr = explainRefresh(m, out, err)
+	if p.refreshErr != nil {
+		record.Error = p.refreshErr.Error()
+		record.FailingSince = cmp.Or(record.FailingSince, now)
 	} else {
 		record = refreshRecord{At: now}
-		_ = os.WriteFile(filepath.Join(p.root, sourcesStamp), []byte(p.triedSources), 0o644) // without it, the next install refreshes again
+		// If this write fails, the next install only refreshes the index again.
+		_ = os.WriteFile(filepath.Join(p.root, sourcesStamp), []byte(p.triedSources), 0o644)
 	}
-	text, _ := json.Marshal(record)                                   // times and strings always encode
-	_ = os.WriteFile(filepath.Join(p.root, refreshFile), text, 0o644) // without it, the lists look older than they are
+	text, _ := json.Marshal(record) // times and strings always encode
+	// If this write fails, the index only looks older than it is.
+	_ = os.WriteFile(filepath.Join(p.root, refreshFile), text, 0o644)
 }
 
-// isBusy reports whether a command could not run, or had to give way to another.
+// isBusy reports whether a command failed because another process holds the package manager's lock,
+// or was canceled so that a change of packages could take the lock.
 func isBusy(err error) bool { return errors.Is(err, errLocked) || errors.Is(err, context.Canceled) }
 
-// explainRefresh returns why a refresh with this result did not read every repository, or nil.
+// explainRefresh takes the output and the error of a refresh command. It returns nil if the command
+// has read every repository, and otherwise an error with the cause and a remedy.
 func explainRefresh(m *manager, out string, err error) error {
 	for line := range strings.Lines(out) {
 		if m.fetchFailed.matches(line) && !strings.Contains(line, "signature") {
 			return fmt.Errorf("refreshing the package index failed; check the node's gateway, resolver and mirror: %s", summarize(line))
 		}
 	}
-	if err != nil || m.fetchFailed.matches(out) {
-		return fmt.Errorf("refreshing the package index failed; check the package sources and their signing keys: %s", summarize(cmp.Or(out, fmt.Sprint(err))))
+	const badSources = "refreshing the package index failed; check the package sources and their signing keys: %s"
+	if err != nil {
+		return fmt.Errorf(badSources, summarize(cmp.Or(out, err.Error())))
+	}
+	if m.fetchFailed.matches(out) { // the command can skip a repository and still exit with status 0
+		return fmt.Errorf(badSources, summarize(out))
 	}
 	return nil
 }
@@ -97,10 +118,12 @@ func (p *Driver) Refresh() error {
 	return p.refreshErr
 }
 
-// refreshFile holds a refreshRecord. The lists' own times are those of the mirror's files.
+// refreshFile holds a refreshRecord. The modification times of the package lists cannot show when
+// the lists were refreshed, because they are copied from the mirror.
 const refreshFile = "var/cache/muster-host-package-lists"
 
-// A refreshRecord has the time of the last complete refresh, and the error of a later attempt.
+// A refreshRecord has the time of the last complete refresh. If attempts have failed since then, it
+// also has the latest error and the time of the first failure.
 type refreshRecord struct {
 	At           time.Time `json:"at"`
 	Error        string    `json:"error,omitempty"`

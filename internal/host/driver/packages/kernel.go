@@ -11,8 +11,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// installedKernels returns the releases of the kernels that the machine may boot. A container boots
-// none, and nor does a node with one of muster's images, whatever its root contains.
+// installedKernels returns the releases of the installed kernels. It returns nil in a container and
+// on a node that boots one of muster's images, because neither boots a kernel from its root file system.
 func (p *Driver) installedKernels() (releases []string) {
 	if p.image != "" || len(p.glob("run/systemd/container")) > 0 {
 		return nil
@@ -20,14 +20,15 @@ func (p *Driver) installedKernels() (releases []string) {
 	for _, path := range p.glob("boot/vmlinuz-[0-9]*") {
 		releases = append(releases, strings.TrimPrefix(filepath.Base(path), "vmlinuz-"))
 	}
-	for _, path := range p.glob("usr/lib/modules/*/vmlinuz") { // systemd-boot copies it to another name
+	// With systemd-boot the copy in /boot has another name, so look next to the modules too.
+	for _, path := range p.glob("usr/lib/modules/*/vmlinuz") {
 		releases = append(releases, filepath.Base(filepath.Dir(path)))
 	}
 	return releases
 }
 
-// newerKernel returns the newest installed kernel, if it is newer than the running one and of the
-// same flavor. The running one may have been removed.
+// newerKernel returns the newest installed kernel that is newer than the running kernel and of the
+// same flavor, or "". The running kernel itself need not be installed any more.
 func (p *Driver) newerKernel(running string) (newer string) {
 	installed := p.installedKernels()
 	if slices.Contains(installed, running) {
@@ -42,14 +43,16 @@ func (p *Driver) newerKernel(running string) (newer string) {
 	return newer
 }
 
-// rebuiltKernel returns the version of Debian's package of the running kernel, if that is newer than what
-// was booted. Some updates keep the kernel's release.
+// rebuiltKernel detects an update of Debian's kernel that has kept the release (uname -r). It returns
+// the version of the running kernel's package if that is newer than the version that was booted, or "".
 func (p *Driver) rebuiltKernel(running string) string {
-	build, _ := os.ReadFile(filepath.Join(p.root, "proc/sys/kernel/version")) // "#1 SMP Debian 6.1.27-1 (2023-05-08)"
-	_, booted, isDebian := strings.Cut(string(build), " Debian ")
-	if booted, _, _ = strings.Cut(booted, " "); !isDebian {
+	// The file reads like "#1 SMP Debian 6.1.27-1 (2023-05-08)".
+	build, _ := os.ReadFile(filepath.Join(p.root, "proc/sys/kernel/version"))
+	_, rest, isDebian := strings.Cut(string(build), " Debian ")
+	if !isDebian {
 		return ""
 	}
+	booted, _, _ := strings.Cut(rest, " ")
 	versions, _ := readDpkg(p.root) // Collect reports that error
 	if v := versions["linux-image-"+running]; v != "" && resource.CompareVersions("apt", v, booted) > 0 {
 		return v
@@ -64,9 +67,11 @@ func kernelFlavor(release string) string {
 	return strings.Join(slices.DeleteFunc(words, func(w string) bool { return w == "bpo" || !variant.matches(w) }), " ")
 }
 
-// kernelGap returns why no patch updates the running kernel, with the remedy, or "".
+// kernelGap returns why package updates cannot update the running kernel, with the remedy. It returns
+// "" if they can, or if the machine has no kernel of its own.
 func (p *Driver) kernelGap(running string) string {
-	switch installed := p.installedKernels(); {
+	installed := p.installedKernels()
+	switch {
 	case p.image != "":
 		return "it comes from image " + p.image + "; rebuild that, and add --image"
 	case len(installed) == 0 || p.newerKernel(running) != "":
@@ -86,7 +91,8 @@ func namesKernel(name string) bool {
 	return name == api.KernelPackage || strings.HasPrefix(name, "linux-image-")
 }
 
-// isKernelMetapackage reports whether a package depends on the newest kernel. Its name has no release.
+// isKernelMetapackage reports whether a package, such as linux-image-amd64, only depends on the newest
+// kernel. Unlike the name of a real kernel package, its name contains no release such as 6.1.0.
 func isKernelMetapackage(name string) bool {
 	return strings.HasPrefix(name, "linux-image-") && strings.Count(name, ".") < 2
 }

@@ -24,26 +24,31 @@ type manager struct {
 	list func(root string) (map[string]string, error)
 	// collect, if set, fills in the packages and their updates.
 	collect func(*Driver, *manager, *api.Software) error
-	// listAutomatic, if set, returns the packages that are marked as automatically installed, keyed like list.
-	// mark holds the commands that set and clear that mark. Each is tried until one works.
+	// listAutomatic, if set, returns the packages that are marked as automatically installed, with
+	// the same keys as list.
 	listAutomatic func(*Driver, *manager) (map[string]bool, error)
-	mark          map[bool][][]string
-	// state holds the patterns of the paths that change with the result of collect.
+	// markAutomatic and markManual hold commands that set and clear that mark. The commands are
+	// alternatives for different versions of the package manager, and are tried until one works.
+	markAutomatic, markManual [][]string
+	// state holds glob patterns for the files from which collect gets its result. Collecting is
+	// repeated when one of those files changes.
 	state []string
 	// refresh updates the package lists, and sources are the paths that configure it.
 	refresh, sources []string
-	// install and remove are commands without their packages, and argument formats a
-	// package for install. An empty version means any. apt has no remove: see aptSolver.
+	// install and remove are commands without their packages. remove is nil for apt, which removes
+	// packages through its install command; see aptSolver.
 	install, remove []string
-	argument        func(name, version string) string
+	// argument formats a package for the install command. An empty version means any version.
+	argument func(name, version string) string
 	// upgrade, if set, replaces install for a package that is installed and too old.
 	upgrade []string
 	// providers, if set, returns a command that prints the packages which a name selects,
 	// each on a line that begins with providerMark.
 	providers func(name string) []string
-	// protect, if set, returns the argument of install that keeps a rule met.
+	// protect, if set, returns an argument for the install command that stops it from changing a
+	// pinned package, or from installing a package that is declared absent.
 	protect func(packageRule) string
-	// kept matches the output of a remove that refuses with exit status 0.
+	// kept matches the output of a remove command that keeps the package but exits with status 0.
 	kept pattern
 	// fetchFailed matches a line in which refresh reports a repository that it could
 	// not read, whatever its exit status.
@@ -56,9 +61,10 @@ type manager struct {
 	// broken matches the output after an interrupted run, which repair completes.
 	broken pattern
 	repair []string
-	// format is that of the agent's package, if one is built for this manager. Followed by such
-	// a file, describeFile prints its name, version and architecture, and installFile installs it.
-	format                    api.PackageFormat
+	// format is the file format of the agent's package, or "" if none is built for this manager.
+	format api.PackageFormat
+	// describeFile and installFile are commands that take a package file as their last argument.
+	// describeFile prints the package's name, version and architecture, and installFile installs it.
 	describeFile, installFile []string
 	// environment is set for all commands.
 	environment []string
@@ -74,8 +80,8 @@ func (m *manager) installCommand(target packageRule) []string {
 	return slices.Clone(m.install)
 }
 
-// A pattern is a regular expression for a command's output. It is compiled only after a
-// command fails, which is rare.
+// A pattern is a regular expression for a command's output. It is compiled at each use instead of at
+// startup, because most patterns are needed only after a command fails. An empty pattern matches nothing.
 type pattern string
 
 func (p pattern) matches(output string) bool {
@@ -107,7 +113,8 @@ var managers = map[string]*manager{
 		skipRecommended: []string{"--no-install-recommends"},
 
 		listAutomatic: (*Driver).listAutomaticDebs,
-		mark:          map[bool][][]string{true: {{"apt-mark", "auto"}}, false: {{"apt-mark", "manual"}}},
+		markAutomatic: [][]string{{"apt-mark", "auto"}},
+		markManual:    [][]string{{"apt-mark", "manual"}},
 		state: append(timerFiles("apt-daily-upgrade"), "var/lib/dpkg/status", "var/lib/dpkg/updates", "var/lib/apt/lists",
 			"etc/apt/preferences", "etc/apt/preferences.d/*", "etc/apt/apt.conf", "etc/apt/apt.conf.d/*"),
 
@@ -136,10 +143,9 @@ var managers = map[string]*manager{
 		skipRecommended: []string{"--setopt=install_weak_deps=False"},
 
 		listAutomatic: (*Driver).listAutomaticRPMs,
-		mark: map[bool][][]string{ // for dnf 4 and dnf 5
-			true:  {dnfMark("remove"), dnfMark("dependency")},
-			false: {dnfMark("install"), dnfMark("user")},
-		},
+		// In each list, the first command is for dnf 4 and the second for dnf 5.
+		markAutomatic: [][]string{dnfMark("remove"), dnfMark("dependency")},
+		markManual:    [][]string{dnfMark("install"), dnfMark("user")},
 		state: append(timerFiles("dnf*-automatic*"), "var/lib/rpm/rpmdb.sqlite", "var/lib/rpm/Packages", "usr/lib/sysimage/rpm/rpmdb.sqlite",
 			"var/cache/dnf/*.solv", "etc/dnf/*.conf", "etc/dnf/plugins/versionlock.list", "etc/yum.repos.d/*"),
 
@@ -208,7 +214,8 @@ func dnfArgument(name, version string) string {
 	return joinVersion(name, "-", version) + arch
 }
 
-// cutRPMArchitecture splits a name such as "glibc.i686" before the dot.
+// cutRPMArchitecture splits a name such as "glibc.i686" into "glibc" and ".i686". arch is "" if the
+// name does not end in a known architecture.
 func cutRPMArchitecture(name string) (bare, arch string) {
 	arch = filepath.Ext(name)
 	if slices.Contains([]string{".noarch", ".x86_64", ".i686", ".aarch64", ".ppc64le", ".s390x", ".riscv64"}, arch) {
@@ -217,16 +224,16 @@ func cutRPMArchitecture(name string) (bare, arch string) {
 	return name, ""
 }
 
-func joinVersion(name, by, version string) string {
+func joinVersion(name, separator, version string) string {
 	if version == "" {
 		return name
 	}
-	return name + by + version
+	return name + separator + version
 }
 
-// readDpkg reads dpkg's status file. Packages that are held or marked for removal count
-// as installed; half-installed ones do not. An unqualified name refers to the native
-// architecture, which is that of dpkg itself.
+// readDpkg returns the installed versions from dpkg's status file, keyed by NAME:ARCH. Packages for
+// the native architecture, which is that of dpkg itself, are also keyed by NAME. Packages that are
+// held or marked for removal count as installed, and half-installed packages do not.
 func readDpkg(root string) (map[string]string, error) {
 	f, err := os.Open(filepath.Join(root, "var/lib/dpkg/status"))
 	if err != nil {
@@ -242,6 +249,30 @@ type dpkgRecord struct {
 	automatic                           bool
 }
 
+// setField stores the value of a line "Field: value" in r. It ignores all other lines and fields.
+func (r *dpkgRecord) setField(line []byte) {
+	field, value, ok := bytes.Cut(line, []byte(":"))
+	if !ok {
+		return
+	}
+	value = bytes.TrimSpace(value)
+	switch string(field) {
+	case "Package":
+		r.name = string(value)
+	case "Architecture":
+		r.arch = string(value)
+	case "Version":
+		r.version = string(value)
+	case "Source":
+		r.source = string(value)
+	case "Status":
+		r.status = string(value)
+	case "Auto-Installed":
+		r.automatic = string(value) == "1"
+	}
+}
+
+// scanDpkg calls use for each package in a file of dpkg's format, in which blank lines separate the packages.
 func scanDpkg(from io.Reader, use func(dpkgRecord)) error {
 	var r dpkgRecord
 	flush := func() {
@@ -251,29 +282,18 @@ func scanDpkg(from io.Reader, use func(dpkgRecord)) error {
 		r = dpkgRecord{}
 	}
 	in := bufio.NewReaderSize(from, 64<<10)
-	for whole := true; ; {
+	atLineStart := true
+	for {
 		line, err := in.ReadSlice('\n')
-		if len(line) > 0 && whole {
+		if len(line) > 0 && atLineStart {
 			if len(bytes.TrimSpace(line)) == 0 {
 				flush()
-			} else if field, value, ok := bytes.Cut(line, []byte(":")); ok {
-				switch value = bytes.TrimSpace(value); string(field) {
-				case "Package":
-					r.name = string(value)
-				case "Architecture":
-					r.arch = string(value)
-				case "Version":
-					r.version = string(value)
-				case "Source":
-					r.source = string(value)
-				case "Status":
-					r.status = string(value)
-				case "Auto-Installed":
-					r.automatic = string(value) == "1"
-				}
+			} else {
+				r.setField(line)
 			}
 		}
-		whole = err == nil // the remainder of an overlong line is not a new line
+		// A line that exceeds the buffer arrives in several pieces, and only the first is parsed.
+		atLineStart = err == nil
 		if err == io.EOF {
 			flush()
 			return nil
@@ -287,28 +307,32 @@ func scanDpkg(from io.Reader, use func(dpkgRecord)) error {
 func parseDpkg(from io.Reader) (map[string]string, error) {
 	all := map[string]string{}
 	native := ""
-	if err := scanDpkg(from, func(r dpkgRecord) {
-		if strings.HasSuffix(r.status, " ok installed") {
-			if all[r.name+":"+r.arch] = r.version; r.name == "dpkg" {
-				native = r.arch
-			}
+	err := scanDpkg(from, func(r dpkgRecord) {
+		if !strings.HasSuffix(r.status, " ok installed") {
+			return
 		}
-	}); err != nil {
+		all[r.qualifiedName()] = r.version
+		if r.name == "dpkg" {
+			native = r.arch
+		}
+	})
+	if err != nil {
 		return nil, err
 	}
+	// Add the other names under which apt accepts a package for the native architecture or for "all".
 	for qualified, version := range all {
 		if name, arch, _ := strings.Cut(qualified, ":"); arch == "all" || arch == native {
 			all[name] = version
 			if native != "" {
-				all[name+":"+native] = version // apt accepts this for "all" too
+				all[name+":"+native] = version
 			}
 		}
 	}
 	return all, nil
 }
 
-// readRPM runs rpm, since nothing else can read its database. Versions include the
-// epoch if there is one, as dnf expects.
+// readRPM returns the installed versions, keyed by NAME and by NAME.ARCH. It runs rpm, because nothing
+// else can read rpm's database. Versions include the epoch if there is one, as dnf expects.
 func readRPM(string) (map[string]string, error) {
 	out, err := outputOf("rpm", "-qa", "--qf", `%{NAME} %{ARCH} %|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE}\n`)
 	if err != nil {
@@ -317,14 +341,20 @@ func readRPM(string) (map[string]string, error) {
 	all := map[string]string{}
 	for line := range strings.Lines(out) {
 		if f := strings.Fields(line); len(f) == 3 {
-			for _, key := range []string{f[0], f[0] + "." + f[1]} { // a kernel has several versions
-				if all[key] == "" || resource.CompareVersions("dnf", f[2], all[key]) > 0 {
-					all[key] = f[2]
-				}
-			}
+			// Several versions of a package can be installed, as is usual for the kernel.
+			name, arch, version := f[0], f[1], f[2]
+			keepNewestRPM(all, name, version)
+			keepNewestRPM(all, name+"."+arch, version)
 		}
 	}
 	return all, nil
+}
+
+// keepNewestRPM sets versions[key] to version, unless it already holds that version or a newer one.
+func keepNewestRPM[K comparable](versions map[K]string, key K, version string) {
+	if versions[key] == "" || resource.CompareVersions("dnf", version, versions[key]) > 0 {
+		versions[key] = version
+	}
 }
 
 // readPacman parses the names of pacman's per-package directories:
@@ -336,9 +366,11 @@ func readPacman(root string) (map[string]string, error) {
 	}
 	all := map[string]string{}
 	for _, r := range records {
-		version := strings.LastIndexByte(r.Name()[:max(0, strings.LastIndexByte(r.Name(), '-'))], '-')
-		if r.IsDir() && version > 0 {
-			all[r.Name()[:version]] = r.Name()[version+1:]
+		name := r.Name()
+		releaseDash := max(0, strings.LastIndexByte(name, '-'))
+		versionDash := strings.LastIndexByte(name[:releaseDash], '-')
+		if r.IsDir() && versionDash > 0 {
+			all[name[:versionDash]] = name[versionDash+1:]
 		}
 	}
 	return all, nil
@@ -360,7 +392,8 @@ func parseApk(from io.Reader) (map[string]string, error) {
 	in := bufio.NewScanner(from)
 	in.Buffer(nil, 1<<20)
 	for in.Scan() {
-		switch field, value, _ := strings.Cut(in.Text(), ":"); field {
+		field, value, _ := strings.Cut(in.Text(), ":")
+		switch field {
 		case "P":
 			name = value
 		case "V":

@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// IsAutomatic reports whether a package is marked as installed only for another, so that autoremove may take it.
-// It is false with pacman and apk.
+// IsAutomatic reports whether a package is marked as installed only as a dependency, so that
+// autoremove may remove it. It always returns false with pacman and apk.
 func (p *Driver) IsAutomatic(name string) (bool, error) {
 	current, err := p.Read(name)
 	if err != nil {
@@ -32,8 +32,12 @@ func (p *Driver) SetAutomatic(name string, automatic bool) error {
 		return err
 	}
 	p.automatic = nil
+	alternatives := m.markManual
+	if automatic {
+		alternatives = m.markAutomatic
+	}
 	var out string
-	for _, command := range m.mark[automatic] {
+	for _, command := range alternatives {
 		out, err = p.run(m, slices.Concat(command, []string{name}))
 		if err == nil || isBusy(err) {
 			break
@@ -52,12 +56,13 @@ func (p *Driver) SetAutomatic(name string, automatic bool) error {
 	return nil
 }
 
-// listAutomaticDebs reads apt's own file, because apt-mark would load the package lists in every apply.
+// listAutomaticDebs returns which packages apt has marked as automatically installed. It reads apt's
+// file directly, because running apt-mark would load the package lists in every apply.
 func (p *Driver) listAutomaticDebs(*manager) (map[string]bool, error) {
 	automatic := map[string]bool{}
 	err := scanDpkgFile(filepath.Join(p.root, "var/lib/apt/extended_states"), func(r dpkgRecord) {
 		automatic[r.qualifiedName()] = r.automatic
-		// apt records a package for all architectures under the native one.
+		// apt records a package with the architecture "all" under the native architecture.
 		if p.installed[r.name+":all"] != "" || p.installed["dpkg:"+r.arch] != "" {
 			automatic[r.name], automatic[r.name+":all"] = r.automatic, r.automatic
 		}
@@ -72,7 +77,8 @@ func (p *Driver) listAutomaticRPMs(m *manager) (map[string]bool, error) {
 	automatic := map[string]bool{}
 	command := slices.Concat(dnf, []string{"--disablerepo=*", "repoquery", "--installed", "--queryformat", "%{name}|%{arch}|%{reason}\n"})
 	err := p.query(m, command, "|", func(f []string) {
-		if len(f) == 3 && strings.HasSuffix(strings.ToLower(f[2]), "dependency") { // also a weak one
+		// The reason for the installation is "dependency" or "weak-dependency".
+		if len(f) == 3 && strings.HasSuffix(strings.ToLower(f[2]), "dependency") {
 			automatic[f[0]], automatic[f[0]+"."+f[1]] = true, true
 		}
 	})

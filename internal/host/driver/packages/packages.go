@@ -17,8 +17,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"muster.internal/api/resource"
 	"muster.internal/internal/host/hardware"
 	"muster.internal/internal/host/proxy"
@@ -37,49 +35,52 @@ const (
 // next change. It refreshes the package index only before an install, and only if the
 // sources have changed or the package is not in the index.
 type Driver struct {
-	name        string // package manager name; empty until first use
-	root        string
-	image       string // the name of the image that muster booted the machine with, or ""
-	environment []string
-	wait        time.Duration
-	installed   map[string]string
-	automatic   map[string]bool // see IsAutomatic; nil until it is needed
-	background  context.Context // nil unless the driver belongs to a Watcher
+	name        string            // package manager name; empty until first use
+	root        string            // "/", except in tests
+	image       string            // the name of the image that muster booted the machine with, or ""
+	environment []string          // additional variables for the package manager
+	wait        time.Duration     // how long to wait for the package manager's lock
+	installed   map[string]string // the installed versions, by name; nil until loadInstalled
+	automatic   map[string]bool   // see IsAutomatic; nil until it is needed
+	background  context.Context   // nil unless the driver belongs to a Watcher
 
-	// declared and mayChange come from agent.DeclarationReader.
+	// Expect sets declared and mayChange at the start of an apply.
 	declared  []resource.Resource
 	mayChange func(*resource.Resource) bool
 
-	refreshed    bool   // nothing has changed on the machine since the last refresh
-	triedSources string // sourcesDigest at that refresh
-	refreshErr   error  // why it failed, if it did
+	refreshed    bool   // a refresh of the index was attempted, and the machine has not changed since
+	triedSources string // the sourcesDigest at that attempt
+	refreshErr   error  // why that attempt failed, or nil
 }
 
 // A packageRule is what the declaration requires of one package.
 type packageRule struct {
-	name, version string
-	minimum       string // as declared, with its operator; version is then empty
-	manager       string // orders the versions
-	replaces      []string
-	minimal       bool // without recommended packages
-	absent        bool
-	// blocked means that the rule is not met, and the agent may not carry it out.
+	name     string
+	version  string   // the pinned version, or ""
+	minimum  string   // the lowest version with its operator, such as ">=1.2", or ""; never set with version
+	manager  string   // the package manager whose rules order the versions
+	replaces []string // the packages that installing this one may remove
+	minimal  bool     // without recommended packages
+	absent   bool
+	// blocked means that the rule is not met, and that the agent may not change the package to meet it.
 	blocked bool
 }
 
 // isMet reports whether the given versions, keyed by name, satisfy r.
 func (r packageRule) isMet(versions map[string]string) bool {
 	version, installed := versions[r.name]
-	if r.absent || !installed {
-		return r.absent && !installed
+	if r.absent {
+		return !installed
 	}
-	return resource.MeetsVersion(r.manager, version, r.version+r.minimum)
+	return installed && resource.MeetsVersion(r.manager, version, r.version+r.minimum)
 }
 
 func (p *Driver) newRule(want *resource.Package, absent bool) packageRule {
-	r := packageRule{name: want.Name, minimum: want.Version, manager: p.name, replaces: want.Replaces, minimal: want.SkipRecommended, absent: absent}
+	r := packageRule{name: want.Name, manager: p.name, replaces: want.Replaces, minimal: want.SkipRecommended, absent: absent}
 	if want.IsPinned() {
-		r.version, r.minimum = want.Version, ""
+		r.version = want.Version
+	} else {
+		r.minimum = want.Version
 	}
 	return r
 }
@@ -100,15 +101,17 @@ func hasRule(rules []packageRule, name string) bool {
 func New() *Driver { return &Driver{root: "/", wait: lockWait} }
 
 // Expect sets the declaration that is about to be applied. mayChange reports whether the agent
-// may change a resource of it.
+// may change one of the declaration's resources.
 func (p *Driver) Expect(d *resource.Declaration, mayChange func(*resource.Resource) bool) {
 	p.declared, p.mayChange = d.Resources, mayChange
 }
 
-// NoteChange drops what a change of the machine, with the result err, may have made stale.
+// NoteChange drops the cached list of packages after the agent has tried to change any resource. err is
+// the result of that change.
 func (p *Driver) NoteChange(err error) {
 	p.installed, p.automatic = nil, nil
-	if err == nil { // the change may have added a key, a proxy or a route
+	if err == nil {
+		// The change may have added a signing key, a proxy or a route, so another refresh may get further.
 		p.refreshed = false
 	}
 }
@@ -124,16 +127,24 @@ func (p *Driver) findManager() (*manager, error) {
 	return m, nil
 }
 
-// Read returns the installed version of a package, or nil if it is not installed.
-func (p *Driver) Read(name string) (resource.State, error) {
+// loadInstalled fills p.installed, unless the list is already cached there.
+func (p *Driver) loadInstalled() error {
 	m, err := p.findManager()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if p.installed == nil {
 		if p.installed, err = m.list(p.root); err != nil {
-			return nil, fmt.Errorf("cannot list the packages installed by %s: %w", p.name, err)
+			return fmt.Errorf("cannot list the packages installed by %s: %w", p.name, err)
 		}
+	}
+	return nil
+}
+
+// Read returns the installed version of a package, or nil if it is not installed.
+func (p *Driver) Read(name string) (resource.State, error) {
+	if err := p.loadInstalled(); err != nil {
+		return nil, err
 	}
 	version, ok := p.installed[name]
 	if !ok {
@@ -164,8 +175,8 @@ func (p *Driver) Remove(name string) error {
 	return nil
 }
 
-// change carries out one rule. It handles a stale index and an interrupted earlier run,
-// and verifies that no other declared package was undone.
+// change installs or removes one package, as target requires. It handles a stale index and an
+// interrupted earlier run, and verifies that the other declared packages still meet their rules.
 func (p *Driver) change(target packageRule) error {
 	m, err := p.findManager()
 	if err != nil {
@@ -179,28 +190,34 @@ func (p *Driver) change(target packageRule) error {
 	if err != nil {
 		return err
 	}
-	before := p.installed
+	before := p.installed // otherRules has loaded the list again
+
+	// Try the change, and retry it after each remedy that may help.
 	out, err := p.attempt(m, target, others)
 	if err != nil && m.broken.matches(out) {
 		if out, err := p.run(m, m.repair); err != nil {
-			return fmt.Errorf("an earlier run was interrupted, and %s could not complete it: %w", strings.Join(m.repair, " "), explainFailure(err, out))
+			return fmt.Errorf("an earlier run was interrupted, and %s could not complete it: %w",
+				strings.Join(m.repair, " "), explainFailure(err, out))
 		}
 		out, err = p.attempt(m, target, others)
 	}
-	isStale := func() bool { return errors.Is(err, errNotInIndex) || err != nil && m.unknown.matches(out) }
-	if isStale() && !p.refreshed {
+	if m.suggestsStaleIndex(err, out) && !p.refreshed {
 		p.refreshIndex(m)
 		out, err = p.attempt(m, target, others)
 	}
-	switch {
-	case isStale() && p.refreshErr != nil:
-		return p.refreshErr
-	case err != nil && m.remove != nil && len(target.replaces) > 0:
-		return fmt.Errorf(`%w ("replaces" works with apt only)`, explainFailure(err, out))
-	case err != nil:
+	if err != nil {
+		if m.suggestsStaleIndex(err, out) && p.refreshErr != nil {
+			return p.refreshErr
+		}
+		if !m.isApt() && len(target.replaces) > 0 {
+			return fmt.Errorf(`%w ("replaces" works with apt only)`, explainFailure(err, out))
+		}
 		return explainFailure(err, out)
 	}
-	switch current, err := p.Read(target.name); {
+
+	// Verify the result.
+	current, err := p.Read(target.name)
+	switch {
 	case err != nil:
 		return err
 	case current == nil && !target.absent:
@@ -210,15 +227,28 @@ func (p *Driver) change(target packageRule) error {
 	}
 	for _, r := range others {
 		if r.isMet(before) && !r.isMet(p.installed) {
-			return fmt.Errorf("%s did so, but it also changed %s against its declaration; declare packages and versions that fit together", p.name, r.name)
+			return fmt.Errorf("%s did so, but it also changed %s against its declaration; "+
+				"declare packages and versions that fit together", p.name, r.name)
 		}
 	}
 	return nil
 }
 
-// otherRules returns the rules for all declared packages but one.
+// suggestsStaleIndex reports whether an attempt with this error and output failed in a way that
+// refreshing the package index may cure.
+func (m *manager) suggestsStaleIndex(err error, out string) bool {
+	if err == nil {
+		return false
+	}
+	return errors.Is(err, errNotInIndex) || m.unknown.matches(out)
+}
+
+// isApt reports whether m is apt, which is the only manager without a separate remove command.
+func (m *manager) isApt() bool { return m.remove == nil }
+
+// otherRules returns the rules for all declared packages but the one named except.
 func (p *Driver) otherRules(except string) (rules []packageRule, err error) {
-	if _, err := p.Read(except); err != nil {
+	if err := p.loadInstalled(); err != nil {
 		return nil, err
 	}
 	for i := range p.declared {
@@ -229,7 +259,8 @@ func (p *Driver) otherRules(except string) (rules []packageRule, err error) {
 		r := p.newRule(d.Package, d.Absent)
 		if !r.isMet(p.installed) && !p.mayChange(d) {
 			if version := p.installed[r.name]; version != "" && !r.absent {
-				r.version, r.minimum = version, "" // it must stay as it is
+				// The agent may not change this package, so pin it to the installed version.
+				r.version, r.minimum = version, ""
 			} else {
 				r.blocked = true
 			}
@@ -239,28 +270,36 @@ func (p *Driver) otherRules(except string) (rules []packageRule, err error) {
 	return rules, nil
 }
 
-// attempt tries once to carry out target, and returns the package manager's last output.
+// attempt tries once to install or remove target, and returns the package manager's last output.
 func (p *Driver) attempt(m *manager, target packageRule, others []packageRule) (string, error) {
-	if _, err := p.Read(target.name); err != nil {
+	if err := p.loadInstalled(); err != nil {
 		return "", err
 	}
 	defer func() { p.installed, p.automatic = nil, nil }()
-	if m.remove == nil {
+	if m.isApt() {
 		return p.changeWithApt(m, target, others)
 	}
 	out, err := p.changeWithoutPlan(m, target, others)
-	if err != nil || target.minimum == "" {
+	if err != nil {
 		return out, err
 	}
-	p.installed = nil
-	if _, err = p.Read(target.name); err == nil && !target.isMet(p.installed) {
-		err = notOfferedError(target, nil)
+	if target.minimum == "" {
+		return out, nil
 	}
-	return out, err
+	// The command names no minimum version, and succeeds even if the index has only an older version.
+	p.installed = nil
+	if err := p.loadInstalled(); err != nil {
+		return out, err
+	}
+	if !target.isMet(p.installed) {
+		return out, notOfferedError(target, nil)
+	}
+	return out, nil
 }
 
-// changeWithoutPlan drives the package managers that refuse a conflict instead of removing
-// packages. If the refusal names other declared packages, it carries those out too.
+// changeWithoutPlan installs or removes target with dnf, pacman or apk. These refuse a conflict instead
+// of removing packages, so they need no simulation. If the refusal names another declared package that
+// has yet to be installed or removed, changeWithoutPlan makes that change too, and tries again.
 func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []packageRule) (string, error) {
 	installed := p.installed
 	command := slices.Concat(m.remove, []string{target.name})
@@ -273,18 +312,25 @@ func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []pack
 			command = slices.Concat(m.upgrade, command[len(m.install):])
 		}
 		for _, r := range others {
-			if m.protect != nil && r.isMet(installed) && (r.absent || r.version != "") {
+			needsProtection := r.absent || r.version != ""
+			if m.protect != nil && needsProtection && r.isMet(installed) {
 				command = append(command, m.protect(r))
 			}
 		}
 	}
+
+	// Collect the pending changes that may resolve a refusal. Only other removals can help a removal.
 	waiting := slices.DeleteFunc(slices.Clone(others), func(r packageRule) bool {
-		return r.blocked || r.isMet(installed) || target.absent && !r.absent
+		cannotHelp := target.absent && !r.absent
+		return r.blocked || r.isMet(installed) || cannotHelp
 	})
 	for {
 		out, err := p.run(m, command)
+		if err == nil && !m.kept.matches(out) {
+			return out, nil
+		}
 		i := slices.IndexFunc(waiting, func(r packageRule) bool { return mentions(out, r.name) })
-		if err == nil && !m.kept.matches(out) || i < 0 {
+		if i < 0 {
 			return out, err
 		}
 		r := waiting[i]
@@ -297,7 +343,7 @@ func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []pack
 				return out, fmt.Errorf("cannot remove %s, which conflicts with it: %w", r.name, explainFailure(err, out))
 			}
 		default:
-			if _, unavailable := p.checkOffered(m, r); unavailable == nil {
+			if _, err := p.checkOffered(m, r); err == nil {
 				command = append(command, m.argument(r.name, r.version))
 			}
 		}
@@ -305,7 +351,8 @@ func (p *Driver) changeWithoutPlan(m *manager, target packageRule, others []pack
 }
 
 // checkOffered verifies that the index has a package of exactly r's name, since the
-// package manager would also take a provider, a group or a file.
+// package manager would also take a provider, a group or a file. If the query itself fails, the
+// string is the query's output.
 func (p *Driver) checkOffered(m *manager, r packageRule) (string, error) {
 	if m.providers == nil {
 		return "", nil
@@ -331,7 +378,8 @@ var (
 	errLocked     = errors.New("the package manager is locked")
 )
 
-// notOfferedError explains that no package has the name or version of r.
+// notOfferedError explains that no package has the name or version of r. providers lists the real
+// packages if that name is a virtual package or a group.
 func notOfferedError(r packageRule, providers []string) error {
 	providers = slices.Compact(slices.Sorted(slices.Values(providers)))
 	switch {
@@ -351,7 +399,7 @@ func (p *Driver) run(m *manager, command []string) (string, error) {
 	}
 	until := time.Now().Add(p.wait)
 	for {
-		// Keep the whole output: a removal that was cut off a simulation would go unchecked.
+		// Keep the whole output. If part of a simulation were dropped, a removal could go unnoticed.
 		buffer := &tool.Tail{Limit: 16 << 20}
 		err := tool.RunDetached(cmp.Or(p.background, context.Background()), buffer, command, installTimeout,
 			slices.Concat(p.environment, m.environment, via.Environment()))
@@ -359,6 +407,7 @@ func (p *Driver) run(m *manager, command []string) (string, error) {
 		if err == nil || !m.locked.matches(out) {
 			return out, err
 		}
+		// The lock may be held by the agent's own background refresh, which must give way.
 		if cancel := cancelBackground.Load(); cancel != nil && p.background == nil {
 			(*cancel)()
 		}
@@ -395,8 +444,12 @@ func summarize(out string) string {
 	for _, prefix := range []string{"E: ", "W: ", "error: ", "Error:", ":: ", "The following packages have "} {
 		out = strings.TrimPrefix(out, prefix)
 	}
-	// Without a terminal, apt does not log what a failed script has printed, so only this line has the cause.
-	const scriptFailed, progress pattern = `script subprocess returned`, `^(Setting up|Preparing to unpack|Unpacking|Removing|Processing triggers) `
+	// If a package's script has failed, the line before the problem is the script's last output. Add
+	// that line, because without a terminal apt does not write it to its own log.
+	const (
+		scriptFailed pattern = `script subprocess returned`
+		progress     pattern = `^(Setting up|Preparing to unpack|Unpacking|Removing|Processing triggers) `
+	)
 	before = strings.TrimSpace(before)
 	last := before[strings.LastIndexByte(before, '\n')+1:]
 	if last != "" && scriptFailed.matches(out) && !progress.matches(last) {
@@ -417,7 +470,8 @@ func shortLine(text string) string {
 // mentions reports whether a package manager's output names a package, alone or as
 // NAME-VERSION.
 func mentions(out, name string) bool {
-	return strings.Contains(out, name) && pattern(`(^|[\s'(\[])`+regexp.QuoteMeta(name)+`($|[\s',)\]=]|: |-\d)`).matches(out)
+	const before, after = `(^|[\s'(\[])`, `($|[\s',)\]=]|: |-\d)`
+	return strings.Contains(out, name) && pattern(before+regexp.QuoteMeta(name)+after).matches(out)
 }
 
 // listNames joins names for an error, and shortens a long list.
@@ -432,32 +486,27 @@ func listNames(names []string) string {
 // lockHolder describes the process that holds one of the lock files, found from the
 // lock itself or from the process ID in the file.
 func lockHolder(root string, locks []string) string {
-	left := ""
+	maybeStale := ""
 	for _, name := range locks {
 		name = filepath.Join(root, name)
 		f, err := os.Open(name)
 		if err != nil {
 			continue
 		}
-		lock := unix.Flock_t{Type: unix.F_WRLCK}
-		err = unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock)
-		b := make([]byte, 16)
-		n, _ := f.Read(b)
+		pid, isLocked := lockingProcess(f)
+		if !isLocked {
+			b := make([]byte, 16)
+			n, _ := f.Read(b)
+			pid, _ = strconv.Atoi(strings.TrimSpace(string(b[:n]))) // 0, which is no process, if the file has no ID
+		}
 		f.Close()
-		if pid, e := strconv.Atoi(strings.TrimSpace(string(b[:n]))); e == nil && (err != nil || lock.Type == unix.F_UNLCK) {
-			lock.Type, lock.Pid = unix.F_WRLCK, int32(pid)
+		if comm, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); err == nil {
+			return fmt.Sprintf("process %d (%s)", pid, strings.TrimSpace(string(comm)))
 		}
-		if lock.Type == unix.F_UNLCK {
-			left = name
-			continue
-		}
-		if comm, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", lock.Pid)); err == nil {
-			return fmt.Sprintf("process %d (%s)", lock.Pid, strings.TrimSpace(string(comm)))
-		}
-		left = name
+		maybeStale = name
 	}
-	if left != "" {
-		return fmt.Sprintf("an unknown process (if no package manager is running, check for a stale %s)", left)
+	if maybeStale != "" {
+		return fmt.Sprintf("an unknown process (if no package manager is running, check for a stale %s)", maybeStale)
 	}
 	return "an unknown process"
 }

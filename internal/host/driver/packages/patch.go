@@ -32,43 +32,46 @@ type patchPlan struct {
 	Updates    []api.PackageUpdate `json:"updates"`
 	Skipped    []string            `json:"skipped,omitempty"`
 
-	// Survivors holds the reasons for a reboot that one has already failed to remove.
+	// Survivors holds the reasons for a reboot that were still there after an earlier reboot. They do
+	// not cause another reboot.
 	Survivors []string `json:"survivors,omitempty"`
 	Finished  bool     `json:"finished,omitempty"` // the installation has succeeded
 }
 
-// A patchRun carries out one instruction.
+// A patchRun carries out one patch instruction, which is one stage of a rollout on this machine.
 type patchRun struct {
 	*Driver
 	*patcher
 	api.PatchInstruction
 	manager     *manager
 	declaration *resource.Declaration
-	dir         string
+	dir         string // holds the plan, and the private copies of the package lists and packages
 	// kept holds the packages that must stay as they are, each with the reason.
 	kept map[string]string
 	plan patchPlan // zero until it is prepared
 }
 
-// An unsupportedError says why a machine cannot be patched as asked, however often that is tried.
+// An unsupportedError says why a machine cannot be patched as asked. Trying again does not help.
 type unsupportedError struct{ error }
 
-// Patch carries out a valid instruction on a machine with the declaration d, which may be nil. image
-// is the name of the image that muster booted it with, or "". It adopts no package.
+// Patch carries out the instruction i, which must be valid. d is the machine's declaration, or nil.
+// image is the name of the image with which muster booted the machine, or "". Updating a package
+// does not make it a resource that the agent manages.
 func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image string) (result api.PatchResult) {
-	m, err := p.findManager()
-	if err != nil || patchers[p.name] == nil {
+	m, _ := p.findManager() // a machine without a supported manager has no patcher either
+	if patchers[p.name] == nil {
 		return api.PatchResult{Error: "it has neither apt nor dnf", Unsupported: true}
 	}
-	if p.wait != 0 {
+	if p.wait != 0 { // a driver that must not wait for the lock stays that way
 		p.wait = patchLockWait
 	}
-	d, p.image = cmp.Or(d, new(resource.Declaration)), image
+	p.image = image
+	d = cmp.Or(d, new(resource.Declaration))
 	r := &patchRun{Driver: p, patcher: patchers[p.name], PatchInstruction: i, manager: m, declaration: d, kept: keptPackages(d)}
 	r.dir = filepath.Join(p.root, r.patcher.dir)
-	if text, err := os.ReadFile(r.planFile()); err != nil || json.Unmarshal(text, &r.plan) != nil || r.plan.Rollout != i.Rollout {
-		r.plan = patchPlan{}
-	}
+	r.plan = r.loadPlan()
+
+	var err error
 	switch i.Stage {
 	case api.PatchPrepare:
 		result.NeedsTurn, err = r.prepare()
@@ -81,18 +84,23 @@ func (p *Driver) Patch(i api.PatchInstruction, d *resource.Declaration, image st
 	if err != nil {
 		return api.PatchResult{Error: err.Error(), Unsupported: errors.As(err, new(unsupportedError))}
 	}
-	result.Sources, result.Updates, result.Versions = r.plan.Sources, len(r.plan.Updates), map[string]string{}
+
+	result.Sources = r.plan.Sources
+	result.Updates = len(r.plan.Updates)
+	result.Versions = map[string]string{}
 	for _, u := range r.plan.Updates {
 		result.Versions[u.Name] = u.Version
 	}
 	skipped := slices.Concat(r.survivorNotes(), r.plan.Skipped)
-	if gap := p.kernelGap(runningKernel()); gap != "" && (len(i.Packages) == 0 || slices.ContainsFunc(i.Packages, namesKernel)) {
+	includesKernel := len(i.Packages) == 0 || slices.ContainsFunc(i.Packages, namesKernel)
+	if gap := p.kernelGap(runningKernel()); gap != "" && includesKernel {
 		skipped = slices.Concat([]string{"the kernel (" + gap + ")"}, skipped)
 	}
 	result.Skipped = listNames(skipped)
 	return result
 }
 
+// keptPackages returns the packages that a patch must not change, each with the reason.
 func keptPackages(d *resource.Declaration) map[string]string {
 	const own = "muster has its own upgrade procedure"
 	kept := map[string]string{"muster": own, resource.AgentPackage.Key(): own}
@@ -101,7 +109,8 @@ func keptPackages(d *resource.Declaration) map[string]string {
 			continue
 		}
 		name, _, _ := strings.Cut(r.Package.Name, ":")
-		if name, _ = cutRPMArchitecture(name); r.Absent {
+		name, _ = cutRPMArchitecture(name)
+		if r.Absent {
 			kept[name] = "declared absent"
 		} else if r.Package.IsPinned() {
 			kept[name] = "declared at " + r.Package.Version
@@ -111,6 +120,19 @@ func keptPackages(d *resource.Declaration) map[string]string {
 }
 
 func (r *patchRun) planFile() string { return filepath.Join(r.dir, "plan.json") }
+
+// loadPlan returns the saved plan of this rollout. It returns the zero plan if the file is missing or
+// damaged, or belongs to another rollout.
+func (r *patchRun) loadPlan() (plan patchPlan) {
+	text, _ := os.ReadFile(r.planFile())
+	if err := json.Unmarshal(text, &plan); err != nil {
+		return patchPlan{}
+	}
+	if plan.Rollout != r.Rollout {
+		return patchPlan{}
+	}
+	return plan
+}
 
 func (r *patchRun) savePlan() error {
 	text, err := json.Marshal(r.plan)
@@ -127,16 +149,22 @@ func (r *patchRun) skip(u api.PackageUpdate, reason string) {
 	}
 }
 
-// prepare makes sure that there is a plan, and reports whether the machine needs a turn.
+// prepare selects and downloads the updates, unless that is already done. It reports whether the machine
+// needs a turn in the rollout, that is, whether it has anything to install, to repair or to reboot for.
 func (r *patchRun) prepare() (needsTurn bool, err error) {
-	if r.image != "" && len(r.Packages) > 0 && !slices.ContainsFunc(r.Packages, func(name string) bool { return !namesKernel(name) }) {
+	namesOtherPackage := slices.ContainsFunc(r.Packages, func(name string) bool { return !namesKernel(name) })
+	namesOnlyKernel := len(r.Packages) > 0 && !namesOtherPackage
+	if r.image != "" && namesOnlyKernel {
 		return false, unsupportedError{errors.New("a patch cannot update its kernel: " + r.kernelGap(runningKernel()))}
 	}
-	if err := r.checkIntact(r); errors.Is(err, errInterrupted) && r.Repair {
-		// The repair runs package scripts, so it waits for the turn, and so does the plan.
+	err = r.checkIntact(r)
+	if errors.Is(err, errInterrupted) && r.Repair {
+		// Repairing dpkg runs package scripts, which may restart services. So the repair waits for the
+		// machine's turn in the rollout, and the plan is made after it.
 		r.plan.Sources, err = r.identifySources(r.Collect())
 		return true, err
-	} else if err != nil {
+	}
+	if err != nil {
 		return false, err
 	}
 	if r.plan.Rollout == "" {
@@ -154,15 +182,16 @@ func (r *patchRun) prepare() (needsTurn bool, err error) {
 func (r *patchRun) makePlan() (err error) {
 	defer func() {
 		if err != nil {
-			os.RemoveAll(r.dir) // the disk may be full
+			os.RemoveAll(r.dir) // the partial downloads may have filled the disk
 		}
 	}()
 	if err := errors.Join(os.RemoveAll(r.dir), os.MkdirAll(r.dir, 0o755)); err != nil {
 		return explainPatchFailure("create a directory for its updates", err, "")
 	}
-	if err := r.Refresh(); err != nil && diskFull.matches(err.Error()) {
-		return fullDiskError("refresh its package lists")
-	} else if err != nil {
+	if err := r.Refresh(); err != nil {
+		if diskFull.matches(err.Error()) {
+			return fullDiskError("refresh its package lists")
+		}
 		return err
 	}
 	if out, err := r.copyLists(r); err != nil {
@@ -170,8 +199,10 @@ func (r *patchRun) makePlan() (err error) {
 	}
 	s := r.Collect()
 	if !s.UpdatesChecked {
+		// The last entry is "updates: " with the cause.
 		return fmt.Errorf("it cannot check its %s", s.Unchecked[len(s.Unchecked)-1])
 	}
+
 	r.plan = patchPlan{Rollout: r.Rollout, PreparedAt: time.Now(), Survivors: r.survivingReasons()}
 	if r.plan.Sources, err = r.identifySources(s); err != nil {
 		return err
@@ -190,7 +221,8 @@ func (r *patchRun) makePlan() (err error) {
 	return r.savePlan()
 }
 
-// identifySources returns the value of api.PatchResult.Sources. It does not depend on the mirror.
+// identifySources returns a text that identifies the machine's distribution, architecture and set of
+// repositories, for api.PatchResult.Sources. Machines that differ only in their mirror get the same text.
 func (r *patchRun) identifySources(s api.Software) (string, error) {
 	var sources []string
 	err := r.query(r.manager, r.listSources, " ", func(f []string) { sources = append(sources, f[0]) })
@@ -220,7 +252,8 @@ func (r *patchRun) selectUpdates(s api.Software) error {
 	if err != nil {
 		return err
 	}
-	r.plan.Skipped = slices.Concat(notes, r.plan.Skipped) // a long list is cut off
+	// Put the blocked updates first, because the report shows only the start of a long list.
+	r.plan.Skipped = slices.Concat(notes, r.plan.Skipped)
 	r.plan.Updates = slices.DeleteFunc(selected, func(u api.PackageUpdate) bool { return u.Blocked != "" })
 	return nil
 }
@@ -228,8 +261,8 @@ func (r *patchRun) selectUpdates(s api.Software) error {
 // errChangesKept means that updates need a change to a package that must stay as it is.
 var errChangesKept = errors.New("the updates would change a package with a declared version; update the declaration, or name other packages")
 
-// resolve drops from the plan those of its pending updates that would change a kept package. It returns
-// an error unless the others can be installed without removing anything.
+// resolve simulates the pending updates, and drops from the plan each update that would change a package
+// in r.kept. It returns an error unless the remaining updates can be installed without removing anything.
 func (r *patchRun) resolve(pending []api.PackageUpdate) error {
 	if len(pending) == 0 {
 		return nil
@@ -237,6 +270,7 @@ func (r *patchRun) resolve(pending []api.PackageUpdate) error {
 	if err := r.simulate(r, pending); !errors.Is(err, errChangesKept) {
 		return err
 	}
+	// Simulate each update by itself, to find out which of them change a kept package.
 	var rest []api.PackageUpdate
 	for _, u := range slices.Clone(pending) {
 		if errors.Is(r.simulate(r, []api.PackageUpdate{u}), errChangesKept) {
@@ -252,11 +286,12 @@ func (r *patchRun) resolve(pending []api.PackageUpdate) error {
 	return r.simulate(r, rest)
 }
 
-// command returns the command that installs updates from the private copies.
+// command returns the command that installs updates. It uses the copies of the package lists and the
+// packages in r.dir instead of the system's.
 func (r *patchRun) command(updates []api.PackageUpdate, options ...string) []string {
 	command := slices.Concat(r.upgrade(r.dir), r.manager.skipRecommended, options)
-	for name := range r.kept {
-		if r.exclude != "" {
+	if r.exclude != "" {
+		for name := range r.kept {
 			command = append(command, r.exclude+name)
 		}
 	}
@@ -272,23 +307,27 @@ func (r *patchRun) pendingUpdates() (pending []api.PackageUpdate, installed map[
 		return nil, nil, fmt.Errorf("it cannot list its packages: %w", err)
 	}
 	for _, u := range r.plan.Updates {
-		if version := installed[u.Name+r.archSeparator+u.Arch]; version == "" || resource.CompareVersions(r.name, version, u.Version) < 0 {
+		version := installed[u.Name+r.archSeparator+u.Arch]
+		if version == "" || resource.CompareVersions(r.name, version, u.Version) < 0 {
 			pending = append(pending, u)
 		}
 	}
 	return pending, installed, nil
 }
 
-// install carries out the plan.
+// install installs the planned updates and verifies them. It first completes an interrupted run of
+// dpkg, and makes the plan if there is none yet.
 func (r *patchRun) install() error {
-	if err := r.checkIntact(r); errors.Is(err, errInterrupted) {
-		if err := r.repairDpkg(); err != nil {
-			return err
-		}
-	} else if err != nil {
+	err := r.checkIntact(r)
+	if errors.Is(err, errInterrupted) {
+		err = r.repairDpkg()
+	}
+	if err != nil {
 		return err
 	}
-	if r.plan.Finished { // a result was lost, or the node has another turn
+	if r.plan.Finished {
+		// The updates are installed already. The instruction is repeated because its result was lost,
+		// or because the rollout has come back to this node.
 		return r.finish()
 	}
 	if r.plan.Rollout == "" {
@@ -308,34 +347,41 @@ func (r *patchRun) install() error {
 	}
 	if len(pending) > 0 {
 		out, err := r.runScripts(r.command(pending, r.perform...))
-		if err != nil && errors.Is(r.checkIntact(r), errInterrupted) && !diskFull.matches(out) {
-			return fmt.Errorf("dpkg did not finish: %w; the next attempt completes its work", explainFailure(err, out))
-		} else if err != nil {
+		if err != nil {
+			wasInterrupted := errors.Is(r.checkIntact(r), errInterrupted)
+			if wasInterrupted && !diskFull.matches(out) {
+				return fmt.Errorf("dpkg did not finish: %w; the next attempt completes its work", explainFailure(err, out))
+			}
 			return explainPatchFailure("install its updates", err, out)
 		}
 	}
-	if err := cmp.Or(r.checkIntact(r), r.verifyVersions(before)); err != nil {
+
+	if err := r.checkIntact(r); err != nil {
+		return err
+	}
+	if err := r.verifyVersions(before); err != nil {
 		return err
 	}
 	files, err := r.updatedFiles()
-	if err == nil {
-		err = r.restoreConfiguration(files)
-	}
 	if err != nil {
+		return err
+	}
+	if err := r.restoreConfiguration(files); err != nil {
 		return err
 	}
 	return r.finish()
 }
 
-// dropRemoved drops the updates of packages that were removed since the plan, which may be days old.
-// It must follow the repair, because a half installed package looks removed.
+// dropRemoved drops the updates of packages that someone has removed since the plan was made, which may
+// be days ago. Call it only after repairing dpkg, because a half-installed package looks removed.
 func (r *patchRun) dropRemoved() error {
 	_, installed, err := r.pendingUpdates()
 	if err != nil {
 		return err
 	}
 	r.plan.Updates = slices.DeleteFunc(r.plan.Updates, func(u api.PackageUpdate) bool {
-		if u.Arch == r.anyArch { // an update can change the architecture to or from this one
+		// An update can change a package's architecture to or from "all" or "noarch".
+		if u.Arch == r.anyArch {
 			return installed[u.Name] == ""
 		}
 		prefix := u.Name + r.archSeparator
@@ -344,46 +390,54 @@ func (r *patchRun) dropRemoved() error {
 	return nil
 }
 
-// adjustPlan follows the versions that the rollout has fixed, and those that were declared since the plan.
+// adjustPlan changes the pending updates to the versions that the rollout has chosen for all nodes. It
+// also drops the updates of packages that the declaration has pinned since the plan was made.
 func (r *patchRun) adjustPlan() error {
 	pending, _, err := r.pendingUpdates()
 	if err != nil {
 		return err
 	}
 	var updates []api.PackageUpdate
-	var older []string
+	var older []string // the packages for which the rollout's version is older than the planned one
 	for _, u := range r.plan.Updates {
-		fixed := cmp.Or(r.Versions[u.Name], u.Version)
-		switch order := resource.CompareVersions(r.name, fixed, u.Version); {
+		chosen := cmp.Or(r.Versions[u.Name], u.Version)
+		order := resource.CompareVersions(r.name, chosen, u.Version)
+		switch {
 		case !slices.Contains(pending, u):
+			// The update is installed already, and stays in the plan as it is.
 		case r.kept[u.Name] != "":
 			r.skip(u, r.kept[u.Name])
 			continue
-		case resource.CompareVersions(r.name, fixed, u.Installed) <= 0:
+		case resource.CompareVersions(r.name, chosen, u.Installed) <= 0:
 			r.skip(u, "its update is newer than this rollout")
 			continue
 		case order > 0:
 			os.RemoveAll(r.dir) // so that the next attempt gets new lists
-			return fmt.Errorf("its mirror offers %s %s, but the rollout installs %s; wait until the mirror has caught up", u.Name, u.Version, fixed)
+			return fmt.Errorf("its mirror offers %s %s, but the rollout installs %s; wait until the mirror has caught up",
+				u.Name, u.Version, chosen)
 		case order < 0:
-			u.Version, older = fixed, append(older, u.Name+" "+fixed)
+			u.Version = chosen
+			older = append(older, u.Name+" "+chosen)
 		}
 		updates = append(updates, u)
 	}
 	r.plan.Updates = updates
-	if pending, _, err = r.pendingUpdates(); err == nil {
-		err = r.resolve(pending)
+
+	if pending, _, err = r.pendingUpdates(); err != nil {
+		return err
 	}
-	if err != nil && len(older) > 0 {
-		return fmt.Errorf("its mirror has moved on from %s, which the rollout installs; undo this rollout and start another (%w)", listNames(older), err)
-	} else if err != nil {
+	if err := r.resolve(pending); err != nil {
+		if len(older) > 0 {
+			return fmt.Errorf("its mirror has moved on from %s, which the rollout installs; "+
+				"undo this rollout and start another (%w)", listNames(older), err)
+		}
 		return err
 	}
 	return r.savePlan()
 }
 
-// runScripts runs a command that runs package scripts. From then on the machine needs a reboot, even if
-// the command or the agent is interrupted.
+// runScripts runs a command that may execute the scripts of packages. It first records that the machine
+// needs a reboot, so that this is known even if the command or the agent is interrupted.
 func (r *patchRun) runScripts(command []string) (string, error) {
 	if err := r.noteForThisBoot(installedFile); err != nil {
 		return "", err
@@ -391,7 +445,8 @@ func (r *patchRun) runScripts(command []string) (string, error) {
 	return r.run(r.manager, command)
 }
 
-// verifyVersions reads the packages back. before, which may be nil, holds the versions from before the installation.
+// verifyVersions checks that all planned updates are installed. If before is not nil, it holds the
+// versions from before the installation, and the packages in r.kept must still have those versions.
 func (r *patchRun) verifyVersions(before map[string]string) error {
 	pending, installed, err := r.pendingUpdates()
 	if err != nil {
@@ -399,7 +454,8 @@ func (r *patchRun) verifyVersions(before map[string]string) error {
 	}
 	if len(pending) > 0 {
 		u := pending[0]
-		return fmt.Errorf("it has %s %s instead of %s; see the package manager's log", u.Name, cmp.Or(installed[u.Name], "in no version"), u.Version)
+		return fmt.Errorf("it has %s %s instead of %s; see the package manager's log",
+			u.Name, cmp.Or(installed[u.Name], "in no version"), u.Version)
 	}
 	for name := range r.kept {
 		if before != nil && before[name] != installed[name] {
@@ -411,10 +467,8 @@ func (r *patchRun) verifyVersions(before map[string]string) error {
 
 // updatedFiles returns the paths that belong to the updated packages and that may be configuration files.
 func (r *patchRun) updatedFiles() (paths []string, err error) {
-	if len(r.plan.Updates) == 0 {
-		return nil, nil
-	}
-	for updates := range slices.Chunk(r.plan.Updates, 20) { // a few packages can have many files
+	// Ask for 20 packages at a time, because the output that is kept of one command is limited.
+	for updates := range slices.Chunk(r.plan.Updates, 20) {
 		command := slices.Clone(r.listFiles)
 		for _, u := range updates {
 			command = append(command, u.Name+r.archSeparator+u.Arch)
@@ -441,7 +495,8 @@ func (r *patchRun) finish() error {
 	return r.savePlan()
 }
 
-// dropDownloads deletes all but the plan. The next rollout deletes whatever this leaves.
+// dropDownloads deletes the copied package lists and the downloaded packages, and keeps the plan.
+// It ignores errors, because the next rollout deletes the whole directory.
 func (r *patchRun) dropDownloads() {
 	os.RemoveAll(filepath.Join(r.dir, "lists"))
 	os.RemoveAll(filepath.Join(r.dir, "cache"))
@@ -465,7 +520,8 @@ func fullDiskError(operation string) error {
 	return fmt.Errorf("it cannot %s because a disk is full; free some space in /var, /usr or /boot", operation)
 }
 
-// explainPatchFailure returns the cause of err, with the remedy if there is a known one. It returns nil if err is.
+// explainPatchFailure returns an error that says why operation failed, with the remedy if one is known.
+// out is the output of the failed command, or "". It returns nil if err is nil.
 func explainPatchFailure(operation string, err error, out string) error {
 	if err == nil {
 		return nil

@@ -17,25 +17,28 @@ import (
 
 // A patcher describes how to patch with one package manager.
 type patcher struct {
-	// dir holds the plan, and the private copies in lists and cache. It is beside the package manager's
-	// own state, so that it belongs to the same root file system.
+	// dir holds the plan, with copies of the package lists in lists/ and the downloads in cache/. It is
+	// next to the package manager's own state, so that it belongs to the same root file system.
 	dir string
 	// copyLists fills the private package lists, and upgrade returns the command that uses them.
 	copyLists func(*patchRun) (output string, err error)
 	upgrade   func(dir string) []string
-	// download and perform are options of that command, and exclude precedes a package that it must leave alone.
+	// download holds the options with which the upgrade command only downloads, and perform those with
+	// which it installs.
 	download, perform []string
-	exclude           string
-	// simulate returns an error unless the updates can be installed without a removal. It is
+	// exclude, followed by a package's name, is the option that makes the command leave that package alone.
+	exclude string
+	// simulate returns an error unless the updates can be installed without a removal. The error is
 	// errChangesKept if a kept package is in the way.
 	simulate func(*patchRun, []api.PackageUpdate) error
-	// checkIntact returns an error if an earlier run did not finish. It is errInterrupted if the manager's repair helps.
+	// checkIntact returns an error if an earlier run of the package manager did not finish. The error is
+	// errInterrupted if the agent can complete that run.
 	checkIntact func(*patchRun) error
 
 	listSources   []string // prints a line for each repository, which begins with its name
 	listFiles     []string // prints the paths of the packages that follow it
 	archSeparator string
-	anyArch       string // the architecture of a package that runs on all
+	anyArch       string // the architecture of packages that are independent of the CPU
 }
 
 var patchers = map[string]*patcher{
@@ -47,7 +50,8 @@ var patchers = map[string]*patcher{
 				"-o", "Dir::Cache::archives=" + dir + "/cache/archives", "install", "--only-upgrade",
 				"--mark-auto"}) // otherwise a dependency would count as manually installed from now on
 		},
-		download:    []string{"--no-remove", "--download-only", "-o", "Debug::NoLocking=true"}, // an apply need not wait for it
+		// The download takes no lock, so that the agent can install declared packages meanwhile.
+		download:    []string{"--no-remove", "--download-only", "-o", "Debug::NoLocking=true"},
 		perform:     []string{"--no-remove"},
 		simulate:    simulateApt,
 		checkIntact: checkDpkg,
@@ -81,7 +85,8 @@ func removalError(names []string) error {
 	return fmt.Errorf("its updates would remove %s, and %w", listNames(names), errRemoves)
 }
 
-// copyAptLists uses hard links if it can, because apt never rewrites a list in place.
+// copyAptLists copies apt's package lists to r.dir. It uses hard links if it can, which is safe because
+// apt never rewrites a list in place.
 func copyAptLists(r *patchRun) (string, error) {
 	if err := os.MkdirAll(r.dir+"/cache/archives/partial", 0o755); err != nil {
 		return "", err
@@ -104,10 +109,14 @@ func simulateApt(r *patchRun, updates []api.PackageUpdate) error {
 		if len(f) < 2 || f[0] != "Inst" && f[0] != "Remv" {
 			continue
 		}
-		if name, _, _ := strings.Cut(f[1], ":"); r.kept[name] != "" {
+		name, _, _ := strings.Cut(f[1], ":")
+		if r.kept[name] != "" {
 			return errChangesKept
-		} else if f[0] == "Remv" {
-			removed = append(removed, f[1]) // with a foreign architecture, whose mirror may only be behind
+		}
+		if f[0] == "Remv" {
+			// Keep a foreign architecture in the name. The cause of the removal may be that the mirror
+			// for that architecture is behind.
+			removed = append(removed, f[1])
 		}
 	}
 	if len(removed) > 0 {
@@ -130,21 +139,27 @@ func simulateDnf(r *patchRun, updates []api.PackageUpdate) error {
 		}
 		return out, err
 	}
-	command := slices.DeleteFunc(r.command(updates, "--assumeno"), func(arg string) bool { return arg == "-q" }) // which hides the transaction
+	// With -q, dnf would not print the transaction.
+	command := slices.DeleteFunc(r.command(updates, "--assumeno"), func(arg string) bool { return arg == "-q" })
 	out, err := try(command)
 	if err != nil {
-		if _, err := try(slices.DeleteFunc(command, func(arg string) bool { return strings.HasPrefix(arg, r.exclude) })); err == nil {
+		// If the command works without excluding the kept packages, one of those is in the way.
+		unrestricted := slices.DeleteFunc(command, func(arg string) bool { return strings.HasPrefix(arg, r.exclude) })
+		if _, err := try(unrestricted); err == nil {
 			return errChangesKept
 		}
 		return explainPatchFailure("install its updates", err, out)
 	}
-	// dnf removes a package unasked only if another obsoletes it. dnf 5 also says this of a mere update.
+	// dnf removes a package by itself only if another package obsoletes it, and then prints "replacing NAME".
+	// dnf 5 prints that for an ordinary update too, but then the name also has its own row in the transaction.
 	var removed []string
 	for _, match := range regexp.MustCompile(`(?m)^\s+replacing\s+(\S+)`).FindAllStringSubmatch(out, -1) {
 		name, _ := cutRPMArchitecture(match[1])
 		if r.kept[name] != "" {
 			return errChangesKept
-		} else if !regexp.MustCompile(`(?m)^ ` + regexp.QuoteMeta(name) + `\s`).MatchString(out) {
+		}
+		hasOwnRow := regexp.MustCompile(`(?m)^ ` + regexp.QuoteMeta(name) + `\s`).MatchString(out)
+		if !hasOwnRow {
 			removed = append(removed, name)
 		}
 	}
@@ -162,14 +177,18 @@ func checkRPM(r *patchRun) error {
 	return explainPatchFailure("check its packages", err, out)
 }
 
-// restoreConfiguration puts back the changed configuration files that rpm has set aside, as it does
-// unless the package says "noreplace". The package's version becomes PATH.rpmnew.
+// restoreConfiguration puts back the locally changed configuration files that this patch has replaced.
+// rpm renames such a file to PATH.rpmsave, unless the package marks it "noreplace". The package's
+// version of the file becomes PATH.rpmnew.
 func (r *patchRun) restoreConfiguration(paths []string) error {
 	for _, path := range paths {
 		path = filepath.Join(r.root, path)
 		var saved unix.Stat_t
-		if unix.Lstat(path+".rpmsave", &saved) != nil || time.Unix(saved.Ctim.Unix()).Before(r.plan.PreparedAt) {
+		if err := unix.Lstat(path+".rpmsave", &saved); err != nil {
 			continue
+		}
+		if time.Unix(saved.Ctim.Unix()).Before(r.plan.PreparedAt) {
+			continue // the file was set aside before this patch
 		}
 		err := os.Rename(path, path+".rpmnew")
 		if err == nil || errors.Is(err, os.ErrNotExist) {
@@ -182,8 +201,10 @@ func (r *patchRun) restoreConfiguration(paths []string) error {
 	return nil
 }
 
-// confirmKeptBack asks the package manager for the update u alone, because it tries harder for a named package
-// than in an upgrade of everything. It also clears the cause if resolve has a more exact answer.
+// confirmKeptBack simulates an update that a full upgrade would keep back, because the package manager
+// tries harder for a package that is named. It returns u without the mark Blocked if the update can be
+// installed. It also clears the mark if the update would change a kept package or remove a package,
+// because resolve later reports those cases with a more exact reason.
 func (r *patchRun) confirmKeptBack(u api.PackageUpdate) api.PackageUpdate {
 	if u.Blocked != api.UpdateKeptBack {
 		return u

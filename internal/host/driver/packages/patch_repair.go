@@ -11,7 +11,7 @@ import (
 var errInterrupted = errors.New("an earlier run of dpkg was interrupted")
 
 func checkDpkg(r *patchRun) error {
-	// This waits for the lock, so a run that is still going on does not count.
+	// apt-get check waits for dpkg's lock, so a run that is still in progress does not look interrupted.
 	out, err := r.run(r.manager, slices.Concat(aptGet, []string{"check"}))
 	if errors.Is(err, errLocked) {
 		return err
@@ -29,11 +29,12 @@ func checkDpkg(r *patchRun) error {
 	return nil
 }
 
-// repairDpkg completes an interrupted run of dpkg. Its error names a package that stays unfinished, and
-// the command for it, so that nobody is told to resume in vain.
+// repairDpkg completes an interrupted run of dpkg. If packages stay unfinished, resuming the rollout
+// would fail again, so the error names those packages and the command that an operator must run.
 func (r *patchRun) repairDpkg() error {
 	out, failure := r.runScripts(r.manager.repair)
-	// What that leaves is installed again. If its version is gone from the mirror or fails again, a newer one may do.
+	// Reinstall the packages that are still unfinished, first in the same version. If that version is
+	// gone from the mirror or fails again, try the newest version.
 	for _, sameVersion := range []bool{true, false} {
 		command, err := r.reinstallCommand(sameVersion)
 		if err != nil {
@@ -47,7 +48,9 @@ func (r *patchRun) repairDpkg() error {
 	if err != nil {
 		return err
 	}
-	if len(unfinished) == 0 || failure != nil && diskFull.matches(out) {
+	isDiskFull := failure != nil && diskFull.matches(out)
+	if len(unfinished) == 0 || isDiskFull {
+		// This returns nil if the last command has succeeded.
 		return explainPatchFailure("complete an interrupted run of dpkg", failure, out)
 	}
 	problem := "dpkg cannot finish " + listStates(unfinished)
@@ -57,7 +60,8 @@ func (r *patchRun) repairDpkg() error {
 	return fmt.Errorf("%s; on the node, %s", problem, repairAdvice(unfinished))
 }
 
-// reinstallCommand returns the command that installs the unfinished packages, or nil if there is nothing to try.
+// reinstallCommand returns the command that installs the packages that dpkg has left unfinished, or nil
+// if there is nothing to try. It asks for their current versions if sameVersion is set, and else for the newest.
 func (r *patchRun) reinstallCommand(sameVersion bool) ([]string, error) {
 	unfinished, err := r.findUnfinished()
 	if err != nil {
@@ -72,8 +76,10 @@ func (r *patchRun) reinstallCommand(sameVersion bool) ([]string, error) {
 	}
 	var names []string
 	for _, k := range unfinished {
+		isPlanned := slices.ContainsFunc(planned, func(u api.PackageUpdate) bool { return u.Name == k.name })
 		switch {
-		case k.isBeingRemoved(), slices.ContainsFunc(planned, func(u api.PackageUpdate) bool { return u.Name == k.name }):
+		case k.isBeingRemoved() || isPlanned:
+			continue
 		case sameVersion && k.needsReinstall():
 			names = append(names, r.manager.argument(k.qualifiedName(), k.version))
 		case !sameVersion && r.kept[k.name] == "":
@@ -84,7 +90,8 @@ func (r *patchRun) reinstallCommand(sameVersion bool) ([]string, error) {
 	if sameVersion && len(names) > 0 {
 		options = append(options, "--reinstall")
 	}
-	if len(planned) > 0 { // they may supply what the unfinished packages need, and need those in turn
+	if len(planned) > 0 {
+		// The planned updates and the unfinished packages may depend on each other, so install them together.
 		return append(r.command(planned, options...), names...), nil
 	}
 	if len(names) == 0 {
@@ -96,7 +103,7 @@ func (r *patchRun) reinstallCommand(sameVersion bool) ([]string, error) {
 	return slices.Concat(r.manager.install, r.manager.skipRecommended, []string{"--only-upgrade", "--mark-auto"}, options, names), nil
 }
 
-// plannedForRepair returns the updates that the plan has yet to install, if there is one.
+// plannedForRepair returns the planned updates that are not installed yet, or nil if there is no plan.
 func (r *patchRun) plannedForRepair() ([]api.PackageUpdate, error) {
 	if r.plan.Rollout == "" || r.plan.Finished {
 		return nil, nil
@@ -110,7 +117,8 @@ func (r *patchRun) plannedForRepair() ([]api.PackageUpdate, error) {
 
 // repairAdvice returns what a person can do about the packages that repairDpkg has left unfinished.
 func repairAdvice(unfinished []dpkgRecord) string {
-	if i := slices.IndexFunc(unfinished, dpkgRecord.isBeingRemoved); i >= 0 { // a patch removes no package
+	// A patch never removes a package, so a person must complete an interrupted removal.
+	if i := slices.IndexFunc(unfinished, dpkgRecord.isBeingRemoved); i >= 0 {
 		return "complete its removal with dpkg --remove --force-remove-reinstreq " + unfinished[i].name
 	}
 	if i := slices.IndexFunc(unfinished, dpkgRecord.needsReinstall); i >= 0 {

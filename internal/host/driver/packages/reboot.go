@@ -9,15 +9,17 @@ import (
 	"strings"
 )
 
-// These files are in /run, so that they outlast the agent and its rollouts, but not the boot.
+// These files are in /run, so that they survive a restart of the agent and the end of a rollout, but
+// not a reboot.
 const (
 	// installedFile exists once a patch has run package scripts.
 	installedFile = "run/muster-patch/installed"
-	// survivorsFile lists the reasons for a reboot that were left after the reboot of a patch.
+	// survivorsFile lists the reasons for a reboot that were still there after a patch rebooted the machine.
 	survivorsFile = "run/muster-patch/survived"
 )
 
-// rebootReasons returns why installed software is not in effect. kernel is the running one.
+// rebootReasons returns why the machine needs a reboot to put installed software into effect. kernel is
+// the release of the running kernel.
 func (p *Driver) rebootReasons(kernel string) (reasons []string) {
 	if newer := p.newerKernel(kernel); newer != "" {
 		reasons = append(reasons, kernelReason(newer))
@@ -40,7 +42,7 @@ func (p *Driver) exists(name string) bool {
 	return err == nil
 }
 
-// noteForThisBoot writes installedFile or survivorsFile.
+// noteForThisBoot writes lines to the file name, which is installedFile or survivorsFile.
 func (p *Driver) noteForThisBoot(name string, lines ...string) error {
 	path := filepath.Join(p.root, name)
 	err := os.MkdirAll(filepath.Dir(path), 0o755)
@@ -57,16 +59,20 @@ func (p *Driver) noteForThisBoot(name string, lines ...string) error {
 func (p *Driver) survivingReasons() []string {
 	text, _ := os.ReadFile(filepath.Join(p.root, survivorsFile)) // it is usually missing
 	survivors := strings.Split(string(text), "\n")
-	return slices.DeleteFunc(p.rebootReasons(runningKernel()), func(reason string) bool { return !slices.Contains(survivors, reason) })
+	reasons := p.rebootReasons(runningKernel())
+	return slices.DeleteFunc(reasons, func(reason string) bool { return !slices.Contains(survivors, reason) })
 }
 
-// dueReboot returns why this rollout should reboot the machine, or "".
+// dueReboot returns why this rollout should reboot the machine, or "". It leaves out the reasons that an
+// earlier reboot did not remove.
 func (r *patchRun) dueReboot() string {
-	reasons := slices.DeleteFunc(r.rebootReasons(runningKernel()), func(reason string) bool { return slices.Contains(r.plan.Survivors, reason) })
+	reasons := r.rebootReasons(runningKernel())
+	reasons = slices.DeleteFunc(reasons, func(reason string) bool { return slices.Contains(r.plan.Survivors, reason) })
 	return strings.Join(reasons, "; ")
 }
 
-// survivorNotes returns an entry of api.PatchResult.Skipped for each reason that dueReboot leaves out.
+// survivorNotes returns a note for api.PatchResult.Skipped about each reason for a reboot that an earlier
+// reboot did not remove.
 func (r *patchRun) survivorNotes() (notes []string) {
 	for _, reason := range r.rebootReasons(runningKernel()) {
 		if slices.Contains(r.plan.Survivors, reason) {
@@ -76,8 +82,9 @@ func (r *patchRun) survivorNotes() (notes []string) {
 	return notes
 }
 
-// verifyReboot confirms that the updates have outlasted a reboot, and that it has put them into effect.
-// An old kernel fails the first rollout that finds it. What asks for a reboot after every boot is only reported.
+// verifyReboot confirms that the updates are still installed after a reboot, and are now in effect. If the
+// machine has booted an old kernel, that fails only the first rollout that sees it. Other reasons for a
+// reboot that remain are no error. They are recorded, so that they are reported and cause no further reboot.
 func (r *patchRun) verifyReboot() error {
 	if r.plan.Rollout == "" {
 		return errors.New("its reboot undid its updates; it must keep its root file system and its image")

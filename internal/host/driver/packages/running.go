@@ -20,7 +20,16 @@ func (p *Driver) IsRunning() bool {
 			return false
 		}
 		defer f.Close()
-		lock := unix.Flock_t{Type: unix.F_WRLCK}
-		return unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock) == nil && lock.Type != unix.F_UNLCK
+		_, isLocked := lockingProcess(f)
+		return isLocked
 	})
+}
+
+// lockingProcess reports whether another process holds a fcntl lock on f, and returns that process's ID.
+func lockingProcess(f *os.File) (pid int, isLocked bool) {
+	lock := unix.Flock_t{Type: unix.F_WRLCK}
+	if err := unix.FcntlFlock(f.Fd(), unix.F_GETLK, &lock); err != nil {
+		return 0, false
+	}
+	return int(lock.Pid), lock.Type != unix.F_UNLCK
 }

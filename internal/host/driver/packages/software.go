@@ -19,13 +19,20 @@ import (
 // cannot find out is listed in Unchecked.
 func (p *Driver) Collect() api.Software {
 	system := hardware.Local(slog.New(slog.DiscardHandler)).Profile()
-	s := api.Software{SoftwareSummary: api.SoftwareSummary{OS: system.OS, OSVersion: system.OSVersion, Arch: system.Arch,
-		Kernel: system.Kernel, BootID: bootID()}}
-	if gap := p.kernelGap(s.Kernel); gap != "" && p.image == "" { // the control plane checks images
+	s := api.Software{SoftwareSummary: api.SoftwareSummary{
+		OS:        system.OS,
+		OSVersion: system.OSVersion,
+		Arch:      system.Arch,
+		Kernel:    system.Kernel,
+		BootID:    bootID(),
+	}}
+	// A kernel from one of muster's images is not unchecked, because the control plane checks the images.
+	if gap := p.kernelGap(s.Kernel); gap != "" && p.image == "" {
 		s.Unchecked = append(s.Unchecked, "the kernel: "+gap)
 	}
 	if err := p.collectPackages(&s); err != nil {
-		s.Updates, s.Unchecked = nil, append(s.Unchecked, "updates: "+err.Error())
+		s.Updates = nil
+		s.Unchecked = append(s.Unchecked, "updates: "+err.Error())
 	} else {
 		s.UpdatesChecked = true
 	}
@@ -40,13 +47,18 @@ func (p *Driver) Collect() api.Software {
 	return s
 }
 
+// collectPackages adds the installed packages and their updates to s. An error means that the updates
+// are unknown. s may list the installed packages even then.
 func (p *Driver) collectPackages(s *api.Software) error {
 	m, err := p.findManager()
 	if err != nil {
 		return err
 	}
 	last := p.lastRefresh()
-	s.Manager, s.RefreshedAt, s.RefreshError, s.FailingSince = p.name, last.At, last.Error, last.FailingSince
+	s.Manager = p.name
+	s.RefreshedAt = last.At
+	s.RefreshError = last.Error
+	s.FailingSince = last.FailingSince
 	if m.collect != nil {
 		return m.collect(p, m, s)
 	}
@@ -71,7 +83,8 @@ func (p *Driver) query(m *manager, command []string, separator string, use func(
 	return nil
 }
 
-// withSource returns p with the parts of its source package that differ from its own.
+// withSource returns p with the name and version of its source package. Each of them is set only if it
+// differs from p's own.
 func withSource(p api.InstalledPackage, name, version string) api.InstalledPackage {
 	if name != p.Name {
 		p.Source = name
@@ -82,35 +95,62 @@ func withSource(p api.InstalledPackage, name, version string) api.InstalledPacka
 	return p
 }
 
-// withSourceRPM is withSource for a file name of the form NAME-VERSION-RELEASE.src.rpm.
+// withSourceRPM returns p with the name and version of its source package, which it takes from a file
+// name of the form NAME-VERSION-RELEASE.src.rpm.
 func withSourceRPM(p api.InstalledPackage, file string) api.InstalledPackage {
 	parts := strings.Split(strings.TrimSuffix(strings.TrimSuffix(file, ".src.rpm"), ".nosrc.rpm"), "-")
 	if len(parts) < 3 {
 		return p
 	}
-	name, version := strings.Join(parts[:len(parts)-2], "-"), strings.Join(parts[len(parts)-2:], "-")
+	versionStart := len(parts) - 2
+	name := strings.Join(parts[:versionStart], "-")
+	version := strings.Join(parts[versionStart:], "-")
 	if strings.HasSuffix(p.Version, ":"+version) { // the file name has no epoch
 		version = p.Version
 	}
 	return withSource(p, name, version)
 }
 
-func (p *Driver) collectDnf(m *manager, s *api.Software) error {
-	const mark = "package" // tells a result from a warning
+// rowMark begins each row that the agent asks rpm or dnf to print. It tells the rows from warnings.
+const rowMark = "package"
+
+// collectRPMs adds the installed packages to s. It returns the newest installed version of each, keyed by
+// NAME.ARCH. It also keys them by NAME, because an update may change the architecture from or to noarch.
+func (p *Driver) collectRPMs(m *manager, s *api.Software) (map[string]string, error) {
+	const format = rowMark + ` %{NAME} %{ARCH} %|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE} %{SOURCERPM}\n`
 	newest := map[string]string{}
-	list := []string{"rpm", "-qa", "--qf", mark + ` %{NAME} %{ARCH} %|EPOCH?{%{EPOCH}:}:{}|%{VERSION}-%{RELEASE} %{SOURCERPM}\n`}
-	if err := p.query(m, list, " ", func(f []string) {
-		if len(f) != 5 || f[0] != mark || f[1] == "gpg-pubkey" {
+	err := p.query(m, []string{"rpm", "-qa", "--qf", format}, " ", func(f []string) {
+		if len(f) != 5 || f[0] != rowMark || f[1] == "gpg-pubkey" {
 			return
 		}
-		version := strings.TrimPrefix(f[3], "0:")
-		s.Packages = append(s.Packages, withSourceRPM(api.InstalledPackage{Name: f[1], Arch: f[2], Version: version}, f[4]))
-		for _, key := range []string{f[1], f[1] + "." + f[2]} { // an update may change from or to noarch
-			if newest[key] == "" || resource.CompareVersions("dnf", version, newest[key]) > 0 {
-				newest[key] = version
-			}
+		rpm := api.InstalledPackage{Name: f[1], Arch: f[2], Version: strings.TrimPrefix(f[3], "0:")}
+		s.Packages = append(s.Packages, withSourceRPM(rpm, f[4]))
+		keepNewestRPM(newest, rpm.Name, rpm.Version)
+		keepNewestRPM(newest, rpm.Name+"."+rpm.Arch, rpm.Version)
+	})
+	return newest, err
+}
+
+type rpmKey struct{ name, arch string }
+
+// listDnfUpgrades returns the newest version to which each installed package can be upgraded. The
+// options are passed to dnf repoquery.
+func (p *Driver) listDnfUpgrades(m *manager, options ...string) (map[rpmKey]string, error) {
+	const format = rowMark + " %{name} %{arch} %{evr}\n"
+	command := slices.Concat(dnf, []string{"--cacheonly", "repoquery", "--upgrades", "--queryformat", format}, options)
+	versions := map[rpmKey]string{}
+	err := p.query(m, command, " ", func(f []string) {
+		if len(f) == 4 && f[0] == rowMark && f[2] != "src" {
+			keepNewestRPM(versions, rpmKey{name: f[1], arch: f[2]}, f[3])
 		}
-	}); err != nil {
+	})
+	return versions, err
+}
+
+// collectDnf adds the installed packages and their updates to s, on a machine with dnf.
+func (p *Driver) collectDnf(m *manager, s *api.Software) error {
+	installed, err := p.collectRPMs(m, s)
+	if err != nil {
 		return err
 	}
 	p.findDnfAutomatic(s)
@@ -120,28 +160,20 @@ func (p *Driver) collectDnf(m *manager, s *api.Software) error {
 	}
 	s.SecuritySource = len(p.glob("var/cache/*dnf*/*/repodata/*updateinfo*")) > 0
 
-	upgrades := func(options ...string) (versions map[[2]string]string, err error) {
-		versions = map[[2]string]string{}
-		command := slices.Concat(dnf, []string{"--cacheonly", "repoquery", "--upgrades", "--queryformat", mark + " %{name} %{arch} %{evr}\n"}, options)
-		return versions, p.query(m, command, " ", func(f []string) {
-			if len(f) != 4 || f[0] != mark || f[2] == "src" {
-				return
-			}
-			if key := [2]string{f[1], f[2]}; versions[key] == "" || resource.CompareVersions("dnf", f[3], versions[key]) > 0 {
-				versions[key] = f[3]
-			}
-		})
-	}
+	// Ask for all upgrades, for those that excludes and version locks allow, and for security fixes.
 	unrestricted := []string{"--disableexcludes=all", "--disableplugin=versionlock"}
-	all, err := upgrades(unrestricted...)
-	if err != nil || len(all) == 0 {
-		return err
-	}
-	allowed, err := upgrades()
+	all, err := p.listDnfUpgrades(m, unrestricted...)
 	if err != nil {
 		return err
 	}
-	security, err := upgrades(append(unrestricted, "--security")...)
+	if len(all) == 0 {
+		return nil // the machine is up to date
+	}
+	allowed, err := p.listDnfUpgrades(m)
+	if err != nil {
+		return err
+	}
+	security, err := p.listDnfUpgrades(m, append(unrestricted, "--security")...)
 	if err != nil {
 		return err
 	}
@@ -149,21 +181,31 @@ func (p *Driver) collectDnf(m *manager, s *api.Software) error {
 	if err != nil {
 		s.Unchecked = append(s.Unchecked, "whether dependencies keep updates back: "+err.Error())
 	}
-	for key, version := range all {
-		u := api.PackageUpdate{Name: key[0], Arch: key[1], Installed: cmp.Or(newest[key[0]+"."+key[1]], newest[key[0]]), Security: security[key] != ""}
-		if u.Version = allowed[key]; u.Version != "" {
+
+	// A package can have two updates: the allowed version, and a newer version that is held back.
+	for key, newest := range all {
+		u := api.PackageUpdate{
+			Name:      key.name,
+			Arch:      key.arch,
+			Installed: cmp.Or(installed[key.name+"."+key.arch], installed[key.name]),
+			Version:   allowed[key],
+			Security:  security[key] != "",
+		}
+		if u.Version != "" {
 			if transaction != nil && !transaction[u.Name] {
 				u.Blocked = api.UpdateKeptBack
 			}
 			s.Updates = append(s.Updates, u)
 		}
-		if u.Version == version {
+		if u.Version == newest {
 			continue
 		}
-		if u.Version != "" { // the lock allows an older update, which may have the fix
+		if u.Version != "" {
+			// The held version is a security update only if the allowed version lacks the latest fix.
 			u.Security = u.Security && resource.CompareVersions("dnf", security[key], u.Version) > 0
 		}
-		u.Version, u.Blocked = version, api.UpdateHeld
+		u.Version = newest
+		u.Blocked = api.UpdateHeld
 		s.Updates = append(s.Updates, u)
 	}
 	return nil

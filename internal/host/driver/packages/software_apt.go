@@ -11,13 +11,15 @@ import (
 	"muster.internal/api/resource"
 )
 
-// This file finds the updates of a machine with apt. They come from what its sources offer. A simulated
-// upgrade only says which of them can be installed, and which new packages they need.
+// This file finds the updates of a machine with apt, by comparing the installed versions with those that
+// the package sources offer. A simulated upgrade is used only to find out which of these updates can be
+// installed, and which new packages they need.
 
 // aptDefaultPriority is the priority of a source that no pin affects, unless it says NotAutomatic.
 const aptDefaultPriority = 500
 
-// A patch names exact versions, so it also installs those that are still being phased in.
+// includePhased makes apt count phased updates, which it would otherwise offer to only some machines. A
+// patch names exact versions, and so installs phased updates too.
 var includePhased = []string{"-o", "APT::Get::Always-Include-Phased-Updates=true"}
 
 var aptPolicyCommand = slices.Concat([]string{"apt-cache", "-o", "APT::Cmd::Pattern-Only=true"}, includePhased, []string{"policy"})
@@ -26,8 +28,8 @@ var aptPolicyCommand = slices.Concat([]string{"apt-cache", "-o", "APT::Cmd::Patt
 type aptSource struct {
 	origin, release string // such as Debian and trixie, also for trixie-security; origin may be empty
 	security        bool
-	// regular means that apt would take updates from the source if nothing outranked it. Backports and
-	// other releases of the distribution are only meant to supply chosen packages.
+	// regular means that apt takes updates from this source unless a pin prefers another. It is false for
+	// backports and for other releases of the distribution, which supply only packages that someone chose.
 	regular bool
 }
 
@@ -35,8 +37,8 @@ type aptSource struct {
 type aptPolicy struct {
 	candidate string // the version that apt prefers, or ""
 	offers    []aptOffer
-	// upgradeArch is the architecture of the candidate if an upgrade would install that, and otherwise empty.
-	// It can change from or to "all".
+	// upgradeArch is the architecture of the candidate, or "" if an upgrade would not install the candidate.
+	// It can differ from the installed architecture, because a package can change from or to "all".
 	upgradeArch string
 }
 
@@ -50,6 +52,7 @@ func isNewerDeb(version, other string) bool {
 	return version != "" && (other == "" || resource.CompareVersions("apt", version, other) > 0)
 }
 
+// collectApt adds the installed packages and their updates to s, on a machine with apt.
 func (p *Driver) collectApt(m *manager, s *api.Software) error {
 	records, err := p.readDpkgRecords()
 	if err != nil {
@@ -59,7 +62,8 @@ func (p *Driver) collectApt(m *manager, s *api.Software) error {
 	names := []string{kernel}
 	var incomplete []string
 	for _, r := range records {
-		s.Packages, names = append(s.Packages, r.installedPackage()), append(names, r.qualifiedName())
+		s.Packages = append(s.Packages, r.installedPackage())
+		names = append(names, r.qualifiedName())
 		if r.isHalfInstalled() {
 			incomplete = append(incomplete, r.name)
 		}
@@ -89,10 +93,12 @@ func (p *Driver) collectApt(m *manager, s *api.Software) error {
 		s.Updates = append(s.Updates, policies.of(r).updates(r)...)
 	}
 
-	hasKernel := p.image == "" && slices.ContainsFunc(records, func(r dpkgRecord) bool { return strings.HasPrefix(r.name, "linux-image-") })
-	if hasKernel {
-		return nil
+	isKernel := func(r dpkgRecord) bool { return strings.HasPrefix(r.name, "linux-image-") }
+	if p.image == "" && slices.ContainsFunc(records, isKernel) {
+		return nil // a new kernel is listed like any other update
 	}
+	// The running kernel does not come from a package here. Report the newest kernel that the sources
+	// offer, apart from backports, so that the control plane can tell whether an image is outdated.
 	for _, o := range policies[kernel].offers {
 		if !strings.Contains(o.version, "~bpo") && isNewerDeb(o.version, s.NewestKernel) {
 			s.NewestKernel = o.version
@@ -101,8 +107,8 @@ func (p *Driver) collectApt(m *manager, s *api.Software) error {
 	return nil
 }
 
-// sourceKey returns the description of a package list with single spaces. That of a repository whose
-// suite is "/" has two in a row.
+// sourceKey joins the words of apt's description of a package list with single spaces. That makes
+// descriptions comparable, because apt prints two spaces in a row for a repository whose suite is "/".
 func sourceKey(description ...string) string {
 	return strings.Join(strings.Fields(strings.Join(description, " ")), " ")
 }
@@ -117,7 +123,8 @@ func (p *Driver) readAptSources(m *manager) (map[string]*aptSource, error) {
 		}
 		release, _, _ := strings.Cut(f[2], "-")
 		origin := strings.TrimPrefix(f[1], "$(ORIGIN)") // apt leaves the name of a field that is not set
-		sources[sourceKey(f[0])] = &aptSource{origin: origin, release: release, security: strings.Contains(strings.ToLower(f[3]), "security")}
+		isSecurity := strings.Contains(strings.ToLower(f[3]), "security")
+		sources[sourceKey(f[0])] = &aptSource{origin: origin, release: release, security: isSecurity}
 	})
 	if err != nil {
 		return nil, err
@@ -125,6 +132,8 @@ func (p *Driver) readAptSources(m *manager) (map[string]*aptSource, error) {
 	if len(sources) == 0 {
 		return nil, errNoLists
 	}
+
+	// Ask for each source's own priority, without the pins that an administrator has added.
 	withoutPins := []string{"-o", "Dir::Etc::Preferences=/dev/null", "-o", "Dir::Etc::PreferencesParts=/dev/null", "-o", "APT::Default-Release="}
 	return sources, p.query(m, slices.Concat(aptPolicyCommand, withoutPins), " ", func(f []string) {
 		if source := sources[sourceKey(f[1:]...)]; source != nil { // "PRIORITY DESCRIPTION"
@@ -134,7 +143,8 @@ func (p *Driver) readAptSources(m *manager) (map[string]*aptSource, error) {
 	})
 }
 
-// aptPolicies is keyed by names as apt prints them: with an architecture only if that is foreign.
+// aptPolicies is keyed by package names as apt prints them: NAME:ARCH for a foreign architecture, and
+// otherwise NAME.
 type aptPolicies map[string]aptPolicy
 
 func (all aptPolicies) of(r dpkgRecord) aptPolicy {
@@ -144,6 +154,7 @@ func (all aptPolicies) of(r dpkgRecord) aptPolicy {
 	return all[r.name]
 }
 
+// readAptPolicies runs apt-cache policy, and returns the versions that the sources offer of the named packages.
 func (p *Driver) readAptPolicies(m *manager, names []string, sources map[string]*aptSource) (aptPolicies, error) {
 	out, err := p.run(m, slices.Concat(aptPolicyCommand, names))
 	if err != nil {
@@ -160,7 +171,8 @@ func (p *Driver) readAptPolicies(m *manager, names []string, sources map[string]
 			continue
 		}
 		policy := policies[name]
-		switch source := sources[sourceKey(f[1:]...)]; {
+		source := sources[sourceKey(f[1:]...)]
+		switch {
 		case f[0] == "Candidate:":
 			policy.candidate = strings.TrimPrefix(f[1], "(none)")
 		case source != nil: // "PRIORITY DESCRIPTION"
@@ -173,11 +185,13 @@ func (p *Driver) readAptPolicies(m *manager, names []string, sources map[string]
 	return policies, nil
 }
 
-// excludeOtherReleases keeps a pinned source such as Debian's unstable from making every package look blocked.
-// Among the releases of one origin, the machine's own is the one that has most of its installed versions.
+// excludeOtherReleases clears the flag regular on the sources of releases other than the machine's own.
+// Otherwise a source with a low pin, such as Debian's unstable, would make every package look as if its
+// update were blocked. The machine's own release is the one that offers most of the installed versions.
 func excludeOtherReleases(sources map[string]*aptSource, installed []dpkgRecord, policies aptPolicies) {
 	type release struct{ origin, name string }
-	supplied, most := map[release]int{}, map[string]int{}
+	supplied := map[release]int{} // how many installed versions each release offers
+	most := map[string]int{}      // the highest of those counts, by origin
 	for _, r := range installed {
 		for _, o := range policies.of(r).offers {
 			if o.version == r.version {
@@ -194,8 +208,8 @@ func excludeOtherReleases(sources map[string]*aptSource, installed []dpkgRecord,
 	}
 }
 
-// simulateAptUpgrade marks the packages that apt can update without removing any or breaking a hold. It
-// returns the new packages that those need.
+// simulateAptUpgrade sets upgradeArch in policies for each package that apt can update without removing a
+// package or breaking a hold. It returns the new packages that those updates need.
 func (p *Driver) simulateAptUpgrade(m *manager, policies aptPolicies) (added []api.PackageUpdate, err error) {
 	// A pin can ask for a downgrade. That is no update, but apt would refuse the whole simulation.
 	upgrade := slices.Concat(aptGet, includePhased, m.skipRecommended, []string{"--simulate", "--allow-downgrades", "--with-new-pkgs", "upgrade"})
@@ -228,8 +242,8 @@ func parseAptInstall(f []string) (u api.PackageUpdate, ok bool) {
 	return u, true
 }
 
-// updates returns the update of r to the version that apt prefers, and that to a newer one which is outranked.
-// Either may be missing.
+// updates returns up to two updates of the installed package r. The first is to the version that apt
+// prefers. The second is to an even newer version in a regular source, which apt's priorities rule out.
 func (policy aptPolicy) updates(r dpkgRecord) (updates []api.PackageUpdate) {
 	preferred := r.version
 	if isNewerDeb(policy.candidate, r.version) { // a pin can also ask for a downgrade
@@ -240,7 +254,8 @@ func (policy aptPolicy) updates(r dpkgRecord) (updates []api.PackageUpdate) {
 	switch {
 	case r.isHalfInstalled(): // the version that dpkg has begun may itself be the fix
 		isFix := slices.ContainsFunc(policy.offers, func(o aptOffer) bool { return o.source.security && o.version == r.version })
-		u.Blocked, u.Security = api.UpdateHalfInstalled, u.Security || isFix
+		u.Blocked = api.UpdateHalfInstalled
+		u.Security = u.Security || isFix
 	case r.isHeld():
 		u.Blocked = api.UpdateHeld
 	case policy.upgradeArch == "":
@@ -250,19 +265,22 @@ func (policy aptPolicy) updates(r dpkgRecord) (updates []api.PackageUpdate) {
 		updates = append(updates, u)
 	}
 
-	outranked := aptPolicy{offers: slices.DeleteFunc(slices.Clone(policy.offers), func(o aptOffer) bool { return !o.source.regular })}
-	if len(outranked.offers) == 0 {
+	regular := aptPolicy{offers: slices.DeleteFunc(slices.Clone(policy.offers), func(o aptOffer) bool { return !o.source.regular })}
+	if len(regular.offers) == 0 {
 		return updates
 	}
-	if newest := outranked.offers[0].version; isNewerDeb(newest, preferred) { // apt lists the newest first
-		u.Version, u.Security, u.Blocked = newest, outranked.hasFix(preferred, newest), api.UpdateOutranked
+	newest := regular.offers[0].version // apt lists the newest version first
+	if isNewerDeb(newest, preferred) {
+		u.Version = newest
+		u.Security = regular.hasFix(preferred, newest)
+		u.Blocked = api.UpdateOutranked
 		updates = append(updates, u)
 	}
 	return updates
 }
 
-// hasFix reports whether an update between two versions contains a security update. A point release can
-// supersede one, so every version on the way counts.
+// hasFix reports whether a security source offers a version that is newer than from, and not newer than to.
+// Versions in between count, because a point release can supersede a security update and include its fix.
 func (policy aptPolicy) hasFix(from, to string) bool {
 	return slices.ContainsFunc(policy.offers, func(o aptOffer) bool {
 		return o.source.security && isNewerDeb(o.version, from) && !isNewerDeb(o.version, to)

@@ -14,10 +14,11 @@ import (
 )
 
 const (
-	// startDelay leaves the package manager and the CPU to the first apply.
+	// startDelay postpones the first check, so that it does not compete with the agent's first apply.
 	startDelay = 10 * time.Second
-	// The lists are refreshed refreshInterval after the last refresh, or refreshRetry after an attempt.
-	// Each process adds a random part of refreshSpread, so that a site does not ask its mirror at once.
+	// The package lists are refreshed refreshInterval after the last refresh, or refreshRetry after a
+	// failed attempt. Each agent adds a random part of refreshSpread, so that the nodes of a site do not
+	// all ask their mirror at the same time.
 	refreshInterval = 24 * time.Hour
 	refreshRetry    = time.Hour
 	refreshSpread   = 30 * time.Minute
@@ -25,30 +26,36 @@ const (
 	rebootCheckInterval = 10 * time.Minute
 )
 
-// cancelBackground ends the refresh of a Watcher. A change of packages calls it instead of waiting for its lock.
+// cancelBackground ends a Watcher's refresh of the package lists. A command that finds the package manager
+// locked calls it, so that it does not have to wait for the refresh.
 var cancelBackground atomic.Pointer[context.CancelFunc]
 
 // A Watcher refreshes the package lists about daily, and collects the machine's software whenever that
-// may have changed. It has no timer, which would wake an idle agent: it looks when Poll is called.
+// may have changed. It checks only when Poll is called, because a timer would wake an idle agent.
 type Watcher struct {
-	driver                 Driver
-	polls                  chan struct{}
-	mustRefresh, mustShare atomic.Bool
-	result                 atomic.Pointer[api.Software]
+	driver                  Driver
+	polls                   chan struct{}
+	mustRefresh, mustReport atomic.Bool // set by Request
+	result                  atomic.Pointer[api.Software]
 
 	// Only the goroutine uses the remaining fields.
-	spread               time.Duration
-	refreshAt, checkedAt time.Time // the earliest next refresh; the last check for a needed reboot
-	state                string    // the fingerprint before the last collection
-	summary              api.SoftwareSummary
+	spread    time.Duration // this agent's random part of refreshSpread
+	refreshAt time.Time     // the earliest time for the next refresh
+	checkedAt time.Time     // when the reasons for a reboot were last checked
+	state     string        // the driver's fingerprint just before the last collection
+	summary   api.SoftwareSummary
 }
 
-// Start works in the background until ctx ends, and calls wake when Take has a result. image is as for Patch.
+// Start starts a goroutine that works until ctx ends, and that calls wake whenever Take has a new result.
+// image is the name of the image with which muster booted the machine, or "".
 func (w *Watcher) Start(ctx context.Context, image string, wake func()) {
-	w.driver, w.polls, w.spread = Driver{root: "/", image: image}, make(chan struct{}, 1), rand.N(refreshSpread)
+	w.driver = Driver{root: "/", image: image}
+	w.polls = make(chan struct{}, 1)
+	w.spread = rand.N(refreshSpread)
 	w.refreshAt = time.Now().Add(w.spread)
 	go func() {
-		for ctxtime.Sleep(ctx, startDelay); ctx.Err() == nil; {
+		ctxtime.Sleep(ctx, startDelay)
+		for ctx.Err() == nil {
 			if w.check(ctx, time.Now()) {
 				wake()
 			}
@@ -68,16 +75,18 @@ func (w *Watcher) Poll() {
 	}
 }
 
-// Request asks for a complete result although nothing has changed. With refresh, the lists are downloaded first.
+// Request asks for a complete result even if nothing has changed. If refresh is set, the package lists are
+// downloaded first.
 func (w *Watcher) Request(refresh bool) {
 	if refresh {
 		w.mustRefresh.Store(true)
 	}
-	w.mustShare.Store(true)
+	w.mustReport.Store(true)
 	w.Poll()
 }
 
-// Take moves a new result to s, and reports whether there was one. It may lack a list that is unchanged.
+// Take moves a new result to s, and reports whether there was one. The result has only the summary, and
+// no list of packages, if the packages have not changed.
 func (w *Watcher) Take(s *api.Software) bool {
 	result := w.result.Swap(nil)
 	if result != nil {
@@ -91,44 +100,62 @@ func (w *Watcher) check(ctx context.Context, now time.Time) bool {
 	p := &w.driver
 	w.refreshIfDue(ctx, now)
 	p.background = ctx
-	s, requested := api.Software{SoftwareSummary: w.summary}, w.mustShare.Swap(false)
-	isTime := now.Sub(w.checkedAt) >= rebootCheckInterval
-	switch state := p.fingerprint(); {
-	case requested || state != w.state || isTime && !s.UpdatesChecked: // the failure may have been a lock
-		s, w.state = p.Collect(), state
-	case isTime:
+	s := api.Software{SoftwareSummary: w.summary}
+	requested := w.mustReport.Swap(false)
+	isDue := now.Sub(w.checkedAt) >= rebootCheckInterval
+	// The last collection may have failed only because the package manager was locked.
+	shouldRetry := isDue && !s.UpdatesChecked
+	state := p.fingerprint()
+	switch {
+	case requested || state != w.state || shouldRetry:
+		s = p.Collect()
+		w.state = state
+	case isDue:
 		s.RebootReasons = p.rebootReasons(s.Kernel)
 	default:
 		return false
 	}
 	_, before := api.DocumentDigest(w.summary)
 	_, after := api.DocumentDigest(s.SoftwareSummary)
-	if w.summary, w.checkedAt = s.SoftwareSummary, now; before == after && !requested || ctx.Err() != nil {
+	w.summary = s.SoftwareSummary
+	w.checkedAt = now
+	shouldReport := requested || before != after
+	if !shouldReport || ctx.Err() != nil {
 		return false
 	}
 	w.result.Store(&s)
 	return true
 }
 
+// refreshIfDue downloads the package lists if that was requested, if they are old, or if the last attempt
+// failed. Without a request, it waits at least until w.refreshAt.
 func (w *Watcher) refreshIfDue(ctx context.Context, now time.Time) {
 	p := &w.driver
 	m, err := p.findManager()
-	if err != nil || m.collect == nil { // new lists without a full upgrade would break pacman's next install
+	if err != nil {
+		return // Collect reports that there is no supported package manager
+	}
+	if m.collect == nil {
+		// muster finds no updates with this package manager. With pacman, new lists without a full
+		// upgrade would even break the next install.
 		return
 	}
 	last := p.lastRefresh()
 	isOld := last.Error != "" || now.Sub(last.At).Abs() >= refreshInterval+w.spread
+	isDue := isOld && !now.Before(w.refreshAt)
 	requested := w.mustRefresh.Swap(false)
-	if !requested && (!isOld || now.Before(w.refreshAt)) {
+	if !requested && !isDue {
 		return
 	}
 	var cancel context.CancelFunc
 	p.background, cancel = context.WithCancel(ctx)
 	defer cancel()
 	cancelBackground.Store(&cancel)
-	if p.refreshIndex(m); !isBusy(p.refreshErr) {
+	p.refreshIndex(m)
+	if !isBusy(p.refreshErr) {
 		w.refreshAt = now.Add(refreshRetry + w.spread)
-	} else if requested { // the next poll tries again
+	} else if requested {
+		// The package manager was not free, so keep the request for the next poll.
 		w.mustRefresh.Store(true)
 	}
 }
@@ -139,7 +166,8 @@ func (p *Driver) fingerprint() string {
 	if m, err := p.findManager(); err == nil {
 		for _, pattern := range slices.Concat(m.state, []string{refreshFile, "run/reboot-required"}) {
 			for _, path := range p.glob(pattern) {
-				text = fmt.Appendln(text, path) // it may be a link that leads nowhere
+				// The path counts even if Stat fails, because systemd records state in dangling links.
+				text = fmt.Appendln(text, path)
 				if info, err := os.Stat(path); err == nil {
 					text = fmt.Appendln(text, info.Size(), info.ModTime().UnixNano())
 				}

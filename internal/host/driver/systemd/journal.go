@@ -24,7 +24,7 @@ import (
 type journal struct {
 	units  []string  // empty for all
 	began  time.Time // when Tail was called
-	cursor string    // of the last entry read
+	cursor string    // journalctl's cursor of the last entry that was read
 }
 
 // Journal returns the log of the given units, or the whole journal if there are none.
@@ -40,23 +40,29 @@ func (j *journal) Follow(ctx context.Context, emit func(api.LogLine)) error {
 	if j.cursor == "" {
 		from = fmt.Sprintf("--since=@%d", j.began.Unix())
 	}
-	return cmp.Or(j.run(ctx, emit, "--follow", "--no-tail", from), errors.New("journalctl stopped following the journal"))
+	if err := j.run(ctx, emit, "--follow", "--no-tail", from); err != nil {
+		return err
+	}
+	return errors.New("journalctl stopped following the journal")
 }
 
 // command returns the journalctl command line. Each unit is joined to its option, so that
 // no name can be taken for an option or a match.
 func (j *journal) command(options ...string) []string {
-	command := append([]string{"journalctl", "--no-pager", "--quiet", "--all", "--output=export", "--output-fields=MESSAGE,PRIORITY,SYSLOG_IDENTIFIER,_COMM"}, options...)
+	const fields = "--output-fields=MESSAGE,PRIORITY,SYSLOG_IDENTIFIER,_COMM"
+	command := append([]string{"journalctl", "--no-pager", "--quiet", "--all", "--output=export", fields}, options...)
 	for _, unit := range j.units {
 		command = append(command, "--unit="+unit)
 	}
 	return command
 }
 
+// run runs journalctl with the given options, and emits each entry until the command ends.
 func (j *journal) run(ctx context.Context, emit func(api.LogLine), options ...string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	cmd, stderr := tool.Command(ctx, j.command(options...), nil), &tool.Tail{Limit: 1024}
+	cmd := tool.Command(ctx, j.command(options...), nil)
+	stderr := &tool.Tail{Limit: 1024}
 	cmd.Stderr = stderr
 	out, err := cmd.StdoutPipe()
 	if err == nil {
@@ -64,7 +70,8 @@ func (j *journal) run(ctx context.Context, emit func(api.LogLine), options ...st
 	}
 	if errors.Is(err, exec.ErrNotFound) {
 		return errors.New("it has no journalctl; only the systemd journal and containers' logs can be read")
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("cannot run journalctl: %w", err)
 	}
 	readErr := readJournalExport(out, func(fields map[string]string) {
@@ -74,7 +81,8 @@ func (j *journal) run(ctx context.Context, emit func(api.LogLine), options ...st
 	if readErr != nil {
 		cancel()
 	}
-	if err := cmp.Or(readErr, cmd.Wait()); err != nil {
+	waitErr := cmd.Wait()
+	if err := cmp.Or(readErr, waitErr); err != nil {
 		return tool.WithOutput(fmt.Errorf("journalctl failed: %w", err), stderr.WithFirstError())
 	}
 	return nil
@@ -82,9 +90,14 @@ func (j *journal) run(ctx context.Context, emit func(api.LogLine), options ...st
 
 func journalLine(fields map[string]string) api.LogLine {
 	micros, _ := strconv.ParseInt(fields["__REALTIME_TIMESTAMP"], 10, 64)
-	l := api.LogLine{Time: time.UnixMicro(micros).UTC(), Source: cmp.Or(fields["SYSLOG_IDENTIFIER"], fields["_COMM"], "unknown"), Message: fields["MESSAGE"]}
+	l := api.LogLine{
+		Time:    time.UnixMicro(micros).UTC(),
+		Source:  cmp.Or(fields["SYSLOG_IDENTIFIER"], fields["_COMM"], "unknown"),
+		Message: fields["MESSAGE"],
+	}
 	l.Truncated = len(l.Message) >= logstream.MaxRawMessage
 	l.Message = strings.TrimPrefix(l.Message, l.Source+": ") // many programs, including the agent, repeat their name
+	// A bit size of 3 accepts only the syslog priorities 0 to 7.
 	if n, err := strconv.ParseUint(fields["PRIORITY"], 10, 3); err == nil {
 		l.Priority = api.LogPriorities[n]
 	}
@@ -99,10 +112,11 @@ func readJournalExport(r io.Reader, f func(fields map[string]string)) error {
 		line, err := logstream.ReadLine(in, logstream.MaxRawMessage+len("MESSAGE="))
 		if err == io.EOF {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
-		if len(line) == 0 {
+		if len(line) == 0 { // a blank line ends an entry
 			if len(fields) > 0 {
 				f(fields)
 			}
@@ -111,6 +125,7 @@ func readJournalExport(r io.Reader, f func(fields map[string]string)) error {
 		}
 		name, value, isText := bytes.Cut(line, []byte("="))
 		if !isText {
+			// A binary field has only its name on the line. A 64-bit size, the value and a newline follow.
 			var size uint64
 			if err := binary.Read(in, binary.LittleEndian, &size); err != nil {
 				return err
@@ -118,7 +133,7 @@ func readJournalExport(r io.Reader, f func(fields map[string]string)) error {
 			if value, err = logstream.ReadRecord(in, int64(min(size, math.MaxInt64))); err != nil {
 				return err
 			}
-			if _, err := in.Discard(1); err != nil { // the newline
+			if _, err := in.Discard(1); err != nil {
 				return err
 			}
 		}

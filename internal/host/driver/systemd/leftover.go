@@ -16,8 +16,8 @@ import (
 )
 
 // systemd calls a unit inactive even if its processes survive the stop, as with KillMode=none or
-// process. The agent does not kill them, because the unit asks for that and they may belong to
-// guests or logins. It reports them instead.
+// KillMode=process. The agent does not kill those processes, because the unit asks for them to be
+// left running, and they may be virtual machines or login sessions. It reports them instead.
 
 // leftoverGrace is how long the processes of a stopped unit get to exit, since an ExecStop
 // command may return before they have.
@@ -26,7 +26,8 @@ const leftoverGrace = 3 * time.Second
 // cgroupRoots lists where systemd's hierarchy is mounted in the unified, hybrid and legacy layouts.
 var cgroupRoots = []string{"/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/systemd"}
 
-// findProcess returns the ID of a process in a control group or below it, or "".
+// findProcess returns the ID of any process in the control group group or below it, or "". It looks for
+// that group below each of the directories in roots.
 func findProcess(roots []string, group string) (pid string, err error) {
 	for _, root := range roots {
 		err = filepath.WalkDir(filepath.Join(root, group), func(name string, d fs.DirEntry, err error) error {
@@ -34,7 +35,8 @@ func findProcess(roots []string, group string) (pid string, err error) {
 			if err == nil && d.Name() == "cgroup.procs" {
 				list, err = os.ReadFile(name)
 			}
-			if pid, _, _ = strings.Cut(string(list), "\n"); pid != "" {
+			pid, _, _ = strings.Cut(string(list), "\n")
+			if pid != "" {
 				return fs.SkipAll
 			}
 			// The group may have just been deleted. A threaded group's processes are listed in its parent.
@@ -43,20 +45,26 @@ func findProcess(roots []string, group string) (pid string, err error) {
 			}
 			return err
 		})
-		if pid != "" || err != nil {
-			break
+		if err != nil {
+			return "", err
+		}
+		if pid != "" {
+			return pid, nil
 		}
 	}
-	return pid, err
+	return "", nil
 }
 
-// survivor returns the ID of a process in the control group of u, or "".
-func (s *Driver) survivor(u *unit) (string, error) {
+// findSurvivor returns the ID of a process in the control group of u, or "".
+func (s *Driver) findSurvivor(u *unit) (string, error) {
 	group := u.cgroup
-	if group == "" && (u.killMode == "none" || u.killMode == "process") { // older systemd forgets the group at the stop
-		if slice, err := s.readUnit(u.slice); err != nil {
+	if group == "" && (u.killMode == "none" || u.killMode == "process") {
+		// Older versions of systemd report no control group for a stopped unit. Derive it from the slice's.
+		slice, err := s.readUnit(u.slice)
+		if err != nil {
 			return "", err
-		} else if slice != nil && slice.cgroup != "" {
+		}
+		if slice != nil && slice.cgroup != "" {
 			group = path.Join(slice.cgroup, u.id)
 		}
 	}
@@ -70,10 +78,10 @@ func (s *Driver) survivor(u *unit) (string, error) {
 	return pid, nil
 }
 
-// awaitExit gives the processes of a stopped unit leftoverGrace to exit.
+// awaitExit waits until the processes of a stopped unit have exited, for at most leftoverGrace.
 func (s *Driver) awaitExit(u *unit) {
 	for until := time.Now().Add(leftoverGrace); time.Now().Before(until); time.Sleep(leftoverGrace / 30) {
-		if pid, _ := s.survivor(u); pid == "" {
+		if pid, _ := s.findSurvivor(u); pid == "" {
 			return
 		}
 	}
@@ -83,30 +91,35 @@ func describeSurvivor(u *unit, pid string) string {
 	return fmt.Sprintf("process %s of %s is still running (KillMode=%s); to end it: systemctl kill %s", pid, u.id, u.killMode, u.id)
 }
 
-// leftover returns resource.FieldLeftover for a unit that is not running.
+// leftover describes what still runs of a unit that is not running: its own processes, or a unit that it
+// has activated. It returns "" if nothing runs. The result is the value of resource.FieldLeftover.
 func (s *Driver) leftover(u *unit) (string, error) {
-	jobs, err := s.activatedBy(u)
+	activated, err := s.activatedBy(u)
 	if err != nil {
 		return "", err
 	}
-	for _, part := range append(jobs, u) {
+	for _, part := range append(activated, u) {
 		if part.hasProcesses() {
 			return fmt.Sprintf("%s is still %s; to end it: systemctl stop %s", part.id, part.active, part.id), nil
 		}
-		if pid, err := s.survivor(part); err != nil {
+		pid, err := s.findSurvivor(part)
+		if err != nil {
 			return "", err
-		} else if pid != "" {
+		}
+		if pid != "" {
 			return describeSurvivor(part, pid), nil
 		}
 	}
 	return "", nil
 }
 
-// activatedBy returns the units that a socket, timer or path unit starts, which are a part of its
-// workload. It leaves out those that are declared themselves.
+// activatedBy returns the units that the socket, timer or path unit u starts, and that therefore count
+// as a part of u. It leaves out units that are declared as resources of their own.
 func (s *Driver) activatedBy(u *unit) (all []*unit, err error) {
 	names := u.triggers
-	if u.accepts { // systemd drops the instances from Triggers when it reloads
+	if u.accepts {
+		// This socket starts one service instance for each connection. Find the instances by name,
+		// because systemd drops them from the property Triggers when it reloads.
 		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 		defer cancel()
 		pattern := strings.TrimSuffix(u.id, ".socket") + "@*.service"
@@ -120,10 +133,12 @@ func (s *Driver) activatedBy(u *unit) (all []*unit, err error) {
 		}
 	}
 	for _, name := range names {
-		if job, err := s.readUnit(name); err != nil {
+		activated, err := s.readUnit(name)
+		if err != nil {
 			return nil, err
-		} else if job != nil && s.declarationOf(job) == nil {
-			all = append(all, job)
+		}
+		if activated != nil && s.declarationOf(activated) == nil {
+			all = append(all, activated)
 		}
 	}
 	return all, nil
@@ -139,18 +154,21 @@ func (s *Driver) declarationOf(u *unit) *resource.Resource {
 	return nil
 }
 
-// mayOutliveStop reports whether u must not run twice, and systemd leaves even its main process running.
+// mayOutliveStop reports whether starting u after a stop could run it twice although it is declared
+// exclusive. That is so with KillMode=none, where systemd leaves even the main process running.
 func (s *Driver) mayOutliveStop(u *unit) bool {
 	r := s.declarationOf(u)
 	return u.killMode == "none" && r != nil && r.Exclusive
 }
 
-// start starts a unit, unless that would run an exclusive one beside its previous run.
+// start starts a unit. It refuses if the unit must not run twice and a process of its previous run survives.
 func (s *Driver) start(u *unit) error {
 	if s.mayOutliveStop(u) && !u.hasProcesses() {
-		if pid, err := s.survivor(u); err != nil {
+		pid, err := s.findSurvivor(u)
+		if err != nil {
 			return err
-		} else if pid != "" {
+		}
+		if pid != "" {
 			return fmt.Errorf("cannot start %s, which must not run twice: %s", u.id, describeSurvivor(u, pid))
 		}
 	}

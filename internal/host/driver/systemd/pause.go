@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// A disabled unit can still be started by a socket, a timer or another unit, and one whose file is in
+// A disabled unit can still be started by a socket, a timer or another unit, and a unit whose file is in
 // /etc cannot be masked. A paused unit is therefore blocked by a drop-in with a condition that fails.
 
 func blockFile(name string) string { return path.Join(UnitDir, name+".d", "muster-stopped.conf") }
@@ -41,21 +41,31 @@ func (s *Driver) Pause(name string) error {
 		return err
 	}
 	u, err := s.readUnit(name)
-	if u == nil || err != nil {
+	if err != nil {
 		return err
 	}
-	// Disabling a unit would delete the alias by which it is declared.
-	if err := s.setState(name, u.id != name && u.isEnabled(), false); err != nil {
+	if u == nil {
+		return nil // the drop-in blocks the unit once it is installed
+	}
+	// A unit that is declared by an alias stays enabled, because disabling it would delete that alias.
+	staysEnabled := u.id != name && u.isEnabled()
+	if err := s.setState(name, staysEnabled, false); err != nil {
 		return err
 	}
-	jobs, err := s.activatedBy(u)
-	for _, job := range jobs {
-		if !job.isEnabled() { // otherwise it also runs in its own right
-			if job.hasProcesses() {
-				s.Remarks.Add(name, "%s, which it had started, is stopped with it", job.id)
-			}
-			err = errors.Join(err, s.Halt(job.id))
+
+	// If the unit is a socket or a timer, also stop the units that it has started.
+	activated, err := s.activatedBy(u)
+	if err != nil {
+		return err
+	}
+	for _, other := range activated {
+		if other.isEnabled() {
+			continue // this unit is meant to run by itself too
 		}
+		if other.hasProcesses() {
+			s.Remarks.Add(name, "%s, which it had started, is stopped with it", other.id)
+		}
+		err = errors.Join(err, s.Halt(other.id))
 	}
 	return err
 }
@@ -74,19 +84,22 @@ func (s *Driver) unblock(name string) error {
 	if err := errors.Join(os.Remove(blockFile(name)), atomicfile.SyncDir(dir)); err != nil {
 		return fmt.Errorf("cannot let %s start again: %w", name, err)
 	}
-	_ = os.Remove(dir) // fails if it has other drop-ins
+	_ = os.Remove(dir) // the directory stays if it holds other drop-ins
 	if err := s.loadUnits(); err != nil {
 		return err
 	}
 	return s.restartActivators(name)
 }
 
-// restartActivators starts the enabled units that activate a unit and have failed. systemd gives up on a
-// socket whose service does not start.
+// restartActivators starts the enabled sockets, timers and path units that activate the named unit and
+// that have failed. systemd marks a socket as failed if its service does not start, as while it is blocked.
 func (s *Driver) restartActivators(name string) error {
 	u, err := s.readUnit(name)
-	if u == nil || err != nil {
+	if err != nil {
 		return err
+	}
+	if u == nil {
+		return nil
 	}
 	for _, by := range u.triggeredBy {
 		if t, _ := s.readUnit(by); t != nil && t.active == "failed" && t.isEnabled() {
@@ -100,6 +113,9 @@ func (s *Driver) restartActivators(name string) error {
 func (s *Driver) hasStarter(u *unit) bool {
 	return slices.ContainsFunc(slices.Concat(u.triggeredBy, u.wantedBy), func(name string) bool {
 		other, err := s.readUnit(name)
-		return err != nil || other != nil && (other.isRunning() || other.isEnabled())
+		if err != nil {
+			return true // assume that a unit whose state is unknown may start u
+		}
+		return other != nil && (other.isRunning() || other.isEnabled())
 	})
 }

@@ -30,9 +30,9 @@ const (
 	// jobTimeout is the time limit for starting or stopping a unit. Most units have a
 	// shorter timeout of their own, which systemd reports.
 	jobTimeout = 10 * time.Minute
-	// serviceSettle is how long a unit is watched after it starts, since many programs
+	// startWatchTime is how long a unit is watched after it starts, since many programs
 	// fail right after starting.
-	serviceSettle = 500 * time.Millisecond
+	startWatchTime = 500 * time.Millisecond
 )
 
 // Driver manages services through systemd's private socket, which needs no
@@ -63,9 +63,13 @@ func (s *Driver) NoteCommand() { s.loaded = false }
 
 // unitSources lists the paths from which systemd loads or generates units
 // (systemd.unit(5)). They are prefixes, which also match system.conf.d and system-generators.
-var unitSources = []string{"/etc/systemd/system", "/run/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system", "/etc/init.d/", "/etc/fstab"}
+var unitSources = []string{
+	"/etc/systemd/system", "/run/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system",
+	"/lib/systemd/system", "/etc/init.d/", "/etc/fstab",
+}
 
-// NoteChange records that ref is about to change.
+// NoteChange records that the resource ref is about to change. If that can change unit files, systemd
+// must reload them before the agent next starts a unit.
 func (s *Driver) NoteChange(ref resource.Ref) {
 	if slices.ContainsFunc(unitSources, func(dir string) bool { return strings.HasPrefix(ref.Key(), dir) }) {
 		s.loaded, s.unitsChanged = false, true
@@ -75,17 +79,19 @@ func (s *Driver) NoteChange(ref resource.Ref) {
 	}
 }
 
-// LoadChangedUnits makes systemd load the unit files that this apply has changed, even if
-// it declares none of their units.
+// LoadChangedUnits makes systemd load the unit files that this apply has changed, even if none of those
+// units is declared as a service.
 func (s *Driver) LoadChangedUnits() {
 	if s.unitsChanged {
 		s.unitsChanged = false
-		_ = s.loadUnits() // the machine may not use systemd; otherwise the next start retries and reports the error
+		// The machine may not use systemd at all. If it does, the next start of a unit reloads again
+		// and reports the error.
+		_ = s.loadUnits()
 	}
 }
 
-// connect returns a working connection to systemd. It reconnects if needed, as after an
-// upgrade of systemd.
+// connect returns a working connection to systemd. It reconnects if the connection was lost, which
+// happens when systemd is upgraded.
 func (s *Driver) connect() (*dbus.Conn, error) {
 	if s.bus != nil && s.bus.Connected() {
 		return s.bus, nil
@@ -117,21 +123,23 @@ type unit struct {
 	accepts               bool     // a socket that starts one service for each connection
 	triggers              []string // the units that it activates
 	triggeredBy, wantedBy []string // the units that activate it, and those that depend on it
-	load, loadError       string
-	active, sub           string
-	file                  string // unit file state: enabled, static, …
-	stale, canReload      bool
-	invocation            []byte
+	load, loadError       string   // LoadState, such as loaded or masked, and why loading failed
+	active, sub           string   // ActiveState and SubState
+	file                  string   // UnitFileState, such as enabled or static
+	stale                 bool     // the unit's files have changed since systemd loaded them
+	canReload             bool
+	invocation            []byte // identifies the current run
 	serviceType, result   string
 	slice, cgroup         string
 	killMode              string
 	exitCode, exitStatus  int32
-	restarts              uint32 // by systemd, since the last explicit start
+	restarts              uint32 // how often systemd has restarted the unit since its last explicit start
 	uptime                time.Duration
 	unmet                 string // the failed condition that made systemd skip the last start
 }
 
-// exitedCode is CLD_EXITED: the status is an exit status, not a signal.
+// exitedCode is CLD_EXITED, the value of ExecMainCode for a program that exited by itself. ExecMainStatus
+// is then an exit status. With a higher code, it is the number of the signal that killed the program.
 const exitedCode = 1
 
 // readUnit returns a unit's properties, or nil if it does not exist.
@@ -160,15 +168,9 @@ func (s *Driver) readUnit(name string) (*unit, error) {
 	u.stale, _ = all["NeedDaemonReload"].(bool)
 	u.canReload, _ = all["CanReload"].(bool)
 	u.invocation, _ = all["InvocationID"].([]byte)
-	for _, by := range []string{"WantedBy", "RequiredBy", "BoundBy", "UpheldBy"} {
-		units, _ := all[by].([]string)
-		u.wantedBy = append(u.wantedBy, units...)
-	}
+	u.wantedBy = dependents(all)
 	u.restarts, _ = all["NRestarts"].(uint32)
-	var now unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // cannot fail
-	started, _ := all["ActiveEnterTimestampMonotonic"].(uint64)
-	u.uptime = time.Duration(now.Nano()) - time.Duration(started)*time.Microsecond
+	_, u.uptime = activeSince(all)
 	u.exitCode, _ = all["ExecMainCode"].(int32)
 	u.exitStatus, _ = all["ExecMainStatus"].(int32)
 	if tried, _ := all["ConditionTimestamp"].(uint64); tried != 0 && all["ConditionResult"] == false {
@@ -178,15 +180,40 @@ func (s *Driver) readUnit(name string) (*unit, error) {
 		u.loadError, _ = cause[1].(string)
 	}
 	if u.load == "not-found" && u.active == "inactive" {
-		if pid, err := s.survivor(u); pid == "" {
+		// A unit whose file is gone still counts as existing while one of its processes survives.
+		pid, err := s.findSurvivor(u)
+		if err != nil {
 			return nil, err
+		}
+		if pid == "" {
+			return nil, nil
 		}
 	}
 	return u, nil
 }
 
+// dependents returns the units that pull in the unit with these D-Bus properties.
+func dependents(properties map[string]any) (names []string) {
+	for _, relation := range []string{"WantedBy", "RequiredBy", "BoundBy", "UpheldBy"} {
+		units, _ := properties[relation].([]string)
+		names = append(names, units...)
+	}
+	return names
+}
+
+// activeSince returns how long after the boot the unit with these D-Bus properties last became active,
+// and how long ago that is.
+func activeSince(properties map[string]any) (startedAt, uptime time.Duration) {
+	var now unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // cannot fail
+	micros, _ := properties["ActiveEnterTimestampMonotonic"].(uint64)
+	startedAt = time.Duration(micros) * time.Microsecond
+	return startedAt, time.Duration(now.Nano()) - startedAt
+}
+
 // firstUnmetCondition returns the first failed condition, in unit file syntax. systemd
-// reports each condition as a name, two flags, a parameter and a result.
+// reports each condition as a name, the flags "trigger" and "negate", a parameter, and a result that is
+// negative if the condition failed.
 func firstUnmetCondition(conditions any) string {
 	all, _ := conditions.([][]any)
 	for _, c := range all {
@@ -194,10 +221,13 @@ func firstUnmetCondition(conditions any) string {
 			continue
 		}
 		name, _ := c[0].(string)
-		not, _ := c[2].(bool)
-		of, _ := c[3].(string)
-		if went, _ := c[4].(int32); went < 0 {
-			return name + "=" + map[bool]string{true: "!"}[not] + of
+		isNegated, _ := c[2].(bool)
+		parameter, _ := c[3].(string)
+		if isNegated {
+			parameter = "!" + parameter
+		}
+		if result, _ := c[4].(int32); result < 0 {
+			return name + "=" + parameter
 		}
 	}
 	return "a condition in its unit file"
@@ -216,29 +246,40 @@ func (u *unit) isRunning() bool {
 // hasProcesses is like isRunning, but includes a unit that is starting or stopping.
 func (u *unit) hasProcesses() bool { return u.active != "inactive" && u.active != "failed" }
 
-// Read returns whether a service is enabled and running, and why it failed, if it did.
+// Read returns whether a service is enabled and running, and why it failed, if it did. It returns nil if
+// the unit does not exist and the agent has not blocked it.
 func (s *Driver) Read(name string) (resource.State, error) {
 	u, err := s.readUnit(name)
-	blocked := isBlocked(name)
-	if u == nil && !blocked || err != nil {
+	if err != nil {
 		return nil, err
 	}
-	state := resource.State{resource.FieldEnabled: resource.Blocked, resource.FieldRunning: resource.YesNo(u != nil && u.hasProcesses())}
+	blocked := isBlocked(name)
+	if u == nil && !blocked {
+		return nil, nil
+	}
+	state := resource.State{}
 	if u != nil && !u.isRunning() {
-		if left, err := s.leftover(u); err != nil {
+		left, err := s.leftover(u)
+		if err != nil {
 			return nil, err
-		} else if left != "" {
+		}
+		if left != "" {
 			state[resource.FieldLeftover] = left
 		}
 	}
 	if blocked {
+		// A blocked unit must be completely stopped, so one that is starting or stopping counts as running.
+		state[resource.FieldEnabled] = resource.Blocked
+		state[resource.FieldRunning] = resource.YesNo(u != nil && u.hasProcesses())
 		return state, nil
 	}
-	state[resource.FieldEnabled], state[resource.FieldRunning] = resource.YesNo(u.isEnabled()), resource.YesNo(u.isRunning())
+	state[resource.FieldEnabled] = resource.YesNo(u.isEnabled())
+	state[resource.FieldRunning] = resource.YesNo(u.isRunning())
 	if u.isRunning() {
 		state[resource.FieldInstance] = hex.EncodeToString(u.invocation)
 		if u.restarts >= agent.CrashLoopRestarts && u.uptime < agent.CrashLoopUptime {
-			state[resource.FieldFailure] = fmt.Sprintf("its program keeps exiting, and systemd has restarted it %d times; see journalctl -u %s", u.restarts, name)
+			state[resource.FieldFailure] = fmt.Sprintf("its program keeps exiting, and systemd has restarted it %d times; "+
+				"see journalctl -u %s", u.restarts, name)
 		}
 	} else if u.active == "failed" || strings.HasPrefix(u.sub, "auto-restart") {
 		state[resource.FieldFailure] = u.failure()
@@ -249,16 +290,19 @@ func (s *Driver) Read(name string) (resource.State, error) {
 // Put makes a service match its declaration.
 func (s *Driver) Put(r *resource.Service) error {
 	enabled := r.Enabled == nil || *r.Enabled
-	if u, _ := s.readUnit(r.Name); u != nil && u.id != r.Name && u.isEnabled() && !enabled {
+	running := r.Running == nil || *r.Running
+	u, _ := s.readUnit(r.Name) // setState reports the error
+	isAlias := u != nil && u.id != r.Name
+	if isAlias && u.isEnabled() && !enabled {
 		return fmt.Errorf("%s is an alias, which disabling may delete; declare %s instead", r.Name, u.id)
 	}
 	if err := s.unblock(r.Name); err != nil {
 		return err
 	}
-	return s.setState(r.Name, enabled, r.Running == nil || *r.Running)
+	return s.setState(r.Name, enabled, running)
 }
 
-// Restore returns an adopted service to its original state.
+// Restore returns an adopted service to found, the state that it had before the agent changed it.
 func (s *Driver) Restore(name string, found resource.State) error {
 	if err := s.unblock(name); err != nil {
 		return err
@@ -266,18 +310,27 @@ func (s *Driver) Restore(name string, found resource.State) error {
 	return s.setState(name, found[resource.FieldEnabled] == resource.Yes, found[resource.FieldRunning] == resource.Yes)
 }
 
-// Stop stops and disables a service. It keeps the unit file. A paused service stays blocked
-// only if another unit may start it.
+// Stop stops and disables a service, and keeps its unit file. If Pause has blocked the service, Stop
+// removes that block, unless another unit could then start the service.
 func (s *Driver) Stop(name string) error {
 	u, err := s.readUnit(name)
+	if err != nil {
+		return err
+	}
 	if u != nil {
-		err = s.setState(name, false, false)
+		if err := s.setState(name, false, false); err != nil {
+			return err
+		}
 	}
-	if err != nil || !isBlocked(name) {
+	if !isBlocked(name) {
+		return nil
+	}
+	// Read the unit again, because disabling it has changed which units want it.
+	if u, err = s.readUnit(name); err != nil {
 		return err
 	}
-	if u, err = s.readUnit(name); err != nil || u != nil && s.hasStarter(u) {
-		return err
+	if u != nil && s.hasStarter(u) {
+		return nil
 	}
 	return s.unblock(name)
 }
@@ -285,18 +338,22 @@ func (s *Driver) Stop(name string) error {
 // Halt stops a service without disabling it.
 func (s *Driver) Halt(name string) error {
 	u, err := s.readUnit(name)
-	if u == nil || err != nil {
+	if err != nil {
 		return err
+	}
+	if u == nil {
+		return nil
 	}
 	return s.setState(name, u.isEnabled(), false)
 }
 
+// setState enables or disables a unit, and starts or stops it, as far as its state differs.
 func (s *Driver) setState(name string, enabled, running bool) error {
 	u, err := s.readFreshUnit(name)
 	if err != nil {
 		return err
 	}
-	name = u.id // disabling a unit deletes its aliases
+	name = u.id // the given name may be an alias, which disabling the unit deletes
 	if enabled || running {
 		if err := u.checkUsable(name); err != nil {
 			return err
@@ -318,7 +375,8 @@ func (s *Driver) setState(name string, enabled, running bool) error {
 			return err
 		}
 		s.awaitExit(u)
-		// A service that runs only because of the socket would keep its port open.
+		// If u is a socket, also stop a service that runs only because the socket has started it. That
+		// service would keep the port open.
 		if holder := s.socketHolder(u); holder != nil && !holder.isEnabled() && s.declarationOf(holder) == nil {
 			s.Remarks.Add(name, "%s, which it had started, is stopped with it", holder.id)
 			return s.runJob(holder.id, "stop", s.bus.StopUnitContext)
@@ -327,7 +385,8 @@ func (s *Driver) setState(name string, enabled, running bool) error {
 	return nil
 }
 
-// socketHolder returns the running service that a socket unit activates, or nil.
+// socketHolder returns the running service that a socket unit has passed its socket to. It returns nil if
+// there is none, or if the unit is not a socket.
 func (s *Driver) socketHolder(socket *unit) *unit {
 	if path.Ext(socket.id) != ".socket" || len(socket.triggers) != 1 || socket.accepts {
 		return nil
@@ -338,19 +397,26 @@ func (s *Driver) socketHolder(socket *unit) *unit {
 	return nil
 }
 
-// readFreshUnit returns a unit as currently defined on disk.
+// readFreshUnit returns a unit as currently defined on disk, and makes systemd reload its unit files first
+// if they may have changed. A missing unit is an error.
 func (s *Driver) readFreshUnit(name string) (*unit, error) {
 	u, err := s.readUnit(name)
-	if err != nil || u != nil && !u.stale && s.loaded {
-		return u, err
+	if err != nil {
+		return nil, err
+	}
+	if u != nil && !u.stale && s.loaded {
+		return u, nil
 	}
 	if err := s.loadUnits(); err != nil {
 		return nil, err
 	}
-	if u, err = s.readUnit(name); err == nil && u == nil {
-		err = fmt.Errorf("this machine has no unit %s; declare its package or unit file before the service", name)
+	if u, err = s.readUnit(name); err != nil {
+		return nil, err
 	}
-	return u, err
+	if u == nil {
+		return nil, fmt.Errorf("this machine has no unit %s; declare its package or unit file before the service", name)
+	}
+	return u, nil
 }
 
 // loadUnits makes systemd reread all unit files, as systemctl daemon-reload does.
@@ -380,17 +446,22 @@ func (u *unit) checkUsable(name string) error {
 }
 
 // setEnabled enables or disables a service at boot.
-func (s *Driver) setEnabled(name string, yes bool, u *unit) error {
-	if u.file == "generated" { // a SysV script, which only systemctl can enable
-		word := map[bool]string{true: "enable", false: "disable"}[yes]
-		out, err := tool.Run([]string{"systemctl", "--no-ask-password", word, name}, callTimeout, nil)
+func (s *Driver) setEnabled(name string, enabled bool, u *unit) error {
+	if u.file == "generated" {
+		// The unit stands for a SysV init script, which only systemctl can enable or disable.
+		verb := "disable"
+		if enabled {
+			verb = "enable"
+		}
+		out, err := tool.Run([]string{"systemctl", "--no-ask-password", verb, name}, callTimeout, nil)
 		return tool.WithOutput(err, out)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	if !yes {
-		// systemd also deletes the link to a unit file outside its directories.
-		link := "/etc/systemd/system/" + name
+	if !enabled {
+		// The unit file may be a link to a file outside systemd's directories. Disabling the unit
+		// deletes that link too, so create it again afterward.
+		link := UnitDir + "/" + name
 		target, _ := os.Readlink(link)
 		if _, err := s.bus.DisableUnitFilesContext(ctx, []string{name}, false); err != nil {
 			return fmt.Errorf("cannot disable %s: %w", name, err)
@@ -402,12 +473,13 @@ func (s *Driver) setEnabled(name string, yes bool, u *unit) error {
 		}
 		return s.loadUnits()
 	}
-	may, _, err := s.bus.EnableUnitFilesContext(ctx, []string{name}, false, false)
+	hasInstallSection, _, err := s.bus.EnableUnitFilesContext(ctx, []string{name}, false, false)
 	if err != nil {
 		return fmt.Errorf("cannot enable %s: %w", name, err)
 	}
-	if !may && u.file != "indirect" {
-		return fmt.Errorf("cannot enable %s: its unit file has no [Install] section, so it starts only when another unit wants it; declare \"enabled\": false, or declare the unit that wants it", name)
+	if !hasInstallSection && u.file != "indirect" {
+		return fmt.Errorf("cannot enable %s: its unit file has no [Install] section, so it starts only when another unit wants it; "+
+			"declare \"enabled\": false, or declare the unit that wants it", name)
 	}
 	return s.loadUnits()
 }
@@ -415,13 +487,14 @@ func (s *Driver) setEnabled(name string, yes bool, u *unit) error {
 // Restart restarts a service with its current unit file.
 func (s *Driver) Restart(name string) error {
 	u, err := s.readFreshUnit(name)
-	if err == nil {
-		err = u.checkUsable(name)
-	}
 	if err != nil {
 		return err
 	}
+	if err := u.checkUsable(name); err != nil {
+		return err
+	}
 	if s.mayOutliveStop(u) {
+		// Stop and start in separate steps, so that the start can check that the old process has ended.
 		if err := s.Halt(name); err != nil {
 			return err
 		}
@@ -435,7 +508,8 @@ func (s *Driver) Restart(name string) error {
 	if holder == nil {
 		return err
 	}
-	// systemd does not open a socket while its service still has the old one.
+	// The unit is a socket, and systemd refuses to open it again while its service holds the old socket.
+	// Stop that service, and start both units.
 	if err := s.runJob(holder.id, "stop", s.bus.StopUnitContext); err != nil {
 		return err
 	}
@@ -454,26 +528,27 @@ func (s *Driver) Reload(name string) error {
 	return s.runJob(name, "reload", s.bus.ReloadUnitContext)
 }
 
-// runJob runs one systemd job on a unit and waits for the result.
-func (s *Driver) runJob(name, what string, call func(context.Context, string, string, chan<- string) (int, error)) error {
+// runJob runs one systemd job on a unit and waits for the result. verb is "start", "stop", "restart" or
+// "reload", and call is the matching method of the connection. After any job but a stop, the unit must be running.
+func (s *Driver) runJob(name, verb string, call func(context.Context, string, string, chan<- string) (int, error)) error {
 	ctx, cancel := context.WithTimeout(context.Background(), jobTimeout)
 	defer cancel()
-	if what == "start" || what == "restart" {
-		// Earlier failures count towards the unit's start limit, which would refuse even a
-		// corrected version. The call fails if the unit is not loaded, and then has no count.
+	if verb == "start" || verb == "restart" {
+		// Earlier failures count toward the unit's start limit, so that systemd could refuse even a
+		// corrected version. The reset fails if the unit is not loaded, but then there is no count either.
 		_ = s.bus.ResetFailedUnitContext(ctx, name)
 	}
 	ended := make(chan string, 1)
 	if _, err := call(ctx, name, "replace", ended); err != nil {
-		return fmt.Errorf("systemd cannot %s %s: %w", what, name, err)
+		return fmt.Errorf("systemd cannot %s %s: %w", verb, name, err)
 	}
 	result := ""
 	select {
 	case result = <-ended:
 	case <-ctx.Done():
-		return fmt.Errorf("%s: the %s job did not finish within %v; see systemctl list-jobs", name, what, jobTimeout)
+		return fmt.Errorf("%s: the %s job did not finish within %v; see systemctl list-jobs", name, verb, jobTimeout)
 	}
-	if what == "stop" && result == "done" {
+	if verb == "stop" && result == "done" {
 		return nil
 	}
 	u, err := s.awaitSettled(name, result)
@@ -481,20 +556,25 @@ func (s *Driver) runJob(name, what string, call func(context.Context, string, st
 	case err != nil:
 		return err
 	case u == nil:
-		return fmt.Errorf("%s disappeared after its %s", name, what)
+		return fmt.Errorf("%s disappeared after its %s", name, verb)
 	case result == "done" && u.isRunning():
 		return nil
 	}
-	return u.jobError(name, what, result)
+	return u.jobError(name, verb, result)
 }
 
-// awaitSettled watches a unit after a job. It returns as soon as the unit stops
-// running, or after serviceSettle.
+// awaitSettled returns the state of a unit after a job with the given result, or nil if the unit is gone.
+// If systemd cannot know whether the service has really started, it first watches the unit for
+// startWatchTime, or until the unit stops running.
 func (s *Driver) awaitSettled(name, result string) (u *unit, err error) {
-	for until := time.Now().Add(serviceSettle); ; time.Sleep(serviceSettle / 10) {
+	for until := time.Now().Add(startWatchTime); ; time.Sleep(startWatchTime / 10) {
 		u, err = s.readUnit(name)
-		if err != nil || u == nil || result != "done" || !u.isRunning() || time.Now().After(until) {
-			return u, err
+		if err != nil {
+			return nil, err
+		}
+		isUp := result == "done" && u != nil && u.isRunning()
+		if !isUp || time.Now().After(until) {
+			return u, nil
 		}
 		if !slices.Contains([]string{"simple", "exec", "idle"}, u.serviceType) {
 			return u, nil // the service has signaled readiness itself
@@ -504,10 +584,16 @@ func (s *Driver) awaitSettled(name, result string) (u *unit, err error) {
 
 // resultReasons explains systemd's service results.
 var resultReasons = map[string]string{
-	"exit-code": "its program failed", "signal": "its program was killed by a signal", "core-dump": "its program crashed",
-	"timeout": "it timed out", "watchdog": "it stopped answering its watchdog", "oom-kill": "the machine ran out of memory",
+	"exit-code":       "its program failed",
+	"signal":          "its program was killed by a signal",
+	"core-dump":       "its program crashed",
+	"timeout":         "it timed out",
+	"watchdog":        "it stopped answering its watchdog",
+	"oom-kill":        "the machine ran out of memory",
 	"start-limit-hit": "it failed too often in a short time",
-	"resources":       "systemd could not set up its resources", "protocol": "it did not signal readiness", "condition": "a condition in its unit file is not met",
+	"resources":       "systemd could not set up its resources",
+	"protocol":        "it did not signal readiness",
+	"condition":       "a condition in its unit file is not met",
 }
 
 // failure explains why a unit stopped running.
@@ -522,10 +608,11 @@ func (u *unit) failure() string {
 	return reason
 }
 
-// jobError explains why a unit is not in the expected state after a job.
-func (u *unit) jobError(name, what, result string) error {
+// jobError explains why a unit is not in the expected state after a job. verb names the job, such as
+// "start", and result is what systemd has reported for the job.
+func (u *unit) jobError(name, verb, result string) error {
 	b := &strings.Builder{}
-	fmt.Fprintf(b, "%s: the %s", name, what)
+	fmt.Fprintf(b, "%s: the %s", name, verb)
 	switch {
 	case result == "dependency":
 		b.WriteString(" failed because a unit that it needs did not start")

@@ -11,7 +11,8 @@ import (
 	"muster.internal/internal/host/tool"
 )
 
-// RunStates reads all units with one command.
+// RunStates returns whether each of the named units is running, in the order of names. It reads them all
+// with one systemctl command.
 func RunStates(names []string, timeout time.Duration) ([]agent.RunState, error) {
 	out := &tool.Tail{Limit: 1024 * (len(names) + 1)}
 	command := []string{"systemctl", "show", "--property=LoadState,ActiveState,SubState,Type,Result,ExecMainCode,ExecMainStatus,InvocationID,NRestarts", "--"}
@@ -39,7 +40,8 @@ func parseUnitStates(names []string, output string) ([]agent.RunState, error) {
 	return all, nil
 }
 
-// unitProblem returns why a unit with the properties p is not running, or "" if it is.
+// unitProblem returns why a unit with the properties p is not running. It returns "" if the unit is
+// running, or is a oneshot service that has not failed.
 func unitProblem(name string, p map[string]string) string {
 	u := unit{active: p["ActiveState"]}
 	failed := cmp.Or(p["Result"], "success") != "success"

@@ -12,23 +12,24 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/dbus"
-	"golang.org/x/sys/unix"
 
 	"muster.internal/api"
 	"muster.internal/internal/host/agent"
 )
 
-// surveyTimeout limits a whole survey, because the answer to a probe waits for it.
+// surveyTimeout limits the reading of all units, because the agent's answer to a health probe waits for it.
 const surveyTimeout = 10 * time.Second
 
-// unitDirs lists where the files of system units are. Asking systemd for them takes about a second.
+// unitDirs lists the directories that hold the files of system units. The agent reads them itself,
+// because asking systemd for the list of unit files takes about a second.
 var unitDirs = []string{
 	UnitDir, "/etc/systemd/system.attached", "/run/systemd/system",
 	"/run/systemd/generator.early", "/run/systemd/generator", "/run/systemd/generator.late",
 	"/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system",
 }
 
-// Survey returns the report on the machine's units, without its boot ID. declared is from agent.DeclaredUnits.
+// Survey returns the report on the state of the machine's systemd units. It leaves the report's boot ID
+// for the caller to set. declared is the result of agent.DeclaredUnits.
 func Survey(ctx context.Context, declared map[string]bool) api.Services {
 	if _, err := os.Stat("/run/systemd/system"); err != nil {
 		return api.Services{Unchecked: "it does not run systemd"}
@@ -41,7 +42,8 @@ func Survey(ctx context.Context, declared map[string]bool) api.Services {
 	if err != nil {
 		return api.Services{Unchecked: "cannot list its unit files: " + err.Error()}
 	}
-	for alias, name := range aliases { // systemd does not list a unit that nothing has loaded
+	// Add the aliases from the unit files, because systemd reports only the units that it has loaded.
+	for alias, name := range aliases {
 		u := units[name]
 		u.Aliases = append(u.Aliases, alias)
 		units[name] = u
@@ -50,7 +52,7 @@ func Survey(ctx context.Context, declared map[string]bool) api.Services {
 }
 
 // listServiceFiles returns the names of the service files in dirs, and the service for which each alias
-// stands. It leaves out masks, and the aliases of templates.
+// stands. It leaves out the links to /dev/null that mask a unit, and the aliases of templates.
 func listServiceFiles(dirs []string) (names []string, aliases map[string]string, _ error) {
 	aliases = map[string]string{}
 	for _, dir := range dirs {
@@ -89,7 +91,9 @@ func linkedName(link string) string {
 	return path.Base(target)
 }
 
-// readUnits returns the state of all loaded units, and the details of those on which a report depends.
+// readUnits returns the state of all loaded units. Details cost further calls, so it reads them only for
+// units that are running, starting or failing, for active sockets, timers and path units, and for the
+// units that pull those in.
 func readUnits(ctx context.Context) (map[string]agent.Unit, error) {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
@@ -102,8 +106,8 @@ func readUnits(ctx context.Context) (map[string]agent.Unit, error) {
 	if err != nil {
 		return nil, err
 	}
-	units, detailed := map[string]agent.Unit{}, map[string]bool{}
-	var queue []string
+	units := map[string]agent.Unit{}
+	var queue []string // the units whose details are needed
 	for _, status := range listed {
 		state := unitState(status)
 		if state == agent.UnitActive && path.Ext(status.Name) == ".service" {
@@ -113,12 +117,17 @@ func readUnits(ctx context.Context) (map[string]agent.Unit, error) {
 			}
 		}
 		units[status.Name] = agent.Unit{State: state}
-		if state > agent.UnitActive || state == agent.UnitActive && isTrigger(status.Name) {
+		isListening := state == agent.UnitActive && isTrigger(status.Name)
+		if state > agent.UnitActive || isListening {
 			queue = append(queue, status.Name)
 		}
 	}
-	for ; len(queue) > 0; queue = queue[1:] {
+
+	// Read the details, and follow the dependencies upward until they reach a boot target.
+	detailed := map[string]bool{}
+	for len(queue) > 0 {
 		name := queue[0]
+		queue = queue[1:]
 		if detailed[name] {
 			continue
 		}
@@ -126,8 +135,10 @@ func readUnits(ctx context.Context) (map[string]agent.Unit, error) {
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", name, err)
 		}
-		units[name], detailed[name] = u, true
-		isListening := u.State == agent.UnitActive && isTrigger(name) // nearly every service wants some socket
+		units[name] = u
+		detailed[name] = true
+		// Do not follow the units that want an active socket, because nearly every service wants one.
+		isListening := u.State == agent.UnitActive && isTrigger(name)
 		if !isListening && !u.IsBootTarget(name) {
 			queue = append(queue, u.WantedBy...)
 		}
@@ -135,6 +146,7 @@ func readUnits(ctx context.Context) (map[string]agent.Unit, error) {
 	return units, nil
 }
 
+// isTrigger reports whether a unit is of a type that starts other units on demand.
 func isTrigger(name string) bool {
 	return slices.Contains([]string{".socket", ".timer", ".path"}, path.Ext(name))
 }
@@ -142,26 +154,28 @@ func isTrigger(name string) bool {
 func unitState(s dbus.UnitStatus) agent.UnitState {
 	isService := path.Ext(s.Name) == ".service"
 	isUp := (&unit{active: s.ActiveState}).isRunning()
+	isStarting := s.ActiveState == "activating" || s.JobType == "start" || s.JobType == "restart"
 	switch {
 	case isUp && isService && s.SubState != "exited":
 		return agent.UnitRunning
 	case isUp:
 		return agent.UnitActive
-	case s.LoadState == "not-found": // an update has removed it
+	case s.LoadState == "not-found": // the unit file is gone, for example after a package update
 		return agent.UnitInactive
 	case s.ActiveState == "failed":
 		return agent.UnitFailed
 	case strings.HasPrefix(s.SubState, "auto-restart"):
 		return agent.UnitRestarting
-	case isService && (s.ActiveState == "activating" || s.JobType == "start" || s.JobType == "restart"):
+	case isService && isStarting:
 		return agent.UnitStarting
 	}
 	return agent.UnitInactive
 }
 
-// exitedState returns the state of a service that is active without a process. One that can be stopped and
-// enabled keeps something up, such as a firewall or a tunnel, so it counts as running. The others are jobs,
-// which may run at the first boot only, or for a device whose name changes.
+// exitedState returns the state of a service that is active without a process. If the service has an
+// ExecStop command and can be enabled, it keeps something up, such as a firewall or a tunnel, and counts as
+// running. Any other service is a finished job. That counts only as active, because the job need not be
+// there after a reboot: it may run at the first boot only, or for a device whose name changes.
 func exitedState(ctx context.Context, bus *dbus.Conn, name string) (agent.UnitState, error) {
 	stop, err := bus.GetServicePropertyContext(ctx, name, "ExecStop")
 	if err != nil {
@@ -180,7 +194,9 @@ func exitedState(ctx context.Context, bus *dbus.Conn, name string) (agent.UnitSt
 	return agent.UnitRunning, nil
 }
 
-// readDetails is cheaper than Driver.readUnit, for which systemd also reads the unit's control group.
+// readDetails returns a unit's aliases and dependencies, and for a service also its uptime and restarts.
+// It asks for single properties instead of using Driver.readUnit, which makes systemd read the unit's
+// control group too and is therefore slower.
 func readDetails(ctx context.Context, bus *dbus.Conn, name string, state agent.UnitState) (agent.Unit, error) {
 	u := agent.Unit{State: state}
 	all, err := bus.GetUnitPropertiesContext(ctx, name)
@@ -191,10 +207,7 @@ func readDetails(ctx context.Context, bus *dbus.Conn, name string, state agent.U
 	u.Triggers, _ = all["Triggers"].([]string)
 	u.Transient, _ = all["Transient"].(bool)
 	u.Disabled = all["UnitFileState"] == "disabled"
-	for _, by := range []string{"WantedBy", "RequiredBy", "BoundBy", "UpheldBy"} {
-		units, _ := all[by].([]string)
-		u.WantedBy = append(u.WantedBy, units...)
-	}
+	u.WantedBy = dependents(all)
 	if path.Ext(name) != ".service" {
 		return u, nil
 	}
@@ -206,13 +219,9 @@ func readDetails(ctx context.Context, bus *dbus.Conn, name string, state agent.U
 		return u, err
 	}
 	u.HasBusName = busName.Value.Value() != ""
-	var now unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &now) // cannot fail
-	started, _ := all["ActiveEnterTimestampMonotonic"].(uint64)
-	u.StartedAt = time.Duration(started) * time.Microsecond
-	u.Uptime = time.Duration(now.Nano()) - u.StartedAt
+	u.StartedAt, u.Uptime = activeSince(all)
 	if state != agent.UnitRunning || u.Uptime >= agent.CrashLoopUptime {
-		return u, nil
+		return u, nil // the number of restarts matters only for a service that has just started
 	}
 	restarts, err := bus.GetServicePropertyContext(ctx, name, "NRestarts")
 	if err != nil {

@@ -10,9 +10,10 @@ import (
 	"strings"
 )
 
-// While a patch runs package scripts, the units of stopped and moved placements are suspended: a drop-in
-// with a condition that fails makes every start succeed without effect. The drop-ins outlast a boot,
-// because a script may have enabled their units, and only EndSuspension undoes that.
+// The scripts of an updated package often start its service. So while a patch runs, the units of workloads
+// that are stopped or have moved to another node are suspended: a drop-in with a failing condition makes
+// every start succeed without effect. The drop-ins survive a reboot, because a script may also have
+// enabled a unit, and only EndSuspension disables that unit again.
 
 func suspendFile(name string) string {
 	return path.Join(UnitDir, name+".d", "muster-patch.conf")
@@ -32,8 +33,9 @@ func SuspendedUnits() (names []string) {
 	return names
 }
 
-// Suspend keeps units from starting until EndSuspension, along with those that they start. stopped are declared.
-// former are not, so one that runs or is enabled has another owner by now, and is left alone.
+// Suspend keeps units, and the units that they activate, from starting until EndSuspension. stopped lists
+// units that are declared as stopped. former lists units that are no longer declared. If a former unit is
+// running or enabled, someone else has taken it over, and Suspend leaves it alone.
 func (s *Driver) Suspend(stopped, former []string) error {
 	var names []string
 	for _, name := range slices.Concat(stopped, former) {
@@ -49,7 +51,9 @@ func (s *Driver) Suspend(stopped, former []string) error {
 			continue
 		}
 		related := u.triggers
-		if isFormer { // once its own drop-in is gone, these would start it
+		if isFormer {
+			// Also suspend the sockets and timers of a former unit. A script could start them, and they
+			// would start the unit when the suspension ends.
 			related = slices.Concat(related, u.triggeredBy, activatorNames(u.id))
 		}
 		unowned, err := s.withoutOwner(related)
@@ -69,7 +73,8 @@ func (s *Driver) Suspend(stopped, former []string) error {
 	return s.loadUnits()
 }
 
-// activatorNames returns the usual names of the units that start a service. systemd knows only those that are loaded.
+// activatorNames returns the usual names of the socket, timer and path unit that start a service. The
+// property TriggeredBy is not enough, because it lists only the units that systemd has loaded.
 func activatorNames(name string) []string {
 	stem, isService := strings.CutSuffix(name, ".service")
 	if !isService {
@@ -83,7 +88,8 @@ func (s *Driver) hasOwner(u *unit) bool {
 	return u.hasProcesses() || u.isEnabled() || s.declarationOf(u) != nil
 }
 
-// withoutOwner returns those of names that have no owner, including those that an update has yet to install.
+// withoutOwner returns the named units that neither a declaration nor an administrator wants to run. That
+// includes units that do not exist, because an update may install them.
 func (s *Driver) withoutOwner(names []string) (unowned []string, err error) {
 	for _, name := range names {
 		u, err := s.readUnit(name)
@@ -97,8 +103,8 @@ func (s *Driver) withoutOwner(names []string) (unowned []string, err error) {
 	return unowned, nil
 }
 
-// EndSuspension lets all suspended units start again. It disables the undeclared ones that a script has
-// enabled meanwhile, because the next boot would start them.
+// EndSuspension lets all suspended units start again. It first disables each undeclared unit that a
+// package's script has enabled meanwhile, because the next boot would start that unit.
 func (s *Driver) EndSuspension() error {
 	names := SuspendedUnits()
 	if len(names) == 0 {
@@ -107,11 +113,11 @@ func (s *Driver) EndSuspension() error {
 	err := s.loadUnits()
 	for _, name := range names {
 		if failure := s.disableUndeclared(name); failure != nil {
-			err = errors.Join(err, failure) // it stays suspended, so the next call tries again
+			err = errors.Join(err, failure) // the unit stays suspended, so the next call tries again
 			continue
 		}
 		err = errors.Join(err, os.Remove(suspendFile(name)))
-		_ = os.Remove(path.Dir(suspendFile(name))) // fails if it has other drop-ins
+		_ = os.Remove(path.Dir(suspendFile(name))) // the directory stays if it holds other drop-ins
 	}
 	err = errors.Join(err, s.loadUnits())
 	for _, name := range names {

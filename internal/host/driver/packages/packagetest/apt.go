@@ -22,26 +22,44 @@ func NewAptRoot(t *testing.T) (root string, environment []string) {
 	}
 	hosttest.RequirePrograms(t, "apt-get", "dpkg-deb")
 	root = t.TempDir()
-	for _, dir := range []string{"var/lib/dpkg/updates", "var/lib/dpkg/info", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial", "var/log/apt", "etc/apt/apt.conf.d", "etc/apt/preferences.d", "repo", "run", "usr", "tmp"} {
+	dirs := []string{
+		"var/lib/dpkg/updates", "var/lib/dpkg/info", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial",
+		"var/log/apt", "etc/apt/apt.conf.d", "etc/apt/preferences.d", "repo", "run", "usr", "tmp",
+	}
+	for _, dir := range dirs {
 		if err := os.MkdirAll(filepath.Join(root, dir), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
-	files := map[string]string{
-		"var/lib/dpkg/status":  "Package: dpkg\nStatus: install ok installed\nArchitecture: amd64\nVersion: 1\nMaintainer: nobody\nDescription: sets the native architecture\n",
+	const status = `Package: dpkg
+Status: install ok installed
+Architecture: amd64
+Version: 1
+Maintainer: nobody
+Description: sets the native architecture
+`
+	const configuration = `Dir %q;
+Dir::State::status %q;
+DPkg::Options:: "--root=%s";
+DPkg::Options:: "--force-script-chrootless";
+DPkg::Options:: "--log=/dev/null";
+DPkg::Options:: "--force-unsafe-io";
+APT::Sandbox::User "root";
+APT::Architecture "amd64";
+Dir::Bin::Methods "/usr/lib/apt/methods";
+Dir::Bin::dpkg "/usr/bin/dpkg";
+DPkg::Path "%s";
+`
+	WriteBelow(t, root, map[string]string{
+		"var/lib/dpkg/status":  status,
 		"etc/apt/sources.list": "deb [trusted=yes] file:" + root + "/repo ./\n",
-		"apt.conf": fmt.Sprintf("Dir %q;\nDir::State::status %q;\nDPkg::Options:: \"--root=%s\";\nDPkg::Options:: \"--force-script-chrootless\";\nDPkg::Options:: \"--log=/dev/null\";\nDPkg::Options:: \"--force-unsafe-io\";\nAPT::Sandbox::User \"root\";\nAPT::Architecture \"amd64\";\n"+
-			"Dir::Bin::Methods \"/usr/lib/apt/methods\";\nDir::Bin::dpkg \"/usr/bin/dpkg\";\nDPkg::Path \"%s\";\n", root, root+"/var/lib/dpkg/status", root, tool.Path),
-	}
-	for name, text := range files {
-		if err := os.WriteFile(filepath.Join(root, name), []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
+		"apt.conf":             fmt.Sprintf(configuration, root, root+"/var/lib/dpkg/status", root, tool.Path),
+	})
 	return root, []string{"APT_CONFIG=" + root + "/apt.conf", "DPKG_ROOT=" + root}
 }
 
-// OfferDebs builds packages and replaces the repository's index with them.
+// OfferDebs builds packages and replaces the repository's index with them. Each element of controls
+// holds the fields of one control file, optionally followed by a postinst script that begins with "#!".
 func OfferDebs(t *testing.T, root string, controls ...string) {
 	t.Helper()
 	index := &strings.Builder{}

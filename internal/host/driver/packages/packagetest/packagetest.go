@@ -27,8 +27,12 @@ func MustInstall(t *testing.T, p Driver, name, version string) {
 		t.Fatal(err)
 	}
 	current, err := p.Read(name)
-	if err != nil || current[resource.FieldType] != "installed" || version != "" && current[resource.FieldVersion] != version {
-		t.Errorf("%s: %v, %v", name, current, err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	hasVersion := version == "" || current[resource.FieldVersion] == version
+	if current[resource.FieldType] != "installed" || !hasVersion {
+		t.Errorf("%s: %v", name, current)
 	}
 }
 
@@ -50,6 +54,9 @@ func ExpectInstallError(t *testing.T, p Driver, name, version string, words ...s
 func ExpectInstalled(t *testing.T, p Driver, want string) {
 	t.Helper()
 	all, err := p.InstalledForTest()
+	if err != nil {
+		t.Fatal(err)
+	}
 	var got []string
 	for name, version := range all {
 		if name != "dpkg" && !strings.Contains(name, ":") && !strings.HasSuffix(name, ".noarch") {
@@ -57,8 +64,8 @@ func ExpectInstalled(t *testing.T, p Driver, want string) {
 		}
 	}
 	slices.Sort(got)
-	if err != nil || strings.Join(got, " ") != want {
-		t.Fatalf("installed: %q, %v; want %q", got, err, want)
+	if strings.Join(got, " ") != want {
+		t.Fatalf("installed: %q; want %q", got, want)
 	}
 }
 
