@@ -8,8 +8,8 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-// JoinBooter returns the keys of a new booter, for a program that is both its admin and its server. It issues a
-// token as admin, and redeems it over c's connection.
+// JoinBooter registers a new booter and returns its keys. It is for a program that has admin rights
+// and also sets up the booter: it issues a join token through admin, and redeems the token through c.
 func JoinBooter(ctx context.Context, admin api.BooterAdminService, c *client.Client, name string, networks ...string) (api.BooterKeys, error) {
 	issued, err := admin.IssueBooterToken(ctx, api.BooterNetworks{Networks: networks})
 	if err != nil {

@@ -9,17 +9,19 @@ import (
 	"muster.internal/client"
 )
 
-// A CA is the file that holds the CA which replaced a configured one in a rotation.
+// A CA is a file in which a client saves the control plane's new CA after a CA rotation, so that it
+// still trusts the control plane after a restart.
 type CA struct {
 	// Trust is the configured trust, changed to use and update the file.
 	Trust client.Trust
-	saved atomic.Pointer[[]byte]
+	saved atomic.Pointer[[]byte] // the CA in the file, or else the configured CA
 }
 
-// OpenCA reads the file at path. Errors in writing it go to warn.
+// OpenCA reads the file at path. Its CA counts only if it was saved for the same configured trust.
+// Errors in writing the file later go to warn.
 func OpenCA(path string, configured client.Trust, warn func(error)) *CA {
 	f := &CA{Trust: configured}
-	fingerprint, _ := api.ParseFingerprint(configured.Fingerprint) // the client rejects an invalid one
+	fingerprint, _ := api.ParseFingerprint(configured.Fingerprint) // package client reports an invalid fingerprint
 	id := fmt.Sprintf("%x", sha256.Sum256(append([]byte(fingerprint), configured.CA...)))
 	f.saved.Store(&configured.CA)
 	if saved := load(path, id).CA; saved != "" {

@@ -12,16 +12,23 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// contents is the format of both files.
+// contents is the format of the address file and of the CA file.
 type contents struct {
-	Configured string   `json:"configured"`
+	Configured string   `json:"configured"` // identifies the configuration for which the file was saved
 	Addresses  []string `json:"addresses,omitempty"`
 	CA         string   `json:"ca,omitempty"`
 }
 
 // load returns the file's contents, which are empty unless it was saved for configured.
 func load(path, configured string) (saved contents) {
-	if b, err := os.ReadFile(path); err != nil || json.Unmarshal(b, &saved) != nil || saved.Configured != configured {
+	b, err := os.ReadFile(path)
+	if err != nil {
+		return contents{}
+	}
+	if err := json.Unmarshal(b, &saved); err != nil {
+		return contents{}
+	}
+	if saved.Configured != configured {
 		return contents{}
 	}
 	return saved

@@ -17,7 +17,7 @@ type Checkpoint struct {
 	path string
 
 	mu            sync.Mutex
-	signed, saved string
+	signed, saved string // the newest checkpoint, and the checkpoint in the file
 	savedAt       time.Time
 }
 
@@ -31,6 +31,7 @@ func LoadCheckpoint(dir string) *Checkpoint {
 	return c
 }
 
+// isCheckpoint reports whether signed has the form of a checkpoint. It does not verify the signature.
 func isCheckpoint(signed string) bool {
 	_, err := checkpoint.Parse(signed)
 	return err == nil && len(signed) <= checkpoint.MaxSize
@@ -51,7 +52,8 @@ func (c *Checkpoint) Set(signed string, maxAge time.Duration) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.signed = signed; time.Since(c.savedAt) < maxAge {
+	c.signed = signed
+	if time.Since(c.savedAt) < maxAge {
 		return nil
 	}
 	return c.save()
@@ -64,6 +66,7 @@ func (c *Checkpoint) Save() error {
 	return c.save()
 }
 
+// save writes the checkpoint to its file if it has changed. The caller holds c.mu.
 func (c *Checkpoint) save() error {
 	if c.signed == c.saved {
 		return nil

@@ -31,8 +31,12 @@ func Load(path string) (setup.Credential, error) {
 	if err != nil {
 		return c, err
 	}
-	if strictjson.UnmarshalKnown(b, &c) != nil || c.APIKey == "" || c.URL == "" || c.ServerUUID == "" {
-		return setup.Credential{}, fmt.Errorf("%s is not a complete credential", path)
+	incomplete := fmt.Errorf("%s is not a complete credential", path)
+	if err := strictjson.UnmarshalKnown(b, &c); err != nil {
+		return setup.Credential{}, incomplete // the parse error could quote the key
+	}
+	if c.APIKey == "" || c.URL == "" || c.ServerUUID == "" {
+		return setup.Credential{}, incomplete
 	}
 	return c, nil
 }

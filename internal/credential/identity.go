@@ -39,23 +39,25 @@ func LoadIdentity(path string) (Identity, error) {
 	if err != nil {
 		return id, err
 	}
-	torn := fmt.Errorf("%s is not a complete identity", path)
-	block, rest := pem.Decode(text)
-	if block == nil {
-		return id, torn
+	incomplete := fmt.Errorf("%s is not a complete identity", path)
+	keyBlock, rest := pem.Decode(text)
+	if keyBlock == nil {
+		return id, incomplete
 	}
-	key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
+	parsed, err := x509.ParsePKCS8PrivateKey(keyBlock.Bytes)
 	if err != nil {
-		return id, torn // the parse error could quote the key
+		return id, incomplete // the parse error could quote the key
 	}
-	var is bool
-	if id.Key, is = key.(*ecdsa.PrivateKey); !is {
-		return id, torn
+	key, ok := parsed.(*ecdsa.PrivateKey)
+	if !ok {
+		return id, incomplete
 	}
-	if block, _ = pem.Decode(rest); block == nil {
-		return id, nil
+	id.Key = key
+	certificateBlock, _ := pem.Decode(rest)
+	if certificateBlock == nil {
+		return id, nil // no certificate has been issued yet
 	}
-	return id.With(block.Bytes)
+	return id.With(certificateBlock.Bytes)
 }
 
 // With returns the identity (key pair and certificate) with a new DER certificate,

@@ -17,14 +17,15 @@ func packageDigest(ref api.PackageRef, f api.PackageFile) []byte {
 	return sum[:]
 }
 
-// SignPackage returns the CA's statement that the agent's package ref has the content f.
+// SignPackage returns the CA's signed statement that the agent package named by ref has the digest
+// and size in f.
 func SignPackage(authority *ecdsa.PrivateKey, ref api.PackageRef, f api.PackageFile) (api.SignedPackage, error) {
 	signature, err := ecdsa.SignASN1(rand.Reader, authority, packageDigest(ref, f))
 	return api.SignedPackage{PackageRef: ref, PackageFile: f, Signature: base64.StdEncoding.EncodeToString(signature)}, err
 }
 
-// VerifyPackage reports whether one of the PEM certificates in ca has signed p's digest and
-// size as those of the package want.
+// VerifyPackage reports whether p's signature states that the package named by want has p's digest
+// and size. The signer must be one of the PEM certificates in ca.
 func VerifyPackage(ca []byte, want api.PackageRef, p api.SignedPackage) bool {
 	return isSignedBy(ca, packageDigest(want, p.PackageFile), p.Signature)
 }

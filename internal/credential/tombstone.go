@@ -11,7 +11,7 @@ import (
 )
 
 // KeyID returns the public ID of an agent key of the form mus_ID_SECRET. A node's
-// certificate includes it too, so it identifies both credentials.
+// certificate includes that ID too, so the ID identifies both the key and the certificate.
 func KeyID(key string) string {
 	id, _, _ := strings.Cut(strings.TrimPrefix(key, "mus_"), "_")
 	return id
@@ -49,7 +49,7 @@ func isSignedBy(ca, digest []byte, signed string) bool {
 		if err != nil {
 			continue
 		}
-		if public, is := c.PublicKey.(*ecdsa.PublicKey); is && ecdsa.VerifyASN1(public, digest, signature) {
+		if public, ok := c.PublicKey.(*ecdsa.PublicKey); ok && ecdsa.VerifyASN1(public, digest, signature) {
 			return true
 		}
 	}

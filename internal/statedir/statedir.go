@@ -12,6 +12,8 @@ import (
 // owner, and a directory under the home directory for other users.
 func Default() string { return defaultDir("/var/lib/musterd", os.Geteuid()) }
 
+// defaultDir returns packaged, the state directory of the system package, if uid is root or owns it.
+// Otherwise it returns a directory of the current user.
 func defaultDir(packaged string, uid int) string {
 	var st syscall.Stat_t
 	if uid == 0 || syscall.Stat(packaged, &st) == nil && int(st.Uid) == uid {

@@ -9,6 +9,7 @@
 package amqp
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 )
@@ -26,7 +27,8 @@ const (
 
 const (
 	frameEnd      = 0xce
-	frameOverhead = 8 // type, channel, size, end
+	frameHeader   = 7               // bytes before the payload: type, channel and size
+	frameOverhead = frameHeader + 1 // the header and the byte frameEnd
 )
 
 // FrameMax is the negotiated frame size, in bytes. SmartOS's stock agent fills a body
@@ -108,7 +110,7 @@ func AppendFrame(dst []byte, f Frame) []byte {
 // with a nil error means that more bytes are needed. A payload larger than max is an
 // error, detected from the first seven bytes.
 func ParseFrame(b []byte, max int) (Frame, int, error) {
-	if len(b) < 7 {
+	if len(b) < frameHeader {
 		return Frame{}, 0, nil
 	}
 	f := Frame{Type: b[0], Channel: binary.BigEndian.Uint16(b[1:])}
@@ -128,7 +130,7 @@ func ParseFrame(b []byte, max int) (Frame, int, error) {
 	if b[n-1] != frameEnd {
 		return Frame{}, 0, errorf(FrameError, "frame does not end in 0xce")
 	}
-	f.Payload = b[7 : n-1 : n-1]
+	f.Payload = b[frameHeader : n-1 : n-1]
 	return f, n, nil
 }
 
@@ -138,16 +140,14 @@ func ParseFrame(b []byte, max int) (Frame, int, error) {
 type Splitter struct {
 	Max int // maximum payload size; 0 means FrameMax
 	buf []byte
-	off int
+	off int // the number of bytes of buf that Next has already returned
 }
 
 // Push adds bytes from the stream. It invalidates previously returned frames.
 func (s *Splitter) Push(b []byte) {
-	switch {
-	case s.off == len(s.buf):
-		s.buf, s.off = s.buf[:0], 0
-	case s.off > 0:
-		s.buf, s.off = s.buf[:copy(s.buf, s.buf[s.off:])], 0
+	if s.off > 0 { // move the unread bytes to the front
+		unread := copy(s.buf, s.buf[s.off:])
+		s.buf, s.off = s.buf[:unread], 0
 	}
 	if cap(s.buf) > 2*frameOverhead+4096 && len(s.buf)+len(b) < 1024 {
 		s.buf = append([]byte(nil), s.buf...) // release the memory of an earlier large frame
@@ -157,13 +157,12 @@ func (s *Splitter) Push(b []byte) {
 
 // Next returns the next complete frame, or false when more bytes are needed.
 func (s *Splitter) Next() (Frame, bool, error) {
-	max := s.Max
-	if max == 0 {
-		max = FrameMax
-	}
-	f, n, err := ParseFrame(s.buf[s.off:], max)
-	if err != nil || n == 0 {
+	f, n, err := ParseFrame(s.buf[s.off:], cmp.Or(s.Max, FrameMax))
+	if err != nil {
 		return Frame{}, false, err
+	}
+	if n == 0 {
+		return Frame{}, false, nil
 	}
 	s.off += n
 	return f, true, nil

@@ -14,6 +14,7 @@ type coder struct {
 	err     *Error
 }
 
+// fail records a syntax error, unless an earlier error is recorded, and discards the input or output.
 func (c *coder) fail(reason string) {
 	if c.err == nil {
 		c.err = errorf(SyntaxError, "%s", reason)
@@ -23,7 +24,11 @@ func (c *coder) fail(reason string) {
 
 // readBytes returns the next n bytes, or nil if the input is too short.
 func (c *coder) readBytes(n int) []byte {
-	if c.err != nil || n < 0 || len(c.b) < n {
+	if c.err != nil {
+		c.b = nil
+		return nil
+	}
+	if n < 0 || len(c.b) < n {
 		c.fail("field extends past the end of the frame")
 		return nil
 	}
@@ -32,6 +37,8 @@ func (c *coder) readBytes(n int) []byte {
 	return v
 }
 
+// octet codes an 8-bit field. Like the methods for the other field types, which are also named as
+// in the specification, it appends *v when encoding, and sets *v when decoding.
 func (c *coder) octet(v *uint8) {
 	if c.writing {
 		c.b = append(c.b, *v)
@@ -40,6 +47,7 @@ func (c *coder) octet(v *uint8) {
 	}
 }
 
+// short encodes or decodes a 16-bit field.
 func (c *coder) short(v *uint16) {
 	if c.writing {
 		c.b = binary.BigEndian.AppendUint16(c.b, *v)
@@ -48,6 +56,7 @@ func (c *coder) short(v *uint16) {
 	}
 }
 
+// long encodes or decodes a 32-bit field.
 func (c *coder) long(v *uint32) {
 	if c.writing {
 		c.b = binary.BigEndian.AppendUint32(c.b, *v)
@@ -56,6 +65,7 @@ func (c *coder) long(v *uint32) {
 	}
 }
 
+// longlong encodes or decodes a 64-bit field.
 func (c *coder) longlong(v *uint64) {
 	if c.writing {
 		c.b = binary.BigEndian.AppendUint64(c.b, *v)
@@ -64,7 +74,7 @@ func (c *coder) longlong(v *uint64) {
 	}
 }
 
-// shortstr codes a short string. Encoding truncates to 255 bytes, so callers must
+// shortstr encodes or decodes a string with an 8-bit length. Encoding truncates to 255 bytes, so callers must
 // validate names first.
 func (c *coder) shortstr(v *string) {
 	if c.writing {
@@ -80,6 +90,7 @@ func (c *coder) shortstr(v *string) {
 	*v = string(c.readBytes(int(n)))
 }
 
+// longstr encodes or decodes a string with a 32-bit length.
 func (c *coder) longstr(v *string) {
 	n := uint32(len(*v))
 	c.long(&n)
@@ -97,6 +108,7 @@ func (c *coder) longstr(v *string) {
 // bits packs up to eight flags into an octet, starting at the lowest bit (section
 // 4.2.5.2). Undefined bits must be zero.
 func (c *coder) bits(flags ...*bool) {
+	// The same steps serve both directions: when decoding, c.octet overwrites the packed value.
 	var o uint8
 	for i, f := range flags {
 		if *f {
@@ -144,13 +156,15 @@ func (t Table) Get(name string) string {
 
 // memorySize returns the approximate number of bytes that the table occupies in memory.
 func (t Table) memorySize() int {
-	n := 64 * cap(t)
+	n := 64 * cap(t) // a generous size for each Field
 	for _, f := range t {
 		n += len(f.Name) + valueSize(f.Value)
 	}
 	return n
 }
 
+// valueSize returns the approximate number of bytes that a table value occupies in memory. The
+// constants stand for the headers of strings, slices and interfaces.
 func valueSize(v any) int {
 	switch v := v.(type) {
 	case string:
@@ -174,6 +188,7 @@ const maxDepth = 8
 
 func (c *coder) table(t *Table) { c.tableAt(t, maxDepth) }
 
+// tableAt encodes or decodes a table with its length prefix. depth is how many levels of nesting remain.
 func (c *coder) tableAt(t *Table, depth int) {
 	if c.writing {
 		start := c.beginLength()
@@ -190,9 +205,10 @@ func (c *coder) beginLength() int {
 	return len(c.b)
 }
 
+// endLength fills in the length prefix that precedes start, the position that beginLength returned.
 func (c *coder) endLength(start int) {
-	if c.err != nil { // nested too deeply; the output was discarded
-		return
+	if c.err != nil {
+		return // the error may have discarded the output, and the prefix with it
 	}
 	binary.BigEndian.PutUint32(c.b[start-4:], uint32(len(c.b)-start))
 }
@@ -212,7 +228,7 @@ func (c *coder) readDelimited(read func(*coder)) {
 	}
 }
 
-// tableBody codes a table without its length prefix, as in an AMQPLAIN response.
+// tableBody encodes or decodes a table without its length prefix, as in an AMQPLAIN response.
 func (c *coder) tableBody(t *Table, depth int) {
 	if c.writing {
 		for _, f := range *t {
@@ -230,6 +246,7 @@ func (c *coder) tableBody(t *Table, depth int) {
 	}
 }
 
+// value encodes or decodes a table value with its type tag. depth is how many levels of nesting remain.
 func (c *coder) value(v *any, depth int) {
 	if depth == 0 {
 		c.fail("tables are nested too deeply")
@@ -247,6 +264,7 @@ func (c *coder) value(v *any, depth int) {
 	*v = c.readValue(kind, depth)
 }
 
+// readValue decodes a table value whose type tag is kind. Table lists the tags.
 func (c *coder) readValue(kind uint8, depth int) any {
 	switch kind {
 	case 'S':

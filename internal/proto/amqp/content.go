@@ -57,28 +57,28 @@ func (h *ContentHeader) codeFields(c *coder) {
 	if weight != 0 {
 		c.fail("content header has a nonzero weight")
 	}
-	if h.Flags&3 != 0 {
+	if h.Flags&0b11 != 0 { // the two lowest bits stand for no property
 		c.fail("content header has undefined property flags")
 	}
-	on := func(flag uint16, f func()) {
+	ifSet := func(flag uint16, f func()) {
 		if h.Flags&flag != 0 {
 			f()
 		}
 	}
-	on(HasContentType, func() { c.shortstr(&h.ContentType) })
-	on(HasContentEncoding, func() { c.shortstr(&h.ContentEncoding) })
-	on(HasHeaders, func() { c.table(&h.Headers) })
-	on(HasDeliveryMode, func() { c.octet(&h.DeliveryMode) })
-	on(HasPriority, func() { c.octet(&h.Priority) })
-	on(HasCorrelationID, func() { c.shortstr(&h.CorrelationID) })
-	on(HasReplyTo, func() { c.shortstr(&h.ReplyTo) })
-	on(HasExpiration, func() { c.shortstr(&h.Expiration) })
-	on(HasMessageID, func() { c.shortstr(&h.MessageID) })
-	on(HasTimestamp, func() { c.longlong(&h.Timestamp) })
-	on(HasType, func() { c.shortstr(&h.Type) })
-	on(HasUserID, func() { c.shortstr(&h.UserID) })
-	on(HasAppID, func() { c.shortstr(&h.AppID) })
-	on(HasClusterID, func() { c.shortstr(&h.ClusterID) })
+	ifSet(HasContentType, func() { c.shortstr(&h.ContentType) })
+	ifSet(HasContentEncoding, func() { c.shortstr(&h.ContentEncoding) })
+	ifSet(HasHeaders, func() { c.table(&h.Headers) })
+	ifSet(HasDeliveryMode, func() { c.octet(&h.DeliveryMode) })
+	ifSet(HasPriority, func() { c.octet(&h.Priority) })
+	ifSet(HasCorrelationID, func() { c.shortstr(&h.CorrelationID) })
+	ifSet(HasReplyTo, func() { c.shortstr(&h.ReplyTo) })
+	ifSet(HasExpiration, func() { c.shortstr(&h.Expiration) })
+	ifSet(HasMessageID, func() { c.shortstr(&h.MessageID) })
+	ifSet(HasTimestamp, func() { c.longlong(&h.Timestamp) })
+	ifSet(HasType, func() { c.shortstr(&h.Type) })
+	ifSet(HasUserID, func() { c.shortstr(&h.UserID) })
+	ifSet(HasAppID, func() { c.shortstr(&h.AppID) })
+	ifSet(HasClusterID, func() { c.shortstr(&h.ClusterID) })
 }
 
 // ParseHeader parses the payload of a content header frame.
@@ -86,7 +86,7 @@ func ParseHeader(payload []byte) (ContentHeader, error) {
 	c := coder{b: payload}
 	var h ContentHeader
 	h.codeFields(&c)
-	if c.err == nil && len(c.b) > 0 {
+	if len(c.b) > 0 {
 		c.fail("trailing bytes after the last property")
 	}
 	if c.err != nil {
@@ -102,8 +102,8 @@ func AppendContent(dst []byte, channel uint16, p Properties, body []byte, frameM
 	h := ContentHeader{Class: basic >> 16, Size: uint64(len(body)), Properties: p}
 	h.codeFields(&c)
 	dst = AppendFrame(dst, Frame{Type: FrameHeader, Channel: channel, Payload: c.b})
-	for step := frameMax - frameOverhead; len(body) > 0; {
-		n := min(step, len(body))
+	for len(body) > 0 {
+		n := min(frameMax-frameOverhead, len(body))
 		dst = AppendFrame(dst, Frame{Type: FrameBody, Channel: channel, Payload: body[:n]})
 		body = body[n:]
 	}
@@ -121,33 +121,42 @@ type Message struct {
 // An Assembly reassembles a message from the frames of one channel. The zero value
 // expects a publish or deliver method.
 type Assembly struct {
-	msg     Message
-	left    uint64
-	table   int   // memory used by the headers, in bytes
-	stage   uint8 // 0: idle, 1: awaiting the header, 2: awaiting the body
-	Discard bool  // the message was rejected; count its bytes but do not store them
+	msg       Message
+	left      uint64 // bytes of the body that have yet to arrive
+	tableSize int    // memory used by the headers, in bytes
+	stage     assemblyStage
+	Discard   bool // the message was rejected; count its bytes but do not store them
 }
+
+type assemblyStage uint8
+
+const (
+	awaitingMethod assemblyStage = iota
+	awaitingHeader
+	awaitingBody
+)
 
 // Begin starts a message. The previous message must be complete.
 func (a *Assembly) Begin(exchange, key string) error {
-	if a.stage != 0 {
+	if a.Busy() {
 		return errorf(UnexpectedFrame, "method frame in the middle of a message")
 	}
-	*a = Assembly{msg: Message{Exchange: exchange, Key: key}, stage: 1}
+	*a = Assembly{msg: Message{Exchange: exchange, Key: key}, stage: awaitingHeader}
 	return nil
 }
 
 // Busy reports whether a message is incomplete.
-func (a *Assembly) Busy() bool { return a.stage != 0 }
+func (a *Assembly) Busy() bool { return a.stage != awaitingMethod }
 
 // Buffered returns the memory used by the body and the header table, in bytes. A
 // decoded table can be many times larger than its encoding.
-func (a *Assembly) Buffered() int { return cap(a.msg.Body) + a.table }
+func (a *Assembly) Buffered() int { return cap(a.msg.Body) + a.tableSize }
 
-// Header processes the content header. A body larger than max is error 311; the caller
-// must still pass in its frames, which are discarded.
+// Header processes the content header, and reports whether the message is complete. If the body is
+// larger than max bytes, the error has code ContentTooLarge. The caller must still pass in that
+// body's frames, which are discarded.
 func (a *Assembly) Header(payload []byte, max int) (done bool, err error) {
-	if a.stage != 1 {
+	if a.stage != awaitingHeader {
 		return false, errorf(UnexpectedFrame, "content header without a preceding method")
 	}
 	h, err := ParseHeader(payload)
@@ -157,17 +166,20 @@ func (a *Assembly) Header(payload []byte, max int) (done bool, err error) {
 	if h.Class != basic>>16 {
 		return false, errorf(FrameError, "content header has unexpected class %d", h.Class)
 	}
-	a.msg.Properties, a.left, a.stage, a.table = h.Properties, h.Size, 2, h.Headers.memorySize()
+	a.msg.Properties = h.Properties
+	a.left = h.Size
+	a.tableSize = h.Headers.memorySize()
+	a.stage = awaitingBody
 	if h.Size > uint64(max) {
 		a.Discard = true
-		err = &Error{Code: ContentTooLarge, Text: "the message is too large", Class: 60, Method: 40}
+		err = &Error{Code: ContentTooLarge, Text: "the message is too large", Class: 60, Method: 40} // basic.publish
 	}
 	return a.left == 0, err
 }
 
-// Body processes a body frame.
+// Body processes a body frame, and reports whether the message is complete.
 func (a *Assembly) Body(payload []byte) (done bool, err error) {
-	if a.stage != 2 || a.left == 0 {
+	if a.stage != awaitingBody || a.left == 0 {
 		return false, errorf(UnexpectedFrame, "body frame without a content header")
 	}
 	if uint64(len(payload)) > a.left {

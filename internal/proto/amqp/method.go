@@ -3,8 +3,8 @@ package amqp
 // A Method is a protocol command; each has its own struct type. Reserved fields are
 // preserved, so that decoding and encoding round-trip.
 type Method interface {
-	methodID() uint32 // class in the upper half
-	codeFields(*coder)
+	methodID() uint32  // the class ID in the upper 16 bits, and the method ID in the lower
+	codeFields(*coder) // encodes or decodes the fields in wire order
 }
 
 // ClassMethod returns the class ID and method ID of m.
@@ -22,7 +22,7 @@ func AppendMethod(dst []byte, channel uint16, m Method) []byte {
 }
 
 // ParseMethod parses the payload of a method frame. Errors have type *Error, with code
-// 540 for an unsupported method and 502 for a malformed one.
+// NotImplemented for an unsupported method and SyntaxError for a malformed one.
 func ParseMethod(payload []byte) (Method, error) {
 	c := coder{b: payload}
 	var id uint32
@@ -35,7 +35,7 @@ func ParseMethod(payload []byte) (Method, error) {
 		return nil, &Error{Code: NotImplemented, Text: "method is not supported by the boot bus", Class: uint16(id >> 16), Method: uint16(id)}
 	}
 	m.codeFields(&c)
-	if c.err == nil && len(c.b) > 0 {
+	if len(c.b) > 0 {
 		c.fail("trailing bytes after the last field")
 	}
 	if c.err != nil {
@@ -45,6 +45,7 @@ func ParseMethod(payload []byte) (Method, error) {
 	return m, nil
 }
 
+// Class IDs, shifted to their place in the result of methodID.
 const (
 	connection = 10 << 16
 	channel    = 20 << 16
@@ -53,6 +54,7 @@ const (
 	basic      = 60 << 16
 )
 
+// newMethod returns an empty method for a methodID, or nil if that method is not supported.
 func newMethod(id uint32) Method {
 	switch id {
 	case connection | 10:

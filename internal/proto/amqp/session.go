@@ -1,6 +1,7 @@
 package amqp
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 )
@@ -24,22 +25,15 @@ type Policy struct {
 }
 
 func (p Policy) withDefaults() Policy {
-	def := func(v *int, d int) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	if p.Heartbeat == 0 {
-		p.Heartbeat = 30
-	}
-	def(&p.MaxBody, 6<<20)
+	p.Heartbeat = cmp.Or(p.Heartbeat, 30)
+	p.MaxBody = cmp.Or(p.MaxBody, 6<<20)
 	// SmartOS's stock agent opens one more channel on every reconnect, for as long as
 	// it runs: channels are cheap and must not run out soon.
-	def(&p.MaxChannels, 1024)
-	def(&p.MaxTags, 1024)
-	def(&p.MaxQueues, 16)
-	def(&p.MaxBindings, 64)
-	def(&p.MaxWaiting, 16)
+	p.MaxChannels = cmp.Or(p.MaxChannels, 1024)
+	p.MaxTags = cmp.Or(p.MaxTags, 1024)
+	p.MaxQueues = cmp.Or(p.MaxQueues, 16)
+	p.MaxBindings = cmp.Or(p.MaxBindings, 64)
+	p.MaxWaiting = cmp.Or(p.MaxWaiting, 16)
 	if p.Login == nil {
 		p.Login = func(string, string) bool { return false }
 	}
@@ -66,7 +60,7 @@ type (
 	Closed struct{ Err *Error }
 )
 
-// An Event is one of the types above.
+// An Event is an Opened, Declared, Listening, Published, Rejected or Closed.
 type Event any
 
 type sessionState uint8
@@ -98,8 +92,8 @@ type Session struct {
 	channels  map[uint16]*sessionChannel
 	exchanges map[string]bool
 	queues    []*sessionQueue
-	bindings  int
-	tags      int
+	bindings  int // the number of bindings of all queues
+	tags      int // the number of consumers on all channels
 	serial    int // counter for server-generated names
 }
 
@@ -125,7 +119,8 @@ func (s *Session) Receive(b []byte) []Event {
 		s.startHandshake()
 	}
 	for s.state != done && len(b) > 0 {
-		n := min(len(b), 4096) // small steps, so that a closed session stops buffering
+		// Take the input in small steps, so that little of it is buffered if a frame ends the session.
+		n := min(len(b), 4096)
 		s.split.Push(b[:n])
 		b = b[n:]
 		s.processFrames()
@@ -133,16 +128,18 @@ func (s *Session) Receive(b []byte) []Event {
 	return s.events
 }
 
+// processFrames handles the complete frames that have been received.
 func (s *Session) processFrames() {
 	for s.state != done {
 		f, ok, err := s.split.Next()
-		if err == nil && !ok {
+		if err != nil {
+			s.fail(0, err.(*Error)) // an invalid frame ends the connection
 			return
 		}
-		if err == nil {
-			err = s.handleFrame(f)
+		if !ok {
+			return
 		}
-		if err != nil {
+		if err := s.handleFrame(f); err != nil {
 			s.fail(f.Channel, err.(*Error))
 		}
 	}
@@ -185,7 +182,7 @@ const (
 func (s *Session) Buffered() int {
 	n := s.split.Buffered() + len(s.channels)*channelCost + s.tags*tagCost
 	for _, c := range s.channels {
-		n += c.asm.Buffered() + 8*cap(c.unacked)
+		n += c.asm.Buffered() + 8*cap(c.unacked) // a delivery tag has 8 bytes
 		if c.asm.Busy() {
 			n += messageCost
 		}
@@ -196,6 +193,7 @@ func (s *Session) Buffered() int {
 	return n
 }
 
+// startHandshake answers the client's protocol header.
 func (s *Session) startHandshake() {
 	if string(s.head) != Header {
 		s.out = append(s.out, Header...) // section 4.2.2: send the supported header, then close
@@ -211,12 +209,16 @@ func (s *Session) startHandshake() {
 
 func (s *Session) send(channel uint16, m Method) { s.out = AppendMethod(s.out, channel, m) }
 
+// end ends the session and releases its memory. err is nil if the client closed the connection.
 func (s *Session) end(err *Error) {
 	if s.state != done {
 		s.state = done
 		s.events = append(s.events, Closed{err})
 	}
-	s.split, s.channels, s.queues, s.tags = Splitter{}, map[uint16]*sessionChannel{}, nil, 0
+	s.split = Splitter{}
+	s.channels = map[uint16]*sessionChannel{}
+	s.queues = nil
+	s.tags = 0
 }
 
 // Close closes the connection from the server side and sends the reason to the client.
@@ -265,6 +267,8 @@ func (s *Session) handleFrame(f Frame) error {
 	return s.handleContent(f)
 }
 
+// connectionMethod handles a method on channel 0, which carries the handshake and the
+// closing of the connection.
 func (s *Session) connectionMethod(m Method) error {
 	switch m := m.(type) {
 	case *ConnectionClose:
@@ -320,7 +324,8 @@ func (s *Session) handleLogin(m *ConnectionStartOK) error {
 	if !s.policy.Login(user, password) {
 		return &Error{Code: AccessRefused, Text: "wrong user or password", Hard: true}
 	}
-	s.user, s.product, s.state = user, m.Properties.Get("product"), wantTuneOK
+	s.user, s.product = user, m.Properties.Get("product")
+	s.state = wantTuneOK
 	s.send(0, &ConnectionTune{ChannelMax: uint16(min(s.policy.MaxChannels, 65535)), FrameMax: FrameMax, Heartbeat: s.policy.Heartbeat})
 	return nil
 }
@@ -335,6 +340,7 @@ func Login(mechanism, user, password string) string {
 	return string(c.b)
 }
 
+// handleTune applies the limits and the heartbeat interval that the client chose.
 func (s *Session) handleTune(m *ConnectionTuneOK) error {
 	if m.FrameMax != 0 {
 		if m.FrameMax < minFrameMax || m.FrameMax > FrameMax {
@@ -352,7 +358,7 @@ func (s *Session) handleTune(m *ConnectionTuneOK) error {
 	return nil
 }
 
-// serverName generates a name for a client that left it empty.
+// serverName generates a name for a queue or consumer that the client left unnamed.
 func (s *Session) serverName(kind string) string {
 	s.serial++
 	return fmt.Sprintf("amq.%s-%d", kind, s.serial)

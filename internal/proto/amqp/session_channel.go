@@ -7,19 +7,19 @@ type sessionChannel struct {
 	asm      Assembly
 	closing  bool // close was sent; ignore everything until close-ok
 	paused   bool
-	prefetch int // 0 means maxUnacked
-	nextTag  uint64
-	unacked  []uint64 // delivery tags, ascending
-	tags     map[string]*sessionQueue
-	queue    string // the last declared queue, which an empty name refers to
+	prefetch int                      // the client's limit on unacknowledged deliveries; 0 means maxUnacked
+	lastTag  uint64                   // the tag of the latest delivery
+	unacked  []uint64                 // delivery tags, ascending
+	tags     map[string]*sessionQueue // each consumer's queue, by consumer tag
+	queue    string                   // the last declared queue, which an empty name refers to
 }
 
 // sessionQueue holds messages until a consumer can take them.
 type sessionQueue struct {
 	name      string
-	keys      []string
+	keys      []string // the topic patterns of its bindings
 	waiting   []Message
-	bytes     int
+	bytes     int // the total size of the waiting messages' bodies
 	consumers []consumer
 }
 
@@ -34,6 +34,7 @@ const (
 	maxQueueBytes = 1 << 20
 )
 
+// channelMethod handles a method that the client sent on channel n, which is not 0.
 func (s *Session) channelMethod(n uint16, m Method) error {
 	if s.state != running {
 		return errorf(CommandInvalid, "the connection is not open yet")
@@ -203,6 +204,7 @@ func (s *Session) declareQueue(n uint16, c *sessionChannel, m *QueueDeclare) err
 	return nil
 }
 
+// resolveQueue returns the named queue. An empty name means the last queue declared on channel c.
 func (s *Session) resolveQueue(c *sessionChannel, name string) (*sessionQueue, error) {
 	if name == "" {
 		name = c.queue
@@ -275,7 +277,9 @@ func (s *Session) deleteQueue(n uint16, c *sessionChannel, m *QueueDelete) error
 	if err != nil {
 		return err
 	}
-	if m.IfUnused && len(q.consumers) > 0 || m.IfEmpty && len(q.waiting) > 0 {
+	refusedAsUsed := m.IfUnused && len(q.consumers) > 0
+	refusedAsNotEmpty := m.IfEmpty && len(q.waiting) > 0
+	if refusedAsUsed || refusedAsNotEmpty {
 		return errorf(PreconditionFailed, "the queue is in use")
 	}
 	for _, k := range q.consumers {

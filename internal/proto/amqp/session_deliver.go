@@ -66,15 +66,15 @@ func (s *Session) dispatch(q *sessionQueue) {
 			return
 		}
 		m := q.waiting[0]
-		q.waiting[0] = Message{}
+		q.waiting[0] = Message{} // let the body be garbage collected
 		q.waiting = q.waiting[1:]
 		q.bytes -= len(m.Body)
 		c := s.channels[k.channel]
-		c.nextTag++
+		c.lastTag++
 		if !k.noAck {
-			c.unacked = append(c.unacked, c.nextTag)
+			c.unacked = append(c.unacked, c.lastTag)
 		}
-		s.send(k.channel, &BasicDeliver{Tag: k.tag, DeliveryTag: c.nextTag, Exchange: m.Exchange, Key: m.Key})
+		s.send(k.channel, &BasicDeliver{Tag: k.tag, DeliveryTag: c.lastTag, Exchange: m.Exchange, Key: m.Key})
 		s.out = AppendContent(s.out, k.channel, m.Properties, m.Body, s.frameMax)
 	}
 }
@@ -92,12 +92,13 @@ func (q *sessionQueue) nextConsumer(s *Session) *consumer {
 		if c.paused || !k.noAck && len(c.unacked) >= limit {
 			continue
 		}
-		q.consumers = append(append(q.consumers[:i:i], q.consumers[i+1:]...), k)
+		q.consumers = append(slices.Delete(q.consumers, i, i+1), k)
 		return &k
 	}
 	return nil
 }
 
+// addConsumer handles basic.consume on channel n, whose state is c.
 func (s *Session) addConsumer(n uint16, c *sessionChannel, m *BasicConsume) error {
 	q, err := s.resolveQueue(c, m.Queue)
 	if err != nil {
@@ -134,10 +135,10 @@ func (s *Session) cancelConsumer(n uint16, c *sessionChannel, tag string) {
 	q.consumers = slices.DeleteFunc(q.consumers, func(k consumer) bool { return k.channel == n && k.tag == tag })
 }
 
-// acknowledge processes acknowledgments and rejections. Tag 0 with multiple set means
-// all deliveries.
+// acknowledge processes an acknowledgment or, if refused is set, a rejection of the delivery with
+// this tag. With multiple set, it also covers all earlier deliveries, and tag 0 covers all deliveries.
 func (s *Session) acknowledge(c *sessionChannel, tag uint64, multiple, refused bool) error {
-	if tag == 0 && !multiple || tag > c.nextTag {
+	if tag == 0 && !multiple || tag > c.lastTag {
 		return errorf(PreconditionFailed, "unknown delivery tag %d", tag)
 	}
 	kept := c.unacked[:0]

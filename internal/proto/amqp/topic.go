@@ -6,32 +6,34 @@ import "strings"
 // are separated by dots; * matches exactly one word and # matches any number. The
 // running time is at most proportional to the product of the two lengths.
 func Match(pattern, key string) bool {
-	p, k := strings.Split(pattern, "."), strings.Split(key, ".")
+	patternWords, keyWords := strings.Split(pattern, "."), strings.Split(key, ".")
 	if key == "" {
-		k = nil // an empty key has no words, so it matches "#" but not "*"
+		keyWords = nil // an empty key has no words, so it matches "#" but not "*"
 	}
 	if pattern == "" {
-		p = nil
+		patternWords = nil
 	}
-	star, mark := -1, 0 // position of the last #, and how much of the key it has consumed
-	i, j := 0, 0
-	for j < len(k) {
+	p, k := 0, 0   // the next word of the pattern, and of the key
+	lastHash := -1 // the position of the latest # in the pattern
+	afterHash := 0 // the first word of the key that this # has not consumed
+	for k < len(keyWords) {
+		hasWord := p < len(patternWords)
 		switch {
-		case i < len(p) && p[i] == "#":
-			star, mark = i, j
-			i++
-		case i < len(p) && (p[i] == "*" || p[i] == k[j]):
-			i++
-			j++
-		case star >= 0:
-			mark++
-			i, j = star+1, mark
+		case hasWord && patternWords[p] == "#":
+			lastHash, afterHash = p, k
+			p++
+		case hasWord && (patternWords[p] == "*" || patternWords[p] == keyWords[k]):
+			p++
+			k++
+		case lastHash >= 0: // backtrack, and let the # consume one more word
+			afterHash++
+			p, k = lastHash+1, afterHash
 		default:
 			return false
 		}
 	}
-	for i < len(p) && p[i] == "#" {
-		i++
+	for p < len(patternWords) && patternWords[p] == "#" {
+		p++
 	}
-	return i == len(p)
+	return p == len(patternWords)
 }

@@ -63,6 +63,7 @@ const fragment = "IP fragment; firmware does not reassemble fragments"
 // type.
 var ErrNotCapture = errors.New("this is not a packet capture (pcap or pcapng) of Ethernet")
 
+// A source is a reader of pcap or of pcapng.
 type source interface {
 	ReadPacketData() ([]byte, gopacket.CaptureInfo, error)
 	LinkType() layers.LinkType
@@ -84,11 +85,13 @@ func Read(r io.Reader) (f File, err error) {
 	if err != nil {
 		return f, err
 	}
-	kept, short, broken := 0, 0, 0
+	keptBytes := 0
+	partial, damaged := 0, 0 // numbers of frames
 	for {
 		data, info, err := src.ReadPacketData()
-		if errors.Is(err, io.EOF) && info.CaptureLength == 0 { // otherwise the file is truncated after a frame header
-			f.Fault = describeDamage(short, broken)
+		// An EOF with a capture length means that the file is truncated after a frame's header.
+		if errors.Is(err, io.EOF) && info.CaptureLength == 0 {
+			f.Fault = describeDamage(partial, damaged)
 			return f, nil
 		}
 		if err != nil {
@@ -108,33 +111,36 @@ func Read(r io.Reader) (f File, err error) {
 			f.Other++
 			continue
 		}
-		if kept += len(data); kept > maxBytes {
+		keptBytes += len(data)
+		if keptBytes > maxBytes {
 			f.Fault = fmt.Sprintf("only the first %d frames were read: the size limit was reached", f.Total-1)
 			return f, nil
 		}
 		switch {
 		case info.CaptureLength < info.Length:
-			short++
+			partial++
 		case frame.Fault != "" && frame.Fault != fragment:
-			broken++
+			damaged++
 		}
 		frame.Number, frame.At = f.Total, info.Timestamp.UTC()
 		f.Frames = append(f.Frames, frame)
 	}
 }
 
-// describeDamage summarizes the truncated and corrupt frames.
-func describeDamage(short, broken int) string {
+// describeDamage describes the numbers of partially captured and of damaged frames. It returns ""
+// if both are 0.
+func describeDamage(partial, damaged int) string {
 	var faults []string
-	if short > 0 {
-		faults = append(faults, fmt.Sprintf("%d frames were only partially captured: capture whole frames (tcpdump -s 0)", short))
+	if partial > 0 {
+		faults = append(faults, fmt.Sprintf("%d frames were only partially captured: capture whole frames (tcpdump -s 0)", partial))
 	}
-	if broken > 0 {
-		faults = append(faults, fmt.Sprintf("the headers of %d frames are damaged", broken))
+	if damaged > 0 {
+		faults = append(faults, fmt.Sprintf("the headers of %d frames are damaged", damaged))
 	}
 	return strings.Join(faults, "; ")
 }
 
+// newSource returns a pcapng or pcap reader, depending on the first bytes of r.
 func newSource(r io.Reader) (source, error) {
 	b := bufio.NewReaderSize(r, 1<<16)
 	magic, err := b.Peek(4)
@@ -142,7 +148,7 @@ func newSource(r io.Reader) (source, error) {
 		return nil, ErrNotCapture
 	}
 	var s source
-	if binary.BigEndian.Uint32(magic) == 0x0a0d0d0a {
+	if binary.BigEndian.Uint32(magic) == 0x0a0d0d0a { // pcapng's section header block
 		s, err = pcapgo.NewNgReader(b, pcapgo.NgReaderOptions{WantMixedLinkType: true, SkipUnknownVersion: true})
 	} else {
 		s, err = pcapgo.NewReader(b)
@@ -165,7 +171,8 @@ func linkType(s source, info gopacket.CaptureInfo) layers.LinkType {
 
 // parse decodes a frame. It returns false for an irrelevant protocol.
 func parse(data []byte, l layers.LinkType) (f Frame, ok bool) {
-	var kind uint16
+	// Strip the link-layer header.
+	var etherType uint16
 	switch l {
 	case layers.LinkTypeEthernet:
 		if len(data) < 14 {
@@ -173,40 +180,43 @@ func parse(data []byte, l layers.LinkType) (f Frame, ok bool) {
 		}
 		copy(f.DstMAC[:], data)
 		copy(f.SrcMAC[:], data[6:])
-		kind, data = binary.BigEndian.Uint16(data[12:]), data[14:]
+		etherType, data = binary.BigEndian.Uint16(data[12:]), data[14:]
 	case layers.LinkTypeLinuxSLL: // tcpdump -i any, older versions
 		if len(data) < 16 {
 			return f, false
 		}
-		if binary.BigEndian.Uint16(data[4:]) == 6 {
+		if binary.BigEndian.Uint16(data[4:]) == 6 { // the address has the length of a MAC
 			copy(f.SrcMAC[:], data[6:])
 		}
-		kind, data = binary.BigEndian.Uint16(data[14:]), data[16:]
+		etherType, data = binary.BigEndian.Uint16(data[14:]), data[16:]
 	case layers.LinkTypeLinuxSLL2: // tcpdump -i any, current versions
 		if len(data) < 20 {
 			return f, false
 		}
-		if data[11] == 6 {
+		if data[11] == 6 { // the address has the length of a MAC
 			copy(f.SrcMAC[:], data[12:])
 		}
-		kind, data = binary.BigEndian.Uint16(data), data[20:]
+		etherType, data = binary.BigEndian.Uint16(data), data[20:]
 	default:
 		return f, false
 	}
-	for kind == 0x8100 || kind == 0x88a8 {
+
+	// Strip up to four VLAN tags, 802.1Q or 802.1ad. The low 12 bits of a tag are its VLAN ID.
+	for etherType == 0x8100 || etherType == 0x88a8 {
 		if len(data) < 4 || len(f.VLANs) == 4 {
 			return f, false
 		}
 		f.VLANs = append(f.VLANs, binary.BigEndian.Uint16(data)&0xfff)
-		kind, data = binary.BigEndian.Uint16(data[2:]), data[4:]
+		etherType, data = binary.BigEndian.Uint16(data[2:]), data[4:]
 	}
-	if kind != 0x0800 {
+	if etherType != 0x0800 { // IPv4
 		return f, false
 	}
 	return parseIPv4(f, data)
 }
 
-// parseIPv4 decodes an IPv4 packet and its UDP or TCP header into f.
+// parseIPv4 decodes an IPv4 packet and its UDP or TCP header into f. It returns false for any other
+// protocol. A packet that cannot be decoded is returned with Fault set.
 func parseIPv4(f Frame, data []byte) (Frame, bool) {
 	var ip layers.IPv4
 	if err := ip.DecodeFromBytes(data, gopacket.NilDecodeFeedback); err != nil {

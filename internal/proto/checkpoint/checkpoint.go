@@ -77,7 +77,7 @@ type Signer struct {
 	signer note.Signer
 }
 
-// NewSigner returns the signer whose key follows from a secret seed of SeedSize bytes.
+// NewSigner returns the signer whose key is derived from a secret seed of SeedSize bytes.
 func NewSigner(seed []byte) (*Signer, error) {
 	private, public, err := note.GenerateKey(bytes.NewReader(seed), keyName)
 	if err != nil {
@@ -119,11 +119,23 @@ func (v Verifier) PublicKey() string { return v.publicKey }
 // well-formed but lacks a valid signature.
 func (v Verifier) Verify(signed string) (Checkpoint, error) {
 	c, err := Parse(signed)
-	if err != nil || len(signed) > MaxSize {
+	if err != nil {
+		return Checkpoint{}, err
+	}
+	if len(signed) > MaxSize {
 		return Checkpoint{}, errMalformed
 	}
-	if n, err := note.Open([]byte(signed), v.verifiers); err != nil || n.Text != c.String() {
+	if !v.isSignedText(signed, c.String()) {
 		return Checkpoint{}, ErrSignature
 	}
 	return c, nil
+}
+
+// isSignedText reports whether signed is a note with a valid signature and exactly this text.
+func (v Verifier) isSignedText(signed, text string) bool {
+	n, err := note.Open([]byte(signed), v.verifiers)
+	if err != nil {
+		return false
+	}
+	return n.Text == text
 }

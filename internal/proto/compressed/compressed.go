@@ -15,21 +15,24 @@ import (
 
 // Format returns the name of the compression of a stream that begins with head, or "".
 func Format(head []byte) string {
-	for name, magic := range map[string]string{"xz": "\xfd7zXZ\x00", "gzip": "\x1f\x8b\x08",
-		"zstd": "\x28\xb5\x2f\xfd", "bzip2": "BZh"} {
+	formats := map[string]string{
+		"\xfd7zXZ\x00":     "xz",
+		"\x1f\x8b\x08":     "gzip",
+		"\x28\xb5\x2f\xfd": "zstd",
+		"\x50\x2a\x4d\x18": "zstd", // a skippable frame, with which the output of pzstd begins
+		"BZh":              "bzip2",
+	}
+	for magic, name := range formats {
 		if bytes.HasPrefix(head, []byte(magic)) {
 			return name
 		}
-	}
-	if bytes.HasPrefix(head, []byte("\x50\x2a\x4d\x18")) { // pzstd begins with a frame to skip
-		return "zstd"
 	}
 	return ""
 }
 
 // NewReader returns the decompressed content of r.
 func NewReader(r *bufio.Reader) (io.ReadCloser, error) {
-	head, _ := r.Peek(6) // a shorter stream has no format
+	head, _ := r.Peek(6) // the longest magic number; a shorter stream needs no special handling
 	switch Format(head) {
 	case "xz":
 		x, err := xz.NewReader(r)

@@ -90,19 +90,18 @@ func (p *Packet) Class() Class {
 // ":Arch:" (PXE specification 2.1, §2.1.1).
 func (p *Packet) ClassArch() (arch uint16, ok bool) {
 	v := p.Get(OptClassID)
-	if c := p.Class(); c != PXEClass && c != HTTPClass {
+	class := p.Class()
+	if class != PXEClass && class != HTTPClass {
 		return 0, false
 	}
-	const mark = ":Arch:"
-	i := len(PXEClass.String())
-	if p.Class() == HTTPClass {
-		i = len(HTTPClass.String())
-	}
-	if len(v) < i+len(mark)+5 || string(v[i:i+len(mark)]) != mark {
+	const digits = 5
+	afterName := v[len(class.String()):]
+	number, ok := bytes.CutPrefix(afterName, archMark)
+	if !ok || len(number) < digits {
 		return 0, false
 	}
 	n := 0
-	for _, c := range v[i+len(mark):][:5] {
+	for _, c := range number[:digits] {
 		if c < '0' || c > '9' {
 			return 0, false
 		}
@@ -110,6 +109,8 @@ func (p *Packet) ClassArch() (arch uint16, ok bool) {
 	}
 	return uint16(n), n <= 0xffff
 }
+
+var archMark = []byte(":Arch:")
 
 // Hardware types (IANA, "Address Resolution Protocol Parameters").
 const (
@@ -123,19 +124,19 @@ const (
 // An InfiniBand client has no MAC address. It is identified by its port GUID without the
 // two middle bytes, which is the address that such adapters use in Ethernet mode.
 func (p *Packet) Sender(msg []byte) (m MAC, ok bool) {
-	const chaddr = 28
+	const htype, hlen, chaddr = 1, 2, 28 // offsets in the BOOTP header
 	if len(msg) < chaddr+len(m) {
 		return MAC{}, false
 	}
 	id := p.Get(OptClientID)
-	if msg[1] == hardwareEthernet || int(msg[2]) == len(m) {
+	if msg[htype] == hardwareEthernet || int(msg[hlen]) == len(m) {
 		m = MAC(msg[chaddr:])
 	}
 	switch {
-	case m.isUnicast():
+	case m.isUnicast(): // the header has a usable address, so the client ID is not needed
 	case len(id) == 1+len(m) && id[0] == hardwareEthernet:
 		m = MAC(id[1:])
-	case msg[1] == hardwareInfiniBand && len(id) >= 8: // the common formats all end with the GUID
+	case msg[htype] == hardwareInfiniBand && len(id) >= 8: // all common client IDs end with the GUID
 		guid := id[len(id)-8:]
 		m = MAC{guid[0], guid[1], guid[2], guid[5], guid[6], guid[7]}
 	}
@@ -145,7 +146,7 @@ func (p *Packet) Sender(msg []byte) (m MAC, ok bool) {
 	return m, true
 }
 
-// DescribeHardware describes the hardware address of a message for which MAC fails.
+// DescribeHardware describes the hardware address of a message that Packet.MAC has rejected.
 func (p *Packet) DescribeHardware() string {
 	s := fmt.Sprintf("hardware type %d", p.HType)
 	if p.HType == hardwareInfiniBand {

@@ -83,7 +83,7 @@ func ParseMAC(s string) (MAC, error) {
 		return m, err
 	}
 	for i := range m {
-		hex.Decode(m[i:i+1], []byte(t[3*i:3*i+2]))
+		hex.Decode(m[i:i+1], []byte(t[3*i:3*i+2])) // t has the canonical form aa:bb:cc:dd:ee:ff
 	}
 	return m, nil
 }
@@ -158,20 +158,17 @@ func (p *Packet) BootItem() BootItem {
 	if p.Class() != PXEClass {
 		return BootItem{}
 	}
-	for v := p.Get(OptVendorInfo); len(v) > 0 && v[0] != OptEnd; {
-		if v[0] == OptPad {
-			v = v[1:]
-			continue
+	field := p.Get(OptVendorInfo) // its sub-options are encoded like options
+	for {
+		code, value, rest, ok := nextOption(field)
+		if !ok || code == OptEnd {
+			return BootItem{}
 		}
-		if len(v) < 2 || len(v) < 2+int(v[1]) {
-			break
+		if code == pxeBootItem && len(value) == len(BootItem{}) {
+			return BootItem(value)
 		}
-		if v[0] == pxeBootItem && v[1] == 4 {
-			return BootItem(v[2:6])
-		}
-		v = v[2+int(v[1]):]
+		field = rest
 	}
-	return BootItem{}
 }
 
 // RelaySub returns a sub-option of the relay agent information, or nil if it is absent.
@@ -193,7 +190,7 @@ func (p *Packet) RelaySub(sub byte) []byte {
 // is absent or is not a usable UUID.
 func (p *Packet) MachineUUID() string {
 	v := p.Get(OptMachineID)
-	if len(v) != 17 || v[0] != 0 {
+	if len(v) != 17 || v[0] != 0 { // the type 0 precedes the 16 bytes of a UUID
 		return ""
 	}
 	b := [16]byte(v[1:])

@@ -10,6 +10,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/netip"
+	"slices"
 )
 
 // Opcodes (RFC 2131 §2).
@@ -35,6 +36,7 @@ const (
 // BroadcastFlag in Packet.Flags requests a broadcast reply (RFC 2131 §2).
 const BroadcastFlag = 0x8000
 
+// cookie is the magic number between the BOOTP header and the options (RFC 2131 §3).
 const cookie = 0x63825363
 
 // Errors of Parse.
@@ -81,7 +83,7 @@ func (p *Packet) Parse(b []byte) error {
 		return ErrLong
 	case binary.BigEndian.Uint32(b[headerSize:]) != cookie:
 		return ErrCookie
-	case b[2] > 16:
+	case int(b[2]) > len(p.CHAddr):
 		return ErrHardware
 	}
 	p.Op, p.HType, p.HLen, p.Hops = b[0], b[1], b[2], b[3]
@@ -90,7 +92,8 @@ func (p *Packet) Parse(b []byte) error {
 	p.CIAddr, p.YIAddr = readAddr(b[12:]), readAddr(b[16:])
 	p.SIAddr, p.GIAddr = readAddr(b[20:]), readAddr(b[24:])
 	copy(p.CHAddr[:], b[28:44])
-	return p.parseOptions(b[44:108], b[108:236], b[headerSize+4:])
+	sname, file, options := b[44:108], b[108:headerSize], b[headerSize+4:]
+	return p.parseOptions(sname, file, options)
 }
 
 // parseOptions parses the options field and, if option 52 overloads them, the file and
@@ -99,6 +102,7 @@ func (p *Packet) parseOptions(sname, file, field []byte) error {
 	if err := p.scanOptions(field); err != nil {
 		return err
 	}
+	const fileHasOptions, snameHasOptions = 1, 2 // the bits of option 52
 	overload := byte(0)
 	if v := p.Get(OptOverload); v != nil {
 		if len(v) != 1 || v[0] < 1 || v[0] > 3 {
@@ -108,12 +112,12 @@ func (p *Packet) parseOptions(sname, file, field []byte) error {
 		p.Delete(OptOverload)
 	}
 	fields := [3][]byte{field, nil, nil}
-	if overload&1 != 0 {
+	if overload&fileHasOptions != 0 {
 		fields[1] = file
 	} else {
 		p.File = trimAtNUL(file)
 	}
-	if overload&2 != 0 {
+	if overload&snameHasOptions != 0 {
 		fields[2] = sname
 	} else {
 		p.SName = trimAtNUL(sname)
@@ -128,8 +132,8 @@ func (p *Packet) parseOptions(sname, file, field []byte) error {
 	return p.checkOptions()
 }
 
-// checkOptions rejects the options that would change a message's meaning if they were
-// treated as absent: it would become plain BOOTP, or a request to every server.
+// checkOptions rejects a malformed message type, requested address or server ID. Treating such an
+// option as absent would change the message's meaning, to plain BOOTP or a request to every server.
 func (p *Packet) checkOptions() error {
 	for i := range p.Options {
 		switch v := p.Options[i].Value; p.Options[i].Code {
@@ -149,9 +153,8 @@ func (p *Packet) checkOptions() error {
 // scanOptions records each option of one field. A split option is marked with a nil
 // value until joinSplitOptions runs.
 func (p *Packet) scanOptions(field []byte) error {
-	for code, value, rest := byte(0), []byte(nil), field; ; {
-		var ok bool
-		code, value, rest, ok = nextOption(rest)
+	for {
+		code, value, rest, ok := nextOption(field)
 		if !ok {
 			return ErrTruncated
 		}
@@ -163,6 +166,7 @@ func (p *Packet) scanOptions(field []byte) error {
 		} else {
 			p.Options = append(p.Options, Option{code, value})
 		}
+		field = rest
 	}
 }
 
@@ -187,13 +191,15 @@ func (p *Packet) joinSplitOptions(fields [3][]byte) {
 				rest = more
 			}
 		}
-		if o.Value = p.joined[start:len(p.joined):len(p.joined)]; o.Value == nil {
-			o.Value = []byte{}
+		o.Value = slices.Clip(p.joined[start:])
+		if o.Value == nil {
+			o.Value = []byte{} // every part was empty, but nil would mean that the option is absent
 		}
 	}
 }
 
-// nextOption splits the first option off b. The end of the field is treated as END.
+// nextOption splits the first option off b. It skips PAD options, and treats the end of b as END.
+// ok is false if the option is truncated.
 func nextOption(b []byte) (code byte, value, rest []byte, ok bool) {
 	for len(b) > 0 && b[0] == OptPad {
 		b = b[1:]
@@ -274,6 +280,7 @@ func appendHeader(dst []byte, p *Packet) []byte {
 	return binary.BigEndian.AppendUint32(dst, cookie)
 }
 
+// appendOption appends an option, split into parts of at most 255 bytes (RFC 3396).
 func appendOption(dst []byte, code byte, value []byte) []byte {
 	for len(value) > 255 {
 		dst = append(append(dst, code, 255), value[:255]...)
@@ -284,8 +291,9 @@ func appendOption(dst []byte, code byte, value []byte) []byte {
 
 var zeros [MinSize]byte
 
-// appendEnd appends END and the padding. The padding follows END because some clients
-// reject it before, and relays drop messages shorter than a BOOTP message.
+// appendEnd appends END to the message that begins at dst[start], and pads the message to MinSize,
+// because relays drop shorter ones. The padding follows END, because some clients reject padding
+// that precedes it.
 func appendEnd(dst []byte, start int) []byte {
 	dst = append(dst, OptEnd)
 	if n := len(dst) - start; n < MinSize {
@@ -294,12 +302,13 @@ func appendEnd(dst []byte, start int) []byte {
 	return dst
 }
 
-func appendText(dst, s []byte, field int) []byte {
-	if len(s) > field {
-		s = s[:field]
+// appendText appends s, truncated or padded with NULs to exactly size bytes.
+func appendText(dst, s []byte, size int) []byte {
+	if len(s) > size {
+		s = s[:size]
 	}
 	dst = append(dst, s...)
-	return append(dst, zeros[:field-len(s)]...)
+	return append(dst, zeros[:size-len(s)]...)
 }
 
 func appendAddr(dst []byte, a netip.Addr) []byte {

@@ -30,8 +30,8 @@ type Reply struct {
 	Edits []Option
 }
 
-// edits reports whether an edit at or after position from names an option.
-func (r *Reply) edits(code byte, from int) bool {
+// hasEdit reports whether r.Edits[from:] changes the option with this code.
+func (r *Reply) hasEdit(code byte, from int) bool {
 	for _, o := range r.Edits[from:] {
 		if o.Code == code {
 			return true
@@ -40,8 +40,8 @@ func (r *Reply) edits(code byte, from int) bool {
 	return false
 }
 
-// sends reports whether an option keeps its usual value.
-func (r *Reply) sends(code byte) bool { return !r.edits(code, 0) }
+// keepsDefault reports whether no edit replaces or drops the option with this code.
+func (r *Reply) keepsDefault(code byte) bool { return !r.hasEdit(code, 0) }
 
 // A Shape is a reply format for one kind of client.
 type Shape byte
@@ -105,11 +105,11 @@ func AppendReply(dst []byte, req *Packet, r *Reply) []byte {
 	}
 	dst = appendNetwork(dst, r)
 	dst = appendClass(dst, r)
-	if v := req.Get(OptMachineID); v != nil && r.sends(OptMachineID) {
+	if v := req.Get(OptMachineID); v != nil && r.keepsDefault(OptMachineID) {
 		dst = appendOption(dst, OptMachineID, v)
 	}
 	for i, o := range r.Edits {
-		if o.Value != nil && !r.edits(o.Code, i+1) {
+		if o.Value != nil && !r.hasEdit(o.Code, i+1) { // the last edit of an option wins
 			dst = appendOption(dst, o.Code, o.Value)
 		}
 	}
@@ -120,20 +120,21 @@ func AppendReply(dst []byte, req *Packet, r *Reply) []byte {
 	return appendEnd(dst, start)
 }
 
+// appendNetwork appends the options for the subnet mask, the router and the DNS servers.
 func appendNetwork(dst []byte, r *Reply) []byte {
 	if r.Your.IsValid() {
 		mask := ^uint32(0) << (32 - r.Your.Bits())
 		dst = append(dst, OptSubnetMask, 4)
 		dst = binary.BigEndian.AppendUint32(dst, mask)
 	}
-	if r.sends(OptRouter) {
+	if r.keepsDefault(OptRouter) {
 		dst = appendAddrOption(dst, OptRouter, r.Router)
 	}
 	n := 0
 	for n < len(r.DNS) && r.DNS[n].Is4() {
 		n++
 	}
-	if n > 0 && r.sends(OptDNS) {
+	if n > 0 && r.keepsDefault(OptDNS) {
 		dst = append(dst, OptDNS, byte(4*n))
 		for _, a := range r.DNS[:n] {
 			dst = appendAddr(dst, a)
@@ -142,16 +143,17 @@ func appendNetwork(dst []byte, r *Reply) []byte {
 	return dst
 }
 
+// appendClass appends the options that depend on the reply's Shape.
 func appendClass(dst []byte, r *Reply) []byte {
 	switch {
-	case r.Shape == PXE && r.sends(OptClassID):
+	case r.Shape == PXE && r.keepsDefault(OptClassID):
 		dst = appendOption(dst, OptClassID, pxeClass)
-	case r.Shape == HTTP && r.sends(OptClassID):
+	case r.Shape == HTTP && r.keepsDefault(OptClassID):
 		dst = appendOption(dst, OptClassID, httpClass)
-	case r.Shape == IPXE && r.sends(OptIPXE):
+	case r.Shape == IPXE && r.keepsDefault(OptIPXE):
 		dst = appendOption(dst, OptIPXE, noPXEDHCP)
 	}
-	if r.Shape == PXE && r.sends(OptVendorInfo) {
+	if r.Shape == PXE && r.keepsDefault(OptVendorInfo) {
 		dst = appendVendorInfo(dst, r.Item)
 	}
 	return dst
@@ -160,26 +162,29 @@ func appendClass(dst []byte, r *Reply) []byte {
 // appendBootFile appends options 67 and 66, each followed by a PAD. Some ROMs read these
 // strings up to a NUL, and EDK2 overwrites the byte after option 67 with one. Unlike a NUL
 // in the value, a PAD does not change the name for clients that use the length. Plain
-// replies have none, because old versions of U-Boot misread it.
+// replies have no PAD, because old versions of U-Boot misread it.
 func appendBootFile(dst []byte, r *Reply) []byte {
 	if len(r.File) == 0 {
 		return dst
 	}
-	if r.sends(OptBootFile) {
-		if dst = appendOption(dst, OptBootFile, r.File); r.Shape != Plain {
+	if r.keepsDefault(OptBootFile) {
+		dst = appendOption(dst, OptBootFile, r.File)
+		if r.Shape != Plain {
 			dst = append(dst, OptPad)
 		}
 	}
-	if r.Shape == PXE && r.sends(OptTFTPServer) {
+	if r.Shape == PXE && r.keepsDefault(OptTFTPServer) {
 		dst = append(dst, OptTFTPServer, 0)
 		at := len(dst)
 		dst = r.Server.AppendTo(dst)
-		dst[at-1] = byte(len(dst) - at)
+		dst[at-1] = byte(len(dst) - at) // fill in the option's length
 		dst = append(dst, OptPad)
 	}
 	return dst
 }
 
+// appendVendorInfo appends option 43 with the sub-options of pxeInfo. Unless item is zero, it is
+// inserted as one more sub-option before their END.
 func appendVendorInfo(dst []byte, item BootItem) []byte {
 	if item == (BootItem{}) {
 		return appendOption(dst, OptVendorInfo, pxeInfo)
@@ -191,6 +196,7 @@ func appendVendorInfo(dst []byte, item BootItem) []byte {
 	return append(dst, pxeInfo[end:]...)
 }
 
+// appendAddrOption appends an option with address a, or nothing if a is not a specific IPv4 address.
 func appendAddrOption(dst []byte, code byte, a netip.Addr) []byte {
 	if !a.Is4() || a.IsUnspecified() {
 		return dst
@@ -245,27 +251,34 @@ func PXEDestination(src netip.AddrPort) Route {
 // AppendDatagram appends an IPv4 packet containing a UDP datagram to dst. It is used
 // for a Route with Frame set.
 func AppendDatagram(dst []byte, from, to netip.AddrPort, payload []byte) []byte {
+	const ipHeader, udpHeader = 20, 8 // in bytes
+	const ttl, protocolUDP = 64, 17
+	udpLength := udpHeader + len(payload)
+
 	start := len(dst)
-	dst = append(dst, 0x45, 0)
-	dst = binary.BigEndian.AppendUint16(dst, uint16(28+len(payload)))
-	dst = append(dst, 0, 0, 0, 0, 64, 17, 0, 0) // not fragmented, TTL, UDP, checksum
+	dst = append(dst, 0x45, 0) // version 4, a header of five words, the default type of service
+	dst = binary.BigEndian.AppendUint16(dst, uint16(ipHeader+udpLength))
+	dst = append(dst, 0, 0, 0, 0, ttl, protocolUDP, 0, 0) // not fragmented; the checksum is set below
 	dst = appendAddr(dst, from.Addr())
 	dst = appendAddr(dst, to.Addr())
-	binary.BigEndian.PutUint16(dst[start+10:], ^internetChecksum(0, dst[start:start+20]))
+	binary.BigEndian.PutUint16(dst[start+10:], ^internetChecksum(0, dst[start:start+ipHeader]))
+
 	dst = binary.BigEndian.AppendUint16(dst, from.Port())
 	dst = binary.BigEndian.AppendUint16(dst, to.Port())
-	dst = binary.BigEndian.AppendUint16(dst, uint16(8+len(payload)))
+	dst = binary.BigEndian.AppendUint16(dst, uint16(udpLength))
 	dst = append(append(dst, 0, 0), payload...)
-	// The checksum covers the addresses, protocol and length too (RFC 768).
-	c := ^internetChecksum(uint32(17+8+len(payload)), dst[start+12:])
-	if c == 0 {
-		c = 0xffff
+	// The UDP checksum also covers the protocol, the length and the two addresses, which are at
+	// offset 12 of the IP header, directly before the UDP header (RFC 768).
+	checksum := ^internetChecksum(uint32(protocolUDP+udpLength), dst[start+12:])
+	if checksum == 0 {
+		checksum = 0xffff // 0 would mean that there is no checksum
 	}
-	binary.BigEndian.PutUint16(dst[start+26:], c)
+	binary.BigEndian.PutUint16(dst[start+ipHeader+6:], checksum)
 	return dst
 }
 
-// internetChecksum returns the Internet checksum (RFC 1071) before inversion.
+// internetChecksum returns the Internet checksum (RFC 1071) of b before inversion. acc is the sum
+// of any further 16-bit words that the checksum covers.
 func internetChecksum(acc uint32, b []byte) uint16 {
 	for ; len(b) >= 2; b = b[2:] {
 		acc += uint32(b[0])<<8 | uint32(b[1])

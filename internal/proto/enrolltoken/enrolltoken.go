@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"net/url"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -60,13 +61,14 @@ func (t Token) Encode() (string, error) {
 			host += "," + other
 		}
 	}
-	b := append(append([]byte(nil), t.Secret...), t.Fingerprint...)
+	b := slices.Concat(t.Secret, t.Fingerprint)
 	b = append(b, t.ID...)
 	b = append(append(b, byte(len(host))), host...)
 	b = binary.BigEndian.AppendUint32(b, checksum(b))
 	return Prefix + base64.RawURLEncoding.EncodeToString(b), nil
 }
 
+// checksum returns the CRC-32 of Prefix followed by body.
 func checksum(body []byte) uint32 {
 	return crc32.Update(crc32.ChecksumIEEE([]byte(Prefix)), crc32.IEEETable, body)
 }
@@ -74,16 +76,23 @@ func checksum(body []byte) uint32 {
 // Addresses returns URL and OtherURLs, separated by commas.
 func (t Token) Addresses() string { return strings.Join(append([]string{t.URL}, t.OtherURLs...), ",") }
 
-// APIKey returns the key that the ID and the secret of a booter's token make up.
+// APIKey returns the token's ID and secret as an API key, with which a new booter redeems its token.
 func (t Token) APIKey() string {
 	return api.KeyPrefix + t.ID + "_" + base64.RawURLEncoding.EncodeToString(t.Secret)
 }
 
-// hostOf returns a valid address without its scheme.
+// hostOf returns HOST:PORT of an address of the form https://HOST:PORT. ok is false for any other
+// form, and for an address that cannot be encoded in a token.
 func hostOf(address string) (host string, ok bool) {
-	host, https := strings.CutPrefix(address, "https://")
+	host, isHTTPS := strings.CutPrefix(address, "https://")
+	if !isHTTPS || len(host) > maxURL || strings.Contains(host, ",") {
+		return "", false
+	}
 	u, err := url.Parse(address)
-	return host, err == nil && https && len(host) <= maxURL && u.Host == host && u.Hostname() != "" && !strings.Contains(host, ",")
+	if err != nil {
+		return "", false
+	}
+	return host, u.Host == host && u.Hostname() != ""
 }
 
 // validatedHost validates all fields and returns the address without its scheme.
@@ -118,38 +127,67 @@ func Decode(s string) (Token, error) {
 		}
 		return r
 	}, s)
-	body, ok := strings.CutPrefix(s, Prefix)
 	if s == "" {
 		return Token{}, errEmpty
 	}
+	body, ok := strings.CutPrefix(s, Prefix)
 	if !ok {
-		if v, later := strings.CutPrefix(s, Prefix[:5]); later {
-			if n, _, ok := strings.Cut(v, "_"); ok && n != "" && len(n) < 4 && strings.Trim(n, "0123456789") == "" {
-				return Token{}, fmt.Errorf("the enrollment token has unsupported version %s: install a newer version of this program", n)
-			}
+		if version := formatVersion(s); version != "" {
+			return Token{}, fmt.Errorf("the enrollment token has unsupported version %s: install a newer version of this program", version)
 		}
 		return Token{}, errNotToken
 	}
-	const fixed = secretLen + fingerprintLen + idLen + 1
+
+	// These are the offsets of the fields that follow the secret.
+	const (
+		fingerprintAt = secretLen
+		idAt          = fingerprintAt + fingerprintLen
+		lengthAt      = idAt + idLen
+		hostsAt       = lengthAt + 1
+	)
 	b, err := base64.RawURLEncoding.Strict().DecodeString(body)
-	if err != nil || len(b) < fixed+sumLen {
+	if err != nil {
+		return Token{}, errDamaged
+	}
+	if len(b) < hostsAt+sumLen {
 		return Token{}, errDamaged
 	}
 	b, check := b[:len(b)-sumLen], b[len(b)-sumLen:]
-	if binary.BigEndian.Uint32(check) != checksum(b) || len(b) != fixed+int(b[fixed-1]) {
+	if binary.BigEndian.Uint32(check) != checksum(b) || len(b) != hostsAt+int(b[lengthAt]) {
 		return Token{}, errDamaged
 	}
-	t := Token{Secret: b[:secretLen:secretLen], Fingerprint: b[secretLen : secretLen+fingerprintLen : secretLen+fingerprintLen],
-		ID: string(b[secretLen+fingerprintLen : fixed-1])}
-	for i, host := range strings.Split(string(b[fixed:]), ",") {
+	t := Token{
+		Secret:      slices.Clip(b[:fingerprintAt]),
+		Fingerprint: slices.Clip(b[fingerprintAt:idAt]),
+		ID:          string(b[idAt:lengthAt]),
+	}
+	for i, host := range strings.Split(string(b[hostsAt:]), ",") {
 		if i == 0 {
 			t.URL = "https://" + host
 		} else {
 			t.OtherURLs = append(t.OtherURLs, "https://"+host)
 		}
 	}
-	if again, err := t.Encode(); err != nil || again != s {
+
+	// Encoding the token again validates its fields, and shows that s is its only encoding.
+	encoded, err := t.Encode()
+	if err != nil {
+		return Token{}, errDamaged
+	}
+	if encoded != s {
 		return Token{}, errDamaged
 	}
 	return t, nil
+}
+
+// formatVersion returns the one to three digits in a prefix such as "musen2_", or "" if s has no
+// such prefix.
+func formatVersion(s string) string {
+	rest, hasName := strings.CutPrefix(s, "musen")
+	version, _, hasEnd := strings.Cut(rest, "_")
+	isNumber := len(version) <= 3 && strings.Trim(version, "0123456789") == ""
+	if hasName && hasEnd && isNumber {
+		return version
+	}
+	return ""
 }

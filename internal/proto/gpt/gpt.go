@@ -31,10 +31,11 @@ const (
 // Offsets in an entry.
 const entryID, entryFirst, entryLast, entryName, minEntrySize = 16, 32, 40, 56, 128
 
-// Limits on what an untrusted header can make Read do.
+// These limit the entries that an untrusted header can make Read load: their number, the size of
+// each in bytes, and the sector at which they start.
 const maxEntries, maxEntrySize, maxEntriesSector = 1024, 4096, 1 << 40
 
-// A GUID has the byte order of UEFI.
+// A GUID is a UUID in UEFI's byte order, in which the first three fields are little-endian.
 type GUID [16]byte
 
 // FromUUID converts a UUID from the byte order of RFC 9562.
@@ -151,7 +152,11 @@ func (t *Table) DiskID() GUID { return GUID(t.header[headerDiskID:]) }
 // the table was made for.
 func (t *Table) BackupSector() uint64 { return le.Uint64(t.header[headerOther:]) }
 
-func (t *Table) entry(number int) []byte { return t.entries[(number-1)*t.entrySize:][:t.entrySize] }
+// entry returns the bytes of the entry with this number, counted from 1. They begin with its type.
+func (t *Table) entry(number int) []byte {
+	start := (number - 1) * t.entrySize
+	return t.entries[start : start+t.entrySize]
+}
 
 // count returns the number of entries, used or not.
 func (t *Table) count() int { return len(t.entries) / max(t.entrySize, 1) }
@@ -179,7 +184,7 @@ func decodeName(b []byte) string {
 	return string(utf16.Decode(units))
 }
 
-// Add puts p into the first unused entry, whatever p.Number is. It returns false if there is none.
+// Add puts p into the first unused entry, whatever p.Number is. It returns false if all entries are used.
 func (t *Table) Add(p Partition) bool {
 	for number := 1; number <= t.count(); number++ {
 		e := t.entry(number)
@@ -218,20 +223,21 @@ func (t *Table) Encode(sectors uint64) (header, entries, backup []byte) {
 
 	backup = make([]byte, (entrySectors+1)*t.SectorSize)
 	copy(backup, entries)
-	other := backup[entrySectors*t.SectorSize:]
-	copy(other, header[:le.Uint32(header[headerSize:])])
-	le.PutUint64(other[headerSelf:], sectors-1)
-	le.PutUint64(other[headerOther:], 1)
-	le.PutUint64(other[headerEntries:], backupStart)
-	le.PutUint32(other[headerCRC:], checksum(other))
+	backupHeader := backup[entrySectors*t.SectorSize:]
+	copy(backupHeader, header[:le.Uint32(header[headerSize:])])
+	le.PutUint64(backupHeader[headerSelf:], sectors-1)
+	le.PutUint64(backupHeader[headerOther:], 1)
+	le.PutUint64(backupHeader[headerEntries:], backupStart)
+	le.PutUint32(backupHeader[headerCRC:], checksum(backupHeader))
 	return header, entries, backup
 }
 
 // ProtectiveMBR returns the first sector of a disk that has a GPT and this many sectors.
 func ProtectiveMBR(sectorSize int64, sectors uint64) []byte {
 	mbr := make([]byte, sectorSize)
+	// The only partition has type 0xee, starts at sector 1, and covers as much of the disk as it can.
 	copy(mbr[446:], "\x00\x00\x02\x00\xee\xff\xff\xff\x01")
 	le.PutUint32(mbr[458:], uint32(min(sectors-1, math.MaxUint32)))
-	copy(mbr[510:], "\x55\xaa")
+	copy(mbr[510:], "\x55\xaa") // the boot signature
 	return mbr
 }

@@ -1,5 +1,5 @@
 // Package lldp decodes the frames in which a switch announces its name and port (IEEE 802.1AB).
-// Frames are not authenticated, so every value that it returns is short, printable ASCII.
+// Frames are not authenticated, so every value that the package returns is short, printable ASCII.
 package lldp
 
 import (
@@ -18,17 +18,19 @@ import (
 // EtherType identifies LLDP frames.
 const EtherType = 0x88cc
 
-// NearestBridge is the destination that no switch forwards. A frame for any other could come
-// from anywhere on the segment.
+// NearestBridge is the destination address that no switch forwards. A frame with any other
+// destination could come from anywhere on the segment.
 var NearestBridge = [6]byte{0x01, 0x80, 0xc2, 0x00, 0x00, 0x0e}
 
 const (
-	headerSize = 14
-	maxText    = 96
+	headerSize = 14 // of an Ethernet frame, in bytes
+	maxText    = 96 // limits each returned value, in bytes
 
+	// These are the types of a frame's elements (TLVs).
 	typeEnd, typeChassis, typePort, typeTTL, typePortDescription, typeSystemName = 0, 1, 2, 3, 4, 5
 
-	// Subtypes of a chassis and of a port. The one after each is a network address.
+	// These subtypes mark a chassis ID and a port ID as a MAC address. In both cases, the next
+	// higher subtype marks a network address.
 	chassisMAC, portMAC = 4, 3
 )
 
@@ -38,14 +40,22 @@ func Parse(frame []byte) (n api.Neighbor, ttl time.Duration, err error) {
 		return n, 0, errors.New("not an LLDP frame for the nearest bridge")
 	}
 	count := 0
-	for rest := frame[headerSize:]; len(rest) >= 2 && rest[0]>>1 != typeEnd; {
-		kind, size := int(rest[0]>>1), int(binary.BigEndian.Uint16(rest)&0x1ff)
+	for rest := frame[headerSize:]; len(rest) >= 2; {
+		// An element begins with 7 bits of type and 9 bits of length.
+		head := int(binary.BigEndian.Uint16(rest))
+		kind, size := head>>9, head&0x1ff
+		if kind == typeEnd {
+			break
+		}
 		if size > len(rest)-2 {
 			return api.Neighbor{}, 0, fmt.Errorf("the element of type %d is truncated", kind)
 		}
 		value := rest[2 : 2+size]
-		rest, count = rest[2+size:], count+1
-		if (count <= typeTTL || kind <= typeTTL) && (kind != count || size < 2) {
+		rest = rest[2+size:]
+		count++
+		// The first three elements must have the types 1, 2 and 3, and no later element may.
+		isMandatory := count <= typeTTL || kind <= typeTTL
+		if isMandatory && (kind != count || size < 2) {
 			return api.Neighbor{}, 0, errors.New("the frame must begin with one chassis ID, port ID and TTL")
 		}
 		switch kind {
@@ -67,13 +77,14 @@ func Parse(frame []byte) (n api.Neighbor, ttl time.Duration, err error) {
 	return n, ttl, nil
 }
 
-// formatID formats a subtype and its value.
+// formatID formats a chassis ID or port ID, whose first byte is its subtype. The result is a MAC
+// address, an IP address, text, or else hexadecimal digits.
 func formatID(value []byte, macSubtype byte) string {
 	subtype, id := value[0], value[1:]
 	if subtype == macSubtype && len(id) == 6 {
 		return strings.ReplaceAll(fmt.Sprintf("% x", id), " ", ":")
 	}
-	if address, ok := netip.AddrFromSlice(id[1:]); ok && subtype == macSubtype+1 { // id[0] is the family
+	if address, ok := netip.AddrFromSlice(id[1:]); ok && subtype == macSubtype+1 { // id[0] is the address family
 		return address.String()
 	}
 	if text := printable(id); text != "" && !bytes.ContainsFunc(bytes.TrimRight(id, "\x00"), isUnprintable) {
@@ -84,6 +95,7 @@ func formatID(value []byte, macSubtype byte) string {
 
 func isUnprintable(r rune) bool { return r < ' ' || r > '~' }
 
+// printable returns the start of b, with each run of spaces and unprintable characters reduced to one space.
 func printable(b []byte) string {
 	words := strings.FieldsFunc(string(b[:min(len(b), maxText)]), func(r rune) bool { return r == ' ' || isUnprintable(r) })
 	return strings.Join(words, " ")

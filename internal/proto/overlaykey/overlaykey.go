@@ -32,8 +32,10 @@ var encoding = base64.StdEncoding
 func Derive(seed Seed, nodeID string) Key {
 	signer := ed25519.NewKeyFromSeed(seed[:])
 	edwards := signer.Public().(ed25519.PublicKey)
-	scalar := sha512.Sum512(seed[:]) // RFC 8032, section 5.1.5
-	scalar[0], scalar[31] = scalar[0]&248, scalar[31]&127|64
+	// The private key is the clamped first half of the seed's hash (RFC 8032, section 5.1.5).
+	scalar := sha512.Sum512(seed[:])
+	scalar[0] &= 248
+	scalar[31] = scalar[31]&127 | 64
 	return Key{
 		Private: encoding.EncodeToString(scalar[:keySize]),
 		Public:  encoding.EncodeToString(montgomery(edwards)),
@@ -43,12 +45,18 @@ func Derive(seed Seed, nodeID string) Key {
 
 // Verify returns an error unless proof shows that the node holds the private half of public.
 func Verify(public, proof, nodeID string) error {
+	errMalformed := errors.New("the proof of possession is missing or malformed")
 	b, err := encoding.DecodeString(proof)
-	if err != nil || len(b) != keySize+ed25519.SignatureSize {
-		return errors.New("the proof of possession is missing or malformed")
+	if err != nil {
+		return errMalformed
 	}
-	point := montgomery(b[:keySize])
-	if encoding.EncodeToString(point) != public || !ed25519.Verify(b[:keySize], []byte(proofContext+nodeID), b[keySize:]) || hasLowOrder(point) {
+	if len(b) != keySize+ed25519.SignatureSize {
+		return errMalformed
+	}
+	edwards, signature := b[:keySize], b[keySize:]
+	point := montgomery(edwards)
+	isForKey := encoding.EncodeToString(point) == public
+	if !isForKey || !ed25519.Verify(edwards, []byte(proofContext+nodeID), signature) || hasLowOrder(point) {
 		return errors.New("the proof of possession is not for this key and this node")
 	}
 	return nil
@@ -64,22 +72,23 @@ func IsPublicKey(s string) bool {
 // time that this takes may vary.
 func montgomery(edwards []byte) []byte {
 	b := slices.Clone(edwards)
-	b[keySize-1] &= 127 // the sign of x
-	slices.Reverse(b)
+	b[keySize-1] &= 127 // clear the sign of x, which leaves y
+	slices.Reverse(b)   // the encoding is little-endian, and big.Int is big-endian
 	one, y := big.NewInt(1), new(big.Int).SetBytes(b)
-	p := new(big.Int).Sub(new(big.Int).Lsh(one, 255), big.NewInt(19))
+	p := new(big.Int).Sub(new(big.Int).Lsh(one, 255), big.NewInt(19)) // the field's prime, 2^255 - 19
 	u := new(big.Int).Sub(one, y)
 	if u.ModInverse(u.Mod(u, p), p) == nil {
-		return make([]byte, keySize) // the identity
+		return make([]byte, keySize) // y is 1, the identity point, for which 1-y has no inverse
 	}
 	u.Mod(u.Mul(u, y.Add(y, one)), p).FillBytes(b)
 	slices.Reverse(b)
 	return b
 }
 
-// hasLowOrder reports whether anyone can sign for the point.
+// hasLowOrder reports whether a point has a low order, so that anyone can forge a signature for it.
+// X25519 refuses exactly those points.
 func hasLowOrder(point []byte) bool {
-	private, _ := ecdh.X25519().NewPrivateKey(make([]byte, keySize)) // both fail only for a wrong size
+	private, _ := ecdh.X25519().NewPrivateKey(make([]byte, keySize)) // these two calls fail only for a wrong size
 	public, _ := ecdh.X25519().NewPublicKey(point)
 	_, err := private.ECDH(public)
 	return err != nil

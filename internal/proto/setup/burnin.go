@@ -6,8 +6,9 @@ import (
 	"muster.internal/api"
 )
 
-// BurnInScript gives a machine the api.BurnInOrder in its environment, and outputs an api.BurnInReport.
-// muster-host answers it without running it, so its text matters only to other agents.
+// BurnInScript is the script with which the booter sends an api.BurnInOrder, in the script's
+// environment. muster-host recognizes the script, and replies with an api.BurnInReport without
+// running it. Any other agent runs the script, and so reports a failure.
 const BurnInScript = "#!/bin/sh\necho 'the agent in its image cannot run a burn-in' >&2\nexit 127\n"
 
 const (
@@ -20,7 +21,8 @@ func BurnInEnv(o api.BurnInOrder) map[string]string {
 	return map[string]string{envBurnIn: o.ID, envBurnInSeconds: strconv.Itoa(o.Seconds)}
 }
 
-// ParseBurnIn is the inverse of BurnInEnv. An invalid order counts as the order to stop.
+// ParseBurnIn is the inverse of BurnInEnv. For an invalid environment it returns the zero order,
+// which stops a burn-in.
 func ParseBurnIn(env map[string]string) api.BurnInOrder {
 	seconds, _ := strconv.Atoi(env[envBurnInSeconds])
 	if seconds == 0 || api.CheckBurnInSeconds("", seconds) != nil {

@@ -29,6 +29,9 @@ const (
 // KiB.
 const maxEnv = 120 << 10
 
+// maxUnixTime is the last second of the year 9999.
+const maxUnixTime = 253402300799
+
 var originPattern = regexp.MustCompile(`^https://[A-Za-z0-9.:\[\]-]+$`)
 
 // An Order holds the machine-specific parameters of one approved setup.
@@ -39,8 +42,8 @@ type Order struct {
 	Hostname   string    // empty if none was chosen
 	Plan       api.SetupPlan
 	Bundle     []byte // the encrypted credential bundle
-	// OtherURLs are the addresses of further replicas. They are not in the bundle, but its CA
-	// must vouch for them.
+	// OtherURLs are the addresses of further replicas. They are not sealed in the bundle, but a
+	// machine trusts such a replica only if its certificate is from the bundle's CA.
 	OtherURLs []string
 }
 
@@ -83,21 +86,26 @@ func ParseOrder(env map[string]string) (Order, error) {
 			return o, fmt.Errorf("%s contains a NUL or line break character", k)
 		}
 	}
-	var err error
-	if o.ServerUUID, err = api.ParseUUID(env[EnvServerUUID]); err != nil || o.ServerUUID != env[EnvServerUUID] {
+
+	o.ServerUUID = env[EnvServerUUID]
+	if !isCanonicalUUID(o.ServerUUID) {
 		return Order{}, fmt.Errorf("%s is not a machine UUID in canonical format", EnvServerUUID)
 	}
-	if o.Attempt, err = parseDecimal(env[EnvAttempt]); err != nil || o.Attempt < 1 {
+	attempt, ok := parseDecimal(env[EnvAttempt])
+	if !ok || attempt < 1 {
 		return Order{}, fmt.Errorf("%s is not a setup attempt number", EnvAttempt)
 	}
-	secs, err := parseDecimal(env[EnvTime])
-	if err != nil || secs < 1 || secs > 253402300799 { // the year 9999
+	o.Attempt = attempt
+	secs, ok := parseDecimal(env[EnvTime])
+	if !ok || secs < 1 || secs > maxUnixTime {
 		return Order{}, fmt.Errorf("%s is not a valid Unix time", EnvTime)
 	}
 	o.Time = time.Unix(secs, 0).UTC()
-	if o.Hostname = env[EnvHostname]; o.Hostname != "" && !api.ValidHostname(o.Hostname) {
+	o.Hostname = env[EnvHostname]
+	if o.Hostname != "" && !api.ValidHostname(o.Hostname) {
 		return Order{}, fmt.Errorf("%s is not a single RFC 1123 label", EnvHostname)
 	}
+	var err error
 	if o.Bundle, err = base64.StdEncoding.Strict().DecodeString(env[EnvBundle]); err != nil {
 		return Order{}, fmt.Errorf("%s is not base64", EnvBundle)
 	}
@@ -107,6 +115,7 @@ func ParseOrder(env map[string]string) (Order, error) {
 		}
 		o.OtherURLs = append(o.OtherURLs, address)
 	}
+
 	if o.Plan, err = parsePlan(env[EnvPlan]); err != nil {
 		return Order{}, err
 	}
@@ -119,6 +128,15 @@ func ParseOrder(env map[string]string) (Order, error) {
 	return o, nil
 }
 
+func isCanonicalUUID(s string) bool {
+	canonical, err := api.ParseUUID(s)
+	if err != nil {
+		return false
+	}
+	return canonical == s
+}
+
+// parsePlan decodes a setup plan from JSON, and checks its digest.
 func parsePlan(s string) (api.SetupPlan, error) {
 	var p api.SetupPlan
 	if err := strictjson.Unmarshal([]byte(s), &p); err != nil {
@@ -146,11 +164,11 @@ func (o Order) Check(b Bundle) error {
 	return nil
 }
 
-// parseDecimal parses a decimal integer in canonical form.
-func parseDecimal(s string) (int64, error) {
+// parseDecimal parses a decimal integer in canonical form, without a plus sign or leading zeros.
+func parseDecimal(s string) (n int64, ok bool) {
 	n, err := strconv.ParseInt(s, 10, 64)
-	if err == nil && strconv.FormatInt(n, 10) != s {
-		err = strconv.ErrSyntax
+	if err != nil {
+		return 0, false
 	}
-	return n, err
+	return n, strconv.FormatInt(n, 10) == s
 }

@@ -39,44 +39,43 @@ func ProofMatches(proof, hash string) bool {
 	return hmac.Equal([]byte(HashProof(proof)), []byte(hash))
 }
 
-// Sentinel returns the output line that signals a successful setup. Nothing else does,
-// regardless of the exit status.
+// Sentinel returns the output line that signals a successful setup. A setup that does not print
+// this line has failed, whatever its exit status is.
 func Sentinel(attempt int64, proof string) string {
 	return fmt.Sprintf("%s attempt=%d proof=%s", completeMarker, attempt, proof)
 }
 
-// ParseSentinel finds the success line (see Sentinel) in a setup script's output. It
-// fails if there are two different ones.
+// ParseSentinel finds the success line (see Sentinel) in a setup script's output. ok is
+// false if there is none, or if there are two different ones.
 func ParseSentinel(output string) (attempt int64, proof string, ok bool) {
 	for line := range strings.Lines(output) {
-		e, p, is := parseSentinelLine(strings.TrimRight(line, "\r\n"))
-		if !is {
+		lineAttempt, lineProof, isSentinel := parseSentinelLine(strings.TrimRight(line, "\r\n"))
+		if !isSentinel {
 			continue
 		}
-		if ok && (e != attempt || p != proof) {
+		if ok && (lineAttempt != attempt || lineProof != proof) {
 			return 0, "", false
 		}
-		attempt, proof, ok = e, p, true
+		attempt, proof, ok = lineAttempt, lineProof, true
 	}
 	return attempt, proof, ok
 }
 
+// parseSentinelLine parses one line in exactly the format that Sentinel writes.
 func parseSentinelLine(line string) (attempt int64, proof string, ok bool) {
-	f := strings.Split(line, " ")
-	if len(f) != 3 || f[0] != completeMarker {
+	rest, hasMarker := strings.CutPrefix(line, completeMarker+" attempt=")
+	number, proof, hasProof := strings.Cut(rest, " proof=")
+	if !hasMarker || !hasProof {
 		return 0, "", false
 	}
-	es, is1 := strings.CutPrefix(f[1], "attempt=")
-	ps, is2 := strings.CutPrefix(f[2], "proof=")
-	raw, err := hex.DecodeString(ps)
-	if !is1 || !is2 || err != nil || len(raw) != sha256.Size || ps != strings.ToLower(ps) {
+	if len(proof) != hex.EncodedLen(sha256.Size) || strings.Trim(proof, "0123456789abcdef") != "" {
 		return 0, "", false
 	}
-	n, err := parseDecimal(es)
-	if err != nil || n < 0 {
+	attempt, ok = parseDecimal(number)
+	if !ok || attempt < 0 {
 		return 0, "", false
 	}
-	return n, ps, true
+	return attempt, proof, true
 }
 
 // FailureLine returns the output line that reports why a setup failed.
@@ -85,7 +84,7 @@ func FailureLine(reason string) string { return failedMarker + " " + CutReason(r
 // ParseFailure returns the last failure reason in a script's output.
 func ParseFailure(output string) (reason string, ok bool) {
 	for line := range strings.Lines(output) {
-		if r, is := strings.CutPrefix(strings.TrimRight(line, "\r\n"), failedMarker+" "); is {
+		if r, isFailure := strings.CutPrefix(strings.TrimRight(line, "\r\n"), failedMarker+" "); isFailure {
 			reason, ok = CutReason(r), true
 		}
 	}
@@ -99,7 +98,7 @@ func CutReason(s string) string {
 		return s
 	}
 	s = s[:MaxReason-len("…")]
-	for len(s) > 0 && !utf8.ValidString(s) {
+	for len(s) > 0 && !utf8.ValidString(s) { // drop a character that the cut has split
 		s = s[:len(s)-1]
 	}
 	return s + "…"

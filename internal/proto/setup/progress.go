@@ -21,8 +21,14 @@ type Progress struct {
 // maxProgress is the size limit of one message, in bytes.
 const maxProgress = 4 << 10
 
+// isStepName reports whether name is up to 32 lower-case letters, digits and hyphens, and
+// starts with a letter.
 func isStepName(name string) bool {
-	return name != "" && len(name) <= 32 && name[0] >= 'a' && name[0] <= 'z' && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
+	if name == "" || len(name) > 32 {
+		return false
+	}
+	startsWithLetter := name[0] >= 'a' && name[0] <= 'z'
+	return startsWithLetter && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") == ""
 }
 
 // ParseProgress parses and validates a message from an untrusted machine.
@@ -51,16 +57,21 @@ func StepLine(step, of int, name, text string) string {
 }
 
 // parseStepLine parses a StepLine, with an optional "muster-host: " prefix.
-func parseStepLine(line string) (step, of int, name, text string, is bool) {
-	rest, is := strings.CutPrefix(strings.TrimPrefix(line, "muster-host: "), "setup ")
+func parseStepLine(line string) (step, of int, name, text string, ok bool) {
+	rest, hasPrefix := strings.CutPrefix(strings.TrimPrefix(line, "muster-host: "), "setup ")
 	count, rest, _ := strings.Cut(rest, " ")
+
 	first, second, _ := strings.Cut(count, "/")
-	name, text, ended := strings.Cut(rest, ": ")
-	step, ok1 := stepNumber(first)
-	of, ok2 := stepNumber(second)
-	return step, of, name, text, is && ok1 && ok2 && ended && isStepName(name) && !strings.Contains(text, "\n")
+	step, hasStep := stepNumber(first)
+	of, hasTotal := stepNumber(second)
+	validCount := hasStep && hasTotal
+
+	name, text, hasText := strings.Cut(rest, ": ")
+	validTitle := hasText && isStepName(name) && !strings.Contains(text, "\n")
+	return step, of, name, text, hasPrefix && validCount && validTitle
 }
 
+// stepNumber parses one to three decimal digits.
 func stepNumber(digits string) (int, bool) {
 	n, err := strconv.Atoi(digits)
 	return n, err == nil && len(digits) <= 3 && strings.Trim(digits, "0123456789") == ""
@@ -74,8 +85,8 @@ func ParseLine(attempt int64, percent int, line string) (Progress, bool) {
 	if _, _, secret := ParseSentinel(line); secret || line == "" {
 		return Progress{}, false
 	}
-	if n, of, name, text, is := parseStepLine(line); is && n >= 1 && n <= of {
-		return Progress{attempt, name, StepPercent(n, of), text}, true
+	if step, of, name, text, ok := parseStepLine(line); ok && step >= 1 && step <= of {
+		return Progress{Attempt: attempt, Step: name, Percent: StepPercent(step, of), Text: text}, true
 	}
 	if len(line) > 512 {
 		line = strings.ToValidUTF8(line[:512], "")

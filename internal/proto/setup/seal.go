@@ -36,9 +36,13 @@ func EncodePublicKey(public []byte) string { return base64.StdEncoding.EncodeToS
 // ParsePublicKey decodes a public key from an announcement. It rejects keys that
 // GenerateKey could not have produced.
 func ParsePublicKey(s string) ([]byte, error) {
+	errEncoding := errors.New("the announced public key is not 32 bytes in base64")
 	b, err := base64.StdEncoding.Strict().DecodeString(s)
-	if err != nil || len(b) != 32 || len(s) != base64.StdEncoding.EncodedLen(32) {
-		return nil, errors.New("the announced public key is not 32 bytes in base64")
+	if err != nil {
+		return nil, errEncoding
+	}
+	if len(b) != 32 || len(s) != base64.StdEncoding.EncodedLen(32) { // the decoder would skip line breaks
+		return nil, errEncoding
 	}
 	if _, err := Seal(b, Bundle{}); err != nil { // low-order points are detected only when used
 		return nil, errors.New("the announced public key is not a usable X25519 key")

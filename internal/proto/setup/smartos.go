@@ -49,8 +49,8 @@ const (
 
 const smartOSDiskDir = "/dev/dsk/"
 
-// smartOSRecordPattern matches what disks.sh can print. The machine reported these values,
-// and the name becomes an argument of zpool and dd.
+// smartOSRecordPattern matches the records that disks.sh can print. They must be checked, because
+// the machine reported their values, and a disk's name becomes an argument of zpool and dd.
 var smartOSRecordPattern = regexp.MustCompile(`^c\d+(t[0-9A-Fa-f]+)?d\d+(\|[\w .+/#()-]*){3}\|\d+\|[\w .+/#():,-]*$`)
 
 // SmartOSRecord returns a disk's name, identity, size and contents in the format of disks.sh.
@@ -59,7 +59,9 @@ func SmartOSRecord(d api.Disk) string {
 	for _, c := range d.Contents {
 		contents = append(contents, strings.Join([]string{c.Kind, c.Name, c.GUID, c.Stamp}, ":"))
 	}
-	return strings.Join([]string{strings.TrimPrefix(d.Path, smartOSDiskDir), d.Vendor, d.Model, d.Serial, strconv.FormatInt(d.Size, 10), strings.Join(contents, ",")}, "|")
+	name := strings.TrimPrefix(d.Path, smartOSDiskDir)
+	fields := []string{name, d.Vendor, d.Model, d.Serial, strconv.FormatInt(d.Size, 10), strings.Join(contents, ",")}
+	return strings.Join(fields, "|")
 }
 
 // SmartOSEnv returns the environment of SmartOSScript. It ignores o.Bundle and carries the
@@ -103,8 +105,10 @@ func (o Order) SmartOSEnv(b Bundle) (map[string]string, error) {
 	return env, nil
 }
 
+// vdevArguments returns the arguments of zpool create that follow the pool's name.
 func vdevArguments(p api.SetupPlan) (args []string) {
-	for _, v := range slices.Concat(p.VDevs, []api.VDev{{Type: "spare", Disks: p.Spares}, {Type: "log", Disks: p.Logs}, {Type: "cache", Disks: p.Cache}}) {
+	auxiliary := []api.VDev{{Type: "spare", Disks: p.Spares}, {Type: "log", Disks: p.Logs}, {Type: "cache", Disks: p.Cache}}
+	for _, v := range slices.Concat(p.VDevs, auxiliary) {
 		if v.Type != "" && len(v.Disks) > 0 {
 			args = append(args, v.Type)
 		}

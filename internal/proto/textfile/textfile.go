@@ -32,15 +32,21 @@ func Decode(text []byte) []byte {
 // order mark, the text must begin with two ASCII characters.
 func utf16Order(text []byte) binary.ByteOrder {
 	for _, order := range []binary.ByteOrder{binary.LittleEndian, binary.BigEndian} {
-		isASCII := func(at int) bool { u := order.Uint16(text[at:]); return 0 < u && u < 0x80 }
-		if len(text) >= 2 && order.Uint16(text) == 0xfeff || len(text) >= 4 && isASCII(0) && isASCII(2) {
+		if len(text) >= 2 && order.Uint16(text) == 0xfeff { // the byte order mark
+			return order
+		}
+		isASCII := func(at int) bool {
+			unit := order.Uint16(text[at:])
+			return 0 < unit && unit < 0x80
+		}
+		if len(text) >= 4 && isASCII(0) && isASCII(2) {
 			return order
 		}
 	}
 	return nil
 }
 
-// From decodes the result of a call such as os.ReadFile.
+// From applies Decode to the result of a call such as os.ReadFile, and passes its error on.
 func From(text []byte, err error) ([]byte, error) { return Decode(text), err }
 
 // Value is like From for a file with a single value, and removes white space around it.
@@ -61,8 +67,11 @@ func ReadAll(r io.Reader, limit int64) ([]byte, error) {
 // NewReader returns the decoded text of r. Only UTF-16 is held in memory as a whole.
 func NewReader(r io.Reader) (io.Reader, error) {
 	start, err := io.ReadAll(io.LimitReader(r, 4))
-	if err != nil || utf16Order(start) == nil {
-		return io.MultiReader(bytes.NewReader(Decode(start)), r), err
+	if err != nil {
+		return nil, err
+	}
+	if utf16Order(start) == nil {
+		return io.MultiReader(bytes.NewReader(Decode(start)), r), nil
 	}
 	rest, err := io.ReadAll(r)
 	return bytes.NewReader(Decode(append(start, rest...))), err
@@ -72,7 +81,8 @@ func NewReader(r io.Reader) (io.Reader, error) {
 // not read ahead, so r can be used for further input.
 func ReadLine(r io.Reader) (string, error) {
 	var raw []byte
-	for b := make([]byte, 1); len(raw) <= 4096; {
+	b := make([]byte, 1)
+	for len(raw) <= 4096 {
 		n, err := r.Read(b)
 		raw = append(raw, b[:n]...)
 		line, ended := bytes.CutSuffix(Decode(raw), []byte("\n"))

@@ -6,6 +6,7 @@
 package tftp
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"strconv"
@@ -24,20 +25,24 @@ const (
 
 // Error codes (RFC 1350 appendix, RFC 2347).
 const (
-	CodeUndefined   = 0
-	CodeNotFound    = 1
-	CodeAccess      = 2
-	CodeIllegal     = 4
-	CodeUnknownID   = 5
-	CodeBadOption   = 8 // EDK2 sends this after an OACK when it only wanted the size
+	CodeUndefined = 0
+	CodeNotFound  = 1
+	CodeAccess    = 2
+	CodeIllegal   = 4
+	CodeUnknownID = 5
+	CodeBadOption = 8 // EDK2 sends this after an OACK when it only wanted the size
+)
+
+// Defaults and limits. Sizes are in bytes.
+const (
 	maxRequest      = 512
-	headerSize      = 4
+	headerSize      = 4 // of a DATA packet
 	DefaultBlkSize  = 512
-	MaxBlkSize      = 1468 // fits in one Ethernet frame
-	MaxWindow       = 64   // most segments that the kernel sends in one call
-	maxWindowBytes  = 65507
+	MaxBlkSize      = 1468  // fits in one Ethernet frame
+	MaxWindow       = 64    // blocks; the kernel sends no more segments in one call
+	maxWindowBytes  = 65507 // the largest UDP payload
 	DefaultTimeout  = time.Second
-	MaxTries        = 6
+	MaxTries        = 6 // retransmissions before a sender gives up
 	maxOptionDigits = 10
 )
 
@@ -54,8 +59,8 @@ type Request struct {
 	Mode    string
 	BlkSize int
 	Window  int
-	Timeout int // seconds
-	TSize   bool
+	Timeout int  // seconds
+	TSize   bool // the client asks for the file's size
 }
 
 // ParseRequest parses an RRQ or WRQ. It ignores unknown options and invalid option
@@ -93,16 +98,21 @@ func ParseRequest(b []byte) (Request, error) {
 	return r, nil
 }
 
+// parseOption stores an option whose value is in the range that its RFC allows. If an option is
+// repeated, its first valid value counts.
 func (r *Request) parseOption(key, value []byte) {
 	n, ok := parseNumber(value)
+	if !ok {
+		return
+	}
 	switch {
-	case equalFold(key, "blksize") && ok && n >= 8 && n <= 65464 && r.BlkSize == 0:
-		r.BlkSize = n
-	case equalFold(key, "windowsize") && ok && n >= 1 && n <= 65535 && r.Window == 0:
-		r.Window = n
-	case equalFold(key, "timeout") && ok && n >= 1 && n <= 255 && r.Timeout == 0:
-		r.Timeout = n
-	case equalFold(key, "tsize") && ok:
+	case equalFold(key, "blksize") && n >= 8 && n <= 65464:
+		r.BlkSize = cmp.Or(r.BlkSize, n)
+	case equalFold(key, "windowsize") && n >= 1 && n <= 65535:
+		r.Window = cmp.Or(r.Window, n)
+	case equalFold(key, "timeout") && n >= 1 && n <= 255:
+		r.Timeout = cmp.Or(r.Timeout, n)
+	case equalFold(key, "tsize"):
 		r.TSize = true
 	}
 }
@@ -122,6 +132,7 @@ func AppendRequest(dst []byte, r Request) []byte {
 	return appendOptions(dst, r.BlkSize, r.Window, r.Timeout)
 }
 
+// appendOptions appends those of the three options that are not zero.
 func appendOptions(dst []byte, blksize, window, timeout int) []byte {
 	if blksize > 0 {
 		dst = appendOption(dst, "blksize", int64(blksize))
@@ -179,6 +190,7 @@ func Parse(b []byte) (Packet, error) {
 	return p, nil
 }
 
+// parseOptions parses the options of an OACK. It ignores unknown options and invalid values.
 func (p *Packet) parseOptions(rest []byte) error {
 	for len(rest) > 0 {
 		key, more, ok1 := cutString(rest)
@@ -228,6 +240,7 @@ func cutString(b []byte) (s, rest []byte, ok bool) {
 	return nil, nil, false
 }
 
+// parseNumber parses decimal digits without allocating.
 func parseNumber(b []byte) (int, bool) {
 	if len(b) == 0 || len(b) > maxOptionDigits {
 		return 0, false
@@ -242,6 +255,7 @@ func parseNumber(b []byte) (int, bool) {
 	return n, true
 }
 
+// equalFold reports whether b equals lower, an ASCII string in lower case, ignoring the case of b.
 func equalFold(b []byte, lower string) bool {
 	if len(b) != len(lower) {
 		return false

@@ -29,20 +29,22 @@ func (r Request) Limit(blksize, window int) Request {
 	return r
 }
 
-// Negotiate grants the requested options, limiting a block to one Ethernet frame and a
-// window to one segmented send.
+// Negotiate grants the requested options, limiting a block to one Ethernet frame, and a
+// window to what the kernel can send in one call with UDP segmentation offload (GSO).
 func Negotiate(r Request) Terms {
-	t := Terms{BlkSize: DefaultBlkSize, Window: 1, Timeout: DefaultTimeout, req: r}
+	t := Terms{BlkSize: DefaultBlkSize, Window: 1, Timeout: DefaultTimeout, Options: r.TSize, req: r}
 	if r.BlkSize > 0 {
 		t.BlkSize = min(r.BlkSize, MaxBlkSize)
+		t.Options = true
 	}
 	if r.Window > 0 {
 		t.Window = min(r.Window, MaxWindow, maxWindowBytes/(t.BlkSize+headerSize))
+		t.Options = true
 	}
 	if r.Timeout > 0 {
 		t.Timeout = time.Duration(r.Timeout) * time.Second
+		t.Options = true
 	}
-	t.Options = r.BlkSize > 0 || r.Window > 0 || r.Timeout > 0 || r.TSize
 	return t
 }
 
@@ -91,7 +93,7 @@ type Sender struct {
 	acked  int64 // blocks acknowledged so far
 	sent   int64 // the last block sent
 	oack   bool  // the OACK is not yet acknowledged
-	tries  int
+	tries  int   // timeouts since the last progress
 }
 
 // NewSender returns a Sender for a transfer of size bytes.
@@ -111,7 +113,8 @@ func (s *Sender) Start() Step {
 // retransmission, which would double every remaining packet (the Sorcerer's Apprentice
 // bug). Lost blocks are resent when a later ACK reveals the gap, or on timeout.
 func (s *Sender) Ack(block uint16) Step {
-	ahead := int64(block - uint16(s.acked)) // block numbers roll over at 65536
+	// ahead is the number of newly acknowledged blocks. Block numbers roll over at 65536.
+	ahead := int64(block - uint16(s.acked))
 	switch {
 	case s.oack && block == 0:
 		s.oack, s.tries = false, 0
@@ -129,7 +132,8 @@ func (s *Sender) Ack(block uint16) Step {
 
 // Timeout returns the next step after the wait for an ACK has timed out.
 func (s *Sender) Timeout() Step {
-	if s.tries++; s.tries > MaxTries {
+	s.tries++
+	if s.tries > MaxTries {
 		return Step{Do: GiveUp}
 	}
 	if s.oack {
@@ -148,11 +152,12 @@ func (s *Sender) Acked() int64 { return s.acked }
 // cannot hold a transfer open for an hour.
 const maxAckTimeout = 15 * time.Second
 
-// AckTimeout returns how long to wait for the next ACK. It grows with each retry.
+// AckTimeout returns how long to wait for the next ACK. It doubles with each of the first three retries.
 func (s *Sender) AckTimeout() time.Duration {
 	return min(s.terms.Timeout<<min(s.tries, 3), maxAckTimeout)
 }
 
+// nextWindow returns the step that sends the window after the last acknowledged block.
 func (s *Sender) nextWindow() Step {
 	n := min(int64(s.terms.Window), s.blocks-s.acked)
 	s.sent = s.acked + n
@@ -175,14 +180,15 @@ func (t Terms) SegmentSize() int { return t.BlkSize + headerSize }
 
 // A Receiver is the receiving end of a read.
 type Receiver struct {
-	blksize, window      int
-	max                  int64
-	Data                 []byte
-	Size                 int64 // as reported by the server; negative if unknown
-	Done                 bool
-	blocks               int64 // received in order
-	since                int   // blocks since the last ACK
-	started, gapReported bool
+	blksize, window int
+	max             int64
+	Data            []byte
+	Size            int64 // as reported by the server; negative if unknown
+	Done            bool
+	blocks          int64 // received in order
+	sinceAck        int   // blocks since the last ACK
+	started         bool  // a DATA packet has arrived
+	gapReported     bool  // an ACK has told the sender that the next block is missing
 }
 
 // NewReceiver returns a Receiver for request r that accepts at most max bytes.
@@ -214,16 +220,17 @@ func (r *Receiver) Receive(dst []byte, p Packet) ([]byte, error) {
 	return dst, ErrMalformed
 }
 
+// handleData stores a DATA packet that is next in order, and appends an ACK to dst if one is due.
 func (r *Receiver) handleData(dst []byte, p Packet) ([]byte, error) {
 	r.started = true
 	if p.Block != uint16(r.blocks+1) {
 		// Acknowledge a duplicate again, since the ACK may have been lost. Report a gap
 		// only once.
-		gap := int16(p.Block-uint16(r.blocks)) > 0
+		gap := int16(p.Block-uint16(r.blocks)) > 0 // a signed difference, because block numbers roll over
 		if gap && r.gapReported {
 			return dst, nil
 		}
-		r.gapReported, r.since = gap, 0
+		r.gapReported, r.sinceAck = gap, 0
 		return AppendAck(dst, uint16(r.blocks)), nil
 	}
 	if len(p.Data) > r.blksize || int64(len(r.Data)+len(p.Data)) > r.max {
@@ -231,11 +238,11 @@ func (r *Receiver) handleData(dst []byte, p Packet) ([]byte, error) {
 	}
 	r.Data = append(r.Data, p.Data...)
 	r.blocks++
-	r.since++
+	r.sinceAck++
 	r.gapReported = false
 	r.Done = len(p.Data) < r.blksize
-	if r.Done || r.since >= r.window {
-		r.since = 0
+	if r.Done || r.sinceAck >= r.window {
+		r.sinceAck = 0
 		return AppendAck(dst, uint16(r.blocks)), nil
 	}
 	return dst, nil
@@ -243,6 +250,6 @@ func (r *Receiver) handleData(dst []byte, p Packet) ([]byte, error) {
 
 // Timeout appends the packet to send after a timeout, which is the last ACK.
 func (r *Receiver) Timeout(dst []byte) []byte {
-	r.since, r.gapReported = 0, false
+	r.sinceAck, r.gapReported = 0, false
 	return AppendAck(dst, uint16(r.blocks))
 }

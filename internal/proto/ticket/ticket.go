@@ -28,15 +28,15 @@ var MaxTTL = map[api.TicketKind]time.Duration{
 
 // DeriveKey returns the log key of a machine that was enrolled without a setup, and
 // so received no ticket keys. agentKeyHash is the SHA-256 hash of its agent key, which is
-// all that the control plane stores. Because that hash is not encrypted, the result is
-// good only for requests that also arrive over the agent's link.
+// all that the control plane stores. That hash is stored unencrypted, so anyone who reads the
+// database can derive the key. Use it only for requests that also arrive over the agent's link.
 func DeriveKey(agentKeyHash []byte) []byte {
 	m := hmac.New(sha256.New, agentKeyHash)
 	m.Write([]byte("muster console tickets"))
 	return m.Sum(nil)
 }
 
-// Mint creates a ticket for one machine. The key must be 32 bytes.
+// Mint creates a ticket for one machine, issued to holder and valid for ttl. The key must be 32 bytes.
 func Mint(key []byte, kind api.TicketKind, serverUUID, holder string, now time.Time, ttl time.Duration) (string, error) {
 	if len(key) != 32 {
 		return "", fmt.Errorf("the %s key of machine %s is not 32 bytes", kind, serverUUID)

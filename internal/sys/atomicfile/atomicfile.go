@@ -38,7 +38,8 @@ func replace(path string, content io.Reader, mode fs.FileMode) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(dir, fmt.Sprintf(".%s.%d.*", filepath.Base(path), os.Getpid())) // mode 0600, created exclusively
+	// The temporary file has mode 0600 until it is complete. Its name contains the process ID for Sweep.
+	f, err := os.CreateTemp(dir, fmt.Sprintf(".%s.%d.*", filepath.Base(path), os.Getpid()))
 	if err != nil {
 		return stripPath(err)
 	}
@@ -57,13 +58,13 @@ func replace(path string, content io.Reader, mode fs.FileMode) error {
 // stripPath removes the temporary file's name from an error. The name is random, and
 // would defeat callers that log each distinct error only once.
 func stripPath(err error) error {
-	var one *fs.PathError
-	var two *os.LinkError
+	var pathErr *fs.PathError
+	var linkErr *os.LinkError
 	switch {
-	case errors.As(err, &one):
-		return fmt.Errorf("%s: %w", one.Op, one.Err)
-	case errors.As(err, &two):
-		return fmt.Errorf("%s: %w", two.Op, two.Err)
+	case errors.As(err, &pathErr):
+		return fmt.Errorf("%s: %w", pathErr.Op, pathErr.Err)
+	case errors.As(err, &linkErr):
+		return fmt.Errorf("%s: %w", linkErr.Op, linkErr.Err)
 	}
 	return err
 }
@@ -86,8 +87,8 @@ func SyncDir(dir string) error {
 	return nil
 }
 
-// CopyMark is the name of a marker file in a directory that is being filled from
-// another. While it exists, the directory's other contents are invalid.
+// CopyMark is the name of a marker file in a directory into which another directory is
+// being copied. While the marker exists, the directory's other contents are invalid.
 const CopyMark = "moving"
 
 // Ensure replaces a file unless it already has this content. It creates missing directories.

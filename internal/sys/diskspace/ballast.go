@@ -9,16 +9,18 @@ import (
 	"sync"
 )
 
-// A ballast is released in pieces, so that a program that keeps filling the disk cannot take it all at
-// once. Each is a file, because some file systems free nothing when a file is only shortened.
+// A Ballast is released in pieces, so that a program that keeps filling the disk cannot take all of
+// its space at once. Each piece is a file, because some file systems free nothing when a file is
+// only shortened.
 const (
 	PieceBytes   = 256 << 10
 	pieces       = 16
 	BallastBytes = pieces * PieceBytes
 )
 
-// A Ballast is a directory of files that only occupy space, and are deleted when that is needed. All its
-// state is in those files, so several processes can share it. It does nothing until the directory exists.
+// A Ballast is the path of a directory of files that only occupy disk space. They are deleted when
+// the disk is full and that space is needed. All state is in those files, so several processes can
+// share a Ballast. It does nothing until the directory exists.
 type Ballast string
 
 func (b Ballast) piece(i int) string { return filepath.Join(string(b), strconv.Itoa(i)) }
@@ -32,6 +34,7 @@ func (b Ballast) Exists() bool {
 // Held returns the number of bytes that can be released.
 func (b Ballast) Held() int64 { return int64(b.count()) * PieceBytes }
 
+// count returns the number of pieces, which are written in order and deleted in reverse.
 func (b Ballast) count() int {
 	for n := pieces; n > 0; n-- {
 		if info, err := os.Lstat(b.piece(n - 1)); err == nil && info.Size() == PieceBytes {
@@ -49,14 +52,16 @@ func (b Ballast) missing() int64 {
 	return BallastBytes - b.Held()
 }
 
-// Measure returns the usage of the ballast's file system. Space that was released does not count as free.
+// Measure returns the usage of the ballast's file system. Space that the ballast has released does not
+// count as free, because Refill will need it again.
 func (b Ballast) Measure() (Usage, error) {
 	u, err := Measure(filepath.Dir(string(b)))
 	u.Free = max(u.Free-b.missing(), 0)
 	return u, err
 }
 
-// filling is random, because zeros take no space on a file system that compresses.
+// filling returns the content of a piece. It is random, because zeros take no space on a file
+// system that compresses.
 var filling = sync.OnceValue(func() []byte {
 	content := make([]byte, PieceBytes)
 	rand.Read(content)
@@ -73,7 +78,8 @@ func (b Ballast) Refill() error {
 	return nil
 }
 
-// Release deletes as many pieces as it takes to have n bytes free. If it cannot, the caller's write reports that.
+// Release deletes as many pieces as it takes to have n bytes free. It returns no error: if too
+// little is free afterwards, the caller's own write fails.
 func (b Ballast) Release(n int64) {
 	u, err := Measure(filepath.Dir(string(b)))
 	if err != nil {

@@ -1,6 +1,6 @@
-// Package diskspace keeps large files from filling a file system. Every write of one passes a Claim,
-// which leaves a reserve for the database. A Ballast holds room for the case that another program
-// takes that reserve.
+// Package diskspace keeps large files from filling a file system. Every write of such a file is
+// checked by a Claim, which keeps a reserve free for the database. In case another program uses up
+// that reserve, a Ballast occupies some space that can be released.
 package diskspace
 
 import (
@@ -33,7 +33,7 @@ func (u Usage) Reserve() int64 { return min(max(u.Size/10, minReserve), maxReser
 // Spare returns the space that is left for large files. It is negative if the reserve is in use.
 func (u Usage) Spare() int64 { return u.Free - u.Reserve() }
 
-// IsKnown reports whether the file system tells its size.
+// IsKnown reports whether the file system reports its size, which some FUSE mounts do not.
 func (u Usage) IsKnown() bool { return u.Size != unlimited }
 
 // IsFull reports whether even small writes are about to fail.
@@ -51,15 +51,17 @@ func Measure(dir string) (Usage, error) {
 	return u, nil
 }
 
-// unlimited stands for the size of a file system that reports none, as many FUSE mounts do. It is not
-// full, and only its own errors can refuse a write.
+// unlimited stands for the size of a file system that reports none, as many FUSE mounts do.
+// Such a file system never counts as full, so only its own errors stop a write.
 const unlimited = 1 << 60
 
+// measure is like Measure, but leaves the size 0 for a file system that reports none.
 func measure(dir string) (Usage, error) {
 	if u, found := findSimulated(dir); found {
 		return u, nil
 	}
 	size, free, err := statfs(dir)
+	// If dir does not exist, measure the nearest parent directory that does.
 	for at := dir; errors.Is(err, fs.ErrNotExist) && at != filepath.Dir(at); {
 		at = filepath.Dir(at)
 		size, free, err = statfs(at)
@@ -73,7 +75,7 @@ func measure(dir string) (Usage, error) {
 // A ReserveError refuses a write that would use the reserve.
 type ReserveError struct {
 	Usage
-	Needed int64 // by this file and by the others that are being written
+	Needed int64 // bytes for this file and for the other files that are being written
 }
 
 func (e *ReserveError) Error() string {
@@ -88,16 +90,16 @@ var promised = struct {
 	bytes map[string]int64
 }{bytes: map[string]int64{}}
 
-// A Claim is the permission to write one file. It is checked again for each piece, because the size may
-// be unknown and other programs write too.
+// A Claim is the permission to write one file. The free space is checked again for each chunk of
+// the file, because its size may be unknown and other programs write too.
 type Claim struct {
 	dir  string
-	left int64
+	left int64 // bytes that are set aside and not yet written
 }
 
 // NewClaim sets size bytes aside for a file in dir, so that of several files that do not fit together,
-// the first is completed. size is 0 if it is unknown. The error may be a *ReserveError. Otherwise the
-// caller must call Release.
+// the first is completed. size is 0 if it is unknown. The error is a *ReserveError if the file does
+// not fit. If there is no error, the caller must call Release.
 func NewClaim(dir string, size int64) (*Claim, error) {
 	c := &Claim{dir: dir}
 	return c, c.update(size, size)
@@ -106,6 +108,8 @@ func NewClaim(dir string, size int64) (*Claim, error) {
 // Check returns a *ReserveError if writing n bytes in dir now would use the reserve.
 func Check(dir string, n int64) error { return (&Claim{dir: dir}).use(n) }
 
+// use checks that n bytes can be written now, and that the rest of the claim still fits. It then
+// deducts n from the claim.
 func (c *Claim) use(n int64) error { return c.update(max(n, c.left), max(c.left-n, 0)) }
 
 // update checks that needed bytes fit beside the other claims, and then keeps left bytes set aside.
@@ -124,6 +128,7 @@ func (c *Claim) update(needed, left int64) error {
 	return nil
 }
 
+// setAside changes the claim to left bytes. The caller holds the lock of promised.
 func (c *Claim) setAside(left int64) {
 	promised.bytes[c.dir] += left - c.left
 	c.left = left
@@ -132,7 +137,7 @@ func (c *Claim) setAside(left int64) {
 	}
 }
 
-// Release returns the bytes that were not written.
+// Release ends the claim, so that other files can use the bytes that were set aside and not written.
 func (c *Claim) Release() {
 	promised.Lock()
 	defer promised.Unlock()

@@ -12,8 +12,9 @@ func statfs(dir string) (size, free int64, err error) {
 	return int64(st.Blocks) * int64(st.Bsize), int64(st.Bavail) * int64(st.Bsize), err
 }
 
-// Preallocate gives a file the blocks for its next n bytes without changing its size. Not every file
-// system can. It opens and closes the file, which ends this process's POSIX locks on it.
+// Preallocate allocates the blocks for a file's next n bytes without changing its size. Not every
+// file system supports that. Preallocate opens and closes the file, which releases this process's
+// POSIX locks on the file.
 func Preallocate(path string, n int64) error {
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {

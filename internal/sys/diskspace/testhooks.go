@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-var simulated sync.Map // of directories to func() Usage
+var simulated sync.Map // maps a directory to the func() Usage that SimulateForTest was given
 
 // SimulateForTest makes Measure call usage for dir and everything below it, until restore is called.
 func SimulateForTest(dir string, usage func() Usage) (restore func()) {

@@ -1,5 +1,5 @@
-// Package logrepeat summarizes repeated log messages, so that an outage adds a few lines a
-// minute however often it is hit.
+// Package logrepeat summarizes repeated log messages, so that an outage adds only a few lines a
+// minute, however many operations fail because of it.
 package logrepeat
 
 import (
@@ -16,9 +16,9 @@ const (
 	// Interval is the period over which repetitions are counted and summarized.
 	Interval = time.Minute
 
-	maxRepeats  = 3  // lines per kind of message and subject before they are summarized
-	maxSubjects = 10 // subjects per kind of message and interval
-	maxKinds    = 1000
+	maxRepeats  = 3    // lines per kind of message and subject before they are summarized
+	maxSubjects = 10   // subjects per kind of message and interval
+	maxKinds    = 1000 // kinds of message that are counted separately
 )
 
 // A Limiter decides which messages to print. The zero value is ready, and it is safe for
@@ -30,48 +30,54 @@ type Limiter struct {
 
 // kindState counts one kind of message during an interval.
 type kindState struct {
-	subjects  map[string]int
-	muted     map[string]int // subjects of the previous interval
-	omitted   int
-	summarize func(omitted int)
+	subjects  map[string]int    // the number of messages, by subject
+	previous  map[string]int    // subjects as it was at the end of the previous interval
+	omitted   int               // the number of messages that were not printed
+	summarize func(omitted int) // from the last omitted message
 }
 
-// Allow reports whether to print a message of some kind about a subject. If not, the summarize
-// of the last omitted message of that kind is called at the end of the interval. A subject that
-// is being summarized stays so until it has been quiet for a whole interval.
+// Allow reports whether to print a message of some kind about a subject. If messages of a kind
+// are omitted, the summarize function that came with the last of them is called at the end of the
+// interval. Once a subject's messages are omitted, that continues until it has been quiet for a
+// whole interval.
 func (l *Limiter) Allow(kind, subject string, summarize func(omitted int)) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.kinds[kind] == nil && len(l.kinds) >= maxKinds {
-		kind, subject = "", kind // the rest share one budget
+		kind, subject = "", kind // all further kinds count as the subjects of one shared kind
 	}
 	k := l.kinds[kind]
 	if k == nil {
 		k = l.startInterval(kind, nil)
 	}
 	if _, known := k.subjects[subject]; known || len(k.subjects) < maxSubjects {
-		if k.subjects[subject]++; k.muted[subject] > maxRepeats {
-			k.subjects[subject] = maxRepeats + 1
+		k.subjects[subject]++
+		if k.previous[subject] > maxRepeats {
+			k.subjects[subject] = maxRepeats + 1 // the subject was over its limit, and stays there
 		}
 		if k.subjects[subject] <= maxRepeats {
 			return true
 		}
 	}
-	k.omitted, k.summarize = k.omitted+1, summarize
+	k.omitted++
+	k.summarize = summarize
 	return false
 }
 
-// startInterval must be called with l.mu held.
-func (l *Limiter) startInterval(kind string, muted map[string]int) *kindState {
+// startInterval begins to count a kind of message. previous holds the counts of the interval before,
+// and may be nil. If messages are omitted during the interval, its end summarizes them and starts
+// the next interval. The caller holds l.mu.
+func (l *Limiter) startInterval(kind string, previous map[string]int) *kindState {
 	if l.kinds == nil {
 		l.kinds = map[string]*kindState{}
 	}
-	k := &kindState{subjects: map[string]int{}, muted: muted}
+	k := &kindState{subjects: map[string]int{}, previous: previous}
 	l.kinds[kind] = k
 	safego.After(Interval, func() {
 		l.mu.Lock()
 		omitted, summarize := k.omitted, k.summarize
-		if delete(l.kinds, kind); omitted > 0 {
+		delete(l.kinds, kind)
+		if omitted > 0 {
 			l.startInterval(kind, k.subjects)
 		}
 		l.mu.Unlock()
@@ -83,7 +89,8 @@ func (l *Limiter) startInterval(kind string, muted map[string]int) *kindState {
 }
 
 // NewHandler returns a handler that limits warnings and errors, and passes all records on to
-// next. A summary is the last omitted record, with their number in the attribute "repeated".
+// next. A summary is the last omitted record, with the number of omitted records in the attribute
+// "repeated".
 func NewHandler(next slog.Handler) slog.Handler { return handler{next, new(Limiter)} }
 
 type handler struct {
@@ -104,22 +111,25 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 		return h.Handler.Handle(ctx, r)
 	}
 	last := r.Clone()
-	if !h.limiter.Allow(r.Message, subjectOf(r), func(omitted int) {
+	summarize := func(omitted int) {
 		last.AddAttrs(slog.Int("repeated", omitted))
-		_ = h.Handler.Handle(context.Background(), last) // there is nowhere to report it
-	}) {
+		_ = h.Handler.Handle(context.Background(), last) // an error in logging cannot be logged
+	}
+	if !h.limiter.Allow(r.Message, subjectOf(r), summarize) {
 		return nil
 	}
 	return h.Handler.Handle(ctx, r)
 }
 
-// subjectOf returns the attributes that name what a record is about. Numbers, durations and
-// errors differ between repetitions.
+// subjectOf returns the attributes that name what a record is about. It leaves out numbers,
+// durations and errors, because those differ between repetitions.
 func subjectOf(r slog.Record) string {
 	var subject strings.Builder
 	r.Attrs(func(a slog.Attr) bool {
 		_, isError := a.Value.Any().(error)
-		if kind := a.Value.Kind(); (kind == slog.KindString || kind == slog.KindAny) && !isError && a.Key != "error" && a.Key != "cause" {
+		describesFailure := isError || a.Key == "error" || a.Key == "cause"
+		isText := a.Value.Kind() == slog.KindString || a.Value.Kind() == slog.KindAny
+		if isText && !describesFailure {
 			subject.WriteString(a.Value.String() + "\x00")
 		}
 		return true

@@ -33,7 +33,10 @@ const maxConcurrentScrapes = 8
 
 // Handler serves the metrics of r.
 func Handler(r *prometheus.Registry, log *slog.Logger) http.Handler {
-	return promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: maxConcurrentScrapes, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn)})
+	return promhttp.HandlerFor(r, promhttp.HandlerOpts{
+		MaxRequestsInFlight: maxConcurrentScrapes,
+		ErrorLog:            slog.NewLogLogger(log.Handler(), slog.LevelWarn),
+	})
 }
 
 // A Family describes a metric whose values are read when it is scraped.
@@ -83,8 +86,8 @@ func (Collector) Describe(chan<- *prometheus.Desc) {}
 // Collect implements prometheus.Collector. The registry calls it in a goroutine of its own.
 func (c Collector) Collect(out chan<- prometheus.Metric) { safego.Do(func() { c(out) }) }
 
-// AddCounts adds a sample for each state in counts, and a zero for each of the other
-// states, so that a series does not vanish with its last object.
+// AddCounts adds a sample for each state in counts, with the state as its label. It adds a zero for
+// each of states that counts lacks, so that a series does not vanish when its count drops to zero.
 func AddCounts[S ~string](s Scrape, f Family, counts map[string]int, states ...S) {
 	for state, n := range counts {
 		s.Add(f, float64(n), state)

@@ -17,7 +17,8 @@ import (
 	"time"
 )
 
-// Go calls f in a new goroutine, for which group waits unless it is nil.
+// Go calls f in a new goroutine, and recovers from a panic in f. If group is not nil, the goroutine
+// is added to it.
 func Go(group *sync.WaitGroup, f func()) {
 	if group == nil {
 		go guarded(f)()
@@ -26,15 +27,16 @@ func Go(group *sync.WaitGroup, f func()) {
 	group.Go(guarded(f))
 }
 
-// After is time.AfterFunc, with the protection of Go.
+// After is like time.AfterFunc, but recovers from a panic in f.
 func After(d time.Duration, f func()) *time.Timer { return time.AfterFunc(d, guarded(f)) }
 
-// OnDone is context.AfterFunc, with the protection of Go.
+// OnDone is like context.AfterFunc, but recovers from a panic in f.
 func OnDone(ctx context.Context, f func()) (stop func() bool) {
 	return context.AfterFunc(ctx, guarded(f))
 }
 
-// Do is Call for a function without a result. The panic has been logged, so a loop that must go on may ignore the error.
+// Do calls f, and returns an error only if f panics. The panic has then been logged and counted, so
+// a loop that must go on may ignore the error.
 func Do(f func()) error {
 	return Call(func() error {
 		f()
@@ -44,8 +46,8 @@ func Do(f func()) error {
 
 func guarded(f func()) func() { return func() { Do(f) } }
 
-// Call returns the error of f. If f panics, that is an error which names the function and omits the
-// panic's value, because the value may hold a secret.
+// Call calls f and returns its error. If f panics, Call logs the panic, and returns an error that
+// names the panicking function. That error omits the panic's value, which may hold a secret.
 func Call(f func() error) (err error) {
 	defer func() {
 		value := recover()
@@ -64,7 +66,7 @@ func Call(f func() error) (err error) {
 // Panics describes the panics from which this process has recovered.
 type Panics struct {
 	Count    int
-	Function string // of the latest one
+	Function string // the function that panicked last
 	At       time.Time
 }
 
@@ -86,8 +88,8 @@ func Recovered() Panics {
 	return panics
 }
 
-// Record counts a panic, and returns the name of the function that panicked. Only a deferred
-// function that has called recover itself needs it.
+// Record counts a panic, and returns the name of the function that panicked. It is exported for
+// deferred functions that call recover themselves; Go, Do and Call already use it.
 func Record() (function string) {
 	function = findPanickingFunction()
 	mu.Lock()
@@ -96,6 +98,7 @@ func Record() (function string) {
 	return function
 }
 
+// isDueForLog reports whether a panic in this function may be logged now, and if so records that it was.
 func isDueForLog(function string) bool {
 	mu.Lock()
 	defer mu.Unlock()

@@ -18,10 +18,10 @@ type Clock struct {
 	suspended func() time.Duration // total time in suspend
 
 	mu     sync.Mutex
-	origin time.Time     // the reading when elapsed is zero
+	origin time.Time     // the clock's time is origin plus elapsed()
 	slept  time.Duration // the last result of suspended
-	offset time.Duration // of the system clock, at its last step
-	floor  time.Time
+	offset time.Duration // how far the system clock was ahead after its last step
+	floor  time.Time     // a time that is known to have passed; see SetFloor
 }
 
 // New returns a clock that starts at the time of system, which is normally time.Now.
@@ -31,11 +31,18 @@ func New(system func() time.Time) *Clock {
 }
 
 func newClock(system func() time.Time, elapsed, suspended func() time.Duration) *Clock {
-	return &Clock{system: system, elapsed: elapsed, suspended: suspended, origin: system().Round(0).Add(-elapsed()), slept: suspended()}
+	return &Clock{
+		system:    system,
+		elapsed:   elapsed,
+		suspended: suspended,
+		origin:    system().Round(0).Add(-elapsed()), // Round(0) strips the monotonic reading
+		slept:     suspended(),
+	}
 }
 
-// SetFloor gives the clock a time that is known to have passed. A clock that reads less was
-// started by a wrong system clock, and follows the step that takes the system clock past t.
+// SetFloor gives the clock a time that is known to have passed. If the clock reads less than t, the
+// system clock was wrong when it started. The clock then makes an exception, and follows the step
+// that takes the system clock past t.
 func (c *Clock) SetFloor(t time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -54,6 +61,7 @@ func (c *Clock) Offset() time.Duration {
 	return offset
 }
 
+// read returns the clock's time, and how far the system clock is ahead of that time.
 func (c *Clock) read() (now time.Time, offset time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -62,10 +70,13 @@ func (c *Clock) read() (now time.Time, offset time.Duration) {
 	if (system.Sub(now) - c.offset).Abs() < minStep {
 		return now, c.offset
 	}
-	if slept := c.suspended(); slept-c.slept >= minStep { // waking up also moves the system clock
+
+	// The system clock has jumped. If the machine was suspended, that time has really passed.
+	if slept := c.suspended(); slept-c.slept >= minStep {
 		c.origin, c.slept = c.origin.Add(slept-c.slept), slept
 		now = c.origin.Add(elapsed)
 	}
+	// Follow a step that corrects a system clock which was wrong at the start; see SetFloor.
 	if now.Before(c.floor) && !system.Before(c.floor) {
 		c.origin, now = system.Add(-elapsed), system
 	}

@@ -21,7 +21,9 @@ type Conn struct {
 	raw         syscall.RawConn
 	read, write func(fd uintptr) bool
 
-	b   []byte // arguments and results of the current call
+	// These are the argument and the results of the current call. Keeping them here lets read and
+	// write be created once, so that a call does not allocate.
+	b   []byte
 	n   int
 	err error
 }
@@ -48,8 +50,8 @@ func (q *Conn) Read(b []byte) (int, error) {
 	return q.n, q.err
 }
 
-// Write sends a datagram, or several if the socket is segmented; b must not be
-// empty.
+// Write sends a datagram, or several if the socket has UDP segmentation offload (GSO) on. b must
+// not be empty.
 func (q *Conn) Write(b []byte) error {
 	q.b = b
 	if err := q.raw.Write(q.write); err != nil {
@@ -84,7 +86,8 @@ type Messages struct {
 	raw           syscall.RawConn
 	receive, send func(fd uintptr) bool
 
-	heads    [BatchSize]messageHead // arguments and results of the current call
+	// These are the arguments and the results of the current call.
+	heads    [BatchSize]messageHead
 	parts    [BatchSize]unix.Iovec
 	addrs    [BatchSize]unix.RawSockaddrInet4
 	batchLen int
@@ -131,9 +134,9 @@ func (q *Messages) Read(in []Datagram) (int, error) {
 		return 0, err
 	}
 	for i := range q.n {
-		d, h, far := &in[i], &q.heads[i], &q.addrs[i]
+		d, h, remote := &in[i], &q.heads[i], &q.addrs[i]
 		d.Payload, d.Control = d.Payload[:h.size], d.Control[:h.Controllen]
-		d.Remote = netip.AddrPortFrom(netip.AddrFrom4(far.Addr), NetworkOrder(far.Port))
+		d.Remote = netip.AddrPortFrom(netip.AddrFrom4(remote.Addr), NetworkOrder(remote.Port))
 	}
 	return q.n, q.err
 }
@@ -183,7 +186,8 @@ func NetworkOrder(v uint16) uint16 {
 	return binary.NativeEndian.Uint16(b[:])
 }
 
-// trySyscall is like Conn.trySyscall.
+// trySyscall makes the system call for the prepared batch. It returns false if the call would block,
+// in which case the network poller waits for the socket.
 func (q *Messages) trySyscall(number, fd uintptr) bool {
 	for {
 		n, _, errno := syscall.RawSyscall6(number, fd, uintptr(unsafe.Pointer(&q.heads[0])), uintptr(q.batchLen), 0, 0, 0)
