@@ -63,19 +63,24 @@ give each its own --interface, --dir and keys.`,
 	f.StringVar(&s.control, "control", "", "`URL` of the control plane, https://HOST:PORT; separate several with commas")
 	f.StringVar(&s.ca, "ca", "", "the control plane's CA: a PEM `FILE`, or its SHA-256 fingerprint")
 	f.StringVar(&s.keyFile, "key-file", "", "`FILE` containing the key with scope booter")
-	f.StringVar(&s.enrollKeyFile, "enroll-key-file", "", "`FILE` containing the API key with scope ur_enroll, used to relay new machines' announcements")
+	f.StringVar(&s.enrollKeyFile, "enroll-key-file", "",
+		"`FILE` containing the API key with scope ur_enroll, used to relay new machines' announcements")
 	f.StringVar(&s.name, "name", "", "work only if the keys belong to the booter with this name (default: any)")
 	f.StringVar(&s.iface, "interface", "", "network `INTERFACE` that machines boot on (default: any)")
-	f.StringVar(&s.address, "address", "", "the booter's `ADDRESS` for machines that reach it through a gateway (default: an address of the interface)")
+	f.StringVar(&s.address, "address", "",
+		"the booter's `ADDRESS` for machines that reach it through a gateway (default: an address of the interface)")
 	f.IntVar(&s.dhcp, "dhcp-port", 67, "UDP `PORT` for DHCP; negative to disable")
 	f.IntVar(&s.tftp, "tftp-port", 69, "UDP `PORT` for TFTP; negative to disable")
 	f.IntVar(&s.http, "http-port", 80, "TCP `PORT` for HTTP; negative to disable")
 	f.IntVar(&s.amqp, "bus-port", 5672, "TCP `PORT` for the boot bus; negative to disable")
-	f.StringVar(&s.metricsListen, "metrics-listen", "", "`HOST:PORT` at which to serve Prometheus metrics, without authentication; keep it off the boot network (default: disabled)")
+	f.StringVar(&s.metricsListen, "metrics-listen", "",
+		"`HOST:PORT` at which to serve Prometheus metrics, without authentication; keep it off the boot network (default: disabled)")
 	f.StringVar(&s.dir, "dir", "/var/lib/muster-booter", "`DIRECTORY` for cache, images and journal")
 	f.StringVar(&s.ipxe, "ipxe", "/usr/lib/ipxe", "`DIRECTORY` of boot loaders; for Secure Boot or arm64, fill one with the loaders command")
-	f.IntVar(&s.tftpMaxBlkSize, "tftp-max-blksize", tftp.MaxBlkSize, "largest TFTP block in `BYTES`, at least 512; for an MTU below 1500, use the MTU minus 32")
-	f.BoolVar(&s.proxy, "proxy", false, "ProxyDHCP mode: supply only the boot file; the site's DHCP server must reserve an address for each machine")
+	f.IntVar(&s.tftpMaxBlkSize, "tftp-max-blksize", tftp.MaxBlkSize,
+		"largest TFTP block in `BYTES`, at least 512; for an MTU below 1500, use the MTU minus 32")
+	f.BoolVar(&s.proxy, "proxy", false,
+		"ProxyDHCP mode: supply only the boot file; the site's DHCP server must reserve an address for each machine")
 	f.StringVar(&s.busUser, "bus-user", "muster", "user `NAME` that machines use to log in to the boot bus")
 	f.StringVar(&s.busPasswordFile, "bus-password-file", "", "`FILE` containing the boot bus password (default: generated and stored in --dir)")
 	f.StringVar(&s.user, "user", "", "`USER` to switch to after binding the sockets")
@@ -112,7 +117,9 @@ func (s *settings) serve(c *cobra.Command, stderr io.Writer) error {
 		}
 	}
 	var binder *bindThread
-	if who.name != "" && os.Geteuid() == 0 && !cfg.Address.IsLoopback() { // loopback sockets are never replaced
+	// After dropping root, the booter must still bind sockets for new interfaces and addresses. A
+	// booter on loopback keeps its first sockets, so it needs no such privilege.
+	if who.name != "" && os.Geteuid() == 0 && !cfg.Address.IsLoopback() {
 		if binder, err = startBindThread(); err != nil {
 			return err
 		}
@@ -132,7 +139,7 @@ func (s *settings) serve(c *cobra.Command, stderr io.Writer) error {
 	return b.Run(c.Context())
 }
 
-// lockDir keeps two booters on one server from sharing an install journal.
+// lockDir locks the booter's directory, so that two booters on one server cannot share an install journal.
 func lockDir(dir string) (*flock.Lock, error) {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -145,14 +152,26 @@ func lockDir(dir string) (*flock.Lock, error) {
 	return lock, err
 }
 
+// booterConfig validates the flags, reads the files that they name, and creates the clients for
+// the control plane. The booter logs to stderr.
 func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	level := slog.LevelInfo
 	if s.debug {
 		level = slog.LevelDebug
 	}
-	cfg := booter.Config{Name: s.name, Dir: s.dir, IPXE: s.ipxe, Interface: s.iface, Proxy: s.proxy, TFTPMaxBlkSize: s.tftpMaxBlkSize, BusUser: s.busUser,
-		Ports: booter.Ports{DHCP: s.dhcp, TFTP: s.tftp, HTTP: s.http, Bus: s.amqp}, MetricsListen: s.metricsListen,
-		Log: slog.New(logrepeat.NewHandler(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level})))}
+	cfg := booter.Config{
+		Name:           s.name,
+		Dir:            s.dir,
+		IPXE:           s.ipxe,
+		Interface:      s.iface,
+		Proxy:          s.proxy,
+		TFTPMaxBlkSize: s.tftpMaxBlkSize,
+		BusUser:        s.busUser,
+		Ports:          booter.Ports{DHCP: s.dhcp, TFTP: s.tftp, HTTP: s.http, Bus: s.amqp},
+		MetricsListen:  s.metricsListen,
+		Log:            slog.New(logrepeat.NewHandler(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))),
+	}
+	warn := func(err error) { cfg.Log.Warn(err.Error()) }
 	if s.address != "" {
 		a, err := netip.ParseAddr(s.address)
 		if err != nil {
@@ -166,17 +185,20 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	if _, _, err := net.SplitHostPort(s.metricsListen); err != nil && s.metricsListen != "" {
 		return cfg, fmt.Errorf("--metrics-listen: %w", err)
 	}
+
+	// --ca is a file or a fingerprint. A value with a dot or a slash can only be meant as a file.
 	trust := client.Trust{Fingerprint: s.ca}
 	if pem, err := textfile.From(os.ReadFile(s.ca)); err == nil {
-		if len(pem) == 0 { // it would select the system's CAs
+		if len(pem) == 0 { // an empty CA would make the client trust the system's CAs
 			return cfg, fmt.Errorf("--ca: %s is empty", s.ca)
 		}
 		trust = client.Trust{CA: pem}
 	} else if strings.ContainsAny(s.ca, "./") {
 		return cfg, fmt.Errorf("--ca: %w", err)
 	}
-	ca := clientfile.OpenCA(filepath.Join(s.dir, "ca.json"), trust, func(err error) { cfg.Log.Warn(err.Error()) })
+	ca := clientfile.OpenCA(filepath.Join(s.dir, "ca.json"), trust, warn)
 	trust, cfg.SavedCA = ca.Trust, ca.Confirmation
+
 	key, err := readKey("--key-file", s.keyFile)
 	if err != nil {
 		return cfg, err
@@ -190,7 +212,8 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 			return cfg, err
 		}
 	}
-	addresses, err := clientfile.OpenAddresses(filepath.Join(s.dir, "addresses"), s.control, func(err error) { cfg.Log.Warn(err.Error()) })
+
+	addresses, err := clientfile.OpenAddresses(filepath.Join(s.dir, "addresses"), s.control, warn)
 	if err != nil {
 		return cfg, err
 	}
@@ -205,7 +228,7 @@ func (s *settings) booterConfig(stderr io.Writer) (booter.Config, error) {
 	return cfg, nil
 }
 
-// readKey reads a file that contains an API key.
+// readKey reads a file that contains an API key. Errors name flag, the flag that gave the file.
 func readKey(flag, file string) (string, error) {
 	key, err := readSecret(flag, file)
 	if err != nil {
@@ -217,7 +240,7 @@ func readKey(flag, file string) (string, error) {
 	return key, nil
 }
 
-// readSecret reads a file that contains one secret.
+// readSecret reads a file that contains one secret. Errors name flag, the flag that gave the file.
 func readSecret(flag, file string) (string, error) {
 	t, err := textfile.Value(os.ReadFile(file))
 	if err != nil {
@@ -229,8 +252,8 @@ func readSecret(flag, file string) (string, error) {
 	return t, nil
 }
 
-// storedBusPassword reads the boot bus password, or generates and stores one. It must
-// persist, because booted machines keep using it after the booter restarts.
+// storedBusPassword reads the boot bus password, or generates and stores one. The password
+// must persist, because booted machines keep using it after the booter restarts.
 func (s *settings) storedBusPassword(who identity) (string, error) {
 	const name = "bus-password"
 	// Another user owns the directory, so do not follow symlinks out of it.
@@ -240,11 +263,11 @@ func (s *settings) storedBusPassword(who identity) (string, error) {
 	}
 	defer root.Close()
 	b, err := root.ReadFile(name)
-	if err == nil && len(b) > 0 {
-		return string(b), nil
-	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", fmt.Errorf("reading the boot bus password: %w", err)
+	}
+	if len(b) > 0 {
+		return string(b), nil
 	}
 	raw := make([]byte, 18)
 	rand.Read(raw)

@@ -29,13 +29,14 @@ type usageError struct{ error }
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	c := newRootCommand(os.Stderr)
-	begun := false
-	c.PersistentPreRun = func(c *cobra.Command, _ []string) { begun = c.ValidateRequiredFlags() == nil } // cobra checks those later
+	// Cobra checks required flags only after this hook, so the hook has to check them itself.
+	flagsValid := false
+	c.PersistentPreRun = func(c *cobra.Command, _ []string) { flagsValid = c.ValidateRequiredFlags() == nil }
 	err := c.ExecuteContext(ctx)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "muster-booter:", err)
-		if !begun || errors.As(err, new(usageError)) {
+		if !flagsValid || errors.As(err, new(usageError)) {
 			fmt.Fprintln(os.Stderr, "muster-booter: hint: muster-booter --help")
 			os.Exit(exitUsage)
 		}

@@ -19,6 +19,7 @@ type identity struct {
 	uid, gid int
 }
 
+// lookupUser returns the user that --user names, or the zero identity if name is empty.
 func lookupUser(name string) (identity, error) {
 	if name == "" {
 		return identity{}, nil
@@ -58,9 +59,12 @@ func makeDir(dir string, who identity) error {
 	if !st.IsDir() {
 		return fmt.Errorf("%s is not a directory", dir)
 	}
-	in, err := os.ReadDir(dir)
-	if err != nil || len(in) > 0 || st.Sys().(*syscall.Stat_t).Uid != 0 {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
 		return err
+	}
+	if len(entries) > 0 || st.Sys().(*syscall.Stat_t).Uid != 0 {
+		return nil // never give away a directory that is already in use
 	}
 	return os.Lchown(dir, who.uid, who.gid)
 }
@@ -74,7 +78,8 @@ func (who identity) chown(root *os.Root, name string) error {
 }
 
 // dropPrivileges permanently switches to the user, dropping root's groups and
-// capabilities, except for those of binder, which may be nil. Bound sockets keep working.
+// capabilities. If binder is not nil, its thread keeps the capabilities to bind sockets.
+// Sockets that are already bound keep working.
 func (who identity) dropPrivileges(binder *bindThread) error {
 	if who.name == "" {
 		return nil
@@ -85,8 +90,8 @@ func (who identity) dropPrivileges(binder *bindThread) error {
 		}
 		return fmt.Errorf("--user %s requires starting as root; alternatively start as %s and omit the flag", who.name, who.name)
 	}
-	// These calls apply to every thread. The last one is unsupported in cgo builds,
-	// which rely on the kernel clearing capabilities when the user changes.
+	// These three calls apply to every thread. The kernel clears a thread's capabilities
+	// when its user changes.
 	if err := syscall.Setgroups([]int{who.gid}); err != nil {
 		return fmt.Errorf("dropping supplementary groups: %w", err)
 	}
@@ -101,9 +106,11 @@ func (who identity) dropPrivileges(binder *bindThread) error {
 			return fmt.Errorf("limiting capabilities: %w", err)
 		}
 	}
-	if _, _, errno := syscall.AllThreadsSyscall6(syscall.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0); errno != 0 && errno != syscall.ENOTSUP {
+	_, _, errno := syscall.AllThreadsSyscall6(syscall.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0)
+	if errno != 0 && errno != syscall.ENOTSUP { // a build with cgo cannot make a call on all threads
 		return fmt.Errorf("setting no_new_privs: %w", errno)
 	}
+	// Verify the switch by trying to become root again.
 	if os.Geteuid() == 0 || syscall.Setuid(0) == nil {
 		return errors.New("cannot drop root privileges; refusing to serve")
 	}
@@ -112,9 +119,10 @@ func (who identity) dropPrivileges(binder *bindThread) error {
 
 // A bindThread is the one thread that can still bind sockets after the switch of user,
 // which the booter must do when an interface or address appears. Capabilities belong to a
-// thread, and a build with cgo cannot set them on all.
+// thread, and a build with cgo cannot set them on all threads.
 type bindThread struct{ calls chan func() }
 
+// startBindThread starts the thread, and makes it keep its capabilities when the user changes.
 func startBindThread() (*bindThread, error) {
 	t := &bindThread{make(chan func())}
 	go func() {
@@ -124,7 +132,8 @@ func startBindThread() (*bindThread, error) {
 		}
 	}()
 	var err error
-	if t.run(func() { err = unix.Prctl(unix.PR_SET_KEEPCAPS, 1, 0, 0, 0) }); err != nil {
+	t.run(func() { err = unix.Prctl(unix.PR_SET_KEEPCAPS, 1, 0, 0, 0) })
+	if err != nil {
 		return nil, fmt.Errorf("keeping the capability to bind sockets: %w", err)
 	}
 	return t, nil
@@ -137,8 +146,8 @@ func (t *bindThread) run(f func()) {
 	<-done
 }
 
-// limitCapabilities drops all of the thread's capabilities but those to bind a low port
-// and, which needs CAP_NET_RAW before Linux 5.7, to bind to an interface.
+// limitCapabilities drops all but two of the thread's capabilities. CAP_NET_BIND_SERVICE is needed
+// to bind a low port, and CAP_NET_RAW to bind to an interface before Linux 5.7.
 func (t *bindThread) limitCapabilities() (err error) {
 	t.run(func() {
 		header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}

@@ -37,7 +37,8 @@ type Config struct {
 	// Control authenticates with the API key of scope booter. Enroll uses the key of
 	// scope ur_enroll, which relays machines' announcements from the boot bus.
 	Control, Enroll api.BooterService
-	// SavedCA returns the value of api.BooterStatus.CA. It may be nil.
+	// SavedCA returns the confirmation of the CA that the booter would trust after a restart, which
+	// is reported in api.BooterStatus.CA. It may be nil.
 	SavedCA func() string
 	// Dir holds the cache, staged images and the install journal.
 	Dir string
@@ -48,7 +49,7 @@ type Config struct {
 	Interface string
 	// Address is the address for machines that reach the booter through a gateway. It
 	// defaults to an address of Interface. A machine whose network contains one of the
-	// booter's addresses is given that one.
+	// booter's addresses is given the address in its network instead.
 	Address netip.Addr
 	Ports   Ports
 	// MetricsListen is the HOST:PORT at which Prometheus metrics are served, without
@@ -75,21 +76,23 @@ type Config struct {
 
 // A Booter is a boot server.
 type Booter struct {
-	checkpoint *credential.Checkpoint // nil until Run
+	checkpoint *credential.Checkpoint // the control plane's latest signed checkpoint; nil until Run
 
-	cfg           Config
-	log           *slog.Logger
-	now           func() time.Time
-	site          boot.Site // at the first address; each machine is told its own with At
-	dir           *Directory
-	stage         *imageStager
-	grub          grubConns
-	loaders       *loaders
-	sightings     *sightings
-	secrets       secretNonces
-	denials       *denialLog
-	faults        *denialLog // for invalid requests and other hosts, so that they cannot crowd out denials
-	sharedAddress bool       // on loopback, machines have no addresses of their own
+	cfg       Config
+	log       *slog.Logger
+	now       func() time.Time
+	site      boot.Site // the services at the main address; Site.At gives them at another address
+	dir       *Directory
+	stage     *imageStager
+	grub      grubConns
+	loaders   *loaders
+	sightings *sightings
+	secrets   secretNonces
+	denials   *denialLog // logs the valid requests of machines that are not served
+	// faults logs invalid requests, failed transfers and requests from other hosts than the machine.
+	// It has its own rate limit, so that such lines cannot crowd out the lines of denials.
+	faults        *denialLog
+	sharedAddress bool // the booter is on loopback, where machines have no addresses of their own
 	traces        *traces
 	counters      *counters
 	watch         *watch
@@ -97,7 +100,7 @@ type Booter struct {
 	env           boot.Env
 	statusChanged chan struct{} // signaled when the status has changed
 	bus           *Bus
-	install       *installer                // nil until open
+	install       *installer                // nil until loadState
 	feedAnswered  atomic.Pointer[time.Time] // when the change feed last answered; at first, the time of startup
 
 	network        atomic.Pointer[hostNetwork]
@@ -113,8 +116,8 @@ type Booter struct {
 	metrics        net.Listener
 }
 
-// Listen binds the sockets for the interfaces and addresses that exist; Run binds the
-// others when they appear. Listen touches no files, so the process can switch user before
+// Listen binds the sockets for the interfaces and addresses that exist; Run binds more
+// when others appear. Listen touches no files, so the process can switch user before
 // calling Run.
 func Listen(cfg Config) (*Booter, error) {
 	b := &Booter{cfg: cfg, log: cfg.Log, now: cfg.Now, dir: newDirectory(), counters: &counters{}, statusChanged: make(chan struct{}, 1)}
@@ -133,6 +136,7 @@ func Listen(cfg Config) (*Booter, error) {
 	if err := b.validateConfig(); err != nil {
 		return nil, ConfigError{err}
 	}
+
 	b.stage = newImageStager(filepath.Join(cfg.Dir, "images"), cfg.Control, b.dir, b.log, func() { trySignal(b.statusChanged) })
 	b.loaders = &loaders{dir: cfg.IPXE, log: b.log, extra: b.dir.quirkLoaders}
 	b.sightings = newSightings(cfg.Name, cfg.Control, b.dir, b.log, b.counters)
@@ -143,7 +147,15 @@ func Listen(cfg Config) (*Booter, error) {
 	b.env = boot.Env{Proxy: cfg.Proxy, Staged: b.stage.lookup, HasLoader: b.loaders.has, Loop: b.watch.Loop}
 	b.dir.proxy = cfg.Proxy
 	b.feedAnswered.Store(new(b.now()))
-	b.bus = newBus(busOptions{Booter: cfg.Name, User: cfg.BusUser, Password: cfg.BusPassword, Machines: b.dir, Control: newQueuedControl(cfg.Enroll), Log: b.log})
+	b.bus = newBus(busOptions{
+		Booter:   cfg.Name,
+		User:     cfg.BusUser,
+		Password: cfg.BusPassword,
+		Machines: b.dir,
+		Control:  newQueuedControl(cfg.Enroll),
+		Log:      b.log,
+	})
+
 	if err := b.bindSockets(); err != nil {
 		b.Close()
 		return nil, err
@@ -154,6 +166,7 @@ func Listen(cfg Config) (*Booter, error) {
 // A ConfigError is the error of Listen for an invalid Config.
 type ConfigError struct{ error }
 
+// validateConfig checks b.cfg, and copies the boot bus credentials to b.site.
 func (b *Booter) validateConfig() error {
 	c := &b.cfg
 	if c.Dir == "" || c.Control == nil || c.Enroll == nil {
@@ -184,17 +197,27 @@ func (b *Booter) loadState() (err error) {
 		b.log.Warn("cannot read the cache; no machines are served until the control plane responds", "file", b.cacheFile(), "error", err)
 	}
 	b.loaders.refresh()
-	b.install, err = newInstaller(installerOptions{Journal: filepath.Join(b.cfg.Dir, "installs"), Machines: b.dir, Bus: b.bus, Control: newQueuedControl(b.cfg.Control), IsInstallable: b.stage.isInstallable,
-		Log: b.log, Seen: b.seenMACs, Now: b.now})
+	b.install, err = newInstaller(installerOptions{
+		Journal:       filepath.Join(b.cfg.Dir, "installs"),
+		Machines:      b.dir,
+		Bus:           b.bus,
+		Control:       newQueuedControl(b.cfg.Control),
+		IsInstallable: b.stage.isInstallable,
+		Log:           b.log,
+		Seen:          b.seenMACs,
+		Now:           b.now,
+	})
 	return err
 }
 
-// bindSockets opens the first sockets. A port that cannot be bound now is an error,
-// because waiting is unlikely to help; a missing interface or address is not.
+// bindSockets opens the sockets at startup. A port that cannot be bound is an error, because
+// waiting is unlikely to help. A missing interface or address is no error; it may appear later.
 func (b *Booter) bindSockets() (err error) {
 	c := &b.cfg
-	b.sockets, b.httpConns, b.busConns = map[endpoint]*socket{}, newMergedListener(), newMergedListener()
-	b.http, b.ports = b.httpConns, c.Ports.withPXE(c.Proxy)
+	b.sockets = map[endpoint]*socket{}
+	b.httpConns, b.busConns = newMergedListener(), newMergedListener()
+	b.http = b.httpConns
+	b.ports = c.Ports.withPXE(c.Proxy)
 	b.network.Store(&hostNetwork{main: c.Address})
 	b.openPacketSocket()
 	links, err := c.readLinks()
@@ -206,6 +229,9 @@ func (b *Booter) bindSockets() (err error) {
 		return err
 	}
 	b.network.Store(n)
+
+	// Binding replaces port 0 with the port that the kernel chose. If a port is still 0, its
+	// service has no socket. The booter can do without the PXE port only.
 	for _, s := range []service{serviceDHCP, servicePXE, serviceTFTP, serviceHTTP, serviceBus} {
 		if *b.ports.of(s) != 0 {
 			continue
@@ -225,7 +251,8 @@ func (b *Booter) bindSockets() (err error) {
 	return nil
 }
 
-// withPXE returns p with the defaults of the PXE port applied.
+// withPXE returns p with the defaults of the PXE port applied. A ProxyDHCP server needs that port,
+// so in proxy mode it is disabled only together with DHCP.
 func (p Ports) withPXE(proxy bool) Ports {
 	switch {
 	case p.DHCP < 0 || p.PXE < 0 && !proxy:
@@ -246,7 +273,8 @@ func (b *Booter) openPacketSocket() {
 	}
 	var err error
 	if b.packetSocket, err = openPacketSocket(); err != nil {
-		b.log.Info("no packet socket; replies to machines without an address are broadcast, and other DHCP servers are detected only from client requests", "error", err)
+		b.log.Info("no packet socket; replies to machines without an address are broadcast, "+
+			"and other DHCP servers are detected only from client requests", "error", err)
 	}
 }
 
@@ -290,6 +318,7 @@ func (b *Booter) Run(ctx context.Context) error {
 	ctx, stop := context.WithCancelCause(api.WithCheckpoint(ctx, b.checkpoint.Get))
 	defer stop(nil)
 	var work sync.WaitGroup
+	// spawn runs a task in the background. A task that fails stops the whole booter.
 	spawn := func(name string, run func(context.Context) error) {
 		work.Go(func() {
 			if err := run(ctx); err != nil && ctx.Err() == nil {
@@ -297,18 +326,18 @@ func (b *Booter) Run(ctx context.Context) error {
 			}
 		})
 	}
+
 	// Wait briefly for the change feed, so that changes made while the booter was down
 	// override the cache. The sockets are already bound and queue requests meanwhile.
 	polled := make(chan struct{})
 	spawn("change feed", func(ctx context.Context) error { return b.followFeed(ctx, sync.OnceFunc(func() { close(polled) })) })
-	late := time.NewTimer(catchUpTimeout)
 	select {
 	case <-polled:
-	case <-late.C:
+	case <-time.After(catchUpTimeout):
 		b.log.Warn("control plane is slow to respond; serving known machines from the cache")
 	case <-ctx.Done():
 	}
-	late.Stop()
+
 	spawn("cache", b.saveCacheLoop)
 	spawn("staging", b.stage.run)
 	spawn("loaders", b.loaders.run)
@@ -333,13 +362,17 @@ func (b *Booter) Run(ctx context.Context) error {
 		metricsAddr = b.metrics.Addr().String()
 		spawn("metrics", b.serveMetrics)
 	}
-	p, n, state := b.ports, b.network.Load(), "serving"
-	if len(n.addresses) == 0 {
+
+	network := b.network.Load()
+	state := "serving"
+	if len(network.addresses) == 0 {
 		state = "waiting for the network"
 	}
-	address, _ := n.reported()
+	address, _ := network.reported()
+	p := b.ports
 	b.log.Info(state, "address", address, "interface", cmp.Or(b.cfg.Interface, "any"),
 		"proxy", b.cfg.Proxy, "dhcp", p.DHCP, "pxe", p.PXE, "tftp", p.TFTP, "http", p.HTTP, "bus", p.Bus, "metrics", metricsAddr)
+
 	<-ctx.Done()
 	b.closeFixedSockets()
 	work.Wait()
@@ -351,22 +384,23 @@ func (b *Booter) Run(ctx context.Context) error {
 	return nil
 }
 
-// decideFor makes the boot decision for a request of machine m, which is nil if it is
-// unknown. Every protocol goes through it.
+// decideFor makes the boot decision for a request of any protocol, and returns it with the boot
+// record that it used. For an unknown machine, m and the returned record are nil.
 func (b *Booter) decideFor(q boot.Request, m *boot.Machine, pol *boot.Policy, env boot.Env) (boot.Decision, *api.BootRecord) {
 	if m == nil {
 		return boot.Decide(q, nil, pol, env), nil
 	}
 	if m.State == api.Enrolling && b.install != nil && b.install.finishedMAC(m.MAC) {
-		// The setup has finished, but the control plane has not recorded it yet.
-		own := *m
-		own.State = api.Enrolled
+		// The setup has finished, but the control plane has not recorded that yet. Decide as if
+		// it had, so that the machine does not boot into enrollment again.
+		enrolled := *m
+		enrolled.State = api.Enrolled
 		if installed := b.install.cloudImageOf(m.MAC); installed.Digest != "" {
-			own.AssignedImage = &installed
-		} else if own.AssignedImage == nil {
-			own.AssignedImage = pol.EnrollmentImage
+			enrolled.AssignedImage = &installed
+		} else if enrolled.AssignedImage == nil {
+			enrolled.AssignedImage = pol.EnrollmentImage
 		}
-		m = &own
+		m = &enrolled
 	}
 	return boot.Decide(q, m, pol, env), &m.BootRecord
 }

@@ -427,7 +427,7 @@ func TestUnknownSightingsAreBounded(t *testing.T) {
 	// Reported machines are evicted after a while.
 	for len(s.queue) > 0 {
 		macs, _ := s.takeBatch()
-		s.finishBatch(macs, nil)
+		s.finishBatch(macs, true)
 	}
 	m, _ := dhcp.ParseMAC("00:00:00:00:00:01")
 	if s.entryFor(m, false, now.Add(time.Hour)) == nil || len(s.seen) != 1 {

@@ -1,10 +1,12 @@
 package booter
 
 import (
+	"cmp"
 	"context"
 	"crypto/subtle"
 	"errors"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -42,44 +44,43 @@ type Bus struct {
 	o      busOptions
 	run    string // identifies this booter process; boot bus sessions do not outlive it
 	counts *busCounters
-	// owesSuccess reports whether a machine has finished a setup that the control plane has not
-	// heard of yet. The installer sets it before the Bus serves.
-	owesSuccess func(uuid string) bool
+	// hasUnreportedSuccess reports whether a machine has finished a setup whose success has not
+	// reached the control plane yet. The installer sets it before the Bus serves.
+	hasUnreportedSuccess func(uuid string) bool
 
 	mu        sync.Mutex
 	ctx       context.Context
 	conns     map[*busConn]struct{}
-	sources   map[netip.Addr]int
-	holders   map[string]*busConn // connections by canonical queue name
-	bySession map[string]*busConn // the holders by session ID
-	expected  map[string]*expectation
-	changed   chan struct{} // closed when a session starts, ends or identifies itself
+	sources   map[netip.Addr]int      // the number of connections, by source address
+	holders   map[string]*busConn     // connections by canonical queue name
+	bySession map[string]*busConn     // the same connections, by session ID
+	expected  map[string]*expectation // awaited replies, by request ID
+	changed   chan struct{}           // closed when a session starts, ends or identifies itself
 	changes   sessionChanges
 	work      sync.WaitGroup
-	buffered  int
+	buffered  int // bytes that count toward MaxBuffered
 }
 
 // newBus returns a Bus. Call Serve to start it.
 func newBus(o busOptions) *Bus {
-	def := func(v *int, d int) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	def(&o.MaxConnections, 4096)
-	def(&o.MaxPerSource, 8)
-	def(&o.MaxMessage, 6<<20)
-	def(&o.MaxBuffered, 64<<20)
-	if o.LoginTimeout == 0 {
-		o.LoginTimeout = time.Minute
-	}
-	if o.AskAfter == 0 {
-		o.AskAfter = 2 * time.Second
-	}
+	o.MaxConnections = cmp.Or(o.MaxConnections, 4096)
+	o.MaxPerSource = cmp.Or(o.MaxPerSource, 8)
+	o.MaxMessage = cmp.Or(o.MaxMessage, 6<<20)
+	o.MaxBuffered = cmp.Or(o.MaxBuffered, 64<<20)
+	o.LoginTimeout = cmp.Or(o.LoginTimeout, time.Minute)
+	o.AskAfter = cmp.Or(o.AskAfter, 2*time.Second)
 	return &Bus{
-		o: o, run: newNonce(), counts: newBusCounters(), conns: map[*busConn]struct{}{}, sources: map[netip.Addr]int{}, holders: map[string]*busConn{},
-		bySession: map[string]*busConn{}, expected: map[string]*expectation{}, changed: make(chan struct{}), changes: newSessionChanges(),
-		owesSuccess: func(string) bool { return false },
+		o:                    o,
+		run:                  newNonce(),
+		counts:               newBusCounters(),
+		conns:                map[*busConn]struct{}{},
+		sources:              map[netip.Addr]int{},
+		holders:              map[string]*busConn{},
+		bySession:            map[string]*busConn{},
+		expected:             map[string]*expectation{},
+		changed:              make(chan struct{}),
+		changes:              newSessionChanges(),
+		hasUnreportedSuccess: func(string) bool { return false },
 	}
 }
 
@@ -126,11 +127,13 @@ func (b *Bus) Serve(ctx context.Context, l net.Listener) error {
 			return ctx.Err()
 		}
 		b.o.Log.Error("boot bus: cannot accept a connection; retrying", "error", err)
-		ctxtime.Sleep(ctx, delay) // probably out of file descriptors; wait for some to be closed
+		// The process is probably out of file descriptors, so wait for some to be closed.
+		ctxtime.Sleep(ctx, delay)
 		delay = backoff.Next(delay, 0, time.Second)
 	}
 }
 
+// acceptConn starts to serve a new connection, or closes it if it would exceed a limit.
 func (b *Bus) acceptConn(ctx context.Context, nc net.Conn) {
 	source, ok := sourceOf(nc)
 	b.mu.Lock()
@@ -158,27 +161,31 @@ func (b *Bus) acceptConn(ctx context.Context, nc net.Conn) {
 	b.work.Go(func() { c.run(ctx) })
 }
 
+// sourceOf returns the remote address of a connection, and whether it could be parsed.
 func sourceOf(c net.Conn) (netip.Addr, bool) {
 	ap, err := netip.ParseAddrPort(c.RemoteAddr().String())
 	return ap.Addr().Unmap(), err == nil
 }
 
-// removeConn unregisters a closed connection and releases its queue name.
+// removeConn unregisters a closed connection and releases its queue name. The end of its
+// session is reported to the control plane, unless a newer connection has taken over the name or
+// the booter is stopping.
 func (b *Bus) removeConn(c *busConn) {
 	b.mu.Lock()
 	delete(b.conns, c)
-	if b.sources[c.source]--; b.sources[c.source] <= 0 {
+	b.sources[c.source]--
+	if b.sources[c.source] <= 0 {
 		delete(b.sources, c.source)
 	}
-	held := c.name != "" && b.holders[c.name] == c
-	if held {
+	heldName := c.name != "" && b.holders[c.name] == c
+	if heldName {
 		delete(b.holders, c.name)
 		delete(b.bySession, c.session)
 	}
 	b.buffered -= c.counted
 	stopping := b.ctx.Err() != nil
 	b.mu.Unlock()
-	if held && !stopping {
+	if heldName && !stopping {
 		b.changes.add(change{uuid: c.uuid, name: c.name, SessionChange: api.SessionChange{
 			MAC: c.mac, Source: c.source.String(), PublicKey: c.currentPublicKey(), Reason: "the connection ended"}})
 	}
@@ -208,10 +215,7 @@ func (b *Bus) claimQueueName(c *busConn) {
 
 func (b *Bus) closeAll() {
 	b.mu.Lock()
-	var all []*busConn
-	for c := range b.conns {
-		all = append(all, c)
-	}
+	all := slices.Collect(maps.Keys(b.conns))
 	b.mu.Unlock()
 	for _, c := range all {
 		c.close(amqp.ConnectionForced, "the booter is shutting down")
@@ -224,18 +228,15 @@ func (b *Bus) enforceReservations(ctx context.Context) {
 	for {
 		changed := b.o.Machines.Changed()
 		b.mu.Lock()
-		var held []*busConn
-		for _, c := range b.holders {
-			held = append(held, c)
-		}
+		conns := slices.Collect(maps.Values(b.holders))
 		b.mu.Unlock()
-		for _, c := range held {
+		for _, c := range conns {
 			if reason := b.checkSource(c.mac, c.source); reason != "" {
 				b.logRejection(c.source, c.uuid, c.mac, reason)
 				c.close(amqp.ConnectionForced, reason)
 			}
 		}
-		ctxtime.Sleep(ctx, passPause(len(held)))
+		ctxtime.Sleep(ctx, passPause(len(conns)))
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -253,7 +254,8 @@ func (b *Bus) checkSource(mac string, source netip.Addr) string {
 	if r.Address == "" {
 		return "no address is reserved for this MAC address"
 	}
-	if a, err := netip.ParseAddr(r.Address); err != nil || a.Unmap() != source {
+	reserved, _ := netip.ParseAddr(r.Address) // an invalid address becomes the zero Addr, which no client has
+	if reserved.Unmap() != source {
 		return "source address differs from the one reserved for this MAC address, " + r.Address
 	}
 	return ""
@@ -274,8 +276,9 @@ func (b *Bus) logRejection(source netip.Addr, uuid, mac, reason string) {
 	b.o.Log.Warn("boot bus: rejected", "source", source, "machine", uuid, "mac", mac, "reason", reason)
 }
 
-// accountBuffer records how many bytes are buffered for c and reports whether the total
-// is within the limit. The first freeBuffer bytes of each connection are not counted.
+// accountBuffer records how many bytes are buffered for c, and reports whether c may stay open.
+// The first freeBuffer bytes of each connection are always allowed. The bytes above that count
+// toward MaxBuffered, the limit for all connections together.
 func (b *Bus) accountBuffer(c *busConn, bytes int) bool {
 	bytes = max(0, bytes-freeBuffer)
 	b.mu.Lock()

@@ -35,7 +35,7 @@ const (
 	// identifyTimeout is how long a boot bus connection may hold a machine's queue name
 	// without sending its sysinfo.
 	identifyTimeout = 90 * time.Second
-	maxHeld         = 4 // replies buffered until their sender has identified itself
+	maxEarlyReplies = 4 // limits the replies that are buffered until their sender has identified itself
 
 	maxReceived = 16 << 10 // size limit of a list of received requests, in bytes
 )
@@ -59,6 +59,7 @@ type busReply struct {
 	lost   bool // the request never reached the machine, so there is no real reply
 }
 
+// parseReply decodes the reply to the script request with the given ID.
 func parseReply(id string, body []byte) (busReply, error) {
 	var r struct {
 		ExitStatus json.RawMessage `json:"exit_status"`
@@ -75,7 +76,8 @@ func parseReply(id string, body []byte) (busReply, error) {
 	return busReply{id: id, Status: status, Stdout: r.Stdout, Stderr: r.Stderr}, nil
 }
 
-// parseObject decodes a message from a machine. It refuses a repeated field, unless onRepeat is set.
+// parseObject decodes a message from a machine. A repeated field is an error if onRepeat is nil,
+// and is otherwise passed to onRepeat.
 func parseObject(body []byte, into any, onRepeat func(field string)) error {
 	if b := bytes.TrimSpace(body); len(b) == 0 || b[0] != '{' {
 		return errors.New("message is not a JSON object")
@@ -93,13 +95,13 @@ func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 	if len(body) > maxSysinfo {
 		return "", fmt.Errorf("sysinfo is too large: %d bytes", len(body))
 	}
-	var m map[string]json.RawMessage
+	var fields map[string]json.RawMessage
 	ignore := func(string) {} // the control plane warns about a repeated field
-	if err := parseObject(inventory.EscapeControls(body), &m, ignore); err != nil {
+	if err := parseObject(inventory.EscapeControls(body), &fields, ignore); err != nil {
 		return "", err
 	}
 	var reported string
-	if json.Unmarshal(m["UUID"], &reported) != nil {
+	if json.Unmarshal(fields["UUID"], &reported) != nil {
 		return "", errors.New("sysinfo has no UUID")
 	}
 	got, err := api.ParseUUID(reported)
@@ -109,16 +111,16 @@ func parseSysinfo(uuid string, body []byte) (publicKey string, err error) {
 	if got != uuid {
 		return "", fmt.Errorf("sysinfo has a different UUID, %s", got)
 	}
-	var own struct {
+	var agent struct {
 		PublicKey string `json:"public_key"`
 	}
-	_ = json.Unmarshal(m["Muster"], &own) // the control plane warns about a field of the wrong type
-	if own.PublicKey != "" {
-		if _, err := setup.ParsePublicKey(own.PublicKey); err != nil {
+	_ = json.Unmarshal(fields["Muster"], &agent) // the control plane warns about a field of the wrong type
+	if agent.PublicKey != "" {
+		if _, err := setup.ParsePublicKey(agent.PublicKey); err != nil {
 			return "", err
 		}
 	}
-	return own.PublicKey, nil
+	return agent.PublicKey, nil
 }
 
 // handleEvent processes one AMQP session event. Only the reader goroutine calls it.
@@ -148,8 +150,10 @@ func (c *busConn) handleEvent(ctx context.Context, e amqp.Event, work *sync.Wait
 	}
 }
 
+// handleMessage validates a message that the machine published, and passes it to its handler.
 func (c *busConn) handleMessage(m amqp.Message) {
 	if c.name == "" {
+		// The machine is unknown until it declares its queue. Keep its latest sysinfo until then.
 		if len(m.Body) <= maxSysinfo && strings.HasPrefix(m.Key, sysinfoKey) {
 			c.mu.Lock()
 			c.early = &m
@@ -186,7 +190,7 @@ func (c *busConn) handleMessage(m amqp.Message) {
 func (c *busConn) classifyMessage(m amqp.Message) (kind, id string, err error) {
 	rest := ""
 	for _, k := range []string{startupKey, sysinfoKey, replyKey, progressKey, receivedKey} {
-		if r, is := strings.CutPrefix(m.Key, k); is {
+		if r, ok := strings.CutPrefix(m.Key, k); ok {
 			kind, rest = k, r
 			break
 		}
@@ -194,18 +198,17 @@ func (c *busConn) classifyMessage(m amqp.Message) (kind, id string, err error) {
 	if kind == "" {
 		return "", "", nil
 	}
-	who, id, _ := strings.Cut(rest, ".")
-	uuid, err := api.ParseUUID(who)
+	sender, id, _ := strings.Cut(rest, ".")
+	uuid, err := api.ParseUUID(sender)
 	if err != nil {
 		return "", "", err
 	}
 	if uuid != c.uuid {
 		return "", "", fmt.Errorf("message is from machine %s, but the connection holds the queue of %s", uuid, c.uuid)
 	}
-	if kind == replyKey && id != "" && id == c.sysinfoRequestID() {
-		kind = startupKey
-	}
-	if kind == startupKey {
+	// A sysinfo also arrives in the startup message, and as the reply to requestSysinfo.
+	isSysinfoReply := kind == replyKey && id != "" && id == c.sysinfoRequestID()
+	if isSysinfoReply || kind == startupKey {
 		kind = sysinfoKey
 	}
 	if kind == sysinfoKey {
@@ -226,38 +229,40 @@ func (c *busConn) sysinfoRequestID() string {
 	return c.sysinfoRequest
 }
 
-// handleSysinfo stores a validated sysinfo.
+// handleSysinfo stores a validated sysinfo, which identifies the machine. It then processes the
+// replies that arrived before the machine was identified.
 func (c *busConn) handleSysinfo(body []byte) {
 	key, _ := parseSysinfo(c.uuid, body)
 	c.mu.Lock()
 	first := c.sysinfo == nil
 	c.publicKey, c.sysinfo = key, bytes.Clone(inventory.EscapeControls(body))
-	held := c.held
-	c.held = nil
+	replies := c.earlyReplies
+	c.earlyReplies = nil
 	c.mu.Unlock()
 	trySignal(c.sysinfoArrived)
 	if first {
 		c.bus.notifyChanged()
 	}
-	for _, r := range held {
+	for _, r := range replies {
 		c.handleReply(r)
 	}
 }
 
-// handleReply passes a reply to the caller that is waiting for it.
+// handleReply passes a reply to the caller of runScript or Expect that is waiting for it. An
+// expectation may need the machine's public key, so such a reply is kept until the sysinfo arrives.
 func (c *busConn) handleReply(r busReply) {
 	c.mu.Lock()
 	wait := c.waiting[r.id]
 	delete(c.waiting, r.id)
-	known := c.sysinfo != nil
-	if wait == nil && !known && len(c.held) < maxHeld {
-		c.held = append(c.held, r)
+	identified := c.sysinfo != nil
+	if wait == nil && !identified && len(c.earlyReplies) < maxEarlyReplies {
+		c.earlyReplies = append(c.earlyReplies, r)
 	}
 	c.mu.Unlock()
 	switch {
 	case wait != nil:
 		wait <- r
-	case known && !c.bus.deliverExpected(c, r):
+	case identified && !c.bus.deliverExpected(c, r):
 		c.bus.counts.add("bus_unexpected_answers") // probably a duplicate
 	}
 }
@@ -274,11 +279,7 @@ func (c *busConn) runScript(ctx context.Context, script string, env map[string]s
 		delete(c.waiting, id)
 		c.mu.Unlock()
 	}()
-	body, err := json.Marshal(execRequest{Type: "script", Script: script, Env: env})
-	if err != nil {
-		return busReply{}, err
-	}
-	if err := c.deliver(executeKey+c.routingID+"."+id, body); err != nil {
+	if err := c.sendScript(id, script, env); err != nil {
 		return busReply{}, err
 	}
 	select {
@@ -302,8 +303,8 @@ type expectation struct {
 // accepts reports whether connection c, with the given public key, may send the
 // expected reply.
 func (e *expectation) accepts(c *busConn, key string) bool {
-	same := e.session == c.session || e.publicKey != "" && e.publicKey == key
-	return api.SameUUID(e.uuid, c.uuid) && e.mac == c.mac && same
+	sameBoot := e.session == c.session || e.publicKey != "" && e.publicKey == key
+	return api.SameUUID(e.uuid, c.uuid) && e.mac == c.mac && sameBoot
 }
 
 // Follow registers f to receive the progress reports of request id, which must have
@@ -325,8 +326,12 @@ func (c *busConn) handleProgress(id string, body []byte) {
 	e := b.expected[id]
 	wanted := e != nil && e.progress != nil && e.accepts(c, key)
 	b.mu.Unlock()
+	if !wanted {
+		b.counts.add("bus_refused_progress")
+		return
+	}
 	p, err := setup.ParseProgress(body)
-	if err != nil || !wanted {
+	if err != nil {
 		b.counts.add("bus_refused_progress")
 		return
 	}
@@ -374,6 +379,8 @@ func (b *Bus) Expect(id, uuid, mac, session, publicKey string) (answer <-chan bu
 	}
 }
 
+// deliverExpected passes a reply to the caller of Expect, if connection c may send that reply. It
+// returns false if nobody expects a reply with this request ID.
 func (b *Bus) deliverExpected(c *busConn, r busReply) bool {
 	key := c.currentPublicKey()
 	b.mu.Lock()
@@ -401,6 +408,11 @@ func (b *Bus) Send(session, id, script string, env map[string]string) error {
 	if c == nil {
 		return errConnectionOver
 	}
+	return c.sendScript(id, script, env)
+}
+
+// sendScript sends a script to this connection's machine as the request with the given ID.
+func (c *busConn) sendScript(id, script string, env map[string]string) error {
 	body, err := json.Marshal(execRequest{Type: "script", Script: script, Env: env})
 	if err != nil {
 		return err

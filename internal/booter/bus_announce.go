@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"time"
+	"unicode/utf8"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/backoff"
@@ -25,9 +26,9 @@ func (c *busConn) announceLoop(ctx context.Context) {
 		return
 	}
 	for {
-		wanted, err := c.announce(ctx)
+		surveyWanted, err := c.announce(ctx)
 		announcedAt := time.Now()
-		if err == nil && wanted {
+		if surveyWanted { // never true after an error
 			err = c.surveyDisks(ctx)
 		}
 		if ctx.Err() != nil {
@@ -37,18 +38,28 @@ func (c *busConn) announceLoop(ctx context.Context) {
 			c.bus.counts.add("bus_refused_announcements")
 			c.bus.logRejection(c.source, c.uuid, c.mac, err.Error())
 		}
-		for fresh := false; !fresh; {
+		for {
 			select {
 			case <-c.sysinfoArrived:
 			case <-ctx.Done():
 				return
 			}
-			// A starting agent sends the same sysinfo up to three times in a row.
-			c.mu.Lock()
-			fresh = err != nil || !bytes.Equal(c.announcedSysinfo, c.sysinfo) || time.Since(announcedAt) > 30*time.Second
-			c.mu.Unlock()
+			if err != nil {
+				break // after a failure, even the same sysinfo is announced again
+			}
+			// A starting agent sends the same sysinfo up to three times in a row. Announce it once.
+			if c.hasNewSysinfo() || time.Since(announcedAt) > 30*time.Second {
+				break
+			}
 		}
 	}
+}
+
+// hasNewSysinfo reports whether the latest sysinfo differs from the one that the control plane accepted.
+func (c *busConn) hasNewSysinfo() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !bytes.Equal(c.announcedSysinfo, c.sysinfo)
 }
 
 // awaitIdentity waits for the machine's sysinfo and reports whether it arrived. It
@@ -78,6 +89,7 @@ func (c *busConn) awaitIdentity(ctx context.Context) bool {
 	}
 }
 
+// requestSysinfo asks the machine for its sysinfo. All such requests on a connection share one ID.
 func (c *busConn) requestSysinfo() {
 	c.mu.Lock()
 	if c.sysinfoRequest == "" {
@@ -88,12 +100,13 @@ func (c *busConn) requestSysinfo() {
 	c.deliver(broadcastKey+id, []byte("{}")) // fails if the queue is not bound yet; the caller retries
 }
 
-// announce sends the latest sysinfo to the control plane, retrying on transient errors.
+// announce sends the latest sysinfo to the control plane, retrying on transient errors. It
+// reports whether the control plane wants a survey of the machine's disks.
 func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 	err = retry(ctx, func() error {
-		// SmartOS returns to the bus after its setup. If the control plane heard that first, it
-		// would cancel the setup as interrupted.
-		if c.bus.owesSuccess(c.uuid) {
+		// SmartOS reconnects to the bus after its setup. If that announcement reached the control
+		// plane before the setup's success, the control plane would cancel the setup as interrupted.
+		if c.bus.hasUnreportedSuccess(c.uuid) {
 			return errors.New("the result of its setup must reach the control plane first")
 		}
 		unlock := c.bus.changes.locks.lock(c.uuid)
@@ -102,8 +115,11 @@ func (c *busConn) announce(ctx context.Context) (surveyWanted bool, err error) {
 			return err
 		}
 		if ctx.Err() != nil {
-			return ctx.Err() // the end of this session may just have been reported
+			// The connection has ended, and flushChanges may just have reported that. An
+			// announcement now would make the session look live again.
+			return ctx.Err()
 		}
+		// The latest sysinfo is about to be sent, so discard a pending signal of its arrival.
 		select {
 		case <-c.sysinfoArrived:
 		default:
@@ -166,8 +182,8 @@ func (c *busConn) runSurvey(ctx context.Context) (api.Survey, error) {
 	return api.Survey{}, err
 }
 
-// surveyScript returns the survey for the machine's operating system. It can take the
-// machine's word for that, because a survey changes nothing and carries no secret.
+// surveyScript returns the survey script for the operating system that the sysinfo names. Trusting
+// the sysinfo is safe, because a survey changes nothing and carries no secret.
 func (c *busConn) surveyScript() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -186,6 +202,7 @@ func (c *busConn) reportSurvey(ctx context.Context, s api.Survey) error {
 	})
 }
 
+// parseSurvey decodes the list of disks in the reply to a survey script.
 func parseSurvey(r busReply) (s api.Survey, err error) {
 	if r.Status == "127" { // the shell's status for a missing program
 		return s, fmt.Errorf("the image has no muster-host (exit status 127): %s", setup.CutReason(toolout.Cause(r.Stderr, 200)))
@@ -207,7 +224,10 @@ func parseSurvey(r busReply) (s api.Survey, err error) {
 func retry(ctx context.Context, call func() error, onError func(error)) error {
 	for n := 0; ; n++ {
 		err := call()
-		if err == nil || ctx.Err() != nil || !isTransient(err) {
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() != nil || !isTransient(err) {
 			return err
 		}
 		onError(err)
@@ -217,8 +237,8 @@ func retry(ctx context.Context, call func() error, onError func(error)) error {
 	}
 }
 
-// retryDelay returns a random delay whose upper bound doubles with n, from one second to
-// thirty.
+// retryDelay returns a random delay before a retry. Its upper bound starts at about one second, and
+// doubles with n, the number of earlier retries, up to about 30 seconds.
 func retryDelay(n int) time.Duration {
 	bound := backoff.Delay(time.Second, 30*time.Second, n)
 	return bound/10 + rand.N(bound)
@@ -240,8 +260,8 @@ func tail(s string, n int) string {
 		return s
 	}
 	s = s[len(s)-n:]
-	for i := range min(4, len(s)) {
-		if s[i]&0xc0 != 0x80 {
+	for i := range min(utf8.UTFMax, len(s)) {
+		if utf8.RuneStart(s[i]) {
 			return s[i:]
 		}
 	}

@@ -13,15 +13,17 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// burnInTimeout is how long a machine under full load gets to answer, and the control plane to take that answer.
+// burnInTimeout limits one exchange of a burn-in: the reply of a machine under full load, and
+// passing that reply to the control plane.
 const burnInTimeout = 2 * time.Minute
 
-// firstBurnInPause doubles up to the order's interval, so that an operator soon sees whether the tests have started.
+// firstBurnInPause is the pause after a burn-in's first report. It is short, so that an operator
+// soon sees whether the tests have started. Later pauses double, up to the order's report interval.
 const firstBurnInPause = 500 * time.Millisecond
 
 // followBurnIns starts relayBurnIn for each connection whose machine has an open burn-in.
 func (b *Bus) followBurnIns(ctx context.Context) {
-	var relayed sync.Map // by session
+	var relayed sync.Map // the IDs of the sessions for which relayBurnIn is running
 	ended := make(chan struct{}, 1)
 	for {
 		changed := b.o.Machines.Changed()
@@ -49,8 +51,9 @@ func (b *Bus) followBurnIns(ctx context.Context) {
 	}
 }
 
-// relayBurnIn keeps passing the current order to the machine, and its report to the control plane, until it has
-// passed on the order to stop. Both are complete each time, so a lost message or a restart needs no care.
+// relayBurnIn repeatedly sends the current burn-in order to the machine, and the machine's report to
+// the control plane. It returns after sending an empty order, which stops the burn-in. Each order
+// and report holds the complete state, so a lost message or a restart needs no special handling.
 func (c *busConn) relayBurnIn(ctx context.Context) {
 	var last api.BurnInOrder
 	for n := 0; ; n++ {
@@ -91,12 +94,17 @@ func (c *busConn) awaitOtherOrder(ctx context.Context, order api.BurnInOrder, pa
 	}
 }
 
+// exchangeBurnIn sends a burn-in order to the machine, and passes its report to the control plane.
+// A reply without a valid report ends the burn-in with a problem.
 func (c *busConn) exchangeBurnIn(ctx context.Context, order api.BurnInOrder) error {
 	ctx, cancel := context.WithTimeout(ctx, burnInTimeout)
 	defer cancel()
 	reply, err := c.runScript(ctx, setup.BurnInScript, setup.BurnInEnv(order))
-	if err != nil || order.ID == "" {
+	if err != nil {
 		return err
+	}
+	if order.ID == "" {
+		return nil // the empty order stops the burn-in, so there is nothing to report
 	}
 	r := api.BusBurnInReport{Session: c.session}
 	if reply.Status != "0" {

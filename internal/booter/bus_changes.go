@@ -3,6 +3,7 @@ package booter
 import (
 	"context"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,11 +24,11 @@ type change struct {
 // and queue name. All control plane calls about a machine are made under that machine's
 // lock, which keeps them in order.
 type sessionChanges struct {
-	mu      *sync.Mutex
-	pending map[string]map[string]change // by machine UUID, then by queue name
-	last    map[string]string            // last announced session, by queue name
-	locks   *machineLocks
-	more    chan struct{}
+	mu        *sync.Mutex
+	pending   map[string]map[string]change // by machine UUID, then by queue name
+	announced map[string]string            // last announced session, by queue name
+	locks     *machineLocks
+	more      chan struct{} // signaled when a change is added
 }
 
 // maxPending limits the unreported session changes, and so the memory that an attacker
@@ -35,17 +36,18 @@ type sessionChanges struct {
 const maxPending = 1024
 
 func newSessionChanges() sessionChanges {
-	return sessionChanges{mu: new(sync.Mutex), pending: map[string]map[string]change{}, last: map[string]string{},
+	return sessionChanges{mu: new(sync.Mutex), pending: map[string]map[string]change{}, announced: map[string]string{},
 		locks: new(machineLocks), more: make(chan struct{}, 1)}
 }
 
+// add queues changes for reporting. Each replaces an unreported change of the same machine and queue name.
 func (s *sessionChanges) add(cs ...change) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, c := range cs {
 		if s.pending[c.uuid] == nil {
-			// Session ends are never dropped, because the number of connections bounds
-			// them. Rejections are, because a rejected client can claim any UUID.
+			// A rejected client can claim any UUID, so rejections are dropped at the limit. The ends
+			// of sessions are always kept, because the number of connections bounds them.
 			if c.name == "" && len(s.pending) >= maxPending {
 				continue
 			}
@@ -60,7 +62,7 @@ func (s *sessionChanges) add(cs ...change) {
 func (s *sessionChanges) markAnnounced(name, session string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.last[name] = session
+	s.announced[name] = session
 }
 
 // takePending removes and returns a machine's unreported session changes. It omits the
@@ -72,9 +74,9 @@ func (s *sessionChanges) takePending(uuid string) []change {
 	for _, c := range s.pending[uuid] {
 		if c.name != "" {
 			if c.Lost == "" {
-				c.Lost = s.last[c.name]
+				c.Lost = s.announced[c.name]
 			}
-			delete(s.last, c.name)
+			delete(s.announced, c.name)
 			if c.Lost == "" {
 				continue
 			}
@@ -88,11 +90,7 @@ func (s *sessionChanges) takePending(uuid string) []change {
 func (s *sessionChanges) pendingMachines() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var out []string
-	for uuid := range s.pending {
-		out = append(out, uuid)
-	}
-	return out
+	return slices.Collect(maps.Keys(s.pending))
 }
 
 // flushChanges reports a machine's pending session changes, and keeps those that fail
@@ -105,7 +103,8 @@ func (b *Bus) flushChanges(ctx context.Context, uuid string) error {
 			b.changes.add(all[i:]...)
 			return err
 		}
-		b.counts.add("bus_session_changes") // includes 404 and 409: no registration is affected
+		// A permanent error, such as 404 or 409, counts as reported: the change affects no registration.
+		b.counts.add("bus_session_changes")
 	}
 	return nil
 }
@@ -122,7 +121,9 @@ func (b *Bus) reportChanges(ctx context.Context) {
 		failed := false
 		for _, uuid := range b.changes.pendingMachines() {
 			unlock := b.changes.locks.lock(uuid)
-			failed = b.flushChanges(ctx, uuid) != nil || failed
+			if err := b.flushChanges(ctx, uuid); err != nil {
+				failed = true
+			}
 			unlock()
 		}
 		if !failed {
@@ -162,9 +163,7 @@ func (c *busCounters) add(name string) {
 func (c *busCounters) snapshot() map[string]int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	out := make(map[string]int64, len(c.names))
-	maps.Copy(out, c.names)
-	return out
+	return maps.Clone(c.names)
 }
 
 // suppressLog reports whether to drop a log line, because the same key was logged

@@ -20,12 +20,12 @@ import (
 const (
 	heartbeatInterval = 15 * time.Second // shorter than any client's timeout
 	writeTimeout      = 30 * time.Second
-	lingerTimeout     = time.Second
-	maxOutbox         = 1 << 20   // bytes queued for a slow reader
-	lowOutbox         = 128 << 10 // reading resumes when the outbox is below this size
+	lingerTimeout     = time.Second // how long a peer gets to read the final frames
+	maxOutbox         = 1 << 20     // limits the bytes that are queued for a slow reader
+	lowOutbox         = 128 << 10   // reading resumes when the outbox is below this size
 	maxSysinfo        = 1 << 20
 	freeBuffer        = 2 * amqp.FrameMax // bytes per connection that do not count toward MaxBuffered
-	requestQueue      = "ur.request."
+	requestQueue      = "ur.request."     // the prefix of a machine's queue name, which continues with UUID.MAC
 )
 
 // busConn is one TCP connection. It has three goroutines: a reader, a writer and, once
@@ -35,9 +35,9 @@ type busConn struct {
 	bus            *Bus
 	net            net.Conn
 	source         netip.Addr
-	session        string // random ID of this connection
-	wakeup         chan struct{}
-	outboxSpace    chan struct{}
+	session        string        // random ID of this connection
+	wakeup         chan struct{} // signaled when the writer may have something to send
+	outboxSpace    chan struct{} // signaled when the writer has emptied the outbox
 	sysinfoArrived chan struct{} // signaled when sysinfo arrives
 	closed         chan struct{} // closed when the connection ends
 	counted        int           // bytes included in bus.buffered; guarded by bus.mu
@@ -51,15 +51,15 @@ type busConn struct {
 
 	mu               sync.Mutex
 	sess             *amqp.Session
-	out              []byte
-	handling         bool // received events are being processed
+	out              []byte // the outbox: bytes that the writer has yet to send
+	handling         bool   // received events are being processed
 	publicKey        string
-	sysinfo          json.RawMessage // last valid sysinfo
-	announcedSysinfo json.RawMessage // last sysinfo that the control plane accepted
-	early            *amqp.Message   // sysinfo published before the queue was declared
-	sysinfoRequest   string          // request ID of the booter's sysinfo request
-	waiting          map[string]chan busReply
-	held             []busReply // replies buffered until the sender has identified itself
+	sysinfo          json.RawMessage          // last valid sysinfo
+	announcedSysinfo json.RawMessage          // last sysinfo that the control plane accepted
+	early            *amqp.Message            // sysinfo published before the queue was declared
+	sysinfoRequest   string                   // request ID of the booter's sysinfo request
+	waiting          map[string]chan busReply // the callers of runScript, by request ID
+	earlyReplies     []busReply               // replies buffered until the sender has identified itself
 }
 
 func newBusConn(b *Bus, nc net.Conn, source netip.Addr) *busConn {
@@ -71,12 +71,14 @@ func newBusConn(b *Bus, nc net.Conn, source netip.Addr) *busConn {
 	return c
 }
 
+// newNonce returns 128 random bits in hexadecimal.
 func newNonce() string {
 	var b [16]byte
 	rand.Read(b[:])
 	return hex.EncodeToString(b[:])
 }
 
+// run serves the connection until it ends, and returns after its goroutines have stopped.
 func (c *busConn) run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	var work sync.WaitGroup
@@ -109,7 +111,8 @@ func (c *busConn) read(ctx context.Context, work *sync.WaitGroup) {
 		c.mu.Lock()
 		c.handling = false
 		c.collectOutput()
-		held, done := c.sess.Buffered()+c.retainedBytes(), c.sess.Done()
+		buffered := c.sess.Buffered() + c.retainedBytes()
+		done := c.sess.Done()
 		c.mu.Unlock()
 		switch {
 		case done:
@@ -118,7 +121,7 @@ func (c *busConn) read(ctx context.Context, work *sync.WaitGroup) {
 		case err != nil:
 			c.handleReadError(err)
 			return
-		case !c.bus.accountBuffer(c, held):
+		case !c.bus.accountBuffer(c, buffered):
 			c.bus.counts.add("bus_out_of_memory")
 			c.close(amqp.ResourceError, "the booter's receive buffers are full")
 		}
@@ -135,7 +138,7 @@ func (c *busConn) retainedBytes() int {
 	if c.early != nil {
 		n += len(c.early.Body)
 	}
-	for _, r := range c.held {
+	for _, r := range c.earlyReplies {
 		n += len(r.Stdout) + len(r.Stderr)
 	}
 	return n
@@ -157,6 +160,7 @@ func (c *busConn) setDeadline(loginDeadline time.Time) bool {
 	return !c.sess.Done()
 }
 
+// handleReadError logs and counts a read timeout. Any other error is an ordinary end of the connection.
 func (c *busConn) handleReadError(err error) {
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		return
@@ -181,7 +185,8 @@ func (c *busConn) drainInput(buf []byte) {
 	}
 }
 
-// awaitOutboxSpace applies backpressure to a client that does not read its responses.
+// awaitOutboxSpace applies backpressure to a client that does not read its responses. It
+// waits until the outbox is small, and returns false if the connection ends first.
 func (c *busConn) awaitOutboxSpace() bool {
 	for {
 		c.mu.Lock()
@@ -198,13 +203,14 @@ func (c *busConn) awaitOutboxSpace() bool {
 	}
 }
 
-// write sends the outbox and heartbeats.
+// write sends the outbox and heartbeats until the connection ends.
 func (c *busConn) write(ctx context.Context) {
 	beat := time.NewTicker(heartbeatInterval)
 	defer beat.Stop()
 	for {
 		c.mu.Lock()
-		b, done := c.out, c.sess.Done() && !c.handling
+		b := c.out
+		done := c.sess.Done() && !c.handling
 		c.out = nil
 		c.mu.Unlock()
 		trySignal(c.outboxSpace)
@@ -272,6 +278,7 @@ func (c *busConn) collectOutput() {
 	}
 }
 
+// trySignal sends on c without blocking. If a signal is already pending, it does nothing.
 func trySignal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -311,19 +318,23 @@ func (c *busConn) deliver(key string, body []byte) error {
 	}
 	n, err := c.sess.Deliver(amqp.Message{Exchange: "amq.topic", Key: key, Properties: amqp.JSON, Body: body})
 	c.collectOutput()
-	if err == nil && n == 0 {
-		err = errors.New("the machine has no queue bound to this routing key")
+	if err != nil {
+		return err
 	}
-	return err
+	if n == 0 {
+		return errors.New("the machine has no queue bound to this routing key")
+	}
+	return nil
 }
 
 var errConnectionOver = errors.New("the connection to the machine is closed")
 
-// authorizeQueue validates the name of a new queue. It runs under c.mu and must not
-// block.
+// authorizeQueue validates the name of a new queue. A name of the form ur.request.UUID.MAC sets the
+// connection's identity, if the connection comes from the address that is reserved for that MAC.
+// The method runs under c.mu and must not block.
 func (c *busConn) authorizeQueue(queue string) *amqp.Error {
-	rest, is := strings.CutPrefix(queue, requestQueue)
-	if !is {
+	rest, ok := strings.CutPrefix(queue, requestQueue)
+	if !ok {
 		return nil // a private queue, used only for pings
 	}
 	refuse := func(uuid, mac, reason string, report bool) *amqp.Error {
@@ -335,12 +346,12 @@ func (c *busConn) authorizeQueue(queue string) *amqp.Error {
 		}
 		return &amqp.Error{Code: amqp.AccessRefused, Text: reason, Hard: true}
 	}
-	u, m, _ := strings.Cut(rest, ".")
-	uuid, err := api.ParseUUID(u)
+	rawUUID, rawMAC, _ := strings.Cut(rest, ".")
+	uuid, err := api.ParseUUID(rawUUID)
 	if err != nil {
 		return refuse("", "", "invalid UUID in queue name: "+err.Error(), false)
 	}
-	mac, err := api.ParseMAC(m)
+	mac, err := api.ParseMAC(rawMAC)
 	if err != nil {
 		return refuse(uuid, "", "invalid MAC address in queue name: "+err.Error(), false)
 	}
@@ -350,6 +361,8 @@ func (c *busConn) authorizeQueue(queue string) *amqp.Error {
 	if reason := c.bus.checkSource(mac, c.source); reason != "" {
 		return refuse(uuid, mac, reason, true)
 	}
-	c.name, c.uuid, c.mac, c.routingID = uuid+"."+mac, uuid, mac, u+"-"+m
+	c.uuid, c.mac = uuid, mac
+	c.name = uuid + "." + mac
+	c.routingID = rawUUID + "-" + rawMAC
 	return nil
 }

@@ -57,16 +57,18 @@ var countNames = [countEnd]string{"dhcp_offers", "dhcp_acks", "dhcp_renewals", "
 	"http_loaders", "http_starts", "http_scripts", "http_secrets_refused", "http_files", "render_errors",
 	"sightings", "sightings_dropped", "sighting_errors", "feed_errors", "traces", "trace_errors", "logs_suppressed"}
 
+// maxReasons is an upper bound for the values of boot.Reason.
 const maxReasons = 64
 
 // counters counts events without locking or allocating.
 type counters struct {
 	counts [countEnd]atomic.Int64
-	silent [3][maxReasons]atomic.Int64 // by protocol and reason
+	silent [3][maxReasons]atomic.Int64 // requests that were not served, by boot.Via and boot.Reason
 }
 
 func (t *counters) add(c counterID) { t.counts[c].Add(1) }
 
+// snapshot returns the counts that are not zero, by name.
 func (t *counters) snapshot() map[string]int64 {
 	out := map[string]int64{}
 	for i, name := range countNames {
@@ -92,6 +94,7 @@ const (
 	maxDenialKeys     = 8192
 )
 
+// A denialKey identifies the log lines that count as repetitions of each other.
 type denialKey struct {
 	mac     dhcp.MAC
 	reason  boot.Reason
@@ -144,11 +147,13 @@ func (s *denialLog) record(via boot.Via, d *boot.Decision, now time.Time) {
 	if d.Reason == boot.Declined { // another host is using the machine's address
 		level = slog.LevelWarn
 	}
-	s.log.Log(context.Background(), level, "not served", "mac", d.MAC.String(), "via", via.String(), "reason", d.Reason.String(), "rule", string(d.Rule), "quirks", d.Quirks.String(), "why", d.Why())
+	s.log.Log(context.Background(), level, "not served", "mac", d.MAC.String(), "via", via.String(),
+		"reason", d.Reason.String(), "rule", string(d.Rule), "quirks", d.Quirks.String(), "why", d.Why())
 }
 
 var subjectSeed = maphash.MakeSeed()
 
+// hashSubject returns the subject of a denialKey. A hash keeps the key small, whatever a client sends.
 func hashSubject(from netip.Addr, file, detail string) uint64 {
 	return maphash.Comparable(subjectSeed, struct {
 		from         netip.Addr
@@ -157,8 +162,8 @@ func hashSubject(from netip.Addr, file, detail string) uint64 {
 }
 
 // recordFrom is like record, for a request that is invalid or did not come from the
-// machine's address (own is false). Each source, file and cause has its own line.
-func (s *denialLog) recordFrom(via boot.Via, d *boot.Decision, from netip.Addr, file string, own bool, now time.Time) {
+// machine's address. Each source, file and cause has its own line.
+func (s *denialLog) recordFrom(via boot.Via, d *boot.Decision, from netip.Addr, file string, fromMachine bool, now time.Time) {
 	s.counters.silent[via][d.Reason].Add(1)
 	if !s.shouldLog(denialKey{d.MAC, d.Reason, via, hashSubject(from, file, d.Detail)}, now) {
 		return
@@ -167,7 +172,7 @@ func (s *denialLog) recordFrom(via boot.Via, d *boot.Decision, from netip.Addr, 
 	why := d.Why()
 	if d.MAC != (dhcp.MAC{}) {
 		attrs = append(attrs, "mac", d.MAC.String())
-		if !own {
+		if !fromMachine {
 			why = "the request did not come from this machine's address; " + why
 		}
 	}
@@ -186,6 +191,7 @@ func (s *denialLog) recordTransfer(q *fileRequest, outcome, detail string, sent 
 	}
 }
 
+// shouldLog reports whether a line with key k may be logged now, and if so records that it was.
 func (s *denialLog) shouldLog(k denialKey, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

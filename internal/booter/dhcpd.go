@@ -46,23 +46,25 @@ func (r *responder) decide(q boot.Request) (boot.Decision, *api.BootRecord) {
 	}
 	via := r.via
 	if !r.x.Packet.GIAddr.IsUnspecified() {
-		via.index = 0
+		via.index = 0 // the request was relayed, so the machine is not attached to the receiving interface
 	}
 	env := b.env
 	server, reachable := n.serverFor(network, routed, via)
 	env.Server, env.Unreachable, env.Now = server, !reachable, r.now
 	d, rec := b.decideFor(q, m, pol, env)
 	switch {
-	case len(n.addresses) == 0 && d.Serve: // even a renewal needs a source address
+	case len(n.addresses) == 0 && d.Serve:
+		// The booter has no address to reply from, so it cannot even answer a renewal.
 		d = d.Deny(boot.Unreachable)
 	case len(n.addresses) > 0 && d.Reason == boot.Unreachable && b.refusals.record(network, r.now):
+		// This is the first refusal in that network, so report the network as unreachable at once.
 		trySignal(b.statusChanged)
 	}
 	return d, rec
 }
 
 // respond returns the reply to msg and its route. The reply is nil if the message is
-// ignored.
+// ignored. index identifies the interface on which the message arrived.
 func (r *responder) respond(msg []byte, src netip.AddrPort, index int) ([]byte, dhcp.Route) {
 	b, x := r.b, &r.x
 	r.now, r.via.index = b.now(), index
@@ -74,7 +76,7 @@ func (r *responder) respond(msg []byte, src netip.AddrPort, index int) ([]byte, 
 	now, d := r.now, &x.Decision
 	if d.Sight {
 		b.sightings.recordPacket(&x.Packet, &x.Request, d, x.Record != nil, index, now)
-		b.watch.Asked(d, now)
+		b.watch.Requested(d, now)
 	}
 	b.observeClient(x, now)
 	if out == nil {
@@ -137,7 +139,7 @@ type replySender struct {
 	port  uint16
 	bound bool           // the socket is bound to one address, which is the source of replies
 	out   []udp.Datagram // queued replies
-	macs  []dhcp.MAC     // client of each queued reply
+	macs  []dhcp.MAC     // the client of each queued reply, for logging
 }
 
 // serveDHCP answers requests on one socket until it is closed. One goroutine is enough:
@@ -176,8 +178,11 @@ func (b *Booter) serveDHCP(ctx context.Context, conn *net.UDPConn, atPXE bool) e
 	}
 }
 
-// enqueue queues a reply for the next flush. A raw frame is sent immediately; if that
-// fails, the reply is broadcast, as RFC 2131 §4.1 allows when unicast is not possible.
+// enqueue queues the reply out to client m for the next flush. server is its source address, and
+// index is the interface on which the request arrived.
+//
+// A reply to a hardware address is sent immediately through the packet socket. If that fails, the
+// reply is broadcast, as RFC 2131 §4.1 allows when unicast is not possible.
 func (v *replySender) enqueue(out []byte, route dhcp.Route, m dhcp.MAC, server netip.Addr, index int) {
 	b := v.b
 	if route.Frame {
@@ -194,8 +199,10 @@ func (v *replySender) enqueue(out []byte, route dhcp.Route, m dhcp.MAC, server n
 	}
 	n := len(v.out)
 	v.out = slices.Grow(v.out, 1)[:n+1]
-	d := &v.out[n] // buffers are reused
-	d.Payload, d.Control, d.Remote = append(d.Payload[:0], out...), d.Control[:0], route.To
+	d := &v.out[n] // this slot keeps its buffers from earlier batches
+	d.Payload = append(d.Payload[:0], out...)
+	d.Control = d.Control[:0]
+	d.Remote = route.To
 	v.macs = append(v.macs, m)
 	if !v.bound {
 		if route.To.Addr() != dhcp.Broadcast.Addr() {
@@ -209,20 +216,21 @@ func (v *replySender) enqueue(out []byte, route dhcp.Route, m dhcp.MAC, server n
 func (v *replySender) flush() {
 	for at := 0; at < len(v.out); {
 		sent, err := v.conn.Write(v.out[at:])
-		if at += sent; err == nil {
+		at += sent
+		if err == nil {
 			continue
 		}
 		if !errors.Is(err, syscall.ENOBUFS) { // ENOBUFS means a congested interface; the client retries
 			v.b.counters.add(countSendErrors)
 			v.b.log.Warn("cannot send DHCP reply", "mac", v.macs[at].String(), "to", v.out[at].Remote.String(), "error", err)
 		}
-		at++
+		at++ // skip the reply that failed
 	}
 	v.out, v.macs = v.out[:0], v.macs[:0]
 }
 
 // recordStage records a served boot stage and logs a warning if the machine is in a
-// boot loop.
+// boot loop. xid is the DHCP transaction ID, or 0 for a download.
 func (b *Booter) recordStage(d *boot.Decision, xid uint32, now time.Time) {
 	l := b.watch.Served(d, xid, now)
 	if l.Count == 0 {
@@ -232,5 +240,6 @@ func (b *Booter) recordStage(d *boot.Decision, xid uint32, now time.Time) {
 	looping := *d
 	looping.Loop = l
 	looping = looping.Deny(boot.Looping)
-	b.log.Warn("boot loop detected; pausing service to this machine", "mac", d.MAC.String(), "stage", l.Stage.String(), "times", l.Count, "until", l.Until, "why", looping.Why())
+	b.log.Warn("boot loop detected; pausing service to this machine", "mac", d.MAC.String(),
+		"stage", l.Stage.String(), "times", l.Count, "until", l.Until, "why", looping.Why())
 }

@@ -39,8 +39,8 @@ func newOtherDHCPServers(log *slog.Logger, t *counters, proxy bool) *otherDHCPSe
 }
 
 // observe records that a server offered an address to a machine, or that the machine
-// requested it from that server. same is whether the address matches the boot record.
-func (r *otherDHCPServers) observe(server netip.Addr, m dhcp.MAC, offered netip.Addr, same bool, now time.Time) {
+// requested it from that server. matchesRecord is whether the address matches the boot record.
+func (r *otherDHCPServers) observe(server netip.Addr, m dhcp.MAC, offered netip.Addr, matchesRecord bool, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.seen[server]
@@ -53,17 +53,20 @@ func (r *otherDHCPServers) observe(server netip.Addr, m dhcp.MAC, offered netip.
 		r.seen[server] = s
 	}
 	s.LastSeen = now
-	if same {
-		if s.Same++; s.Same == 1 {
+	if matchesRecord {
+		s.Same++
+		if s.Same == 1 {
 			r.log.Info("another DHCP server's replies match the boot records; assuming it is a booter", "server", server)
 		}
 		return
 	}
 	r.counters.add(countForeignAnswers)
-	if s.Differs++; s.Differs > 1 {
-		return
+	s.Differs++
+	if s.Differs > 1 {
+		return // only the server's first conflicting reply is stored and logged
 	}
-	if s.MAC = m.String(); offered.IsValid() && !offered.IsUnspecified() {
+	s.MAC = m.String()
+	if offered.IsValid() && !offered.IsUnspecified() {
 		s.Offered = offered.String()
 	}
 	if r.proxy {
@@ -71,7 +74,8 @@ func (r *otherDHCPServers) observe(server netip.Addr, m dhcp.MAC, offered netip.
 		return
 	}
 	r.log.Warn("a second DHCP server answers on this segment; machines that accept its offer will not boot from this booter",
-		"server", server, "mac", s.MAC, "offered", s.Offered, "hint", "disable it on this segment, make it ignore these machines, or run this booter with --proxy")
+		"server", server, "mac", s.MAC, "offered", s.Offered,
+		"hint", "disable it on this segment, make it ignore these machines, or run this booter with --proxy")
 }
 
 // list returns the servers, sorted by address, for the status report.
@@ -136,12 +140,17 @@ func (b *Booter) observeReply(p *dhcp.Packet, msg []byte, from netip.Addr) {
 		server = from
 	}
 	m, ok := p.MAC()
-	if !ok || t != dhcp.Offer && t != dhcp.Ack && t != dhcpNAK || b.network.Load().owns(server) || server.IsUnspecified() {
+	isAnswer := t == dhcp.Offer || t == dhcp.Ack || t == dhcpNAK
+	if !ok || !isAnswer {
 		return
 	}
-	// Another booter may learn of a machine first; its boot file name identifies it as
-	// a booter.
-	b.otherServers.observe(server, m, p.YIAddr, b.dir.lookup(m).Reserves(p.YIAddr) || boot.IsBooterReply(p, m), b.now())
+	if b.network.Load().owns(server) || server.IsUnspecified() {
+		return
+	}
+	// Another booter may receive a machine's boot record before this booter does. Its reply is
+	// then recognized by the name of the boot file, and is no conflict.
+	matchesRecord := b.dir.lookup(m).Reserves(p.YIAddr) || boot.IsBooterReply(p, m)
+	b.otherServers.observe(server, m, p.YIAddr, matchesRecord, b.now())
 	if t == dhcp.Ack {
 		b.dir.recordLease(m, p.YIAddr)
 	}

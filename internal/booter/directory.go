@@ -23,25 +23,33 @@ import (
 // and do not allocate. Returned values are shared and must not be modified.
 type Directory struct {
 	mu           sync.RWMutex
-	seq          int64
+	seq          int64 // the position in the change feed
 	machines     map[dhcp.MAC]*boot.Machine
 	reservations map[netip.Addr]dhcp.MAC // the machines by reserved address
 	policy       *boot.Policy
 	installs     []api.Install
 	installIndex map[string]int             // positions in installs, by machine UUID
 	burnIns      map[string]api.BurnInOrder // by boot bus session; replaced, never modified
-	prefetch     []api.ImageRef
-	live         bool // the change feed has responded since this process started
-	proxy        bool // the site's DHCP server assigns addresses; use its observed leases instead of the boot records' addresses
+	prefetch     []api.ImageRef             // images that rollouts will need
+	live         bool                       // the change feed has responded since this process started
+	changed      chan struct{}              // closed at the next change
+
+	// In proxy mode, the site's DHCP server assigns addresses. The leases that the booter has
+	// observed then replace the addresses in the boot records.
+	proxy        bool
 	leases       map[dhcp.MAC]netip.Addr
-	leaseHolders map[netip.Addr]dhcp.MAC
-	changed      chan struct{} // closed at the next change
+	leaseHolders map[netip.Addr]dhcp.MAC // the inverse of leases
 }
 
 // newDirectory returns an empty directory.
 func newDirectory() *Directory {
 	p := api.DefaultBootPolicy()
-	return &Directory{machines: map[dhcp.MAC]*boot.Machine{}, reservations: map[netip.Addr]dhcp.MAC{}, policy: boot.NewPolicy(&p), changed: make(chan struct{})}
+	return &Directory{
+		machines:     map[dhcp.MAC]*boot.Machine{},
+		reservations: map[netip.Addr]dhcp.MAC{},
+		policy:       boot.NewPolicy(&p),
+		changed:      make(chan struct{}),
+	}
 }
 
 // Record returns the boot record of a MAC address in any common format, and whether one
@@ -60,7 +68,8 @@ func (d *Directory) Record(mac string) (api.BootRecord, bool) {
 	if d.proxy {
 		d.mu.RLock()
 		defer d.mu.RUnlock()
-		if out.Address = ""; d.leases[m].IsValid() {
+		out.Address = ""
+		if d.leases[m].IsValid() {
 			out.Address = d.leases[m].String()
 		}
 	}
@@ -122,7 +131,7 @@ func (d *Directory) install(uuid string) *api.Install {
 	return nil
 }
 
-// openBurnIns returns the orders for the machines on the boot bus, by session.
+// openBurnIns returns the burn-in orders for the machines on the boot bus, by session ID.
 func (d *Directory) openBurnIns() map[string]api.BurnInOrder {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -214,12 +223,15 @@ func (d *Directory) quirkLoaders() []string {
 func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	changed := after == 0 || len(f.Records) > 0 || f.Policy != nil || !d.live || !slices.Equal(d.installs, f.Installs) || !slices.Equal(d.prefetch, f.Prefetch)
 	burnIns := make(map[string]api.BurnInOrder, len(f.BurnIns))
 	for _, b := range f.BurnIns {
 		burnIns[b.Session] = b.BurnInOrder
 	}
-	changed, d.burnIns = changed || !maps.Equal(d.burnIns, burnIns), burnIns
+	// Records and the policy are sent only when they change. The three lists are in every response.
+	hasUpdates := after == 0 || len(f.Records) > 0 || f.Policy != nil
+	sameLists := slices.Equal(d.installs, f.Installs) && slices.Equal(d.prefetch, f.Prefetch) && maps.Equal(d.burnIns, burnIns)
+	changed := hasUpdates || !sameLists || !d.live
+
 	if after == 0 {
 		d.machines = make(map[dhcp.MAC]*boot.Machine, len(f.Records))
 		d.reservations = make(map[netip.Addr]dhcp.MAC, len(f.Records))
@@ -232,7 +244,11 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 	if f.Policy != nil {
 		d.policy = boot.NewPolicy(f.Policy)
 	}
-	d.seq, d.installs, d.prefetch, d.live = f.Seq, slices.Clone(f.Installs), slices.Clone(f.Prefetch), true
+	d.seq = f.Seq
+	d.live = true
+	d.burnIns = burnIns
+	d.prefetch = slices.Clone(f.Prefetch)
+	d.installs = slices.Clone(f.Installs)
 	d.installIndex = make(map[string]int, len(d.installs))
 	for i, in := range d.installs {
 		d.installIndex[in.ServerUUID] = i
@@ -244,7 +260,7 @@ func (d *Directory) Apply(after int64, f api.BooterFeed) (invalid []string) {
 }
 
 // Learn stores the boot records that the control plane returned for reported boot
-// requests. They arrive ahead of the change feed.
+// requests. These records arrive sooner than the change feed would deliver them.
 func (d *Directory) Learn(records []api.BootRecord) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -269,7 +285,8 @@ func (d *Directory) putRecord(r *api.BootRecord) bool {
 		delete(d.reservations, old.Reserved())
 	}
 	machine := boot.NewMachine(r)
-	if d.machines[m] = machine; machine.Reserved().IsValid() {
+	d.machines[m] = machine
+	if machine.Reserved().IsValid() {
 		d.reservations[machine.Reserved()] = m
 	}
 	return true

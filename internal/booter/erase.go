@@ -10,16 +10,20 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-// erasureKeyTimeout limits how long a machine waits for the control plane before it asks again.
+// erasureKeyTimeout limits the call that registers an erasure key with the control plane. After a
+// timeout, the machine gets an error and asks again.
 const erasureKeyTimeout = 8 * time.Second
 
-// serveErasure answers 404 unless the machine's erasure is due. An agent whose node has left
-// polls it to learn when to reboot; those requests are not traced. After that boot, the machine
-// passes the hash of a new key, and learns where to use the key.
+// serveErasure answers a machine's questions about its erasure, with 404 unless one is due. These
+// requests are not traced.
+//
+// The agent of a removed node polls without a key, to learn when to reboot for the erasure. After
+// that boot, the machine sends the hash of a new key. The booter registers the hash with the
+// control plane, and responds with how to contact the control plane.
 func (b *Booter) serveErasure(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	hash := r.URL.Query().Get("key")
 	switch {
-	case !q.own || r.Method != http.MethodGet:
+	case !q.fromMachine || r.Method != http.MethodGet:
 		writeError(w, http.StatusForbidden, "this request must be a GET from the machine's own address")
 	case q.machine == nil || !q.machine.Erase:
 		writeError(w, http.StatusNotFound, "no erasure is due")
@@ -38,8 +42,9 @@ func (b *Booter) serveErasure(w http.ResponseWriter, r *http.Request, q *fileReq
 	}
 }
 
-// serveMode tells an agent what a network boot would start now. It answers any
-// address, because the system of a cloud image may have another. The requests are not traced.
+// serveMode responds with the mode in which the machine would boot from the network now. It answers
+// any source address, because a system installed from a cloud image may not use the machine's
+// reserved address. The requests are not traced.
 func serveMode(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	if d, _ := q.decide(boot.Start); d.Serve {
 		writeText(w, r, []byte(d.Mode.String()+"\n"))

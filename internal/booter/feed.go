@@ -22,13 +22,15 @@ import (
 )
 
 const (
-	feedWait              = 30 * time.Second // long-poll duration
-	feedTimeout           = feedWait + 15*time.Second
-	feedPause             = 200 * time.Millisecond // minimum interval between polls
-	cachePause            = 2 * time.Second        // minimum interval between cache writes
-	reportInterval        = 10 * time.Second       // average; the control plane's timeout for a silent booter is several times longer
-	shutdownReportTimeout = 3 * time.Second        // for the status report at shutdown
-	maxLoops              = 1000
+	feedWait    = 30 * time.Second // long-poll duration
+	feedTimeout = feedWait + 15*time.Second
+	feedPause   = 200 * time.Millisecond // minimum interval between polls
+	cachePause  = 2 * time.Second        // minimum interval between cache writes
+	// reportInterval is the average interval between status reports. The control plane's timeout
+	// for a silent booter is several times longer.
+	reportInterval        = 10 * time.Second
+	shutdownReportTimeout = 3 * time.Second // for the status report at shutdown
+	maxLoops              = 1000            // limits the machines in a boot loop that a status report lists
 	// catchUpTimeout is how long startup waits for the first feed response. Firmware
 	// retries for much longer than that.
 	catchUpTimeout = 3 * time.Second
@@ -56,9 +58,11 @@ const keyRefusedMessage = "the control plane refused this booter's key, so its b
 // history or come from another control plane. It calls polled after each response or
 // failure.
 func (b *Booter) followFeed(ctx context.Context, polled func()) error {
-	var after, incarnation int64
+	var after, incarnation int64 // the feed position and the database's incarnation in the last response
 	var failed failures
-	var refused bool // stays set until a success, because repeated refusals turn into a rate limit
+	// keyRefused stays set until a call succeeds, because the control plane answers repeated
+	// attempts with a rate limit instead of the refusal.
+	var keyRefused bool
 	for ctx.Err() == nil {
 		began := time.Now()
 		call, cancel := context.WithTimeout(ctx, feedTimeout)
@@ -69,10 +73,10 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 				break
 			}
 			shouldLog, delay := failed.record()
-			if !refused && api.IsCode(err, api.CodeUnauthenticated) {
-				refused, shouldLog = true, true
+			if !keyRefused && api.IsCode(err, api.CodeUnauthenticated) {
+				keyRefused, shouldLog = true, true
 			}
-			if shouldLog && refused {
+			if shouldLog && keyRefused {
 				b.log.Error(keyRefusedMessage, "error", err)
 			} else if shouldLog {
 				b.log.Warn("cannot reach the control plane; serving known machines from memory", "error", err)
@@ -84,9 +88,10 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 		}
 		if failed > 0 {
 			b.log.Info("control plane is reachable again", "attempts", int(failed))
-			failed, refused = 0, false
+			failed, keyRefused = 0, false
 		}
-		position, _ := checkpoint.Parse(f.Checkpoint) // an invalid one counts as incarnation 0
+
+		position, _ := checkpoint.Parse(f.Checkpoint) // an invalid checkpoint counts as incarnation 0
 		if after > 0 && (f.Seq < after || position.Incarnation != incarnation) {
 			b.log.Warn("the control plane's database went back in time; reloading all records", "from", after, "to", f.Seq)
 			after = 0
@@ -105,7 +110,7 @@ func (b *Booter) followFeed(ctx context.Context, polled func()) error {
 		after, incarnation = f.Seq, position.Incarnation
 		b.feedAnswered.Store(new(b.now()))
 		polled()
-		// Every response lists all installs.
+		// Every response lists all installs, so poll less often while there are many.
 		if pause := max(feedPause, passPause(len(f.Installs))); time.Since(began) < pause {
 			ctxtime.Sleep(ctx, pause)
 		}
@@ -136,11 +141,12 @@ func (b *Booter) saveCacheLoop(ctx context.Context) error {
 	}
 }
 
-// saveState writes the cache, and a checkpoint that covers it.
+// saveState writes the cache file, and the control plane's latest signed checkpoint.
 func (b *Booter) saveState() error {
 	return errors.Join(saveCache(b.cacheFile(), b.dir), b.checkpoint.Save())
 }
 
+// loadCache restores d from the cache file. A missing file leaves d unchanged.
 func loadCache(file string, d *Directory) error {
 	raw, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -200,22 +206,20 @@ func (b *Booter) reportStatus(ctx context.Context) error {
 		cancel()
 		next := reportInterval/2 + rand.N(reportInterval)
 		if err != nil && ctx.Err() == nil {
-			var shouldLog bool
-			if shouldLog, next = failed.record(); shouldLog {
+			shouldLog, delay := failed.record()
+			next = delay
+			if shouldLog {
 				b.log.Warn("cannot report booter status; retrying", "error", err)
 			}
 		} else {
 			failed = 0
 		}
-		t := time.NewTimer(next)
 		select {
-		case <-t.C:
+		case <-time.After(next):
 		case <-b.statusChanged:
 		case <-ctx.Done():
-			t.Stop()
 			return nil
 		}
-		t.Stop()
 	}
 }
 
@@ -232,8 +236,8 @@ func (b *Booter) reportShutdown() {
 	}
 }
 
-// status returns the booter's status. The change feed position is read first, so the
-// status implies nothing about machines that were announced after that position.
+// status returns the booter's status. It reads the change feed position before the boot bus
+// sessions, so the list of sessions is complete for all machines announced up to that position.
 func (b *Booter) status() api.BooterStatus {
 	s := api.BooterStatus{Booter: b.cfg.Name, Version: api.Build, Seq: b.dir.Seq(), Time: b.now().UTC(),
 		Counters: b.Counters(), Proxy: b.cfg.Proxy, OtherServers: b.otherServers.list(), Loops: b.loopingMachines()}

@@ -20,18 +20,18 @@ const (
 	outcomeRefused     = "refused"
 )
 
-// A fileRequest is one TFTP or HTTP request. Any host can put a machine's MAC address in
-// a path, so handlers change what the booter knows about a machine only through these
-// methods, which do so only for requests from the machine's address.
+// A fileRequest is one TFTP or HTTP request. Any host can put a machine's MAC address in a path.
+// Handlers therefore change what the booter knows about a machine only through the methods of this
+// type, which make no change unless the request comes from the machine's address.
 type fileRequest struct {
-	b       *Booter
-	via     boot.Via
-	src     netip.AddrPort
-	mac     dhcp.MAC      // zero if the request belongs to no machine
-	machine *boot.Machine // nil without a boot record
-	policy  *boot.Policy
-	own     bool // src is the machine's address
-	head    bool // an HTTP request for the size only
+	b           *Booter
+	via         boot.Via
+	src         netip.AddrPort
+	mac         dhcp.MAC      // zero if the request belongs to no machine
+	machine     *boot.Machine // nil without a boot record
+	policy      *boot.Policy
+	fromMachine bool // src is the machine's address
+	head        bool // this is an HTTP HEAD request
 
 	arch    uint16 // the architecture that this request reports
 	hasArch bool
@@ -48,7 +48,9 @@ func (b *Booter) newFileRequest(via boot.Via, m dhcp.MAC, src netip.AddrPort) fi
 	}
 	q := fileRequest{b: b, via: via, src: src, mac: m}
 	q.machine, q.policy = b.dir.machineAndPolicy(m)
-	q.own = m != dhcp.MAC{} && (b.sharedAddress || from.IsValid() && from == b.dir.addressOf(m, q.machine))
+	if m != (dhcp.MAC{}) {
+		q.fromMachine = b.sharedAddress || from.IsValid() && from == b.dir.addressOf(m, q.machine)
+	}
 	return q
 }
 
@@ -77,13 +79,13 @@ func (q *fileRequest) decideLoader(file string) ([]byte, boot.Decision) {
 	return content, d
 }
 
-// record traces the request and, if d denies it, logs the reason. Call finish for a
-// request that is served.
+// record traces the request and, if d denies it, logs the reason. asked is the file's name or
+// purpose, and size is its length in bytes, or 0 if unknown. Call finish for a request that is served.
 func (q *fileRequest) record(asked string, d *boot.Decision, size int64) {
 	b, now := q.b, q.b.now()
 	q.asked = asked
 	switch {
-	case q.own:
+	case q.fromMachine:
 		q.trace = b.traces.recordRequest(q.via, asked, d, q.src, size, now)
 	case q.mac != dhcp.MAC{}:
 		b.counters.add(countOtherAddress)
@@ -91,10 +93,10 @@ func (q *fileRequest) record(asked string, d *boot.Decision, size int64) {
 	}
 	switch {
 	case d.Serve:
-	case q.own && !d.Reason.IsInvalid():
+	case q.fromMachine && !d.Reason.IsInvalid():
 		b.denials.record(q.via, d, now)
 	default:
-		b.faults.recordFrom(q.via, d, q.src.Addr(), asked, q.own, now)
+		b.faults.recordFrom(q.via, d, q.src.Addr(), asked, q.fromMachine, now)
 	}
 }
 
@@ -110,7 +112,7 @@ func (q *fileRequest) finish(outcome, detail string, sent int64) {
 	if q.head && outcome == outcomeDone {
 		outcome, sent = outcomeSizeProbe, 0
 	}
-	if q.own {
+	if q.fromMachine {
 		q.b.traces.recordResult(q.trace, outcome, detail, sent, q.b.now())
 	}
 	if outcome == outcomeCut || outcome == outcomeLost || outcome == outcomeClientError {
@@ -118,30 +120,32 @@ func (q *fileRequest) finish(outcome, detail string, sent int64) {
 	}
 }
 
-// reached records in the loop guard that the machine has requested a stage.
+// reached tells the boot loop detector that the machine has requested a stage.
 func (q *fileRequest) reached(s boot.Stage) {
-	if q.own {
+	if q.fromMachine {
 		q.b.watch.Fetched(q.mac, s)
 	}
 }
 
-// served records in the loop guard that the machine has downloaded a stage.
+// served tells the boot loop detector that the machine has downloaded a stage.
 func (q *fileRequest) served(d *boot.Decision) {
-	if q.own {
+	if q.fromMachine {
 		q.b.recordStage(d, 0, q.b.now())
 	}
 }
 
 // setArch sets the architecture that the client's iPXE was built for.
 func (q *fileRequest) setArch(arch uint16) {
-	if q.arch, q.hasArch = arch, true; q.own {
+	q.arch, q.hasArch = arch, true
+	if q.fromMachine {
 		q.b.sightings.recordBuildArch(q.mac, q.machine != nil, arch, q.b.now())
 	}
 }
 
-// setIdentity reports the machine's UUID and service tag, which can decide its admission.
+// setIdentity queues the machine's UUID and service tag (serial number) for the control plane, whose
+// boot policy may admit the machine because of them.
 func (q *fileRequest) setIdentity(rec *api.BootRecord, uuid, serviceTag string) {
-	if q.own {
+	if q.fromMachine {
 		q.b.sightings.recordIdentity(q.mac, rec, uuid, serviceTag, q.b.now())
 	}
 }
@@ -151,7 +155,8 @@ func (q *fileRequest) setIdentity(rec *api.BootRecord, uuid, serviceTag string) 
 func escapeText(s string) string {
 	const limit = 120
 	quoted := strconv.QuoteToASCII(s[:min(len(s), limit+1)])
-	if s = quoted[1 : len(quoted)-1]; len(s) > limit {
+	s = quoted[1 : len(quoted)-1]
+	if len(s) > limit {
 		return s[:limit] + "..."
 	}
 	return s

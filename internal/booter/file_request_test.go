@@ -213,8 +213,8 @@ func TestOwnAddressInProxyMode(t *testing.T) {
 	s := newSegment(t, func(c *Config, _ *api.BootPolicy, _ *api.BootRecord) { c.Proxy = true })
 	s.dir.recordLease(s.fw.mac, netip.MustParseAddr(otherAddress))
 	for from, want := range map[string]bool{ownAddress: false, otherAddress: true} {
-		if q := s.newFileRequest(boot.HTTP, s.fw.mac, netip.MustParseAddrPort(from+":1")); q.own != want {
-			t.Errorf("%s is the machine's address: %v", from, q.own)
+		if q := s.newFileRequest(boot.HTTP, s.fw.mac, netip.MustParseAddrPort(from+":1")); q.fromMachine != want {
+			t.Errorf("%s is the machine's address: %v", from, q.fromMachine)
 		}
 	}
 }

@@ -8,9 +8,9 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-// decideGRUBConfig returns GRUB's first-stage script. Every client gets it: it holds no
-// secret, and without it GRUB would wait at its prompt forever. The request that the script
-// makes is the one that can be refused.
+// decideGRUBConfig returns GRUB's first-stage script, and a decision to serve it. Every client gets
+// this script, because it holds no secret, and GRUB would otherwise wait at its prompt forever. A
+// machine that may not boot is refused later, when this script requests the boot script.
 func (q *fileRequest) decideGRUBConfig(s boot.Site) ([]byte, boot.Decision) {
 	q.reached(boot.Start)
 	d, _ := q.decide(boot.Start)
@@ -25,7 +25,8 @@ func (b *Booter) serveGRUBConfig(w http.ResponseWriter, r *http.Request, q *file
 	q.finish(outcomeDone, "", int64(len(content)))
 }
 
-// A grubErrorWriter turns the text of an error response into a script that prints it.
+// A grubErrorWriter turns the text of an error response into a GRUB script that prints the
+// text, because GRUB runs a response's body whatever its status is.
 type grubErrorWriter struct {
 	http.ResponseWriter
 	failed bool
@@ -44,6 +45,7 @@ func (w *grubErrorWriter) Write(b []byte) (int, error) {
 	return len(b), err
 }
 
+// grubScriptRequest parses GRUB's request for its boot script.
 func grubScriptRequest(r *http.Request) scriptRequest {
 	query := boot.ParseGRUBQuery(r.URL.RawQuery)
 	arch, hasArch := boot.ArchOfBuild(query.CPU)

@@ -11,12 +11,13 @@ import (
 	"muster.internal/internal/domain/boot"
 )
 
-// grubScriptTime is how long a connection stays open after GRUB's script, so that a lost segment is sent again.
+// grubScriptTime is how long an idle connection stays open after it has delivered a script to GRUB.
+// That gives TCP time to retransmit a lost segment.
 const grubScriptTime = 5 * time.Second
 
 // grubConns ends the HTTP connections that GRUB leaves behind. GRUB uses the same ports in every boot, and
 // closes nothing before the machine restarts. While the booter's kernel remembers such a connection, it
-// does not accept the next one, and GRUB retries for 16 seconds.
+// does not accept a new connection from the same port, and GRUB retries for 16 seconds.
 //
 // Only a connection that delivered a script is ended for being idle. After a larger file, megabytes can
 // still be on their way. Those connections end when the machine boots again.
@@ -25,15 +26,16 @@ type grubConns struct {
 	open map[net.Conn]*grubConn
 }
 
+// A grubConn is the state of one of GRUB's connections.
 type grubConn struct {
-	askedForScript bool        // in its latest request
+	askedForScript bool        // the connection's latest request was for a script
 	idleTimer      *time.Timer // nil during a request
 }
 
 // connKey is the key of a request's net.Conn in its context.
 type connKey struct{}
 
-// noteRequest begins to track r's connection if it is GRUB's.
+// noteRequest begins to track r's connection if the request comes from GRUB.
 func (g *grubConns) noteRequest(r *http.Request) {
 	c, known := r.Context().Value(connKey{}).(net.Conn)
 	if !known {
@@ -52,7 +54,8 @@ func (g *grubConns) noteRequest(r *http.Request) {
 	}
 }
 
-// onConnState is an http.Server's ConnState hook.
+// onConnState is an http.Server's ConnState hook. It resets a connection that stays idle for
+// grubScriptTime after delivering a script.
 func (g *grubConns) onConnState(c net.Conn, state http.ConnState) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -88,7 +91,8 @@ func (g *grubConns) resetAllFrom(machine netip.Addr) int {
 	return len(stale)
 }
 
-// resetConn closes c so that the kernel forgets it at once. After an orderly close, it would wait for the peer's.
+// resetConn closes c with a TCP reset, so that the kernel forgets the connection at once. After an
+// orderly close, the kernel would wait for the peer to close its side too.
 func resetConn(c net.Conn) {
 	if tcp, ok := c.(interface{ SetLinger(seconds int) error }); ok {
 		tcp.SetLinger(0)
@@ -96,7 +100,8 @@ func resetConn(c net.Conn) {
 	c.Close()
 }
 
-// endPreviousBoot is called when firmware asks for a boot loader, which shows that no GRUB runs on the machine.
+// endPreviousBoot resets the connections that GRUB left open in the machine's previous boot. It is
+// called on a request for a boot loader, which shows that GRUB is not running on the machine.
 func (q *fileRequest) endPreviousBoot() {
 	machine := q.src.Addr().Unmap()
 	if machine.IsLoopback() {

@@ -25,25 +25,26 @@ import (
 
 const (
 	maxHTTPConns   = 4096
-	maxHTTPSource  = 64 // per source address
+	maxHTTPSource  = 64 // connections per source address
 	httpHeaderTime = 10 * time.Second
 	httpIdleTime   = 2 * time.Minute
 	httpHeaderSize = 16 << 10
-	httpGrace      = 2 * time.Second // for responses in flight at shutdown
+	httpGrace      = 2 * time.Second // how long responses in flight may continue at shutdown
 	// The write timeout of a file is fileGrace plus one second per slowRate bytes.
 	fileGrace = time.Minute
 	slowRate  = 64 << 10
+	// fileChunk is the number of bytes that a download sends before it yields to other downloads.
 	// Smaller chunks cost more CPU; larger ones are less fair.
 	fileChunk = 4 << 20
 )
 
 // serveHTTP serves scripts and image files until ctx is canceled.
 func (b *Booter) serveHTTP(ctx context.Context) error {
-	each := maxHTTPSource
+	perSource := maxHTTPSource
 	if b.cfg.Address.IsLoopback() { // all clients share one address
-		each = maxHTTPConns
+		perSource = maxHTTPConns
 	}
-	return b.runHTTPServer(ctx, limitConns(b.http, maxHTTPConns, each), http.HandlerFunc(b.handleHTTP))
+	return b.runHTTPServer(ctx, limitConns(b.http, maxHTTPConns, perSource), http.HandlerFunc(b.handleHTTP))
 }
 
 // runHTTPServer serves h on l until ctx is canceled.
@@ -66,7 +67,7 @@ func (b *Booter) runHTTPServer(ctx context.Context, l *connLimit, h http.Handler
 		}
 	})
 	defer func() {
-		if !stop() {
+		if !stop() { // the shutdown has begun, so wait for its end
 			<-done
 		}
 	}()
@@ -82,20 +83,20 @@ func (b *Booter) runHTTPServer(ctx context.Context, l *connLimit, h http.Handler
 func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace))
 	b.grub.noteRequest(r)
-	reads := r.Method == http.MethodGet || r.Method == http.MethodHead
-	if reads && r.URL.Path == "/healthz" {
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
+	if isRead && r.URL.Path == "/healthz" {
 		writeText(w, r, []byte("ok\n"))
 		return
 	}
 	src, _ := netip.ParseAddrPort(r.RemoteAddr)
-	m, file, named := boot.SplitHTTPPath(r.URL.Path)
-	q := b.newFileRequest(boot.HTTP, m, src)
+	mac, file, namesMachine := boot.SplitHTTPPath(r.URL.Path)
+	q := b.newFileRequest(boot.HTTP, mac, src)
 	q.head = r.Method == http.MethodHead
-	if !named {
+	if !namesMachine {
 		file = r.URL.Path
 	}
 	switch {
-	case !reads:
+	case !isRead:
 		q.reject(describePath(file), boot.Malformed, "its method is "+escapeText(r.Method)+", not GET or HEAD")
 		w.Header().Set("Allow", "GET, HEAD")
 		writeError(w, http.StatusMethodNotAllowed, "only GET and HEAD are served")
@@ -103,7 +104,7 @@ func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusNotFound, "no such file")
 	case boot.IsGRUBConfig(r.URL.Path):
 		b.serveGRUBConfig(w, r, &q)
-	case !named:
+	case !namesMachine:
 		q.reject(describePath(file), boot.NoSuchFile, "")
 		writeError(w, http.StatusNotFound, "no such file; paths are /boot/MAC-WITH-HYPHENS/…")
 	default:
@@ -111,8 +112,8 @@ func (b *Booter) handleHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// siteFor returns the booter's services at the address that r came to, because the client
-// can reach that one.
+// siteFor returns the booter's services at the local address on which r arrived, because the
+// client can evidently reach that address.
 func (b *Booter) siteFor(r *http.Request) boot.Site {
 	if at, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr); ok {
 		return b.site.At(at.AddrPort().Addr().Unmap())
@@ -140,7 +141,8 @@ func (b *Booter) serveMachineFile(w http.ResponseWriter, r *http.Request, q *fil
 	case boot.GRUBScriptPath:
 		b.serveScript(&grubErrorWriter{ResponseWriter: w}, r, q, grubScriptRequest(r))
 	case autoexec: // iPXE first looks for this file next to its own binary
-		if d, _ := q.decide(boot.Autoexec); authorize(w, q, autoexec, &d, 0) {
+		d, _ := q.decide(boot.Autoexec)
+		if authorize(w, q, autoexec, &d, 0) {
 			writeText(w, r, nil)
 			q.finish(outcomeDone, "", 0)
 		}
@@ -170,8 +172,8 @@ func (b *Booter) serveMachineFile(w http.ResponseWriter, r *http.Request, q *fil
 }
 
 // serveSSHKeys serves the boot policy's public keys to any machine with a boot record. A
-// machine in rescue mode polls them, and must see a revocation even after the mode has
-// expired. The requests are not traced, because they would displace those of the boot.
+// machine in rescue mode polls them, and must notice a removed key even after its rescue mode has
+// expired. The polls are not traced, because they would push the boot's requests out of the trace.
 func serveSSHKeys(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	if q.machine == nil {
 		writeError(w, http.StatusNotFound, q.mac.String()+" has no boot record")
@@ -198,11 +200,13 @@ func (b *Booter) serveLoader(w http.ResponseWriter, r *http.Request, q *fileRequ
 	w.Header().Set("Cache-Control", "no-store")
 	file := bytes.NewReader(content)
 	http.ServeContent(w, r, "", time.Time{}, file)
-	if finishDownload(w, r, q, file, file.Size()) && r.Method == http.MethodGet && r.Header.Get("Range") == "" {
+	succeeded := finishDownload(w, r, q, file, file.Size())
+	if succeeded && r.Method == http.MethodGet && r.Header.Get("Range") == "" {
 		q.served(&d)
 	}
 }
 
+// serveStartScript serves iPXE's first-stage script, which goes on to request the boot script.
 func (b *Booter) serveStartScript(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	q.reached(boot.Start)
 	d, _ := q.decide(boot.Start)
@@ -241,7 +245,7 @@ func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, q *fileRequ
 	if !authorize(w, q, asked.file, &d, 0) {
 		return
 	}
-	s, err := asked.render(d, rec, b.siteFor(r), b.now(), b.bootSecrets(r, q.mac, &d, rec))
+	script, err := asked.render(d, rec, b.siteFor(r), b.now(), b.bootSecrets(r, q.mac, &d, rec))
 	if err != nil {
 		q.finish(outcomeFailed, "", 0)
 		b.counters.add(countRenderErrors)
@@ -252,14 +256,16 @@ func (b *Booter) serveScript(w http.ResponseWriter, r *http.Request, q *fileRequ
 	if !q.head {
 		b.counters.add(countScripts)
 	}
-	if q.own && !q.head {
-		address := cmp.Or(d.Address.Addr(), q.src.Addr().Unmap()) // the site's DHCP server may have assigned it
-		b.log.Info("boots", "mac", q.mac.String(), "mode", d.Mode.String(), "image", d.Image.Name, "digest", d.Image.Digest, "address", address.String(), "rule", string(d.Rule))
+	if q.fromMachine && !q.head {
+		// In proxy mode the decision has no address, because the site's DHCP server assigns it.
+		address := cmp.Or(d.Address.Addr(), q.src.Addr().Unmap())
+		b.log.Info("boots", "mac", q.mac.String(), "mode", d.Mode.String(), "image", d.Image.Name,
+			"digest", d.Image.Digest, "address", address.String(), "rule", string(d.Rule))
 	}
 	if r.Method == http.MethodGet {
 		q.served(&d)
 	}
-	writeText(w, r, s)
+	writeText(w, r, script)
 	q.finish(outcomeDone, "", 0)
 }
 
@@ -290,8 +296,9 @@ func serviceTag(query string) string {
 	return chooseServiceTag(between("serial=", "&product="), between("&board=", "&buildarch="))
 }
 
-// chooseServiceTag returns the serial number by which the machine will register. If it has none, the system's
-// placeholder is returned, so that a probe ends at once.
+// chooseServiceTag returns the serial number by which the machine will register: that of its system
+// or that of its board. If neither is a real serial number, it returns the vendor's placeholder for
+// the system, so that the control plane does not keep waiting for a service tag.
 func chooseServiceTag(system, board string) string {
 	clean := func(s string) string { return strings.TrimSpace(display.ASCII([]byte(s), 64, '.')) }
 	dmi := inventory.DMI{System: inventory.Nameplate{Serial: clean(system)}, Board: inventory.Nameplate{Serial: clean(board)}}
@@ -301,11 +308,13 @@ func chooseServiceTag(system, board string) string {
 	return dmi.Board.Serial
 }
 
-// serveRendered serves a file that is generated for this machine's normal boot, or the
-// file's hash.
-func (b *Booter) serveRendered(w http.ResponseWriter, r *http.Request, q *fileRequest, path string, render func(boot.Decision, *api.BootRecord) ([]byte, error)) {
+// serveRendered serves a configuration file that render generates for a SmartOS machine, or the
+// file's hash. Rescue mode gets no such files.
+func (b *Booter) serveRendered(w http.ResponseWriter, r *http.Request, q *fileRequest, path string,
+	render func(boot.Decision, *api.BootRecord) ([]byte, error)) {
 	d, rec := q.decide(boot.File)
-	if d.Serve && (d.Mode == boot.Rescue || d.Image == nil || d.Image.Kind != api.SmartOSImage) {
+	isOffered := d.BootsSmartOS() && d.Mode != boot.Rescue
+	if d.Serve && !isOffered {
 		d = d.Deny(boot.NotOffered)
 	}
 	if !authorize(w, q, path, &d, 0) {
@@ -326,7 +335,8 @@ func (b *Booter) serveRendered(w http.ResponseWriter, r *http.Request, q *fileRe
 	q.finish(outcomeDone, "", 0)
 }
 
-// serveImageFile serves a file only if it belongs to the image that the machine boots.
+// serveImageFile serves a file only if it belongs to the image that the machine boots, or to the
+// cloud image that its setup writes to its disk.
 func (b *Booter) serveImageFile(w http.ResponseWriter, r *http.Request, q *fileRequest, path string) {
 	d, _ := q.decide(boot.File)
 	f, ok := d.Find(path)
@@ -336,10 +346,11 @@ func (b *Booter) serveImageFile(w http.ResponseWriter, r *http.Request, q *fileR
 	if d.Serve && !ok {
 		d = d.Deny(boot.NotOffered)
 	}
+	// Traces and logs name the file by its role, such as kernel.
 	asked := f.Role
 	switch {
 	case asked != "":
-	case strings.HasPrefix(path, "file/"): // a digest explains nothing
+	case strings.HasPrefix(path, "file/"): // the rest of the path is a digest, which means nothing to an operator
 		asked = "another file"
 	default:
 		asked = describePath(path)
@@ -347,39 +358,54 @@ func (b *Booter) serveImageFile(w http.ResponseWriter, r *http.Request, q *fileR
 	if !authorize(w, q, asked, &d, f.Size) {
 		return
 	}
-	c, err := b.stage.blobs.Open(f.Digest)
+	blob, err := b.stage.blobs.Open(f.Digest)
 	if err != nil {
 		q.finish(outcomeFailed, "", 0)
 		b.log.Error("cannot open staged file", "mac", q.mac.String(), "digest", f.Digest, "error", err)
 		writeError(w, http.StatusInternalServerError, "cannot open the file")
 		return
 	}
-	defer c.Close()
+	defer blob.Close()
 	b.counters.add(countFiles)
 	q.reached(boot.File)
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(fileGrace + time.Duration(f.Size/slowRate)*time.Second))
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("ETag", `"`+strings.TrimPrefix(f.Digest, "sha256:")+`"`)
-	http.ServeContent(fairWriter{w}, r, "", time.Time{}, c)
-	finishDownload(w, r, q, c, f.Size)
+	http.ServeContent(fairWriter{w}, r, "", time.Time{}, blob)
+	finishDownload(w, r, q, blob, f.Size)
 }
 
 // finishDownload records the outcome of http.ServeContent for a file of size bytes, and
 // reports whether it succeeded.
 func finishDownload(w http.ResponseWriter, r *http.Request, q *fileRequest, file io.Seeker, size int64) bool {
 	// The file offset equals the bytes sent, to within one buffer.
-	at, err := file.Seek(0, io.SeekCurrent)
+	sent, err := file.Seek(0, io.SeekCurrent)
 	ranges := r.Header.Get("Range")
-	switch {
-	case ranges != "" && w.Header().Get("Accept-Ranges") == "" && strings.HasPrefix(w.Header().Get("Content-Type"), "text/"): // an error page
+	if ranges != "" && isErrorPage(w.Header()) {
 		q.finish(outcomeClientError, "invalid range "+escapeText(ranges), 0)
-	case r.Method != http.MethodHead && (err != nil || r.Context().Err() != nil && at < size || ranges == "" && at < size && w.Header().Get("Content-Length") != ""):
-		q.finish(outcomeCut, "", at)
-	default:
-		q.finish(outcomeDone, "", at)
-		return true
+		return false
 	}
-	return false
+	isCut := false
+	switch {
+	case r.Method == http.MethodHead: // no body is due
+	case err != nil:
+		isCut = true
+	case sent < size:
+		// A range or a response without a body may end early, unless the client has disconnected.
+		promisedWholeFile := ranges == "" && w.Header().Get("Content-Length") != ""
+		isCut = promisedWholeFile || r.Context().Err() != nil
+	}
+	if isCut {
+		q.finish(outcomeCut, "", sent)
+		return false
+	}
+	q.finish(outcomeDone, "", sent)
+	return true
+}
+
+// isErrorPage reports whether the headers show that http.ServeContent sent an error instead of the file.
+func isErrorPage(h http.Header) bool {
+	return h.Get("Accept-Ranges") == "" && strings.HasPrefix(h.Get("Content-Type"), "text/")
 }
 
 // fairWriter is a response writer that yields after each chunk of a file. sendfile
@@ -394,23 +420,26 @@ func (w fairWriter) ReadFrom(src io.Reader) (sent int64, err error) {
 	if !ok {
 		return io.Copy(w.ResponseWriter, src)
 	}
-	for part.N > 0 && err == nil {
-		var n int64
-		n, err = io.CopyN(w.ResponseWriter, part.R, min(part.N, fileChunk))
+	for part.N > 0 {
+		n, err := io.CopyN(w.ResponseWriter, part.R, min(part.N, fileChunk))
 		sent += n
 		part.N -= n
 		runtime.Gosched()
+		if errors.Is(err, io.EOF) { // io.ReaderFrom does not return EOF
+			break
+		}
+		if err != nil {
+			return sent, err
+		}
 	}
-	if errors.Is(err, io.EOF) { // io.ReaderFrom does not return EOF
-		err = nil
-	}
-	return sent, err
+	return sent, nil
 }
 
 // authorize records the request and, if d denies it, responds with the reason and returns
 // false. asked is the file's purpose instead of the URL, which may contain secrets.
 func authorize(w http.ResponseWriter, q *fileRequest, asked string, d *boot.Decision, size int64) bool {
-	if q.record(asked, d, size); !d.Serve {
+	q.record(asked, d, size)
+	if !d.Serve {
 		writeError(w, http.StatusNotFound, d.Why())
 	}
 	return d.Serve
@@ -448,10 +477,11 @@ type connLimit struct {
 	sources map[netip.Addr]int
 }
 
-func limitConns(l net.Listener, n, each int) *connLimit {
-	return &connLimit{Listener: l, slots: make(chan struct{}, n), perSource: each, closed: make(chan struct{}), sources: map[netip.Addr]int{}}
+func limitConns(l net.Listener, total, perSource int) *connLimit {
+	return &connLimit{Listener: l, slots: make(chan struct{}, total), perSource: perSource, closed: make(chan struct{}), sources: map[netip.Addr]int{}}
 }
 
+// Accept waits for a free slot, and then for a connection whose source address is within its limit.
 func (l *connLimit) Accept() (net.Conn, error) {
 	select {
 	case l.slots <- struct{}{}:
@@ -471,16 +501,17 @@ func (l *connLimit) Accept() (net.Conn, error) {
 	}
 }
 
-// adjustCount adds by to the connection count of c's source address. It returns false
-// if the address is at its limit.
-func (l *connLimit) adjustCount(c net.Conn, by int) bool {
+// adjustCount adds delta, which is 1 or -1, to the connection count of c's source address. It
+// changes nothing and returns false if an increase would exceed the limit for that address.
+func (l *connLimit) adjustCount(c net.Conn, delta int) bool {
 	source, ok := sourceOf(c)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if by > 0 && (!ok || l.sources[source] >= l.perSource) {
+	if delta > 0 && (!ok || l.sources[source] >= l.perSource) {
 		return false
 	}
-	if l.sources[source] += by; l.sources[source] <= 0 {
+	l.sources[source] += delta
+	if l.sources[source] <= 0 {
 		delete(l.sources, source)
 	}
 	return true
@@ -491,7 +522,7 @@ func (l *connLimit) Close() error {
 	return l.Listener.Close()
 }
 
-// onConnState is the http.Server's ConnState hook.
+// onConnState is the http.Server's ConnState hook. It frees the slot of a connection that has ended.
 func (l *connLimit) onConnState(c net.Conn, s http.ConnState) {
 	if s == http.StateClosed || s == http.StateHijacked {
 		l.adjustCount(c, -1)

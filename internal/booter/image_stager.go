@@ -26,13 +26,13 @@ import (
 // is a cloud image: its manifest is enough to send a machine to its disk, so its large file is
 // fetched and verified only for an install.
 type imageStager struct {
-	dir     string       // manifest directory; files are named by digest
-	blobs   *image.Blobs // opened by Booter.Run
-	control api.BooterService
-	machine *Directory
-	log     *slog.Logger
-	changed func()
-	used    map[string]time.Time // when each staged image was last referenced; only run uses it
+	dir      string       // manifest directory; files are named by digest
+	blobs    *image.Blobs // opened by Booter.Run
+	control  api.BooterService
+	machines *Directory
+	log      *slog.Logger
+	changed  func()               // called when the result of status may have changed
+	used     map[string]time.Time // when each staged image was last referenced; only run uses it
 
 	mu     sync.RWMutex
 	images map[string]*api.Image // by manifest digest
@@ -41,7 +41,7 @@ type imageStager struct {
 }
 
 func newImageStager(dir string, control api.BooterService, d *Directory, log *slog.Logger, changed func()) *imageStager {
-	return &imageStager{dir: dir, control: control, machine: d, log: log, changed: changed, used: map[string]time.Time{},
+	return &imageStager{dir: dir, control: control, machines: d, log: log, changed: changed, used: map[string]time.Time{},
 		images: map[string]*api.Image{}, disks: map[string]bool{}, errs: map[string]string{}}
 }
 
@@ -81,19 +81,23 @@ func (s *imageStager) run(ctx context.Context) error {
 	if err := s.load(); err != nil {
 		return err
 	}
-	failed := 0
+	failed := 0 // consecutive passes in which a download failed
 	for {
-		changed := s.machine.Changed()
-		if err := s.deleteUnused(); err != nil { // first, because a download may need the space
+		changed := s.machines.Changed()
+		// Delete before downloading, because a download may need the space.
+		if err := s.deleteUnused(); err != nil {
 			s.log.Error("cannot delete an unused image", "error", err)
 		}
-		missing := s.missingImages()
-		ok := true
-		for _, ref := range missing {
-			ok = s.stageImage(ctx, ref) && ok
+		allStaged := true
+		for _, ref := range s.missingImages() {
+			if !s.stageImage(ctx, ref) {
+				allStaged = false
+			}
 		}
-		if failed++; ok {
+		if allStaged {
 			failed = 0
+		} else {
+			failed++
 		}
 		s.awaitChangeOrRetry(ctx, changed, failed)
 		if ctxtime.Sleep(ctx, stagePause) != nil {
@@ -105,15 +109,13 @@ func (s *imageStager) run(ctx context.Context) error {
 // awaitChangeOrRetry waits for a change to the boot records or policy or, after a
 // failure, for the backoff delay.
 func (s *imageStager) awaitChangeOrRetry(ctx context.Context, changed <-chan struct{}, failed int) {
-	var again <-chan time.Time
+	var retryDue <-chan time.Time
 	if failed > 0 {
-		t := time.NewTimer(retryDelay(failed - 1))
-		defer t.Stop()
-		again = t.C
+		retryDue = time.After(retryDelay(failed - 1))
 	}
 	select {
 	case <-ctx.Done():
-	case <-again:
+	case <-retryDue:
 	case <-changed:
 	}
 }
@@ -143,22 +145,26 @@ func (s *imageStager) load() error {
 // keptImages is the number of unreferenced images that stay, so that a rollback needs no download.
 const keptImages = 3
 
-// deleteUnused deletes the images that nothing references, except those that were used last.
+// deleteUnused deletes the images that nothing references, except the keptImages most recently used.
 func (s *imageStager) deleteUnused() error {
-	if !s.machine.Live() { // the cache may lack references
-		return nil
+	if !s.machines.Live() {
+		return nil // the cached records may be out of date, and miss an image that is in use
 	}
-	wanted, now := s.machine.referencedImages(), time.Now()
+	wanted, now := s.machines.referencedImages(), time.Now()
 	for digest := range wanted {
 		s.used[digest] = now
 	}
 	maps.DeleteFunc(s.used, func(digest string, _ time.Time) bool { return s.lookup(digest) == nil })
 	staged, _ := s.status()
-	unused := slices.DeleteFunc(staged, func(digest string) bool { _, is := wanted[digest]; return is })
+	unused := slices.DeleteFunc(staged, func(digest string) bool {
+		_, isWanted := wanted[digest]
+		return isWanted
+	})
 	if len(unused) <= keptImages {
 		return nil
 	}
-	slices.SortFunc(unused, func(a, b string) int { return s.used[b].Compare(s.used[a]) })
+
+	slices.SortFunc(unused, func(a, b string) int { return s.used[b].Compare(s.used[a]) }) // most recent first
 	defer s.changed()
 	for _, digest := range unused[keptImages:] {
 		if err := os.Remove(s.manifestPath(digest)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -170,8 +176,10 @@ func (s *imageStager) deleteUnused() error {
 		s.mu.Unlock()
 		s.log.Info("unused image deleted", "digest", digest)
 	}
+
+	// Images can share files, so delete only the files that no remaining image has.
 	needed := map[string]bool{}
-	for _, i := range s.images { // only this goroutine changes the map
+	for _, i := range s.images { // needs no lock, because only this goroutine changes the map
 		for _, f := range image.Files(*i) {
 			needed[f.Digest] = true
 		}
@@ -179,6 +187,7 @@ func (s *imageStager) deleteUnused() error {
 	return s.blobs.Sweep(func(digest string) bool { return needed[digest] })
 }
 
+// loadImage verifies an image that is already on disk, and marks it as staged.
 func (s *imageStager) loadImage(digest string) error {
 	raw, err := os.ReadFile(s.manifestPath(digest))
 	if err != nil {
@@ -216,6 +225,7 @@ func (s *imageStager) manifestPath(digest string) string {
 	return filepath.Join(s.dir, strings.TrimPrefix(digest, "sha256:")+".json")
 }
 
+// verifyManifest checks that manifest i is valid and has the given digest, and then sets i.Digest.
 func verifyManifest(i *api.Image, digest string) error {
 	if err := image.Verify(*i); err != nil {
 		return err
@@ -238,7 +248,7 @@ func (s *imageStager) markStaged(digest string, i *api.Image) {
 // missingImages returns the referenced images that are not staged, followed by the cloud images
 // whose file an install waits for. It also clears the errors of all other images.
 func (s *imageStager) missingImages() []api.ImageRef {
-	wanted, installs := s.machine.referencedImages(), s.machine.Installs()
+	wanted, installs := s.machines.referencedImages(), s.machines.Installs()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var refs, disks []api.ImageRef
@@ -317,17 +327,21 @@ func (s *imageStager) downloadImage(ctx context.Context, digest string) (bytes i
 	return bytes, nil
 }
 
+// downloadDisk fetches and verifies the file of a cloud image whose manifest is already staged. It
+// returns the number of bytes fetched.
 func (s *imageStager) downloadDisk(ctx context.Context, i *api.Image) (bytes int64, err error) {
-	_ = s.checkFiles(*i) // what is missing or corrupt is downloaded next
-	if bytes, err = s.downloadFiles(ctx, *i); err == nil {
-		s.mu.Lock()
-		s.disks[i.Digest] = true
-		s.mu.Unlock()
-		s.markStaged(i.Digest, i)
+	_ = s.checkFiles(*i) // this removes corrupt files, so that they are downloaded again
+	if bytes, err = s.downloadFiles(ctx, *i); err != nil {
+		return bytes, err
 	}
-	return bytes, err
+	s.mu.Lock()
+	s.disks[i.Digest] = true
+	s.mu.Unlock()
+	s.markStaged(i.Digest, i)
+	return bytes, nil
 }
 
+// downloadFiles fetches the files of an image that are not on disk, and returns their size in bytes.
 func (s *imageStager) downloadFiles(ctx context.Context, i api.Image) (bytes int64, err error) {
 	for _, f := range s.blobs.Missing(i) {
 		if err := s.downloadBlob(ctx, f); err != nil {
@@ -352,10 +366,10 @@ func (s *imageStager) downloadBlob(ctx context.Context, f api.ImageFile) error {
 func (d *Directory) referencedImages() map[string]string {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
-	w := map[string]string{}
+	names := map[string]string{}
 	add := func(r *api.ImageRef) {
 		if r != nil && r.Digest != "" {
-			w[r.Digest] = r.Name
+			names[r.Digest] = r.Name
 		}
 	}
 	add(d.policy.EnrollmentImage)
@@ -369,5 +383,5 @@ func (d *Directory) referencedImages() map[string]string {
 	for _, r := range d.prefetch {
 		add(&r)
 	}
-	return w
+	return names
 }

@@ -1,6 +1,7 @@
 package booter
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -28,15 +29,15 @@ func (a action) String() string { return actionNames[a] }
 
 // installState holds all inputs of decideAction.
 type installState struct {
-	entry   *entry       // the journal entry, or nil
-	install *api.Install // the install that the control plane requests, or nil
-	fresh   bool         // the Directory is at least as new as the journal entry
-	alive   bool         // the approved boot bus session is live on this booter and belongs to the machine
-	holding bool         // the credential bundle of the entry's setup attempt is in memory
-	running bool         // an earlier script is still running in this boot of the machine
-	staging bool         // the install's cloud image cannot be served yet
-	seq     int64        // change feed position of the Directory
-	now     time.Time
+	entry     *entry       // the journal entry, or nil
+	install   *api.Install // the install that the control plane requests, or nil
+	fresh     bool         // the Directory is at least as new as the journal entry
+	alive     bool         // the approved boot bus session is live on this booter and belongs to the machine
+	hasBundle bool         // the credential bundle of the entry's setup attempt is in memory
+	running   bool         // an earlier script is still running in this boot of the machine
+	staging   bool         // the install's cloud image cannot be served yet
+	seq       int64        // change feed position of the Directory
+	now       time.Time
 }
 
 // Failure reasons shown to operators. Each states whether anything ran on the machine.
@@ -52,16 +53,16 @@ const (
 const reportedTTL = time.Hour
 
 // decideAction returns the next action for an install, and the reason if it is actFail.
-// It holds all the logic of the installer.
+// All of the installer's decisions are made here.
 //
 // The script of a setup attempt is sent at most once. It is sent only from step
 // "taken", by the process that holds the credential bundle in memory, and only to the
 // approved boot bus session, which cannot outlive that process.
 func decideAction(s installState) (action, string) {
-	e, in := s.entry, s.install
+	e, requested := s.entry, s.install
 	if e == nil {
 		switch {
-		case in == nil || in.Taken || !s.alive:
+		case requested == nil || requested.Taken || !s.alive:
 			return actWait, "" // another booter has the credential bundle, or the machine is not connected here
 		case s.running:
 			return actFail, reasonBusy
@@ -70,10 +71,13 @@ func decideAction(s installState) (action, string) {
 		}
 		return actTake, ""
 	}
-	if in != nil && in.Attempt < e.Attempt { // the Directory is behind the journal
-		in, s.fresh = nil, false
+
+	// The journal's attempt is over if the control plane no longer requests it, or requests a later
+	// attempt. A Directory that is behind the journal proves nothing.
+	over := s.fresh
+	if requested != nil {
+		over = requested.Attempt > e.Attempt
 	}
-	over := in == nil && s.fresh || in != nil && in.Attempt > e.Attempt
 	switch e.Step {
 	case stepReported:
 		if over || s.now.Sub(e.At) > reportedTTL {
@@ -88,16 +92,17 @@ func decideAction(s installState) (action, string) {
 	}
 	switch e.Step {
 	case stepTaking:
-		if s.alive { // the response was lost within this process; retry
+		if s.alive { // this process failed to fetch the bundle, or lost the response, so it tries again
 			return actTake, ""
 		}
 		return actFail, reasonNothingRan
 	case stepTaken:
-		if s.alive && s.holding {
+		if s.alive && s.hasBundle {
 			return actSend, ""
 		}
 		return actFail, reasonNothingRan
 	}
+	// The script was sent, and its reply has not arrived.
 	if s.now.After(e.GiveUp) {
 		return actFail, reasonTimeout
 	}
@@ -113,18 +118,23 @@ func parseOutcome(attempt int64, r busReply) (o api.SetupOutcome, success bool) 
 	if r.lost {
 		return api.SetupOutcome{Attempt: attempt, Reason: reasonLost}, false
 	}
-	o = api.SetupOutcome{Attempt: attempt, Log: scriptLog(r), Stdout: withoutProof(r.Stdout, maxStream), Stderr: withoutProof(r.Stderr, maxStream)}
-	e, proof, ok := setup.ParseSentinel(r.Stdout)
-	if ok && e == attempt {
+	o = api.SetupOutcome{
+		Attempt: attempt,
+		Log:     scriptLog(r),
+		Stdout:  withoutProof(r.Stdout, maxStream),
+		Stderr:  withoutProof(r.Stderr, maxStream),
+	}
+	reportedAttempt, proof, hasSentinel := setup.ParseSentinel(r.Stdout)
+	if hasSentinel && reportedAttempt == attempt {
 		o.Proof = proof
 		return o, true
 	}
-	if reason, is := setup.ParseFailure(r.Stdout); is {
+	if reason, ok := setup.ParseFailure(r.Stdout); ok {
 		o.Reason = reason
-	} else if reason, is := setup.ParseFailure(r.Stderr); is {
+	} else if reason, ok := setup.ParseFailure(r.Stderr); ok {
 		o.Reason = reason
-	} else if ok {
-		o.Reason = fmt.Sprintf("the machine reported success for setup attempt %d, but attempt %d was sent", e, attempt)
+	} else if hasSentinel {
+		o.Reason = fmt.Sprintf("the machine reported success for setup attempt %d, but attempt %d was sent", reportedAttempt, attempt)
 	} else {
 		o.Reason = setup.CutReason(fmt.Sprintf("the script exited with status %s without reporting success: %s", r.Status, causeInOutput(r)))
 	}
@@ -134,13 +144,13 @@ func parseOutcome(attempt int64, r busReply) (o api.SetupOutcome, success bool) 
 	return o, false
 }
 
+// causeInOutput returns the likely cause of a script's failure, from its stderr or else its stdout.
 func causeInOutput(r busReply) string {
-	for _, s := range []string{r.Stderr, r.Stdout} {
-		if s = strings.TrimSpace(s); s != "" {
-			return toolout.Cause(s, 300)
-		}
+	output := cmp.Or(strings.TrimSpace(r.Stderr), strings.TrimSpace(r.Stdout))
+	if output == "" {
+		return "no output"
 	}
-	return "no output"
+	return toolout.Cause(output, 300)
 }
 
 // maxStream is the size limit of the stored stdout and of the stored stderr, in bytes.
@@ -151,7 +161,8 @@ const maxStream = 8 << 10
 func scriptLog(r busReply) string {
 	log := ""
 	for _, s := range []string{r.Stdout, r.Stderr} {
-		if log += withoutProof(s, 2*maxLog); log != "" && !strings.HasSuffix(log, "\n") {
+		log += withoutProof(s, 2*maxLog)
+		if log != "" && !strings.HasSuffix(log, "\n") {
 			log += "\n"
 		}
 	}
@@ -167,5 +178,7 @@ func withoutProof(s string, n int) string {
 			b.WriteString(line)
 		}
 	}
-	return tail(strings.ReplaceAll(strings.ToValidUTF8(b.String(), "\ufffd"), "\x00", ""), n)
+	text := strings.ToValidUTF8(b.String(), "\ufffd")
+	text = strings.ReplaceAll(text, "\x00", "")
+	return tail(text, n)
 }

@@ -26,24 +26,26 @@ func (i *installer) expectReply(e entry) {
 // this one has ended.
 func (i *installer) awaitReply(ctx context.Context, e entry) {
 	i.mu.Lock()
-	a := i.awaited[e.ServerUUID]
+	pending := i.awaited[e.ServerUUID]
 	i.mu.Unlock()
 	i.work.Go(func() {
-		late := time.NewTimer(e.GiveUp.Sub(i.o.Now()) + time.Hour)
-		defer late.Stop()
-		defer a.forget()
+		timeout := time.After(e.GiveUp.Sub(i.o.Now()) + time.Hour)
+		defer pending.forget()
 		defer i.progress.deleteMachine(e.ServerUUID)
-		silent := time.AfterFunc(progressGrace, func() { i.addRunningStep(e, e.At) })
-		defer silent.Stop()
+		noProgress := time.AfterFunc(progressGrace, func() { i.addRunningStep(e, e.At) })
+		defer noProgress.Stop()
 		select {
 		case <-ctx.Done():
-		case <-a.over:
-		case <-late.C:
-		case r := <-a.answer:
-			silent.Stop()
+		case <-pending.over:
+		case <-timeout:
+		case r := <-pending.answer:
+			noProgress.Stop()
 			for n := 0; ; n++ {
 				err := i.handleReply(e, r)
-				if err == nil || errors.Is(err, errStale) || ctx.Err() != nil {
+				if err == nil {
+					return
+				}
+				if errors.Is(err, errStale) || ctx.Err() != nil {
 					return
 				}
 				i.o.Log.Error("cannot write install outcome to the journal; retrying", "machine", e.ServerUUID, "error", err)
@@ -53,6 +55,7 @@ func (i *installer) awaitReply(ctx context.Context, e entry) {
 	})
 }
 
+// handleReply notes that the setup script of journal entry e has ended, and records its outcome.
 func (i *installer) handleReply(e entry, r busReply) error {
 	i.mu.Lock()
 	if i.running[e.ServerUUID].boot == bootID(e.Session, e.PublicKey) {
@@ -61,6 +64,11 @@ func (i *installer) handleReply(e entry, r busReply) error {
 	i.mu.Unlock()
 	o, success := parseOutcome(e.Attempt, r)
 	return i.recordOutcome(e, o, success)
+}
+
+// recordFailure is like recordOutcome, for an install that failed without a reply from the machine.
+func (i *installer) recordFailure(e entry, reason string) error {
+	return i.recordOutcome(e, api.SetupOutcome{Attempt: e.Attempt, Reason: reason}, false)
 }
 
 // recordOutcome writes an install's outcome to the journal. It returns errStale if the
@@ -80,7 +88,7 @@ func (i *installer) recordOutcome(e entry, o api.SetupOutcome, success bool) err
 	return nil
 }
 
-// dropState discards the in-memory state of the install e. It leaves that of a later
+// dropState discards the in-memory state of the install e. It keeps the state of a later
 // attempt, which can begin as soon as e's outcome is in the journal.
 func (i *installer) dropState(e entry) {
 	uuid := e.ServerUUID
@@ -118,14 +126,16 @@ func (i *installer) reportOutcome(ctx context.Context, e entry) error {
 			call = i.o.Control.SetupComplete
 		}
 		err := call(ctx, e.ServerUUID, *e.Outcome)
-		if ctx.Err() != nil && err != nil {
+		switch {
+		case err == nil:
+			return i.writeStep(&e, stepReported)
+		case ctx.Err() != nil:
 			return nil
-		}
-		if err == nil || isFinalRejection(err) {
-			if err != nil {
-				i.o.Log.Warn("control plane rejected install outcome", "machine", e.ServerUUID, "attempt", e.Attempt, "success", e.Success, "error", err)
-				e.Success = false // the control plane's boot record takes precedence
-			}
+		case isFinalRejection(err):
+			i.o.Log.Warn("control plane rejected install outcome", "machine", e.ServerUUID, "attempt", e.Attempt, "success", e.Success, "error", err)
+			// A successful entry makes the booter treat the machine as enrolled. After a
+			// rejection, the control plane's boot record must decide instead.
+			e.Success = false
 			return i.writeStep(&e, stepReported)
 		}
 		i.o.Log.Warn("cannot report install outcome; retrying", "machine", e.ServerUUID, "attempt", e.Attempt, "error", err)
@@ -138,6 +148,5 @@ func (i *installer) reportOutcome(ctx context.Context, e entry) error {
 // isFinalRejection reports whether the control plane rejected this specific install, so
 // that a retry cannot succeed.
 func isFinalRejection(err error) bool {
-	var p *api.Problem
-	return errors.As(err, &p) && (p.Code == api.CodeNotFound || p.Code == api.CodeConflict || p.Code == api.CodeInvalid)
+	return api.IsCode(err, api.CodeNotFound) || api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeInvalid)
 }

@@ -36,10 +36,10 @@ func TestDecideTable(t *testing.T) {
 		{"taking, restarted", installState{entry: at(stepTaking), install: install(2, false)}, actFail},
 		{"taking, voided", installState{entry: at(stepTaking), fresh: true, alive: true}, actForget},
 		{"taking, the directory is old", installState{entry: at(stepTaking)}, actFail},
-		{"taken", installState{entry: at(stepTaken), install: install(2, true), alive: true, holding: true}, actSend},
-		{"taken, the machine is gone", installState{entry: at(stepTaken), install: install(2, true), holding: true}, actFail},
+		{"taken", installState{entry: at(stepTaken), install: install(2, true), alive: true, hasBundle: true}, actSend},
+		{"taken, the machine is gone", installState{entry: at(stepTaken), install: install(2, true), hasBundle: true}, actFail},
 		{"taken, restarted", installState{entry: at(stepTaken), install: install(2, true), alive: true}, actFail},
-		{"taken, voided", installState{entry: at(stepTaken), fresh: true, alive: true, holding: true}, actForget},
+		{"taken, voided", installState{entry: at(stepTaken), fresh: true, alive: true, hasBundle: true}, actForget},
 		{"sent", installState{entry: at(stepSent), install: install(2, true), alive: true, running: true}, actWait},
 		{"sent, the machine is gone", installState{entry: at(stepSent), install: install(2, true)}, actWait},
 		{"sent, proved by a refresh", installState{entry: at(stepSent), fresh: true}, actForget},
@@ -71,7 +71,7 @@ func TestDecideInvariants(t *testing.T) {
 		for _, attempt := range []int64{0, 1, 2, 3} { // 0: no install
 			for bits := range 64 {
 				bit := func(i int) bool { return bools[bits>>i&1] }
-				s := installState{fresh: bit(0), alive: bit(1), holding: bit(2), running: bit(3), now: noon}
+				s := installState{fresh: bit(0), alive: bit(1), hasBundle: bit(2), running: bit(3), now: noon}
 				if bit(4) {
 					s.now = noon.Add(100 * time.Hour)
 				}
@@ -85,7 +85,7 @@ func TestDecideInvariants(t *testing.T) {
 				a, reason := decideAction(s)
 				where := fmt.Sprintf("%+v, entry %+v, install %+v: %s", s, s.entry, s.install, a)
 				over := s.install == nil && s.fresh || attempt > 2
-				if a == actSend && (st != stepTaken || !s.alive || !s.holding || over) {
+				if a == actSend && (st != stepTaken || !s.alive || !s.hasBundle || over) {
 					t.Errorf("sends without permission: %s", where)
 				}
 				if a == actTake && (!s.alive || st != "" && (st != stepTaking || over) || st == "" && (attempt == 0 || s.install.Taken || s.running)) {

@@ -24,7 +24,8 @@ type installerOptions struct {
 	// Seen returns the MACs from which a machine sent boot requests during its current
 	// boot.
 	Seen func(serverUUID string) []string
-	// IsInstallable reports whether the booter can serve the file of the cloud image with a digest.
+	// IsInstallable reports whether the booter can serve the file of the cloud image
+	// that has this manifest digest.
 	IsInstallable func(digest string) bool
 	// Now is the clock for deadlines. It defaults to time.Now.
 	Now func() time.Time
@@ -38,8 +39,8 @@ type installerOptions struct {
 type installer struct {
 	o       installerOptions
 	journal *journal
-	counts  *busCounters // shared with the bus
-	wakeup  chan struct{}
+	counts  *busCounters  // shared with the bus
+	wakeup  chan struct{} // signaled to make Run start another pass
 	work    sync.WaitGroup
 
 	mu       sync.Mutex
@@ -77,9 +78,19 @@ func newInstaller(o installerOptions) (*installer, error) {
 	if err != nil {
 		return nil, err
 	}
-	i := &installer{o: o, journal: j, counts: o.Bus.counts, wakeup: make(chan struct{}, 1), busy: map[string]bool{},
-		bundles: map[string]api.TakenBundle{}, running: map[string]runningScript{}, attempts: map[string]int{}, awaited: map[string]pendingReply{}, progress: newProgressBuffer()}
-	o.Bus.owesSuccess = func(uuid string) bool {
+	i := &installer{
+		o:        o,
+		journal:  j,
+		counts:   o.Bus.counts,
+		wakeup:   make(chan struct{}, 1),
+		busy:     map[string]bool{},
+		bundles:  map[string]api.TakenBundle{},
+		running:  map[string]runningScript{},
+		attempts: map[string]int{},
+		awaited:  map[string]pendingReply{},
+		progress: newProgressBuffer(),
+	}
+	o.Bus.hasUnreportedSuccess = func(uuid string) bool {
 		e, _ := j.get(uuid)
 		return e.Step == stepOutcome && e.Success
 	}
@@ -95,7 +106,7 @@ func newInstaller(o installerOptions) (*installer, error) {
 // A runningScript is a script in progress on a machine. This state is lost when the
 // booter restarts; the machine itself then refuses a concurrent second script.
 type runningScript struct {
-	boot string
+	boot string    // the bootID of the boot in which the script runs
 	end  time.Time // the entry is ignored after this time
 }
 
@@ -111,7 +122,7 @@ func (i *installer) finishedMAC(mac string) bool {
 }
 
 // cloudImageOf returns the image that the latest install of the machine with this MAC
-// writes to its disk, or the zero value.
+// writes to its disk, or the zero value. i may be nil.
 func (i *installer) cloudImageOf(mac string) api.ImageRef {
 	if i == nil {
 		return api.ImageRef{}
@@ -132,18 +143,16 @@ func (i *installer) Run(ctx context.Context) error {
 	for {
 		machines, sessions := i.o.Machines.Changed(), i.o.Bus.Changed()
 		next, visited := i.reconcile(ctx)
-		t := time.NewTimer(next)
+		due := time.After(next)
 		ctxtime.Sleep(ctx, passPause(visited))
 		select {
 		case <-machines:
 		case <-sessions:
 		case <-i.wakeup:
-		case <-t.C:
+		case <-due:
 		case <-ctx.Done():
-			t.Stop()
 			return ctx.Err()
 		}
-		t.Stop()
 	}
 }
 
@@ -157,7 +166,7 @@ func (i *installer) reconcile(ctx context.Context) (next time.Duration, visited 
 	}
 	for _, e := range i.journal.allEntries() {
 		machines[e.ServerUUID] = true
-		if e.Step == stepSent {
+		if e.Step == stepSent { // wake up just after the deadline for the reply
 			next = min(next, max(time.Second, e.GiveUp.Sub(i.o.Now())+time.Second))
 		}
 	}
@@ -166,7 +175,7 @@ func (i *installer) reconcile(ctx context.Context) (next time.Duration, visited 
 		if a, _ := decideAction(s); a != actWait {
 			i.startAction(ctx, uuid)
 		} else if s.staging {
-			next = time.Second
+			next = time.Second // poll, because the end of a download wakes nothing here
 		}
 	}
 	return next, len(machines)
@@ -186,15 +195,15 @@ func (i *installer) currentState(uuid string) installState {
 	} else if s.install != nil {
 		session = s.install.Session
 	}
-	holder, _, key, here := i.o.Bus.Holder(session)
+	holder, _, key, connected := i.o.Bus.Holder(session)
 	s.staging = s.install != nil && s.install.CloudImage.Digest != "" && !i.o.IsInstallable(s.install.CloudImage.Digest)
-	s.alive = here && api.SameUUID(holder, uuid)
+	s.alive = connected && api.SameUUID(holder, uuid)
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	b, ok := i.bundles[uuid]
-	s.holding = ok && s.entry != nil && b.Attempt == s.entry.Attempt
-	r := i.running[uuid]
-	s.running = here && r.boot == bootID(session, key) && s.now.Before(r.end)
+	bundle, ok := i.bundles[uuid]
+	s.hasBundle = ok && s.entry != nil && bundle.Attempt == s.entry.Attempt
+	script := i.running[uuid]
+	s.running = connected && script.boot == bootID(session, key) && s.now.Before(script.end)
 	return s
 }
 
@@ -210,7 +219,8 @@ func (i *installer) startAction(ctx context.Context, uuid string) {
 	i.busy[uuid] = true
 	i.work.Go(func() {
 		err := i.performAction(ctx, uuid, i.currentState(uuid))
-		if err != nil && !errors.Is(err, errStale) && ctx.Err() == nil { // no action may proceed without the journal
+		if err != nil && !errors.Is(err, errStale) && ctx.Err() == nil {
+			// The journal could not be written, and no action may proceed without it.
 			i.counts.add("install_journal_errors")
 			i.o.Log.Error("cannot continue install; retrying", "machine", uuid, "error", err)
 			ctxtime.Sleep(ctx, 10*time.Second)
@@ -222,6 +232,8 @@ func (i *installer) startAction(ctx context.Context, uuid string) {
 	})
 }
 
+// performAction carries out the action that decideAction chooses for a machine in state s. An error
+// means that the journal was not written.
 func (i *installer) performAction(ctx context.Context, uuid string, s installState) error {
 	var e entry
 	if s.entry != nil {
@@ -236,7 +248,7 @@ func (i *installer) performAction(ctx context.Context, uuid string, s installSta
 	case actSend:
 		return i.sendScript(ctx, e)
 	case actFail:
-		return i.recordOutcome(e, api.SetupOutcome{Attempt: e.Attempt, Reason: reason}, false)
+		return i.recordFailure(e, reason)
 	case actReport:
 		return i.reportOutcome(ctx, e)
 	case actForget:
@@ -260,22 +272,22 @@ func (i *installer) writeStep(e *entry, s step) error {
 	return nil
 }
 
+// takeBundle fetches an install's credential bundle from the control plane, and keeps it in memory
+// for sendScript. A final rejection fails the install. After any other failure of the call, it waits
+// and returns nil, so that the next pass tries again.
 func (i *installer) takeBundle(ctx context.Context, e entry) error {
 	if e.Step != stepTaking {
 		if err := i.writeStep(&e, stepTaking); err != nil {
 			return err
 		}
 	}
-	b, err := i.o.Control.TakeBundle(ctx, e.ServerUUID, api.TakeRequest{Attempt: e.Attempt, Session: e.Session})
-	if err == nil && (b.Attempt != e.Attempt || b.Script == "") {
-		err = api.Problemf(api.CodeConflict, "the control plane returned a credential bundle (setup attempt %d) that is empty or for the wrong attempt", b.Attempt)
-	}
+	b, err := i.fetchBundle(ctx, e)
 	if err != nil {
 		if ctx.Err() != nil {
 			return nil
 		}
 		if isFinalRejection(err) {
-			return i.recordOutcome(e, api.SetupOutcome{Attempt: e.Attempt, Reason: "cannot fetch the setup's credential bundle from the control plane: " + err.Error()}, false)
+			return i.recordFailure(e, "cannot fetch the setup's credential bundle from the control plane: "+err.Error())
 		}
 		i.o.Log.Warn("cannot fetch setup bundle; retrying", "machine", e.ServerUUID, "attempt", e.Attempt, "error", err)
 		i.mu.Lock()
@@ -299,6 +311,20 @@ func (i *installer) takeBundle(ctx context.Context, e entry) error {
 	return nil
 }
 
+// fetchBundle makes one call for an install's credential bundle. An unusable bundle is reported as a
+// conflict, so that it counts as a final rejection.
+func (i *installer) fetchBundle(ctx context.Context, e entry) (api.TakenBundle, error) {
+	b, err := i.o.Control.TakeBundle(ctx, e.ServerUUID, api.TakeRequest{Attempt: e.Attempt, Session: e.Session})
+	if err != nil {
+		return b, err
+	}
+	if b.Attempt != e.Attempt || b.Script == "" {
+		return b, api.Problemf(api.CodeConflict,
+			"the control plane returned a credential bundle (setup attempt %d) that is empty or for the wrong attempt", b.Attempt)
+	}
+	return b, nil
+}
+
 // sendScript is the only place that sends an install script.
 func (i *installer) sendScript(ctx context.Context, e entry) error {
 	i.mu.Lock()
@@ -306,7 +332,8 @@ func (i *installer) sendScript(ctx context.Context, e entry) error {
 	delete(i.bundles, e.ServerUUID)
 	i.mu.Unlock()
 	e.Request = newNonce()
-	e.GiveUp = i.o.Now().Add(api.SetupDeadline) // the control plane's clock may be ahead of the local one, or behind it
+	// Replace the control plane's deadline with one from the local clock, because the clocks may differ.
+	e.GiveUp = i.o.Now().Add(api.SetupDeadline)
 	if err := i.writeStep(&e, stepSent); err != nil {
 		return err
 	}
@@ -315,13 +342,13 @@ func (i *installer) sendScript(ctx context.Context, e entry) error {
 	i.mu.Unlock()
 	i.expectReply(e)
 	i.awaitReply(ctx, e)
-	i.addSentStep(e) // first, because the machine may report progress before Send returns
+	i.addSentStep(e) // before Send, because the machine may report progress before Send returns
 	if err := i.o.Bus.Send(e.Session, e.Request, b.Script, b.Env); err != nil {
 		i.dropState(e)
 		i.mu.Lock()
 		delete(i.running, e.ServerUUID)
 		i.mu.Unlock()
-		return i.recordOutcome(e, api.SetupOutcome{Attempt: e.Attempt, Reason: "cannot send the script; nothing was run on the machine: " + err.Error()}, false)
+		return i.recordFailure(e, "cannot send the script; nothing was run on the machine: "+err.Error())
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -52,7 +53,8 @@ type entry struct {
 // succeeded reports whether the install succeeded. The control plane may not have
 // recorded that yet.
 func (e *entry) succeeded() bool {
-	return e.Success && e.Outcome != nil && (e.Step == stepOutcome || e.Step == stepReported)
+	hasEnded := e.Step == stepOutcome || e.Step == stepReported
+	return hasEnded && e.Success && e.Outcome != nil
 }
 
 // disk is the journal's file system. Tests replace it to simulate power failures.
@@ -104,16 +106,14 @@ func openJournal(path string, d disk) (*journal, error) {
 		return nil, fmt.Errorf("reading the install journal: %w", err)
 	}
 	for n := 1; len(b) > 0; n++ {
-		line, rest, whole := bytes.Cut(b, []byte("\n"))
-		var e entry
-		if err := json.Unmarshal(line, &e); err != nil || e.ServerUUID == "" || e.Step == "" {
-			if whole && len(rest) > 0 {
-				return nil, fmt.Errorf("install journal %s is corrupt at line %d; if no install is in progress, move the file aside and restart the booter", path, n)
-			}
-			break
+		line, rest, hasNewline := bytes.Cut(b, []byte("\n"))
+		e, valid := parseEntry(line)
+		if !valid && len(rest) > 0 {
+			return nil, fmt.Errorf("install journal %s is corrupt at line %d; "+
+				"if no install is in progress, move the file aside and restart the booter", path, n)
 		}
-		if !whole {
-			break
+		if !valid || !hasNewline {
+			break // a crash interrupted the writing of the last line
 		}
 		j.applyEntry(e)
 		b = rest
@@ -125,6 +125,15 @@ func openJournal(path string, d disk) (*journal, error) {
 	return j, nil
 }
 
+// parseEntry decodes a line of the journal, and reports whether it is a valid entry.
+func parseEntry(line []byte) (e entry, valid bool) {
+	if err := json.Unmarshal(line, &e); err != nil {
+		return entry{}, false
+	}
+	return e, e.ServerUUID != "" && e.Step != ""
+}
+
+// applyEntry makes e its machine's current entry in memory, or deletes that entry for stepGone.
 func (j *journal) applyEntry(e entry) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -137,13 +146,15 @@ func (j *journal) applyEntry(e entry) {
 	j.countMACs(e, 1)
 }
 
-// countMACs updates succeededMACs for an entry that is added or removed. The caller holds j.mu.
-func (j *journal) countMACs(e entry, by int) {
+// countMACs updates succeededMACs for an entry that is added (delta is 1) or removed (delta is -1).
+// The caller holds j.mu.
+func (j *journal) countMACs(e entry, delta int) {
 	if !e.succeeded() {
 		return
 	}
 	for _, mac := range e.Outcome.MACs {
-		if j.succeededMACs[mac] += by; j.succeededMACs[mac] == 0 {
+		j.succeededMACs[mac] += delta
+		if j.succeededMACs[mac] == 0 {
 			delete(j.succeededMACs, mac)
 		}
 	}
@@ -155,7 +166,8 @@ func (j *journal) countMACs(e entry, by int) {
 func (j *journal) put(from step, e entry) error {
 	j.writing.Lock()
 	defer j.writing.Unlock()
-	if now, ok := j.get(e.ServerUUID); ok != (from != "") || ok && (now.Step != from || now.Attempt != e.Attempt) {
+	current, exists := j.get(e.ServerUUID) // without an entry, current.Step is ""
+	if current.Step != from || exists && current.Attempt != e.Attempt {
 		return errStale
 	}
 	if j.broken != nil {
@@ -215,13 +227,17 @@ func (j *journal) rewrite() error {
 	}
 	if err != nil {
 		f.Close()
-		j.broken = err // the rename may have succeeded, so never write to the old file again
+		// A rename that reports an error may still have happened, so never write to the old file again.
+		j.broken = err
 		return err
 	}
 	if j.file != nil {
 		j.file.Close()
 	}
-	j.file, j.size, j.rewritten, j.broken = f, int64(b.Len()), int64(b.Len()), nil
+	j.file = f
+	j.size = int64(b.Len())
+	j.rewritten = j.size
+	j.broken = nil
 	return nil
 }
 
@@ -235,11 +251,7 @@ func (j *journal) get(uuid string) (entry, bool) {
 func (j *journal) allEntries() []entry {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	out := make([]entry, 0, len(j.entries))
-	for _, e := range j.entries {
-		out = append(out, e)
-	}
-	return out
+	return slices.AppendSeq(make([]entry, 0, len(j.entries)), maps.Values(j.entries))
 }
 
 // hasSucceeded reports whether a successful install's entry lists a MAC. It is called for
@@ -256,7 +268,8 @@ func (j *journal) cloudImageOf(mac string) api.ImageRef {
 	defer j.mu.Unlock()
 	var newest entry
 	for _, e := range j.entries {
-		if (e.MAC == mac || e.succeeded() && slices.Contains(e.Outcome.MACs, mac)) && e.At.After(newest.At) {
+		namesMAC := e.MAC == mac || e.succeeded() && slices.Contains(e.Outcome.MACs, mac)
+		if namesMAC && e.At.After(newest.At) {
 			newest = e
 		}
 	}

@@ -31,10 +31,11 @@ type loaders struct {
 	files atomic.Pointer[map[string][]byte]
 
 	mu      sync.Mutex
-	stamp   map[string]loaderStamp
-	missing map[string]bool // extra loaders whose absence has been logged
+	stamps  map[string]loaderStamp // the usable files at the last refresh; nil before the first refresh
+	missing map[string]bool        // extra loaders whose absence has been logged
 }
 
+// A loaderStamp is a file's size and modification time, which show whether the file has changed.
 type loaderStamp struct {
 	size int64
 	time time.Time
@@ -47,6 +48,7 @@ func (l *loaders) has(name string) bool {
 	return f != nil && len((*f)[name]) > 0
 }
 
+// get returns the content of a loader, or nil if it is not available.
 func (l *loaders) get(name string) []byte {
 	if f := l.files.Load(); f != nil {
 		return (*f)[name]
@@ -54,6 +56,7 @@ func (l *loaders) get(name string) []byte {
 	return nil
 }
 
+// run refreshes the loaders periodically until ctx is canceled.
 func (l *loaders) run(ctx context.Context) error {
 	for ctxtime.Sleep(ctx, loaderRefreshInterval) == nil {
 		l.refresh()
@@ -71,50 +74,53 @@ func (l *loaders) refresh() {
 		maps.Copy(files, *old)
 	}
 	for _, set := range boot.LoaderSets() {
-		before, there := 0, 0
-		for _, name := range set.Files {
-			if _, ok := l.stamp[name]; ok {
-				before++
-			}
-			content, stamp, err := l.read(name)
-			switch {
-			case err != nil:
-				delete(files, name)
-				if _, ok := l.stamp[name]; ok || !errors.Is(err, fs.ErrNotExist) {
-					l.log.Warn("cannot use boot loader", "file", filepath.Join(l.dir, name), "error", err)
-				}
-				continue
-			case content != nil:
-				files[name] = content
-			}
-			stamps[name] = stamp
-			there++
-		}
-		if there == 0 && (before > 0 || l.stamp == nil) {
-			l.log.Warn("no boot loader for this firmware type; such machines are not served", "firmware", set.Arch,
-				"directory", l.dir, "files", strings.Join(set.Files, " or "), "hint", set.Remedy)
-		}
+		l.refreshSet(set, files, stamps)
 	}
 	l.refreshSigned(files, stamps)
 	l.refreshExtra(files, stamps)
-	maps.DeleteFunc(files, func(name string, _ []byte) bool { _, ok := stamps[name]; return !ok })
-	l.stamp = stamps
+	maps.DeleteFunc(files, func(name string, _ []byte) bool {
+		_, isUsable := stamps[name]
+		return !isUsable
+	})
+	l.stamps = stamps
 	l.files.Store(&files)
 }
 
-// refreshSigned adds shim and GRUB to files and stamps.
-func (l *loaders) refreshSigned(files map[string][]byte, stamps map[string]loaderStamp) {
-	for i, name := range boot.SignedLoaders() {
-		content, stamp, err := l.read(name)
-		_, had := l.stamp[name]
-		switch {
+// refreshSet adds the iPXE loaders for one type of firmware to files and stamps. If there is none,
+// it warns at the first refresh, and when the last one disappears.
+func (l *loaders) refreshSet(set boot.LoaderSet, files map[string][]byte, stamps map[string]loaderStamp) {
+	hadLoader, hasLoader := false, false
+	for _, name := range set.Files {
+		_, wasUsable := l.stamps[name]
+		hadLoader = hadLoader || wasUsable
+		switch err := l.load(name, files, stamps); {
 		case err == nil:
-			if stamps[name] = stamp; content != nil {
-				files[name] = content
-			}
-		case had || l.stamp == nil && !errors.Is(err, fs.ErrNotExist):
+			hasLoader = true
+		case wasUsable || !errors.Is(err, fs.ErrNotExist):
 			l.log.Warn("cannot use boot loader", "file", filepath.Join(l.dir, name), "error", err)
-		case l.stamp == nil && i == 0:
+		}
+	}
+	isFirstRefresh := l.stamps == nil
+	if !hasLoader && (hadLoader || isFirstRefresh) {
+		l.log.Warn("no boot loader for this firmware type; such machines are not served", "firmware", set.Arch,
+			"directory", l.dir, "files", strings.Join(set.Files, " or "), "hint", set.Remedy)
+	}
+}
+
+// refreshSigned adds shim and GRUB to files and stamps. They are optional, so an unusable file is
+// logged only at the first refresh, or if it was usable before.
+func (l *loaders) refreshSigned(files map[string][]byte, stamps map[string]loaderStamp) {
+	isFirstRefresh := l.stamps == nil
+	for i, name := range boot.SignedLoaders() {
+		err := l.load(name, files, stamps)
+		if err == nil {
+			continue
+		}
+		_, wasUsable := l.stamps[name]
+		switch {
+		case wasUsable || isFirstRefresh && !errors.Is(err, fs.ErrNotExist):
+			l.log.Warn("cannot use boot loader", "file", filepath.Join(l.dir, name), "error", err)
+		case isFirstRefresh && i == 0: // the shim for x64 is missing
 			l.log.Info("no signed boot loaders; machines cannot boot with Secure Boot on", "directory", l.dir, "hint", boot.FetchLoadersHint)
 		}
 	}
@@ -124,37 +130,39 @@ func (l *loaders) refreshSigned(files map[string][]byte, stamps map[string]loade
 func (l *loaders) refreshExtra(files map[string][]byte, stamps map[string]loaderStamp) {
 	missing := map[string]bool{}
 	for _, name := range l.extra() {
-		content, stamp, err := l.read(name)
-		if err != nil {
-			if missing[name] = true; !l.missing[name] {
-				l.log.Warn("cannot use a boot loader that a firmware quirk names; the machines that it matches are not served", "file", filepath.Join(l.dir, name), "error", err)
+		if err := l.load(name, files, stamps); err != nil {
+			missing[name] = true
+			if !l.missing[name] {
+				l.log.Warn("cannot use a boot loader that a firmware quirk names; the machines that it matches are not served",
+					"file", filepath.Join(l.dir, name), "error", err)
 			}
-			continue
-		}
-		if stamps[name] = stamp; content != nil {
-			files[name] = content
 		}
 	}
 	l.missing = missing
 }
 
-// read returns a loader's content, or nil if the file is unchanged.
-func (l *loaders) read(name string) ([]byte, loaderStamp, error) {
+// load adds a usable loader file to stamps. If the file has changed since the last refresh, it
+// also reads the content into files. After an error, neither map has changed.
+func (l *loaders) load(name string, files map[string][]byte, stamps map[string]loaderStamp) error {
 	path := filepath.Join(l.dir, name)
 	st, err := os.Stat(path)
-	switch {
-	case err != nil:
-		return nil, loaderStamp{}, err
-	case !st.Mode().IsRegular() || st.Size() == 0 || st.Size() > maxLoader:
-		return nil, loaderStamp{}, fmt.Errorf("must be a regular file of 1 to %d bytes", maxLoader)
+	if err != nil {
+		return err
+	}
+	if !st.Mode().IsRegular() || st.Size() == 0 || st.Size() > maxLoader {
+		return fmt.Errorf("must be a regular file of 1 to %d bytes", maxLoader)
 	}
 	stamp := loaderStamp{st.Size(), st.ModTime()}
-	if l.stamp[name] == stamp {
-		return nil, stamp, nil
+	if l.stamps[name] != stamp {
+		content, err := os.ReadFile(path)
+		if err != nil {
+			return err
+		}
+		if len(content) == 0 {
+			return errors.New("file is empty")
+		}
+		files[name] = content
 	}
-	content, err := os.ReadFile(path)
-	if err == nil && len(content) == 0 {
-		err = errors.New("file is empty")
-	}
-	return content, stamp, err
+	stamps[name] = stamp
+	return nil
 }

@@ -6,9 +6,10 @@ import (
 	"muster.internal/api"
 )
 
-// serveLocalBoot answers a machine that has booted from its disks. Firmware goes on to the disks
-// when the booter ignores it, so that silence alone does not keep a machine down. A NIC without a
-// record is not refused, because this booter may not have received its records yet.
+// serveLocalBoot tells a machine that has booted from its disks whether it may continue. The machine
+// has to ask, because its firmware falls back to the disks when the booter ignores it, so ignoring a
+// machine does not stop it from booting. A NIC without a boot record may continue, because this
+// booter may not have received its records yet.
 func serveLocalBoot(w http.ResponseWriter, r *http.Request, q *fileRequest) {
 	switch m := q.machine; {
 	case m != nil && m.IsInRescue(q.b.now()):

@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/proto/dhcp"
 )
 
-// A watch wraps boot.Watch with a mutex, so that all protocols can share it.
+// A watch wraps boot.Watch, the boot loop detector, with a mutex, so that all protocols can share it.
 type watch struct {
 	mu sync.Mutex
 	w  *boot.Watch
@@ -16,7 +16,7 @@ type watch struct {
 
 func newWatch() *watch { return &watch{w: boot.NewWatch()} }
 
-func (w *watch) Asked(d *boot.Decision, now time.Time) {
+func (w *watch) Requested(d *boot.Decision, now time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.w.Requested(d, now)

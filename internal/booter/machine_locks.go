@@ -11,9 +11,11 @@ type machineLocks struct {
 
 type machineLock struct {
 	sync.Mutex
-	users int
+	users int // goroutines that hold or await the lock; guarded by machineLocks.mu
 }
 
+// lock takes a machine's lock, and returns the function that releases it. A lock that nobody holds
+// or awaits is deleted.
 func (s *machineLocks) lock(uuid string) (unlock func()) {
 	s.mu.Lock()
 	if s.locks == nil {
@@ -31,7 +33,8 @@ func (s *machineLocks) lock(uuid string) (unlock func()) {
 		l.Unlock()
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if l.users--; l.users == 0 {
+		l.users--
+		if l.users == 0 {
 			delete(s.locks, uuid)
 		}
 	}

@@ -13,7 +13,8 @@ import (
 
 var (
 	dhcpReplies   = metrics.Counter("muster_booter_dhcp_replies_total", "DHCP replies, by message type.", "type")
-	tftpTransfers = metrics.Counter("muster_booter_tftp_transfers_total", "TFTP transfers that have ended: done, aborted after a size probe, ended by a client_error, or lost after a timeout.", "outcome")
+	tftpTransfers = metrics.Counter("muster_booter_tftp_transfers_total",
+		"TFTP transfers that have ended: done, aborted after a size probe, ended by a client_error, or lost after a timeout.", "outcome")
 	httpResponses = metrics.Counter("muster_booter_http_responses_total", "HTTP requests that were served, by kind of content.", "kind")
 	ignored       = metrics.Counter("muster_booter_ignored_requests_total", "Boot requests that were not served, by protocol and reason.", "protocol", "reason")
 	busEvents     = metrics.Counter("muster_booter_bus_events_total", "Boot bus connections, and what machines did over them.", "event")
@@ -23,15 +24,18 @@ var (
 	dropped       = metrics.Counter("muster_booter_dropped_total", "Items that the booter discarded to stay within its limits, by kind.", "kind")
 	failedOps     = metrics.Counter("muster_booter_errors_total", "Failed operations of the booter itself.", "operation")
 
-	feedAge         = metrics.Gauge("muster_booter_feed_age_seconds", "Time since the control plane last answered on the change feed, or since startup if it never has. Up to 30 seconds is normal.")
+	feedAge = metrics.Gauge("muster_booter_feed_age_seconds",
+		"Time since the control plane last answered on the change feed, or since startup if it never has. Up to 30 seconds is normal.")
 	networkUp       = metrics.Gauge("muster_booter_network_up", "1 if the booter has a working interface and address to serve machines at, and otherwise 0.")
-	networkProblems = metrics.Gauge("muster_booter_network_problems", "Problems that keep the booter from serving all or some machines, by cause. Its log and muster boot booter ls have the details.", "cause")
+	networkProblems = metrics.Gauge("muster_booter_network_problems",
+		"Problems that keep the booter from serving all or some machines, by cause. Its log and muster boot booter ls have the details.", "cause")
 	bootRecords     = metrics.Gauge("muster_booter_boot_records", "Boot records in the booter's memory.")
 	stagedImages    = metrics.Gauge("muster_booter_staged_images", "Images that the booter has downloaded and can serve.")
 	failedImages    = metrics.Gauge("muster_booter_failed_images", "Images that the booter needs and could not download.")
 	busSessions     = metrics.Gauge("muster_booter_bus_sessions", "Open boot bus sessions.")
 	loopingMachines = metrics.Gauge("muster_booter_looping_machines", "Machines that are not served because they are in a boot loop.")
-	conflictingDHCP = metrics.Gauge("muster_booter_conflicting_dhcp_servers", "Other DHCP servers that have contradicted the boot records and were seen in the last hour.")
+	conflictingDHCP = metrics.Gauge("muster_booter_conflicting_dhcp_servers",
+		"Other DHCP servers that have contradicted the boot records and were seen in the last hour.")
 )
 
 // A counterSeries is the time series that exports one counter.
@@ -45,13 +49,15 @@ func series(f metrics.Family, labels ...string) counterSeries { return counterSe
 // exportedCounters maps the names in Booter.Counters to time series. The counts of
 // unserved requests by boot.Reason are exported separately.
 var exportedCounters = map[string]counterSeries{
-	"dhcp_offers":            series(dhcpReplies, "offer"),
-	"dhcp_acks":              series(dhcpReplies, "ack"),
-	"dhcp_renewals":          series(metrics.Counter("muster_booter_dhcp_renewals_total", "DHCP replies to machines that already hold their address.")),
-	"dhcp_frames":            series(metrics.Counter("muster_booter_dhcp_frames_total", "DHCP replies sent straight to a hardware address.")),
-	"dhcp_foreign_answers":   series(metrics.Counter("muster_booter_dhcp_other_server_replies_total", "Replies of other DHCP servers that differ from the boot records. They are expected in proxy mode.")),
-	"boot_loops":             series(metrics.Counter("muster_booter_boot_loops_total", "Boot loops detected.")),
-	"other_address_requests": series(metrics.Counter("muster_booter_other_address_requests_total", "TFTP and HTTP requests for a machine's files that did not come from its address.")),
+	"dhcp_offers":   series(dhcpReplies, "offer"),
+	"dhcp_acks":     series(dhcpReplies, "ack"),
+	"dhcp_renewals": series(metrics.Counter("muster_booter_dhcp_renewals_total", "DHCP replies to machines that already hold their address.")),
+	"dhcp_frames":   series(metrics.Counter("muster_booter_dhcp_frames_total", "DHCP replies sent straight to a hardware address.")),
+	"dhcp_foreign_answers": series(metrics.Counter("muster_booter_dhcp_other_server_replies_total",
+		"Replies of other DHCP servers that differ from the boot records. They are expected in proxy mode.")),
+	"boot_loops": series(metrics.Counter("muster_booter_boot_loops_total", "Boot loops detected.")),
+	"other_address_requests": series(metrics.Counter("muster_booter_other_address_requests_total",
+		"TFTP and HTTP requests for a machine's files that did not come from its address.")),
 
 	"tftp_transfers":     series(metrics.Counter("muster_booter_tftp_transfers_started_total", "TFTP transfers started.")),
 	"tftp_done":          series(tftpTransfers, "done"),
@@ -146,7 +152,8 @@ func (b *Booter) collectMetrics(s metrics.Scrape) {
 }
 
 func (b *Booter) collectNetworkMetrics(s metrics.Scrape) {
-	n, up := b.network.Load(), 1.0
+	n := b.network.Load()
+	up := 1.0
 	if n.offline {
 		up = 0
 	}

@@ -41,7 +41,7 @@ type link struct {
 	addrs       []netip.Addr // IPv4 only, in the kernel's order
 }
 
-// fault returns why the interface passes no packets, if that is so.
+// fault returns why the interface passes no packets, or the zero problem if it works.
 func (l *link) fault() problem {
 	switch {
 	case !l.up:
@@ -55,85 +55,89 @@ func (l *link) fault() problem {
 // A localAddress is an address at which the booter serves TFTP, HTTP and the boot bus.
 type localAddress struct {
 	addr  netip.Addr
-	index int     // its interface; 0 for Config.Address, which is named on any interface
-	fault problem // see link.fault
+	index int     // the interface that has the address; 0 for Config.Address, which is advertised on any interface
+	fault problem // why that interface passes no packets; zero if it works
 }
 
 // A hostNetwork is the booter's use of its host's interfaces at one time. It is immutable
 // once published, so the packet path reads it without a lock.
 type hostNetwork struct {
-	index     int            // of Config.Interface; 0 if that is not set or does not exist
+	index     int            // the index of Config.Interface; 0 if that is not set or does not exist
 	addresses []localAddress // most preferred first
-	// main is the first of addresses. While there is none it is the last one known, which
-	// the control plane must still not assign to a machine.
+	// main is the first of addresses. While that list is empty, main keeps its last value, so that
+	// the control plane still does not assign this address to a machine.
 	main     netip.Addr
 	problems []problem
 	offline  bool // no machine can be served; the first problem is the reason
 }
 
-// planNetwork selects the addresses to serve at: Config.Address, one address in each
-// admin network, and without Config.Address the interface's first. Other addresses are
-// left to other programs.
+// planNetwork selects the addresses at which the booter serves: Config.Address, one address in each
+// admin network, and, if Config.Address is not set, the first address of Config.Interface. Other
+// addresses are left to other programs. links are all interfaces of the host.
 func planNetwork(c *Config, links []link, networks []api.AdminNetwork) *hostNetwork {
 	n := &hostNetwork{}
-	own := links
+	served := links // the interfaces that machines boot on
 	if c.Interface != "" {
 		i := slices.IndexFunc(links, func(l link) bool { return l.name == c.Interface })
 		if i < 0 {
 			n.addProblem(problemf(causeNoInterface, "interface %s does not exist; create it, or correct --interface", c.Interface))
 			return n
 		}
-		own, n.index = links[i:i+1], links[i].index
+		served, n.index = links[i:i+1], links[i].index
 	}
 	if c.Address.IsLoopback() { // all of 127.0.0.0/8 is local, and machines come through a relay
 		n.addresses = []localAddress{{addr: c.Address}}
 		return n
 	}
 	if c.Address.IsValid() {
-		n.addConfigured(c, links, own)
+		n.addConfigured(c, links, served)
 	}
 	for _, an := range networks {
 		if prefix, err := netip.ParsePrefix(an.Prefix); err == nil {
-			n.addWithin(prefix, own)
+			n.addWithin(prefix, served)
 		}
 	}
 	if !c.Address.IsValid() {
-		n.addFirst(&own[0])
+		n.addFirst(&served[0])
 	}
 	for _, a := range n.addresses {
 		n.addProblem(a.fault)
 	}
 	if len(n.addresses) > 0 && !c.Proxy {
-		n.checkNetworks(own, networks)
+		n.checkNetworks(served, networks)
 	}
 	return n
 }
 
+// addProblem adds p, unless it is the zero problem or already listed.
 func (n *hostNetwork) addProblem(p problem) {
 	if p.cause != "" && !slices.Contains(n.problems, p) {
 		n.problems = append(n.problems, p)
 	}
 }
 
-// addConfigured adds Config.Address. Any interface may have it, as is usual for a virtual
-// address.
-func (n *hostNetwork) addConfigured(c *Config, links, own []link) {
+// addConfigured adds Config.Address. Any of the host's links may have that address, as is usual for
+// a virtual IP address. served are the links that machines boot on.
+func (n *hostNetwork) addConfigured(c *Config, links, served []link) {
 	i := slices.IndexFunc(links, func(l link) bool { return slices.Contains(l.addrs, c.Address) })
 	if i < 0 {
 		n.addProblem(problemf(causeNoAddress, "no interface has address %s; assign it, or correct --address", c.Address))
 		return
 	}
+	// The address works if the interface through which machines reach it works.
 	through := &links[i]
 	if c.Interface != "" {
-		through = &own[0]
+		through = &served[0]
 	}
 	n.addresses = append(n.addresses, localAddress{addr: c.Address, fault: through.fault()})
 }
 
-// addWithin adds each interface's first address in prefix, unless one is already served.
+// addWithin adds each interface's first address in prefix, unless the booter already serves that
+// prefix on that interface.
 func (n *hostNetwork) addWithin(prefix netip.Prefix, links []link) {
 	for _, l := range links {
-		if i := slices.IndexFunc(l.addrs, prefix.Contains); i >= 0 && !n.within(prefix, l.index).IsValid() && !n.owns(l.addrs[i]) {
+		i := slices.IndexFunc(l.addrs, prefix.Contains)
+		if i >= 0 && !n.within(prefix, l.index).IsValid() && !n.owns(l.addrs[i]) {
 			n.addresses = append(n.addresses, localAddress{l.addrs[i], l.index, l.fault()})
 		}
 	}
@@ -151,28 +155,37 @@ func (n *hostNetwork) addFirst(l *link) {
 	}
 }
 
-// checkNetworks reports the admin networks that are meant for this booter and cannot
-// reach it. Any other network may belong to another booter, and is reported only when a
-// machine asks.
-func (n *hostNetwork) checkNetworks(own []link, networks []api.AdminNetwork) {
+// checkNetworks adds a problem for each admin network that is meant for this booter and cannot
+// reach it. Any other network may belong to another booter, and becomes a problem only when one of
+// its machines sends a request here. served are the interfaces that machines boot on.
+func (n *hostNetwork) checkNetworks(served []link, networks []api.AdminNetwork) {
 	for _, an := range networks {
 		prefix, err := netip.ParsePrefix(an.Prefix)
-		meant := len(networks) == 1 && an.Interface == "" || slices.ContainsFunc(own, func(l link) bool { return l.name == an.Interface })
-		if err == nil && meant && an.Gateway == "" && !n.within(prefix, 0).IsValid() {
+		if err != nil {
+			continue
+		}
+		isOnlyNetwork := len(networks) == 1 && an.Interface == ""
+		namesOurInterface := slices.ContainsFunc(served, func(l link) bool { return l.name == an.Interface })
+		canReach := an.Gateway != "" || n.within(prefix, 0).IsValid()
+		if (isOnlyNetwork || namesOurInterface) && !canReach {
 			n.addProblem(unreachableFrom(prefix))
 		}
 	}
 }
 
 func unreachableFrom(network netip.Prefix) problem {
-	return problemf(causeUnreachable, "machines of network %s cannot reach this booter: the network has no gateway, and the booter has no address in it on their segment; assign one, or set the gateway with muster boot policy set", network.Masked())
+	return problemf(causeUnreachable, "machines of network %s cannot reach this booter: "+
+		"the network has no gateway, and the booter has no address in it on their segment; "+
+		"assign one, or set the gateway with muster boot policy set", network.Masked())
 }
 
 // within returns the booter's address in a network on the interface with the given index,
 // or on any interface if index is 0. It returns the zero Addr if there is none.
 func (n *hostNetwork) within(network netip.Prefix, index int) netip.Addr {
 	for i := range n.addresses {
-		if a := &n.addresses[i]; network.Contains(a.addr) && (index == 0 || a.index == 0 || a.index == index) {
+		a := &n.addresses[i]
+		isOnInterface := index == 0 || a.index == 0 || a.index == index
+		if isOnInterface && network.Contains(a.addr) {
 			return a.addr
 		}
 	}
@@ -190,9 +203,9 @@ type arrival struct {
 	to    netip.Addr // the datagram's destination
 }
 
-// serverFor returns the address to name to a machine of the given network, and whether
-// the machine can reach it. network is invalid if the booter does not know it. routed is
-// whether the machine has a gateway.
+// serverFor returns the booter address to advertise to a machine on the given network, and whether
+// the machine can reach that address. network is invalid if the machine's network is unknown.
+// routed is whether the machine has a gateway.
 func (n *hostNetwork) serverFor(network netip.Prefix, routed bool, via arrival) (server netip.Addr, reachable bool) {
 	if len(n.addresses) == 0 {
 		return n.main, false
@@ -200,12 +213,16 @@ func (n *hostNetwork) serverFor(network netip.Prefix, routed bool, via arrival) 
 	if a := n.within(network, via.index); a.IsValid() {
 		return a, true
 	}
+	// The booter has no address in the machine's network, or that network is unknown.
 	reachable = routed || !network.IsValid() || n.main.IsLoopback()
 	for i := range n.addresses {
-		// The operator's choice comes first, unless the machine may be on another of
-		// the booter's segments.
 		a := &n.addresses[i]
-		if a.index == 0 && network.IsValid() || a.addr == via.to || via.index != 0 && a.index == via.index {
+		// Config.Address, which has index 0, is preferred. But a machine whose network is unknown
+		// may be on another of the booter's segments, and gets the address where its request arrived.
+		if a.index == 0 && network.IsValid() {
+			return a.addr, reachable
+		}
+		if a.addr == via.to || via.index != 0 && a.index == via.index {
 			return a.addr, reachable
 		}
 	}
@@ -225,13 +242,14 @@ func (n *hostNetwork) reported() (main string, others []string) {
 	return main, others
 }
 
-// finish sets the fields that depend on the final list of addresses.
+// finish sets the fields that depend on the final list of addresses. lastKnown is the previous
+// main address.
 func (n *hostNetwork) finish(lastKnown netip.Addr) {
 	n.main = lastKnown
-	working := func(a localAddress) bool { return a.fault == problem{} }
 	if len(n.addresses) > 0 {
 		n.main = n.addresses[0].addr
 	}
+	working := func(a localAddress) bool { return a.fault == problem{} }
 	n.offline = n.offline || !slices.ContainsFunc(n.addresses, working)
 }
 
@@ -248,7 +266,7 @@ func (n *interfaceNames) set(links []link) {
 	n.byIndex.Store(&names)
 }
 
-// name returns "" for an unknown index.
+// name returns the name of the interface with this index, or "" if it is unknown.
 func (n *interfaceNames) name(index int) string {
 	if names := n.byIndex.Load(); names != nil {
 		return (*names)[index]

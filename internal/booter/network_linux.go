@@ -62,10 +62,12 @@ func watchLinks(ctx context.Context, changed func()) error {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { f.Close() })()
-	for buf := make([]byte, 64); ctx.Err() == nil; { // the content is not needed
+	buf := make([]byte, 64) // only the arrival of a message matters, not its content
+	for ctx.Err() == nil {
 		changed()
-		if _, err := f.Read(buf); err != nil { // ENOBUFS means lost messages, and so a change too
-			retryRead(err)
+		// An error counts as a change too, because ENOBUFS means that messages were lost.
+		if _, err := f.Read(buf); err != nil {
+			retryRead(err) // pauses briefly
 		}
 	}
 	return nil

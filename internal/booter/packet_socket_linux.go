@@ -17,7 +17,7 @@ import (
 // not.
 type packetSocket struct {
 	fd       int      // for sending
-	receiver *os.File // receives other DHCP servers' replies; nil if the socket only sends
+	receiver *os.File // wraps fd, to receive other DHCP servers' replies
 	to       unix.SockaddrLinklayer
 	buf      []byte
 }
@@ -42,18 +42,19 @@ func openPacketSocket() (*packetSocket, error) {
 // of the traffic, and must not wake the process.
 func filterServerReplies(fd int) error {
 	ld, jump := uint16(unix.BPF_LD|unix.BPF_ABS), uint16(unix.BPF_JMP|unix.BPF_K)
-	code := []unix.SockFilter{ // offsets from the IPv4 header
-		{Code: ld | unix.BPF_B, K: 9},
+	// Offsets count from the IPv4 header. Each test that fails jumps to the last instruction.
+	code := []unix.SockFilter{
+		{Code: ld | unix.BPF_B, K: 9}, // the protocol
 		{Code: jump | unix.BPF_JEQ, K: unix.IPPROTO_UDP, Jf: 8},
-		{Code: ld | unix.BPF_H, K: 6},
+		{Code: ld | unix.BPF_H, K: 6}, // the fragment offset, which must be 0
 		{Code: jump | unix.BPF_JSET, K: 0x1fff, Jt: 6},
-		{Code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH, K: 0},
-		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_IND, K: 0},
+		{Code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH, K: 0}, // the length of the IPv4 header
+		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_IND, K: 0},  // the UDP source port
 		{Code: jump | unix.BPF_JEQ, K: dhcp.ServerPort, Jf: 3},
-		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_IND, K: 8}, // first byte after the UDP header
+		{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_IND, K: 8}, // the DHCP opcode
 		{Code: jump | unix.BPF_JEQ, K: dhcp.BootReply, Jf: 1},
-		{Code: unix.BPF_RET | unix.BPF_K, K: 0xffff},
-		{Code: unix.BPF_RET | unix.BPF_K, K: 0},
+		{Code: unix.BPF_RET | unix.BPF_K, K: 0xffff}, // accept
+		{Code: unix.BPF_RET | unix.BPF_K, K: 0},      // drop
 	}
 	if err := unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(code)), Filter: &code[0]}); err != nil {
 		return fmt.Errorf("filtering a packet socket: %w", err)
@@ -77,7 +78,8 @@ func (f *packetSocket) bind(index int) error {
 	return errors.Join(closed, err)
 }
 
-// send sends a datagram to a hardware address. It is not safe for concurrent use.
+// send sends a UDP datagram to hardware address m, on the interface with this index. It is not safe
+// for concurrent use.
 func (f *packetSocket) send(index int, m dhcp.MAC, from, to netip.AddrPort, payload []byte) error {
 	f.buf = dhcp.AppendDatagram(f.buf[:0], from, to, payload)
 	f.to.Ifindex = index
@@ -85,26 +87,30 @@ func (f *packetSocket) send(index int, m dhcp.MAC, from, to netip.AddrPort, payl
 	return unix.Sendto(f.fd, f.buf, 0, &f.to)
 }
 
-// receive returns the next datagram from a DHCP server.
+// receive returns the payload and source of the next UDP datagram from a DHCP server. It skips
+// packets with inconsistent lengths. The payload is a part of buf.
 func (f *packetSocket) receive(buf []byte) (payload []byte, from netip.Addr, err error) {
+	const minIPHeader, udpHeader = 20, 8 // in bytes
 	for {
 		n, err := f.receiver.Read(buf)
 		if err != nil {
 			return nil, netip.Addr{}, err
 		}
-		b := buf[:n]
-		if len(b) < 20 {
+		packet := buf[:n]
+		if len(packet) < minIPHeader {
 			continue
 		}
-		head := int(b[0]&15) * 4
-		if head < 20 || len(b) < head+8 {
+		ipHeader := int(packet[0]&0x0f) * 4 // the IHL field counts 32-bit words
+		if ipHeader < minIPHeader || len(packet) < ipHeader+udpHeader {
 			continue
 		}
-		end := head + int(binary.BigEndian.Uint16(b[head+4:]))
-		if end < head+8 || end > len(b) {
+		datagram := packet[ipHeader:]
+		udpLength := int(binary.BigEndian.Uint16(datagram[4:]))
+		if udpLength < udpHeader || udpLength > len(datagram) {
 			continue
 		}
-		return b[head+8 : end], netip.AddrFrom4([4]byte(b[12:16])), nil
+		source := netip.AddrFrom4([4]byte(packet[12:16]))
+		return datagram[udpHeader:udpLength], source, nil
 	}
 }
 

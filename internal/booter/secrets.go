@@ -2,6 +2,7 @@ package booter
 
 import (
 	"context"
+	"maps"
 	"net/http"
 	"net/netip"
 	"sync"
@@ -39,22 +40,18 @@ func (s *secretNonces) issue(m dhcp.MAC, now time.Time) string {
 	if s.issued == nil {
 		s.issued = map[dhcp.MAC]issuedNonce{}
 	}
-	for k, g := range s.issued {
-		if now.After(g.until) {
-			delete(s.issued, k)
-		}
-	}
-	g := issuedNonce{newNonce(), now.Add(nonceTTL)}
-	s.issued[m] = g
-	return g.nonce
+	maps.DeleteFunc(s.issued, func(_ dhcp.MAC, old issuedNonce) bool { return now.After(old.until) })
+	nonce := newNonce()
+	s.issued[m] = issuedNonce{nonce, now.Add(nonceTTL)}
+	return nonce
 }
 
 // redeem reports whether nonce is valid for machine m, and consumes it if so.
 func (s *secretNonces) redeem(m dhcp.MAC, nonce string, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g, ok := s.issued[m]
-	if !ok || g.nonce != nonce || now.After(g.until) {
+	issued, ok := s.issued[m]
+	if !ok || issued.nonce != nonce || now.After(issued.until) {
 		return false
 	}
 	delete(s.issued, m)
@@ -67,13 +64,20 @@ func (s *secretNonces) redeem(m dhcp.MAC, nonce string, now time.Time) bool {
 // have no addresses of their own there.
 func (b *Booter) isFromMachine(d *boot.Decision, remote string) bool {
 	from, err := netip.ParseAddrPort(remote)
-	return err == nil && (from.Addr().Unmap() == d.Address.Addr() || b.sharedAddress)
+	if err != nil {
+		return false
+	}
+	return from.Addr().Unmap() == d.Address.Addr() || b.sharedAddress
 }
 
 // bootSecrets returns the secret inputs of a boot script: a nonce for fetching the root
 // password hash or, if the boot loader must pass it to the kernel, the hash itself.
 func (b *Booter) bootSecrets(r *http.Request, m dhcp.MAC, d *boot.Decision, rec *api.BootRecord) (x boot.Extra) {
-	if r.Method != http.MethodGet || d.Mode != boot.Node || !rec.RootPassword || d.Image == nil || d.BootsDisk() {
+	if r.Method != http.MethodGet {
+		return x
+	}
+	bootsNodeImage := d.Mode == boot.Node && d.Image != nil && !d.BootsDisk()
+	if !bootsNodeImage || !rec.RootPassword {
 		return x
 	}
 	if !b.isFromMachine(d, r.RemoteAddr) {
@@ -86,13 +90,14 @@ func (b *Booter) bootSecrets(r *http.Request, m dhcp.MAC, d *boot.Decision, rec 
 		x.Nonce = nonce
 		return x
 	}
+	// SmartOS cannot fetch the hash, so the booter redeems the nonce on its behalf.
 	if b.secrets.redeem(m, nonce, b.now()) {
 		x.RootShadow = b.rootPassword(r.Context(), m, nonce)
 	}
 	return x
 }
 
-// rootPassword fetches the hash for one boot. On failure it logs a warning and returns
+// rootPassword fetches the root password hash for one boot. On failure it logs a warning and returns
 // "", and the machine boots without it.
 func (b *Booter) rootPassword(ctx context.Context, m dhcp.MAC, nonce string) string {
 	ctx, cancel := context.WithTimeout(ctx, secretTimeout)
@@ -116,7 +121,8 @@ func (b *Booter) serveRootPassword(w http.ResponseWriter, r *http.Request, q *fi
 	if !authorize(w, q, "root password", &d, 0) {
 		return
 	}
-	if r.Method != http.MethodGet || d.Mode != boot.Node || !b.isFromMachine(&d, r.RemoteAddr) || !b.secrets.redeem(q.mac, nonce, b.now()) {
+	mayRedeem := r.Method == http.MethodGet && d.Mode == boot.Node && b.isFromMachine(&d, r.RemoteAddr)
+	if !mayRedeem || !b.secrets.redeem(q.mac, nonce, b.now()) {
 		q.finish(outcomeRefused, "", 0)
 		writeError(w, http.StatusNotFound, "the nonce is invalid or already used")
 		return

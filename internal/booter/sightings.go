@@ -19,7 +19,7 @@ const (
 	unservedSightingInterval = 5 * time.Second // report interval for a machine that is not served
 	servedSightingInterval   = time.Minute     // report interval for a machine that is served
 	sightingBatchSize        = 500
-	maxUnknownSightings      = 8192 // tracked machines without a boot record
+	maxUnknownSightings      = 8192 // limits the tracked machines that have no boot record
 	sightingTimeout          = 30 * time.Second
 )
 
@@ -38,19 +38,19 @@ type sightings struct {
 	unknown int        // entries of seen that had no boot record when added
 	queue   []dhcp.MAC // machines to report
 	links   interfaceNames
-	more    chan struct{}
+	more    chan struct{} // signaled when a machine is queued
 }
 
 // sighted is the latest observation of a machine.
 type sighted struct {
 	api.Sighting
-	unknown    bool
-	queued     bool
-	inFlight   bool
+	unknown    bool      // the machine had no boot record when it was first seen
+	queued     bool      // a report is due
+	inFlight   bool      // a report is being sent
 	reportedAt time.Time // time of the last reported sighting
 	arch       uint16    // latest architecture, from DHCP or from iPXE
 	hasArch    bool
-	quirks     boot.Quirks // of the latest DHCP request
+	quirks     boot.Quirks // the firmware quirks that matched the latest DHCP request
 }
 
 func newSightings(booter string, control api.BooterService, dir *Directory, log *slog.Logger, t *counters) *sightings {
@@ -58,7 +58,8 @@ func newSightings(booter string, control api.BooterService, dir *Directory, log 
 		seen: map[dhcp.MAC]*sighted{}, more: make(chan struct{}, 1)}
 }
 
-// recordPacket records a DHCP request. known is whether the machine has a boot record.
+// recordPacket records a DHCP request, and queues a report unless a recent one said the same. known
+// is whether the machine has a boot record. index is the interface on which the request arrived.
 func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decision, known bool, index int, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -66,21 +67,26 @@ func (s *sightings) recordPacket(p *dhcp.Packet, q *boot.Request, d *boot.Decisi
 	if e == nil {
 		return
 	}
-	if e.quirks = d.Quirks; d.HasArch {
+	e.quirks = d.Quirks
+	if d.HasArch {
 		e.arch, e.hasArch = d.Arch, true
 	}
-	every := unservedSightingInterval
+	interval := unservedSightingInterval
 	if d.Serve {
-		every = servedSightingInterval
+		interval = servedSightingInterval
 	}
-	if e.Interface == "" { // a packet can arrive on a new interface before its name is known
-		if e.Interface = s.links.name(index); e.Interface != "" {
-			every = 0
+	// A packet can arrive on a new interface before the booter knows that interface's name. Report
+	// the machine again as soon as the name is known.
+	if e.Interface == "" {
+		e.Interface = s.links.name(index)
+		if e.Interface != "" {
+			interval = 0
 		}
 	}
-	if e.queued || e.Arch == int(d.Arch) && now.Sub(e.reportedAt) < every {
+	if e.queued || e.Arch == int(d.Arch) && now.Sub(e.reportedAt) < interval {
 		return
 	}
+
 	e.At, e.Arch = now, int(d.Arch)
 	if u := p.MachineUUID(); u != "" {
 		e.UUID = u
@@ -102,21 +108,23 @@ func (s *sightings) recordIdentity(m dhcp.MAC, rec *api.BootRecord, uuid, servic
 	if e == nil {
 		return
 	}
-	changed := serviceTag != e.ServiceTag || !e.Script || now.Sub(e.reportedAt) >= unservedSightingInterval
+	isDue := serviceTag != e.ServiceTag || !e.Script || now.Sub(e.reportedAt) >= unservedSightingInterval
 	if rec != nil && e.At.IsZero() {
 		e.Arch = rec.Arch // this process has not seen the machine's DHCP request
 	}
-	e.At, e.ServiceTag, e.Script = now, serviceTag, true
+	e.At = now
+	e.ServiceTag = serviceTag
+	e.Script = true
 	if uuid != "" {
 		e.UUID = uuid
 	}
-	if changed && !e.queued {
+	if isDue && !e.queued {
 		s.markDue(m, e)
 	}
 }
 
 // firmwareOf returns the last observed architecture and quirks of a machine, for TFTP and
-// HTTP requests. It is more current than the boot record, which is updated only by a report.
+// HTTP requests. These values are more current than the boot record, which only a report updates.
 func (s *sightings) firmwareOf(m dhcp.MAC) (arch uint16, hasArch bool, quirks boot.Quirks) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -135,6 +143,8 @@ func (s *sightings) recordBuildArch(m dhcp.MAC, known bool, arch uint16, now tim
 	}
 }
 
+// entryFor returns a machine's entry, and creates it if necessary. known is whether the machine has
+// a boot record. The result is nil if too many unknown machines are tracked. The caller holds s.mu.
 func (s *sightings) entryFor(m dhcp.MAC, known bool, now time.Time) *sighted {
 	if e := s.seen[m]; e != nil {
 		return e
@@ -158,17 +168,19 @@ func (s *sightings) entryFor(m dhcp.MAC, known bool, now time.Time) *sighted {
 // have not been seen since.
 func (s *sightings) evictUnknown(now time.Time) {
 	for m, e := range s.seen {
-		if e.unknown && !e.queued && !e.inFlight && now.Sub(e.reportedAt) > servedSightingInterval {
+		isReported := !e.queued && !e.inFlight
+		if e.unknown && isReported && now.Sub(e.reportedAt) > servedSightingInterval {
 			delete(s.seen, m)
 			s.unknown--
 		}
 	}
 }
 
+// markDue queues a report of machine m, whose entry is e. The caller holds s.mu.
 func (s *sightings) markDue(m dhcp.MAC, e *sighted) {
 	e.queued = true
 	if e.inFlight {
-		return // queued again when the current call returns
+		return // finishBatch queues the machine when the report in flight ends
 	}
 	s.queue = append(s.queue, m)
 	trySignal(s.more)
@@ -191,7 +203,7 @@ func (s *sightings) run(ctx context.Context) error {
 		call, cancel := context.WithTimeout(ctx, sightingTimeout)
 		records, err := s.control.ReportSightings(call, s.booter, batch)
 		cancel()
-		s.finishBatch(macs, err)
+		s.finishBatch(macs, err == nil)
 		if err == nil {
 			failed = 0
 			s.dir.Learn(records)
@@ -212,6 +224,8 @@ func (s *sightings) run(ctx context.Context) error {
 	}
 }
 
+// takeBatch removes up to sightingBatchSize machines from the queue, marks them as in flight, and
+// returns them with their sightings.
 func (s *sightings) takeBatch() (macs []dhcp.MAC, batch []api.Sighting) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -226,17 +240,18 @@ func (s *sightings) takeBatch() (macs []dhcp.MAC, batch []api.Sighting) {
 	return macs, batch
 }
 
-func (s *sightings) finishBatch(macs []dhcp.MAC, err error) {
+// finishBatch ends the report of a batch. It queues a machine again if the report was not delivered,
+// or if another became due meanwhile.
+func (s *sightings) finishBatch(macs []dhcp.MAC, delivered bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, m := range macs {
 		e := s.seen[m]
 		e.inFlight = false
-		if err == nil {
+		if delivered {
 			e.reportedAt = e.At
 		}
-		if err != nil || e.queued {
-			e.queued = false
+		if !delivered || e.queued {
 			s.markDue(m, e)
 		}
 	}
@@ -247,7 +262,9 @@ func (b *Booter) seenMACs(uuid string) []string {
 	b.sightings.mu.Lock()
 	defer b.sightings.mu.Unlock()
 	var macs []string
-	swapped := api.SwapUUID(uuid) // api.SameUUID would allocate this for every sighting
+	// Firmware may send the UUID in another byte order. api.SameUUID would allocate that form anew
+	// for every sighting.
+	swapped := api.SwapUUID(uuid)
 	for _, e := range b.sightings.seen {
 		if uuid != "" && (e.UUID == uuid || e.UUID == swapped) {
 			macs = append(macs, e.MAC)

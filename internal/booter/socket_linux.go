@@ -26,27 +26,31 @@ func listenUDP(at netip.AddrPort, index int) (*net.UDPConn, error) {
 		return nil, err
 	}
 	u := c.(*net.UDPConn)
-	u.SetReadBuffer(4 << 20) // for a whole fleet powering on at once; the kernel may grant less
+	u.SetReadBuffer(4 << 20) // room for the requests of a whole fleet at once; the kernel may grant less
 	return u, nil
 }
 
+// listenTCP opens a TCP listener. Unless index is 0, the socket is bound to that interface.
 func listenTCP(at netip.AddrPort, index int) (net.Listener, error) {
 	lc := net.ListenConfig{Control: socketControl(index, func(int) error { return nil })}
 	return lc.Listen(context.Background(), "tcp4", at.String())
 }
 
-func socketControl(index int, set func(fd int) error) func(string, string, syscall.RawConn) error {
+// socketControl returns a net.ListenConfig.Control function. That function binds the socket to the
+// interface with this index, unless index is 0, and then calls setOptions.
+func socketControl(index int, setOptions func(fd int) error) func(string, string, syscall.RawConn) error {
 	return func(_, _ string, c syscall.RawConn) error {
 		var err error
-		if e := c.Control(func(fd uintptr) {
+		controlErr := c.Control(func(fd uintptr) {
 			if index != 0 {
 				if err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX, index); err != nil {
 					return
 				}
 			}
-			err = set(int(fd))
-		}); e != nil {
-			return e
+			err = setOptions(int(fd))
+		})
+		if controlErr != nil {
+			return controlErr
 		}
 		return err
 	}
@@ -72,6 +76,7 @@ func packetInfo(oob []byte) (index int, to netip.Addr) {
 			break
 		}
 		if h.Level == unix.IPPROTO_IP && h.Type == unix.IP_PKTINFO && len(data) >= unix.SizeofInet4Pktinfo {
+			// In struct in_pktinfo, the interface index is at offset 0 and the destination at offset 8.
 			return int(binary.NativeEndian.Uint32(data)), netip.AddrFrom4([4]byte(data[8:]))
 		}
 		oob = rest
@@ -87,6 +92,7 @@ func sourceControlMessage(buf []byte, from netip.Addr, index int) []byte {
 	h := (*unix.Cmsghdr)(unsafe.Pointer(&buf[0]))
 	h.Level, h.Type = unix.IPPROTO_IP, unix.IP_PKTINFO
 	h.SetLen(size)
+	// In struct in_pktinfo, the interface index is at offset 0 and the source address at offset 4.
 	data := buf[unix.CmsgLen(0):]
 	binary.NativeEndian.PutUint32(data, uint32(index))
 	a := from.As4()
@@ -101,11 +107,11 @@ func setSegmentSize(c *net.UDPConn, n int) error {
 	if err != nil {
 		return err
 	}
-	var set error
+	var setErr error
 	if err := raw.Control(func(fd uintptr) {
-		set = unix.SetsockoptInt(int(fd), unix.IPPROTO_UDP, unix.UDP_SEGMENT, n)
+		setErr = unix.SetsockoptInt(int(fd), unix.IPPROTO_UDP, unix.UDP_SEGMENT, n)
 	}); err != nil {
 		return err
 	}
-	return set
+	return setErr
 }

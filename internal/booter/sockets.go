@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	networkRetryInterval = 5 * time.Second        // for failed binds and missed notifications
+	networkRetryInterval = 5 * time.Second        // between checks that repeat failed binds and catch missed changes
 	networkSettleTime    = 100 * time.Millisecond // minimum time between two readings of the interfaces
-	// A network stays in the status for refusalTTL after one of its machines was refused.
+	// A network is reported as unreachable for refusalTTL after one of its machines was refused.
 	refusalTTL         = 10 * time.Minute
 	maxNetworkProblems = 16
 )
@@ -38,6 +38,7 @@ const (
 	serviceBus  service = "the boot bus"
 )
 
+// of returns the field of p that holds the port of service s.
 func (p *Ports) of(s service) *int {
 	switch s {
 	case serviceDHCP:
@@ -60,6 +61,7 @@ type endpoint struct {
 	index   int
 }
 
+// A socket is a listening socket, with the function that serves on it.
 type socket struct {
 	io.Closer
 	port   int
@@ -80,11 +82,11 @@ func (b *Booter) endpoints(n *hostNetwork) (all []endpoint) {
 	if b.cfg.Interface != "" && n.index == 0 {
 		return nil
 	}
-	any := netip.IPv4Unspecified()
+	dhcpAddr := netip.IPv4Unspecified()
 	if b.cfg.Address.IsLoopback() {
-		any = b.cfg.Address
+		dhcpAddr = b.cfg.Address
 	}
-	all = []endpoint{{serviceDHCP, any, n.index}, {servicePXE, any, n.index}}
+	all = []endpoint{{serviceDHCP, dhcpAddr, n.index}, {servicePXE, dhcpAddr, n.index}}
 	for _, a := range n.addresses {
 		all = append(all, endpoint{serviceTFTP, a.addr, n.index}, endpoint{serviceHTTP, a.addr, n.index}, endpoint{serviceBus, a.addr, n.index})
 	}
@@ -118,7 +120,8 @@ func (b *Booter) bind(e endpoint) (*socket, error) {
 }
 
 // syncSockets makes the open sockets match the host's interfaces and the admin networks.
-// It returns the new state, whose problems include the error, if any.
+// It returns the new state and the first error of a bind. The state is valid even after an error,
+// and lists every failed bind as a problem.
 func (b *Booter) syncSockets(links []link, networks []api.AdminNetwork) (*hostNetwork, error) {
 	b.sightings.links.set(links)
 	b.traces.links.set(links)
@@ -161,10 +164,12 @@ func (b *Booter) ensureSocket(e endpoint) (err error) {
 	switch {
 	case err == nil:
 		b.sockets[e] = s
-		if port := b.ports.of(e.service); *port == 0 { // only in Listen
+		if port := b.ports.of(e.service); *port == 0 {
+			// The kernel chose the port, and later sockets must use the same one. This happens only in Listen.
 			*port = s.port
 		}
-	case e.service == servicePXE && !b.cfg.Proxy: // a segment without another DHCP server rarely needs it
+	case e.service == servicePXE && !b.cfg.Proxy:
+		// Firmware rarely needs the PXE port when the booter is also the DHCP server.
 		b.warnPXE.Do(func() {
 			b.log.Warn("cannot listen on the PXE boot server port; firmware that requires it will not boot", "error", err)
 		})
@@ -175,14 +180,15 @@ func (b *Booter) ensureSocket(e endpoint) (err error) {
 }
 
 // followNetwork serves on the sockets, and replaces them as interfaces, addresses and
-// admin networks change, until ctx is canceled. It calls ready when it first serves.
+// admin networks change, until ctx is canceled. spawn starts a background task. ready is called
+// after each pass and before returning, so it must tolerate repeated calls.
 func (b *Booter) followNetwork(ctx context.Context, spawn func(string, func(context.Context) error), ready func()) {
 	defer b.closeSockets()
 	changed := make(chan struct{}, 1)
 	retry := time.NewTicker(networkRetryInterval)
 	defer retry.Stop()
-	if b.cfg.Address.IsLoopback() && b.cfg.Interface == "" { // nothing can change
-		retry.Stop()
+	if b.cfg.Address.IsLoopback() && b.cfg.Interface == "" {
+		retry.Stop() // a booter on loopback depends on no interface, so there is nothing to watch
 	} else {
 		spawn("interfaces", func(ctx context.Context) error {
 			if err := watchLinks(ctx, func() { trySignal(changed) }); err != nil {
@@ -201,11 +207,11 @@ func (b *Booter) followNetwork(ctx context.Context, spawn func(string, func(cont
 		}
 		for e, s := range b.sockets {
 			if s.cancel != nil {
-				continue
+				continue // the socket is already being served
 			}
-			var open context.Context
-			open, s.cancel = context.WithCancel(ctx)
-			spawn(string(e.service), func(context.Context) error { return s.serve(open) })
+			var socketCtx context.Context
+			socketCtx, s.cancel = context.WithCancel(ctx)
+			spawn(string(e.service), func(context.Context) error { return s.serve(socketCtx) })
 		}
 		ready()
 		ctxtime.Sleep(ctx, networkSettleTime)
@@ -250,7 +256,8 @@ func (b *Booter) publishNetwork(n *hostNetwork, networks []api.AdminNetwork) {
 	if !moved && slices.Equal(n.problems, b.loggedProblems) {
 		return
 	}
-	if b.loggedProblems = n.problems; !n.offline {
+	b.loggedProblems = n.problems
+	if !n.offline {
 		main, others := n.reported()
 		b.log.Info("network changed; serving", "interface", cmp.Or(b.cfg.Interface, "any"), "addresses", append([]string{main}, others...))
 	}
@@ -265,19 +272,21 @@ func (b *Booter) closeSockets() {
 
 // refusals records the networks whose machines could not be given a reachable address.
 type refusals struct {
-	networks []api.AdminNetwork // at the last reset; used only by followNetwork
+	networks []api.AdminNetwork // the admin networks at the last reset; used only by followNetwork
 
 	mu   sync.Mutex
-	last map[netip.Prefix]time.Time
+	last map[netip.Prefix]time.Time // the time of each network's latest refusal
 }
 
+// reset forgets all refusals, after a change of the booter's addresses or of the admin networks.
 func (r *refusals) reset(networks []api.AdminNetwork) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.networks, r.last = networks, nil
 }
 
-// record reports whether the network is newly listed.
+// record notes that a machine of the network was refused, and reports whether that added the
+// network to the list. The list holds at most maxNetworkProblems networks.
 func (r *refusals) record(network netip.Prefix, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -7,9 +7,9 @@ import (
 	"muster.internal/api"
 )
 
-// passPause returns how long a loop waits after a pass over n machines. In a boot storm
-// something changes all the time, so a pass after every change would take time in proportion
-// to the square of their number. With the pause, a loop's share of the CPU is constant.
+// passPause returns how long a loop waits after a pass over n machines. When many machines boot at
+// once, each causes changes, and a pass after every change would take time in proportion to n².
+// With the pause, a loop's share of the CPU is constant.
 func passPause(n int) time.Duration { return min(time.Duration(n)*time.Millisecond, time.Second) }
 
 // maxMachineCalls limits the concurrent calls about single machines that use one API key. It is
@@ -19,7 +19,7 @@ const maxMachineCalls = 32
 
 // A queuedControl makes calls about single machines wait their turn in the booter. Otherwise
 // a boot storm queues them in the control plane, where they time out, and where they delay
-// the sightings for which firmware is waiting. Other calls pass without waiting.
+// the reports of boot requests, whose results firmware is waiting for. Other calls do not wait.
 type queuedControl struct {
 	api.BooterService
 	slots chan struct{}

@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	maxTransfers  = 2048
-	autoexec      = "autoexec.ipxe"
-	segmentsAbove = 1 // use UDP GSO for windows of more blocks than this
+	maxTransfers  = 2048            // concurrent transfers at one address
+	autoexec      = "autoexec.ipxe" // the script that iPXE looks for next to its own binary
+	segmentsAbove = 1               // use UDP GSO for windows of more blocks than this
 )
 
 // serveTFTP accepts requests until the socket is closed. Each transfer has its own
@@ -68,28 +68,31 @@ type transfers struct {
 	work   sync.WaitGroup
 }
 
+// A transfer is one TFTP download in progress.
 type transfer struct {
-	request string
-	conn    *net.UDPConn
-	own     bool         // requested from the machine's address
-	moved   atomic.Int64 // time of the client's last progress, in Unix nanoseconds
+	request     string // the request packet, to recognize a retransmission
+	conn        *net.UDPConn
+	fromMachine bool         // the request came from the machine's address
+	activeAt    atomic.Int64 // time of the client's last progress, in Unix nanoseconds
 }
 
 // markActive records that the client made progress.
-func (t *transfer) markActive() { t.moved.Store(time.Now().UnixNano()) }
+func (t *transfer) markActive() { t.activeAt.Store(time.Now().UnixNano()) }
 
 // handleRequest starts a transfer, or returns the TFTP error to send. It never answers
 // packets that are not requests, which prevents error loops.
 func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.AddrPort) (code uint16, text string) {
 	b := t.b
-	if p, err := tftp.Parse(raw); err == nil && (p.Op == tftp.OpAck || p.Op == tftp.OpError) { // the echo of an earlier failure, which it must not hide
+	if p, err := tftp.Parse(raw); err == nil && (p.Op == tftp.OpAck || p.Op == tftp.OpError) {
+		// A client sends these after an earlier failure. Only count them, because a trace entry or
+		// log line for them would hide that failure.
 		b.counters.silent[boot.TFTP][boot.Malformed].Add(1)
 		return 0, ""
 	}
 	r, err := tftp.ParseRequest(raw)
-	m, file, named := boot.SplitTFTPName(r.Name)
-	q := b.newFileRequest(boot.TFTP, m, src)
-	if !named {
+	mac, file, namesMachine := boot.SplitTFTPName(r.Name)
+	q := b.newFileRequest(boot.TFTP, mac, src)
+	if !namesMachine {
 		file = r.Name
 	}
 	var content []byte
@@ -109,9 +112,9 @@ func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.Add
 	case boot.IsGRUBConfig(r.Name):
 		file = boot.GRUBConfigName
 		content, d = q.decideGRUBConfig(b.site.At(t.local))
-	case named && file == autoexec:
+	case namesMachine && file == autoexec:
 		d, _ = q.decide(boot.Autoexec)
-	case named && q.policy.IsLoader(file):
+	case namesMachine && q.policy.IsLoader(file):
 		content, d = q.decideLoader(file)
 	default:
 		q.reject(escapeText(file), boot.NoSuchFile, "")
@@ -121,7 +124,8 @@ func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.Add
 		q.record(file, &d, int64(len(content)))
 		return tftp.CodeNotFound, "not served: " + d.Reason.String()
 	}
-	tr := t.open(raw, src, q.own)
+
+	tr := t.open(raw, src, q.fromMachine)
 	if tr == nil {
 		return 0, ""
 	}
@@ -132,7 +136,8 @@ func (t *transfers) handleRequest(ctx context.Context, raw []byte, src netip.Add
 		stop := context.AfterFunc(ctx, func() { tr.conn.Close() })
 		defer stop()
 		defer t.close(src, tr)
-		end := sendFile(tr.conn, content, r.Limit(d.Quirks.TFTPLimits()).Limit(b.cfg.TFTPMaxBlkSize, 0), tr.markActive)
+		limited := r.Limit(d.Quirks.TFTPLimits()).Limit(b.cfg.TFTPMaxBlkSize, 0)
+		end := sendFile(tr.conn, content, limited, tr.markActive)
 		b.counters.add(transferCounters[end.outcome])
 		q.finish(end.outcome, end.detail, end.sent)
 		if end.outcome == outcomeDone && d.Stage == boot.Loader {
@@ -149,8 +154,8 @@ var transferCounters = map[string]counterID{outcomeDone: countTransfersDone, out
 // open creates a transfer and its socket. It returns nil if the same request is already
 // being served. A different request from the same port replaces the old transfer. At
 // the limit, the longest-idle transfer is evicted, so that silent or spoofed clients
-// cannot lock out others. own is whether src is the address of the file's machine.
-func (t *transfers) open(raw []byte, src netip.AddrPort, own bool) *transfer {
+// cannot lock out others. fromMachine is whether src is the address of the file's machine.
+func (t *transfers) open(raw []byte, src netip.AddrPort, fromMachine bool) *transfer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if old := t.active[src]; old != nil {
@@ -168,28 +173,37 @@ func (t *transfers) open(raw []byte, src netip.AddrPort, own bool) *transfer {
 		t.b.log.Warn("cannot open a socket for a TFTP transfer", "to", src.String(), "error", err)
 		return nil
 	}
-	tr := &transfer{request: string(raw), conn: conn, own: own}
+	tr := &transfer{request: string(raw), conn: conn, fromMachine: fromMachine}
 	tr.markActive()
 	t.active[src] = tr
 	return tr
 }
 
-// evictIdlest ends the transfer that has been idle longest, but a machine's own only if
-// all are. The caller holds t.mu.
+// evictIdlest ends one transfer to make room for another. The caller holds t.mu.
 func (t *transfers) evictIdlest() {
-	var at netip.AddrPort
-	var oldest *transfer
+	var victimSrc netip.AddrPort
+	var victim *transfer
 	for src, tr := range t.active {
-		if oldest == nil || oldest.own && !tr.own || oldest.own == tr.own && tr.moved.Load() < oldest.moved.Load() {
-			at, oldest = src, tr
+		if victim == nil || tr.isEvictedBefore(victim) {
+			victimSrc, victim = src, tr
 		}
 	}
-	if oldest != nil {
-		oldest.conn.Close()
-		delete(t.active, at)
+	if victim != nil {
+		victim.conn.Close()
+		delete(t.active, victimSrc)
 	}
 }
 
+// isEvictedBefore gives the order of eviction: transfers to other hosts come before transfers to a
+// machine's own address, and within each group the one that has been idle longest comes first.
+func (t *transfer) isEvictedBefore(other *transfer) bool {
+	if t.fromMachine != other.fromMachine {
+		return other.fromMachine
+	}
+	return t.activeAt.Load() < other.activeAt.Load()
+}
+
+// close ends a transfer. It leaves a newer transfer from the same source alone.
 func (t *transfers) close(src netip.AddrPort, tr *transfer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -199,6 +213,7 @@ func (t *transfers) close(src netip.AddrPort, tr *transfer) {
 	}
 }
 
+// buffers holds the buffers in which transfers assemble a window of blocks.
 var buffers = sync.Pool{New: func() any { b := make([]byte, 0, 1<<16); return &b }}
 
 // A transferEnd describes how a transfer ended.
@@ -207,9 +222,9 @@ type transferEnd struct {
 	sent            int64 // bytes that the client acknowledged
 }
 
-// sendFile performs the I/O for a tftp.Sender. It calls moved whenever the client makes
-// progress.
-func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) transferEnd {
+// sendFile sends content to the client that made request r. A tftp.Sender chooses each step, and
+// sendFile performs the I/O. It calls onProgress whenever the client makes progress.
+func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, onProgress func()) transferEnd {
 	terms := tftp.Negotiate(r)
 	s := tftp.NewSender(int64(len(content)), terms)
 	end := func(outcome, detail string) transferEnd {
@@ -226,7 +241,9 @@ func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) t
 	buf := buffers.Get().(*[]byte)
 	defer buffers.Put(buf)
 	in := make([]byte, 600)
-	for step, sending := s.Start(), false; ; {
+	sentBlocks := false
+	for step := s.Start(); ; {
+		// Send the packets of this step.
 		switch step.Do {
 		case tftp.Finish:
 			return end(outcomeDone, "")
@@ -235,16 +252,22 @@ func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) t
 				return end(outcomeLost, "the client never acknowledged the options")
 			}
 			return end(outcomeLost, fmt.Sprintf("the client never acknowledged block %d", s.Acked()+1))
-		case tftp.Offer: // one datagram, even if it is longer than a block
+		case tftp.Offer: // the OACK is one datagram, even if it is longer than a block
 			*buf = terms.AppendOACK((*buf)[:0], int64(len(content)))
 			err = fastConn.Write(*buf)
 		case tftp.Send:
-			if !sending { // not earlier, or the kernel would split the OACK too
-				sending, w.segmented = true, terms.Window > segmentsAbove && setSegmentSize(conn, w.size) == nil
+			if !sentBlocks {
+				sentBlocks = true
+				// Enable UDP GSO only now, or the kernel would have split the OACK too.
+				if terms.Window > segmentsAbove {
+					w.segmented = setSegmentSize(conn, w.size) == nil
+				}
 			}
 			*buf = terms.AppendBlocks((*buf)[:0], content, step)
 			err = w.write(*buf)
 		}
+
+		// Wait for the client's response. Errors of sending and of receiving are handled together.
 		n := 0
 		if err == nil {
 			if step.Do != tftp.Wait {
@@ -264,17 +287,21 @@ func sendFile(conn *net.UDPConn, content []byte, r tftp.Request, moved func()) t
 		default:
 			return end(outcomeLost, socketFault(err))
 		}
-		p, invalid := tftp.Parse(in[:n])
-		step = tftp.Step{}
+
+		// Choose the next step. Any packet but an error or an acknowledgement is ignored.
+		p, parseErr := tftp.Parse(in[:n])
+		step = tftp.Step{Do: tftp.Wait}
 		switch {
-		case invalid != nil:
-		case p.Op == tftp.OpError && probing && (p.Code == tftp.CodeBadOption || p.Code == tftp.CodeUndefined):
-			return end(outcomeSizeProbe, "")
+		case parseErr != nil:
 		case p.Op == tftp.OpError:
+			if probing && (p.Code == tftp.CodeBadOption || p.Code == tftp.CodeUndefined) {
+				return end(outcomeSizeProbe, "")
+			}
 			return end(outcomeClientError, fmt.Sprintf("TFTP error %d: %s", p.Code, escapeText(p.Text)))
 		case p.Op == tftp.OpAck:
-			if step = s.Ack(p.Block); step.Do != tftp.Wait {
-				moved()
+			step = s.Ack(p.Block)
+			if step.Do != tftp.Wait {
+				onProgress()
 			}
 		}
 	}
@@ -297,14 +324,17 @@ type windowWriter struct {
 	conn      *net.UDPConn
 	fastConn  *udp.Conn // fast wrapper of conn
 	size      int       // size of every packet but the last
-	segmented bool
+	segmented bool      // UDP GSO is on: the kernel splits a write into packets of that size
 }
 
+// write sends b, which holds the consecutive packets of one window.
 func (w *windowWriter) write(b []byte) error {
-	if w.segmented || len(b) <= w.size {
-		err := w.fastConn.Write(b)
-		if err == nil || !w.segmented || len(b) <= w.size {
-			return err
+	if len(b) <= w.size {
+		return w.fastConn.Write(b)
+	}
+	if w.segmented {
+		if err := w.fastConn.Write(b); err == nil {
+			return nil
 		}
 		// The interface does not support GSO. Send single packets from now on.
 		w.segmented = false

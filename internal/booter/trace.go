@@ -17,11 +17,11 @@ import (
 // Limits and timing of boot traces. A boot takes about ten exchanges, and 10,000
 // simultaneous boots must not produce 100,000 database writes.
 const (
-	maxKnownTraces      = 4096 // machines with a boot record
-	maxUnknownTraces    = 1024 // machines without one; separate so that they cannot evict the others
+	maxKnownTraces      = 4096 // limits the traces of machines with a boot record
+	maxUnknownTraces    = 1024 // a separate limit for unknown machines, so that they cannot evict known ones
 	traceBatchInterval  = time.Second
 	traceChangeInterval = 2 * time.Second  // minimum interval between reports of one machine
-	traceRepeatInterval = 15 * time.Second // the same, if the machine only repeated a request
+	traceRepeatInterval = 15 * time.Second // that minimum for a machine that only repeated a request
 	traceTimeout        = 30 * time.Second
 )
 
@@ -37,11 +37,11 @@ type traces struct {
 
 	mu       sync.Mutex
 	machines map[dhcp.MAC]*machineTrace
-	known    lruList
-	unknown  lruList
-	serial   uint64
+	known    lruList         // the traces of machines with a boot record
+	unknown  lruList         // the traces of all other machines
+	serial   uint64          // the ID of the latest exchange
 	queue    []*machineTrace // machines to report
-	more     chan struct{}
+	more     chan struct{}   // signaled when a machine is queued
 
 	links interfaceNames
 }
@@ -53,7 +53,7 @@ type machineTrace struct {
 	list       *lruList
 	prev, next *machineTrace
 	steps      []exchange // a ring buffer once full
-	oldest     int
+	oldest     int        // the index of the oldest exchange in steps
 	others     []exchange // requests from other addresses, oldest first
 	queued     bool
 	changed    bool // has new exchanges, not just repeats, since the last report
@@ -62,15 +62,15 @@ type machineTrace struct {
 
 // An exchange is one request and its response in a boot trace.
 type exchange struct {
-	id          uint64 // unique within this process
-	first, at   time.Time
-	count       int
+	id          uint64    // unique within this process
+	first, at   time.Time // the first and the latest of the repeated requests
+	count       int       // how often the request was made
 	via         boot.Via
 	typ         dhcp.MessageType
 	asked       string // requested file, for TFTP and HTTP
 	src, dst    netip.AddrPort
-	index       int // interface index
-	packet, out []byte
+	index       int    // interface index
+	packet, out []byte // the DHCP request and its reply
 	d           boot.Decision
 	outcome     string
 	sent, size  int64
@@ -94,20 +94,33 @@ func (t *traces) recordPacket(q *boot.Request, d *boot.Decision, msg, out []byte
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.traceFor(d)
-	if e := m.lastExchange(); e != nil && e.via == boot.DHCP && e.typ == q.Type && e.index == index && sameDecision(&e.d, d) {
-		e.count++
-		e.at, e.d, e.src, e.dst = now, *d, src, dst
-		e.savePackets(msg, out)
-		t.markDue(m, false)
-		return
+	e := m.lastExchange()
+	isRepeat := false
+	if e != nil && e.via == boot.DHCP {
+		isRepeat = e.typ == q.Type && e.index == index && sameDecision(&e.d, d)
 	}
-	e := t.nextSlot(m)
-	e.via, e.typ, e.first, e.at, e.count = boot.DHCP, q.Type, now, now, 1
-	e.d, e.src, e.dst, e.index = *d, src, dst, index
+	if !isRepeat {
+		e = t.nextSlot(m, boot.DHCP, now)
+		e.typ, e.index = q.Type, index
+	}
+	e.countRequest(src, now)
+	e.d, e.dst = *d, dst
 	e.savePackets(msg, out)
-	t.markDue(m, true)
+	t.markDue(m, !isRepeat)
 }
 
+// countRequest records one more occurrence of the exchange's request.
+func (e *exchange) countRequest(src netip.AddrPort, now time.Time) {
+	e.count++
+	e.src, e.at = src, now
+}
+
+// isForFile reports whether the exchange is a request for this file over this protocol. e may be nil.
+func (e *exchange) isForFile(via boot.Via, asked string) bool {
+	return e != nil && e.via == via && e.asked == asked
+}
+
+// savePackets copies the start of a DHCP request and of its reply into the exchange's own buffers.
 func (e *exchange) savePackets(msg, out []byte) {
 	e.packet = append(e.packet[:0], msg[:min(len(msg), api.TracePacket)]...)
 	e.out = append(e.out[:0], out[:min(len(out), api.TracePacket)]...)
@@ -115,8 +128,10 @@ func (e *exchange) savePackets(msg, out []byte) {
 
 // sameDecision reports whether two decisions are equivalent for a trace.
 func sameDecision(a, b *boot.Decision) bool {
-	return a.Serve == b.Serve && a.Reason == b.Reason && a.Rule == b.Rule && a.Stage == b.Stage && a.Mode == b.Mode && a.State == b.State &&
-		a.Arch == b.Arch && a.Loader == b.Loader && a.Image == b.Image && a.Address == b.Address && a.Detail == b.Detail && a.Quirks.Equal(b.Quirks)
+	return a.Serve == b.Serve && a.Reason == b.Reason && a.Rule == b.Rule &&
+		a.Stage == b.Stage && a.Mode == b.Mode && a.State == b.State &&
+		a.Arch == b.Arch && a.Loader == b.Loader && a.Image == b.Image &&
+		a.Address == b.Address && a.Detail == b.Detail && a.Quirks.Equal(b.Quirks)
 }
 
 // recordRequest records a TFTP or HTTP file request. A denied request is complete
@@ -126,16 +141,15 @@ func (t *traces) recordRequest(via boot.Via, asked string, d *boot.Decision, src
 	defer t.mu.Unlock()
 	m := t.traceFor(d)
 	e := m.lastExchange()
-	if e != nil && e.via == via && e.asked == asked && !d.Serve && sameDecision(&e.d, d) {
-		e.count++
-		e.at, e.src = now, src
-		t.markDue(m, false)
-		return traceHandle{m.mac, e.id}
+	// Only denied requests are merged, because each transfer has its own outcome.
+	isRepeat := !d.Serve && e.isForFile(via, asked) && sameDecision(&e.d, d)
+	if !isRepeat {
+		e = t.nextSlot(m, via, now)
+		e.asked, e.size = asked, size
+		e.d = *d
 	}
-	e = t.nextSlot(m)
-	e.via, e.asked, e.first, e.at, e.count = via, asked, now, now, 1
-	e.d, e.src, e.size = *d, src, size
-	t.markDue(m, true)
+	e.countRequest(src, now)
+	t.markDue(m, !isRepeat)
 	return traceHandle{m.mac, e.id}
 }
 
@@ -155,9 +169,8 @@ func (t *traces) recordOther(via boot.Via, asked string, d *boot.Decision, src n
 		list.pushLast(m)
 	}
 	for i := range m.others {
-		if e := &m.others[i]; e.via == via && e.asked == asked && e.src.Addr() == src.Addr() && e.d.Reason == d.Reason {
-			e.count++
-			e.at, e.src = now, src
+		if e := &m.others[i]; e.isForFile(via, asked) && e.src.Addr() == src.Addr() && e.d.Reason == d.Reason {
+			e.countRequest(src, now)
 			t.markDue(m, false)
 			return
 		}
@@ -179,12 +192,14 @@ func (t *traces) recordResult(h traceHandle, outcome, detail string, sent int64,
 	}
 	for i := range m.steps {
 		if e := &m.steps[i]; e.id == h.id && e.outcome == "" {
-			e.outcome, e.d.Detail, e.sent, e.took = outcome, detail, sent, now.Sub(e.at)
+			e.outcome, e.d.Detail = outcome, detail
+			e.sent, e.took = sent, now.Sub(e.at)
 			t.markDue(m, true)
 		}
 	}
 }
 
+// listFor returns the list for the machine of decision d, depending on whether it has a boot record.
 func (t *traces) listFor(d *boot.Decision) *lruList {
 	if d.State == "" {
 		return &t.unknown
@@ -203,15 +218,18 @@ func (t *traces) traceFor(d *boot.Decision) *machineTrace {
 	case list.n < list.limit:
 		m = &machineTrace{mac: d.MAC}
 		t.machines[d.MAC] = m
-	default:
+	default: // reuse the least recently used trace and its buffers
 		m = list.last
 		list.remove(m)
 		delete(t.machines, m.mac)
 		t.machines[d.MAC] = m
-		m.mac, m.steps, m.oldest, m.reportedAt, m.changed = d.MAC, m.steps[:0], 0, time.Time{}, false
+		m.mac = d.MAC
+		m.steps, m.oldest = m.steps[:0], 0
 		m.others = nil
+		m.reportedAt, m.changed = time.Time{}, false
 	}
-	if list.n >= list.limit { // the machine moved between the known and unknown lists
+	// The list is still full if the machine is moving here from the other list.
+	if list.n >= list.limit {
 		old := list.last
 		list.remove(old)
 		delete(t.machines, old.mac)
@@ -221,6 +239,7 @@ func (t *traces) traceFor(d *boot.Decision) *machineTrace {
 	return m
 }
 
+// lastExchange returns the newest exchange, or nil if there is none.
 func (m *machineTrace) lastExchange() *exchange {
 	n := len(m.steps)
 	if n == 0 {
@@ -229,9 +248,9 @@ func (m *machineTrace) lastExchange() *exchange {
 	return &m.steps[(m.oldest+n-1)%n]
 }
 
-// nextSlot returns a slot for a new exchange, overwriting the oldest if the trace is
-// full. Packet buffers are reused.
-func (t *traces) nextSlot(m *machineTrace) *exchange {
+// nextSlot adds an exchange that begins now over protocol via, and returns it. It overwrites the
+// oldest exchange if the trace is full. Packet buffers are reused.
+func (t *traces) nextSlot(m *machineTrace, via boot.Via, now time.Time) *exchange {
 	n := len(m.steps)
 	var e *exchange
 	switch {
@@ -246,10 +265,12 @@ func (t *traces) nextSlot(m *machineTrace) *exchange {
 		e = &m.steps[n]
 	}
 	t.serial++
-	*e = exchange{id: t.serial, packet: e.packet[:0], out: e.out[:0]}
+	*e = exchange{id: t.serial, via: via, first: now, packet: e.packet[:0], out: e.out[:0]}
 	return e
 }
 
+// markDue queues a machine's trace for reporting. changed is false if the machine only repeated a
+// request, which is reported less often. The caller holds t.mu.
 func (t *traces) markDue(m *machineTrace, changed bool) {
 	m.changed = m.changed || changed
 	if m.queued {
@@ -266,6 +287,7 @@ type lruList struct {
 	n, limit    int
 }
 
+// push adds m as the most recently seen trace.
 func (r *lruList) push(m *machineTrace) {
 	m.list, m.prev, m.next = r, nil, r.first
 	if r.first != nil {
@@ -331,8 +353,9 @@ func (t *traces) run(ctx context.Context) error {
 				return nil
 			default:
 				t.counters.add(countTraceErrors)
-				var shouldLog bool
-				if shouldLog, wait = failed.record(); shouldLog {
+				shouldLog, delay := failed.record()
+				wait = delay
+				if shouldLog {
 					t.log.Warn("cannot report boot traces; retrying", "machines", len(batch), "error", err)
 				}
 				t.requeue(batch)
@@ -353,17 +376,18 @@ func (t *traces) takeBatch(now time.Time) (batch []api.BootTrace, left bool) {
 	var later []*machineTrace
 	for _, m := range queue {
 		t.mu.Lock()
-		every := traceRepeatInterval
+		interval := traceRepeatInterval
 		if m.changed {
-			every = traceChangeInterval
+			interval = traceChangeInterval
 		}
 		switch {
-		case m.list == nil: // evicted
+		case m.list == nil: // the trace was evicted while it was queued
 			m.queued = false
-		case len(batch) == api.TraceBatch || now.Sub(m.reportedAt) < every:
+		case len(batch) == api.TraceBatch || now.Sub(m.reportedAt) < interval:
 			later = append(later, m)
 		default:
-			m.queued, m.changed, m.reportedAt = false, false, now
+			m.queued, m.changed = false, false
+			m.reportedAt = now
 			steps, others := m.copyExchanges(), slices.Clone(m.others)
 			mac := m.mac
 			t.mu.Unlock() // toAPI allocates; do not block the packet path meanwhile
@@ -384,9 +408,13 @@ func (t *traces) requeue(batch []api.BootTrace) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, b := range batch {
-		if m, err := dhcp.ParseMAC(b.MAC); err == nil && t.machines[m] != nil {
-			t.machines[m].reportedAt = time.Time{}
-			t.markDue(t.machines[m], true)
+		mac, err := dhcp.ParseMAC(b.MAC)
+		if err != nil {
+			continue
+		}
+		if m := t.machines[mac]; m != nil {
+			m.reportedAt = time.Time{}
+			t.markDue(m, true)
 		}
 	}
 }
@@ -403,13 +431,15 @@ func (m *machineTrace) copyExchanges() []exchange {
 	return out
 }
 
-// toAPI converts a machine's exchanges to an api.BootTrace. Its time ignores the requests
-// of other hosts, so that those alone never replace a stored trace.
+// toAPI converts a machine's exchanges to an api.BootTrace. steps are the machine's own, and
+// others came from other addresses. Only steps set the trace's time, so that requests from other
+// hosts never make a trace look newer than one that the control plane has stored.
 func (t *traces) toAPI(mac dhcp.MAC, steps, others []exchange) api.BootTrace {
 	b := api.BootTrace{Booter: t.booter, MAC: mac.String(), Steps: make([]api.BootStep, 0, len(steps))}
 	for i := range steps {
 		s := t.toStep(&steps[i])
-		if b.Steps = append(b.Steps, s); s.At.After(b.At) {
+		b.Steps = append(b.Steps, s)
+		if s.At.After(b.At) {
 			b.At = s.At
 		}
 	}
@@ -420,14 +450,27 @@ func (t *traces) toAPI(mac dhcp.MAC, steps, others []exchange) api.BootTrace {
 }
 
 func (t *traces) toStep(e *exchange) api.BootStep {
-	s := api.BootStep{First: e.first.UTC(), At: e.at.UTC(), Count: e.count, Via: e.via.String(), Request: e.asked, Source: e.src.String(),
-		Interface: t.links.name(e.index), BootVerdict: e.d.Verdict(), Outcome: e.outcome, Sent: e.sent, Size: e.size, Millis: e.took.Milliseconds()}
+	s := api.BootStep{
+		First:       e.first.UTC(),
+		At:          e.at.UTC(),
+		Count:       e.count,
+		Via:         e.via.String(),
+		Request:     e.asked,
+		Source:      e.src.String(),
+		Interface:   t.links.name(e.index),
+		BootVerdict: e.d.Verdict(),
+		Outcome:     e.outcome,
+		Sent:        e.sent,
+		Size:        e.size,
+		Millis:      e.took.Milliseconds(),
+	}
 	if e.via != boot.DHCP {
 		return s
 	}
-	s.Request, s.Packet, s.Reply = e.typ.String(), e.packet, e.out
+	s.Request = e.typ.String()
+	s.Packet, s.Reply = e.packet, e.out
 	if e.typ == 0 && e.d.Reason == boot.Malformed {
-		s.Request = "message"
+		s.Request = "message" // the packet's type could not be read
 	}
 	if len(e.out) > 0 {
 		s.To = e.dst.String()

@@ -5,9 +5,9 @@ import (
 	"slices"
 )
 
-// An arch is a client architecture from IANA's "Processor Architecture Types". One
-// without loaders is served only if it already runs iPXE. One without goarch is never
-// served, to avoid guessing.
+// An arch is a client architecture from IANA's "Processor Architecture Types". If it has no
+// loaders, its clients are served only if they already run iPXE. If it has no goarch, they are never
+// served, because the booter would have to guess their image variant.
 type arch struct {
 	name    string
 	goarch  string   // architecture of the image variant to serve
@@ -22,6 +22,7 @@ var (
 )
 
 const (
+	// These are the remedies for a missing loader.
 	anyIPXE   = "install the package ipxe"
 	arm64IPXE = "install the ipxe package from Debian 13 or later, or run `muster-booter loaders DIR` and point --ipxe at DIR"
 )
@@ -76,6 +77,7 @@ var archs = [...]arch{
 // rpiArch is the code that the Raspberry Pi's boot ROM should report.
 const rpiArch = 41
 
+// archOf returns the architecture with this code, or the zero arch if the code is unknown.
 func archOf(code uint16) arch {
 	if int(code) < len(archs) {
 		return archs[code]
@@ -84,7 +86,7 @@ func archOf(code uint16) arch {
 }
 
 // isKnownArch reports whether code has a known meaning, supported or not.
-func isKnownArch(code uint16) bool { return int(code) < len(archs) && archs[code].name != "" }
+func isKnownArch(code int) bool { return code >= 0 && code < len(archs) && archs[code].name != "" }
 
 // ArchName returns the display name of a client architecture.
 func ArchName(code uint16) string {
@@ -96,7 +98,7 @@ func ArchName(code uint16) string {
 
 // findLoader returns the first available loader. If there is none, it returns the
 // preferred one and false.
-func (a arch) findLoader(has func(string) bool) (name string, there bool) {
+func (a arch) findLoader(has func(string) bool) (name string, found bool) {
 	for _, l := range a.loaders {
 		if has(l) {
 			return l, true
@@ -129,7 +131,10 @@ func Loaders() []string {
 
 // isStandardLoader reports whether name is one of Loaders or SignedLoaders.
 func isStandardLoader(name string) bool {
-	return slices.Contains(biosLoaders, name) || slices.Contains(x64Loaders, name) || slices.Contains(arm64Loaders, name) || IsShim(name) || IsGRUB(name)
+	if slices.Contains(biosLoaders, name) || slices.Contains(x64Loaders, name) || slices.Contains(arm64Loaders, name) {
+		return true
+	}
+	return IsShim(name) || IsGRUB(name)
 }
 
 // builds maps iPXE build architectures to codes. A 32-bit BIOS build can boot 64-bit

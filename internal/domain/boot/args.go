@@ -60,23 +60,23 @@ func CheckArg(arg string) error {
 // property, and does not allocate for a valid argument.
 func argFault(arg string) string {
 	if !api.ValidKernelArg(arg) {
-		return "it must be 1 to 256 printable ASCII characters without spaces, quotes, backslashes or ${, and not begin with # ; & or |, because the boot loader would interpret them"
+		return "it must be 1 to 256 printable ASCII characters without spaces, quotes, backslashes or ${, " +
+			"and not begin with # ; & or |, because the boot loader would interpret them"
 	}
 	if hasDestructiveWord(arg) {
 		return reasonDestroysPools
 	}
+	const ownPrefix = "muster."
 	for rest, more := arg, true; more; {
-		var part string
-		part, rest, more = strings.Cut(rest, ",")
-		name, _, _ := strings.Cut(part, "=")
-		for len(name) > 0 && name[0] == '-' {
-			name = name[1:]
-		}
-		if len(name) >= 7 && sameName(name[:7], "muster.") {
+		var property string
+		property, rest, more = strings.Cut(rest, ",")
+		name, _, _ := strings.Cut(property, "=")
+		name = strings.TrimLeft(name, "-")
+		if len(name) >= len(ownPrefix) && sameName(name[:len(ownPrefix)], ownPrefix) {
 			return reasonReserved
 		}
-		for r, reason := range forbiddenArgs {
-			if sameName(name, r) {
+		for forbidden, reason := range forbiddenArgs {
+			if sameName(name, forbidden) {
 				return reason
 			}
 		}
@@ -88,33 +88,47 @@ func argFault(arg string) string {
 // its pools. It ignores case and punctuation, and undoes any number of layers of
 // percent-encoding. s must be at most 256 bytes. It does not allocate.
 func hasDestructiveWord(s string) bool {
-	var raw, plain [256]byte
-	n := copy(raw[:], s)
-	for again := true; again; {
-		again = false
-		at := 0
-		for i := 0; i < n; i++ {
-			c := raw[i]
-			if hi, lo := hexDigit(raw[:n], i+1), hexDigit(raw[:n], i+2); c == '%' && hi >= 0 && lo >= 0 {
-				c, i, again = byte(hi<<4|lo), i+2, true
-			}
-			raw[at] = c
-			at++
+	var buf [256]byte
+	text := buf[:copy(buf[:], s)]
+	for {
+		decoded := percentDecode(text)
+		if len(decoded) == len(text) {
+			break
 		}
-		n = at
+		text = decoded
 	}
-	end := 0
-	for _, c := range raw[:n] {
-		if c >= 'A' && c <= 'Z' {
+	// Keep only letters, in lower case, and digits. This overwrites text as it reads it.
+	plain := text[:0]
+	for _, c := range text {
+		if isUpper(c) {
 			c += 'a' - 'A'
 		}
-		if c >= 'a' && c <= 'z' || c >= '0' && c <= '9' {
-			plain[end] = c
-			end++
+		if isLower(c) || isDigit(c) {
+			plain = append(plain, c)
 		}
 	}
-	return bytes.Contains(plain[:end], destroyWord) || bytes.Contains(plain[:end], resetWord)
+	return bytes.Contains(plain, destroyWord) || bytes.Contains(plain, resetWord)
 }
+
+// percentDecode undoes one layer of percent-encoding in place, and returns the result. It keeps a
+// percent sign that is not followed by two hex digits.
+func percentDecode(b []byte) []byte {
+	n := 0
+	for i := 0; i < len(b); i++ {
+		c := b[i]
+		if hi, lo := hexDigit(b, i+1), hexDigit(b, i+2); c == '%' && hi >= 0 && lo >= 0 {
+			c = byte(hi<<4 | lo)
+			i += 2
+		}
+		b[n] = c
+		n++
+	}
+	return b[:n]
+}
+
+func isLower(c byte) bool { return c >= 'a' && c <= 'z' }
+func isUpper(c byte) bool { return c >= 'A' && c <= 'Z' }
+func isDigit(c byte) bool { return c >= '0' && c <= '9' }
 
 var destroyWord, resetWord = []byte("destroyzpool"), []byte("factoryreset")
 
@@ -122,7 +136,7 @@ var destroyWord, resetWord = []byte("destroyzpool"), []byte("factoryreset")
 func hexDigit(b []byte, i int) int {
 	switch {
 	case i >= len(b):
-	case b[i] >= '0' && b[i] <= '9':
+	case isDigit(b[i]):
 		return int(b[i] - '0')
 	case b[i] >= 'a' && b[i] <= 'f':
 		return int(b[i]-'a') + 10
@@ -147,7 +161,7 @@ func sameName(a, lower string) bool {
 	for i := range len(a) {
 		c := a[i]
 		switch {
-		case c >= 'A' && c <= 'Z':
+		case isUpper(c):
 			c += 'a' - 'A'
 		case c == '-':
 			c = '_'

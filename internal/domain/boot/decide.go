@@ -8,6 +8,7 @@
 package boot
 
 import (
+	"cmp"
 	"net/netip"
 	"time"
 
@@ -73,8 +74,8 @@ type Decision struct {
 	Detail string // the cause, for a request that is malformed or a transfer that failed
 	Rule   Rule
 	Quirks Quirks // the firmware quirks applied to the request
-	// Sight is set if the booter should report to the control plane that it saw this
-	// request.
+	// Sight is set if the booter should report this request to the control plane as a sighting
+	// of the machine.
 	Sight bool
 
 	MAC     dhcp.MAC
@@ -90,7 +91,7 @@ type Decision struct {
 	Variant *api.ImageVariant
 	Named   *api.ImageRef // the image reference from the boot policy or boot record
 	Address netip.Prefix  // the reserved address and its prefix length
-	Server  netip.Addr    // Env.Server
+	Server  netip.Addr    // the booter's address as seen by the client, from Env.Server
 	Gateway netip.Addr
 	DNS     [3]netip.Addr
 	Lease   uint32 // seconds
@@ -104,6 +105,7 @@ type Decision struct {
 	NodeConfig map[string]string
 }
 
+// defaultLease is the DHCP lease time in seconds for an admin network that sets none.
 const defaultLease = 3600
 
 // Decide applies the boot rules in order, and the first that applies wins. m is nil for
@@ -119,6 +121,8 @@ func Decide(q Request, m *Machine, pol *Policy, env Env) Decision {
 	return d
 }
 
+// decide applies the boot rules to a request that the quirks have already corrected. Each step fills
+// in a part of the decision, and returns Served to go on or else the reason for a refusal.
 func decide(q *Request, m *Machine, pol *Policy, env *Env) Decision {
 	d := Decision{MAC: q.MAC, Server: env.Server, Stage: q.Want, Arch: q.Arch, HasArch: q.HasArch, Class: q.Class, Quirks: q.Quirks}
 	if m != nil {
@@ -171,8 +175,8 @@ func (d Decision) withReason(r Reason) Decision {
 	return d
 }
 
-// checkMessage decides whether a boot server should answer this DHCP message. It never
-// leads to a NAK, which would disrupt other servers' clients.
+// checkMessage returns Served if a boot server should answer this DHCP message, and otherwise the
+// reason to ignore it. It never leads to a NAK, which would disrupt other servers' clients.
 func (d *Decision) checkMessage(q *Request, pol *Policy, env *Env) Reason {
 	if q.ServerID.IsValid() && q.ServerID != env.Server && !env.Proxy {
 		d.Sight = q.wantsBoot() && q.Type == dhcp.Request
@@ -188,34 +192,47 @@ func (d *Decision) checkMessage(q *Request, pol *Policy, env *Env) Reason {
 		if !d.Holder && !q.AtPXE {
 			return MessageType
 		}
-	case 0:
+	case 0: // plain BOOTP
 		if !q.wantsBoot() {
 			return MessageType
 		}
 	default:
 		return MessageType
 	}
-	if !q.wantsBoot() && (q.AtPXE || q.Class != dhcp.SunClass && pol.AnswerOnlyPXE && !d.Holder) {
-		return NotPXE
+
+	// A client that wants no boot file may still get its address: if the policy answers everyone,
+	// if it is renewing its reserved address, or if it is SmartOS, which sends the Sun class.
+	if !q.wantsBoot() {
+		mayGetAddress := !pol.AnswerOnlyPXE || d.Holder || q.Class == dhcp.SunClass
+		if q.AtPXE || !mayGetAddress {
+			return NotPXE
+		}
 	}
 	d.Sight = q.wantsBoot() || q.Class == dhcp.SunClass
-	if d.Proxied = q.AtPXE || env.Proxy; d.Proxied && !q.AtPXE && (!q.wantsBoot() || q.Type == dhcp.Request || q.Type == dhcp.Inform) {
-		return SiteGives
+	d.Proxied = q.AtPXE || env.Proxy
+
+	// On the DHCP port, a proxy answers only a boot client's first message. The rest of the
+	// exchange is with the site's DHCP server.
+	if env.Proxy && !q.AtPXE {
+		if !q.wantsBoot() || q.Type == dhcp.Request || q.Type == dhcp.Inform {
+			return SiteGives
+		}
 	}
 	d.chooseShape(q)
 	return Served
 }
 
-// chooseShape sets the stage and reply format. The client's class determines how it
-// loads, and its architecture what it loads.
+// chooseShape sets the stage and reply format. They depend on the kind of client, which
+// determines how it loads a file. chooseLoader later picks the file by the client's architecture.
 func (d *Decision) chooseShape(q *Request) {
+	wantsOnlySettings := q.Type == dhcp.Inform && !q.AtPXE
 	switch {
-	case q.AddressOnly || q.Type == dhcp.Inform && !q.AtPXE || !q.wantsBoot():
+	case q.AddressOnly || wantsOnlySettings || !q.wantsBoot():
 		d.Stage, d.Shape = Address, dhcp.Plain
+	case q.IPXE && d.Proxied: // iPXE accepts a proxy reply only if it has the PXE class
+		d.Stage, d.Shape = Start, dhcp.PXE
 	case q.IPXE:
-		if d.Stage, d.Shape = Start, dhcp.IPXE; d.Proxied { // iPXE accepts a proxy reply only if it has the PXE class
-			d.Shape = dhcp.PXE
-		}
+		d.Stage, d.Shape = Start, dhcp.IPXE
 	case q.Class == dhcp.HTTPClass:
 		d.Stage, d.Shape = Loader, dhcp.HTTP
 	case q.Class == dhcp.UBootClass:
@@ -277,8 +294,8 @@ func (d *Decision) chooseLoader(q *Request, env *Env) Reason {
 	case d.Stage != Loader:
 		return Served
 	}
-	there := false
-	if d.Loader = d.Quirks.loader(); d.Loader != "" {
+	d.Loader = d.Quirks.loader()
+	if d.Loader != "" {
 		if !env.HasLoader(d.Loader) {
 			return LoaderMissing
 		}
@@ -288,7 +305,14 @@ func (d *Decision) chooseLoader(q *Request, env *Env) Reason {
 		d.Loader = x64Chain.Shim
 		return Served
 	}
-	if d.Loader, there = a.findLoader(env.HasLoader); !there {
+	return d.chooseIPXE(a, env)
+}
+
+// chooseIPXE sets the loader to the preferred iPXE file for architecture a that the booter has.
+func (d *Decision) chooseIPXE(a arch, env *Env) Reason {
+	loader, found := a.findLoader(env.HasLoader)
+	d.Loader = loader
+	if !found {
 		return LoaderMissing
 	}
 	return Served
@@ -302,9 +326,8 @@ func (d *Decision) chooseImage(m *Machine, pol *Policy, env *Env) Reason {
 	case Node:
 		d.Named = m.AssignedImage
 	case Rescue:
-		if d.Named = pol.RescueImage; d.Named == nil {
-			d.Named = m.AssignedImage
-		}
+		d.Named = cmp.Or(pol.RescueImage, m.AssignedImage)
+		// A cloud image cannot boot from the network, so it cannot serve as a rescue system.
 		if d.Named == nil || d.Stage != Address && isCloudImage(env.Staged(d.Named.Digest)) {
 			d.Named = pol.EnrollmentImage
 		}
@@ -318,7 +341,8 @@ func (d *Decision) chooseImage(m *Machine, pol *Policy, env *Env) Reason {
 	if !api.ValidStamp(d.Named.Name) {
 		return BadStamp
 	}
-	if d.Image = env.Staged(d.Named.Digest); d.Image == nil {
+	d.Image = env.Staged(d.Named.Digest)
+	if d.Image == nil {
 		return NotStaged
 	}
 	if d.Mode == Erase && d.Image.Kind != api.LinuxImage {
@@ -333,7 +357,7 @@ func (d *Decision) chooseImage(m *Machine, pol *Policy, env *Env) Reason {
 	if d.Variant == nil {
 		return NoVariant
 	}
-	if d.Mode != Rescue {
+	if d.Mode != Rescue { // a rescue boot leaves forbidden arguments out
 		for _, a := range m.KernelArgs {
 			if argFault(a) != "" {
 				return BadArgs
@@ -354,12 +378,14 @@ func (d *Decision) chooseAddress(q *Request, m *Machine, pol *Policy, env *Env) 
 		return NoAddress
 	}
 	n := m.effectiveNetwork(pol)
-	d.Gateway, d.DNS, d.Lease, d.NodeConfig = n.gateway, n.dns, n.lease, pol.NodeConfig
+	d.Gateway, d.DNS, d.Lease = n.gateway, n.dns, n.lease
+	d.NodeConfig = pol.NodeConfig
 	if n.bits < 0 {
 		return NoNetwork
 	}
 	d.Address = netip.PrefixFrom(m.address, n.bits)
-	if q.Type == dhcp.Request && !q.AtPXE && q.Claimed.IsValid() && q.Claimed != m.address {
+	requestsAddress := q.Type == dhcp.Request && !q.AtPXE && q.Claimed.IsValid()
+	if requestsAddress && q.Claimed != m.address {
 		return OtherAddress
 	}
 	if env.Unreachable && d.Stage != Address {
@@ -374,7 +400,8 @@ func (d *Decision) checkLoop(env *Env) Reason {
 	if env.Loop == nil || d.Stage == Address || d.Stage == File {
 		return Served
 	}
-	if d.Loop = env.Loop(d.MAC, d.Mode, digestOf(d), env.Now); d.Loop.Count > 0 {
+	d.Loop = env.Loop(d.MAC, d.Mode, digestOf(d), env.Now)
+	if d.Loop.Count > 0 {
 		return Looping
 	}
 	return Served

@@ -10,19 +10,26 @@ import (
 // BootsDisk reports whether the decision sends the machine to a system on its own disk.
 func (d *Decision) BootsDisk() bool { return isCloudImage(d.Image) }
 
+// BootsSmartOS reports whether the decision's image is SmartOS.
+func (d *Decision) BootsSmartOS() bool { return d.Image != nil && d.Image.Kind == api.SmartOSImage }
+
 func isCloudImage(i *api.Image) bool { return i != nil && i.Kind == api.CloudImage }
 
-// writeIPXEDisk sends a machine to its disk. UEFI firmware tries its next boot entry only after
-// a failure, and some BIOSes hang when iPXE exits.
+// writeIPXEDisk writes iPXE commands that boot the machine from its disk. Some BIOSes hang when iPXE
+// exits, so on BIOS it boots the first disk directly. On UEFI it exits with a failure, because only
+// then does the firmware try its next boot entry.
 func (w *script) writeIPXEDisk() {
 	w.writeLine("iseq ${platform} pcbios && sanboot --no-describe --drive 0x80 ||")
 	w.writeLine("exit 1")
 }
 
-// writeGRUBDisk starts the loader on the EFI system partition with the given serial number. Exiting
-// is the last resort, because GRUB then reports success, and firmware may open its menu. The
-// distribution's shim comes first: as the default loader, shim puts the disk first in the boot
-// order, and restarts a machine that has a TPM.
+// writeGRUBDisk writes GRUB commands that start a loader from the EFI system partition whose serial
+// number is volume. Exiting is the last resort, because GRUB then reports success, and firmware may
+// open its menu.
+//
+// The shim in the distribution's directory is tried before the default path, BOOTX64.EFI. When shim
+// is started from the default path, it puts the disk first in the boot order, and restarts a machine
+// that has a TPM.
 func (w *script) writeGRUBDisk(volume string) {
 	if volume != "" {
 		w.writeLine("if search --no-floppy --fs-uuid --set=root " + grubQuote(volume) + "; then")
@@ -35,6 +42,7 @@ func (w *script) writeGRUBDisk(volume string) {
 }
 
 // FindInstallFile returns the file of a cloud image at path, which is relative to a machine's URL.
+// image may be nil.
 func FindInstallFile(image *api.Image, path string) (api.ImageFile, bool) {
 	if hash, ok := strings.CutPrefix(path, "file/"); ok && image != nil {
 		for _, v := range image.Variants {
@@ -46,14 +54,9 @@ func FindInstallFile(image *api.Image, path string) (api.ImageFile, bool) {
 	return api.ImageFile{}, false
 }
 
-// Addressing returns the network settings that a booter gives the machine. The prefix is
-// invalid if it has none.
+// Addressing returns the network settings that a booter gives the machine. address is
+// invalid if the machine has no reserved address or no admin network.
 func (m *Machine) Addressing(pol *Policy) (address netip.Prefix, gateway netip.Addr, dns []string) {
 	n := m.effectiveNetwork(pol)
-	for _, a := range n.dns {
-		if a.IsValid() {
-			dns = append(dns, a.String())
-		}
-	}
-	return netip.PrefixFrom(m.address, n.bits), n.gateway, dns
+	return netip.PrefixFrom(m.address, n.bits), n.gateway, formatDNS(n.dns)
 }

@@ -30,7 +30,7 @@ type Judge func(Request) (Decision, *api.BootRecord)
 
 // Answer returns the reply to a datagram. A nil reply with a nil error means not to
 // answer; x.Decision has the reason. atPXE reports whether the datagram arrived on port
-// 4011. The reply names the services of s at the address that the decision gives.
+// 4011. URLs in the reply use the ports of s and the booter address that the decision chose.
 func (x *Exchange) Answer(msg []byte, atPXE bool, judge Judge, s Site) ([]byte, error) {
 	if err := x.Packet.Parse(msg); err != nil {
 		return nil, err
@@ -39,11 +39,13 @@ func (x *Exchange) Answer(msg []byte, atPXE bool, judge Judge, s Site) ([]byte, 
 		return nil, ErrNotRequest
 	}
 	var ok bool
-	if x.Request, ok = FromDHCP(&x.Packet); !ok {
+	x.Request, ok = FromDHCP(&x.Packet)
+	if !ok {
 		return nil, ErrNotEthernet
 	}
 	x.Request.AtPXE = atPXE
-	if x.Decision, x.Record = judge(x.Request); !x.Decision.Serve {
+	x.Decision, x.Record = judge(x.Request)
+	if !x.Decision.Serve {
 		return nil, nil
 	}
 	if x.Decision.Quirks.wantsBroadcast() { // the reply copies the flag, so relays honor it too

@@ -2,7 +2,6 @@ package boot
 
 import (
 	"encoding/hex"
-	"errors"
 	"net/netip"
 	"strings"
 	"time"
@@ -21,11 +20,12 @@ const (
 )
 
 // GRUBConfig returns GRUB's counterpart of StartScript, which is the same for every
-// machine. It never ends, because GRUB would then wait at its prompt forever.
+// machine. The script retries and finally reboots. It must never just end, because GRUB would then
+// wait at its prompt forever.
 //
 // GRUB cannot escape a URL. The serial numbers are therefore the last parameters, end before
-// the first unprintable character, and have only their spaces replaced. For a proxy, GRUB also
-// reports its lease, which it has only in hex.
+// the first unprintable character, and have only their spaces replaced. If the booter is a
+// proxy, GRUB also reports its DHCP lease. GRUB can read the lease's options only in hex.
 func GRUBConfig(s Site, proxy bool) []byte {
 	readLease, lease := "", ""
 	if proxy {
@@ -63,7 +63,7 @@ func grubDevice(s Site) string {
 type GRUBQuery struct {
 	UUID, CPU, Serial, BoardSerial string
 
-	lease siteLease
+	lease siteLease // zero unless the booter is a proxy
 }
 
 // ParseGRUBQuery parses the query string of a request for GRUBScriptPath.
@@ -76,13 +76,19 @@ func ParseGRUBQuery(query string) GRUBQuery {
 		values[name] = value
 	}
 	q := GRUBQuery{UUID: values["uuid"], CPU: values["cpu"], Serial: serial, BoardSerial: board}
-	if ip, mask := parse4(values["ip"]), hexAddresses(values["mask"], 1); ip.IsValid() && mask != "" {
-		q.lease = siteLease{ip.String() + "/" + mask, hexAddresses(values["routers"], 1), hexAddresses(values["dns"], 3)}
+	ip, mask := parse4(values["ip"]), hexAddresses(values["mask"], 1)
+	if ip.IsValid() && mask != "" {
+		q.lease = siteLease{
+			address: ip.String() + "/" + mask,
+			gateway: hexAddresses(values["routers"], 1),
+			dns:     hexAddresses(values["dns"], 3),
+		}
 	}
 	return q
 }
 
-// hexAddresses returns up to limit IPv4 addresses of a DHCP option, comma-separated.
+// hexAddresses decodes a DHCP option from hex, and returns up to limit of its IPv4 addresses,
+// comma-separated.
 func hexAddresses(option string, limit int) string {
 	var all []string
 	for b, _ := hex.DecodeString(option); len(b) >= 4 && len(all) < limit; b = b[4:] {
@@ -95,12 +101,13 @@ func hexAddresses(option string, limit int) string {
 // runs the body whatever the status is.
 func GRUBRefusal(reason string) string { return "echo " + grubQuote("muster: "+reason) }
 
-// grubScriptUnit is what a script's size is rounded up to. After HTTP boot, GRUB asks for
-// the size first and then reads no more than that, but only its second request gets a nonce.
+// grubScriptUnit is the number of bytes to a multiple of which a script is padded. After HTTP boot,
+// GRUB first asks for the script's size, and then reads no more than that. Only the second response
+// contains a nonce, so without padding it would be longer than the size that GRUB was told.
 const grubScriptUnit = 4096
 
 // Render returns the boot script for the GRUB that sent q, as the function Render does for
-// iPXE. If the script fails to boot, GRUBConfig asks again.
+// iPXE. If the boot fails, the first-stage script from GRUBConfig requests this script again.
 func (q GRUBQuery) Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]byte, error) {
 	return renderScript(input{d, rec, s, now, x}, func(w *script, _ renderer, in input) {
 		w.writeLine("echo " + grubQuote(w.announcement(in)))
@@ -109,20 +116,26 @@ func (q GRUBQuery) Render(d Decision, rec *api.BootRecord, s Site, now time.Time
 			w.writeGRUBLinux(in, q.lease)
 		case api.CloudImage:
 			w.writeGRUBDisk(in.Variant.Disk.EFIVolume)
-		default: // the machine was admitted, or its image changed, after it got its loader
+		default:
+			// GRUB cannot boot this image. The machine got GRUB because it was admitted, or its image
+			// changed, after its loader was chosen.
 			w.writeLine("echo 'muster: this image needs iPXE, starting over'")
 			w.writeLine("reboot")
 		}
-		w.writeLine("#" + strings.Repeat(" ", grubScriptUnit-1-(w.b.Len()+1)%grubScriptUnit))
+		// Pad with a comment line. Its "#" and newline count toward the size.
+		padding := grubScriptUnit - 1 - (w.b.Len()+1)%grubScriptUnit
+		w.writeLine("#" + strings.Repeat(" ", padding))
 	})
 }
 
+// writeGRUBLinux writes GRUB commands that load and boot a Linux image. lease is used only if the
+// site's DHCP server assigned the machine's address.
 func (w *script) writeGRUBLinux(in input, lease siteLease) {
-	if w.err == nil && !in.Address.IsValid() && lease.address == "" {
-		w.err = errors.New("GRUB did not report the address and netmask that the site's DHCP server assigned; boot by PXE")
+	if !in.Address.IsValid() && lease.address == "" {
+		w.failf("GRUB did not report the address and netmask that the site's DHCP server assigned; boot by PXE")
 	}
 	file := func(role string) string {
-		location := w.requireFile(w.fileURL(in.Variant, role), role)
+		location := w.requireFile(in.Variant, role)
 		_, path, _ := strings.Cut(strings.TrimPrefix(location, "http://"), "/")
 		return grubQuote(grubDevice(in.site) + "/" + path)
 	}

@@ -44,7 +44,8 @@ func (m *Machine) Subnet(pol *Policy) (subnet netip.Prefix, routed bool) {
 		return netip.Prefix{}, false
 	}
 	n := m.effectiveNetwork(pol)
-	if subnet = netip.PrefixFrom(m.address, n.bits); subnet.IsValid() { // Masked would allocate an error
+	subnet = netip.PrefixFrom(m.address, n.bits)
+	if subnet.IsValid() { // for an invalid prefix, Masked would allocate an error internally
 		subnet = subnet.Masked()
 	}
 	return subnet, n.gateway.IsValid()
@@ -126,6 +127,7 @@ func (m *Machine) effectiveNetwork(pol *Policy) network {
 	return n
 }
 
+// prefixLength returns the length of an IPv4 prefix in CIDR notation, or -1 for anything else.
 func prefixLength(s string) int {
 	if p, err := netip.ParsePrefix(s); err == nil && p.Addr().Is4() {
 		return p.Bits()
@@ -143,6 +145,16 @@ func parseDNS(list []string) (dns [3]netip.Addr) {
 		}
 	}
 	return dns
+}
+
+// formatDNS returns the valid addresses in dns as text, or nil if there are none.
+func formatDNS(dns [3]netip.Addr) (list []string) {
+	for _, a := range dns {
+		if a.IsValid() {
+			list = append(list, a.String())
+		}
+	}
+	return list
 }
 
 // parse4 parses an IPv4 address. It returns the zero Addr for anything else.

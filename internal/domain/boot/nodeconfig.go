@@ -30,10 +30,23 @@ const (
 	reasonBooterManaged = "it sets the machine's identity or its servers, which the booter manages"
 )
 
+// forbiddenConfigKeys maps each node.config key that a site may not set to the reason.
 var forbiddenConfigKeys = map[string]string{
-	"layout": reasonPoolLayout, "cache": reasonPoolLayout, "spares": reasonPoolLayout, "width": reasonPoolLayout, "disk_exclude": reasonPoolLayout, "encryption_enabled": reasonPoolLayout,
-	"rabbitmq": reasonBooterManaged, "rabbitmq_dns": reasonBooterManaged, "root_shadow": reasonBooterManaged, "hostname": reasonBooterManaged, "dns_resolvers": reasonBooterManaged,
-	"admin_nic": reasonBooterManaged, "admin_ip": reasonBooterManaged, "admin_netmask": reasonBooterManaged, "config_inc_dir": reasonBooterManaged,
+	"layout":             reasonPoolLayout,
+	"cache":              reasonPoolLayout,
+	"spares":             reasonPoolLayout,
+	"width":              reasonPoolLayout,
+	"disk_exclude":       reasonPoolLayout,
+	"encryption_enabled": reasonPoolLayout,
+	"rabbitmq":           reasonBooterManaged,
+	"rabbitmq_dns":       reasonBooterManaged,
+	"root_shadow":        reasonBooterManaged,
+	"hostname":           reasonBooterManaged,
+	"dns_resolvers":      reasonBooterManaged,
+	"admin_nic":          reasonBooterManaged,
+	"admin_ip":           reasonBooterManaged,
+	"admin_netmask":      reasonBooterManaged,
+	"config_inc_dir":     reasonBooterManaged,
 }
 
 // CheckNodeConfig validates a site's node.config entries. On error it also returns the
@@ -59,14 +72,18 @@ func CheckNodeConfig(entries map[string]string) (key string, err error) {
 	return "", nil
 }
 
+// validConfigKey reports whether s is a lower-case letter followed by such letters, digits and
+// underscores, and is not too long.
 func validConfigKey(s string) bool {
-	for i := range len(s) {
-		c := s[i]
-		if !(c >= 'a' && c <= 'z') && (i == 0 || !(c >= '0' && c <= '9' || c == '_')) {
+	if s == "" || len(s) > maxConfigKey || !isLower(s[0]) {
+		return false
+	}
+	for _, c := range []byte(s) {
+		if !isLower(c) && !isDigit(c) && c != '_' {
 			return false
 		}
 	}
-	return len(s) > 0 && len(s) <= maxConfigKey
+	return true
 }
 
 // configFault returns why SmartOS would not read the node.config value v back
@@ -103,13 +120,7 @@ func NodeConfig(d Decision) ([]byte, error) {
 	}
 	all := map[string]string{}
 	maps.Copy(all, d.NodeConfig)
-	var dns []string
-	for _, a := range d.DNS {
-		if a.IsValid() {
-			dns = append(dns, a.String())
-		}
-	}
-	if len(dns) > 0 {
+	if dns := formatDNS(d.DNS); len(dns) > 0 {
 		all["dns_resolvers"] = strings.Join(dns, ",")
 	}
 	return writeConfig(all), nil

@@ -34,7 +34,7 @@ func AppendOffer(dst, buf []byte, d *Decision, req *dhcp.Packet, s Site, server 
 		buf = s.AppendURL(buf[:0], d.MAC)
 		r.File = append(buf, "/start.ipxe"...)
 	}
-	var edits [8]dhcp.Option // avoids an allocation in all but extreme cases
+	var edits [8]dhcp.Option // on the stack, so that up to eight edits need no allocation
 	r.Edits = edits[:0]
 	for k := range d.Quirks.all() {
 		r.Edits = append(r.Edits, k.edits...)

@@ -33,7 +33,7 @@ func newOutlook(boots api.Certainty, o Obstacle, reason string) Outlook {
 type Forecast struct {
 	policy  *Policy
 	booters []api.BooterStatus
-	env     Env // that of a booter with every stored image
+	env     Env // describes a booter that has every loader and every stored image
 }
 
 // NewForecast returns the forecast for the booters that are serving now.
@@ -50,8 +50,9 @@ func NewForecast(policy api.BootPolicy, images []api.Image, serving []api.Booter
 	}}
 }
 
-// Outlook returns whether node n would come back from a reboot into image, which is zero if it does
-// not change. records are its machine's boot records, and local describes its EFI partitions, or is nil.
+// Outlook returns whether node n would come back from a reboot into image. A zero image means that
+// the node keeps its image. records are the boot records of the node's machine. local describes the
+// node's EFI partitions, and may be nil.
 func (f *Forecast) Outlook(n *api.Node, records []api.BootRecord, local *api.LocalBoot, image api.ImageRef) Outlook {
 	switch {
 	case n.Link == nil:
@@ -77,7 +78,10 @@ func (f *Forecast) fromNetwork(n *api.Node, records []api.BootRecord, image api.
 	reason := "no boot record belongs to it; see muster boot explain " + n.ServerUUID
 	for _, r := range records {
 		mac, err := dhcp.ParseMAC(r.MAC)
-		if err != nil || r.ServerUUID != n.ServerUUID {
+		if err != nil {
+			continue
+		}
+		if r.ServerUUID != n.ServerUUID {
 			continue
 		}
 		if image.Digest != "" {
@@ -87,7 +91,7 @@ func (f *Forecast) fromNetwork(n *api.Node, records []api.BootRecord, image api.
 		case d.Reason == NotStaged:
 			reason = "its image " + d.Named.Name + " is no longer stored; assign another with muster boot set " + r.MAC + " --image NAME"
 		case !d.Serve:
-			reason = "its NIC " + r.MAC + " " + reasons[d.Reason].say(&d)
+			reason = "its NIC " + r.MAC + " " + reasons[d.Reason].message(&d)
 		case d.Mode == Enroll:
 			reason = "its NIC " + r.MAC + " would get the enrollment image; see muster boot explain " + r.MAC
 		default:
@@ -97,7 +101,8 @@ func (f *Forecast) fromNetwork(n *api.Node, records []api.BootRecord, image api.
 	return newOutlook(api.CertaintyNo, RecordNotServed, reason)
 }
 
-// fromBooters checks that the booters of a network can carry out a decision. Any of them may be the one that answers.
+// fromBooters checks that the booters of a network can carry out a decision. Each of them needs the
+// image, because any of them may answer the machine.
 func (f *Forecast) fromBooters(d *Decision, network string) Outlook {
 	booters := slices.DeleteFunc(slices.Clone(f.booters), func(b api.BooterStatus) bool { return api.IsElsewhere(b.Networks, network) })
 	if len(booters) == 0 {

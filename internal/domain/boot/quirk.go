@@ -26,8 +26,8 @@ type quirk struct {
 	edits       []dhcp.Option // changes to the reply; a nil value drops the option
 }
 
-// traits is a set of architectures and kinds of client. A request has one of each, so one
-// comparison rules out most quirks.
+// traits is a bit set of architectures (bits 0 to otherArch) and kinds of client (the higher bits).
+// A request has one architecture and one kind, so a single comparison rules out most quirks.
 type traits uint64
 
 const (
@@ -37,17 +37,20 @@ const (
 	allClients = ^allArchs
 )
 
+// archTrait returns the bit of an architecture code, which may be unknownArch.
 func archTrait(code int) traits {
-	if code < 0 || !isKnownArch(uint16(code)) {
+	if !isKnownArch(code) {
 		code = otherArch
 	}
 	return 1 << code
 }
 
+// clientTrait returns the bit of a kind of client.
 func clientTrait(c api.BootClient) traits {
 	return 1 << (otherArch + 1 + slices.Index(api.BootClients, c))
 }
 
+// traits returns the bits of the request's architecture and of its kind of client.
 func (r *Request) traits() traits {
 	if !r.HasArch {
 		return archTrait(unknownArch) | clientTrait(r.client())
@@ -55,6 +58,7 @@ func (r *Request) traits() traits {
 	return archTrait(int(r.Arch)) | clientTrait(r.client())
 }
 
+// traitsOf returns the architectures and kinds of client that m accepts. An empty list accepts all.
 func traitsOf(m *api.QuirkMatch) traits {
 	var archs, clients traits
 	for _, a := range m.Architectures {
@@ -66,21 +70,27 @@ func traitsOf(m *api.QuirkMatch) traits {
 	return cmp.Or(archs, allArchs) | cmp.Or(clients, allClients)
 }
 
+// An optionPattern requires that a request has a DHCP option whose value matches a pattern.
 type optionPattern struct {
 	code    byte
 	pattern pattern
 }
 
-// A pattern holds the literal parts between its wildcards.
+// A pattern is a text with * wildcards, stored as the literal parts between them.
 type pattern [][]byte
 
+// matches reports whether the pattern matches all of b.
 func (p pattern) matches(b []byte) bool {
 	b, ok := bytes.CutPrefix(b, p[0])
-	if !ok || len(p) == 1 {
-		return ok && len(b) == 0
+	if !ok {
+		return false
+	}
+	if len(p) == 1 { // the pattern has no wildcard
+		return len(b) == 0
 	}
 	for _, part := range p[1 : len(p)-1] {
-		if _, b, ok = bytes.Cut(b, part); !ok {
+		_, b, ok = bytes.Cut(b, part)
+		if !ok {
 			return false
 		}
 	}
@@ -92,8 +102,8 @@ type quirkTable struct{ rows []quirk }
 
 var builtinTable = (&quirkTable{}).with(builtinQuirks)
 
-// with returns t extended by list. A quirk with a known name takes that row's place. An
-// invalid quirk is skipped; the control plane stores none.
+// with returns t extended by list. A quirk whose name is already in t replaces that row. An
+// invalid quirk is skipped, although the control plane never stores one.
 func (t *quirkTable) with(list []api.FirmwareQuirk) *quirkTable {
 	if len(list) == 0 {
 		return t
@@ -118,15 +128,16 @@ func (t *quirkTable) with(list []api.FirmwareQuirk) *quirkTable {
 // corrections of those before it.
 func (t *quirkTable) apply(q *Request) Quirks {
 	if q.Via != DHCP && q.Quirks.table == t {
-		return q.Quirks
+		return q.Quirks // the policy has not changed since the machine's DHCP request
 	}
-	set, has := Quirks{table: t}, q.traits()
+	set := Quirks{table: t}
+	requestTraits := q.traits()
 	for i := range t.rows {
 		k := &t.rows[i]
 		switch {
-		case q.Via == DHCP && k.traits&has == has && k.matches(q):
+		case q.Via == DHCP && k.traits&requestTraits == requestTraits && k.matches(q):
 			k.correct(q)
-			has = q.traits()
+			requestTraits = q.traits()
 		case q.Via != DHCP && k.matchesFileRequest(q):
 		default:
 			continue
@@ -136,7 +147,8 @@ func (t *quirkTable) apply(q *Request) Quirks {
 	return set
 }
 
-// matches reports whether k applies to a DHCP request that has its traits.
+// matches reports whether k applies to a DHCP request. It does not check the kind of client, because
+// the caller has already compared the traits.
 func (k *quirk) matches(q *Request) bool {
 	if !k.matchesArch(q) || !k.matchesMAC(q.MAC) {
 		return false
@@ -152,15 +164,20 @@ func (k *quirk) matches(q *Request) bool {
 	return k.userClass == nil || q.packet.HasUserClass(k.userClass.matches)
 }
 
+// matchesArch reports whether k lists the request's architecture, or lists none.
 func (k *quirk) matchesArch(q *Request) bool {
 	for _, a := range k.Match.Architectures {
-		if q.HasArch && a == int(q.Arch) || a == unknownArch && !(q.HasArch && isKnownArch(q.Arch)) {
+		if q.HasArch && a == int(q.Arch) {
+			return true
+		}
+		if a == unknownArch && (!q.HasArch || !isKnownArch(int(q.Arch))) {
 			return true
 		}
 	}
 	return len(k.Match.Architectures) == 0
 }
 
+// matchesMAC reports whether k lists a prefix of m, or lists no prefixes.
 func (k *quirk) matchesMAC(m dhcp.MAC) bool {
 	for _, prefix := range k.macPrefixes {
 		if bytes.HasPrefix(m[:], prefix) {
@@ -173,9 +190,11 @@ func (k *quirk) matchesMAC(m dhcp.MAC) bool {
 // matchesFileRequest reports whether k applies to a TFTP or HTTP request when the policy
 // has changed since the machine's DHCP request, or the booter did not see that request.
 func (k *quirk) matchesFileRequest(q *Request) bool {
-	if m := &k.Match; len(m.Architectures)+len(m.Clients)+len(k.options)+len(k.userClass) == 0 {
+	dhcpConditions := len(k.Match.Architectures) + len(k.Match.Clients) + len(k.options) + len(k.userClass)
+	if dhcpConditions == 0 {
 		return k.matchesMAC(q.MAC)
 	}
+	// A file request carries no DHCP fields. Apply k if a quirk of its name matched the DHCP request.
 	for earlier := range q.Quirks.all() {
 		if earlier.Name == k.Name {
 			return true
@@ -205,22 +224,26 @@ func (k *quirk) correct(q *Request) {
 
 func (k *quirk) hasEffect() bool {
 	e := &k.Effect
-	return e.TreatAs != "" || e.TreatAsArch != nil || e.Loader != "" || len(k.edits) > 0 || e.Broadcast || e.TFTPMaxBlkSize != 0 || e.TFTPMaxWindowSize != 0
+	changesClient := e.TreatAs != "" || e.TreatAsArch != nil
+	changesReply := e.Loader != "" || len(k.edits) > 0 || e.Broadcast
+	limitsTFTP := e.TFTPMaxBlkSize != 0 || e.TFTPMaxWindowSize != 0
+	return changesClient || changesReply || limitsTFTP
 }
 
 // Quirks is the set of quirks that apply to a request. The zero value is empty.
 type Quirks struct {
 	table *quirkTable
-	bits  uint64 // api.MaxQuirks leaves 16 for the built-in quirks
+	bits  uint64 // one bit per row of table; api.MaxQuirks leaves 16 bits for the built-in quirks
 }
 
-// Equal reports whether two sets are known to have the same quirks.
+// Equal reports whether two sets have the same quirks. Sets from different versions of the boot
+// policy are equal only if both are empty.
 func (s Quirks) Equal(o Quirks) bool { return s == o || s.bits|o.bits == 0 }
 
 // all yields the quirks in the order in which they apply.
 func (s Quirks) all() iter.Seq[*quirk] {
 	return func(yield func(*quirk) bool) {
-		for b := s.bits; b != 0; b &= b - 1 {
+		for b := s.bits; b != 0; b &= b - 1 { // each step clears the lowest set bit
 			if !yield(&s.table.rows[bits.TrailingZeros64(b)]) {
 				return
 			}
@@ -273,6 +296,7 @@ func (s Quirks) Effects() string {
 	return s.join(func(k *quirk) string { return strings.Join(quirkSettings(k.FirmwareQuirk, effectFields), ",") })
 }
 
+// join returns the text of each quirk, comma-separated and cut to maxQuirkText bytes.
 func (s Quirks) join(text func(*quirk) string) string {
 	var all []string
 	for k := range s.all() {

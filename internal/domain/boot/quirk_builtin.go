@@ -10,7 +10,7 @@ import (
 // not modify their fields.
 func BuiltinQuirks() []api.FirmwareQuirk { return slices.Clone(builtinQuirks) }
 
-// builtinQuirks has a sample packet for each entry in testdata/quirks.
+// builtinQuirks lists the quirks of every site. Each entry has a sample packet in testdata/quirks.
 var builtinQuirks = []api.FirmwareQuirk{
 	{
 		Name:        "u-boot-arch-by-class",

@@ -15,7 +15,8 @@ import (
 const (
 	maxQuirkList  = 32  // entries in each list of a quirk
 	maxQuirkValue = 512 // bytes in a description, pattern or encoded value
-	// maxSetOptions keeps every reply within one Ethernet frame, whichever quirks match.
+	// maxSetOptions limits the bytes of all DHCP options that quirks set. It keeps every reply
+	// within one Ethernet frame, whichever quirks match.
 	maxSetOptions = 512
 )
 
@@ -25,7 +26,9 @@ func CheckQuirks(list []api.FirmwareQuirk) error {
 	if len(list) > api.MaxQuirks {
 		return api.Invalid("quirks", "a boot policy may have at most %d quirks; one quirk can list several MAC prefixes", api.MaxQuirks)
 	}
-	longest, total := map[byte]int{}, 0
+	// A reply has each option at most once, so only the longest encoding of each code counts.
+	longest := map[byte]int{}
+	total := 0
 	for i, f := range list {
 		at := fmt.Sprintf("quirks[%d].", i)
 		sameName := func(o api.FirmwareQuirk) bool { return o.Name == f.Name }
@@ -39,8 +42,10 @@ func CheckQuirks(list []api.FirmwareQuirk) error {
 			return api.Invalid(at+"effect", "quirk %s has no effect; only a quirk that turns off a built-in one may have none", f.Name)
 		}
 		for _, o := range k.edits {
-			if grown := 2 + len(o.Value) - longest[o.Code]; o.Value != nil && grown > 0 {
-				longest[o.Code], total = longest[o.Code]+grown, total+grown
+			size := 2 + len(o.Value) // the code and the length take a byte each
+			if o.Value != nil && size > longest[o.Code] {
+				total += size - longest[o.Code]
+				longest[o.Code] = size
 			}
 		}
 		if total > maxSetOptions {
@@ -57,6 +62,7 @@ func faultf(field, format string, args ...any) *quirkFault {
 	return &quirkFault{field, fmt.Sprintf(format, args...)}
 }
 
+// parseQuirk validates f and converts it to the form that is applied to requests.
 func parseQuirk(f api.FirmwareQuirk) (quirk, *quirkFault) {
 	k := quirk{FirmwareQuirk: f}
 	if !api.ValidStamp(f.Name) {
@@ -74,6 +80,22 @@ func parseQuirk(f api.FirmwareQuirk) (quirk, *quirkFault) {
 	return k, nil
 }
 
+// parseMACPrefix parses one to six bytes in the form 52:54:00. It refuses a multicast prefix, which
+// no NIC has.
+func parseMACPrefix(s string) (prefix []byte, ok bool) {
+	prefix, err := hex.DecodeString(strings.ReplaceAll(s, ":", ""))
+	if err != nil {
+		return nil, false
+	}
+	if len(prefix) == 0 || len(prefix) > 6 {
+		return nil, false
+	}
+	isMulticast := prefix[0]&1 != 0
+	canonical := strings.ReplaceAll(fmt.Sprintf("% x", prefix), " ", ":")
+	return prefix, !isMulticast && strings.EqualFold(s, canonical)
+}
+
+// parseMatch validates k.Match, and sets the fields of k that hold its parsed form.
 func (k *quirk) parseMatch() *quirkFault {
 	m := &k.Match
 	for _, list := range []struct {
@@ -85,8 +107,8 @@ func (k *quirk) parseMatch() *quirkFault {
 		}
 	}
 	for _, s := range m.MACPrefixes {
-		prefix, err := hex.DecodeString(strings.ReplaceAll(s, ":", ""))
-		if err != nil || len(prefix) == 0 || len(prefix) > 6 || prefix[0]&1 != 0 || !strings.EqualFold(s, strings.ReplaceAll(fmt.Sprintf("% x", prefix), " ", ":")) {
+		prefix, ok := parseMACPrefix(s)
+		if !ok {
 			return faultf("mac_prefixes", "%.20q is not the start of a NIC's address, like 52:54:00", s)
 		}
 		k.macPrefixes = append(k.macPrefixes, prefix)
@@ -117,10 +139,10 @@ func (k *quirk) parseMatch() *quirkFault {
 	}
 	for _, o := range m.Options {
 		p, err := parsePattern(o.Value)
-		if err == nil {
-			err = checkOptionCode(o.Code)
-		}
 		if err != nil {
+			return faultf("options", "option %d: %v", o.Code, err)
+		}
+		if err := checkOptionCode(o.Code); err != nil {
 			return faultf("options", "option %d: %v", o.Code, err)
 		}
 		k.options = append(k.options, optionPattern{byte(o.Code), p})
@@ -128,16 +150,18 @@ func (k *quirk) parseMatch() *quirkFault {
 	return nil
 }
 
+// parseEffect validates k.Effect, and sets k.edits.
 func (k *quirk) parseEffect() *quirkFault {
 	e := &k.Effect
 	kinds := slices.DeleteFunc(slices.Clone(api.BootClients), func(c api.BootClient) bool { return c == api.ClientLimitedIPXE })
 	switch a := e.TreatAsArch; {
 	case e.TreatAs != "" && !slices.Contains(kinds, e.TreatAs):
 		return faultf("treat_as", "%.40q is not one of %s", e.TreatAs, api.JoinList(kinds))
-	case a != nil && (*a < 0 || *a > 0xffff || !isKnownArch(uint16(*a))):
+	case a != nil && !isKnownArch(*a):
 		return faultf("treat_as_arch", "%d is not a known architecture; use 0 for BIOS, 7 for UEFI x64 or 11 for UEFI arm64", *a)
 	case e.Loader != "" && (!api.ValidStamp(e.Loader) || strings.HasSuffix(e.Loader, ".ipxe")):
-		return faultf("loader", "%.70q is not the name of a boot loader in the booter's iPXE directory; use at most 64 letters, digits, dots, hyphens or underscores, and no script", e.Loader)
+		return faultf("loader", "%.70q is not the name of a boot loader in the booter's iPXE directory; "+
+			"use at most 64 letters, digits, dots, hyphens or underscores, and no script", e.Loader)
 	case e.TFTPMaxBlkSize != 0 && (e.TFTPMaxBlkSize < tftp.DefaultBlkSize || e.TFTPMaxBlkSize > tftp.MaxBlkSize):
 		return faultf("tftp_max_blksize", "a block size limit must be from %d to %d bytes", tftp.DefaultBlkSize, tftp.MaxBlkSize)
 	case e.TFTPMaxWindowSize < 0 || e.TFTPMaxWindowSize > tftp.MaxWindow:
@@ -172,6 +196,7 @@ func (k *quirk) parseEffect() *quirkFault {
 // keeps a booter from ever sending a NAK.
 var protocolOptions = []byte{dhcp.OptSubnetMask, dhcp.OptLeaseTime, dhcp.OptOverload, dhcp.OptMessageType, dhcp.OptServerID, dhcp.OptRelayInfo}
 
+// addEdit makes the quirk set a DHCP option in replies, or drop the option if value is nil.
 func (k *quirk) addEdit(code int, value []byte) error {
 	if err := checkOptionCode(code); err != nil {
 		return err

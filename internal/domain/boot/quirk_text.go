@@ -22,7 +22,7 @@ type quirkField struct {
 	Set func(*api.FirmwareQuirk, string) error
 }
 
-// The settings of a quirk, by section.
+// These are the settings of a quirk in its text format, by section.
 var (
 	nameFields = []quirkField{
 		scalarField("name", func(f *api.FirmwareQuirk) *string { return &f.Name }, parseText),
@@ -49,10 +49,12 @@ var (
 	quirkFields = slices.Concat(nameFields, matchFields, effectFields)
 )
 
+// scalarField returns a setting with one value. at returns a pointer to its field in a quirk.
 func scalarField[T comparable](key string, at func(*api.FirmwareQuirk) *T, parse func(string) (T, error)) quirkField {
 	return quirkField{Key: key,
 		Get: func(f *api.FirmwareQuirk) []string {
-			if *at(f) == *new(T) {
+			var unset T
+			if *at(f) == unset {
 				return nil
 			}
 			return []string{toText(*at(f))}
@@ -63,6 +65,7 @@ func scalarField[T comparable](key string, at func(*api.FirmwareQuirk) *T, parse
 		}}
 }
 
+// listField returns a setting that may be repeated. at returns a pointer to its field in a quirk.
 func listField[T any](key string, at func(*api.FirmwareQuirk) *[]T, parse func(string) (T, error), format func(T) string) quirkField {
 	return quirkField{Key: key, List: true,
 		Get: func(f *api.FirmwareQuirk) (values []string) {
@@ -98,11 +101,16 @@ func parseBool(s string) (bool, error) {
 	return b, nil
 }
 
+// parseOption parses a DHCP option in the form CODE:VALUE.
 func parseOption(s string) (api.QuirkOption, error) {
+	invalid := fmt.Errorf("%.40q is not CODE:VALUE", s)
 	number, value, ok := strings.Cut(s, ":")
+	if !ok {
+		return api.QuirkOption{}, invalid
+	}
 	code, err := strconv.Atoi(number)
-	if !ok || err != nil {
-		return api.QuirkOption{}, fmt.Errorf("%.40q is not CODE:VALUE", s)
+	if err != nil {
+		return api.QuirkOption{}, invalid
 	}
 	return api.QuirkOption{Code: code, Value: value}, nil
 }
@@ -122,7 +130,7 @@ func setArch(f *api.FirmwareQuirk, s string) error {
 	return err
 }
 
-// quirkSettings returns those of the fields that f sets, each as KEY=VALUE.
+// quirkSettings returns the values that f has for the given fields, each as KEY=VALUE.
 func quirkSettings(f api.FirmwareQuirk, fields []quirkField) (settings []string) {
 	for _, field := range fields {
 		for _, v := range field.Get(&f) {
@@ -142,9 +150,13 @@ func FormatQuirk(f api.FirmwareQuirk) string {
 // ParseQuirk parses comma-separated KEY=VALUE settings. A setting that contains a comma
 // is enclosed in double quotes, as in CSV. Use CheckQuirks to validate the result.
 func ParseQuirk(s string) (f api.FirmwareQuirk, err error) {
+	errSyntax := errors.New(`expected KEY=VALUE,… on one line, with "KEY=VALUE" for a value that contains a comma`)
 	lines, err := csv.NewReader(strings.NewReader(s)).ReadAll()
-	if err != nil || len(lines) != 1 {
-		return f, errors.New(`expected KEY=VALUE,… on one line, with "KEY=VALUE" for a value that contains a comma`)
+	if err != nil {
+		return f, errSyntax
+	}
+	if len(lines) != 1 {
+		return f, errSyntax
 	}
 	seen := map[string]bool{}
 	for _, setting := range lines[0] {

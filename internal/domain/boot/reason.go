@@ -1,6 +1,7 @@
 package boot
 
 import (
+	"cmp"
 	"fmt"
 
 	"muster.internal/api"
@@ -64,11 +65,11 @@ const (
 )
 
 // reasons gives each Reason's name, rule and message. An empty rule means the rule that
-// chose the mode. The message follows the machine's MAC address.
+// chose the mode. The message completes a sentence that begins with the machine's MAC address.
 var reasons = [reasonCount]struct {
-	name string
-	rule Rule
-	say  func(d *Decision) string
+	name    string
+	rule    Rule
+	message func(d *Decision) string
 }{
 	Served: {"served", "", func(d *Decision) string {
 		if d.Image == nil {
@@ -98,13 +99,15 @@ var reasons = [reasonCount]struct {
 		return "reported its service tag and is not served until the control plane has checked the allowlist"
 	}},
 	AwaitingUUID: {"awaiting_uuid", RuleEnrolling, func(d *Decision) string {
-		return "has a UUID that many boards share and is waiting for a unique one, derived from its serial number and MAC address; see muster boot show " + d.MAC.String()
+		return "has a UUID that many boards share and is waiting for a unique one, derived from its serial number and MAC address; " +
+			"see muster boot show " + d.MAC.String()
 	}},
 	UnknownArch: {"unknown_arch", RuleFirmware, func(d *Decision) string {
 		return "has unsupported firmware: " + ArchName(d.Arch) + "; switch it to BIOS, UEFI x64 or UEFI arm64 if possible"
 	}},
 	NoArch: {"no_arch", RuleFirmware, func(d *Decision) string {
-		return "does not report its architecture (option 93), and the wrong loader would hang it; use the firmware's PXE or HTTP boot, not an operating system's DHCP client"
+		return "does not report its architecture (option 93), and the wrong loader would hang it; " +
+			"use the firmware's PXE or HTTP boot, not an operating system's DHCP client"
 	}},
 	NoImage: {"no_image", "", func(d *Decision) string {
 		return "may boot in mode " + d.Mode.String() + ", but has no image; " + d.whereToSet()
@@ -113,7 +116,8 @@ var reasons = [reasonCount]struct {
 		return fmt.Sprintf("would boot image %q, whose name is not valid in a boot script; %s", d.Named.Name, d.whereToSet())
 	}},
 	NotStaged: {"not_staged", "", func(d *Decision) string {
-		return "needs image " + d.Named.Name + " (" + d.Named.Digest + "), which this booter has not downloaded yet; the download is automatic, and the booter's status shows any errors"
+		return "needs image " + d.Named.Name + " (" + d.Named.Digest + "), which this booter has not downloaded yet; " +
+			"the download is automatic, and the booter's status shows any errors"
 	}},
 	NoVariant: {"no_variant", "", func(d *Decision) string {
 		return "needs image " + d.Named.Name + ", which has no variant for " + ArchName(d.Arch) + "; add and assign an image that does"
@@ -128,7 +132,8 @@ var reasons = [reasonCount]struct {
 		return "has an address, but its admin network is not in the boot policy; add the network again, or set the record's networking"
 	}},
 	Unreachable: {"unreachable", "", func(d *Decision) string {
-		return "could not reach this booter, which has no address in the machine's network on this segment; give the booter one, or give the network a gateway; see muster boot booter ls"
+		return "could not reach this booter, which has no address in the machine's network on this segment; " +
+			"give the booter one, or give the network a gateway; see muster boot booter ls"
 	}},
 	OtherAddress: {"other_address", RuleServer, func(d *Decision) string {
 		return "requested an address other than its reserved " + d.Address.Addr().String() + "; it will retry"
@@ -181,7 +186,8 @@ func (d *Decision) whereToSet() string {
 func (d *Decision) loopHint() string {
 	switch d.Loop.Stage {
 	case Loader:
-		return "the firmware downloads the loader, but the loader sends no request; check the screen, because Secure Boot rejects iPXE and revoked loaders, or try another boot mode (BIOS, UEFI, HTTP)"
+		return "the firmware downloads the loader, but the loader sends no request; " +
+			"check the screen, because Secure Boot rejects iPXE and revoked loaders, or try another boot mode (BIOS, UEFI, HTTP)"
 	case Start:
 		return "iPXE gets an address but never fetches the script; check that it can reach the booter's HTTP port"
 	}
@@ -213,12 +219,9 @@ func Reasons() []Reason {
 	return rs
 }
 
-func (r Reason) rule(chosen Rule) Rule {
-	if own := reasons[r].rule; own != "" {
-		return own
-	}
-	return chosen
-}
+// rule returns the rule that r belongs to. If r has none, it returns modeRule, the rule that chose
+// the boot mode.
+func (r Reason) rule(modeRule Rule) Rule { return cmp.Or(reasons[r].rule, modeRule) }
 
 // Why returns the decision as one sentence that names the machine, the cause and the
 // next step.
@@ -231,7 +234,7 @@ func (d Decision) Why() string {
 	if d.MAC == (dhcp.MAC{}) {
 		who = "an unidentified client"
 	}
-	return who + state + " " + reasons[d.Reason].say(&d)
+	return who + state + " " + reasons[d.Reason].message(&d)
 }
 
 // Deny returns d changed to a refusal, for a reason found after Decide.

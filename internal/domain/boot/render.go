@@ -32,7 +32,8 @@ func (s Site) Check() error {
 			return fmt.Errorf("the %s must be 1 to 256 letters, digits and . _ / @ + - %%", f.name)
 		}
 	}
-	if a := s.Bus.Addr(); a.IsValid() && !a.Is4() { // the stock SmartOS agent splits the address at colons and does not resolve names
+	// That agent also splits the address at colons, so it cannot use an IPv6 address.
+	if a := s.Bus.Addr(); a.IsValid() && !a.Is4() {
 		return fmt.Errorf("the boot bus address must be IPv4, not %q", s.Bus.Addr())
 	}
 	return nil
@@ -59,6 +60,7 @@ func (s Site) AppendURL(dst []byte, m dhcp.MAC) []byte {
 	return m.AppendHyphens(dst)
 }
 
+// bus returns the boot parameter with which a machine logs in to the boot bus: USER:PASSWORD:ADDRESS:PORT.
 func (s Site) bus() string { return s.BusUser + ":" + s.BusPassword + ":" + busAddr(s.Bus) }
 
 func busAddr(a netip.AddrPort) string {
@@ -74,7 +76,8 @@ func StartScript(s Site, m dhcp.MAC) []byte {
 echo muster: ` + m.String() + ` asks what to boot
 set tries:int32 0
 :again
-chain --replace --autofree ` + url + `/script.ipxe?uuid=${uuid}&serial=${serial:uristring}&product=${product:uristring}&board=${board-serial:uristring}&buildarch=${buildarch} || goto wait
+chain --replace --autofree ` + url + `/script.ipxe?uuid=${uuid}&serial=${serial:uristring}&product=${product:uristring}` +
+		`&board=${board-serial:uristring}&buildarch=${buildarch} || goto wait
 :wait
 inc tries
 iseq ${tries} 20 && goto over ||
@@ -93,13 +96,16 @@ const OncePath = "once/"
 // SSHKeysPath is the path of the boot policy's SSH keys, relative to a machine's URL.
 const SSHKeysPath = "authorized_keys"
 
-// LocalBootPath is where a machine that has booted from its disks asks whether it may go on.
+// LocalBootPath is the path at which a machine that has booted from its disks asks the booter
+// whether it may continue. It is relative to the machine's URL.
 const LocalBootPath = "local-boot"
 
-// ModePath is where an installed system asks in which Mode its next network boot would be.
+// ModePath is the path at which an installed system asks for the Mode of its next network boot. It
+// is relative to the machine's URL.
 const ModePath = "mode"
 
-// ErasurePath is where a machine asks about its erasure, relative to its URL.
+// ErasurePath is the path at which a machine asks whether its disks are due to be erased. It is
+// relative to the machine's URL.
 const ErasurePath = "erasure"
 
 // Extra holds secrets for a single boot. Linux gets a nonce with which to fetch its
@@ -117,7 +123,7 @@ func ValidShadow(hash string) bool {
 	}
 	for _, c := range []byte(hash) {
 		switch {
-		case c >= '0' && c <= '9', c >= 'A' && c <= 'Z', c >= 'a' && c <= 'z', c == '$', c == '.', c == '/':
+		case isDigit(c), isUpper(c), isLower(c), c == '$', c == '.', c == '/':
 		default:
 			return false
 		}
@@ -144,7 +150,8 @@ func Render(d Decision, rec *api.BootRecord, s Site, now time.Time, x Extra) ([]
 	})
 }
 
-// renderScript makes the checks that all loaders share, and returns what write wrote.
+// renderScript makes the checks that iPXE and GRUB share, calls write, and returns the resulting
+// script. The renderer that write receives is nil if the machine boots from its disk.
 func renderScript(in input, write func(*script, renderer, input)) ([]byte, error) {
 	d, s := in.Decision, in.site
 	if !d.Serve || d.Image == nil || d.Variant == nil {
@@ -159,8 +166,8 @@ func renderScript(in input, write func(*script, renderer, input)) ([]byte, error
 	}
 	w := &script{url: s.URL(d.MAC)}
 	for _, a := range d.Variant.Args {
-		if HarmsPools(a) && w.err == nil {
-			w.err = fmt.Errorf("argument %.80q of image %s would destroy or import pools", a, d.Image.Name)
+		if HarmsPools(a) {
+			w.failf("argument %.80q of image %s would destroy or import pools", a, d.Image.Name)
 		}
 	}
 	write(w, r, in)
@@ -180,7 +187,8 @@ type input struct {
 }
 
 // kernelArgs returns the boot record's kernel arguments. Rescue mode leaves them out,
-// since they may be what broke the machine. Linux keeps only those that choose a console.
+// since they may be what broke the machine. A Linux rescue boot still keeps the arguments
+// that choose a console.
 func (in *input) kernelArgs() []string {
 	switch {
 	case in.Mode != Rescue:
@@ -233,8 +241,10 @@ func (d Decision) Find(path string) (api.ImageFile, bool) {
 		role = r.fileRole(&d, path)
 	}
 	for _, f := range d.Variant.Files {
-		hash, ok := strings.CutPrefix(f.Digest, "sha256:")
-		if role != "" && f.Role == role || ok && path == "file/"+hash {
+		if role != "" && f.Role == role {
+			return f, true
+		}
+		if hash, ok := strings.CutPrefix(f.Digest, "sha256:"); ok && path == "file/"+hash {
 			return f, true
 		}
 	}
@@ -244,11 +254,18 @@ func (d Decision) Find(path string) (api.ImageFile, bool) {
 // A script accumulates lines and the first validation error.
 type script struct {
 	b   strings.Builder
-	url string
+	url string // the base URL of the machine's boot files
 	err error
 }
 
 func (w *script) writeLine(s string) { w.b.WriteString(s + "\n") }
+
+// failf records an error, unless an earlier one is recorded.
+func (w *script) failf(format string, args ...any) {
+	if w.err == nil {
+		w.err = fmt.Errorf(format, args...)
+	}
+}
 
 // announcement returns the line that tells the machine's console what it boots.
 func (w *script) announcement(in input) string {
@@ -260,8 +277,8 @@ func (w *script) announcement(in input) string {
 
 // checkValue returns value, and records an error if it is unsafe in a boot script.
 func (w *script) checkValue(what, value string) string {
-	if w.err == nil && !api.ValidArg(value) {
-		w.err = fmt.Errorf("%s %.80q is not valid in a boot script", what, value)
+	if !api.ValidArg(value) {
+		w.failf("%s %.80q is not valid in a boot script", what, value)
 	}
 	return value
 }
@@ -277,9 +294,11 @@ func (w *script) fileURL(v *api.ImageVariant, role string) string {
 	return ""
 }
 
-func (w *script) requireFile(url, role string) string {
-	if w.err == nil && url == "" {
-		w.err = fmt.Errorf("the image has no %s", role)
+// requireFile is like fileURL, but records an error if the image has no file with that role.
+func (w *script) requireFile(v *api.ImageVariant, role string) string {
+	url := w.fileURL(v, role)
+	if url == "" {
+		w.failf("the image has no %s", role)
 	}
 	return url
 }
@@ -292,23 +311,25 @@ func (linux) fileRole(*Decision, string) string { return "" }
 
 func (linux) render(w *script, in input) {
 	args := linuxArgs(w, in, siteLease{"${netX/ip}/${netX/netmask}", "${netX/gateway}", "${netX/dns}"})
-	w.writeLine("kernel --name kernel " + w.requireFile(w.fileURL(in.Variant, "kernel"), "kernel") + " initrd=initrd " + strings.Join(args, " ") + " || goto failed")
-	w.writeLine("initrd --name initrd " + w.requireFile(w.fileURL(in.Variant, "initrd"), "initrd") + " || goto failed")
+	w.writeLine("kernel --name kernel " + w.requireFile(in.Variant, "kernel") + " initrd=initrd " + strings.Join(args, " ") + " || goto failed")
+	w.writeLine("initrd --name initrd " + w.requireFile(in.Variant, "initrd") + " || goto failed")
 }
 
 // A siteLease holds the settings that another DHCP server gave the loader, as text for a
 // script. The text is trusted.
 type siteLease struct{ address, gateway, dns string }
 
-// linuxArgs returns the kernel command line.
+// linuxArgs returns the kernel command line. lease is used only if the site's DHCP server assigned
+// the machine's address.
 func linuxArgs(w *script, in input, lease siteLease) []string {
 	args := mergeArgs(in.Variant.Args, in.kernelArgs())
 	args = append(args, "muster.keys="+w.url+"/"+SSHKeysPath, "muster.mac="+in.MAC.String())
-	own := []string(nil)
+	// The lease may consist of iPXE variables, so its arguments must bypass the check at the end.
+	var leaseArgs []string
 	if in.Address.IsValid() {
 		args = append(args, "muster.ip="+in.Address.String())
-	} else { // another server assigned the address; iPXE's variables must bypass the check below
-		own = []string{"muster.ip=" + lease.address, "muster.gw=" + lease.gateway}
+	} else {
+		leaseArgs = []string{"muster.ip=" + lease.address, "muster.gw=" + lease.gateway}
 	}
 	if in.Gateway.IsValid() {
 		args = append(args, "muster.gw="+in.Gateway.String())
@@ -321,39 +342,33 @@ func linuxArgs(w *script, in input, lease siteLease) []string {
 	if in.x.Nonce != "" && in.Mode == Node {
 		args = append(args, "muster.once="+w.url+"/"+OncePath+in.x.Nonce)
 	}
-	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode == Enroll { // for a burn-in
+
+	root := w.fileURL(in.Variant, "rootfs")
+	if root != "" && in.Mode == Enroll {
+		// An enrolling machine does not boot the root file system, but a burn-in needs its tools.
 		args = append(args, "muster.tools_sum="+strings.TrimPrefix(root, w.url+"/file/"))
 	}
-	if root := w.fileURL(in.Variant, "rootfs"); root != "" && in.Mode != Enroll && in.Mode != Erase {
+	if root != "" && in.Mode != Enroll && in.Mode != Erase {
 		args = append(args, "muster.root="+root, "muster.image="+in.Named.String())
 		if in.Mode == Node {
-			// The node copies both files to its EFI partitions. The EFI stub would read muster.initrd= as initrd=.
+			// The node copies both files to its EFI partitions, and fetches them by hash. The names end
+			// in _sum, because the kernel's EFI stub would mistake muster.initrd= for initrd=.
 			for _, role := range []string{"kernel", "initrd"} {
 				args = append(args, "muster."+role+"_sum="+strings.TrimPrefix(w.fileURL(in.Variant, role), w.url+"/file/"))
 			}
 		}
-		if list := in.resolvers(); list != "" {
-			args = append(args, "muster.dns="+list)
+		if dns := formatDNS(in.DNS); len(dns) > 0 {
+			args = append(args, "muster.dns="+strings.Join(dns, ","))
 		}
 		if !in.Address.IsValid() {
-			own = append(own, "muster.dns="+lease.dns, "muster.dhcp=site")
+			leaseArgs = append(leaseArgs, "muster.dns="+lease.dns, "muster.dhcp=site")
 		}
 	}
-	for _, a := range args {
-		if w.err == nil && !api.ValidKernelArg(a) {
-			w.err = fmt.Errorf("kernel argument %.80q is not valid in a boot script", a)
-		}
-	}
-	return append(args, own...)
-}
 
-// resolvers returns the network's name servers, comma-separated.
-func (in *input) resolvers() string {
-	var all []string
-	for _, a := range in.DNS {
-		if a.IsValid() {
-			all = append(all, a.String())
+	for _, a := range args {
+		if !api.ValidKernelArg(a) {
+			w.failf("kernel argument %.80q is not valid in a boot script", a)
 		}
 	}
-	return strings.Join(all, ",")
+	return append(args, leaseArgs...)
 }

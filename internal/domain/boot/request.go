@@ -46,14 +46,16 @@ func FromDHCP(p *dhcp.Packet) (r Request, ok bool) {
 	}
 	r.Arch, r.HasArch = ArchOf(p)
 	r.ServerID = p.Addr(dhcp.OptServerID)
-	if r.Claimed = p.Addr(dhcp.OptRequestedIP); !r.Claimed.IsValid() && !p.CIAddr.IsUnspecified() {
+	r.Claimed = p.Addr(dhcp.OptRequestedIP)
+	if !r.Claimed.IsValid() && !p.CIAddr.IsUnspecified() {
 		r.Claimed = p.CIAddr
 	}
 	return r, ok
 }
 
-// ArchOf returns a client's architecture: the first supported one in option 93, or else
-// its first. If that is missing or has no known meaning, the vendor class decides.
+// ArchOf returns a client's architecture: the first supported code in option 93, or else the
+// option's first code. If the option is missing, or that code has no known meaning, the architecture
+// in the vendor class (option 60) is used. The result is false if the client names none.
 func ArchOf(p *dhcp.Packet) (uint16, bool) {
 	for n := 0; ; n++ {
 		a, ok := p.ArchAt(n)
@@ -65,10 +67,14 @@ func ArchOf(p *dhcp.Packet) (uint16, bool) {
 		}
 	}
 	a, ok := p.Arch()
-	if inClass, found := p.ClassArch(); found && (!ok || !isKnownArch(a) && isKnownArch(inClass)) {
+	inClass, hasClassArch := p.ClassArch()
+	if !hasClassArch {
+		return a, ok
+	}
+	if !ok || !isKnownArch(int(a)) && isKnownArch(int(inClass)) {
 		return inClass, true
 	}
-	return a, ok
+	return a, true
 }
 
 // client returns the kind of client that sent a DHCP request.
@@ -92,7 +98,7 @@ func (r *Request) client() api.BootClient {
 // An iPXE that lists no features is assumed to be complete.
 func (r *Request) lacksFeatures() bool {
 	need := dhcp.HasHTTP | dhcp.HasEFI
-	if r.Arch == 0 {
+	if r.Arch == 0 { // BIOS
 		need = dhcp.HasHTTP | dhcp.HasBzImage
 	}
 	return r.HasArch && r.Features&dhcp.ListsFeatures != 0 && r.Features&need != need
@@ -100,14 +106,21 @@ func (r *Request) lacksFeatures() bool {
 
 // wantsBoot reports whether the request comes from a network boot client.
 func (r *Request) wantsBoot() bool {
-	return r.Via != DHCP || r.IPXE || r.Class == dhcp.PXEClass || r.Class == dhcp.HTTPClass || r.Class == dhcp.UBootClass
+	switch r.Class {
+	case dhcp.PXEClass, dhcp.HTTPClass, dhcp.UBootClass:
+		return true
+	}
+	return r.Via != DHCP || r.IPXE
 }
 
 // isRenewal reports whether the client claims to have an address already: it is
 // renewing, rebinding or rebooting (RFC 2131 §4.3.2), or requesting only settings
 // (§4.3.5).
 func (r *Request) isRenewal() bool {
-	return (r.Type == dhcp.Request || r.Type == dhcp.Inform) && !r.ServerID.IsValid() && r.Claimed.IsValid() && !r.AtPXE
+	if r.Type != dhcp.Request && r.Type != dhcp.Inform {
+		return false
+	}
+	return !r.ServerID.IsValid() && r.Claimed.IsValid() && !r.AtPXE
 }
 
 // An Env holds the inputs to a boot decision other than the boot record and boot

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"muster.internal/api"
 	"muster.internal/internal/proto/dhcp"
 )
 
@@ -18,7 +17,7 @@ var x64Chain = SignedChain{"amd64", "shimx64.efi", "grubx64.efi"}
 // SignedChains lists the chain of each architecture.
 var SignedChains = []SignedChain{x64Chain, {"arm64", "shimaa64.efi", "grubaa64.efi"}}
 
-// FetchLoadersHint tells how to install the signed chains.
+// FetchLoadersHint tells an operator how to install shim and GRUB.
 const FetchLoadersHint = "run `muster-booter loaders DIR` and point --ipxe at DIR"
 
 // SignedLoaders returns the file names of all signed chains.
@@ -29,47 +28,46 @@ func SignedLoaders() (names []string) {
 	return names
 }
 
-// IsShim reports whether a loader is the first of a signed chain.
+// IsShim reports whether a loader is the shim of any architecture.
 func IsShim(loader string) bool {
 	return slices.ContainsFunc(SignedChains, func(c SignedChain) bool { return c.Shim == loader })
 }
 
-// IsGRUB reports whether a loader is the second of a signed chain.
+// IsGRUB reports whether a loader is the signed GRUB of any architecture.
 func IsGRUB(loader string) bool {
 	return slices.ContainsFunc(SignedChains, func(c SignedChain) bool { return c.GRUB == loader })
 }
 
 // offersSignedChain reports whether firmware gets shim instead of iPXE. DHCP does not tell
-// whether Secure Boot is on, so all x64 UEFI firmware does, if the booter has the files.
+// whether Secure Boot is on, so all x64 UEFI firmware gets shim, if the booter has shim and GRUB.
 // The exception is HTTP boot through a proxy, after which GRUB cannot report its netmask.
 func (d *Decision) offersSignedChain(env *Env) bool {
 	if env.Proxy && d.Class == dhcp.HTTPClass {
 		return false
 	}
-	return slices.Contains(archOf(d.Arch).loaders, x64Loaders[0]) && HasSignedChain(env.HasLoader)
+	isX64UEFI := slices.Contains(archOf(d.Arch).loaders, x64Loaders[0])
+	return isX64UEFI && HasSignedChain(env.HasLoader)
 }
 
-// HasSignedChain reports whether both loaders for x64 are available.
+// HasSignedChain reports whether has returns true for both shim and GRUB for x64.
 func HasSignedChain(has func(name string) bool) bool { return has(x64Chain.Shim) && has(x64Chain.GRUB) }
 
-// matchLoaderToImage replaces shim with iPXE for SmartOS, which GRUB cannot start.
+// matchLoaderToImage replaces shim with iPXE for SmartOS, which GRUB cannot start. It leaves a
+// loader alone that a quirk chose.
 func (d *Decision) matchLoaderToImage(env *Env) Reason {
-	if d.Loader != x64Chain.Shim || d.Quirks.loader() != "" || d.Image == nil || d.Image.Kind != api.SmartOSImage {
-		return Served
-	}
-	there := false
-	if d.Loader, there = archOf(d.Arch).findLoader(env.HasLoader); !there {
-		return LoaderMissing
+	if d.Loader == x64Chain.Shim && d.Quirks.loader() == "" && d.BootsSmartOS() {
+		return d.chooseIPXE(archOf(d.Arch), env)
 	}
 	return Served
 }
 
 // IsOptionalFile reports whether name is a file that shim or GRUB look for at every boot
-// and do not need. Its absence is no fault.
+// and do not need. A request for such a file is not logged as a failure.
 func IsOptionalFile(name string) bool {
 	dir, file := path.Split(cleanName(name))
 	if strings.HasPrefix(dir, "/grub/") {
-		return strings.HasSuffix(file, ".lst") || strings.HasPrefix(file, GRUBConfigName) && dir+file != GRUBConfigPath
+		isOtherConfig := strings.HasPrefix(file, GRUBConfigName) && dir+file != GRUBConfigPath
+		return isOtherConfig || strings.HasSuffix(file, ".lst")
 	}
 	return strings.HasSuffix(file, ".efi") && (strings.HasPrefix(file, "revocations") || strings.HasPrefix(file, "shim_certificate"))
 }

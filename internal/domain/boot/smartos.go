@@ -2,11 +2,12 @@ package boot
 
 import (
 	"crypto/sha1"
+	"encoding/binary"
 	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
@@ -42,13 +43,14 @@ func (smartOS) fileRole(d *Decision, path string) string {
 	return ""
 }
 
-// render never emits destroy_zpools. It allows pool import only on a node's normal
+// render writes the iPXE commands that load SmartOS's kernel and boot modules. It never emits the
+// property destroy_zpools. It allows pool import only on a node's normal
 // boot, because SmartOS imports every pool it finds. In rescue mode it omits everything
 // that the boot record and boot policy add.
 func (smartOS) render(w *script, in input) {
 	os := w.url + "/os/" + in.Image.Name + "/"
-	w.requireFile(w.fileURL(in.Variant, "unix"), "unix")
-	w.requireFile(w.fileURL(in.Variant, "boot_archive"), "boot_archive")
+	w.requireFile(in.Variant, "unix")
+	w.requireFile(in.Variant, "boot_archive")
 	w.writeLine("kernel " + os + smartUnix + " -B " + bootProperties(w, in) + " || goto failed")
 	w.writeLine("module " + os + smartArchive + " type=rootfs name=ramdisk || goto failed")
 	if in.Mode == Rescue {
@@ -61,10 +63,11 @@ func (smartOS) render(w *script, in input) {
 	if in.Address.IsValid() { // otherwise the platform uses the site's DHCP server
 		names = append(names, NetworkingPath)
 	}
-	switch config, err := NodeConfig(in.Decision); {
-	case err != nil && w.err == nil:
-		w.err = err
-	case len(config) > 0:
+	config, err := NodeConfig(in.Decision)
+	if err != nil {
+		w.failf("%w", err)
+	}
+	if len(config) > 0 {
 		names = append(names, NodeConfigPath)
 	}
 	for _, n := range names {
@@ -73,25 +76,24 @@ func (smartOS) render(w *script, in input) {
 	}
 }
 
-// bootProperties returns the argument of -B. The per-boot secret root_shadow goes here,
-// last, because the platform reads it before any file.
+// bootProperties returns the value of the kernel's -B option. It ends with root_shadow, the root
+// password hash. That secret is a property, because the platform reads it before any file.
 func bootProperties(w *script, in input) string {
-	own := []string{"admin_nic=" + in.MAC.String(), "rabbitmq=" + in.site.bus()}
+	managed := []string{"admin_nic=" + in.MAC.String(), "rabbitmq=" + in.site.bus()}
 	if n := in.rec.Networking; n != nil && api.ValidHostname(n.Hostname) && in.Mode != Rescue {
-		own = append(own, "hostname="+n.Hostname)
+		managed = append(managed, "hostname="+n.Hostname)
 	}
 	if in.rec.AssignedUUID != "" && in.Mode != Rescue {
-		own = append(own, "override_uuid="+in.rec.AssignedUUID)
+		managed = append(managed, "override_uuid="+in.rec.AssignedUUID)
 	}
 	if in.Mode != Node {
-		own = append(own, "noimport=true")
+		managed = append(managed, "noimport=true")
 	}
-	props := append([]string(nil), in.Variant.Args...)
-	props = append(append(props, in.kernelArgs()...), own...)
+	props := slices.Concat(in.Variant.Args, in.kernelArgs(), managed)
 	for i, p := range props {
 		w.checkValue("boot property", p)
-		if reason := propertyFault(p); reason != "" && w.err == nil {
-			w.err = fmt.Errorf("boot property %.80q is not allowed: %s", p, reason)
+		if reason := propertyFault(p); reason != "" {
+			w.failf("boot property %.80q is not allowed: %s", p, reason)
 		}
 		name, value, _ := strings.Cut(p, "=")
 		if strings.Contains(value, ",") { // an unquoted comma would start another property
@@ -99,8 +101,8 @@ func bootProperties(w *script, in input) string {
 		}
 	}
 	if in.x.RootShadow != "" && in.Mode == Node {
-		if !ValidShadow(in.x.RootShadow) && w.err == nil {
-			w.err = errors.New("the root password hash is not valid as a boot property") // never include the hash in an error
+		if !ValidShadow(in.x.RootShadow) {
+			w.failf("the root password hash is not valid as a boot property") // never include the hash in an error
 		}
 		props = append(props, "root_shadow='"+in.x.RootShadow+"'")
 	}
@@ -118,8 +120,9 @@ func propertyFault(p string) string {
 	}
 	for i := range len(name) {
 		c := name[i]
-		letter := c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z'
-		if !letter && (i == 0 || !(c >= '0' && c <= '9' || c == '_' || c == '-' || c == '.')) {
+		isLetter := isLower(c) || isUpper(c)
+		mayFollow := isDigit(c) || strings.IndexByte("_-.", c) >= 0
+		if !isLetter && (i == 0 || !mayFollow) {
 			return "its name must be letters, digits and _ - . and start with a letter"
 		}
 	}
@@ -157,9 +160,10 @@ func Networking(d Decision, rec *api.BootRecord) ([]byte, error) {
 	if !d.Address.IsValid() {
 		return nil, fmt.Errorf("machine %s has no address", d.MAC)
 	}
-	m := ^uint32(0) << (32 - d.Address.Bits())
+	var netmask [4]byte
+	binary.BigEndian.PutUint32(netmask[:], ^uint32(0)<<(32-d.Address.Bits()))
 	n := vnic{MAC: d.MAC.String(), IP: d.Address.Addr().String(), Tag: "admin", Provides: []string{"admin"}, Primary: true,
-		Netmask: netip.AddrFrom4([4]byte{byte(m >> 24), byte(m >> 16), byte(m >> 8), byte(m)}).String()}
+		Netmask: netip.AddrFrom4(netmask).String()}
 	if d.Gateway.IsValid() {
 		n.Gateway = d.Gateway.String()
 	}
@@ -176,10 +180,6 @@ func Networking(d Decision, rec *api.BootRecord) ([]byte, error) {
 	if rec.Networking != nil && api.ValidHostname(rec.Networking.Hostname) {
 		out.Hostname = rec.Networking.Hostname
 	}
-	for _, a := range d.DNS {
-		if a.IsValid() {
-			out.Resolvers = append(out.Resolvers, a.String())
-		}
-	}
+	out.Resolvers = append(out.Resolvers, formatDNS(d.DNS)...)
 	return json.MarshalIndent(out, "", "  ")
 }

@@ -1,6 +1,7 @@
 package boot
 
 import (
+	"math"
 	"time"
 
 	"muster.internal/internal/proto/dhcp"
@@ -17,10 +18,21 @@ var loopLimits = [...]struct {
 	stage Stage
 	limit uint16
 }{
-	{Loader, 5}, // the loader is downloaded, but iPXE never requests an address
-	{Start, 5},  // the loader gets an ACK, but never requests the script
-	{Script, 8}, // the script is downloaded, but no image file follows, or it is repeated without a new DHCP exchange
+	// The loader is downloaded, but iPXE never requests an address.
+	loaderLoop: {Loader, 5},
+	// The loader gets an ACK, but never requests the script.
+	startLoop: {Start, 5},
+	// The script is downloaded, but no image file follows, or the script is downloaded again
+	// without a new DHCP exchange.
+	scriptLoop: {Script, 8},
 }
+
+// These are the indexes of loopLimits and progress.stages.
+const (
+	loaderLoop = iota
+	startLoop
+	scriptLoop
+)
 
 const (
 	loopWindow = time.Hour
@@ -41,8 +53,8 @@ type progress struct {
 	mode   Mode
 	image  string // digest
 	stages [len(loopLimits)]struct {
-		last  int64 // Unix nanoseconds
-		count uint16
+		last  int64  // when the stage was last served, in Unix nanoseconds
+		count uint16 // how often it was served without progress
 	}
 	xid       uint32 // transaction ID of the last DHCP exchange counted
 	requested bool   // firmware has sent a DHCP request since the last loader was counted
@@ -68,15 +80,19 @@ func (w *Watch) Requested(d *Decision, now time.Time) {
 		c = &progress{}
 		w.machines[d.MAC] = c
 	}
-	if c.requested = d.Stage != Start; !c.requested {
-		c.stages[0].count = 0
+	isFromIPXE := d.Stage == Start
+	c.requested = !isFromIPXE
+	if isFromIPXE {
+		c.stages[loaderLoop].count = 0
 	}
 	if c.file {
-		c.stages[2].count, c.file = 0, false
+		c.stages[scriptLoop].count = 0
+		c.file = false
 	}
 }
 
-// Fetched records a TFTP or HTTP request, whether or not it was served.
+// Fetched records a TFTP or HTTP request, whether or not it was served. A request for a stage shows
+// that the earlier stages worked, so their counts start over.
 func (w *Watch) Fetched(m dhcp.MAC, s Stage) {
 	c := w.machines[m]
 	if c == nil {
@@ -84,38 +100,54 @@ func (w *Watch) Fetched(m dhcp.MAC, s Stage) {
 	}
 	switch s {
 	case Start:
-		c.stages[0].count = 0
+		c.stages[loaderLoop].count = 0
 	case Script:
-		c.stages[0].count, c.stages[1].count, c.loaded = 0, 0, false
+		c.stages[loaderLoop].count, c.stages[startLoop].count = 0, 0
+		c.loaded = false
 	case File:
-		c.stages[0].count, c.stages[1].count, c.file = 0, 0, true
+		c.stages[loaderLoop].count, c.stages[startLoop].count = 0, 0
+		c.file = true
 	}
 }
 
 // Served records that a stage was served completely: a loader or script download, or an
-// ACK to iPXE, whose retransmissions share an xid. It returns the resulting loop, with
-// Count 0 if there is none. Repeated loader downloads within one DHCP exchange count
-// once.
+// ACK to iPXE. xid is the ACK's transaction ID, or 0 for a download. Served returns the resulting
+// loop, with Count 0 if there is none.
 func (w *Watch) Served(d *Decision, xid uint32, now time.Time) Loop {
 	i := loopIndex(d.Stage)
 	if i < 0 || !d.Serve {
 		return Loop{}
 	}
 	c := w.machines[d.MAC]
-	if c == nil || d.Stage == Loader && !c.requested || d.Stage == Start && !c.loaded || xid != 0 && xid == c.xid {
+	switch {
+	case c == nil:
 		return Loop{}
+	case d.Stage == Loader && !c.requested:
+		return Loop{} // repeated downloads of a loader after one DHCP request count once
+	case d.Stage == Start && !c.loaded:
+		return Loop{} // anyone can cause an ACK, so it counts only after a download of the loader
+	case xid != 0 && xid == c.xid:
+		return Loop{} // the request was retransmitted
 	}
+
 	if image := digestOf(d); c.mode != d.Mode || c.image != image {
 		*c = progress{mode: d.Mode, image: image}
 	}
-	c.xid, c.requested, c.loaded = xid, c.requested && d.Stage != Loader, d.Stage == Loader
-	c.file = c.file || d.Stage == Script && d.BootsDisk() // no file follows this script
+	c.xid = xid
+	c.loaded = d.Stage == Loader
+	if d.Stage == Loader {
+		c.requested = false
+	}
+	if d.Stage == Script && d.BootsDisk() {
+		c.file = true // a boot from disk requests no image file, so its script completes the boot
+	}
+
 	r := &c.stages[i]
 	if now.UnixNano()-r.last > int64(loopWindow) {
 		r.count = 0
 	}
-	if r.count++; r.count == 0 { // saturate instead of wrapping
-		r.count--
+	if r.count < math.MaxUint16 {
+		r.count++
 	}
 	r.last = now.UnixNano()
 	return c.loop(now)
@@ -131,6 +163,7 @@ func (w *Watch) Loop(m dhcp.MAC, mode Mode, image string, now time.Time) Loop {
 	return c.loop(now)
 }
 
+// loop returns the first stage that has reached its limit and is still paused, or the zero Loop.
 func (c *progress) loop(now time.Time) Loop {
 	for i := range c.stages {
 		r := &c.stages[i]
@@ -156,17 +189,15 @@ func (w *Watch) All(now time.Time) map[dhcp.MAC]Loop {
 // few were removed, so that not every new machine triggers a full scan.
 func (w *Watch) evictIdle(now time.Time) {
 	for m, c := range w.machines {
-		old := true
-		for _, r := range c.stages {
-			old = old && now.UnixNano()-r.last > int64(loopPause)
-		}
-		if old {
+		lastServed := max(c.stages[loaderLoop].last, c.stages[startLoop].last, c.stages[scriptLoop].last)
+		if now.UnixNano()-lastServed > int64(loopPause) {
 			delete(w.machines, m)
 		}
 	}
 	w.limit = max(maxWatched, 2*len(w.machines))
 }
 
+// loopIndex returns the index of stage s in loopLimits, or -1 if that stage cannot loop.
 func loopIndex(s Stage) int {
 	for i := range loopLimits {
 		if loopLimits[i].stage == s {
@@ -176,6 +207,7 @@ func loopIndex(s Stage) int {
 	return -1
 }
 
+// digestOf returns the digest of the decision's image, or "" if it has none.
 func digestOf(d *Decision) string {
 	if d.Image == nil {
 		return ""
