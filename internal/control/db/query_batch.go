@@ -50,10 +50,12 @@ func ValuesList(n, columns int, casts ...string) string {
 // forEachBatch splits args into batches and calls run with each batch and its statement.
 func (m *BatchQuery) forEachBatch(columns int, args []any, run func(q *Query, args []any) error) error {
 	for i, n := range batchSizes {
-		for n *= columns; len(args) >= n; args = args[n:] {
-			if err := run(m[i], args[:n]); err != nil {
+		size := n * columns
+		for len(args) >= size {
+			if err := run(m[i], args[:size]); err != nil {
 				return err
 			}
+			args = args[size:]
 		}
 	}
 	return nil
@@ -70,12 +72,12 @@ func (t *Tx) ExecBatch(m *BatchQuery, columns int, args []any) (changed int64, e
 }
 
 // EachBatch runs a batch query for keys and calls f for each result row.
-func (t *Tx) EachBatch(m *BatchQuery, keys []any, f func(scan func(...any) error) error) error {
+func (t *Tx) EachBatch(m *BatchQuery, keys []any, f func(scan Scan) error) error {
 	return m.forEachBatch(1, keys, func(q *Query, part []any) error { return t.Each(q, part, f) })
 }
 
 // EachBatch runs a batch query for keys and calls f for each result row.
-func (r *ReadTx) EachBatch(m *BatchQuery, keys []any, f func(scan func(...any) error) error) error {
+func (r *ReadTx) EachBatch(m *BatchQuery, keys []any, f func(scan Scan) error) error {
 	return m.forEachBatch(1, keys, func(q *Query, part []any) error { return r.Each(q, part, f) })
 }
 

@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -17,7 +18,7 @@ import (
 type writeConn struct {
 	db       *DB
 	conn     *conn
-	seen     Position    // the newest that this process had seen when the transaction began
+	seen     Position    // the newest audit position that this process had seen when the transaction began
 	firstErr error       // first database error; once set, the transaction is lost
 	timeout  *time.Timer // cancels the transaction's jobs; nil before they begin
 
@@ -27,13 +28,14 @@ type writeConn struct {
 
 // recordError records the first database error and returns err.
 func (c *writeConn) recordError(err error) error {
-	if err != nil && c.firstErr == nil {
+	if c.firstErr == nil {
 		c.firstErr = err
 	}
 	return err
 }
 
-// beginStatement restarts the time limit. It is also where a test may simulate a crash.
+// beginStatement restarts the jobTimeout timer before a statement. It also lets a test simulate a
+// crash at that point; see InjectFault.
 func (c *writeConn) beginStatement(name string) error {
 	if c.timeout != nil {
 		c.timeout.Reset(c.db.jobTimeout)
@@ -51,21 +53,35 @@ func (c *writeConn) execSimple(ctx context.Context, text string) error {
 	return c.recordError(c.conn.execSimple(ctx, text))
 }
 
-// checkText rejects, on both engines, strings that PostgreSQL cannot store as text. It
+// storedArgs returns args as they are stored: a time becomes microseconds, and a nil *time.Time NULL.
+//
+// It also rejects, on both engines, strings that PostgreSQL cannot store as text. That
 // is a safeguard: callers should validate their input and name the field.
-func checkText(args []any) error {
-	for _, a := range args {
-		if s, ok := a.(string); ok && !isStorableText(s) {
-			return api.Problemf(api.CodeInvalid, "text contains a NUL or is not UTF-8: %.40q", s)
+func storedArgs(args []any) ([]any, error) {
+	stored := slices.Clone(args)
+	for i, arg := range args {
+		switch arg := arg.(type) {
+		case string:
+			if !isStorableText(arg) {
+				return nil, api.Problemf(api.CodeInvalid, "text contains a NUL or is not UTF-8: %.40q", arg)
+			}
+		case time.Time:
+			stored[i] = Micros(arg)
+		case *time.Time:
+			stored[i] = nil
+			if arg != nil {
+				stored[i] = Micros(*arg)
+			}
 		}
 	}
-	return nil
+	return stored, nil
 }
 
 func isStorableText(s string) bool { return utf8.ValidString(s) && !strings.ContainsRune(s, 0) }
 
 func (c *writeConn) exec(ctx context.Context, q *Query, args ...any) (int64, error) {
-	if err := checkText(args); err != nil {
+	args, err := storedArgs(args)
+	if err != nil {
 		return 0, err
 	}
 	if err := c.beginStatement(q.Name); err != nil {
@@ -79,13 +95,14 @@ func (c *writeConn) exec(ctx context.Context, q *Query, args ...any) (int64, err
 }
 
 func (c *writeConn) queryRows(ctx context.Context, q *Query, args []any) (*sql.Rows, error) {
-	if err := checkText(args); err != nil {
+	args, err := storedArgs(args)
+	if err != nil {
 		return nil, err
 	}
 	if err := c.beginStatement(q.Name); err != nil {
 		return nil, err
 	}
-	c.noteWrite(q, args) // it may have a RETURNING clause
+	c.noteWrite(q, args) // a query can be a write with a RETURNING clause
 	r, err := c.conn.queryRows(ctx, q, args)
 	return r, c.recordError(err)
 }
@@ -93,7 +110,7 @@ func (c *writeConn) queryRows(ctx context.Context, q *Query, args []any) (*sql.R
 // Querier runs queries. Both write transactions and reads implement it.
 type Querier interface {
 	Get(q *Query, args []any, dest ...any) (found bool, err error)
-	Each(q *Query, args []any, f func(scan func(...any) error) error) error
+	Each(q *Query, args []any, f func(scan Scan) error) error
 }
 
 // Tx is one caller's transaction within a group commit.
@@ -106,9 +123,9 @@ type Tx struct {
 	auditHead    auditHead
 	audited      []api.AuditEntry
 	wrote        bool
-	ChangedRows  int64 // by Exec so far
+	ChangedRows  int64 // the number of rows that Exec has changed so far
 	LastSeenOnly bool  // only last-seen times or similar bookkeeping were written; see ChangeCount
-	Essential    bool  // it is committed on a full disk too, whoever the caller is
+	Essential    bool  // commit the transaction even on a full disk, whoever the caller is
 }
 
 // Exec runs a statement and returns the number of rows it changed.
@@ -123,10 +140,13 @@ func (t *Tx) Exec(q *Query, args ...any) (int64, error) {
 // matches, another process changed it and the transaction is retried.
 func (t *Tx) UpdateOne(q *Query, args ...any) error {
 	n, err := t.Exec(q, args...)
-	if err == nil && n != 1 {
+	if err != nil {
+		return err
+	}
+	if n != 1 {
 		return t.LostRace()
 	}
-	return err
+	return nil
 }
 
 // LostRace aborts the transaction because another process changed a row that it
@@ -146,7 +166,7 @@ func (t *Tx) Get(q *Query, args []any, dest ...any) (bool, error) {
 }
 
 // Each calls f for every row of q. f must not run another statement.
-func (t *Tx) Each(q *Query, args []any, f func(scan func(...any) error) error) error {
+func (t *Tx) Each(q *Query, args []any, f func(scan Scan) error) error {
 	rows, err := t.conn.queryRows(t.ctx, q, args)
 	if err != nil {
 		return err
@@ -160,15 +180,17 @@ func scanOne(rows *sql.Rows, dest []any) (bool, error) {
 	if !rows.Next() {
 		return false, rows.Err()
 	}
-	if err := rows.Scan(dest...); err != nil {
+	scanner := rowScanner{rows: rows}
+	if err := scanner.scan(dest...); err != nil {
 		return false, err
 	}
 	return true, rows.Close()
 }
 
-func scanAll(ctx context.Context, rows *sql.Rows, f func(scan func(...any) error) error) error {
+func scanAll(ctx context.Context, rows *sql.Rows, f func(scan Scan) error) error {
 	defer rows.Close()
-	scan := rows.Scan
+	scanner := rowScanner{rows: rows}
+	scan := scanner.scan
 	for rows.Next() {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -195,7 +217,8 @@ func (r *ReadTx) RowsRead() int { return r.read }
 
 // Get scans the first row of q into dest and reports whether there was one.
 func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
-	if err := checkText(args); err != nil {
+	args, err := storedArgs(args)
+	if err != nil {
 		return false, err
 	}
 	if err := r.ctx.Err(); err != nil {
@@ -213,8 +236,9 @@ func (r *ReadTx) Get(q *Query, args []any, dest ...any) (bool, error) {
 }
 
 // Each calls f for every row of q. f must not run another statement.
-func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) error) error {
-	if err := checkText(args); err != nil {
+func (r *ReadTx) Each(q *Query, args []any, f func(scan Scan) error) error {
+	args, err := storedArgs(args)
+	if err != nil {
 		return err
 	}
 	if err := r.ctx.Err(); err != nil {
@@ -224,16 +248,21 @@ func (r *ReadTx) Each(q *Query, args []any, f func(scan func(...any) error) erro
 	if err != nil {
 		return err
 	}
-	return scanAll(r.ctx, rows, func(scan func(...any) error) error {
+	return scanAll(r.ctx, rows, func(scan Scan) error {
 		r.read++
 		return f(scan)
 	})
 }
 
-// WriteHint runs one statement on a shared database at once, without queueing for the writer or
-// the write lock, and reports whether it changed a row. It is for a table that only spares replicas
-// duplicate work: nothing audits it or wakes for it, and no transaction may use it.
+// WriteHint runs one statement on a shared database at once, without queueing for the writer or the
+// write lock, and reports whether it changed a row. Use it only for a table whose sole purpose is to
+// spare replicas duplicate work: the write is not audited and wakes no waiters, and no transaction may
+// use that table.
 func (d *DB) WriteHint(caller context.Context, name string, q *Query, args ...any) (changed bool, err error) {
+	args, err = storedArgs(args)
+	if err != nil {
+		return false, err
+	}
 	ctx, cancel := context.WithTimeout(caller, readTimeout)
 	defer cancel()
 	err = d.retryRead(ctx, func() error {
@@ -256,8 +285,12 @@ func (d *DB) retryRead(ctx context.Context, f func() error) error {
 	}
 	err := f()
 	for range 3 {
-		if err == nil || d.engine.classifyError(err) != unavailable || ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) {
-			break
+		if err == nil {
+			return nil
+		}
+		isOutOfTime := ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded)
+		if isOutOfTime || d.engine.classifyError(err) != unavailable {
+			return err
 		}
 		err = f()
 	}
@@ -278,8 +311,9 @@ func (d *DB) publicReadError(ctx context.Context, name string, err error) error 
 
 var errReadTimeout = fmt.Errorf("no response within %s: %w", readTimeout, driver.ErrBadConn)
 
-// preparedRead returns q as a statement of SQLite's read pool. The PostgreSQL driver caches
-// statements itself, whereas database/sql would prepare and deallocate one for every use.
+// preparedRead returns q as a prepared statement of the read pool. It is used only with SQLite. The
+// PostgreSQL driver caches statements itself, and going through database/sql would prepare and
+// deallocate the statement for every use.
 func (d *DB) preparedRead(ctx context.Context, q *Query) (*sql.Stmt, error) {
 	if st, ok := d.readStmts.Load(q); ok {
 		return st.(*sql.Stmt), nil
@@ -295,7 +329,8 @@ func (d *DB) preparedRead(ctx context.Context, q *Query) (*sql.Stmt, error) {
 	return st, nil
 }
 
-// Load returns the result of f, which it calls through read: a DB's Read or Snapshot.
+// Load calls f within a read and returns f's result. read is a DB's Read or Snapshot method, and name
+// describes the operation in errors.
 func Load[T any](
 	ctx context.Context, read func(context.Context, string, func(*ReadTx) error) error, name string, f func(*ReadTx) (T, error),
 ) (v T, err error) {
@@ -304,34 +339,4 @@ func Load[T any](
 		return err
 	})
 	return v, err
-}
-
-// Collect returns the rows that q selects, or nil if there are none.
-func Collect[T any](from Querier, q *Query, args []any, scanRow func(scan func(...any) error) (T, error)) (all []T, err error) {
-	err = from.Each(q, args, func(scan func(...any) error) error {
-		v, err := scanRow(scan)
-		all = append(all, v)
-		return err
-	})
-	return all, err
-}
-
-// Map returns the rows of a query that selects a key and a value.
-func Map[K comparable, V any](from Querier, q *Query, args []any) (map[K]V, error) {
-	all := map[K]V{}
-	return all, from.Each(q, args, func(scan func(...any) error) error {
-		var key K
-		var value V
-		err := scan(&key, &value)
-		all[key] = value
-		return err
-	})
-}
-
-// Column is Collect for a query that selects one column.
-func Column[T any](from Querier, q *Query, args []any) ([]T, error) {
-	return Collect(from, q, args, func(scan func(...any) error) (v T, err error) {
-		err = scan(&v)
-		return v, err
-	})
 }

@@ -196,7 +196,7 @@ func (s *Service) expandShortID(ctx context.Context, subjectType, short string) 
 		return nil, nil
 	}
 	subjects, err := db.Load(ctx, s.Read, "searching for a short ID", func(r *db.ReadTx) ([]string, error) {
-		return db.Column[string](r, shortIDQuery, []any{subjectType + "/", subjectType + "/z", subjectType + "/%" + short})
+		return db.Select[string](r, shortIDQuery, subjectType+"/", subjectType+"/z", subjectType+"/%"+short)
 	})
 	if err != nil {
 		return nil, err
@@ -233,7 +233,7 @@ func (s *Service) onceNamed(ctx context.Context, name string, types []string) (s
 	}
 	err = s.Read(ctx, "searching for a former name", func(r *db.ReadTx) error {
 		subjects = nil
-		return r.Each(formerNamesQuery, []any{"%" + strings.ToLower(name) + "%"}, func(scan func(...any) error) error {
+		return r.Each(formerNamesQuery, []any{"%" + strings.ToLower(name) + "%"}, func(scan db.Scan) error {
 			var subject, detail string
 			var d struct{ From, Hostname, Serial string }
 			err := scan(&subject, &detail)

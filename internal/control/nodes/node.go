@@ -101,11 +101,7 @@ func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, 
 		if d.Link, err = store.FindLink(r, nodeID); err != nil {
 			return err
 		}
-		if err := r.Each(store.NodeDisksQuery, []any{nodeID}, func(scan func(...any) error) error {
-			k, err := store.ScanNodeDisk(scan)
-			d.Disks = append(d.Disks, k)
-			return err
-		}); err != nil {
+		if d.Disks, err = db.OrEmpty(store.FindNodeDisks(r, nodeID)); err != nil {
 			return err
 		}
 		if err := hardware.AddDiskHealth(r, d.Disks); err != nil {
@@ -192,7 +188,7 @@ func (op Operations) AcknowledgeForeign(ctx context.Context, nodeID string, r ap
 			if !isNew {
 				continue
 			}
-			if _, err := t.Exec(acknowledgeForeignQuery, m.UUID, db.Micros(t.Now), op.by.String(), w.Kind, w.Name); err != nil {
+			if _, err := t.Exec(acknowledgeForeignQuery, m.UUID, t.Now, op.by.String(), w.Kind, w.Name); err != nil {
 				return err
 			}
 			names, unacknowledged[w] = append(names, w.Kind+" "+w.Name), false

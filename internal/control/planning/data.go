@@ -3,7 +3,6 @@ package planning
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/core"
@@ -84,18 +83,13 @@ func abandonData(t *store.Tx, all []blueprint.Abandonment) error {
 }
 
 var keptHardwareQuery = db.Define("impact/kept", `
-SELECT node_id FROM nodes WHERE state <> 'decommissioned' AND policy <> 'expunged' UNION ALL
-SELECT disk_id FROM disks WHERE state <> 'decommissioned' AND policy <> 'expunged'`)
+SELECT node_id, TRUE FROM nodes WHERE state <> 'decommissioned' AND policy <> 'expunged'
+UNION ALL
+SELECT disk_id, TRUE FROM disks WHERE state <> 'decommissioned' AND policy <> 'expunged'`)
 
 // findLostHardware returns a function that reports whether a node or disk is expunged or gone.
 func findLostHardware(t *store.Tx) (isLost func(id string) bool, err error) {
-	kept := map[string]bool{}
-	err = t.Each(keptHardwareQuery, nil, func(scan func(...any) error) error {
-		var id string
-		err := scan(&id)
-		kept[id] = true
-		return err
-	})
+	kept, err := db.Map[string, bool](t, keptHardwareQuery)
 	return func(id string) bool { return !kept[id] }, err
 }
 
@@ -115,9 +109,7 @@ func checkLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []stri
 	if !slices.ContainsFunc(impacts, func(i api.Impact) bool { return !slices.Contains(abandon, i.Module) }) {
 		return nil
 	}
-	p := api.Unconfirmed(impacts)
-	p.Detail = strings.Replace(p.Detail, `"confirm"`, `"abandon_data"`, 1)
-	return p
+	return api.Unconfirmed("abandon_data", impacts)
 }
 
 // checkKeepsData refuses a blueprint that gives up data which no operator has named, or that

@@ -13,14 +13,17 @@ import (
 )
 
 const (
-	placementColumns = `placement_id, module, kind, state, node_id, name, version, disk_id, transient_id, created_at, changed_at`
+	placementColumns = `placement_id AS id, module, kind, state, node_id, name, version,
+ disk_id AS disk, transient_id AS transient, created_at, changed_at`
 	selectPlacements = `SELECT ` + placementColumns + ` FROM placements `
 )
 
 var (
 	placementList = db.DefineList(&db.List{Name: "placements/list", Key: []db.Key{db.TextKey("placement_id")},
 		Within: "node_id IN " + db.LimitedNodes,
-		Select: `SELECT ` + store.NodeNameOf("placements.node_id") + `, ` + nodeHeldOf("placements.node_id") + `, ` + placementColumns + ` FROM placements`})
+		Select: `SELECT ` + store.NodeNameOf("placements.node_id") + ` AS node_name,
+ ` + nodeHeldOf("placements.node_id") + ` AS node_held, ` + placementColumns + `
+FROM placements`})
 	placementByIDQuery  = db.Define("placements/by-id", selectPlacements+`WHERE placement_id = $1`)
 	placementsByIDQuery = db.DefineBatch("placements/some", func(n int) string {
 		return selectPlacements + `WHERE placement_id IN (` + store.Placeholders(1, n) + `)`
@@ -120,7 +123,7 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 func (f *placementSync) checkGenerationsUnused(nodeIDs []any) error {
 	var taken string
 	var newest int64
-	err := f.EachBatch(latestGenerationsQuery, nodeIDs, func(scan func(...any) error) error {
+	err := f.EachBatch(latestGenerationsQuery, nodeIDs, func(scan db.Scan) error {
 		var id string
 		var generation int64
 		err := scan(&id, &generation)
@@ -181,8 +184,8 @@ func (f *placementSync) applyBatch(all []placementChange) error {
 		ids = append(ids, c.next.ID)
 	}
 	stored := map[string]*api.PlacementRecord{}
-	if err := f.EachBatch(placementsByIDQuery, ids, func(scan func(...any) error) error {
-		p, err := scanPlacement(scan)
+	if err := f.EachBatch(placementsByIDQuery, ids, func(scan db.Scan) error {
+		p, err := db.Row[api.PlacementRecord](scan)
 		stored[p.ID] = &p
 		return err
 	}); err != nil {
@@ -244,7 +247,7 @@ func (f *placementSync) bufferChange(w *placementWrites, c placementChange, row 
 		}
 		f.endMove(w, p)
 	}
-	w.updateRows = append(w.updateRows, p.ID, p.Disk, p.Transient, p.Version, string(p.State), db.Micros(f.Now), seq, string(row.State), string(p.Kind))
+	w.updateRows = append(w.updateRows, p.ID, p.Disk, p.Transient, p.Version, string(p.State), f.Now, seq, string(row.State), string(p.Kind))
 	return nil
 }
 
@@ -256,9 +259,9 @@ func (f *placementSync) bufferInsert(w *placementWrites, c placementChange) erro
 		return err
 	}
 	w.inserted = append(w.inserted, c)
-	w.insertRows = append(w.insertRows, p.ID, c.node, p.Disk, p.Transient, p.Module, string(p.Kind), p.Name, p.Version, string(p.State), db.Micros(f.Now), seq)
+	w.insertRows = append(w.insertRows, p.ID, c.node, p.Disk, p.Transient, p.Module, string(p.Kind), p.Name, p.Version, string(p.State), f.Now, seq)
 	if from := f.nodeOf(p.Replaces); from != "" && from != c.node {
-		w.newMoveRows = append(w.newMoveRows, p.ID, p.Replaces, from, c.node, "", db.Micros(f.Now))
+		w.newMoveRows = append(w.newMoveRows, p.ID, p.Replaces, from, c.node, "", f.Now)
 	}
 	return nil
 }
@@ -268,7 +271,7 @@ func (f *placementSync) bufferInsert(w *placementWrites, c placementChange) erro
 func (f *placementSync) endMove(w *placementWrites, p *api.BlueprintPlacement) {
 	outcome := map[api.PlacementState]api.MoveOutcome{api.PlacementPlaced: api.MoveDone, api.PlacementRemoved: api.MoveCancelled, api.PlacementLost: api.MoveFailed}[p.State]
 	if outcome != "" {
-		w.endedMoveRows = append(w.endedMoveRows, p.ID, string(outcome), db.Micros(f.Now))
+		w.endedMoveRows = append(w.endedMoveRows, p.ID, string(outcome), f.Now)
 	}
 }
 
@@ -340,20 +343,8 @@ func (f *placementSync) nodeOf(placement string) string {
 	return f.nodes[placement]
 }
 
-func findPlacement(from db.Querier, id string) (found *api.PlacementRecord, err error) {
-	err = from.Each(placementByIDQuery, []any{id}, func(scan func(...any) error) error {
-		p, err := scanPlacement(scan)
-		found = &p
-		return err
-	})
-	return found, err
-}
-
-func scanPlacement(scan func(...any) error) (p api.PlacementRecord, err error) {
-	var created, changed int64
-	err = scan(&p.ID, &p.Module, &p.Kind, &p.State, &p.NodeID, &p.Name, &p.Version, &p.Disk, &p.Transient, &created, &changed)
-	p.CreatedAt, p.ChangedAt = db.FromMicros(created), db.FromMicros(changed)
-	return p, err
+func findPlacement(from db.Querier, id string) (*api.PlacementRecord, error) {
+	return db.OrNil(db.Get[api.PlacementRecord](from, placementByIDQuery, id))
 }
 
 // ListPlacements returns one page of placements, without their status. Ended ones are omitted
@@ -379,12 +370,10 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 	q.EqualReference("module", f.Module, store.ModuleReference)
 	q.Named(f.Name, []string{"name"}, "placement_id")
 	q.Search(f.Search, "placement_id", "name", "module")
-	return db.QueryPage(ctx, s.DB, "listing placements", q, func(scan func(...any) error) (api.PlacementRecord, error) {
-		var node string
-		var held api.RegistrationState
-		p, err := scanPlacement(store.WithColumns(scan, &node, &held))
-		if p.NodeName = node; !placementEnded(p.State) {
-			p.NodeHeld = held
+	return db.QueryPage(ctx, s.DB, "listing placements", q, func(scan db.Scan) (api.PlacementRecord, error) {
+		p, err := db.Row[api.PlacementRecord](scan)
+		if placementEnded(p.State) {
+			p.NodeHeld = ""
 		}
 		return p, err
 	})
@@ -432,7 +421,7 @@ type heldNodes map[string]api.RegistrationState
 // findHeldNodes returns the nodes whose registration is pending or disabled, with that
 // state.
 func findHeldNodes(from db.Querier) (heldNodes, error) {
-	return db.Map[string, api.RegistrationState](from, heldNodesQuery, nil)
+	return db.Map[string, api.RegistrationState](from, heldNodesQuery)
 }
 
 // mark sets NodeHeld on a placement that has not ended.

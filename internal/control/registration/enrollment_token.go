@@ -35,11 +35,9 @@ WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2`)
 UPDATE enrollment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL`)
 )
 
-func scanToken(scan func(...any) error, now time.Time) (e enrollmentToken, err error) {
-	var created, expires int64
-	var used, revoked *int64
-	err = scan(&e.ID, &e.SecretHash, &e.Comment, &e.AsNode, &created, &e.CreatedBy, &expires, &used, &e.UsedBy, &e.NonceHash, &e.AgentKeyID, &revoked, &e.RevokedBy)
-	e.CreatedAt, e.ExpiresAt, e.UsedAt, e.RevokedAt = db.FromMicros(created), db.FromMicros(expires), db.FromNullableMicros(used), db.FromNullableMicros(revoked)
+func scanToken(scan db.Scan, now time.Time) (e enrollmentToken, err error) {
+	err = scan(&e.ID, &e.SecretHash, &e.Comment, &e.AsNode, &e.CreatedAt, &e.CreatedBy, &e.ExpiresAt,
+		&e.UsedAt, &e.UsedBy, &e.NonceHash, &e.AgentKeyID, &e.RevokedAt, &e.RevokedBy)
 	switch {
 	case e.UsedAt != nil:
 		e.State = api.TokenUsed
@@ -54,12 +52,7 @@ func scanToken(scan func(...any) error, now time.Time) (e enrollmentToken, err e
 }
 
 func findToken(from db.Querier, id string, now time.Time) (e enrollmentToken, found bool, err error) {
-	err = from.Each(getTokenQuery, []any{id}, func(scan func(...any) error) error {
-		found = true
-		e, err = scanToken(scan, now)
-		return err
-	})
-	return e, found, err
+	return db.CollectOne(from, getTokenQuery, []any{id}, func(scan db.Scan) (enrollmentToken, error) { return scanToken(scan, now) })
 }
 
 // TokenSubject returns the audit subject of an enrollment token.
@@ -74,10 +67,10 @@ func (s *Service) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFil
 			return page, err
 		}
 		q.Where(`$1 = CASE WHEN used_at IS NOT NULL THEN 'used' WHEN revoked_at IS NOT NULL THEN 'revoked' WHEN expires_at <= $2 THEN 'expired' ELSE 'unused' END`,
-			string(f.State), now.UnixMicro())
+			string(f.State), now)
 	}
 	q.Search(f.Search, "id", "comment")
-	return db.QueryPage(ctx, s.DB, "listing enrollment tokens", q, func(scan func(...any) error) (api.EnrollmentToken, error) {
+	return db.QueryPage(ctx, s.DB, "listing enrollment tokens", q, func(scan db.Scan) (api.EnrollmentToken, error) {
 		e, err := scanToken(scan, now)
 		return e.EnrollmentToken, err
 	})
@@ -155,7 +148,7 @@ func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duratio
 	now := t.Store.CredentialTime(t.Now)
 	issued.EnrollmentToken = api.EnrollmentToken{ID: id, State: api.TokenUnused, Comment: n.Comment, AsNode: n.AsNode,
 		CreatedAt: now, CreatedBy: t.Caller.String(), ExpiresAt: now.Add(ttl)}
-	if _, err := t.Exec(addTokenQuery, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, db.Micros(now), issued.CreatedBy, db.Micros(issued.ExpiresAt)); err != nil {
+	if _, err := t.Exec(addTokenQuery, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, now, issued.CreatedBy, issued.ExpiresAt); err != nil {
 		return issued, nil, err
 	}
 	d := db.Detail{"expires_at": issued.ExpiresAt, "comment": n.Comment, "as_node": n.AsNode}
@@ -169,14 +162,11 @@ func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duratio
 // loadTokenNode loads the machine of the node that a token names. The node must not be
 // decommissioned or expunged.
 func loadTokenNode(t *store.Tx, node string) (*store.Machine, error) {
-	var n api.Node
-	if err := t.Each(store.NodeByIDQuery, []any{node}, func(scan func(...any) error) (err error) {
-		n, err = store.ScanNode(scan)
-		return err
-	}); err != nil {
+	n, found, err := db.CollectOne(t, store.NodeByIDQuery, []any{node}, store.ScanNode)
+	if err != nil {
 		return nil, err
 	}
-	if n.ID == "" {
+	if !found {
 		return nil, api.Invalid("as_node", "there is no node %.64q; list nodes with muster machine ls", node)
 	}
 	if n.State == api.NodeDecommissioned {
@@ -209,7 +199,7 @@ func (op Operations) RevokeEnrollmentToken(ctx context.Context, id string) error
 		if _, err := t.Audit("revoke_token", TokenSubject(id), db.Detail{"comment": e.Comment}); err != nil {
 			return err
 		}
-		return t.UpdateOne(revokeTokenQuery, id, db.Micros(t.Now), op.by.String())
+		return t.UpdateOne(revokeTokenQuery, id, t.Now, op.by.String())
 	})
 }
 
@@ -402,7 +392,7 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 		d["again"] = true
 		err = t.UpdateOne(replaceTokenKeyQuery, e.ID, e.AgentKeyID, r.BoundKeyID)
 	} else {
-		err = t.UpdateOne(useTokenQuery, e.ID, db.Micros(t.Now), m.UUID, store.HashSecret(q.Nonce), r.BoundKeyID)
+		err = t.UpdateOne(useTokenQuery, e.ID, t.Now, m.UUID, store.HashSecret(q.Nonce), r.BoundKeyID)
 	}
 	if err != nil {
 		return reply, err

@@ -82,7 +82,7 @@ func (s *Service) findAllRecords(r *db.ReadTx) (all status.Records, err error) {
 	if err != nil {
 		return all, err
 	}
-	err = r.Each(allNodesQuery, nil, func(scan func(...any) error) error {
+	err = r.Each(allNodesQuery, nil, func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
 		n.Link = links[n.ID]
 		all.Nodes = append(all.Nodes, n)
@@ -93,7 +93,7 @@ func (s *Service) findAllRecords(r *db.ReadTx) (all status.Records, err error) {
 
 func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]status.Hardware, error) {
 	newest := make(map[string]inventorySummary, len(v.inventories))
-	if err := r.Each(allCollectionsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(allCollectionsQuery, nil, func(scan db.Scan) error {
 		var uuid string
 		var k inventorySummary
 		err := scan(&uuid, &k.number, &k.collectedAt)
@@ -190,18 +190,13 @@ func (s *Service) findRegistered(r *db.ReadTx, uuid string, found *status.Record
 // changes, and may repeat an ID.
 func (s *Service) ChangedByOperators(ctx context.Context, after, upTo int64, limit int) (ids []string, err error) {
 	prefixes := []string{store.NodeSubject(""), store.RegistrationSubject(""), store.MachineSubject(""), store.BootRecordSubject(""), store.ExpectedSubject("")}
-	err = s.Read(ctx, "reading recent changes", func(r *db.ReadTx) error {
-		ids = nil
-		return r.Each(operatorChangesQuery, []any{after, upTo, limit}, func(scan func(...any) error) error {
-			var subject string
-			err := scan(&subject)
-			for _, prefix := range prefixes {
-				if id, found := strings.CutPrefix(subject, prefix); found {
-					ids = append(ids, id)
-				}
+	subjects, err := db.QueryRows[string](ctx, s.DB, "reading recent changes", operatorChangesQuery, after, upTo, limit)
+	for _, subject := range subjects {
+		for _, prefix := range prefixes {
+			if id, found := strings.CutPrefix(subject, prefix); found {
+				ids = append(ids, id)
 			}
-			return err
-		})
-	})
+		}
+	}
 	return ids, err
 }

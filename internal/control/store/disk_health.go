@@ -1,6 +1,8 @@
 package store
 
 import (
+	"time"
+
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 )
@@ -28,13 +30,13 @@ type DiskHealthRow struct {
 // DiskHealthRows holds rows of the table disk_health.
 type DiskHealthRows map[DiskKey]DiskHealthRow
 
-func (all DiskHealthRows) add(scan func(...any) error) error {
+func (all DiskHealthRows) add(scan db.Scan) error {
 	var k DiskKey
 	var row DiskHealthRow
-	var checked *int64
+	var checked *time.Time
 	err := scan(&k.NodeID, &k.Identity, &row.Slot, &row.Condition, &row.Reason, &checked, &row.Name)
 	if checked != nil {
-		row.CheckedAt = db.FromMicros(*checked)
+		row.CheckedAt = *checked
 	}
 	all[k] = row
 	return err

@@ -54,7 +54,7 @@ func storageBudgets(source string) []storageBudget {
 // FindFullStorageBudgets returns the budgets that may refuse the next ordinary machine, in MiB.
 func FindFullStorageBudgets(from db.Querier) (full []api.DiscoveryQuota, err error) {
 	var sources []string
-	err = from.Each(largeTotalsQuery, []any{ratelimit.SourceStorage - ratelimit.LargeMachineStorage}, func(scan func(...any) error) error {
+	err = from.Each(largeTotalsQuery, []any{ratelimit.SourceStorage - ratelimit.LargeMachineStorage}, func(scan db.Scan) error {
 		var source string
 		var used int64
 		if err := scan(&source, &used); err != nil {
@@ -114,7 +114,7 @@ func (t *Tx) ChargeConflict(m *api.Machine) error {
 
 // ChargedToKey returns the UUIDs of the waiting machines, and the IDs of the conflicting ones, that a key reported last.
 func (t *Tx) ChargedToKey(keyID string) ([]string, error) {
-	return db.Column[string](t, chargedToQuery, []any{keySourcePrefix + keyID})
+	return db.Select[string](t, chargedToQuery, keySourcePrefix+keyID)
 }
 
 func isWaiting(s api.RegistrationState) bool { return s == api.Pending || s == api.AwaitingSetup }
@@ -183,6 +183,6 @@ const EndedRetention = 30 * 24 * time.Hour
 // PurgeEnded deletes an ended enrollment token, enrollment window or workload claim. It
 // rechecks the time, because another process may have reopened the window.
 func (t *Tx) PurgeEnded(drop *db.Query, key string) (bool, error) {
-	n, err := t.Exec(drop, key, db.Micros(t.Now.Add(-EndedRetention)))
+	n, err := t.Exec(drop, key, t.Now.Add(-EndedRetention))
 	return n > 0, err
 }

@@ -33,7 +33,7 @@ const (
 
 // QueueCommand stores a command, with the node policy that was in effect when it was issued.
 func (t *Tx) QueueCommand(nodeID string, kind api.CommandKind, wanted api.NodePolicy) error {
-	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), db.Micros(t.Now), cmp.Or(t.Cause.By, t.Caller.String()), string(wanted)); err != nil {
+	if _, err := t.Exec(addCommandQuery, nodeID, string(kind), t.Now, cmp.Or(t.Cause.By, t.Caller.String()), string(wanted)); err != nil {
 		return err
 	}
 	_, err := t.Audit(ActionCommand, NodeSubject(nodeID), db.Detail{"verb": kind})
@@ -47,13 +47,7 @@ func FindCommandCause(from db.Querier, nodeID string, kind api.CommandKind) (api
 
 // FindCommands returns the commands that q selects for a node.
 func FindCommands(from db.Querier, q *db.Query, nodeID string) ([]api.NodeCommand, error) {
-	return db.Collect(from, q, []any{nodeID}, func(scan func(...any) error) (o api.NodeCommand, err error) {
-		var requestedAt int64
-		var deliveredAt *int64
-		err = scan(&o.Kind, &requestedAt, &o.RequestedBy, &deliveredAt)
-		o.RequestedAt, o.DeliveredAt = db.FromMicros(requestedAt), db.FromNullableMicros(deliveredAt)
-		return o, err
-	})
+	return db.Select[api.NodeCommand](from, q, nodeID)
 }
 
 // FindCommand returns a node's queued command of the given kind, or nil.

@@ -84,10 +84,7 @@ func (s *Store) KnownSecrets(ctx context.Context, nodeID string, exposed bool) (
 }
 
 func findHeldSecrets(from db.Querier, nodeID string, exposed bool) ([]resource.SecretVersion, error) {
-	return db.Collect(from, nodeSecretsQuery, []any{nodeID, exposed}, func(scan func(...any) error) (v resource.SecretVersion, err error) {
-		err = scan(&v.Name, &v.Version)
-		return v, err
-	})
+	return db.Select[resource.SecretVersion](from, nodeSecretsQuery, nodeID, exposed)
 }
 
 // ExposeSecrets records that the machine which was given a node's secrets is no longer trusted.
@@ -130,7 +127,7 @@ func FindSecretExposure(from db.Querier, name string) (*api.SecretExposure, erro
 		return nil, err
 	}
 	since := func(version int64) ([]string, error) {
-		return db.Collect(from, exposedToQuery, []any{name, version}, func(scan func(...any) error) (string, error) {
+		return db.Collect(from, exposedToQuery, []any{name, version}, func(scan db.Scan) (string, error) {
 			var id, hostname string
 			err := scan(&id, &hostname)
 			return api.NodeTitle(id, hostname, ""), err
@@ -147,7 +144,7 @@ func FindSecretExposure(from db.Querier, name string) (*api.SecretExposure, erro
 // SecretExposures returns the exposed secrets, by name.
 func (s *Store) SecretExposures(ctx context.Context) (map[string]api.SecretExposure, error) {
 	return db.Load(ctx, s.Snapshot, "listing the exposed secrets", func(r *db.ReadTx) (map[string]api.SecretExposure, error) {
-		names, err := db.Column[string](r, everExposedQuery, nil)
+		names, err := db.Select[string](r, everExposedQuery)
 		all := map[string]api.SecretExposure{}
 		for i := 0; err == nil && i < len(names); i++ {
 			var e *api.SecretExposure

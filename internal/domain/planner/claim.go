@@ -7,6 +7,7 @@ import (
 	"muster.internal/api/module"
 	"muster.internal/api/resource"
 	"muster.internal/internal/domain/blueprint"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // After the database went back in time, a held node may have a guest that moved there since. That
@@ -69,7 +70,7 @@ func (p *plan) couldHost(n *node, m *module.Module) bool {
 		return false
 	}
 	p.computeCapacity()
-	return p.unmetRequirement(n, m) == "" && (m.Requests.DurableMiB == 0 || p.findDisk(n, m, module.DurableDisk, "") != "")
+	return p.unmetRequirement(n, m) == nil && (m.Requests.DurableMiB == 0 || p.findDisk(n, m, module.DurableDisk, "") != "")
 }
 
 // acceptClaim gives g to its claimant, if an admin is accepting that node. It reports whether it did.
@@ -89,7 +90,8 @@ func (p *plan) acceptClaim(k *moduleState, g *api.Guest) bool {
 	for _, r := range k.all {
 		if other, pl := p.at(r); pl.Guest == g.ID { // claimant has checked that none of them runs
 			pl = other.editPlacement(r.at)
-			pl.Retained, pl.Ready = false, true
+			pl.Retained = false
+			p.advanceRunState(other, pl, lifecycle.WriteOffPlacement)
 		}
 	}
 	g.Lost, g.Booted = "", true

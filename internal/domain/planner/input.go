@@ -33,8 +33,8 @@ type Input struct {
 	Window api.WindowStatus
 	// Secrets holds the newest version of each secret.
 	Secrets map[string]int64
-	// Cleaned holds the IDs of placements that are gone and cleaned up. They are
-	// dropped from the blueprint.
+	// Cleaned holds the IDs of placements that a stored blueprint shows as finished (see IsFinished),
+	// and that are cleaned up. They are dropped from the blueprint.
 	Cleaned map[string]bool
 	// Lost says, by node ID, what nodes may be running since the database went back in time.
 	Lost map[string]blueprint.LostState
@@ -155,7 +155,7 @@ type Seen struct {
 	// HealthAt is when the control plane received the latest change to that health.
 	HealthAt time.Time
 	// Unknown is api.WhyHealthIsUnknown for a connected node. While it is set, all placements are Outdated.
-	Unknown string
+	Unknown api.HealthGap
 	// RestartedAt is when the agent first connected after the node's latest restart, or zero.
 	RestartedAt time.Time
 	// HealthClock is the latest time in that health, by the node's clock.

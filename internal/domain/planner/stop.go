@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/lifecycle"
 )
 
 // This file is the gate through which the planner stops, restarts or removes a placement by choice.
@@ -107,6 +108,8 @@ type stopWait struct {
 	placement *api.BlueprintPlacement // the placement whose module objects, or nil
 	// withdrawing means that only DNS is left to wait for. The stop already uses the budget.
 	withdrawing bool
+	// rollout is stop.rollout if the node's turn waits for a maintenance window.
+	rollout string
 }
 
 // describe returns the reason, for a report about a node or disk.
@@ -138,7 +141,7 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 		w = p.checkModules(s, p.handOverBlocker)
 	}
 	if w.reason == "" && checksBudget && c.wholeNode {
-		w.reason = p.nodeBlocker(s)
+		w = p.nodeBlocker(s)
 	}
 	if w.reason == "" && checksBudget {
 		w = p.checkModules(s, func(k *moduleState, n *node, at ...int) string {
@@ -161,11 +164,12 @@ func (p *plan) requestStop(s stop) (w stopWait) {
 	return w
 }
 
-// nodeBlocker returns why the fleet cannot spare the node of a stop now, or "".
-func (p *plan) nodeBlocker(s stop) string {
+// nodeBlocker returns why the fleet cannot spare the node of a stop now. It is zero if the fleet can.
+func (p *plan) nodeBlocker(s stop) stopWait {
 	if s.cause.effect == reserve && !s.cause.skipWindow && p.in.Window.Closed {
 		p.retryAt(p.in.Window.OpensAt)
-		return "the maintenance window is " + p.in.Window.String() + "; to go on now, use muster rollout resume " + s.rollout + " --ignore-windows --reason TEXT"
+		return stopWait{rollout: s.rollout, reason: "the maintenance window is " + p.in.Window.String() +
+			"; to go on now, use muster rollout resume " + s.rollout + " --ignore-windows --reason TEXT"}
 	}
 	reason := p.fleetBudgetBlocker(s.n)
 	if reason == "" && s.cause.effect != remove { // a node that is being removed leaves its quorum later
@@ -174,7 +178,7 @@ func (p *plan) nodeBlocker(s stop) string {
 	if reason == "" && s.cause.effect == reserve {
 		reason = p.migrationBlocker(s.n)
 	}
-	return reason
+	return stopWait{reason: reason}
 }
 
 // checkModules runs a check for each module among the placements of a stop, and returns the first
@@ -256,7 +260,8 @@ func (p *plan) pausePlacement(n *node, at int) {
 func (p *plan) holdPlacement(n *node, at int) *api.BlueprintPlacement {
 	p.markDown(n, at)
 	pl := n.editPlacement(at)
-	pl.State, pl.Suspended, pl.Paused, pl.AsOf, pl.Unverified = api.PlacementReserved, true, true, n.bumpGeneration(), nil
+	pl.State, pl.AsOf, pl.Unverified = api.PlacementReserved, n.bumpGeneration(), nil
+	p.advanceRunState(n, pl, lifecycle.StopPlacement)
 	p.moduleState(pl.Module).markChanged(n.index)
 	return pl
 }
@@ -268,7 +273,7 @@ func (p *plan) removePlacement(n *node, at int, reason string) {
 	counted := p.isWithdrawn(pl, api.WithdrawForRemoval)
 	p.reportDone(n.subjectOf(pl), "%s on %s is removed: %s", pl.Name, n.title(), reason)
 	p.endPlacement(n, at, api.PlacementRemoved)
-	if !counted && !n.now.Placements[at].Ready {
+	if !counted && !n.now.Placements[at].Gone() {
 		k.countRemoval(n)
 	}
 }
