@@ -178,11 +178,11 @@ func enterRootWithRetry(ctx context.Context, e *env, pool agent.Pool, args agent
 		}
 		e.logf("staying in the initrd and retrying in %s: the root file system is unavailable: %v", rootRetryInterval, err)
 		untilRetry, cancel := context.WithTimeout(ctx, rootRetryInterval)
-		err = runHeartbeat(untilRetry, e, "", c, false)
-		cancel()
-		if untilRetry.Err() == nil {
-			return err
+		if err := runHeartbeat(untilRetry, e, "", c, false); err != nil {
+			e.logf("cannot send heartbeats: %v", err)
 		}
+		<-untilRetry.Done() // the pause holds even if the heartbeats have failed
+		cancel()
 	}
 	return nil
 }
