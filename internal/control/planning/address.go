@@ -8,22 +8,30 @@ import (
 	"muster.internal/api"
 )
 
-// A nodeAddress is the address at which a node is reachable, or empty if unknown. If
-// the address that the agent reported was rejected, disputed gives the reason.
-type nodeAddress struct{ Addr, Disputed string }
+// A nodeAddress is the address at which other nodes can reach a node.
+type nodeAddress struct {
+	Addr     string // empty if unknown
+	Disputed string // why the address that the agent reported was rejected, or empty if it was not
+}
 
-// ResolveAddresses returns the address of each node: its reserved address, else the
-// address its agent reports, else the source address of its connection.
+// ResolveAddresses returns the address of each node, in the order of nodes. That is the node's
+// reserved address, else the address that its agent reports, else the source address of its
+// connection. target may be nil.
 //
-// A reported address is rejected if the control plane has evidence that it belongs to
-// another node: it is reserved for that node, or that node connected from it. If
-// several nodes report an address without such evidence, the node that has it in the
-// target blueprint keeps it, and otherwise none gets it. A source address shared by
-// several nodes, as behind NAT, is assigned to none of them.
+// A reported address is rejected if it is reserved for another node, or if another node has
+// connected from it. If several nodes report the same address and there is no such evidence, the
+// node that has the address in the target blueprint keeps it, and no other node gets it. A source
+// address that several nodes share, as they do behind NAT, is assigned to none of them.
 func ResolveAddresses(nodes []FleetNode, target *api.Blueprint) []nodeAddress {
-	a := addressResolver{nodes: nodes, reserved: map[string]int{}, bySource: map[string][]int{}, reported: map[string][]int{}, targetOwner: map[string]string{}}
+	a := addressResolver{
+		nodes:       nodes,
+		reserved:    map[string]int{},
+		bySource:    map[string][]int{},
+		reported:    map[string][]int{},
+		targetOwner: map[string]string{},
+	}
 	for i := range nodes {
-		if n := &nodes[i]; n.State != api.NodeDecommissioned {
+		if nodes[i].State != api.NodeDecommissioned {
 			a.indexNode(i)
 		}
 	}
@@ -41,14 +49,16 @@ func ResolveAddresses(nodes []FleetNode, target *api.Blueprint) []nodeAddress {
 	return all
 }
 
+// An addressResolver indexes the nodes by IP address. A node is given by its index in nodes.
 type addressResolver struct {
-	nodes              []FleetNode
-	reserved           map[string]int
-	bySource, reported map[string][]int
-	targetOwner        map[string]string // address to the ID of the node that has it in the target blueprint
+	nodes       []FleetNode
+	reserved    map[string]int    // the node for which the address is reserved
+	bySource    map[string][]int  // the nodes that have connected from the address
+	reported    map[string][]int  // the nodes whose agents report the address
+	targetOwner map[string]string // the ID of the node that has the address in the target blueprint
 }
 
-// reportedAddress returns the address that the node's agent reported.
+// reportedAddress returns the routable address that the node's agent reported, or "".
 func reportedAddress(n *FleetNode) string {
 	if n.Profile == nil {
 		return ""
@@ -56,6 +66,7 @@ func reportedAddress(n *FleetNode) string {
 	return routableAddress(n.Profile.Facts["address"])
 }
 
+// indexNode adds the reserved, source and reported addresses of node i to the indexes.
 func (a *addressResolver) indexNode(i int) {
 	n := &a.nodes[i]
 	if r := routableAddress(n.ReservedAddress); r != "" {
@@ -69,12 +80,17 @@ func (a *addressResolver) indexNode(i int) {
 	a.reported[reported] = append(a.reported[reported], i)
 }
 
+// resolve returns the address of node i, by the rules of ResolveAddresses.
 func (a *addressResolver) resolve(i int) nodeAddress {
 	n := &a.nodes[i]
-	// A node with several boot NICs has the address of the one that it booted from, unless a
-	// network resource keeps the former address on a bond. Only its agent knows which.
-	if r := reportedAddress(n); r != "" && (r == n.ReservedAddress || slices.Contains(n.OtherReserved, r)) {
-		return nodeAddress{Addr: r}
+	reported := reportedAddress(n)
+
+	// A node with several boot NICs has a reserved address for each. It uses the address of the NIC
+	// that it booted from, unless a network resource keeps the former address on a bond. Only the
+	// agent knows which applies, so its report comes first, and then the address in the target.
+	isReserved := reported == n.ReservedAddress || slices.Contains(n.OtherReserved, reported)
+	if reported != "" && isReserved {
+		return nodeAddress{Addr: reported}
 	}
 	for _, r := range n.OtherReserved {
 		if a.targetOwner[r] == n.ID {
@@ -84,15 +100,19 @@ func (a *addressResolver) resolve(i int) nodeAddress {
 	if r := routableAddress(n.ReservedAddress); r != "" {
 		return nodeAddress{Addr: r}
 	}
-	reported, disputed := reportedAddress(n), ""
+
+	disputed := ""
 	if reported != "" {
-		if disputed = a.disputeReason(i, reported); disputed == "" {
+		reason := a.disputeReason(i, reported)
+		if reason == "" {
 			return nodeAddress{Addr: reported}
 		}
-		disputed = fmt.Sprintf("its agent reports address %s, which was rejected: %s", reported, disputed)
+		disputed = fmt.Sprintf("its agent reports address %s, which was rejected: %s", reported, reason)
 	}
 	source := routableAddress(n.SourceAddress)
-	if owner, taken := a.reserved[source]; taken && owner != i || len(a.bySource[source]) > 1 {
+	owner, taken := a.reserved[source]
+	reservedForOther := taken && owner != i
+	if reservedForOther || len(a.bySource[source]) > 1 {
 		source = ""
 	}
 	return nodeAddress{source, disputed}
@@ -123,8 +143,8 @@ func (a *addressResolver) disputeReason(i int, reported string) string {
 	return ""
 }
 
-// routableAddress returns the IP address in text if it is a global unicast address, and
-// "" otherwise.
+// routableAddress returns the IP address in text, which may also have a port, if it is a global
+// unicast address. Otherwise it returns "".
 func routableAddress(text string) string {
 	a, err := netip.ParseAddr(text)
 	if err != nil {
@@ -134,7 +154,8 @@ func routableAddress(text string) string {
 		}
 		a = p.Addr()
 	}
-	if a = a.Unmap().WithZone(""); !a.IsGlobalUnicast() {
+	a = a.Unmap().WithZone("")
+	if !a.IsGlobalUnicast() {
 		return ""
 	}
 	return a.String()

@@ -9,9 +9,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// ApplyModules makes each of modules desired within t, and with prune removes all
-// others. It adds the errors in the modules to invalid. The caller must review the
-// change; see ReviewChange.
+// ApplyModules makes each of modules the desired version, and with prune removes all other modules.
+// Mistakes in the modules are added to invalid and not returned. The notes are for the operator.
+// The caller must review the change; see ReviewChange.
 func ApplyModules(t *store.Tx, modules []module.Module, prune bool, invalid *store.FieldErrors) (notes []string, err error) {
 	desired, err := store.FindModules(t, store.DesiredModulesQuery)
 	if err != nil {
@@ -19,24 +19,29 @@ func ApplyModules(t *store.Tx, modules []module.Module, prune bool, invalid *sto
 	}
 	listed, wasRemoved := map[string]bool{}, map[string]bool{}
 	var changed []*module.Module
+	makeDesired := func(m module.Module) error {
+		v, removed, err := storeModule(t, m)
+		if err != nil {
+			return err
+		}
+		if err := checkNotRolledBack(t, v, removed); err != nil {
+			return err
+		}
+		wasRemoved[m.Name] = removed
+		changed = append(changed, v.Document)
+		return setDesiredModule(t, &v)
+	}
 	for i, m := range modules {
 		path := fmt.Sprintf("modules[%d]", i)
 		if listed[m.Name] {
 			invalid.Addf(path+".module", "module %s is defined more than once", m.Name)
 			continue
 		}
-		if listed[m.Name] = true; isDesired(m, desired) {
+		listed[m.Name] = true
+		if isDesired(m, desired) {
 			continue
 		}
-		var v api.ModuleVersion
-		if v, wasRemoved[m.Name], err = storeModule(t, m); err == nil {
-			err = checkNotRolledBack(t, v, wasRemoved[m.Name])
-		}
-		if err == nil {
-			changed = append(changed, v.Document)
-			err = setDesiredModule(t, &v)
-		}
-		if err := invalid.Collect(path, err); err != nil {
+		if err := invalid.Collect(path, makeDesired(m)); err != nil {
 			return nil, err
 		}
 	}
@@ -47,7 +52,8 @@ func ApplyModules(t *store.Tx, modules []module.Module, prune bool, invalid *sto
 			}
 		}
 	}
-	for _, m := range changed { // only now are all dependencies in place
+	// The notes name missing dependencies, so they are collected after all modules have been stored.
+	for _, m := range changed {
 		more, err := deploymentNotes(t, m, wasRemoved[m.Name])
 		if err != nil {
 			return nil, err

@@ -21,8 +21,12 @@ import (
 var (
 	blueprintList = db.DefineList(&db.List{Name: "blueprints/list", Key: []db.Key{db.IntKey("number")}, Descending: true,
 		Select: `SELECT ` + store.BlueprintColumns + ` FROM blueprints`})
-	recentReportsQuery = db.Define("blueprints/reports", `SELECT number, created_at, created_by, reason, report FROM blueprints WHERE number > 0 ORDER BY number DESC LIMIT $1`)
-	setPlanningQuery   = db.Define("blueprints/planning", `UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)
+	recentReportsQuery = db.Define("blueprints/reports", `
+SELECT number, created_at, created_by, reason, report FROM blueprints
+WHERE number > 0
+ORDER BY number DESC LIMIT $1`)
+	setPlanningQuery = db.Define("blueprints/planning", `
+UPDATE blueprint_target SET planning = $1, set_at = $2, set_by = $3, reason = $4 WHERE id = 1`)
 )
 
 // Audit actions for blueprints.
@@ -31,22 +35,31 @@ const (
 	actionPruneBlueprints = "prune_blueprints"
 )
 
-// NewTarget returns the ID of the blueprint that an audit entry made the target, if any.
-func NewTarget(e api.AuditEntry) (id string, is bool) {
+// NewTarget reports whether an audit entry records a new target blueprint, and if so returns the
+// blueprint's ID.
+func NewTarget(e api.AuditEntry) (id string, ok bool) {
 	return strings.TrimPrefix(e.Subject, "blueprint/"), e.Action == ActionSetTarget
 }
 
-// newBlueprintID returns an ID for a new blueprint. A transaction that builds one must call it in each attempt.
-// The blueprint of an attempt that was rolled back may be cached, and later deltas would be made from it.
+// newBlueprintID returns an ID for a new blueprint. A transaction that builds a blueprint must get a
+// new ID each time it is retried. The blueprint of a rolled-back attempt may be in the cache, and if
+// the retry reused its ID, later deltas would be computed from the wrong content.
 func (s *Service) newBlueprintID(now time.Time) (string, error) { return s.NewUUID(now.UnixMilli()) }
 
-// AdvanceTarget makes b, a child of the current target, the new target, and updates
-// placements, moves and rollouts to match in the same transaction. If a rollback in b
-// is impossible, it changes that rollout in b to halted. It returns a conflict, with
-// the current target's ID as its state, if the parent is no longer the target, if
-// planning is stopped, if a node that gains a placement has since been expunged or
-// decommissioned, or if the plan's evidence expires before the commit. The caller should
-// then plan again. expires is zero without evidence. b must not be modified afterwards.
+// AdvanceTarget makes b, a child of the current target, the new target. The same transaction updates
+// placements, moves and rollouts to match. If b rolls back a module whose old version cannot be
+// restored, that rollout is changed in b to halted. b must not be modified afterwards.
+//
+// expires is when the health evidence that the plan relies on becomes too old, or zero if the plan
+// relies on none.
+//
+// The error is a conflict, and the caller should plan again, if:
+//   - b's parent is no longer the target;
+//   - planning is stopped;
+//   - a node that gains a placement has since been expunged or decommissioned; or
+//   - the evidence expires before the commit.
+//
+// The conflict's State is the ID of the current target.
 func (s *Service) AdvanceTarget(
 	ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, expires time.Time,
 ) (e api.BlueprintEntry, err error) {
@@ -85,12 +98,16 @@ func (op Operations) SetTarget(ctx context.Context, n api.SetTargetRequest) (api
 	}
 	b, report := blueprint.Restore(&old.Blueprint, target, id, op.Now(), n.Reason, minGenerations)
 	if len(report.Done) == 0 {
-		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: it does not differ from the target in any way that can be reverted; nodes that were added, removed or taken out of service since then are left unchanged, and so is what must not run twice if it has moved", old.Number)
+		p := api.Problemf(api.CodeConflict,
+			"cannot restore blueprint %d: it does not differ from the target in any way that can be reverted; "+
+				"nodes that were added, removed or taken out of service since then are left unchanged, "+
+				"and so is what must not run twice if it has moved", old.Number)
 		p.State = current.ID
 		return none, p
 	}
-	if found := blueprint.Lint(&b); len(found) > 0 {
-		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: %s; select its module versions with \"muster module use\" and resume planning", old.Number, found[0])
+	if violations := blueprint.Lint(&b); len(violations) > 0 {
+		p := api.Problemf(api.CodeConflict, "cannot restore blueprint %d: %s; "+
+			"select its module versions with \"muster module use\" and resume planning", old.Number, violations[0])
 		p.State = current.ID
 		return none, p
 	}
@@ -98,30 +115,39 @@ func (op Operations) SetTarget(ctx context.Context, n api.SetTargetRequest) (api
 	if err != nil {
 		return none, err
 	}
-	return op.SetTargetManually(ctx, op.Now(), op.by, &b, report, Override{Impacts: planner.RestoreImpacts(in, &b), Confirm: n.Confirm})
+	override := Override{Impacts: planner.RestoreImpacts(in, &b), Confirm: n.Confirm}
+	return op.SetTargetManually(ctx, op.Now(), op.by, &b, report, override)
 }
 
-// SetTargetManually is like SetTarget, but requires planning to be stopped. Operators use
-// it to restore an older blueprint.
-func (s *Service) SetTargetManually(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, o Override) (e api.BlueprintEntry, err error) {
+// SetTargetManually is like AdvanceTarget, but requires planning to be stopped. Operators use it to
+// restore an older blueprint. The impacts in o must be confirmed.
+func (s *Service) SetTargetManually(
+	ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, o Override,
+) (api.BlueprintEntry, error) {
 	return s.setTarget(ctx, now, by, b, report, targetTerms{override: &o})
 }
 
-// setRevocationTarget is like SetTarget, for a blueprint that only revokes access. It works
+// setRevocationTarget is like AdvanceTarget, for a blueprint that only revokes access. It also works
 // while planning is stopped.
-func (s *Service) setRevocationTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport) (api.BlueprintEntry, error) {
-	return s.setTarget(ctx, now, by, b, report, targetTerms{revokes: true})
+func (s *Service) setRevocationTarget(
+	ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport,
+) (api.BlueprintEntry, error) {
+	return s.setTarget(ctx, now, by, b, report, targetTerms{onlyRevokes: true})
 }
 
-// targetTerms say on which terms a blueprint becomes the target.
+// targetTerms select the checks that a blueprint must pass to become the target.
 type targetTerms struct {
-	override *Override // set for an operator's blueprint, and nil for a planned one
-	revokes  bool      // it only revokes access
-	expires  time.Time // when its evidence does, or zero
+	override    *Override // set for an operator's blueprint, and nil for the planner's
+	onlyRevokes bool      // the blueprint only revokes access, so planning may be stopped
+	expires     time.Time // when the plan's health evidence becomes too old, or zero if it uses none
 }
 
-func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, terms targetTerms) (e api.BlueprintEntry, err error) {
-	override, manual := terms.override, terms.override != nil
+// setTarget makes b the target by compare-and-swap: it returns a conflict if b's parent is no longer
+// the target.
+func (s *Service) setTarget(
+	ctx context.Context, now time.Time, by api.Caller, b *api.Blueprint, report api.PlanReport, terms targetTerms,
+) (e api.BlueprintEntry, err error) {
+	// Encoding is slow for a large fleet, so it is done before the transaction. It needs the parent.
 	parent := s.CachedTarget.Load()
 	if parent != nil && parent.ID != b.Parent {
 		parent = nil
@@ -141,9 +167,10 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 	if err != nil {
 		return e, err
 	}
-	if manual {
-		encoded.Abandons = override.abandons()
+	if terms.override != nil {
+		encoded.Abandons = terms.override.abandons()
 	}
+
 	err = s.Write(ctx, "setting the target", now, by, func(t *store.Tx) error {
 		prev, err := store.FindTarget(t)
 		if err != nil {
@@ -152,21 +179,10 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 		if prev.ID != b.Parent {
 			return staleParentError(b, prev)
 		}
-		for i := 0; manual && i < len(b.Modules); i++ { // an older blueprint may refer to deleted secrets
-			if err := store.CheckSecretsExist(t, b.Modules[i].Secrets()); err != nil {
-				return err
-			}
-		}
-		if err := checkPlanningMode(prev, manual); err != nil && !terms.revokes {
-			return err
-		}
-		if manual {
-			if err := t.Store.ControlPlane.GuardTarget(t, b); err != nil {
-				return err
-			}
-			err = RecordOverride(t, *override, "blueprint/"+b.ID, db.Detail{"operation": ActionSetTarget, "reason": b.Reason})
-		} else { // a restored blueprint gets the newest value for a version that is gone
-			err = checkSecretVersionsExist(t, parent, b)
+		if terms.override != nil {
+			err = admitManualTarget(t, prev, b, *terms.override)
+		} else {
+			err = admitPlannedTarget(t, prev, parent, b, terms.onlyRevokes)
 		}
 		if err != nil {
 			return err
@@ -174,22 +190,60 @@ func (s *Service) setTarget(ctx context.Context, now time.Time, by api.Caller, b
 		if err := t.PruneSecretVersionsFor(b); err != nil {
 			return err
 		}
-		e, err = replaceTarget(t, prev, parent, encoded)
-		if err == nil && !terms.expires.IsZero() && s.Now().After(terms.expires) { // last, so that all the work counts
+		if e, err = replaceTarget(t, prev, parent, encoded); err != nil {
+			return err
+		}
+		// This check comes last, so that the time spent in the transaction counts toward the evidence's age.
+		if !terms.expires.IsZero() && s.Now().After(terms.expires) {
 			p := api.Problemf(api.CodeConflict, "the evidence for blueprint %s expired before it was stored; nothing was changed", b.ID)
 			p.State = prev.ID
 			return p
 		}
-		return err
+		return nil
 	})
-	if err == nil {
-		s.CachedTarget.Store(b)
+	if err != nil {
+		return e, err
 	}
-	return e, err
+	s.CachedTarget.Store(b)
+	return e, nil
 }
 
-// replaceTarget stores b as the successor of the target prev, whose blueprint is parent
-// or nil.
+// admitManualTarget checks that an operator may replace the target prev with b, and audits the
+// override of the disruption budget.
+func admitManualTarget(t *store.Tx, prev api.BlueprintTarget, b *api.Blueprint, override Override) error {
+	// An older blueprint may refer to secrets that have been deleted. Their versions need no check,
+	// because a restored blueprint gets the newest value in place of a version that is gone.
+	for i := range b.Modules {
+		if err := store.CheckSecretsExist(t, b.Modules[i].Secrets()); err != nil {
+			return err
+		}
+	}
+	if prev.Planning {
+		p := api.Problemf(api.CodeConflict, "planning is enabled, and the next plan would undo this change; "+
+			"stop planning first (muster admin blueprint disable --reason WHY), or select other modules (muster module use)")
+		p.State = prev.ID
+		return p
+	}
+	if err := t.Store.ControlPlane.GuardTarget(t, b); err != nil {
+		return err
+	}
+	return RecordOverride(t, override, "blueprint/"+b.ID, db.Detail{"operation": ActionSetTarget, "reason": b.Reason})
+}
+
+// admitPlannedTarget checks that the planner may replace the target prev, whose blueprint is parent,
+// with b. While planning is stopped, the planner may only revoke access.
+func admitPlannedTarget(t *store.Tx, prev api.BlueprintTarget, parent, b *api.Blueprint, onlyRevokes bool) error {
+	if !prev.Planning && !onlyRevokes {
+		p := api.Problemf(api.CodeConflict, "planning was stopped by %s: %s; the target stays %s",
+			prev.SetBy, prev.Reason, describeTarget(prev))
+		p.State = prev.ID
+		return p
+	}
+	return checkSecretVersionsExist(t, parent, b)
+}
+
+// replaceTarget stores b as the successor of the target prev, and updates the placements, moves and
+// rollouts to match. parent is prev's blueprint, or nil if there was no target.
 func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b encodedBlueprint) (api.BlueprintEntry, error) {
 	e, seq, err := putTarget(t, prev, parent, b)
 	if err != nil {
@@ -204,20 +258,6 @@ func replaceTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint,
 	return e, syncRollouts(t, parent, b.Blueprint)
 }
 
-// checkPlanningMode checks that the planner sets the target blueprint only while
-// planning is enabled, and operators only while it is stopped.
-func checkPlanningMode(prev api.BlueprintTarget, manual bool) error {
-	if prev.Planning != manual {
-		return nil
-	}
-	p := api.Problemf(api.CodeConflict, "planning was stopped by %s: %s; the target stays %s", prev.SetBy, prev.Reason, describeTarget(prev))
-	if manual {
-		p = api.Problemf(api.CodeConflict, "planning is enabled, and the next plan would undo this change; stop planning first (muster admin blueprint disable --reason WHY), or select other modules (muster module use)")
-	}
-	p.State = prev.ID
-	return p
-}
-
 func describeTarget(t api.BlueprintTarget) string {
 	if t.Number == 0 {
 		return "none"
@@ -227,24 +267,19 @@ func describeTarget(t api.BlueprintTarget) string {
 
 // staleParentError returns the conflict for a blueprint whose parent is no longer the target.
 func staleParentError(b *api.Blueprint, target api.BlueprintTarget) error {
-	p := api.Problemf(api.CodeConflict, "blueprint %s is based on %s, but the target is %s; it was discarded and nothing was changed; plan again from the target", b.ID, orNone(b.Parent), describeTarget(target))
+	p := api.Problemf(api.CodeConflict, "blueprint %s is based on %s, but the target is %s; "+
+		"it was discarded and nothing was changed; plan again from the target",
+		b.ID, cmp.Or(b.Parent, "none"), describeTarget(target))
 	p.State = target.ID
 	return p
 }
 
-func orNone(id string) string {
-	if id == "" {
-		return "none"
-	}
-	return id
-}
-
+// staleParentErrorFromDB reads the current target, and returns the staleParentError for b.
 func (s *Service) staleParentErrorFromDB(ctx context.Context, b *api.Blueprint) error {
-	var target api.BlueprintTarget
-	if err := s.Read(ctx, "reading the target", func(r *db.ReadTx) (err error) {
-		target, err = store.FindTarget(r)
-		return err
-	}); err != nil {
+	target, err := db.Load(ctx, s.Read, "reading the target", func(r *db.ReadTx) (api.BlueprintTarget, error) {
+		return store.FindTarget(r)
+	})
+	if err != nil {
 		return err
 	}
 	return staleParentError(b, target)
@@ -255,6 +290,8 @@ func (s *Service) Target(ctx context.Context) (api.BlueprintTarget, error) {
 	return current, err
 }
 
+// Rollout returns a rollout with its progress. ref is a rollout's ID or a module's name. If the
+// module's desired version still waits for its rollout to start, that future rollout is described.
 func (s *Service) Rollout(ctx context.Context, ref string) (d api.RolloutDetail, err error) {
 	in, unstarted, err := s.startNextRollout(ctx, ref)
 	if err != nil {
@@ -262,20 +299,25 @@ func (s *Service) Rollout(ctx context.Context, ref string) (d api.RolloutDetail,
 	}
 	if unstarted != nil {
 		d = planner.DescribeRollout(in, *unstarted)
-		d.Reason, d.Total = cmp.Or(d.Reason, "it has not started"), len(d.Placements)
+		d.Reason = cmp.Or(d.Reason, "it has not started")
+		d.Total = len(d.Placements)
 	} else if d, err = s.describeStarted(ctx, ref); err != nil {
 		return d, err
 	}
-	if d.StartedBy, err = db.Load(ctx, s.Read, "reading who started a rollout", func(r *db.ReadTx) (api.Cause, error) {
+	d.StartedBy, err = db.Load(ctx, s.Read, "reading who started a rollout", func(r *db.ReadTx) (api.Cause, error) {
 		return db.FindCause(r, "rollout/"+d.ID, actionRolloutStarted, "")
-	}); err != nil {
+	})
+	if err != nil {
 		return d, err
 	}
 	target, _, err := s.LoadTarget(ctx)
+	if err != nil {
+		return d, err
+	}
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason
 	}
-	return d, err
+	return d, nil
 }
 
 // LoadTarget returns the reference to the target blueprint and the blueprint itself, which
@@ -288,23 +330,31 @@ func (s *Service) LoadTarget(ctx context.Context) (target api.BlueprintTarget, b
 	return target, b, err
 }
 
+// Blueprint returns a blueprint. For a caller who may not change the plan, the modules are redacted
+// and the nodes' own values are hidden.
 func (op Operations) Blueprint(ctx context.Context, ref string) (api.BlueprintDetail, error) {
 	d, err := op.LoadBlueprint(ctx, ref)
-	if err == nil && !op.by.May(api.ActPlanChange) {
-		all := slices.Clone(d.Blueprint.Modules) // the original is shared with other readers
-		for i := range all {
-			all[i] = all[i].Redacted()
-		}
-		d.Blueprint.Modules, d.Blueprint.Nodes = all, slices.Clone(d.Blueprint.Nodes)
-		for i := range d.Blueprint.Nodes {
-			n := &d.Blueprint.Nodes[i]
-			n.Variables, n.Placements = HideValues(n.Variables), slices.Clone(n.Placements)
-			for k := range n.Placements {
-				n.Placements[k].Inputs = HideValues(n.Placements[k].Inputs)
-			}
+	if err != nil {
+		return d, err
+	}
+	if op.by.May(api.ActPlanChange) {
+		return d, nil
+	}
+	// The blueprint's slices are shared with other readers, so each is cloned before it is changed.
+	b := &d.Blueprint
+	b.Modules, b.Nodes = slices.Clone(b.Modules), slices.Clone(b.Nodes)
+	for i := range b.Modules {
+		b.Modules[i] = b.Modules[i].Redacted()
+	}
+	for i := range b.Nodes {
+		n := &b.Nodes[i]
+		n.Variables = HideValues(n.Variables)
+		n.Placements = slices.Clone(n.Placements)
+		for k := range n.Placements {
+			n.Placements[k].Inputs = HideValues(n.Placements[k].Inputs)
 		}
 	}
-	return d, err
+	return d, nil
 }
 
 // LoadBlueprint returns a blueprint by ID, by number, or by the reference "target".
@@ -320,19 +370,27 @@ const lastChangeSearchDepth = 200
 // LastChange returns the most recent planned change to a node, disk, module or placement, or
 // nil if no recent blueprint changed it.
 func (s *Service) LastChange(ctx context.Context, kind api.Subject, id string) (found *api.ExplainedChange, err error) {
-	matches := map[api.Subject]func(l *api.PlanLine) bool{
-		api.SubjectNode:      func(l *api.PlanLine) bool { return l.Node == id },
-		api.SubjectDisk:      func(l *api.PlanLine) bool { return l.Disk == id },
-		api.SubjectPlacement: func(l *api.PlanLine) bool { return l.Placement == id },
-		api.SubjectModule:    func(l *api.PlanLine) bool { return l.Module == id },
-	}[kind]
+	matches := func(l *api.PlanLine) bool {
+		switch kind {
+		case api.SubjectNode:
+			return l.Node == id
+		case api.SubjectDisk:
+			return l.Disk == id
+		case api.SubjectPlacement:
+			return l.Placement == id
+		}
+		return l.Module == id
+	}
 	err = s.Read(ctx, "finding the last change", func(r *db.ReadTx) error {
 		found = nil
 		return r.Each(recentReportsQuery, []any{lastChangeSearchDepth}, func(scan db.Scan) error {
 			c := &api.ExplainedChange{}
 			var encodedReport []byte
-			if err := scan(&c.Number, &c.At, &c.By, &c.Reason, &encodedReport); err != nil || found != nil {
+			if err := scan(&c.Number, &c.At, &c.By, &c.Reason, &encodedReport); err != nil {
 				return err
+			}
+			if found != nil {
+				return nil // the rows come newest first, so this one is older
 			}
 			var report api.PlanReport
 			if err := store.DecodeCompressed(encodedReport, &report); err != nil {
@@ -378,10 +436,14 @@ func (op Operations) SetPlanning(ctx context.Context, c api.PlanningChange) (tar
 		}
 	}
 	err = op.Write(ctx, "enabling or stopping planning", op.Now(), op.by, func(t *store.Tx) error {
-		if target, err = store.FindTarget(t); err != nil || target.Planning == c.Planning && target.Reason == reason {
+		if target, err = store.FindTarget(t); err != nil {
 			return err
 		}
-		target.Planning, target.SetAt, target.SetBy, target.Reason = c.Planning, &t.Now, op.by.String(), reason
+		if target.Planning == c.Planning && target.Reason == reason {
+			return nil
+		}
+		target.Planning, target.Reason = c.Planning, reason
+		target.SetAt, target.SetBy = &t.Now, op.by.String()
 		if err := t.UpdateOne(setPlanningQuery, c.Planning, t.Now, target.SetBy, reason); err != nil {
 			return err
 		}
@@ -391,15 +453,14 @@ func (op Operations) SetPlanning(ctx context.Context, c api.PlanningChange) (tar
 	return target, err
 }
 
-// generations returns the generation of each node's latest declaration.
+// generations returns the generation of each node's latest declaration, by node ID.
 func (s *Service) generations(ctx context.Context) (map[string]int64, error) {
 	return db.Load(ctx, s.Read, "reading generations", func(r *db.ReadTx) (map[string]int64, error) {
 		return db.Map[string, int64](r, fleetGenerationsQuery)
 	})
 }
 
-// PruneBlueprints deletes all blueprints except the target and its most recent
-// ancestors.
+// PruneBlueprints deletes all blueprints except the target and its p.Keep most recent ancestors.
 func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) (pruned api.BlueprintsPruned, err error) {
 	if p.Keep < 0 {
 		return pruned, api.Invalid("keep", "must be 0 or more; the target itself is always kept")
@@ -409,8 +470,11 @@ func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) 
 		if err != nil {
 			return err
 		}
-		if pruned.Deleted, err = pruneBlueprints(t, target.Number-p.Keep); err != nil || pruned.Deleted == 0 {
+		if pruned.Deleted, err = pruneBlueprints(t, target.Number-p.Keep); err != nil {
 			return err
+		}
+		if pruned.Deleted == 0 {
+			return nil
 		}
 		_, err = t.Audit(actionPruneBlueprints, "blueprint/target", db.Detail{"forgotten": pruned.Deleted, "ancestors": p.Keep})
 		return err
@@ -418,8 +482,8 @@ func (op Operations) PruneBlueprints(ctx context.Context, p api.BlueprintPrune) 
 	return pruned, err
 }
 
-// HideValues returns a copy of a node's template variables without its own values, which
-// modules may use in secrets.
+// HideValues returns a copy of a node's template variables in which the values that the node's own
+// declaration supplies are replaced by a placeholder. Modules may use those values in secrets.
 func HideValues(variables map[string]string) map[string]string {
 	variables = maps.Clone(variables)
 	for name, v := range variables {

@@ -28,7 +28,8 @@ ORDER BY number DESC`)
 // The limits of the blueprint history.
 const (
 	// BlueprintBatch is how many blueprints are pruned at once, and how many are always kept. The
-	// first of each batch is stored whole, so that it needs none of the pruned ones.
+	// first blueprint of each batch is stored whole and not as a delta, so it can still be loaded
+	// after the previous batch has been pruned.
 	BlueprintBatch    = 100
 	MaxBlueprints     = 1000
 	MaxBlueprintBytes = 256 << 20
@@ -37,8 +38,9 @@ const (
 // A storedSize is the size of a blueprint in the database.
 type storedSize struct{ Number, Bytes int64 }
 
-// encodeDocument encodes b, a child of the target parent, as a delta or whole. It is whole once the
-// deltas since the last whole one have outgrown that, which bounds the work of loading any blueprint.
+// encodeDocument encodes b as a delta to its parent, which is the current target, or else whole. b is
+// encoded whole once the deltas since the last whole blueprint are as large as that blueprint. This
+// bounds the work of loading any blueprint.
 func encodeDocument(from db.Querier, parent, b *api.Blueprint) (document []byte, whole bool, err error) {
 	chain, err := db.Select[storedSize](from, newestChainQuery)
 	if err != nil {
@@ -52,33 +54,42 @@ func encodeDocument(from db.Querier, parent, b *api.Blueprint) (document []byte,
 	return document, false, err
 }
 
-// isChainFull reports whether a whole blueprint must follow chain, which is a whole one and its deltas.
+// isChainFull reports whether the blueprint after chain must be stored whole. chain holds the newest
+// whole blueprint and the deltas that follow it.
 func isChainFull(chain []storedSize) bool {
-	room := chain[0].Bytes
+	var deltaBytes int64
 	for _, delta := range chain[1:] {
-		room -= delta.Bytes
+		deltaBytes += delta.Bytes
 	}
-	return room <= 0 || (chain[len(chain)-1].Number+1)%BlueprintBatch == 0
+	nextNumber := chain[len(chain)-1].Number + 1
+	beginsBatch := nextNumber%BlueprintBatch == 0
+	return deltaBytes >= chain[0].Bytes || beginsBatch
 }
 
-// limitHistory prunes the batches of blueprints that exceed the limits. target is the number of the new target.
+// limitHistory prunes the oldest batches of blueprints if the history exceeds its limits. target is
+// the number of the new target. The limits are checked only once per batch.
 func limitHistory(t *store.Tx, target int64) error {
 	if target%BlueprintBatch != 0 {
 		return nil
 	}
 	all, err := db.Select[storedSize](t, blueprintSizesQuery)
-	if err == nil {
-		_, err = pruneBlueprints(t, firstKept(all))
+	if err != nil {
+		return err
 	}
+	_, err = pruneBlueprints(t, firstKept(all))
 	return err
 }
 
-// firstKept returns the number of the oldest blueprint to keep. all begins with the target.
+// firstKept returns the number of the oldest blueprint to keep. all lists the stored blueprints from
+// the target to the oldest.
 func firstKept(all []storedSize) int64 {
 	target, total := all[0].Number, int64(0)
 	for _, b := range all {
-		if total += b.Bytes; total > MaxBlueprintBytes && b.Number < target-BlueprintBatch {
-			return max(target-MaxBlueprints, b.Number-b.Number%BlueprintBatch+BlueprintBatch) // its whole batch goes
+		total += b.Bytes
+		if total > MaxBlueprintBytes && b.Number < target-BlueprintBatch {
+			// b does not fit, so the whole batch that contains b is pruned.
+			batchStart := b.Number - b.Number%BlueprintBatch
+			return max(target-MaxBlueprints, batchStart+BlueprintBatch)
 		}
 	}
 	return target - MaxBlueprints
@@ -89,9 +100,13 @@ func pruneBlueprints(t *store.Tx, keepFrom int64) (int64, error) {
 	var oldest int64
 	var whole bool
 	found, err := t.Get(oldestKeptQuery, []any{keepFrom}, &oldest, &whole)
-	if err != nil || !found {
+	if err != nil {
 		return 0, err
 	}
+	if !found {
+		return 0, nil
+	}
+	// If the oldest blueprint that stays is a delta, it is stored whole before its base is deleted.
 	if !whole {
 		d, err := t.Store.FindBlueprint(t, strconv.FormatInt(oldest, 10))
 		if err != nil {

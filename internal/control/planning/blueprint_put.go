@@ -13,7 +13,9 @@ var (
 INSERT INTO blueprints (number, blueprint_id, parent_id, created_at, created_by, reason, changes, whole, document, report)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`)
 	// Compare-and-swap: the parent blueprint must still be the target.
-	setTargetQuery = db.Define("blueprints/set-target", `UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3 WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
+	setTargetQuery = db.Define("blueprints/set-target", `
+UPDATE blueprint_target SET number = $1, blueprint_id = $2, seq = $3
+WHERE id = 1 AND number = $4 AND blueprint_id = $5`)
 )
 
 // ActionSetTarget is the audit action for a new target blueprint.
@@ -25,12 +27,12 @@ type encodedBlueprint struct {
 	*api.Blueprint
 	// Abandons names the modules whose data an operator has agreed to give up with this blueprint.
 	Abandons         []string
-	changes          int64
-	whole            bool
+	changes          int64 // the number of changes in the report
+	whole            bool  // document holds the whole blueprint, and not a delta to its parent
 	document, report []byte
 }
 
-// encodeBlueprint encodes b and its report. parent is the target, or nil.
+// encodeBlueprint encodes b and its report. parent is the current target, or nil if there is none.
 func encodeBlueprint(from db.Querier, parent, b *api.Blueprint, report api.PlanReport) (e encodedBlueprint, err error) {
 	e = encodedBlueprint{Blueprint: b, changes: int64(len(report.Done))}
 	if e.document, e.whole, err = encodeDocument(from, parent, b); err != nil {
@@ -40,9 +42,11 @@ func encodeBlueprint(from db.Querier, parent, b *api.Blueprint, report api.PlanR
 	return e, err
 }
 
-// putTarget stores b as the successor of the target prev, whose blueprint is parent or nil. It is the
-// only way to replace the target, and checks again that no data is given up and nothing exclusive
-// starts twice, whoever produced b. seq is the sequence number of its audit entry.
+// putTarget stores b as the successor of the target prev. parent is prev's blueprint, or nil if there
+// was no target. seq is the sequence number of the audit entry that records the new target.
+//
+// This is the only way to replace the target. Whoever produced b, it therefore checks here that b
+// gives up no data without consent, and starts no second copy of a placement that must not run twice.
 func putTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b encodedBlueprint) (e api.BlueprintEntry, seq int64, err error) {
 	if err := checkKeepsData(t, parent, b); err != nil {
 		return e, 0, err
@@ -50,11 +54,23 @@ func putTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b e
 	if err := checkStarts(t, parent, b.Blueprint); err != nil {
 		return e, 0, err
 	}
-	e = api.BlueprintEntry{Number: prev.Number + 1, ID: b.ID, Parent: b.Parent, CreatedAt: b.CreatedAt, CreatedBy: t.Caller.String(), Reason: b.Reason, Changes: b.changes, Target: true}
-	if _, err := t.Exec(addBlueprintQuery, e.Number, e.ID, e.Parent, e.CreatedAt, e.CreatedBy, e.Reason, e.Changes, b.whole, b.document, b.report); err != nil {
+	e = api.BlueprintEntry{
+		Number:    prev.Number + 1,
+		ID:        b.ID,
+		Parent:    b.Parent,
+		CreatedAt: b.CreatedAt,
+		CreatedBy: t.Caller.String(),
+		Reason:    b.Reason,
+		Changes:   b.changes,
+		Target:    true,
+	}
+	_, err = t.Exec(addBlueprintQuery,
+		e.Number, e.ID, e.Parent, e.CreatedAt, e.CreatedBy, e.Reason, e.Changes, b.whole, b.document, b.report)
+	if err != nil {
 		return e, 0, err
 	}
-	seq, err = t.Audit(ActionSetTarget, "blueprint/"+e.ID, db.Detail{"number": e.Number, "parent": e.Parent, "why": e.Reason, "changes": e.Changes})
+	seq, err = t.Audit(ActionSetTarget, "blueprint/"+e.ID,
+		db.Detail{"number": e.Number, "parent": e.Parent, "why": e.Reason, "changes": e.Changes})
 	if err != nil {
 		return e, 0, err
 	}
@@ -64,8 +80,8 @@ func putTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b e
 	return e, seq, limitHistory(t, e.Number)
 }
 
-// checkStarts returns an error if b, a child of parent, starts an exclusive placement while
-// another copy may be running.
+// checkStarts returns an error if b, a child of parent, starts a placement that must not run twice
+// while another copy of that placement may be running.
 func checkStarts(t *store.Tx, parent, b *api.Blueprint) error {
 	starts := blueprint.ExclusiveStarts(parent, b)
 	if len(starts) == 0 {
@@ -75,7 +91,9 @@ func checkStarts(t *store.Tx, parent, b *api.Blueprint) error {
 	if err != nil {
 		return err
 	}
-	strays, versions := blueprint.FindStrays(parent, lost), make([]*module.Module, len(b.Modules))
+	// Strays are placements that nodes may be running although the restored database has no record of them.
+	strays := blueprint.FindStrays(parent, lost)
+	versions := make([]*module.Module, len(b.Modules))
 	for i := range b.Modules {
 		versions[i] = &b.Modules[i]
 	}

@@ -9,7 +9,9 @@ import (
 	"muster.internal/internal/domain/clock"
 )
 
-// RewindTarget replaces a target that has times from the future. The waits and deadlines that count from them begin again.
+// RewindTarget repairs the target blueprint after the clock was set back. If the target contains times
+// that are now in the future, it is replaced by a copy that has the present time in their place. Waits
+// and deadlines that count from those times therefore begin again.
 func (s *Service) RewindTarget(t *store.Tx) error {
 	prev, parent, err := s.FindTargetBlueprint(t)
 	if err != nil {
@@ -25,8 +27,10 @@ func (s *Service) RewindTarget(t *store.Tx) error {
 	if b.ID, err = s.newBlueprintID(t.Now); err != nil {
 		return err
 	}
-	b.Parent, b.CreatedAt, b.Reason = prev.ID, t.Now, "times from the future were set to the present, after a correction of the clock"
-	encoded, err := encodeBlueprint(t, parent, &b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
+	b.Parent, b.CreatedAt = prev.ID, t.Now
+	b.Reason = "times from the future were set to the present, after a correction of the clock"
+	report := api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}}
+	encoded, err := encodeBlueprint(t, parent, &b, report)
 	if err != nil {
 		return err
 	}
@@ -34,15 +38,19 @@ func (s *Service) RewindTarget(t *store.Tx) error {
 	return err
 }
 
-// withoutFuture returns a document in which every time from the future is now, and reports whether there was any. All
-// its times must be those of events, which a test checks for blueprints. It copies the parts that it changes, so the
-// original stays as it is.
+// withoutFuture returns a copy of document in which every time in the future is replaced by now, and
+// reports whether there was such a time. The original is not modified.
+//
+// Every time in the document must record a past event, because a deadline would be replaced too. A
+// test checks this for blueprints.
 func withoutFuture[T any](document T, now time.Time) (T, bool) {
 	changed := rewind(reflect.ValueOf(&document).Elem(), now)
 	return document, changed
 }
 
-// rewind changes v, which is settable, but nothing that v refers to.
+// rewind replaces every future time within v by now, and reports whether there was any. v must be
+// settable. Memory that v refers to through a pointer, slice or map may be shared, so it is copied
+// and never modified.
 func rewind(v reflect.Value, now time.Time) (changed bool) {
 	copied := v
 	switch {
@@ -77,6 +85,7 @@ func rewind(v reflect.Value, now time.Time) (changed bool) {
 	return changed
 }
 
+// copyOf returns a shallow copy of v that is settable.
 func copyOf(v reflect.Value) reflect.Value {
 	copied := reflect.New(v.Type()).Elem()
 	copied.Set(v)

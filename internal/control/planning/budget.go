@@ -17,7 +17,8 @@ import (
 var (
 	getBudgetQuery = db.Define("budget/get", `SELECT document FROM budget WHERE id = 1`)
 	setBudgetQuery = db.Define("budget/set", `
-INSERT INTO budget (id, document, patch_due_from) VALUES (1, $1, $2) ON CONFLICT (id) DO UPDATE SET document = $1, patch_due_from = $2`)
+INSERT INTO budget (id, document, patch_due_from) VALUES (1, $1, $2)
+ON CONFLICT (id) DO UPDATE SET document = $1, patch_due_from = $2`)
 )
 
 // ActionSetBudget is the audit action for a change of the disruption budget.
@@ -30,8 +31,12 @@ func (s *Service) findBudget(from db.Querier) (api.Budget, error) {
 // findBudgetOr returns the stored budget, or initial if none has been set.
 func findBudgetOr(from db.Querier, initial api.Budget) (b api.Budget, err error) {
 	var document string
-	if found, err := from.Get(getBudgetQuery, nil, &document); err != nil || !found {
+	found, err := from.Get(getBudgetQuery, nil, &document)
+	if err != nil {
 		return initial, err
+	}
+	if !found {
+		return initial, nil
 	}
 	err = json.Unmarshal([]byte(document), &b)
 	return b, err
@@ -46,8 +51,11 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 			return err
 		}
 		b = c.Apply(prev)
-		if err := b.Validate(); err != nil || reflect.DeepEqual(b, prev) {
+		if err := b.Validate(); err != nil {
 			return err
+		}
+		if reflect.DeepEqual(b, prev) {
+			return nil
 		}
 		for _, w := range b.Windows {
 			if _, err := time.LoadLocation(w.TimeZone); err != nil {
@@ -56,6 +64,7 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 		}
 		dueFrom, err := op.reschedulePatch(t, b, c.Confirm)
 		if patch := api.RecurringPatchOf(err); patch != nil {
+			// The change would start recurring patches and is not confirmed. A dry run shows their impact.
 			turns := recurringTurns(patch)
 			turns.Window = new(windowStatus(b.Windows, t.Now))
 			core.Assume(ctx, turns)
@@ -76,6 +85,8 @@ func (op Operations) SetBudget(ctx context.Context, c api.BudgetChange) (b api.B
 	return b, err
 }
 
+// Budget returns the disruption budget with its current use, and the last maintenance window if that
+// missed its patch.
 func (s *Service) Budget(ctx context.Context) (api.BudgetStatus, error) {
 	in, _, err := s.ReadInput(ctx, true)
 	if err != nil {
@@ -86,12 +97,15 @@ func (s *Service) Budget(ctx context.Context) (api.BudgetStatus, error) {
 	return status, err
 }
 
-// windowStatus returns the state of maintenance windows at now.
+// windowStatus returns whether one of the maintenance windows is open at now, and when a window last
+// opened and next opens. If there are no windows, the status is not Closed.
 func windowStatus(windows []api.MaintenanceWindow, now time.Time) (s api.WindowStatus) {
 	s.Closed = len(windows) > 0
 	for _, w := range windows {
 		zone, err := time.LoadLocation(w.TimeZone)
-		if err != nil { // another replica knows a newer zone; the window stays closed here
+		if err != nil {
+			// The replica that stored the window knew a time zone that this replica does not. Here the
+			// window counts as closed.
 			continue
 		}
 		last, next := w.Openings(zone, now)

@@ -15,23 +15,28 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// This file attributes the planner's work to whoever asked for it. A cause is copied from one audit
-// entry to those that the work writes anyway, so it outlives the rollout and costs no further entry.
+// This file attributes the planner's work to the person who asked for it. The cause (who asked, and
+// why) is read from the audit entry of the request, and copied into the audit entries that the work
+// writes anyway. It therefore outlives the rollout's record and needs no audit entry of its own.
 
-// findRolloutCause returns the cause of what a rollout does.
+// findRolloutCause returns who started a rollout and why, for the audit entries of the rollout's work.
 func findRolloutCause(from db.Querier, id string) (api.Cause, error) {
 	c, err := db.FindCause(from, "rollout/"+id, actionRolloutStarted, "")
 	c.Rollout = id
 	return c, err
 }
 
-// findStartCause returns why a new rollout starts.
+// findStartCause returns who caused a new rollout and why. Depending on the rollout, the cause is a
+// rollback, the current request, a changed secret, or the choice of a module version.
 func findStartCause(t *store.Tx, r api.Rollout) (api.Cause, error) {
 	switch {
 	case r.RollbackOf != "":
 		c, err := db.FindCause(t, "rollout/"+r.RollbackOf, actionRollout(api.RolloutRolledBack), "")
-		why := strings.TrimPrefix(strings.TrimPrefix(c.Reason, "undone by "+c.By), ": ")
-		c.Reason = display.Truncate(strings.TrimSuffix("rollback: "+why, ": "), api.MaxReasonBytes)
+		// An operator's undo has the reason "undone by NAME: TEXT". The cause already names the operator,
+		// so only TEXT is kept.
+		text := strings.TrimPrefix(c.Reason, "undone by "+c.By)
+		text = strings.TrimPrefix(text, ": ")
+		c.Reason = display.Truncate(strings.TrimSuffix("rollback: "+text, ": "), api.MaxReasonBytes)
 		return c, err
 	case r.Kind == api.RolloutReboot:
 		return t.Cause, nil
@@ -48,8 +53,9 @@ func findStartCause(t *store.Tx, r api.Rollout) (api.Cause, error) {
 // maxModuleChanges limits the changes that are audited with one declaration.
 const maxModuleChanges = 20
 
-// findModuleChanges compares a node's declaration with the module versions of the previous one. It omits
-// modules that only move to or from the node.
+// findModuleChanges returns the modules whose version differs between a node's previous declaration
+// and next, each with its cause. from holds the previous versions by module name. A module that arrives
+// or leaves with no cause is omitted, because the planner has merely moved it.
 func findModuleChanges(t *store.Tx, from map[string]int64, next resource.Declaration) (changes []audit.ModuleChange, _ error) {
 	to := store.ModuleVersions(next.Parts)
 	names := slices.AppendSeq(slices.Collect(maps.Keys(from)), maps.Keys(to))
@@ -63,17 +69,24 @@ func findModuleChanges(t *store.Tx, from map[string]int64, next resource.Declara
 		if c.Cause, err = findModuleCause(t, c); err != nil {
 			return nil, err
 		}
-		if c.Cause != (api.Cause{}) || c.From != 0 && c.To != 0 {
+		isUpdate := c.From != 0 && c.To != 0
+		if isUpdate || c.Cause != (api.Cause{}) {
 			changes = append(changes, c)
 		}
 	}
 	return changes, nil
 }
 
+// findModuleCause returns who caused a module to change on a node, through a rollout or by removing the
+// module. The cause is zero otherwise. In c, version 0 means that the module is not on the node.
 func findModuleCause(t *store.Tx, c audit.ModuleChange) (api.Cause, error) {
 	if c.To == 0 {
-		if desired, err := desiredVersion(t, c.Module); err != nil || desired != 0 {
+		desired, err := desiredVersion(t, c.Module)
+		if err != nil {
 			return api.Cause{}, err
+		}
+		if desired != 0 {
+			return api.Cause{}, nil // the module still exists, and has only left this node
 		}
 		return db.FindCause(t, "module/"+c.Module, ActionRemoveModule, "")
 	}
@@ -82,7 +95,11 @@ func findModuleCause(t *store.Tx, c audit.ModuleChange) (api.Cause, error) {
 		return api.Cause{}, err
 	}
 	for _, r := range cmp.Or(target, &api.Blueprint{}).Rollouts {
-		if r.Module == c.Module && r.To.Version == c.To && (c.From != 0 || !r.State.Ended()) {
+		if r.Module != c.Module || r.To.Version != c.To {
+			continue
+		}
+		// A module that first arrives on the node after its rollout has ended is not part of that rollout.
+		if c.From != 0 || !r.State.Ended() {
 			return findRolloutCause(t, r.ID)
 		}
 	}

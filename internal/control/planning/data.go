@@ -12,9 +12,13 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
+// ReleaseData records an operator's decision to give up the data of a module's placements, so that
+// the planner stops protecting it. r may select one placement, node or disk. Nothing is erased.
 func (op Operations) ReleaseData(ctx context.Context, module string, r api.ReleaseDataRequest) (api.ReleasedData, error) {
 	result := api.ReleasedData{Released: []api.PlacementData{}}
-	if r.Placement != "" && r.Node+r.Disk != "" || r.Node != "" && r.Disk != "" {
+	mixesPlacement := r.Placement != "" && (r.Node != "" || r.Disk != "")
+	mixesNodeAndDisk := r.Node != "" && r.Disk != ""
+	if mixesPlacement || mixesNodeAndDisk {
 		return result, api.Invalid("placement_id", "only one of placement_id, node_id and disk_id can be set")
 	}
 	in, _, err := op.ReadInput(ctx, true)
@@ -24,7 +28,8 @@ func (op Operations) ReleaseData(ctx context.Context, module string, r api.Relea
 	all := planner.Releasable(in, module, r)
 	if len(all) == 0 && r.Placement != "" {
 		return result, api.Problemf(api.CodeConflict, "cannot release the data of placement %.64q: it is no placement of module %.64q "+
-			"that has left data behind or waits for an operator; an evacuate command cannot be skipped; see muster module explain", r.Placement, module)
+			"that has left data behind or waits for an operator; an evacuate command cannot be skipped; see muster module explain",
+			r.Placement, module)
 	}
 	if r.Placement == "" {
 		core.Assume(ctx, planner.WhatIf{AbandonData: []string{module}})
@@ -40,7 +45,8 @@ func (op Operations) ReleaseData(ctx context.Context, module string, r api.Relea
 // actionAbandonData is the audit action for an operator's decision to give up data.
 const actionAbandonData = "abandon_data"
 
-// abandonData records an operator's decisions in a new target blueprint, whether or not planning is enabled.
+// abandonData records an operator's decisions to give up data in a new target blueprint, and audits
+// each of them. It works whether or not planning is enabled.
 func abandonData(t *store.Tx, all []blueprint.Abandonment) error {
 	if len(all) == 0 {
 		return nil
@@ -49,7 +55,9 @@ func abandonData(t *store.Tx, all []blueprint.Abandonment) error {
 	if err != nil {
 		return err
 	}
-	parent, err := t.Store.FindBlueprint(t, prev.ID) // this transaction may have written it, so it must not be cached
+	// This transaction may have written the target itself. FindTargetBlueprint would then put an
+	// uncommitted blueprint into the cache.
+	parent, err := t.Store.FindBlueprint(t, prev.ID)
 	if err != nil {
 		return err
 	}
@@ -93,9 +101,12 @@ func findLostHardware(t *store.Tx) (isLost func(id string) bool, err error) {
 	return func(id string) bool { return !kept[id] }, err
 }
 
-// checkLoss refuses to treat nodes or disks as lost if one that still works has the last copy of a
-// module's data, unless abandon names that module. seen has the agents' evidence. The placements and
-// what is expunged are read again, so that concurrent requests cannot count on each other's copies.
+// checkLoss refuses to treat the given nodes or disks as lost if one of them still works and has the
+// last copy of a module's data, unless abandon names that module.
+//
+// seen is the planner's input from before the transaction, which has the agents' reports. The target
+// and the expunged hardware are read again within the transaction. Otherwise two concurrent requests
+// could each expunge one of the last two copies.
 func checkLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []string) (err error) {
 	if _, seen.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
 		return err
@@ -112,8 +123,8 @@ func checkLoss(t *store.Tx, seen planner.Input, nodeIDs, diskIDs, abandon []stri
 	return api.Unconfirmed("abandon_data", impacts)
 }
 
-// checkKeepsData refuses a blueprint that gives up data which no operator has named, or that
-// counts on a copy that was expunged while the blueprint was being planned.
+// checkKeepsData refuses b if it gives up a module's data without an operator's consent, or if it
+// relies on a copy of the data on a node or disk that was expunged while b was being planned.
 func checkKeepsData(t *store.Tx, parent *api.Blueprint, b encodedBlueprint) error {
 	if copies := blueprint.CopiesCountedOn(parent, b.Blueprint); len(copies) > 0 {
 		isLost, err := findLostHardware(t)
@@ -135,14 +146,18 @@ func checkKeepsData(t *store.Tx, parent *api.Blueprint, b encodedBlueprint) erro
 		b.ID, api.ListData(unnamed))
 }
 
-// CheckNoData returns a conflict if the target blueprint protects data on a node, or on one of its
-// disks if disk is not "". operation completes the phrase "cannot".
+// CheckNoData returns a conflict if the target blueprint protects data on a node. If disk is not "",
+// only data on that disk counts. operation is a verb phrase for the error, which begins with "cannot".
 func CheckNoData(t *store.Tx, operation, nodeID, disk string) error {
 	_, b, err := t.Store.FindTargetBlueprint(t)
-	if held := blueprint.ProtectedData(b, nodeID, disk); err == nil && len(held) > 0 {
-		return api.Problemf(api.CodeConflict, "cannot %s: it has the data of %s; remove it first with muster machine remove "+
-			"(with --abandon-data %s if the data cannot move), or expunge it if it is dead",
-			operation, api.ListData(held), held[0].Module)
+	if err != nil {
+		return err
 	}
-	return err
+	protected := blueprint.ProtectedData(b, nodeID, disk)
+	if len(protected) == 0 {
+		return nil
+	}
+	return api.Problemf(api.CodeConflict, "cannot %s: it has the data of %s; remove it first with muster machine remove "+
+		"(with --abandon-data %s if the data cannot move), or expunge it if it is dead",
+		operation, api.ListData(protected), protected[0].Module)
 }

@@ -12,8 +12,9 @@ import (
 // agent, or that the agent would reject. It returns the declaration with its names
 // normalized.
 func CheckDeclaration(d resource.Declaration) (resource.Declaration, error) {
+	// ParseRemote refuses the fields that only the control plane sets, so they are put aside meanwhile.
 	pins, parts, revocations := d.SecretVersions, d.Parts, d.Revocations
-	d.SecretVersions, d.Parts, d.Revocations = nil, nil, nil // only the control plane sets these, so Parse refuses them
+	d.SecretVersions, d.Parts, d.Revocations = nil, nil, nil
 	text, err := json.Marshal(d)
 	if err != nil {
 		return d, err
@@ -28,15 +29,24 @@ func CheckDeclaration(d resource.Declaration) (resource.Declaration, error) {
 	return d, nil
 }
 
-// findActiveNode returns a node, or the error of CheckNodeActive.
+// findActiveNode returns a node, or an error if the node is decommissioned or expunged.
 func findActiveNode(t *store.Tx, nodeID string) (api.Node, error) {
 	n, err := store.FindNodeByID(t, nodeID)
-	if err != nil || n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged {
+	if err != nil {
 		return n, err
 	}
-	m, err := t.LoadMachineByNode(nodeID) // only the error needs the rest of the machine
+	if !hasLeftFleet(&n) {
+		return n, nil
+	}
+	// The rest of the machine is loaded only to build the error.
+	m, err := t.LoadMachineByNode(nodeID)
 	if err != nil {
 		return n, err
 	}
 	return n, m.CheckNodeActive()
+}
+
+// hasLeftFleet reports whether a node is decommissioned or expunged.
+func hasLeftFleet(n *api.Node) bool {
+	return n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged
 }

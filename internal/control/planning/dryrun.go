@@ -15,23 +15,27 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// maxCheckedNodes keeps the dry run of a large selection from holding up other changes. Beyond it, a request
-// that has said what it would do is previewed without its transaction, which would only find refusals.
+// maxCheckedNodes keeps the dry run of a large selection from blocking other writers. Once the requests
+// have named this many nodes, each further request that has described its change is previewed without
+// running its transaction. The transaction would only show whether the request is refused.
 const maxCheckedNodes = 200
 
-// refusalCodes are the errors for which a dry run leaves one request out. Any other ends it: after a failure, the
-// impact would lack a request that may well succeed, and each denial is work for the audit log.
+// refusalCodes are the errors for which a dry run leaves one request out and continues. Any other error
+// ends the dry run. After an internal failure, the preview would lack a request that may well succeed,
+// and each denied permission costs a write to the audit log.
 var refusalCodes = []api.Code{api.CodeInvalid, api.CodeNotFound, api.CodeConflict, api.CodeGone}
 
-// A rehearsal is what the requests of a dry run have said about themselves.
+// A rehearsal collects what the requests of a dry run would do.
 type rehearsal struct {
 	changes  []planner.WhatIf
-	nodes    int               // how many nodes the events among changes name
+	nodes    int               // how many nodes are named by those changes that have an Event
 	gated    api.ImpactPreview // the impacts that need a confirmation
-	refusals []error
+	refusals []error           // the errors of the requests that would be refused
 }
 
-// DryRun runs the requests, each of which says what it would do with core.Assume, and previews all of that at once.
+// DryRun runs each request without committing it, and returns the combined impact of all of them. Each
+// request describes its change by calling core.Assume. Requests that would be refused are left out,
+// with a note. If all would be refused, the first refusal is returned.
 func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (result api.DryRunResult, err error) {
 	if len(request.Requests) == 0 {
 		return result, api.Invalid("requests", "name at least one request")
@@ -50,7 +54,9 @@ func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (res
 		if !isProblem || !slices.Contains(refusalCodes, refusal.Code) {
 			return result, err
 		}
-		if limited { // the censor would hide an ID that the refusal quotes, and so confirm that another node has it
+		if limited {
+			// The IDs of other nodes are hidden in responses to an operator with a selector. If the refusal
+			// quoted an ID from the request, hiding it would confirm that another node has that ID.
 			refusal = api.Problemf(refusal.Code, "a request would be refused; send it by itself with dry_run=true to see why")
 		}
 		r.refusals = append(r.refusals, refusal)
@@ -58,9 +64,10 @@ func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (res
 	if len(r.refusals) == len(request.Requests) {
 		return result, r.refusals[0]
 	}
-	if len(r.changes)+len(r.gated.Modules) == 0 {
+	if len(r.changes) == 0 && len(r.gated.Modules) == 0 {
 		return result, nil
 	}
+
 	w, err := planner.Merge(r.changes)
 	if err != nil {
 		return result, err
@@ -76,13 +83,15 @@ func (op Operations) DryRun(ctx context.Context, request api.DryRunRequest) (res
 		result.Plan = nil
 	}
 	if n := len(r.refusals); n > 0 {
-		result.Impact.Notes = append(result.Impact.Notes, "this leaves out "+api.Count(n, "request")+" that would be refused: "+r.refusals[0].Error())
+		result.Impact.Notes = append(result.Impact.Notes,
+			"this leaves out "+api.Count(n, "request")+" that would be refused: "+r.refusals[0].Error())
 	}
 	result.Impact.IncludeNew(r.gated.Modules)
 	return result, op.addPatchTurns(ctx, result.Impact)
 }
 
-// add runs one request. It returns the request's error, unless that only asks for a confirmation.
+// add runs one request, and records the changes that it describes. It returns the request's error,
+// unless the request failed only because it lacks a confirmation.
 func (r *rehearsal) add(ctx context.Context, run func(context.Context) error) error {
 	var changes []planner.WhatIf
 	nodes := 0
@@ -98,7 +107,8 @@ func (r *rehearsal) add(ctx context.Context, run func(context.Context) error) er
 	if err != nil && !lacksConfirmation {
 		return err
 	}
-	r.changes, r.nodes = append(r.changes, changes...), r.nodes+nodes
+	r.changes = append(r.changes, changes...)
+	r.nodes += nodes
 	r.gated.Include(impacts)
 	return nil
 }
@@ -112,12 +122,13 @@ func isMaintenance(w planner.WhatIf) bool {
 	return slices.Contains(events, w.Event) && !w.Force && w.Image == ""
 }
 
-// findImpact previews a change without the targets that it would leave alone.
+// findImpact previews a change. It first leaves out the machines that the change would not affect:
+// those without a node, and those for which a patch has no updates.
 func (s *Service) findImpact(ctx context.Context, w planner.WhatIf) (api.DryRunResult, error) {
 	if err := s.resolveMachines(ctx, &w); err != nil {
 		return api.DryRunResult{}, err
 	}
-	current, err := s.leaveOutCurrent(ctx, &w)
+	upToDate, err := s.leaveOutUpToDate(ctx, &w)
 	if err != nil {
 		return api.DryRunResult{}, err
 	}
@@ -129,19 +140,22 @@ func (s *Service) findImpact(ctx context.Context, w planner.WhatIf) (api.DryRunR
 		}
 		result = api.DryRunResult{Impact: &d.Impact, Plan: &d.PlanPreview}
 	}
-	if len(current) > 0 {
+	if len(upToDate) > 0 {
 		result.Impact.Notes = append(result.Impact.Notes,
-			api.JoinNames(current)+": no such updates, as last reported; nothing will stop there unless the rollout finds some")
+			api.JoinNames(upToDate)+": no such updates, as last reported; nothing will stop there unless the rollout finds some")
 	}
 	return result, nil
 }
 
-// resolveMachines replaces the machines of w by their nodes. A machine without a node runs no workloads.
+// resolveMachines replaces the server UUIDs in w.Machines by the IDs of their nodes in w.Nodes. A
+// machine without a node is dropped, because it runs no workloads.
 func (s *Service) resolveMachines(ctx context.Context, w *planner.WhatIf) error {
 	if len(w.Machines) == 0 {
 		return nil
 	}
-	nodes, err := db.Load(ctx, s.Read, "finding the nodes of machines", func(r *db.ReadTx) ([]api.Node, error) { return store.FindLiveNodes(r) })
+	nodes, err := db.Load(ctx, s.Read, "finding the nodes of machines", func(r *db.ReadTx) ([]api.Node, error) {
+		return store.FindLiveNodes(r)
+	})
 	if err != nil {
 		return err
 	}
@@ -160,9 +174,11 @@ func (s *Service) resolveMachines(ctx context.Context, w *planner.WhatIf) error 
 	return nil
 }
 
-// leaveOutCurrent removes the nodes from a patch that have reported nothing for it to do, and returns their names.
-func (s *Service) leaveOutCurrent(ctx context.Context, w *planner.WhatIf) (names []string, err error) {
-	isRecurring := w.Window != nil // it is for the updates that are yet to come
+// leaveOutUpToDate removes from a patch in w the nodes that, as last reported, have no matching updates
+// and need no reboot. It returns their names.
+func (s *Service) leaveOutUpToDate(ctx context.Context, w *planner.WhatIf) (names []string, err error) {
+	// A recurring patch will also install future updates, so it affects nodes that are up to date today.
+	isRecurring := w.Window != nil
 	if w.Patch == nil || isRecurring {
 		return nil, nil
 	}
@@ -186,12 +202,14 @@ func (s *Service) leaveOutCurrent(ctx context.Context, w *planner.WhatIf) (names
 	return names, nil
 }
 
-// recurringTurns returns the change that a recurring patch makes to its nodes in each window.
+// recurringTurns describes, for a preview, what a recurring patch does to its nodes in each maintenance
+// window.
 func recurringTurns(p *api.RecurringPatch) planner.WhatIf {
 	return planner.WhatIf{Event: planner.WhatIfReboot, Nodes: p.NodeIDs, Patch: &api.Patch{NoReboot: p.NoReboot}}
 }
 
-// addPatchTurns adds the turns of the nodes that a change of labels adds to the recurring patch.
+// addPatchTurns extends the preview p of a change of labels that adds nodes to the recurring patch. It
+// adds the impact of patching and rebooting those nodes.
 func (s *Service) addPatchTurns(ctx context.Context, p *api.ImpactPreview) error {
 	at := slices.IndexFunc(p.Modules, func(i api.Impact) bool { return i.Patch != nil })
 	if at < 0 {
@@ -206,11 +224,12 @@ func (s *Service) addPatchTurns(ctx context.Context, p *api.ImpactPreview) error
 			p.Modules = append(p.Modules, i)
 		}
 	}
-	p.Nodes, p.Unchecked = append(p.Nodes, turns.Impact.Nodes...), append(p.Unchecked, turns.Impact.Unchecked...)
+	p.Nodes = append(p.Nodes, turns.Impact.Nodes...)
+	p.Unchecked = append(p.Unchecked, turns.Impact.Unchecked...)
 	return nil
 }
 
-// assumeVersion tells a dry run that a stored version would become the desired one.
+// assumeVersion tells a dry run that v would become its module's desired version.
 func assumeVersion(ctx context.Context, v api.ModuleVersion) {
 	if v.Document != nil {
 		core.Assume(ctx, planner.WhatIf{AddModules: []module.Module{*v.Document}})
@@ -230,10 +249,12 @@ func assumeUndo(ctx context.Context, t *store.Tx, r api.Rollout) error {
 		assumeVersion(ctx, v)
 		return nil
 	}
-	rollback := planner.WhatIf{Event: planner.WhatIfReboot, Window: new(api.WindowStatus)} // it ignores the windows
+	// A rollback does not wait for maintenance windows, and the zero WindowStatus means that there are none.
+	rollback := planner.WhatIf{Event: planner.WhatIfReboot, Window: new(api.WindowStatus)}
 	for _, n := range r.Nodes {
 		if n.ChangedImage() {
-			rollback.Nodes, rollback.Image = append(rollback.Nodes, n.ID), n.Previous.Digest
+			rollback.Nodes = append(rollback.Nodes, n.ID)
+			rollback.Image = n.Previous.Digest
 		}
 	}
 	core.Assume(ctx, rollback)

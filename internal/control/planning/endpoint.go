@@ -10,6 +10,8 @@ import (
 	"muster.internal/internal/control/store"
 )
 
+// NodeEndpoints returns the address, state and modules of each node in the fleet that matches selector.
+// An empty selector matches all nodes.
 func (s *Service) NodeEndpoints(ctx context.Context, selector string) ([]api.NodeEndpoint, error) {
 	selected, err := s.selectNodes(ctx, selector)
 	if err != nil {
@@ -28,26 +30,31 @@ func (s *Service) NodeEndpoints(ctx context.Context, selector string) ([]api.Nod
 	if err != nil {
 		return nil, err
 	}
-	addresses, modules := ResolveAddresses(state.Nodes, state.Blueprint), placedModules(state.Blueprint)
+	addresses := ResolveAddresses(state.Nodes, state.Blueprint)
+	modules := placedModules(state.Blueprint)
 	var all []api.NodeEndpoint
 	for i := range state.Nodes {
 		n := state.Nodes[i].Node
-		if n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged || selected != nil && !selected[n.ID] {
+		isSelected := selected == nil || selected[n.ID]
+		if !isSelected || hasLeftFleet(&n) {
 			continue
 		}
 		s.MarkConnected(&n)
 		n.ApplyPower(power[n.ServerUUID])
-		// The planner ignores a reserved loopback address, as "muster dev" has, because
-		// other nodes cannot reach it. A tool on this host can.
+		// ResolveAddresses ignores a reserved loopback address, such as those of "muster dev", because
+		// other nodes cannot reach it. A tool on the same host can, so it serves as a fallback here.
 		address := cmp.Or(addresses[i].Addr, state.Nodes[i].ReservedAddress)
-		all = append(all, api.NodeEndpoint{ID: n.ID, Hostname: n.Hostname, Serial: n.Serial, Address: address, State: n.State, Policy: n.Policy,
-			Held: n.Held, Connected: n.Link != nil && n.Link.Linked, Labels: n.Labels, Modules: modules[n.ID]})
+		all = append(all, api.NodeEndpoint{
+			ID: n.ID, Hostname: n.Hostname, Serial: n.Serial, Address: address,
+			State: n.State, Policy: n.Policy, Held: n.Held,
+			Connected: n.Link != nil && n.Link.Linked,
+			Labels:    n.Labels, Modules: modules[n.ID],
+		})
 	}
 	return all, nil
 }
 
-// placedModules returns the sorted names of the modules on each node of b, which may be
-// nil.
+// placedModules returns the sorted names of the modules on each node of b, by node ID. b may be nil.
 func placedModules(b *api.Blueprint) map[string][]string {
 	if b == nil {
 		return nil
@@ -66,7 +73,8 @@ func placedModules(b *api.Blueprint) map[string][]string {
 	return byNode
 }
 
-// selectNodes returns the IDs of the nodes that match a selector, or nil if it is empty.
+// selectNodes reports, by node ID, whether each node matches selector. It returns nil if the selector
+// is empty.
 func (s *Service) selectNodes(ctx context.Context, selector string) (map[string]bool, error) {
 	return db.Load(ctx, s.Read, "selecting nodes", func(r *db.ReadTx) (map[string]bool, error) {
 		return store.SelectNodes(r, selector)

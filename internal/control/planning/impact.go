@@ -12,28 +12,28 @@ import (
 
 var diskLabelsQuery = db.Define("impact/disks", `SELECT disk_id, node_id, labels FROM disks WHERE state <> 'decommissioned'`)
 
-// A Review is the planner's judgment of a change to modules or labels.
+// A Review says how a change to modules or labels would affect the placements.
 type Review struct {
-	Obstacles []planner.Obstacle
-	Impacts   []api.Impact
+	Obstacles []planner.Obstacle // reasons why the change must be refused
+	Impacts   []api.Impact       // effects that the operator must confirm
 
-	abandoned []blueprint.Abandonment
+	abandoned []blueprint.Abandonment // the data that the change gives up
 }
 
-// ReviewChange runs change and judges its effect on placements. Every operator's change
-// to the desired modules, or to labels that they may select, must go through it. The
+// ReviewChange runs change and judges its effect on placements. Every change that an operator makes to
+// the desired modules, or to labels that modules may select by, must go through ReviewChange. The
 // caller must fail the transaction if the review is not acceptable; see Accept.
 func ReviewChange(t *store.Tx, change func() error) (Review, error) {
 	before, err := loadPlacementRules(t)
 	if err != nil {
 		return Review{}, err
 	}
-	// The target is not read again, because change may replace it, and an uncommitted
-	// blueprint must not be cached.
+	// The target is read only before the change. change may replace the target, and reading it
+	// afterwards would put an uncommitted blueprint into the cache.
 	if _, before.Parent, err = t.Store.FindTargetBlueprint(t); err != nil {
 		return Review{}, err
 	}
-	joiners, err := findPatchJoiners(t, change)
+	joiners, err := findPatchJoiners(t, change) // this runs change
 	if err != nil {
 		return Review{}, err
 	}
@@ -43,11 +43,19 @@ func ReviewChange(t *store.Tx, change func() error) (Review, error) {
 	}
 	impacts := planner.Impacts(before, after)
 	fatal, err := t.Store.ControlPlane.Obstacles(t, before, after, impacts)
-	return Review{append(fatal, planner.Obstacles(before, after)...), append(impacts, joiners...), planner.Abandonments(before, after)}, err
+	if err != nil {
+		return Review{}, err
+	}
+	return Review{
+		Obstacles: append(fatal, planner.Obstacles(before, after)...),
+		Impacts:   append(impacts, joiners...),
+		abandoned: planner.Abandonments(before, after),
+	}, nil
 }
 
-// GuardAddedLabels is GuardChange for a change that only adds labels. That cannot harm a module, so it
-// skips the review, which reads the whole fleet.
+// GuardAddedLabels is GuardChange for a change that only adds labels. New labels cannot harm a module,
+// so the review, which reads the whole fleet, is skipped. They can still add nodes to the recurring
+// patch, which must be confirmed.
 func GuardAddedLabels(t *store.Tx, confirm []string, change func() error) error {
 	joiners, err := findPatchJoiners(t, change)
 	if err != nil {
@@ -66,7 +74,8 @@ func GuardChange(t *store.Tx, confirm []string, change func() error) error {
 	return Accept(t, r, confirm)
 }
 
-// Accept returns the error of r.Check, or else records the data that the reviewed change abandons.
+// Accept checks that a reviewed change has no obstacles and that confirm names every module that it
+// harms. It then records the data that the change gives up.
 func Accept(t *store.Tx, r Review, confirm []string) error {
 	if err := r.Check(confirm); err != nil {
 		return err
@@ -74,8 +83,8 @@ func Accept(t *store.Tx, r Review, confirm []string) error {
 	return abandonData(t, r.abandoned)
 }
 
-// Check returns a problem for the first obstacle, or else for the impacts unless confirm
-// names all their modules.
+// Check returns a problem if the review has an obstacle, or an impact on a module that confirm does
+// not name.
 func (r Review) Check(confirm []string) error {
 	if len(r.Obstacles) > 0 {
 		o := r.Obstacles[0]
@@ -120,18 +129,22 @@ func (o Override) Describe() []string {
 	return sentences
 }
 
-// RecordOverride audits an override that has impacts, and refuses it unless they are all
-// confirmed.
+// RecordOverride refuses an override of the disruption budget unless all its impacts are confirmed. If
+// there are impacts, it audits the override, with the impacts added to d.
 func RecordOverride(t *store.Tx, o Override, subject string, d db.Detail) error {
-	if err := o.Check(); err != nil || len(o.Impacts) == 0 {
+	if err := o.Check(); err != nil {
 		return err
+	}
+	if len(o.Impacts) == 0 {
+		return nil
 	}
 	d["impacts"] = o.Describe()
 	_, err := t.Audit(ActionOverride, subject, d)
 	return err
 }
 
-// loadPlacementRules returns the desired modules, and the nodes with their labels.
+// loadPlacementRules returns the part of the planner's input that decides where modules may run: the
+// desired modules, and the nodes and disks with their labels.
 func loadPlacementRules(t *store.Tx) (in *planner.Input, err error) {
 	in = new(planner.Input)
 	desired, err := store.FindModules(t, store.DesiredModulesQuery)
@@ -153,7 +166,10 @@ func loadPlacementRules(t *store.Tx) (in *planner.Input, err error) {
 	}
 	err = t.Each(store.LiveNodesQuery, nil, func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
-		in.Nodes = append(in.Nodes, planner.Node{ID: n.ID, Hostname: n.Hostname, Serial: n.Serial, Policy: n.Policy, State: n.State, Labels: n.Labels, Disks: disks[n.ID]})
+		in.Nodes = append(in.Nodes, planner.Node{
+			ID: n.ID, Hostname: n.Hostname, Serial: n.Serial,
+			Policy: n.Policy, State: n.State, Labels: n.Labels, Disks: disks[n.ID],
+		})
 		return err
 	})
 	return in, err

@@ -15,28 +15,34 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// Replicas that share a database leave each pass to the one that ran the last, whose cache of the fleet
-// is current. It plans and publishes, and they copy its report. If a pass is overdue or has stalled, the
-// first to notice runs the next. This gives nobody a right: two passes at once only waste work, because
+// Replicas that share a database leave planning to the replica that ran the last pass, because its
+// cache of the fleet is current. That replica plans and publishes, and the others copy its report. If
+// its next pass is overdue or has stalled, the first replica to notice takes over.
+//
+// This is not a lock, and no safety rule depends on it. Two concurrent passes only waste work, because
 // the target and each declaration are written by compare-and-swap.
 const (
-	// TakeoverDelay is how long a pass may be overdue, or show no sign of life.
+	// TakeoverDelay is how long a pass may be overdue, or send no heartbeat, before another replica
+	// takes over.
 	TakeoverDelay = 4 * time.Second
-	// maxTakeoverDelay replaces it in a replica that is behind. The other is then probably just as slow,
-	// and a takeover would add a read of the whole fleet to their load.
+	// maxTakeoverDelay replaces TakeoverDelay in a replica that is overloaded. The planning replica is
+	// then probably just as slow, and a takeover would add a read of the whole fleet to the load.
 	maxTakeoverDelay = 30 * time.Second
-	// signInterval is how often a running pass gives a sign of life.
-	signInterval = time.Second
-	// maxSignsWithoutProgress ends the signs of a pass that hangs in a replica that otherwise works.
-	maxSignsWithoutProgress = 30
+	// heartbeatInterval is how often a running pass tells the other replicas that it is still running.
+	heartbeatInterval = time.Second
+	// maxHeartbeatsWithoutProgress stops the heartbeats of a pass that hangs while the rest of its
+	// replica works, so that another replica takes over.
+	maxHeartbeatsWithoutProgress = 30
 )
 
 var (
 	getPassQuery = db.Define("last-pass/get", `
-SELECT version, replica_id, read_to, pause, due_in, planned_at, report_version, CASE WHEN report_version <> $1 THEN report END
+SELECT version, replica_id, read_to, pause, due_in, planned_at, report_version,
+ CASE WHEN report_version <> $1 THEN report END
 FROM last_pass WHERE id = 1`)
 	beginPassQuery = db.Define("last-pass/begin", `
-INSERT INTO last_pass (id, version, replica_id, read_to, pause, due_in, planned_at, report_version) VALUES (1, 1, $1, 0, 0, 0, 0, 0)
+INSERT INTO last_pass (id, version, replica_id, read_to, pause, due_in, planned_at, report_version)
+VALUES (1, 1, $1, 0, 0, 0, 0, 0)
 ON CONFLICT (id) DO UPDATE SET version = last_pass.version + 1, replica_id = $1, pause = 0, due_in = 0
 WHERE last_pass.version = $2 OR $2 < 0`)
 	updatePassQuery = db.Define("last-pass/update", `
@@ -45,44 +51,55 @@ UPDATE last_pass SET version = version + 1, replica_id = $2, read_to = $3, pause
 WHERE id = 1 AND replica_id = $1`)
 )
 
-// A lastPass is the row of the table last_pass.
+// A lastPass is the only row of the table last_pass, which describes the latest planning pass.
 type lastPass struct {
-	version, reportVersion int64
-	replica                string // empty if any replica may run the next pass at once
-	readTo                 int64  // see db.DB.WritePosition
-	pause, dueIn           time.Duration
-	plannedAt              int64
-	report                 []byte // nil if this replica has it already
+	version       int64         // increases with every write of the row
+	reportVersion int64         // the version that last changed the report
+	replica       string        // the replica that ran the pass; empty if any replica may run the next at once
+	readTo        int64         // the last commit that the pass saw; see db.DB.WritePosition
+	pause         time.Duration // the minimum time until the next pass; 0 while this pass runs
+	dueIn         time.Duration // how long after the pause the next pass starts even without a change
+	plannedAt     int64         // in Unix microseconds; 0 until there is a report
+	report        []byte        // a compressed sharedReport; nil if this replica already has it
 }
 
-// anyPass stands for any version of a lastPass.
+// anyPass is a version for runAfter that matches every lastPass.
 const anyPass = -1
 
-// An otherPass is what this replica has seen of another's pass. Times are by its own monotonic clock,
-// so that the replicas' clocks need not agree.
+// An otherPass is what this replica has seen of the passes of the replica that plans. Its times come
+// from this replica's monotonic clock, so that the replicas' clocks need not agree.
 type otherPass struct {
-	followed               bool // the next pass is left to that replica
-	version, reportVersion int64
-	pausedUntil, dueAt     time.Time
+	followed               bool      // the next pass is left to the other replica
+	version, reportVersion int64     // of the lastPass that was read last
+	pausedUntil            time.Time // the other replica starts no pass before this
+	dueAt                  time.Time // when its next pass or heartbeat is expected
 }
 
-// note records the current row and the position of the database's writes, which had been read by now.
-func (o *otherPass) note(last lastPass, position int64, now time.Time) {
+// observe updates when the other replica's next pass is due. last and position, the position of the
+// database's latest commit, were both read no later than now.
+func (o *otherPass) observe(last lastPass, position int64, now time.Time) {
 	if last.version != o.version {
-		o.version, o.pausedUntil, o.dueAt = last.version, now.Add(last.pause), now.Add(last.pause+last.dueIn)
+		o.version = last.version
+		o.pausedUntil = now.Add(last.pause)
+		o.dueAt = o.pausedUntil.Add(last.dueIn)
 	}
+	// A commit that the last pass has not seen makes the next pass due as soon as the pause is over.
 	if position != last.readTo && now.Before(o.dueAt) {
-		if o.dueAt = now; now.Before(o.pausedUntil) {
+		o.dueAt = now
+		if now.Before(o.pausedUntil) {
 			o.dueAt = o.pausedUntil
 		}
 	}
 }
 
-// isOverdue reports whether another replica should run the next pass.
+// isOverdue reports whether the other replica is late by at least delay, so that this replica should
+// take over.
 func (o *otherPass) isOverdue(now time.Time, delay time.Duration) bool {
 	return now.Sub(o.dueAt) >= delay
 }
 
+// takeoverDelay returns how long this replica waits for an overdue pass of another replica. It waits
+// longer while it is overloaded itself.
 func (p *planLoop) takeoverDelay() time.Duration {
 	if now := p.service.Now(); len(p.service.Presence.Lag.Own(now)) > 0 {
 		return maxTakeoverDelay
@@ -90,10 +107,11 @@ func (p *planLoop) takeoverDelay() time.Duration {
 	return TakeoverDelay
 }
 
-// run is the scheduler's task.
+// run is the planner's background task, which the scheduler calls after each return of wait.
 func (p *planLoop) run(ctx context.Context) error { return p.runOrFollow(ctx, time.Now()) }
 
-// runOrFollow runs a pass, unless that is left to another replica.
+// runOrFollow runs a planning pass, unless another replica ran the last pass and is not overdue. In that
+// case it only copies that replica's report. now is a time of the monotonic clock.
 func (p *planLoop) runOrFollow(ctx context.Context, now time.Time) (err error) {
 	s, began := p.service, time.Now()
 	p.other.followed = false
@@ -107,27 +125,36 @@ func (p *planLoop) runOrFollow(ctx context.Context, now time.Time) (err error) {
 	if s.Shared() && last.replica != s.Self.ReplicaID {
 		p.interrupted.Store(true)
 	}
-	taken := last.replica != "" && last.replica != s.Self.ReplicaID
-	if taken {
-		if err := p.copyReport(last); err != nil { // a pass replaces it
+	otherIsPlanning := last.replica != "" && last.replica != s.Self.ReplicaID
+	if otherIsPlanning {
+		// An unreadable report is only logged, because a later pass replaces it.
+		if err := p.copyReport(last); err != nil {
 			s.Log.Warn("cannot read the report of another replica's plan", "replica", last.replica, "error", err)
 		}
-		p.other.note(last, p.head, now.Add(time.Since(began))) // a slow read here is not the other's delay
-		if p.other.followed = !p.other.isOverdue(now, p.takeoverDelay()); p.other.followed {
+		// The time that the reads above took must not count as a delay of the other replica.
+		p.other.observe(last, p.head, now.Add(time.Since(began)))
+		if !p.other.isOverdue(now, p.takeoverDelay()) {
+			p.other.followed = true
 			return nil
 		}
 	}
+
 	p.Pass.Lock()
 	defer p.Pass.Unlock()
 	ran, err := p.runAfter(ctx, last.version)
-	if p.other.followed = !ran && err == nil; ran && taken {
+	if !ran {
+		p.other.followed = err == nil // without an error, another replica has begun a pass first
+		return err
+	}
+	if otherIsPlanning {
 		s.takeovers.Inc()
 		s.Log.Info("took over planning from a replica that did not go on", "replica", last.replica)
 	}
 	return err
 }
 
-// findLastPass returns the zero value if there has been no pass, or no other replica can exist.
+// findLastPass reads the row that describes the latest pass of any replica. It returns the zero value if
+// there has been no pass, or if the database is not shared with other replicas.
 func (p *planLoop) findLastPass(ctx context.Context) (last lastPass, err error) {
 	if !p.service.Shared() {
 		return last, nil
@@ -145,31 +172,44 @@ func (p *planLoop) findLastPass(ctx context.Context) (last lastPass, err error) 
 	return last, err
 }
 
-// runAfter runs a pass and tells the other replicas of it. It does nothing if one of them has begun
-// a pass since the given version of the lastPass. The caller holds p.Pass.
+// runAfter runs a pass and records it in last_pass for the other replicas. version is the version of the
+// row that the caller has seen, or anyPass. If another replica has written the row since, runAfter does
+// nothing and ran is false. The caller holds p.Pass.
 func (p *planLoop) runAfter(ctx context.Context, version int64) (ran bool, err error) {
 	s := p.service
 	if !s.Shared() {
 		return true, p.runPass(ctx)
 	}
-	if begun, err := s.WriteHint(ctx, "beginning a planning pass", beginPassQuery, s.Self.ReplicaID, version); err != nil || !begun {
+	begun, err := s.WriteHint(ctx, "beginning a planning pass", beginPassQuery, s.Self.ReplicaID, version)
+	if err != nil {
 		return false, err
 	}
-	if p.interrupted.Swap(false) || version == anyPass { // the report, here or in the database, may be another replica's
-		p.replan, p.sharedReport, p.evidence = true, nil, evidenceTimer{}
+	if !begun {
+		return false, nil
+	}
+	if p.interrupted.Swap(false) || version == anyPass {
+		// Another replica may have planned since this replica's last pass, so the report in memory or in
+		// the database may be from that replica. This pass starts afresh, and stores its own report.
+		p.replan = true
+		p.sharedReport = nil
+		p.evidence = evidenceTimer{}
 	}
 	p.replaced.Store(false)
-	running, finish := context.WithCancel(ctx)
-	var signs sync.WaitGroup
-	safego.Go(&signs, func() { p.giveSigns(ctx, running) })
-	err = safego.Call(func() error { return p.runPass(ctx) }) // after a panic too, the other replicas must get their turn
-	finish()
-	signs.Wait()
 
-	if err = cmp.Or(err, ctx.Err()); err != nil { // the cause may lie in this replica, which may also be shutting down
-		brief, cancel := context.WithTimeout(context.WithoutCancel(ctx), signInterval)
+	running, finish := context.WithCancel(ctx)
+	var heartbeats sync.WaitGroup
+	safego.Go(&heartbeats, func() { p.sendHeartbeats(ctx, running) })
+	// A panic becomes an error, so that the heartbeats stop and another replica can take over.
+	err = safego.Call(func() error { return p.runPass(ctx) })
+	finish()
+	heartbeats.Wait()
+
+	if err = cmp.Or(err, ctx.Err()); err != nil {
+		// This replica may be at fault or shutting down, so it lets any replica run the next pass. If that
+		// write fails too, the others take over after TakeoverDelay.
+		brief, cancel := context.WithTimeout(context.WithoutCancel(ctx), heartbeatInterval)
 		defer cancel()
-		_ = p.updatePass(brief, lastPass{}) // at worst, the others wait for TakeoverDelay
+		_ = p.updatePass(brief, lastPass{})
 		return true, err
 	}
 	return true, p.updatePass(ctx, lastPass{
@@ -177,29 +217,37 @@ func (p *planLoop) runAfter(ctx context.Context, version int64) (ran bool, err e
 	})
 }
 
-// giveSigns tells the other replicas that the pass is running, until running ends or one has taken over.
-func (p *planLoop) giveSigns(ctx, running context.Context) {
-	progress := p.progress.Load()
-	for signs := 0; !p.replaced.Load() && ctxtime.Sleep(running, signInterval) == nil; signs++ {
-		if now := p.progress.Load(); now != progress {
-			progress, signs = now, 0
+// sendHeartbeats tells the other replicas that the pass continues, until running is canceled or another
+// replica takes over. It sends none while the pass is stuck. The writes use ctx, so that the end of the
+// pass does not interrupt one.
+func (p *planLoop) sendHeartbeats(ctx, running context.Context) {
+	lastProgress := p.progress.Load()
+	for idleBeats := 0; !p.replaced.Load(); idleBeats++ {
+		if ctxtime.Sleep(running, heartbeatInterval) != nil {
+			return
 		}
-		if signs < maxSignsWithoutProgress {
-			_ = p.updatePass(ctx, lastPass{replica: p.service.Self.ReplicaID}) // at worst, another replica takes over
+		if progress := p.progress.Load(); progress != lastProgress {
+			lastProgress, idleBeats = progress, 0
+		}
+		if idleBeats < maxHeartbeatsWithoutProgress {
+			// If the write fails, the worst outcome is that another replica takes over.
+			_ = p.updatePass(ctx, lastPass{replica: p.service.Self.ReplicaID})
 		}
 	}
 }
 
-// A sharedReport is a plan's report as last_pass stores it, with the fields that the API omits.
+// A sharedReport is a plan's report as last_pass stores it. Probes, RetryAt and Since repeat the fields
+// that the JSON form of api.PlanReport omits.
 type sharedReport struct {
 	Report  api.PlanReport
 	Seed    uint64
 	Probes  []string
 	RetryAt time.Time
-	Since   []time.Time // of the waits, and then the notes
+	Since   []time.Time // the Since of each line in Report.Waits, and then in Report.Notes
 }
 
-// updatePass stores the state of this replica's pass, and its report if that has changed.
+// updatePass writes next to last_pass, together with this replica's report if that has changed. If
+// another replica has taken over, it writes nothing and sets p.replaced.
 func (p *planLoop) updatePass(ctx context.Context, next lastPass) (err error) {
 	p.mu.Lock()
 	report := &sharedReport{Report: p.Report, Seed: p.seed, Probes: p.Report.Probes, RetryAt: p.Report.RetryAt}
@@ -216,40 +264,52 @@ func (p *planLoop) updatePass(ctx context.Context, next lastPass) (err error) {
 		}
 	}
 	stored, err := p.service.WriteHint(ctx, "recording a planning pass", updatePassQuery, p.service.Self.ReplicaID,
-		next.replica, next.readTo, next.pause.Microseconds(), next.dueIn.Microseconds(), next.plannedAt, next.report, next.report != nil)
-	if p.sharedReport = nil; stored && next.replica != "" {
+		next.replica, next.readTo, next.pause.Microseconds(), next.dueIn.Microseconds(),
+		next.plannedAt, next.report, next.report != nil)
+	p.sharedReport = nil
+	switch {
+	case err != nil:
+		return err
+	case !stored:
+		p.replaced.Store(true)
+	case next.replica != "":
 		p.sharedReport = report
 	}
-	if err == nil && !stored {
-		p.replaced.Store(true)
-	}
-	return err
+	return nil
 }
 
-// copyReport makes the report of another replica's pass this one's, and asks for the probes that it needs.
+// copyReport adopts the report of another replica's pass as this replica's last plan. It also asks the
+// agents that are connected to this replica for the health probes that the plan needs.
 func (p *planLoop) copyReport(last lastPass) error {
 	if last.version == p.other.version || last.plannedAt == 0 {
 		return nil
 	}
 	var shared sharedReport
-	if p.other.reportVersion = last.reportVersion; last.report != nil {
+	p.other.reportVersion = last.reportVersion
+	if last.report != nil {
 		if err := store.DecodeCompressed(last.report, &shared); err != nil {
 			return err
 		}
 	}
 	p.mu.Lock()
-	if p.at = db.FromMicros(last.plannedAt); last.report != nil {
-		p.Report, p.seed, p.waits = shared.Report, shared.Seed, waitTimes{}
+	p.at = db.FromMicros(last.plannedAt)
+	if last.report != nil {
+		p.Report, p.seed = shared.Report, shared.Seed
 		p.Report.Probes, p.Report.RetryAt = shared.Probes, shared.RetryAt
+		p.waits = waitTimes{}
 		eachTimedLine(&p.Report, func(l *api.PlanLine, key api.PlanLine) {
 			if len(shared.Since) > 0 {
-				l.Since, p.waits[key], shared.Since = shared.Since[0], shared.Since[0], shared.Since[1:]
+				l.Since = shared.Since[0]
+				p.waits[key] = l.Since
+				shared.Since = shared.Since[1:]
 			}
 		})
 		p.reports.Add(1)
 	}
 	p.mu.Unlock()
-	if last.report != nil || last.pause > 0 { // a pass that has just begun may no longer need them
+	// While a pass is running and has stored no new report, the probes of the old report may be obsolete.
+	passEnded := last.pause > 0
+	if last.report != nil || passEnded {
 		p.service.RequestProbes()
 	}
 	return nil

@@ -16,8 +16,8 @@ import (
 var getReportQuery = db.Define("reports/get", `
 SELECT generation, finished_at, reported_at, digest, document FROM node_reports WHERE node_id = $1 AND slot = $2`)
 
-// Keys of the stored apply reports (slots) and of the other documents that agents
-// report (mirrors).
+// Keys under which agents' documents are stored. A slot is a key of node_reports, which holds the
+// reports on applying a declaration. A mirror is a key of node_mirrors, which holds the other documents.
 const (
 	NewestReportSlot = "newest"
 	HealthMirror     = "health"
@@ -38,32 +38,35 @@ func ReadOnlyBytes(document string) []byte {
 	return unsafe.Slice(unsafe.StringData(document), len(document))
 }
 
-// StoredReport is a row of the node_reports table.
+// A StoredReport is a row of node_reports: an agent's report on applying a declaration.
 type StoredReport struct {
-	Found      bool
-	generation int64
-	finished   time.Time
+	Found      bool      // false if there is no such row
+	generation int64     // of the declaration that was applied
+	finished   time.Time // by the node's clock
 	ReportedAt time.Time
 	Digest     []byte
 	Report     resource.Report
 }
 
-// maxDetailedReport is the size in bytes above which a report's outline has no reasons.
+// maxDetailedReport is the size in bytes above which FindReportOutline omits a report's details.
 const maxDetailedReport = 1 << 20
 
-// FindReportOutline returns a node's newest report for a caller that acts on its outcomes. The
-// lines of a very large report lack their reasons and differences, which take most of the memory.
+// FindReportOutline returns a node's newest report for a caller that needs only its outcomes. In a very
+// large report, the lines lack their reasons and differences, which would take most of the memory.
 func FindReportOutline(from db.Querier, nodeID string) (StoredReport, error) {
 	return FindReport(from, nodeID, NewestReportSlot, func(document []byte, r *resource.Report) error {
 		if len(document) <= maxDetailedReport {
 			return json.Unmarshal(document, r)
 		}
-		// The planner reads outlines outside any request, so admission cannot free this garbage.
+		// Request handlers free the garbage of a huge document themselves, but the planner calls this
+		// outside any request.
 		defer ratelimit.Reclaim(len(document))
+		// The outer Lines field hides that of the embedded report from the decoder.
+		lineCount := bytes.Count(document, []byte(`{"ref":`))
 		outline := struct {
 			*resource.Report
 			Lines []lineOutline `json:"lines"`
-		}{r, make([]lineOutline, 0, bytes.Count(document, []byte(`{"ref":`)))}
+		}{r, make([]lineOutline, 0, lineCount)}
 		err := json.Unmarshal(document, &outline)
 		r.Lines = make([]resource.Line, len(outline.Lines))
 		for i := range r.Lines {
@@ -73,43 +76,60 @@ func FindReportOutline(from db.Querier, nodeID string) (StoredReport, error) {
 	})
 }
 
+// A lineOutline decodes a resource.Line without its reason and differences.
 type lineOutline struct {
 	resource.Line
 	Reason      skippedJSON `json:"reason"`
 	Differences skippedJSON `json:"differences"`
 }
 
+// skippedJSON accepts any JSON value and discards it.
 type skippedJSON struct{}
 
 func (*skippedJSON) UnmarshalJSON([]byte) error { return nil }
 
-// FindReport returns the report in one of a node's slots, read with decode.
-func FindReport(from db.Querier, nodeID, slot string, decode func([]byte, *resource.Report) error) (k StoredReport, err error) {
+// FindReport returns the report in one of a node's slots, decoded with decode. Found is false if the
+// slot is empty.
+func FindReport(
+	from db.Querier, nodeID, slot string, decode func([]byte, *resource.Report) error,
+) (stored StoredReport, err error) {
 	var document string
-	if k.Found, err = from.Get(getReportQuery, []any{nodeID, slot}, &k.generation, &k.finished, &k.ReportedAt, &k.Digest, &document); err != nil || !k.Found {
-		return k, err
+	stored.Found, err = from.Get(getReportQuery, []any{nodeID, slot},
+		&stored.generation, &stored.finished, &stored.ReportedAt, &stored.Digest, &document)
+	if err != nil {
+		return stored, err
 	}
-	if err := decode(ReadOnlyBytes(document), &k.Report); err != nil {
-		return k, fmt.Errorf("report of node %s: %w", nodeID, err)
+	if !stored.Found {
+		return stored, nil
 	}
-	return k, nil
+	if err := decode(ReadOnlyBytes(document), &stored.Report); err != nil {
+		return stored, fmt.Errorf("report of node %s: %w", nodeID, err)
+	}
+	return stored, nil
 }
 
-// IsLate reports whether r may have been overtaken by the stored report. A report for a
-// newer generation was not: the machine's clock was set back in between.
-func (k StoredReport) IsLate(r resource.Report, now time.Time) bool {
-	return k.Found && r.Generation <= k.generation && r.Finished.Before(k.finished) && k.finished.Sub(r.Finished) < maxLateReportAge &&
-		now.Sub(k.ReportedAt).Abs() < LateReportWindow
+// IsLate reports whether r seems to have been delayed in transit, and overtaken by the stored report.
+// A report for a newer generation is never late. If its time is earlier, the machine's clock was set back.
+func (s StoredReport) IsLate(r resource.Report, now time.Time) bool {
+	if !s.Found || r.Generation > s.generation {
+		return false
+	}
+	isSlightlyOlder := r.Finished.Before(s.finished) && s.finished.Sub(r.Finished) < maxLateReportAge
+	arrivesSoonAfter := now.Sub(s.ReportedAt).Abs() < LateReportWindow
+	return isSlightlyOlder && arrivesSoonAfter
 }
 
-// SupersededError returns the response to a late report. A report for the same generation may
-// still be the newest, so the agent is asked to retry if it is still waiting.
-func (k StoredReport) SupersededError(r resource.Report, now time.Time) error {
-	if r.Generation < k.generation {
+// SupersededError returns the response to a report r for which IsLate is true. A report for an older
+// generation is dropped without an error. A report for the same generation may really be the newest, if
+// the machine's clock was set back, so the agent is told to retry after LateReportWindow has passed.
+func (s StoredReport) SupersededError(r resource.Report, now time.Time) error {
+	if r.Generation < s.generation {
 		return nil
 	}
-	p := api.Problemf(api.CodeTooMany, "this report is from %s, but the node's latest is from %s: it was delayed in transit, or the machine's clock was set back. If the clock was set back, retry shortly",
-		r.Finished.UTC().Format(time.RFC3339), k.finished.UTC().Format(time.RFC3339))
-	p.RetryAfter = int((LateReportWindow-now.Sub(k.ReportedAt).Abs())/time.Second) + 1
+	p := api.Problemf(api.CodeTooMany, "this report is from %s, but the node's latest is from %s: "+
+		"it was delayed in transit, or the machine's clock was set back. If the clock was set back, retry shortly",
+		r.Finished.UTC().Format(time.RFC3339), s.finished.UTC().Format(time.RFC3339))
+	remaining := LateReportWindow - now.Sub(s.ReportedAt).Abs()
+	p.RetryAfter = int(remaining/time.Second) + 1
 	return p
 }

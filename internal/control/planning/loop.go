@@ -26,58 +26,65 @@ const (
 	EvidenceInterval = time.Second            // replan this often while waiting for probes
 	maxProbePause    = 2 * time.Second        // upper bound on the pause after asking for probes
 
+	// The pause is one of these multiples of the time that reading and planning took.
 	idlePauseFactor   = 10
 	activePauseFactor = 3
 )
 
 // pauseAfter returns the pause after a planning pass, given how long reading and
 // planning took and whether the target changed.
-func pauseAfter(took time.Duration, moved bool) time.Duration {
-	share := time.Duration(idlePauseFactor)
-	if moved {
-		share = activePauseFactor
+func pauseAfter(took time.Duration, targetChanged bool) time.Duration {
+	factor := time.Duration(idlePauseFactor)
+	if targetChanged {
+		factor = activePauseFactor
 	}
-	return min(max(minPlanPause, share*took), maxPlanPause)
+	return min(max(minPlanPause, factor*took), maxPlanPause)
 }
 
-// A planLoop runs planning on this replica. Any replica may plan at any time, and the first to set
-// the target blueprint wins. They usually leave a pass to the one that ran the last; see lastPass.
+// A planLoop runs planning on this replica. Any replica may plan at any time, and the first to set the
+// target blueprint wins. Replicas usually leave planning to the replica that ran the last pass; see
+// last_pass.go.
 type planLoop struct {
 	service *Service
 
 	Pass sync.Mutex // serializes planning passes
-	// reading guards reader, links and idleVersion. A pass holds it too, except while it publishes, so that an
-	// operator's preview does not wait for that.
+	// reading guards reader, links and idleVersion. A pass holds this lock, but releases it while
+	// publishing declarations, so that an operator's preview need not wait until they are published.
 	reading       sync.Mutex
 	reader        *FleetReader
 	planner       planner.Planner
-	renderer      *blueprint.Renderer // renderer for rendererFor
-	rendererFor   *api.Blueprint
-	links         []linkState   // agents' connection states in the last pass
-	took          time.Duration // time the last pass spent reading and planning
-	targetChanged bool          // whether the last pass changed the target
-	idleVersion   int64         // fleet state version that needs no work while connection states are unchanged; 0 if none
+	renderer      *blueprint.Renderer // cached by cachedRenderer
+	rendererFor   *api.Blueprint      // the blueprint that renderer renders
+	links         []linkState         // agents' connection states in the last pass
+	took          time.Duration       // time the last pass spent reading and planning
+	targetChanged bool                // whether the last pass changed the target
+	// idleVersion is the FleetState.Version for which the last pass found nothing to do, or 0. While that
+	// version and the connection states stay the same, passes are skipped.
+	idleVersion int64
 
 	evidence evidenceTimer
 
-	replan       bool          // the next pass must not be skipped
-	readTo       int64         // position of the database's writes that the last pass read
-	sharedReport *sharedReport // what this replica last stored in last_pass, or nil if another may have replaced it
+	replan bool  // the next pass must not be skipped
+	readTo int64 // position of the last commit that the last pass saw
+	// sharedReport is the report that this replica last stored in last_pass. It is nil if another replica
+	// may have overwritten that report.
+	sharedReport *sharedReport
 
 	// Only the scheduler's goroutine uses these.
-	head  int64 // position of the database's writes before the last pass
+	head  int64 // position of the database's latest commit just before the last pass
 	other otherPass
 
-	pause atomic.Int64 // pause after the last pass; read without holding pass
+	pause atomic.Int64 // the time.Duration to pause after the last pass; read without holding Pass
 
 	interrupted atomic.Bool   // another replica has run a pass since this one's last
 	replaced    atomic.Bool   // another replica has taken over from the running pass
 	reports     atomic.Uint64 // number of reports so far
-	progress    atomic.Uint64 // number of attempts to publish so far
+	progress    atomic.Uint64 // number of attempts to publish a declaration so far
 
+	// mu guards the result of the last plan.
 	mu     sync.Mutex
 	Report api.PlanReport
-	at     time.Time
+	at     time.Time // when Report was last known to be current
 	seed   uint64
 	waits  waitTimes
 }
@@ -86,13 +93,13 @@ func newPlanLoop(s *Service) *planLoop {
 	return &planLoop{service: s, reader: s.NewFleetReader()}
 }
 
-// cachedRenderer returns a renderer for b, reusing it while the target is unchanged.
+// cachedRenderer returns a renderer for b, or nil if b is nil. It reuses the renderer until b changes.
 func (p *planLoop) cachedRenderer(b *api.Blueprint) *blueprint.Renderer {
-	if b != nil && p.rendererFor != b {
-		p.rendererFor, p.renderer = b, blueprint.NewRenderer(b)
-	}
 	if b == nil {
 		return nil
+	}
+	if p.rendererFor != b {
+		p.rendererFor, p.renderer = b, blueprint.NewRenderer(b)
 	}
 	return p.renderer
 }
@@ -118,16 +125,21 @@ func (p *planLoop) runPass(ctx context.Context) error {
 		defer s.Presence.Lag.TimePass(s.Now)()
 	}
 	defer func() {
-		p.took = cmp.Or(p.took, time.Since(began)) // for early returns
+		p.took = cmp.Or(p.took, time.Since(began)) // took is still zero if the pass ended before planning
 		p.pause.Store(int64(pauseAfter(p.took, p.targetChanged)))
-		if !p.evidence.askingSince.IsZero() { // the answers expire within seconds
+		if !p.evidence.askingSince.IsZero() {
+			// The plan waits for health probes, whose answers expire within seconds.
 			p.pause.Store(int64(min(pauseAfter(p.took, true), maxProbePause)))
 		}
 	}()
 	p.took, p.targetChanged = 0, false
+
 	state, sameLinks, err := p.readFleet(ctx)
-	if err != nil || !state.Planned {
+	if err != nil {
 		return err
+	}
+	if !state.Planned {
+		return nil // there is nothing to plan
 	}
 	if sameLinks && state.Version == p.idleVersion {
 		p.touchReport()
@@ -136,45 +148,60 @@ func (p *planLoop) runPass(ctx context.Context) error {
 	p.idleVersion = 0
 	p.setSeed(state.Seed)
 	previous := state.Blueprint
+
+	// Just after startup, the pass only revokes access and publishes the existing target.
 	if awaited := p.awaitedNode(&state); awaited != "" {
-		p.setReport(api.PlanReport{Waits: []api.PlanLine{{Node: awaited, Text: "planning has not started: the control plane has just started and is waiting for agents to reconnect"}}})
+		const text = "planning has not started: the control plane has just started and is waiting for agents to reconnect"
+		p.setReport(api.PlanReport{Waits: []api.PlanLine{{Node: awaited, Text: text}}})
 		if err := p.revokeOverlayPeers(ctx, &state); err != nil {
 			return err
 		}
 		_, err := p.publish(ctx, state)
 		return err
 	}
+
 	if err := p.planNext(ctx, &state, began); err != nil {
 		return err
 	}
 	p.targetChanged = previous != state.Blueprint
-	p.idleVersion = state.Version // before a preview can reset it
+	// idleVersion is set before publishing, so that a preview that resets it meanwhile is not overwritten.
+	p.idleVersion = state.Version
 	busy, err := p.publish(ctx, state)
 	report, _ := s.LastPlan()
 	p.evidence.setAsking(len(report.Probes) > 0, s.Now())
 	s.RequestProbes()
-	if _, due := s.NextPlan(); err != nil || busy || p.targetChanged || due {
+	if err != nil {
 		p.idleVersion = 0
+		return err
 	}
-	return err
+	if _, due := s.NextPlan(); busy || p.targetChanged || due {
+		p.idleVersion = 0 // work remains, so the next pass must not be skipped
+	}
+	return nil
 }
 
-// publish executes the target, and lets previews read the fleet meanwhile.
+// publish executes the target blueprint. The caller holds p.reading, which is released meanwhile so that
+// previews can read the fleet. busy reports whether there was work to do or a retry is pending.
 func (p *planLoop) publish(ctx context.Context, state FleetState) (busy bool, err error) {
 	p.reading.Unlock()
 	defer p.reading.Lock()
 	return p.executeTarget(ctx, state)
 }
 
-// readFleet returns the fleet state with current connection states, and reports whether
-// those are unchanged since the last pass.
+// readFleet returns the fleet state with the agents' current connection states. sameLinks reports
+// whether the connection states are unchanged since the last pass.
 func (p *planLoop) readFleet(ctx context.Context) (state FleetState, sameLinks bool, err error) {
 	if _, due := p.service.NextPlan(); due || p.replan {
 		p.reader.Refresh()
 	}
 	state, err = p.reader.Read(ctx, p.service.Now())
-	if p.replan, p.readTo = false, p.reader.mark.Position; err != nil || !state.Planned {
+	p.replan = false
+	p.readTo = p.reader.mark.Position
+	if err != nil {
 		return state, false, err
+	}
+	if !state.Planned {
+		return state, false, nil
 	}
 	sameLinks = p.refreshLinks(&state)
 	return state, sameLinks, nil
@@ -189,6 +216,7 @@ func (s *Service) RequestProbes() {
 	}
 }
 
+// requestProbe asks a node's agent to probe the health of its placements, and wakes its long poll.
 func (s *Service) requestProbe(node string) {
 	if s.Presence.RequestProbe(s.Now(), node) {
 		s.FleetQueue.Prefer(node)
@@ -200,7 +228,8 @@ func (s *Service) requestProbe(node string) {
 // is false if the last plan waits neither for probes nor for time to pass.
 func (s *Service) NextPlan() (wait time.Duration, due bool) {
 	report, _ := s.LastPlan()
-	if due = !report.RetryAt.IsZero(); due {
+	due = !report.RetryAt.IsZero()
+	if due {
 		wait = max(0, report.RetryAt.Sub(s.Now()))
 	}
 	if len(report.Probes) > 0 && (!due || wait > EvidenceInterval) {
@@ -226,16 +255,22 @@ func (p *planLoop) refreshLinks(state *FleetState) (same bool) {
 		p.service.Presence.FillLink(now, n)
 		p.links[i] = linkState{disconnected: true}
 		if n.Link != nil {
-			p.links[i] = linkState{!n.Link.Linked, n.Link.Unconfirmed, n.Link.CurrentGeneration}
+			p.links[i] = linkState{
+				disconnected: !n.Link.Linked,
+				unconfirmed:  n.Link.Unconfirmed,
+				generation:   n.Link.CurrentGeneration,
+			}
 		}
 	}
 	return slices.Equal(previous, p.links)
 }
 
-// awaitedNode returns a node with placements whose agent may still reconnect after
-// startup, or "" if there is none. Planning must wait for it: assuming it is down would
-// remove its placements, and assuming it is up could remove others. A node whose
-// own connection broke, or that has missed the failover from its replica, is known to be down.
+// awaitedNode returns the ID of a node with placements whose agent may still reconnect after the control
+// plane has started, or "" if there is none. Planning must wait for such a node. Assuming that it is down
+// would remove its placements, and assuming that it is up could remove those of other nodes.
+//
+// A node is not awaited if it is known to be down: its own connection broke, or it did not move to another
+// replica in time after losing its replica.
 func (p *planLoop) awaitedNode(state *FleetState) string {
 	if state.Blueprint == nil || p.service.Now().Sub(p.service.History.Opened()) >= api.NodeSilence {
 		return ""
@@ -247,9 +282,8 @@ func (p *planLoop) awaitedNode(state *FleetState) string {
 	}
 	for i := range state.Nodes {
 		n := &state.Nodes[i].Node
-		hasLeft := n.State == api.NodeDecommissioned || n.Policy == api.PolicyExpunged
-		isAbsent := n.Link != nil && !n.Link.Linked
-		if !placed[n.ID] || hasLeft || !isAbsent {
+		isDisconnected := n.Link != nil && !n.Link.Linked
+		if !placed[n.ID] || hasLeftFleet(n) || !isDisconnected {
 			continue
 		}
 		if !n.Link.Broken && !p.service.Presence.MissedFailover(p.service.Now(), n.Link) {
@@ -259,30 +293,35 @@ func (p *planLoop) awaitedNode(state *FleetState) string {
 	return ""
 }
 
-// planNext plans the next blueprint and, if there is one, makes it the target. It
-// records the time spent since began.
+// planNext runs the planner and records its report. If the plan changes anything, it becomes the target
+// and state.Blueprint. If the plan is rejected with a conflict, state.Blueprint becomes nil. began is when
+// the pass started.
 func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.Time) error {
 	in, now := p.buildInput(*state), p.service.Now()
 	expires, late := p.evidence.setLeeways(&in, state.Nodes, now)
 	b, report := p.planner.Plan(in)
-	if len(report.Probes) > 0 { // the plan may ask other nodes now, but only a second answer shows that the delay lasts
+	if len(report.Probes) > 0 {
+		// Nodes whose answers came too late are asked again, even if this plan asks only other nodes. Their
+		// evidence gets more time only once a second answer has shown that the delay persists.
 		report.Probes = append(report.Probes, late...)
 	}
 	p.took = time.Since(began)
 	p.service.planDuration.Observe(p.took.Seconds())
+
 	if !state.Target.Planning {
 		text := "planning is stopped: " + state.Target.SetBy + " stopped it: " + state.Target.Reason
 		report = api.PlanReport{Parent: report.Parent, Refused: []api.PlanLine{{Reason: api.PlanStopped, Text: text}}}
 		p.setReport(report)
 		return p.revokeOverlayPeers(ctx, state)
 	}
-	if report.Blueprint == "" {
+	if report.Blueprint == "" { // the plan changes nothing
 		p.setReport(report)
 		return nil
 	}
 	if violations := blueprint.LintPlanned(&b); len(violations) > 0 {
 		for _, text := range violations {
-			report.Refused = append(report.Refused, api.PlanLine{Reason: api.PlanDiscarded, Text: "the plan is invalid and was discarded: " + text})
+			report.Refused = append(report.Refused,
+				api.PlanLine{Reason: api.PlanDiscarded, Text: "the plan is invalid and was discarded: " + text})
 		}
 		p.service.planFailures.WithLabelValues(planFailedInvalid).Inc()
 		p.service.Log.Error("discarded a plan that violates an invariant", "rule", violations[0], "rules", len(violations))
@@ -290,6 +329,7 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 		p.setReport(report)
 		return p.revokeOverlayPeers(ctx, state)
 	}
+
 	_, err := p.service.AdvanceTarget(ctx, p.service.Now(), api.SystemCaller, &b, report, expires)
 	p.evidence.commit.record(now, p.service.Now())
 	if api.IsCode(err, api.CodeConflict) {
@@ -297,23 +337,29 @@ func (p *planLoop) planNext(ctx context.Context, state *FleetState, began time.T
 		state.Blueprint = nil // the current target is now unknown
 		return nil
 	}
-	if err == nil {
-		state.Blueprint = &b
-		p.setReport(report)
+	if err != nil {
+		return err
 	}
-	return err
+	state.Blueprint = &b
+	p.setReport(report)
+	return nil
 }
 
 func (p *planLoop) buildInput(state FleetState) planner.Input {
 	return p.buildInputWith(state, p.cachedRenderer(state.Blueprint))
 }
 
+// buildInputWith returns the planner's input for state. r renders the target blueprint, and is nil if
+// there is none.
 func (p *planLoop) buildInputWith(state FleetState, r *blueprint.Renderer) planner.Input {
-	in := p.reader.BuildInput(state, r, p.timeOf(&state).Truncate(time.Microsecond)) // as CreatedAt, from which ages count
+	// The ages of evidence count from Input.CreatedAt, so this time must have the same precision.
+	now := p.timeOf(&state).Truncate(time.Microsecond)
+	in := p.reader.BuildInput(state, r, now)
 	in.Behind = p.service.Presence.Lag.Periods(p.service.Now())
 	return in
 }
 
+// setReport makes r the report of the last plan, and notes since when each of its waits has lasted.
 func (p *planLoop) setReport(r api.PlanReport) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -358,8 +404,8 @@ func (s *Service) LastPlan() (api.PlanReport, time.Time) {
 // PlanCount returns a number that increases with each plan.
 func (s *Service) PlanCount() uint64 { return s.loop.reports.Load() }
 
-// wait returns when the next pass is due: after a pause, and then a change. While another replica
-// plans, it returns when it is time to look at that one's pass again.
+// wait blocks until the next pass is due: first for the pause, and then until something changes. While
+// another replica plans, it blocks only until it is time to check on that replica again.
 func (p *planLoop) wait(ctx context.Context) {
 	if p.other.followed {
 		select {
@@ -372,7 +418,7 @@ func (p *planLoop) wait(ctx context.Context) {
 	p.waitForChange(ctx)
 }
 
-// dueIn returns how long the next pass may wait for a change.
+// dueIn returns how long after the pause the next pass starts if nothing changes.
 func (p *planLoop) dueIn() time.Duration {
 	if wait, due := p.service.NextPlan(); due {
 		return min(planInterval, wait)
@@ -380,10 +426,11 @@ func (p *planLoop) dueIn() time.Duration {
 	return planInterval
 }
 
-// waitForChange waits for a write by any replica, or until the next pass is due without one.
+// waitForChange blocks until any replica has written to the database since the last pass began, or
+// until the next pass is due anyway.
 func (p *planLoop) waitForChange(ctx context.Context) {
-	late := time.NewTimer(p.dueIn())
-	defer late.Stop()
+	due := time.NewTimer(p.dueIn())
+	defer due.Stop()
 	for {
 		changed := p.service.Changed()
 		if head, err := p.service.WritePosition(ctx); err == nil && head != p.head {
@@ -392,7 +439,7 @@ func (p *planLoop) waitForChange(ctx context.Context) {
 		select {
 		case <-p.service.PollTimer():
 		case <-changed:
-		case <-late.C:
+		case <-due.C:
 			return
 		case <-ctx.Done():
 			return
@@ -400,15 +447,17 @@ func (p *planLoop) waitForChange(ctx context.Context) {
 	}
 }
 
-// waitTimes holds when each wait and note of the last plan was first seen. It is lost on a restart,
-// which only delays the item in the fleet status.
+// waitTimes holds when each wait and note of the last plan was first seen. A restart loses these times,
+// which only means that the fleet status reports a long wait later.
 type waitTimes map[api.PlanLine]time.Time
 
-// stamp sets Since in the lines of r, and returns their times.
+// stamp sets Since in the waits and notes of r: to the time in before if the previous plan had the same
+// line, and otherwise to now. It returns the times for the next plan.
 func (before waitTimes) stamp(r *api.PlanReport, now time.Time) waitTimes {
 	times := make(waitTimes, len(r.Waits)+len(r.Notes))
 	eachTimedLine(r, func(l *api.PlanLine, key api.PlanLine) {
-		if l.Since = before[key]; l.Since.IsZero() {
+		l.Since = before[key]
+		if l.Since.IsZero() {
 			l.Since = now
 		}
 		times[key] = l.Since
@@ -422,9 +471,11 @@ func eachTimedLine(r *api.PlanReport, f func(l *api.PlanLine, key api.PlanLine))
 		f(l, api.PlanLine{Node: l.Node, Disk: l.Disk, Module: l.Module, Placement: l.Placement, Reason: reason})
 	}
 	for i := range r.Waits {
-		visit(&r.Waits[i], "") // a wait goes on although its reason changes
+		// The key omits the reason, so a wait keeps its start time when its reason changes.
+		visit(&r.Waits[i], "")
 	}
 	for i := range r.Notes {
-		visit(&r.Notes[i], "note/"+r.Notes[i].Reason) // the prefix keeps it apart from a wait about the same objects
+		// The prefix keeps a note's key distinct from that of a wait about the same objects.
+		visit(&r.Notes[i], "note/"+r.Notes[i].Reason)
 	}
 }

@@ -7,24 +7,29 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// The age of evidence runs from the request for a probe to the commit of the plan, so no delay on the way
-// is left out. It may be planner.MaxEvidenceAge. A control plane that needs longer would never stop anything,
-// so the limit grows with a delay that has occurred twice in a row. A single one, such as a freeze, only
-// makes the planner ask again.
+// Before the planner stops a workload, it needs evidence: recent health probes from the agents. The age
+// of evidence runs from the request for the probe to the commit of the plan, so it includes every delay
+// on the way. It is normally limited to planner.MaxEvidenceAge.
+//
+// A control plane that always needs longer could never stop anything, so the limit grows with a delay
+// that has occurred twice in a row. After a single delay, such as a brief freeze, the planner only asks
+// for new probes.
 const (
-	// delayFactor leaves room for the answers to one request to arrive over several passes.
+	// delayFactor multiplies a repeated delay to give the limit. It leaves time for the answers to one
+	// request to arrive over several passes.
 	delayFactor = 3
-	// maxSlowEvidenceAge is the limit however slow the control plane is.
+	// maxSlowEvidenceAge is the highest limit, however slow the control plane is.
 	maxSlowEvidenceAge = time.Minute
-	// delayMemory is how long a delay waits for the next one.
+	// delayMemory is how long a measured delay is remembered, to be compared with the next measurement.
 	delayMemory = 2 * maxSlowEvidenceAge
 
-	// maxReadTime is how much of a slow read does not count toward deadlines.
+	// maxReadTime is how much of a slow read of the fleet does not count toward the nodes' deadlines.
 	maxReadTime = 30 * time.Second
 )
 
-// timeOf returns the time for which a state is planned: that of its snapshot. By the time at which a slow
-// read ends, deadlines would have passed that nodes have met meanwhile.
+// timeOf returns the time that the planner takes as the present: the time of state's database snapshot,
+// but at most maxReadTime ago. If it took the time at the end of a slow read, nodes would seem to have
+// missed deadlines that they met during the read.
 func (p *planLoop) timeOf(state *FleetState) time.Time {
 	if limit := p.service.Now().Add(-maxReadTime); state.ReadAt.Before(limit) {
 		return limit
@@ -32,10 +37,11 @@ func (p *planLoop) timeOf(state *FleetState) time.Time {
 	return state.ReadAt
 }
 
-// A delay is how long something has taken lately.
+// A delay holds the latest measurements of how long a recurring step takes.
 type delay struct {
-	last, repeated time.Duration // repeated is the shorter of the last two
-	endedAt        time.Time
+	last     time.Duration
+	repeated time.Duration // the shorter of the last two measurements
+	endedAt  time.Time     // when the last measurement ended
 }
 
 func (d *delay) record(began, ended time.Time) {
@@ -45,24 +51,29 @@ func (d *delay) record(began, ended time.Time) {
 
 func (d *delay) isForgotten(now time.Time) bool { return now.Sub(d.endedAt) > delayMemory }
 
-// An answer is a node's latest answer to a probe, with the time from its request until a pass had read it.
+// An answer describes a node's latest answer to a health probe. Its delay runs from the request for the
+// probe until a pass has read the answer.
 type answer struct {
 	askedAt time.Time
 	delay
 }
 
-// An evidenceTimer decides how long evidence lasts. Each node has its own delay, so that a slow node or
-// replica does not extend the evidence of others.
+// An evidenceTimer decides how long the nodes' health probes count as evidence. Each node has its own
+// delay, so that a slow node or replica does not extend the evidence of other nodes.
 type evidenceTimer struct {
-	// askingSince is since when this loop has been waiting for answers, or zero. Answers to earlier requests
-	// may have lain unread, which is no delay.
+	// askingSince is when this loop began to wait for probes, or zero if it waits for none. An answer to
+	// an earlier request is not timed, because it may have lain unread while no pass needed it.
 	askingSince time.Time
 	answers     map[string]answer // by node ID
-	commit      delay             // from the end of the read
+	commit      delay             // the time from the end of reading the fleet to the commit of the plan
 }
 
-// setLeeways lets a plan that begins now use only evidence that should last until its commit. It returns when
-// the first of that expires, or zero if there is none, and the nodes whose new answers have come too late.
+// setLeeways sets the EvidenceLeeway of each node in the input of a plan that begins now, so that the
+// planner accepts only probes that are expected to be valid until the plan is committed. nodes has the
+// same order as in.Nodes.
+//
+// expires is when the first of the acceptable probes becomes too old, or zero if there are none. late has
+// the IDs of the nodes whose newly read answers are already too old.
 func (e *evidenceTimer) setLeeways(in *planner.Input, nodes []FleetNode, now time.Time) (expires time.Time, late []string) {
 	if e.answers == nil {
 		e.answers = map[string]answer{}
@@ -71,7 +82,9 @@ func (e *evidenceTimer) setLeeways(in *planner.Input, nodes []FleetNode, now tim
 	if e.commit.isForgotten(now) {
 		e.commit = delay{}
 	}
-	untilCommit := now.Sub(in.CreatedAt).Truncate(time.Microsecond) + 2*e.commit.repeated // the precision of CreatedAt
+	// untilCommit estimates the time from the snapshot to the commit, allowing twice the usual time for
+	// planning and committing. It is truncated to the precision of CreatedAt.
+	untilCommit := now.Sub(in.CreatedAt).Truncate(time.Microsecond) + 2*e.commit.repeated
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if n.Seen == nil || n.Seen.Age > delayMemory {
@@ -81,7 +94,8 @@ func (e *evidenceTimer) setLeeways(in *planner.Input, nodes []FleetNode, now tim
 		took, isNew := e.timeAnswer(n.ID, askedAt, now)
 		limit := min(max(planner.MaxEvidenceAge, delayFactor*(took+e.commit.repeated)), maxSlowEvidenceAge)
 		n.EvidenceLeeway = limit - planner.MaxEvidenceAge - untilCommit
-		switch end, fresh := askedAt.Add(limit), n.HasAnswered(); {
+		end, fresh := askedAt.Add(limit), n.HasAnswered()
+		switch {
 		case fresh && (expires.IsZero() || end.Before(expires)):
 			expires = end
 		case !fresh && isNew:
@@ -91,7 +105,9 @@ func (e *evidenceTimer) setLeeways(in *planner.Input, nodes []FleetNode, now tim
 	return expires, late
 }
 
-// timeAnswer returns the repeated delay of a node's answer, and whether this is the first pass to read it.
+// timeAnswer measures how long a node took to answer the probe that was requested at askedAt. repeated is
+// the shorter of the node's last two delays, and isNew reports whether this call took a new measurement.
+// Both are zero if the loop was not waiting for that probe.
 func (e *evidenceTimer) timeAnswer(node string, askedAt, now time.Time) (repeated time.Duration, isNew bool) {
 	a := e.answers[node]
 	if a.askedAt.Equal(askedAt) {

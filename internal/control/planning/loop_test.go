@@ -26,13 +26,13 @@ func TestPassIsOverdue(t *testing.T) {
 			if after >= c.changeAt {
 				position++
 			}
-			other.note(c.last, position, start.Add(after))
+			other.observe(c.last, position, start.Add(after))
 			if got := other.isOverdue(start.Add(after), TakeoverDelay); got != (after >= c.due+TakeoverDelay) {
 				t.Fatalf("%s: overdue after %v = %v", name, after, got)
 			}
 		}
 		c.last.version++
-		other.note(c.last, 99, start.Add(time.Hour))
+		other.observe(c.last, 99, start.Add(time.Hour))
 		if other.isOverdue(start.Add(time.Hour), TakeoverDelay) {
 			t.Errorf("%s: overdue right after a sign of life", name)
 		}

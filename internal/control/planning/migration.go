@@ -10,22 +10,29 @@ import (
 
 var (
 	updateMigrationQuery = db.Define("moves/migration", `UPDATE moves SET migration = $2 WHERE move_id = $1`)
-	// The outcome that followed from the destination's placement cannot tell a failure from a cancellation.
+	// This overwrites the outcome that syncPlacements has derived from the state of the destination's
+	// placement. That state cannot tell a failed migration from a canceled one.
 	endMigrationQuery = db.Define("moves/end-migration", `UPDATE moves SET outcome = $2, ended_at = $3 WHERE move_id = $1`)
 )
 
 // ActionMigration returns the audit action for a live migration entering state s.
 func ActionMigration(s api.MigrationState) string { return "migration_" + string(s) }
 
-var migrationOutcomes = map[api.MigrationState]api.MoveOutcome{api.MigrationCompleted: api.MoveDone, api.MigrationFailed: api.MoveFailed, api.MigrationCanceled: api.MoveCancelled}
+var migrationOutcomes = map[api.MigrationState]api.MoveOutcome{
+	api.MigrationCompleted: api.MoveDone,
+	api.MigrationFailed:    api.MoveFailed,
+	api.MigrationCanceled:  api.MoveCancelled,
+}
 
-// syncMigrations copies the migrations that differ between two targets to their moves, and audits
-// each change of state. prev may be nil.
+// syncMigrations updates the rows in the table moves for the live migrations that differ between two
+// target blueprints, and audits each change of state. prev may be nil.
 func syncMigrations(t *store.Tx, prev, next *api.Blueprint) error {
-	before := map[string]*api.MigrationAttempt{}
-	for i := 0; prev != nil && i < len(prev.Guests); i++ {
-		if m := prev.Guests[i].Migration; m != nil {
-			before[m.Destination.Placement] = m
+	before := map[string]*api.MigrationAttempt{} // by the ID of the destination's placement
+	if prev != nil {
+		for i := range prev.Guests {
+			if m := prev.Guests[i].Migration; m != nil {
+				before[m.Destination.Placement] = m
+			}
 		}
 	}
 	for i := range next.Guests {
@@ -33,8 +40,10 @@ func syncMigrations(t *store.Tx, prev, next *api.Blueprint) error {
 		if g.Migration == nil {
 			continue
 		}
-		if old := before[g.Migration.Destination.Placement]; old == nil || old.State != g.Migration.State || old.CopiedMiB != g.Migration.CopiedMiB {
-			if err := saveMigration(t, g, old == nil || old.State != g.Migration.State); err != nil {
+		old := before[g.Migration.Destination.Placement]
+		stateChanged := old == nil || old.State != g.Migration.State
+		if stateChanged || old.CopiedMiB != g.Migration.CopiedMiB {
+			if err := saveMigration(t, g, stateChanged); err != nil {
 				return err
 			}
 		}
@@ -42,21 +51,29 @@ func syncMigrations(t *store.Tx, prev, next *api.Blueprint) error {
 	return nil
 }
 
-func saveMigration(t *store.Tx, g *api.Guest, newState bool) error {
+// saveMigration stores a guest's live migration in its move, and audits it if its state has changed.
+func saveMigration(t *store.Tx, g *api.Guest, stateChanged bool) error {
 	m, id := g.Migration, g.Migration.Destination.Placement
 	document, err := json.Marshal(m)
 	if err != nil {
 		return err
 	}
-	if _, err := t.Exec(updateMigrationQuery, id, string(document)); err != nil || !newState {
+	if _, err := t.Exec(updateMigrationQuery, id, string(document)); err != nil {
 		return err
+	}
+	if !stateChanged {
+		return nil
 	}
 	if m.State.Ended() {
 		if _, err := t.Exec(endMigrationQuery, id, string(migrationOutcomes[m.State]), t.Now); err != nil {
 			return err
 		}
 	}
-	detail := db.Detail{"module": g.Module, "name": g.Name, "from_node": m.Source.Node, "to_node": m.Destination.Node, "reason": m.Reason, "attempt": m.Attempt}
+	detail := db.Detail{
+		"module": g.Module, "name": g.Name,
+		"from_node": m.Source.Node, "to_node": m.Destination.Node,
+		"reason": m.Reason, "attempt": m.Attempt,
+	}
 	if m.Error != "" {
 		detail["error"] = m.Error
 	}

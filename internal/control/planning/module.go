@@ -25,13 +25,15 @@ var (
 	moduleList = db.DefineList(&db.List{Name: "modules/list", Key: []db.Key{db.TextKey("name")},
 		Select: selectModuleSummaries})
 	modulesByNameQuery = db.Define("modules/named", selectModuleSummaries+`WHERE name = $1 ORDER BY version DESC`)
-	moduleVersionList  = db.DefineList(&db.List{Name: "modules/versions", Key: []db.Key{db.TextKey("name"), db.IntKey("version")}, Descending: true,
-		Select: store.SelectModules})
+	moduleVersionList  = db.DefineList(&db.List{Name: "modules/versions", Key: []db.Key{db.TextKey("name"), db.IntKey("version")},
+		Descending: true, Select: store.SelectModules})
 	moduleVersionQuery = db.Define("modules/version", store.SelectModules+`WHERE name = $1 AND version = $2`)
 	desiredModuleQuery = db.Define("modules/desired-named", store.SelectModules+`WHERE name = $1 AND desired`)
-	addModuleQuery     = db.Define("modules/add", `INSERT INTO modules (name, version, document, place, desired, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
-	clearDesiredQuery  = db.Define("modules/clear-desired", `UPDATE modules SET desired = false WHERE name = $1 AND desired`)
-	setDesiredQuery    = db.Define("modules/set-desired", `UPDATE modules SET desired = true WHERE name = $1 AND version = $2`)
+	addModuleQuery     = db.Define("modules/add", `
+INSERT INTO modules (name, version, document, place, desired, added_at, added_by)
+VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	clearDesiredQuery = db.Define("modules/clear-desired", `UPDATE modules SET desired = false WHERE name = $1 AND desired`)
+	setDesiredQuery   = db.Define("modules/set-desired", `UPDATE modules SET desired = true WHERE name = $1 AND version = $2`)
 )
 
 // Audit actions for modules.
@@ -41,48 +43,55 @@ const (
 	ActionRemoveModule     = "remove_module"
 )
 
-// loadModuleDocument loads the document of a module version.
+// loadModuleDocument sets v.Document to the stored definition of that version, if the version exists.
 func loadModuleDocument(from db.Querier, v *api.ModuleVersion) error {
 	all, err := store.FindModules(from, moduleVersionQuery, v.Name, v.Version)
-	if err == nil && len(all) == 1 {
+	if err != nil {
+		return err
+	}
+	if len(all) == 1 {
 		v.Document = all[0].Document
 	}
-	return err
+	return nil
 }
 
-// AddModule stores a module version and, if deploy is set, makes it the desired one. A
-// module without a version number gets the next number, or reuses the newest version if
-// the content is identical.
+// AddModule stores a module version and, unless StoreOnly is set, makes it the desired version. A module
+// without a version number gets the next number, or reuses the newest version if the content is identical.
 func (op Operations) AddModule(ctx context.Context, n api.AddModuleRequest) (v api.ModuleVersion, err error) {
-	deploy := !n.StoreOnly
-	confirm := n.Confirm
 	err = op.Write(ctx, "adding a module", op.Now(), op.by, func(t *store.Tx) error {
 		var wasRemoved bool
-		if v, wasRemoved, err = storeModule(t, n.Module); err != nil || !deploy {
+		if v, wasRemoved, err = storeModule(t, n.Module); err != nil {
 			return err
+		}
+		if n.StoreOnly {
+			return nil
 		}
 		if err := checkNotRolledBack(t, v, wasRemoved); err != nil {
 			return err
 		}
 		assumeVersion(ctx, v)
-		return deployModule(t, &v, wasRemoved, confirm)
+		return deployModule(t, &v, wasRemoved, n.Confirm)
 	})
 	return v, err
 }
 
-// checkNotRolledBack returns a conflict if a stored definition would become desired again
-// after its last rollout was rolled back. Otherwise a job that submits the same files on
-// every run would break a canary each time. SetDesiredVersion is the explicit retry.
+// checkNotRolledBack returns a conflict if version v would become desired again after its last rollout
+// was rolled back. Otherwise a CI job that submits the same files on every run would break a canary each
+// time. An operator can still retry the version explicitly, with SetDesiredVersion.
 func checkNotRolledBack(t *store.Tx, v api.ModuleVersion, wasRemoved bool) error {
 	if v.Desired || wasRemoved {
 		return nil
 	}
 	all, err := findRollouts(t, rolloutsByModuleQuery, api.MaxPageSize, v.Name, false)
-	i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == v.Version })
-	if err != nil || i < 0 || all[i].State != api.RolloutRolledBack {
+	if err != nil {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "this definition is version %d of module %s, which was rolled back: %s; correct or revert it, or try it again with muster module use %[2]s %[1]d", v.Version, v.Name, all[i].Reason)
+	i := slices.IndexFunc(all, func(r api.Rollout) bool { return r.To.Version == v.Version })
+	if i < 0 || all[i].State != api.RolloutRolledBack {
+		return nil
+	}
+	return api.Problemf(api.CodeConflict, "this definition is version %d of module %s, which was rolled back: %s; "+
+		"correct or revert it, or try it again with muster module use %[2]s %[1]d", v.Version, v.Name, all[i].Reason)
 }
 
 // storeModule returns the stored version that equals m, adding it if necessary.
@@ -98,13 +107,13 @@ func storeModule(t *store.Tx, m module.Module) (v api.ModuleVersion, wasRemoved 
 		}
 	}
 	numbered, found, err := nextVersion(m, all)
-	switch {
-	case err != nil:
-	case found != nil:
-		v = *found
-	default:
-		v, err = putModule(t, numbered)
+	if err != nil {
+		return v, false, err
 	}
+	if found != nil {
+		return *found, isRemoved(all), nil
+	}
+	v, err = putModule(t, numbered)
 	return v, isRemoved(all), err
 }
 
@@ -113,7 +122,8 @@ func isRemoved(versions []api.ModuleVersion) bool {
 	return len(versions) > 0 && !slices.ContainsFunc(versions, func(v api.ModuleVersion) bool { return v.Desired })
 }
 
-// deployModule makes v the desired version at an operator's request, and sets its notes.
+// deployModule makes v the desired version at an operator's request, and sets v.Notes. It refuses a
+// change that harms a module which confirm does not name.
 func deployModule(t *store.Tx, v *api.ModuleVersion, wasRemoved bool, confirm []string) (err error) {
 	if err := GuardChange(t, confirm, func() error { return setDesiredModule(t, v) }); err != nil {
 		return err
@@ -122,8 +132,8 @@ func deployModule(t *store.Tx, v *api.ModuleVersion, wasRemoved bool, confirm []
 	return err
 }
 
-// deploymentNotes returns what an operator should know about a module that has just
-// become desired.
+// deploymentNotes returns notes for the operator about a module that has just become desired: what becomes
+// of its old placements if it had been removed, and which of its dependencies are missing.
 func deploymentNotes(t *store.Tx, m *module.Module, wasRemoved bool) (notes []string, err error) {
 	if wasRemoved {
 		_, target, err := t.Store.FindTargetBlueprint(t)
@@ -138,23 +148,25 @@ func deploymentNotes(t *store.Tx, m *module.Module, wasRemoved bool) (notes []st
 			return nil, err
 		}
 		if len(all) == 0 || isRemoved(all) {
-			notes = append(notes, fmt.Sprintf("module %s gets no new placements until you add module %s, which it depends on", m.Name, name))
+			notes = append(notes,
+				fmt.Sprintf("module %s gets no new placements until you add module %s, which it depends on", m.Name, name))
 		}
 	}
 	return notes, nil
 }
 
-// duplicateCandidate returns the index of the version that m could duplicate: the one it names, or
-// else the newest. It returns -1 if there is none.
+// duplicateCandidate returns the index of the stored version that m could duplicate, or -1. That is the
+// version that m names or, if m has no version number, the newest. all is sorted from newest to oldest.
 func duplicateCandidate(m module.Module, all []api.ModuleVersion) int {
-	if m.Version == 0 {
-		return min(len(all), 1) - 1
+	if m.Version == 0 && len(all) > 0 {
+		return 0
 	}
 	return slices.IndexFunc(all, func(o api.ModuleVersion) bool { return o.Version == m.Version })
 }
 
-// nextVersion assigns m its version number, or returns the existing version with
-// identical content. The version that m could duplicate must have its document loaded.
+// nextVersion returns m with its version number assigned, after validating it. If a stored version has
+// identical content, it returns that version in found instead. all holds the stored versions, newest
+// first, and the one that duplicateCandidate selects must have its document loaded.
 func nextVersion(m module.Module, all []api.ModuleVersion) (numbered module.Module, found *api.ModuleVersion, err error) {
 	newest := int64(0)
 	if len(all) > 0 {
@@ -167,14 +179,16 @@ func nextVersion(m module.Module, all []api.ModuleVersion) (numbered module.Modu
 			return m, &all[i], nil
 		}
 		if m.Version != 0 {
-			return m, nil, api.Problemf(api.CodeConflict, "version %d of module %s already exists with different content; omit the version to create version %d", m.Version, m.Name, newest+1)
+			return m, nil, api.Problemf(api.CodeConflict, "version %d of module %s already exists with different content; "+
+				"omit the version to create version %d", m.Version, m.Name, newest+1)
 		}
 	}
 	switch {
 	case m.Version == 0:
 		m.Version = newest + 1
 	case m.Version < newest:
-		return m, nil, api.Invalid("version", "module %s is at version %d; use a higher number, or omit the version to create version %d", m.Name, newest, newest+1)
+		return m, nil, api.Invalid("version", "module %s is at version %d; "+
+			"use a higher number, or omit the version to create version %d", m.Name, newest, newest+1)
 	}
 	return m, nil, checkModule(m)
 }
@@ -185,10 +199,17 @@ func checkModule(m module.Module) error {
 	errs := append(m.Validate(), checkSelectors(m)...)
 	for k, list := range m.ResourceLists() {
 		for i := range list {
-			if f := list[i].File; f != nil && f.Secret && (f.Content != "" || f.ContentBase64 != "") {
+			f := list[i].File
+			if f == nil || !f.Secret {
+				continue
+			}
+			if f.Content != "" || f.ContentBase64 != "" {
 				errs = append(errs, resource.FieldError{
-					Field:   fmt.Sprintf("%s[%d].file.content", module.ResourceListFields[k], i),
-					Message: fmt.Sprintf("file %s contains a literal secret, which would be visible in stored blueprints and their diffs; store it with muster secret set NAME and reference it in a template ({{ secret_NAME }}), or grant the secret to the node ({{ grant_PROVIDER_password }}); see muster machine credential grant --help", f.Path),
+					Field: fmt.Sprintf("%s[%d].file.content", module.ResourceListFields[k], i),
+					Message: fmt.Sprintf("file %s contains a literal secret, which would be visible in stored blueprints and their diffs; "+
+						"store it with muster secret set NAME and reference it in a template ({{ secret_NAME }}), "+
+						"or grant the secret to the node ({{ grant_PROVIDER_password }}); "+
+						"see muster machine credential grant --help", f.Path),
 				})
 			}
 		}
@@ -213,17 +234,21 @@ func checkSelectors(m module.Module) (errs []resource.FieldError) {
 		check("place.where_disk", key, m.Place.WhereDisk[key])
 	}
 	if m.Place.Spread != "" {
-		check("place.spread", m.Place.Spread, "any")
+		check("place.spread", m.Place.Spread, "any") // spread names only a key, so any valid value will do
 	}
 	return errs
 }
 
+// putModule stores m as a new version that is not yet desired, and audits that.
 func putModule(t *store.Tx, m module.Module) (v api.ModuleVersion, err error) {
 	document, err := json.Marshal(m)
 	if err != nil {
 		return v, err
 	}
-	v = api.ModuleVersion{Name: m.Name, Version: m.Version, Place: m.Place.String(), AddedAt: t.Now, AddedBy: t.Caller.String(), Document: &m}
+	v = api.ModuleVersion{
+		Name: m.Name, Version: m.Version, Place: m.Place.String(),
+		AddedAt: t.Now, AddedBy: t.Caller.String(), Document: &m,
+	}
 	if _, err := t.Exec(addModuleQuery, v.Name, v.Version, string(document), v.Place, false, t.Now, v.AddedBy); err != nil {
 		return v, err
 	}
@@ -233,17 +258,12 @@ func putModule(t *store.Tx, m module.Module) (v api.ModuleVersion, err error) {
 
 // setDesiredModule makes v the only desired version of its module.
 func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
-	all, err := store.FindModules(t, modulesByNameQuery, v.Name)
+	from, err := desiredVersion(t, v.Name)
 	if err != nil {
 		return err
 	}
-	from := int64(0)
-	for _, o := range all {
-		if o.Desired {
-			from = o.Version
-		}
-	}
-	if v.Desired = true; from == v.Version {
+	v.Desired = true
+	if from == v.Version {
 		return nil
 	}
 	if err := generateSecrets(t, v.Document.GenerateSecrets); err != nil {
@@ -264,17 +284,21 @@ func setDesiredModule(t *store.Tx, v *api.ModuleVersion) error {
 	return err
 }
 
-// findDesiredModule returns the desired version of a module. It is zero if there is none.
+// findDesiredModule returns the desired version of a module, or the zero Module if there is none.
 func findDesiredModule(from db.Querier, name string) (module.Module, error) {
 	all, err := store.FindModules(from, desiredModuleQuery, name)
-	if err != nil || len(all) == 0 {
+	if err != nil {
 		return module.Module{}, err
+	}
+	if len(all) == 0 {
+		return module.Module{}, nil
 	}
 	return *all[0].Document, nil
 }
 
-// clearDesiredModule ends the desired version of a module, and records the access that the
-// resources of its successor no longer give.
+// clearDesiredModule leaves a module without a desired version. next holds the resources of the version
+// that will replace it, or is nil. Access that the old version granted and next does not, such as an SSH
+// key, is audited as revoked.
 func clearDesiredModule(t *store.Tx, name string, next []resource.Resource) error {
 	prev, err := findDesiredModule(t, name)
 	if err != nil {
@@ -286,8 +310,9 @@ func clearDesiredModule(t *store.Tx, name string, next []resource.Resource) erro
 	return t.UpdateOne(clearDesiredQuery, name)
 }
 
-// RevokeModuleAccess replaces a module's desired version with a new one that lacks some access,
-// and returns its number. It returns 0 if the desired version gives none of it.
+// RevokeModuleAccess replaces a module's desired version with a new version from which the revoked access
+// is removed, and returns the new version's number. It returns 0 and changes nothing if the desired
+// version grants none of that access.
 func RevokeModuleAccess(t *store.Tx, name string, revoked []resource.Access) (int64, error) {
 	m, err := findDesiredModule(t, name)
 	if err != nil {
@@ -305,8 +330,8 @@ func RevokeModuleAccess(t *store.Tx, name string, revoked []resource.Access) (in
 	return v.Version, setDesiredModule(t, &v)
 }
 
-// SetDesiredVersion makes an existing version the desired version of its module, and acknowledges
-// a rollback.
+// SetDesiredVersion makes an existing version the desired version of its module. Selecting the version
+// that a rollback has already returned to acknowledges that rollback.
 func (op Operations) SetDesiredVersion(ctx context.Context, name string, version int64, confirm ...string) (v api.ModuleVersion, err error) {
 	err = op.Write(ctx, "selecting a module version", op.Now(), op.by, func(t *store.Tx) error {
 		all, err := store.FindModules(t, modulesByNameQuery, name)
@@ -326,10 +351,14 @@ func (op Operations) SetDesiredVersion(ctx context.Context, name string, version
 		}
 		wasDesired := v.Desired
 		assumeVersion(ctx, v)
-		if err := deployModule(t, &v, isRemoved(all), confirm); err != nil || !wasDesired {
+		if err := deployModule(t, &v, isRemoved(all), confirm); err != nil {
 			return err
 		}
-		// No rollout follows that could record the choice.
+		if !wasDesired {
+			return nil
+		}
+		// The version was already desired, so no new rollout will start and replace the record of a
+		// rollback. The operator's choice is therefore recorded in the existing rollout.
 		return op.editRollouts(t, confirm, func(_ *store.Tx, b *api.Blueprint) error {
 			acknowledgeRollback(b, v, op.by)
 			return nil
@@ -351,6 +380,7 @@ func (op Operations) RemoveModule(ctx context.Context, name string, confirm ...s
 	})
 }
 
+// removeModule leaves a module without a desired version, and audits that. It is idempotent.
 func removeModule(t *store.Tx, name string) error {
 	all, err := store.FindModules(t, modulesByNameQuery, name)
 	if err != nil {
@@ -379,15 +409,19 @@ func (s *Service) Modules(ctx context.Context, f api.ModuleFilter) (api.Page[api
 	return db.QueryPage(ctx, s.DB, "listing modules", q, store.ScanModule)
 }
 
+// ModuleVersions returns one page of a module's versions. They are redacted for a caller who may not
+// change the plan.
 func (op Operations) ModuleVersions(ctx context.Context, f api.ModuleVersionFilter) (api.Page[api.ModuleVersion], error) {
 	page, err := op.ListModuleVersions(ctx, f)
-	if err == nil && !op.by.May(api.ActPlanChange) {
+	if err != nil {
+		return page, err
+	}
+	if !op.by.May(api.ActPlanChange) {
 		for i, v := range page.Items {
-			m := v.Document.Redacted()
-			page.Items[i].Document = &m
+			page.Items[i].Document = new(v.Document.Redacted())
 		}
 	}
-	return page, err
+	return page, nil
 }
 
 // ListModuleVersions returns one page of a module's versions.
@@ -395,10 +429,13 @@ func (s *Service) ListModuleVersions(ctx context.Context, f api.ModuleVersionFil
 	q := moduleVersionList.Page(f.Paging)
 	q.Where("name = $1", f.Module)
 	page, err := db.QueryPage(ctx, s.DB, "reading a module", q, store.ScanModule)
-	if err == nil && len(page.Items) == 0 && f.After == "" {
-		err = moduleNotFound(f.Module)
+	if err != nil {
+		return page, err
 	}
-	return page, err
+	if len(page.Items) == 0 && f.After == "" {
+		return page, moduleNotFound(f.Module)
+	}
+	return page, nil
 }
 
 // DesiredModules returns the desired module versions, sorted by name.

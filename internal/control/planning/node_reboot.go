@@ -8,16 +8,21 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-var undeliveredRebootQuery = db.Define("node-commands/undelivered-reboot", `SELECT policy FROM node_commands WHERE node_id = $1 AND kind = 'reboot_drained' AND delivered_at IS NULL`)
+var undeliveredRebootQuery = db.Define("node-commands/undelivered-reboot", `
+SELECT policy FROM node_commands WHERE node_id = $1 AND kind = 'reboot_drained' AND delivered_at IS NULL`)
 
 // ActionOverride is the audit action for an emergency override of the disruption budget.
 const ActionOverride = "override_budget"
 
-// QueueDrainedReboot drains a node and has its agent reboot it afterwards. It does not
-// check the disruption budget; a reboot rollout does that.
+// QueueDrainedReboot drains a node and has its agent reboot it afterwards. It does nothing if such a
+// reboot is already queued. It does not check the disruption budget; a reboot rollout does that.
 func QueueDrainedReboot(t *store.Tx, m *store.Machine) error {
-	if o, err := store.FindCommand(t, m.Node.ID, api.CommandRebootDrained); err != nil || o != nil {
+	queued, err := store.FindCommand(t, m.Node.ID, api.CommandRebootDrained)
+	if err != nil {
 		return err
+	}
+	if queued != nil {
+		return nil
 	}
 	before := m.Node.Policy
 	if err := t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{}); err != nil {
@@ -26,19 +31,29 @@ func QueueDrainedReboot(t *store.Tx, m *store.Machine) error {
 	return t.QueueCommand(m.Node.ID, api.CommandRebootDrained, before)
 }
 
-// queueRebootOnce is QueueDrainedReboot for a node that is already being drained, and had the policy before.
+// queueRebootOnce queues a reboot for a node that is already being drained, unless one is queued. before
+// is the node's policy from before the drain, which is restored after the reboot.
 func queueRebootOnce(t *store.Tx, nodeID string, before api.NodePolicy) error {
-	if o, err := store.FindCommand(t, nodeID, api.CommandRebootDrained); err != nil || o != nil {
+	queued, err := store.FindCommand(t, nodeID, api.CommandRebootDrained)
+	if err != nil {
 		return err
+	}
+	if queued != nil {
+		return nil
 	}
 	return t.QueueCommand(nodeID, api.CommandRebootDrained, before)
 }
 
-// cancelDrainedReboot cancels a node's drained reboot, unless its agent has received it.
+// cancelDrainedReboot cancels the reboot that waits for a node's drain, and ends the drain. It does nothing
+// if there is no such reboot, or if the agent has already received the command.
 func cancelDrainedReboot(t *store.Tx, m *store.Machine) error {
 	var before api.NodePolicy
-	if found, err := t.Get(undeliveredRebootQuery, []any{m.Node.ID}, &before); err != nil || !found {
+	found, err := t.Get(undeliveredRebootQuery, []any{m.Node.ID}, &before)
+	if err != nil {
 		return err
+	}
+	if !found {
+		return nil
 	}
 	if err := t.CancelCommand(&m.Node, api.NodeCommand{Kind: api.CommandRebootDrained}); err != nil {
 		return err
@@ -52,9 +67,13 @@ func EndRebootDrain(t *store.Tx, m *store.Machine, before api.NodePolicy) error 
 	if before == api.PolicyQuiesce || m.Node.Policy != api.PolicyQuiesce {
 		return nil
 	}
-	if err := t.ApplyNodeEvent(m, lifecycle.Resume, lifecycle.Facts{}); err != nil || before != api.PolicyNoProvision {
+	if err := t.ApplyNodeEvent(m, lifecycle.Resume, lifecycle.Facts{}); err != nil {
 		return err
 	}
+	if before != api.PolicyNoProvision {
+		return nil
+	}
+	// The node was cordoned before the drain, so it is cordoned again.
 	return t.ApplyNodeEvent(m, lifecycle.NoProvision, lifecycle.Facts{})
 }
 
@@ -62,8 +81,12 @@ func EndRebootDrain(t *store.Tx, m *store.Machine, before api.NodePolicy) error 
 // zero, it changes only the records that have that image.
 func assignImage(t *store.Tx, m *store.Machine, image, replaces api.ImageRef) error {
 	for i, r := range m.BootRecords {
+		if r.ServerUUID != m.UUID || r.State != api.Enrolled {
+			continue
+		}
 		assigned := store.ImageRefOrZero(r.AssignedImage)
-		if r.ServerUUID != m.UUID || r.State != api.Enrolled || assigned == image || replaces.Digest != "" && assigned.Digest != replaces.Digest {
+		hasOtherImage := replaces.Digest != "" && assigned.Digest != replaces.Digest
+		if assigned == image || hasOtherImage {
 			continue
 		}
 		c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: i, Record: r}
@@ -84,10 +107,15 @@ func CheckCommandable(t *store.Tx, m *store.Machine) error {
 	if err := m.CheckNodeActive(); err != nil {
 		return err
 	}
-	if linked, err := t.Get(store.EverLinkedQuery, []any{m.Node.ID}, new(int)); err != nil || linked {
+	everConnected, err := t.Get(store.EverLinkedQuery, []any{m.Node.ID}, new(int))
+	if err != nil {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; power-cycle the machine to restart it, or use muster machine remove to remove the node", m.Node.Title())
+	if everConnected {
+		return nil
+	}
+	p := api.Problemf(api.CodeConflict, "cannot send a command to node %s: its agent has never connected; "+
+		"power-cycle the machine to restart it, or use muster machine remove to remove the node", m.Node.Title())
 	p.State = string(m.Node.State)
 	return p
 }

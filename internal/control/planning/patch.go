@@ -13,28 +13,34 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-// A node has at most one patch instruction. It is a command, so a restore holds the node and an expunge
-// cancels it. The row keeps the result until the planner has acted on it.
+// isPatchCommand is the SQL condition that selects a node's patch instruction, of which there is at most
+// one. The instruction is a row of node_commands, so like any command it is withheld after a restore of the
+// database and canceled by an expunge. The row keeps the agent's result until the planner has acted on it.
 const isPatchCommand = `kind IN ('patch', 'patch_drained')`
 
 var (
 	fleetPatchesQuery = defineNodeQuery("fleet/patches", "node_id", `
 SELECT node_id, delivered_at IS NOT NULL, instruction, result FROM node_commands WHERE `+isPatchCommand+` AND %s`)
-	patchCommandQuery   = db.Define("node-commands/patch", `SELECT kind, policy, delivered_at IS NOT NULL, instruction, result FROM node_commands WHERE node_id = $1 AND `+isPatchCommand)
-	setInstructionQuery = db.Define("node-commands/set-instruction", `UPDATE node_commands SET instruction = $2 WHERE node_id = $1 AND `+isPatchCommand)
-	setPatchResultQuery = db.Define("node-commands/set-result", `UPDATE node_commands SET result = $2 WHERE node_id = $1 AND `+isPatchCommand)
-	fixedVersionsQuery  = db.Define("rollouts/versions", `SELECT versions FROM rollouts WHERE rollout_id = $1`)
-	fixVersionsQuery    = db.Define("rollouts/fix-versions", `UPDATE rollouts SET versions = $2 WHERE rollout_id = $1`)
+	patchCommandQuery = db.Define("node-commands/patch", `
+SELECT kind, policy, delivered_at IS NOT NULL, instruction, result FROM node_commands
+WHERE node_id = $1 AND `+isPatchCommand)
+	setInstructionQuery = db.Define("node-commands/set-instruction", `
+UPDATE node_commands SET instruction = $2 WHERE node_id = $1 AND `+isPatchCommand)
+	setPatchResultQuery = db.Define("node-commands/set-result", `
+UPDATE node_commands SET result = $2 WHERE node_id = $1 AND `+isPatchCommand)
+	fixedVersionsQuery = db.Define("rollouts/versions", `SELECT versions FROM rollouts WHERE rollout_id = $1`)
+	fixVersionsQuery   = db.Define("rollouts/fix-versions", `UPDATE rollouts SET versions = $2 WHERE rollout_id = $1`)
 )
 
 // actionPatched is the audit action for the updates that a node has installed.
 const actionPatched = "patched"
 
-// maxFixedVersions bounds the versions of one rollout. Beyond it, a node installs what it has downloaded.
+// maxFixedVersions limits how many package versions one rollout fixes for all its nodes. For packages
+// beyond the limit, each node installs the version that it has downloaded.
 const maxFixedVersions = 4 * api.MaxPatchUpdates
 
-// StartPatch starts a patch rollout. It returns a conflict if another rollout has yet to finish with
-// one of the nodes.
+// StartPatch starts a patch rollout. It returns a conflict if one of the nodes is still part of another
+// rollout.
 func (s *Service) StartPatch(ctx context.Context, now time.Time, by api.Caller, req api.PatchRequest) (api.Rollout, error) {
 	if err := req.Validate(); err != nil {
 		return api.Rollout{}, err
@@ -44,34 +50,41 @@ func (s *Service) StartPatch(ctx context.Context, now time.Time, by api.Caller, 
 }
 
 // loadPatches fills in the state of each node's patch instruction.
-func loadPatches(r *nodeScope, all []FleetNode, at map[string]int) error {
+func loadPatches(r *nodeScope, all []FleetNode, indexByID map[string]int) error {
 	return r.Each(fleetPatchesQuery, nil, func(scan db.Scan) error {
 		var id, instruction, result string
 		var c planner.PatchCommand
 		if err := scan(&id, &c.Delivered, &instruction, &result); err != nil {
 			return err
 		}
-		var i api.PatchInstruction
-		err := json.Unmarshal([]byte(instruction), &i)
-		if c.ID = i.ID; err == nil && result != "" {
-			err = json.Unmarshal([]byte(result), &c.Result)
+		var decoded api.PatchInstruction
+		if err := json.Unmarshal([]byte(instruction), &decoded); err != nil {
+			return err
 		}
-		if k, exists := at[id]; exists {
-			all[k].Reboot.Patch = c
+		c.ID = decoded.ID
+		if result != "" {
+			if err := json.Unmarshal([]byte(result), &c.Result); err != nil {
+				return err
+			}
 		}
-		return err
+		if i, exists := indexByID[id]; exists {
+			all[i].Reboot.Patch = c
+		}
+		return nil
 	})
 }
 
 // A patchCommand is a node's stored patch instruction.
 type patchCommand struct {
 	api.PatchInstruction
-	// Abandoned marks an installation that its rollout no longer waits for. Its result ends the drain.
+	// Abandoned is set if the agent is still installing updates, but the rollout no longer waits for that.
+	// The node stays drained until the agent reports the result.
 	Abandoned bool `json:"abandoned,omitempty"`
 
-	kind                api.CommandKind // empty if there is none
-	policy              api.NodePolicy  // from before the node was drained
-	delivered, answered bool
+	kind      api.CommandKind // empty if the node has no instruction
+	policy    api.NodePolicy  // the node's policy from before it was drained
+	delivered bool            // the agent has received the instruction
+	answered  bool            // the agent has reported a result
 }
 
 func (c patchCommand) save(t *store.Tx, nodeID string) error {
@@ -82,11 +95,15 @@ func (c patchCommand) save(t *store.Tx, nodeID string) error {
 	return t.UpdateOne(setInstructionQuery, nodeID, string(document))
 }
 
-// endDrain deletes an abandoned installation, and returns its node to service.
+// endDrain deletes the command of an abandoned installation, and returns the node to the policy that it
+// had before it was drained.
 func (c patchCommand) endDrain(t *store.Tx, nodeID string) error {
 	m, err := loadActiveMachine(t, nodeID)
-	if m == nil {
+	if err != nil {
 		return err
+	}
+	if m == nil {
+		return nil // the node has left the fleet
 	}
 	if _, err := t.Exec(store.DeleteCommandQuery, nodeID, string(c.kind)); err != nil {
 		return err
@@ -94,32 +111,45 @@ func (c patchCommand) endDrain(t *store.Tx, nodeID string) error {
 	return EndRebootDrain(t, m, c.policy)
 }
 
+// findPatchCommand returns a node's patch instruction. Its kind is empty if the node has none.
 func findPatchCommand(from db.Querier, nodeID string) (c patchCommand, err error) {
 	var instruction, result string
-	if found, err := from.Get(patchCommandQuery, []any{nodeID}, &c.kind, &c.policy, &c.delivered, &instruction, &result); err != nil || !found {
+	found, err := from.Get(patchCommandQuery, []any{nodeID}, &c.kind, &c.policy, &c.delivered, &instruction, &result)
+	if err != nil {
 		return c, err
 	}
+	if !found {
+		return c, nil
+	}
 	c.answered = result != ""
-	return c, json.Unmarshal([]byte(instruction), &c)
+	err = json.Unmarshal([]byte(instruction), &c)
+	return c, err
 }
 
-// applyPatchStep changes a node's commands to match a change of its part in a patch rollout.
+// applyPatchStep changes a node's commands and drain to match its progress in a patch rollout. old and r
+// are the rollout in the previous and the new target, and was and n are the node's entries in them.
 func applyPatchStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) error {
 	if old.State.Ended() {
 		return nil
 	}
 	if r.State.Ended() {
-		n.Step, n.Patch.Stage = "", ""
+		n.Step, n.Patch.Stage = "", "" // an ended rollout asks nothing more of the node
 	}
-	rebooted, reboots := was.Step == api.RebootRebooting, n.Step == api.RebootRebooting
-	if was.Patch.Stage == n.Patch.Stage && was.Patch.Instructions == n.Patch.Instructions && rebooted == reboots {
+	wasRebooting, isRebooting := was.Step == api.RebootRebooting, n.Step == api.RebootRebooting
+	sameInstruction := was.Patch.Stage == n.Patch.Stage && was.Patch.Instructions == n.Patch.Instructions
+	if sameInstruction && wasRebooting == isRebooting {
 		return nil
 	}
 	m, err := loadActiveMachine(t, n.ID)
-	if m == nil {
+	if err != nil {
 		return err
 	}
-	if rebooted && !reboots {
+	if m == nil {
+		return nil // the node has left the fleet
+	}
+
+	// Withdraw the previous command.
+	if wasRebooting && !isRebooting {
 		if err := cancelDrainedReboot(t, m); err != nil {
 			return err
 		}
@@ -128,32 +158,39 @@ func applyPatchStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) err
 	if err != nil {
 		return err
 	}
-	if last.kind == api.CommandPatchDrained && last.delivered && !last.answered && n.Patch.Stage == "" {
-		last.Abandoned = true // package scripts may still restart services
+	isInstalling := last.kind == api.CommandPatchDrained && last.delivered && !last.answered
+	if isInstalling && n.Patch.Stage == "" {
+		// Package scripts may still restart services, so the node stays drained until the agent answers.
+		last.Abandoned = true
 		return last.save(t, n.ID)
 	}
 	if _, err := t.Exec(store.DeleteCommandQuery, n.ID, string(last.kind)); err != nil {
 		return err
 	}
-	// One drain lasts through all attempts and the reboot.
+
+	// Begin or end the drain. One drain lasts through all attempts and the reboot, so the policy from
+	// before the drain is passed from each command to the next.
 	before := m.Node.Policy
 	if last.kind == api.CommandPatchDrained && before == api.PolicyQuiesce {
 		before = last.policy
 	}
-	if reboots || n.Patch.Stage == api.PatchInstall {
+	if isRebooting || n.Patch.Stage == api.PatchInstall {
 		if _, _, refused := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); refused != nil {
-			return nil // it is leaving, and the next plan skips it
+			return nil // the node is being removed, and the next plan skips it
 		}
 		err = t.ApplyNodeEvent(m, lifecycle.Quiesce, lifecycle.Facts{})
 	} else {
 		err = EndRebootDrain(t, m, before)
 	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case reboots:
+	}
+
+	// Queue the next command, if there is one.
+	if isRebooting {
 		return queueRebootOnce(t, n.ID, before)
-	case n.Patch.Stage == "":
+	}
+	if n.Patch.Stage == "" {
 		return nil
 	}
 	if err := t.QueueCommand(n.ID, n.Patch.Stage.Command(), before); err != nil {
@@ -162,35 +199,44 @@ func applyPatchStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) err
 	return patchCommand{PatchInstruction: r.Instruction(n)}.save(t, n.ID)
 }
 
-// FindPatchInstruction returns a node's patch instruction as its agent receives it, or nil if it has
-// none or has answered.
+// FindPatchInstruction returns a node's patch instruction as its agent receives it. It returns nil if the
+// node has no instruction, or if the agent has already reported the result.
 func FindPatchInstruction(from db.Querier, nodeID string) (*api.PatchInstruction, error) {
 	c, err := findPatchCommand(from, nodeID)
-	if err != nil || c.kind == "" || c.answered {
+	if err != nil {
 		return nil, err
+	}
+	if c.kind == "" || c.answered {
+		return nil, nil
 	}
 	if c.Stage == api.PatchInstall {
 		fixed, err := findFixedVersions(from, c.Rollout)
-		if c.Versions = fixed[c.Sources]; err != nil {
+		if err != nil {
 			return nil, err
 		}
+		c.Versions = fixed[c.Sources]
 	}
 	return &c.PatchInstruction, nil
 }
 
-// LinkPatch ignores a result that comes late, twice, or for no instruction of the caller's node.
+// LinkPatch stores an agent's result for its patch instruction. It ignores a result that is a duplicate,
+// or that does not belong to the node's current instruction.
 func (op Operations) LinkPatch(ctx context.Context, r api.PatchResult) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}
 	return op.Write(ctx, "saving the result of a patch", op.Now(), op.by, func(t *store.Tx) error {
-		t.AllowOverAuditBudget() // it answers a command
+		t.AllowOverAuditBudget() // the control plane asked for this result, so it must not be refused
 		nodeID, result := op.by.NodeID, r
 		c, err := findPatchCommand(t, nodeID)
-		if err != nil || c.kind == "" || c.ID != r.ID || c.answered {
+		if err != nil {
 			return err
 		}
-		result.Versions = nil // they are stored once for all nodes
+		isCurrent := c.kind != "" && c.ID == r.ID
+		if !isCurrent || c.answered {
+			return nil
+		}
+		result.Versions = nil // fixVersions stores them in the rollout, once for all nodes
 		document, err := json.Marshal(result)
 		if err != nil {
 			return err
@@ -203,44 +249,60 @@ func (op Operations) LinkPatch(ctx context.Context, r api.PatchResult) error {
 		} else {
 			err = t.UpdateOne(setPatchResultQuery, nodeID, string(document))
 		}
-		if err != nil || r.Error != "" {
+		if err != nil {
 			return err
 		}
-		if err := fixVersions(t, c.Rollout, r); err != nil || c.Stage != api.PatchInstall {
+		if r.Error != "" {
+			return nil // a failed instruction fixes no versions and is not audited as a patch
+		}
+		if err := fixVersions(t, c.Rollout, r); err != nil {
 			return err
+		}
+		if c.Stage != api.PatchInstall {
+			return nil
 		}
 		_, err = t.Audit(actionPatched, store.NodeSubject(nodeID), db.Detail{"updates": r.Updates, "skipped": r.Skipped})
 		return err
 	})
 }
 
-// findFixedVersions returns the versions of a patch rollout, as in api.RolloutDetail.
+// findFixedVersions returns the package versions that a patch rollout installs on all its nodes. The outer
+// key identifies a node's package sources (api.PatchResult.Sources), and the inner key is the package.
 func findFixedVersions(from db.Querier, rolloutID string) (fixed map[string]map[string]string, err error) {
 	document := "{}"
 	if _, err := from.Get(fixedVersionsQuery, []any{rolloutID}, &document); err != nil {
 		return nil, err
 	}
-	return fixed, json.Unmarshal([]byte(document), &fixed)
+	err = json.Unmarshal([]byte(document), &fixed)
+	return fixed, err
 }
 
-// fixVersions adds the versions of a result to its rollout. The first one reported for a package stays.
+// fixVersions adds the package versions in one node's result to the rollout, so that nodes with the same
+// package sources install the same versions. The first version that is reported for a package stays.
 func fixVersions(t *store.Tx, rolloutID string, r api.PatchResult) error {
 	fixed, err := findFixedVersions(t, rolloutID)
-	if err != nil || len(r.Versions) == 0 {
+	if err != nil {
 		return err
 	}
-	merged, total := maps.Clone(r.Versions), 0
+	if len(r.Versions) == 0 {
+		return nil
+	}
+	merged := maps.Clone(r.Versions)
 	maps.Copy(merged, fixed[r.Sources])
+	total := 0
 	for _, versions := range fixed {
 		total += len(versions)
 	}
-	if len(merged) == len(fixed[r.Sources]) || len(merged) > api.MaxPatchUpdates || total >= maxFixedVersions {
+	addsNothing := len(merged) == len(fixed[r.Sources])
+	exceedsLimits := len(merged) > api.MaxPatchUpdates || total >= maxFixedVersions
+	if addsNothing || exceedsLimits {
 		return nil
 	}
 	fixed[r.Sources] = merged
 	document, err := json.Marshal(fixed)
-	if err == nil {
-		_, err = t.Exec(fixVersionsQuery, rolloutID, string(document))
+	if err != nil {
+		return err
 	}
+	_, err = t.Exec(fixVersionsQuery, rolloutID, string(document))
 	return err
 }

@@ -11,8 +11,9 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// MissedPatch returns the last maintenance window if it has passed without its patch, and otherwise nil.
-// It follows from the time, so it also finds a window during which no replica ran.
+// MissedPatch returns the last maintenance window if its recurring patch did not start or did not reach
+// all nodes, and otherwise nil. The result is computed from the schedule and the current time, so it also
+// covers a window during which no replica was running.
 func (s *Service) MissedPatch(ctx context.Context, now time.Time) (*api.MissedPatch, error) {
 	p, err := db.Load(ctx, s.Read, "checking for a missed patch", func(r *db.ReadTx) (patchSchedule, error) {
 		return s.findSchedule(r, now)
@@ -36,9 +37,13 @@ func (s *Service) MissedPatch(ctx context.Context, now time.Time) (*api.MissedPa
 	return p.findUnfinished(target, b.Rollouts), nil
 }
 
-// findUnstarted returns the last window that can no longer start its patch, if none has started since it opened.
+// findUnstarted looks at the latest maintenance window that can no longer start its recurring patch. It
+// returns that window, with the cause, if no patch has started since the window opened. Otherwise it
+// returns nil.
 func (p patchSchedule) findUnstarted() *api.MissedPatch {
-	isOver := p.window.Closed || p.gaveUp && !p.isDue()
+	// If the current window can still start its patch, the window before it is examined.
+	gaveUpCurrent := p.gaveUp && !p.isDue()
+	isOver := p.window.Closed || gaveUpCurrent
 	last := p.window.OpenedAt
 	if !isOver {
 		last = windowStatus(p.Windows, last.Add(-time.Second)).OpenedAt
@@ -47,13 +52,17 @@ func (p patchSchedule) findUnstarted() *api.MissedPatch {
 	switch {
 	case started || last.Before(p.dueFrom):
 		return nil
-	case p.obstacleAt.Before(last):
-		return &api.MissedPatch{Window: last, Cause: "musterd was not running, was in recovery mode, or could not write to its database"}
+	case p.obstacleAt.Before(last): // no obstacle was recorded, so no replica attempted the patch
+		return &api.MissedPatch{
+			Window: last,
+			Cause:  "musterd was not running, was in recovery mode, or could not write to its database",
+		}
 	}
 	return &api.MissedPatch{Window: last, Cause: p.obstacle}
 }
 
-// findUnfinished returns the last window, which has closed, if nodes of a recurring patch still wait for their turn.
+// findUnfinished returns the last maintenance window, with the cause, if a recurring patch has nodes that
+// still wait for their turn. Otherwise it returns nil. The caller has checked that the window has closed.
 func (p patchSchedule) findUnfinished(target api.BlueprintTarget, rollouts []api.Rollout) *api.MissedPatch {
 	for _, r := range rollouts {
 		waiting := 0
@@ -80,8 +89,9 @@ func (p patchSchedule) findUnfinished(target api.BlueprintTarget, rollouts []api
 	return nil
 }
 
-// makeUpForMissedPatch lets an operator's patch of all selected nodes stand in for that of a window which has
-// passed, when its rollout completes. old is the previous version of r.
+// makeUpForMissedPatch stops reporting a maintenance window as missed once an operator has made up for it.
+// That is the case when r, a manual patch of all packages, completes and has covered every node that the
+// recurring patch selects. old is the same rollout in the previous target.
 func makeUpForMissedPatch(t *store.Tx, old, r api.Rollout) error {
 	completes := r.State == api.RolloutCompleted && old.State != api.RolloutCompleted
 	isFullPatch := r.Patch != nil && len(r.Patch.Packages) == 0
@@ -114,6 +124,7 @@ func makeUpForMissedPatch(t *store.Tx, old, r api.Rollout) error {
 	if len(selected) == 0 || slices.ContainsFunc(selected, func(id string) bool { return !patched[id] }) {
 		return nil
 	}
+	// Windows that opened before dueFrom owe no patch.
 	_, err = t.Exec(setDueFromQuery, missed.Window.Add(time.Second))
 	return err
 }

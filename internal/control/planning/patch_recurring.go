@@ -19,10 +19,12 @@ const (
 	actionRecurringPatchBlocked = "recurring_patch_blocked"
 )
 
+// recurringPatchInterval is how often each replica checks whether a maintenance window needs its patch.
 const recurringPatchInterval = 10 * time.Second
 
 var (
-	getScheduleQuery = db.Define("budget/get-schedule", `SELECT patch_due_from, patched_at, patch_given_up, patch_obstacle, patch_obstacle_at FROM budget WHERE id = 1`)
+	getScheduleQuery = db.Define("budget/get-schedule", `
+SELECT patch_due_from, patched_at, patch_given_up, patch_obstacle, patch_obstacle_at FROM budget WHERE id = 1`)
 	setDueFromQuery  = db.Define("budget/set-due-from", `UPDATE budget SET patch_due_from = $1 WHERE id = 1`)
 	setPatchedQuery  = db.Define("budget/set-patched", `UPDATE budget SET patched_at = $1, patch_given_up = $2, patch_obstacle = '' WHERE id = 1`)
 	setObstacleQuery = db.Define("budget/set-obstacle", `UPDATE budget SET patch_obstacle = $1, patch_obstacle_at = $2 WHERE id = 1`)
@@ -32,11 +34,11 @@ var (
 type patchSchedule struct {
 	api.Budget
 	window     api.WindowStatus
-	dueFrom    time.Time // windows that opened before this owe no patch
-	patchedAt  time.Time // when a window last had its one attempt
-	gaveUp     bool      // that attempt started no patch
-	obstacle   string    // why a window has had no patch, as last seen at obstacleAt
-	obstacleAt time.Time
+	dueFrom    time.Time // windows that opened before this need no patch
+	patchedAt  time.Time // when a window last started its patch or gave up; each window does so once
+	gaveUp     bool      // at patchedAt no patch was started, because the selector matched no node
+	obstacle   string    // why a window could not start its patch
+	obstacleAt time.Time // when obstacle was recorded
 }
 
 func (s *Service) findSchedule(from db.Querier, now time.Time) (patchSchedule, error) {
@@ -47,22 +49,26 @@ func (s *Service) findSchedule(from db.Querier, now time.Time) (patchSchedule, e
 	return findScheduleOf(from, budget, now)
 }
 
+// findScheduleOf returns the state of recurring patching at now, under the given budget.
 func findScheduleOf(from db.Querier, budget api.Budget, now time.Time) (p patchSchedule, err error) {
 	p.Budget = budget
 	var dueFrom, patchedAt, obstacleAt int64
 	_, err = from.Get(getScheduleQuery, nil, &dueFrom, &patchedAt, &p.gaveUp, &p.obstacle, &obstacleAt)
-	p.dueFrom, p.patchedAt, p.obstacleAt = db.FromMicros(dueFrom), db.FromMicros(patchedAt), db.FromMicros(obstacleAt)
+	p.dueFrom = db.FromMicros(dueFrom)
+	p.patchedAt = db.FromMicros(patchedAt)
+	p.obstacleAt = db.FromMicros(obstacleAt)
 	p.window = windowStatus(p.Windows, now)
 	return p, err
 }
 
-// isDue reports whether a window is open and has yet to start its patch.
+// isDue reports whether recurring patching is enabled, and a maintenance window is open that has not yet
+// started its patch.
 func (p patchSchedule) isDue() bool {
 	return p.PatchSelector != "" && !p.window.Closed && p.patchedAt.Before(p.window.OpenedAt)
 }
 
-// PatchInWindow starts the patch rollout of the maintenance window that is open, if the budget asks
-// for one. If it cannot, it records why, and a later call tries again.
+// PatchInWindow starts the patch rollout of the open maintenance window, if the budget enables recurring
+// patching. If the rollout cannot start, the reason is recorded and a later call tries again.
 func (s *Service) PatchInWindow(ctx context.Context, now time.Time) error {
 	p, err := db.Load(ctx, s.Read, "checking for a recurring patch", func(r *db.ReadTx) (patchSchedule, error) {
 		return s.findSchedule(r, now)
@@ -76,19 +82,22 @@ func (s *Service) PatchInWindow(ctx context.Context, now time.Time) error {
 	return s.ChangeRollouts(ctx, now, api.SystemCaller, nil, s.startDuePatch)
 }
 
+// startDuePatch adds the patch rollout of the open maintenance window to b, or records why it cannot.
 func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 	p, err := s.findSchedule(t, t.Now)
 	if err != nil {
 		return err
 	}
 	if !p.isDue() {
-		return nil // another replica was first
+		return nil // another replica has started the patch meanwhile
 	}
 	selected, err := p.selectNodes(t)
 	if err != nil {
 		return err
 	}
-	if len(selected) == 0 { // this ends the window's attempt, so that a later change of a label starts nothing unasked
+	if len(selected) == 0 {
+		// The window gives up. Otherwise a label that is changed later in the window would unexpectedly
+		// start a patch.
 		if _, err := t.Exec(setPatchedQuery, t.Now, true); err != nil {
 			return err
 		}
@@ -110,27 +119,33 @@ func (s *Service) startDuePatch(t *store.Tx, b *api.Blueprint) error {
 		return err
 	}
 	b.Rollouts[len(b.Rollouts)-1].Recurring = true
-	b.Rollouts = slices.DeleteFunc(b.Rollouts, func(old api.Rollout) bool { // see explainsUnpatchedNodes
+	// Earlier recurring patches were kept only to explain why they left nodes unpatched, which the new
+	// rollout makes obsolete. See explainsUnpatchedNodes.
+	b.Rollouts = slices.DeleteFunc(b.Rollouts, func(old api.Rollout) bool {
 		return old.Recurring && old.State == api.RolloutCompleted && !old.ChangedImages()
 	})
 	if _, err := t.Exec(setPatchedQuery, t.Now, false); err != nil {
 		return err
 	}
-	_, err = t.Audit(actionRecurringPatch, "budget/fleet", db.Detail{"selector": p.PatchSelector, "nodes": len(free), "held": len(selected) - len(free)})
+	_, err = t.Audit(actionRecurringPatch, "budget/fleet",
+		db.Detail{"selector": p.PatchSelector, "nodes": len(free), "held": len(selected) - len(free)})
 	return err
 }
 
-// findFreeNodes returns the selected nodes that no other rollout has yet to finish, or why no patch can start.
+// findFreeNodes returns the selected nodes that are not still part of another rollout. If no recurring
+// patch can start, it returns the reason in obstacle instead. selected must not be empty.
 func findFreeNodes(target api.BlueprintTarget, rollouts []api.Rollout, selected []string) (free []string, obstacle string) {
 	if !target.Planning {
 		return nil, describeStop(target)
 	}
-	holders := map[string]*api.Rollout{}
+	holders := map[string]*api.Rollout{} // the rollout that each busy node is part of, by node ID
 	for i := range rollouts {
 		r := &rollouts[i]
 		hasFailed := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Step == api.RebootFailed })
 		metBadUpdate := r.Patch != nil && r.State == api.RolloutHalted && hasFailed
-		if metBadUpdate && !r.Limited { // a team can make its own patch fail, for example with a short deadline
+		// A patch by an operator with a selector does not count. That operator could make it fail, for
+		// example with a short deadline, and so stop patching for the whole fleet.
+		if metBadUpdate && !r.Limited {
 			return nil, "the " + r.Title() + " was halted, which stops recurring patches until it is resumed or undone"
 		}
 		for _, n := range r.Nodes {
@@ -151,7 +166,8 @@ func describeStop(target api.BlueprintTarget) string {
 	return "planning was stopped by " + target.SetBy + " (" + target.Reason + ")"
 }
 
-// recordObstacle stores why the open window has no patch, unless that is known.
+// recordObstacle stores and audits why the open maintenance window cannot start its patch, unless the
+// same reason has already been recorded in this window.
 func (p patchSchedule) recordObstacle(t *store.Tx, obstacle string) error {
 	if obstacle == p.obstacle && !p.obstacleAt.Before(p.window.OpenedAt) {
 		return nil
@@ -163,7 +179,8 @@ func (p patchSchedule) recordObstacle(t *store.Tx, obstacle string) error {
 	return err
 }
 
-// selectNodes returns the selected nodes, without those that cannot take a turn, such as the ones that are leaving.
+// selectNodes returns the sorted IDs of the nodes that match the patch selector and can be drained and
+// rebooted. That leaves out, for example, nodes that are being removed.
 func (p patchSchedule) selectNodes(t *store.Tx) ([]string, error) {
 	selected, err := store.MatchNodes(t, p.PatchSelector)
 	if err != nil {
@@ -174,7 +191,8 @@ func (p patchSchedule) selectNodes(t *store.Tx) ([]string, error) {
 	return slices.Sorted(maps.Keys(nodes)), err
 }
 
-// findPatchJoiners runs change. If that adds nodes to the recurring patch, it returns the impact to confirm.
+// findPatchJoiners runs change. If the change makes further nodes match the selector of the recurring
+// patch, it returns an impact that names those nodes, which the operator must confirm.
 func findPatchJoiners(t *store.Tx, change func() error) ([]api.Impact, error) {
 	budget, err := findBudgetOr(t, api.Budget{}) // only a stored budget has a schedule
 	if err != nil {
@@ -198,7 +216,10 @@ func findPatchJoiners(t *store.Tx, change func() error) ([]api.Impact, error) {
 	if err != nil {
 		return nil, err
 	}
-	ids = slices.DeleteFunc(ids, func(id string) bool { _, was := slices.BinarySearch(before, id); return was })
+	ids = slices.DeleteFunc(ids, func(id string) bool {
+		_, wasSelected := slices.BinarySearch(before, id)
+		return wasSelected
+	})
 	if len(ids) == 0 {
 		return nil, nil
 	}
@@ -206,8 +227,7 @@ func findPatchJoiners(t *store.Tx, change func() error) ([]api.Impact, error) {
 	if err != nil {
 		return nil, err
 	}
-	impact := api.Impact{Module: api.PatchImpact,
-		Patch: &api.RecurringPatch{Selector: p.PatchSelector, NoReboot: p.PatchNoReboot, NodeIDs: ids, Now: p.isDue(), NextWindow: p.window.OpensAt}}
+	impact := api.Impact{Module: api.PatchImpact, Patch: new(p.describe(ids))}
 	for _, n := range nodes {
 		impact.Nodes = append(impact.Nodes, n.Title())
 	}
@@ -215,8 +235,19 @@ func findPatchJoiners(t *store.Tx, change func() error) ([]api.Impact, error) {
 	return []api.Impact{impact}, nil
 }
 
-// reschedulePatch prepares for a change of the budget to next. It refuses one that starts patching
-// and is not confirmed. The returned time is the new patchSchedule.dueFrom.
+// describe returns the recurring patch of the given nodes, as it is shown to an operator for confirmation.
+func (p patchSchedule) describe(nodeIDs []string) api.RecurringPatch {
+	return api.RecurringPatch{
+		Selector:   p.PatchSelector,
+		NoReboot:   p.PatchNoReboot,
+		NodeIDs:    nodeIDs,
+		Now:        p.isDue(),
+		NextWindow: p.window.OpensAt,
+	}
+}
+
+// reschedulePatch returns the patchSchedule.dueFrom for a change of the budget to next. Unless confirmed
+// is set, it refuses a change that selects other nodes for patching, adds reboots, or makes a patch due now.
 func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) (dueFrom time.Time, err error) {
 	before, err := s.findSchedule(t, t.Now)
 	if err != nil {
@@ -232,14 +263,17 @@ func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) 
 	default:
 		dueFrom = t.Now
 	}
-	selects := next.PatchSelector != before.PatchSelector
+
+	changesSelector := next.PatchSelector != before.PatchSelector
 	addsReboot := before.PatchNoReboot && !next.PatchNoReboot
 	becomesDue := after.isDue() && !before.isDue()
-	disrupts := selects || addsReboot || becomesDue
+	disrupts := changesSelector || addsReboot || becomesDue
 	if next.PatchSelector == "" || !disrupts {
 		return dueFrom, nil
 	}
-	if selects { // only a new selector is checked for typing errors
+	if changesSelector {
+		// SelectNodes refuses a label or name that no node has, as a probable typo. An unchanged selector
+		// is not checked, because it stays valid when its last node is gone.
 		if _, err := store.SelectNodes(t, next.PatchSelector); err != nil {
 			return dueFrom, err
 		}
@@ -251,12 +285,12 @@ func (s *Service) reschedulePatch(t *store.Tx, next api.Budget, confirmed bool) 
 	if confirmed {
 		return dueFrom, nil
 	}
-	return dueFrom, api.UnconfirmedPatch(api.RecurringPatch{Selector: next.PatchSelector, NoReboot: next.PatchNoReboot, NodeIDs: ids,
-		Now: after.isDue(), NextWindow: after.window.OpensAt})
+	return dueFrom, api.UnconfirmedPatch(after.describe(ids))
 }
 
-// explainsUnpatchedNodes reports whether the status still needs an ended rollout once next has started. It is
-// the only record of why a recurring patch left a node alone, or reached none, until the next one starts.
+// explainsUnpatchedNodes reports whether an ended rollout must stay in the blueprint when next starts,
+// because the fleet status still needs it. An ended recurring patch is the only record of why a node was
+// left unpatched, or why the patch reached no node at all.
 func explainsUnpatchedNodes(ended api.Rollout, next *api.Rollout) bool {
 	if !ended.Recurring {
 		return false
@@ -268,7 +302,8 @@ func explainsUnpatchedNodes(ended api.Rollout, next *api.Rollout) bool {
 	return slices.ContainsFunc(ended.Nodes, func(n api.RolloutNode) bool { return len(n.Difference) > 0 })
 }
 
-// withoutDifferences returns a copy of nodes in which those that are being patched no longer count as left alone.
+// withoutDifferences returns a copy of an ended rollout's nodes, with Difference cleared for each node whose
+// ID is a key of patched. A new patch covers those nodes, so they must no longer be reported as skipped.
 func withoutDifferences(nodes []api.RolloutNode, patched map[string]int) []api.RolloutNode {
 	nodes = slices.Clone(nodes)
 	for i := range nodes {

@@ -2,7 +2,6 @@ package planning
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -16,6 +15,14 @@ const (
 	placementColumns = `placement_id AS id, module, kind, state, node_id, name, version,
  disk_id AS disk, transient_id AS transient, created_at, changed_at`
 	selectPlacements = `SELECT ` + placementColumns + ` FROM placements `
+)
+
+// The number of values in each row of the batch statements below.
+const (
+	placementInsertColumns = 11
+	placementUpdateColumns = 9
+	moveInsertColumns      = 6
+	moveEndColumns         = 3
 )
 
 var (
@@ -33,15 +40,19 @@ FROM placements`})
 	addPlacementsQuery = db.DefineBatch("placements/add", func(n int) string {
 		return `
 INSERT INTO placements (placement_id, node_id, disk_id, transient_id, module, kind, name, version, state, created_at, changed_at, seq)
-SELECT given.column1, nodes.node_id, given.column3, given.column4, given.column5, given.column6, given.column7, given.column8, given.column9, given.column10, given.column10, given.column11
-FROM (VALUES ` + db.ValuesList(n, 11, "text", "text", "text", "text", "text", "text", "text", "bigint", "text", "bigint", "bigint") + `) AS given
+SELECT given.column1, nodes.node_id, given.column3, given.column4, given.column5, given.column6,
+ given.column7, given.column8, given.column9, given.column10, given.column10, given.column11
+FROM (VALUES ` + db.ValuesList(n, placementInsertColumns,
+			"text", "text", "text", "text", "text", "text", "text", "bigint", "text", "bigint", "bigint") + `) AS given
 JOIN nodes ON nodes.node_id = given.column2 AND nodes.state <> 'decommissioned' AND nodes.policy <> 'expunged'`
 	})
 	updatePlacementsQuery = db.DefineBatch("placements/update", func(n int) string {
 		return `
 UPDATE placements SET disk_id = given.column2, transient_id = given.column3, version = given.column4, kind = given.column9,
- changed_at = CASE WHEN placements.state = given.column5 THEN placements.changed_at ELSE given.column6 END, state = given.column5, seq = given.column7
-FROM (VALUES ` + db.ValuesList(n, 9, "text", "text", "text", "bigint", "text", "bigint", "bigint", "text", "text") + `) AS given
+ changed_at = CASE WHEN placements.state = given.column5 THEN placements.changed_at ELSE given.column6 END,
+ state = given.column5, seq = given.column7
+FROM (VALUES ` + db.ValuesList(n, placementUpdateColumns,
+			"text", "text", "text", "bigint", "text", "bigint", "bigint", "text", "text") + `) AS given
 WHERE placements.placement_id = given.column1 AND placements.state = given.column8`
 	})
 	nodeAcceptsPlacementsQuery = db.Define("placements/may-be", `
@@ -50,12 +61,14 @@ SELECT 1 FROM nodes WHERE node_id = $1 AND state <> 'decommissioned' AND policy 
 		return `
 INSERT INTO moves (move_id, placement_id, from_node, to_node, outcome, started_at, from_machine, to_machine)
 SELECT given.column1, given.column2, given.column3, given.column4, given.column5, given.column6,
- COALESCE((SELECT server_uuid FROM nodes WHERE node_id = given.column3), ''), COALESCE((SELECT server_uuid FROM nodes WHERE node_id = given.column4), '')
-FROM (VALUES ` + db.ValuesList(n, 6, "text", "text", "text", "text", "text", "bigint") + `) AS given`
+ COALESCE((SELECT server_uuid FROM nodes WHERE node_id = given.column3), ''),
+ COALESCE((SELECT server_uuid FROM nodes WHERE node_id = given.column4), '')
+FROM (VALUES ` + db.ValuesList(n, moveInsertColumns, "text", "text", "text", "text", "text", "bigint") + `) AS given`
 	})
 	endMovesQuery = db.DefineBatch("moves/end", func(n int) string {
 		return `
-UPDATE moves SET outcome = given.column2, ended_at = given.column3 FROM (VALUES ` + db.ValuesList(n, 3, "text", "text", "bigint") + `) AS given
+UPDATE moves SET outcome = given.column2, ended_at = given.column3
+FROM (VALUES ` + db.ValuesList(n, moveEndColumns, "text", "text", "bigint") + `) AS given
 WHERE moves.move_id = given.column1 AND moves.outcome = ''`
 	})
 	latestGenerationsQuery = db.DefineLookup("declarations/generations", `
@@ -89,7 +102,7 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 		prev = &api.Blueprint{}
 	}
 	f := &placementSync{Tx: t, prev: prev, next: next, seq: seq, target: target}
-	var redeclared []any
+	var redeclared []any // the IDs of the nodes that get a new generation
 	for i := range next.Nodes {
 		n := &next.Nodes[i]
 		prevNode := blueprint.FindNode(prev, n.ID)
@@ -117,45 +130,53 @@ func syncPlacements(t *store.Tx, prev, next *api.Blueprint, seq int64, target ap
 	return f.auditOverdue()
 }
 
-// checkGenerationsUnused rejects a plan if the generation number that it gives a node's
-// declaration was taken during planning, for example by a secret update. The planned
-// declaration would otherwise look delivered and never be sent.
+// checkGenerationsUnused rejects a plan if it gives one of the nodes a generation number that was taken
+// during planning, for example by the update of a secret. The planned declaration would otherwise look as
+// if it had been published, and never be sent.
 func (f *placementSync) checkGenerationsUnused(nodeIDs []any) error {
-	var taken string
+	var conflictingNode string
 	var newest int64
 	err := f.EachBatch(latestGenerationsQuery, nodeIDs, func(scan db.Scan) error {
 		var id string
 		var generation int64
-		err := scan(&id, &generation)
-		if err == nil && generation >= blueprint.FindNode(f.next, id).Generation {
-			taken, newest = id, generation
+		if err := scan(&id, &generation); err != nil {
+			return err
 		}
-		return err
+		if generation >= blueprint.FindNode(f.next, id).Generation {
+			conflictingNode, newest = id, generation
+		}
+		return nil
 	})
-	if err != nil || taken == "" {
+	if err != nil {
 		return err
 	}
-	p := api.Problemf(api.CodeConflict, "node %s received generation %d while blueprint %s was being planned; it was discarded and nothing was changed; plan again", store.NodeTitle(f.Tx, taken), newest, f.next.ID)
+	if conflictingNode == "" {
+		return nil
+	}
+	p := api.Problemf(api.CodeConflict, "node %s received generation %d while blueprint %s was being planned; "+
+		"it was discarded and nothing was changed; plan again", store.NodeTitle(f.Tx, conflictingNode), newest, f.next.ID)
 	p.State = f.target.ID
 	return p
 }
 
-// diffNode collects the changed placements of one node. An unchanged list is the same slice
-// in both blueprints; otherwise a placement usually keeps its index.
+// diffNode compares a node's placements in the previous and the new target, and adds the differences to
+// f.changes and f.overdue.
 func (f *placementSync) diffNode(id string, prev, next []api.BlueprintPlacement) {
+	// If no placement has changed, both blueprints share the same slice.
 	if len(prev) == len(next) && (len(next) == 0 || &prev[0] == &next[0]) {
 		return
 	}
 	for i := range next {
 		p := &next[i]
 		old := placementInList(prev, p.ID, i)
-		if old == nil || old.State != p.State || old.Version != p.Version || old.Disk != p.Disk || old.Transient != p.Transient {
+		if old == nil || !samePlacementRow(old, p) {
 			f.changes = append(f.changes, placementChange{id, old, p})
 		}
 		if isOverdue(p) && !isOverdue(old) {
 			f.overdue = append(f.overdue, placementChange{id, old, p})
 		}
 	}
+	// A placement that is dropped from the blueprint without having ended is recorded as removed.
 	for i := range prev {
 		if old := &prev[i]; !placementEnded(old.State) && placementInList(next, old.ID, i) == nil {
 			removed := *old
@@ -165,9 +186,18 @@ func (f *placementSync) diffNode(id string, prev, next []api.BlueprintPlacement)
 	}
 }
 
-func placementInList(all []api.BlueprintPlacement, id string, at int) *api.BlueprintPlacement {
-	if at < len(all) && all[at].ID == id {
-		return &all[at]
+// samePlacementRow reports whether a and b agree in the fields whose change must be written to the table
+// placements.
+func samePlacementRow(a, b *api.BlueprintPlacement) bool {
+	sameDisks := a.Disk == b.Disk && a.Transient == b.Transient
+	return sameDisks && a.State == b.State && a.Version == b.Version
+}
+
+// placementInList returns the placement with the given ID, or nil. It tries likelyIndex first, because a
+// placement usually keeps its index from one blueprint to the next.
+func placementInList(all []api.BlueprintPlacement, id string, likelyIndex int) *api.BlueprintPlacement {
+	if likelyIndex < len(all) && all[likelyIndex].ID == id {
+		return &all[likelyIndex]
 	}
 	i := slices.IndexFunc(all, func(p api.BlueprintPlacement) bool { return p.ID == id })
 	if i < 0 {
@@ -210,33 +240,34 @@ func (f *placementSync) applyBatch(all []placementChange) error {
 	return nil
 }
 
-// placementWrites buffers the rows of one batch of placement changes.
+// placementWrites buffers the rows of one batch of placement changes. Each slice of rows holds the
+// arguments of a batch statement, one row after another.
 type placementWrites struct {
 	auditRows                                          []any
 	insertRows, updateRows, newMoveRows, endedMoveRows []any
 	inserted                                           []placementChange
 }
 
-// bufferChange buffers the writes for one placement, given its stored row or nil. A new
-// placement that already has a row is being restored from an older blueprint. A
-// placement that ended after planning, for example because its node was expunged, stays
-// ended.
+// bufferChange buffers the writes for one changed placement. row is its stored row, or nil.
 func (f *placementSync) bufferChange(w *placementWrites, c placementChange, row *api.PlacementRecord) error {
 	p := c.next
 	switch {
 	case c.prev == nil && placementEnded(p.State), c.prev != nil && row == nil:
+		// A placement that has already ended needs no new row, and a missing row cannot be updated.
 		return nil
 	case row == nil:
 		return f.bufferInsert(w, c)
 	case c.prev != nil && placementEnded(row.State) && !placementEnded(c.prev.State):
+		// The placement ended during planning, for example because its node was expunged. It stays ended.
 		if !placementEnded(p.State) {
 			return f.stalePlanError("placement %s on node %s became %s during planning", p.Name, c.node, row.State)
 		}
 		f.endMove(w, p)
 		return nil
 	case placementEnded(row.State) && !placementEnded(p.State):
-		if accepts, err := f.Get(nodeAcceptsPlacementsQuery, []any{c.node}, new(int)); err != nil || !accepts {
-			return errors.Join(err, f.nodeUnavailableError(c.node, p))
+		// The placement is being restored from an older blueprint.
+		if err := f.checkNodeAccepts(c); err != nil {
+			return err
 		}
 	}
 	seq := f.seq
@@ -247,11 +278,12 @@ func (f *placementSync) bufferChange(w *placementWrites, c placementChange, row 
 		}
 		f.endMove(w, p)
 	}
-	w.updateRows = append(w.updateRows, p.ID, p.Disk, p.Transient, p.Version, string(p.State), f.Now, seq, string(row.State), string(p.Kind))
+	w.updateRows = append(w.updateRows,
+		p.ID, p.Disk, p.Transient, p.Version, string(p.State), f.Now, seq, string(row.State), string(p.Kind))
 	return nil
 }
 
-// bufferInsert buffers the rows for a new placement.
+// bufferInsert buffers the rows for a new placement, and a move if it replaces a placement on another node.
 func (f *placementSync) bufferInsert(w *placementWrites, c placementChange) error {
 	p := c.next
 	seq, err := f.bufferAuditEntry(w, c.node, p, "")
@@ -259,47 +291,66 @@ func (f *placementSync) bufferInsert(w *placementWrites, c placementChange) erro
 		return err
 	}
 	w.inserted = append(w.inserted, c)
-	w.insertRows = append(w.insertRows, p.ID, c.node, p.Disk, p.Transient, p.Module, string(p.Kind), p.Name, p.Version, string(p.State), f.Now, seq)
+	w.insertRows = append(w.insertRows,
+		p.ID, c.node, p.Disk, p.Transient, p.Module, string(p.Kind), p.Name, p.Version, string(p.State), f.Now, seq)
 	if from := f.nodeOf(p.Replaces); from != "" && from != c.node {
 		w.newMoveRows = append(w.newMoveRows, p.ID, p.Replaces, from, c.node, "", f.Now)
 	}
 	return nil
 }
 
-// endMove ends the move whose destination is this placement, once the placement is
-// placed, removed or lost.
+// moveOutcomes gives the outcome of a move for each state of its destination placement that ends the move.
+var moveOutcomes = map[api.PlacementState]api.MoveOutcome{
+	api.PlacementPlaced:  api.MoveDone,
+	api.PlacementRemoved: api.MoveCancelled,
+	api.PlacementLost:    api.MoveFailed,
+}
+
+// endMove buffers the end of the move whose destination is p, if p is now placed, removed or lost.
 func (f *placementSync) endMove(w *placementWrites, p *api.BlueprintPlacement) {
-	outcome := map[api.PlacementState]api.MoveOutcome{api.PlacementPlaced: api.MoveDone, api.PlacementRemoved: api.MoveCancelled, api.PlacementLost: api.MoveFailed}[p.State]
+	outcome := moveOutcomes[p.State]
 	if outcome != "" {
 		w.endedMoveRows = append(w.endedMoveRows, p.ID, string(outcome), f.Now)
 	}
 }
 
-func (f *placementSync) bufferAuditEntry(w *placementWrites, node string, p *api.BlueprintPlacement, from api.PlacementState) (int64, error) {
-	e, row, err := f.NextAuditEntry(store.ActionPlacement(p.State), "placement/"+p.ID, db.Detail{"module": p.Module, "name": p.Name, "node_id": node, "from": from, "to": p.State, "blueprint_id": f.next.ID})
+// bufferAuditEntry buffers the audit entry for a placement's change of state, and returns the entry's
+// sequence number. from is empty for a new placement.
+func (f *placementSync) bufferAuditEntry(
+	w *placementWrites, node string, p *api.BlueprintPlacement, from api.PlacementState,
+) (int64, error) {
+	e, row, err := f.NextAuditEntry(store.ActionPlacement(p.State), "placement/"+p.ID, db.Detail{
+		"module": p.Module, "name": p.Name, "node_id": node,
+		"from": from, "to": p.State, "blueprint_id": f.next.ID,
+	})
 	w.auditRows = append(w.auditRows, row...)
 	return e.Seq, err
 }
 
-// flushWrites executes the buffered writes.
+// flushWrites executes the buffered writes. It fails if a new placement's node has left the fleet, or if a
+// placement's row is no longer in the state that was read.
 func (f *placementSync) flushWrites(w *placementWrites) error {
 	if err := f.WriteAuditRows(w.auditRows); err != nil {
 		return err
 	}
-	if n, err := f.ExecBatch(addPlacementsQuery, 11, w.insertRows); err != nil {
+	inserted, err := f.ExecBatch(addPlacementsQuery, placementInsertColumns, w.insertRows)
+	if err != nil {
 		return err
-	} else if n != int64(len(w.inserted)) {
+	}
+	if inserted != int64(len(w.inserted)) {
 		return f.explainRejectedInsert(w.inserted)
 	}
-	if n, err := f.ExecBatch(updatePlacementsQuery, 9, w.updateRows); err != nil {
+	updated, err := f.ExecBatch(updatePlacementsQuery, placementUpdateColumns, w.updateRows)
+	if err != nil {
 		return err
-	} else if n != int64(len(w.updateRows)/9) {
+	}
+	if updated != int64(len(w.updateRows)/placementUpdateColumns) {
 		return f.LostRace()
 	}
-	if _, err := f.ExecBatch(addMovesQuery, 6, w.newMoveRows); err != nil {
+	if _, err := f.ExecBatch(addMovesQuery, moveInsertColumns, w.newMoveRows); err != nil {
 		return err
 	}
-	_, err := f.ExecBatch(endMovesQuery, 3, w.endedMoveRows)
+	_, err = f.ExecBatch(endMovesQuery, moveEndColumns, w.endedMoveRows)
 	return err
 }
 
@@ -307,15 +358,23 @@ func (f *placementSync) flushWrites(w *placementWrites) error {
 // placements.
 func (f *placementSync) explainRejectedInsert(all []placementChange) error {
 	for _, c := range all {
-		if accepts, err := f.Get(nodeAcceptsPlacementsQuery, []any{c.node}, new(int)); err != nil || !accepts {
-			return errors.Join(err, f.nodeUnavailableError(c.node, c.next))
+		if err := f.checkNodeAccepts(c); err != nil {
+			return err
 		}
 	}
 	return f.LostRace()
 }
 
-func (f *placementSync) nodeUnavailableError(node string, p *api.BlueprintPlacement) error {
-	return f.stalePlanError("node %s cannot receive %s: it was expunged or decommissioned during planning", node, p.Name)
+// checkNodeAccepts returns a conflict if the node of a placement is expunged or decommissioned.
+func (f *placementSync) checkNodeAccepts(c placementChange) error {
+	accepts, err := f.Get(nodeAcceptsPlacementsQuery, []any{c.node}, new(int))
+	if err != nil {
+		return err
+	}
+	if accepts {
+		return nil
+	}
+	return f.stalePlanError("node %s cannot receive %s: it was expunged or decommissioned during planning", c.node, c.next.Name)
 }
 
 // stalePlanError returns the conflict for a plan that is based on outdated state.
@@ -325,7 +384,7 @@ func (f *placementSync) stalePlanError(format string, args ...any) error {
 	return p
 }
 
-// nodeOf returns the node of a placement in the new or the previous target blueprint.
+// nodeOf returns the ID of the node that has a placement in the new or the previous target, or "".
 func (f *placementSync) nodeOf(placement string) string {
 	if placement == "" {
 		return ""
@@ -347,13 +406,15 @@ func findPlacement(from db.Querier, id string) (*api.PlacementRecord, error) {
 	return db.OrNil(db.Get[api.PlacementRecord](from, placementByIDQuery, id))
 }
 
-// ListPlacements returns one page of placements, without their status. Ended ones are omitted
-// unless the filter selects them.
+// ListPlacements returns one page of placements, without their status. Removed and lost placements are
+// omitted unless the filter selects them.
 func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
 	q := placementList.Page(f.Paging)
 	if f.State != api.PlacementAny {
 		db.EqualOneOf(q, "state", "state", f.State, append(slices.Clone(api.PlacementStates), api.PlacementAny))
-		listed, ids := "state IN ('reserved', 'placed', 'moving')", []any(nil)
+		condition := "state IN ('reserved', 'placed', 'moving')"
+		// A list for people also shows the removed placements that their nodes may still have.
+		var ids []any
 		if f.State == "" && f.WithStatus {
 			_, target, err := s.LoadTarget(ctx)
 			if err != nil {
@@ -362,9 +423,9 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 			ids = findUnconfirmedRemovals(target)
 		}
 		for i := range ids {
-			listed += fmt.Sprintf(" OR placement_id = $%d", i+1)
+			condition += fmt.Sprintf(" OR placement_id = $%d", i+1)
 		}
-		q.WhereIf(!placementEnded(f.State), listed, ids...)
+		q.WhereIf(!placementEnded(f.State), condition, ids...)
 	}
 	q.EqualReference("node_id", f.Node, store.NodeReference)
 	q.EqualReference("module", f.Module, store.ModuleReference)
@@ -379,11 +440,12 @@ func (s *Service) ListPlacements(ctx context.Context, f api.PlacementFilter) (ap
 	})
 }
 
-// maxListedRemovals bounds the query. Of more removals than that, the others appear as those end.
+// maxListedRemovals limits the unconfirmed removals in a list of placements, which bounds the size of its
+// query. Further removals appear as the listed ones are confirmed.
 const maxListedRemovals = 200
 
-// findUnconfirmedRemovals returns the IDs of the removed placements of b, which may be nil, that their
-// nodes may still have. They hold up drains and removals, so a person must be able to see them.
+// findUnconfirmedRemovals returns the IDs of the removed placements in b that may still exist on their
+// nodes. Such placements hold up drains and removals, so operators must be able to see them. b may be nil.
 func findUnconfirmedRemovals(b *api.Blueprint) (ids []any) {
 	if b == nil {
 		return nil
@@ -402,10 +464,11 @@ func findUnconfirmedRemovals(b *api.Blueprint) (ids []any) {
 func (s *Service) LoadPlacement(ctx context.Context, id string) (p api.PlacementRecord, err error) {
 	err = s.Snapshot(ctx, "reading a placement", func(r *db.ReadTx) error {
 		found, err := findPlacement(r, id)
-		if err == nil && found == nil {
-			return api.Problemf(api.CodeNotFound, "there is no placement %.64q", id)
-		} else if err != nil {
+		if err != nil {
 			return err
+		}
+		if found == nil {
+			return api.Problemf(api.CodeNotFound, "there is no placement %.64q", id)
 		}
 		held, err := findHeldNodes(r)
 		p = held.mark(*found)
@@ -414,8 +477,8 @@ func (s *Service) LoadPlacement(ctx context.Context, id string) (p api.Placement
 	return p, err
 }
 
-// heldNodes maps the ID of each node whose registration is pending or disabled to that
-// state. There are few, regardless of fleet size.
+// heldNodes maps the ID of each node whose registration is pending or disabled to that state. There are
+// few such nodes, whatever the size of the fleet.
 type heldNodes map[string]api.RegistrationState
 
 // findHeldNodes returns the nodes whose registration is pending or disabled, with that
@@ -424,7 +487,7 @@ func findHeldNodes(from db.Querier) (heldNodes, error) {
 	return db.Map[string, api.RegistrationState](from, heldNodesQuery)
 }
 
-// mark sets NodeHeld on a placement that has not ended.
+// mark returns p with NodeHeld set to the state of its node, unless p has ended.
 func (h heldNodes) mark(p api.PlacementRecord) api.PlacementRecord {
 	if !placementEnded(p.State) {
 		p.NodeHeld = h[p.NodeID]
@@ -432,9 +495,11 @@ func (h heldNodes) mark(p api.PlacementRecord) api.PlacementRecord {
 	return p
 }
 
-// nodeHeldOf returns SQL for api.Node.Held of the node whose ID is in column.
+// nodeHeldOf returns an SQL expression for api.Node.Held of the node whose ID is in column: the state of
+// the node's registration if that is pending or disabled, and otherwise the empty string.
 func nodeHeldOf(column string) string {
-	return `COALESCE((SELECT (SELECT r.state FROM registrations r WHERE ` + store.HeldCondition + `) FROM nodes WHERE nodes.node_id = ` + column + `), '')`
+	return `COALESCE((SELECT (SELECT r.state FROM registrations r WHERE ` + store.HeldCondition + `) ` +
+		`FROM nodes WHERE nodes.node_id = ` + column + `), '')`
 }
 
 // placementEnded reports whether s is a final state.

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/domain/audit"
 )
 
-// triggerHooks triggers a module's hooks for a lost placement. Event hooks are audited
-// immediately; hook calls are queued for delivery.
+// triggerHooks triggers the on_expunge hooks of a lost placement's module. A hook that names an event is
+// written to the audit log at once. A hook that names a webhook is queued for delivery.
 func (f *placementSync) triggerHooks(node string, p *api.BlueprintPlacement) error {
 	m := moduleOf(f.next, p)
 	if m == nil {
@@ -22,7 +22,10 @@ func (f *placementSync) triggerHooks(node string, p *api.BlueprintPlacement) err
 	if m == nil {
 		return nil
 	}
-	detail := db.Detail{"placement_id": p.ID, "name": p.Name, "module": p.Module, "version": p.Version, "node_id": node, "blueprint_id": f.next.ID}
+	detail := db.Detail{
+		"placement_id": p.ID, "name": p.Name, "module": p.Module, "version": p.Version,
+		"node_id": node, "blueprint_id": f.next.ID,
+	}
 	if p.Disk != "" {
 		detail["disk_id"] = p.Disk
 	}
@@ -33,8 +36,8 @@ func (f *placementSync) triggerHooks(node string, p *api.BlueprintPlacement) err
 			}
 			continue
 		}
-		// Include the feed position: restoring an older blueprint can bring a lost
-		// placement back, and it can then be lost again.
+		// The call's ID includes the audit sequence number to be unique. Restoring an older blueprint can
+		// bring a lost placement back, and the placement can then be lost again.
 		id := fmt.Sprintf("%s.%d.%d", p.ID, f.seq, i+1)
 		body, err := json.Marshal(struct {
 			ID    string    `json:"id"`
@@ -53,6 +56,7 @@ func (f *placementSync) triggerHooks(node string, p *api.BlueprintPlacement) err
 	return nil
 }
 
+// moduleOf returns the module version in b that placement p runs, or nil.
 func moduleOf(b *api.Blueprint, p *api.BlueprintPlacement) *module.Module {
 	for i := range b.Modules {
 		if m := &b.Modules[i]; m.Name == p.Module && m.Version == p.Version {

@@ -11,9 +11,11 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
+// actionOverdue is the audit action for a placement that has missed the deadline of its current phase.
 const actionOverdue = "overdue"
 
-// requests holds the audit action of each request, and how a blueprint describes it.
+// requests describes each kind of request for a placement: its audit action, the phrase for the reason of
+// the new blueprint, and whether it cancels an earlier request.
 var requests = map[api.PlacementRequest]struct {
 	action, phrase string
 	cancels        bool
@@ -48,8 +50,8 @@ func (op Operations) StartGuest(ctx context.Context, id string) (api.PlacementDe
 	return op.request(ctx, id, api.RequestStart)
 }
 
-// request records an operator's request for a placement in a new target blueprint. The planner does
-// the rest. Repeating a request changes nothing.
+// request records an operator's request for a placement in a new target blueprint. The planner carries
+// the request out later. Repeating a request changes nothing.
 func (op Operations) request(ctx context.Context, id string, what api.PlacementRequest) (api.PlacementDetail, error) {
 	if !requests[what].cancels && what != api.RequestStart {
 		core.Assume(ctx, planner.WhatIf{Request: what, Placements: []string{id}})
@@ -74,6 +76,8 @@ func (op Operations) request(ctx context.Context, id string, what api.PlacementR
 	return op.Views(op.by).Placement(ctx, id)
 }
 
+// RestartModule requests a restart of each of a module's placements, or cancels those requests. The planner
+// carries them out within the disruption budget.
 func (op Operations) RestartModule(ctx context.Context, name string, r api.RestartRequest) (result api.ModuleRestart, err error) {
 	what := api.RequestRestart
 	if r.Cancel {
@@ -104,9 +108,11 @@ func (op Operations) RestartModule(ctx context.Context, name string, r api.Resta
 	return result, err
 }
 
-// saveRequests audits requests that share a blueprint, and makes that the target. subject names what they are for.
+// saveRequests audits each of the requests in all, and makes the blueprint that they share the new target.
+// subject names the placement or module in the blueprint's reason.
 func (s *Service) saveRequests(
-	t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, what api.PlacementRequest, subject string, all ...blueprint.Request,
+	t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint,
+	what api.PlacementRequest, subject string, all ...blueprint.Request,
 ) error {
 	id, err := s.newBlueprintID(t.Now)
 	if err != nil {
@@ -114,7 +120,8 @@ func (s *Service) saveRequests(
 	}
 	b, kind := all[0].Blueprint, requests[what]
 	phrase := t.Caller.String() + " " + kind.phrase + " "
-	b.ID, b.Parent, b.CreatedAt, b.Reason = id, prev.ID, t.Now, phrase+subject
+	b.ID, b.Parent = id, prev.ID
+	b.CreatedAt, b.Reason = t.Now, phrase+subject
 	report := api.PlanReport{Parent: b.Parent, Blueprint: b.ID}
 	for _, r := range all {
 		p := r.Placement
@@ -135,11 +142,14 @@ func (s *Service) saveRequests(
 	return err
 }
 
-// auditOverdue emits an event for each placement that a new target marks as overdue.
+// auditOverdue writes an audit entry for each placement that the new target marks as overdue.
 func (f *placementSync) auditOverdue() error {
 	for _, c := range f.overdue {
 		p := c.next
-		d := db.Detail{"module": p.Module, "name": p.Name, "node_id": c.node, "phase": p.Progress.Phase, "since": p.Progress.BeganAt, "reason": p.Progress.Overdue}
+		d := db.Detail{
+			"module": p.Module, "name": p.Name, "node_id": c.node,
+			"phase": p.Progress.Phase, "since": p.Progress.BeganAt, "reason": p.Progress.Overdue,
+		}
 		if _, err := f.Audit(actionOverdue, "placement/"+p.ID, d); err != nil {
 			return err
 		}

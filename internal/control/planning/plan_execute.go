@@ -1,6 +1,7 @@
 package planning
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -23,18 +24,20 @@ import (
 )
 
 var (
-	listDeliveryFailuresQuery = db.Define("delivery-failures/all", `SELECT node_id, generation, attempts, retry_at, error FROM delivery_failures ORDER BY node_id`)
-	putDeliveryFailureQuery   = db.Define("delivery-failures/put", `
+	listDeliveryFailuresQuery = db.Define("delivery-failures/all", `
+SELECT node_id, generation, attempts, retry_at, error FROM delivery_failures ORDER BY node_id`)
+	putDeliveryFailureQuery = db.Define("delivery-failures/put", `
 INSERT INTO delivery_failures (node_id, generation, attempts, retry_at, error) VALUES ($1, $2, $3, $4, $5)
-ON CONFLICT (node_id) DO UPDATE SET generation = excluded.generation, attempts = excluded.attempts, retry_at = excluded.retry_at, error = excluded.error`)
+ON CONFLICT (node_id) DO UPDATE
+SET generation = excluded.generation, attempts = excluded.attempts, retry_at = excluded.retry_at, error = excluded.error`)
 	dropDeliveryFailureQuery = db.Define("delivery-failures/drop", `DELETE FROM delivery_failures WHERE node_id = $1`)
 )
 
 // ActionDeclareFailed is the audit action for a failed declaration delivery.
 const ActionDeclareFailed = "declare_failed"
 
-// Backoff for delivering a declaration. After the attempt budget is spent, retries are
-// infrequent. A newer generation in the target is attempted immediately.
+// Backoff for publishing a declaration that has failed. After DeliveryRetryBudget attempts, it is retried
+// only once per DeliverySlowRetryInterval. A newer generation in the target is attempted immediately.
 const (
 	deliveryRetryDelay        = 2 * time.Second
 	maxDeliveryRetryDelay     = 5 * time.Minute
@@ -46,20 +49,25 @@ func findDeliveryFailures(from db.Querier) ([]api.DeliveryFailure, error) {
 	return db.Select[api.DeliveryFailure](from, listDeliveryFailuresQuery)
 }
 
-// PublishDeclaration publishes a blueprint's declaration for a node, merged with the
-// node's own declaration, with exactly d's generation.
-// It returns a conflict if the blueprint is no longer the target, if the node cannot
-// receive planned declarations, or if the node already has a newer generation or the
-// same generation with different content. It is idempotent.
-func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.Caller, nodeID, blueprintID string, d resource.Declaration) error {
+// PublishDeclaration stores d, a blueprint's declaration for a node, where the node's agent will fetch it.
+// d is merged with the node's own declaration, and keeps its generation. The call is idempotent.
+//
+// It returns a conflict if the blueprint is no longer the target, if the node has left the fleet, or if
+// the node already has a newer generation, or the same generation with different content.
+func (s *Service) PublishDeclaration(
+	ctx context.Context, now time.Time, by api.Caller, nodeID, blueprintID string, d resource.Declaration,
+) error {
 	generation := d.Generation
 	stored := false
 	err := s.Write(ctx, "publishing a declaration", now, by, func(t *store.Tx) error {
 		stored = false
-		if target, err := store.FindTarget(t); err != nil {
+		target, err := store.FindTarget(t)
+		if err != nil {
 			return err
-		} else if target.ID != blueprintID {
-			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; its declaration was not published to node %s", blueprintID, describeTarget(target), store.NodeTitle(t, nodeID))
+		}
+		if target.ID != blueprintID {
+			return api.Problemf(api.CodeConflict, "blueprint %s is no longer the target, which is %s; "+
+				"its declaration was not published to node %s", blueprintID, describeTarget(target), store.NodeTitle(t, nodeID))
 		}
 		node, err := findActiveNode(t, nodeID)
 		if err != nil {
@@ -69,13 +77,13 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		if err != nil {
 			return err
 		}
-		all, err := s.ComposeDeclaration(t, nodeID, d)
+		composed, err := s.ComposeDeclaration(t, nodeID, d)
 		if err != nil {
 			return err
 		}
 		if prev.Generation == generation {
-			if sum := sha256.Sum256(all.Text); store.ConstantTimeEqual(prev.Digest, sum[:]) {
-				return nil
+			if sum := sha256.Sum256(composed.Text); store.ConstantTimeEqual(prev.Digest, sum[:]) {
+				return nil // this declaration is already published
 			}
 		}
 		next, err := t.NextGeneration(nodeID, prev.Generation)
@@ -83,7 +91,9 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 			return err
 		}
 		if generation < next {
-			return api.Problemf(api.CodeConflict, "node %s already has generation %d, from %s, and generation %d of blueprint %s is not newer; the next plan assigns a newer one", node.Title(), next-1, declarationAuthor(prev), generation, blueprintID)
+			return api.Problemf(api.CodeConflict, "node %s already has generation %d, from %s, "+
+				"and generation %d of blueprint %s is not newer; the next plan assigns a newer one",
+				node.Title(), next-1, cmp.Or(prev.DeclaredBy, "its own report"), generation, blueprintID)
 		}
 		if _, err := t.Exec(dropDeliveryFailureQuery, nodeID); err != nil {
 			return err
@@ -92,38 +102,41 @@ func (s *Service) PublishDeclaration(ctx context.Context, now time.Time, by api.
 		if err != nil {
 			return err
 		}
-		_, err = t.PutDeclaration(nodeID, generation-1, all, store.Origin{Planned: generation}, changes...)
+		_, err = t.PutDeclaration(nodeID, generation-1, composed, store.Origin{Planned: generation}, changes...)
 		stored = true
 		return err
 	})
-	if err == nil && stored {
+	switch {
+	case api.IsCode(err, api.CodeConflict):
+		s.publications.WithLabelValues(publicationDiscarded).Inc()
+	case err != nil: // other failures are not counted
+	case stored:
 		s.publications.WithLabelValues(publicationStored).Inc()
-	} else if err == nil || api.IsCode(err, api.CodeConflict) {
+	default:
 		s.publications.WithLabelValues(publicationDiscarded).Inc()
 	}
 	return err
 }
 
-func declarationAuthor(d store.DeclarationSummary) string {
-	if d.DeclaredBy == "" {
-		return "its own report"
-	}
-	return d.DeclaredBy
-}
-
 // RetryDue reports whether the failed delivery of a declaration should be retried now.
 func RetryDue(e api.DeliveryFailure, now time.Time) bool {
-	return !e.RetryAt.After(now) || clock.IsFuture(e.RetryAt, now.Add(DeliverySlowRetryInterval))
+	// A retry time beyond the longest pause was stored by a clock that was ahead.
+	isImplausible := clock.IsFuture(e.RetryAt, now.Add(DeliverySlowRetryInterval))
+	return !e.RetryAt.After(now) || isImplausible
 }
 
 // RecordDeliveryFailure records that a node's declaration could not be published, and
 // schedules the retry.
-func (s *Service) RecordDeliveryFailure(ctx context.Context, now time.Time, by api.Caller, nodeID string, generation int64, failure error) (e api.DeliveryFailure, err error) {
+func (s *Service) RecordDeliveryFailure(
+	ctx context.Context, now time.Time, by api.Caller, nodeID string, generation int64, failure error,
+) (e api.DeliveryFailure, err error) {
 	err = s.Write(ctx, "recording a delivery failure", now, by, func(t *store.Tx) error {
 		e = api.DeliveryFailure{NodeID: nodeID}
-		if prev, err := store.FindDeliveryFailure(t, nodeID); err != nil {
+		prev, err := store.FindDeliveryFailure(t, nodeID)
+		if err != nil {
 			return err
-		} else if prev != nil {
+		}
+		if prev != nil {
 			e = *prev
 		}
 		if e.Generation != generation {
@@ -131,7 +144,8 @@ func (s *Service) RecordDeliveryFailure(ctx context.Context, now time.Time, by a
 		} else if !RetryDue(e, t.Now) {
 			return nil // another replica recorded a concurrent attempt
 		}
-		e.Generation, e.Error, e.Attempts = generation, failure.Error(), e.Attempts+1
+		e.Generation, e.Error = generation, failure.Error()
+		e.Attempts++
 		pause := backoff.Delay(deliveryRetryDelay, maxDeliveryRetryDelay, e.Attempts-1)
 		if e.Attempts >= DeliveryRetryBudget {
 			pause = DeliverySlowRetryInterval
@@ -140,36 +154,54 @@ func (s *Service) RecordDeliveryFailure(ctx context.Context, now time.Time, by a
 		if _, err := t.Exec(putDeliveryFailureQuery, nodeID, generation, e.Attempts, e.RetryAt, e.Error); err != nil {
 			return err
 		}
-		if err := t.PublishWaitingOwnDeclaration(nodeID); err != nil || e.Attempts != 1 && e.Attempts != DeliveryRetryBudget {
+		if err := t.PublishWaitingOwnDeclaration(nodeID); err != nil {
 			return err
 		}
-		_, err := t.Audit(ActionDeclareFailed, store.NodeSubject(nodeID), db.Detail{"generation": generation, "tries": e.Attempts, "error": e.Error})
+		// Only the first failure and the change to slow retries are audited.
+		if e.Attempts != 1 && e.Attempts != DeliveryRetryBudget {
+			return nil
+		}
+		_, err = t.Audit(ActionDeclareFailed, store.NodeSubject(nodeID),
+			db.Detail{"generation": generation, "tries": e.Attempts, "error": e.Error})
 		return err
 	})
 	return e, err
 }
 
-// decommissionDisk records that, according to the given blueprint, the agent no longer
-// uses the disk. It is idempotent.
+// decommissionDisk decommissions a disk that, according to the given blueprint, the agent no longer uses.
+// It does nothing if that blueprint is no longer the target. It is idempotent.
 func (s *Service) decommissionDisk(ctx context.Context, now time.Time, by api.Caller, diskID, blueprintID string) error {
 	return s.Write(ctx, "decommissioning a disk", now, by, func(t *store.Tx) error {
-		if target, err := store.FindTarget(t); err != nil || target.ID != blueprintID {
-			return err // left to the replica that executes the current target
-		}
-		d, m, at, err := t.LoadDisk(diskID)
-		if err != nil || d.State == api.DiskDecommissioned {
+		target, err := store.FindTarget(t)
+		if err != nil {
 			return err
 		}
+		if target.ID != blueprintID {
+			return nil // the pass that executes the current target decides
+		}
+		d, m, diskIndex, err := t.LoadDisk(diskID)
+		if err != nil {
+			return err
+		}
+		if d.State == api.DiskDecommissioned {
+			return nil
+		}
 		old := m.State()
-		if d.Policy == api.DiskPolicyGracefulRemove { // an erasure may follow
+		if d.Policy == api.DiskPolicyGracefulRemove {
+			// The disk may be erased once it is decommissioned, so it must hold no protected data.
 			if err := CheckNoData(t, "decommission disk "+d.Disk.Name(), d.NodeID, diskID); err != nil {
 				return err
 			}
 		}
-		next, err := lifecycle.Apply(old, lifecycle.DecommissionDisk, at, lifecycle.Facts{HostConfirmed: true})
-		if err != nil || next.Equal(old) {
+		next, err := lifecycle.Apply(old, lifecycle.DecommissionDisk, diskIndex, lifecycle.Facts{HostConfirmed: true})
+		if err != nil {
 			return store.RefusalProblem(err, "disk "+diskID)
 		}
+		if next.Equal(old) {
+			return nil
+		}
+
+		// The audit entry names the operator who asked for the disk's removal or expunge.
 		request := lifecycle.RemoveDisk
 		if d.Policy == api.DiskPolicyExpunged {
 			request = lifecycle.ExpungeDisk
@@ -177,7 +209,10 @@ func (s *Service) decommissionDisk(ctx context.Context, now time.Time, by api.Ca
 		if t.Cause, err = db.FindCause(t, "disk/"+diskID, string(request), ""); err != nil {
 			return err
 		}
-		seq, err := t.Audit(string(lifecycle.DecommissionDisk), "disk/"+diskID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "from": d.State, "to": next.Disks[at].State})
+		seq, err := t.Audit(string(lifecycle.DecommissionDisk), "disk/"+diskID, db.Detail{
+			"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial,
+			"from": d.State, "to": next.Disks[diskIndex].State,
+		})
 		if err != nil {
 			return err
 		}
@@ -189,25 +224,27 @@ func sortNodes(all []FleetNode) {
 	slices.SortFunc(all, func(a, b FleetNode) int { return strings.Compare(a.ID, b.ID) })
 }
 
-// maxConcurrentDeliveries is the number of declarations published in parallel. They
-// share commits, and one that hangs does not block the others.
+// maxConcurrentDeliveries is the number of declarations that are published in parallel. Their writes share
+// commits, and a declaration whose publication hangs does not block the others.
 const maxConcurrentDeliveries = 32
 
 // A pendingDelivery is a declaration to be published to a node.
 type pendingDelivery struct {
-	node *FleetNode
-	d    resource.Declaration
-	err  error // set if the declaration could not be rendered
+	node        *FleetNode
+	declaration resource.Declaration
+	err         error // set if the declaration could not be rendered
 }
 
-// executeTarget performs the outstanding steps of the target blueprint. Every pass
-// examines all nodes, so any replica can continue after a crash. It reports whether
-// there was work to do or a retry is pending.
+// executeTarget carries out the outstanding steps of the target blueprint: it publishes declarations,
+// decommissions disks, and updates the membership of storage pools. Every pass examines all nodes, so any
+// replica can continue after a crash. busy reports whether there was work to do or a retry is pending.
 func (p *planLoop) executeTarget(ctx context.Context, state FleetState) (busy bool, err error) {
 	b := state.Blueprint
 	if b == nil {
 		return false, nil
 	}
+
+	// Start the workers that publish declarations.
 	todo := make(chan pendingDelivery)
 	var work sync.WaitGroup
 	var mu sync.Mutex
@@ -219,38 +256,49 @@ func (p *planLoop) executeTarget(ctx context.Context, state FleetState) (busy bo
 	defer finish()
 	for range maxConcurrentDeliveries {
 		safego.Go(&work, func() {
-			for t := range todo {
-				if err := safego.Call(func() error { return p.deliver(ctx, b.ID, t) }); err != nil {
+			for pending := range todo {
+				if err := safego.Call(func() error { return p.deliver(ctx, b.ID, pending) }); err != nil {
 					mu.Lock()
-					failed.Add("node "+t.node.ID, err)
+					failed.Add("node "+pending.node.ID, err)
 					mu.Unlock()
 				}
 			}
 		})
 	}
+
+	// Render the declarations here and not in the workers, because a Renderer is not safe for concurrent use.
 	nodes := map[string]*FleetNode{}
 	for i := range state.Nodes {
 		nodes[state.Nodes[i].ID] = &state.Nodes[i]
 	}
 	for i := range b.Nodes {
 		n := nodes[b.Nodes[i].ID]
-		busy = busy || n != nil && n.DeliveryFailure != nil
-		if n == nil || !p.needsDelivery(n, &b.Nodes[i]) {
+		if n == nil {
 			continue
 		}
-		if busy = true; p.replaced.Load() { // two publishers would only take the write lock from each other
+		if n.DeliveryFailure != nil {
+			busy = true
+		}
+		if !p.needsDelivery(n, &b.Nodes[i]) {
+			continue
+		}
+		busy = true
+		if p.replaced.Load() {
+			// Another replica has taken over. Two publishers would only compete for the write lock.
 			break
 		}
-		t := pendingDelivery{node: n}
-		t.d, t.err = p.cachedRenderer(b).Declaration(n.ID) // rendered here: a Renderer is not safe for concurrent use
+		pending := pendingDelivery{node: n}
+		pending.declaration, pending.err = p.cachedRenderer(b).Declaration(n.ID)
 		select {
-		case todo <- t:
+		case todo <- pending:
 		case <-ctx.Done():
 		}
 	}
 	finish()
-	tried, err := p.releaseDisks(ctx, b, nodes)
-	return busy || tried, errors.Join(failed.Joined(), p.syncPools(ctx, state), err)
+
+	triedDisks, disksErr := p.releaseDisks(ctx, b, nodes)
+	poolsErr := p.syncPools(ctx, state)
+	return busy || triedDisks, errors.Join(failed.Joined(), poolsErr, disksErr)
 }
 
 // An ErrorList collects the first few errors of a batch and counts the rest, so that an
@@ -260,9 +308,12 @@ type ErrorList struct {
 	more  int
 }
 
-// Add records that what failed.
+// maxListedErrors is the number of errors whose text an ErrorList keeps.
+const maxListedErrors = 8
+
+// Add records an error. what names the object that failed, such as "node ID".
 func (f *ErrorList) Add(what string, err error) {
-	if len(f.first) < 8 {
+	if len(f.first) < maxListedErrors {
 		f.first = append(f.first, fmt.Errorf("%s: %w", what, err))
 		return
 	}
@@ -278,15 +329,17 @@ func (f *ErrorList) Joined() error {
 	return err
 }
 
-// syncPools notifies agents of disks that must leave their storage pools or are expunged, unless they
-// were already notified.
+// syncPools updates the declarations of the nodes that must stop using a disk: one that has to leave the
+// storage pool, or an expunged disk that the node's own resources mount.
 func (p *planLoop) syncPools(ctx context.Context, state FleetState) error {
 	var nodes []string
 	for i := range state.Nodes {
 		if slices.ContainsFunc(state.Nodes[i].Disks, func(d api.NodeDisk) bool {
 			leavesPool := d.Member && d.Policy != api.DiskPolicyInService
-			isOwn := slices.ContainsFunc(state.Nodes[i].OwnDisks, func(o blueprint.OwnDisk) bool { return o.ID == d.ID && o.Expunged })
-			return (leavesPool || isOwn) && d.State == api.DiskInService
+			isExpungedOwn := slices.ContainsFunc(state.Nodes[i].OwnDisks, func(o blueprint.OwnDisk) bool {
+				return o.ID == d.ID && o.Expunged
+			})
+			return (leavesPool || isExpungedOwn) && d.State == api.DiskInService
 		}) {
 			nodes = append(nodes, state.Nodes[i].ID)
 		}
@@ -294,42 +347,55 @@ func (p *planLoop) syncPools(ctx context.Context, state FleetState) error {
 	return p.service.SyncPoolMembership(ctx, p.service.Now(), api.SystemCaller, nodes)
 }
 
-// needsDelivery reports whether the node's declaration from the target blueprint should
-// be published now. Decommissioned and expunged nodes get none.
+// needsDelivery reports whether a node's declaration from the target blueprint should be published now.
+// share is the node's part of that blueprint. Decommissioned and expunged nodes get no declaration.
 func (p *planLoop) needsDelivery(n *FleetNode, share *api.BlueprintNode) bool {
 	switch {
 	case share.Generation <= n.DeclaredGeneration, share.State == api.NodeDecommissioned:
 		return false
-	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
+	case hasLeftFleet(&n.Node):
 		return false
 	}
 	e := n.DeliveryFailure
 	return e == nil || e.Generation != share.Generation || RetryDue(*e, p.service.Now())
 }
 
-// deliver publishes a node's declaration. A conflict is not an error: another replica
-// published it, or the target blueprint changed.
-func (p *planLoop) deliver(ctx context.Context, blueprintID string, t pendingDelivery) error {
+// deliver publishes a node's declaration. If that fails for a reason that concerns only this node, it
+// records the failure for a later retry and returns nil.
+func (p *planLoop) deliver(ctx context.Context, blueprintID string, pending pendingDelivery) error {
 	defer p.progress.Add(1)
-	d, err := t.d, t.err
+	err := p.checkAndPublish(ctx, blueprintID, pending)
 	if err == nil {
-		generation := d.Generation
-		if d, err = checkRendered(d); err == nil {
-			d.Generation = generation
-			if err = p.service.PublishDeclaration(ctx, p.service.Now(), api.SystemCaller, t.node.ID, blueprintID, d); err == nil || api.IsCode(err, api.CodeConflict) {
-				return nil // after a conflict, the next pass reads the new state
-			}
-		}
+		return nil
 	}
 	if ctx.Err() != nil || api.IsCode(err, api.CodeUnavailable) {
 		return err // an outage, not a problem with this node
 	}
-	_, recordErr := p.service.RecordDeliveryFailure(ctx, p.service.Now(), api.SystemCaller, t.node.ID, t.d.Generation, err)
+	generation := pending.declaration.Generation
+	_, recordErr := p.service.RecordDeliveryFailure(ctx, p.service.Now(), api.SystemCaller, pending.node.ID, generation, err)
 	return recordErr
 }
 
-// checkRendered is like CheckDeclaration for a declaration that the renderer built, and may
-// modify it. That needs no encoding and parsing, except to describe a fault in the usual way.
+// checkAndPublish validates a rendered declaration and publishes it. A conflict is not an error: another
+// replica has published the declaration, or the target has changed, and the next pass reads the new state.
+func (p *planLoop) checkAndPublish(ctx context.Context, blueprintID string, pending pendingDelivery) error {
+	if pending.err != nil {
+		return pending.err
+	}
+	d, err := checkRendered(pending.declaration)
+	if err != nil {
+		return err
+	}
+	d.Generation = pending.declaration.Generation
+	err = p.service.PublishDeclaration(ctx, p.service.Now(), api.SystemCaller, pending.node.ID, blueprintID, d)
+	if api.IsCode(err, api.CodeConflict) {
+		return nil
+	}
+	return err
+}
+
+// checkRendered is a faster CheckDeclaration for a declaration that the renderer built, and may modify d.
+// It validates d directly. Only an invalid declaration is encoded and parsed, to get the usual error text.
 func checkRendered(d resource.Declaration) (resource.Declaration, error) {
 	if d.ValidateForDelivery() == nil && d.CheckNotRedacted() == nil {
 		return d, nil
@@ -337,17 +403,22 @@ func checkRendered(d resource.Declaration) (resource.Declaration, error) {
 	return CheckDeclaration(d)
 }
 
-// releaseDisks decommissions disks that agents no longer use.
+// releaseDisks decommissions the disks that b marks as no longer used by their agents. tried reports
+// whether there were any.
 func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map[string]*FleetNode) (tried bool, err error) {
 	var failed ErrorList
 	for i := range b.Nodes {
 		for _, d := range b.Nodes[i].Disks {
 			n := nodes[b.Nodes[i].ID]
-			if !d.Ready || n == nil || n.State == api.NodeDecommissioned || !inService(n, d.ID) {
+			if !d.Ready || n == nil {
+				continue
+			}
+			if n.State == api.NodeDecommissioned || !inService(n, d.ID) {
 				continue
 			}
 			tried = true
-			if err := p.service.decommissionDisk(ctx, p.service.Now(), api.SystemCaller, d.ID, b.ID); err != nil && !api.IsCode(err, api.CodeConflict) {
+			err := p.service.decommissionDisk(ctx, p.service.Now(), api.SystemCaller, d.ID, b.ID)
+			if err != nil && !api.IsCode(err, api.CodeConflict) {
 				failed.Add("disk "+d.ID, err)
 			}
 		}
@@ -355,6 +426,7 @@ func (p *planLoop) releaseDisks(ctx context.Context, b *api.Blueprint, nodes map
 	return tried, failed.Joined()
 }
 
+// inService reports whether n has a disk with the given ID that is in service.
 func inService(n *FleetNode, disk string) bool {
 	for _, d := range n.Disks {
 		if d.ID == disk {
@@ -368,6 +440,7 @@ func inService(n *FleetNode, disk string) bool {
 // remove from their storage pools, including disks whose workload claims have ended.
 func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.Caller, nodeIDs []string) error {
 	for _, id := range nodeIDs {
+		// A read checks first whether the declaration would change, so that most passes need no write.
 		upToDate := false
 		if err := s.Snapshot(ctx, "checking declared pool membership", func(r *db.ReadTx) error {
 			prev, err := s.FindDeclaration(r, id)
@@ -384,24 +457,28 @@ func (s *Service) SyncPoolMembership(ctx context.Context, now time.Time, by api.
 		if upToDate {
 			continue
 		}
-		if err := s.Write(ctx, "publishing pool membership", now, by, func(t *store.Tx) error {
+		err := s.Write(ctx, "publishing pool membership", now, by, func(t *store.Tx) error {
 			m, err := t.LoadMachineByNode(id)
 			if err != nil {
 				return err
 			}
 			return t.RedeclarePool(m)
-		}); err != nil && !api.IsCode(err, api.CodeConflict) {
+		})
+		if err != nil && !api.IsCode(err, api.CodeConflict) {
 			return err
 		}
 	}
 	return nil
 }
 
-// revokeOverlayPeers takes disabled and expunged nodes out of the overlay in a pass that does not
-// plan, because a stolen machine must not keep its access until planning resumes.
+// revokeOverlayPeers removes disabled and expunged nodes from the WireGuard overlay. It is for a pass that
+// sets no planned blueprint, because a stolen machine must not keep its access until planning resumes.
 func (p *planLoop) revokeOverlayPeers(ctx context.Context, state *FleetState) error {
-	if state.Blueprint == nil || state.Blueprint.LastOverlayAddress == "" && len(state.Blueprint.Shared) == 0 {
+	if state.Blueprint == nil {
 		return nil
+	}
+	if state.Blueprint.LastOverlayAddress == "" && len(state.Blueprint.Shared) == 0 {
+		return nil // the fleet has no overlay and no DNS zone
 	}
 	b, report := planner.RevokeOverlayPeers(p.buildInput(*state))
 	if report.Blueprint == "" {
@@ -412,8 +489,9 @@ func (p *planLoop) revokeOverlayPeers(ctx context.Context, state *FleetState) er
 		state.Blueprint = nil // the current target is now unknown
 		return nil
 	}
-	if err == nil {
-		state.Blueprint = &b
+	if err != nil {
+		return err
 	}
-	return err
+	state.Blueprint = &b
+	return nil
 }

@@ -35,16 +35,20 @@ SELECT mac, server_uuid, address FROM boot_records WHERE server_uuid <> '' AND %
 	fleetDisksQuery = defineNodeQuery("fleet/disks", "node_id", `
 SELECT disk_id, node_id, policy, state, labels, member, missing_since, replaced_by, encrypted AND NOT member FROM disks
 WHERE state <> 'decommissioned' AND %s ORDER BY node_id, disk_id`)
-	fleetReportsQuery     = defineNodeQuery("fleet/reports", "node_id", `SELECT node_id, digest FROM node_reports WHERE slot = 'newest' AND %s`)
+	fleetReportsQuery = defineNodeQuery("fleet/reports", "node_id", `
+SELECT node_id, digest FROM node_reports WHERE slot = 'newest' AND %s`)
 	fleetMirrorsQuery     = defineNodeQuery("fleet/mirrors", "node_id", `SELECT node_id, kind, digest FROM node_mirrors WHERE %s`)
 	fleetGenerationsQuery = defineNodeQuery("fleet/generations", "node_id", `
 SELECT node_id, max(generation) FROM declarations WHERE %s GROUP BY node_id`)
-	fleetHoldsQuery  = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE `+store.IsUnsettledHold)
+	fleetHoldsQuery = db.Define("fleet/holds", `SELECT node_id, generation FROM node_holds WHERE `+store.IsUnsettledHold)
+	// Machines that wait for their first boot are left out. They get no work anyway, and must not count
+	// toward the limit on how many faulty nodes the planner avoids.
 	fleetFaultsQuery = db.Define("fleet/faults", `
 SELECT n.node_id, c.since FROM conditions c JOIN nodes n ON n.server_uuid = c.server_uuid
 WHERE n.state <> 'decommissioned' AND `+store.IsOpenCritical+`
- AND n.server_uuid NOT IN (`+store.SelectFirstBootWaits+`)`)  // those get no work anyway, and must not use up the limit
-	anyLeavingDiskQuery  = db.Define("fleet/leaving-disk", `SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
+ AND n.server_uuid NOT IN (`+store.SelectFirstBootWaits+`)`)
+	anyLeavingDiskQuery = db.Define("fleet/leaving-disk", `
+SELECT 1 FROM disks WHERE state <> 'decommissioned' AND policy <> 'in_service' LIMIT 1`)
 	firstAuditEntryQuery = db.Define("audit/first", `SELECT hash FROM (`+db.SelectWithExcerpts(`seq = 1`)+`) given`)
 	liveClaimsQuery      = db.Define("claims/live", store.SelectClaims+` WHERE c.state <> 'released' ORDER BY c.node_id, c.disk_id, c.holder`)
 )
@@ -60,15 +64,15 @@ type FleetState struct {
 	Secrets         map[string]int64 // the newest version of each secret
 	Budget          api.Budget
 	QuorumPolicy    api.QuorumPolicy
-	Quorums         []*quorums.Quorum              // the open ones; their nodes have no connection status
+	Quorums         []*quorums.Quorum              // those that are not closed; their nodes have no connection status
 	Booters         []api.BooterStatus             // read only while there is a reboot rollout
-	Obstacles       map[string]work.Obstacle       // to a turn, by node ID; read only during a reboot rollout
+	Obstacles       map[string]work.Obstacle       // other work that blocks a reboot, by node ID; read only in a reboot rollout
 	Seed            uint64                         // constant for the lifetime of the fleet
 	NextBlueprintID string                         // ID for a blueprint planned from this state
 	Nodes           []FleetNode                    // nodes in the fleet or in the blueprint, sorted by ID
-	Lost            map[string]blueprint.LostState // see planner.Input
-	Incarnation     int64                          // likewise
-	Version         int64                          // unchanged while only last-seen times and similar bookkeeping change
+	Lost            map[string]blueprint.LostState // what nodes may be running that a restored database lost, by node ID
+	Incarnation     int64                          // increases each time that recovery mode ends
+	Version         int64                          // increases with each change, except of last-seen times and similar bookkeeping
 	ReadAt          time.Time                      // just after the snapshot was opened
 }
 
@@ -78,7 +82,7 @@ type FleetNode struct {
 	PolicySeq          int64 // see planner.Node
 	Registration       api.RegistrationState
 	ReservedAddress    string   // address reserved in its boot record
-	OtherReserved      []string // those of its other NICs
+	OtherReserved      []string // addresses reserved for its other NICs
 	SourceAddress      string   // address that it registered from
 	FirstBootWait      string   // see planner.Node
 	HasInventory       bool     // the machine has reported inventory since this node was created
@@ -87,36 +91,37 @@ type FleetNode struct {
 	Claims             []api.Claim         // claims by other schedulers on the node or its disks
 	DeclaredGeneration int64               // generation of the latest published declaration
 	PlannedGeneration  int64               // the node's generation in the blueprint that this declaration came from
-	// Lagging holds the generations that were published although a newer share of the
-	// blueprint was not, each with its PlannedGeneration.
+	// Lagging holds the generations that were published, for example for a change of the node's own
+	// resources, while its newer part of the target blueprint could not be. The value is the generation's
+	// PlannedGeneration.
 	Lagging         map[int64]int64
 	Own             resource.Declaration // the node's own declaration that is in effect
-	OwnReverted     bool                 // its agent has reverted a newer one
+	OwnReverted     bool                 // its agent has reverted a newer own declaration
 	DeliveryFailure *api.DeliveryFailure
 	KeyHolder       bool      // an admin has allowed it to run the control plane
 	Held            bool      // its agent keeps a declaration that the database lost
 	Unchecked       bool      // its agent has not reported since the database went back in time
-	FaultySince     time.Time // see planner.Node
+	FaultySince     time.Time // when its oldest unacknowledged critical condition began, or zero
 	ReportedState
 
 	Reboot          RebootState
 	InitrdOnlyImage string // as in api.NodeDetail
 }
 
-// FleetReader reads the fleet state incrementally: the small tables after any change, and of the
-// others only the rows of nodes that were written to. It decodes only the agent reports that
-// changed. It is not safe for concurrent use.
+// A FleetReader reads the fleet state incrementally. It reads the small tables again after any change. Of
+// the tables with rows for every node, it reads only the rows of the nodes that were written to, and it
+// decodes only the agent reports that have changed. It is not safe for concurrent use.
 type FleetReader struct {
 	s     *Service
-	cache map[string]*nodeCache // keyed by node ID
-	disks map[string]api.NodeDisk
+	cache map[string]*nodeCache   // keyed by node ID
+	disks map[string]api.NodeDisk // keyed by disk ID
 	seed  uint64
 	nodes nodeRows
 
-	last    FleetState
-	mark    db.WriteMark // the last write that last includes
+	last    FleetState   // the result of the last read
+	mark    db.WriteMark // the latest commit that the last read saw
 	fullAt  time.Time    // when every node was last read
-	refresh bool
+	refresh bool         // set by Refresh
 }
 
 // FullReadInterval is how often a reader reads every node, in case the database was edited by hand.
@@ -130,9 +135,9 @@ type nodeCache struct {
 	reported                                 ReportedState
 	observed                                 planner.ObserveCache
 
-	declared, planned int64 // as DeclaredGeneration and PlannedGeneration
+	declared, planned int64 // FleetNode.DeclaredGeneration and FleetNode.PlannedGeneration
 
-	ownRevision string // identifies own
+	ownRevision string // the state and digest of the row from which own was decrypted
 	own         resource.Declaration
 }
 
@@ -143,13 +148,16 @@ func (s *Service) NewFleetReader() *FleetReader {
 	return f
 }
 
+// resetCache discards all that was read, so that the next read starts afresh. Only the version is kept.
 func (f *FleetReader) resetCache() {
-	f.cache, f.disks, f.last = map[string]*nodeCache{}, map[string]api.NodeDisk{}, FleetState{Version: f.last.Version}
+	f.cache = map[string]*nodeCache{}
+	f.disks = map[string]api.NodeDisk{}
+	f.last = FleetState{Version: f.last.Version}
 	f.nodes = nodeRows{}
 }
 
-// Refresh makes the next read return a new version, with the bookkeeping that does not count as a
-// change, such as the booters' positions.
+// Refresh makes the next read return a new version of the state, even if only bookkeeping has been written
+// that does not count as a change, such as the booters' positions in the change feed.
 func (f *FleetReader) Refresh() { f.refresh = true }
 
 // Read returns the current fleet state. If there has never been anything to plan, it
@@ -163,6 +171,8 @@ func (f *FleetReader) ReadAll(ctx context.Context, now time.Time) (state FleetSt
 	return f.readCached(ctx, now, true)
 }
 
+// readCached returns the current fleet state, reading only what has been written since the last call. With
+// includeNodes, it reads the nodes even if there is nothing to plan.
 func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNodes bool) (state FleetState, err error) {
 	nextID, err := f.s.NewUUID(now.UnixMilli())
 	if err != nil {
@@ -174,12 +184,16 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 		if err != nil {
 			return err
 		}
-		defer func(at time.Time) { state.ReadAt = at }(f.s.Now())
-		writes.Unknown = writes.Unknown || now.Sub(f.fullAt).Abs() >= FullReadInterval
+		readAt := f.s.Now()
+		defer func() { state.ReadAt = readAt }()
+		if now.Sub(f.fullAt).Abs() >= FullReadInterval {
+			writes.Unknown = true // this forces a read of every node
+		}
 		state = FleetState{NextBlueprintID: nextID, Version: f.last.Version}
-		if !f.last.Planned || f.refresh || writes.Changed || writes.Unknown {
+		mayHaveChanged := writes.Changed || writes.Unknown
+		if mayHaveChanged || f.refresh || !f.last.Planned {
 			state.Version++
-		} else if writes.Mark == f.mark {
+		} else if writes.Mark == f.mark { // nothing at all has been written
 			state = f.last
 			state.NextBlueprintID = nextID
 			return nil
@@ -188,7 +202,9 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 			f.resetCache() // the cache may be partly updated
 			return err
 		}
-		if f.last, f.mark, f.refresh = state, writes.Mark, false; writes.Unknown {
+		f.last, f.mark = state, writes.Mark
+		f.refresh = false
+		if writes.Unknown {
 			f.fullAt = now
 		}
 		return nil
@@ -196,6 +212,8 @@ func (f *FleetReader) readCached(ctx context.Context, now time.Time, includeNode
 	return state, err
 }
 
+// loadState fills in state from the snapshot r. writes are the commits since the last read. If there is
+// nothing to plan, it stops before reading the nodes, unless includeNodes is set.
 func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bool, writes db.Writes) (err error) {
 	if state.Seed, err = f.readSeed(r); err != nil {
 		return err
@@ -206,24 +224,30 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 	if state.Budget, err = f.s.findBudget(r); err != nil {
 		return err
 	}
-	wanted, err := store.FindModules(r, store.DesiredModulesQuery)
+	desired, err := store.FindModules(r, store.DesiredModulesQuery)
 	if err != nil {
 		return err
 	}
-	for _, v := range wanted {
+	for _, v := range desired {
 		state.Modules = append(state.Modules, *v.Document)
 	}
-	state.Planned = state.Blueprint != nil || len(wanted) > 0
+	state.Planned = state.Blueprint != nil || len(desired) > 0
+	// Even without modules, the planner is needed to remove a disk or to drain a member of a trust quorum.
 	if !state.Planned {
-		state.Planned, err = r.Get(anyLeavingDiskQuery, nil, new(int))
+		if state.Planned, err = r.Get(anyLeavingDiskQuery, nil, new(int)); err != nil {
+			return err
+		}
 	}
-	if err == nil && !state.Planned {
-		state.Planned, err = r.Get(store.AnyDrainingMemberQuery, nil, new(int))
+	if !state.Planned {
+		if state.Planned, err = r.Get(store.AnyDrainingMemberQuery, nil, new(int)); err != nil {
+			return err
+		}
 	}
-	if err != nil || !state.Planned && !includeNodes {
-		f.nodes = nodeRows{} // they miss these writes
-		return err
+	if !state.Planned && !includeNodes {
+		f.nodes = nodeRows{} // the cached nodes would lack these writes, so they are discarded
+		return nil
 	}
+
 	if err := f.loadQuorums(r, state); err != nil {
 		return err
 	}
@@ -234,9 +258,10 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		return err
 	}
 	recovery, err := history.FindState(r, f.s.Signer)
-	if state.Incarnation = recovery.Incarnation; err != nil {
+	if err != nil {
 		return err
 	}
+	state.Incarnation = recovery.Incarnation
 	if hasReboots(state.Blueprint) {
 		if state.Booters, err = store.FindBooters(r); err != nil {
 			return err
@@ -249,7 +274,7 @@ func (f *FleetReader) loadState(r *db.ReadTx, state *FleetState, includeNodes bo
 		return err
 	}
 	state.Nodes = f.nodes.clone()
-	return loadExceptions(r, state.Nodes, f.nodes.at)
+	return loadExceptions(r, state.Nodes, f.nodes.indexByID)
 }
 
 // readSeed derives the planner's seed from the first audit entry, which is unique to a
@@ -259,30 +284,36 @@ func (f *FleetReader) readSeed(r *db.ReadTx) (uint64, error) {
 		return f.seed, nil
 	}
 	hash := ""
-	if found, err := r.Get(firstAuditEntryQuery, nil, &hash); err != nil || !found {
+	found, err := r.Get(firstAuditEntryQuery, nil, &hash)
+	if err != nil {
 		return 0, err
+	}
+	if !found {
+		return 0, nil // the audit log is still empty
 	}
 	sum := sha256.Sum256([]byte(hash))
 	f.seed = binary.BigEndian.Uint64(sum[:])
 	return f.seed, nil
 }
 
-// loadNodes reads the nodes in r's scope that are in the fleet or in b. Whatever it reads must be in
-// a table whose writes db.FindWritesAfter reports; loadExceptions is for the others.
+// loadNodes reads the nodes in r's scope that are in the fleet or in the target blueprint b, which may be
+// nil. Its result is cached until db.FindWritesAfter reports a write for the node, so it may read only
+// tables that FindWritesAfter watches. Data from other tables belongs in loadExceptions.
 func (f *FleetReader) loadNodes(r *nodeScope, b *api.Blueprint) ([]FleetNode, error) {
 	size := len(r.ids)
 	if r.whole {
 		size = len(f.nodes.all)
 	}
-	at := make(map[string]int, size) // index by node ID
+	indexByID := make(map[string]int, size)
 	all := slices.Grow([]FleetNode(nil), size)
 	add := func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
-		at[n.ID] = len(all)
+		indexByID[n.ID] = len(all)
 		all = append(all, FleetNode{Node: n})
 		return err
 	}
 	if err := r.Each(fleetNodesQuery, nil, func(scan db.Scan) error {
+		// This query selects one more column than store.ScanNode reads.
 		var policySeq int64
 		if err := add(func(columns ...any) error { return scan(append(columns, &policySeq)...) }); err != nil {
 			return err
@@ -293,9 +324,11 @@ func (f *FleetReader) loadNodes(r *nodeScope, b *api.Blueprint) ([]FleetNode, er
 		return nil, err
 	}
 	r.setMachines(all)
+
+	// Add the decommissioned nodes that the blueprint still names.
 	if b != nil {
 		for i := range b.Nodes {
-			if _, exists := at[b.Nodes[i].ID]; exists || !r.includes(b.Nodes[i].ID) {
+			if _, exists := indexByID[b.Nodes[i].ID]; exists || !r.includes(b.Nodes[i].ID) {
 				continue
 			}
 			if err := r.Each(store.NodeByIDQuery, []any{b.Nodes[i].ID}, add); err != nil {
@@ -303,18 +336,23 @@ func (f *FleetReader) loadNodes(r *nodeScope, b *api.Blueprint) ([]FleetNode, er
 			}
 		}
 	}
+
 	if err := f.loadRegistrations(r, all); err != nil {
 		return nil, err
 	}
-	for _, read := range []func(*nodeScope, []FleetNode, map[string]int) error{loadLinks, f.loadDeclarations, f.loadReports} {
-		if err := read(r, all, at); err != nil {
-			return nil, err
-		}
-	}
-	if err := loadReboots(r, all, at, b); err != nil {
+	if err := loadLinks(r, all, indexByID); err != nil {
 		return nil, err
 	}
-	return all, f.loadDisks(r, all, at, b)
+	if err := f.loadDeclarations(r, all, indexByID); err != nil {
+		return nil, err
+	}
+	if err := f.loadReports(r, all, indexByID); err != nil {
+		return nil, err
+	}
+	if err := loadReboots(r, all, indexByID, b); err != nil {
+		return nil, err
+	}
+	return all, f.loadDisks(r, all, indexByID, b)
 }
 
 // loadRegistrations fills in each node's registration state, addresses and capacity.
@@ -327,17 +365,20 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 	}
 	if err := r.Each(fleetAddressesQuery, nil, func(scan db.Scan) error {
 		var mac, uuid, address string
-		err := scan(&mac, &uuid, &address)
-		i, exists := indexByUUID[uuid]
-		if !exists {
+		if err := scan(&mac, &uuid, &address); err != nil {
 			return err
 		}
-		if f.nodes.byMAC[mac] = all[i].ID; all[i].ReservedAddress == "" {
+		i, exists := indexByUUID[uuid]
+		if !exists {
+			return nil
+		}
+		f.nodes.byMAC[mac] = all[i].ID
+		if all[i].ReservedAddress == "" {
 			all[i].ReservedAddress = address
 		} else if address != "" {
 			all[i].OtherReserved = append(all[i].OtherReserved, address)
 		}
-		return err
+		return nil
 	}); err != nil {
 		return err
 	}
@@ -348,7 +389,8 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 	for uuid, i := range indexByUUID {
 		all[i].InitrdOnlyImage = images[uuid]
 	}
-	var outdated []int
+
+	var outdated []int // the nodes whose registration has changed since it was cached
 	if err := r.Each(fleetRegistrationsQuery, nil, func(scan db.Scan) error {
 		var uuid, source string
 		var state api.RegistrationState
@@ -365,56 +407,62 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		n := &all[i]
 		n.Registration, n.SourceAddress = state, source
 		n.HasInventory = refreshed != nil && !refreshed.Before(n.CreatedAt)
-		k := f.cacheFor(n.ID)
-		if k.registrationRev == rev {
+		cached := f.cacheFor(n.ID)
+		if cached.registrationRev == rev {
 			return nil
 		}
-		m, err := capacityFromLayout(layout)
+		capacity, err := capacityFromLayout(layout)
 		if err != nil {
 			return fmt.Errorf("registration %s: %w", uuid, err)
 		}
-		k.registrationRev, k.reported.Capacity = rev, m
+		cached.registrationRev, cached.reported.Capacity = rev, capacity
 		outdated = append(outdated, i)
 		return nil
 	}); err != nil {
 		return err
 	}
+
+	// The inventories are large, so they are read and parsed only for the changed registrations.
 	for _, i := range outdated {
 		document := ""
-		if found, err := r.Get(store.SysinfoQuery, []any{all[i].ServerUUID}, &document); err != nil {
+		found, err := r.Get(store.SysinfoQuery, []any{all[i].ServerUUID}, &document)
+		if err != nil {
 			return err
-		} else if !found {
+		}
+		if !found {
 			continue
 		}
-		m := f.cacheFor(all[i].ID).reported.Capacity
 		facts, err := inventory.Parse([]byte(document))
 		if err != nil {
-			continue // the parse error was reported on receipt
+			continue // the parse error was reported when the inventory was received
 		}
-		f.cacheFor(all[i].ID).reported.Illumos = facts.Illumos
-		m.CPUs, m.MemoryMiB, m.PoolMiB = facts.CPUs, facts.MemoryMiB, cmp.Or(m.PoolMiB, facts.RootMiB)
+		reported := &f.cacheFor(all[i].ID).reported
+		reported.Illumos = facts.Illumos
+		reported.Capacity.CPUs, reported.Capacity.MemoryMiB = facts.CPUs, facts.MemoryMiB
+		reported.Capacity.PoolMiB = cmp.Or(reported.Capacity.PoolMiB, facts.RootMiB)
 	}
 	return nil
 }
 
-func (f *FleetReader) cacheFor(node string) *nodeCache {
-	k := f.cache[node]
-	if k == nil {
-		k = new(nodeCache)
-		f.cache[node] = k
+// cacheFor returns a node's cache entry, creating it if necessary.
+func (f *FleetReader) cacheFor(nodeID string) *nodeCache {
+	cached := f.cache[nodeID]
+	if cached == nil {
+		cached = new(nodeCache)
+		f.cache[nodeID] = cached
 	}
-	return k
+	return cached
 }
 
 // loadLinks fills in the stored connection status of the nodes in r's scope.
-func loadLinks(r *nodeScope, all []FleetNode, at map[string]int) (err error) {
+func loadLinks(r *nodeScope, all []FleetNode, indexByID map[string]int) (err error) {
 	var linked map[string]*api.NodeLink
 	if r.whole {
 		linked, err = store.FindLinks(r)
 	} else {
 		linked, err = store.FindLinksOf(r.ReadTx, r.keys)
 	}
-	for id, i := range at {
+	for id, i := range indexByID {
 		if r.includes(id) {
 			all[i].Link = linked[id]
 		}
@@ -422,11 +470,12 @@ func loadLinks(r *nodeScope, all []FleetNode, at map[string]int) (err error) {
 	return err
 }
 
-// loadExceptions fills in what few nodes have, and every read can list: holds, workload claims,
-// critical conditions, delivery failures and the right to the master key.
-func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
+// loadExceptions fills in the facts that only few nodes have, so that every read can afford to list them
+// all: waits for a first boot, the right to the master key, holds after a restore, critical conditions,
+// workload claims and delivery failures.
+func loadExceptions(r *db.ReadTx, all []FleetNode, indexByID map[string]int) error {
 	if err := store.EachFirstBootWait(r, func(id, reason string) {
-		if i, exists := at[id]; exists {
+		if i, exists := indexByID[id]; exists {
 			all[i].FirstBootWait = reason
 		}
 	}); err != nil {
@@ -437,7 +486,7 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 		return err
 	}
 	for _, h := range holders {
-		if i, exists := at[h.NodeID]; exists {
+		if i, exists := indexByID[h.NodeID]; exists {
 			all[i].KeyHolder = h.State == api.HolderAllowed
 		}
 	}
@@ -445,7 +494,8 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 		var id string
 		var generation int64
 		err := scan(&id, &generation)
-		if i, exists := at[id]; exists {
+		if i, exists := indexByID[id]; exists {
+			// The generation is -1 until the agent has reported.
 			all[i].Held, all[i].Unchecked = generation >= 0, generation < 0
 		}
 		return err
@@ -456,7 +506,7 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 		var id string
 		var since time.Time
 		err := scan(&id, &since)
-		i, exists := at[id]
+		i, exists := indexByID[id]
 		if exists && (all[i].FaultySince.IsZero() || since.Before(all[i].FaultySince)) {
 			all[i].FaultySince = since
 		}
@@ -469,30 +519,32 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 		return err
 	}
 	for _, c := range claims {
-		if i, exists := at[c.NodeID]; exists {
+		if i, exists := indexByID[c.NodeID]; exists {
 			all[i].Claims = append(all[i].Claims, c)
 		}
 	}
 	failing, err := findDeliveryFailures(r)
 	for i := range failing {
-		if k, exists := at[failing[i].NodeID]; exists {
+		if k, exists := indexByID[failing[i].NodeID]; exists {
 			all[k].DeliveryFailure = &failing[i]
 		}
 	}
 	return err
 }
 
-// loadDisks fills in the disks that are in service or still named by the blueprint.
-func (f *FleetReader) loadDisks(r *nodeScope, all []FleetNode, at map[string]int, b *api.Blueprint) error {
+// loadDisks fills in each node's disks that are in service or that the blueprint b still names. A disk's
+// hardware description never changes, so it is read once and cached in f.disks.
+func (f *FleetReader) loadDisks(r *nodeScope, all []FleetNode, indexByID map[string]int, b *api.Blueprint) error {
 	failing, err := store.FindFailingDisks(r)
 	if err != nil {
 		return err
 	}
-	var toLoad []string
+	var toLoad []string // the IDs of the disks whose whole row must be read
 	seen := map[string]bool{}
 	add := func(d api.NodeDisk) {
-		if i, exists := at[d.NodeID]; exists {
-			if len(failing) > 0 { // the planner needs no other verdict
+		if i, exists := indexByID[d.NodeID]; exists {
+			// Health is set only for failing disks, because the planner asks only whether a disk is failing.
+			if len(failing) > 0 {
 				d.Health = failing[store.DiskKey{NodeID: d.NodeID, Identity: d.Disk.Identity()}].DiskHealth
 			}
 			all[i].Disks = append(all[i].Disks, d)
@@ -501,16 +553,18 @@ func (f *FleetReader) loadDisks(r *nodeScope, all []FleetNode, at map[string]int
 	if err := r.Each(fleetDisksQuery, nil, func(scan db.Scan) error {
 		var d api.NodeDisk
 		var labels string
-		if err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &d.MissingSince, &d.ReplacedBy, &d.Encrypted); err != nil {
+		err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &d.MissingSince, &d.ReplacedBy, &d.Encrypted)
+		if err != nil {
 			return err
 		}
 		seen[d.ID] = true
-		old, read := f.disks[d.ID]
-		if !read {
+		cached, isCached := f.disks[d.ID]
+		if !isCached {
 			toLoad = append(toLoad, d.ID)
 			return nil
 		}
-		if d.Disk, d.CreatedAt = old.Disk, old.CreatedAt; labels != "{}" {
+		d.Disk, d.CreatedAt = cached.Disk, cached.CreatedAt
+		if labels != "{}" {
 			if err := json.Unmarshal([]byte(labels), &d.Labels); err != nil {
 				return fmt.Errorf("disk %s: %w", d.ID, err)
 			}
@@ -520,6 +574,9 @@ func (f *FleetReader) loadDisks(r *nodeScope, all []FleetNode, at map[string]int
 	}); err != nil {
 		return err
 	}
+
+	// The query did not return decommissioned disks. They leave the cache, and are read again if the
+	// blueprint still names them.
 	for id, d := range f.disks {
 		if r.includes(d.NodeID) && !seen[id] {
 			delete(f.disks, id)

@@ -18,44 +18,82 @@ import (
 // BuildInput builds the planner input from a database snapshot with current connection
 // states. r renders the target blueprint and is nil if there is none.
 func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now time.Time) planner.Input {
-	in := planner.Input{Parent: state.Blueprint, ID: state.NextBlueprintID, CreatedAt: now.UTC().Truncate(time.Microsecond), Reason: "planned", Seed: state.Seed, Modules: state.Modules, Budget: state.Budget,
-		Nodes: make([]planner.Node, len(state.Nodes)), Secrets: state.Secrets, Cleaned: map[string]bool{}, Lost: state.Lost, Incarnation: state.Incarnation}
-	in.Window = windowStatus(in.Budget.Windows, now)
+	in := planner.Input{
+		Parent:      state.Blueprint,
+		ID:          state.NextBlueprintID,
+		CreatedAt:   now.UTC().Truncate(time.Microsecond),
+		Reason:      "planned",
+		Seed:        state.Seed,
+		Modules:     state.Modules,
+		Budget:      state.Budget,
+		Window:      windowStatus(state.Budget.Windows, now),
+		Nodes:       make([]planner.Node, len(state.Nodes)),
+		Secrets:     state.Secrets,
+		Cleaned:     map[string]bool{},
+		Lost:        state.Lost,
+		Incarnation: state.Incarnation,
+	}
 	if r == nil {
 		r = blueprint.NewRenderer(&api.Blueprint{})
 	}
 	for _, b := range state.Booters {
 		running := !b.Stopped && clock.Since(*b.LastSeen, now) < netboot.BooterSilence
 		in.Booters = append(in.Booters, planner.Booter{
-			Name: b.Booter, Networks: b.Networks, Offline: b.Offline, Running: running, Seq: b.Seq, Staged: b.Staged, Errors: b.Errors,
+			Name: b.Booter, Networks: b.Networks, Offline: b.Offline, Running: running,
+			Seq: b.Seq, Staged: b.Staged, Errors: b.Errors,
 		})
 	}
 	addresses := ResolveAddresses(state.Nodes, state.Blueprint)
 	for i := range state.Nodes {
-		from := &state.Nodes[i]
+		node := &state.Nodes[i]
 		n := &in.Nodes[i]
-		*n = planner.Node{ID: from.ID, Hostname: from.Hostname, Serial: from.Serial, Address: addresses[i].Addr, Disputed: addresses[i].Disputed, Registration: from.Registration, Policy: from.Policy, State: from.State,
-			Labels: from.Labels, Reservoir: from.Reservoir, Disconnected: from.Link == nil || !from.Link.Linked, Held: from.Held, Unchecked: from.Unchecked, Floor: from.DeclaredGeneration, Planned: from.PlannedGeneration,
-			Values: from.Own.Values, Own: from.Own.Resources, OwnDisks: from.OwnDisks}
-		if strings.HasPrefix(from.ReservedAddress, "127.") {
-			n.Loopback = from.ReservedAddress
+		*n = planner.Node{
+			ID:            node.ID,
+			Hostname:      node.Hostname,
+			Serial:        node.Serial,
+			Address:       addresses[i].Addr,
+			Disputed:      addresses[i].Disputed,
+			Registration:  node.Registration,
+			Policy:        node.Policy,
+			PolicySeq:     node.PolicySeq,
+			State:         node.State,
+			Labels:        node.Labels,
+			Reservoir:     node.Reservoir,
+			Disconnected:  node.Link == nil || !node.Link.Linked,
+			Held:          node.Held,
+			Unchecked:     node.Unchecked,
+			Floor:         node.DeclaredGeneration,
+			Planned:       node.PlannedGeneration,
+			Values:        node.Own.Values,
+			Own:           node.Own.Resources,
+			OwnDisks:      node.OwnDisks,
+			Forced:        node.ForceReason != "",
+			Unfenced:      node.Unfenced(),
+			Boot:          plannedBoot(node),
+			KeyHolder:     node.KeyHolder,
+			OverlayKey:    node.System.OverlayKey,
+			Disks:         plannedDisks(node),
+			Illumos:       node.Illumos,
+			FaultySince:   node.FaultySince,
+			FirstBootWait: node.FirstBootWait,
+		}
+		if strings.HasPrefix(node.ReservedAddress, "127.") {
+			n.Loopback = node.ReservedAddress
 		}
 		if n.Disconnected {
-			n.InitrdOnlyImage, n.LastContact = from.InitrdOnlyImage, lastContact(from, now)
+			n.InitrdOnlyImage, n.LastContact = node.InitrdOnlyImage, lastContact(node, now)
 		}
-		n.PolicySeq = from.PolicySeq
-		n.Forced, n.Unfenced, n.Boot = from.ForceReason != "", from.Unfenced(), plannedBoot(from)
-		n.KeyHolder, n.OverlayKey = from.KeyHolder, from.System.OverlayKey
-		n.Disks, n.Illumos, n.FaultySince = plannedDisks(from), from.Illumos, from.FaultySince
-		addClaims(n, from.Claims)
-		n.FirstBootWait, n.Boot.OtherWork = from.FirstBootWait, state.Obstacles[from.ID].Item.String()
-		if from.HasInventory {
-			n.Seen = f.cacheFor(from.ID).observed.Observe(r, from.ID, observedState(from, now))
-			if from.Link != nil {
-				n.Seen.ZoneVersion = from.Link.Shared.Zone
+		addClaims(n, node.Claims)
+		n.Boot.OtherWork = state.Obstacles[node.ID].Item.String()
+		if node.HasInventory {
+			n.Seen = f.cacheFor(node.ID).observed.Observe(r, node.ID, observedState(node, now))
+			if node.Link != nil {
+				n.Seen.ZoneVersion = node.Link.Shared.Zone
 			}
-			if planned, lagging := from.Lagging[n.Seen.Reconciled]; lagging {
-				n.Seen.Reconciled = planned // the agent does not have the blueprint's later changes
+			if planned, lagging := node.Lagging[n.Seen.Reconciled]; lagging {
+				// The declaration that the agent has applied lacks the blueprint's later changes, so it
+				// counts only as the older generation that it contains.
+				n.Seen.Reconciled = planned
 			}
 		}
 	}
@@ -74,16 +112,23 @@ func (f *FleetReader) BuildInput(state FleetState, r *blueprint.Renderer, now ti
 	return in
 }
 
-// addQuorums gives each node of in its trust quorum, with current names and connection states.
+// addQuorums sets the trust quorum of each node in the planner's input, and says in QuorumWait why a node
+// has yet to join or leave its quorum. The quorums are copies that have the nodes' current names and
+// connection states.
 func addQuorums(in *planner.Input, state *FleetState) {
-	policy, full := state.QuorumPolicy, map[string]bool{}
+	policy := state.QuorumPolicy
+	full := map[string]bool{} // the label values that have a full quorum
 	for _, stored := range state.Quorums {
 		q := &membership.Quorum{Record: stored.Record, Nodes: slices.Clone(stored.Nodes)}
 		for k := range q.Nodes {
-			i, found := slices.BinarySearchFunc(state.Nodes, q.Nodes[k].ID, func(n FleetNode, id string) int { return strings.Compare(n.ID, id) })
+			i, found := slices.BinarySearchFunc(state.Nodes, q.Nodes[k].ID, func(n FleetNode, id string) int {
+				return strings.Compare(n.ID, id)
+			})
 			if found {
-				q.Nodes[k].Node, in.Nodes[i].Quorum = state.Nodes[i].Node, q
-				if l := q.Nodes[k].Link; l != nil { // the reader's owner updates the original
+				q.Nodes[k].Node = state.Nodes[i].Node
+				in.Nodes[i].Quorum = q
+				// The link is copied, because the caller of the FleetReader may update the original.
+				if l := q.Nodes[k].Link; l != nil {
 					q.Nodes[k].Link = new(*l)
 				}
 			}
@@ -100,22 +145,26 @@ func addQuorums(in *planner.Input, state *FleetState) {
 			if standing.BlocksRemoval() {
 				n.QuorumWait = "it has not left quorum " + n.Quorum.Name() + ": " + n.Quorum.WaitReason(policy, n.ID)
 			}
-		case !policy.Enabled || n.Illumos || standing == membership.Member || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned:
+		case !policy.Enabled, n.Illumos, standing == membership.Member:
+		// The node needs no quorum, or has already joined one.
+		case n.Policy == api.PolicyExpunged, n.State == api.NodeDecommissioned:
+			// The node has left the fleet.
 		case n.Quorum != nil:
 			n.QuorumWait = "it has not joined quorum " + n.Quorum.Name() + ": " + n.Quorum.WaitReason(policy, n.ID)
 		default:
-			n.QuorumWait = "it has not joined a quorum: " + membership.UnassignedReason(policy, &state.Nodes[i].Node, func(value string) bool { return full[value] })
+			isFull := func(value string) bool { return full[value] }
+			n.QuorumWait = "it has not joined a quorum: " + membership.UnassignedReason(policy, &state.Nodes[i].Node, isFull)
 		}
 	}
 }
 
 // lastContact returns when the node's agent last polled or reported. It ignores a time in
 // the future, which came from a clock that was ahead.
-func lastContact(from *FleetNode, now time.Time) (last time.Time) {
-	if !from.ReceivedAt.After(now) {
-		last = from.ReceivedAt
+func lastContact(node *FleetNode, now time.Time) (last time.Time) {
+	if !node.ReceivedAt.After(now) {
+		last = node.ReceivedAt
 	}
-	if l := from.Link; l != nil && l.LastLinked.After(last) && !l.LastLinked.After(now) {
+	if l := node.Link; l != nil && l.LastLinked.After(last) && !l.LastLinked.After(now) {
 		last = l.LastLinked
 	}
 	return last
@@ -136,77 +185,109 @@ func addClaims(n *planner.Node, claims []api.Claim) {
 	}
 }
 
-func plannedBoot(from *FleetNode) planner.Boot {
-	r := &from.Reboot
-	b := planner.Boot{Assigned: r.Assigned, RecordSeq: r.RecordSeq, Queued: r.Queued, Delivered: r.Delivered, Completed: r.Completed, Patch: r.Patch,
-		RestartedAt: r.RestartedAt, ApplyFailed: from.Report != nil && from.Report.Outcome == resource.OutcomeFailed}
-	b.Services, b.Networks = r.Services, r.Networks
+// plannedBoot returns what the planner needs to reboot or patch a node, and to verify it afterwards.
+func plannedBoot(node *FleetNode) planner.Boot {
+	r := &node.Reboot
+	b := planner.Boot{
+		Assigned:    r.Assigned,
+		RecordSeq:   r.RecordSeq,
+		Networks:    r.Networks,
+		Queued:      r.Queued,
+		Delivered:   r.Delivered,
+		Completed:   r.Completed,
+		RestartedAt: r.RestartedAt,
+		Patch:       r.Patch,
+		Services:    r.Services,
+		ApplyFailed: node.Report != nil && node.Report.Outcome == resource.OutcomeFailed,
+	}
 	if b.ApplyFailed {
-		for _, l := range from.Report.Lines {
+		for _, l := range node.Report.Lines {
 			if l.Outcome == resource.OutcomeFailed {
 				b.FailedResources = append(b.FailedResources, l.Ref)
 			}
 		}
 	}
-	if local := from.System.LocalBoot; local.CanBoot() {
+	if local := node.System.LocalBoot; local.CanBoot() {
 		b.OnDisk = local.Image
 	}
-	if l := from.Link; l != nil {
+	if l := node.Link; l != nil {
 		b.ID, b.Running = l.BootID, l.Image
 		b.Unserved = l.Image.Digest != "" && r.Assigned.Digest == ""
 	}
 	return b
 }
 
-func plannedDisks(from *FleetNode) []planner.Disk {
-	if len(from.Disks) == 0 {
+// plannedDisks converts a node's disks to the planner's type.
+func plannedDisks(node *FleetNode) []planner.Disk {
+	if len(node.Disks) == 0 {
 		return nil
 	}
-	all := make([]planner.Disk, len(from.Disks))
-	for i, d := range from.Disks {
-		all[i] = planner.Disk{ID: d.ID, Title: d.Disk.Name(), Identity: d.Disk.Identity(), Policy: d.Policy, State: d.State, Labels: d.Labels, SizeMiB: d.Disk.Size >> 20, Member: d.Member, Encrypted: d.Encrypted, Failing: d.Health.Failing(), ReplacedBy: d.ReplacedBy}
+	all := make([]planner.Disk, len(node.Disks))
+	for i, d := range node.Disks {
+		all[i] = planner.Disk{
+			ID:         d.ID,
+			Title:      d.Disk.Name(),
+			Identity:   d.Disk.Identity(),
+			Policy:     d.Policy,
+			State:      d.State,
+			Labels:     d.Labels,
+			SizeMiB:    d.Disk.Size >> 20,
+			Member:     d.Member,
+			Encrypted:  d.Encrypted,
+			Failing:    d.Health.Failing(),
+			ReplacedBy: d.ReplacedBy,
+		}
 	}
 	return all
 }
 
 // observedState returns the state that the node's agent reported.
-func observedState(from *FleetNode, now time.Time) planner.Observed {
-	h := planner.Observed{Report: from.Report, Owned: from.Owned, Own: from.Own.Resources, Profile: from.System, Health: from.Health, HealthAt: from.HealthAt, Age: EvidenceAge(from.Link, now)}
-	if from.Link != nil {
-		h.CurrentGeneration, h.RestartedAt = from.Link.CurrentGeneration, from.Link.RestartedAt
-		if from.Link.Linked { // the planner has its own rules for a disconnected node
-			h.Unknown = api.WhyHealthIsUnknown(from.Link, from.Health)
+func observedState(node *FleetNode, now time.Time) planner.Observed {
+	observed := planner.Observed{
+		Report:   node.Report,
+		Owned:    node.Owned,
+		Own:      node.Own.Resources,
+		Profile:  node.System,
+		Health:   node.Health,
+		HealthAt: node.HealthAt,
+		Age:      EvidenceAge(node.Link, now),
+		Capacity: NodeCapacity(node),
+	}
+	if node.Link != nil {
+		observed.CurrentGeneration, observed.RestartedAt = node.Link.CurrentGeneration, node.Link.RestartedAt
+		if node.Link.Linked { // the planner has its own rules for a disconnected node
+			observed.Unknown = api.WhyHealthIsUnknown(node.Link, node.Health)
 		}
 	}
-	h.Capacity = NodeCapacity(from)
-	for _, d := range from.Disks {
+	for _, d := range node.Disks {
 		if d.MissingSince == nil {
-			h.Disks = append(h.Disks, d.ID)
+			observed.Disks = append(observed.Disks, d.ID)
 		}
+		// A data disk that is leaving counts as mounted while one of the agent's resources names it.
 		isMount := func(o planner.Owned) bool { return o.Applied.Identity != "" && d.Disk.IsNamedBy(o.Applied.Identity) }
-		if d.Policy != api.DiskPolicyInService && !d.Member && slices.ContainsFunc(from.Owned, isMount) {
-			h.Mounted = append(h.Mounted, d.ID)
+		if d.Policy != api.DiskPolicyInService && !d.Member && slices.ContainsFunc(node.Owned, isMount) {
+			observed.Mounted = append(observed.Mounted, d.ID)
 		}
-		if refs := PendingPoolChanges(from, d); refs != nil {
-			if h.Pooled == nil {
-				h.Pooled = map[string][]resource.Ref{}
+		if refs := PendingPoolChanges(node, d); refs != nil {
+			if observed.Pooled == nil {
+				observed.Pooled = map[string][]resource.Ref{}
 			}
-			h.Pooled[d.ID] = refs
+			observed.Pooled[d.ID] = refs
 		}
 	}
-	return h
+	return observed
 }
 
 // NodeCapacity returns a node's total capacity, or zero if it is unknown.
-func NodeCapacity(from *FleetNode) module.Capacity {
-	m := from.Capacity
+func NodeCapacity(node *FleetNode) module.Capacity {
+	m := node.Capacity
 	if m == nil {
 		return module.Capacity{}
 	}
 	return module.Capacity{CPUMillis: m.CPUs * 1000, MemoryMiB: m.MemoryMiB, DiskMiB: m.PoolMiB}
 }
 
-// NoEvidence is the age of health that was never confirmed.
+// NoEvidence is the age that EvidenceAge returns if an agent has never confirmed its health.
 const NoEvidence = 100 * 365 * 24 * time.Hour
 
 // EvidenceAge returns the time since an agent last confirmed the health of its
@@ -219,40 +300,44 @@ func EvidenceAge(l *api.NodeLink, now time.Time) time.Duration {
 	return now.Sub(l.ProbedAt)
 }
 
-// PendingPoolChanges returns the resources that remove disk d from the node's pool. It
-// returns nil once the pool is known not to use d and contains the replacement, if
-// there is one.
-func PendingPoolChanges(from *FleetNode, d api.NodeDisk) (refs []resource.Ref) {
+// PendingPoolChanges returns the resources that take disk d out of the node's storage pool and, if d has a
+// replacement, add that disk. It returns nil if d is not leaving the pool, or if the change is complete:
+// the pool is known not to use d, and the replacement is in sync.
+func PendingPoolChanges(node *FleetNode, d api.NodeDisk) (refs []resource.Ref) {
 	if !d.Member || d.Policy == api.DiskPolicyInService {
 		return nil
 	}
-	p, identity := from.System.Pool, d.Disk.Identity()
+	pool, identity := node.System.Pool, d.Disk.Identity()
 	former := resource.NewRef(resource.KindFormerMember, identity)
-	stays := p == nil || p.Uses(identity) || !reportedDone(from, former)
-	if by := replacementIdentity(from, d); by != "" {
-		stays = stays || !p.IsSynced(by)
-		refs = append(refs, resource.NewRef(resource.KindPoolMember, by))
+	isPending := pool == nil || pool.Uses(identity) || !reportedDone(node, former)
+	if replacement := replacementIdentity(node, d); replacement != "" {
+		isPending = isPending || !pool.IsSynced(replacement)
+		refs = append(refs, resource.NewRef(resource.KindPoolMember, replacement))
 	}
-	if !stays {
+	if !isPending {
 		return nil
 	}
 	return append(refs, former)
 }
 
-// reportedDone reports whether the agent has applied its latest declaration without
-// failing on ref. The reported pool state alone is not enough: it arrives after the
-// report and may predate the addition of a disk.
-func reportedDone(from *FleetNode, ref resource.Ref) bool {
-	r := from.Report
-	return r != nil && r.Generation >= from.DeclaredGeneration && !slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
-		return (l.Ref == ref || l.Ref == resource.DeclarationRef) && (l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown)
+// reportedDone reports whether the agent has applied its latest declaration without failing on ref. The
+// pool state that the agent reports is not enough to tell. It arrives after the apply report, so the stored
+// pool state may be from before a disk was added.
+func reportedDone(node *FleetNode, ref resource.Ref) bool {
+	r := node.Report
+	if r == nil || r.Generation < node.DeclaredGeneration {
+		return false
+	}
+	return !slices.ContainsFunc(r.Lines, func(l resource.Line) bool {
+		concernsRef := l.Ref == ref || l.Ref == resource.DeclarationRef
+		return concernsRef && (l.Outcome == resource.OutcomeFailed || l.Outcome == resource.OutcomeUnknown)
 	})
 }
 
 // replacementIdentity returns the identity of the in-service disk that replaces d, or
 // "".
-func replacementIdentity(from *FleetNode, d api.NodeDisk) string {
-	for _, other := range from.Disks {
+func replacementIdentity(node *FleetNode, d api.NodeDisk) string {
+	for _, other := range node.Disks {
 		if other.ID == d.ReplacedBy && other.State == api.DiskInService {
 			return other.Disk.Identity()
 		}

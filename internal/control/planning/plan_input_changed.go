@@ -13,16 +13,17 @@ import (
 
 var recordMachinesQuery = db.DefineLookup("fleet/record-machines", `SELECT server_uuid FROM boot_records WHERE mac IN %s`)
 
-// A narrowQuery is the variant of a query over all nodes that selects only some.
+// A narrowQuery is the variant of a query over all nodes that selects only the nodes with given keys.
 type narrowQuery struct {
 	*db.BatchQuery
 	byMachine bool // its keys are server UUIDs, not node IDs
 }
 
+// narrowQueries maps each query that defineNodeQuery has defined to its narrow variant.
 var narrowQueries = map[*db.Query]narrowQuery{}
 
-// defineNodeQuery defines a query over all nodes that a nodeScope can limit. In text, %s stands for the
-// condition on column, which is a node ID or a server UUID.
+// defineNodeQuery defines a query over all nodes, and a variant that a nodeScope uses to read only some
+// nodes. column holds a node ID or a server UUID, and %s in text stands for the condition on that column.
 func defineNodeQuery(name, column, text string) *db.Query {
 	q := db.Define(name, strings.Replace(text, "%s", "TRUE", 1))
 	some := db.DefineLookup(name+"-some", strings.Replace(text, "%s", column+" IN %s", 1))
@@ -30,18 +31,20 @@ func defineNodeQuery(name, column, text string) *db.Query {
 	return q
 }
 
-// A nodeScope is a snapshot in which the queries of defineNodeQuery select only some nodes.
+// A nodeScope is a database snapshot in which the queries of defineNodeQuery select only some nodes.
 type nodeScope struct {
 	*db.ReadTx
-	whole          bool // they select all
-	ids            map[string]bool
-	keys, machines []any // the nodes' IDs and server UUIDs
+	whole    bool            // the scope includes all nodes, and the other fields are unused
+	ids      map[string]bool // the IDs of the nodes in scope
+	keys     []any           // the same IDs, as arguments for a query
+	machines []any           // the server UUIDs of those nodes
 }
 
 func newNodeScope(r *db.ReadTx, ids map[string]bool) *nodeScope {
 	return &nodeScope{ReadTx: r, ids: ids, keys: asKeys(slices.Sorted(maps.Keys(ids)))}
 }
 
+// asKeys converts strings to the arguments of a batch query.
 func asKeys(all []string) []any {
 	keys := make([]any, len(all))
 	for i, key := range all {
@@ -52,53 +55,60 @@ func asKeys(all []string) []any {
 
 func (s *nodeScope) includes(nodeID string) bool { return s.whole || s.ids[nodeID] }
 
-// setMachines tells s the machines of its nodes.
+// setMachines records the server UUIDs of the nodes in scope, for the queries that select by machine.
 func (s *nodeScope) setMachines(live []FleetNode) {
-	for i := 0; i < len(live) && !s.whole; i++ {
+	if s.whole {
+		return
+	}
+	for i := range live {
 		s.machines = append(s.machines, live[i].ServerUUID)
 	}
 }
 
-// Each implements db.Querier.
+// Each runs q and calls f for each row. If q comes from defineNodeQuery, it selects only the nodes in scope.
 func (s *nodeScope) Each(q *db.Query, args []any, f func(scan db.Scan) error) error {
-	some, narrows := narrowQueries[q]
+	narrow, canNarrow := narrowQueries[q]
 	switch {
-	case s.whole || !narrows:
+	case s.whole || !canNarrow:
 		return s.ReadTx.Each(q, args, f)
-	case some.byMachine:
-		return s.EachBatch(some.BatchQuery, s.machines, f)
+	case narrow.byMachine:
+		return s.EachBatch(narrow.BatchQuery, s.machines, f)
 	}
-	return s.EachBatch(some.BatchQuery, s.keys, f)
+	return s.EachBatch(narrow.BatchQuery, s.keys, f)
 }
 
-// nodeRows holds what loadNodes has read.
+// nodeRows caches the nodes that loadNodes has read.
 type nodeRows struct {
 	all       []FleetNode       // sorted by ID
-	at        map[string]int    // index by node ID; nil until all were read
-	byMAC     map[string]string // the node that each boot record belonged to
-	blueprint *api.Blueprint    // the target that they were read for
+	indexByID map[string]int    // each node's index in all; nil until all nodes have been read once
+	byMAC     map[string]string // the ID of the node that each boot record belonged to
+	blueprint *api.Blueprint    // the target blueprint at the last read
 	retry     []string          // nodes to read again even if they have not changed
 }
 
-// clone returns the nodes for a FleetState, whose owner updates their connection status.
+// clone returns a copy of the nodes for a FleetState. Their links are copied too, because the user of the
+// state updates the connection status.
 func (n *nodeRows) clone() []FleetNode {
 	all, links := slices.Clone(n.all), make([]api.NodeLink, len(n.all))
 	for i := range all {
 		if l := all[i].Link; l != nil {
-			links[i], all[i].Link = *l, &links[i]
+			links[i] = *l
+			all[i].Link = &links[i]
 		}
 	}
 	return all
 }
 
-// updateNodes brings f.nodes up to date with the writes, and with the target b.
+// updateNodes reads those nodes again that are affected by the writes w, or by a change of the target
+// blueprint to b.
 func (f *FleetReader) updateNodes(r *db.ReadTx, b *api.Blueprint, w db.Writes) error {
 	n := &f.nodes
 	scope, err := f.findStale(r, b, w)
 	if err != nil {
 		return err
 	}
-	if n.blueprint, n.retry = b, nil; scope.whole {
+	n.blueprint, n.retry = b, nil
+	if scope.whole {
 		n.byMAC = make(map[string]string, len(n.byMAC))
 	}
 	if scope.whole || len(scope.ids) > 0 {
@@ -108,23 +118,28 @@ func (f *FleetReader) updateNodes(r *db.ReadTx, b *api.Blueprint, w db.Writes) e
 		}
 		f.replaceNodes(scope, loaded)
 	}
-	// Each node's connection is saved once a minute, which must not cost a read of all its rows.
+	// Each node's connection status is saved once a minute. For such a write, only the connection status
+	// is read again, and not all the rows of the node.
 	linked := map[string]bool{}
 	for _, id := range w.Keys["node_links.node_id"] {
 		if !scope.includes(id) {
 			linked[id] = true
 		}
 	}
-	return loadLinks(newNodeScope(r, linked), n.all, n.at)
+	return loadLinks(newNodeScope(r, linked), n.all, n.indexByID)
 }
 
-// replaceNodes replaces the nodes in scope with those that were loaded.
+// replaceNodes replaces the cached nodes that are in scope with those that were loaded.
 func (f *FleetReader) replaceNodes(scope *nodeScope, loaded []FleetNode) {
 	n := &f.nodes
-	isNew := func(node FleetNode) bool { _, known := n.at[node.ID]; return !known }
+	isNew := func(node FleetNode) bool {
+		_, known := n.indexByID[node.ID]
+		return !known
+	}
+	// Usually no node has been added or removed, so the order and the index stay valid.
 	if !scope.whole && len(loaded) == len(scope.ids) && !slices.ContainsFunc(loaded, isNew) {
 		for i := range loaded {
-			n.all[n.at[loaded[i].ID]] = loaded[i]
+			n.all[n.indexByID[loaded[i].ID]] = loaded[i]
 		}
 		return
 	}
@@ -132,19 +147,26 @@ func (f *FleetReader) replaceNodes(scope *nodeScope, loaded []FleetNode) {
 		loaded = append(slices.DeleteFunc(n.all, func(old FleetNode) bool { return scope.ids[old.ID] }), loaded...)
 	}
 	sortNodes(loaded)
-	n.all, n.at = loaded, make(map[string]int, len(loaded))
+	n.all, n.indexByID = loaded, make(map[string]int, len(loaded))
 	for i := range n.all {
-		n.at[n.all[i].ID] = i
+		n.indexByID[n.all[i].ID] = i
 	}
-	maps.DeleteFunc(f.cache, func(id string, _ *nodeCache) bool { _, exists := n.at[id]; return !exists })
+	maps.DeleteFunc(f.cache, func(id string, _ *nodeCache) bool {
+		_, exists := n.indexByID[id]
+		return !exists
+	})
 }
 
-// findStale returns the nodes that must be read again, other than for their connection.
+// findStale returns the scope of the nodes that must be read again after the writes w, given the current
+// target b. A write of only a node's connection status does not count. If it cannot tell which nodes are
+// affected, the scope includes all.
 func (f *FleetReader) findStale(r *db.ReadTx, b *api.Blueprint, w db.Writes) (*nodeScope, error) {
 	n, whole := &f.nodes, &nodeScope{ReadTx: r, whole: true}
-	if w.Unknown || n.at == nil || hasReboots(b) != hasReboots(n.blueprint) {
+	if w.Unknown || n.indexByID == nil || hasReboots(b) != hasReboots(n.blueprint) {
 		return whole, nil
 	}
+
+	// Sort the keys of the written rows into node IDs, server UUIDs and MAC addresses.
 	ids, machines := map[string]bool{}, map[string]bool{}
 	var macs []string
 	for name, keys := range w.Keys {
@@ -154,7 +176,7 @@ func (f *FleetReader) findStale(r *db.ReadTx, b *api.Blueprint, w db.Writes) (*n
 		}
 		for _, key := range keys {
 			switch {
-			case table == "node_links":
+			case table == "node_links": // updateNodes handles these
 			case column == "node_id":
 				ids[key] = true
 			case column == "disk_id":
@@ -162,13 +184,16 @@ func (f *FleetReader) findStale(r *db.ReadTx, b *api.Blueprint, w db.Writes) (*n
 			case column == "server_uuid":
 				machines[key] = true
 			case column == "mac":
-				ids[n.byMAC[key]], macs = true, append(macs, key)
+				ids[n.byMAC[key]] = true // the node that the boot record belonged to until now
+				macs = append(macs, key)
 			default:
 				return whole, nil
 			}
 		}
 	}
-	delete(ids, "") // for disks and boot records of no node
+	delete(ids, "") // the empty ID comes from disks and boot records that belonged to no node
+
+	// Resolve the MAC addresses to their current machines, and the machines to their nodes.
 	if err := r.EachBatch(recordMachinesQuery, asKeys(macs), func(scan db.Scan) error {
 		var uuid string
 		err := scan(&uuid)
@@ -177,11 +202,14 @@ func (f *FleetReader) findStale(r *db.ReadTx, b *api.Blueprint, w db.Writes) (*n
 	}); err != nil {
 		return nil, err
 	}
-	for i := 0; i < len(n.all) && len(machines) > 0; i++ {
-		if machines[n.all[i].ServerUUID] {
-			ids[n.all[i].ID] = true
+	if len(machines) > 0 {
+		for i := range n.all {
+			if machines[n.all[i].ServerUUID] {
+				ids[n.all[i].ID] = true
+			}
 		}
 	}
+
 	for _, id := range n.retry {
 		ids[id] = true
 	}
@@ -194,8 +222,9 @@ func (f *FleetReader) findStale(r *db.ReadTx, b *api.Blueprint, w db.Writes) (*n
 	return newNodeScope(r, ids), nil
 }
 
-// addDependents adds to ids the nodes whose rows depend on the target, which is now b: a decommissioned
-// node or disk is part of the state for as long as the target names it.
+// addDependents adds to ids the nodes that must be read again because the target has changed to b. A
+// decommissioned node or disk is part of the fleet state only while the target names it, so it may have
+// to be dropped from the cache or added to it.
 func (n *nodeRows) addDependents(ids map[string]bool, b *api.Blueprint) {
 	isRemoved := func(d api.NodeDisk) bool { return d.State == api.DiskDecommissioned }
 	for i := range n.all {
@@ -203,11 +232,15 @@ func (n *nodeRows) addDependents(ids map[string]bool, b *api.Blueprint) {
 			ids[node.ID] = true
 		}
 	}
-	for i := 0; b != nil && i < len(b.Nodes); i++ {
+	if b == nil {
+		return
+	}
+	for i := range b.Nodes {
 		share := &b.Nodes[i]
-		at, complete := n.at[share.ID]
+		// The node is complete if it is cached, and every disk that the target names is in service.
+		index, complete := n.indexByID[share.ID]
 		for _, d := range share.Disks {
-			complete = complete && inService(&n.all[at], d.ID)
+			complete = complete && inService(&n.all[index], d.ID)
 		}
 		if !complete {
 			ids[share.ID] = true

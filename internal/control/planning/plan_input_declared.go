@@ -16,17 +16,17 @@ var (
 	openQuorumsQuery = db.Define("quorums/open", `SELECT name, rev FROM quorums WHERE NOT closed ORDER BY name`)
 )
 
-// loadDeclarations fills in the generations published for each node, and its own
-// declaration. It decrypts only those that have changed.
-func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, at map[string]int) error {
-	if err := f.loadGenerations(r, all, at); err != nil {
+// loadDeclarations fills in the generations that were published for each node, and the node's own
+// declaration. It decrypts only the own declarations that have changed.
+func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, indexByID map[string]int) error {
+	if err := f.loadGenerations(r, all, indexByID); err != nil {
 		return err
 	}
 	if err := r.Each(fleetLaggingQuery, nil, func(scan db.Scan) error {
 		var id string
 		var generation, planned int64
 		err := scan(&id, &generation, &planned)
-		if i, exists := at[id]; exists {
+		if i, exists := indexByID[id]; exists {
 			if all[i].Lagging == nil {
 				all[i].Lagging = map[int64]int64{}
 			}
@@ -36,15 +36,18 @@ func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, at map[str
 	}); err != nil {
 		return err
 	}
-	var outdated []string
+
+	var outdated []string // the IDs of the nodes whose own declaration has changed since it was cached
 	if err := r.Each(fleetOwnQuery, nil, func(scan db.Scan) error {
 		var id, state string
 		var digest []byte
 		err := scan(&id, &state, &digest)
-		if i, exists := at[id]; exists {
+		if i, exists := indexByID[id]; exists {
 			all[i].OwnReverted = state == store.OwnReverted
-			if k, revision := f.cacheFor(id), state+string(digest); k.ownRevision != revision {
-				k.ownRevision, outdated = revision, append(outdated, id)
+			cached, revision := f.cacheFor(id), state+string(digest)
+			if cached.ownRevision != revision {
+				cached.ownRevision = revision
+				outdated = append(outdated, id)
 			}
 		}
 		return err
@@ -56,15 +59,18 @@ func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, at map[str
 		if err != nil {
 			return err
 		}
-		k := f.cacheFor(id)
-		if k.own, err = f.s.OpenOwnInEffect(row); errors.Is(err, store.ErrUndecryptable) {
-			k.ownRevision = "" // its delivery fails with the reason, and other nodes are still planned
+		cached := f.cacheFor(id)
+		cached.own, err = f.s.OpenOwnInEffect(row)
+		if errors.Is(err, store.ErrUndecryptable) {
+			// The other nodes must still be planned. This node's delivery will fail and show the reason,
+			// and the next read tries to decrypt the declaration again.
+			cached.ownRevision = ""
 			f.nodes.retry = append(f.nodes.retry, id)
 		} else if err != nil {
 			return err
 		}
 	}
-	for id, i := range at {
+	for id, i := range indexByID {
 		all[i].Own = f.cacheFor(id).own
 		own, err := store.FindOwnDisks(r, id, all[i].Own.Resources)
 		if err != nil {
@@ -75,14 +81,15 @@ func (f *FleetReader) loadDeclarations(r *nodeScope, all []FleetNode, at map[str
 	return nil
 }
 
-// loadGenerations fills in each node's latest generations. It lists them from the index, and
-// reads the rows, which are large, only for nodes that have a new one.
-func (f *FleetReader) loadGenerations(r *nodeScope, all []FleetNode, at map[string]int) error {
+// loadGenerations fills in each node's DeclaredGeneration and PlannedGeneration. The first comes from a
+// database index. The second is in the declaration's row, which is large, so it is read only for nodes
+// that have a new declaration.
+func (f *FleetReader) loadGenerations(r *nodeScope, all []FleetNode, indexByID map[string]int) error {
 	var id string
 	var generation int64
 	if err := r.Each(fleetGenerationsQuery, nil, func(scan db.Scan) error {
 		err := scan(&id, &generation)
-		if i, exists := at[id]; exists {
+		if i, exists := indexByID[id]; exists {
 			all[i].DeclaredGeneration = generation
 		}
 		return err
@@ -90,18 +97,20 @@ func (f *FleetReader) loadGenerations(r *nodeScope, all []FleetNode, at map[stri
 		return err
 	}
 	for i := range all {
-		n, k := &all[i], f.cacheFor(all[i].ID)
-		if k.declared != n.DeclaredGeneration {
-			if _, err := r.Get(plannedGenerationQuery, []any{n.ID}, &k.planned); err != nil {
+		n, cached := &all[i], f.cacheFor(all[i].ID)
+		if cached.declared != n.DeclaredGeneration {
+			if _, err := r.Get(plannedGenerationQuery, []any{n.ID}, &cached.planned); err != nil {
 				return err
 			}
 		}
-		k.declared, n.PlannedGeneration = n.DeclaredGeneration, k.planned
+		cached.declared = n.DeclaredGeneration
+		n.PlannedGeneration = cached.planned
 	}
 	return nil
 }
 
-// loadQuorums fills in the policy and the open quorums. It decodes only those that have changed.
+// loadQuorums fills in the trust quorum policy and the quorums that are not closed. It decodes only the
+// quorums whose revision has changed since the last read.
 func (f *FleetReader) loadQuorums(r *db.ReadTx, state *FleetState) (err error) {
 	if state.QuorumPolicy, err = store.FindQuorumPolicy(r); err != nil {
 		return err

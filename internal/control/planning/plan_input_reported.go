@@ -16,12 +16,12 @@ import (
 
 // ReportedState holds the decoded reports of a node's agent.
 type ReportedState struct {
-	Report   *resource.Report // nil if there is no report
-	Owned    []planner.Owned
+	Report   *resource.Report     // nil if there is no report
+	Owned    []planner.Owned      // the resources that the agent manages
 	Profile  *api.Profile         // nil if the agent has never connected
 	System   inventory.Profile    // decoded from Profile
 	Software *api.SoftwareSummary // nil if the agent has sent none
-	Illumos  bool                 // as in inventory.Facts
+	Illumos  bool                 // the machine runs illumos, such as SmartOS
 	Health   []api.PlacementHealth
 	HealthAt time.Time // when Health was received
 	Capacity *Capacity // nil if the sysinfo is missing or unreadable
@@ -40,8 +40,8 @@ type Capacity struct {
 	CPUs, MemoryMiB, PoolMiB int64
 }
 
-// capacityFromLayout returns the pool capacity from a machine's setup plan. Without a plan the
-// capacity is zero, and the caller uses the size of the root file system.
+// capacityFromLayout returns the pool capacity from a machine's setup plan, which layout holds as JSON. If
+// layout is nil, the capacity is zero, and the caller uses the size of the root file system instead.
 func capacityFromLayout(layout *string) (*Capacity, error) {
 	m := new(Capacity)
 	if layout == nil {
@@ -54,21 +54,21 @@ func capacityFromLayout(layout *string) (*Capacity, error) {
 }
 
 // loadReports reloads the agent reports whose digests have changed.
-func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, at map[string]int) error {
+func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, indexByID map[string]int) error {
 	type reportKey struct{ node, kind string }
 	var outdated []reportKey
-	changed := func(kind string, prev *[]byte, id string, digest []byte) {
-		if !bytes.Equal(*prev, digest) {
+	noteDigest := func(kind string, cachedDigest *[]byte, id string, digest []byte) {
+		if !bytes.Equal(*cachedDigest, digest) {
 			outdated = append(outdated, reportKey{id, kind})
-			*prev = digest
+			*cachedDigest = digest
 		}
 	}
 	if err := r.Each(fleetReportsQuery, nil, func(scan db.Scan) error {
 		var id string
 		var digest []byte
 		err := scan(&id, &digest)
-		if _, exists := at[id]; exists {
-			changed(NewestReportSlot, &f.cacheFor(id).report, id, digest)
+		if _, exists := indexByID[id]; exists {
+			noteDigest(NewestReportSlot, &f.cacheFor(id).report, id, digest)
 		}
 		return err
 	}); err != nil {
@@ -78,12 +78,16 @@ func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, at map[string]i
 		var id, kind string
 		var digest []byte
 		err := scan(&id, &kind, &digest)
-		if _, exists := at[id]; exists {
-			k := f.cacheFor(id)
-			if prev := map[string]*[]byte{
-				store.OwnedMirror: &k.owned, store.ProfileMirror: &k.profile, store.SoftwareMirror: &k.software, HealthMirror: &k.health,
-			}[kind]; prev != nil {
-				changed(kind, prev, id, digest)
+		if _, exists := indexByID[id]; exists {
+			switch cached := f.cacheFor(id); kind {
+			case store.OwnedMirror:
+				noteDigest(kind, &cached.owned, id, digest)
+			case store.ProfileMirror:
+				noteDigest(kind, &cached.profile, id, digest)
+			case store.SoftwareMirror:
+				noteDigest(kind, &cached.software, id, digest)
+			case HealthMirror:
+				noteDigest(kind, &cached.health, id, digest)
 			}
 		}
 		return err
@@ -95,18 +99,19 @@ func (f *FleetReader) loadReports(r *nodeScope, all []FleetNode, at map[string]i
 			return err
 		}
 	}
-	for id, i := range at {
+	for id, i := range indexByID {
 		all[i].ReportedState = f.cacheFor(id).reported
 	}
 	return nil
 }
 
-// loadReport loads and decodes one kind of report for a node.
+// loadReport reads and decodes one kind of report of a node's agent, and puts it into the cache.
 func (f *FleetReader) loadReport(r db.Querier, node, kind string) error {
 	reported := &f.cacheFor(node).reported
 	if kind == NewestReportSlot {
 		stored, err := FindReportOutline(r, node)
-		stored.Report.Lines = slices.Clone(stored.Report.Lines) // the decoder leaves spare capacity
+		// The cache holds a report for every node, so the spare capacity that the decoder leaves is freed.
+		stored.Report.Lines = slices.Clone(stored.Report.Lines)
 		reported.Report = new(stored.Report)
 		reported.noteReceived(stored.ReportedAt)
 		return err
@@ -118,10 +123,11 @@ func (f *FleetReader) loadReport(r db.Querier, node, kind string) error {
 	reported.noteReceived(db.FromMicros(reportedAt))
 	switch kind {
 	case store.OwnedMirror:
-		owned := make([]planner.Owned, 0, len(reported.Owned)) // the number rarely changes
+		owned := make([]planner.Owned, 0, len(reported.Owned)) // the number of resources rarely changes
 		err := json.Unmarshal(ReadOnlyBytes(document), &owned)
-		if reported.Owned = owned; cap(owned) > len(owned) {
-			reported.Owned = slices.Clone(owned)
+		reported.Owned = owned
+		if cap(owned) > len(owned) {
+			reported.Owned = slices.Clone(owned) // frees the spare capacity
 		}
 		return err
 	case store.SoftwareMirror:
@@ -131,13 +137,15 @@ func (f *FleetReader) loadReport(r db.Querier, node, kind string) error {
 		reported.Health, reported.HealthAt = nil, db.FromMicros(reportedAt)
 		return json.Unmarshal([]byte(document), &reported.Health)
 	}
+	// The remaining kind is store.ProfileMirror.
 	p := new(api.Profile)
 	if err := json.Unmarshal([]byte(document), p); err != nil {
 		return err
 	}
 	reported.Profile, reported.System = p, inventory.Profile{}
 	if len(p.Profile) > 0 && json.Unmarshal(p.Profile, &reported.System) != nil {
-		reported.System = inventory.Profile{} // from a newer agent; treat an unreadable profile as absent
+		// A profile that cannot be read, such as one from a newer agent, is treated as absent.
+		reported.System = inventory.Profile{}
 	}
 	return nil
 }

@@ -18,7 +18,8 @@ func (s *Service) Plan(ctx context.Context) (api.PlanPreview, error) {
 	return d.PlanPreview, err
 }
 
-// Preview returns the planner's steps after a change, and the change's impact.
+// Preview returns the steps that the planner would take after the change w, and the change's impact. It
+// adds the warnings that need more than the planner's input, such as which secrets an expunged node knows.
 func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.ChangePreview, err error) {
 	in, undelivered, err := s.ReadInput(ctx, !w.IsZero())
 	if err != nil {
@@ -31,7 +32,9 @@ func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.Chan
 	if d, err = planner.PreviewChange(in, w); err != nil {
 		return d, err
 	}
-	if slices.Contains([]api.Event{lifecycle.Quiesce, planner.WhatIfReboot, planner.WhatIfCutPower, planner.WhatIfUnserve}, w.Event) {
+
+	switch w.Event {
+	case lifecycle.Quiesce, planner.WhatIfReboot, planner.WhatIfCutPower, planner.WhatIfUnserve:
 		if err := s.netboot.AddBootOutlooks(ctx, d.Impact.Nodes, w); err != nil {
 			return d, err
 		}
@@ -42,7 +45,9 @@ func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.Chan
 		}
 	}
 	named := d.Impact.Nodes
-	if len(w.Nodes) == 0 { // the change reaches them only through a disk or a secret
+	if len(w.Nodes) == 0 {
+		// The change affects these nodes only through a disk or a secret, so the warnings below, which are
+		// about whole nodes, do not apply.
 		named = nil
 	}
 	if w.Event == lifecycle.Expunge {
@@ -56,6 +61,7 @@ func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.Chan
 	if err := s.addHardwareWarnings(ctx, named, in, w.Event); err != nil {
 		return d, err
 	}
+
 	d.Last, d.DeliveryFailures = s.LastRun(), undelivered
 	if !target.Planning {
 		d.Stopped = target.SetBy + ": " + target.Reason
@@ -69,14 +75,19 @@ func (s *Service) Preview(ctx context.Context, w planner.WhatIf) (d planner.Chan
 	return d, nil
 }
 
-// addHardwareWarnings adds the burn-ins that an event cuts short, and the faults of nodes that it returns to service.
+// addHardwareWarnings warns of each node whose burn-in the event e would cancel, and of each node that e
+// would return to service although it has a critical hardware fault.
 func (s *Service) addHardwareWarnings(ctx context.Context, nodes []api.NodeImpact, in planner.Input, e api.Event) error {
-	if e == "" || e == lifecycle.Quiesce || e == planner.WhatIfUnserve || e == planner.WhatIfRevoke {
+	switch e {
+	case "", lifecycle.Quiesce, planner.WhatIfUnserve, planner.WhatIfRevoke:
 		return nil
 	}
 	burning, err := db.Load(ctx, s.Read, "reading open burn-ins", func(r *db.ReadTx) (map[string]bool, error) {
 		return db.Map[string, bool](r, burningNodesQuery)
 	})
+	if err != nil {
+		return err
+	}
 	faulty := map[string]bool{}
 	for i := range in.Nodes {
 		faulty[in.Nodes[i].ID] = !in.Nodes[i].FaultySince.IsZero()
@@ -91,12 +102,13 @@ func (s *Service) addHardwareWarnings(ctx context.Context, nodes []api.NodeImpac
 				"has a critical condition (see muster machine conditions); what the drain stopped starts again")
 		}
 	}
-	return err
+	return nil
 }
 
 var burningNodesQuery = db.Define("burn-ins/of-nodes", `SELECT node_id, TRUE FROM burn_ins WHERE deadline >= 0`)
 
-// addExposures adds what must be changed after the expunge of each node.
+// addExposures warns, for each node that is to be expunged, of the master key and the secrets that the node
+// knows. They must be changed after the expunge.
 func (s *Service) addExposures(ctx context.Context, nodes []api.NodeImpact) error {
 	holders, err := s.KeyHolders(ctx)
 	if err != nil {
@@ -118,15 +130,16 @@ func (s *Service) addExposures(ctx context.Context, nodes []api.NodeImpact) erro
 	return nil
 }
 
-// GuardLoss returns the context for a request that treats nodes or disks as lost. Its transaction
-// fails if one that still works has the last copy of a module's data, unless abandon names that module.
+// GuardLoss returns the context for a request that treats nodes or disks as lost, such as an expunge. A
+// transaction with that context fails if one of those nodes or disks still works and has the last copy of
+// a module's data, unless abandon names that module.
 func (s *Service) GuardLoss(ctx context.Context, nodeIDs, diskIDs, abandon []string) (context.Context, error) {
 	seen, _, err := s.ReadInput(ctx, true)
 	return store.WithGuard(ctx, func(t *store.Tx) error { return checkLoss(t, seen, nodeIDs, diskIDs, abandon) }), err
 }
 
-// ReadInput returns the planner input for the current fleet. If planning has never been
-// used, it has nodes only if allNodes is set.
+// ReadInput returns the planner's input for the current fleet, and the nodes' failed deliveries. If there
+// is nothing to plan, the input has nodes only if allNodes is set.
 func (s *Service) ReadInput(ctx context.Context, allNodes bool) (in planner.Input, undelivered []api.DeliveryFailure, err error) {
 	p := s.loop
 	p.reading.Lock()
@@ -147,7 +160,8 @@ func (s *Service) ReadInput(ctx context.Context, allNodes bool) (in planner.Inpu
 	if !p.refreshLinks(&state) {
 		p.idleVersion = 0 // the next planning pass has not seen these connection states
 	}
-	var renderer *blueprint.Renderer // the loop's own may be publishing
+	// The loop's cached renderer is not safe for concurrent use, and a pass may be publishing with it.
+	var renderer *blueprint.Renderer
 	if state.Blueprint != nil {
 		renderer = blueprint.NewRenderer(state.Blueprint)
 	}

@@ -8,9 +8,11 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// correctAlive withdraws the warning that a node is alive if its BMC has seen it off. The planner knows
-// only its link. This warning guards an expunge, so it takes the evidence that a fence needs: unlike
-// api.Node.ApplyPower, it accepts neither a power cycle nor a reading during a pending power operation.
+// correctAlive withdraws the warning that a node is still alive if its BMC has seen it powered off since its
+// last poll. The planner sets that warning from the agent's connection alone.
+//
+// The warning guards an expunge, so withdrawing it takes the same evidence as fencing. Unlike
+// api.Node.ApplyPower, this accepts neither a power cycle nor a reading during a pending power operation.
 func (s *Service) correctAlive(ctx context.Context, nodes []api.NodeImpact) error {
 	return s.Snapshot(ctx, "reading power states", func(r *db.ReadTx) error {
 		for i := range nodes {

@@ -24,7 +24,8 @@ SELECT n.node_id, n.reboots, n.restarted_at, o.requested_at, o.delivered_at
 FROM nodes n LEFT JOIN node_commands o ON o.node_id = n.node_id AND o.kind = 'reboot_drained'
 WHERE n.state <> 'decommissioned' AND %s`)
 	fleetAssignedImagesQuery = defineNodeQuery("fleet/assigned-images", "b.server_uuid", `
-SELECT r.node_id, b.pi_name, b.pi_digest, b.seq, b.network FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
+SELECT r.node_id, b.pi_name, b.pi_digest, b.seq, b.network
+FROM boot_records b JOIN registrations r ON r.server_uuid = b.server_uuid
 WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND `+store.BootsFromNetwork+` AND %s ORDER BY b.mac`)
 	fleetImagesQuery = defineNodeQuery("fleet/images", "b.server_uuid", store.SelectSetupImages+` AND %s ORDER BY b.mac`)
 
@@ -32,15 +33,17 @@ WHERE b.server_uuid <> '' AND b.state = 'enrolled' AND `+store.BootsFromNetwork+
 SELECT `+store.NodeColumns+` FROM nodes WHERE node_id IN %s AND `+store.EverLinkedCondition)
 	netbootedNodesQuery = db.DefineLookup("reboots/netbooted", `
 SELECT n.node_id, COALESCE(r.disk_layout, 'null'), COALESCE(m.document, '')
-FROM nodes n JOIN registrations r ON r.server_uuid = n.server_uuid LEFT JOIN node_mirrors m ON m.node_id = n.node_id AND m.kind = 'profile'
+FROM nodes n JOIN registrations r ON r.server_uuid = n.server_uuid
+LEFT JOIN node_mirrors m ON m.node_id = n.node_id AND m.kind = 'profile'
 WHERE n.node_id IN %s AND EXISTS (`+store.SelectSetupImages+` AND b.server_uuid = n.server_uuid)`)
 )
 
-// RebootState is a node's input to reboot rollouts. It is read only while there is one.
+// RebootState is what a reboot rollout needs to know about a node. It is read only while the target has such
+// a rollout.
 type RebootState struct {
-	Assigned          api.ImageRef // zero if the machine boots an installed system
+	Assigned          api.ImageRef // the image in its boot records; zero if it boots an installed system
 	RecordSeq         int64        // change feed position of the last change to its boot records
-	Networks          []string     // of its boot records
+	Networks          []string     // the networks of its boot records
 	Queued, Delivered bool         // the state of its drained reboot command
 	Completed         int64        // number of drained reboots that it has completed
 	RestartedAt       time.Time    // see planner.Boot
@@ -50,11 +53,13 @@ type RebootState struct {
 
 // hasReboots reports whether planning from b may reboot nodes. b may be nil.
 func hasReboots(b *api.Blueprint) bool {
-	return b != nil && slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool { return r.Kind == api.RolloutReboot && r.State != api.RolloutCompleted })
+	return b != nil && slices.ContainsFunc(b.Rollouts, func(r api.Rollout) bool {
+		return r.Kind == api.RolloutReboot && r.State != api.RolloutCompleted
+	})
 }
 
-// loadReboots fills in each node's RebootState.
-func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Blueprint) error {
+// loadReboots fills in each node's RebootState, if the target b has a reboot rollout.
+func loadReboots(r *nodeScope, all []FleetNode, indexByID map[string]int, b *api.Blueprint) error {
 	if !hasReboots(b) {
 		return nil
 	}
@@ -64,17 +69,20 @@ func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Bluepr
 		var restarted time.Time
 		var requested, delivered *int64
 		err := scan(&id, &completed, &restarted, &requested, &delivered)
-		if i, exists := at[id]; exists {
-			all[i].Reboot = RebootState{Queued: requested != nil, Delivered: delivered != nil, Completed: completed, RestartedAt: restarted}
+		if i, exists := indexByID[id]; exists {
+			all[i].Reboot = RebootState{
+				Queued: requested != nil, Delivered: delivered != nil,
+				Completed: completed, RestartedAt: restarted,
+			}
 		}
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := loadPatches(r, all, at); err != nil {
+	if err := loadPatches(r, all, indexByID); err != nil {
 		return err
 	}
-	if err := loadServices(r, all, at); err != nil {
+	if err := loadServices(r, all, indexByID); err != nil {
 		return err
 	}
 	return r.Each(fleetAssignedImagesQuery, nil, func(scan db.Scan) error {
@@ -82,10 +90,11 @@ func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Bluepr
 		var image api.ImageRef
 		var seq int64
 		err := scan(&id, &image.Name, &image.Digest, &seq, &network)
-		if i, exists := at[id]; exists {
+		if i, exists := indexByID[id]; exists {
 			state := &all[i].Reboot
 			state.Networks = append(state.Networks, network)
-			if state.RecordSeq = max(state.RecordSeq, seq); state.Assigned.Digest == "" {
+			state.RecordSeq = max(state.RecordSeq, seq)
+			if state.Assigned.Digest == "" {
 				state.Assigned = image
 			}
 		}
@@ -96,15 +105,17 @@ func loadReboots(r *nodeScope, all []FleetNode, at map[string]int, b *api.Bluepr
 // maxRebootDeadline bounds api.RebootRequest.DeadlineSeconds.
 const maxRebootDeadline = 24 * time.Hour
 
-// StartReboots starts a reboot rollout. It returns a conflict if another rollout has yet
-// to finish with one of the nodes, unless req names an image and that rollout is stuck or
-// a rollback; then it supersedes that rollout.
+// StartReboots starts a reboot rollout. It returns a conflict if one of the nodes is still part of another
+// rollout. The exception is a request that names an image, which supersedes the other rollout if that is
+// not progressing or is a rollback.
 func (s *Service) StartReboots(ctx context.Context, now time.Time, by api.Caller, req api.RebootRequest) (api.Rollout, error) {
 	return s.startNodeRollout(ctx, now, by, req, nil)
 }
 
 // startNodeRollout starts a reboot rollout, which patches its nodes unless patch is nil.
-func (s *Service) startNodeRollout(ctx context.Context, now time.Time, by api.Caller, req api.RebootRequest, patch *api.Patch) (r api.Rollout, err error) {
+func (s *Service) startNodeRollout(
+	ctx context.Context, now time.Time, by api.Caller, req api.RebootRequest, patch *api.Patch,
+) (r api.Rollout, err error) {
 	if len(req.NodeIDs) == 0 {
 		return r, api.Invalid("node_ids", "name at least one node")
 	}
@@ -123,14 +134,24 @@ func (s *Service) startNodeRollout(ctx context.Context, now time.Time, by api.Ca
 	return r, err
 }
 
-// addNodeRollout adds the rollout of a valid request to b.
+// addNodeRollout adds a reboot rollout for a validated request to b. The rollout also patches its nodes
+// unless patch is nil.
 func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRequest, patch *api.Patch) (r api.Rollout, err error) {
 	id, err := s.NewUUID(t.Now.UnixMilli())
 	if err != nil {
 		return r, err
 	}
-	r = api.Rollout{ID: id, Kind: api.RolloutReboot, State: api.RolloutProgressing, StartedAt: t.Now, ProgressAt: t.Now, DeadlineSeconds: req.DeadlineSeconds}
-	r.KeepsImages, r.Limited, r.Patch = !t.Caller.May(api.ActBootContent), t.Caller.Selector != "", patch
+	r = api.Rollout{
+		ID:              id,
+		Kind:            api.RolloutReboot,
+		State:           api.RolloutProgressing,
+		StartedAt:       t.Now,
+		ProgressAt:      t.Now,
+		DeadlineSeconds: req.DeadlineSeconds,
+		KeepsImages:     !t.Caller.May(api.ActBootContent),
+		Limited:         t.Caller.Selector != "",
+		Patch:           patch,
+	}
 	var image api.Image
 	if req.Image != "" {
 		if image, err = findBootableImage(t, req.Image); err != nil {
@@ -142,18 +163,16 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 	if err != nil {
 		return r, err
 	}
-	verb := "reboot"
-	if patch != nil {
-		verb = "patch"
-	}
-	if err := checkAllRebootable(t, req.NodeIDs, nodes, verb); err != nil {
+	if err := checkAllRebootable(t, req.NodeIDs, nodes, rebootVerb(patch)); err != nil {
 		return r, err
 	}
 	netbooted, err := findNetbooted(t, nodes, image)
 	if err != nil {
 		return r, err
 	}
-	var drained []api.RolloutNode // last, because a node that runs nothing is a poor canary
+
+	// Nodes that are already drained go last, because a node that runs nothing is a poor canary.
+	var drained []api.RolloutNode
 	listed := map[string]bool{}
 	for _, nodeID := range req.NodeIDs {
 		if listed[nodeID] {
@@ -175,16 +194,28 @@ func (s *Service) addNodeRollout(t *store.Tx, b *api.Blueprint, req api.RebootRe
 			r.Nodes = append(r.Nodes, entry)
 		}
 	}
-	r.Nodes, r.Total = append(r.Nodes, drained...), len(listed)
+	r.Nodes = append(r.Nodes, drained...)
+	r.Total = len(listed)
+
 	kept, err := makeRoomForReboot(b.Rollouts, &r)
 	if err != nil {
 		return r, err
 	}
-	b.Rollouts, b.Reason = append(kept, r), "the "+r.Title()+" was started by "+t.Caller.String()
+	b.Rollouts = append(kept, r)
+	b.Reason = "the " + r.Title() + " was started by " + t.Caller.String()
 	return r, nil
 }
 
-// findBootableImage returns the named image, if a node can run its agent on it.
+// rebootVerb returns what a rollout with the given patch, which may be nil, does to a node, for messages.
+func rebootVerb(patch *api.Patch) string {
+	if patch != nil {
+		return "patch"
+	}
+	return "reboot"
+}
+
+// findBootableImage returns the named image. It fails unless a node can boot the image from the network and
+// run its agent on it.
 func findBootableImage(from db.Querier, name string) (api.Image, error) {
 	image, found, err := store.FindImageByReference(from, name)
 	switch {
@@ -195,19 +226,20 @@ func findBootableImage(from db.Querier, name string) (api.Image, error) {
 	case image.Kind == api.CloudImage:
 		return image, store.NotNetbootable("image", image.Name)
 	case !image.RunsAgent():
-		return image, api.Invalid("image", "%s has no Linux root file system, so its nodes could not apply declarations; build an image without --initrd-only", image.Name)
+		return image, api.Invalid("image", "%s has no Linux root file system, so its nodes could not apply declarations; "+
+			"build an image without --initrd-only", image.Name)
 	}
 	return image, nil
 }
 
-// findRebootable returns those of the nodes that can be drained and rebooted, by ID. Like findNetbooted, it
-// reads many at once, because all other writers wait meanwhile.
+// findRebootable returns those of the given nodes whose agent has ever connected and that can be drained,
+// by ID. It reads them in batches, because all other writers wait for this transaction.
 func findRebootable(t *store.Tx, ids []string) (map[string]api.Node, error) {
 	nodes := map[string]api.Node{}
 	err := t.EachBatch(linkedNodesQuery, lookupKeys(slices.Values(ids)), func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
-		drainable := n.State != api.NodeDecommissioned && (n.Policy == api.PolicyQuiesce || lifecycle.Accepts(lifecycle.Quiesce, n.Policy))
-		if drainable {
+		allowsDrain := n.Policy == api.PolicyQuiesce || lifecycle.Accepts(lifecycle.Quiesce, n.Policy)
+		if allowsDrain && n.State != api.NodeDecommissioned {
 			nodes[n.ID] = n
 		}
 		return err
@@ -215,18 +247,24 @@ func findRebootable(t *store.Tx, ids []string) (map[string]api.Node, error) {
 	return nodes, err
 }
 
-// explainNotRebootable returns the problem of a node that findRebootable has left out.
+// explainNotRebootable returns an error that says why findRebootable has left a node out.
 func explainNotRebootable(t *store.Tx, nodeID string) error {
 	m, err := t.LoadMachineByNode(nodeID)
 	if err != nil {
 		return err
 	}
-	_, _, refusal := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{})
-	return cmp.Or[error](CheckCommandable(t, m), refusal, api.Problemf(api.CodeConflict, "cannot drain node %s", m.Node.Title()))
+	if err := CheckCommandable(t, m); err != nil {
+		return err
+	}
+	if _, _, refusal := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); refusal != nil {
+		return refusal
+	}
+	return api.Problemf(api.CodeConflict, "cannot drain node %s", m.Node.Title())
 }
 
-// findNetbooted returns the IDs of those nodes that boot an image, or a problem if one of them cannot boot
-// this one. It returns none if image is zero.
+// findNetbooted returns the IDs of those nodes that boot from the network. It returns a problem if one of
+// them cannot use image, because of its architecture or its storage pool. If image is zero, no image will
+// be assigned, so it returns nil without reading anything.
 func findNetbooted(t *store.Tx, nodes map[string]api.Node, image api.Image) (map[string]bool, error) {
 	if image.Digest == "" {
 		return nil, nil
@@ -238,8 +276,11 @@ func findNetbooted(t *store.Tx, nodes map[string]api.Node, image api.Image) (map
 		if err := scan(&id, &layout, &profile); err != nil {
 			return err
 		}
-		n, m := nodes[id], store.Machine{Registration: new(store.Registration)}
-		m.UUID, m.Registration.Serial, netbooted[id] = n.ServerUUID, n.Serial, true
+		netbooted[id] = true
+		// The machine is filled in only as far as CheckPoolImportable needs it.
+		n := nodes[id]
+		m := store.Machine{Registration: new(store.Registration)}
+		m.UUID, m.Registration.Serial = n.ServerUUID, n.Serial
 		err := json.Unmarshal([]byte(layout), &m.Registration.DiskLayout)
 		refusal = cmp.Or(refusal, checkArchitecture(n, profile, image), m.CheckPoolImportable("image", image))
 		return err
@@ -247,59 +288,71 @@ func findNetbooted(t *store.Tx, nodes map[string]api.Node, image api.Image) (map
 	return netbooted, cmp.Or(err, refusal)
 }
 
-// checkArchitecture returns a problem if a node's stored profile names an architecture that image lacks.
+// checkArchitecture returns a problem if image was not built for the architecture in a node's stored
+// profile, which is JSON. A node whose architecture is unknown passes.
 func checkArchitecture(n api.Node, profile string, image api.Image) error {
 	var reported struct{ Profile inventory.Profile }
-	if json.Unmarshal([]byte(profile), &reported) == nil && reported.Profile.Arch != "" &&
-		!slices.ContainsFunc(image.Variants, func(v api.ImageVariant) bool { return v.Arch == reported.Profile.Arch }) {
-		return api.Invalid("image", "%s was not built for %s, the architecture of node %s", image.Name, reported.Profile.Arch, n.Title())
+	if json.Unmarshal([]byte(profile), &reported) != nil {
+		return nil
 	}
-	return nil
+	arch := reported.Profile.Arch
+	if arch == "" || slices.ContainsFunc(image.Variants, func(v api.ImageVariant) bool { return v.Arch == arch }) {
+		return nil
+	}
+	return api.Invalid("image", "%s was not built for %s, the architecture of node %s", image.Name, arch, n.Title())
 }
 
-func lookupKeys(ids iter.Seq[string]) (keys []any) {
-	for _, id := range slices.Sorted(ids) {
-		keys = append(keys, id)
-	}
-	return keys
+// lookupKeys returns the sorted IDs as the arguments of a batch query.
+func lookupKeys(ids iter.Seq[string]) []any {
+	return asKeys(slices.Sorted(ids))
 }
 
-// makeRoomForReboot returns the rollouts that stay in the blueprint when r starts.
+// makeRoomForReboot returns those of the existing rollouts that stay in the blueprint when the reboot
+// rollout r starts. It returns a conflict if an active rollout has not finished with one of r's nodes,
+// unless r can supersede that rollout.
 func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, err error) {
-	at := map[string]int{}
+	indexByID := map[string]int{}
 	for i, n := range r.Nodes {
-		at[n.ID] = i
+		indexByID[n.ID] = i
 	}
+	onlyChangesImage := r.Image.Digest != "" && r.Patch == nil
 	for _, old := range all {
-		shared := slices.IndexFunc(old.Nodes, func(n api.RolloutNode) bool { _, ok := at[n.ID]; return ok && !n.Step.Finished() })
+		// shared is the index of the first of r's nodes that old has not finished with, or -1.
+		shared := slices.IndexFunc(old.Nodes, func(n api.RolloutNode) bool {
+			_, isShared := indexByID[n.ID]
+			return isShared && !n.Step.Finished()
+		})
+		isRollback := old.RollbackOf != ""
 		switch {
-		case old.Kind != api.RolloutReboot:
+		case old.Kind != api.RolloutReboot: // module rollouts always stay
 		case old.State == api.RolloutRolledBack:
+			// An undone upgrade stays only until the rollout that restores the images has started.
 			if !old.ChangedImages() || slices.ContainsFunc(all, func(o api.Rollout) bool { return o.RollbackOf == old.ID }) {
 				continue
 			}
-		case old.State.Ended(): // an upgrade can be undone until the next one starts
+		case old.State.Ended():
+			// An upgrade can be undone until the next upgrade starts.
 			canBeUndone := old.ChangedImages() && r.Image.Digest == ""
 			if r.Patch != nil {
-				old.Nodes = withoutDifferences(old.Nodes, at)
+				old.Nodes = withoutDifferences(old.Nodes, indexByID)
 			}
 			if !canBeUndone && !explainsUnpatchedNodes(old, r) {
 				continue
 			}
-		case shared < 0:
-		case r.Image.Digest != "" && r.Patch == nil && (old.State != api.RolloutProgressing || old.RollbackOf != ""):
-			for _, n := range old.Nodes { // a failed node may be running the bad image
-				if i, ok := at[n.ID]; ok && !n.Step.Finished() {
-					r.Nodes[i].Previous, r.Nodes[i].Repair = n.Previous, n.Repair || old.RollbackOf != ""
+		case shared < 0: // the rollouts run side by side
+		case onlyChangesImage && (old.State != api.RolloutProgressing || isRollback):
+			// r supersedes old. A node that failed may be running old's bad image, so the image to fall
+			// back to is taken over from old.
+			for _, n := range old.Nodes {
+				if i, ok := indexByID[n.ID]; ok && !n.Step.Finished() {
+					r.Nodes[i].Previous = n.Previous
+					r.Nodes[i].Repair = n.Repair || isRollback
 				}
 			}
 			continue
 		default:
-			verb := "reboot"
-			if r.Patch != nil {
-				verb = "patch"
-			}
-			p := api.Problemf(api.CodeConflict, "cannot %s node %s: it is part of the %s, which is %s; see muster rollout status %s", verb, old.Nodes[shared].Title, old.Title(), old.State, old.ID)
+			p := api.Problemf(api.CodeConflict, "cannot %s node %s: it is part of the %s, which is %s; see muster rollout status %s",
+				rebootVerb(r.Patch), old.Nodes[shared].Title, old.Title(), old.State, old.ID)
 			if r.Patch == nil && r.Image.Digest == "" && old.Nodes[shared].Step == api.RebootPending {
 				p.Detail += "; to reboot it before its turn, drain it and use --now"
 			}
@@ -312,11 +365,15 @@ func makeRoomForReboot(all []api.Rollout, r *api.Rollout) (kept []api.Rollout, e
 	return kept, nil
 }
 
-// PendingReboot returns the drained reboot for which a node is waiting its turn, or nil.
+// PendingReboot returns the reboot for which a node is waiting in an active rollout, in the form of a
+// command, or nil if there is none.
 func (s *Service) PendingReboot(ctx context.Context, nodeID string) (*api.NodeCommand, error) {
 	_, b, err := s.LoadTarget(ctx)
-	if err != nil || b == nil {
+	if err != nil {
 		return nil, err
+	}
+	if b == nil {
+		return nil, nil
 	}
 	for _, r := range b.Rollouts {
 		i := slices.IndexFunc(r.Nodes, func(n api.RolloutNode) bool { return n.ID == nodeID && n.Step == api.RebootPending })
@@ -326,8 +383,12 @@ func (s *Service) PendingReboot(ctx context.Context, nodeID string) (*api.NodeCo
 		cause, err := db.Load(ctx, s.Read, "reading who started a rollout", func(from *db.ReadTx) (api.Cause, error) {
 			return findRolloutCause(from, r.ID)
 		})
-		return &api.NodeCommand{Kind: api.CommandRebootDrained, RequestedAt: r.StartedAt, RequestedBy: cmp.Or(cause.By, "a rollout"),
-			Turn: &api.RebootTurn{Rollout: r.ID, Image: r.Nodes[i].Image.Name, Patch: r.Patches(r.Nodes[i])}}, err
+		return &api.NodeCommand{
+			Kind:        api.CommandRebootDrained,
+			RequestedAt: r.StartedAt,
+			RequestedBy: cmp.Or(cause.By, "a rollout"),
+			Turn:        &api.RebootTurn{Rollout: r.ID, Image: r.Nodes[i].Image.Name, Patch: r.Patches(r.Nodes[i])},
+		}, err
 	}
 	return nil, nil
 }
@@ -354,8 +415,8 @@ func whyImageIsRestored(r api.Rollout, n api.RolloutNode) string {
 	return "the upgrade was canceled"
 }
 
-// applyRebootSteps changes boot images and reboot commands to match a change of a reboot
-// rollout. old has no nodes if r is new.
+// applyRebootSteps changes the nodes' boot images and commands to match a reboot rollout in the new target.
+// old is the same rollout in the previous target, and has no nodes if r is new.
 func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 	if len(r.Nodes) == 0 {
 		return nil
@@ -371,36 +432,9 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 			was = old.Nodes[i]
 		}
 		if r.Patches(n) {
-			if err := applyPatchStep(t, old, r, was, n); err != nil {
-				return err
-			}
-			continue
-		}
-		assigned, assign := assignsImage(old, was), assignsImage(r, n)
-		drained, drain := was.Step == api.RebootDraining && !old.State.Ended(), n.Step == api.RebootDraining && !r.State.Ended()
-		if assigned == assign && drained == drain {
-			continue
-		}
-		m, err := loadActiveMachine(t, n.ID)
-		if err != nil {
-			return err
-		} else if m == nil {
-			continue
-		}
-		if assign && !assigned {
-			err = assignExistingImage(t, m, n.Image, api.ImageRef{})
-		} else if assigned && !assign {
-			restore := t.ActFor(api.Cause{Reason: whyImageIsRestored(r, n), Rollout: r.ID})
-			err = assignExistingImage(t, m, n.Previous, n.Image)
-			restore()
-		}
-		if err != nil {
-			return err
-		}
-		if _, _, refused := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); drain && !drained && refused == nil {
-			err = QueueDrainedReboot(t, m)
-		} else if drained && !drain {
-			err = cancelDrainedReboot(t, m)
+			err = applyPatchStep(t, old, r, was, n)
+		} else {
+			err = applyRebootStep(t, old, r, was, n)
 		}
 		if err != nil {
 			return err
@@ -409,27 +443,76 @@ func applyRebootSteps(t *store.Tx, old, r api.Rollout) error {
 	return nil
 }
 
-// loadActiveMachine returns nil for a node that has left since the plan, which the next one skips.
-// Refusing the blueprint instead could stop planning for all nodes.
-func loadActiveMachine(t *store.Tx, nodeID string) (*store.Machine, error) {
-	m, err := t.LoadMachineByNode(nodeID)
-	if err == nil {
-		err = m.CheckNodeActive()
+// applyRebootStep changes one node's boot image and reboot command to match its progress in a rollout. old
+// and r are the rollout in the previous and the new target, and was and n are the node's entries in them.
+func applyRebootStep(t *store.Tx, old, r api.Rollout, was, n api.RolloutNode) error {
+	wasAssigned, isAssigned := assignsImage(old, was), assignsImage(r, n)
+	wasDraining := was.Step == api.RebootDraining && !old.State.Ended()
+	isDraining := n.Step == api.RebootDraining && !r.State.Ended()
+	if wasAssigned == isAssigned && wasDraining == isDraining {
+		return nil
 	}
+	m, err := loadActiveMachine(t, n.ID)
+	if err != nil {
+		return err
+	}
+	if m == nil {
+		return nil // the node has left the fleet
+	}
+
 	switch {
-	case err == nil:
-		return m, nil
-	case api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeNotFound):
-		return nil, nil
+	case isAssigned && !wasAssigned:
+		err = assignExistingImage(t, m, n.Image, api.ImageRef{})
+	case wasAssigned && !isAssigned:
+		restoreCause := t.ActFor(api.Cause{Reason: whyImageIsRestored(r, n), Rollout: r.ID})
+		err = assignExistingImage(t, m, n.Previous, n.Image)
+		restoreCause()
 	}
-	return nil, err
+	if err != nil {
+		return err
+	}
+
+	switch {
+	case isDraining && !wasDraining:
+		if _, _, refused := m.TransitionNode(lifecycle.Quiesce, lifecycle.Facts{}); refused != nil {
+			return nil // the node is being removed, and the next plan skips it
+		}
+		return QueueDrainedReboot(t, m)
+	case wasDraining && !isDraining:
+		return cancelDrainedReboot(t, m)
+	}
+	return nil
+}
+
+// loadActiveMachine returns a node's machine, or nil if the node has left the fleet since the plan was made.
+// That is not an error, because refusing the blueprint could stop planning for all nodes. The next plan
+// skips the node.
+func loadActiveMachine(t *store.Tx, nodeID string) (*store.Machine, error) {
+	ignoreIfLeft := func(err error) error {
+		if api.IsCode(err, api.CodeConflict) || api.IsCode(err, api.CodeNotFound) {
+			return nil
+		}
+		return err
+	}
+	m, err := t.LoadMachineByNode(nodeID)
+	if err != nil {
+		return nil, ignoreIfLeft(err)
+	}
+	if err := m.CheckNodeActive(); err != nil {
+		return nil, ignoreIfLeft(err)
+	}
+	return m, nil
 }
 
 // assignExistingImage is like assignImage, but does nothing if image is zero or
 // was deleted.
 func assignExistingImage(t *store.Tx, m *store.Machine, image, replaces api.ImageRef) error {
-	if exists, err := store.ImageExists(t, image.Digest); err != nil || !exists {
+	exists, err := store.ImageExists(t, image.Digest)
+	if err != nil {
 		return err
+	}
+	if !exists {
+		return nil
 	}
 	return assignImage(t, m, image, replaces)
 }

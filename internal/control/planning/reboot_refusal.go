@@ -12,7 +12,8 @@ import (
 
 var nodeHeldQuery = db.Define("node-holds/is-held", `SELECT 1 FROM node_holds WHERE node_id = $1 AND generation >= 0`)
 
-// findRollbackHolds returns the nodes whose agents receive nothing until an admin accepts their rollback.
+// findRollbackHolds reports, by node ID, which nodes are held because they have a declaration that a
+// restored database has lost. Their agents receive nothing until an admin accepts the rollback.
 func findRollbackHolds(from db.Querier) (map[string]bool, error) {
 	held := map[string]bool{}
 	err := from.Each(fleetHoldsQuery, nil, func(scan db.Scan) error {
@@ -25,7 +26,8 @@ func findRollbackHolds(from db.Querier) (map[string]bool, error) {
 	return held, err
 }
 
-// whyUnreachable returns why a node's agent gets no command until a person acts, or "".
+// whyUnreachable returns why a node's agent receives no commands until an operator acts, or "" if it
+// receives them. held is set if the node is held after a restore of the database.
 func whyUnreachable(n *api.Node, held bool) string {
 	switch {
 	case n.Held != "":
@@ -52,14 +54,16 @@ func CheckForcedReboot(t *store.Tx, m *store.Machine) error {
 	return store.CheckWork(t, m, work.ForcedReboot, "reboot node "+m.Node.Title())
 }
 
-// whyNoTurn returns why a node is known to be unable to take a turn in a rollout, or "". A disconnected
-// node may return by itself, so the rollout defers it.
+// whyNoTurn returns why a rollout cannot reboot a node, or "" if no reason is known. held is set if the node
+// is held after a restore, and obstacle is other work on its machine. Being disconnected is no reason,
+// because the node may come back by itself; the rollout postpones such a node.
 func whyNoTurn(n *api.Node, held bool, obstacle work.Obstacle) string {
 	if reason := whyUnreachable(n, held); reason != "" {
 		return reason
 	}
 	if n.State == api.NodeInitializing {
-		return "it is not in service yet (see muster machine explain " + n.Ref() + "); to restart it anyway, run muster machine reboot " + n.Ref() + " --now"
+		return "it is not in service yet (see muster machine explain " + n.Ref() + "); " +
+			"to restart it anyway, run muster machine reboot " + n.Ref() + " --now"
 	}
 	if obstacle.Outcome == work.Refuse {
 		return obstacle.Item.String()
@@ -67,8 +71,9 @@ func whyNoTurn(n *api.Node, held bool, obstacle work.Obstacle) string {
 	return ""
 }
 
-// CheckEachNode calls check for each node. It returns the first conflict, with the list of the nodes
-// that have one, so that a client can leave them out.
+// CheckEachNode calls check for each node, and returns the first conflict. The conflict's Unable field lists
+// the nodes that have a conflict, so that a client can repeat the request without them. Any other error
+// is returned at once.
 func CheckEachNode(nodeIDs []string, check func(nodeID string) error) error {
 	var first *api.Problem
 	for _, id := range nodeIDs {
@@ -94,14 +99,15 @@ func CheckEachNode(nodeIDs []string, check func(nodeID string) error) error {
 	return first
 }
 
-// checkAllRebootable returns a conflict if some of the requested nodes cannot take a turn. drainable is the
-// result of findRebootable. A recurring patch has nobody to tell, so its rollout keeps such nodes and says why they wait.
+// checkAllRebootable returns a conflict if a rollout cannot reboot some of the requested nodes. drainable is
+// the result of findRebootable, and verb names the operation in the message.
 func checkAllRebootable(t *store.Tx, requested []string, drainable map[string]api.Node, verb string) error {
 	held, err := findRollbackHolds(t)
 	if err != nil {
 		return err
 	}
-	obstacles, err := store.FindTurnObstacles(t, work.Reboot) // a patch has the same row
+	// The same kinds of work block a patch as a reboot.
+	obstacles, err := store.FindTurnObstacles(t, work.Reboot)
 	if err != nil {
 		return err
 	}
@@ -111,12 +117,15 @@ func checkAllRebootable(t *store.Tx, requested []string, drainable map[string]ap
 			return explainNotRebootable(t, id)
 		}
 		reason := whyNoTurn(&n, held[id], obstacles[id])
-		if reason == "" && n.Policy == api.PolicyQuiesce { // asking about every node would cost a query for each
+		// The power state costs a query for each node, so it is checked only for drained nodes.
+		if reason == "" && n.Policy == api.PolicyQuiesce {
 			reason, err = store.WhyPoweredOff(t, &n, t.Now)
 			if err != nil {
 				return err
 			}
 		}
+		// A recurring patch has no operator who would see a refusal. Its rollout keeps such nodes, and
+		// shows why they wait.
 		if reason == "" || t.Caller == api.SystemCaller {
 			return nil
 		}

@@ -14,16 +14,19 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// This file keeps the services that ran before a node's turn. They are a copy of its agent's report, made
-// in the transaction that begins the turn, so nothing that happens on the node can replace them.
+// This file records which services ran on a node before its turn in a reboot rollout, so that the rollout
+// can verify that they run again afterwards. The record is a copy of the agent's report, made in the
+// transaction that begins the turn, so the node's later reports cannot replace it.
 
-// Kinds of node_mirrors. Both hold an api.Services.
+// Kinds of rows in node_mirrors, which both hold an api.Services: the agent's latest report, and the copy
+// from when the node's turn in a rollout began.
 const (
 	ServicesMirror       = "services"
 	servicesBeforeMirror = "services_before"
 )
 
-// actionGiveUp is the audit action for the services and foreign workloads that a person lets a turn stop.
+// actionGiveUp is the audit action for an operator's consent that a reboot stops the named services and
+// foreign workloads for good.
 const actionGiveUp = "give_up_workloads"
 
 var (
@@ -40,7 +43,8 @@ INSERT INTO node_mirrors (node_id, kind, reported_at, digest, document) VALUES (
 	dropServicesQuery = db.Define("mirrors/drop-services", `DELETE FROM node_mirrors WHERE node_id = $1 AND kind = 'services_before'`)
 )
 
-// findServices returns what the turns of the nodes in scope depend on, by node ID.
+// findServices returns, by node ID, the services that the nodes in scope have reported, with the services
+// and foreign workloads that a reboot would stop for good.
 func findServices(r *nodeScope) (map[string]planner.Services, error) {
 	foreign := map[string][]api.ForeignName{}
 	if err := r.Each(fleetForeignQuery, nil, func(scan db.Scan) error {
@@ -66,7 +70,8 @@ func findServices(r *nodeScope) (map[string]planner.Services, error) {
 			return fmt.Errorf("services of node %s: %w", id, err)
 		}
 		s := planner.Services{Reported: true, Unchecked: now.Unchecked, Losses: now.Losses(foreign[id])}
-		if before != "" { // the other nodes' lists would only take memory
+		// The full lists are kept only for a node whose turn has begun, to save memory.
+		if before != "" {
 			s.Now = now
 			if err := json.Unmarshal([]byte(before), &s.Before); err != nil {
 				return fmt.Errorf("earlier services of node %s: %w", id, err)
@@ -78,17 +83,18 @@ func findServices(r *nodeScope) (map[string]planner.Services, error) {
 	return all, err
 }
 
-// loadServices fills in what each node's turn is verified by.
-func loadServices(r *nodeScope, all []FleetNode, at map[string]int) error {
+// loadServices fills in each node's services, by which a rollout verifies the node after its reboot.
+func loadServices(r *nodeScope, all []FleetNode, indexByID map[string]int) error {
 	services, err := findServices(r)
-	for id, i := range at {
+	for id, i := range indexByID {
 		all[i].Reboot.Services = services[id]
 	}
 	return err
 }
 
-// applyServiceSteps saves and drops the nodes' earlier services to match a change of a reboot rollout, and
-// audits what was given up. old has no nodes if r is new.
+// applyServiceSteps saves a node's list of services when its turn in a reboot rollout begins, and deletes
+// the list when the turn ends. It also audits the workloads that an operator has given up. old is the same
+// rollout in the previous target, and has no nodes if r is new.
 func applyServiceSteps(t *store.Tx, old, r api.Rollout) error {
 	for i, n := range r.Nodes {
 		var was api.RolloutNode
@@ -103,7 +109,8 @@ func applyServiceSteps(t *store.Tx, old, r api.Rollout) error {
 			}
 		}
 		isFirstAttempt := was.BootID == "" && n.BootID != ""
-		beginsAfresh := n.Step == api.RebootDraining && was.Step != api.RebootDraining && !n.Repair // after it was withdrawn
+		// A turn that was withdrawn and begins again needs a new list, unless it repairs a failed attempt.
+		beginsAfresh := n.Step == api.RebootDraining && was.Step != api.RebootDraining && !n.Repair
 		var err error
 		switch {
 		case isFirstAttempt || beginsAfresh:
@@ -118,7 +125,8 @@ func applyServiceSteps(t *store.Tx, old, r api.Rollout) error {
 	return nil
 }
 
-// saveServices copies a node's last report. A turn that repairs a failed one keeps the copy of that turn.
+// saveServices copies a node's latest report of its services, as the state from before its turn. If the turn
+// repairs a failed turn, an existing copy is kept, because the failure may have stopped services.
 func saveServices(t *store.Tx, nodeID string, repairs bool) error {
 	if !repairs {
 		if _, err := t.Exec(dropServicesQuery, nodeID); err != nil {
@@ -133,13 +141,14 @@ func saveServices(t *store.Tx, nodeID string, repairs bool) error {
 		return err
 	}
 	if !found {
-		return nil // its agent reports no services
+		return nil // the node's agent reports no services
 	}
 	_, err = t.Exec(keepServicesQuery, nodeID, servicesBeforeMirror, reportedAt, digest, document)
 	return err
 }
 
-// acceptDifferences gives up the differences of r's nodes that have the given codes.
+// acceptDifferences records an operator's consent to lose the services that r lists in a node's Difference.
+// Each of codes selects a node by its DifferenceCode.
 func acceptDifferences(r *api.Rollout, codes []string) error {
 	r.Nodes = slices.Clone(r.Nodes)
 	for _, code := range codes {
@@ -153,7 +162,8 @@ func acceptDifferences(r *api.Rollout, codes []string) error {
 	return nil
 }
 
-// addLosses adds to a preview what a reboot would stop for good on its nodes.
+// addLosses adds to a preview the services and workloads that would not start again after a reboot of its
+// nodes. Unless there are too many nodes, it first asks their agents for current reports.
 func (s *Service) addLosses(ctx context.Context, p *api.ImpactPreview) error {
 	ids := map[string]bool{}
 	for _, n := range p.Nodes {
@@ -180,14 +190,17 @@ func (s *Service) addLosses(ctx context.Context, p *api.ImpactPreview) error {
 		}
 	}
 	if len(unreported) > 0 {
-		p.Unchecked = append(p.Unchecked, "which services would start again on "+api.JoinNames(unreported)+", whose services have not been reported")
+		p.Unchecked = append(p.Unchecked,
+			"which services would start again on "+api.JoinNames(unreported)+", whose services have not been reported")
 	}
 	if len(unchecked) > 0 {
-		p.Unchecked = append(p.Unchecked, "which services would start again on "+api.JoinNames(unchecked)+", whose units cannot be read from systemd")
+		p.Unchecked = append(p.Unchecked,
+			"which services would start again on "+api.JoinNames(unchecked)+", whose units cannot be read from systemd")
 	}
 	return nil
 }
 
+// readServices returns the reported services of the nodes with the given IDs; see findServices.
 func (s *Service) readServices(ctx context.Context, ids map[string]bool) (map[string]planner.Services, error) {
 	return db.Load(ctx, s.Snapshot, "reading the nodes' services", func(r *db.ReadTx) (map[string]planner.Services, error) {
 		scope := newNodeScope(r, ids)
@@ -203,15 +216,17 @@ func (s *Service) readServices(ctx context.Context, ids map[string]bool) (map[st
 	})
 }
 
-// A preview asks this replica's agents for their current services. Without an answer it shows their last
-// reports, and a turn that would stop anything else halts before it begins.
+// Limits for asking the agents that are connected to this replica for their current services. If an agent
+// does not answer in time, the preview uses its last report. That is safe, because the rollout halts before
+// a reboot that would stop anything that the operator has not confirmed.
 const (
 	maxPreviewProbes     = 200
 	previewProbeTimeout  = 5 * time.Second
 	previewProbeInterval = 50 * time.Millisecond
 )
 
-// awaitProbes has the agents that report services probe their nodes. It reports whether there were any.
+// awaitProbes asks the connected agents that report services for a new probe, and waits until all have
+// answered or previewProbeTimeout has passed. It reports whether it asked any agent.
 func (s *Service) awaitProbes(ctx context.Context, nodes map[string]planner.Services) (asked bool) {
 	ctx, cancel := context.WithTimeout(ctx, previewProbeTimeout)
 	defer cancel()

@@ -18,11 +18,16 @@ import (
 var (
 	listRolloutsQuery = db.Define("rollouts/list", `SELECT document FROM rollouts ORDER BY seq DESC LIMIT $1`)
 	rolloutList       = db.DefineList(&db.List{Name: "rollouts/page", Key: []db.Key{db.IntKey("seq")}, Descending: true,
-		Within: "node_id IN " + db.LimitedNodes, // the gate checks their other nodes
+		// node_id is only the rollout's first node. Package confinement checks the rollout's other nodes.
+		Within: "node_id IN " + db.LimitedNodes,
 		Select: `SELECT summary FROM rollouts`})
-	rolloutsByModuleQuery = db.Define("rollouts/of-module", `SELECT document FROM rollouts WHERE module = $2 AND (active OR active = $3) ORDER BY seq DESC LIMIT $1`)
-	rolloutByIDQuery      = db.Define("rollouts/by-id", `SELECT document FROM rollouts WHERE rollout_id = $1`)
-	addRolloutQuery       = db.Define("rollouts/add", `
+	// $3 is true to select only active rollouts, and false to select all.
+	rolloutsByModuleQuery = db.Define("rollouts/of-module", `
+SELECT document FROM rollouts
+WHERE module = $2 AND (active OR active = $3)
+ORDER BY seq DESC LIMIT $1`)
+	rolloutByIDQuery = db.Define("rollouts/by-id", `SELECT document FROM rollouts WHERE rollout_id = $1`)
+	addRolloutQuery  = db.Define("rollouts/add", `
 INSERT INTO rollouts (rollout_id, active, document, summary, module, seq, node_id) VALUES ($1, $2, $3, $4, $5, $6, $7)
 ON CONFLICT (rollout_id) DO UPDATE SET active = $2, document = $3, summary = $4, seq = $6`)
 	updateRolloutQuery = db.Define("rollouts/update", `UPDATE rollouts SET active = $2, document = $3, summary = $4 WHERE rollout_id = $1`)
@@ -46,9 +51,13 @@ const (
 func actionRollout(s api.RolloutState) string { return "rollout_" + string(s) }
 
 // RolloutActions lists every audit action for rollouts.
-var RolloutActions = []string{actionRolloutStarted, actionRolloutForced,
-	actionRollout(api.RolloutProgressing), actionRollout(api.RolloutStalled), actionRollout(api.RolloutPaused), actionRollout(api.RolloutHalted),
-	actionRollout(api.RolloutCompleted), actionRollout(api.RolloutRolledBack), actionRollout(api.RolloutSuperseded)}
+var RolloutActions = []string{
+	actionRolloutStarted, actionRolloutForced,
+	actionRollout(api.RolloutProgressing), actionRollout(api.RolloutStalled),
+	actionRollout(api.RolloutPaused), actionRollout(api.RolloutHalted),
+	actionRollout(api.RolloutCompleted), actionRollout(api.RolloutRolledBack),
+	actionRollout(api.RolloutSuperseded),
+}
 
 func indexOfRollout(all []api.Rollout, id string) int {
 	return slices.IndexFunc(all, func(r api.Rollout) bool { return r.ID == id })
@@ -61,13 +70,15 @@ func syncRollouts(t *store.Tx, prev, next *api.Blueprint) error {
 	if prev != nil {
 		before = prev.Rollouts
 	}
+	// An active rollout that is missing from the new blueprint has been superseded. It keeps its Reason,
+	// which records why it did not finish.
 	for _, old := range before {
 		if old.State.Ended() || indexOfRollout(next.Rollouts, old.ID) >= 0 {
 			continue
 		}
 		r := old
 		r.State, _ = lifecycle.ApplyRollout(old.State, lifecycle.SupersedeRollout) // allowed in every state that has not ended
-		r.ProgressAt = t.Now                                                       // the reason stays, as the record of why it was not finished
+		r.ProgressAt = t.Now
 		if err := updateRollout(t, old, r, next); err != nil {
 			return err
 		}
@@ -86,7 +97,8 @@ func syncRollouts(t *store.Tx, prev, next *api.Blueprint) error {
 	return nil
 }
 
-// encodeRollout returns r as JSON, with and without the lists that grow with the fleet.
+// encodeRollout returns r as JSON. document is complete, and summary lacks the lists of nodes, which grow
+// with the fleet.
 func encodeRollout(r api.Rollout) (document, summary string, err error) {
 	full, err := json.Marshal(r)
 	if err != nil {
@@ -97,7 +109,7 @@ func encodeRollout(r api.Rollout) (document, summary string, err error) {
 	return string(full), string(short), err
 }
 
-// addRollout records a rollout that is new in blueprint b. It may already have ended.
+// addRollout stores and audits a rollout that is new in blueprint b. The rollout may already have ended.
 func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	document, summary, err := encodeRollout(r)
 	if err != nil {
@@ -107,9 +119,9 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	if err != nil {
 		return err
 	}
-	restore := t.ActFor(cause)
+	restoreCause := t.ActFor(cause)
 	seq, err := auditRollout(t, actionRolloutStarted, r, "")
-	restore()
+	restoreCause()
 	if err != nil {
 		return err
 	}
@@ -126,18 +138,26 @@ func addRollout(t *store.Tx, r api.Rollout, b *api.Blueprint) error {
 	return applyRolloutChange(t, api.Rollout{State: api.RolloutProgressing}, r, b)
 }
 
-// pruneRollouts deletes the old rollouts of a module, or of reboots. Those in b stay, because they are active
-// or can still be undone.
+// pruneRollouts deletes a module's rollouts beyond MaxRolloutHistory, or those of reboots if module is "".
+// Rollouts that are still in b stay, because they are active or can still be undone.
 func pruneRollouts(t *store.Tx, module string, b *api.Blueprint) error {
 	old, err := db.Select[string](t, oldRolloutsQuery, module, int64(MaxRolloutHistory))
+	if err != nil {
+		return err
+	}
 	for _, id := range old {
-		if err == nil && indexOfRollout(b.Rollouts, id) < 0 {
-			_, err = t.Exec(dropRolloutQuery, id)
+		if indexOfRollout(b.Rollouts, id) >= 0 {
+			continue
+		}
+		if _, err := t.Exec(dropRolloutQuery, id); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
+// updateRollout stores r, which was old in the previous target, and carries out the change. b is the new
+// target.
 func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
 	document, summary, err := encodeRollout(r)
 	if err != nil {
@@ -149,8 +169,9 @@ func updateRollout(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
 	return applyRolloutChange(t, old, r, b)
 }
 
-// applyRolloutChange audits a change of state or an override, and carries out a
-// rollback.
+// applyRolloutChange carries out a rollout's change from old to r in the new target b. It updates the nodes'
+// images and commands, audits overrides and a new state, and after the rollback of a module restores its
+// previous version.
 func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error {
 	if err := applyServiceSteps(t, old, r); err != nil {
 		return err
@@ -183,16 +204,19 @@ func applyRolloutChange(t *store.Tx, old, r api.Rollout, b *api.Blueprint) error
 	return nil
 }
 
+// auditRollout writes an audit entry about r, and returns the entry's sequence number. reason may be empty.
 func auditRollout(t *store.Tx, action string, r api.Rollout, reason string) (seq int64, err error) {
 	d := db.Detail{"kind": r.Kind}
 	if r.Kind == api.RolloutModule {
 		d["module"], d["from"], d["to"] = r.Module, r.From.Version, r.To.Version
 	}
 	if r.Kind == api.RolloutReboot {
-		if d["nodes"], d["image"] = r.Total, r.Image.Name; r.Patch != nil {
+		d["nodes"], d["image"] = r.Total, r.Image.Name
+		if r.Patch != nil {
 			d["patch"] = r.Patch.Describe()
 		}
-		if len(r.Nodes) == 1 { // each node has entries of its own, so a long list is left out
+		// Only a single node is named. A list could be long, and each node gets audit entries of its own.
+		if len(r.Nodes) == 1 {
 			d["node"] = r.Nodes[0].Title
 		}
 	}
@@ -205,18 +229,25 @@ func auditRollout(t *store.Tx, action string, r api.Rollout, reason string) (seq
 // desiredVersion returns the desired version of a module, or 0 if it has none.
 func desiredVersion(from db.Querier, name string) (int64, error) {
 	all, err := store.FindModules(from, modulesByNameQuery, name)
-	if i := slices.IndexFunc(all, func(v api.ModuleVersion) bool { return v.Desired }); i >= 0 {
-		return all[i].Version, err
+	if err != nil {
+		return 0, err
 	}
-	return 0, err
+	if i := slices.IndexFunc(all, func(v api.ModuleVersion) bool { return v.Desired }); i >= 0 {
+		return all[i].Version, nil
+	}
+	return 0, nil
 }
 
-// restoreDesiredVersion makes the version from before r the desired one, unless an
-// operator has chosen another since.
+// restoreDesiredVersion makes the module version from before rollout r the desired version again. It does
+// nothing if there was no such version, or if an operator has chosen another version since. If the version
+// cannot be restored, it returns a conflict that haltRefusedRollback recognizes.
 func restoreDesiredVersion(t *store.Tx, r api.Rollout) error {
 	desired, err := desiredVersion(t, r.Module)
-	if err != nil || desired != r.To.Version || r.From.Version == 0 {
+	if err != nil {
 		return err
+	}
+	if desired != r.To.Version || r.From.Version == 0 {
+		return nil
 	}
 	v := api.ModuleVersion{Name: r.Module, Version: r.From.Version}
 	if err := loadModuleDocument(t, &v); err != nil {
@@ -227,7 +258,7 @@ func restoreDesiredVersion(t *store.Tx, r api.Rollout) error {
 	} else {
 		err = restoreDesiredModule(t, &v)
 	}
-	if cause := new(api.Problem); errors.As(err, &cause) {
+	if cause, isProblem := errors.AsType[*api.Problem](err); isProblem {
 		p := api.Problemf(api.CodeConflict, "cannot return module %s to version %d: %v", r.Module, r.From.Version, cause)
 		p.State = refusedRollbackPrefix + r.ID
 		return p
@@ -239,9 +270,9 @@ func restoreDesiredVersion(t *store.Tx, r api.Rollout) error {
 // restoreDesiredVersion returns.
 const refusedRollbackPrefix = "rollout/"
 
-// haltRefusedRollback reports whether err refuses a rollback in b, for example because
-// the old version's secret was deleted. It then halts that rollout instead. Otherwise
-// every later plan would be rejected for the same reason.
+// haltRefusedRollback reports whether err refuses a rollback that b contains, for example because a secret
+// of the old version was deleted. If so, it changes that rollout in b to halted, so that b can be stored.
+// Otherwise every later plan would be rejected for the same reason.
 func haltRefusedRollback(b *api.Blueprint, err error) bool {
 	var p *api.Problem
 	if !errors.As(err, &p) {
@@ -265,17 +296,9 @@ func findRollouts(from db.Querier, q *db.Query, args ...any) ([]api.Rollout, err
 // minRolloutPrefix is the length of the shortest ID prefix that selects a rollout.
 const minRolloutPrefix = 8
 
-// findRollout returns the rollout with the ID ref, or else the latest rollout of the
-// module named ref, or else the only rollout whose ID starts with ref, or whose short ID it is.
+// findRollout returns the one rollout that ref names; see matchRollouts.
 func findRollout(from db.Querier, ref string) (api.Rollout, error) {
-	all, err := findRollouts(from, rolloutByIDQuery, ref)
-	if err == nil && len(all) == 0 && ref != "" {
-		all, err = findRollouts(from, rolloutsByModuleQuery, 1, ref, false)
-	}
-	if err == nil && len(all) == 0 && len(ref) >= minRolloutPrefix {
-		all, err = findRollouts(from, listRolloutsQuery, api.MaxPageSize)
-		all = slices.DeleteFunc(all, func(r api.Rollout) bool { return !api.MatchesID(r.ID, ref) })
-	}
+	all, err := matchRollouts(from, ref)
 	switch {
 	case err != nil:
 		return api.Rollout{}, err
@@ -287,6 +310,28 @@ func findRollout(from db.Querier, ref string) (api.Rollout, error) {
 	return all[0], nil
 }
 
+// matchRollouts returns the rollout with the ID ref, or else the latest rollout of the module named ref, or
+// else the recent rollouts whose ID starts with ref or whose short ID is ref.
+func matchRollouts(from db.Querier, ref string) ([]api.Rollout, error) {
+	all, err := findRollouts(from, rolloutByIDQuery, ref)
+	if err != nil {
+		return nil, err
+	}
+	if len(all) > 0 || ref == "" {
+		return all, nil
+	}
+	if all, err = findRollouts(from, rolloutsByModuleQuery, 1, ref, false); err != nil {
+		return nil, err
+	}
+	if len(all) > 0 || len(ref) < minRolloutPrefix {
+		return all, nil
+	}
+	if all, err = findRollouts(from, listRolloutsQuery, api.MaxPageSize); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(all, func(r api.Rollout) bool { return !api.MatchesID(r.ID, ref) }), nil
+}
+
 // Rollouts returns one page of rollouts.
 func (s *Service) Rollouts(ctx context.Context, f api.RolloutFilter) (api.Page[api.Rollout], error) {
 	q := rolloutList.Page(f.Paging)
@@ -295,24 +340,30 @@ func (s *Service) Rollouts(ctx context.Context, f api.RolloutFilter) (api.Page[a
 	return db.QueryPage(ctx, s.DB, "listing rollouts", q, db.Document[api.Rollout])
 }
 
+// describeStarted returns the progress of the stored rollout that ref names, by its ID or its module.
 func (s *Service) describeStarted(ctx context.Context, ref string) (d api.RolloutDetail, err error) {
-	r, missing := s.LoadRollout(ctx, ref)
-	if missing != nil && !api.IsCode(missing, api.CodeNotFound) {
-		return d, missing
+	r, loadErr := s.LoadRollout(ctx, ref)
+	isMissing := api.IsCode(loadErr, api.CodeNotFound)
+	if loadErr != nil && !isMissing {
+		return d, loadErr
 	}
-	in, _, err := s.ReadInput(ctx, false) // read after r, so that it is at least as new
+	// The fleet is read after the rollout, so that it is at least as new.
+	in, _, err := s.ReadInput(ctx, false)
 	if err != nil {
 		return d, err
 	}
-	if missing != nil || r.Module == ref { // r may be from before the module was removed
+	// A module that was removed and added again can get its placements back without a rollout. A stored
+	// rollout is then from before the removal, so the module's current state is described instead.
+	if isMissing || r.Module == ref {
 		if d, found := planner.DescribeUnrecorded(in, ref); found {
 			return d, nil
 		}
 	}
-	if missing != nil {
-		return d, missing
+	if isMissing {
+		return d, loadErr
 	}
-	if d = planner.DescribeRollout(in, r); r.Patch != nil {
+	d = planner.DescribeRollout(in, r)
+	if r.Patch != nil {
 		d.Versions, err = db.Load(ctx, s.Read, "reading a rollout's versions", func(from *db.ReadTx) (map[string]map[string]string, error) {
 			return findFixedVersions(from, r.ID)
 		})

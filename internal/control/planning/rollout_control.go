@@ -14,18 +14,19 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// ChangeRollouts makes an operator's change to the rollouts the new target blueprint,
-// whether or not planning is enabled. A plan that was computed before the change loses
-// its compare-and-swap, so the change takes effect at once.
+// ChangeRollouts lets edit change the rollouts, and stores the result as the new target blueprint, whether
+// or not planning is enabled. A plan that was computed before the change loses its compare-and-swap, so
+// the change takes effect at once.
 //
-// edit receives a child of the target, which is empty if there is no target yet. It may
-// modify the slice b.Rollouts and should set b.Reason; everything else is shared with
-// the target. It runs inside the transaction, and again after a conflict. If it changes
-// no rollout, no blueprint is created.
+// edit receives a child of the target, which is empty if there is no target yet. It may modify the slice
+// b.Rollouts and should set b.Reason; everything else is shared with the target. edit runs inside the
+// transaction, and again if that is retried. If it changes no rollout, no blueprint is created.
 //
-// A rollback changes a module's desired version, so it is refused if that has an impact on a
-// module that is not in confirm.
-func (s *Service) ChangeRollouts(ctx context.Context, now time.Time, by api.Caller, confirm []string, edit func(t *store.Tx, b *api.Blueprint) error) error {
+// A rollback changes a module's desired version, so it is refused if that has an impact on a module that
+// is not in confirm.
+func (s *Service) ChangeRollouts(
+	ctx context.Context, now time.Time, by api.Caller, confirm []string, edit func(t *store.Tx, b *api.Blueprint) error,
+) error {
 	return s.Write(ctx, "changing a rollout", now, by, func(t *store.Tx) error {
 		return s.editRollouts(t, confirm, edit)
 	})
@@ -46,11 +47,17 @@ func (s *Service) editRollouts(t *store.Tx, confirm []string, edit func(*store.T
 		b = *parent
 	}
 	before := b.Rollouts
-	b.ID, b.Parent, b.CreatedAt, b.Reason, b.Rollouts = id, prev.ID, t.Now, "", slices.Clone(before)
-	if err := edit(t, &b); err != nil || reflect.DeepEqual(before, b.Rollouts) {
+	b.ID, b.Parent = id, prev.ID
+	b.CreatedAt, b.Reason = t.Now, ""
+	b.Rollouts = slices.Clone(before)
+	if err := edit(t, &b); err != nil {
 		return err
 	}
-	encoded, err := encodeBlueprint(t, parent, &b, api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}})
+	if reflect.DeepEqual(before, b.Rollouts) {
+		return nil
+	}
+	report := api.PlanReport{Parent: b.Parent, Blueprint: b.ID, Done: []api.PlanLine{{Text: b.Reason}}}
+	encoded, err := encodeBlueprint(t, parent, &b, report)
 	if err != nil {
 		return err
 	}
@@ -60,8 +67,8 @@ func (s *Service) editRollouts(t *store.Tx, confirm []string, edit func(*store.T
 	})
 }
 
-// acknowledgeRollback records in b that an operator has selected version v after a rollback, which then
-// needs no more attention. The access that the failed version revoked stays revoked.
+// acknowledgeRollback records in b that an operator has selected version v after a rollback, so that the
+// fleet status stops reporting the rollback. Access that the failed version revoked stays revoked.
 func acknowledgeRollback(b *api.Blueprint, v api.ModuleVersion, by api.Caller) {
 	i := slices.IndexFunc(b.Rollouts, func(r api.Rollout) bool { return r.Module == v.Name })
 	if i < 0 {
@@ -86,9 +93,13 @@ func (op Operations) PauseRollout(ctx context.Context, ref string, r api.Rollout
 
 // SavePause stops a rollout from starting further changes.
 func (s *Service) SavePause(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
-	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{event: lifecycle.PauseRollout, verb: "pause", past: "paused", reason: req.Reason})
+	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{
+		event: lifecycle.PauseRollout, verb: "pause", past: "paused", reason: req.Reason,
+	})
 }
 
+// ResumeRollout continues a rollout. With r.Force the rollout ignores the disruption budget, and the
+// impact of that must be confirmed.
 func (op Operations) ResumeRollout(ctx context.Context, ref string, r api.ResumeRolloutRequest) (api.Rollout, error) {
 	if err := op.requireStarted(ctx, "resume", ref); err != nil {
 		return api.Rollout{}, err
@@ -107,11 +118,16 @@ func (op Operations) ResumeRollout(ctx context.Context, ref string, r api.Resume
 	return op.SaveResume(ctx, op.Now(), op.by, rollout.ID, r, planner.ForcedRolloutImpacts(in, rollout)...)
 }
 
-// SaveResume continues a rollout and restarts its deadlines. An earlier override ends
-// unless req repeats it. impacts are those of the override, which req must confirm.
-func (s *Service) SaveResume(ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest, impacts ...api.Impact) (api.Rollout, error) {
-	c := rolloutTransition{event: lifecycle.ResumeRollout, verb: "resume", past: "resumed", reason: req.Reason, force: req.Force, ignoreWindows: req.IgnoreWindows}
-	c.accept = req.AcceptDifferences
+// SaveResume continues a rollout and restarts its deadlines. An earlier override of the budget or of the
+// maintenance windows ends, unless req repeats it. impacts are the effects of req.Force, which req must
+// confirm.
+func (s *Service) SaveResume(
+	ctx context.Context, now time.Time, by api.Caller, ref string, req api.ResumeRolloutRequest, impacts ...api.Impact,
+) (api.Rollout, error) {
+	c := rolloutTransition{
+		event: lifecycle.ResumeRollout, verb: "resume", past: "resumed", reason: req.Reason,
+		force: req.Force, ignoreWindows: req.IgnoreWindows, accept: req.AcceptDifferences,
+	}
 	if req.IgnoreWindows {
 		c.past = "exempted from the maintenance windows"
 	}
@@ -131,22 +147,28 @@ func (op Operations) UndoRollout(ctx context.Context, ref string, r api.RolloutR
 // SaveUndo abandons a rollout. For a module, it makes the previous version the
 // desired one.
 func (s *Service) SaveUndo(ctx context.Context, now time.Time, by api.Caller, ref string, req api.RolloutRequest) (api.Rollout, error) {
-	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{event: lifecycle.UndoRollout, verb: "undo", past: "undone", reason: req.Reason, confirm: req.Confirm})
+	return s.transitionRollout(ctx, now, by, ref, rolloutTransition{
+		event: lifecycle.UndoRollout, verb: "undo", past: "undone", reason: req.Reason, confirm: req.Confirm,
+	})
 }
 
 // A rolloutTransition is an operator's request to change a rollout's state.
 type rolloutTransition struct {
 	event         api.Event
-	verb, past    string // for messages
+	verb, past    string // for messages, such as "pause" and "paused"
 	reason        string
 	confirm       []string // modules whose impact from an undo is accepted
 	force         bool
 	override      Override // the impact of force
 	ignoreWindows bool
-	accept        []string // the codes of the differences that are given up
+	accept        []string // codes of the lists of services whose loss is accepted; see acceptDifferences
 }
 
-func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.Caller, ref string, c rolloutTransition) (r api.Rollout, err error) {
+// transitionRollout applies an operator's request to pause, resume or undo the rollout that ref names, and
+// returns the updated rollout.
+func (s *Service) transitionRollout(
+	ctx context.Context, now time.Time, by api.Caller, ref string, c rolloutTransition,
+) (r api.Rollout, err error) {
 	summary := c.past + " by " + by.String()
 	if c.force || c.ignoreWindows || c.reason != "" {
 		if err := store.ValidateReason(c.reason); err != nil {
@@ -159,12 +181,17 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 			return err
 		}
 		i := indexOfRollout(b.Rollouts, r.ID)
-		if i >= 0 {
+		inTarget := i >= 0
+		if inTarget {
 			r = b.Rollouts[i]
 		}
-		// A rollback has no image of its own, but each of its nodes does.
+
+		// Anything but a plain reboot within the budget needs the permission to change the plan. The
+		// nodes' images are examined, because a rollback has no image of its own.
 		changesImage := slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Image.Digest != "" })
-		if r.Kind != api.RolloutReboot || changesImage || c.force || r.Forced || c.ignoreWindows {
+		onlyReboots := r.Kind == api.RolloutReboot && !changesImage
+		overridesBudget := c.force || r.Forced || c.ignoreWindows
+		if !onlyReboots || overridesBudget {
 			if err := by.Require(api.ActPlanChange, c.verb+" a rollout that overrides the budget or does more than reboot"); err != nil {
 				return err
 			}
@@ -172,29 +199,37 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 		if err := acceptDifferences(&r, c.accept); err != nil {
 			return err
 		}
+
+		// Handle the requests that are refused or leave the rollout's state as it is.
 		next, allowed := lifecycle.ApplyRollout(r.State, c.event)
+		resumesCompleted := c.event == lifecycle.ResumeRollout && !c.force && r.State == api.RolloutCompleted
 		switch {
 		case c.ignoreWindows && r.Kind == api.RolloutModule:
-			return api.Invalid("ignore_windows", "the %s does not wait for maintenance windows; see what it waits for with muster rollout status", r.Title())
-		case c.event == lifecycle.ResumeRollout && !c.force && i >= 0 && r.State == api.RolloutCompleted && hasUnverified(b, r.Module):
-			// The planner retries what was reverted. The rollout stays completed, so that one node cannot
-			// roll the others back.
-			b.Rollouts[i].ResumedAt, b.Reason = t.Now, "the "+r.Title()+" was "+summary
+			return api.Invalid("ignore_windows", "the %s does not wait for maintenance windows; "+
+				"see what it waits for with muster rollout status", r.Title())
+		case resumesCompleted && inTarget && hasUnverified(b, r.Module):
+			// A new ResumedAt makes the planner retry the placements that were reverted. The rollout stays
+			// completed, so that another failure on one node cannot roll back all the others.
+			b.Rollouts[i].ResumedAt = t.Now
+			b.Reason = "the " + r.Title() + " was " + summary
 			r = b.Rollouts[i]
 			return nil
 		case !allowed && r.State == api.RolloutHalted:
-			return c.refuse(r, "it has already halted; continue it with muster rollout resume %s, or abandon it with muster rollout undo %s", r.ID, r.ID)
+			return c.refuse(r, "it has already halted; continue it with muster rollout resume %s, "+
+				"or abandon it with muster rollout undo %s", r.ID, r.ID)
 		case !allowed:
 			return c.refuse(r, "it has ended in state %s; see muster rollout ls for the active ones", r.State)
-		case next == r.State && !c.adds(r):
+		case next == r.State && !c.changesMoreThanState(r):
 			return nil
 		case r.Patch != nil && r.State.Ended() && !r.ChangedImages():
-			return c.refuse(r, "it has ended, and updates are never uninstalled; to return a package to an earlier version, declare that version")
-		case i < 0 && r.Kind == api.RolloutReboot:
+			return c.refuse(r, "it has ended, and updates are never uninstalled; "+
+				"to return a package to an earlier version, declare that version")
+		case !inTarget && r.Kind == api.RolloutReboot:
 			return c.refuse(r, "a later reboot has started since; select an image with muster machine reboot --image")
-		case i < 0:
+		case !inTarget:
 			return c.refuse(r, "only the latest rollout of a desired module can be changed; select a version with muster module use")
 		}
+
 		if c.event != lifecycle.PauseRollout && changesImage {
 			if err := by.Require(api.ActBootContent, c.verb+" a rollout that changes the image of nodes"); err != nil {
 				return err
@@ -210,25 +245,32 @@ func (s *Service) transitionRollout(ctx context.Context, now time.Time, by api.C
 				return err
 			}
 		}
-		r.State, r.Reason, r.ProgressAt = next, summary, t.Now
+
+		r.State, r.Reason = next, summary
+		r.ProgressAt = t.Now
 		if c.event == lifecycle.ResumeRollout {
-			r.Reason, r.ResumedAt, r.Forced, r.IgnoresWindows = "", t.Now, c.force, c.ignoreWindows
+			r.Reason, r.ResumedAt = "", t.Now
+			r.Forced, r.IgnoresWindows = c.force, c.ignoreWindows
 		}
-		b.Rollouts[i], b.Reason = r, "the "+r.Title()+" was "+summary
+		b.Rollouts[i] = r
+		b.Reason = "the " + r.Title() + " was " + summary
 		return RecordOverride(t, c.override, "rollout/"+r.ID, db.Detail{"operation": c.event, "reason": c.reason})
 	})
 	return r, err
 }
 
-// adds reports whether c does more to r than set its state.
-func (c rolloutTransition) adds(r api.Rollout) bool {
+// changesMoreThanState reports whether c gives r a new override, or accepts the loss of services.
+func (c rolloutTransition) changesMoreThanState(r api.Rollout) bool {
 	forces, exempts := c.force && !r.Forced, c.ignoreWindows && !r.IgnoresWindows
 	return forces || exempts || len(c.accept) > 0
 }
 
+// hasUnverified reports whether any placement of the module in b is marked as unverified.
 func hasUnverified(b *api.Blueprint, module string) bool {
 	return slices.ContainsFunc(b.Nodes, func(n api.BlueprintNode) bool {
-		return slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Module == module && p.Unverified != nil })
+		return slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool {
+			return p.Module == module && p.Unverified != nil
+		})
 	})
 }
 
@@ -241,7 +283,8 @@ func (c rolloutTransition) checkUndo(t *store.Tx, r api.Rollout) error {
 	case desired != r.To.Version:
 		return c.refuse(r, "that version is no longer desired; see muster module show %s", r.Module)
 	case r.From.Version == 0:
-		return c.refuse(r, "no earlier version was rolled out completely; add a corrected version, or remove the module with muster module rm %s", r.Module)
+		return c.refuse(r, "no earlier version was rolled out completely; "+
+			"add a corrected version, or remove the module with muster module rm %s", r.Module)
 	case r.From.Equal(r.To):
 		return c.refuse(r, "it already returns to the last good version; select another with muster module use %s VERSION", r.Module)
 	case r.From.Version == r.To.Version:
@@ -250,21 +293,23 @@ func (c rolloutTransition) checkUndo(t *store.Tx, r api.Rollout) error {
 	return nil
 }
 
+// refuse returns the conflict for a request that cannot be applied to r. format and args give the reason.
 func (c rolloutTransition) refuse(r api.Rollout, format string, args ...any) error {
 	p := api.Problemf(api.CodeConflict, "cannot %s the %s: "+format, append([]any{c.verb, r.Title()}, args...)...)
 	p.State = string(r.State)
 	return p
 }
 
-// maxStartAttempts limits how often a request plans to start a rollout. A plan is lost
-// only if the target changes meanwhile.
+// maxStartAttempts limits the planning passes that one request runs to start a rollout. A pass has to be
+// repeated only if the target changed while it was planning.
 const maxStartAttempts = 3
 
-// startNextRollout makes sure that, if ref names a module, the module's latest rollout is
-// that of its desired revision. It plans if the planning loop has not yet reacted to a
-// change. It returns the planner's input, and the rollout if it still has not started.
+// startNextRollout makes sure that the rollout of a module's desired version has started, if ref names a
+// module. If the planning loop has not yet reacted to a change of the module, it runs the planner itself.
+// It returns the planner's input. unstarted is the rollout if it still has not started, and otherwise nil.
 func (s *Service) startNextRollout(ctx context.Context, ref string) (in planner.Input, unstarted *api.Rollout, err error) {
-	// The plan is the control plane's own work, so it must not be part of a dry run.
+	// Planning is the control plane's own work, and must not become part of the caller's dry run. The new
+	// context therefore inherits only the cancellation of ctx, and not its values.
 	planCtx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	defer safego.OnDone(ctx, cancel)()
@@ -277,22 +322,32 @@ func (s *Service) startNextRollout(ctx context.Context, ref string) (in planner.
 		switch {
 		case !found:
 			return in, nil, nil
-		case planErr != nil || attempt == maxStartAttempts:
+		case planErr != nil:
 			return in, &next, planErr
+		case attempt == maxStartAttempts:
+			return in, &next, nil
 		}
-		if target, _, err := s.LoadTarget(ctx); err != nil || !target.Planning {
+		target, _, err := s.LoadTarget(ctx)
+		if err != nil {
 			return in, &next, err
+		}
+		if !target.Planning {
+			return in, &next, nil // no rollout starts while planning is stopped
 		}
 		planErr = s.History.UnlessRecovering(planCtx, s.RunPlanner)
 	}
 }
 
-// requireStarted returns a conflict if ref names a module whose next rollout cannot start
-// yet. The verb would otherwise apply to the previous one.
+// requireStarted returns a conflict if ref names a module whose next rollout cannot start yet. The request,
+// which verb names, would otherwise be applied to the module's previous rollout.
 func (s *Service) requireStarted(ctx context.Context, verb, ref string) error {
 	_, unstarted, err := s.startNextRollout(ctx, ref)
-	if err != nil || unstarted == nil {
+	if err != nil {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "cannot %s the %s: it has not started; muster rollout plan shows why, and muster module use selects another version", verb, unstarted.Title())
+	if unstarted == nil {
+		return nil
+	}
+	return api.Problemf(api.CodeConflict, "cannot %s the %s: it has not started; "+
+		"muster rollout plan shows why, and muster module use selects another version", verb, unstarted.Title())
 }

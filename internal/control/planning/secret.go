@@ -34,10 +34,13 @@ func checkSecretVersionsExist(from db.Querier, parent, b *api.Blueprint) error {
 		if before[v] {
 			continue
 		}
-		if sealed, err := secrets.FindSecretVersion(from, v); err != nil {
+		sealed, err := secrets.FindSecretVersion(from, v)
+		if err != nil {
 			return err
-		} else if sealed == nil {
-			p := api.Problemf(api.CodeConflict, "version %d of secret %s was deleted while blueprint %s was being planned; it was discarded and nothing was changed; plan again", v.Version, v.Name, b.ID)
+		}
+		if sealed == nil {
+			p := api.Problemf(api.CodeConflict, "version %d of secret %s was deleted while blueprint %s was being planned; "+
+				"it was discarded and nothing was changed; plan again", v.Version, v.Name, b.ID)
 			p.State = b.Parent
 			return p
 		}
@@ -48,13 +51,16 @@ func checkSecretVersionsExist(from db.Querier, parent, b *api.Blueprint) error {
 // generateSecrets gives a random value to each of the named secrets that does not exist.
 func generateSecrets(t *store.Tx, names []string) error {
 	for _, name := range names {
-		x, _, err := store.FindSecret(t, name)
-		if err == nil && x.Version == 0 {
-			var value [32]byte
-			rand.Read(value[:]) // never fails
-			err = secrets.PutSecret(t, &x, hex.EncodeToString(value[:]))
-		}
+		secret, _, err := store.FindSecret(t, name)
 		if err != nil {
+			return err
+		}
+		if secret.Version != 0 {
+			continue // the secret exists
+		}
+		var value [32]byte
+		rand.Read(value[:]) // never fails
+		if err := secrets.PutSecret(t, &secret, hex.EncodeToString(value[:])); err != nil {
 			return err
 		}
 	}

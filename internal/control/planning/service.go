@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/control/task"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service runs the planner and serves its operations on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	netboot  *netboot.Service
@@ -30,7 +30,8 @@ type Service struct {
 	takeovers    prometheus.Counter
 }
 
-// A RehearseFunc serves a request as a dry run, for the caller in ctx. It returns nil, or the refusal.
+// A RehearseFunc runs an API request as a dry run, on behalf of the caller in ctx. It returns the error
+// with which the request would be refused, or nil.
 type RehearseFunc func(ctx context.Context, r api.Request) error
 
 // New returns the service, and adds its tasks to c.
@@ -48,7 +49,8 @@ func New(c *core.Core, netboot *netboot.Service, software *software.Service, reh
 	s.planFailures.WithLabelValues(planFailedInvalid)
 	s.publications = promauto.With(c.Metrics).NewCounterVec(prometheus.CounterOpts{
 		Name: "muster_planner_publications_total",
-		Help: "Declarations that this replica rendered for publishing: stored, or discarded because another replica or a newer plan was first.",
+		Help: "Declarations that this replica rendered for publishing: " +
+			"stored, or discarded because another replica or a newer plan was first.",
 	}, []string{"result"})
 	s.publications.WithLabelValues(publicationStored)
 	s.publications.WithLabelValues(publicationDiscarded)

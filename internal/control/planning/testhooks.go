@@ -16,12 +16,13 @@ func (s *Service) LoopForTest() *planLoop { return s.loop }
 // SetReportForTest replaces the report of the last plan.
 func (s *Service) SetReportForTest(r api.PlanReport) { s.loop.setReport(r) }
 
-// StepForTest runs the planner's task once, at a time of the monotonic clock.
+// StepForTest runs the planner's background task once. now replaces the monotonic clock, which decides
+// whether another replica's pass is overdue.
 func (s *Service) StepForTest(ctx context.Context, now time.Time) error {
 	return s.loop.runOrFollow(ctx, now)
 }
 
-// IsReplacedForTest reports whether the running pass has noticed a takeover.
+// IsReplacedForTest reports whether the running pass has noticed that another replica has taken over.
 func (s *Service) IsReplacedForTest() bool { return s.loop.replaced.Load() }
 
 // InputForTest returns what a pass would give the planner for a state of the fleet.
@@ -30,7 +31,8 @@ func (s *Service) InputForTest(state FleetState) planner.Input { return s.loop.b
 // Counts holds the values of the service's counters.
 type Counts struct{ Stored, Discarded, Rows, Takeovers int }
 
-// CountsForTest reads the counters. A scrape would change them, because it reads the fleet.
+// CountsForTest reads the counters directly. Scraping the metrics endpoint would change them, because a
+// scrape reads the fleet.
 func (s *Service) CountsForTest() Counts {
 	value := func(c prometheus.Counter) int {
 		r := prometheus.NewRegistry()
