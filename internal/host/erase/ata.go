@@ -16,10 +16,10 @@ import (
 	"muster.internal/internal/domain/erasure"
 )
 
-// ata drives hdparm.
+// ata is the controller for ATA drives. It sends its commands with hdparm.
 type ata struct {
 	*job
-	sanitizes bool
+	sanitizes bool // the drive reports a sanitize status, or may be running this erasure's sanitize
 }
 
 // ataPassword is the password that a secure erase requires. A power cut leaves the drive locked
@@ -44,14 +44,24 @@ var (
 	sanitizeProgress = regexp.MustCompile(`Progress: 0x([0-9a-f]+)`)
 )
 
-// An identity is the answer to IDENTIFY DEVICE, in big-endian words.
+// Numbers of words in the answer to IDENTIFY DEVICE, and of bits in those words.
+const (
+	ataSerialStart, ataSerialEnd    = 10, 20
+	ataSanitizeWord, ataSanitizeBit = 59, 12
+	ataSMARTWord, ataSMARTBit       = 82, 0
+	ataOverlayWord, ataOverlayBit   = 83, 11 // the device configuration overlay, which can hide sectors
+	ataSecurityWord                 = 128
+	ataRotationWord                 = 217
+)
+
+// An identity is the answer to IDENTIFY DEVICE, in big-endian words of 2 bytes.
 type identity []byte
 
 func (id identity) word(n int) uint16      { return binary.BigEndian.Uint16(id[2*n:]) }
 func (id identity) has(word, bit int) bool { return id.word(word)&(1<<bit) != 0 }
-func (id identity) security() uint16       { return id.word(128) }
+func (id identity) security() uint16       { return id.word(ataSecurityWord) }
 
-// ataSanitizes lists the commands of the SANITIZE feature set, best first, with their bits in word 59.
+// ataSanitizes lists the commands of the SANITIZE feature set, best first, with their bits in ataSanitizeWord.
 var ataSanitizes = []struct {
 	technique erasure.Technique
 	bit       int
@@ -62,6 +72,7 @@ var ataSanitizes = []struct {
 	{erasure.DriveOverwrite, 14, []string{"--sanitize-overwrite-passes", "1", "--sanitize-overwrite", "hex:00000000"}},
 }
 
+// identify sends IDENTIFY DEVICE, and checks that the answer has the approved disk's serial number.
 func (a *ata) identify(ctx context.Context) (id identity, _ error) {
 	out, err := a.query(ctx, 0, "hdparm", "--Istdout")
 	if err != nil {
@@ -75,7 +86,7 @@ func (a *ata) identify(ctx context.Context) (id identity, _ error) {
 	if len(id) != 512 {
 		return nil, errors.New("hdparm cannot identify the drive")
 	}
-	return id, a.checkSerial(id[2*10 : 2*20])
+	return id, a.checkSerial(id[2*ataSerialStart : 2*ataSerialEnd])
 }
 
 func (a *ata) probe(ctx context.Context, d *erasure.Drive) error {
@@ -84,8 +95,10 @@ func (a *ata) probe(ctx context.Context, d *erasure.Drive) error {
 		return err
 	}
 	status := id.security()
-	d.Frozen, d.HasPassword, d.Locked = status&ataFrozen != 0, status&ataEnabled != 0, status&ataLocked != 0
-	if d.HasPassword && a.commandMayRun() && a.Plan.Method == api.ErasureATASecureErase {
+	d.Frozen = status&ataFrozen != 0
+	d.HasPassword = status&ataEnabled != 0
+	d.Locked = status&ataLocked != 0
+	if d.HasPassword && a.hasStarted(api.ErasureATASecureErase) {
 		return passwordRemains(errors.New("the drive does not let it be removed"))
 	}
 	if status&ataSupported != 0 {
@@ -94,9 +107,11 @@ func (a *ata) probe(ctx context.Context, d *erasure.Drive) error {
 		}
 		d.Supports[api.ErasureATASecureErase] = append(d.Supports[api.ErasureATASecureErase], erasure.NormalErase)
 	}
-	d.Rotates = isRotationRate(id.word(217)) && !a.disk.SSD
-	d.Physical = id.has(82, 0) && id.word(217) != 0 // it has SMART, and says what its medium is
-	if id.has(59, 12) {
+	rotation := id.word(ataRotationWord)
+	d.Rotates = isRotationRate(rotation) && !a.disk.SSD
+	// A real drive, unlike most virtual disks, has SMART and says whether it rotates.
+	d.Physical = id.has(ataSMARTWord, ataSMARTBit) && rotation != 0
+	if id.has(ataSanitizeWord, ataSanitizeBit) {
 		if err := a.probeSanitize(ctx, id, d); err != nil {
 			return err
 		}
@@ -105,21 +120,23 @@ func (a *ata) probe(ctx context.Context, d *erasure.Drive) error {
 	return nil
 }
 
+// probeSanitize records which sanitize commands the drive supports, and what would keep it from
+// starting one. If a sanitize is running, it waits for that to end.
 func (a *ata) probeSanitize(ctx context.Context, id identity, d *erasure.Drive) error {
 	for _, s := range ataSanitizes {
-		if id.has(59, s.bit) {
+		if id.has(ataSanitizeWord, s.bit) {
 			d.Supports[api.ErasureATASanitize] = append(d.Supports[api.ErasureATASanitize], s.technique)
 		}
 	}
 	out, err := a.query(ctx, 0, "hdparm", "--sanitize-status")
-	status, unreadable := parseSanitizeStatus(out, err)
-	a.sanitizes = unreadable == nil || a.commandMayRun() && a.Plan.Method == api.ErasureATASanitize
+	status, statusErr := parseSanitizeStatus(out, err)
+	a.sanitizes = statusErr == nil || a.hasStarted(api.ErasureATASanitize)
 	switch {
-	case unreadable != nil: // some controllers do not pass these commands on
-		d.SanitizeObstacle = "its status cannot be read: " + unreadable.Error()
-	case bytes.Contains(out, []byte("SD1")):
+	case statusErr != nil: // some disk controllers do not pass sanitize commands on to the drive
+		d.SanitizeObstacle = "its status cannot be read: " + statusErr.Error()
+	case bytes.Contains(out, []byte("SD1")): // the state "Sanitize Frozen"
 		d.SanitizeObstacle = "the firmware has frozen it until the drive loses power"
-	case status.running: // the drive answers no other question meanwhile
+	case status.running: // the drive rejects other commands until the sanitize ends
 		return a.waitForSanitize(ctx, a)
 	}
 	return nil
@@ -127,6 +144,7 @@ func (a *ata) probeSanitize(ctx context.Context, id identity, d *erasure.Drive) 
 
 // probeHiddenSectors compares the size that the kernel sees with the drive's native and factory sizes.
 func (a *ata) probeHiddenSectors(ctx context.Context, id identity, d *erasure.Drive) {
+	// ask returns the size in bytes that hdparm reports with an option, or 0 if it reports none.
 	ask := func(option string, answer *regexp.Regexp) int64 {
 		out, _ := a.query(ctx, 0, "hdparm", option)
 		m := answer.FindSubmatch(out)
@@ -136,14 +154,15 @@ func (a *ata) probeHiddenSectors(ctx context.Context, id identity, d *erasure.Dr
 		sectors, _ := strconv.ParseInt(string(m[len(m)-1]), 10, 48)
 		return sectors * int64(cmp.Or(a.disk.SectorSize, 512))
 	}
-	// A size below the visible one is no answer: bridges truncate it, and so did hdparm 9.60.
+	// Treat a size below the visible size as unknown. USB bridges truncate the number, and so did hdparm 9.60.
 	native := ask("-N", maxSectors)
 	if native >= a.disk.Size {
 		d.HiddenBytes = native - a.disk.Size
 	} else {
-		native, d.Unchecked = a.disk.Size, append(d.Unchecked, erasure.ProtectedArea)
+		native = a.disk.Size
+		d.Unchecked = append(d.Unchecked, erasure.ProtectedArea)
 	}
-	if !id.has(83, 11) { // it has no overlays
+	if !id.has(ataOverlayWord, ataOverlayBit) {
 		return
 	}
 	if factory := ask("--dco-identify", realSectors); factory >= native {
@@ -159,8 +178,8 @@ func (a *ata) sanitizeStatus(ctx context.Context) (sanitizeStatus, error) {
 	return parseSanitizeStatus(a.query(ctx, 0, "hdparm", "--sanitize-status"))
 }
 
-// parseSanitizeStatus reads the result of hdparm --sanitize-status. After a failed sanitize, the drive
-// rejects that command with a reason.
+// parseSanitizeStatus interprets the output and the error of hdparm --sanitize-status. It searches the
+// error too, because after a failed sanitize the drive rejects that command and gives the failure as the reason.
 func parseSanitizeStatus(out []byte, err error) (sanitizeStatus, error) {
 	has := func(s string) bool { return bytes.Contains(out, []byte(s)) || strings.Contains(fmt.Sprint(err), s) }
 	switch {
@@ -168,7 +187,7 @@ func parseSanitizeStatus(out []byte, err error) (sanitizeStatus, error) {
 		return sanitizeStatus{failed: true}, nil
 	case err != nil:
 		return sanitizeStatus{}, err
-	case has("SD2"):
+	case has("SD2"): // the state "Sanitize Operation In Process"
 		var progress uint64
 		if m := sanitizeProgress.FindSubmatch(out); m != nil {
 			progress, _ = strconv.ParseUint(string(m[1]), 16, 16)
@@ -180,15 +199,22 @@ func parseSanitizeStatus(out []byte, err error) (sanitizeStatus, error) {
 	return sanitizeStatus{}, errors.New("hdparm printed no sanitize status")
 }
 
-// removePassword removes ataPassword if an earlier attempt left it, and identifies the drive.
-// Another password stays.
+// removePassword removes the temporary ataPassword if an earlier attempt has left it on the drive, and
+// returns the drive's identity afterward. It cannot remove any other password.
 func (a *ata) removePassword(ctx context.Context) (identity, error) {
 	id, err := a.identify(ctx)
-	if err != nil || id.security()&ataEnabled == 0 {
-		return id, err
+	if err != nil {
+		return nil, err
 	}
-	if id.security()&ataLocked == 0 || a.withPassword(ctx, "--security-unlock") == nil {
-		a.withPassword(ctx, "--security-disable") // the status shows whether it worked
+	if id.security()&ataEnabled == 0 {
+		return id, nil // the drive has no password
+	}
+	isUnlocked := id.security()&ataLocked == 0
+	if !isUnlocked {
+		isUnlocked = a.withPassword(ctx, "--security-unlock") == nil
+	}
+	if isUnlocked {
+		_ = a.withPassword(ctx, "--security-disable") // the new identity shows whether this has worked
 	}
 	return a.identify(ctx)
 }
@@ -209,7 +235,7 @@ func (a *ata) erase(ctx context.Context, p erasure.Plan) error {
 	if eraseErr == nil {
 		eraseErr = a.withPassword(ctx, option)
 	}
-	// A complete erase removes the password itself.
+	// A successful erase removes the password. After a failure, the password must be removed here.
 	id, err := a.removePassword(ctx)
 	switch {
 	case err != nil:
@@ -235,8 +261,9 @@ func (a *ata) sanitize(ctx context.Context, t erasure.Technique) error {
 	return nil
 }
 
+// passwordRemains returns the failure for a drive that may still be protected by ataPassword.
 func passwordRemains(cause error) error {
-	return fail(api.ErasureReasonDevice,
-		fmt.Sprintf("power the drive off and on and erase it again, or run hdparm --security-unlock %[1]s and hdparm --security-disable %[1]s on it", ataPassword),
-		"the drive may still have the temporary ATA password %q: %v", ataPassword, cause)
+	nextStep := fmt.Sprintf("power the drive off and on and erase it again, "+
+		"or run hdparm --security-unlock %[1]s and hdparm --security-disable %[1]s on it", ataPassword)
+	return fail(api.ErasureReasonDevice, nextStep, "the drive may still have the temporary ATA password %q: %v", ataPassword, cause)
 }

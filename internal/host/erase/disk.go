@@ -17,12 +17,12 @@ import (
 	"muster.internal/internal/ondisk"
 )
 
-// A disk is the approved disk, opened exclusively and without the page cache. The kernel gives
-// its device number to no other disk while it is open.
+// A disk is the disk whose erasure was approved, opened exclusively and without the page cache. While
+// the disk is open, the kernel gives its device number to no other disk.
 type disk struct {
 	api.Disk
-	siblings []api.Disk
-	dir      string // in sysfs
+	siblings []api.Disk // the other namespaces or logical units of the same drive
+	dir      string     // the disk's directory in sysfs, such as block/sda
 	file     *os.File
 	buffer   []byte // bufferSize bytes, aligned for O_DIRECT
 }
@@ -32,8 +32,8 @@ const (
 	bufferSize = 4 << 20
 )
 
-// waitForDisk opens the disk, and waits a while for one that is busy or, after an interruption,
-// missing.
+// waitForDisk opens the disk. It retries for a limited time if the disk is busy, or if the disk is
+// missing when an interrupted erasure is resumed.
 func (j *job) waitForDisk(ctx context.Context) (*disk, error) {
 	for n := 0; ; n++ {
 		d, err := j.openDisk(ctx)
@@ -41,20 +41,22 @@ func (j *job) waitForDisk(ctx context.Context) (*disk, error) {
 		if !failed {
 			return d, err
 		}
-		missing, busy := f.Reason == api.ErasureReasonNotFound, f.Reason == api.ErasureReasonInUse
-		limit := 0
+		missing := f.Reason == api.ErasureReasonNotFound
+		limit := 0 // in polls
 		switch {
 		case (missing || f.heldByTool) && j.commandMayRun():
+			// The drive may still be executing the erase command from before the interruption.
 			limit = commandPolls
 		case missing && j.Result.Resumed > 0:
 			limit = missingPolls
-		case busy:
+		case f.Reason == api.ErasureReasonInUse:
 			limit = busyPolls
 		}
 		if n >= limit {
 			return nil, err
 		}
-		if missing && j.commandMayRun() && n%60 == 0 {
+		const rescanPolls = 60
+		if missing && j.commandMayRun() && n%rescanPolls == 0 {
 			j.rescanEmptyDisks()
 		}
 		if err := j.sleep(ctx); err != nil {
@@ -63,7 +65,7 @@ func (j *job) waitForDisk(ctx context.Context) (*disk, error) {
 	}
 }
 
-// rescanEmptyDisks makes the kernel reread the size of SCSI disks that have none. A drive
+// rescanEmptyDisks makes the kernel reread the size of SCSI disks whose size is 0. A drive
 // does not report its size if the machine boots during a sanitize.
 func (j *job) rescanEmptyDisks() {
 	for _, dir := range j.glob("block/sd*") {
@@ -73,33 +75,42 @@ func (j *job) rescanEmptyDisks() {
 	}
 }
 
+// openDisk finds the approved disk, takes down the idle devices on top of it, and opens it exclusively.
 func (j *job) openDisk(ctx context.Context) (*disk, error) {
 	found, siblings, err := j.findDisk()
 	if err != nil {
 		return nil, err
 	}
 	d := &disk{Disk: found, siblings: siblings}
-	d.dir = path.Join("block", strings.ReplaceAll(strings.TrimPrefix(d.Path, j.machine.Dev+"/"), "/", "!"))
+	name := strings.TrimPrefix(d.Path, j.machine.Dev+"/")
+	d.dir = path.Join("block", strings.ReplaceAll(name, "/", "!")) // sysfs writes cciss/c0d0 as cciss!c0d0
 	if j.attribute(d.dir, "ro") == "1" {
-		return nil, fail(api.ErasureReasonReadOnly, "remove the write protection; if the drive became read-only because it is worn out, destroy it physically", "%s is read-only", d.Path)
+		return nil, fail(api.ErasureReasonReadOnly,
+			"remove the write protection; if the drive became read-only because it is worn out, destroy it physically",
+			"%s is read-only", d.Path)
 	}
-	// Pin the device before anything on it is taken down.
+
+	// Hold the device open while the arrays and mappings on it are taken down, so that its name cannot
+	// pass to another disk meanwhile.
 	pinned, err := j.openChecked(d.Disk, os.O_RDONLY)
 	if err != nil {
 		return nil, err
 	}
 	defer pinned.Close()
 	d.Contents = nil
-	if !j.commandMayRun() { // reading would block
+	if !j.commandMayRun() { // a read would block while the drive executes an erase command
 		d.Contents, _ = ondisk.Contents(pinned, d.Size) // a faulty or locked drive may be unreadable
 	}
 	if err := j.release(ctx, d); err != nil {
 		return nil, err
 	}
+
 	if d.file, err = j.openChecked(d.Disk, os.O_RDWR|unix.O_EXCL|unix.O_DIRECT); err != nil {
 		return nil, err
 	}
-	if d.buffer, err = unix.Mmap(-1, 0, bufferSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err != nil {
+	// Mapped memory is aligned to a page, as O_DIRECT requires.
+	d.buffer, err = unix.Mmap(-1, 0, bufferSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	if err != nil {
 		d.file.Close()
 		return nil, err
 	}
@@ -109,6 +120,7 @@ func (j *job) openDisk(ctx context.Context) (*disk, error) {
 
 const checkIdentity = "compare the machine's inventory with the approved disk; detach other paths to it, and disks that report the same identifiers"
 
+// findDisk returns the one attached disk that matches the request, and its siblings on the same drive.
 func (j *job) findDisk() (api.Disk, []api.Disk, error) {
 	d, siblings, err := j.machine.FindExactDisk(j.Request.Disk)
 	switch {
@@ -139,12 +151,14 @@ func (j *job) openChecked(d api.Disk, flags int) (*os.File, error) {
 	return f, nil
 }
 
+// checkOpened verifies that the open device f is d, and that d is still the disk that the request names.
 func (j *job) checkOpened(d api.Disk, f *os.File) error {
-	now, _, err := j.findDisk()
+	current, _, err := j.findDisk()
 	if err != nil {
 		return err
 	}
-	if size, _ := f.Seek(0, io.SeekEnd); now.Path != d.Path || size != d.Size {
+	size, _ := f.Seek(0, io.SeekEnd)
+	if current.Path != d.Path || size != d.Size {
 		return fail(api.ErasureReasonIdentity, checkIdentity, "%s is no longer the approved disk", d.Path)
 	}
 	if err := j.machine.CheckOpenDisk(d, f); err != nil {
@@ -164,15 +178,22 @@ func (d *disk) dropKernelCaches() {
 	unix.IoctlSetInt(int(d.file.Fd()), unix.BLKRRPART, 0)
 }
 
-// read returns up to bufferSize bytes, which are valid until the next read or write.
+// read returns n bytes from the offset off. n is at most bufferSize. The result is valid until the next
+// read or write.
 func (d *disk) read(off, n int64) ([]byte, error) {
 	b := d.buffer[:n]
-	return b, retry("read", off, n, func() error { _, err := d.file.ReadAt(b, off); return err })
+	return b, retry("read", off, n, func() error {
+		_, err := d.file.ReadAt(b, off)
+		return err
+	})
 }
 
-// write writes the first n bytes of the buffer.
+// write writes the first n bytes of d.buffer at the offset off.
 func (d *disk) write(off, n int64) error {
-	return retry("write", off, n, func() error { _, err := d.file.WriteAt(d.buffer[:n], off); return err })
+	return retry("write", off, n, func() error {
+		_, err := d.file.WriteAt(d.buffer[:n], off)
+		return err
+	})
 }
 
 func (d *disk) writeZeros(off, n int64) error {
@@ -188,6 +209,8 @@ func (d *disk) flush() error {
 	return nil
 }
 
+// retry calls f until it succeeds, at most maxAttempts times. verb, off and n describe the read or write
+// for the error.
 func retry(verb string, off, n int64, f func() error) (err error) {
 	for range maxAttempts {
 		if err = f(); err == nil {
@@ -197,7 +220,7 @@ func retry(verb string, off, n int64, f func() error) (err error) {
 	return fail(api.ErasureReasonDevice, destroyDrive, "cannot %s %d bytes at offset %d in %d attempts: %v", verb, n, off, maxAttempts, err)
 }
 
-// attribute returns a file in sysfs, or "" if it is missing.
+// attribute returns the content of a file in sysfs, or "" if the file is missing.
 func (e *eraser) attribute(dir, name string) string {
 	b, _ := fs.ReadFile(e.machine.Sys, path.Join(dir, name))
 	return strings.TrimSpace(string(b))

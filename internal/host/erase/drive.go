@@ -21,7 +21,7 @@ import (
 type controller interface {
 	// probe fills in what the drive reports.
 	probe(ctx context.Context, d *erasure.Drive) error
-	// erase carries out a plan. It only starts a sanitize.
+	// erase sends the command for a plan. For a sanitize it returns as soon as the drive has started.
 	erase(ctx context.Context, p erasure.Plan) error
 }
 
@@ -33,14 +33,17 @@ type sanitizer interface {
 
 type sanitizeStatus struct {
 	running, failed bool
-	progress        uint16 // in 65,536ths
+	progress        uint16 // out of progressSteps
 }
+
+const progressSteps = 1 << 16
 
 func isSanitize(m api.ErasureMethod) bool {
 	return m == api.ErasureNVMeSanitize || m == api.ErasureATASanitize || m == api.ErasureSCSISanitize
 }
 
-// probe asks the drive what it can do. The controller is nil if the drive does not answer.
+// probe asks the drive what it can do. It returns a nil controller if the drive does not answer, or has a
+// transport without erase commands. Such a drive can only be overwritten.
 func (j *job) probe(ctx context.Context) (erasure.Drive, controller, error) {
 	d := erasure.Drive{Disk: j.disk.Disk, Supports: map[api.ErasureMethod][]erasure.Technique{}}
 	for _, s := range j.disk.siblings {
@@ -58,10 +61,13 @@ func (j *job) probe(ctx context.Context) (erasure.Drive, controller, error) {
 		return d, nil, nil
 	}
 	err := c.probe(ctx, &d)
-	if _, failed := errors.AsType[*failure](err); err == nil || failed {
+	if err == nil {
+		return d, c, nil
+	}
+	if _, isFinal := errors.AsType[*failure](err); isFinal {
 		return d, c, err
 	}
-	if j.commandMayRun() && j.Plan.Method == api.ErasureATASecureErase {
+	if j.hasStarted(api.ErasureATASecureErase) {
 		return d, nil, passwordRemains(err)
 	}
 	d.Unknown = err.Error()
@@ -85,8 +91,10 @@ func (j *job) checkSerial(field []byte) error {
 // waitForSanitize waits until the drive runs no sanitize, and fails if the last one failed.
 func (j *job) waitForSanitize(ctx context.Context, s sanitizer) error {
 	const maxUnanswered = 60
-	var last uint16
-	for unanswered, stalled := 0, 0; ; stalled++ {
+	var progress uint16
+	unanswered := 0 // consecutive polls that have failed
+	// stalled counts the polls since the progress last changed.
+	for stalled := 0; ; stalled++ {
 		status, err := s.sanitizeStatus(ctx)
 		switch {
 		case err != nil:
@@ -105,11 +113,12 @@ func (j *job) waitForSanitize(ctx context.Context, s sanitizer) error {
 			return fail(api.ErasureReasonDevice, destroyDrive, "the sanitize has made no progress for three days")
 		default:
 			unanswered = 0
-			if status.progress != last {
-				last, stalled = status.progress, 0
+			if status.progress != progress {
+				progress = status.progress
+				stalled = 0
 			}
 			if j.reportIsDue() {
-				j.report(j.disk.Size/(1<<16)*int64(last), j.disk.Size)
+				j.report(j.disk.Size/progressSteps*int64(progress), j.disk.Size)
 			}
 		}
 		if err := j.sleep(ctx); err != nil {
@@ -122,30 +131,39 @@ func (j *job) waitForSanitize(ctx context.Context, s sanitizer) error {
 // which may be nil, as devicePath.
 type toolRunner func(ctx context.Context, device *os.File, name string, args ...string) ([]byte, error)
 
-// devicePath leads a tool to the device whose identity was checked, whatever its name is by now.
+// devicePath is the path under which a tool finds the device that it has inherited as a descriptor. That
+// is always the device whose identity was checked, even if a name in /dev has since passed to another disk.
 const devicePath = "/proc/self/fd/3"
 
 const queryTimeout = time.Minute
 
-var packageOfTool = map[string]string{"nvme": "nvme-cli", "hdparm": "hdparm", "sg_opcodes": "sg3-utils", "sg_requests": "sg3-utils", "sg_sanitize": "sg3-utils"}
+var packageOfTool = map[string]string{
+	"nvme":        "nvme-cli",
+	"hdparm":      "hdparm",
+	"sg_opcodes":  "sg3-utils",
+	"sg_requests": "sg3-utils",
+	"sg_sanitize": "sg3-utils",
+}
 
 func runTool(ctx context.Context, device *os.File, name string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = append(os.Environ(), "LC_ALL=C")
-	if device != nil {
-		cmd.ExtraFiles = []*os.File{device}
-	}
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	if device == nil { // the sg tools print their version there
+	if device != nil {
+		cmd.ExtraFiles = []*os.File{device}
+	} else {
+		// The caller may be asking for the tool's version, which the sg tools print to standard error.
 		cmd.Stderr = &stdout
 	}
-	if err := cmd.Start(); errors.Is(err, exec.ErrNotFound) {
+	err := cmd.Start()
+	if errors.Is(err, exec.ErrNotFound) {
 		return nil, fmt.Errorf("%s is not installed (package %s)", name, packageOfTool[name])
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
-	// A process that waits for a drive cannot be killed, so do not wait for it in turn.
+	// A process that waits for a drive cannot be killed. So when ctx ends, return without waiting for it.
 	done := make(chan error, 1)
 	go func() { done <- cmd.Wait() }()
 	select {
@@ -171,21 +189,26 @@ func (j *job) query(ctx context.Context, size int, name string, args ...string) 
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	out, err := j.tool(ctx, j.disk.file, name, append(args, devicePath)...)
-	if err == nil && len(out) < size {
-		err = fmt.Errorf("%s %s printed only %d bytes", name, args[0], len(out))
+	if err != nil {
+		return out, err
 	}
-	return out, err
+	if len(out) < size {
+		return out, fmt.Errorf("%s %s printed only %d bytes", name, args[0], len(out))
+	}
+	return out, nil
 }
 
 var versionNumber = regexp.MustCompile(`\d+(\.\d+)+`)
 
+// recordVersion adds a tool's name and version to the result, unless they are already there.
 func (j *job) recordVersion(ctx context.Context, name string) {
 	flag := "-V"
 	if name == "nvme" {
 		flag = "version"
 	}
 	out, _ := j.tool(ctx, nil, name, flag)
-	if v := strings.TrimSpace(name + " " + string(versionNumber.Find(out))); !slices.Contains(j.Result.Tools, v) {
+	v := strings.TrimSpace(name + " " + string(versionNumber.Find(out)))
+	if !slices.Contains(j.Result.Tools, v) {
 		j.Result.Tools = append(j.Result.Tools, v)
 	}
 }

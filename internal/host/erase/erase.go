@@ -47,15 +47,26 @@ type eraser struct {
 }
 
 func newEraser() *eraser {
-	return &eraser{machine: hardware.Local(slog.Default()), sys: "/sys", tool: runTool, chunk: bufferSize, poll: time.Second, interval: 2 * time.Second}
+	return &eraser{
+		machine:  hardware.Local(slog.Default()),
+		sys:      "/sys",
+		tool:     runTool,
+		chunk:    bufferSize,
+		poll:     time.Second,
+		interval: 2 * time.Second,
+	}
 }
 
-// Limits, in polls or attempts.
+// Waits are counted in polls, which are one second apart.
 const (
-	busyPolls    = 3             // udev and the inventory open a disk briefly
-	missingPolls = 10 * 60       // disks appear some time after a boot
-	commandPolls = 3 * 24 * 3600 // a drive that runs a command and shows no progress
-	maxAttempts  = 3             // of one read, write or drive command
+	// busyPolls limits the wait for a disk that is in use. udev and the inventory open a disk briefly.
+	busyPolls = 3
+	// missingPolls limits the wait for a disk to appear after a reboot.
+	missingPolls = 10 * 60
+	// commandPolls limits the wait for a drive that executes a command and shows no progress.
+	commandPolls = 3 * 24 * 3600
+	// maxAttempts is how often one read, write or erase command is tried.
+	maxAttempts = 3
 )
 
 // A job is one call of Run.
@@ -67,6 +78,7 @@ type job struct {
 	disk       *disk
 }
 
+// run starts or resumes an erasure, and saves its result once that is final. It implements Run.
 func (e *eraser) run(ctx context.Context, stateDir string, req api.ErasureRequest, progress func(api.ErasureProgress)) (api.ErasureResult, error) {
 	r, err := openRecord(ctx, stateDir, req)
 	if f, ok := errors.AsType[*failure](err); ok {
@@ -80,14 +92,17 @@ func (e *eraser) run(ctx context.Context, stateDir string, req api.ErasureReques
 	if r.Finished {
 		return r.Result, nil
 	}
+
 	j := &job{eraser: e, record: r, progress: progress}
 	err = j.eraseAndVerify(ctx)
 	f, failed := errors.AsType[*failure](err)
 	switch {
 	case err == nil:
-		r.Result.Category, r.Result.Bytes = r.Plan.Category, r.Result.Disk.Size
+		r.Result.Category = r.Plan.Category
+		r.Result.Bytes = r.Result.Disk.Size
 		r.Result.Notes = append(r.Result.Notes, r.Limits...)
-	case ctx.Err() != nil: // a tool that was killed says nothing about the drive
+	case ctx.Err() != nil:
+		// A tool may have failed only because it was killed, so the failure is not final.
 		return api.ErasureResult{}, ctx.Err()
 	case failed:
 		f.Modified = r.Modified
@@ -95,8 +110,11 @@ func (e *eraser) run(ctx context.Context, stateDir string, req api.ErasureReques
 	default:
 		return api.ErasureResult{}, err
 	}
-	r.Result.Method, r.Result.Technique = r.Plan.Method, string(r.Plan.Technique)
-	r.Finished, r.Markers, r.Result.FinishedAt = true, nil, time.Now().UTC()
+	r.Result.Method = r.Plan.Method
+	r.Result.Technique = string(r.Plan.Technique)
+	r.Result.FinishedAt = time.Now().UTC()
+	r.Finished = true
+	r.Markers = nil
 	if err := r.save(); err != nil {
 		return api.ErasureResult{}, err
 	}
@@ -123,12 +141,14 @@ func (j *job) eraseAndVerify(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	// An interrupted verification starts again, since the disk was not held in between.
+	// An interrupted verification starts from the beginning, because something may have written to the
+	// disk while the agent did not hold it open.
 	return j.verify(ctx)
 }
 
-// erase tries the plans in order until the drive accepts one. The drive is asked afresh after
-// each interruption, because it may have another namespace by then.
+// erase tries the possible ways to erase the disk, best first, until the drive accepts one. After an
+// interruption it probes the drive again, because someone may have added a namespace, which a command
+// for the whole drive would erase too.
 func (j *job) erase(ctx context.Context) error {
 	if j.Phase == api.ErasurePhaseErasing && j.Plan.Method == api.ErasureOverwrite {
 		return j.overwrite(ctx)
@@ -138,15 +158,19 @@ func (j *job) erase(ctx context.Context) error {
 		return err
 	}
 	if s, ok := controller.(sanitizer); ok && s.canSanitize() {
-		// A drive resumes a sanitize by itself after a power cut.
+		// A drive resumes a sanitize by itself after a power cut, so wait for any that is running. If this
+		// erasure had sent a sanitize and the marker blocks are gone, the drive's result is the result of
+		// that command. Otherwise the result belongs to some earlier sanitize, and does not matter.
 		err := j.waitForSanitize(ctx, s)
-		if j.Phase == api.ErasurePhaseErasing && isSanitize(j.Plan.Method) && j.markersAreGone() {
+		sentSanitize := j.Phase == api.ErasurePhaseErasing && isSanitize(j.Plan.Method)
+		if sentSanitize && j.markersAreGone() {
 			return err
 		}
 	}
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+
 	plans, notes, refusal := erasure.Choose(facts, j.Request.Method)
 	if refusal != nil {
 		return &failure{ErasureFailure: *refusal}
@@ -164,10 +188,12 @@ func (j *job) erase(ctx context.Context) error {
 		j.note(fmt.Sprintf("%s (%s) failed: %v", p.Method, p.Technique, err))
 		j.Abandoned = append(j.Abandoned, p)
 	}
+	// The drive has rejected every plan. The last note says why the last one failed.
 	return fail(api.ErasureReasonDevice, overwriteOrDestroy, "%s", j.Result.Notes[len(j.Result.Notes)-1])
 }
 
-// try marks the disk and carries out one plan.
+// try writes the marker blocks, whose disappearance later proves the erasure, and carries out one plan. It
+// returns a rejection if the next plan should be tried.
 func (j *job) try(ctx context.Context, p erasure.Plan, c controller) error {
 	if j.Plan != p {
 		j.Plan, j.Starts = p, 0
@@ -189,12 +215,16 @@ func (j *job) try(ctx context.Context, p erasure.Plan, c controller) error {
 	if p.Method == api.ErasureOverwrite {
 		return j.overwrite(ctx)
 	}
-	if err := c.erase(ctx, p); err != nil || !isSanitize(p.Method) {
+	if err := c.erase(ctx, p); err != nil {
 		return err
+	}
+	if !isSanitize(p.Method) {
+		return nil // the other commands return only when the drive has finished
 	}
 	return j.waitForSanitize(ctx, c.(sanitizer))
 }
 
+// enter saves and reports that a phase begins.
 func (j *job) enter(phase api.ErasurePhase) error {
 	j.Phase = phase
 	if err := j.save(); err != nil {
@@ -214,30 +244,41 @@ func (j *job) note(notes ...string) {
 
 func (j *job) reportIsDue() bool { return time.Since(j.lastReport) >= j.interval }
 
+// report tells the caller the current phase, and how many of the phase's total bytes are done.
 func (j *job) report(done, total int64) {
 	j.lastReport = time.Now()
 	if j.progress != nil {
-		j.progress(api.ErasureProgress{ID: j.Request.ID, Phase: j.Phase, Method: j.Plan.Method, Done: done, Total: total, Resumed: j.Result.Resumed})
+		j.progress(api.ErasureProgress{
+			ID:      j.Request.ID,
+			Phase:   j.Phase,
+			Method:  j.Plan.Method,
+			Done:    done,
+			Total:   total,
+			Resumed: j.Result.Resumed,
+		})
 	}
 }
 
 func (j *job) sleep(ctx context.Context) error { return ctxtime.Sleep(ctx, j.poll) }
 
-// A failure ends an erasure for good. Any other error leaves it to be resumed.
+// A failure is an error that ends an erasure for good. After any other error, the erasure can be resumed.
 type failure struct {
 	api.ErasureFailure
-	heldByTool bool // a tool of an earlier run still waits for the drive
+	// heldByTool means that an erase tool, which an interrupted run may have left, still has the disk open.
+	heldByTool bool
 }
 
 func (f *failure) Error() string { return f.Message }
 
+// fail returns a failure with a formatted message. nextStep tells the operator what to do about it.
 func fail(reason api.ErasureFailureReason, nextStep, format string, args ...any) *failure {
 	return &failure{ErasureFailure: api.ErasureFailure{Reason: reason, Message: fmt.Sprintf(format, args...), NextStep: nextStep}}
 }
 
-// A rejection is a drive command that failed and left the drive ready for another plan.
+// A rejection is the error of an erase command that has left the drive usable, so that another plan can be tried.
 type rejection struct{ error }
 
+// Next steps for the operator that several failures share.
 const (
 	destroyDrive       = "check the cable and the kernel log; if the drive is faulty, destroy it physically"
 	overwriteOrDestroy = "erase the disk again with the method overwrite, or destroy it physically"

@@ -22,9 +22,10 @@ import (
 )
 
 // A stack lists the sysfs directories of a disk, its partitions and every block device on top
-// of them. Each comes before the devices below it.
+// of them. Each device comes before the devices that it is built on.
 type stack []string
 
+// addToStack appends everything that is built on the device dir to s, followed by dir itself.
 func (e *eraser) addToStack(s stack, dir string) stack {
 	if slices.Contains(s, dir) {
 		return s
@@ -35,7 +36,8 @@ func (e *eraser) addToStack(s stack, dir string) stack {
 	return append(s, dir)
 }
 
-// devicesOn returns the partitions and holders of a device.
+// devicesOn returns the sysfs directories of a device's partitions and holders. A holder is a device that
+// is built on it, such as an md array or a device-mapper volume.
 func (e *eraser) devicesOn(dir string) (all []string) {
 	for _, p := range e.glob(dir + "/" + path.Base(dir) + "*/partition") {
 		all = append(all, path.Dir(p))
@@ -50,11 +52,12 @@ func (s stack) has(name string) bool {
 	return slices.ContainsFunc(s, func(dir string) bool { return path.Base(dir) == name })
 }
 
-// release takes down the idle arrays and mappings that lie wholly on a disk, from the top. If
-// anything uses the disk or one of them, it fails and takes down nothing.
+// release stops the md arrays and device-mapper volumes that lie wholly on a disk, topmost first. If
+// anything uses the disk or one of those devices, it fails and stops nothing.
 func (j *job) release(ctx context.Context, d *disk) error {
 	s := j.addToStack(nil, d.dir)
-	holders := slices.DeleteFunc(slices.Clone(s), func(dir string) bool { return dir == d.dir || j.attribute(dir, "partition") != "" })
+	isDiskOrPartition := func(dir string) bool { return dir == d.dir || j.attribute(dir, "partition") != "" }
+	holders := slices.DeleteFunc(slices.Clone(s), isDiskOrPartition)
 	for _, dir := range s {
 		if err := j.checkNotMounted(dir); err != nil {
 			return err
@@ -88,26 +91,31 @@ func inUse(nextStep, format string, args ...any) *failure {
 }
 
 func heldByKernel(name string) error {
-	return inUse("find the user with lsns -t mnt and findmnt -N, and stop it", "%s is held exclusively, for example by a mount in a container or by another erasure", name)
+	return inUse("find the user with lsns -t mnt and findmnt -N, and stop it",
+		"%s is held exclusively, for example by a mount in a container or by another erasure", name)
 }
 
-// node returns the path of a device.
-func (e *eraser) node(dir string) string {
+// deviceFile returns the path in /dev of the device with the sysfs directory dir.
+func (e *eraser) deviceFile(dir string) string {
 	return path.Join(e.machine.Dev, strings.ReplaceAll(path.Base(dir), "!", "/"))
 }
 
+// describe returns the path by which an operator knows the device with the sysfs directory dir.
 func (e *eraser) describe(dir string) string {
 	if name := e.attribute(dir, "dm/name"); name != "" {
 		return path.Join(e.machine.Dev, "mapper", name)
 	}
-	return e.node(dir)
+	return e.deviceFile(dir)
 }
 
-// deviceAt returns the device of the stack whose node is at this path, or "".
+// deviceAt returns the element of s that the device file at the path name refers to, or "".
 func (e *eraser) deviceAt(s stack, name string) string {
+	// Do not stat a path outside /dev, because it may be on a network file system that hangs.
+	if !strings.HasPrefix(name, "/dev/") && !strings.HasPrefix(name, e.machine.Dev+"/") {
+		return ""
+	}
 	var st unix.Stat_t
-	// Other paths may be on a network file system that hangs.
-	if !strings.HasPrefix(name, "/dev/") && !strings.HasPrefix(name, e.machine.Dev+"/") || unix.Stat(name, &st) != nil {
+	if err := unix.Stat(name, &st); err != nil {
 		return ""
 	}
 	number := fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))
@@ -117,8 +125,13 @@ func (e *eraser) deviceAt(s stack, name string) string {
 			if e.attribute(dir, "dev") == number {
 				return dir
 			}
-		case unix.S_IFCHR: // passed through to a virtual machine, for example
-			if base := path.Base(name); e.attribute(dir, "device/scsi_generic/"+base+"/dev") == number || strings.Replace(base, "ng", "nvme", 1) == path.Base(dir) {
+		case unix.S_IFCHR:
+			// A disk also has a character device, such as /dev/sg0 or /dev/ng0n1, which may be passed
+			// through to a virtual machine.
+			base := path.Base(name)
+			isSCSIGeneric := e.attribute(dir, "device/scsi_generic/"+base+"/dev") == number
+			isNVMeGeneric := strings.Replace(base, "ng", "nvme", 1) == path.Base(dir)
+			if isSCSIGeneric || isNVMeGeneric {
 				return dir
 			}
 		}
@@ -127,18 +140,21 @@ func (e *eraser) deviceAt(s stack, name string) string {
 }
 
 func (e *eraser) checkNotMounted(dir string) error {
-	if use, used := e.machine.DeviceUse(dir); used && use.Kind == disklayout.ContentMounted {
-		return inUse("unmount it", "%s is mounted on %s", e.describe(dir), use.Name)
-	} else if used {
+	if use, used := e.machine.DeviceUse(dir); used {
+		if use.Kind == disklayout.ContentMounted {
+			return inUse("unmount it", "%s is mounted on %s", e.describe(dir), use.Name)
+		}
 		return inUse("run swapoff", "%s is a swap area", e.describe(dir))
 	}
 	if pools := e.glob("fs/btrfs/*/devices/" + path.Base(dir)); len(pools) > 0 {
-		return inUse("remove it from the file system", "%s belongs to the mounted btrfs file system %s", e.describe(dir), strings.Split(pools[0], "/")[2])
+		uuid := strings.Split(pools[0], "/")[2]
+		return inUse("remove it from the file system", "%s belongs to the mounted btrfs file system %s", e.describe(dir), uuid)
 	}
 	return nil
 }
 
-// checkRemovable fails unless a holder is an md array or a mapping, and lies wholly on the stack.
+// checkRemovable fails unless the device dir is an md array or a device-mapper volume, and is built only
+// on devices in s.
 func (e *eraser) checkRemovable(s stack, dir string) error {
 	if e.attribute(dir, "dm/name") == "" && e.attribute(dir, "md/array_state") == "" {
 		return inUse("stop that device", "%s holds it", e.describe(dir))
@@ -146,14 +162,14 @@ func (e *eraser) checkRemovable(s stack, dir string) error {
 	for _, below := range e.glob(dir + "/slaves/*") {
 		if !s.has(path.Base(below)) {
 			return inUse("take the disk out of it, or stop it if none of its data is needed (mdadm --stop, vgchange -an)",
-				"it is part of %s, which also uses %s", e.describe(dir), e.node(below))
+				"it is part of %s, which also uses %s", e.describe(dir), e.deviceFile(below))
 		}
 	}
 	return nil
 }
 
-// checkNotInPool asks ZFS for the members of its pools, since it does not hold those that are
-// offline. A label alone proves nothing: a disk that was replaced keeps it.
+// checkNotInPool fails if a device in s is a member of an imported ZFS pool. It asks zpool, because ZFS
+// does not hold an offline member open. A ZFS label alone is no proof, because a replaced disk keeps its label.
 func (j *job) checkNotInPool(ctx context.Context, d *disk, s stack) error {
 	if !slices.ContainsFunc(d.Contents, func(c api.Content) bool { return strings.HasPrefix(c.Kind, disklayout.ContentPool) }) {
 		return nil
@@ -166,7 +182,8 @@ func (j *job) checkNotInPool(ctx context.Context, d *disk, s stack) error {
 	}
 	var pool string
 	for line := range strings.Lines(string(out)) {
-		if f := strings.Fields(line); len(f) > 1 && f[0] == "pool:" {
+		f := strings.Fields(line)
+		if len(f) > 1 && f[0] == "pool:" {
 			pool = f[1]
 		} else if len(f) > 1 && j.deviceAt(s, f[0]) != "" {
 			return inUse("replace or detach it, or export the pool", "%s is a member of the imported ZFS pool %s", f[0], pool)
@@ -175,17 +192,18 @@ func (j *job) checkNotInPool(ctx context.Context, d *disk, s stack) error {
 	return nil
 }
 
-// checkVolumeGroups fails if the stack has a physical volume of an LVM group that is active
-// elsewhere. Such a volume need not have a holder.
+// checkVolumeGroups fails if a device in s is a physical volume of an LVM volume group that has an active
+// logical volume on another disk. sysfs does not show that relation if no active volume uses this device.
 func (e *eraser) checkVolumeGroups(s stack) error {
 	for _, volume := range e.glob("block/dm-*") {
 		id, isLVM := strings.CutPrefix(e.attribute(volume, "dm/uuid"), "LVM-")
 		if !isLVM || len(id) < 32 || slices.Contains(s, volume) {
 			continue
 		}
+		// The ID begins with the UUID of the volume group, which LVM's metadata writes with dashes.
 		group := strings.Join([]string{id[:6], id[6:10], id[10:14], id[14:18], id[18:22], id[22:26], id[26:32]}, "-")
 		for _, dir := range s {
-			if bytes.Contains(readLVMMetadata(e.node(dir)), []byte(group)) {
+			if bytes.Contains(readLVMMetadata(e.deviceFile(dir)), []byte(group)) {
 				return inUse("take it out with vgreduce and pvremove, or deactivate the group with vgchange -an",
 					"%s is in the volume group of %s, which is active on another disk", e.describe(dir), e.describe(volume))
 			}
@@ -202,7 +220,8 @@ func readLVMMetadata(node string) []byte {
 	}
 	defer f.Close()
 	b, _ := io.ReadAll(io.LimitReader(f, 1<<20))
-	if !bytes.Contains(b[:min(len(b), 2048)], []byte("LABELONE")) {
+	// LVM puts its label into one of the first four sectors.
+	if !bytes.Contains(b[:min(len(b), 4*512)], []byte("LABELONE")) {
 		return nil
 	}
 	return b
@@ -213,7 +232,7 @@ func readLVMMetadata(node string) []byte {
 func (e *eraser) checkNotOpen(s stack) error {
 	for _, loop := range e.glob("block/loop*") {
 		if dir := e.deviceAt(s, e.attribute(loop, "loop/backing_file")); dir != "" {
-			return inUse("detach it with losetup -d", "%s backs %s", e.describe(dir), e.node(loop))
+			return inUse("detach it with losetup -d", "%s backs %s", e.describe(dir), e.deviceFile(loop))
 		}
 	}
 	links, _ := fs.Glob(e.machine.Proc, "[0-9]*/fd/*")
@@ -231,13 +250,14 @@ func (e *eraser) checkNotOpen(s stack) error {
 	return nil
 }
 
-// checkNotClaimed fails if the kernel holds a device at the top of the stack.
+// checkNotClaimed fails if something holds one of the topmost devices in s exclusively, such as a mount in
+// another namespace. The lower devices are always held, by the devices on top of them.
 func (e *eraser) checkNotClaimed(s stack) error {
 	for _, dir := range s {
 		if e.hasHolder(dir) {
 			continue
 		}
-		f, err := os.OpenFile(e.node(dir), os.O_RDONLY|unix.O_EXCL, 0)
+		f, err := os.OpenFile(e.deviceFile(dir), os.O_RDONLY|unix.O_EXCL, 0)
 		if errors.Is(err, unix.EBUSY) {
 			return heldByKernel(e.describe(dir))
 		}
@@ -246,12 +266,12 @@ func (e *eraser) checkNotClaimed(s stack) error {
 	return nil
 }
 
-// hasHolder reports whether another device holds this one or one of its partitions.
+// hasHolder reports whether another device is built on the device dir or on one of its partitions.
 func (e *eraser) hasHolder(dir string) bool {
 	return len(e.glob(dir+"/holders/*"))+len(e.glob(dir+"/"+path.Base(dir)+"*/holders/*")) > 0
 }
 
-// takeDown stops an md array or removes a mapping. The kernel refuses either if it is open.
+// takeDown stops an md array or removes a device-mapper volume. The kernel refuses if the device is open.
 func (e *eraser) takeDown(dir string) error {
 	name := e.attribute(dir, "dm/name")
 	if name == "" {
@@ -264,7 +284,8 @@ func (e *eraser) takeDown(dir string) error {
 	defer control.Close()
 	request := unix.DmIoctl{Version: [3]uint32{unix.DM_VERSION_MAJOR}, Data_size: unix.SizeofDmIoctl}
 	copy(request.Name[:len(request.Name)-1], name)
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, control.Fd(), unix.DM_DEV_REMOVE, uintptr(unsafe.Pointer(&request))); errno != 0 {
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, control.Fd(), unix.DM_DEV_REMOVE, uintptr(unsafe.Pointer(&request)))
+	if errno != 0 {
 		return errno
 	}
 	return nil

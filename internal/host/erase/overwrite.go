@@ -14,10 +14,12 @@ func (j *job) overwrite(ctx context.Context) error {
 		if err := j.disk.writeZeros(off, n); err != nil {
 			return err
 		}
-		if off += n; off < size && !j.reportIsDue() {
+		off += n
+		if off < size && !j.reportIsDue() {
 			continue
 		}
-		// A checkpoint must not count blocks that a power cut would take from the drive's cache.
+		// Flush before saving the checkpoint. A power cut would lose the blocks in the drive's cache, and
+		// the resumed erasure would skip them.
 		if err := j.disk.flush(); err != nil {
 			return err
 		}

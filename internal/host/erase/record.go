@@ -24,13 +24,13 @@ type record struct {
 	Result   api.ErasureResult  `json:"result"` // incomplete until Finished
 	Finished bool               `json:"finished,omitempty"`
 	Phase    api.ErasurePhase   `json:"phase"`
-	Modified bool               `json:"modified,omitempty"`
+	Modified bool               `json:"modified,omitempty"` // the erasure may have written to the disk
 
-	Plan      erasure.Plan   `json:"plan"`
-	Limits    []string       `json:"limits,omitempty"`    // of Plan
-	Starts    int            `json:"starts,omitempty"`    // of Plan
+	Plan      erasure.Plan   `json:"plan"`                // the way of erasing that is being tried
+	Limits    []string       `json:"limits,omitempty"`    // notes on what Plan does not cover
+	Starts    int            `json:"starts,omitempty"`    // how often Plan was started
 	Abandoned []erasure.Plan `json:"abandoned,omitempty"` // plans that the drive rejected
-	Markers   []int64        `json:"markers,omitempty"`   // offsets
+	Markers   []int64        `json:"markers,omitempty"`   // the offsets of the marker blocks that were written
 	// Overwritten is the number of bytes that are overwritten and flushed.
 	Overwritten int64 `json:"overwritten,omitempty"`
 
@@ -38,16 +38,18 @@ type record struct {
 	lock *flock.Lock
 }
 
+const requestAgain = "request a new erasure"
+
 var validID = regexp.MustCompile(`^[A-Za-z0-9-]{1,64}$`)
 
 // openRecord locks the record of an erasure, and reads or initializes it.
 func openRecord(ctx context.Context, dir string, req api.ErasureRequest) (*record, error) {
-	const requestAgain = "request a new erasure"
 	if !validID.MatchString(req.ID) {
 		return nil, fail(api.ErasureReasonInvalid, requestAgain, "%.80q is not the ID of an erasure", req.ID)
 	}
 	if req.Method != "" && !slices.Contains(api.ErasureMethods, req.Method) {
-		return nil, fail(api.ErasureReasonInvalid, "upgrade the agent, or choose another method", "this agent does not know the method %.80q", req.Method)
+		return nil, fail(api.ErasureReasonInvalid, "upgrade the agent, or choose another method",
+			"this agent does not know the method %.80q", req.Method)
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -64,26 +66,37 @@ func openRecord(ctx context.Context, dir string, req api.ErasureRequest) (*recor
 	if r.lock, err = flock.Wait(ctx, f); err != nil {
 		return nil, err
 	}
-	text, err := os.ReadFile(r.path)
-	if errors.Is(err, fs.ErrNotExist) {
-		r.Request, r.Phase = req, api.ErasurePhasePreparing
-		r.Result = api.ErasureResult{ID: req.ID, Disk: req.Disk, StartedAt: time.Now().UTC()}
-		return r, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(text, r)
-	}
-	if old := r.Request; err == nil && (old.Method != req.Method || old.Disk.PreciseIdentity() != req.Disk.PreciseIdentity() || old.Disk.Size != req.Disk.Size) {
-		err = fail(api.ErasureReasonInvalid, requestAgain, "erasure %s was already requested for another disk or method", req.ID)
-	}
-	if err != nil {
+	if err := r.load(req); err != nil {
 		r.lock.Close()
 		return nil, err
+	}
+	return r, nil
+}
+
+// load reads the saved state of the erasure req, or initializes r if the erasure is new.
+func (r *record) load(req api.ErasureRequest) error {
+	text, err := os.ReadFile(r.path)
+	if errors.Is(err, fs.ErrNotExist) {
+		r.Request = req
+		r.Phase = api.ErasurePhasePreparing
+		r.Result = api.ErasureResult{ID: req.ID, Disk: req.Disk, StartedAt: time.Now().UTC()}
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(text, r); err != nil {
+		return err
+	}
+	saved := r.Request
+	isSameDisk := saved.Disk.PreciseIdentity() == req.Disk.PreciseIdentity() && saved.Disk.Size == req.Disk.Size
+	if !isSameDisk || saved.Method != req.Method {
+		return fail(api.ErasureReasonInvalid, requestAgain, "erasure %s was already requested for another disk or method", req.ID)
 	}
 	if !r.Finished {
 		r.Result.Resumed++
 	}
-	return r, nil
+	return nil
 }
 
 func (r *record) save() error {
@@ -95,6 +108,11 @@ func (r *record) save() error {
 		return fmt.Errorf("cannot save the state of erasure %s: %w", r.Request.ID, err)
 	}
 	return nil
+}
+
+// hasStarted reports whether this erasure may have begun to erase with the method m, and has not finished.
+func (r *record) hasStarted(m api.ErasureMethod) bool {
+	return r.Phase == api.ErasurePhaseErasing && r.Plan.Method == m
 }
 
 // commandMayRun reports whether the drive may be carrying out a command of this erasure.

@@ -12,13 +12,13 @@ import (
 	"muster.internal/internal/domain/erasure"
 )
 
-// scsi drives the tools of sg3-utils.
+// scsi is the controller for SCSI drives. It sends its commands with the tools of sg3-utils.
 type scsi struct {
 	*job
 	sanitizes bool
 }
 
-// Operation codes.
+// The operation codes of SCSI commands.
 const scsiSanitize, readDefectData10, readDefectData12 = 0x48, 0x37, 0xb7
 
 // scsiActions lists the service actions of SANITIZE, best first.
@@ -33,7 +33,9 @@ var scsiActions = []struct {
 }
 
 func (s *scsi) probe(ctx context.Context, d *erasure.Drive) error {
-	if page, _ := fs.ReadFile(s.machine.Sys, path.Join(s.disk.dir, "device/vpd_pgb1")); len(page) >= 6 {
+	// Bytes 4 and 5 of the VPD page "block device characteristics" hold the rotation rate.
+	page, _ := fs.ReadFile(s.machine.Sys, path.Join(s.disk.dir, "device/vpd_pgb1"))
+	if len(page) >= 6 {
 		d.Rotates = isRotationRate(binary.BigEndian.Uint16(page[4:])) && !s.disk.SSD
 	}
 	// A drive refuses to list its commands during a sanitize.
@@ -46,8 +48,11 @@ func (s *scsi) probe(ctx context.Context, d *erasure.Drive) error {
 	if err != nil {
 		return err
 	}
-	commands := slices.Collect(slices.Chunk(list[4:], 8)) // REPORT SUPPORTED OPERATION CODES
-	// Only a medium has defects. Volumes and bridges report a rotation rate too.
+	// The answer to REPORT SUPPORTED OPERATION CODES has a header of 4 bytes, and then 8 bytes for each
+	// command. Byte 0 of those is the operation code, and byte 3 is the service action.
+	commands := slices.Collect(slices.Chunk(list[4:], 8))
+	// Only a real drive can list its defects. A rotation rate is no evidence, because RAID volumes and
+	// USB bridges report one too.
 	d.Physical = slices.ContainsFunc(commands, func(c []byte) bool {
 		return c[0] == readDefectData10 || c[0] == readDefectData12
 	})
@@ -79,19 +84,24 @@ func (s *scsi) erase(ctx context.Context, p erasure.Plan) error {
 
 func (s *scsi) canSanitize() bool { return s.sanitizes }
 
-// sanitizeStatus reads sense data in the fixed format, which the tool asks for.
+// sanitizeStatus gets the state of a sanitize from the drive's sense data, which sg_requests asks for in
+// the fixed format.
 func (s *scsi) sanitizeStatus(ctx context.Context) (sanitizeStatus, error) {
 	sense, err := s.query(ctx, 18, "sg_requests", "--raw")
 	if err != nil {
 		return sanitizeStatus{}, err
 	}
-	const unitAttention, inProgress, failed = 6, 0x041b, 0x3103
-	if sense[0]&0x7e != 0x70 || sense[2]&0xf == unitAttention {
+	const unitAttention = 6                   // a sense key, which reports some other event first
+	const inProgress, failed = 0x041b, 0x3103 // additional sense codes, with their qualifiers
+	isFixedFormat := sense[0]&0x7e == 0x70
+	senseKey := sense[2] & 0xf
+	if !isFixedFormat || senseKey == unitAttention {
 		return sanitizeStatus{}, errors.New("the drive's sense data does not show its state")
 	}
 	code := binary.BigEndian.Uint16(sense[12:])
 	status := sanitizeStatus{running: code == inProgress, failed: code == failed}
-	if sense[15]&0x80 != 0 {
+	hasProgress := sense[15]&0x80 != 0
+	if hasProgress {
 		status.progress = binary.BigEndian.Uint16(sense[16:])
 	}
 	return status, nil

@@ -10,14 +10,14 @@ import (
 	"muster.internal/api"
 )
 
-// Markers are blocks of known text, spread over the disk before it is erased. They show whether
-// the drive did anything, which the former data cannot: encrypted data looks like the result
-// of a crypto erase.
+// Markers are blocks of known text that are spread over the disk before it is erased. They show whether
+// the drive has done anything. The former data cannot show that, because encrypted data looks the same
+// as the random bytes that a crypto erase leaves.
 const (
 	markerText    = "muster erasure marker"
 	maxMarkers    = 1024
-	markerSpacing = 256 << 10 // on small disks
-	maxBadMarkers = 8
+	markerSpacing = 256 << 10 // the least distance between markers, which limits their number on a small disk
+	maxBadMarkers = 8         // how many markers may be unwritable
 )
 
 // markerOffsets returns evenly spaced offsets that include the first and the last block.
@@ -39,17 +39,21 @@ func (j *job) marker(off int64) []byte {
 // drive's own erasure may remap.
 func (j *job) writeMarkers(ctx context.Context) error {
 	j.Markers = nil
-	offsets, bad := markerOffsets(j.disk.Size), 0
+	offsets := markerOffsets(j.disk.Size)
+	unwritable := 0
 	for _, off := range offsets {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		copy(j.disk.buffer, j.marker(off))
-		if err := j.disk.write(off, blockSize); err == nil {
-			j.Markers = append(j.Markers, off)
-		} else if bad++; bad > min(maxBadMarkers, len(offsets)/2) {
-			return err
+		if err := j.disk.write(off, blockSize); err != nil {
+			unwritable++
+			if unwritable > min(maxBadMarkers, len(offsets)/2) {
+				return err
+			}
+			continue
 		}
+		j.Markers = append(j.Markers, off)
 	}
 	if err := j.disk.flush(); err != nil {
 		return err
@@ -66,15 +70,22 @@ func (j *job) writeMarkers(ctx context.Context) error {
 	return nil
 }
 
+// markersAreGone reports whether all blocks that held a marker can be read, and no longer hold one.
 func (j *job) markersAreGone() bool {
-	return !slices.ContainsFunc(j.Markers, func(off int64) bool {
+	for _, off := range j.Markers {
 		b, err := j.disk.read(off, blockSize)
-		return err != nil || bytes.Contains(b, []byte(markerText))
-	})
+		if err != nil {
+			return false
+		}
+		if bytes.Contains(b, []byte(markerText)) {
+			return false
+		}
+	}
+	return true
 }
 
-// verify reads the whole disk. The markers must be gone, and every block must hold zeros or
-// what the drive put in their place.
+// verify reads the whole disk. The markers must be gone, and every block must hold zeros, or the same
+// kind of content that the drive has put in place of the markers.
 func (j *job) verify(ctx context.Context) error {
 	d, v := j.disk, &j.Result.Verification
 	*v = api.ErasureVerification{Markers: len(j.Markers)}
@@ -82,6 +93,8 @@ func (j *job) verify(ctx context.Context) error {
 	if j.Plan.Method == api.ErasureOverwrite {
 		nextStep = "make sure that nothing else writes to the disk and erase it again, or destroy it physically"
 	}
+
+	// Check the markers, and learn from their blocks what this drive returns for erased blocks.
 	var expected fill
 	for _, off := range j.Markers {
 		b, err := d.read(off, blockSize)
@@ -95,6 +108,8 @@ func (j *job) verify(ctx context.Context) error {
 			expected.learn(b)
 		}
 	}
+
+	// Check every block.
 	for v.BytesRead < d.Size {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -105,7 +120,8 @@ func (j *job) verify(ctx context.Context) error {
 		}
 		for b := range slices.Chunk(chunk, blockSize) {
 			if !expected.matches(b) {
-				return fail(api.ErasureReasonVerification, nextStep, "the drive reported success, but the block at offset %d still holds data", v.BytesRead)
+				return fail(api.ErasureReasonVerification, nextStep,
+					"the drive reported success, but the block at offset %d still holds data", v.BytesRead)
 			}
 			v.BytesRead += int64(len(b))
 		}
@@ -113,6 +129,7 @@ func (j *job) verify(ctx context.Context) error {
 			j.report(v.BytesRead, d.Size)
 		}
 	}
+
 	if expected.random || len(expected.patterns) > 0 {
 		if err := d.blankEnds(); err != nil {
 			return err
@@ -127,7 +144,7 @@ func (j *job) verify(ctx context.Context) error {
 	return nil
 }
 
-// blankEnds zeroes both ends of the disk, so that the inventory reports it as empty.
+// blankEnds zeroes the first and the last MiB of the disk, so that the inventory reports the disk as empty.
 func (d *disk) blankEnds() error {
 	n := min(1<<20, d.Size)
 	for _, off := range []int64{0, d.Size - n} {
@@ -149,7 +166,7 @@ const maxPatterns = 2
 
 var zeroBlock [blockSize]byte
 
-// learn adds the contents of a block that the drive is known to have erased.
+// learn makes f accept the content of b, a block that the drive is known to have erased.
 func (f *fill) learn(b []byte) {
 	switch {
 	case f.matches(b):
@@ -160,10 +177,15 @@ func (f *fill) learn(b []byte) {
 	}
 }
 
+// matches reports whether b looks erased. The last block of a disk may be shorter than blockSize.
 func (f *fill) matches(b []byte) bool {
-	return bytes.HasPrefix(zeroBlock[:], b) ||
-		slices.ContainsFunc(f.patterns, func(p []byte) bool { return bytes.HasPrefix(p, b) }) ||
-		f.random && looksRandom(b)
+	if bytes.HasPrefix(zeroBlock[:], b) {
+		return true
+	}
+	if slices.ContainsFunc(f.patterns, func(p []byte) bool { return bytes.HasPrefix(p, b) }) {
+		return true
+	}
+	return f.random && looksRandom(b)
 }
 
 func (f *fill) String() string {
@@ -187,5 +209,6 @@ func looksRandom(b []byte) bool {
 	for _, c := range b {
 		seen[c] = 1
 	}
-	return bytes.Count(seen[:], []byte{1}) >= min(240, len(b)/8+64)
+	required := min(240, len(b)/8+64) // a short block cannot have as many different values
+	return bytes.Count(seen[:], []byte{1}) >= required
 }

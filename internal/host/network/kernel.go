@@ -16,19 +16,19 @@ import (
 type device struct {
 	name         string
 	altNames     []string
-	kind         string // of a virtual interface, such as bond or veth
+	kind         string // the type of a virtual interface, such as bond or veth; "" for a physical one
 	isEthernet   bool
 	up, carrier  bool
 	mtu          int
 	master       string
 	mac          string
-	permanentMAC string // the current one if it has no other
+	permanentMAC string // equals mac if the interface has no permanent address
 	driver       string
 
 	bondMode   string
 	hasPartner bool // a bond has an LACP partner
 	vlanID     int
-	parent     string // of a VLAN
+	parent     string // the interface that a VLAN is on
 
 	addresses []address
 	routes    []route
@@ -36,8 +36,8 @@ type device struct {
 
 type address struct {
 	netip.Prefix
-	dynamic   bool // it expires
-	duplicate bool // another machine has it
+	dynamic   bool // the address expires, because it comes from DHCP or a router advertisement
+	duplicate bool // duplicate address detection has found it on another machine
 }
 
 // A route is one next hop of a route in the kernel.
@@ -55,16 +55,20 @@ const (
 	fromDHCP
 )
 
-// is reports whether r is the declared route. IPv6 has no scopes.
-func (r route) is(declared resource.Route) bool {
-	return r.To == declared.To && r.Via == declared.Via && r.From == declared.From && r.MTU == declared.MTU &&
-		r.Metric == declared.EffectiveMetric() && isSameTable(r.Table, declared.Table) &&
-		(r.IsIPv6() || r.EffectiveScope() == declared.EffectiveScope())
+// matches reports whether the kernel's route r is the declared route.
+func (r route) matches(declared resource.Route) bool {
+	samePath := r.To == declared.To && r.Via == declared.Via && r.From == declared.From
+	sameOptions := r.MTU == declared.MTU && r.Metric == declared.EffectiveMetric() && isSameTable(r.Table, declared.Table)
+	sameScope := r.IsIPv6() || r.EffectiveScope() == declared.EffectiveScope() // IPv6 routes have no scope
+	return samePath && sameOptions && sameScope
 }
 
-// defies reports whether r is from DHCPv4, and should not exist with these options.
-func (r route) defies(o resource.DHCPOptions) bool {
-	return r.origin == fromDHCP && !r.IsIPv6() && (!o.UseRoutes || r.Metric != o.RouteMetric)
+// violates reports whether r is a route from DHCPv4 that the options forbid, or that has the wrong metric.
+func (r route) violates(o resource.DHCPOptions) bool {
+	if r.origin != fromDHCP || r.IsIPv6() {
+		return false
+	}
+	return !o.UseRoutes || r.Metric != o.RouteMetric
 }
 
 func isSameTable(a, b resource.Number) bool {
@@ -74,9 +78,12 @@ func isSameTable(a, b resource.Number) bool {
 // isRule reports whether a rule in the kernel is the declared one.
 func isRule(r, declared resource.RoutingRule) bool {
 	anywhere := anywhere(declared.IsIPv6())
-	return r.From == cmp.Or(declared.From, anywhere) && r.To == cmp.Or(declared.To, anywhere) &&
-		r.Mark == declared.Mark && r.TypeOfService == declared.TypeOfService && isSameTable(r.Table, declared.Table) &&
-		(declared.Priority == nil || *r.Priority == *declared.Priority)
+	sameAddresses := r.From == cmp.Or(declared.From, anywhere) && r.To == cmp.Or(declared.To, anywhere)
+	sameMarks := r.Mark == declared.Mark && r.TypeOfService == declared.TypeOfService
+	if !sameAddresses || !sameMarks || !isSameTable(r.Table, declared.Table) {
+		return false
+	}
+	return declared.Priority == nil || *r.Priority == *declared.Priority
 }
 
 // anywhere returns the prefix of all addresses.
@@ -87,13 +94,13 @@ func anywhere(ipv6 bool) string {
 	return "0.0.0.0/0"
 }
 
-// A kernel is the state of the network at one time.
+// A kernel is a snapshot of the kernel's network state.
 type kernel struct {
 	interfaces []*device
-	rules      []resource.RoutingRule // each with From, To and Priority
+	rules      []resource.RoutingRule // From, To and Priority are always set
 }
 
-// findRule returns the kernel's form of a declared rule.
+// findRule returns the kernel's form of a declared rule, and whether the kernel has that rule.
 func (k kernel) findRule(declared resource.RoutingRule) (resource.RoutingRule, bool) {
 	for _, r := range k.rules {
 		if isRule(r, declared) {
@@ -117,7 +124,8 @@ func (d *device) isVirtual() bool {
 
 func (d *device) isNIC() bool { return d.isEthernet && !d.isVirtual() }
 
-// devices returns the interfaces that the ID stands for in n.
+// devices returns the kernel's interfaces for the interface that n declares under id. A bond, VLAN or bridge
+// is found by its name. An ethernet is found by its match patterns, which can select several NICs.
 func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 	if _, isEthernet := n.Ethernets[id]; !isEthernet {
 		if d := k.named(id); d != nil && d.isVirtual() {
@@ -127,11 +135,16 @@ func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 	}
 	m := n.MatchOf(id)
 	matches := func(pattern string, names ...string) bool {
-		return pattern == "" || slices.ContainsFunc(names, func(name string) bool { is, _ := path.Match(pattern, name); return is })
+		return pattern == "" || slices.ContainsFunc(names, func(name string) bool {
+			ok, _ := path.Match(pattern, name)
+			return ok
+		})
 	}
 	for _, d := range k.interfaces {
-		isCandidate := d.isNIC() || n.IsLoopback(id)
-		if isCandidate && matches(m.Name, append(d.altNames, d.name)...) && matches(m.Driver, d.driver) &&
+		if !d.isNIC() && !n.IsLoopback(id) {
+			continue
+		}
+		if matches(m.Name, append(d.altNames, d.name)...) && matches(m.Driver, d.driver) &&
 			matches(strings.ToLower(m.MACAddress), d.permanentMAC) {
 			all = append(all, d)
 		}
@@ -143,22 +156,26 @@ func (k kernel) devices(n *resource.Network, id string) (all []*device) {
 func (k kernel) describeNICs() string {
 	var all []string
 	for _, d := range k.interfaces {
-		if d.isNIC() && d.kind == "" { // not those of containers and guests
-			all = append(all, fmt.Sprintf("%s (%s)", d.name, strings.Join(append(slices.Clone(d.altNames), d.permanentMAC), ", ")))
+		// Leave out virtual interfaces, such as the veth and tap devices of containers and virtual machines.
+		if d.isNIC() && d.kind == "" {
+			otherNames := append(slices.Clone(d.altNames), d.permanentMAC)
+			all = append(all, fmt.Sprintf("%s (%s)", d.name, strings.Join(otherNames, ", ")))
 		}
 	}
 	return cmp.Or(strings.Join(all, ", "), "none")
 }
 
-// Values of a State that no configuration can remedy.
+// The values in a resource.State for an interface that does not exist, and for one that has no carrier.
 const (
 	missing   = "missing"
 	noCarrier = "no carrier"
 )
 
-// state returns the actual value of each interface's fields in n's desired state.
+// state returns the kernel's actual value for each property that n declares of an interface. If an ethernet
+// matches several NICs, it returns the first value that differs from the declared one.
 func (k kernel) state(n *resource.Network) resource.State {
-	want, is := n.State(), resource.State{resource.FieldType: string(resource.KindNetwork)}
+	want := n.State()
+	actual := resource.State{resource.FieldType: string(resource.KindNetwork)}
 	for _, l := range n.Links() {
 		all := k.devices(n, l.ID)
 		for _, property := range properties {
@@ -166,17 +183,19 @@ func (k kernel) state(n *resource.Network) resource.State {
 			if want[field] == "" {
 				continue
 			}
-			is[field] = missing
+			actual[field] = missing
 			for _, d := range all {
-				if is[field] = k.property(n, l, d, property); is[field] != want[field] {
+				actual[field] = k.property(n, l, d, property)
+				if actual[field] != want[field] {
 					break
 				}
 			}
 		}
 	}
-	return is
+	return actual
 }
 
+// properties lists what is compared of each interface, in the order in which verify reports differences.
 var properties = []string{
 	resource.LinkState, resource.LinkMTU, resource.LinkMAC, resource.LinkAddresses, resource.LinkRoutes,
 	resource.LinkLease, resource.LinkRules, resource.LinkLeaseRoutes,
@@ -191,7 +210,8 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 	case resource.LinkState:
 		if !d.up {
 			return "down"
-		} else if !d.carrier {
+		}
+		if !d.carrier {
 			return noCarrier
 		}
 		return resource.LinkUp
@@ -203,9 +223,11 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 		return d.master
 	case resource.LinkMode:
 		return d.bondMode
-	case resource.LinkPartner: // a bond without a partner has a carrier too
+	case resource.LinkPartner:
+		// The carrier does not show that LACP works, because a bond without a partner has one too.
 		return resource.YesNo(d.hasPartner)
 	case resource.LinkTag:
+		// If the VLAN is on the declared interface, name that by its ID, which may not be its kernel name.
 		parent := d.parent
 		if slices.Contains(k.devices(n, l.Lower[0]), k.named(parent)) {
 			parent = l.Lower[0]
@@ -228,7 +250,7 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 		}
 	case resource.LinkAddresses:
 		for _, text := range l.Addresses {
-			p, _ := netip.ParsePrefix(text) // validated
+			p, _ := netip.ParsePrefix(text) // the declaration was validated
 			for _, a := range d.addresses {
 				if a.Prefix == p && !a.duplicate {
 					found = append(found, p.String())
@@ -238,7 +260,7 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 		}
 	case resource.LinkRoutes:
 		for _, r := range l.AllRoutes() {
-			if slices.ContainsFunc(d.routes, func(o route) bool { return o.is(r) }) {
+			if slices.ContainsFunc(d.routes, func(o route) bool { return o.matches(r) }) {
 				found = append(found, r.String())
 			}
 		}
@@ -246,10 +268,12 @@ func (k kernel) property(n *resource.Network, l resource.Link, d *device, proper
 	return strings.Join(found, ", ")
 }
 
-// leaseRoutes describes the first route from DHCPv4 that does not follow the options or, if all do, the options.
+// leaseRoutes returns the actual value of the property LinkLeaseRoutes. That describes the first route from
+// DHCPv4 that violates the options o. If no route does, it equals the declared value.
 func (d *device) leaseRoutes(o resource.DHCPOptions) string {
 	for _, r := range d.routes {
-		if r.defies(o) && !strings.HasSuffix(r.To, "/32") { // networkd adds routes to name servers in any case
+		// Ignore host routes, because networkd adds routes to name servers regardless of the options.
+		if r.violates(o) && !strings.HasSuffix(r.To, "/32") {
 			return resource.LeaseRoutes(true, r.Metric)
 		}
 	}
@@ -268,22 +292,25 @@ func (k kernel) addressedMACs() (all []string) {
 	return all
 }
 
-// generatedMACs returns, by name, the MAC address of each bond and bridge that has an IPv4 address but
-// no NIC's MAC address, like those that netplan creates.
+// generatedMACs returns, by name, the MAC address of each bond and bridge that has an IPv4 address and
+// whose MAC address is not inherited from a NIC. The bonds and bridges that netplan creates are like that.
 func (k kernel) generatedMACs() map[string]string {
-	all, addressed := map[string]string{}, k.addressedMACs()
+	all := map[string]string{}
+	addressed := k.addressedMACs()
 	for _, d := range k.interfaces {
 		isInherited := slices.ContainsFunc(k.interfaces,
 			func(o *device) bool { return o.isNIC() && o.permanentMAC == d.mac })
-		if d.isVirtual() && d.kind != resource.LinkVLAN && slices.Contains(addressed, d.mac) && !isInherited {
+		isBondOrBridge := d.kind == resource.LinkBond || d.kind == resource.LinkBridge
+		if isBondOrBridge && slices.Contains(addressed, d.mac) && !isInherited {
 			all[d.name] = d.mac
 		}
 	}
 	return all
 }
 
-// inheritedMAC returns the address for an interface of r: the declared one, the one that it had, or that
-// of a NIC below it. It prefers a NIC in r.Addressed, which the DHCP server knows, to the first.
+// inheritedMAC chooses the MAC address for the interface id of r's network. In order of preference, that is
+// the declared address, the address that the interface had before, or the address of a NIC below it. Among
+// the NICs it prefers one in r.Addressed, because the DHCP server knows that address, and else takes the first.
 func (k kernel) inheritedMAC(r *record, id string) string {
 	n := r.Network
 	links := n.Links()
@@ -292,8 +319,8 @@ func (k kernel) inheritedMAC(r *record, id string) string {
 		return mac
 	}
 	var all []string
-	for _, d := range k.devices(n, id) {
-		if l.Type == resource.LinkEthernet {
+	if l.Type == resource.LinkEthernet {
+		for _, d := range k.devices(n, id) {
 			all = append(all, d.permanentMAC)
 		}
 	}

@@ -23,7 +23,8 @@ func (h *Host) readKernel() (k kernel, err error) {
 		return h.fakeKernel(), nil
 	}
 	for range readAttempts {
-		if k, err = h.dumpKernel(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+		k, err = h.dumpKernel()
+		if !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
 		}
 	}
@@ -38,31 +39,39 @@ func (h *Host) dumpKernel() (k kernel, err error) {
 	if err != nil {
 		return k, err
 	}
-	names, byIndex := map[int]string{}, map[int]*device{}
+	names := map[int]string{}
 	for _, l := range links {
 		names[l.Attrs().Index] = l.Attrs().Name
 	}
+	byIndex := map[int]*device{}
 	for _, l := range links {
 		d := h.deviceOf(l, names)
-		k.interfaces, byIndex[l.Attrs().Index] = append(k.interfaces, d), d
+		k.interfaces = append(k.interfaces, d)
+		byIndex[l.Attrs().Index] = d
 	}
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		if err := errors.Join(addAddresses(byIndex, family), addRoutes(byIndex, family),
-			k.addRules(family)); err != nil {
+		err := errors.Join(addAddresses(byIndex, family), addRoutes(byIndex, family), k.addRules(family))
+		if err != nil {
 			return k, err
 		}
 	}
 	return k, nil
 }
 
-// deviceOf converts a link. names has the names of all links, by index.
+// deviceOf converts a netlink link to a device. names has the names of all links, by index.
 func (h *Host) deviceOf(l netlink.Link, names map[int]string) *device {
 	a := l.Attrs()
 	d := &device{
-		name: a.Name, altNames: a.AltNames, isEthernet: a.EncapType == "ether", driver: h.driverOf(a.Name),
-		up: a.RawFlags&unix.IFF_UP != 0, carrier: a.RawFlags&unix.IFF_LOWER_UP != 0,
-		mtu: a.MTU, master: names[a.MasterIndex],
-		mac: a.HardwareAddr.String(), permanentMAC: cmp.Or(a.PermHWAddr.String(), a.HardwareAddr.String()),
+		name:         a.Name,
+		altNames:     a.AltNames,
+		isEthernet:   a.EncapType == "ether",
+		driver:       h.driverOf(a.Name),
+		up:           a.RawFlags&unix.IFF_UP != 0,
+		carrier:      a.RawFlags&unix.IFF_LOWER_UP != 0,
+		mtu:          a.MTU,
+		master:       names[a.MasterIndex],
+		mac:          a.HardwareAddr.String(),
+		permanentMAC: cmp.Or(a.PermHWAddr.String(), a.HardwareAddr.String()),
 	}
 	if _, isPhysical := l.(*netlink.Device); !isPhysical {
 		d.kind = l.Type()
@@ -71,10 +80,12 @@ func (h *Host) deviceOf(l netlink.Link, names map[int]string) *device {
 	case *netlink.Bond:
 		// The library does not decode a bond's LACP state. The file is empty in other modes.
 		partner, _ := os.ReadFile(h.Root + "/sys/class/net/" + a.Name + "/bonding/ad_partner_mac")
-		d.bondMode, d.hasPartner = l.Mode.String(), strings.Trim(string(partner), "0:\n") != ""
+		d.hasPartner = strings.Trim(string(partner), "0:\n") != "" // without a partner, the address is all zeros
+		d.bondMode = l.Mode.String()
 	case *netlink.Vlan:
 		d.vlanID = l.VlanId
-		if a.NetNsID < 0 { // otherwise the index is that of another namespace
+		// If NetNsID is set, the parent is in another network namespace, and its index means nothing here.
+		if a.NetNsID < 0 {
 			d.parent = names[a.ParentIndex]
 		}
 	}
@@ -85,8 +96,10 @@ func addAddresses(byIndex map[int]*device, family int) error {
 	all, err := netlink.AddrList(nil, family)
 	for _, a := range all {
 		if d := byIndex[a.LinkIndex]; d != nil && a.IPNet != nil {
+			// For a point-to-point address, the kernel's prefix length is in the peer's mask.
+			mask := cmp.Or(a.Peer, a.IPNet).Mask
 			d.addresses = append(d.addresses, address{
-				Prefix:    prefixOf(family, a.IP, cmp.Or(a.Peer, a.IPNet).Mask), // with a peer, its length counts
+				Prefix:    prefixOf(family, a.IP, mask),
 				dynamic:   a.Flags&unix.IFA_F_PERMANENT == 0,
 				duplicate: a.Flags&unix.IFA_F_DADFAILED != 0,
 			})
@@ -114,7 +127,8 @@ func addRoutes(byIndex map[int]*device, family int) error {
 		}
 		found := route{origin: origins[r.Protocol], Route: resource.Route{
 			To:     prefixOf(family, r.Dst.IP, r.Dst.Mask).String(),
-			Metric: resource.Number(r.Priority), MTU: resource.Number(r.MTU),
+			Metric: resource.Number(r.Priority),
+			MTU:    resource.Number(r.MTU),
 		}}
 		if r.Table != resource.MainTable {
 			found.Table = resource.Number(r.Table)
@@ -123,10 +137,12 @@ func addRoutes(byIndex map[int]*device, family int) error {
 			found.From = r.Src.String()
 		}
 		for _, hop := range append(r.MultiPath, &netlink.NexthopInfo{LinkIndex: r.LinkIndex, Gw: r.Gw}) {
-			if found.Via = ""; hop.Gw != nil {
+			found.Via, found.Scope = "", ""
+			if hop.Gw != nil {
 				found.Via = hop.Gw.String()
 			}
-			if found.Scope = ""; family == netlink.FAMILY_V4 && scopes[r.Scope] != found.EffectiveScope() {
+			// As in a declaration, the scope is set only if it is not the default.
+			if family == netlink.FAMILY_V4 && scopes[r.Scope] != found.EffectiveScope() {
 				found.Scope = scopes[r.Scope]
 			}
 			if d := byIndex[hop.LinkIndex]; d != nil {
@@ -137,11 +153,11 @@ func addRoutes(byIndex map[int]*device, family int) error {
 	})
 }
 
-// addRules adds the rules that a network resource could have declared.
+// addRules adds the kernel's routing policy rules, except those with features that cannot be declared.
 func (k *kernel) addRules(family int) error {
 	all, err := netlink.RuleList(family)
-	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) { // a kernel without IPv6 or policy routing
-		return nil
+	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) {
+		return nil // the kernel lacks IPv6 or policy routing
 	}
 	prefix := func(p *net.IPNet) string {
 		if p == nil {
@@ -150,14 +166,18 @@ func (k *kernel) addRules(family int) error {
 		return prefixOf(family, p.IP, p.Mask).String()
 	}
 	for _, r := range all {
-		if r.Table == 0 || r.Invert || r.IifName+r.OifName != "" ||
-			r.SuppressPrefixlen >= 0 || r.IPProto != 0 || r.UIDRange != nil {
+		isPlainLookup := r.Table != 0 && !r.Invert && r.SuppressPrefixlen < 0
+		hasOtherSelector := r.IifName+r.OifName != "" || r.IPProto != 0 || r.UIDRange != nil
+		if !isPlainLookup || hasOtherSelector {
 			continue
 		}
 		k.rules = append(k.rules, resource.RoutingRule{
-			From: prefix(r.Src), To: prefix(r.Dst), Table: resource.Number(r.Table),
-			Priority: new(resource.Number(r.Priority)),
-			Mark:     resource.Number(r.Mark), TypeOfService: resource.Number(r.Tos),
+			From:          prefix(r.Src),
+			To:            prefix(r.Dst),
+			Table:         resource.Number(r.Table),
+			Priority:      new(resource.Number(r.Priority)),
+			Mark:          resource.Number(r.Mark),
+			TypeOfService: resource.Number(r.Tos),
 		})
 	}
 	return err

@@ -37,13 +37,13 @@ type Host struct {
 // A manager is a service that configures interfaces from files.
 type manager struct {
 	unit   string
-	prefix string // of the paths of muster's files
+	prefix string // begins the path of each file that muster writes for this service
 	mode   fs.FileMode
 	// check returns an error that lists the settings which the service lacks.
 	check func(*resource.Network) error
-	// render returns the files' contents by the rest of their paths.
+	// render returns the contents of the files, keyed by the part of their path that follows prefix.
 	render func(*record) map[string]string
-	// activate makes the service apply its files. The record is nil once muster has none.
+	// activate makes the service apply its files. The record is nil if muster's files were just removed.
 	activate func(*Host, *record) error
 }
 
@@ -59,14 +59,15 @@ const (
 // A record is the configuration that the agent last wrote.
 type record struct {
 	Manager string            `json:"manager"`
-	Network *resource.Network `json:"network"`        // with defaults
-	MACs    map[string]string `json:"macs,omitempty"` // of bonds, bridges, and whatever declares one
+	Network *resource.Network `json:"network"`        // with the defaults filled in
+	MACs    map[string]string `json:"macs,omitempty"` // the MAC addresses to set, by interface ID
 	NICs    map[string]string `json:"nics,omitempty"` // the name of each ethernet's first NIC
 	// Addressed holds the MAC addresses of the interfaces that had an IP address before the first
 	// change. Later changes keep it, so that a revert restores the same MAC addresses.
 	Addressed []string `json:"addressed,omitempty"`
-	// FormerMACs holds, by name, the addresses that interfaces have while they declare none: those that
-	// bonds and bridges had before the first change, and those that a macaddress has replaced on NICs.
+	// FormerMACs holds, by interface name, the MAC address to use when none is declared. For a bond or
+	// bridge that is the address from before the first change. For a NIC it is the address that a
+	// declared macaddress has replaced.
 	FormerMACs map[string]string `json:"former_macs,omitempty"`
 	// Active is set once the manager has been given the files.
 	Active bool `json:"active,omitempty"`
@@ -79,21 +80,26 @@ func newRecord(n *resource.Network) *record {
 	}
 }
 
+// manager returns the network manager that r names. For a damaged record without a known name, it returns
+// systemd-networkd.
 func (r *record) manager() *manager {
-	return managers[max(0, slices.IndexFunc(managers, func(m *manager) bool { return m.unit == r.Manager }))]
+	i := slices.IndexFunc(managers, func(m *manager) bool { return m.unit == r.Manager })
+	return managers[max(0, i)]
 }
 
-// load returns the record, or nil if there is none. A damaged one is returned empty, so that
-// the network can still be rewritten or removed.
+// load returns the saved record, or nil if there is none. For a damaged file it returns a record with an
+// empty network, so that the configuration can still be rewritten or removed.
 func (h *Host) load() (*record, error) {
 	text, err := os.ReadFile(h.Root + recordFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	r := new(record)
-	if json.Unmarshal(text, r) != nil || r.Network == nil || r.Network.Validate() != nil {
+	isValid := json.Unmarshal(text, r) == nil && r.Network != nil && r.Network.Validate() == nil
+	if !isValid {
 		r = &record{Manager: r.Manager, Network: new(resource.Network)}
 	}
 	r.Network = r.Network.WithDefaults()
@@ -101,7 +107,7 @@ func (h *Host) load() (*record, error) {
 }
 
 func (h *Host) save(r *record) error {
-	text, _ := json.MarshalIndent(r, "", "  ") // plain data
+	text, _ := json.MarshalIndent(r, "", "  ") // a record always encodes
 	return h.write(recordFile, string(text)+"\n", 0o644)
 }
 
@@ -112,17 +118,18 @@ func (h *Host) write(name, text string, mode fs.FileMode) error {
 	return atomicfile.Replace(h.Root+name, []byte(text), mode)
 }
 
-// files returns muster's files in the form of manager.render.
+// files reads the files that muster has written for m. They are keyed like the result of m.render.
 func (h *Host) files(m *manager) map[string]string {
 	all := map[string]string{}
 	names, _ := filepath.Glob(h.Root + m.prefix + "*")
 	for _, name := range names {
-		text, _ := os.ReadFile(name) // an unreadable file differs
+		text, _ := os.ReadFile(name) // an unreadable file counts as empty, and so gets rewritten
 		all[strings.TrimPrefix(name, h.Root+m.prefix)] = string(text)
 	}
 	return all
 }
 
+// replaceFiles writes the files in want that differ, and deletes all other files that muster has written for m.
 func (h *Host) replaceFiles(m *manager, want map[string]string) error {
 	have := h.files(m)
 	for name, text := range want {
@@ -141,6 +148,7 @@ func (h *Host) replaceFiles(m *manager, want map[string]string) error {
 	return nil
 }
 
+// isInEffect reports whether the network manager was given r's files, and nobody has edited them since.
 func (h *Host) isInEffect(r *record) bool {
 	return r.Active && maps.Equal(h.files(r.manager()), r.manager().render(r))
 }
@@ -164,13 +172,19 @@ func (h *Host) driverOf(nic string) string {
 // after a boot waits for the network to come up.
 func (h *Host) Read() (resource.State, error) {
 	r, err := h.load()
-	if r == nil {
+	if err != nil {
 		return nil, err
 	}
+	if r == nil {
+		return nil, nil
+	}
+	_, err = os.Stat(h.Root + settledFile)
+	isFirstSinceBoot := err != nil
 	var k kernel
-	if _, unsettled := os.Stat(h.Root + settledFile); unsettled != nil && h.isInEffect(r) {
+	if isFirstSinceBoot && h.isInEffect(r) {
 		k, err = h.settle(r.Network, h.Settle)
-		_ = h.addAltNames(k, r.Network) // they last only until a reboot; Put has reported any conflict
+		// The reboot has dropped the alternative names. Put has already reported any name that is taken.
+		_ = h.addAltNames(k, r.Network)
 	} else {
 		k, err = h.readKernel()
 	}
@@ -178,7 +192,8 @@ func (h *Host) Read() (resource.State, error) {
 		return nil, err
 	}
 	s := k.state(r.Network)
-	if s[resource.FieldContent] = "edited"; h.isInEffect(r) && h.hasResolvers(r) {
+	s[resource.FieldContent] = "edited"
+	if h.isInEffect(r) && h.hasResolvers(r) {
 		s[resource.FieldContent] = r.Network.State()[resource.FieldContent]
 	}
 	return s, nil
@@ -191,18 +206,22 @@ func (k kernel) differences(n *resource.Network) []resource.Difference {
 	return resource.Differences(k.state(n), want)
 }
 
-// settle waits until the kernel shows n or the time is up, and returns its state.
+// settle waits until the kernel's state matches n, for at most the time within, and returns the last state.
+// It also records that the network has had time to come up in this boot.
 func (h *Host) settle(n *resource.Network, within time.Duration) (kernel, error) {
-	defer h.write(settledFile, "", 0o644) // without it, the next Read only waits again
+	defer h.write(settledFile, "", 0o644) // if this fails, the next Read only waits again
 	for deadline := time.Now().Add(within); ; time.Sleep(min(time.Second, h.Settle/10)) {
 		k, err := h.readKernel()
-		if err != nil || len(k.differences(n)) == 0 || time.Now().After(deadline) {
+		if err != nil {
 			return k, err
+		}
+		if len(k.differences(n)) == 0 || time.Now().After(deadline) {
+			return k, nil
 		}
 	}
 }
 
-// Put configures the network and waits until the kernel shows it.
+// Put configures the network, and waits until the kernel's state matches n.
 func (h *Host) Put(n *resource.Network) error {
 	old, err := h.load()
 	if err != nil {
@@ -214,25 +233,33 @@ func (h *Host) Put(n *resource.Network) error {
 	}
 	r := newRecord(n)
 	n = r.Network
-	if old == nil { // a later change may be a revert, which must not be refused
+	if old == nil {
+		// Only the first configuration is checked against the machine. A later change may be a revert,
+		// which must not be refused even if a NIC has failed since.
 		if r.Manager, err = h.findManager(); err != nil {
 			return err
 		}
 		if err := k.checkNICs(n); err != nil {
 			return err
 		}
-		r.Addressed, r.FormerMACs = k.addressedMACs(), k.generatedMACs()
+		r.Addressed = k.addressedMACs()
+		r.FormerMACs = k.generatedMACs()
 	} else {
 		r.Manager, r.Addressed = old.Manager, old.Addressed
 		maps.Copy(r.FormerMACs, old.FormerMACs)
 	}
-	if old != nil && reflect.DeepEqual(old.Network, r.Network) && h.isInEffect(old) && k.isOnlyCabling(n) {
+
+	isConfigured := old != nil && reflect.DeepEqual(old.Network, r.Network) && h.isInEffect(old)
+	if isConfigured && k.isOnlyCabling(n) {
+		// Configuring the network again cannot fix a cable, and would interrupt the links that work.
 		if !h.hasResolvers(old) {
 			err = h.setResolvers(old)
 		}
-		return errors.Join(err, k.verify(n)) // configuring it again would only interrupt the links that work
+		return errors.Join(err, k.verify(n))
 	}
-	if err := r.manager().check(n); err != nil { // what a revert returns to has passed this before
+
+	// This check cannot block a revert, because the earlier configuration has already passed it.
+	if err := r.manager().check(n); err != nil {
 		return err
 	}
 	r.identify(k)
@@ -253,11 +280,13 @@ func (r *record) identify(k kernel) {
 		}
 		for _, d := range k.devices(r.Network, l.ID) {
 			r.NICs[l.ID] = cmp.Or(r.NICs[l.ID], d.name)
+			// If a MAC address is declared for the NIC, remember the address that it replaces.
 			switch {
 			case l.MACAddress == "":
 				delete(r.FormerMACs, d.name)
 			case r.FormerMACs[d.name] != "":
-			case d.master != "": // a bond may have replaced its address
+				// An earlier change has recorded the address.
+			case d.master != "": // the NIC's current address may be that of its bond
 				r.FormerMACs[d.name] = d.permanentMAC
 			default:
 				r.FormerMACs[d.name] = d.mac
@@ -266,26 +295,29 @@ func (r *record) identify(k kernel) {
 	}
 }
 
-// await waits until the kernel shows the network of r, which the manager has been given. A manager tries
-// only once to put an interface in its bond, which fails if the interface comes up at that moment, so it
-// gets a second attempt.
+// await waits until the kernel's state matches r, whose files the network manager has been given. It returns
+// an error that explains the difference if that takes longer than h.Settle.
 func (h *Host) await(r *record) error {
 	first := h.Settle / 4
 	k, err := h.settle(r.Network, first)
-	if err == nil && k.lacksMember(r.Network) {
-		err = r.manager().activate(h, r)
-	}
-	if err == nil {
-		k, err = h.settle(r.Network, h.Settle-first)
-	}
 	if err != nil {
+		return err
+	}
+	if k.lacksMember(r.Network) {
+		// A network manager tries only once to put an interface into its bond, and fails if the interface
+		// comes up at that very moment. Make it try again.
+		if err := r.manager().activate(h, r); err != nil {
+			return err
+		}
+	}
+	if k, err = h.settle(r.Network, h.Settle-first); err != nil {
 		return err
 	}
 	return k.verify(r.Network)
 }
 
-// switchTo replaces the configuration old, which may be nil. The record is written first, so that
-// an interrupted change is finished or removed later.
+// switchTo replaces the configuration old, which may be nil, with r. It saves r first, so that a later apply
+// can finish or remove an interrupted change.
 func (h *Host) switchTo(k kernel, old, r *record) error {
 	m := r.manager()
 	if err := h.save(r); err != nil {
@@ -309,14 +341,18 @@ func (h *Host) switchTo(k kernel, old, r *record) error {
 // Remove returns the interfaces to the machine's own configuration.
 func (h *Host) Remove() error {
 	old, err := h.load()
-	if old == nil {
+	if err != nil {
 		return err
+	}
+	if old == nil {
+		return nil // the agent has not configured the network
 	}
 	k, err := h.readKernel()
 	if err != nil {
 		return err
 	}
-	// Deleting takes no free space, so a full disk cannot prevent a revert to no network.
+	// Unlike switchTo, write no record first. Deleting files needs no free space, so a full disk cannot
+	// prevent a revert to the machine's own configuration.
 	if err := h.replaceFiles(old.manager(), nil); err != nil {
 		return err
 	}
@@ -339,45 +375,52 @@ func (h *Host) findManager() (string, error) {
 		}
 		units = append(units, m.unit)
 	}
-	return "", fmt.Errorf("cannot configure the network: it needs %s to be running; enable one, or declare this system's own network files instead", strings.Join(units, " or "))
+	return "", fmt.Errorf("cannot configure the network: it needs %s to be running; "+
+		"enable one, or declare this system's own network files instead", strings.Join(units, " or "))
 }
 
-// resetLeftovers undoes what a network manager leaves behind when its files change from old to n: it
-// neither deletes nor reconfigures a bond or VLAN, nor resets a NIC that it no longer manages.
-// Failures are ignored, because the manager must run in any case and the result is verified.
+// resetLeftovers undoes what a network manager would leave behind when its files change from old, which may
+// be nil, to n. A manager neither deletes nor reconfigures an existing bond or VLAN, and does not reset a NIC
+// that it no longer manages. Failures are ignored, because the manager must run anyway and the result is verified.
 func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 	old = cmp.Or(old, &record{Network: new(resource.Network)})
-	was := old.Network
-	h.dropRules(k, was, n)
+	previous := old.Network
+	h.dropRules(k, previous, n)
+
+	// Prepare the interfaces that n declares.
 	declared := map[*device]resource.Link{}
 	for _, l := range n.Links() {
 		for _, d := range k.devices(n, l.ID) {
-			if declared[d] = l; l.Type != resource.LinkEthernet && k.mustRecreate(d, l, was, n) {
+			declared[d] = l
+			if l.Type != resource.LinkEthernet && k.mustRecreate(d, l, previous, n) {
 				h.ip("link", "delete", "dev", d.name)
 			} else {
 				h.dropUndeclared(d, l)
 			}
 		}
 	}
-	for _, l := range was.Links() {
-		for _, d := range k.devices(was, l.ID) {
-			now, stays := declared[d]
+
+	// Undo the settings of the previous configuration that n no longer has.
+	for _, l := range previous.Links() {
+		for _, d := range k.devices(previous, l.ID) {
+			next, stays := declared[d]
 			if !stays && d.isVirtual() {
 				h.ip("link", "delete", "dev", d.name)
 				continue
 			}
-			if l.Master != now.Master {
+			if l.Master != next.Master {
 				h.ip("link", "set", "dev", d.name, "nomaster")
 			}
-			lostLeaseMTU := l.UsesLeaseMTU() && !now.UsesLeaseMTU() && d.mtu != ethernetMTU
-			if (l.MTU != 0 || lostLeaseMTU) && now.MTU == 0 {
+			lostLeaseMTU := l.UsesLeaseMTU() && !next.UsesLeaseMTU() && d.mtu != ethernetMTU
+			if (l.MTU != 0 || lostLeaseMTU) && next.MTU == 0 {
 				h.ip("link", "set", "dev", d.name, "mtu", strconv.Itoa(ethernetMTU))
 			}
-			// another client's lease
-			if l.DHCP4 && (l.DHCPIdentifier != now.DHCPIdentifier || l.MACAddress != now.MACAddress) {
+			// With another identifier, the DHCP server sees a new client, which must not use the old lease.
+			if l.DHCP4 && (l.DHCPIdentifier != next.DHCPIdentifier || l.MACAddress != next.MACAddress) {
 				h.ip("-4", "address", "flush", "dev", d.name, "dynamic")
 			}
-			if hasSTP(was, l.ID) && !hasSTP(n, l.ID) { // until then, the kernel refuses a short forward delay
+			// Turn STP off now, because the kernel refuses a short forward delay while STP is on.
+			if hasSTP(previous, l.ID) && !hasSTP(n, l.ID) {
 				h.ip("link", "set", "dev", d.name, "type", "bridge", "stp_state", "0")
 			}
 			if !stays {
@@ -389,27 +432,31 @@ func (h *Host) resetLeftovers(k kernel, old *record, n *resource.Network) {
 	}
 }
 
-// restoreMACs undoes each macaddress of a NIC that old has and n lacks. It must follow the manager's
-// activation, or the manager would apply old again when the link comes back.
+// restoreMACs gives each NIC its former MAC address back if old declared a macaddress for it and n does not.
+// Call it after activating the network manager. Otherwise the manager would apply old again when the link
+// comes back up.
 func (h *Host) restoreMACs(k kernel, old *record, n *resource.Network) (err error) {
 	if old == nil {
 		return nil
 	}
-	isSet := map[*device]bool{} // by n, or by a bond in n
+	getsNewMAC := map[*device]bool{} // n declares an address for the NIC, or puts the NIC into a bond
 	for _, l := range n.Links() {
 		_, inBond := n.Bonds[l.Master]
 		for _, d := range k.devices(n, l.ID) {
-			isSet[d] = l.MACAddress != "" || inBond
+			getsNewMAC[d] = l.MACAddress != "" || inBond
 		}
 	}
 	for id, e := range old.Network.Ethernets {
 		for _, d := range k.devices(old.Network, id) {
 			mac := old.FormerMACs[d.name]
-			if e.MACAddress == "" || isSet[d] || mac == "" ||
-				h.do("ip", "link", "set", "dev", d.name, "address", mac) == nil {
+			if e.MACAddress == "" || getsNewMAC[d] || mac == "" {
 				continue
 			}
-			h.ip("link", "set", "dev", d.name, "down") // some drivers insist
+			if err := h.do("ip", "link", "set", "dev", d.name, "address", mac); err == nil {
+				continue
+			}
+			// Some drivers change the address only while the link is down.
+			h.ip("link", "set", "dev", d.name, "down")
 			err = errors.Join(err, h.do("ip", "link", "set", "dev", d.name, "address", mac))
 			h.ip("link", "set", "dev", d.name, "up")
 		}
@@ -422,15 +469,19 @@ func (h *Host) ip(args ...string) { _, _ = h.Run(append([]string{"ip"}, args...)
 
 const ethernetMTU = 1500
 
-// dropRules removes the rules that was has and n lacks, for the same reason as dropUndeclared.
-func (h *Host) dropRules(k kernel, was, n *resource.Network) {
+// dropRules removes the routing policy rules that previous declares and n does not. The network manager would
+// remove them only a moment later, and until then an old rule could make a broken configuration seem to work.
+func (h *Host) dropRules(k kernel, previous, n *resource.Network) {
 	kept := map[string]bool{}
 	for _, r := range allRules(n) {
 		kept[r.String()] = true
 	}
-	for _, declared := range allRules(was) {
+	for _, declared := range allRules(previous) {
 		if r, exists := k.findRule(declared); exists && !kept[declared.String()] {
-			version := map[bool]string{false: "-4", true: "-6"}[r.IsIPv6()]
+			version := "-4"
+			if r.IsIPv6() {
+				version = "-6"
+			}
 			h.ip(append([]string{version, "rule", "delete"}, strings.Fields(r.String())...)...)
 		}
 	}
@@ -443,32 +494,48 @@ func allRules(n *resource.Network) (all []resource.RoutingRule) {
 	return all
 }
 
-// dropUndeclared removes the routes and addresses of d that l lacks. The network manager would do
-// so a moment later, when the agent might already have confirmed the change through one of them.
+// dropUndeclared removes the routes and addresses of d that l does not declare. The network manager would do
+// so only a moment later. Until then the agent could reach the control plane through an old route or address,
+// and wrongly confirm that the new configuration works.
 func (h *Host) dropUndeclared(d *device, l resource.Link) {
 	for _, r := range d.routes {
+		isUndeclared := r.origin == fromStatic && !slices.ContainsFunc(l.AllRoutes(), r.matches)
 		// systemd-networkd keeps a lease's routes across a restart, and would add the new ones beside them.
-		if r.origin == fromStatic && !slices.ContainsFunc(l.AllRoutes(), r.is) || bool(l.DHCP4) && r.defies(l.DHCP()) {
+		hasOldDHCPOptions := bool(l.DHCP4) && r.violates(l.DHCP())
+		if isUndeclared || hasOldDHCPOptions {
 			h.ip(slices.Concat([]string{"route", "delete"}, strings.Fields(r.String()), []string{"dev", d.name})...)
 		}
 	}
 	for _, a := range d.addresses {
-		have, local := a.Prefix, a.Addr()
-		declared := slices.ContainsFunc(l.Addresses, func(text string) bool { return netip.MustParsePrefix(text) == have })
-		automatic := bool(l.DHCP4)
-		if local.Is6() {
-			automatic = l.Master == "" && l.HasIPv6LinkLocal() && bool(l.DHCP6 || l.AcceptRA == nil || *l.AcceptRA)
-		}
-		isBuiltIn := local.IsLoopback() || local.IsLinkLocalUnicast() && (local.Is4() || l.HasIPv6LinkLocal())
-		if !declared && !isBuiltIn && !(a.dynamic && automatic) {
-			h.ip("address", "delete", have.String(), "dev", d.name)
+		if !a.isAllowedOn(l) {
+			h.ip("address", "delete", a.Prefix.String(), "dev", d.name)
 		}
 	}
 }
 
-// mustRecreate reports whether d cannot be changed into l in place. A bridge always can, which
-// keeps its guests connected.
-func (k kernel) mustRecreate(d *device, l resource.Link, was, n *resource.Network) bool {
+// isAllowedOn reports whether an interface that is declared as l may have the address a, because l declares
+// the address or lets the interface get it automatically.
+func (a address) isAllowedOn(l resource.Link) bool {
+	ip := a.Addr()
+	isDeclared := slices.ContainsFunc(l.Addresses, func(text string) bool { return netip.MustParsePrefix(text) == a.Prefix })
+	isLinkLocal := ip.IsLinkLocalUnicast() && (ip.Is4() || l.HasIPv6LinkLocal())
+	if isDeclared || isLinkLocal || ip.IsLoopback() {
+		return true
+	}
+	if !a.dynamic {
+		return false
+	}
+	if !ip.Is6() {
+		return bool(l.DHCP4)
+	}
+	hasIPv6 := l.Master == "" && l.HasIPv6LinkLocal()
+	acceptsRA := l.AcceptRA == nil || bool(*l.AcceptRA)
+	return hasIPv6 && (bool(l.DHCP6) || acceptsRA)
+}
+
+// mustRecreate reports whether the virtual interface d must be deleted and created again to become l, which n
+// declares. An existing bridge is always changed in place, which keeps its virtual machines connected.
+func (k kernel) mustRecreate(d *device, l resource.Link, previous, n *resource.Network) bool {
 	want := n.State()
 	differs := func(property string) bool {
 		value := want[resource.LinkField(l.ID, property)]
@@ -478,16 +545,18 @@ func (k kernel) mustRecreate(d *device, l resource.Link, was, n *resource.Networ
 	case d.kind != l.Type:
 		return true
 	case l.Type == resource.LinkBond:
-		return !reflect.DeepEqual(was.Bonds[l.ID].Parameters, n.Bonds[l.ID].Parameters) || differs(resource.LinkMode)
+		return !reflect.DeepEqual(previous.Bonds[l.ID].Parameters, n.Bonds[l.ID].Parameters) || differs(resource.LinkMode)
 	case l.Type == resource.LinkVLAN:
-		a, b := was.VLANs[l.ID], n.VLANs[l.ID]
-		return a.ID != b.ID || a.Link != b.Link || a.MTU != b.MTU || a.MACAddress != b.MACAddress || differs(resource.LinkTag)
+		before, after := previous.VLANs[l.ID], n.VLANs[l.ID]
+		hasMoved := before.ID != after.ID || before.Link != after.Link
+		hasNewSettings := before.MTU != after.MTU || before.MACAddress != after.MACAddress
+		return hasMoved || hasNewSettings || differs(resource.LinkTag)
 	}
 	return false
 }
 
-// addAltNames gives each NIC its set-name as an alternative name. Renaming would take its link down,
-// and udev cannot rename the boot NIC at all.
+// addAltNames gives each NIC the name in its field set-name, as an alternative name. Really renaming a NIC
+// would take its link down, and udev cannot rename the NIC from which the machine booted at all.
 func (h *Host) addAltNames(k kernel, n *resource.Network) (err error) {
 	for id, e := range n.Ethernets {
 		for _, d := range k.devices(n, id) {
@@ -504,7 +573,8 @@ func (h *Host) addAltNames(k kernel, n *resource.Network) (err error) {
 func (k kernel) checkNICs(n *resource.Network) error {
 	exists := func(id string) bool { return len(k.devices(n, id)) > 0 }
 	for _, l := range n.Links() {
-		if l.Type == resource.LinkEthernet && !bool(l.Optional) && !exists(l.ID) && !slices.ContainsFunc(n.Bonds[l.Master].Interfaces, exists) {
+		isRequired := l.Type == resource.LinkEthernet && !bool(l.Optional)
+		if isRequired && !exists(l.ID) && !slices.ContainsFunc(n.Bonds[l.Master].Interfaces, exists) {
 			return k.missingError(l.ID)
 		}
 	}
@@ -517,32 +587,41 @@ func (k kernel) missingError(id string) error {
 
 // lacksMember reports whether an interface that exists and has a carrier is not in its bond or bridge.
 func (k kernel) lacksMember(n *resource.Network) bool {
-	is := k.state(n)
+	actual := k.state(n)
 	return slices.ContainsFunc(k.differences(n), func(d resource.Difference) bool {
 		id, property := splitField(d.Field)
-		return property == resource.LinkMaster && d.Is != missing && is[resource.LinkField(id, resource.LinkState)] != noCarrier
+		return property == resource.LinkMaster && d.Is != missing && actual[resource.LinkField(id, resource.LinkState)] != noCarrier
 	})
 }
 
 // isOnlyCabling reports whether every difference from n is due to a NIC, a cable or a switch.
 func (k kernel) isOnlyCabling(n *resource.Network) bool {
-	is := k.state(n)
-	return !slices.ContainsFunc(k.differences(n), func(d resource.Difference) bool {
+	actual := k.state(n)
+	for _, d := range k.differences(n) {
 		id, property := splitField(d.Field)
 		_, isNIC := n.Ethernets[id]
-		return !(isNIC && d.Is == missing || is[resource.LinkField(id, resource.LinkState)] == noCarrier || property == resource.LinkPartner || property == resource.LinkLease)
-	})
+		isMissingNIC := isNIC && d.Is == missing
+		isUnplugged := actual[resource.LinkField(id, resource.LinkState)] == noCarrier
+		dependsOnSwitch := property == resource.LinkPartner || property == resource.LinkLease
+		if !isMissingNIC && !isUnplugged && !dependsOnSwitch {
+			return false
+		}
+	}
+	return true
 }
 
+// splitField splits the name of a field, such as "bond0.mtu", into the interface's ID and the property.
 func splitField(field string) (id, property string) {
 	i := strings.LastIndexByte(field, '.')
 	return field[:i], field[i+1:]
 }
 
-// verify returns an error that explains the most basic difference between the kernel and n.
+// verify returns nil if the kernel's state matches n. Otherwise it explains the difference that is most likely
+// to have caused the others.
 func (k kernel) verify(n *resource.Network) error {
 	all := k.differences(n)
-	for _, l := range n.Links() { // lower interfaces come first
+	// Links lists each interface before those that are built on it.
+	for _, l := range n.Links() {
 		for _, property := range properties {
 			i := slices.IndexFunc(all, func(d resource.Difference) bool { return d.Field == resource.LinkField(l.ID, property) })
 			switch {
@@ -550,15 +629,18 @@ func (k kernel) verify(n *resource.Network) error {
 			case all[i].Is == missing && l.Type == resource.LinkEthernet:
 				return k.missingError(l.ID)
 			case all[i].Is == missing:
-				return fmt.Errorf("the %s %s was not created; check that the kernel has its module, and the network manager's journal", l.Type, l.ID)
+				return fmt.Errorf("the %s %s was not created; "+
+					"check that the kernel has its module, and the network manager's journal", l.Type, l.ID)
 			case all[i].Is == noCarrier:
 				return fmt.Errorf("%s has no carrier; check the cables and the switch, or mark it optional", l.ID)
 			case property == resource.LinkPartner:
-				return fmt.Errorf("%s has no LACP partner; configure its switch ports as one LACP group, or use the mode %s", l.ID, resource.BondActiveBackup)
+				return fmt.Errorf("%s has no LACP partner; configure its switch ports as one LACP group, or use the mode %s",
+					l.ID, resource.BondActiveBackup)
 			case property == resource.LinkLease:
 				return fmt.Errorf("%s got no address by DHCP; check its VLAN and the DHCP server", l.ID)
 			default:
-				return fmt.Errorf("%s is %s and should be %s; check the network manager's journal", all[i].Field, cmp.Or(all[i].Is, "nothing"), all[i].Want)
+				return fmt.Errorf("%s is %s and should be %s; check the network manager's journal",
+					all[i].Field, cmp.Or(all[i].Is, "nothing"), all[i].Want)
 			}
 		}
 	}

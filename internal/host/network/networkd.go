@@ -9,17 +9,17 @@ import (
 	"muster.internal/api/resource"
 )
 
-// networkd configures systemd-networkd, which muster's image uses, and so does netplan on
-// servers. networkd takes the first file that matches an interface, so muster's files override
-// netplan's and the boot NIC's without changing them. A netplan file would be merged with
-// cloud-init's instead. TestSameAsNetplan compares them with netplan's.
+// networkd configures systemd-networkd, which muster's image uses, and which netplan uses on servers.
+// systemd-networkd takes the first file that matches an interface, so muster's files override those of netplan
+// and that of the boot NIC without changing them. muster writes no netplan file, because netplan would merge
+// that with the file from cloud-init. TestSameAsNetplan compares muster's files with those that netplan generates.
 var networkd = manager{
 	unit:   "systemd-networkd.service",
 	prefix: networkdPrefix,
 	mode:   0o644,
 	check:  func(*resource.Network) error { return nil },
 	render: renderNetworkd,
-	// A reload would leave VLANs on a recreated bond missing.
+	// Restart the service, because after a mere reload the VLANs on a recreated bond would stay missing.
 	activate: func(h *Host, _ *record) error { return h.do("systemctl", "restart", "systemd-networkd.service") },
 }
 
@@ -43,8 +43,8 @@ func (f *iniFile) set(key string, value any) {
 	}
 }
 
-// unless turns off what is on by default.
-func (f *iniFile) unless(on bool, key string) {
+// turnOffUnless writes key=false unless on is set. It is for settings that are on by default.
+func (f *iniFile) turnOffUnless(on bool, key string) {
 	if !on {
 		f.set(key, "false")
 	}
@@ -101,8 +101,8 @@ func hasSTP(n *resource.Network, id string) bool {
 	return p != nil && bool(*p.STP)
 }
 
-// forwardDelay returns what the kernel makes of a bridge's delay. The default is written out, so that
-// removing a declared delay restores it.
+// forwardDelay returns the forward delay for a bridge. With STP, the kernel requires at least 2 seconds. If no
+// delay is declared, it returns the kernel's default, so that removing a declared delay restores that default.
 func forwardDelay(n *resource.Network, id string) resource.Seconds {
 	delay := *cmp.Or(n.Bridges[id].Parameters.ForwardDelay, new(resource.Seconds(15)))
 	if hasSTP(n, id) {
@@ -111,8 +111,10 @@ func forwardDelay(n *resource.Network, id string) resource.Seconds {
 	return delay
 }
 
+// networkFile returns the .network file of systemd-networkd for one interface.
 func networkFile(r *record, l resource.Link) string {
-	n, f := r.Network, newINIFile()
+	n := r.Network
+	f := newINIFile()
 	f.section("Match")
 	m := n.MatchOf(l.ID)
 	f.set("Name", m.Name)
@@ -125,7 +127,8 @@ func networkFile(r *record, l resource.Link) string {
 	f.section("Link")
 	f.set("MACAddress", r.MACs[l.ID])
 	f.set("MTUBytes", l.MTU)
-	if inBond || bool(l.Optional || len(l.Addresses) == 0 && !l.DHCP4 && !l.DHCP6) {
+	getsAddress := len(l.Addresses) > 0 || bool(l.DHCP4 || l.DHCP6)
+	if inBond || bool(l.Optional) || !getsAddress {
 		f.set("RequiredForOnline", "no")
 	}
 	f.section("Network")
@@ -141,8 +144,8 @@ func networkFile(r *record, l resource.Link) string {
 		}
 	}
 	f.set("ConfigureWithoutCarrier", l.Type != resource.LinkEthernet)
-	alone := l.Master == ""
-	f.set("LinkLocalAddressing", ipVersions(alone && l.HasIPv4LinkLocal(), alone && l.HasIPv6LinkLocal()))
+	isMember := l.Master != "" // a member of a bond or bridge has no addresses of its own
+	f.set("LinkLocalAddressing", ipVersions(!isMember && l.HasIPv4LinkLocal(), !isMember && l.HasIPv6LinkLocal()))
 	if l.DHCP4 || l.DHCP6 {
 		f.set("DHCP", ipVersions(bool(l.DHCP4), bool(l.DHCP6)))
 	}
@@ -176,15 +179,16 @@ func writeDHCP(f *iniFile, l resource.Link) {
 		return
 	}
 	o := l.DHCP()
-	f.section("DHCP") // unlike [DHCPv4], netplan's section also applies to DHCPv6 and to advertised routes
+	// Use the section [DHCP], as netplan does. Unlike [DHCPv4], it also applies to DHCPv6 and to advertised routes.
+	f.section("DHCP")
 	f.set("ClientIdentifier", l.DHCPIdentifier)
 	f.set("RouteMetric", &o.RouteMetric)
 	f.set("UseMTU", &o.UseMTU)
-	f.unless(o.UseRoutes, "UseRoutes")
-	f.unless(o.UseDNS, "UseDNS")
-	f.unless(o.UseNTP, "UseNTP")
-	f.unless(o.UseHostname, "UseHostname")
-	f.unless(o.SendHostname, "SendHostname")
+	f.turnOffUnless(o.UseRoutes, "UseRoutes")
+	f.turnOffUnless(o.UseDNS, "UseDNS")
+	f.turnOffUnless(o.UseNTP, "UseNTP")
+	f.turnOffUnless(o.UseHostname, "UseHostname")
+	f.turnOffUnless(o.SendHostname, "SendHostname")
 	f.set("UseDomains", o.UseDomains)
 	f.set("Hostname", o.Hostname)
 }

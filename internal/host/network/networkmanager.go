@@ -14,13 +14,13 @@ import (
 var networkManager = manager{
 	unit:     "NetworkManager.service",
 	prefix:   "/etc/NetworkManager/system-connections/muster-",
-	mode:     0o600, // it ignores a profile that others can read
+	mode:     0o600, // NetworkManager ignores a profile that others can read
 	check:    checkProfiles,
 	render:   renderProfiles,
 	activate: activateProfiles,
 }
 
-// checkProfiles refuses what NetworkManager would ignore.
+// checkProfiles returns an error that lists the settings in n that NetworkManager would silently ignore.
 func checkProfiles(n *resource.Network) error {
 	var lacks []string
 	for _, l := range n.Links() {
@@ -34,7 +34,10 @@ func checkProfiles(n *resource.Network) error {
 		refuse(!l.HasIPv6LinkLocal() && len(ofVersion(l.Addresses, true)) > 0,
 			".link-local without ipv6, beside IPv6 addresses")
 		if o := l.DHCP(); l.DHCP4 || l.DHCP6 {
-			overrides := map[resource.Flag]string{true: ".dhcp4-overrides", false: ".dhcp6-overrides"}[l.DHCP4]
+			overrides := ".dhcp6-overrides"
+			if l.DHCP4 {
+				overrides = ".dhcp4-overrides"
+			}
 			refuse(!o.UseMTU && l.MTU == 0 && bool(l.DHCP4), overrides+".use-mtu without mtu")
 			refuse(!o.UseNTP, overrides+".use-ntp")
 			refuse(o.UseDomains != "" && string(o.UseDomains) != fmt.Sprint(o.UseDNS),
@@ -54,31 +57,39 @@ func checkProfiles(n *resource.Network) error {
 		"not supported: %s; remove them, or use systemd-networkd", strings.Join(lacks, ", "))
 }
 
-// activateProfiles replaces the active profile of each interface, which a higher priority alone
-// does only at boot. One that cannot start yet, as without a carrier, starts by itself later.
+// activateProfiles makes NetworkManager reload its profiles, and activates muster's profile on each interface.
+// Their higher priority alone would take effect only at the next boot. Failures to activate are ignored,
+// because a profile that cannot start yet, for example without a carrier, starts by itself later.
 func activateProfiles(h *Host, r *record) error {
-	if err := h.do("nmcli", "connection", "reload"); err != nil || r == nil {
+	if err := h.do("nmcli", "connection", "reload"); err != nil {
 		return err
+	}
+	if r == nil {
+		return nil // muster's profiles were removed
 	}
 	k, err := h.readKernel()
 	if err != nil {
 		return err
 	}
-	var activate func(l resource.Link)
 	links := r.Network.Links()
-	activate = func(l resource.Link) { // a master goes before its members, and a link before its VLANs
+	// activate brings up an interface, and then its members and the VLANs on it.
+	var activate func(l resource.Link)
+	activate = func(l resource.Link) {
 		up := []string{"nmcli", "--wait", "0", "connection", "up", "uuid", profileUUID(l.ID)}
-		if l.Type != resource.LinkEthernet {
-			_ = h.do(up...)
-		}
-		for _, d := range k.devices(r.Network, l.ID) {
-			if l.Type == resource.LinkEthernet {
+		if l.Type == resource.LinkEthernet {
+			for _, d := range k.devices(r.Network, l.ID) {
 				_ = h.do(append(up, "ifname", d.name)...)
 			}
+		} else {
+			_ = h.do(up...)
 		}
-		for _, o := range links {
-			if o.Master == l.ID && o.Type != resource.LinkVLAN || o.Type == resource.LinkVLAN && o.Lower[0] == l.ID {
-				activate(o)
+		for _, other := range links {
+			follows := other.Master
+			if other.Type == resource.LinkVLAN {
+				follows = other.Lower[0]
+			}
+			if follows == l.ID {
+				activate(other)
 			}
 		}
 	}
@@ -90,6 +101,7 @@ func activateProfiles(h *Host, r *record) error {
 	return nil
 }
 
+// profileUUID derives a stable UUID for the profile of the interface id.
 func profileUUID(id string) string {
 	b := sha256.Sum256([]byte("muster network " + id))
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:16])
@@ -105,15 +117,16 @@ func renderProfiles(r *record) map[string]string {
 
 // profile returns a file in the format of nm-settings-keyfile(5).
 func profile(r *record, l resource.Link) string {
-	n, f := r.Network, newINIFile()
+	n := r.Network
+	f := newINIFile()
 	f.section("connection")
 	f.set("id", "muster-"+l.ID)
 	f.set("uuid", profileUUID(l.ID))
 	f.set("type", l.Type)
 	f.set("autoconnect-priority", 999)
-	f.set("autoconnect-retries", "0") // forever
+	f.set("autoconnect-retries", "0") // 0 means to retry forever
 	if l.Type == resource.LinkEthernet {
-		f.set("multi-connect", 3) // on every NIC that matches
+		f.set("multi-connect", 3) // 3 lets the profile be active on every NIC that matches
 	} else {
 		f.set("interface-name", l.ID)
 	}
@@ -159,7 +172,8 @@ func profile(r *record, l resource.Link) string {
 	return f.String()
 }
 
-// writeBond leaves out the options of other modes, for which NetworkManager would refuse the profile.
+// writeBond writes the section [bond]. It leaves out the options that do not apply to the bond's mode, because
+// NetworkManager would refuse a profile that has them.
 func writeBond(f *iniFile, r *record, p resource.BondParameters) {
 	f.section("bond")
 	f.set("mode", p.EffectiveMode())
@@ -191,15 +205,20 @@ func ofVersion(all []string, ipv6 bool) []string {
 	return slices.DeleteFunc(slices.Clone(all), func(a string) bool { return strings.Contains(a, ":") != ipv6 })
 }
 
-// ipMethod returns how the interface gets its addresses of one IP version.
+// ipMethod returns NetworkManager's "method" by which the interface gets its addresses of one IP version.
 func ipMethod(l resource.Link, ipv6 bool) string {
 	isStatic := len(ofVersion(l.Addresses, ipv6)) > 0
+	if !ipv6 {
+		switch {
+		case bool(l.DHCP4):
+			return "auto"
+		case isStatic:
+			return "manual"
+		}
+		return "disabled"
+	}
 	switch {
-	case !ipv6 && bool(l.DHCP4):
-		return "auto"
-	case !ipv6 && isStatic:
-		return "manual"
-	case !ipv6, !l.HasIPv6LinkLocal():
+	case !l.HasIPv6LinkLocal():
 		return "disabled"
 	case l.AcceptRA != nil && bool(*l.AcceptRA), l.AcceptRA == nil && bool(l.DHCP6):
 		return "auto"
@@ -208,7 +227,9 @@ func ipMethod(l resource.Link, ipv6 bool) string {
 	case isStatic:
 		return "manual"
 	case l.AcceptRA == nil && (bool(l.DHCP4) || len(l.Addresses) > 0):
-		return "auto" // only beside IPv4, or it would take the interface down for lack of any address
+		// Accept router advertisements by default only if the interface has IPv4 too. Otherwise NetworkManager
+		// would take the interface down when no advertisement gives it an address.
+		return "auto"
 	}
 	return "link-local"
 }
@@ -217,31 +238,43 @@ func ipMethod(l resource.Link, ipv6 bool) string {
 // a network means the same with both managers.
 func writeIP(f *iniFile, n *resource.Network, l resource.Link, ipv6 bool) {
 	method := ipMethod(l, ipv6)
-	f.section(map[bool]string{false: "ipv4", true: "ipv6"}[ipv6])
-	if f.set("method", method); method == "disabled" {
+	section, usesDHCP := "ipv4", bool(l.DHCP4)
+	if ipv6 {
+		section, usesDHCP = "ipv6", bool(l.DHCP6)
+	}
+	f.section(section)
+	f.set("method", method)
+	if method == "disabled" {
 		return
 	}
 	if ipv6 {
 		f.set("addr-gen-mode", "eui64")
-		f.set("ip6-privacy", map[resource.Flag]string{false: "0", true: "2"}[l.IPv6Privacy])
+		privacy := "0" // no temporary addresses
+		if l.IPv6Privacy {
+			privacy = "2" // prefer temporary addresses
+		}
+		f.set("ip6-privacy", privacy)
 	}
 	o := l.DHCP()
-	if bool(l.DHCP4 || l.DHCP6) && method != "manual" && method != "link-local" {
-		f.set("route-metric", &o.RouteMetric) // its own would depend on the type of interface
+	isAutomatic := method == "auto" || method == "dhcp"
+	if isAutomatic && bool(l.DHCP4 || l.DHCP6) {
+		// NetworkManager's default metric would depend on the type of the interface.
+		f.set("route-metric", &o.RouteMetric)
 	}
-	if !ipv6 && bool(l.DHCP4) {
+	if usesDHCP && !ipv6 {
 		f.set("dhcp-client-id", l.DHCPIdentifier)
 		f.set("ignore-auto-routes", !o.UseRoutes)
 	}
-	if !ipv6 && bool(l.DHCP4) || ipv6 && bool(l.DHCP6) {
+	if usesDHCP {
 		f.set("ignore-auto-dns", !o.UseDNS)
-		f.unless(o.SendHostname, "dhcp-send-hostname")
+		f.turnOffUnless(o.SendHostname, "dhcp-send-hostname")
 		f.set("dhcp-hostname", o.Hostname)
 	}
 	for i, a := range ofVersion(l.Addresses, ipv6) {
 		f.set(fmt.Sprint("address", i+1), a)
 	}
-	for i, route := range slices.DeleteFunc(l.AllRoutes(), func(r resource.Route) bool { return r.IsIPv6() != ipv6 }) {
+	routes := slices.DeleteFunc(l.AllRoutes(), func(r resource.Route) bool { return r.IsIPv6() != ipv6 })
+	for i, route := range routes {
 		key := fmt.Sprint("route", i+1)
 		f.set(key, fmt.Sprintf("%s,%s,%d", route.To, route.Via, route.EffectiveMetric()))
 		f.set(key+"_options", routeOptions(route))
@@ -272,10 +305,11 @@ func routeOptions(r resource.Route) string {
 	return strings.Join(all, ",")
 }
 
-// prioritizedRules returns an interface's rules of one IP version, each with the priority that
-// NetworkManager demands. Like the kernel, it puts a rule without one before those that exist.
+// prioritizedRules returns an interface's routing policy rules of one IP version. NetworkManager requires a
+// priority on every rule. A rule that declares none gets the number just below the lowest so far, as the
+// kernel would give it. The numbering runs over the rules of all interfaces.
 func prioritizedRules(n *resource.Network, id string, ipv6 bool) (own []resource.RoutingRule) {
-	first := resource.Number(32766) // the rule of the main table
+	first := resource.Number(32766) // the priority of the kernel's rule for the main table
 	for _, r := range allRules(n) {
 		if r.Priority != nil && *r.Priority > 0 && r.IsIPv6() == ipv6 {
 			first = min(first, *r.Priority)

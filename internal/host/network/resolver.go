@@ -10,8 +10,8 @@ import (
 )
 
 // systemd-networkd passes name servers only to systemd-resolved, which muster's image lacks. Where
-// resolv.conf is a plain file, the agent therefore puts them at its top and comments out the others.
-// Other programs may add lines, as the dns module does.
+// resolv.conf is a plain file, the agent therefore writes the declared servers at the top of that file, and
+// comments out the other servers. Other programs may add lines to the file, as muster's dns module does.
 const (
 	resolvConf   = "/etc/resolv.conf"
 	resolversEnd = "# muster-host wrote the lines above from the node's network resource.\n"
@@ -41,8 +41,8 @@ func resolverLines(r *record) (lines []string) {
 	return lines
 }
 
-// readResolvConf returns the agent's part of resolv.conf and the rest. managed means that the file
-// is a link to another program's.
+// readResolvConf returns the agent's part of resolv.conf and the rest of the file. managed means that
+// resolv.conf is a symbolic link to a file that another program, such as systemd-resolved, maintains.
 func (h *Host) readResolvConf() (own, rest string, managed bool, err error) {
 	if _, err := os.Readlink(h.Root + resolvConf); err == nil {
 		return "", "", true, nil
@@ -57,12 +57,14 @@ func (h *Host) readResolvConf() (own, rest string, managed bool, err error) {
 	return "", string(text), false, err
 }
 
+// hasResolvers reports whether resolv.conf has the lines that r needs, or is maintained by another program.
 func (h *Host) hasResolvers(r *record) bool {
-	own, _, managed, _ := h.readResolvConf() // an unreadable file differs
-	return managed || !slices.ContainsFunc(resolverLines(r), func(line string) bool { return !strings.Contains(own, line) })
+	own, _, managed, _ := h.readResolvConf() // an unreadable file counts as empty
+	isMissing := func(line string) bool { return !strings.Contains(own, line) }
+	return managed || !slices.ContainsFunc(resolverLines(r), isMissing)
 }
 
-// setResolvers makes the machine use the name servers of r, or its own again if r has none.
+// setResolvers makes the machine use the name servers of r. If r has none, it restores the original servers.
 func (h *Host) setResolvers(r *record) error {
 	text := strings.Join(resolverLines(r), "")
 	own, rest, managed, err := h.readResolvConf()
@@ -71,11 +73,15 @@ func (h *Host) setResolvers(r *record) error {
 		return nil
 	case err != nil:
 		return err
-	case managed && h.do("systemctl", "is-active", "--quiet", "systemd-resolved.service") != nil:
-		return fmt.Errorf("cannot set the name servers: %s is a link, but systemd-resolved is not running; enable it, or make the link a plain file", resolvConf)
 	case managed:
-		return nil
+		if err := h.do("systemctl", "is-active", "--quiet", "systemd-resolved.service"); err != nil {
+			return fmt.Errorf("cannot set the name servers: %s is a link, but systemd-resolved is not running; "+
+				"enable it, or make the link a plain file", resolvConf)
+		}
+		return nil // systemd-networkd passes the servers to systemd-resolved
 	}
+
+	// Append the rest of the file, and comment out exactly the lines that the agent's lines replace.
 	setsServers := strings.HasPrefix(text, "nameserver ")
 	if text != "" {
 		text += resolversEnd
@@ -83,12 +89,16 @@ func (h *Host) setResolvers(r *record) error {
 	setsSearch := strings.Contains("\n"+text, "\nsearch ")
 	for line := range strings.Lines(rest) {
 		line = strings.TrimPrefix(line, disabled)
-		if setsServers && strings.HasPrefix(line, "nameserver") || setsSearch && (strings.HasPrefix(line, "search") || strings.HasPrefix(line, "domain")) {
+		replacesServer := setsServers && strings.HasPrefix(line, "nameserver")
+		replacesSearch := setsSearch && (strings.HasPrefix(line, "search") || strings.HasPrefix(line, "domain"))
+		if replacesServer || replacesSearch {
 			line = disabled + line
 		}
 		text += line
 	}
-	if text == "" { // there was none, and muster's image writes its own only then
+	if text == "" {
+		// The machine had no resolv.conf before. Delete the file instead of leaving it empty, because
+		// muster's boot image writes its own resolv.conf only if there is none.
 		return os.Remove(h.Root + resolvConf)
 	}
 	return h.write(resolvConf, text, 0o644)
