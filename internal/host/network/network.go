@@ -620,7 +620,7 @@ func splitField(field string) (id, property string) {
 // to have caused the others.
 func (k kernel) verify(n *resource.Network) error {
 	all := k.differences(n)
-	// Links lists each interface before those that are built on it.
+	// Links lists the NICs first, and then the bonds, VLANs and bridges that depend on them.
 	for _, l := range n.Links() {
 		for _, property := range properties {
 			i := slices.IndexFunc(all, func(d resource.Difference) bool { return d.Field == resource.LinkField(l.ID, property) })

@@ -27,7 +27,8 @@ import (
 // off them.
 type DataDisks struct {
 	*hardware.System
-	// Keys is nil in a process that is not a quorum member, where encrypted disks stay locked.
+	// Keys supplies the keys of encrypted disks. It is nil in a process that is not a member of the trust
+	// quorum, from which those keys come. Encrypted disks then stay locked.
 	Keys DiskKeys
 }
 
@@ -66,8 +67,8 @@ func escapeMount(path string) string {
 	return strings.NewReplacer(" ", `\040`, "\t", `\011`, "\n", `\012`, `\`, `\134`).Replace(path)
 }
 
-// DiskPresence returns a string that changes whenever one of the disks is plugged in,
-// unplugged, mounted or unmounted, or the keys of an encrypted one change.
+// DiskPresence returns a string that changes whenever one of the disks is plugged in, unplugged, mounted or
+// unmounted, or when the keys for encrypted disks change. Callers compare it to detect such an event.
 func (m *DataDisks) DiskPresence(all []resource.DataDisk) string {
 	text := m.DiskAvailability(all)
 	for _, k := range all {
@@ -77,7 +78,8 @@ func (m *DataDisks) DiskPresence(all []resource.DataDisk) string {
 	return text
 }
 
-// DiskAvailability is the part of DiskPresence that an apply does not change.
+// DiskAvailability returns a string that changes whenever one of the disks is plugged in or unplugged, or when
+// the keys for encrypted disks change. Unlike DiskPresence, it does not change when the agent mounts a disk.
 func (m *DataDisks) DiskAvailability(all []resource.DataDisk) string {
 	if len(all) == 0 {
 		return ""
@@ -101,49 +103,67 @@ func (m *DataDisks) deviceNumber(d api.Disk) string {
 	return hardware.ReadAttribute(m.Sys, path.Join(m.sysDir(d), "dev"))
 }
 
+// sysDir returns a disk's directory in sysfs, where "!" stands for a slash in the device's name.
 func (m *DataDisks) sysDir(d api.Disk) string {
 	return path.Join("block", strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!"))
 }
 
-// Read returns the disk mounted at a path. It fails while the agent's old state remains
-// on that disk, so that the disk does not count as released.
+// Read returns the state of the disk that is mounted at a path, or nil. If the agent has moved its state
+// directory off that disk, Read fails until the old copy is erased, so that the disk does not count as released.
 func (k *DiskDriver) Read(at string) (resource.State, error) {
 	if p, err := readMark(k.stateDir, movedMark); err == nil && p.Disk.Path == at {
-		return nil, errors.New("the agent's state was moved off this disk, but the old copy has not been erased yet; muster-host run will erase it")
+		return nil, errors.New("the agent's state was moved off this disk, but the old copy has not been erased yet; " +
+			"muster-host run will erase it")
 	}
 	s, d, err := k.m.mountedAt(at)
+	if err != nil {
+		return s, err
+	}
+	// A disk can have several identities. Report the declared one, or it would look like another disk.
 	if declared, found := k.lastSeenOn(s[resource.FieldID]); found && d.IsNamedBy(declared.KnownAs) {
 		s[resource.FieldIdentity] = declared.KnownAs
 	}
-	return s, err
+	return s, nil
 }
 
-// mountedAt returns the state of the mount at a path, or nil if there is none, and its disk.
+// mountedAt returns the state of the topmost mount at a path, and the disk that the mount is on. The state is
+// nil if nothing is mounted there. If the disk was pulled, the state has the ID resource.Gone and the disk is zero.
 func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 	all, err := m.mountsAt(at)
-	if err != nil || len(all) == 0 {
+	if err != nil {
 		return nil, api.Disk{}, err
+	}
+	if len(all) == 0 {
+		return nil, api.Disk{}, nil
 	}
 	disks, err := hardware.ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
 		return nil, api.Disk{}, err
 	}
-	on := all[len(all)-1]
-	if holdsDevice(on) {
-		on.Filesystem = resource.BlueStore
+	mount := all[len(all)-1]
+	if holdsDevice(mount) {
+		mount.Filesystem = resource.BlueStore
 	}
-	s := resource.State{resource.FieldType: string(resource.KindDisk), resource.FieldFilesystem: on.Filesystem,
-		resource.FieldID: resource.Gone, resource.FieldIdentity: ""}
-	p, encrypted := m.mappingOf(on)
+	s := resource.State{
+		resource.FieldType:       string(resource.KindDisk),
+		resource.FieldFilesystem: mount.Filesystem,
+		resource.FieldID:         resource.Gone, // until the disk is found below
+		resource.FieldIdentity:   "",
+	}
+	mapping, encrypted := m.mappingOf(mount)
 	if encrypted {
-		_, err := os.Stat(m.mountedMark(p.ID))
-		s[resource.FieldEncrypted], s[resource.FieldUnlocked] = resource.Yes, resource.YesNo(err == nil)
+		_, err := os.Stat(m.mountedMark(mapping.ID))
+		s[resource.FieldEncrypted] = resource.Yes
+		s[resource.FieldUnlocked] = resource.YesNo(err == nil)
 	}
+
+	// Find the disk that the mount is on, and read the file system's ID from it. Compare the mount's source
+	// as well as its device number, because btrfs uses device numbers of its own.
 	for _, d := range disks {
 		device := d.Path
-		if encrypted && m.isMappedBy(d, p) {
-			device = path.Join(m.Dev, p.Device)
-		} else if m.deviceNumber(d) != on.Device && d.Path != on.Source { // btrfs uses its own device numbers
+		if encrypted && m.isMappedBy(d, mapping) {
+			device = path.Join(m.Dev, mapping.Device)
+		} else if m.deviceNumber(d) != mount.Device && d.Path != mount.Source {
 			continue
 		}
 		s[resource.FieldIdentity] = d.Identity()
@@ -153,12 +173,15 @@ func (m *DataDisks) mountedAt(at string) (resource.State, api.Disk, error) {
 		}
 		defer f.Close()
 		_, s[resource.FieldID], err = ondisk.ReadSuperblock(f)
-		if on.Filesystem == resource.BlueStore && err == nil && !providesDevice(at, s[resource.FieldID], f) {
+		if err != nil {
+			return s, d, err
+		}
+		if mount.Filesystem == resource.BlueStore && !providesDevice(at, s[resource.FieldID], f) {
 			s[resource.FieldID] = resource.Gone
 		}
-		return s, d, err
+		return s, d, nil
 	}
-	if !strings.HasPrefix(on.Source, m.Dev+"/") { // the mount was never backed by a disk
+	if !strings.HasPrefix(mount.Source, m.Dev+"/") { // the mount was never backed by a disk
 		s[resource.FieldID] = ""
 	}
 	return s, api.Disk{}, nil
@@ -180,7 +203,8 @@ func (k *DiskDriver) Put(want *resource.DataDisk, current resource.State) error 
 	d, f, err := openUnused(k.m.System, want.Identity, want.ID)
 	if errors.Is(err, errUnplugged) {
 		return missingDisk(want)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	defer f.Close()
@@ -193,17 +217,24 @@ func (k *DiskDriver) Put(want *resource.DataDisk, current resource.State) error 
 	return k.mount(want, d, d.Path)
 }
 
-// keepMount accepts an existing mount of the declared disk. That may be known under its other
-// identity, or the agent may have stopped just after mounting it.
+// keepMount checks that the existing mount at the declared path is the declared disk, and completes the
+// agent's records of it. The mount can be right although its state differs from the declaration: the disk may be
+// declared under another of its identities, or the agent may have been stopped just after mounting it.
 func (k *DiskDriver) keepMount(want *resource.DataDisk, current resource.State) error {
 	_, d, err := k.m.mountedAt(want.Path)
-	switch {
-	case err != nil || !d.IsNamedBy(want.Identity) || current[resource.FieldID] != want.ID || current[resource.FieldFilesystem] != want.Filesystem:
-		return fmt.Errorf("something else is mounted at %s: %s %s on %s", want.Path, current[resource.FieldFilesystem], cmp.Or(current[resource.FieldID], "unknown"), cmp.Or(current[resource.FieldIdentity], "unknown"))
-	case !want.Encrypted:
-	case current[resource.FieldEncrypted] != resource.Yes:
-		return errors.New("the disk was formatted without encryption, and cannot be encrypted in place; remove it from the fleet, erase it and adopt it again")
-	default:
+	if err != nil {
+		return err
+	}
+	id, filesystem := current[resource.FieldID], current[resource.FieldFilesystem]
+	if !d.IsNamedBy(want.Identity) || id != want.ID || filesystem != want.Filesystem {
+		return fmt.Errorf("something else is mounted at %s: %s %s on %s",
+			want.Path, filesystem, cmp.Or(id, "unknown"), cmp.Or(current[resource.FieldIdentity], "unknown"))
+	}
+	if want.Encrypted {
+		if current[resource.FieldEncrypted] != resource.Yes {
+			return errors.New("the disk was formatted without encryption, and cannot be encrypted in place; " +
+				"remove it from the fleet, erase it and adopt it again")
+		}
 		if err := os.MkdirAll(k.m.mountedMark(want.ID), 0o755); err != nil {
 			return err
 		}
@@ -219,7 +250,7 @@ func missingDisk(want *resource.DataDisk) error {
 // exclusively opened disk. It is closed before formatting, because mkfs needs exclusive
 // access; a second descriptor keeps the device name from being reused meanwhile.
 func (k *DiskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os.File) error {
-	again, err := k.wasFormatting(want, d)
+	interrupted, err := k.wasFormatting(want, d)
 	if err != nil {
 		return err
 	}
@@ -228,22 +259,28 @@ func (k *DiskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os
 		return err
 	}
 	kind, id, err := ondisk.ReadSuperblock(f)
-	ours := kind == want.Filesystem && id == want.ID && len(found) == 1
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case ours && !again:
+	}
+	hasDeclaredFilesystem := kind == want.Filesystem && id == want.ID && len(found) == 1
+	if hasDeclaredFilesystem && !interrupted {
 		f.Close()
 		return nil
-	case len(found) == 0 && !ondisk.BlankThroughout(f, d.Size):
-		found = []api.Content{{Kind: "unknown"}}
 	}
-	if len(found) > 0 && !ours && !(again && len(found) == 1 && found[0].Kind == "unknown") {
-		return fmt.Errorf("refusing to write to a disk that is not blank and does not have ID %s: it contains %s", want.ID, disklayout.DescribeContent(found[0]))
+	if !hasDeclaredFilesystem {
+		if len(found) == 0 && !ondisk.BlankThroughout(f, d.Size) {
+			found = []api.Content{{Kind: "unknown"}}
+		}
+		if !mayFormat(found, interrupted) {
+			return fmt.Errorf("refusing to write to a disk that is not blank and does not have ID %s: it contains %s",
+				want.ID, disklayout.DescribeContent(found[0]))
+		}
+		if err := k.checkDeclaredDisk(want, d); err != nil {
+			return err
+		}
 	}
-	if err := k.checkDeclaredDisk(want, d); err != nil && !ours {
-		return err
-	}
+
+	// Record that formatting begins, so that the agent can start over if it is interrupted.
 	if err := atomicfile.Replace(k.formatMark(want), []byte(d.Identity()), 0o600); err != nil {
 		return err
 	}
@@ -259,28 +296,37 @@ func (k *DiskDriver) ensureFilesystem(want *resource.DataDisk, d api.Disk, f *os
 	return k.makeFilesystem(want, hold)
 }
 
-// formatMark returns the file that names a disk while it is being formatted. The disk is not
-// mounted until the file is gone.
+// mayFormat reports whether a disk with the contents found may be formatted. The disk must be blank. If the
+// agent's own formatting of it was interrupted, it may also hold the unrecognizable data that this left.
+func mayFormat(found []api.Content, interrupted bool) bool {
+	isUnrecognizable := len(found) == 1 && found[0].Kind == "unknown"
+	return len(found) == 0 || interrupted && isUnrecognizable
+}
+
+// formatMark returns the path of the file that holds a disk's identity while the disk is being formatted. The
+// agent does not mount the disk until that file is gone.
 func (k *DiskDriver) formatMark(want *resource.DataDisk) string {
 	return filepath.Join(k.stateDir, "formatting-"+want.ID)
 }
 
 // wasFormatting reports whether the formatting of d was interrupted.
 func (k *DiskDriver) wasFormatting(want *resource.DataDisk, d api.Disk) (bool, error) {
-	begun, err := os.ReadFile(k.formatMark(want))
+	identity, err := os.ReadFile(k.formatMark(want))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
-	return string(begun) == d.Identity(), err
+	return string(identity) == d.Identity(), err
 }
 
-// makeFilesystem completes the formatting by creating the file system on a device.
+// makeFilesystem creates the declared file system on a device and verifies it. It then deletes the file that
+// marks the formatting as unfinished.
 func (k *DiskDriver) makeFilesystem(want *resource.DataDisk, device *os.File) error {
 	var err error
 	if want.Filesystem == resource.BlueStore {
 		err = labelDevice(want.ID, device)
 	} else {
-		_, err = tool.Output(k.m.Log, "mkfs."+want.Filesystem, append(slices.Clone(mkfsArgs[want.Filesystem]), uuidArgument(want), device.Name())...)
+		args := append(slices.Clone(mkfsArgs[want.Filesystem]), uuidArgument(want), device.Name())
+		_, err = tool.Output(k.m.Log, "mkfs."+want.Filesystem, args...)
 	}
 	if err != nil {
 		return err
@@ -288,8 +334,12 @@ func (k *DiskDriver) makeFilesystem(want *resource.DataDisk, device *os.File) er
 	if err := device.Sync(); err != nil {
 		return err
 	}
-	if kind, id, err := ondisk.ReadSuperblock(device); err != nil || kind != want.Filesystem || id != want.ID {
+	kind, id, err := ondisk.ReadSuperblock(device)
+	if err != nil {
 		return fmt.Errorf("the new file system reads back as %s %s, %v", kind, id, err)
+	}
+	if kind != want.Filesystem || id != want.ID {
+		return fmt.Errorf("the new file system reads back as %s %s", kind, id)
 	}
 	k.Remarks.Add(want.Path, "it was formatted as %s", want.Filesystem)
 	if err := os.Remove(k.formatMark(want)); err != nil {
@@ -316,14 +366,17 @@ func uuidArgument(want *resource.DataDisk) string {
 
 func (k *DiskDriver) checkStateNotHidden(at string) error {
 	state, err := filepath.EvalSymlinks(k.stateDir)
-	if err == nil && (state == at || strings.HasPrefix(state, at+"/")) {
-		err = fmt.Errorf("mounting a disk at %s would hide the agent's state directory (%s); declare another path", at, state)
+	if err != nil {
+		return err
 	}
-	return err
+	if state == at || strings.HasPrefix(state, at+"/") {
+		return fmt.Errorf("mounting a disk at %s would hide the agent's state directory (%s); declare another path", at, state)
+	}
+	return nil
 }
 
-// mount mounts device, which is d or its volume, at the declared path without following
-// symbolic links.
+// mount mounts device at the declared path, without following symbolic links. device is the path of the disk d,
+// or of the decrypted volume on d.
 func (k *DiskDriver) mount(want *resource.DataDisk, d api.Disk, device string) error {
 	if err := k.checkStateNotHidden(want.Path); err != nil {
 		return err
@@ -355,11 +408,12 @@ func (k *DiskDriver) mount(want *resource.DataDisk, d api.Disk, device string) e
 
 // holdsState reports whether the agent's state is on the file system mounted at a path.
 func (k *DiskDriver) holdsState(at string) bool {
-	var state, exists unix.Stat_t
-	if strings.HasPrefix(k.stateDir, at+"/") { // btrfs gives each subvolume its own device number
+	// Device numbers alone are not enough, because btrfs gives each subvolume its own.
+	if strings.HasPrefix(k.stateDir, at+"/") {
 		return true
 	}
-	return unix.Stat(k.stateDir, &state) == nil && unix.Stat(at, &exists) == nil && state.Dev == exists.Dev
+	var state, mount unix.Stat_t
+	return unix.Stat(k.stateDir, &state) == nil && unix.Stat(at, &mount) == nil && state.Dev == mount.Dev
 }
 
 // Remove unmounts a disk, or detaches the stale mount of a pulled one. The data is
@@ -368,45 +422,55 @@ func (k *DiskDriver) Remove(at string) error {
 	current, err := k.Read(at)
 	if err != nil {
 		return err
-	} else if current == nil {
+	}
+	if current == nil {
 		removeMountPoint(at)
 		return nil
 	}
-	how := 0
+	flags := 0
 	if current[resource.FieldID] == resource.Gone {
-		how = unix.MNT_DETACH
+		flags = unix.MNT_DETACH
 	} else if k.holdsState(at) {
+		// The state cannot move while the agent has it open. Only check that a move is possible, and
+		// leave it to the caller, which learns of it through StateOn.
 		move, err := k.m.planMove(k.stateDir, at)
 		if err != nil {
 			return err
 		}
 		move.close()
 		k.stateOn = at
-		return fmt.Errorf("the agent's state (%s) is on this disk; muster-host run will move it to the file system below %s and then unmount the disk", k.stateDir, at)
+		return fmt.Errorf("the agent's state (%s) is on this disk; "+
+			"muster-host run will move it to the file system below %s and then unmount the disk", k.stateDir, at)
 	}
-	if err := k.unmount(at, how); err != nil {
+	if err := k.unmount(at, flags); err != nil {
 		return err
 	}
 	removeMountPoint(at)
 	return k.deleteRecord(current[resource.FieldID])
 }
 
-// unmount unmounts a disk, and closes its volume if it is encrypted.
-func (k *DiskDriver) unmount(at string, how int) error {
+// unmount unmounts the disk at a path, and closes its volume if it is encrypted. flags are those of umount2(2).
+func (k *DiskDriver) unmount(at string, flags int) error {
 	mounts, err := k.m.mountsAt(at)
-	if err != nil || len(mounts) == 0 {
+	if err != nil {
 		return err
 	}
-	if mounts[len(mounts)-1].Filesystem == "btrfs" {
+	if len(mounts) == 0 {
+		return nil
+	}
+	top := mounts[len(mounts)-1]
+	if top.Filesystem == "btrfs" {
 		interruptScrub(at)
 	}
-	// This comes first, because nothing would lead to the volume after an interruption.
-	if p, encrypted := k.m.mappingOf(mounts[len(mounts)-1]); encrypted {
+	// Ask the kernel to close the volume as soon as it is unmounted. The agent finds the volume through the
+	// mount, so if it unmounted first and was then interrupted, the volume would stay open.
+	if p, encrypted := k.m.mappingOf(top); encrypted {
 		if err := errors.Join(atomicfile.RemoveIfExists(k.m.mountedMark(p.ID)), k.m.closeWhenIdle(p.ID)); err != nil {
 			return err
 		}
 	}
-	if err = unix.Unmount(at, how); errors.Is(err, unix.EBUSY) {
+	err = unix.Unmount(at, flags)
+	if errors.Is(err, unix.EBUSY) {
 		return errors.New("the disk is still in use; will retry")
 	}
 	return safepath.WrapErrno("unmount", at, err)

@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/host/hardware"
 )
 
-// IsVolumeOpen reports whether the encrypted disk with this ID is open.
+// IsVolumeOpen reports whether the encrypted disk with this ID is unlocked, that is, has a dm-crypt mapping.
 func (m *DataDisks) IsVolumeOpen(id string) bool {
 	_, open := m.findMapping(func(p hardware.Mapping) bool { return p.ID == id })
 	return open
@@ -18,9 +18,12 @@ func (m *DataDisks) IsVolumeOpen(id string) bool {
 // CloseEncryptedDisks unmounts and closes the encrypted disks among the agent's resources. A disk
 // that is in use is detached now, and closed when its last user is gone.
 func (m *DataDisks) CloseEncryptedDisks(all []resource.Owned) (err error) {
+	driver := &DiskDriver{m: m}
 	for _, o := range all {
 		if o.Ref.Kind() == resource.KindDisk && o.Applied[resource.FieldEncrypted] == resource.Yes {
-			err = errors.Join(err, (&DiskDriver{m: m}).unmount(o.Ref.Key(), unix.MNT_DETACH), m.closeWhenIdle(o.Applied[resource.FieldID]))
+			unmountErr := driver.unmount(o.Ref.Key(), unix.MNT_DETACH)
+			closeErr := m.closeWhenIdle(o.Applied[resource.FieldID]) // the volume may be open without a mount
+			err = errors.Join(err, unmountErr, closeErr)
 		}
 	}
 	return err

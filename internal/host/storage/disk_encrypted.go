@@ -22,20 +22,21 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
+// findMapping returns the first of the agent's open encrypted volumes for which matches returns true.
 func (m *DataDisks) findMapping(matches func(hardware.Mapping) bool) (hardware.Mapping, bool) {
 	dirs, _ := fs.Glob(m.Sys, "block/dm-*")
 	for _, dir := range dirs {
-		if p, is := hardware.ReadMapping(m.Sys, path.Base(dir)); is && matches(p) {
+		if p, ok := hardware.ReadMapping(m.Sys, path.Base(dir)); ok && matches(p) {
 			return p, true
 		}
 	}
 	return hardware.Mapping{}, false
 }
 
-// mappingOf returns the volume that a mount is on.
-func (m *DataDisks) mappingOf(on hardware.Mount) (hardware.Mapping, bool) {
+// mappingOf returns the encrypted volume that a mount is on, or false if the mount is not on one.
+func (m *DataDisks) mappingOf(mount hardware.Mount) (hardware.Mapping, bool) {
 	return m.findMapping(func(p hardware.Mapping) bool {
-		return p.Number == on.Device || on.Source == m.mappingPath(p.ID) || on.Source == path.Join(m.Dev, p.Device)
+		return p.Number == mount.Device || mount.Source == m.mappingPath(p.ID) || mount.Source == path.Join(m.Dev, p.Device)
 	})
 }
 
@@ -49,10 +50,10 @@ func (m *DataDisks) isMappedBy(d api.Disk, p hardware.Mapping) bool {
 	return err == nil
 }
 
-// closeWhenIdle closes a disk's volume now, or makes the kernel close it when its last user is
-// gone. Unlike cryptsetup, it does not need the disk.
+// closeWhenIdle closes a disk's encrypted volume now, or makes the kernel close the volume when its last user
+// is gone. It calls the device mapper directly, because cryptsetup would fail if the disk has been pulled.
 func (m *DataDisks) closeWhenIdle(id string) error {
-	if _, open := m.findMapping(func(p hardware.Mapping) bool { return p.ID == id }); !open {
+	if !m.IsVolumeOpen(id) {
 		return nil
 	}
 	control, err := os.OpenFile(path.Join(m.Dev, "mapper/control"), os.O_RDWR, 0)
@@ -62,7 +63,8 @@ func (m *DataDisks) closeWhenIdle(id string) error {
 	defer control.Close()
 	request := unix.DmIoctl{Version: [3]uint32{unix.DM_VERSION_MAJOR}, Data_size: unix.SizeofDmIoctl, Flags: unix.DM_DEFERRED_REMOVE}
 	copy(request.Name[:len(request.Name)-1], hardware.MappingPrefix+id)
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, control.Fd(), unix.DM_DEV_REMOVE, uintptr(unsafe.Pointer(&request))); errno != 0 && errno != unix.ENXIO {
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, control.Fd(), unix.DM_DEV_REMOVE, uintptr(unsafe.Pointer(&request)))
+	if errno != 0 && errno != unix.ENXIO { // ENXIO means that the volume is already gone
 		return safepath.WrapErrno("close", m.mappingPath(id), errno)
 	}
 	return nil
@@ -72,10 +74,11 @@ func (m *DataDisks) closeWhenIdle(id string) error {
 // GuardEncryptedDisks.
 func (m *DataDisks) mountedMark(id string) string { return filepath.Join(m.Run, "unlocked", id) }
 
+// locked marks an error as the reason why the key of a disk is not available.
 func locked(reason error) error { return fmt.Errorf("%w: %w", agent.ErrLocked, reason) }
 
-// putEncrypted opens and mounts an encrypted disk, formatting it first if it is blank. Nothing
-// is mounted at its path.
+// putEncrypted opens and mounts an encrypted disk, formatting it first if it is blank. The caller has made sure
+// that nothing is mounted at the declared path.
 func (k *DiskDriver) putEncrypted(want *resource.DataDisk) error {
 	if err := k.checkStateNotHidden(want.Path); err != nil {
 		return err
@@ -83,16 +86,20 @@ func (k *DiskDriver) putEncrypted(want *resource.DataDisk) error {
 	if err := errors.Join(atomicfile.RemoveIfExists(k.m.mountedMark(want.ID)), os.MkdirAll(want.Path, 0o755)); err != nil {
 		return err
 	}
+	// While the disk is not mounted, a workload must not write unencrypted data into the mount point.
 	setImmutable(want.Path, true)
 	d, err := findDisk(k.m.System, want.Identity, want.ID)
 	if errors.Is(err, errUnplugged) {
 		return missingDisk(want)
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
-	if err := k.ensureOpen(want, d); errors.Is(err, agent.ErrLocked) {
+	err = k.ensureOpen(want, d)
+	if errors.Is(err, agent.ErrLocked) {
 		return err
-	} else if err != nil {
+	}
+	if err != nil {
 		return fmt.Errorf("disk %s (%s): %w", d.Path, d.Describe(), err)
 	}
 	if err := k.saveRecord(want, d); err != nil {
@@ -106,21 +113,23 @@ func (k *DiskDriver) putEncrypted(want *resource.DataDisk) error {
 
 // ensureOpen ensures that the disk's volume is open and has the declared file system.
 func (k *DiskDriver) ensureOpen(want *resource.DataDisk, d api.Disk) error {
-	again, err := k.wasFormatting(want, d)
+	needsFormatting, err := k.wasFormatting(want, d)
 	if err != nil {
 		return err
 	}
 	p, open := k.m.findMapping(func(p hardware.Mapping) bool { return p.ID == want.ID })
-	if open && (again || !k.m.isMappedBy(d, p)) { // left by an interruption, or by the disk before it was unplugged
+	if open && (needsFormatting || !k.m.isMappedBy(d, p)) {
+		// The open volume is left from an interrupted formatting, or from before the disk was unplugged.
 		if err := k.m.closeWhenIdle(want.ID); err != nil {
 			return err
 		}
-		if _, open = k.m.findMapping(func(p hardware.Mapping) bool { return p.ID == want.ID }); open {
+		open = k.m.IsVolumeOpen(want.ID)
+		if open {
 			return fmt.Errorf("its previous mapping, %s, is still in use; stop what uses it", k.m.mappingPath(want.ID))
 		}
 	}
 	if !open {
-		if again, err = k.openVolume(want, again); err != nil {
+		if needsFormatting, err = k.openVolume(want, needsFormatting); err != nil {
 			return err
 		}
 	}
@@ -129,18 +138,23 @@ func (k *DiskDriver) ensureOpen(want *resource.DataDisk, d api.Disk) error {
 		return err
 	}
 	defer f.Close()
-	if again {
+	if needsFormatting {
 		return k.makeFilesystem(want, f)
 	}
 	kind, id, err := ondisk.ReadSuperblock(f)
-	if err == nil && (kind != want.Filesystem || id != want.ID) {
-		err = fmt.Errorf("refusing to write to it: its encrypted volume holds the file system %s %s, not %s %s", cmp.Or(kind, "unknown"), cmp.Or(id, "unknown"), want.Filesystem, want.ID)
+	if err != nil {
+		return err
 	}
-	return err
+	if kind != want.Filesystem || id != want.ID {
+		return fmt.Errorf("refusing to write to it: its encrypted volume holds the file system %s %s, not %s %s",
+			cmp.Or(kind, "unknown"), cmp.Or(id, "unknown"), want.Filesystem, want.ID)
+	}
+	return nil
 }
 
-// openVolume opens a disk's volume, and reports whether it has just created it.
-func (k *DiskDriver) openVolume(want *resource.DataDisk, again bool) (created bool, err error) {
+// openVolume opens a disk's encrypted volume. It first creates the volume if the disk is blank, or if interrupted
+// says that an earlier formatting did not finish. created means that the volume still needs a file system.
+func (k *DiskDriver) openVolume(want *resource.DataDisk, interrupted bool) (created bool, err error) {
 	d, exclusive, err := openUnused(k.m.System, want.Identity, want.ID)
 	if err != nil {
 		return false, err
@@ -153,17 +167,18 @@ func (k *DiskDriver) openVolume(want *resource.DataDisk, again bool) (created bo
 	if len(found) == 0 && !ondisk.BlankThroughout(exclusive, d.Size) {
 		found = []api.Content{{Kind: "unknown"}}
 	}
-	ours := len(found) > 0 && holdsVolume(exclusive, want.ID)
-	switch {
-	case ours:
-	case len(found) > 0 && !(again && len(found) == 1 && found[0].Kind == "unknown"):
-		return false, fmt.Errorf("refusing to write to a disk that is neither blank nor encrypted with ID %s: it contains %s", want.ID, disklayout.DescribeContent(found[0]))
-	default:
+	hasVolume := len(found) > 0 && holdsVolume(exclusive, want.ID)
+	if !hasVolume {
+		if !mayFormat(found, interrupted) {
+			return false, fmt.Errorf("refusing to write to a disk that is neither blank nor encrypted with ID %s: it contains %s",
+				want.ID, disklayout.DescribeContent(found[0]))
+		}
 		if err := k.checkDeclaredDisk(want, d); err != nil {
 			return false, err
 		}
 	}
-	from, err := k.m.newestKey()
+
+	source, err := k.m.newestKey()
 	if err != nil {
 		return false, err
 	}
@@ -173,20 +188,22 @@ func (k *DiskDriver) openVolume(want *resource.DataDisk, again bool) (created bo
 	}
 	defer v.file.Close()
 	exclusive.Close() // cryptsetup needs exclusive access
-	if created = again || !ours; created {
+	created = interrupted || !hasVolume
+	if created {
 		if err := atomicfile.Replace(k.formatMark(want), []byte(d.Identity()), 0o600); err != nil {
 			return false, err
 		}
-		if err := v.format(from); err != nil {
+		if err := v.format(source); err != nil {
 			return false, err
 		}
 	}
-	return created, v.open(from.Node, hardware.MappingPrefix+want.ID)
+	return created, v.open(source.Node, hardware.MappingPrefix+want.ID)
 }
 
-// holdsVolume reports whether a disk has the volume for this ID. One copy of the header is enough.
+// holdsVolume reports whether a disk has the LUKS volume for this ID. It is enough that the first copy of the
+// LUKS header has the right label, or that the second copy is intact.
 func holdsVolume(f *os.File, id string) bool {
-	start := make([]byte, 72)
+	start := make([]byte, ondisk.LUKSLabelEnd)
 	_, _ = f.ReadAt(start, 0) // an unreadable disk has no label
 	if ondisk.LUKSContent(start).Name == ondisk.LUKSLabel(id) {
 		return true
@@ -220,25 +237,37 @@ func setImmutable(dir string, on bool) {
 	}
 	defer f.Close()
 	flags, err := unix.IoctlGetUint32(int(f.Fd()), unix.FS_IOC_GETFLAGS)
-	if names, _ := f.Readdirnames(1); err != nil || on == (flags&immutableFlag != 0) || on && len(names) > 0 {
+	if err != nil {
 		return
 	}
-	if unix.IoctlSetPointerInt(int(f.Fd()), unix.FS_IOC_SETFLAGS, int(flags^immutableFlag)) == nil {
-		_ = f.Sync() // the flag is set again before the next mount
+	isImmutable := flags&immutableFlag != 0
+	if isImmutable == on {
+		return
+	}
+	if names, _ := f.Readdirnames(1); on && len(names) > 0 {
+		return // the directory holds someone's files
+	}
+	if err := unix.IoctlSetPointerInt(int(f.Fd()), unix.FS_IOC_SETFLAGS, int(flags^immutableFlag)); err == nil {
+		_ = f.Sync() // if the change is lost, the agent sets the flag again before the next mount
 	}
 }
 
 // checkNotEncrypted fails if the directory is on an encrypted disk.
 func (m *DataDisks) checkNotEncrypted(dir string) error {
+	// Go up to the nearest mount point.
 	for ; ; dir = path.Dir(dir) {
 		mounts, err := m.mountsAt(dir)
+		if err != nil {
+			return err
+		}
 		if len(mounts) > 0 {
-			if _, is := m.mappingOf(mounts[len(mounts)-1]); is {
+			if _, isEncrypted := m.mappingOf(mounts[len(mounts)-1]); isEncrypted {
 				return fmt.Errorf("%s is an encrypted disk, which cannot be opened without the agent's state", dir)
 			}
+			return nil
 		}
-		if err != nil || len(mounts) > 0 || dir == "/" {
-			return err
+		if dir == "/" {
+			return nil
 		}
 	}
 }

@@ -19,14 +19,18 @@ func (m *DataDisks) GuardEncryptedDisks(d *resource.Declaration) *resource.Decla
 	}
 	guarded := *d
 	guarded.Resources = nil
-	needs := map[resource.Ref][]*resource.DataDisk{}
-	var earlier []*resource.DataDisk
+	needs := map[resource.Ref][]*resource.DataDisk{} // the encrypted disks that each resource depends on
+	var earlier []*resource.DataDisk                 // the encrypted disks that are declared before r
 	for _, r := range d.Resources {
 		disks := neededDisks(&r, earlier, needs)
 		if r.Disk != nil && r.Disk.Encrypted {
-			disks, earlier = append(disks, r.Disk), append(earlier, r.Disk)
+			disks = append(disks, r.Disk)
+			earlier = append(earlier, r.Disk)
 		}
-		if needs[r.Ref()] = disks; len(disks) > 0 && r.IsWorkload() && !r.Absent && r.Ref().Key() != "muster-host.service" {
+		needs[r.Ref()] = disks
+		// The agent's own service must start without the disks, because the agent opens them.
+		mustWait := r.IsWorkload() && !r.Absent && r.Ref().Key() != "muster-host.service"
+		if mustWait && len(disks) > 0 {
 			r.After = slices.Clone(r.After)
 			for _, k := range disks {
 				r.After = append(r.After, resource.NewRef(resource.KindDisk, k.Path))
@@ -42,8 +46,9 @@ func (m *DataDisks) GuardEncryptedDisks(d *resource.Declaration) *resource.Decla
 	return &guarded
 }
 
-// neededDisks returns those of the disks that r depends on, directly or not. needs has the
-// result for earlier resources.
+// neededDisks returns the elements of disks that r depends on. r depends on a disk if it uses a path on that
+// disk, or if it is ordered after or triggered by a resource that depends on the disk. needs holds the results
+// for the earlier resources.
 func neededDisks(r *resource.Resource, disks []*resource.DataDisk, needs map[resource.Ref][]*resource.DataDisk) []*resource.DataDisk {
 	paths := []string{r.Path()}
 	if r.VM != nil {
@@ -54,12 +59,16 @@ func neededDisks(r *resource.Resource, disks []*resource.DataDisk, needs map[res
 			paths = append(paths, mount.Source)
 		}
 	}
+	dependencies := slices.Concat(r.After, r.Triggers())
 	return slices.DeleteFunc(slices.Clone(disks), func(k *resource.DataDisk) bool {
-		return !slices.ContainsFunc(paths, func(p string) bool { return strings.HasPrefix(p+"/", k.Path+"/") }) &&
-			!slices.ContainsFunc(slices.Concat(r.After, r.Triggers()), func(ref resource.Ref) bool { return slices.Contains(needs[ref], k) })
+		direct := slices.ContainsFunc(paths, func(p string) bool { return strings.HasPrefix(p+"/", k.Path+"/") })
+		indirect := slices.ContainsFunc(dependencies, func(ref resource.Ref) bool { return slices.Contains(needs[ref], k) })
+		return !direct && !indirect
 	})
 }
 
+// guardContainer returns a copy of c that cannot start unless the disks are mounted. For each disk it adds a
+// bind mount of a directory that exists only while that disk is mounted.
 func (m *DataDisks) guardContainer(c resource.Container, disks []*resource.DataDisk) *resource.Container {
 	c.Mounts = slices.Clone(c.Mounts)
 	for _, k := range disks {
@@ -68,7 +77,8 @@ func (m *DataDisks) guardContainer(c resource.Container, disks []*resource.DataD
 	return &c
 }
 
-// guardService returns the resources of a service's drop-in, and makes r depend on them.
+// guardService returns the resources for a systemd drop-in that keeps the service r from starting unless the
+// disks are mounted. It also changes r, so that it is applied after the drop-in.
 func guardService(r *resource.Resource, disks []*resource.DataDisk, d *resource.Declaration) (all []resource.Resource) {
 	dir := path.Join(systemd.UnitDir, r.Ref().Key()+".d")
 	if d.Find(resource.NewRef(resource.KindDirectory, dir)) == nil {

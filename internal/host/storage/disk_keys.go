@@ -19,13 +19,13 @@ type KeySource struct {
 	Node   string `json:"node"` // the ID of the node that owns the disk
 }
 
-// DiskKeys derives the keys of encrypted disks. Its methods must not block, and must be safe
-// for concurrent use. An error says what the keys are waiting for, in words that change only
-// when the situation does.
+// DiskKeys derives the keys of encrypted disks. Its methods must not block, and must be safe for concurrent
+// use. An error says why the keys are not available yet. Its text must change only when that reason changes,
+// because DiskAvailability treats a new text as a change.
 type DiskKeys interface {
 	// Newest returns the source of the keys that this node's disks should have.
 	Newest() (KeySource, error)
-	// Key returns the key of the disk with this ID. The caller may overwrite it.
+	// Key returns the key of the disk with this ID. The caller may overwrite the returned bytes.
 	Key(from KeySource, disk string) ([]byte, error)
 }
 
@@ -39,7 +39,7 @@ func EncryptedDisks(d *resource.Declaration) (all []resource.DataDisk) {
 	return all
 }
 
-// DiskKeySources returns, by disk ID, the oldest key that still opens each of the encrypted
+// DiskKeySources returns, by disk ID, the source of the oldest key that still opens each of the encrypted
 // disks. It leaves out disks that are missing or not formatted yet.
 func (m *DataDisks) DiskKeySources(all []resource.DataDisk) map[string]KeySource {
 	sources := map[string]KeySource{}
@@ -65,10 +65,11 @@ func ReadKeySources(device string) (disk string, sources []KeySource, err error)
 	}
 	defer f.Close()
 	err = errors.New("it is not a disk that muster encrypted")
+	// Take the disk's ID from the label in either copy of the LUKS header.
 	for _, at := range []int64{0, luksHeaderSize} {
-		start := make([]byte, 72)
+		start := make([]byte, ondisk.LUKSLabelEnd)
 		_, _ = f.ReadAt(start, at) // an unreadable copy has no label
-		id, labeled := strings.CutPrefix(inventory.Printable(start[24:]), ondisk.LUKSLabel(""))
+		id, labeled := strings.CutPrefix(inventory.Printable(start[ondisk.LUKSLabelStart:]), ondisk.LUKSLabel(""))
 		if !labeled {
 			continue
 		}
@@ -98,19 +99,22 @@ func (m *DataDisks) findVolume(k resource.DataDisk) *volume {
 		return nil
 	}
 	v, err := m.openDiskVolume(k.ID, d)
-	if err == nil && !holdsVolume(v.file, k.ID) {
+	if err != nil {
+		return nil
+	}
+	if !holdsVolume(v.file, k.ID) {
 		v.file.Close()
 		return nil
 	}
 	return v
 }
 
-// RekeyDisks gives the encrypted disks of d the newest key, and notes the results in r. It is
-// not part of the apply, where a failure would stop the workloads of a disk that still works.
+// RekeyDisks gives the encrypted disks of d the newest key, and notes the results in the report r. Rekeying is
+// not part of applying a disk resource, because a failure there would stop the workloads of a disk that still works.
 func (m *DataDisks) RekeyDisks(d *resource.Declaration, r *resource.Report) {
 	to, err := m.newestKey()
 	if err != nil {
-		return
+		return // the keys are not available yet
 	}
 	for _, k := range EncryptedDisks(d) {
 		v := m.findVolume(k)
@@ -127,7 +131,8 @@ func (m *DataDisks) RekeyDisks(d *resource.Declaration, r *resource.Report) {
 		}
 		m.Log.Info("encrypted disk " + k.ID + ": " + note)
 		for i := range r.Lines {
-			if l := &r.Lines[i]; l.Ref == resource.NewRef(resource.KindDisk, k.Path) && l.Reason == "" {
+			l := &r.Lines[i]
+			if l.Ref == resource.NewRef(resource.KindDisk, k.Path) && l.Reason == "" {
 				l.Reason = note
 			}
 		}

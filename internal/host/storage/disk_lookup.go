@@ -37,22 +37,27 @@ func findDisk(m *hardware.System, identity, filesystemID string) (api.Disk, erro
 	if err != nil {
 		return api.Disk{}, err
 	}
-	if all = disksWithIdentity(all, identity); len(all) == 0 {
+	all = disksWithIdentity(all, identity)
+	if len(all) == 0 {
 		return api.Disk{}, errUnplugged
 	}
 	if len(all) > 1 && filesystemID != "" {
-		if holders := slices.DeleteFunc(slices.Clone(all), func(d api.Disk) bool { return !holdsFilesystem(d, filesystemID) }); len(holders) > 0 {
+		holders := slices.DeleteFunc(slices.Clone(all), func(d api.Disk) bool { return !holdsFilesystem(d, filesystemID) })
+		if len(holders) > 0 {
 			all = holders
 		}
 	}
 	if len(all) > 1 && !arePathsToOneDisk(all) {
-		return api.Disk{}, fmt.Errorf("%d disks have the identity %q, including %s and %s; refusing to touch any of them", len(all), identity, all[0].Path, all[1].Path)
+		return api.Disk{}, fmt.Errorf("%d disks have the identity %q, including %s and %s; refusing to touch any of them",
+			len(all), identity, all[0].Path, all[1].Path)
 	}
 	d := all[0]
-	for _, other := range all[1:] { // the disk is in use if any path is
+	// Contents lists the current uses of a device. The disk is in use if any path to it is in use.
+	for _, other := range all[1:] {
 		d.Contents = append(d.Contents, other.Contents...)
 	}
-	if !d.AnswersTo(identity) { // a shorter name must not pass for the identity of this disk
+	if !d.AnswersTo(identity) {
+		// The disk was found by a shorter, less exact name, which must not become its identity.
 		return d, nil
 	}
 	return d.WithIdentity(identity), nil
@@ -68,6 +73,7 @@ func holdsFilesystem(d api.Disk, id string) bool {
 	return found == id || holdsVolume(f, id)
 }
 
+// arePathsToOneDisk reports whether the devices are several paths to the same disk, as with multipath SAS.
 func arePathsToOneDisk(devices []api.Disk) bool {
 	devices = slices.Clone(devices)
 	for i, d := range devices {
@@ -84,14 +90,19 @@ func arePathsToOneDisk(devices []api.Disk) bool {
 // file system with this UUID.
 func (k *DiskDriver) recordPath(id string) string { return filepath.Join(k.stateDir, "disk-"+id) }
 
-// lastSeenOn returns the disk that last held a file system, with its declared identity.
+// lastSeenOn returns the saved description of the disk that last held the file system with this UUID. The
+// field KnownAs of the result is the identity under which that disk was declared.
 func (k *DiskDriver) lastSeenOn(id string) (d api.Disk, found bool) {
 	text, err := os.ReadFile(k.recordPath(id))
-	return d, err == nil && json.Unmarshal(text, &d) == nil
+	if err != nil {
+		return d, false
+	}
+	err = json.Unmarshal(text, &d)
+	return d, err == nil
 }
 
-// saveRecord records which disk holds a declared file system, unless the disk is declared by
-// its only identity.
+// saveRecord records which disk holds a declared file system. The record lets the agent notice another disk that
+// shares only the declared serial number or WWN. A disk that is declared by its only identity needs no record.
 func (k *DiskDriver) saveRecord(want *resource.DataDisk, d api.Disk) error {
 	record := api.Disk{Vendor: d.Vendor, Model: d.Model, Serial: d.Serial, WWN: d.WWN, KnownAs: want.Identity}
 	if len(d.Identities()) < 2 && d.AnswersTo(want.Identity) {
@@ -111,7 +122,8 @@ func (k *DiskDriver) deleteRecord(id string) error {
 	return atomicfile.RemoveIfExists(k.recordPath(id))
 }
 
-// checkDeclaredDisk fails if d has the declared identity but may be a different disk.
+// checkDeclaredDisk fails if d has the declared identity, but differs in its other identifiers from the disk
+// that last held the declared file system.
 func (k *DiskDriver) checkDeclaredDisk(want *resource.DataDisk, d api.Disk) error {
 	old, found := k.lastSeenOn(want.ID)
 	if !found || old.KnownAs != want.Identity {
@@ -122,7 +134,8 @@ func (k *DiskDriver) checkDeclaredDisk(want *resource.DataDisk, d api.Disk) erro
 		return nil
 	}
 	if old.RealSerial() == d.RealSerial() {
-		return fmt.Errorf("refusing to write to it: disk %s has the same serial number, but the identity %q; put that disk back", want.ID, old.Identity())
+		return fmt.Errorf("refusing to write to it: disk %s has the same serial number, but the identity %q; put that disk back",
+			want.ID, old.Identity())
 	}
 	return fmt.Errorf("refusing to write to it: disk %s has the same WWN, but the serial number %s; put that disk back", want.ID, old.Serial)
 }

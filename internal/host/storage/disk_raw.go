@@ -14,32 +14,36 @@ import (
 	"muster.internal/internal/ondisk"
 )
 
-// A BlueStore disk has nothing to mount. Its path gets a tmpfs with a device file instead, and the
-// disk as the source. So it is treated like any other: it counts as in use, cannot be unmounted
-// while the OSD has it open, and leaves no path to another disk after a reboot.
+// A disk for Ceph's BlueStore has no file system to mount. Instead the agent mounts a small tmpfs at the declared
+// path, names the disk as the source of that mount, and creates a device file for the disk in it. The disk then
+// behaves like any other: it counts as in use, and cannot be unmounted while Ceph's OSD has it open. The device
+// file also vanishes at a reboot, after which its device number could belong to another disk.
 const (
 	deviceFile = "block"
-	idFile     = "id" // written last
+	idFile     = "id" // holds the disk's ID; it is written last, and so shows that the mount is complete
 )
 
-func holdsDevice(on hardware.Mount) bool {
-	return on.Filesystem == "tmpfs" && strings.HasPrefix(on.Source, "/")
+// holdsDevice reports whether a mount is the tmpfs that stands for a BlueStore disk.
+func holdsDevice(mount hardware.Mount) bool {
+	return mount.Filesystem == "tmpfs" && strings.HasPrefix(mount.Source, "/")
 }
 
-// labelDevice marks a blank disk as that of the OSD with this UUID. Ceph keeps the text when it
-// formats the disk.
+// labelDevice writes a BlueStore label to a blank disk, which marks the disk as belonging to the Ceph OSD with
+// this UUID. Ceph keeps the label's text when it formats the disk.
 func labelDevice(id string, device *os.File) error {
 	f, err := os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", device.Fd()), os.O_WRONLY|unix.O_EXCL, 0)
 	if err != nil {
 		return fmt.Errorf("opening %s for writing: %w", device.Name(), err)
 	}
-	block := make([]byte, 4096) // a new encrypted volume does not read as zeros
+	// Write a whole block, because a new encrypted volume would have random bytes after the label.
+	block := make([]byte, 4096)
 	copy(block, ondisk.BlueStoreLabel(id))
 	_, err = f.Write(block)
 	return errors.Join(err, f.Close())
 }
 
-// mountDevice provides device at the declared path, which target refers to.
+// mountDevice mounts the tmpfs for a BlueStore disk, and creates the file for device in it. target is a path in
+// /proc/self/fd that leads to the declared mount point.
 func mountDevice(want *resource.DataDisk, device, target string) error {
 	var st unix.Stat_t
 	if err := unix.Stat(device, &st); err != nil {

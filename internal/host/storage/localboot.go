@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,11 +27,12 @@ import (
 const (
 	// loadersDir holds the signed shim and GRUB in an image's root file system.
 	loadersDir = "usr/lib/muster/efi"
-	// localBootMark is in the initrd of an image whose root has those loaders.
+	// localBootMark is a file in the initrd of each image whose root file system has those loaders.
 	localBootMark = "etc/muster-local-boot"
-	// goodArgsFile, in bootDir, has the kernel arguments of the last network boot that linked.
+	// goodArgsFile, in bootDir, has the kernel arguments of the last good boot. That is the last network boot
+	// after which the agent connected to the control plane.
 	goodArgsFile = "cmdline"
-	// These are in bootDir too. The loaders have the same names in loadersDir.
+	// These files are in bootDir too. GRUB and the shim have the same names in loadersDir.
 	grubConfigFile, grubFile, shimFile = "grub.cfg", "grub.efi", "shim.efi"
 )
 
@@ -55,7 +55,7 @@ type LocalBoot struct {
 // NewLocalBoot returns the local boot of the machine whose pool p manages.
 func NewLocalBoot(p *PoolManager) *LocalBoot { return &LocalBoot{p.System, p} }
 
-// bootDir is the pool's copy of the EFI partitions' contents, from which a new disk is filled.
+// bootDir returns the directory on the pool that holds the master copy of the files on the EFI partitions.
 func (m *LocalBoot) bootDir() string { return filepath.Join(m.pools.VarDir(), "boot") }
 
 // SupportsLocalBoot reports whether a setup from this initrd can make the machine bootable.
@@ -63,7 +63,7 @@ func (m *LocalBoot) SupportsLocalBoot() bool {
 	return hardware.Exists(m.Sys, "firmware/efi") && hardware.Exists(os.DirFS(m.Root), localBootMark)
 }
 
-// goodBoot returns the arguments that SaveGoodBoot saved last.
+// goodBoot returns the kernel arguments that SaveGoodBoot saved last, both parsed and as a list of words.
 func (m *LocalBoot) goodBoot() (agent.Args, []string, error) {
 	line, err := os.ReadFile(filepath.Join(m.bootDir(), goodArgsFile))
 	if err != nil {
@@ -73,8 +73,9 @@ func (m *LocalBoot) goodBoot() (agent.Args, []string, error) {
 	return args, strings.Fields(string(line)), err
 }
 
-// SaveGoodBoot makes the running network boot the one that the EFI partitions should have. It
-// fetches the kernel and initrd from the booter, unless the pool has them.
+// SaveGoodBoot records that the running network boot, whose kernel command line is cmdline, works. It saves the
+// boot's kernel, initrd, loaders and arguments on the pool, from where SyncBootDisks copies them to the EFI
+// partitions. It fetches the kernel and initrd from the booter, unless the pool has them.
 func (m *LocalBoot) SaveGoodBoot(ctx context.Context, cmdline string) error {
 	args, err := agent.ParseArgs(cmdline)
 	if err != nil {
@@ -100,11 +101,13 @@ func (m *LocalBoot) SaveGoodBoot(ctx context.Context, cmdline string) error {
 		if err == nil {
 			err = atomicfile.Ensure(filepath.Join(dir, name), string(loader), 0o600)
 		}
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // an image without loaders uses its predecessor's
+		// If the image has no loaders, keep those that were saved from an earlier image.
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
-	if err := atomicfile.Ensure(filepath.Join(dir, goodArgsFile), strings.Join(agent.LocalArgs(cmdline), " ")+"\n", 0o600); err != nil {
+	localArgs := strings.Join(agent.LocalArgs(cmdline), " ") + "\n"
+	if err := atomicfile.Ensure(filepath.Join(dir, goodArgsFile), localArgs, 0o600); err != nil {
 		return err
 	}
 	return removeAllBut(dir, goodArgsFile, grubConfigFile, grubFile, shimFile, args.KernelSum, args.InitrdSum)
@@ -123,12 +126,12 @@ func removeAllBut(dir string, keep ...string) error {
 // An efiFile is a file of an EFI partition, with the path and SHA-256 of its source.
 type efiFile struct{ name, from, sum string }
 
-// efiFiles returns the contents of an EFI partition, in an order that keeps it bootable
-// while they are written.
+// efiFiles writes GRUB's configuration for the saved good boot to the pool. It returns that boot's image and the
+// files that an EFI partition needs. Writing the files in that order keeps the partition bootable at every step.
 func (m *LocalBoot) efiFiles() (image api.ImageRef, files []efiFile, err error) {
 	args, words, err := m.goodBoot()
 	if errors.Is(err, fs.ErrNotExist) {
-		err = ErrNoGoodBoot
+		return image, nil, ErrNoGoodBoot
 	}
 	if err != nil {
 		return image, nil, err
@@ -164,15 +167,22 @@ func grubQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`
 
 // SyncBootDisks writes the saved good boot to the EFI partition of each of the pool's disks,
 // one after another, and updates the firmware's boot order. It clears the EFI partitions of
-// disks that have left the pool.
+// disks that have left the pool. netbooted says whether the machine has booted from the network this time.
 func (m *LocalBoot) SyncBootDisks(netbooted bool) (status api.LocalBoot, err error) {
 	p, err := m.pools.Pool()
-	if err != nil || p == nil {
-		return status, fmt.Errorf("cannot update the EFI partitions: reading the pool: %w", cmp.Or(err, fs.ErrNotExist))
+	const unreadable = "cannot update the EFI partitions: reading the pool: %w"
+	if err != nil {
+		return status, fmt.Errorf(unreadable, err)
 	}
-	isComplete := true
+	if p == nil {
+		return status, fmt.Errorf(unreadable, fs.ErrNotExist)
+	}
+	lacksDisk := false
 	for _, member := range p.Groups[0].Members {
-		if isComplete = isComplete && member.State != inventory.MemberAbsent; !member.Incoming {
+		if member.State == inventory.MemberAbsent {
+			lacksDisk = true
+		}
+		if !member.Incoming {
 			status.Disks++
 		}
 	}
@@ -180,21 +190,30 @@ func (m *LocalBoot) SyncBootDisks(netbooted bool) (status api.LocalBoot, err err
 	if err != nil {
 		return status, err
 	}
+
 	image, files, filesErr := m.efiFiles()
 	var ready []bootLayout
 	for _, d := range disks {
-		var failed error
-		switch member := memberOn(p, d.Disk); {
-		case member == nil && isComplete: // otherwise it may be the missing disk, plugged in again
-			failed = m.clearEFI(d)
-		case member != nil && !member.Incoming && filesErr == nil && !slices.Contains(ready, d.bootLayout): // a disk may have two paths
-			// A cause that formatting has not cured on one disk must not empty the others.
-			if failed = m.fillEFI(d, files, err == nil); failed == nil {
+		var diskErr error
+		member := memberOn(p, d.Disk)
+		switch {
+		case member == nil && lacksDisk:
+			// This may be the pool's missing disk, plugged in again, so leave it bootable.
+		case member == nil:
+			diskErr = m.clearEFI(d)
+		case slices.Contains(ready, d.bootLayout):
+			// This is a second path to a disk that is already done.
+		case !member.Incoming && filesErr == nil:
+			// After one disk has failed, format no other. The cause may be one that formatting does not
+			// cure, and every disk would lose its bootable image.
+			mayRepair := err == nil
+			diskErr = m.fillEFI(d, files, mayRepair)
+			if diskErr == nil {
 				ready = append(ready, d.bootLayout)
 			}
 		}
-		if failed != nil {
-			err = errors.Join(err, fmt.Errorf("updating the EFI partition of %s (%s): %w", d.Path, d.Describe(), failed))
+		if diskErr != nil {
+			err = errors.Join(err, fmt.Errorf("updating the EFI partition of %s (%s): %w", d.Path, d.Describe(), diskErr))
 		}
 	}
 	if len(ready) == 0 {
@@ -204,33 +223,46 @@ func (m *LocalBoot) SyncBootDisks(netbooted bool) (status api.LocalBoot, err err
 	return status, errors.Join(err, setBootDisks(image, ready, netbooted))
 }
 
+// loaderPaths returns the UEFI device path of the boot loader on each of the disks.
 func loaderPaths(disks []bootLayout) (all []efiboot.DevicePath) {
 	for _, d := range disks {
-		p := efiboot.Partition{Number: efiPartition, Start: uint64(efiStart / d.sector), Sectors: uint64(api.EFIPartitionSize / d.sector), GPT: true, Signature: d.efiGUID}
+		p := efiboot.Partition{
+			Number:    efiPartition,
+			Start:     uint64(efiStart / d.sector),
+			Sectors:   uint64(api.EFIPartitionSize / d.sector),
+			GPT:       true,
+			Signature: d.efiGUID,
+		}
 		all = append(all, efiboot.LoaderPath(p, `\`+strings.ReplaceAll(shimPath, "/", `\`)))
 	}
 	return all
 }
 
-func setBootDisks(image api.ImageRef, disks []bootLayout, netbooted bool) error {
-	v, err := efiboot.Open()
-	var netboot efiboot.DevicePath
-	if err == nil && netbooted {
-		netboot, err = v.Netboot()
-	}
-	if err == nil {
-		err = v.SetEntries(netboot, loaderPaths(disks)...)
-	}
-	if err == nil {
-		err = v.SetNote(goodImageNote, image.String())
-	}
+// setBootDisks gives the firmware a boot entry for each of the disks, and records there which image the disks
+// hold. If netbooted is set, the network device from which the machine has booted comes first in the boot order.
+func setBootDisks(image api.ImageRef, disks []bootLayout, netbooted bool) (err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("updating the firmware's boot order: %w; make sure that it lists the network, then the pool's disks", err)
+		}
+	}()
+	firmware, err := efiboot.Open()
 	if err != nil {
-		return fmt.Errorf("updating the firmware's boot order: %w; make sure that it lists the network, then the pool's disks", err)
+		return err
 	}
-	return nil
+	var netboot efiboot.DevicePath
+	if netbooted {
+		if netboot, err = firmware.Netboot(); err != nil {
+			return err
+		}
+	}
+	if err := firmware.SetEntries(netboot, loaderPaths(disks)...); err != nil {
+		return err
+	}
+	return firmware.SetNote(goodImageNote, image.String())
 }
 
-// DisableLocalBoot makes the machine's disks unbootable, and returns how many were not.
+// DisableLocalBoot makes the machine's disks unbootable, and returns how many had a formatted EFI partition.
 // It leaves the pool's data alone.
 func (m *LocalBoot) DisableLocalBoot() (cleared int, _ error) {
 	disks, err := m.pools.bootDisks()
@@ -243,27 +275,29 @@ func (m *LocalBoot) DisableLocalBoot() (cleared int, _ error) {
 		}
 		err = errors.Join(err, m.clearEFI(d))
 	}
-	return cleared, errors.Join(err, os.RemoveAll(m.bootDir()), m.forgetBootDisks())
+	return cleared, errors.Join(err, os.RemoveAll(m.bootDir()), m.removeBootEntries())
 }
 
-// forgetBootDisks removes what the firmware knows about the disks.
-func (m *LocalBoot) forgetBootDisks() error {
+// removeBootEntries removes the disks' boot entries from the firmware, and cancels a pending fallback to them.
+func (m *LocalBoot) removeBootEntries() error {
 	return errors.Join(m.EndTrial(), setBootDisks(api.ImageRef{}, nil, false))
 }
 
-// withEFI calls do with a disk's EFI partition, once the disk is known to be the same one.
+// withEFI opens a disk's EFI partition with the given flags, and calls do with it. It first reads the partition
+// table again, because another disk may have taken the device's name since d was read.
 func (m *LocalBoot) withEFI(d bootDisk, flags int, do func(*os.File) error) error {
 	f, err := os.OpenFile(partitionPath(d.Path, efiPartition), flags|unix.O_NOFOLLOW, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	if now, _ := bootLayoutOf(d.Disk); now != d.bootLayout {
+	if current, _ := bootLayoutOf(d.Disk); current != d.bootLayout {
 		return errors.New("this path now leads to another disk")
 	}
 	return do(f)
 }
 
+// isFormatted reports whether a disk's EFI partition has the signature that ends a FAT boot sector.
 func (m *LocalBoot) isFormatted(d bootDisk) (formatted bool, err error) {
 	err = m.withEFI(d, os.O_RDONLY, func(f *os.File) error {
 		mark := make([]byte, 2)
@@ -278,24 +312,36 @@ func (m *LocalBoot) isFormatted(d bootDisk) (formatted bool, err error) {
 
 // clearEFI destroys the file system of an EFI partition.
 func (m *LocalBoot) clearEFI(d bootDisk) error {
-	if formatted, err := m.isFormatted(d); !formatted {
+	formatted, err := m.isFormatted(d)
+	if err != nil {
 		return err
+	}
+	if !formatted {
+		return nil
 	}
 	m.unmountEFI()
 	return m.withEFI(d, os.O_WRONLY|unix.O_EXCL, func(f *os.File) error {
-		_, err := f.WriteAt(make([]byte, 2<<20), 0) // the boot sectors, both tables and the root directory
+		// The first 2 MiB cover the boot sectors, both allocation tables and the root directory.
+		_, err := f.WriteAt(make([]byte, 2<<20), 0)
 		return errors.Join(err, f.Sync())
 	})
 }
 
-// fillEFI updates an EFI partition. It formats one that is new, or, if mayRepair is set, damaged.
+// fillEFI writes the files to a disk's EFI partition. It first formats a partition that has no file system. If
+// mayRepair is set, it also formats a partition whose file system turns out to be damaged.
 func (m *LocalBoot) fillEFI(d bootDisk, files []efiFile, mayRepair bool) error {
 	formatted, err := m.isFormatted(d)
-	if formatted {
-		err = m.updateEFI(d, files)
-	}
-	if formatted && !(mayRepair && isFATDamage(err)) || !formatted && err != nil {
+	if err != nil {
 		return err
+	}
+	if formatted {
+		err := m.updateEFI(d, files)
+		if err == nil {
+			return nil
+		}
+		if !mayRepair || !isFATDamage(err) {
+			return err
+		}
 	}
 	if err := m.withEFI(d, os.O_WRONLY|unix.O_EXCL, func(f *os.File) error { return formatEFI(f, d.sector) }); err != nil {
 		return err
@@ -304,14 +350,15 @@ func (m *LocalBoot) fillEFI(d bootDisk, files []efiFile, mayRepair bool) error {
 }
 
 // isFATDamage reports whether formatting may cure err. After other errors, such as a kernel that
-// refuses to load vfat, it would only destroy an image that boots.
+// refuses to load vfat, formatting would only destroy an image that boots.
 func isFATDamage(err error) bool {
-	return slices.ContainsFunc([]error{unix.EINVAL, unix.EIO, unix.EROFS, unix.ENOSPC, unix.ENOTDIR, unix.EISDIR}, func(e error) bool { return errors.Is(err, e) })
+	damage := []error{unix.EINVAL, unix.EIO, unix.EROFS, unix.ENOSPC, unix.ENOTDIR, unix.EISDIR}
+	return slices.ContainsFunc(damage, func(e error) bool { return errors.Is(err, e) })
 }
 
 func (m *LocalBoot) efiMountPoint() string { return filepath.Join(m.Run, "efi") }
 
-// unmountEFI ends a mount that a killed agent has left.
+// unmountEFI unmounts an EFI partition that an earlier agent has left mounted because it was killed.
 func (m *LocalBoot) unmountEFI() { _ = unix.Unmount(m.efiMountPoint(), 0) }
 
 // updateEFI writes the files that differ, and then reads them back from the disk.
@@ -321,13 +368,19 @@ func (m *LocalBoot) updateEFI(d bootDisk, files []efiFile) error {
 		return err
 	}
 	m.unmountEFI()
+	// The first round writes. The second round mounts the partition anew, so that it reads from the disk and not
+	// from the cache, and must find nothing to change.
 	for range 2 {
-		if err := unix.Mount(partitionPath(d.Path, efiPartition), dir, "vfat", unix.MS_NOATIME|unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+		const flags = unix.MS_NOATIME | unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
+		if err := unix.Mount(partitionPath(d.Path, efiPartition), dir, "vfat", flags, ""); err != nil {
 			return fmt.Errorf("mounting it as vfat: %w", err)
 		}
 		changed, err := writeEFIFiles(dir, files)
-		if err = errors.Join(err, unix.Unmount(dir, 0)); err != nil || !changed {
+		if err = errors.Join(err, unix.Unmount(dir, 0)); err != nil {
 			return err
+		}
+		if !changed {
+			return nil
 		}
 	}
 	return fmt.Errorf("its files differ from what was written: %w", unix.EIO)
@@ -350,7 +403,8 @@ func writeEFIFiles(dir string, files []efiFile) (changed bool, _ error) {
 	return changed, removeAllBut(filepath.Join(dir, "muster"), keep...)
 }
 
-// copyToFAT replaces a file. It cannot use atomicfile, which sets a mode that FAT may refuse.
+// copyToFAT replaces the file name with a copy of the file from, by way of a temporary file. It cannot use
+// atomicfile, which sets a mode that FAT may refuse.
 func copyToFAT(name, from string) error {
 	source, err := os.Open(from)
 	if err != nil {

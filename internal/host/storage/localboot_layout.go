@@ -25,8 +25,8 @@ import (
 	"muster.internal/internal/proto/gpt"
 )
 
-// A disk of a pool that boots locally has the boot layout: a GPT with an EFI partition
-// named efiPartitionName, and the pool's partition, named after the machine's UUID.
+// If a machine can boot from its own disks, each disk of its pool has the "boot layout". That is a GPT with an
+// EFI partition named efiPartitionName, followed by the pool's partition, which is named after the machine's UUID.
 const (
 	efiPartitionName = "muster-boot"
 	efiLabel         = "MUSTER-BOOT"
@@ -38,12 +38,13 @@ const (
 
 // A bootLayout describes the partition table of a disk that has the boot layout.
 type bootLayout struct {
-	owner   string // the machine's UUID
-	efiGUID gpt.GUID
-	sector  int64
+	owner   string   // the machine's UUID
+	efiGUID gpt.GUID // identifies the EFI partition
+	sector  int64    // the sector size in bytes
 }
 
-// readBootLayout returns false if the disk has any other partition table, or none.
+// readBootLayout reads the partition table of a disk of size bytes. It returns false unless the table is exactly
+// the boot layout.
 func readBootLayout(r io.ReaderAt, size int64) (bootLayout, bool) {
 	table, err := gpt.Read(io.NewSectionReader(r, 0, size))
 	if err != nil {
@@ -64,8 +65,12 @@ func readBootLayout(r io.ReaderAt, size int64) (bootLayout, bool) {
 // newEFIPartition returns the EFI partition of the boot layout.
 func newEFIPartition(sector int64, id gpt.GUID) gpt.Partition {
 	return gpt.Partition{
-		Number: efiPartition, Type: gpt.EFISystem, ID: id, Name: efiPartitionName,
-		First: uint64(efiStart / sector), Last: uint64(poolStart/sector - 1),
+		Number: efiPartition,
+		Type:   gpt.EFISystem,
+		ID:     id,
+		Name:   efiPartitionName,
+		First:  uint64(efiStart / sector),
+		Last:   uint64(poolStart/sector - 1),
 	}
 }
 
@@ -97,35 +102,37 @@ func poolDevice(d api.Disk) string {
 // partitionForBoot gives a wiped disk the boot layout, and returns the pool's partition. The
 // EFI partition stays empty.
 func (m *PoolManager) partitionForBoot(d api.Disk, owner string) (string, error) {
-	failed := func(err error) (string, error) {
+	if err := m.createBootPartitions(d, owner); err != nil {
 		return "", fmt.Errorf("partitioning %s (%s): %w", d.Path, d.Describe(), err)
 	}
-	f, err := os.OpenFile(d.Path, os.O_RDWR|unix.O_EXCL|unix.O_NOFOLLOW, 0)
-	if err != nil {
-		return failed(err)
-	}
-	err = m.CheckOpenDisk(d, f)
-	var sector int
-	if err == nil {
-		sector, err = unix.IoctlGetInt(int(f.Fd()), unix.BLKSSZGET)
-	}
-	if err == nil {
-		err = writeBootLayout(f, d.Size, int64(sector), owner)
-	}
-	if err == nil {
-		err = announcePartitions(f, d.Size)
-	}
-	if err := errors.Join(err, f.Close()); err != nil {
-		return failed(err)
-	}
-	// udev reads the table again after the close, which briefly removes the partitions. An
-	// initrd has no udev.
+	// When the disk is closed, udev rereads its table, which briefly removes the partitions. Wait for that.
+	// The command fails in an initrd, which has no udev.
 	_, _ = tool.Output(m.Log, "udevadm", "settle", "--timeout=30")
 	return partitionPath(d.Path, poolPartition), nil
 }
 
-// announcePartitions makes the kernel create the devices of the boot layout, even if it was built
-// without a reader for GPTs.
+// createBootPartitions writes the boot layout to a disk, and makes the kernel create the partitions' devices.
+func (m *PoolManager) createBootPartitions(d api.Disk, owner string) (err error) {
+	f, err := os.OpenFile(d.Path, os.O_RDWR|unix.O_EXCL|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	if err := m.CheckOpenDisk(d, f); err != nil {
+		return err
+	}
+	sector, err := unix.IoctlGetInt(int(f.Fd()), unix.BLKSSZGET)
+	if err != nil {
+		return err
+	}
+	if err := writeBootLayout(f, d.Size, int64(sector), owner); err != nil {
+		return err
+	}
+	return announcePartitions(f, d.Size)
+}
+
+// announcePartitions makes the kernel create the devices for the two partitions of the boot layout. It adds
+// each partition explicitly too, because a kernel that was built without support for GPT does not find them.
 func announcePartitions(f *os.File, size int64) error {
 	if err := unix.IoctlSetInt(int(f.Fd()), unix.BLKRRPART, 0); err != nil {
 		return err
@@ -135,15 +142,20 @@ func announcePartitions(f *os.File, size int64) error {
 		{Pno: poolPartition, Start: poolStart, Length: poolPartitionEnd(size) - poolStart},
 	} {
 		arg := unix.BlkpgIoctlArg{Op: unix.BLKPG_ADD_PARTITION, Datalen: int32(unsafe.Sizeof(p)), Data: (*byte)(unsafe.Pointer(&p))}
-		if _, _, e := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.BLKPG, uintptr(unsafe.Pointer(&arg))); e != 0 && e != unix.EBUSY { // it exists
-			return e
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.BLKPG, uintptr(unsafe.Pointer(&arg)))
+		if errno != 0 && errno != unix.EBUSY { // EBUSY means that the kernel already has the partition
+			return errno
 		}
 	}
 	return nil
 }
 
-// poolPartitionEnd leaves the last full MiB of a disk to the backup table.
-func poolPartitionEnd(size int64) int64 { return size>>20<<20 - 1<<20 }
+// poolPartitionEnd returns the offset at which the pool's partition ends on a disk of size bytes. It leaves the
+// last full MiB free for the backup copy of the GPT.
+func poolPartitionEnd(size int64) int64 {
+	const mib = 1 << 20
+	return (size/mib - 1) * mib
+}
 
 // writeBootLayout writes the partition table, after clearing what
 // earlier contents left at the places of the new partitions' superblocks.
@@ -152,7 +164,8 @@ func writeBootLayout(f *os.File, size, sector int64, owner string) error {
 	if poolEnd <= poolStart || sector != 512 && sector != 4096 {
 		return fmt.Errorf("a disk of %d bytes with sectors of %d bytes cannot hold an EFI partition and a pool", size, sector)
 	}
-	table, sectors := gpt.New(sector, gpt.FromUUID(uuid.New())), uint64(size/sector)
+	table := gpt.New(sector, gpt.FromUUID(uuid.New()))
+	sectors := uint64(size / sector)
 	efi := newEFIPartition(sector, gpt.FromUUID(uuid.New()))
 	pool := gpt.Partition{
 		Type: gpt.LinuxData, ID: gpt.FromUUID(uuid.New()), Name: owner,
@@ -174,32 +187,51 @@ func writeBootLayout(f *os.File, size, sector int64, owner string) error {
 	return f.Sync()
 }
 
-// formatEFI writes an empty FAT32 file system to an EFI partition. Its clusters have 4 KiB,
-// which gives the 65,525 that FAT32 needs with either sector size.
+// formatEFI writes an empty FAT32 file system to an EFI partition whose sectors have the given size. Clusters of
+// 4 KiB work with both sector sizes, and give the partition at least the 65,525 clusters that FAT32 requires.
 func formatEFI(f *os.File, sector int64) error {
-	const cluster, reserved = 4096, 32
-	const tableSize = api.EFIPartitionSize / cluster * 4
+	const (
+		cluster   = 4096                               // bytes
+		reserved  = 32                                 // the sectors before the first allocation table
+		tableSize = api.EFIPartitionSize / cluster * 4 // a table has 4 bytes for each cluster
+	)
 	le := binary.LittleEndian
 	b := make([]byte, reserved*sector+2*tableSize+cluster)
-	copy(b, "\xeb\x58\x90muster  ")
-	le.PutUint16(b[11:], uint16(sector))
-	b[13], b[14], b[16], b[21] = byte(cluster/sector), reserved, 2, 0xf8 // two tables on a fixed disk
-	b[24], b[26] = 63, 255                                               // a geometry, which some readers require
-	le.PutUint32(b[28:], uint32(efiStart/sector))
-	le.PutUint32(b[32:], uint32(api.EFIPartitionSize/sector))
-	le.PutUint32(b[36:], uint32(tableSize/sector))
-	b[44], b[48], b[50] = 2, 1, 6 // the root's cluster; the sectors of FSInfo and of the backup
-	b[64], b[66] = 0x80, 0x29
+
+	// Sector 0 is the boot sector. The offsets are those of Microsoft's FAT specification.
+	copy(b, "\xeb\x58\x90muster  ")      // a jump instruction and the OEM name
+	le.PutUint16(b[11:], uint16(sector)) // bytes per sector
+	b[13] = byte(cluster / sector)       // sectors per cluster
+	b[14] = reserved
+	b[16] = 2                                                 // the number of allocation tables
+	b[21] = 0xf8                                              // a fixed disk
+	b[24], b[26] = 63, 255                                    // sectors per track and heads, which some readers require
+	le.PutUint32(b[28:], uint32(efiStart/sector))             // sectors before the partition
+	le.PutUint32(b[32:], uint32(api.EFIPartitionSize/sector)) // sectors in the partition
+	le.PutUint32(b[36:], uint32(tableSize/sector))            // sectors per table
+	b[44] = 2                                                 // the cluster of the root directory
+	b[48] = 1                                                 // the sector of FSInfo
+	b[50] = 6                                                 // the sector of the boot sector's backup
+	b[64] = 0x80                                              // the BIOS drive number
+	b[66] = 0x29                                              // says that a serial number, a label and a type follow
 	rand.Read(b[67:71])
 	copy(b[71:], efiLabel+"FAT32   ")
 	copy(b[510:], "\x55\xaa")
+
+	// Sector 1 is FSInfo, which has three signatures and says here that the free space is unknown.
 	copy(b[sector:], "RRaA")
-	copy(b[sector+484:], "rrAa\xff\xff\xff\xff\xff\xff\xff\xff") // the free space is unknown
+	copy(b[sector+484:], "rrAa\xff\xff\xff\xff\xff\xff\xff\xff")
 	copy(b[sector+510:], "\x55\xaa")
+
+	// Sectors 6 and 7 are a backup of those two.
 	copy(b[6*sector:], b[:2*sector])
+
+	// Each allocation table begins with two reserved entries, and the end of the root directory's chain.
 	for i := range int64(2) {
 		copy(b[reserved*sector+i*tableSize:], "\xf8\xff\xff\x0f\xff\xff\xff\x0f\xff\xff\xff\x0f")
 	}
+
+	// The root directory holds only the volume label.
 	copy(b[len(b)-cluster:], efiLabel+"\x08")
 	if _, err := f.WriteAt(b, 0); err != nil {
 		return err
@@ -213,13 +245,17 @@ type bootDisk struct {
 	bootLayout
 }
 
-// bootDisks asks the kernel for the partitions' names first, so that other disks stay asleep.
+// bootDisks returns the disks that this machine has given the boot layout, except any that is being erased. It
+// first checks the partition names that the kernel has cached, so that it reads and spins up no other disk.
 func (m *PoolManager) bootDisks() (all []bootDisk, err error) {
 	disks, err := hardware.ReadDisks(m.Sys, m.Proc, m.Dev)
 	for _, d := range disks {
 		name := path.Base(d.Path)
 		event, _ := fs.ReadFile(m.Sys, path.Join("block", name, partitionPath(name, efiPartition), "uevent"))
-		if !bytes.Contains(event, []byte("PARTNAME="+efiPartitionName+"\n")) || m.IsErasing != nil && m.IsErasing(d) {
+		if !bytes.Contains(event, []byte("PARTNAME="+efiPartitionName+"\n")) {
+			continue
+		}
+		if m.IsErasing != nil && m.IsErasing(d) {
 			continue
 		}
 		if l, ok := bootLayoutOf(d); ok && m.ownsStamp(l.owner) {
@@ -238,6 +274,7 @@ func (m *PoolManager) HasBootDisks(p *inventory.Pool) bool {
 	return slices.ContainsFunc(disks, func(d bootDisk) bool { return memberOn(p, d.Disk) != nil })
 }
 
+// memberOn returns the member of the pool p that is on the disk d, or nil.
 func memberOn(p *inventory.Pool, d api.Disk) *inventory.PoolMember {
 	for _, g := range p.Groups {
 		for i, member := range g.Members {

@@ -14,16 +14,19 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// The firmware holds the state of a trial, because a bad image may be unable to open the pool.
+// A trial is the first network boot of a new image. If that image does not connect to the control plane in time,
+// the machine falls back to the image on its EFI partitions. The state of a trial is kept in these EFI variables
+// and not on the pool, because a bad image may be unable to open the pool.
 const (
 	goodImageNote = "Image" // the image on the EFI partitions
 	trialNote     = "Trial" // the image and boot ID of an agent.Trial
 )
 
-// A trialTimer restarts the machine if its file in System.Run still exists after a deadline.
+// A trialTimer is a systemd timer that reboots the machine if a marker file still exists after a deadline.
 type trialTimer struct {
-	name, failure string
-	deadline      time.Duration
+	name     string // names the marker file in System.Run, and the units
+	failure  string // completes the sentence "the new image has not ..."
+	deadline time.Duration
 }
 
 var (
@@ -31,13 +34,14 @@ var (
 	linkTimer    = trialTimer{"trial-link", "linked", agent.TrialLinkDeadline}
 )
 
-// BeginTrial reports whether this network boot is a trial. If so, the firmware boots the disks
-// next, however the boot ends, unless EndTrial is called first.
+// BeginTrial reports whether this network boot is the trial of a new image. If it is, BeginTrial sets the firmware
+// to boot from the disks next time. So any reboot or crash falls back to the old image, until EndTrial is called.
 func (m *LocalBoot) BeginTrial(t agent.Trial) (bool, error) {
 	v, err := efiboot.Open()
 	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	} else if err != nil {
+		return false, nil // the machine has no UEFI
+	}
+	if err != nil {
 		return false, err
 	}
 	var last agent.Trial
@@ -45,27 +49,35 @@ func (m *LocalBoot) BeginTrial(t agent.Trial) (bool, error) {
 	if !t.IsDue(v.Note(goodImageNote), last) {
 		return false, nil
 	}
-	if err = v.SetNote(trialNote, t.Image+" "+t.BootID); err == nil {
-		err = v.BootNextFromDisk()
+	if err := v.SetNote(trialNote, t.Image+" "+t.BootID); err != nil {
+		return false, err
 	}
-	return err == nil, err
+	if err := v.BootNextFromDisk(); err != nil {
+		return false, err
+	}
+	return true, nil
 }
 
-// ContinueTrial hands the deadlines of a trial to the root's systemd, because the agent may be what
-// is broken. It ends the trial if the firmware remembers the disks of an earlier pool.
+// ContinueTrial writes systemd timers that reboot the machine if the new image misses a deadline of its trial.
+// The agent cannot watch the deadlines itself, because the agent may be what is broken in that image.
 func (m *LocalBoot) ContinueTrial() (err error) {
 	if _, _, err := m.goodBoot(); errors.Is(err, fs.ErrNotExist) {
-		return m.forgetBootDisks()
+		// The pool has no image to fall back to. The firmware's entries are left from an earlier pool.
+		return m.removeBootEntries()
 	}
 	units := filepath.Join(filepath.Dir(m.Run), "systemd/system")
 	for _, t := range []trialTimer{contactTimer, linkTimer} {
-		unit, mark := "muster-"+t.name, filepath.Join(m.Run, t.name)
+		unit := "muster-" + t.name
+		mark := filepath.Join(m.Run, t.name)
 		head := "[Unit]\nDescription=Reboot if a new image has not " + t.failure + "\nDefaultDependencies=no\nIgnoreOnIsolate=yes\n"
+		timer := head + fmt.Sprintf("[Timer]\nOnActiveSec=%.0f\nAccuracySec=1\n", t.deadline.Seconds())
+		service := head + "ConditionPathExists=" + mark + "\nSuccessAction=reboot\nFailureAction=reboot\n" +
+			"[Service]\nType=oneshot\nStandardOutput=journal+console\n" +
+			"ExecStart=/bin/echo the new image has not " + t.failure + " in time\n"
 		err = errors.Join(err,
 			atomicfile.Ensure(mark, "", 0o644),
-			atomicfile.Ensure(filepath.Join(units, unit+".timer"), head+fmt.Sprintf("[Timer]\nOnActiveSec=%.0f\nAccuracySec=1\n", t.deadline.Seconds()), 0o644),
-			atomicfile.Ensure(filepath.Join(units, unit+".service"), head+"ConditionPathExists="+mark+"\nSuccessAction=reboot\nFailureAction=reboot\n"+
-				"[Service]\nType=oneshot\nStandardOutput=journal+console\nExecStart=/bin/echo the new image has not "+t.failure+" in time\n", 0o644),
+			atomicfile.Ensure(filepath.Join(units, unit+".timer"), timer, 0o644),
+			atomicfile.Ensure(filepath.Join(units, unit+".service"), service, 0o644),
 			atomicfile.Ensure(filepath.Join(units, "sysinit.target.d", unit+".conf"), "[Unit]\nWants="+unit+".timer\n", 0o644))
 	}
 	return err
@@ -77,12 +89,14 @@ func (m *LocalBoot) AwaitsTrialContact() bool {
 	return err == nil
 }
 
-// RecordTrialContact leaves a new image only the deadline for linking.
+// RecordTrialContact cancels a new image's deadline for reaching the control plane. The later deadline, for
+// connecting as a node, remains.
 func (m *LocalBoot) RecordTrialContact() error {
 	return atomicfile.RemoveIfExists(filepath.Join(m.Run, contactTimer.name))
 }
 
-// EndTrial cancels the deadlines and the fallback, if there are any.
+// EndTrial cancels the deadlines of a new image's trial, and the fallback to the disks at the next boot. It does
+// nothing if no trial is running.
 func (m *LocalBoot) EndTrial() error {
 	err := errors.Join(m.RecordTrialContact(), atomicfile.RemoveIfExists(filepath.Join(m.Run, linkTimer.name)))
 	if v, openErr := efiboot.Open(); openErr == nil && v.Note(trialNote) != "" {

@@ -39,9 +39,9 @@ const (
 // cheapKDF selects the fastest key derivation, which is enough for keys that are random.
 var cheapKDF = []string{"--pbkdf", "pbkdf2", "--pbkdf-force-iterations", "1000"}
 
-// A luksToken describes the key in the slot with the same number. It is written before the slot
-// and removed after it, so every key of muster's has one. That is why Keyslots stays empty:
-// cryptsetup accepts only slots that exist.
+// A luksToken is a LUKS2 token that describes the key in the key slot with the same number. The token is written
+// before the slot and removed after the slot, so that every key that muster creates has a token even after a crash.
+// For that reason Keyslots stays empty: cryptsetup lets a token refer only to slots that already exist.
 type luksToken struct {
 	Type     string   `json:"type"`
 	Keyslots []string `json:"keyslots"`
@@ -59,16 +59,21 @@ type luksHeader struct {
 // readLUKSHeader returns the newer intact copy of the header of the volume for a disk ID.
 // Unlike cryptsetup, which repairs the other copy, it never writes.
 func readLUKSHeader(r io.ReaderAt, id string) (*luksHeader, error) {
+	sequenceOf := func(header []byte) uint64 { return binary.BigEndian.Uint64(header[luksSequenceStart:]) }
 	var newest []byte
 	for _, offset := range []int64{0, luksHeaderSize} {
 		b := make([]byte, luksHeaderSize)
 		if _, err := r.ReadAt(b, offset); err != nil {
 			return nil, fmt.Errorf("cannot read its LUKS header: %w", err)
 		}
+		// The checksum is computed over the header with the checksum field set to zero.
 		sum := [sha256.Size]byte(b[luksChecksumStart:])
 		clear(b[luksChecksumStart:luksChecksumEnd])
-		if sha256.Sum256(b) == sum && inventory.Printable(b[ondisk.LUKSLabelStart:ondisk.LUKSLabelEnd]) == ondisk.LUKSLabel(id) &&
-			(newest == nil || binary.BigEndian.Uint64(b[luksSequenceStart:]) > binary.BigEndian.Uint64(newest[luksSequenceStart:])) {
+		label := inventory.Printable(b[ondisk.LUKSLabelStart:ondisk.LUKSLabelEnd])
+		if sha256.Sum256(b) != sum || label != ondisk.LUKSLabel(id) {
+			continue
+		}
+		if newest == nil || sequenceOf(b) > sequenceOf(newest) {
 			newest = b
 		}
 	}
@@ -105,6 +110,7 @@ func (h *luksHeader) slots() (all []int) {
 	return all
 }
 
+// freeSlot returns a number that is used neither by a key slot nor by another program's token.
 func (h *luksHeader) freeSlot() (int, error) {
 	for n := range luksMaxKeySlots {
 		if _, used := h.Keyslots[n]; !used && !slices.Contains(h.foreignTokens, n) {
@@ -126,10 +132,11 @@ type volume struct {
 // The paths at which cryptsetup finds the inputs of runCryptsetup.
 const firstInput, secondInput = "/proc/self/fd/3", "/proc/self/fd/4"
 
-var errNoCryptsetup = errors.New("encrypted disks need cryptsetup, which is not installed; install the package cryptsetup-bin (cryptsetup outside Debian and Ubuntu)")
+var errNoCryptsetup = errors.New("encrypted disks need cryptsetup, which is not installed; " +
+	"install the package cryptsetup-bin (cryptsetup outside Debian and Ubuntu)")
 
-// runCryptsetup passes the inputs as files in memory, so that keys reach neither a disk nor the
-// process list.
+// runCryptsetup runs cryptsetup with args, which refer to the inputs as firstInput and secondInput. It passes the
+// inputs as files in memory, so that keys appear neither on a disk nor in the process list.
 func runCryptsetup(inputs [][]byte, args ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
@@ -151,13 +158,14 @@ func runCryptsetup(inputs [][]byte, args ...string) error {
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrNotFound) {
 		return errNoCryptsetup
-	} else if err != nil {
+	}
+	if err != nil {
 		return tool.WithOutput(fmt.Errorf("cryptsetup %s failed: %w", args[0], err), out.WithFirstError())
 	}
 	return nil
 }
 
-// withKey runs cryptsetup with the key from a source.
+// withKey derives the volume's key from a source, and runs cryptsetup with args and that key as its key file.
 func (v *volume) withKey(from KeySource, args ...string) error {
 	key, err := v.keys.Key(from, v.id)
 	if err != nil {
@@ -169,8 +177,11 @@ func (v *volume) withKey(from KeySource, args ...string) error {
 
 // format overwrites the start of the disk with a new volume.
 func (v *volume) format(from KeySource) error {
-	if err := v.withKey(from, slices.Concat([]string{"luksFormat", v.file.Name(), "--type", "luks2", "--label", ondisk.LUKSLabel(v.id), "--key-slot", "0",
-		"--cipher", "aes-xts-plain64", "--key-size", "512", "--luks2-metadata-size", strconv.Itoa(luksHeaderSize)}, cheapKDF)...); err != nil {
+	args := []string{
+		"luksFormat", v.file.Name(), "--type", "luks2", "--label", ondisk.LUKSLabel(v.id), "--key-slot", "0",
+		"--cipher", "aes-xts-plain64", "--key-size", "512", "--luks2-metadata-size", strconv.Itoa(luksHeaderSize),
+	}
+	if err := v.withKey(from, append(args, cheapKDF...)...); err != nil {
 		return err
 	}
 	return v.addToken(0, from)
@@ -184,7 +195,8 @@ func (v *volume) addToken(slot int, from KeySource) error {
 	return v.run([][]byte{text}, "token", "import", v.file.Name(), "--token-id", strconv.Itoa(slot), "--json-file", firstInput)
 }
 
-// header returns the volume's header, unless the volume belongs to another node.
+// header returns the volume's header. It fails if the volume was encrypted for another node than the one with
+// this ID, or has no key that muster created.
 func (v *volume) header(node string) (*luksHeader, error) {
 	h, err := readLUKSHeader(v.file, v.id)
 	if err != nil {
@@ -201,7 +213,8 @@ func (v *volume) header(node string) (*luksHeader, error) {
 	return h, nil
 }
 
-// trySlots calls try for each of muster's slots, newest first, until it succeeds.
+// trySlots calls try for each of muster's key slots, newest first, and returns the first slot for which try
+// succeeds. If none does, it returns the first error.
 func (h *luksHeader) trySlots(try func(slot int) error) (slot int, err error) {
 	for _, slot := range slices.Backward(h.slots()) {
 		e := try(slot)
@@ -213,39 +226,49 @@ func (h *luksHeader) trySlots(try func(slot int) error) (slot int, err error) {
 	return 0, err
 }
 
-// open creates the mapping with this name.
+// open unlocks the volume as the device /dev/mapper/name. node is the ID of this node.
 func (v *volume) open(node, name string) error {
 	h, err := v.header(node)
-	if err == nil {
-		_, err = h.trySlots(func(slot int) error {
-			return v.withKey(h.Tokens[slot].KeySource, "open", v.file.Name(), name, "--key-slot", strconv.Itoa(slot))
-		})
+	if err != nil {
+		return err
 	}
+	_, err = h.trySlots(func(slot int) error {
+		return v.withKey(h.Tokens[slot].KeySource, "open", v.file.Name(), name, "--key-slot", strconv.Itoa(slot))
+	})
 	return err
 }
 
+// test checks that the key from a source opens a key slot.
 func (v *volume) test(slot int, from KeySource) error {
 	return v.withKey(from, "open", v.file.Name(), "--test-passphrase", "--key-slot", strconv.Itoa(slot))
 }
 
-// rekey makes the key from a source muster's only key, and reports whether it had to change
-// anything. A slot is removed only after another has passed a test, so rekey can be interrupted
+// rekey replaces muster's keys on the volume with the key from the source to, and reports whether it had to
+// change anything. It removes a key slot only after another slot has been tested, so it can be interrupted
 // anywhere. Slots that an operator added stay.
 func (v *volume) rekey(to KeySource) (changed bool, err error) {
 	h, err := v.header(to.Node)
 	if err != nil {
 		return false, err
 	}
-	if len(h.Tokens) == 1 && h.Tokens[h.slots()[0]].KeySource == to ||
-		slices.ContainsFunc(h.slots(), func(n int) bool { return h.Tokens[n].Quorum == to.Quorum && h.Tokens[n].Epoch > to.Epoch }) {
+	isDone := len(h.Tokens) == 1 && h.Tokens[h.slots()[0]].KeySource == to
+	hasNewerKey := slices.ContainsFunc(h.slots(), func(n int) bool {
+		return h.Tokens[n].Quorum == to.Quorum && h.Tokens[n].Epoch > to.Epoch
+	})
+	if isDone || hasNewerKey {
 		return false, nil
 	}
+
+	// Keep the newest key that works, and remove whatever an interrupted rekey has left.
 	slot, err := h.trySlots(func(slot int) error { return v.test(slot, h.Tokens[slot].KeySource) })
 	if err != nil {
 		return false, err
 	}
-	if err := v.keepOnly(h, slot); err != nil || h.Tokens[slot].KeySource == to {
+	if err := v.keepOnly(h, slot); err != nil {
 		return true, err
+	}
+	if h.Tokens[slot].KeySource == to {
+		return true, nil // the interrupted rekey had already added the new key
 	}
 	if slot, err = v.addKey(h, h.Tokens[slot].KeySource, to); err != nil {
 		return true, err
@@ -253,7 +276,8 @@ func (v *volume) rekey(to KeySource) (changed bool, err error) {
 	return true, v.keepOnly(h, slot)
 }
 
-// addKey adds and tests a slot, and updates h.
+// addKey adds a key slot with the key from the source to, tests it, and updates h. old is the source of an
+// existing key, which cryptsetup needs in order to add another.
 func (v *volume) addKey(h *luksHeader, old, to KeySource) (slot int, err error) {
 	if slot, err = h.freeSlot(); err != nil {
 		return 0, err
@@ -270,14 +294,16 @@ func (v *volume) addKey(h *luksHeader, old, to KeySource) (slot int, err error) 
 	if err := v.addToken(slot, to); err != nil {
 		return 0, err
 	}
-	if err := v.run(keys, slices.Concat([]string{"luksAddKey", v.file.Name(), secondInput, "--key-file", firstInput, "--key-slot", strconv.Itoa(slot)}, cheapKDF)...); err != nil {
+	args := []string{"luksAddKey", v.file.Name(), secondInput, "--key-file", firstInput, "--key-slot", strconv.Itoa(slot)}
+	if err := v.run(keys, append(args, cheapKDF...)...); err != nil {
 		return 0, err
 	}
-	h.Keyslots[slot], h.Tokens[slot] = struct{}{}, luksToken{KeySource: to}
+	h.Keyslots[slot] = struct{}{}
+	h.Tokens[slot] = luksToken{KeySource: to}
 	return slot, v.test(slot, to)
 }
 
-// keepOnly removes muster's other slots and tokens, and updates h.
+// keepOnly removes all of muster's key slots and tokens except those with the number keep, and updates h.
 func (v *volume) keepOnly(h *luksHeader, keep int) error {
 	for _, n := range slices.Sorted(maps.Keys(h.Tokens)) {
 		if n == keep {

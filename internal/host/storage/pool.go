@@ -30,7 +30,7 @@ import (
 // continue in the background, and a later apply checks on them.
 type poolEditor interface {
 	scrubTarget
-	// detach removes a member, and reattach returns a detached member to the pool.
+	// detach takes the member m of the group g out of service, and reattach returns a detached member to the pool.
 	detach(g *inventory.PoolGroup, m *inventory.PoolMember) error
 	reattach(m *inventory.PoolMember) error
 	// replace replaces member m with disk d. stale means that d holds an older part of
@@ -46,7 +46,8 @@ func (m *PoolManager) Pool() (*inventory.Pool, error) {
 	return p, err
 }
 
-// openPool returns the open pool and its editor. It starts no daemons.
+// openPool returns the state of the pool that is already open, and its editor. The state is nil if no pool of
+// this machine is open. Unlike newZFS, it does not start zfs-fuse.
 func (m *PoolManager) openPool() (poolEditor, *inventory.Pool, error) {
 	if b := (&btrfs{m}); b.isMounted() {
 		p, err := b.status()
@@ -55,7 +56,7 @@ func (m *PoolManager) openPool() (poolEditor, *inventory.Pool, error) {
 	if _, err := exec.LookPath("zpool"); err != nil {
 		return nil, nil, nil
 	}
-	z := &zfs{m, !hardware.Exists(m.Sys, "module/zfs")}
+	z := &zfs{m: m, fuse: !hardware.Exists(m.Sys, "module/zfs")}
 	p, err := z.status()
 	return z, p, err
 }
@@ -64,7 +65,7 @@ func (m *PoolManager) openPool() (poolEditor, *inventory.Pool, error) {
 type poolDisks struct {
 	m    *PoolManager
 	all  []api.Disk
-	kind string // content kind of the pool's disks
+	kind string // the kind of api.Content that the pool's disks have
 	guid string // GUID of the pool
 }
 
@@ -90,6 +91,7 @@ func (k *poolDisks) diskAt(name string) (d api.Disk, found bool) {
 	return k.all[i], found
 }
 
+// belongsToPool reads the labels on a disk, and reports whether one of them is this pool's.
 func (k *poolDisks) belongsToPool(d api.Disk) (bool, error) {
 	f, err := os.Open(d.Path)
 	if err != nil {
@@ -100,9 +102,11 @@ func (k *poolDisks) belongsToPool(d api.Disk) (bool, error) {
 	unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 	all, err := ondisk.Contents(f, d.Size)
 	return slices.ContainsFunc(all, func(c api.Content) bool {
-		// The label of a ZFS spare or cache disk may name no pool.
-		auxiliary := c.Kind == k.kind+" spare" || c.Kind == k.kind+" cache"
-		return (c.Kind == k.kind || auxiliary) && c.GUID == k.guid || auxiliary && c.GUID == ""
+		if c.Kind == k.kind+" spare" || c.Kind == k.kind+" cache" {
+			// The label of a ZFS spare or cache disk may name no pool.
+			return c.GUID == k.guid || c.GUID == ""
+		}
+		return c.Kind == k.kind && c.GUID == k.guid
 	}), err
 }
 
@@ -125,13 +129,14 @@ var zfsStates = map[string]inventory.MemberState{
 // A statusTree holds the parser state for the indented tree that `zpool status` prints.
 type statusTree struct {
 	pool  inventory.Pool
-	class string
+	class string // the group type of the current section, such as "log"; "" in the data section
 	// shared holds the enclosing replacing-N and spare-N entries, outermost first.
 	shared []sharedSlot
 }
 
-// A sharedSlot is an entry whose disks fill one slot. Its first child is the original. The others
-// are replacing it or, below spare-N, stand in for it until it is replaced.
+// A sharedSlot is a replacing-N or spare-N entry in the output of `zpool status`. Its children together fill the
+// place of one disk. The first child is the original disk. Below replacing-N, the other children are replacing that
+// disk. Below spare-N, they stand in for it until it is replaced.
 type sharedSlot struct {
 	spare           bool
 	depth, children int
@@ -145,25 +150,28 @@ var (
 
 // parseStatus parses the output of `zpool status` for one pool.
 func parseStatus(text string) inventory.Pool {
-	t, config := statusTree{pool: inventory.Pool{Kind: api.ZFS}}, false
+	t := statusTree{pool: inventory.Pool{Kind: api.ZFS}}
 	p := &t.pool
+	inConfig := false // between the headings "config:" and "errors:", where the tree of disks is
 	for line := range strings.Lines(text) {
 		line = strings.TrimRight(line, "\n")
 		word, rest, _ := strings.Cut(strings.TrimSpace(line), ": ")
+		isScan := word == "scan" || word == "scrub"
 		switch {
 		case word == "config:":
-			config = true
+			inConfig = true
 		case word == "errors":
-			if config = false; rest != "No known data errors" {
+			inConfig = false
+			if rest != "No known data errors" {
 				p.Damaged = rest
 			}
-		case (word == "scan" || word == "scrub") && resilverRunning.MatchString(rest):
+		case isScan && resilverRunning.MatchString(rest):
 			p.Busy = "data is being copied to one of its disks"
-		case (word == "scan" || word == "scrub") && resilverFailed.MatchString(rest):
+		case isScan && resilverFailed.MatchString(rest):
 			p.Damaged = "the last resilver ended with " + resilverFailed.FindStringSubmatch(rest)[1]
-		case word == "scan" || word == "scrub":
+		case isScan:
 			p.Scrub = parseScrub(rest)
-		case config && strings.HasPrefix(line, "\t"):
+		case inConfig && strings.HasPrefix(line, "\t"):
 			t.addLine(line[1:])
 		}
 	}
@@ -174,41 +182,51 @@ func parseStatus(text string) inventory.Pool {
 // sections hold data.
 var vdevClasses = map[string]string{"logs": "log", "cache": "cache", "spares": "spare"}
 
-// addLine parses one line of the tree.
+// addLine parses one line of the tree in `zpool status`. An unindented line is the pool's name or a heading such as
+// "logs". Each further level is indented by 2 spaces. A disk's line has the columns NAME STATE READ WRITE CKSUM.
 func (t *statusTree) addLine(line string) {
 	f := strings.Fields(line)
 	if len(f) == 0 {
 		return
 	}
-	p, depth := &t.pool, len(line)-len(strings.TrimLeft(line, " "))
-	kind, _, _ := strings.Cut(f[0], "-")
+	p := &t.pool
+	depth := len(line) - len(strings.TrimLeft(line, " "))
+	isTopLevel := depth == 2
+	kind, _, _ := strings.Cut(f[0], "-") // such as "mirror" in mirror-0
+
+	// Leave the replacing-N and spare-N entries that have ended, and count the line as a child of the innermost.
 	t.shared = slices.DeleteFunc(t.shared, func(s sharedSlot) bool { return s.depth >= depth })
 	if n := len(t.shared); n > 0 {
 		t.shared[n-1].children++
 	}
-	group := depth > 0 && !strings.Contains(f[0], "/") && (kind == "mirror" || strings.HasPrefix(kind, "raidz") || strings.HasPrefix(kind, "draid"))
+
+	// Handle the lines that are not disks. A disk at the top level forms a group of its own.
+	isPath := strings.Contains(f[0], "/")
+	hasGroupName := kind == "mirror" || strings.HasPrefix(kind, "raidz") || strings.HasPrefix(kind, "draid")
 	switch {
 	case depth == 0:
 		t.class = vdevClasses[f[0]]
 		return
-	case group:
+	case hasGroupName && !isPath:
 		p.Groups = append(p.Groups, inventory.PoolGroup{Type: kind})
 		return
 	case kind == "replacing" || kind == "spare":
 		if kind == "replacing" {
 			p.Busy = "one of its disks is being replaced"
 		}
-		if t.shared = append(t.shared, sharedSlot{spare: kind == "spare", depth: depth}); depth == 2 {
+		t.shared = append(t.shared, sharedSlot{spare: kind == "spare", depth: depth})
+		if isTopLevel {
 			p.Groups = append(p.Groups, inventory.PoolGroup{Type: "disk"})
 		}
 		return
 	case len(f) < 2:
 		return
-	case depth == 2:
+	case isTopLevel:
 		p.Groups = append(p.Groups, inventory.PoolGroup{Type: cmp.Or(t.class, "disk")})
 	case len(p.Groups) == 0:
 		return
 	}
+
 	state, known := zfsStates[f[1]]
 	if !known {
 		state = inventory.MemberFailing
@@ -218,21 +236,31 @@ func (t *statusTree) addLine(line string) {
 		m.Errors = inventory.PoolErrors{Read: zfsNumber(f[2]), Write: zfsNumber(f[3]), Checksum: zfsNumber(f[4])}
 	}
 	for _, s := range t.shared {
-		if s.children > 1 {
-			m.Spare, m.Incoming = m.Spare || s.spare, m.Incoming || !s.spare
+		switch {
+		case s.children <= 1:
+			// The disk is the original of this entry.
+		case s.spare:
+			m.Spare = true
+		default:
+			m.Incoming = true
 		}
 	}
 	if strings.Contains(line, "(resilvering)") || strings.Contains(line, "(awaiting resilver)") {
-		p.Busy, m.Incoming = cmp.Or(p.Busy, "data is being copied to one of its disks"), m.Incoming || m.Spare
+		p.Busy = cmp.Or(p.Busy, "data is being copied to one of its disks")
+		m.Incoming = m.Incoming || m.Spare // a spare provides no redundancy until it has all the data
 	}
 	addMember(&p.Groups[len(p.Groups)-1], m)
 }
 
 // zfsNumber parses a count or size as zpool prints it, such as 412, 13.2K or 0B. Other text counts as 0.
 func zfsNumber(s string) int64 {
-	s, scale := strings.TrimSuffix(s, "B"), 1.0
-	if i := strings.IndexAny(s, "KMGTP"); i > 0 && i == len(s)-1 {
-		s, scale = s[:i], float64(int64(1024)<<(10*strings.IndexByte("KMGTP", s[i])))
+	const units = "KMGTP" // each is 1,024 times the one before
+	s = strings.TrimSuffix(s, "B")
+	scale := 1.0
+	if i := strings.IndexAny(s, units); i > 0 && i == len(s)-1 {
+		power := strings.IndexByte(units, s[i]) + 1
+		scale = float64(int64(1) << (10 * power))
+		s = s[:i]
 	}
 	n, _ := strconv.ParseFloat(s, 64)
 	return int64(n * scale)
@@ -241,7 +269,8 @@ func zfsNumber(s string) int64 {
 // scrubEnded matches the scan line of OpenZFS, and that of zfs-fuse, which omits what it repaired.
 var scrubEnded = regexp.MustCompile(`^scrub (?:repaired (\S+)|completed) .* with (\d+) errors on (.+)`)
 
-// parseScrub parses the scan line. A resilver replaces the result of the last scrub.
+// parseScrub parses the line "scan:" of `zpool status`. That line shows only the latest scrub or resilver, so
+// the result is empty after a resilver even if the pool was scrubbed before.
 func parseScrub(line string) api.Scrub {
 	if m := scrubEnded.FindStringSubmatch(line); m != nil {
 		at, _ := time.ParseInLocation(time.ANSIC, m[3], time.Local)
@@ -255,13 +284,17 @@ func parseScrub(line string) api.Scrub {
 
 // addMember adds a disk to a ZFS group and updates the group's fault tolerance.
 func addMember(g *inventory.PoolGroup, m inventory.PoolMember) {
-	if g.Members = append(g.Members, m); m.Incoming || m.Spare {
-		return
+	g.Members = append(g.Members, m)
+	if m.Incoming || m.Spare {
+		return // the disk shares its place with another, and adds no redundancy
 	}
-	switch parity := strings.TrimLeft(g.Type, "draiz"); { // draid2:4d:6c:0s
+	switch {
 	case g.Type == "mirror" && len(g.Members) > 1:
 		g.FaultTolerance++
-	case len(parity) < len(g.Type) && strings.Contains(g.Type, "raid"):
+	case strings.HasPrefix(g.Type, "raidz") || strings.HasPrefix(g.Type, "draid"):
+		// The digit after the letters, as in raidz2 or draid2:4d:6c:0s, is the number of parity disks. Plain
+		// raidz has one.
+		parity := strings.TrimLeft(g.Type, "draiz")
 		g.FaultTolerance, _ = strconv.Atoi(cmp.Or(parity, "1")[:1])
 	}
 }
@@ -288,8 +321,11 @@ func (k *poolDisks) identifyMembers(p *inventory.Pool) {
 // status returns the state of the open pool, or nil if there is none or it belongs to another machine.
 func (z *zfs) status() (*inventory.Pool, error) {
 	guid, err := z.importedGUID()
-	if err != nil || guid == "" {
-		return nil, nil // ZFS is not running, or no pool is imported
+	if err != nil {
+		return nil, nil // ZFS is not running
+	}
+	if guid == "" {
+		return nil, nil // no pool is imported
 	}
 	if !z.m.ownsStamp(z.readStamp()) {
 		return nil, nil
@@ -331,19 +367,20 @@ func (m *PoolManager) ownsStamp(stamp string) bool {
 // pool. A data disk is taken offline and keeps its slot for a replacement. zpool checks
 // that this is safe.
 func (z *zfs) detach(g *inventory.PoolGroup, m *inventory.PoolMember) error {
-	how := "offline"
+	verb := "offline"
 	switch {
-	case m.Spare: // this only returns it to the spares
+	case m.Spare:
+		// Detaching an active spare only returns it to the list of spares, from which it is removed below.
 		if _, err := z.m.run("zpool", "detach", api.PoolName, m.Name); err != nil {
 			return err
 		}
-		how = "remove"
+		verb = "remove"
 	case m.Incoming:
 		return z.cancelReplacement(m)
 	case g.Auxiliary():
-		how = "remove"
+		verb = "remove"
 	}
-	_, err := z.m.run("zpool", how, api.PoolName, m.Name)
+	_, err := z.m.run("zpool", verb, api.PoolName, m.Name)
 	return err
 }
 
@@ -361,13 +398,15 @@ func (z *zfs) cancelReplacement(m *inventory.PoolMember) error {
 	if err != nil {
 		return errors.Join(err, z.reattach(m))
 	}
+	isStillIncoming := func(current inventory.PoolMember) bool { return current.Name == m.Name && current.Incoming }
 	for _, g := range p.Groups {
-		if slices.ContainsFunc(g.Members, func(now inventory.PoolMember) bool { return now.Name == m.Name && now.Incoming }) {
+		if slices.ContainsFunc(g.Members, isStillIncoming) {
 			_, err := z.m.run("zpool", "detach", api.PoolName, m.Name)
 			return err
 		}
 	}
-	return errors.Join(errors.New("cannot remove the disk from the pool: it has already replaced the old disk, which cannot be undone"), z.reattach(m))
+	tooLate := errors.New("cannot remove the disk from the pool: it has already replaced the old disk, which cannot be undone")
+	return errors.Join(tooLate, z.reattach(m))
 }
 
 func (z *zfs) reattach(m *inventory.PoolMember) error {
@@ -392,8 +431,8 @@ const backgroundWait = 15 * time.Second
 
 var errCopyInProgress = errors.New("data is still being copied between disks; will check again")
 
-// startBackground starts a tool that may run for hours, and waits briefly for it to
-// finish.
+// startBackground starts a tool that may run for hours, and waits at most backgroundWait for it to finish. If the
+// tool takes longer, it keeps running, and the result is errCopyInProgress.
 func (m *PoolManager) startBackground(name string, args ...string) error {
 	cmd := exec.Command(name, args...)
 	cmd.Env = []string{"PATH=" + tool.Path, "LC_ALL=C"}

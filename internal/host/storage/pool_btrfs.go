@@ -21,9 +21,9 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// btrfs manages a pool that is a single btrfs file system. Its label, "zones:UUID",
-// holds both the pool name and the owning machine's UUID (the stamp), so neither ever
-// exists without the other. The UUID is also written to a file once zones/var exists.
+// btrfs manages a pool that is a single btrfs file system. The file system's label, "zones:UUID", holds both the
+// pool's name and the UUID of the machine that owns it (the stamp). So even an interrupted setup leaves no pool
+// without an owner. The UUID is also written to stampFile once the subvolume zones/var exists.
 type btrfs struct{ m *PoolManager }
 
 const stampFile = "muster-host/server_uuid"
@@ -64,16 +64,18 @@ func (b *btrfs) dryRun(p api.SetupPlan) error {
 	if _, err := exec.LookPath("mkfs.btrfs"); err != nil {
 		return errors.New("mkfs.btrfs is not in this image")
 	}
-	known, err := fs.ReadFile(b.m.Proc, "filesystems")
-	if err != nil || !strings.Contains(string(known), "\tbtrfs\n") {
+	known, _ := fs.ReadFile(b.m.Proc, "filesystems") // an unreadable list shows no support either
+	if !strings.Contains(string(known), "\tbtrfs\n") {
 		return errors.New("this kernel does not support btrfs")
 	}
 	return nil
 }
 
+// btrfsProfile returns the options of mkfs.btrfs that select the redundancy of data and metadata for a plan.
 func btrfsProfile(p api.SetupPlan) ([]string, error) {
 	switch {
 	case len(p.Spares)+len(p.Logs)+len(p.Cache) > 0 || len(p.VDevs) != 1:
+		// Only ZFS has such layouts.
 	case p.VDevs[0].Type == "mirror" && len(p.VDevs[0].Disks) > 1:
 		return []string{"-d", "raid1", "-m", "raid1"}, nil
 	case p.VDevs[0].Type == "" && len(p.VDevs[0].Disks) == 1:
@@ -124,6 +126,7 @@ func (b *btrfs) mount(paths []string) error {
 	return fmt.Errorf("mounting the btrfs on %s: %w", strings.Join(paths, ", "), err)
 }
 
+// stamp mounts the new pool, creates zones/var, and writes the machine's UUID there to mark the pool's owner.
 func (b *btrfs) stamp(p api.SetupPlan) error {
 	var paths []string
 	for _, d := range p.Members() {
@@ -183,8 +186,8 @@ func createSubvolume(path string) error {
 		name [4088]byte
 	}
 	copy(args.name[:], name)
-	if _, _, e := unix.Syscall(unix.SYS_IOCTL, d.Fd(), create, uintptr(unsafe.Pointer(&args))); e != 0 {
-		return fmt.Errorf("creating subvolume %s: %w", name, e)
+	if err := btrfsCall(d, create, unsafe.Pointer(&args)); err != nil {
+		return fmt.Errorf("creating subvolume %s: %w", name, err)
 	}
 	return nil
 }
@@ -205,6 +208,7 @@ func (b *btrfs) memberDisks(guid string) ([]api.Disk, error) {
 	return all, nil
 }
 
+// open mounts the pool, and verifies that it belongs to this machine.
 func (b *btrfs) open(p agent.Pool) error {
 	ds, err := b.memberDisks(p.GUID)
 	if err != nil {
@@ -220,12 +224,13 @@ func (b *btrfs) open(p agent.Pool) error {
 		}
 	}
 	stamp, err := os.ReadFile(filepath.Join(b.m.VarDir(), stampFile))
-	if err == nil && !api.SameUUID(strings.TrimSpace(string(stamp)), b.m.UUID) {
-		err = fmt.Errorf("found stamp %.40q, which is not this machine's", stamp)
-	}
 	if err != nil {
 		b.close("")
 		return fmt.Errorf("checking the pool's stamp: %w", err)
+	}
+	if !api.SameUUID(strings.TrimSpace(string(stamp)), b.m.UUID) {
+		b.close("")
+		return fmt.Errorf("checking the pool's stamp: found stamp %.40q, which is not this machine's", stamp)
 	}
 	return nil
 }

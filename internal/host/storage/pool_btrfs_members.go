@@ -37,22 +37,30 @@ type raidProfile struct {
 }
 
 var raidProfiles = []raidProfile{
-	{0, "single", 0, 1}, {1 << 5, "dup", 0, 1}, {1 << 3, "raid0", 0, 2}, {1 << 4, "raid1", 1, 2}, {1 << 6, "raid10", 1, 4},
-	{1 << 7, "raid5", 1, 2}, {1 << 8, "raid6", 2, 3}, {1 << 9, "raid1c3", 2, 3}, {1 << 10, "raid1c4", 3, 4},
+	{0, "single", 0, 1},
+	{1 << 5, "dup", 0, 1},
+	{1 << 3, "raid0", 0, 2},
+	{1 << 4, "raid1", 1, 2},
+	{1 << 6, "raid10", 1, 4},
+	{1 << 7, "raid5", 1, 2},
+	{1 << 8, "raid6", 2, 3},
+	{1 << 9, "raid1c3", 2, 3},
+	{1 << 10, "raid1c4", 3, 4},
 }
 
 // btrfsGroup describes all the disks of a btrfs file system as one group, given the
 // flags of its block groups. The weakest profile sets the fault tolerance, and the most
 // demanding one sets the minimum disk count.
 func btrfsGroup(flags []uint64) inventory.PoolGroup {
-	const profiles = 0x7f8
+	const profileBits = 0x7f8 // bits 3 to 10
 	g := inventory.PoolGroup{Type: "disk", FaultTolerance: -1, MinDisks: 1}
 	mirrored := false
 	for _, f := range flags {
-		profile := raidProfile{name: "unknown", minDisks: 1 << 20} // a profile from a newer kernel: never allow removing a disk
-		for _, w := range raidProfiles {
-			if f&profiles == w.bit {
-				profile = w
+		// A newer kernel may have a profile that is not listed. Its huge minimum forbids removing any disk.
+		profile := raidProfile{name: "unknown", minDisks: 1 << 20}
+		for _, known := range raidProfiles {
+			if f&profileBits == known.bit {
+				profile = known
 			}
 		}
 		if g.FaultTolerance < 0 || profile.tolerates < g.FaultTolerance {
@@ -62,10 +70,13 @@ func btrfsGroup(flags []uint64) inventory.PoolGroup {
 		mirrored = mirrored || profile.name == "raid1"
 	}
 	g.FaultTolerance = max(g.FaultTolerance, 0)
-	g.Uneven = mirrored && g.FaultTolerance == 0 // setup never creates such a pool
+	// Setup never mixes profiles. A mirror has data without redundancy only if that was written while a disk
+	// was missing.
+	g.Uneven = mirrored && g.FaultTolerance == 0
 	return g
 }
 
+// btrfsCall makes an ioctl on the btrfs file system that f is on.
 func btrfsCall(f *os.File, call uintptr, arg unsafe.Pointer) error {
 	if _, _, e := unix.Syscall(unix.SYS_IOCTL, f.Fd(), call, uintptr(arg)); e != 0 {
 		return e
@@ -76,8 +87,11 @@ func btrfsCall(f *os.File, call uintptr, arg unsafe.Pointer) error {
 // status returns the state of the open pool, or nil if it belongs to another machine.
 func (b *btrfs) status() (*inventory.Pool, error) {
 	stamp, err := os.ReadFile(filepath.Join(b.m.VarDir(), stampFile))
-	if err != nil || !b.m.ownsStamp(strings.TrimSpace(string(stamp))) {
-		return nil, nil // not this machine's pool
+	if err != nil {
+		return nil, nil // a pool without a readable stamp does not count as this machine's
+	}
+	if !b.m.ownsStamp(strings.TrimSpace(string(stamp))) {
+		return nil, nil
 	}
 	f, err := os.Open(b.mountPoint())
 	if err != nil {
@@ -105,7 +119,7 @@ func (b *btrfs) status() (*inventory.Pool, error) {
 	disks.identifyMembers(p)
 	for i, dev := range devices {
 		// The kernel keeps the path of a pulled disk, which by now may be missing or
-		// refer to another disk.
+		// refer to another disk. So name the member by its device ID, which the btrfs tool accepts too.
 		if m := &p.Groups[0].Members[i]; m.State == inventory.MemberAbsent {
 			m.Name = fmt.Sprint(dev.id)
 		}
@@ -131,16 +145,16 @@ func (d btrfsDevice) member() inventory.PoolMember {
 
 // btrfsDevices returns the GUID and the devices of the file system that f is on.
 func btrfsDevices(f *os.File) (guid string, all []btrfsDevice, _ error) {
-	var info struct {
-		most, devices uint64
-		fsid          [16]byte
-		_             [992]byte
+	var info struct { // btrfs_ioctl_fs_info_args
+		maxID, devices uint64
+		fsid           [16]byte
+		_              [992]byte
 	}
 	if err := btrfsCall(f, btrfsFSInfo, unsafe.Pointer(&info)); err != nil {
 		return "", nil, fmt.Errorf("reading btrfs information at %s: %w", f.Name(), err)
 	}
-	for id := uint64(0); id <= info.most; id++ {
-		var dev struct {
+	for id := uint64(0); id <= info.maxID; id++ {
+		var dev struct { // btrfs_ioctl_dev_info_args
 			id   uint64
 			_    [3064]byte
 			path [1024]byte
@@ -149,8 +163,9 @@ func btrfsDevices(f *os.File) (guid string, all []btrfsDevice, _ error) {
 		var counted inventory.PoolErrors
 		err := btrfsCall(f, btrfsDevInfo, unsafe.Pointer(&dev))
 		if err == unix.ENODEV {
-			continue
-		} else if err == nil {
+			continue // the device with this ID has been removed
+		}
+		if err == nil {
 			counted, err = btrfsErrors(f, id, 0)
 		}
 		if err != nil && err != unix.ENODEV { // a device that is being added has no counters yet
@@ -164,9 +179,10 @@ func btrfsDevices(f *os.File) (guid string, all []btrfsDevice, _ error) {
 // resetCounters makes btrfsErrors clear the counters.
 const resetCounters = 1
 
-// btrfsErrors returns what `btrfs device stats` shows. The counters survive a reboot.
+// btrfsErrors returns the error counters of one device, as `btrfs device stats` shows them. The counters survive a
+// reboot. flags is 0 or resetCounters.
 func btrfsErrors(f *os.File, device, flags uint64) (inventory.PoolErrors, error) {
-	stats := struct {
+	stats := struct { // btrfs_ioctl_get_dev_stats
 		device, items, flags                       uint64
 		write, read, flush, corruption, generation int64
 		_                                          [121]uint64
@@ -179,7 +195,7 @@ func btrfsErrors(f *os.File, device, flags uint64) (inventory.PoolErrors, error)
 
 // btrfsFlags returns the flags of each kind of block group in use.
 func btrfsFlags(f *os.File) (all []uint64, err error) {
-	var spaces struct {
+	var spaces struct { // btrfs_ioctl_space_args
 		slots, total uint64
 		spaces       [64]struct{ flags, total, used uint64 }
 	}
@@ -209,7 +225,8 @@ func runningOperation(sys fs.FS, fsid string) string {
 // detach moves a disk's data to the other disks and removes it. The kernel refuses if
 // there is not enough space.
 func (b *btrfs) detach(_ *inventory.PoolGroup, m *inventory.PoolMember) error {
-	if m.Incoming { // cancel the replacement; the original disk stays
+	if m.Incoming {
+		// The disk is still replacing another. Cancel that, so that the original disk stays.
 		_, err := b.m.run("btrfs", "replace", "cancel", b.mountPoint())
 		return err
 	}
@@ -220,7 +237,8 @@ func (b *btrfs) detach(_ *inventory.PoolGroup, m *inventory.PoolMember) error {
 func (b *btrfs) reattach(*inventory.PoolMember) error { return nil }
 
 func (b *btrfs) replace(m *inventory.PoolMember, d api.Disk, stale bool) error {
-	if stale { // even with -f, btrfs treats a disk with the ID of a mounted file system as mounted
+	if stale {
+		// Even with -f, btrfs refuses a disk that has the ID of a mounted file system, so wipe that ID first.
 		if err := b.m.wipe(d); err != nil {
 			return fmt.Errorf("wiping the leftovers of an earlier attempt from disk %s (%s): %w", d.Path, d.Describe(), err)
 		}
@@ -244,8 +262,8 @@ func (b *btrfs) rebalance() error {
 	return b.moveData("balance", "start", "-dconvert=raid1,soft", "-mconvert=raid1,soft", b.mountPoint())
 }
 
-// moveData starts a btrfs command that copies data between disks. It takes precedence over a scrub,
-// during which the kernel would refuse a replacement.
+// moveData starts a btrfs command that copies data between disks. It first cancels a running scrub, because the
+// kernel refuses to replace a disk during a scrub.
 func (b *btrfs) moveData(args ...string) error {
 	interruptScrub(b.mountPoint())
 	return b.m.startBackground("btrfs", args...)

@@ -1,8 +1,8 @@
 // Package storage manages the disks of a Linux machine: its pool, the EFI partitions from which it
 // boots locally, and its declared data disks.
 //
-// It must write only to the disks of an approved plan, to disks that are blank or hold what it
-// put there, and to the EFI partitions that it made for this machine. It must never trust the
+// The package must write only to the disks of an approved plan, to disks that are blank or hold only what the
+// agent put there, and to the EFI partitions that the agent created for this machine. It must never trust the
 // contents of a disk.
 package storage
 
@@ -110,7 +110,7 @@ func (m *PoolManager) poolsAmong(disks []api.Disk) ([]agent.Pool, error) {
 	var all []agent.Pool
 	for _, k := range []api.PoolKind{api.ZFS, api.Btrfs} {
 		if !slices.ContainsFunc(disks, func(d api.Disk) bool { return hasPool(d, k) }) {
-			continue // so that the tools for this kind are not required
+			continue // a machine without such a pool need not have the tools for it
 		}
 		p, err := m.driverForPool(k)
 		if err != nil {
@@ -148,14 +148,14 @@ func (m *PoolManager) DryRun(p api.SetupPlan) error {
 // Destroy destroys a pool that is stamped with this machine's UUID. It reads the UUID
 // from the pool again instead of trusting the caller.
 func (m *PoolManager) Destroy(p agent.Pool) error {
-	now, err := m.Pools()
+	current, err := m.Pools()
 	if err != nil {
 		return err
 	}
 	own := func(q agent.Pool) bool {
 		return q.Kind == p.Kind && q.GUID == p.GUID && api.SameUUID(q.Stamp, m.UUID)
 	}
-	if m.UUID == "" || !slices.ContainsFunc(now, own) {
+	if m.UUID == "" || !slices.ContainsFunc(current, own) {
 		return fmt.Errorf("pool '%s' (guid %s) is not stamped with this machine's UUID", p.Name, p.GUID)
 	}
 	k, err := m.driverForPool(p.Kind)

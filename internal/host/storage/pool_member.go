@@ -22,20 +22,27 @@ type MemberDriver struct{ m *PoolManager }
 // NewMemberDriver returns a driver for the open pool of m.
 func NewMemberDriver(m *PoolManager) MemberDriver { return MemberDriver{m} }
 
+// open returns the state of the machine's pool and its editor. It fails if no pool is open.
 func (k MemberDriver) open() (poolEditor, *inventory.Pool, error) {
 	editor, p, err := k.m.openPool()
-	if err == nil && p == nil {
-		err = errors.New("this machine has no open pool with its stamp, or lacks the tools to inspect it")
+	if err != nil {
+		return nil, nil, err
 	}
-	return editor, p, err
+	if p == nil {
+		return nil, nil, errors.New("this machine has no open pool with its stamp, or lacks the tools to inspect it")
+	}
+	return editor, p, nil
 }
 
-// Read returns the state of a disk that is being removed from the pool, or nil while
-// the pool still uses it.
+// Read returns the state of the resource that declares a disk to be a former member of the pool. That resource
+// counts as missing, and Read returns nil, while the pool still uses the disk.
 func (k MemberDriver) Read(identity string) (resource.State, error) {
 	_, p, err := k.open()
-	if err != nil || p.Uses(identity) {
+	if err != nil {
 		return nil, err
+	}
+	if p.Uses(identity) {
+		return nil, nil
 	}
 	return resource.State{resource.FieldType: string(resource.KindFormerMember)}, nil
 }
@@ -60,7 +67,7 @@ func (k MemberDriver) DetachDisk(want *resource.FormerMember) error {
 	return editor.detach(g, m)
 }
 
-// ReattachDisk returns a disk to the pool if its slot was kept.
+// ReattachDisk brings a detached disk back online, if the pool still lists it as an offline member.
 func (k MemberDriver) ReattachDisk(identity string) error {
 	editor, p, err := k.open()
 	if err != nil {
@@ -76,8 +83,11 @@ func (k MemberDriver) ReattachDisk(identity string) error {
 // member.
 func (k MemberDriver) ReadMember(identity string) (resource.State, error) {
 	_, p, err := k.open()
-	if err != nil || !p.IsSynced(identity) {
+	if err != nil {
 		return nil, err
+	}
+	if !p.IsSynced(identity) {
+		return nil, nil
 	}
 	return resource.State{resource.FieldType: string(resource.KindPoolMember)}, nil
 }
@@ -89,7 +99,8 @@ func (k MemberDriver) AddDisk(want *resource.PoolMember) error {
 	if err != nil {
 		return err
 	}
-	switch _, m := p.Find(want.Identity); {
+	_, m := p.Find(want.Identity)
+	switch {
 	case m == nil:
 		if err := k.startReplace(editor, p, want); err != nil {
 			return err
@@ -104,17 +115,24 @@ func (k MemberDriver) AddDisk(want *resource.PoolMember) error {
 	return awaitFullMember(k.open, want.Identity, backgroundWait)
 }
 
-// awaitFullMember waits briefly for a disk to become a full member. It returns
-// errCopyInProgress if that takes longer.
+// awaitFullMember waits until a disk that was added to the pool holds all of its data. It calls open to read the
+// pool's state, and returns errCopyInProgress if the disk is not ready within timeout.
 func awaitFullMember(open func() (poolEditor, *inventory.Pool, error), identity string, timeout time.Duration) error {
 	rebalanced := false
 	for end := time.Now().Add(timeout); ; time.Sleep(200 * time.Millisecond) {
 		editor, p, err := open()
-		if err != nil || p.IsSynced(identity) {
+		if err != nil {
 			return err
 		}
-		switch g, m := p.Find(identity); {
-		case m != nil && m.State == inventory.MemberOnline && !m.Incoming && g.Uneven && p.Busy == "" && !rebalanced:
+		if p.IsSynced(identity) {
+			return nil
+		}
+		g, m := p.Find(identity)
+		hasJoined := m != nil && m.State == inventory.MemberOnline && !m.Incoming
+		// Data that was written while a disk was missing has only one copy until it is rebalanced.
+		needsRebalance := hasJoined && g.Uneven
+		switch {
+		case needsRebalance && p.Busy == "" && !rebalanced:
 			if err := editor.rebalance(); err != nil {
 				return err
 			}
@@ -156,7 +174,8 @@ func (k MemberDriver) startReplace(editor poolEditor, p *inventory.Pool, want *r
 	return editor.replace(m, d, stale)
 }
 
-// checkReplacement fails if d may not be the declared disk, or would add no redundancy.
+// checkReplacement fails if the new disk d is on the same physical device as another member of its group. Both
+// would fail together, so d would add no redundancy.
 func (k MemberDriver) checkReplacement(p *inventory.Pool, want *resource.PoolMember, d api.Disk) error {
 	attached, err := hardware.ReadDisks(k.m.Sys, k.m.Proc, k.m.Dev)
 	if err != nil {
@@ -182,6 +201,7 @@ func freeForPool(p *inventory.Pool, serverUUID string, f *os.File, size int64) (
 	for _, c := range found {
 		switch {
 		case ownLayout && c.Kind == "fat" && c.Name == efiLabel:
+			// This is the EFI partition that the agent has created.
 		case c.GUID == p.GUID && (c.Kind == disklayout.ContentPool || c.Kind == disklayout.ContentBtrfs):
 			stale = true
 		case c.Kind != "partitions":
@@ -192,7 +212,8 @@ func freeForPool(p *inventory.Pool, serverUUID string, f *os.File, size int64) (
 		return false, errors.New("it is not blank; wipe it first")
 	}
 	if stale && p.Damaged != "" {
-		return false, fmt.Errorf("it holds an older part of the pool, which has since lost data (%s); the lost data may be on this disk, so bring it online with the pool's own tools, or wipe it first", p.Damaged)
+		return false, fmt.Errorf("it holds an older part of the pool, which has since lost data (%s); "+
+			"the lost data may be on this disk, so bring it online with the pool's own tools, or wipe it first", p.Damaged)
 	}
 	return stale, nil
 }

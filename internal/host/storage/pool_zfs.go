@@ -42,7 +42,8 @@ func newZFS(m *PoolManager) (*zfs, error) {
 // OpenZFS does not count if its kernel modules failed to load.
 func (m *PoolManager) ZFS() *api.ZFSImplementation {
 	if hardware.Exists(m.Sys, "module/zfs") {
-		version, _, _ := strings.Cut(hardware.ReadAttribute(m.Sys, "module/zfs/version"), "-") // without Debian's revision
+		// Drop Debian's revision, which follows a dash.
+		version, _, _ := strings.Cut(hardware.ReadAttribute(m.Sys, "module/zfs/version"), "-")
 		return &api.ZFSImplementation{Name: api.OpenZFS, Version: version}
 	}
 	if _, err := exec.LookPath("zfs-fuse"); err == nil {
@@ -92,7 +93,9 @@ func (z *zfs) linkDisks() (string, error) {
 		return "", err
 	}
 	for _, d := range z.m.surveyed {
-		if !slices.ContainsFunc(d.Contents, func(c api.Content) bool { return strings.HasPrefix(c.Kind, disklayout.ContentPool) }) { // also spare and cache disks
+		// The prefix also matches the kinds of spare and cache disks.
+		isZFS := func(c api.Content) bool { return strings.HasPrefix(c.Kind, disklayout.ContentPool) }
+		if !slices.ContainsFunc(d.Contents, isZFS) {
 			continue
 		}
 		names, _ := filepath.Glob(d.Path + "*")
@@ -108,6 +111,7 @@ func (z *zfs) linkDisks() (string, error) {
 	return dir, nil
 }
 
+// importedGUID returns the GUID of the imported pool that has muster's pool name, or "" if there is none.
 func (z *zfs) importedGUID() (guid string, err error) {
 	out, err := z.m.run("zpool", "list", "-H", "-o", "name,guid")
 	for line := range strings.Lines(out) {
@@ -143,11 +147,18 @@ func (z *zfs) importPool(guid string, inspect bool) error {
 // the property set locally on zones/var or, for an unfinished setup, from
 // unfinishedMark.
 func (z *zfs) readStamp() string {
-	for _, at := range [][2]string{{api.StampProperty, api.PoolName + "/var"}, {unfinishedMark, api.PoolName}} {
-		out, err := z.m.run("zfs", "get", "-H", "-o", "value,source", at[0], at[1])
+	places := []struct{ property, dataset string }{
+		{api.StampProperty, api.PoolName + "/var"},
+		{unfinishedMark, api.PoolName},
+	}
+	for _, at := range places {
+		out, err := z.m.run("zfs", "get", "-H", "-o", "value,source", at.property, at.dataset)
+		if err != nil {
+			continue // the dataset may not exist yet
+		}
 		f := strings.Fields(out)
-		if err != nil || len(f) != 2 || f[1] != "local" {
-			continue
+		if len(f) != 2 || f[1] != "local" {
+			continue // the property is not set on this very dataset
 		}
 		if uuid, err := api.ParseUUID(f[0]); err == nil {
 			return uuid
@@ -156,14 +167,16 @@ func (z *zfs) readStamp() string {
 	return ""
 }
 
+// findPools returns the pools on the disks that have muster's pool name. To read the owner of a pool that is not
+// imported, it imports that pool briefly for inspection.
 func (z *zfs) findPools(disks []api.Disk) ([]agent.Pool, error) {
-	now, err := z.importedGUID()
+	imported, err := z.importedGUID()
 	if err != nil {
 		return nil, err
 	}
 	var all []agent.Pool
 	for _, guid := range poolGUIDs(disks, disklayout.ContentPool) {
-		p := agent.Pool{Kind: api.ZFS, Name: api.PoolName, GUID: guid, Imported: guid == now}
+		p := agent.Pool{Kind: api.ZFS, Name: api.PoolName, GUID: guid, Imported: guid == imported}
 		if p.Imported {
 			p.Stamp = z.readStamp()
 		} else if err := z.importPool(guid, true); err != nil {
@@ -193,8 +206,10 @@ func poolGUIDs(disks []api.Disk, kind string) []string {
 }
 
 func (z *zfs) dryRun(p api.SetupPlan) error {
-	if supported := (api.ZFSImplementation{Name: api.ZFSFuse}).Compressions(); z.fuse && !slices.Contains(supported, p.Compression) {
-		return fmt.Errorf("this image's ZFS (zfs-fuse) does not support compression %s; use one of %s", p.Compression, strings.Join(supported, ", "))
+	supported := api.ZFSImplementation{Name: api.ZFSFuse}.Compressions()
+	if z.fuse && !slices.Contains(supported, p.Compression) {
+		return fmt.Errorf("this image's ZFS (zfs-fuse) does not support compression %s; use one of %s",
+			p.Compression, strings.Join(supported, ", "))
 	}
 	// -n writes nothing. -f ignores the contents that Wipe will erase, which have
 	// already been checked against the approval.
@@ -229,6 +244,7 @@ func (z *zfs) createArgs(p api.SetupPlan) []string {
 	return args
 }
 
+// create creates the pool. It checks itself that the disks are blank, because -f turns off zpool's own check.
 func (z *zfs) create(p api.SetupPlan) error {
 	args := []string{"create"}
 	for _, d := range p.Members() {
@@ -264,6 +280,7 @@ func hasUnequalDisks(p api.SetupPlan) bool {
 	return false
 }
 
+// stamp creates and mounts zones/var, with the machine's UUID as a property that marks the pool's owner.
 func (z *zfs) stamp(p api.SetupPlan) error {
 	if err := os.MkdirAll(z.m.VarDir(), 0o755); err != nil {
 		return err
@@ -288,31 +305,33 @@ func (z *zfs) createDataset(fs, dir string, options ...string) error {
 
 // importOwnPool imports the pool if needed and verifies again that it carries this
 // machine's UUID.
-func (z *zfs) importOwnPool(p agent.Pool, inspect bool) error {
-	now, err := z.importedGUID()
+func (z *zfs) importOwnPool(p agent.Pool) error {
+	guid, err := z.importedGUID()
 	if err != nil {
 		return err
 	}
-	if now == "" {
+	if guid == "" {
 		if z.m.surveyed == nil {
 			if _, err := z.m.Disks(); err != nil {
 				return err
 			}
 		}
-		if err := z.importPool(p.GUID, inspect); err != nil {
+		if err := z.importPool(p.GUID, false); err != nil {
 			return err
 		}
-		now = p.GUID
+		guid = p.GUID
 	}
-	if s := z.readStamp(); now != p.GUID || !api.SameUUID(s, z.m.UUID) || s == "" {
+	stamp := z.readStamp()
+	isOurs := stamp != "" && api.SameUUID(stamp, z.m.UUID)
+	if guid != p.GUID || !isOurs {
 		z.m.run("zpool", "export", api.PoolName)
-		return fmt.Errorf("pool '%s' (guid %s) has the unexpected stamp %q", api.PoolName, now, s)
+		return fmt.Errorf("pool '%s' (guid %s) has the unexpected stamp %q", api.PoolName, guid, stamp)
 	}
 	return nil
 }
 
 func (z *zfs) destroy(p agent.Pool) error {
-	if err := z.importOwnPool(p, false); err != nil {
+	if err := z.importOwnPool(p); err != nil {
 		return err
 	}
 	_, err := z.m.run("zpool", "destroy", api.PoolName)
@@ -320,7 +339,7 @@ func (z *zfs) destroy(p agent.Pool) error {
 }
 
 func (z *zfs) open(p agent.Pool) error {
-	if err := z.importOwnPool(p, false); err != nil {
+	if err := z.importOwnPool(p); err != nil {
 		return err
 	}
 	if err := z.mount(api.PoolName+"/var", z.m.VarDir()); err != nil {
@@ -332,11 +351,15 @@ func (z *zfs) open(p agent.Pool) error {
 }
 
 func (z *zfs) close(string) error {
-	now, err := z.importedGUID()
-	if err != nil || now == "" {
+	guid, err := z.importedGUID()
+	if err != nil {
 		return err
 	}
-	if out, _ := z.m.run("zfs", "get", "-H", "-o", "value", "mounted", api.PoolName+"/var"); strings.TrimSpace(out) == "yes" {
+	if guid == "" {
+		return nil // no pool is imported
+	}
+	// The query fails if an interrupted setup has left no zones/var.
+	if mounted, _ := z.isMounted(api.PoolName + "/var"); mounted {
 		if _, err := z.m.run("zfs", "unmount", api.PoolName+"/var"); err != nil {
 			return err
 		}
@@ -347,7 +370,8 @@ func (z *zfs) close(string) error {
 }
 
 func (z *zfs) EnsureRoot(name string) (string, error) {
-	dir, fs := z.m.rootDir(name), api.PoolName+"/"+rootsName+"/"+name
+	dir := z.m.rootDir(name)
+	fs := api.PoolName + "/" + rootsName + "/" + name
 	if _, err := z.m.run("zfs", "list", "-H", "-o", "name", fs); err != nil {
 		if err := z.createDataset(fs, dir, "-p"); err != nil {
 			return "", err
@@ -366,11 +390,19 @@ func (z *zfs) RootNames() (names []string, err error) {
 	return names, err
 }
 
-// mount mounts a file system at its configured mount point.
-func (z *zfs) mount(fs, dir string) error {
+func (z *zfs) isMounted(fs string) (bool, error) {
 	out, err := z.m.run("zfs", "get", "-H", "-o", "value", "mounted", fs)
-	if err != nil || strings.TrimSpace(out) == "yes" {
+	return strings.TrimSpace(out) == "yes", err
+}
+
+// mount mounts the dataset fs, unless it is mounted. dir is the dataset's configured mount point.
+func (z *zfs) mount(fs, dir string) error {
+	mounted, err := z.isMounted(fs)
+	if err != nil {
 		return err
+	}
+	if mounted {
+		return nil
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err

@@ -30,9 +30,11 @@ func (m *PoolManager) withUdev(f func() error) error {
 		os.RemoveAll("/run/udev")
 	}()
 	for end := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
-		if err := ping(); err == nil {
+		err := ping()
+		if err == nil {
 			return f()
-		} else if time.Now().After(end) {
+		}
+		if time.Now().After(end) {
 			return errors.Join(errors.New("udev, which OpenZFS needs, is not responding"), err)
 		}
 	}

@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// firstScrubCheck leaves the disks to the workloads that start after a boot.
+	// firstScrubCheck delays the first check, so that a scrub does not slow the workloads that start after a boot.
 	firstScrubCheck    = 10 * time.Minute
 	scrubCheckInterval = time.Hour
-	// scrubRecordRetention is how long the record of a data disk outlasts its last scrub.
+	// scrubRecordRetention is how long the scrub record of a data disk is kept after it was last written.
 	scrubRecordRetention = 365 * 24 * time.Hour
 )
 
@@ -30,18 +30,19 @@ const (
 type scrubRecord struct {
 	GUID      string    `json:"guid"`
 	FirstSeen time.Time `json:"first_seen"`
-	Last      api.Scrub `json:"last"` // only its result
-	Problem   string    `json:"problem,omitempty"`
-	Run       *scrubRun `json:"run,omitempty"`
+	Last      api.Scrub `json:"last"`              // the result of the last finished scrub
+	Problem   string    `json:"problem,omitempty"` // why a scrub cannot start or continue
+	Run       *scrubRun `json:"run,omitempty"`     // nil unless a scrub is unfinished
 }
 
 // A scrubRun is a scrub that the agent has started.
 type scrubRun struct {
-	// Previous is when the scrub before it ended. On ZFS, any other time is the end of this one.
+	// Previous is when the previous scrub ended. Once ZFS reports a different end time, this scrub has ended.
 	Previous time.Time `json:"previous,omitzero"`
 	// Errors holds the nonzero counters at the start, by disk.
 	Errors map[string]inventory.PoolErrors `json:"errors,omitempty"`
-	// On btrfs, everything before Offset of Device is checked, and Found is the result so far.
+	// The remaining fields are for btrfs. All devices with an ID below Device are checked, and so is that device
+	// up to Offset. Found is the result so far.
 	Device uint64    `json:"device,omitempty"`
 	Offset uint64    `json:"offset,omitempty"`
 	Found  api.Scrub `json:"found,omitzero"`
@@ -49,10 +50,15 @@ type scrubRun struct {
 
 func (m *PoolManager) scrubFile() string { return filepath.Join(m.VarDir(), "muster-host/scrub.json") }
 
-// readScrubRecord returns an empty record if the file is missing, damaged or about another file system.
+// readScrubRecord returns the saved record of the file system with this GUID. It returns an empty record if the
+// file is missing, damaged or about another file system.
 func readScrubRecord(file, guid string) *scrubRecord {
 	var r scrubRecord
-	if text, err := os.ReadFile(file); err != nil || json.Unmarshal(text, &r) != nil || r.GUID != guid {
+	text, _ := os.ReadFile(file) // the empty text of a missing file fails to decode
+	if err := json.Unmarshal(text, &r); err != nil {
+		return &scrubRecord{GUID: guid}
+	}
+	if r.GUID != guid {
 		return &scrubRecord{GUID: guid}
 	}
 	return &r
@@ -60,20 +66,23 @@ func readScrubRecord(file, guid string) *scrubRecord {
 
 func (r *scrubRecord) save(file string) error {
 	text, err := json.Marshal(r)
-	if err == nil {
-		err = os.MkdirAll(filepath.Dir(file), 0o700)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		err = atomicfile.Replace(file, text, 0o600)
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return err
 	}
-	return err
+	return atomicfile.Replace(file, text, 0o600)
 }
 
-// addTo completes p.Scrub, which holds what ZFS itself reports.
+// addTo merges the record into p.Scrub, and computes when the next scrub is due. Before the call, p.Scrub holds
+// what ZFS itself reports, or nothing for btrfs.
 func (r *scrubRecord) addTo(p *inventory.Pool) {
 	s := &p.Scrub
 	if !s.FinishedAt.After(r.Last.FinishedAt) {
-		s.FinishedAt, s.RepairedBytes, s.Unrepaired = r.Last.FinishedAt, r.Last.RepairedBytes, r.Last.Unrepaired
+		s.FinishedAt = r.Last.FinishedAt
+		s.RepairedBytes = r.Last.RepairedBytes
+		s.Unrepaired = r.Last.Unrepaired
 	}
 	if since := cmp.Or(s.FinishedAt, r.FirstSeen); !since.IsZero() {
 		s.DueAt = inventory.NextScrub(p.GUID, since, p.HasErrors())
@@ -85,7 +94,8 @@ func (r *scrubRecord) addTo(p *inventory.Pool) {
 		return
 	}
 	s.Running = r.Run != nil && r.Problem == ""
-	// btrfs keeps no list of lost data. Clearing its counters is how an operator says that it is restored.
+	// btrfs keeps no list of damaged files. So the pool counts as damaged until an operator clears its error
+	// counters, which says that the lost data has been restored.
 	if s.Unrepaired > 0 && p.HasErrors() {
 		p.Damaged = "the last scrub could not repair " + api.Count(s.Unrepaired, "error")
 	}
@@ -93,10 +103,10 @@ func (r *scrubRecord) addTo(p *inventory.Pool) {
 
 // A scrubTarget is a file system that can check its data.
 type scrubTarget interface {
-	// status returns nil if the file system is gone. It includes the record.
+	// status returns the file system's state, merged with its scrub record, or nil if the file system is gone.
 	status() (*inventory.Pool, error)
-	// scrub starts or continues run, and returns the result once it has ended. It calls save when it
-	// has changed run.
+	// scrub starts or continues the scrub run. It returns the result if the scrub has ended, and nil if the scrub
+	// continues in the background. It calls save whenever it has changed run.
 	scrub(ctx context.Context, run *scrubRun, save func() error) (*api.Scrub, error)
 	// clearErrors resets the error counters of the disks that are online.
 	clearErrors() error
@@ -123,7 +133,8 @@ func (s *Scrubber) Run(ctx context.Context) {
 	}
 }
 
-// ScrubIfDue starts or continues the scrubs that are due. It waits for those on btrfs.
+// ScrubIfDue starts or continues the scrubs that are due. It returns only when the scrubs on btrfs have ended,
+// whereas ZFS scrubs in the background. It also deletes the records of data disks that are long gone.
 func (s *Scrubber) ScrubIfDue(ctx context.Context) error {
 	pool, p, err := s.Pools.openPool()
 	if p != nil {
@@ -155,25 +166,37 @@ func (s *Scrubber) DataDiskStatus() map[string]*inventory.Pool {
 	return all
 }
 
+// advance starts a scrub of one file system if that is due, or continues an unfinished scrub. It keeps the
+// progress and the result in the record at the path file.
 func (s *Scrubber) advance(ctx context.Context, t scrubTarget, file string) error {
 	p, err := t.status()
-	if err != nil || p == nil {
+	if err != nil {
 		return err
 	}
-	r, now := readScrubRecord(file, p.GUID), s.Now().UTC()
+	if p == nil {
+		return nil // the file system is gone
+	}
+	r := readScrubRecord(file, p.GUID)
+	now := s.Now().UTC()
 	save := func() error { return r.save(file) }
-	publish := func() error { defer s.Changed(); return save() }
+	publish := func() error {
+		defer s.Changed()
+		return save()
+	}
 	if r.FirstSeen.IsZero() {
-		r.FirstSeen = now
+		r.FirstSeen = now // the schedule of a file system that was never scrubbed starts from here
 		return publish()
 	}
-	// A time in the future was read from a wrong clock, and must not postpone the scrub.
+
+	// A due date far in the future was computed from a wrong clock, and must not postpone the scrub.
 	isDue := !now.Before(p.Scrub.DueAt) || p.Scrub.DueAt.Sub(now) > 2*inventory.ScrubPeriod
 	if r.Run == nil && !isDue {
 		if r.Problem == "" && r.Last.FinishedAt.Equal(p.Scrub.FinishedAt) {
 			return nil
 		}
-		r.Last, r.Problem = scrubResult(p.Scrub), "" // someone else has scrubbed, and a resilver would erase that
+		// Someone else may have run a scrub. Record its result, because ZFS forgets that at the next resilver.
+		r.Last = scrubResult(p.Scrub)
+		r.Problem = ""
 		return publish()
 	}
 	if blocker := p.ScrubBlocker(); blocker != "" {
@@ -183,37 +206,50 @@ func (s *Scrubber) advance(ctx context.Context, t scrubTarget, file string) erro
 		r.Problem = blocker
 		return publish()
 	}
+
+	// Start the scrub, or continue it.
 	if r.Run == nil || r.Problem != "" {
-		r.Run, r.Problem = cmp.Or(r.Run, &scrubRun{Previous: p.Scrub.FinishedAt, Errors: countedErrors(p)}), ""
+		r.Run = cmp.Or(r.Run, &scrubRun{Previous: p.Scrub.FinishedAt, Errors: countedErrors(p)})
+		r.Problem = ""
 		if err := publish(); err != nil {
 			return err
 		}
 	}
 	result, err := t.scrub(ctx, r.Run, save)
 	switch {
-	case ctx.Err() != nil, result == nil && err == nil:
-		return nil
+	case ctx.Err() != nil:
+		return nil // the agent is stopping, and continues the scrub after its next start
 	case err != nil:
 		r.Problem = fmt.Sprintf("%.300s", err)
 		return errors.Join(err, publish())
+	case result == nil:
+		return nil // the scrub continues in the background
 	}
+
+	// Record the result.
 	r.Last = scrubResult(*result)
 	r.Last.FinishedAt = cmp.Or(result.FinishedAt, s.Now().UTC())
 	before := r.Run.Errors
 	r.Run = nil
-	// Errors are history once all data has been read without a new one.
-	if p, err = t.status(); p != nil && len(before) > 0 && maps.Equal(before, countedErrors(p)) &&
-		result.RepairedBytes == 0 && result.Unrepaired == 0 {
+
+	// Clear old errors from the disks' counters if the scrub has read all data without a new error.
+	p, err = t.status()
+	hasOnlyOldErrors := p != nil && len(before) > 0 && maps.Equal(before, countedErrors(p))
+	foundNothing := result.RepairedBytes == 0 && result.Unrepaired == 0
+	if hasOnlyOldErrors && foundNothing {
 		s.Pools.Log.Info("a scrub found no errors; clearing the counters", "guid", p.GUID, "errors", before)
 		err = t.clearErrors()
 	}
 	return errors.Join(err, publish())
 }
 
+// scrubResult returns only those fields of s that describe a finished scrub.
 func scrubResult(s api.Scrub) api.Scrub {
 	return api.Scrub{FinishedAt: s.FinishedAt, RepairedBytes: s.RepairedBytes, Unrepaired: s.Unrepaired}
 }
 
+// countedErrors returns the error counters of the online members that have errors. The key is a disk's identity,
+// or the member's name if the disk is not identified.
 func countedErrors(p *inventory.Pool) map[string]inventory.PoolErrors {
 	all := map[string]inventory.PoolErrors{}
 	for _, g := range p.Groups {
@@ -226,12 +262,17 @@ func countedErrors(p *inventory.Pool) map[string]inventory.PoolErrors {
 	return all
 }
 
-// scrub leaves the work to ZFS, which continues it after a reboot and cancels it for a resilver.
+// scrub starts a scrub, unless one is running or the scrub that run stands for has ended. ZFS does the work in
+// the background and continues it after a reboot. It cancels a scrub for a resilver, and a later call starts anew.
 func (z *zfs) scrub(_ context.Context, run *scrubRun, _ func() error) (*api.Scrub, error) {
 	p, err := z.readStatus()
-	switch s := p.Scrub; {
-	case err != nil || s.Running:
+	if err != nil {
 		return nil, err
+	}
+	s := p.Scrub
+	switch {
+	case s.Running:
+		return nil, nil
 	case !s.FinishedAt.IsZero() && !s.FinishedAt.Equal(run.Previous):
 		return &s, nil
 	}
@@ -239,7 +280,8 @@ func (z *zfs) scrub(_ context.Context, run *scrubRun, _ func() error) (*api.Scru
 	return nil, err
 }
 
-// clearErrors names each disk, because clearing the whole pool would also bring back a faulted one.
+// clearErrors resets the error counters of the online disks one by one, because clearing the whole pool would also
+// put a faulted disk back into service.
 func (z *zfs) clearErrors() error {
 	p, err := z.readStatus()
 	for name := range countedErrors(&p) { // readStatus identifies no disk, so the keys are names

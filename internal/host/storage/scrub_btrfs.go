@@ -18,8 +18,9 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// The agent calls the kernel instead of `btrfs scrub`, which keeps its position in the root file
-// system and, unless it gets SIGINT, delays a shutdown until the scrub has ended.
+// The agent scrubs through the kernel's ioctl instead of running `btrfs scrub`. That command saves its progress
+// in the root file system, which a new image replaces. It also delays a shutdown until the scrub has ended,
+// unless it gets SIGINT.
 
 // scrubSlice is the number of device extents, of about 1 GiB each, between two checkpoints. Tests lower it.
 var scrubSlice uint32 = 16
@@ -46,14 +47,22 @@ func (d btrfsDataDisk) scrubFile(guid string) string {
 	return filepath.Join(d.stateDir, "scrubs", guid+".json")
 }
 
+// status describes the disk as a pool with one member. It returns nil unless the disk is mounted, and holds a
+// btrfs file system with a single device.
 func (d btrfsDataDisk) status() (*inventory.Pool, error) {
 	mounts, err := d.disks.mountsAt(d.at)
-	if err != nil || len(mounts) == 0 || mounts[len(mounts)-1].Filesystem != "btrfs" {
+	if err != nil {
 		return nil, err
 	}
+	if len(mounts) == 0 || mounts[len(mounts)-1].Filesystem != "btrfs" {
+		return nil, nil
+	}
 	_, disk, err := d.disks.mountedAt(d.at)
-	if err != nil || disk.Path == "" { // it was pulled
+	if err != nil {
 		return nil, err
+	}
+	if disk.Path == "" {
+		return nil, nil // the disk was pulled
 	}
 	f, err := os.Open(d.at)
 	if err != nil {
@@ -61,13 +70,20 @@ func (d btrfsDataDisk) status() (*inventory.Pool, error) {
 	}
 	defer f.Close()
 	guid, devices, err := btrfsDevices(f)
-	if err != nil || len(devices) != 1 {
+	if err != nil {
 		return nil, err
+	}
+	if len(devices) != 1 {
+		return nil, nil
 	}
 	m := devices[0].member()
 	m.Identify(disk)
-	p := &inventory.Pool{Kind: api.Btrfs, GUID: guid, Busy: runningOperation(d.disks.Sys, guid),
-		Groups: []inventory.PoolGroup{{Type: "disk", Members: []inventory.PoolMember{m}}}}
+	p := &inventory.Pool{
+		Kind:   api.Btrfs,
+		GUID:   guid,
+		Busy:   runningOperation(d.disks.Sys, guid),
+		Groups: []inventory.PoolGroup{{Type: "disk", Members: []inventory.PoolMember{m}}},
+	}
 	readScrubRecord(d.scrubFile(guid), guid).addTo(p)
 	return p, nil
 }
@@ -92,41 +108,42 @@ func clearBtrfsErrors(dir string) error {
 	return err
 }
 
-// scrubBtrfs scrubs one device after the other, which leaves the rest of a mirror to the workloads.
+// scrubBtrfs scrubs the btrfs file system at dir, from the position in run on. It scrubs one device at a time, so
+// that the other disks of a mirror stay free for the workloads. After each slice of a device, it updates run and
+// calls save.
 func scrubBtrfs(ctx context.Context, sys fs.FS, dir string, run *scrubRun, save func() error) (*api.Scrub, error) {
 	f, err := os.Open(dir)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB) // see interruptScrub
+	// The lock tells interruptScrub that this scrub is still going on.
+	unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB)
 	defer context.AfterFunc(ctx, func() { interruptScrub(dir) })()
 	guid, devices, err := btrfsDevices(f)
 	if err != nil {
 		return nil, err
 	}
 	for _, d := range devices {
+		if d.id < run.Device {
+			continue // an earlier call has finished this device
+		}
 		if d.id > run.Device {
 			run.Device, run.Offset = d.id, 0
 		}
-		for d.id == run.Device {
+		for {
 			if ctx.Err() != nil || runningOperation(sys, guid) != "" {
 				return nil, errScrubInterrupted
 			}
 			last, found, err := lastExtentOfSlice(f, d.id, run.Offset)
-			if err == nil && !found {
-				break
-			} else if err == nil {
-				err = scrubRange(f, d.id, run.Offset, last, &run.Found)
+			if err != nil {
+				return nil, explainScrubError(err, d.path, dir)
 			}
-			switch err {
-			case nil:
-			case unix.ECANCELED, unix.EINTR:
-				return nil, errScrubInterrupted
-			case unix.EINPROGRESS:
-				return nil, errors.New("another program is scrubbing " + dir)
-			default:
-				return nil, fmt.Errorf("scrubbing %s of %s: %w", d.path, dir, err)
+			if !found {
+				break // the device has no more extents
+			}
+			if err := scrubRange(f, d.id, run.Offset, last, &run.Found); err != nil {
+				return nil, explainScrubError(err, d.path, dir)
 			}
 			run.Offset = last.offset + last.length
 			if err := save(); err != nil {
@@ -137,12 +154,33 @@ func scrubBtrfs(ctx context.Context, sys fs.FS, dir string, run *scrubRun, save 
 	return &run.Found, nil
 }
 
-// A deviceExtent is an allocated range of a device, in bytes. The kernel scrubs only whole ones.
+// explainScrubError explains the error of an ioctl during the scrub of one device of the file system at dir.
+func explainScrubError(err error, device, dir string) error {
+	switch err {
+	case unix.ECANCELED, unix.EINTR:
+		return errScrubInterrupted
+	case unix.EINPROGRESS:
+		return errors.New("another program is scrubbing " + dir)
+	}
+	return fmt.Errorf("scrubbing %s of %s: %w", device, dir, err)
+}
+
+// A deviceExtent is an allocated range of a device, in bytes. The kernel scrubs only whole extents.
 type deviceExtent struct{ offset, length uint64 }
 
-// lastExtentOfSlice returns the last of up to scrubSlice extents of a device, from an offset on.
+// lastExtentOfSlice looks up the next scrubSlice extents of a device, from the offset from on, and returns the last
+// of them. found is false if the device has no extent at or after that offset.
 func lastExtentOfSlice(f *os.File, device, from uint64) (last deviceExtent, found bool, _ error) {
-	const deviceTree, extentKey, headerSize, lengthAt = 4, 204, 32, 24
+	const (
+		deviceTree = 4   // BTRFS_DEV_TREE_OBJECTID
+		extentKey  = 204 // BTRFS_DEV_EXTENT_KEY
+
+		// Each result is a btrfs_ioctl_search_header followed by a btrfs_dev_extent.
+		headerSize = 32
+		offsetAt   = 16 // in the header: where the extent begins on the device
+		itemSizeAt = 28 // in the header: the size of the btrfs_dev_extent
+		lengthAt   = 24 // in the btrfs_dev_extent: the length of the extent
+	)
 	search := struct { // btrfs_ioctl_search_args
 		tree, minObject, maxObject, minOffset, maxOffset, _, maxTransaction uint64
 		minType, maxType, items                                             uint32
@@ -157,13 +195,16 @@ func lastExtentOfSlice(f *os.File, device, from uint64) (last deviceExtent, foun
 	}
 	item := search.results[:]
 	for range search.items {
-		last = deviceExtent{binary.NativeEndian.Uint64(item[16:]), binary.LittleEndian.Uint64(item[headerSize+lengthAt:])}
-		item = item[headerSize+binary.NativeEndian.Uint32(item[28:]):]
+		last.offset = binary.NativeEndian.Uint64(item[offsetAt:])
+		last.length = binary.LittleEndian.Uint64(item[headerSize+lengthAt:]) // in the byte order of the disk
+		size := binary.NativeEndian.Uint32(item[itemSizeAt:])
+		item = item[headerSize+size:]
 	}
 	return last, search.items > 0, nil
 }
 
-// scrubRange checks and repairs a device from an offset to the end of an extent, and adds to found.
+// scrubRange checks and repairs a device from the offset from to the end of the extent last. It adds the repaired
+// bytes and the unrepairable errors to found.
 func scrubRange(f *os.File, device, from uint64, last deviceExtent, found *api.Scrub) error {
 	args := struct { // btrfs_ioctl_scrub_args
 		device, start, end, _    uint64
@@ -174,15 +215,16 @@ func scrubRange(f *os.File, device, from uint64, last deviceExtent, found *api.S
 	err := btrfsCall(f, btrfsScrub, unsafe.Pointer(&args))
 	const sectorSize = 4096
 	found.RepairedBytes += args.corrected * sectorSize
-	if err == nil { // otherwise the next attempt finds them again
-		found.Unrepaired += args.uncorrectable
+	if err != nil {
+		return err // the next attempt repeats this range, and would count its unrepairable errors twice
 	}
-	return err
+	found.Unrepaired += args.uncorrectable
+	return nil
 }
 
-// interruptScrub cancels the scrub of the btrfs file system at dir, whichever process runs it. The
-// agent's scrub holds a lock on dir for as long as it has it open, so this repeats until that is free:
-// a scrub that is between two slices misses a cancellation.
+// interruptScrub cancels the scrub of the btrfs file system at dir, whichever process runs it. The agent's own
+// scrub misses a cancellation that arrives between two slices. That scrub holds a lock on dir until it returns, so
+// interruptScrub repeats the cancellation until the lock is free, for at most about five seconds.
 func interruptScrub(dir string) {
 	f, err := os.Open(dir)
 	if err != nil {

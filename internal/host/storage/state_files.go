@@ -16,12 +16,12 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// checkPersistent returns an error if the file system tree could not store the agent's
-// state durably once the disk named by leaving is removed.
-func checkPersistent(tree, leaving int) error {
+// checkPersistent returns an error if the file system destination could not store the agent's state durably once
+// the disk with the file system source is removed. Both are descriptors of mounts.
+func checkPersistent(destination, source int) error {
 	var s unix.Statfs_t
-	var a, b unix.Stat_t
-	if err := errors.Join(unix.Fstatfs(tree, &s), unix.Fstat(tree, &a), unix.Fstat(leaving, &b)); err != nil {
+	var to, from unix.Stat_t
+	if err := errors.Join(unix.Fstatfs(destination, &s), unix.Fstat(destination, &to), unix.Fstat(source, &from)); err != nil {
 		return err
 	}
 	switch {
@@ -29,7 +29,7 @@ func checkPersistent(tree, leaving int) error {
 		return errors.New("it is in memory")
 	case s.Flags&unix.ST_RDONLY != 0:
 		return errors.New("it is read-only")
-	case a.Dev == b.Dev:
+	case to.Dev == from.Dev:
 		return errors.New("it is on the same disk")
 	}
 	return nil
@@ -40,14 +40,17 @@ func inFstab(table, at string) (string, error) {
 	f, err := os.Open(table)
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return "", err
 	}
 	defer f.Close()
 	lines := bufio.NewScanner(f)
 	for lines.Scan() {
-		if w := strings.Fields(lines.Text()); len(w) > 1 && w[0][0] != '#' && filepath.Clean(w[1]) == escapeMount(at) {
-			return strings.Join(w, " "), nil
+		fields := strings.Fields(lines.Text())
+		isEntry := len(fields) > 1 && !strings.HasPrefix(fields[0], "#")
+		if isEntry && filepath.Clean(fields[1]) == escapeMount(at) {
+			return strings.Join(fields, " "), nil
 		}
 	}
 	return "", lines.Err()
@@ -63,11 +66,14 @@ func mountUnit(dirs []string, at string) string {
 	name := unitname.UnitNamePathEscape(at) + ".mount"
 	for _, dir := range dirs {
 		file := filepath.Join(dir, name)
-		if info, err := os.Stat(file); err == nil && info.Size() == 0 {
-			return "" // masked
-		} else if err == nil {
-			return file
+		info, err := os.Stat(file)
+		if err != nil {
+			continue
 		}
+		if info.Size() == 0 {
+			return "" // an empty file, or a link to /dev/null, masks the unit
+		}
+		return file
 	}
 	return ""
 }
@@ -85,11 +91,11 @@ func syncFilesystem(dir string) error {
 // emptyDir durably removes everything in dir except the markers that track a move of
 // the agent's state.
 func emptyDir(dir string) error {
-	exists, err := os.ReadDir(dir)
+	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return err
 	}
-	for _, f := range exists {
+	for _, f := range entries {
 		if isMark(f.Name()) {
 			continue
 		}
@@ -129,9 +135,10 @@ func copyTree(from, to string) error {
 			return err
 		}
 		out := filepath.Join(to, rel)
-		switch mode := info.Mode(); {
+		mode := info.Mode()
+		switch {
 		case isMark(rel):
-			return nil // left by an earlier move
+			return nil // the marker of an earlier move must not be copied
 		case mode.IsDir() && rel != ".":
 			err = os.Mkdir(out, 0o700)
 		case mode.IsRegular():
@@ -142,7 +149,7 @@ func copyTree(from, to string) error {
 				err = os.Symlink(target, out)
 			}
 		case !mode.IsDir():
-			return nil // a stale socket
+			return nil // skip special files, such as the socket that a stopped agent has left
 		}
 		if err != nil {
 			return err
@@ -151,10 +158,13 @@ func copyTree(from, to string) error {
 		if err := unix.Lstat(path, &st); err != nil {
 			return safepath.WrapErrno("stat", path, err)
 		}
-		if err := os.Lchown(out, int(st.Uid), int(st.Gid)); err != nil || info.Mode()&fs.ModeSymlink != 0 {
+		if err := os.Lchown(out, int(st.Uid), int(st.Gid)); err != nil {
 			return err
 		}
-		return os.Chmod(out, info.Mode().Perm())
+		if mode&fs.ModeSymlink != 0 {
+			return nil // chmod would follow the link
+		}
+		return os.Chmod(out, mode.Perm())
 	})
 }
 

@@ -52,14 +52,17 @@ func openMove(state, at string) (*stateMove, error) {
 	}
 	v := &stateMove{state: state}
 	v.Disk.Path = at
-	if v.Within, err = filepath.Rel(at, real); err != nil || !filepath.IsLocal(v.Within) {
-		return nil, byAnotherMount(state)
+	v.Within, _ = filepath.Rel(at, real) // after an error this is "", which is not local
+	if !filepath.IsLocal(v.Within) {
+		return nil, indirectStateError(state)
 	}
-	how := uint(unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC)
-	if v.old, err = unix.OpenTree(unix.AT_FDCWD, at, how); err != nil {
+	// A clone of a mount leaves out the mounts below it. The clone of the parent directory therefore shows what
+	// the disk is hiding.
+	const flags = unix.OPEN_TREE_CLONE | unix.OPEN_TREE_CLOEXEC
+	if v.old, err = unix.OpenTree(unix.AT_FDCWD, at, flags); err != nil {
 		return nil, safepath.WrapErrno("open the mount", at, err)
 	}
-	if v.below, err = unix.OpenTree(unix.AT_FDCWD, filepath.Dir(at), how); err != nil {
+	if v.below, err = unix.OpenTree(unix.AT_FDCWD, filepath.Dir(at), flags); err != nil {
 		unix.Close(v.old)
 		return nil, safepath.WrapErrno("open the file system below", at, err)
 	}
@@ -74,8 +77,10 @@ func realPath(path string) (string, error) {
 	return filepath.EvalSymlinks(path)
 }
 
-func byAnotherMount(state string) error {
-	return fmt.Errorf("the agent's state (%s) reaches that disk through another mount or a symbolic link on it; to release the disk, stop muster-host, move the directory, and start muster-host with --state NEW", state)
+// indirectStateError says that the state directory cannot be moved, because its path reaches the disk indirectly.
+func indirectStateError(state string) error {
+	return fmt.Errorf("the agent's state (%s) reaches that disk through another mount or a symbolic link on it; "+
+		"to release the disk, stop muster-host, move the directory, and start muster-host with --state NEW", state)
 }
 
 func (v *stateMove) close() {
@@ -91,19 +96,22 @@ func (v *stateMove) destination() string {
 	return inMount(v.below, filepath.Join(filepath.Base(v.Disk.Path), v.Within))
 }
 
+// inMount returns a path that leads to path within the mount that the descriptor fd refers to.
 func inMount(fd int, path string) string { return fmt.Sprintf("/proc/self/fd/%d/%s", fd, path) }
 
 // planMove checks that the agent's state can be moved off the disk mounted at a path,
 // and prepares the move.
 func (m *DataDisks) planMove(state, at string) (*stateMove, error) {
-	const again = "the agent's state (%s) is on this disk, and the next boot would mount the disk again and hide the moved state: "
-	if line, err := inFstab("/etc/fstab", at); err != nil {
+	const wouldRemount = "the agent's state (%s) is on this disk, and the next boot would mount the disk again and hide the moved state: "
+	line, err := inFstab("/etc/fstab", at)
+	if err != nil {
 		return nil, err
-	} else if line != "" {
-		return nil, fmt.Errorf(again+"remove %q from /etc/fstab", state, line)
+	}
+	if line != "" {
+		return nil, fmt.Errorf(wouldRemount+"remove %q from /etc/fstab", state, line)
 	}
 	if file := mountUnit(unitDirs, at); file != "" {
-		return nil, fmt.Errorf(again+"remove or mask the unit %s, without stopping it", state, file)
+		return nil, fmt.Errorf(wouldRemount+"remove or mask the unit %s, without stopping it", state, file)
 	}
 	mounts, err := m.mountsAt(at)
 	if err != nil {
@@ -113,15 +121,18 @@ func (m *DataDisks) planMove(state, at string) (*stateMove, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The state could not be found again after a reboot.
+	// If a reboot interrupts the move, the agent must find and mount the original again. It can do that only for
+	// a single mount of the whole file system, on a disk with an identity.
 	if len(mounts) != 1 || mounts[0].Root != "/" || current[resource.FieldIdentity] == "" {
-		return nil, byAnotherMount(state)
+		return nil, indirectStateError(state)
 	}
 	v, err := openMove(state, at)
 	if err != nil {
 		return nil, err
 	}
-	v.Disk.ID, v.Disk.Identity, v.Disk.Filesystem = current[resource.FieldID], current[resource.FieldIdentity], current[resource.FieldFilesystem]
+	v.Disk.ID = current[resource.FieldID]
+	v.Disk.Identity = current[resource.FieldIdentity]
+	v.Disk.Filesystem = current[resource.FieldFilesystem]
 	if err := cmp.Or(m.checkNotEncrypted(filepath.Dir(at)), checkPersistent(v.below, v.old)); err != nil {
 		v.close()
 		return nil, fmt.Errorf("the agent's state (%s) is on this disk, and cannot be moved to the file system below %s: %w", state, at, err)
@@ -147,8 +158,10 @@ func (m *DataDisks) MoveState(state, at string) error {
 	return nil
 }
 
+// steps returns the steps of a move, in order. The move can be undone until commit has run.
 func (v *stateMove) steps() []func() error {
-	return []func() error{v.markDestination, v.makeReadOnly, v.copyState, v.unmount, v.commit, func() error { return v.erase(v.old, v.state) }}
+	eraseOriginal := func() error { return v.erase(v.old, v.state) }
+	return []func() error{v.markDestination, v.makeReadOnly, v.copyState, v.unmount, v.commit, eraseOriginal}
 }
 
 // lockMove locks dir, so that an agent that starts while the state directory is being
@@ -177,9 +190,11 @@ func (v *stateMove) markDestination() (err error) {
 	if v.lock, err = lockMove(v.destination()); err != nil {
 		return err
 	}
-	if exists, err := os.ReadDir(v.destination()); err != nil {
+	entries, err := os.ReadDir(v.destination())
+	if err != nil {
 		return err
-	} else if len(exists) > 0 && !hasMark(v.destination(), copyMark) {
+	}
+	if len(entries) > 0 && !hasMark(v.destination(), copyMark) {
 		return fmt.Errorf("the file system below %s already has files at %s; unmount the disk and move them away", v.Disk.Path, v.state)
 	}
 	if err := emptyDir(v.destination()); err != nil {
@@ -204,7 +219,8 @@ func (v *stateMove) markDestination() (err error) {
 // makeReadOnly makes the disk read-only, so that the state cannot change during the
 // copy.
 func (v *stateMove) makeReadOnly() error {
-	return stillUsed(v.Disk.Path, unix.MountSetattr(unix.AT_FDCWD, v.Disk.Path, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}))
+	err := unix.MountSetattr(unix.AT_FDCWD, v.Disk.Path, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
+	return explainUnmountError(v.Disk.Path, err)
 }
 
 func (v *stateMove) copyState() error {
@@ -214,19 +230,22 @@ func (v *stateMove) copyState() error {
 	return syncFilesystem(v.destination())
 }
 
-func (v *stateMove) unmount() error { return stillUsed(v.Disk.Path, unix.Unmount(v.Disk.Path, 0)) }
+func (v *stateMove) unmount() error {
+	return explainUnmountError(v.Disk.Path, unix.Unmount(v.Disk.Path, 0))
+}
 
 // commit makes the copy of the agent's state authoritative, provided that the state
 // directory's path now leads to it.
 func (v *stateMove) commit() error {
 	if !hasMark(v.state, copyMark) {
-		return byAnotherMount(v.state)
+		return indirectStateError(v.state)
 	}
 	return os.Rename(filepath.Join(v.destination(), copyMark), filepath.Join(v.destination(), movedMark))
 }
 
 // erase deletes the old copy of the agent's state after a move, so that the node's
-// credential does not leave with the disk.
+// credential does not leave with the disk. mount is a descriptor of the disk's file system, and state is the
+// path of the state directory, which now leads to the new copy.
 func (p moveSource) erase(mount int, state string) error {
 	if err := atomicfile.SyncDir(state); err != nil { // make the commit durable first
 		return err
@@ -238,17 +257,19 @@ func (p moveSource) erase(mount int, state string) error {
 }
 
 func (p moveSource) notErased(cause error) error {
-	return fmt.Errorf("the agent's state was moved off disk %s, but the old copy could not be erased (%w); will retry while the disk is plugged in", p.Disk.Identity, cause)
+	return fmt.Errorf("the agent's state was moved off disk %s, but the old copy could not be erased (%w); "+
+		"will retry while the disk is plugged in", p.Disk.Identity, cause)
 }
 
-// undo rolls back an uncommitted move of the agent's state. It keeps the move's marker
-// file, because nothing else would remount the disk after a reboot.
+// undo rolls back an uncommitted move of the agent's state. It leaves the move's marker in the destination. After
+// a reboot the agent finds only that marker at its state path, and learns from it which disk to mount.
 func (v *stateMove) undo() error {
 	if v.lock == nil || !hasMark(v.destination(), copyMark) {
 		return nil
 	}
 	at := v.Disk.Path
-	if hasMark(filepath.Join(at, v.Within), copyMark) { // the disk is already unmounted
+	if hasMark(filepath.Join(at, v.Within), copyMark) {
+		// The path leads to the copy, so the disk is already unmounted. Mount it again.
 		if err := attachMount(v.old, at); err != nil {
 			return err
 		}
@@ -263,12 +284,11 @@ func attachMount(mount int, at string) error {
 	return safepath.WrapErrno("mount", at, unix.MoveMount(mount, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH))
 }
 
-func stillUsed(at string, err error) error {
+// explainUnmountError explains an error from unmounting the disk at a path, or from making it read-only. It returns
+// nil if err is nil.
+func explainUnmountError(at string, err error) error {
 	if errors.Is(err, unix.EBUSY) {
 		return fmt.Errorf("%s is still in use; will retry", at)
 	}
-	if err != nil {
-		return safepath.WrapErrno("unmount", at, err)
-	}
-	return nil
+	return safepath.WrapErrno("unmount", at, err)
 }

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -21,7 +20,8 @@ import (
 func (m *DataDisks) RecoverState(state string) error {
 	if hasMark(state, copyMark) {
 		if err := m.remountSource(state); err != nil {
-			return fmt.Errorf("%s is an unfinished copy of the agent's state, and the disk with the original cannot be mounted (%w); plug the disk in or, if it is lost, empty that directory and enroll this machine again", state, err)
+			return fmt.Errorf("%s is an unfinished copy of the agent's state, and the disk with the original cannot be mounted (%w); "+
+				"plug the disk in or, if it is lost, empty that directory and enroll this machine again", state, err)
 		}
 	}
 	v := m.hiddenMove(state)
@@ -34,17 +34,22 @@ func (m *DataDisks) RecoverState(state string) error {
 		return err
 	}
 	if hasMark(v.destination(), movedMark) {
-		return fmt.Errorf("the agent's state (%s) was moved to the file system below %s, but a mount there hides it; unmount it", state, v.Disk.Path)
+		return fmt.Errorf("the agent's state (%s) was moved to the file system below %s, but a mount there hides it; unmount it",
+			state, v.Disk.Path)
 	}
 	return v.undo()
 }
 
-// hiddenMove returns a move of the agent's state whose marker file is hidden beneath
-// the mounted disk, or nil. A location that cannot be opened cannot have been a
-// destination.
+// hiddenMove looks for an unfinished move of the agent's state whose marker is hidden beneath the disk that is
+// mounted over it, and returns that move or nil. It ignores errors, because a location that cannot be opened
+// cannot have been the destination of a move either.
 func (m *DataDisks) hiddenMove(state string) *stateMove {
 	at, err := realPath(state)
-	for ; err == nil && at != "/"; at = filepath.Dir(at) {
+	if err != nil {
+		return nil
+	}
+	// Only the nearest mount point above the state directory matters.
+	for ; at != "/"; at = filepath.Dir(at) {
 		if mounts, _ := m.mountsAt(at); len(mounts) == 0 {
 			continue
 		}
@@ -63,11 +68,13 @@ func (m *DataDisks) hiddenMove(state string) *stateMove {
 	return nil
 }
 
+// readMark reads the marker of a move, which is a symbolic link in dir whose target is a moveSource in JSON.
 func readMark(dir, mark string) (p moveSource, err error) {
 	text, err := os.Readlink(filepath.Join(dir, mark))
-	if err == nil {
-		err = json.Unmarshal([]byte(text), &p)
+	if err != nil {
+		return p, err
 	}
+	err = json.Unmarshal([]byte(text), &p)
 	return p, err
 }
 
@@ -105,7 +112,8 @@ func (m *DataDisks) EraseOldState(state string) (at string, err error) {
 	mount, err := m.mountDetached(p.Disk)
 	switch {
 	case errors.Is(err, errUnplugged), errors.Is(err, errOtherFilesystem):
-		err = fmt.Errorf("this node's credential may remain on disk %s (%w); replace the credential with muster machine credential rekey", p.Disk.Identity, err)
+		err = fmt.Errorf("this node's credential may remain on disk %s (%w); "+
+			"replace the credential with muster machine credential rekey", p.Disk.Identity, err)
 		return p.Disk.Path, errors.Join(err, dropMark(state, movedMark))
 	case err != nil:
 		return p.Disk.Path, p.notErased(err)
@@ -131,24 +139,35 @@ func (m *DataDisks) mountDetached(want resource.DataDisk) (int, error) {
 	if err := m.CheckOpenDisk(d, f); err != nil {
 		return -1, err
 	}
-	if _, id, err := ondisk.ReadSuperblock(f); err != nil || id != want.ID {
-		return -1, cmp.Or(err, errOtherFilesystem)
-	}
-	config, err := unix.Fsopen(want.Filesystem, unix.FSOPEN_CLOEXEC)
+	_, id, err := ondisk.ReadSuperblock(f)
 	if err != nil {
-		return -1, safepath.WrapErrno("mount", d.Path, err)
+		return -1, err
+	}
+	if id != want.ID {
+		return -1, errOtherFilesystem
+	}
+	mount, err := createMount(d.Path, want.Filesystem)
+	return mount, safepath.WrapErrno("mount", d.Path, err)
+}
+
+// createMount returns a descriptor of a new mount of device that is not attached to any path. See fsmount(2).
+func createMount(device, filesystem string) (int, error) {
+	config, err := unix.Fsopen(filesystem, unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, err
 	}
 	defer unix.Close(config)
-	err = unix.FsconfigSetString(config, "source", d.Path)
-	if err == nil && want.Filesystem == "btrfs" { // the top level, whatever the default subvolume is
-		err = unix.FsconfigSetString(config, "subvol", "/")
+	if err := unix.FsconfigSetString(config, "source", device); err != nil {
+		return -1, err
 	}
-	if err == nil {
-		err = unix.FsconfigCreate(config)
+	if filesystem == "btrfs" {
+		// Mount the top level, even if someone has made another subvolume the default.
+		if err := unix.FsconfigSetString(config, "subvol", "/"); err != nil {
+			return -1, err
+		}
 	}
-	if err != nil {
-		return -1, safepath.WrapErrno("mount", d.Path, err)
+	if err := unix.FsconfigCreate(config); err != nil {
+		return -1, err
 	}
-	mount, err := unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOATIME|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID)
-	return mount, safepath.WrapErrno("mount", d.Path, err)
+	return unix.Fsmount(config, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOATIME|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID)
 }

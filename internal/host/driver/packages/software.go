@@ -154,7 +154,7 @@ func (p *Driver) collectDnf(m *manager, s *api.Software) error {
 		return err
 	}
 	p.findDnfAutomatic(s)
-	// Without its lists, dnf finds no updates and succeeds.
+	// If the package lists are missing, dnf would find no updates and still succeed.
 	if len(p.glob("var/cache/*dnf*/*/repodata/repomd.xml")) == 0 {
 		return errNoLists
 	}
