@@ -1,7 +1,7 @@
 // Package burnjob runs a machine's burn-in in the background.
 //
-// A job keeps no record. If the agent restarts, it receives the order again and reports another
-// execution, from which the control plane learns that the first was cut short.
+// A job stores nothing on disk. If the agent restarts, it receives the order again and reports a new
+// execution ID, from which the control plane learns that the first execution was cut short.
 package burnjob
 
 import (
@@ -23,12 +23,12 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// A Machine carries out the tests, all at once. A test returns soon after its context ends.
+// A Machine carries out the tests, which run concurrently. A test returns soon after its context ends.
 type Machine interface {
 	// Prepare makes the tools available until release is called, and returns the attached disks.
 	Prepare(ctx context.Context) (disks []api.Disk, release func(), err error)
 	TestMemory(ctx context.Context, duration time.Duration) api.BurnInCheck
-	// TestDisk only reads. The caller sets the result's Part, Kind and Size.
+	// TestDisk reads the disk and never writes to it. The caller sets the result's Part, Kind and Size.
 	TestDisk(ctx context.Context, d api.Disk, duration time.Duration) api.BurnInCheck
 }
 
@@ -45,7 +45,7 @@ type Runner struct {
 	plane   atomic.Pointer[ControlPlane]
 
 	mu  sync.Mutex
-	job *job // of the last order; nil if that was to stop
+	job *job // the job of the latest order; nil before the first order and after an order to stop
 }
 
 // NewRunner returns a Runner that works until ctx ends.
@@ -53,7 +53,8 @@ func NewRunner(ctx context.Context, m Machine, log func(string)) *Runner {
 	return &Runner{ctx: ctx, machine: m, log: log}
 }
 
-// Current returns the value of api.LinkPoll.BurnIn.
+// Current returns the ID of the current job's order, or "" if there is no job. The agent sends the ID
+// in api.LinkPoll.BurnIn.
 func (r *Runner) Current() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -63,8 +64,8 @@ func (r *Runner) Current() string {
 	return r.job.order.ID
 }
 
-// Stop ends the tests, and returns once they have released the memory and the disks. Their order
-// does not start them again.
+// Stop ends the tests, and returns once they have released the memory and the disks. The job is
+// remembered, so receiving the same order again does not restart the tests.
 func (r *Runner) Stop() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -72,68 +73,78 @@ func (r *Runner) Stop() {
 }
 
 // Follow carries out the order in a node's poll, if there is one, and sends all later reports to plane.
-// Call it before acting on the rest of the response, which may need what the tests occupy.
+// Call it before acting on the rest of the poll's response: other work may need the memory and the
+// disks, which the tests occupy until an order stops them.
 func (r *Runner) Follow(order *api.BurnInOrder, plane ControlPlane) {
 	r.plane.Store(&plane)
 	if order != nil {
-		r.set(*order, r.sendReports)
+		r.ensureJob(*order, r.sendReports)
 	}
 }
 
 // Answer carries out the order in the environment of a setup.BurnInScript, and returns that script's output.
 func (r *Runner) Answer(env map[string]string) string {
-	j := r.set(setup.ParseBurnIn(env), func(context.Context, *job) {})
+	j := r.ensureJob(setup.ParseBurnIn(env), func(context.Context, *job) {})
 	if j == nil {
 		return "{}"
 	}
 	j.lease.Reset(api.BurnInSilence)
-	text, _ := json.Marshal(j.report()) // its numbers are finite
+	text, _ := json.Marshal(j.report()) // cannot fail, because the report's numbers are finite
 	return string(text)
 }
 
-// set returns the job of an order, or nil for the order to stop. If the job is new, it starts that and follow.
-func (r *Runner) set(order api.BurnInOrder, follow func(context.Context, *job)) *job {
+// ensureJob returns the job that carries out order. If the order is new, it stops the previous job,
+// and starts the tests and sendReports in the background. An order without an ID only stops the
+// previous job, and the result is then nil.
+func (r *Runner) ensureJob(order api.BurnInOrder, sendReports func(context.Context, *job)) *job {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.job != nil && r.job.order.ID == order.ID {
 		return r.job
 	}
-	if r.job.stop(); order.ID == "" {
+	r.job.stop()
+	if order.ID == "" {
 		r.job = nil
 		return nil
 	}
 	ctx, cancel := context.WithCancel(r.ctx)
-	testing, interrupt := context.WithCancelCause(ctx)
+	testCtx, interrupt := context.WithCancelCause(ctx)
 	j := &job{order: order, execution: rand.Text(), cancel: cancel, done: make(chan struct{})}
 	j.lease = time.AfterFunc(api.BurnInSilence, func() { interrupt(errors.New("the control plane did not answer")) })
 	j.running.Go(func() {
 		defer close(j.done)
 		r.log("burn-in " + order.ID + " started; it tests the memory and reads the disks for " + order.Duration().String())
-		j.run(testing, r.machine)
+		j.run(testCtx, r.machine)
 		r.log("burn-in " + order.ID + " ended")
 	})
-	j.running.Go(func() { follow(ctx, j) })
+	j.running.Go(func() { sendReports(ctx, j) })
 	r.job = j
 	return j
 }
 
-// firstPause doubles up to the order's interval, so that an operator soon sees whether the tests have started.
+// firstPause is the delay after a job's first report. It is short, so that an operator soon sees
+// whether the tests have started, and it doubles until it reaches the order's report interval.
 const firstPause = 500 * time.Millisecond
 
-// sendReports reports on j until the control plane has its result.
+// sendReports reports the progress of j until the control plane has received the final result.
 func (r *Runner) sendReports(ctx context.Context, j *job) {
-	for n, done := 0, j.done; ctx.Err() == nil; n++ {
+	done := j.done
+	for n := 0; ctx.Err() == nil; n++ {
 		report := j.report()
-		if err := (*r.plane.Load()).LinkBurnIn(ctx, report); err == nil && report.Done {
+		err := (*r.plane.Load()).LinkBurnIn(ctx, report)
+		switch {
+		case err != nil:
+			if ctx.Err() == nil {
+				r.log("cannot report on the burn-in; will retry: " + err.Error())
+			}
+		case report.Done:
 			return
-		} else if err == nil {
+		default:
 			j.lease.Reset(api.BurnInSilence)
-		} else if ctx.Err() == nil {
-			r.log("cannot report on the burn-in; will retry: " + err.Error())
 		}
 		select {
 		case <-done:
-			done = nil
+			done = nil // the result is sent at once, but any retries wait for their delay
 		case <-time.After(backoff.Delay(firstPause, j.order.ReportInterval(), n)):
 		case <-ctx.Done():
 		}
@@ -144,7 +155,7 @@ type job struct {
 	order     api.BurnInOrder
 	execution string
 	cancel    func()
-	lease     *time.Timer   // ends the tests once nobody follows them
+	lease     *time.Timer   // ends the tests when the control plane is silent for api.BurnInSilence
 	done      chan struct{} // closed when the tests have ended
 	running   sync.WaitGroup
 
@@ -172,32 +183,38 @@ func (j *job) report() api.BurnInReport {
 	}
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if r.Checks, r.Problem = slices.Clone(j.checks), j.problem; !j.started.IsZero() {
+	r.Checks, r.Problem = slices.Clone(j.checks), j.problem
+	if !j.started.IsZero() {
 		r.Percent = int(min(time.Since(j.started)*100/max(j.order.Duration(), time.Second), 100))
 	}
 	return r
 }
 
+// run tests the memory and all disks concurrently, and returns when every test has ended.
 func (j *job) run(ctx context.Context, m Machine) {
 	disks, release, err := m.Prepare(ctx)
-	if err == nil {
-		defer release()
+	if err != nil {
+		j.mu.Lock()
+		defer j.mu.Unlock()
+		j.problem = err.Error()
+		return
 	}
+	defer release()
 	var tests sync.WaitGroup
 	defer tests.Wait()
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if err != nil {
-		j.problem = err.Error()
-		return
-	}
+
+	// begin lists c as running, and replaces it with the result of test when that returns.
 	begin := func(c api.BurnInCheck, test func() api.BurnInCheck) {
 		i := len(j.checks)
 		c.State = api.BurnInRunning
 		j.checks = append(j.checks, c)
 		tests.Go(func() {
 			result := test()
-			result.Part, result.Kind, result.Size = c.Part, cmp.Or(c.Kind, result.Kind), cmp.Or(c.Size, result.Size)
+			result.Part = c.Part
+			result.Kind = cmp.Or(c.Kind, result.Kind)
+			result.Size = cmp.Or(c.Size, result.Size)
 			if ctx.Err() != nil && result.State != api.BurnInFailed {
 				result.State, result.Problem = api.BurnInIncomplete, "the test was stopped: "+context.Cause(ctx).Error()
 			}
@@ -218,12 +235,14 @@ func (j *job) run(ctx context.Context, m Machine) {
 	}
 }
 
-// describeDisk returns the check of disks[i] before its test. That has a state if the disk gets no test.
+// describeDisk returns the initial check of disks[i]. The check's State is empty if the disk is to be
+// tested. Otherwise State and Problem say why the disk is left out.
 func describeDisk(disks []api.Disk, i int) api.BurnInCheck {
 	d := disks[i]
 	c := api.BurnInCheck{Part: "disk/" + uniqueName(d, disks), Size: d.Size}
 	c.Kind = strings.Join(strings.Fields(d.Vendor+" "+d.Model), " ")
-	// Equal RAID volumes may consist of different drives, so each is compared with those in its position.
+	// RAID volumes of the same model and size may consist of different drives. Numbering their kinds
+	// means that the second volume is compared only with the second volumes of other machines.
 	earlier := count(disks[:i], func(o api.Disk) bool { return o.Model == d.Model && o.Size == d.Size })
 	if earlier > 0 && isVolume(d) {
 		c.Kind += fmt.Sprintf(" #%d", earlier+1)
@@ -239,14 +258,16 @@ func describeDisk(disks []api.Disk, i int) api.BurnInCheck {
 	return c
 }
 
-// isVolume also recognizes the volumes of unknown controllers, by their long WWNs. SAS and SATA drives have short ones.
+// isVolume reports whether d is a RAID volume. It recognizes the volumes of unknown controllers by
+// their 128-bit WWNs, since SAS and SATA drives have 64-bit WWNs.
 func isVolume(d api.Disk) bool {
 	wwn := d.RealWWN()
 	isExtended := len(wwn) == 32 && wwn[0] == '6' // NAA IEEE Registered Extended
 	return erasure.IsVolume(d) || isExtended && d.Transport != "NVMe"
 }
 
-// uniqueName returns a name that only d has among disks. RAID volumes have the serial number of their controller.
+// uniqueName returns a name that only d has among disks: its serial number, its WWN or its device name.
+// The serial number is not always enough, because RAID volumes share that of their controller.
 func uniqueName(d api.Disk, disks []api.Disk) string {
 	serial := func(d api.Disk) string { return strings.TrimSpace(d.Serial) }
 	for _, name := range []func(api.Disk) string{serial, api.Disk.RealWWN} {

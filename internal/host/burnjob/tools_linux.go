@@ -23,11 +23,11 @@ import (
 const (
 	// memoryPercent of the available memory is tested. The rest is for the agent and whatever else still runs.
 	memoryPercent = 85
-	fioMemory     = 48 << 20 // for each disk
+	fioMemory     = 48 << 20 // bytes left free for each disk's fio process
 	minMemory     = 16 << 20
 	// grace is how much longer than its duration a tool may take. Filling terabytes of memory takes minutes.
 	grace = 30 * time.Minute
-	// killWait is how long a killed tool gets to exit. One that waits for a dead disk never does.
+	// killWait is how long a killed tool gets to exit. A tool that is blocked on a dead disk never exits.
 	killWait = 20 * time.Second
 )
 
@@ -49,9 +49,11 @@ func (t *Tools) Prepare(ctx context.Context) (disks []api.Disk, release func(), 
 	if disks, err = t.Disks(); err != nil {
 		return nil, nil, fmt.Errorf("cannot list the disks: %w", err)
 	}
-	if t.disks, release = len(disks), func() {}; t.Load != nil {
-		t.root, release, err = t.Load(ctx)
+	t.disks = len(disks)
+	if t.Load == nil {
+		return disks, func() {}, nil
 	}
+	t.root, release, err = t.Load(ctx)
 	return disks, release, err
 }
 
@@ -66,27 +68,34 @@ var (
 func (t *Tools) TestMemory(ctx context.Context, duration time.Duration) api.BurnInCheck {
 	total, available := t.Memory()
 	c := api.BurnInCheck{Kind: api.Count(runtime.NumCPU(), "CPU"), Size: total, State: api.BurnInIncomplete}
-	if c.Bytes = (available - int64(t.disks)*fioMemory) / 100 * memoryPercent >> 20 << 20; c.Bytes < minMemory {
+	testable := (available - int64(t.disks)*fioMemory) / 100 * memoryPercent
+	c.Bytes = testable >> 20 << 20 // stressapptest takes whole MiB
+	if c.Bytes < minMemory {
 		c.Problem = fmt.Sprintf("only %d MiB of memory are available", available>>20)
 		return c
 	}
-	// Its clock has whole seconds, so it can stop up to one early. It touches no disk unless it is given one.
+	// stressapptest counts whole seconds and can stop up to a second early, so it gets an extra second.
+	// With these arguments it touches no disk.
 	out, err := t.run(ctx, duration, "stressapptest", "-M", fmt.Sprint(c.Bytes>>20),
 		"-s", fmt.Sprint(int(duration.Seconds())+1), "-W", "--max_errors", "1")
 	switch fault := memoryError.FindString(out); {
 	case fault != "":
 		c.State, c.Problem = api.BurnInFailed, strings.TrimPrefix(strings.TrimPrefix(fault, "Hardware Error: "), "Stats: ")
-	case strings.Contains(out, "User exiting early"): // it then reports a pass, and exits with 0
+	case strings.Contains(out, "User exiting early"): // after a signal, the tool reports a pass and exits with 0
 		c.Problem = "stressapptest was stopped by a signal"
-	case err != nil || !strings.Contains(out, "Status: PASS"):
-		c.Problem = failure(cmp.Or(err, errors.New("stressapptest reported no result")), out)
+	case err != nil:
+		c.Problem = failure(err, out)
+	case !strings.Contains(out, "Status: PASS"):
+		c.Problem = failure(errors.New("stressapptest reported no result"), out)
 	default:
-		c.State, c.Seconds, c.Speed = api.BurnInPassed, number(memoryCompleted, out), int64(number(memorySpeed, out)*(1<<20))
+		c.State = api.BurnInPassed
+		c.Seconds = number(memoryCompleted, out)
+		c.Speed = int64(number(memorySpeed, out) * (1 << 20))
 	}
 	return c
 }
 
-// number returns the first group of a pattern in text, or 0.
+// number returns the number that the first group of pattern matches in text, or 0 if there is no match.
 func number(pattern *regexp.Regexp, text string) (n float64) {
 	if m := pattern.FindStringSubmatch(text); m != nil {
 		n, _ = strconv.ParseFloat(m[1], 64)
@@ -104,7 +113,7 @@ func (t *Tools) TestDisk(ctx context.Context, d api.Disk, duration time.Duration
 	return parseFio(out, err)
 }
 
-// parseFio judges the output of fio, which has its messages before its JSON.
+// parseFio turns fio's output and its exit error into a check. fio prints any messages before the JSON result.
 func parseFio(out string, exit error) api.BurnInCheck {
 	var result struct {
 		Jobs []struct {
@@ -137,7 +146,8 @@ func parseFio(out string, exit error) api.BurnInCheck {
 	return c
 }
 
-// isReadError reports whether an error of fio is the disk's, and not one that kept the test from starting.
+// isReadError reports whether the errno of a fio job points to a fault of the disk. The errnos listed
+// here mean success, or that the test could not run.
 func isReadError(err syscall.Errno) bool {
 	switch err {
 	case 0, syscall.EINVAL, syscall.ENOENT, syscall.EACCES, syscall.EPERM, syscall.ENOMEM, syscall.EBUSY, syscall.EINTR:
@@ -152,7 +162,8 @@ func failure(err error, out string) string {
 	return tool.WithOutput(err, toolout.Cause(progressLine.ReplaceAllString(out, ""), maxCause)).Error()
 }
 
-// run runs a tool, and returns the end of its output. The tool dies with the agent.
+// run runs a tool for at most duration plus grace, and returns the end of its output. The kernel kills
+// the tool if the agent exits.
 func (t *Tools) run(ctx context.Context, duration time.Duration, name string, args ...string) (string, error) {
 	program := ""
 	for dir := range strings.SplitSeq(tool.Path+":/usr/local/bin", ":") {
@@ -163,12 +174,14 @@ func (t *Tools) run(ctx context.Context, duration time.Duration, name string, ar
 	}
 	if program == "" && t.Load != nil {
 		return "", fmt.Errorf("%s is not in the enrollment image; run muster image rebuild", name)
-	} else if program == "" {
+	}
+	if program == "" {
 		return "", fmt.Errorf("%s is not installed; install the package %[1]s", name)
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, duration+grace, errors.New("it did not finish in time"))
 	defer cancel()
-	out, exited := &tool.Tail{Limit: 32 << 10}, make(chan error, 1)
+	out := &tool.Tail{Limit: 32 << 10}
+	exited := make(chan error, 1)
 	cmd := tool.Command(ctx, append([]string{program}, args...), nil)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = out, out, "/"
 	cmd.SysProcAttr.Chroot, cmd.SysProcAttr.Pdeathsig = t.root, syscall.SIGKILL
@@ -198,8 +211,8 @@ func (t *Tools) run(ctx context.Context, duration time.Duration, name string, ar
 	return out.String(), nil
 }
 
-// demote lets the agent and other programs have the processors and the memory before a tool does.
-// The test is valid even if that fails.
+// demote lowers a tool's scheduling priority and makes it the OOM killer's first choice, so that the
+// agent and other programs keep working. Errors are ignored, because the test is valid either way.
 func (t *Tools) demote(pid int) {
 	_ = syscall.Setpriority(syscall.PRIO_PGRP, pid, 10)
 	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("1000"), 0)

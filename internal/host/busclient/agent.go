@@ -60,13 +60,13 @@ type Agent struct {
 	RetryError       time.Duration // delay after a broken or refused connection; default 1 s, doubling up to RetryClosed
 	RetryClosed      time.Duration // delay after the booter closes the connection; default 30 s
 
-	mu      sync.Mutex
-	conn    *Conn
-	fresh   chan struct{} // closed when a new connection is established
-	replies []reply
-	seen    []string // IDs of recently run scripts
-	running []string // IDs of running scripts
-	work    sync.WaitGroup
+	mu          sync.Mutex
+	conn        *Conn
+	reconnected chan struct{} // closed when a new connection is established
+	replies     []reply
+	seen        []string // IDs of recently run scripts
+	running     []string // IDs of running scripts
+	work        sync.WaitGroup
 }
 
 // A reply is kept after sending, in case the booter lost it. Each new connection
@@ -89,13 +89,14 @@ const (
 func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	a.fresh = make(chan struct{})
-	soon, late := cmp.Or(a.RetryError, time.Second), cmp.Or(a.RetryClosed, 30*time.Second)
+	a.reconnected = make(chan struct{})
+	minWait := cmp.Or(a.RetryError, time.Second)
+	maxWait := cmp.Or(a.RetryClosed, 30*time.Second)
 	started := false
-	for wait := soon; ctx.Err() == nil; {
+	for wait := minWait; ctx.Err() == nil; {
 		c, err := Dial(ctx, a.Options)
 		if err == nil {
-			wait = soon
+			wait = minWait
 			err = a.serveConn(ctx, cancel, c, &started)
 			c.Close()
 		}
@@ -103,11 +104,11 @@ func (a *Agent) Run(ctx context.Context) error {
 			break
 		}
 		if errors.Is(err, ErrClosed) {
-			wait = late
+			wait = maxWait
 		}
 		a.Log.Warn("boot bus: not connected; retrying", "error", err, "in", wait)
 		ctxtime.Sleep(ctx, wait)
-		wait = backoff.Next(wait, 0, late)
+		wait = backoff.Next(wait, 0, maxWait)
 	}
 	cancel(nil)
 	a.work.Wait()
@@ -117,16 +118,17 @@ func (a *Agent) Run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// serveConn serves one connection until it ends.
+// serveConn serves one connection until it ends. *started records, across connections, whether the
+// startup announcement has been sent.
 func (a *Agent) serveConn(ctx context.Context, cancel context.CancelCauseFunc, c *Conn, started *bool) error {
 	a.mu.Lock()
 	a.conn = c
-	close(a.fresh)
-	a.fresh = make(chan struct{})
-	kept := append([]reply(nil), a.replies...)
-	got := a.receivedRequests()
+	close(a.reconnected)
+	a.reconnected = make(chan struct{})
+	kept := slices.Clone(a.replies)
+	received := a.receivedRequests()
 	a.mu.Unlock()
-	again := *started
+	isReconnect := *started
 	if !*started { // send the startup announcement once per boot, like the stock SmartOS agent
 		if err := a.announce(ctx, c, "ur.startup."+a.UUID); err != nil {
 			return err
@@ -141,8 +143,8 @@ func (a *Agent) serveConn(ctx context.Context, cancel context.CancelCauseFunc, c
 			return err
 		}
 	}
-	if again { // lets the booter detect requests that were lost on the previous connection
-		if err := c.Publish("ur.received."+a.UUID, got); err != nil {
+	if isReconnect { // the list lets the booter detect requests that were lost on the previous connection
+		if err := c.Publish("ur.received."+a.UUID, received); err != nil {
 			return err
 		}
 	}
@@ -169,7 +171,7 @@ func (a *Agent) serveConn(ctx context.Context, cancel context.CancelCauseFunc, c
 }
 
 // receivedRequests encodes the IDs of recent and running requests. a.mu must be held.
-// It is called between connections, when the old one can deliver nothing more.
+// It is called at the start of a connection, when the previous connection can deliver nothing more.
 func (a *Agent) receivedRequests() []byte {
 	ids := slices.Clone(a.seen)
 	for _, id := range a.running {
@@ -198,20 +200,22 @@ func (a *Agent) announce(ctx context.Context, c *Conn, key string) error {
 // handleDelivery processes one message. Like the stock agent, it ignores messages that
 // are malformed or addressed to another machine.
 func (a *Agent) handleDelivery(ctx context.Context, cancel context.CancelCauseFunc, c *Conn, d Delivery) error {
-	w := strings.SplitN(d.Key, ".", 4)
-	if len(w) < 3 || w[0] != "ur" || !json.Valid(d.Body) {
+	words := strings.SplitN(d.Key, ".", 4) // ur.ACTION.TARGET, and optionally .ID
+	if len(words) < 3 || words[0] != "ur" || !json.Valid(d.Body) {
 		return nil
 	}
+	action, target := words[1], words[2]
 	id := ""
-	if len(w) == 4 {
-		id = w[3]
+	if len(words) == 4 {
+		id = words[3]
 	}
+	isForThisMachine := target == a.UUID || target == a.UUID+"-"+a.MAC
 	switch {
-	case w[1] == "broadcast" && w[2] == "sysinfo" && id != "":
+	case action == "broadcast" && target == "sysinfo" && id != "":
 		return a.announce(ctx, c, "ur.execute-reply."+a.UUID+"."+id)
-	case w[1] == "ping" && w[2] == a.UUID:
+	case action == "ping" && target == a.UUID:
 		return a.answerPing(c, d.Body)
-	case w[1] == "execute" && id != "" && (w[2] == a.UUID || w[2] == a.UUID+"-"+a.MAC):
+	case action == "execute" && id != "" && isForThisMachine:
 		a.startScript(ctx, cancel, id, d.Body)
 	}
 	return nil
@@ -229,9 +233,12 @@ func (a *Agent) answerPing(c *Conn, body []byte) error {
 		ReqID     string `json:"req_id"`
 		Timestamp string `json:"timestamp"`
 	}{ping.ID, time.Now().UTC().Format(time.RFC3339Nano)})
-	key := "ur.ack" + ping.ClientID + "." + a.UUID
-	if err != nil || len(key) > 255 {
+	if err != nil {
 		return nil
+	}
+	key := "ur.ack" + ping.ClientID + "." + a.UUID
+	if len(key) > 255 {
+		return nil // too long for an AMQP routing key
 	}
 	return c.Publish(key, b)
 }
@@ -244,19 +251,17 @@ func (a *Agent) startScript(ctx context.Context, cancel context.CancelCauseFunc,
 	}
 	m.ID = id
 	a.mu.Lock()
-	again := slices.Contains(a.seen, id)
-	if !again {
+	isDuplicate := slices.Contains(a.seen, id)
+	if !isDuplicate {
 		a.seen = append(a.seen, id)
 		a.seen = a.seen[max(0, len(a.seen)-keptIDs):]
 		a.running = append(a.running, id)
 	}
 	a.mu.Unlock()
-	if again {
+	if isDuplicate {
 		return
 	}
-	a.work.Add(1)
-	go func() {
-		defer a.work.Done()
+	a.work.Go(func() {
 		r := a.Handle(ctx, m)
 		reboot := r.ExitStatus == setup.ExitReboot
 		if reboot {
@@ -272,19 +277,23 @@ func (a *Agent) startScript(ctx context.Context, cancel context.CancelCauseFunc,
 			ctxtime.Sleep(ctx, time.Second) // wait before rebooting, like the stock SmartOS agent
 			cancel(ErrReboot)
 		}
-	}()
+	})
 }
 
+// retainReply marks script id as finished and keeps its reply for resending. It returns the latest
+// connection.
 func (a *Agent) retainReply(id string, r reply) *Conn {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.running = slices.DeleteFunc(a.running, func(is string) bool { return is == id })
+	a.running = slices.DeleteFunc(a.running, func(other string) bool { return other == id })
 	a.replies = append(a.replies, r)
+	// Drop the oldest replies that exceed the limits. The newest reply is kept whatever its size.
 	size := 0
-	for i := len(a.replies) - 1; i >= 0; i-- {
-		size += len(a.replies[i].body)
-		if len(a.replies)-i > keptReplies || size > maxReply && i < len(a.replies)-1 {
-			a.replies = append([]reply(nil), a.replies[i+1:]...)
+	for i, kept := range slices.Backward(a.replies) {
+		size += len(kept.body)
+		count := len(a.replies) - i
+		if count > keptReplies || (count > 1 && size > maxReply) {
+			a.replies = slices.Clone(a.replies[i+1:])
 			break
 		}
 	}
@@ -299,13 +308,13 @@ func (a *Agent) awaitDelivery(ctx context.Context, r reply) {
 	defer cancel()
 	for ctx.Err() == nil {
 		a.mu.Lock()
-		c, fresh := a.conn, a.fresh
+		c, reconnected := a.conn, a.reconnected
 		a.mu.Unlock()
 		if c.Sync(ctx) == nil {
 			return
 		}
 		select { // a new connection resends the reply
-		case <-fresh:
+		case <-reconnected:
 		case <-ctx.Done():
 		}
 	}

@@ -64,9 +64,9 @@ type Conn struct {
 	once  sync.Once
 	err   error // why the connection ended; valid once ended is closed
 
-	asking sync.Mutex
-	smu    sync.Mutex
-	syncs  []chan struct{} // pending Sync calls, oldest first
+	syncOrder sync.Mutex // held while a Sync call joins syncs and sends its request
+	syncsMu   sync.Mutex
+	syncs     []chan struct{} // pending Sync calls, oldest first
 
 	wmu      sync.Mutex // serializes writes
 	frameMax int
@@ -87,13 +87,20 @@ func Dial(ctx context.Context, o Options) (*Conn, error) {
 		return nil, fmt.Errorf("cannot reach the boot bus at %s: %w", o.Addr, err)
 	}
 	c := &Conn{
-		net: nc, buf: make([]byte, 16<<10), tags: map[uint16]uint64{},
-		asm: map[uint16]*amqp.Assembly{executing: new(amqp.Assembly), pinging: new(amqp.Assembly)}, quit: make(chan struct{}),
-		in: make(chan Delivery, 8), ended: make(chan struct{}), frameMax: amqp.FrameMax,
+		net:      nc,
+		buf:      make([]byte, 16<<10),
+		tags:     map[uint16]uint64{},
+		asm:      map[uint16]*amqp.Assembly{executing: new(amqp.Assembly), pinging: new(amqp.Assembly)},
+		quit:     make(chan struct{}),
+		in:       make(chan Delivery, 8),
+		ended:    make(chan struct{}),
+		frameMax: amqp.FrameMax,
 	}
+	// If ctx ends, a deadline in the past interrupts the handshake.
 	stop := context.AfterFunc(ctx, func() { nc.SetDeadline(time.Unix(1, 0)) })
 	err = c.handshake(o)
-	if !stop() && err == nil {
+	wasInterrupted := !stop()
+	if err == nil && wasInterrupted {
 		err = ctx.Err()
 	}
 	if err != nil {
@@ -114,8 +121,13 @@ func (c *Conn) handshake(o Options) error {
 	if _, err := expectMethod[*amqp.ConnectionStart](c); err != nil {
 		return err
 	}
-	client := amqp.Table{{Name: "product", Value: "muster-host"}}
-	if err := c.send(0, &amqp.ConnectionStartOK{Properties: client, Mechanism: "AMQPLAIN", Response: amqp.Login("AMQPLAIN", o.User, o.Password), Locale: "en_US"}); err != nil {
+	login := &amqp.ConnectionStartOK{
+		Properties: amqp.Table{{Name: "product", Value: "muster-host"}},
+		Mechanism:  "AMQPLAIN",
+		Response:   amqp.Login("AMQPLAIN", o.User, o.Password),
+		Locale:     "en_US",
+	}
+	if err := c.send(0, login); err != nil {
 		return err
 	}
 	tune, err := expectMethod[*amqp.ConnectionTune](c)
@@ -125,7 +137,8 @@ func (c *Conn) handshake(o Options) error {
 	if tune.FrameMax >= 4096 && tune.FrameMax < amqp.FrameMax {
 		c.frameMax = int(tune.FrameMax)
 	}
-	if err := c.send(0, &amqp.ConnectionTuneOK{FrameMax: uint32(c.frameMax), Heartbeat: uint16(heartbeat / time.Second)}, &amqp.ConnectionOpen{VirtualHost: "/"}); err != nil {
+	limits := &amqp.ConnectionTuneOK{FrameMax: uint32(c.frameMax), Heartbeat: uint16(heartbeat / time.Second)}
+	if err := c.send(0, limits, &amqp.ConnectionOpen{VirtualHost: "/"}); err != nil {
 		return err
 	}
 	if _, err := expectMethod[*amqp.ConnectionOpenOK](c); err != nil {
@@ -172,7 +185,7 @@ func (c *Conn) subscribe(o Options) error {
 			if err != nil {
 				return err
 			}
-			if cl, me := amqp.ClassMethod(m); cl == class && me == method {
+			if gotClass, gotMethod := amqp.ClassMethod(m); gotClass == class && gotMethod == method {
 				break
 			}
 			if _, ok := m.(*amqp.BasicDeliver); !ok { // a message may arrive in between; readMethod queues it
@@ -219,12 +232,12 @@ func (c *Conn) closeReason(err error) error {
 // meanwhile, the caller must drain them with Next.
 func (c *Conn) Sync(ctx context.Context) error {
 	done := make(chan struct{})
-	c.asking.Lock() // keep requests in the same order as c.syncs
-	c.smu.Lock()
+	c.syncOrder.Lock() // keep requests in the same order as c.syncs
+	c.syncsMu.Lock()
 	c.syncs = append(c.syncs, done)
-	c.smu.Unlock()
+	c.syncsMu.Unlock()
 	err := c.send(publishing, &amqp.BasicQos{PrefetchCount: 1})
-	c.asking.Unlock()
+	c.syncOrder.Unlock()
 	if err != nil {
 		return c.closeReason(err)
 	}

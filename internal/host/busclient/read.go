@@ -13,8 +13,11 @@ import (
 func (c *Conn) readFrame() (amqp.Frame, error) {
 	for {
 		f, ok, err := c.split.Next()
-		if err != nil || ok {
+		if err != nil {
 			return f, err
+		}
+		if ok {
+			return f, nil
 		}
 		if c.readTimeout != 0 {
 			c.net.SetReadDeadline(time.Now().Add(c.readTimeout))
@@ -39,10 +42,10 @@ func (c *Conn) processFrame() (amqp.Method, *Delivery, error) {
 		return nil, nil, nil
 	case amqp.FrameMethod:
 		m, err := amqp.ParseMethod(f.Payload)
-		if err == nil {
-			err = c.handleMethod(f.Channel, m)
+		if err != nil {
+			return nil, nil, err
 		}
-		return m, nil, err
+		return m, nil, c.handleMethod(f.Channel, m)
 	}
 	d, err := c.handleContent(f)
 	return nil, d, err
@@ -66,6 +69,8 @@ func (c *Conn) handleMethod(channel uint16, m amqp.Method) error {
 	return nil
 }
 
+// handleContent adds a header or body frame to its channel's message. It returns the message once that
+// is complete, and nil until then.
 func (c *Conn) handleContent(f amqp.Frame) (*Delivery, error) {
 	a := c.asm[f.Channel]
 	if a == nil {
@@ -78,8 +83,11 @@ func (c *Conn) handleContent(f amqp.Frame) (*Delivery, error) {
 	} else {
 		done, err = a.Body(f.Payload)
 	}
-	if err != nil || !done {
+	if err != nil {
 		return nil, err
+	}
+	if !done {
+		return nil, nil
 	}
 	m, _ := a.Take()
 	// Acknowledge before processing, so that the message is never redelivered, even
@@ -122,19 +130,21 @@ func (c *Conn) readAll() error {
 	c.early = nil
 	for {
 		m, d, err := c.processFrame()
-		if err == nil && d != nil {
-			err = c.enqueue(*d)
-		}
 		if err != nil {
 			return err
 		}
-		if _, ok := m.(*amqp.BasicQosOK); ok {
-			c.smu.Lock()
+		if d != nil {
+			if err := c.enqueue(*d); err != nil {
+				return err
+			}
+		}
+		if _, ok := m.(*amqp.BasicQosOK); ok { // this answers the oldest pending Sync
+			c.syncsMu.Lock()
 			if len(c.syncs) > 0 {
 				close(c.syncs[0])
 				c.syncs = c.syncs[1:]
 			}
-			c.smu.Unlock()
+			c.syncsMu.Unlock()
 		}
 	}
 }

@@ -24,8 +24,9 @@ var (
 	failedModule = regexp.MustCompile(`^(?:Failed to run module (` + moduleName + `)|Running module (` + moduleName + `) .*failed)`)
 )
 
-// failureWarnings are the other warnings that fail a run. Most mean that user data had no effect, which
-// cloud-init's result does not count as an error.
+// failureWarnings are the warnings in cloud-init's log that make a run count as failed, besides those
+// that failedModule matches. Most mean that user data had no effect, which cloud-init's own result
+// does not count as an error.
 var failureWarnings = []struct{ start, meaning string }{
 	{"Ignoring jinja template", "it could not render a Jinja template, and ignored it"},
 	{"Could not render jinja template variables", "a Jinja template uses a variable that does not exist"},
@@ -45,13 +46,14 @@ var failureWarnings = []struct{ start, meaning string }{
 // cut can also lose the end of the log. A module therefore counts only if the log shows its success.
 type history struct {
 	failures     []string
-	bootFailures []string        // those of the latest boot
-	succeeded    map[string]bool // has every module that a boot has started or skipped
-	module       string          // the latest of them
+	bootFailures []string        // the failures of the latest boot
+	succeeded    map[string]bool // has a key for every module that a boot has started or skipped
+	module       string          // the module that the log mentioned last
 	isFirstBoot  bool
 }
 
-// readLog returns what it can read. What is missing is not verified.
+// readLog parses cloud-init's log up to its end or the first read error. Errors are ignored, because
+// a module counts as successful only if a line that was read says so.
 func readLog(name string) *history {
 	h := &history{succeeded: map[string]bool{}}
 	f, err := os.Open(name)
@@ -73,15 +75,17 @@ func (h *history) addLine(line string) {
 	switch event := moduleEvent.FindStringSubmatch(line); {
 	case event != nil:
 		h.module = event[1]
-		// What the first boot skips has run when the image was made.
-		isSuccess := event[2] == "ran successfully" || event[2] == "previously ran" && h.isFirstBoot
+		// If the first boot skips a module, that module already ran when the image was built.
+		isSuccess := event[2] == "ran successfully" || (event[2] == "previously ran" && h.isFirstBoot)
 		h.succeeded[h.module] = h.succeeded[h.module] || isSuccess
-	case strings.HasSuffix(line, firstRunMark): // earlier boots are those of the image, or of a run that was cleaned
+	case strings.HasSuffix(line, firstRunMark):
+		// Forget earlier boots. They happened while the image was built, or before "cloud-init clean".
 		h.failures, h.isFirstBoot = slices.Clone(h.bootFailures), true
 		clear(h.succeeded)
-	case strings.Contains(line, " running 'init-local' "):
+	case strings.Contains(line, " running 'init-local' "): // a new boot begins
 		h.bootFailures, h.isFirstBoot = nil, false
-	case strings.Contains(line, "Rebooting after upgrade or install"): // package_reboot_if_required ends its module
+	case strings.Contains(line, "Rebooting after upgrade or install"):
+		// With package_reboot_if_required, the module ends by rebooting and never logs its success.
 		h.succeeded[h.module] = true
 	case isWarning:
 		h.addWarning(warning)
@@ -93,7 +97,8 @@ func (h *history) addWarning(text string) {
 		h.addFailure(moduleFailure(m[1] + m[2]))
 	}
 	for _, w := range failureWarnings {
-		// A part without settings loses nothing. An invalid one has a warning of its own.
+		// Ignoring an empty #cloud-config part loses nothing. If the part is invalid rather than empty,
+		// cloud-init logs a separate warning.
 		if strings.HasPrefix(text, w.start) && !strings.HasSuffix(text, ": empty cloud config") {
 			h.addFailure(w.meaning)
 		}

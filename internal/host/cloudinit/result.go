@@ -16,18 +16,21 @@ import (
 )
 
 const (
-	// The seed's hook writes these, the first before it starts the agent. The second outlasts the agent's state.
-	booterFile, installedFile = "var/lib/muster-host/booter-url", "var/lib/muster-host.installed"
+	// Either of these files shows that muster installed the system. The seed's hook writes both: booterFile
+	// before it starts the agent, and installedFile where it survives the deletion of the agent's state.
+	booterFile    = "var/lib/muster-host/booter-url"
+	installedFile = "var/lib/muster-host.installed"
 
-	// firstBootFile holds the ID of the boot in which the first run began. The hook writes it too.
-	firstBootFile, bootIDFile = "var/lib/cloud/instance/muster-first-boot", "proc/sys/kernel/random/boot_id"
+	// firstBootFile holds the ID of the boot in which the first run began. The seed's hook writes it.
+	firstBootFile = "var/lib/cloud/instance/muster-first-boot"
+	bootIDFile    = "proc/sys/kernel/random/boot_id"
 	// lastResultFile outlasts a reboot only if cloud-init does not run again, as when the user data disables it.
 	lastResultFile = "var/lib/cloud/data/result.json"
 
 	resultFile = "run/cloud-init/result.json"
 	logFile    = "var/log/cloud-init.log"
-	// savedFile keeps the first result. Later boots succeed, because they skip what has failed. Like the
-	// record of what has run, it is removed by "cloud-init clean".
+	// savedFile keeps the result of the first run, because later boots skip the failed modules and then
+	// report success. "cloud-init clean" removes the file, along with its own record of what has run.
 	savedFile = "var/lib/cloud/data/muster-result.json"
 
 	// deadline is how long after a boot cloud-init may still be running.
@@ -38,11 +41,11 @@ const (
 // flushDisks is replaced by tests.
 var flushDisks = func() { syscall.Sync() }
 
-// Result returns the state of the first run on the system at root, without Mounts. It returns nil if muster
-// did not install that system.
+// Result returns the state of cloud-init's first run on the system at root. It leaves the field Mounts
+// empty. It returns nil if muster did not install that system.
 func Result(root string) *api.FirstBoot {
 	read := func(name string) []byte {
-		b, _ := os.ReadFile(filepath.Join(root, name)) // each is missing in some state
+		b, _ := os.ReadFile(filepath.Join(root, name)) // any of the files may be missing, which yields nil
 		return b
 	}
 	if read(installedFile) == nil && read(booterFile) == nil {
@@ -59,7 +62,7 @@ func Result(root string) *api.FirstBoot {
 		text = read(lastResultFile)
 	}
 	var result struct{ V1 *struct{ Errors []string } }
-	json.Unmarshal(text, &result) // a missing or partial file leaves it nil
+	json.Unmarshal(text, &result) // a missing or partial file leaves V1 nil
 	if result.V1 == nil {
 		uptime, _, _ := strings.Cut(string(read("proc/uptime")), ".")
 		if seconds, _ := strconv.Atoi(uptime); time.Duration(seconds)*time.Second > deadline {
@@ -67,7 +70,7 @@ func Result(root string) *api.FirstBoot {
 		}
 		return &api.FirstBoot{CloudInit: api.CloudInitRunning}
 	}
-	// The result covers only the latest boot, so the log must vouch for the earlier ones.
+	// cloud-init's result covers only the latest boot, so the log is searched for failures in earlier boots.
 	history := readLog(filepath.Join(root, logFile))
 	for _, e := range result.V1.Errors {
 		history.addFailure(describeError(e))
@@ -79,14 +82,15 @@ func Result(root string) *api.FirstBoot {
 		b.CloudInit = api.CloudInitDone
 	}
 	if text, err := json.Marshal(b); err == nil {
-		atomicfile.Replace(filepath.Join(root, savedFile), text, 0o600) // the next call tries again
+		atomicfile.Replace(filepath.Join(root, savedFile), text, 0o600) // if this fails, the next call tries again
 	}
 	return b
 }
 
 var errorOfModule = regexp.MustCompile(`^\('(` + moduleName + `)', `)
 
-// describeError returns only the name of the module that failed. The rest can quote commands and their output.
+// describeError summarizes an error from cloud-init's result. It keeps only the name of the failed module,
+// because the rest of the text can quote commands and their output.
 func describeError(text string) string {
 	if m := errorOfModule.FindStringSubmatch(text); m != nil {
 		return moduleFailure(m[1])

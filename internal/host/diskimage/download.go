@@ -23,8 +23,8 @@ type download struct {
 	abort   func() // ends the current request
 }
 
-// Download returns the file at url. The booter may restart, so reading fails only after no data has
-// arrived for timeout.
+// Download returns a reader for the file at url. The booter that serves the file may restart, so a read
+// fails only after no data has arrived for the duration of timeout.
 func Download(url string, timeout time.Duration) io.ReadCloser {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &download{ctx: ctx, cancel: cancel, url: url, timeout: timeout}
@@ -55,6 +55,8 @@ func (d *download) Read(p []byte) (int, error) {
 	}
 }
 
+// readOnce reads from the response, after sending a new request if none is open. It aborts the request
+// if that takes longer than a quarter of the timeout.
 func (d *download) readOnce(p []byte) (n int, err error) {
 	ctx := d.ctx
 	if d.body == nil {
@@ -62,7 +64,8 @@ func (d *download) readOnce(p []byte) (n int, err error) {
 	}
 	stalled := time.AfterFunc(d.timeout/4, d.abort)
 	defer func() {
-		if !stalled.Stop() && err != nil && err != io.EOF {
+		hasStalled := !stalled.Stop()
+		if hasStalled && err != nil && err != io.EOF {
 			err = errors.New("the connection stalled")
 		}
 	}()

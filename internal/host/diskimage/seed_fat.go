@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math/bits"
 	"slices"
 	"strings"
 	"unicode/utf16"
@@ -16,42 +17,34 @@ import (
 // add more to the agent than its size allows. A cluster is one sector, and each file is contiguous.
 const (
 	fatSector = 4096
-	// The number of clusters decides the type of a FAT.
+	// Readers infer the FAT variant from the number of clusters. Within these limits it is FAT16.
 	minClusters, maxClusters = 4200, 65500
 	firstCluster             = 2
 
-	attributeLabel, attributeLongName, attributeDirectory, attributeFile = 0x08, 0x0f, 0x10, 0x20
+	attributeLabel     = 0x08
+	attributeLongName  = 0x0f
+	attributeDirectory = 0x10
+	attributeFile      = 0x20
 )
 
 // A fatVolume holds the files of a seed in memory.
 type fatVolume struct {
-	table []byte   // an entry for each cluster in use
-	data  [][]byte // the files and directories, by cluster
+	table []byte   // the allocation table, with two bytes for each cluster in use
+	data  [][]byte // the contents of the files and directories, in the order of their clusters
 }
 
 func newFATSeed(files map[string]io.Reader) (*Seed, error) {
 	v := &fatVolume{table: []byte{0xf8, 0xff, 0xff, 0xff}}
 	root, err := v.addEntries(fatEntry(fmt.Sprintf("%-11s", SeedLabel), attributeLabel, 0, 0), files, 0)
-	clusters := max(len(v.table)/2-firstCluster, minClusters)
-	if err == nil && clusters > maxClusters {
-		err = errors.New("its files are too large")
-	}
 	if err != nil {
 		return nil, err
 	}
+	clusters := max(len(v.table)/2-firstCluster, minClusters)
+	if clusters > maxClusters {
+		return nil, errors.New("its files are too large")
+	}
 	tableSectors := int(roundUp(int64(clusters+firstCluster)*2, fatSector) / fatSector)
-	boot := make([]byte, fatSector)
-	copy(boot, "\xeb\x3c\x90muster  ")
-	le.PutUint16(boot[11:], fatSector)
-	// sectors per cluster, reserved sectors, tables, a fixed disk
-	boot[13], boot[14], boot[16], boot[21] = 1, 1, 1, 0xf8
-	le.PutUint16(boot[17:], fatSector/32) // entries in the root
-	le.PutUint16(boot[19:], uint16(2+tableSectors+clusters))
-	le.PutUint16(boot[22:], uint16(tableSectors))
-	boot[24], boot[26], boot[36], boot[38] = 32, 64, 0x80, 0x29 // a geometry, a drive, and that the next fields exist
-	rand.Read(boot[39:43])
-	copy(boot[43:], fmt.Sprintf("%-11sFAT16   ", SeedLabel))
-	copy(boot[510:], "\x55\xaa")
+	boot := fatBootSector(tableSectors, clusters)
 	table := append(v.table, make([]byte, tableSectors*fatSector-len(v.table))...)
 	free := make([]byte, (clusters+firstCluster-len(v.table)/2)*fatSector)
 	parts := slices.Concat([][]byte{boot, table, root}, v.data, [][]byte{free})
@@ -66,12 +59,37 @@ func newFATSeed(files map[string]io.Reader) (*Seed, error) {
 	}}, nil
 }
 
-// store allocates clusters for content, and returns the first.
+// fatBootSector returns the boot sector of a volume that consists of that sector, the allocation table,
+// one sector for the root directory, and the clusters.
+func fatBootSector(tableSectors, clusters int) []byte {
+	boot := make([]byte, fatSector)
+	copy(boot, "\xeb\x3c\x90muster  ") // a jump instruction and the OEM name
+	le.PutUint16(boot[11:], fatSector)
+	boot[13] = 1                                             // sectors per cluster
+	boot[14] = 1                                             // reserved sectors
+	boot[16] = 1                                             // number of allocation tables
+	le.PutUint16(boot[17:], fatSector/32)                    // entries in the root directory
+	le.PutUint16(boot[19:], uint16(2+tableSectors+clusters)) // total sectors
+	boot[21] = 0xf8                                          // media type: a fixed disk
+	le.PutUint16(boot[22:], uint16(tableSectors))
+	boot[24] = 32   // sectors per track
+	boot[26] = 64   // heads
+	boot[36] = 0x80 // drive number
+	boot[38] = 0x29 // signals that the volume ID, label and type follow
+	rand.Read(boot[39:43])
+	copy(boot[43:], fmt.Sprintf("%-11sFAT16   ", SeedLabel))
+	copy(boot[510:], "\x55\xaa")
+	return boot
+}
+
+// store allocates consecutive clusters for content. It returns the number of the first cluster, or 0 if
+// content is empty.
 func (v *fatVolume) store(content []byte) int {
 	if len(content) == 0 {
 		return 0
 	}
 	first := len(v.table) / 2
+	// Each table entry points to the next cluster, and 0xffff ends the chain.
 	for n := fatSector; n < len(content); n += fatSector {
 		v.table = le.AppendUint16(v.table, uint16(len(v.table)/2+1))
 	}
@@ -79,15 +97,16 @@ func (v *fatVolume) store(content []byte) int {
 	return first
 }
 
-// addEntries stores files, and appends their entries to the directory at a cluster, which is 0 for the root.
+// addEntries stores files, creating the subdirectories in their names, and returns the directory listing
+// entries with their entries appended. cluster is the directory's own cluster, or 0 for the root.
 func (v *fatVolume) addEntries(entries []byte, files map[string]io.Reader, cluster int) ([]byte, error) {
-	below := map[string]map[string]io.Reader{}
+	subdirs := map[string]map[string]io.Reader{}
 	for _, name := range slices.Sorted(maps.Keys(files)) {
-		if dir, rest, isBelow := strings.Cut(name, "/"); isBelow {
-			if below[dir] == nil {
-				below[dir] = map[string]io.Reader{}
+		if dir, rest, isInSubdir := strings.Cut(name, "/"); isInSubdir {
+			if subdirs[dir] == nil {
+				subdirs[dir] = map[string]io.Reader{}
 			}
-			below[dir][rest] = files[name]
+			subdirs[dir][rest] = files[name]
 			continue
 		}
 		content, err := io.ReadAll(files[name])
@@ -96,12 +115,12 @@ func (v *fatVolume) addEntries(entries []byte, files map[string]io.Reader, clust
 		}
 		entries = appendNamed(entries, name, attributeFile, v.store(content), len(content))
 	}
-	for _, name := range slices.Sorted(maps.Keys(below)) {
+	for _, name := range slices.Sorted(maps.Keys(subdirs)) {
 		content := make([]byte, fatSector)
 		own := v.store(content)
 		dots := append(fatEntry(".          ", attributeDirectory, own, 0),
 			fatEntry("..         ", attributeDirectory, cluster, 0)...)
-		listed, err := v.addEntries(dots, below[name], own)
+		listed, err := v.addEntries(dots, subdirs[name], own)
 		if err != nil {
 			return nil, err
 		}
@@ -114,30 +133,39 @@ func (v *fatVolume) addEntries(entries []byte, files map[string]io.Reader, clust
 	return entries, nil
 }
 
+// fatEntry returns a directory entry. shortName has 11 characters, padded with spaces.
 func fatEntry(shortName string, attribute byte, cluster, size int) []byte {
 	e := make([]byte, 32)
 	copy(e, shortName)
-	e[11], e[24] = attribute, 0x21 // the date is 1980-01-01
+	e[11] = attribute
+	e[24] = 0x21 // the modification date is 1980-01-01
 	le.PutUint16(e[26:], uint16(cluster))
 	le.PutUint32(e[28:], uint32(size))
 	return e
 }
 
-// appendNamed appends the entries of a long name, last first, and then that of its file.
+// appendNamed appends a file with a long name to the directory listing entries. FAT stores the name in
+// pieces, in reverse order, followed by the file's own entry, which gets a generated short name.
 func appendNamed(entries []byte, name string, attribute byte, cluster, size int) []byte {
-	shortName, checksum := fmt.Sprintf("SEED%04d   ", len(entries)/32), byte(0)
+	shortName := fmt.Sprintf("SEED%04d   ", len(entries)/32)
+	var checksum byte
 	for _, c := range []byte(shortName) {
-		checksum = checksum>>1 + checksum<<7 + c
+		checksum = bits.RotateLeft8(checksum, -1) + c
 	}
+
+	// Each piece holds 13 UTF-16 code units. The name ends with a zero, and is padded with 0xffff.
 	const unitsPerEntry = 13
 	units := utf16.Encode([]rune(name))
 	count := (len(units) + unitsPerEntry - 1) / unitsPerEntry
 	units = append(append(units, 0), slices.Repeat([]uint16{0xffff}, unitsPerEntry)...)
 	for n := count; n > 0; n-- {
 		e := make([]byte, 32)
-		if e[0], e[11], e[13] = byte(n), attributeLongName, checksum; n == count {
-			e[0] |= 0x40
+		e[0] = byte(n)
+		if n == count {
+			e[0] |= 0x40 // marks the last piece of the name
 		}
+		e[11] = attributeLongName
+		e[13] = checksum
 		for i, at := range []int{1, 3, 5, 7, 9, 14, 16, 18, 20, 22, 24, 28, 30} {
 			le.PutUint16(e[at:], units[(n-1)*unitsPerEntry+i])
 		}

@@ -22,7 +22,9 @@ type Layout struct {
 	// ESP is the EFI system partition. Its Number is 0 if the image has none.
 	ESP Partition
 
-	table []extent // in the order of writing; the first sector makes the table valid, and is last
+	// table holds the pieces of the partition table in the order in which to write them. The disk's
+	// first sector comes last, because writing it makes the table valid.
+	table []extent
 }
 
 // A Partition identifies a partition as UEFI's device paths do.
@@ -35,11 +37,23 @@ type Partition struct {
 
 // Offsets in an MBR (UEFI 2.10, chapter 5).
 const (
-	mbrSignature, mbrEntries, mbrEntrySize = 440, 446, 16
-	mbrType, mbrStart, mbrSectors          = 4, 8, 12
+	mbrSignature = 440
+	mbrEntries   = 446
+	mbrEntrySize = 16
+
+	// These are offsets within an entry.
+	mbrType    = 4
+	mbrStart   = 8
+	mbrSectors = 12
 )
 
-const mbrProtective, mbrESP, mbrLinux, mbrLVM = 0xee, 0xef, 0x83, 0x8e
+// Partition types in an MBR.
+const (
+	mbrProtective = 0xee
+	mbrESP        = 0xef
+	mbrLinux      = 0x83
+	mbrLVM        = 0x8e
+)
 
 // fixedSize lists the types of partition that gain nothing from growing.
 var fixedSize = []gpt.GUID{
@@ -49,7 +63,8 @@ var fixedSize = []gpt.GUID{
 	gpt.FromUUID(uuid.MustParse("0657fd6d-a4ab-43c4-84e5-0933c84b4f4f")), // swap
 }
 
-var errNoFreeEntry = errors.New("the image's partition table has no free entry for the cloud-init seed; use an image with a GPT, or with at most three primary partitions")
+var errNoFreeEntry = errors.New("the image's partition table has no free entry for the cloud-init seed; " +
+	"use an image with a GPT, or with at most three primary partitions")
 
 // fit computes the layout from the head of an image, which it treats as untrusted.
 func fit(head []byte, i Image, diskSize, seedSize int64) (Layout, error) {
@@ -57,11 +72,17 @@ func fit(head []byte, i Image, diskSize, seedSize int64) (Layout, error) {
 	// The last MiB is left for the backup GPT.
 	seedSize = roundUp(seedSize, mib)
 	if need := roundUp(imageSize, mib) + seedSize + mib; diskSize < need {
-		return Layout{}, fmt.Errorf("the disk is too small: it has %d MiB, but the image and its cloud-init seed need %d MiB; choose a larger disk", diskSize/mib, need/mib)
+		return Layout{}, fmt.Errorf("the disk is too small: it has %d MiB, but the image and its cloud-init seed need %d MiB; "+
+			"choose a larger disk", diskSize/mib, need/mib)
 	}
 	head = slices.Clone(head)
-	f := fitting{head: head, sector: sector,
-		image: uint64(imageSize / sector), disk: uint64(diskSize / sector), seed: uint64(seedSize / sector)}
+	f := fitting{
+		head:   head,
+		sector: sector,
+		image:  uint64(imageSize / sector),
+		disk:   uint64(diskSize / sector),
+		seed:   uint64(seedSize / sector),
+	}
 	table, err := gpt.Read(bytes.NewReader(head))
 	switch {
 	case err == nil && table.SectorSize == sector:
@@ -69,7 +90,7 @@ func fit(head []byte, i Image, diskSize, seedSize int64) (Layout, error) {
 	case err == nil:
 		err = fmt.Errorf("the image is made for %d-byte sectors, but its manifest says %d; import it again",
 			table.SectorSize, sector)
-	case le.Uint16(head[510:]) == 0xaa55:
+	case le.Uint16(head[510:]) == 0xaa55: // no GPT, but the boot signature of an MBR
 		err = f.fitMBR()
 	default:
 		err = errors.New("the image has no partition table; import an image of a whole disk")
@@ -78,15 +99,16 @@ func fit(head []byte, i Image, diskSize, seedSize int64) (Layout, error) {
 	return f.Layout, err
 }
 
-// A fitting edits the head of an image. Sizes are in sectors.
+// A fitting edits the partition table in the head of an image, so that it fits a disk.
 type fitting struct {
 	Layout
 	head              []byte
-	sector            int64 // bytes
-	image, disk, seed uint64
+	sector            int64  // the sector size in bytes
+	image, disk, seed uint64 // their sizes in sectors
 }
 
-// placeSeed puts the seed at the end of the first limit sectors, and returns its first sector.
+// placeSeed sets SeedOffset and returns the seed's first sector. The seed is aligned to a MiB and ends
+// at least a MiB before sector limit, which leaves room for a backup GPT.
 func (f *fitting) placeSeed(limit uint64) uint64 {
 	align := uint64(mib / f.sector)
 	start := (limit/align-1)*align - f.seed
@@ -98,8 +120,14 @@ func errTruncated(partition int) error {
 	return fmt.Errorf("the image is truncated: partition %d ends after the image does; download and import it again", partition)
 }
 
-func (f *fitting) mbrEntry(n int) []byte { return f.head[mbrEntries+n*mbrEntrySize:][:mbrEntrySize] }
+// mbrEntry returns the part of f.head that holds MBR entry n, counted from 0.
+func (f *fitting) mbrEntry(n int) []byte {
+	start := mbrEntries + n*mbrEntrySize
+	return f.head[start : start+mbrEntrySize]
+}
 
+// fitMBR adds the seed to the image's MBR, and grows the image's last partition up to the seed if it
+// is a Linux or LVM partition.
 func (f *fitting) fitMBR() error {
 	var last, free []byte
 	for n := range 4 {
@@ -132,17 +160,20 @@ func (f *fitting) fitMBR() error {
 	case seed < f.image:
 		return errors.New("the image is too large for an MBR; use an image with a GPT")
 	}
+	// This cylinder-head-sector address tells readers to use an entry's sector numbers instead.
 	const beyondCHS = "\xfe\xff\xff"
 	if last[mbrType] == mbrLinux || last[mbrType] == mbrLVM {
-		copy(last[5:], beyondCHS)
+		copy(last[5:], beyondCHS) // the end address
 		le.PutUint32(last[mbrSectors:], uint32(seed)-le.Uint32(last[mbrStart:]))
 	}
-	copy(free, "\x00"+beyondCHS+"\x83"+beyondCHS)
+	copy(free, "\x00"+beyondCHS+"\x83"+beyondCHS) // not bootable, start address, type mbrLinux, end address
 	le.PutUint32(free[mbrStart:], uint32(seed))
 	le.PutUint32(free[mbrSectors:], uint32(f.seed))
 	return nil
 }
 
+// fitGPT adds the seed to the image's GPT, grows the image's last partition up to the seed unless its
+// type is in fixedSize, and moves the backup GPT to the end of the disk.
 func (f *fitting) fitGPT(table *gpt.Table) error {
 	entriesFrom, entriesTo := table.EntriesExtent()
 	switch {
@@ -171,7 +202,8 @@ func (f *fitting) fitGPT(table *gpt.Table) error {
 		table.SetLast(last.Number, seed-1)
 	}
 	id := gpt.FromUUID(uuid.New())
-	if !table.Add(gpt.Partition{Type: gpt.LinuxData, ID: id, First: seed, Last: seed + f.seed - 1, Name: SeedLabel}) {
+	added := table.Add(gpt.Partition{Type: gpt.LinuxData, ID: id, First: seed, Last: seed + f.seed - 1, Name: SeedLabel})
+	if !added {
 		return errNoFreeEntry
 	}
 
@@ -180,8 +212,11 @@ func (f *fitting) fitGPT(table *gpt.Table) error {
 	copy(f.head[entriesFrom:], entries)
 	f.table = append(f.table, extent{int64(f.disk)*f.sector - int64(len(backup)), backup})
 
-	// A hybrid MBR has further entries, which the protective one must not overlap.
-	if e := f.mbrEntry(0); e[mbrType] == mbrProtective && bytes.Equal(f.head[mbrEntries+mbrEntrySize:510], make([]byte, 3*mbrEntrySize)) {
+	// Extend the protective MBR entry over the whole disk, except in a hybrid MBR, where it would then
+	// overlap the other entries.
+	otherEntries := f.head[mbrEntries+mbrEntrySize : mbrEntries+4*mbrEntrySize]
+	isHybrid := !bytes.Equal(otherEntries, make([]byte, len(otherEntries)))
+	if e := f.mbrEntry(0); e[mbrType] == mbrProtective && !isHybrid {
 		le.PutUint32(e[mbrSectors:], uint32(min(f.disk-1, math.MaxUint32)))
 	}
 	return nil

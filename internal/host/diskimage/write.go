@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 
 	"github.com/klauspost/compress/zstd"
 )
@@ -31,7 +32,7 @@ type Image struct {
 	Open    func() (io.ReadCloser, error) // returns the compressed image
 	SHA256  string                        // of the compressed image, in hexadecimal
 	RawSize int64
-	// SectorSize is the logical sector size of the disks that it is made for, 512 or 4096.
+	// SectorSize is the logical sector size of the disks that the image is made for, 512 or 4096.
 	SectorSize int64
 }
 
@@ -53,7 +54,8 @@ func (i Image) start() (*stream, error) {
 		return nil, err
 	}
 	hash := sha256.New()
-	decoder, err := zstd.NewReader(bufio.NewReaderSize(io.TeeReader(source, hash), 256<<10), zstd.WithDecoderMaxWindow(maxWindow), zstd.WithDecoderLowmem(false))
+	compressed := bufio.NewReaderSize(io.TeeReader(source, hash), 256<<10)
+	decoder, err := zstd.NewReader(compressed, zstd.WithDecoderMaxWindow(maxWindow), zstd.WithDecoderLowmem(false))
 	if err != nil {
 		source.Close()
 		return nil, err
@@ -98,7 +100,9 @@ func Write(disk *os.File, diskSize int64, i Image, seed *Seed, progress func(wri
 	if err := copyBody(disk, s, i.RawSize, progress); err != nil {
 		return l, err
 	}
-	switch _, err := io.ReadFull(s, make([]byte, 1)); {
+	// The stream must end exactly at the size in the manifest.
+	_, err = io.ReadFull(s, make([]byte, 1))
+	switch {
 	case err == nil:
 		return l, fmt.Errorf("the image is larger than the %d bytes in its manifest; import it again", i.RawSize)
 	case err != io.EOF:
@@ -134,9 +138,12 @@ func copyBody(disk *os.File, image io.Reader, size int64, progress func(int64)) 
 		return err
 	}
 	defer restore()
+
+	// The buffers circulate: this goroutine fills those from free, and the writer empties those from full.
+	// The writer closes free when it stops.
 	free, full := make(chan []byte, chunkCount), make(chan extent, chunkCount)
-	for n := range chunkCount {
-		free <- memory[n*chunkSize:][:chunkSize]
+	for chunk := range slices.Chunk(memory, chunkSize) {
+		free <- chunk
 	}
 	var readErr, writeErr error
 	go func() {
@@ -159,7 +166,7 @@ func copyBody(disk *os.File, image io.Reader, size int64, progress func(int64)) 
 			readErr = fmt.Errorf("reading the image after %d of %d bytes: %w", offset+int64(got), size, err)
 			break
 		}
-		clear(chunk[n:])
+		clear(chunk[n:]) // direct I/O writes whole blocks, so the last chunk is padded with zeros
 		full <- extent{offset, chunk[:roundUp(n, blockSize)]}
 	}
 	close(full)

@@ -29,6 +29,7 @@ const (
 	// ownLabel names the boot entries that muster creates.
 	ownLabel = "muster"
 
+	// These are the types of the nodes in a device path, each with the subtypes that are used here.
 	messagingNode, macSubtype                = 3, 11
 	mediaNode, partitionSubtype, fileSubtype = 4, 1, 4
 	endOfPath                                = "\x7f\xff\x04\x00"
@@ -42,8 +43,11 @@ type Variables string
 // Open mounts the variables if necessary. It returns fs.ErrNotExist on a machine without UEFI.
 func Open() (Variables, error) {
 	var s unix.Statfs_t
-	if err := unix.Statfs(mountPoint, &s); err != nil || uint32(s.Type) == unix.EFIVARFS_MAGIC {
+	if err := unix.Statfs(mountPoint, &s); err != nil {
 		return mountPoint, err
+	}
+	if uint32(s.Type) == unix.EFIVARFS_MAGIC {
+		return mountPoint, nil // already mounted
 	}
 	if err := unix.Mount("efivarfs", mountPoint, "efivarfs", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
 		return "", fmt.Errorf("mounting %s: %w", mountPoint, err)
@@ -64,27 +68,33 @@ type DevicePath []byte
 
 // LoaderPath returns the device path of a file, such as \EFI\BOOT\BOOTX64.EFI.
 func LoaderPath(p Partition, file string) DevicePath {
-	format := byte(1)
+	format := byte(1) // serves as the table's format and as the signature's type: 1 for an MBR, 2 for a GPT
 	if p.GPT {
 		format = 2
 	}
-	partition := le.AppendUint64(le.AppendUint64(le.AppendUint32(nil, uint32(p.Number)), p.Start), p.Sectors)
-	partition = append(append(partition, p.Signature[:]...), format, format)
+	partition := le.AppendUint32(nil, uint32(p.Number))
+	partition = le.AppendUint64(partition, p.Start)
+	partition = le.AppendUint64(partition, p.Sectors)
+	partition = append(partition, p.Signature[:]...)
+	partition = append(partition, format, format)
 	return slices.Concat(node(mediaNode, partitionSubtype, partition), node(mediaNode, fileSubtype, encodeText(file)), []byte(endOfPath))
 }
 
+// node encodes one node of a device path: its type, subtype, total length and data.
 func node(kind, subtype byte, data []byte) []byte {
 	return append(le.AppendUint16([]byte{kind, subtype}, uint16(4+len(data))), data...)
 }
 
 // protocol returns a value that is equal for the entries of different NICs that boot in the same
-// way, such as PXE over IPv4. It returns "" if the path has no NIC.
+// way, such as PXE over IPv4. The value consists of the subtypes of the path's messaging nodes, starting
+// at the MAC address. It is "" if the path has no NIC.
 func (p DevicePath) protocol() (subtypes string) {
 	for len(p) >= 4 && p[0] != endOfPath[0] {
 		if p[0] == messagingNode && (p[1] == macSubtype || subtypes != "") {
 			subtypes += string(p[1:2])
 		}
-		p = p[min(len(p), max(4, int(le.Uint16(p[2:])))):]
+		nodeLength := max(4, int(le.Uint16(p[2:]))) // advance even if the length is malformed
+		p = p[min(len(p), nodeLength):]
 	}
 	return subtypes
 }
@@ -107,7 +117,7 @@ func (v Variables) file(name string) string {
 	return filepath.Join(string(v), name+globalGUID)
 }
 
-// read returns nil if the variable does not exist.
+// read returns a variable's value without its attributes, or nil if the variable does not exist.
 func (v Variables) read(name string) ([]byte, error) {
 	b, err := os.ReadFile(v.file(name))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -116,13 +126,14 @@ func (v Variables) read(name string) ([]byte, error) {
 	return b[min(len(b), len(attributes)):], err
 }
 
-// write deletes the variable if value is empty. It skips a value that is unchanged, because the
-// firmware's flash memory wears out.
+// write sets a variable, or deletes it if value is empty. It skips a value that is unchanged, because
+// the firmware's flash memory wears out.
 func (v Variables) write(name string, value []byte) error {
 	if old, err := v.read(name); err == nil && bytes.Equal(old, value) {
 		return nil
 	}
-	// The kernel marks variables that it does not know as immutable. A failure shows below.
+	// Clear the immutable flag, which the kernel sets on variables that it does not know. If that fails,
+	// the removal or write below reports an error.
 	if f, err := os.Open(v.file(name)); err == nil {
 		_ = unix.IoctlSetPointerInt(int(f.Fd()), unix.FS_IOC_SETFLAGS, 0)
 		f.Close()
@@ -139,7 +150,8 @@ func (v Variables) Note(name string) string {
 	return string(b)
 }
 
-// SetNote stores a short text that can be read without a disk. An empty text deletes it.
+// SetNote stores a short text in a firmware variable, where it can be read without a disk. An empty text
+// deletes the variable.
 func (v Variables) SetNote(name, text string) error { return v.write("Muster"+name, []byte(text)) }
 
 func (v Variables) readNumbers(name string) (numbers []uint16, err error) {
@@ -159,9 +171,12 @@ type entry struct {
 
 func (e entry) isOwn() bool { return bytes.Equal(e.label, encodeText(ownLabel)) }
 
+// loadOption encodes a boot entry as an EFI_LOAD_OPTION.
 func loadOption(label string, loader DevicePath) []byte {
 	const active = 1
-	return slices.Concat(le.AppendUint16(le.AppendUint32(nil, active), uint16(len(loader))), encodeText(label), loader)
+	header := le.AppendUint32(nil, active)
+	header = le.AppendUint16(header, uint16(len(loader)))
+	return slices.Concat(header, encodeText(label), loader)
 }
 
 // entries returns all boot entries, and the boot order. A malformed entry is empty.
@@ -170,7 +185,7 @@ func (v Variables) entries() (map[uint16]entry, []uint16, error) {
 	all := map[uint16]entry{}
 	for _, file := range files {
 		n, err := strconv.ParseUint(filepath.Base(file)[4:8], 16, 16)
-		if err != nil { // BootNext
+		if err != nil { // the pattern also matches BootNext, which is not an entry
 			continue
 		}
 		b, err := v.read(entryName(uint16(n)))
@@ -183,10 +198,14 @@ func (v Variables) entries() (map[uint16]entry, []uint16, error) {
 	return all, order, err
 }
 
+// parseEntry decodes an EFI_LOAD_OPTION: four bytes of attributes, two bytes with the length of the device
+// path, a UTF-16 label that ends with a zero, and the path. It returns the zero entry if b is malformed.
 func parseEntry(b []byte) entry {
-	for end := 8; end <= len(b); end += 2 {
-		if le.Uint16(b[end-2:]) == 0 {
-			return entry{b[6:end], b[end:min(len(b), end+int(le.Uint16(b[4:])))]}
+	const labelStart = 6
+	for labelEnd := labelStart + 2; labelEnd <= len(b); labelEnd += 2 {
+		if le.Uint16(b[labelEnd-2:]) == 0 {
+			pathEnd := min(len(b), labelEnd+int(le.Uint16(b[4:])))
+			return entry{label: b[labelStart:labelEnd], path: b[labelEnd:pathEnd]}
 		}
 	}
 	return entry{}

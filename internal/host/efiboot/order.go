@@ -9,12 +9,13 @@ import (
 	"slices"
 )
 
-// netbootVariable holds the path that SetEntries last put first. A boot from disk cannot find it
-// otherwise, because some firmware gives its network entries paths that only the vendor understands.
+// netbootVariable holds the device path of the network entry that SetEntries last put first. After a
+// boot from disk, that entry could not be identified otherwise, because some firmware gives its network
+// entries paths that only the vendor understands.
 const netbootVariable = "MusterNetboot"
 
-// Netboot returns the entry that booted a machine from the network, or else the first network entry
-// in the boot order. It returns nil if there is none.
+// Netboot returns the device path of the entry that booted this machine from the network, or else that
+// of the first network entry in the boot order. It returns nil if there is none.
 func (v Variables) Netboot() (DevicePath, error) {
 	all, order, err := v.entries()
 	if err != nil {
@@ -22,7 +23,14 @@ func (v Variables) Netboot() (DevicePath, error) {
 	}
 	current, err := v.readNumbers("BootCurrent")
 	for _, n := range slices.Concat(current, order) {
-		if e := all[n]; e.path.isNetwork() || slices.Contains(current, n) && slices.Contains(order, n) && len(e.path) > 0 && !e.isOwn() {
+		e := all[n]
+		if e.path.isNetwork() {
+			return e.path, err
+		}
+		// A vendor-specific path shows no NIC. The entry that booted this machine still counts as the
+		// network, provided that it is in the boot order and is not one of muster's disk entries.
+		hasBooted := slices.Contains(current, n) && slices.Contains(order, n)
+		if hasBooted && len(e.path) > 0 && !e.isOwn() {
 			return e.path, err
 		}
 	}
@@ -43,7 +51,7 @@ func hasPath(p DevicePath) func(entry) bool {
 	return func(e entry) bool { return len(p) > 0 && bytes.Equal(e.path, p) }
 }
 
-// arrange returns order with the network first, the entries next after it, and all others last.
+// arrange returns a boot order with the network entries first, then those in next, then the rest of order.
 // Many servers list their disks first, and reach the network only while those are blank.
 //
 // The firmware waits a minute or more for each network entry that nothing answers. So only these
@@ -56,37 +64,42 @@ func arrange(all map[uint16]entry, order []uint16, netboot DevicePath, next ...u
 	} else if found { // a BMC can boot an entry that is not in the order
 		order = slices.Concat([]uint16{number}, order)
 	}
+	netbootIndex := slices.Index(order, number)
 	var first []uint16
 	for i, n := range order {
 		path := all[n].path
-		if found && n == number || path.isNetwork() && (!found || i < slices.Index(order, number) || path.protocol() == netboot.protocol()) {
+		isNetboot := found && n == number
+		isWorthTrying := !found || i < netbootIndex || path.protocol() == netboot.protocol()
+		if isNetboot || (path.isNetwork() && isWorthTrying) {
 			first = append(first, n)
 		}
 	}
-	if len(first) == 0 { // any of the others may be the network
+	if len(first) == 0 {
+		// No entry is recognizable as the network, so any of them may be. Keep them all ahead of next.
 		return slices.Concat(order, next)
 	}
 	first = append(first, next...)
 	return append(first, slices.DeleteFunc(slices.Clone(order), func(n uint16) bool { return slices.Contains(first, n) })...)
 }
 
-// SetEntries leaves exactly one of muster's entries for each loader, behind the network's. netboot
-// is what Netboot returned, or nil after a boot from disk.
+// SetEntries creates one boot entry for each loader, orders those entries directly after the network
+// entries, and deletes muster's other entries. netboot is what Netboot returned, or nil after a boot
+// from disk, in which case the path from the previous call is used.
 func (v Variables) SetEntries(netboot DevicePath, loaders ...DevicePath) error {
 	all, order, err := v.entries()
-	if err == nil && netboot == nil {
-		netboot, err = v.read(netbootVariable)
-	}
 	if err != nil {
 		return err
+	}
+	if netboot == nil {
+		if netboot, err = v.read(netbootVariable); err != nil {
+			return err
+		}
 	}
 	var own []uint16
 	for _, loader := range loaders {
 		n, found := findEntry(all, func(e entry) bool { return e.isOwn() && hasPath(loader)(e) })
-		for ; !found; n++ {
-			if _, used := all[n]; !used && !slices.Contains(order, n) && !slices.Contains(own, n) {
-				break
-			}
+		if !found {
+			n = freeEntryNumber(all, slices.Concat(order, own))
 		}
 		if err := v.write(entryName(n), loadOption(ownLabel, loader)); err != nil {
 			return err
@@ -103,6 +116,15 @@ func (v Variables) SetEntries(netboot DevicePath, loaders ...DevicePath) error {
 		}
 	}
 	return errors.Join(err, v.write(netbootVariable, netboot))
+}
+
+// freeEntryNumber returns the lowest number that belongs to no entry in all and is not in reserved.
+func freeEntryNumber(all map[uint16]entry, reserved []uint16) uint16 {
+	for n := uint16(0); ; n++ {
+		if _, used := all[n]; !used && !slices.Contains(reserved, n) {
+			return n
+		}
+	}
 }
 
 // PutFirst moves netboot ahead of all disks. Shim and grub-install put their own entries first.
@@ -127,15 +149,19 @@ func (v Variables) BootNextFromDisk() error {
 	return v.write("BootNext", encodeNumbers([]uint16{n}))
 }
 
-// CancelBootNext undoes BootNextFromDisk. It leaves the requests of others alone.
+// CancelBootNext undoes BootNextFromDisk. It leaves BootNext alone if that names an entry which muster
+// did not create.
 func (v Variables) CancelBootNext() error {
 	next, err := v.readNumbers("BootNext")
 	if len(next) == 0 {
 		return err
 	}
 	b, err := v.read(entryName(next[0]))
-	if err != nil || !parseEntry(b).isOwn() {
+	if err != nil {
 		return err
+	}
+	if !parseEntry(b).isOwn() {
+		return nil
 	}
 	return v.write("BootNext", nil)
 }
@@ -148,9 +174,15 @@ func (v Variables) BootNextFromNetwork() error {
 		return err
 	}
 	netboot, err := v.read(netbootVariable)
-	first := arrange(all, order, netboot)
-	if err != nil || len(first) == 0 || len(order) > 0 && first[0] == order[0] {
+	if err != nil {
 		return err
 	}
-	return v.write("BootNext", encodeNumbers(first[:1]))
+	desired := arrange(all, order, netboot)
+	if len(desired) == 0 {
+		return nil
+	}
+	if len(order) > 0 && desired[0] == order[0] {
+		return nil // the firmware starts with that entry anyway
+	}
+	return v.write("BootNext", encodeNumbers(desired[:1]))
 }

@@ -24,7 +24,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// A Machine has the disks. Its methods are called concurrently.
+// A Machine gives a Runner access to the local disks. Its methods are called concurrently.
 type Machine interface {
 	// Disks returns the attached block devices.
 	Disks() ([]api.Disk, error)
@@ -86,7 +86,7 @@ func (r *Runner) Close() {
 	r.running.Wait()
 }
 
-// Erasing returns the value of api.LinkPoll.Erasing.
+// Erasing returns the IDs of the current erasures, separated by spaces, for api.LinkPoll.Erasing.
 func (r *Runner) Erasing() string { return strings.Join(r.ids(), " ") }
 
 func (r *Runner) ids() []string {
@@ -116,7 +116,8 @@ func (r *Runner) Start(offered []api.ErasureRequest, plane ControlPlane) {
 		if r.jobs[req.ID] != nil || len(r.jobs) >= api.MaxOpenErasures {
 			continue
 		}
-		var earlier []*job // an abandoned erasure of the same disk may not have stopped yet
+		// An abandoned erasure of the same disk may not have stopped yet, so the new job waits for it.
+		var earlier []*job
 		for _, other := range r.jobs {
 			if other.req.Disk.Matches(req.Disk) {
 				earlier = append(earlier, other)
@@ -167,6 +168,8 @@ func usesDisk(identities []string, d api.Disk) bool {
 	return slices.ContainsFunc(identities, func(id string) bool { return id == d.Identity() || d.IsNamedBy(id) })
 }
 
+// run carries out one erasure and reports its outcome. It reports nothing if the Runner was closed,
+// because the next Runner resumes the erasure.
 func (r *Runner) run(ctx context.Context, j *job) {
 	defer func() {
 		r.mu.Lock()
@@ -179,7 +182,8 @@ func (r *Runner) run(ctx context.Context, j *job) {
 	if r.ctx.Err() != nil {
 		return
 	}
-	last, subject := api.ErasureReport{ID: j.req.ID}, "erasure "+j.req.ID+" of disk "+j.req.Disk.Describe()
+	last := api.ErasureReport{ID: j.req.ID}
+	subject := "erasure " + j.req.ID + " of disk " + j.req.Disk.Describe()
 	switch {
 	case err != nil:
 		last.Refusal = fmt.Sprintf("%.800s", err)
@@ -191,9 +195,11 @@ func (r *Runner) run(ctx context.Context, j *job) {
 		last.Result = &result
 		r.machine.Log(subject + " is complete")
 	}
-	r.machine.SendInventory(r.ctx) // first, so that the disk can be adopted as soon as it is reported as erased
+	// Send the inventory first, so that the disk can be adopted as soon as it is reported as erased.
+	r.machine.SendInventory(r.ctx)
 	if err := r.deliver(r.ctx, last); isRejection(err) {
-		_ = r.deliver(r.ctx, api.ErasureReport{ID: j.req.ID, Refusal: fmt.Sprintf("its result was rejected: %.500s", err)}) // otherwise it is offered again
+		// Without a final report, the control plane would offer the erasure again.
+		_ = r.deliver(r.ctx, api.ErasureReport{ID: j.req.ID, Refusal: fmt.Sprintf("its result was rejected: %.500s", err)})
 	}
 }
 
@@ -204,7 +210,8 @@ func (r *Runner) erase(ctx context.Context, j *job) (result api.ErasureResult, e
 			return result, err
 		}
 		r.machine.Log("erasing disk " + j.req.Disk.Describe() + " (erasure " + j.req.ID + ")")
-		if result, err = r.eraseAndReport(ctx, j); err == nil {
+		result, err = r.eraseAndReport(ctx, j)
+		if err == nil {
 			return result, nil
 		}
 		if attempt == maxAttempts {
@@ -223,7 +230,9 @@ func (r *Runner) obtainPermission(ctx context.Context, req api.ErasureRequest) e
 	})
 }
 
-// findUnusedDisk returns the zero Disk if the approved one is not attached.
+// findUnusedDisk returns the attached disk that has the approved identity. It fails if that disk is
+// ambiguous or in use. If no usable disk has the identity, it returns the zero Disk rather than failing,
+// because a drive that is erasing itself may be missing or unusable after a reboot.
 func (r *Runner) findUnusedDisk(approved api.Disk) (api.Disk, error) {
 	devices, err := r.machine.Disks()
 	if err != nil {
@@ -232,10 +241,11 @@ func (r *Runner) findUnusedDisk(approved api.Disk) (api.Disk, error) {
 	found := slices.DeleteFunc(disklayout.Identify(devices), func(d disklayout.Identified) bool {
 		return !approved.Matches(d.Disk) || d.Unusable != ""
 	})
-	var d disklayout.Identified // a drive that is erasing itself may be missing or unusable after a reboot
 	if len(found) > 1 {
 		return api.Disk{}, fmt.Errorf("%d attached disks have the approved identity", len(found))
-	} else if len(found) == 1 {
+	}
+	var d disklayout.Identified
+	if len(found) == 1 {
 		d = found[0]
 	}
 	if d.Problem != "" {
@@ -265,7 +275,7 @@ func (r *Runner) eraseAndReport(ctx context.Context, j *job) (api.ErasureResult,
 	defer reporter.Wait()
 	defer stop()
 	reporter.Go(func() {
-		// All erasures share the node's rate limit.
+		// All erasures share the node's rate limit, so the interval grows with their number.
 		for ctxtime.Sleep(reporting, r.interval*time.Duration(len(r.ids()))) == nil {
 			if err := r.send(reporting, api.ErasureReport{ID: j.req.ID, Progress: latest.Load()}); errors.Is(err, errWithdrawn) {
 				j.interrupt(err)
@@ -277,23 +287,27 @@ func (r *Runner) eraseAndReport(ctx context.Context, j *job) (api.ErasureResult,
 	return r.machine.Erase(ctx, j.req, func(p api.ErasureProgress) { latest.Store(&p) })
 }
 
-// send returns errWithdrawn unless the erasure is running after the report.
+// send sends one report. It returns errWithdrawn if the control plane replies that the erasure must not proceed.
 func (r *Runner) send(ctx context.Context, report api.ErasureReport) error {
 	r.mu.Lock()
 	plane := r.plane
 	r.mu.Unlock()
 	receipt, err := plane.LinkErasure(ctx, report)
-	if err == nil && !receipt.Proceed {
+	if err != nil {
+		return err
+	}
+	if !receipt.Proceed {
 		return errWithdrawn
 	}
-	return err
+	return nil
 }
 
 func (r *Runner) deliver(ctx context.Context, report api.ErasureReport) error {
 	return r.retry(ctx, func() (api.ErasureReport, error) { return report, nil })
 }
 
-// retry sends the reports that next returns until the control plane answers one.
+// retry calls next and sends its report, and repeats both until the control plane accepts or rejects a
+// report. It returns early if next fails or ctx ends.
 func (r *Runner) retry(ctx context.Context, next func() (api.ErasureReport, error)) error {
 	for delay := r.interval; ctx.Err() == nil; delay = backoff.Next(delay, r.interval, maxRetryDelay) {
 		report, err := next()

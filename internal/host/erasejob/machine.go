@@ -29,7 +29,8 @@ const (
 // disks: after a power cut, the machine registers a new key and starts each unfinished disk again.
 type Netboot struct {
 	HTTP *http.Client
-	URL  string // the booter's; see agent.Args.ErasureURL, and ModeURL for AwaitMode
+	// URL is an address on the booter: agent.Args.ErasureURL for Erase, and ModeURL for AwaitMode.
+	URL string
 	// Interval is the time between two requests to the booter, and between two reports.
 	Interval time.Duration
 }
@@ -66,16 +67,19 @@ const (
 	EnrollMissed = "this machine was reset, but started its old system"
 )
 
-// AwaitMode returns the reason to reboot, once the booter would erase the machine, or would enroll it
-// and whyEnroll returns a reason. A reset alone never restarts a machine. It asks the booter only
-// while hasLeft reports that the control plane rejects the node, because the booter's answer is not
-// authenticated.
+// AwaitMode polls the booter for this machine's boot mode until there is a reason to reboot, and returns
+// that reason. The mode "erase" is always a reason. The mode "enroll" is a reason only if whyEnroll
+// returns one, so a factory reset alone never restarts a machine.
+//
+// The booter's answer is not authenticated. AwaitMode therefore asks only while hasLeft reports that the
+// control plane rejects the node.
 func (n Netboot) AwaitMode(ctx context.Context, hasLeft func() bool, whyEnroll func() string) (reason string, _ error) {
 	for ctxtime.Sleep(ctx, 2*n.Interval) == nil {
 		if !hasLeft() {
 			continue
 		}
-		switch mode, _ := n.askBooter(ctx, ""); strings.TrimSpace(string(mode)) {
+		mode, _ := n.askBooter(ctx, "") // after an error, the next round asks again
+		switch strings.TrimSpace(string(mode)) {
 		case "erase":
 			return "an operator has approved the erasure of this machine", nil
 		case "enroll":
@@ -111,8 +115,9 @@ func (s *Standing) Note(err error) {
 	s.HasLeft.Store(err != nil)
 }
 
-// WhyEnroll returns EnrollRequested if the node was reset while this agent ran, with a restart, and
-// otherwise "". The enrollment image may present the old key too, and must not restart for that.
+// WhyEnroll returns EnrollRequested if an operator reset the node and asked for a restart while this agent
+// was running, and otherwise "". The credential must have been accepted earlier: the enrollment image
+// may present the old key too, and must not restart when that key is rejected.
 func (s *Standing) WhyEnroll() string {
 	if s.wasAccepted.Load() && s.toldToRestart.Load() {
 		return EnrollRequested
@@ -120,7 +125,8 @@ func (s *Standing) WhyEnroll() string {
 	return ""
 }
 
-// WhyEnrollInstalled is WhyEnroll for a cloud image, which also reboots if it started after its reset.
+// WhyEnrollInstalled is WhyEnroll for a system that was installed from a cloud image. If the credential
+// was never accepted, that system has booted after the machine's reset, and the result is EnrollMissed.
 func (s *Standing) WhyEnrollInstalled() string {
 	if !s.wasAccepted.Load() {
 		return EnrollMissed
@@ -128,7 +134,7 @@ func (s *Standing) WhyEnrollInstalled() string {
 	return s.WhyEnroll()
 }
 
-// Clear forgets everything, as the start of an agent does.
+// Clear resets s to the state that it has when an agent starts.
 func (s *Standing) Clear() {
 	s.HasLeft.Store(false)
 	s.wasAccepted.Store(false)
@@ -143,8 +149,9 @@ func IsRejected(err error) bool {
 // Erase erases the disks that the control plane names, and reports whether the machine should then
 // power off. Otherwise it should reboot. It fails only when ctx ends.
 func (n Netboot) Erase(ctx context.Context, m Machine, uuid, serial string) (powerOff bool, _ error) {
-	p, lastLogged := &keyClient{key: rand.Text()}, ""
+	p := &keyClient{key: rand.Text()}
 	defer p.disconnect()
+	lastLogged := ""
 	for delay := n.Interval; ctx.Err() == nil; delay = backoff.Next(delay, n.Interval, 6*n.Interval) {
 		powerOff, err := n.eraseWithKey(ctx, m, p, api.ErasingMachine{UUID: uuid, Serial: serial})
 		if err == nil || errors.Is(err, errNotDue) {
@@ -162,6 +169,8 @@ func (n Netboot) Erase(ctx context.Context, m Machine, uuid, serial string) (pow
 	return false, ctx.Err()
 }
 
+// eraseWithKey registers the erasure key if necessary. It then reports the machine's disks and runs the
+// erasures that the control plane returns, until it returns none.
 func (n Netboot) eraseWithKey(ctx context.Context, m Machine, p *keyClient, self api.ErasingMachine) (powerOff bool, err error) {
 	if p.remote == nil {
 		if err := n.registerKey(ctx, p); err != nil {
@@ -176,8 +185,11 @@ func (n Netboot) eraseWithKey(ctx context.Context, m Machine, p *keyClient, self
 			return false, fmt.Errorf("cannot list the disks: %w", err)
 		}
 		receipt, err := p.remote.ReportMachineErasure(ctx, api.MachineErasureReport{NodeID: p.nodeID, Key: p.key, Machine: &self})
-		if err != nil || len(receipt.Erasures) == 0 {
+		if err != nil {
 			return receipt.PowerOff, err
+		}
+		if len(receipt.Erasures) == 0 {
+			return receipt.PowerOff, nil
 		}
 		r := NewRunner(ctx, m, n.Interval)
 		r.Start(receipt.Erasures, p)
@@ -189,6 +201,8 @@ func (n Netboot) eraseWithKey(ctx context.Context, m Machine, p *keyClient, self
 	}
 }
 
+// registerKey sends the hash of the erasure key to the booter, and creates a client for the control plane
+// that the booter's response names.
 func (n Netboot) registerKey(ctx context.Context, p *keyClient) error {
 	hash := sha256.Sum256([]byte(p.key))
 	text, err := n.askBooter(ctx, "?key="+hex.EncodeToString(hash[:]))
@@ -208,7 +222,8 @@ func (n Netboot) registerKey(ctx context.Context, p *keyClient) error {
 type keyClient struct {
 	remote      *client.Client // nil until the key is registered
 	nodeID, key string
-	onRejected  func(error) // stops all erasures, because another key or approval has replaced this one
+	// onRejected stops all erasures. The control plane rejects the key once another key or approval has replaced it.
+	onRejected func(error)
 }
 
 func (p *keyClient) LinkErasure(ctx context.Context, r api.ErasureReport) (api.ErasureReceipt, error) {

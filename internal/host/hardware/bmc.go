@@ -14,14 +14,18 @@ func readBMCAddress(sys fs.FS) string {
 	if devices, _ := fs.ReadDir(sys, "class/ipmi"); len(devices) == 0 {
 		return ""
 	}
-	out, _ := tool.Run([]string{"ipmitool", "lan", "print"}, 10*time.Second, nil) // it fails if a later parameter is unsupported
+	// The error is ignored, because ipmitool also fails if the BMC lacks a parameter that follows the address.
+	out, _ := tool.Run([]string{"ipmitool", "lan", "print"}, 10*time.Second, nil)
 	return parseBMCAddress(out)
 }
 
 func parseBMCAddress(lanPrint string) string {
 	for line := range strings.Lines(lanPrint) {
 		name, value, _ := strings.Cut(line, ":")
-		if addr, err := netip.ParseAddr(strings.TrimSpace(value)); err == nil && strings.TrimSpace(name) == "IP Address" && addr.IsGlobalUnicast() {
+		if strings.TrimSpace(name) != "IP Address" {
+			continue
+		}
+		if addr, err := netip.ParseAddr(strings.TrimSpace(value)); err == nil && addr.IsGlobalUnicast() {
 			return addr.String()
 		}
 	}

@@ -16,7 +16,7 @@ import (
 // ErrDiskNotFound is returned by FindExactDisk if no attached disk has the identity.
 var ErrDiskNotFound = errors.New("the disk is not attached")
 
-// FindExactDisk returns the only attached disk that can be want, and the other disks of its
+// FindExactDisk returns the only attached disk that matches want, and the other disks of its
 // physical device. It is stricter than the lookup of a data disk: every identifier of want and
 // its size must match, and several paths to one disk count as several disks.
 func (m *System) FindExactDisk(want api.Disk) (d api.Disk, siblings []api.Disk, err error) {
@@ -42,7 +42,8 @@ func (m *System) FindExactDisk(want api.Disk) (d api.Disk, siblings []api.Disk, 
 	return d, slices.DeleteFunc(all, func(o api.Disk) bool { return o.Path == d.Path || !d.SharesDevice(o) }), nil
 }
 
-// CheckOpenDisk fails unless, in the kernel's current view, f is the disk d.
+// CheckOpenDisk verifies that the open device f is still the disk d. It reads the disks again and compares
+// identity, size and device number, because a path can lead to another disk after hot-plugging.
 func (m *System) CheckOpenDisk(d api.Disk, f *os.File) error {
 	now, err := ReadDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
@@ -59,7 +60,7 @@ func (m *System) CheckOpenDisk(d api.Disk, f *os.File) error {
 	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
 		return err
 	}
-	name := strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!")
+	name := strings.ReplaceAll(strings.TrimPrefix(d.Path, m.Dev+"/"), "/", "!") // sysfs writes "!" for "/"
 	number := fmt.Sprintf("%d:%d", unix.Major(st.Rdev), unix.Minor(st.Rdev))
 	if want := ReadAttribute(m.Sys, path.Join("block", name, "dev")); want != "" && want != number {
 		return fmt.Errorf("%s is device %s, but the disk is %s", d.Path, number, want)
@@ -70,10 +71,12 @@ func (m *System) CheckOpenDisk(d api.Disk, f *os.File) error {
 // DeviceUse returns the mount or swap area on the block device with this sysfs directory.
 func (m *System) DeviceUse(dir string) (c api.Content, used bool) {
 	users := readDeviceUsers(m.Proc)
-	for _, key := range []string{ReadAttribute(m.Sys, path.Join(dir, "dev")), path.Base(dir), ReadAttribute(m.Sys, path.Join(dir, "dm/name"))} {
-		if c, used = users[key]; used {
-			break
+	number := ReadAttribute(m.Sys, path.Join(dir, "dev"))
+	mapperName := ReadAttribute(m.Sys, path.Join(dir, "dm/name"))
+	for _, key := range []string{number, path.Base(dir), mapperName} {
+		if c, ok := users[key]; ok {
+			return c, true
 		}
 	}
-	return c, used
+	return api.Content{}, false
 }

@@ -43,7 +43,7 @@ type diskCheck struct {
 	condition api.DiskCondition
 	reason    string
 	timedOut  bool      // the next round repeats the check, because the machine may only have been busy
-	at        time.Time // of the verdict
+	at        time.Time // when the verdict was reached
 	askedAt   time.Time
 	running   bool // stays set while a check hangs, so that processes do not pile up
 }
@@ -57,8 +57,8 @@ func newDiskChecker(check func(context.Context, api.Disk) (api.DiskCondition, st
 	return &DiskChecker{check: check, changed: changed, slots: make(chan struct{}, maxConcurrentChecks)}
 }
 
-// Start starts the checks that are due, or all of them, and forgets disks that are not listed.
-// wait returns when those checks have ended or timed out.
+// Start starts the checks that are due or, if all is set, a check of every disk. It drops the verdicts on
+// disks that are not listed. wait returns when the started checks have ended or timed out.
 func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, all bool) (wait func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -66,13 +66,16 @@ func (c *DiskChecker) Start(ctx context.Context, disks []api.Disk, all bool) (wa
 	known := c.disks
 	c.disks = map[string]*diskCheck{}
 	for _, d := range disks {
-		if d.Unusable != "" { // forget it, so that it is checked as soon as it recovers
+		if d.Unusable != "" { // drop the disk's verdict, so that it is checked as soon as it recovers
 			continue
 		}
 		k := cmp.Or(known[deviceKey(d)], &diskCheck{condition: api.DiskPending})
 		c.disks[deviceKey(d)] = k
-		due := d.Transport == "NVMe" || k.at.IsZero() || k.timedOut || time.Since(k.askedAt) >= smartInterval
-		if hasSMART(d) && !k.running && (all || due) {
+		if !hasSMART(d) || k.running {
+			continue
+		}
+		isStale := k.at.IsZero() || k.timedOut || time.Since(k.askedAt) >= smartInterval
+		if all || isStale || d.Transport == "NVMe" {
 			k.running = true
 			started.Go(func() { c.run(ctx, d, k) })
 		}
@@ -105,14 +108,17 @@ func (c *DiskChecker) run(ctx context.Context, d api.Disk, k *diskCheck) {
 	case <-ctx.Done():
 	}
 	c.mu.Lock()
-	if next.condition == api.DiskUnknown && k.condition == api.DiskWarning { // sleep repairs nothing
+	if next.condition == api.DiskUnknown && k.condition == api.DiskWarning {
+		// Keep the warning. A drive that cannot be asked, as when it is asleep, still has its fault.
 		next = *k
 	} else {
 		next.at = time.Now()
 	}
-	// After a pause in the checks, the last verdict may have been reported as too old.
+	// After a pause in the checks, the last verdict may have been reported as too old. A fresh verdict
+	// then counts as a change even if it is the same.
 	changed := k.condition != next.condition || k.reason != next.reason || next.at.Sub(k.at) >= api.DiskVerdictInterval
-	k.condition, k.reason, k.at, k.askedAt = next.condition, next.reason, next.at, time.Now()
+	k.condition, k.reason = next.condition, next.reason
+	k.at, k.askedAt = next.at, time.Now()
 	k.timedOut = next.timedOut
 	c.mu.Unlock()
 	if changed {
@@ -128,7 +134,8 @@ func (c *DiskChecker) Verdict(d api.Disk) api.DiskVerdict {
 	if !hasSMART(d) {
 		v.Condition, v.Reason = api.DiskUnknown, d.Transport+" disks do not report their health"
 	} else if k := c.disks[deviceKey(d)]; k != nil && !k.at.IsZero() {
-		v.Condition, v.Reason, v.AgeSeconds = k.condition, k.reason, int64(time.Since(k.at)/time.Second)
+		v.Condition, v.Reason = k.condition, k.reason
+		v.AgeSeconds = int64(time.Since(k.at) / time.Second)
 	}
 	return v
 }
@@ -136,7 +143,8 @@ func (c *DiskChecker) Verdict(d api.Disk) api.DiskVerdict {
 // MarkFaults checks the disks once, and sets Failing or Warning on those that have a fault.
 func (m *System) MarkFaults(disks []api.Disk) {
 	c := m.NewDiskChecker(func() {})
-	c.Start(context.Background(), disks, true)()
+	wait := c.Start(context.Background(), disks, true)
+	wait()
 	for i, d := range disks {
 		if v := c.Verdict(d); v.Condition == api.DiskFailing {
 			disks[i].Failing = v.Reason
@@ -189,7 +197,13 @@ func readHealthLog(device string) ([]byte, error) {
 		length    uint32
 		dword10   uint32
 		_         [28]byte
-	}{opcode: getLogPage, namespace: 0xffffffff, address: uint64(uintptr(unsafe.Pointer(&log[0]))), length: healthLogSize, dword10: healthLog | (healthLogSize/4-1)<<16}
+	}{
+		opcode:    getLogPage,
+		namespace: 0xffffffff, // the whole controller
+		address:   uint64(uintptr(unsafe.Pointer(&log[0]))),
+		length:    healthLogSize,
+		dword10:   healthLog | (healthLogSize/4-1)<<16, // the log page, and its length in dwords minus one
+	}
 	status, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), adminCommand, uintptr(unsafe.Pointer(&command)))
 	if errno != 0 {
 		return nil, errno
@@ -200,8 +214,8 @@ func readHealthLog(device string) ([]byte, error) {
 	return bytes.Clone(log), nil
 }
 
-// smartctlAsleep is the exit status that smartctl is told to use for a sleeping disk. It
-// combines two errors that exclude each other.
+// smartctlAsleep is the exit status that smartctl is told to use for a sleeping disk. No real failure
+// has this status, because its two bits stand for errors that cannot occur together.
 const smartctlAsleep = 3
 
 func runSmartctl(ctx context.Context, d api.Disk) (api.DiskCondition, string) {
@@ -213,7 +227,8 @@ func runSmartctl(ctx context.Context, d api.Disk) (api.DiskCondition, string) {
 	if d.Transport == "ATA" {
 		args = append(args, "--device=sat") // detecting the type could wake the disk
 	}
-	cmd, out := tool.Command(ctx, append(args, d.Path), nil), &tool.Tail{Limit: 256 << 10}
+	cmd := tool.Command(ctx, append(args, d.Path), nil)
+	out := &tool.Tail{Limit: 256 << 10}
 	cmd.Stdout = out
 	err := cmd.Run() // the exit status is a bit mask, and not zero for a failing disk
 	switch {

@@ -14,9 +14,9 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// driveCounters holds the counters that mean the same on ATA, SCSI and NVMe drives. Those of
-// timeouts and link errors are left out: on most drives that have some, they record an old cable
-// fault or a power cut.
+// driveCounters holds the counters that mean the same on ATA, SCSI and NVMe drives. It leaves out the
+// counters of timeouts and link errors, which usually record an old cable fault or a power cut rather
+// than a fault of the drive.
 type driveCounters struct {
 	pending, offline int64 // sectors that cannot be read now; rewriting them lowers the count
 	reallocated      int64 // over the drive's life
@@ -24,13 +24,15 @@ type driveCounters struct {
 	percentUsed      int64 // of the rated endurance
 }
 
-// A lifetime counter never falls, and drives work for years with a few of either.
+// A drive gets a warning when its lifetime counters reach these limits. The limits are above one, because
+// the counters never fall, and drives work for years with a few reallocated sectors or an uncorrected error.
 const (
 	reallocatedLimit = 100
 	uncorrectedLimit = 2
 )
 
-// judge returns the verdict on a drive that does not predict its failure. found lists other faults.
+// judge returns a warning or a healthy verdict for a drive that does not predict its own failure. source
+// becomes the prefix of the reason, and found lists faults that the caller has already found.
 func (c driveCounters) judge(source string, found ...string) (api.DiskCondition, string) {
 	add := func(n, limit int64, what string) {
 		if n >= limit {
@@ -61,10 +63,12 @@ const (
 var criticalWarnings = []string{"spare capacity is low", "temperature is out of range", "reliability is degraded",
 	"media is read-only", "power loss protection has failed", "persistent memory is unreliable", "bit 6", "bit 7"}
 
+// judgeHealthLog returns the condition that an NVMe drive's health log shows, and the reason for it.
 func judgeHealthLog(log []byte) (api.DiskCondition, string) {
 	mediaErrors := int64(min(binary.LittleEndian.Uint64(log[nvmeMediaErrors:]), math.MaxInt64))
 	counters := driveCounters{uncorrected: mediaErrors, percentUsed: int64(log[nvmePercentUsed])}
-	// Many drives call their reliability degraded as soon as their rated endurance is used, and work on for years.
+	// Many drives report degraded reliability as soon as their rated endurance is used, and keep working
+	// for years. That warning alone therefore does not mark such a drive as failing.
 	const reliabilityDegraded = 1 << 2
 	isOnlyWorn := log[nvmeCriticalWarning] == reliabilityDegraded && counters.percentUsed >= 100 && mediaErrors < uncorrectedLimit
 	var set []string
@@ -112,7 +116,8 @@ type smartAttribute struct {
 	}
 }
 
-// count returns the first number that smartctl shows. Vendors pack several into one raw value.
+// count returns the first number in smartctl's rendering of the raw value, because vendors may pack
+// several numbers into one raw value.
 func (a smartAttribute) count() (n int64) {
 	if _, err := fmt.Sscanf(a.Raw.String, "%d", &n); err != nil {
 		return a.Raw.Value
@@ -120,21 +125,23 @@ func (a smartAttribute) count() (n int64) {
 	return n
 }
 
-// isPlausibleCount reports whether the raw value can be a number of faults. Some drives keep a rate or
-// several fields there. A drive with very many faults also lowers the normalized value.
+// isPlausibleCount reports whether the raw value can be a number of faults. Some drives store a rate or
+// several packed fields instead, which look like a huge count. A large count is therefore believed only
+// if the drive has also lowered the normalized value.
 func (a smartAttribute) isPlausibleCount() bool {
 	isSandForceRate := a.ID == 187 && a.Thresh == 50 && a.Value > 100
 	if isSandForceRate {
 		return false
 	}
-	return a.count() <= math.MaxUint16 || a.Value < 100 && a.count() < 1<<24
+	return a.count() <= math.MaxUint16 || (a.Value < 100 && a.count() < 1<<24)
 }
 
 // wearNames matches the attributes that count an SSD's rated endurance down.
 var wearNames = regexp.MustCompile(`Wearout|Wear_Level|Life_?Left|Life(time)?_(Left|Remain|Used)|Remaining_Life|Endurance|End_of_Life`)
 
-// isWornOut reports whether a shows that the rated endurance is used. Many such attributes have no threshold, and stop at 1.
-// The raw value must agree, because some sound drives leave the normalized one at 0 or count it up.
+// isWornOut reports whether the attribute shows that an SSD's rated endurance is used. Many wear attributes
+// have no failure threshold, and their normalized value stops at 1. The raw value must confirm the wear,
+// because some healthy drives leave the normalized value at 0 or count it upward.
 func (a smartAttribute) isWornOut() bool {
 	switch {
 	case !wearNames.MatchString(a.Name):
@@ -143,29 +150,34 @@ func (a smartAttribute) isWornOut() bool {
 		return true
 	case a.Value > 1:
 		return false
-	case strings.Contains(a.Name, "Wearout"): // WD's attribute 230 counts up, and unknown counters with this name have the value 0
+	case strings.Contains(a.Name, "Wearout"):
+		// WD's attribute 230 counts upward, and unknown counters with this name have the value 0.
 		return a.ID == 233 && a.Value == 1
 	case a.ID != 202 && (strings.Contains(a.Name, "Left") || strings.Contains(a.Name, "Remain")):
-		return a.count() <= 1
+		return a.count() <= 1 // the raw value is the remaining percentage
 	}
-	return a.count() >= 99 // the percentage that is used, as in attribute 202 whatever its name, or the erase cycles
+	// The raw value is the number of erase cycles or the used percentage. Attribute 202 holds the used
+	// percentage even if its name says "remaining".
+	return a.count() >= 99
 }
 
-// counters trusts an attribute only if smartctl's database names it accordingly, because vendors
-// reuse the numbers, and only if its value is plausible.
+// counters extracts the drive's fault counters. Vendors reuse the IDs of ATA attributes, so an attribute
+// counts only if its name in smartctl's database fits its ID, and if its value is plausible.
 func (o *smartctlOutput) counters() driveCounters {
 	c := driveCounters{reallocated: o.GrownDefects, pending: o.PendingDefects.Count, percentUsed: o.PercentUsed}
 	for _, log := range o.ErrorLog {
 		c.uncorrected += log.Uncorrected
 	}
 	for _, a := range o.Attributes.Table {
-		switch named := func(word string) bool { return strings.Contains(a.Name, word) }; {
+		named := func(word string) bool { return strings.Contains(a.Name, word) }
+		switch {
 		case !a.isPlausibleCount():
 		case a.ID == 5 && (named("Realloc") || named("Retired")):
 			c.reallocated = a.count()
 		case a.ID == 187 && named("Uncorr"):
 			c.uncorrected = a.count()
-		case a.ID == 197 && a.count() == 1 && strings.Contains(o.Model, "MX500"): // it alternates between 0 and 1 in normal use
+		case a.ID == 197 && a.count() == 1 && strings.Contains(o.Model, "MX500"):
+			// On this model, the number of pending sectors alternates between 0 and 1 in normal use.
 		case a.ID == 197 && named("Pending") && !named("ECC"):
 			c.pending = a.count()
 		case a.ID == 198 && named("Uncorr"):
@@ -175,14 +187,17 @@ func (o *smartctlOutput) counters() driveCounters {
 	return c
 }
 
+// judgeSmartctl returns the condition that smartctl's JSON output shows, and the reason for it. A drive
+// that fails its SMART status only because its rated endurance is used gets a warning instead.
 func judgeSmartctl(output []byte) (api.DiskCondition, string) {
 	var o smartctlOutput
-	var oddValue *json.UnmarshalTypeError // the other values are still decoded
+	var oddValue *json.UnmarshalTypeError // a value of an unexpected type is tolerated; the others are still decoded
 	if err := json.Unmarshal(output, &o); err != nil && !errors.As(err, &oddValue) {
 		return api.DiskUnknown, "smartctl printed no valid JSON; version 7 or later is needed"
 	}
-	var causes, found []string
-	wornOut, faulty := false, false // what the drive gives as reasons for its status
+	var causes []string      // the names of the attributes that are failing now
+	var found []string       // faults that deserve a warning
+	var wornOut, faulty bool // whether the drive blames wear, or another fault, for a failed status
 	for _, a := range o.Attributes.Table {
 		if a.WhenFailed != "now" {
 			if a.isWornOut() {
@@ -193,19 +208,25 @@ func judgeSmartctl(output []byte) (api.DiskCondition, string) {
 		causes = append(causes, a.Name)
 		if !strings.Contains(a.Name, "Temp") {
 			found = append(found, a.Name+" is below its threshold")
-			wornOut, faulty = wornOut || a.isWornOut(), faulty || !a.isWornOut()
+			if a.isWornOut() {
+				wornOut = true
+			} else {
+				faulty = true
+			}
 		}
 	}
 	const failurePredicted, enduranceLimitMet = 0x5d, 0x73
 	if o.Status.SCSI.ASC == failurePredicted && o.Status.SCSI.ASCQ == enduranceLimitMet {
-		found, wornOut = append(found, "its endurance limit is met"), true
+		found = append(found, "its endurance limit is met")
+		wornOut = true
 	}
 	isOnlyWorn := wornOut && !faulty
-	switch condition, reason := o.counters().judge("SMART", found...); {
+	condition, reason := o.counters().judge("SMART", found...)
+	switch {
 	case o.Status.Passed == false && !isOnlyWorn:
 		cause := cmp.Or(o.Status.SCSI.Exception, strings.Join(causes, ", "), "the drive predicts its failure")
 		return api.DiskFailing, inventory.Printable([]byte("SMART: " + cause))
-	case o.Support.Available == false || o.Support.Enabled == false: // a RAID volume passes regardless
+	case o.Support.Available == false || o.Support.Enabled == false: // a RAID volume reports a pass even without SMART
 		return api.DiskUnknown, "SMART is unavailable or disabled"
 	case o.Status.Passed == true || condition == api.DiskWarning:
 		return condition, reason

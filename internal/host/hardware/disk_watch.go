@@ -56,13 +56,15 @@ func (m *System) StorageState() (disks []api.Disk, state string) {
 // deviceKey identifies a disk for as long as it stays attached.
 func deviceKey(d api.Disk) string { return d.Path + " " + d.PreciseIdentity() }
 
-// zfsState returns a word such as ONLINE or DEGRADED, or "" if no pool is imported. ZFS gives
-// up on a disk that is still attached if it has too many errors.
+// zfsState returns the state of the node's ZFS pool, such as ONLINE or DEGRADED, or "" if no pool is
+// imported. The state can change while all disks stay attached, because ZFS stops using a disk that has
+// too many errors.
 func (m *System) zfsState() string {
 	if state, err := fs.ReadFile(m.Proc, path.Join("spl/kstat/zfs", api.PoolName, "state")); err == nil {
 		return string(state)
 	}
-	if _, err := os.Stat(path.Join(m.Root, "var/run/zfs/zfs_socket")); err != nil { // of zfs-fuse
+	// zfs-fuse has no file in /proc. If its socket exists, zpool can ask it.
+	if _, err := os.Stat(path.Join(m.Root, "var/run/zfs/zfs_socket")); err != nil {
 		return ""
 	}
 	state, _ := tool.Run([]string{"zpool", "list", "-H", "-o", "health", api.PoolName}, 10*time.Second, nil)

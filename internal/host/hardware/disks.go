@@ -3,6 +3,7 @@ package hardware
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"io/fs"
 	"os"
@@ -25,7 +26,7 @@ func ReadDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
 	return slices.DeleteFunc(disks, func(d api.Disk) bool { return d.Unusable != "" }), err
 }
 
-// The reasons why a drive is unusable. sysfs does not tell the causes of each apart.
+// These are the reasons why a drive is unusable. sysfs shows only the symptom, not its exact cause.
 const (
 	noCapacity = "it reports no capacity: it has failed, is busy erasing itself, " +
 		"or has a sector size that Linux cannot use, such as 520 bytes"
@@ -53,8 +54,8 @@ func ReadAllDisks(sys, proc fs.FS, dev string) ([]api.Disk, error) {
 	return withoutDeadPaths(disks), nil
 }
 
-// emptyNVMeDrives returns the local NVMe controllers that none of the disks belongs to. The data of a
-// detached namespace is still on the drive.
+// emptyNVMeDrives returns, as unusable disks, the local NVMe controllers that have no namespace among
+// disks. They are worth listing, because the data of a detached namespace is still on the drive.
 func emptyNVMeDrives(sys fs.FS, dev string, disks []api.Disk) (all []api.Disk) {
 	controllers, _ := fs.Glob(sys, "class/nvme/nvme*")
 	for _, dir := range controllers {
@@ -70,17 +71,23 @@ func emptyNVMeDrives(sys fs.FS, dev string, disks []api.Disk) (all []api.Disk) {
 	return all
 }
 
-// withoutDeadPaths removes each unusable device that is another path to a listed drive.
+// withoutDeadPaths removes each unusable device that is another path to a listed drive. If all paths to
+// a drive are unusable, it keeps the first.
 func withoutDeadPaths(disks []api.Disk) []api.Disk {
 	listed := map[string]bool{}
 	for _, d := range disks {
-		listed[d.PreciseIdentity()] = listed[d.PreciseIdentity()] || d.Unusable == ""
+		if d.Unusable == "" {
+			listed[d.PreciseIdentity()] = true
+		}
 	}
 	return slices.DeleteFunc(disks, func(d api.Disk) bool {
 		id := d.PreciseIdentity()
-		repeated := d.Unusable != "" && id != "" && listed[id]
-		listed[id] = listed[id] || d.Unusable != ""
-		return repeated
+		if d.Unusable == "" || id == "" {
+			return false
+		}
+		isRepeated := listed[id]
+		listed[id] = true
+		return isRepeated
 	})
 }
 
@@ -90,12 +97,19 @@ func withoutDeadPaths(disks []api.Disk) []api.Disk {
 func (m *System) ClearSharedIdentities(disks []api.Disk) []api.Disk {
 	inside := m.inContainer()
 	for i := range disks {
-		st, err := os.Stat(disks[i].Path)
-		if inside || err != nil || st.Mode()&(os.ModeDevice|os.ModeCharDevice) != os.ModeDevice {
+		if inside || !isBlockDevice(disks[i].Path) {
 			disks[i].Serial, disks[i].WWN = "", ""
 		}
 	}
 	return disks
+}
+
+func isBlockDevice(file string) bool {
+	st, err := os.Stat(file)
+	if err != nil {
+		return false
+	}
+	return st.Mode()&(os.ModeDevice|os.ModeCharDevice) == os.ModeDevice
 }
 
 // inContainer reports whether this is a container, using the markers left by Docker,
@@ -106,10 +120,11 @@ func (m *System) inContainer() bool {
 			return true
 		}
 	}
-	first, _ := fs.ReadFile(m.Proc, "1/environ")
-	return bytes.HasPrefix(first, []byte("container=")) || bytes.Contains(first, []byte("\x00container="))
+	environ, _ := fs.ReadFile(m.Proc, "1/environ")
+	return bytes.HasPrefix(environ, []byte("container=")) || bytes.Contains(environ, []byte("\x00container="))
 }
 
+// comparePaths orders shorter device paths first, so that sdz comes before sdaa.
 func comparePaths(a, b string) int {
 	if len(a) != len(b) {
 		return len(a) - len(b)
@@ -126,7 +141,13 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 	}
 	read := func(rel string) string { return ReadAttribute(sys, path.Join(dir, rel)) }
 	sectors, err := strconv.ParseInt(read("size"), 10, 64)
-	if err != nil || sectors < 0 || sectors > 1<<53 || read("hidden") == "1" || !isDisk(name, read("device/type")) {
+	if err != nil {
+		return api.Disk{}, false
+	}
+	if sectors < 0 || sectors > 1<<53 { // the size in bytes must fit in an int64
+		return api.Disk{}, false
+	}
+	if read("hidden") == "1" || !isDisk(name, read("device/type")) {
 		return api.Disk{}, false
 	}
 	d := api.Disk{
@@ -143,9 +164,12 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 		d.Transport, d.Vendor = "NVMe", ""
 		d.Serial, d.WWN = read("device/serial"), parseWWN(cmp.Or(read("wwid"), read("nguid"), read("eui")))
 	case strings.HasPrefix(name, "vd"):
-		d.Transport, d.Vendor, d.Serial = "virtio", "", read("serial")
+		d.Transport, d.Vendor = "virtio", ""
+		d.Serial = read("serial")
 	case strings.HasPrefix(name, "mmcblk"):
-		d.Transport, d.Model, d.Serial = "MMC", read("device/name"), strings.TrimPrefix(read("device/serial"), "0x")
+		d.Transport = "MMC"
+		d.Model = read("device/name")
+		d.Serial = strings.TrimPrefix(read("device/serial"), "0x")
 	default:
 		d.Transport = "SCSI"
 		if d.Vendor == "ATA" {
@@ -167,9 +191,11 @@ func readDisk(sys fs.FS, name string, used map[string]api.Content) (api.Disk, bo
 // isEmptySlot reports whether a device without capacity is a card reader or a BMC's virtual drive
 // with no medium. A drive in a hot-plug bay may claim to be removable too, but has a WWN.
 func isEmptySlot(sys fs.FS, dir string, d api.Disk) bool {
-	to, _ := fs.ReadLink(sys, dir)
-	return d.RealWWN() == "" &&
-		(d.Removable || strings.Contains(to, "/usb") || strings.Contains(strings.ToLower(d.Model), "virtual"))
+	if d.RealWWN() != "" {
+		return false
+	}
+	devicePath, _ := fs.ReadLink(sys, dir)
+	return d.Removable || strings.Contains(devicePath, "/usb") || strings.Contains(strings.ToLower(d.Model), "virtual")
 }
 
 // remoteTarget matches the sysfs path of a device behind Fibre Channel or iSCSI.
@@ -197,6 +223,7 @@ func isDisk(name, kind string) bool {
 		_, err := strconv.Atoi(number)
 		return err == nil
 	}
+	// Only SCSI devices have a numeric type. Type 0 is an ordinary disk, and 14 a reduced block command disk.
 	return oneOf(kind, "", "0", "14", scsiZoned)
 }
 
@@ -211,8 +238,9 @@ func ReadAttribute(sys fs.FS, name string) string {
 	return inventory.Printable(b)
 }
 
-// parseWWN accepts only identifiers that are unique by construction. Those that a
-// driver derived from the serial number ("t10.", "nvme.") add nothing to it.
+// parseWWN normalizes a disk identifier from sysfs, or returns "" unless it is of a kind that is globally
+// unique. An identifier that a driver derived from the serial number ("t10.", "nvme.") says no more than
+// the serial number does.
 func parseWWN(s string) string {
 	s = strings.ToLower(s)
 	for _, p := range []string{"naa.", "eui.", "uuid."} {
@@ -230,11 +258,14 @@ func parseWWN(s string) string {
 // readSCSISerial reads a SCSI unit's serial number from VPD page 0x80 (SPC, 7.7.11).
 func readSCSISerial(sys fs.FS, name string) string {
 	b, err := fs.ReadFile(sys, name)
-	if err != nil || len(b) < 4 || b[1] != 0x80 {
+	if err != nil {
 		return ""
 	}
-	n := int(b[2])<<8 | int(b[3])
-	return inventory.Printable(b[4:min(4+n, len(b))])
+	if len(b) < 4 || b[1] != 0x80 {
+		return ""
+	}
+	length := int(binary.BigEndian.Uint16(b[2:]))
+	return inventory.Printable(b[4:min(4+length, len(b))])
 }
 
 // readDeviceUsers maps device numbers ("8:1") and names to the mount or swap area that
@@ -287,10 +318,10 @@ func usersOfDisk(sys fs.FS, dir string, used map[string]api.Content) []api.Conte
 	return all
 }
 
-// useByHolder describes a device that holds a disk. An encrypted disk counts as mounted where
-// its volume is.
+// useByHolder describes the use of a disk by holder, a block device that is stacked on top of it. If the
+// holder is one of muster's encrypted volumes and is mounted, the disk counts as mounted at that path.
 func useByHolder(sys fs.FS, holder string, used map[string]api.Content) api.Content {
-	if p, is := ReadMapping(sys, holder); is {
+	if p, ok := ReadMapping(sys, holder); ok {
 		for _, key := range []string{p.Number, p.Device, MappingPrefix + p.ID} {
 			if c, found := used[key]; found {
 				return c

@@ -21,21 +21,21 @@ func (m *System) Facts() (inventory.Facts, error) {
 	}
 	all := physicalNICs(m.Sys)
 	f.MACs = m.permanentMACs(slices.DeleteFunc(slices.Clone(all), func(n string) bool { return !identifiesMachine(m.Sys, n) }))
-	named := f.MACs
-	if len(named) == 0 { // a poor address is better than none for deriving a name
-		named = m.permanentMACs(all)
+	macs := f.MACs
+	if len(macs) == 0 { // for deriving a UUID or a hostname, an address that may not be unique is better than none
+		macs = m.permanentMACs(all)
 	}
-	if f.UUID == "" && len(named) > 0 {
+	if f.UUID == "" && len(macs) > 0 {
 		// Derive a UUID from the first NIC's address, as some firmware does.
-		f.UUID = "00000000-0000-0000-0000-" + strings.ReplaceAll(named[0], ":", "")
+		f.UUID = "00000000-0000-0000-0000-" + strings.ReplaceAll(macs[0], ":", "")
 	}
-	if f.Hostname == "" && len(named) > 0 {
-		f.Hostname = strings.ReplaceAll(named[0], ":", "-")
+	if f.Hostname == "" && len(macs) > 0 {
+		f.Hostname = strings.ReplaceAll(macs[0], ":", "-")
 	}
-	if m.UUID == "" && inventory.SharedUUID(f.UUID) && len(named) > 0 {
+	if m.UUID == "" && inventory.SharedUUID(f.UUID) && len(macs) > 0 {
 		// The firmware's UUID is a vendor default. The booter normally assigns a
 		// replacement, but a machine that was not netbooted must derive its own.
-		if own, ok := inventory.BuiltinShared().DeriveUUID(f.Serial, named[0]); ok {
+		if own, ok := inventory.BuiltinShared().DeriveUUID(f.Serial, macs[0]); ok {
 			f.UUID = own
 		}
 	}
@@ -50,6 +50,8 @@ func (m *System) Facts() (inventory.Facts, error) {
 	return f, nil
 }
 
+// factsFrom reads the DMI identity, the kind of firmware, and the numbers of CPUs and MiB of memory.
+// Without a UUID from the firmware, it uses /etc/machine-id below root.
 func factsFrom(sys, proc, root fs.FS) inventory.Facts {
 	dmi := func(name string) string { return ReadAttribute(sys, "class/dmi/id/"+name) }
 	plate := inventory.Identify(inventory.DMI{

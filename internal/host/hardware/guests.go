@@ -42,7 +42,11 @@ func listGuests(proc, root fs.FS) (all []api.ForeignName) {
 	}
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
-		all = append(all, api.ForeignName{Kind: "vm", Name: cmp.Or(inventory.Printable([]byte(name)), inventory.Printable(fmt.Appendf(nil, "%+q", name)))})
+		printable := inventory.Printable([]byte(name))
+		if printable == "" { // a name without any printable text is shown quoted, with escapes
+			printable = inventory.Printable(fmt.Appendf(nil, "%+q", name))
+		}
+		all = append(all, api.ForeignName{Kind: "vm", Name: printable})
 	}
 	return all
 }

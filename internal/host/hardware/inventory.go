@@ -21,7 +21,9 @@ import (
 // Anything unreadable is omitted.
 func (m *System) Inventory(cache ContentCache) (api.Hardware, error) {
 	h := hardwareFrom(m.Sys, m.Proc, os.DirFS("/"))
-	h.NICs, h.WithoutDriver, h.BMCAddress = m.listNICs(), m.ControllersWithoutDriver(), readBMCAddress(m.Sys)
+	h.NICs = m.listNICs()
+	h.WithoutDriver = m.ControllersWithoutDriver()
+	h.BMCAddress = readBMCAddress(m.Sys)
 	h.Settings = m.biosSettings()
 	disks, err := m.scanDisks(cache)
 	if err != nil {
@@ -66,12 +68,16 @@ func (m *System) Revisions(disks []api.Disk) *inventory.Revisions {
 	return r
 }
 
+// hardwareFrom describes the machine without its disks and NICs. It starts from the raw SMBIOS table, and
+// prefers the kernel's DMI attributes where they exist.
 func hardwareFrom(sys, proc, root fs.FS) api.Hardware {
 	table, _ := fs.ReadFile(sys, "firmware/dmi/tables/DMI")
 	h := parseSMBIOS(table)
 	f := factsFrom(sys, proc, root)
 	h.MemoryMiB = f.MemoryMiB
-	h.Vendor, h.Product, h.Serial = cmp.Or(f.Manufacturer, h.Vendor), cmp.Or(f.Product, h.Product), cmp.Or(f.Serial, h.Serial)
+	h.Vendor = cmp.Or(f.Manufacturer, h.Vendor)
+	h.Product = cmp.Or(f.Product, h.Product)
+	h.Serial = cmp.Or(f.Serial, h.Serial)
 	dmi := func(name, otherwise string) string {
 		return cmp.Or(ReadAttribute(sys, "class/dmi/id/"+name), otherwise)
 	}
@@ -155,19 +161,20 @@ func slotOf(sys fs.FS, name string) string {
 	if err != nil {
 		return ""
 	}
-	slot, scsi, ported := "", "", false
+	var slot, scsi string
+	hasPort := false
 	patterns := slotParts()
 	for _, part := range strings.Split(target, "/") {
 		switch {
 		case patterns.pciFunction.MatchString(part):
-			slot, ported = "pci-"+part, false
+			slot, hasPort = "pci-"+part, false
 		case patterns.port.MatchString(part) && slot != "":
-			slot, ported = slot+"/"+part, true
+			slot, hasPort = slot+"/"+part, true
 		case patterns.scsiAddress.MatchString(part):
 			scsi = "/scsi-" + patterns.scsiAddress.FindStringSubmatch(part)[1]
 		}
 	}
-	if slot != "" && !ported {
+	if slot != "" && !hasPort {
 		slot += scsi
 	}
 	return slot

@@ -20,13 +20,15 @@ import (
 const (
 	// loadTimeout keeps a hung file system from delaying the agent's poll.
 	loadTimeout = 250 * time.Millisecond
-	// minLoadInterval keeps polls in quick succession from measuring only the agent.
+	// minLoadInterval is the least time between two measurements. Over a shorter time, the CPU use would
+	// mostly show the agent's own work.
 	minLoadInterval = 5 * time.Second
 	// maxLoadBytes keeps a poll within the control plane's limit of 4 KiB.
 	maxLoadBytes = 2 << 10
 )
 
-// localFilesystems lists the types whose use is reported, besides that of the root.
+// localFilesystems lists the types of file system whose usage is reported. The root file system is
+// reported whatever its type.
 var localFilesystems = []string{"btrfs", "ext2", "ext3", "ext4", "f2fs", "vfat", "xfs", "zfs"}
 
 // A LoadMeter measures the machine's load. The zero value is ready for concurrent use.
@@ -73,17 +75,23 @@ func (m *LoadMeter) read() *api.Load {
 	}
 	l := api.Load{Memory: parseMemory(text("meminfo")), Filesystems: filesystemUsage(text("self/mounts"), unix.Statfs)}
 	var uptime float64
-	_, loadErr := fmt.Sscan(text("loadavg"), &l.Load1, &l.Load5, &l.Load15)
-	_, uptimeErr := fmt.Sscan(text("uptime"), &uptime)
-	if loadErr != nil || uptimeErr != nil {
+	if _, err := fmt.Sscan(text("loadavg"), &l.Load1, &l.Load5, &l.Load15); err != nil {
+		return nil
+	}
+	if _, err := fmt.Sscan(text("uptime"), &uptime); err != nil {
 		return nil
 	}
 	busy, total, cpus := parseCPUTicks(text("stat"))
 	if total > m.total && busy >= m.busy {
 		l.CPUPercent = int(100 * (busy - m.busy) / (total - m.total))
 	}
-	m.busy, m.total, l.CPUs, l.UptimeSeconds = busy, total, cpus, int64(uptime)
-	for l = l.Sanitized(); ; l.Filesystems = l.Filesystems[:len(l.Filesystems)-1] {
+	m.busy, m.total = busy, total
+	l.CPUs = cpus
+	l.UptimeSeconds = int64(uptime)
+	l = l.Sanitized()
+
+	// Drop the least full file systems until the load fits in a poll.
+	for {
 		encoded, err := json.Marshal(l)
 		if err != nil {
 			return nil
@@ -91,12 +99,15 @@ func (m *LoadMeter) read() *api.Load {
 		if len(encoded) <= maxLoadBytes {
 			return &l
 		}
+		l.Filesystems = l.Filesystems[:len(l.Filesystems)-1]
 	}
 }
 
-// parseCPUTicks returns the ticks that all CPUs have spent working and in total, and their number.
+// parseCPUTicks parses /proc/stat. It returns the busy and total ticks of all CPUs together, and the
+// number of CPUs.
 func parseCPUTicks(stat string) (busy, total uint64, cpus int) {
-	const idle, iowait, steal = 4, 5, 8 // later columns are included in earlier ones
+	// These are column numbers. The guest time, which follows steal, is already counted in earlier columns.
+	const idle, iowait, steal = 4, 5, 8
 	for line := range strings.Lines(stat) {
 		if !strings.HasPrefix(line, "cpu ") {
 			if strings.HasPrefix(line, "cpu") {
@@ -140,12 +151,20 @@ func filesystemUsage(mounts string, statfs func(string, *unix.Statfs_t) error) (
 	seen := map[string]bool{} // devices and mount points
 	for line := range strings.Lines(mounts) {
 		f := strings.Fields(line)
-		if len(f) < 4 || !strings.HasPrefix(f[3], "rw") || f[1] != "/" && !slices.Contains(localFilesystems, f[2]) || seen[f[0]] || seen[f[1]] {
+		if len(f) < 4 {
 			continue
 		}
-		seen[f[0]], seen[f[1]] = true, true
+		device, point, kind, options := f[0], f[1], f[2], f[3]
+		isLocal := point == "/" || slices.Contains(localFilesystems, kind)
+		if !isLocal || !strings.HasPrefix(options, "rw") {
+			continue
+		}
+		if seen[device] || seen[point] {
+			continue
+		}
+		seen[device], seen[point] = true, true
 		var st unix.Statfs_t
-		if mount := unescape.Replace(f[1]); statfs(mount, &st) == nil && st.Blocks > 0 {
+		if mount := unescape.Replace(point); statfs(mount, &st) == nil && st.Blocks > 0 {
 			used := int64(st.Blocks-st.Bfree) * int64(st.Frsize)
 			all = append(all, api.FilesystemUsage{Mount: mount, Usage: api.Usage{UsedBytes: used, TotalBytes: used + int64(st.Bavail)*int64(st.Frsize)}})
 		}

@@ -15,7 +15,7 @@ const edacControllers = "devices/system/edac/mc"
 // counters of DIMMs only if their controller has seen an error.
 func (m *System) MemoryErrors() api.MemoryErrors {
 	text := func(from fs.FS, name string) string {
-		b, _ := fs.ReadFile(from, name) // what is missing counts as unchecked
+		b, _ := fs.ReadFile(from, name) // a missing file yields no counter
 		return strings.TrimSpace(string(b))
 	}
 	counter := func(location, prefix string) (c api.MemoryCounter, found bool) {
@@ -32,11 +32,13 @@ func (m *System) MemoryErrors() api.MemoryErrors {
 		if !found {
 			continue
 		}
-		if e.Controllers++; rest.Corrected+rest.Uncorrected == 0 {
+		e.Controllers++
+		if rest.Corrected+rest.Uncorrected == 0 {
 			continue
 		}
+		// Subtract each DIMM's errors from the controller's, so that rest keeps those of no known DIMM.
 		parts, _ := fs.ReadDir(m.Sys, path.Join(edacControllers, mc.Name()))
-		for _, part := range parts { // they are named dimmN, or rankN if the controller addresses ranks
+		for _, part := range parts { // a DIMM's directory is named dimmN, or rankN if the controller addresses ranks
 			if c, found := counter(mc.Name()+"/"+part.Name(), "dimm_"); found && c.Corrected+c.Uncorrected > 0 {
 				c.Label = text(m.Sys, path.Join(edacControllers, c.Location, "dimm_label"))
 				rest.Corrected, rest.Uncorrected = max(rest.Corrected-c.Corrected, 0), max(rest.Uncorrected-c.Uncorrected, 0)

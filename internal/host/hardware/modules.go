@@ -9,7 +9,8 @@ import (
 	"muster.internal/api"
 )
 
-// deviceModules returns inventory.Revisions.Modules.
+// deviceModules returns the kernel modules that each NIC and disk needs, by MAC address or device path.
+// The result is inventory.Revisions.Modules.
 func deviceModules(sys fs.FS, nics []api.NIC, disks []api.Disk) map[string][]string {
 	all := map[string][]string{}
 	add := func(key, link string) {
@@ -26,7 +27,8 @@ func deviceModules(sys fs.FS, nics []api.NIC, disks []api.Disk) map[string][]str
 	return all
 }
 
-// diskControllers returns inventory.Revisions.Controllers.
+// diskControllers returns the PCI controllers that each disk is attached through: by the disk's path, a
+// map from driver name to "vendor:device". The result is inventory.Revisions.Controllers.
 func diskControllers(sys fs.FS, disks []api.Disk) map[string]map[string]string {
 	all := map[string]map[string]string{}
 	for _, d := range disks {
@@ -50,7 +52,8 @@ func diskControllers(sys fs.FS, disks []api.Disk) map[string]map[string]string {
 	return all
 }
 
-// devicesAbove returns the directory of the device behind a link, and those of the buses that lead to it.
+// devicesAbove resolves a sysfs link such as block/sda. It returns the device's directory followed by all
+// its parent directories, which include the controllers and buses that lead to the device.
 func devicesAbove(sys fs.FS, link string) (dirs []string) {
 	target, err := fs.ReadLink(sys, link)
 	if err != nil {
@@ -59,7 +62,8 @@ func devicesAbove(sys fs.FS, link string) (dirs []string) {
 	dir := path.Join(path.Dir(link), target)
 	// With multipathing, an NVMe namespace belongs to a subsystem, which links to its controllers.
 	if controllers, _ := fs.Glob(sys, path.Join(path.Dir(dir), "nvme*/transport")); len(controllers) > 0 {
-		if dirs = devicesAbove(sys, path.Dir(controllers[0])); len(dirs) > 0 {
+		dirs = devicesAbove(sys, path.Dir(controllers[0]))
+		if len(dirs) > 0 {
 			return dirs
 		}
 	}
@@ -69,15 +73,20 @@ func devicesAbove(sys fs.FS, link string) (dirs []string) {
 	return dirs
 }
 
-// modulesAbove returns the modules that drive devicesAbove. It leaves out built-in drivers, whose names in
-// sysfs are not those that a module would have.
+// modulesAbove returns the kernel modules that drive the device behind a sysfs link, and the devices that
+// lead to it. It leaves out built-in drivers, whose names in sysfs can differ from their module names.
 func modulesAbove(sys fs.FS, link string) (modules []string) {
 	for _, dir := range devicesAbove(sys, link) {
 		module, err := fs.ReadLink(sys, dir+"/driver/module")
+		if err != nil {
+			continue
+		}
 		name := path.Base(module)
-		// Hot-plug drivers bind to bridges, which work without them.
-		if err == nil && name != "shpchp" && Exists(sys, path.Join("module", name, "initstate")) &&
-			!slices.Contains(modules, name) {
+		if name == "shpchp" {
+			continue // this hot-plug driver binds to bridges, which work without it
+		}
+		isLoadable := Exists(sys, path.Join("module", name, "initstate"))
+		if isLoadable && !slices.Contains(modules, name) {
 			modules = append(modules, name)
 		}
 	}

@@ -10,7 +10,8 @@ import (
 	"muster.internal/api"
 )
 
-// A Mount is one line of the kernel's mount table (proc_pid_mountinfo(5)). Its paths are escaped as they are there.
+// A Mount is one line of the kernel's mount table (proc_pid_mountinfo(5)). Its paths keep the table's
+// escapes, such as \040 for a space.
 type Mount struct{ Device, Root, Path, Filesystem, Source string }
 
 // ReadMounts returns the mount table. Of two mounts at one path, the later hides the earlier.
@@ -33,7 +34,8 @@ func (m *System) BootMounts() (all []api.MountedDisks) {
 		mounted := api.MountedDisks{Path: point}
 		names := disksBelow(m.Sys, mountedDevice(m.Sys, mounts, point))
 		for _, d := range disks {
-			if d.Contents = nil; slices.Contains(names, path.Base(d.Path)) {
+			if slices.Contains(names, path.Base(d.Path)) {
+				d.Contents = nil
 				mounted.Disks = append(mounted.Disks, d)
 			}
 		}

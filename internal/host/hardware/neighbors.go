@@ -26,7 +26,8 @@ const (
 	// neighborHold is the least time between two changes of a NIC's neighbor, each of which is a
 	// report to the control plane.
 	neighborHold = 30 * time.Second
-	// framePause follows each frame. In a flood, the kernel drops the rest.
+	// framePause is the delay between reading two LLDP frames. If they arrive faster, the kernel drops
+	// the excess, so a flood costs the agent little.
 	framePause = 100 * time.Millisecond
 )
 
@@ -42,7 +43,7 @@ type NeighborWatcher struct {
 	ports map[int]*switchPort // by interface index
 }
 
-// A switchPort is what one NIC has received.
+// A switchPort holds the LLDP neighbor of one NIC.
 type switchPort struct {
 	neighbor         api.Neighbor
 	changed, expires time.Time
@@ -53,7 +54,10 @@ type switchPort struct {
 // neighbor keeps announcing itself, another on the same cable does not replace it.
 func (p *switchPort) observe(n api.Neighbor, ttl time.Duration, now time.Time) (changed bool) {
 	same := n.Chassis == p.neighbor.Chassis && n.Port == p.neighbor.Port
-	if changed = n != p.neighbor && now.Sub(p.changed) >= neighborHold && ttl > 0 && (same || now.After(p.expires)); changed {
+	isNew := n != p.neighbor && ttl > 0 // a TTL of 0 announces that the port is shutting down
+	mayReplace := now.Sub(p.changed) >= neighborHold && (same || now.After(p.expires))
+	changed = isNew && mayReplace
+	if changed {
 		p.neighbor, p.changed = n, now
 	}
 	if same || changed {
@@ -98,7 +102,8 @@ func (w *NeighborWatcher) Annotate(nics []api.NIC) []api.NIC {
 	return nics
 }
 
-// listen binds a socket to the NIC itself, so that it also receives as a member of a bond or bridge.
+// listen records in p the LLDP announcements that arrive on the interface with this index, in the background
+// until ctx ends. The socket is bound to the physical NIC, so it also works for a member of a bond or bridge.
 func (w *NeighborWatcher) listen(ctx context.Context, index int, p *switchPort) error {
 	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
@@ -106,17 +111,22 @@ func (w *NeighborWatcher) listen(ctx context.Context, index int, p *switchPort) 
 	}
 	group := unix.PacketMreq{Ifindex: int32(index), Type: unix.PACKET_MR_MULTICAST, Alen: uint16(len(lldp.NearestBridge))}
 	copy(group.Address[:], lldp.NearestBridge[:])
-	protocol := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, lldp.EtherType))
-	if err := errors.Join(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10), unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: protocol, Ifindex: index}),
-		unix.SetsockoptPacketMreq(fd, unix.SOL_PACKET, unix.PACKET_ADD_MEMBERSHIP, &group)); err != nil {
+	protocol := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, lldp.EtherType)) // in network byte order
+	err = errors.Join(
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 16<<10),
+		unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: protocol, Ifindex: index}),
+		unix.SetsockoptPacketMreq(fd, unix.SOL_PACKET, unix.PACKET_ADD_MEMBERSHIP, &group),
+	)
+	if err != nil {
 		unix.Close(fd)
 		return err
 	}
 	socket := os.NewFile(uintptr(fd), "lldp")
 	context.AfterFunc(ctx, func() { socket.Close() })
 	go func() {
-		for frame := make([]byte, 1514); ctxtime.Sleep(ctx, framePause) == nil; {
-			size, _ := socket.Read(frame) // it fails once each time that the link goes down
+		frame := make([]byte, 1514) // the largest ordinary Ethernet frame
+		for ctxtime.Sleep(ctx, framePause) == nil {
+			size, _ := socket.Read(frame) // a read fails once whenever the link goes down, and later reads work again
 			n, ttl, err := lldp.Parse(frame[:size])
 			if err != nil {
 				continue
@@ -136,8 +146,9 @@ func (w *NeighborWatcher) listen(ctx context.Context, index int, p *switchPort) 
 }
 
 // RaiseIdleNICs brings up the NICs that are down, so that switches announce themselves on them.
-// They neither answer ARP nor accept IP packets, which would divert the boot NIC's traffic and
-// expose the machine to other networks. It is only for a machine that reboots before it serves.
+// Those NICs neither answer ARP nor accept IP packets, since that would divert the boot NIC's traffic and
+// expose the machine to other networks. The settings are never undone, so call it only on a machine that
+// will reboot before it runs workloads.
 func (m *System) RaiseIdleNICs(nics []api.NIC) {
 	for _, n := range nics {
 		if err := raiseIdleNIC(n.Name); err != nil {
@@ -148,8 +159,11 @@ func (m *System) RaiseIdleNICs(nics []api.NIC) {
 
 func raiseIdleNIC(nic string) error {
 	link, err := netlink.LinkByName(nic)
-	if err != nil || link.Attrs().Flags&net.FlagUp != 0 {
+	if err != nil {
 		return err
+	}
+	if link.Attrs().Flags&net.FlagUp != 0 {
+		return nil // already up
 	}
 	for _, setting := range []string{"ipv4/conf/" + nic + "/rp_filter", "ipv6/conf/" + nic + "/disable_ipv6"} {
 		if err := os.WriteFile("/proc/sys/net/"+setting, []byte("1"), 0); err != nil && !errors.Is(err, fs.ErrNotExist) {

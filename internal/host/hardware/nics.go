@@ -45,10 +45,11 @@ var bmcAdapters = []string{
 }
 
 // identifiesMachine reports whether a NIC's address is stable and belongs to this machine
-// alone. A locally administered address can be, because hypervisors assign those.
+// alone. A locally administered address can qualify, because hypervisors assign such addresses.
 func identifiesMachine(sys fs.FS, nic string) bool {
 	attribute := func(name string) string { return ReadAttribute(sys, path.Join("class/net", nic, name)) }
-	// Any other type than 0 (NET_ADDR_PERM) was generated, copied from another interface or set by a program.
+	// Unless its type is 0 (NET_ADDR_PERM), the current address was generated, copied from another interface
+	// or set by a program. The NIC then counts only if its driver also knows a factory address.
 	if kind := attribute("addr_assign_type"); kind != "" && kind != "0" && factoryMAC(nic) == "" {
 		return false
 	}
@@ -82,26 +83,31 @@ func permanentMAC(sys fs.FS, nic string) string {
 
 // factoryMAC returns the address that a NIC's driver reports as permanent, or "".
 func factoryMAC(nic string) string {
-	var perm struct {
+	var perm struct { // struct ethtool_perm_addr
 		cmd, size uint32
 		data      [32]byte
 	}
 	perm.cmd, perm.size = unix.ETHTOOL_GPERMADDR, uint32(len(perm.data))
-	var req struct {
+	var req struct { // struct ifreq
 		name [unix.IFNAMSIZ]byte
 		data unsafe.Pointer
 		_    [16]byte
 	}
 	copy(req.name[:unix.IFNAMSIZ-1], nic)
 	req.data = unsafe.Pointer(&perm)
-	if s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0); err == nil {
-		defer unix.Close(s)
-		_, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(s), unix.SIOCETHTOOL, uintptr(unsafe.Pointer(&req)))
-		if e == 0 && perm.size == 6 && [6]byte(perm.data[:6]) != [6]byte{} {
-			return net.HardwareAddr(perm.data[:6]).String()
-		}
+	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return ""
 	}
-	return ""
+	defer unix.Close(s)
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(s), unix.SIOCETHTOOL, uintptr(unsafe.Pointer(&req)))
+	if errno != 0 {
+		return ""
+	}
+	if perm.size != 6 || [6]byte(perm.data[:6]) == [6]byte{} {
+		return ""
+	}
+	return net.HardwareAddr(perm.data[:6]).String()
 }
 
 // InterfaceNames returns the names of all network interfaces except the loopback.

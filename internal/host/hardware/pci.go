@@ -19,10 +19,11 @@ var consoleVendors = []string{"1a03", "102b", "19e5", "1013", "1234", "1af4", "1
 
 // pciKind returns the kind of a device by its class code, or "" if the inventory omits it.
 func pciKind(class, vendor string) api.PCIKind {
+	const accelerator, display, nvme = "12", "03", "0108"
 	switch {
-	case strings.HasPrefix(class, "12"), strings.HasPrefix(class, "03") && !slices.Contains(consoleVendors, vendor):
+	case strings.HasPrefix(class, accelerator), strings.HasPrefix(class, display) && !slices.Contains(consoleVendors, vendor):
 		return api.PCIGPU
-	case strings.HasPrefix(class, "0108"):
+	case strings.HasPrefix(class, nvme):
 		return api.PCINVMe
 	}
 	for prefix, kind := range controllerKinds {
@@ -40,9 +41,13 @@ func listPCIDevices(sys fs.FS) (all []api.PCIDevice) {
 		dir := path.Join(pciBus, f.Name())
 		read := func(name string) string { return strings.TrimPrefix(ReadAttribute(sys, path.Join(dir, name)), "0x") }
 		d := api.PCIDevice{Kind: pciKind(read("class"), read("vendor")), Address: f.Name()}
-		if _, err := fs.Lstat(sys, path.Join(dir, "physfn")); err == nil || d.Kind == "" { // virtual functions come and go
+		if d.Kind == "" {
 			continue
 		}
+		if _, err := fs.Lstat(sys, path.Join(dir, "physfn")); err == nil {
+			continue // SR-IOV virtual functions come and go with the machine's guests
+		}
+		// List a card with several functions of one kind, such as a NIC with two ports, only once.
 		device, _, _ := strings.Cut(d.Address, ".")
 		if slices.ContainsFunc(all, func(o api.PCIDevice) bool { return o.Kind == d.Kind && strings.HasPrefix(o.Address, device+".") }) {
 			continue
@@ -51,28 +56,33 @@ func listPCIDevices(sys fs.FS) (all []api.PCIDevice) {
 		if driver, err := fs.ReadLink(sys, path.Join(dir, "driver")); err == nil {
 			d.Driver = path.Base(driver)
 		}
-		if read("power/runtime_status") != "suspended" { // its link is down, and reading it may wake the device
-			d.Link, d.MaxLink = readLink(sys, dir, "current"), readMaxLink(sys, dir)
+		// A suspended device's link is down, and reading the link's state may wake the device.
+		if read("power/runtime_status") != "suspended" {
+			d.Link, d.MaxLink = readPCIeLink(sys, dir, "current"), readMaxPCIeLink(sys, dir)
 		}
 		all = append(all, d)
 	}
 	return all[:min(len(all), inventory.MaxPCIDevices)]
 }
 
-// readMaxLink returns the best link that a device and the port above it support.
-func readMaxLink(sys fs.FS, dir string) api.PCIeLink {
-	best := readLink(sys, dir, "max")
+// readMaxPCIeLink returns the best link that a device and the port above it support.
+func readMaxPCIeLink(sys fs.FS, dir string) api.PCIeLink {
+	best := readPCIeLink(sys, dir, "max")
 	target, _ := fs.ReadLink(sys, dir)
-	if port := readLink(sys, path.Join(pciBus, path.Base(path.Dir(target))), "max"); port.Width > 0 && port.SpeedMTs > 0 {
+	if port := readPCIeLink(sys, path.Join(pciBus, path.Base(path.Dir(target))), "max"); port.Width > 0 && port.SpeedMTs > 0 {
 		best = api.PCIeLink{Width: min(best.Width, port.Width), SpeedMTs: min(best.SpeedMTs, port.SpeedMTs)}
 	}
 	return best
 }
 
-// readLink reads the "current" or the "max" link. Devices without one report a width of 0, 63 or 255.
-func readLink(sys fs.FS, dir, which string) api.PCIeLink {
+// readPCIeLink returns the width and speed of a device's PCIe link. which is "current" or "max". It returns the
+// zero value for a device without such a link, which reports a width of 0, 63 or 255.
+func readPCIeLink(sys fs.FS, dir, which string) api.PCIeLink {
 	width, err := strconv.ParseInt(ReadAttribute(sys, path.Join(dir, which+"_link_width")), 10, 64)
-	if err != nil || width < 1 || width > 32 {
+	if err != nil {
+		return api.PCIeLink{}
+	}
+	if width < 1 || width > 32 {
 		return api.PCIeLink{}
 	}
 	speed, _, _ := strings.Cut(ReadAttribute(sys, path.Join(dir, which+"_link_speed")), " ") // "16.0 GT/s PCIe" or "Unknown"
@@ -94,13 +104,14 @@ func pciFunctionOf(sys fs.FS, nic string) (address string) {
 // linkSpeed returns a NIC's speed in megabits per second, or 0 without a link.
 func linkSpeed(sys fs.FS, nic string) int64 {
 	speed, _ := strconv.ParseInt(ReadAttribute(sys, path.Join("class/net", nic, "speed")), 10, 32)
-	if speed < 0 || speed == 65535 || speed > 1<<30 { // the ways in which drivers say that it is unknown
+	if speed < 0 || speed == 65535 || speed > 1<<30 { // drivers use these values for an unknown speed
 		return 0
 	}
 	return speed
 }
 
-// UpdateLinkSpeeds reads the speeds of nics again. Links take seconds to come up.
+// UpdateLinkSpeeds reads the speeds of nics again. A link takes seconds to come up, so an earlier reading
+// may have found no speed.
 func (m *System) UpdateLinkSpeeds(nics []api.NIC) {
 	for i := range nics {
 		nics[i].SpeedMbps = linkSpeed(m.Sys, nics[i].Name)

@@ -28,7 +28,8 @@ func profileFrom(sys, proc, root fs.FS) inventory.Profile {
 	b, _ := fs.ReadFile(root, "etc/os-release")
 	for line := range strings.Lines(string(b)) {
 		k, v, _ := strings.Cut(strings.TrimSpace(line), "=")
-		switch v = strings.Trim(v, `"'`); k {
+		v = strings.Trim(v, `"'`)
+		switch k {
 		case "ID":
 			p.OS = v
 		case "VERSION_ID":
@@ -37,19 +38,21 @@ func profileFrom(sys, proc, root fs.FS) inventory.Profile {
 			p.OSCodename = v
 		}
 	}
-	exists := func(names ...string) bool {
-		for _, n := range names {
-			if all, _ := fs.Glob(root, n); len(all) > 0 {
+
+	exists := func(patterns ...string) bool {
+		for _, pattern := range patterns {
+			if all, _ := fs.Glob(root, pattern); len(all) > 0 {
 				return true
 			}
 		}
 		return false
 	}
-	one, _ := fs.ReadFile(proc, "1/comm")
-	switch c := strings.TrimSpace(string(one)); {
+	comm, _ := fs.ReadFile(proc, "1/comm")
+	initName := strings.TrimSpace(string(comm))
+	switch {
 	case exists("run/systemd/system"):
 		p.ServiceManager = "systemd"
-	case c == "init" && p.OS == "muster" || c == "muster-host":
+	case initName == "muster-host", initName == "init" && p.OS == "muster":
 		p.ServiceManager = "muster-host"
 	default:
 		p.ServiceManager = "other"
@@ -75,6 +78,7 @@ func Exists(sys fs.FS, name string) bool {
 	return err == nil
 }
 
+// firstInstalled returns the first of programs that exists in a directory of tool.Path, or "".
 func firstInstalled(exists func(...string) bool, programs ...string) string {
 	for _, n := range programs {
 		for _, dir := range filepath.SplitList(tool.Path) {

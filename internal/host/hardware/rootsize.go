@@ -6,7 +6,10 @@ import "golang.org/x/sys/unix"
 // persistent.
 func RootMiB() int64 {
 	var st unix.Statfs_t
-	if unix.Statfs("/", &st) != nil || st.Type == unix.RAMFS_MAGIC || st.Type == unix.TMPFS_MAGIC {
+	if err := unix.Statfs("/", &st); err != nil {
+		return 0
+	}
+	if st.Type == unix.RAMFS_MAGIC || st.Type == unix.TMPFS_MAGIC {
 		return 0
 	}
 	return int64(st.Blocks) * st.Bsize >> 20

@@ -15,8 +15,8 @@ import (
 // ScanDisks reads every disk and its contents without opening any pool.
 func (m *System) ScanDisks() ([]api.Disk, error) { return m.scanDisks(ContentCache{}) }
 
-// RelistDisks returns the disks that are attached now. Those in known keep their contents. It opens no
-// disk, so it is safe during a setup.
+// RelistDisks returns the disks that are attached now. For a disk that is also in known, it returns that
+// entry, with the contents found earlier. It opens no disk, so it is safe during a setup.
 func (m *System) RelistDisks(known []api.Disk) []api.Disk {
 	disks, err := ReadAllDisks(m.Sys, m.Proc, m.Dev)
 	if err != nil {
@@ -64,7 +64,7 @@ func errorWithoutPath(err error) string {
 }
 
 // A ContentCache holds the contents of hard disks by deviceKey, so that an inventory need not
-// wake a disk that nothing has written to since the last one.
+// wake a disk that nothing has written to since the previous inventory.
 type ContentCache map[string]cachedContents
 
 type cachedContents struct {
@@ -72,13 +72,20 @@ type cachedContents struct {
 	contents []api.Content
 }
 
+// read returns the contents of d, from the cache if the kernel has counted no write since they were read.
 func (c ContentCache) read(sys fs.FS, d api.Disk) ([]api.Content, error) {
-	dir := path.Join("block", path.Base(d.Path))
-	stat := strings.Fields(ReadAttribute(sys, path.Join(dir, "stat")))
-	if d.SSD || d.Remote || len(stat) < 14 || ReadAttribute(sys, path.Join(dir, "queue/iostats")) != "1" {
+	// An SSD need not spin up, and other machines can write to a remote disk.
+	if d.SSD || d.Remote {
 		return ondisk.ReadContents(d.Path, d.Size)
 	}
-	written := stat[6] + " " + stat[13]
+	const sectorsWritten, sectorsDiscarded = 6, 13 // columns of the stat file
+	dir := path.Join("block", path.Base(d.Path))
+	stat := strings.Fields(ReadAttribute(sys, path.Join(dir, "stat")))
+	countsWrites := len(stat) > sectorsDiscarded && ReadAttribute(sys, path.Join(dir, "queue/iostats")) == "1"
+	if !countsWrites {
+		return ondisk.ReadContents(d.Path, d.Size)
+	}
+	written := stat[sectorsWritten] + " " + stat[sectorsDiscarded]
 	if last := c[deviceKey(d)]; last.written == written {
 		return last.contents, nil
 	}

@@ -14,14 +14,15 @@ const efiGlobalVariable = "8be4df61-93ca-11d2-aa0d-00e098032b8c"
 func secureBootState(sys fs.FS) api.SecureBootState {
 	if !Exists(sys, "firmware/efi") {
 		if Exists(sys, "firmware/dmi") {
-			return api.SecureBootOff
+			return api.SecureBootOff // the machine booted with a legacy BIOS
 		}
 		return "" // a container hides the firmware
 	}
-	// A variable's value follows four bytes of attributes.
-	if b, err := fs.ReadFile(sys, "firmware/efi/efivars/SecureBoot-"+efiGlobalVariable); err == nil && len(b) == 5 && b[4] == 1 {
-		return api.SecureBootOn
-	} else if err == nil {
+	if b, err := fs.ReadFile(sys, "firmware/efi/efivars/SecureBoot-"+efiGlobalVariable); err == nil {
+		// A variable's value follows four bytes of attributes.
+		if len(b) == 5 && b[4] == 1 {
+			return api.SecureBootOn
+		}
 		return api.SecureBootOff
 	}
 	if others, _ := fs.ReadDir(sys, "firmware/efi/efivars"); len(others) > 0 {

@@ -8,13 +8,14 @@ import (
 )
 
 // biosSettings returns the BIOS settings that a vendor's kernel driver offers, without secrets. The result must
-// not be modified. They are read once: each is a slow call into the firmware, and a change needs a reboot.
+// not be modified. The settings are cached, because reading each is a slow call into the firmware, and a
+// change takes effect only at a reboot.
 func (m *System) biosSettings() map[string]string {
 	if known := m.settings.Load(); known != nil {
 		return *known
 	}
 	files, _ := fs.Glob(m.Sys, "class/firmware-attributes/*/attributes/*/current_value")
-	if len(files) == 0 { // the driver may be loaded later
+	if len(files) == 0 { // do not cache this result, because the driver may be loaded later
 		return nil
 	}
 	raw := map[string]string{}
@@ -28,7 +29,7 @@ func (m *System) biosSettings() map[string]string {
 	return settings
 }
 
-// bmcFirmware returns the version that the BMC has told the kernel's IPMI driver, or "".
+// bmcFirmware returns the BMC's firmware version according to the kernel's IPMI driver, or "".
 func bmcFirmware(sys fs.FS) string {
 	return ReadAttribute(sys, "class/ipmi/ipmi0/device/bmc/firmware_revision")
 }

@@ -36,7 +36,7 @@ func parseSMBIOS(data []byte) api.Hardware {
 			}
 		case smbios.TableTypeSystemInfo:
 			dmi.System = parseNameplate(t)
-		case smbios.TableTypeBaseboardInfo: // further boards are risers and modules
+		case smbios.TableTypeBaseboardInfo: // keep the first board; any further ones are risers and modules
 			dmi.Board = cmp.Or(dmi.Board, parseNameplate(t))
 		case smbios.TableTypeChassisInfo:
 			dmi.Chassis.Vendor = parseNameplate(t).Vendor
@@ -55,10 +55,11 @@ func parseSMBIOS(data []byte) api.Hardware {
 	return h
 }
 
-// parseNameplate reads the strings that the structures of the system and of a board have at the same offsets.
+// parseNameplate returns the vendor, product and serial number in an SMBIOS system or baseboard structure,
+// which have them at the same offsets. For a chassis structure, only the vendor is meaningful.
 func parseNameplate(t *smbios.Table) inventory.Nameplate {
 	text := func(offset int) string {
-		s, _ := t.GetStringAt(offset) // a bad index gives a placeholder
+		s, _ := t.GetStringAt(offset) // a bad index gives a placeholder, which cleanSMBIOSString removes
 		return cleanSMBIOSString(s)
 	}
 	return inventory.Nameplate{Vendor: text(4), Product: text(5), Serial: text(7)}
@@ -69,7 +70,7 @@ func nonSystemArrays(tables []*smbios.Table) map[uint16]bool {
 	const memoryArray, useOffset, video, cache = 16, 5, 4, 7
 	handles := map[uint16]bool{}
 	for _, t := range tables {
-		use, _ := t.GetByteAt(useOffset) // the structure is padded
+		use, _ := t.GetByteAt(useOffset) // cannot fail, because splitSMBIOS pads each structure
 		if t.Type == memoryArray && video <= use && use <= cache {
 			handles[t.Handle] = true
 		}
@@ -85,7 +86,10 @@ func splitSMBIOS(data []byte) []*smbios.Table {
 	var tables []*smbios.Table
 	for range maxSMBIOSStructures {
 		t, rest, err := smbios.ParseTable(data) // the end-of-table marker is an error too
-		if err != nil || t.Len() < smbiosHeaderSize {
+		if err != nil {
+			break
+		}
+		if t.Len() < smbiosHeaderSize {
 			break
 		}
 		if t, err = padSMBIOSStructure(t); err == nil {
@@ -111,7 +115,7 @@ func padSMBIOSStructure(t *smbios.Table) (*smbios.Table, error) {
 	return padded, err
 }
 
-// parseCPU reports false for an empty socket, a disabled processor and a coprocessor.
+// parseCPU decodes a processor structure. It reports false for an empty socket, a disabled processor and a coprocessor.
 func parseCPU(t *smbios.Table) (api.CPU, bool) {
 	const (
 		socketPopulated, stateMask     = 0x40, 0x07
@@ -133,7 +137,8 @@ func parseCPU(t *smbios.Table) (api.CPU, bool) {
 	}, true
 }
 
-// parseDIMM reports false for an empty slot, a module of unknown size, and anything but main memory.
+// parseDIMM decodes a memory device structure. It reports false for an empty slot, a module of unknown
+// size, and anything but main memory. otherArrays is the result of nonSystemArrays.
 func parseDIMM(t *smbios.Table, otherArrays map[uint16]bool) (api.DIMM, bool) {
 	const unknownSize = 0xffff
 	const rom, eprom = 0x08, 0x0c // with flash, EEPROM and FEPROM between them
@@ -157,10 +162,10 @@ func parseDIMM(t *smbios.Table, otherArrays map[uint16]bool) (api.DIMM, bool) {
 	}, true
 }
 
-// configuredSpeed returns the speed at which a memory module runs, or 0 if the firmware does not say.
+// configuredSpeed returns the speed in MT/s at which a memory module runs, or 0 if the firmware does not say.
 func configuredSpeed(t *smbios.Table) int64 {
 	const offset, extendedOffset, seeExtended = 0x20, 0x58, 0xffff
-	speed, _ := t.GetWordAt(offset) // the structure is padded
+	speed, _ := t.GetWordAt(offset) // cannot fail, because splitSMBIOS pads each structure
 	if speed != seeExtended {
 		return int64(speed)
 	}

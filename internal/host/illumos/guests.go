@@ -25,7 +25,7 @@ func (m *Machine) Foreign() []api.ForeignName {
 	}
 	all := []api.ForeignName{}
 	for line := range strings.Lines(string(output)) {
-		id, sort, _ := strings.Cut(strings.TrimSpace(line), ":")
+		id, kind, _ := strings.Cut(strings.TrimSpace(line), ":")
 		if id == "" {
 			continue
 		}
@@ -34,7 +34,7 @@ func (m *Machine) Foreign() []api.ForeignName {
 			m.Log.Warn("cannot parse the output of vmadm", "error", err)
 			return nil
 		}
-		if sort == "KVM" || sort == "BHYV" {
+		if kind == "KVM" || kind == "BHYV" {
 			w.Kind = "vm"
 		}
 		all = append(all, w)

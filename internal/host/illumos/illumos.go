@@ -40,9 +40,11 @@ const (
 
 // Errors for operations that are not supported on illumos.
 var (
-	ErrSetup  = errors.New("muster-host does not set up illumos machines: a SmartOS platform builds its own pool; nothing was changed. Boot it from the network to have muster install this machine")
+	ErrSetup = errors.New("muster-host does not set up illumos machines: a SmartOS platform builds its own pool; nothing was changed. " +
+		"Boot it from the network to have muster install this machine")
 	ErrBoot   = errors.New("muster-host acts as init only in Linux images; on illumos, run it as a service (muster-host smf prints the manifest)")
-	ErrSurvey = errors.New("sysinfo reports neither serial numbers nor disk contents, so it cannot be used to approve destroying data; run muster-host inventory to list the disks")
+	ErrSurvey = errors.New("sysinfo reports neither serial numbers nor disk contents, so it cannot be used to approve destroying data; " +
+		"run muster-host inventory to list the disks")
 )
 
 // Manifest is the SMF manifest of the muster-host service.
@@ -104,10 +106,10 @@ func (m *Machine) sysinfoError(err error) error {
 func runTool(program string, args ...string) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), sysinfoTimeout)
 	defer cancel()
-	out, bad := &cappedBuffer{limit: maxSysinfo}, &cappedBuffer{limit: 4 << 10}
+	stdout, stderr := &cappedBuffer{limit: maxSysinfo}, &cappedBuffer{limit: 4 << 10}
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Env = []string{"PATH=" + Path, "LC_ALL=C"}
-	cmd.Stdout, cmd.Stderr = out, bad
+	cmd.Stdout, cmd.Stderr = stdout, stderr
 	cmd.WaitDelay = time.Second
 	err := cmd.Run()
 	switch {
@@ -116,9 +118,9 @@ func runTool(program string, args ...string) ([]byte, error) {
 	case ctx.Err() != nil:
 		return nil, fmt.Errorf("%s did not finish within %v", program, sysinfoTimeout)
 	case err != nil:
-		return nil, fmt.Errorf("%s failed: %v: %.400s", program, err, strings.Join(strings.Fields(inventory.RedactLine(bad.kept.String())), " "))
+		return nil, fmt.Errorf("%s failed: %v: %.400s", program, err, strings.Join(strings.Fields(inventory.RedactLine(stderr.kept.String())), " "))
 	}
-	return out.kept.Bytes(), nil
+	return stdout.kept.Bytes(), nil
 }
 
 // A cappedBuffer keeps the first limit+1 bytes written, so that the reader can detect
@@ -161,7 +163,7 @@ const (
 	nodeConfig = "var/tmp/node.config/node.config"
 )
 
-// Await sleeps for a minute, so that the caller polls.
+// Await sleeps for a minute. Unlike on Linux, it does not watch the named file, so the caller polls for it.
 func (m *Machine) Await(ctx context.Context, _ string) error {
 	select {
 	case <-time.After(time.Minute):
@@ -179,10 +181,10 @@ func (m *Machine) Prepare() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // not booted by muster, or booted for rescue
 	}
-	if err == nil {
-		err = atomicfile.Replace(filepath.Join(m.Root, nodeConfig), b, 0o600)
-	}
 	if err != nil {
+		return fmt.Errorf("cannot install this boot's node.config: %w", err)
+	}
+	if err := atomicfile.Replace(filepath.Join(m.Root, nodeConfig), b, 0o600); err != nil {
 		return fmt.Errorf("cannot install this boot's node.config: %w", err)
 	}
 	return nil

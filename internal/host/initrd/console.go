@@ -52,7 +52,7 @@ func SecondaryConsoles(sys fs.FS) Consoles {
 // and the other terminals that the kernel command line names as consoles. A port that the
 // kernel does not use gets the speed from the command line, or else 115200 baud.
 func AllConsoles(sys fs.FS, cmdline string) Consoles {
-	named := map[string]uint32{screen: 0}
+	named := map[string]uint32{screen: 0} // the speed of each named console, or 0 if none is given
 	for arg := range strings.FieldsSeq(cmdline) {
 		if value, ok := strings.CutPrefix(arg, "console="); ok && value != "tty0" {
 			name, options, _ := strings.Cut(value, ",")
@@ -68,8 +68,11 @@ func AllConsoles(sys fs.FS, cmdline string) Consoles {
 		name := e.Name()
 		speed, isNamed := named[name]
 		// Only serial ports have a type. It is 0 if the driver found no hardware.
-		switch uart := hardware.ReadAttribute(sys, path.Join("class/tty", name, "type")); {
-		case uart == "0", slices.ContainsFunc(all, func(c Console) bool { return c.Name == name }):
+		uart := hardware.ReadAttribute(sys, path.Join("class/tty", name, "type"))
+		isListed := slices.ContainsFunc(all, func(c Console) bool { return c.Name == name })
+		switch {
+		case uart == "0", isListed:
+			continue
 		case uart != "":
 			all = append(all, Console{name, cmp.Or(speed, unix.B115200)})
 		case isNamed:
@@ -107,25 +110,30 @@ func (c Console) Open() (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	t, err := unix.IoctlGetTermios(fd, unix.TCGETS)
-	if err == nil {
-		if c.speed != 0 {
-			t.Cflag = t.Cflag&^unix.CBAUD | c.speed
-		}
-		t.Cflag = t.Cflag&^unix.HUPCL | unix.CLOCAL | unix.CREAD
-		t.Iflag = unix.ICRNL | unix.IXON | unix.IUTF8
-		t.Oflag = unix.OPOST | unix.ONLCR
-		t.Lflag = unix.ISIG | unix.ICANON | unix.IEXTEN | unix.ECHO | unix.ECHOE | unix.ECHOK | unix.ECHOCTL | unix.ECHOKE
-		err = unix.IoctlSetTermios(fd, unix.TCSETS, t)
-	}
-	if err == nil {
-		err = unix.SetNonblock(fd, false)
-	}
-	if err != nil {
+	if err := c.configure(fd); err != nil {
 		unix.Close(fd)
 		return nil, fmt.Errorf("configuring /dev/%s: %w", c.Name, err)
 	}
 	return os.NewFile(uintptr(fd), "/dev/"+c.Name), nil
+}
+
+// configure sets the console's speed, line mode with echo, and blocking I/O on its descriptor fd.
+func (c Console) configure(fd int) error {
+	t, err := unix.IoctlGetTermios(fd, unix.TCGETS)
+	if err != nil {
+		return err
+	}
+	if c.speed != 0 {
+		t.Cflag = t.Cflag&^unix.CBAUD | c.speed
+	}
+	t.Cflag = t.Cflag&^unix.HUPCL | unix.CLOCAL | unix.CREAD
+	t.Iflag = unix.ICRNL | unix.IXON | unix.IUTF8
+	t.Oflag = unix.OPOST | unix.ONLCR
+	t.Lflag = unix.ISIG | unix.ICANON | unix.IEXTEN | unix.ECHO | unix.ECHOE | unix.ECHOK | unix.ECHOCTL | unix.ECHOKE
+	if err := unix.IoctlSetTermios(fd, unix.TCSETS, t); err != nil {
+		return err
+	}
+	return unix.SetNonblock(fd, false)
 }
 
 // Term returns the console's value of TERM.

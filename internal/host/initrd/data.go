@@ -55,8 +55,8 @@ func (r *Roots) previousRoot() (string, error) {
 }
 
 // prepareData makes the shared /var/lib ready for the root in dir, and records that root
-// as the last one. previous is the result of previousRoot. It can be repeated after a
-// power loss.
+// as the last one entered. previous is the result of previousRoot. The call can safely be
+// repeated after a power loss.
 func (r *Roots) prepareData(dir, previous string) error {
 	data := filepath.Join(r.VarDir, dataName)
 	if err := os.MkdirAll(data, 0o755); err != nil {
@@ -65,9 +65,11 @@ func (r *Roots) prepareData(dir, previous string) error {
 	if err := seedData(filepath.Join(dir, "var/lib"), data); err != nil {
 		return fmt.Errorf("copying the image's /var/lib to the pool: %w", err)
 	}
-	id := filepath.Join(dir, rootIDFile)
-	if _, err := os.Stat(id); err != nil || previous != dir {
-		if err := atomicfile.Replace(id, []byte(rand.Text()+"\n"), 0o444); err != nil {
+	idFile := filepath.Join(dir, rootIDFile)
+	_, err := os.Stat(idFile)
+	hasID := err == nil
+	if !hasID || previous != dir {
+		if err := atomicfile.Replace(idFile, []byte(rand.Text()+"\n"), 0o444); err != nil {
 			return err
 		}
 	}
@@ -84,9 +86,13 @@ func seedData(image, data string) error {
 	partial := filepath.Join(data, ".muster-partial")
 	for _, e := range entries {
 		to := filepath.Join(data, e.Name())
-		if _, err := os.Lstat(to); err == nil || slices.Contains(imageState, e.Name()) {
+		if slices.Contains(imageState, e.Name()) {
 			continue
 		}
+		if _, err := os.Lstat(to); err == nil {
+			continue
+		}
+		// Copy under a temporary name, so that a power loss cannot leave an incomplete entry.
 		if err := os.RemoveAll(partial); err != nil {
 			return err
 		}
@@ -94,7 +100,8 @@ func seedData(image, data string) error {
 			return err
 		}
 		unix.Sync()
-		if err := os.Rename(partial, to); err != nil && !errors.Is(err, fs.ErrNotExist) { // sockets and devices are not copied
+		// There is nothing to rename for a socket or a device, which copyOwnedTree skips.
+		if err := os.Rename(partial, to); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
@@ -112,11 +119,12 @@ func copyOwnedTree(from, to string) error {
 		if err != nil {
 			return err
 		}
-		dst, owner := to+strings.TrimPrefix(path, from), info.Sys().(*syscall.Stat_t)
+		dst := to + strings.TrimPrefix(path, from)
+		owner := info.Sys().(*syscall.Stat_t)
 		switch e.Type() {
 		case fs.ModeDir:
 			err = os.Mkdir(dst, 0o700)
-		case 0:
+		case 0: // a regular file
 			err = copyContents(path, dst)
 		case fs.ModeSymlink:
 			target, err := os.Readlink(path)

@@ -21,12 +21,12 @@ const (
 	// slowBusQuiet is how long no device must have appeared before a machine with a slow
 	// bus counts as complete. usb-storage alone waits one second before it scans.
 	slowBusQuiet = 2 * time.Second
-	// settleTimeout bounds the wait for devices, which a flapping one would prolong forever.
+	// settleTimeout bounds the wait for devices, which a flapping device would otherwise prolong forever.
 	settleTimeout = 30 * time.Second
 )
 
 // slowBuses lists the sysfs directories of buses that go on finding disks after their
-// driver has loaded. For the others, loading a module waits for its scan.
+// driver has loaded. On other buses, loading the module returns only after the scan for disks.
 var slowBuses = []string{"bus/usb/devices", "class/mmc_host", "class/sas_host", "class/fc_host"}
 
 // A DriverLoader loads the drivers for a machine's devices in an initrd, where no udev
@@ -79,7 +79,8 @@ func (l *DriverLoader) loadUntried(aliases []string) bool {
 	var untried []string
 	for _, a := range aliases {
 		if a != "" && !l.tried[a] {
-			l.tried[a], untried = true, append(untried, a)
+			l.tried[a] = true
+			untried = append(untried, a)
 		}
 	}
 	if len(untried) > 0 {
@@ -132,10 +133,11 @@ func listenForDevices() (*os.File, error) {
 
 // follow loads drivers as devices appear, until reading fails. Each read returns one event.
 func (l *DriverLoader) follow(events io.Reader) {
-	for buf := make([]byte, 8<<10); ; {
+	buf := make([]byte, 8<<10)
+	for {
 		n, err := events.Read(buf)
 		switch {
-		case errors.Is(err, unix.ENOBUFS): // events were lost
+		case errors.Is(err, unix.ENOBUFS): // events were lost, so scan all devices again
 			l.loadPresent()
 		case err != nil:
 			return
@@ -154,7 +156,7 @@ func (l *DriverLoader) Settle(ctx context.Context) {
 	defer cancel()
 	pollUntil(ctx, func() bool {
 		if !l.mu.TryLock() {
-			return false
+			return false // drivers are being loaded
 		}
 		defer l.mu.Unlock()
 		return time.Since(l.lastChange) >= slowBusQuiet || !hasSlowBus(l.sys)
@@ -174,7 +176,10 @@ func hasSlowBus(sys fs.FS) bool {
 // modprobe.blacklist= and module parameters on the kernel command line.
 func modprobe(ctx context.Context, names []string) []string {
 	out, err := exec.CommandContext(ctx, "modprobe", append([]string{"--all", "--use-blacklist", "--"}, names...)...).CombinedOutput()
-	if exit := (*exec.ExitError)(nil); err != nil && !(errors.As(err, &exit) && exit.Exited()) {
+	// A nonzero exit status is normal, because many aliases have no module. The output names real failures.
+	exit, ok := errors.AsType[*exec.ExitError](err)
+	hasExited := ok && exit.Exited()
+	if err != nil && !hasExited {
 		return []string{"modprobe: " + err.Error()}
 	}
 	return modprobeFailures(string(out))

@@ -83,8 +83,11 @@ func Supervise(argv []string, done int, logf func(string)) error {
 			return fmt.Errorf("starting %s: %w", argv[0], err)
 		}
 		status, err := reapUntil(child)
-		if err != nil || status.Exited() && status.ExitStatus() == done {
+		if err != nil {
 			return err
+		}
+		if status.Exited() && status.ExitStatus() == done {
+			return nil
 		}
 		logf(fmt.Sprintf("the agent exited (%s); restarting it", describeExit(status)))
 		if time.Since(began) < 5*time.Second {
@@ -100,8 +103,10 @@ func reapUntil(child int) (syscall.WaitStatus, error) {
 		pid, err := syscall.Wait4(-1, &ws, 0, nil)
 		switch {
 		case err == syscall.EINTR:
-		case err != nil || pid == child:
+		case err != nil:
 			return ws, err
+		case pid == child:
+			return ws, nil
 		}
 	}
 }

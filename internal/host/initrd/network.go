@@ -37,7 +37,8 @@ func NetworkUp(ctx context.Context, sys fs.FS, mac string, addr netip.Prefix, ga
 	if err := netlink.AddrReplace(linkNamed(nic), &netlink.Addr{IPNet: own}); err != nil {
 		return nic, fmt.Errorf("configuring %s with address %s: %w", nic, addr, err)
 	}
-	if !pollUntil(ctx, func() bool { return hardware.ReadAttribute(sys, path.Join("class/net", nic, "carrier")) == "1" }) {
+	hasCarrier := func() bool { return hardware.ReadAttribute(sys, path.Join("class/net", nic, "carrier")) == "1" }
+	if !pollUntil(ctx, hasCarrier) {
 		return nic, fmt.Errorf("%s (%s) has no carrier; check its cable", nic, mac)
 	}
 	if gateway.IsValid() {
@@ -50,7 +51,11 @@ func NetworkUp(ctx context.Context, sys fs.FS, mac string, addr netip.Prefix, ga
 
 // awaitNIC returns the name of the NIC with this MAC address, once it has appeared.
 func awaitNIC(ctx context.Context, sys fs.FS, mac string) (nic string, err error) {
-	if !pollUntil(ctx, func() bool { nic = nicByMAC(sys, mac); return nic != "" }) {
+	found := pollUntil(ctx, func() bool {
+		nic = nicByMAC(sys, mac)
+		return nic != ""
+	})
+	if !found {
 		return "", fmt.Errorf("no NIC has the address %s (found: %s); check that its driver is in the image", mac, nicNames(sys))
 	}
 	return nic, nil
@@ -65,8 +70,11 @@ func NameBootNIC(ctx context.Context, sys fs.FS, mac string) error {
 	defer cancel()
 	name := "enx" + strings.ReplaceAll(mac, ":", "")
 	nic, err := awaitNIC(ctx, sys, mac)
-	if err != nil || nic == name {
+	if err != nil {
 		return err
+	}
+	if nic == name {
+		return nil
 	}
 	if err := netlink.LinkSetName(linkNamed(nic), name); err != nil {
 		return fmt.Errorf("renaming %s to %s: %w", nic, name, err)

@@ -96,21 +96,23 @@ func configureRescue(args agent.Args, keysFile string) error {
 	}{
 		{sysroot + "/etc/hostid", string(hostID), 0o644},
 		{sysroot + "/etc/resolv.conf", resolvConf(args.Resolvers), 0o644},
-		{sysroot + "/etc/mdadm/mdadm.conf", "", 0o644}, // the image's would stop mdadm --assemble --scan
+		{sysroot + "/etc/mdadm/mdadm.conf", "", 0o644}, // the image's version of this file would stop mdadm --assemble --scan
 		{sysroot + rescueSSHDConfig, "HostKey " + rescueHostKey + "\nAuthorizedKeysFile " + keysFile +
 			"\nAllowUsers root\nAuthenticationMethods publickey\nSubsystem sftp internal-sftp\n", 0o644},
-		// The root's own commands for these need systemd.
+		// The image's own reboot and poweroff need systemd, so BusyBox replaces them.
 		{sysroot + "/usr/local/bin/busybox", string(busybox), 0o755},
 		{sysroot + "/usr/local/sbin/reboot", "#!/bin/sh\nexec busybox reboot -f\n", 0o755},
 		{sysroot + "/usr/local/sbin/poweroff", "#!/bin/sh\nexec busybox poweroff -f\n", 0o755},
-		// The kernel loads modules from the initrd, which lacks most file systems and ciphers.
+		// The initrd lacks the modules of most file systems and ciphers, so this script lets the kernel
+		// load modules from the unpacked root.
 		{modprobe, "#!/bin/sh\nexec /bin/busybox chroot " + sysroot + " /sbin/modprobe \"$@\"\n", 0o755},
 	} {
 		if err := atomicfile.Ensure(f.name, f.text, f.mode); err != nil {
 			return err
 		}
 	}
-	if out, err := rescueCommand(context.Background(), "/usr/bin/ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", rescueHostKey).CombinedOutput(); err != nil {
+	keygen := rescueCommand(context.Background(), "/usr/bin/ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", rescueHostKey)
+	if out, err := keygen.CombinedOutput(); err != nil {
 		return fmt.Errorf("generating the SSH host key: %w", tool.WithOutput(err, string(out)))
 	}
 	return os.WriteFile("/proc/sys/kernel/modprobe", []byte(modprobe), 0o644)
@@ -163,12 +165,13 @@ func RunRescueSSHD(ctx context.Context) error {
 	return tool.WithOutput(cmd.Run(), out.WithFirstError())
 }
 
-// RescueShell returns a shell for a console that tty has open. Until the tools are loaded,
-// it is the initrd's.
+// RescueShell returns a command that runs a shell on console c, which the caller has opened as tty. The
+// shell is bash in the unpacked root or, until LoadRescueTools has succeeded, the initrd's own sh.
 func RescueShell(ctx context.Context, c Console, tty *os.File) *exec.Cmd {
 	cmd := rescueCommand(ctx, "/bin/bash", "--login")
 	if !RescueToolsLoaded() {
-		cmd.Path, cmd.Args, cmd.SysProcAttr.Chroot = "/bin/sh", []string{"sh"}, ""
+		cmd.Path, cmd.Args = "/bin/sh", []string{"sh"}
+		cmd.SysProcAttr.Chroot = ""
 	}
 	cmd.Env = append(cmd.Env, "TERM="+c.Term())
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty

@@ -67,8 +67,8 @@ func (r *Roots) OpenRoot(ctx context.Context, url, sum string, logf func(string)
 	if err != nil {
 		return "", fmt.Errorf("creating its file system on the pool: %w", err)
 	}
-	if b, err := os.ReadFile(filepath.Join(dir, rootMark)); err != nil || strings.TrimSpace(string(b)) != sum {
-		if previous == dir { // about to be emptied
+	if !isUnpacked(dir, sum) {
+		if previous == dir { // installRoot empties dir, so it cannot serve as the previous root
 			previous = ""
 		}
 		if err := r.installRoot(ctx, dir, previous, url, sum, logf); err != nil {
@@ -83,10 +83,18 @@ func (r *Roots) OpenRoot(ctx context.Context, url, sum string, logf func(string)
 	return dir, r.prepareData(dir, previous)
 }
 
-// installRoot downloads a root file system, unpacks it in dir and marks it complete.
+// isUnpacked reports whether dir holds the complete root file system with this hash.
+func isUnpacked(dir, sum string) bool {
+	mark, err := os.ReadFile(filepath.Join(dir, rootMark))
+	return err == nil && strings.TrimSpace(string(mark)) == sum
+}
+
+// installRoot downloads a root file system, unpacks it in dir and marks it complete. Unless previous is
+// "", the new root's accounts get the IDs that they have in the root in that directory.
 func (r *Roots) installRoot(ctx context.Context, dir, previous, url, sum string, logf func(string)) error {
 	part := filepath.Join(r.VarDir, rootPart)
-	if got, err := download.FileSum(part); err != nil || got != sum {
+	// An interrupted attempt may have left the complete archive. A missing or unreadable file does not match.
+	if got, _ := download.FileSum(part); got != sum {
 		logf("fetching the root file system " + sum[:12])
 		if err := download.FromBooter(ctx, url, sum, part); err != nil {
 			return err
@@ -139,12 +147,13 @@ func (r *Roots) EnterRoot(dir string, args agent.Args, password string, logf fun
 	if err := os.MkdirAll(sysroot, 0o755); err != nil {
 		return err
 	}
-	for unix.Unmount(sysroot, unix.MNT_DETACH) == nil { // left by a failed attempt
+	for unix.Unmount(sysroot, unix.MNT_DETACH) == nil { // remove the mounts that failed attempts have left
 	}
 	if err := unix.Mount(dir, sysroot, "", unix.MS_BIND, ""); err != nil {
 		return fmt.Errorf("mounting it: %w", err)
 	}
-	// A database that started without its data would do more harm than a node that stays down.
+	// This failure is fatal, unlike those below: a database that started without its data would do more
+	// harm than a node that stays down.
 	if err := r.MountData(dir, sysroot); err != nil {
 		return fmt.Errorf("mounting the shared /var/lib: %w", err)
 	}
@@ -157,6 +166,8 @@ func (r *Roots) EnterRoot(dir string, args agent.Args, password string, logf fun
 	return r.configureRoot(sysroot, args, password)
 }
 
+// bindMount mounts the directory from at to, after creating either directory with mode if it is missing.
+// It refuses a mount point that is a symbolic link.
 func bindMount(from, to string, mode os.FileMode) error {
 	if err := os.Mkdir(from, mode); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
@@ -164,8 +175,12 @@ func bindMount(from, to string, mode os.FileMode) error {
 	if err := os.MkdirAll(to, mode); err != nil {
 		return err
 	}
-	if st, err := os.Lstat(to); err != nil || !st.IsDir() {
+	st, err := os.Lstat(to)
+	if err != nil {
 		return fmt.Errorf("not a directory: %v", err)
+	}
+	if !st.IsDir() {
+		return errors.New("not a directory")
 	}
 	return unix.Mount(from, to, "", unix.MS_BIND, "")
 }
@@ -191,7 +206,10 @@ func (r *Roots) configureRoot(root string, args agent.Args, password string) err
 		}
 	}
 	resolv := filepath.Join(root, "etc/resolv.conf")
-	if old, err := os.ReadFile(resolv); len(args.Resolvers) > 0 && (errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(string(old), generatedHeader)) {
+	old, err := os.ReadFile(resolv)
+	// Never replace a resolv.conf that someone else has written.
+	mayReplace := errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(string(old), generatedHeader)
+	if len(args.Resolvers) > 0 && mayReplace {
 		if err := atomicfile.Ensure(resolv, resolvConf(args.Resolvers), 0o644); err != nil {
 			return err
 		}
@@ -203,15 +221,17 @@ func (r *Roots) configureRoot(root string, args agent.Args, password string) err
 // the root file systems of all images.
 func (r *Roots) machineID() (string, error) {
 	file := filepath.Join(r.VarDir, "machine-id")
-	old, err := os.ReadFile(file)
-	if id := strings.TrimSpace(string(old)); err == nil && len(id) == 32 && strings.Trim(id, "0123456789abcdef") == "" {
-		return id, nil
+	if old, err := os.ReadFile(file); err == nil {
+		id := strings.TrimSpace(string(old))
+		if len(id) == 32 && strings.Trim(id, "0123456789abcdef") == "" {
+			return id, nil
+		}
 	}
 	b := make([]byte, 16)
 	if _, err := rand.Read(b); err != nil {
 		return "", err
 	}
-	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80 // version 4 UUID
+	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80 // set the version and variant bits of a random UUID
 	id := hex.EncodeToString(b)
 	return id, atomicfile.Replace(file, []byte(id+"\n"), 0o444)
 }
@@ -283,7 +303,8 @@ func SwitchRoot() error {
 	if err := os.Chdir("/"); err != nil {
 		return err
 	}
-	return fmt.Errorf("starting the root's /sbin/init: %w", unix.Exec("/sbin/init", []string{"/sbin/init"}, []string{"PATH=" + tool.Path, "TERM=linux"}))
+	err = unix.Exec("/sbin/init", []string{"/sbin/init"}, []string{"PATH=" + tool.Path, "TERM=linux"})
+	return fmt.Errorf("starting the root's /sbin/init: %w", err)
 }
 
 // poolMounts returns the mount points of the pool's file systems, omitting those nested
@@ -296,11 +317,13 @@ func poolMounts(mountinfo string) ([]string, error) {
 	var all []string
 	for line := range strings.Lines(string(text)) {
 		f := strings.Fields(line)
-		if len(f) < 5 || f[4] != "/"+api.PoolName && !strings.HasPrefix(f[4], "/"+api.PoolName+"/") {
+		if len(f) < 5 {
 			continue
 		}
-		if !slices.ContainsFunc(all, func(have string) bool { return strings.HasPrefix(f[4]+"/", have+"/") }) {
-			all = append(all, f[4])
+		point := f[4]
+		isWithin := func(dir string) bool { return strings.HasPrefix(point+"/", dir+"/") }
+		if isWithin("/"+api.PoolName) && !slices.ContainsFunc(all, isWithin) {
+			all = append(all, point)
 		}
 	}
 	return all, nil
@@ -324,6 +347,7 @@ func freeInitrd() error {
 	return nil
 }
 
+// freeBelow recursively deletes everything in dir that is on the file system with device number dev.
 func freeBelow(dir string, dev uint64) {
 	entries, _ := os.ReadDir(dir)
 	for _, e := range entries {

@@ -37,7 +37,8 @@ func unpack(file, dir string) error {
 	u := &unpacker{Root: root, buf: make([]byte, 1<<20)}
 	defer u.closeParent()
 	var dirs []*tar.Header
-	for r := tar.NewReader(z); ; {
+	r := tar.NewReader(z)
+	for {
 		h, err := r.Next()
 		if err == io.EOF {
 			break
@@ -53,7 +54,8 @@ func unpack(file, dir string) error {
 			dirs = append(dirs, h)
 		}
 	}
-	for _, h := range dirs { // creating their entries changed the times
+	// Set the directories' times last, because creating an entry in a directory changes its time.
+	for _, h := range dirs {
 		if err := root.Chtimes(h.Name, h.ModTime, h.ModTime); err != nil {
 			return err
 		}
@@ -129,7 +131,8 @@ func (u *unpacker) extractFile(h *tar.Header, mode os.FileMode, body io.Reader) 
 		return err
 	}
 	defer func() {
-		if err = errors.Join(err, f.Close()); err == nil {
+		err = errors.Join(err, f.Close())
+		if err == nil {
 			err = dir.Chtimes(base, h.ModTime, h.ModTime)
 		}
 	}()

@@ -14,13 +14,15 @@ import (
 )
 
 // A ConsoleFunc connects in and out to the serial port of the named guest. It returns nil when the guest
-// stops or leaves, and returns when ctx ends. in blocks no longer than that, and out never fails.
+// stops or leaves the node, and it must return when ctx ends. A read from in never blocks beyond the end
+// of ctx, and a write to out never fails.
 type ConsoleFunc func(ctx context.Context, guest string, in io.Reader, out io.Writer) error
 
 // consoleInterval is how often a console sends output and asks for input.
 const consoleInterval = 50 * time.Millisecond
 
-// readConsole is read for a console.
+// readConsole verifies the ticket of a console request, and connects the guest's serial port to the
+// stream's input and queue until the console ends. It is the counterpart of read, which serves logs.
 func (s *Server) readConsole(ctx context.Context, t *stream, c setup.Credential, now time.Time) error {
 	if _, _, err := ticket.Verify(logKey(c), api.TicketConsole, c.ServerUUID, t.request.Ticket, now); err != nil {
 		return fmt.Errorf("its agent rejected the console ticket at %s: %w", now.UTC().Format(time.RFC3339), err)
@@ -44,31 +46,37 @@ func (s *Server) readConsole(ctx context.Context, t *stream, c setup.Credential,
 	return s.Console(ctx, t.request.Console, in, t.queue)
 }
 
-// uploadConsole is upload for a console. While there is no output, it asks for input by repeating the last
-// sequence number, which costs the control plane no write.
+// uploadConsole sends a console's output to the control plane, and passes the input in each receipt on to
+// the guest. While there is no output, it asks for input by repeating the last sequence number, which
+// costs the control plane no write.
 func (t *stream) uploadConsole(ctx context.Context) {
-	var typed int64
-	u, sentAt := t.queue.take(ctx, answerDelay), time.Now()
+	var typed int64 // bytes of input passed to the guest
+	u := t.queue.take(ctx, answerDelay)
+	sentAt := time.Now()
 	for seq := int64(1); ctx.Err() == nil; {
-		u.ID, u.Seq, u.Typed = t.request.ID, seq, new(typed)
+		u.ID, u.Seq = t.request.ID, seq
+		u.Typed = new(typed)
 		receipt, err := t.send(ctx, u)
 		switch {
 		case ctx.Err() != nil:
 			t.reportStop(ctx, seq+1)
 			return
-		case err != nil || receipt.Accepted && u.End:
+		case err != nil:
+			return
+		case receipt.Accepted && u.End:
 			return
 		case len(receipt.Input) > 0:
 			select {
 			case t.input <- receipt.Input:
 				typed += int64(len(receipt.Input))
-			default: // the guest is not reading, so the control plane keeps it
+			default: // the guest is not reading; the input is not acknowledged, so the control plane keeps it
 			}
 		}
 		if ctxtime.Sleep(ctx, consoleInterval) != nil {
 			t.reportStop(ctx, seq+1)
 		} else if receipt.Accepted {
-			if u = t.queue.take(ctx, consoleInterval); len(u.Output) > 0 || u.End || time.Since(sentAt) >= api.LogKeepalive {
+			u = t.queue.take(ctx, consoleInterval)
+			if len(u.Output) > 0 || u.End || time.Since(sentAt) >= api.LogKeepalive {
 				seq, sentAt = seq+1, time.Now()
 			}
 		}

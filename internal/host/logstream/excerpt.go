@@ -34,15 +34,16 @@ func (s *Server) AnnotateReport(r resource.Report) resource.Report {
 	return r
 }
 
-// AnnotateHealth returns all with the last log lines of the unhealthy placements. It reads
-// them once per verdict, so that a service that keeps logging causes no further reports.
+// AnnotateHealth returns a copy of all in which the unhealthy placements have their last log lines. It
+// reads the lines once per failure, so that a service that keeps logging causes no further reports.
 func (s *Server) AnnotateHealth(all []api.PlacementHealth) []api.PlacementHealth {
 	ctx, cancel := context.WithTimeout(s.ctx, excerptTimeout)
 	defer cancel()
 	s.mu.Lock()
 	declared, known := s.declared, s.excerpts
 	s.mu.Unlock()
-	all, current := slices.Clone(all), map[excerptKey][]string{}
+	all = slices.Clone(all)
+	current := map[excerptKey][]string{}
 	for i, h := range all {
 		refs := declared.WorkloadOf(h.ID)
 		if h.Healthy || len(refs) == 0 || len(current) == api.MaxLogExcerpts {

@@ -29,7 +29,8 @@ func (m *masker) add(secrets []string) {
 	seen := map[string]bool{}
 	include := func(text string) {
 		if len(text) >= minMaskedLength && !seen[text] {
-			texts, seen[text] = append(texts, text), true
+			seen[text] = true
+			texts = append(texts, text)
 		}
 	}
 	for _, secret := range secrets {
@@ -58,6 +59,8 @@ func (m *masker) sanitize(l api.LogLine) api.LogLine {
 // mask replaces every part of s that belongs to an occurrence of one of the texts.
 // Occurrences may overlap.
 func mask(s string, texts []string) string {
+	// First mark the bytes to hide. The variable marked keeps overlapping occurrences from marking
+	// the same bytes again, which would take quadratic time.
 	var hidden []bool
 	for _, text := range texts {
 		for from, marked := 0, 0; ; from++ {
@@ -77,6 +80,8 @@ func mask(s string, texts []string) string {
 	if hidden == nil {
 		return s
 	}
+
+	// Replace each run of marked bytes with a single maskText.
 	var out strings.Builder
 	for i := range len(s) {
 		if !hidden[i] {

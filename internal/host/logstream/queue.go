@@ -42,7 +42,7 @@ func (b *lineBuffer) removeOldest() api.LogLine {
 type backlog struct {
 	lineBuffer
 	limit int  // lines
-	older bool // lines were removed
+	older bool // whether the log has older lines, which did not fit
 }
 
 func (b *backlog) add(l api.LogLine) {
@@ -59,9 +59,12 @@ func (b *backlog) merge(other *backlog) {
 	own := b.lineBuffer
 	b.lineBuffer, b.older = lineBuffer{}, b.older || other.older
 	for len(own.lines)+len(other.lines) > 0 {
-		if len(own.lines) == 0 || len(other.lines) > 0 && other.lines[0].Time.Before(own.lines[0].Time) {
+		switch {
+		case len(own.lines) == 0:
 			b.add(other.removeOldest())
-		} else {
+		case len(other.lines) > 0 && other.lines[0].Time.Before(own.lines[0].Time):
+			b.add(other.removeOldest())
+		default:
 			b.add(own.removeOldest())
 		}
 	}
@@ -74,7 +77,7 @@ type queue struct {
 
 	mu      sync.Mutex
 	buffer  lineBuffer
-	output  []byte // of a console, instead of lines
+	output  []byte // a console's output; a console has no lines
 	older   bool
 	dropped int // lines removed from the front since the last take
 	closed  bool
@@ -102,19 +105,24 @@ func (q *queue) update(change func()) {
 
 // fill moves the past lines into an empty queue.
 func (q *queue) fill(past *backlog) {
-	q.update(func() { q.buffer, q.older, past.lineBuffer = past.lineBuffer, past.older, lineBuffer{} })
+	q.update(func() {
+		q.buffer, q.older = past.lineBuffer, past.older
+		past.lineBuffer = lineBuffer{}
+	})
 }
 
 // push adds a new line, dropping the oldest if the queue is full.
 func (q *queue) push(l api.LogLine) {
 	q.update(func() {
-		for q.buffer.append(l); q.buffer.bytes > maxQueueBytes; q.dropped++ {
+		q.buffer.append(l)
+		for q.buffer.bytes > maxQueueBytes {
 			q.buffer.removeOldest()
+			q.dropped++
 		}
 	})
 }
 
-// Write adds the output of a console. Like a serial line, it drops what the reader is too slow for.
+// Write adds the output of a console. If the uploader falls behind, the oldest output is dropped.
 func (q *queue) Write(b []byte) (int, error) {
 	q.update(func() {
 		q.output = append(q.output, b...)
@@ -154,22 +162,28 @@ func (q *queue) take(ctx context.Context, wait time.Duration) (u api.LogUpload) 
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	u.Older, u.Dropped, q.older, q.dropped = q.older, q.dropped, false, 0
+	u.Older, u.Dropped = q.older, q.dropped
+	q.older, q.dropped = false, 0
+
+	// Fill the batch. If anything does not fit, signal again, so that the next call does not wait.
 	n := min(len(q.output), api.MaxConsoleOutput)
-	if u.Output, q.output = q.output[:n:n], q.output[n:]; len(q.output) > 0 {
+	u.Output, q.output = q.output[:n:n], q.output[n:]
+	if len(q.output) > 0 {
 		signal(q.changed)
 		return u
 	}
 	for size := 0; len(q.buffer.lines) > 0; {
 		text, _ := json.Marshal(q.buffer.lines[0]) // sanitized lines always marshal
-		if size += len(text) + 1; size > maxBatchBytes {
+		size += len(text) + 1
+		if size > maxBatchBytes {
 			signal(q.changed)
 			return u
 		}
 		u.Lines = append(u.Lines, q.buffer.removeOldest())
 	}
 	signal(q.emptied)
-	if u.End = q.closed; q.err != nil {
+	u.End = q.closed
+	if q.err != nil {
 		u.Error = api.SanitizeLogExcerpt([]string{q.err.Error()})[0]
 	}
 	return u

@@ -42,8 +42,8 @@ const (
 	// its next upload that its reader has left.
 	maxStreams     = 8
 	uploadInterval = 200 * time.Millisecond
-	// answerDelay is the longest wait for a first line. The control plane repeats a
-	// request until it is answered.
+	// answerDelay is how long a stream's first upload waits for a line. It is short, because the
+	// control plane repeats a request until an upload answers it.
 	answerDelay = 500 * time.Millisecond
 	// stopReportTimeout limits how long a stopping agent tries to notify its readers.
 	stopReportTimeout = time.Second
@@ -51,7 +51,7 @@ const (
 
 // A Server runs a node's log streams in the background. It is safe for concurrent use.
 type Server struct {
-	// Console connects to guests. Set it before the first call of Start, unless the node has none.
+	// Console connects to guests. Set it before the first call of Start, unless the node runs no guests.
 	Console ConsoleFunc
 
 	open   func(refs []resource.Ref) []Source
@@ -63,7 +63,7 @@ type Server struct {
 	mu       sync.Mutex
 	streams  map[string]bool // IDs of the running streams
 	declared resource.Declaration
-	excerpts map[excerptKey][]string // of the unhealthy placements
+	excerpts map[excerptKey][]string // the last log lines of each unhealthy placement
 }
 
 // NewServer returns a server that reads the logs of services and containers from the
@@ -89,13 +89,13 @@ func (s *Server) SetDeclaration(d *resource.Declaration) {
 	s.declared = resource.Declaration{Workloads: d.Workloads}
 }
 
-// Start starts a stream for each of a's log requests that has none, and returns at once.
+// Start starts a stream in the background for each log request in a that is not being served yet.
 func (s *Server) Start(a api.LinkResponse, c setup.Credential, to Uploader) {
-	now := a.Time // the machine's clock may be wrong
+	now := a.Time // tickets are checked against the control plane's time, because the machine's clock may be wrong
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range a.Logs {
-		// The control plane repeats a request that finds no room.
+		// A request that exceeds maxStreams is not lost: the control plane repeats it.
 		if s.streams[r.ID] || len(s.streams) >= maxStreams {
 			continue
 		}
@@ -104,7 +104,8 @@ func (s *Server) Start(a api.LinkResponse, c setup.Credential, to Uploader) {
 		t := &stream{request: r, to: to, queue: newQueue()}
 		read, upload := s.read, t.upload
 		if r.Console != "" {
-			read, upload, t.input = s.readConsole, t.uploadConsole, make(chan []byte, 1)
+			read, upload = s.readConsole, t.uploadConsole
+			t.input = make(chan []byte, 1)
 		}
 		s.work.Go(func() { t.queue.close(read(ctx, t, c, now)) })
 		s.work.Go(func() {
@@ -131,8 +132,12 @@ func (s *Server) read(ctx context.Context, t *stream, c setup.Credential, now ti
 	if err != nil {
 		return err
 	}
-	// New lines displace the oldest in a full queue, so send the past ones first.
-	if t.queue.fill(past); !r.Follow || !t.queue.awaitEmpty(ctx) {
+	t.queue.fill(past)
+	if !r.Follow {
+		return nil
+	}
+	// New lines displace the oldest in a full queue, so wait until the past lines have been sent.
+	if !t.queue.awaitEmpty(ctx) {
 		return nil
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -158,8 +163,8 @@ func (s *Server) openSources(refs []resource.Ref) ([]Source, error) {
 	return s.open(refs), nil
 }
 
-// logKey returns the key that signs log requests for the machine. Only a setup
-// delivers ticket keys.
+// logKey returns the key that signs log requests for the machine. Only a setup delivers
+// ticket keys, so a node that enrolled in another way derives the key from its API key.
 func logKey(c setup.Credential) []byte {
 	if len(c.Tickets.Log) > 0 {
 		return c.Tickets.Log
@@ -175,12 +180,13 @@ func (s *Server) readTail(ctx context.Context, sources []Source, n int, since ti
 	var failures []error
 	for _, source := range sources {
 		own := &backlog{limit: n}
-		// One more line shows whether there are older ones.
-		if err := source.Tail(ctx, n+1, func(l api.LogLine) {
+		// Ask for one extra line, which reveals whether the log has more than n.
+		err := source.Tail(ctx, n+1, func(l api.LogLine) {
 			if !l.Time.Before(since) {
 				own.add(s.masker.sanitize(l))
 			}
-		}); err != nil {
+		})
+		if err != nil {
 			failures = append(failures, err)
 		}
 		merged.merge(own)
@@ -200,17 +206,19 @@ type stream struct {
 	request api.LogRequest
 	to      Uploader
 	queue   *queue
-	input   chan []byte // of a console
+	input   chan []byte // keystrokes for a console; nil for a log
 }
 
 // upload sends the queue's lines until the queue is closed or the reader has left.
 func (t *stream) upload(ctx context.Context) {
-	for seq, wait := int64(1), answerDelay; ; seq, wait = seq+1, api.LogKeepalive {
+	wait := answerDelay
+	for seq := int64(1); ; seq++ {
 		u := t.queue.take(ctx, wait)
+		wait = api.LogKeepalive
 		u.ID, u.Seq = t.request.ID, seq
 		delivered := ctx.Err() == nil && t.deliver(ctx, u)
 		if !delivered && ctx.Err() != nil {
-			t.reportStop(ctx, seq+1) // the control plane may have accepted seq
+			t.reportStop(ctx, seq+1) // use a new number, because the control plane may have accepted seq
 		}
 		if !delivered || u.End {
 			return
@@ -224,8 +232,14 @@ func (t *stream) upload(ctx context.Context) {
 func (t *stream) deliver(ctx context.Context, u api.LogUpload) bool {
 	for {
 		receipt, err := t.send(ctx, u)
-		if err != nil || receipt.Accepted || ctxtime.Sleep(ctx, uploadInterval) != nil {
-			return receipt.Accepted
+		if receipt.Accepted {
+			return true
+		}
+		if err != nil {
+			return false
+		}
+		if ctxtime.Sleep(ctx, uploadInterval) != nil {
+			return false
 		}
 	}
 }
@@ -236,8 +250,13 @@ func (t *stream) send(ctx context.Context, u api.LogUpload) (api.LogReceipt, err
 	defer cancel()
 	for {
 		receipt, err := t.to.LinkLogs(ctx, u)
-		var p *api.Problem
-		if err == nil || errors.As(err, &p) && p.Status < 500 || ctxtime.Sleep(ctx, time.Second) != nil {
+		if err == nil {
+			return receipt, nil
+		}
+		if p, ok := errors.AsType[*api.Problem](err); ok && p.Status < 500 {
+			return receipt, err // the control plane has refused the upload, so a retry cannot help
+		}
+		if ctxtime.Sleep(ctx, time.Second) != nil {
 			return receipt, err
 		}
 	}

@@ -21,8 +21,8 @@ import (
 
 const (
 	exchangeTimeout = 15 * time.Second
-	// pendingInterval is how often a member asks about an unfinished epoch. The link also reports
-	// changes, but only every api.LinkBusyInterval during an apply.
+	// pendingInterval is how often a member asks the control plane about an unfinished epoch. The
+	// agent's polls also learn of changes, but during an apply they run only every api.LinkBusyInterval.
 	pendingInterval = 2 * time.Second
 	reportSpacing   = 100 * time.Millisecond // combines the changes of one epoch into few reports
 	maxReportDelay  = time.Minute
@@ -39,7 +39,8 @@ func (p *Peer) Connect(node string, c ControlPlane) (version string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer p.publish() // the addresses may have changed
-	if p.link = c; !p.loaded {
+	p.link = c
+	if !p.loaded {
 		return ""
 	}
 	if p.self != nil && p.record.Node != node {
@@ -68,7 +69,7 @@ func (p *Peer) Sync(ctx context.Context) error {
 		return err
 	}
 	_, err := p.exchange(ctx, true)
-	notify(p.reportNow) // an unfinished epoch starts its timer
+	notify(p.reportNow) // lets reportChanges start its timer if an epoch is now unfinished
 	return err
 }
 
@@ -89,11 +90,12 @@ func (p *Peer) reportFailure(ctx context.Context) {
 	_, _ = link.LinkQuorum(ctx, api.QuorumReport{Error: problem})
 }
 
-// reportChanges sends a report whenever it changes. It does not depend on the link's main loop,
-// which may be busy with an apply.
+// reportChanges sends the member's report whenever that changes, and every pendingInterval while an
+// epoch is unfinished. It runs apart from the agent's main loop, which may be busy with an apply.
 func (p *Peer) reportChanges() {
 	var due <-chan time.Time
-	for delay := time.Duration(0); ; {
+	var delay time.Duration
+	for {
 		always := false
 		select {
 		case <-p.reportNow:
@@ -109,7 +111,8 @@ func (p *Peer) reportChanges() {
 		}
 		if err == nil {
 			delay = 0
-		} else { // the link reports an unreachable control plane
+		} else {
+			// The error is not logged, because the agent's main loop reports an unreachable control plane.
 			delay = backoff.Next(delay, time.Second, maxReportDelay)
 			notify(p.reportNow)
 		}
@@ -119,7 +122,8 @@ func (p *Peer) reportChanges() {
 	}
 }
 
-// exchange sends the report if it has changed, or always. It returns whether an epoch is unfinished.
+// exchange sends the member's report and applies the assignment in the response. It skips an unchanged
+// report unless always is set. pending reports whether an epoch is unfinished.
 func (p *Peer) exchange(ctx context.Context, always bool) (pending bool, err error) {
 	p.exchanging.Lock()
 	defer p.exchanging.Unlock()
@@ -128,7 +132,8 @@ func (p *Peer) exchange(ctx context.Context, always bool) (pending bool, err err
 	if p.self == nil || p.control == nil {
 		return false, nil
 	}
-	self, control, report := p.self, p.control, p.report()
+	self, control := p.self, p.control
+	report := p.report()
 	sent := mustMarshal(report)
 	if !always && bytes.Equal(sent, p.reported) {
 		return p.proposed != nil, nil
@@ -140,16 +145,21 @@ func (p *Peer) exchange(ctx context.Context, always bool) (pending bool, err err
 	cancel()
 	p.mu.Lock()
 
-	if err != nil || p.self != self {
-		p.reported = nil // it may have arrived
+	if err != nil {
+		p.reported = nil // the report may or may not have arrived, so the next one must not be skipped
 		return false, err
+	}
+	if p.self != self {
+		p.reported = nil // the member was replaced during the request, so the response is not for it
+		return false, nil
 	}
 	p.reported = sent
 	if p.unsaved {
 		return false, p.problems.store
 	}
 	changed := a.Version != p.version
-	p.version, p.problems.assignment = a.Version, p.assign(a, changed)
+	p.problems.assignment = p.assign(a, changed)
+	p.version = a.Version // after assign, which clears the version when it joins a quorum
 	p.publish()
 	return p.proposed != nil, nil
 }
@@ -170,10 +180,10 @@ func (p *Peer) ensureKey() error {
 	r := record{Node: p.record.Node, Seed: make([]byte, ed25519.SeedSize)}
 	rand.Read(r.Seed)
 	self, err := newIdentity(r.Node, r.Seed)
-	if err == nil {
-		err = p.cfg.Store.Write(StateFile, r.encode())
-	}
 	if err != nil {
+		return fmt.Errorf("cannot save a key for the trust quorum: %w", err)
+	}
+	if err := p.cfg.Store.Write(StateFile, r.encode()); err != nil {
 		return fmt.Errorf("cannot save a key for the trust quorum: %w", err)
 	}
 	p.reset(r, self)
@@ -182,14 +192,22 @@ func (p *Peer) ensureKey() error {
 
 func (p *Peer) report() api.QuorumReport {
 	addresses := p.cfg.Network.Addresses()
-	r := api.QuorumReport{Key: p.self.public, Addresses: addresses[:min(len(addresses), api.MaxQuorumAddresses)], Quorum: p.record.Quorum, Error: p.problem(), Disks: p.disks}
-	if p.isUsable() { // a report acknowledges what is saved
+	r := api.QuorumReport{
+		Key:       p.self.public,
+		Addresses: addresses[:min(len(addresses), api.MaxQuorumAddresses)],
+		Quorum:    p.record.Quorum,
+		Error:     p.problem(),
+		Disks:     p.disks,
+	}
+	// The control plane takes the reported state as an acknowledgement, so report only state that is saved.
+	if p.isUsable() {
 		r.State = mustMarshal(p.member.Report())
 	}
 	return r
 }
 
-// assign applies an assignment. One without an instruction changes nothing that is saved.
+// assign applies an assignment from the control plane. changed says whether its version is new. An
+// assignment without an instruction leaves the saved state alone.
 func (p *Peer) assign(a api.QuorumAssignment, changed bool) error {
 	if changed {
 		defer notify(p.tickNow)
@@ -223,16 +241,19 @@ func (p *Peer) assign(a api.QuorumAssignment, changed bool) error {
 	return err
 }
 
-// join pins a quorum and the key that signs for it. A member keeps both, because its disks depend on them.
+// join records the quorum that this node belongs to and the control plane's signing key for it. Once a
+// certificate lists the node as a member, neither can change, because its disk keys depend on them.
 func (p *Peer) join(name string, signingKey []byte) error {
-	switch r := &p.record; {
-	case p.member != nil && r.Quorum == name && bytes.Equal(r.SigningKey, signingKey):
+	if p.member != nil && p.record.Quorum == name && bytes.Equal(p.record.SigningKey, signingKey) {
 		return nil
-	case !p.isMember():
-	case r.Quorum != name:
-		return fmt.Errorf("refusing to join quorum %s, because this node's disks depend on quorum %s; if the control plane was restored, use a backup that has that quorum", name, r.Quorum)
-	default:
-		return fmt.Errorf("refusing the instruction for quorum %s, because the control plane signs with another key than before; if it was restored, use a backup that has the old key", name)
+	}
+	if p.isMember() {
+		if p.record.Quorum != name {
+			return fmt.Errorf("refusing to join quorum %s, because this node's disks depend on quorum %s; "+
+				"if the control plane was restored, use a backup that has that quorum", name, p.record.Quorum)
+		}
+		return fmt.Errorf("refusing the instruction for quorum %s, because the control plane signs with another key than before; "+
+			"if it was restored, use a backup that has the old key", name)
 	}
 	r := record{Node: p.record.Node, Seed: p.record.Seed, Quorum: name, SigningKey: signingKey}
 	m, err := newMember(r, p.self)
@@ -244,21 +265,25 @@ func (p *Peer) join(name string, signingKey []byte) error {
 	return nil
 }
 
-// setAddresses updates the peers' addresses. A peer without a valid new one keeps its old ones.
+// setAddresses updates the peers' addresses. If none of a peer's new addresses is valid, its old addresses stay.
 func (p *Peer) setAddresses(peers []api.QuorumPeer) {
 	for _, peer := range peers {
 		id := quorum.MemberID(peer.Member)
-		addresses := slices.DeleteFunc(slices.Clone(peer.Addresses[:min(len(peer.Addresses), api.MaxQuorumAddresses)]), func(a string) bool {
+		if id == p.self.id || !p.knows(id) {
+			continue
+		}
+		addresses := slices.Clone(peer.Addresses[:min(len(peer.Addresses), api.MaxQuorumAddresses)])
+		addresses = slices.DeleteFunc(addresses, func(a string) bool {
 			_, err := netip.ParseAddrPort(a)
 			return err != nil
 		})
-		if len(addresses) == 0 || id == p.self.id || !p.knows(id) || slices.Equal(addresses, p.record.Peers[id]) {
+		if len(addresses) == 0 || slices.Equal(addresses, p.record.Peers[id]) {
 			continue
 		}
 		if p.record.Peers == nil {
 			p.record.Peers = map[quorum.MemberID][]string{}
 		}
 		p.record.Peers[id] = addresses
-		p.noteMoved()
+		p.markAddressesUnsaved()
 	}
 }

@@ -27,7 +27,8 @@ func newIdentity(node string, seed []byte) (*identity, error) {
 		return nil, errors.New("a member needs a node ID and a key")
 	}
 	key := ed25519.NewKeyFromSeed(seed)
-	public, template := key.Public().(ed25519.PublicKey), &x509.Certificate{Subject: pkix.Name{CommonName: node}}
+	public := key.Public().(ed25519.PublicKey)
+	template := &x509.Certificate{Subject: pkix.Name{CommonName: node}}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
 	if err != nil {
 		return nil, err
@@ -35,14 +36,15 @@ func newIdentity(node string, seed []byte) (*identity, error) {
 	return &identity{quorum.NewMemberID(node, public), public, tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}}, nil
 }
 
-// tlsConfig accepts only the peer want, or if that is empty, anyone who proves an identity.
+// tlsConfig returns a configuration for mutual TLS that accepts only the peer want. If want is empty, it
+// accepts any peer with an Ed25519 key, and the caller must check whether that peer is a member.
 func (i *identity) tlsConfig(want quorum.MemberID) *tls.Config {
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{protocol}, SessionTicketsDisabled: true,
 		Certificates: []tls.Certificate{i.certificate}, ClientAuth: tls.RequireAnyClientCert,
 		InsecureSkipVerify: true, // VerifyConnection replaces the check of the chain
 		VerifyConnection: func(s tls.ConnectionState) error {
-			if id := peerID(s); id == "" || want != "" && id != want {
+			if id := peerID(s); id == "" || (want != "" && id != want) {
 				return errors.New("something other than this member answers there")
 			}
 			return nil
@@ -50,7 +52,7 @@ func (i *identity) tlsConfig(want quorum.MemberID) *tls.Config {
 	}
 }
 
-// peerID returns "" if the peer has no Ed25519 key.
+// peerID returns the member ID in the peer's certificate, or "" if the peer has no Ed25519 key.
 func peerID(s tls.ConnectionState) quorum.MemberID {
 	if len(s.PeerCertificates) != 1 {
 		return ""

@@ -29,7 +29,7 @@ func (p *Peer) KeysChanged() <-chan struct{} { return p.keysChanged }
 // Epoch returns the newest unlocked epoch, or why there is none.
 func (k *Keys) Epoch() (uint64, error) { return uint64(k.ring.Epoch()), k.err }
 
-// DiskKey derives the key of a disk from what its header records.
+// DiskKey derives the key of a disk. The arguments are the values recorded in the disk's header.
 func (k *Keys) DiskKey(quorumName string, epoch uint64, node, disk string) ([]byte, error) {
 	switch {
 	case k.err != nil:
@@ -41,7 +41,7 @@ func (k *Keys) DiskKey(quorumName string, epoch uint64, node, disk string) ([]by
 	return key.Reveal(), err
 }
 
-// String says whether the keys are available. It differs whenever the keys do.
+// String names the unlocked epoch, or says why the keys are unavailable.
 func (k *Keys) String() string {
 	if k.err != nil {
 		return k.err.Error()
@@ -57,7 +57,7 @@ func (p *Peer) currentKeys() *Keys {
 		return &Keys{err: errRemoved}
 	case !p.isMember():
 		return &Keys{err: errNoQuorum}
-	case p.unsaved: // a disk must not move to an epoch that a restart would forget
+	case p.unsaved: // keep the previous keys: a disk must not move to an epoch that a restart would forget
 		return p.keys.Load()
 	case m.Keys() == nil:
 		c := m.Certificate()

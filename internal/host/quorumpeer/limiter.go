@@ -15,9 +15,9 @@ const (
 	maxNonMemberMessages = 4
 )
 
-// A connLimiter limits the connections that have not proved to come from a member. Those from a member's
-// address count only against that address, so that no flood from elsewhere displaces them. A new
-// connection displaces the oldest, so that holding connections open achieves nothing.
+// A connLimiter limits the connections that have not yet proved that they come from a member. A connection
+// from a member's address counts only against that address, so a flood from elsewhere cannot displace it.
+// At a limit, a new connection displaces the oldest, so an attacker gains nothing by keeping connections open.
 type connLimiter struct {
 	waiting  []pendingConn // oldest first
 	second   time.Time     // start of the current rate window
@@ -49,6 +49,7 @@ func (l *connLimiter) admit(c pendingConn, now time.Time) bool {
 	return true
 }
 
+// makeRoom closes the oldest of the waiting connections that counts selects, if there are limit of them.
 func (l *connLimiter) makeRoom(limit int, counts func(pendingConn) bool) {
 	counted := slices.DeleteFunc(slices.Clone(l.waiting), func(c pendingConn) bool { return !counts(c) })
 	if len(counted) >= limit {

@@ -38,10 +38,10 @@ func (t TCP) parse() (netip.AddrPort, error) {
 		address = "0.0.0.0" + address // Go listens on IPv6 too
 	}
 	a, err := netip.ParseAddrPort(address)
-	if err != nil || a.Port() == 0 {
-		return a, fmt.Errorf("%s must be IP:PORT or :PORT, not %q", ListenVariable, t.Address)
+	if err == nil && a.Port() != 0 {
+		return a, nil
 	}
-	return a, nil
+	return a, fmt.Errorf("%s must be IP:PORT or :PORT, not %q", ListenVariable, t.Address)
 }
 
 // Listen implements Network.
@@ -85,7 +85,8 @@ func (t TCP) Addresses() (addresses []string) {
 	return addresses
 }
 
-// Dial implements Network. It connects from the listener's address, which peers learn that way.
+// Dial implements Network. It connects from the listener's IP address, because a peer takes a
+// connection's source address as the place to reach this member.
 func (t TCP) Dial(ctx context.Context, address string) (net.Conn, error) {
 	var d net.Dialer
 	if a, err := t.parse(); err == nil && !a.Addr().IsUnspecified() {

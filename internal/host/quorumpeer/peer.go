@@ -3,7 +3,7 @@
 // control plane, and provides the keys of the node's encrypted disks.
 //
 // A [Peer] starts from its saved state, and needs no control plane to unlock. It has no listener
-// unless its node is in a quorum, and no timer while nothing is unanswered.
+// unless its node is in a quorum, and it runs a timer only while it has something to retry.
 // Package quorum describes the protocol.
 package quorumpeer
 
@@ -25,7 +25,7 @@ import (
 	"muster.internal/internal/domain/quorum"
 )
 
-// tickInterval is how often a member repeats what is unanswered.
+// tickInterval is how often a member resends unanswered messages and retries failed steps.
 const tickInterval = time.Second
 
 // Config holds what a Peer needs from its node. All fields are required.
@@ -48,24 +48,24 @@ type Peer struct {
 	reportNow   chan struct{}
 	exchanging  sync.Mutex // keeps reports and assignments in order
 
-	mu        sync.Mutex
-	loaded    bool
-	record    record
-	self      *identity      // nil until the control plane asks for a report
-	member    *quorum.Member // nil until the first instruction
-	unsaved   bool           // the member must not be used until record is saved
-	moved     bool           // record has new addresses, which can wait if the disk is full
-	published *quorum.Certificate
-	proposed  []quorum.MemberID // of the epoch that is being prepared
-	problems  problems
-	logged    string // the problem that was logged last
+	mu               sync.Mutex
+	loaded           bool
+	record           record
+	self             *identity           // nil until the control plane asks for a report
+	member           *quorum.Member      // nil until the first instruction
+	unsaved          bool                // the member must not be used until record is saved
+	addressesUnsaved bool                // record has new addresses; the member stays usable if saving them fails
+	published        *quorum.Certificate // the content of CertificateFile
+	proposed         []quorum.MemberID   // the members of the epoch that is being prepared
+	problems         problems
+	logged           string // the problem that was logged last
 
 	listener net.Listener
 	remotes  map[quorum.MemberID]*remote
 	limiter  connLimiter
 
 	link     ControlPlane // nil while the node has no link
-	control  ControlPlane // link, once the saved state is known to be this node's
+	control  ControlPlane // the same as link, once the saved state is known to be this node's
 	version  string       // of the last assignment
 	disks    []api.QuorumDisk
 	reported []byte // the last report that the control plane accepted
@@ -76,10 +76,18 @@ type problems struct{ store, assignment, listen, protocol error }
 
 // Start loads the saved state and runs the member until ctx is done or Close is called.
 func Start(ctx context.Context, cfg Config) *Peer {
-	p := &Peer{cfg: cfg, remotes: map[quorum.MemberID]*remote{}, keysChanged: make(chan struct{}, 1), tickNow: make(chan struct{}, 1), reportNow: make(chan struct{}, 1)}
+	p := &Peer{
+		cfg:         cfg,
+		remotes:     map[quorum.MemberID]*remote{},
+		keysChanged: make(chan struct{}, 1),
+		tickNow:     make(chan struct{}, 1),
+		reportNow:   make(chan struct{}, 1),
+	}
 	p.ctx, p.stop = context.WithCancel(ctx)
 	p.keys.Store(&Keys{err: errNoQuorum})
-	busy := p.tick() // a standalone member has its keys before the first apply
+	// The first tick runs before Start returns, so that a member that needs no peer to unlock has its
+	// keys before the agent's first apply.
+	busy := p.tick()
 	p.running.Go(func() { p.tickWhileBusy(busy) })
 	p.running.Go(p.reportChanges)
 	return p
@@ -104,7 +112,8 @@ func (p *Peer) Leave() error {
 		return nil
 	}
 	p.reset(record{}, nil)
-	p.loaded, p.unsaved, p.link, p.control = true, true, nil, nil
+	p.loaded, p.unsaved = true, true
+	p.link, p.control = nil, nil
 	p.save()
 	return p.problems.store
 }
@@ -125,12 +134,16 @@ func (p *Peer) tickWhileBusy(busy bool) {
 	}
 }
 
-// tick repeats whatever has failed or is unanswered, and reports whether there was anything.
+// tick retries loading, saving and listening if they have failed, and resends unanswered messages. It
+// reports whether another tick is needed.
 func (p *Peer) tick() (busy bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer p.publish()
-	if !p.load() || !p.save() {
+	if !p.load() {
+		return true
+	}
+	if !p.save() {
 		return true
 	}
 	p.updateListener()
@@ -139,13 +152,17 @@ func (p *Peer) tick() (busy bool) {
 		p.apply(out)
 		busy = len(out.Send) > 0
 	}
-	return busy || p.unsaved || p.moved || p.problems.listen != nil
+	return busy || p.needsSave() || p.problems.listen != nil
 }
 
 // reset replaces the member's identity and state.
 func (p *Peer) reset(r record, self *identity) {
 	p.disconnect()
-	p.record, p.self, p.member, p.proposed, p.version, p.problems = r, self, nil, nil, "", problems{}
+	p.record, p.self = r, self
+	p.member = nil
+	p.proposed = nil
+	p.version = ""
+	p.problems = problems{}
 }
 
 func newMember(r record, self *identity) (*quorum.Member, error) {
@@ -159,26 +176,36 @@ func newMember(r record, self *identity) (*quorum.Member, error) {
 // apply saves the member's new state, and then sends its messages.
 func (p *Peer) apply(out quorum.Output) {
 	if !out.Save.IsZero() {
-		p.record.State, p.unsaved, p.problems.protocol = out.Save.Reveal(), true, nil
+		p.record.State = out.Save.Reveal()
+		p.unsaved = true
+		p.problems.protocol = nil
 		notify(p.tickNow)
 	}
 	if out.Err != nil {
 		p.problems.protocol = out.Err
 	}
 	if !p.save() {
-		return // the peers repeat their messages
+		return // send nothing that depends on unsaved state; the peers will repeat their requests
 	}
 	for _, e := range out.Send {
 		p.send(e)
 	}
 }
 
-// isUsable reports whether the member may take a step.
+// isUsable reports whether the member exists and its state is saved, so that it may process messages.
 func (p *Peer) isUsable() bool { return p.member != nil && !p.unsaved }
 
 // isMember reports whether the newest certificate lists this member.
-func (p *Peer) isMember() bool {
-	return p.member != nil && p.member.Certificate() != nil && !p.member.Expunged() && p.member.Certificate().Has(p.self.id)
+func (p *Peer) isMember() bool { return isInCertificate(p.member, p.self) }
+
+// isInCertificate reports whether m, which may be nil, has a certificate that lists self, and has not
+// been expunged.
+func isInCertificate(m *quorum.Member, self *identity) bool {
+	if m == nil || m.Expunged() {
+		return false
+	}
+	c := m.Certificate()
+	return c != nil && c.Has(self.id)
 }
 
 // knows reports whether id is a present or a proposed member.
@@ -186,7 +213,8 @@ func (p *Peer) knows(id quorum.MemberID) bool {
 	return p.member != nil && (p.member.Knows(id) || slices.Contains(p.proposed, id))
 }
 
-// publish makes the effects of a step visible to the disk driver, the log and the control plane.
+// publish passes on changes of the member's state: it updates the keys that the disk driver reads, logs
+// a new problem, and triggers a report to the control plane.
 func (p *Peer) publish() {
 	if keys, old := p.currentKeys(), p.keys.Load(); keys.String() != old.String() {
 		p.keys.Store(keys)
@@ -214,7 +242,7 @@ func (p *Peer) problem() string {
 	}
 	var unreachable []quorum.MemberID
 	for _, id := range slices.Sorted(maps.Keys(p.remotes)) {
-		// The first attempts often fail, because the peer is starting too.
+		// Count a peer only after several attempts. The first often fail because the peer is starting too.
 		if r := p.remotes[id]; r.err != nil && r.delay >= maxUrgentDelay && p.member.WaitsFor(id) {
 			unreachable = append(unreachable, id)
 		}
@@ -223,7 +251,8 @@ func (p *Peer) problem() string {
 		return ""
 	}
 	first := unreachable[0]
-	return fmt.Sprintf("cannot reach %s; node %s: %v; check that it is running, and that no firewall blocks the port", api.Count(len(unreachable), "member"), first.Node(), p.remotes[first].err)
+	return fmt.Sprintf("cannot reach %s; node %s: %v; check that it is running, and that no firewall blocks the port",
+		api.Count(len(unreachable), "member"), first.Node(), p.remotes[first].err)
 }
 
 // notify signals c unless a signal is already pending.

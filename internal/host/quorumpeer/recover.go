@@ -33,18 +33,19 @@ func encrypt(recipient string, secret quorum.Secret) ([]byte, error) {
 // decrypt returns the secret of c. recoveryKey is the content of an age identity file.
 func decrypt(c *quorum.Certificate, recoveryKey []byte) ([]byte, error) {
 	identities, err := age.ParseIdentities(bytes.NewReader(recoveryKey))
-	if err != nil { // it could quote the key
+	if err != nil { // the error is not passed on, because it could quote the key
 		return nil, errors.New("cannot read the recovery key: it must be an age identity, a line that begins with AGE-SECRET-KEY-")
 	}
 	r, err := age.Decrypt(bytes.NewReader(c.Recovery), identities...)
 	if err != nil {
-		return nil, fmt.Errorf("this recovery key does not open epoch %d of quorum %s; use the key whose public half begins with %.24s", c.Epoch, c.Quorum, c.Recipient)
+		return nil, fmt.Errorf("this recovery key does not open epoch %d of quorum %s; use the key whose public half begins with %.24s",
+			c.Epoch, c.Quorum, c.Recipient)
 	}
 	return io.ReadAll(r)
 }
 
-// Unlock returns the disk keys of a certificate's epoch and all earlier ones. It needs no member and
-// no control plane. The keys have no Node.
+// Unlock uses the recovery key to return the disk keys of a certificate's epoch and all earlier epochs.
+// It needs no member and no control plane. The result's Node is empty.
 func Unlock(c *quorum.Certificate, recoveryKey []byte) (*Keys, error) {
 	secret, err := decrypt(c, recoveryKey)
 	if err != nil {
@@ -65,7 +66,7 @@ func Recover(ctx context.Context, s Store, network Network, recoveryKey []byte) 
 	switch {
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return nil, fmt.Errorf("cannot read the trust quorum's saved state: %w", err)
-	case m == nil || m.Expunged() || m.Certificate() == nil || !m.Certificate().Has(self.id):
+	case !isInCertificate(m, self):
 		return nil, errors.New("this machine is not a member of a trust quorum; to open a disk without one, see `muster-host quorum disk-key -h`")
 	}
 	secret, err := decrypt(m.Certificate(), recoveryKey)
@@ -87,7 +88,8 @@ func Recover(ctx context.Context, s Store, network Network, recoveryKey []byte) 
 	return m.Certificate(), nil
 }
 
-// recover returns why the secret does not unlock the member, or "".
+// recover unlocks the member with an epoch's secret that Recover has sent. It returns "" on success, and
+// otherwise the reason for the failure.
 func (p *Peer) recover(secret []byte) (refusal string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -101,7 +103,7 @@ func (p *Peer) recover(secret []byte) (refusal string) {
 	}
 	p.cfg.Log("the recovery key was used to unlock the trust quorum")
 	p.apply(out)
-	notify(p.tickNow) // it may have a proposal to deal
+	notify(p.tickNow) // now that it is unlocked, the member may be able to deal the shares of a proposed epoch
 	if p.unsaved {
 		return "cannot unlock: " + p.problem()
 	}

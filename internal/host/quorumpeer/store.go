@@ -22,7 +22,8 @@ const (
 	// StateFile holds the member's private key and its share.
 	StateFile = "quorum"
 	// CertificateFile is a copy of the newest certificate, for use with the recovery key. It holds
-	// no secret, and stays when the member leaves. That of a former quorum is kept under its name.
+	// no secret, and stays when the member leaves. If the node joins another quorum, the old
+	// certificate is kept in a file named after its quorum.
 	CertificateFile = "quorum-certificate.json"
 )
 
@@ -57,8 +58,8 @@ func (d *Dir) Write(name string, data []byte) error {
 	return atomicfile.SyncDir(d.Path)
 }
 
-// A record is the content of StateFile, where a line with its hash precedes it. There is no second
-// copy, because an older one would bring back a deleted share.
+// A record is the content of StateFile, where a line with its hash precedes it. No backup of the file is
+// kept, because an older version could bring back a deleted share.
 type record struct {
 	Node       string `json:"node"`
 	Seed       []byte `json:"seed"` // of the member's Ed25519 key
@@ -67,7 +68,8 @@ type record struct {
 	State      []byte `json:"state,omitempty"` // of the quorum.Member
 	// Listening is the address of the last listener, for Recover.
 	Listening string `json:"listening,omitempty"`
-	// Peers has the addresses that the control plane sent, and Seen others that peers came from.
+	// Peers has each peer's addresses according to the control plane. Seen has the address from which a
+	// peer has connected, if that was not among them.
 	Peers map[quorum.MemberID][]string `json:"peers,omitempty"`
 	Seen  map[quorum.MemberID]string   `json:"seen,omitempty"`
 }
@@ -76,6 +78,8 @@ var errDamaged = errors.New("its checksum is wrong")
 
 func checksum(data []byte) []byte { return fmt.Appendf(nil, "%x", sha256.Sum256(data)) }
 
+// encode returns the content of StateFile. For a record without a key it returns nil, which makes
+// Store.Write delete the file.
 func (r record) encode() []byte {
 	if r.Seed == nil {
 		return nil
@@ -95,25 +99,31 @@ func readState(s Store) (r record, self *identity, m *quorum.Member, err error) 
 	if !bytes.Equal(sum, checksum(data)) {
 		return record{}, nil, nil, errDamaged
 	}
-	if json.Unmarshal(data, &r) != nil { // its error could quote a secret
+	if json.Unmarshal(data, &r) != nil { // the error is not passed on, because it could quote a secret
 		return record{}, nil, nil, errors.New("another version of muster-host wrote it")
 	}
-	if self, err = newIdentity(r.Node, r.Seed); err == nil && r.Quorum != "" {
+	if self, err = newIdentity(r.Node, r.Seed); err != nil {
+		return r, nil, nil, err
+	}
+	if r.Quorum != "" {
 		m, err = newMember(r, self)
 	}
 	return r, self, m, err
 }
 
 // load reads the saved state if that has not succeeded yet. Only a file that is known to be damaged
-// is ever replaced: any other error may pass.
+// is ever replaced. Any other error may be temporary, so load then reports false and can be retried.
 func (p *Peer) load() (ok bool) {
 	if p.loaded {
 		return true
 	}
-	switch r, self, m, err := readState(p.cfg.Store); {
+	r, self, m, err := readState(p.cfg.Store)
+	switch {
 	case err == nil:
 		p.record, p.self, p.member = r, self, m
-		_ = p.saveCertificate() // in case the last save was cut short; a full disk must not stop the unlock
+		// The last save may have been cut short before it wrote the certificate. An error is ignored,
+		// because a full disk must not keep the member from unlocking.
+		_ = p.saveCertificate()
 	case errors.Is(err, errDamaged):
 		p.cfg.Log("the saved state of the trust quorum is damaged; this node will join as a new member")
 	case !errors.Is(err, fs.ErrNotExist):
@@ -124,20 +134,25 @@ func (p *Peer) load() (ok bool) {
 	return true
 }
 
-func (p *Peer) noteMoved() {
-	p.moved = true
-	notify(p.tickNow) // starts the retries
+// markAddressesUnsaved records that an address in p.record has changed, and triggers a tick, which saves it.
+func (p *Peer) markAddressesUnsaved() {
+	p.addressesUnsaved = true
+	notify(p.tickNow)
 }
+
+func (p *Peer) needsSave() bool { return p.unsaved || p.addressesUnsaved }
 
 // save writes the record if it has changed, and reports whether the member may be used.
 func (p *Peer) save() (ok bool) {
-	if !p.unsaved && !p.moved {
+	if !p.needsSave() {
 		return true
 	}
 	if p.member != nil {
-		// A revoked member is still told of its revocation.
+		// Drop the addresses of former peers. A revoked peer's addresses stay while the certificate lists
+		// it, because it must still be told of its revocation.
 		gone := func(id quorum.MemberID) bool {
-			return !p.knows(id) && !(p.isMember() && p.member.Certificate().Has(id))
+			isListed := p.isMember() && p.member.Certificate().Has(id)
+			return !p.knows(id) && !isListed
 		}
 		maps.DeleteFunc(p.record.Peers, func(id quorum.MemberID, _ []string) bool { return gone(id) })
 		maps.DeleteFunc(p.record.Seen, func(id quorum.MemberID, _ string) bool { return gone(id) })
@@ -146,11 +161,12 @@ func (p *Peer) save() (ok bool) {
 	if err == nil {
 		err = p.saveCertificate()
 	}
-	if err != nil && !p.unsaved {
-		return true
-	} else if err != nil {
-		// The path of the temporary file differs in each attempt.
-		if pathErr := (*fs.PathError)(nil); errors.As(err, &pathErr) {
+	if err != nil {
+		if !p.unsaved {
+			return true // only addresses have changed, and the member can work without saving them
+		}
+		// Leave out the path of the temporary file, which would change the message in each attempt.
+		if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
 			err = pathErr.Err
 		}
 		if p.problems.store == nil {
@@ -159,7 +175,8 @@ func (p *Peer) save() (ok bool) {
 		p.problems.store = fmt.Errorf("cannot write to the agent's state directory, so this member answers no peer: %w", err)
 		return false
 	}
-	p.unsaved, p.moved, p.problems.store = false, false, nil
+	p.unsaved, p.addressesUnsaved = false, false
+	p.problems.store = nil
 	return true
 }
 
@@ -170,7 +187,7 @@ func (p *Peer) saveCertificate() error {
 		return nil
 	}
 	c := p.member.Certificate()
-	old, _ := p.cfg.Store.Read(CertificateFile) // an unreadable one is of no use
+	old, _ := p.cfg.Store.Read(CertificateFile) // an unreadable certificate is not worth keeping
 	var former struct{ Quorum string }
 	if json.Unmarshal(old, &former) == nil && former.Quorum != c.Quorum {
 		if err := p.cfg.Store.Write("quorum-certificate-"+url.PathEscape(former.Quorum)+".json", old); err != nil {

@@ -17,9 +17,9 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// A connection carries frames: a big-endian 32-bit length and that many bytes. The first is the
-// dialer's hello. The others are messages of the protocol, in both directions, so a pair of members
-// works as long as one can reach the other.
+// A connection carries frames: a big-endian 32-bit length and that many bytes. The first frame is the
+// dialer's hello. Later frames are messages of the protocol, in both directions, so two members can
+// communicate as long as either of them can dial the other.
 
 const (
 	handshakeTimeout = 5 * time.Second  // also the lifetime of a non-member's connection
@@ -28,7 +28,8 @@ const (
 	maxHello         = 1 << 10
 	queueLength      = 16 // messages; the protocol repeats those that are dropped
 
-	// Limits of the delay between attempts to reach a peer. A peer that restarts dials by itself.
+	// These limit the delay between attempts to reach a peer. maxUrgentDelay applies while the member
+	// waits for that peer. Otherwise the delay can be long, because a peer that restarts dials by itself.
 	maxUrgentDelay = 4 * time.Second
 	maxDialDelay   = time.Minute
 )
@@ -42,9 +43,9 @@ type hello struct {
 // A remote is this member's contact with a peer.
 type remote struct {
 	inbound, outbound *connection
-	current           *connection        // the one that last received a message
-	queue             chan quorum.Secret // of the connection that is being dialed, or nil
-	err               error              // of the last attempt
+	current           *connection        // whichever of the two last received a message
+	queue             chan quorum.Secret // messages that wait for a dial in progress; nil without one
+	err               error              // why the last dial failed
 	delay             time.Duration
 	dialAt            time.Time
 }
@@ -79,21 +80,27 @@ func readFrame(r io.Reader, limit uint32) ([]byte, error) {
 		return nil, fmt.Errorf("a message has %d bytes, and the limit is %d", size, limit)
 	}
 	data, err := io.ReadAll(io.LimitReader(r, int64(size))) // allocates only for bytes that arrive
-	if err == nil && len(data) < int(size) {
-		err = io.ErrUnexpectedEOF
+	if err != nil {
+		return data, err
 	}
-	return data, err
+	if len(data) < int(size) {
+		return data, io.ErrUnexpectedEOF
+	}
+	return data, nil
 }
 
-// updateListener listens exactly while the node is a present or a proposed member.
+// updateListener opens the listener if the node is a present or a proposed member, and otherwise closes
+// it and all connections.
 func (p *Peer) updateListener() {
 	p.problems.listen = nil
-	if p.member == nil || p.member.Expunged() || !p.knows(p.self.id) || p.ctx.Err() != nil {
+	isInQuorum := p.member != nil && !p.member.Expunged() && p.knows(p.self.id)
+	if !isInQuorum || p.ctx.Err() != nil {
 		p.disconnect()
 		return
 	}
 	for id, r := range p.remotes {
-		if !p.knows(id) && r.inbound == nil && r.outbound == nil && r.queue == nil {
+		isIdle := r.inbound == nil && r.outbound == nil && r.queue == nil
+		if isIdle && !p.knows(id) {
 			delete(p.remotes, id)
 		}
 	}
@@ -109,7 +116,7 @@ func (p *Peer) updateListener() {
 	p.running.Go(func() { p.accept(l) })
 	if address := l.Addr().String(); address != p.record.Listening {
 		p.record.Listening = address
-		p.noteMoved()
+		p.markAddressesUnsaved()
 		p.save()
 	}
 }
@@ -137,11 +144,12 @@ func (p *Peer) accept(l net.Listener) {
 			continue
 		}
 		from, _ := netip.ParseAddrPort(raw.RemoteAddr().String())
-		v := pendingConn{conn: raw, from: from.Addr().Unmap()}
+		pending := pendingConn{conn: raw, from: from.Addr().Unmap()}
 		p.mu.Lock()
-		v.unknown = !p.isPeerAddress(v.from)
-		if self := p.self; p.listener == l && p.limiter.admit(v, time.Now()) {
-			p.running.Go(func() { p.serveInbound(self, v) })
+		self := p.self
+		pending.unknown = !p.isPeerAddress(pending.from)
+		if p.listener == l && p.limiter.admit(pending, time.Now()) {
+			p.running.Go(func() { p.serveInbound(self, pending) })
 		} else {
 			raw.Close()
 		}
@@ -157,7 +165,7 @@ func (p *Peer) addressesOf(id quorum.MemberID) []string {
 	return p.record.Peers[id]
 }
 
-// isPeerAddress reports whether ip belongs to a peer, or is the one from which Recover connects.
+// isPeerAddress reports whether ip belongs to a peer, or is the local address from which Recover connects.
 func (p *Peer) isPeerAddress(ip netip.Addr) bool {
 	matches := func(address string) bool {
 		a, _ := netip.ParseAddrPort(address)
@@ -176,6 +184,8 @@ func (p *Peer) isPeerAddress(ip netip.Addr) bool {
 	return matches(localAddress(p.record.Listening))
 }
 
+// serveInbound reads the hello of an accepted connection. It then serves the peer or, if the dialer has
+// this member's own key, answers a request from Recover.
 func (p *Peer) serveInbound(self *identity, v pendingConn) {
 	defer func() {
 		v.conn.Close()
@@ -185,12 +195,17 @@ func (p *Peer) serveInbound(self *identity, v pendingConn) {
 	}()
 	c := &connection{raw: v.conn, tls: tls.Server(v.conn, self.tlsConfig("")), queue: make(chan quorum.Secret, queueLength), unconfirmed: true}
 	c.raw.SetDeadline(time.Now().Add(handshakeTimeout))
-	var h hello
-	if data, err := readFrame(c.tls, maxHello); err != nil || strictjson.UnmarshalKnown(data, &h) != nil {
+	data, err := readFrame(c.tls, maxHello)
+	if err != nil {
 		return
 	}
-	if c.peer = peerID(c.tls.ConnectionState()); c.peer == self.id {
-		writeFrame(c.tls, []byte(p.recover(h.Secret))) // Recover reports a missing answer
+	var h hello
+	if err := strictjson.UnmarshalKnown(data, &h); err != nil {
+		return
+	}
+	c.peer = peerID(c.tls.ConnectionState())
+	if c.peer == self.id {
+		writeFrame(c.tls, []byte(p.recover(h.Secret))) // if the write fails, Recover reports that it got no answer
 		return
 	}
 	c.address = netip.AddrPortFrom(v.from, h.Port)
@@ -217,7 +232,13 @@ func (p *Peer) serve(self *identity, c *connection) {
 	})
 	for count := 0; ; count++ {
 		data, err := readFrame(c.tls, quorum.MaxMessageSize)
-		if err != nil || !p.receive(self, c, data) || c.unconfirmed && count >= maxNonMemberMessages {
+		if err != nil {
+			break
+		}
+		if !p.receive(self, c, data) {
+			break
+		}
+		if c.unconfirmed && count >= maxNonMemberMessages {
 			break
 		}
 	}
@@ -240,7 +261,7 @@ func (p *Peer) receive(self *identity, c *connection, data []byte) (ok bool) {
 		return false
 	}
 	out := p.member.Receive(c.peer, data)
-	// The message may have been the certificate that makes its sender a member.
+	// Check the sender only now, because the message may have been the certificate that makes it a member.
 	if p.knows(c.peer) {
 		p.markActive(c)
 		p.apply(out)
@@ -265,7 +286,8 @@ func (p *Peer) receive(self *identity, c *connection, data []byte) (ok bool) {
 // markActive makes c the connection for messages to its peer, and saves the peer's address.
 func (p *Peer) markActive(c *connection) {
 	r := p.remote(c.peer)
-	r.current, r.err, r.delay, r.dialAt = c, nil, 0, time.Time{}
+	r.current, r.err = c, nil
+	r.delay, r.dialAt = 0, time.Time{}
 	c.raw.SetDeadline(time.Now().Add(idleTimeout))
 	if !c.unconfirmed {
 		return
@@ -281,7 +303,7 @@ func (p *Peer) markActive(c *connection) {
 			p.record.Seen = map[quorum.MemberID]string{}
 		}
 		p.record.Seen[c.peer] = address
-		p.noteMoved()
+		p.markAddressesUnsaved()
 	}
 }
 
@@ -299,7 +321,8 @@ func enqueue(queue chan quorum.Secret, data quorum.Secret) {
 	}
 }
 
-// send never blocks, and may drop the message.
+// send queues a message for a peer, and dials the peer if there is no connection. It never blocks: it
+// drops the message if the queue is full or the next dial is not due yet.
 func (p *Peer) send(e quorum.Envelope) {
 	switch r := p.remote(e.To); {
 	case r.current != nil:
@@ -337,7 +360,9 @@ func (p *Peer) dialed(id quorum.MemberID, r *remote, c *connection, err error) b
 	defer p.publish()
 	if err == nil {
 		r.outbound.close()
-		r.outbound, r.current, r.err, c.queue = c, c, nil, queue
+		c.queue = queue
+		r.outbound, r.current = c, c
+		r.err = nil
 		c.raw.SetDeadline(time.Now().Add(idleTimeout))
 		return true
 	}
@@ -346,20 +371,24 @@ func (p *Peer) dialed(id quorum.MemberID, r *remote, c *connection, err error) b
 		if p.member.WaitsFor(id) {
 			limit = maxUrgentDelay
 		}
-		r.err, r.dialAt, r.delay = err, time.Now().Add(r.delay), min(max(2*r.delay, tickInterval/2), limit)
+		r.err = err
+		r.dialAt = time.Now().Add(r.delay)
+		r.delay = min(max(2*r.delay, tickInterval/2), limit)
 	}
 	return false
 }
 
-// dial tries the addresses in order without waiting for the earlier ones to fail, and sends h to the
-// first at which the member answers. The error is that of the first address.
+// dial connects to member id and sends h. It tries the addresses concurrently, each starting addressDelay
+// after the previous one, and keeps the first connection that succeeds. If all fail, it returns the
+// first address's error.
 func dial(ctx context.Context, network Network, self *identity, id quorum.MemberID, addresses []string, h hello) (winner *connection, err error) {
 	if len(addresses) == 0 {
 		return nil, errors.New("its address is unknown")
 	}
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	errs, results := make([]error, len(addresses)), make(chan *connection)
+	errs := make([]error, len(addresses))
+	results := make(chan *connection)
 	for i, address := range addresses {
 		go func() {
 			var c *connection

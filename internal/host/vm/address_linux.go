@@ -15,52 +15,61 @@ import (
 	"muster.internal/internal/sys/udp"
 )
 
-// A bridged guest gets its address from a server that muster does not know, and need not run an agent. But
-// it names that address in every ARP request, and its node receives those like any other neighbor.
+// A bridged guest gets its IP address from a DHCP server that muster does not know, and need not run an
+// agent. Its node therefore learns the address from the guest's ARP requests, which are broadcast and
+// name their sender's address.
 
 const (
 	// maxAddresses is how many addresses are remembered for a guest.
 	maxAddresses = 4
-	// addressTurnover is how often the oldest gives way to another. Each change is a new report on the node's
-	// health, after which the planner waits before it relies on a recent start. A guest must not prolong that at will.
+	// addressTurnover is the least time between two replacements of a guest's oldest address, once it has
+	// maxAddresses. Each change causes a new health report, after which the planner waits before it relies on
+	// a recent start. The limit keeps a guest from prolonging that wait by announcing ever new addresses.
 	addressTurnover = time.Hour
 )
 
-// watchAddresses begins to learn the addresses of guest v, whose record is r, and saves those that are new.
-// Only the agent does.
+// watchAddresses begins to learn the addresses of the bridged guest v, and saves any new addresses in its
+// record r. It does nothing unless Serve has been called, which only the running agent does.
 func (h *Host) watchAddresses(v *resource.VM, r *record) {
+	if h.server == nil || v.Bridge == "" {
+		return
+	}
 	mac, err := net.ParseMAC(v.MACAddress())
-	if h.server == nil || v.Bridge == "" || err != nil {
+	if err != nil {
 		return
 	}
 	g := h.guest(v.Name)
 	g.mu.Lock()
-	if g.mac == nil {
+	if g.mac == nil { // this process has not watched the guest yet
 		g.addresses = r.Addresses
 	}
 	g.mac = mac
 	seen := g.addresses
 	g.mu.Unlock()
 	if !slices.Equal(seen, r.Addresses) {
-		_, _ = h.update(v.Name, func(r *record) { r.Addresses = seen }) // the next probe tries again
+		_, _ = h.update(v.Name, func(r *record) { r.Addresses = seen }) // if this fails, the next probe tries again
 	}
-	h.server.watching.Do(func() {
-		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, int(udp.NetworkOrder(unix.ETH_P_ARP)))
-		if err != nil {
-			h.server.Log(fmt.Sprintf("cannot listen for ARP, so the addresses of guests stay unknown: %v", err))
-			return
-		}
-		socket := os.NewFile(uintptr(fd), "arp")
-		context.AfterFunc(h.server.ctx, func() { socket.Close() })
-		h.server.running.Go(func() {
-			for packet := make([]byte, 64); ; {
-				n, err := socket.Read(packet)
-				if err != nil {
-					return
-				}
-				h.noteARP(packet[:n], time.Now())
+	h.server.watching.Do(h.server.listenForARP)
+}
+
+// listenForARP passes the ARP packets of all interfaces to noteARP, in the background until the server stops.
+func (s *server) listenForARP() {
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, int(udp.NetworkOrder(unix.ETH_P_ARP)))
+	if err != nil {
+		s.Log(fmt.Sprintf("cannot listen for ARP, so the addresses of guests stay unknown: %v", err))
+		return
+	}
+	socket := os.NewFile(uintptr(fd), "arp")
+	context.AfterFunc(s.ctx, func() { socket.Close() })
+	s.running.Go(func() {
+		packet := make([]byte, 64)
+		for {
+			n, err := socket.Read(packet)
+			if err != nil {
+				return
 			}
-		})
+			s.noteARP(packet[:n], time.Now())
+		}
 	})
 }
 
@@ -71,7 +80,7 @@ func (h *Host) noteARP(packet []byte, now time.Time) {
 		return
 	}
 	mac, address := packet[8:14], netip.AddrFrom4([4]byte(packet[14:18]))
-	if address.IsUnspecified() { // a probe for an address that it does not have yet
+	if address.IsUnspecified() { // the sender is probing for an address that it does not have yet
 		return
 	}
 	h.mu.Lock()
@@ -81,7 +90,8 @@ func (h *Host) noteARP(packet []byte, now time.Time) {
 		hasRoom := len(g.addresses) < maxAddresses || now.Sub(g.addressAt) >= addressTurnover
 		if hasRoom && slices.Equal(g.mac, mac) && !slices.Contains(g.addresses, address.String()) {
 			g.addressAt = now
-			g.addresses = append(slices.Clone(g.addresses[max(0, len(g.addresses)+1-maxAddresses):]), address.String())
+			dropped := max(0, len(g.addresses)+1-maxAddresses)
+			g.addresses = append(slices.Clone(g.addresses[dropped:]), address.String())
 		}
 		g.mu.Unlock()
 	}

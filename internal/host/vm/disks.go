@@ -36,7 +36,8 @@ const (
 	maxSeedFileBytes = 1 << 20
 )
 
-// makeCopyDirectory creates the directory for one copy of v's disks. QEMU may pass through it.
+// makeCopyDirectory creates the directory for one copy of v's disks, and the guest's directory above it.
+// Their mode lets QEMU's account reach the files, but not list them.
 func makeCopyDirectory(v *resource.VM, directory string) error {
 	all := []string{v.Path(), directory}
 	if v.Directory == "" {
@@ -50,7 +51,8 @@ func makeCopyDirectory(v *resource.VM, directory string) error {
 	return nil
 }
 
-// linkCurrent makes currentLink match the record.
+// linkCurrent points the guest's symbolic link currentLink at the disks in r.Disks. It removes the link
+// if that points at a copy which a migration has given up.
 func linkCurrent(r *record) error {
 	link := filepath.Join(r.VM.Path(), currentLink)
 	target, _ := os.Readlink(link) // empty if there is no link
@@ -59,8 +61,9 @@ func linkCurrent(r *record) error {
 	case r.Given != "" && target == filepath.Base(r.Given):
 		err = os.Remove(link)
 	case filepath.Dir(r.Disks) == r.VM.Path() && target != filepath.Base(r.Disks):
-		os.Remove(link) // Symlink reports a failure
-		if err = os.Symlink(filepath.Base(r.Disks), link); errors.Is(err, fs.ErrNotExist) {
+		os.Remove(link) // if the old link stays, Symlink fails
+		err = os.Symlink(filepath.Base(r.Disks), link)
+		if errors.Is(err, fs.ErrNotExist) {
 			return nil // the directory is not mounted, or was deleted
 		}
 	default:
@@ -92,7 +95,8 @@ func runQEMUImg(timeout time.Duration, args ...string) ([]byte, error) {
 	var problems bytes.Buffer
 	cmd := exec.CommandContext(ctx, "qemu-img", args...)
 	cmd.Env, cmd.Stderr = append(os.Environ(), "LC_ALL=C"), &problems
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // it must not write beside its successor
+	// qemu-img must die with the agent. Otherwise the restarted agent would start a second one on the same disk.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.Output()
 	switch {
 	case errors.Is(err, exec.ErrNotFound):
@@ -108,13 +112,14 @@ func runQEMUImg(timeout time.Duration, args ...string) ([]byte, error) {
 // A volume is a disk as qemu-img opens it.
 type volume struct {
 	format, name string
-	err          error // why it cannot be opened; size returns it
+	err          error // why the volume cannot be opened; the method size returns this error
 }
 
 func volumeOf(directory string, d resource.VMDisk) volume {
 	if c := d.Ceph; c != nil {
 		user, _, err := readKeyring(c.Keyring)
-		return volume{"raw", fmt.Sprintf("rbd:%s/%s:id=%s:conf=%s:keyring=%s", c.Pool, c.Image, user, cephConfig, c.Keyring), err}
+		name := fmt.Sprintf("rbd:%s/%s:id=%s:conf=%s:keyring=%s", c.Pool, c.Image, user, cephConfig, c.Keyring)
+		return volume{format: "raw", name: name, err: err}
 	}
 	return volume{format: "qcow2", name: diskFile(directory, d)}
 }
@@ -128,20 +133,21 @@ func (v volume) size() (int64, error) {
 		return 0, nil
 	}
 	out, err := runQEMUImg(callTimeout, "info", "--force-share", "--output=json", "-f", v.format, v.name)
-	if err != nil && strings.Contains(err.Error(), "error reading header") && strings.Contains(err.Error(), "No such file") { // of an RBD image
-		return 0, nil
+	if err != nil {
+		if strings.Contains(err.Error(), "error reading header") && strings.Contains(err.Error(), "No such file") {
+			return 0, nil // this is how qemu-img reports a missing RBD image
+		}
+		return 0, err
 	}
 	var info struct {
 		Size int64 `json:"virtual-size"`
 	}
-	if err == nil {
-		err = json.Unmarshal(out, &info)
-	}
+	err = json.Unmarshal(out, &info)
 	return info.Size, err
 }
 
 func (v volume) create(size int64) error {
-	if filepath.IsAbs(v.name) { // qemu-img would make it readable for everyone
+	if filepath.IsAbs(v.name) { // create the file first, because qemu-img would make it readable for everyone
 		if err := os.WriteFile(v.name, nil, 0o600); err != nil {
 			return err
 		}
@@ -151,12 +157,15 @@ func (v volume) create(size int64) error {
 }
 
 func (v volume) resize(size int64, options ...string) error {
-	_, err := runQEMUImg(callTimeout, append(append([]string{"resize", "-q", "-f", v.format}, options...), v.name, strconv.FormatInt(size, 10))...)
+	args := append([]string{"resize", "-q", "-f", v.format}, options...)
+	args = append(args, v.name, strconv.FormatInt(size, 10))
+	_, err := runQEMUImg(callTimeout, args...)
 	return err
 }
 
-// provideDisk creates a disk if it is missing, and returns whether it must grow. It does not
-// disturb a running guest.
+// provideDisk creates a disk if it is missing, or fails in that case if mustExist is set. It reports
+// whether an existing disk is smaller than declared, but does not resize it, so it is safe while the
+// guest is running.
 func (h *Host) provideDisk(directory string, d resource.VMDisk, mustExist bool) (grow bool, err error) {
 	target, want := volumeOf(directory, d), d.SizeMiB<<20
 	size, err := target.size()
@@ -185,6 +194,9 @@ func (h *Host) provideDisk(directory string, d resource.VMDisk, mustExist bool) 
 	return false, createFile(target, image, want)
 }
 
+// createInCeph creates an RBD image and copies the base image, if it has a name, into it. Until the copy
+// is complete, the size exceeds the declared size by unfinishedBytes. unfinished means that an
+// interrupted attempt has left the RBD image in that state.
 func createInCeph(target, image volume, size int64, unfinished bool) error {
 	if image.name == "" && !unfinished {
 		return target.create(size)
@@ -200,6 +212,8 @@ func createInCeph(target, image volume, size int64, unfinished bool) error {
 	return target.resize(size, "--shrink")
 }
 
+// createFile creates a disk file and copies the base image, if it has a name, into it. The file gets its
+// final name only when it is complete.
 func createFile(target, image volume, size int64) error {
 	partial := volume{format: target.format, name: filepath.Join(filepath.Dir(target.name), ".partial")}
 	defer os.Remove(partial.name)
@@ -215,11 +229,15 @@ func createFile(target, image volume, size int64) error {
 	return errors.Join(os.Rename(partial.name, target.name), atomicfile.SyncDir(filepath.Dir(target.name)))
 }
 
+// fill copies image into the existing volume target. It does nothing if image has no name.
 func fill(target, image volume, options ...string) error {
 	if image.name == "" {
 		return nil
 	}
-	_, err := runQEMUImg(convertTimeout, append(append([]string{"convert", "-q", "-n", "-t", "writeback", "-f", image.format, "-O", target.format}, options...), image.name, target.name)...)
+	args := []string{"convert", "-q", "-n", "-t", "writeback", "-f", image.format, "-O", target.format}
+	args = append(args, options...)
+	args = append(args, image.name, target.name)
+	_, err := runQEMUImg(convertTimeout, args...)
 	return err
 }
 
@@ -242,30 +260,40 @@ func (h *Host) downloadImage(d resource.VMDisk, path string) (format string, err
 		return "", err
 	}
 	format, size, err := inspectImage(f)
-	if err == nil && size > uint64(d.SizeMiB)<<20 {
-		err = fmt.Errorf("it needs %d MiB; raise size_mib", (size-1)>>20+1)
-	}
 	if err != nil {
 		return "", fmt.Errorf("cannot use the image %s: %w", resource.PublicURL(d.URL), err)
+	}
+	if size > uint64(d.SizeMiB)<<20 {
+		needMiB := (size-1)>>20 + 1 // rounded up
+		return "", fmt.Errorf("cannot use the image %s: it needs %d MiB; raise size_mib", resource.PublicURL(d.URL), needMiB)
 	}
 	return format, nil
 }
 
 // foreignMagic identifies formats that would be copied as if they were raw, and would not boot.
-var foreignMagic = map[string]string{"\x1f\x8b": "gzip", "\xfd7zXZ": "xz", "\x28\xb5\x2f\xfd": "zstd", "BZh": "bzip2", "PK\x03\x04": "zip", "KDMV": "VMDK", "vhdxfile": "VHDX", "conectix": "VHD"}
+var foreignMagic = map[string]string{
+	"\x1f\x8b":         "gzip",
+	"\xfd7zXZ":         "xz",
+	"\x28\xb5\x2f\xfd": "zstd",
+	"BZh":              "bzip2",
+	"PK\x03\x04":       "zip",
+	"KDMV":             "VMDK",
+	"vhdxfile":         "VHDX",
+	"conectix":         "VHD",
+}
 
 // inspectImage returns the format and virtual size of an image. It reads the header itself,
 // because qemu-img would open the files that an image refers to, such as this machine's disks.
 func inspectImage(image io.ReadSeeker) (format string, size uint64, err error) {
-	header := make([]byte, 80) // QEMU's docs/interop/qcow2.rst
+	header := make([]byte, 80) // see QEMU's docs/interop/qcow2.rst for the fields
 	length, err := image.Seek(0, io.SeekEnd)
-	if err == nil {
-		_, err = image.Seek(0, io.SeekStart)
-	}
-	if err == nil {
-		_, err = io.ReadFull(image, header)
-	}
 	if err != nil {
+		return "", 0, fmt.Errorf("cannot read its header: %w", err)
+	}
+	if _, err := image.Seek(0, io.SeekStart); err != nil {
+		return "", 0, fmt.Errorf("cannot read its header: %w", err)
+	}
+	if _, err := io.ReadFull(image, header); err != nil {
 		return "", 0, fmt.Errorf("cannot read its header: %w", err)
 	}
 	for magic, name := range foreignMagic {
@@ -277,8 +305,11 @@ func inspectImage(image io.ReadSeeker) (format string, size uint64, err error) {
 		return "raw", uint64(length), nil
 	}
 	const externalDataFile = 1 << 2
-	version, backingFile, features := binary.BigEndian.Uint32(header[4:]), binary.BigEndian.Uint64(header[8:]), binary.BigEndian.Uint64(header[72:])
-	if backingFile != 0 || version > 2 && features&externalDataFile != 0 {
+	version := binary.BigEndian.Uint32(header[4:])
+	hasBackingFile := binary.BigEndian.Uint64(header[8:]) != 0
+	features := binary.BigEndian.Uint64(header[72:])
+	hasDataFile := version > 2 && features&externalDataFile != 0
+	if hasBackingFile || hasDataFile {
 		return "", 0, errors.New("it refers to a backing file or a data file; flatten it with qemu-img convert")
 	}
 	return "qcow2", binary.BigEndian.Uint64(header[24:]), nil
@@ -289,7 +320,10 @@ func buildSeed(v *resource.VM) ([]byte, error) {
 	if v.UserDataFile == "" && v.NetworkDataFile == "" {
 		return nil, nil
 	}
-	files := map[string][]byte{"meta-data": fmt.Appendf(nil, "instance-id: %s\nlocal-hostname: %q\n", v.UUID(), v.Name), "user-data": []byte("#cloud-config\n")}
+	files := map[string][]byte{
+		"meta-data": fmt.Appendf(nil, "instance-id: %s\nlocal-hostname: %q\n", v.UUID(), v.Name),
+		"user-data": []byte("#cloud-config\n"),
+	}
 	for name, path := range map[string]string{"user-data": v.UserDataFile, "network-config": v.NetworkDataFile} {
 		if path == "" {
 			continue
@@ -299,7 +333,7 @@ func buildSeed(v *resource.VM) ([]byte, error) {
 			return nil, fmt.Errorf("cannot read the guest's %s: %w", name, err)
 		}
 	}
-	w, err := iso9660.NewWriter() // its temporary directory is private
+	w, err := iso9660.NewWriter() // the writer's temporary directory is private, so the user data is not exposed
 	if err != nil {
 		return nil, err
 	}
@@ -315,14 +349,17 @@ func buildSeed(v *resource.VM) ([]byte, error) {
 }
 
 func readSmallFile(path string) ([]byte, error) {
-	if info, err := os.Stat(path); err != nil {
+	info, err := os.Stat(path)
+	if err != nil {
 		return nil, err
-	} else if !info.Mode().IsRegular() || info.Size() > maxSeedFileBytes {
+	}
+	if !info.Mode().IsRegular() || info.Size() > maxSeedFileBytes {
 		return nil, fmt.Errorf("%s must be a regular file of at most 1 MiB", path)
 	}
 	return os.ReadFile(path)
 }
 
+// writeSeed saves a guest's cloud-init volume in directory, or deletes the file if seed is nil.
 func writeSeed(directory string, seed []byte) error {
 	if seed == nil {
 		return os.RemoveAll(filepath.Join(directory, seedFile))
@@ -344,14 +381,20 @@ func readKeyring(path string) (user string, key []byte, err error) {
 	users := 0
 	for line := range strings.Lines(string(text)) {
 		line = strings.TrimSpace(line)
-		if name, is := strings.CutPrefix(line, "[client."); is {
-			user, users = strings.TrimSuffix(name, "]"), users+1
+		if name, ok := strings.CutPrefix(line, "[client."); ok {
+			user = strings.TrimSuffix(name, "]")
+			users++
 		} else if name, value, _ := strings.Cut(line, "="); strings.TrimSpace(name) == "key" {
 			key, err = base64.StdEncoding.DecodeString(strings.TrimSpace(value))
 		}
 	}
-	if err != nil || users != 1 || len(key) == 0 || strings.ContainsAny(user, `:\`) {
-		return "", nil, fmt.Errorf("%s must hold one Ceph client and its key, as ceph auth get prints them", path)
+	errInvalid := fmt.Errorf("%s must hold one Ceph client and its key, as ceph auth get prints them", path)
+	if err != nil {
+		return "", nil, errInvalid
+	}
+	// The user's name becomes part of an RBD address, in which a colon or a backslash is special.
+	if users != 1 || len(key) == 0 || strings.ContainsAny(user, `:\`) {
+		return "", nil, errInvalid
 	}
 	return user, key, nil
 }
@@ -369,26 +412,31 @@ func (c *conn) setSecrets(v *resource.VM) (users map[string]string, err error) {
 			return nil, fmt.Errorf("disk %s: %w", d.Name, err)
 		}
 		users[d.Name] = user
-		secret, err := c.SecretLookupByUsage(cephUsage, secretUsage(v, d))
-		if err != nil {
-			definition, _ := (&libvirtxml.Secret{Ephemeral: "yes", Private: "yes", Usage: &libvirtxml.SecretUsage{Type: "ceph", Name: secretUsage(v, d)}}).Marshal() // cannot fail
-			secret, err = c.SecretDefineXML(definition, 0)
-		}
-		if err == nil {
-			err = c.SecretSetValue(secret, key, 0)
-		}
-		if err != nil {
+		if err := c.setSecret(secretUsage(v, d), key); err != nil {
 			return nil, fmt.Errorf("cannot give libvirt the Ceph key of disk %s: %w", d.Name, err)
 		}
 	}
 	return users, nil
 }
 
+// setSecret sets the value of the Ceph secret with this usage name, and defines the secret if necessary.
+func (c *conn) setSecret(name string, key []byte) error {
+	secret, err := c.SecretLookupByUsage(cephUsage, name)
+	if err != nil {
+		usage := &libvirtxml.SecretUsage{Type: "ceph", Name: name}
+		definition, _ := (&libvirtxml.Secret{Ephemeral: "yes", Private: "yes", Usage: usage}).Marshal() // cannot fail
+		if secret, err = c.SecretDefineXML(definition, 0); err != nil {
+			return err
+		}
+	}
+	return c.SecretSetValue(secret, key, 0)
+}
+
 func (c *conn) deleteSecrets(v *resource.VM) {
 	for _, d := range v.Disks {
 		if d.Ceph != nil {
 			if secret, err := c.SecretLookupByUsage(cephUsage, secretUsage(v, d)); err == nil {
-				_ = c.SecretUndefine(secret) // it ends with libvirtd in any case
+				_ = c.SecretUndefine(secret) // if this fails, the ephemeral secret still disappears when libvirtd exits
 			}
 		}
 	}

@@ -65,9 +65,10 @@ func newMarker(l layout) string {
 
 func parseMarker(text string) (l layout, err error) {
 	var m marker
-	if err = xml.Unmarshal([]byte(text), &m); err == nil {
-		err = json.Unmarshal([]byte(m.Layout), &l)
+	if err := xml.Unmarshal([]byte(text), &m); err != nil {
+		return l, err
 	}
+	err = json.Unmarshal([]byte(m.Layout), &l)
 	return l, err
 }
 
@@ -88,23 +89,41 @@ func (l layout) domainXML() (string, error) {
 	}
 	if l.HasSeed {
 		devices.Disks = append(devices.Disks, libvirtxml.DomainDisk{
-			Device: "disk", Driver: &libvirtxml.DomainDiskDriver{Name: "qemu", Type: "raw"}, Source: fileSource(filepath.Join(l.Directory, seedFile)),
-			Target: &libvirtxml.DomainDiskTarget{Dev: "vdz", Bus: "virtio"}, ReadOnly: &libvirtxml.DomainDiskReadOnly{}, Address: slot(slotSeed),
+			Device:   "disk",
+			Driver:   &libvirtxml.DomainDiskDriver{Name: "qemu", Type: "raw"},
+			Source:   fileSource(filepath.Join(l.Directory, seedFile)),
+			Target:   &libvirtxml.DomainDiskTarget{Dev: "vdz", Bus: "virtio"},
+			ReadOnly: &libvirtxml.DomainDiskReadOnly{},
+			Address:  slot(slotSeed),
 		})
 	}
 	if v.Bridge != "" {
 		devices.Interfaces = []libvirtxml.DomainInterface{{
-			MAC: &libvirtxml.DomainInterfaceMAC{Address: v.MACAddress()}, Model: &libvirtxml.DomainInterfaceModel{Type: "virtio"}, Address: slot(slotNetwork),
-			Source: &libvirtxml.DomainInterfaceSource{Bridge: &libvirtxml.DomainInterfaceSourceBridge{Bridge: v.Bridge}},
-			ROM:    &libvirtxml.DomainROM{Enabled: "no"}, // its size differs between distributions, which prevents migration
+			MAC:     &libvirtxml.DomainInterfaceMAC{Address: v.MACAddress()},
+			Model:   &libvirtxml.DomainInterfaceModel{Type: "virtio"},
+			Address: slot(slotNetwork),
+			Source:  &libvirtxml.DomainInterfaceSource{Bridge: &libvirtxml.DomainInterfaceSourceBridge{Bridge: v.Bridge}},
+			// The size of the NIC's boot ROM differs between distributions, which would prevent migration.
+			ROM: &libvirtxml.DomainROM{Enabled: "no"},
 		}}
 	}
 	d := libvirtxml.Domain{
-		Type: l.Accelerator, Name: v.Name, UUID: v.UUID(), Metadata: &libvirtxml.DomainMetadata{XML: newMarker(l)},
-		Memory: &libvirtxml.DomainMemory{Value: uint(v.MemoryMiB), Unit: "MiB"}, VCPU: &libvirtxml.DomainVCPU{Value: uint(v.CPUs)},
-		OS: &libvirtxml.DomainOS{Type: &libvirtxml.DomainOSType{Type: "hvm", Arch: architecture, Machine: l.Machine}, BootDevices: []libvirtxml.DomainBootDevice{{Dev: "hd"}}},
-		CPU: &libvirtxml.DomainCPU{Mode: "custom", Match: "exact", Model: &libvirtxml.DomainCPUModel{Value: v.Model(), Fallback: "forbid"},
-			Topology: &libvirtxml.DomainCPUTopology{Sockets: 1, Cores: v.CPUs, Threads: 1}},
+		Type:     l.Accelerator,
+		Name:     v.Name,
+		UUID:     v.UUID(),
+		Metadata: &libvirtxml.DomainMetadata{XML: newMarker(l)},
+		Memory:   &libvirtxml.DomainMemory{Value: uint(v.MemoryMiB), Unit: "MiB"},
+		VCPU:     &libvirtxml.DomainVCPU{Value: uint(v.CPUs)},
+		OS: &libvirtxml.DomainOS{
+			Type:        &libvirtxml.DomainOSType{Type: "hvm", Arch: architecture, Machine: l.Machine},
+			BootDevices: []libvirtxml.DomainBootDevice{{Dev: "hd"}},
+		},
+		CPU: &libvirtxml.DomainCPU{
+			Mode:     "custom",
+			Match:    "exact",
+			Model:    &libvirtxml.DomainCPUModel{Value: v.Model(), Fallback: "forbid"},
+			Topology: &libvirtxml.DomainCPUTopology{Sockets: 1, Cores: v.CPUs, Threads: 1},
+		},
 		Features: &libvirtxml.DomainFeatureList{ACPI: &libvirtxml.DomainFeature{}, APIC: &libvirtxml.DomainFeatureAPIC{}},
 		Devices:  devices,
 	}
@@ -114,8 +133,12 @@ func (l layout) domainXML() (string, error) {
 func (l layout) disk(index int) libvirtxml.DomainDisk {
 	d := l.VM.Disks[index]
 	disk := libvirtxml.DomainDisk{
-		Device: "disk", Serial: d.Name, Target: &libvirtxml.DomainDiskTarget{Dev: diskTarget(index), Bus: "virtio"}, Address: slot(slotFirstDisk + index),
-		Driver: &libvirtxml.DomainDiskDriver{Name: "qemu", Type: "qcow2", Discard: "unmap"}, Source: fileSource(diskFile(l.Directory, d)),
+		Device:  "disk",
+		Serial:  d.Name,
+		Target:  &libvirtxml.DomainDiskTarget{Dev: diskTarget(index), Bus: "virtio"},
+		Address: slot(slotFirstDisk + index),
+		Driver:  &libvirtxml.DomainDiskDriver{Name: "qemu", Type: "qcow2", Discard: "unmap"},
+		Source:  fileSource(diskFile(l.Directory, d)),
 	}
 	if c := d.Ceph; c != nil {
 		disk.Driver.Type, disk.Driver.Cache = "raw", "none"

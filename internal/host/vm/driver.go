@@ -16,10 +16,12 @@ import (
 )
 
 const (
-	// fenceTimeout shortens the shutdown on an expunged node, because a replacement may be waiting.
+	// fenceTimeout limits a guest's shutdown on an expunged node. It is short, because another node may be
+	// waiting to start the guest, which it can do only after this copy has stopped.
 	fenceTimeout = 10 * time.Second
 	pollInterval = 100 * time.Millisecond
-	// buttonInterval repeats the power button, which a guest ignores while it boots.
+	// buttonInterval is how often a shutdown presses the power button again, because a guest ignores the
+	// button while it boots.
 	buttonInterval = 2 * time.Second
 )
 
@@ -31,32 +33,42 @@ func (h *Host) Read(name string) (resource.State, error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.IsActive() && r.Step != resource.MigrationReleased { // a hung libvirtd must not keep the attempt from being canceled
+	if r.IsActive() && r.Step != resource.MigrationReleased {
+		// During a migration, answer from the record alone. Otherwise a hung libvirtd would keep the agent
+		// from applying the instruction that cancels the migration.
 		s := r.VM.Definition()
-		s[resource.FieldMigration], s[resource.FieldRunning], s[resource.FieldEnabled] = r.Instruction.String(), resource.YesNo(r.Holds), resource.Yes
+		s[resource.FieldMigration] = r.Instruction.String()
+		s[resource.FieldRunning] = resource.YesNo(r.Holds)
+		s[resource.FieldEnabled] = resource.Yes
 		return s, nil
 	}
 	d, err := h.inspect(name, &r, callTimeout)
-	if err == nil && d.state == resource.GuestRunning && r.VM.Name == "" {
-		r, err = h.rebuildRecord(name, d)
+	if err != nil {
+		return nil, err
+	}
+	if d.state == resource.GuestRunning && r.VM.Name == "" {
+		if r, err = h.rebuildRecord(name, d); err != nil {
+			return nil, err
+		}
 	}
 	switch {
-	case err != nil:
-		return nil, err
 	case d.foreign:
 		return resource.State{resource.FieldType: resource.TypeForeignDomain}, nil
 	case !r.Declared && !d.exists():
 		return nil, nil
 	}
 	s := r.VM.Definition()
-	s[resource.FieldMigration], s[resource.FieldRunning], s[resource.FieldInstance] = r.Instruction.String(), resource.YesNo(d.exists() && r.Holds), r.Instance
+	s[resource.FieldMigration] = r.Instruction.String()
+	s[resource.FieldRunning] = resource.YesNo(d.exists() && r.Holds)
+	s[resource.FieldInstance] = r.Instance
 	switch {
 	case d.exists() && !r.Holds:
-		s[resource.FieldEnabled] = resource.Yes // a copy that has yet to be destroyed
+		s[resource.FieldEnabled] = resource.Yes // this node may not run the guest, but has yet to destroy its domain
 	case d.state == resource.GuestPaused && !r.MustResume:
 		s[resource.FieldFailure] = describePause(name, d)
 	case !d.exists() && r.mustRun():
-		if s[resource.FieldStartPending] = resource.Yes; r.hasCrashed() {
+		s[resource.FieldStartPending] = resource.Yes
+		if r.hasCrashed() {
 			s[resource.FieldFailure] = "the guest has powered off, or QEMU has exited"
 		}
 	}
@@ -73,7 +85,10 @@ func describePause(name string, d domain) string {
 // rebuildRecord restores the lost record of a running guest.
 func (h *Host) rebuildRecord(name string, d domain) (record, error) {
 	l, err := parseMarker(d.marker)
-	if err != nil || l.VM.Name != name {
+	if err != nil {
+		return record{}, errForeign
+	}
+	if l.VM.Name != name {
 		return record{}, errForeign
 	}
 	return h.update(name, func(r *record) {
@@ -91,10 +106,11 @@ func (h *Host) Put(v *resource.VM, placement string) error {
 		return err
 	}
 	h.watchAddresses(v, &r)
-	if blocker := r.BootBlocker(v.Migration, placement); blocker != "" && v.Migration == nil {
+	if blocker := r.BootBlocker(v.Migration, placement); blocker != "" {
+		if v.Migration != nil {
+			return nil // the migration decides where the guest runs
+		}
 		return errors.New("not started: " + blocker)
-	} else if blocker != "" {
-		return nil
 	}
 	g := h.guest(v.Name)
 	g.changing.Lock()
@@ -103,12 +119,15 @@ func (h *Host) Put(v *resource.VM, placement string) error {
 	if err != nil {
 		return err
 	}
-	if d.exists() && (v.Migration != nil || len(resource.VMRestartFields(r.VM.Definition(), v.Definition())) == 0) {
+	needsRestart := v.Migration == nil && len(resource.VMRestartFields(r.VM.Definition(), v.Definition())) > 0
+	if d.exists() && !needsRestart {
 		return nil
 	}
 	return h.boot(v, &r)
 }
 
+// instruct saves the declaration v and its migration instruction in the guest's record. If a new attempt
+// makes this node the destination, instruct prepares to receive the guest, or records why it cannot.
 func (h *Host) instruct(v *resource.VM, placement string) (record, error) {
 	m := v.Migration
 	if m != nil && h.server == nil {
@@ -118,26 +137,28 @@ func (h *Host) instruct(v *resource.VM, placement string) (record, error) {
 	if err != nil {
 		return r, err
 	}
-	var unfit error
-	arrives := r.IsNew(m) && m.Role == resource.MigrationDestination && !r.Holds
-	if arrives && m.Action == resource.MigrationStart {
-		unfit = h.server.prepare(v)
+	var prepareErr error
+	isIncoming := r.IsNew(m) && m.Role == resource.MigrationDestination && !r.Holds
+	if isIncoming && m.Action == resource.MigrationStart {
+		prepareErr = h.server.prepare(v)
 	}
 	return h.update(v.Name, func(r *record) {
 		if r.IsNew(m) {
 			r.CopiedMiB, r.PauseMillis = 0, 0
 		}
 		held := r.Holds
-		if r.Instruct(v, placement); r.Holds && !held {
+		r.Instruct(v, placement)
+		if r.Holds && !held {
 			r.markStarted()
 		}
-		if unfit != nil {
-			r.Fail("the destination cannot take the guest: " + unfit.Error())
+		if prepareErr != nil {
+			r.Fail("the destination cannot take the guest: " + prepareErr.Error())
 		}
-		if arrives || r.VM.Name == "" {
+		if isIncoming || r.VM.Name == "" {
 			r.define(v)
 		}
-		r.Declared, r.Instruction, r.DeclaredFor = true, m, placement
+		r.Declared = true
+		r.Instruction, r.DeclaredFor = m, placement
 		r.VM.ShutdownTimeout, r.VM.MigrationTimeout = v.ShutdownTimeout, v.MigrationTimeout
 	})
 }
@@ -154,8 +175,8 @@ func (h *Host) Restart(v *resource.VM) error {
 	return h.boot(v, &r)
 }
 
-// boot starts the guest as v. If it is running, everything that can be checked or prepared comes
-// before its shutdown.
+// boot starts the guest as v declares it, after shutting it down if it is running. All checks and
+// preparations that are possible come before the shutdown, so that their failure leaves the guest running.
 func (h *Host) boot(v *resource.VM, r *record) error {
 	if blocker := r.BootBlocker(r.Instruction, r.DeclaredFor); blocker != "" {
 		return errors.New("not started: " + blocker)
@@ -172,20 +193,20 @@ func (h *Host) boot(v *resource.VM, r *record) error {
 	if err != nil {
 		return err
 	}
-	var small []resource.VMDisk
+	var toGrow []resource.VMDisk
 	for i, d := range v.Disks {
 		grow, err := h.provideDisk(directory, d, r.mustExist(v, i))
 		if err != nil {
 			return fmt.Errorf("disk %s: %w", d.Name, err)
 		}
 		if grow {
-			small = append(small, d)
+			toGrow = append(toGrow, d)
 		}
 	}
 	if err := h.shutDown(v.Name, v.ShutdownDuration()); err != nil {
 		return err
 	}
-	for _, d := range small {
+	for _, d := range toGrow {
 		if err := volumeOf(directory, d).resize(d.SizeMiB << 20); err != nil {
 			return fmt.Errorf("cannot grow disk %s: %w", d.Name, err)
 		}
@@ -221,10 +242,10 @@ func checkHypervisor(v *resource.VM) (h *resource.Hypervisor, err error) {
 // there are none yet. A copy that was given up or has not fully arrived is never chosen.
 func (h *Host) chooseDirectory(v *resource.VM, r *record) (string, error) {
 	directory := r.Disks
-	if filepath.Dir(directory) != v.Path() {
-		target, err := os.Readlink(filepath.Join(v.Path(), currentLink))
-		directory = filepath.Join(v.Path(), filepath.Base(target))
-		if err != nil || directory == r.Given {
+	if filepath.Dir(directory) != v.Path() { // the record names no copy in the declared directory
+		directory = linkedCopy(v)
+		if directory == "" || directory == r.Given {
+			// Do not create empty disks while the guest's own disks are still in a previous directory.
 			if _, err := os.Stat(r.Disks); err == nil && r.Holds && r.VM.HasLocalDisks() {
 				return "", fmt.Errorf("its disks are in %s; keep that directory, or stop the guest and move it to %s", r.VM.Path(), v.Path())
 			}
@@ -234,19 +255,30 @@ func (h *Host) chooseDirectory(v *resource.VM, r *record) (string, error) {
 	if err := makeCopyDirectory(v, directory); err != nil {
 		return "", err
 	}
-	_, err := h.update(v.Name, func(r *record) { r.Disks = directory }) // a later try continues there
+	// Record the directory now, so that a retry after a failure uses it again.
+	_, err := h.update(v.Name, func(r *record) { r.Disks = directory })
 	return directory, err
 }
 
+// linkedCopy returns the directory that the guest's currentLink points at, or "" if there is no such link.
+func linkedCopy(v *resource.VM) string {
+	target, err := os.Readlink(filepath.Join(v.Path(), currentLink))
+	if err != nil {
+		return ""
+	}
+	return filepath.Join(v.Path(), filepath.Base(target))
+}
+
+// start records that this node runs the guest, and then creates its domain in libvirt.
 func (h *Host) start(l layout) error {
 	r, err := h.update(l.VM.Name, func(r *record) {
 		r.define(&l.VM)
 		r.Boot(l.Directory)
 	})
-	if err == nil {
-		err = linkCurrent(&r)
-	}
 	if err != nil {
+		return err
+	}
+	if err := linkCurrent(&r); err != nil {
 		return err
 	}
 	l.VM = r.VM
@@ -260,37 +292,44 @@ func (h *Host) start(l layout) error {
 			return err
 		}
 		if _, err := c.DomainCreateXML(text, libvirt.DomainNone); err != nil {
-			return fmt.Errorf("cannot start the guest: %w", describe(err))
+			return fmt.Errorf("cannot start the guest: %w", describeLibvirtError(err))
 		}
 		return nil
 	})
-	if err == nil {
-		_, err = h.update(l.VM.Name, func(r *record) {
-			r.markStarted()
-			r.BootedAt = time.Now().UTC()
-		})
+	if err != nil {
+		return err
 	}
+	_, err = h.update(l.VM.Name, func(r *record) {
+		r.markStarted()
+		r.BootedAt = time.Now().UTC()
+	})
 	return err
 }
 
 // shutDown presses the power button, and kills the guest if it is paused or has not powered off
 // within the timeout.
 func (h *Host) shutDown(name string, timeout time.Duration) error {
-	if _, err := h.update(name, func(r *record) { r.Instance, r.BootID, r.Addresses = "", "", nil }); err != nil {
+	_, err := h.update(name, func(r *record) {
+		r.Instance, r.BootID = "", ""
+		r.Addresses = nil
+	})
+	if err != nil {
 		timeout = 0 // the guest must stop even if the state directory is full
 	}
-	err := withLibvirt(timeout+callTimeout, func(c *conn) error {
+	err = withLibvirt(timeout+callTimeout, func(c *conn) error {
 		var pressed time.Time
 		for began := time.Now(); ; time.Sleep(pollInterval) {
 			d, err := c.lookup(name)
 			switch {
-			case err != nil || !d.exists():
+			case err != nil:
 				return err
+			case !d.exists():
+				return nil
 			case time.Since(began) >= timeout, d.state == resource.GuestPaused && pressed.IsZero():
 				return c.destroy(d)
 			case time.Since(pressed) >= buttonInterval:
 				pressed = time.Now()
-				_ = c.DomainShutdownFlags(d.handle, libvirt.DomainShutdownAcpiPowerBtn) // fails while it powers off
+				_ = c.DomainShutdownFlags(d.handle, libvirt.DomainShutdownAcpiPowerBtn) // this fails while the guest is powering off
 			}
 		}
 	})
@@ -304,6 +343,7 @@ func (h *Host) shutDown(name string, timeout time.Duration) error {
 	return nil
 }
 
+// destroy kills a domain. It succeeds if the domain is gone afterwards, even if libvirt reported an error.
 func (c *conn) destroy(d domain) error {
 	err := c.DomainDestroy(d.handle)
 	if now, e := c.lookup(d.handle.Name); e == nil && !now.exists() {
@@ -317,7 +357,8 @@ func (h *Host) Halt(name string) error {
 	return h.stop(name, "the guest was stopped", 0, func(*record) {})
 }
 
-// Stop is like Halt on a node that was expunged.
+// Stop shuts the guest down because its node was expunged. Unlike Halt, it waits at most fenceTimeout, and
+// gives up this node's right to run the guest.
 func (h *Host) Stop(name string) error {
 	const reason = "the node was expunged"
 	return h.stop(name, reason, fenceTimeout, func(r *record) { r.Abandon(reason) })
@@ -326,22 +367,34 @@ func (h *Host) Stop(name string) error {
 // Remove shuts the guest down and forgets it. Its disks stay.
 func (h *Host) Remove(name string) error {
 	const reason = "the guest is no longer declared"
-	if r, err := h.load(name); err != nil || r.VM.Name == "" {
+	r, err := h.load(name)
+	if err != nil {
 		return errors.Join(err, h.shutDown(name, 0))
+	}
+	if r.VM.Name == "" { // there is no record to update
+		return h.shutDown(name, 0)
 	}
 	if err := h.stop(name, reason, 0, func(r *record) { r.Abandon(reason) }); err != nil {
 		return err
 	}
-	r, err := h.update(name, func(r *record) { r.Declared, r.Instruction = false, nil })
+	r, err = h.update(name, func(r *record) { r.Declared, r.Instruction = false, nil })
+	if err != nil {
+		return err
+	}
+	// Delete the cloud-init seeds, which may hold secrets.
 	for _, directory := range []string{r.Disks, r.Given} {
-		if err == nil && directory != "" {
-			err = writeSeed(directory, nil) // it may hold secrets
+		if directory == "" {
+			continue
+		}
+		if err := writeSeed(directory, nil); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// stop shuts a guest down within its own timeout or, unless that is zero, within limit.
+// stop fails the guest's migration, if any, with reason, and shuts the guest down. It then lets stopped
+// update the record. A positive limit caps the guest's own shutdown timeout.
 func (h *Host) stop(name, reason string, limit time.Duration, stopped func(*record)) error {
 	g := h.guest(name)
 	r, saveErr := h.update(name, func(r *record) { r.Fail(reason) })
@@ -352,10 +405,12 @@ func (h *Host) stop(name, reason string, limit time.Duration, stopped func(*reco
 	if limit > 0 {
 		timeout = min(timeout, limit)
 	} else {
-		_, _, _ = h.settleWithin(name, fenceTimeout) // resumes a guest that a migration has paused, which is killed otherwise
+		// Resume a guest that a migration has paused, because shutDown kills a paused guest.
+		_, _, _ = h.settleWithin(name, fenceTimeout)
 	}
-	if err := h.shutDown(name, timeout); err != nil || saveErr != nil {
-		return errors.Join(saveErr, err)
+	// The guest must stop even if its record could not be saved.
+	if err := errors.Join(saveErr, h.shutDown(name, timeout)); err != nil {
+		return err
 	}
 	if _, err := h.update(name, stopped); err != nil {
 		return err
@@ -400,15 +455,19 @@ func (h *Host) Status(name, placement string) *resource.GuestStatus {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	s := new(r.Report(r.Instruction, placement))
-	s.State, s.Addresses, s.Error = g.seen.state, g.addresses, cleanText(s.Error)
+	s.State = g.seen.state
+	s.Addresses = g.addresses
+	s.Error = cleanText(s.Error)
 	s.BootedAt = r.BootedAt
 	if s.Attempt == "" || s.Attempt != r.Migration.Attempt {
 		return s
 	}
-	if s.State == resource.GuestStopped && r.Step == resource.MigrationDone && r.MustResume { // last inspected before it arrived
+	if s.State == resource.GuestStopped && r.Step == resource.MigrationDone && r.MustResume {
+		// The guest was last inspected before it arrived here. It now exists, and has yet to be resumed.
 		s.State = resource.GuestPaused
 	}
-	s.CopiedMiB, s.TotalMiB, s.PauseMillis = r.CopiedMiB, r.CopiedMiB, r.PauseMillis
+	s.CopiedMiB, s.TotalMiB = r.CopiedMiB, r.CopiedMiB
+	s.PauseMillis = r.PauseMillis
 	if g.transfer == s.Attempt && r.Step == resource.MigrationCopying {
 		s.CopiedMiB, s.TotalMiB = g.copied, g.total
 	}
@@ -423,7 +482,8 @@ func (h *Host) IsForeign(name string) bool {
 	return g.seen.foreign
 }
 
-// cleanText returns one short line of ASCII, which the control plane accepts.
+// cleanText reduces text to one line of at most 250 printable ASCII characters, so that the control plane
+// accepts it in a report.
 func cleanText(text string) string {
 	return fmt.Sprintf("%.250s", strings.Join(strings.FieldsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' }), " "))
 }

@@ -25,7 +25,8 @@ func callerOf(c net.Conn) string {
 func (h *handshakes) add(c net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.pending = append(h.pending, c); len(h.pending) <= maxHandshakes {
+	h.pending = append(h.pending, c)
+	if len(h.pending) <= maxHandshakes {
 		return
 	}
 	counts, most := map[string]int{}, 0
@@ -39,7 +40,7 @@ func (h *handshakes) add(c net.Conn) {
 	h.pending = slices.Delete(h.pending, i, i+1)
 }
 
-// remove ends the handshake of c.
+// remove stops counting c, whose handshake has ended. It does not close c.
 func (h *handshakes) remove(c net.Conn) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -22,13 +22,13 @@ import (
 )
 
 const (
-	// callTimeout covers libvirtd's start, which probes QEMU, and a domain's.
+	// callTimeout is long enough for libvirtd to start, which includes probing QEMU, and to start a domain.
 	callTimeout     = 2 * time.Minute
 	describeTimeout = 20 * time.Second
 	probeTimeout    = 5 * time.Second
 )
 
-// sockets lists those of the modular daemon and of the monolithic one.
+// sockets lists where libvirt listens: as the modular virtqemud, or as the monolithic libvirtd.
 var sockets = []string{"/run/libvirt/virtqemud-sock", "/run/libvirt/libvirt-sock"}
 
 var errNoLibvirt = errors.New("libvirt is not running; install libvirt-daemon-system, qemu-system-x86 and qemu-utils, or their equivalents")
@@ -41,6 +41,8 @@ type conn struct {
 	close func()
 }
 
+// connect connects to the local libvirt. The connection is closed after timeout or when ctx ends, which
+// interrupts any call in progress. It returns errNoLibvirt if nothing listens.
 func connect(ctx context.Context, timeout time.Duration) (*conn, error) {
 	for _, path := range sockets {
 		socket, err := new(net.Dialer).DialContext(ctx, "unix", path)
@@ -55,11 +57,13 @@ func connect(ctx context.Context, timeout time.Duration) (*conn, error) {
 		l := libvirt.NewWithDialer(dialers.NewAlreadyConnected(socket))
 		if err := l.ConnectToURI(libvirt.QEMUSystem); err != nil {
 			cancel()
-			return nil, fmt.Errorf("cannot connect to libvirt: %w", describe(err))
+			return nil, fmt.Errorf("cannot connect to libvirt: %w", describeLibvirtError(err))
 		}
 		return &conn{l, func() {
-			defer time.AfterFunc(probeTimeout, cancel).Stop()
-			_ = l.Disconnect() // only keeps libvirtd from logging an error
+			// A clean disconnect only keeps libvirtd from logging an error, so do not wait long for it.
+			timer := time.AfterFunc(probeTimeout, cancel)
+			defer timer.Stop()
+			_ = l.Disconnect()
 			cancel()
 		}}, nil
 	}
@@ -73,11 +77,12 @@ func withLibvirt(timeout time.Duration, do func(*conn) error) error {
 		return err
 	}
 	defer c.close()
-	return describe(do(c))
+	return describeLibvirtError(do(c))
 }
 
-// describe replaces the client's errors for a closed connection.
-func describe(err error) error {
+// describeLibvirtError returns err, but replaces the libvirt client's obscure errors for a closed connection with a
+// readable one.
+func describeLibvirtError(err error) error {
 	if errors.Is(err, libvirt.ErrInterrupted) || err == syscall.EINVAL || errors.Is(err, net.ErrClosed) {
 		return errors.New("libvirtd has stopped or does not answer")
 	}
@@ -91,53 +96,62 @@ type domain struct {
 	// foreign is set if the name belongs to a domain that muster did not create. state is then
 	// GuestStopped, because it is the state of muster's guest.
 	foreign bool
-	ioError bool   // why it is paused
+	ioError bool   // the domain is paused because of an I/O error
 	marker  string // see newMarker
 }
 
 func (d domain) exists() bool { return d.state != resource.GuestStopped }
 
+// lookup returns the state of the domain with this name. A missing domain counts as stopped.
 func (c *conn) lookup(name string) (domain, error) {
-	handle, err := c.DomainLookupByName(name)
-	d := domain{handle: handle, state: resource.GuestStopped}
-	if err == nil {
-		d.marker, err = c.DomainGetMetadata(handle, int32(libvirt.DomainMetadataElement), libvirt.OptString{markerNamespace}, 0)
+	failed := func(err error) (domain, error) {
+		if libvirt.IsNotFound(err) { // the domain can disappear between any two calls
+			return domain{state: resource.GuestStopped}, nil
+		}
+		return domain{state: resource.GuestUnknown}, err
 	}
-	if e, is := errors.AsType[libvirt.Error](err); is && e.Code == uint32(libvirt.ErrNoDomainMetadata) {
+	handle, err := c.DomainLookupByName(name)
+	if err != nil {
+		return failed(err)
+	}
+	d := domain{handle: handle, state: resource.GuestStopped}
+	d.marker, err = c.DomainGetMetadata(handle, int32(libvirt.DomainMetadataElement), libvirt.OptString{markerNamespace}, 0)
+	if e, ok := errors.AsType[libvirt.Error](err); ok && e.Code == uint32(libvirt.ErrNoDomainMetadata) {
 		return domain{state: resource.GuestStopped, foreign: true}, nil
 	}
-	var state, reason int32
-	if err == nil {
-		state, reason, err = c.DomainGetState(handle, 0)
+	if err != nil {
+		return failed(err)
+	}
+	state, reason, err := c.DomainGetState(handle, 0)
+	if err != nil {
+		return failed(err)
 	}
 	switch {
-	case libvirt.IsNotFound(err):
-		return domain{state: resource.GuestStopped}, nil
-	case err != nil:
-		return domain{state: resource.GuestUnknown}, err
 	case state == int32(libvirt.DomainRunning), state == int32(libvirt.DomainBlocked):
 		d.state = resource.GuestRunning
 	case state != int32(libvirt.DomainShutoff):
-		d.state, d.ioError = resource.GuestPaused, state == int32(libvirt.DomainPaused) && reason == int32(libvirt.DomainPausedIoerror)
+		d.state = resource.GuestPaused
+		d.ioError = state == int32(libvirt.DomainPaused) && reason == int32(libvirt.DomainPausedIoerror)
 	}
 	return d, nil
 }
 
-// inspect returns the state of a guest. It counts as stopped only if it has no QEMU process
-// either, since a restarted libvirtd may have lost track of one.
+// inspect returns the state of a guest, and remembers it for Status. The guest counts as stopped only if
+// it has neither a domain nor a QEMU process, since a restarted libvirtd may have lost track of a process.
 func (h *Host) inspect(name string, r *record, timeout time.Duration) (d domain, err error) {
 	d.state = resource.GuestStopped
 	err = withLibvirt(timeout, func(c *conn) (err error) {
 		d, err = c.lookup(name)
 		return err
 	})
-	if (err == nil && !d.exists() || err == errNoLibvirt) && r.VM.Name != "" {
-		if pid := findQEMU(r.VM.UUID()); pid != "" && !d.foreign {
+	if err == errNoLibvirt {
+		err = nil // without libvirt there is no domain
+	}
+	isUnlisted := err == nil && !d.exists() && !d.foreign
+	if isUnlisted && r.VM.Name != "" {
+		if pid := findQEMU(r.VM.UUID()); pid != "" {
 			err = fmt.Errorf("libvirt does not list the guest, but its QEMU process %s exists", pid)
 		}
-	}
-	if err == errNoLibvirt {
-		err = nil
 	}
 	if err != nil {
 		d.state = resource.GuestUnknown
@@ -172,14 +186,17 @@ func Hypervisor() (h *resource.Hypervisor, err error) {
 	return h, err
 }
 
-// Fingerprint is cheap to get, and changes when libvirt, QEMU or a bridge comes or goes.
+// Fingerprint returns a text that changes when libvirt, QEMU or a bridge appears or disappears. Unlike
+// Hypervisor, it is cheap, because it only checks for files.
 func Fingerprint() string {
-	if !slices.ContainsFunc(sockets, func(path string) bool { _, err := os.Stat(path); return err == nil }) {
+	exists := func(path string) bool {
+		_, err := os.Stat(path)
+		return err == nil
+	}
+	if !slices.ContainsFunc(sockets, exists) {
 		return ""
 	}
-	_, debian := os.Stat("/usr/bin/qemu-system-x86_64")
-	_, redHat := os.Stat("/usr/libexec/qemu-kvm")
-	return fmt.Sprint(debian == nil, redHat == nil, bridges())
+	return fmt.Sprint(exists("/usr/bin/qemu-system-x86_64"), exists("/usr/libexec/qemu-kvm"), bridges())
 }
 
 func bridges() (names []string) {
@@ -190,6 +207,7 @@ func bridges() (names []string) {
 	return names
 }
 
+// hypervisor describes what libvirt's QEMU can run, with KVM if that is available and otherwise by emulation.
 func (c *conn) hypervisor() (*resource.Hypervisor, error) {
 	guest, err := c.domainCapabilities("kvm")
 	if err != nil {
@@ -197,7 +215,8 @@ func (c *conn) hypervisor() (*resource.Hypervisor, error) {
 	}
 	if _, refused := errors.AsType[libvirt.Error](err); refused {
 		return nil, fmt.Errorf("%w: %w", errNoQEMU, err)
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, err
 	}
 	host, err := c.capabilities()
@@ -208,7 +227,12 @@ func (c *conn) hypervisor() (*resource.Hypervisor, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &resource.Hypervisor{Accelerator: guest.Domain, Machine: guest.Machine, Bridges: bridges(), QEMU: fmt.Sprintf("%d.%d.%d", version/1e6, version/1e3%1e3, version%1e3)}
+	h := &resource.Hypervisor{
+		Accelerator: guest.Domain,
+		Machine:     guest.Machine,
+		Bridges:     bridges(),
+		QEMU:        fmt.Sprintf("%d.%d.%d", version/1e6, version/1e3%1e3, version%1e3), // three decimal digits for each part
+	}
 	if host.Host.CPU != nil {
 		h.CPUVendor = host.Host.CPU.Vendor
 	}
@@ -235,23 +259,28 @@ func (c *conn) hypervisor() (*resource.Hypervisor, error) {
 
 func (c *conn) domainCapabilities(accelerator string) (caps libvirtxml.DomainCaps, err error) {
 	text, err := c.ConnectGetDomainCapabilities(nil, libvirt.OptString{architecture}, libvirt.OptString{"pc"}, libvirt.OptString{accelerator}, 0)
-	if err == nil {
-		err = caps.Unmarshal(text)
+	if err != nil {
+		return caps, err
 	}
+	err = caps.Unmarshal(text)
 	return caps, err
 }
 
 func (c *conn) capabilities() (caps libvirtxml.Caps, err error) {
 	text, err := c.ConnectGetCapabilities()
-	if err == nil {
-		err = caps.Unmarshal(text)
+	if err != nil {
+		return caps, err
 	}
+	err = caps.Unmarshal(text)
 	return caps, err
 }
 
 // qemuAccount returns the IDs that QEMU runs with.
 func (c *conn) qemuAccount() (uid, gid int, err error) {
 	caps, err := c.capabilities()
+	if err != nil {
+		return 0, 0, err
+	}
 	for _, model := range caps.Host.SecModel {
 		if model.Name == "dac" && len(model.Labels) > 0 {
 			_, err = fmt.Sscanf(model.Labels[0].Value, "+%d:+%d", &uid, &gid)

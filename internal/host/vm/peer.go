@@ -55,7 +55,7 @@ const (
 type message struct {
 	Kind   string `json:"kind"`
 	Error  string `json:"error,omitempty"`
-	Cookie []byte `json:"cookie,omitempty"` // from one libvirtd for the other
+	Cookie []byte `json:"cookie,omitempty"` // opaque migration data that the two libvirtd processes exchange
 
 	// An offer describes the running guest.
 	Definition resource.State       `json:"definition,omitempty"`
@@ -63,8 +63,9 @@ type message struct {
 	Seed       []byte               `json:"seed,omitempty"`
 }
 
-// tlsConfig accepts a peer with a certificate of a node for which allowed returns true. Node
-// certificates are for clients and name no host, so both ends verify them in the same way.
+// tlsConfig returns a configuration for mutual TLS that accepts a node's certificate if allowed returns true
+// for the node's ID. Node certificates are client certificates without a host name, so both ends verify
+// them in the same way.
 func (s *server) tlsConfig(allowed func(node string) bool) (*tls.Config, error) {
 	certificate, authorities, err := s.Identity()
 	if err != nil {
@@ -120,6 +121,7 @@ type peerFailure string
 
 func (f peerFailure) Error() string { return string(f) }
 
+// newPeer starts reading messages from c and sending pings on it. Closing the peer closes c.
 func (s *server) newPeer(c *tls.Conn) *peer {
 	p := &peer{conn: c, messages: make(chan message)}
 	p.ctx, p.close = context.WithCancelCause(s.ctx)
@@ -138,14 +140,17 @@ func (s *server) newPeer(c *tls.Conn) *peer {
 	return p
 }
 
+// read passes the other agent's messages, except pings, to p.messages. It returns why the connection
+// has ended, which is a peerFailure if the other agent has failed the attempt.
 func (p *peer) read() error {
 	lines := bufio.NewScanner(p.conn)
 	lines.Buffer(nil, maxMessageBytes)
 	for p.conn.SetReadDeadline(time.Now().Add(silenceTimeout)) == nil && lines.Scan() {
 		var m message
-		switch err := json.Unmarshal(lines.Bytes(), &m); {
-		case err != nil:
+		if err := json.Unmarshal(lines.Bytes(), &m); err != nil {
 			return errors.New("the other agent sent an invalid message")
+		}
+		switch {
 		case m.Kind == kindFailed:
 			return peerFailure(cleanText(m.Error))
 		case m.Kind != kindPing:
@@ -206,7 +211,11 @@ func tunnel(ctx context.Context, local *net.UnixConn, remote *tls.Conn) {
 		CloseWrite() error
 	}, from io.Reader) {
 		// The wrappers hide ReadFrom and WriteTo, which would ignore the larger buffer.
-		if _, err := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, 256<<10)); err != nil || to.CloseWrite() != nil {
+		if _, err := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, 256<<10)); err != nil {
+			closeBoth()
+			return
+		}
+		if err := to.CloseWrite(); err != nil {
 			closeBoth()
 		}
 	}
@@ -215,12 +224,14 @@ func tunnel(ctx context.Context, local *net.UnixConn, remote *tls.Conn) {
 	both.Wait()
 }
 
-// socketDirectory is short, because the path of a socket is limited to 108 bytes.
+// socketDirectory returns the directory for a guest's migration sockets. It uses a short hash of the
+// guest's name, because the path of a socket is limited to 108 bytes.
 func socketDirectory(name string) string {
 	return filepath.Join(socketRoot, fmt.Sprintf("%.8x", sha256.Sum256([]byte(name))))
 }
 
-// makeSocketDirectory creates an empty directory for QEMU's streams, which only its account can enter.
+// makeSocketDirectory creates an empty directory for QEMU's streams, which only QEMU's account can
+// enter. It returns that account's IDs.
 func (c *conn) makeSocketDirectory(name string) (uid, gid int, err error) {
 	if uid, gid, err = c.qemuAccount(); err != nil {
 		return 0, 0, err

@@ -20,7 +20,7 @@ import (
 	"muster.internal/internal/sys/atomicfile"
 )
 
-// prepare returns why this node cannot take the guest. Otherwise it listens for the source.
+// prepare checks that this node can receive the guest, and starts listening for the migration's source.
 func (s *server) prepare(v *resource.VM) error {
 	if _, err := checkHypervisor(v); err != nil {
 		return err
@@ -32,9 +32,11 @@ func (s *server) prepare(v *resource.VM) error {
 		if d.Ceph == nil {
 			continue
 		}
-		if size, err := volumeOf("", d).size(); err != nil {
+		size, err := volumeOf("", d).size()
+		if err != nil {
 			return fmt.Errorf("cannot open disk %s: %w", d.Name, err)
-		} else if size == 0 {
+		}
+		if size == 0 {
 			return fmt.Errorf("its Ceph cluster has no image %s/%s", d.Ceph.Pool, d.Ceph.Image)
 		}
 	}
@@ -68,23 +70,30 @@ func checkMemory(v *resource.VM) error {
 	text, _ := os.ReadFile("/proc/meminfo")
 	_, rest, _ := strings.Cut(string(text), "MemAvailable:")
 	var freeKiB int64
-	if _, err := fmt.Sscan(rest, &freeKiB); err == nil && freeKiB>>10 < v.MemoryMiB {
-		return fmt.Errorf("it needs %d MiB of memory, and %d MiB are available", v.MemoryMiB, freeKiB>>10)
+	if _, err := fmt.Sscan(rest, &freeKiB); err != nil {
+		return nil // the available memory is unknown, so let the migration try
+	}
+	if freeMiB := freeKiB >> 10; freeMiB < v.MemoryMiB {
+		return fmt.Errorf("it needs %d MiB of memory, and %d MiB are available", v.MemoryMiB, freeMiB)
 	}
 	return nil
 }
 
-// expect keeps the port open exactly while some source may still connect. After the guest has
-// arrived, the source may not know that yet.
+// expect updates from a guest's record whether its source may connect, and keeps the migration port open
+// exactly while the source of any guest may. That includes the time after the guest has arrived, because
+// the source may not have learned of the arrival yet.
 func (s *server) expect(name string, r *record) {
 	s.listening.Lock()
 	defer s.listening.Unlock()
 	delete(s.expected, name)
-	if m := r.Migration; m.Role == resource.MigrationDestination && r.Step != resource.MigrationFailed && r.Instruction != nil && r.Instruction.Attempt == m.Attempt {
+	m := r.Migration
+	isStillDeclared := r.Instruction != nil && r.Instruction.Attempt == m.Attempt
+	if m.Role == resource.MigrationDestination && r.Step != resource.MigrationFailed && isStillDeclared {
 		s.expected[name] = m
 	}
 	if len(s.expected) > 0 {
-		if err := s.listen(); err != nil { // the release can still come through the control plane
+		if err := s.listen(); err != nil {
+			// This is not fatal, because the source can also release the guest through the control plane.
 			s.Log(err.Error())
 		}
 	} else if s.listener != nil {
@@ -93,7 +102,8 @@ func (s *server) expect(name string, r *record) {
 	}
 }
 
-// listen is called with s.listening held.
+// listen starts accepting connections from sources, unless the port is already open. The caller must
+// hold s.listening.
 func (s *server) listen() error {
 	if s.listener != nil {
 		return nil
@@ -110,7 +120,8 @@ func (s *server) listen() error {
 			c, err := l.Accept()
 			if errors.Is(err, net.ErrClosed) {
 				return
-			} else if err != nil { // such as too many open files
+			}
+			if err != nil { // such as too many open files
 				time.Sleep(pollInterval)
 				continue
 			}
@@ -119,7 +130,8 @@ func (s *server) listen() error {
 				defer c.Close()
 				defer context.AfterFunc(s.ctx, func() { c.Close() })()
 				in, err := s.authorize(c)
-				if unproved.remove(c); err == nil {
+				unproved.remove(c)
+				if err == nil {
 					s.serve(in)
 				}
 			})
@@ -134,6 +146,8 @@ type incoming struct {
 	name, attempt, stream string
 }
 
+// authorize performs the TLS handshake and reads the connection's first line. It fails unless that names an
+// expected attempt, and the caller is the source of that attempt.
 func (s *server) authorize(c net.Conn) (in incoming, err error) {
 	s.listening.Lock()
 	expected := maps.Clone(s.expected)
@@ -156,6 +170,8 @@ func (s *server) authorize(c net.Conn) (in incoming, err error) {
 	return in, c.SetDeadline(time.Time{})
 }
 
+// serve handles a connection from a source. A memory or disk stream is tunneled to the incoming QEMU. A
+// control stream receives the guest and then waits for its release; a release stream does only the latter.
 func (s *server) serve(in incoming) {
 	g := s.guest(in.name)
 	if in.stream == streamMemory || in.stream == streamDisks {
@@ -176,8 +192,12 @@ func (s *server) serve(in incoming) {
 		return
 	}
 	_, err := p.await(p.ctx, kindReleased)
-	if failure, is := errors.AsType[peerFailure](err); is {
-		_, _ = s.step(in.name, in.attempt, func(r *record) bool { r.Fail(failure.Error()); return true }) // the control plane cancels it otherwise
+	if failure, ok := errors.AsType[peerFailure](err); ok {
+		// If the failure cannot be recorded, the control plane cancels the attempt later.
+		_, _ = s.step(in.name, in.attempt, func(r *record) bool {
+			r.Fail(failure.Error())
+			return true
+		})
 	}
 	if err != nil {
 		return
@@ -187,13 +207,14 @@ func (s *server) serve(in incoming) {
 		return
 	}
 	g.changing.Lock()
-	_, _, _ = s.settle(in.name) // the guest's goroutine retries and logs
+	_, _, _ = s.settle(in.name) // resumes the guest; after an error, server.work retries and logs
 	g.changing.Unlock()
 	if p.send(message{Kind: kindAccepted}) == nil {
-		<-p.ctx.Done() // closing first could discard the answer
+		<-p.ctx.Done() // let the source close first, because closing here could discard the answer
 	}
 }
 
+// accept is Accept that also starts a new run in the record when this node gains the guest.
 func (r *record) accept() bool {
 	held := r.Holds
 	accepted := r.Accept()
@@ -208,7 +229,8 @@ func (r *record) accept() bool {
 func (s *server) receive(g *guest, attempt string, p *peer) bool {
 	g.changing.Lock()
 	defer g.changing.Unlock()
-	r, _, err := s.settle(g.name) // removes what an earlier attempt has left
+	// Remove what an earlier attempt has left. An error is handled below, where it can fail this attempt.
+	r, _, settleErr := s.settle(g.name)
 	if r.Step != resource.MigrationPrepared || r.Migration.Attempt != attempt {
 		return false
 	}
@@ -216,19 +238,27 @@ func (s *server) receive(g *guest, attempt string, p *peer) bool {
 	defer end()
 	g.endWith(p)
 	defer os.RemoveAll(socketDirectory(g.name))
-	if err == nil {
-		r, err = s.step(g.name, attempt, func(r *record) bool { return r.Receive() })
+	fail := func(err error) bool {
+		s.endAttempt(ctx, g.name, attempt, p, fmt.Errorf("at the destination: %w", describeLibvirtError(err)))
+		// Give the source a moment to close first, because closing here could discard the reason just sent.
+		_, _ = p.await(timeLimit(p.ctx, time.Second), kindFailed)
+		return false
 	}
-	if err == nil {
-		err = s.transferIn(ctx, &r, p)
+	if settleErr != nil {
+		return fail(settleErr)
 	}
+	r, err := s.step(g.name, attempt, (*record).Receive)
 	if err != nil {
-		s.endAttempt(ctx, g.name, attempt, p, fmt.Errorf("at the destination: %w", describe(err)))
-		_, _ = p.await(timeLimit(p.ctx, time.Second), kindFailed) // closing first could discard the reason
+		return fail(err)
 	}
-	return err == nil
+	if err := s.transferIn(ctx, &r, p); err != nil {
+		return fail(err)
+	}
+	return true
 }
 
+// transferIn performs the destination's side of libvirt's migration protocol. When it succeeds, the guest
+// is paused on this node, its disks are on stable storage, and the source has been told so.
 func (s *server) transferIn(ctx context.Context, r *record, p *peer) error {
 	v := &r.VM
 	offer, err := p.await(ctx, kindOffer)
@@ -255,7 +285,8 @@ func (s *server) transferIn(ctx context.Context, r *record, p *peer) error {
 	if err != nil {
 		return err
 	}
-	if _, cookie, err = c.DomainMigrateFinish3Params(append(params, parameter("destination_name", v.Name)), sent.Cookie, uint32(flags), 0); err != nil {
+	params = append(params, parameter("destination_name", v.Name))
+	if _, cookie, err = c.DomainMigrateFinish3Params(params, sent.Cookie, uint32(flags), 0); err != nil {
 		return err
 	}
 	for _, d := range v.Disks {
@@ -265,13 +296,13 @@ func (s *server) transferIn(ctx context.Context, r *record, p *peer) error {
 			}
 		}
 	}
-	if _, err := s.step(v.Name, r.Migration.Attempt, func(r *record) bool { return r.Arrive() }); err != nil {
+	if _, err := s.step(v.Name, r.Migration.Attempt, (*record).Arrive); err != nil {
 		return err
 	}
 	return p.send(message{Kind: kindArrived, Cookie: cookie})
 }
 
-// acceptOffer creates everything that the arriving guest needs, and returns its definition.
+// acceptOffer creates everything that the arriving guest needs, and returns its domain XML.
 func (c *conn) acceptOffer(r *record, offer message) (string, error) {
 	v := &r.VM
 	if err := checkOffer(v, offer); err != nil {
@@ -310,10 +341,16 @@ func checkOffer(v *resource.VM, offer message) error {
 	if offer.Hypervisor == nil {
 		return errors.New("the source did not describe its hypervisor")
 	}
-	differing := slices.DeleteFunc(resource.VMRestartFields(offer.Definition, v.Definition()), func(field string) bool {
-		isLocal := field == resource.FieldDirectory || field == resource.FieldCloudInit
-		return isLocal || field == resource.FieldBridge && v.Bridge != "" && offer.Definition[field] != ""
-	})
+	mayDiffer := func(field string) bool {
+		switch field {
+		case resource.FieldDirectory, resource.FieldCloudInit:
+			return true
+		case resource.FieldBridge: // the bridge may have another name, but the guest cannot gain or lose its NIC
+			return v.Bridge != "" && offer.Definition[field] != ""
+		}
+		return false
+	}
+	differing := slices.DeleteFunc(resource.VMRestartFields(offer.Definition, v.Definition()), mayDiffer)
 	if len(differing) > 0 {
 		return fmt.Errorf("the running guest differs from the declaration in %s; let it restart at the source first", strings.Join(differing, ", "))
 	}

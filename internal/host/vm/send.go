@@ -29,14 +29,17 @@ const (
 // migrationOptions returns what both ends pass to libvirt's version 3 migration protocol.
 func migrationOptions(v *resource.VM) (params []libvirt.TypedParam, flags libvirt.DomainMigrateFlags) {
 	sockets := "unix://" + socketDirectory(v.Name) + "/"
-	params, flags = []libvirt.TypedParam{parameter("migrate_uri", sockets+streamMemory)}, libvirt.MigrateLive|libvirt.MigratePaused
+	params = []libvirt.TypedParam{parameter("migrate_uri", sockets+streamMemory)}
+	flags = libvirt.MigrateLive | libvirt.MigratePaused
 	for i, d := range v.Disks {
 		if d.Ceph == nil {
 			params = append(params, parameter("migrate_disks", diskTarget(i)))
 		}
 	}
-	if v.HasLocalDisks() { // synchronous writes make the copy of a busy disk converge
-		params, flags = append(params, parameter("disks_uri", sockets+streamDisks)), flags|libvirt.MigrateNonSharedDisk|libvirt.MigrateNonSharedSynchronousWrites
+	if v.HasLocalDisks() {
+		params = append(params, parameter("disks_uri", sockets+streamDisks))
+		// Synchronous writes let the copy catch up even with a busy disk.
+		flags |= libvirt.MigrateNonSharedDisk | libvirt.MigrateNonSharedSynchronousWrites
 	}
 	return params, flags
 }
@@ -60,12 +63,12 @@ func (s *server) send(g *guest) {
 	t := &sender{server: s, guest: g}
 	var err error
 	if t.record, err = s.load(g.name); err != nil {
-		return // advance reports it
+		return // the caller, advance, loads the record again and reports the error
 	}
 	attempt := t.record.Migration.Attempt
 	ctx, end := g.beginTransfer(s.ctx, &t.record)
 	defer end()
-	if _, err = s.step(g.name, attempt, func(r *record) bool { return r.Send() }); err != nil {
+	if _, err = s.step(g.name, attempt, (*record).Send); err != nil {
 		return
 	}
 	defer os.RemoveAll(socketDirectory(g.name))
@@ -78,7 +81,7 @@ func (s *server) send(g *guest) {
 		return
 	}
 	if r, _, err := s.settleWithin(g.name, probeTimeout); err == nil && r.Step == resource.MigrationReleased {
-		_ = s.release(t.peer, &r, t.paused) // advance repeats it
+		_ = s.release(t.peer, &r, t.paused) // if this fails, advance repeats the release
 	}
 }
 
@@ -92,7 +95,8 @@ func (t *sender) connect(ctx context.Context) error {
 	return nil
 }
 
-// transfer returns nil once the guest has been given up.
+// transfer performs the source's side of libvirt's migration protocol. It returns nil once the guest has
+// arrived at the destination, and the record says that this node has given it up.
 func (t *sender) transfer(ctx context.Context) error {
 	c, err := connect(ctx, t.record.VM.MigrationDuration()+callTimeout)
 	if err != nil {
@@ -128,8 +132,9 @@ func (t *sender) transfer(ctx context.Context) error {
 	}
 	t.running.Go(func() { t.watchProgress(streams, c, d.handle) })
 	if cookie, err = c.DomainMigratePerform3Params(d.handle, nil, params, ready.Cookie, flags); err != nil {
-		_, _ = t.peer.await(timeLimit(ctx, time.Second), kindFailed) // the destination may know the cause, which then ends ctx
-		return fmt.Errorf("the copy failed: %w", describe(err))
+		// Wait briefly for the destination, which may know the real cause. Its message ends ctx with that cause.
+		_, _ = t.peer.await(timeLimit(ctx, time.Second), kindFailed)
+		return fmt.Errorf("the copy failed: %w", describeLibvirtError(err))
 	}
 	copiedMiB, downtime := parseStatistics(cookie)
 	t.paused = time.Now().Add(-downtime)
@@ -139,26 +144,31 @@ func (t *sender) transfer(ctx context.Context) error {
 	}
 	if d, err = c.lookup(t.guest.name); err != nil {
 		return err
-	} else if d.state != resource.GuestPaused {
+	}
+	if d.state != resource.GuestPaused {
 		return fmt.Errorf("the guest is %s at the source after it was copied", d.state)
 	}
 	_, err = t.step(t.guest.name, t.record.Migration.Attempt, func(r *record) bool {
 		r.CopiedMiB = copiedMiB
 		return r.GiveUp()
 	})
-	if err == nil {
-		_ = c.DomainMigrateConfirm3Params(d.handle, params, arrived.Cookie, uint32(flags), 0) // settle destroys the domain otherwise
+	if err != nil {
+		return err
 	}
-	return err
+	// The confirmation ends the source's domain. If it fails, settle destroys the domain.
+	_ = c.DomainMigrateConfirm3Params(d.handle, params, arrived.Cookie, uint32(flags), 0)
+	return nil
 }
 
-// timeLimit returns a context for one wait for the destination. Its resources are freed with ctx.
+// timeLimit returns a context that limits one wait for the other agent. The caller need not cancel it,
+// because it is released when ctx ends.
 func timeLimit(ctx context.Context, limit time.Duration) context.Context {
 	limited, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("the destination did not answer within %v", limit))
 	context.AfterFunc(ctx, cancel)
 	return limited
 }
 
+// newOffer describes the running guest, whose domain XML is definition, for the destination.
 func (t *sender) newOffer(c *conn, definition string) (m message, err error) {
 	var running libvirtxml.Domain
 	if err := running.Unmarshal(definition); err != nil {
@@ -170,13 +180,15 @@ func (t *sender) newOffer(c *conn, definition string) (m message, err error) {
 	}
 	m = message{Kind: kindOffer, Definition: t.record.VM.Definition(),
 		Hypervisor: &resource.Hypervisor{Accelerator: running.Type, Machine: running.OS.Type.Machine, CPUVendor: h.CPUVendor}}
-	if m.Seed, err = os.ReadFile(filepath.Join(t.record.Disks, seedFile)); errors.Is(err, fs.ErrNotExist) {
-		return m, nil
+	m.Seed, err = os.ReadFile(filepath.Join(t.record.Disks, seedFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return m, nil // the guest has no cloud-init data
 	}
 	return m, err
 }
 
-// forwardStreams listens where QEMU expects the destination, until ctx ends.
+// forwardStreams listens on the local sockets to which QEMU sends the guest's memory and disks, and
+// tunnels each connection to the destination's agent, until ctx ends.
 func (t *sender) forwardStreams(ctx context.Context, c *conn) error {
 	uid, gid, err := c.makeSocketDirectory(t.guest.name)
 	if err != nil {
@@ -194,7 +206,11 @@ func (t *sender) forwardStreams(ctx context.Context, c *conn) error {
 			return err
 		}
 		t.running.Go(func() {
-			for local, err := l.AcceptUnix(); err == nil; local, err = l.AcceptUnix() {
+			for {
+				local, err := l.AcceptUnix()
+				if err != nil {
+					return
+				}
 				t.running.Go(func() {
 					defer local.Close()
 					if remote, err := t.dial(ctx, t.guest.name, t.record.Migration, stream); err == nil {
@@ -207,6 +223,8 @@ func (t *sender) forwardStreams(ctx context.Context, c *conn) error {
 	return nil
 }
 
+// watchProgress publishes how much has been copied, until ctx ends. It interrupts the transfer if the
+// figures do not change for stallTimeout.
 func (t *sender) watchProgress(ctx context.Context, c *conn, d libvirt.Domain) {
 	stalled := time.AfterFunc(stallTimeout, func() {
 		if ctx.Err() == nil {
@@ -238,13 +256,15 @@ func parseStatistics(cookie []byte) (copiedMiB int64, downtime time.Duration) {
 	return (figures.Memory + figures.Disk) >> 20, time.Duration(figures.DowntimeMillis) * time.Millisecond
 }
 
-// release tells the destination that it may run the guest. paused is zero if it is unknown.
+// release tells the destination that it may run the guest, and records its acknowledgement. paused is
+// when the migration paused the guest, or the zero time if that is unknown.
 func (s *server) release(p *peer, r *record, paused time.Time) error {
 	if _, err := p.ask(p.ctx, message{Kind: kindReleased}, kindAccepted); err != nil {
 		return fmt.Errorf("cannot release the guest to the destination: %w", err)
 	}
 	_, err := s.step(r.VM.Name, r.Migration.Attempt, func(r *record) bool {
-		if r.Acknowledge(); !paused.IsZero() {
+		r.Acknowledge()
+		if !paused.IsZero() {
 			r.PauseMillis = time.Since(paused).Milliseconds()
 		}
 		return true
@@ -252,6 +272,8 @@ func (s *server) release(p *peer, r *record, paused time.Time) error {
 	return err
 }
 
+// repeatRelease sends the release over a new connection, after the control connection has ended without
+// an acknowledgement.
 func (s *server) repeatRelease(r *record) error {
 	c, err := s.dial(s.ctx, r.VM.Name, r.Migration, streamRelease)
 	if err != nil {

@@ -18,7 +18,8 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// Console is a logstream.ConsoleFunc. It ends any other client's session, such as that of virsh.
+// Console connects in and out to a guest's serial port, as a logstream.ConsoleFunc. It disconnects any other
+// client of that port, such as virsh.
 func Console(ctx context.Context, name string, in io.Reader, out io.Writer) error {
 	c, err := connect(ctx, math.MaxInt64)
 	if err != nil {
@@ -28,17 +29,18 @@ func Console(ctx context.Context, name string, in io.Reader, out io.Writer) erro
 	d, err := c.lookup(name)
 	switch {
 	case err != nil:
-		return describe(err)
+		return describeLibvirtError(err)
 	case d.foreign:
 		return errForeign
 	case !d.exists():
 		return errors.New("the guest is not running")
 	}
 	err = c.DomainOpenConsoleBidirectional(d.handle, nil, in, out, uint32(libvirt.DomainConsoleForce))
-	if now, e := c.lookup(name); e == nil && now.handle.ID != d.handle.ID { // libvirt reports the end of QEMU as an error of the stream
+	// libvirt reports the end of QEMU as an error of the stream. If the domain has ended, that is a normal end.
+	if now, e := c.lookup(name); e == nil && now.handle.ID != d.handle.ID {
 		return nil
 	}
-	return describe(err)
+	return describeLibvirtError(err)
 }
 
 func serialLogFile(name string) string { return "/var/log/libvirt/qemu/" + name + ".console" }
@@ -50,7 +52,7 @@ const (
 )
 
 // A serialLog reads what a guest has written to its serial port on this node. libvirt keeps and rotates
-// the file. Its lines have no times, so each gets that of the latest write.
+// the file. The lines have no timestamps, so each gets the file's modification time.
 type serialLog struct {
 	name, path string
 	file       fs.FileInfo // as last read; nil before that
@@ -67,6 +69,7 @@ func (l *serialLog) Tail(_ context.Context, n int, emit func(api.LogLine)) error
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("guest %s has not run on this node yet", l.name)
 	}
+	// Find the newline that precedes the last n lines. start becomes -1 if the text has no more than n.
 	start := len(bytes.TrimSuffix(text, []byte("\n")))
 	for ; n > 0 && start >= 0; n-- {
 		start = bytes.LastIndexByte(text[:start], '\n')
@@ -75,12 +78,13 @@ func (l *serialLog) Tail(_ context.Context, n int, emit func(api.LogLine)) error
 	return err
 }
 
-// Follow emits a line without an end, such as a prompt, once the guest has been silent for a second.
+// Follow emits new lines until ctx ends. An unterminated line, such as a prompt, is emitted once the guest
+// has been silent for a second.
 func (l *serialLog) Follow(ctx context.Context, emit func(api.LogLine)) error {
 	var rest []byte
 	for silence := time.Duration(0); ; silence += serialLogInterval {
 		text, err := l.read()
-		if err != nil && !errors.Is(err, fs.ErrNotExist) { // it is missing while it is rotated
+		if err != nil && !errors.Is(err, fs.ErrNotExist) { // the file is briefly missing during a rotation
 			return err
 		}
 		if len(text) > 0 {
@@ -110,12 +114,13 @@ func (l *serialLog) read() ([]byte, error) {
 		return nil, err
 	}
 	if l.file == nil || !os.SameFile(info, l.file) || info.Size() < l.offset {
-		l.offset = 0
+		l.offset = 0 // the file is new, or was rotated or truncated
 	}
 	from := max(l.offset, info.Size()-maxSerialRead)
 	text := make([]byte, info.Size()-from)
 	n, err := f.ReadAt(text, from)
-	if l.file, l.offset = info, from+int64(n); err == io.EOF {
+	l.file, l.offset = info, from+int64(n)
+	if err == io.EOF {
 		err = nil
 	}
 	return text[:n], err

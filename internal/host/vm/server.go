@@ -16,7 +16,7 @@ import (
 
 const (
 	retryInterval = time.Second
-	// crashInterval spaces the restarts of a guest that keeps stopping.
+	// crashInterval is the least time between two restarts of a guest that keeps stopping.
 	crashInterval = 30 * time.Second
 )
 
@@ -65,19 +65,23 @@ func (h *Host) Serve(ctx context.Context, a Agent) (stop func()) {
 	}
 }
 
-// recordChanged is called with guest.saving held.
+// recordChanged reacts to a saved change of a guest's record. It ends a transfer that is now obsolete,
+// opens or closes the migration port, logs the new step, and wakes the guest's goroutine. The caller must
+// hold g.saving.
 func (s *server) recordChanged(g *guest, before, after record) {
 	if after.Step == "" {
 		return
 	}
 	g.mu.Lock()
-	if g.transfer != "" && (g.transfer != after.Migration.Attempt || after.Step == resource.MigrationFailed) {
+	isObsolete := g.transfer != after.Migration.Attempt || after.Step == resource.MigrationFailed
+	if g.transfer != "" && isObsolete {
 		g.endTransfer(errors.New(after.Error))
 	}
 	g.mu.Unlock()
 	s.expect(g.name, &after)
 	if left := after.LeftBehind(&before.Record); len(left) > 0 && before.VM.HasLocalDisks() {
-		s.Log(fmt.Sprintf("vm:%s: %s may hold the only copy of the guest's disks; it is neither booted nor deleted, so rescue or delete it", g.name, strings.Join(left, " or ")))
+		s.Log(fmt.Sprintf("vm:%s: %s may hold the only copy of the guest's disks; it is neither booted nor deleted, so rescue or delete it",
+			g.name, strings.Join(left, " or ")))
 	}
 	if before.Step != after.Step || before.Migration.Attempt != after.Migration.Attempt {
 		text := fmt.Sprintf("vm:%s: migration %s, as the %s: %s", g.name, after.Migration.Attempt, after.Migration.Role, after.Step)
@@ -90,7 +94,7 @@ func (s *server) recordChanged(g *guest, before, after record) {
 	s.wake(g)
 }
 
-// wake makes the guest's goroutine look at its record.
+// wake makes the guest's goroutine check the guest's record again, and starts that goroutine if necessary.
 func (s *server) wake(g *guest) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -116,7 +120,8 @@ func (s *server) work(g *guest) {
 			return
 		}
 		err := s.advance(g)
-		if retry = nil; err == nil {
+		if err == nil {
+			retry = nil
 			logged = ""
 			continue
 		}
@@ -140,6 +145,7 @@ func (g *guest) keepWorking() bool {
 func (s *server) advance(g *guest) error {
 	g.changing.Lock()
 	r, err := s.settleAndReport(g)
+	// Send changes only this copy of the record, so here and below it just asks whether sending is due.
 	if err == nil && r.Send() {
 		s.send(g)
 		r, err = s.settleAndReport(g)
@@ -156,8 +162,11 @@ func (s *server) advance(g *guest) error {
 	return s.emptyTrash(&r)
 }
 
+// settleAndReport calls settle, fails an attempt that cannot continue, and notifies the agent of the
+// guest's new status. The caller must hold g.changing.
 func (s *server) settleAndReport(g *guest) (record, error) {
-	// A transfer has ended if the caller holds guest.changing, even if it could not record that.
+	// A transfer holds g.changing, so none is running now. If the record still shows one, that transfer
+	// ended without being able to record its outcome.
 	r, err := s.update(g.name, func(r *record) {
 		if r.Step == resource.MigrationCopying && (r.Started || r.Migration.Role == resource.MigrationDestination) {
 			r.Fail("the transfer was interrupted")
@@ -167,7 +176,8 @@ func (s *server) settleAndReport(g *guest) (record, error) {
 		return r, err
 	}
 	r, d, err := s.settle(g.name)
-	if err != nil && r.Step == resource.MigrationCopying { // the control plane must not wait for a hung libvirtd
+	if err != nil && r.Step == resource.MigrationCopying {
+		// Fail the attempt, so that the control plane does not keep waiting for a hung libvirtd.
 		_, _ = s.update(g.name, func(r *record) { r.Fail(err.Error()) })
 	}
 	if err == nil && !d.exists() && r.hasCrashed() {
@@ -188,14 +198,16 @@ func (s *server) reportCrash(g *guest) {
 }
 
 // beginTransfer returns a context that ends when the attempt fails or its time is up. The caller
-// must hold guest.changing, and must call it before it records the start.
+// must hold guest.changing. It must record the start of the transfer only after this call.
 func (g *guest) beginTransfer(ctx context.Context, r *record) (_ context.Context, end func()) {
 	limit := r.VM.MigrationDuration()
 	ctx, stop := context.WithTimeoutCause(ctx, limit, fmt.Errorf("it did not finish within %v; raise migration_timeout, or reduce the guest's load", limit))
 	ctx, cancel := context.WithCancelCause(ctx)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.transfer, g.streams, g.endTransfer, g.copied, g.total = r.Migration.Attempt, ctx, cancel, 0, 0
+	g.transfer = r.Migration.Attempt
+	g.streams, g.endTransfer = ctx, cancel
+	g.copied, g.total = 0, 0
 	return ctx, func() {
 		cancel(nil)
 		stop()
@@ -222,14 +234,18 @@ func (g *guest) interrupt(cause error) {
 	}
 }
 
-// step records a step of an attempt, or returns why that is no longer possible.
+// step advances a migration by applying take to the guest's record and saving the result. It fails if
+// attempt is no longer the record's attempt, or if take reports that its step is not possible.
 func (s *server) step(name, attempt string, take func(*record) bool) (record, error) {
 	taken := false
 	r, err := s.update(name, func(r *record) { taken = r.Migration.Attempt == attempt && take(r) })
-	if err == nil && !taken {
-		err = fmt.Errorf("attempt %s is over or already under way", attempt)
+	if err != nil {
+		return r, err
 	}
-	return r, err
+	if !taken {
+		return r, fmt.Errorf("attempt %s is over or already under way", attempt)
+	}
+	return r, nil
 }
 
 // endAttempt fails an attempt whose transfer has ended with err, and tells the other end why.
@@ -237,13 +253,17 @@ func (s *server) endAttempt(ctx context.Context, name, attempt string, p *peer, 
 	if s.ctx.Err() != nil {
 		err = errors.New("the agent was stopped")
 	} else if ctx.Err() != nil {
-		err = context.Cause(ctx) // err is only its effect
+		err = context.Cause(ctx) // the transfer was interrupted, and err is only a symptom of that
 	}
-	r, _ := s.update(name, func(r *record) { // settleAndReport repeats this after an error
-		if _, isFinal := errors.AsType[peerFailure](err); isFinal && r.Migration.Attempt == attempt {
+	// If the failure cannot be saved now, settleAndReport fails the attempt later.
+	r, _ := s.update(name, func(r *record) {
+		if r.Migration.Attempt != attempt {
+			return
+		}
+		if _, peerFailed := errors.AsType[peerFailure](err); peerFailed {
 			r.Fail(err.Error())
-		} else if r.Migration.Attempt == attempt {
-			r.Interrupt(cleanText(describe(err).Error()))
+		} else {
+			r.Interrupt(cleanText(describeLibvirtError(err).Error()))
 		}
 	})
 	if p != nil && r.Migration.Attempt == attempt && r.Step == resource.MigrationFailed {

@@ -12,7 +12,8 @@ import (
 	"muster.internal/internal/domain/migration"
 )
 
-// settle does the tasks that the guest's record calls for. The caller must hold guest.changing.
+// settle destroys, releases or resumes the guest as its record requires, until nothing is left to do. It
+// returns the final record and the state of the domain. The caller must hold guest.changing.
 func (h *Host) settle(name string) (r record, d domain, err error) {
 	for {
 		if r, err = h.load(name); err != nil {
@@ -27,16 +28,17 @@ func (h *Host) settle(name string) (r record, d domain, err error) {
 		case migration.TaskDestroy:
 			err = withLibvirt(callTimeout, func(c *conn) error { return c.destroy(d) })
 		case migration.TaskRelease:
-			if err = linkCurrent(&r); err == nil {
-				_, err = h.update(name, func(r *record) { r.Release() })
+			if err := linkCurrent(&r); err != nil {
+				return r, d, err
 			}
+			_, err = h.update(name, func(r *record) { r.Release() })
 		case migration.TaskResume:
 			if d.exists() {
-				err = withLibvirt(callTimeout, func(c *conn) error { return c.resume(name) })
+				if err := withLibvirt(callTimeout, func(c *conn) error { return c.resume(name) }); err != nil {
+					return r, d, err
+				}
 			}
-			if err == nil {
-				_, err = h.update(name, func(r *record) { r.MustResume = false })
-			}
+			_, err = h.update(name, func(r *record) { r.MustResume = false })
 		}
 		if err != nil {
 			return r, d, err
@@ -47,17 +49,22 @@ func (h *Host) settle(name string) (r record, d domain, err error) {
 // settleWithin retries settle, since libvirt needs a moment to end an interrupted migration.
 func (h *Host) settleWithin(name string, timeout time.Duration) (r record, d domain, err error) {
 	for began := time.Now(); ; time.Sleep(pollInterval) {
-		if r, d, err = h.settle(name); err == nil || time.Since(began) > timeout {
+		r, d, err = h.settle(name)
+		if err == nil || time.Since(began) > timeout {
 			return r, d, err
 		}
 	}
 }
 
-// resume makes sure that a migration neither has paused the guest nor will.
+// resume resumes a guest that a migration has left paused. If libvirt is still migrating the guest, and so
+// could pause it later, resume aborts that job and returns an error, so that the caller retries.
 func (c *conn) resume(name string) error {
 	d, err := c.lookup(name)
-	if err != nil || !d.exists() {
+	if err != nil {
 		return err
+	}
+	if !d.exists() {
+		return nil
 	}
 	job, err := c.job(d.handle)
 	if err != nil {
@@ -66,11 +73,15 @@ func (c *conn) resume(name string) error {
 	if job.kind != libvirt.DomainJobNone {
 		return errors.Join(errors.New("libvirt is still migrating the guest"), c.DomainAbortJob(d.handle))
 	}
-	if d, err = c.lookup(name); err != nil || d.state != resource.GuestPaused {
+	// Read the state again, because a job that has just ended may have paused the guest.
+	if d, err = c.lookup(name); err != nil {
 		return err
 	}
+	if d.state != resource.GuestPaused {
+		return nil
+	}
 	if err := c.DomainResume(d.handle); err != nil {
-		return fmt.Errorf("cannot resume the guest: %w", describe(err))
+		return fmt.Errorf("cannot resume the guest: %w", describeLibvirtError(err))
 	}
 	return nil
 }
@@ -86,7 +97,7 @@ func (c *conn) job(d libvirt.Domain) (job, error) {
 	return job{libvirt.DomainJobType(kind), copied, remaining}, err
 }
 
-// emptyTrash deletes the copies that are known to be stale or incomplete.
+// emptyTrash deletes the copies of the guest's disks that are known to be stale or incomplete.
 func (h *Host) emptyTrash(r *record) error {
 	for _, directory := range r.Trash {
 		if err := deleteCopy(&r.VM, directory); err != nil {

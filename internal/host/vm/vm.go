@@ -1,7 +1,7 @@
 // Package vm runs virtual machines on the local libvirt, and migrates them between agents.
 //
-// Domains are transient, so nothing but the agent can start one. Package migration decides
-// when it may. Each agent talks only to its own libvirtd, and tunnels QEMU's streams to the other.
+// Domains are transient, so nothing but the agent can start a guest. Package migration decides when the
+// agent may do so. Each agent talks only to its own libvirtd, and tunnels QEMU's streams to the other agent.
 package vm
 
 import (
@@ -49,20 +49,20 @@ type record struct {
 	migration.Record
 	// VM is the definition that the guest was started with, without URLs.
 	VM resource.VM `json:"vm"`
-	// Declared is set until the guest is removed. Instruction and DeclaredFor, a placement, are from
-	// the latest declaration.
+	// Declared is set until the guest is removed. Instruction is the migration instruction in the latest
+	// declaration, and DeclaredFor is the placement that declared the guest there.
 	Declared    bool                `json:"declared,omitempty"`
 	Instruction *resource.Migration `json:"instruction,omitempty"`
 	DeclaredFor string              `json:"declared_for,omitempty"`
-	// Instance identifies the guest's current run, and BootID the machine's. Both are empty if the
-	// agent has stopped the guest.
+	// Instance identifies the guest's current run, and BootID the boot of this machine in which that run
+	// began. Both are empty if the agent has stopped the guest.
 	Instance string `json:"instance,omitempty"`
 	BootID   string `json:"boot_id,omitempty"`
-	// BootedAt is when that run began with a boot. It is zero if the guest arrived by a migration.
+	// BootedAt is when the guest was booted. It is zero if the guest arrived by a migration.
 	BootedAt time.Time `json:"booted_at,omitzero"`
 	// UsedDisks names the disks of the guest's latest run on this node.
 	UsedDisks []string `json:"used_disks,omitempty"`
-	// Addresses is guest.addresses as of the last probe, for the agent's next process.
+	// Addresses has the guest's IP addresses as of the last probe, so that they survive a restart of the agent.
 	Addresses []string `json:"addresses,omitempty"`
 	// The source's figures for the latest attempt, once it has given the guest up.
 	CopiedMiB   int64 `json:"copied_mib,omitempty"`
@@ -78,16 +78,16 @@ type guest struct {
 	wake     chan struct{}
 
 	mu            sync.Mutex
-	working       bool   // a goroutine runs server.work
-	seen          domain // when it was last inspected
-	copied, total int64
+	working       bool            // a goroutine runs server.work
+	seen          domain          // the result of the last inspection
+	copied, total int64           // the progress of the current transfer, in MiB
 	transfer      string          // the attempt that holds changing
 	streams       context.Context // ends with that transfer
 	endTransfer   context.CancelCauseFunc
 	crashReported time.Time
 	mac           net.HardwareAddr
-	addresses     []string  // of its current run, oldest first; replaced, never modified
-	addressAt     time.Time // when the last of them was added
+	addresses     []string  // IP addresses of the current run, oldest first; the slice is replaced, never modified
+	addressAt     time.Time // when the newest address was added
 }
 
 func (h *Host) guest(name string) *guest {
@@ -101,26 +101,30 @@ func (h *Host) guest(name string) *guest {
 
 func (h *Host) recordFile(name string) string { return filepath.Join(h.dir, name+".json") }
 
-// load returns the zero record if there is none.
+// load reads a guest's record. It returns the zero record if the guest has none.
 func (h *Host) load(name string) (r record, err error) {
+	unreadable := func(err error) error {
+		return fmt.Errorf("cannot read %s, which says whether this node may run the guest: %w; "+
+			"make sure that it runs nowhere else, then delete the file", h.recordFile(name), err)
+	}
 	text, err := os.ReadFile(h.recordFile(name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return r, nil
 	}
-	if err == nil {
-		err = json.Unmarshal(text, &r)
-	}
 	if err != nil {
-		return record{}, fmt.Errorf("cannot read %s, which says whether this node may run the guest: %w; make sure that it runs nowhere else, then delete the file", h.recordFile(name), err)
+		return record{}, unreadable(err)
+	}
+	if err := json.Unmarshal(text, &r); err != nil {
+		return record{}, unreadable(err)
 	}
 	return r, nil
 }
 
 // names returns the guests that have a record.
 func (h *Host) names() (all []string) {
-	files, _ := os.ReadDir(h.dir) // missing until there is a guest
+	files, _ := os.ReadDir(h.dir) // the directory is missing until the first guest is declared
 	for _, f := range files {
-		if name, is := strings.CutSuffix(f.Name(), ".json"); is {
+		if name, ok := strings.CutSuffix(f.Name(), ".json"); ok {
 			all = append(all, name)
 		}
 	}
@@ -152,17 +156,19 @@ func (h *Host) save(name string, change func(*record)) (before, after record, er
 		return before, after, err
 	}
 	after = before
-	if change(&after); reflect.DeepEqual(before, after) {
+	change(&after)
+	if reflect.DeepEqual(before, after) {
 		return before, after, nil
 	}
 	text, err := json.Marshal(after)
-	if err == nil {
-		err = atomicfile.Replace(h.recordFile(name), text, 0o600)
+	if err != nil {
+		return before, after, err
 	}
-	return before, after, err
+	return before, after, atomicfile.Replace(h.recordFile(name), text, 0o600)
 }
 
-// lockRecords excludes a local muster-host command.
+// lockRecords locks the directory of the records, so that the agent and a muster-host command that runs
+// beside it cannot change a record at the same time.
 func (h *Host) lockRecords() (*flock.Lock, error) {
 	if err := makeDirectory(h.dir, 0o700); err != nil {
 		return nil, err
@@ -193,7 +199,7 @@ func (r *record) define(v *resource.VM) {
 	r.VM = *v.Clone()
 	r.VM.Migration, r.VM.RestartOn = nil, nil
 	for i := range r.VM.Disks {
-		r.VM.Disks[i].URL = "" // it may contain a password
+		r.VM.Disks[i].URL = "" // a URL may contain a password, and is not needed once the disk exists
 	}
 }
 
@@ -206,11 +212,13 @@ func (r *record) markStarted() {
 	}
 }
 
-// mustExist reports whether disk i of v holds data, so that an empty one must not replace it. Only a
-// node that has run the guest can tell that a later disk was added since.
+// mustExist reports whether disk i of v should already hold data, so that it must not be created empty
+// if it is missing. With v.ExistingDisks that is true of every disk, except one that was added to the
+// declaration since the guest last ran on this node. The first disk never counts as added.
 func (r *record) mustExist(v *resource.VM, i int) bool {
-	hasRun := r.VM.UUID() == v.UUID() && len(r.UsedDisks) > 0
-	return v.ExistingDisks && (i == 0 || !hasRun || slices.Contains(r.UsedDisks, v.Disks[i].Name))
+	hasRunHere := r.VM.UUID() == v.UUID() && len(r.UsedDisks) > 0
+	wasAdded := i > 0 && hasRunHere && !slices.Contains(r.UsedDisks, v.Disks[i].Name)
+	return v.ExistingDisks && !wasAdded
 }
 
 // mustRun reports whether the guest is declared, and nothing keeps this node from booting it.
@@ -218,7 +226,8 @@ func (r *record) mustRun() bool {
 	return r.Declared && r.BootBlocker(r.Instruction, r.DeclaredFor) == ""
 }
 
-// hasCrashed reports whether the guest, which does not run, has stopped by itself.
+// hasCrashed reports whether a guest that is not running has stopped by itself: the agent started it during
+// this boot of the machine, and has not stopped it.
 func (r *record) hasCrashed() bool { return r.mustRun() && r.Holds && r.BootID == bootID() }
 
 var bootID = sync.OnceValue(func() string {
