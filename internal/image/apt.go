@@ -87,7 +87,8 @@ func (a *apt) withLibraries(ctx context.Context, names []string) ([]string, erro
 		for _, d := range deps {
 			library := strings.HasPrefix(d, "lib") || strings.HasPrefix(d, "zlib")
 			if library && !slices.Contains(all, d) {
-				all, next = append(all, d), append(next, d)
+				all = append(all, d)
+				next = append(next, d)
 			}
 		}
 	}
@@ -105,6 +106,7 @@ func (a *apt) dependencies(ctx context.Context, names ...string) ([]string, erro
 	return parseDepends(out), nil
 }
 
+// parseDepends returns the package names in the Depends and Pre-Depends fields of apt-cache's output.
 func parseDepends(record string) []string {
 	var deps []string
 	for line := range strings.Lines(record) {
@@ -113,9 +115,9 @@ func parseDepends(record string) []string {
 			continue
 		}
 		for d := range strings.SplitSeq(v, ",") {
-			d, _, _ = strings.Cut(strings.TrimSpace(d), "|")
-			d, _, _ = strings.Cut(strings.TrimSpace(d), " ")
-			d, _, _ = strings.Cut(d, ":")
+			d, _, _ = strings.Cut(strings.TrimSpace(d), "|") // drop the other alternatives
+			d, _, _ = strings.Cut(strings.TrimSpace(d), " ") // drop the version constraint
+			d, _, _ = strings.Cut(d, ":")                    // drop the architecture
 			if d != "" {
 				deps = append(deps, d)
 			}
@@ -127,6 +129,7 @@ func parseDepends(record string) []string {
 // uriLine matches one package in the output of `apt-get --print-uris`.
 var uriLine = regexp.MustCompile(`^'([^']+)' (\S+) (\d+) SHA256:([0-9a-f]{64})$`)
 
+// download returns the verified files of the named packages, and downloads those that the cache lacks.
 func (a *apt) download(ctx context.Context, names []string) ([]deb, error) {
 	dir := filepath.Join(a.work, "debs")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -165,27 +168,30 @@ func (a *apt) download(ctx context.Context, names []string) ([]deb, error) {
 	return debs, nil
 }
 
+// parseURIs returns the packages that the output of `apt-get --print-uris` lists, with their files in dir.
 func parseURIs(out, dir string) ([]deb, error) {
 	var debs []deb
 	for line := range strings.Lines(out) {
-		f := uriLine.FindStringSubmatch(strings.TrimSpace(line))
-		if f == nil {
+		match := uriLine.FindStringSubmatch(strings.TrimSpace(line))
+		if match == nil {
 			continue
 		}
-		part := strings.SplitN(f[2], "_", 3)
-		if len(part) != 3 || filepath.Base(f[2]) != f[2] {
-			return nil, fmt.Errorf("apt-get returned an invalid package file name %q", f[2])
+		file, sum := match[2], match[4]
+		part := strings.SplitN(file, "_", 3) // NAME_VERSION_ARCH.deb
+		if len(part) != 3 || filepath.Base(file) != file {
+			return nil, fmt.Errorf("apt-get returned an invalid package file name %q", file)
 		}
 		version, err := url.PathUnescape(part[1])
 		if err != nil {
-			return nil, fmt.Errorf("apt-get returned an invalid package file name %q", f[2])
+			return nil, fmt.Errorf("apt-get returned an invalid package file name %q", file)
 		}
-		debs = append(debs, deb{part[0], version, filepath.Join(dir, f[2]), f[4]})
+		debs = append(debs, deb{name: part[0], version: version, file: filepath.Join(dir, file), sum: sum})
 	}
 	slices.SortFunc(debs, func(x, y deb) int { return strings.Compare(x.name, y.name) })
 	return debs, nil
 }
 
+// fileSum returns a file's SHA-256 hash in hex, or "" if the file cannot be read.
 func fileSum(name string) string {
 	f, err := os.Open(name)
 	if err != nil {
@@ -225,7 +231,7 @@ func (a *apt) unpack(ctx context.Context, debs []deb) (string, error) {
 		return "", err
 	}
 	if err := os.Rename(tmp, root); err != nil {
-		if _, there := os.Stat(root); there == nil {
+		if _, statErr := os.Stat(root); statErr == nil {
 			return root, nil // a concurrent build created it first
 		}
 		return "", err
@@ -244,8 +250,8 @@ func linkMergedDirs(root string) error {
 	return nil
 }
 
-// updateLists downloads the package lists. Without a network it keeps those of an
-// earlier build.
+// updateLists downloads the package lists. If that fails, it falls back on the lists that an earlier
+// build downloaded from the same sources, so that a build works without a network.
 func (a *apt) updateLists(ctx context.Context) error {
 	for _, d := range []string{"lists/partial", "cache/archives/partial"} {
 		if err := os.MkdirAll(a.state(d), 0o755); err != nil {
@@ -317,7 +323,7 @@ func (a *apt) commonArgs() []string {
 		"Dir::State=" + a.state(""), "Dir::State::lists=" + a.state("lists"), "Dir::State::status=" + a.state("status"),
 		"Dir::Cache=" + a.state("cache"), "Dir::Cache::pkgcache=pkgcache.bin", "Dir::Cache::srcpkgcache=srcpkgcache.bin",
 		"Dir::Etc::sourcelist=" + a.state("sources.list"), "Dir::Etc::sourceparts=-",
-		// This system's choice of versions is about its own release.
+		// Ignore this system's version pins and default release, which do not apply to the image's release.
 		"Dir::Etc::preferences=-", "Dir::Etc::preferencesparts=-", "APT::Default-Release=",
 		// Only the lists of packages are needed. Uncompressed, they are faster to query.
 		"Acquire::Languages=none", "Acquire::GzipIndexes=false",
@@ -328,6 +334,7 @@ func (a *apt) commonArgs() []string {
 	return args
 }
 
+// firstError returns the first error line in the output of apt or dpkg.
 func firstError(s string) string {
 	for line := range strings.Lines(s) {
 		if l := strings.TrimSpace(line); strings.HasPrefix(l, "E: ") || strings.HasPrefix(l, "dpkg") {

@@ -19,7 +19,7 @@ import (
 // for concurrent use, but only one process may write to a directory.
 type Blobs struct{ dir string }
 
-const partial = "partial-"
+const tempPrefix = "partial-"
 
 // OpenBlobs creates the directory if necessary and removes the temporary files of
 // interrupted Put calls.
@@ -27,7 +27,7 @@ func OpenBlobs(dir string) (*Blobs, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	left, err := filepath.Glob(filepath.Join(dir, partial+"*"))
+	left, err := filepath.Glob(filepath.Join(dir, tempPrefix+"*"))
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +82,7 @@ func (b *Blobs) Put(digest string, size int64, r io.Reader) (err error) {
 	if b.Has(digest) {
 		return nil
 	}
-	f, err := os.CreateTemp(b.dir, partial)
+	f, err := os.CreateTemp(b.dir, tempPrefix)
 	if err != nil {
 		return err
 	}

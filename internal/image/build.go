@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -35,7 +36,7 @@ type Options struct {
 	// whose firmware is added to the initrd and the root.
 	Firmware []string
 	// ZFS is "openzfs", "none" (the default) or, for tests, "fuse". OpenZFS is compiled
-	// once per kernel. An architecture for which Debian has no zfs-fuse gets none.
+	// once per kernel. With "fuse", an architecture for which Debian has no zfs-fuse gets no ZFS.
 	ZFS string
 	// Host is the path of the static muster-host binary, used for the architecture that
 	// it was built for. By default, Build looks for muster-host or muster-host-ARCH
@@ -151,13 +152,17 @@ func (o Options) fetchInputs(ctx context.Context, arch string, logf func(string,
 	if v.root, err = a.unpack(ctx, v.debs); err != nil {
 		return nil, err
 	}
-	if v.drivers, err = v.fetchDrivers(ctx, a); err == nil && !o.InitrdOnly {
+	if v.drivers, err = v.fetchDrivers(ctx, a); err != nil {
+		return nil, err
+	}
+	if !o.InitrdOnly {
 		v.loaders = o.fetchDiskLoaders(ctx, logf)
 		v.rootfs, err = v.makeRoot(ctx, a, logf)
 	}
 	return v, err
 }
 
+// validateAndDefault fills in the defaults, validates the options, and checks that the build tools are installed.
 func (o *Options) validateAndDefault() error {
 	if o.Progress == nil {
 		o.Progress = io.Discard
@@ -165,10 +170,10 @@ func (o *Options) validateAndDefault() error {
 	if len(o.Arches) == 0 {
 		o.Arches = []string{"amd64"}
 	}
-	setDefault(&o.Kernel, "cloud")
-	setDefault(&o.Compress, "zstd")
-	setDefault(&o.ZFS, "none")
-	setDefault(&o.Release, DefaultRelease)
+	o.Kernel = cmp.Or(o.Kernel, "cloud")
+	o.Compress = cmp.Or(o.Compress, "zstd")
+	o.ZFS = cmp.Or(o.ZFS, "none")
+	o.Release = cmp.Or(o.Release, DefaultRelease)
 	if !slices.Contains(Releases, o.Release) {
 		return fmt.Errorf("release %q is not one of %s", o.Release, strings.Join(Releases, ", "))
 	}
@@ -259,12 +264,6 @@ func cacheDir(named string) (string, error) {
 	return filepath.Abs(named)
 }
 
-func setDefault(s *string, to string) {
-	if *s == "" {
-		*s = to
-	}
-}
-
 // packageSummary lists an image's main packages, omitting libraries to fit the
 // manifest's comment limit.
 func packageSummary(all []*variantInputs) string {
@@ -280,6 +279,7 @@ func packageSummary(all []*variantInputs) string {
 	return strings.Join(parts, ", ")
 }
 
+// writeImage writes the variants' files and the manifest to o.Out, and deletes the blobs of any previous image there.
 func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) error {
 	if err := os.MkdirAll(o.Out, 0o755); err != nil {
 		return err
@@ -296,19 +296,20 @@ func (o *Options) writeImage(all []*variantInputs, logf func(string, ...any)) er
 	i := api.Image{Name: o.Name, Kind: api.LinuxImage, Comment: packageSummary(all), Build: o.record()}
 	for _, v := range all {
 		v.Name = o.Name
-		made, err := v.write(blobs, filepath.Join(o.Out, BlobsName, partial+"initrd"), logf)
+		variant, err := v.write(blobs, filepath.Join(o.Out, BlobsName, tempPrefix+"initrd"), logf)
 		if err != nil {
 			return err
 		}
-		i.Variants = append(i.Variants, made)
+		i.Variants = append(i.Variants, variant)
 	}
 	if i, err = WriteDir(o.Out, i); err != nil {
 		return err
 	}
 	files := Files(i)
-	if err := blobs.Sweep(func(d string) bool {
-		return slices.ContainsFunc(files, func(f api.ImageFile) bool { return f.Digest == d })
-	}); err != nil {
+	isInImage := func(digest string) bool {
+		return slices.ContainsFunc(files, func(f api.ImageFile) bool { return f.Digest == digest })
+	}
+	if err := blobs.Sweep(isInImage); err != nil {
 		return err
 	}
 	logf("image %s %s in %s", i.Name, i.Digest, o.Out)
@@ -350,8 +351,8 @@ func (g *variantInputs) write(blobs *Blobs, tmp string, logf func(string, ...any
 	return v, nil
 }
 
-// writeCompressed writes the tree as a compressed cpio archive, after the uncompressed
-// archive early. The kernel unpacks one after the other.
+// writeCompressed writes an initrd to file. It consists of the bytes in early, which are an uncompressed
+// cpio archive or empty, followed by the tree as a compressed cpio archive. The kernel unpacks both.
 func (t tree) writeCompressed(file string, early []byte, compress string) error {
 	f, err := os.Create(file)
 	if err != nil {

@@ -23,10 +23,11 @@ type entry struct {
 }
 
 const (
-	modeDir     = 0o040000
-	modeFile    = 0o100000
-	modeLink    = 0o120000
-	modeCharDev = 0o020000
+	modeTypeMask = 0o170000
+	modeDir      = 0o040000
+	modeFile     = 0o100000
+	modeLink     = 0o120000
+	modeCharDev  = 0o020000
 )
 
 func (t tree) addDirs(names ...string) {
@@ -50,7 +51,8 @@ func (t tree) addCharDev(name string, mode, major, minor uint32) {
 // their contents, the owner is root, times are zero and inode numbers are sequential.
 func (t tree) writeCPIO(w io.Writer) error {
 	for n := range t {
-		if n != path.Clean(n) || path.IsAbs(n) || n == "." || strings.HasPrefix(n, "..") {
+		isBelowRoot := !path.IsAbs(n) && n != "." && !strings.HasPrefix(n, "..")
+		if n != path.Clean(n) || !isBelowRoot {
 			return fmt.Errorf("initrd: %q is not a clean relative path", n)
 		}
 	}
@@ -115,17 +117,24 @@ func (c *cpioWriter) writeEntry(name string, e entry) error {
 		if _, err := c.Write(e.body); err != nil {
 			return err
 		}
-	} else if n, err := io.Copy(c, src); err != nil || n != size {
+		return c.pad(4)
+	}
+	n, err := io.Copy(c, src)
+	if err != nil {
 		return fmt.Errorf("read %d of %d bytes: %w", n, size, err)
+	}
+	if n != size {
+		return fmt.Errorf("read %d of %d bytes", n, size)
 	}
 	return c.pad(4)
 }
 
 func (c *cpioWriter) writeHeader(name string, e entry, size uint32) error {
 	links := uint32(1)
-	if e.mode&0o170000 == modeDir {
+	if e.mode&modeTypeMask == modeDir {
 		links = 2
 	}
+	// After the magic number, the fields are:
 	// ino mode uid gid nlink mtime filesize devmajor devminor rdevmajor rdevminor namesize check
 	_, err := fmt.Fprintf(c, "070701%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%08x%s\x00",
 		c.ino, e.mode, 0, 0, links, 0, size, 0, 0, e.major, e.minor, len(name)+1, 0, name)
@@ -135,8 +144,9 @@ func (c *cpioWriter) writeHeader(name string, e entry, size uint32) error {
 	return c.pad(4)
 }
 
-func (c *cpioWriter) pad(to int64) error {
-	_, err := c.Write(make([]byte, (to-c.n%to)%to))
+// pad writes zeros until the archive's length is a multiple of alignment.
+func (c *cpioWriter) pad(alignment int64) error {
+	_, err := c.Write(make([]byte, (alignment-c.n%alignment)%alignment))
 	return err
 }
 

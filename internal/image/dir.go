@@ -68,7 +68,7 @@ func WriteDir(dir string, i api.Image) (api.Image, error) {
 	if err != nil {
 		return i, err
 	}
-	f, err := os.CreateTemp(dir, partial)
+	f, err := os.CreateTemp(dir, tempPrefix)
 	if err != nil {
 		return i, err
 	}

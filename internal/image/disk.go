@@ -2,7 +2,6 @@ package image
 
 import (
 	"archive/tar"
-	"cmp"
 	"path"
 	"regexp"
 	"slices"
@@ -20,7 +19,7 @@ const (
 	MaxContents = 32
 )
 
-// DiskExtensions are those of raw and qcow2 files.
+// DiskExtensions lists the file name extensions of raw and qcow2 images.
 var DiskExtensions = []string{".qcow2", ".img", ".raw"}
 
 // IsDiskEntry reports whether an entry of an archive is named like a cloud image.
@@ -64,10 +63,16 @@ func verifyDisk(field string, kind api.ImageKind, v api.ImageVariant) error {
 	return nil
 }
 
+// isBounded reports whether the texts in s are few, short and printable enough for a manifest.
 func isBounded(s api.ImageSystem) bool {
-	return max(len(s.Obstacles), len(s.Unchecked)) <= api.MaxImageNotes &&
-		areShortLines(s.Obstacles...) && areShortLines(s.Unchecked...) &&
-		areShortLines(s.OS, s.NetworkDisabledBy, cmp.Or(s.Kernel, new(api.ImageKernel)).Release)
+	if max(len(s.Obstacles), len(s.Unchecked)) > api.MaxImageNotes {
+		return false
+	}
+	texts := slices.Concat(s.Obstacles, s.Unchecked, []string{s.OS, s.NetworkDisabledBy})
+	if s.Kernel != nil {
+		texts = append(texts, s.Kernel.Release)
+	}
+	return areShortLines(texts...)
 }
 
 func areShortLines(texts ...string) bool {

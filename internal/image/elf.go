@@ -16,6 +16,7 @@ func (t tree) addProgram(root, from, name string, arch string) error {
 	return t.addLibraries(root, src, arch)
 }
 
+// addLibraries adds the shared libraries that the ELF file needs, directly or indirectly, from below root.
 func (t tree) addLibraries(root, file, arch string) error {
 	f, err := elf.Open(file)
 	if err != nil {
@@ -47,7 +48,11 @@ func (t tree) addLibrary(root, lib, arch string) error {
 	if _, ok := t[name]; ok {
 		return nil
 	}
-	for _, d := range []string{"lib/" + m.triplet, "usr/lib/" + m.triplet, "usr/lib/" + m.triplet + "/systemd", "lib", "usr/lib", filepath.Dir(m.loader)} {
+	searchPath := []string{
+		"lib/" + m.triplet, "usr/lib/" + m.triplet, "usr/lib/" + m.triplet + "/systemd",
+		"lib", "usr/lib", filepath.Dir(m.loader),
+	}
+	for _, d := range searchPath {
 		p := filepath.Join(root, d, lib)
 		real, err := resolveInRoot(root, p)
 		if err != nil {

@@ -25,8 +25,11 @@ func isLocalFirmware(name string) bool { return strings.Contains(name, "/") }
 // g.Firmware, by path below lib/firmware.
 func (g *variantInputs) fetchFirmware(ctx context.Context, a *apt, d drivers) (tree, error) {
 	files := tree{}
-	if err := files.addExtraFirmware(ctx, a, g.Firmware); err != nil || !kernelFlavors[g.Kernel].physical {
+	if err := files.addExtraFirmware(ctx, a, g.Firmware); err != nil {
 		return files, err
+	}
+	if !kernelFlavors[g.Kernel].physical {
+		return files, nil // a kernel for virtual machines gets only the firmware that was asked for
 	}
 	packages, err := a.available(ctx, firmwarePackages)
 	if err != nil {
@@ -47,8 +50,9 @@ func (g *variantInputs) fetchFirmware(ctx context.Context, a *apt, d drivers) (t
 	return files, err
 }
 
-// addNamedFirmware adds the offered files that d's modules name. It returns the modules
-// that name firmware and have none. Most modules name several alternatives.
+// addNamedFirmware adds the files in offered that the selected modules of d name as their firmware. It
+// returns the modules for which none of the named files was found. One file is enough, because most
+// modules name several alternatives.
 func (t tree) addNamedFirmware(d drivers, offered tree) (lacking []string, err error) {
 	for _, module := range d.selected {
 		info, err := d.modules.info(module)
@@ -62,6 +66,7 @@ func (t tree) addNamedFirmware(d drivers, offered tree) (lacking []string, err e
 					t[name] = e
 				}
 			}
+			// The tree may also have a matching file that the operator has added.
 			for name := range t {
 				ok, _ := path.Match(pattern, strings.TrimPrefix(name, "updates/"))
 				found = found || ok

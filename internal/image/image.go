@@ -99,12 +99,15 @@ func Verify(i api.Image) error {
 	return nil
 }
 
+// verifyVariant validates one variant of an image. field is its path in the manifest, for errors. needed
+// and optional list the roles that its files must and may have.
 func verifyVariant(field string, kind api.ImageKind, v api.ImageVariant, needed, optional []string) error {
 	have := map[string]bool{}
 	for n, f := range v.Files {
 		at := fmt.Sprintf("%s.files[%d]", field, n)
+		isKnownRole := slices.Contains(needed, f.Role) || slices.Contains(optional, f.Role)
 		switch {
-		case !slices.Contains(needed, f.Role) && !slices.Contains(optional, f.Role) || have[f.Role]:
+		case !isKnownRole || have[f.Role]:
 			return api.Invalid(at+".role", "%q must be one of %s, each at most once", f.Role, strings.Join(slices.Concat(needed, optional), ", "))
 		case !ValidDigest(f.Digest):
 			return api.Invalid(at+".digest", "%q is not \"sha256:\" followed by 64 hex digits", f.Digest)
@@ -118,11 +121,14 @@ func verifyVariant(field string, kind api.ImageKind, v api.ImageVariant, needed,
 			return api.Invalid(field+".files", "the %s is missing", r)
 		}
 	}
-	if z := v.ZFS; z != nil && (!slices.Contains(api.ZFSNames, z.Name) || z.Version != "" && !api.ValidStamp(z.Version)) {
-		return api.Invalid(field+".zfs", "must name openzfs, zfs-fuse or none, optionally with a version such as 2.3.2")
+	if z := v.ZFS; z != nil {
+		hasValidVersion := z.Version == "" || api.ValidStamp(z.Version)
+		if !slices.Contains(api.ZFSNames, z.Name) || !hasValidVersion {
+			return api.Invalid(field+".zfs", "must name openzfs, zfs-fuse or none, optionally with a version such as 2.3.2")
+		}
 	}
 	for n, a := range v.Args {
-		if !api.ValidKernelArg(a) || kind == api.SmartOSImage && !api.ValidArg(a) {
+		if !api.ValidKernelArg(a) || (kind == api.SmartOSImage && !api.ValidArg(a)) {
 			return api.Invalid(fmt.Sprintf("%s.args[%d]", field, n), "%q is not a valid kernel argument for a boot script", a)
 		}
 		if boot.HarmsPools(a) {

@@ -150,7 +150,7 @@ func TestBlobs(t *testing.T) {
 
 func TestOpenBlobsRemovesPartialFiles(t *testing.T) {
 	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, partial+"1"), []byte("half"), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, tempPrefix+"1"), []byte("half"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	b, err := OpenBlobs(dir)

@@ -15,7 +15,8 @@ var zfsPackages = map[string][]string{
 	"none":    {},
 }
 
-// programs lists the tools to include for each ZFS option, by path in their packages.
+// programs lists the tools to include for each ZFS option, by path in their packages. The tools under the
+// empty key are always included.
 var programs = map[string][]string{
 	"":        {"bin/btrfs", "sbin/mkfs.btrfs", "sbin/nvme", "sbin/hdparm", "sbin/smartctl", "bin/sg_opcodes", "bin/sg_requests", "bin/sg_sanitize"},
 	"fuse":    {"sbin/zpool", "sbin/zfs", "sbin/zfs-fuse", "sbin/zdb"},
@@ -103,7 +104,8 @@ func findHost(ctx context.Context, o Options, logf func(string, ...any)) (string
 	}
 	top, ok := sourceTree()
 	if !ok {
-		return "", fmt.Errorf("no static muster-host for %s next to %s, and the working directory is not in muster's source tree: specify the binary", o.arch, self)
+		return "", fmt.Errorf("no static muster-host for %s next to %s, and the working directory is not in muster's source tree: "+
+			"specify the binary", o.arch, self)
 	}
 	out := filepath.Join(o.Cache, "muster-host-"+o.arch)
 	logf("building muster-host for %s", o.arch)
@@ -120,7 +122,10 @@ func findHost(ctx context.Context, o Options, logf func(string, ...any)) (string
 // directory.
 func sourceTree() (string, bool) {
 	dir, err := os.Getwd()
-	for ; err == nil && dir != "/"; dir = filepath.Dir(dir) {
+	if err != nil {
+		return "", false
+	}
+	for ; dir != "/"; dir = filepath.Dir(dir) {
 		mod, err := os.ReadFile(filepath.Join(dir, "go.mod"))
 		if err == nil && strings.HasPrefix(string(mod), "module muster.internal\n") {
 			return dir, true

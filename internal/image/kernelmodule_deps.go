@@ -23,20 +23,32 @@ type modules struct {
 	infos   map[string]map[string][]string
 }
 
+// moduleName returns the kernel's name for a module file, such as dm_crypt for drivers/md/dm-crypt.ko.xz.
 func moduleName(file string) string {
 	n, _, _ := strings.Cut(filepath.Base(file), ".")
 	return strings.ReplaceAll(n, "-", "_")
 }
 
+// readModules indexes the loadable and built-in modules in dir, which is a kernel's lib/modules/VERSION.
 func readModules(dir string) (*modules, error) {
-	m := &modules{dir: dir, path: map[string]string{}, builtin: map[string]bool{}, alias: map[string][]string{}, infos: map[string]map[string][]string{}}
+	m := &modules{
+		dir:     dir,
+		path:    map[string]string{},
+		builtin: map[string]bool{},
+		alias:   map[string][]string{},
+		infos:   map[string]map[string][]string{},
+	}
 	err := filepath.WalkDir(filepath.Join(dir, "kernel"), func(p string, e fs.DirEntry, err error) error {
-		if err != nil || e.IsDir() || !strings.Contains(e.Name(), ".ko") {
+		if err != nil {
 			return err
+		}
+		if e.IsDir() || !strings.Contains(e.Name(), ".ko") {
+			return nil
 		}
 		name := moduleName(p)
 		m.path[name] = p
-		if place := m.place(name); !isBelow(place, []string{"crypto", "lib", "arch/x86/crypto", "arch/arm64/crypto"}) {
+		// Read only the aliases of ciphers and checksums, which other modules name as soft dependencies.
+		if !isBelow(m.sourcePath(name), []string{"crypto", "lib", "arch/x86/crypto", "arch/arm64/crypto"}) {
 			return nil
 		}
 		info, err := m.info(name)
@@ -93,12 +105,13 @@ func (m *modules) installPath(name string) string {
 	return "extra/" + filepath.Base(m.path[name])
 }
 
-// place returns a module's path in the kernel's source tree, such as fs/xfs/xfs.
-func (m *modules) place(name string) string {
-	place, _, _ := strings.Cut(strings.TrimPrefix(m.installPath(name), "kernel/"), ".ko")
-	return place
+// sourcePath returns a module's path in the kernel's source tree, such as fs/xfs/xfs.
+func (m *modules) sourcePath(name string) string {
+	withoutExtension, _, _ := strings.Cut(m.installPath(name), ".ko")
+	return strings.TrimPrefix(withoutExtension, "kernel/")
 }
 
+// info returns the fields of a module's .modinfo section, and caches them.
 func (m *modules) info(name string) (_ map[string][]string, err error) {
 	if m.infos[name] == nil {
 		m.infos[name], err = readModinfo(m.path[name])
@@ -192,7 +205,8 @@ func runKmod(tool string, args ...string) ([]byte, error) {
 	out, err := c.Output()
 	if errors.Is(err, exec.ErrNotFound) {
 		return nil, errNoKmod
-	} else if err != nil {
+	}
+	if err != nil {
 		return nil, fmt.Errorf("%s: %s (%w)", tool, firstError(stderr.String()), err)
 	}
 	return out, nil

@@ -42,7 +42,7 @@ var initrdModules = slices.Concat(
 )
 
 // unwantedModules lists what a server does not boot from. An initrd has these modules
-// only if another one depends on them, or if they are requested by name.
+// only if another module depends on them, or if they are requested by name.
 var unwantedModules = slices.Concat(
 	// Radios, and links other than Ethernet.
 	strings.Fields(`drivers/net/wireless drivers/net/wwan drivers/net/ieee802154 drivers/net/hamradio
@@ -76,18 +76,20 @@ func isBelow(module string, prefixes []string) bool {
 func (m *modules) selectForInitrd(extra []string) ([]string, error) {
 	var all []string
 	for _, name := range slices.Sorted(maps.Keys(m.path)) {
-		place := m.place(name)
-		if !isBelow(place, initrdModules) || isBelow(place, unwantedModules) {
+		source := m.sourcePath(name)
+		if !isBelow(source, initrdModules) || isBelow(source, unwantedModules) {
 			continue
 		}
 		needed, err := m.withDependencies(name)
 		if err != nil {
 			return nil, err
 		}
-		isMultimedia := func(n string) bool { return isBelow(m.place(n), multimediaModules) }
-		if !isBelow(place, []string{"drivers/hid", "drivers/input"}) || !slices.ContainsFunc(needed, isMultimedia) {
-			all = append(all, needed...)
+		isInputDriver := isBelow(source, []string{"drivers/hid", "drivers/input"})
+		isMultimedia := func(n string) bool { return isBelow(m.sourcePath(n), multimediaModules) }
+		if isInputDriver && slices.ContainsFunc(needed, isMultimedia) {
+			continue
 		}
+		all = append(all, needed...)
 	}
 	for _, name := range extra {
 		if n := moduleName(name); m.path[n] == "" && !m.builtin[n] {
@@ -103,9 +105,10 @@ func (m *modules) selectForInitrd(extra []string) ([]string, error) {
 	return slices.Compact(all), nil
 }
 
-// hint returns the next step after an unknown module name, as the end of a sentence.
+// hint returns advice to append to the error message about an unknown module name.
 func (m *modules) hint(name string) string {
-	similar := slices.DeleteFunc(slices.Sorted(maps.Keys(m.path)), func(n string) bool { return !strings.HasPrefix(n, name[:min(len(name), 4)]) })
+	prefix := name[:min(len(name), 4)]
+	similar := slices.DeleteFunc(slices.Sorted(maps.Keys(m.path)), func(n string) bool { return !strings.HasPrefix(n, prefix) })
 	switch {
 	case strings.Contains(filepath.Base(m.dir), "-cloud-"):
 		return "; check the name, or use muster image build --kernel generic, which has more drivers"
@@ -174,15 +177,16 @@ func (g *variantInputs) addDrivers(t tree) error {
 		t["lib/firmware/"+name] = e
 	}
 	t.addText(strings.TrimPrefix(ModulesFile, "/"), strings.Join(d.load, "\n")+"\n")
-	// The kernel runs /sbin/modprobe for file systems, PHYs and the second halves of some drivers.
+	// The kernel itself runs /sbin/modprobe for file systems, PHYs, and drivers that load further modules.
 	for _, tool := range []string{"modprobe", "modinfo"} {
 		t.addSymlink("sbin/"+tool, "../bin/kmod")
 	}
 	return t.addProgram(g.root, "bin/kmod", "bin/kmod", g.arch)
 }
 
-// index runs depmod on a set of modules, given as source files by installed path, and
-// returns the files that modprobe reads. It works in a temporary directory below tmp.
+// index runs depmod on a set of modules, and returns the index files that modprobe reads, by name. files
+// maps each module's path in the initrd's module directory to its local file. index works in a temporary
+// directory below tmp.
 func (m *modules) index(files map[string]string, tmp string) (map[string][]byte, error) {
 	base, err := os.MkdirTemp(tmp, "depmod-")
 	if err != nil {

@@ -33,9 +33,9 @@ type LoaderOptions struct {
 	Progress io.Writer // receives one line per step; may be nil
 }
 
-// FetchLoaders extracts the iPXE loaders, including those for arm64, and the signed shim
-// and GRUB from a newer Debian's packages without installing them, and returns their file names. It uses this
-// system's apt mirror.
+// FetchLoaders copies the iPXE loaders and the signed shim and GRUB to o.Dir, and returns their file
+// names. It extracts them from the packages of loadersRelease on this system's apt mirror, and installs
+// nothing.
 //
 // For iPXE, it prefers the tested version and verifies its pinned SHA-256. If the mirror
 // no longer has that version, it uses the release's current one, verified against apt's
@@ -49,7 +49,7 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	cache = filepath.Join(cache, "loaders") // needs different package lists than image builds
+	cache = filepath.Join(cache, "loaders") // a separate directory, because the package lists differ from those of image builds
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		return nil, err
 	}
@@ -74,10 +74,10 @@ func FetchLoaders(ctx context.Context, o LoaderOptions) ([]string, error) {
 	logf("ipxe %s: %s are in %s", d.version, strings.Join(names, ", "), o.Dir)
 	for _, chain := range boot.SignedChains {
 		l, err := FetchSignedLoaders(ctx, o.Cache, Mirrors{}, chain.Arch, logf)
-		if err == nil {
-			err = errors.Join(installLoader(l.NetGRUB, o.Dir, chain.GRUB), installLoader(l.Shim, o.Dir, chain.Shim))
-		}
 		if err != nil {
+			return nil, err
+		}
+		if err := errors.Join(installLoader(l.NetGRUB, o.Dir, chain.GRUB), installLoader(l.Shim, o.Dir, chain.Shim)); err != nil {
 			return nil, err
 		}
 		logf("%s: %s, %s are in %s", l.Versions, chain.Shim, chain.GRUB, o.Dir)
@@ -103,9 +103,9 @@ func installLoader(from, dir, name string) error {
 
 // fetchIPXE returns the verified ipxe package, downloading it if it is not cached.
 func (a *apt) fetchIPXE(ctx context.Context) (deb, error) {
-	kept := deb{"ipxe", loadersVersion, filepath.Join(a.work, "debs", "ipxe_"+loadersVersion+"_all.deb"), loadersSum}
-	if fileSum(kept.file) == loadersSum {
-		return kept, nil
+	cached := filepath.Join(a.work, "debs", "ipxe_"+loadersVersion+"_all.deb")
+	if fileSum(cached) == loadersSum {
+		return deb{name: "ipxe", version: loadersVersion, file: cached, sum: loadersSum}, nil
 	}
 	if err := a.updateLists(ctx); err != nil {
 		return deb{}, err

@@ -7,7 +7,8 @@ import "context"
 const localBootMark = "etc/muster-local-boot"
 
 // fetchDiskLoaders returns the files that a node copies from its root to its EFI partitions.
-// A mirror without loadersRelease still gives an image that boots from the network.
+// If they cannot be fetched, for example because the mirror lacks loadersRelease, it logs a
+// warning and returns nil. The image then boots only from the network.
 func (o Options) fetchDiskLoaders(ctx context.Context, logf func(string, ...any)) tree {
 	l, err := FetchSignedLoaders(ctx, o.Cache, o.Mirrors, o.arch, logf)
 	if err != nil {

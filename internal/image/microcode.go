@@ -27,7 +27,8 @@ func fetchMicrocode(ctx context.Context, a *apt) ([]byte, error) {
 }
 
 // microcodeArchive packs the microcode among the firmware files as an uncompressed cpio
-// archive. The kernel reads it before it can decompress, so it must start the initrd.
+// archive. The kernel loads microcode before it can decompress anything, so this archive must be at the
+// start of the initrd.
 func microcodeArchive(firmware tree) ([]byte, error) {
 	var amd []byte
 	var intel [][]byte
@@ -51,22 +52,25 @@ func microcodeArchive(firmware tree) ([]byte, error) {
 	}
 	t := tree{amdMicrocode: {mode: modeFile | 0o644, body: amd}, intelMicrocode: {mode: modeFile | 0o644, body: bytes.Join(intel, nil)}}
 	// Intel's processors read an update in place and need it on a 16-byte boundary, but
-	// cpio aligns to 4 bytes.
+	// cpio aligns to 4 bytes. So grow a padding file, which sorts before the updates, until they are aligned.
 	for padding := ""; ; padding += "\x00\x00\x00\x00" {
 		t.addText(path.Dir(intelMicrocode)+"/.padding", padding)
 		var b bytes.Buffer
 		if err := t.writeCPIO(&b); err != nil {
 			return nil, err
 		}
-		if nameEnd := bytes.Index(b.Bytes(), []byte(intelMicrocode)) + len(intelMicrocode) + 1; (nameEnd+3)&^3%16 == 0 {
+		// A file's data follows its name and the name's terminating zero, at the next multiple of 4 bytes.
+		nameEnd := bytes.Index(b.Bytes(), []byte(intelMicrocode)) + len(intelMicrocode) + 1
+		dataStart := (nameEnd + 3) / 4 * 4
+		if dataStart%16 == 0 {
 			return b.Bytes(), nil
 		}
 	}
 }
 
-// appendIntelUpdates appends the updates in a file that the list lacks. An update for
-// several processors is in the file of each. The header is described in Intel's Software
-// Developer's Manual, volume 3A, "Microcode Update Facilities".
+// appendIntelUpdates splits a microcode file into its updates, and appends those that list lacks. There are
+// duplicates because an update for several processors is in each processor's file. The header is described
+// in Intel's Software Developer's Manual, volume 3A, "Microcode Update Facilities".
 func appendIntelUpdates(list [][]byte, file []byte) ([][]byte, error) {
 	const headerSize, dataSizeOffset, totalSizeOffset, defaultSize = 48, 28, 32, 2048
 	for len(file) > 0 {

@@ -46,7 +46,16 @@ func (g *variantInputs) buildOpenZFS(ctx context.Context, a *apt) (string, error
 	if err != nil {
 		return "", err
 	}
-	return openZFSBuild{source[0], g.version, g.arch, g.Release, sources, g.Cache, a.logf}.modules(ctx)
+	build := openZFSBuild{
+		source:  source[0],
+		kernel:  g.version,
+		arch:    g.arch,
+		suite:   g.Release,
+		sources: sources,
+		cache:   g.Cache,
+		logf:    a.logf,
+	}
+	return build.modules(ctx)
 }
 
 // checkOpenZFSArch fails early if OpenZFS is wanted for an architecture that this machine
@@ -67,8 +76,9 @@ func foreignArchError(arch, cache string) error {
 
 // zfsImplementation describes the variant's ZFS for its manifest.
 func (g *variantInputs) zfsImplementation() *api.ZFSImplementation {
+	byPackage := map[string]api.ZFSName{"zfsutils-linux": api.OpenZFS, "zfs-fuse": api.ZFSFuse}
 	for _, d := range g.debs {
-		if name, ok := map[string]api.ZFSName{"zfsutils-linux": api.OpenZFS, "zfs-fuse": api.ZFSFuse}[d.name]; ok {
+		if name, ok := byPackage[d.name]; ok {
 			version, _, _ := strings.Cut(d.version, "-") // without Debian's revision
 			return &api.ZFSImplementation{Name: name, Version: version}
 		}
@@ -86,13 +96,13 @@ func (t tree) addOpenZFSSupport(root string) error {
 	}
 	t.addFile(features, from, 0o644)
 	t.addSymlink("lib/systemd/systemd-udevd", "../../bin/udevadm")
-	// OpenZFS takes any link as the acknowledgment. Debian's rules would also probe disks
-	// and reread their partition tables.
+	// OpenZFS considers a partition ready once udev has created any link to it, so one minimal rule is
+	// enough. Debian's rules would also probe disks and reread their partition tables.
 	t.addText("lib/udev/rules.d/60-openzfs.rules", `SUBSYSTEM=="block", SYMLINK+="disk/by-name/%k"`+"\n")
 	return nil
 }
 
-// dir returns the cache entry. It exists only if it is complete.
+// dir returns the cache directory of this build's modules. The directory exists only once it is complete.
 func (b openZFSBuild) dir() string {
 	return filepath.Join(b.cache, openZFSCache, b.source.version+"_"+b.kernel)
 }
@@ -130,7 +140,7 @@ func (b openZFSBuild) modules(ctx context.Context) (string, error) {
 	if err := checkOpenZFS(staging, b.kernel); err != nil {
 		return "", fmt.Errorf("cannot use the compiled OpenZFS modules: %w; see %s", err, log)
 	}
-	syncFileSystems() // a power failure must not leave a complete name with incomplete files
+	syncFileSystems() // otherwise a power failure could leave incomplete files under the final name
 	return dir, os.Rename(staging, dir)
 }
 
@@ -203,14 +213,16 @@ var buildError = regexp.MustCompile(`^E: |^configure: error: .|^\*\*\* .|:\d+: (
 // first error message in it.
 func (b openZFSBuild) reportProgress(output io.Reader) (cause string) {
 	compiled := 0
-	for r := bufio.NewReader(output); ; {
+	r := bufio.NewReader(output)
+	for {
 		line, err := r.ReadString('\n')
 		line = strings.TrimSpace(line)
 		switch {
 		case strings.HasPrefix(line, "step: "):
 			b.logf("OpenZFS: %s", strings.TrimPrefix(line, "step: "))
 		case strings.HasPrefix(line, "CC [M]"):
-			if compiled++; compiled%25 == 0 {
+			compiled++
+			if compiled%25 == 0 {
 				b.logf("OpenZFS: %d files compiled", compiled)
 			}
 		case cause == "" && buildError.MatchString(line):
@@ -222,7 +234,7 @@ func (b openZFSBuild) reportProgress(output io.Reader) (cause string) {
 	}
 }
 
-// checkOpenZFS returns an error unless dir holds zfs.ko and only modules for the kernel.
+// checkOpenZFS returns an error unless dir holds zfs.ko, and all its modules were built for this kernel release.
 func checkOpenZFS(dir, kernel string) error {
 	m := modules{dir: kernel, path: map[string]string{}, infos: map[string]map[string][]string{}}
 	if err := m.addExternal(dir); err != nil {

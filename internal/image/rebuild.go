@@ -14,8 +14,17 @@ import (
 // record returns the options that a rebuild needs.
 func (o *Options) record() *api.ImageBuild {
 	b := &api.ImageBuild{
-		Release: o.Release, OSVersion: osVersions[o.Release], Kernel: o.Kernel, ZFS: o.ZFS, Compress: o.Compress, InitrdOnly: o.InitrdOnly,
-		Mirror: o.Mirror, SecurityMirror: o.SecurityMirror, Modules: o.Modules, RootPackages: o.RootPackages, Args: o.Args,
+		Release:        o.Release,
+		OSVersion:      osVersions[o.Release],
+		Kernel:         o.Kernel,
+		ZFS:            o.ZFS,
+		Compress:       o.Compress,
+		InitrdOnly:     o.InitrdOnly,
+		Mirror:         o.Mirror,
+		SecurityMirror: o.SecurityMirror,
+		Modules:        o.Modules,
+		RootPackages:   o.RootPackages,
+		Args:           o.Args,
 	}
 	for _, f := range o.Firmware {
 		if isLocalFirmware(f) {
@@ -29,8 +38,9 @@ func (o *Options) record() *api.ImageBuild {
 
 var namedAfterKernel = regexp.MustCompile(`^linux-\d+\.\d+`)
 
-// RebuildOptions returns the options with which an image was built. The caller must add its local
-// firmware again: whoever added the image must not be able to choose files of the machine that rebuilds it.
+// RebuildOptions returns the options with which an image was built. The caller must pass the paths of the
+// image's local firmware again in firmware. They are not taken from the manifest, because its author could
+// then copy any file of the rebuilding machine into the image.
 func RebuildOptions(i api.Image, firmware []string) (Options, error) {
 	b := i.Build
 	switch {
@@ -43,10 +53,18 @@ func RebuildOptions(i api.Image, firmware []string) (Options, error) {
 			"give each path with muster image rebuild --firmware", i.Name, b.LocalFirmware)
 	}
 	o := Options{
-		Release: b.Release, Kernel: b.Kernel, ZFS: b.ZFS, Compress: b.Compress, InitrdOnly: b.InitrdOnly, Mirrors: Mirrors{b.Mirror, b.SecurityMirror},
-		Modules: b.Modules, Firmware: slices.Concat(b.Firmware, firmware), RootPackages: b.RootPackages, Args: b.Args,
+		Release:      b.Release,
+		Kernel:       b.Kernel,
+		ZFS:          b.ZFS,
+		Compress:     b.Compress,
+		InitrdOnly:   b.InitrdOnly,
+		Mirrors:      Mirrors{b.Mirror, b.SecurityMirror},
+		Modules:      b.Modules,
+		Firmware:     slices.Concat(b.Firmware, firmware),
+		RootPackages: b.RootPackages,
+		Args:         b.Args,
 	}
-	if !namedAfterKernel.MatchString(i.Name) {
+	if !namedAfterKernel.MatchString(i.Name) { // otherwise Build names the image after its new kernel
 		o.Name = i.Name
 	}
 	for _, v := range i.Variants {
@@ -55,7 +73,8 @@ func RebuildOptions(i api.Image, firmware []string) (Options, error) {
 	return o, nil
 }
 
-// packageVersions returns the api.ImageVariant.Packages.
+// packageVersions returns the version of each package in the variant, for api.ImageVariant.Packages. The
+// kernel's package, whose name changes with each version, is listed as api.KernelPackage.
 func (g *variantInputs) packageVersions() map[string]string {
 	versions := map[string]string{}
 	for _, d := range slices.Concat(g.debs, g.rootDebs) {

@@ -17,11 +17,11 @@ var Releases = []string{"bookworm", "trixie"}
 // osVersions holds the VERSION_ID of each release.
 var osVersions = map[string]string{"bookworm": "12", "trixie": "13"}
 
-// DefaultRelease is the one on which all shipped modules run.
+// DefaultRelease is the Debian release on which all shipped modules run.
 const DefaultRelease = "trixie"
 
 // components returns the parts of the Debian archive that the build and the image's
-// nodes use, whichever the build machine has enabled.
+// nodes use. They do not depend on the components that the build machine has enabled.
 func (o Options) components() []string {
 	if o.ZFS == "openzfs" {
 		return []string{"main", "contrib", "non-free-firmware"}
@@ -79,7 +79,9 @@ func (o Options) checkSources(ctx context.Context, logf func(string, ...any)) er
 	}
 	if o.SecurityMirror == noSecurityMirror {
 		logf("warning: this image lacks Debian's security updates, and its nodes will not find them")
-	} else if !slices.ContainsFunc(sources, func(l string) bool { return strings.Contains(l, " "+o.Release+"-security ") }) {
+		return nil
+	}
+	if !slices.ContainsFunc(sources, func(l string) bool { return strings.Contains(l, " "+o.Release+"-security ") }) {
 		return fmt.Errorf("cannot build the image: its package sources lack %s-security; name that archive with "+
 			"muster image build --security-mirror URL, or go without security updates with muster image build --security-mirror none", o.Release)
 	}
@@ -105,7 +107,8 @@ func (o Options) sourcesOn(archives []string) []string {
 	for _, a := range archives {
 		codename, uri, _ := strings.Cut(a, " ")
 		suite := o.Release
-		switch _, pocket, _ := strings.Cut(codename, "-"); {
+		_, pocket, _ := strings.Cut(codename, "-") // such as "security" in trixie-security
+		switch {
 		case pocket == "":
 			hasRelease = true
 		case pocket == "updates" && o.SecurityMirror != noSecurityMirror, pocket == "security" && o.SecurityMirror == "":
@@ -122,8 +125,8 @@ func (o Options) sourcesOn(archives []string) []string {
 	return slices.Compact(lines)
 }
 
-// firstMirror resolves a URI that names a local list of mirrors, as Debian's cloud
-// images have. The list would be missing on a node.
+// firstMirror returns uri or, if that names a local list of mirrors, the list's first URL. Debian's cloud
+// images use such lists. A node could not use that URI, because it lacks the file.
 func firstMirror(uri string) string {
 	file, ok := strings.CutPrefix(uri, "mirror+file:")
 	if !ok {

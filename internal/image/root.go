@@ -41,7 +41,7 @@ var burnInPackages = []string{"stressapptest", "fio"}
 // what Ansible needs, and the agent reads the BMC's address with ipmitool.
 var rootTools = strings.Fields(`nano vim-tiny less curl sudo python3 procps pciutils ethtool nftables ipmitool`)
 
-// unrequestedUnits lists the units that these tools enable when they are installed. They
+// unrequestedUnits lists the units that the packages above enable when they are installed. They
 // are disabled, so that a node runs them only if its declaration says so.
 var unrequestedUnits = strings.Fields(
 	`smartmontools.service fio.service 'nvmf*' 'nvmefc*' 'e2scrub*' 'xfs_scrub*' 'uuidd*'`)
@@ -62,6 +62,7 @@ func (g *variantInputs) makeRoot(ctx context.Context, a *apt, logf func(string, 
 	if err != nil {
 		return "", err
 	}
+	// For a reproducible archive, file times are fixed: by default, to the time of the kernel's file.
 	epoch := kernel.ModTime()
 	if s := os.Getenv("SOURCE_DATE_EPOCH"); s != "" {
 		seconds, err := strconv.ParseInt(s, 10, 64)
@@ -79,7 +80,10 @@ func (g *variantInputs) makeRoot(ctx context.Context, a *apt, logf func(string, 
 		return "", err
 	}
 	g.rootDebs = parseInstallSet(versions)
-	id := sha256.Sum256([]byte(strings.Join(slices.Concat(args, mountPoints, unreproducible, []string{versions, epoch.UTC().String()}), "\n")))
+
+	// The cached base is named after a hash of everything that determines its content.
+	inputs := slices.Concat(args, mountPoints, unreproducible, []string{versions, epoch.UTC().String()})
+	id := sha256.Sum256([]byte(strings.Join(inputs, "\n")))
 	base := filepath.Join(g.Cache, "base-"+hex.EncodeToString(id[:])[:16]+".tar.zst")
 	if _, err := os.Stat(base); err != nil {
 		logf("building a root file system for %s from %d packages", g.arch, strings.Count(versions, "\n"))
@@ -87,7 +91,7 @@ func (g *variantInputs) makeRoot(ctx context.Context, a *apt, logf func(string, 
 			return "", err
 		}
 	}
-	out := filepath.Join(g.Cache, partial+"root-"+g.arch)
+	out := filepath.Join(g.Cache, tempPrefix+"root-"+g.arch)
 	return out, assembleRoot(out, base, g.host, g.drivers.firmware, g.loaders, epoch)
 }
 
@@ -100,7 +104,8 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 	}
 	modules := filepath.Join(g.root, "lib/modules", g.version)
 	args = []string{"--quiet", "--variant=minbase", "--format=tar", "--architectures=" + g.arch}
-	if g.Release == "bookworm" { // otherwise usrmerge is installed, which pulls in Perl
+	if g.Release == "bookworm" {
+		// Without usr-is-merged, apt would install usrmerge, which pulls in Perl.
 		packages = append(packages, "usr-is-merged")
 		args = append(args, "--hook-dir=/usr/share/mmdebstrap/hooks/maybe-merged-usr")
 	}
@@ -119,12 +124,13 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 		`chroot "$1" depmod ` + g.version,
 		`chroot "$1" systemctl --quiet enable systemd-networkd.service`,
 		`for u in ` + strings.Join(unrequestedUnits, " ") + `; do find "$1/etc/systemd/system" -type l -lname "*/$u" -delete; done`,
-		`rm -f "$1/usr/lib/udev/rules.d/85-hdparm.rules"`, // it changes the power management of every drive
+		`rm -f "$1/usr/lib/udev/rules.d/85-hdparm.rules"`, // this rule would change the power management of every drive
 		`chroot "$1" systemctl --quiet mask zfs-fuse.service zfs-import-cache.service zfs-import-scan.service`,
 	} {
 		args = append(args, "--customize-hook="+hook)
 	}
-	return append(append(args, g.Release, "-"), sources...), packages, nil
+	args = append(args, g.Release, "-") // the suite, and standard output as the target
+	return append(args, sources...), packages, nil
 }
 
 // runMmdebstrap runs mmdebstrap and writes the reproducible part of its output to the
@@ -132,7 +138,7 @@ func (g *variantInputs) bootstrapArgs(ctx context.Context) (args, packages []str
 func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, to string) error {
 	c := exec.CommandContext(ctx, "mmdebstrap", args...)
 	c.Env = append(os.Environ(), "LC_ALL=C", "SOURCE_DATE_EPOCH="+strconv.FormatInt(epoch.Unix(), 10))
-	cancelAsGroup(c) // so that it unmounts and removes its root
+	cancelAsGroup(c) // lets mmdebstrap unmount and remove its temporary root after a cancellation
 	c.WaitDelay = 2 * time.Minute
 	var stderr bytes.Buffer
 	c.Stderr = &stderr
@@ -147,11 +153,11 @@ func runMmdebstrap(ctx context.Context, args []string, epoch time.Time, to strin
 	defer os.Remove(tmp)
 	err = writeTar(tmp, false, func(w *tar.Writer) error { return normalizeTar(w, out) })
 	io.Copy(io.Discard, out) // drain the pipe so that the process can exit
-	if bad := c.Wait(); bad != nil {
+	if waitErr := c.Wait(); waitErr != nil {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		return fmt.Errorf("mmdebstrap: %s (%w)", firstError(stderr.String()), bad)
+		return fmt.Errorf("mmdebstrap: %s (%w)", firstError(stderr.String()), waitErr)
 	}
 	if err != nil {
 		return fmt.Errorf("processing mmdebstrap output: %w", err)
@@ -188,12 +194,32 @@ var mountPoints = []string{"dev/", "proc/", "sys/", "run/", "tmp/"}
 
 // unreproducible lists files that differ between builds, hold secrets that machines
 // must not share, or are generated per machine.
-var unreproducible = []string{"etc/hostname", "etc/hostid", "etc/resolv.conf", "etc/machine-id", "etc/ssh/ssh_host_*", "etc/mdadm/mdadm.conf", "etc/.pwd.lock", "etc/*-",
-	"var/log/*.log", "var/log/apt/*", "var/cache/apt/*.bin", "var/cache/debconf/*-old", "var/cache/ldconfig/*", "var/lib/dpkg/*-old",
-	"var/lib/dbus/machine-id", "var/lib/systemd/random-seed", "etc/nvme/hostid", "etc/nvme/hostnqn", "var/lib/libuuid/*"}
+var unreproducible = []string{
+	"etc/hostname", "etc/hostid", "etc/resolv.conf", "etc/machine-id", "etc/ssh/ssh_host_*",
+	"etc/mdadm/mdadm.conf", "etc/.pwd.lock", "etc/*-",
+	"var/log/*.log", "var/log/apt/*", "var/cache/apt/*.bin", "var/cache/debconf/*-old", "var/cache/ldconfig/*",
+	"var/lib/dpkg/*-old", "var/lib/dbus/machine-id", "var/lib/systemd/random-seed",
+	"etc/nvme/hostid", "etc/nvme/hostnqn", "var/lib/libuuid/*",
+}
 
+// isOmittedFromRoot reports whether a file of mmdebstrap's output is left out of the root file system.
+func isOmittedFromRoot(name string) bool {
+	if strings.Contains(name+"/", "/__pycache__/") {
+		return true // Python compiles its byte code again when it needs it
+	}
+	if slices.ContainsFunc(mountPoints, func(dir string) bool { return strings.HasPrefix(name, dir) }) {
+		return true
+	}
+	return slices.ContainsFunc(unreproducible, func(pattern string) bool {
+		matches, _ := path.Match(pattern, name)
+		return matches
+	})
+}
+
+// normalizeTar copies a tar archive to w, without the files and header fields that differ between builds.
 func normalizeTar(w *tar.Writer, from io.Reader) error {
-	for r := tar.NewReader(from); ; {
+	r := tar.NewReader(from)
+	for {
 		h, err := r.Next()
 		if err == io.EOF {
 			return nil
@@ -202,9 +228,7 @@ func normalizeTar(w *tar.Writer, from io.Reader) error {
 			return err
 		}
 		name := path.Clean(strings.TrimPrefix(h.Name, "./"))
-		// Python writes its byte code again when it needs it.
-		if strings.Contains(name+"/", "/__pycache__/") || slices.ContainsFunc(mountPoints, func(d string) bool { return strings.HasPrefix(name, d) }) ||
-			slices.ContainsFunc(unreproducible, func(p string) bool { ok, _ := path.Match(p, name); return ok }) {
+		if isOmittedFromRoot(name) {
 			continue
 		}
 		clean := tar.Header{Typeflag: h.Typeflag, Name: name, Linkname: h.Linkname, Size: h.Size, Mode: h.Mode, Uid: h.Uid, Gid: h.Gid,
@@ -239,7 +263,8 @@ func ownFiles() tree {
 	t.addText("etc/ssh/sshd_config.d/muster.conf", "HostKey /etc/ssh/keys/ssh_host_ed25519_key\n")
 	// "sshd -t -f DROP-IN" reads no other configuration, and fails without a key at a default path.
 	t.addSymlink("etc/ssh/ssh_host_ed25519_key", "keys/ssh_host_ed25519_key")
-	// A command leaves AuthorizedKeysFile, and root's own authorized_keys, to the operator.
+	// The keys come from a command, so that AuthorizedKeysFile and root's own authorized_keys stay free for
+	// the operator to use.
 	t.addText("etc/ssh/sshd_config.d/muster-keys.conf", `# The SSH keys of muster's boot policy. muster-host keeps the file up to date.
 Match User root
 	AuthorizedKeysCommand /usr/bin/cat /run/muster-host/authorized_keys
@@ -249,10 +274,12 @@ Match User root
 	t.addText("etc/mdadm/mdadm.conf", "AUTO -all\n")
 	t.addText("usr/lib/systemd/system/ssh.service.d/muster.conf", `[Service]
 ExecStartPre=
-ExecStartPre=/bin/sh -c 'k=/etc/ssh/keys/ssh_host_ed25519_key; [ -s $k ] || { rm -f $k* && ssh-keygen -q -t ed25519 -N "" -f $k.new && sync $k.new && mv $k.new.pub $k.pub && mv $k.new $k; }'
+ExecStartPre=/bin/sh -c 'k=/etc/ssh/keys/ssh_host_ed25519_key; [ -s $k ] || `+
+		`{ rm -f $k* && ssh-keygen -q -t ed25519 -N "" -f $k.new && sync $k.new && mv $k.new.pub $k.pub && mv $k.new $k; }'
 ExecStartPre=/usr/sbin/sshd -t
 `)
-	// The initrd has already tried. The unit would fail on every node that has Secure Boot on.
+	// With Secure Boot, the kernel refuses the unsigned OpenZFS module, so this unit would always fail.
+	// Skipping it loses nothing, because the initrd has already tried to load the module.
 	t.addText("usr/lib/systemd/system/zfs-load-module.service.d/muster.conf", "[Unit]\nConditionSecurity=!uefi-secureboot\n")
 	// Skip the post-update services on first boot (systemd-update-done.service(8)).
 	t.addText("etc/.updated", "")
@@ -269,9 +296,9 @@ func assembleRoot(to, base, host string, firmware, loaders tree, epoch time.Time
 		return err
 	}
 	own.addFile("usr/bin/muster-host", host, 0o755)
-	mine := to + ".own"
-	defer os.Remove(mine)
-	if err := writeTar(mine, true, func(w *tar.Writer) error { return own.writeTar(w, epoch) }); err != nil {
+	ownArchive := to + ".own"
+	defer os.Remove(ownArchive)
+	if err := writeTar(ownArchive, true, func(w *tar.Writer) error { return own.writeTar(w, epoch) }); err != nil {
 		return err
 	}
 	f, err := os.Create(to)
@@ -279,7 +306,7 @@ func assembleRoot(to, base, host string, firmware, loaders tree, epoch time.Time
 		return err
 	}
 	defer f.Close()
-	for _, part := range []string{base, mine} {
+	for _, part := range []string{base, ownArchive} {
 		p, err := os.Open(part)
 		if err != nil {
 			return err
@@ -311,11 +338,13 @@ func (t tree) addFirmwareMissingFrom(base string, firmware tree) error {
 		return err
 	}
 	defer z.Close()
-	for r := tar.NewReader(z); ; {
+	r := tar.NewReader(z)
+	for {
 		h, err := r.Next()
 		if err == io.EOF {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return fmt.Errorf("reading %s: %w", base, err)
 		}
 		if strings.HasPrefix(h.Name, "usr/lib/firmware/") {
@@ -330,7 +359,7 @@ func (t tree) writeTar(w *tar.Writer, at time.Time) error {
 	for _, name := range t.sortedNames() {
 		e := t[name]
 		h := &tar.Header{Name: name, Mode: int64(e.mode & 0o7777), ModTime: at, Format: tar.FormatPAX}
-		switch e.mode & 0o170000 {
+		switch e.mode & modeTypeMask {
 		case modeDir:
 			h.Typeflag = tar.TypeDir
 		case modeLink:

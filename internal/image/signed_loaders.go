@@ -35,7 +35,7 @@ func FetchSignedLoaders(ctx context.Context, cache string, from Mirrors, arch st
 	if err != nil {
 		return SignedLoaders{}, err
 	}
-	cache = filepath.Join(cache, "signed-loaders") // has its own lock, so that Build can call this
+	cache = filepath.Join(cache, "signed-loaders") // a separate directory with its own lock, because Build holds the cache's lock
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		return SignedLoaders{}, err
 	}

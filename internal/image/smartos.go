@@ -15,6 +15,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"muster.internal/api"
@@ -74,7 +75,8 @@ func ImportPlatform(p Platform) (api.Image, error) {
 	for _, part := range platformParts {
 		f, ok := in.found[part.role]
 		if !ok && part.needed {
-			return none, fmt.Errorf("%s is %w: it has no %s; for another system, import a raw or qcow2 image of a whole disk", p.From, ErrNotPlatform, part.path)
+			return none, fmt.Errorf("%s is %w: it has no %s; "+
+				"for another system, import a raw or qcow2 image of a whole disk", p.From, ErrNotPlatform, part.path)
 		}
 		if ok {
 			v.Files = append(v.Files, f)
@@ -89,12 +91,14 @@ func ImportPlatform(p Platform) (api.Image, error) {
 	return WriteDir(p.Out, api.Image{Name: p.Name, Kind: api.SmartOSImage, Variants: []api.ImageVariant{v}})
 }
 
-// platformName derives an image name from a build stamp, such as 20190228T233723Z, in
-// either path.
+var buildStamp = regexp.MustCompile(`^\d{8}T\d{6}Z$`)
+
+// platformName derives an image name from a build stamp, such as 20190228T233723Z. It looks for the stamp
+// in top, the directory inside the platform, and then in the last element of from.
 func platformName(from, top string) string {
 	for _, s := range []string{top, filepath.Base(from)} {
 		for _, w := range strings.FieldsFunc(s, func(r rune) bool { return r == '-' || r == '.' || r == '/' }) {
-			if len(w) == 16 && w[8] == 'T' && w[15] == 'Z' && strings.Trim(w[:8]+w[9:15], "0123456789") == "" {
+			if buildStamp.MatchString(w) {
 				return "smartos-" + w
 			}
 		}
@@ -116,7 +120,7 @@ type platformImporter struct {
 func matchPart(name string) (part int, top string, ok bool) {
 	name = path.Clean("/" + name)[1:]
 	for i, p := range platformParts {
-		if top, is := strings.CutSuffix(name, p.path); is && (top == "" || strings.HasSuffix(top, "/")) {
+		if top, ok := strings.CutSuffix(name, p.path); ok && (top == "" || strings.HasSuffix(top, "/")) {
 			return i, top, true
 		}
 	}
@@ -129,7 +133,7 @@ func (in *platformImporter) readTree(tree fs.FS) error {
 			return err
 		}
 		if d.IsDir() && strings.Count(name, "/") > 6 {
-			return fs.SkipDir
+			return fs.SkipDir // a platform's files are never this deep
 		}
 		i, top, ok := matchPart(name)
 		if !ok || d.IsDir() {
@@ -163,7 +167,8 @@ func (in *platformImporter) readTar(file string) error {
 		defer z.Close()
 		src = z
 	}
-	for t := tar.NewReader(src); ; {
+	t := tar.NewReader(src)
+	for {
 		h, err := t.Next()
 		switch {
 		case err == io.EOF:
@@ -184,26 +189,27 @@ func (in *platformImporter) readTar(file string) error {
 	}
 }
 
-// storePart validates and stores one platform file.
+// storePart validates and stores the file platformParts[i], which r reads. top is the prefix of its path.
 func (in *platformImporter) storePart(i int, top string, r io.Reader) error {
 	p := platformParts[i]
 	if _, twice := in.found[p.role]; twice {
 		return fmt.Errorf("it contains %s twice: specify a single platform", p.path)
 	}
 	in.top = top
-	tmp, err := os.CreateTemp(in.blobs.dir, partial)
+	tmp, err := os.CreateTemp(in.blobs.dir, tempPrefix)
 	if err != nil {
 		return err
 	}
 	defer os.Remove(tmp.Name())
 	defer tmp.Close()
-	strong, weak := sha256.New(), sha1.New()
+	blobHash, archiveHash := sha256.New(), sha1.New()
 	var head bytes.Buffer
 	var out io.Writer = tmp
 	if in.keepReserve {
 		out = diskspace.Writer(in.blobs.dir, tmp)
 	}
-	n, err := io.Copy(io.MultiWriter(out, strong, weak), io.TeeReader(io.LimitReader(r, p.limit+1), &prefixWriter{&head, 128}))
+	source := io.TeeReader(io.LimitReader(r, p.limit+1), &prefixWriter{&head, 128})
+	n, err := io.Copy(io.MultiWriter(out, blobHash, archiveHash), source)
 	switch {
 	case err != nil:
 		return fmt.Errorf("%s: %w", p.path, err)
@@ -218,14 +224,14 @@ func (in *platformImporter) storePart(i int, top string, r io.Reader) error {
 			return fmt.Errorf("%s is not a kernel", p.path)
 		}
 	case "boot_archive":
-		in.archive = hex.EncodeToString(weak.Sum(nil))
+		in.archive = hex.EncodeToString(archiveHash.Sum(nil))
 	case "hash":
 		in.hash = strings.ToLower(strings.TrimSpace(head.String()))
-		if raw, err := hex.DecodeString(in.hash); err != nil || len(raw) != sha1.Size {
+		if len(in.hash) != 2*sha1.Size || strings.Trim(in.hash, "0123456789abcdef") != "" {
 			return fmt.Errorf("%s is not a SHA-1 of 40 hex digits", p.path)
 		}
 	}
-	digest := "sha256:" + hex.EncodeToString(strong.Sum(nil))
+	digest := "sha256:" + hex.EncodeToString(blobHash.Sum(nil))
 	file, err := in.blobs.Path(digest)
 	if err := errors.Join(err, tmp.Chmod(0o644), tmp.Sync()); err != nil {
 		return err
@@ -250,8 +256,12 @@ func (f *prefixWriter) Write(p []byte) (int, error) {
 // IsPlatform reports whether name has the form of a platform: a directory, or a tar file
 // that may be gzipped.
 func IsPlatform(name string) bool {
-	if st, err := os.Stat(name); err != nil || st.IsDir() {
-		return err == nil
+	st, err := os.Stat(name)
+	if err != nil {
+		return false
+	}
+	if st.IsDir() {
+		return true
 	}
 	f, err := os.Open(name)
 	if err != nil {
@@ -263,5 +273,5 @@ func IsPlatform(name string) bool {
 		src = z
 	}
 	first, err := tar.NewReader(src).Next()
-	return err == nil && !IsDiskEntry(first)
+	return err == nil && !IsDiskEntry(first) // an archive that begins with a disk file is a cloud image
 }

@@ -86,7 +86,7 @@ func TestImportPlatform(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		if left, _ := filepath.Glob(filepath.Join(out, BlobsName, partial+"*")); len(left) > 0 {
+		if left, _ := filepath.Glob(filepath.Join(out, BlobsName, tempPrefix+"*")); len(left) > 0 {
 			t.Errorf("%v are left", left)
 		}
 		again.Name = "" // the name depends on the source path

@@ -34,13 +34,17 @@ type region struct {
 	r    io.ReaderAt
 	from int64
 	size int64
-	id   string // of a partition, as in root=PARTUUID
+	id   string // a partition's ID, as in root=PARTUUID=; empty for a disk
 	err  error  // first read error other than EOF
 }
 
-// read returns n bytes at off, or fewer at the end of the region.
+// read returns n bytes at off, or fewer at the end of the region. It records a read error in g.err, and
+// returns nil from then on.
 func (g *region) read(off int64, n int) []byte {
-	if off < 0 || off >= g.size || g.err != nil {
+	if g.err != nil {
+		return nil
+	}
+	if off < 0 || off >= g.size {
 		return nil
 	}
 	b := make([]byte, min(int64(n), g.size-off))
@@ -57,13 +61,14 @@ func (g *region) read(off int64, n int) []byte {
 // "unknown".
 func Contents(r io.ReaderAt, size int64) ([]api.Content, error) {
 	g := &region{r: r, size: size}
-	if id, is := blueStoreID(g.read(0, 512)); is { // the rest is its clients' data, which can look like anything
+	if id, ok := blueStoreID(g.read(0, 512)); ok {
+		// The rest of a Ceph OSD holds its clients' data, which can contain any signature.
 		return []api.Content{{Kind: resource.BlueStore, GUID: id}}, g.err
 	}
 	table, parts := readPartitions(g)
 	all := table
 	for _, c := range probeRegion(g) {
-		if len(table) > 0 && c.Kind == "fat" { // a boot sector is not a file system
+		if len(table) > 0 && c.Kind == "fat" { // an MBR can resemble a FAT boot sector
 			continue
 		}
 		all = append(all, c)
@@ -98,9 +103,11 @@ func isBlank(g *region) bool {
 // maxPartitions limits the work that an untrusted table causes.
 const maxPartitions = 128
 
-// readPartitions reads a GPT, even a damaged one, or an MBR.
+// readPartitions reads a GPT, even a damaged one, or else an MBR. It returns a description of the table and
+// the partitions, or nothing if the region has no table.
 func readPartitions(g *region) ([]api.Content, []*region) {
-	if table, err := gpt.Read(io.NewSectionReader(g.r, g.from, g.size)); err == nil {
+	table, err := gpt.Read(io.NewSectionReader(g.r, g.from, g.size))
+	if err == nil {
 		var parts []*region
 		for _, p := range table.Partitions() {
 			if p.Number <= maxPartitions {
@@ -108,27 +115,38 @@ func readPartitions(g *region) ([]api.Content, []*region) {
 			}
 		}
 		return []api.Content{{Kind: "partitions", Name: "gpt", GUID: guidText(table.DiskID())}}, parts
-	} else if !errors.Is(err, gpt.ErrNoTable) {
+	}
+	if !errors.Is(err, gpt.ErrNoTable) {
 		g.err = err
 	}
+	return readMBR(g)
+}
+
+// readMBR is readPartitions for a region without a GPT.
+func readMBR(g *region) ([]api.Content, []*region) {
 	b := g.read(0, 512)
 	if len(b) < 512 || b[510] != 0x55 || b[511] != 0xaa {
 		return nil, nil
 	}
 	var parts []*region
-	entries, id, sector := 0, "", MBRSectorSize(io.NewSectionReader(g.r, g.from, g.size))
-	if le32(b[440:]) != 0 {
-		id = fmt.Sprintf("%08x", le32(b[440:]))
+	sector := MBRSectorSize(io.NewSectionReader(g.r, g.from, g.size))
+	id := ""
+	if diskSignature := le32(b[440:]); diskSignature != 0 {
+		id = fmt.Sprintf("%08x", diskSignature)
 	}
+	entries := 0
 	for i := range 4 {
 		e := b[446+16*i : 462+16*i]
-		if e[4] != 0 && (e[0] == 0 || e[0] == 0x80) && le32(e[12:]) > 0 {
+		status, kind := e[0], e[4]
+		start, sectors := uint64(le32(e[8:])), uint64(le32(e[12:]))
+		hasValidStatus := status == 0 || status == 0x80 // 0x80 marks the partition as bootable
+		if hasValidStatus && kind != 0 && sectors > 0 {
 			entries++
 			partition := ""
 			if id != "" {
 				partition = fmt.Sprintf("%s-%02d", id, i+1)
 			}
-			parts = g.appendPartition(parts, uint64(le32(e[8:])), uint64(le32(e[12:])), sector, partition)
+			parts = g.appendPartition(parts, start, sectors, sector, partition)
 		}
 	}
 	if entries == 0 {
@@ -142,9 +160,13 @@ func readPartitions(g *region) ([]api.Content, []*region) {
 func MBRSectorSize(disk *io.SectionReader) int64 {
 	whole := &region{r: disk, size: disk.Size()}
 	b := whole.read(0, 512)
+	if len(b) < 512 {
+		return 512
+	}
 	for _, sector := range []int64{512, 4096} {
-		for at := 446; len(b) == 512 && at < 510; at += 16 {
-			for _, p := range whole.appendPartition(nil, uint64(le32(b[at+8:])), uint64(le32(b[at+12:])), sector, "") {
+		for entry := range slices.Chunk(b[446:510], 16) {
+			start, sectors := uint64(le32(entry[8:])), uint64(le32(entry[12:]))
+			for _, p := range whole.appendPartition(nil, start, sectors, sector, "") {
 				if len(probeRegion(p)) > 0 {
 					return sector
 				}
@@ -154,8 +176,9 @@ func MBRSectorSize(disk *io.SectionReader) int64 {
 	return 512
 }
 
-// guidText formats a GUID of a GPT. Swapping the byte order is its own inverse.
+// guidText formats a GPT's GUID as a UUID.
 func guidText(id gpt.GUID) string {
+	// FromUUID only swaps bytes, so it also converts from a GUID back to a UUID.
 	id = gpt.FromUUID(id)
 	return UUIDText(id[:])
 }
@@ -163,7 +186,10 @@ func guidText(id gpt.GUID) string {
 // appendPartition appends a partition to parts if it lies within the region.
 func (g *region) appendPartition(parts []*region, start, sectors uint64, sector int64, id string) []*region {
 	limit := uint64(g.size / sector)
-	if start == 0 || start >= limit || sectors == 0 || sectors > limit-start {
+	if start == 0 || start >= limit {
+		return parts
+	}
+	if sectors == 0 || sectors > limit-start {
 		return parts
 	}
 	return append(parts, &region{r: g.r, from: g.from + int64(start)*sector, size: int64(sectors) * sector, id: id})
@@ -171,11 +197,11 @@ func (g *region) appendPartition(parts []*region, start, sectors uint64, sector 
 
 // A signature is a magic value at a fixed offset.
 type signature struct {
-	kind  string
-	off   int64
-	magic string
-	label int64 // offset of the label; 0 if there is none
-	n     int
+	kind      string
+	off       int64
+	magic     string
+	label     int64 // offset of the label; 0 if there is none
+	labelSize int
 	// id is the offset of a UUID, or of FAT's serial number; 0 if there is none.
 	id int64
 }
@@ -202,7 +228,7 @@ func probeRegion(g *region) []api.Content {
 			all = append(all, c)
 		}
 	}
-	for _, at := range labelPlaces(g.size) {
+	for _, at := range zfsLabelOffsets(g.size) {
 		add(zfsContent(g.read(at, zfsLabelSize)))
 	}
 	for _, m := range signatures {
@@ -214,8 +240,11 @@ func probeRegion(g *region) []api.Content {
 	add(LUKSContent(g.read(0, 72)))
 	add(extContent(g.read(1024, 264)))
 	add(btrfsContent(g.read(btrfsSuper, 4096)))
-	if end := (g.size &^ 0xffff) - 0x10000; g.size > 0x20000 && string(g.read(end, 4)) == "\xfc\x4e\x2b\xa9" {
-		add(api.Content{Kind: "md"}) // version 0.90
+	// Version 0.90 of md keeps its superblock in the last aligned block of 64 KiB.
+	const mdBlock = 64 << 10
+	lastBlock := g.size/mdBlock*mdBlock - mdBlock
+	if g.size > 2*mdBlock && string(g.read(lastBlock, 4)) == "\xfc\x4e\x2b\xa9" {
+		add(api.Content{Kind: "md"})
 	}
 	for i, c := range all {
 		if slices.Contains(mountable, c.Kind) {
@@ -228,13 +257,16 @@ func probeRegion(g *region) []api.Content {
 // mountable lists the kinds of content that a system may look for by the UUID of their partition.
 var mountable = []string{"ext2", "ext3", "ext4", "xfs", "fat", "f2fs", "swap", disklayout.ContentBtrfs}
 
+// content returns the kind, label and ID of what the signature has identified in g.
 func (m signature) content(g *region) api.Content {
-	c := api.Content{Kind: m.kind, Name: inventory.Printable(g.read(m.label, m.n))}
-	switch id := g.read(m.id, 16); {
-	case m.id == 0 || len(id) < 16:
-	case m.kind == "fat":
+	c := api.Content{Kind: m.kind, Name: inventory.Printable(g.read(m.label, m.labelSize))}
+	id := g.read(m.id, 16)
+	if m.id == 0 || len(id) < 16 {
+		return c
+	}
+	if m.kind == "fat" {
 		c.GUID = fmt.Sprintf("%04X-%04X", le32(id)>>16, le32(id)&0xffff)
-	default:
+	} else {
 		c.GUID = UUIDText(id)
 	}
 	return c
@@ -245,11 +277,14 @@ func extContent(b []byte) api.Content {
 	if len(b) < 264 || binary.LittleEndian.Uint16(b[0x38:]) != 0xef53 {
 		return api.Content{}
 	}
+	const hasJournal = 0x4
+	const ext4Features = 0x2c0 // extents, 64bit and flex_bg
+	compatible, incompatible := le32(b[0x5c:]), le32(b[0x60:])
 	kind := "ext2"
-	if le32(b[0x5c:])&4 != 0 {
+	if compatible&hasJournal != 0 {
 		kind = "ext3"
 	}
-	if le32(b[0x60:])&0x2c0 != 0 {
+	if incompatible&ext4Features != 0 {
 		kind = "ext4"
 	}
 	return api.Content{Kind: kind, Name: inventory.Printable(b[0x78:0x88]), GUID: UUIDText(b[0x68:0x78])}
@@ -297,9 +332,10 @@ const blueStoreMagic = "bluestore block device\n"
 // BlueStoreLabel returns the text with which the disk of the OSD with this UUID begins.
 func BlueStoreLabel(id string) string { return blueStoreMagic + id + "\n" }
 
-func blueStoreID(start []byte) (id string, is bool) {
-	rest, is := bytes.CutPrefix(start, []byte(blueStoreMagic))
-	return inventory.Printable(rest[:min(36, len(rest))]), is
+// blueStoreID reports whether start is the beginning of a Ceph OSD's disk, and if so returns the OSD's UUID.
+func blueStoreID(start []byte) (id string, ok bool) {
+	rest, ok := bytes.CutPrefix(start, []byte(blueStoreMagic))
+	return inventory.Printable(rest[:min(36, len(rest))]), ok
 }
 
 // ReadSuperblock returns the type and UUID of the file system on a whole disk. Both are
@@ -307,13 +343,16 @@ func blueStoreID(start []byte) (id string, is bool) {
 func ReadSuperblock(r io.ReaderAt) (kind, id string, err error) {
 	g := &region{r: r, size: btrfsSuper + 4096}
 	start, second := g.read(0, 2048), g.read(btrfsSuper, 4096)
-	if g.err != nil || len(second) < 4096 {
+	if g.err != nil {
 		return "", "", g.err
+	}
+	if len(second) < 4096 {
+		return "", "", nil // the disk is too small to hold a file system
 	}
 	if string(start[:4]) == "XFSB" {
 		return "xfs", UUIDText(start[32:48]), nil
 	}
-	if id, is := blueStoreID(start); is {
+	if id, ok := blueStoreID(start); ok {
 		return resource.BlueStore, id, nil
 	}
 	if c := extContent(start[1024:1288]); c.Kind != "" {
@@ -328,8 +367,12 @@ func ReadSuperblock(r io.ReaderAt) (kind, id string, err error) {
 func BlankThroughout(r io.ReaderAt, size int64) bool {
 	b := make([]byte, 1<<20)
 	for _, at := range []int64{0, 64 << 20, 128 << 20, size / 2, 256 << 30, size - int64(len(b))} {
-		n, err := r.ReadAt(b[:max(0, min(int64(len(b)), size-at))], max(0, at))
-		if err != nil && err != io.EOF || len(bytes.TrimLeft(b[:n], "\x00")) > 0 {
+		length := max(0, min(int64(len(b)), size-at)) // 0 for an offset beyond the end of the disk
+		n, err := r.ReadAt(b[:length], max(0, at))
+		if err != nil && err != io.EOF {
+			return false
+		}
+		if len(bytes.TrimLeft(b[:n], "\x00")) > 0 {
 			return false
 		}
 	}

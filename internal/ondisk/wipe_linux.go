@@ -30,7 +30,8 @@ func Wipe(name string, size int64, verify func(*os.File) error) error {
 	if whole.err != nil {
 		return whole.err
 	}
-	for _, g := range append(parts, whole) { // the table goes last, so that an interruption does not hide the remaining partitions
+	// Erase the partition table last, so that an interruption does not hide the remaining partitions.
+	for _, g := range append(parts, whole) {
 		if err := ZeroSuperblocks(f, g.from, g.size); err != nil {
 			return err
 		}
@@ -49,8 +50,8 @@ func Wipe(name string, size int64, verify func(*os.File) error) error {
 	return err
 }
 
-// ZeroSuperblocks writes zeros at every offset where the size bytes that start at from may
-// have a superblock.
+// ZeroSuperblocks zeroes every place where a disk or partition may have a superblock. The disk or
+// partition begins at byte from of f, and is size bytes long.
 func ZeroSuperblocks(f *os.File, from, size int64) error {
 	const piece = 1 << 20
 	zeros := make([]byte, piece)

@@ -18,7 +18,8 @@ const (
 	zfsListMax    = 112 << 10
 )
 
-func labelPlaces(size int64) []int64 {
+// zfsLabelOffsets returns where a device of size bytes has its four labels, or nil if it is too small for them.
+func zfsLabelOffsets(size int64) []int64 {
 	const label = 256 << 10
 	end := size / label * label
 	if end < 4*label {
@@ -69,17 +70,19 @@ const (
 )
 
 // parseNVList reads the relevant pairs of an XDR name-value list (RFC 4506) and skips
-// the others.
+// the others. It reports false if the list is malformed or has no relevant pair.
 func parseNVList(b []byte) (nvlist, bool) {
 	var l nvlist
-	if len(b) < 12 || b[0] != 1 { // XDR
+	const headerSize, xdrEncoding = 12, 1
+	if len(b) < headerSize || b[0] != xdrEncoding {
 		return l, false
 	}
-	any := false
-	for b = b[12:]; len(b) >= 8; {
+	found := false
+	for b = b[headerSize:]; len(b) >= 8; {
+		// A pair begins with its encoded and its decoded size. An encoded size of 0 ends the list.
 		size := int(int32(binary.BigEndian.Uint32(b)))
 		if size == 0 {
-			return l, any
+			return l, found
 		}
 		if size < 20 || size > len(b) {
 			return l, false
@@ -90,27 +93,30 @@ func parseNVList(b []byte) (nvlist, bool) {
 		if !ok || len(rest) < 8 {
 			return l, false
 		}
-		kind, n, data := binary.BigEndian.Uint32(rest), binary.BigEndian.Uint32(rest[4:]), rest[8:]
+		kind, count := binary.BigEndian.Uint32(rest), binary.BigEndian.Uint32(rest[4:])
+		data := rest[8:]
 		switch {
-		case kind == nvUint64 && n == 1 && len(data) >= 8:
+		case kind == nvUint64 && count == 1 && len(data) >= 8:
 			v := binary.BigEndian.Uint64(data)
 			switch key {
 			case "pool_guid":
-				l.guid, any = v, true
+				l.guid, found = v, true
 			case "state":
-				l.state, any = v, true
+				l.state, found = v, true
 			}
-		case kind == nvString && n == 1 && key == "name":
+		case kind == nvString && count == 1 && key == "name":
 			s, _, ok := xdrString(data)
 			if !ok {
 				return l, false
 			}
-			l.name, any = inventory.Printable([]byte(s)), true
+			l.name, found = inventory.Printable([]byte(s)), true
 		}
 	}
 	return l, false
 }
 
+// xdrString decodes the XDR string at the start of b, and returns it with the bytes that follow its padding.
+// It reports false if b is too short.
 func xdrString(b []byte) (string, []byte, bool) {
 	if len(b) < 4 {
 		return "", nil, false

@@ -62,12 +62,12 @@ func (s Source) importImage(ctx context.Context) (i api.Image, err error) {
 	}
 	defer release()
 	if _, err := os.Stat(s.Out); err != nil {
-		defer os.Remove(s.Out) // succeeds only if the import has failed and left it empty
+		defer os.Remove(s.Out) // this removes the new directory only if the import has failed and left it empty
 	}
 	if err := os.MkdirAll(s.Out, 0o755); err != nil {
 		return i, err
 	}
-	if s.KeepReserve { // the second process checks each write
+	if s.KeepReserve { // fail early; the child process also checks before each write
 		if err := diskspace.Check(s.Out, 1); err != nil {
 			return i, err
 		}
@@ -86,11 +86,11 @@ func (s Source) importImage(ctx context.Context) (i api.Image, err error) {
 	return i, err
 }
 
-// A conversion is the part of an import that the second process does. From is a local file.
+// A conversion is the part of an import that runs in the child process. Its From is always a local file.
 type conversion struct {
 	Source
 	Size int64 // of the file
-	// Scratch is the directory for temporary files. The first process removes it, because the second may be killed.
+	// Scratch is the directory for temporary files. The parent removes it, because the child may be killed.
 	Scratch string
 }
 
@@ -102,9 +102,11 @@ func (s conversion) run(ctx context.Context) error {
 	}
 	defer file.Close()
 	size := s.Size
-	if unpacked, err := s.unpack(ctx, file, size); err != nil {
+	unpacked, err := s.unpack(ctx, file, size)
+	if err != nil {
 		return err
-	} else if unpacked != nil {
+	}
+	if unpacked != nil {
 		defer unpacked.Close()
 		file, size = unpacked.File, unpacked.size
 	}
@@ -143,7 +145,8 @@ func (s conversion) run(ctx context.Context) error {
 func chooseArch(chosen string, found []string) (string, error) {
 	supported := slices.DeleteFunc(slices.Clone(found),
 		func(a string) bool { return !slices.Contains(image.Arches, a) })
-	switch names := strings.Join(found, " and "); {
+	names := strings.Join(found, " and ")
+	switch {
 	case len(supported) == 0:
 		return "", fmt.Errorf("its boot loader is for %s; muster supports only %s", names,
 			strings.Join(image.Arches, " and "))
@@ -179,7 +182,11 @@ func (s conversion) compress(ctx context.Context, disk *io.SectionReader, raw *a
 		return f, err
 	}
 	_, err = s.copyStep(ctx, "converting", io.MultiWriter(z, rawHash), disk, disk.Size())
-	if err = cmp.Or(err, z.Close()); err != nil {
+	if err != nil {
+		z.Close()
+		return f, err
+	}
+	if err := z.Close(); err != nil {
 		return f, err
 	}
 	raw.Digest = "sha256:" + hex.EncodeToString(rawHash.Sum(nil))
@@ -200,10 +207,17 @@ func (s Source) copyStep(ctx context.Context, step string, dst io.Writer, src io
 	buffer := make([]byte, 1<<20)
 	for {
 		n, err := io.CopyBuffer(struct{ io.Writer }{dst}, io.LimitReader(src, int64(len(buffer))), buffer)
-		if err = cmp.Or(err, ctx.Err()); err != nil || n == 0 {
-			return done + n, err
+		done += n
+		if err != nil {
+			return done, err
 		}
-		if done += n; s.Progress != nil {
+		if err := ctx.Err(); err != nil {
+			return done, err
+		}
+		if n == 0 {
+			return done, nil
+		}
+		if s.Progress != nil {
 			s.Progress(step, done, total)
 		}
 	}
@@ -216,13 +230,14 @@ var otherFormats = []struct{ magic, problem string }{
 	{"conectix", "it is a VHD file; download the qcow2 or raw image, or convert it with qemu-img"},
 }
 
-// openVirtualDisk returns the disk that a raw or qcow2 file represents. Detecting the format
-// is safe, because neither may refer to other files.
+// openVirtualDisk returns the disk that a raw or qcow2 file represents. Guessing the format from the content
+// is safe here, because openQcow2 refuses an image that refers to other files.
 func openVirtualDisk(file io.ReaderAt, size int64) (*io.SectionReader, error) {
 	head := make([]byte, sectorSize)
-	if n, err := file.ReadAt(head, 0); n < len(head) && err == io.EOF {
-		return nil, fmt.Errorf("it has only %d bytes, so it is truncated or not a disk image; download it again", size)
-	} else if n < len(head) {
+	if n, err := file.ReadAt(head, 0); n < len(head) {
+		if err == io.EOF {
+			return nil, fmt.Errorf("it has only %d bytes, so it is truncated or not a disk image; download it again", size)
+		}
 		return nil, err
 	}
 	for _, f := range otherFormats {

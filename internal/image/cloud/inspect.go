@@ -68,7 +68,8 @@ func inspectDisk(disk *io.SectionReader) (b bootSupport, err error) {
 			`but no loader in \EFI\BOOT on an EFI system partition`)
 	}
 	if len(b.firmware) == 0 {
-		return b, errors.New(`it has no boot loader, neither in its first sector nor in \EFI\BOOT on an EFI system partition; use an image that boots by itself`)
+		return b, errors.New(`it has no boot loader, neither in its first sector nor in \EFI\BOOT on an EFI system partition; ` +
+			`use an image that boots by itself`)
 	}
 	if len(b.arches) == 0 && b.firmware[0] == "bios" {
 		b.arches = []string{"amd64"}
@@ -94,30 +95,36 @@ func listContents(disk *io.SectionReader) ([]api.Content, error) {
 	return all, err
 }
 
-// hasBootCode reports whether an MBR has a BIOS boot loader. GNU Parted puts a stub of 75
-// bytes on every disk, which is none.
+// hasBootCode reports whether an MBR has a BIOS boot loader in its first 440 bytes. GNU Parted puts a stub of
+// 75 bytes on every disk, so only longer code counts.
 func hasBootCode(mbr []byte) bool { return len(bytes.TrimRight(mbr[:440], "\x00")) > 128 }
 
 // readPartitionTable returns the partitions of a disk that starts with head, and the number
 // of sectors that a GPT was made for. It sets the sector size.
 func (b *bootSupport) readPartitionTable(disk *io.SectionReader, head []byte) (
 	all []partition, sectors uint64, err error) {
-	switch table, err := gpt.Read(disk); {
-	case errors.Is(err, gpt.ErrNoTable):
-	case err != nil:
-		return nil, 0, err
-	default:
+	table, err := gpt.Read(disk)
+	if err == nil {
 		b.sectorSize = table.SectorSize
 		return gptPartitions(table)
 	}
+	if !errors.Is(err, gpt.ErrNoTable) {
+		return nil, 0, err
+	}
+
+	// There is no GPT, so read the four entries of an MBR.
+	const protective, efiSystem = 0xee, 0xef
 	b.sectorSize = ondisk.MBRSectorSize(disk)
 	for e := range slices.Chunk(head[446:510], 16) {
 		start, length := uint64(binary.LittleEndian.Uint32(e[8:])), uint64(binary.LittleEndian.Uint32(e[12:]))
-		if e[4] == 0xee {
+		status, kind := e[0], e[4]
+		if kind == protective {
 			return nil, 0, errDamagedGPT
 		}
-		if e[0]&0x7f == 0 && e[4] != 0 && start > 0 && length > 0 {
-			all = append(all, partition{start, start + length, e[4] == 0xef})
+		hasValidStatus := status == 0 || status == 0x80 // 0x80 marks the partition as bootable
+		isUsed := kind != 0 && start > 0 && length > 0
+		if hasValidStatus && isUsed {
+			all = append(all, partition{start: start, end: start + length, efiSystem: kind == efiSystem})
 		}
 	}
 	switch {
@@ -158,18 +165,23 @@ var efiLoaderEntry = regexp.MustCompile(`^BOOT([A-Z0-9~]{3,4}) *EFI[\x00-\x07\x2
 func (b *bootSupport) inspectEFI(volume io.Reader) error {
 	r := bufio.NewReaderSize(io.LimitReader(volume, 2<<30), 1<<20)
 	serial := ""
-	if sector, err := r.Peek(sectorSize); err != nil {
+	sector, err := r.Peek(sectorSize)
+	if err != nil {
 		return err
-	} else if at := fatSerialOffset(sector); at > 0 {
+	}
+	if at := fatSerialOffset(sector); at > 0 {
 		serial = fmt.Sprintf("%04X-%04X", binary.LittleEndian.Uint16(sector[at+2:]), binary.LittleEndian.Uint16(sector[at:]))
 	}
-	for entry := make([]byte, 32); ; {
-		if _, err := io.ReadFull(r, entry); err == io.EOF {
+	entry := make([]byte, 32)
+	for {
+		_, err := io.ReadFull(r, entry)
+		if err == io.EOF {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
-		if string(entry[8:11]) != "EFI" {
+		if string(entry[8:11]) != "EFI" { // a cheap test of the file's extension, before the regular expression
 			continue
 		}
 		match := efiLoaderEntry.FindSubmatch(entry[:12])
@@ -177,7 +189,8 @@ func (b *bootSupport) inspectEFI(volume io.Reader) error {
 			continue
 		}
 		if !slices.Contains(b.firmware, "uefi") {
-			b.firmware, b.efiVolume = append(b.firmware, "uefi"), serial
+			b.firmware = append(b.firmware, "uefi")
+			b.efiVolume = serial
 		}
 		if arch := efiArches[string(match[1])]; !slices.Contains(b.arches, arch) {
 			b.arches = append(b.arches, arch)
@@ -191,7 +204,7 @@ func fatSerialOffset(sector []byte) int {
 	if binary.LittleEndian.Uint16(sector[22:]) == 0 { // FAT32 has a longer parameter block
 		at = 67
 	}
-	if sector[at-1] != 0x29 {
+	if sector[at-1] != 0x29 { // this signature says that a serial number follows
 		return 0
 	}
 	return at

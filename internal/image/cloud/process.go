@@ -17,8 +17,8 @@ import (
 	"muster.internal/internal/sys/diskspace"
 )
 
-// Everything that parses an image runs in a second process. That reads one job from its standard
-// input, and writes messages to its standard output.
+// Everything that parses an image runs in a child process with limited memory and time. The child reads
+// one job from its standard input, and writes messages to its standard output.
 const (
 	processVariable = "MUSTER_CONVERT_IMAGE"
 	// TimeLimit is how long the conversion of an image may take.
@@ -29,7 +29,7 @@ const (
 
 // A job has one field set.
 type job struct {
-	Probe    string // the file of which to find out whether it is a platform
+	Probe    string // a file to test with image.IsPlatform
 	Platform *image.Platform
 	Disk     *conversion
 }
@@ -43,7 +43,7 @@ type message struct {
 	Failure    *failure
 }
 
-// A failure is an error of the second process.
+// A failure is an error of the child process.
 type failure struct {
 	Text        string
 	NotPlatform bool
@@ -62,6 +62,8 @@ func (f *failure) Unwrap() error {
 	return nil
 }
 
+// init turns the program into the child process if processVariable is set. It then runs one job, and
+// exits before main starts.
 func init() {
 	if os.Getenv(processVariable) == "" {
 		return
@@ -81,7 +83,7 @@ func init() {
 	case j.Disk != nil:
 		j.Disk.Progress = func(step string, done, total int64) {
 			exitOnError(out.Encode(message{Step: step, Done: done, Total: total}))
-			// Waiting for the answer keeps a canceled import from being completed.
+			// Wait for the parent's acknowledgement, so that a canceled import cannot run on to completion.
 			exitOnError(in.Decode(new(bool)))
 		}
 		err = j.Disk.run(context.Background())
@@ -101,7 +103,7 @@ func init() {
 var errParserEnded = fmt.Errorf("its reader crashed or needed over %d MiB of memory, so it is damaged or of a form that muster "+
 	"cannot read; download it again, or convert it to an uncompressed raw image", limited.Memory>>20)
 
-// run carries out j in a second process. progress may be nil.
+// run carries out j in a child process. progress may be nil.
 func (j job) run(ctx context.Context, limit time.Duration, progress func(step string, done, total int64)) (message, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("reading it took over %v, and was stopped", limit))
 	defer cancel()
@@ -109,15 +111,14 @@ func (j job) run(ctx context.Context, limit time.Duration, progress func(step st
 	if err != nil {
 		return message{}, err
 	}
-	stdin, inErr := c.StdinPipe()
-	stdout, outErr := c.StdoutPipe()
-	if err = errors.Join(inErr, outErr); err == nil {
-		err = c.Start()
-	}
+	stdin, stdout, err := limited.Start(c)
 	if err != nil {
 		return message{}, cmp.Or(context.Cause(ctx), fmt.Errorf("its reader did not start: %w", err))
 	}
-	defer func() { c.Process.Kill(); c.Wait() }() // its messages say how it ended
+	defer func() {
+		c.Process.Kill()
+		c.Wait() // the exit status is not needed, because the child's last message has the result
+	}()
 	result, err := j.exchange(ctx, stdin, stdout, progress)
 	if err != nil {
 		return result, cmp.Or(context.Cause(ctx), errParserEnded)
@@ -128,15 +129,15 @@ func (j job) run(ctx context.Context, limit time.Duration, progress func(step st
 	return result, nil
 }
 
-// exchange sends j to the second process, and returns its last message.
+// exchange sends j to the child process, and returns its last message.
 func (j job) exchange(ctx context.Context, stdin io.Writer, stdout io.Reader, progress func(string, int64, int64)) (message, error) {
-	in, out := gob.NewEncoder(stdin), gob.NewDecoder(stdout)
-	if err := in.Encode(j); err != nil {
+	toChild, fromChild := gob.NewEncoder(stdin), gob.NewDecoder(stdout)
+	if err := toChild.Encode(j); err != nil {
 		return message{}, err
 	}
 	for {
 		var m message
-		if err := out.Decode(&m); err != nil {
+		if err := fromChild.Decode(&m); err != nil {
 			return m, err
 		}
 		if m.Step == "" {
@@ -148,22 +149,23 @@ func (j job) exchange(ctx context.Context, stdin io.Writer, stdout io.Reader, pr
 		if err := ctx.Err(); err != nil {
 			return m, err
 		}
-		if err := in.Encode(true); err != nil {
+		if err := toChild.Encode(true); err != nil { // lets the child continue
 			return m, err
 		}
 	}
 }
 
-// sharedPath returns a path that means the same file to the second process, which /dev/stdin does not.
+// sharedPath resolves the symbolic links in name, so that the child process opens the same file. A path
+// such as /dev/stdin would lead elsewhere in the child.
 func sharedPath(name string) string {
 	resolved, err := filepath.EvalSymlinks(name)
 	if err != nil {
-		return name // whoever opens it reports that
+		return name // opening the file will report the problem
 	}
 	return resolved
 }
 
-// IsPlatform is image.IsPlatform in a second process.
+// IsPlatform is image.IsPlatform in a child process.
 func IsPlatform(ctx context.Context, name string) (bool, error) {
 	result, err := job{Probe: sharedPath(name)}.run(ctx, probeTimeLimit, nil)
 	if err != nil {
@@ -172,11 +174,11 @@ func IsPlatform(ctx context.Context, name string) (bool, error) {
 	return result.IsPlatform, nil
 }
 
-// ImportPlatform is image.ImportPlatform in a second process.
+// ImportPlatform is image.ImportPlatform in a child process.
 func ImportPlatform(ctx context.Context, p image.Platform) (api.Image, error) {
 	result, err := job{Platform: &p}.run(ctx, TimeLimit, nil)
 	if result.Failure != nil {
-		return api.Image{}, err // it names the file
+		return api.Image{}, err // the child's error already names the file
 	}
 	if err != nil {
 		return api.Image{}, fmt.Errorf("cannot import %s: %w", p.From, err)

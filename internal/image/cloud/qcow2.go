@@ -27,26 +27,32 @@ const (
 // backing file, which can be any file on this computer, and allocate what the header asks for.
 func checkQcow2Header(head []byte, size int64) error {
 	be32, be64 := binary.BigEndian.Uint32, binary.BigEndian.Uint64
-	version, features := be32(head[4:]), uint64(0)
+	version := be32(head[4:])
+	backingFileOffset := be64(head[8:])
+	clusterBits := be32(head[20:])
+	diskSize := be64(head[24:])
+	encryption := be32(head[32:])
+	l1Entries, l1Offset := be32(head[36:]), be64(head[40:])
+	snapshots := be32(head[60:])
+	var features uint64
 	if version >= 3 {
 		features = be64(head[72:])
 	}
 	const flatten = "; if you trust it, make a self-contained copy with qemu-img convert -O qcow2"
-	switch clusterBits, l1Entries := be32(head[20:]), be32(head[36:]); {
+	switch {
 	case version != 2 && version != 3:
 		return fmt.Errorf("qcow version %d is not supported; convert it with qemu-img convert -O qcow2", version)
-	case be64(head[8:]) != 0:
+	case backingFileOffset != 0:
 		return errors.New("it has a backing file" + flatten)
 	case features&qcow2ExternalData != 0:
 		return errors.New("it has an external data file" + flatten)
-	case be32(head[32:]) != 0:
+	case encryption != 0:
 		return errors.New("it is encrypted; decrypt it with qemu-img convert")
 	case features&qcow2Corrupt != 0:
 		return errors.New("it is marked as corrupt; download it again")
-	case clusterBits < 9 || clusterBits > 21 || l1Entries > 4<<20 || be32(head[60:]) > 1<<16 ||
-		be64(head[24:]) > image.MaxDiskSize:
+	case clusterBits < 9, clusterBits > 21, l1Entries > 4<<20, snapshots > 1<<16, diskSize > image.MaxDiskSize:
 		return errors.New("its qcow2 header is damaged; download it again")
-	case be64(head[40:]) > uint64(size) || be64(head[40:])+8*uint64(l1Entries) > uint64(size):
+	case l1Offset > uint64(size) || l1Offset+8*uint64(l1Entries) > uint64(size): // the L1 table must be within the file
 		return qcow2ReadError(io.ErrUnexpectedEOF)
 	}
 	return nil
@@ -57,7 +63,7 @@ func qcow2ReadError(err error) error {
 }
 
 var configureQcow2 = sync.OnceFunc(func() {
-	qcow2log.SetWarnFunc(nil) // whatever prevents an import is also an error
+	qcow2log.SetWarnFunc(nil) // the library's warnings are not needed: it also returns an error for anything fatal
 	qcow2.SetDecompressor(qcow2.CompressionTypeZlib, func(r io.Reader) (io.ReadCloser, error) {
 		return fullReader{flate.NewReader(r)}, nil
 	})
@@ -83,21 +89,25 @@ func openQcow2(file io.ReaderAt, size int64, head []byte) (*io.SectionReader, er
 	}
 	configureQcow2()
 	q, err := qcow2.Open(file, nil)
-	if err == nil {
-		err = q.Readable()
-	}
 	if err != nil {
+		return nil, qcow2ReadError(err)
+	}
+	if err := q.Readable(); err != nil {
 		return nil, qcow2ReadError(err)
 	}
 	return io.NewSectionReader(qcow2Disk{q}, 0, q.Size()), nil
 }
 
-// A qcow2Disk keeps the end of a truncated file from passing for the end of the disk.
+// A qcow2Disk turns a short read into an error. Otherwise the end of a truncated qcow2 file would look like
+// the end of the disk.
 type qcow2Disk struct{ image *qcow2.Qcow2 }
 
 func (d qcow2Disk) ReadAt(p []byte, offset int64) (int, error) {
 	n, err := d.image.ReadAt(p, offset)
-	if n < len(p) || err != nil && err != io.EOF {
+	if err != nil && err != io.EOF {
+		return 0, qcow2ReadError(err)
+	}
+	if n < len(p) {
 		return 0, qcow2ReadError(err)
 	}
 	return n, nil

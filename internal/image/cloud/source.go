@@ -25,7 +25,7 @@ func IsURL(source string) bool {
 	return strings.HasPrefix(source, "http://") || strings.HasPrefix(source, "https://")
 }
 
-// describeSource omits the parts of a URL that can hold credentials.
+// describeSource returns a file name or URL for messages. It omits the parts of a URL that can hold credentials.
 func describeSource(source string) string {
 	if !IsURL(source) {
 		return source
@@ -45,18 +45,20 @@ func defaultName(source string) string {
 	return name
 }
 
-// parseChecksum returns the hash function that a checksum needs, and its hex digits.
+// parseChecksum returns the hash function that a checksum needs, and its hex digits. The prefix "sha256:"
+// or "sha512:" is optional.
 func parseChecksum(checksum string) (hash.Hash, string, error) {
 	name, digits, named := strings.Cut(strings.ToLower(checksum), ":")
 	if !named {
 		digits = name
 	}
-	sum, err := hex.DecodeString(digits)
-	switch {
-	case err == nil && len(sum) == sha256.Size && (!named || name == "sha256"):
-		return sha256.New(), digits, nil
-	case err == nil && len(sum) == sha512.Size && (!named || name == "sha512"):
-		return sha512.New(), digits, nil
+	if sum, err := hex.DecodeString(digits); err == nil {
+		switch {
+		case len(sum) == sha256.Size && (!named || name == "sha256"):
+			return sha256.New(), digits, nil
+		case len(sum) == sha512.Size && (!named || name == "sha512"):
+			return sha512.New(), digits, nil
+		}
 	}
 	return nil, "", fmt.Errorf("the checksum %.140q is neither SHA-256 (64 hex digits) nor SHA-512 (128)", checksum)
 }
@@ -67,7 +69,8 @@ func CheckChecksum(checksum string) error {
 	return err
 }
 
-// open returns the source file, downloaded if necessary, once its checksum has matched.
+// open returns the source file, downloaded if necessary, once its checksum has matched. release closes
+// the file, and deletes it if it was downloaded.
 func (s Source) open(ctx context.Context) (f *os.File, size int64, release func(), err error) {
 	var h hash.Hash
 	var want string
@@ -83,29 +86,46 @@ func (s Source) open(ctx context.Context) (f *os.File, size int64, release func(
 		if f, err = os.CreateTemp("", "muster-download-"); err != nil {
 			return nil, 0, nil, err
 		}
-		release = func() { f.Close(); os.Remove(f.Name()) }
+		release = func() {
+			f.Close()
+			os.Remove(f.Name())
+		}
 		size, err = s.download(ctx, io.MultiWriter(f, h))
 	default:
 		if f, err = os.Open(s.From); err != nil {
 			return nil, 0, nil, errors.Unwrap(err) // the caller names the file
 		}
 		release = func() { f.Close() }
-		if size, err = f.Seek(0, io.SeekEnd); err == nil && h != nil {
-			_, err = s.copyStep(ctx, "verifying", h, io.NewSectionReader(f, 0, size), size)
-		}
-	}
-	if err == nil && h != nil {
-		err = verifyHash(h, want)
+		size, err = s.measureFile(ctx, f, h)
 	}
 	if err != nil {
 		release()
 		return nil, 0, nil, err
 	}
+	if h != nil {
+		if err := verifyHash(h, want); err != nil {
+			release()
+			return nil, 0, nil, err
+		}
+	}
 	return f, size, release, nil
 }
 
-// SHA256 returns the SHA-256 hash of the file at the URL s.From, in hex. Unless that is s.Checksum,
-// it downloads the file. Without a checksum it trusts the server, so the URL must be https.
+// measureFile returns the size of the local file f. Unless h is nil, it also writes the file's content to h.
+func (s Source) measureFile(ctx context.Context, f *os.File, h hash.Hash) (int64, error) {
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		return 0, err
+	}
+	if h != nil {
+		_, err = s.copyStep(ctx, "verifying", h, io.NewSectionReader(f, 0, size), size)
+	}
+	return size, err
+}
+
+// SHA256 returns the SHA-256 hash of the file at the URL s.From, in hex. If s.Checksum is such a hash, it is
+// returned as it is. Otherwise the file is downloaded, and verified against s.Checksum if that is set.
+// Without a checksum the server must be trusted, so the URL must then be https.
 func (s Source) SHA256(ctx context.Context) (string, error) {
 	sum, err := s.sha256(ctx)
 	if err != nil {
@@ -124,8 +144,11 @@ func (s Source) sha256(ctx context.Context) (string, error) {
 		return hex.EncodeToString(sum.Sum(nil)), err
 	}
 	h, want, err := parseChecksum(s.Checksum)
-	if err != nil || h.Size() == sha256.Size {
-		return want, err
+	if err != nil {
+		return "", err
+	}
+	if h.Size() == sha256.Size {
+		return want, nil // the given checksum is already the answer
 	}
 	if _, err := s.download(ctx, io.MultiWriter(sum, h)); err != nil {
 		return "", err

@@ -16,6 +16,8 @@ import (
 	"muster.internal/internal/sys/diskspace"
 )
 
+var errNoDiskInTar = errors.New("it is a tar archive that does not begin with a .raw, .img or .qcow2 file")
+
 func isTar(head []byte) bool { return len(head) >= 262 && string(head[257:262]) == "ustar" }
 
 // unpack returns a temporary file with the disk that file holds in compressed form or as the first entry of
@@ -23,12 +25,13 @@ func isTar(head []byte) bool { return len(head) >= 262 && string(head[257:262]) 
 func (s conversion) unpack(ctx context.Context, file io.ReaderAt, size int64) (_ *sparseFile, err error) {
 	source := io.NewSectionReader(file, 0, size)
 	r := bufio.NewReaderSize(source, 1<<20)
-	head, _ := r.Peek(sectorSize) // openVirtualDisk explains a short file
+	head, _ := r.Peek(sectorSize) // if the file is too short, openVirtualDisk reports that
 	format := compressed.Format(head)
 	if format == "" && !isTar(head) {
 		return nil, nil
 	}
 	defer func() {
+		// Blame the image, unless a local file operation has failed or the import was canceled.
 		if _, isLocal := errors.AsType[*os.PathError](err); err != nil && !isLocal && ctx.Err() == nil {
 			err = fmt.Errorf("it cannot be unpacked: %w; download it again, or unpack it yourself", err)
 		}
@@ -44,8 +47,12 @@ func (s conversion) unpack(ctx context.Context, file io.ReaderAt, size int64) (_
 	var content io.Reader = r
 	if head, _ := r.Peek(sectorSize); isTar(head) {
 		archive := tar.NewReader(r)
-		if h, err := archive.Next(); err != nil || !image.IsDiskEntry(h) {
-			return nil, errors.New("it is a tar archive that does not begin with a .raw, .img or .qcow2 file")
+		h, err := archive.Next()
+		if err != nil {
+			return nil, errNoDiskInTar
+		}
+		if !image.IsDiskEntry(h) {
+			return nil, errNoDiskInTar
 		}
 		content = archive
 	}
@@ -53,8 +60,14 @@ func (s conversion) unpack(ctx context.Context, file io.ReaderAt, size int64) (_
 	if err != nil {
 		return nil, err
 	}
-	out, step := &sparseFile{File: f}, s
-	if s.Progress != nil { // only the size of the source is known
+	defer func() {
+		if err != nil {
+			f.Close()
+		}
+	}()
+	out := &sparseFile{File: f}
+	step := s
+	if s.Progress != nil { // the unpacked size is unknown, so report the position in the source instead
 		step.Progress = func(name string, _, _ int64) {
 			done, _ := source.Seek(0, io.SeekCurrent)
 			s.Progress(name, done, size)
@@ -64,14 +77,14 @@ func (s conversion) unpack(ctx context.Context, file io.ReaderAt, size int64) (_
 	if s.KeepReserve {
 		w = diskspace.Writer(s.Out, out)
 	}
-	if _, err = step.copyStep(ctx, "unpacking", w, content, size); err == nil {
-		_, err = io.CopyN(io.Discard, r, 1<<20) // the checksum follows the end of an archive
+	if _, err := step.copyStep(ctx, "unpacking", w, content, size); err != nil {
+		return nil, err
 	}
-	if err == nil || err == io.EOF {
-		err = f.Truncate(out.size)
+	// Read past the end of a tar archive, so that the decompressor reaches and verifies its checksum.
+	if _, err := io.CopyN(io.Discard, r, 1<<20); err != nil && err != io.EOF {
+		return nil, err
 	}
-	if err != nil {
-		out.Close()
+	if err := f.Truncate(out.size); err != nil { // the file may end with a hole
 		return nil, err
 	}
 	return out, nil

@@ -1,12 +1,13 @@
-// Package limited runs the parsers of images in a second process of the calling program. An image is
-// untrusted, and can make a parser panic, loop, recurse or allocate without bounds. That then ends
-// only the second process.
+// Package limited runs the parsers of images in a child process of the calling program. An image is
+// untrusted, and can make a parser panic, loop, recurse or allocate without bounds. Such a failure ends
+// only the child process.
 //
-// A package that has such a parser calls Enter from its init function, and Command to start it.
+// A package that has such a parser starts the child with Command. In the child, its init function calls Enter.
 package limited
 
 import (
 	"context"
+	"io"
 	"os"
 	"os/exec"
 	"runtime"
@@ -15,12 +16,13 @@ import (
 	"time"
 )
 
-// Memory is the most heap that a second process may use, in bytes.
+// Memory is the most heap that a child process may use, in bytes.
 const Memory = 512 << 20
 
-// Command returns a second process that has one environment variable, and is killed when ctx ends.
+// Command returns a command that runs this program again, with variable=value as its only environment.
+// The process is killed when ctx ends.
 func Command(ctx context.Context, variable, value string) (*exec.Cmd, error) {
-	program := "/proc/self/exe" // unlike the program's path, it survives an upgrade
+	program := "/proc/self/exe" // unlike the program's path, this link still leads to the running version after an upgrade
 	if runtime.GOOS != "linux" {
 		var err error
 		if program, err = os.Executable(); err != nil {
@@ -30,6 +32,17 @@ func Command(ctx context.Context, variable, value string) (*exec.Cmd, error) {
 	c := exec.CommandContext(ctx, program)
 	c.Env = []string{variable + "=" + value}
 	return c, nil
+}
+
+// Start starts c, and returns pipes to its standard input and from its standard output.
+func Start(c *exec.Cmd) (stdin io.Writer, stdout io.Reader, err error) {
+	if stdin, err = c.StdinPipe(); err != nil {
+		return nil, nil, err
+	}
+	if stdout, err = c.StdoutPipe(); err != nil {
+		return nil, nil, err
+	}
+	return stdin, stdout, c.Start()
 }
 
 // Enter makes this process exit once it exceeds Memory or timeLimit, or its parent has ended.

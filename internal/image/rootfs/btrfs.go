@@ -19,14 +19,27 @@ import (
 
 var le = binary.LittleEndian
 
-// Types of item, and well-known objects.
+// Types of item.
 const (
-	inodeItem, dirItem, extentItem, rootItem, chunkItem = 1, 84, 108, 132, 228
-
-	topSubvolume, rootTreeDir, firstObject = 5, 6, 256
+	inodeItem  = 1
+	dirItem    = 84
+	extentItem = 108
+	rootItem   = 132
+	chunkItem  = 228
 )
 
-const keySize, nodeHeaderSize = 17, 101
+// IDs of well-known objects.
+const (
+	topSubvolume = 5
+	rootTreeDir  = 6
+	firstObject  = 256
+)
+
+const (
+	// A key consists of an object ID (8 bytes), a type of item (1 byte) and an offset (8 bytes).
+	keySize        = 17
+	nodeHeaderSize = 101
+)
 
 type btrfs struct {
 	device   io.ReaderAt
@@ -39,31 +52,45 @@ type btrfs struct {
 // A chunk maps logical addresses to the device.
 type chunk struct{ logical, size, physical uint64 }
 
-// An object is a file or a directory, in the tree whose root node has this address.
+// An object identifies a file or a directory by the logical address of its tree's root node, and its ID there.
 type object struct{ tree, id uint64 }
 
-// openBtrfs returns the default subvolume, or else the top-level one.
+// openBtrfs opens a btrfs file system at its default subvolume if useDefault is set, and otherwise at its
+// top-level subvolume.
 func openBtrfs(device io.ReaderAt, useDefault bool) (*btrfs, error) {
+	// These are offsets in the superblock.
+	const (
+		rootTreeAt         = 0x50
+		chunkTreeAt        = 0x58
+		deviceCountAt      = 0x88
+		nodeSizeAt         = 0x94
+		systemChunksSizeAt = 0xa0
+		systemChunksAt     = 0x32b
+	)
 	super := make([]byte, 4096)
 	if _, err := device.ReadAt(super, 64<<10); err != nil {
 		return nil, err
 	}
-	if le.Uint64(super[0x88:]) != 1 {
+	if le.Uint64(super[deviceCountAt:]) != 1 {
 		return nil, errors.New("it spans several devices")
 	}
-	b := &btrfs{device: device, nodeSize: uint64(le.Uint32(super[0x94:])), rootTree: le.Uint64(super[0x50:])}
+	b := &btrfs{device: device, nodeSize: uint64(le.Uint32(super[nodeSizeAt:])), rootTree: le.Uint64(super[rootTreeAt:])}
 	addChunk := func(logical uint64, item []byte) {
-		b.chunks = append(b.chunks, chunk{logical, le.Uint64(item), le.Uint64(item[56:])})
+		b.chunks = append(b.chunks, chunk{logical: logical, size: le.Uint64(item), physical: le.Uint64(item[56:])})
 	}
-	// The superblock maps the chunks that hold the chunk tree.
-	for rest := super[0x32b:][:le.Uint32(super[0xa0:])]; len(rest) > 0; {
+	// The superblock lists the chunks that hold the chunk tree, which lists all the others. Each entry is a
+	// key, whose offset is the logical address, and a chunk item of 48 bytes plus 32 for each stripe.
+	rest := super[systemChunksAt : systemChunksAt+int(le.Uint32(super[systemChunksSizeAt:]))]
+	for len(rest) > 0 {
 		item := rest[keySize:]
 		addChunk(le.Uint64(rest[9:]), item)
-		rest = item[48+32*int(le.Uint16(item[44:])):]
+		stripes := int(le.Uint16(item[44:]))
+		rest = item[48+32*stripes:]
 	}
-	if err := b.each(object{le.Uint64(super[0x58:]), firstObject}, chunkItem, addChunk); err != nil {
+	if err := b.each(object{le.Uint64(super[chunkTreeAt:]), firstObject}, chunkItem, addChunk); err != nil {
 		return nil, err
 	}
+
 	id := uint64(topSubvolume)
 	if useDefault {
 		entries, err := b.entries(object{b.rootTree, rootTreeDir})
@@ -77,7 +104,9 @@ func openBtrfs(device io.ReaderAt, useDefault bool) (*btrfs, error) {
 	return b, err
 }
 
+// read returns size bytes at a logical address.
 func (b *btrfs) read(logical, size uint64) ([]byte, error) {
+	// For a chunk above the address, the unsigned difference wraps around and fails the test.
 	i := slices.IndexFunc(b.chunks, func(c chunk) bool { return logical-c.logical < c.size })
 	if i < 0 {
 		return nil, errors.New("an address is in no chunk")
@@ -87,22 +116,38 @@ func (b *btrfs) read(logical, size uint64) ([]byte, error) {
 	return data, err
 }
 
-// each visits an object's items of one type, with the offsets of their keys.
+// each searches the object's B-tree, and calls visit with the key offset and the data of each of the
+// object's items of this type.
 func (b *btrfs) each(o object, itemType byte, visit func(offset uint64, item []byte)) error {
 	node, err := b.read(o.tree, b.nodeSize)
 	if err != nil {
 		return err
 	}
 	compare := func(key []byte) int { return cmp.Or(cmp.Compare(le.Uint64(key), o.id), cmp.Compare(key[8], itemType)) }
-	count, isLeaf, body := int(le.Uint32(node[96:])), node[100] == 0, node[nodeHeaderSize:]
-	for i := range count {
-		const itemSize, pointerSize = keySize + 8, keySize + 16
-		if isLeaf {
+	count := int(le.Uint32(node[96:]))
+	isLeaf := node[100] == 0
+	body := node[nodeHeaderSize:]
+
+	if isLeaf {
+		// Each entry of a leaf is a key, followed by the position and size of the item's data in body.
+		const itemSize = keySize + 8
+		for i := range count {
 			if item := body[i*itemSize:]; compare(item) == 0 {
-				visit(le.Uint64(item[9:]), body[le.Uint32(item[keySize:]):][:le.Uint32(item[keySize+4:])])
+				start, size := le.Uint32(item[keySize:]), le.Uint32(item[keySize+4:])
+				visit(le.Uint64(item[9:]), body[start:start+size])
 			}
-		} else if p := body[i*pointerSize:]; compare(p) <= 0 && (i == count-1 || compare(p[pointerSize:]) >= 0) {
-			if err := b.each(object{le.Uint64(p[keySize:]), o.id}, itemType, visit); err != nil {
+		}
+		return nil
+	}
+
+	// Each entry of an inner node is the first key of a child, followed by the child's address. A child
+	// can have matching items if they lie between its first key and that of the next child.
+	const pointerSize = keySize + 16
+	for i := range count {
+		pointer := body[i*pointerSize:]
+		if compare(pointer) <= 0 && (i == count-1 || compare(pointer[pointerSize:]) >= 0) {
+			child := object{tree: le.Uint64(pointer[keySize:]), id: o.id}
+			if err := b.each(child, itemType, visit); err != nil {
 				return err
 			}
 		}
@@ -110,9 +155,10 @@ func (b *btrfs) each(o object, itemType byte, visit func(offset uint64, item []b
 	return nil
 }
 
+// subvolume returns the top directory of the subvolume with this ID.
 func (b *btrfs) subvolume(id uint64) (dir object, err error) {
 	err = b.each(object{b.rootTree, id}, rootItem, func(_ uint64, item []byte) {
-		dir = object{le.Uint64(item[176:]), le.Uint64(item[168:])}
+		dir = object{tree: le.Uint64(item[176:]), id: le.Uint64(item[168:])}
 	})
 	return dir, err
 }
@@ -123,28 +169,38 @@ type btrfsEntry struct {
 	mode        fs.FileMode
 }
 
+// entries returns the entries of a directory, by name.
 func (b *btrfs) entries(dir object) (map[string]btrfsEntry, error) {
+	// modes translates btrfs's file types.
 	modes := []fs.FileMode{0: fs.ModeIrregular, 1: 0, 2: fs.ModeDir, 3: fs.ModeDevice, 4: fs.ModeDevice,
 		5: fs.ModeNamedPipe, 6: fs.ModeSocket, 7: fs.ModeSymlink}
 	all := map[string]btrfsEntry{}
-	return all, b.each(dir, dirItem, func(_ uint64, item []byte) {
+	err := b.each(dir, dirItem, func(_ uint64, item []byte) {
 		for len(item) > 0 { // names with the same hash share an item
 			dataSize, nameSize := int(le.Uint16(item[25:])), int(le.Uint16(item[27:]))
-			all[string(item[30:30+nameSize])] = btrfsEntry{le.Uint64(item), item[8] == rootItem, modes[item[29]]}
-			item = item[30+nameSize+dataSize:]
+			const headerSize = 30
+			name := string(item[headerSize : headerSize+nameSize])
+			all[name] = btrfsEntry{id: le.Uint64(item), isSubvolume: item[8] == rootItem, mode: modes[item[29]]}
+			item = item[headerSize+nameSize+dataSize:]
 		}
 	})
+	return all, err
 }
 
+// find returns the object at a path, which may lead into other subvolumes.
 func (b *btrfs) find(name string) (object, error) {
 	o := b.top
 	for part := range strings.FieldsFuncSeq(name, func(r rune) bool { return r == '/' }) {
 		entries, err := b.entries(o)
-		e, exists := entries[part]
-		if err != nil || !exists {
-			return o, cmp.Or(err, fs.ErrNotExist)
+		if err != nil {
+			return o, err
 		}
-		if o.id = e.id; e.isSubvolume {
+		e, exists := entries[part]
+		if !exists {
+			return o, fs.ErrNotExist
+		}
+		o.id = e.id
+		if e.isSubvolume {
 			if o, err = b.subvolume(e.id); err != nil {
 				return o, err
 			}
@@ -166,14 +222,18 @@ func (b *btrfs) list(dir string) (map[string]fs.FileMode, error) {
 	return modes, err
 }
 
+// open reads a whole file into memory. Its inode gives the size, and its extents the content.
 func (b *btrfs) open(name string) (io.Reader, error) {
 	o, err := b.find(name)
 	if err != nil {
 		return nil, err
 	}
 	var content []byte
-	if err := b.each(o, inodeItem,
-		func(_ uint64, item []byte) { content = make([]byte, le.Uint64(item[16:])) }); err != nil {
+	err = b.each(o, inodeItem, func(_ uint64, item []byte) {
+		size := le.Uint64(item[16:])
+		content = make([]byte, size)
+	})
+	if err != nil {
 		return nil, err
 	}
 	var failure error
@@ -189,27 +249,31 @@ func (b *btrfs) open(name string) (io.Reader, error) {
 func (b *btrfs) extent(item []byte) ([]byte, error) {
 	const inline, regular = 0, 1
 	size, compression := le.Uint64(item[8:]), item[16]
-	if item[20] == inline {
+	kind := item[20]
+	if kind == inline {
 		return expandExtent(item[21:], compression, size)
 	}
+	// The extent occupies stored bytes at address. The file consists of only a part of its expanded data:
+	// used bytes, starting at offset.
 	address, stored := le.Uint64(item[21:]), le.Uint64(item[29:])
 	offset, used := le.Uint64(item[37:]), le.Uint64(item[45:])
 	switch {
-	case item[20] != regular || address == 0:
+	case kind != regular || address == 0:
 		return nil, nil
 	case compression == 0:
 		return b.read(address+offset, used)
 	}
 	data, err := b.read(address, stored)
-	if err == nil {
-		data, err = expandExtent(data, compression, size)
-	}
 	if err != nil {
 		return nil, err
 	}
-	return data[offset:][:used], nil
+	if data, err = expandExtent(data, compression, size); err != nil {
+		return nil, err
+	}
+	return data[offset : offset+used], nil
 }
 
+// expandExtent decompresses an extent's data to size bytes. compression is btrfs's number for the algorithm.
 func expandExtent(data []byte, compression byte, size uint64) (_ []byte, err error) {
 	var r io.Reader
 	switch compression {
@@ -225,7 +289,8 @@ func expandExtent(data []byte, compression byte, size uint64) (_ []byte, err err
 	if err != nil {
 		return nil, err
 	}
-	// The stream may be shorter than size, and the zeros that pad it to a sector are not a valid frame.
+	// Ignore an error once there is any output. The stream may expand to less than size, and the decoder
+	// then fails on the zeros that pad the stream to a whole sector.
 	expanded := make([]byte, size)
 	if n, err := io.ReadFull(r, expanded); n == 0 {
 		return nil, err

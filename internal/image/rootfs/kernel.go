@@ -21,7 +21,7 @@ import (
 	"muster.internal/internal/proto/compressed"
 )
 
-// requiredFirmware holds the directories of firmware without which a driver does not work at all.
+// requiredFirmware maps the drivers that do not work at all without firmware to its directory in lib/firmware.
 var requiredFirmware = map[string]string{"bnx2": "bnx2", "bnx2x": "bnx2x", "qede": "qed", "cxgb3": "cxgb3",
 	"liquidio": "liquidio"}
 
@@ -41,7 +41,7 @@ var (
 		`power|mtd|net/(wireless|can)))/`)
 )
 
-// add adds the module with this path, if it is one that matters.
+// add adds the name of the module at this path. It ignores other files, and modules that irrelevantModule matches.
 func (s moduleSet) add(file string) {
 	if m := moduleFile.FindStringSubmatch(file); m != nil && !irrelevantModule.MatchString(file) {
 		s[installcheck.ModuleName(m[1])] = true
@@ -63,7 +63,11 @@ func (in *inspection) describeKernel() error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s/modules.builtin: %w", dir, err)
 	}
-	all, early, drivers, unusable := moduleSet{}, moduleSet{}, moduleSet{}, moduleSet{}
+
+	all := moduleSet{}
+	early := moduleSet{}    // built in or in the initramfs, so available before the root is mounted
+	drivers := moduleSet{}  // loadable drivers of NICs and disk controllers
+	unusable := moduleSet{} // drivers whose required firmware is missing
 	for file := range strings.FieldsSeq(builtIn) {
 		all.add(file)
 		early.add(file)
@@ -82,7 +86,8 @@ func (in *inspection) describeKernel() error {
 			unusable[module] = true
 		}
 	}
-	aliases, _ := in.read(dir + "/modules.alias") // without it, the devices are unchecked
+
+	aliases, _ := in.read(dir + "/modules.alias") // without this file, the supported devices stay unknown
 	in.Kernel = &api.ImageKernel{Release: release, Modules: all.String(), WithoutFirmware: unusable.String(),
 		Devices: pciDevices(aliases, drivers)}
 	if err := in.readInitramfs(release, early.add); err != nil {
@@ -94,7 +99,8 @@ func (in *inspection) describeKernel() error {
 	return nil
 }
 
-// findKernel returns the directory that has modules and firmware, and the newest release in it.
+// findKernel returns the directory that contains modules/ and firmware/, which is /usr/lib or /lib, and the
+// newest kernel release that has modules there.
 func (in *inspection) findKernel() (lib, release string, err error) {
 	for _, lib := range []string{"/usr/lib", "/lib"} {
 		entries, err := in.list(lib + "/modules")
@@ -102,13 +108,15 @@ func (in *inspection) findKernel() (lib, release string, err error) {
 			return "", "", err
 		}
 		releases := slices.DeleteFunc(slices.Sorted(maps.Keys(entries)), func(name string) bool {
+			if len(name) > 64 { // longer than any kernel release
+				return true
+			}
 			dir := path.Join(lib, "modules", name)
-			return len(name) > 64 ||
-				!in.has(dir+"/kernel") && !in.has(dir+"/modules.dep") && !in.has(dir+"/modules.builtin")
+			return !in.has(dir+"/kernel") && !in.has(dir+"/modules.dep") && !in.has(dir+"/modules.builtin")
 		})
-		// A removed kernel can leave its directory behind.
-		if bootable := slices.DeleteFunc(slices.Clone(releases),
-			func(r string) bool { return !in.has("/boot/vmlinuz-" + r) }); len(bootable) > 0 {
+		// A removed kernel can leave its directory behind, so prefer the releases that have a kernel in /boot.
+		bootable := slices.DeleteFunc(slices.Clone(releases), func(r string) bool { return !in.has("/boot/vmlinuz-" + r) })
+		if len(bootable) > 0 {
 			releases = bootable
 		}
 		if len(releases) > 0 {
@@ -129,13 +137,15 @@ func (in *inspection) moduleFiles(dir string) (files []string, err error) {
 	if len(files) > 0 {
 		return files, nil
 	}
+	// Without an index, walk the directory tree.
 	for pending := []string{dir}; len(pending) > 0; pending = pending[1:] {
 		entries, err := in.list(pending[0])
 		if err != nil {
 			return nil, err
 		}
 		for name, mode := range entries {
-			if name = path.Join(pending[0], name); mode.IsDir() {
+			name = path.Join(pending[0], name)
+			if mode.IsDir() {
 				pending = append(pending, name)
 			} else {
 				files = append(files, name)
@@ -145,7 +155,8 @@ func (in *inspection) moduleFiles(dir string) (files []string, err error) {
 	return files, nil
 }
 
-// pciDevices returns api.ImageKernel.Devices from the text of modules.alias.
+// pciDevices returns the PCI IDs that each of the drivers supports, for api.ImageKernel.Devices. aliases is
+// the text of modules.alias. An ID ends with "?" if the driver supports only certain cards with that ID.
 func pciDevices(aliases string, drivers moduleSet) map[string]string {
 	devices := map[string]moduleSet{}
 	for line := range strings.Lines(aliases) {
@@ -153,7 +164,9 @@ func pciDevices(aliases string, drivers moduleSet) map[string]string {
 		if m == nil {
 			continue
 		}
-		vendor, device, fitsAllCards, module := m[1], m[2], m[3] != "", installcheck.ModuleName(m[4])
+		vendor, device := m[1], m[2]
+		fitsAllCards := m[3] != "" // the alias accepts any subsystem ID
+		module := installcheck.ModuleName(m[4])
 		if !drivers[module] {
 			continue
 		}
@@ -179,21 +192,26 @@ func pciDevices(aliases string, drivers moduleSet) map[string]string {
 // readInitramfs visits the names of the files in a kernel's initramfs.
 func (in *inspection) readInitramfs(release string, visit func(name string)) error {
 	for _, name := range []string{"initrd.img-" + release, "initramfs-" + release + ".img", "initrd-" + release} {
-		if r, err := in.open("/boot/" + name); !errors.Is(err, fs.ErrNotExist) {
-			if err != nil {
-				return err
-			}
-			return listArchives(bufio.NewReader(r), visit, true)
+		r, err := in.open("/boot/" + name)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
 		}
+		if err != nil {
+			return err
+		}
+		return listArchives(bufio.NewReader(r), visit, true)
 	}
 	return errors.New("/boot has none for the kernel " + release)
 }
 
-// listArchives reads consecutive cpio archives, of which the last may be compressed.
+// cpioHeaderSize is the size of an entry's header in cpio's "newc" format.
+const cpioHeaderSize = 110
+
+// listArchives calls visit with each file name in consecutive cpio archives. If mayExpand is set, the last
+// archive may be compressed.
 func listArchives(r *bufio.Reader, visit func(name string), mayExpand bool) error {
-	const headerSize = 110
 	for count := 0; ; count++ {
-		head, err := r.Peek(headerSize)
+		head, err := r.Peek(cpioHeaderSize)
 		switch {
 		case len(head) == 0 && err == io.EOF && count > 0:
 			return nil
@@ -207,17 +225,32 @@ func listArchives(r *bufio.Reader, visit func(name string), mayExpand bool) erro
 			}
 			defer expanded.Close()
 			return listArchives(bufio.NewReader(expanded), visit, false)
-		case len(head) < headerSize || string(head[:5]) != "07070":
+		case len(head) < cpioHeaderSize || string(head[:5]) != "07070":
 			return errors.New("muster cannot read its format")
 		}
-		size, sizeErr := strconv.ParseUint(string(head[54:62]), 16, 31)
-		nameSize, nameErr := strconv.ParseUint(string(head[94:102]), 16, 12)
-		entry := make([]byte, (headerSize+nameSize+3)&^3)
-		_, readErr := io.ReadFull(r, entry)
-		_, skipErr := r.Discard(int(size+3) &^ 3)
-		if err := cmp.Or(sizeErr, nameErr, readErr, skipErr); err != nil {
+		name, err := skipCPIOEntry(r, head)
+		if err != nil {
 			return fmt.Errorf("it is damaged: %w", err)
 		}
-		visit(strings.TrimRight(string(entry[headerSize:]), "\x00"))
+		visit(name)
 	}
+}
+
+// skipCPIOEntry consumes the next entry of r, whose header the caller has peeked at, and returns its name.
+func skipCPIOEntry(r *bufio.Reader, header []byte) (name string, err error) {
+	size, err := strconv.ParseUint(string(header[54:62]), 16, 31)
+	if err != nil {
+		return "", err
+	}
+	nameSize, err := strconv.ParseUint(string(header[94:102]), 16, 12)
+	if err != nil {
+		return "", err
+	}
+	// The header with the name, and the data, are each padded to a multiple of 4 bytes.
+	entry := make([]byte, (cpioHeaderSize+nameSize+3)&^3)
+	if _, err := io.ReadFull(r, entry); err != nil {
+		return "", err
+	}
+	_, err = r.Discard(int(size+3) &^ 3)
+	return strings.TrimRight(string(entry[cpioHeaderSize:]), "\x00"), err
 }

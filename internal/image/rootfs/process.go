@@ -22,8 +22,9 @@ import (
 
 const (
 	// sizeVariable makes a program run as the reader of a disk with this many bytes.
-	sizeVariable = "MUSTER_READ_IMAGE"
-	blockSize    = 64 << 10
+	sizeVariable    = "MUSTER_READ_IMAGE"
+	blockSize       = 64 << 10
+	maxCachedBlocks = 512
 	// resultFollows takes the place of a block's number in the reader's last message.
 	resultFollows = -1
 
@@ -31,21 +32,26 @@ const (
 	resultLimit = 512 << 10
 )
 
+// init turns the program into the reader's process if sizeVariable is set. It then describes the disk that
+// the parent serves, and exits before main starts.
 func init() {
 	size, err := strconv.ParseInt(os.Getenv(sizeVariable), 10, 64)
 	if err != nil {
 		return
 	}
-	limited.Enter(2 * timeLimit) // the parent normally ends it first, and can then say why
+	limited.Enter(2 * timeLimit) // only a fallback: the parent kills this process at timeLimit, and reports that
 	system := describe(io.NewSectionReader(pipedDisk{}, 0, size))
-	if binary.Write(os.Stdout, binary.BigEndian, int64(resultFollows)) != nil ||
-		json.NewEncoder(os.Stdout).Encode(system) != nil {
+	if err := binary.Write(os.Stdout, binary.BigEndian, int64(resultFollows)); err != nil {
+		os.Exit(1)
+	}
+	if err := json.NewEncoder(os.Stdout).Encode(system); err != nil {
 		os.Exit(1)
 	}
 	os.Exit(0)
 }
 
-// A pipedDisk asks the parent process for blocks, and keeps the recent ones.
+// A pipedDisk reads a disk through the parent process: it writes a block's number to standard output, and
+// reads the block from standard input. The map caches recent blocks by number.
 type pipedDisk map[int64][]byte
 
 func (d pipedDisk) ReadAt(p []byte, offset int64) (done int, err error) {
@@ -60,7 +66,7 @@ func (d pipedDisk) ReadAt(p []byte, offset int64) (done int, err error) {
 			if _, err := io.ReadFull(os.Stdin, block); err != nil {
 				return done, err
 			}
-			if len(d) == 512 {
+			if len(d) == maxCachedBlocks {
 				clear(d)
 			}
 			d[at/blockSize] = block
@@ -87,21 +93,22 @@ func Describe(ctx context.Context, disk *io.SectionReader) (*api.ImageSystem, er
 	return system, nil
 }
 
+// runReader starts the reader's process, serves its requests for blocks of disk, and returns its result.
 func runReader(ctx context.Context, disk *io.SectionReader) (system *api.ImageSystem, err error) {
 	c, err := limited.Command(ctx, sizeVariable, strconv.FormatInt(disk.Size(), 10))
 	if err != nil {
 		return nil, err
 	}
-	blocks, inErr := c.StdinPipe()
-	out, outErr := c.StdoutPipe()
-	if err = errors.Join(inErr, outErr); err == nil {
-		err = c.Start()
-	}
+	blocks, out, err := limited.Start(c)
 	if err != nil {
 		return nil, fmt.Errorf("the reader of its file systems did not start: %w", err)
 	}
-	defer func() { c.Process.Kill(); c.Wait() }() // its messages say how it ended
-	requests, block := bufio.NewReader(out), make([]byte, blockSize)
+	defer func() {
+		c.Process.Kill()
+		c.Wait() // the exit status is not needed, because the reader's last message has the result
+	}()
+	requests := bufio.NewReader(out)
+	block := make([]byte, blockSize)
 	for {
 		var number int64
 		if binary.Read(requests, binary.BigEndian, &number) != nil {

@@ -21,6 +21,7 @@ func unreadable(reason error) *api.ImageSystem {
 	return &api.ImageSystem{Unchecked: cleanNotes([]string{"the image's cloud-init and drivers: " + reason.Error()})}
 }
 
+// cleanNotes reduces notes, in place, to the length and number that an image's manifest allows.
 func cleanNotes(notes []string) []string {
 	for i, note := range notes {
 		note = api.OneLine(note)
@@ -38,6 +39,7 @@ type inspection struct {
 	api.ImageSystem
 }
 
+// describe finds the root file system on a disk, and reads its OS name, its cloud-init settings and its kernel.
 func describe(disk *io.SectionReader) *api.ImageSystem {
 	volumes, err := ondisk.Volumes(disk)
 	if err != nil {
@@ -51,7 +53,7 @@ func describe(disk *io.SectionReader) *api.ImageSystem {
 	settings := installcheck.Settings{Mounts: installcheck.ParseFstab(in.file("/etc/fstab").Text)}
 	in.mount(settings.Mounts, volumes)
 	for _, name := range []string{"/usr/lib/os-release", "/etc/os-release"} {
-		text, _ := in.read(name) // one is usually a link to the other
+		text, _ := in.read(name) // one of the two files is usually a symbolic link, which cannot be read
 		if m := regexp.MustCompile(`(?m)^PRETTY_NAME="?([^"\n]{1,100})`).FindStringSubmatch(text); m != nil {
 			in.OS = inventory.Printable([]byte(m[1]))
 		}
@@ -78,14 +80,14 @@ func (in *inspection) note(name string, err error) {
 	}
 }
 
-// file returns a file that is empty if it does not exist.
+// file reads a file of the image. If the file is missing or unreadable, its Text is empty.
 func (in *inspection) file(name string) installcheck.File {
 	text, err := in.read(name)
 	in.note(name, err)
 	return installcheck.File{Path: name, Text: text}
 }
 
-// files returns those of a directory that have the suffix, by name.
+// files reads the files in dir whose names end with suffix, in the order of their names.
 func (in *inspection) files(dir, suffix string) (all []installcheck.File) {
 	entries, err := in.list(dir)
 	in.note(dir, err)
@@ -97,13 +99,16 @@ func (in *inspection) files(dir, suffix string) (all []installcheck.File) {
 	return all
 }
 
+// findCloudInit records an obstacle if cloud-init is missing or disabled, and an unchecked part if that
+// cannot be determined.
 func (in *inspection) findCloudInit() {
 	if in.has("/etc/cloud/cloud-init.disabled") {
 		in.Obstacles = append(in.Obstacles, "/etc/cloud/cloud-init.disabled turns cloud-init off; remove that file")
 	}
-	units, _ := in.list("/etc/systemd/system") // without it, nothing is masked
+	units, _ := in.list("/etc/systemd/system") // without this directory, no unit is masked
 	for _, name := range slices.Sorted(maps.Keys(units)) {
-		if strings.HasPrefix(name, "cloud-") && units[name] == fs.ModeSymlink { // the readers cannot follow a link
+		// A masked unit is a link to /dev/null, but the file system readers cannot tell where a link leads.
+		if strings.HasPrefix(name, "cloud-") && units[name] == fs.ModeSymlink {
 			in.Unchecked = append(in.Unchecked, "whether cloud-init will run: /etc/systemd/system/"+name+
 				" is a link, as it is for a masked unit; unmask it")
 			break
@@ -114,9 +119,9 @@ func (in *inspection) findCloudInit() {
 		if in.has(dir + "/cloud-init") {
 			return
 		}
-		// The last three are usually links to the first.
-		if _, err := in.list(dir); err != nil && !errors.Is(err, fs.ErrNotExist) &&
-			(err != errLink || dir == "/usr/bin") {
+		_, err := in.list(dir)
+		isUsualLink := err == errLink && dir != "/usr/bin" // distributions merge the other directories by linking them
+		if err != nil && !errors.Is(err, fs.ErrNotExist) && !isUsualLink {
 			failure = err
 		}
 	}

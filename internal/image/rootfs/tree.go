@@ -17,7 +17,7 @@ import (
 	"muster.internal/internal/ondisk"
 )
 
-// A fileSystem is read by absolute paths that exist and have no symbolic links.
+// A fileSystem reads one volume. Callers pass only absolute paths that exist and contain no symbolic links.
 type fileSystem interface {
 	// list returns the type of each entry of a directory.
 	list(dir string) (map[string]fs.FileMode, error)
@@ -82,20 +82,23 @@ func openVolume(v ondisk.Volume, options []string) (fileSystem, error) {
 	return nil, fmt.Errorf("muster cannot read %s", v.Kind)
 }
 
-// smallExtentCounts presents the inodes of XFS in the form that they had before the feature nrext64, which is
-// the default since 2023. The library would take such a file for empty. It reads each inode from its start.
+// smallExtentCounts works around the XFS library's lack of the feature nrext64, the default since 2023. That
+// feature moves an inode's count of extents to another field, so the library would take every file for empty.
+// ReadAt copies the count back to its old field. It relies on the library reading each inode from its start.
 type smallExtentCounts struct{ io.ReaderAt }
 
 func (r smallExtentCounts) ReadAt(p []byte, offset int64) (int, error) {
-	const version, largeCount, smallCount, flags, isLarge = 4, 24, 76, 127, 0x10
+	const version, largeCount, smallCount, flags = 4, 24, 76, 127 // offsets in an inode
+	const nrext64Flag = 0x10
 	n, err := r.ReaderAt.ReadAt(p, offset)
-	if n > flags && string(p[:2]) == "IN" && p[version] == 3 && p[flags]&isLarge != 0 {
+	isInode := n > flags && string(p[:2]) == "IN" && p[version] == 3
+	if isInode && p[flags]&nrext64Flag != 0 {
 		copy(p[smallCount:], p[largeCount+4:largeCount+8])
 	}
 	return n, err
 }
 
-// A tree is a root file system with those that its fstab mounts.
+// A tree is a root file system together with the file systems that its fstab mounts.
 type tree struct {
 	mounted map[string]func() (fileSystem, error) // by mount point
 	listed  map[string]map[string]fs.FileMode
@@ -108,7 +111,7 @@ func newTree(root fileSystem) *tree {
 	}
 }
 
-// mount adds the mounts of an fstab. Reading from one fails if it is not among the volumes.
+// mount adds the mounts of an fstab. If a mount's source is not among the volumes, reads below it fail.
 func (t *tree) mount(mounts []installcheck.Mount, volumes []ondisk.Volume) {
 	clear(t.listed)
 	for _, m := range mounts {
@@ -125,7 +128,9 @@ func (t *tree) mount(mounts []installcheck.Mount, volumes []ondisk.Volume) {
 	}
 }
 
+// isSource reports whether source, the first field of an fstab entry, names the volume.
 func isSource(v ondisk.Volume, source string) bool {
+	// In /dev/mapper, a hyphen separates the group from the volume, and hyphens within either are doubled.
 	group, name, _ := strings.Cut(strings.ReplaceAll(v.Logical, "-", "--"), "/")
 	return slices.Contains([]string{
 		"UUID=" + v.GUID, "/dev/disk/by-uuid/" + v.GUID, "LABEL=" + v.Name, "/dev/disk/by-label/" + v.Name,
@@ -145,15 +150,18 @@ func (t *tree) locate(name string) (fileSystem, string, error) {
 
 var errLink = errors.New("it is a symbolic link")
 
-// check returns fs.ErrNotExist or errLink, unless a file exists and has the given type.
+// check returns nil if the file exists and has the type want. It returns errLink if the path has a symbolic
+// link, and fs.ErrNotExist if the file is missing or of another type.
 func (t *tree) check(name string, want fs.FileMode) error {
 	if name == "/" {
 		return nil
 	}
 	entries, err := t.list(path.Dir(name))
-	switch kind, exists := entries[path.Base(name)]; {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	kind, exists := entries[path.Base(name)]
+	switch {
 	case kind == fs.ModeSymlink:
 		return errLink
 	case !exists || kind != want:
@@ -175,10 +183,11 @@ func (t *tree) list(dir string) (map[string]fs.FileMode, error) {
 	}
 	entries, err := f.list(inner)
 	if err != nil {
-		return nil, fmt.Errorf("%v", err) // it exists, whatever the library says
+		// The directory is known to exist, so do not wrap the error, which could match fs.ErrNotExist.
+		return nil, fmt.Errorf("%v", err)
 	}
 	for name := range entries {
-		if name == "" || name == "." || name == ".." || strings.Contains(name, "/") {
+		if slices.Contains([]string{"", ".", ".."}, name) || strings.Contains(name, "/") {
 			delete(entries, name)
 		}
 	}
@@ -186,7 +195,7 @@ func (t *tree) list(dir string) (map[string]fs.FileMode, error) {
 	return entries, nil
 }
 
-// has reports whether there is an entry of any type.
+// has reports whether a file, directory or symbolic link exists at this path.
 func (t *tree) has(name string) bool {
 	entries, _ := t.list(path.Dir(name))
 	_, exists := entries[path.Base(name)]
@@ -217,7 +226,9 @@ func (t *tree) read(name string) (string, error) {
 	return string(b), err
 }
 
-// findRoot returns the file system that has /etc.
+// findRoot returns the only root file system among the volumes. A file system with /etc/fstab or
+// /etc/os-release is certainly one. A file system that merely has /etc counts only if there is no certain
+// root, and every volume could be read.
 func findRoot(volumes []ondisk.Volume) (*tree, error) {
 	var certain, possible []*tree
 	var failure error
@@ -225,7 +236,8 @@ func findRoot(volumes []ondisk.Volume) (*tree, error) {
 		if v.Logical == "" && slices.Contains([]string{"", "fat", "swap", "lvm"}, v.Kind) {
 			continue
 		}
-		switch t, err := rootOn(v); {
+		t, err := rootOn(v)
+		switch {
 		case err != nil && v.Kind != "swap":
 			failure = cmp.Or(failure, fmt.Errorf("its volume %s cannot be read: %w",
 				cmp.Or(v.Logical, v.Name, v.GUID, v.Kind), err))
@@ -258,8 +270,11 @@ func rootOn(v ondisk.Volume) (*tree, error) {
 	}
 	t := newTree(f)
 	entries, err := t.list("/")
-	if err != nil || t.has("/etc") || t.has("/ostree") {
+	if err != nil {
 		return t, err
+	}
+	if t.has("/etc") || t.has("/ostree") {
+		return t, nil
 	}
 	for _, name := range []string{"root", "@", "@rootfs"} { // the subvolumes of Fedora, Ubuntu and Debian
 		if v.Kind == "btrfs" && entries[name].IsDir() {
