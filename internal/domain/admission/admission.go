@@ -1,6 +1,6 @@
 // Package admission holds the rules for messages from nodes. A node may be broken or
-// compromised, so Bound limits what a message contains, and Issued removes what it says
-// about things that the control plane never gave to that node.
+// compromised, so Bound limits what a message contains, and the methods of Issued remove
+// statements about things that the control plane never gave to that node.
 package admission
 
 import (
@@ -12,15 +12,16 @@ import (
 
 // Issued is what the control plane has given to one node.
 type Issued struct {
-	Generation int64           // of its newest declaration
-	Placements map[string]bool // by ID, including the health checks of its own declaration
+	Generation int64           // the generation of the node's newest declaration
+	Placements map[string]bool // by ID, including the health checks in the node's own declaration
 }
 
-// Covers reports whether generation is that of a declaration of the node, or 0.
+// Covers reports whether the node was given a declaration with this generation. It also accepts 0,
+// which means no declaration.
 func (i Issued) Covers(generation int64) bool { return 0 <= generation && generation <= i.Generation }
 
-// Health returns the results about the node's own placements, declarations and tasks. Only the
-// first result for a placement counts. It modifies all.
+// Health returns the health results that are about placements, declarations and tasks that were
+// issued to the node. Only the first result for a placement counts. The argument is filtered in place.
 func (i Issued) Health(all []api.PlacementHealth) []api.PlacementHealth {
 	seen := map[string]bool{}
 	all = slices.DeleteFunc(all, func(h api.PlacementHealth) bool {
@@ -29,18 +30,20 @@ func (i Issued) Health(all []api.PlacementHealth) []api.PlacementHealth {
 		return repeated || !i.Placements[h.ID] || !i.Covers(h.Generation)
 	})
 	for k := range all {
-		all[k].Unknown = "" // only the control plane says that
+		all[k].Unknown = "" // only the control plane may set this field
 		all[k].Tasks = slices.DeleteFunc(all[k].Tasks, func(r api.TaskResult) bool { return !i.Covers(r.Request) })
 	}
 	api.BoundWarnings(all)
 	return all
 }
 
-// Report returns a conflict if r is about a declaration that the node never got. Reverts in
-// such a declaration are removed from r.
+// Report returns a CodeConflict problem if r is about a declaration that was never issued to the node.
+// Otherwise it removes from r the reverts that name such a declaration.
 func (i Issued) Report(r *resource.Report) error {
 	if !i.Covers(r.Generation) {
-		return api.Problemf(api.CodeConflict, "the report is about declaration %d, which the control plane's database does not have; see muster admin recovery show", r.Generation)
+		return api.Problemf(api.CodeConflict,
+			"the report is about declaration %d, which the control plane's database does not have; "+
+				"see muster admin recovery show", r.Generation)
 	}
 	r.Reverts = slices.DeleteFunc(r.Reverts, func(v resource.Revert) bool { return !i.Covers(v.Generation) })
 	return nil

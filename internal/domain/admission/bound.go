@@ -15,23 +15,25 @@ import (
 	"muster.internal/api/resource"
 )
 
-// The limits of every value that exceptions does not mention.
+// These limits apply to every field that is not in the exceptions table.
 const (
 	MaxText  = 512  // bytes; a longer text is cut
-	MaxItems = 1024 // in a list or map; a longer one is refused, because a part could mislead
+	MaxItems = 1024 // items; a longer list or map is refused, because a truncated list could mislead
 )
 
 const (
-	maxReason = 1024
-	maxRef    = 4096 + 64 // the longest path, and a kind
+	maxReason = 1024      // bytes of an error message
+	maxRef    = 4096 + 64 // bytes of a resource reference: the longest path plus the resource's kind
 )
 
 // A limit applies to a field, and to the elements, keys and values in it.
 type limit struct {
-	text, items int // 0 means the default
-	// name marks text that is compared with a declaration, which may have format characters.
+	text  int // the maximum length in bytes; 0 means MaxText
+	items int // the maximum length of a list or map; 0 means MaxItems
+	// name marks text that must stay equal to a name in a declaration. Such names may contain Unicode
+	// format characters, so only control characters cause the text to be cleaned.
 	name bool
-	// verbatim exempts a value that its own parser bounds.
+	// verbatim leaves the field untouched, because the code that parses the field enforces its limits.
 	verbatim bool
 }
 
@@ -101,8 +103,8 @@ var exceptions = map[field]limit{
 	fieldOf[api.RefreshRequest]("Sysinfo"):  {verbatim: true},
 }
 
-// Bound makes every text in *message one short line without control characters, and returns a
-// CodeInvalid problem if a list is too long. It follows the message's type, so a new field is
+// Bound turns every string in *message into one short line without control characters, and returns a
+// CodeInvalid problem if a list is too long. It walks the message by reflection, so a new field is
 // covered without a change here.
 func Bound(message any) error {
 	if err := bound(reflect.ValueOf(message), limit{}); err != nil {
@@ -114,11 +116,13 @@ func Bound(message any) error {
 // A violation is the reason why a message is refused.
 type violation struct{ path, problem string }
 
+// in prepends the enclosing field or index to the violation's path, and returns v.
 func (v *violation) in(parent string) *violation {
 	v.path = parent + v.path
 	return v
 }
 
+// bound applies l to v and to the values in it, in place. It returns nil if v is acceptable.
 func bound(v reflect.Value, l limit) *violation {
 	switch v.Kind() {
 	case reflect.String:
@@ -131,8 +135,8 @@ func bound(v reflect.Value, l limit) *violation {
 	case reflect.Struct:
 		return boundStruct(v)
 	case reflect.Slice, reflect.Map:
-		if most := cmp.Or(l.items, MaxItems); v.Len() > most {
-			return &violation{problem: fmt.Sprintf("has a length of %d, and may have at most %d", v.Len(), most)}
+		if maxItems := cmp.Or(l.items, MaxItems); v.Len() > maxItems {
+			return &violation{problem: fmt.Sprintf("has a length of %d, and may have at most %d", v.Len(), maxItems)}
 		}
 		if v.Kind() == reflect.Map {
 			return boundMap(v, l)
@@ -144,9 +148,14 @@ func bound(v reflect.Value, l limit) *violation {
 	return nil
 }
 
+// boundStruct applies the special rules for v's type, if any, and then bounds each exported field.
 func boundStruct(v reflect.Value) *violation {
-	if done, err := repair(v.Addr().Interface()); done || err != nil {
+	skipFields, err := repair(v.Addr().Interface())
+	if err != nil {
 		return err
+	}
+	if skipFields {
+		return nil
 	}
 	for i := range v.NumField() {
 		f := v.Type().Field(i)
@@ -154,9 +163,10 @@ func boundStruct(v reflect.Value) *violation {
 		if !f.IsExported() || l.verbatim || f.Tag == `json:"-"` {
 			continue
 		}
-		if err := bound(v.Field(i), l); err != nil && f.Anonymous {
-			return err
-		} else if err != nil {
+		if err := bound(v.Field(i), l); err != nil {
+			if f.Anonymous {
+				return err // an embedded struct has no name in the JSON path
+			}
 			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 			return err.in("." + name)
 		}
@@ -176,23 +186,33 @@ func boundList(v reflect.Value, l limit) *violation {
 	return nil
 }
 
+// boundMap bounds the keys and values of a map. Map entries cannot be changed in place, so each entry
+// is replaced with a cleaned copy. Sorting the keys makes the result deterministic when two keys
+// become equal.
 func boundMap(v reflect.Value, l limit) *violation {
 	keys := v.MapKeys()
 	slices.SortFunc(keys, func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) })
-	for _, old := range keys {
-		key, element := reflect.New(old.Type()).Elem(), reflect.New(v.Type().Elem()).Elem()
-		key.Set(old)
-		element.Set(v.MapIndex(old))
-		if err := cmp.Or(bound(key, l), bound(element, l)); err != nil {
+	for _, oldKey := range keys {
+		key := reflect.New(oldKey.Type()).Elem()
+		key.Set(oldKey)
+		element := reflect.New(v.Type().Elem()).Elem()
+		element.Set(v.MapIndex(oldKey))
+
+		err := bound(key, l)
+		if err == nil {
+			err = bound(element, l)
+		}
+		if err != nil {
 			return err.in(fmt.Sprintf(".%.64v", key))
 		}
-		v.SetMapIndex(old, reflect.Value{})
+		v.SetMapIndex(oldKey, reflect.Value{}) // deletes the entry
 		v.SetMapIndex(key, element)
 	}
 	return nil
 }
 
-// boundJSON bounds each string of a document, including those of fields that only a newer agent has.
+// boundJSON cleans every string literal in a JSON document. It scans the text instead of decoding it
+// into a type, so that it also covers fields that only a newer agent sends.
 func boundJSON(raw *json.RawMessage) *violation {
 	if !json.Valid(*raw) {
 		return &violation{problem: "is not valid JSON"}
@@ -204,37 +224,47 @@ func boundJSON(raw *json.RawMessage) *violation {
 			*raw = append(out, rest...)
 			return nil
 		}
+		// Find the closing quote, skipping escaped characters.
 		end := start + 1
 		for ; rest[end] != '"'; end++ {
 			if rest[end] == '\\' {
 				end++
 			}
 		}
-		text, literal := "", rest[start:end+1]
+		literal := rest[start : end+1]
+		var text string
 		_ = json.Unmarshal(literal, &text) // the document is valid
 		if clean := (limit{}).clean(text); clean != text {
 			literal, _ = json.Marshal(clean)
 		}
-		out, rest = append(append(out, rest[:start]...), literal...), rest[end+1:]
+		out = append(out, rest[:start]...)
+		out = append(out, literal...)
+		rest = rest[end+1:]
 	}
 }
 
-// clean returns s as one line within the limit.
+// clean returns s as one line of valid UTF-8 within the limit. A text that was cut ends in an ellipsis.
 func (l limit) clean(s string) string {
 	const ellipsis = "…"
-	most, forbidden := cmp.Or(l.text, MaxText), api.IsControlOrFormat
+	maxBytes := cmp.Or(l.text, MaxText)
+	forbidden := api.IsControlOrFormat
 	if l.name {
 		forbidden = unicode.IsControl
 	}
-	long := len(s) > most
-	if long {
-		s = s[:most]
+	needsCleaning := func(r rune) bool {
+		isPrintableASCII := ' ' <= r && r <= '~' // the common case needs no Unicode tables
+		return !isPrintableASCII && forbidden(r)
 	}
-	if !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return (r < ' ' || r > '~') && forbidden(r) }) {
+
+	wasCut := len(s) > maxBytes
+	if wasCut {
+		s = s[:maxBytes]
+	}
+	if !utf8.ValidString(s) || strings.ContainsFunc(s, needsCleaning) {
 		s = api.OneLine(api.CleanLogText(s))
 	}
-	if long || len(s) > most {
-		return strings.ToValidUTF8(s[:min(len(s), most-len(ellipsis))], "") + ellipsis
+	if wasCut || len(s) > maxBytes { // cleaning can make the text longer
+		return strings.ToValidUTF8(s[:min(len(s), maxBytes-len(ellipsis))], "") + ellipsis
 	}
 	return s
 }

@@ -8,20 +8,22 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// repair applies the rules of a part of a message that needs more than the general ones. done is
-// true if those are not to follow.
+// repair applies the special rules that some types in a message have. part points to a struct, which
+// is changed in place. skipFields is true if the general limits must not be applied to the struct's
+// fields afterwards.
 //
 // Hardware goes through package inventory, so that an odd value is repaired with a warning, and
 // in the same way as in the reports that a booter relays.
-func repair(part any) (done bool, _ *violation) {
+func repair(part any) (skipFields bool, _ *violation) {
 	switch p := part.(type) {
 	case *api.Load:
 		*p = p.Sanitized()
 		return true, nil
-	case *api.LogLine: // may have several lines
+	case *api.LogLine: // a log message may keep its line breaks
 		*p = p.Sanitized()
 		return true, nil
-	case *resource.Revert: // before a hash can be cut in two
+	case *resource.Revert:
+		// Hide the hashes before the reason is truncated, because a partial hash would not be recognized.
 		p.Reason = resource.HideStateHashes(p.Reason)
 	case *resource.Line:
 		p.Reason = resource.HideStateHashes(p.Reason)

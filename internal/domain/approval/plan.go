@@ -20,15 +20,16 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// A Planner asks the control plane.
+// A Planner holds the calls to the control plane that planning a review needs.
 type Planner struct {
 	// Plan returns the plan for one machine, as api.SetupService.PlanSetup does.
 	Plan func(serverUUID string, q api.SetupRequest) (api.SetupPlan, error)
-	// LiveNodes is called at most once, when a counter first gives a name that is taken.
+	// LiveNodes lists the nodes whose hostnames are in use. It is called at most once, when a hostname
+	// pattern with a counter first produces a name that is taken.
 	LiveNodes func() ([]api.Node, error)
 }
 
-// Sort orders machines by serial number, so that a pattern always numbers them alike.
+// Sort orders machines by serial number, so that a hostname pattern always numbers them in the same order.
 func Sort(machines []api.MachineDetail) {
 	slices.SortFunc(machines, func(a, b api.MachineDetail) int {
 		return cmp.Or(cmp.Compare(a.Serial, b.Serial), cmp.Compare(a.ServerUUID, b.ServerUUID))
@@ -45,9 +46,9 @@ func PlanOne(serverUUID, serial string, q api.SetupRequest, plan Planner) (api.S
 	return names.plan(serverUUID, serial, q, plan)
 }
 
-// Plan plans the setups of machines with one request. q.Hostname may be a pattern with {serial}, or
-// with a counter such as {01}, which gives the first number and the width. The machines are
-// numbered in the given order, and names that are taken are passed over.
+// Plan plans the setups of machines, all with the options in q. q.Hostname may be a pattern with
+// {serial}, or with a counter such as {01}, which gives the first number and the width. The machines
+// are numbered in the given order, and names that are taken are skipped.
 //
 // A machine that cannot be set up is listed as refused. Any other error ends the planning.
 func Plan(machines []api.MachineDetail, q api.SetupRequest, plan Planner) (Review, error) {
@@ -67,11 +68,8 @@ func Plan(machines []api.MachineDetail, q api.SetupRequest, plan Planner) (Revie
 	var refused []Refusal
 	for _, m := range machines {
 		request, p, err := names.plan(m.ServerUUID, m.Serial, q, plan)
-		if r := m.RegistrationRecord; err == nil && r != nil && r.DisconnectReason != "" {
-			err = api.Problemf(api.CodeConflict, "it is disconnected: %s", r.DisconnectReason)
-		}
-		if hold := p.Hold; err == nil && hold != "" {
-			err = api.Problemf(api.CodeConflict, "%s", hold)
+		if err == nil {
+			err = checkApprovable(m, p)
 		}
 		switch {
 		case err == nil:
@@ -85,6 +83,18 @@ func Plan(machines []api.MachineDetail, q api.SetupRequest, plan Planner) (Revie
 	return Review{Digest: digest(entries), Groups: group(entries), Refused: refused}, nil
 }
 
+// checkApprovable returns a CodeConflict problem if the machine is disconnected or its plan is on hold.
+func checkApprovable(m api.MachineDetail, p api.SetupPlan) error {
+	if r := m.RegistrationRecord; r != nil && r.DisconnectReason != "" {
+		return api.Problemf(api.CodeConflict, "it is disconnected: %s", r.DisconnectReason)
+	}
+	if p.Hold != "" {
+		return api.Problemf(api.CodeConflict, "%s", p.Hold)
+	}
+	return nil
+}
+
+// hasFixedAddress reports whether a netplan file is valid and gives any interface a static address.
 func hasFixedAddress(netplan string) bool {
 	n, err := resource.ParseNetwork("netplan file", []byte(netplan))
 	return err == nil && slices.ContainsFunc(n.Links(), func(l resource.Link) bool { return len(l.Addresses) > 0 })
@@ -94,16 +104,17 @@ const serialVariable = "{serial}"
 
 var counterVariable = regexp.MustCompile(`\{[0-9]{1,9}\}`)
 
-// maxTakenNames bounds the requests that the search for one free name makes. The names of nodes
-// cost none, but those of imported rows and running setups do.
+// maxTakenNames limits how many requests the search for one free hostname makes. A counter skips the
+// hostnames of live nodes without a request, but each name that an imported machine or a running setup
+// has reserved takes one request.
 const maxTakenNames = 1000
 
-// A namer gives each machine a hostname that no other has.
+// A namer generates a unique hostname for each machine of a review.
 type namer struct {
 	pattern string
-	counter string // as written in the pattern, or ""
-	next    int    // the counter's value
-	used    map[string]bool
+	counter string            // as written in the pattern, or ""
+	next    int               // the counter's value
+	used    map[string]bool   // the hostnames that earlier machines of this review received
 	owners  map[string]string // the server UUIDs of live nodes, by hostname; nil until it is needed
 }
 
@@ -115,13 +126,16 @@ func newNamer(pattern string) (*namer, error) {
 			"a pattern may have {serial} and one counter, as in r1-n{01}", pattern)
 	}
 	if n.counter != "" && strings.Trim(n.expand("s"), "0123456789") == "" {
-		return nil, api.Invalid("hostname", "%.80q gives names of only digits, which resolvers take for addresses; add a prefix, as in n{01}", pattern)
+		return nil, api.Invalid("hostname", "%.80q gives names of only digits, which resolvers take for addresses; "+
+			"add a prefix, as in n{01}", pattern)
 	}
 	return n, nil
 }
 
+// isLiteral reports whether the pattern is a plain hostname, without variables.
 func (n *namer) isLiteral() bool { return n.pattern != "" && !strings.Contains(n.pattern, "{") }
 
+// expand returns the pattern with serial and the counter's current value filled in.
 func (n *namer) expand(serial string) string {
 	name := strings.ReplaceAll(n.pattern, serialVariable, serial)
 	if n.counter == "" {
@@ -130,7 +144,9 @@ func (n *namer) expand(serial string) string {
 	return strings.Replace(name, n.counter, fmt.Sprintf("%0*d", len(n.counter)-len("{}"), n.next), 1)
 }
 
-// name returns the hostname to request in an attempt, counted from 0. "" lets the control plane choose.
+// name returns the next hostname to request for a machine, or "" to let the control plane choose.
+// attempt is the number of names that were already tried for the machine. A counter advances with
+// each call, and skips the hostnames that are known to belong to other machines.
 func (n *namer) name(uuid, serial string, attempt int) string {
 	switch {
 	case n.counter != "":
@@ -149,14 +165,17 @@ func (n *namer) name(uuid, serial string, attempt int) string {
 	return inventory.DefaultHostname(serial, uuid, attempt-1)
 }
 
-// plan plans a machine's setup with the first name that is free. A machine that is refused keeps
-// its number, so that it fills the gap when it is approved later.
+// plan plans a machine's setup with the first hostname that is free, and returns q with that hostname.
+// A machine that is refused still uses up a value of the counter. That leaves a gap in the numbering,
+// which the machine fills when it is approved later.
 func (n *namer) plan(uuid, serial string, q api.SetupRequest, plan Planner) (api.SetupRequest, api.SetupPlan, error) {
 	for attempt := range maxTakenNames {
 		q.Hostname = n.name(uuid, serial, attempt)
 		p, err := plan.Plan(uuid, q)
 		name := inventory.Hostname(p.Hostname)
-		if err == nil && n.used[name] || isNameTaken(err) && q.Hostname != "" && !n.isLiteral() {
+		isUsedInReview := err == nil && n.used[name]
+		isGenerated := q.Hostname != "" && !n.isLiteral()
+		if isUsedInReview || (isGenerated && isNameTaken(err)) {
 			if err := n.readOwners(plan); err != nil {
 				return q, api.SetupPlan{}, err
 			}
@@ -171,7 +190,8 @@ func (n *namer) plan(uuid, serial string, q api.SetupRequest, plan Planner) (api
 		maxTakenNames, q.Hostname)
 }
 
-// readOwners lets a counter pass over the names of a fleet without asking for each.
+// readOwners loads the hostnames of all live nodes once, so that a counter can skip them without
+// a request for each name.
 func (n *namer) readOwners(plan Planner) error {
 	if n.counter == "" || n.owners != nil {
 		return nil
@@ -184,7 +204,11 @@ func (n *namer) readOwners(plan Planner) error {
 	return err
 }
 
+// isNameTaken reports whether err is the control plane's refusal of a hostname that is in use.
 func isNameTaken(err error) bool {
 	p, ok := errors.AsType[*api.Problem](err)
-	return ok && p.Code == api.CodeConflict && len(p.Errors) > 0 && p.Errors[0].Field == "hostname"
+	if !ok || p.Code != api.CodeConflict {
+		return false
+	}
+	return len(p.Errors) > 0 && p.Errors[0].Field == "hostname"
 }

@@ -24,9 +24,10 @@ type Review struct {
 
 // A Group holds the machines with equal hardware and plans.
 type Group struct {
-	// Facts describe the machines. In a later group, they are only those that differ from the first.
+	// Facts describe the machines. Every group but the first lists only the facts that differ from
+	// the first group's.
 	Facts    []Fact   `json:"facts"`
-	Warnings []string `json:"warnings,omitempty"` // those that all its machines have
+	Warnings []string `json:"warnings,omitempty"` // the warnings that all machines of the group have
 	Machines []Entry  `json:"machines"`
 }
 
@@ -39,10 +40,10 @@ type Fact struct {
 // An Entry is one machine of a review.
 type Entry struct {
 	MAC string `json:"mac,omitempty"`
-	// Data describes each disk that holds data or could not be read. If there is one, the machine
-	// needs its serial number.
+	// Data describes each disk that holds data or could not be read. If there is such a disk, the
+	// operator must type the machine's serial number to approve the setup.
 	Data     []string      `json:"data,omitempty"`
-	Warnings []string      `json:"warnings,omitempty"` // beyond those of its group
+	Warnings []string      `json:"warnings,omitempty"` // in addition to the group's warnings
 	Plan     api.SetupPlan `json:"plan"`
 
 	request api.SetupRequest
@@ -59,14 +60,17 @@ type Refusal struct {
 // Name returns the machine's serial number, or its UUID if it has none.
 func (r Refusal) Name() string { return cmp.Or(r.Serial, r.ServerUUID) }
 
-// Serial returns what confirms the machine: its serial number, or its UUID if it has none.
+// Serial returns the text that the operator types to confirm the machine: its serial number, or its
+// UUID if it has none.
 func (e Entry) Serial() string { return cmp.Or(e.Plan.Serial, e.Plan.ServerUUID) }
 
-// NeedsSerial reports whether the confirmation of the review is not enough for the machine.
+// NeedsSerial reports whether the machine's disks may hold data, so that the operator must type its
+// serial number in addition to confirming the review.
 func (e Entry) NeedsSerial() bool { return len(e.Data) > 0 }
 
-// Offered describes what the machine has kept or was imported with, beyond the options of the review.
-// It may differ within a group.
+// Offered describes the labels and the note that the plan takes from the machine's own record, which
+// comes from an earlier node or from an import. Labels that the review itself sets are left out. The
+// result may differ between the machines of a group.
 func (e Entry) Offered() string {
 	labels := maps.Clone(e.Plan.Labels)
 	maps.DeleteFunc(labels, func(key, _ string) bool { return e.request.Labels[key] != "" })
@@ -90,12 +94,14 @@ func (r Review) Entries() (all []Entry) {
 	return all
 }
 
-// Empty returns the number of machines without data, and the warning to confirm them by.
+// Empty returns the number of machines whose disks hold no data, and the warning to show when the
+// operator confirms those machines together.
 func (r Review) Empty() (machines int, warning string) {
 	disks := 0
 	for _, e := range r.Entries() {
 		if !e.NeedsSerial() {
-			machines, disks = machines+1, disks+len(e.Plan.Members())
+			machines++
+			disks += len(e.Plan.Members())
 		}
 	}
 	return machines, fmt.Sprintf("%s in %s will be erased. The survey found no data on them.",
@@ -121,12 +127,13 @@ func (r Review) Title(i int) string {
 
 const digestPrefix = "sha256:"
 
-// Confirms reports whether given is digest, in full or short.
+// Confirms reports whether the operator's input, given, matches digest in its full or its short form.
 func Confirms(given, digest string) bool {
 	digits := api.DigestDigits(given, len(display.ShortDigest(digest)))
 	return digits != "" && strings.HasPrefix(digest, digestPrefix+digits)
 }
 
+// digest returns one digest over the plans of all entries, regardless of their order.
 func digest(entries []Entry) string {
 	if len(entries) == 1 {
 		return entries[0].Plan.Digest
@@ -149,7 +156,8 @@ func newEntry(m api.MachineView, q api.SetupRequest, p api.SetupPlan) Entry {
 	return e
 }
 
-// describe returns what must be equal for machines to share a group. Every result has the same names.
+// describe returns the facts that must be equal for machines to share a group. The result always has
+// the same fact names in the same order, so two results can be compared by index.
 func describe(m api.MachineView, q api.SetupRequest, p api.SetupPlan) []Fact {
 	hardware := []string{strings.TrimSpace(m.Vendor + " " + m.Product)}
 	if m.CPUs > 0 {
@@ -159,6 +167,7 @@ func describe(m api.MachineView, q api.SetupRequest, p api.SetupPlan) []Fact {
 		hardware = append(hardware, display.BinarySize(m.MemoryMiB<<20))
 	}
 	hardware = append(hardware, api.Count(len(m.MACs), "NIC"))
+
 	var pool, image string
 	if p.Install == nil {
 		pool = fmt.Sprintf("%s, %s, %s usable, compression %s", p.FileSystem(), p.Layout, display.Size(p.Capacity), p.Compression)
@@ -169,35 +178,42 @@ func describe(m api.MachineView, q api.SetupRequest, p api.SetupPlan) []Fact {
 	if p.LocalBoot {
 		image += ", also boots from disk"
 	}
+
 	var erased, untouched []string
-	add := func(role string, disks []api.Disk) {
+	addErased := func(role string, disks ...api.Disk) {
 		for _, d := range disks {
 			erased = append(erased, describeDisk(d)+role)
 		}
 	}
 	for _, v := range p.VDevs {
-		add("", v.Disks)
+		addErased("", v.Disks...)
 	}
-	add(" as spare", p.Spares)
-	add(" as log", p.Logs)
-	add(" as cache", p.Cache)
+	addErased(" as spare", p.Spares...)
+	addErased(" as log", p.Logs...)
+	addErased(" as cache", p.Cache...)
 	for _, u := range p.Unused {
 		if u.Clear {
-			add(" to clear", []api.Disk{u.Disk})
+			addErased(" to clear", u.Disk)
 		} else if disklayout.FateOf(p, u.Disk) == disklayout.DestroyedWithOldPool {
-			add(" with the old pool", []api.Disk{u.Disk})
+			addErased(" with the old pool", u.Disk)
 		} else {
 			untouched = append(untouched, describeDisk(u.Disk))
 		}
 	}
+
 	return []Fact{
-		{"hardware", strings.TrimPrefix(strings.Join(hardware, ", "), ", ")}, {"erases", tally(erased)},
-		{"leaves", tally(untouched)}, {"pool", pool}, {"image", image},
-		{"labels", strings.Join(display.LabelPairs(q.Labels), " ")}, {"booter", p.Booter},
+		{"hardware", strings.TrimPrefix(strings.Join(hardware, ", "), ", ")},
+		{"erases", countEqual(erased)},
+		{"leaves", countEqual(untouched)},
+		{"pool", pool},
+		{"image", image},
+		{"labels", strings.Join(display.LabelPairs(q.Labels), " ")},
+		{"booter", p.Booter},
 	}
 }
 
-// requirementFacts lists the requirements of a plan by their states, which the machines of a group therefore share.
+// requirementFacts returns three facts, which list the plan's met, unmet and unchecked requirements.
+// Machines whose requirements are in different states thus end up in different groups.
 func requirementFacts(p api.SetupPlan) (facts []Fact) {
 	for _, state := range []api.RequirementState{api.RequirementMet, api.RequirementNotMet, api.RequirementUnchecked} {
 		var names []string
@@ -215,8 +231,8 @@ func describeDisk(d api.Disk) string {
 	return strings.Join(strings.Fields(display.Size(d.Size)+" "+d.Vendor+" "+d.Model), " ")
 }
 
-// tally counts equal items, as in "2 x a, 1 x b".
-func tally(items []string) string {
+// countEqual lists each distinct item with its count, as in "2 x a, 1 x b".
+func countEqual(items []string) string {
 	counts := map[string]int{}
 	for _, item := range items {
 		counts[item]++
@@ -228,20 +244,25 @@ func tally(items []string) string {
 	return strings.Join(parts, ", ")
 }
 
+// group puts entries with equal facts into one group, and returns the groups with the largest first.
 func group(entries []Entry) []Group {
 	groups := []Group{}
 	for _, e := range entries {
 		i := slices.IndexFunc(groups, func(g Group) bool { return slices.Equal(g.Machines[0].facts, e.facts) })
 		if i < 0 {
-			i, groups = len(groups), append(groups, Group{})
+			i = len(groups)
+			groups = append(groups, Group{})
 		}
 		groups[i].Machines = append(groups[i].Machines, e)
 	}
 	slices.SortStableFunc(groups, func(a, b Group) int { return cmp.Compare(len(b.Machines), len(a.Machines)) })
+
+	// The first group shows every fact that has a value. The other groups show how they differ from it.
 	for i := range groups {
-		g, usual := &groups[i], groups[0].Machines[0].facts
+		g := &groups[i]
+		firstGroupFacts := groups[0].Machines[0].facts
 		for k, f := range g.Machines[0].facts {
-			if i == 0 && f.Value != "" || f != usual[k] {
+			if (i == 0 && f.Value != "") || f != firstGroupFacts[k] {
 				g.Facts = append(g.Facts, Fact{f.Name, cmp.Or(f.Value, "none")})
 			}
 		}

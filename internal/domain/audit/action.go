@@ -8,8 +8,8 @@ import (
 	"muster.internal/api"
 )
 
-// An Effect says whether an audit action can take access away. A database that goes back in
-// time must repeat the actions that do.
+// An Effect says whether an audit action can take access away. After the database was restored to an
+// earlier state, the actions that took access away since then must be repeated.
 type Effect int
 
 const (
@@ -19,11 +19,11 @@ const (
 	KeepsAccess
 	// RevokesAccess may take away access to a machine, a provider, a secret or the audit log's events.
 	RevokesAccess
-	// RevokesCredential may also end or restrict a credential of the API, so caches must drop those.
+	// RevokesCredential may also end or restrict a credential of the API, so cached credentials must be dropped.
 	RevokesCredential
 )
 
-// ModuleEventPrefix begins the actions that modules define with their hooks.
+// ModuleEventPrefix is the prefix of the action names that modules define with their hooks.
 const ModuleEventPrefix = "event_"
 
 // declarations lists every audit action once, under its effect. Tests fail for an action that
@@ -84,6 +84,8 @@ var declarations = map[Effect]string{
 		set_quorum_policy announce_member update_peers propose_epoch commit_epoch abort_epoch catch_up close`,
 }
 
+// effects maps each declared action to its effect. It adds the actions that are named after the states
+// of placements, migrations and rollouts.
 var effects = func() map[string]Effect {
 	all := map[string]Effect{}
 	declare := func(action string, e Effect) {
@@ -118,7 +120,7 @@ func EffectOf(action string) Effect {
 	return effects[action]
 }
 
-// essential lists the essential actions that end no credential of the API.
+// essential lists the actions that IsEssential accepts in addition to those that revoke a credential.
 var essential = strings.Fields(`
 	login resume_from_recovery remove_image remove_package
 	revoke_token close_window remove_booter remove_bmc revoke_grant deny_replica`)
@@ -132,12 +134,13 @@ func IsEssential(action string) bool {
 // Actions returns the declared actions, sorted. It omits those that modules define.
 func Actions() []string { return slices.Sorted(maps.Keys(effects)) }
 
-// CheckKind returns a CodeInvalid problem for a field unless kind is one of the types of subject,
-// optionally with a dot and an action.
+// CheckKind returns a CodeInvalid problem for the request field unless kind has the form TYPE or
+// TYPE.ACTION, where TYPE is one of the subject types in types and ACTION is a declared action.
 func CheckKind(field, kind string, types []string) error {
 	subjectType, action, hasAction := strings.Cut(kind, ".")
 	if !slices.Contains(types, subjectType) {
-		return api.Invalid(field, "%.70q is not a subject type; use TYPE or TYPE.ACTION, where TYPE is one of %s", subjectType, api.JoinList(types))
+		return api.Invalid(field, "%.70q is not a subject type; use TYPE or TYPE.ACTION, where TYPE is one of %s",
+			subjectType, api.JoinList(types))
 	}
 	if hasAction && EffectOf(action) == Undeclared {
 		return api.Invalid(field, "%.70q is not an action; similar ones: %s", action, api.ListSome(similarActions(action)))
@@ -145,8 +148,8 @@ func CheckKind(field, kind string, types []string) error {
 	return nil
 }
 
-// similarActions returns the actions with word in their name or phrase, as quiesce has "drain", or
-// else those with its first letter.
+// similarActions returns the actions whose name or history phrase contains word. For example, "drain"
+// finds quiesce. If none matches, it returns the actions that begin with the same letter as word.
 func similarActions(word string) []string {
 	similar := slices.DeleteFunc(Actions(), func(a string) bool { return !strings.Contains(a+" "+phrases[a], word) })
 	if len(similar) > 0 {

@@ -20,7 +20,8 @@ func Hash(e api.AuditEntry) string {
 	h := sha256.New()
 	h.Write([]byte("muster audit 1\n"))
 	for _, f := range [][]byte{
-		[]byte(e.PrevHash), encodeInt(e.Seq), encodeInt(e.At.UnixMicro()), []byte(e.Actor), []byte(e.Action), []byte(e.Subject), e.Detail,
+		[]byte(e.PrevHash), encodeInt(e.Seq), encodeInt(e.At.UnixMicro()),
+		[]byte(e.Actor), []byte(e.Action), []byte(e.Subject), e.Detail,
 	} {
 		h.Write(encodeInt(int64(len(f))))
 		h.Write(f)

@@ -13,10 +13,12 @@ import (
 	"muster.internal/api"
 )
 
-// CauseOf returns who asked for what e records, and why.
+// CauseOf returns who requested the change that e records, and why. By is empty unless the requester
+// is an operator or an API key.
 func CauseOf(e api.AuditEntry) (c api.Cause) {
 	json.Unmarshal(e.Detail, &c) // all fields are optional
-	if c.By = cmp.Or(c.By, e.Actor); !strings.HasPrefix(c.By, operatorPrefix) && !strings.HasPrefix(c.By, "key:") {
+	c.By = cmp.Or(c.By, e.Actor)
+	if !strings.HasPrefix(c.By, operatorPrefix) && !strings.HasPrefix(c.By, "key:") {
 		c.By = ""
 	}
 	return c
@@ -36,13 +38,13 @@ func Attribute(phrase string, c api.Cause) string {
 // callerName shortens an actor such as operator:ada to the operator's name.
 func callerName(actor string) string { return strings.TrimPrefix(actor, operatorPrefix) }
 
-// A detail is the decoded detail of an entry.
+// A detail is the JSON object in the Detail field of an audit entry, decoded.
 type detail map[string]any
 
 func detailOf(e api.AuditEntry) (d detail) {
 	decoder := json.NewDecoder(bytes.NewReader(e.Detail))
 	decoder.UseNumber()
-	decoder.Decode(&d) // anything but an object has no fields
+	decoder.Decode(&d) // d stays nil if the detail is not a JSON object
 	return d
 }
 
@@ -53,11 +55,13 @@ func Summary(e api.AuditEntry) string {
 	const maxFields, maxValueBytes = 4, 200
 	d := detailOf(e)
 	var parts []string
-	if reason := d.text("reason"); reason != "" && api.IsRefusalSubject(e.Subject) {
+	reason := d.text("reason")
+	if reason != "" && api.IsRefusalSubject(e.Subject) {
 		count, _ := strconv.ParseInt(d.text("count"), 10, 64)
 		source := strings.TrimSuffix(d.text("source")+" as "+d.text("claimed"), " as ")
 		return fmt.Sprintf("%s from %s: %s", api.Times(count), source, reason)
-	} else if reason != "" {
+	}
+	if reason != "" {
 		parts = append(parts, reason)
 	}
 	if changes := moduleChanges(e); len(changes) > 0 {
@@ -66,27 +70,33 @@ func Summary(e api.AuditEntry) string {
 		}
 		return strings.Join(parts, "; ")
 	}
-	if from, to := d.text("from"), d.text("to"); from != "" && to != "" && len(from+to) <= maxValueBytes {
+
+	from, to := d.text("from"), d.text("to")
+	if from != "" && to != "" && len(from+to) <= maxValueBytes {
 		parts = append(parts, strings.ReplaceAll(from+" → "+to, "_", " "))
 		delete(d, "from")
 		delete(d, "to")
 	}
-	if image, ok := d["assigned_pi"].(map[string]any); ok { // the API's name for the image
+	if image, ok := d["assigned_pi"].(map[string]any); ok { // assigned_pi is the API's name for the boot image
 		d["image"] = image["name"]
 		delete(d, "assigned_pi")
 	}
 	for _, name := range slices.Sorted(maps.Keys(d)) {
+		// The reason and the requester are shown separately, and every request has a source.
+		if name == "reason" || name == "requested_by" || name == "source" {
+			continue
+		}
 		v := d.text(name)
 		isDigest := len(v) >= 32 && !strings.ContainsAny(v, " =")
-		isShown := name == "reason" || name == "requested_by" || name == "source" // every request has a source
-		if v != "" && !isDigest && !isShown && len(v) <= maxValueBytes && len(parts) < maxFields {
+		fits := len(v) <= maxValueBytes && len(parts) < maxFields
+		if v != "" && !isDigest && fits {
 			parts = append(parts, strings.ReplaceAll(name, "_", " ")+": "+v)
 		}
 	}
 	return strings.Join(parts, "; ")
 }
 
-// formatValue returns a decoded JSON value without punctuation, or "" for false and null.
+// formatValue formats a decoded JSON value without quotes and brackets. It returns "" for false and null.
 func formatValue(v any) string {
 	var parts []string
 	switch v := v.(type) {
@@ -106,12 +116,12 @@ func formatValue(v any) string {
 	return strings.Join(parts, ", ")
 }
 
-// A ModuleChange is a module's new version on one node. The entry that publishes the node's
-// declaration lists them under "module_changes".
+// A ModuleChange records that a module's version changed on one node. The audit entry that publishes
+// the node's declaration lists these changes under "module_changes".
 type ModuleChange struct {
 	Module string `json:"module"`
 	From   int64  `json:"from,omitempty"` // 0 if the node did not have the module
-	To     int64  `json:"to,omitempty"`   // 0 if it no longer has it
+	To     int64  `json:"to,omitempty"`   // 0 if the node no longer has the module
 	api.Cause
 }
 
@@ -135,8 +145,8 @@ func (c ModuleChange) phrase() string {
 	return fmt.Sprintf("module %s changed from version %d to %d", c.Module, c.From, c.To)
 }
 
-// SubjectName returns an entry's subject with its name in place of its ID, if it has one. A filter
-// accepts either.
+// SubjectName returns an entry's subject as TYPE/NAME, or as TYPE/ID if the subject has no name.
+// Filters on the audit log accept both forms.
 func SubjectName(e api.AuditEntry) string {
 	if e.SubjectName == "" {
 		return e.Subject
@@ -144,7 +154,8 @@ func SubjectName(e api.AuditEntry) string {
 	return typeOf(e) + "/" + e.SubjectName
 }
 
-// ActorName returns the name of an entry's actor and, if that is someone else, of who asked for the change.
+// ActorName returns the name of an entry's actor. If someone else requested the change, the result is
+// "ACTOR for REQUESTER".
 func ActorName(e api.AuditEntry) string {
 	name := cmp.Or(e.ActorName, callerName(e.Actor))
 	if by := CauseOf(e).By; by != "" && by != e.Actor {

@@ -14,8 +14,9 @@ import (
 	"muster.internal/internal/proto/checkpoint"
 )
 
-// An export has one line of JSON for each entry, and then one with a checkpoint of the last
-// entry. Consecutive exports can be concatenated.
+// An exportLine is a value that takes one line of JSON in an export. An export has a line for each
+// entry, followed by a line with a signed checkpoint of the last entry. Consecutive exports can be
+// concatenated.
 type exportLine interface {
 	api.AuditEntry | api.AuditCheckpoint
 }
@@ -39,7 +40,7 @@ type FileVerdict struct {
 	api.AuditVerdict
 	VerifiedFrom int64 `json:"verified_from,omitempty"` // the first verified entry
 	BrokenLine   int   `json:"broken_line,omitempty"`   // line number in the file
-	// SignedBy and SignedAt describe the checkpoint that ends the export, if one does.
+	// SignedBy and SignedAt describe the checkpoint that ends the export, if there is one.
 	SignedBy string    `json:"signed_by,omitempty"`
 	SignedAt time.Time `json:"signed_at,omitzero"`
 }
@@ -49,10 +50,10 @@ type Known struct {
 	After  int64  // the export starts after this sequence number
 	Head   string // optional hash of an entry in the export, or of entry After
 	Signed bool   // the export ends with a checkpoint
-	// PublicKey must have signed every checkpoint. If it is empty, each is verified with the key
-	// beside it, which shows only that the export was not damaged by accident.
+	// PublicKey must have signed every checkpoint. If it is empty, each checkpoint is verified with the
+	// key on its own line of the export, which shows only that the export was not damaged by accident.
 	PublicKey string
-	// Saved lists earlier checkpoints, of entries in the export or of entry After.
+	// Saved lists checkpoints that were saved earlier. Each must match an entry in the export, or entry After.
 	Saved []checkpoint.Checkpoint
 }
 
@@ -94,11 +95,13 @@ func ReadFile(r io.Reader, k Known, visit func(api.AuditEntry)) (FileVerdict, er
 	}
 }
 
+// A verifier checks the lines of an export one by one, and builds the verdict.
 type verifier struct {
 	FileVerdict
-	known              Known
-	visit              func(api.AuditEntry)
-	started, foundHead bool
+	known     Known
+	visit     func(api.AuditEntry)
+	started   bool // an entry or checkpoint has been read
+	foundHead bool // the chain had the hash known.Head, or no such hash was given
 }
 
 // fail records the first fault. seq is 0 if no specific entry is at fault.
@@ -108,7 +111,9 @@ func (v *verifier) fail(seq int64, format string, args ...any) {
 	}
 }
 
-// start takes the hash of entry After, which is not in the file, from the file's first line.
+// start anchors the chain on the file's first line, and does nothing on later lines. An export that
+// starts in the middle of the log lacks entry known.After, so that entry's hash comes from the first
+// line. seq and hash describe the entry that precedes the line.
 func (v *verifier) start(seq int64, hash string) {
 	if !v.started && seq > 0 && seq == v.known.After {
 		v.Head = hash
@@ -117,29 +122,35 @@ func (v *verifier) start(seq int64, hash string) {
 	v.started = true
 }
 
-// compareKnown compares the end of the verified chain with the hashes that are known.
+// compareKnown compares the hash of the last verified entry with the expected hash and with the saved
+// checkpoints.
 func (v *verifier) compareKnown() {
 	v.foundHead = v.foundHead || v.Head == v.known.Head
 	for _, c := range v.known.Saved {
 		if c.Seq == v.VerifiedTo && c.Hash != v.Head {
-			v.fail(0, "entry %d differs from the checkpoint of %s: the log was rewritten, or restored from a backup", c.Seq, c.At.Format(time.RFC3339))
+			v.fail(0, "entry %d differs from the checkpoint of %s: the log was rewritten, or restored from a backup",
+				c.Seq, c.At.Format(time.RFC3339))
 		}
 	}
 }
 
+// addEntry verifies a line that holds an entry. It returns an error only if the line is malformed.
+// A break in the chain is recorded in the verdict.
 func (v *verifier) addEntry(line []byte) error {
 	e, err := parseLine(line, "an audit entry", func(e *api.AuditEntry) {
 		e.At = time.UnixMicro(e.At.UnixMicro()).UTC()
-		e.SubjectName, e.ActorName = "", "" // the hash does not cover them
+		e.SubjectName, e.ActorName = "", "" // the hash does not cover the names, so an export must not have them
 	})
 	if err != nil {
 		return err
 	}
-	if v.start(e.Seq-1, e.PrevHash); !v.OK {
+	v.start(e.Seq-1, e.PrevHash)
+	if !v.OK {
 		return nil
 	}
 	v.SignedBy, v.SignedAt = "", time.Time{}
-	if VerifyNext(&v.AuditVerdict, e); v.OK {
+	VerifyNext(&v.AuditVerdict, e)
+	if v.OK {
 		v.VerifiedFrom = v.known.After + 1
 		v.compareKnown()
 		v.visit(e)
@@ -147,6 +158,8 @@ func (v *verifier) addEntry(line []byte) error {
 	return nil
 }
 
+// addCheckpoint verifies a line that holds a checkpoint. It returns an error only if the line is
+// malformed. A bad signature or a mismatch with the chain is recorded in the verdict.
 func (v *verifier) addCheckpoint(line []byte) error {
 	signed, err := parseLine(line, "a checkpoint", func(*api.AuditCheckpoint) {})
 	if err != nil {
@@ -154,14 +167,17 @@ func (v *verifier) addCheckpoint(line []byte) error {
 	}
 	key := cmp.Or(v.known.PublicKey, signed.PublicKey)
 	c, err := OpenCheckpoint(signed.Checkpoint, key)
-	if err == nil && (signed.PublicKey != key || key == "") {
-		err = checkpoint.ErrSignature
-	}
 	if err != nil {
 		v.fail(0, "%v", err)
 		return nil
 	}
-	switch v.start(c.Seq, c.Hash); {
+	if signed.PublicKey != key || key == "" {
+		v.fail(0, "%v", checkpoint.ErrSignature)
+		return nil
+	}
+
+	v.start(c.Seq, c.Hash)
+	switch {
 	case c.Seq > v.VerifiedTo:
 		v.fail(v.VerifiedTo+1, "entry %d is missing: the checkpoint is of entry %d", v.VerifiedTo+1, c.Seq)
 	case c.Seq < v.VerifiedTo:
@@ -175,6 +191,7 @@ func (v *verifier) addCheckpoint(line []byte) error {
 	return nil
 }
 
+// finish makes the checks that are possible only at the end of the file.
 func (v *verifier) finish() {
 	switch {
 	case !v.started:
@@ -187,9 +204,11 @@ func (v *verifier) finish() {
 	for _, c := range v.known.Saved {
 		switch at := c.At.Format(time.RFC3339); {
 		case c.Seq > v.VerifiedTo:
-			v.fail(v.VerifiedTo+1, "the log ends at entry %d, but had %d at the checkpoint of %s: it was truncated, or is an older copy", v.VerifiedTo, c.Seq, at)
+			v.fail(v.VerifiedTo+1, "the log ends at entry %d, but had %d at the checkpoint of %s: "+
+				"it was truncated, or is an older copy", v.VerifiedTo, c.Seq, at)
 		case c.Seq < v.known.After:
-			v.fail(0, "the checkpoint of %s is of entry %d, but the export starts after entry %d; verify it with an export that reaches back that far", at, c.Seq, v.known.After)
+			v.fail(0, "the checkpoint of %s is of entry %d, but the export starts after entry %d; "+
+				"verify it with an export that reaches back that far", at, c.Seq, v.known.After)
 		}
 	}
 }
@@ -225,6 +244,7 @@ func readLine(r *bufio.Reader) (line []byte, err error) {
 
 // parseLine decodes a line, which must match the export format byte for byte. Otherwise
 // changes that the hash does not cover, such as an added field, would go unnoticed.
+// normalize puts the decoded value into canonical form, and what names the value in errors.
 func parseLine[T exportLine](line []byte, what string, normalize func(*T)) (v T, _ error) {
 	if !bytes.HasSuffix(line, []byte("\n")) {
 		return v, errors.New("is truncated")
@@ -233,8 +253,14 @@ func parseLine[T exportLine](line []byte, what string, normalize func(*T)) (v T,
 		return v, fmt.Errorf("is not %s: %w", what, err)
 	}
 	normalize(&v)
-	if same, err := Line(v); err != nil || !bytes.Equal(same, line) {
-		return v, errors.New("is not in canonical export format")
+	canonical, err := Line(v)
+	if err != nil {
+		return v, errNotCanonical
+	}
+	if !bytes.Equal(canonical, line) {
+		return v, errNotCanonical
 	}
 	return v, nil
 }
+
+var errNotCanonical = errors.New("is not in canonical export format")

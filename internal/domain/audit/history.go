@@ -120,8 +120,8 @@ func phraseOf(e api.AuditEntry) string {
 	return cmp.Or(phrases[typeOf(e)+"."+e.Action], phrases[e.Action])
 }
 
-// ActionName returns an entry's action for a table that people read. Where the recorded name is not the
-// word of the command or status, as quiesce is not drain, that is the phrase of a machine's history.
+// ActionName returns an entry's action for a table that people read. Some actions are recorded under
+// a name that operators do not know, such as "quiesce" for a drain. For these it returns a phrase instead.
 func ActionName(e api.AuditEntry) string {
 	switch typeOf(e) + "." + e.Action {
 	case "blueprint.set_target":
@@ -134,11 +134,20 @@ func ActionName(e api.AuditEntry) string {
 
 var placeholder = regexp.MustCompile(`\{\w+\}`)
 
-// describe says what e records, without its cause. It reports whether people want to see it.
+// rebootNames has the names that a history uses for the agent commands that reboot a machine.
+var rebootNames = map[api.CommandKind]string{
+	api.CommandRebootDrained: "reboot",
+	api.CommandReboot:        "reboot without a drain",
+}
+
+// describe returns a phrase for what e records. The phrase does not include the entry's cause, c.
+// notable reports whether a history shows the entry by default.
 func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 	d := detailOf(e)
 	verb := api.CommandKind(d.text("verb"))
-	reboot := map[api.CommandKind]string{api.CommandRebootDrained: "reboot", api.CommandReboot: "reboot without a drain"}[verb]
+	reboot := rebootNames[verb] // empty for other commands
+
+	// The phrases of these actions depend on the entry's detail.
 	switch {
 	case e.Action == "rebooted":
 		return strings.Replace(cmp.Or(reboot, "reboot"), "reboot", "rebooted", 1), true
@@ -156,20 +165,23 @@ func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 		return describeLabels(e, d), true
 	case e.Action == "declare":
 		return "configuration changed", c.By != ""
-	case typeOf(e) == "boot-record" && e.Action == "set" && d["change"] == nil: // by a rollout
+	case typeOf(e) == "boot-record" && e.Action == "set" && d["change"] == nil: // a rollout assigned the image
 		image, _ := d["assigned_pi"].(map[string]any)
 		return "image " + formatValue(image["name"]) + " assigned", true
 	}
+
+	// Other actions take their phrase from the table.
 	phrase = placeholder.ReplaceAllStringFunc(phraseOf(e), func(field string) string {
 		if field == "{disk}" {
 			return diskName(e, d)
 		}
 		return d.text(strings.Trim(field, "{}"))
 	})
-	notable = phrase != "" || strings.HasPrefix(e.Actor, operatorPrefix) || typeOf(e) == "registration" && lifecycle.MayExtend(e)
+	mayChangeRegistration := typeOf(e) == "registration" && lifecycle.MayExtend(e)
+	notable = phrase != "" || isByOperator(e) || mayChangeRegistration
 	switch e.Action {
 	case "quiesce", "quiesced", "resume", "no_provision":
-		notable = c.Rollout == "" // otherwise they are steps of a reboot
+		notable = c.Rollout == "" // in a rollout, these actions are only steps of a reboot
 	case "raised", "cleared": // disks and pools have their own entries
 		notable = !strings.HasPrefix(d.text("condition"), string(api.SourceDisk)+"/")
 	case "override_budget":
@@ -180,6 +192,7 @@ func describe(e api.AuditEntry, c api.Cause) (phrase string, notable bool) {
 	return cmp.Or(phrase, strings.ReplaceAll(typeOf(e)+" "+e.Action, "_", " ")), notable
 }
 
+// diskName returns "disk" and the best name that entry e or its detail d has for the disk concerned.
 func diskName(e api.AuditEntry, d detail) string {
 	if typeOf(e) == "disk" {
 		return "disk " + cmp.Or(e.SubjectName, d.text("serial"), api.ShortID(strings.TrimPrefix(e.Subject, "disk/")))
@@ -202,8 +215,9 @@ func describeLabels(e api.AuditEntry, d detail) string {
 	return phrase
 }
 
-// sentences returns the rows of a machine's history for one entry. With all, there is at least one.
-func sentences(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
+// historyRows returns the rows that one audit entry adds to a machine's history. An entry that is not
+// notable adds none, unless all is set.
+func historyRows(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
 	add := func(phrase string, c api.Cause) {
 		if c.By == "" {
 			phrase = strings.TrimSuffix(phrase, ", requested")
@@ -214,7 +228,8 @@ func sentences(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
 		add(change.phrase(), change.Cause)
 	}
 	c := CauseOf(e)
-	if typeOf(e) == "condition" && e.Action != "acknowledged" { // an operator's action may reveal a fault, but is no cause
+	if typeOf(e) == "condition" && e.Action != "acknowledged" {
+		// An operator's action may have revealed the hardware fault, but did not cause it.
 		c = api.Cause{}
 	} else if c.By == e.Actor && isReport(e) {
 		c.By = ""
@@ -225,48 +240,66 @@ func sentences(e api.AuditEntry, all bool) (rows []api.HistoryEntry) {
 	return rows
 }
 
-// isReport reports whether e's actor only passed on what a machine did, as a booter's key does.
+// isReport reports whether e's actor only relayed what a machine did, and did not request it.
+// For example, a booter's API key is the actor when a machine announces itself.
 func isReport(e api.AuditEntry) bool {
+	if isByOperator(e) {
+		return false
+	}
+	if e.Action == "hardware_changed" || e.Action == "rekeyed" {
+		return true
+	}
 	info, isEvent := lifecycle.Lookup(api.Event(e.Action))
-	return !strings.HasPrefix(e.Actor, operatorPrefix) &&
-		(isEvent && info.By != lifecycle.Operator || e.Action == "hardware_changed" || e.Action == "rekeyed")
+	return isEvent && info.By != lifecycle.Operator
 }
 
-// History turns the audit entries of a machine, newest first, into its history. periods are the
-// states of its registration. Unless all is set, it leaves out internal steps, the request for a reboot
-// or power action that has been carried out, and the copies of an entry for several subjects.
+// History turns the audit entries of a machine, newest first, into its history. periods lists the
+// states that the machine's registration went through.
+//
+// Unless all is set, History leaves out internal steps, the request for a reboot or power action whose
+// result is shown, and the duplicates that one change causes when it is recorded for several subjects.
 func History(entries []api.AuditEntry, periods []api.Period, all bool) []api.HistoryEntry {
 	history := []api.HistoryEntry{}
-	finished := map[string]bool{}
-	var previous api.AuditEntry
+	finished := map[string]bool{} // reboots and power actions whose result was seen, but not yet their request
+	var previous api.AuditEntry   // the last entry that was added to the history
 	for _, e := range entries {
-		rows := sentences(e, all)
+		rows := historyRows(e, all)
 		if len(rows) == 0 {
 			continue
 		}
+
+		// Mark the row if the entry began a new state of the registration.
+		isInternalStep := typeOf(e) == "registration" && phraseOf(e) == "" && rows[0].By == ""
 		if i := slices.IndexFunc(periods, func(p api.Period) bool { return p.Seq == e.Seq }); i >= 0 {
 			rows[0].State, rows[0].Until = cmp.Or(string(periods[i].State), "deleted"), periods[i].Until
-		} else if !all && typeOf(e) == "registration" && phraseOf(e) == "" && rows[0].By == "" {
-			continue // it can change the state, as a refresh can, but did not
+		} else if isInternalStep && !all {
+			continue // a step such as a refresh is of interest only when it changes the state
 		}
-		d, repeats := detailOf(e), false
-		switch work := d.text("verb") + d.text("operation_id"); e.Action {
+
+		d := detailOf(e)
+		work := d.text("verb") + d.text("operation_id")
+		isRedundant := false
+		switch e.Action {
 		case "rebooted", "power_succeeded", "power_failed":
 			finished[work] = true
 		case "command", "request_power":
-			repeats, finished[work] = finished[work], false
+			isRedundant = finished[work]
+			finished[work] = false
 		default:
-			repeats = len(history) > 0 && history[len(history)-1].Text == rows[0].Text && rows[0].State == "" &&
-				e.At.Equal(previous.At) && e.Subject != previous.Subject
+			repeatsText := len(history) > 0 && history[len(history)-1].Text == rows[0].Text
+			isSameChange := e.At.Equal(previous.At) && e.Subject != previous.Subject
+			isRedundant = repeatsText && isSameChange && rows[0].State == ""
 		}
-		if all || !repeats {
-			history, previous = append(history, rows...), e
+		if all || !isRedundant {
+			history = append(history, rows...)
+			previous = e
 		}
 	}
 	return history
 }
 
-// StateNote says which state a row of a history began and how long that lasted, or returns "".
+// StateNote names the registration state that began with a history row, and says how long the state
+// lasted. It returns "" if the row began no state.
 func StateNote(e api.HistoryEntry) string {
 	state := strings.ReplaceAll(e.State, "_", " ")
 	switch {

@@ -10,16 +10,19 @@ import (
 	"muster.internal/api"
 )
 
-// operatorPrefix begins the actors that are people.
+// operatorPrefix is the prefix of the actor in an entry that records a person's action.
 const operatorPrefix = "operator:"
+
+func isByOperator(e api.AuditEntry) bool { return strings.HasPrefix(e.Actor, operatorPrefix) }
 
 // A Query is an api.AuditFilter whose names and times have been resolved. The zero value matches
 // every entry.
 type Query struct {
-	Subjects []string // any of them
-	// Actor also matches what was done at the actor's request. People does so only with Subjects, because
-	// one rollout would bury everything else that people did.
-	Actor        string
+	Subjects []string // an entry must have one of these subjects
+	// Actor selects what this actor did, and what was done at the actor's request.
+	Actor string
+	// People selects what operators did. Together with Subjects, it also selects what was done at an
+	// operator's request. Without Subjects, the many entries of one rollout would hide all others.
 	People       bool
 	Kind, Text   string
 	Since, Until time.Time // Until is exclusive
@@ -29,13 +32,10 @@ type Query struct {
 // Matches reports whether q selects e.
 func (q Query) Matches(e api.AuditEntry) bool {
 	subjectType, action, _ := strings.Cut(q.Kind, ".")
-	hasSubjects := len(q.Subjects) > 0
-	// This also finds the causes of a declaration's modules, for which there is no index.
-	requested := func(by string) bool { return bytes.Contains(e.Detail, []byte(`"requested_by":"`+by)) }
 	switch {
-	case hasSubjects && !slices.Contains(q.Subjects, e.Subject),
-		q.Actor != "" && q.Actor != e.Actor && !(requested(escape(q.Actor)+`"`) && (hasSubjects || CauseOf(e).By == q.Actor)),
-		q.People && !strings.HasPrefix(e.Actor, operatorPrefix) && !(hasSubjects && requested(operatorPrefix)),
+	case len(q.Subjects) > 0 && !slices.Contains(q.Subjects, e.Subject),
+		q.Actor != "" && !q.matchesActor(e),
+		q.People && !q.matchesPeople(e),
 		action != "" && action != e.Action,
 		subjectType != "" && subjectType != typeOf(e),
 		!q.Since.IsZero() && e.At.Before(q.Since),
@@ -43,21 +43,48 @@ func (q Query) Matches(e api.AuditEntry) bool {
 		q.Text != "" && !mentions(e, strings.ToLower(q.Text)):
 		return false
 	}
-	return !q.Notable || len(sentences(e, false)) > 0
+	return !q.Notable || len(historyRows(e, false)) > 0
 }
 
+// matchesActor reports whether q.Actor made or requested the change that e records.
+func (q Query) matchesActor(e api.AuditEntry) bool {
+	if e.Actor == q.Actor {
+		return true
+	}
+	if !hasRequester(e, escape(q.Actor)+`"`) {
+		return false
+	}
+	// The database has no index of the requesters of module changes, so those count only in a query
+	// that names its subjects.
+	return len(q.Subjects) > 0 || CauseOf(e).By == q.Actor
+}
+
+// matchesPeople reports whether an operator made the change that e records or, in a query that names
+// its subjects, requested it.
+func (q Query) matchesPeople(e api.AuditEntry) bool {
+	return isByOperator(e) || (len(q.Subjects) > 0 && hasRequester(e, operatorPrefix))
+}
+
+// hasRequester reports whether e's detail has a "requested_by" field whose encoded value begins with
+// prefix. It searches the JSON text, so it also finds the requesters of a declaration's module changes.
+func hasRequester(e api.AuditEntry, prefix string) bool {
+	return bytes.Contains(e.Detail, []byte(`"requested_by":"`+prefix))
+}
+
+// typeOf returns the type of e's subject, such as "node" for the subject node/ID.
 func typeOf(e api.AuditEntry) string {
 	subjectType, _, _ := strings.Cut(e.Subject, "/")
 	return subjectType
 }
 
-// mentions also searches the action's phrase, so that "drain" finds quiesce.
+// mentions reports whether e's actor, action, subject or detail contains text, which must be in lower
+// case. It also searches the action's phrase, so that "drain" finds the action quiesce.
 func mentions(e api.AuditEntry, text string) bool {
 	return strings.Contains(strings.ToLower(e.Actor+"\n"+e.Action+"\n"+e.Subject+"\n"+phraseOf(e)), text) ||
 		bytes.Contains(bytes.ToLower(e.Detail), []byte(escape(text)))
 }
 
-// escape returns s as it is written inside a string of an entry's detail.
+// escape returns s with JSON escapes, as it would appear inside a string of an entry's detail.
 func escape(s string) string {
 	quoted, _ := json.Marshal(s) // every string can be encoded
 	return string(quoted[1 : len(quoted)-1])
@@ -70,10 +97,11 @@ func (q *Query) SetPeriod(since, until string, now time.Time) (err error) {
 		return err
 	}
 	end, precision, err := parseTime("until", until, now)
-	q.Until = end.Add(precision)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	q.Until = end.Add(precision) // an end such as 2026-11-30 includes that whole day
+	switch {
 	case q.Since.After(now):
 		return api.Invalid("since", "%s is in the future; it is now %s UTC", since, now.UTC().Format(time.DateTime))
 	case until != "" && !q.Since.Before(q.Until):
@@ -82,22 +110,27 @@ func (q *Query) SetPeriod(since, until string, now time.Time) (err error) {
 	return nil
 }
 
-// parseTime returns a time and the length of its last unit. An empty text is the zero time.
+// parseTime parses a date, a time, or an age such as 12h. precision is the smallest unit that a date or
+// time specifies, such as a day for 2026-11-30, and is 0 for an age. An empty text gives the zero time.
+// field names the request field in errors.
 func parseTime(field, text string, now time.Time) (t time.Time, precision time.Duration, _ error) {
 	const day = 24 * time.Hour
 	if text == "" {
 		return t, 0, nil
 	}
 	for layout, precision := range map[string]time.Duration{
-		time.DateOnly: day, "2006-01-02 15:04": time.Minute, time.DateTime: time.Second, "2006-01-02 15:04:05Z07:00": time.Second,
+		time.DateOnly:               day,
+		"2006-01-02 15:04":          time.Minute,
+		time.DateTime:               time.Second,
+		"2006-01-02 15:04:05Z07:00": time.Second,
 	} {
 		if t, err := time.Parse(layout, strings.Replace(text, "T", " ", 1)); err == nil {
 			return t, precision, nil
 		}
 	}
-	age, err := api.ParseDuration(text)
-	if err != nil || age <= 0 {
-		return t, 0, api.Invalid(field, "%.70q is neither an age, such as 12h or 7d, nor a time in UTC, such as 2026-11-30 or 2026-11-30T14:00", text)
+	if age, err := api.ParseDuration(text); err == nil && age > 0 {
+		return now.Add(-age), 0, nil
 	}
-	return now.Add(-age), 0, nil
+	return t, 0, api.Invalid(field, "%.70q is neither an age, such as 12h or 7d, "+
+		"nor a time in UTC, such as 2026-11-30 or 2026-11-30T14:00", text)
 }

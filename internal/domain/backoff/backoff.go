@@ -6,7 +6,8 @@ import "time"
 
 // Delay returns first, doubled n times, but at most limit. A negative n counts as 0.
 func Delay(first, limit time.Duration, n int) time.Duration {
-	if n = max(n, 0); first > limit>>n {
+	n = max(n, 0)
+	if first > limit>>n { // the same as first<<n > limit, but cannot overflow
 		return limit
 	}
 	return first << n

@@ -19,11 +19,14 @@ import (
 const (
 	// overtime is how much longer than its duration a burn-in may take, to load its tools and fill the memory.
 	overtime = time.Hour
-	// tolerance allows for clocks that differ, and for tools that round.
+	// tolerance is the fraction of the requested duration that a test must have run to pass. It is below 1
+	// because clocks differ and the tools round their times.
 	tolerance = 0.99
 
-	maxName, maxProblem = 80, 300
-	maxSpeed            = 1 << 50
+	// These limit the values in a machine's report.
+	maxName    = 80      // bytes
+	maxProblem = 300     // bytes
+	maxSpeed   = 1 << 50 // bytes per second
 )
 
 // Deadline returns when b expires unless its machine reports again, or nil if it has ended.
@@ -37,11 +40,12 @@ func Deadline(b *api.BurnIn, now time.Time) *time.Time {
 
 // Parts identifies what a burn-in of a machine tests.
 type Parts struct {
-	Disks  int    // without removable and remote ones
+	Disks  int    // the number of disks, not counting removable and remote disks
 	Digest string // changes when a board, processor, DIMM or one of those disks is added, removed or replaced
 }
 
-// PartsOf returns the parts of a machine with the inventory h, whose own list of disks is ignored.
+// PartsOf returns the Parts of a machine. It takes the board, processors and DIMMs from h, and the disks
+// from disks instead of h.Disks.
 func PartsOf(h api.Hardware, disks []api.Disk) (p Parts) {
 	all := []string{h.Serial}
 	for _, c := range h.CPUs {
@@ -52,7 +56,8 @@ func PartsOf(h api.Hardware, disks []api.Disk) (p Parts) {
 	}
 	for _, d := range disks {
 		if !d.Removable && !d.Remote {
-			all, p.Disks = append(all, fmt.Sprint(d.Identity(), " ", d.Size)), p.Disks+1
+			all = append(all, fmt.Sprint(d.Identity(), " ", d.Size))
+			p.Disks++
 		}
 	}
 	slices.Sort(all) // the order of disks can change with each boot
@@ -60,28 +65,33 @@ func PartsOf(h api.Hardware, disks []api.Disk) (p Parts) {
 	return p
 }
 
-// Observe copies a machine's report into b. If the report is the last, it returns the event that ends b
-// and, unless that is a pass, the reason. A pass must cover the number of disks that the machine is known to have.
+// Observe copies a machine's report into b. If the report ends the burn-in, Observe returns the event to
+// pass to End and, unless the event is a pass, the reason. Otherwise end is empty. disks is the number
+// of disks that the machine is known to have, all of which must be tested for a pass.
 func Observe(b *api.BurnIn, r api.BurnInReport, disks int, now time.Time) (end api.Event, problem string) {
 	if len(r.Checks) > api.MaxBurnInChecks {
 		return lifecycle.InterruptBurnIn, fmt.Sprintf("the machine has more than %d disks", api.MaxBurnInChecks-1)
 	}
-	if r.Problem != "" && len(r.Checks) == 0 { // the checks of earlier reports still count
+	if r.Problem != "" && len(r.Checks) == 0 {
+		// Leave b.Checks alone, so that a fault from an earlier report still counts.
 		return lifecycle.InterruptBurnIn, condition.CleanText(r.Problem, maxProblem)
 	}
-	b.Percent, b.Checks = min(max(r.Percent, 0), 99), nil
+	b.Percent = min(max(r.Percent, 0), 99) // End sets 100 for a pass
+	b.Checks = nil
 	for _, c := range r.Checks {
 		b.Checks = append(b.Checks, verify(c, b.Duration()))
 	}
 	if !r.Done {
 		return "", ""
 	}
+
+	// The machine says that it is done. Verify that it tested everything for long enough.
 	unfinished := func(c api.BurnInCheck) bool { return c.State != api.BurnInPassed && c.State != api.BurnInSkipped }
 	testsMemory := func(c api.BurnInCheck) bool { return c.Part == api.BurnInMemory && c.State == api.BurnInPassed }
-	tested := 0
+	testedDisks := 0
 	for _, c := range b.Checks {
 		if c.Part != api.BurnInMemory && c.State == api.BurnInPassed {
-			tested++
+			testedDisks++
 		}
 	}
 	switch elapsed := now.Sub(b.RequestedAt); {
@@ -89,21 +99,24 @@ func Observe(b *api.BurnIn, r api.BurnInReport, disks int, now time.Time) (end a
 		return lifecycle.InterruptBurnIn, describe(b.Checks, unfinished)
 	case !slices.ContainsFunc(b.Checks, testsMemory):
 		return lifecycle.InterruptBurnIn, "the machine did not test its memory"
-	case tested < disks:
-		return lifecycle.InterruptBurnIn, fmt.Sprintf("the machine tested %d of its %s", tested, api.Count(disks, "disk"))
+	case testedDisks < disks:
+		return lifecycle.InterruptBurnIn, fmt.Sprintf("the machine tested %d of its %s", testedDisks, api.Count(disks, "disk"))
 	case elapsed.Seconds() < tolerance*b.Duration().Seconds():
 		return lifecycle.InterruptBurnIn, "the machine reported a pass after only " + display.Duration(elapsed)
 	}
 	return lifecycle.PassBurnIn, ""
 }
 
-// verify bounds a reported check, and withdraws a pass that took less than the duration: the tools
-// report success after a signal.
+// verify returns a reported check with its values limited. It marks a passed check as incomplete if the
+// check ran for less than duration, because the test tools also report success when a signal stops them.
 func verify(c api.BurnInCheck, duration time.Duration) api.BurnInCheck {
-	c.Part, c.Kind = condition.CleanText(c.Part, maxName), condition.CleanText(c.Kind, maxName)
+	c.Part = condition.CleanText(c.Part, maxName)
+	c.Kind = condition.CleanText(c.Kind, maxName)
 	c.Problem = condition.CleanText(c.Problem, maxProblem)
-	c.Size, c.Speed, c.PeerSpeed, c.Slow = max(c.Size, 0), min(max(c.Speed, 0), maxSpeed), 0, false
+	c.Size = max(c.Size, 0)
 	c.Bytes = min(max(c.Bytes, 0), c.Size)
+	c.Speed = min(max(c.Speed, 0), maxSpeed)
+	c.PeerSpeed, c.Slow = 0, false // only Compare may set these
 	switch c.State {
 	case api.BurnInRunning, api.BurnInFailed, api.BurnInIncomplete, api.BurnInSkipped:
 	case api.BurnInPassed:
@@ -117,7 +130,8 @@ func verify(c api.BurnInCheck, duration time.Duration) api.BurnInCheck {
 	return c
 }
 
-// describe names the first check that matches, and counts the others.
+// describe returns the part and the problem of the first check that matches, and counts the other
+// matching checks. At least one check must match.
 func describe(checks []api.BurnInCheck, matches func(api.BurnInCheck) bool) string {
 	found := slices.DeleteFunc(slices.Clone(checks), func(c api.BurnInCheck) bool { return !matches(c) })
 	text := found[0].Part + ": " + cmp.Or(found[0].Problem, "the test did not finish")
@@ -129,8 +143,8 @@ func describe(checks []api.BurnInCheck, matches func(api.BurnInCheck) bool) stri
 
 func failed(c api.BurnInCheck) bool { return c.State == api.BurnInFailed }
 
-// End ends the open burn-in b, and returns the event that took effect: a fault that was found
-// outranks whatever else ends the run.
+// End ends the open burn-in b with event e, and returns the event that took effect. If any check has
+// failed, the burn-in fails regardless of e, even if it was canceled or has expired.
 func End(b *api.BurnIn, e api.Event, problem string, now time.Time) (api.Event, error) {
 	if slices.ContainsFunc(b.Checks, failed) {
 		e, problem = lifecycle.FailBurnIn, describe(b.Checks, failed)
@@ -151,8 +165,8 @@ func End(b *api.BurnIn, e api.Event, problem string, now time.Time) (api.Event, 
 	return e, nil
 }
 
-// Conditions returns what a burn-in that has ended says about its machine. Only a run that
-// finished every test ends the conditions of earlier ones.
+// Conditions returns the hardware conditions that follow from a burn-in that has ended. The conditions
+// of earlier burn-ins are cleared only if this burn-in finished every test.
 func Conditions(b *api.BurnIn) condition.Report {
 	r := condition.Report{Source: api.SourceBurnIn}
 	add := func(key string, severity api.Severity, message, remedy string) {
@@ -203,7 +217,8 @@ func label(s api.BurnInState, slow bool) display.Label {
 // Summary describes the progress or the outcome of b in one line.
 func Summary(b api.BurnIn) string {
 	progress := fmt.Sprintf("%d%% of %s", b.Percent, display.ExactDuration(b.Duration()))
-	switch i := slices.IndexFunc(b.Checks, func(c api.BurnInCheck) bool { return c.Slow }); {
+	firstSlow := slices.IndexFunc(b.Checks, func(c api.BurnInCheck) bool { return c.Slow })
+	switch {
 	case b.State == api.BurnInPending:
 		return "the machine has not started yet"
 	case b.State == api.BurnInRunning && len(b.Checks) == 0:
@@ -214,8 +229,8 @@ func Summary(b api.BurnIn) string {
 		return progress
 	case b.State != api.BurnInPassed:
 		return b.Problem
-	case i >= 0:
-		return b.Checks[i].Part + ": " + Detail(b.Checks[i])
+	case firstSlow >= 0:
+		return b.Checks[firstSlow].Part + ": " + Detail(b.Checks[firstSlow])
 	}
 	return "no fault in " + display.ExactDuration(b.Duration())
 }
@@ -232,7 +247,7 @@ func Detail(c api.BurnInCheck) string {
 	}
 }
 
-// Coverage says how much of its part a check has tested, or returns "".
+// Coverage says how much of the memory or disk a check has tested. It returns "" unless the check passed.
 func Coverage(c api.BurnInCheck) string {
 	switch {
 	case c.State != api.BurnInPassed:

@@ -14,11 +14,11 @@ const (
 	slowPercent = 70
 )
 
-// A kind is what a part shares with its peers.
+// A kind identifies the parts whose speeds can be compared with each other.
 type kind struct {
 	memory bool
 	name   string
-	size   int64 // of a disk, because all volumes of a RAID controller have one model
+	size   int64 // only for disks; a RAID controller reports the same model for different volumes
 }
 
 func kindOf(c api.BurnInCheck) kind {
@@ -30,11 +30,14 @@ func kindOf(c api.BurnInCheck) kind {
 
 func isMeasured(c api.BurnInCheck) bool { return c.State == api.BurnInPassed && c.Speed > 0 }
 
-// Compare compares the burn-ins of machines of one model with each other, and returns those that it changed.
-// A check keeps its first verdict, so the first machines of a rack are judged as soon as enough others have
-// finished. Each machine has one vote, however many disks it reports. Anyone on the boot network can invent
-// machines, so only approved ones judge an approved one.
+// Compare compares the speeds in the burn-ins of machines of one model. It sets PeerSpeed and Slow in
+// each check that has enough peers, and returns the burn-ins that it changed.
+//
+// A check is judged once, as soon as enough other machines have finished, and then keeps its verdict.
+// Anyone on the boot network can invent machines, so an approved machine is compared only with other
+// approved machines.
 func Compare(runs []*api.BurnIn, approved map[*api.BurnIn]bool) (changed []*api.BurnIn) {
+	// Each machine contributes one speed for each kind of part, however many such parts it reports.
 	votes := map[kind]map[*api.BurnIn]int64{}
 	for _, b := range runs {
 		speeds := map[kind][]int64{}
@@ -50,6 +53,8 @@ func Compare(runs []*api.BurnIn, approved map[*api.BurnIn]bool) (changed []*api.
 			votes[k][b] = median(own)
 		}
 	}
+
+	// Judge each check against the speeds of the other machines.
 	for _, b := range runs {
 		compared := false
 		for i := range b.Checks {
@@ -64,7 +69,8 @@ func Compare(runs []*api.BurnIn, approved map[*api.BurnIn]bool) (changed []*api.
 				}
 			}
 			if len(peers) >= minPeers {
-				c.PeerSpeed, compared = median(peers), true
+				compared = true
+				c.PeerSpeed = median(peers)
 				c.Slow = c.Speed*100 < c.PeerSpeed*slowPercent
 			}
 		}
@@ -75,7 +81,7 @@ func Compare(runs []*api.BurnIn, approved map[*api.BurnIn]bool) (changed []*api.
 	return changed
 }
 
-// median sorts speeds, which must not be empty.
+// median returns the median of speeds, which must not be empty. It sorts speeds in place.
 func median(speeds []int64) int64 {
 	slices.Sort(speeds)
 	return (speeds[(len(speeds)-1)/2] + speeds[len(speeds)/2]) / 2

@@ -10,15 +10,17 @@ import (
 // MaxSkew is the tolerated difference between the clocks of replicas.
 const MaxSkew = 2 * time.Minute
 
-// Horizon returns the latest plausible value of a stored time that is at most longest ahead when it is written.
-// It is IsFuture for queries.
+// Horizon returns the latest plausible value of a stored time, for use in database queries. longest is
+// how far in the future the time may be when it is written: 0 for an event, or the longest timeout for
+// a deadline. A later value was written by a clock that was ahead.
 func Horizon(now time.Time, longest time.Duration) time.Time { return now.Add(longest + MaxSkew) }
 
 // IsFuture reports whether a stored time came from a clock that was ahead and has since been corrected.
-// The time must be that of an event. For a deadline, pass the latest that it could be as now.
+// stored is normally the time of a past event. To check a deadline, pass its latest valid value as now.
 func IsFuture(stored, now time.Time) bool { return stored.After(Horizon(now, 0)) }
 
-// Since returns the time since a stored event. An event from the future does not count, so it is as old as can be.
+// Since returns the time since a stored event. A time in the future came from a wrong clock, so Since
+// returns the longest possible duration for it, as if the event had never happened.
 func Since(stored, now time.Time) time.Duration {
 	if IsFuture(stored, now) {
 		return math.MaxInt64

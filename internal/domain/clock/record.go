@@ -8,13 +8,14 @@ import (
 )
 
 const (
-	// MaxDowntime is the longest gap in the record that is believed. It covers a long weekend.
+	// MaxDowntime is the longest gap since the last recorded time that is accepted as downtime of the
+	// control plane. A longer gap counts as a jump of the clock. The value covers a long weekend.
 	MaxDowntime = 5 * 24 * time.Hour
 	// SaveInterval is how often a running control plane records its time.
 	SaveInterval = 5 * time.Minute
 	// MaxConfirmationAge is how long a person may take to confirm the time that was shown.
 	MaxConfirmationAge = 5 * time.Minute
-	// maxError is the error of the clock that does no harm to retention.
+	// maxError is how far the clock may be wrong without harm when old records are deleted by their age.
 	maxError = time.Hour
 )
 
@@ -22,30 +23,31 @@ const (
 type Cause string
 
 const (
-	Jumped       Cause = "jumped"       // it is more than MaxDowntime beyond the record
-	Behind       Cause = "behind"       // it is before the record
-	Contradicted Cause = "contradicted" // most nodes have another time
+	Jumped       Cause = "jumped"       // the clock is more than MaxDowntime past the recorded time
+	Behind       Cause = "behind"       // the clock is before the recorded time
+	Contradicted Cause = "contradicted" // most connected nodes report a different time
 )
 
-// A Doubt is a replica's suspicion of its own clock. It is zero if there is none.
+// A Doubt records that a replica suspects its own clock to be wrong. The zero value means no doubt.
 type Doubt struct {
 	Cause   Cause     `json:"cause"`
 	Replica string    `json:"replica,omitempty"`
-	At      time.Time `json:"at"` // by that clock
-	// Offset is how far that clock is ahead of the record or, if it is Contradicted, of the nodes.
+	At      time.Time `json:"at"` // according to the suspect clock
+	// Offset is how far the suspect clock is ahead of the recorded time. If Cause is Contradicted, it is
+	// how far the clock is ahead of the nodes' clocks.
 	Offset time.Duration `json:"offset"`
 }
 
 // Exists reports whether there is a doubt.
 func (d Doubt) Exists() bool { return d.Cause != "" }
 
-// ConfirmCommand ends a doubt. It lacks the name of the program.
+// ConfirmCommand is the CLI command that ends a doubt, without the leading "muster".
 const ConfirmCommand = "admin clock confirm"
 
 // Advice says how to end a doubt.
 const Advice = "correct the system clock and restart musterd, or run muster " + ConfirmCommand + " if it is right"
 
-// String describes a doubt that exists.
+// String describes the doubt, which must not be the zero value.
 func (d Doubt) String() string {
 	whose, reference := "musterd's clock", "the last time that it recorded"
 	if d.Replica != "" {
@@ -57,8 +59,10 @@ func (d Doubt) String() string {
 	return whose + " is " + api.DescribeClockSkew(d.Offset) + " " + reference + ", so no record is deleted as expired"
 }
 
-// CheckConfirmable returns a conflict if the clock in doubt still runs, and differs from that of the answering
-// replica, whose time was confirmed. The doubt of a replica that has gone can be ended on any other.
+// CheckConfirmable returns a CodeConflict problem if an admin's confirmation must not end the doubt.
+// The admin confirms the time of the replica that answers the request. That says nothing about a doubted
+// replica that is still running with a different time. If the doubted replica has stopped, any other
+// replica can end the doubt.
 func (d Doubt) CheckConfirmable(replicas []api.Replica) error {
 	var doubted, answering api.Replica
 	for _, r := range replicas {
@@ -74,17 +78,19 @@ func (d Doubt) CheckConfirmable(replicas []api.Replica) error {
 		return nil
 	}
 	return api.Problemf(api.CodeConflict, "cannot confirm the clock of replica %s on %s: it is %s the confirmed time; "+
-		"correct the system clock there and restart musterd, or stop it", api.ShortID(doubted.ID), doubted.Host, api.DescribeClockSkew(difference))
+		"correct the system clock there and restart musterd, or stop it",
+		api.ShortID(doubted.ID), doubted.Host, api.DescribeClockSkew(difference))
 }
 
-// A Record is what the replicas share about the time.
+// A Record is the stored state, shared by all replicas, against which each replica checks its clock.
 type Record struct {
-	// SeenAt has passed. A clock that is in doubt does not set it, so its records raise no doubt after its correction.
+	// SeenAt is the last time that a trusted clock recorded. The reading of a doubted clock is never stored
+	// here, because the clock would then be doubted again after its correction.
 	SeenAt time.Time `json:"seen_at"`
 	Doubt  Doubt     `json:"doubt,omitzero"`
 	// AcceptedSkew is Nodes.Skew at the time when an admin confirmed the clock.
 	AcceptedSkew time.Duration `json:"accepted_skew,omitempty"`
-	// MustRewind is set while the database may have times from the future.
+	// MustRewind is set while the database may hold times from the future, which have yet to be corrected.
 	MustRewind bool `json:"must_rewind,omitempty"`
 	// AheadUntil is the last time that any clock recorded before MustRewind was set.
 	AheadUntil time.Time `json:"ahead_until,omitzero"`
@@ -93,29 +99,37 @@ type Record struct {
 // Nodes summarizes the clocks of the nodes that are connected to a replica.
 type Nodes struct {
 	Count int
-	Skew  time.Duration // more than half of them are at least this far ahead, or behind if it is negative
-	Agree bool          // the middle ones have the replica's time
-	// Awaited is set, and nothing else, while most nodes have yet to connect after a start.
+	// Skew is how far ahead of the replica more than half of the nodes are, at least. It is negative if
+	// they are behind.
+	Skew  time.Duration
+	Agree bool // the median of the nodes' clocks is within MaxSkew of the replica's clock
+	// Awaited is set while most nodes have yet to connect after the replica's start. The other fields
+	// are zero then.
 	Awaited bool
 }
 
-// Summarize returns the summary of nodes whose clocks are ahead by skews.
+// Summarize returns the summary of the nodes' clocks. skews says for each node how far its clock is
+// ahead of the replica's.
 func Summarize(skews []time.Duration) Nodes {
 	n := Nodes{Count: len(skews)}
 	if n.Count == 0 {
 		return n
 	}
 	sorted := slices.Sorted(slices.Values(skews))
+	// An even number of nodes has two medians. The skew is the median that is closer to zero, or zero if
+	// their signs differ.
 	lower, upper := sorted[(n.Count-1)/2], sorted[n.Count/2]
-	n.Skew, n.Agree = max(lower, 0)+min(upper, 0), lower >= -MaxSkew && upper <= MaxSkew
+	n.Skew = max(lower, 0) + min(upper, 0)
+	n.Agree = lower >= -MaxSkew && upper <= MaxSkew
 	return n
 }
 
 // minWitnesses is how many nodes it takes to contradict a clock, unless they are most of the fleet.
 const minWitnesses = 3
 
-// Among returns what n proves in a fleet of total nodes. A node chooses its replica, so one that is alone
-// there must not be able to stop the expiry of everyone's records.
+// Among returns n, or an empty summary if the nodes disagree with the replica but are too few to count
+// in a fleet of total nodes. A doubt stops the expiry of all records. A node can choose its replica, so
+// a node that is alone on a replica must not be able to raise a doubt.
 func (n Nodes) Among(total int) Nodes {
 	isFew := n.Count < minWitnesses && n.Count <= total/2
 	if isFew && !n.Agree {
@@ -126,9 +140,9 @@ func (n Nodes) Among(total int) Nodes {
 
 // An Observation is what one replica knows about the time.
 type Observation struct {
-	Replica string // empty if there can be no other
+	Replica string // the replica's ID; empty if the database allows only one replica
 	Now     time.Time
-	SavedAt time.Time // when it last changed the record; zero if it has not
+	SavedAt time.Time // when this replica last changed the Record; zero if it never did
 	Nodes   Nodes
 }
 
@@ -150,11 +164,15 @@ func (r Record) Next(o Observation) Record {
 	return r
 }
 
+// withDoubt returns the record with the doubt d. While the cause stays the same, the stored doubt is
+// renewed only once in each SaveInterval.
 func (r Record) withDoubt(d Doubt) Record {
 	elapsed := d.At.Sub(r.Doubt.At)
-	mayCatchUp := d.Cause == Behind && d.Offset.Abs() < MaxDowntime-maxError // which ends the doubt before it can look like downtime
+	// A clock that is only a little behind reaches SeenAt, which ends the doubt, before the time that
+	// has passed could be mistaken for a jump.
+	mayCatchUp := d.Cause == Behind && d.Offset.Abs() < MaxDowntime-maxError
 	switch {
-	case d.Cause != r.Doubt.Cause:
+	case d.Cause != r.Doubt.Cause: // a new doubt is stored at once
 	case elapsed.Abs() < SaveInterval:
 		return r
 	case !mayCatchUp && elapsed > 0 && elapsed < 2*SaveInterval:
@@ -165,10 +183,12 @@ func (r Record) withDoubt(d Doubt) Record {
 	return r
 }
 
+// judge returns the doubt that the observer should have about its clock, or the zero Doubt.
 func (r Record) judge(o Observation) Doubt {
 	d := Doubt{Replica: o.Replica, At: o.Now, Offset: api.ClockSkew(o.Now, r.SeenAt)}
 	switch {
-	case !r.SeenAt.IsZero() && o.Now.Sub(r.SeenAt) > MaxDowntime: // nodes may share a wrong time server, so they cannot excuse this
+	case !r.SeenAt.IsZero() && o.Now.Sub(r.SeenAt) > MaxDowntime:
+		// Agreeing nodes do not excuse a jump, because they may use the same wrong time server.
 		d.Cause = Jumped
 	case IsFuture(r.SeenAt, o.Now) && !o.Nodes.Agree:
 		d.Cause = Behind
@@ -177,9 +197,10 @@ func (r Record) judge(o Observation) Doubt {
 	case r.Doubt.Cause != Contradicted:
 		return Doubt{}
 	case o.Nodes.Count == 0:
-		return r.Doubt
+		return r.Doubt // the nodes contradicted the clock earlier, and none is connected to say otherwise
 	case o.Now.Sub(r.Doubt.At).Abs() < SaveInterval:
-		// The nodes have changed, and not this clock. Each end of a doubt costs a rewind, so they must not decide how often it ends.
+		// The nodes now agree, although this clock has not been changed. Ending a doubt rewinds the times
+		// in the database, which is expensive, so nodes may cause that at most once in each SaveInterval.
 		return r.Doubt
 	default:
 		return Doubt{}
@@ -187,9 +208,11 @@ func (r Record) judge(o Observation) Doubt {
 	return d
 }
 
+// isContradicted reports whether the nodes' clocks are too far from the replica's, by an amount that
+// no admin has accepted.
 func (r Record) isContradicted(n Nodes) bool {
 	tolerated := maxError
-	if n.Count == 1 { // either clock may be the wrong one
+	if n.Count == 1 { // with a single node, it is as likely that the node's clock is wrong
 		tolerated = api.MaxEnrollmentSkew
 	}
 	return n.Skew.Abs() > tolerated && (n.Skew-r.AcceptedSkew).Abs() > maxError
@@ -200,12 +223,14 @@ func (r Record) Confirm(o Observation) Record {
 	accepted := o.Nodes.Skew
 	isSameClock := o.Now.Sub(r.Doubt.At).Abs() <= maxError || r.Doubt.Replica == o.Replica
 	if r.Doubt.Cause == Contradicted && o.Nodes.Count == 0 && isSameClock {
+		// No node is connected now, so accept the skew that raised the doubt.
 		accepted = -r.Doubt.Offset
 	}
 	return r.trusting(o.Now, accepted)
 }
 
-// trusting returns the record that has no doubt about a clock which reads now.
+// trusting returns a record that accepts now as the correct time and has no doubt. It sets MustRewind,
+// because the clock may have stored times from the future while it was wrong.
 func (r Record) trusting(now time.Time, acceptedSkew time.Duration) Record {
 	latest := slices.MaxFunc([]time.Time{r.AheadUntil, r.SeenAt, r.Doubt.At}, time.Time.Compare)
 	return Record{SeenAt: now, AcceptedSkew: acceptedSkew, MustRewind: true, AheadUntil: latest}
@@ -216,10 +241,11 @@ func (r Record) Lead(now time.Time) time.Duration {
 	if !IsFuture(r.AheadUntil, now) {
 		return 0
 	}
-	return r.AheadUntil.Sub(now) + SaveInterval // it may have run for that long without saving
+	return r.AheadUntil.Sub(now) + SaveInterval // the wrong clock may have run this long after its last save
 }
 
-// DoubtAt returns the stored doubt, or else one that the clock which reads now has yet to store.
+// DoubtAt returns the stored doubt. If there is none, it checks now against the record, which reveals
+// a doubt that has not been stored yet. The result is zero if the clock is plausible.
 func (r Record) DoubtAt(now time.Time) Doubt {
 	if r.Doubt.Exists() {
 		return r.Doubt
@@ -227,8 +253,8 @@ func (r Record) DoubtAt(now time.Time) Doubt {
 	return r.judge(Observation{Now: now})
 }
 
-// AllowsExpiry reports whether records may be deleted by a clock that reads now. After downtime, that
-// waits until the nodes have had their chance to contradict it.
+// AllowsExpiry reports whether now is trustworthy enough to delete records by their age. After downtime,
+// it reports false until SeenAt is renewed, which waits for the nodes to connect and report their clocks.
 func (r Record) AllowsExpiry(now time.Time) bool {
 	isCurrent := r.SeenAt.IsZero() || now.Sub(r.SeenAt) <= maxError
 	return isCurrent && !r.DoubtAt(now).Exists()

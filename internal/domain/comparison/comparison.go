@@ -1,8 +1,8 @@
 // Package comparison finds the machines that differ from others of their model. It needs no
 // configuration: the usual value of a property is the one that most of them have.
 //
-// Machines share the Sets of their values, and a set is judged once however many machines have it.
-// The cost of a machine therefore follows the few values that are its own.
+// Machines with equal values share one Set, and a set is judged once, however many machines have it.
+// The cost of comparing a machine therefore depends only on the few values that it does not share.
 package comparison
 
 import (
@@ -27,7 +27,7 @@ type Machine struct {
 // A List is a machine's BIOS settings or firmware versions from one source.
 type List struct {
 	Shared *Set              // from NewList
-	Own    map[string]string // replaces values of Shared, by their names at the source
+	Own    map[string]string // this machine's values that override Shared, by the source's names for them
 }
 
 // Accepted is a value that an admin has declared to be deliberate.
@@ -42,7 +42,8 @@ type Fleet struct {
 	machines map[string]*result // by UUID
 }
 
-// A model holds the machines of one vendor and product. The one without a name has those that cannot be compared.
+// A model holds the machines of one vendor and product. The model with an empty name holds the machines
+// that cannot be compared.
 type model struct {
 	name     string
 	machines []*result
@@ -50,6 +51,7 @@ type model struct {
 	compared map[*Set]bool // whether any value of a set can be judged
 }
 
+// A result is a machine with the unusual values that the comparison found in it.
 type result struct {
 	*Machine
 	model    *model
@@ -77,7 +79,8 @@ func Compare(machines []Machine) *Fleet {
 		m := f.models[id]
 		m.name = min(m.name, name) // the spelling must not depend on the order of the machines
 		results[i] = result{Machine: &machines[i], model: m}
-		m.machines, f.machines[machines[i].UUID] = append(m.machines, &results[i]), &results[i]
+		m.machines = append(m.machines, &results[i])
+		f.machines[machines[i].UUID] = &results[i]
 	}
 	for _, m := range f.models {
 		odd := map[*Set][]*entry{}
@@ -91,13 +94,16 @@ func Compare(machines []Machine) *Fleet {
 	return f
 }
 
-// vote counts every value, and returns the unusual ones of each set.
+// vote counts how many of the model's machines have each value, decides the usual value of each
+// property, and returns the entries with unusual values in each set.
 func (m *model) vote() map[*Set][]*entry {
+	// Count the machines that use each set.
 	var sets []*Set // in a fixed order
 	users := map[*Set]*votes{}
 	use := func(s *Set, v votes) {
 		if users[s] == nil {
-			sets, users[s] = append(sets, s), new(votes)
+			sets = append(sets, s)
+			users[s] = new(votes)
 		}
 		users[s].add(v)
 	}
@@ -108,12 +114,15 @@ func (m *model) vote() map[*Set][]*entry {
 			use(l.Shared, v)
 			for name, value := range l.Own {
 				if e := l.Shared.byName[name]; e != nil {
+					// Move this machine's vote from the shared value to its own value.
 					m.count(e, e.value, votes{-v.nodes, -v.waiting})
 					m.count(e, value, v)
 				}
 			}
 		}
 	}
+
+	// Each value in a set gets the votes of all machines that use the set.
 	for _, s := range sets {
 		for _, e := range s.entries {
 			m.count(e, e.value, *users[s])
@@ -122,11 +131,15 @@ func (m *model) vote() map[*Set][]*entry {
 	for _, t := range m.tallies {
 		t.decide()
 	}
+
 	odd := map[*Set][]*entry{}
 	for _, s := range sets {
 		for _, e := range s.entries {
 			t := m.tallies[e.key]
-			if m.compared[s] = m.compared[s] || t.hasUsual(); t.isOdd(e.value) {
+			if t.hasUsual() {
+				m.compared[s] = true
+			}
+			if t.isOdd(e.value) {
 				odd[s] = append(odd[s], e)
 			}
 		}
@@ -134,6 +147,7 @@ func (m *model) vote() map[*Set][]*entry {
 	return odd
 }
 
+// count adds the votes v for one value of the property that e describes.
 func (m *model) count(e *entry, value string, v votes) {
 	if m.tallies[e.key] == nil {
 		m.tallies[e.key] = &tally{values: map[string]votes{}, property: e}
@@ -141,6 +155,7 @@ func (m *model) count(e *entry, value string, v votes) {
 	m.tallies[e.key].add(e, value, v)
 }
 
+// vote returns one vote, which counts as a node's or as a waiting machine's.
 func (m *Machine) vote() votes {
 	if m.IsNode {
 		return votes{nodes: 1}
@@ -148,9 +163,12 @@ func (m *Machine) vote() votes {
 	return votes{waiting: 1}
 }
 
-// find sets the machine's findings: first those of its parts, and then the others by name.
+// find sets r.findings. odd holds the entries with unusual values in each set. The findings about the
+// machine's parts come first, followed by those about settings and firmware, sorted by name.
 func (r *result) find(odd map[*Set][]*entry) {
 	tallies := r.model.tallies
+
+	// Find the unusual parts. A part that has disappeared is a finding even if the new count is usual.
 	for _, e := range odd[r.Parts] {
 		r.findings = append(r.findings, finding{entry: e, value: e.value, tally: tallies[e.key]})
 	}
@@ -161,7 +179,9 @@ func (r *result) find(odd map[*Set][]*entry) {
 			r.findings = append(r.findings, finding{entry: e, value: e.value, disappeared: true})
 		}
 	}
-	parts := len(r.findings)
+	partCount := len(r.findings)
+
+	// Find the unusual settings and firmware versions.
 	for _, l := range r.Lists {
 		for _, e := range odd[l.Shared] {
 			if _, replaced := l.Own[e.sourceName]; !replaced {
@@ -174,35 +194,43 @@ func (r *result) find(odd map[*Set][]*entry) {
 			}
 		}
 	}
-	listed := r.findings[parts:]
-	// Of a setting that both the agent and the BMC report, only the BMC's finding is kept.
+
+	// If both the agent and the BMC report a setting, keep only the BMC's finding.
+	listed := r.findings[partCount:]
 	slices.SortFunc(listed, func(a, b finding) int {
 		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(b.given, a.given))
 	})
 	listed = slices.CompactFunc(listed, func(a, b finding) bool { return a.name == b.name })
-	r.findings = r.findings[:parts+len(listed)]
-	const maxCauses = 64 // each is tried for thousands of listed values
+	r.findings = r.findings[:partCount+len(listed)]
+
+	// Mark the settings and versions that merely reflect an unusual part. There can be thousands of
+	// them, so limit the number of parts that each is checked against.
+	const maxCauses = 64
+	candidates := r.findings[:min(partCount, maxCauses)]
 	for i := range listed {
-		if k := slices.IndexFunc(r.findings[:min(parts, maxCauses)], listed[i].mayFollowFrom); k >= 0 {
-			listed[i].followsFrom = r.findings[k].name
+		if k := slices.IndexFunc(candidates, listed[i].mayFollowFrom); k >= 0 {
+			listed[i].followsFrom = candidates[k].name
 		}
 	}
 }
 
-// mayFollowFrom reports whether a listed value only restates a difference of the parts. Firmware mixes its settings
-// with descriptions, such as the amount of memory. Those have digits, unlike most of what a person can choose.
+// mayFollowFrom reports whether f, a finding about a BIOS setting or firmware version, probably only
+// reflects the unusual part. A BIOS lists descriptions of the hardware, such as the amount of memory,
+// among its settings. Such a description usually contains digits, while most real settings do not.
 func (f finding) mayFollowFrom(part finding) bool {
 	name := strings.ToLower(f.sourceName)
 	if slices.ContainsFunc(part.restatedBy, func(word string) bool { return strings.Contains(name, word) }) {
 		return strings.ContainsAny(f.value, "0123456789")
 	}
-	// A BMC has its own names for the parts whose firmware the agent reads.
+	// The BMC and the agent use different names for the same part, so match firmware by its version.
 	versions := strings.Fields(strings.ReplaceAll(part.value, ",", " "))
 	return !f.setting && part.isFirmware && slices.ContainsFunc(versions, func(version string) bool {
 		return strings.Contains(f.value, version) && !strings.Contains(f.tally.usual, version)
 	})
 }
 
+// verdictOf says whether a finding is explained by another one, was accepted by an admin, or is an
+// open difference.
 func (r *result) verdictOf(f finding) api.ComparisonVerdict {
 	switch a, accepted := r.Accepted[f.name]; {
 	case f.followsFrom != "":
@@ -225,29 +253,35 @@ func (f *Fleet) sortedModels() []*model {
 
 // An Allowance bounds the memory and time of a comparison. Anyone on the boot network can invent thousands of
 // machines that await approval, with thousands of values each, and a compromised node can report as many.
-// The two have separate accounts, so that strangers never keep a node from being compared.
+// Waiting machines and nodes have separate budgets, so that invented machines never keep a node from
+// being compared.
 type Allowance struct {
-	waiting, nodes int // what each kind has spent
-	seen           map[*Set]bool
+	waiting, nodes int           // the cost so far of waiting machines, and of nodes
+	seen           map[*Set]bool // the sets that have been paid for
 }
 
 const (
-	// maxSpent suffices for 2,000 waiting machines with 500 settings each. It bounds the memory to about 50 MB.
+	// maxSpent is the budget of all waiting machines. It suffices for 2,000 machines with 500 settings
+	// each, and limits their memory to about 50 MB.
 	maxSpent = 1 << 20
-	// Nodes pay only for what exceeds freeForNode, and not for shared sets. So those that report
-	// too much cannot crowd out the others. maxSpentByNodes suffices for 400 different lists of settings.
+	// maxSpentByNodes is the budget of all nodes, and suffices for 400 different lists of settings. A node
+	// is charged only for a cost above freeForNode, and not for a set that was already paid for. Ordinary
+	// nodes are therefore still compared after other nodes have used up the budget.
 	freeForNode     = 8 << 10
 	maxSpentByNodes = 8 << 20
-	// newValueCost is for a value that needs a tally of its own. That of a shared set costs 1.
+	// newValueCost is the cost of each value in a set that was not seen before, because the value may need
+	// its own tally. In addition, a waiting machine pays 1 for each value in any set.
 	newValueCost = 32
 )
 
+// These sets replace the parts of a machine that exceeds the Allowance.
 var (
 	leftOut     = &Set{unchecked: "the machines that await approval report too much to compare them all"}
 	nodeLeftOut = &Set{unchecked: "it is among the nodes that report too much to compare them all"}
 )
 
-// Admits reports whether more may be read about m. If not, it makes m unchecked.
+// Admits reports whether the budget allows loading more of m's values. If not, m's values are dropped,
+// and m is reported as unchecked.
 func (a *Allowance) Admits(m *Machine) bool {
 	if !m.IsNode && a.waiting >= maxSpent {
 		m.Parts, m.Lists = leftOut, nil
@@ -255,7 +289,8 @@ func (a *Allowance) Admits(m *Machine) bool {
 	return m.Parts != leftOut && m.Parts != nodeLeftOut
 }
 
-// SpendOnText pays for the text of m's own values, and reports whether it may be kept. If not, it makes m unchecked.
+// SpendOnText charges the budget for text, which encodes values that only m has. It reports whether
+// the values may be kept. If not, m's values are dropped, and m is reported as unchecked.
 func (a *Allowance) SpendOnText(m *Machine, text string) bool { return a.spend(m, len(text)) }
 
 // SpendOnSet is like SpendOnText, for a set that m has.

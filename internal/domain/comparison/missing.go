@@ -10,7 +10,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// A Part is a processor, DIMM or PCI card. Disks are followed by their identities instead.
+// A Part is a processor, DIMM or PCI card. Disks are not Parts, because they are tracked individually.
 type Part struct {
 	Kind  string `json:"kind"`
 	Place string `json:"place"`
@@ -30,7 +30,8 @@ var (
 	cardKinds = map[api.PCIKind]string{api.PCIGPU: kindGPU, api.PCINetwork: kindNetwork, api.PCIStorage: kindStorage}
 )
 
-// listParts returns the parts by kind. A kind that was not read has no entry.
+// listParts returns the parts by kind. A kind that the inventory did not read has no entry, while a kind
+// that was read but has no parts has a nil entry.
 func listParts(h api.Hardware) map[string][]Part {
 	parts := map[string][]Part{}
 	add := func(p Part) { parts[p.Kind] = append(parts[p.Kind], p) }
@@ -62,10 +63,11 @@ func placesIn(parts []Part) []string {
 	return places
 }
 
-// TrackMissing returns the parts that a node lacks in its inventory is, given those that it lacked in the
-// previous one, was. Only a lower count is a loss: a part may be replaced or moved, and PCI addresses shift.
-func TrackMissing(missing []Part, was, is api.Hardware) (still []Part) {
-	before, now := listParts(was), listParts(is)
+// TrackMissing returns the parts that a node is missing in its current inventory. missing lists the parts
+// that were already missing in the previous inventory. A part counts as missing only if the number of
+// parts of its kind has dropped, because parts may be replaced or moved, and PCI addresses can shift.
+func TrackMissing(missing []Part, previous, current api.Hardware) (still []Part) {
+	before, now := listParts(previous), listParts(current)
 	for _, kind := range partKinds {
 		lacked := slices.DeleteFunc(slices.Clone(missing), func(p Part) bool { return p.Kind != kind })
 		present, read := now[kind]
@@ -83,7 +85,8 @@ func TrackMissing(missing []Part, was, is api.Hardware) (still []Part) {
 		if lost <= 0 {
 			continue
 		}
-		// Cross off the best matches first, so that what remains names the right part.
+		// Pair the present parts with the expected parts: first exactly, and then by model. The expected
+		// parts that remain are the most likely to be the missing ones.
 		for _, matches := range []func(a, b Part) bool{
 			func(a, b Part) bool { return a == b },
 			func(a, b Part) bool { return a.Model == b.Model },
@@ -101,7 +104,8 @@ func TrackMissing(missing []Part, was, is api.Hardware) (still []Part) {
 	return still
 }
 
-// causes returns the kinds of the missing parts. A processor takes its DIMMs and cards with it.
+// causes returns the kinds of the missing parts. If a processor is missing, it returns only that kind,
+// because the DIMMs and cards attached to a processor disappear with it.
 func causes(missing []Part) (kinds []string) {
 	for _, p := range missing {
 		if p.Kind == kindProcessor {
@@ -114,7 +118,8 @@ func causes(missing []Part) (kinds []string) {
 	return kinds
 }
 
-// ForgetMissing returns the parts that are still missing once the value of a property has been accepted.
+// ForgetMissing returns the parts that still count as missing after an admin has accepted the value of
+// property. Accepting the count of a kind clears that kind, and accepting the processor count clears all.
 func ForgetMissing(missing []Part, property string) []Part {
 	return slices.DeleteFunc(slices.Clone(missing), func(p Part) bool {
 		return property == countProperty(p.Kind) || property == countProperty(kindProcessor)
@@ -129,15 +134,17 @@ func describeMissing(missing []Part, kind string) string {
 			names = append(names, strings.TrimSpace(p.Place+" ("+cmp.Or(p.Model, "unknown model")+")"))
 		}
 	}
-	if slices.Sort(names); len(names) == 1 {
+	slices.Sort(names)
+	if len(names) == 1 {
 		return kind + " " + names[0] + " has disappeared"
 	}
 	return api.Count(len(names), kind) + " have disappeared: " + shortList(names)
 }
 
-// ConditionsOf returns the conditions of a node with an inventory and some missing parts.
+// ConditionsOf returns a critical condition for each kind of part that a node is missing. h is the node's
+// current inventory.
 func ConditionsOf(h api.Hardware, missing []Part) condition.Report {
-	r, parts := condition.Report{Source: api.SourceComparison}, listParts(h)
+	r := condition.Report{Source: api.SourceComparison}
 	for _, kind := range causes(missing) {
 		message := describeMissing(missing, kind)
 		r.Findings = append(r.Findings, condition.Finding{
@@ -145,13 +152,17 @@ func ConditionsOf(h api.Hardware, missing []Part) condition.Report {
 			Remedy: "reseat or replace it; if it was removed on purpose, run muster machine acknowledge MACHINE --difference NAME",
 		})
 	}
+
+	parts := listParts(h)
 	var unread []string
 	for _, kind := range partKinds {
 		if _, read := parts[kind]; !read {
 			unread = append(unread, countProperty(kind))
 		}
 	}
-	if len(unread) > 0 { // TrackMissing keeps their parts, so the prefix need match no condition
+	if len(unread) > 0 {
+		// This prefix matches no condition. The conditions of unread kinds stay anyway, because TrackMissing
+		// keeps their parts in missing.
 		r.Unchecked = map[string]string{"unread/": "the inventory lists no " + strings.Join(unread, ", ")}
 	}
 	return r

@@ -10,7 +10,7 @@ import (
 	"muster.internal/api"
 )
 
-// shortList joins the first few items.
+// shortList joins the first few items with commas, and counts the rest.
 func shortList(items []string) string {
 	const most = 4
 	if len(items) > most {
@@ -29,23 +29,29 @@ func without(all, except []string) []string {
 
 func orEmpty(value string) string { return cmp.Or(value, "(empty)") }
 
-// describe returns a sentence such as "39 of 40 machines have 16 DIMMs; r2-n07 has 15". who includes the verb.
-// If one machine is meant, the sentence also names the parts that it lacks.
-func (f finding) describe(who string, one bool) string {
+// describe returns a sentence such as "39 of 40 machines have 16 DIMMs; r2-n07 has 15". who is the subject
+// and verb of the second half, here "r2-n07 has". If isOneMachine is set, the sentence also names the
+// parts that the machine lacks.
+func (f finding) describe(who string, isOneMachine bool) string {
 	t := f.tally
-	agree, usual, own := t.values[t.usual].all(), f.name+" "+orEmpty(t.usual), orEmpty(f.value)
-	lacks, extra := without(t.places[t.usual].list, f.places), without(f.places, t.places[t.usual].list)
-	switch n, err := strconv.Atoi(t.usual); {
-	case f.places != nil && err != nil:
-		usual, own = f.name+" "+shortList(lacks), shortList(extra)+" instead"
+	usual := f.name + " " + orEmpty(t.usual)
+	own := orEmpty(f.value)
+	n, err := strconv.Atoi(t.usual)
+	isCount := err == nil
+	switch {
+	case f.places != nil && !isCount: // the value is a list of slots, so name only those that differ
+		usualPlaces := t.places[t.usual].list
+		usual = f.name + " " + shortList(without(usualPlaces, f.places))
+		own = shortList(without(f.places, usualPlaces)) + " instead"
 	case f.noun != "":
 		usual = api.Count(n, f.noun)
 	case f.places != nil:
 		usual = t.usual + " " + f.name
 	}
-	if detail := f.lacks(); one && detail != "" {
+	if detail := f.lacks(); isOneMachine && detail != "" {
 		own += " (" + detail + ")"
 	}
+	agree := t.values[t.usual].all()
 	verb := "have"
 	if agree == 1 {
 		verb = "has"
@@ -53,7 +59,8 @@ func (f finding) describe(who string, one bool) string {
 	return fmt.Sprintf("%d of %d machines %s %s; %s %s", agree, t.total.all(), verb, usual, who, own)
 }
 
-// lacks names the usual parts that the machine does not have, unless it has others in their stead.
+// lacks names the slots or addresses at which other machines have a part and this machine has none.
+// It returns "" if there are none, or if the machine has parts in other places instead.
 func (f finding) lacks() string {
 	usual := f.tally.places[f.tally.usual].list
 	if lacks := without(usual, f.places); len(lacks) > 0 && len(without(f.places, usual)) == 0 {
@@ -73,7 +80,9 @@ func (r *result) message(f finding) string {
 	return f.describe(r.Name+" has", true)
 }
 
-// compared returns a value with the usual one, and the verdict that applies unless it is a finding. t may be nil.
+// compared returns a machine's value of property e together with the model's usual value. The verdict
+// assumes that the value is not a finding; for a finding, the caller replaces it. t is the property's
+// tally, or nil if there is none.
 func compared(e *entry, value string, t *tally) api.ComparedProperty {
 	p := api.ComparedProperty{Property: e.name, Setting: e.setting, Value: value, Verdict: api.ComparedIgnored}
 	if t != nil {
@@ -97,9 +106,11 @@ func compared(e *entry, value string, t *tally) api.ComparedProperty {
 	return p
 }
 
+// report converts one of the machine's findings to its API form.
 func (r *result) report(f finding) api.ComparedProperty {
 	p := compared(f.entry, f.value, f.tally)
-	if p.Verdict, p.Message = r.verdictOf(f), r.message(f); p.Verdict == api.ComparedAccepted {
+	p.Verdict, p.Message = r.verdictOf(f), r.message(f)
+	if p.Verdict == api.ComparedAccepted {
 		p.Acceptance = new(r.Accepted[f.name].Acceptance)
 	}
 	if f.disappeared {
@@ -110,19 +121,18 @@ func (r *result) report(f finding) api.ComparedProperty {
 	return p
 }
 
-// unread returns what the machine did not report.
+// unread names the kinds of parts, settings and firmware that the machine did not report.
 func (r *result) unread() []string {
 	if r.Parts.unchecked != "" {
 		return nil
 	}
 	all := r.Parts.unread
-	has := func(firmware bool) bool {
-		return slices.ContainsFunc(r.Lists, func(l List) bool { return (l.Shared.source == BMCFirmware) == firmware })
-	}
-	if !has(false) {
+	hasSettings := slices.ContainsFunc(r.Lists, func(l List) bool { return l.Shared.source != BMCFirmware })
+	hasFirmware := slices.ContainsFunc(r.Lists, func(l List) bool { return l.Shared.source == BMCFirmware })
+	if !hasSettings {
 		all = append(slices.Clip(all), "BIOS settings")
 	}
-	if !has(true) && r.Parts.byName["BMC firmware"] == nil {
+	if !hasFirmware && r.Parts.byName["BMC firmware"] == nil {
 		all = append(slices.Clip(all), "BMC firmware")
 	}
 	return all
@@ -154,7 +164,8 @@ func (f *Fleet) Machine(uuid string) (c api.MachineComparison, found bool) {
 	listed := map[string]bool{}
 	add := func(p api.ComparedProperty) {
 		if !listed[p.Property] {
-			c.Properties, listed[p.Property] = append(c.Properties, p), true
+			listed[p.Property] = true
+			c.Properties = append(c.Properties, p)
 		}
 	}
 	for _, finding := range r.findings {
@@ -196,7 +207,8 @@ func (f *Fleet) Differences(uuid string) (all []string) {
 // A Summary is the comparison of one machine in brief.
 type Summary struct {
 	Verdict api.ComparisonVerdict
-	// Message describes its first open difference. It leaves out parts that have disappeared, which are conditions.
+	// Message describes the machine's first difference that was not accepted, and counts the others. It
+	// leaves out parts that have disappeared, because those are reported as hardware conditions.
 	Message string
 }
 
@@ -204,12 +216,14 @@ type Summary struct {
 func (f *Fleet) Summaries() map[string]Summary {
 	all := make(map[string]Summary, len(f.machines))
 	for uuid, r := range f.machines {
-		s, open := Summary{Verdict: r.verdict()}, 0
+		s := Summary{Verdict: r.verdict()}
+		open := 0
 		for _, finding := range r.findings {
 			if r.verdictOf(finding) != api.ComparedDiffers || finding.disappeared {
 				continue
 			}
-			if open++; open == 1 {
+			open++
+			if open == 1 {
 				s.Message = r.message(finding)
 			}
 		}
@@ -221,6 +235,7 @@ func (f *Fleet) Summaries() map[string]Summary {
 	return all
 }
 
+// verdict returns the machine's overall verdict, in which an open difference outranks an accepted one.
 func (r *result) verdict() api.ComparisonVerdict {
 	for _, v := range []api.ComparisonVerdict{api.ComparedDiffers, api.ComparedAccepted} {
 		if slices.ContainsFunc(r.findings, func(f finding) bool { return r.verdictOf(f) == v }) {
@@ -242,7 +257,8 @@ func (f *Fleet) Models() []api.ModelComparison {
 		c.Differences = c.Differences[:min(len(c.Differences), api.MaxModelDifferences)]
 		for _, r := range m.machines {
 			v := r.vote()
-			c.Nodes, c.Waiting = c.Nodes+v.nodes, c.Waiting+v.waiting
+			c.Nodes += v.nodes
+			c.Waiting += v.waiting
 			if r.verdict() == api.ComparedDiffers {
 				c.Differing++
 			}
@@ -262,8 +278,8 @@ func (f *Fleet) Models() []api.ModelComparison {
 	return all
 }
 
-// differences groups the findings by value. Open ones precede accepted ones, those of nodes precede those
-// of machines that anyone can invent, and parts precede settings.
+// differences returns the findings of the model's machines, with one item for all machines that have the
+// same unusual value. The most important items come first.
 func (m *model) differences() (all []api.HardwareDifference) {
 	type identity struct {
 		key
@@ -276,6 +292,7 @@ func (m *model) differences() (all []api.HardwareDifference) {
 		machines []*result
 		rank     int
 	}
+
 	var groups []*group
 	byIdentity := map[identity]*group{}
 	for _, r := range m.machines {
@@ -284,7 +301,8 @@ func (m *model) differences() (all []api.HardwareDifference) {
 			if id.verdict == api.ComparedIgnored {
 				continue
 			}
-			if f.tally == nil { // each machine has lost its own parts
+			if f.tally == nil {
+				// The finding names the parts that this machine has lost, so it is never grouped.
 				id.given = r.UUID
 			}
 			if byIdentity[id] == nil {
@@ -294,20 +312,28 @@ func (m *model) differences() (all []api.HardwareDifference) {
 			byIdentity[id].machines = append(byIdentity[id].machines, r)
 		}
 	}
+
+	// Open differences precede accepted differences. Next, nodes precede waiting machines, which anyone on
+	// the boot network can invent. Last, parts precede settings.
 	for _, g := range groups {
 		slices.SortFunc(g.machines, func(a, b *result) int {
 			return cmp.Or(a.vote().waiting-b.vote().waiting, cmp.Compare(a.Name, b.Name), cmp.Compare(a.UUID, b.UUID))
 		})
-		for _, later := range []bool{g.verdict == api.ComparedAccepted, !g.machines[0].IsNode, g.finding.setting} {
-			if g.rank *= 2; later {
-				g.rank++
-			}
+		if g.verdict == api.ComparedAccepted {
+			g.rank += 100
+		}
+		if !g.machines[0].IsNode {
+			g.rank += 10
+		}
+		if g.finding.setting {
+			g.rank++
 		}
 	}
 	slices.SortFunc(groups, func(a, b *group) int {
 		return cmp.Or(a.rank-b.rank, cmp.Compare(a.name, b.name), cmp.Compare(a.value, b.value),
 			cmp.Compare(a.given, b.given))
 	})
+
 	for _, g := range groups {
 		d := api.HardwareDifference{ComparedProperty: g.machines[0].report(g.finding), MachineTotal: len(g.machines)}
 		d.Acceptance = nil
@@ -315,7 +341,8 @@ func (m *model) differences() (all []api.HardwareDifference) {
 			d.Machines = append(d.Machines, api.DifferingMachine{ServerUUID: r.UUID, Name: r.Name})
 		}
 		if len(g.machines) > 1 {
-			d.Message, d.Detail = g.finding.describe(api.Count(len(g.machines), "machine")+" have", false), ""
+			d.Message = g.finding.describe(api.Count(len(g.machines), "machine")+" have", false)
+			d.Detail = ""
 		}
 		all = append(all, d)
 	}

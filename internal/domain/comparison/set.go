@@ -14,25 +14,27 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// A Set holds values of properties. It is immutable, and machines should share equal ones.
+// A Set holds the values of a machine's parts, BIOS settings or firmware versions. It is immutable.
+// Machines with equal values should share one Set, which is then judged only once.
 type Set struct {
 	entries []*entry
 	byName  map[string]*entry // by sourceName
 	source  Source            // empty for parts
 
-	// These are only for parts.
+	// The remaining fields are used only in a set of parts.
 	model     string
 	modelKey  string   // the same for all spellings of model
-	unchecked string   // why model is empty
-	unread    []string // kinds of part
-	idle      []string // properties that have no value at present
+	unchecked string   // why the machine cannot be compared; model is empty then
+	unread    []string // the kinds of parts that the inventory did not read
+	idle      []string // the properties that have no value because a link is down
 }
 
 // A key identifies the values that are compared with each other.
 type key struct {
 	name string
-	// given holds the machine's values of the properties that this one depends on. A machine with 15 DIMMs has less
-	// memory than one with 16, which is not a second difference. It is compared with others that have 15.
+	// given holds the machine's values of the properties that this property depends on. For example, a
+	// machine with 15 DIMMs has less memory than a machine with 16, but that is not a second difference.
+	// Its memory is therefore compared only with other machines that have 15 DIMMs.
 	given string
 }
 
@@ -40,26 +42,28 @@ type key struct {
 type entry struct {
 	key
 	value      string
-	sourceName string // the name without the prefix of its Source
+	sourceName string // the name as the Source reports it, without a prefix such as "BIOS setting"
 
-	noun       string   // what it counts, if it is a count
-	places     []string // the slots or addresses of the parts that it describes
-	restatedBy []string // words in the names of the listed values that change with it
+	noun       string   // the kind of part that the value counts; empty if the value is not a count
+	places     []string // the slots or addresses of the parts that the value describes
+	restatedBy []string // words in the names of the settings and firmware that change with this value
 	isFirmware bool
 	setting    bool
-	identifies bool // it differs by design
+	identifies bool // the value differs between machines by design, like a serial number
 }
 
+// add adds e to the set, unless the set already has an entry with that name.
 func (s *Set) add(e entry) {
 	if e.sourceName == "" {
 		e.sourceName = e.name
 	}
 	if s.byName[e.sourceName] == nil {
-		s.entries, s.byName[e.sourceName] = append(s.entries, &e), &e
+		s.entries = append(s.entries, &e)
+		s.byName[e.sourceName] = &e
 	}
 }
 
-// Key returns a text that is equal for sets of parts that can replace each other.
+// Key returns a string for deduplicating sets of parts. Machines whose sets have equal keys can share one set.
 func (s *Set) Key() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%q %q %q %q", s.model, s.unchecked, s.unread, s.idle)
@@ -72,7 +76,7 @@ func (s *Set) Key() string {
 }
 
 // A Source is where a List comes from. Sources name and format values in their own ways, so
-// only values from the same one are compared.
+// only values from the same source are compared.
 type Source string
 
 const (
@@ -84,8 +88,9 @@ const (
 // Sources lists every source.
 var Sources = []Source{AgentSettings, BMCSettings, BMCFirmware}
 
-// Settings that end in one of ownSuffixes name the machine. Those that contain one of ownWords change as it boots. Most
-// such settings are found from their values, but not while only one or two machines have a value of their own.
+// These lists recognize the BIOS settings that differ by design. A setting whose name ends in one of
+// ownSuffixes identifies the machine, and a setting whose name contains one of ownWords changes as the
+// machine boots. tally.commonest also detects such settings, but only once three machines have unique values.
 var (
 	ownSuffixes = []string{"servicetag", "serialnumber", "assettag", "servername", "initiatorname", "uuid", "datetime"}
 	ownWords    = []string{"bootorder", "bootseq", "onetime"}
@@ -117,7 +122,8 @@ var (
 	bmcWords       = []string{"bmc", "remote access", "lifecycle", "ilo", "xcc"}
 )
 
-// Describe returns the properties of an inventory's parts. It omits what was not read.
+// Describe returns the set of properties of a machine's parts, without those that the inventory h did not
+// read. from says what collected the inventory, which determines what it can have seen.
 func Describe(h api.Hardware, from api.CollectionSource) *Set {
 	s := &Set{byName: map[string]*entry{}}
 	switch {
@@ -137,7 +143,7 @@ func Describe(h api.Hardware, from api.CollectionSource) *Set {
 	s.addPorts(h, cards[kindNetwork])
 	s.addDisks(h, sockets+"/"+cards[kindStorage], from != api.SourceSysinfo)
 	version := h.BIOS.Version
-	if version != "" && h.BIOS.Date != "" { // HPE's version names only the family
+	if version != "" && h.BIOS.Date != "" { // on HPE servers, only the date distinguishes BIOS releases
 		version += " (" + h.BIOS.Date + ")"
 	}
 	s.addValue(entry{key: key{name: "BIOS version"}, restatedBy: biosWords, isFirmware: true}, version)
@@ -149,17 +155,21 @@ func Describe(h api.Hardware, from api.CollectionSource) *Set {
 // maxValue limits a value that is joined from many parts, in bytes.
 const maxValue = 400
 
-// addValue adds a property unless its value is empty, and returns the value.
+// addValue adds the property e with the given value, unless that is empty. It returns the value,
+// shortened to maxValue, for use in the keys of dependent properties.
 func (s *Set) addValue(e entry, value string) string {
-	if e.value = inventory.Shorten(value, maxValue); value != "" {
+	e.value = inventory.Shorten(value, maxValue)
+	if value != "" {
 		s.add(e)
 	}
 	return e.value
 }
 
+// countProperty returns the name of the property that counts one kind of part, such as "DIMMs".
 func countProperty(noun string) string { return noun + "s" }
 
-// addCount adds the number of parts of one kind, and returns it. It returns "" if they were not read.
+// addCount adds the number of parts of one kind as a property, and returns the number as text. It returns
+// "" if the inventory did not read that kind. given and restatedBy are the entry's fields of those names.
 func (s *Set) addCount(kind, given string, parts map[string][]Part, restatedBy []string) string {
 	list, read := parts[kind]
 	if !read {
@@ -170,6 +180,8 @@ func (s *Set) addCount(kind, given string, parts map[string][]Part, restatedBy [
 	return s.addValue(e, strconv.Itoa(len(list)))
 }
 
+// addProcessors adds the processors' properties, and returns their count and models, on which other
+// properties depend.
 func (s *Set) addProcessors(h api.Hardware, parts map[string][]Part) (sockets, models string) {
 	sockets = s.addCount(kindProcessor, "", parts, slices.Concat(processorWords, memoryWords, cardWords))
 	models = s.addValue(entry{key: key{name: "processor model"}, restatedBy: slices.Concat(processorWords, memoryWords)},
@@ -179,6 +191,7 @@ func (s *Set) addProcessors(h api.Hardware, parts map[string][]Part) (sockets, m
 	return sockets, models
 }
 
+// addMemory adds the properties of the DIMMs. sockets and processors are the results of addProcessors.
 func (s *Set) addMemory(h api.Hardware, parts map[string][]Part, sockets, processors string) {
 	property := func(name string, given ...string) entry {
 		return entry{key: key{name, strings.Join(given, "/")}, restatedBy: memoryWords}
@@ -189,18 +202,22 @@ func (s *Set) addMemory(h api.Hardware, parts map[string][]Part, sockets, proces
 	used := s.addValue(slots, strings.Join(slots.places, ", "))
 	sizes := s.addValue(property("DIMM sizes", count),
 		composition(h.DIMMs, func(d api.DIMM) string { return display.BinarySize(d.SizeMiB << 20) }))
-	// The slowest module sets the speed of all, and so does the way in which the channels are filled.
+	// The memory speed depends on the slowest module and on which slots are filled.
 	s.addValue(property("DIMM speed", processors, used, sizes),
 		distinct(h.DIMMs, func(d api.DIMM) string { return display.MemorySpeed(d.SpeedMTs) }))
-	if h.MemoryMiB > 0 { // SMBIOS still lists a module that the BIOS has disabled
+	if h.MemoryMiB > 0 {
+		// SMBIOS still lists a module that the BIOS has disabled, so only the usable memory reveals that fault.
 		s.addValue(property("usable memory", sockets, sizes), display.BinarySize(roundMemory(h.MemoryMiB)<<20))
 	}
 }
 
-// roundMemory rounds up, by a few percent, to hide what the firmware and each kernel reserve.
+// roundMemory rounds a memory size up, so that machines are not reported as different merely because
+// their firmware and kernels reserve different amounts.
 func roundMemory(mib int64) int64 {
-	power := int64(1) << (bits.Len64(uint64(mib)) - 1)
-	step := max(power/16, min(power/2, 4<<10), 1)
+	const fourGiB = 4 << 10
+	power := int64(1) << (bits.Len64(uint64(mib)) - 1) // the largest power of two that is at most mib
+	// The step is 4 GiB, but smaller on small machines and larger on large ones.
+	step := max(power/16, min(power/2, fourGiB), 1)
 	return (mib + step - 1) / step * step
 }
 
@@ -227,6 +244,7 @@ func (s *Set) addCards(
 	return models
 }
 
+// addLink adds the width and speed of a device's PCIe link.
 func (s *Set) addLink(d api.PCIDevice) {
 	name := cmp.Or(cardKinds[d.Kind], "NVMe drive") + " " + d.Address
 	if d.Link.Width == 0 && d.MaxLink.Width > 0 {
@@ -234,7 +252,7 @@ func (s *Set) addLink(d api.PCIDevice) {
 	}
 	width := s.addValue(entry{key: key{name + " PCIe width", d.Part}}, quantity(d.Link.Width, "x%d"))
 	speed := d.Link.SpeedMTs
-	if d.Kind == api.PCIGPU { // it slows its link while it is idle
+	if d.Kind == api.PCIGPU { // an idle GPU slows its link, so compare the maximum speed
 		speed = d.MaxLink.SpeedMTs
 	}
 	if speed > 0 && width != "" {
@@ -242,8 +260,10 @@ func (s *Set) addLink(d api.PCIDevice) {
 	}
 }
 
+// addPorts adds the number, link speeds and firmware of the network ports. cards describes the models
+// of the network cards, on which the number of ports depends.
 func (s *Set) addPorts(h api.Hardware, cards string) {
-	// One without a part is the BMC's USB adapter, which comes and goes.
+	// Skip a NIC that names no PCI part. It is the BMC's USB adapter, which is not always present.
 	ports := slices.DeleteFunc(slices.Clone(h.NICs), func(n api.NIC) bool { return n.Part == "" })
 	if cards != "" {
 		s.addValue(entry{key: key{countProperty("network port"), cards}, noun: "network port"}, strconv.Itoa(len(ports)))
@@ -260,7 +280,9 @@ func (s *Set) addPorts(h api.Hardware, cards string) {
 	}
 }
 
-// addDisks adds the disks that are built in. Only a source that has scanned for them can tell that there are none.
+// addDisks adds the number, sizes and firmware of the built-in disks. controllers describes the hardware
+// on which the number depends. scanned says whether the inventory's source looks for disks at all; if it
+// does not, an empty list means that the disks are unknown.
 func (s *Set) addDisks(h api.Hardware, controllers string, scanned bool) {
 	disks := slices.DeleteFunc(slices.Clone(h.Disks), func(d api.HardwareDisk) bool { return d.Removable || d.Remote })
 	if len(h.Disks) == 0 && !scanned {
@@ -293,7 +315,8 @@ func quantity(n int64, format string) string {
 	return fmt.Sprintf(format, n)
 }
 
-// groups returns the items that have equal texts, ordered by these. It omits the items whose text is empty.
+// groups groups items by the result of text, and sorts the groups by that result. It omits the items
+// whose text is empty.
 func groups[T any](items []T, text func(T) string) (all [][]T) {
 	by := map[string][]T{}
 	for _, item := range items {
@@ -307,7 +330,7 @@ func groups[T any](items []T, text func(T) string) (all [][]T) {
 	return all
 }
 
-// distinct lists each text once.
+// distinct returns the distinct results of text for the items, sorted and joined with commas.
 func distinct[T any](items []T, text func(T) string) string {
 	var all []string
 	for _, same := range groups(items, text) {

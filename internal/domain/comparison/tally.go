@@ -1,9 +1,20 @@
 package comparison
 
-// votes counts machines.
+// votes counts the machines that have a value, separately for nodes and for machines that await approval.
 type votes struct{ nodes, waiting int }
 
-func (v *votes) add(o votes) { v.nodes, v.waiting = v.nodes+o.nodes, v.waiting+o.waiting }
+func (v *votes) add(o votes) {
+	v.nodes += o.nodes
+	v.waiting += o.waiting
+}
+
+// exceeds reports whether v has more nodes than o, or as many nodes and more waiting machines.
+func (v votes) exceeds(o votes) bool {
+	if v.nodes != o.nodes {
+		return v.nodes > o.nodes
+	}
+	return v.waiting > o.waiting
+}
 
 func (v votes) all() int { return v.nodes + v.waiting }
 
@@ -11,10 +22,11 @@ func (v votes) trusted() int { return v.nodes }
 
 // A tally holds the values that the machines of one model have for one property.
 type tally struct {
-	property *entry // any of them
+	property *entry // the property's entry in one of the sets; its value is irrelevant
 	values   map[string]votes
 	total    votes
-	// places has, for each value, the parts of the largest set with that value.
+	// places has the typical slots or addresses for each value. They come from the set that the most
+	// machines with that value share.
 	places map[string]placesOf
 
 	// These are set by decide.
@@ -27,23 +39,23 @@ type placesOf struct {
 	votes
 }
 
-// An electorate is the machines that decide which value is usual.
+// An electorate says which machines decided the usual value of a property.
 type electorate int
 
 const (
 	nobody   electorate = iota // no value is usual
 	nodes                      // at least two nodes agree
 	fewNodes                   // nodes decide, but they are too few to judge each other
-	waiting                    // no node has the property
+	waiting                    // no node has the property, so the machines that await approval decide
 )
 
+// add adds the votes v for one value. e is the entry that the votes come from.
 func (t *tally) add(e *entry, value string, v votes) {
 	sum := t.values[value]
 	sum.add(v)
 	t.values[value] = sum
 	t.total.add(v)
-	if old := t.places[value]; e.places != nil &&
-		(v.nodes > old.nodes || v.nodes == old.nodes && v.waiting > old.waiting) {
+	if e.places != nil && v.exceeds(t.places[value].votes) {
 		if t.places == nil {
 			t.places = map[string]placesOf{}
 		}
@@ -62,7 +74,7 @@ func (t *tally) decide() {
 	switch {
 	case nodesAgree:
 		t.usual, t.usualFor = amongNodes, nodes
-	case !allAgree || t.total.nodes > 2:
+	case !allAgree || t.total.nodes > 2: // the machines disagree, so no value is usual
 	case t.total.nodes > 0:
 		t.usual, t.usualFor = amongNodes, fewNodes
 	default:
@@ -71,27 +83,33 @@ func (t *tally) decide() {
 }
 
 // commonest returns the value with the most votes, and whether it is common enough to be the usual one.
+// count selects the votes that count.
 func (t *tally) commonest(count func(votes) int) (value string, usual bool) {
-	most, lone := 0, 0
+	most := 0
+	unique := 0 // the number of values that only one machine has
 	for v, votes := range t.values {
 		n := count(votes)
-		if n > most || n == most && v < value {
+		if n > most || (n == most && v < value) {
 			value, most = v, n
 		}
 		if n == 1 {
-			lone++
+			unique++
 		}
 	}
 	voters := count(t.total)
-	// A setting has few choices. One with many values that only one machine has is a label, which the others leave empty.
-	isLabel := t.property.setting && lone >= 3 && lone*50 >= voters
-	return value, most >= 2 && most*5 >= voters*2 && !isLabel
+	// A real setting has few choices. If at least three machines, and 2% of all, have unique values, the
+	// setting is a free-form label, which the other machines leave empty.
+	isLabel := t.property.setting && unique >= 3 && unique*50 >= voters
+	isCommon := most >= 2 && most*5 >= voters*2 // at least two machines, and 40% of all
+	return value, isCommon && !isLabel
 }
 
 // hasUsual reports whether the property can be judged. t may be nil.
 func (t *tally) hasUsual() bool { return t != nil && t.usualFor != nobody }
 
-// isOdd reports whether at least twice as many machines have the usual value. t may be nil.
+// isOdd reports whether value is unusual, which normally means that at least twice as many machines have
+// the usual value. If there are too few nodes to judge each other, a value is unusual if no node has it.
+// t may be nil.
 func (t *tally) isOdd(value string) bool {
 	if !t.hasUsual() || value == t.usual {
 		return false

@@ -20,10 +20,11 @@ const (
 	maxText      = 400
 )
 
-// A report that changes nothing is stored only to renew times of these ages.
+// A report that changes nothing is not stored, except to refresh a timestamp that has reached one of
+// these ages.
 const (
-	observationStep = 5 * time.Minute
-	checkStep       = 55 * time.Minute // less than the interval of hourly reports
+	observationStep = 5 * time.Minute  // for a condition's ObservedAt
+	checkStep       = 55 * time.Minute // for a check's CheckedAt; short enough that each hourly report refreshes it
 )
 
 // A Report is the result of one check of a machine by one source.
@@ -31,19 +32,22 @@ type Report struct {
 	Source api.ConditionSource
 	// Findings has everything that is wrong now, and not only what is new.
 	Findings []Finding
-	// Unchecked says why parts could not be checked, by the prefix of their keys. The prefix "" stands for the
-	// whole source. Conditions of these parts do not end.
+	// Unchecked maps a key prefix to the reason why the parts with that prefix could not be checked. The
+	// prefix "" stands for the whole source. The stored conditions of these parts are kept.
 	Unchecked map[string]string
-	// Restated marks conclusions from earlier observations. They renew no times, and need an earlier report.
+	// Restated marks a report that was computed again from stored data, without a new observation. It does
+	// not count as a check, and is ignored if the source has never reported on the machine.
 	Restated bool
-	// Deliberate marks the result of a person's action. What it lacks ends at once, even if that keeps returning.
+	// Deliberate marks a report that results from a person's action. A condition that the report no longer
+	// lists ends at once, even if the condition has been flapping.
 	Deliberate bool
 }
 
 // A Finding is a condition as its source sees it. See api.Condition for the fields.
 type Finding struct {
 	// Key names the part and the kind of fault, and stays the same from check to check. Characters that a
-	// shell would interpret become hyphens. Of several findings with one key, the first of the most severe counts.
+	// shell would interpret become hyphens. If several findings have the same key, only the most
+	// severe counts, and among equals the first.
 	Key             string
 	Severity        api.Severity // anything but critical is a warning
 	OneTime         bool
@@ -60,8 +64,9 @@ type Record struct {
 	Damping
 }
 
-// Ended reports whether r is kept only so that it is recognized when its source reports it again.
-func (r Record) Ended() bool { return r.Phase == Gone || r.OneTime && r.Acknowledged != nil }
+// Ended reports whether the condition is over: it has gone away, or is a one-time event that was
+// acknowledged. The record is kept only to recognize the condition if its source reports it again.
+func (r Record) Ended() bool { return r.Phase == Gone || (r.OneTime && r.Acknowledged != nil) }
 
 // A State is what is stored about one source and one machine.
 type State struct {
@@ -71,10 +76,10 @@ type State struct {
 
 // An Update is the difference that a report makes to a State.
 type Update struct {
-	Check     *api.ConditionCheck // nil if it stays
-	Put, Drop []Record
-	Raised    []Record // those of Put that are new or worse
-	Cleared   []Record // those of Put and Drop that end now
+	Check     *api.ConditionCheck // nil if the stored check does not change
+	Put, Drop []Record            // the records to store, and to delete
+	Raised    []Record            // the records in Put that are new or worse
+	Cleared   []Record            // the records in Put and Drop whose conditions end now
 }
 
 // Forget returns the update that drops all records.
@@ -90,6 +95,8 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 	if r.Restated && s.Check.CheckedAt.IsZero() {
 		return u
 	}
+
+	// Clean and limit the findings, and collect the reasons why the check is incomplete.
 	findings := normalize(r.Findings)
 	var gaps []string
 	for _, prefix := range slices.Sorted(maps.Keys(r.Unchecked)) {
@@ -101,7 +108,11 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 	}
 	unchecked := cleanText(strings.Join(slices.Compact(gaps), "; "))
 
-	damped := IsPeriodic(r.Source) && !r.Deliberate // only a later report can end a hold
+	// A flapping condition is held only if the source reports periodically, because only a later report
+	// can end the hold.
+	damped := IsPeriodic(r.Source) && !r.Deliberate
+
+	// Update the record of each finding.
 	unreported := map[string]Record{}
 	for _, old := range s.Records {
 		unreported[old.Key] = old
@@ -109,7 +120,8 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 	for _, f := range findings {
 		old, found := unreported[f.Key]
 		delete(unreported, f.Key)
-		if held, stays := old.hold(now); stays && damped && rank(f.Severity) > rank(old.Severity) {
+		isMilder := rank(f.Severity) > rank(old.Severity)
+		if held, stays := old.hold(now); stays && damped && isMilder {
 			u.put(old, held)
 			continue
 		}
@@ -118,18 +130,20 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 			u.Raised = append(u.Raised, next)
 		}
 		if r.Restated || old.Ended() || now.Sub(old.ObservedAt) < observationStep {
-			old.ObservedAt = now // not worth a write by itself
+			old.ObservedAt = now // so that put does not write the record merely for a new ObservedAt
 		}
 		u.put(old, next)
 	}
 
+	// End, hold or drop the stored conditions that the report no longer lists.
 	kept := 0
 	for _, old := range slices.SortedFunc(maps.Values(unreported), byImportance) {
 		next, keep := old, true
 		if !r.skips(old.Key) {
-			next, keep = miss(old, damped, now)
+			next, keep = observeAbsence(old, damped, now)
 		}
-		if keep = keep && kept < MaxPerSource; keep {
+		keep = keep && kept < MaxPerSource
+		if keep {
 			kept++
 			u.put(old, next)
 		} else {
@@ -139,21 +153,24 @@ func Apply(s State, r Report, now time.Time) (u Update) {
 			u.Cleared = append(u.Cleared, old)
 		}
 	}
-	news := len(u.Raised)+len(u.Cleared) > 0 || unchecked != s.Check.Unchecked
-	if !r.Restated && (news || now.Sub(s.Check.CheckedAt) >= checkStep) {
+
+	hasChanged := len(u.Raised)+len(u.Cleared) > 0 || unchecked != s.Check.Unchecked
+	if !r.Restated && (hasChanged || now.Sub(s.Check.CheckedAt) >= checkStep) {
 		u.Check = &api.ConditionCheck{Source: r.Source, CheckedAt: now, Unchecked: unchecked}
 	}
 	return u
 }
 
+// put adds next to the records to store, unless it equals old.
 func (u *Update) put(old, next Record) {
 	if next != old {
 		u.Put = append(u.Put, next)
 	}
 }
 
-// miss returns the record for a condition that its source no longer finds, and whether to keep it.
-func miss(old Record, damped bool, now time.Time) (next Record, keep bool) {
+// observeAbsence returns the new record for a condition that its source no longer finds, and whether to
+// keep the record. damped says whether a flapping condition may be held, and an ended one remembered.
+func observeAbsence(old Record, damped bool, now time.Time) (next Record, keep bool) {
 	switch held, stays := old.hold(now); {
 	case old.OneTime:
 		return old, !old.Ended()
@@ -164,48 +181,64 @@ func miss(old Record, damped bool, now time.Time) (next Record, keep bool) {
 	return old, damped && old.isRecent(now)
 }
 
-// observe returns the record for a finding, and whether it needs a person's attention anew.
+// observe returns the new record for the finding f. If found is set, old is the stored record with the
+// same key. raised reports that the condition needs a person's attention again: it is new, has returned,
+// has become worse, or has recurred after it was acknowledged.
 func observe(old Record, found bool, source api.ConditionSource, f Finding, now time.Time) (next Record, raised bool) {
-	next = Record{Occurrence: f.Occurrence, Condition: api.Condition{
-		Source: source, Key: f.Key, Severity: f.Severity, OneTime: f.OneTime, Message: f.Message, Remedy: f.Remedy,
-		Since: now, ObservedAt: now,
-	}, Damping: Damping{Phase: Found, PhaseSince: now}}
-	worse, again := rank(f.Severity) < rank(old.Severity), f.Occurrence != old.Occurrence
-	milder := rank(f.Severity) > rank(old.Severity)
-	switch {
-	case !found:
+	next = Record{
+		Condition: api.Condition{
+			Source: source, Key: f.Key, Severity: f.Severity, OneTime: f.OneTime, Message: f.Message, Remedy: f.Remedy,
+			Since: now, ObservedAt: now,
+		},
+		Occurrence: f.Occurrence,
+		Damping:    Damping{Phase: Found, PhaseSince: now},
+	}
+	if !found {
 		return next, true
+	}
+	worse := rank(f.Severity) < rank(old.Severity)
+	milder := rank(f.Severity) > rank(old.Severity)
+	recurred := f.Occurrence != old.Occurrence
+
+	// Set the phase, and note whether the condition is flapping.
+	isEased := milder || (old.Phase == Eased && !worse)
+	switch {
 	case f.OneTime:
 		next.Damping = Damping{Phase: Found, PhaseSince: old.PhaseSince}
-	case old.Phase != Gone && (milder || old.Phase == Eased && !worse):
+	case old.Phase != Gone && isEased:
 		next.Damping = old.enter(Eased, now)
 	default:
-		if next.Damping = old.enter(Found, now); next.Returns >= firstHeldReturn && next.isRecent(now) {
+		next.Damping = old.enter(Found, now)
+		if next.Returns >= firstHeldReturn && next.isRecent(now) {
 			next.Message += intermittentNote
 		}
 	}
+
+	// Decide whether to raise the condition again, and whether its acknowledgement still applies.
+	isSameFault := !worse && !recurred
 	switch {
 	case old.Phase == Gone:
-		if !worse && !again && !f.OneTime && now.Sub(old.PhaseSince) < acknowledgementGrace {
+		if isSameFault && !f.OneTime && now.Sub(old.PhaseSince) < acknowledgementGrace {
 			next.Acknowledged = old.Acknowledged
 		}
 		return next, true
-	case old.Ended() && (worse || again || !f.OneTime):
-		return next, true
-	case old.Ended():
+	case old.Ended() && isSameFault && f.OneTime: // the source repeats an event that was acknowledged
 		old.ObservedAt = now
 		return old, false
-	case old.OneTime && milder: // a milder event must not hide one that nobody has seen
+	case old.Ended():
+		return next, true
+	case old.OneTime && milder: // a milder event must not hide a worse event that nobody has acknowledged
 		next.Severity, next.Message, next.Remedy = old.Severity, old.Message, old.Remedy
 	}
 	next.Since = old.Since
-	if worse || again && old.Acknowledged != nil {
+	if worse || (recurred && old.Acknowledged != nil) {
 		return next, true
 	}
 	next.Acknowledged = old.Acknowledged
 	return next, false
 }
 
+// skips reports whether key belongs to a part that the report could not check.
 func (r Report) skips(key string) bool {
 	for prefix := range r.Unchecked {
 		if strings.HasPrefix(key, cleanKey(prefix)) {
@@ -215,6 +248,7 @@ func (r Report) skips(key string) bool {
 	return false
 }
 
+// rank orders severities. A lower rank is more severe.
 func rank(s api.Severity) int {
 	if s == api.SeverityCritical {
 		return 0
@@ -222,6 +256,8 @@ func rank(s api.Severity) int {
 	return 1
 }
 
+// byImportance orders records for keeping: critical conditions, then warnings, then conditions that have
+// gone away, each with the newest first.
 func byImportance(a, b Record) int {
 	weight := func(r Record) int {
 		if r.Phase == Gone {
@@ -236,23 +272,30 @@ func byImportance(a, b Record) int {
 func normalize(findings []Finding) []Finding {
 	all := slices.Clone(findings)
 	slices.SortStableFunc(all, func(a, b Finding) int { return rank(a.Severity) - rank(b.Severity) })
-	seen, unique := map[string]bool{}, all[:0]
+	seen := map[string]bool{}
+	unique := all[:0]
 	for _, f := range all {
-		if f.Key = cmp.Or(cleanKey(f.Key), "unnamed"); seen[f.Key] {
+		f.Key = cmp.Or(cleanKey(f.Key), "unnamed")
+		if seen[f.Key] {
 			continue
 		}
 		if f.Severity != api.SeverityCritical {
 			f.Severity = api.SeverityWarning
 		}
-		f.Message, f.Remedy, f.Occurrence = cleanText(f.Message), cleanText(f.Remedy), cleanText(f.Occurrence)
-		seen[f.Key], unique = true, append(unique, f)
+		f.Message = cleanText(f.Message)
+		f.Remedy = cleanText(f.Remedy)
+		f.Occurrence = cleanText(f.Occurrence)
+		seen[f.Key] = true
+		unique = append(unique, f)
 	}
 	return unique
 }
 
+// cleanKey shortens key and replaces unsafe characters with hyphens, so that operators can type it in a shell.
 func cleanKey(key string) string {
 	key = strings.Map(func(r rune) rune {
-		if 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("/._:+", r) {
+		switch {
+		case 'a' <= r && r <= 'z', 'A' <= r && r <= 'Z', '0' <= r && r <= '9', strings.ContainsRune("/._:+", r):
 			return r
 		}
 		return '-'
@@ -262,9 +305,10 @@ func cleanKey(key string) string {
 
 func cleanText(s string) string { return CleanText(s, maxText) }
 
-// CleanText returns a machine's text on one line of at most limit bytes.
+// CleanText turns untrusted text from a machine into one line of at most limit bytes.
 func CleanText(s string, limit int) string {
-	if s = strings.TrimSpace(api.OneLine(s)); len(s) > limit {
+	s = strings.TrimSpace(api.OneLine(s))
+	if len(s) > limit {
 		return strings.ToValidUTF8(s[:limit-3], "") + "..."
 	}
 	return s

@@ -206,9 +206,9 @@ func TestRepairOfAFlappingCondition(t *testing.T) {
 		{13 * time.Minute, cool, "critical acknowledged"},
 		{0, cool, "cleared"},
 		{time.Hour, hot, "raised critical"},
-		{recall, hot, "critical"},
+		{flapWindow, hot, "critical"},
 		{0, cool, "cleared"}, // it had become steady
-		{recall, cool, ""},
+		{flapWindow, cool, ""},
 	} {
 		m.now = m.now.Add(step.after)
 		if got := m.report(step.report); got != step.want {

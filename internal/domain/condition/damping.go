@@ -3,47 +3,54 @@ package condition
 import (
 	"strings"
 	"time"
+
+	"muster.internal/internal/domain/backoff"
 )
 
-// A lasting condition ends with the first report that lacks it, so that a repair shows at once. One that keeps
-// returning is held instead: it stays until it has been absent for a time that doubles with each return.
+// A condition that is not a one-time event normally ends with the first report that lacks it, so that
+// a repair shows at once. A flapping condition is held instead: it is still shown until it has been
+// absent for a time that doubles with each return.
 const (
-	// recall is how long an ended condition is remembered, and the longest hold. A condition that lasts this
-	// long is steady again.
-	recall = 4 * time.Hour
-	// Holds begin with this return, because a single one may be a second fault, or a repair that failed.
+	// flapWindow is how long an ended condition is remembered, and the longest hold. A condition that stays
+	// in one phase for this long no longer counts as flapping.
+	flapWindow = 4 * time.Hour
+	// firstHeldReturn is how often a condition must have returned before it is held. A single return may
+	// just be a second fault, or a repair that failed.
 	firstHeldReturn = 2
-	firstHold       = 15 * time.Minute
+	// firstHold is the length of the first hold.
+	firstHold = 15 * time.Minute
 	// acknowledgementGrace is the longest absence that an acknowledgement survives.
 	acknowledgementGrace = time.Hour
 )
 
-// The notes after the message of a condition that keeps returning.
+// These notes are appended to the message of a flapping condition.
 const (
 	intermittentNote = " (comes and goes)"
 	heldNote         = " (comes and goes; not at the last check)"
 )
 
-// A Phase says how a lasting condition relates to the last report of its source.
+// A Phase says how a condition relates to the last report of its source.
 type Phase string
 
 const (
-	Found Phase = "found"
+	Found Phase = "found" // listed in the last report
 	Held  Phase = "held"  // absent or milder, and still shown as it was
 	Eased Phase = "eased" // a warning that was critical
 	Gone  Phase = "gone"  // ended, and remembered in case it returns
 )
 
-// Damping is the recent past of a lasting condition.
+// Damping is the recent history of a condition, which is used to detect flapping.
 type Damping struct {
 	Phase      Phase
 	PhaseSince time.Time
-	Returns    int // how often it has returned, or become critical again, in close succession
+	Returns    int // how often the condition has returned, or become critical again, in close succession
 }
 
-func (d Damping) isRecent(now time.Time) bool { return now.Sub(d.PhaseSince) < recall }
+func (d Damping) isRecent(now time.Time) bool { return now.Sub(d.PhaseSince) < flapWindow }
 
-// enter returns the damping of a condition that is in phase p at the time now.
+// enter returns d after the condition has moved to phase p at the time now. Moving back to Found counts
+// as a return, and the count restarts if the previous phase lasted for flapWindow. Neither applies to a
+// condition that was Held, because to operators it never went away.
 func (d Damping) enter(p Phase, now time.Time) Damping {
 	switch {
 	case p == d.Phase:
@@ -56,8 +63,8 @@ func (d Damping) enter(p Phase, now time.Time) Damping {
 	return Damping{p, now, d.Returns}
 }
 
-// hold is for a lasting condition that its source finds milder, or no longer. It returns the record to
-// store if the condition is to stay as it was.
+// hold decides whether a condition is still shown unchanged although its source now finds it milder, or
+// does not find it at all. If stays is true, the condition is flapping, and the result is the record to store.
 func (r Record) hold(now time.Time) (_ Record, stays bool) {
 	if r.Phase != Found && r.Phase != Held {
 		return r, false
@@ -68,5 +75,8 @@ func (r Record) hold(now time.Time) (_ Record, stays bool) {
 		r.Message = strings.TrimSuffix(r.Message, intermittentNote) + heldNote
 	}
 	doublings := r.Returns - firstHeldReturn
-	return r, doublings >= 0 && now.Sub(r.PhaseSince) < min(firstHold<<min(doublings, 8), recall)
+	if doublings < 0 {
+		return r, false // the condition has not returned often enough to count as flapping
+	}
+	return r, now.Sub(r.PhaseSince) < backoff.Delay(firstHold, flapWindow, doublings)
 }

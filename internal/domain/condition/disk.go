@@ -14,12 +14,12 @@ const poolKey = "pool"
 
 // Storage is what is known about the disks of a node.
 type Storage struct {
-	Adopted []api.NodeDisk // those in service, with their health and slots
+	Adopted []api.NodeDisk // the disks in service, with their health and slots
 	Unused  []UnusedDisk
-	// Pool is nil if it is unknown, or if the node has none. HasPool tells these apart.
+	// Pool is nil if the pool's state is unknown, or if the node has no pool. HasPool tells these apart.
 	Pool    *inventory.Pool
 	HasPool bool
-	// Recovering means that the pool was degraded, and has not been seen whole and idle since.
+	// Recovering means that the pool was degraded, and has not yet been seen with its repair finished.
 	Recovering bool
 }
 
@@ -29,8 +29,9 @@ type UnusedDisk struct {
 	Health               api.DiskHealth
 }
 
-// DiskKey returns the key of the condition of an adopted disk. That is the disk's name, or its identity if
-// another disk in service has the same name, as the namespaces of one drive do.
+// DiskKey returns the key for the condition of the adopted disk d. all lists the node's disks. The key
+// is the disk's name, or its identity if the name is ambiguous. For example, the namespaces of one NVMe
+// drive have the same name.
 func DiskKey(d api.NodeDisk, all []api.NodeDisk) string {
 	key := cleanKey(d.Disk.Name())
 	isShared := slices.ContainsFunc(all, func(o api.NodeDisk) bool {
@@ -45,8 +46,9 @@ func DiskKey(d api.NodeDisk, all []api.NodeDisk) string {
 // keyOf is DiskKey for a disk that is not adopted.
 func (s Storage) keyOf(u UnusedDisk) string {
 	key := cleanKey(u.Name)
-	isShared := slices.ContainsFunc(s.Adopted, func(d api.NodeDisk) bool { return cleanKey(d.Disk.Name()) == key }) ||
-		slices.ContainsFunc(s.Unused, func(o UnusedDisk) bool { return o.Identity != u.Identity && cleanKey(o.Name) == key })
+	adoptedHasKey := func(d api.NodeDisk) bool { return cleanKey(d.Disk.Name()) == key }
+	otherHasKey := func(o UnusedDisk) bool { return o.Identity != u.Identity && cleanKey(o.Name) == key }
+	isShared := slices.ContainsFunc(s.Adopted, adoptedHasKey) || slices.ContainsFunc(s.Unused, otherHasKey)
 	if isShared || key == poolKey || key == "" {
 		return u.Identity
 	}
@@ -54,10 +56,10 @@ func (s Storage) keyOf(u UnusedDisk) string {
 }
 
 // OfStorage returns the conditions of a node's disks and pool. Only a threat to the pool is critical, because
-// everything on the node depends on that. The planner avoids any other failing or missing disk by itself.
+// everything on the node depends on the pool. The planner avoids any other failing or missing disk by itself.
 func OfStorage(s Storage) Report {
 	r := Report{Source: api.SourceDisk, Unchecked: map[string]string{}}
-	var verdicts []api.DiskHealth
+	var verdicts []api.DiskHealth // the health of each attached disk
 	for _, d := range s.Adopted {
 		if d.Policy == api.DiskPolicyExpunged {
 			continue
@@ -71,7 +73,8 @@ func OfStorage(s Storage) Report {
 		}
 	}
 	for _, u := range s.Unused {
-		if verdicts = append(verdicts, u.Health); u.Health.Failing() {
+		verdicts = append(verdicts, u.Health)
+		if u.Health.Failing() {
 			r.Findings = append(r.Findings, Finding{
 				Key: s.keyOf(u), Severity: api.SeverityWarning, Occurrence: "unused",
 				Message: "disk " + cmp.Or(u.Name, u.Identity) + inSlot(u.Slot) + ", which muster does not use, is failing: " + u.Health.Reason,
@@ -79,14 +82,17 @@ func OfStorage(s Storage) Report {
 			})
 		}
 	}
+
+	// Report the disks whose health is unknown as unchecked.
 	total := len(verdicts)
-	verdicts = slices.DeleteFunc(verdicts, func(h api.DiskHealth) bool {
+	unknown := slices.DeleteFunc(verdicts, func(h api.DiskHealth) bool {
 		return h.Faulty() || h.Condition == api.DiskHealthy
 	})
-	if len(verdicts) > 0 {
+	if len(unknown) > 0 {
 		r.Unchecked["verdicts"] = fmt.Sprintf("no verdict on %d of %s: %s",
-			len(verdicts), api.Count(total, "disk"), cmp.Or(verdicts[0].Reason, "the first check has not ended"))
+			len(unknown), api.Count(total, "disk"), cmp.Or(unknown[0].Reason, "the first check has not ended"))
 	}
+
 	switch p := s.Pool; {
 	case p == nil && s.HasPool:
 		r.Unchecked[poolKey] = "the agent has not reported the state of the pool"
@@ -102,10 +108,10 @@ func OfStorage(s Storage) Report {
 	return r
 }
 
+// ofAdoptedDisk returns the finding for a disk that is unusable, missing or faulty. The caller sets its key.
 func ofAdoptedDisk(d api.NodeDisk) (f Finding, found bool) {
 	disk := "disk " + d.Disk.Name() + inSlot(d.Slot)
-	f = Finding{Severity: api.SeverityWarning,
-		Remedy: "replace it; muster status gives the command"}
+	f = Finding{Severity: api.SeverityWarning, Remedy: "replace it; muster status gives the command"}
 	if d.Member && (d.MissingSince != nil || d.Health.Failing()) {
 		f.Severity = api.SeverityCritical
 	}
@@ -113,17 +119,20 @@ func ofAdoptedDisk(d api.NodeDisk) (f Finding, found bool) {
 	case unusable != "":
 		f.Message, f.Occurrence = disk+" is unusable: "+unusable, "missing"
 	case d.MissingSince != nil:
-		f.Message, f.Remedy, f.Occurrence = disk+" is missing", "reconnect or "+f.Remedy, "missing"
+		f.Message, f.Occurrence = disk+" is missing", "missing"
+		f.Remedy = "reconnect or " + f.Remedy
 	case d.Health.Failing():
 		f.Message, f.Occurrence = disk+" is failing: "+d.Health.Reason, "failing"
-	case d.Health.Faulty(): // the reason has the counts, so it changes when they grow
+	case d.Health.Faulty():
+		// The reason includes the error counts, so a higher count is a new occurrence.
 		f.Message, f.Occurrence = disk+" has a warning: "+d.Health.Reason, d.Health.Reason
 		f.Remedy = "replace it, or acknowledge this to hear of it again only if it gets worse"
 	}
 	return f, f.Message != ""
 }
 
-// poolFaults identifies what is wrong with a pool, without the progress of a repair.
+// poolFaults returns the Occurrence of a degraded pool's condition. It changes when the number of members
+// that are not online or the damage changes, but not as a repair progresses.
 func poolFaults(p *inventory.Pool) string {
 	out := 0
 	for _, g := range p.Groups {

@@ -24,7 +24,8 @@ var neverChecked = map[api.ConditionSource]string{
 	api.SourceBurnIn:     "it has had no burn-in",
 }
 
-// Checks returns a check for every source that applies to a machine, given the stored ones.
+// Checks returns a machine's stored checks, plus an unchecked entry for each source that should have
+// checked the machine and has not. A periodic check that is older than CheckTTL is marked unchecked too.
 func Checks(stored []api.ConditionCheck, now time.Time) []api.ConditionCheck {
 	all := make([]api.ConditionCheck, len(api.ConditionSources))
 	for i, source := range api.ConditionSources {
@@ -33,7 +34,8 @@ func Checks(stored []api.ConditionCheck, now time.Time) []api.ConditionCheck {
 			if c.Source != source {
 				continue
 			}
-			if all[i] = c; IsPeriodic(source) && now.Sub(c.CheckedAt) >= CheckTTL {
+			all[i] = c
+			if IsPeriodic(source) && now.Sub(c.CheckedAt) >= CheckTTL {
 				all[i].Unchecked = cmp.Or(c.Unchecked, "its last report is too old")
 			}
 		}
@@ -58,7 +60,8 @@ func Current(records []Record) []api.Condition {
 }
 
 // ByUrgency orders unacknowledged conditions first, and among those the critical ones and then the oldest.
-// A BMC's overall rating follows the others, which name the part.
+// Among equally urgent conditions, a BMC's overall health rating comes last, because the other conditions
+// name the faulty part.
 func ByUrgency(a, b api.Condition) int {
 	urgency := func(c api.Condition) int {
 		if c.Acknowledged != nil {

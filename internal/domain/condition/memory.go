@@ -8,7 +8,8 @@ import (
 	"muster.internal/api"
 )
 
-// correctedLimit is the number of corrected errors in one boot from which a DIMM is suspect. A few are normal.
+// correctedLimit is the number of corrected errors in one boot at which a DIMM gets a warning. A few
+// corrected errors are normal.
 const correctedLimit = 100
 
 // OfMemory returns the conditions that follow from a kernel's error counters. All are one-time events,
@@ -20,9 +21,10 @@ func OfMemory(e api.MemoryErrors) Report {
 			"mc": "the kernel counts no memory errors: it has no EDAC driver, or the memory has no ECC",
 		}
 	}
-	add := func(key string, s api.Severity, step int64, message, remedy string) {
+	// An acknowledged condition is raised again when its level changes, or when it appears in a later boot.
+	add := func(key string, s api.Severity, level int64, message, remedy string) {
 		r.Findings = append(r.Findings, Finding{
-			Key: key, Severity: s, OneTime: true, Message: message, Remedy: remedy, Occurrence: fmt.Sprint(step, " ", e.BootID),
+			Key: key, Severity: s, OneTime: true, Message: message, Remedy: remedy, Occurrence: fmt.Sprint(level, " ", e.BootID),
 		})
 	}
 	const findDIMM = "find the DIMM in the kernel's log or the BMC's event log"
@@ -35,19 +37,22 @@ func OfMemory(e api.MemoryErrors) Report {
 			add(c.Location+"/uncorrected", api.SeverityCritical, c.Uncorrected,
 				part+" had "+api.Count(c.Uncorrected, "uncorrectable error"), "drain the machine, then "+replace)
 		}
-		if c.Corrected >= correctedLimit { // it is news again at ten times the count
-			add(c.Location+"/corrected", api.SeverityWarning, int64(len(strconv.FormatInt(c.Corrected, 10))),
+		if c.Corrected >= correctedLimit {
+			level := len(strconv.FormatInt(c.Corrected, 10)) // rises with each power of ten
+			add(c.Location+"/corrected", api.SeverityWarning, int64(level),
 				part+" had "+api.Count(c.Corrected, "corrected error")+" in one boot", replace+" at the next opportunity")
 		}
 	}
-	if e.RetiredKiB > 0 { // it is news again at twice the size
-		add("retired", api.SeverityWarning, int64(bits.Len64(uint64(e.RetiredKiB))),
+	if e.RetiredKiB > 0 {
+		level := bits.Len64(uint64(e.RetiredKiB)) // rises with each power of two
+		add("retired", api.SeverityWarning, int64(level),
 			fmt.Sprintf("the kernel stopped using %d KiB of memory that had errors", e.RetiredKiB), findDIMM)
 	}
 	return r
 }
 
-// Occurrences returns a text that changes when r would raise a condition, and not with every count in a message.
+// Occurrences returns a fingerprint of the report's findings, for deciding whether a new report matters.
+// It changes when a fault appears or recurs, but not when only a count in a message changes.
 func (r Report) Occurrences() (text string) {
 	for _, f := range r.Findings {
 		text += f.Key + " " + f.Occurrence + "\n"

@@ -13,8 +13,8 @@ type Attached struct {
 	Firmware, Slot string
 	// Name is the serial number, WWN or path that selects only this disk on its node.
 	Name string
-	// Record is the node's record of the disk: the one in service, or else the newest.
-	// Its ID is empty if the node never adopted the disk.
+	// Record is the node's record of the disk. If there are several, it is the record in service, or
+	// else the newest. Its ID is empty if the node never adopted the disk.
 	Record api.NodeDisk
 }
 
@@ -23,7 +23,8 @@ func (d Attached) Hardware() api.HardwareDisk {
 	return api.HardwareDisk{Disk: d.Disk, Firmware: d.Firmware, Slot: d.Slot}
 }
 
-// InService reports whether the disk is known to be one that is in service on its node. It may be unusable.
+// InService reports whether the disk is unambiguously identified as a disk in service on its node. The
+// disk may still be unusable, as long as that is its only problem.
 func (d Attached) InService() bool {
 	return d.Record.State == api.DiskInService && d.Problem == d.Unusable
 }
@@ -32,26 +33,34 @@ func (d Attached) InService() bool {
 // records, which are ordered oldest first. A disk in service keeps the identity that it was
 // adopted under.
 func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
-	devices, byPath := make([]api.Disk, len(reported)), map[string]api.HardwareDisk{}
+	devices := make([]api.Disk, len(reported))
+	byPath := map[string]api.HardwareDisk{}
 	for i, d := range reported {
-		devices[i], byPath[d.Path] = d.Disk, d
+		devices[i] = d.Disk
+		byPath[d.Path] = d
 	}
 	identified := Identify(devices)
-	all, answering := make([]Attached, len(identified)), map[string][]*Attached{}
+
+	// Index the disks by every identity under which they could have been adopted.
+	all := make([]Attached, len(identified))
+	byIdentity := map[string][]*Attached{}
 	for i, name := range UniqueNames(identified) {
 		d := identified[i]
 		all[i] = Attached{Identified: d, Firmware: byPath[d.Path].Firmware, Slot: byPath[d.Path].Slot, Name: name}
 		for _, identity := range d.Identities() {
-			answering[identity] = append(answering[identity], &all[i])
+			byIdentity[identity] = append(byIdentity[identity], &all[i])
 		}
 	}
+
+	// Match each record. A newer record replaces an older one, unless the older one is in service.
 	for _, r := range records {
 		var matches []*Attached
-		for _, d := range answering[r.Disk.Identity()] {
+		for _, d := range byIdentity[r.Disk.Identity()] {
 			switch {
 			case d.Record.State == api.DiskInService:
 			case r.Disk.Matches(d.Disk):
-				d.Record, matches = r, append(matches, d)
+				d.Record = r
+				matches = append(matches, d)
 			default: // another disk with the same WWN
 				d.Disk = d.WithIdentity(d.PreciseIdentity())
 			}
@@ -61,7 +70,8 @@ func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
 		}
 		if len(matches) == 0 {
 			if i := slices.IndexFunc(all, func(d Attached) bool { return d.isRemnantOf(r.Disk) }); i >= 0 {
-				all[i].Record, matches = r, []*Attached{&all[i]}
+				all[i].Record = r
+				matches = []*Attached{&all[i]}
 			}
 		}
 		assignIdentity(r, matches)
@@ -69,18 +79,22 @@ func Recognize(reported []api.HardwareDisk, records []api.NodeDisk) []Attached {
 	return all
 }
 
-// isRemnantOf reports whether d is what is left of a disk that has lost its WWN with its capacity, as an
-// NVMe drive does with its namespace.
-func (d Attached) isRemnantOf(was api.Disk) bool {
-	return d.Unusable != "" && d.RealWWN() == "" && d.Record.State != api.DiskInService &&
-		d.RealSerial() != "" && serialIdentity(d.Disk) == serialIdentity(was)
+// isRemnantOf reports whether d is the adopted disk after a failure that took its WWN. An NVMe drive that
+// loses its namespace has neither a capacity nor a WWN, and can be recognized only by its serial number.
+func (d Attached) isRemnantOf(adopted api.Disk) bool {
+	if d.Unusable == "" || d.RealWWN() != "" || d.Record.State == api.DiskInService {
+		return false
+	}
+	return d.RealSerial() != "" && serialIdentity(d.Disk) == serialIdentity(adopted)
 }
 
-// assignIdentity gives the identity of a record to the disk that matches it. If several
-// do, none may be used.
+// assignIdentity gives the identity of a record to the disk that matches it. If several disks match,
+// each gets a Problem, so that none of them is used.
 func assignIdentity(r api.NodeDisk, matches []*Attached) {
 	if len(matches) == 1 {
-		matches[0].Disk, matches[0].Problem = matches[0].WithIdentity(r.Disk.Identity()), matches[0].Unusable
+		d := matches[0]
+		d.Disk = d.WithIdentity(r.Disk.Identity())
+		d.Problem = d.Unusable // the record has resolved any doubt about the disk's identity
 		return
 	}
 	var group []api.Disk

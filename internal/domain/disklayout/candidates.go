@@ -11,9 +11,11 @@ import (
 // ZonedReason is why a host-managed zoned drive is not used.
 const ZonedReason = "it is a host-managed zoned drive, which accepts only sequential writes"
 
-// chooseCandidates returns the disks that the layout rules may use, and the others with
-// their reasons.
-func chooseCandidates(disks []Identified, q api.SetupRequest, reserved []api.UnusedDisk) (candidates []api.Disk, unused []api.UnusedDisk, err error) {
+// chooseCandidates is like usableDisks, but returns an error if a candidate belongs to a pool that muster
+// did not create.
+func chooseCandidates(
+	disks []Identified, q api.SetupRequest, reserved []api.UnusedDisk,
+) (candidates []api.Disk, unused []api.UnusedDisk, err error) {
 	if candidates, unused, err = usableDisks(disks, q, reserved); err != nil {
 		return nil, nil, err
 	}
@@ -25,8 +27,12 @@ func chooseCandidates(disks []Identified, q api.SetupRequest, reserved []api.Unu
 	return candidates, unused, nil
 }
 
-// usableDisks is chooseCandidates without regard to the pools on the disks.
-func usableDisks(disks []Identified, q api.SetupRequest, reserved []api.UnusedDisk) (candidates []api.Disk, unused []api.UnusedDisk, err error) {
+// usableDisks returns the disks that a setup may use, and the other disks with the reason for leaving
+// each out. reserved lists the disks that belong to other machines. It returns an error if the request
+// selects a disk that cannot be used.
+func usableDisks(
+	disks []Identified, q api.SetupRequest, reserved []api.UnusedDisk,
+) (candidates []api.Disk, unused []api.UnusedDisk, err error) {
 	selected, err := resolveNames("disks", q.Disks, disks)
 	if err != nil {
 		return nil, nil, err
@@ -55,12 +61,14 @@ func usableDisks(disks []Identified, q api.SetupRequest, reserved []api.UnusedDi
 			candidates = append(candidates, d.Disk)
 		}
 	}
-	// The rules would take slow flash for an SSD, and make it the log of faster disks.
+
+	// The layout rules would mistake a slow eMMC or SD card for an SSD, and make it the log of faster disks.
 	isMMC := func(d api.Disk) bool { return d.Transport == "MMC" }
 	if others := slices.DeleteFunc(slices.Clone(candidates), isMMC); len(others) > 0 && len(selected) == 0 {
 		for _, d := range candidates {
 			if isMMC(d) {
-				unused = append(unused, api.UnusedDisk{Disk: d, Reason: "eMMC and SD cards are used only if selected, or if there is no other disk"})
+				const reason = "eMMC and SD cards are used only if selected, or if there is no other disk"
+				unused = append(unused, api.UnusedDisk{Disk: d, Reason: reason})
 			}
 		}
 		candidates = others
@@ -68,11 +76,13 @@ func usableDisks(disks []Identified, q api.SetupRequest, reserved []api.UnusedDi
 	return candidates, unused, nil
 }
 
-// protectedDisks returns the excluded or busy devices that lack an identifier. Such a device is never used,
-// but its data can still be reached through another path that has both.
+// protectedDisks returns the devices that are excluded or in use, and cannot be identified reliably.
+// Such a device is never used itself. But it may be a second path to a disk that another device with
+// complete identifiers also leads to, so that other device must not be used either.
 func protectedDisks(disks []Identified, excluded map[string]bool) []Identified {
 	return slices.DeleteFunc(slices.Clone(disks), func(d Identified) bool {
-		return d.Problem == "" || !excluded[d.Path] && len(AtRest(d.Disk).Contents) == len(d.Contents)
+		isInUse := len(AtRest(d.Disk).Contents) != len(d.Contents)
+		return d.Problem == "" || (!excluded[d.Path] && !isInUse)
 	})
 }
 
@@ -98,7 +108,8 @@ func resolveNames(field string, names []string, disks []Identified) (map[string]
 		case 1:
 			paths[found[0].Path] = true
 		default:
-			return nil, api.Invalid(field, "%.80q matches %d disks; name them as %s", name, len(found), strings.Join(namesAmong(found, disks), ", "))
+			return nil, api.Invalid(field, "%.80q matches %d disks; name them as %s",
+				name, len(found), strings.Join(namesAmong(found, disks), ", "))
 		}
 	}
 	return paths, nil

@@ -10,10 +10,11 @@ import (
 	"muster.internal/api"
 )
 
-// physicalDevices numbers the physical devices of a machine, and returns the number of
-// each disk by path.
+// physicalDevices maps the path of each disk to a number that identifies its physical device. Disks
+// with the same number, such as the namespaces of one NVMe drive, fail together.
 func physicalDevices(disks []api.Disk) map[string]int {
-	devices, firstWith := map[string]int{}, map[string]string{}
+	devices := map[string]int{}
+	firstWith := map[string]string{} // the path of the first disk that has each device key
 	for i, d := range disks {
 		devices[d.Path] = i
 		for _, key := range d.DeviceKeys() {
@@ -22,6 +23,7 @@ func physicalDevices(disks []api.Disk) map[string]int {
 				firstWith[key] = d.Path
 				continue
 			}
+			// The two disks share a key, so merge their devices.
 			from, to := devices[d.Path], devices[other]
 			for path, n := range devices {
 				if n == from {
@@ -37,18 +39,18 @@ func physicalDevices(disks []api.Disk) map[string]int {
 // rules see one disk for each device, so no vdev has two disks that fail together.
 type deviceGroups [][]Device
 
-// groupByDevice groups disks by their number in devices. A disk without one is a device
-// by itself.
+// groupByDevice groups the storage disks by physical device. devices is the result of physicalDevices.
+// A disk that is missing from devices forms a group by itself.
 func groupByDevice(storage []Device, devices map[string]int) (groups deviceGroups) {
-	at := map[int]int{}
+	groupIndex := map[int]int{} // by device number
 	for _, d := range storage {
 		n, numbered := devices[d.Name]
-		if i, seen := at[n]; numbered && seen {
+		if i, seen := groupIndex[n]; numbered && seen {
 			groups[i] = append(groups[i], d)
 			continue
 		}
 		if numbered {
-			at[n] = len(groups)
+			groupIndex[n] = len(groups)
 		}
 		groups = append(groups, []Device{d})
 	}
@@ -81,9 +83,10 @@ func (groups deviceGroups) leaveOutOtherDisks(r *Result) {
 	}
 }
 
-// addOtherDisks extends a pool of the devices' largest disks. It repeats each vdev with
-// the next disk of each of its devices, for as long as they all have one. The other disks
-// of a spare are spares.
+// addOtherDisks extends r, a pool that was planned with only the largest disk of each physical device.
+// For each redundant vdev, it adds a vdev of the same type from the second disks of the same devices,
+// then from the third disks, and so on, while all those devices have another disk. If a device's largest
+// disk is a spare, its other disks become spares too. All remaining disks are marked as unused.
 func (groups deviceGroups) addOtherDisks(r *Result) {
 	groups.leaveOutOtherDisks(r)
 	use := func(disks []Device) {
@@ -92,7 +95,10 @@ func (groups deviceGroups) addOtherDisks(r *Result) {
 		}
 	}
 	for _, v := range slices.Clone(r.VDevs) {
-		for n := 1; v.Type != ""; n++ {
+		if v.Type == "" {
+			continue // a pool of a single disk is not extended
+		}
+		for n := 1; ; n++ {
 			next := groups.nthDisks(v.Devices, n)
 			if next == nil {
 				break
@@ -109,7 +115,8 @@ func (groups deviceGroups) addOtherDisks(r *Result) {
 	}
 }
 
-// nthDisks returns disk n of each of the devices, sorted by size, or nil if one has too few.
+// nthDisks returns the disk with index n on each of the physical devices that the disks in largest are
+// on, sorted by size. It returns nil if any of those devices has too few disks.
 func (groups deviceGroups) nthDisks(largest []Device, n int) (disks []Device) {
 	for _, d := range largest {
 		all := groups.disksOf(d)
@@ -127,10 +134,12 @@ func dataDisks(v VDev) int {
 	if v.Type == "mirror" {
 		return 1
 	}
-	return len(v.Devices) - map[string]int{"raidz": 1, "raidz2": 2, "raidz3": 3}[v.Type]
+	parity := map[string]int{"raidz": 1, "raidz2": 2, "raidz3": 3}
+	return len(v.Devices) - parity[v.Type]
 }
 
-// explain adds to a refusal which disks were counted as one.
+// explain appends to a *Refusal the disks that counted as one because they share a physical device.
+// It returns other errors unchanged.
 func (groups deviceGroups) explain(err error) error {
 	var refused *Refusal
 	if !errors.As(err, &refused) {

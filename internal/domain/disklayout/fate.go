@@ -12,7 +12,8 @@ type Fate string
 const (
 	Untouched Fate = "left untouched"
 	Destroyed Fate = "will be destroyed"
-	// DestroyedWithOldPool is for a disk that the plan does not use. A rebuild destroys the old pool whole.
+	// DestroyedWithOldPool applies to a disk that the plan does not use, but that holds part of the
+	// machine's old pool. A rebuild destroys that pool on all its disks.
 	DestroyedWithOldPool Fate = "destroyed with the old pool"
 )
 
@@ -50,7 +51,7 @@ func DestroysData(p api.SetupPlan) bool {
 }
 
 // DisksWithData returns the disks of a plan's machine that hold data or could not be read, whether
-// the plan uses them or not. Removable ones that it leaves untouched do not count, because the empty
+// the plan uses them or not. Removable disks that stay untouched do not count, because the empty
 // virtual drives of a BMC cannot be read.
 func DisksWithData(p api.SetupPlan) []api.Disk {
 	all := p.Members()

@@ -62,7 +62,8 @@ func describeContents(d api.Disk) string {
 		all = append(all, s)
 	}
 	slices.Sort(all)
-	if all = slices.Compact(all); len(all) == 0 {
+	all = slices.Compact(all)
+	if len(all) == 0 {
 		return "nothing"
 	}
 	return strings.Join(all, ", ")
@@ -83,12 +84,16 @@ type Identified struct {
 func Identify(devices []api.Disk) []Identified {
 	sorted := slices.Clone(devices)
 	slices.SortStableFunc(sorted, func(a, b api.Disk) int { return comparePaths(a.Path, b.Path) })
-	byIdentifiers, byWWN, bySerial := map[string][]api.Disk{}, map[string][]api.Disk{}, map[string][]api.Disk{}
+
+	// Index the devices by their identifiers.
+	byIdentifiers := map[string][]api.Disk{}
+	byWWN := map[string][]api.Disk{}
+	bySerial := map[string][]api.Disk{}
 	for i := range sorted {
 		sorted[i].KnownAs = "" // only the control plane assigns identities
 		d := sorted[i]
-		if d.Unusable != "" { // it cannot be mistaken for another, because nothing can be written to it
-			continue
+		if d.Unusable != "" {
+			continue // nothing can be written to this device, so it makes no other device ambiguous
 		}
 		byIdentifiers[identifiers(d)] = append(byIdentifiers[identifiers(d)], d)
 		byWWN[d.RealWWN()] = append(byWWN[d.RealWWN()], d)
@@ -99,45 +104,48 @@ func Identify(devices []api.Disk) []Identified {
 	for key, same := range byIdentifiers {
 		disagreements[key] = disagreement(same)
 	}
+
+	// Merge the paths of each disk, or record why a device cannot be identified.
 	var all []Identified
 	merged := map[string]bool{}
 	for _, d := range sorted {
 		key := identifiers(d)
-		same, wwn, serial := byIdentifiers[key], d.RealWWN(), d.RealSerial()
-		k := Identified{Disk: d}
+		same := byIdentifiers[key]
+		wwn, serial := d.RealWWN(), d.RealSerial()
+		disk := Identified{Disk: d}
 		switch {
 		case d.Unusable != "":
-			k.Problem = d.Unusable
+			disk.Problem = d.Unusable
 		case merged[key]:
-			continue
+			continue // this is another path to a disk that is already listed
 		case wwn == "" && serial == "":
-			k.Problem = "it cannot be identified reliably: it has no WWN or serial number"
+			disk.Problem = "it cannot be identified reliably: it has no WWN or serial number"
 			if d.WWN != "" || d.Serial != "" {
-				k.Problem += ", only a placeholder that other disks report too"
+				disk.Problem += ", only a placeholder that other disks report too"
 			}
-			k.Problem += serialNumberAdvice(d)
+			disk.Problem += serialNumberAdvice(d)
 		case wwn == "" && len(bySerial[serialIdentity(d)]) > 1:
-			k.Problem = ambiguity(d, bySerial[serialIdentity(d)], "the same serial number, and it has no WWN")
+			disk.Problem = ambiguity(d, bySerial[serialIdentity(d)], "the same serial number, and it has no WWN")
 		case serial == "" && len(byWWN[wwn]) > 1:
-			k.Problem = ambiguity(d, byWWN[wwn], "the same WWN, and it has no serial number")
+			disk.Problem = ambiguity(d, byWWN[wwn], "the same WWN, and it has no serial number")
 		case disagreements[key] != "":
-			k.Problem = ambiguity(d, same, "the same WWN and serial number, but a different "+disagreements[key])
+			disk.Problem = ambiguity(d, same, "the same WWN and serial number, but a different "+disagreements[key])
 		default:
-			if len(byWWN[wwn]) > len(same) {
-				k.Disk = d.WithIdentity(d.PreciseIdentity())
+			if len(byWWN[wwn]) > len(same) { // the WWN alone does not identify the disk
+				disk.Disk = d.WithIdentity(d.PreciseIdentity())
 			}
 			if len(same) > 1 {
-				k.Paths, k.Contents = union(same)
+				disk.Paths, disk.Contents = union(same)
 			}
 			merged[key] = true
 		}
-		all = append(all, k)
+		all = append(all, disk)
 	}
 	return all
 }
 
-// serialNumberAdvice says how to give a virtual disk an identifier, as the end of a
-// Problem. Hypervisors set none by default. It returns "" for other disks.
+// serialNumberAdvice returns a sentence to append to a Problem, which says how to give a virtual disk
+// a serial number. Hypervisors set none by default. The result is "" for other disks.
 func serialNumberAdvice(d api.Disk) string {
 	switch label := strings.ToLower(d.Vendor + " " + d.Model); {
 	case d.Transport == "virtio" || strings.Contains(label, "qemu"):
@@ -161,12 +169,16 @@ func identifiers(d api.Disk) string {
 // are different disks.
 func mayBeSameDisk(a, b api.Disk) bool {
 	switch {
-	case a.Size != b.Size || a.NVMeController() != "" && a.NVMeController() == b.NVMeController():
+	case a.Size != b.Size:
 		return false
+	case a.NVMeController() != "" && a.NVMeController() == b.NVMeController():
+		return false // they are two namespaces of one controller
 	case a.RealWWN() == "" || b.RealWWN() == "":
 		return a.RealSerial() != "" && a.RealSerial() == b.RealSerial()
+	case a.RealWWN() != b.RealWWN():
+		return false
 	}
-	return a.RealWWN() == b.RealWWN() && (a.RealSerial() == "" || b.RealSerial() == "" || a.RealSerial() == b.RealSerial())
+	return a.RealSerial() == "" || b.RealSerial() == "" || a.RealSerial() == b.RealSerial()
 }
 
 // serialIdentity returns the identity that d would have without a WWN.
@@ -174,12 +186,14 @@ func serialIdentity(d api.Disk) string {
 	return api.Disk{Vendor: d.Vendor, Model: d.Model, Serial: d.Serial}.Identity()
 }
 
-// disagreement names the evidence that devices are not paths to one disk, or returns "".
+// disagreement names a property, such as "size", which shows that the devices are not all paths to one
+// disk. It returns "" if they may be.
 func disagreement(devices []api.Disk) string {
-	first, controllers := devices[0], map[string]bool{}
 	if len(devices) == 1 {
 		return ""
 	}
+	first := devices[0]
+	controllers := map[string]bool{}
 	contents := describeContents(AtRest(first))
 	for _, d := range devices {
 		controller := d.NVMeController()
@@ -198,7 +212,8 @@ func disagreement(devices []api.Disk) string {
 	return ""
 }
 
-// ambiguity describes the other members of a group that includes d.
+// ambiguity returns the Problem of a disk d that cannot be told apart from the other disks in group.
+// group includes d. evidence says what the disks have in common.
 func ambiguity(d api.Disk, group []api.Disk, evidence string) string {
 	others := slices.Clone(group[:min(len(group), maxListedPaths+1)])
 	if i := slices.IndexFunc(others, func(o api.Disk) bool { return o.Path == d.Path }); i >= 0 {
@@ -212,7 +227,8 @@ const maxListedPaths = 4
 
 func listPaths(disks []api.Disk) string { return listFirstPaths(disks, len(disks)) }
 
-// listFirstPaths names the first few of total disks.
+// listFirstPaths lists the paths of the first few disks and counts the rest. total is the number of all
+// disks, of which first may hold only the beginning.
 func listFirstPaths(first []api.Disk, total int) string {
 	var paths []string
 	for _, d := range first[:min(len(first), maxListedPaths)] {
@@ -248,7 +264,8 @@ func UniqueNames(disks []Identified) []string {
 	names := make([]string, len(disks))
 	for i, d := range disks {
 		switch serial, wwn := d.RealSerial(), d.RealWWN(); {
-		case serial != "" && serials[serial] == 1 && !strings.ContainsAny(serial, `,"`): // these separate names on the command line
+		// A name with a comma or a quote could not be given in a list on the command line.
+		case serial != "" && serials[serial] == 1 && !strings.ContainsAny(serial, `,"`):
 			names[i] = strings.TrimSpace(d.Serial)
 		case wwn != "" && wwns[wwn] == 1:
 			names[i] = d.WWN
@@ -259,7 +276,8 @@ func UniqueNames(disks []Identified) []string {
 	return names
 }
 
-// union returns all paths of the devices, and the contents of the first with those that the others add.
+// union merges devices that are paths to one disk. It returns all their paths, and the contents of the
+// first device followed by any further contents that the other devices report.
 func union(devices []api.Disk) (paths []string, contents []api.Content) {
 	seen := map[api.Content]bool{}
 	for i, d := range devices {

@@ -10,7 +10,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// RealizeInstall is Realize for a cloud image. The plan has one disk, and the caller adds the image.
+// RealizeInstall is like Realize, but plans writing a cloud image to one disk instead of building a pool.
+// The caller records the image in the plan.
 func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequest, image api.DiskImage,
 	reserved ...api.UnusedDisk) (api.SetupPlan, error) {
 	if err := checkInstallRequest(q); err != nil {
@@ -27,7 +28,9 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 	if len(candidates) == 0 {
 		return api.SetupPlan{}, api.Invalid("disks", "the machine has no disk for the image%s", describeLeftOut(unused))
 	}
-	// With the system disk failing or reserved, the only candidate could be a data disk.
+
+	// If the system disk was left out because it is failing or reserved, the only candidate could be a
+	// data disk. So chooseTarget must know about the disks that were left out.
 	hasOthers := len(q.Disks) == 0 && slices.ContainsFunc(unused, func(u api.UnusedDisk) bool { return !u.Removable })
 	target, err := chooseTarget(candidates, image, hasOthers)
 	if err != nil {
@@ -42,6 +45,7 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 	if err := resolveConflicts(unused, identified, q, image, reserved); err != nil {
 		return api.SetupPlan{}, err
 	}
+
 	p := api.SetupPlan{
 		ServerUUID: serverUUID, Serial: serial, Hostname: q.Hostname, Rebuild: q.Rebuild,
 		Layout: "single", VDevs: []api.VDev{{Disks: []api.Disk{target}}}, Unused: sortUnused(unused),
@@ -51,13 +55,18 @@ func RealizeInstall(serverUUID, serial string, disks []api.Disk, q api.SetupRequ
 	return p, checkForeign(target)
 }
 
+// checkInstallRequest rejects the options that do not apply to a cloud image, and an invalid hostname.
 func checkInstallRequest(q api.SetupRequest) error {
 	for _, option := range []struct {
 		field string
 		set   bool
 	}{
-		{"pool", q.Pool != ""}, {"layout", q.Layout != "" && q.Layout != "single"}, {"spares", q.Spares != nil},
-		{"width", q.Width != nil}, {"no_cache", q.NoCache}, {"disk_compress", q.Compression != ""},
+		{"pool", q.Pool != ""},
+		{"layout", q.Layout != "" && q.Layout != "single"},
+		{"spares", q.Spares != nil},
+		{"width", q.Width != nil},
+		{"no_cache", q.NoCache},
+		{"disk_compress", q.Compression != ""},
 	} {
 		if option.set {
 			return api.Invalid(option.field, "applies only to a pool, and a cloud image is written to one disk as it is; leave it out")
@@ -72,9 +81,10 @@ func checkInstallRequest(q api.SetupRequest) error {
 	return nil
 }
 
-// chooseTarget returns the disk of an earlier installation, or the only disk, or the smallest
-// that fits if all are empty. It never guesses which of several disks holds data worth keeping.
-// hasOthers means that the machine has disks besides the candidates, and none was selected.
+// chooseTarget returns the disk to write the image to: the disk of an earlier installation, or the only
+// disk, or, if all are empty, the smallest that fits. It never guesses which of several disks holds data
+// worth keeping. hasOthers means that the machine has disks besides the candidates, and that the operator
+// selected no disk.
 func chooseTarget(candidates []api.Disk, image api.DiskImage, hasOthers bool) (api.Disk, error) {
 	if seeded := slices.DeleteFunc(slices.Clone(candidates), func(d api.Disk) bool { return !HoldsSeed(d) }); len(seeded) > 0 {
 		candidates, hasOthers = seeded, false
@@ -91,7 +101,9 @@ func chooseTarget(candidates []api.Disk, image api.DiskImage, hasOthers bool) (a
 		return api.Disk{}, api.Invalid("disks", "the image fits no disk%s; use another disk, or an image that fits",
 			describeLeftOut(misfits))
 	}
-	if (len(candidates) > 1 || hasOthers) && slices.ContainsFunc(candidates, func(d api.Disk) bool { return len(d.Contents) > 0 }) {
+
+	hasSeveralDisks := len(candidates) > 1 || hasOthers
+	if hasSeveralDisks && slices.ContainsFunc(candidates, func(d api.Disk) bool { return len(d.Contents) > 0 }) {
 		var choices []string
 		for _, d := range candidates {
 			state := "empty"
@@ -103,7 +115,8 @@ func chooseTarget(candidates []api.Disk, image api.DiskImage, hasOthers bool) (a
 			}
 			choices = append(choices, fmt.Sprintf("%s, %s, %s", describe(d), display.Size(d.Size), state))
 		}
-		return api.Disk{}, api.Invalid("disks", "the machine has several disks, and not all are empty; select the one to overwrite (--disks): %s", strings.Join(choices, "; "))
+		return api.Disk{}, api.Invalid("disks", "the machine has several disks, and not all are empty; "+
+			"select the one to overwrite (--disks): %s", strings.Join(choices, "; "))
 	}
 	return candidates[smallest], nil
 }
@@ -121,10 +134,12 @@ func misfit(d api.Disk, image api.DiskImage) string {
 	return ""
 }
 
-// SectorSize returns the size in bytes that the field SectorSize of a disk or an image stands for.
+// SectorSize returns the sector size in bytes, given the SectorSize field of a disk or an image, in
+// which 0 means 512.
 func SectorSize(field int) int64 { return int64(cmp.Or(field, 512)) }
 
-// installWarnings names the other disks that may be a better choice.
+// installWarnings warns about each smaller disk that would have been chosen for the image, if its
+// sector size matched the image's.
 func installWarnings(p api.SetupPlan, image api.DiskImage) (all []string) {
 	for _, u := range p.Unused {
 		if u.Reason == misfit(u.Disk, image) && u.Size >= image.Size+api.InstallOverhead &&
@@ -137,20 +152,23 @@ func installWarnings(p api.SetupPlan, image api.DiskImage) (all []string) {
 	return all
 }
 
-// diskRequirements returns the requirements of a plan whose disk fits, and whose other disks have no known conflict.
+// diskRequirements returns the state of the plan's disk requirements. The caller has already checked that
+// the image fits the system disk, and that no other disk has a known conflict with the image. This
+// function adds the disks on which a conflict could not be ruled out.
 func diskRequirements(p api.SetupPlan) api.Requirements {
 	all := api.NewRequirements()
 	all.Get(api.RequireSystemDisk).Checked()
 	others := all.Get(api.RequireOtherDisks)
 	others.Checked()
 	for _, u := range p.Unused {
-		// The empty virtual drives of a BMC cannot be read either.
+		// Skip removable disks, because the empty virtual drives of a BMC are always unreadable.
 		if !u.Removable &&
 			slices.ContainsFunc(u.Contents, func(c api.Content) bool { return c.Kind == ContentHidden }) {
 			others.AddUnchecked("whether " + describe(u.Disk) +
 				", which cannot be read, has the image's labels or UUIDs")
 		}
-		// The survey does not look inside these, but the new system assembles them before it looks for its root.
+		// The disk survey does not look inside md arrays and LVM volumes, but the new system assembles them
+		// before it looks for its root file system.
 		isNested := func(c api.Content) bool { return c.Kind == "md" || c.Kind == "lvm" }
 		if FateOf(p, u.Disk) == Untouched && slices.ContainsFunc(u.Contents, isNested) {
 			others.AddUnchecked("whether an md array or logical volume on " + describe(u.Disk) +

@@ -9,17 +9,19 @@ import (
 	"muster.internal/api"
 )
 
-// seedLabels are those by which cloud-init recognizes the data of NoCloud, OpenStack, OpenNebula and IBM Cloud.
+// seedLabels are the file system labels by which cloud-init recognizes the data of NoCloud, OpenStack,
+// OpenNebula and IBM Cloud.
 var seedLabels = []string{"cidata", "config-2", "context", "metadata"}
 
-// InstallConflict returns what a system that is installed from image on another disk could take for its own on
-// d, or "". Boot loaders, fstab, LVM and cloud-init search all disks, and use the first match.
+// InstallConflict describes the contents of d that would confuse a system installed from image on another
+// disk: a cloud-init seed, or labels, UUIDs and volume groups equal to the image's. Boot loaders, fstab,
+// LVM and cloud-init search all disks, and use the first match. The result is "" if there is no conflict.
 func InstallConflict(d api.Disk, image api.DiskImage) string {
 	same := func(a, b string) bool { return a != "" && strings.EqualFold(a, b) }
 	isSet := func(id string) bool { return strings.Trim(id, "0-") != "" }
 	var shared []string
-	add := func(is bool, what string) {
-		if is && !slices.Contains(shared, what) {
+	addIf := func(isShared bool, what string) {
+		if isShared && !slices.Contains(shared, what) {
 			shared = append(shared, what)
 		}
 	}
@@ -28,10 +30,12 @@ func InstallConflict(d api.Disk, image api.DiskImage) string {
 			return fmt.Sprintf("the cloud-init seed of an earlier installation (%s)", c.Name)
 		}
 		for _, own := range image.Contents {
-			add(c.Kind == "lvm" && own.Kind == "lvm" && c.Name != "" && c.Name == own.Name, "volume group "+c.Name)
-			add(label(c) != "" && label(c) == label(own), "label "+c.Name)
-			add(isSet(c.GUID) && same(c.GUID, own.GUID), "UUID "+c.GUID)
-			add(isSet(c.Partition) && same(c.Partition, own.Partition), "partition UUID "+c.Partition)
+			if c.Kind == "lvm" && own.Kind == "lvm" {
+				addIf(c.Name != "" && c.Name == own.Name, "volume group "+c.Name)
+			}
+			addIf(label(c) != "" && label(c) == label(own), "label "+c.Name)
+			addIf(isSet(c.GUID) && same(c.GUID, own.GUID), "UUID "+c.GUID)
+			addIf(isSet(c.Partition) && same(c.Partition, own.Partition), "partition UUID "+c.Partition)
 		}
 	}
 	if len(shared) == 0 {
@@ -43,13 +47,14 @@ func InstallConflict(d api.Disk, image api.DiskImage) string {
 // label returns the label of a file system, or "".
 func label(c api.Content) string {
 	notFileSystems := []string{"partitions", "lvm", "md", ContentMounted, ContentInUse, ContentHidden}
-	if slices.Contains(notFileSystems, c.Kind) || c.Kind == "fat" && c.Name == "NO NAME" {
+	if slices.Contains(notFileSystems, c.Kind) || (c.Kind == "fat" && c.Name == "NO NAME") {
 		return ""
 	}
 	return c.Name
 }
 
-// resolveConflicts marks the unused disks that the request clears, and fails if another has a conflict.
+// resolveConflicts sets Clear on the disks in unused that the request asks to clear. It returns an error
+// if a disk that is not cleared has an InstallConflict, or if a disk cannot or need not be cleared.
 func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRequest, image api.DiskImage,
 	reserved []api.UnusedDisk) error {
 	cleared, err := resolveNames("clear", q.Clear, disks)
@@ -64,9 +69,11 @@ func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRe
 	var conflicts, toClear []string
 	for n, d := range disks {
 		i := slices.IndexFunc(unused, func(u api.UnusedDisk) bool { return u.Path == d.Path })
-		conflict, blocker := InstallConflict(d.Disk, image), clearBlocker(d, disks, excluded, reserved)
+		isTarget := i < 0 // the image is written to this disk
+		conflict := InstallConflict(d.Disk, image)
+		blocker := clearBlocker(d, disks, excluded, reserved)
 		switch {
-		case cleared[d.Path] && i < 0:
+		case cleared[d.Path] && isTarget:
 			return api.Invalid("clear",
 				"the image is written to disk %s; select another with --disks, or leave out --clear",
 				describe(d.Disk))
@@ -74,7 +81,7 @@ func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRe
 			return api.Invalid("clear",
 				"disk %s has nothing that conflicts with the image, so it stays untouched; leave it out",
 				describe(d.Disk))
-		case i < 0 || conflict == "":
+		case isTarget || conflict == "": // there is nothing to resolve
 		case blocker != "":
 			return api.Problemf(api.CodeConflict,
 				"disk %s has %s, which the new system could use instead of its own, and cannot be cleared: %s",
@@ -82,7 +89,8 @@ func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRe
 		case cleared[d.Path]:
 			unused[i].Clear, unused[i].Reason = true, "it is cleared, because it has "+conflict
 		default:
-			conflicts, toClear = append(conflicts, "disk "+describe(d.Disk)+" has "+conflict), append(toClear, names[n])
+			conflicts = append(conflicts, "disk "+describe(d.Disk)+" has "+conflict)
+			toClear = append(toClear, names[n])
 		}
 	}
 	if len(conflicts) > 0 {
@@ -94,8 +102,8 @@ func resolveConflicts(unused []api.UnusedDisk, disks []Identified, q api.SetupRe
 	return nil
 }
 
-// clearBlocker returns why a setup must not clear a disk, with the next step, or "". Unlike a disk that
-// is put to use, it may be failing or removable.
+// clearBlocker returns why a setup must not clear the disk d and what the operator can do instead, or ""
+// if it may. The rules are those for using a disk, except that a failing or removable disk may be cleared.
 func clearBlocker(d Identified, disks []Identified, excluded map[string]bool, reserved []api.UnusedDisk) string {
 	if excluded[d.Path] {
 		return "it is excluded; remove the disk, or name it in --clear instead"

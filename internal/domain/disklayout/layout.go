@@ -119,11 +119,11 @@ func Plan(q Request) (Result, error) {
 		return Result{}, err
 	}
 	r := Result{Unused: map[string]string{}}
-	ro, err := assignRoles(q, r.Unused)
+	byRole, err := assignRoles(q, r.Unused)
 	if err != nil {
 		return Result{}, err
 	}
-	devices := groupByDevice(ro.storage, q.devices)
+	devices := groupByDevice(byRole.storage, q.devices)
 	storage := devices.largestDisks()
 	if err := checkSpares(len(storage), q.Spares); err != nil {
 		return Result{}, devices.explain(err)
@@ -136,7 +136,7 @@ func Plan(q Request) (Result, error) {
 		return Result{}, devices.explain(err)
 	}
 	devices.addOtherDisks(&r)
-	r.Logs, r.Cache = ro.logs, ro.cache
+	r.Logs, r.Cache = byRole.logs, byRole.cache
 	return r, nil
 }
 

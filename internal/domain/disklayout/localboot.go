@@ -6,11 +6,12 @@ import (
 	"muster.internal/api"
 )
 
-// minBootDiskSize leaves room for two root file systems behind the EFI partition.
+// minBootDiskSize is the smallest disk, in bytes, that gets an EFI partition. It leaves room for two
+// root file systems behind the EFI partition.
 const minBootDiskSize = 4_000_000_000
 
-// AddLocalBoot gives each disk of the plan an EFI partition, or adds a warning that says why
-// it cannot. The machine must have announced that it supports them.
+// AddLocalBoot gives each disk of the plan an EFI partition and reduces the pool's capacity accordingly,
+// or adds a warning that says why it cannot. The machine must have announced that it supports local boot.
 func AddLocalBoot(p *api.SetupPlan) {
 	const prefix = "the node will not boot while the booter is down: "
 	members := p.Members()
@@ -22,9 +23,13 @@ func AddLocalBoot(p *api.SetupPlan) {
 	default:
 		var sum, largest int64
 		for _, d := range members {
-			sum, largest = sum+d.Size-api.EFIPartitionSize, max(largest, d.Size-api.EFIPartitionSize)
+			remaining := d.Size - api.EFIPartitionSize
+			sum += remaining
+			largest = max(largest, remaining)
 		}
-		if p.LocalBoot, p.Capacity = true, sum; len(members) > 1 {
+		p.LocalBoot = true
+		p.Capacity = sum
+		if len(members) > 1 { // a btrfs mirror stores each block on two different disks
 			p.Capacity = min(sum/2, sum-largest)
 		}
 	}

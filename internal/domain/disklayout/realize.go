@@ -63,24 +63,26 @@ func sortUnused(unused []api.UnusedDisk) []api.UnusedDisk {
 func planPool(candidates []api.Disk, q api.SetupRequest) (Result, error) {
 	r := Request{Layout: q.Layout, Spares: q.Spares, Width: q.Width, devices: physicalDevices(candidates)}
 	if q.NoCache {
-		r.Cache = new(bool)
+		r.Cache = new(false)
 	}
 	for _, d := range candidates {
 		r.Disks = append(r.Disks, Disk{Type: d.Transport, Name: d.Path, VID: d.Vendor, PID: d.Model, Size: d.Size, SolidState: d.SSD})
 	}
-	// An operator who selects unequal disks means them to store data, unless the usual
-	// roles leave enough storage disks for redundancy.
-	selected := len(q.Disks) > 0 && q.Layout != "single"
+
+	// The usual rules make the smaller disks logs or caches, but an operator who selects disks most likely
+	// wants them all to store data. ZFS keeps the usual roles if they still give a redundant pool.
+	storeOnAll := len(q.Disks) > 0 && q.Layout != "single"
 	if q.Pool == api.Btrfs {
-		r.allStorage = selected
+		r.allStorage = storeOnAll
 		return planBtrfs(r)
 	}
-	res, err := Plan(r)
-	if selected && (err != nil || res.Layout == "single") {
+	if storeOnAll {
+		if res, err := Plan(r); err == nil && res.Layout != "single" {
+			return res, nil
+		}
 		r.allStorage = true
-		return Plan(r)
 	}
-	return res, err
+	return Plan(r)
 }
 
 // describeLeftOut lists the disks that were left out and why, as the end of an error message.
@@ -135,7 +137,8 @@ func checkRequest(q *api.SetupRequest) error {
 	case q.Layout != "" && q.Layout != "single" && q.Layout != "mirror":
 		return api.Invalid("layout", "btrfs supports only single and mirror, not %s", q.Layout)
 	case !slices.Contains(btrfsCompressions, q.Compression):
-		return api.Invalid("disk_compress", "btrfs does not support %q; use one of %s", q.Compression, strings.Join(btrfsCompressions, ", "))
+		return api.Invalid("disk_compress", "btrfs does not support %q; use one of %s",
+			q.Compression, strings.Join(btrfsCompressions, ", "))
 	case q.Spares != nil && *q.Spares > 0:
 		return api.Invalid("spares", "btrfs has no spare disks; they require a zfs pool")
 	case q.Width != nil:
@@ -162,7 +165,8 @@ func checkPools(serverUUID string, rebuild bool, disks []Identified, reserved []
 				return api.Problemf(api.CodeConflict, "disk %s holds another machine's pool '%s': %s", describe(d.Disk), c.Name, owner)
 			case !isOwn(c, serverUUID):
 				return api.Problemf(api.CodeConflict,
-					"disk %s (%s) holds a pool '%s' (guid %s) %s: it does not belong to this machine; remove the disk or erase it manually, then survey again",
+					"disk %s (%s) holds a pool '%s' (guid %s) %s: it does not belong to this machine; "+
+						"remove the disk or erase it manually, then survey again",
 					d.Path, d.Describe(), c.Name, c.GUID, whose)
 			case !rebuild:
 				return api.Problemf(api.CodeConflict,
@@ -181,7 +185,8 @@ func checkForeign(d api.Disk) error {
 	for _, c := range d.Contents {
 		if c.Kind == ContentPool && c.Name != api.PoolName {
 			return api.Problemf(api.CodeConflict,
-				"disk %s (%s) belongs to a pool '%s' (guid %s) that is not this machine's: exclude the disk, or erase it manually and survey again",
+				"disk %s (%s) belongs to a pool '%s' (guid %s) that is not this machine's: "+
+					"exclude the disk, or erase it manually and survey again",
 				d.Path, d.Describe(), c.Name, c.GUID)
 		}
 	}
@@ -195,40 +200,46 @@ func planBtrfs(q Request) (Result, error) {
 		return Result{}, err
 	}
 	r := Result{Unused: map[string]string{}}
-	ro, err := assignRoles(q, r.Unused)
+	byRole, err := assignRoles(q, r.Unused)
 	if err != nil {
 		return Result{}, err
 	}
-	for _, d := range append(ro.logs, ro.cache...) {
+	for _, d := range append(byRole.logs, byRole.cache...) {
 		r.Unused[d.Name] = "btrfs does not support log or cache disks"
 	}
-	// btrfs may put both copies of a block on any two disks, so each device can give one.
-	devices := groupByDevice(ro.storage, q.devices)
-	ro.storage = devices.largestDisks()
+
+	// btrfs may put the two copies of a block on any two disks. Use only one disk of each physical device,
+	// so that both copies never fail together.
+	devices := groupByDevice(byRole.storage, q.devices)
+	storage := devices.largestDisks()
 	devices.leaveOutOtherDisks(&r)
-	if r.Layout = q.Layout; r.Layout == "" {
+
+	r.Layout = q.Layout
+	if r.Layout == "" {
 		r.Layout = "mirror"
-		if len(ro.storage) == 1 {
+		if len(storage) == 1 {
 			r.Layout = "single"
 		}
 	}
 	if r.Layout == "single" {
-		return r, buildSingle(&r, ro.storage, q)
+		err := buildSingle(&r, storage, q)
+		return r, err
 	}
-	if len(ro.storage) < 2 {
+	if len(storage) < 2 {
 		return Result{}, devices.explain(refuse("layout", "at least 2 disks are required for mirroring"))
 	}
 	var sum int64
-	for _, d := range ro.storage {
+	for _, d := range storage {
 		sum += d.Size
 	}
-	r.VDevs = []VDev{{"mirror", ro.storage}}
+	r.VDevs = []VDev{{"mirror", storage}}
 	// Each block is stored on two disks, so the largest disk's excess over the sum of
 	// the others is unusable.
-	r.Capacity = min(sum/2, sum-ro.storage[len(ro.storage)-1].Size)
+	r.Capacity = min(sum/2, sum-storage[len(storage)-1].Size)
 	return r, nil
 }
 
+// fillPlan copies the layout r into p, and replaces each device with the full disk from byPath.
 func fillPlan(p *api.SetupPlan, r Result, byPath map[string]api.Disk) {
 	disks := func(ds []Device) []api.Disk {
 		var all []api.Disk

@@ -16,7 +16,7 @@ type bucket struct {
 	gb        float64
 	ssd       bool
 	disks     []Device
-	merged    bool
+	merged    bool // the disks were moved to another bucket
 }
 
 // sizeSteps are the increments, in MB, in which disks are sold.
@@ -29,26 +29,29 @@ func roundedGB(size int64) float64 {
 		return 0
 	}
 	mb := float64(size) / 1e6
-	kept, best := 0.0, 0.0
-	for _, t := range sizeSteps {
-		r := math.Floor((mb+math.Floor(t/2))/t) * t
-		if math.Abs(mb-r)/mb > 0.05 {
+
+	// Round to a multiple of each step, as SmartOS does. Among the results within 5% of the real size, the
+	// lowest score wins, which favors a small error and a large step.
+	var nominal, bestScore float64
+	for _, step := range sizeSteps {
+		rounded := math.Floor((mb+math.Floor(step/2))/step) * step
+		if math.Abs(mb-rounded)/mb > 0.05 {
 			continue
 		}
-		score := math.Pow(mb-r, 2) * math.Pow(r/t, 4)
-		// An exact match is not final: a later step within 5% replaces it.
-		if score < best || best == 0 {
-			kept, best = r, score
+		score := math.Pow(mb-rounded, 2) * math.Pow(rounded/step, 4)
+		// An exact match scores 0, which also means "no result yet", so a later step replaces it.
+		if score < bestScore || bestScore == 0 {
+			nominal, bestScore = rounded, score
 		}
 	}
-	if math.Abs(mb-kept)/mb <= 0.05 {
-		return kept / 1000
+	if math.Abs(mb-nominal)/mb <= 0.05 {
+		return nominal / 1000
 	}
-	return math.Floor(mb/1000 + 0.5)
+	return math.Floor(mb/1000 + 0.5) // no step fits, so round to the nearest GB
 }
 
 // assignRoles groups the disks into buckets, merges similar buckets, and gives each a
-// role. It records the reason for each disk without a role in unused.
+// role. It adds each disk that gets no role to unused, by name and with the reason.
 func assignRoles(q Request, unused map[string]string) (roles, error) {
 	all := mergeBuckets(makeBuckets(q, unused))
 	switch len(all) {
@@ -58,13 +61,14 @@ func assignRoles(q Request, unused map[string]string) (roles, error) {
 		return roles{storage: all[0].disks}, nil
 	}
 	if q.allStorage {
-		var ro roles
+		var byRole roles
 		for _, b := range all {
-			ro.storage = append(ro.storage, b.disks...)
+			byRole.storage = append(byRole.storage, b.disks...)
 		}
-		slices.SortFunc(ro.storage, bySize)
-		return ro, nil
+		slices.SortFunc(byRole.storage, bySize)
+		return byRole, nil
 	}
+
 	slices.SortStableFunc(all, func(a, b *bucket) int { return cmp.Compare(a.disks[0].Size, b.disks[0].Size) })
 	var ssds, spinning []*bucket
 	for _, b := range all {
@@ -74,31 +78,36 @@ func assignRoles(q Request, unused map[string]string) (roles, error) {
 			spinning = append(spinning, b)
 		}
 	}
-	var ro roles
+
+	// The largest spinning disks store the data, or the largest SSDs if there are no spinning disks.
+	var byRole roles
 	if n := len(spinning); n > 0 {
-		ro.storage, spinning = spinning[n-1].disks, spinning[:n-1]
+		byRole.storage, spinning = spinning[n-1].disks, spinning[:n-1]
 	} else {
 		n := len(ssds)
-		ro.storage, ssds = ssds[n-1].disks, ssds[:n-1]
+		byRole.storage, ssds = ssds[n-1].disks, ssds[:n-1]
 	}
+	// The smallest of the remaining SSDs become logs, unless there are five or more of them.
 	if len(ssds) > 0 && len(ssds[0].disks) < 5 {
-		ro.logs, ssds = ssds[0].disks, ssds[1:]
+		byRole.logs, ssds = ssds[0].disks, ssds[1:]
 	}
+	// All other disks become caches.
 	for _, b := range append(spinning, ssds...) {
 		if q.Cache == nil || *q.Cache {
-			ro.cache = append(ro.cache, b.disks...)
+			byRole.cache = append(byRole.cache, b.disks...)
 			continue
 		}
 		for _, d := range b.disks {
 			unused[d.Name] = "would be a cache disk, but cache disks are disabled"
 		}
 	}
-	slices.SortFunc(ro.cache, bySize) // sort across buckets
-	return ro, nil
+	slices.SortFunc(byRole.cache, bySize) // sort across buckets
+	return byRole, nil
 }
 
 func tooSmall(size int64) string { return fmt.Sprintf("too small (%d bytes)", size) }
 
+// makeBuckets sorts the request's disks into buckets. It adds the disks that cannot be used to unused.
 func makeBuckets(q Request, unused map[string]string) []*bucket {
 	var all []*bucket
 	for _, d := range q.Disks {
@@ -116,7 +125,8 @@ func makeBuckets(q Request, unused map[string]string) []*bucket {
 		}
 		i := slices.IndexFunc(all, func(b *bucket) bool { return b.transport == d.Type && b.gb == gb && b.ssd == d.SolidState })
 		if i < 0 {
-			i, all = len(all), append(all, &bucket{transport: d.Type, gb: gb, ssd: d.SolidState})
+			i = len(all)
+			all = append(all, &bucket{transport: d.Type, gb: gb, ssd: d.SolidState})
 		}
 		all[i].disks = append(all[i].disks, Device{d.Name, d.VID, d.PID, d.Size, d.SolidState})
 	}
@@ -128,7 +138,10 @@ func makeBuckets(q Request, unused map[string]string) []*bucket {
 func mergeBuckets(all []*bucket) []*bucket {
 	for _, a := range all {
 		for _, b := range all {
-			if a == b || a.merged || b.merged || a.ssd != b.ssd || math.Abs(a.gb-b.gb)/b.gb > 0.05 {
+			if a == b || a.merged || b.merged {
+				continue
+			}
+			if a.ssd != b.ssd || math.Abs(a.gb-b.gb)/b.gb > 0.05 {
 				continue
 			}
 			dst, src := b, a

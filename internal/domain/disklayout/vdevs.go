@@ -1,14 +1,17 @@
 package disklayout
 
 import (
-	"fmt"
 	"slices"
+
+	"muster.internal/api"
 )
 
 // indivisibleCounts are the disk counts that cannot be split evenly into ZFS vdevs of a
 // usual width.
 var indivisibleCounts = []int{17, 19, 23, 29, 31, 37, 41, 43, 47, 53, 59, 61, 67}
 
+// checkSpares refuses a requested number of spares that leaves too few disks, or a number of disks that
+// cannot be split into vdevs. spares is nil if the request sets none.
 func checkSpares(disks int, spares *int) error {
 	if spares == nil {
 		return nil
@@ -23,33 +26,35 @@ func checkSpares(disks int, spares *int) error {
 	return nil
 }
 
-// defaultLayout picks a layout when none was requested.
+// defaultLayout picks a layout when none was requested. The thresholds are those of SmartOS's disklayout.
 func defaultLayout(storage []Device, q Request) string {
-	a, given := len(storage), q.Spares != nil
-	if given {
-		a -= *q.Spares
+	const largeDiskBytes = 1_500_000_000_000
+	disks := len(storage) // not counting requested spares
+	sparesGiven := q.Spares != nil
+	if sparesGiven {
+		disks -= *q.Spares
 	}
 	ssd := storage[0].SolidState
 	switch {
-	case a == 1:
+	case disks == 1:
 		return "single"
-	case a == 2:
+	case disks == 2:
 		return "mirror"
-	case a == 3 || a == 4:
+	case disks == 3 || disks == 4:
 		return "raidz1"
-	case a == 5 || a == 6:
-		if ssd || given {
+	case disks == 5 || disks == 6:
+		if ssd || sparesGiven {
 			return "raidz1"
 		}
 		return "raidz2"
 	case q.Width != nil:
 		return layoutForWidth(*q.Width)
-	case a > 16 || a > 7 && storage[0].Size > 1_500_000_000_000:
-		return layoutForMany(a, given)
-	case a < 12 && ssd:
+	case disks > 16 || (disks > 7 && storage[0].Size > largeDiskBytes):
+		return layoutForMany(disks, sparesGiven)
+	case disks < 12 && ssd:
 		return "raidz2"
-	case a%2 == 1 && given:
-		switch a {
+	case disks%2 == 1 && sparesGiven: // an odd number cannot be mirrored, and no further disk may become a spare
+		switch disks {
 		case 15:
 			return "raidz1"
 		case 13:
@@ -74,23 +79,32 @@ func layoutForWidth(w int) string {
 
 // layoutForMany picks the layout for many disks, or for large ones that are slow to
 // resilver.
-func layoutForMany(a int, sparesGiven bool) string {
+// If the number of spares was given, the remaining disks must divide evenly into vdevs.
+func layoutForMany(disks int, sparesGiven bool) string {
 	if !sparesGiven {
 		return "raidz2"
 	}
-	for w := 7; w <= 12; w++ {
-		if a%w == 0 {
+	for width := 7; width <= 12; width++ { // the usual widths of raidz2
+		if disks%width == 0 {
 			return "raidz2"
 		}
 	}
-	if a == 13 {
+	if disks == 13 {
 		return "raidz3"
 	}
 	return "raidz1"
 }
 
-// buildVDevs groups the storage disks, which are sorted by ascending size. Spares come
-// from the end.
+// raidzRules holds the parameters of one RAID-Z level.
+type raidzRules struct {
+	name               string // the type of the vdevs
+	parity             int
+	minWidth, maxWidth int // disks in a vdev; a request may exceed maxWidth
+	disksPerSpare      int // by default there is one spare for this many disks, and at most two
+}
+
+// buildVDevs adds the vdevs and spares of r.Layout to r. storage must be sorted by ascending size, so
+// that the largest disks become the spares.
 func buildVDevs(r *Result, storage []Device, q Request) error {
 	switch r.Layout {
 	case "single":
@@ -98,24 +112,23 @@ func buildVDevs(r *Result, storage []Device, q Request) error {
 	case "mirror":
 		return buildMirror(r, storage, q)
 	case "raidz1":
-		return buildRaidz(r, storage, q, 1, 3, 6, 7, "raidz")
+		return buildRaidz(r, storage, q, raidzRules{name: "raidz", parity: 1, minWidth: 3, maxWidth: 6, disksPerSpare: 7})
 	case "raidz2":
-		lo, hi := widthRange(len(storage), 5, 6, 7, 12)
-		return buildRaidz(r, storage, q, 2, lo, hi, 12, "raidz2")
+		return buildRaidz(r, storage, q, raidzRules{name: "raidz2", parity: 2, minWidth: 7, maxWidth: 12, disksPerSpare: 12})
 	case "raidz3":
-		lo, hi := widthRange(len(storage), 7, 8, 9, 20)
-		return buildRaidz(r, storage, q, 3, lo, hi, 15, "raidz3")
+		return buildRaidz(r, storage, q, raidzRules{name: "raidz3", parity: 3, minWidth: 9, maxWidth: 20, disksPerSpare: 15})
 	}
 	return refuse("layout", "unknown layout %s", r.Layout)
 }
 
-// widthRange returns the allowed vdev widths. If there are slightly too few disks for
-// the usual width, it allows one vdev of all disks.
-func widthRange(disks, few, more, lo, hi int) (int, int) {
-	if disks == few || disks == more {
+// widthRange returns the smallest and largest vdev width for a machine with this many disks. If raidz2
+// or raidz3 lacks one or two disks for its smallest usual width, one vdev of all disks is allowed.
+func (z raidzRules) widthRange(disks int) (minWidth, maxWidth int) {
+	missing := z.minWidth - disks
+	if z.parity > 1 && (missing == 1 || missing == 2) {
 		return disks, disks
 	}
-	return lo, hi
+	return z.minWidth, z.maxWidth
 }
 
 func buildSingle(r *Result, storage []Device, q Request) error {
@@ -127,16 +140,19 @@ func buildSingle(r *Result, storage []Device, q Request) error {
 	return nil
 }
 
+// buildMirror adds mirrors and spares to r. A mirror has two disks unless the request sets a width.
 func buildMirror(r *Result, storage []Device, q Request) error {
-	disks, width, spares := len(storage), 2, 0
+	disks := len(storage)
 	if disks < 2 {
 		return refuse("layout", "at least 2 disks are required for mirroring")
 	}
+	width, spares := 2, 0
 	if q.Spares != nil {
 		spares = *q.Spares
 	}
 	if q.Width != nil {
-		if width = *q.Width; width > disks-spares {
+		width = *q.Width
+		if width > disks-spares {
 			return refuse("width", "%d is an invalid width for mirroring and %d disks", width, disks-spares)
 		}
 	}
@@ -145,6 +161,7 @@ func buildMirror(r *Result, storage []Device, q Request) error {
 		case q.Width != nil:
 			spares = disks % width
 		case disks != 2 && disks != 4:
+			// Take one spare for every 16 disks, rounded up, and another if an odd number of disks would remain.
 			spares = (disks + 15) / 16
 			spares += (disks - spares) % 2
 		}
@@ -157,53 +174,56 @@ func buildMirror(r *Result, storage []Device, q Request) error {
 	return nil
 }
 
-func buildRaidz(r *Result, storage []Device, q Request, parity, lo, hi, perSpare int, name string) error {
+// buildRaidz adds RAID-Z vdevs of equal width, and spares, to r.
+func buildRaidz(r *Result, storage []Device, q Request, z raidzRules) error {
 	disks := len(storage)
-	spares := min(2, disks/perSpare)
+	minWidth, maxWidth := z.widthRange(disks)
+	spares := min(2, disks/z.disksPerSpare)
 	if q.Spares != nil {
 		spares = *q.Spares
 	}
 	width := 0
 	if q.Width != nil {
-		if width = *q.Width; width < lo || width > disks {
-			return refuse("width", "%d is an invalid width for %s and %d disks (min: %d, default max: %d)", width, name, disks, lo, hi)
+		width = *q.Width
+		if width < minWidth || width > disks {
+			return refuse("width", "%d is an invalid width for %s and %d disks (min: %d, default max: %d)",
+				width, z.name, disks, minWidth, maxWidth)
 		}
 		if q.Spares == nil {
 			spares = disks % width
 		} else if disks-spares < width {
-			return refuse("width", "%d is an invalid width for %s and %d spares", width, name, spares)
+			return refuse("width", "%d is an invalid width for %s and %d spares", width, z.name, spares)
 		}
 	}
-	for width == 0 && disks-spares >= lo {
-		for w := lo; w <= hi && width == 0; w++ {
+
+	// Without a requested width, take the smallest that divides the disks evenly. If there is none, make
+	// another disk a spare and try again.
+	for width == 0 && disks-spares >= minWidth {
+		for w := minWidth; w <= maxWidth; w++ {
 			if (disks-spares)%w == 0 {
 				width = w
+				break
 			}
 		}
 		if width != 0 {
 			break
 		}
 		if q.Spares != nil {
-			return refuse("spares", "no acceptable %s layout is possible with %d disks and %s", name, disks, countSpares(spares))
+			return refuse("spares", "no acceptable %s layout is possible with %d disks and %s",
+				z.name, disks, api.Count(spares, "spare"))
 		}
 		spares++
 	}
-	if disks-spares < lo {
-		return refuse("layout", "no acceptable %s layout is possible with %d disks", name, disks)
+	if disks-spares < minWidth {
+		return refuse("layout", "no acceptable %s layout is possible with %d disks", z.name, disks)
 	}
-	r.addVDevs(name, storage, spares, width, width-parity)
+	r.addVDevs(z.name, storage, spares, width, width-z.parity)
 	return nil
 }
 
-func countSpares(n int) string {
-	if n == 1 {
-		return "1 spare"
-	}
-	return fmt.Sprintf("%d spares", n)
-}
-
 // addVDevs takes the spares from the end of storage and groups the rest into vdevs of
-// the given width. Each vdev's capacity is data times its smallest disk.
+// the given width. data is how many disks' worth of data a vdev holds, so each vdev adds data
+// times the size of its smallest disk to the capacity.
 func (r *Result) addVDevs(kind string, storage []Device, spares, width, data int) {
 	usable := len(storage) - spares
 	at := 0

@@ -10,8 +10,8 @@ import (
 const buildOpenZFS = "boot the machine with an image built with muster image build --zfs openzfs"
 
 // BindZFS records in a ZFS plan the implementation that the machine reported, or returns
-// an invalid problem if that cannot build the pool. z is nil if the machine reported none,
-// as under SmartOS.
+// a CodeInvalid problem if that implementation cannot build the pool. z is nil if the machine reported
+// no implementation, as SmartOS machines do.
 func BindZFS(p *api.SetupPlan, z *api.ZFSImplementation) error {
 	switch {
 	case p.Pool != api.ZFS || z == nil:
@@ -27,7 +27,8 @@ func BindZFS(p *api.SetupPlan, z *api.ZFSImplementation) error {
 		p.Warnings = append(p.Warnings, "zfs-fuse is slow, unmaintained and only for tests; for real data use btrfs, or "+buildOpenZFS)
 	}
 	if len(p.Spares) > 0 && z.Name == api.OpenZFS {
-		p.Warnings = append(p.Warnings, "a spare does not take over by itself, because the image does not run the ZFS event daemon; activate it with zpool replace, or use --spares 0 and muster disk replace")
+		p.Warnings = append(p.Warnings, "a spare does not take over by itself, because the image does not run the ZFS event daemon; "+
+			"activate it with zpool replace, or use --spares 0 and muster disk replace")
 	}
 	p.ZFS = z
 	return nil

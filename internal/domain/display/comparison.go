@@ -9,7 +9,7 @@ import (
 	"muster.internal/api"
 )
 
-// ModelVerdict sums up the comparison of a model.
+// ModelVerdict summarizes the hardware comparison of the machines of one model, as in "2 differ".
 func ModelVerdict(m api.ModelComparison) string {
 	switch {
 	case m.Differing == 1:
@@ -24,7 +24,7 @@ func ModelVerdict(m api.ModelComparison) string {
 	return "none differs"
 }
 
-// Unread lists what machines of a model did not report, with their number.
+// Unread lists the properties that machines of a model did not report, each with the number of such machines.
 func Unread(m api.ModelComparison) string {
 	var all []string
 	for _, what := range slices.Sorted(maps.Keys(m.Unread)) {
@@ -45,13 +45,17 @@ func DifferingMachines(d api.HardwareDifference) string {
 	return strings.Join(names, ", ")
 }
 
-// IsNotable reports whether a short list of a machine's properties shows p: it differs, or was not read.
+// IsNotable reports whether p belongs in the short list of a machine's properties. That list has the
+// properties that differ from the machine's peers, and those that could not be read.
 func IsNotable(m api.MachineComparison, p api.ComparedProperty) bool {
-	wasNotRead := p.Verdict == api.ComparedUnchecked && p.Value == "" && !p.Setting && m.Unchecked == ""
-	return p.Verdict == api.ComparedDiffers || p.Verdict == api.ComparedAccepted || wasNotRead
+	if p.Verdict == api.ComparedUnchecked {
+		wasNotRead := p.Value == "" && !p.Setting
+		return wasNotRead && m.Unchecked == ""
+	}
+	return p.Verdict == api.ComparedDiffers || p.Verdict == api.ComparedAccepted
 }
 
-// UsualValue returns the usual value of a property and how many have it, or "" if there is none.
+// UsualValue returns the usual value of a property and how many machines have it, or "" if there is none.
 func UsualValue(p api.ComparedProperty) string {
 	if p.UsualCount == 0 {
 		return ""
@@ -59,7 +63,8 @@ func UsualValue(p api.ComparedProperty) string {
 	return fmt.Sprintf("%s (%d of %d)", p.Usual, p.UsualCount, p.Compared)
 }
 
-// ComparisonNote returns what the value and the usual value of a property do not tell.
+// ComparisonNote returns the remark to show beside a property's value and usual value: who accepted the
+// difference, which parts are missing, or why the property was not judged.
 func ComparisonNote(p api.ComparedProperty) string {
 	switch {
 	case p.Acceptance != nil:

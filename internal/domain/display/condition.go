@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// Condition returns the severity of a condition, which loses its color once it is acknowledged.
+// Condition returns the label for a condition's severity. An acknowledged condition is shown without color.
 func Condition(c api.Condition) Label {
 	if c.Acknowledged != nil {
 		return Label{string(c.Severity) + " (acknowledged)", Neutral}
@@ -14,7 +14,8 @@ func Condition(c api.Condition) Label {
 	return State(c.Severity)
 }
 
-// ConditionCheck returns the result of a check, given all conditions of its machine.
+// ConditionCheck returns the label for the result of one source's check. all lists the machine's
+// conditions from all sources.
 func ConditionCheck(check api.ConditionCheck, all []api.Condition) Label {
 	found := 0
 	for _, c := range all {
@@ -25,7 +26,8 @@ func ConditionCheck(check api.ConditionCheck, all []api.Condition) Label {
 	var parts []string
 	severity := Neutral
 	if found > 0 {
-		parts, severity = append(parts, api.Count(found, "condition")), Warning
+		parts = append(parts, api.Count(found, "condition"))
+		severity = Warning
 	}
 	if check.Unchecked != "" {
 		parts = append(parts, "unchecked: "+check.Unchecked)

@@ -18,10 +18,13 @@ func BinarySize(bytes int64) string {
 	return scale(bytes, 1024, "B", "KiB", "MiB", "GiB", "TiB", "PiB")
 }
 
+// scale formats n with about three digits in the largest unit that fits. units starts with the unit of n,
+// and each further unit is base times as large.
 func scale(n int64, base float64, units ...string) string {
 	v := float64(n)
-	for ; v >= base-0.5 && len(units) > 1; units = units[1:] {
+	for v >= base-0.5 && len(units) > 1 { // a value that would round up to base takes the next unit too
 		v /= base
+		units = units[1:]
 	}
 	if v >= 99.5 {
 		return fmt.Sprintf("%.0f %s", v, units[0])
@@ -38,13 +41,15 @@ func ShortDuration(d time.Duration) string { return oneUnit(d, time.Hour, "s", "
 // Remaining is ShortDuration for time that is left. It rounds, so that an hour that has just begun
 // shows as 1h and not 59m.
 func Remaining(d time.Duration) string {
-	if d = d.Round(time.Second); d >= time.Minute {
+	d = d.Round(time.Second)
+	if d >= time.Minute {
 		d = d.Round(time.Minute)
 	}
 	return ShortDuration(d)
 }
 
-// oneUnit formats a negative duration, which differing clocks can cause, as zero.
+// oneUnit formats d, rounded down, with one of the four given unit suffixes. It switches from minutes to
+// hours at hoursFrom. A negative duration, which differing clocks can cause, is formatted as zero.
 func oneUnit(d, hoursFrom time.Duration, seconds, minutes, hours, days string) string {
 	unit, name := 24*time.Hour, days
 	switch {
@@ -100,7 +105,8 @@ func ImageSize(i api.Image) (total int64) {
 	for _, v := range i.Variants {
 		for _, f := range v.Files {
 			if !counted[f.Digest] {
-				counted[f.Digest], total = true, total+f.Size
+				counted[f.Digest] = true
+				total += f.Size
 			}
 		}
 	}

@@ -22,7 +22,7 @@ func RequirementState(state api.RequirementState) Label {
 	return Label{"unchecked", Warning}
 }
 
-// RequirementNotes returns the reasons for the states of requirements, each with the name of its requirement.
+// RequirementNotes returns one line for each reason why a requirement is not met or was not checked.
 func RequirementNotes(all api.Requirements) (notes []string) {
 	for _, r := range all {
 		for _, text := range r.Faults {

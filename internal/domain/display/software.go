@@ -12,8 +12,8 @@ import (
 // System returns a node's distribution and release, such as "debian 13".
 func System(s api.SoftwareSummary) string { return strings.TrimSpace(s.OS + " " + s.OSVersion) }
 
-// PendingUpdates returns the number of a node's pending updates, such as "4 (3 security)". It never
-// lets an unknown number pass for zero.
+// PendingUpdates returns the number of a node's pending updates, such as "4 (3 security)".
+// A number that the node could not determine is shown as unknown, never as zero.
 func PendingUpdates(s api.SoftwareSummary) string {
 	if !s.UpdatesChecked {
 		return "unknown"
@@ -33,7 +33,7 @@ func PendingUpdates(s api.SoftwareSummary) string {
 	return fmt.Sprintf("%d (%s)", s.UpdateCount, strings.Join(notes, ", "))
 }
 
-// SoftwareProblems returns what limits the value of a node's report on its software.
+// SoftwareProblems lists the reasons why a node's report on its software may be incomplete or outdated.
 func SoftwareProblems(s api.SoftwareSummary) (problems []string) {
 	if s.ListDigest == "" {
 		return []string{"its agent has not reported its software"}
@@ -67,16 +67,17 @@ func UpdatesOf(l api.PackageList, p api.InstalledPackage) (updates []api.Package
 		if u.Name != p.Name || u.Installed != p.Version {
 			continue
 		}
-		// An update can change the architecture, but one of another installed architecture is not this package's.
-		isOfOther := u.Arch != p.Arch && slices.ContainsFunc(l.Packages, func(k api.InstalledPackage) bool { return k.Name == u.Name && k.Arch == u.Arch })
-		if !isOfOther {
+		// An update may change a package's architecture. But if the package is also installed for the update's
+		// architecture, the update belongs to that other installation.
+		hasUpdateArch := func(other api.InstalledPackage) bool { return other.Name == u.Name && other.Arch == u.Arch }
+		if u.Arch == p.Arch || !slices.ContainsFunc(l.Packages, hasUpdateArch) {
 			updates = append(updates, u)
 		}
 	}
 	return updates
 }
 
-// PackageVersion returns the version of a package, with that of its source if it differs.
+// PackageVersion returns the version of a package, with the version of its source package if that differs.
 func PackageVersion(p api.InstalledPackage) string {
 	if p.SourceVersion == "" {
 		return p.Version

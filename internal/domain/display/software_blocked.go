@@ -21,18 +21,22 @@ func UpdateBlocks(causes ...api.UpdateBlock) string {
 	return strings.Join(words, ", ")
 }
 
-// BlockedUpdates says what a patch does about the blocked ones among its updates, on a node with a package manager.
+// BlockedUpdates decides what a patch does about the updates that a node's package manager cannot install.
+// manager is the name of that program, such as "dnf", and selects the commands to suggest.
 //
-// A hold halts it with an error, because a hold is usually temporary and forgotten. The other causes only get
-// a note each. A pin is a lasting decision, and a missing dependency can often be supplied only by the
-// source's publisher, so neither may keep the remaining fixes from the fleet.
+// A package on hold stops the patch with an error, because a hold is usually temporary and has been
+// forgotten. Each other cause only produces a note. A pin is a lasting decision, and often only the
+// repository's publisher can supply a missing dependency, so neither may delay the remaining fixes.
 func BlockedUpdates(manager string, updates []api.PackageUpdate) (notes []string, err error) {
 	release, simulate := "apt-mark unhold", "apt-get -s install"
 	if manager == "dnf" {
 		release, simulate = "dnf versionlock delete or by editing excludepkgs", "dnf upgrade --best --assumeno"
 	}
-	const most = 4 // names in a note
-	commands := map[api.UpdateBlock]string{api.UpdateKeptBack: simulate, api.UpdateOutranked: "apt-cache policy", api.UpdateHalfInstalled: "dpkg --audit"}
+	commands := map[api.UpdateBlock]string{
+		api.UpdateKeptBack:      simulate,
+		api.UpdateOutranked:     "apt-cache policy",
+		api.UpdateHalfInstalled: "dpkg --audit",
+	}
 	for _, cause := range api.UpdateBlocks {
 		var names []string
 		for _, u := range updates {
@@ -40,9 +44,11 @@ func BlockedUpdates(manager string, updates []api.PackageUpdate) (notes []string
 				names = append(names, u.Name)
 			}
 		}
+		// A long note is truncated later, so list only a few names, to leave room for the cause.
+		const maxNames = 4
 		list := strings.Join(names, ", ")
-		if len(names) > most { // a note is cut off, and must keep its cause
-			list = fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
+		if len(names) > maxNames {
+			list = fmt.Sprintf("%s and %d more", strings.Join(names[:maxNames], ", "), len(names)-maxNames)
 		}
 		switch {
 		case len(names) == 0:

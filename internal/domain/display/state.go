@@ -10,7 +10,8 @@ import (
 	"muster.internal/api"
 )
 
-// A Severity is the meaning of a color. Its values are also the console's CSS classes.
+// A Severity says how good or bad a state is, and so selects the color in which the state is shown.
+// Its values are also the console's CSS classes.
 type Severity string
 
 // The severities.
@@ -43,7 +44,7 @@ var severities = func() map[string]Severity {
 	return all
 }()
 
-// SeverityOf returns the severity of a lifecycle state, verdict or outcome. One that needs no
+// SeverityOf returns the severity of a lifecycle state, verdict or outcome. A state that needs no
 // emphasis is Neutral.
 func SeverityOf[S ~string](state S) Severity { return cmp.Or(severities[string(state)], Neutral) }
 
@@ -58,8 +59,13 @@ func State[S ~string](state S) Label { return Label{string(state), SeverityOf(st
 
 // machineSeverities gives each status of a machine its color. Only a node that works is green.
 var machineSeverities = map[api.MachineStatus]Severity{
-	api.StatusInService: Good, api.StatusSettingUp: Busy, api.StatusDraining: Busy,
-	api.StatusAwaitingApproval: Warning, api.StatusCordoned: Warning, api.StatusFailed: Danger, api.StatusDisconnected: Danger,
+	api.StatusInService:        Good,
+	api.StatusSettingUp:        Busy,
+	api.StatusDraining:         Busy,
+	api.StatusAwaitingApproval: Warning,
+	api.StatusCordoned:         Warning,
+	api.StatusFailed:           Danger,
+	api.StatusDisconnected:     Danger,
 }
 
 // MachineStatus returns the label of a machine's status.
@@ -67,7 +73,8 @@ func MachineStatus(status api.MachineStatus) Label {
 	return Label{string(status), cmp.Or(machineSeverities[status], Neutral)}
 }
 
-// StatusShows reports whether a machine's status already says what an attention item of this kind does.
+// StatusShows reports whether a machine's status already conveys an attention item of this kind, so that
+// the item need not be shown beside the status.
 func StatusShows(v api.MachineView, kind api.AttentionKind) bool {
 	switch kind {
 	case api.AttentionAwaitingApproval, api.AttentionNodeDisconnected:
@@ -78,12 +85,15 @@ func StatusShows(v api.MachineView, kind api.AttentionKind) bool {
 	return false
 }
 
-// Install returns the label of a setup's outcome. A setup that is running is not done yet.
+// Install returns the label of a setup's outcome. For a setup, "running" means unfinished, so it is Busy
+// instead of Good.
 func Install(o api.InstallOutcome) Label { return busyIf(o, api.InstallRunning) }
 
-// Step returns the label of a step of an expunge or erasure. One that is waiting needs no person.
+// Step returns the label of a step of an expunge or erasure. A waiting step needs no person's help, so it
+// is Busy instead of Warning.
 func Step(s api.StepState) Label { return busyIf(s, api.StepWaiting) }
 
+// busyIf is like State, but gives the state inProgress the severity Busy.
 func busyIf[S ~string](state, inProgress S) Label {
 	if state == inProgress {
 		return Label{string(state), Busy}
@@ -94,10 +104,16 @@ func busyIf[S ~string](state, inProgress S) Label {
 // LogPriority returns Danger for a log line of the priority "err" or worse, Warning for "warning", and
 // otherwise "".
 func LogPriority(priority string) Severity {
-	return map[string]Severity{"emerg": Danger, "alert": Danger, "crit": Danger, "err": Danger, "warning": Warning}[priority]
+	switch priority {
+	case "emerg", "alert", "crit", "err":
+		return Danger
+	case "warning":
+		return Warning
+	}
+	return ""
 }
 
-// Import returns what an import does with a line: new, changed, unchanged or rejected.
+// Import returns the label for one line of an imported list of machines: new, changed, unchanged or rejected.
 func Import(o api.ImportOutcome) Label {
 	return map[api.ImportOutcome]Label{
 		api.ImportAdds: {"new", Good}, api.ImportChanges: {"changed", Warning},
@@ -114,7 +130,7 @@ func ImportSummary(m api.ImportedMachines) string {
 	return fmt.Sprintf("%d new, %d changed, %d unchanged", count[api.ImportAdds], count[api.ImportChanges], count[api.ImportSame])
 }
 
-// ImportedLines returns a copy of all in which those that need attention come first.
+// ImportedLines returns a copy of all, sorted so that the lines that need attention come first.
 func ImportedLines(all []api.ImportedLine) []api.ImportedLine {
 	return sortedByStage(all, func(l api.ImportedLine) api.ImportOutcome { return l.Outcome },
 		api.ImportRefused, api.ImportChanges, api.ImportAdds, api.ImportSame)
@@ -138,8 +154,8 @@ func DiskFault(d api.NodeDisk) Label {
 	return Label{}
 }
 
-// WhyUnusable returns the reason why a disk counts as missing although it is attached, or "". A disk
-// that is not attached has no warning.
+// WhyUnusable returns the reason why a disk counts as missing although it is attached, or "". Such a disk
+// is stored as missing with a health warning, while a disk that is really detached has no warning.
 func WhyUnusable(d api.NodeDisk) string {
 	if d.MissingSince != nil && d.Health.Condition == api.DiskWarning {
 		return d.Health.Reason
@@ -173,20 +189,22 @@ func RolloutDeferred(r api.Rollout) string {
 	return api.Count(len(r.Deferred), "node") + ", disconnected, drained or faulty"
 }
 
-// RolloutPlacements returns a copy of all in which those that need attention come first.
+// RolloutPlacements returns a copy of all, sorted so that the placements that need attention come first.
 func RolloutPlacements(all []api.RolloutPlacement) []api.RolloutPlacement {
 	byName := slices.SortedFunc(slices.Values(all), func(a, b api.RolloutPlacement) int { // web-2 before web-10
 		return cmp.Or(len(a.Name)-len(b.Name), strings.Compare(a.Name, b.Name))
 	})
 	return sortedByStage(byName, func(p api.RolloutPlacement) api.PlacementProgress { return p.Progress },
-		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred, api.ProgressStopped, api.ProgressPending, api.ProgressVerified)
+		api.ProgressUnhealthy, api.ProgressStarting, api.ProgressVerifying, api.ProgressDeferred,
+		api.ProgressStopped, api.ProgressPending, api.ProgressVerified)
 }
 
-// RebootNodes returns a copy of all in which those that need attention come first. A node with
-// a deferral gets the step "deferred".
+// RebootNodes returns a copy of all, sorted so that the nodes that need attention come first. A node
+// that the rollout has skipped for now gets the step "deferred".
 func RebootNodes(all []api.RolloutNode) []api.RolloutNode {
-	sorted := sortedByStage(all, func(n api.RolloutNode) api.RebootStep { return n.Step }, api.RebootFailed, api.RebootVerifying,
-		api.RebootRebooting, api.RebootInstalling, api.RebootDraining, api.RebootPreparing, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)
+	sorted := sortedByStage(all, func(n api.RolloutNode) api.RebootStep { return n.Step },
+		api.RebootFailed, api.RebootVerifying, api.RebootRebooting, api.RebootInstalling, api.RebootDraining,
+		api.RebootPreparing, api.RebootSkipped, api.RebootPending, api.RebootDone, api.RebootUnchanged)
 	for i, n := range sorted {
 		if n.Deferral != "" {
 			sorted[i].Step = "deferred"

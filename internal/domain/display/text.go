@@ -16,19 +16,20 @@ import (
 func Clean(s string) string { return api.Mask(s, '·', "") }
 
 // formulaStart matches where a spreadsheet could begin a formula. In many locales a semicolon
-// starts a new cell, and in some the full-width signs count too.
+// starts a new cell, and in some locales the full-width signs begin a formula too.
 var formulaStart = regexp.MustCompile(`(^|;)([\pZ"]*[-+=@－＋＝＠])`)
 
 // SpreadsheetText returns s on one line, with an apostrophe before anything that looks like a formula.
 func SpreadsheetText(s string) string {
-	if s = api.OneLine(s); !strings.ContainsAny(s, "-+=@－＋＝＠") {
+	s = api.OneLine(s)
+	if !strings.ContainsAny(s, "-+=@－＋＝＠") {
 		return s
 	}
 	return formulaStart.ReplaceAllString(s, "$1'$2")
 }
 
-// ASCII returns at most limit bytes of b, with mask in place of each that is not printable ASCII. It is
-// for bytes from firmware and packets, which have no known encoding.
+// ASCII returns at most limit bytes of b, with mask in place of each byte that is not printable ASCII.
+// It is for bytes from firmware and packets, which have no known encoding.
 func ASCII(b []byte, limit int, mask byte) string {
 	out := slices.Clone(b[:min(limit, len(b))])
 	for i, c := range out {
@@ -39,7 +40,7 @@ func ASCII(b []byte, limit int, mask byte) string {
 	return string(out)
 }
 
-// Truncate shortens s to at most limit characters, of which the last is then an ellipsis.
+// Truncate shortens s to at most limit characters. A shortened text ends in an ellipsis.
 func Truncate(s string, limit int) string {
 	if limit <= 0 {
 		return ""
@@ -58,7 +59,7 @@ func LabelPairs(labels map[string]string) (pairs []string) {
 	return pairs
 }
 
-// ImageName returns an image's name, and says so if that has passed to another image.
+// ImageName returns an image's name, followed by "(replaced)" if the name now belongs to another image.
 func ImageName(i api.Image) string {
 	if i.Replaced {
 		return i.Name + " (replaced)"
@@ -66,7 +67,8 @@ func ImageName(i api.Image) string {
 	return i.Name
 }
 
-// ImageArgument returns what selects an image in a command.
+// ImageArgument returns the argument that selects an image in a command: its name, or its short digest
+// if the name now belongs to another image.
 func ImageArgument(i api.Image) string {
 	if i.Replaced {
 		return ShortDigest(i.Digest)
@@ -74,8 +76,8 @@ func ImageArgument(i api.Image) string {
 	return i.Name
 }
 
-// ShortDigest returns the first 16 hexadecimal digits of a SHA-256 digest. They also confirm a review, so
-// there must be too many for a machine to forge.
+// ShortDigest returns the first 16 hexadecimal digits of a SHA-256 digest. Operators also confirm a
+// review of setups with these digits, so they must be too many for a hostile machine to forge a match.
 func ShortDigest(digest string) string {
 	digest = strings.TrimPrefix(digest, "sha256:")
 	return digest[:min(len(digest), 16)]

@@ -13,8 +13,8 @@ import (
 //go:embed module.tmpl
 var moduleTemplate string
 
-// A Module holds the choices. With VM it runs a virtual machine, and otherwise with Container a
-// container. With neither, it writes a file on every node.
+// A Module holds the operator's choices for a new module. If VM is set, the module runs a virtual machine.
+// Otherwise, if Container is set, it runs a container. With neither, it writes a file on every node.
 type Module struct {
 	Name string
 
@@ -30,12 +30,13 @@ type Module struct {
 // New returns the default choices.
 func New() Module { return Module{Bridge: "br0", CPUs: 2, MemoryMiB: 2 << 10, DiskMiB: 20 << 10} }
 
-// Render returns the module and its commented text. The error is a CodeInvalid problem if the choices
-// make no valid module.
+// Render returns the commented text of the module, and the parsed module. The error is a CodeInvalid
+// problem if the choices make no valid module.
 func (d Module) Render() ([]byte, module.Module, error) {
 	var text bytes.Buffer
-	// The module has braces of its own.
-	if err := template.Must(template.New("").Delims("<<", ">>").Parse(moduleTemplate)).Execute(&text, d); err != nil {
+	// The text of a module contains {{ and }} itself, so this template uses other delimiters.
+	t := template.Must(template.New("").Delims("<<", ">>").Parse(moduleTemplate))
+	if err := t.Execute(&text, d); err != nil {
 		return nil, module.Module{}, err
 	}
 	m, err := module.ParseDraft("", text.Bytes())

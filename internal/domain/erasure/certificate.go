@@ -71,6 +71,8 @@ func CheckResult(req api.ErasureRequest, r api.ErasureResult) error {
 	return checkErased(r)
 }
 
+// checkErased returns an error unless r is a complete, verified erasure whose category is possible for
+// its method and its disk.
 func checkErased(r api.ErasureResult) error {
 	switch {
 	case r.Failure != nil:
@@ -83,7 +85,8 @@ func checkErased(r api.ErasureResult) error {
 		return fmt.Errorf("only %d of %d bytes were erased", r.Bytes, r.Disk.Size)
 	case !slices.Contains(api.ErasureMethods, r.Method):
 		return fmt.Errorf("the method %q is unknown", r.Method)
-	case r.Category != api.ErasureClear && (r.Category != api.ErasurePurge || r.Method == api.ErasureOverwrite):
+	case r.Category != api.ErasureClear && r.Category != api.ErasurePurge,
+		r.Category == api.ErasurePurge && r.Method == api.ErasureOverwrite:
 		return fmt.Errorf("the method %s cannot have the category %q", r.Method, r.Category)
 	case r.Category == api.ErasurePurge && IsVolume(r.Disk):
 		return errors.New("a RAID volume or a virtual disk cannot be purged")
@@ -95,14 +98,7 @@ func checkErased(r api.ErasureResult) error {
 // erasure that failed or was not verified. The signature is deterministic (RFC 6979), so a stored
 // Certificate can be signed on each download, by the CA that is current then.
 func Sign(c Certificate, ca *x509.Certificate, key *ecdsa.PrivateKey) ([]byte, error) {
-	err := checkErased(c.Result)
-	switch {
-	case err != nil:
-	case c.ApprovedBy == "" || c.Machine.ID == "":
-		err = errors.New("the approver or the machine is missing")
-	case key == nil || !key.PublicKey.Equal(ca.PublicKey):
-		err = errors.New("the CA's key is not available")
-	}
+	err := checkSignable(c, ca, key)
 	if err != nil {
 		return nil, fmt.Errorf("cannot certify erasure %s: %w", c.Result.ID, err)
 	}
@@ -117,6 +113,20 @@ func Sign(c Certificate, ca *x509.Certificate, key *ecdsa.PrivateKey) ([]byte, e
 	return append(text, '\n'), err
 }
 
+// checkSignable returns an error if c is incomplete, or if key is not the key of ca.
+func checkSignable(c Certificate, ca *x509.Certificate, key *ecdsa.PrivateKey) error {
+	if err := checkErased(c.Result); err != nil {
+		return err
+	}
+	if c.ApprovedBy == "" || c.Machine.ID == "" {
+		return errors.New("the approver or the machine is missing")
+	}
+	if key == nil || !key.PublicKey.Equal(ca.PublicKey) {
+		return errors.New("the CA's key is not available")
+	}
+	return nil
+}
+
 // Verify returns the certificate in a document from Sign if one of the PEM certificates in cas
 // signed it. A CA's validity period does not matter, since a certificate of erasure outlives it.
 // Only white space and the escaping of <, > and & may differ from what Sign returned.
@@ -124,19 +134,33 @@ func Verify(signed, cas []byte) (Certificate, error) {
 	var escaped, compact bytes.Buffer
 	var d document
 	json.HTMLEscape(&escaped, signed) // programs such as jq write "\u0026" as "&"
-	if json.Compact(&compact, escaped.Bytes()) != nil || json.Unmarshal(compact.Bytes(), &d) != nil || d.Format != format {
+	if json.Compact(&compact, escaped.Bytes()) != nil {
 		return Certificate{}, errMalformed
 	}
-	// An added or repeated key would show a reader text that is not signed.
-	if again, err := json.Marshal(d); err != nil || !bytes.Equal(again, compact.Bytes()) {
+	if json.Unmarshal(compact.Bytes(), &d) != nil {
+		return Certificate{}, errMalformed
+	}
+	if d.Format != format {
+		return Certificate{}, errMalformed
+	}
+
+	// Require the document to encode to the same bytes again. Otherwise an added or repeated JSON key could
+	// show a reader text that is not signed.
+	canonical, err := json.Marshal(d)
+	if err != nil {
 		return Certificate{}, ErrSignature
 	}
+	if !bytes.Equal(canonical, compact.Bytes()) {
+		return Certificate{}, ErrSignature
+	}
+
 	if !x509.NewCertPool().AppendCertsFromPEM(cas) {
 		return Certificate{}, errNoCA
 	}
 	public := findKey(cas, d.CA)
 	if public == nil {
-		return Certificate{}, fmt.Errorf("%w, with the fingerprint %.64q; use the CA certificate of that time, or download the certificate of erasure again", ErrUnknownCA, d.CA)
+		return Certificate{}, fmt.Errorf("%w, with the fingerprint %.64q; "+
+			"use the CA certificate of that time, or download the certificate of erasure again", ErrUnknownCA, d.CA)
 	}
 	if !ecdsa.VerifyASN1(public, d.digest(), d.Signature) {
 		return Certificate{}, ErrSignature
@@ -154,7 +178,7 @@ func Join(signed [][]byte) []byte {
 	for _, d := range signed {
 		all = append(all, d)
 	}
-	text, _ := json.MarshalIndent(all, "", "  ") // Sign returns JSON
+	text, _ := json.MarshalIndent(all, "", "  ") // cannot fail, because Sign returns valid JSON
 	return append(text, '\n')
 }
 
@@ -167,10 +191,10 @@ func VerifyAll(signed, cas []byte) (all []Certificate, _ error) {
 	}
 	for i, d := range documents {
 		c, err := Verify(d, cas)
-		if err != nil && len(documents) > 1 {
-			err = fmt.Errorf("certificate %d of %d: %w", i+1, len(documents), err)
-		}
 		if err != nil {
+			if len(documents) > 1 {
+				err = fmt.Errorf("certificate %d of %d: %w", i+1, len(documents), err)
+			}
 			return nil, err
 		}
 		all = append(all, c)
@@ -183,6 +207,8 @@ func (d document) digest() []byte {
 	return sum[:]
 }
 
+// findKey returns the ECDSA key of the certificate with the fingerprint want among the PEM certificates
+// in cas, or nil if there is none.
 func findKey(cas []byte, want string) *ecdsa.PublicKey {
 	for block, rest := pem.Decode(cas); block != nil; block, rest = pem.Decode(rest) {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil && fingerprint(c.Raw) == want {

@@ -42,13 +42,14 @@ type Drive struct {
 	HiddenBytes, OverlayBytes int64
 	// UnallocatedBytes is the capacity of an NVMe drive that belongs to no namespace.
 	UnallocatedBytes int64
-	// Unchecked lists what the drive would not tell, such as "a host protected area".
+	// Unchecked lists the hidden areas that the drive could not be checked for, such as "a host protected area".
 	Unchecked []string
-	// Rotates is set if the drive itself reports a rotation rate. The kernel assumes one if the
-	// drive or its controller says nothing.
+	// Rotates is set if the drive itself reports a rotation rate. The kernel's flag is no
+	// evidence, because the kernel assumes rotating media if the drive or its controller says nothing.
 	Rotates bool
-	// Physical is set if the device itself has reported something that only a drive has, such as a list of
-	// defects. The standards do not require that of a drive, so its absence is noted and leaves the category.
+	// Physical is set if the device itself has reported something that only a physical drive has, such as
+	// a list of defects. The standards do not require such a report. So without it, the certificate gets
+	// a note, but the erasure's category is not lowered.
 	Physical bool
 }
 
@@ -70,12 +71,13 @@ func MethodsFor(d api.Disk) []api.ErasureMethod {
 	return append(slices.Clone(methodsByTransport[d.Transport]), api.ErasureOverwrite)
 }
 
-// Choose returns the plans that are safe for a drive, best first, and notes on the methods that
-// it passed over. If wanted is not empty, only that method counts. It returns a failure if there
+// Choose returns the plans that are safe for a drive, best first. notes says why each better method
+// could not be used. If wanted is not empty, only that method is considered. failure is set if there
 // is no plan.
 func Choose(d Drive, wanted api.ErasureMethod) (plans []Plan, notes []string, failure *api.ErasureFailure) {
 	if d.Locked {
-		return nil, nil, unsupported("the drive is locked with an ATA password", "unlock it with hdparm --security-unlock, or destroy the drive")
+		return nil, nil, unsupported("the drive is locked with an ATA password",
+			"unlock it with hdparm --security-unlock, or destroy the drive")
 	}
 	if d.Disk.Zoned {
 		return nil, nil, unsupported("muster cannot verify the erasure of a host-managed zoned drive", "erase it with its vendor's tool")
@@ -91,7 +93,8 @@ func Choose(d Drive, wanted api.ErasureMethod) (plans []Plan, notes []string, fa
 	for _, m := range methods {
 		if reason, next := d.obstacle(m); reason != "" {
 			if len(plans) == 0 {
-				notes, nextStep = append(notes, fmt.Sprintf("%s was not used: %s", m, reason)), next
+				notes = append(notes, fmt.Sprintf("%s was not used: %s", m, reason))
+				nextStep = next
 			}
 			continue
 		}
@@ -131,7 +134,7 @@ func (d Drive) obstacle(m api.ErasureMethod) (reason, nextStep string) {
 		return "it could also erase " + strings.Join(d.Siblings, ", "), anotherMethod
 	case m == api.ErasureATASanitize && d.SanitizeObstacle != "":
 		return d.SanitizeObstacle, anotherMethod
-	case m == api.ErasureATASanitize: // it needs no password, and ignores frozen security
+	case m == api.ErasureATASanitize: // SANITIZE needs no password, and works while ATA security is frozen
 	case d.Frozen:
 		return "the drive's ATA security is frozen", "unplug the drive and plug it in again while the machine runs, or " + anotherMethod
 	case d.HasPassword:
@@ -140,8 +143,9 @@ func (d Drive) obstacle(m api.ErasureMethod) (reason, nextStep string) {
 	return "", ""
 }
 
-// category follows NIST SP 800-88 Revision 1, appendix A. It is stricter wherever the erased
-// device may not be the whole drive: blocks that once held its data may lie outside it by now.
+// category returns whether erasing d with this method and technique counts as Clear or as Purge under
+// NIST SP 800-88 Revision 1, appendix A. It is stricter than the standard wherever the erased device may
+// be only part of the drive, because blocks that once held the device's data may now lie outside it.
 func (d Drive) category(m api.ErasureMethod, t Technique) api.ErasureCategory {
 	switch {
 	case m == api.ErasureOverwrite, t == NormalErase, t.overwrites() && !d.Rotates:
@@ -158,7 +162,8 @@ func (d Drive) category(m api.ErasureMethod, t Technique) api.ErasureCategory {
 func (t Technique) overwrites() bool { return t == EnhancedErase || t == DriveOverwrite }
 
 // volumeNames matches the vendors and models under which RAID controllers, storage arrays and
-// hypervisors present their volumes. Some of them imitate what makes a Drive Physical.
+// hypervisors present their volumes. Some volumes imitate the reports that set Drive.Physical, so the
+// names are checked as well.
 var volumeNames = regexp.MustCompile(`(?i)raid|virtual|logical|volume|\b(perc|dellboss|boss|lsi|avago|` +
 	`broadcom|adaptec|areca|amcc|3ware|mr9\d+|mr\d{3}[ie]|asr\d{4,5}\w*|smc\d{4}|vd|ns204i|rm?s[23]\w{5}|msa|md3\d\w+|me[45]|inf-01-00|` +
 	`qemu|vmware|vbox|msft|xen|google|nvme_card\d*|persistentdisk|amazon|lio)\b`)
@@ -177,11 +182,11 @@ func (d Drive) Limits(p Plan) (notes []string) {
 			notes = append(notes, fmt.Sprintf(format, args...))
 		}
 	}
-	overwrite, transport := p.Method == api.ErasureOverwrite, d.Disk.Transport
+	transport := d.Disk.Transport
 	add(IsVolume(d.Disk), "this is a RAID volume or a virtual disk, not a physical drive; %s", beyondVolume)
 	add(!IsVolume(d.Disk) && !d.Physical && transport != "MMC", "the device was not confirmed to be a physical drive; "+
 		"if it is a RAID volume or a virtual disk, %s", beyondVolume)
-	add(overwrite, "an overwrite does not reach spare or remapped blocks")
+	add(p.Method == api.ErasureOverwrite, "an overwrite does not reach spare or remapped blocks")
 	add(p.Technique.overwrites() && !d.Rotates,
 		"the drive does not report rotating media, and on flash memory this command may miss spare blocks")
 	add(p.Technique == CryptoErase, "a crypto erase relies on the drive's encryption of all data that it ever stored")
@@ -193,11 +198,13 @@ func (d Drive) Limits(p Plan) (notes []string) {
 	add(d.OverlayBytes > 0,
 		"the %d bytes behind a device configuration overlay were not read back, and may keep their data", d.OverlayBytes)
 	add(transport == "MMC", "the boot and RPMB partitions of an eMMC device were not erased")
+
 	unchecked := d.Unchecked
 	switch {
 	case IsVolume(d.Disk):
 		unchecked = nil
-	case transport == "ATA" && d.Unknown != "", transport == "SCSI" && !d.Physical: // perhaps ATA behind a bridge
+	case transport == "ATA" && d.Unknown != "", transport == "SCSI" && !d.Physical:
+		// A SCSI device that is not confirmed to be a physical drive may be an ATA drive behind a bridge.
 		unchecked = []string{ProtectedArea, Overlay}
 	case transport == "NVMe" && d.Unknown != "":
 		unchecked = []string{"other namespaces"}

@@ -58,7 +58,8 @@ func addFields(fields map[string]string, path string, v any) {
 			addFields(fields, fmt.Sprintf("%s[%d]", path, i), child)
 		}
 	default:
-		if fields[path] = fmt.Sprint(v); v == "" {
+		fields[path] = fmt.Sprint(v)
+		if v == "" {
 			fields[path] = `""` // an empty string differs from a missing field
 		}
 	}

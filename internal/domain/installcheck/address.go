@@ -7,15 +7,16 @@ import (
 	"muster.internal/api/resource"
 )
 
-// StaticAddresses returns the addresses of a network, which may be nil, that no other machine may have. Link-local
-// addresses, those of the loopback or of a bridge without ports, and host routes beside an interface's main address
-// are commonly the same on many.
+// StaticAddresses returns the static addresses in a network configuration that must be unique in the
+// fleet. network may be nil. It leaves out the addresses that many machines commonly share: link-local
+// addresses, addresses of the loopback interface or of a bridge without ports, and a /32 or /128 on an
+// interface that also has a main address of the same family.
 func StaticAddresses(network *resource.Network) (all []netip.Addr) {
 	if network == nil {
 		return nil
 	}
 	for _, l := range network.Links() {
-		if network.IsLoopback(l.ID) || l.Type == resource.LinkBridge && len(l.Lower) == 0 {
+		if network.IsLoopback(l.ID) || (l.Type == resource.LinkBridge && len(l.Lower) == 0) {
 			continue
 		}
 		var prefixes []netip.Prefix
@@ -27,7 +28,11 @@ func StaticAddresses(network *resource.Network) (all []netip.Addr) {
 		for _, p := range prefixes {
 			is4 := p.Addr().Is4()
 			isMain := func(o netip.Prefix) bool { return !o.IsSingleIP() && o.Addr().Is4() == is4 }
-			hasMain := is4 && bool(l.DHCP4) || !is4 && bool(l.DHCP6) || slices.ContainsFunc(prefixes, isMain)
+			usesDHCP := l.DHCP6
+			if is4 {
+				usesDHCP = l.DHCP4
+			}
+			hasMain := bool(usesDHCP) || slices.ContainsFunc(prefixes, isMain)
 			if !p.IsSingleIP() || !hasMain {
 				all = append(all, p.Addr())
 			}

@@ -11,7 +11,7 @@ import (
 	"muster.internal/api/resource"
 )
 
-// A Machine is the hardware that an image must drive.
+// A Machine describes the hardware for which an image needs drivers.
 type Machine struct {
 	Disk api.Disk // the system disk
 	NICs []api.NIC
@@ -20,41 +20,48 @@ type Machine struct {
 	// Modules holds the kernel modules that the enrollment image loaded for each disk and NIC, by path
 	// or MAC address.
 	Modules map[string][]string
-	// Controllers holds the PCI devices that lead to the system disk, by their drivers.
+	// Controllers maps a driver's name to the ID (vendor:device) of a PCI device that leads to the system disk.
 	Controllers map[string]string
-	Links       []resource.Link // of the planned network
+	Links       []resource.Link // the interfaces of the planned network
 }
 
-// CheckImage records the requirements that depend on the content of an image. It returns an invalid problem if
-// the image would not start on the machine and connect.
+// CheckImage records in all the state of the requirements that depend on the contents of an image. name
+// is the image's name, for messages. It returns a CodeInvalid problem if the image would not boot on the
+// machine and connect to the control plane.
 func CheckImage(all api.Requirements, name string, v api.ImageVariant, m Machine) error {
 	if len(v.Disk.Contents) == 0 {
 		all.Get(api.RequireOtherDisks).AddUnchecked("whether another disk has the image's labels or UUIDs, which its manifest does not list")
 	}
-	s := cmp.Or(v.System, &api.ImageSystem{Unchecked: []string{
+
+	// Check the image's cloud-init settings.
+	system := cmp.Or(v.System, &api.ImageSystem{Unchecked: []string{
 		"the image's cloud-init and drivers, which its manifest does not describe; import it with muster image add",
 	}})
-	if len(s.Obstacles) > 0 {
+	if len(system.Obstacles) > 0 {
 		return api.Invalid("image",
 			"%s would never connect: %s; change the image and import it again, or use another",
-			name, strings.Join(s.Obstacles, "; also, "))
+			name, strings.Join(system.Obstacles, "; also, "))
 	}
-	settings, disk, nics := all.Get(api.RequireImageSettings), all.Get(api.RequireDiskController), all.Get(api.RequireNICDrivers)
-	for _, what := range s.Unchecked {
+	settings := all.Get(api.RequireImageSettings)
+	for _, what := range system.Unchecked {
 		settings.AddUnchecked(what)
 	}
 	settings.Checked()
-	if !s.Netplan && slices.ContainsFunc(m.Links, needsNetplan) {
+	if !system.Netplan && slices.ContainsFunc(m.Links, needsNetplan) {
 		all.Get(api.RequireNetwork).AddFault("the network needs netplan, which muster did not find in the image; without it, " +
 			"cloud-init drops routing-policy, a route's from and table, and most DHCP overrides; " +
 			"declare a network resource afterwards")
 	}
-	if s.Kernel == nil {
+
+	// Check that the image's kernel has drivers for the system disk, the NICs and the planned network.
+	disk := all.Get(api.RequireDiskController)
+	nics := all.Get(api.RequireNICDrivers)
+	if system.Kernel == nil {
 		disk.AddUnchecked("the image's drivers are unknown")
 		nics.AddUnchecked("the image's drivers are unknown")
 		return nil
 	}
-	k := kernel{*s.Kernel}
+	k := kernel{*system.Kernel}
 	faults := k.checkNICs(nics, m)
 	if fault := k.checkDisk(disk, m); fault != "" {
 		faults = slices.Insert(faults, 0, fault+", for the system disk "+m.Disk.Path)
@@ -74,7 +81,8 @@ func CheckImage(all api.Requirements, name string, v api.ImageVariant, m Machine
 	return nil
 }
 
-// checkDisk returns why the image could not find its root, or "". It records what it cannot compare.
+// checkDisk returns why the image's kernel could not reach its root file system on the system disk, or "".
+// Whatever cannot be checked is recorded in r.
 func (k kernel) checkDisk(r *api.Requirement, m Machine) string {
 	modules := diskModules(m)
 	if fault := k.diskFault(modules); fault != "" {
@@ -91,13 +99,14 @@ func (k kernel) checkDisk(r *api.Requirement, m Machine) string {
 	for _, name := range slices.Sorted(maps.Keys(m.Controllers)) {
 		device := m.Controllers[name]
 		if other := k.driverOf(device); other != "" && k.diskFault([]string{other}) == "" {
-			continue
+			continue // the image has a usable driver for exactly this device
 		}
 		driver := ModuleName(name)
 		if fault := k.checkDevice(r, driver, device); fault != "" {
 			return fault
 		}
-		// A driver that the enrollment image has built in is not among the modules, but the image may need to load it.
+		// The machine reports no module for a driver that is built into the enrollment image's kernel, so that
+		// driver was not checked above. The image to be installed may have it as a module.
 		if fault := k.diskFault([]string{driver}); fault != "" && k.Devices[driver] != "" {
 			return fault
 		}
@@ -105,7 +114,8 @@ func (k kernel) checkDisk(r *api.Requirement, m Machine) string {
 	return ""
 }
 
-// checkNICs returns why the NICs that the network needs would not work. It records the faults of the others.
+// checkNICs returns the reasons why NICs that the planned network needs would not work. A fault of any
+// other NIC does not prevent the installation, and is only recorded in r.
 func (k kernel) checkNICs(r *api.Requirement, m Machine) (faults []string) {
 	for _, mac := range m.Needed {
 		n := api.NIC{MAC: mac}
@@ -117,7 +127,7 @@ func (k kernel) checkNICs(r *api.Requirement, m Machine) (faults []string) {
 		}
 	}
 	for _, n := range m.NICs {
-		// Doubts about a NIC that the network does not use are of no interest.
+		// Pass a throwaway requirement, because it does not matter if an unused NIC cannot be checked.
 		if fault := k.checkNIC(new(api.Requirement), n, nicModules(m, n)); fault != "" && !slices.Contains(m.Needed, n.MAC) {
 			r.AddFault(fmt.Sprintf("NIC %s will not work: the image %s; the planned network does not need it", n.MAC, fault))
 		}
@@ -127,15 +137,19 @@ func (k kernel) checkNICs(r *api.Requirement, m Machine) (faults []string) {
 
 // needsNetplan reports whether l has routing that cloud-init's own renderers leave out.
 func needsNetplan(l resource.Link) bool {
+	// The route metric is the only DHCP override that works without netplan, so ignore it.
 	l.DHCP4Overrides.RouteMetric, l.DHCP6Overrides.RouteMetric = nil, nil
 	var none resource.DHCPOverrides
-	return len(l.RoutingPolicy) > 0 || l.DHCP4Overrides != none || l.DHCP6Overrides != none ||
-		slices.ContainsFunc(l.Routes, func(r resource.Route) bool { return r.From != "" || r.Table != 0 })
+	hasOverrides := l.DHCP4Overrides != none || l.DHCP6Overrides != none
+	isPolicyRoute := func(r resource.Route) bool { return r.From != "" || r.Table != 0 }
+	return hasOverrides || len(l.RoutingPolicy) > 0 || slices.ContainsFunc(l.Routes, isPolicyRoute)
 }
 
-// ModuleName returns the name by which the kernel knows a module, for which hyphens and underscores are alike.
+// ModuleName returns the canonical name of a kernel module. The kernel treats hyphens in it as underscores.
 func ModuleName(name string) string { return strings.ReplaceAll(name, "-", "_") }
 
+// diskModules returns the kernel modules that the system disk needs. If the machine reported none, it
+// infers the module from the disk's transport, where that is possible.
 func diskModules(m Machine) []string {
 	if modules := m.Modules[m.Disk.Path]; len(modules) > 0 {
 		return modules
@@ -143,6 +157,7 @@ func diskModules(m Machine) []string {
 	return map[string][]string{"NVMe": {"nvme"}, "virtio": {"virtio_blk"}}[m.Disk.Transport]
 }
 
+// nicModules returns the kernel modules that the machine reported for a NIC, or else the NIC's driver.
 func nicModules(m Machine, n api.NIC) []string {
 	if modules := m.Modules[n.MAC]; len(modules) > 0 || n.Driver == "" {
 		return modules
@@ -150,6 +165,7 @@ func nicModules(m Machine, n api.NIC) []string {
 	return []string{ModuleName(n.Driver)}
 }
 
+// linkModules returns the kernel modules that the bonds, VLANs and bridges among links need.
 func linkModules(links []resource.Link) (all []string) {
 	modules := map[string]string{resource.LinkBond: "bonding", resource.LinkVLAN: "8021q",
 		resource.LinkBridge: "bridge"}
@@ -163,6 +179,7 @@ func linkModules(links []resource.Link) (all []string) {
 
 type kernel struct{ api.ImageKernel }
 
+// listed reports whether word is in a space-separated list.
 func listed(list, word string) bool { return strings.Contains(" "+list+" ", " "+word+" ") }
 
 // fault says why one of the modules cannot be used, or returns "".
@@ -178,6 +195,7 @@ func (k kernel) fault(modules []string) string {
 	return ""
 }
 
+// diskFault is like fault, but also requires the modules to be in the initramfs, if its contents are known.
 func (k kernel) diskFault(modules []string) string {
 	late := ""
 	if i := slices.IndexFunc(modules, func(m string) bool { return !listed(k.Early, m) }); i >= 0 && k.Early != "" {
@@ -186,7 +204,8 @@ func (k kernel) diskFault(modules []string) string {
 	return cmp.Or(k.fault(modules), late)
 }
 
-// checkNIC returns why the image cannot drive a NIC, or "". It records what it cannot compare.
+// checkNIC returns why the image has no working driver for a NIC, or "". modules lists the kernel modules
+// that the NIC uses now. Whatever cannot be checked is recorded in r.
 func (k kernel) checkNIC(r *api.Requirement, n api.NIC, modules []string) string {
 	if k.driverOf(n.Part) != "" {
 		return ""
@@ -199,13 +218,13 @@ func (k kernel) checkNIC(r *api.Requirement, n api.NIC, modules []string) string
 		return fault
 	}
 	if n.Part == "" && k.Devices[modules[0]] == "" {
-		return "" // it is no PCI device, so the driver's name is all that can be compared
+		return "" // the NIC is not a PCI device, so the driver's name is all that can be compared
 	}
 	return k.checkDevice(r, modules[0], n.Part)
 }
 
-// driverOf returns a usable driver that lists exactly this PCI device, or "". The image's kernel may have
-// another name for it than the enrollment image.
+// driverOf returns a usable driver that lists exactly this PCI device, or "". The driver may have another
+// name in the image's kernel than in the enrollment image, which the machine runs now.
 func (k kernel) driverOf(device string) string {
 	for _, driver := range slices.Sorted(maps.Keys(k.Devices)) {
 		if device != "" && listed(k.Devices[driver], device) && k.fault([]string{driver}) == "" {
@@ -215,18 +234,22 @@ func (k kernel) driverOf(device string) string {
 	return ""
 }
 
-// checkDevice returns a fault if a driver does not list a PCI device, which may be empty. The image's kernel may be
-// older than the device, or have dropped it.
+// checkDevice returns a fault if the image's driver does not support a PCI device, and otherwise "". The
+// image's kernel may be older than the device, or may have dropped support for it. device has the form
+// vendor:device, and is empty if unknown. Whatever cannot be checked is recorded in r.
 func (k kernel) checkDevice(r *api.Requirement, driver, device string) string {
 	vendor, _, _ := strings.Cut(device, ":")
 	lists := func(suffix string) bool {
-		return slices.ContainsFunc([]string{device, vendor + ":*", "*"}, func(id string) bool { return listed(k.Devices[driver], id+suffix) })
+		ids := []string{device, vendor + ":*", "*"}
+		return slices.ContainsFunc(ids, func(id string) bool { return listed(k.Devices[driver], id+suffix) })
 	}
+	isSupported := lists("")
+	mayBeSupported := lists("?") // the driver supports only some cards with this ID
 	switch {
-	case k.Devices[driver] == "" || device == "" && !lists(""):
+	case k.Devices[driver] == "", device == "" && !isSupported:
 		r.AddUnchecked("whether the image's driver " + driver + " supports the device " + cmp.Or(device, "that the machine has"))
-	case lists(""):
-	case lists("?"):
+	case isSupported:
+	case mayBeSupported:
 		r.AddUnchecked("whether the image's driver " + driver + " supports this card; it lists only some with the device " + device)
 	default:
 		return "has a driver " + driver + " that has dropped or is too old for the device " + device

@@ -9,11 +9,12 @@ import (
 	"muster.internal/internal/domain/condition"
 )
 
-// Unfinished is why a node waits while nothing is known to be wrong with its first boot.
+// Unfinished is the reason shown for a new node that waits for its first boot to end, with no fault so far.
 const Unfinished = "cloud-init has not finished"
 
-// FirstBootWait returns why a new node with these conditions of its first boot gets no work yet, or "".
-// Acknowledging them lets an operator accept a node whose first boot went wrong.
+// FirstBootWait returns why a newly installed node gets no work yet, or "" if it may get work. conditions
+// lists the faults of its first boot, and isDone says whether cloud-init has finished. An operator can
+// accept a node whose first boot went wrong by acknowledging all the conditions.
 func FirstBootWait(conditions []api.Condition, isDone bool) string {
 	if i := slices.IndexFunc(conditions, func(c api.Condition) bool { return c.Acknowledged == nil }); i >= 0 {
 		return conditions[i].Message
@@ -24,8 +25,9 @@ func FirstBootWait(conditions []api.Condition, isDone bool) string {
 	return Unfinished
 }
 
-// JudgeFirstBoot returns the conditions of a node that was installed on the approved disk. b is nil if its agent
-// reports no first boot. Nothing is judged while cloud-init runs, until it is overdue.
+// JudgeFirstBoot returns the conditions that follow from a node's first boot. approved is the disk that
+// the image was written to. b is nil if the node's agent reports no first boot. While cloud-init is running
+// and not yet overdue, the report is unchecked and has no findings.
 func JudgeFirstBoot(b *api.FirstBoot, approved api.Disk) condition.Report {
 	r := condition.Report{Source: api.SourceInstall, Unchecked: map[string]string{}}
 	add := func(key, message, remedy string) {
@@ -50,6 +52,8 @@ func JudgeFirstBoot(b *api.FirstBoot, approved api.Disk) condition.Report {
 		add("cloud-init/failed", "cloud-init failed: "+cmp.Or(strings.Join(b.Errors, "; "), "it gave no reason"),
 			inspect+"reinstall the machine with corrected user data, or finish by hand and acknowledge this")
 	}
+
+	// Check that the system runs from the approved disk.
 	if !slices.ContainsFunc(b.Mounts, func(m api.MountedDisks) bool { return m.Path == "/" && len(m.Disks) > 0 }) {
 		r.Unchecked["disk"] = "the node could not tell which disk holds its root"
 	}

@@ -29,11 +29,14 @@ var (
 )
 
 // outlineTemplate returns the text of a Jinja template without its statements and comments, and with a
-// placeholder for each expression. It finds the usual mistakes, but does not parse expressions. With any
-// mistake, cloud-init drops the whole template. The first line of text is line 2 of the user data.
+// placeholder for each expression. isDynamic reports whether the template has any expression or statement.
+//
+// cloud-init drops the whole template if it has a mistake, so outlineTemplate returns an error for the
+// usual ones. It does not parse expressions. Line numbers in errors count text as starting on line 2,
+// after the header of the user data.
 func outlineTemplate(text string) (outline string, isDynamic bool, err error) {
 	var out strings.Builder
-	var open []string
+	var open []string // the names of the open blocks, innermost last
 	for rest := text; ; {
 		at := jinjaStart.FindStringIndex(rest)
 		if at == nil {
@@ -43,7 +46,9 @@ func outlineTemplate(text string) (outline string, isDynamic bool, err error) {
 			return out.String() + rest, isDynamic, nil
 		}
 		out.WriteString(rest[:at[0]])
-		kind, start := rest[at[0]+1], len(text)-len(rest)+at[0]
+
+		kind := rest[at[0]+1]                  // '{' for an expression, '%' for a statement, '#' for a comment
+		start := len(text) - len(rest) + at[0] // the tag's offset in text
 		tag, after, ok := cutTag(rest[at[1]:], kind)
 		name := jinjaName.FindString(tag)
 		switch {
@@ -54,20 +59,24 @@ func outlineTemplate(text string) (outline string, isDynamic bool, err error) {
 			out.WriteString(placeholder)
 		case name == "raw":
 			end := jinjaEndRaw.FindStringIndex(after)
-			if ok = end != nil; ok {
+			ok = end != nil
+			if ok {
 				out.WriteString(after[:end[0]])
 				after = after[end[1]:]
 			}
 		case slices.Contains(jinjaBlocks, name), name == "set" && !strings.Contains(tag, "="):
-			open, isDynamic = append(open, name), true
+			open = append(open, name)
+			isDynamic = true
 		case name == "else" || name == "elif":
 			ok = len(open) > 0
 		case strings.HasPrefix(name, "end"):
-			if ok = len(open) > 0 && name == "end"+open[len(open)-1]; ok {
+			ok = len(open) > 0 && name == "end"+open[len(open)-1]
+			if ok {
 				open = open[:len(open)-1]
 			}
 		default:
-			ok, isDynamic = slices.Contains(jinjaStatements, name), true
+			ok = slices.Contains(jinjaStatements, name)
+			isDynamic = true
 		}
 		if !ok {
 			return "", false, fmt.Errorf("line %d is not valid Jinja, so cloud-init would drop the whole template; "+
@@ -78,21 +87,27 @@ func outlineTemplate(text string) (outline string, isDynamic bool, err error) {
 	}
 }
 
-// cutTag returns the content of the tag that text continues, with its strings emptied, and the text after it.
+// cutTag reads one Jinja tag. text starts just after the tag's opening delimiter, and kind is that
+// delimiter's second character. It returns the tag's content, with each string literal replaced by "",
+// and the text after the tag. closed is false if the tag does not end properly.
 func cutTag(text string, kind byte) (tag, after string, closed bool) {
 	if kind == '#' {
 		_, after, closed = strings.Cut(text, "#}")
 		return "", after, closed
 	}
 	var content strings.Builder
-	end := map[byte]string{'{': "}}", '%': "%}"}[kind]
+	end := "}}"
+	if kind == '%' {
+		end = "%}"
+	}
 	for depth := 0; text != "" && depth >= 0; {
 		if depth == 0 && strings.HasPrefix(text, end) {
 			return strings.TrimSpace(strings.Trim(content.String(), "-+")), text[len(end):], true
 		}
 		token := jinjaToken.FindString(text)
-		switch text = text[len(token):]; {
-		case token == `"` || token == "'":
+		text = text[len(token):]
+		switch {
+		case token == `"` || token == "'": // a string that is never closed
 			return "", "", false
 		case token[0] == '"' || token[0] == '\'':
 			token = `""`
@@ -110,7 +125,9 @@ func cutTag(text string, kind byte) (tag, after string, closed bool) {
 // begins a line, strips white space or continues on the next line.
 var jinjaStructure = regexp.MustCompile(`(?m)\{[%#]|^\s*\{\{|\{\{-|-\}\}|\{\{[^}]*$`)
 
-// isFixedLine reports whether a line of a template, counted from 1, is the same in the structure of every result.
+// isFixedLine reports whether a line of a template, counted from 1, is certain to appear unchanged and at
+// the same position in the rendered text. That requires that the line has no tag, and that no earlier
+// tag can add, remove or join lines.
 func isFixedLine(template string, line int) bool {
 	lines := strings.SplitAfter(template, "\n")
 	lines = lines[:min(line, len(lines))]

@@ -17,24 +17,24 @@ import (
 // A Site is what is known about the network on which a machine has booted.
 type Site struct {
 	Policy  api.BootPolicy
-	Records []api.BootRecord // the machine's
-	Proxy   bool             // its booter assigns no addresses
-	MAC     string           // the NIC from which it has booted
+	Records []api.BootRecord // the machine's boot records
+	Proxy   bool             // the machine's booter is a proxy DHCP server, which assigns no addresses
+	MAC     string           // the NIC from which the machine has booted
 	Address netip.Addr       // the address that this NIC has now
 	NICs    []api.NIC
 	// NeedsDNS is set if nodes reach the control plane by a name.
 	NeedsDNS bool
 }
 
-// nicsOf returns the MAC addresses of the NICs that an ethernet of the network selects.
+// nicsOf returns the MAC addresses of the NICs that the netplan ethernet with this ID matches.
 func (s Site) nicsOf(network *resource.Network, id string) (macs []string) {
 	match := network.MatchOf(id)
 	if match.MACAddress != "" {
 		return []string{strings.ToLower(match.MACAddress)}
 	}
 	fits := func(pattern, value string) bool {
-		is, _ := path.Match(pattern, value) // a malformed pattern matches nothing
-		return is || pattern == ""
+		matches, _ := path.Match(pattern, value) // a malformed pattern matches nothing
+		return matches || pattern == ""
 	}
 	for _, n := range s.NICs {
 		if fits(match.Name, n.Name) && fits(match.Driver, n.Driver) {
@@ -57,7 +57,8 @@ func (s Site) NeededNICs(network *resource.Network) (macs []string) {
 	return slices.Compact(slices.Sorted(slices.Values(macs)))
 }
 
-// untaggedNICs returns the NICs on which an interface sends without a VLAN tag.
+// untaggedNICs returns the MAC addresses of the NICs on which the interface id sends without a VLAN tag:
+// its own NIC, or the NICs below it if it is a bridge, a bond, or a bridge over bonds.
 func (s Site) untaggedNICs(network *resource.Network, id string) (macs []string) {
 	ids := append([]string{id}, network.Bridges[id].Interfaces...)
 	for _, port := range ids {
@@ -71,15 +72,18 @@ func (s Site) untaggedNICs(network *resource.Network, id string) (macs []string)
 	return macs
 }
 
-// CheckNetwork records whether the installed system will be on the network on which the machine has booted, which is
-// the only one that is known to reach the control plane. It returns an invalid problem if cloud-init could not
-// read the configuration.
+// CheckNetwork records in all whether the planned network configuration will connect the installed system
+// to the network on which the machine has booted. That is the only network known to reach the control
+// plane. It returns a CodeInvalid problem if cloud-init could not read the configuration.
 func CheckNetwork(all api.Requirements, file *resource.NetworkFile, s Site) error {
-	// cloud-init gets what muster writes, and not the operator's text.
+	// Check the netplan that muster generates, because cloud-init gets that and not the operator's text.
 	if _, err := parseYAML(string(file.Netplan())); err != nil {
 		return api.Invalid("network", "in the configuration that muster makes of it, %v", err)
 	}
-	r, network, connects := all.Get(api.RequireNetwork), file.Network, false
+
+	r := all.Get(api.RequireNetwork)
+	network := file.Network
+	connects := false
 	for _, l := range network.Links() {
 		if network.IsLoopback(l.ID) {
 			continue
@@ -103,6 +107,7 @@ func CheckNetwork(all api.Requirements, file *resource.NetworkFile, s Site) erro
 	return nil
 }
 
+// mayHaveResolver reports whether an interface lists DNS servers, or accepts them from DHCP.
 func mayHaveResolver(l resource.Link) bool {
 	if l.Nameservers != nil && len(l.Nameservers.Addresses) > 0 {
 		return true
@@ -110,7 +115,8 @@ func mayHaveResolver(l resource.Link) bool {
 	return bool(l.DHCP4 || l.DHCP6) && l.DHCP().UseDNS
 }
 
-// checkLink records what an interface needs from the switch, or from the image's names for NICs.
+// checkLink records in r the assumptions of an interface that muster cannot verify: the configuration of
+// the switch, and the names that the image will give to NICs. nics lists the interface's untagged NICs.
 func checkLink(r *api.Requirement, network *resource.Network, l resource.Link, nics []string) {
 	switch l.Type {
 	case resource.LinkEthernet:
@@ -144,8 +150,10 @@ func (s Site) record(mac string) *boot.Machine {
 // hasReservedAddress reports whether the machine got its present address from the booter.
 func (s Site) hasReservedAddress() bool { return !s.Proxy && s.record(s.MAC).Reserves(s.Address) }
 
-// checkDHCP reports whether an interface is known to get a lease, and records why if it is not.
+// checkDHCP reports whether the interface l is known to get a DHCP lease. If it is not, checkDHCP records
+// the reason in r. nics lists the MAC addresses of the interface's untagged NICs.
 func (s Site) checkDHCP(r *api.Requirement, l resource.Link, nics []string) bool {
+	// Find a NIC of the interface that the booter knows, preferably the boot NIC.
 	isBootNIC := slices.Contains(nics, s.MAC)
 	nic := s.MAC
 	if !isBootNIC {
@@ -156,18 +164,22 @@ func (s Site) checkDHCP(r *api.Requirement, l resource.Link, nics []string) bool
 		}
 		nic = nics[i]
 	}
+
+	// The DHCP server will see the MAC address that the configuration sets, or else the NIC's address.
 	client := strings.ToLower(l.MACAddress)
 	mac, err := dhcp.ParseMAC(client)
 	hasOwnMAC := err == nil
 	if !hasOwnMAC {
 		client = nic
-		mac, _ = dhcp.ParseMAC(nic) // a registration has only valid ones
+		mac, _ = dhcp.ParseMAC(nic) // the addresses of a registered machine have been validated
 	}
+
+	// Ask the booter's rules how they would answer a DHCP request from the installed system.
 	discover := boot.Request{Via: boot.DHCP, Type: dhcp.Discover, MAC: mac}
 	d := boot.Decide(discover, s.record(client), boot.NewPolicy(&s.Policy), boot.Env{Proxy: s.Proxy})
 	switch {
 	case d.Serve:
-	case !s.hasReservedAddress() && client == s.MAC: // the site's server has just answered this address
+	case !s.hasReservedAddress() && client == s.MAC: // the site's own DHCP server answered this MAC at boot
 	case !s.hasReservedAddress():
 		r.AddUnchecked("whether the site's DHCP server answers " + client + ", the MAC address of interface " + l.ID)
 		return false
@@ -180,7 +192,9 @@ func (s Site) checkDHCP(r *api.Requirement, l resource.Link, nics []string) bool
 			"give it a static address, or %s", l.ID, client, d.Reason, remedy))
 		return false
 	}
-	if l.Type != resource.LinkEthernet && !hasOwnMAC { // systemd-networkd makes one up
+
+	if l.Type != resource.LinkEthernet && !hasOwnMAC {
+		// systemd-networkd generates a new MAC address for a bond or bridge.
 		r.AddUnchecked("whether " + l.ID + " will have the MAC address that the DHCP server knows; give it macaddress: " + nic)
 		return false
 	}
@@ -188,20 +202,21 @@ func (s Site) checkDHCP(r *api.Requirement, l resource.Link, nics []string) bool
 }
 
 // checkStatic reports whether an interface on the boot NIC has a static address in the boot network. It records
-// if that interface lacks the network's gateway.
+// in r if the interface has no route via that network's gateway, or if the routes cannot be checked.
 func (s Site) checkStatic(r *api.Requirement, l resource.Link) bool {
 	var reserved netip.Prefix
 	var gateway netip.Addr
 	if s.hasReservedAddress() {
 		reserved, gateway, _ = s.record(s.MAC).Addressing(boot.NewPolicy(&s.Policy))
 	}
-	if !slices.ContainsFunc(l.Addresses, func(text string) bool {
+	isInBootNetwork := func(text string) bool {
 		p, _ := netip.ParsePrefix(text) // ParseNetwork has validated it
 		if reserved.IsValid() {
 			return p.Masked() == reserved.Masked()
 		}
 		return p.Contains(s.Address)
-	}) {
+	}
+	if !slices.ContainsFunc(l.Addresses, isInBootNetwork) {
 		return false
 	}
 	isGateway := func(route resource.Route) bool { return route.Via == gateway.String() }
@@ -214,7 +229,8 @@ func (s Site) checkStatic(r *api.Requirement, l resource.Link) bool {
 	return true
 }
 
-// notePassedKeys records the parts of the operator's network that only the image's netplan will check.
+// notePassedKeys records as unchecked the keys in the operator's netplan file that muster passes to the
+// image without validating them.
 func notePassedKeys(r *api.Requirement, file *resource.NetworkFile) {
 	place := func(e resource.FieldError) string {
 		if e.Line == 0 {

@@ -28,14 +28,17 @@ func (e *yamlError) Error() string {
 	return fmt.Sprintf("line %d is not valid YAML, so cloud-init would ignore the whole document: %s", e.line, e.reason)
 }
 
-// These characters are for private use, and ordinary text to the Go library.
+// These markers are inserted into a document to make the Go library parse it as PyYAML would. They are
+// Unicode private-use characters, which the library treats as ordinary text.
 const (
-	// PyYAML never takes a tab for white space. It allows one only in comments, quotes and block scalars.
+	// tabMark replaces each tab. PyYAML never treats a tab as white space, and allows tabs only in comments,
+	// quotes and block scalars.
 	tabMark = "\U0010FFF0"
 	// fillMark makes an escape or a block scalar's header invalid, and has no effect anywhere else.
 	fillMark = "\U0010FFF1"
 )
 
+// grammarDifferences lists the rewrites after which the Go library accepts the same syntax as PyYAML.
 var grammarDifferences = []struct {
 	pattern     *regexp.Regexp
 	replacement string
@@ -61,7 +64,8 @@ func parseYAML(text string) (*yaml.Node, error) {
 	}
 	root, err := decodeYAML(text)
 	if err != nil && strings.Contains(err.Error(), "did not find expected ','") {
-		// Between brackets, PyYAML needs no space between a key's colon and another bracket.
+		// Between brackets, PyYAML needs no space between a key's colon and another bracket. The Go library
+		// does, so try again with the spaces.
 		if spaced, retryErr := decodeYAML(strings.NewReplacer(":[", ": [", ":{", ": {").Replace(text)); retryErr == nil {
 			root, err = spaced, nil
 		}
@@ -75,6 +79,7 @@ func parseYAML(text string) (*yaml.Node, error) {
 	return root, nil
 }
 
+// decodeYAML parses text with the Go library, and returns the root node of its only document.
 func decodeYAML(text string) (*yaml.Node, error) {
 	var document, second yaml.Node
 	decoder := yaml.NewDecoder(strings.NewReader(text))
@@ -95,11 +100,13 @@ func decodeYAML(text string) (*yaml.Node, error) {
 	}
 }
 
-// libraryMessage matches the message of the Go library. The group ends before the name of an anchor.
+// libraryMessage matches an error of the Go library, and captures the reason. The capture omits the name
+// of an unknown anchor, because that is text from the user data, which may be secret.
 var libraryMessage = regexp.MustCompile(`^yaml: (?:line \d+: )?(unknown anchor|.*)`)
 
-// locateSyntaxError finds the first line with which text has this error. The library's own line is often that
-// of the enclosing block, or missing.
+// locateSyntaxError turns cause, the Go library's error for text, into a *yamlError with an exact line.
+// The library often names the line of the enclosing block, or none. So this function searches for the
+// shortest prefix of text that fails with the same error.
 func locateSyntaxError(text string, cause error) error {
 	m := libraryMessage.FindStringSubmatch(cause.Error())
 	if m == nil {
@@ -122,7 +129,8 @@ func locateSyntaxError(text string, cause error) error {
 	return &yamlError{before + 1, m[1]}
 }
 
-// checkValues returns the first thing in a parsed text that PyYAML rejects.
+// checkValues returns an error for the first node under root that PyYAML would reject, or nil. root was
+// parsed from text.
 func checkValues(root *yaml.Node, text string) *yamlError {
 	c := valueCheck{lines: strings.Split(text, "\n"), anchors: map[string]bool{}}
 	return c.checkNode(root, false)
@@ -130,11 +138,14 @@ func checkValues(root *yaml.Node, text string) *yamlError {
 
 type valueCheck struct {
 	lines   []string
-	anchors map[string]bool // those that the document has defined so far
+	anchors map[string]bool // the anchors that the document has defined so far
 }
 
+// isPlain reports whether n is a scalar without quotes or a block style. It may have a tag.
 func isPlain(n *yaml.Node) bool { return n.Kind == yaml.ScalarNode && n.Style&^yaml.TaggedStyle == 0 }
 
+// checkNode returns the first error in n or its descendants, and removes the markers from their values.
+// isKey says whether n is a key of a mapping.
 func (c valueCheck) checkNode(n *yaml.Node, isKey bool) *yamlError {
 	if c.anchors[n.Anchor] {
 		return &yamlError{n.Line, "it defines an anchor for the second time; rename one"}
@@ -167,6 +178,7 @@ func (c valueCheck) checkNode(n *yaml.Node, isKey bool) *yamlError {
 	return nil
 }
 
+// canMerge reports whether n is a valid value for the merge key <<: a mapping, or a list of mappings.
 func canMerge(n *yaml.Node) bool {
 	if n.Kind == yaml.SequenceNode {
 		return !slices.ContainsFunc(n.Content, func(item *yaml.Node) bool { return resolve(item).Kind != yaml.MappingNode })
@@ -192,7 +204,7 @@ var (
 	}
 )
 
-// valueFault says why the safe loader refuses n itself, or returns "".
+// valueFault says why PyYAML's safe loader refuses the node n, or returns "". It does not check n's children.
 func valueFault(n *yaml.Node, isKey bool) string {
 	switch {
 	case isKey && resolve(n).Kind != yaml.ScalarNode:
@@ -210,6 +222,7 @@ func valueFault(n *yaml.Node, isKey bool) string {
 	return ""
 }
 
+// fitsTag reports whether PyYAML's safe loader knows the explicit tag of n, and accepts n's value for it.
 func fitsTag(n *yaml.Node, isKey bool) bool {
 	if n.Kind != yaml.ScalarNode {
 		isPairs := n.Tag == "!!omap" || n.Tag == "!!pairs"
@@ -223,12 +236,13 @@ func fitsTag(n *yaml.Node, isKey bool) bool {
 		return isKey
 	case "!!timestamp":
 		return isTime(n.Value)
-	case "!!binary": // Python skips other ASCII characters, but needs the padding
+	case "!!binary":
+		// Python's base64 decoder skips ASCII characters outside its alphabet, but requires the padding.
 		if strings.ContainsFunc(removeMarks.Replace(n.Value), func(r rune) bool { return r >= utf8.RuneSelf }) {
 			return false
 		}
-		rest := len(notBase64.ReplaceAllString(n.Value, "")) % 4
-		return rest == 0 || rest > 1 && strings.Count(n.Value, "=") >= 4-rest
+		lastGroup := len(notBase64.ReplaceAllString(n.Value, "")) % 4 // characters in an incomplete group
+		return lastGroup == 0 || (lastGroup > 1 && strings.Count(n.Value, "=") >= 4-lastGroup)
 	}
 	return scalarTags[n.Tag] != nil && scalarTags[n.Tag].MatchString(n.Value)
 }
@@ -238,12 +252,18 @@ func looksLikeTime(text string) bool {
 	return len(text) >= len(time.DateOnly) && yamlTimestamp.MatchString(text)
 }
 
+// isTime reports whether text is a YAML timestamp whose date, time and zone Python accepts.
 func isTime(text string) bool {
 	m := yamlTimestamp.FindStringSubmatch(text)
 	if m == nil {
 		return false
 	}
-	_, err := time.Parse("2006-1-2 15:4:5", fmt.Sprintf("%s-%s-%s %s:%s:%s", m[1], m[2], m[3], cmp.Or(m[4], "0"), cmp.Or(m[5], "0"), cmp.Or(m[6], "0")))
-	zoneHours, _ := strconv.Atoi(m[7]) // it is 0 without a zone
-	return err == nil && m[1] != "0000" && zoneHours < 24
+	year, month, day := m[1], m[2], m[3]
+	hour, minute, second := cmp.Or(m[4], "0"), cmp.Or(m[5], "0"), cmp.Or(m[6], "0")
+	timestamp := fmt.Sprintf("%s-%s-%s %s:%s:%s", year, month, day, hour, minute, second)
+	if _, err := time.Parse("2006-1-2 15:4:5", timestamp); err != nil {
+		return false
+	}
+	zoneHours, _ := strconv.Atoi(m[7]) // 0 if there is no zone
+	return year != "0000" && zoneHours < 24
 }

@@ -17,9 +17,9 @@ type File struct{ Path, Text string }
 
 // Settings are the files that decide whether an image's cloud-init installs the agent.
 type Settings struct {
-	// Configs are cloud.cfg and the files of cloud.cfg.d. A later one takes precedence.
+	// Configs are cloud.cfg and the files of cloud.cfg.d. A later file takes precedence.
 	Configs []File
-	// Identify is ds-identify.cfg, which is read before those.
+	// Identify is ds-identify.cfg, which cloud-init reads before Configs.
 	Identify File
 	// BootEntries are the files that hold kernel arguments.
 	BootEntries []File
@@ -35,17 +35,23 @@ type Mount struct {
 // ParseFstab returns the mounts of an fstab.
 func ParseFstab(text string) (all []Mount) {
 	for line := range strings.Lines(text) {
-		if f := strings.Fields(line); len(f) >= 4 && f[0][0] != '#' && f[1][0] == '/' {
-			all = append(all, Mount{Source: f[0], Path: path.Clean(f[1]), Options: strings.Split(f[3], ",")})
+		fields := strings.Fields(line)
+		if len(fields) < 4 {
+			continue
+		}
+		source, mountPoint, options := fields[0], fields[1], fields[3]
+		if source[0] != '#' && mountPoint[0] == '/' {
+			all = append(all, Mount{Source: source, Path: path.Clean(mountPoint), Options: strings.Split(options, ",")})
 		}
 	}
 	return all
 }
 
 var (
-	// agentPaths are where the seed's hook puts the agent and its state.
+	// agentPaths are the directories in which the boot hook in muster's cloud-init seed puts the agent
+	// and its state.
 	agentPaths = []string{"/usr/local/bin", "/var/lib/muster-host"}
-	// programPaths are where the hook and the agent are run from.
+	// programPaths are the directories from which that boot hook and the agent are executed.
 	programPaths = []string{"/var/lib/cloud/instances", "/usr/local/bin"}
 )
 
@@ -60,17 +66,21 @@ const kernelLine = `(?m)^\s*(?:linux\w*|options|set kernelopts=)[^#\n]*`
 var (
 	identifySetting = regexp.MustCompile(`(?m)^(policy|datasource): *["']?(\w+)`)
 	kernelArgument  = regexp.MustCompile(kernelLine + `[\s"'](cloud-init=disabled|(?:ci\.)?ds=\w+)`)
-	// A seed from elsewhere replaces the user data and the vendor data of muster's.
+	// seedArgument matches a kernel argument that names another seed, which would replace the user data and
+	// the vendor data in muster's seed.
 	seedArgument = regexp.MustCompile(kernelLine + `ds=nocloud\S*;(?:s|seedfrom)=`)
 	// deviceName matches the names that the kernel gives to disks in the order in which it finds them.
 	deviceName = regexp.MustCompile(`^/dev/(?:(?:[shv]|xv)d[a-z]+|nvme\d+n\d+p?)\d*$`)
 )
 
-// Describe adds what the settings imply to the description of their image.
+// Describe adds to system the settings that would keep cloud-init from installing the agent, and those
+// that could not be checked.
 func (s Settings) Describe(system *api.ImageSystem) {
 	obstacle := func(format string, args ...any) {
 		system.Obstacles = append(system.Obstacles, fmt.Sprintf(format, args...))
 	}
+
+	// Find the effective value of each relevant cloud-init setting, which is the last one.
 	last := map[string]setting{}
 	for _, f := range s.Configs {
 		document, err := parseYAML(f.Text)
@@ -80,18 +90,22 @@ func (s Settings) Describe(system *api.ImageSystem) {
 		}
 		config := mapping(document)
 		vendorData := mapping(config["vendor_data"])
+		noCloud := mapping(mapping(config["datasource"])["NoCloud"])
 		for name, value := range map[string]*yaml.Node{
-			"datasource_list": config["datasource_list"], "vendor_data": config["vendor_data"],
-			"enabled": vendorData["enabled"], "disabled_handlers": vendorData["disabled_handlers"],
-			"fs_label": mapping(mapping(config["datasource"])["NoCloud"])["fs_label"],
-			"seedfrom": mapping(mapping(config["datasource"])["NoCloud"])["seedfrom"],
-			"network":  mapping(config["network"])["config"],
+			"datasource_list":   config["datasource_list"],
+			"vendor_data":       config["vendor_data"],
+			"enabled":           vendorData["enabled"],
+			"disabled_handlers": vendorData["disabled_handlers"],
+			"fs_label":          noCloud["fs_label"],
+			"seedfrom":          noCloud["seedfrom"],
+			"network":           mapping(config["network"])["config"],
 		} {
 			if value != nil {
 				last[name] = setting{f.Path, value}
 			}
 		}
 	}
+
 	if v := last["datasource_list"]; v.Node != nil &&
 		!slices.ContainsFunc(v.Content, func(n *yaml.Node) bool { return n.Value == "NoCloud" }) {
 		obstacle("datasource_list in %s lacks NoCloud, so cloud-init would not read muster's seed; add NoCloud to it",
@@ -113,9 +127,14 @@ func (s Settings) Describe(system *api.ImageSystem) {
 	if v := last["network"]; v.Node != nil && v.Value == "disabled" {
 		system.NetworkDisabledBy = v.file
 	}
+
+	// ds-identify.cfg and the kernel arguments can disable cloud-init, or select another data source.
 	for _, m := range identifySetting.FindAllStringSubmatch(s.Identify.Text, 2) {
-		if m[1] == "policy" && m[2] == "disabled" || m[1] == "datasource" && m[2] != "NoCloud" {
-			obstacle("%q in %s keeps cloud-init from reading muster's seed; remove that line", m[1], s.Identify.Path)
+		key, value := m[1], m[2]
+		isDisabled := key == "policy" && value == "disabled"
+		hasOtherSource := key == "datasource" && value != "NoCloud"
+		if isDisabled || hasOtherSource {
+			obstacle("%q in %s keeps cloud-init from reading muster's seed; remove that line", key, s.Identify.Path)
 		}
 	}
 	for _, f := range s.BootEntries {
@@ -130,6 +149,8 @@ func (s Settings) Describe(system *api.ImageSystem) {
 			break
 		}
 	}
+
+	// fstab can mount the wrong disk, or forbid running the agent's installation.
 	for _, m := range s.Mounts {
 		if deviceName.MatchString(m.Source) && !slices.Contains(m.Options, "nofail") &&
 			!slices.Contains(m.Options, "noauto") {
@@ -152,7 +173,8 @@ type setting struct {
 	*yaml.Node
 }
 
-// mountOf returns the mount that holds a file.
+// mountOf returns the innermost mount that contains the path name, or the zero Mount. It ignores the
+// mounts that do not happen at boot.
 func mountOf(mounts []Mount, name string) (found Mount) {
 	for _, m := range mounts {
 		if contains(m.Path, name) && len(m.Path) >= len(found.Path) && !slices.Contains(m.Options, "noauto") {
@@ -162,14 +184,21 @@ func mountOf(mounts []Mount, name string) (found Mount) {
 	return found
 }
 
-func isNoExec(m Mount) (is bool) {
+// isNoExec reports whether a mount forbids running programs. A later option overrides an earlier one.
+func isNoExec(m Mount) (noExec bool) {
 	for _, option := range m.Options {
-		is = slices.Contains([]string{"noexec", "user", "users"}, option) || is && option != "exec"
+		switch option {
+		case "noexec", "user", "users": // user and users imply noexec
+			noExec = true
+		case "exec":
+			noExec = false
+		}
 	}
-	return is
+	return noExec
 }
 
-// vendorDataSwitches reports, for vendor_data and its keys, whether a value keeps the seed's hook from running.
+// vendorDataSwitches has a test for cloud-init's vendor_data setting and for each of its relevant keys.
+// A test reports whether the value disables the boot hook through which muster installs its agent.
 var vendorDataSwitches = map[string]func(*yaml.Node) bool{
 	"vendor_data": func(n *yaml.Node) bool { return n.Kind != yaml.MappingNode },
 	"enabled": func(n *yaml.Node) bool {
@@ -182,7 +211,8 @@ var vendorDataSwitches = map[string]func(*yaml.Node) bool{
 	},
 }
 
-// disablesVendorData judges the value of the key vendor_data, which may be nil.
+// disablesVendorData reports whether this value of the key vendor_data disables the boot hook through
+// which muster installs its agent. value is nil if the key is absent.
 func disablesVendorData(value *yaml.Node) bool {
 	values := mapping(value)
 	values["vendor_data"] = value
@@ -194,6 +224,7 @@ func disablesVendorData(value *yaml.Node) bool {
 	return false
 }
 
+// resolve returns the node that n refers to if n is an alias, and otherwise n, which may be nil.
 func resolve(n *yaml.Node) *yaml.Node {
 	if n != nil && n.Alias != nil {
 		return n.Alias
@@ -204,7 +235,7 @@ func resolve(n *yaml.Node) *yaml.Node {
 // keys holds the values of a YAML mapping.
 type keys map[string]*yaml.Node
 
-// get returns an empty node for a missing key.
+// get returns the value of a key, or an empty node if the key is missing.
 func (k keys) get(name string) *yaml.Node {
 	if k[name] == nil {
 		return new(yaml.Node)
@@ -212,13 +243,17 @@ func (k keys) get(name string) *yaml.Node {
 	return k[name]
 }
 
-// mapping returns the keys of n, or none if it is nil or no mapping. Unlike the library, and like
-// cloud-init, it accepts a repeated key.
+// mapping returns the values of the YAML mapping n by key, including those merged in with <<. The result
+// is empty if n is nil or not a mapping. A repeated key is accepted and its last value wins, as in
+// cloud-init; the Go library would reject it.
 func mapping(n *yaml.Node) keys {
 	all, seen := keys{}, map[*yaml.Node]bool{}
+	// add never overwrites a value. So it reads a mapping's own keys from last to first, and the merged
+	// mappings after that.
 	var add func(n *yaml.Node)
-	add = func(n *yaml.Node) { // the first value that it meets wins
-		if n = resolve(n); n == nil || n.Kind != yaml.MappingNode || seen[n] {
+	add = func(n *yaml.Node) {
+		n = resolve(n)
+		if n == nil || n.Kind != yaml.MappingNode || seen[n] {
 			return
 		}
 		seen[n] = true

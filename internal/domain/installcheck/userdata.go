@@ -29,21 +29,25 @@ import (
 type UserData struct {
 	// DropsDefaultUser is set if a list of users replaces the image's default user, who gets the SSH keys.
 	DropsDefaultUser bool
-	// Hostnames are those that it sets, without their domains.
+	// Hostnames lists the hostnames that the user data sets, without their domains.
 	Hostnames []string
 }
 
-// Limits on what compressed and nested parts can make CheckUserData do.
+// These limit the work that compressed or nested parts of user data can cause.
 const (
 	maxParts         = 256
 	maxExpandedBytes = 1 << 20
 )
 
-// CheckUserData follows cloud-init through every part of user data, and records its requirement. It returns an
-// invalid problem if cloud-init would ignore some of it, or would not install the agent. Apart from a hostname,
-// no result quotes the data, which can hold secrets.
+// CheckUserData reads every part of the user data as cloud-init would, and records the result in all.
+// It returns a CodeInvalid problem if cloud-init would ignore some of the data, or would not install the
+// agent. User data can hold secrets, so no result quotes any of it except hostnames.
 func CheckUserData(all api.Requirements, data string) (UserData, error) {
-	c := &userDataCheck{budget: maxExpandedBytes, requirement: all.Get(api.RequireUserData), otherDisks: all.Get(api.RequireOtherDisks)}
+	c := &userDataCheck{
+		budget:      maxExpandedBytes,
+		requirement: all.Get(api.RequireUserData),
+		otherDisks:  all.Get(api.RequireOtherDisks),
+	}
 	var err error
 	switch {
 	case data == "":
@@ -51,7 +55,7 @@ func CheckUserData(all api.Requirements, data string) (UserData, error) {
 		err = fmt.Errorf("has %d bytes, but the limit is %d; let it download large files", len(data), api.MaxUserData)
 	case !utf8.ValidString(data) || strings.ContainsRune(data, 0):
 		err = errors.New("must be UTF-8 text")
-	// cloud-init takes any data for a MIME message that has this text near its start.
+	// cloud-init treats the data as a MIME message if this text appears anywhere near its start.
 	case strings.Contains(strings.ToLower(data[:min(len(data), 4096)]), "mime-version:"):
 		err = c.message(data)
 	default:
@@ -65,21 +69,25 @@ func CheckUserData(all api.Requirements, data string) (UserData, error) {
 	return c.UserData, nil
 }
 
+// A userDataCheck holds the state of CheckUserData across the parts of the user data.
 type userDataCheck struct {
 	UserData
 	requirement, otherDisks         *api.Requirement
-	parts, budget                   int
-	hasHandler                      bool // a part handler may accept any type
+	parts                           int  // the number of parts seen so far
+	budget                          int  // how many more bytes may be decoded or decompressed
+	hasHandler                      bool // a custom part handler was seen, which may accept parts of any type
 	replacesUsers, keepsDefaultUser bool
 }
 
-// formats maps the first characters of a part to its subtype of text. A longer prefix comes first.
+// formats maps the first characters of a part to its media type, text/SUBTYPE. The first match wins, so
+// a longer prefix must come before a shorter one that it starts with.
 var formats = []struct{ prefix, subtype string }{
 	{"#cloud-config-archive", "cloud-config-archive"}, {"#cloud-config-jsonp", "cloud-config-jsonp"},
 	{"#cloud-config", "cloud-config"}, {"#include", "x-include-url"}, {"#!", "x-shellscript"},
 	{"#cloud-boothook", "cloud-boothook"}, {"#part-handler", "part-handler"}, {"## template: jinja", "jinja2"},
 }
 
+// detectType returns the media type that cloud-init infers from the start of a part, or "".
 func detectType(text string) string {
 	start := strings.ToLower(strings.TrimSpace(text))
 	for _, f := range formats {
@@ -94,19 +102,17 @@ var gzipType = regexp.MustCompile(`^(application/(x-)?(gzip|gunzip|gzip-?compres
 
 // part checks one part. mediaType is empty if none was declared.
 func (c *userDataCheck) part(mediaType, text string) error {
-	if c.parts++; c.parts > maxParts {
-		return fmt.Errorf("has more than %d parts", maxParts)
+	if err := c.countPart(); err != nil {
+		return err
 	}
 	if gzipType.MatchString(mediaType) {
-		z, err := gzip.NewReader(strings.NewReader(text))
-		if err == nil {
-			text, err = c.read(z)
-		}
-		if err != nil {
+		var err error
+		if text, err = c.decompress(text); err != nil {
 			return fmt.Errorf("cannot be decompressed to at most %d MiB", maxExpandedBytes>>20)
 		}
 		mediaType = ""
 	}
+	// For these general types, the start of the text decides what the part is.
 	if slices.Contains([]string{"", "text/plain", "text/x-not-multipart", "text/x-shellscript"}, mediaType) {
 		mediaType = cmp.Or(detectType(text), mediaType)
 	}
@@ -134,6 +140,7 @@ func (c *userDataCheck) part(mediaType, text string) error {
 			return errors.New("cloud-init could not run the script, because line 1 does not begin with #!; remove the white space before that")
 		}
 	default:
+		// An empty part of a multipart message is harmless, and a custom handler may know the type.
 		if !c.hasHandler && (c.parts == 1 || strings.TrimSpace(text) != "") {
 			return errors.New("cloud-init would ignore it; it must begin with #cloud-config, #! and an interpreter, " +
 				"or MIME headers that include MIME-Version, or have a type that cloud-init knows")
@@ -142,23 +149,48 @@ func (c *userDataCheck) part(mediaType, text string) error {
 	return nil
 }
 
-// read returns the rest of r, within the budget.
+// countPart counts one more part, and returns an error if there are too many.
+func (c *userDataCheck) countPart() error {
+	c.parts++
+	if c.parts > maxParts {
+		return fmt.Errorf("has more than %d parts", maxParts)
+	}
+	return nil
+}
+
+func (c *userDataCheck) decompress(gzipped string) (string, error) {
+	z, err := gzip.NewReader(strings.NewReader(gzipped))
+	if err != nil {
+		return "", err
+	}
+	return c.read(z)
+}
+
+// read reads r to its end, and deducts the bytes from c.budget. It fails if they exceed the budget.
 func (c *userDataCheck) read(r io.Reader) (string, error) {
 	b, err := io.ReadAll(io.LimitReader(r, int64(c.budget)+1))
-	if c.budget -= len(b); c.budget < 0 {
+	c.budget -= len(b)
+	if c.budget < 0 {
 		return "", errors.New("too large")
 	}
 	return string(b), err
 }
 
-var errMIME = errors.New("is not a valid MIME message; build it with cloud-init devel make-mime")
+var (
+	errMIME          = errors.New("is not a valid MIME message; build it with cloud-init devel make-mime")
+	errNoMIMEHeaders = errors.New(`cloud-init would take it for a MIME message, because it contains "MIME-Version:", ` +
+		"but it does not begin with MIME headers; encode that text, " +
+		"or build a message with cloud-init devel make-mime")
+)
 
+// message checks user data that cloud-init will treat as a MIME message.
 func (c *userDataCheck) message(data string) error {
 	m, err := mail.ReadMessage(strings.NewReader(data))
-	if err != nil || m.Header.Get("MIME-Version")+m.Header.Get("Content-Type") == "" {
-		return errors.New(`cloud-init would take it for a MIME message, because it contains "MIME-Version:", ` +
-			"but it does not begin with MIME headers; encode that text, " +
-			"or build a message with cloud-init devel make-mime")
+	if err != nil {
+		return errNoMIMEHeaders
+	}
+	if m.Header.Get("MIME-Version") == "" && m.Header.Get("Content-Type") == "" {
+		return errNoMIMEHeaders
 	}
 	return c.entity(m.Header, m.Body)
 }
@@ -175,7 +207,8 @@ func (c *userDataCheck) entity(header mail.Header, body io.Reader) error {
 	case "quoted-printable":
 		body = quotedprintable.NewReader(body)
 	}
-	// Python accepts a message without its closing boundary, and many examples lack it.
+	// Tolerate an unexpected EOF: cloud-init accepts a message without its closing boundary, and many
+	// published examples lack that boundary.
 	text, err := c.read(body)
 	if err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
 		return errMIME
@@ -183,8 +216,9 @@ func (c *userDataCheck) entity(header mail.Header, body io.Reader) error {
 	if !strings.HasPrefix(mediaType, "multipart/") {
 		return c.part(mediaType, text)
 	}
-	if c.parts++; c.parts > maxParts {
-		return fmt.Errorf("has more than %d parts", maxParts)
+
+	if err := c.countPart(); err != nil {
+		return err
 	}
 	parts := multipart.NewReader(strings.NewReader(text), parameters["boundary"])
 	for n := 1; ; n++ {
@@ -201,6 +235,7 @@ func (c *userDataCheck) entity(header mail.Header, body io.Reader) error {
 	}
 }
 
+// archive checks a #cloud-config-archive, which is a YAML list of parts.
 func (c *userDataCheck) archive(text string) error {
 	list, err := parseYAML(text)
 	if err != nil {
@@ -216,10 +251,12 @@ func (c *userDataCheck) archive(text string) error {
 		}
 		text := content.Value
 		if content.Tag == "!!binary" {
-			decoded, _ := base64.StdEncoding.DecodeString(text) // what cannot be decoded is not valid as a part either
+			// Ignore a decoding error. The bytes that could be decoded are checked as a part below.
+			decoded, _ := base64.StdEncoding.DecodeString(text)
 			text = string(bytes.ToValidUTF8(decoded, nil))
 		}
-		if c.budget -= len(text); c.budget < 0 {
+		c.budget -= len(text)
+		if c.budget < 0 {
 			return fmt.Errorf("expands to more than %d MiB", maxExpandedBytes>>20)
 		}
 		if err := c.part(cmp.Or(mediaType, detectType(text), "text/cloud-config"), text); err != nil {
@@ -232,6 +269,7 @@ func (c *userDataCheck) archive(text string) error {
 var errVendorData = errors.New("must not turn vendor_data or its boot hooks off, because muster installs its agent " +
 	"through them; remove that key")
 
+// cloudConfig checks a #cloud-config part, and records the users and hostnames that it sets.
 func (c *userDataCheck) cloudConfig(text string) error {
 	document, err := parseYAML(text)
 	if err != nil {
@@ -240,6 +278,8 @@ func (c *userDataCheck) cloudConfig(text string) error {
 	if document.Kind != yaml.MappingNode && document.Tag != "!!null" {
 		return errors.New("a #cloud-config must be a YAML mapping; check it with cloud-init schema --config-file")
 	}
+
+	// Reject the keys that cloud-init ignores or fails on, and those that disable muster's agent.
 	config := mapping(document)
 	switch {
 	case disablesVendorData(config["vendor_data"]):
@@ -262,9 +302,12 @@ func (c *userDataCheck) cloudConfig(text string) error {
 		c.otherDisks.AddUnchecked("the user data has disk_setup or fs_setup, which can overwrite disks that this plan leaves untouched; " +
 			"name them by /dev/disk/by-id, because other paths can change with the kernel")
 	}
+
+	// Record whether the image's default user survives, and which hostnames are set.
 	if users := config.get("users"); users.Kind == yaml.SequenceNode || isFixedText(users) {
 		c.replacesUsers = true
-		first := users.Content[:min(len(users.Content), maxParts)] // each can be an alias of a huge mapping
+		// Look only at the first users, because each could be an alias of a huge mapping.
+		first := users.Content[:min(len(users.Content), maxParts)]
 		c.keepsDefaultUser = c.keepsDefaultUser || namesDefaultUser(users) || slices.ContainsFunc(first, namesDefaultUser)
 	}
 	c.keepsDefaultUser = c.keepsDefaultUser || config["user"] != nil
@@ -274,26 +317,32 @@ func (c *userDataCheck) cloudConfig(text string) error {
 			c.Hostnames = append(c.Hostnames, name)
 		}
 	}
+
+	// The agent is installed before cloud-init mounts file systems, so a mount could hide it.
 	for _, mount := range config.get("mounts").Content {
-		if fields := resolve(mount).Content; len(fields) > 1 {
-			if i := slices.IndexFunc(agentPaths, func(p string) bool { return contains(fields[1].Value, p) }); i >= 0 &&
-				fields[1].Value != "/" {
-				c.requirement.AddFault("a mount in the user data covers " + agentPaths[i] +
-					", where the agent is installed before that; " +
-					"copy its files to the new file system, or the node will not connect")
-			}
+		fields := resolve(mount).Content // as in a line of fstab
+		if len(fields) < 2 {
+			continue
+		}
+		mountPoint := fields[1].Value
+		i := slices.IndexFunc(agentPaths, func(p string) bool { return contains(mountPoint, p) })
+		if i >= 0 && mountPoint != "/" {
+			c.requirement.AddFault("a mount in the user data covers " + agentPaths[i] +
+				", where the agent is installed before that; " +
+				"copy its files to the new file system, or the node will not connect")
 		}
 	}
 	return nil
 }
 
-// namesDefaultUser reports whether a user's mapping, or a text with names between commas, includes the default user.
+// namesDefaultUser reports whether n names the user "default". n is either a mapping that describes one
+// user, or a string of comma-separated user names.
 func namesDefaultUser(n *yaml.Node) bool {
 	names := cmp.Or(resolve(n).Value, mapping(n).get("name").Value)
 	return strings.Contains(","+names+",", ",default,")
 }
 
-// isFixedText reports whether n is a text in which a template has no expression.
+// isFixedText reports whether n is a string that does not depend on a Jinja expression.
 func isFixedText(n *yaml.Node) bool {
 	return n.Tag == "!!str" && !strings.Contains(n.Value, placeholder)
 }
@@ -312,7 +361,8 @@ func checkCommands(key string, list *yaml.Node) error {
 	return nil
 }
 
-// template checks the syntax of a Jinja template, and what it produces whatever its variables are.
+// template checks the syntax of a Jinja template. It also checks the template's output, as far as that
+// does not depend on variables.
 func (c *userDataCheck) template(text string) error {
 	header, body, _ := strings.Cut(text, "\n")
 	if detectType(header) != "text/jinja2" {
@@ -332,8 +382,11 @@ func (c *userDataCheck) template(text string) error {
 			err = c.cloudConfig(outline)
 		case strings.Contains(outline, "vendor_data"):
 			err = errVendorData
-		default: // the outline has every branch, so it need not be valid YAML although each result is
-			c.requirement.AddUnchecked(fmt.Sprintf("whether the Jinja template produces valid YAML near line %d: %s", fault.line, fault.reason))
+		default:
+			// The outline contains all branches of the template at once, so it can be invalid YAML although
+			// every rendered result is valid.
+			c.requirement.AddUnchecked(fmt.Sprintf("whether the Jinja template produces valid YAML near line %d: %s",
+				fault.line, fault.reason))
 		}
 	case "text/x-shellscript", "text/cloud-boothook":
 	default:

@@ -25,7 +25,8 @@ func Derive(serial, mac string) (uuid string, ok bool) {
 	}
 	sum := sha256.Sum256([]byte(derivePrefix + serial + "\n" + mac + "\n"))
 	b := sum[:16]
-	b[6], b[8] = b[6]&0x0f|0x80, b[8]&0x3f|0x80
+	b[6] = b[6]&0x0f | 0x80 // the top four bits hold the version, 8
+	b[8] = b[8]&0x3f | 0x80 // the top two bits hold the variant, 0b10
 	h := hex.EncodeToString(b)
 	return h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:], true
 }
@@ -33,7 +34,7 @@ func Derive(serial, mac string) (uuid string, ok bool) {
 // DeriveUUID is like Derive, but ignores a serial number or MAC address that is shared
 // by many machines.
 func (s *Shared) DeriveUUID(serial, mac string) (uuid string, ok bool) {
-	if _, is := s.MAC(mac); is {
+	if _, isShared := s.MAC(mac); isShared {
 		mac = ""
 	}
 	return Derive(s.Serial(serial), mac)

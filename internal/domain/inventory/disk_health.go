@@ -12,19 +12,21 @@ import (
 // StaleVerdictReason explains a healthy verdict that has become unknown with age.
 const StaleVerdictReason = "its last verdict is too old"
 
-// conditionsByWeight orders the verdicts on the paths of one disk. The last one counts.
+// conditionsByWeight ranks disk conditions. If the paths of one disk have different verdicts, the
+// condition that is latest in this list applies.
 var conditionsByWeight = []api.DiskCondition{
 	api.DiskUnknown, api.DiskPending, api.DiskHealthy, api.DiskWarning, api.DiskFailing,
 }
 
-// VerdictOn returns the verdict among an agent's that applies to a disk. It ignores conditions
-// that it does not know.
+// VerdictOn returns the health verdict for the disk d, given all the verdicts that its agent reported,
+// which are per device path. It ignores verdicts with a condition that this version does not know.
 func VerdictOn(d api.Disk, all []api.DiskVerdict) api.DiskVerdict {
 	if d.Unusable != "" {
 		return api.DiskVerdict{Condition: api.DiskWarning, Reason: d.Unusable}
 	}
-	best, weight := api.DiskVerdict{Condition: api.DiskUnknown, Reason: "its agent reports no verdict"}, -1
-	counted := ""
+	best := api.DiskVerdict{Condition: api.DiskUnknown, Reason: "its agent reports no verdict"}
+	weight := -1
+	fileSystemErrors := "" // from any path, not only from the path with the best verdict
 	for _, v := range all {
 		if !slices.Contains(d.AllPaths(), v.Path) {
 			continue
@@ -32,14 +34,14 @@ func VerdictOn(d api.Disk, all []api.DiskVerdict) api.DiskVerdict {
 		if w := slices.Index(conditionsByWeight, v.Condition); w > weight {
 			best, weight = v, w
 		}
-		counted = cmp.Or(counted, v.FileSystemErrors)
+		fileSystemErrors = cmp.Or(fileSystemErrors, v.FileSystemErrors)
 	}
-	best.FileSystemErrors = counted
+	best.FileSystemErrors = fileSystemErrors
 	return best
 }
 
-// NextDiskHealth returns a disk's health after a verdict that arrived at now. was is zero for a
-// disk that is new to its node.
+// NextDiskHealth returns a disk's health after a verdict that arrived at now. was is the disk's previous
+// health, and is zero for a disk that is new to its node.
 func NextDiskHealth(was api.DiskHealth, v api.DiskVerdict, now time.Time) api.DiskHealth {
 	const maxAgeSeconds = 365 * 24 * 60 * 60
 	age := time.Duration(min(max(v.AgeSeconds, 0), maxAgeSeconds)) * time.Second
@@ -48,15 +50,15 @@ func NextDiskHealth(was api.DiskHealth, v api.DiskVerdict, now time.Time) api.Di
 	}
 	switch {
 	case was.Failing() && (v.Condition == api.DiskUnknown || v.Condition == api.DiskPending):
-		return was
+		return was // a failing disk stays failing until a new check says otherwise
 	case v.Condition == api.DiskPending && was.Condition != "":
-		return was
+		return was // keep the previous verdict while the check is running
 	case v.Condition == api.DiskWarning, v.FileSystemErrors != "" && v.Condition != api.DiskFailing:
 		var reasons []string
 		if v.Condition == api.DiskWarning {
 			reasons = append(reasons, cmp.Or(v.Reason, "the drive gave no reason"))
 		} else if v.Condition != api.DiskHealthy {
-			age = 0 // the drive has not answered
+			age = 0 // the drive gave no verdict, so the warning is as new as the file system's error count
 		}
 		if v.FileSystemErrors != "" {
 			reasons = append(reasons, "its file system has counted "+v.FileSystemErrors)
@@ -87,14 +89,20 @@ func (p *Pool) Degraded() bool {
 	return p.Damaged != "" || slices.ContainsFunc(p.Groups, func(g PoolGroup) bool { return g.isDegraded() })
 }
 
-// Lacks reports whether the pool has a place for its member d that d does not fill.
+// Lacks reports whether the pool is degraded because its member disk d is missing or not online.
 func (p *Pool) Lacks(d api.NodeDisk) bool {
 	if _, m := p.Find(d.Disk.Identity()); m != nil {
 		return m.State != MemberOnline && !m.Incoming
 	}
-	// The pool cannot name a disk that is gone. One that has left the fleet may have been
-	// replaced long ago.
-	return len(p.incompleteGroups()) > 0 && (d.State == api.DiskInService && d.Replaces == "" || d.State != api.DiskInService && d.ReplacedBy == "")
+
+	// The pool cannot report the identity of a disk that is gone, so infer whether a gap belongs to d.
+	if len(p.incompleteGroups()) == 0 {
+		return false
+	}
+	if d.State == api.DiskInService {
+		return d.Replaces == "" // a replacement disk may simply not have joined the pool yet
+	}
+	return d.ReplacedBy == "" // the gap of a disk that was replaced has been filled
 }
 
 // ErrorsOn returns the errors that the pool has counted on a disk.

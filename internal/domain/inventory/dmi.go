@@ -16,10 +16,10 @@ type DMI struct{ System, Board, Chassis Nameplate }
 // A Nameplate names a machine, or one of its parts.
 type Nameplate struct{ Vendor, Product, Serial string }
 
-// Identify decides a machine's vendor, product and serial number. A value that nothing gives is empty.
+// Identify decides a machine's vendor, product and serial number. An unknown value is empty.
 //
-// The board stands in for a system whose vendor has left placeholders. The serial number of the chassis
-// never does, because blades share it, and firmware does not say reliably that a machine is a blade.
+// Where the system's fields hold only placeholders, it uses the board's. It never uses the serial number
+// of the chassis, because blades share that, and firmware does not say reliably that a machine is a blade.
 func Identify(d DMI) Nameplate {
 	system, board := d.System.withoutPlaceholders(), d.Board.withoutPlaceholders()
 	if system.Product == "" && board.Product != "" {
@@ -44,6 +44,7 @@ func ModelKey(vendor, product string) string {
 }
 
 var (
+	// companyWords are dropped from the end of a vendor's name.
 	companyWords = []string{
 		"inc", "corp", "corporation", "co", "ltd", "limited", "llc", "gmbh", "company",
 		"computer", "computers", "technology", "technologies", "systems", "international",
@@ -76,8 +77,10 @@ func RealName(name string) string {
 	return strings.Join(strings.Fields(name), " ")
 }
 
-// templateText matches the folded defaults of firmware templates, which vendors vary.
-var templateText = regexp.MustCompile(`^$|^tobefilled|^defaultstring|serialnumber$|^(system|board|chassis)serial$|^(sys|mb|[sbc]sn)?0?1234567890|^0123456789`)
+// templateText matches, after fold, the default values that vendors leave in their firmware, such as
+// "To Be Filled By O.E.M.", in their many variants.
+var templateText = regexp.MustCompile(`^$|^tobefilled|^defaultstring|serialnumber$|^(system|board|chassis)serial$|` +
+	`^(sys|mb|[sbc]sn)?0?1234567890|^0123456789`)
 
 // placeholders holds the built-in shared serial numbers, folded. Firmware uses them in any field.
 var placeholders = func() map[string]bool {

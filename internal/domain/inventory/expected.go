@@ -11,6 +11,7 @@ import (
 	"unicode"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/display"
 )
 
 // An ImportStep is the plan for one row of an import: the normalized row, the existing
@@ -78,10 +79,12 @@ func (s *Shared) normalizeRow(st *ImportStep) {
 		r.Serial = s.Serial(given)
 		switch {
 		case spreadsheetArtifact.MatchString(given):
-			st.Refuse("serial", "%.64q looks like a serial number altered by a spreadsheet; format the column as text and save the table again", given)
+			st.Refuse("serial", "%.64q looks like a serial number altered by a spreadsheet; "+
+				"format the column as text and save the table again", given)
 		case r.Serial == "":
-			st.Refuse("serial", "%.64q is a placeholder shared by many machines; leave the serial number empty and list the MAC addresses", given)
-		case len(given) > 64 || strings.ContainsFunc(given, func(c rune) bool { return c < 0x20 || c > 0x7e }):
+			st.Refuse("serial", "%.64q is a placeholder shared by many machines; "+
+				"leave the serial number empty and list the MAC addresses", given)
+		case len(given) > 64 || strings.ContainsFunc(given, func(c rune) bool { return c < ' ' || c > '~' }):
 			st.Refuse("serial", "must be at most 64 printable ASCII characters")
 		}
 	} else {
@@ -92,6 +95,7 @@ func (s *Shared) normalizeRow(st *ImportStep) {
 		st.Refuse("serial", "a serial number or MAC address is required to recognize the machine")
 	}
 	normalizeHostname(st)
+
 	r.Pool, r.Layout = api.PoolKind(strings.ToLower(string(r.Pool))), strings.ToLower(r.Layout)
 	if r.Pool != "" && !slices.Contains(api.PoolKinds, r.Pool) {
 		st.Refuse("pool", "%.20q is not one of %s", r.Pool, api.JoinList(api.PoolKinds))
@@ -101,7 +105,8 @@ func (s *Shared) normalizeRow(st *ImportStep) {
 	} else if r.Pool == api.Btrfs && strings.HasPrefix(r.Layout, "raidz") {
 		st.Refuse("layout", "btrfs supports only single and mirror, not %s", r.Layout)
 	}
-	if prefix, err := netip.ParsePrefix(r.BMC); err == nil { // as NetBox exports it
+
+	if prefix, err := netip.ParsePrefix(r.BMC); err == nil { // NetBox exports an address with its prefix length
 		r.BMC = prefix.Addr().String()
 	}
 	if _, _, err := api.SplitBMCAddress(r.BMC); r.BMC != "" && err != nil {
@@ -114,24 +119,32 @@ func (s *Shared) normalizeRow(st *ImportStep) {
 func normalizeHostname(st *ImportStep) {
 	name := Hostname(st.Row.Hostname)
 	labels := strings.Split(strings.TrimSuffix(name, "."), ".")
-	if _, err := netip.ParseAddr(name); err == nil || name != "" && slices.ContainsFunc(labels, func(l string) bool { return !api.ValidHostname(l) }) {
+	_, err := netip.ParseAddr(name)
+	isAddress := err == nil
+	hasInvalidLabel := name != "" && slices.ContainsFunc(labels, func(l string) bool { return !api.ValidHostname(l) })
+	if isAddress || hasInvalidLabel {
 		st.Row.Hostname = name
-		st.Refuse("hostname", "%.64q is not a host name: use at most 63 letters, digits and dashes, optionally followed by a domain", name)
+		st.Refuse("hostname", "%.64q is not a host name: "+
+			"use at most 63 letters, digits and dashes, optionally followed by a domain", name)
 		return
 	}
-	if st.Row.Hostname = labels[0]; labels[0] != name {
+	st.Row.Hostname = labels[0]
+	if labels[0] != name {
 		st.Line.Notes = append(st.Line.Notes, "hostname "+labels[0])
 	}
 }
 
 // labelValue turns a name such as "Rack 12 (north)" into the label value "Rack-12-north". It
-// leaves letters outside ASCII to be rejected, because dropping them could merge two names.
+// keeps non-ASCII letters, which validation then rejects, because dropping them could make two different
+// names equal.
 func labelValue(name string) string {
 	words := strings.FieldsFunc(name, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`#()[],;'"&`, r) })
-	words = slices.DeleteFunc(words, func(w string) bool { return w == "-" })
+	words = slices.DeleteFunc(words, func(word string) bool { return word == "-" })
 	return cmp.Or(strings.Join(words, "-"), name)
 }
 
+// normalizeMACs sorts a row's MAC addresses in canonical form, without duplicates. It rejects the row if
+// an address is invalid or shared by many machines, or if there are too many.
 func (s *Shared) normalizeMACs(st *ImportStep) {
 	var macs []string
 	for _, given := range st.Row.MACs {
@@ -140,8 +153,9 @@ func (s *Shared) normalizeMACs(st *ImportStep) {
 			st.Refuse("macs", "%v", err)
 			continue
 		}
-		if row, is := s.MAC(mac); is {
-			st.Refuse("macs", "%s is shared by many machines (matches %s) and cannot identify one; see \"muster machine identity shared ls\"", mac, row.Value)
+		if row, isShared := s.MAC(mac); isShared {
+			st.Refuse("macs", "%s is shared by many machines (matches %s) and cannot identify one; "+
+				"see \"muster machine identity shared ls\"", mac, row.Value)
 			continue
 		}
 		if !slices.Contains(macs, mac) {
@@ -149,7 +163,8 @@ func (s *Shared) normalizeMACs(st *ImportStep) {
 		}
 	}
 	slices.Sort(macs)
-	if st.Row.MACs = macs; len(macs) > api.MaxExpectedMACs {
+	st.Row.MACs = macs
+	if len(macs) > api.MaxExpectedMACs {
 		st.Refuse("macs", "at most %d MAC addresses are allowed", api.MaxExpectedMACs)
 	}
 }
@@ -163,7 +178,7 @@ func normalizeLabels(st *ImportStep) {
 		if rack != name {
 			st.Line.Notes = append(st.Line.Notes, fmt.Sprintf("label %s=%.70s", api.RackLabel, rack))
 		}
-		if other, is := labels[api.RackLabel]; is && other != rack {
+		if other, ok := labels[api.RackLabel]; ok && other != rack {
 			st.Refuse("rack", "%q conflicts with the label %s=%s", rack, api.RackLabel, other)
 		}
 		if labels == nil {
@@ -189,14 +204,14 @@ func normalizeLabels(st *ImportStep) {
 // An identifier is a value that must be unique among machines.
 type identifier struct{ column, value string }
 
-func (w identifier) String() string {
-	switch w.column {
+func (id identifier) String() string {
+	switch id.column {
 	case "serial":
-		return "serial number " + w.value
+		return "serial number " + id.value
 	case "macs":
-		return "MAC address " + w.value
+		return "MAC address " + id.value
 	}
-	return w.column + " " + w.value
+	return id.column + " " + id.value
 }
 
 // rowIdentifiers returns a row's identifiers, normalized for comparison.
@@ -219,14 +234,14 @@ func rejectDuplicates(steps []ImportStep) {
 	first := map[identifier]*ImportStep{}
 	for i := range steps {
 		st := &steps[i]
-		for _, w := range rowIdentifiers(st.Row) {
-			other := first[w]
+		for _, id := range rowIdentifiers(st.Row) {
+			other := first[id]
 			if other == nil {
-				first[w] = st
+				first[id] = st
 				continue
 			}
-			st.Refuse(w.column, "%s is also on line %d", w, other.Line.Line)
-			other.Refuse(w.column, "%s is also on line %d", w, st.Line.Line)
+			st.Refuse(id.column, "%s is also on line %d", id, other.Line.Line)
+			other.Refuse(id.column, "%s is also on line %d", id, st.Line.Line)
 		}
 	}
 }
@@ -236,29 +251,33 @@ func rejectDuplicates(steps []ImportStep) {
 func matchExisting(before []api.ExpectedMachine, steps []ImportStep) {
 	byIdentifier := map[identifier]*api.ExpectedMachine{}
 	for i := range before {
-		for _, w := range rowIdentifiers(before[i].ExpectedRow) {
-			byIdentifier[w] = &before[i]
+		for _, id := range rowIdentifiers(before[i].ExpectedRow) {
+			byIdentifier[id] = &before[i]
 		}
 	}
 	matchedBy := map[*api.ExpectedMachine]*ImportStep{}
 	for i := range steps {
 		st := &steps[i]
-		for _, w := range rowIdentifiers(st.Row) {
-			old := byIdentifier[w]
-			if old == nil || w.column == "hostname" || old == st.Old {
+		for _, id := range rowIdentifiers(st.Row) {
+			old := byIdentifier[id]
+			if old == nil || id.column == "hostname" || old == st.Old {
 				continue
 			}
 			if st.Old != nil {
-				st.Refuse(w.column, "%s was imported for %s, but the rest of this line matches %s; remove one of them first with \"muster machine forget --imported\"",
-					w, ExpectedName(old.ExpectedRow), ExpectedName(st.Old.ExpectedRow))
+				st.Refuse(id.column, "%s was imported for %s, but the rest of this line matches %s; "+
+					"remove one of them first with \"muster machine forget --imported\"",
+					id, ExpectedName(old.ExpectedRow), ExpectedName(st.Old.ExpectedRow))
 				continue
 			}
 			if other := matchedBy[old]; other != nil {
-				st.Refuse(w.column, "%s was imported for %s, which line %d also matches", w, ExpectedName(old.ExpectedRow), other.Line.Line)
-				other.Refuse("serial", "this line matches the imported machine %s, which line %d also matches", ExpectedName(old.ExpectedRow), st.Line.Line)
+				st.Refuse(id.column, "%s was imported for %s, which line %d also matches",
+					id, ExpectedName(old.ExpectedRow), other.Line.Line)
+				other.Refuse("serial", "this line matches the imported machine %s, which line %d also matches",
+					ExpectedName(old.ExpectedRow), st.Line.Line)
 				continue
 			}
-			st.Old, matchedBy[old] = old, st
+			st.Old = old
+			matchedBy[old] = st
 		}
 	}
 }
@@ -281,7 +300,8 @@ func rejectReservedHostnames(before []api.ExpectedMachine, steps []ImportStep) {
 	for i := range steps {
 		st := &steps[i]
 		if m := reserved[st.Row.Hostname]; m != nil {
-			st.Refuse("hostname", "hostname %s is reserved for the machine with %s, imported %s", m.Hostname, ExpectedEvidence(m.ExpectedRow), m.ImportedAt.UTC().Format("2006-01-02"))
+			st.Refuse("hostname", "hostname %s is reserved for the machine with %s, imported %s",
+				m.Hostname, ExpectedEvidence(m.ExpectedRow), m.ImportedAt.UTC().Format("2006-01-02"))
 		}
 	}
 }
@@ -295,8 +315,8 @@ func ExpectedEvidence(r api.ExpectedRow) string {
 	return "MAC address " + r.MACs[0]
 }
 
-// recordChanges sets the row's outcome and changed fields. Once a machine has been
-// matched, only its labels and BMC can change, because the other values have already been used.
+// recordChanges sets the row's outcome and changed fields. Once an imported row has been matched to a
+// real machine, only its labels and BMC can change, because the other values have already been used.
 func (st *ImportStep) recordChanges() {
 	st.Line.Outcome = api.ImportAdds
 	was := api.ExpectedRow{}
@@ -322,7 +342,8 @@ func (st *ImportStep) recordChanges() {
 		}
 		st.Line.Changes = append(st.Line.Changes, f)
 		if st.Old.ServerUUID != "" && f.Field != "labels" && f.Field != "bmc" {
-			st.Refuse(f.Field, "imported as %q and already matched to machine %s, so only labels can be changed; to change more, run \"muster machine forget --imported %s\" first",
+			st.Refuse(f.Field, "imported as %q and already matched to machine %s, so only labels can be changed; "+
+				"to change more, run \"muster machine forget --imported %s\" first",
 				f.From, st.Old.ServerUUID, ExpectedName(was))
 		} else if !st.isRefused() {
 			st.Line.Outcome = api.ImportChanges
@@ -331,13 +352,7 @@ func (st *ImportStep) recordChanges() {
 }
 
 // LabelText formats labels as sorted, space-separated key=value pairs.
-func LabelText(labels map[string]string) string {
-	var all []string
-	for _, k := range slices.Sorted(maps.Keys(labels)) {
-		all = append(all, k+"="+labels[k])
-	}
-	return strings.Join(all, " ")
-}
+func LabelText(labels map[string]string) string { return strings.Join(display.LabelPairs(labels), " ") }
 
 // MatchExpected compares a machine's serial number and MAC addresses with an imported
 // row. The outcome is Same for a match, Conflict for a partial match, and New
@@ -347,9 +362,13 @@ func MatchExpected(x api.ExpectedRow, e Evidence) Verdict {
 	macs, mac := compareSets(x.MACs, e.MACs)
 	switch {
 	case serial == agrees && macs == differs:
-		return Verdict{Conflict, ImportDiffers, fmt.Sprintf("serial number %s was imported with MAC address %s, but the machine has %s", x.Serial, strings.Join(x.MACs, ", "), strings.Join(e.MACs, ", "))}
+		reason := fmt.Sprintf("serial number %s was imported with MAC address %s, but the machine has %s",
+			x.Serial, strings.Join(x.MACs, ", "), strings.Join(e.MACs, ", "))
+		return Verdict{Conflict, ImportDiffers, reason}
 	case serial == differs && macs == agrees:
-		return Verdict{Conflict, ImportDiffers, fmt.Sprintf("MAC address %s was imported with serial number %s, but the machine has %s", mac, x.Serial, e.Serial)}
+		reason := fmt.Sprintf("MAC address %s was imported with serial number %s, but the machine has %s",
+			mac, x.Serial, e.Serial)
+		return Verdict{Conflict, ImportDiffers, reason}
 	case serial == agrees:
 		return Verdict{Same, "", "serial number " + x.Serial}
 	case macs == agrees:

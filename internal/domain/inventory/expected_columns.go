@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,7 +14,7 @@ import (
 // TableColumns lists the fields of an import table, in display order.
 var TableColumns = []string{"serial", "macs", "rack", "labels", "hostname", "pool", "layout", "bmc"}
 
-// Targets of a ColumnMap other than TableColumns.
+// Besides a field from TableColumns, a ColumnMap can assign a column to "-", which skips it, or to label:KEY.
 const (
 	skipColumn  = "-"
 	labelPrefix = "label:"
@@ -44,9 +45,11 @@ func ParseColumnMap(entries []string) (ColumnMap, error) {
 		at := strings.LastIndexByte(entry, '=')
 		column, target := columnKey(entry[:max(at, 0)]), strings.TrimSpace(entry[at+1:])
 		label, isLabel := strings.CutPrefix(target, labelPrefix)
+		isKnownTarget := isLabel || target == skipColumn || slices.Contains(TableColumns, target)
 		switch {
-		case column == "" || !isLabel && target != skipColumn && !slices.Contains(TableColumns, target):
-			return m, fmt.Errorf("%.70q is not COLUMN=FIELD, where FIELD is %s, label:KEY, or - to skip the column", entry, strings.Join(TableColumns, ", "))
+		case column == "" || !isKnownTarget:
+			return m, fmt.Errorf("%.70q is not COLUMN=FIELD, where FIELD is %s, label:KEY, or - to skip the column",
+				entry, strings.Join(TableColumns, ", "))
 		case isLabel && api.ValidateLabel(label, "x") != nil:
 			return m, fmt.Errorf("%.70q is not a label name: use at most 63 lowercase letters, digits and . / - _", label)
 		case m.targets[column] != "":
@@ -57,8 +60,8 @@ func ParseColumnMap(entries []string) (ColumnMap, error) {
 	return m, nil
 }
 
-// assign returns the target of each column, or "" for one that is skipped. A mapping wins
-// over a field's own name, and that over an alias. hasValues tells which columns are not empty.
+// assign returns the target of each column in header: a field, label:KEY, or "" or "-" if the column is
+// skipped. hasValues tells which columns are not empty. Errors and notices are recorded in t.
 func (m ColumnMap) assign(t *Table, header []string, hasValues []bool) []string {
 	keys, targets := make([]string, len(header)), make([]string, len(header))
 	for i, name := range header {
@@ -69,28 +72,35 @@ func (m ColumnMap) assign(t *Table, header []string, hasValues []bool) []string 
 			t.reject(1, column, "the column is mapped, but the header line does not have it")
 		}
 	}
+
+	// Assign the columns in three passes, so that an explicit mapping takes precedence over a column that
+	// has a field's own name, and that takes precedence over an alias.
+	mapped := func(key string) string { return m.targets[key] }
 	ownName := func(key string) string {
 		if slices.Contains(TableColumns, key) {
 			return key
 		}
 		return ""
 	}
-	mapped := func(key string) string { return m.targets[key] }
-	for _, targetOf := range []func(string) string{mapped, ownName, func(key string) string { return columnAliases[key] }} {
-		taken := slices.Clone(targets)
+	alias := func(key string) string { return columnAliases[key] }
+	for _, targetOf := range []func(string) string{mapped, ownName, alias} {
+		takenInEarlierPass := slices.Clone(targets)
 		for i, key := range keys {
 			switch target := targetOf(key); {
-			case target == "" || targets[i] != "" || !hasValues[i] && target != skipColumn:
+			case target == "" || targets[i] != "":
+			case !hasValues[i] && target != skipColumn: // an empty column must not take a field from another column
 			case target == skipColumn || !slices.Contains(targets, target):
 				targets[i] = target
-			case target == "macs" && !slices.Contains(keys[:i], key): // one column per NIC
+			case target == "macs" && !slices.Contains(keys[:i], key): // each NIC may have its own column
 				targets[i] = target
-			case !slices.Contains(taken, target):
+			case !slices.Contains(takenInEarlierPass, target):
 				t.reject(1, header[i], "another column is also %s; map one of them to -", target)
 				targets[i] = skipColumn
 			}
 		}
 	}
+
+	// Reject a remaining column if its name looks misspelled, and otherwise note that it was skipped.
 	var unknown []string
 	for i, key := range keys {
 		if targets[i] != "" || !hasValues[i] {
@@ -118,10 +128,7 @@ func likelyField(key string) string {
 			limit = 1
 		}
 		if len(key) <= len(name)+limit && strictjson.EditDistance(key, name) <= limit {
-			if field := columnAliases[name]; field != "" {
-				return field
-			}
-			return name
+			return cmp.Or(columnAliases[name], name)
 		}
 	}
 	return ""
@@ -132,5 +139,5 @@ func isNetBoxExport(header []string) bool {
 	has := func(key string) bool {
 		return slices.ContainsFunc(header, func(name string) bool { return columnKey(name) == key })
 	}
-	return has("name") && has("site") && (has("status") || has("role") || has("manufacturer"))
+	return has("name") && has("site") && slices.ContainsFunc([]string{"status", "role", "manufacturer"}, has)
 }

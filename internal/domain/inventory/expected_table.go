@@ -53,7 +53,8 @@ func ParseTable(text []byte, columns ColumnMap) (t Table) {
 		t.Rows, t.Bad = parseJSON(text)
 	}
 	if len(t.Bad) == 0 && len(t.Rows) == 0 {
-		t.reject(1, "", "the table has no machines; write a header line with column names (%s), then one line per machine", strings.Join(TableColumns, ","))
+		t.reject(1, "", "the table has no machines; write a header line with column names (%s), then one line per machine",
+			strings.Join(TableColumns, ","))
 	}
 	if len(t.Rows) > api.MaxImportRows {
 		t.reject(t.Rows[api.MaxImportRows].Line, "", "a table may have at most %d machines", api.MaxImportRows)
@@ -61,6 +62,7 @@ func ParseTable(text []byte, columns ColumnMap) (t Table) {
 	return t
 }
 
+// invalidAt returns the offset of the first byte that is not valid UTF-8, or len(text).
 func invalidAt(text []byte) int {
 	for i := 0; i < len(text); {
 		r, n := utf8.DecodeRune(text[i:])
@@ -73,7 +75,8 @@ func invalidAt(text []byte) int {
 }
 
 func badLine(line int, column, format string, args ...any) []api.ImportedLine {
-	return []api.ImportedLine{{Line: line, Outcome: api.ImportRefused, Errors: []api.FieldError{{Field: column, Message: fmt.Sprintf(format, args...)}}}}
+	problem := api.FieldError{Field: column, Message: fmt.Sprintf(format, args...)}
+	return []api.ImportedLine{{Line: line, Outcome: api.ImportRefused, Errors: []api.FieldError{problem}}}
 }
 
 // detectSeparator returns the most frequent separator in the first line.
@@ -97,10 +100,12 @@ type csvRecord struct {
 	fields []string
 }
 
-// readCSV returns the header and the records that are not empty and fit it.
+// readCSV returns the header and the records of a CSV table. It skips blank lines, and rejects a line
+// whose number of fields differs from the header's, unless the surplus fields or columns are blank.
 func (t *Table) readCSV(text []byte) (header []string, records []csvRecord) {
 	r := csv.NewReader(bytes.NewReader(text))
-	r.Comma, r.FieldsPerRecord = detectSeparator(text), -1
+	r.Comma = detectSeparator(text)
+	r.FieldsPerRecord = -1               // the number of fields is checked below
 	r.TrimLeadingSpace = r.Comma != '\t' // trimming would remove tab separators
 	for {
 		fields, err := r.Read()
@@ -133,26 +138,30 @@ func isBlank(fields []string) bool {
 	return !slices.ContainsFunc(fields, func(s string) bool { return s != "" })
 }
 
+// parseCSV adds the rows of a CSV table to t, or the errors that it finds.
 func (t *Table) parseCSV(text []byte, columns ColumnMap) {
 	header, records := t.readCSV(text)
 	if len(records) == 0 {
 		return
 	}
+
+	// Decide which field each column holds.
 	hasValues := make([]bool, len(header))
 	for _, r := range records {
 		for i, value := range r.fields {
 			hasValues[i] = hasValues[i] || value != ""
 		}
 	}
-	before := len(t.Bad)
+	earlierErrors := len(t.Bad)
 	targets := columns.assign(t, header, hasValues)
-	if len(t.Bad) == before && !slices.Contains(targets, "serial") && !slices.Contains(targets, "macs") {
+	if len(t.Bad) == earlierErrors && !slices.Contains(targets, "serial") && !slices.Contains(targets, "macs") {
 		t.reject(1, "", "no column has serial numbers or MAC addresses; name one serial or macs in the header line, or map it")
 	}
-	if len(t.Bad) > before {
+	if len(t.Bad) > earlierErrors {
 		return
 	}
-	var unidentified []string
+
+	var unidentified []string // the numbers of the skipped lines
 	netBox := isNetBoxExport(header)
 	for _, r := range records {
 		row := api.ExpectedRow{Line: r.line}
@@ -161,7 +170,8 @@ func (t *Table) parseCSV(text []byte, columns ColumnMap) {
 				t.reject(r.line, targets[i], "%v", err)
 			}
 		}
-		if netBox && row.Serial == "" && len(row.MACs) == 0 { // it also lists patch panels and the like
+		if netBox && row.Serial == "" && len(row.MACs) == 0 {
+			// NetBox also exports devices that are not machines, such as patch panels.
 			unidentified = append(unidentified, strconv.Itoa(r.line))
 			continue
 		}
@@ -171,7 +181,8 @@ func (t *Table) parseCSV(text []byte, columns ColumnMap) {
 		if n > 10 {
 			unidentified = append(unidentified[:10], "...")
 		}
-		t.Notices = append(t.Notices, fmt.Sprintf("skipped %s without a serial number or MAC address: line %s", api.Count(n, "NetBox device"), strings.Join(unidentified, ", ")))
+		t.Notices = append(t.Notices, fmt.Sprintf("skipped %s without a serial number or MAC address: line %s",
+			api.Count(n, "NetBox device"), strings.Join(unidentified, ", ")))
 	}
 }
 
@@ -205,11 +216,11 @@ func setField(r *api.ExpectedRow, column, value string) error {
 		r.BMC = value
 	case "labels":
 		for _, word := range splitList(value) {
-			key, of, is := strings.Cut(word, "=")
-			if !is {
+			key, text, ok := strings.Cut(word, "=")
+			if !ok {
 				return fmt.Errorf("%.70q is not a label; write labels as key=value other=value", word)
 			}
-			if err := addLabel(r, key, of); err != nil {
+			if err := addLabel(r, key, text); err != nil {
 				return err
 			}
 		}
@@ -233,13 +244,14 @@ func splitList(value string) []string {
 	return strings.FieldsFunc(value, func(c rune) bool { return strings.ContainsRune(" \t\r\n,;", c) })
 }
 
+// parseJSON parses a JSON array of machines. It returns the valid rows, and an error for each bad line.
 func parseJSON(text []byte) (rows []api.ExpectedRow, bad []api.ImportedLine) {
 	in := strictjson.NewReader(text, strictjson.Options{})
 	in.Elements(func() error {
 		var row api.ExpectedRow
 		line := in.Line()
 		switch flaws := in.Decode(&row); {
-		case in.Err() != nil:
+		case in.Err() != nil: // a syntax error, which in.Close returns below
 		case len(flaws) == 0:
 			row.Line = line
 			rows = append(rows, row)

@@ -14,7 +14,10 @@ import (
 // HardwareOf converts the facts that a machine reported at enrollment to the form used
 // in inventory collections (hardware snapshots).
 func HardwareOf(f Facts) api.Hardware {
-	h := api.Hardware{Vendor: f.Manufacturer, Product: f.Product, Serial: f.Serial, MemoryMiB: f.MemoryMiB, Foreign: f.Foreign, ForeignScanned: f.Foreign != nil}
+	h := api.Hardware{
+		Vendor: f.Manufacturer, Product: f.Product, Serial: f.Serial, MemoryMiB: f.MemoryMiB,
+		Foreign: f.Foreign, ForeignScanned: f.Foreign != nil,
+	}
 	if f.CPUs > 0 {
 		h.CPUs = []api.CPU{{Threads: f.CPUs}}
 	}
@@ -37,22 +40,23 @@ func DiffHardware(a, b api.Hardware) []api.HardwareChange {
 	d.compareField("machine", "the machine", "product", a.Product, b.Product)
 	d.compareField("machine", "the machine", "serial", a.Serial, b.Serial)
 	d.compareField("bios", "the firmware", "version", a.BIOS.Version, b.BIOS.Version)
-	if a.BIOS.SecureBoot != "" && b.BIOS.SecureBoot != "" { // upgrading the agent changes no hardware
+	// An empty value was not read. That a newer agent starts to report it is not a change of the hardware.
+	if a.BIOS.SecureBoot != "" && b.BIOS.SecureBoot != "" {
 		d.compareField("bios", "the firmware", "Secure Boot", string(a.BIOS.SecureBoot), string(b.BIOS.SecureBoot))
 	}
 	if a.BMCFirmware != "" && b.BMCFirmware != "" {
 		d.compareField("machine", "the BMC", "firmware", a.BMCFirmware, b.BMCFirmware)
 	}
 	d.compareField("memory", "the memory", "size", formatMiB(a.MemoryMiB), formatMiB(b.MemoryMiB))
-	diffParts(&d, a.CPUs, b.CPUs, cpuParts)
-	diffParts(&d, a.DIMMs, b.DIMMs, dimmParts)
-	diffParts(&d, a.NICs, b.NICs, nicParts)
+	diffParts(&d, a.CPUs, b.CPUs, cpuPart)
+	diffParts(&d, a.DIMMs, b.DIMMs, dimmPart)
+	diffParts(&d, a.NICs, b.NICs, nicPart)
 	if len(a.PCI) > 0 && len(b.PCI) > 0 { // otherwise the bus was not read
-		diffParts(&d, a.PCI, b.PCI, pciParts)
+		diffParts(&d, a.PCI, b.PCI, pciPart)
 	}
-	diffParts(&d, a.Disks, b.Disks, diskParts)
+	diffParts(&d, a.Disks, b.Disks, diskPart)
 	if a.ForeignScanned && b.ForeignScanned {
-		diffParts(&d, a.Foreign, b.Foreign, foreignParts)
+		diffParts(&d, a.Foreign, b.Foreign, foreignPart)
 	}
 	return d.all
 }
@@ -85,23 +89,25 @@ func commonView(a, b api.Hardware, contentsScanned bool) (x, y api.Hardware) {
 	if isTotal(x.CPUs) || isTotal(y.CPUs) { // one source reports only a total for all processors
 		x.CPUs, y.CPUs = sumCPUs(x.CPUs), sumCPUs(y.CPUs)
 	}
-	x.CPUs, y.CPUs = commonParts(x.CPUs, y.CPUs, cpuParts, func(p, q *api.CPU) {
+	x.CPUs, y.CPUs = commonParts(x.CPUs, y.CPUs, cpuPart, func(p, q *api.CPU) {
 		clearStringsIfUnknown(&p.Model, &q.Model)
 		clearCountsIfUnknown(&p.Cores, &q.Cores)
 		clearCountsIfUnknown(&p.Threads, &q.Threads)
 	})
-	x.DIMMs, y.DIMMs = commonParts(x.DIMMs, y.DIMMs, dimmParts, func(p, q *api.DIMM) {})
-	x.NICs, y.NICs = commonParts(x.NICs, y.NICs, nicParts, func(p, q *api.NIC) {
+	x.DIMMs, y.DIMMs = commonParts(x.DIMMs, y.DIMMs, dimmPart, func(p, q *api.DIMM) {})
+	x.NICs, y.NICs = commonParts(x.NICs, y.NICs, nicPart, func(p, q *api.NIC) {
 		clearStringsIfUnknown(&p.Firmware, &q.Firmware)
 		if len(p.Tags) == 0 || len(q.Tags) == 0 {
 			p.Tags, q.Tags = nil, nil
 		}
 	})
-	x.Disks, y.Disks = commonParts(x.Disks, y.Disks, diskParts, func(p, q *api.HardwareDisk) {
+	x.Disks, y.Disks = commonParts(x.Disks, y.Disks, diskPart, func(p, q *api.HardwareDisk) {
 		clearStringsIfUnknown(&p.Firmware, &q.Firmware)
 		clearStringsIfUnknown(&p.Serial, &q.Serial)
 		clearCountsIfUnknown(&p.Size, &q.Size)
-		if clearStringsIfUnknown(&p.Slot, &q.Slot); p.Slot == "" { // device paths depend on the running OS
+		clearStringsIfUnknown(&p.Slot, &q.Slot)
+		if p.Slot == "" {
+			// Without slots, a disk's place would be its device path, which depends on the running OS.
 			p.Path, q.Path = "", ""
 		}
 		if !contentsScanned {
@@ -124,21 +130,24 @@ func clearCountsIfUnknown(a, b *int64) {
 	}
 }
 
-// commonParts returns copies of was and is, after calling both on each pair of matching
-// parts. It returns nil, nil if either list is empty.
-func commonParts[T any](was, is []T, k partKind[T], both func(p, q *T)) (x, y []T) {
-	if len(was) == 0 || len(is) == 0 {
+// commonParts returns copies of a and b, which list one kind of part as two sources see it. For each part
+// that is in both lists, it calls clearUnknown to remove the values that only one source has. It returns
+// nil, nil if either list is empty.
+func commonParts[T any](a, b []T, partOf func(T) part, clearUnknown func(p, q *T)) (x, y []T) {
+	if len(a) == 0 || len(b) == 0 {
 		return nil, nil
 	}
-	x, y = slices.Clone(was), slices.Clone(is)
-	free := map[string][]int{}
+	x, y = slices.Clone(a), slices.Clone(b)
+	unmatched := map[string][]int{} // indexes into x, by the part's ID
 	for i := range x {
-		free[k.id(x[i])] = append(free[k.id(x[i])], i)
+		id := partOf(x[i]).id()
+		unmatched[id] = append(unmatched[id], i)
 	}
 	for i := range y {
-		if at := free[k.id(y[i])]; len(at) > 0 {
-			free[k.id(y[i])] = at[1:]
-			both(&x[at[0]], &y[i])
+		id := partOf(y[i]).id()
+		if at := unmatched[id]; len(at) > 0 {
+			unmatched[id] = at[1:]
+			clearUnknown(&x[at[0]], &y[i])
 		}
 	}
 	return x, y
@@ -164,98 +173,133 @@ func (d *differ) compareField(part, name, field, from, to string) {
 	}
 }
 
-// A partKind defines how parts of one type are identified and described.
-type partKind[T any] struct {
-	part string
-	// key identifies a part across hardware snapshots. If it returns "", the part is
-	// identified by its place.
-	key, place, name, serial func(T) string
-	identity                 func(T) string // disks only
-	fields                   func(T) [][2]string
+// A part describes a processor, DIMM, PCI device, NIC, disk or foreign workload in the common form in
+// which they are compared.
+type part struct {
+	kind string // the value of api.HardwareChange.Part
+	// key identifies the part across hardware snapshots. If it is empty, the part is identified by its place.
+	key      string
+	place    string // the socket, slot or address, if the part has one
+	name     string
+	serial   string
+	identity string      // only for disks
+	fields   []partField // the values whose changes are reported; the same names for all parts of a kind
 }
+
+type partField struct{ name, value string }
 
 // id returns the string that matches a part across hardware snapshots.
-func (k partKind[T]) id(t T) string {
-	if key := k.key(t); key != "" {
-		return "known " + key
+func (p part) id() string {
+	if p.key != "" {
+		return "known " + p.key
 	}
-	return "in " + k.place(t)
+	return "in " + p.place
 }
 
-func emptyString[T any](T) string { return "" }
-
-var (
-	cpuParts = partKind[api.CPU]{part: "cpu", key: emptyString[api.CPU], place: func(c api.CPU) string { return c.Socket },
-		name: func(c api.CPU) string { return describePart(c.Model, "processor", c.Socket) }, serial: emptyString[api.CPU], identity: emptyString[api.CPU],
-		fields: func(c api.CPU) [][2]string {
-			return [][2]string{{"model", c.Model}, {"cores", formatCount(c.Cores)}, {"threads", formatCount(c.Threads)}}
-		}}
-	dimmParts = partKind[api.DIMM]{part: "dimm",
-		key: func(d api.DIMM) string {
-			if d.Serial == "" {
-				return ""
-			}
-			return strings.ToLower(d.Vendor + "|" + d.Part + "|" + d.Serial)
-		},
-		place: func(d api.DIMM) string { return d.Slot },
-		name: func(d api.DIMM) string {
-			return describePart(strings.TrimSpace(formatMiB(d.SizeMiB)+" "+d.Vendor+" "+d.Part), "memory module", d.Slot)
-		},
-		serial: func(d api.DIMM) string { return d.Serial }, identity: emptyString[api.DIMM],
-		fields: func(d api.DIMM) [][2]string {
-			return [][2]string{{"size", formatMiB(d.SizeMiB)}, {"speed", formatCount(d.SpeedMTs)}, {"part", d.Part}, {"serial", d.Serial}}
-		}}
-	pciParts = partKind[api.PCIDevice]{part: "pci", key: func(p api.PCIDevice) string { return p.Address + " " + p.Part },
-		place: func(p api.PCIDevice) string { return p.Address }, name: func(p api.PCIDevice) string { return string(p.Kind) + " " + p.Part },
-		serial: emptyString[api.PCIDevice], identity: emptyString[api.PCIDevice], fields: func(api.PCIDevice) [][2]string { return nil }}
-	nicParts = partKind[api.NIC]{part: "nic", key: func(n api.NIC) string { return n.MAC }, place: emptyString[api.NIC],
-		name: func(n api.NIC) string { return n.MAC }, serial: emptyString[api.NIC], identity: emptyString[api.NIC],
-		fields: func(n api.NIC) [][2]string {
-			return [][2]string{{"firmware", n.Firmware}, {"tags", strings.Join(n.Tags, " ")}}
-		}}
-	diskParts = partKind[api.HardwareDisk]{part: "disk", key: func(d api.HardwareDisk) string { return d.Identity() },
-		place: func(d api.HardwareDisk) string { return cmp.Or(d.Slot, d.Path) },
-		name:  func(d api.HardwareDisk) string { return d.Describe() }, serial: func(d api.HardwareDisk) string { return d.Serial },
-		identity: func(d api.HardwareDisk) string { return d.Identity() },
-		fields: func(d api.HardwareDisk) [][2]string {
-			return [][2]string{{"size", formatCount(d.Size)}, {"firmware", d.Firmware}, {"contents", describeContents(d.Contents)}, {"serial", d.Serial}}
-		}}
-	foreignParts = partKind[api.ForeignName]{part: "workload", key: func(f api.ForeignName) string { return f.Kind + " " + f.Name }, place: emptyString[api.ForeignName],
-		name: func(f api.ForeignName) string { return f.Kind + " " + f.Name }, serial: emptyString[api.ForeignName], identity: emptyString[api.ForeignName],
-		fields: func(api.ForeignName) [][2]string { return nil }}
-)
-
-// diffParts compares the parts of one kind. Parts with a key are matched wherever they
-// are; the others are matched by place.
-func diffParts[T any](d *differ, was, is []T, k partKind[T]) {
-	id := k.id
-	before := map[string][]T{}
-	for _, t := range was {
-		before[id(t)] = append(before[id(t)], t)
+// change returns the record that p was added, removed or moved.
+func (p part) change(verb, fromPlace, toPlace string) api.HardwareChange {
+	return api.HardwareChange{
+		Part: p.kind, Change: verb, Name: p.name, Serial: p.serial, From: fromPlace, To: toPlace, Identity: p.identity,
 	}
+}
+
+func cpuPart(c api.CPU) part {
+	return part{
+		kind:   "cpu",
+		place:  c.Socket,
+		name:   describePart(c.Model, "processor", c.Socket),
+		fields: []partField{{"model", c.Model}, {"cores", formatCount(c.Cores)}, {"threads", formatCount(c.Threads)}},
+	}
+}
+
+func dimmPart(d api.DIMM) part {
+	size := formatMiB(d.SizeMiB)
+	p := part{
+		kind:   "dimm",
+		place:  d.Slot,
+		name:   describePart(strings.TrimSpace(size+" "+d.Vendor+" "+d.Part), "memory module", d.Slot),
+		serial: d.Serial,
+		fields: []partField{{"size", size}, {"speed", formatCount(d.SpeedMTs)}, {"part", d.Part}, {"serial", d.Serial}},
+	}
+	if d.Serial != "" {
+		p.key = strings.ToLower(d.Vendor + "|" + d.Part + "|" + d.Serial)
+	}
+	return p
+}
+
+func pciPart(d api.PCIDevice) part {
+	return part{kind: "pci", key: d.Address + " " + d.Part, place: d.Address, name: string(d.Kind) + " " + d.Part}
+}
+
+func nicPart(n api.NIC) part {
+	return part{
+		kind:   "nic",
+		key:    n.MAC,
+		name:   n.MAC,
+		fields: []partField{{"firmware", n.Firmware}, {"tags", strings.Join(n.Tags, " ")}},
+	}
+}
+
+func diskPart(d api.HardwareDisk) part {
+	identity := d.Identity()
+	return part{
+		kind:     "disk",
+		key:      identity,
+		place:    cmp.Or(d.Slot, d.Path),
+		name:     d.Describe(),
+		serial:   d.Serial,
+		identity: identity,
+		fields: []partField{
+			{"size", formatCount(d.Size)},
+			{"firmware", d.Firmware},
+			{"contents", describeContents(d.Contents)},
+			{"serial", d.Serial},
+		},
+	}
+}
+
+func foreignPart(f api.ForeignName) part {
+	name := f.Kind + " " + f.Name
+	return part{kind: "workload", key: name, name: name}
+}
+
+// diffParts adds to d the differences between the earlier and the current parts of one kind, with the
+// removed parts first. Parts with a key are matched wherever they are; the others are matched by place.
+func diffParts[T any](d *differ, earlier, current []T, partOf func(T) part) {
+	var earlierParts []part
+	unmatched := map[string][]part{} // the earlier parts that have no current part yet, by ID
+	for _, item := range earlier {
+		p := partOf(item)
+		earlierParts = append(earlierParts, p)
+		unmatched[p.id()] = append(unmatched[p.id()], p)
+	}
+
 	var changes []api.HardwareChange
-	for _, t := range is {
-		same := before[id(t)]
+	for _, item := range current {
+		p := partOf(item)
+		same := unmatched[p.id()]
 		if len(same) == 0 {
-			changes = append(changes, api.HardwareChange{Part: k.part, Change: "added", Name: k.name(t), Serial: k.serial(t), To: k.place(t), Identity: k.identity(t)})
+			changes = append(changes, p.change("added", "", p.place))
 			continue
 		}
 		old := same[0]
-		before[id(t)] = same[1:]
-		if k.place(old) != k.place(t) {
-			changes = append(changes, api.HardwareChange{Part: k.part, Change: "moved", Name: k.name(t), Serial: k.serial(t), From: k.place(old), To: k.place(t), Identity: k.identity(t)})
+		unmatched[p.id()] = same[1:]
+		if old.place != p.place {
+			changes = append(changes, p.change("moved", old.place, p.place))
 		}
-		oldFields := k.fields(old)
-		for i, f := range k.fields(t) {
-			if oldFields[i][1] != f[1] {
-				changes = append(changes, api.HardwareChange{Part: k.part, Change: "changed", Name: k.name(t), Serial: k.serial(t), Field: f[0], From: oldFields[i][1], To: f[1]})
+		for i, f := range p.fields {
+			if from := old.fields[i].value; from != f.value {
+				changes = append(changes, api.HardwareChange{
+					Part: p.kind, Change: "changed", Name: p.name, Serial: p.serial, Field: f.name, From: from, To: f.value,
+				})
 			}
 		}
 	}
-	for _, t := range was {
-		if left := before[id(t)]; len(left) > 0 {
-			before[id(t)] = left[1:]
-			d.all = append(d.all, api.HardwareChange{Part: k.part, Change: "removed", Name: k.name(t), Serial: k.serial(t), From: k.place(t), Identity: k.identity(t)})
+
+	for _, p := range earlierParts {
+		if left := unmatched[p.id()]; len(left) > 0 {
+			unmatched[p.id()] = left[1:]
+			d.all = append(d.all, p.change("removed", p.place, ""))
 		}
 	}
 	d.all = append(d.all, changes...)
@@ -275,8 +319,9 @@ func formatCount(n int64) string {
 	return fmt.Sprint(n)
 }
 
-func describePart(name, otherwise, place string) string {
-	return strings.TrimSpace(cmp.Or(name, otherwise+" "+place))
+// describePart returns name, or the part's noun and place if name is empty.
+func describePart(name, noun, place string) string {
+	return strings.TrimSpace(cmp.Or(name, noun+" "+place))
 }
 
 // describeContents formats a disk's contents for display.

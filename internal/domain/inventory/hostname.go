@@ -24,14 +24,16 @@ func DistinctHostname(taken, serial, uuid string, attempt int) string {
 		suffix += "-" + strconv.Itoa(attempt+1)
 	}
 	label, _, _ := strings.Cut(Hostname(taken), ".")
-	label = fmt.Sprintf("%.*s", 62-len(suffix), strings.ReplaceAll(label, "_", "-"))
+	const maxLabelLength = 63
+	label = fmt.Sprintf("%.*s", maxLabelLength-len("-"+suffix), strings.ReplaceAll(label, "_", "-"))
 	return strings.TrimLeft(label+"-"+suffix, "-")
 }
 
-// DefaultHostname returns the name of a machine that was given none: its serial number in lower case
-// or, if that would not do, a name such as node-77000a. Each attempt, counted from 0, returns another.
+// DefaultHostname returns the hostname for a machine that was given none: its serial number in lower case
+// or, if that is no usable hostname, a name such as node-77000a. Each attempt, counted from 0, returns a
+// different name.
 func DefaultHostname(serial, uuid string, attempt int) string {
-	// Resolvers take a name of only digits for an address.
+	// A name of only digits is not usable, because resolvers treat it as an IP address.
 	if !fitsHostname(serial) || strings.Trim(serial, "0123456789") == "" {
 		return DistinctHostname("node", serial, uuid, attempt)
 	}

@@ -82,24 +82,33 @@ var rules = []rule{
 	{agrees, missing, agrees, ignored, Same, "", "the UUID and a NIC match"},
 	{agrees, missing, missing, agrees, Same, "", "the UUID and a disk match"},
 	{agrees, missing, missing, missing, Same, "", "the UUID matches and no other evidence conflicts"},
-	{agrees, agrees, differs, ignored, Conflict, OneChassis, "the UUID and serial number match, but no NIC or disk does: some vendors give all blades in a chassis the same identity"},
+	{agrees, agrees, differs, ignored, Conflict, OneChassis,
+		"the UUID and serial number match, but no NIC or disk does: some vendors give all blades in a chassis the same identity"},
 	{agrees, differs, agrees, ignored, Conflict, SerialChanged, "the UUID and a NIC match, but the serial number differs"},
-	{agrees, differs, ignored, agrees, Conflict, DisksMoved, "the UUID and a disk match, but the serial number and NICs differ: the disks may have moved to another machine"},
+	{agrees, differs, ignored, agrees, Conflict, DisksMoved,
+		"the UUID and a disk match, but the serial number and NICs differ: the disks may have moved to another machine"},
 	{agrees, differs, ignored, ignored, Conflict, OneUUID, "the UUID matches, but the serial number differs"},
 	{agrees, ignored, differs, ignored, Conflict, OneUUID, "the UUID matches, but no NIC does"},
 	{agrees, ignored, ignored, ignored, Conflict, OneUUID, "the UUID matches, but no disk does"},
 	// Different UUID.
-	{differs, agrees, agrees, ignored, Conflict, UUIDChanged, "the serial number and a NIC match, but the UUID differs: the firmware or BMC was changed"},
-	{differs, missing, agrees, agrees, Conflict, UUIDChanged, "a NIC and a disk match, but the UUID differs: the firmware or BMC was changed"},
-	{differs, differs, agrees, agrees, Conflict, BoardSwapped, "a NIC and a disk match, but the UUID and serial number differ: the board was replaced"},
-	{differs, ignored, agrees, ignored, Conflict, NICMoved, "a NIC matches, but the UUID differs: the NIC or USB adapter was moved, or two machines have the same MAC address"},
+	{differs, agrees, agrees, ignored, Conflict, UUIDChanged,
+		"the serial number and a NIC match, but the UUID differs: the firmware or BMC was changed"},
+	{differs, missing, agrees, agrees, Conflict, UUIDChanged,
+		"a NIC and a disk match, but the UUID differs: the firmware or BMC was changed"},
+	{differs, differs, agrees, agrees, Conflict, BoardSwapped,
+		"a NIC and a disk match, but the UUID and serial number differ: the board was replaced"},
+	{differs, ignored, agrees, ignored, Conflict, NICMoved,
+		"a NIC matches, but the UUID differs: the NIC or USB adapter was moved, or two machines have the same MAC address"},
 	{differs, agrees, ignored, agrees, Conflict, UUIDChanged, "the serial number and a disk match, but the UUID differs"},
-	{differs, ignored, ignored, allAgree, Conflict, BoardSwapped, "all disks match, but the UUID differs: the board was replaced, the disks were moved, or two virtual machines share a disk"},
+	{differs, ignored, ignored, allAgree, Conflict, BoardSwapped,
+		"all disks match, but the UUID differs: the board was replaced, the disks were moved, or two virtual machines share a disk"},
 	{differs, ignored, ignored, ignored, New, "", "the UUID differs and no NIC matches"},
 	// Missing or shared UUID.
 	{missing, ignored, agrees, ignored, Same, "", "a NIC matches (the UUID is a vendor default and is ignored)"},
-	{missing, agrees, ignored, agrees, Same, "", "the serial number and a disk match (the UUID is a vendor default and is ignored)"},
-	{missing, ignored, ignored, ignored, Conflict, DefaultUUID, "the UUID is a vendor default shared by many boards, and no NIC matches: set a unique UUID in the machine's firmware"},
+	{missing, agrees, ignored, agrees, Same, "",
+		"the serial number and a disk match (the UUID is a vendor default and is ignored)"},
+	{missing, ignored, ignored, ignored, Conflict, DefaultUUID,
+		"the UUID is a vendor default shared by many boards, and no NIC matches: set a unique UUID in the machine's firmware"},
 }
 
 // Judge decides whether candidate is the known machine. It uses no weighted score: a
@@ -119,13 +128,17 @@ func Judge(known, candidate Evidence) Verdict {
 	return v
 }
 
+// judgeHardware compares two machines by their hardware alone, and returns the verdict of the first rule
+// that matches.
 func judgeHardware(a, b Evidence) Verdict {
 	uuid := compareUUIDs(a, b)
 	serial := compareTexts(a.Serial, b.Serial)
 	macs, mac := compareSets(a.MACs, b.MACs)
 	disks, disk := compareDisks(a, b)
 	for _, r := range rules {
-		if relationMatches(r.uuid, uuid) && relationMatches(r.serial, serial) && relationMatches(r.macs, macs) && relationMatches(r.disks, disks) {
+		boardMatches := relationMatches(r.uuid, uuid) && relationMatches(r.serial, serial)
+		partsMatch := relationMatches(r.macs, macs) && relationMatches(r.disks, disks)
+		if boardMatches && partsMatch {
 			v := Verdict{r.outcome, r.kind, r.reason + describeEvidence(a, b, serial, mac, disk)}
 			if v.Case == NICMoved {
 				v.Reason += SharedMACAdvice(mac)
@@ -136,13 +149,18 @@ func judgeHardware(a, b Evidence) Verdict {
 	panic("inventory: no identity rule matched")
 }
 
-// SharedMACAdvice returns the clause that ends the reason of a conflict over a MAC address.
+// SharedMACAdvice returns advice to append to the reason of a conflict in which two machines have this
+// MAC address.
 func SharedMACAdvice(mac string) string {
 	return "; if many machines have this address, run muster machine identity shared add mac " + mac
 }
 
+// relationMatches reports whether the observed relation, have, satisfies the relation that a rule wants.
 func relationMatches(want, have relation) bool {
-	return want == ignored || want == have || want == agrees && have == allAgree
+	if want == agrees && have == allAgree {
+		return true
+	}
+	return want == ignored || want == have
 }
 
 // describeEvidence formats the relevant values, so that an operator can look them up.
@@ -163,6 +181,7 @@ func describeEvidence(a, b Evidence, serial relation, mac, disk string) string {
 	return " (" + strings.Join(parts, "; ") + ")"
 }
 
+// compareUUIDs compares two machines' UUIDs. Equal UUIDs count as missing if many boards share the UUID.
 func compareUUIDs(a, b Evidence) relation {
 	switch {
 	case a.UUID == "" || b.UUID == "":
@@ -176,15 +195,19 @@ func compareUUIDs(a, b Evidence) relation {
 }
 
 // compareDisks compares two machines' sets of disks. A pool that carries the other
-// machine's UUID counts as a match of all disks.
+// machine's UUID counts as a match of all disks. The second result names a matching disk, for messages.
 func compareDisks(a, b Evidence) (relation, string) {
-	for _, p := range [][2]Evidence{{a, b}, {b, a}} {
-		for _, s := range p[1].Stamps {
-			if p[0].UUID != "" && !p[0].SharedUUID && api.SameUUID(s, p[0].UUID) {
-				return allAgree, "with the pool of " + s
+	for _, pair := range [][2]Evidence{{a, b}, {b, a}} {
+		owner, holder := pair[0], pair[1]
+		for _, stamp := range holder.Stamps {
+			if owner.UUID != "" && !owner.SharedUUID && api.SameUUID(stamp, owner.UUID) {
+				return allAgree, "with the pool of " + stamp
 			}
 		}
 	}
+
+	// Two disks with the same identity but different serial numbers are different disks. Rename b's disk
+	// so that it does not match.
 	b.Disks = slices.Clone(b.Disks)
 	for i, id := range b.Disks {
 		if serials, _ := compareSets(a.DiskSerials[id], b.DiskSerials[id]); serials == differs {

@@ -10,6 +10,7 @@
 package inventory
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"maps"
@@ -45,7 +46,7 @@ type Facts struct {
 	Firmware  string // bios or uefi
 	// LocalBoot is set if a machine that awaits its setup could boot its image from disk.
 	LocalBoot bool
-	// ZFS is what a machine that awaits its setup would build a ZFS pool with.
+	// ZFS is the ZFS implementation with which a machine that awaits its setup would build a pool.
 	ZFS *api.ZFSImplementation
 	// InstallArch is the architecture, as in GOARCH, of the cloud images that the agent can
 	// install. It is empty if the agent cannot install any.
@@ -71,35 +72,43 @@ func Parse(b []byte) (Facts, error) {
 }
 
 // Read combines Parse and Redact, decoding the object only once. It leaves the BIOS settings out of the
-// object, because they are stored apart.
+// object, because they are stored separately.
 func Read(b []byte) (Facts, json.RawMessage, error) {
 	f, root, err := parse(b)
 	if err != nil {
 		return Facts{}, nil, err
 	}
-	own, _ := root["Muster"].(map[string]any)
-	revisions, _ := own["revisions"].(map[string]any)
+	agentFields, _ := root["Muster"].(map[string]any)
+	revisions, _ := agentFields["revisions"].(map[string]any)
 	delete(revisions, "settings")
 	redacted, err := encode(redactValue(root))
 	return f, redacted, err
 }
 
+// parse is like Parse, and also returns the decoded JSON object.
 func parse(b []byte) (f Facts, root map[string]any, err error) {
 	r := &reader{name: "sysinfo", warnings: new(warnings)}
 	if r.object, err = r.warnings.decode(b); err != nil {
 		return Facts{}, nil, err
 	}
 	hostname := r.readString("Hostname")
-	plate := Identify(DMI{System: Nameplate{r.readString("Manufacturer"), r.readString("Product"), r.readString("Serial Number")}})
+	system := Nameplate{r.readString("Manufacturer"), r.readString("Product"), r.readString("Serial Number")}
+	plate := Identify(DMI{System: system})
 	f = Facts{
-		Hostname: hostname, Manufacturer: plate.Vendor, Product: plate.Product, Serial: plate.Serial,
-		MemoryMiB: r.readInt("MiB of Memory", maxSizeMiB), CPUs: r.readInt("CPU Total Cores", maxThreads),
-		AdminIP: r.readString("Admin IP"), SetUp: r.readString("Setup") == "true", Illumos: r.readString("System Type") == "SunOS",
+		Hostname:     hostname,
+		Manufacturer: plate.Vendor,
+		Product:      plate.Product,
+		Serial:       plate.Serial,
+		MemoryMiB:    r.readInt("MiB of Memory", maxSizeMiB),
+		CPUs:         r.readInt("CPU Total Cores", maxThreads),
+		AdminIP:      r.readString("Admin IP"),
+		SetUp:        r.readString("Setup") == "true",
+		Illumos:      r.readString("System Type") == "SunOS",
 	}
 	if f.UUID, err = api.ParseUUID(r.readString("UUID")); err != nil {
 		return Facts{}, nil, api.Invalid(r.path("UUID"), "%v", err)
 	}
-	if err := f.readNICs(r, tagOrDefault(r.readString("Admin NIC Tag"))); err != nil {
+	if err := f.readNICs(r, cmp.Or(r.readString("Admin NIC Tag"), "admin")); err != nil {
 		return Facts{}, nil, err
 	}
 	if mac, err := api.ParseMAC(r.readObject("Boot Parameters").readString("admin_nic")); err == nil {
@@ -112,15 +121,9 @@ func parse(b []byte) (f Facts, root map[string]any, err error) {
 		return Facts{}, nil, err
 	}
 	slices.Sort(f.MACs)
-	f.MACs, f.Warnings = slices.Compact(f.MACs), r.warnings.list
+	f.MACs = slices.Compact(f.MACs)
+	f.Warnings = r.warnings.list
 	return f, r.object, nil
-}
-
-func tagOrDefault(tag string) string {
-	if tag == "" {
-		return "admin"
-	}
-	return tag
 }
 
 // MaxModules is the most processors, and the most memory modules, that CleanHardware
@@ -130,12 +133,12 @@ const MaxModules = 512
 const (
 	maxNICs  = 512
 	maxDisks = 1024
-	// limit per disk; GPT allows 128 partitions
+	// maxContents limits the contents, and the paths, of one disk. GPT allows 128 partitions.
 	maxContents = 256
 )
 
-// parseMAC returns the canonical form of the address s, which was read at key, or "" if it
-// is none. A NIC without an assigned address reports zeros, which is not worth a warning.
+// parseMAC returns the canonical form of the address s, which was read at key, or "" if s is
+// not a valid address. A NIC without an assigned address reports zeros, which is not worth a warning.
 func (r *reader) parseMAC(key, s string) string {
 	mac, err := api.ParseMAC(s)
 	if err == nil {
@@ -149,7 +152,8 @@ func (r *reader) parseMAC(key, s string) string {
 
 // virtualInterface matches the usual names of bridges, bonds, VLANs, tunnels and the
 // interfaces of containers and virtual machines. muster-host omits them itself, but other agents do not.
-var virtualInterface = regexp.MustCompile(`^(veth|docker|podman|br[-0-9]|virbr|vmbr|lx[cd]br|vnet\d|bond|team|vlan|vxlan|tun|tap|dummy|cni|cali|flannel|cilium)|\.\d+$`)
+var virtualInterface = regexp.MustCompile(`^(veth|docker|podman|br[-0-9]|virbr|vmbr|lx[cd]br|vnet\d|` +
+	`bond|team|vlan|vxlan|tun|tap|dummy|cni|cali|flannel|cilium)|\.\d+$`)
 
 // readNICs sets the MAC addresses and SmartOS tags of the physical NICs. The NIC that
 // has the given tag is the boot NIC. Link aggregations are ignored, because each uses
@@ -189,18 +193,21 @@ func (f *Facts) readNICs(r *reader, tag string) error {
 // scsiName matches a SmartOS device name that contains the disk's WWN.
 var scsiName = regexp.MustCompile(`^c\d+t([0-9A-F]{16})d\d+$`)
 
+// readStockDisks reads the "Disks" object of a stock SmartOS agent, which has only names and sizes.
 func (f *Facts) readStockDisks(r *reader) error {
 	disks := r.readObject("Disks")
 	if len(disks.object) > maxDisks {
 		return api.Invalid(r.path(disks.name), "must have at most %d entries", maxDisks)
 	}
 	for _, name := range slices.Sorted(maps.Keys(disks.object)) {
-		d := api.Disk{Path: disks.cleanText(name, name), Size: disks.readObject(name).readInt("Size in GB", maxSizeBytes/int64(1e9)) * 1e9}
+		const bytesPerGB = 1_000_000_000
+		d := api.Disk{Path: disks.cleanText(name, name)}
+		d.Size = disks.readObject(name).readInt("Size in GB", maxSizeBytes/bytesPerGB) * bytesPerGB
 		if d.Path == "" {
 			r.warn(disks.name, "has a disk without a name; it was ignored")
 			continue
 		}
-		if strings.HasPrefix(name, "c") {
+		if strings.HasPrefix(name, "c") { // skip the regexp for other names
 			if m := scsiName.FindStringSubmatch(name); m != nil {
 				d.WWN = strings.ToLower(m[1])
 			}
@@ -212,7 +219,9 @@ func (f *Facts) readStockDisks(r *reader) error {
 
 // readAgentFields reads the "Muster" object, which only muster-host sends.
 func (f *Facts) readAgentFields(m *reader) (err error) {
-	f.PublicKey, f.Version, f.Firmware = m.readString("public_key"), m.readString("version"), m.readString("firmware")
+	f.PublicKey = m.readString("public_key")
+	f.Version = m.readString("version")
+	f.Firmware = m.readString("firmware")
 	f.RootMiB = m.readInt("root_mib", maxSizeMiB)
 	f.InstallArch = m.readString("install_arch")
 	f.LocalBoot = m.object["local_boot"] == true
@@ -262,16 +271,24 @@ func (f Facts) Sysinfo() json.RawMessage {
 	for _, d := range f.Disks {
 		disks[strings.TrimPrefix(d.Path, "/dev/")] = map[string]any{"Size in GB": d.Size / 1e9}
 	}
-	setup := "false"
-	if f.SetUp {
-		setup = "true"
-	}
 	b, err := json.Marshal(map[string]any{
-		"UUID": f.UUID, "Hostname": f.Hostname, "Manufacturer": f.Manufacturer, "Product": f.Product, "Serial Number": f.Serial,
-		"MiB of Memory": strconv.FormatInt(f.MemoryMiB, 10), "CPU Total Cores": f.CPUs, "System Type": "Linux",
-		"Admin NIC Tag": "admin", "Admin IP": f.AdminIP, "Setup": setup, "Disks": disks, "Network Interfaces": nics,
-		"Virtual Network Interfaces": map[string]any{}, "Link Aggregations": map[string]any{}, "Boot Parameters": map[string]any{},
-		"Muster": f.agentFields(),
+		"UUID":                       f.UUID,
+		"Hostname":                   f.Hostname,
+		"Manufacturer":               f.Manufacturer,
+		"Product":                    f.Product,
+		"Serial Number":              f.Serial,
+		"MiB of Memory":              strconv.FormatInt(f.MemoryMiB, 10),
+		"CPU Total Cores":            f.CPUs,
+		"System Type":                "Linux",
+		"Admin NIC Tag":              "admin",
+		"Admin IP":                   f.AdminIP,
+		"Setup":                      strconv.FormatBool(f.SetUp),
+		"Disks":                      disks,
+		"Network Interfaces":         nics,
+		"Virtual Network Interfaces": map[string]any{},
+		"Link Aggregations":          map[string]any{},
+		"Boot Parameters":            map[string]any{},
+		"Muster":                     f.agentFields(),
 	})
 	if err != nil {
 		panic("inventory: cannot encode facts: " + err.Error())
@@ -281,7 +298,14 @@ func (f Facts) Sysinfo() json.RawMessage {
 
 // agentFields returns the "Muster" object, which only muster-host sends.
 func (f Facts) agentFields() map[string]any {
-	own := map[string]any{"public_key": f.PublicKey, "version": f.Version, "macs": f.MACs, "boot_mac": f.AdminMAC, "firmware": f.Firmware, "disks": f.Disks}
+	own := map[string]any{
+		"public_key": f.PublicKey,
+		"version":    f.Version,
+		"macs":       f.MACs,
+		"boot_mac":   f.AdminMAC,
+		"firmware":   f.Firmware,
+		"disks":      f.Disks,
+	}
 	if f.RootMiB > 0 {
 		own["root_mib"] = f.RootMiB
 	}

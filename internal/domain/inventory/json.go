@@ -21,7 +21,7 @@ const (
 )
 
 // decode parses one JSON object, after checking its size and depth. It replaces the values
-// that databases, shells or other JSON parsers cannot take, and warns about them.
+// that databases, shells or other JSON parsers cannot handle, and warns about them.
 func (w *warnings) decode(b []byte) (map[string]any, error) {
 	if len(b) > maxBytes {
 		return nil, api.Invalid("sysinfo", "%d bytes exceed the limit of %d", len(b), maxBytes)
@@ -42,19 +42,20 @@ func (w *warnings) decode(b []byte) (map[string]any, error) {
 	if !ok {
 		return nil, api.Invalid("sysinfo", "must be a JSON object")
 	}
-	if !isSound(root) { // spares most objects the slower pass that names fields
+	if !isSound(root) { // a quick check, so that most objects skip the slower repair, which builds field paths
 		w.repair("sysinfo", root)
 	}
 	return root, nil
 }
 
-// lenientOptions accepts any JSON, and warns about the fields that it repeats, as fields of parent.
+// lenientOptions returns parser options that accept invalid text and repeated fields. Each repeated field
+// adds a warning to w, whose path starts with parent.
 func (w *warnings) lenientOptions(parent string) strictjson.Options {
 	warn := func(field string) { w.add(strictjson.Join(parent, field), repeated) }
 	return strictjson.Options{RepairText: true, UseNumber: true, OnRepeat: warn}
 }
 
-// decode is like warnings.decode, for callers that pass the object on.
+// decode is like warnings.decode, but discards the warnings.
 func decode(b []byte) (map[string]any, error) { return new(warnings).decode(b) }
 
 // encode returns the canonical JSON of a decoded object: compact, with sorted keys.
@@ -66,11 +67,12 @@ func encode(root any) (json.RawMessage, error) {
 	return b, nil
 }
 
-// EscapeControls escapes the control characters in the strings of a JSON text, which
-// makes it valid. A script that prints firmware strings into JSON leaves them as they are.
+// EscapeControls escapes the raw control characters inside the strings of a JSON text, which JSON forbids.
+// They occur when a shell script prints firmware strings into JSON without escaping them.
 func EscapeControls(b []byte) []byte {
 	var out []byte
-	copied, quoted := 0, false
+	copied := 0     // b[:copied] is already in out
+	quoted := false // b[i] is inside a string
 	for i := 0; i < len(b); i++ {
 		switch c := b[i]; {
 		case quoted && c == '\\':
@@ -115,12 +117,15 @@ func isSound(v any) bool {
 	return true
 }
 
-// shortField bounds a path, so that long keys cannot make a walk quadratic.
+// shortField joins a field's name to its parent's path, and truncates the result. Otherwise long keys
+// in nested objects could make building the paths take quadratic time.
 func shortField(parent, name string) string {
 	return fmt.Sprintf("%.120s", strictjson.Join(parent, name))
 }
 
-// repair returns v with U+FFFD in place of NUL, and numbers out of range as strings.
+// repair returns the decoded JSON value v with U+FFFD in place of NUL, and with numbers that are out of
+// range turned into strings. It adds a warning for each bad value. field is the path of v. Lists and
+// objects are modified in place.
 func (w *warnings) repair(field string, v any) any {
 	switch v := v.(type) {
 	case string:
@@ -186,6 +191,7 @@ func (r *reader) readString(key string) string {
 	return ""
 }
 
+// cleanText returns s, which was read at key, as short printable text. It warns if s needed repair.
 func (r *reader) cleanText(key, s string) string {
 	clean, problem := cleanText(s)
 	if problem == "" {
@@ -205,7 +211,11 @@ func (r *reader) readInt(key string, limit int64) int64 {
 		return 0
 	}
 	n, err := strconv.ParseInt(s, 10, 64)
-	if err != nil || n < 0 || n > limit {
+	if err != nil {
+		r.warn(key, notPlausible, s)
+		return 0
+	}
+	if n < 0 || n > limit {
 		r.warn(key, notPlausible, s)
 		return 0
 	}
@@ -233,6 +243,7 @@ func (r *reader) readStrings(key string) []string {
 	return all
 }
 
+// readObject returns a reader for the object at key. If there is no object, the reader is empty.
 func (r *reader) readObject(key string) *reader {
 	c := &reader{name: key, parent: r, warnings: r.warnings}
 	switch v := r.object[key].(type) {
@@ -251,7 +262,7 @@ func (r *reader) readInto(key string, into any) bool {
 	if r.object[key] == nil {
 		return false
 	}
-	b, _ := json.Marshal(r.object[key]) // it was decoded from JSON
+	b, _ := json.Marshal(r.object[key]) // cannot fail, because the value was decoded from JSON
 	v := reflect.ValueOf(into).Elem()
 	r.warnings.decodeField(b, r.path(key), v)
 	return !v.IsZero()

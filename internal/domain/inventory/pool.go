@@ -65,11 +65,14 @@ func (e PoolErrors) Any() bool { return e.Read > 0 || e.Write > 0 || e.Checksum 
 // String returns a text such as "2 read errors, 1 checksum error", or "" if there are none.
 func (e PoolErrors) String() string {
 	var parts []string
-	for i, n := range []int64{e.Read, e.Write, e.Checksum} {
+	add := func(n int64, noun string) {
 		if n > 0 {
-			parts = append(parts, api.Count(n, []string{"read", "write", "checksum"}[i]+" error"))
+			parts = append(parts, api.Count(n, noun))
 		}
 	}
+	add(e.Read, "read error")
+	add(e.Write, "write error")
+	add(e.Checksum, "checksum error")
 	return strings.Join(parts, ", ")
 }
 
@@ -82,7 +85,7 @@ func (m *PoolMember) Identify(d api.Disk) {
 	}
 }
 
-// Is reports whether the member answers to a disk identity.
+// Is reports whether identity is the member's identity or its alias.
 func (m *PoolMember) Is(identity string) bool {
 	return identity != "" && (m.Identity == identity || m.Alias == identity)
 }
@@ -118,8 +121,11 @@ func (g *PoolGroup) countUnavailable() int {
 	return g.countUnavailableWithout(func(*PoolMember) bool { return false })
 }
 
-// countUnavailableWithout is countUnavailable if the members that match were gone.
+// countUnavailableWithout is like countUnavailable, but assumes that the members for which gone returns
+// true have been removed.
 func (g *PoolGroup) countUnavailableWithout(gone func(*PoolMember) bool) (n int) {
+	// Each regular member begins a slot, and the spares listed after it share that slot. A slot is counted
+	// as unavailable when it begins, and uncounted when one of its disks turns out to be online.
 	filled := true
 	for i := range g.Members {
 		m := &g.Members[i]
@@ -127,10 +133,12 @@ func (g *PoolGroup) countUnavailableWithout(gone func(*PoolMember) bool) (n int)
 			continue
 		}
 		if !m.Spare {
-			n, filled = n+1, false
+			n++
+			filled = false
 		}
 		if !filled && m.State == MemberOnline && !gone(m) {
-			n, filled = n-1, true
+			n--
+			filled = true
 		}
 	}
 	return n
@@ -139,7 +147,7 @@ func (g *PoolGroup) countUnavailableWithout(gone func(*PoolMember) bool) (n int)
 // isDegraded reports whether a member is not online or has errors, even if a spare stands in for it.
 func (g *PoolGroup) isDegraded() bool {
 	return g.Uneven || slices.ContainsFunc(g.Members, func(m PoolMember) bool {
-		return m.State != MemberOnline && !m.Incoming || m.Errors.Any()
+		return (m.State != MemberOnline && !m.Incoming) || m.Errors.Any()
 	})
 }
 
@@ -162,7 +170,10 @@ func (p *Pool) Find(identity string) (*PoolGroup, *PoolMember) {
 // Uses reports whether the pool reads or writes the disk, or is waiting to copy data to it.
 func (p *Pool) Uses(identity string) bool {
 	_, m := p.Find(identity)
-	return m != nil && (m.State != MemberOffline || m.Incoming) && m.State != MemberAbsent
+	if m == nil || m.State == MemberAbsent {
+		return false
+	}
+	return m.State != MemberOffline || m.Incoming
 }
 
 // IsSynced reports whether the disk is an online member that has all its data. A
@@ -170,7 +181,10 @@ func (p *Pool) Uses(identity string) bool {
 // can end with errors, so the pool must also be idle and undamaged.
 func (p *Pool) IsSynced(identity string) bool {
 	g, m := p.Find(identity)
-	return m != nil && m.State == MemberOnline && !m.Incoming && !g.Uneven && p.Busy == "" && p.Damaged == ""
+	if m == nil || m.State != MemberOnline || m.Incoming {
+		return false
+	}
+	return !g.Uneven && p.Busy == "" && p.Damaged == ""
 }
 
 // HasReplaced reports whether the disk has finished replacing old. From then on the
@@ -210,8 +224,12 @@ func (g *PoolGroup) isCacheOrSpare() bool { return g.Type == "cache" || g.Type =
 func (g *PoolGroup) firstMissing() *PoolMember {
 	for k := range g.Members {
 		m := &g.Members[k]
-		unused := m.State == MemberAbsent || m.State == MemberOffline // a disk in use may also lack an identity
-		if unused && m.Identity == "" && !m.Incoming && !m.Spare {
+		if m.Incoming || m.Spare {
+			continue
+		}
+		// A missing identity is not enough, because a disk that the pool uses may have no identity either.
+		unused := m.State == MemberAbsent || m.State == MemberOffline
+		if unused && m.Identity == "" {
 			return m
 		}
 	}
@@ -226,7 +244,9 @@ func (p *Pool) ReplacementBlocker(identity string) string {
 	}
 	switch g, m := p.FindSlot(identity); {
 	case m == nil && len(p.incompleteGroups()) > 1:
-		return fmt.Sprintf("%d groups in its pool are missing a disk, so its group is unknown; reconnect the disk, or repair the other groups on the machine (zpool status, zpool replace)", len(p.incompleteGroups()))
+		return fmt.Sprintf("%d groups in its pool are missing a disk, so its group is unknown; "+
+			"reconnect the disk, or repair the other groups on the machine (zpool status, zpool replace)",
+			len(p.incompleteGroups()))
 	case m == nil:
 		return "its pool does not use it and is not missing a disk"
 	case m.Spare:
@@ -251,13 +271,15 @@ func (p *Pool) SharedDeviceBlocker(old string, d api.Disk, attached []api.Disk) 
 		}
 		for i := range g.Members {
 			if m := &g.Members[i]; m != slot && !m.Incoming && other.AnswersTo(cmp.Or(m.Alias, m.Identity)) {
-				return fmt.Sprintf("it is on the same physical device as %s, which is in the same %s, so one failure would take both", other.Path, g.Type)
+				return fmt.Sprintf("it is on the same physical device as %s, which is in the same %s, "+
+					"so one failure would take both", other.Path, g.Type)
 			}
 		}
 	}
 	return ""
 }
 
+// unreadableReason describes the first group that has lost more disks than it tolerates, or returns "".
 func (p *Pool) unreadableReason() string {
 	for i := range p.Groups {
 		if g := &p.Groups[i]; !g.Readable() {
@@ -294,7 +316,8 @@ func (p *Pool) RemovalImpact(identity string) string {
 	case g.Auxiliary():
 		return fmt.Sprintf("its pool loses this %s disk; no data is moved", g.Type)
 	case g.MinDisks > 0:
-		return fmt.Sprintf("its data is first copied to the other disks in its pool's %s, reducing free space; the pool stays healthy", g.describe())
+		return fmt.Sprintf("its data is first copied to the other disks in its pool's %s, reducing free space; "+
+			"the pool stays healthy", g.describe())
 	}
 	unavailable := g.countUnavailableWithout(func(o *PoolMember) bool { return o == m })
 	if unavailable == 0 {
@@ -315,47 +338,58 @@ func (p *Pool) RemovalBlocker(identity string, leaving []string) string {
 	if reason := cmp.Or(p.unreadableReason(), p.ambiguityReason(identity)); reason != "" {
 		return reason
 	}
-	g, at := p.Find(identity)
+	g, member := p.Find(identity)
 	switch {
-	case !p.Uses(identity) || g.Auxiliary() || at.Incoming:
+	case !p.Uses(identity) || g.Auxiliary() || member.Incoming:
 		return ""
 	case p.Damaged != "":
 		return "its pool has already lost data (" + p.Damaged + "), and this disk may hold the only copy of what remains"
 	case p.Busy != "":
 		return "its pool is busy (" + p.Busy + "); wait for that to finish"
 	}
+
+	// Collect the online disks that the group is about to lose.
 	out := []string{identity}
 	for _, other := range leaving {
-		if in, m := p.Find(other); in == g && m.State == MemberOnline && !slices.Contains(out, other) {
+		if otherGroup, m := p.Find(other); otherGroup == g && m.State == MemberOnline && !slices.Contains(out, other) {
 			out = append(out, other)
 		}
 	}
-	if at.State != MemberOnline {
-		out = out[1:] // the pool already does not rely on it
+	if member.State != MemberOnline {
+		out = out[1:] // the pool already does without the disk that is being removed
 	}
 	also := ""
 	if len(out) > 1 {
 		also = fmt.Sprintf(", with %s being removed", api.Count(len(out)-1, "other disk", "other disks"))
 	}
+
+	// A group that shrinks, as in btrfs, first copies a disk's data to the other disks. Any other group
+	// must stay readable with the disks missing.
+	shrinks := g.MinDisks > 0
+	hasNoRedundancy := g.MinDisks == 0 && g.FaultTolerance == 0 && !g.hasSpare()
 	isOut := func(m *PoolMember) bool { return slices.ContainsFunc(out, m.Is) }
 	unavailable := g.countUnavailableWithout(isOut)
 	left := g.countSlots() - unavailable
 	switch {
-	case g.FaultTolerance == 0 && g.MinDisks == 0 && !g.hasSpare() || g.MinDisks > 0 && g.countSlots() == 1:
+	case hasNoRedundancy, shrinks && g.countSlots() == 1:
 		return fmt.Sprintf("its pool's %s has no redundancy, so removing the disk would lose data", g.describe())
-	case g.MinDisks > 0 && g.countUnavailable() > 0:
+	case shrinks && g.countUnavailable() > 0:
 		return fmt.Sprintf("in its pool's %s only %s, so no more disks can be removed", g.describe(), g.describeOnline())
-	case g.MinDisks > 0 && left < g.MinDisks:
+	case shrinks && left < g.MinDisks:
 		return fmt.Sprintf("its pool's %s cannot shrink below %d%s", g.describe(), g.MinDisks, also)
 	case g.MinDisks == 0 && unavailable > g.FaultTolerance:
-		return fmt.Sprintf("in its pool's %s, %s and at most %d may be missing%s", g.describe(), g.describeOnline(), g.FaultTolerance, also)
+		return fmt.Sprintf("in its pool's %s, %s and at most %d may be missing%s",
+			g.describe(), g.describeOnline(), g.FaultTolerance, also)
+	case g.MinDisks != 0 || len(out) == 0:
+		return "" // the data is copied first, or the group loses no disk that it relies on
 	}
-	// A disk with errors may lack good copies. btrfs copies the data before it removes a disk.
+
+	// A remaining disk with errors may lack good copies of some data, so count it as missing too.
 	suspect := slices.IndexFunc(g.Members, func(m PoolMember) bool {
 		return m.State == MemberOnline && m.Errors.Any() && !isOut(&m)
 	})
 	isOutOrSuspect := func(m *PoolMember) bool { return isOut(m) || m.Errors.Any() }
-	if suspect >= 0 && len(out) > 0 && g.MinDisks == 0 && g.countUnavailableWithout(isOutOrSuspect) > g.FaultTolerance {
+	if suspect >= 0 && g.countUnavailableWithout(isOutOrSuspect) > g.FaultTolerance {
 		m := g.Members[suspect]
 		return fmt.Sprintf("%s in its pool's %s has %s, so this disk may hold the only good copy of some data",
 			m.Name, g.describe(), m.Errors)
@@ -402,7 +436,7 @@ const (
 	PoolUnreadable PoolStatus = "unreadable"
 )
 
-// Assess returns the two parts of Health.
+// Assess returns the pool's status, and the details that explain it, joined with semicolons.
 func (p *Pool) Assess() (status PoolStatus, reasons string) {
 	status = PoolHealthy
 	if p.Damaged != "" {

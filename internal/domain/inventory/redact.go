@@ -27,10 +27,13 @@ var secretKeys = map[string]bool{
 	"token":          true,
 }
 
+// longestSecret is the length of the longest key in secretKeys.
 const longestSecret = len("admin_password")
 
 // secretArgs matches secrets passed as key=value in a command line.
-var secretArgs = regexp.MustCompile(`(?i)\b(root_shadow|rabbitmq(?:_dns)?|muster[._](?:bus|once)|[a-z_]*password|passwd|api_key|token)=("[^"]*"|'[^']*'|[^\s,]*)`)
+var secretArgs = regexp.MustCompile(
+	`(?i)\b(root_shadow|rabbitmq(?:_dns)?|muster[._](?:bus|once)|[a-z_]*password|passwd|api_key|token)=` +
+		`("[^"]*"|'[^']*'|[^\s,]*)`)
 
 // Redact returns a sysinfo object as canonical JSON with its secrets replaced. Errors
 // are *api.Problem with the code invalid.
@@ -57,6 +60,8 @@ func RedactLine(s string) string {
 	return s
 }
 
+// redactValue returns the decoded JSON value v with its secrets replaced. Lists and objects are modified
+// in place.
 func redactValue(v any) any {
 	switch v := v.(type) {
 	case string:
@@ -79,6 +84,7 @@ func redactValue(v any) any {
 
 // isSecret reports whether the value at key is a secret.
 func isSecret(key string) bool {
+	// Normalize the key in a fixed buffer, which avoids an allocation for each key of a sysinfo.
 	var plain [longestSecret]byte
 	n := 0
 	for _, r := range key {
@@ -86,10 +92,10 @@ func isSecret(key string) bool {
 			return false
 		}
 		r = unicode.ToLower(r)
-		if r < 'a' || r > 'z' {
-			if r < '0' || r > '9' {
-				r = '_'
-			}
+		isLetter := 'a' <= r && r <= 'z'
+		isDigit := '0' <= r && r <= '9'
+		if !isLetter && !isDigit {
+			r = '_'
 		}
 		plain[n] = byte(r)
 		n++

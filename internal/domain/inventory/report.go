@@ -16,8 +16,8 @@ import (
 const maxReportValues = 100_000
 
 // DecodeReport decodes a machine's JSON report into the value that into points to. A value
-// of the wrong type or range is left zero, with a warning that names it below field, which
-// may be empty. It fails only if data exceeds a size limit, or is not JSON of into's shape.
+// of the wrong type or range is left zero, with a warning. field, which may be empty, is the prefix of
+// the paths in warnings. It fails only if data exceeds a size limit, or is not JSON of into's shape.
 func DecodeReport(data []byte, field string, into any) ([]api.InventoryWarning, error) {
 	data = EscapeControls(data)
 	var w, repeats warnings
@@ -43,7 +43,9 @@ func (w *warnings) decodeField(data []byte, field string, v reflect.Value) {
 	}
 }
 
-// decodeValue decodes as much of data into v as fits. It returns false if none does.
+// decodeValue decodes data into v. If that fails, it decodes the elements or fields of v one by one, and
+// warns about each that it must skip. field is the path of v. It returns false if data has the wrong
+// type altogether.
 func (w *warnings) decodeValue(data []byte, field string, v reflect.Value) bool {
 	if json.Unmarshal(data, v.Addr().Interface()) == nil {
 		return true
@@ -73,23 +75,29 @@ func (w *warnings) decodeValue(data []byte, field string, v reflect.Value) bool 
 	return false
 }
 
+// decodeMembers decodes the members of a JSON object into the fields of the struct v, one by one. Where
+// an incomplete value could lead to a loss of data, it also clears the fields that depend on that value.
 func (w *warnings) decodeMembers(members map[string]json.RawMessage, field string, v reflect.Value) {
 	damaged := map[string]bool{}
 	for i := range v.NumField() {
-		f, before := v.Type().Field(i), w.count
+		f := v.Type().Field(i)
+		earlierWarnings := w.count
 		switch name := jsonName(f); {
 		case f.Anonymous:
 			w.decodeMembers(members, field, v.Field(i))
 		case name != "" && members[name] != nil:
 			w.decodeField(members[name], strictjson.Join(field, name), v.Field(i))
-			damaged[name] = w.count > before
+			damaged[name] = w.count > earlierWarnings
 		}
 	}
-	// A partial list must not clear the workloads that block a factory reset.
+
+	// Workloads that muster does not manage block a factory reset, so an incomplete list of them must not
+	// replace the stored list.
 	if h, isHardware := v.Addr().Interface().(*api.Hardware); isHardware && damaged["foreign"] {
 		h.ForeignScanned = false
 	}
-	// The disk would look emptier than it is. Without an identity, no setup can use it.
+	// With incomplete contents, a disk would look emptier than it is. Remove its identity, so that no setup
+	// can use it.
 	if d, isDisk := v.Addr().Interface().(*api.Disk); isDisk && damaged["contents"] {
 		d.Serial, d.WWN, d.KnownAs = "", "", ""
 		w.add(field, "its contents are unknown, so the disk cannot be used")
@@ -136,7 +144,8 @@ func numberLimit(field string) int64 {
 }
 
 // cleanValue makes every string in v printable and short, and zeroes implausible numbers.
-// It follows v's type, so that a new field of a report needs no code here.
+// It walks v by reflection, so that a new field of a report needs no code here. field is the path of v,
+// for warnings.
 func (w *warnings) cleanValue(field string, v reflect.Value) {
 	switch v.Kind() {
 	case reflect.String:
@@ -159,9 +168,12 @@ func (w *warnings) cleanValue(field string, v reflect.Value) {
 		keys := v.MapKeys()
 		slices.SortFunc(keys, func(a, b reflect.Value) int { return strings.Compare(a.String(), b.String()) })
 		for _, key := range keys {
-			element, before := reflect.New(v.Type().Elem()).Elem(), w.count
+			// A map's value cannot be changed in place, so clean a copy, and store it if it needed repair.
+			element := reflect.New(v.Type().Elem()).Elem()
 			element.Set(v.MapIndex(key))
-			if w.cleanValue(strictjson.Join(field, key.String()), element); w.count > before {
+			earlierWarnings := w.count
+			w.cleanValue(strictjson.Join(field, key.String()), element)
+			if w.count > earlierWarnings {
 				v.SetMapIndex(key, element)
 			}
 		}
@@ -176,7 +188,8 @@ func (w *warnings) cleanValue(field string, v reflect.Value) {
 	}
 }
 
-// dropInvalid returns list without the elements for which check returns a field and a problem.
+// dropInvalid returns a copy of list without the elements for which check returns a problem, and adds a
+// warning for each. check also returns the name of the element's field at fault. field is the list's path.
 func dropInvalid[T any](w *warnings, field string, list []T, check func(T) (name, problem string)) []T {
 	kept := list[:0:0]
 	for i, e := range list {
@@ -238,6 +251,7 @@ func CleanHardware(h *api.Hardware) error {
 		return err
 	}
 	var w warnings
+	// BIOS settings have their own rules, so hide them from cleanValue.
 	settings := CleanSettings(h.Settings)
 	h.Settings = nil
 	w.cleanValue("", reflect.ValueOf(h))
@@ -249,8 +263,10 @@ func CleanHardware(h *api.Hardware) error {
 }
 
 func checkHardwareLimits(h api.Hardware) error {
-	if len(h.CPUs) > MaxModules || len(h.DIMMs) > MaxModules || len(h.NICs) > maxNICs || len(h.Foreign) > maxDisks {
-		return fmt.Errorf("too many parts: the limits are %d each of processors, memory modules and NICs, and %d workloads", MaxModules, maxDisks)
+	modules := max(len(h.CPUs), len(h.DIMMs))
+	if modules > MaxModules || len(h.NICs) > maxNICs || len(h.Foreign) > maxDisks {
+		return fmt.Errorf("too many parts: the limits are %d each of processors, memory modules and NICs, and %d workloads",
+			MaxModules, maxDisks)
 	}
 	if len(h.PCI) > MaxPCIDevices {
 		return fmt.Errorf("too many PCI devices: the limit is %d", MaxPCIDevices)

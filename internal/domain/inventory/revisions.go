@@ -16,12 +16,14 @@ func TruncateWorkloads(all []api.ForeignName) []api.ForeignName { return all[:mi
 // readCollectionFields reads the agent's fields that are only used for inventory
 // collections. They are validated like a connected agent's hardware report.
 func (f *Facts) readCollectionFields(m *reader) error {
-	before := m.warnings.count
+	earlierWarnings := m.warnings.count
 	if m.readInto("foreign", &f.Foreign) {
 		if err := checkHardwareLimits(api.Hardware{Foreign: f.Foreign}); err != nil {
 			return api.Invalid(m.path("foreign"), "%v", err)
 		}
-		if m.warnings.count > before { // a partial list must not clear the workloads that block a reset
+		if m.warnings.count > earlierWarnings {
+			// The list is incomplete. Treat the machine as not scanned, because a workload that is missing from
+			// the list would no longer block a factory reset.
 			f.Foreign = nil
 		}
 		m.warnings.cleanValue(m.path("foreign"), reflect.ValueOf(f.Foreign))
@@ -30,6 +32,7 @@ func (f *Facts) readCollectionFields(m *reader) error {
 		if err := checkHardwareLimits(f.Revisions.asHardware()); err != nil {
 			return api.Invalid(m.path("revisions"), "%v", err)
 		}
+		// BIOS settings have their own rules, so hide them from cleanValue.
 		settings := CleanSettings(f.Revisions.Settings)
 		f.Revisions.Settings = nil
 		m.warnings.cleanValue(m.path("revisions"), reflect.ValueOf(f.Revisions))
@@ -47,7 +50,8 @@ type Revisions struct {
 	// Modules holds the loaded kernel modules that each disk and NIC depends on, by path or MAC address.
 	// The device's own driver is first.
 	Modules map[string][]string `json:"modules,omitempty"`
-	// Controllers holds the PCI devices that lead to each disk, such as 1000:005d, by its path and then by their drivers.
+	// Controllers holds the PCI devices that lead to each disk, such as 1000:005d, by the disk's path
+	// and then by the device's driver.
 	Controllers map[string]map[string]string `json:"controllers,omitempty"`
 	// WithoutDriver lists the controllers that the running system cannot use.
 	WithoutDriver []api.Controller `json:"without_driver,omitempty"`
@@ -69,13 +73,18 @@ func (r *Revisions) asHardware() api.Hardware {
 	return h
 }
 
-// addTo adds r to h, without adding NICs or disks. r may be nil.
+// addTo copies the parts and firmware versions in r to h. It only completes the NICs and disks that h
+// already lists, and adds no others. r may be nil.
 func (r *Revisions) addTo(h *api.Hardware) {
 	if r == nil {
 		return
 	}
-	h.BIOS, h.WithoutDriver = r.BIOS, r.WithoutDriver
-	h.DIMMs, h.PCI, h.BMCFirmware, h.Settings = r.DIMMs, r.PCI, r.BMCFirmware, r.Settings
+	h.BIOS = r.BIOS
+	h.WithoutDriver = r.WithoutDriver
+	h.DIMMs = r.DIMMs
+	h.PCI = r.PCI
+	h.BMCFirmware = r.BMCFirmware
+	h.Settings = r.Settings
 	if len(r.CPUs) > 0 {
 		h.CPUs = r.CPUs
 	}

@@ -17,29 +17,39 @@ const (
 	// ScrubPeriodAfterErrors applies while a disk has errors: one scrub repairs its data, and the
 	// next shows whether the errors continue.
 	ScrubPeriodAfterErrors = 3 * 24 * time.Hour
-	// scrubGrace is long enough to scrub several large hard disks in turn.
+	// scrubGrace is how long after its due time a scrub counts as overdue. It is long enough to scrub
+	// several large hard disks in turn.
 	scrubGrace = 14 * 24 * time.Hour
 )
 
-// NextScrub returns when the scrub is due that follows one that ended at last. Each GUID has its own
-// fixed time within the period, so pools that were created together are not scrubbed together. At
-// least a third of the period passes in between.
+// NextScrub returns when a pool's next scrub is due, given that its previous scrub ended at the time last.
+// The pool's GUID selects a fixed time within each period, so that pools that were created together are
+// not scrubbed together. At least a third of the period passes between two scrubs.
 func NextScrub(guid string, last time.Time, hasErrors bool) time.Time {
 	period := ScrubPeriod
 	if hasErrors {
 		period = ScrubPeriodAfterErrors
 	}
-	sum, seconds := sha256.Sum256([]byte(guid)), int64(period/time.Second)
-	offset := int64(binary.BigEndian.Uint64(sum[:]) % uint64(seconds))
+	periodSeconds := int64(period / time.Second)
+	sum := sha256.Sum256([]byte(guid))
+	offset := int64(binary.BigEndian.Uint64(sum[:]) % uint64(periodSeconds))
+
+	// Find the first time from earliest on that lies offset seconds into a period.
 	earliest := last.Add(period / 3).Unix()
-	return time.Unix(earliest+((offset-earliest)%seconds+seconds)%seconds, 0).UTC()
+	wait := (offset - earliest) % periodSeconds
+	if wait < 0 {
+		wait += periodSeconds
+	}
+	return time.Unix(earliest+wait, 0).UTC()
 }
 
-// ScrubOverdue reports whether a scrub should have ended by now. s may be nil. New errors move DueAt
-// into the past, so the last scrub must be old too.
+// ScrubOverdue reports whether a scrub should have ended by now. s may be nil. New disk errors shorten
+// the period, which can move DueAt far into the past at once, so the last scrub must be old too.
 func ScrubOverdue(s *api.Scrub, now time.Time) bool {
-	return s != nil && !s.DueAt.IsZero() && now.Sub(s.DueAt) > scrubGrace &&
-		now.Sub(s.FinishedAt) > ScrubPeriod+scrubGrace
+	if s == nil || s.DueAt.IsZero() {
+		return false
+	}
+	return now.Sub(s.DueAt) > scrubGrace && now.Sub(s.FinishedAt) > ScrubPeriod+scrubGrace
 }
 
 // ScrubBlocker returns the reason why a scrub must wait, or "". Restoring redundancy comes first.

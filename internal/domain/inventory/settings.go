@@ -20,8 +20,9 @@ var secretSettings = []string{"passw", "passphrase", "secret", "salt", "token", 
 
 var macInSetting = regexp.MustCompile(`(?i)\b[0-9a-f]{2}([:-][0-9a-f]{2}){5}\b|\bMAC:?[0-9a-f]{12}\b`)
 
-// CleanSettings returns BIOS settings without those that may be secret, as short printable texts in
-// which MAC addresses are replaced. It keeps the first MaxSettings by name. It returns nil only for nil.
+// CleanSettings returns a copy of BIOS settings that is safe to store. It drops the settings that may be
+// secret, applies cleanSetting to names and values, and keeps the first MaxSettings in order of name.
+// The result is nil only if raw is nil.
 func CleanSettings(raw map[string]string) map[string]string {
 	if raw == nil {
 		return nil
@@ -37,14 +38,18 @@ func CleanSettings(raw map[string]string) map[string]string {
 	return clean
 }
 
+// cleanSetting returns s as short printable text. It replaces MAC addresses with "MAC", so that the same
+// setting compares equal on different machines.
 func cleanSetting(s string) string {
-	if s = strings.TrimSpace(printable(s)); len(s) >= len("MAC001122334455") {
+	s = strings.TrimSpace(printable(s))
+	if len(s) >= len("MAC001122334455") { // skip the regexp if the text is too short to match
 		s = macInSetting.ReplaceAllString(s, "MAC")
 	}
 	return Shorten(s, maxSettingText)
 }
 
-// Shorten limits s to a number of bytes. A text that was cut ends in a digest, so that different ones stay different.
+// Shorten limits s to limit bytes. A text that was cut ends in a digest of the original, so that
+// different texts stay different.
 func Shorten(s string, limit int) string {
 	if len(s) <= limit {
 		return s
@@ -58,7 +63,7 @@ func Shorten(s string, limit int) string {
 type Firmware struct{ Name, Version string }
 
 // FirmwareVersions returns the versions by component, cleaned like settings. Components of one name, such
-// as the drives of a model, get a list of their distinct versions. It returns nil only for nil.
+// as the drives of a model, get a list of their distinct versions. The result is nil only if all is nil.
 func FirmwareVersions(all []Firmware) map[string]string {
 	if all == nil {
 		return nil

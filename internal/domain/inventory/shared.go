@@ -100,13 +100,19 @@ func CanonicalShared(kind api.SharedKind, value string) (string, error) {
 		return v, nil
 	case api.SharedMAC:
 		m, err := api.ParseMAC(value)
-		if err == nil || errors.Is(err, api.ErrNotNICAddress) {
+		if err == nil {
+			return m, nil
+		}
+		if errors.Is(err, api.ErrNotNICAddress) {
 			return m, err
 		}
+
+		// The value may be a prefix. Pad it to a full address to parse it, and remove the padding again.
 		octets := strings.FieldsFunc(value, func(r rune) bool { return r == ':' || r == '-' })
 		if n := len(octets); n >= 2 && n < 6 {
-			if m, err := api.ParseMAC(strings.Join(octets, ":") + strings.Repeat(":01", 6-n)); err == nil {
-				return m[:3*n-1], nil
+			padding := strings.Repeat(":01", 6-n)
+			if m, err := api.ParseMAC(strings.Join(octets, ":") + padding); err == nil {
+				return strings.TrimSuffix(m, padding), nil
 			}
 		}
 		return "", fmt.Errorf("%.40q is not a MAC address or a prefix of two to five octets", value)
@@ -119,19 +125,20 @@ func UUIDKey(uuid string) string { return min(uuid, api.SwapUUID(uuid)) }
 
 // UUID returns the entry for uuid and reports whether the UUID is shared.
 func (s *Shared) UUID(uuid string) (api.SharedIdentity, bool) {
-	r, is := s.values[api.SharedUUID][UUIDKey(uuid)]
-	return r, is
+	r, ok := s.values[api.SharedUUID][UUIDKey(uuid)]
+	return r, ok
 }
 
 // MAC returns the entry that matches mac, exactly or by prefix, and reports whether
 // there is one. An address is shared if many adapters have it, or if one adapter is
 // used on many machines.
 func (s *Shared) MAC(mac string) (api.SharedIdentity, bool) {
-	for n := 17; n >= 5; n -= 3 {
+	// Try the whole address, and then each shorter prefix down to two octets.
+	for n := len("00:11:22:33:44:55"); n >= len("00:11"); n -= len(":55") {
 		if n > len(mac) {
 			continue
 		}
-		if r, is := s.values[api.SharedMAC][mac[:n]]; is {
+		if r, ok := s.values[api.SharedMAC][mac[:n]]; ok {
 			return r, true
 		}
 	}
@@ -162,11 +169,9 @@ func (s *Shared) EvidenceOf(r api.Registration) Evidence {
 
 func (s *Shared) buildEvidence(uuid, serial string, macs []string, disks []api.Disk) Evidence {
 	e := Evidence{UUID: uuid, Serial: s.Serial(trimPadding(printable(serial)))} // firmware pads serial numbers
-	if _, is := s.UUID(uuid); is {
-		e.SharedUUID = true
-	}
+	_, e.SharedUUID = s.UUID(uuid)
 	for _, m := range macs {
-		if _, is := s.MAC(m); !is {
+		if _, isShared := s.MAC(m); !isShared {
 			e.MACs = append(e.MACs, m)
 		}
 	}
@@ -189,8 +194,11 @@ func (s *Shared) buildEvidence(uuid, serial string, macs []string, disks []api.D
 	return e
 }
 
-// RealSerial calls Shared.Serial on the built-in set.
+// RealSerial returns s with whitespace normalized, or "" if s is a placeholder according to the built-in set.
 func RealSerial(s string) string { return builtin.Serial(s) }
 
 // SharedUUID reports whether uuid is in the built-in set of shared values.
-func SharedUUID(uuid string) bool { _, is := builtin.UUID(uuid); return is }
+func SharedUUID(uuid string) bool {
+	_, isShared := builtin.UUID(uuid)
+	return isShared
+}

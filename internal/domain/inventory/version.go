@@ -42,22 +42,18 @@ func cutSegment(s string) (first, rest string) {
 
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 
+// compareSegments compares two non-empty segments of versions. Numbers of any length compare by value.
 func compareSegments(x, y string) int {
 	switch {
 	case isDigit(x[0]) && isDigit(y[0]):
 		x, y = strings.TrimLeft(x, "0"), strings.TrimLeft(y, "0")
 		return cmp.Or(cmp.Compare(len(x), len(y)), strings.Compare(x, y))
-	case isDigit(x[0]) != isDigit(y[0]): // numbers sort after text: 1.0 is newer than 1.rc
-		return cmp.Compare(btoi(isDigit(x[0])), btoi(isDigit(y[0])))
+	case isDigit(x[0]): // numbers sort after text: 1.0 is newer than 1.rc
+		return +1
+	case isDigit(y[0]):
+		return -1
 	}
 	return strings.Compare(strings.ToLower(x), strings.ToLower(y))
-}
-
-func btoi(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
 }
 
 // BelowMinimum returns a warning for each part that has a minimum firmware version and

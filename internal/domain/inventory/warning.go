@@ -27,7 +27,7 @@ const (
 // warnings collects the bad values of one report.
 type warnings struct {
 	list  []api.InventoryWarning
-	count int // includes those that were not kept
+	count int // the number of calls of add, including warnings that were not kept
 }
 
 func (w *warnings) add(field, format string, args ...any) {
@@ -35,8 +35,11 @@ func (w *warnings) add(field, format string, args ...any) {
 	if len(w.list) == MaxWarnings {
 		return
 	}
-	// Field names come from the machine too.
-	warning := api.InventoryWarning{Field: printable(fmt.Sprintf("%.120s", field)), Message: printable(fmt.Sprintf("%.200s", fmt.Sprintf(format, args...)))}
+	message := fmt.Sprintf(format, args...)
+	warning := api.InventoryWarning{
+		Field:   printable(fmt.Sprintf("%.120s", field)), // the field's name is untrusted too
+		Message: printable(fmt.Sprintf("%.200s", message)),
+	}
 	if !slices.Contains(w.list, warning) {
 		w.list = append(w.list, warning)
 	}
@@ -56,7 +59,8 @@ func MergeWarnings(lists ...[]api.InventoryWarning) []api.InventoryWarning {
 // with it, if anything. U+FFFD counts as wrong, because decoders and agents put it in place
 // of invalid bytes.
 func cleanText(s string) (clean, problem string) {
-	if clean = printable(s); clean != s || strings.ContainsRune(s, utf8.RuneError) {
+	clean = printable(s)
+	if clean != s || strings.ContainsRune(s, utf8.RuneError) {
 		problem = notText
 	}
 	if len(clean) > maxValueLen {
@@ -81,6 +85,6 @@ func printable(s string) string {
 	}, s)
 }
 
-// trimPadding removes the replaced bytes around a firmware string. Firmware pads strings
-// with NUL or with the 0xff of erased flash, and only some tools remove that.
+// trimPadding trims spaces and U+FFFD, which stands for invalid bytes, from a firmware string.
+// Firmware pads strings with NUL or with the 0xff of erased flash, and only some tools remove that.
 func trimPadding(s string) string { return strings.Trim(s, " \ufffd") }

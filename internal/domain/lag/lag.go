@@ -8,25 +8,26 @@ import (
 )
 
 const (
-	// MaxPostponement limits how long a slow control plane postpones a deadline. One that is always
-	// behind must still notice a dead node.
+	// MaxPostponement limits how long a slow control plane postpones a deadline. A control plane that
+	// is always behind must still notice a dead node.
 	MaxPostponement = 10 * time.Minute
-	// After a period, agents get twice its length to return, within these bounds. Their pauses between
-	// attempts grow with the outage, up to a minute.
+	// After a period in which the control plane was behind, agents get twice the period's length to
+	// reconnect, within these bounds. That is because their backoff grows during an outage, up to a minute.
 	minRecovery, maxRecovery = 20 * time.Second, 2 * time.Minute
-	// margin allows for the imprecise end of a period: connections that it broke are noticed later.
+	// margin is how long after the end of a period a node's timer may start and still be postponed. A
+	// connection that broke during the period may be noticed only a little later.
 	margin = 5 * time.Second
-	// memory is how long a period is kept after its end.
-	memory = time.Hour
+	// retention is how long a period is kept after its end.
+	retention = time.Hour
 )
 
 // A Cause is the way in which the control plane is behind.
 type Cause string
 
-// The values are labels of a metric.
+// The causes. Their values also appear as metric labels.
 const (
-	Stalled  Cause = "stalled"  // it was frozen, or its database did not respond
-	Queue    Cause = "queue"    // agents waited for their turn
+	Stalled  Cause = "stalled"  // the control plane was frozen, or its database did not respond
+	Queue    Cause = "queue"    // agents' requests waited in the queue
 	Planning Cause = "planning" // a planning pass was slow, which delays declarations but no agent's request
 )
 
@@ -38,33 +39,39 @@ type Period struct {
 	Cause       Cause
 	From, Until time.Time
 	Delay       time.Duration // as last measured
-	Replica     string        // the host of another replica that reported it, or ""
+	Replica     string        // the host of the replica that was behind; empty for this replica
 }
 
-// recovery returns the time that agents get to return after p.
+// recovery returns how long agents get to reconnect after p has ended.
 func (p Period) recovery() time.Duration {
 	return min(max(minRecovery, 2*p.Until.Sub(p.From)), maxRecovery)
 }
 
-// isOpen reports whether a delay that begins at t continues p. Anyone who can connect can cause a queue, so
-// its periods stay open while they postpone deadlines. Bursts then add up to one that the status shows.
+// isOpen reports whether a delay that begins at t extends p, instead of starting a new period.
 func (p Period) isOpen(t time.Time) bool {
-	return t.Sub(p.Until) < minRecovery || p.Cause == Queue && t.Sub(p.Until) < p.recovery()
+	// Anyone who can connect can cause a queue, and so postpone deadlines. Keep such a period open for as
+	// long as it postpones them, so that repeated bursts merge into one long period, which the status shows.
+	if p.Cause == Queue {
+		return t.Sub(p.Until) < p.recovery()
+	}
+	return t.Sub(p.Until) < minRecovery
 }
 
-// Periods is sorted by From. Its methods never modify it.
+// Periods is a list of periods, sorted by From. Its methods never modify the list.
 type Periods []Period
 
-// With returns the periods after a delay that has lasted until now.
+// With returns the periods with one more delay, which has lasted until now. The delay is merged with any
+// open period of the same cause. Periods that ended long ago are dropped.
 func (all Periods) With(cause Cause, now time.Time, delay time.Duration) Periods {
-	next, kept := Period{Cause: cause, From: now.Add(-delay), Until: now, Delay: delay}, make(Periods, 0, len(all)+1)
+	next := Period{Cause: cause, From: now.Add(-delay), Until: now, Delay: delay}
+	kept := make(Periods, 0, len(all)+1)
 	for _, p := range all {
 		switch {
 		case p.Cause == cause && p.isOpen(next.From):
 			if p.From.Before(next.From) {
 				next.From = p.From
 			}
-		case now.Sub(p.Until) < memory:
+		case now.Sub(p.Until) < retention:
 			kept = append(kept, p)
 		}
 	}
@@ -72,8 +79,8 @@ func (all Periods) With(cause Cause, now time.Time, delay time.Duration) Periods
 	return slices.Insert(kept, at, next)
 }
 
-// Deadline returns when a node's time for a step is over, if it had limit from start. Time in which the
-// control plane was behind does not count.
+// Deadline returns the deadline of a node's step that began at start and may take limit. Time in which
+// the control plane was behind does not count against the limit.
 func (all Periods) Deadline(start time.Time, limit time.Duration) time.Time {
 	return all.postpone(start, limit, "")
 }
@@ -83,7 +90,8 @@ func (all Periods) SilenceDeadline(lastContact time.Time, limit time.Duration) t
 	return all.postpone(lastContact, limit, Planning)
 }
 
-// QueueEnd returns when the agents that have waited for a turn have had time to return, or zero if none has.
+// QueueEnd returns the time by which agents should have reconnected after the last period of queueing.
+// It returns the zero time if there was no such period.
 func (all Periods) QueueEnd() (end time.Time) {
 	for _, p := range all {
 		if p.Cause == Queue {
@@ -93,6 +101,8 @@ func (all Periods) QueueEnd() (end time.Time) {
 	return end
 }
 
+// postpone returns start+limit, moved later by the periods that overlap that interval. Periods with the
+// cause ignored do not count. The deadline moves by at most MaxPostponement, except after a stall.
 func (all Periods) postpone(start time.Time, limit time.Duration, ignored Cause) time.Time {
 	due := start.Add(limit)
 	latest := due.Add(MaxPostponement)
@@ -100,11 +110,13 @@ func (all Periods) postpone(start time.Time, limit time.Duration, ignored Cause)
 		if p.Cause == ignored || !due.After(p.From) || start.After(p.Until.Add(margin)) {
 			continue
 		}
-		if p.Cause == Stalled { // it has heard nobody, for however long
+		if p.Cause == Stalled {
+			// A stalled control plane could not receive any request, so even a very long stall is excused.
 			latest = later(latest, p.Until.Add(maxRecovery))
 		}
 		lost := max(0, p.Until.Sub(later(start, p.From)))
-		if due = later(due.Add(lost), p.Until.Add(p.recovery())); due.After(latest) {
+		due = later(due.Add(lost), p.Until.Add(p.recovery()))
+		if due.After(latest) {
 			due = latest
 		}
 	}

@@ -47,7 +47,7 @@ func TestPeriodsAreMergedAndForgotten(t *testing.T) {
 	if len(all) != 1 || !all[0].From.Equal(start.Add(-5*time.Second)) || len(all.Current(end)) != 1 {
 		t.Errorf("got %v, want one current period", all)
 	}
-	if later := end.Add(memory); len(all.Current(later)) != 0 || len(all.With(Queue, later, time.Second)) != 1 {
+	if later := end.Add(retention); len(all.Current(later)) != 0 || len(all.With(Queue, later, time.Second)) != 1 {
 		t.Error("an old period was kept")
 	}
 }

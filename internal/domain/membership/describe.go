@@ -14,17 +14,32 @@ import (
 // are named by their IDs, and none is listed as unencrypted.
 func (q *Quorum) Describe(p api.QuorumPolicy, disks map[string][]api.NodeDisk) api.Quorum {
 	s := q.Group.Status(q.Reports())
-	out := api.Quorum{Name: q.Name(), LabelValue: q.LabelValue, Closed: q.Closed, Epoch: uint64(s.Epoch), Threshold: s.Threshold, Size: len(s.Members), Margin: s.Margin, Members: []api.QuorumMember{}}
-	out.Changing = !q.Closed && (q.Group.Pending != nil || q.Rotate != "" || q.Waiting != "")
+	out := api.Quorum{
+		Name:       q.Name(),
+		LabelValue: q.LabelValue,
+		Closed:     q.Closed,
+		Epoch:      uint64(s.Epoch),
+		Threshold:  s.Threshold,
+		Size:       len(s.Members),
+		Margin:     s.Margin,
+		Members:    []api.QuorumMember{},
+	}
+	if !q.Closed {
+		out.Changing = q.Group.Pending != nil || q.Rotate != "" || q.Waiting != ""
+	}
 	if c := q.Group.Committed; c != nil {
 		out.RecoveryKey = c.Recipient
 	}
 	if e := q.Group.Pending; e != nil {
-		out.Pending = &api.PendingEpoch{Epoch: uint64(e.Epoch), Size: len(e.Members), Threshold: e.Threshold, Deadline: e.Deadline.UTC()}
+		out.Pending = &api.PendingEpoch{
+			Epoch: uint64(e.Epoch), Size: len(e.Members), Threshold: e.Threshold, Deadline: e.Deadline.UTC(),
+		}
 	}
 	for _, e := range s.Retiring {
 		out.Retiring = append(out.Retiring, uint64(e.Epoch))
 	}
+
+	// List the members of the committed epoch, and the assigned nodes that are not in that epoch.
 	for _, id := range q.Committed() {
 		out.Members = append(out.Members, q.describeMember(p, id, api.MemberState(s.Members[id])))
 	}
@@ -44,6 +59,8 @@ func (q *Quorum) Describe(p api.QuorumPolicy, disks map[string][]api.NodeDisk) a
 	return out
 }
 
+// describeMember returns the status of a member of the committed epoch. Its Detail explains the most
+// important thing that is unusual about the member.
 func (q *Quorum) describeMember(p api.QuorumPolicy, id quorum.MemberID, state api.MemberState) api.QuorumMember {
 	m := api.QuorumMember{NodeID: id.Node(), Node: q.name(id), Quorum: q.Name(), State: state}
 	switch n := q.Node(id.Node()); {
@@ -54,25 +71,32 @@ func (q *Quorum) describeMember(p api.QuorumPolicy, id quorum.MemberID, state ap
 	case q.Closed:
 		m.State = api.MemberRemoved
 	case n == nil:
-		m.Detail = fmt.Sprintf("a restore lost this node; save its data, then run muster disk encryption rotate %s --revoke %s", q.Name(), id.Node())
+		m.Detail = fmt.Sprintf("a restore lost this node; save its data, "+
+			"then run muster disk encryption rotate %s --revoke %s", q.Name(), id.Node())
 	case n.Conflict(q.Group) != "":
 		m.Detail = n.Conflict(q.Group)
 	case n.Report != nil && slices.Contains(q.Group.Removed, n.Report.Member):
 		m.Detail = "it has returned to a member key that was replaced; restore its newer state, or remove the node"
-	case n.Report != nil && n.Report.Member != id && !q.mayRejoin(n) && !slices.Contains(q.proposed(), n.Report.Member):
-		m.Detail = "it keeps losing its share; check the machine, then let it rejoin with muster disk encryption rotate " + q.Name()
-	case n.Report != nil && n.Report.Member != id:
-		m.Detail = "it lost its share, and rejoins with the next epoch"
+	case n.Report != nil && n.Report.Member != id: // the node has a new member key
+		if q.mayRejoin(n) || slices.Contains(q.proposed(), n.Report.Member) {
+			m.Detail = "it lost its share, and rejoins with the next epoch"
+		} else {
+			m.Detail = "it keeps losing its share; check the machine, " +
+				"then let it rejoin with muster disk encryption rotate " + q.Name()
+		}
 	case n.isConnected() && n.Report.Error != "":
 		m.Detail = n.Report.Error
 	case n.Policy == api.PolicyGracefulRemove:
 		m.Detail = "it leaves once nothing else delays its removal"
 	case LabelValue(p, n.Labels) != q.LabelValue:
-		m.Detail = fmt.Sprintf("its label %s is not %s; it stays in this quorum, which has the keys of its disks", p.Label, q.LabelValue)
+		m.Detail = fmt.Sprintf("its label %s is not %s; it stays in this quorum, which has the keys of its disks",
+			p.Label, q.LabelValue)
 	}
 	return m
 }
 
+// describeNonMember returns the status of a node that is assigned to the quorum but is not in the
+// committed epoch, because it has not joined yet or has already left.
 func (q *Quorum) describeNonMember(p api.QuorumPolicy, n *Node) api.QuorumMember {
 	m := api.QuorumMember{NodeID: n.ID, Node: cmp.Or(n.Hostname, n.Serial, n.ID), Quorum: q.Name(), State: api.MemberJoining}
 	switch {
@@ -92,6 +116,8 @@ func (q *Quorum) describeNonMember(p api.QuorumPolicy, n *Node) api.QuorumMember
 	return m
 }
 
+// addDisks lists in m the node's data disks that are unencrypted, locked, or still use the key of an
+// earlier epoch. adopted lists the node's adopted disks.
 func (q *Quorum) addDisks(m *api.QuorumMember, n *Node, adopted []api.NodeDisk) {
 	titles := map[string]string{}
 	for _, d := range adopted {
@@ -104,8 +130,10 @@ func (q *Quorum) addDisks(m *api.QuorumMember, n *Node, adopted []api.NodeDisk) 
 		return
 	}
 	for _, d := range n.Report.Disks {
-		switch title := cmp.Or(titles[d.ID], d.ID); {
-		case !d.Open && n.isConnected() && uint64(n.Report.State.Unlocked) < max(d.Epoch, 1):
+		title := cmp.Or(titles[d.ID], d.ID)
+		lacksKey := uint64(n.Report.State.Unlocked) < max(d.Epoch, 1) // the node has not unlocked the disk's epoch
+		switch {
+		case !d.Open && n.isConnected() && lacksKey:
 			m.Locked = append(m.Locked, title)
 		case q.Group.Committed != nil && d.Epoch < uint64(q.Group.Committed.Epoch):
 			m.NotRekeyed = append(m.NotRekeyed, title)
@@ -113,6 +141,8 @@ func (q *Quorum) addDisks(m *api.QuorumMember, n *Node, adopted []api.NodeDisk) 
 	}
 }
 
+// nextStep returns the quorum's most urgent problem or wait, with advice for the operator, or "".
+// s is the quorum's status so far.
 func (q *Quorum) nextStep(p api.QuorumPolicy, s *api.Quorum) string {
 	var disconnected []string
 	for _, m := range s.Members {
@@ -159,7 +189,8 @@ func (q *Quorum) WaitReason(p api.QuorumPolicy, nodeID string) string {
 // ExpungeStep returns the progress of an expunged node's removal from the quorum.
 func (q *Quorum) ExpungeStep(nodeID string) api.ExpungeStep {
 	step := api.ExpungeStep{Name: api.StepQuorumLeft, State: api.StepWaiting, Command: "muster disk encryption status " + q.Name()}
-	unlocks := slices.ContainsFunc(q.Group.Retiring, func(e quorum.Retiring) bool { return hasNode(e.Holders, nodeID) })
+	// The node has a share of an earlier epoch that some members may still help to unlock.
+	hasRetiringShare := slices.ContainsFunc(q.Group.Retiring, func(e quorum.Retiring) bool { return hasNode(e.Holders, nodeID) })
 	switch listed := hasNode(q.Committed(), nodeID); {
 	case !hasNode(q.Group.Removed, nodeID) && (listed || hasNode(q.proposed(), nodeID)):
 		step.Detail = "its member has not been revoked yet"
@@ -169,69 +200,74 @@ func (q *Quorum) ExpungeStep(nodeID string) api.ExpungeStep {
 		step.Detail = "its member is revoked; " + q.Waiting
 	case listed:
 		step.State, step.Detail = api.StepSkipped, "its member is revoked, but the secret is not replaced yet: "+q.Waiting
-	case unlocks:
-		step.State, step.Detail = api.StepDone, "the secret is replaced; its disks may still open until the other members have connected and deleted their old shares"
+	case hasRetiringShare:
+		step.State = api.StepDone
+		step.Detail = "the secret is replaced; " +
+			"its disks may still open until the other members have connected and deleted their old shares"
 	default:
-		step.State, step.Detail, step.Command = api.StepDone, "the secret of quorum "+q.Name()+" is replaced", ""
+		step.State, step.Detail = api.StepDone, "the secret of quorum "+q.Name()+" is replaced"
+		step.Command = ""
 	}
 	return step
 }
 
 // Members returns the committed and proposed members whose nodes match.
 func (q *Quorum) Members(match func(nodeID string) bool) []quorum.MemberID {
-	return slices.DeleteFunc(slices.Concat(q.Committed(), q.proposed()), func(id quorum.MemberID) bool { return !match(id.Node()) })
+	all := slices.Concat(q.Committed(), q.proposed())
+	return slices.DeleteFunc(all, func(id quorum.MemberID) bool { return !match(id.Node()) })
 }
 
-// Impacts returns the impact of stopping nodes at once, or none if the quorum can still unlock. Drained
-// members count as stopped, because they may be switched off without another check. Locked ones do not
-// count either; see quorum.Group.CheckDisruption.
+// Impacts returns the impact on the quorum of stopping these nodes at the same time. The result is empty
+// if enough members stay available to unlock. A drained member does not count as available, because it
+// may be switched off without another check. Neither does a locked member; see quorum.Group.CheckDisruption.
 func (q *Quorum) Impacts(nodeIDs []string) []api.Impact {
 	c := q.Group.Committed
 	if q.Closed || c == nil || c.Threshold == 1 {
 		return nil
 	}
-	o := api.Effect{Minimum: c.Threshold}
+	effect := api.Effect{Minimum: c.Threshold}
 	for id, state := range q.Group.Status(q.Reports()).Members {
 		switch {
-		case state != quorum.Locked && state != quorum.Unlocked:
+		case state != quorum.Locked && state != quorum.Unlocked: // the member is unavailable already
 		case slices.Contains(nodeIDs, id.Node()):
-			o.Interrupted++
+			effect.Interrupted++
 		case state == quorum.Unlocked && q.Node(id.Node()).State != api.NodeQuiesced:
-			o.Available++
+			effect.Available++
 		}
 	}
-	if o.Interrupted == 0 || o.Available >= o.Minimum {
+	if effect.Interrupted == 0 || effect.Available >= effect.Minimum {
 		return nil
 	}
-	return []api.Impact{{Module: api.QuorumImpactPrefix + q.Name(), Total: len(c.Members), Effect: &o}}
+	return []api.Impact{{Module: api.QuorumImpactPrefix + q.Name(), Total: len(c.Members), Effect: &effect}}
 }
 
-// ExpungeImpacts returns the impact of expunging nodes, or none if the quorum keeps a margin.
+// ExpungeImpacts returns the impact on the quorum of expunging these nodes. The result is empty if the
+// quorum could still lose another member afterwards, or if no member remains.
 func (q *Quorum) ExpungeImpacts(nodeIDs []string) []api.Impact {
 	c := q.Group.Committed
 	if q.Closed || c == nil || c.Threshold == 1 {
 		return nil
 	}
-	o := api.Effect{Minimum: c.Threshold}
-	i := api.Impact{Module: api.QuorumImpactPrefix + q.Name(), Effect: &o}
+	effect := api.Effect{Minimum: c.Threshold}
+	impact := api.Impact{Module: api.QuorumImpactPrefix + q.Name(), Effect: &effect}
 	for id, state := range q.Group.Status(q.Reports()).Members {
 		switch n := q.Node(id.Node()); {
 		case state == quorum.Revoked, n != nil && n.IsGone():
 			continue
 		case slices.Contains(nodeIDs, id.Node()):
-			i.Ended++
+			impact.Ended++
 		case state == quorum.Locked, state == quorum.Unlocked:
-			o.Available++
+			effect.Available++
 		}
-		i.Total++
+		impact.Total++
 	}
-	remaining := i.Total - i.Ended
-	// If all the others are there, a new epoch follows at once, and it may have a lower threshold.
-	if o.Available == remaining && remaining >= c.Threshold {
-		o.Minimum = quorum.Threshold(remaining, false)
+	remaining := impact.Total - impact.Ended
+	// If all remaining members are available, a new epoch follows at once, and it may have a lower threshold.
+	if effect.Available == remaining && remaining >= c.Threshold {
+		effect.Minimum = quorum.Threshold(remaining, false)
 	}
-	if i.Ended == 0 || remaining == 0 || o.Available > o.Minimum {
+	if impact.Ended == 0 || remaining == 0 || effect.Available > effect.Minimum {
 		return nil
 	}
-	return []api.Impact{i}
+	return []api.Impact{impact}
 }

@@ -40,7 +40,7 @@ func NewName(labelValue, suffix string) string {
 	return strings.ReplaceAll(labelValue, "/", "_") + "-" + suffix
 }
 
-// LabelValueOf returns the label value from which a name was made, or "" if it is not a name.
+// LabelValueOf returns the label value that NewName put into a quorum's name, or "" if name is malformed.
 func LabelValueOf(name string) string {
 	i := strings.LastIndex(name, "-")
 	if i < 1 || len(name) > 128 || !api.Printable(name) {
@@ -58,15 +58,16 @@ type Record struct {
 	// Restored is set from a restore of the database until the next proposal.
 	Restored bool `json:"-"`
 
-	// Machines has the UUID of the machine on which each committed member joined. Successors has the
-	// new member of each one that was revoked because other hardware took over its node.
-	Machines   map[quorum.MemberID]string          `json:"machines,omitempty"`
+	// Machines has the UUID of the machine on which each committed member joined.
+	Machines map[quorum.MemberID]string `json:"machines,omitempty"`
+	// Successors maps a member that was revoked because other hardware took over its node to the node's
+	// new member.
 	Successors map[quorum.MemberID]quorum.MemberID `json:"successors,omitempty"`
 
-	// Rotate asks for a new epoch with this recovery key. A key is never changed merely because the
-	// policy has another, since a restored policy may name one that was withdrawn.
+	// Rotate, if set, requests a new epoch with this recovery key. The recovery key never changes merely
+	// because the policy names another, since a policy from a restored database may name a withdrawn key.
 	Rotate string `json:"rotate,omitempty"`
-	// Failures counts the aborted epochs since the last commit. LastAbort is the latest reason.
+	// Failures counts the aborted epochs since the last commit. LastAbort is the reason for the last abort.
 	Failures  int       `json:"failures,omitempty"`
 	LastAbort string    `json:"last_abort,omitempty"`
 	RetryAt   time.Time `json:"retry_at,omitzero"`
@@ -84,8 +85,8 @@ type Report struct {
 	Disks     []api.QuorumDisk `json:"disks,omitempty"`
 }
 
-// Claim returns the quorum of which the member says it has seen a certificate, or "". A claim
-// only gets the node a request for that certificate, and never makes it a member.
+// Claim returns the name of the quorum whose committed epoch the node says it follows, or "". r may be nil.
+// A claim never makes the node a member. The control plane only asks the node for that epoch's certificate.
 func (r *Report) Claim() string {
 	if r == nil || r.State.Committed == 0 {
 		return ""
@@ -101,7 +102,7 @@ const (
 	Candidate Standing = ""
 	Proposed  Standing = "proposed" // in the pending epoch only
 	Member    Standing = "member"
-	Leaving   Standing = "leaving" // in the committed epoch, but not in the pending one
+	Leaving   Standing = "leaving" // in the committed epoch, but not in the pending epoch
 	Left      Standing = "left"
 )
 
@@ -112,7 +113,7 @@ func (s Standing) BlocksRemoval() bool { return s == Proposed || s == Member || 
 type Node struct {
 	api.Node
 	Standing Standing
-	Report   *Report // nil if it has not reported since the database was restored
+	Report   *Report // nil if the node has not reported since the database was restored
 	// HasEncryptedDisks makes a node join even if the policy has been switched off.
 	HasEncryptedDisks bool
 	// ReadyToLeave is set if only the quorum delays the node's graceful removal.
@@ -126,43 +127,54 @@ func (n *Node) IsGone() bool {
 
 // IsCovered reports whether the node should join a quorum.
 func (n *Node) IsCovered(p api.QuorumPolicy) bool {
-	return (p.Enabled || n.HasEncryptedDisks) && !n.IsGone() && n.Policy != api.PolicyGracefulRemove
+	if n.IsGone() || n.Policy == api.PolicyGracefulRemove {
+		return false
+	}
+	return p.Enabled || n.HasEncryptedDisks
 }
 
+// isConnected reports whether the node can take part in a change of its quorum: its agent is connected
+// and has reported its member, and the node is not held.
 func (n *Node) isConnected() bool {
-	return n.Report != nil && n.Link != nil && n.Link.Linked && n.Held == ""
+	isLinked := n.Link != nil && n.Link.Linked
+	return isLinked && n.Report != nil && n.Held == ""
 }
 
-// Conflict describes what the node has reported, and g contradicts, or returns "". g is zero
-// if the node is assigned to no quorum.
+// Conflict describes how the node's report contradicts g, the stored state of its quorum. It returns ""
+// if they agree. g is zero if the node is assigned to no quorum.
 func (n *Node) Conflict(g quorum.Group) string {
 	if n.Report == nil || n.IsGone() {
 		return ""
 	}
 	const ignored = "; it has sent no valid certificate for that, so its claim is ignored"
-	switch r := n.Report; {
+	r := n.Report
+	claimedEpoch := max(r.State.Committed, r.State.LastEpoch)
+	switch {
 	case r.Claim() != "" && r.Quorum != g.Quorum:
 		return strings.TrimSuffix(fmt.Sprintf("it claims to follow quorum %s%s; %s", r.Quorum, ignored, r.Error), "; ")
-	case r.Quorum == g.Quorum && max(r.State.Committed, r.State.LastEpoch) > max(g.LastEpoch, g.Reserved):
-		return fmt.Sprintf("it claims to know of epoch %d, which was never proposed%s", max(r.State.Committed, r.State.LastEpoch), ignored)
+	case r.Quorum == g.Quorum && claimedEpoch > max(g.LastEpoch, g.Reserved):
+		return fmt.Sprintf("it claims to know of epoch %d, which was never proposed%s", claimedEpoch, ignored)
 	}
 	return ""
 }
 
-// UnassignedReason returns why a covered node is assigned to no quorum.
+// UnassignedReason returns why a node that should join a quorum is not assigned to one. full reports
+// whether the quorum for a label value has reached its limit of members.
 func UnassignedReason(p api.QuorumPolicy, n *api.Node, full func(labelValue string) bool) string {
 	switch value := LabelValue(p, n.Labels); {
 	case value == "":
 		return fmt.Sprintf("it has no label %s; run muster machine label %s %[1]s=VALUE", p.Label, n.ID)
 	case full(value) && p.Label == "":
-		return fmt.Sprintf("the quorum has its limit of %d members; group the nodes with muster disk encryption enable --label", quorum.MaxMembers)
+		return fmt.Sprintf("the quorum has its limit of %d members; "+
+			"group the nodes with muster disk encryption enable --label", quorum.MaxMembers)
 	case full(value):
-		return fmt.Sprintf("the quorum for %s=%s has its limit of %d members; give the node another value", p.Label, value, quorum.MaxMembers)
+		return fmt.Sprintf("the quorum for %s=%s has its limit of %d members; give the node another value",
+			p.Label, value, quorum.MaxMembers)
 	}
 	return "its agent has not announced its member key, or the certificate of its quorum, yet"
 }
 
-// A Quorum is a record with its nodes.
+// A Quorum is a quorum's stored Record together with the nodes that are assigned to it.
 type Quorum struct {
 	Record
 	Nodes []Node // sorted by ID
@@ -199,37 +211,41 @@ func hasNode(ids []quorum.MemberID, node string) bool {
 	return slices.ContainsFunc(ids, func(id quorum.MemberID) bool { return id.Node() == node })
 }
 
-// mayRejoin reports whether a member's node can replace its key.
+// mayRejoin reports whether a member's node may join the next epoch with a new member key. That is allowed
+// MaxRejoins times, and after that only when an operator has requested a rotation.
 func (q *Quorum) mayRejoin(n *Node) bool {
 	replaced := slices.DeleteFunc(slices.Clone(q.Group.Removed), func(id quorum.MemberID) bool { return id.Node() != n.ID })
 	return len(replaced) < MaxRejoins || q.Rotate != ""
 }
 
-// StrandedBy returns the nodes whose encrypted disks would need the recovery key once a node is gone,
-// because fewer than K shares would remain anywhere.
+// StrandedBy returns the names of the nodes whose encrypted disks could be opened only with the recovery
+// key once the node nodeID is gone, because fewer shares than the threshold would remain. The result is
+// empty if enough shares remain, or if that node holds no share anyway.
 func (q *Quorum) StrandedBy(nodeID string) (names []string) {
 	c := q.Group.Committed
 	if q.Closed || c == nil {
 		return nil
 	}
-	remaining, held := 0, false
+	remainingShares := 0
+	losesShare := false
 	for _, id := range c.Members {
 		n := q.Node(id.Node())
-		holds := !q.Group.Revoked.Has(id) && (n == nil || n.Report == nil || n.Report.Member == id)
+		hasNewKey := n != nil && n.Report != nil && n.Report.Member != id // the node has lost its state
+		holdsShare := !q.Group.Revoked.Has(id) && !hasNewKey
 		switch {
 		case id.Node() == nodeID:
-			held = holds
+			losesShare = holdsShare
 			continue
 		case n != nil && n.IsGone():
 			continue
 		case n == nil || n.HasEncryptedDisks:
 			names = append(names, q.name(id))
 		}
-		if holds {
-			remaining++
+		if holdsShare {
+			remainingShares++
 		}
 	}
-	if !held || remaining >= c.Threshold {
+	if !losesShare || remainingShares >= c.Threshold {
 		return nil
 	}
 	slices.Sort(names)
@@ -241,6 +257,7 @@ func (q *Quorum) IsFull() bool {
 	count := 0
 	for i := range q.Nodes {
 		n := &q.Nodes[i]
+		// A node that merely claims to follow a quorum must not be able to take up a place.
 		onlyClaims := n.Standing == Candidate && n.Report.Claim() != ""
 		if !n.IsGone() && n.Standing != Left && !onlyClaims {
 			count++
@@ -264,8 +281,9 @@ func (q *Quorum) Reports() quorum.Reports {
 	return all
 }
 
-// withoutUnsignedEpochs drops the epoch numbers of r that the record contradicts. They can be true only
-// after a restore. Any node could otherwise cancel every pending epoch, and block every proposal.
+// withoutUnsignedEpochs returns the report r of member id without the epoch numbers that are ahead of
+// the stored record. Those numbers are not signed, and can be true only after the database was restored.
+// If they were always believed, any node could cancel every pending epoch and block every proposal.
 func (q *Quorum) withoutUnsignedEpochs(id quorum.MemberID, r quorum.Report) quorum.Report {
 	isOutsider := q.Group.Committed != nil && !q.Group.Committed.Has(id)
 	if !q.Restored || isOutsider {
@@ -284,8 +302,8 @@ func (q *Quorum) committedEpoch() quorum.Epoch {
 	return q.Group.Committed.Epoch
 }
 
-// Instructs reports whether a node gets the quorum's instruction. A candidate does not, so that a
-// corrected label can still move it to another quorum.
+// Instructs reports whether the node is sent this quorum's quorum.Instruction. A candidate is not, unless
+// it already follows this quorum, so that a corrected label can still move it to another quorum.
 func (q *Quorum) Instructs(n *Node) bool {
 	return n.Standing != Candidate || n.Report.Claim() == q.Name()
 }
@@ -295,15 +313,35 @@ func (q *Quorum) Releases(p api.QuorumPolicy, n *Node) bool {
 	if q.Instructs(n) {
 		return false
 	}
-	return q.Closed || n.Report.Claim() != "" || !n.IsCovered(p) || LabelValue(p, n.Labels) != q.LabelValue
+	followsOtherQuorum := n.Report.Claim() != ""
+	return q.Closed || followsOtherQuorum || !q.selects(p, n)
 }
 
-// IsSettled reports whether only a report or an operator can make the next Step change anything.
-// Otherwise time, a connection or the progress of a removal can.
+// selects reports whether the policy and the node's labels call for the node to be in this quorum.
+func (q *Quorum) selects(p api.QuorumPolicy, n *Node) bool {
+	return n.IsCovered(p) && LabelValue(p, n.Labels) == q.LabelValue
+}
+
+// IsSettled reports whether the quorum needs no further Step until a node reports or an operator acts.
+// An unsettled quorum can also change when time passes, a node connects, or a node's removal progresses.
 func (q *Quorum) IsSettled() bool {
-	return q.Closed || q.Waiting == "" && len(q.Group.Retiring) == 0 && !slices.ContainsFunc(q.Nodes, func(n Node) bool {
-		return !n.IsGone() && n.Standing != Left && (n.Standing != Member || n.Policy == api.PolicyGracefulRemove || n.Report != nil && !slices.Contains(q.Committed(), n.Report.Member))
-	})
+	if q.Closed {
+		return true
+	}
+	if q.Waiting != "" || len(q.Group.Retiring) > 0 {
+		return false
+	}
+	for i := range q.Nodes {
+		n := &q.Nodes[i]
+		if n.IsGone() || n.Standing == Left {
+			continue
+		}
+		hasNewKey := n.Report != nil && !slices.Contains(q.Committed(), n.Report.Member)
+		if n.Standing != Member || n.Policy == api.PolicyGracefulRemove || hasNewKey {
+			return false
+		}
+	}
+	return true
 }
 
 // name returns a member's display name.
@@ -323,7 +361,7 @@ func (q *Quorum) names(ids []quorum.MemberID) []string {
 	return all
 }
 
-// titles names members in a message.
+// titles returns the members' nodes as a sorted list, for use in a message.
 func (q *Quorum) titles(ids ...quorum.MemberID) string {
 	all := make([]string, len(ids))
 	for i, id := range ids {
@@ -333,7 +371,7 @@ func (q *Quorum) titles(ids ...quorum.MemberID) string {
 	return api.JoinList(all)
 }
 
-// withNames replaces the member IDs in a message of package quorum.
+// withNames replaces the given member IDs in text, a message from package quorum, with their nodes' titles.
 func (q *Quorum) withNames(text string, ids []quorum.MemberID) string {
 	for _, id := range ids {
 		text = strings.ReplaceAll(text, string(id), q.titles(id))

@@ -15,12 +15,13 @@ import (
 )
 
 const (
-	// After an epoch fails, the next waits for retryDelay, doubling up to AbortDelay. Drains and
-	// reboots, which wait for a pending epoch, can proceed in between.
+	// retryDelay is the pause after an epoch has failed. It doubles with each failure, up to AbortDelay.
+	// Drains and reboots wait while an epoch is pending, so the pause lets them proceed.
 	retryDelay = 5 * time.Second
 	// AbortDelay is how long automatic changes pause after an operator aborts an epoch.
 	AbortDelay = 10 * time.Minute
-	// restoreGap skips the epoch numbers that a restore lost and no connected member knows of.
+	// restoreGap is how many epoch numbers the first proposal after a restore skips. The lost part of the
+	// database may have used numbers that no connected member knows of.
 	restoreGap = 1000
 )
 
@@ -55,9 +56,11 @@ func (s *Stepper) record(action string, detail map[string]any) {
 	s.Events = append(s.Events, Event{action, detail})
 }
 
-// Step makes the changes that are due.
+// Step applies the nodes' reports, commits or aborts a pending epoch, and proposes a new epoch if one is
+// needed. If a needed change cannot proceed, it stores the reason in Waiting.
 func (s *Stepper) Step() {
-	if s.observe() && s.Group.Pending == nil {
+	isOpen := s.observe()
+	if isOpen && s.Group.Pending == nil {
 		if err := s.propose(false); err != nil {
 			s.Waiting = err.Error()
 		}
@@ -65,9 +68,11 @@ func (s *Stepper) Step() {
 	s.finish()
 }
 
-// StartRotation proposes an epoch now, or returns why it could not commit.
+// StartRotation proposes a new epoch at an operator's request. It first revokes the members that the
+// request names, which must be nodes that a restore has lost. It returns an error if no epoch can be
+// proposed, or if the epoch could not commit.
 func (s *Stepper) StartRotation(r api.RotateQuorumRequest) error {
-	open := s.observe()
+	isOpen := s.observe()
 	for _, node := range r.Revoke {
 		i := slices.IndexFunc(s.Committed(), func(id quorum.MemberID) bool { return id.Node() == node })
 		switch {
@@ -79,13 +84,14 @@ func (s *Stepper) StartRotation(r api.RotateQuorumRequest) error {
 		s.revoke(s.Committed()[i])
 	}
 	switch {
-	case !open:
+	case !isOpen:
 		return errors.New("all its members have left")
 	case s.Group.Pending != nil:
-		return fmt.Errorf("epoch %d is unfinished; wait for it, or run muster disk encryption rotate %s --cancel", s.Group.Pending.Epoch, s.Name())
+		return fmt.Errorf("epoch %d is unfinished; wait for it, or run muster disk encryption rotate %s --cancel",
+			s.Group.Pending.Epoch, s.Name())
 	}
 	s.Rotate, s.RetryAt = s.Policy.RecoveryKey, time.Time{}
-	if s.Rotate == "" && s.Group.Committed != nil { // a restore lost the policy
+	if s.Rotate == "" && s.Group.Committed != nil { // a restore has lost the policy, so keep the current recovery key
 		s.Rotate = s.Group.Committed.Recipient
 	}
 	err := s.propose(r.Force)
@@ -104,35 +110,53 @@ func (s *Stepper) Abort(epoch quorum.Epoch) (err error) {
 	return nil
 }
 
+// recordAbort records that an epoch has failed, and postpones the next attempt by delay.
 func (s *Stepper) recordAbort(epoch quorum.Epoch, reason string, delay time.Duration) {
-	s.Failures, s.LastAbort, s.RetryAt = s.Failures+1, fmt.Sprintf("epoch %d failed: %s", epoch, reason), s.Now.Add(delay)
+	s.Failures++
+	s.LastAbort = fmt.Sprintf("epoch %d failed: %s", epoch, reason)
+	s.RetryAt = s.Now.Add(delay)
 	s.record(ActionAbort, map[string]any{"epoch": epoch, "reason": reason})
 }
 
-// observe applies the reports and the expunges. It reports whether the quorum is still open.
+// observe updates the quorum from the nodes' reports and states, without proposing an epoch. It reports
+// whether the quorum is still open.
 func (s *Stepper) observe() bool {
 	s.Waiting = ""
+
+	// After a restore of the database, catch up with what the members know.
 	if g, changed := s.Group.Adopt(s.Reports(), s.Verify); changed {
 		if g.Committed != s.Group.Committed {
-			s.Rotate, s.Closed = "", false // the request is older than the certificate
+			s.Rotate, s.Closed = "", false // the adopted certificate is newer than these values
 		}
 		s.Group, s.Restored = g, false
-		s.record(ActionCatchUp, map[string]any{"epoch": s.Group.Status(nil).Epoch, "last_epoch": g.LastEpoch, "members": s.names(s.Committed())})
+		s.record(ActionCatchUp, map[string]any{
+			"epoch": s.Group.Status(nil).Epoch, "last_epoch": g.LastEpoch, "members": s.names(s.Committed()),
+		})
 	}
+
+	// Revoke the members whose nodes have left the fleet. In a closed quorum only an expunged node counts,
+	// because the other members were removed gracefully.
 	for _, id := range slices.Concat(s.Committed(), s.proposed()) {
-		// The members of a closed quorum have left gracefully.
-		if n := s.Node(id.Node()); n != nil && (n.Policy == api.PolicyExpunged || n.IsGone() && !s.Closed) {
+		n := s.Node(id.Node())
+		if n == nil {
+			continue
+		}
+		if n.Policy == api.PolicyExpunged || (n.IsGone() && !s.Closed) {
 			s.revoke(id)
 		}
 	}
+
 	reports := s.Reports()
 	s.decide(reports)
 	s.revokeTakenOver(reports)
+
+	// Close the quorum once none of its members stays.
 	stays := func(id quorum.MemberID) bool {
 		n := s.Node(id.Node())
 		return s.seatHolder(id) != "" && (n == nil || !n.ReadyToLeave)
 	}
-	if !s.Closed && s.Group.Committed != nil && s.Group.Pending == nil && !slices.ContainsFunc(s.Committed(), stays) {
+	mayClose := !s.Closed && s.Group.Committed != nil && s.Group.Pending == nil
+	if mayClose && !slices.ContainsFunc(s.Committed(), stays) {
 		s.Closed = true
 		s.record(ActionClose, map[string]any{"epoch": s.Group.Committed.Epoch})
 	}
@@ -140,6 +164,8 @@ func (s *Stepper) observe() bool {
 	return !s.Closed
 }
 
+// revoke revokes a member unless it was already removed. That aborts a pending epoch that lists the member.
+// It also ends any pause between attempts, so that an epoch without the member is proposed at once.
 func (s *Stepper) revoke(id quorum.MemberID) {
 	if slices.Contains(s.Group.Removed, id) {
 		return
@@ -153,17 +179,22 @@ func (s *Stepper) revoke(id quorum.MemberID) {
 	s.RetryAt = time.Time{}
 }
 
-// revokeTakenOver revokes the members that stayed behind on a node's former machine. It waits for
-// the new machine to report another key, because that may have the old system disk and so be the
-// same member, and for K other members, because otherwise the old share may still be needed.
+// revokeTakenOver revokes the old member of each node that other hardware has taken over, because that
+// member's share stayed behind on the former machine. It records the node's new member as the successor.
 func (s *Stepper) revokeTakenOver(reports quorum.Reports) {
-	// The old member has no report, so it is not part of the margin.
+	// Wait until enough other members are available to unlock, because otherwise the old share may still be
+	// needed. The old member has no report, so the margin does not count it.
 	if status := s.Group.Status(reports); s.Closed || status.Standalone || status.Margin < 0 {
 		return
 	}
 	for _, id := range s.Committed() {
 		n, machine := s.Node(id.Node()), s.Machines[id]
-		if n == nil || machine == "" || machine == n.ServerUUID || s.Group.Revoked.Has(id) || !s.canJoin(n) || n.Report.Member == id {
+		isTakenOver := n != nil && machine != "" && machine != n.ServerUUID
+		if !isTakenOver || s.Group.Revoked.Has(id) {
+			continue
+		}
+		// Wait for the new machine to report another key. If it has the old system disk, it is the same member.
+		if !s.canJoin(n) || n.Report.Member == id {
 			continue
 		}
 		s.revoke(id)
@@ -173,7 +204,9 @@ func (s *Stepper) revokeTakenOver(reports quorum.Reports) {
 	}
 }
 
-// seatHolder returns the member that holds the place of a committed one, or "" if it is vacant.
+// seatHolder returns the member that stands for the committed member id in the next epoch. That is id
+// itself, or its successor if id was revoked because other hardware took over its node. The result is ""
+// for any other revoked member.
 func (s *Stepper) seatHolder(id quorum.MemberID) quorum.MemberID {
 	if !s.Group.Revoked.Has(id) {
 		return id
@@ -184,14 +217,18 @@ func (s *Stepper) seatHolder(id quorum.MemberID) quorum.MemberID {
 	return ""
 }
 
+// canJoin reports whether the node is connected with a member key that was never removed from the quorum.
 func (s *Stepper) canJoin(n *Node) bool {
 	return n.isConnected() && !slices.Contains(s.Group.Removed, n.Report.Member)
 }
 
+// decide commits or aborts the pending epoch if the reports or its deadline call for that, and records
+// the outcome.
 func (s *Stepper) decide(reports quorum.Reports) {
 	pending := s.Group.Pending
 	var d quorum.Decision
-	if s.Group, d = s.Group.Decide(reports, s.Now, s.Sign); pending == nil {
+	s.Group, d = s.Group.Decide(reports, s.Now, s.Sign) // also updates the retiring epochs
+	if pending == nil {
 		return
 	}
 	switch reason := s.withNames(d.Reason, pending.Members); d.Outcome {
@@ -200,16 +237,21 @@ func (s *Stepper) decide(reports quorum.Reports) {
 	case quorum.Aborted:
 		s.recordAbort(pending.Epoch, reason, backoff.Delay(retryDelay, AbortDelay, s.Failures))
 	case quorum.Committed:
-		s.Failures, s.LastAbort, s.RetryAt = 0, "", time.Time{}
+		s.Failures = 0
+		s.LastAbort = ""
+		s.RetryAt = time.Time{}
+		// A requested rotation is done only if the epoch has the requested key and the policy's threshold.
 		if s.Rotate == pending.Recipient && pending.Threshold == quorum.Threshold(len(pending.Members), s.Policy.AllowStandalone) {
 			s.Rotate = ""
 		}
-		s.record(ActionCommit, map[string]any{"epoch": pending.Epoch, "threshold": pending.Threshold, "members": s.names(pending.Members)})
+		s.record(ActionCommit, map[string]any{
+			"epoch": pending.Epoch, "threshold": pending.Threshold, "members": s.names(pending.Members),
+		})
 	}
 }
 
-// followLabel makes the quorum admit the label value that all its members have. That changes when
-// a rack is renamed, or the policy gets another label.
+// followLabel sets the quorum's label value, by which new nodes are assigned to it, to the value that all
+// its members share. That value changes when a rack is renamed, or when the policy names another label.
 func (s *Stepper) followLabel() {
 	var values []string
 	for i := range s.Nodes {
@@ -217,55 +259,74 @@ func (s *Stepper) followLabel() {
 			values = append(values, LabelValue(s.Policy, n.Labels))
 		}
 	}
-	if values = slices.Compact(values); len(values) == 1 && values[0] != "" {
+	values = slices.Compact(values)
+	if len(values) == 1 && values[0] != "" {
 		s.LabelValue = values[0]
 	}
 }
 
-// A roster groups the members of the next epoch by what happens to them.
+// A roster lists the members that stay in the quorum, join it and leave it with the next epoch.
 type roster struct{ staying, joining, leaving []quorum.MemberID }
 
 func (s *Stepper) roster() (r roster) {
 	for _, committed := range s.Committed() {
 		switch id, n := s.seatHolder(committed), s.Node(committed.Node()); {
-		case id == "":
+		case id == "": // the member was revoked, and has no successor
 		case n != nil && n.ReadyToLeave:
 			r.leaving = append(r.leaving, id)
-		case n != nil && s.canJoin(n) && s.mayRejoin(n): // with another key if it lost its state
+		case n != nil && s.canJoin(n) && s.mayRejoin(n):
+			// Use the key that the node reports now, which is a new key if the node has lost its state.
 			r.staying = append(r.staying, n.Report.Member)
-		default: // even if the database lost the node, because its disks need the quorum
+		default:
+			// Keep the member even if a restore has lost its node, because the node's disks need the quorum.
 			r.staying = append(r.staying, id)
 		}
 	}
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		if s.canJoin(n) && s.isNewNode(n) && n.IsCovered(s.Policy) && LabelValue(s.Policy, n.Labels) == s.LabelValue &&
-			len(r.staying)+len(r.joining) < quorum.MaxMembers {
+		if len(r.staying)+len(r.joining) >= quorum.MaxMembers {
+			break
+		}
+		if s.canJoin(n) && s.isNewNode(n) && s.selects(s.Policy, n) {
 			r.joining = append(r.joining, n.Report.Member)
 		}
 	}
 	return r
 }
 
-// isNewNode reports whether a connected node is new to the quorum. A restore can bring back a node
-// that was expunged, and it must not return with a new key. A new node that reports a later
-// epoch than the database has counts only after a restore, when that can be true and must delay the proposal.
+// isNewNode reports whether a connected node may be proposed as a new member of the quorum.
 func (s *Stepper) isNewNode(n *Node) bool {
-	ahead := n.Report.Claim() == s.Name() && n.Report.State.Committed > s.committedEpoch()
-	return !hasNode(s.Committed(), n.ID) && !hasNode(s.Group.Removed, n.ID) && (!ahead || s.Restored)
+	// A restore can bring back a node that was expunged, and that node must not return with a new key.
+	if hasNode(s.Committed(), n.ID) || hasNode(s.Group.Removed, n.ID) {
+		return false
+	}
+	// Leave out a node that claims a later epoch than the database has. After a restore the claim can be
+	// true, so then the node is included, which makes the proposal fail until the database has caught up.
+	isAhead := n.Report.Claim() == s.Name() && n.Report.State.Committed > s.committedEpoch()
+	return !isAhead || s.Restored
 }
 
-// propose starts an epoch if one is needed, or returns why it cannot.
+// propose proposes a new epoch if the membership must change or a rotation was requested. It returns an
+// error that says why a needed change cannot start. force allows a quorum of two members, and an epoch
+// that commits without a margin or depends on drained members.
 func (s *Stepper) propose(force bool) error {
 	i := slices.IndexFunc(s.Nodes, func(n Node) bool { return !n.IsGone() && n.Report.Claim() == s.Name() })
 	if i >= 0 && s.Group.Committed == nil && s.Restored {
-		return fmt.Errorf("%s knows of an epoch that the database lost, and has not sent a valid certificate; if this lasts, restore a newer backup", s.titles(s.Nodes[i].Report.Member))
+		return fmt.Errorf("%s knows of an epoch that the database lost, and has not sent a valid certificate; "+
+			"if this lasts, restore a newer backup", s.titles(s.Nodes[i].Report.Member))
 	}
-	r, urgent := s.roster(), len(s.Group.Revoked) > 0
-	if urgent && s.Failures%2 == 1 && len(r.staying) > 1 { // a faulty new node must not delay an expunge forever
+
+	// Choose the members. Replacing the secret is urgent after a revocation, so then every second attempt
+	// leaves out the new nodes, in case one of them is what makes the epoch fail.
+	r := s.roster()
+	urgent := len(s.Group.Revoked) > 0
+	if urgent && s.Failures%2 == 1 && len(r.staying) > 1 {
 		r.joining = nil
 	}
-	members, minSize := slices.Concat(r.staying, r.joining), minMembers
+	members := slices.Concat(r.staying, r.joining)
+
+	// Keep as many of the leaving members as the minimum size requires.
+	minSize := minMembers
 	if s.Policy.AllowStandalone {
 		minSize = 1
 	} else if force {
@@ -278,17 +339,27 @@ func (s *Stepper) propose(force bool) error {
 			s.titles(r.leaving[:kept]...), minSize, work.RemovalExit(r.leaving[0].Node()).Suffix())
 	}
 	slices.Sort(members)
+
+	// Stop if nothing would change, if the first epoch lacks members, or if the last failure is too recent.
 	if s.Group.Committed != nil && s.Rotate == "" && slices.Equal(members, s.Committed()) {
-		return blocked
+		return blocked // nil unless a member had to be kept
 	}
-	if s.Group.Committed == nil && len(members) < minMembers && (len(members) == 0 || !s.Policy.AllowStandalone) {
-		return fmt.Errorf("%d of the %d nodes that it needs are connected; add nodes, or run muster disk encryption enable --allow-standalone", len(members), minMembers)
+	canStart := len(members) >= minMembers || (len(members) > 0 && s.Policy.AllowStandalone)
+	if s.Group.Committed == nil && !canStart {
+		return fmt.Errorf("%d of the %d nodes that it needs are connected; "+
+			"add nodes, or run muster disk encryption enable --allow-standalone", len(members), minMembers)
 	}
-	if wait := s.RetryAt.Sub(s.Now); wait > 0 && wait <= AbortDelay { // a later time came from a clock that was ahead
-		return fmt.Errorf("%s; the next attempt is at %s, or run muster disk encryption rotate %s", s.LastAbort, s.RetryAt.UTC().Format(time.RFC3339), s.Name())
+	// A RetryAt that is more than AbortDelay away came from a clock that was ahead, and is ignored.
+	if wait := s.RetryAt.Sub(s.Now); wait > 0 && wait <= AbortDelay {
+		return fmt.Errorf("%s; the next attempt is at %s, or run muster disk encryption rotate %s",
+			s.LastAbort, s.RetryAt.UTC().Format(time.RFC3339), s.Name())
 	}
+
+	// Propose on a copy of the group, and keep the copy only if the epoch can commit.
 	g, reports := s.Group, s.Reports()
-	change := quorum.Change{Members: members, Recipient: s.Rotate, AllowStandalone: s.Policy.AllowStandalone, AllowNoMargin: force}
+	change := quorum.Change{
+		Members: members, Recipient: s.Rotate, AllowStandalone: s.Policy.AllowStandalone, AllowNoMargin: force,
+	}
 	if g.Committed == nil {
 		change.Recipient = s.Policy.RecoveryKey
 	}
@@ -297,19 +368,29 @@ func (s *Stepper) propose(force bool) error {
 	}
 	g, err := g.Propose(change, reports, s.Now, s.Sign)
 	if err != nil {
-		return errors.New(s.withNames(cmp.Or(errors.Unwrap(err), err).Error(), members))
+		cause := cmp.Or(errors.Unwrap(err), err) // without the prefix that names the quorum
+		return errors.New(s.withNames(cause.Error(), members))
 	}
 	p := g.Pending
 	if err := s.checkAvailability(p, reports, force || urgent); err != nil {
 		return err
 	}
-	s.Group, s.Restored, s.Waiting = g, false, fmt.Sprintf("coordinator %s has not reported epoch %d", s.titles(p.Coordinator), p.Epoch)
-	s.record(ActionPropose, map[string]any{"epoch": p.Epoch, "threshold": p.Threshold, "members": s.names(members), "recovery_key": p.Recipient, "forced": force})
+	s.Group = g
+	s.Restored = false
+	s.Waiting = fmt.Sprintf("coordinator %s has not reported epoch %d", s.titles(p.Coordinator), p.Epoch)
+	s.record(ActionPropose, map[string]any{
+		"epoch":        p.Epoch,
+		"threshold":    p.Threshold,
+		"members":      s.names(members),
+		"recovery_key": p.Recipient,
+		"forced":       force,
+	})
 	return nil
 }
 
-// checkAvailability returns an error if p cannot commit, or would leave too few members once the
-// drained ones are switched off.
+// checkAvailability returns an error if too few members are connected for the epoch p to commit. Unless
+// ignoreDrains is set, it also returns an error if the epoch could not be unlocked once its drained
+// members are switched off.
 func (s *Stepper) checkAvailability(p *quorum.Pending, reports quorum.Reports, ignoreDrains bool) error {
 	var disconnected, drained []quorum.MemberID
 	for _, id := range p.Members {
@@ -325,7 +406,8 @@ func (s *Stepper) checkAvailability(p *quorum.Pending, reports quorum.Reports, i
 		if present >= p.Threshold {
 			next = "start them, expunge those that are lost, or run muster disk encryption rotate " + s.Name() + " --force"
 		}
-		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; away: %s; %s", p.Required, len(p.Members), present, s.titles(disconnected...), next)
+		return fmt.Errorf("a new epoch needs %d of its %d members, and %d are connected; away: %s; %s",
+			p.Required, len(p.Members), present, s.titles(disconnected...), next)
 	case !ignoreDrains && p.Threshold > 1 && present-len(drained) < p.Threshold:
 		return fmt.Errorf("a new epoch would need %d members to unlock, and only %d are in service; drained: %s%s",
 			p.Threshold, present-len(drained), s.titles(drained...), work.DrainExit(drained[0].Node()).Suffix())
@@ -333,7 +415,8 @@ func (s *Stepper) checkAvailability(p *quorum.Pending, reports quorum.Reports, i
 	return nil
 }
 
-// finish derives the standings and the peers from the group.
+// finish updates the fields that follow from the group: the nodes' standings, the machine of each member,
+// and the members' addresses.
 func (s *Stepper) finish() {
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
@@ -353,22 +436,31 @@ func (s *Stepper) finish() {
 			n.Standing = Candidate
 		}
 	}
+
 	machines := map[quorum.MemberID]string{}
 	for _, id := range s.Committed() {
 		if n := s.Node(id.Node()); n != nil {
 			machines[id] = cmp.Or(s.Machines[id], n.ServerUUID)
 		}
 	}
-	if s.Machines = machines; len(s.Group.Revoked) == 0 {
+	s.Machines = machines
+	if len(s.Group.Revoked) == 0 {
 		s.Successors = nil
 	}
+
+	// List the addresses of all members that are not revoked. A member that reports no addresses keeps
+	// those that were known before.
 	known := s.Peers
 	s.Peers = nil
-	for _, id := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(s.Committed(), s.proposed())))) {
+	members := slices.Concat(s.Committed(), s.proposed())
+	slices.Sort(members)
+	for _, id := range slices.Compact(members) {
 		i := slices.IndexFunc(known, func(p api.QuorumPeer) bool { return p.Member == string(id) })
-		switch n := s.Node(id.Node()); {
+		n := s.Node(id.Node())
+		hasReport := n != nil && n.Report != nil && n.Report.Member == id
+		switch {
 		case s.Group.Revoked.Has(id):
-		case n != nil && n.Report != nil && n.Report.Member == id && len(n.Report.Addresses) > 0:
+		case hasReport && len(n.Report.Addresses) > 0:
 			s.Peers = append(s.Peers, api.QuorumPeer{Member: string(id), Addresses: n.Report.Addresses})
 		case i >= 0:
 			s.Peers = append(s.Peers, known[i])

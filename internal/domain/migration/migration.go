@@ -2,7 +2,7 @@
 // migration.
 //
 // The guest arrives paused. The source then records that it has given the guest up, destroys its
-// copy, reads it back as gone, and only then releases the guest. The destination resumes its copy
+// copy, verifies that it is gone, and only then releases the guest. The destination resumes its copy
 // only after that release, which reaches it directly or through the control plane. Until the
 // source has given the guest up, it may fail the attempt and resume its own copy.
 //
@@ -16,8 +16,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// historyLength is how many attempts and placements a Record remembers. An agent goes back at
-// most one declaration, and a restored database a few.
+// historyLength is how many attempts and placements a Record remembers, in order to ignore outdated
+// instructions. An agent reverts by at most one declaration, and a restored database by only a few.
 const historyLength = 32
 
 // A Record is what one node knows about one guest. The zero value knows nothing.
@@ -35,18 +35,16 @@ type Record struct {
 	// Started is set once the source has begun to send.
 	Started bool `json:"started,omitempty"`
 
-	// Disks is the directory of the only copy that this node may boot. Incoming receives the copy
-	// of the latest attempt, and Given has the one that was given up in it. The caller deletes the
-	// directories in Trash.
-	Disks    string   `json:"disks,omitempty"`
-	Incoming string   `json:"incoming,omitempty"`
-	Given    string   `json:"given,omitempty"`
-	Trash    []string `json:"trash,omitempty"`
+	// These are directories with copies of the guest's disks.
+	Disks    string   `json:"disks,omitempty"`    // the only copy that this node may boot
+	Incoming string   `json:"incoming,omitempty"` // the copy that the destination receives in the latest attempt
+	Given    string   `json:"given,omitempty"`    // the copy that the source gave up in the latest attempt
+	Trash    []string `json:"trash,omitempty"`    // copies that the caller must delete
 
 	// Past lists earlier attempts, whose instructions are ignored.
 	Past []string `json:"past,omitempty"`
-	// Barred lists the placements that gave the guest up or have not received it. No declaration
-	// of theirs boots it, however old.
+	// Barred lists the placements that gave the guest up or have not received it. These placements
+	// may not boot the guest, not even with a declaration from before the migration.
 	Barred []string `json:"barred,omitempty"`
 }
 
@@ -60,13 +58,13 @@ func (r *Record) HasGivenUp() bool {
 	return r.isSource() && r.Step != resource.MigrationCopying && r.Step != resource.MigrationFailed
 }
 
-// IsNew reports whether m begins an attempt.
+// IsNew reports whether the instruction m, which may be nil, belongs to an attempt that r has not seen.
 func (r *Record) IsNew(m *resource.Migration) bool {
 	return m != nil && m.Attempt != r.Migration.Attempt && !slices.Contains(r.Past, m.Attempt)
 }
 
-// Instruct applies the instruction in a placement's declared guest. It may be nil, repeated or
-// outdated.
+// Instruct applies v.Migration, the instruction in the guest that a placement declares. The instruction
+// may be nil, repeated or outdated.
 func (r *Record) Instruct(v *resource.VM, placement string) {
 	m := v.Migration
 	if r.IsNew(m) {
@@ -91,31 +89,48 @@ func (r *Record) Instruct(v *resource.VM, placement string) {
 	}
 }
 
+// begin starts the attempt in v.Migration, and fails an earlier attempt that is still in progress.
 func (r *Record) begin(v *resource.VM, placement string) {
 	m := v.Migration
 	r.Fail("a later attempt has replaced it")
-	r.Given = "" // it may be the only copy, so it stays on the disk
+	r.Given = "" // not moved to Trash, because the directory may hold the only copy of the disks
 	if r.Migration.Attempt != "" {
 		r.Past = remember(r.Past, r.Migration.Attempt)
 	}
-	r.Migration, r.Placement, r.Step, r.Error, r.Started = *m, placement, resource.MigrationCopying, "", false
+
+	r.Migration = *m
+	r.Placement = placement
+	r.Step = resource.MigrationCopying
+	r.Error = ""
+	r.Started = false
 	switch {
 	case r.isSource() && !r.Holds:
 		r.Fail("the source does not have the guest")
 	case !r.isSource() && r.Holds:
 		r.Fail("the destination already has a guest of this name")
 	case !r.isSource():
-		r.Step, r.Barred, r.Incoming = resource.MigrationPrepared, remember(r.Barred, placement), v.Path()+"/"+m.Attempt
+		r.Step = resource.MigrationPrepared
+		r.Barred = remember(r.Barred, placement)
+		r.Incoming = v.Path() + "/" + m.Attempt
 	}
 }
 
+// recover ends the attempt after the control plane has established that the other node cannot continue.
+// It allows this node to boot the guest if the node has usable disks. localDisks says whether the guest's
+// disks are on its node, as opposed to shared storage.
 func (r *Record) recover(localDisks bool) {
 	if r.Step == resource.MigrationArrived {
-		r.Incoming = "" // it may be stale, so it is not booted, but it is the only copy left
+		// The received disks may be stale, so they must not be booted. But they are the only copy left, so
+		// keep Fail from moving them to Trash.
+		r.Incoming = ""
 	}
 	r.Fail("the other node cannot continue")
-	if r.Holds || localDisks && (!r.isSource() || r.Step == resource.MigrationDone) {
-		return
+	if r.Holds {
+		return // this node may run the guest already
+	}
+	hasOriginalDisks := r.isSource() && r.Step != resource.MigrationDone
+	if localDisks && !hasOriginalDisks {
+		return // this node has no copy of the disks that it may boot
 	}
 	if r.HasGivenUp() {
 		r.Step, r.Error = resource.MigrationFailed, "the destination was lost during the hand-over"
@@ -124,18 +139,21 @@ func (r *Record) recover(localDisks bool) {
 	r.unbar()
 }
 
-// Report returns the attempt that a placement with the instruction m reports on, and how far it has
-// come. The other fields are left to the caller.
+// Report returns the migration status that a placement reports to the control plane. m is the placement's
+// declared instruction, or nil. The caller fills in the fields that are not about migration.
 //
-// A restored database may wait for an attempt that later ones have followed. Only the source can end
-// that wait, so it answers with what has become of the guest since: it is here, or it has left.
+// Normally that is the status of the latest attempt. But a restored database may still be waiting for an
+// earlier attempt, and only the source can end that wait. So the source reports the earlier attempt as
+// failed if it has the guest now, and as done if the guest has left.
 func (r *Record) Report(m *resource.Migration, placement string) resource.GuestStatus {
 	step, failure := r.Step, r.Error
+	wasSourceEarlier := m != nil && m.Role == resource.MigrationSource && slices.Contains(r.Past, m.Attempt)
 	switch {
-	case m == nil || m.Role != resource.MigrationSource || !slices.Contains(r.Past, m.Attempt) || r.IsActive():
-		if m = &r.Migration; step == "" || r.Placement != placement {
+	case !wasSourceEarlier || r.IsActive():
+		if step == "" || r.Placement != placement {
 			return resource.GuestStatus{}
 		}
+		m = &r.Migration
 	case r.Holds || r.Disks != "":
 		step, failure = resource.MigrationFailed, "a later attempt has replaced it"
 	default:
@@ -144,20 +162,24 @@ func (r *Record) Report(m *resource.Migration, placement string) resource.GuestS
 	return resource.GuestStatus{Attempt: m.Attempt, Role: m.Role, Peer: m.Peer, Step: step, Error: failure}
 }
 
-// LeftBehind returns the copies of the disks that the record has stopped tracking since before,
-// without discarding them.
+// LeftBehind returns the directories with copies of the disks that the earlier record before tracked, and
+// that r neither tracks nor has moved to Trash. They stay on the node's disk.
 func (r *Record) LeftBehind(before *Record) []string {
+	tracked := append([]string{r.Disks, r.Incoming, r.Given}, r.Trash...)
 	return slices.DeleteFunc([]string{before.Incoming, before.Given}, func(d string) bool {
-		return d == "" || d == r.Disks || d == r.Incoming || d == r.Given || slices.Contains(r.Trash, d)
+		return d == "" || slices.Contains(tracked, d)
 	})
 }
 
+// unbar allows the placement of the latest attempt to boot the guest.
 func (r *Record) unbar() {
 	r.Barred = slices.DeleteFunc(slices.Clone(r.Barred), func(p string) bool { return p == r.Placement })
 }
 
-func remember(all []string, one string) []string {
-	all = append(slices.DeleteFunc(slices.Clone(all), func(s string) bool { return s == one }), one)
+// remember returns a copy of all with item moved or added to the end. It keeps the last historyLength items.
+func remember(all []string, item string) []string {
+	all = slices.DeleteFunc(slices.Clone(all), func(s string) bool { return s == item })
+	all = append(all, item)
 	return all[max(0, len(all)-historyLength):]
 }
 
@@ -169,9 +191,11 @@ func (r *Record) Fail(reason string) {
 	}
 }
 
+// discard moves the directory in one of r's fields to Trash, and clears the field.
 func (r *Record) discard(directory *string) {
 	if *directory != "" {
-		r.Trash, *directory = append(slices.Clone(r.Trash), *directory), ""
+		r.Trash = append(slices.Clone(r.Trash), *directory)
+		*directory = ""
 	}
 }
 
@@ -183,7 +207,8 @@ func (r *Record) Interrupt(reason string) {
 	}
 }
 
-// advance takes a step, and reports whether the attempt was at the one before.
+// advance moves the attempt from the step from to the step to. It does nothing and returns false unless
+// this node has the given role and the attempt is at from.
 func (r *Record) advance(role resource.MigrationRole, from, to resource.MigrationStep) bool {
 	if r.Migration.Role != role || r.Step != from {
 		return false
@@ -194,7 +219,10 @@ func (r *Record) advance(role resource.MigrationRole, from, to resource.Migratio
 
 // Send reports whether the source may begin to copy. It may do so once in each attempt.
 func (r *Record) Send() bool {
-	if !r.isSource() || r.Step != resource.MigrationCopying || r.Started || r.Migration.Action != resource.MigrationStart {
+	if !r.isSource() || r.Step != resource.MigrationCopying {
+		return false
+	}
+	if r.Started || r.Migration.Action != resource.MigrationStart {
 		return false
 	}
 	r.Started, r.MustResume = true, true
@@ -211,18 +239,20 @@ func (r *Record) Arrive() bool {
 	return r.advance(resource.MigrationDestination, resource.MigrationCopying, resource.MigrationArrived)
 }
 
-// GiveUp records that the source will not run the guest again. Call it only on hearing that the
+// GiveUp records that the source will not run the guest again. Call it only after learning that the
 // guest has arrived, while the source's copy is still paused.
 func (r *Record) GiveUp() bool {
 	if !r.advance(resource.MigrationSource, resource.MigrationCopying, resource.MigrationGivenUp) {
 		return false
 	}
-	r.Holds, r.MustResume, r.Barred = false, false, remember(r.Barred, r.Placement)
+	r.Holds, r.MustResume = false, false
+	r.Barred = remember(r.Barred, r.Placement)
 	r.Given, r.Disks = r.Disks, ""
 	return true
 }
 
-// Release records that the source has read its copy back as gone.
+// Release records that the source has verified that its copy of the guest no longer exists, so that the
+// destination may resume the guest.
 func (r *Record) Release() bool {
 	return r.advance(resource.MigrationSource, resource.MigrationGivenUp, resource.MigrationReleased)
 }
@@ -231,7 +261,8 @@ func (r *Record) Release() bool {
 // destination has accepted the guest, now or earlier.
 func (r *Record) Accept() bool {
 	if r.advance(resource.MigrationDestination, resource.MigrationArrived, resource.MigrationDone) {
-		r.Holds, r.MustResume, r.Disks, r.Incoming = true, true, r.Incoming, ""
+		r.Holds, r.MustResume = true, true
+		r.Disks, r.Incoming = r.Incoming, ""
 		r.unbar()
 	}
 	return r.Migration.Role == resource.MigrationDestination && r.Step == resource.MigrationDone
@@ -260,7 +291,9 @@ func (r *Record) BootBlocker(m *resource.Migration, placement string) string {
 		return fmt.Sprintf("the guest has migrated to node %s", r.Migration.Peer)
 	case r.IsActive() && !r.HasGivenUp():
 		return "the guest is being migrated"
-	case slices.Contains(r.Barred, placement), m != nil && (m.Action != resource.MigrationRecover || m.Attempt != r.Migration.Attempt):
+	// While a migration is declared, only an instruction to recover from the latest attempt allows a boot.
+	case slices.Contains(r.Barred, placement),
+		m != nil && (m.Action != resource.MigrationRecover || m.Attempt != r.Migration.Attempt):
 		return "the guest belongs to another node, or its disks were lost with one"
 	}
 	return ""
@@ -268,13 +301,15 @@ func (r *Record) BootBlocker(m *resource.Migration, placement string) string {
 
 // Boot records that the node is about to boot the guest, which BootBlocker has allowed.
 func (r *Record) Boot(disks string) {
-	if r.Step == resource.MigrationReleased { // for an earlier placement
+	if r.Step == resource.MigrationReleased {
+		// An earlier placement on this node released the guest, and was never acknowledged. End that attempt.
 		r.Step, r.Given = resource.MigrationDone, ""
 	}
-	r.Holds, r.MustResume, r.Disks = true, false, disks
+	r.Holds, r.MustResume = true, false
+	r.Disks = disks
 }
 
-// A Task is what a node must do about its domain.
+// A Task is what a node must do next with its libvirt domain for the guest.
 type Task string
 
 const (
@@ -284,7 +319,7 @@ const (
 	TaskRelease Task = "release" // call Release
 )
 
-// Next returns the task that is due, given whether the domain exists. No task boots the guest.
+// Next returns the task that is due, given whether the libvirt domain exists. No task boots the guest.
 func (r *Record) Next(exists bool) Task {
 	switch {
 	case r.Step == resource.MigrationCopying, r.Step == resource.MigrationArrived:

@@ -34,11 +34,12 @@ const (
 	MaxMembers     = 32
 	MaxMessageSize = 1 << 20 // bytes; also the limit of a member's saved state
 
-	maxName      = 255
-	maxSignature = 4 << 10
-	maxRecovery  = 32 << 10
-	maxCarried   = 8192 // older secrets in a configuration
-	maxOlder     = maxCarried*(8+secretSize) + 16
+	maxName        = 255
+	maxSignature   = 4 << 10
+	maxRecovery    = 32 << 10
+	maxCarried     = 8192                           // older secrets in a configuration
+	olderEntrySize = 8 + secretSize                 // an epoch number and its secret
+	maxOlder       = maxCarried*olderEntrySize + 16 // bytes, with the AES-GCM tag
 )
 
 // Reasons for rejecting input. None of them occurs between correct members.
@@ -56,7 +57,7 @@ type Epoch uint64
 // A MemberID is the identity that the transport authenticates.
 type MemberID string
 
-// NewMemberID returns the ID of a node's member that has a public key. The ID includes a hash of
+// NewMemberID returns the member ID for a node's ID and its public key. The ID includes a hash of
 // the key, so a peer can verify it without a CA, and a node that loses the key is a new member.
 func NewMemberID(node string, publicKey []byte) MemberID {
 	sum := sha256.Sum256(publicKey)
@@ -75,18 +76,23 @@ type Digest [sha256.Size]byte
 // MarshalText implements encoding.TextMarshaler.
 func (d Digest) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, d[:]), nil }
 
+var errBadDigest = fmt.Errorf("%w: a digest has 64 hexadecimal digits", ErrMalformed)
+
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (d *Digest) UnmarshalText(text []byte) error {
 	b, err := hex.AppendDecode(nil, text)
-	if err != nil || len(b) != len(d) {
-		return fmt.Errorf("%w: a digest has 64 hexadecimal digits", ErrMalformed)
+	if err != nil {
+		return errBadDigest
+	}
+	if len(b) != len(d) {
+		return errBadDigest
 	}
 	*d = Digest(b)
 	return nil
 }
 
 // A Signer signs a statement with the control plane's key. Each kind of statement begins with
-// its own label, so that one cannot pass for another.
+// its own label, so that a signature on one kind is never valid for another kind.
 type Signer func(statement []byte) (signature []byte)
 
 // A Verifier reports whether the control plane signed a statement.
@@ -96,7 +102,7 @@ type Verifier func(statement, signature []byte) bool
 type Proposal struct {
 	Quorum      string     `json:"quorum"` // unique in the fleet, and never reused
 	Epoch       Epoch      `json:"epoch"`
-	Previous    Epoch      `json:"previous"` // the committed epoch that this one replaces, or 0
+	Previous    Epoch      `json:"previous"` // the committed epoch that this epoch replaces, or 0
 	Members     []MemberID `json:"members"`  // sorted
 	Threshold   int        `json:"threshold"`
 	Coordinator MemberID   `json:"coordinator"`
@@ -115,7 +121,7 @@ type Config struct {
 	Proposal
 	SecretDigest Digest   `json:"secret_digest"`
 	ShareDigests []Digest `json:"share_digests"` // in the order of Members
-	Older        []byte   `json:"older"`         // all earlier secrets, encrypted under this one
+	Older        []byte   `json:"older"`         // all earlier secrets, encrypted under this epoch's secret
 	Recovery     []byte   `json:"recovery"`      // the secret, encrypted to Recipient
 }
 
@@ -141,7 +147,7 @@ func (rs Revocations) Has(id MemberID) bool {
 	return slices.ContainsFunc(rs, func(r Revocation) bool { return r.Member == id })
 }
 
-// within drops the entries that c makes unnecessary, because it does not list their members.
+// within returns the revocations of members that c lists. The other revocations are no longer needed.
 func (rs Revocations) within(c *Config) Revocations {
 	var kept Revocations
 	for _, r := range rs {
@@ -152,7 +158,7 @@ func (rs Revocations) within(c *Config) Revocations {
 	return kept
 }
 
-// mask has a bit for each member of c that is revoked.
+// mask returns a bit mask in which bit i is set if rs revokes c.Members[i].
 func (c *Certificate) mask(rs Revocations) (mask uint32) {
 	for _, r := range rs {
 		if i := c.index(r.Member); i >= 0 {
@@ -162,6 +168,7 @@ func (c *Certificate) mask(rs Revocations) (mask uint32) {
 	return mask
 }
 
+// revocationStatement returns the bytes that the control plane signs to revoke a member.
 func revocationStatement(quorum string, id MemberID) []byte {
 	return appendBytes(appendBytes([]byte("muster quorum revocation v1\x00"), quorum), id)
 }
@@ -191,7 +198,7 @@ func (p *Proposal) index(id MemberID) int { return slices.Index(p.Members, id) }
 func (p *Proposal) validate() error {
 	var problem string
 	switch n := len(p.Members); {
-	case p.Quorum == "" || len(p.Quorum) > maxName:
+	case !isValidName(p.Quorum):
 		problem = fmt.Sprintf("the quorum's name must have 1 to %d bytes", maxName)
 	case p.Epoch <= p.Previous:
 		problem = "the epoch must follow the previous one"
@@ -205,7 +212,8 @@ func (p *Proposal) validate() error {
 		problem = fmt.Sprintf("the recovery recipient must have 1 to %d bytes", maxRecovery)
 	default:
 		for i, id := range p.Members {
-			if id == "" || len(id) > maxName || i > 0 && id <= p.Members[i-1] {
+			isInOrder := i == 0 || id > p.Members[i-1]
+			if !isValidName(id) || !isInOrder {
 				return fmt.Errorf("%w: member IDs must be sorted and distinct, and have 1 to %d bytes", ErrMalformed, maxName)
 			}
 		}
@@ -214,8 +222,12 @@ func (p *Proposal) validate() error {
 	return fmt.Errorf("%w: %s", ErrMalformed, problem)
 }
 
+// isValidName reports whether a quorum's name or a member's ID has an acceptable length.
+func isValidName[T ~string](name T) bool { return name != "" && len(name) <= maxName }
+
 func (c *Config) validate() error {
-	if len(c.ShareDigests) != len(c.Members) || len(c.Older) > maxOlder || len(c.Recovery) == 0 || len(c.Recovery) > maxRecovery {
+	secretsFit := len(c.Older) <= maxOlder && len(c.Recovery) > 0 && len(c.Recovery) <= maxRecovery
+	if len(c.ShareDigests) != len(c.Members) || !secretsFit {
 		return fmt.Errorf("%w: the configuration's digests or encrypted secrets have the wrong size", ErrMalformed)
 	}
 	return c.Proposal.validate()
@@ -224,16 +236,18 @@ func (c *Config) validate() error {
 // Digest identifies a configuration.
 func (c *Config) Digest() Digest { return sha256.Sum256(appendConfig(newBuffer(), c)) }
 
+// statement returns the bytes that the control plane signs to authorize the proposal.
 func (p *Proposal) statement() []byte {
 	return appendProposal(append(newBuffer(), "muster quorum proposal v1\x00"...), p)
 }
 
+// commitStatement returns the bytes that the control plane signs to commit the configuration.
 func (c *Config) commitStatement() []byte {
 	digest := c.Digest()
 	return append([]byte("muster quorum commit v1\x00"), digest[:]...)
 }
 
-// epoch returns 0 for a missing certificate.
+// epoch returns the certificate's epoch, or 0 if c is nil.
 func (c *Certificate) epoch() Epoch {
 	if c == nil {
 		return 0

@@ -23,30 +23,38 @@ const (
 	kindShare                    // the sender's share of the epoch
 )
 
+// A message is sent from one member to another. Which fields it uses depends on its kind.
 type message struct {
 	kind      kind
 	quorum    string
-	epoch     Epoch        // all but prepare and announce
-	mask      uint32       // with epoch: the members that the sender knows to be revoked, by index
-	committed *Certificate // announce; in prepare, that of the previous epoch
-	revoked   Revocations  // announce
-	config    *Config      // prepare
-	signature []byte       // prepare: of the proposal
-	share     Secret       // prepare and share
+	epoch     Epoch        // in all kinds except prepare and announce
+	mask      uint32       // sent with epoch: a bit for each member that the sender knows to be revoked
+	committed *Certificate // in announce; also in prepare, where it is the previous epoch's certificate
+	revoked   Revocations  // in announce
+	config    *Config      // in prepare
+	signature []byte       // in prepare: the control plane's signature on the proposal
+	share     Secret       // in prepare and share
 }
 
+// encode returns the message's wire form, as a Secret because it may contain a share.
 func (m *message) encode() Secret {
-	b := appendBytes(append(make([]byte, 0, 128), formatVersion, byte(m.kind)), m.quorum)
+	b := append(make([]byte, 0, 128), formatVersion, byte(m.kind))
+	b = appendBytes(b, m.quorum)
 	switch m.kind {
 	case kindPrepare:
-		b = appendBytes(appendConfig(appendCertificate(b, m.committed), m.config), m.signature)
+		b = appendCertificate(b, m.committed)
+		b = appendConfig(b, m.config)
+		b = appendBytes(b, m.signature)
 		b = appendBytes(b, m.share.Reveal())
 	case kindAnnounce:
-		b = appendRevocations(appendCertificate(b, m.committed), m.revoked)
-	case kindShare:
-		b = appendBytes(binary.BigEndian.AppendUint32(appendEpoch(b, m.epoch), m.mask), m.share.Reveal())
+		b = appendCertificate(b, m.committed)
+		b = appendRevocations(b, m.revoked)
 	default:
-		b = binary.BigEndian.AppendUint32(appendEpoch(b, m.epoch), m.mask)
+		b = appendEpoch(b, m.epoch)
+		b = binary.BigEndian.AppendUint32(b, m.mask)
+		if m.kind == kindShare {
+			b = appendBytes(b, m.share.Reveal())
+		}
 	}
 	return newSecret(b)
 }
@@ -57,13 +65,17 @@ func decodeMessage(data []byte) (message, error) {
 	m := message{kind: kind(d.byte()), quorum: string(d.bytes(maxName))}
 	switch m.kind {
 	case kindPrepare:
-		m.committed, m.config, m.signature, m.share = d.certificate(), d.config(), bytes.Clone(d.bytes(maxSignature)), d.share()
+		m.committed = d.certificate()
+		m.config = d.config()
+		m.signature = bytes.Clone(d.bytes(maxSignature))
+		m.share = d.share()
 		d.require(!m.share.IsZero() && m.config.Previous == m.committed.epoch())
 	case kindAnnounce:
 		m.committed, m.revoked = d.certificate(), d.revocations()
 		d.require(m.committed != nil)
 	case kindShare:
-		m.epoch, m.mask, m.share = d.epoch(), d.uint32(), d.share()
+		m.epoch, m.mask = d.epoch(), d.uint32()
+		m.share = d.share()
 		d.require(!m.share.IsZero())
 	case kindPrepared, kindKnown, kindRequest:
 		m.epoch, m.mask = d.epoch(), d.uint32()
@@ -74,26 +86,34 @@ func decodeMessage(data []byte) (message, error) {
 }
 
 // state is what a member keeps across restarts. It includes the member's own shares,
-// and never a secret that took several shares to obtain.
+// but never an epoch's secret, because a stolen machine must not be able to open its disks alone.
 type state struct {
 	quorum        string
 	id            MemberID
-	committed     *Certificate // the newest known, even if it does not list this member
-	share         Secret       // of committed
-	revoked       Revocations  // members of committed
-	prepared      *Config      // newer than committed and aborted
+	committed     *Certificate // the newest known certificate, even if it does not list this member
+	share         Secret       // this member's share of the committed epoch
+	revoked       Revocations  // the revoked members of the committed epoch
+	prepared      *Config      // an unfinished epoch that is later than both committed and aborted, or nil
 	preparedShare Secret
-	aborted       Epoch // no epoch up to this one can be prepared any more
+	aborted       Epoch // no epoch up to this number can be prepared any more
 	expunged      bool
 }
 
+// encode returns the state's saved form, which ends in a SHA-256 checksum.
 func (s *state) encode() Secret {
-	b := appendBytes(appendBytes(append(newBuffer(), formatVersion), s.quorum), s.id)
-	b = appendBytes(appendCertificate(b, s.committed), s.share.Reveal())
-	if b = appendBool(b, s.prepared != nil); s.prepared != nil {
-		b = appendBytes(appendConfig(b, s.prepared), s.preparedShare.Reveal())
+	b := append(newBuffer(), formatVersion)
+	b = appendBytes(b, s.quorum)
+	b = appendBytes(b, s.id)
+	b = appendCertificate(b, s.committed)
+	b = appendBytes(b, s.share.Reveal())
+	b = appendBool(b, s.prepared != nil)
+	if s.prepared != nil {
+		b = appendConfig(b, s.prepared)
+		b = appendBytes(b, s.preparedShare.Reveal())
 	}
-	b = appendRevocations(appendBool(appendEpoch(b, s.aborted), s.expunged), s.revoked)
+	b = appendEpoch(b, s.aborted)
+	b = appendBool(b, s.expunged)
+	b = appendRevocations(b, s.revoked)
 	sum := sha256.Sum256(b)
 	return newSecret(append(b, sum[:]...))
 }
@@ -105,12 +125,21 @@ func decodeState(data []byte) (state, error) {
 	}
 	d := decoder{rest: data[:end]}
 	d.require(d.byte() == formatVersion)
-	s := state{quorum: string(d.bytes(maxName)), id: MemberID(d.bytes(maxName)), committed: d.certificate(), share: d.share()}
+	s := state{
+		quorum:    string(d.bytes(maxName)),
+		id:        MemberID(d.bytes(maxName)),
+		committed: d.certificate(),
+		share:     d.share(),
+	}
 	if d.bool() {
 		s.prepared, s.preparedShare = d.config(), d.share()
 	}
-	s.aborted, s.expunged, s.revoked = d.epoch(), d.bool(), d.revocations()
-	d.require(s.committed != nil || s.share.IsZero() && !s.expunged && s.revoked == nil)
+	s.aborted = d.epoch()
+	s.expunged = d.bool()
+	s.revoked = d.revocations()
+	if s.committed == nil { // these fields all refer to a committed epoch
+		d.require(s.share.IsZero() && !s.expunged && s.revoked == nil)
+	}
 	return s, d.finish()
 }
 
@@ -130,7 +159,9 @@ func appendBool(b []byte, v bool) []byte {
 }
 
 func appendProposal(b []byte, p *Proposal) []byte {
-	b = appendEpoch(appendEpoch(appendBytes(b, p.Quorum), p.Epoch), p.Previous)
+	b = appendBytes(b, p.Quorum)
+	b = appendEpoch(b, p.Epoch)
+	b = appendEpoch(b, p.Previous)
 	b = append(b, byte(p.Threshold), byte(len(p.Members)))
 	for _, id := range p.Members {
 		b = appendBytes(b, id)
@@ -147,7 +178,8 @@ func appendConfig(b []byte, c *Config) []byte {
 }
 
 func appendCertificate(b []byte, c *Certificate) []byte {
-	if b = appendBool(b, c != nil); c == nil {
+	b = appendBool(b, c != nil)
+	if c == nil {
 		return b
 	}
 	return appendBytes(appendConfig(b, &c.Config), c.Signature)
@@ -161,12 +193,14 @@ func appendRevocations(b []byte, rs Revocations) []byte {
 	return b
 }
 
-// A decoder returns zero values after its first failure.
+// A decoder reads values from the start of rest. After its first failure it returns zero values, so
+// callers check for an error only once, with finish.
 type decoder struct {
 	rest   []byte
 	failed bool
 }
 
+// require marks the input as malformed unless ok is true.
 func (d *decoder) require(ok bool) { d.failed = d.failed || !ok }
 
 func (d *decoder) finish() error {
@@ -176,8 +210,10 @@ func (d *decoder) finish() error {
 	return nil
 }
 
+// next consumes n bytes. After a failure it returns zeros instead, enough for any value of a fixed size.
 func (d *decoder) next(n int) []byte {
-	if d.require(n <= len(d.rest)); d.failed {
+	d.require(n <= len(d.rest))
+	if d.failed {
 		return make([]byte, min(n, sha256.Size))
 	}
 	b := d.rest[:n]
@@ -197,10 +233,11 @@ func (d *decoder) bool() bool {
 	return b == 1
 }
 
-// bytes returns a part of the input, not a copy.
+// bytes reads a length-prefixed string of at most limit bytes. The result is part of the input, not a copy.
 func (d *decoder) bytes(limit uint32) []byte {
 	n := d.uint32()
-	if d.require(n <= limit); d.failed {
+	d.require(n <= limit)
+	if d.failed {
 		return nil
 	}
 	return d.next(int(n))
@@ -216,9 +253,15 @@ func (d *decoder) share() Secret {
 }
 
 func (d *decoder) config() *Config {
-	c := &Config{Proposal: Proposal{Quorum: string(d.bytes(maxName)), Epoch: d.epoch(), Previous: d.epoch(), Threshold: int(d.byte())}}
+	c := &Config{Proposal: Proposal{
+		Quorum:    string(d.bytes(maxName)),
+		Epoch:     d.epoch(),
+		Previous:  d.epoch(),
+		Threshold: int(d.byte()),
+	}}
 	n := d.byte()
-	if d.require(n <= MaxMembers); d.failed {
+	d.require(n <= MaxMembers)
+	if d.failed {
 		return c
 	}
 	c.Members, c.ShareDigests = make([]MemberID, n), make([]Digest, n)
@@ -244,7 +287,11 @@ func (d *decoder) certificate() *Certificate {
 
 func (d *decoder) revocations() (rs Revocations) {
 	n := d.byte()
-	for d.require(n <= MaxMembers); n > 0 && !d.failed; n-- {
+	d.require(n <= MaxMembers)
+	for range n {
+		if d.failed {
+			break
+		}
 		rs = append(rs, Revocation{MemberID(d.bytes(maxName)), bytes.Clone(d.bytes(maxSignature))})
 	}
 	return rs

@@ -14,29 +14,29 @@ import (
 // PrepareTimeout is how long an epoch may stay unfinished before it is aborted.
 const PrepareTimeout = 2 * time.Minute
 
-// An Instruction is the control plane's whole view of a quorum. Every member gets the
-// same one, whenever it changes and whenever the member connects.
+// An Instruction is the control plane's whole view of a quorum. Every member gets the same
+// instruction, whenever the instruction changes and whenever the member connects.
 type Instruction struct {
 	Quorum    string          `json:"quorum"`
 	Committed *Certificate    `json:"committed,omitempty"`
 	Revoked   Revocations     `json:"revoked,omitempty"`
-	Decided   Epoch           `json:"decided"` // the epochs after Committed, up to this one, are aborted
+	Decided   Epoch           `json:"decided"` // the epochs after Committed, up to this number, are aborted
 	Proposal  *SignedProposal `json:"proposal,omitempty"`
 }
 
 // A Report is a member's status. It contains no secret and no share.
 type Report struct {
 	Committed Epoch   `json:"committed"`
-	HasShare  bool    `json:"has_share"` // of Committed
+	HasShare  bool    `json:"has_share"` // the member has its share of epoch Committed
 	Unlocked  Epoch   `json:"unlocked"`
 	Expunged  bool    `json:"expunged,omitempty"`
-	Prepared  Digest  `json:"prepared,omitzero"` // the unfinished configuration whose share it has saved
-	Dealt     *Config `json:"dealt,omitempty"`   // that configuration, from its coordinator only
+	Prepared  Digest  `json:"prepared,omitzero"` // the unfinished configuration whose share the member has saved
+	Dealt     *Config `json:"dealt,omitempty"`   // the unfinished configuration in full; only its coordinator sends it
 	Dealing   bool    `json:"dealing,omitempty"` // the coordinator can still send the shares
 
-	// The rest is for [Group.Adopt].
-	LastEpoch   Epoch        `json:"last_epoch,omitempty"`  // the highest number that it has seen
-	Certificate *Certificate `json:"certificate,omitempty"` // unless the last instruction had it
+	// The remaining fields let [Group.Adopt] update a database that was restored from a backup.
+	LastEpoch   Epoch        `json:"last_epoch,omitempty"`  // the highest epoch number that the member has seen
+	Certificate *Certificate `json:"certificate,omitempty"` // set only if newer than the last instruction's certificate
 	Revoked     Revocations  `json:"revoked,omitempty"`
 }
 
@@ -54,8 +54,8 @@ type Reports map[MemberID]Report
 type Group struct {
 	Quorum    string       `json:"quorum"`
 	LastEpoch Epoch        `json:"last_epoch"`
-	Reserved  Epoch        `json:"reserved,omitempty"`  // numbers up to this one may have been used before a restore
-	Committed *Certificate `json:"committed,omitempty"` // alone defines who is a member
+	Reserved  Epoch        `json:"reserved,omitempty"`  // epochs up to this number may have been used before a restore
+	Committed *Certificate `json:"committed,omitempty"` // the only authority on who is a member
 	Revoked   Revocations  `json:"revoked,omitempty"`   // members of Committed that were expunged since
 	Pending   *Pending     `json:"pending,omitempty"`
 	Retiring  []Retiring   `json:"retiring,omitempty"`
@@ -65,27 +65,27 @@ type Group struct {
 // Pending is an epoch that is neither committed nor aborted.
 type Pending struct {
 	SignedProposal
-	Required int       `json:"required"` // members that must have saved their share
+	Required int       `json:"required"` // how many members must have saved their share before the commit
 	Deadline time.Time `json:"deadline"`
 }
 
-// Retiring is a replaced epoch of which enough shares may remain to unlock it. Until it
+// Retiring is a replaced epoch of which enough shares may remain to unlock it. Until the entry
 // is gone from the Group, a removed member may still be able to open its disks.
 type Retiring struct {
 	Epoch     Epoch      `json:"epoch"`
 	Threshold int        `json:"threshold"`
-	Holders   []MemberID `json:"holders"` // have not reported a later epoch
+	Holders   []MemberID `json:"holders"` // the epoch's members that have not reported a later epoch
 }
 
 // A Change asks for a new epoch. With the same members, it rotates the secret.
 type Change struct {
 	Members   []MemberID
-	Recipient string // of the recovery key; empty keeps the current one
+	Recipient string // the public half of the recovery key; empty keeps the current key
 	// AllowStandalone accepts one or two members, each of which can then unlock alone. Without it,
 	// a quorum starts with at least three members, and if it shrinks to two, it takes both to unlock.
 	AllowStandalone bool
-	// AllowNoMargin commits as soon as the threshold is prepared. Until the others catch
-	// up, losing one prepared member leaves only the recovery key.
+	// AllowNoMargin commits the epoch as soon as just enough members to unlock it have saved their shares.
+	// If one of them is lost before the other members catch up, only the recovery key can unlock the epoch.
 	AllowNoMargin bool
 }
 
@@ -98,7 +98,8 @@ func Threshold(n int, allowStandalone bool) int {
 	return n/2 + 1
 }
 
-// commitThreshold adds half of the remaining members, rounded up, as a margin.
+// commitThreshold returns how many of n members must have saved their shares before an epoch commits: the
+// k that it takes to unlock, plus half of the other members, rounded up, as a margin.
 func commitThreshold(k, n int) int { return (k + n + 1) / 2 }
 
 // Instruction returns what to send to present, proposed and removed members.
@@ -117,45 +118,67 @@ func (g Group) Propose(change Change, reports Reports, now time.Time, sign Signe
 		return g, fmt.Errorf("cannot change quorum %s: %w", g.Quorum, err)
 	}
 	g.LastEpoch = p.Epoch
-	g.Pending = &Pending{SignedProposal{p, sign(p.statement())}, commitThreshold(p.Threshold, len(p.Members)), now.Add(PrepareTimeout)}
+	g.Pending = &Pending{
+		SignedProposal: SignedProposal{p, sign(p.statement())},
+		Required:       commitThreshold(p.Threshold, len(p.Members)),
+		Deadline:       now.Add(PrepareTimeout),
+	}
 	if change.AllowNoMargin {
 		g.Pending.Required = p.Threshold
 	}
 	return g, nil
 }
 
+// nextProposal returns the proposal for a change, with its coordinator chosen. It returns an error if
+// the change is not allowed, or if no member can coordinate it.
 func (g Group) nextProposal(change Change, reports Reports) (Proposal, error) {
 	members := slices.Compact(slices.Sorted(slices.Values(change.Members)))
-	p := Proposal{Quorum: g.Quorum, Epoch: max(g.LastEpoch, g.Reserved) + 1, Previous: g.Committed.epoch(), Members: members, Threshold: Threshold(len(members), change.AllowStandalone), Recipient: change.Recipient}
+	p := Proposal{
+		Quorum:    g.Quorum,
+		Epoch:     max(g.LastEpoch, g.Reserved) + 1,
+		Previous:  g.Committed.epoch(),
+		Members:   members,
+		Threshold: Threshold(len(members), change.AllowStandalone),
+		Recipient: change.Recipient,
+	}
 	if p.Recipient == "" && g.Committed != nil {
 		p.Recipient = g.Committed.Recipient
 	}
+
+	isFirstEpoch := g.Committed == nil
+	isTooSmall := len(members) == 1 || (len(members) == 2 && isFirstEpoch)
 	switch {
 	case g.Pending != nil:
 		return p, fmt.Errorf("epoch %d is unfinished; wait for it or abort it", g.Pending.Epoch)
 	case len(members) == 0:
 		return p, errors.New("it needs at least one member")
-	case !change.AllowStandalone && (len(members) == 1 || len(members) == 2 && g.Committed == nil):
-		return p, errors.New("with fewer than 3 members, a stolen machine can unlock its own disks; add members or allow standalone mode")
-	case g.Committed != nil && !slices.ContainsFunc(members, g.Committed.Has):
+	case isTooSmall && !change.AllowStandalone:
+		return p, errors.New("with fewer than 3 members, a stolen machine can unlock its own disks; " +
+			"add members or allow standalone mode")
+	case !isFirstEpoch && !slices.ContainsFunc(members, g.Committed.Has):
 		return p, errors.New("one present member must stay to pass on the older secrets; replace the members in two steps")
 	}
+
+	// The coordinator passes on the older secrets, so it must be a member that has unlocked the previous epoch.
 	var candidates []MemberID
 	for _, id := range members {
 		r, connected := reports[id]
+		mayCoordinate := isFirstEpoch || g.Committed.Has(id)
 		switch {
 		case slices.Contains(g.Removed, id):
 			return p, fmt.Errorf("%s was removed from it; enroll the machine as a new node", id)
 		case r.Committed > p.Previous:
-			return p, fmt.Errorf("%s has committed epoch %d, and the control plane only epoch %d: %w", id, r.Committed, p.Previous, ErrConflict)
-		case connected && r.Unlocked == p.Previous && (g.Committed == nil || g.Committed.Has(id)):
+			return p, fmt.Errorf("%s has committed epoch %d, and the control plane only epoch %d: %w",
+				id, r.Committed, p.Previous, ErrConflict)
+		case connected && r.Unlocked == p.Previous && mayCoordinate:
 			candidates = append(candidates, id)
 		}
 	}
 	if len(candidates) == 0 {
-		return p, errors.New("no member that stays is connected and unlocked; start more members, or unlock one with the recovery key")
+		return p, errors.New("no member that stays is connected and unlocked; " +
+			"start more members, or unlock one with the recovery key")
 	}
-	// Rotating means that a faulty coordinator does not fail every attempt.
+	// The candidates take turns, so that one faulty coordinator cannot make every attempt fail.
 	p.Coordinator = candidates[p.Epoch%Epoch(len(candidates))]
 	return p, p.validate()
 }
@@ -170,8 +193,9 @@ func (g Group) Abort(epoch Epoch) (Group, error) {
 }
 
 // Revoke expunges a member at once: every peer that receives the revocation refuses the member,
-// and the member itself deletes its share. It aborts an unfinished epoch that lists the member, and no later
-// epoch can list it. The caller should then propose one without it. Repeating it changes nothing.
+// and the member itself deletes its share. Revoke aborts an unfinished epoch that lists the member, and
+// no later epoch can list the member. The caller should then propose an epoch without the member.
+// Revoking a member again changes nothing.
 func (g Group) Revoke(id MemberID, sign Signer) Group {
 	if slices.Contains(g.Removed, id) {
 		return g
@@ -197,9 +221,11 @@ func (g Group) remove(id MemberID) Group {
 }
 
 const (
-	// restoreGap is how many epoch numbers Adopt skips, in case only absent members know of them.
+	// restoreGap is how many epoch numbers Adopt skips after a restore. Numbers may have been used that only
+	// disconnected members know of.
 	restoreGap = 1000
-	// maxReportedEpoch keeps a member's unsigned claim from using up the numbers.
+	// maxReportedEpoch is the highest epoch number that Adopt accepts without a signature. Otherwise a lying
+	// member could use up all numbers.
 	maxReportedEpoch = 1 << 40
 )
 
@@ -208,7 +234,11 @@ const (
 // changed, which happens only after a restore. Call it before Decide and Propose, with reports that
 // are not newer than the record.
 func (g Group) Adopt(reports Reports, verify Verifier) (Group, bool) {
-	ids, used, changed := slices.Sorted(maps.Keys(reports)), max(g.LastEpoch, g.Reserved), false
+	ids := slices.Sorted(maps.Keys(reports))
+	changed := false
+
+	// Adopt any newer certificate, and find the highest epoch number that a member has seen.
+	used := max(g.LastEpoch, g.Reserved)
 	last := used
 	for _, id := range ids {
 		r := reports[id]
@@ -217,18 +247,27 @@ func (g Group) Adopt(reports Reports, verify Verifier) (Group, bool) {
 		}
 		known := g.Committed.epoch()
 		if c := r.Certificate; c.epoch() > known && c.Previous >= known && c.verify(g.Quorum, verify) == nil {
-			g, last, changed = g.replace(c), max(last, c.Epoch), true
+			g = g.replace(c)
 			g.LastEpoch = max(g.LastEpoch, c.Epoch)
+			last = max(last, c.Epoch)
+			changed = true
 		}
 	}
 	if changed || last > used {
-		// Raising LastEpoch would abort an epoch whose certificate may yet turn up.
-		g.Reserved, g.Pending, changed = last+restoreGap, nil, true
+		// Reserve the numbers instead of raising LastEpoch. That would tell the members that those epochs are
+		// aborted, although a certificate for one of them may yet turn up.
+		g.Reserved = last + restoreGap
+		g.Pending = nil
+		changed = true
 	}
+
+	// Adopt the revocations that the record lacks.
 	for _, id := range ids {
 		for _, r := range reports[id].Revoked {
-			if g.Committed != nil && g.Committed.Has(r.Member) && !g.Revoked.Has(r.Member) && r.verify(g.Quorum, verify) == nil {
-				g, changed = g.revoke(r), true
+			isNew := g.Committed != nil && g.Committed.Has(r.Member) && !g.Revoked.Has(r.Member)
+			if isNew && r.verify(g.Quorum, verify) == nil {
+				g = g.revoke(r)
+				changed = true
 			}
 		}
 	}
@@ -260,8 +299,11 @@ func (g Group) Decide(reports Reports, now time.Time, sign Signer) (Group, Decis
 	if p == nil {
 		return g, Decision{Outcome: Idle}
 	}
+
+	// Once the coordinator has dealt the proposed epoch, count the members that have saved their shares.
 	coordinator := reports[p.Coordinator]
-	config, reason := coordinator.Dealt, fmt.Sprintf("coordinator %s has not reported epoch %d", p.Coordinator, p.Epoch)
+	config := coordinator.Dealt
+	reason := fmt.Sprintf("coordinator %s has not reported epoch %d", p.Coordinator, p.Epoch)
 	if config != nil && config.validate() == nil && bytes.Equal(config.statement(), p.statement()) {
 		digest := config.Digest()
 		missing := slices.DeleteFunc(slices.Clone(p.Members), func(id MemberID) bool { return reports[id].Prepared == digest })
@@ -276,6 +318,8 @@ func (g Group) Decide(reports Reports, now time.Time, sign Signer) (Group, Decis
 			return g, Decision{Aborted, fmt.Sprintf("coordinator %s restarted: %s", p.Coordinator, reason)}
 		}
 	}
+
+	// Wait until the deadline, unless the deadline came from a clock that was ahead.
 	if now.Before(p.Deadline) && !clock.IsFuture(p.Deadline, now.Add(PrepareTimeout)) {
 		return g, Decision{Waiting, reason}
 	}
@@ -283,6 +327,8 @@ func (g Group) Decide(reports Reports, now time.Time, sign Signer) (Group, Decis
 	return g, Decision{Aborted, "timed out: " + reason}
 }
 
+// replace makes c the committed epoch. The previous epoch begins to retire, and its members that c does
+// not list are removed for good.
 func (g Group) replace(c *Certificate) Group {
 	if old := g.Committed; old != nil {
 		g.Retiring = append(slices.Clip(g.Retiring), Retiring{old.Epoch, old.Threshold, old.Members})
@@ -290,10 +336,14 @@ func (g Group) replace(c *Certificate) Group {
 			g = g.remove(id)
 		}
 	}
-	g.Committed, g.Revoked, g.Pending = c, g.Revoked.within(&c.Config), nil
+	g.Committed = c
+	g.Revoked = g.Revoked.within(&c.Config)
+	g.Pending = nil
 	return g
 }
 
+// updateRetiring removes from each retiring epoch the holders that report a later epoch, and so have deleted
+// their old shares. It returns the epochs that still have enough holders to be unlocked.
 func updateRetiring(epochs []Retiring, reports Reports) (remaining []Retiring) {
 	for _, e := range epochs {
 		e.Holders = slices.DeleteFunc(slices.Clone(e.Holders), func(id MemberID) bool { return reports[id].Committed > e.Epoch })
@@ -312,7 +362,7 @@ const (
 	Revoked      MemberState = "revoked" // expunged, and listed until the next epoch commits
 	Disconnected MemberState = "disconnected"
 	CatchingUp   MemberState = "catching-up" // lacks its share
-	Locked       MemberState = "locked"      // has its share, and waits for those of its peers
+	Locked       MemberState = "locked"      // has its share, and waits for its peers' shares
 	Unlocked     MemberState = "unlocked"
 )
 
@@ -339,7 +389,10 @@ func (g Group) Status(reports Reports) Status {
 	if c == nil {
 		return s
 	}
-	s.Epoch, s.Threshold, s.Standalone, s.Margin = c.Epoch, c.Threshold, c.Threshold == 1, -c.Threshold
+	s.Epoch = c.Epoch
+	s.Threshold = c.Threshold
+	s.Standalone = c.Threshold == 1
+	available := 0
 	for _, id := range c.Members {
 		switch r, connected := reports[id]; {
 		case g.Revoked.Has(id):
@@ -349,11 +402,14 @@ func (g Group) Status(reports Reports) Status {
 		case !g.holdsShare(r):
 			s.Members[id] = CatchingUp
 		case r.Unlocked != c.Epoch:
-			s.Members[id], s.Margin = Locked, s.Margin+1
+			s.Members[id] = Locked
+			available++
 		default:
-			s.Members[id], s.Margin = Unlocked, s.Margin+1
+			s.Members[id] = Unlocked
+			available++
 		}
 	}
+	s.Margin = available - c.Threshold
 	return s
 }
 
@@ -375,17 +431,18 @@ func (g Group) CheckDisruption(down []MemberID, reports Reports) error {
 	}
 	remaining, note := 0, ""
 	for _, id := range c.Members {
-		// A standalone member unlocks itself when it returns.
-		if g.holdsShare(reports[id]) && !g.Revoked.Has(id) && (!slices.Contains(down, id) || c.Threshold == 1) {
-			if reports[id].Unlocked == c.Epoch {
-				remaining++
-			} else {
-				note = "; locked members do not count"
-			}
+		switch {
+		case !g.holdsShare(reports[id]) || g.Revoked.Has(id):
+		case slices.Contains(down, id) && c.Threshold != 1: // a standalone member unlocks itself when it returns
+		case reports[id].Unlocked == c.Epoch:
+			remaining++
+		default:
+			note = "; locked members do not count"
 		}
 	}
 	if remaining < c.Threshold {
-		return fmt.Errorf("quorum %s would have %d/%d members available, and needs %d to unlock%s", g.Quorum, remaining, len(c.Members), c.Threshold, note)
+		return fmt.Errorf("quorum %s would have %d/%d members available, and needs %d to unlock%s",
+			g.Quorum, remaining, len(c.Members), c.Threshold, note)
 	}
 	return nil
 }

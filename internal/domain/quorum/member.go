@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// Options are a member's identity and the effects that it needs. All are required.
+// Options holds a member's identity, and the functions and randomness that it needs. All fields are required.
 type Options struct {
 	Quorum string
 	ID     MemberID
@@ -41,25 +41,33 @@ type Member struct {
 	scheme scheme
 	state
 
-	keys       *Keyring          // may be older than committed
-	collected  map[int]Secret    // verified shares of committed, while it is locked
-	informed   map[MemberID]bool // members that are known to have committed and revoked
-	proposal   *SignedProposal   // to deal as soon as its previous epoch is unlocked
-	unacked    map[int]Secret    // dealt shares of prepared; nil unless this process dealt them
-	signature  []byte            // of the proposal that was dealt
-	instructed Epoch             // committed, according to the last instruction
+	keys       *Keyring          // the last unlocked epoch, which may be older than the committed epoch
+	collected  map[int]Secret    // verified shares of the committed epoch, by member index, while locked
+	informed   map[MemberID]bool // peers that are known to have the current certificate and revocations
+	proposal   *SignedProposal   // the epoch that this member must deal once it has unlocked the previous epoch
+	unacked    map[int]Secret    // unacknowledged shares of the prepared epoch; nil unless this process dealt them
+	signature  []byte            // the control plane's signature on the proposal that was dealt
+	instructed Epoch             // the committed epoch according to the last instruction
 
-	changed bool
+	changed bool // the state must be saved
 	outbox  []Envelope
 }
 
 // NewMember returns a locked member. saved is the last [Output.Save], or nil for a new
 // node. A member whose state is damaged can start with nil and catch up.
 func NewMember(opts Options, saved []byte) (*Member, error) {
-	if opts.Quorum == "" || opts.ID == "" || len(opts.Quorum) > maxName || len(opts.ID) > maxName || opts.Verify == nil || opts.Rand == nil || opts.Encrypt == nil {
+	hasNames := isValidName(opts.Quorum) && isValidName(opts.ID)
+	hasDependencies := opts.Verify != nil && opts.Rand != nil && opts.Encrypt != nil
+	if !hasNames || !hasDependencies {
 		return nil, errors.New("cannot start a quorum member: an option is missing or too long")
 	}
-	m := &Member{opts: opts, scheme: shamir{}, state: state{quorum: opts.Quorum, id: opts.ID}, collected: map[int]Secret{}, informed: map[MemberID]bool{}}
+	m := &Member{
+		opts:      opts,
+		scheme:    shamir{},
+		state:     state{quorum: opts.Quorum, id: opts.ID},
+		collected: map[int]Secret{},
+		informed:  map[MemberID]bool{},
+	}
 	if saved == nil {
 		return m, nil
 	}
@@ -68,7 +76,8 @@ func NewMember(opts Options, saved []byte) (*Member, error) {
 		return nil, fmt.Errorf("cannot load the state of quorum %s: %w", opts.Quorum, err)
 	}
 	if m.quorum != opts.Quorum || m.id != opts.ID {
-		return nil, fmt.Errorf("cannot load the state of quorum %s: it belongs to member %s of quorum %s", opts.Quorum, m.id, m.quorum)
+		return nil, fmt.Errorf("cannot load the state of quorum %s: it belongs to member %s of quorum %s",
+			opts.Quorum, m.id, m.quorum)
 	}
 	return m, nil
 }
@@ -84,22 +93,35 @@ func (m *Member) Expunged() bool { return m.expunged }
 
 // Knows reports whether id is a member of the committed or the prepared epoch, and not revoked.
 func (m *Member) Knows(id MemberID) bool {
-	return (m.committed != nil && m.committed.Has(id) || m.prepared != nil && m.prepared.Has(id)) && !m.revoked.Has(id)
+	isCommitted := m.committed != nil && m.committed.Has(id)
+	isPrepared := m.prepared != nil && m.prepared.Has(id)
+	return (isCommitted || isPrepared) && !m.revoked.Has(id)
 }
 
-// WaitsFor reports whether the member lacks a peer's share, or its acknowledgment of a dealt one.
+// WaitsFor reports whether the member is waiting for the peer id. A coordinator waits for the peer to
+// acknowledge the share that it was dealt, and a locked member waits for the peer's share.
 func (m *Member) WaitsFor(id MemberID) bool {
 	if len(m.unacked) > 0 {
 		return !m.unacked[m.prepared.index(id)].IsZero()
 	}
-	return m.isMember() && m.isLocked() && m.committed.Has(id) && !m.revoked.Has(id) && m.collected[m.committed.index(id)].IsZero()
+	if !m.isMember() || !m.isLocked() {
+		return false
+	}
+	return m.committed.Has(id) && !m.revoked.Has(id) && m.collected[m.committed.index(id)].IsZero()
 }
 
 // Report returns the member's status. Send it to the control plane when it changes, and
 // after connecting.
 func (m *Member) Report() Report {
-	r := Report{Committed: m.committed.epoch(), HasShare: !m.share.IsZero(), Unlocked: m.keys.Epoch(), Expunged: m.expunged, Dealing: m.unacked != nil}
-	r.LastEpoch, r.Revoked = max(r.Committed, m.aborted), m.revoked
+	r := Report{
+		Committed: m.committed.epoch(),
+		HasShare:  !m.share.IsZero(),
+		Unlocked:  m.keys.Epoch(),
+		Expunged:  m.expunged,
+		Dealing:   m.unacked != nil,
+		LastEpoch: max(m.committed.epoch(), m.aborted),
+		Revoked:   m.revoked,
+	}
 	if r.Committed > m.instructed {
 		r.Certificate = m.committed
 	}
@@ -112,14 +134,15 @@ func (m *Member) Report() Report {
 	return r
 }
 
-// Tick repeats whatever is unanswered. Call it at start, and then about once a second.
+// Tick resends every message that has not been answered. Call it at start, and then about once a second.
 func (m *Member) Tick() Output {
 	err := m.advance()
 	m.sendPrepares()
 	if m.isMember() {
-		// An unlocked member keeps announcing, because a peer that was away for long may
-		// know none of the present members.
-		request, announce := m.encode(message{kind: kindRequest, epoch: m.committed.Epoch}), Secret{}
+		// A locked member asks for the shares that it lacks. An unlocked member announces its certificate until
+		// each peer has it, because a peer that was down for long may know none of the present members.
+		request := m.encode(message{kind: kindRequest, epoch: m.committed.Epoch})
+		var announce Secret // encoded on first use
 		for i, id := range m.committed.Members {
 			switch {
 			case id == m.id:
@@ -177,6 +200,7 @@ func (m *Member) isLocked() bool { return m.keys.Epoch() != m.committed.epoch() 
 // isDecided reports whether an epoch is known to be committed or aborted.
 func (m *Member) isDecided(epoch Epoch) bool { return epoch <= max(m.committed.epoch(), m.aborted) }
 
+// encode fills in the quorum's name and the mask of revoked members, and encodes msg.
 func (m *Member) encode(msg message) Secret {
 	msg.quorum, msg.mask = m.quorum, m.revokedMask()
 	return msg.encode()
@@ -192,6 +216,7 @@ func (m *Member) send(to MemberID, msg message) {
 	m.outbox = append(m.outbox, Envelope{to, m.encode(msg)})
 }
 
+// flush ends a step. It returns the queued messages, the state if it has changed, and err, which may be nil.
 func (m *Member) flush(err error) Output {
 	out := Output{Send: m.outbox}
 	if err != nil {
@@ -204,6 +229,7 @@ func (m *Member) flush(err error) Output {
 	return out
 }
 
+// applyInstruction learns the control plane's decisions, and keeps the proposal if this member must deal it.
 func (m *Member) applyInstruction(in Instruction) error {
 	if in.Quorum != m.quorum {
 		return fmt.Errorf("%w: it is for another quorum", ErrUnauthorized)
@@ -213,7 +239,8 @@ func (m *Member) applyInstruction(in Instruction) error {
 			return err
 		}
 	}
-	// The commit comes first: the aborted range can include the committed epoch.
+	// Apply the commit before the aborts. The numbers up to in.Decided can include the committed epoch, whose
+	// prepared share would otherwise be dropped as aborted.
 	m.instructed = in.Committed.epoch()
 	if err := m.learn(in.Committed, in.Revoked); err != nil {
 		return err
@@ -268,16 +295,16 @@ func (m *Member) handle(from MemberID, msg *message) error {
 
 // compareEpochs reports whether a peer has committed the same epoch. A peer that is
 // behind gets the certificate and the revocations, which is also how an expunged member
-// learns of its removal.
+// learns of its removal. epoch and mask are the peer's committed epoch and its mask of revoked members.
 func (m *Member) compareEpochs(peer MemberID, epoch Epoch, mask uint32) bool {
-	uninformed := epoch == m.committed.epoch() && m.revokedMask()&^mask != 0
-	if epoch < m.committed.epoch() || uninformed {
+	lacksRevocation := epoch == m.committed.epoch() && m.revokedMask()&^mask != 0
+	if epoch < m.committed.epoch() || lacksRevocation {
 		m.outbox = append(m.outbox, Envelope{peer, m.announcement()})
 	}
 	if m.committed == nil || epoch != m.committed.Epoch {
 		return false
 	}
-	if m.committed.Has(peer) && !uninformed {
+	if m.committed.Has(peer) && !lacksRevocation {
 		m.informed[peer] = true
 	}
 	return true
@@ -287,7 +314,7 @@ func (m *Member) compareEpochs(peer MemberID, epoch Epoch, mask uint32) bool {
 // because that epoch may yet be aborted.
 func (m *Member) handleRequest(from MemberID, epoch Epoch, mask uint32) error {
 	switch {
-	case epoch > m.committed.epoch():
+	case epoch > m.committed.epoch(): // this member is behind; saying so makes the peer send its certificate
 		m.send(from, message{kind: kindKnown, epoch: m.committed.epoch()})
 	case !m.compareEpochs(from, epoch, mask): // the peer is behind, and is sent the certificate
 	case m.revoked.Has(from): // a revoked member gets no share
@@ -299,8 +326,13 @@ func (m *Member) handleRequest(from MemberID, epoch Epoch, mask uint32) error {
 	return nil
 }
 
+// handleShare verifies and keeps a peer's share, if this member still needs shares of that epoch.
 func (m *Member) handleShare(from MemberID, msg *message) error {
-	if !m.isMember() || msg.epoch != m.committed.Epoch || !m.compareEpochs(from, msg.epoch, msg.mask) || !m.isLocked() {
+	if !m.isMember() || msg.epoch != m.committed.Epoch {
+		return nil
+	}
+	isSameEpoch := m.compareEpochs(from, msg.epoch, msg.mask) // also sends the revocations that the peer lacks
+	if !isSameEpoch || !m.isLocked() {
 		return nil
 	}
 	if !m.committed.isShareOf(from, msg.share) {
@@ -310,9 +342,12 @@ func (m *Member) handleShare(from MemberID, msg *message) error {
 	return nil
 }
 
+// handlePrepare verifies, saves and acknowledges the share that the coordinator of a new epoch has dealt
+// to this member.
 func (m *Member) handlePrepare(from MemberID, msg *message) error {
 	config := msg.config
-	if m.expunged || m.revoked.Has(from) || m.isDecided(config.Epoch) || m.prepared != nil && config.Epoch < m.prepared.Epoch {
+	isOutdated := m.isDecided(config.Epoch) || (m.prepared != nil && config.Epoch < m.prepared.Epoch)
+	if m.expunged || m.revoked.Has(from) || isOutdated {
 		return nil
 	}
 	if from != config.Coordinator {
@@ -324,15 +359,22 @@ func (m *Member) handlePrepare(from MemberID, msg *message) error {
 	if !config.isShareOf(m.id, msg.share) {
 		return ErrBadShare
 	}
-	// The share that this one replaces may belong to an epoch that was committed meanwhile.
-	if err := m.commit(msg.committed); err != nil || m.expunged {
+
+	// Apply the previous epoch's certificate first. The prepared share that is about to be replaced may belong
+	// to that epoch, and must then be kept as the committed share.
+	if err := m.commit(msg.committed); err != nil {
 		return err
+	}
+	if m.expunged {
+		return nil // the certificate has removed this member
 	}
 	switch {
 	case config.Previous != m.committed.epoch():
 		return fmt.Errorf("epoch %d does not follow epoch %d: %w", config.Epoch, m.committed.epoch(), ErrConflict)
 	case m.prepared == nil || m.prepared.Epoch < config.Epoch:
-		m.prepared, m.preparedShare, m.unacked, m.changed = config, msg.share, nil, true
+		m.prepared, m.preparedShare = config, msg.share
+		m.unacked = nil
+		m.changed = true
 	case m.prepared.Digest() != config.Digest():
 		return fmt.Errorf("epoch %d has two configurations: %w", config.Epoch, ErrConflict)
 	}
@@ -352,7 +394,8 @@ func (m *Member) learn(c *Certificate, revoked Revocations) error {
 		if err := r.verify(m.quorum, m.opts.Verify); err != nil {
 			return err
 		}
-		m.revoked, m.changed = append(slices.Clip(m.revoked), r), true
+		m.revoked = append(slices.Clip(m.revoked), r)
+		m.changed = true
 		clear(m.informed)
 		if r.Member == m.id {
 			m.expunge()
@@ -363,26 +406,43 @@ func (m *Member) learn(c *Certificate, revoked Revocations) error {
 
 // expunge deletes every share and key, for good.
 func (m *Member) expunge() {
-	m.expunged, m.share, m.prepared, m.preparedShare, m.unacked = true, Secret{}, nil, Secret{}, nil
+	m.expunged = true
+	m.share = Secret{}
+	m.dropPrepared()
 	m.keys = nil
 	clear(m.collected)
+}
+
+// dropPrepared forgets the prepared epoch, with this member's share and any shares that it has dealt.
+func (m *Member) dropPrepared() {
+	m.prepared, m.preparedShare = nil, Secret{}
+	m.unacked = nil
 }
 
 // commit adopts a certificate if it is newer, and deletes the share of the older epoch.
 func (m *Member) commit(c *Certificate) error {
 	known := m.committed.epoch()
-	if c == nil || c.Epoch < known || m.committed != nil && c.Epoch == known && c.SecretDigest == m.committed.SecretDigest {
+	if c == nil || c.Epoch < known {
 		return nil
+	}
+	if m.committed != nil && c.Epoch == known && c.SecretDigest == m.committed.SecretDigest {
+		return nil // the member already has this certificate
 	}
 	if err := c.verify(m.quorum, m.opts.Verify); err != nil {
 		return err
 	}
-	// Such an epoch does not carry the secret that this member's disks may be using.
+	// An epoch that branches off before the known epoch does not carry the known epoch's secret, which this
+	// member's disks may be using.
 	if c.Previous < known {
 		return fmt.Errorf("epoch %d does not follow epoch %d: %w", c.Epoch, known, ErrConflict)
 	}
-	m.expunged = m.expunged || m.isMember() && !c.Has(m.id)
-	m.committed, m.share, m.changed = c, Secret{}, true
+
+	if m.isMember() && !c.Has(m.id) {
+		m.expunged = true
+	}
+	m.committed = c
+	m.share = Secret{}
+	m.changed = true
 	m.revoked = m.revoked.within(&c.Config)
 	clear(m.collected)
 	clear(m.informed)
@@ -396,9 +456,10 @@ func (m *Member) commit(c *Certificate) error {
 	return nil
 }
 
+// dropDecided forgets the prepared epoch and the proposal if they have been committed or aborted.
 func (m *Member) dropDecided() {
 	if m.prepared != nil && m.isDecided(m.prepared.Epoch) {
-		m.prepared, m.preparedShare, m.unacked = nil, Secret{}, nil
+		m.dropPrepared()
 	}
 	if m.proposal != nil && m.isDecided(m.proposal.Epoch) {
 		m.proposal = nil
@@ -422,9 +483,13 @@ func (m *Member) advance() error {
 			}
 		}
 	}
+
 	p := m.proposal
-	if p == nil || m.expunged || m.isLocked() || p.Previous != m.committed.epoch() {
+	if p == nil || m.expunged {
 		return nil
+	}
+	if m.isLocked() || p.Previous != m.committed.epoch() {
+		return nil // dealing needs the secrets of the previous epoch
 	}
 	m.proposal = nil
 	// A coordinator that restarted has lost the other shares, and must not deal a second
@@ -438,7 +503,8 @@ func (m *Member) advance() error {
 	return nil
 }
 
-// unlock derives the keys from secret. It also computes the member's share, if it missed the prepare.
+// unlock derives the keys from secret. It also computes the member's own share, if the member did not
+// receive that from the coordinator.
 func (m *Member) unlock(secret Secret) error {
 	c := m.committed
 	keys, err := c.Unlock(secret.Reveal())
@@ -451,13 +517,19 @@ func (m *Member) unlock(secret Secret) error {
 		return nil
 	}
 	shares, err := m.scheme.split(secret, c.Threshold, len(c.Members))
-	if err != nil || !c.isShareOf(m.id, shares[c.index(m.id)]) {
+	if err != nil {
 		return fmt.Errorf("cannot compute the share of epoch %d: %w", c.Epoch, ErrBadShare)
 	}
-	m.share, m.changed = shares[c.index(m.id)], true
+	share := shares[c.index(m.id)]
+	if !c.isShareOf(m.id, share) {
+		return fmt.Errorf("cannot compute the share of epoch %d: %w", c.Epoch, ErrBadShare)
+	}
+	m.share, m.changed = share, true
 	return nil
 }
 
+// deal creates the secret of the proposed epoch and splits it. It keeps this member's share, and sends
+// each other member its share.
 func (m *Member) deal(p *SignedProposal) error {
 	seed := make([]byte, 64)
 	if _, err := io.ReadFull(m.opts.Rand, seed); err != nil {
@@ -474,19 +546,23 @@ func (m *Member) deal(p *SignedProposal) error {
 	}
 	unacked := map[int]Secret{}
 	for i, share := range shares {
-		config.ShareDigests, unacked[i] = append(config.ShareDigests, shareDigest(share)), share
+		config.ShareDigests = append(config.ShareDigests, shareDigest(share))
+		unacked[i] = share
 	}
 	if err := config.validate(); err != nil {
 		return err
 	}
+
 	own := p.index(m.id)
 	delete(unacked, own)
-	m.prepared, m.preparedShare, m.changed = config, shares[own], true
+	m.prepared, m.preparedShare = config, shares[own]
+	m.changed = true
 	m.unacked, m.signature = unacked, p.Signature
 	m.sendPrepares()
 	return nil
 }
 
+// sendPrepares sends each dealt share that its member has not acknowledged yet.
 func (m *Member) sendPrepares() {
 	if len(m.unacked) == 0 {
 		return

@@ -19,14 +19,15 @@ import (
 )
 
 const (
-	secretSize = 32 // of a secret, a share and a disk key
+	secretSize = 32 // bytes in a secret, a share or a disk key
 	redacted   = "[secret]"
 )
 
 // A Secret holds bytes that must not be printed, logged or encoded by accident.
 type Secret struct {
-	// fmt ignores the methods of a value in an unexported field, and follows pointers to
-	// arrays and slices. It never follows a pointer to a string.
+	// value is a pointer to a string because package fmt never follows such a pointer. Secret's own
+	// methods are not enough: fmt ignores them when a Secret is in an unexported field, and it does
+	// follow pointers to arrays and slices.
 	value *string
 }
 
@@ -55,8 +56,8 @@ func (Secret) LogValue() slog.Value { return slog.StringValue(redacted) }
 // MarshalText returns a placeholder.
 func (Secret) MarshalText() ([]byte, error) { return []byte(redacted), nil }
 
-// A scheme is a threshold secret sharing scheme. The large simulation substitutes a
-// small field.
+// A scheme is a threshold secret sharing scheme. The large simulation in the tests
+// substitutes a scheme over a small field.
 type scheme interface {
 	// generate maps random bytes to a secret.
 	generate(seed []byte) Secret
@@ -74,8 +75,9 @@ func (shamir) generate(seed []byte) Secret {
 	return scalarSecret(group.Ristretto255.HashToScalar(seed, []byte("muster quorum secret v1")))
 }
 
-// split does not use secretsharing.New, which for this group ignores its reader and
-// draws the coefficients from crypto/rand.
+// split returns n shares, any k of which give the secret. It derives the polynomial's coefficients from
+// the secret, so that the shares are deterministic. It cannot use secretsharing.New, which for this group
+// ignores its reader and draws the coefficients from crypto/rand.
 func (shamir) split(secret Secret, k, n int) ([]Secret, error) {
 	constant, err := parseScalar(secret)
 	if err != nil {
@@ -83,9 +85,11 @@ func (shamir) split(secret Secret, k, n int) ([]Secret, error) {
 	}
 	coefficients := []group.Scalar{constant}
 	for i := 1; i < k; i++ {
-		coefficients = append(coefficients, group.Ristretto255.HashToScalar(append(secret.Reveal(), byte(i)), []byte("muster quorum coefficient v1")))
+		seed := append(secret.Reveal(), byte(i))
+		coefficients = append(coefficients, group.Ristretto255.HashToScalar(seed, []byte("muster quorum coefficient v1")))
 	}
-	poly, shares := polynomial.New(coefficients), make([]Secret, n)
+	poly := polynomial.New(coefficients)
+	shares := make([]Secret, n)
 	for i := range shares {
 		shares[i] = scalarSecret(poly.Evaluate(shareID(i)))
 	}
@@ -108,7 +112,8 @@ func (shamir) combine(shares map[int]Secret) (Secret, error) {
 	return scalarSecret(secret), nil
 }
 
-// shareID is never 0, where the polynomial's value is the secret.
+// shareID returns the point at which the polynomial is evaluated for the share with this index. It is
+// never 0, because the polynomial's value at 0 is the secret.
 func shareID(index int) group.Scalar {
 	return group.Ristretto255.NewScalar().SetUint64(uint64(index) + 1)
 }
@@ -123,7 +128,8 @@ func parseScalar(s Secret) (group.Scalar, error) {
 
 func scalarSecret(s group.Scalar) Secret { return newSecret(must(s.MarshalBinary())) }
 
-// must is for library calls that fail only for a wrong size, which is a constant here.
+// must returns v, and panics on an error. It is for library calls that fail only if a size is wrong,
+// and all sizes here are constants.
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
@@ -145,6 +151,7 @@ func (c *Config) isShareOf(id MemberID, share Secret) bool {
 	return i >= 0 && shareDigest(share) == c.ShareDigests[i]
 }
 
+// deriveKey derives a key from an epoch's secret with HKDF. context names the key's purpose.
 func deriveKey(secret Secret, quorum string, epoch Epoch, context ...string) []byte {
 	info := appendEpoch(nil, epoch)
 	for _, part := range context {
@@ -153,9 +160,11 @@ func deriveKey(secret Secret, quorum string, epoch Epoch, context ...string) []b
 	return must(hkdf.Key(sha256.New, secret.Reveal(), []byte(quorum), string(info), secretSize))
 }
 
-// olderCipher encrypts Config.Older. Its key encrypts one message, so the nonce is fixed.
+// olderCipher returns the cipher and the nonce for Config.Older. A fixed nonce is safe, because each key
+// encrypts only one message.
 func (p *Proposal) olderCipher(secret Secret) (aead cipher.AEAD, nonce []byte) {
-	aead = must(cipher.NewGCM(must(aes.NewCipher(deriveKey(secret, p.Quorum, p.Epoch, "muster quorum older secrets v1")))))
+	key := deriveKey(secret, p.Quorum, p.Epoch, "muster quorum older secrets v1")
+	aead = must(cipher.NewGCM(must(aes.NewCipher(key))))
 	return aead, make([]byte, aead.NonceSize())
 }
 
@@ -166,7 +175,7 @@ type Keyring struct {
 	secrets map[Epoch]Secret
 }
 
-// Epoch returns the newest epoch, to which disks should be rekeyed. It is 0 for nil.
+// Epoch returns the newest epoch, to which disks should be rekeyed. It returns 0 if k is nil.
 func (k *Keyring) Epoch() Epoch {
 	if k == nil {
 		return 0
@@ -197,17 +206,22 @@ func (c *Config) Unlock(plaintext []byte) (*Keyring, error) {
 	}
 	aead, nonce := c.olderCipher(secret)
 	older, err := aead.Open(nil, nonce, c.Older, nil)
-	if err != nil || len(older)%(8+secretSize) != 0 {
+	if err != nil {
+		return nil, fmt.Errorf("cannot unlock epoch %d: %w in its older secrets", c.Epoch, ErrMalformed)
+	}
+	if len(older)%olderEntrySize != 0 {
 		return nil, fmt.Errorf("cannot unlock epoch %d: %w in its older secrets", c.Epoch, ErrMalformed)
 	}
 	keys := &Keyring{quorum: c.Quorum, epoch: c.Epoch, secrets: map[Epoch]Secret{c.Epoch: secret}}
-	for entry := range slices.Chunk(older, 8+secretSize) {
-		keys.secrets[Epoch(binary.BigEndian.Uint64(entry))] = newSecret(entry[8:])
+	for entry := range slices.Chunk(older, olderEntrySize) {
+		epoch := Epoch(binary.BigEndian.Uint64(entry))
+		keys.secrets[epoch] = newSecret(entry[8:])
 	}
 	return keys, nil
 }
 
-// encryptOlder encrypts the secrets of keys, which is nil in the first epoch.
+// encryptOlder returns the value of Config.Older: all secrets in keys, encrypted under the new epoch's
+// secret. keys is nil in the first epoch.
 func (p *Proposal) encryptOlder(secret Secret, keys *Keyring) []byte {
 	var older []byte
 	if keys != nil {

@@ -22,12 +22,14 @@ type Log struct {
 // Version returns the newest version, or 0.
 func (l Log) Version() int64 { return l.newest.Version }
 
-// Append returns the log that ends with next, which need not be the very next version.
+// Append returns a new log whose newest version is next. Versions may have been skipped in between.
 func (l Log) Append(next Set) Log {
 	out := Log{newest: next, snapshot: encode(next.Entries)}
 	if l.Version() == 0 {
 		return out
 	}
+
+	// In a difference, an empty text means that the entry was deleted.
 	difference := map[string]string{}
 	for key := range l.newest.Entries {
 		if next.Entries[key] == "" {
@@ -39,7 +41,8 @@ func (l Log) Append(next Set) Log {
 			difference[key] = text
 		}
 	}
-	from := max(0, len(l.changes)+1-maxDifferences)
+
+	from := max(0, len(l.changes)+1-maxDifferences) // drop the oldest difference if the log is full
 	out.bases = append(slices.Clone(l.bases[from:]), l.newest.Digest)
 	out.changes = append(slices.Clone(l.changes[from:]), encode(difference))
 	return out
@@ -53,8 +56,9 @@ func encode(entries map[string]string) json.RawMessage {
 	return text
 }
 
-// Update returns what an agent that has the given copy needs, if anything. A copy that is ahead
-// came from a replica that saw the change sooner.
+// Update returns the update of the set called name for an agent whose copy has the version has. needed
+// is false if the log is empty, or if the copy is current or ahead. A copy can be ahead because another
+// replica saw the change sooner.
 func (l Log) Update(name string, has api.SharedVersion) (u api.SharedUpdate, needed bool) {
 	if has.Version > l.Version() || has == l.newest.SharedVersion || l.Version() == 0 {
 		return u, false
@@ -63,9 +67,12 @@ func (l Log) Update(name string, has api.SharedVersion) (u api.SharedUpdate, nee
 	if has.Digest == u.Digest { // only the version differs, as after a restore
 		return u, true
 	}
+
+	// Send the differences since the agent's copy, unless they are unknown or larger than a snapshot.
 	size := 0
 	for i := len(l.changes) - 1; i >= 0; i-- {
-		if size += len(l.changes[i]); size > len(l.snapshot) {
+		size += len(l.changes[i])
+		if size > len(l.snapshot) {
 			break
 		}
 		if l.bases[i] == has.Digest {

@@ -10,8 +10,8 @@ import (
 	"muster.internal/api/resource"
 )
 
-// Decode is like module.Decode. If the text names a built-in module in its field shipped, it is
-// a JSON merge patch (RFC 7396) for that module.
+// Decode is like module.Decode. But if the text has a field "shipped" that names a built-in module, the
+// text is applied to that module as a JSON merge patch (RFC 7396).
 func Decode(text []byte, read module.SourceReader) (module.Module, []resource.FieldError) {
 	patch := decodeObject(text)
 	name, isPatch := patch["shipped"].(string)
@@ -25,6 +25,7 @@ func Decode(text []byte, read module.SourceReader) (module.Module, []resource.Fi
 	return module.Decode(merged, read)
 }
 
+// merge returns the JSON of the built-in module name with patch applied. It modifies patch.
 func merge(name string, patch map[string]any) ([]byte, error) {
 	source, found := Find(name)
 	if !found {
@@ -34,6 +35,8 @@ func merge(name string, patch map[string]any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// A value that the module does not define is a typo, unless the patch also brings resources that may use it.
 	values, _ := patch["values"].(map[string]any)
 	if _, replaced := patch["resources"]; !replaced {
 		for key := range values {
@@ -46,11 +49,11 @@ func merge(name string, patch map[string]any) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	patch["shipped"] = nil
+	patch["shipped"] = nil // null keeps this field out of the result
 	return json.Marshal(mergePatch(decodeObject(text), patch))
 }
 
-// decodeObject returns nil unless text is an object.
+// decodeObject decodes a JSON object. It returns nil if text is anything else.
 func decodeObject(text []byte) (fields map[string]any) {
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.UseNumber()
@@ -58,6 +61,7 @@ func decodeObject(text []byte) (fields map[string]any) {
 	return fields
 }
 
+// mergePatch applies a JSON merge patch to base, in place, and returns the result. base may be nil.
 func mergePatch(base, patch map[string]any) map[string]any {
 	if base == nil {
 		base = map[string]any{}

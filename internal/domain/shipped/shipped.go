@@ -48,13 +48,18 @@ func Names() (names []string) {
 
 // Find returns the built-in module with the given name, and whether there is one.
 func Find(name string) (m Module, found bool) {
+	if strings.Contains(name, "/") {
+		return m, false
+	}
 	text, err := files.ReadFile(name + "/" + module.DirectoryFile)
 	if err != nil {
 		text, err = files.ReadFile(name + ".yaml")
 	}
-	if err != nil || strings.Contains(name, "/") {
+	if err != nil {
 		return m, false
 	}
+
+	// The comment at the top of the file is the module's description.
 	var what []string
 	for line := range strings.Lines(string(text)) {
 		words, isComment := strings.CutPrefix(line, "# ")

@@ -1,5 +1,5 @@
-// Package toolout finds the cause of a failure in a program's output. That is its first error: later
-// ones follow from it, and the last line often only refers to the lines above.
+// Package toolout finds the cause of a failure in a program's output. The cause is the first error
+// in the output, because later errors follow from it, and the last line often only refers to earlier lines.
 package toolout
 
 import (
@@ -8,13 +8,15 @@ import (
 )
 
 var (
-	// errorWords leaves out names that contain such a word, as in libgpg-error0 and --max_errors.
+	// errorWords matches a line that reports an error. It does not match a name that merely contains one of
+	// the words, such as libgpg-error0 or --max_errors.
 	errorWords = regexp.MustCompile(`^E: |\w(Error|Exception): |(?i:(^|[\s\[(:])(error|fatal|panic|emerg|failed|failure|cannot|can't|` +
 		`could not|couldn't|unable to|invalid|denied|refused|not found|no such|no space)($|[\s\]):,.!=]))`)
+	// remark matches a line that is marked as a warning or a note, and so is not an error whatever it says.
 	remark = regexp.MustCompile(`(?i)^(\S+: )?\[?(w|n|warn|warning|note|notice|info|debug)[:\]]`)
 )
 
-// maxSearched bounds the work for the output of an untrusted machine, in bytes.
+// maxSearched is how many bytes of output are searched. The output may come from an untrusted machine.
 const maxSearched = 128 << 10
 
 // FirstError returns the first line that reports an error and its offset in output, or "" and 0.
@@ -29,8 +31,8 @@ func FirstError(output string) (line string, offset int) {
 	return "", 0
 }
 
-// Cause returns the output of a failed program as one line of about limit bytes. Of a longer one it
-// keeps the first error, or else the beginning, and the end.
+// Cause returns the output of a failed program as one line of about limit bytes. If the output is longer,
+// Cause keeps its first error and its end. If it finds no error, it keeps the beginning and the end.
 func Cause(output string, limit int) string {
 	text := oneLine(output)
 	if len(text) <= limit {
@@ -38,14 +40,15 @@ func Cause(output string, limit int) string {
 	}
 	_, offset := FirstError(output)
 	text = oneLine(output[offset:])
-	if len(text) <= limit {
+	if len(text) <= limit { // the first error is near the end, so the end of the output includes it
 		return "…" + lastWords(oneLine(output), limit)
 	}
 	head := limit * 2 / 3
 	return firstWords(text, head) + " … " + lastWords(text, limit-head)
 }
 
-// firstWords returns at most n bytes of a longer text. It avoids cutting a word, because a part of a secret cannot be masked.
+// firstWords returns at most the first n bytes of text, which must be longer than n. It avoids cutting a
+// word, because the word could be a secret, and the code that masks secrets would not recognize half of one.
 func firstWords(text string, n int) string {
 	if space := strings.LastIndexByte(text[:n+1], ' '); space > 0 {
 		return text[:space]

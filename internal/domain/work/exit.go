@@ -8,14 +8,16 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// LongWait is how long a wait may last before a person is told, unless it has a deadline of its own.
+// LongWait is how long a wait may last before it is reported to operators, unless the wait has a
+// deadline of its own.
 const LongWait = 10 * time.Minute
 
-// ForcedRebootDeadline is how long a reboot without a drain stays queued. It overrides the disruption
-// budget because of an emergency, so it must not take effect once that is over.
+// ForcedRebootDeadline is how long a reboot without a drain stays queued. Such a reboot overrides the
+// disruption budget because of an emergency, so it must not take effect after the emergency is over.
 const ForcedRebootDeadline = 20 * time.Minute
 
-// An Exit is the command that ends a wait or a piece of work. It is zero if there is none.
+// An Exit is the CLI command with which an operator can end a wait or a piece of work. The zero value
+// means that there is no such command.
 type Exit struct {
 	Purpose string // such as "to cancel the drain"
 	Command string // without the leading "muster"
@@ -33,7 +35,7 @@ func (e Exit) Suffix() string {
 
 // In the functions below, ref is a name or an ID that is safe to paste into a shell.
 
-// NodeExit ends the wait for a node to reach the state that its policy asks for.
+// NodeExit returns the command that ends the wait for a node to reach the state that its policy asks for.
 func NodeExit(n *api.Node, ref string) Exit {
 	switch {
 	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
@@ -47,24 +49,25 @@ func NodeExit(n *api.Node, ref string) Exit {
 	return Exit{}
 }
 
-// DrainExit ends the drain of a node.
+// DrainExit returns the command that cancels the drain of a node.
 func DrainExit(ref string) Exit { return Exit{"to cancel the drain", "machine uncordon " + ref} }
 
-// RemovalExit ends the removal of a node.
+// RemovalExit returns the command that cancels the removal of a node.
 func RemovalExit(ref string) Exit { return Exit{"to cancel the removal", "machine uncordon " + ref} }
 
-// NewNodeExit ends the wait for a node to enter service for the first time, or to get its address.
+// NewNodeExit returns the command that ends the wait for a node to enter service for the first time, or
+// to get its address.
 func NewNodeExit(ref string) Exit { return Exit{"to give up the node", "machine remove " + ref} }
 
-// CordonExit ends the wait of a module for a cordoned node.
+// CordonExit returns the command that uncordons a node for which a module is waiting.
 func CordonExit(ref string) Exit { return Exit{"to end the cordon", "machine uncordon " + ref} }
 
-// LostNodeExit ends any wait for a node's agent.
+// LostNodeExit returns the command that expunges a node, which ends any wait for its agent.
 func LostNodeExit(ref string) Exit {
 	return Exit{"if the machine is lost for good", "machine expunge " + ref + " --reason REASON"}
 }
 
-// CommandExit ends the wait for an agent to carry out a command.
+// CommandExit returns the CLI command that ends the wait for a node's agent to carry out c.
 func CommandExit(c api.NodeCommand, ref string, hasBMC bool) Exit {
 	delivered := c.DeliveredAt != nil
 	switch {
@@ -86,25 +89,25 @@ func stuckAgentExit(ref string) Exit {
 	return exit
 }
 
-// DiskExit ends the removal, replacement or expunge of a disk.
+// DiskExit returns the command that ends the wait for the removal, replacement or expunge of a disk.
 func DiskExit(d *api.NodeDisk) Exit {
 	switch {
 	case d.State == api.DiskDecommissioned:
 	case d.Policy == api.DiskPolicyGracefulRemove:
 		return Exit{"to cancel the disk's removal", "disk keep " + display.DiskRef(*d)}
-	case d.Policy == api.DiskPolicyExpunged: // that cannot be canceled, and waits only for the agent
+	case d.Policy == api.DiskPolicyExpunged: // an expunge cannot be canceled, and waits only for the agent
 		return stuckAgentExit(d.NodeID)
 	}
 	return Exit{}
 }
 
-// EpochExit ends the wait for a quorum to commit an epoch.
+// EpochExit returns the command that ends the wait for a quorum to commit an epoch.
 func EpochExit(quorum string) Exit {
 	return Exit{"to abort the epoch", "disk encryption rotate " + quorum + " --cancel"}
 }
 
-// GrantExit ends the wait for a provider to create or delete a node's account. A revocation cannot be
-// given up, because the account would go on working.
+// GrantExit returns the command that ends the wait for a provider to create or delete a node's account.
+// A revocation cannot be given up, because the account would go on working.
 func GrantExit(g *api.Grant) Exit {
 	if g.State == api.GrantRevoking {
 		return ProviderExit(g.Provider)
@@ -112,12 +115,12 @@ func GrantExit(g *api.Grant) Exit {
 	return Exit{"to give up the grant", "machine credential revoke " + g.NodeID + " " + g.Provider}
 }
 
-// ProviderExit ends the wait for a provider that muster can no longer use.
+// ProviderExit returns the command that ends the wait for a provider that muster can no longer use.
 func ProviderExit(name string) Exit {
 	return Exit{"if the provider's address or password has changed", "secret provider add " + name + " --replace"}
 }
 
-// ErasureExit ends an erasure.
+// ErasureExit returns the command that cancels an erasure, or abandons it if it is already running.
 func ErasureExit(e *api.Erasure) Exit {
 	if e.State == api.ErasureRunning {
 		return Exit{"to abandon the erasure", "disk erasure cancel " + e.ID + " --force"}
@@ -125,25 +128,25 @@ func ErasureExit(e *api.Erasure) Exit {
 	return Exit{"to cancel the erasure", "disk erasure cancel " + e.ID}
 }
 
-// SetupExit ends a setup.
+// SetupExit returns the command that cancels a machine's setup.
 func SetupExit(ref string) Exit { return Exit{"to cancel the setup", "machine cancel-setup " + ref} }
 
-// BurnInExit ends a burn-in.
+// BurnInExit returns the command that cancels a machine's burn-in.
 func BurnInExit(ref string) Exit {
 	return Exit{"to cancel the burn-in", "machine burn-in cancel " + ref}
 }
 
-// ModuleExit ends the wait for a module to be placed or to come up. It removes the module from every node,
-// so it is no advice for one placement of a module that serves.
+// ModuleExit returns the command that ends the wait for a module to be placed or to come up. The command
+// removes the module from every node, so do not suggest it for a module that is already serving.
 func ModuleExit(name string) Exit { return Exit{"to give up the module", "module rm " + name} }
 
-// VersionExit ends any wait of a module that serves or is being removed, because a new version takes
-// the place of what waits.
+// VersionExit returns the command that adds a new version of a module that is serving or being removed.
+// That ends any wait of the module, because the new version replaces the version that is waiting.
 func VersionExit(name string) Exit {
 	return Exit{"to give " + name + " a version that does not need that", "module add FILE"}
 }
 
-// RequestExit ends an operator's request to restart or move a placement.
+// RequestExit returns the command that cancels an operator's request to restart or move a placement.
 func RequestExit(p *api.BlueprintPlacement) Exit {
 	switch {
 	case p.RestartRequested:
@@ -154,8 +157,8 @@ func RequestExit(p *api.BlueprintPlacement) Exit {
 	return Exit{}
 }
 
-// PhaseExit ends the transitional phase of a placement on the given node. isNew says that its module has
-// never served.
+// PhaseExit returns the command that ends a placement's transitional phase, such as starting or stopping.
+// nodeRef names the placement's node. isNew says that the placement's module has never served.
 func PhaseExit(p *api.BlueprintPlacement, nodeRef string, isNew bool) Exit {
 	if p.Progress == nil {
 		return Exit{}
@@ -169,10 +172,12 @@ func PhaseExit(p *api.BlueprintPlacement, nodeRef string, isNew bool) Exit {
 	case api.PhaseStopping, api.PhaseRemoving:
 		return LostNodeExit(nodeRef)
 	}
-	return RequestExit(p) // the cause of any other move, and a fence, have waits of their own
+	// The remaining phases get a command only if an operator requested them. Any other cause, such as a drain
+	// or a fence, is reported as a separate wait with its own command.
+	return RequestExit(p)
 }
 
-// RolloutExit ends the wait of a rollout in its present state.
+// RolloutExit returns the command that continues or abandons a waiting rollout, depending on its state.
 func RolloutExit(r *api.Rollout) Exit {
 	ref := r.ID
 	if r.Module != "" {

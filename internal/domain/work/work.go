@@ -4,17 +4,18 @@ package work
 // A Kind is a kind of work on a machine.
 type Kind int
 
-// The kinds of work. A forced kind is the emergency override --now, or the control plane's own action.
+// The kinds of work. Work is forced if an operator used the emergency override --now, or if the control
+// plane started it by itself.
 const (
 	Setup          Kind = iota
-	PlannedErasure      // of a disk whose removal is not complete
+	PlannedErasure      // the erasure of a disk whose removal is not complete
 	DiskErasure
 	MachineErasure
 	BurnIn
 	Patch  // from a node's drain until its updates are installed; the download disturbs nothing
-	Reboot // a node's turn in a rollout
+	Reboot // a node's reboot as part of a rollout
 	ForcedReboot
-	PowerCut // off, shutdown, or a cycle until the machine is off
+	PowerCut // a power-off, a shutdown, or the part of a power cycle until the machine is off
 	ForcedPowerCut
 	Fence
 
@@ -43,9 +44,10 @@ const (
 // Work of the same kind has further rules of its own: a node is in one unfinished rollout, a BMC has one
 // pending action, and a disk has one erasure. A repeated request changes nothing.
 //
-// An erasure resumes after a restart, and that of a whole machine even begins with one. A restart ends only a
-// reboot that its agent has not received. A power cut consults the table again when it starts, which is how a
-// setup ends it.
+// An erasure resumes after the machine restarts, and the erasure of a whole machine even begins with a
+// restart. A forced reboot or a power cut ends a requested reboot only if the agent has not received that
+// request yet. A queued power cut consults the table again when it starts, so a setup that began in the
+// meantime ends it.
 var table = [KindCount]string{
 	//               setup
 	//               | planned erasure
@@ -71,8 +73,10 @@ var table = [KindCount]string{
 	Fence:          ". . . . E . E E . . .",
 }
 
-// Decide returns what happens when the work newcomer meets the work current.
-func Decide(newcomer, current Kind) Outcome { return Outcome(table[newcomer][2*current]) }
+// Decide returns what happens when work is requested on a machine that is busy with the work current.
+func Decide(requested, current Kind) Outcome {
+	return Outcome(table[requested][2*current]) // each column takes a letter and a space
+}
 
 // An Item is one piece of a machine's current work.
 type Item struct {
@@ -90,11 +94,12 @@ type Obstacle struct {
 	Outcome Outcome // Refuse or Wait; zero if there is no obstacle
 }
 
-// FindObstacle returns the item that refuses the newcomer, or else the first for which it has to wait.
-func FindObstacle(newcomer Kind, current []Item) Obstacle {
+// FindObstacle returns the first item of current work that causes the requested work to be refused, or
+// else the first item that the requested work must wait for. The result is zero if there is neither.
+func FindObstacle(requested Kind, current []Item) Obstacle {
 	for _, outcome := range []Outcome{Refuse, Wait} {
 		for _, item := range current {
-			if Decide(newcomer, item.Kind) == outcome {
+			if Decide(requested, item.Kind) == outcome {
 				return Obstacle{item, outcome}
 			}
 		}
