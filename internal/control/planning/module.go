@@ -19,7 +19,7 @@ import (
 )
 
 // Module documents can be large, so listings omit them.
-const selectModuleSummaries = `SELECT name, version, '', place, desired, added_at, added_by FROM modules `
+const selectModuleSummaries = `SELECT name, version, place, desired, added_at, added_by FROM modules `
 
 var (
 	moduleList = db.DefineList(&db.List{Name: "modules/list", Key: []db.Key{db.TextKey("name")},
@@ -224,7 +224,7 @@ func putModule(t *store.Tx, m module.Module) (v api.ModuleVersion, err error) {
 		return v, err
 	}
 	v = api.ModuleVersion{Name: m.Name, Version: m.Version, Place: m.Place.String(), AddedAt: t.Now, AddedBy: t.Caller.String(), Document: &m}
-	if _, err := t.Exec(addModuleQuery, v.Name, v.Version, string(document), v.Place, false, db.Micros(t.Now), v.AddedBy); err != nil {
+	if _, err := t.Exec(addModuleQuery, v.Name, v.Version, string(document), v.Place, false, t.Now, v.AddedBy); err != nil {
 		return v, err
 	}
 	_, err = t.Audit(actionAddModule, "module/"+v.Name, db.Detail{"version": v.Version, "place": v.Place, "resources": len(m.Resources)})

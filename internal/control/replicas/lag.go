@@ -2,7 +2,6 @@ package replicas
 
 import (
 	"context"
-	"encoding/json"
 	"time"
 
 	"muster.internal/internal/control/db"
@@ -20,7 +19,7 @@ SELECT host, last_seen, clock_offset_ms, lag FROM replicas WHERE replica_id <> $
 func (s *Service) LoadLag(ctx context.Context) error {
 	since := s.Now().Add(-s.set.clockOffset() - lagReportLifetime)
 	reports, err := db.Load(ctx, s.Read, "reading the replicas' lag", func(tx *db.ReadTx) ([]presence.Report, error) {
-		return db.Collect(tx, lagQuery, []any{s.set.id, db.Micros(since)}, scanLag)
+		return db.Collect(tx, lagQuery, []any{s.set.id, since}, scanLag)
 	})
 	if err == nil {
 		s.Presence.Lag.SetReported(s.Now(), reports)
@@ -29,14 +28,11 @@ func (s *Service) LoadLag(ctx context.Context) error {
 }
 
 // scanLag returns a report with times by its replica's own clock.
-func scanLag(scan func(...any) error) (r presence.Report, err error) {
-	var host, periods string
-	var seen, offsetMillis int64
-	if err := scan(&host, &seen, &offsetMillis, &periods); err != nil {
-		return r, err
-	}
-	r.At = db.FromMicros(seen).Add(time.Duration(offsetMillis) * time.Millisecond)
-	err = json.Unmarshal([]byte(periods), &r.Periods)
+func scanLag(scan db.Scan) (r presence.Report, err error) {
+	var host string
+	var offsetMillis int64
+	err = scan(&host, &r.At, &offsetMillis, db.JSON(&r.Periods))
+	r.At = r.At.Add(time.Duration(offsetMillis) * time.Millisecond)
 	for i := range r.Periods {
 		r.Periods[i].Replica = host
 	}

@@ -6,12 +6,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 )
 
-const booterColumns = `name, key_id, enroll_key_id, networks, networks_seq, addresses`
+const booterColumns = `addresses, name, key_id, enroll_key_id, networks, networks_seq`
 
 var (
 	booterStatusesQuery  = db.Define("booters/list", `SELECT name, networks, document, last_seen FROM booters ORDER BY name`)
@@ -23,34 +24,29 @@ var (
 	getPolicyQuery       = db.Define("policy/get", `SELECT document, seq FROM boot_policy WHERE id = 1`)
 )
 
-// A Booter is the record that joining creates.
+// A Booter is the record of a muster-booter that has joined the control plane.
 type Booter struct {
 	Name               string
 	KeyID, EnrollKeyID string
-	Networks           []string // the names that an admin chose
-	NetworksSeq        int64    // the change feed position at which they last changed
-	Addresses          []string // as it last reported them, so they may be in any network
+	Networks           []string // the names of the networks that an admin has assigned to it
+	NetworksSeq        int64    // the change feed position at which Networks last changed
+	Addresses          []string // as the booter last reported them; they need not be in its Networks
 }
 
-// Serves reports whether the booter was given a network. A nil Booter stands for a caller that is
-// not a booter, and that no network limits.
+// Serves reports whether the network is assigned to the booter. A nil Booter stands for a caller that
+// is not a booter, and serves every network.
 func (b *Booter) Serves(network string) bool { return b == nil || slices.Contains(b.Networks, network) }
 
-func scanBooter(scan func(...any) error) (*Booter, error) {
+func scanBooter(scan db.Scan) (*Booter, error) {
 	b := new(Booter)
-	var networks, addresses string
-	if err := scan(&b.Name, &b.KeyID, &b.EnrollKeyID, &networks, &b.NetworksSeq, &addresses); err != nil {
-		return nil, err
-	}
+	var addresses string
+	err := scan(&addresses, db.Fields(b))
 	b.Addresses = strings.Fields(addresses)
-	return b, json.Unmarshal([]byte(networks), &b.Networks)
+	return b, err
 }
 
-func findBooter(from db.Querier, q *db.Query, key string) (b *Booter, err error) {
-	err = from.Each(q, []any{key}, func(scan func(...any) error) (err error) {
-		b, err = scanBooter(scan)
-		return err
-	})
+func findBooter(from db.Querier, q *db.Query, key string) (*Booter, error) {
+	b, _, err := db.CollectOne(from, q, []any{key}, scanBooter)
 	return b, err
 }
 
@@ -71,10 +67,13 @@ func FindCallingBooter(from db.Querier, by api.Caller) (*Booter, error) {
 		return nil, nil
 	}
 	b, err := FindBooterOfKey(from, by.KeyID)
-	if err == nil && b == nil {
-		err = api.Problemf(api.CodeUnauthenticated, "booter %s has been removed, and its keys are revoked", by.Booter)
+	if err != nil {
+		return nil, err
 	}
-	return b, err
+	if b == nil {
+		return nil, api.Problemf(api.CodeUnauthenticated, "booter %s has been removed, and its keys are revoked", by.Booter)
+	}
+	return b, nil
 }
 
 // FindJoinedBooters returns all booters, sorted by name.
@@ -91,7 +90,8 @@ func (t *Tx) SaveBooterNetworks(booter string, networks []string, seq int64) err
 	return t.UpdateOne(booterNetworksQuery, booter, string(encoded), seq)
 }
 
-// RenameBooterNetworks replaces the names of networks in every booter. It keeps those that newName lacks.
+// RenameBooterNetworks renames networks in the list of every booter. newName maps old names to new
+// names; a name that it lacks stays unchanged.
 func (t *Tx) RenameBooterNetworks(newName map[string]string, seq int64) error {
 	all, err := FindJoinedBooters(t)
 	if err != nil {
@@ -113,7 +113,8 @@ func (t *Tx) RenameBooterNetworks(newName map[string]string, seq int64) error {
 	return nil
 }
 
-// FindBootersElsewhere returns the names of the booters that serve none of a machine's networks.
+// FindBootersElsewhere reports, by booter name, whether the booter serves none of a machine's
+// networks.
 func FindBootersElsewhere(from db.Querier, serverUUID string) (map[string]bool, error) {
 	networks, err := db.Select[string](from, machineNetworksQuery, serverUUID)
 	if err != nil {
@@ -127,12 +128,12 @@ func FindBootersElsewhere(from db.Querier, serverUUID string) (map[string]bool, 
 	return elsewhere, err
 }
 
-// FindBooterStatuses returns the latest status of every booter, sorted by name. LastSeen is nil for
-// one that has never reported.
+// FindBooterStatuses returns the latest status of every booter, sorted by name. LastSeen is nil for a
+// booter that has never reported.
 func FindBooterStatuses(from db.Querier) ([]api.BooterStatus, error) {
-	return db.Collect(from, booterStatusesQuery, nil, func(scan func(...any) error) (b api.BooterStatus, err error) {
+	return db.Collect(from, booterStatusesQuery, nil, func(scan db.Scan) (b api.BooterStatus, err error) {
 		var name, networks, document string
-		var seen int64
+		var seen time.Time
 		if err := scan(&name, &networks, &document, &seen); err != nil {
 			return b, err
 		}
@@ -141,7 +142,7 @@ func FindBooterStatuses(from db.Querier) ([]api.BooterStatus, error) {
 			if err := json.Unmarshal([]byte(document), &b); err != nil {
 				return b, fmt.Errorf("decoding the status of booter %s: %w", name, err)
 			}
-			b.LastSeen = new(db.FromMicros(seen))
+			b.LastSeen = &seen
 		}
 		b.Booter = name
 		err = json.Unmarshal([]byte(networks), &b.Networks)
@@ -164,8 +165,11 @@ func FindBootPolicy(from db.Querier) (api.BootPolicy, error) {
 	var document string
 	var seq int64
 	found, err := from.Get(getPolicyQuery, nil, &document, &seq)
-	if err != nil || !found {
+	if err != nil {
 		return p, err
+	}
+	if !found {
+		return p, nil
 	}
 	p = api.BootPolicy{}
 	if err := json.Unmarshal([]byte(document), &p); err != nil {

@@ -7,16 +7,8 @@ import (
 	"muster.internal/internal/control/db"
 )
 
-var disksInServiceQuery = db.DefineLookup("disks/in-service", `SELECT `+NodeNameOf("disks.node_id")+`, `+DiskColumns+`
+var disksInServiceQuery = db.DefineLookup("disks/in-service", `SELECT `+NodeNameOf("disks.node_id")+` AS node_name, `+DiskColumns+`
 FROM disks WHERE identity IN %s AND state = 'in_service' ORDER BY node_id`)
-
-// ScanNamedDisk reads a row of a node's name and DiskColumns.
-func ScanNamedDisk(scan func(...any) error) (api.NodeDisk, error) {
-	var node string
-	d, err := ScanNodeDisk(db.WithColumns(scan, &node))
-	d.NodeName = node
-	return d, err
-}
 
 // FindNodeDisks returns a node's current and former disks, oldest first.
 func FindNodeDisks(from db.Querier, nodeID string) ([]api.NodeDisk, error) {
@@ -26,28 +18,28 @@ func FindNodeDisks(from db.Querier, nodeID string) ([]api.NodeDisk, error) {
 // DisksInService holds disks that are in service anywhere in the fleet, by identity.
 type DisksInService map[string][]api.NodeDisk
 
-// A BatchQuerier is a transaction of either kind.
+// A BatchQuerier runs batch queries. Both write transactions and reads implement it.
 type BatchQuerier interface {
-	EachBatch(q *db.BatchQuery, keys []any, f func(scan func(...any) error) error) error
+	EachBatch(q *db.BatchQuery, keys []any, f func(scan db.Scan) error) error
 }
 
-// FindDisksInService returns the disks in service whose identity one of attached answers to.
+// FindDisksInService returns the disks that are in service anywhere in the fleet under an identity of
+// one of the attached disks.
 func FindDisksInService(from BatchQuerier, attached ...api.Disk) (DisksInService, error) {
 	var identities []string
 	for _, d := range attached {
 		identities = append(identities, d.Identities()...)
 	}
 	all := DisksInService{}
-	err := from.EachBatch(disksInServiceQuery, db.ColumnOf(identities, func(id string) string { return id }), func(scan func(...any) error) error {
-		d, err := ScanNamedDisk(scan)
+	err := from.EachBatch(disksInServiceQuery, db.ColumnOf(identities, func(id string) string { return id }), func(scan db.Scan) error {
+		d, err := ScanNodeDisk(scan)
 		all[d.Disk.Identity()] = append(all[d.Disk.Identity()], d)
 		return err
 	})
 	return all, err
 }
 
-// Elsewhere returns the record of an attached disk that is in service on a node other than
-// nodeID.
+// Elsewhere returns the record of the attached disk d if d is in service on a node other than nodeID.
 func (all DisksInService) Elsewhere(d api.Disk, nodeID string) (api.NodeDisk, bool) {
 	for _, identity := range d.Identities() {
 		for _, k := range all[identity] {
@@ -59,8 +51,8 @@ func (all DisksInService) Elsewhere(d api.Disk, nodeID string) (api.NodeDisk, bo
 	return api.NodeDisk{}, false
 }
 
-// DescribeMisplaced returns the owner of disk k, which was found in another machine, and
-// the next step.
+// DescribeMisplaced returns a message about disk k, which was found in another machine. The message
+// names the node that owns the disk, and the next step.
 func DescribeMisplaced(k api.NodeDisk) string {
 	node := api.NodeTitle(k.NodeID, k.NodeName, "")
 	whose := fmt.Sprintf("it is still in service on node %s, as disk %s", node, k.Title())

@@ -89,6 +89,7 @@ type Registration struct {
 	StoredEvidence string // last stored hardware identifiers, for change detection
 }
 
+// rowValues returns the values of registrationColumns.
 func (r *Registration) rowValues() ([]any, error) {
 	var encodeErr error
 	text := func(v any) string {
@@ -102,14 +103,14 @@ func (r *Registration) rowValues() ([]any, error) {
 	if r.DiskLayout != nil {
 		layout = text(r.DiskLayout)
 	}
-	pi := ImageRefOrZero(r.AssignedImage)
+	image := ImageRefOrZero(r.AssignedImage)
 	return []any{
 		r.ServerUUID, r.rev, string(r.State), string(r.EnrollmentMethod), r.Hostname, r.Manufacturer, r.Product, r.Serial, text(r.MACs), r.NodeID,
-		db.Micros(r.RegisteredAt), db.Micros(r.LastSeen), db.NullableMicros(r.ApprovedAt), db.NullableMicros(r.RefreshedAt),
-		nilIfEmpty(r.CodeHash), db.NullableMicros(r.ApprovalCodeExpires), nilIfEmpty(r.UsedCodeHash), nilIfEmpty(r.PollHash), r.BoundKeyID, string(r.CredentialState),
+		r.RegisteredAt, r.LastSeen, r.ApprovedAt, r.RefreshedAt,
+		nilIfEmpty(r.CodeHash), r.ApprovalCodeExpires, nilIfEmpty(r.UsedCodeHash), nilIfEmpty(r.PollHash), r.BoundKeyID, string(r.CredentialState),
 		r.AnnouncedMAC, r.SessionID, r.SourceAddress, r.AnnouncedKey,
-		r.SetupAttempt, db.NullableMicros(r.SetupDeadline), string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
-		pi.Name, pi.Digest, layout, db.NullableMicros(r.SurveyedAt), r.SurveySession, text(r.Disks),
+		r.SetupAttempt, r.SetupDeadline, string(r.BundleState), r.OperationID, r.LastSetupError, r.SetupSession, r.SetupKey, r.ProofHash,
+		image.Name, image.Digest, layout, r.SurveyedAt, r.SurveySession, text(r.Disks),
 		r.ConsolePort, r.ConsolePin, text(r.Conflicts), r.AgentVersion, r.Seq, r.wasDisabled,
 		r.Bus.Booter, r.Bus.Run, r.Bus.Seq, r.Bus.EndReason, r.SurveyError, r.ReportedHostname, text(r.Warnings),
 	}, encodeErr
@@ -122,67 +123,50 @@ func nilIfEmpty(b []byte) any {
 	return b
 }
 
-func scanRegistration(scan func(...any) error) (*Registration, error) {
+func scanRegistration(scan db.Scan) (*Registration, error) {
 	r := new(Registration)
-	var macs, disks, conflicts, warnings, piName, piDigest string
-	var registered, seen int64
-	var approved, refreshed, code, deadline, surveyed *int64
-	var layout *string
+	var imageName, imageDigest string
 	err := scan(
-		&r.ServerUUID, &r.rev, &r.State, &r.EnrollmentMethod, &r.Hostname, &r.Manufacturer, &r.Product, &r.Serial, &macs, &r.NodeID,
-		&registered, &seen, &approved, &refreshed,
-		&r.CodeHash, &code, &r.UsedCodeHash, &r.PollHash, &r.BoundKeyID, &r.CredentialState,
+		&r.ServerUUID, &r.rev, &r.State, &r.EnrollmentMethod, &r.Hostname, &r.Manufacturer, &r.Product, &r.Serial, db.JSON(&r.MACs), &r.NodeID,
+		&r.RegisteredAt, &r.LastSeen, &r.ApprovedAt, &r.RefreshedAt,
+		&r.CodeHash, &r.ApprovalCodeExpires, &r.UsedCodeHash, &r.PollHash, &r.BoundKeyID, &r.CredentialState,
 		&r.AnnouncedMAC, &r.SessionID, &r.SourceAddress, &r.AnnouncedKey,
-		&r.SetupAttempt, &deadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
-		&piName, &piDigest, &layout, &surveyed, &r.SurveySession, &disks,
-		&r.ConsolePort, &r.ConsolePin, &conflicts, &r.AgentVersion, &r.Seq, &r.wasDisabled,
-		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError, &r.ReportedHostname, &warnings,
+		&r.SetupAttempt, &r.SetupDeadline, &r.BundleState, &r.OperationID, &r.LastSetupError, &r.SetupSession, &r.SetupKey, &r.ProofHash,
+		&imageName, &imageDigest, db.JSON(&r.DiskLayout), &r.SurveyedAt, &r.SurveySession, db.JSON(&r.Disks),
+		&r.ConsolePort, &r.ConsolePin, db.JSON(&r.Conflicts), &r.AgentVersion, &r.Seq, &r.wasDisabled,
+		&r.Bus.Booter, &r.Bus.Run, &r.Bus.Seq, &r.Bus.EndReason, &r.SurveyError, &r.ReportedHostname, db.JSON(&r.Warnings),
 	)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("registration %s: %w", r.ServerUUID, err)
 	}
-	r.RegisteredAt, r.LastSeen = db.FromMicros(registered), db.FromMicros(seen)
-	r.ApprovedAt, r.RefreshedAt, r.ApprovalCodeExpires = db.FromNullableMicros(approved), db.FromNullableMicros(refreshed), db.FromNullableMicros(code)
-	r.SetupDeadline, r.SurveyedAt = db.FromNullableMicros(deadline), db.FromNullableMicros(surveyed)
-	r.AssignedImage = imageRefOrNil(piName, piDigest)
+	r.AssignedImage = imageRefOrNil(imageName, imageDigest)
 	r.BundleTaken = r.BundleState == lifecycle.BundleTaken
 	r.Booter, r.DisconnectReason = r.Bus.Booter, r.UnreachableReason()
-	for _, d := range []struct {
-		text string
-		into any
-	}{{macs, &r.MACs}, {disks, &r.Disks}, {conflicts, &r.Conflicts}, {warnings, &r.Warnings}} {
-		if err := json.Unmarshal([]byte(d.text), d.into); err != nil {
-			return nil, fmt.Errorf("registration %s: %w", r.ServerUUID, err)
-		}
-	}
-	if layout != nil {
-		if err := json.Unmarshal([]byte(*layout), &r.DiskLayout); err != nil {
-			return nil, fmt.Errorf("registration %s: disk layout: %w", r.ServerUUID, err)
-		}
-	}
-	r.StoredEvidence, r.admitted = r.evidenceText(), r.NodeID != "" || r.State == api.SettingUp
+	r.StoredEvidence = r.evidenceText()
+	r.admitted = r.NodeID != "" || r.State == api.SettingUp
 	return r, nil
 }
 
 // FindRegistrationEitherOrder returns the registration for a UUID in either byte order, or nil.
 func FindRegistrationEitherOrder(from db.Querier, uuid string) (*Registration, error) {
 	r, err := FindRegistration(from, uuid)
-	if other := api.SwapUUID(uuid); err == nil && r == nil && other != uuid {
+	if err != nil {
+		return nil, err
+	}
+	if other := api.SwapUUID(uuid); r == nil && other != uuid {
 		return FindRegistration(from, other)
 	}
-	return r, err
+	return r, nil
 }
 
 // FindRegistration returns the registration with exactly this UUID, or nil.
-func FindRegistration(from db.Querier, uuid string) (r *Registration, err error) {
-	err = from.Each(getRegistrationQuery, []any{uuid}, func(scan func(...any) error) error {
-		r, err = scanRegistration(scan)
-		return err
-	})
+func FindRegistration(from db.Querier, uuid string) (*Registration, error) {
+	r, _, err := db.CollectOne(from, getRegistrationQuery, []any{uuid}, scanRegistration)
 	return r, err
 }
 
-// PutRegistration inserts a new registration, or updates the revision that was read.
+// PutRegistration inserts a new registration, or updates the revision that was read. prev is the state
+// in which the registration is currently stored.
 func (t *Tx) PutRegistration(r *Registration, prev api.RegistrationState) error {
 	if err := t.saveEvidence(r); err != nil {
 		return err
@@ -281,8 +265,11 @@ func RegistrationNotFound(uuid string) error {
 // kept until the next approval. It is idempotent.
 func (t *Tx) EndWithReason(m *Machine, e api.Event, f lifecycle.Facts, reason string) error {
 	next, changed, err := m.Transition(e, f)
-	if err != nil || !changed {
+	if err != nil {
 		return err
+	}
+	if !changed {
+		return nil
 	}
 	d := db.Detail{"from": m.StoredState, "to": next.Registration}
 	if reason != "" {
@@ -325,13 +312,14 @@ func (s *Store) FindAllRegistrations(from db.Querier) (all []api.Registration, e
 	if err := from.Each(allTombstonesQuery, nil, expunged.add); err != nil {
 		return nil, err
 	}
-	err = from.Each(allRegistrationsQuery, nil, func(scan func(...any) error) error {
+	err = from.Each(allRegistrationsQuery, nil, func(scan db.Scan) error {
 		r, err := scanRegistration(scan)
-		if err == nil {
-			r.Tombstone = expunged[r.ServerUUID]
-			all = append(all, s.PublicRegistration(r))
+		if err != nil {
+			return err
 		}
-		return err
+		r.Tombstone = expunged[r.ServerUUID]
+		all = append(all, s.PublicRegistration(r))
+		return nil
 	})
 	return all, err
 }

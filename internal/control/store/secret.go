@@ -7,7 +7,7 @@ import (
 )
 
 var (
-	getSecretQuery = db.Define("secrets/get", `SELECT version, set_at, set_by, sealed FROM secrets WHERE name = $1`)
+	getSecretQuery = db.Define("secrets/get", `SELECT sealed, version, set_at, set_by FROM secrets WHERE name = $1`)
 
 	addSecretUseQuery   = db.Define("secret-uses/add", `INSERT INTO secret_uses (node_id, name) VALUES ($1, $2)`)
 	dropSecretUsesQuery = db.Define("secret-uses/drop", `DELETE FROM secret_uses WHERE node_id = $1`)
@@ -25,9 +25,8 @@ SELECT v.name, v.version FROM secret_versions v WHERE NOT EXISTS (
 // FindSecret returns a secret and its encrypted value. The version is 0 if it does not
 // exist.
 func FindSecret(from db.Querier, name string) (x api.Secret, sealed []byte, err error) {
-	var at int64
-	_, err = from.Get(getSecretQuery, []any{name}, &x.Version, &at, &x.SetBy, &sealed)
-	x.Name, x.SetAt = name, db.FromMicros(at)
+	x.Name = name
+	_, err = from.Get(getSecretQuery, []any{name}, &sealed, db.Fields(&x))
 	return x, sealed, err
 }
 
@@ -35,9 +34,11 @@ func FindSecret(from db.Querier, name string) (x api.Secret, sealed []byte, err 
 // reported to its author instead of failing across the fleet.
 func CheckSecretsExist(from db.Querier, names []string) error {
 	for _, name := range names {
-		if x, _, err := FindSecret(from, name); err != nil {
+		x, _, err := FindSecret(from, name)
+		if err != nil {
 			return err
-		} else if x.Version == 0 {
+		}
+		if x.Version == 0 {
 			return api.Invalid("resources", "a template refers to secret %s, which does not exist; run muster secret set %[1]s", name)
 		}
 	}
@@ -58,7 +59,7 @@ func (s SecretVersionSet) add(versions map[string]int64) {
 // FindSecretVersions runs a query for the names and versions of secrets.
 func FindSecretVersions(from db.Querier, q *db.Query, args ...any) (SecretVersionSet, error) {
 	all := SecretVersionSet{}
-	err := from.Each(q, args, func(scan func(...any) error) error {
+	err := from.Each(q, args, func(scan db.Scan) error {
 		var v resource.SecretVersion
 		err := scan(&v.Name, &v.Version)
 		all[v] = true
@@ -99,10 +100,15 @@ func (t *Tx) PruneSecretVersionsFor(b *api.Blueprint) error {
 	return t.pruneSecretVersions(func() (*api.Blueprint, error) { return b, nil })
 }
 
+// pruneSecretVersions implements PruneSecretVersions. It calls target only if there may be something
+// to delete.
 func (t *Tx) pruneSecretVersions(target func() (*api.Blueprint, error)) error {
 	unused, err := FindSecretVersions(t, unpinnedSecretVersionsQuery)
-	if err != nil || len(unused) == 0 {
+	if err != nil {
 		return err
+	}
+	if len(unused) == 0 {
+		return nil
 	}
 	b, err := target()
 	if err != nil {
@@ -134,6 +140,7 @@ func (t *Tx) saveSecretUses(nodeID string, d *resource.Declaration) error {
 	if err := t.noteSecretsHeld(nodeID, d); err != nil {
 		return err
 	}
+	// Start with the node's previous pins, and take out those that d still has. The rest are released.
 	released, err := FindSecretVersions(t, nodeSecretPinsQuery, nodeID)
 	if err != nil {
 		return err
