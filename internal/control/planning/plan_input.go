@@ -276,13 +276,13 @@ func (f *FleetReader) loadNodes(r *nodeScope, b *api.Blueprint) ([]FleetNode, er
 	}
 	at := make(map[string]int, size) // index by node ID
 	all := slices.Grow([]FleetNode(nil), size)
-	add := func(scan func(...any) error) error {
+	add := func(scan db.Scan) error {
 		n, err := store.ScanNode(scan)
 		at[n.ID] = len(all)
 		all = append(all, FleetNode{Node: n})
 		return err
 	}
-	if err := r.Each(fleetNodesQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetNodesQuery, nil, func(scan db.Scan) error {
 		var policySeq int64
 		if err := add(func(columns ...any) error { return scan(append(columns, &policySeq)...) }); err != nil {
 			return err
@@ -325,7 +325,7 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 			indexByUUID[all[i].ServerUUID] = i
 		}
 	}
-	if err := r.Each(fleetAddressesQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetAddressesQuery, nil, func(scan db.Scan) error {
 		var mac, uuid, address string
 		err := scan(&mac, &uuid, &address)
 		i, exists := indexByUUID[uuid]
@@ -349,11 +349,11 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		all[i].InitrdOnlyImage = images[uuid]
 	}
 	var outdated []int
-	if err := r.Each(fleetRegistrationsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetRegistrationsQuery, nil, func(scan db.Scan) error {
 		var uuid, source string
 		var state api.RegistrationState
 		var rev int64
-		var refreshed *int64
+		var refreshed *time.Time
 		var layout *string
 		if err := scan(&uuid, &state, &rev, &source, &refreshed, &layout); err != nil {
 			return err
@@ -364,7 +364,7 @@ func (f *FleetReader) loadRegistrations(r *nodeScope, all []FleetNode) error {
 		}
 		n := &all[i]
 		n.Registration, n.SourceAddress = state, source
-		n.HasInventory = refreshed != nil && !db.FromMicros(*refreshed).Before(n.CreatedAt)
+		n.HasInventory = refreshed != nil && !refreshed.Before(n.CreatedAt)
 		k := f.cacheFor(n.ID)
 		if k.registrationRev == rev {
 			return nil
@@ -441,7 +441,7 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 			all[i].KeyHolder = h.State == api.HolderAllowed
 		}
 	}
-	if err := r.Each(fleetHoldsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetHoldsQuery, nil, func(scan db.Scan) error {
 		var id string
 		var generation int64
 		err := scan(&id, &generation)
@@ -452,12 +452,12 @@ func loadExceptions(r *db.ReadTx, all []FleetNode, at map[string]int) error {
 	}); err != nil {
 		return err
 	}
-	if err := r.Each(fleetFaultsQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetFaultsQuery, nil, func(scan db.Scan) error {
 		var id string
-		var micros int64
-		err := scan(&id, &micros)
+		var since time.Time
+		err := scan(&id, &since)
 		i, exists := at[id]
-		if since := db.FromMicros(micros); exists && (all[i].FaultySince.IsZero() || since.Before(all[i].FaultySince)) {
+		if exists && (all[i].FaultySince.IsZero() || since.Before(all[i].FaultySince)) {
 			all[i].FaultySince = since
 		}
 		return err
@@ -498,14 +498,13 @@ func (f *FleetReader) loadDisks(r *nodeScope, all []FleetNode, at map[string]int
 			all[i].Disks = append(all[i].Disks, d)
 		}
 	}
-	if err := r.Each(fleetDisksQuery, nil, func(scan func(...any) error) error {
+	if err := r.Each(fleetDisksQuery, nil, func(scan db.Scan) error {
 		var d api.NodeDisk
 		var labels string
-		var missing *int64
-		if err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &missing, &d.ReplacedBy, &d.Encrypted); err != nil {
+		if err := scan(&d.ID, &d.NodeID, &d.Policy, &d.State, &labels, &d.Member, &d.MissingSince, &d.ReplacedBy, &d.Encrypted); err != nil {
 			return err
 		}
-		seen[d.ID], d.MissingSince = true, db.FromNullableMicros(missing)
+		seen[d.ID] = true
 		old, read := f.disks[d.ID]
 		if !read {
 			toLoad = append(toLoad, d.ID)

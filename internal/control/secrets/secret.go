@@ -58,7 +58,7 @@ func findSecretUses(from db.Querier, maxNodes int, all ...*api.Secret) error {
 				x.Modules = append(x.Modules, v.Name)
 			}
 		}
-		if err := from.Each(secretUsersQuery, []any{x.Name, maxNodes + 1}, func(scan func(...any) error) error {
+		if err := from.Each(secretUsersQuery, []any{x.Name, maxNodes + 1}, func(scan db.Scan) error {
 			if x.MoreNodes = len(x.Nodes) == maxNodes; x.MoreNodes {
 				return nil
 			}
@@ -147,7 +147,7 @@ func (s *Service) Secrets(ctx context.Context, f api.SecretFilter) (page api.Pag
 		maxNodes = allNodes
 	}
 	err = s.Snapshot(ctx, "listing secrets", func(r *db.ReadTx) error {
-		if page, err = db.ReadPage(r, q, scanSecret); err != nil {
+		if page, err = db.ReadPage(r, q, db.Row[api.Secret]); err != nil {
 			return err
 		}
 		found := make([]*api.Secret, len(page.Items))
@@ -160,13 +160,6 @@ func (s *Service) Secrets(ctx context.Context, f api.SecretFilter) (page api.Pag
 		return findSecretUses(r, maxNodes, found...)
 	})
 	return page, err
-}
-
-func scanSecret(scan func(...any) error) (x api.Secret, err error) {
-	var at int64
-	err = scan(&x.Name, &x.Version, &at, &x.SetBy)
-	x.SetAt = db.FromMicros(at)
-	return x, err
 }
 
 // RemoveSecret deletes a secret with all its versions. It fails if a module, node or
@@ -319,7 +312,7 @@ func PutSecret(t *store.Tx, x *api.Secret, value string) error {
 		return err
 	}
 	x.Version, x.SetAt, x.SetBy = x.Version+1, t.Now, t.Caller.String()
-	if _, err := t.Exec(putSecretQuery, x.Name, x.Version, sealed, db.Micros(t.Now), x.SetBy, first, digests); err != nil {
+	if _, err := t.Exec(putSecretQuery, x.Name, x.Version, sealed, t.Now, x.SetBy, first, digests); err != nil {
 		return err
 	}
 	_, err = t.Audit(ActionSetSecret, "secret/"+x.Name, db.Detail{"version": x.Version, "nodes": len(x.Nodes)})

@@ -3,7 +3,6 @@ package store
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -15,7 +14,10 @@ import (
 
 var (
 	disksOfNodeQuery = db.Define("disks/node", `
-SELECT disk_id, identity, policy, state, missing_since FROM disks WHERE node_id = $1 ORDER BY created_at, disk_id`)
+SELECT disk_id AS id, identity, policy, state, missing_since
+FROM disks
+WHERE node_id = $1
+ORDER BY created_at, disk_id`)
 	addDiskQuery = db.Define("disks/add", `
 INSERT INTO disks (disk_id, node_id, identity, document, policy, state, created_at, seq, member, encrypted)
 VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10)`)
@@ -29,9 +31,9 @@ UPDATE disks SET policy = $2, state = $3, seq = $4 WHERE disk_id = $1 AND policy
 type Disk struct {
 	ID           string // empty if not adopted
 	Identity     string
-	planned      *api.Disk
-	ToAdopt      *api.Disk // set if it is being adopted now, under the ID in the next field
-	NextID       string
+	planned      *api.Disk  // set if the setup plan uses the disk
+	ToAdopt      *api.Disk  // set if this transaction adopts the disk
+	NextID       string     // the ID to adopt it under; if empty, a new ID is generated
 	MissingSince *time.Time // when it went missing
 	Policy       api.DiskPolicy
 	State        api.DiskState
@@ -41,34 +43,29 @@ type Disk struct {
 // disks of the setup plan.
 func FindDisks(from db.Querier, nodeID string, plan *api.SetupPlan) ([]*Disk, error) {
 	var ds []*Disk
-	at := map[string]*Disk{}
+	byIdentity := map[string]*Disk{}
 	if nodeID != "" {
-		if err := from.Each(disksOfNodeQuery, []any{nodeID}, func(scan func(...any) error) error {
-			d := new(Disk)
-			var missing *int64
-			if err := scan(&d.ID, &d.Identity, &d.Policy, &d.State, &missing); err != nil {
-				return err
-			}
-			d.MissingSince = db.FromNullableMicros(missing)
-			if old := at[d.Identity]; old != nil {
-				*old = *d // adopted again: the newer row supersedes the older
-				return nil
-			}
-			at[d.Identity] = d
-			ds = append(ds, d)
-			return nil
-		}); err != nil {
+		stored, err := db.Select[Disk](from, disksOfNodeQuery, nodeID)
+		if err != nil {
 			return nil, err
+		}
+		for _, d := range stored {
+			if old := byIdentity[d.Identity]; old != nil {
+				*old = d // adopted again: the newer row supersedes the older
+				continue
+			}
+			byIdentity[d.Identity] = &d
+			ds = append(ds, &d)
 		}
 	}
 	if plan == nil {
 		return ds, nil
 	}
 	for _, m := range plan.Members() {
-		d := at[m.Identity()]
+		d := byIdentity[m.Identity()]
 		if d == nil {
 			d = &Disk{Identity: m.Identity()}
-			at[d.Identity] = d
+			byIdentity[d.Identity] = d
 			ds = append(ds, d)
 		}
 		d.planned = &m
@@ -88,7 +85,8 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 		if to.Policy == d.Policy && to.State == d.State {
 			continue
 		}
-		if d.State == api.DiskInService || d.ID != "" && to.State != api.DiskInService {
+		keepsRow := d.State == api.DiskInService || (d.ID != "" && to.State != api.DiskInService)
+		if keepsRow {
 			if err := t.UpdateOne(setDiskQuery, d.ID, string(to.Policy), string(to.State), seq, string(d.Policy), string(d.State)); err != nil {
 				return err
 			}
@@ -96,27 +94,7 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 			changed = true
 			continue
 		}
-		adopted := cmp.Or(d.ToAdopt, d.planned)
-		if adopted == nil || m.Node.ID == "" {
-			return fmt.Errorf("machine %s: cannot adopt a disk that is in no plan or has no node", m.Registration.ServerUUID)
-		}
-		document, err := json.Marshal(adopted.WithIdentity(d.Identity))
-		if err != nil {
-			return err
-		}
-		id := d.NextID
-		if id == "" {
-			id, err = t.Store.NewUUID(t.Now.UnixMilli())
-		}
-		if err != nil {
-			return err
-		}
-		policy, err := FindQuorumPolicy(t)
-		if err != nil {
-			return err
-		}
-		d.ID, d.Policy, d.State = id, to.Policy, to.State
-		if _, err := t.Exec(addDiskQuery, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State), db.Micros(t.Now), seq, d.ToAdopt == nil, d.ToAdopt != nil && policy.Enabled); err != nil {
+		if err := t.addDisk(m, d, to, seq); err != nil {
 			return err
 		}
 	}
@@ -129,36 +107,59 @@ func (t *Tx) PutDisks(m *Machine, next lifecycle.State, seq int64) error {
 	return t.syncClaims(m.Node.ID)
 }
 
-const DiskColumns = `disk_id, node_id, document, policy, state, created_at, labels, member, missing_since, replaced_by, replaces, encrypted`
+// addDisk inserts the row of a disk that the machine's node adopts, and gives d its new ID and the
+// state to.
+func (t *Tx) addDisk(m *Machine, d *Disk, to lifecycle.Disk, seq int64) error {
+	adopted := cmp.Or(d.ToAdopt, d.planned)
+	if adopted == nil || m.Node.ID == "" {
+		return fmt.Errorf("machine %s: cannot adopt a disk that is in no plan or has no node", m.Registration.ServerUUID)
+	}
+	document, err := json.Marshal(adopted.WithIdentity(d.Identity))
+	if err != nil {
+		return err
+	}
+	id := d.NextID
+	if id == "" {
+		if id, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
+			return err
+		}
+	}
+	policy, err := FindQuorumPolicy(t)
+	if err != nil {
+		return err
+	}
+	d.ID, d.Policy, d.State = id, to.Policy, to.State
+	isPoolMember := d.ToAdopt == nil // the disks of the setup plan form the pool
+	isEncrypted := !isPoolMember && policy.Enabled
+	_, err = t.Exec(addDiskQuery, id, m.Node.ID, d.Identity, string(document), string(d.Policy), string(d.State),
+		t.Now, seq, isPoolMember, isEncrypted)
+	return err
+}
+
+// DiskColumns are the columns that ScanNodeDisk reads.
+const DiskColumns = `disk_id AS id, node_id, document AS disk, policy, state, created_at, labels, member, missing_since,
+ replaced_by, replaces, encrypted`
 
 // FindDiskByID returns a disk, or a not-found error.
-func FindDiskByID(from db.Querier, diskID string) (d api.NodeDisk, err error) {
-	found := false
-	err = from.Each(diskByIDQuery, []any{diskID}, func(scan func(...any) error) (err error) {
-		found = true
-		d, err = ScanNodeDisk(scan)
-		return err
-	})
-	if err == nil && !found {
-		err = api.Problemf(api.CodeNotFound, "there is no disk %.64q", diskID)
+func FindDiskByID(from db.Querier, diskID string) (api.NodeDisk, error) {
+	d, found, err := db.CollectOne(from, diskByIDQuery, []any{diskID}, ScanNodeDisk)
+	if err != nil {
+		return d, err
 	}
-	return d, err
+	if !found {
+		return d, api.Problemf(api.CodeNotFound, "there is no disk %.64q", diskID)
+	}
+	return d, nil
 }
 
 // ScanNodeDisk reads a row of DiskColumns.
-func ScanNodeDisk(scan func(...any) error) (d api.NodeDisk, err error) {
-	var document, labels, insteadOf string
-	var created int64
-	var missing *int64
-	if err := scan(&d.ID, &d.NodeID, &document, &d.Policy, &d.State, &created, &labels, &d.Member, &missing, &d.ReplacedBy, &insteadOf, &d.Encrypted); err != nil {
-		return d, err
-	}
-	d.CreatedAt, d.Encrypted = db.FromMicros(created), d.Encrypted && !d.Member
-	if d.State == api.DiskInService {
-		d.MissingSince, d.Replaces = db.FromNullableMicros(missing), insteadOf
-	}
-	if err := errors.Join(json.Unmarshal([]byte(document), &d.Disk), json.Unmarshal([]byte(labels), &d.Labels)); err != nil {
+func ScanNodeDisk(scan db.Scan) (d api.NodeDisk, err error) {
+	if err := scan(db.Fields(&d)); err != nil {
 		return d, fmt.Errorf("disk %s: %w", d.ID, err)
+	}
+	d.Encrypted = d.Encrypted && !d.Member
+	if d.State != api.DiskInService {
+		d.MissingSince, d.Replaces = nil, ""
 	}
 	return d, nil
 }

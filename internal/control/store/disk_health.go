@@ -1,6 +1,8 @@
 package store
 
 import (
+	"time"
+
 	"muster.internal/api"
 	"muster.internal/internal/control/db"
 )
@@ -28,19 +30,19 @@ type DiskHealthRow struct {
 // DiskHealthRows holds rows of the table disk_health.
 type DiskHealthRows map[DiskKey]DiskHealthRow
 
-func (all DiskHealthRows) add(scan func(...any) error) error {
+func (all DiskHealthRows) add(scan db.Scan) error {
 	var k DiskKey
 	var row DiskHealthRow
-	var checked *int64
+	var checked *time.Time
 	err := scan(&k.NodeID, &k.Identity, &row.Slot, &row.Condition, &row.Reason, &checked, &row.Name)
 	if checked != nil {
-		row.CheckedAt = db.FromMicros(*checked)
+		row.CheckedAt = *checked
 	}
 	all[k] = row
 	return err
 }
 
-// Of returns the row of a node's disk. The health of a disk without one is unknown.
+// Of returns the health of a node's disk. If the disk has no row, its health is unknown.
 func (all DiskHealthRows) Of(nodeID string, d api.Disk) DiskHealthRow {
 	if row, found := all[DiskKey{nodeID, d.Identity()}]; found {
 		return row

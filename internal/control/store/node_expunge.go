@@ -11,10 +11,13 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-const selectTombstones = `SELECT server_uuid, at, set_by, reason, seq FROM tombstones`
+const selectTombstones = `SELECT server_uuid, at, set_by AS "by", reason, seq FROM tombstones`
 
 var (
-	getTombstoneQuery  = db.Define("tombstones/get", `SELECT node_id, at, set_by, reason, seq FROM tombstones WHERE server_uuid = $1`)
+	getTombstoneQuery = db.Define("tombstones/get", `
+SELECT node_id, at, set_by AS "by", reason, seq
+FROM tombstones
+WHERE server_uuid = $1`)
 	allTombstonesQuery = db.Define("tombstones/list", selectTombstones)
 	tombstonesQuery    = db.DefineLookup("tombstones/some", selectTombstones+` WHERE server_uuid IN %s`)
 	addTombstoneQuery  = db.Define("tombstones/add", `INSERT INTO tombstones (server_uuid, node_id, at, set_by, reason, seq) VALUES ($1, $2, $3, $4, $5, $6)`)
@@ -36,26 +39,18 @@ type Tombstone struct {
 
 // FindTombstone returns a machine's tombstone, or nil.
 func FindTombstone(from db.Querier, uuid string) (*Tombstone, error) {
-	var x Tombstone
-	var at int64
-	found, err := from.Get(getTombstoneQuery, []any{uuid}, &x.NodeID, &at, &x.By, &x.Reason, &x.Seq)
-	if err != nil || !found {
-		return nil, err
-	}
-	x.At = db.FromMicros(at)
-	return &x, nil
+	return db.OrNil(db.Get[Tombstone](from, getTombstoneQuery, uuid))
 }
 
 // tombstones holds tombstones by machine UUID.
 type tombstones map[string]*api.Expunged
 
 // add reads a row of selectTombstones.
-func (all tombstones) add(scan func(...any) error) error {
+func (all tombstones) add(scan db.Scan) error {
 	var uuid string
-	var at int64
 	x := new(api.Expunged)
-	err := scan(&uuid, &at, &x.By, &x.Reason, &x.Seq)
-	x.At, all[uuid] = db.FromMicros(at), x
+	err := scan(&uuid, db.Fields(x))
+	all[uuid] = x
 	return err
 }
 
@@ -88,7 +83,7 @@ func (t *Tx) saveTombstone(m *Machine, next lifecycle.State, seq int64) error {
 	switch {
 	case next.Tombstone == lifecycle.Tombstoned && m.Tombstone == nil:
 		m.Tombstone = &Tombstone{api.Expunged{At: t.Now, By: t.Caller.String(), Reason: m.ExpungeReason, Seq: seq}, m.Node.ID}
-		_, err := t.Exec(addTombstoneQuery, m.UUID, m.Node.ID, db.Micros(t.Now), t.Caller.String(), m.ExpungeReason, seq)
+		_, err := t.Exec(addTombstoneQuery, m.UUID, m.Node.ID, t.Now, t.Caller.String(), m.ExpungeReason, seq)
 		return err
 	case next.Tombstone == lifecycle.NoTombstone && m.Tombstone != nil:
 		m.Tombstone = nil
@@ -101,8 +96,11 @@ func (t *Tx) saveTombstone(m *Machine, next lifecycle.State, seq int64) error {
 // Its revoked keys stay revoked.
 func (t *Tx) Readmit(m *Machine) error {
 	next, changed, err := m.Transition(lifecycle.Readmit, lifecycle.Facts{})
-	if err != nil || !changed {
+	if err != nil {
 		return err
+	}
+	if !changed {
+		return nil
 	}
 	seq, err := t.Audit(string(lifecycle.Readmit), RegistrationSubject(m.UUID), db.Detail{"expunged_at": m.Tombstone.At, "expunged_by": m.Tombstone.By})
 	if err != nil {
@@ -117,30 +115,27 @@ func (t *Tx) Readmit(m *Machine) error {
 // BooterConfirmations reports, for each booter, whether it has followed the change feed
 // up to seq.
 func (s *Store) BooterConfirmations(from db.Querier, seq int64) ([]api.BooterConfirmation, error) {
-	cs := []api.BooterConfirmation{}
-	err := from.Each(booterPositionsQuery, nil, func(scan func(...any) error) error {
-		var name string
-		var at, last int64
-		if err := scan(&name, &at, &last); err != nil {
-			return err
+	return db.OrEmpty(db.Collect(from, booterPositionsQuery, nil, func(scan db.Scan) (c api.BooterConfirmation, err error) {
+		var followed int64
+		if err := scan(&c.Booter, &followed, &c.LastSeen); err != nil {
+			return c, err
 		}
-		seen := db.FromMicros(last)
-		if p, ok := s.Seen.BooterPosition(name); ok && (p.Seq > at || p.At.After(seen)) {
-			at, seen = p.Seq, p.At
+		// This replica may have a newer position that it has not flushed yet.
+		if p, ok := s.Seen.BooterPosition(c.Booter); ok && (p.Seq > followed || p.At.After(*c.LastSeen)) {
+			followed, c.LastSeen = p.Seq, &p.At
 		}
-		cs = append(cs, api.BooterConfirmation{Booter: name, Confirmed: at >= seq, LastSeen: &seen})
-		return nil
-	})
-	return cs, err
+		c.Confirmed = followed >= seq
+		return c, nil
+	}))
 }
 
-// CheckRepeatedExpunge handles a repeated expunge. It succeeds if the reason is the same,
-// since the first response may have been lost. A different reason would not be stored,
-// so the caller is told who expunged first. If a factory reset or deletion ended the
-// subject instead, it returns a conflict: the caller must not assume that the machine
-// is locked out.
+// CheckRepeatedExpunge answers a request to expunge a subject that is already expunged. It returns nil
+// if the reason is the same, since the first response may have been lost. A different reason would not
+// be stored, so it returns a conflict that says who expunged first. It also returns a conflict if a
+// factory reset or deletion ended the subject instead, because the caller must not assume that the
+// machine is locked out.
 func CheckRepeatedExpunge(t *Tx, e api.Event, subject, reason string) error {
-	var at int64
+	var at time.Time
 	var by, text string
 	found, err := t.Get(db.LastAuditEntryQuery, []any{subject, string(e)}, &at, &by, &text)
 	if err != nil {
@@ -148,16 +143,20 @@ func CheckRepeatedExpunge(t *Tx, e api.Event, subject, reason string) error {
 	}
 	label := strings.Replace(subject, "/", " ", 1)
 	if !found {
-		p := api.Problemf(api.CodeConflict, "%s was removed with its node or registration, without being expunged; nothing was changed, and its machine is not locked out; if the machine returns, expunge its new node", label)
+		p := api.Problemf(api.CodeConflict, "%s was removed with its node or registration, without being expunged; "+
+			"nothing was changed, and its machine is not locked out; if the machine returns, expunge its new node", label)
 		p.State = string(api.PolicyExpunged)
 		return p
 	}
 	var d struct{ Reason string }
-	if err := json.Unmarshal([]byte(text), &d); err != nil || d.Reason == reason {
+	if err := json.Unmarshal([]byte(text), &d); err != nil {
 		return err
 	}
+	if d.Reason == reason {
+		return nil
+	}
 	p := api.Problemf(api.CodeConflict, "%s was already expunged at %s by %s, for this reason: %s; nothing was changed",
-		label, db.FromMicros(at).Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))
+		label, at.Format(time.RFC3339), by, cmp.Or(d.Reason, "none was given"))
 	p.State = string(api.PolicyExpunged)
 	return p
 }
