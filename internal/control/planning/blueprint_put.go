@@ -47,7 +47,9 @@ func encodeBlueprint(from db.Querier, parent, b *api.Blueprint, report api.PlanR
 //
 // This is the only way to replace the target. Whoever produced b, it therefore checks here that b
 // gives up no data without consent, and starts no second copy of a placement that must not run twice.
-func putTarget(t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b encodedBlueprint) (e api.BlueprintEntry, seq int64, err error) {
+func putTarget(
+	t *store.Tx, prev api.BlueprintTarget, parent *api.Blueprint, b encodedBlueprint,
+) (e api.BlueprintEntry, seq int64, err error) {
 	if err := checkKeepsData(t, parent, b); err != nil {
 		return e, 0, err
 	}

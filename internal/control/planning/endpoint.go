@@ -45,10 +45,16 @@ func (s *Service) NodeEndpoints(ctx context.Context, selector string) ([]api.Nod
 		// other nodes cannot reach it. A tool on the same host can, so it serves as a fallback here.
 		address := cmp.Or(addresses[i].Addr, state.Nodes[i].ReservedAddress)
 		all = append(all, api.NodeEndpoint{
-			ID: n.ID, Hostname: n.Hostname, Serial: n.Serial, Address: address,
-			State: n.State, Policy: n.Policy, Held: n.Held,
+			ID:        n.ID,
+			Hostname:  n.Hostname,
+			Serial:    n.Serial,
+			Address:   address,
+			State:     n.State,
+			Policy:    n.Policy,
+			Held:      n.Held,
 			Connected: n.Link != nil && n.Link.Linked,
-			Labels:    n.Labels, Modules: modules[n.ID],
+			Labels:    n.Labels,
+			Modules:   modules[n.ID],
 		})
 	}
 	return all, nil

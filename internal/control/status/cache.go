@@ -18,25 +18,28 @@ import (
 const (
 	// smallFleet is the number of machines up to which a request waits for a current snapshot.
 	smallFleet = 1000
-	// CurrentFor is how long a snapshot is current if no change is noticed. Connections time
-	// out, and agents report to other replicas, without an entry in the change feed.
+	// CurrentFor is how long a snapshot counts as current if no change is noticed. It is limited
+	// because some changes leave no entry in the change feed: connections time out, and agents report
+	// to other replicas.
 	CurrentFor = time.Second
 
-	// A large fleet's snapshot is rebuilt in the background for statusKeepWarm after the last
-	// request, with pauses that keep this to about a tenth of the time. A request waits only if
-	// the snapshot is older than MaxStatusAge.
+	// A large fleet's snapshot is rebuilt in the background until statusKeepWarm has passed since the
+	// last request. The pause between builds is statusPauseFactor times as long as a build, within the
+	// bounds below. A request waits for a build only if the snapshot is older than MaxStatusAge.
 	statusKeepWarm    = 5 * time.Minute
 	MaxStatusAge      = time.Minute
 	minStatusPause    = 2 * time.Second
 	maxStatusPause    = 30 * time.Second
 	statusPauseFactor = 10
 
-	// maxStatusPatches limits the changes that one request applies to a large fleet's snapshot.
-	maxStatusPatches = 200
+	// maxOperatorChanges limits how many of the operators' changes one request applies to a large
+	// fleet's snapshot. Further changes appear with the next build.
+	maxOperatorChanges = 200
 )
 
-// A statusCache holds this replica's snapshot of the fleet, for people to read and to name machines by.
-// It is built on demand and shares nothing with the planning loop. It may lag, so no safety rule may rest on it.
+// A statusCache holds this replica's snapshot of the fleet, which serves the views for people and resolves
+// machines' names. The snapshot is built on demand and shares nothing with the planning loop. It may be
+// out of date, so no safety rule may depend on it.
 type statusCache struct {
 	service    *Service
 	SmallFleet int
@@ -45,61 +48,77 @@ type statusCache struct {
 	stop context.CancelFunc
 	work sync.WaitGroup
 
-	Building chan struct{} // a lock on the readers that a caller can stop waiting for
+	// Building is the lock that a build holds, and guards the two readers below. It is a channel, so that
+	// a caller can stop waiting for it.
+	Building chan struct{}
 	fleet    *planning.FleetReader
 	views    *registration.ViewReader
 
 	latest atomic.Pointer[cachedSnapshot] // nil until the first request
 
-	patching sync.Mutex // keeps concurrent requests from reading the same changes
+	updating sync.Mutex // keeps concurrent requests from applying the same changes of operators
 
+	// parts caches the views of the snapshot partsOf for operators with a selector; see Within.
 	partsMu sync.Mutex
 	partsOf *status.Snapshot
 	parts   map[*db.Limit]*status.Snapshot
 
 	mu         sync.Mutex
-	usedAt     time.Time
-	Refreshing bool
+	usedAt     time.Time // when a request last asked for the background refresh
+	Refreshing bool      // the background refresh is running
 }
 
-// A cachedSnapshot is immutable.
+// A cachedSnapshot is a snapshot with what the cache needs to judge its age. It is immutable.
 type cachedSnapshot struct {
 	*status.Snapshot
 	version   statusVersion // as of just before the snapshot was read
-	patchedTo int64         // change feed position up to which operators' changes are applied
-	took      time.Duration
-	slow      bool // the last two builds took too long for requests to wait for the next
+	updatedTo int64         // change feed position up to which operators' changes are applied
+	took      time.Duration // how long the snapshot took to build
+	slow      bool          // the last two builds took too long for requests to wait for the next
 }
 
-// maxAge returns up to which age the snapshot is served. A slow one is old when its build ends, and its
-// successor takes as long.
-func (k *cachedSnapshot) maxAge() time.Duration {
-	if k.slow {
-		return MaxStatusAge + 2*k.took
+// maxAge returns the age up to which the snapshot may be served. If builds are slow, it allows for two of
+// them: the snapshot is already one build old when it is ready, and the next build takes as long again.
+func (c *cachedSnapshot) maxAge() time.Duration {
+	if c.slow {
+		return MaxStatusAge + 2*c.took
 	}
 	return MaxStatusAge
 }
 
-// isBackground reports whether requests are served from the snapshot while the next is built.
-func (s *statusCache) isBackground(k *cachedSnapshot) bool { return k.Len() > s.SmallFleet || k.slow }
+// isBackground reports whether requests are served from the cached snapshot while the next snapshot is built in the
+// background. That is the case if the fleet is large, or builds are slow.
+func (s *statusCache) isBackground(cached *cachedSnapshot) bool {
+	return cached.Len() > s.SmallFleet || cached.slow
+}
 
 // A statusVersion holds counters of which at least one increases with every change that this
 // replica can notice cheaply.
 type statusVersion struct {
-	at                    time.Time
-	head                  int64
-	commits, links, plans uint64
+	at      time.Time // when the counters were read
+	head    int64     // position of the change feed
+	commits uint64    // commits by this replica
+	links   uint64    // changes of the agents' connections
+	plans   uint64    // plans made
 }
 
-// covers reports whether a snapshot read at version v is current for a request made at version o.
-func (v statusVersion) covers(o statusVersion) bool {
-	return v.head >= o.head && v.commits >= o.commits && v.links >= o.links && v.plans >= o.plans && o.at.Sub(v.at) < CurrentFor
+// covers reports whether a snapshot read at version v is current for a request made at version request.
+func (v statusVersion) covers(request statusVersion) bool {
+	hasAllWrites := v.head >= request.head && v.commits >= request.commits
+	hasAllEvents := v.links >= request.links && v.plans >= request.plans
+	return hasAllWrites && hasAllEvents && request.at.Sub(v.at) < CurrentFor
 }
 
 func newStatusCache(s *Service) *statusCache {
-	set := &statusCache{service: s, SmallFleet: smallFleet, Building: make(chan struct{}, 1), fleet: s.planning.NewFleetReader(), views: s.registration.NewViewReader()}
-	set.ctx, set.stop = context.WithCancel(context.Background())
-	return set
+	cache := &statusCache{
+		service:    s,
+		SmallFleet: smallFleet,
+		Building:   make(chan struct{}, 1),
+		fleet:      s.planning.NewFleetReader(),
+		views:      s.registration.NewViewReader(),
+	}
+	cache.ctx, cache.stop = context.WithCancel(context.Background())
+	return cache
 }
 
 // close stops the background refresh and waits for it.
@@ -117,7 +136,8 @@ func (s *statusCache) readVersion(ctx context.Context) (v statusVersion, err err
 	return v, err
 }
 
-// Get returns a snapshot that is as recent as api.StatusService promises.
+// Get returns a snapshot of the fleet. For a small fleet, the snapshot is current. For a large fleet, it
+// may be up to about MaxStatusAge old, but includes operators' recent changes to individual machines.
 func (s *statusCache) Get(ctx context.Context) (*status.Snapshot, error) {
 	cached := s.latest.Load()
 	if cached == nil || !s.isBackground(cached) || s.service.Now().Sub(cached.AsOf()).Abs() > cached.maxAge() {
@@ -125,14 +145,19 @@ func (s *statusCache) Get(ctx context.Context) (*status.Snapshot, error) {
 	}
 	s.keepWarm()
 	head, err := s.service.ChangeHead(ctx)
-	if err != nil || head <= cached.patchedTo {
+	if err != nil {
 		return cached.Snapshot, err
 	}
-	return s.patch(db.WithLimit(ctx, nil), head) // the result is shared
+	if head <= cached.updatedTo {
+		return cached.Snapshot, nil
+	}
+	// The updated snapshot is shared by all callers, so it is read without this caller's node limit.
+	return s.applyOperatorChanges(db.WithLimit(ctx, nil), head)
 }
 
-// Within returns the part of a snapshot that is within a limit, which may be nil. A part costs as much as the
-// fleet is large, so those of the last snapshot are kept.
+// Within returns the part of a snapshot that an operator with the given node limit may see. A nil limit
+// allows everything. Computing a part visits the whole fleet, so the parts of the most recently requested
+// snapshot are cached.
 func (s *statusCache) Within(snapshot *status.Snapshot, limit *db.Limit) *status.Snapshot {
 	if limit == nil {
 		return snapshot
@@ -161,17 +186,22 @@ func (s *statusCache) GetCurrent(ctx context.Context) (*status.Snapshot, error) 
 	return cached.Snapshot, nil
 }
 
-// getWithAudited returns a snapshot that includes every audited change. Unlike GetCurrent, it
-// does not rebuild for agents' reports, which never pause in a large fleet. Call Get first.
+// getWithAudited returns a snapshot that includes every audited change. Unlike GetCurrent, it does not
+// rebuild the snapshot merely for agents' reports, which arrive constantly in a large fleet. A snapshot
+// must already exist, so call Get first.
 func (s *statusCache) getWithAudited(ctx context.Context) (*status.Snapshot, error) {
 	head, err := s.service.ChangeHead(ctx)
-	if cached := s.latest.Load(); err != nil || head <= cached.version.head {
+	cached := s.latest.Load()
+	if err != nil {
 		return cached.Snapshot, err
+	}
+	if head <= cached.version.head {
+		return cached.Snapshot, nil
 	}
 	return s.GetCurrent(ctx)
 }
 
-// refresh rebuilds the snapshot unless it is current.
+// refresh returns a current snapshot, and builds one if necessary.
 func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 	want, err := s.readVersion(ctx)
 	if err != nil {
@@ -179,8 +209,8 @@ func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 	}
 	current := func() *cachedSnapshot {
 		// A snapshot from the future was read before the clock was set back.
-		if k := s.latest.Load(); k != nil && k.version.covers(want) && !k.version.at.After(s.service.Now()) {
-			return k
+		if cached := s.latest.Load(); cached != nil && cached.version.covers(want) && !cached.version.at.After(s.service.Now()) {
+			return cached
 		}
 		return nil
 	}
@@ -193,10 +223,13 @@ func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
+	// Another caller may have built a snapshot while this one waited for the lock.
 	if cached := current(); cached != nil {
 		return cached, nil
 	}
-	// The build outlives a caller that gives up, or a slow first build might never finish.
+
+	// The build uses the cache's context and not the caller's. Otherwise a slow first build might never
+	// finish, because each caller gives up before it ends.
 	began, next := time.Now(), new(cachedSnapshot)
 	if next.version, err = s.readVersion(s.ctx); err != nil {
 		return nil, err
@@ -204,8 +237,9 @@ func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 	if next.Snapshot, err = s.readSnapshot(s.ctx); err != nil {
 		return nil, err
 	}
-	next.patchedTo, next.took = next.version.head, time.Since(began)
-	// One slow build may be a passing stall, which must not leave a small fleet with an old status.
+	next.updatedTo, next.took = next.version.head, time.Since(began)
+	// Builds count as slow only after two in a row. A single slow build may be a passing stall, which must
+	// not make a small fleet's requests get an old snapshot.
 	if previous := s.latest.Load(); previous != nil && !s.service.Clock.Simulated() {
 		next.slow = min(previous.took, next.took) >= presence.MinDelay
 	}
@@ -213,16 +247,17 @@ func (s *statusCache) refresh(ctx context.Context) (*cachedSnapshot, error) {
 	return next, nil
 }
 
-// patch returns the latest snapshot after reading again the machines that operators have changed
-// up to a change feed position, so that they see their own changes without waiting for a build.
-func (s *statusCache) patch(ctx context.Context, head int64) (*status.Snapshot, error) {
-	s.patching.Lock()
-	defer s.patching.Unlock()
+// applyOperatorChanges updates the latest snapshot with the machines that operators have changed up to
+// position head of the change feed, and returns it. Operators thus see their own changes without waiting
+// for a full build.
+func (s *statusCache) applyOperatorChanges(ctx context.Context, head int64) (*status.Snapshot, error) {
+	s.updating.Lock()
+	defer s.updating.Unlock()
 	cached := s.latest.Load()
-	if head <= cached.patchedTo {
+	if head <= cached.updatedTo {
 		return cached.Snapshot, nil
 	}
-	ids, err := s.service.registration.ChangedByOperators(ctx, cached.patchedTo, head, maxStatusPatches)
+	ids, err := s.service.registration.ChangedByOperators(ctx, cached.updatedTo, head, maxOperatorChanges)
 	if err != nil {
 		return nil, err
 	}
@@ -236,10 +271,12 @@ func (s *statusCache) patch(ctx context.Context, head int64) (*status.Snapshot, 
 		if err != nil {
 			return nil, err
 		}
-		next.Snapshot, done[keys.ID] = next.Replace(keys.ID, records), true
+		next.Snapshot = next.Replace(keys.ID, records)
+		done[keys.ID] = true
 	}
-	next.patchedTo = head
-	s.latest.CompareAndSwap(cached, &next) // a build that has finished meanwhile is patched by the next request
+	next.updatedTo = head
+	// If a build has finished meanwhile, its snapshot stays, and the next request applies the changes to it.
+	s.latest.CompareAndSwap(cached, &next)
 	return next.Snapshot, nil
 }
 
@@ -254,9 +291,11 @@ func (s *statusCache) keepWarm() {
 	}
 }
 
+// refreshWhileUsed rebuilds the snapshot periodically, until no request has needed it for statusKeepWarm.
 func (s *statusCache) refreshWhileUsed() {
 	for s.stillUsed() {
-		ctxtime.Sleep(s.ctx, min(max(minStatusPause, statusPauseFactor*s.latest.Load().took), maxStatusPause))
+		pause := statusPauseFactor * s.latest.Load().took
+		ctxtime.Sleep(s.ctx, min(max(minStatusPause, pause), maxStatusPause))
 		err := safego.Call(func() error {
 			_, err := s.refresh(s.ctx)
 			return err
@@ -267,7 +306,8 @@ func (s *statusCache) refreshWhileUsed() {
 	}
 }
 
-// stillUsed reports whether the background refresh must continue, and records it if not.
+// stillUsed reports whether the background refresh must continue. If not, it clears s.Refreshing, so that
+// the next request starts the refresh again.
 func (s *statusCache) stillUsed() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -275,7 +315,7 @@ func (s *statusCache) stillUsed() bool {
 	return s.Refreshing
 }
 
-// FleetSnapshot returns the fleet's status, as recent as api.StatusService promises.
+// FleetSnapshot returns the cached snapshot of the fleet. api.StatusService says how recent it is.
 func (s *Service) FleetSnapshot(ctx context.Context) (*status.Snapshot, error) {
 	return s.cache.Get(ctx)
 }

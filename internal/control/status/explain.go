@@ -17,46 +17,52 @@ func (op Operations) Explain(ctx context.Context, kind api.Subject, id string) (
 		return op.explainModule(ctx, id)
 	}
 	if kind == api.SubjectMachine {
-		k, err := op.loadMachineInput(ctx, id)
+		facts, err := op.loadMachineInput(ctx, id)
 		if err != nil {
 			return api.Explanation{}, err
 		}
-		return explain.Machine(k), nil
+		return explain.Machine(facts), nil
 	}
-	k, err := op.loadFleetInput(ctx, kind, id)
+	facts, err := op.loadFleetInput(ctx, kind, id)
 	if err != nil {
 		return api.Explanation{}, err
 	}
+
+	// A fresh plan, which is not stored, shows what the planner would do next and what it waits for.
 	in, _, err := op.planning.ReadInput(ctx, false)
 	if err != nil {
 		return api.Explanation{}, err
 	}
-	_, k.Preview = planner.Plan(in)
-	k.Last = op.planning.LastRun()
-	if k.Fitness, err = op.loadFitness(ctx, k.Node.ServerUUID); err == nil && k.Fitness.Critical() != nil {
-		k.Budget, err = op.planning.Budget(ctx)
-	}
-	if err != nil {
+	_, facts.Preview = planner.Plan(in)
+	facts.Last = op.planning.LastRun()
+	if facts.Fitness, err = op.loadFitness(ctx, facts.Node.ServerUUID); err != nil {
 		return api.Explanation{}, err
 	}
-	if k.Target, _, err = op.planning.LoadTarget(ctx); err != nil {
+	if facts.Fitness.Critical() != nil {
+		if facts.Budget, err = op.planning.Budget(ctx); err != nil {
+			return api.Explanation{}, err
+		}
+	}
+	if facts.Target, _, err = op.planning.LoadTarget(ctx); err != nil {
 		return api.Explanation{}, err
 	}
-	if d, err := op.delivery.LoadDeclaration(ctx, k.Node.ID); err == nil { // many nodes have none
-		reported, _ := op.delivery.LoadReport(ctx, d.NodeID) // nor a report
-		k.Reverted, k.OwnResources = describeReverts(d, reported.Report), len(d.OwnResources())
-		k.Unapplied = reported.Report.Generation < d.Generation
-		k.Remedies = explain.Remedies(d.NodeID, reported.Report)
+	// Errors are ignored here, because many nodes have no declaration or no report.
+	if d, err := op.delivery.LoadDeclaration(ctx, facts.Node.ID); err == nil {
+		reported, _ := op.delivery.LoadReport(ctx, d.NodeID)
+		facts.Reverted, facts.OwnResources = describeReverts(d, reported.Report), len(d.OwnResources())
+		facts.Unapplied = reported.Report.Generation < d.Generation
+		facts.Remedies = explain.Remedies(d.NodeID, reported.Report)
 	}
-	if k.Power, err = op.power.KnownPower(ctx, k.Node.ServerUUID); err != nil {
+	if facts.Power, err = op.power.KnownPower(ctx, facts.Node.ServerUUID); err != nil {
 		return api.Explanation{}, err
 	}
-	if k.LastChange, err = op.planning.LastChange(ctx, kind, id); err != nil {
+	if facts.LastChange, err = op.planning.LastChange(ctx, kind, id); err != nil {
 		return api.Explanation{}, err
 	}
-	x := explain.Fleet(k)
+
+	x := explain.Fleet(facts)
 	if kind == api.SubjectNode {
-		err = op.addChoices(ctx, &x, k.Node.Node)
+		err = op.addChoices(ctx, &x, facts.Node.Node)
 	}
 	return x, err
 }
@@ -70,102 +76,112 @@ func describeReverts(d api.NodeDeclaration, r resource.Report) string {
 }
 
 // loadFleetInput loads the facts needed to explain a node, disk or placement.
-func (op Operations) loadFleetInput(ctx context.Context, kind api.Subject, id string) (k explain.FleetInput, err error) {
+func (op Operations) loadFleetInput(ctx context.Context, kind api.Subject, id string) (facts explain.FleetInput, err error) {
 	node := id
 	switch kind {
-	case api.SubjectNode:
+	case api.SubjectNode: // only the node is needed, which is loaded below
 	case api.SubjectDisk:
 		all, err := api.All(ctx, op.hardware.ListDisks, api.DiskFilter{Search: id})
 		if err != nil {
-			return k, err
+			return facts, err
 		}
 		for i := range all {
 			if all[i].ID == id {
-				k.Disk, node = &all[i], all[i].NodeID
+				facts.Disk, node = &all[i], all[i].NodeID
 			}
 		}
-		if k.Disk == nil {
-			return k, api.Problemf(api.CodeNotFound, "disk %.64q not found", id)
+		if facts.Disk == nil {
+			return facts, api.Problemf(api.CodeNotFound, "disk %.64q not found", id)
 		}
-		if k.OnDisk, err = api.All(ctx, op.planning.ListPlacements, api.PlacementFilter{Node: node}); err != nil {
-			return k, err
+		if facts.OnDisk, err = api.All(ctx, op.planning.ListPlacements, api.PlacementFilter{Node: node}); err != nil {
+			return facts, err
 		}
 	case api.SubjectPlacement:
 		p, err := op.Placement(ctx, id)
 		if err != nil {
-			return k, err
+			return facts, err
 		}
-		k.Placed, node = &p, p.NodeID
-		wanted, err := op.planning.DesiredModules(ctx)
+		facts.Placed, node = &p, p.NodeID
+		desired, err := op.planning.DesiredModules(ctx)
 		if err != nil {
-			return k, err
+			return facts, err
 		}
-		for _, m := range wanted {
+		for _, m := range desired {
 			if m.Name == p.Module {
-				k.DesiredVersion = m.Version
+				facts.DesiredVersion = m.Version
 			}
 		}
 	default:
-		return k, api.OneOf("kind", kind, api.Subjects)
+		return facts, api.OneOf("kind", kind, api.Subjects)
 	}
-	k.Node, err = op.Node(ctx, node)
-	return k, err
+	facts.Node, err = op.Node(ctx, node)
+	return facts, err
 }
 
 // loadMachineInput loads the facts needed to explain a machine, given any of its IDs.
-func (s *Service) loadMachineInput(ctx context.Context, id string) (k explain.MachineInput, err error) {
-	switch m, err := s.registration.Machine(ctx, id); {
-	case err == nil && m.ServerUUID == "":
-		return explain.MachineInput{ID: id, Evidence: &m}, nil
-	case err == nil:
+func (s *Service) loadMachineInput(ctx context.Context, id string) (facts explain.MachineInput, err error) {
+	m, err := s.registration.Machine(ctx, id)
+	if err == nil {
+		if m.ServerUUID == "" { // the machine has no registration
+			return explain.MachineInput{ID: id, Evidence: &m}, nil
+		}
 		return s.loadMachineInputByUUID(ctx, m.ServerUUID)
-	case !api.IsCode(err, api.CodeNotFound):
-		return k, err
 	}
+	if !api.IsCode(err, api.CodeNotFound) {
+		return facts, err
+	}
+
+	// The ID may be that of an expected machine, or the UUID of a machine that was deleted.
 	all, err := api.All(ctx, s.registration.ExpectedMachines, api.ExpectedMachineFilter{Search: id})
 	if err != nil {
-		return k, err
+		return facts, err
 	}
 	for _, x := range all {
-		if x.ID == id && x.ServerUUID == "" {
-			return explain.MachineInput{ID: id, Expected: &x}, nil
-		} else if x.ID == id {
-			return s.loadMachineInputByUUID(ctx, x.ServerUUID)
+		if x.ID != id {
+			continue
 		}
+		if x.ServerUUID == "" { // the machine has not appeared yet
+			return explain.MachineInput{ID: id, Expected: &x}, nil
+		}
+		return s.loadMachineInputByUUID(ctx, x.ServerUUID)
 	}
 	uuid, err := api.ParseUUID(id)
 	if err != nil {
-		return k, api.Problemf(api.CodeNotFound, "no machine has the UUID or ID %.64q", id)
+		return facts, api.Problemf(api.CodeNotFound, "no machine has the UUID or ID %.64q", id)
 	}
 	return s.loadMachineInputByUUID(ctx, uuid)
 }
 
 // loadMachineInputByUUID loads the facts about a machine that is or was registered.
-func (s *Service) loadMachineInputByUUID(ctx context.Context, uuid string) (k explain.MachineInput, err error) {
-	k.ID = uuid
-	if k.History, err = s.registration.StateHistory(ctx, uuid); err != nil {
-		return k, err
+func (s *Service) loadMachineInputByUUID(ctx context.Context, uuid string) (facts explain.MachineInput, err error) {
+	facts.ID = uuid
+	if facts.History, err = s.registration.StateHistory(ctx, uuid); err != nil {
+		return facts, err
 	}
-	if k.Tombstone, err = s.nodes.Tombstone(ctx, uuid); err != nil {
-		return k, err
+	if facts.Tombstone, err = s.nodes.Tombstone(ctx, uuid); err != nil {
+		return facts, err
 	}
 	var machineID string
-	if k.State, machineID, err = s.registration.MachineState(ctx, uuid); err != nil || machineID == "" {
-		return k, err
+	if facts.State, machineID, err = s.registration.MachineState(ctx, uuid); err != nil {
+		return facts, err
+	}
+	if machineID == "" {
+		return facts, nil // the machine was deleted, so only its history and any tombstone remain
 	}
 	r, err := s.registration.Registration(ctx, uuid)
 	if err != nil {
-		return k, err
+		return facts, err
 	}
-	if k.Fitness, err = s.loadFitness(ctx, r.ServerUUID); err != nil {
-		return k, err
+	if facts.Fitness, err = s.loadFitness(ctx, r.ServerUUID); err != nil {
+		return facts, err
 	}
-	if k.Power, err = s.power.KnownPower(ctx, r.ServerUUID); err != nil {
-		return k, err
+	if facts.Power, err = s.power.KnownPower(ctx, r.ServerUUID); err != nil {
+		return facts, err
 	}
 	m, err := s.registration.Machine(ctx, machineID)
-	k.ID, k.Registration, k.Evidence = r.ServerUUID, &r, &m
-	return k, err
+	facts.ID = r.ServerUUID
+	facts.Registration, facts.Evidence = &r, &m
+	return facts, err
 }
 
 func (s *Service) loadFitness(ctx context.Context, uuid string) (explain.Fitness, error) {

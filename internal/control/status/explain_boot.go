@@ -63,22 +63,24 @@ func (s *Service) ExplainBoot(ctx context.Context, mac string) (api.BootExplanat
 		}
 		return &i
 	}
-	var lost error
+	var tombstoneErr error // the callback has no way to return an error
 	e.Tombstone = func(uuid string) *api.Expunged {
 		x, err := s.nodes.Tombstone(ctx, uuid)
-		lost = errors.Join(lost, err)
+		tombstoneErr = errors.Join(tombstoneErr, err)
 		return x
 	}
 	if db.LimitOf(ctx) != nil {
 		hideOtherMachines(&e)
 	}
 	x := explain.Boot(e)
-	return x, lost
+	return x, tombstoneErr
 }
 
-// hideOtherMachines removes the evidence that can describe machines outside an operator's limit.
+// hideOtherMachines removes the evidence that may describe other machines, for an operator whose selector
+// limits them to their own nodes.
 func hideOtherMachines(e *explain.Evidence) {
-	e.Waiting, e.Traces, e.Booters = nil, slices.Clone(e.Traces), slices.Clone(e.Booters)
+	e.Waiting = nil
+	e.Traces, e.Booters = slices.Clone(e.Traces), slices.Clone(e.Booters)
 	for i := range e.Traces {
 		e.Traces[i].Others = nil
 	}
@@ -89,14 +91,17 @@ func hideOtherMachines(e *explain.Evidence) {
 	}
 }
 
-// registrationForRecord returns the registration that a boot record is bound to, else
-// the one that last announced itself from that NIC, else nil.
+// registrationForRecord returns the registration that a boot record is bound to, else that of the machine
+// that last announced itself from the record's NIC, else nil.
 func (s *Service) registrationForRecord(ctx context.Context, r api.BootRecord) (*api.Registration, error) {
 	uuid := r.ServerUUID
 	if uuid == "" {
 		var err error
-		if uuid, err = s.netboot.MachineByNIC(ctx, r.MAC); err != nil || uuid == "" {
+		if uuid, err = s.netboot.MachineByNIC(ctx, r.MAC); err != nil {
 			return nil, err
+		}
+		if uuid == "" {
+			return nil, nil
 		}
 	}
 	reg, err := s.registration.Registration(ctx, uuid)

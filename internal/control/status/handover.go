@@ -7,6 +7,8 @@ import (
 	"muster.internal/api"
 )
 
+// Disks returns one page of disks, each with the progress of the evacuations and forget commands of its
+// placements.
 func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (api.Page[api.NodeDisk], error) {
 	page, err := s.hardware.ListDisks(ctx, f)
 	if err != nil {
@@ -21,12 +23,15 @@ func (s *Service) Disks(ctx context.Context, f api.DiskFilter) (api.Page[api.Nod
 	return page, err
 }
 
-// handOvers returns the progress of the placements that are being evacuated or forgotten. It reads
-// the fleet's status only if the target blueprint has any.
+// handOvers returns the hand-overs that match. A hand-over is the progress of a module's evacuate or forget
+// command for one placement. The fleet's status is read only if the target blueprint has any hand-over.
 func (s *Service) handOvers(ctx context.Context, match func(api.HandOverStatus) bool) (found []api.HandOverStatus, err error) {
 	_, target, err := s.planning.LoadTarget(ctx)
-	if err != nil || target == nil || !slices.ContainsFunc(target.Nodes, hasHandOver) {
+	if err != nil {
 		return nil, err
+	}
+	if target == nil || !slices.ContainsFunc(target.Nodes, hasHandOver) {
+		return nil, nil
 	}
 	health, err := s.FleetHealth(ctx)
 	for _, h := range health.HandOvers {
@@ -37,6 +42,8 @@ func (s *Service) handOvers(ctx context.Context, match func(api.HandOverStatus) 
 	return found, err
 }
 
+// hasHandOver reports whether one of a node's placements is being evacuated or waits for its module's
+// forget command.
 func hasHandOver(n api.BlueprintNode) bool {
 	for i := range n.Placements {
 		if p := &n.Placements[i]; p.Evacuation != nil || p.Forget != nil {

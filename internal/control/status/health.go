@@ -23,7 +23,8 @@ func (s *Service) FleetHealth(ctx context.Context) (api.FleetHealth, error) {
 // addReports returns s with a summary of the node's last apply and storage pool.
 func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 	if pool := n.System.Pool; pool != nil {
-		if s.Pool = pool.Health(); pool.Scrub != (api.Scrub{}) {
+		s.Pool = pool.Health()
+		if pool.Scrub != (api.Scrub{}) {
 			s.Scrub = &pool.Scrub
 		}
 	}
@@ -31,10 +32,13 @@ func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 	if r == nil {
 		return s
 	}
-	s.Outcome, s.Reverted, s.AgentRollback = r.Outcome, explain.Reverts(r.Reverts), r.AgentRollback
-	if n.OwnReverted && s.Reverted == "" { // later declarations lack the change, so the agent no longer reports it
+	s.Outcome, s.AgentRollback = r.Outcome, r.AgentRollback
+	s.Reverted = explain.Reverts(r.Reverts)
+	if n.OwnReverted && s.Reverted == "" {
+		// Later declarations no longer contain the reverted change, so the agent has stopped reporting it.
 		s.Reverted = "reverted the change to its own resources"
 	}
+	succeeded := r.Outcome == resource.OutcomeOK || r.Outcome == resource.OutcomeChanged
 	for _, l := range r.Lines {
 		if l.Withheld && s.Withheld == "" {
 			s.Withheld = l.Ref
@@ -48,14 +52,15 @@ func addReports(s api.NodeStatus, n *planning.FleetNode) api.NodeStatus {
 		if l.Outcome == resource.OutcomeFailed {
 			s.FailedResources++
 		}
-		if s.Cause == "" && l.Outcome == r.Outcome && l.Outcome != resource.OutcomeOK && l.Outcome != resource.OutcomeChanged {
+		if !succeeded && s.Cause == "" && l.Outcome == r.Outcome {
 			s.Cause = l.Ref
 		}
 	}
 	return s
 }
 
-// ownProblems returns why the workloads and health checks of a node's own declaration are unhealthy.
+// ownProblems returns the reason for each unhealthy workload or failing health check in a node's own
+// declaration. It ignores the placements of modules.
 func ownProblems(n *planning.FleetNode) (all []string) {
 	for _, h := range n.Health {
 		if h.Healthy {

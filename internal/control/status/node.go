@@ -8,13 +8,17 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
+// Nodes returns one page of nodes, with their connection states and, if the filter asks for it, their health.
 func (s *Service) Nodes(ctx context.Context, f api.NodeFilter) (api.Page[api.Node], error) {
 	page, err := s.nodes.ListNodes(ctx, f)
+	if err != nil {
+		return page, err
+	}
 	for i := range page.Items {
 		s.MarkConnected(&page.Items[i])
 	}
-	if err != nil || !f.WithStatus {
-		return page, err
+	if !f.WithStatus {
+		return page, nil
 	}
 	health, err := s.FleetHealth(ctx)
 	for i, n := range page.Items {
@@ -25,6 +29,7 @@ func (s *Service) Nodes(ctx context.Context, f api.NodeFilter) (api.Page[api.Nod
 	return page, err
 }
 
+// Node returns a node together with what the other features know about it.
 func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, error) {
 	d, err := s.nodes.LinkedNode(ctx, nodeID)
 	if err != nil {
@@ -54,7 +59,9 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 		return d, err
 	}
 	planned := blueprint.FindNode(target, nodeID)
-	d.LeftBehind, d.Stopped, d.PlacementNames = blueprint.LeftOn(target, nodeID), stoppedPlacements(planned), placementNames(planned)
+	d.LeftBehind = blueprint.LeftOn(target, nodeID)
+	d.Stopped = stoppedPlacements(planned)
+	d.PlacementNames = placementNames(planned)
 	d.SharedVersions = sharedVersions(target, nodeID)
 	if d.HandOvers, err = s.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Node == nodeID }); err != nil {
 		return d, err
@@ -68,9 +75,12 @@ func (s *Service) Node(ctx context.Context, nodeID string) (api.NodeDetail, erro
 	return d, err
 }
 
-// stoppedPlacements returns api.NodeDetail.Stopped for n, which may be nil.
+// stoppedPlacements returns the IDs of the placements on n whose stop the agent has confirmed. n may be nil.
 func stoppedPlacements(n *api.BlueprintNode) (ids []string) {
-	for i := 0; n != nil && i < len(n.Placements); i++ {
+	if n == nil {
+		return nil
+	}
+	for i := range n.Placements {
 		if p := &n.Placements[i]; p.RunState == api.RunPaused {
 			ids = append(ids, p.ID)
 		}
@@ -78,16 +88,20 @@ func stoppedPlacements(n *api.BlueprintNode) (ids []string) {
 	return ids
 }
 
-// placementNames returns api.NodeDetail.PlacementNames for n, which may be nil.
+// placementNames returns the names of the placements on n, by ID. n may be nil.
 func placementNames(n *api.BlueprintNode) map[string]string {
 	names := map[string]string{}
-	for i := 0; n != nil && i < len(n.Placements); i++ {
+	if n == nil {
+		return names
+	}
+	for i := range n.Placements {
 		names[n.Placements[i].ID] = n.Placements[i].Name
 	}
 	return names
 }
 
-// sharedVersions returns api.NodeDetail.SharedVersions for a target, which may be nil.
+// sharedVersions returns, by name, the target's version of each shared set that a node receives, such as the
+// DNS zone. target may be nil.
 func sharedVersions(target *api.Blueprint, nodeID string) map[string]int64 {
 	if target == nil {
 		return nil
@@ -101,11 +115,14 @@ func sharedVersions(target *api.Blueprint, nodeID string) map[string]int64 {
 	return versions
 }
 
-// overlayMember returns the node's place in the overlay according to the target blueprint, or nil.
+// overlayMember returns the node's membership of the WireGuard overlay in the target blueprint, or nil.
 func (s *Service) overlayMember(ctx context.Context, nodeID string) (*api.OverlayMember, error) {
 	_, target, err := s.planning.LoadTarget(ctx)
-	if err != nil || target == nil || target.LastOverlayAddress == "" {
+	if err != nil {
 		return nil, err
+	}
+	if target == nil || target.LastOverlayAddress == "" {
+		return nil, nil // the fleet has no overlay
 	}
 	if i := slices.IndexFunc(target.Nodes, func(n api.BlueprintNode) bool { return n.ID == nodeID }); i >= 0 {
 		return target.Nodes[i].Overlay, nil

@@ -10,20 +10,28 @@ import (
 	"muster.internal/internal/domain/blueprint"
 )
 
+// Placements returns one page of placements and, if the filter asks for it, their health.
 func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (api.Page[api.PlacementRecord], error) {
 	page, err := s.planning.ListPlacements(ctx, f)
-	if err != nil || !f.WithStatus {
+	if err != nil {
 		return page, err
 	}
+	if !f.WithStatus {
+		return page, nil
+	}
 	health, err := s.FleetHealth(ctx)
-	if err != nil && ctx.Err() == nil { // the placements are known without it
+	if err != nil && ctx.Err() == nil { // the list is still useful without the health
 		s.Log.Warn("cannot add the health to a list of placements", "error", err)
 		return page, nil
 	}
 	for i, p := range page.Items {
 		if status, ok := health.Placements[p.ID]; ok {
 			page.Items[i].Status = &status
-		} else if k := slices.IndexFunc(health.HandOvers, func(h api.HandOverStatus) bool { return h.Placement == p.ID }); k >= 0 {
+			continue
+		}
+		// The placement has ended. It may still wait for its module's forget command, or for its node.
+		k := slices.IndexFunc(health.HandOvers, func(h api.HandOverStatus) bool { return h.Placement == p.ID })
+		if k >= 0 {
 			page.Items[i].Status = &api.PlacementStatus{HandOver: health.HandOvers[k].Summary()}
 		} else if f.State == "" && p.State == api.PlacementRemoved {
 			reason := "its node has not confirmed the removal; see muster module explain " + p.ID
@@ -33,6 +41,7 @@ func (s *Service) Placements(ctx context.Context, f api.PlacementFilter) (api.Pa
 	return page, err
 }
 
+// Placement returns a placement with its health, its hook calls, and its entry in the target blueprint.
 func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDetail, error) {
 	p, err := op.planning.LoadPlacement(ctx, id)
 	if err != nil {
@@ -42,10 +51,12 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 	if d.Hooks, err = op.webhooks.PlacementHooks(ctx, id); err != nil {
 		return d, err
 	}
-	if found, err := op.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Placement == id }); err != nil {
+	handOvers, err := op.handOvers(ctx, func(h api.HandOverStatus) bool { return h.Placement == id })
+	if err != nil {
 		return d, err
-	} else if len(found) > 0 {
-		d.HandOver = &found[0]
+	}
+	if len(handOvers) > 0 {
+		d.HandOver = &handOvers[0]
 	}
 	h, err := op.delivery.As(op.by).NodeHealth(ctx, p.NodeID)
 	if err != nil {
@@ -61,9 +72,13 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 		}
 		d.Health = &h.Placements[i]
 	}
+
 	_, target, err := op.planning.LoadTarget(ctx)
-	if err != nil || target == nil {
+	if err != nil {
 		return d, err
+	}
+	if target == nil {
+		return d, nil
 	}
 	if z := target.DNS; z != nil {
 		if i := slices.IndexFunc(z.Records, func(r api.DNSRecord) bool { return r.Placement == id }); i >= 0 {
@@ -89,12 +104,14 @@ func (op Operations) Placement(ctx context.Context, id string) (api.PlacementDet
 	if d.Target != nil && !op.by.May(api.ActPlanChange) {
 		d.Target.Inputs = planning.HideValues(d.Target.Inputs)
 	}
-	if d.Target != nil && op.by.Selector != "" { // they include the addresses of other nodes
+	if d.Target != nil && op.by.Selector != "" {
+		// The inputs include addresses of other nodes, which an operator with a selector must not see.
 		d.Target.Inputs = nil
 	}
 	return d, nil
 }
 
+// Moves returns one page of the moves of placements between nodes.
 func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (page api.Page[api.MoveRecord], err error) {
 	if f.ServerUUID != "" {
 		if f.ServerUUID, err = core.ParseMachineUUID(f.ServerUUID); err != nil {
@@ -104,7 +121,8 @@ func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (page api.Page[ap
 	if page, err = s.registration.ListMoves(ctx, f); err != nil {
 		return page, err
 	}
-	for _, v := range page.Items { // the stored progress is that of the last change of state
+	// The stored progress of a live migration may be old, so the source node's latest report updates it.
+	for _, v := range page.Items {
 		if m := v.Migration; m != nil && !m.State.Ended() {
 			h, err := s.delivery.LoadHealth(ctx, v.From)
 			if err != nil && !api.IsCode(err, api.CodeNotFound) {
@@ -118,6 +136,8 @@ func (s *Service) Moves(ctx context.Context, f api.MoveFilter) (page api.Page[ap
 	return page, nil
 }
 
+// BlueprintDiff returns the differences between two blueprints. If from is empty, it compares the blueprint
+// to with its parent.
 func (s *Service) BlueprintDiff(ctx context.Context, from, to string) (api.BlueprintDiff, error) {
 	newer, err := s.planning.LoadBlueprint(ctx, to)
 	if err != nil {

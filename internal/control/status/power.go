@@ -20,7 +20,8 @@ func (s *Service) readPower(ctx context.Context) (map[string]api.MachinePower, e
 	return all, nil
 }
 
-// applyPower shows a node as disconnected, and its health results as unknown, once its BMC has seen it off.
+// applyPower marks a connected node as disconnected if its BMC has seen the machine powered off since. It
+// then also replaces the results in health by unknown ones.
 func (s *Service) applyPower(ctx context.Context, n *api.Node, health []api.PlacementHealth) error {
 	if n.Link == nil || !n.Link.Linked {
 		return nil
@@ -38,22 +39,25 @@ func (s *Service) applyPower(ctx context.Context, n *api.Node, health []api.Plac
 	return nil
 }
 
-// addChoices puts the status of a disconnected node, and what an operator can do about it, first in its explanation.
+// addChoices adds, at the start of a disconnected node's explanation, the machine's status and what an
+// operator can do about it.
 func (s *Service) addChoices(ctx context.Context, x *api.Explanation, n api.Node) error {
 	isLinked := n.Link != nil && n.Link.Linked
 	if isLinked || n.State == api.NodeDecommissioned {
-		return nil // waits ask for explanations often, and need not pay for a snapshot
+		// Commands that wait poll the explanation, so the common case avoids the cost of a fleet snapshot.
+		return nil
 	}
 	m, err := s.MachineView(ctx, n.ID)
 	if api.IsCode(err, api.CodeNotFound) {
-		return nil // its machine has just been forgotten
+		return nil // the node's machine has just been deleted
 	}
 	if err != nil {
 		return err
 	}
 	if m.Status == api.StatusDisconnected {
 		x.Status = append([]string{"machine " + m.Name + " is " + m.StatusText()}, x.Status...)
-		x.SuggestedActions = append(explain.DisconnectedChoices(m.MachineView, status.Argument(&m.MachineView, m.Name)), x.SuggestedActions...)
+		choices := explain.DisconnectedChoices(m.MachineView, status.Argument(&m.MachineView, m.Name))
+		x.SuggestedActions = append(choices, x.SuggestedActions...)
 	}
 	return nil
 }

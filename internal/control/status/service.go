@@ -1,6 +1,6 @@
 // Package status serves the views that join several features: the fleet's status and metrics, the details of
-// nodes and placements, and explanations. The package status that it imports, in internal/domain,
-// computes the fleet's status from what this one reads.
+// nodes and placements, and explanations. It only reads the data. The fleet's status is computed by the
+// package of the same name in internal/domain.
 package status
 
 import (
@@ -23,7 +23,7 @@ import (
 	"muster.internal/internal/control/webhooks"
 )
 
-// A Service is the feature on one replica. It is safe for concurrent use.
+// A Service serves the status views on one replica. It is safe for concurrent use.
 type Service struct {
 	*core.Core
 	keys         *keys.Service

@@ -22,15 +22,25 @@ func (s *Service) FleetStatus(ctx context.Context, f api.StatusFilter) (api.Flee
 	return s.cache.Within(snapshot, db.LimitOf(ctx)).Status(f), nil
 }
 
+// MachineViews returns one page of machines from the cached snapshot. With f.Current, the result includes
+// every audited change, which may require a new snapshot.
 func (s *Service) MachineViews(ctx context.Context, f api.MachineViewFilter) (api.MachineViewPage, error) {
 	snapshot, err := s.cache.Get(ctx)
 	if err != nil {
 		return api.MachineViewPage{}, err
 	}
 	page, err := s.cache.Within(snapshot, db.LimitOf(ctx)).List(f)
-	// Checking the one match of a name costs far less than a new snapshot of a large fleet.
-	if err != nil || !f.Current || f.Name != "" && len(page.Items) == 1 && s.isUnchanged(ctx, snapshot, page.Items[0]) {
+	if err != nil {
 		return page, err
+	}
+	if !f.Current {
+		return page, nil
+	}
+	// If a name matches only one machine, reading that machine again costs far less than a new snapshot
+	// of a large fleet.
+	isOnlyMatch := f.Name != "" && len(page.Items) == 1
+	if isOnlyMatch && s.isUnchanged(ctx, snapshot, page.Items[0]) {
+		return page, nil
 	}
 	if snapshot, err = s.cache.getWithAudited(ctx); err != nil {
 		return api.MachineViewPage{}, err
@@ -38,20 +48,29 @@ func (s *Service) MachineViews(ctx context.Context, f api.MachineViewFilter) (ap
 	return s.cache.Within(snapshot, db.LimitOf(ctx)).List(f)
 }
 
-// isUnchanged reports whether a server still has the names and records of v, which is from snapshot. That
-// cannot be known for one without a registration, because it may have gained one.
+// isUnchanged reports whether the database still has the same names and identifiers for a machine as its view
+// v from snapshot. It returns false after an error, and for a machine without a registration, because a
+// registration that it has gained since would not be found.
 func (s *Service) isUnchanged(ctx context.Context, snapshot *status.Snapshot, v api.MachineView) bool {
 	keys, err := snapshot.Find(v.ID)
-	if err != nil || v.ServerUUID == "" {
+	if err != nil {
 		return false
 	}
-	now, err := s.readDetail(ctx, snapshot, keys)
-	identify := func(v api.MachineView) []string {
-		return slices.Concat([]string{v.Name, v.Serial, v.Address, v.ServerUUID, v.NodeID, string(v.NodeState)}, v.MACs, v.ConflictActions)
+	if v.ServerUUID == "" {
+		return false
 	}
-	return err == nil && slices.Equal(identify(now.MachineView), identify(v))
+	current, err := s.readDetail(ctx, snapshot, keys)
+	if err != nil {
+		return false
+	}
+	identifiers := func(v api.MachineView) []string {
+		single := []string{v.Name, v.Serial, v.Address, v.ServerUUID, v.NodeID, string(v.NodeState)}
+		return slices.Concat(single, v.MACs, v.ConflictActions)
+	}
+	return slices.Equal(identifiers(current.MachineView), identifiers(v))
 }
 
+// MachineView returns the machine that ref names, with its records as they are in the database now.
 func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDetail, err error) {
 	snapshot, err := s.cache.Get(ctx)
 	if err != nil {
@@ -59,9 +78,10 @@ func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDet
 	}
 	keys, err := s.cache.Within(snapshot, db.LimitOf(ctx)).Find(ref)
 	if api.IsCode(err, api.CodeNotFound) { // the machine may be newer than the snapshot
-		if snapshot, err = s.cache.getWithAudited(ctx); err == nil {
-			keys, err = s.cache.Within(snapshot, db.LimitOf(ctx)).Find(ref)
+		if snapshot, err = s.cache.getWithAudited(ctx); err != nil {
+			return d, err
 		}
+		keys, err = s.cache.Within(snapshot, db.LimitOf(ctx)).Find(ref)
 	}
 	if err != nil {
 		return d, err
@@ -69,6 +89,8 @@ func (s *Service) MachineView(ctx context.Context, ref string) (d api.MachineDet
 	return s.readDetail(ctx, snapshot, keys)
 }
 
+// readDetail reads one machine's records from the database, and combines them with what snapshot knows
+// about the rest of the fleet.
 func (s *Service) readDetail(ctx context.Context, snapshot *status.Snapshot, keys status.Keys) (api.MachineDetail, error) {
 	records, err := s.registration.MachineRecords(ctx, keys)
 	if err != nil {
@@ -77,7 +99,7 @@ func (s *Service) readDetail(ctx context.Context, snapshot *status.Snapshot, key
 	return snapshot.Detail(keys.ID, records)
 }
 
-// readSnapshot reads the whole fleet. The caller must hold s.building.
+// readSnapshot reads the whole fleet. The caller must hold s.Building.
 func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error) {
 	c := s.service
 	f := status.Fleet{AsOf: c.Now().UTC(), BooterSilence: netboot.BooterSilence, ClockStep: c.Clock.Step()}
@@ -105,7 +127,8 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 		return nil, err
 	}
 	f.Recovering, f.Behind = history.Active, c.Presence.Lag.Current(c.Now())
-	if disk, err := c.FullestDisk(); err == nil { // muster doctor reports the error
+	// An error is ignored here, because "muster doctor" reports it.
+	if disk, err := c.FullestDisk(); err == nil {
 		f.DiskFull, f.DiskLow = c.IsDiskFull(), disk.Spare() < 0
 	}
 	if f.HeldNodes, _, err = c.delivery.CountHolds(ctx); err != nil {
@@ -151,18 +174,21 @@ func (s *statusCache) readSnapshot(ctx context.Context) (*status.Snapshot, error
 		return nil, err
 	}
 	f.Comparisons = compared.Summaries()
-	var witnesses []*api.SoftwareSummary
+
+	// The package reports of the nodes that run muster's images show which images are outdated.
+	var imageNodeReports []*api.SoftwareSummary
 	for _, n := range f.Nodes {
 		if n.BootSource != "" && n.Software != nil {
-			witnesses = append(witnesses, n.Software)
+			imageNodeReports = append(imageNodeReports, n.Software)
 		}
 	}
-	if f.ImageUpdates, err = c.software.CompareImages(ctx, f.Images, witnesses); err != nil {
+	if f.ImageUpdates, err = c.software.CompareImages(ctx, f.Images, imageNodeReports); err != nil {
 		return nil, err
 	}
 	return status.New(f, records), nil
 }
 
+// ImageUpdates returns the outdated packages of the image that ref names.
 func (s *Service) ImageUpdates(ctx context.Context, ref string) (api.ImageUpdates, error) {
 	image, err := s.images.Image(ctx, ref)
 	if err != nil {
@@ -175,12 +201,13 @@ func (s *Service) ImageUpdates(ctx context.Context, ref string) (api.ImageUpdate
 	return snapshot.ImageUpdates(image.Digest), nil
 }
 
-// readStorage fills in the disks of the few nodes whose storage has a fault.
+// readStorage sets f.Storage to the full disk details of the nodes whose storage has a fault.
 func (s *statusCache) readStorage(ctx context.Context, f *status.Fleet, nodes []planning.FleetNode) (err error) {
 	var faulty []string
 	for i := range nodes {
 		n := &nodes[i]
-		if pool := n.System.Pool; pool != nil && pool.Degraded() || slices.ContainsFunc(n.Disks, func(d api.NodeDisk) bool { return d.MissingSince != nil }) {
+		isDegraded := n.System.Pool != nil && n.System.Pool.Degraded()
+		if isDegraded || slices.ContainsFunc(n.Disks, func(d api.NodeDisk) bool { return d.MissingSince != nil }) {
 			faulty = append(faulty, n.ID)
 		}
 	}
@@ -196,8 +223,8 @@ func (s *statusCache) readStorage(ctx context.Context, f *status.Fleet, nodes []
 	return nil
 }
 
-// readPlannerState fills in the parts of f that come from the planner's input and its last
-// report. Evaluating the same input keeps lists and plans from disagreeing about health.
+// readPlannerState fills in the parts of f that come from the planner's input and from its last report.
+// Health is computed from the planner's input, so that lists and plans cannot disagree about it.
 func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) error {
 	c := s.service
 	s.fleet.Refresh()
@@ -208,8 +235,10 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	if f.Power, err = c.readPower(ctx); err != nil {
 		return err
 	}
+
+	// Bring the nodes' connection states up to date, and evaluate health as the planner would.
 	now := c.Now()
-	reported := map[string][]api.PlacementHealth{}
+	reported := map[string][]api.PlacementHealth{} // the health results that are current, by node ID
 	for i := range state.Nodes {
 		n := &state.Nodes[i]
 		c.Presence.FillLink(now, &n.Node)
@@ -223,8 +252,11 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 		renderer = blueprint.NewRenderer(state.Blueprint)
 	}
 	in := s.fleet.BuildInput(state, renderer, now)
-	f.Target, f.Health, f.Nodes = state.Blueprint, planner.Health(in), make(map[string]status.NodeFacts, len(state.Nodes))
+	f.Target = state.Blueprint
+	f.Health = planner.Health(in)
 	status.AddWarnings(&f.Health, f.Target, reported)
+
+	// Collect the facts about each node, and describe each trust quorum once.
 	loads, err := c.delivery.NodeLoads(ctx)
 	if err != nil {
 		return err
@@ -233,50 +265,69 @@ func (s *statusCache) readPlannerState(ctx context.Context, f *status.Fleet) err
 	if err != nil {
 		return err
 	}
+	f.Nodes = make(map[string]status.NodeFacts, len(state.Nodes))
 	described := map[string]bool{}
 	for i := range state.Nodes {
-		if n := &state.Nodes[i]; n.State != api.NodeDecommissioned {
-			f.Health.Nodes[n.ID] = addReports(f.Health.Nodes[n.ID], n)
-			facts := status.NodeFacts{Capacity: planning.NodeCapacity(n), Disks: n.Disks, DeliveryFailure: n.DeliveryFailure,
-				BootSource: status.BootSourceOf(n.Link, n.System.LocalBoot), LocalBoot: n.System.LocalBoot,
-				OS: strings.TrimSpace(n.System.OS + " " + n.System.OSVersion), Software: n.Software,
-				DiskScrubs: n.System.DiskScrubs, Unreachable: in.Nodes[i].Disconnected || n.Registration != api.Approved}
-			for _, claim := range n.Claims {
-				facts.Claims = append(facts.Claims, claim.Holder)
-			}
-			if load := c.Presence.NewerLoad(n.ID, loads[n.ID]); load != nil {
-				facts.Load = new(*load)
-				facts.Load.Filesystems = nil
-			}
-			for k := range n.Own.Resources {
-				if vm := n.Own.Resources[k].VM; vm != nil {
-					facts.OwnGuests = append(facts.OwnGuests, vm.Name)
-				}
-			}
-			facts.OwnProblems = ownProblems(n)
-			if q := in.Nodes[i].Quorum; q == nil {
-				facts.QuorumObstacle, facts.QuorumConflict = in.Nodes[i].QuorumWait, conflicts[n.ID]
-			} else {
-				facts.QuorumConflict = q.Node(n.ID).Conflict(q.Group)
-				if !described[q.Name()] {
-					described[q.Name()], f.Quorums = true, append(f.Quorums, q.Describe(state.QuorumPolicy, nil))
-				}
-			}
-			f.Nodes[n.ID] = facts
+		n := &state.Nodes[i]
+		if n.State == api.NodeDecommissioned {
+			continue
 		}
+		f.Health.Nodes[n.ID] = addReports(f.Health.Nodes[n.ID], n)
+		facts := nodeFacts(n, in.Nodes[i].Disconnected, c.Presence.NewerLoad(n.ID, loads[n.ID]))
+		if q := in.Nodes[i].Quorum; q == nil {
+			facts.QuorumObstacle, facts.QuorumConflict = in.Nodes[i].QuorumWait, conflicts[n.ID]
+		} else {
+			facts.QuorumConflict = q.Node(n.ID).Conflict(q.Group)
+			if !described[q.Name()] {
+				described[q.Name()] = true
+				f.Quorums = append(f.Quorums, q.Describe(state.QuorumPolicy, nil))
+			}
+		}
+		f.Nodes[n.ID] = facts
 	}
 	if err := s.readStorage(ctx, f, state.Nodes); err != nil {
 		return err
 	}
+
 	f.Budget = planner.DescribeBudget(in)
 	if !state.Target.Planning {
 		f.Stopped = state.Target.SetBy + ": " + state.Target.Reason
 	}
-	report, at := c.planning.LastPlan()
-	f.PlannedAt, f.Waits, f.Notes = at.UTC(), report.Waits, report.Notes
-	// The target is a more recent source than the report for whether planning is stopped.
-	f.Refused = slices.DeleteFunc(slices.Concat(report.Refused, planner.DescribeOwnConflicts(in)), func(l api.PlanLine) bool {
-		return l.Reason == api.PlanStopped
-	})
+	report, plannedAt := c.planning.LastPlan()
+	f.PlannedAt = plannedAt.UTC()
+	f.Waits, f.Notes = report.Waits, report.Notes
+	// The report's line about stopped planning is dropped, because f.Stopped has the more recent state.
+	refused := slices.Concat(report.Refused, planner.DescribeOwnConflicts(in))
+	f.Refused = slices.DeleteFunc(refused, func(l api.PlanLine) bool { return l.Reason == api.PlanStopped })
 	return nil
+}
+
+// nodeFacts returns the facts about a node, except for those about its trust quorum. load is the node's
+// latest load, or nil.
+func nodeFacts(n *planning.FleetNode, disconnected bool, load *api.Load) status.NodeFacts {
+	facts := status.NodeFacts{
+		Unreachable:     disconnected || n.Registration != api.Approved,
+		Capacity:        planning.NodeCapacity(n),
+		Disks:           n.Disks,
+		DiskScrubs:      n.System.DiskScrubs,
+		DeliveryFailure: n.DeliveryFailure,
+		BootSource:      status.BootSourceOf(n.Link, n.System.LocalBoot),
+		LocalBoot:       n.System.LocalBoot,
+		OS:              strings.TrimSpace(n.System.OS + " " + n.System.OSVersion),
+		Software:        n.Software,
+		OwnProblems:     ownProblems(n),
+	}
+	for _, claim := range n.Claims {
+		facts.Claims = append(facts.Claims, claim.Holder)
+	}
+	if load != nil {
+		facts.Load = new(*load)
+		facts.Load.Filesystems = nil
+	}
+	for i := range n.Own.Resources {
+		if vm := n.Own.Resources[i].VM; vm != nil {
+			facts.OwnGuests = append(facts.OwnGuests, vm.Name)
+		}
+	}
+	return facts
 }

@@ -5,7 +5,7 @@ import "time"
 // CacheForTest returns the cache of the fleet's snapshot.
 func (s *Service) CacheForTest() *statusCache { return s.cache }
 
-// MarkSlowForTest pretends that the latest build of the snapshot took long.
+// MarkSlowForTest makes the cache behave as if builds were slow, and the latest one had taken this long.
 func (s *statusCache) MarkSlowForTest(took time.Duration) {
 	snapshot := *s.latest.Load()
 	snapshot.took, snapshot.slow = took, true

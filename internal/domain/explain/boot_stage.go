@@ -13,7 +13,8 @@ import (
 // Unlike the summary, the text names no age, so it changes only when the boot advances.
 func BootStage(x api.BootExplanation, since time.Time) string {
 	steps := slices.DeleteFunc(slices.Clone(x.Steps), func(s api.ExplainedStep) bool {
-		return s.Reason == boot.MessageType.String() || s.Reason == boot.NotPXE.String() // no part of a boot
+		// Messages such as a DHCP RELEASE, or requests from the operating system, are not part of a boot.
+		return s.Reason == boot.MessageType.String() || s.Reason == boot.NotPXE.String()
 	})
 	if len(steps) == 0 {
 		return ""
@@ -28,7 +29,8 @@ func BootStage(x api.BootExplanation, since time.Time) string {
 		stage = fmt.Sprintf("its %s request was not answered: %s", s.Via, s.Message)
 	case s.Via == boot.DHCP.String():
 		stage = "it has asked for an address"
-	case s.Outcome == "", s.Outcome == "aborted": // firmware asks for a file's size first
+	case s.Outcome == "", s.Outcome == "aborted":
+		// Firmware often asks for a file's size and aborts that transfer, before it downloads the file.
 		stage = "it is downloading " + s.Request
 	case s.Outcome == "done":
 		stage = "it has downloaded " + s.Request

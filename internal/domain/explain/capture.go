@@ -40,11 +40,14 @@ type Attempt struct {
 	// policy admitted the machine. It is nil if the machine is already admitted.
 	Admitted *api.BootVerdict `json:"admitted,omitempty"`
 
-	rank  int // progress: 0 firmware, 1 iPXE, 2 operating system
-	acked bool
+	rank  int  // how far the boot has come; see senderRanks
+	acked bool // a server has sent a DHCP ACK at this rank
 }
 
-// A Line is one packet.
+// senderRanks orders the programs that send DHCP requests in the course of a boot.
+var senderRanks = map[api.BootSender]int{api.SenderFirmware: 0, api.SenderIPXE: 1, api.SenderSystem: 2}
+
+// A Line describes one packet, or several identical packets in a row.
 type Line struct {
 	Frame  int       `json:"frame"`
 	At     time.Time `json:"at"`
@@ -56,7 +59,7 @@ type Line struct {
 	// Verdict is muster's current decision on a request.
 	Verdict *api.BootVerdict `json:"verdict,omitempty"`
 
-	xid     uint32
+	xid     uint32 // the DHCP transaction ID
 	payload []byte
 }
 
@@ -70,12 +73,18 @@ type Server struct {
 	Gives   string `json:"gives"` // summary of the server's last answer
 }
 
-// Sites returns the inputs to boot.Decide for a MAC address.
+// Sites returns what a booter would need to decide on a request from a MAC address.
 type Sites func(mac string) Site
 
 // ReadWire groups the frames of a capture by machine and boot attempt.
 func ReadWire(f capture.File, sites Sites) Wire {
-	w := &captureReader{sites: sites, servers: map[string]*Server{}, current: map[string]*Attempt{}, owners: map[netip.Addr]string{}, transfers: map[netip.AddrPort]*transfer{}}
+	w := &captureReader{
+		sites:     sites,
+		current:   map[string]*Attempt{},
+		servers:   map[string]*Server{},
+		owners:    map[netip.Addr]string{},
+		transfers: map[netip.AddrPort]*transfer{},
+	}
 	w.out.Frames, w.out.Incomplete = f.Total, f.Fault
 	for i := range f.Frames {
 		w.readFrame(&f.Frames[i])
@@ -83,27 +92,40 @@ func ReadWire(f capture.File, sites Sites) Wire {
 	return w.finish()
 }
 
+// A captureReader builds a Wire from one frame after another.
 type captureReader struct {
 	out       Wire
 	sites     Sites
 	attempts  []*Attempt
-	current   map[string]*Attempt // by MAC
-	servers   map[string]*Server
-	owners    map[netip.Addr]string // MAC address by IP address
-	transfers map[netip.AddrPort]*transfer
+	current   map[string]*Attempt          // each machine's latest attempt, by MAC address
+	servers   map[string]*Server           // by IP address
+	owners    map[netip.Addr]string        // MAC address by IP address
+	transfers map[netip.AddrPort]*transfer // by the client's address and port
 }
 
 // A transfer tracks the size of one TFTP download.
 type transfer struct {
-	a      *Attempt
-	line   int
-	server netip.Addr
-	blocks int
-	bytes  int
-	ended  bool
+	attempt *Attempt
+	line    int // the index of the request in attempt.Lines
+	server  netip.Addr
+	blocks  int
+	bytes   int
+	ended   bool
 }
 
-const maxFaults = 50
+const (
+	// maxFaults limits how many unparsable frames are listed.
+	maxFaults = 50
+	// maxDuplicateDelay is the time within which identical packets count as a single packet that was
+	// captured on two interfaces.
+	maxDuplicateDelay = 10 * time.Millisecond
+	// maxAttemptGap is the silence after which a DHCP DISCOVER begins a new boot attempt.
+	maxAttemptGap = 2 * time.Minute
+
+	tftpPort = 69
+	// dhcpNAK is the type of a DHCP NAK. Package dhcp has no name for it, because muster never sends one.
+	dhcpNAK = 6
+)
 
 func (w *captureReader) addFault(f *capture.Frame, via, text string) {
 	if len(w.out.Faults) < maxFaults {
@@ -112,15 +134,16 @@ func (w *captureReader) addFault(f *capture.Frame, via, text string) {
 }
 
 func (w *captureReader) readFrame(f *capture.Frame) {
-	ports := [2]uint16{f.Src.Port(), f.Dst.Port()}
-	on := func(ps ...uint16) bool { return slices.Contains(ps, ports[0]) || slices.Contains(ps, ports[1]) }
+	usesPort := func(ports ...uint16) bool {
+		return slices.Contains(ports, f.Src.Port()) || slices.Contains(ports, f.Dst.Port())
+	}
 	switch {
 	case f.Fault != "":
 		w.addFault(f, "IP", f.Fault)
-	case f.Proto == capture.UDP && on(dhcp.ServerPort, dhcp.ClientPort, dhcp.PXEPort):
+	case f.Proto == capture.UDP && usesPort(dhcp.ServerPort, dhcp.ClientPort, dhcp.PXEPort):
 		w.out.Used++
 		w.readDHCP(f)
-	case f.Proto == capture.UDP && ports[1] == 69:
+	case f.Proto == capture.UDP && f.Dst.Port() == tftpPort:
 		w.out.Used++
 		w.tftpRequest(f)
 	case f.Proto == capture.UDP:
@@ -150,9 +173,13 @@ func (w *captureReader) currentAttempt(mac string, at time.Time) *Attempt {
 // line's index.
 func (a *Attempt) addLine(l Line) int {
 	if n := len(a.Lines); n > 0 {
-		if o := &a.Lines[n-1]; o.Text == l.Text && o.Server == l.Server && o.Via == l.Via && slices.Equal(o.VLANs, l.VLANs) {
-			if !bytes.Equal(o.payload, l.payload) || l.At.Sub(o.At) > 10*time.Millisecond { // ignore one packet captured on two interfaces
-				o.Times++
+		last := &a.Lines[n-1]
+		sameRoute := last.Server == l.Server && last.Via == l.Via && slices.Equal(last.VLANs, l.VLANs)
+		if sameRoute && last.Text == l.Text {
+			// A packet that was captured on two interfaces is not a repeat.
+			isDuplicate := bytes.Equal(last.payload, l.payload) && l.At.Sub(last.At) <= maxDuplicateDelay
+			if !isDuplicate {
+				last.Times++
 			}
 			return n - 1
 		}
@@ -165,7 +192,8 @@ func (a *Attempt) addLine(l Line) int {
 func (w *captureReader) readDHCP(f *capture.Frame) {
 	var p dhcp.Packet
 	if err := p.Parse(f.Payload); err != nil {
-		w.addFault(f, "DHCP", strings.TrimPrefix(err.Error(), "dhcp: ")+fmt.Sprintf(" (%v to %v, %d bytes)", f.Src, f.Dst, len(f.Payload)))
+		reason := strings.TrimPrefix(err.Error(), "dhcp: ")
+		w.addFault(f, "DHCP", reason+fmt.Sprintf(" (%v to %v, %d bytes)", f.Src, f.Dst, len(f.Payload)))
 		return
 	}
 	m, ok := p.MAC()
@@ -184,9 +212,13 @@ func (w *captureReader) readDHCP(f *capture.Frame) {
 // readRequest records a DHCP request. A restarted boot begins a new attempt.
 func (w *captureReader) readRequest(p *dhcp.Packet, mac string, l Line) {
 	fw := Firmware(p)
-	rank := map[api.BootSender]int{api.SenderFirmware: 0, api.SenderIPXE: 1, api.SenderSystem: 2}[fw.Stage]
-	if a := w.current[mac]; a != nil && p.Type() == dhcp.Discover && (rank < a.rank || rank == a.rank && a.acked || l.At.Sub(a.To) > 2*time.Minute) {
-		delete(w.current, mac)
+	rank := senderRanks[fw.Stage]
+	if a := w.current[mac]; a != nil && p.Type() == dhcp.Discover {
+		wentBack := rank < a.rank // such as firmware after iPXE
+		repeatsStage := rank == a.rank && a.acked
+		if wentBack || repeatsStage || l.At.Sub(a.To) > maxAttemptGap {
+			delete(w.current, mac)
+		}
 	}
 	a := w.currentAttempt(mac, l.At)
 	a.acked = a.acked && rank == a.rank
@@ -203,6 +235,7 @@ func (w *captureReader) readRequest(p *dhcp.Packet, mac string, l Line) {
 	a.addLine(l)
 }
 
+// describeFirmware describes the sender of a DHCP request, its relay, and what it asks for.
 func describeFirmware(f *api.BootFirmware) string {
 	s := string(f.Stage)
 	if f.Arch >= 0 {
@@ -225,18 +258,21 @@ func describeFirmware(f *api.BootFirmware) string {
 	return s
 }
 
-// verdictIfAdmitted returns the decision that the machine would get if it were
-// admitted. It uses the policy's image if that is staged, and otherwise a placeholder
-// for every architecture.
+// verdictIfAdmitted returns the decision that a DHCP request would get if the boot policy admitted the
+// machine, or nil if the machine is already admitted. It assumes the policy's enrollment image if the booter
+// has that, and otherwise a placeholder image for every architecture.
 func (w *captureReader) verdictIfAdmitted(p *dhcp.Packet, mac string) *api.BootVerdict {
 	s := w.sites(mac)
 	if s.Record != nil && s.Record.State != api.Discovered {
 		return nil
 	}
-	if pi := s.Policy.EnrollmentImage; pi == nil || s.staged(pi.Digest) == nil {
-		any := api.Image{Name: "any", Digest: "sha256:any", Kind: api.LinuxImage, Variants: []api.ImageVariant{{Arch: "amd64"}, {Arch: "arm64"}}}
-		s.Policy.EnrollmentImage = &api.ImageRef{Name: any.Name, Digest: any.Digest}
-		s.Image = func(string) *api.Image { return &any }
+	if image := s.Policy.EnrollmentImage; image == nil || s.staged(image.Digest) == nil {
+		placeholder := api.Image{
+			Name: "any", Digest: "sha256:any", Kind: api.LinuxImage,
+			Variants: []api.ImageVariant{{Arch: "amd64"}, {Arch: "arm64"}},
+		}
+		s.Policy.EnrollmentImage = &api.ImageRef{Name: placeholder.Name, Digest: placeholder.Digest}
+		s.Image = func(string) *api.Image { return &placeholder }
 	}
 	s.Record = &api.BootRecord{MAC: mac, State: api.Enrolling, Mode: api.NormalMode, Address: "192.0.2.1",
 		Networking: &api.Networking{Address: "192.0.2.1/24"}}
@@ -248,6 +284,7 @@ func (w *captureReader) verdictIfAdmitted(p *dhcp.Packet, mac string) *api.BootV
 	return &v
 }
 
+// readReply records a DHCP reply to the machine with the given MAC address, and the server that sent it.
 func (w *captureReader) readReply(f *capture.Frame, p *dhcp.Packet, mac string, l Line) {
 	from := serverOf(p)
 	if !from.IsValid() {
@@ -260,6 +297,7 @@ func (w *captureReader) readReply(f *capture.Frame, p *dhcp.Packet, mac string, 
 		s = &Server{Address: key, MAC: dhcp.MAC(f.SrcMAC).String()}
 		w.servers[key] = s
 	}
+	// A muster booter names a boot file in a directory that is called after the client's MAC address.
 	file := bootFile(p)
 	s.Muster = s.Muster || strings.Contains(file, strings.ReplaceAll(mac, ":", "-")+"/")
 	s.Answers++
@@ -271,14 +309,14 @@ func (w *captureReader) readReply(f *capture.Frame, p *dhcp.Packet, mac string, 
 		if !p.YIAddr.IsUnspecified() {
 			w.owners[p.YIAddr] = mac
 		}
-	case 6: // NAK
+	case dhcpNAK:
 		s.NAKs++
 	}
 	a.addLine(l)
 }
 
-// macAt returns the MAC address of the machine at an IP address. It prefers DHCP
-// assignments, because a routed frame carries the router's MAC.
+// macAt returns the MAC address of the machine at an IP address. eth is the source address of its Ethernet
+// frame. An address that DHCP assigned is preferred, because a routed frame carries the router's MAC address.
 func (w *captureReader) macAt(at netip.AddrPort, eth [6]byte) string {
 	if mac := w.owners[at.Addr()]; mac != "" {
 		return mac
@@ -305,11 +343,14 @@ func (w *captureReader) finish() Wire {
 		for _, s := range out.Servers {
 			names = append(names, s.Address+" ("+s.MAC+")")
 		}
-		out.Warnings = append(out.Warnings, fmt.Sprintf("%d DHCP servers answer on this segment: %s; a machine may pick any of them", n, strings.Join(names, ", ")))
+		out.Warnings = append(out.Warnings,
+			fmt.Sprintf("%d DHCP servers answer on this segment: %s; a machine may pick any of them",
+				n, strings.Join(names, ", ")))
 	}
 	for _, s := range out.Servers {
 		if s.NAKs > 0 {
-			out.Warnings = append(out.Warnings, fmt.Sprintf("DHCP server %s sends NAKs, which interrupt machines that another server is booting", s.Address))
+			out.Warnings = append(out.Warnings,
+				fmt.Sprintf("DHCP server %s sends NAKs, which interrupt machines that another server is booting", s.Address))
 		}
 	}
 	if out.Warnings == nil {

@@ -18,6 +18,7 @@ import (
 // optionalFile marks a request whose failure is normal.
 const optionalFile = " (optional)"
 
+// tftpRequest records a TFTP request, and begins to track its transfer.
 func (w *captureReader) tftpRequest(f *capture.Frame) {
 	r, err := tftp.ParseRequest(f.Payload)
 	if err != nil {
@@ -39,7 +40,7 @@ func (w *captureReader) tftpRequest(f *capture.Frame) {
 	if old := w.transfers[f.Src]; old != nil {
 		old.finish()
 	}
-	w.transfers[f.Src] = &transfer{a: a, line: a.addLine(l), server: f.Dst.Addr()}
+	w.transfers[f.Src] = &transfer{attempt: a, line: a.addLine(l), server: f.Dst.Addr()}
 }
 
 // decideTFTP returns the current decision on a request for a file in a machine's directory.
@@ -55,34 +56,37 @@ func (w *captureReader) decideTFTP(m dhcp.MAC, file string) *api.BootVerdict {
 	return new(d.Verdict())
 }
 
-// tftpData adds a packet to its transfer. It reports whether the packet belongs to one.
+// tftpData adds a UDP packet to its TFTP transfer, and reports whether the packet belongs to any.
 func (w *captureReader) tftpData(f *capture.Frame) bool {
+	// The packet may go in either direction.
 	client, server := f.Dst, f.Src
 	t := w.transfers[client]
 	if t == nil || t.server != server.Addr() {
 		client, server = f.Src, f.Dst
-		if t = w.transfers[client]; t == nil || t.server != server.Addr() {
+		t = w.transfers[client]
+		if t == nil || t.server != server.Addr() {
 			return false
 		}
 	}
-	if len(f.Payload) < 4 {
+	const headerSize = 4 // a 16-bit opcode, and a 16-bit block number or error code
+	if len(f.Payload) < headerSize {
 		w.addFault(f, "TFTP", "transfer packet is too short")
 		return true
 	}
-	switch op := f.Payload[1]; {
-	case op == tftp.OpData:
+	switch opcode := f.Payload[1]; opcode {
+	case tftp.OpData:
 		t.blocks++
-		t.bytes += len(f.Payload) - 4
-	case op == tftp.OpError:
+		t.bytes += len(f.Payload) - headerSize
+	case tftp.OpError:
 		l := Line{Frame: f.Number, At: f.At, Via: "TFTP", VLANs: f.VLANs, payload: f.Payload}
-		text, _, _ := bytes.Cut(f.Payload[4:], []byte{0})
+		text, _, _ := bytes.Cut(f.Payload[headerSize:], []byte{0})
 		l.Text = fmt.Sprintf("error %d: %s", f.Payload[3], printable(text, 100))
 		if client == f.Dst {
 			l.Server = t.server.String()
 		}
 		t.finish()
-		t.a.To = f.At
-		t.a.addLine(l)
+		t.attempt.To = f.At
+		t.attempt.addLine(l)
 	}
 	return true
 }
@@ -94,7 +98,7 @@ func (t *transfer) finish() {
 	}
 	t.ended = true
 	if t.blocks > 0 {
-		t.a.Lines[t.line].Text += fmt.Sprintf(": %d blocks, %d bytes", t.blocks, t.bytes)
+		t.attempt.Lines[t.line].Text += fmt.Sprintf(": %d blocks, %d bytes", t.blocks, t.bytes)
 	}
 }
 
@@ -107,6 +111,7 @@ func (w *captureReader) readHTTP(f *capture.Frame) bool {
 	}
 	words := strings.Fields(printable(line, 1024))
 	l := Line{Frame: f.Number, At: f.At, Via: "HTTP", VLANs: f.VLANs, payload: f.Payload}
+	hasRequestForm := len(words) == 3 && strings.HasPrefix(words[2], "HTTP/1.")
 	switch {
 	case len(words) >= 2 && strings.HasPrefix(words[0], "HTTP/1."):
 		mac := w.owners[f.Dst.Addr()]
@@ -116,7 +121,7 @@ func (w *captureReader) readHTTP(f *capture.Frame) bool {
 		l.Server, l.Text = f.Src.Addr().String(), strings.Join(words[1:], " ")
 		w.currentAttempt(mac, f.At).addLine(l)
 		return true
-	case len(words) == 3 && (words[0] == "GET" || words[0] == "HEAD") && strings.HasPrefix(words[2], "HTTP/1."):
+	case hasRequestForm && (words[0] == "GET" || words[0] == "HEAD"):
 		mac := w.macAt(f.Src, f.SrcMAC)
 		path, _, _ := strings.Cut(words[1], "?") // the query may contain sensitive data
 		l.Text = fmt.Sprintf("%s %s from %s", words[0], path, hostOf(f.Dst))

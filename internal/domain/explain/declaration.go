@@ -19,26 +19,31 @@ type DeclarationChange struct {
 
 // DeclarationChanges compares two declarations. It lists added and changed resources in
 // their new order, then removed ones.
-func DeclarationChanges(was, is resource.Declaration) (all []DeclarationChange) {
-	if whole := diffFields(topLevelFields(was), topLevelFields(is)); len(whole) > 0 {
+func DeclarationChanges(before, after resource.Declaration) (all []DeclarationChange) {
+	if whole := diffFields(topLevelFields(before), topLevelFields(after)); len(whole) > 0 {
 		all = append(all, DeclarationChange{Change: "changed", Fields: whole})
 	}
-	for i := range is.Resources {
-		r := &is.Resources[i]
-		old := was.Find(r.Ref())
+	for i := range after.Resources {
+		r := &after.Resources[i]
+		old := before.Find(r.Ref())
 		if old == nil {
 			all = append(all, DeclarationChange{Ref: r.Ref(), Change: "added", Fields: diffFields(nil, resourceFields(r))})
 		} else if d := diffFields(resourceFields(old), resourceFields(r)); len(d) > 0 {
 			all = append(all, DeclarationChange{Ref: r.Ref(), Change: "changed", Fields: d})
 		}
 	}
-	for i := range was.Resources {
-		if r := was.Resources[i].Ref(); is.Find(r) == nil {
+	for i := range before.Resources {
+		if r := before.Resources[i].Ref(); after.Find(r) == nil {
 			all = append(all, DeclarationChange{Ref: r, Change: "removed"})
 		}
 	}
-	if len(all) == 0 && !slices.Equal(resourceRefs(was), resourceRefs(is)) {
-		all = append(all, DeclarationChange{Change: "changed", Fields: []resource.Difference{{Field: "order", Is: strings.Join(resourceRefs(was), "\n"), Want: strings.Join(resourceRefs(is), "\n")}}})
+	if len(all) == 0 && !slices.Equal(resourceRefs(before), resourceRefs(after)) {
+		order := resource.Difference{
+			Field: "order",
+			Is:    strings.Join(resourceRefs(before), "\n"),
+			Want:  strings.Join(resourceRefs(after), "\n"),
+		}
+		all = append(all, DeclarationChange{Change: "changed", Fields: []resource.Difference{order}})
 	}
 	return all
 }
@@ -65,42 +70,48 @@ func topLevelFields(d resource.Declaration) map[string]string {
 
 // resourceFields returns a resource's fields, keyed by their dotted JSON paths.
 func resourceFields(r *resource.Resource) map[string]string {
+	// Neither step can fail, because a resource holds only strings, numbers and lists.
 	text, err := json.Marshal(r)
+	if err != nil {
+		return nil
+	}
 	var tree map[string]any
-	if err != nil || json.Unmarshal(text, &tree) != nil {
-		return nil // Unreachable: a resource holds only strings, numbers and lists.
+	if err := json.Unmarshal(text, &tree); err != nil {
+		return nil
 	}
 	m := map[string]string{}
 	flattenJSON("", tree, m)
 	return m
 }
 
-func flattenJSON(at string, v any, m map[string]string) {
+// flattenJSON adds the decoded JSON value v to m under its dotted path. Objects are expanded into their
+// fields, strings are kept as they are, and other values are encoded as JSON.
+func flattenJSON(path string, v any, m map[string]string) {
 	switch v := v.(type) {
 	case map[string]any:
 		for name, x := range v {
-			flattenJSON(strings.TrimPrefix(at+"."+name, "."), x, m)
+			flattenJSON(strings.TrimPrefix(path+"."+name, "."), x, m)
 		}
 	case string:
-		m[at] = v
+		m[path] = v
 	default:
 		text, _ := json.Marshal(v) // v was decoded from JSON, so it encodes.
-		m[at] = string(text)
+		m[path] = string(text)
 	}
 }
 
 // diffFields returns the fields that differ, sorted by name.
-func diffFields(was, is map[string]string) (all []resource.Difference) {
-	names := slices.Sorted(maps.Keys(was))
-	for name := range is {
-		if _, there := was[name]; !there {
+func diffFields(before, after map[string]string) (all []resource.Difference) {
+	names := slices.Sorted(maps.Keys(before))
+	for name := range after {
+		if _, existed := before[name]; !existed {
 			names = append(names, name)
 		}
 	}
 	slices.Sort(names)
 	for _, name := range names {
-		if was[name] != is[name] {
-			all = append(all, resource.Difference{Field: name, Is: was[name], Want: is[name]})
+		if before[name] != after[name] {
+			all = append(all, resource.Difference{Field: name, Is: before[name], Want: after[name]})
 		}
 	}
 	return all

@@ -13,7 +13,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// diagnose sets the verdict from the first case that applies.
+// diagnose sets the verdict from the first case that applies. Each check method sets the verdict itself if
+// it recognizes the situation, and reports whether it did.
 func (c *diagnosis) diagnose() {
 	switch {
 	case c.checkExpunged():
@@ -31,22 +32,29 @@ func (c *diagnosis) diagnose() {
 		c.diagnoseUnanswered()
 	case !c.last.Serve && c.last.Via != boot.DHCP.String():
 		c.diagnoseRefused()
-	case c.Record.State == api.BootDecommissioned && c.Record.Mode != api.RescueMode && !c.Record.Erase:
-		c.setVerdict(api.BootSilent, boot.Decommissioned.String(), "The last request was answered, but the next will not be: the boot record is now decommissioned.")
+	case c.Record.State == api.BootDecommissioned && !c.bootsRescueOrErase():
+		c.setVerdict(api.BootSilent, boot.Decommissioned.String(),
+			"The last request was answered, but the next will not be: the boot record is now decommissioned.")
 		c.adviseDecommissioned()
 	default:
 		c.diagnoseProgress()
 	}
 }
 
-// skipUnrelated reports whether the last messages are irrelevant ones that follow a
-// served request, such as a RELEASE. If so, it makes that request the last step.
+// bootsRescueOrErase reports whether the NIC is set to boot into rescue mode or to erase its machine's
+// disks. Such a NIC is served even if its boot record is decommissioned.
+func (c *diagnosis) bootsRescueOrErase() bool {
+	return c.Record.Mode == api.RescueMode || c.Record.Erase
+}
+
+// skipUnrelated reports whether the last messages are not part of a boot, such as a DHCP RELEASE, and
+// follow a request that was served. If so, it makes that request the last step.
 func (c *diagnosis) skipUnrelated() bool {
 	if c.last.Reason != boot.MessageType.String() && c.last.Reason != boot.NotPXE.String() {
 		return false
 	}
-	for i := len(c.x.Steps) - 1; i >= 0; i-- {
-		if s := &c.x.Steps[i]; s.Reason != c.last.Reason {
+	for i := len(c.result.Steps) - 1; i >= 0; i-- {
+		if s := &c.result.Steps[i]; s.Reason != c.last.Reason {
 			if s.Serve {
 				c.last, c.age = s, c.Now.Sub(s.At)
 				return true
@@ -57,20 +65,23 @@ func (c *diagnosis) skipUnrelated() bool {
 	return false
 }
 
+// diagnoseNeverSeen handles a NIC of which no booter has a recorded request.
 func (c *diagnosis) diagnoseNeverSeen() {
 	if seen := c.Record.LastSeen; seen != nil {
-		c.setVerdict(api.BootNeverSeen, "forgotten", fmt.Sprintf("No trace remains for %s: it was last seen %s ago, and traces are kept for two weeks.", c.mac, display.Duration(c.Now.Sub(*seen))))
+		c.setVerdict(api.BootNeverSeen, "forgotten",
+			fmt.Sprintf("No trace remains for %s: it was last seen %s ago, and traces are kept for two weeks.",
+				c.mac, display.Duration(c.Now.Sub(*seen))))
 	} else {
 		c.setVerdict(api.BootNeverSeen, "", fmt.Sprintf("No booter has ever received a request from %s.", c.mac))
 	}
-	switch n := len(c.x.Booters); {
+	switch n := len(c.result.Booters); {
 	case n == 0:
-		c.x.Cause = "no_booter"
-		c.x.Summary += " No booter has ever connected to the control plane."
+		c.result.Cause = "no_booter"
+		c.result.Summary += " No booter has ever connected to the control plane."
 		c.advise("Start a booter on the machines' network segment. A server joins as one with a token.", "muster boot booter token")
 	case c.countAlive() == 0:
-		c.x.Cause = "no_booter_alive"
-		c.x.Summary += " No booter is running."
+		c.result.Cause = "no_booter_alive"
+		c.result.Summary += " No booter is running."
 		c.advise("Check when the booters last reported, then start them and read their logs.", "muster boot booter ls")
 	}
 	c.adviseOnSilence()
@@ -78,11 +89,14 @@ func (c *diagnosis) diagnoseNeverSeen() {
 
 // adviseOnSilence lists what can keep a machine's boot requests from arriving.
 func (c *diagnosis) adviseOnSilence() {
-	c.advise("Check that the machine is powered on, its link is up, and network boot is first in its boot order. Use the MAC address of the NIC it boots from.", "")
-	c.advise("Check that its switch port is in the booter's VLAN and has no spanning tree delay (portfast). Across a router, a DHCP relay must forward to the booter.", "")
+	c.advise("Check that the machine is powered on, its link is up, and network boot is first in its boot order. "+
+		"Use the MAC address of the NIC it boots from.", "")
+	c.advise("Check that its switch port is in the booter's VLAN and has no spanning tree delay (portfast). "+
+		"Across a router, a DHCP relay must forward to the booter.", "")
 	c.advise("Check that the firewall on the booter's machine allows UDP ports 67, 69 and 4011, and TCP ports 80 and 5672. "+
 		"A capture also shows packets that it drops.", "")
-	c.advise("Check the interface and address that the booter logs at startup, then capture the machine's packets on the booter's machine.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
+	c.advise("Check the interface and address that the booter logs at startup, "+
+		"then capture the machine's packets on the booter's machine.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 	c.advise("Analyze the capture.", "muster boot explain --pcap boot.pcap")
 }
 
@@ -94,10 +108,10 @@ func (c *diagnosis) checkExpunged() bool {
 	switch {
 	case c.Machine != nil:
 		uuid = c.Machine.ServerUUID
-	case uuid == "" && c.x.Firmware != nil:
-		uuid = c.x.Firmware.UUID
+	case uuid == "" && c.result.Firmware != nil:
+		uuid = c.result.Firmware.UUID
 	}
-	if c.Tombstone == nil || uuid == "" || c.Record.Mode == api.RescueMode || c.Record.Erase {
+	if c.Tombstone == nil || uuid == "" || c.bootsRescueOrErase() {
 		return false
 	}
 	x := c.Tombstone(uuid)
@@ -112,10 +126,12 @@ func (c *diagnosis) checkExpunged() bool {
 	if c.last == nil {
 		verdict = api.BootNeverSeen
 	}
-	c.setVerdict(verdict, "is_expunged", fmt.Sprintf("Machine %s was expunged %s ago by %s%s: its boot records are not served, its keys are revoked, and it cannot register.",
-		uuid, display.Duration(c.Now.Sub(x.At)), x.By, reason))
+	c.setVerdict(verdict, "is_expunged",
+		fmt.Sprintf("Machine %s was expunged %s ago by %s%s: "+
+			"its boot records are not served, its keys are revoked, and it cannot register.",
+			uuid, display.Duration(c.Now.Sub(x.At)), x.By, reason))
 	at := x.At
-	c.x.Since = &at
+	c.result.Since = &at
 	c.advise("To let it rejoin as a new node, remove its tombstone. Its old keys stay revoked.", "muster machine readmit "+uuid)
 	if c.Record.State == api.BootDecommissioned {
 		c.advise("Then enable its boot record. This is rejected while the tombstone exists.", "muster boot enable "+c.mac)
@@ -127,8 +143,7 @@ func (c *diagnosis) checkExpunged() bool {
 // checkRemoved diagnoses a machine whose boot record was decommissioned with its node, and reports
 // whether it did.
 func (c *diagnosis) checkRemoved() bool {
-	r := &c.Record
-	if !c.Removed || r.State != api.BootDecommissioned || r.Mode == api.RescueMode || r.Erase {
+	if !c.Removed || c.Record.State != api.BootDecommissioned || c.bootsRescueOrErase() {
 		return false
 	}
 	verdict, name := api.BootSilent, c.machineName()
@@ -153,11 +168,13 @@ func (c *diagnosis) checkConflict() bool {
 	}
 	n := c.Waiting[len(c.Waiting)-1]
 	if c.last.At.After(n.LastSeen.Add(announceTimeout)) {
-		return false // it has rebooted since
+		return false // the machine has rebooted since it announced itself
 	}
-	c.setVerdict(api.BootWaiting, "in_conflict", fmt.Sprintf("The machine booted and announced itself, but is on hold because its identity conflicts with machine %s (%s).", n.Incumbent, n.Reason))
+	c.setVerdict(api.BootWaiting, "in_conflict",
+		fmt.Sprintf("The machine booted and announced itself, "+
+			"but is on hold because its identity conflicts with machine %s (%s).", n.Incumbent, n.Reason))
 	at := n.FirstSeen
-	c.x.Since = &at
+	c.result.Since = &at
 	c.advise("Compare the two machines.", "muster machine show "+n.ID)
 	for _, verb := range n.Actions {
 		c.advise(conflictAdvice[verb], "muster "+lifecycle.Command(lifecycle.Machines, verb)+" "+n.ID)
@@ -165,6 +182,7 @@ func (c *diagnosis) checkConflict() bool {
 	return true
 }
 
+// conflictAdvice gives the advice for each action that can resolve an identity conflict.
 var conflictAdvice = map[string]string{
 	"accept":   "If it is the same machine, accept its new evidence.",
 	"separate": "If it is a different machine, register it separately.",
@@ -175,7 +193,7 @@ var conflictAdvice = map[string]string{
 // checkRegistration diagnoses from the registration if that is more informative than
 // the boot steps, and reports whether it did.
 func (c *diagnosis) checkRegistration() bool {
-	m := c.x.Machine
+	m := c.result.Machine
 	if m == nil || c.Record.State == api.BootDecommissioned || c.Record.Mode == api.RescueMode {
 		return false
 	}
@@ -196,23 +214,25 @@ func (c *diagnosis) checkRegistration() bool {
 		}
 		if reason := c.Machine.DisconnectReason; reason != "" {
 			c.setVerdict(api.BootWaiting, "is_away", fmt.Sprintf("%s is awaiting setup, but is disconnected: %s.", name, reason))
-			c.advise("If it does not reconnect within a minute, restart it with its power switch or BMC. Setup cannot be approved until it announces itself.", "")
+			c.advise("If it does not reconnect within a minute, restart it with its power switch or BMC. "+
+				"Setup cannot be approved until it announces itself.", "")
 			break
 		}
 		if m.SurveyError != "" {
 			c.diagnoseSurveyFailure(name)
 			break
 		}
-		what := "is_awaiting_setup"
-		c.setVerdict(api.BootWaiting, what, fmt.Sprintf("The machine booted, announced itself as %s, and is waiting for an operator's approval.", name))
+		c.setVerdict(api.BootWaiting, "is_awaiting_setup",
+			fmt.Sprintf("The machine booted, announced itself as %s, and is waiting for an operator's approval.", name))
 		at := m.LastSeen
-		c.x.Since = &at
+		c.result.Since = &at
 		if !m.Surveyed {
-			c.x.Cause = "is_not_surveyed"
-			c.x.Summary = fmt.Sprintf("The machine booted and announced itself as %s. Setup can be approved once its disk survey finishes.", name)
+			c.result.Cause = "is_not_surveyed"
+			c.result.Summary = fmt.Sprintf("The machine booted and announced itself as %s. "+
+				"Setup can be approved once its disk survey finishes.", name)
 		}
 		if m.LastError != "" {
-			c.x.Summary += " Its last setup failed: " + strings.TrimSuffix(m.LastError, ".") + "."
+			c.result.Summary += " Its last setup failed: " + strings.TrimSuffix(m.LastError, ".") + "."
 		}
 		c.advise("Preview the disk layout.", "muster machine approve --dry-run "+name)
 		c.advise("Approve the setup. This destroys the data on the planned disks.", "muster machine approve "+name)
@@ -220,7 +240,8 @@ func (c *diagnosis) checkRegistration() bool {
 		if rebooted {
 			return false
 		}
-		c.setVerdict(api.BootWaiting, "is_pending", fmt.Sprintf("The machine is running, registered as %s, and shows an approval code that needs approval.", name))
+		c.setVerdict(api.BootWaiting, "is_pending",
+			fmt.Sprintf("The machine is running, registered as %s, and shows an approval code that needs approval.", name))
 		c.advise("Read the code from its screen and approve it.", "muster machine approve --code CODE")
 	case api.Disabled:
 		if rebooted {
@@ -232,29 +253,37 @@ func (c *diagnosis) checkRegistration() bool {
 		if rebooted {
 			return false
 		}
-		c.setVerdict(api.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its agent last reported %s ago.", name, display.Duration(c.Now.Sub(m.LastSeen))))
-		if c.Disconnected {
-			c.setVerdict(api.BootBooted, "is_disconnected", name+" booted and is in the fleet, but it is now off or out of contact.")
-			c.advise("Show its status and the available actions.", "muster machine explain "+name)
-		}
-		if c.Disconnected && !c.bootedAfter(m.LastSeen) {
-			c.x.Summary += " No boot request has arrived since it was last seen."
-			c.adviseOnSilence()
-		}
-		c.checkRestart(name)
-		at := c.last.At
-		c.x.Since = &at
-		for _, o := range c.Commands {
-			target := "not delivered yet"
-			if o.DeliveredAt != nil {
-				target = fmt.Sprintf("delivered %s ago", display.Duration(c.Now.Sub(*o.DeliveredAt)))
-			}
-			c.x.Summary += fmt.Sprintf(" Pending command: %[3]s, requested %[1]s ago by %[2]s, %[4]s.", display.Duration(c.Now.Sub(o.RequestedAt)), o.RequestedBy, o.Kind, target)
-		}
+		c.diagnoseApproved(name)
 	default:
 		return false
 	}
 	return true
+}
+
+// diagnoseApproved handles a machine that is in the fleet and has not begun another boot. name is how
+// commands refer to the machine.
+func (c *diagnosis) diagnoseApproved(name string) {
+	lastSeen := c.result.Machine.LastSeen
+	c.setVerdict(api.BootRunning, "", fmt.Sprintf("%s booted and is in the fleet; its agent last reported %s ago.",
+		name, display.Duration(c.Now.Sub(lastSeen))))
+	if c.Disconnected {
+		c.setVerdict(api.BootBooted, "is_disconnected", name+" booted and is in the fleet, but it is now off or out of contact.")
+		c.advise("Show its status and the available actions.", "muster machine explain "+name)
+		if !c.bootedAfter(lastSeen) {
+			c.result.Summary += " No boot request has arrived since it was last seen."
+			c.adviseOnSilence()
+		}
+	}
+	c.checkRestart(name)
+	c.result.Since = new(c.last.At)
+	for _, command := range c.Commands {
+		delivery := "not delivered yet"
+		if command.DeliveredAt != nil {
+			delivery = fmt.Sprintf("delivered %s ago", display.Duration(c.Now.Sub(*command.DeliveredAt)))
+		}
+		c.result.Summary += fmt.Sprintf(" Pending command: %s, requested %s ago by %s, %s.",
+			command.Kind, display.Duration(c.Now.Sub(command.RequestedAt)), command.RequestedBy, delivery)
+	}
 }
 
 // checkRebootDuringSetup diagnoses a machine whose firmware or loader has asked to boot since its setup
@@ -266,15 +295,16 @@ func (c *diagnosis) checkRebootDuringSetup(name string) bool {
 		return false
 	}
 	began := deadline.Add(-api.SetupDeadline)
-	for _, s := range slices.Backward(c.x.Steps) {
-		if s.Via != boot.DHCP.String() || !s.At.After(began) || s.Stage == "" || s.Stage == boot.Address.String() {
+	for _, s := range slices.Backward(c.result.Steps) {
+		asksToBoot := s.Via == boot.DHCP.String() && s.Stage != "" && s.Stage != boot.Address.String()
+		if !asksToBoot || !s.At.After(began) {
 			continue
 		}
 		c.setVerdict(api.BootStuck, "rebooted_during_setup", fmt.Sprintf(
 			"%s began its setup %s ago, but its firmware asked to boot again %s ago, so it has probably rebooted. "+
 				"The setup fails when the machine announces itself again, or at its deadline.",
 			name, display.Duration(c.Now.Sub(began)), display.Duration(c.Now.Sub(s.At))))
-		c.x.Since = &s.At
+		c.result.Since = &s.At
 		c.advise("If it does not announce itself within a few minutes, check its screen and its power.", "")
 		c.advise("To approve it again before the deadline, cancel the setup.", "muster machine cancel-setup "+name)
 		return true
@@ -283,39 +313,53 @@ func (c *diagnosis) checkRebootDuringSetup(name string) bool {
 }
 
 func (c *diagnosis) diagnoseSurveyFailure(name string) {
-	c.setVerdict(api.BootStuck, "survey_failed", fmt.Sprintf("The machine booted and announced itself as %s, but its disk survey failed: %s. Setup cannot be approved without one. The booter retries about once a minute.",
-		name, strings.TrimSuffix(c.Machine.SurveyError, ".")))
-	c.advise("Except on SmartOS, the survey runs muster-host. Check that the enrollment image comes from muster image build, with the same version of muster as the booter.", "muster boot policy show")
-	c.advise("If the image is right, check the machine's screen for errors of a disk or its controller. To investigate, restart it into the rescue image.", "muster boot set "+c.mac+" --mode rescue")
+	c.setVerdict(api.BootStuck, "survey_failed",
+		fmt.Sprintf("The machine booted and announced itself as %s, but its disk survey failed: %s. "+
+			"Setup cannot be approved without one. The booter retries about once a minute.",
+			name, strings.TrimSuffix(c.Machine.SurveyError, ".")))
+	c.advise("Except on SmartOS, the survey runs muster-host. "+
+		"Check that the enrollment image comes from muster image build, with the same version of muster as the booter.",
+		"muster boot policy show")
+	c.advise("If the image is right, check the machine's screen for errors of a disk or its controller. "+
+		"To investigate, restart it into the rescue image.", "muster boot set "+c.mac+" --mode rescue")
 }
 
-// bootedAfter reports whether the machine has started to boot since t. An invalid TFTP or
-// HTTP request does not show that, because any program on a running machine can send one.
+// bootedAfter reports whether the machine has started to boot since t, judging by its latest relevant request.
 func (c *diagnosis) bootedAfter(t time.Time) bool {
-	for i := len(c.x.Steps) - 1; i >= 0; i-- {
-		s := &c.x.Steps[i]
+	for i := len(c.result.Steps) - 1; i >= 0; i-- {
+		s := &c.result.Steps[i]
 		isDHCP := s.Via == boot.DHCP.String()
-		if !c.choseOtherBooter(s) && (isDHCP || !isInvalid(s)) {
-			return s.At.After(t) && (!isDHCP || c.isBooting() || isInvalid(s))
+		// An invalid TFTP or HTTP request proves nothing, because any program on a running machine can send one.
+		if c.choseOtherBooter(s) || !isDHCP && isInvalid(s) {
+			continue
 		}
+		// A valid DHCP request may come from the running operating system.
+		showsBoot := !isDHCP || c.isBooting() || isInvalid(s)
+		return showsBoot && s.At.After(t)
 	}
 	return false
 }
 
-// RestartTimeout allows for the slow restart of a server with a lot of memory.
+// RestartTimeout is how long a restart may take before it counts as stuck. It allows for the slow self-test of
+// a server with a lot of memory.
 const RestartTimeout = 15 * time.Minute
 
-// checkRestart diagnoses a machine that has not reconnected since setup. Setup approves
-// a machine before the final restart, which can still fail.
+// checkRestart replaces the verdict if a network-booted machine has not reconnected since its setup. A setup
+// approves the machine before the final restart, which can still fail.
 func (c *diagnosis) checkRestart(name string) {
 	r := c.Machine
-	if r.EnrollmentMethod != api.EnrollByNetboot || r.ApprovedAt == nil || r.RefreshedAt != nil && !r.RefreshedAt.Before(*r.ApprovedAt) {
+	if r.EnrollmentMethod != api.EnrollByNetboot || r.ApprovedAt == nil {
 		return
+	}
+	if r.RefreshedAt != nil && !r.RefreshedAt.Before(*r.ApprovedAt) {
+		return // the machine has reported since its approval
 	}
 	verdict, ago := api.BootUnderway, c.Now.Sub(*r.ApprovedAt)
 	if r.AssignedImage != nil && c.Image != nil {
 		if i := c.Image(r.AssignedImage.Digest); i != nil && i.Kind == api.SmartOSImage {
-			c.setVerdict(api.BootWaiting, "is_not_back", fmt.Sprintf("%s finished setup %s ago. SmartOS has no muster-host, so its node stays initializing.", name, display.Duration(ago)))
+			c.setVerdict(api.BootWaiting, "is_not_back",
+				fmt.Sprintf("%s finished setup %s ago. SmartOS has no muster-host, so its node stays initializing.",
+					name, display.Duration(ago)))
 			c.advise("Install muster-host for illumos on the machine. It finds the credential that the setup stored.", "")
 			return
 		}
@@ -328,12 +372,14 @@ func (c *diagnosis) checkRestart(name string) {
 			c.advise("Check its screen. Network boot must be first in its boot order.", "")
 		}
 	}
-	c.setVerdict(verdict, "is_not_back", fmt.Sprintf("%s finished setup %s ago, but has not reconnected with its own key since restarting.", name, display.Duration(ago)))
+	c.setVerdict(verdict, "is_not_back",
+		fmt.Sprintf("%s finished setup %s ago, but has not reconnected with its own key since restarting.",
+			name, display.Duration(ago)))
 }
 
 // isBooting reports whether the last DHCP message came from firmware or iPXE.
 func (c *diagnosis) isBooting() bool {
-	return c.x.Firmware != nil && c.x.Firmware.Stage != api.SenderSystem
+	return c.result.Firmware != nil && c.result.Firmware.Stage != api.SenderSystem
 }
 
 // A stage that is served loopTimes times within loopTime is a boot loop.
@@ -350,17 +396,26 @@ func (c *diagnosis) checkLoop() bool {
 		c.adviseForReason(c.last.Reason)
 		return true
 	}
-	if c.age > loopTime || isInvalid(c.last) || c.last.Outcome == "lost" || c.last.Outcome == "client_error" { // the failure explains more
+	if c.age > loopTime {
 		return false
 	}
-	times, first := map[string]int{}, c.last.First
+	transferFailed := func(s *api.ExplainedStep) bool { return s.Outcome == "lost" || s.Outcome == "client_error" }
+	if isInvalid(c.last) || transferFailed(c.last) {
+		return false // the failure of the last request is a more useful diagnosis than a loop
+	}
+
+	// Going back in time, count how often the latest stage was served.
+	times := map[string]int{}
+	first := c.last.First
 	stage := ""
-	for i := len(c.x.Steps) - 1; i >= 0; i-- {
-		s := &c.x.Steps[i]
+	for i := len(c.result.Steps) - 1; i >= 0; i-- {
+		s := &c.result.Steps[i]
 		if c.last.At.Sub(s.First) > loopTime {
 			break
 		}
-		if !s.Serve || s.Via == boot.DHCP.String() && s.Request != "REQUEST" || s.Outcome == "aborted" || s.Outcome == "lost" || s.Outcome == "client_error" {
+		// A DHCP exchange counts only at its REQUEST, and a download not at its query for the file's size.
+		isPreliminary := s.Via == boot.DHCP.String() && s.Request != "REQUEST" || s.Outcome == "aborted"
+		if !s.Serve || isPreliminary || transferFailed(s) {
 			continue
 		}
 		if stage == "" {
@@ -370,7 +425,8 @@ func (c *diagnosis) checkLoop() bool {
 			break
 		}
 		if s.Stage == stage {
-			times[s.Via+s.Booter+s.Request] += s.Count // count per file, since kernel and initrd belong to one boot
+			// Each file is counted separately, because one boot downloads both the kernel and the initrd.
+			times[s.Via+s.Booter+s.Request] += s.Count
 			first = s.First
 		}
 	}
@@ -381,62 +437,74 @@ func (c *diagnosis) checkLoop() bool {
 	if n < loopTimes || stage == boot.Address.String() {
 		return false
 	}
-	c.setVerdict(api.BootLoop, "loop_"+stage, fmt.Sprintf("The machine was served the same stage (%s) %d times in %s without reaching the next one.", stage, n, display.Duration(c.last.At.Sub(first))))
-	c.x.Since = &first
+	c.setVerdict(api.BootLoop, "loop_"+stage,
+		fmt.Sprintf("The machine was served the same stage (%s) %d times in %s without reaching the next one.",
+			stage, n, display.Duration(c.last.At.Sub(first))))
+	c.result.Since = &first
 	switch stage {
 	case boot.Loader.String():
-		c.adviseSilentLoader("Either the loader does not start, or its DHCP request is not recognized as iPXE. Check the machine's screen.")
+		c.adviseSilentLoader("Either the loader does not start, or its DHCP request is not recognized as iPXE. " +
+			"Check the machine's screen.")
 		c.advise("Check whether another DHCP server answers the loader.", "tcpdump -eni any -w boot.pcap 'ether host "+c.mac+"'")
 	case boot.File.String():
-		c.advise("The machine loads the whole image and then restarts, so the kernel fails early. Check its screen, or add a serial console.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
+		c.advise("The machine loads the whole image and then restarts, so the kernel fails early. "+
+			"Check its screen, or add a serial console.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
 	default:
 		c.advise(c.loaderName()+" keeps restarting. The screen shows the line that fails.", "")
 	}
 	return true
 }
 
+// stageOrder ranks the names of the boot.Stage values by how far the boot has come.
 var stageOrder = map[string]int{"address": 0, "loader": 1, "autoexec": 1, "start": 2, "script": 3, "file": 4}
 
 func isLaterStage(a, b string) bool { return stageOrder[a] > stageOrder[b] }
 
+// diagnoseOtherServer handles a machine that has accepted the offer of another DHCP server.
 func (c *diagnosis) diagnoseOtherServer() {
 	c.setSince(func(s *api.ExplainedStep) bool { return s.Reason == c.last.Reason })
 	who := "another DHCP server"
-	if c.x.Firmware != nil && c.x.Firmware.Server != "" {
-		who = "the DHCP server " + c.x.Firmware.Server
+	if c.result.Firmware != nil && c.result.Firmware.Server != "" {
+		who = "the DHCP server " + c.result.Firmware.Server
 	}
 	c.setVerdict(api.BootElsewhere, c.last.Reason, fmt.Sprintf("The machine accepts offers from %s, so muster does not answer it.", who))
-	c.advise("Two DHCP servers answer on this segment. Configure the other one to ignore this machine, or to name the booter as the boot server.", "")
+	c.advise("Two DHCP servers answer on this segment. "+
+		"Configure the other one to ignore this machine, or to name the booter as the boot server.", "")
 	c.advise("Compare their answers.", "tcpdump -eni any -w boot.pcap 'port 67 or port 68' && muster boot explain --pcap boot.pcap")
 }
 
-// diagnoseUnanswered handles a last DHCP message that was not answered.
+// diagnoseUnanswered handles a machine whose last DHCP message was not answered.
 func (c *diagnosis) diagnoseUnanswered() {
 	reason := c.last.Reason
 	c.setSince(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == reason })
 	c.setVerdict(api.BootSilent, reason, capitalize(c.last.Message)+".")
-	if asked := c.last.At.Sub(c.last.First); reason == boot.Unknown.String() && c.Record.Synthesized && asked > stageTimeout {
-		c.x.Summary = fmt.Sprintf("The machine has been sending requests for %s, but has no boot record: the booter's reports are not reaching the control plane.", display.Duration(asked))
-		c.x.Cause = "unreported"
+	asked := c.last.At.Sub(c.last.First)
+	if reason == boot.Unknown.String() && c.Record.Synthesized && asked > stageTimeout {
+		c.result.Summary = fmt.Sprintf("The machine has been sending requests for %s, but has no boot record: "+
+			"the booter's reports are not reaching the control plane.", display.Duration(asked))
+		c.result.Cause = "unreported"
 	}
-	if now := c.x.Now; now != nil && now.Reason != reason {
+	if now := c.result.Now; now != nil && now.Reason != reason {
 		// The original cause is resolved, or a different one applies now.
-		c.x.Cause = now.Reason
+		c.result.Cause = now.Reason
 		if now.Serve {
-			c.x.Summary = fmt.Sprintf("The last request was not answered (%s), but the next one will be: %s.", c.last.Reason, now.Message)
+			c.result.Summary = fmt.Sprintf("The last request was not answered (%s), but the next one will be: %s.",
+				c.last.Reason, now.Message)
 			c.advise("Wait for its next attempt, or restart it.", "")
 			return
 		}
-		c.x.Summary = fmt.Sprintf("The last request was not answered (%s), and the next one will not be either: %s.", c.last.Reason, now.Message)
+		c.result.Summary = fmt.Sprintf("The last request was not answered (%s), and the next one will not be either: %s.",
+			c.last.Reason, now.Message)
 	}
-	c.adviseForReason(c.x.Cause)
+	c.adviseForReason(c.result.Cause)
 }
 
 // diagnoseRefused handles a TFTP or HTTP request that was refused.
 func (c *diagnosis) diagnoseRefused() {
 	reason := c.last.Reason
 	c.setSince(func(s *api.ExplainedStep) bool { return !s.Serve && s.Reason == reason })
-	c.setVerdict(api.BootRefused, reason, fmt.Sprintf("The machine's %s request for %s was refused: %s.", c.last.Via, c.last.Request, c.last.Message))
+	c.setVerdict(api.BootRefused, reason,
+		fmt.Sprintf("The machine's %s request for %s was refused: %s.", c.last.Via, c.last.Request, c.last.Message))
 	c.adviseForReason(reason)
 }
 
@@ -446,11 +514,15 @@ func (c *diagnosis) diagnoseProgress() {
 	quiet := c.age > stageTimeout
 	switch {
 	case s.Outcome == "lost" || s.Outcome == "cut":
-		c.setStuck("transfer_"+s.Outcome, fmt.Sprintf("The download of %s over %s stopped partway%s%s.", s.Request, s.Via, describeBytesSent(s), prefixed(": ", s.Detail)),
-			"Large packets are probably being dropped. Compare the MTU of the machine, switches and booter. A capture on the booter shows the retransmissions.")
+		c.setStuck("transfer_"+s.Outcome,
+			fmt.Sprintf("The download of %s over %s stopped partway%s%s.",
+				s.Request, s.Via, describeBytesSent(s), prefixed(": ", s.Detail)),
+			"Large packets are probably being dropped. Compare the MTU of the machine, switches and booter. "+
+				"A capture on the booter shows the retransmissions.")
 		c.adviseTFTPLimits()
 	case s.Outcome == "client_error":
-		c.setStuck("transfer_client_error", fmt.Sprintf("The machine's download of %s over %s failed%s: %s.", s.Request, s.Via, describeBytesSent(s), s.Detail),
+		c.setStuck("transfer_client_error",
+			fmt.Sprintf("The machine's download of %s over %s failed%s: %s.", s.Request, s.Via, describeBytesSent(s), s.Detail),
 			"Check its screen. The file may be too large for the firmware, or the firmware may not handle the transfer's options.")
 		c.adviseTFTPLimits()
 	case s.Outcome == "aborted" && quiet:
@@ -462,37 +534,49 @@ func (c *diagnosis) diagnoseProgress() {
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Address.String():
 		c.setVerdict(api.BootBooted, "", "The machine is running an operating system, which gets its address from the booter.")
 	case !quiet:
-		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine is booting: its %s request for %s was answered %s ago.", s.Via, requestedItem(s), display.Duration(c.age)))
+		c.setVerdict(api.BootUnderway, "",
+			fmt.Sprintf("The machine is booting: its %s request for %s was answered %s ago.",
+				s.Via, requestedItem(s), display.Duration(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Stage == boot.File.String() && s.Outcome == "" && c.age < RestartTimeout: // GRUB downloads slowly
-		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine has been downloading its %s for %s.", s.Request, display.Duration(c.age)))
+		c.setVerdict(api.BootUnderway, "",
+			fmt.Sprintf("The machine has been downloading its %s for %s.", s.Request, display.Duration(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
 	case s.Via == boot.DHCP.String() && s.Request == "DISCOVER":
-		c.setStuck("offer_unheard", fmt.Sprintf("The machine is offered %s but never requests it. Either the offers do not reach it or it accepts another server's.", s.Address),
-			"The booter's broadcasts must reach the machine's port, and any relay must forward replies. Look for the OFFER on both sides.")
+		c.setStuck("offer_unheard",
+			fmt.Sprintf("The machine is offered %s but never requests it. "+
+				"Either the offers do not reach it or it accepts another server's.", s.Address),
+			"The booter's broadcasts must reach the machine's port, and any relay must forward replies. "+
+				"Look for the OFFER on both sides.")
 		c.advise("Some firmware receives only broadcasts, although it does not ask for them.", c.quirkCommand("broadcast=true"))
 	case s.Via == boot.DHCP.String() && s.Stage == boot.Loader.String():
-		c.setStuck("loader_unasked", fmt.Sprintf("The machine accepted its address and was directed to load %s over TFTP, but never requested it.", s.Loader),
-			"Allow UDP port 69 on the booter, and the ports above 1024 that transfers use. If the screen names another server (PXE-E32, PXE-E18), that server is also answering.")
-		c.advise("Some firmware stops if the reply has PXE options. Try it without them.", c.quirkCommand("client=pxe,drop-option=60,drop-option=43"))
+		c.setStuck("loader_unasked",
+			fmt.Sprintf("The machine accepted its address and was directed to load %s over TFTP, but never requested it.",
+				s.Loader),
+			"Allow UDP port 69 on the booter, and the ports above 1024 that transfers use. "+
+				"If the screen names another server (PXE-E32, PXE-E18), that server is also answering.")
+		c.advise("Some firmware stops if the reply has PXE options. Try it without them.",
+			c.quirkCommand("client=pxe,drop-option=60,drop-option=43"))
 	case s.Via == boot.DHCP.String():
 		c.setStuck("script_unasked", "iPXE accepted its address and was directed to load its script over HTTP, but never requested it.",
 			"Allow TCP port 80 on the booter, and check that this iPXE build supports HTTP. The screen shows the error.")
 	case s.Stage == boot.Loader.String(), s.Stage == boot.Autoexec.String():
 		c.setVerdict(api.BootStuck, "loader_silent", fmt.Sprintf("The machine loaded %s and has sent nothing since.", s.Request))
-		c.x.Since = new(s.At)
+		c.result.Since = new(s.At)
 		c.adviseSilentLoader("The loader may hang or have no driver for the NIC; check the screen.")
 		c.adviseCapture()
 	case s.Stage == boot.Start.String() && c.usesGRUB():
 		c.setStuck("script_unasked", "GRUB loaded its configuration, but never requested its script over HTTP.",
 			"Allow TCP port 80 on the booter. The screen shows the error.")
 	case s.Stage == boot.Start.String(), s.Stage == boot.Script.String():
-		c.setStuck(s.Stage+"_silent", fmt.Sprintf("The machine loaded %s and then stopped.", s.Request), "The "+c.loaderName()+" screen shows the line at which it stopped.")
+		c.setStuck(s.Stage+"_silent", fmt.Sprintf("The machine loaded %s and then stopped.", s.Request),
+			"The "+c.loaderName()+" screen shows the line at which it stopped.")
 	default:
 		c.diagnoseLoaded()
 	}
 }
 
+// adviseTFTPLimits suggests the most conservative TFTP settings, if the last request used TFTP.
 func (c *diagnosis) adviseTFTPLimits() {
 	if c.last.Via == boot.TFTP.String() {
 		c.advise("Try small blocks, sent one at a time.", c.quirkCommand("tftp-max-blksize=512,tftp-max-windowsize=1"))
@@ -504,6 +588,7 @@ func (c *diagnosis) quirkCommand(settings string) string {
 	return fmt.Sprintf("muster boot policy set --quirk name=nic-%s,mac=%s,%s", strings.ReplaceAll(c.mac, ":", ""), c.mac, settings)
 }
 
+// prefixed returns prefix followed by s, or "" if s is empty.
 func prefixed(prefix, s string) string {
 	if s == "" {
 		return ""
@@ -514,28 +599,40 @@ func prefixed(prefix, s string) string {
 // diagnoseLoaded handles a machine that has downloaded its image files.
 func (c *diagnosis) diagnoseLoaded() {
 	s := c.last
+	isUnregistered := s.Mode == boot.Enroll.String() && c.Machine == nil
 	switch {
 	case c.age < announceTimeout:
-		c.setVerdict(api.BootUnderway, "", fmt.Sprintf("The machine downloaded image %s %s ago and should be starting.", imageOf(s), display.Duration(c.age)))
+		c.setVerdict(api.BootUnderway, "",
+			fmt.Sprintf("The machine downloaded image %s %s ago and should be starting.", imageOf(s), display.Duration(c.age)))
 		c.advise("Follow its progress.", "muster boot explain "+c.mac+" --follow")
-	case s.Mode == boot.Enroll.String() && c.Machine == nil && !c.Policy.AutoEnroll && !c.Window.Open:
-		c.setStuck("not_admitted", fmt.Sprintf("The machine downloaded image %s %s ago but is not registered. New machines are rejected because auto_enroll is off and no enrollment window is open.", imageOf(s), display.Duration(c.age)),
+	case isUnregistered && !c.Policy.AutoEnroll && !c.Window.Open:
+		c.setStuck("not_admitted",
+			fmt.Sprintf("The machine downloaded image %s %s ago but is not registered. "+
+				"New machines are rejected because auto_enroll is off and no enrollment window is open.",
+				imageOf(s), display.Duration(c.age)),
 			"It keeps announcing itself and will register as soon as enrollment is allowed.")
 		c.advise("Open an enrollment window.", "muster auth window open enrollment --for 30m --limit 1")
 		c.advise("Or enroll all new machines automatically.", "muster boot policy set --auto-enroll")
-	case s.Mode == boot.Enroll.String() && c.Machine == nil:
-		c.setStuck("no_announce", fmt.Sprintf("The machine downloaded image %s %s ago but has not announced itself.", imageOf(s), display.Duration(c.age)),
-			"Check its screen. The image must reach the booter's boot bus (TCP port 5672). Common causes are a missing NIC driver, a different VLAN after boot, and a firewall.")
+	case isUnregistered:
+		c.setStuck("no_announce",
+			fmt.Sprintf("The machine downloaded image %s %s ago but has not announced itself.",
+				imageOf(s), display.Duration(c.age)),
+			"Check its screen. The image must reach the booter's boot bus (TCP port 5672). "+
+				"Common causes are a missing NIC driver, a different VLAN after boot, and a firewall.")
 		c.advise("Enable a serial console and restart it.", "muster boot set "+c.mac+" --kernel-arg console=ttyS0")
 	default:
-		c.setVerdict(api.BootBooted, "", fmt.Sprintf("The machine downloaded image %s (mode %s) %s ago and has made no requests since.", imageOf(s), s.Mode, display.Duration(c.age)))
+		c.setVerdict(api.BootBooted, "",
+			fmt.Sprintf("The machine downloaded image %s (mode %s) %s ago and has made no requests since.",
+				imageOf(s), s.Mode, display.Duration(c.age)))
 	}
 }
 
+// setStuck sets the verdict that the boot has been stuck since the last request. It advises hint, and then a
+// packet capture.
 func (c *diagnosis) setStuck(cause, summary, hint string) {
 	c.setVerdict(api.BootStuck, cause, summary)
 	at := c.last.At
-	c.x.Since = &at
+	c.result.Since = &at
 	c.advise(hint, "")
 	c.adviseCapture()
 }
@@ -546,7 +643,7 @@ func (c *diagnosis) adviseCapture() {
 
 // addNotes appends warnings that apply regardless of the verdict.
 func (c *diagnosis) addNotes() {
-	for _, b := range c.x.Booters {
+	for _, b := range c.result.Booters {
 		if !b.Seen {
 			continue
 		}
@@ -555,20 +652,20 @@ func (c *diagnosis) addNotes() {
 			if b.LastSeen != nil {
 				when = "has not reported for " + display.Duration(c.Now.Sub(*b.LastSeen))
 			}
-			c.x.Summary += fmt.Sprintf(" Booter %s, which saw the machine, %s, so this information may be stale.", b.Booter, when)
+			c.result.Summary += fmt.Sprintf(" Booter %s, which saw the machine, %s, so this information may be stale.", b.Booter, when)
 			c.advise("Start that booter, or check why it cannot reach the control plane.", "muster boot booter ls")
 		}
 	}
 	c.noteClaim()
-	if m := c.x.Machine; m != nil && m.Conflicts > 0 {
-		c.x.Summary += " Another running machine claims the same identity."
+	if m := c.result.Machine; m != nil && m.Conflicts > 0 {
+		c.result.Summary += " Another running machine claims the same identity."
 		c.advise("Inspect and resolve the conflict.", "muster machine show "+c.machineName())
 	}
-	if n := len(c.x.Others); n > 0 && c.x.Verdict != api.BootRunning {
-		from, _, _ := strings.Cut(c.x.Others[n-1].Source, ":")
-		c.x.Summary += fmt.Sprintf(" Requests for its files from other addresses, such as %s, do not count as its own.", from)
+	if n := len(c.result.Others); n > 0 && c.result.Verdict != api.BootRunning {
+		from, _, _ := strings.Cut(c.result.Others[n-1].Source, ":")
+		c.result.Summary += fmt.Sprintf(" Requests for its files from other addresses, such as %s, do not count as its own.", from)
 	}
-	if q := c.x.Now; q != nil && q.Quirk != "" && c.x.Verdict != api.BootRunning {
-		c.x.Summary += " Its firmware has a known quirk: " + q.Quirk + "."
+	if q := c.result.Now; q != nil && q.Quirk != "" && c.result.Verdict != api.BootRunning {
+		c.result.Summary += " Its firmware has a known quirk: " + q.Quirk + "."
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// DisconnectedChoices returns what an operator can do about a disconnected node, from the mildest choice to the most
-// final: power on, wait, expunge, replace. name is how a command names the machine.
+// DisconnectedChoices returns what an operator can do about a disconnected node, from the mildest choice to the
+// most final: power on, wait, expunge, replace. name is the argument that selects the machine in a command.
 func DisconnectedChoices(v api.MachineView, name string) []api.SuggestedAction {
 	power := api.SuggestedAction{Command: "muster machine power on " + name, Effect: "power on: starts the machine through its BMC"}
 	expunge := api.SuggestedAction{Command: "muster machine expunge " + name + ` --reason "the server has died"`,
@@ -29,7 +29,8 @@ func DisconnectedChoices(v api.MachineView, name string) []api.SuggestedAction {
 	}
 	return []api.SuggestedAction{
 		power,
-		{Command: "muster machine show " + name, Effect: "wait: it returns to work by itself when it connects, and keeps its placements and data until then"},
+		{Command: "muster machine show " + name,
+			Effect: "wait: it returns to work by itself when it connects, and keeps its placements and data until then"},
 		expunge,
 		{Command: replace, Effect: "replace, after the expunge: boot a new server from the network, and approve it by its serial number"},
 	}

@@ -28,7 +28,8 @@ func DiskContents(cs []api.Content, serverUUID string) string {
 	return strings.Join(parts, ", ")
 }
 
-// Misplaced says where a disk is that is missing from home.
+// Misplaced returns a sentence that says where a missing disk has been found. home names the node that it
+// belongs to.
 func Misplaced(at api.DiskLocation, home string) string {
 	where := "machine " + at.ServerUUID
 	if at.NodeID != "" {

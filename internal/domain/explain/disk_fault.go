@@ -5,15 +5,15 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// NewDisk stands for a disk that has yet to be attached, in a command.
+// NewDisk is the placeholder in a suggested command for a replacement disk that is not attached yet.
 const NewDisk = "NEW_DISK"
 
-// ReplacementCommand returns the command, without the program's name, that takes a faulty
-// disk out of use. by names the new disk for a member of a pool.
+// ReplacementCommand returns the command, without the program's name, that takes a faulty disk out of use. If
+// the disk is a member of a pool, it must be replaced, and by names the new disk.
 func ReplacementCommand(d api.NodeDisk, by string) string {
 	switch {
 	case d.ReplacedBy != "", !d.Member && d.Policy != api.DiskPolicyInService:
-		return "disk explain " + display.DiskRef(d) // it is on its way out
+		return "disk explain " + display.DiskRef(d) // the disk is already being replaced or removed
 	case d.Member:
 		return "disk replace " + display.DiskRef(d) + " --by " + by
 	}

@@ -12,20 +12,23 @@ import (
 // ErasureInput holds what the steps of a machine's erasure are derived from.
 type ErasureInput struct {
 	Node          api.Node
-	Erasure       *api.MachineErasure // with its Erasures
+	Erasure       *api.MachineErasure // including the erasure of each disk
 	Power         api.MachinePower
 	BootersBehind []string // booters that do not know that the erasure is due
 	Now           time.Time
 }
 
-// shutDownTime is how long after its last disk a machine is expected to shut down.
+// shutDownTime is how long a machine may take to shut down after its last disk has been erased.
 const shutDownTime = 2 * time.Minute
 
-// ErasureSteps returns the steps of a machine's erasure.
+// ErasureSteps returns the progress of a machine's erasure, as a checklist: leaving the fleet, booting to
+// erase, erasing the disks, and shutting down.
 func ErasureSteps(in ErasureInput) []api.ExpungeStep {
 	return []api.ExpungeStep{in.leaveStep(), in.bootStep(), in.eraseStep(), in.shutDownStep()}
 }
 
+// step returns a step without details. A step that is not done is waiting while the erasure is open, and
+// skipped once the erasure has ended.
 func (in *ErasureInput) step(name api.ExpungeStepName, done bool) api.ExpungeStep {
 	switch {
 	case done:
@@ -44,37 +47,44 @@ func (in *ErasureInput) leaveStep() api.ExpungeStep {
 	return step
 }
 
+// bootStep returns the step in which the machine boots the enrollment image to erase its disks. While the
+// step is waiting, it says what the boot waits for.
 func (in *ErasureInput) bootStep() api.ExpungeStep {
-	x, p := in.Erasure, &in.Power
-	step := in.step(api.StepBootedToErase, x.BootedAt != nil && (x.BootProblem == "" || !x.IsOpen()))
-	if step.State != api.StepWaiting || !x.IsDue() {
+	erasure, power := in.Erasure, &in.Power
+	step := in.step(api.StepBootedToErase, erasure.BootedAt != nil && (erasure.BootProblem == "" || !erasure.IsOpen()))
+	if step.State != api.StepWaiting || !erasure.IsDue() {
 		return step
 	}
-	o := cmp.Or(p.Operation, &api.PowerOperation{})
-	switch recent := !o.StartAt.Before(*x.DueAt); {
-	case x.BootProblem != "":
-		step.Detail = x.BootProblem + ", so it erases nothing"
+	operation := cmp.Or(power.Operation, &api.PowerOperation{})
+	recent := !operation.StartAt.Before(*erasure.DueAt) // the power operation began after the erasure became due
+	switch {
+	case erasure.BootProblem != "":
+		step.Detail = erasure.BootProblem + ", so it erases nothing"
 	case len(in.BootersBehind) > 0:
-		step.Detail, step.Command = "booter "+api.JoinList(in.BootersBehind)+" has not received the change; keep the machine off until then", "muster boot booter ls"
-	case p.BMC == nil:
+		step.Detail = "booter " + api.JoinList(in.BootersBehind) + " has not received the change; keep the machine off until then"
+		step.Command = "muster boot booter ls"
+	case power.BMC == nil:
 		step.Detail = "a running agent reboots the machine; otherwise power it on or reset it"
-	case p.Error != "" || recent && o.Outcome == api.PowerFailed:
-		step.Detail = "its BMC fails: " + cmp.Or(p.Error, o.Error) + "; unless its agent reboots the machine, power it on or reset it"
-	case x.KeptOffBy != "":
-		step.Detail, step.Command = x.KeptOffBy+" powered it off", "muster machine power on "+x.ServerUUID
-	case recent && o.Action.PowersOn() && !o.IsPending():
-		step.Detail, step.Command = "it was powered on, and boots the enrollment image", "muster boot explain "+x.ServerUUID
+	case power.Error != "" || recent && operation.Outcome == api.PowerFailed:
+		step.Detail = "its BMC fails: " + cmp.Or(power.Error, operation.Error) + "; " +
+			"unless its agent reboots the machine, power it on or reset it"
+	case erasure.KeptOffBy != "":
+		step.Detail, step.Command = erasure.KeptOffBy+" powered it off", "muster machine power on "+erasure.ServerUUID
+	case recent && operation.Action.PowersOn() && !operation.IsPending():
+		step.Detail, step.Command = "it was powered on, and boots the enrollment image", "muster boot explain "+erasure.ServerUUID
 	default:
-		step.Detail = "restarting it through the BMC at " + p.BMC.Address
+		step.Detail = "restarting it through the BMC at " + power.BMC.Address
 	}
 	return step
 }
 
+// eraseStep returns the step in which the disks are erased. It counts the verified disks, and names each disk
+// that is being erased, has failed, or is left out.
 func (in *ErasureInput) eraseStep() api.ExpungeStep {
-	x := in.Erasure
+	erasure := in.Erasure
 	var lines []string
 	erased, canceled := 0, 0
-	for _, e := range x.Erasures {
+	for _, e := range erasure.Erasures {
 		if e.State == api.ErasureCanceled {
 			canceled++
 		}
@@ -85,30 +95,33 @@ func (in *ErasureInput) eraseStep() api.ExpungeStep {
 			lines = append(lines, e.Disk.Name()+": "+e.Summary())
 		}
 	}
-	for _, s := range x.Skipped {
+	for _, s := range erasure.Skipped {
 		lines = append(lines, s.Disk.Name()+" is left out: "+s.Reason)
 	}
-	step := in.step(api.StepDisksErased, erased == len(x.Erasures))
-	if !x.IsOpen() && (x.FailedSkip() != nil || erased+canceled < len(x.Erasures)) {
+	step := in.step(api.StepDisksErased, erased == len(erasure.Erasures))
+	if !erasure.IsOpen() && (erasure.FailedSkip() != nil || erased+canceled < len(erasure.Erasures)) {
 		step.State = api.StepFailed
 	}
-	if x.IsOpen() && x.BootedAt != nil && x.KeptOffBy != "" {
-		lines, step.Command = append(lines, x.KeptOffBy+" powered it off"), "muster machine power on "+x.ServerUUID
+	if erasure.IsOpen() && erasure.BootedAt != nil && erasure.KeptOffBy != "" {
+		lines = append(lines, erasure.KeptOffBy+" powered it off")
+		step.Command = "muster machine power on " + erasure.ServerUUID
 	}
-	step.Detail = strings.Join(append([]string{fmt.Sprintf("%d of %d verified", erased, len(x.Erasures))}, lines...), "; ")
+	step.Detail = strings.Join(append([]string{fmt.Sprintf("%d of %d verified", erased, len(erasure.Erasures))}, lines...), "; ")
 	return step
 }
 
+// shutDownStep returns the step in which the machine is powered off after its erasure.
 func (in *ErasureInput) shutDownStep() api.ExpungeStep {
-	x, p := in.Erasure, &in.Power
-	seenOff := !x.IsOpen() && x.BootedAt != nil && p.State == api.PowerOff && !p.ObservedAt.Before(*x.EndedAt)
-	step := in.step(api.StepShutDown, seenOff || x.PoweredOffAt != nil)
+	erasure, power := in.Erasure, &in.Power
+	hasRun := !erasure.IsOpen() && erasure.BootedAt != nil
+	seenOff := hasRun && power.State == api.PowerOff && !power.ObservedAt.Before(*erasure.EndedAt)
+	step := in.step(api.StepShutDown, seenOff || erasure.PoweredOffAt != nil)
 	switch {
 	case seenOff:
 		step.Detail = "its BMC reports it off"
-	case x.PoweredOffAt != nil:
+	case erasure.PoweredOffAt != nil:
 		step.Detail = "it was told to power itself off"
-	case !x.IsOpen() && in.eraseStep().State == api.StepDone && in.Now.Sub(*x.EndedAt) < shutDownTime:
+	case !erasure.IsOpen() && in.eraseStep().State == api.StepDone && in.Now.Sub(*erasure.EndedAt) < shutDownTime:
 		step.State = api.StepWaiting
 	}
 	return step

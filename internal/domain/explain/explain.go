@@ -32,15 +32,15 @@ type Evidence struct {
 	Image    func(digest string) *api.Image // looks up an image in the control plane; returns nil if unknown
 	// Disconnected is set if the machine's node is off or out of contact.
 	Disconnected bool
-	// SerialIsShared is set if the serial number of Machine can also stand for another machine.
+	// SerialIsShared is set if the serial number of Machine would also select another machine in a command.
 	SerialIsShared bool
 	// Tombstone returns the tombstone for a server UUID, or nil.
 	Tombstone func(serverUUID string) *api.Expunged
 }
 
 const (
-	// booterDownAfter is how long a booter must be silent before a failed boot is blamed on it.
-	// It is longer than status.BooterSilence, after which the booter is merely shown as silent.
+	// booterDownAfter is how long a booter must be silent before a failed boot is blamed on it. It is
+	// longer than status.BooterSilence, after which the fleet status merely shows the booter as silent.
 	booterDownAfter = 2 * time.Minute
 	// stageTimeout is how long a boot stage may take before it counts as stuck.
 	// Firmware retries much sooner.
@@ -53,29 +53,29 @@ const (
 // Boot diagnoses the network boot of one NIC and suggests next steps.
 func Boot(e Evidence) api.BootExplanation {
 	c := &diagnosis{Evidence: e, mac: e.Record.MAC}
-	c.x = api.BootExplanation{MAC: e.Record.MAC, At: e.Now, Record: e.Record, Advice: []api.BootAdvice{}}
-	c.x.Steps = mergeTraces(e.Traces, func(t api.BootTrace) []api.BootStep { return t.Steps })
-	c.x.Others = mergeTraces(e.Traces, func(t api.BootTrace) []api.BootStep { return t.Others })
-	c.x.Machine = machineOf(e.Machine)
+	c.result = api.BootExplanation{MAC: e.Record.MAC, At: e.Now, Record: e.Record, Advice: []api.BootAdvice{}}
+	c.result.Steps = mergeTraces(e.Traces, func(t api.BootTrace) []api.BootStep { return t.Steps })
+	c.result.Others = mergeTraces(e.Traces, func(t api.BootTrace) []api.BootStep { return t.Others })
+	c.result.Machine = machineOf(e.Machine)
 	c.inspectSteps()
-	c.x.Booters = c.describeBooters()
+	c.result.Booters = c.describeBooters()
 	c.diagnose()
 	c.addNotes()
-	return c.x
+	return c.result
 }
 
 // A diagnosis is a boot explanation under construction.
 type diagnosis struct {
 	Evidence
 	mac      string
-	x        api.BootExplanation
+	result   api.BootExplanation
 	last     *api.ExplainedStep // the most recent step
 	lastDHCP *api.ExplainedStep // the last DHCP message
 	age      time.Duration      // time since the most recent step
 }
 
-// mergeTraces returns the boot requests that all booters recorded for the NIC, in time
-// order.
+// mergeTraces returns the boot requests that all booters recorded for the NIC, in time order. steps selects
+// one list of requests from each booter's trace.
 func mergeTraces(ts []api.BootTrace, steps func(api.BootTrace) []api.BootStep) []api.ExplainedStep {
 	all := []api.ExplainedStep{}
 	for _, t := range ts {
@@ -91,21 +91,30 @@ func machineOf(r *api.Registration) *api.ExplainedMachine {
 	if r == nil {
 		return nil
 	}
-	return &api.ExplainedMachine{ServerUUID: r.ServerUUID, State: r.State, Hostname: r.Hostname, Serial: r.Serial, LastSeen: r.LastSeen,
-		Surveyed: r.SurveyedAt != nil, SurveyError: r.SurveyError, LastError: r.LastSetupError, Conflicts: len(r.Conflicts)}
+	return &api.ExplainedMachine{
+		ServerUUID:  r.ServerUUID,
+		State:       r.State,
+		Hostname:    r.Hostname,
+		Serial:      r.Serial,
+		LastSeen:    r.LastSeen,
+		Surveyed:    r.SurveyedAt != nil,
+		SurveyError: r.SurveyError,
+		LastError:   r.LastSetupError,
+		Conflicts:   len(r.Conflicts),
+	}
 }
 
 // inspectSteps finds the last recorded boot request, the firmware that sent the last
 // DHCP message, and the answer it would get now.
 func (c *diagnosis) inspectSteps() {
-	n := len(c.x.Steps)
+	n := len(c.result.Steps)
 	if n == 0 {
 		return
 	}
-	at := c.x.Steps[n-1].At
-	c.x.LastRequest = &at
+	at := c.result.Steps[n-1].At
+	c.result.LastRequest = &at
 	for i := n - 1; i >= 0; i-- {
-		s := &c.x.Steps[i]
+		s := &c.result.Steps[i]
 		if c.choseOtherBooter(s) {
 			continue
 		}
@@ -117,7 +126,8 @@ func (c *diagnosis) inspectSteps() {
 		}
 		if s.Reason == boot.Malformed.String() {
 			if s == c.last {
-				return // an earlier message does not predict the answer to this one
+				// The latest message cannot be parsed, and an earlier one would not predict its answer.
+				return
 			}
 			continue
 		}
@@ -127,16 +137,17 @@ func (c *diagnosis) inspectSteps() {
 		}
 		c.lastDHCP = s
 		f := Firmware(&p)
-		c.x.Firmware = &f
+		c.result.Firmware = &f
 		if d, ok := c.siteFor(s).Decide(&p); ok {
 			v := d.Verdict()
-			c.x.Now = &v
+			c.result.Now = &v
 		}
 		return
 	}
 }
 
-// isInvalid reports whether a request was refused for its own form or file name.
+// isInvalid reports whether a request was refused because the request itself is wrong, for example malformed
+// or for an unknown file.
 func isInvalid(s *api.ExplainedStep) bool {
 	return slices.ContainsFunc(boot.Reasons(), func(r boot.Reason) bool { return r.IsInvalid() && r.String() == s.Reason })
 }
@@ -152,7 +163,9 @@ func (c *diagnosis) choseOtherBooter(s *api.ExplainedStep) bool {
 		return false
 	}
 	chosen := p.Addr(dhcp.OptServerID)
-	return chosen.IsValid() && slices.ContainsFunc(c.Booters, func(b api.BooterStatus) bool { return slices.Contains(Addresses(&b), chosen) })
+	return chosen.IsValid() && slices.ContainsFunc(c.Booters, func(b api.BooterStatus) bool {
+		return slices.Contains(Addresses(&b), chosen)
+	})
 }
 
 // siteFor returns the current inputs to boot.Decide for the booter that saw request s.
@@ -166,8 +179,10 @@ func (c *diagnosis) siteFor(s *api.ExplainedStep) Site {
 	}
 	for i := range c.Booters {
 		if b := &c.Booters[i]; b.Booter == s.Booter {
-			site.Servers, site.Signed, site.Proxy = Addresses(b), b.SignedLoaders, b.Proxy
-			// The booter reports an error for as long as it refuses the network.
+			site.Servers = Addresses(b)
+			site.Signed, site.Proxy = b.SignedLoaders, b.Proxy
+			// A booter reports an error for as long as the machine's network has no route to it, so a
+			// booter without errors has recovered.
 			site.Unreachable = s.Reason == boot.Unreachable.String() && len(b.Errors) > 0
 		}
 	}
@@ -187,25 +202,31 @@ func (c *diagnosis) stagedImages(booter string) func(string) *api.Image {
 	}
 }
 
+// describeBooters returns the status of each booter with respect to this NIC.
 func (c *diagnosis) describeBooters() []api.ExplainedBooter {
 	out := []api.ExplainedBooter{}
-	var wants *api.ImageRef
-	if c.x.Now != nil {
-		wants = c.x.Now.Image
+	var image *api.ImageRef // the image that the NIC would be served now
+	if c.result.Now != nil {
+		image = c.result.Now.Image
 	}
 	for _, b := range c.Booters {
-		e := api.ExplainedBooter{Booter: b.Booter, LastSeen: b.LastSeen, Errors: b.Errors, Behind: max(0, c.Head-b.Seq),
-			Alive:  !b.Stopped && b.LastSeen != nil && c.Now.Sub(*b.LastSeen) < booterDownAfter,
-			Staged: wants == nil || slices.Contains(b.Staged, wants.Digest),
-			Seen:   slices.ContainsFunc(c.Traces, func(t api.BootTrace) bool { return t.Booter == b.Booter && len(t.Steps) > 0 })}
-		out = append(out, e)
+		hasSteps := func(t api.BootTrace) bool { return t.Booter == b.Booter && len(t.Steps) > 0 }
+		out = append(out, api.ExplainedBooter{
+			Booter:   b.Booter,
+			LastSeen: b.LastSeen,
+			Errors:   b.Errors,
+			Behind:   max(0, c.Head-b.Seq),
+			Alive:    !b.Stopped && b.LastSeen != nil && c.Now.Sub(*b.LastSeen) < booterDownAfter,
+			Staged:   image == nil || slices.Contains(b.Staged, image.Digest),
+			Seen:     slices.ContainsFunc(c.Traces, hasSteps),
+		})
 	}
 	return out
 }
 
 // countAlive returns the number of booters that are reporting.
 func (c *diagnosis) countAlive() (n int) {
-	for _, b := range c.x.Booters {
+	for _, b := range c.result.Booters {
 		if b.Alive {
 			n++
 		}
@@ -213,23 +234,25 @@ func (c *diagnosis) countAlive() (n int) {
 	return n
 }
 
+// setVerdict sets the result of the diagnosis. cause is a code for programs, and summary the text for people.
+// Unless Since is already set, it becomes the time at which the last request was first made.
 func (c *diagnosis) setVerdict(v api.ExplainVerdict, cause, summary string) {
-	c.x.Verdict, c.x.Cause, c.x.Summary = v, cause, summary
-	if c.x.Since == nil && c.last != nil {
+	c.result.Verdict, c.result.Cause, c.result.Summary = v, cause, summary
+	if c.result.Since == nil && c.last != nil {
 		at := c.last.First
-		c.x.Since = &at
+		c.result.Since = &at
 	}
 }
 
-// setSince sets Since to the start of the final run of steps that satisfy is.
-func (c *diagnosis) setSince(is func(s *api.ExplainedStep) bool) {
-	for i := len(c.x.Steps) - 1; i >= 0 && is(&c.x.Steps[i]); i-- {
-		at := c.x.Steps[i].First
-		c.x.Since = &at
+// setSince sets Since to the start of the unbroken run of matching steps at the end of the trace.
+func (c *diagnosis) setSince(matches func(s *api.ExplainedStep) bool) {
+	for i := len(c.result.Steps) - 1; i >= 0 && matches(&c.result.Steps[i]); i-- {
+		at := c.result.Steps[i].First
+		c.result.Since = &at
 	}
 }
 
 // advise adds a suggested action. command may be empty.
 func (c *diagnosis) advise(text, command string) {
-	c.x.Advice = append(c.x.Advice, api.BootAdvice{Text: text, Command: command})
+	c.result.Advice = append(c.result.Advice, api.BootAdvice{Text: text, Command: command})
 }

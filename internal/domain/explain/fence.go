@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 )
@@ -17,11 +16,11 @@ type ExpungeInput struct {
 	Power   api.MachinePower   // zero once the machine has no tombstone
 	// Placements holds all placements, including ended ones, of each service that the node lost.
 	Placements map[string][]api.PlacementRecord
-	Secrets    []string // those that the node knows and that are still in use
+	Secrets    []string // the names of the secrets that the node knows and that are still in use
 }
 
-// ExpungeSteps returns the steps of a node's expunge. Once the machine has no tombstone,
-// it returns them only while a placement waits for the fence.
+// ExpungeSteps returns the progress of a node's expunge, as a checklist. It returns nil once the machine's
+// tombstone has been removed, unless a replacement still waits for the node to be fenced.
 func ExpungeSteps(in ExpungeInput) []api.ExpungeStep {
 	awaited := in.remainingServices()
 	if in.Node.Expunged == nil && len(awaited) == 0 {
@@ -34,7 +33,8 @@ func ExpungeSteps(in ExpungeInput) []api.ExpungeStep {
 		in.fenceStep(awaited),
 		in.replacementStep(awaited),
 	}
-	if len(in.Secrets) > 0 { // only an operator can change them, so nothing waits
+	if len(in.Secrets) > 0 {
+		// Only an operator can change secrets, so the step counts as skipped and the expunge does not wait.
 		steps = append(steps, api.ExpungeStep{Name: api.StepSecretsChanged, State: api.StepSkipped,
 			Detail: "it still knows " + api.JoinList(in.Secrets), Command: "muster status"})
 	}
@@ -60,42 +60,51 @@ func (in *ExpungeInput) isPlanned() bool {
 	return in.Planned == nil || in.Planned.State == api.NodeDecommissioned
 }
 
+// powerStep returns the step in which muster powers the expunged machine off through its BMC. The step is
+// skipped if muster cannot or need not do that.
 func (in *ExpungeInput) powerStep() api.ExpungeStep {
-	n, p := in.Node, &in.Power
-	failure := p.Error
-	if o := p.Operation; failure == "" && o != nil && o.Outcome == api.PowerFailed && o.FinishedAt.After(n.Fence.Since) {
-		failure = o.Error
+	n, power := in.Node, &in.Power
+	failure := power.Error
+	if o := power.Operation; o != nil && failure == "" {
+		if o.Outcome == api.PowerFailed && o.FinishedAt.After(n.Fence.Since) {
+			failure = o.Error
+		}
 	}
 	step := api.ExpungeStep{Name: api.StepPowerOff, State: api.StepSkipped}
 	switch {
 	case n.Expunged == nil:
 		step.Detail = "the machine is not locked out, so it may be on"
-	case p.Ownership != api.FleetOwned:
+	case power.Ownership != api.FleetOwned:
 		step.Detail = "the machine is shared, and muster never powers it"
-	case p.BMC == nil:
+	case power.BMC == nil:
 		step.Detail = "the machine has no confirmed BMC"
 	case n.Erasure.IsDue() && !n.Unfenced() && n.Fence.Evidence != api.FencePowerOff:
 		step.Detail = "the machine is powered off after its erasure"
 	case n.Erasure.IsDue() && !n.Unfenced():
 		step.State, step.Detail = api.StepDone, "it is powered on again only to be erased"
-	case p.State == api.PowerOff && !p.ObservedAt.Before(n.Fence.Since), p.State != api.PowerOn && n.Fence.Evidence == api.FencePowerOff:
+	case power.State == api.PowerOff && !power.ObservedAt.Before(n.Fence.Since),
+		power.State != api.PowerOn && n.Fence.Evidence == api.FencePowerOff:
 		step.State = api.StepDone
-	case failure == "" && (n.Unfenced() || p.State == api.PowerOn):
-		step.State, step.Detail = api.StepWaiting, "asking the BMC at "+p.BMC.Address
+	case failure == "" && (n.Unfenced() || power.State == api.PowerOn):
+		step.State, step.Detail = api.StepWaiting, "asking the BMC at "+power.BMC.Address
 	case n.Unfenced():
-		step.State, step.Detail, step.Command = api.StepWaiting, "will retry: "+failure, "muster "+api.FenceCommand(n.ID)
+		step.State, step.Detail = api.StepWaiting, "will retry: "+failure
+		step.Command = "muster " + api.FenceCommand(n.ID)
 	default:
-		step.Detail = "the machine is powered off whenever it is seen on; " + cmp.Or(failure, "its state is "+string(p.State))
+		step.Detail = "the machine is powered off whenever it is seen on; " + cmp.Or(failure, "its state is "+string(power.State))
 	}
 	return step
 }
 
+// fenceStep returns the step in which muster gets evidence that the node's workloads have stopped. awaited
+// names the placements whose replacements wait for that evidence.
 func (in *ExpungeInput) fenceStep(awaited []string) api.ExpungeStep {
 	n := in.Node
 	if !n.Unfenced() {
 		return api.ExpungeStep{Name: api.StepFenced, State: api.StepDone, Detail: FenceEvidence(n.Fence)}
 	}
-	step := api.ExpungeStep{Name: api.StepFenced, State: api.StepWaiting, Detail: FenceEvidence(n.Fence), Command: "muster " + api.FenceCommand(n.ID)}
+	step := api.ExpungeStep{Name: api.StepFenced, State: api.StepWaiting, Detail: FenceEvidence(n.Fence),
+		Command: "muster " + api.FenceCommand(n.ID)}
 	if len(awaited) == 0 && in.powerStep().State == api.StepSkipped {
 		step.State, step.Detail = api.StepSkipped, step.Detail+"; no replacement waits for that"
 	}
@@ -107,7 +116,7 @@ func FenceEvidence(f *api.Fence) string {
 	if f == nil || f.At == nil {
 		return "there is no evidence that its workloads have stopped"
 	}
-	at := f.At.UTC().Format(time.RFC3339)
+	at := formatTime(*f.At)
 	switch f.Evidence {
 	case api.FencePowerOff:
 		return "its BMC reported it off at " + at
@@ -120,11 +129,14 @@ func FenceEvidence(f *api.Fence) string {
 	return fmt.Sprintf("%s asserted at %s that it is off: %s", f.By, at, f.Reason)
 }
 
+// replacementStep returns the step in which the node's service placements are replaced on other nodes. awaited
+// names the placements that the target blueprint still counts on this node.
 func (in *ExpungeInput) replacementStep(awaited []string) api.ExpungeStep {
 	step := api.ExpungeStep{Name: api.StepPlacementsReplaced, State: api.StepWaiting, Command: "muster rollout plan"}
 	switch {
 	case len(awaited) > 0 && in.Node.Unfenced() && in.isPlanned():
-		step.Detail, step.Command = strings.Join(awaited, ", ")+" must not run twice, so the node must be fenced first", ""
+		step.Detail = strings.Join(awaited, ", ") + " must not run twice, so the node must be fenced first"
+		step.Command = ""
 		return step
 	case len(awaited) > 0:
 		step.Detail = "the next plan has not been made"
@@ -138,24 +150,28 @@ func (in *ExpungeInput) replacementStep(awaited []string) api.ExpungeStep {
 		}
 		switch r := in.takeReplacement(p.Module); {
 		case r == nil:
-			lines, missing = append(lines, p.Module+" has no replacement"), true
+			lines = append(lines, p.Module+" has no replacement")
+			missing = true
 		case r.State == api.PlacementReserved:
-			lines, starting = append(lines, r.Name+" is not up yet on "+api.NodeTitle(r.NodeID, r.NodeName, "")), true
+			lines = append(lines, r.Name+" is not up yet on "+api.NodeTitle(r.NodeID, r.NodeName, ""))
+			starting = true
 		default:
 			lines = append(lines, r.Name+" on "+api.NodeTitle(r.NodeID, r.NodeName, ""))
 		}
 	}
 	step.Detail = cmp.Or(strings.Join(lines, ", "), "it ran no services")
-	if !starting && missing {
+	switch {
+	case starting: // the step is still waiting
+	case missing:
 		step.State = api.StepSkipped
-	} else if !starting {
+	default:
 		step.State, step.Command = api.StepDone, ""
 	}
 	return step
 }
 
-// takeReplacement removes and returns the module's oldest placement that was created since
-// the expunge, or nil.
+// takeReplacement returns the module's oldest placement that was created on another node since the expunge,
+// or nil. It removes that placement from in.Placements, so that it counts as only one replacement.
 func (in *ExpungeInput) takeReplacement(module string) *api.PlacementRecord {
 	later := slices.DeleteFunc(in.Placements[module], func(p api.PlacementRecord) bool {
 		return p.CreatedAt.Before(in.Node.Fence.Since) || p.NodeID == in.Node.ID

@@ -14,7 +14,7 @@ type Fitness struct {
 	ServerUUID    string
 	Conditions    []api.Condition // most urgent first
 	BurnIn        *api.BurnIn     // the newest, or nil
-	PolicySeconds int             // the burn-in that the boot policy asks for before a setup
+	PolicySeconds int             // the length of the burn-in that the boot policy asks for before a setup, or 0
 }
 
 // maxExplainedConditions is how many conditions an explanation quotes.
@@ -22,16 +22,19 @@ const maxExplainedConditions = 3
 
 const holdSuffix = "; it can be approved only by itself, with its serial number"
 
-// Hold returns the warning that keeps the machine out of an approval of several, or "". It quotes no
-// readings and no progress, because a plan's digest covers its warnings.
+// Hold returns the warning that excludes the machine from the approval of several machines at once, or "".
+// The warning quotes no readings and no progress. It is part of the setup plan's digest, which must not
+// change between the preview and the approval.
 func (f Fitness) Hold() string {
 	failed := func(c api.BurnInCheck) bool { return c.State == api.BurnInFailed }
-	switch b, critical := f.BurnIn, f.Critical(); {
+	b, critical := f.BurnIn, f.Critical()
+	meetsPolicy := b != nil && b.State == api.BurnInPassed && b.Seconds >= f.PolicySeconds
+	switch {
 	case critical != nil:
 		return "the machine has the critical condition " + critical.Name() + holdSuffix
 	case b != nil && b.State.IsOpen() && slices.ContainsFunc(b.Checks, failed):
 		return "the machine's burn-in has found a fault" + holdSuffix
-	case f.PolicySeconds > 0 && (b == nil || b.State != api.BurnInPassed || b.Seconds < f.PolicySeconds):
+	case f.PolicySeconds > 0 && !meetsPolicy:
 		return "the boot policy asks for a burn-in, and the machine has not passed one" + holdSuffix
 	}
 	return ""
@@ -48,7 +51,7 @@ func (f Fitness) Critical() *api.Condition {
 // SetupWarnings returns the warnings for the plan of the machine's setup.
 func (f Fitness) SetupWarnings() (all []string) {
 	switch b := f.BurnIn; {
-	case b == nil, b.State == api.BurnInPassed && !b.IsSlow():
+	case b == nil, b.State == api.BurnInPassed && !b.IsSlow(): // nothing to warn of
 	case b.State.IsOpen():
 		all = append(all, "the machine's burn-in has not ended; approving the setup cancels it")
 	default:
@@ -93,13 +96,13 @@ func (f Fitness) describe(x *api.Explanation) {
 }
 
 // describeFitness says what the conditions of a node mean for its placements.
-func (k *FleetInput) describeFitness(x *api.Explanation) {
-	k.Fitness.describe(x)
-	i := slices.IndexFunc(k.Budget.Faulty, func(n api.FaultyNode) bool { return n.ID == k.Node.ID })
+func (in *FleetInput) describeFitness(x *api.Explanation) {
+	in.Fitness.describe(x)
+	i := slices.IndexFunc(in.Budget.Faulty, func(n api.FaultyNode) bool { return n.ID == in.Node.ID })
 	switch {
-	case i < 0:
-	case k.Budget.Faulty[i].Avoided:
-		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: "node " + k.Node.Title() +
+	case i < 0: // the planner does not count the node as faulty
+	case in.Budget.Faulty[i].Avoided:
+		x.Waits = append(x.Waits, api.PlanLine{Node: in.Node.ID, Text: "node " + in.Node.Title() +
 			" gets no new placements until its critical conditions end or are acknowledged; what runs there stays"})
 	default:
 		x.Status = append(x.Status, "it still gets new placements, because the planner already avoids as many "+

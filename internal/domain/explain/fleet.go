@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -18,12 +17,12 @@ type FleetInput struct {
 	OnDisk         []api.PlacementRecord // active placements on the disk's node
 	Placed         *api.PlacementDetail  // set when explaining a placement
 	DesiredVersion int64                 // desired version of the placement's module, or 0
-	Remedies       []string              // see Remedies
+	Remedies       []string              // commands for the problems in the agent's last report; see Remedies
 	Reverted       string                // what the agent has reverted, if anything
 	Unapplied      bool                  // the agent has not reported on the node's newest declaration
 	OwnResources   int                   // the number of resources in the node's own declaration
 	Power          api.MachinePower      // of the node's machine
-	Fitness        Fitness               // likewise
+	Fitness        Fitness               // of the node's machine
 	Budget         api.BudgetStatus      // needed only if Fitness has a critical condition
 	Target         api.BlueprintTarget
 	Preview        api.PlanReport       // report of a plan preview made now
@@ -32,57 +31,67 @@ type FleetInput struct {
 }
 
 // Fleet explains a node, a disk or a placement.
-func Fleet(k FleetInput) api.Explanation {
+func Fleet(in FleetInput) api.Explanation {
 	var x api.Explanation
-	var about func(l api.PlanLine) bool
+	var about func(l api.PlanLine) bool // selects the lines of a plan's report that concern the subject
 	switch {
-	case k.Placed != nil:
-		x = api.Explanation{Kind: api.SubjectPlacement, ID: k.Placed.ID, Title: cmp.Or(k.Placed.Name, k.Placed.ID), Status: k.describePlacement()}
+	case in.Placed != nil:
+		x = api.Explanation{Kind: api.SubjectPlacement, ID: in.Placed.ID, Title: cmp.Or(in.Placed.Name, in.Placed.ID),
+			Status: in.describePlacement()}
 		about = func(l api.PlanLine) bool {
-			return l.Placement == x.ID || l.Placement == "" && l.Module == k.Placed.Module && (l.Node == "" || l.Node == k.Node.ID)
+			// A line that names no placement applies if it is about the module, on this node or on all nodes.
+			aboutModule := l.Placement == "" && l.Module == in.Placed.Module
+			coversNode := l.Node == "" || l.Node == in.Node.ID
+			return l.Placement == x.ID || aboutModule && coversNode
 		}
-	case k.Disk != nil:
-		x = api.Explanation{Kind: api.SubjectDisk, ID: k.Disk.ID, Title: display.DiskRef(*k.Disk), Status: k.describeDisk()}
+	case in.Disk != nil:
+		x = api.Explanation{Kind: api.SubjectDisk, ID: in.Disk.ID, Title: display.DiskRef(*in.Disk), Status: in.describeDisk()}
 		about = func(l api.PlanLine) bool { return l.Disk == x.ID }
 	default:
-		x = api.Explanation{Kind: api.SubjectNode, ID: k.Node.ID, Title: cmp.Or(k.Node.Hostname, k.Node.ID), Status: k.describeNode()}
+		x = api.Explanation{Kind: api.SubjectNode, ID: in.Node.ID, Title: cmp.Or(in.Node.Hostname, in.Node.ID), Status: in.describeNode()}
 		about = func(l api.PlanLine) bool { return l.Node == x.ID }
 	}
-	if !k.Target.Planning {
-		x.Status = append(x.Status, describePausedPlanning(k.Target))
+	if !in.Target.Planning {
+		x.Status = append(x.Status, describePausedPlanning(in.Target))
 	}
-	x.LastChange = k.LastChange
-	x.Next, x.Waits, x.Refused, x.Notes = planLines(k.Preview, k.Last, about)
-	if slices.ContainsFunc(k.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
-		for _, remedy := range k.Remedies {
-			x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: remedy})
+	x.LastChange = in.LastChange
+	x.Next, x.Waits, x.Refused, x.Notes = planLines(in.Preview, in.Last, about)
+
+	// Add the waits that the planner does not report.
+	if slices.ContainsFunc(in.Node.Commands, func(o api.NodeCommand) bool { return o.Kind == api.CommandRetire }) {
+		for _, remedy := range in.Remedies {
+			x.Waits = append(x.Waits, api.PlanLine{Node: in.Node.ID, Text: remedy})
 		}
-		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: fmt.Sprintf(
-			"node %s will be removed once its agent confirms that it has removed all resources (muster machine config report %s); if it never does, expunge the node", k.Node.Title(), k.Node.Ref())})
+		x.Waits = append(x.Waits, api.PlanLine{Node: in.Node.ID, Text: fmt.Sprintf(
+			"node %s will be removed once its agent confirms that it has removed all resources (muster machine config report %s); "+
+				"if it never does, expunge the node", in.Node.Title(), in.Node.Ref())})
 	}
-	for _, c := range k.Node.Commands {
-		if c.Turn != nil && x.Kind == api.SubjectNode && len(x.Waits) == 0 { // a plan reports only the next node's wait
-			text := fmt.Sprintf("node %s is %s; see muster rollout status %s", k.Node.Title(), c.Turn.Describe(), c.Turn.Rollout)
+	for _, c := range in.Node.Commands {
+		// Of the nodes that wait for their turn in a rollout, a plan reports only the next one.
+		if c.Turn != nil && x.Kind == api.SubjectNode && len(x.Waits) == 0 {
+			text := fmt.Sprintf("node %s is %s; see muster rollout status %s", in.Node.Title(), c.Turn.Describe(), c.Turn.Rollout)
 			x.Waits = []api.PlanLine{{Node: x.ID, Rollout: c.Turn.Rollout, Text: text}}
 		}
 	}
-	if k.neverConnected() && k.Node.ImageProblem() == "" {
-		x.Waits = append(x.Waits, api.PlanLine{Node: k.Node.ID, Text: k.neverConnectedAdvice()})
+	if in.neverConnected() && in.Node.ImageProblem() == "" {
+		x.Waits = append(x.Waits, api.PlanLine{Node: in.Node.ID, Text: in.neverConnectedAdvice()})
 	}
-	if x.Kind == api.SubjectNode && k.Node.State != api.NodeDecommissioned {
-		k.describeFitness(&x)
+	if x.Kind == api.SubjectNode && in.Node.State != api.NodeDecommissioned {
+		in.describeFitness(&x)
 	}
 	return x
 }
 
 // neverConnected reports whether the node's agent has never connected but still could.
-func (k *FleetInput) neverConnected() bool {
-	return k.Node.Link == nil && !k.Node.SendsOnlyHeartbeats() && k.Node.Held == "" && k.Node.State != api.NodeDecommissioned && k.Node.Policy != api.PolicyExpunged
+func (in *FleetInput) neverConnected() bool {
+	n := &in.Node
+	canConnect := n.Held == "" && n.State != api.NodeDecommissioned && n.Policy != api.PolicyExpunged
+	return n.Link == nil && !n.SendsOnlyHeartbeats() && canConnect
 }
 
 // neverConnectedAdvice explains the wait for an agent's first connection.
-func (k *FleetInput) neverConnectedAdvice() string {
-	n := &k.Node
+func (in *FleetInput) neverConnectedAdvice() string {
+	n := &in.Node
 	return fmt.Sprintf("node %[1]s is waiting for its agent to connect for the first time and gets no declaration until then; "+
 		"after a setup, see how far its reboot has come (muster boot explain %[2]s); "+
 		"check that muster-host is running and can reach the control plane, and check the registration (muster machine show %[2]s); "+
@@ -93,7 +102,10 @@ func (k *FleetInput) neverConnectedAdvice() string {
 // LinesExcept returns the lines of all that are not in exclude. It ignores Since, which a preview lacks.
 func LinesExcept(all, exclude []api.PlanLine) []api.PlanLine {
 	return Lines(all, func(l api.PlanLine) bool {
-		return !slices.ContainsFunc(exclude, func(o api.PlanLine) bool { o.Since = l.Since; return o == l })
+		return !slices.ContainsFunc(exclude, func(o api.PlanLine) bool {
+			o.Since = l.Since
+			return o == l
+		})
 	})
 }
 
@@ -107,33 +119,37 @@ func Lines(all []api.PlanLine, about func(api.PlanLine) bool) (found []api.PlanL
 	return found
 }
 
-func (k *FleetInput) describePlacement() (is []string) {
-	p := k.Placed
+// describePlacement returns the status lines of a placement: its state, version and health, and its node's agent.
+func (in *FleetInput) describePlacement() (lines []string) {
+	p := in.Placed
 	name := cmp.Or(p.Name, p.ID)
-	is = append(is, fmt.Sprintf("%s has been %s since %s on node %s", name, p.State, p.ChangedAt.UTC().Format(time.RFC3339), k.Node.Title()))
-	is = append(is, Target(p.Target))
+	lines = append(lines, fmt.Sprintf("%s has been %s since %s on node %s",
+		name, p.State, formatTime(p.ChangedAt), in.Node.Title()))
+	lines = append(lines, Target(p.Target))
 	if request := Request(*p); request != "" {
-		is = append(is, request)
+		lines = append(lines, request)
 	}
 	switch {
 	case p.State == api.PlacementRemoved || p.State == api.PlacementLost:
-	case k.DesiredVersion == 0:
-		is = append(is, fmt.Sprintf("it has version %d of module %s, which has no desired version, so it will be removed", p.Version, p.Module))
-	case k.DesiredVersion != p.Version:
-		is = append(is, fmt.Sprintf("it has version %d of module %s; the desired version is %d", p.Version, p.Module, k.DesiredVersion))
+	case in.DesiredVersion == 0:
+		lines = append(lines, fmt.Sprintf("it has version %d of module %s, which has no desired version, "+
+			"so it will be removed", p.Version, p.Module))
+	case in.DesiredVersion != p.Version:
+		lines = append(lines, fmt.Sprintf("it has version %d of module %s; the desired version is %d",
+			p.Version, p.Module, in.DesiredVersion))
 	default:
-		is = append(is, fmt.Sprintf("it has the desired version %d of module %s", p.Version, p.Module))
+		lines = append(lines, fmt.Sprintf("it has the desired version %d of module %s", p.Version, p.Module))
 	}
 	if h := p.Health; h != nil {
-		is = append(is, "the agent "+Health(*h))
+		lines = append(lines, "the agent "+Health(*h))
 		for _, w := range h.Warnings {
-			is = append(is, "its module reports the "+w.String())
+			lines = append(lines, "its module reports the "+w.String())
 		}
 	}
 	for _, c := range p.Hooks {
-		is = append(is, Hook(c))
+		lines = append(lines, Hook(c))
 	}
-	return append(is, k.describeAgent()...)
+	return append(lines, in.describeAgent()...)
 }
 
 // Request describes an operator's request for a placement that is waiting or in force, or returns "".
@@ -173,7 +189,7 @@ func Target(p *api.BlueprintPlacement) string {
 // Health describes a placement's health check result, as a phrase that follows "the
 // agent".
 func Health(h api.PlacementHealth) string {
-	since := h.Since.UTC().Format(time.RFC3339)
+	since := formatTime(h.Since)
 	switch {
 	case h.Unknown != "":
 		return "has no current result for it: " + string(h.Unknown)
@@ -191,108 +207,123 @@ func Hook(c api.HookCall) string {
 	tries := api.Times(c.Attempts)
 	switch {
 	case c.State == api.HookDone:
-		return prefix + fmt.Sprintf("delivered at %s, tried %s", c.DoneAt.UTC().Format(time.RFC3339), tries)
+		return prefix + fmt.Sprintf("delivered at %s, tried %s", formatTime(*c.DoneAt), tries)
 	case c.State == api.HookGivenUp:
 		return prefix + fmt.Sprintf("abandoned, tried %s: %s; notify the receiver manually", tries, c.Error)
 	case c.Attempts == 0:
 		return prefix + "pending"
 	}
-	return prefix + fmt.Sprintf("tried %s: %s; next attempt at %s", tries, cmp.Or(c.Error, "no response yet"), c.RetryAt.UTC().Format(time.RFC3339))
+	return prefix + fmt.Sprintf("tried %s: %s; next attempt at %s", tries, cmp.Or(c.Error, "no response yet"),
+		formatTime(*c.RetryAt))
 }
 
 // DeliveryFailure describes a failure to deliver a node's declaration.
 func DeliveryFailure(u api.DeliveryFailure) string {
-	return fmt.Sprintf("cannot deliver its newest configuration (tried %s): %s; next attempt at %s", api.Times(u.Attempts), u.Error, u.RetryAt.UTC().Format(time.RFC3339))
+	return fmt.Sprintf("cannot deliver its newest configuration (tried %s): %s; next attempt at %s",
+		api.Times(u.Attempts), u.Error, formatTime(u.RetryAt))
 }
 
 // Held describes a node whose registration is not approved, as a phrase that follows
 // "the node is".
 func Held(s api.RegistrationState) string {
-	return fmt.Sprintf("held because its registration is %s: it gets no declarations, and its workloads keep running but count as unavailable", s)
+	return fmt.Sprintf("held because its registration is %s: "+
+		"it gets no declarations, and its workloads keep running but count as unavailable", s)
 }
 
 // OwnRemoval describes what a graceful removal does to a node's own resources.
-const OwnRemoval = "its own resources are removed from the machine: what the agent created is deleted, services are stopped, adopted files are restored, and packages stay installed"
+const OwnRemoval = "its own resources are removed from the machine: " +
+	"what the agent created is deleted, services are stopped, adopted files are restored, and packages stay installed"
 
 // nodeStatus describes a node's state and policy.
 func nodeStatus(n *api.NodeDetail) string {
 	if n.State == api.NodeDecommissioned && n.Expunged == nil {
 		how := "it was removed gracefully"
-		if n.Policy == api.PolicyExpunged { // after a deletion, factory reset or readmission
+		if n.Policy == api.PolicyExpunged {
+			// The node was expunged, but has no tombstone after a deletion, factory reset or readmission.
 			how = "its machine has no tombstone and may rejoin"
 		}
 		return fmt.Sprintf("node %s is permanently decommissioned: %s", n.Title(), how)
 	}
 	isDisconnected := n.Link != nil && !n.Link.Linked
 	isCordoned := n.Policy == api.PolicyNoProvision
-	if n.Held == "" && (isDisconnected || isCordoned) { // "is in service" would contradict its status
+	if n.Held == "" && (isDisconnected || isCordoned) {
+		// The usual wording, "is in service", would contradict the status that the machine list shows.
 		return fmt.Sprintf("node %s has the state %s and the policy %s", n.Title(), n.State, n.Policy)
 	}
-	is := n.State.Describe()
+	state := n.State.Describe()
 	if n.Held != "" {
-		is = is + " but held"
+		state += " but held"
 	}
-	return fmt.Sprintf("node %s is %s (policy %s)", n.Title(), is, n.Policy)
+	return fmt.Sprintf("node %s is %s (policy %s)", n.Title(), state, n.Policy)
 }
 
 // describeAgent returns the facts about the node that affect its disks and placements.
-func (k *FleetInput) describeAgent() (is []string) {
-	n := &k.Node
+func (in *FleetInput) describeAgent() (lines []string) {
+	n := &in.Node
 	title := n.Title()
 	if n.Policy != api.PolicyInService || n.State != api.NodeInService {
-		is = append(is, nodeStatus(n))
+		lines = append(lines, nodeStatus(n))
 	}
 	if n.Expunged != nil {
-		is = append(is, fmt.Sprintf("it was expunged by %s at %s: %s; %s", n.Expunged.By, n.Expunged.At.UTC().Format(time.RFC3339), n.Expunged.Reason, FenceEvidence(n.Fence)))
+		lines = append(lines, fmt.Sprintf("it was expunged by %s at %s: %s; %s",
+			n.Expunged.By, formatTime(n.Expunged.At), n.Expunged.Reason, FenceEvidence(n.Fence)))
 	}
 	if n.State == api.NodeDecommissioned {
-		return is
+		return lines
 	}
 	switch l := n.Link; {
-	case n.Held != "" && k.Disk == nil && k.Placed == nil:
-		is = append(is, "node "+title+" is "+Held(n.Held))
+	case n.Held != "" && in.Disk == nil && in.Placed == nil:
+		lines = append(lines, "node "+title+" is "+Held(n.Held))
 	case n.Held != "":
-		is = append(is, "node "+title+" is "+Held(n.Held)+"; to restore or remove it, see muster machine explain "+n.Ref())
-	case k.Power.State == api.PowerOff && (l == nil || !l.Linked): // a connection is newer evidence
-		is = append(is, fmt.Sprintf("the machine of node %s is powered off (its BMC was read at %s); to start it, run muster machine power on %s", title, k.Power.ObservedAt.UTC().Format(time.RFC3339), n.Ref()))
+		lines = append(lines, "node "+title+" is "+Held(n.Held)+"; to restore or remove it, see muster machine explain "+n.Ref())
+	case in.Power.State == api.PowerOff && (l == nil || !l.Linked):
+		// If the agent is connected, the BMC's reading is outdated and is not shown.
+		lines = append(lines, fmt.Sprintf("the machine of node %s is powered off (its BMC was read at %s); "+
+			"to start it, run muster machine power on %s", title, formatTime(in.Power.ObservedAt), n.Ref()))
 	case n.ImageProblem() != "":
-		is = append(is, "node "+title+": "+n.ImageProblem())
+		lines = append(lines, "node "+title+": "+n.ImageProblem())
 	case n.SendsOnlyHeartbeats():
-		is = append(is, fmt.Sprintf("the agent on node %s sends only heartbeats (the last at %s), and applies no declarations", title, n.LastSeen.UTC().Format(time.RFC3339)))
+		lines = append(lines, fmt.Sprintf("the agent on node %s sends only heartbeats (the last at %s), "+
+			"and applies no declarations", title, formatTime(*n.LastSeen)))
 	case l == nil:
-		is = append(is, fmt.Sprintf("the agent on node %s has never connected", title))
+		lines = append(lines, fmt.Sprintf("the agent on node %s has never connected", title))
 	case !l.Linked:
-		is = append(is, fmt.Sprintf("the agent on node %s is disconnected (last connected at %s); muster never assumes that a node is permanently lost, so reconnect it or expunge it", title, l.LastLinked.UTC().Format(time.RFC3339)))
-	case k.Unapplied:
-		is = append(is, fmt.Sprintf("the agent on node %s is connected, but has not applied its newest configuration", title))
+		lines = append(lines, fmt.Sprintf("the agent on node %s is disconnected (last connected at %s); "+
+			"muster never assumes that a node is permanently lost, so reconnect it or expunge it",
+			title, formatTime(l.LastLinked)))
+	case in.Unapplied:
+		lines = append(lines, fmt.Sprintf("the agent on node %s is connected, but has not applied its newest configuration", title))
 	default:
-		is = append(is, fmt.Sprintf("the agent on node %s is connected", title))
+		lines = append(lines, fmt.Sprintf("the agent on node %s is connected", title))
 	}
-	if k.Reverted != "" {
-		is = append(is, "node "+title+": "+k.Reverted)
+	if in.Reverted != "" {
+		lines = append(lines, "node "+title+": "+in.Reverted)
 	}
 	if n.DeliveryFailure != nil {
-		is = append(is, "node "+title+": "+DeliveryFailure(*n.DeliveryFailure))
+		lines = append(lines, "node "+title+": "+DeliveryFailure(*n.DeliveryFailure))
 	}
-	return is
+	return lines
 }
 
-func (k *FleetInput) describeNode() (is []string) {
-	n := &k.Node
-	is = append(is, nodeStatus(n))
-	for _, line := range k.describeAgent() {
-		if !slices.Contains(is, line) {
-			is = append(is, line)
+// describeNode returns the status lines of a node: its state, its agent, its own resources and its placements.
+func (in *FleetInput) describeNode() (lines []string) {
+	n := &in.Node
+	lines = append(lines, nodeStatus(n))
+	for _, line := range in.describeAgent() {
+		if !slices.Contains(lines, line) {
+			lines = append(lines, line)
 		}
 	}
 	switch {
-	case k.OwnResources == 0:
+	case in.OwnResources == 0:
 	case n.State == api.NodeDecommissioned, n.Policy == api.PolicyExpunged:
-		is = append(is, "it had its own resources, and some may remain on the machine; for the agent's last report, see muster machine config report "+n.Ref())
+		lines = append(lines, "it had its own resources, and some may remain on the machine; "+
+			"for the agent's last report, see muster machine config report "+n.Ref())
 	case n.Policy == api.PolicyGracefulRemove:
-		is = append(is, "before it is decommissioned, "+OwnRemoval)
+		lines = append(lines, "before it is decommissioned, "+OwnRemoval)
 	default:
-		is = append(is, fmt.Sprintf("its own declaration has %s (muster machine config show %s)", api.Count(k.OwnResources, "resource"), n.Ref()))
+		lines = append(lines, fmt.Sprintf("its own declaration has %s (muster machine config show %s)",
+			api.Count(in.OwnResources, "resource"), n.Ref()))
 	}
 	counts := map[api.PlacementState]int{}
 	for _, p := range n.Placements {
@@ -305,14 +336,14 @@ func (k *FleetInput) describeNode() (is []string) {
 		}
 	}
 	if len(words) == 0 {
-		return append(is, "it has no placements")
+		return append(lines, "it has no placements")
 	}
-	return append(is, "placements: "+strings.Join(words, ", "))
+	return append(lines, "placements: "+strings.Join(words, ", "))
 }
 
 // diskTitle returns the display name of one of the node's disks.
-func (k *FleetInput) diskTitle(id string) string {
-	for _, d := range k.Node.Disks {
+func (in *FleetInput) diskTitle(id string) string {
+	for _, d := range in.Node.Disks {
 		if d.ID == id {
 			return d.Disk.Name()
 		}
@@ -320,58 +351,64 @@ func (k *FleetInput) diskTitle(id string) string {
 	return id
 }
 
-func (k *FleetInput) describeDisk() (is []string) {
-	d := k.Disk
+// describeDisk returns the status lines of a disk: its state and health, its use, and its node's agent.
+func (in *FleetInput) describeDisk() (lines []string) {
+	d := in.Disk
 	if d.State == api.DiskDecommissioned {
-		return k.describeFormerDisk()
+		return in.describeFormerDisk()
 	}
-	is = append(is, fmt.Sprintf("disk %s of node %s is %s (policy %s)", d.Disk.Name(), k.Node.Title(), d.State.Describe(), d.Policy))
+	lines = append(lines, fmt.Sprintf("disk %s of node %s is %s (policy %s)",
+		d.Disk.Name(), in.Node.Title(), d.State.Describe(), d.Policy))
 	if d.FoundIn != nil {
-		is = append(is, Misplaced(*d.FoundIn, "node "+k.Node.Title()))
+		lines = append(lines, Misplaced(*d.FoundIn, "node "+in.Node.Title()))
 	}
 	if reason := display.WhyUnusable(*d); reason != "" {
-		is = append(is, "it is unusable ("+reason+"), and counts as missing")
+		lines = append(lines, "it is unusable ("+reason+"), and counts as missing")
 	} else if d.MissingSince != nil {
-		is = append(is, "it is missing: its node has not seen it since "+d.MissingSince.UTC().Format(time.RFC3339))
+		lines = append(lines, "it is missing: its node has not seen it since "+formatTime(*d.MissingSince))
 	} else if d.Health.Failing() {
-		is = append(is, "it is failing ("+d.Health.Reason+"), so nothing new is placed on it")
+		lines = append(lines, "it is failing ("+d.Health.Reason+"), so nothing new is placed on it")
 	} else if d.Health.Faulty() {
-		is = append(is, "it has a warning ("+d.Health.Reason+"), and is still used")
+		lines = append(lines, "it has a warning ("+d.Health.Reason+"), and is still used")
 	}
 	if d.Member {
-		is = append(is, "it is a member of its node's pool and gets no placements of its own")
+		lines = append(lines, "it is a member of its node's pool and gets no placements of its own")
 	}
 	if d.ReplacedBy != "" {
-		is = append(is, "disk "+k.diskTitle(d.ReplacedBy)+" is replacing it; it is removed once the agent reports that all data has been copied")
+		lines = append(lines, "disk "+in.diskTitle(d.ReplacedBy)+" is replacing it; "+
+			"it is removed once the agent reports that all data has been copied")
 	}
 	var names []string
-	for _, p := range k.OnDisk {
+	for _, p := range in.OnDisk {
 		if p.Disk == d.ID || p.Transient == d.ID {
 			names = append(names, cmp.Or(p.Name, p.ID))
 		}
 	}
 	if len(names) > 0 {
-		is = append(is, "placements: "+strings.Join(names, ", "))
+		lines = append(lines, "placements: "+strings.Join(names, ", "))
 	}
-	return append(is, k.describeAgent()...)
+	return append(lines, in.describeAgent()...)
 }
 
-// describeFormerDisk omits the policy, because a disk that was decommissioned with its
-// node always has the policy expunged.
-func (k *FleetInput) describeFormerDisk() (is []string) {
-	d := k.Disk
-	is = append(is, fmt.Sprintf("disk %s of node %s is permanently decommissioned; decommissioning does not erase it", d.Disk.Name(), k.Node.Title()))
+// describeFormerDisk returns the status lines of a decommissioned disk. It omits the policy, which would
+// mislead: a disk that was decommissioned with its node always has the policy expunged.
+func (in *FleetInput) describeFormerDisk() (lines []string) {
+	d := in.Disk
+	lines = append(lines, fmt.Sprintf("disk %s of node %s is permanently decommissioned; decommissioning does not erase it",
+		d.Disk.Name(), in.Node.Title()))
 	if d.Member {
-		is = append(is, "it was a member of its node's pool")
+		lines = append(lines, "it was a member of its node's pool")
 	}
-	for _, by := range k.Node.Disks {
+	for _, other := range in.Node.Disks {
+		if other.ID != d.ReplacedBy {
+			continue
+		}
 		switch {
-		case by.ID != d.ReplacedBy:
-		case by.Replaces != d.ID && by.Member:
-			is = append(is, "disk "+by.Disk.Name()+" replaced it")
-		case by.Replaces == d.ID && by.Policy == api.DiskPolicyInService:
-			is = append(is, "disk "+by.Disk.Name()+" will replace it; the agent has not confirmed the replacement yet")
+		case other.Replaces != d.ID && other.Member:
+			lines = append(lines, "disk "+other.Disk.Name()+" replaced it")
+		case other.Replaces == d.ID && other.Policy == api.DiskPolicyInService:
+			lines = append(lines, "disk "+other.Disk.Name()+" will replace it; the agent has not confirmed the replacement yet")
 		}
 	}
-	return append(is, k.describeAgent()...)
+	return append(lines, in.describeAgent()...)
 }

@@ -18,6 +18,7 @@ func describeBytesSent(s *api.ExplainedStep) string {
 	return fmt.Sprintf(", after %d of %d bytes", s.Sent, s.Size)
 }
 
+// requestedItem returns what a request asked for: the boot stage for DHCP, and otherwise the file.
 func requestedItem(s *api.ExplainedStep) string {
 	if s.Via == boot.DHCP.String() {
 		return s.Stage
@@ -40,12 +41,20 @@ func (e *Evidence) machineName() string {
 	return e.Machine.ServerUUID
 }
 
+// capitalize makes the first letter of a message upper case, unless the message may begin with a MAC address.
 func capitalize(s string) string {
-	if s == "" || s[0] < 'a' || s[0] > 'z' || strings.Contains(s[:min(len(s), 17)], ":") {
-		return s // do not capitalize a MAC address
+	if s == "" || s[0] < 'a' || s[0] > 'z' {
+		return s
+	}
+	const macLength = len("aa:bb:cc:dd:ee:ff")
+	if strings.Contains(s[:min(len(s), macLength)], ":") {
+		return s
 	}
 	return strings.ToUpper(s[:1]) + s[1:]
 }
+
+// maxReportItems limits how many entries of an agent's report are shown, because the agent controls their number.
+const maxReportItems = 10
 
 // Reverts says which changes an agent has reverted and why, or returns "".
 func Reverts(all []resource.Revert) string {
@@ -53,9 +62,9 @@ func Reverts(all []resource.Revert) string {
 	for i, r := range all {
 		texts[i] = r.String()
 	}
-	const most = 10 // the node chooses how many there are
-	if texts = slices.Compact(texts); len(texts) > most {
-		texts = append(texts[:most], fmt.Sprintf("and %d more", len(texts)-most))
+	texts = slices.Compact(texts)
+	if more := len(texts) - maxReportItems; more > 0 {
+		texts = append(texts[:maxReportItems], fmt.Sprintf("and %d more", more))
 	}
 	return strings.Join(texts, "; ")
 }
@@ -68,15 +77,16 @@ func Reverted(node, reason string) string {
 		reason, resource.RetryCommand(node))
 }
 
-// Remedies returns the commands that end what a node's report waits for, each with its purpose.
+// Remedies returns advice, with a command, for each problem in a node's report that needs an operator: a
+// reverted or unenforced change, or a resource that the agent cannot remove or stop.
 func Remedies(node string, r resource.Report) (all []string) {
 	if slices.ContainsFunc(r.Reverts, resource.Revert.IsStanding) || slices.ContainsFunc(r.Lines, resource.Line.IsUnenforced) {
 		all = append(all, "to try again: muster "+resource.RetryCommand(node))
 	}
-	const most = 10 // the node chooses how many there are
 	for _, l := range r.Lines {
-		if l.CanGiveUp && len(all) < most {
-			all = append(all, fmt.Sprintf("the agent cannot confirm that %s is removed or stopped (%s); if that cannot be repaired, give it up: muster %s",
+		if l.CanGiveUp && len(all) < maxReportItems {
+			all = append(all, fmt.Sprintf("the agent cannot confirm that %s is removed or stopped (%s); "+
+				"if that cannot be repaired, give it up: muster %s",
 				l.Ref, l.Reason, resource.GiveUpCommand(node, l.Ref)))
 		}
 	}

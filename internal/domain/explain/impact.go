@@ -26,40 +26,46 @@ const maxLines = 12
 
 // DescribeImpact puts a preview into words.
 func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
-	var counted []api.Impact
-	for _, i := range p.Modules {
-		if i.IsHarmful() {
-			t.Warnings = append(t.Warnings, i.String())
+	var counted []api.Impact // the modules that get a row in the table
+	for _, impact := range p.Modules {
+		if impact.IsHarmful() {
+			t.Warnings = append(t.Warnings, impact.String())
 		}
-		e := i.Effect
-		if e == nil || strings.HasPrefix(i.Module, api.QuorumImpactPrefix) {
+		effect := impact.Effect
+		if effect == nil || strings.HasPrefix(impact.Module, api.QuorumImpactPrefix) {
 			continue
 		}
-		switch counted = append(counted, i); {
-		case e.Interrupted > 0: // the impact says so itself
-		case e.HeldBack:
+		counted = append(counted, impact)
+		switch {
+		case effect.Interrupted > 0: // the impact's own text already warns of the interruption
+		case effect.HeldBack:
 			t.Warnings = append(t.Warnings, fmt.Sprintf("module %s cannot spare a placement now, "+
-				"so its nodes wait to reboot until it can keep its minimum of %d", i.Module, e.Minimum))
-		case e.Available < e.Minimum && i.Ended+len(e.Stops)+len(e.Unmanaged)+len(e.Kept) > 0:
-			t.Warnings = append(t.Warnings, fmt.Sprintf("module %s would have %d available, below its minimum of %d", i.Module, e.Available, e.Minimum))
-		case e.Available == 0 && e.StaysStopped:
-			t.Warnings = append(t.Warnings, "module "+i.Module+" would be unavailable until you start it again with muster module start")
-		case e.Available == 0 && len(e.Stops) > 0:
-			t.Warnings = append(t.Warnings, "module "+i.Module+" would be unavailable until its node returns to service")
+				"so its nodes wait to reboot until it can keep its minimum of %d", impact.Module, effect.Minimum))
+		case effect.Available < effect.Minimum && impact.Ended+len(effect.Stops)+len(effect.Unmanaged)+len(effect.Kept) > 0:
+			t.Warnings = append(t.Warnings,
+				fmt.Sprintf("module %s would have %d available, below its minimum of %d",
+					impact.Module, effect.Available, effect.Minimum))
+		case effect.Available == 0 && effect.StaysStopped:
+			t.Warnings = append(t.Warnings,
+				"module "+impact.Module+" would be unavailable until you start it again with muster module start")
+		case effect.Available == 0 && len(effect.Stops) > 0:
+			t.Warnings = append(t.Warnings, "module "+impact.Module+" would be unavailable until its node returns to service")
 		}
 	}
 	changesResources := slices.ContainsFunc(p.Nodes, func(n api.NodeImpact) bool {
 		return len(n.Removed)+len(n.Changed)+len(n.Stopped)+len(n.Restarted)+len(n.Lost)+len(n.Other) > 0
 	})
-	changesPlacements := slices.ContainsFunc(p.Modules, func(i api.Impact) bool { // or only data that was left behind
-		return i.Effect != nil || len(i.Data) == 0 || !i.Data[0].Ended
+	// An impact changes no placement if it concerns only data that ended placements have left behind.
+	changesPlacements := slices.ContainsFunc(p.Modules, func(impact api.Impact) bool {
+		return impact.Effect != nil || len(impact.Data) == 0 || !impact.Data[0].Ended
 	})
-	if t.addTable(counted); !changesPlacements && !changesResources {
+	t.addTable(counted)
+	if !changesPlacements && !changesResources {
 		t.Notes = append(t.Notes, "muster found no placement that would stop, move or end")
 	}
-	for _, i := range counted {
-		if e := i.Effect.Estimate; e != nil {
-			t.Notes = append(t.Notes, describeEstimate(i.Module, e))
+	for _, impact := range counted {
+		if estimate := impact.Effect.Estimate; estimate != nil {
+			t.Notes = append(t.Notes, describeEstimate(impact.Module, estimate))
 		}
 	}
 	t.addNodes(p.Nodes)
@@ -71,7 +77,8 @@ func DescribeImpact(p api.ImpactPreview) (t ImpactText) {
 	return t
 }
 
-// prefixSome returns the first lines, each with the prefix, and the number of the others.
+// prefixSome returns up to maxLines of the lines, each with the prefix. If there are more, it adds a line that
+// counts the rest.
 func prefixSome(prefix string, lines []string) (shown []string) {
 	for i, line := range lines {
 		if i == maxLines {
@@ -99,6 +106,7 @@ func describeEstimate(module string, e *api.Estimate) string {
 	return fmt.Sprintf("duration: about %s for %s (%s), plus start-up time", display.Duration(d), module, batches)
 }
 
+// impactColumns lists the possible columns of the impact table.
 var impactColumns = []struct {
 	title string
 	cell  func(api.Impact) string
@@ -117,6 +125,7 @@ var impactColumns = []struct {
 	{"Minimum", func(i api.Impact) string { return strconv.Itoa(i.Effect.Minimum) }},
 }
 
+// addTable sets the table to one row for each impact. It omits the columns that would be empty in every row.
 func (t *ImpactText) addTable(impacts []api.Impact) {
 	t.Rows = make([][]string, len(impacts))
 	for _, c := range impactColumns {
@@ -141,11 +150,13 @@ func describeMoves(i api.Impact) string {
 	return joinRepeated(moves)
 }
 
-// describeCopies counts a placement that moves as remaining, even if its end has to be confirmed.
+// describeCopies says how many of a module's placements remain. A placement that moves counts as remaining,
+// even if the impact also counts it as ended.
 func describeCopies(i api.Impact) string {
 	return fmt.Sprintf("%d of %d", max(i.Total-i.Ended, len(i.Effect.Moves)), i.Total)
 }
 
+// describeEnded names the nodes from which a module is removed, or counts them if the planner has yet to choose.
 func describeEnded(i api.Impact) string {
 	if i.Ended > 0 && len(i.Nodes) == 0 {
 		return api.Count(i.Ended, "node") + " that the planner chooses"
@@ -153,7 +164,7 @@ func describeEnded(i api.Impact) string {
 	return api.JoinNames(i.Nodes)
 }
 
-// joinRepeated lists sorted names, each once with its count.
+// joinRepeated joins a sorted list of names. A name that is repeated appears once, with its count.
 func joinRepeated(names []string) string {
 	var distinct []string
 	for len(names) > 0 {
@@ -161,15 +172,17 @@ func joinRepeated(names []string) string {
 		for n < len(names) && names[n] == names[0] {
 			n++
 		}
-		if distinct = append(distinct, names[0]); n > 1 {
-			distinct[len(distinct)-1] += fmt.Sprintf(" (%d)", n)
+		name := names[0]
+		if n > 1 {
+			name += fmt.Sprintf(" (%d)", n)
 		}
+		distinct = append(distinct, name)
 		names = names[n:]
 	}
 	return api.JoinNames(distinct)
 }
 
-// addNodes adds one sentence for all the nodes of which the same is true.
+// addNodes adds the warnings and notes about individual nodes. Nodes with the same text share one sentence.
 func (t *ImpactText) addNodes(nodes []api.NodeImpact) {
 	type fact struct {
 		text    string
@@ -203,7 +216,8 @@ func (t *ImpactText) addNodes(nodes []api.NodeImpact) {
 				add(c.warning, c.verb+" "+api.JoinList(c.refs))
 			}
 		}
-		if len(n.Lost) > 0 { // in full, because confirming gives up each of them
+		if len(n.Lost) > 0 {
+			// The list is not shortened, because the operator's confirmation gives up each of these workloads.
 			add(true, "a reboot stops for good: "+api.JoinList(n.Lost))
 		}
 		for _, effect := range n.Other {
@@ -211,7 +225,8 @@ func (t *ImpactText) addNodes(nodes []api.NodeImpact) {
 		}
 	}
 	for _, f := range facts {
-		if f.warning { // an operator has to know every one of them
+		if f.warning {
+			// A warning names all its nodes, whereas a note shortens a long list.
 			t.Warnings = append(t.Warnings, strings.Join(names[f], ", ")+": "+f.text)
 		} else {
 			t.Notes = append(t.Notes, api.JoinNames(names[f])+": "+f.text)

@@ -58,6 +58,7 @@ func ImageFacts(v api.ImageVariant) (all []InstallFact) {
 	return all
 }
 
+// describeInterface summarizes one interface of the network configuration n on a single line.
 func describeInterface(n *resource.Network, l resource.Link) string {
 	parts, kind := []string{l.ID}, l.Type
 	switch l.Type {
@@ -88,13 +89,16 @@ func describeInterface(n *resource.Network, l resource.Link) string {
 	return strings.Join(parts, ", ")
 }
 
-const diskBootAdvice = "Check its screen. Its system disk must follow the network in its boot order, and the image needs cloud-init and drivers for this hardware."
+const diskBootAdvice = "Check its screen. " +
+	"Its system disk must follow the network in its boot order, and the image needs cloud-init and drivers for this hardware."
 
-// checkSentToDisk diagnoses a machine with a cloud image whose last request was for its boot
-// script, and reports whether it did. No download follows that script.
+// checkSentToDisk diagnoses a machine with an installed cloud image whose last request was for its boot script,
+// and reports whether it did. That script boots from the local disk, so no further download is expected.
 func (c *diagnosis) checkSentToDisk() bool {
 	s := c.last
-	if c.Machine == nil || c.Machine.Install() == nil || !s.Serve || s.Stage != boot.Script.String() || s.Mode != boot.Node.String() {
+	hasCloudImage := c.Machine != nil && c.Machine.Install() != nil
+	gotNodeScript := s.Serve && s.Stage == boot.Script.String() && s.Mode == boot.Node.String()
+	if !hasCloudImage || !gotNodeScript {
 		return false
 	}
 	verdict := api.BootUnderway
@@ -102,6 +106,8 @@ func (c *diagnosis) checkSentToDisk() bool {
 		verdict = api.BootStuck
 		c.advise(diskBootAdvice, "")
 	}
-	c.setVerdict(verdict, "sent_to_disk", fmt.Sprintf("%s was sent to its disk %s ago, and its agent has not reported since.", c.machineName(), display.Duration(c.age)))
+	c.setVerdict(verdict, "sent_to_disk",
+		fmt.Sprintf("%s was sent to its disk %s ago, and its agent has not reported since.",
+			c.machineName(), display.Duration(c.age)))
 	return true
 }

@@ -6,8 +6,8 @@ import (
 	"muster.internal/api"
 )
 
-// UnmatchedLimit returns a warning if an operator's selector matches none of the nodes, as a mistyped
-// one does. It returns "" if the selector is empty or invalid, or the nodes cannot be listed.
+// UnmatchedLimit returns a warning if the selector that limits an operator matches no node, which suggests a
+// typo. It returns "" if the selector is empty or invalid, or if list cannot list the nodes.
 func UnmatchedLimit(selector string, list func(api.NodeFilter) (api.Page[api.Node], error)) string {
 	if _, err := api.ParseNodeLimit(selector); err != nil {
 		return ""

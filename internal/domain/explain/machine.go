@@ -29,34 +29,38 @@ type MachineInput struct {
 // A machineExplainer builds the explanation of a machine.
 type machineExplainer struct {
 	MachineInput
-	x api.Explanation
+	result api.Explanation
 }
 
 // Machine explains a machine's state, its deadlines, and the actions available to an
 // operator.
-func Machine(k MachineInput) api.Explanation {
-	s := &machineExplainer{k, api.Explanation{Kind: api.SubjectMachine, ID: k.ID, Title: k.ID}}
+func Machine(in MachineInput) api.Explanation {
+	s := &machineExplainer{in, api.Explanation{Kind: api.SubjectMachine, ID: in.ID, Title: in.ID}}
 	switch {
-	case k.Expected != nil:
+	case in.Expected != nil:
 		s.describeExpected()
-	case k.Evidence != nil && k.Evidence.State == api.MachineConflict:
-		s.x.Title = cmp.Or(k.Evidence.Serial, k.ID)
-		s.addStatus("machine %s has been in conflict with machine %s since %s: it has no registration, and the other machine is unaffected", s.x.Title, k.Evidence.Incumbent, formatTime(k.Evidence.FirstSeen))
-		s.addWait("waiting for an operator; it will be deleted at %s unless it is seen again", formatTime(k.Evidence.LastSeen.Add(lifecycle.ConflictDeadline)))
+	case in.Evidence != nil && in.Evidence.State == api.MachineConflict:
+		s.result.Title = cmp.Or(in.Evidence.Serial, in.ID)
+		s.addStatus("machine %s has been in conflict with machine %s since %s: "+
+			"it has no registration, and the other machine is unaffected",
+			s.result.Title, in.Evidence.Incumbent, formatTime(in.Evidence.FirstSeen))
+		s.addWait("waiting for an operator; it will be deleted at %s unless it is seen again",
+			formatTime(in.Evidence.LastSeen.Add(lifecycle.ConflictDeadline)))
 	default:
 		s.describeState()
-		k.Fitness.describe(&s.x)
+		in.Fitness.describe(&s.result)
 		s.describeRegistration()
 	}
 	s.describeEvidence()
-	return s.x
+	return s.result
 }
 
-// JoinNode adds to the explanation of node n what that of its machine says beyond it.
+// JoinNode merges the explanation of a machine into that of its node n, leaving out what would be repeated.
 func JoinNode(ofNode, ofMachine api.Explanation, n api.Node) api.Explanation {
 	status, actions := ofMachine.Status, ofMachine.SuggestedActions
 	if n.State != api.NodeDecommissioned && n.Held == "" && n.Policy != api.PolicyExpunged {
-		// That it is approved goes without saying, and revoking its key is nobody's next step.
+		// For an ordinary node, the first line only says that the machine is approved, and disabling the
+		// machine is not a useful suggestion. Both are dropped.
 		status = status[min(1, len(status)):]
 		disable := "muster machine disable " + ofMachine.ID
 		actions = slices.DeleteFunc(actions, func(s api.SuggestedAction) bool { return s.Command == disable })
@@ -78,23 +82,22 @@ func nodeIsHeld(s api.RegistrationState) string { return "its node is " + Held(s
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 
 func (s *machineExplainer) addStatus(format string, args ...any) {
-	s.x.Status = append(s.x.Status, fmt.Sprintf(format, args...))
+	s.result.Status = append(s.result.Status, fmt.Sprintf(format, args...))
 }
 
 func (s *machineExplainer) addWait(format string, args ...any) {
-	s.x.Waits = append(s.x.Waits, api.PlanLine{Text: fmt.Sprintf(format, args...)})
+	s.result.Waits = append(s.result.Waits, api.PlanLine{Text: fmt.Sprintf(format, args...)})
 }
 
 func (s *machineExplainer) suggest(command, effect string) {
-	s.x.SuggestedActions = append(s.x.SuggestedActions, api.SuggestedAction{Command: "muster " + command, Effect: effect})
+	s.result.SuggestedActions = append(s.result.SuggestedActions, api.SuggestedAction{Command: "muster " + command, Effect: effect})
 }
 
 func (s *machineExplainer) suggestVerb(verb, effect string) {
 	s.suggest("machine "+verb+" "+s.ID, effect)
 }
 
-// allows reports whether the lifecycle would accept an event once its deadline has
-// passed.
+// allows reports whether the machine's lifecycle would accept event e, assuming that any deadline has passed.
 func (s *machineExplainer) allows(e api.Event) bool {
 	_, err := lifecycle.Apply(s.State, e, -1, lifecycle.Facts{Overdue: true})
 	return err == nil
@@ -102,12 +105,13 @@ func (s *machineExplainer) allows(e api.Event) bool {
 
 func (s *machineExplainer) describeExpected() {
 	e := s.Expected
-	s.x.Title = inventory.ExpectedName(e.ExpectedRow)
-	s.addStatus("machine %s is expected: imported by %s at %s, not seen yet", s.x.Title, e.ImportedBy, formatTime(e.ImportedAt))
+	s.result.Title = inventory.ExpectedName(e.ExpectedRow)
+	s.addStatus("machine %s is expected: imported by %s at %s, not seen yet", s.result.Title, e.ImportedBy, formatTime(e.ImportedAt))
 	if e.Note != "" {
 		s.addStatus("%s", e.Note)
 	}
-	s.addWait("waiting, with no deadline, for a machine with %s; it will need approval like any other", inventory.ExpectedEvidence(e.ExpectedRow))
+	s.addWait("waiting, with no deadline, for a machine with %s; it will need approval like any other",
+		inventory.ExpectedEvidence(e.ExpectedRow))
 	for _, mac := range e.MACs {
 		s.suggest("boot explain "+mac, "shows this NIC's boot requests and their answers")
 	}
@@ -118,7 +122,7 @@ func (s *machineExplainer) describeExpected() {
 func (s *machineExplainer) describeState() {
 	state := "deleted"
 	if r := s.Registration; r != nil {
-		s.x.Title, state = cmp.Or(r.Hostname, r.Serial, s.ID), strings.ReplaceAll(string(r.State), "_", " ")
+		s.result.Title, state = cmp.Or(r.Hostname, r.Serial, s.ID), strings.ReplaceAll(string(r.State), "_", " ")
 	}
 	if n := len(s.History); n > 0 {
 		p := s.History[n-1]
@@ -127,9 +131,10 @@ func (s *machineExplainer) describeState() {
 			state += ": " + p.Reason
 		}
 	}
-	s.addStatus("machine %s is %s", s.x.Title, state)
+	s.addStatus("machine %s is %s", s.result.Title, state)
 }
 
+// describeRegistration adds what the machine's registration waits for, and what an operator can do in its state.
 func (s *machineExplainer) describeRegistration() {
 	r := s.Registration
 	switch {
@@ -137,7 +142,8 @@ func (s *machineExplainer) describeRegistration() {
 		s.describeTombstone()
 		return
 	case r == nil:
-		s.addStatus("it can register again like a new machine; a boot record that was decommissioned with it needs muster boot enable first")
+		s.addStatus("it can register again like a new machine; " +
+			"a boot record that was decommissioned with it needs muster boot enable first")
 		s.suggestVerb("history", "lists its previous states")
 		return
 	}
@@ -158,13 +164,15 @@ func (s *machineExplainer) describeRegistration() {
 		s.describeApproved(r)
 	}
 	if s.allows(lifecycle.Lapse) {
-		s.addWait("it will be deleted at %s unless it is approved or seen again", formatTime(r.LastSeen.Add(lifecycle.UnapprovedDeadline)))
+		s.addWait("it will be deleted at %s unless it is approved or seen again",
+			formatTime(r.LastSeen.Add(lifecycle.UnapprovedDeadline)))
 	}
 }
 
 func (s *machineExplainer) describeTombstone() {
 	t := s.Tombstone
-	s.addStatus("it has a tombstone, so it cannot enroll and its old key is permanently revoked; expunged by %s at %s: %s", t.By, formatTime(t.At), t.Reason)
+	s.addStatus("it has a tombstone, so it cannot enroll and its old key is permanently revoked; expunged by %s at %s: %s",
+		t.By, formatTime(t.At), t.Reason)
 	if !s.allows(lifecycle.Readmit) {
 		s.addWait("it can be readmitted only after its node is decommissioned, which is in progress")
 	}
@@ -245,7 +253,8 @@ func (s *machineExplainer) describeDisabled(r *api.Registration) {
 	}
 	s.suggestVerb("factory-reset", "resets it for a new setup, provided it has no placements or claims")
 	s.suggest("machine forget "+s.ID, deleteEffect)
-	if slices.ContainsFunc(s.State.Boots, func(b lifecycle.Boot) bool { return b.State == api.Enrolled && b.Bound == lifecycle.BoundHere }) {
+	isEnrolledHere := func(b lifecycle.Boot) bool { return b.State == api.Enrolled && b.Bound == lifecycle.BoundHere }
+	if slices.ContainsFunc(s.State.Boots, isEnrolledHere) {
 		s.addStatus("its boot records were kept, so it still boots its image over the network")
 		s.suggest("boot disable "+s.ID, "stops it from booting over the network")
 	}
@@ -253,7 +262,8 @@ func (s *machineExplainer) describeDisabled(r *api.Registration) {
 
 func (s *machineExplainer) describeApproved(r *api.Registration) {
 	if s.allows(lifecycle.ExpireKey) && r.ApprovedAt != nil {
-		s.addWait("it has not fetched its key and will be disabled at %s unless it does", formatTime(r.ApprovedAt.Add(lifecycle.CodeDeadline)))
+		s.addWait("it has not fetched its key and will be disabled at %s unless it does",
+			formatTime(r.ApprovedAt.Add(lifecycle.CodeDeadline)))
 	}
 	s.suggestVerb("disable", "revokes its key immediately; its workloads keep running")
 }

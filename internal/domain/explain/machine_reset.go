@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// ResetFates returns a line for each part of a reset's plan that is not empty.
+// ResetFates describes what a factory reset keeps and what it loses, with one line for each list that is not empty.
 func ResetFates(p api.ResetPlan) (lines []string) {
 	for _, part := range []struct {
 		title   string
@@ -25,6 +25,7 @@ func ResetFates(p api.ResetPlan) (lines []string) {
 // hadNode reports whether a machine that awaits setup is being reinstalled.
 func (s *machineExplainer) hadNode() bool { return s.State.NodeState == api.NodeDecommissioned }
 
+// describeKept mentions the name and labels that the machine has kept from its former node, if any.
 func (s *machineExplainer) describeKept() {
 	if s.Evidence == nil || s.Evidence.Kept.IsZero() {
 		return
@@ -38,7 +39,8 @@ func (s *machineExplainer) describeKept() {
 		kept.Hostname, inventory.LabelText(kept.Labels))
 }
 
-// describeRestart names the steps from a reset to the approval of the next setup.
+// describeRestart explains how to get a machine that was reset to boot from the network, so that its next
+// setup can be approved.
 func (s *machineExplainer) describeRestart() {
 	has := func(state api.BootState) bool {
 		return slices.ContainsFunc(s.State.Boots, func(b lifecycle.Boot) bool { return b.State == state })

@@ -16,64 +16,69 @@ type ModuleInput struct {
 	Placements     []api.PlacementRecord // with their status
 	Blueprint      *api.Blueprint        // the target, or nil
 
-	// As in FleetInput.
 	Target     api.BlueprintTarget
-	Preview    api.PlanReport
-	Last       *api.PlanRun
-	LastChange *api.ExplainedChange
+	Preview    api.PlanReport       // report of a plan preview made now
+	Last       *api.PlanRun         // the last real planning run, or nil
+	LastChange *api.ExplainedChange // the most recent change to the module, or nil
 }
 
 // maxExplainedPlacements bounds the explanation of a module that runs on every node of a large fleet.
 const maxExplainedPlacements = 50
 
-// Module explains a module and its placements, of which those that are not healthy come first.
-func Module(k ModuleInput) api.Explanation {
-	x := api.Explanation{Kind: api.SubjectModule, ID: k.Name, Title: k.Name, LastChange: k.LastChange}
-	x.Status = append([]string{k.summary()}, k.describePlacements()...)
-	if !k.Target.Planning {
-		x.Status = append(x.Status, describePausedPlanning(k.Target))
+// Module explains a module and its placements. Placements that are not healthy are listed first.
+func Module(in ModuleInput) api.Explanation {
+	x := api.Explanation{Kind: api.SubjectModule, ID: in.Name, Title: in.Name, LastChange: in.LastChange}
+	x.Status = append([]string{in.summary()}, in.describePlacements()...)
+	if !in.Target.Planning {
+		x.Status = append(x.Status, describePausedPlanning(in.Target))
 	}
-	x.SuggestedActions = k.explainUnknownNodes()
-	x.Next, x.Waits, x.Refused, x.Notes = planLines(k.Preview, k.Last, func(l api.PlanLine) bool { return l.Module == k.Name })
+	x.SuggestedActions = in.explainUnknownNodes()
+	x.Next, x.Waits, x.Refused, x.Notes = planLines(in.Preview, in.Last, func(l api.PlanLine) bool { return l.Module == in.Name })
 	return x
 }
 
-// explainUnknownNodes leads to the nodes whose placements report nothing, because the remedy is theirs.
-func (k *ModuleInput) explainUnknownNodes() (actions []api.SuggestedAction) {
-	const most = 3
-	for _, p := range k.Placements {
+// explainUnknownNodes suggests explaining the first few nodes on which a placement's health is unknown. The
+// cause then lies with the node, and not with the module.
+func (in *ModuleInput) explainUnknownNodes() (actions []api.SuggestedAction) {
+	const maxNodes = 3
+	for _, p := range in.Placements {
 		if p.Status == nil || p.Status.Health != api.HealthUnknown {
 			continue
 		}
-		a := api.SuggestedAction{Command: "muster machine explain " + cmp.Or(p.NodeName, p.NodeID), Effect: "says why it does not report, and what you can do"}
-		if len(actions) < most && !slices.Contains(actions, a) {
+		a := api.SuggestedAction{Command: "muster machine explain " + cmp.Or(p.NodeName, p.NodeID),
+			Effect: "says why it does not report, and what you can do"}
+		if len(actions) < maxNodes && !slices.Contains(actions, a) {
 			actions = append(actions, a)
 		}
 	}
 	return actions
 }
 
-func (k *ModuleInput) summary() string {
-	if k.DesiredVersion == 0 {
-		return fmt.Sprintf("module %s has no desired version, so it gets no placements; to deploy one: muster module use %[1]s VERSION", k.Name)
+func (in *ModuleInput) summary() string {
+	if in.DesiredVersion == 0 {
+		return fmt.Sprintf("module %s has no desired version, so it gets no placements; "+
+			"to deploy one: muster module use %[1]s VERSION", in.Name)
 	}
-	s := k.Status
+	s := in.Status
 	text := fmt.Sprintf("module %s has %d of %s healthy, and %d verified with the desired version %d",
-		k.Name, s.Healthy, api.Count(s.Desired, "placement"), s.Updated, k.DesiredVersion)
+		in.Name, s.Healthy, api.Count(s.Desired, "placement"), s.Updated, in.DesiredVersion)
 	if s.Rollout != "" && s.Rollout != api.RolloutCompleted {
-		text += fmt.Sprintf("; its rollout is %s (muster rollout status %s)", s.Rollout, k.Name)
+		text += fmt.Sprintf("; its rollout is %s (muster rollout status %s)", s.Rollout, in.Name)
 	}
 	return text
 }
 
-func (k *ModuleInput) describePlacements() (lines []string) {
+// describePlacements returns a line for each of the module's placements, up to maxExplainedPlacements, and
+// mentions a pending restart.
+func (in *ModuleInput) describePlacements() (lines []string) {
 	rank := func(p api.PlacementRecord) int {
 		if p.Status != nil && p.Status.Health == api.Healthy {
 			return 1
 		}
 		return 0
 	}
-	all := slices.SortedStableFunc(slices.Values(k.Placements), func(p, q api.PlacementRecord) int { // web-2 before web-10
+	// Shorter names come first, so that web-2 precedes web-10.
+	all := slices.SortedStableFunc(slices.Values(in.Placements), func(p, q api.PlacementRecord) int {
 		return cmp.Or(cmp.Compare(rank(p), rank(q)), cmp.Compare(len(p.Name), len(q.Name)), cmp.Compare(p.Name, q.Name))
 	})
 	for _, p := range all[:min(len(all), maxExplainedPlacements)] {
@@ -84,14 +89,15 @@ func (k *ModuleInput) describePlacements() (lines []string) {
 				state += ": " + s.Reason
 			}
 		}
-		lines = append(lines, fmt.Sprintf("%s on %s has version %d and is %s", cmp.Or(p.Name, p.ID), cmp.Or(p.NodeName, p.NodeID), p.Version, state))
+		lines = append(lines, fmt.Sprintf("%s on %s has version %d and is %s",
+			cmp.Or(p.Name, p.ID), cmp.Or(p.NodeName, p.NodeID), p.Version, state))
 	}
 	if more := len(all) - len(lines); more > 0 {
-		lines = append(lines, fmt.Sprintf("it has %d more; see muster module placements %s", more, k.Name))
+		lines = append(lines, fmt.Sprintf("it has %d more; see muster module placements %s", more, in.Name))
 	}
-	if waiting := waitingRestarts(k.Blueprint, k.Name); waiting > 0 {
+	if waiting := waitingRestarts(in.Blueprint, in.Name); waiting > 0 {
 		lines = append(lines, fmt.Sprintf("a requested restart has yet to reach %s; to cancel that: muster module restart %s --cancel",
-			api.Count(waiting, "placement"), k.Name))
+			api.Count(waiting, "placement"), in.Name))
 	}
 	return lines
 }
@@ -112,10 +118,12 @@ func waitingRestarts(b *api.Blueprint, module string) (count int) {
 }
 
 func describePausedPlanning(t api.BlueprintTarget) string {
-	return fmt.Sprintf("planning was paused by %s: %s; no further changes are made until it is resumed (muster admin blueprint enable)", t.SetBy, t.Reason)
+	return fmt.Sprintf("planning was paused by %s: %s; "+
+		"no further changes are made until it is resumed (muster admin blueprint enable)", t.SetBy, t.Reason)
 }
 
-// planLines returns the lines about one subject, from a preview and the last real plan, which may be nil.
+// planLines returns the report lines that about selects, by section. They come from a preview, supplemented by
+// the waits and refusals of the last real plan. last may be nil.
 func planLines(preview api.PlanReport, last *api.PlanRun, about func(api.PlanLine) bool) (next, waits, refused, notes []api.PlanLine) {
 	if last != nil {
 		preview.Waits = slices.Concat(preview.Waits, LinesExcept(last.Report.Waits, preview.Waits))

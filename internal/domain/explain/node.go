@@ -55,8 +55,8 @@ func Tombstone(x api.Expunged, relative TimeFormat) string {
 	return text
 }
 
-// BooterConfirmations counts the booters that have confirmed an expunge, and names the others.
-// It returns "" if there are no booters.
+// BooterConfirmations counts the booters that have confirmed an expunge, and names those that have not. It
+// returns "" if there are no booters.
 func BooterConfirmations(booters []api.BooterConfirmation, relative TimeFormat) string {
 	if len(booters) == 0 {
 		return ""

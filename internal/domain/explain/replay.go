@@ -30,7 +30,8 @@ func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedSte
 		return nil
 	}
 	out := []Change{}
-	var quirks boot.Quirks // a booter applies those of a DHCP request to the downloads that follow
+	// A booter applies the quirks of a DHCP request to the downloads that follow it.
+	var quirks boot.Quirks
 	for i := range steps {
 		s := &steps[i]
 		c := Change{MAC: mac, At: s.At, Via: s.Via, Asked: s.Request, Then: &s.BootVerdict, Verdict: s.BootVerdict}
@@ -39,12 +40,16 @@ func Replay(mac string, steps []api.ExplainedStep, site func(s *api.ExplainedSte
 			if !ok {
 				continue
 			}
-			if c.Verdict = d.Verdict(); d.Sight {
+			c.Verdict = d.Verdict()
+			if d.Sight {
 				quirks = d.Quirks
 			}
 		}
 		c.Was, c.Now = summarizeWithQuirks(s.BootVerdict), summarizeWithQuirks(c.Verdict)
-		if s.Via == boot.HTTP.String() || s.Via == boot.TFTP.String() && !strings.Contains(s.QuirkEffects+c.Verdict.QuirkEffects, "tftp-") { // no quirk has an effect
+		// Quirks are left out of the comparison where they have no effect: for HTTP, and for TFTP unless they
+		// change its options.
+		quirksAffectTFTP := strings.Contains(s.QuirkEffects+c.Verdict.QuirkEffects, "tftp-")
+		if s.Via == boot.HTTP.String() || s.Via == boot.TFTP.String() && !quirksAffectTFTP {
 			c.Was, c.Now = SummarizeVerdict(s.BootVerdict), SummarizeVerdict(c.Verdict)
 		}
 		c.Changed = c.Was != c.Now
@@ -65,7 +70,8 @@ func DescribeQuirks(v api.BootVerdict) string {
 	return v.Quirk + " (" + v.QuirkEffects + ")"
 }
 
-// decideAgain returns the current decision for a recorded boot request.
+// decideAgain returns the current decision for a recorded boot request. It returns false if the request cannot
+// be reconstructed from the record.
 func decideAgain(m dhcp.MAC, s *api.ExplainedStep, quirks boot.Quirks, site Site) (boot.Decision, bool) {
 	if s.Via == boot.DHCP.String() {
 		var p dhcp.Packet
@@ -81,7 +87,7 @@ func decideAgain(m dhcp.MAC, s *api.ExplainedStep, quirks boot.Quirks, site Site
 	for stage := boot.Address; stage <= boot.File; stage++ {
 		if stage.String() == s.Stage {
 			d := site.Ask(boot.Request{Via: via, MAC: m, Want: stage, Quirks: quirks})
-			d.Loader = s.Loader // the client names it
+			d.Loader = s.Loader // in a download, the client has chosen the file
 			return d, true
 		}
 	}
@@ -98,7 +104,8 @@ func ReplayWire(w Wire) []Change {
 				continue
 			}
 			was, answered := answerTo(&a, i)
-			c := Change{MAC: a.MAC, At: l.At, Via: l.Via, Asked: l.Text, Was: was, Now: summarizeWithQuirks(*l.Verdict), Verdict: *l.Verdict}
+			c := Change{MAC: a.MAC, At: l.At, Via: l.Via, Asked: l.Text, Was: was, Now: summarizeWithQuirks(*l.Verdict),
+				Verdict: *l.Verdict}
 			c.Changed = answered != l.Verdict.Serve
 			out = append(out, c)
 		}
@@ -106,8 +113,8 @@ func ReplayWire(w Wire) []Change {
 	return out
 }
 
-// answerTo returns a server's answer to request i, looking no further than the next
-// request.
+// answerTo describes a server's answer to the request in line i of an attempt. It looks no further than the
+// machine's next request.
 func answerTo(a *Attempt, i int) (text string, answered bool) {
 	for _, l := range a.Lines[i+1:] {
 		if l.Server == "" {

@@ -30,8 +30,8 @@ func RolloutChange(r api.Rollout) string {
 	return fmt.Sprintf("version %d to %d", r.From.Version, r.To.Version)
 }
 
-// UnlabeledNodes returns a warning if some nodes of the fleet lack the label that is the domain of the
-// disruption budget, and otherwise "".
+// UnlabeledNodes returns a warning if some nodes lack the label, such as rack, by which the disruption budget
+// groups nodes into failure domains. Otherwise it returns "".
 func UnlabeledNodes(nodes []api.Node, label string) string {
 	total, unlabeled := 0, 0
 	for _, n := range nodes {

@@ -9,15 +9,16 @@ import (
 )
 
 const (
-	fetchLoadersAdvice  = "On the booter's machine, download the current signed loaders, and start muster-booter with --ipxe and that directory."
+	fetchLoadersAdvice = "On the booter's machine, download the current signed loaders, " +
+		"and start muster-booter with --ipxe and that directory."
 	fetchLoadersCommand = "muster-booter loaders /var/lib/muster-loaders"
 )
 
-// silentLoader returns the latest step that downloaded a loader, or nil if that loader has
-// made a request of its own.
+// silentLoader returns the latest step in which a boot loader was downloaded. It returns nil if there is none,
+// or if that loader has since made a request of its own.
 func (c *diagnosis) silentLoader() *api.ExplainedStep {
-	for i := len(c.x.Steps) - 1; i >= 0; i-- {
-		switch s := &c.x.Steps[i]; {
+	for i := len(c.result.Steps) - 1; i >= 0; i-- {
+		switch s := &c.result.Steps[i]; {
 		case s.Stage == boot.Autoexec.String(), isLaterStage(s.Stage, boot.Loader.String()):
 			return nil
 		case s.Serve && s.Via != boot.DHCP.String() && s.Stage == boot.Loader.String():
@@ -29,7 +30,7 @@ func (c *diagnosis) silentLoader() *api.ExplainedStep {
 
 // usesGRUB reports whether the latest boot got as far as GRUB.
 func (c *diagnosis) usesGRUB() bool {
-	for _, s := range slices.Backward(c.x.Steps) {
+	for _, s := range slices.Backward(c.result.Steps) {
 		if s.Stage == boot.Start.String() || s.Stage == boot.Script.String() {
 			return s.Request == boot.GRUBConfigName || s.Request == boot.GRUBScriptPath
 		}
@@ -44,21 +45,29 @@ func (c *diagnosis) loaderName() string {
 	return "iPXE"
 }
 
-// adviseSilentLoader gives the advice for a loader that was downloaded and did nothing.
-// general is the advice that has nothing to do with Secure Boot.
+// isBIOS reports whether the last DHCP message came from a legacy BIOS, which has no Secure Boot.
+func (c *diagnosis) isBIOS() bool { return c.result.Firmware != nil && c.result.Firmware.Arch == 0 }
+
+// adviseSilentLoader gives the advice for a loader that was downloaded and then made no request, which
+// suggests that Secure Boot rejected it. general is the advice for causes other than Secure Boot.
 func (c *diagnosis) adviseSilentLoader(general string) {
 	s := c.silentLoader()
-	if s == nil || c.x.Firmware != nil && c.x.Firmware.Arch == 0 { // the loader started, or this is a BIOS
+	if s == nil || c.isBIOS() { // Secure Boot cannot be the cause
 		c.advise(general, "")
 		return
 	}
 	switch {
 	case boot.IsShim(s.Request):
-		c.advise("Shim never requested GRUB. If the screen says Access Denied or Security Violation, the firmware does not trust Microsoft's UEFI CA for third parties, or has revoked this shim.", "")
+		c.advise("Shim never requested GRUB. "+
+			"If the screen says Access Denied or Security Violation, "+
+			"the firmware does not trust Microsoft's UEFI CA for third parties, or has revoked this shim.", "")
 	case boot.IsGRUB(s.Request):
-		c.advise("GRUB never requested its configuration. If the screen says Verification failed or SBAT, shim has revoked this GRUB. If it shows a grub> prompt, the DHCP reply did not name the booter as the next server.", "")
+		c.advise("GRUB never requested its configuration. "+
+			"If the screen says Verification failed or SBAT, shim has revoked this GRUB. "+
+			"If it shows a grub> prompt, the DHCP reply did not name the booter as the next server.", "")
 	default:
-		c.adviseSignedChain(s) // first, because servers ship with Secure Boot on
+		// The advice about Secure Boot comes first, because servers ship with it enabled.
+		c.adviseSignedChain(s)
 		c.advise(general, "")
 		return
 	}
@@ -66,7 +75,8 @@ func (c *diagnosis) adviseSilentLoader(general string) {
 	c.advise("With Secure Boot off, the machine can use iPXE instead.", c.quirkCommand("loader=snponly.efi"))
 }
 
-// adviseSignedChain tells how a machine that got iPXE in step s can get shim instead.
+// adviseSignedChain advises how a machine that was served the unsigned iPXE in step s can get the signed shim
+// and GRUB instead.
 func (c *diagnosis) adviseSignedChain(s *api.ExplainedStep) {
 	const rejects = "If Secure Boot is on, the firmware has rejected iPXE. "
 	i := slices.IndexFunc(c.Booters, func(b api.BooterStatus) bool { return b.Booter == s.Booter })
@@ -75,36 +85,41 @@ func (c *diagnosis) adviseSignedChain(s *api.ExplainedStep) {
 		c.advise(rejects+"A proxy booter offers the signed loaders only by PXE, so switch the firmware from HTTP boot to PXE.", "")
 	case i < 0 || !c.Booters[i].SignedLoaders:
 		c.advise(rejects+fetchLoadersAdvice, fetchLoadersCommand)
-	case c.x.Now != nil && boot.IsShim(c.x.Now.Loader):
+	case c.result.Now != nil && boot.IsShim(c.result.Now.Loader):
 		c.advise(rejects+"The booter now has the signed loaders, so restart the machine.", "")
 	default:
-		c.advise(rejects+"Turn it off for SmartOS. On arm64, or if a quirk names the loader, see \"Use Secure Boot\" in the documentation.", "")
+		c.advise(rejects+"Turn it off for SmartOS. "+
+			"On arm64, or if a quirk names the loader, see \"Use Secure Boot\" in the documentation.", "")
 	}
 }
 
-// checkRejectedKernel diagnoses a loader that downloaded the kernel and did not go on to the
-// initrd, and reports whether it did.
+// checkRejectedKernel diagnoses a loader that repeatedly downloads the kernel but never the initrd, and reports
+// whether it did.
 func (c *diagnosis) checkRejectedKernel() bool {
 	kernels := 0
-	for _, s := range slices.Backward(c.x.Steps) {
-		if s.Reason == boot.Looping.String() { // the booter's reaction to these downloads
-			continue
+	for _, s := range slices.Backward(c.result.Steps) {
+		if s.Reason == boot.Looping.String() {
+			continue // the booter refused this request because of the repeated downloads
 		}
-		if s.Via == boot.DHCP.String() || s.Request == "initrd" || s.Request == "kernel" && s.Outcome != "done" && s.Outcome != "aborted" {
+		kernelIncomplete := s.Request == "kernel" && s.Outcome != "done" && s.Outcome != "aborted"
+		if s.Via == boot.DHCP.String() || s.Request == "initrd" || kernelIncomplete {
 			break
 		}
 		if s.Request == "kernel" && s.Outcome == "done" {
 			kernels++
 		}
 	}
-	if kernels < 2 || c.x.Firmware != nil && c.x.Firmware.Arch == 0 {
+	if kernels < 2 || c.isBIOS() {
 		return false
 	}
-	c.setVerdict(api.BootLoop, "kernel_rejected", fmt.Sprintf("%s downloads the kernel again and again, but never the initrd, so it rejects the kernel.", c.loaderName()))
+	c.setVerdict(api.BootLoop, "kernel_rejected",
+		fmt.Sprintf("%s downloads the kernel again and again, but never the initrd, so it rejects the kernel.", c.loaderName()))
 	if c.usesGRUB() {
-		c.advise("If the screen says bad shim signature, Debian did not sign this kernel, or has revoked it. Build a new image and assign it.", "muster image build")
+		c.advise("If the screen says bad shim signature, Debian did not sign this kernel, or has revoked it. "+
+			"Build a new image and assign it.", "muster image build")
 	} else {
-		c.advise("With Secure Boot on, an iPXE in the NIC's ROM cannot start Debian's kernel. Make it load shim.", c.quirkCommand("client=ipxe,treat-as=pxe"))
+		c.advise("With Secure Boot on, an iPXE in the NIC's ROM cannot start Debian's kernel. Make it load shim.",
+			c.quirkCommand("client=ipxe,treat-as=pxe"))
 	}
 	return true
 }

@@ -36,8 +36,8 @@ func (s Site) Decide(p *dhcp.Packet) (boot.Decision, bool) {
 	return s.Ask(q), true
 }
 
-// Ask runs boot.Decide on q. A request addressed to one of the Servers is decided as
-// that booter would.
+// Ask runs boot.Decide on q. If the request is addressed to one of s.Servers, it is decided as the booter with
+// that address would decide it.
 func (s Site) Ask(q boot.Request) boot.Decision {
 	var server netip.Addr
 	if len(s.Servers) > 0 {
@@ -46,11 +46,14 @@ func (s Site) Ask(q boot.Request) boot.Decision {
 	if slices.Contains(s.Servers, q.ServerID) {
 		server = q.ServerID
 	}
-	return boot.Decide(q, boot.NewMachine(s.Record), boot.NewPolicy(&s.Policy), boot.Env{Now: s.Now, Server: server, Unreachable: s.Unreachable, Staged: s.staged,
-		HasLoader: s.hasLoader, Proxy: s.Proxy})
+	return boot.Decide(q, boot.NewMachine(s.Record), boot.NewPolicy(&s.Policy), boot.Env{
+		Now: s.Now, Server: server, Unreachable: s.Unreachable,
+		Staged: s.staged, HasLoader: s.hasLoader, Proxy: s.Proxy,
+	})
 }
 
-// hasLoader assumes that a booter has every loader that it is not known to lack.
+// hasLoader reports whether the booter has a loader file. It assumes so unless the file is known to be missing,
+// or is GRUB and the booter has no signed loaders.
 func (s Site) hasLoader(name string) bool {
 	return !s.NoLoader[name] && (s.Signed || !boot.IsGRUB(name))
 }
@@ -74,8 +77,15 @@ func Addresses(b *api.BooterStatus) (all []netip.Addr) {
 
 // Firmware describes the sender of a DHCP message.
 func Firmware(p *dhcp.Packet) api.BootFirmware {
-	f := api.BootFirmware{Message: p.Type().String(), Stage: api.SenderSystem, Arch: -1, Name: "unknown architecture",
-		Class: printable(p.Get(dhcp.OptClassID), 64), UUID: p.MachineUUID(), Circuit: printable(p.RelaySub(dhcp.RelayCircuitID), 64)}
+	f := api.BootFirmware{
+		Message: p.Type().String(),
+		Stage:   api.SenderSystem,
+		Arch:    -1,
+		Name:    "unknown architecture",
+		Class:   printable(p.Get(dhcp.OptClassID), 64),
+		UUID:    p.MachineUUID(),
+		Circuit: printable(p.RelaySub(dhcp.RelayCircuitID), 64),
+	}
 	if a, ok := boot.ArchOf(p); ok {
 		f.Arch, f.Name = int(a), boot.ArchName(a)
 	}
@@ -102,8 +112,7 @@ func Firmware(p *dhcp.Packet) api.BootFirmware {
 // Reply summarizes a DHCP reply.
 func Reply(p *dhcp.Packet) string {
 	s := p.Type().String()
-	const nak = 6 // package dhcp has no name for it, because muster never sends one
-	if p.Type() == nak {
+	if p.Type() == dhcpNAK {
 		s = "NAK"
 	}
 	if !p.YIAddr.IsUnspecified() {
@@ -130,7 +139,7 @@ func bootFile(p *dhcp.Packet) string {
 	return printable(f, 255)
 }
 
-// serverOf returns the address of the server that sent a reply.
+// serverOf returns the address of the server that sent a DHCP reply, or the zero Addr if the reply names none.
 func serverOf(p *dhcp.Packet) netip.Addr {
 	if a := p.Addr(dhcp.OptServerID); a.IsValid() {
 		return a
@@ -141,7 +150,7 @@ func serverOf(p *dhcp.Packet) netip.Addr {
 	return netip.Addr{}
 }
 
-// printable truncates untrusted bytes to n and replaces unprintable ones.
+// printable returns at most n of the untrusted bytes in b as text, with a dot for each unprintable byte.
 func printable(b []byte, n int) string {
 	if len(b) > n {
 		return fmt.Sprintf("%s… (%d more)", display.ASCII(b, n, '.'), len(b)-n)
@@ -149,6 +158,7 @@ func printable(b []byte, n int) string {
 	return display.ASCII(b, n, '.')
 }
 
+// parse4 parses an IPv4 address. It returns the zero Addr for any other text.
 func parse4(s string) netip.Addr {
 	if a, err := netip.ParseAddr(s); err == nil && a.Is4() {
 		return a

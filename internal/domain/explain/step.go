@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"muster.internal/api"
+	"muster.internal/internal/domain/boot"
 )
 
 // DescribeRequest summarizes a DHCP message and its sender.
@@ -25,6 +26,7 @@ func DescribeRequest(f *api.BootFirmware) string {
 // StepResult summarizes the response to a boot request.
 func StepResult(s api.ExplainedStep, formatSize func(bytes int64) string) string {
 	if s.Via == "DHCP" && s.Quirk != "" {
+		// Describe the step without its quirk, and then append the quirk.
 		quirk := s.Quirk
 		s.Quirk = ""
 		return StepResult(s, formatSize) + ", quirk " + quirk
@@ -35,8 +37,10 @@ func StepResult(s api.ExplainedStep, formatSize func(bytes int64) string) string
 	switch {
 	case s.Via == "DHCP" && s.Loader != "":
 		return strings.TrimPrefix(s.Address+", load "+s.Loader, ", ") // a proxy offers no address
+	case s.Via == "DHCP" && s.Stage == boot.Start.String():
+		return strings.TrimPrefix(s.Address+", load start.ipxe", ", ")
 	case s.Via == "DHCP":
-		return strings.Trim(s.Address+", "+map[string]string{"start": "load start.ipxe"}[s.Stage], ", ")
+		return s.Address
 	case s.Outcome == "":
 		return "in progress"
 	case s.Outcome == "done" && s.Size > 0:
@@ -49,8 +53,8 @@ func StepResult(s api.ExplainedStep, formatSize func(bytes int64) string) string
 	return strings.ReplaceAll(s.Outcome, "_", " ") + prefixed(": ", s.Detail)
 }
 
-// OtherResult summarizes the response to a request from another address, whose transfer
-// is not followed.
+// OtherResult summarizes the response to a request for the machine's files that came from another address. The
+// booter does not record how such a transfer ends.
 func OtherResult(s api.ExplainedStep) string {
 	if s.Serve {
 		return "served"

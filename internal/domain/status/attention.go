@@ -17,10 +17,10 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// A subject is what attention items are about.
+// A subject is the thing that an attention item is about.
 type subject struct {
-	text   string
-	object api.ObjectRef
+	text   string        // for people, such as "node web1"
+	object api.ObjectRef // for programs
 }
 
 func newSubject(text string, kind api.RefKind, id string) subject {
@@ -31,10 +31,16 @@ var plannerSubject = newSubject("planner", api.RefPlanner, "")
 
 func moduleSubject(name string) subject { return newSubject("module "+name, api.RefModule, name) }
 
+// An itemList collects attention items, which are the problems that "muster status" shows.
 type itemList []api.AttentionItem
 
+// add appends an item. command is the suggested next command, without the program's name.
 func (l *itemList) add(kind api.AttentionKind, s subject, message, command string) {
-	*l = append(*l, api.AttentionItem{Kind: kind, Severity: kind.Severity(), Subject: s.text, Object: s.object, Message: message, Command: "muster " + command})
+	*l = append(*l, api.AttentionItem{
+		Kind: kind, Severity: kind.Severity(),
+		Subject: s.text, Object: s.object,
+		Message: message, Command: "muster " + command,
+	})
 }
 
 // checkServer returns the attention items of one server, most urgent first.
@@ -68,10 +74,12 @@ func (f *fleetFacts) checkServer(s *server, v *api.MachineView) []api.AttentionI
 	return l
 }
 
-// checkCanBoot reports a node that its own boot records keep from booting. Booters have their own items.
+// checkCanBoot adds an item for a node that could not boot again because its boot records are not served.
+// Problems with booters have items of their own.
 func (f *fleetFacts) checkCanBoot(l *itemList, s *server) {
 	n := &s.node
-	if o := f.forecast.Outlook(n, s.boots, f.Nodes[n.ID].LocalBoot, api.ImageRef{}); o.Obstacle == boot.RecordNotServed {
+	o := f.forecast.Outlook(n, s.boots, f.Nodes[n.ID].LocalBoot, api.ImageRef{})
+	if o.Obstacle == boot.RecordNotServed {
 		node := newSubject("node "+CommandArgument(n.Hostname, n.ID), api.RefNode, n.ID)
 		l.add(api.AttentionCannotBoot, node, "cannot boot again: "+o.Reason, "boot explain "+cmp.Or(s.boot.MAC, n.ServerUUID))
 	}
@@ -86,20 +94,25 @@ func (l *itemList) addBootLoop(mac string) {
 	l.add(api.AttentionBootLoop, newSubject("machine "+mac, api.RefBootRecord, mac), "stuck in a boot loop", "boot explain "+mac)
 }
 
+// addApproval adds an item for a machine that can be approved now. e says which kind of approval it needs, and
+// argument follows "machine approve" in the command.
 func (l *itemList) addApproval(e api.Event, machine subject, message, argument string) {
 	l.add(api.AttentionAwaitingApproval, machine, message, "machine approve "+argument)
 	(*l)[len(*l)-1].Approval = e
 }
 
+// checkEnrollment adds an item for a machine that needs an operator before it can join the fleet. burnIn is the
+// state of its burn-in, or empty.
 func (l *itemList) checkEnrollment(s *server, v *api.MachineView, burnIn api.BurnInState) {
-	machine, m, r := newSubject("machine "+v.Name, api.RefMachine, v.ID), &s.identity, &s.registration
+	machine := newSubject("machine "+v.Name, api.RefMachine, v.ID)
+	m, r := &s.identity, &s.registration
 	ref := Argument(v, r.Serial)
 	switch {
 	case m.State == api.MachineConflict:
 		l.add(api.AttentionConflict, machine, "identity conflict: "+cmp.Or(m.Reason, m.Case), "machine show "+m.ID)
 	case r.State == api.Pending:
 		l.addApproval(lifecycle.Approve, machine, "awaiting approval with the code on its screen", "--code CODE")
-	case r.State != api.AwaitingSetup:
+	case r.State != api.AwaitingSetup: // the remaining cases are about a machine that awaits setup
 	case r.SurveyError != "":
 		l.add(api.AttentionSetupFailed, machine, "disk survey failed: "+r.SurveyError, "boot explain "+ref)
 	case r.LastSetupError != "":
@@ -116,38 +129,49 @@ func (l *itemList) checkEnrollment(s *server, v *api.MachineView, burnIn api.Bur
 	}
 }
 
-// checkNames lists what a node has reported about its identity and an admin has yet to accept.
+// checkNames adds items for a new hostname or serial number that a node has reported and an admin has yet to
+// accept, and for any other anomaly in its identity.
 func (l *itemList) checkNames(s *server, v *api.MachineView) {
 	n, m := &s.node, &s.identity
 	name := argumentOr(v, n.Hostname, n.ID)
 	node := newSubject("node "+name, api.RefNode, n.ID)
 	if pending := s.registration.Pending(api.SourceHostname); pending != "" {
-		l.add(api.AttentionNameReported, node, "reports the hostname "+pending+", which selects nothing yet; accept it, or rename the node to its current name",
+		l.add(api.AttentionNameReported, node,
+			"reports the hostname "+pending+", which selects nothing yet; accept it, or rename the node to its current name",
 			"machine set "+n.ID+" --name "+CommandArgument(pending, "NAME"))
 	}
 	if pending := s.registration.Pending(api.SourceSerial); pending != "" && m.Case == string(inventory.KeyMoved) {
-		l.add(api.AttentionNameReported, node, fmt.Sprintf("reports the serial number %.64q, which selects nothing yet; accept it, or discard it with muster machine forget --conflict", pending),
+		l.add(api.AttentionNameReported, node,
+			fmt.Sprintf("reports the serial number %.64q, which selects nothing yet; "+
+				"accept it, or discard it with muster machine forget --conflict", pending),
 			"machine identity accept "+m.ID)
 	} else if m.Case != "" {
 		l.add(api.AttentionConflict, node, "identity anomaly: "+cmp.Or(m.Reason, m.Case), "machine show "+m.ID)
 	}
 }
 
-// CommandArgument returns a name that a machine reported if it is safe to paste into a shell
-// and cannot be another's ID, and otherwise id. For a server whose view is at hand, use Argument.
+// CommandArgument returns the argument that names something in a suggested command. That is name, which a
+// machine may have chosen, if it is safe to paste into a shell and cannot be mistaken for a flag or for
+// another object's ID. Otherwise it is id. If you have the machine's view, use Argument instead.
 func CommandArgument(name, id string) string {
 	const safe = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._"
-	if _, err := api.ParseUUID(name); err == nil || name == "" || name[0] == '-' || strings.Trim(name, safe) != "" {
+	if _, err := api.ParseUUID(name); err == nil {
+		return id
+	}
+	if name == "" || name[0] == '-' || strings.Trim(name, safe) != "" {
 		return id
 	}
 	return name
 }
 
-// isInFirstReboot reports whether a server's setup ended so recently that its agent cannot be expected yet.
+// isInFirstReboot reports whether a server's agent has never connected, but its setup ended so recently that
+// the server is probably still restarting.
 func (s *server) isInFirstReboot(now time.Time) bool {
 	return s.hasNeverConnected() && s.registration.SetupAttempt > 0 && now.Sub(s.node.CreatedAt) < explain.RestartTimeout
 }
 
+// checkNode adds the items for a node in the fleet: its connection or its agent's reports, its disks, its trust
+// quorum, and failed deliveries.
 func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
 	n := &s.node
 	name, connected := argumentOr(v, n.Hostname, n.ID), v.Connected
@@ -156,15 +180,17 @@ func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
 	case connected:
 		f.checkReports(l, n, node, name)
 	case n.Held != "":
-		l.add(api.AttentionNodeDisconnected, node, "receives no updates because its registration is "+string(n.Held), "machine explain "+n.ServerUUID)
-	case s.isInFirstReboot(f.AsOf) && v.Power != api.PowerOff:
+		l.add(api.AttentionNodeDisconnected, node, "receives no updates because its registration is "+string(n.Held),
+			"machine explain "+n.ServerUUID)
+	case s.isInFirstReboot(f.AsOf) && v.Power != api.PowerOff: // it is expected to connect soon
 	default:
 		f.checkDisconnected(l, s, v, node, explainNode)
 	}
 	facts := f.Nodes[n.ID]
 	f.checkDisks(l, n, node, name, connected)
 	for _, key := range n.LostLabels {
-		message := "a restore lost a change to its label " + key + ", which counts for no operator's selector until it is set or removed again"
+		message := "a restore lost a change to its label " + key + ", " +
+			"which counts for no operator's selector until it is set or removed again"
 		l.add(api.AttentionLabelsLost, node, message, "machine label "+name+" "+key+"=VALUE")
 	}
 	if facts.QuorumConflict != "" {
@@ -177,7 +203,8 @@ func (f *fleetFacts) checkNode(l *itemList, s *server, v *api.MachineView) {
 	}
 }
 
-// checkReports checks what the agent of a connected node has reported.
+// checkReports adds items for the problems that the agent of a connected node has reported. name selects the
+// node in a command.
 func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name string) {
 	status := f.Health.Nodes[n.ID]
 	switch {
@@ -211,7 +238,8 @@ func (f *fleetFacts) checkReports(l *itemList, n *api.Node, node subject, name s
 	if problem := n.Link.ClockProblem(); problem != "" {
 		l.add(api.AttentionClockSkew, node, problem, "machine show "+name)
 	}
-	for _, reason := range f.Nodes[n.ID].OwnProblems { // a drain does not stop these
+	// A drain does not stop a node's own workloads, so they are checked even on a drained node.
+	for _, reason := range f.Nodes[n.ID].OwnProblems {
 		l.add(api.AttentionPlacementUnhealthy, node, "its own declaration is unhealthy: "+reason, "machine logs "+name)
 	}
 	if n.State == api.NodeQuiesced {
@@ -245,8 +273,8 @@ const BooterSilence = 45 * time.Second
 
 func (f *Fleet) booterStatus(b *api.BooterStatus) string { return OfBooter(b, f.AsOf, f.BooterSilence) }
 
-// OfBooter returns the key of api.FleetStatus.Booters for a booter that may report as
-// rarely as every silence.
+// OfBooter returns a booter's status: "stopped", "silent", BooterOffline or BooterRunning. A booter is silent if
+// it has not reported for longer than silence.
 func OfBooter(b *api.BooterStatus, now time.Time, silence time.Duration) string {
 	switch {
 	case b.Stopped:
@@ -262,31 +290,45 @@ func OfBooter(b *api.BooterStatus, now time.Time, silence time.Duration) string 
 // The results of OfBooter for a booter that is reporting.
 const (
 	BooterRunning = "running"
-	BooterOffline = "offline" // see api.BooterStatus.Offline
+	BooterOffline = "offline" // it has no working interface or address
 )
 
-// checkFleet returns the attention items that belong to no server.
-func (f *Fleet) checkFleet() []api.AttentionItem {
-	var l itemList
-	f.checkBooters(&l)
-	f.checkBootLimits(&l)
+// checkModules adds items for the modules whose placements are still returning after a restart, and for those
+// below their minimum. checkOutages covers the modules that are down.
+func (f *Fleet) checkModules(l *itemList) {
 	for _, name := range slices.Sorted(maps.Keys(f.Health.Modules)) {
 		m := f.Health.Modules[name]
-		if m.Returning > 0 && !f.Recovering { // recovery mode refuses the nodes' polls
+		// In recovery mode the nodes' polls are refused, so no placement could report.
+		if m.Returning > 0 && !f.Recovering {
 			message := fmt.Sprintf("%d of %d placements have yet to report or to start after a restart", m.Returning, m.Desired)
 			l.add(api.AttentionModuleReturning, moduleSubject(name), message, "module placements --module "+name)
 		}
 		if m.Healthy+m.Returning < m.Minimum && !m.Down {
 			command := "module placements --module " + name
 			if !f.isPlaced(name) {
-				command = "rollout plan" // there is nothing to list, and the plan says why
+				command = "rollout plan" // there are no placements to list, and the plan says why
 			}
-			l.add(api.AttentionBelowMinimum, moduleSubject(name), fmt.Sprintf("below its minimum of %d: %d of %d placements healthy", m.Minimum, m.Healthy, m.Desired), command)
+			message := fmt.Sprintf("below its minimum of %d: %d of %d placements healthy", m.Minimum, m.Healthy, m.Desired)
+			l.add(api.AttentionBelowMinimum, moduleSubject(name), message, command)
 		}
 	}
-	kinds := map[api.RolloutState]api.AttentionKind{api.RolloutHalted: api.AttentionRolloutHalted, api.RolloutStalled: api.AttentionRolloutStalled, api.RolloutPaused: api.AttentionRolloutPaused}
+}
+
+// rolloutAttention gives the kind of attention item for each state in which a rollout needs an operator.
+var rolloutAttention = map[api.RolloutState]api.AttentionKind{
+	api.RolloutHalted:  api.AttentionRolloutHalted,
+	api.RolloutStalled: api.AttentionRolloutStalled,
+	api.RolloutPaused:  api.AttentionRolloutPaused,
+}
+
+// checkFleet returns the attention items that belong to no server.
+func (f *Fleet) checkFleet() []api.AttentionItem {
+	var l itemList
+	f.checkBooters(&l)
+	f.checkBootLimits(&l)
+	f.checkModules(&l)
 	for _, r := range f.Rollouts {
-		if kind := kinds[r.State]; kind != "" {
+		if kind := rolloutAttention[r.State]; kind != "" {
 			message := string(r.State) + ": " + r.Reason + work.RolloutExit(&r).Suffix()
 			l.add(kind, newSubject(r.Title(), api.RefRollout, r.ID), message, "rollout status "+cmp.Or(r.Module, r.ID))
 		}
@@ -294,16 +336,23 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	f.checkUnreached(&l)
 	f.checkRollbacks(&l)
 	f.checkWarnings(&l)
+
 	controlPlane := newSubject("control plane", api.RefControlPlane, "")
 	if f.Recovering {
-		l.add(api.AttentionRecovery, controlPlane, "is in recovery mode because its database went back in time; it serves only operators and delivers nothing", "admin recovery show")
+		l.add(api.AttentionRecovery, controlPlane,
+			"is in recovery mode because its database went back in time; it serves only operators and delivers nothing",
+			"admin recovery show")
 	}
 	f.checkOwnDisk(&l, controlPlane)
 	if f.HeldNodes > 0 {
-		l.add(api.AttentionNodesHeld, controlPlane, "holds "+api.Count(f.HeldNodes, "node")+" whose declaration the database lost; a held node receives nothing", "admin recovery show")
+		l.add(api.AttentionNodesHeld, controlPlane,
+			"holds "+api.Count(f.HeldNodes, "node")+" whose declaration the database lost; a held node receives nothing",
+			"admin recovery show")
 	}
 	if len(f.KeyExposedTo) > 0 {
-		l.add(api.AttentionMasterKeyExposed, controlPlane, "its master key is known to "+strings.Join(f.KeyExposedTo, ", ")+", which it no longer trusts", "admin master-key rotate")
+		l.add(api.AttentionMasterKeyExposed, controlPlane,
+			"its master key is known to "+strings.Join(f.KeyExposedTo, ", ")+", which it no longer trusts",
+			"admin master-key rotate")
 	}
 	for _, name := range slices.Sorted(maps.Keys(f.ExposedSecrets)) {
 		e, command := f.ExposedSecrets[name], "secret set "+name
@@ -319,6 +368,7 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 		l.add(api.AttentionClockStepped, controlPlane, "its system clock was set and is now "+api.DescribeClockSkew(f.ClockStep)+
 			" the time that musterd keeps; correct the system clock, or restart musterd if it is right", "status")
 	}
+
 	f.checkQuorums(&l)
 	for _, e := range f.FailedErasures {
 		disk := newSubject("disk "+cmp.Or(e.Disk.Name(), e.ID), api.RefErasure, e.ID)
@@ -335,10 +385,12 @@ func (f *Fleet) checkFleet() []api.AttentionItem {
 	return l
 }
 
-// unreachedNotice is how long the status shows a rollout that reached no node, unless another starts first.
+// unreachedNotice is how long the status shows a rollout that ended without rebooting or patching any node.
+// The start of another such rollout ends the notice sooner.
 const unreachedNotice = 24 * time.Hour
 
-// checkUnreached lists an operator's reboots and patches that ended without a turn. A recurring patch has checkMissedPatch.
+// checkUnreached adds an item for each reboot or patch rollout that an operator started, and that ended because
+// all its nodes were postponed. checkMissedPatch covers recurring patches.
 func (f *Fleet) checkUnreached(l *itemList) {
 	for _, r := range valueOrZero(f.Target).Rollouts {
 		isRequest := r.Kind == api.RolloutReboot && !r.Recurring && r.RollbackOf == ""
@@ -349,10 +401,13 @@ func (f *Fleet) checkUnreached(l *itemList) {
 	}
 }
 
-// checkRollbacks lists the modules that run an older version than the one that was last added,
-// until an operator selects it.
+// checkRollbacks adds an item for each module that was rolled back to an older version. The item stays until an
+// operator selects that version or adds a new one.
 func (f *Fleet) checkRollbacks(l *itemList) {
-	for i := 0; f.Target != nil && i < len(f.Target.Rollouts); i++ {
+	if f.Target == nil {
+		return
+	}
+	for i := range f.Target.Rollouts {
 		r := &f.Target.Rollouts[i]
 		u := r.Undone
 		if u == nil || !u.Unaccepted || r.To.Version >= u.Version {
@@ -367,27 +422,32 @@ func (f *Fleet) checkRollbacks(l *itemList) {
 	}
 }
 
-// isPlaced reports whether a module has a placement that has not ended.
+// isPlaced reports whether a module has a placement that is declared as running.
 func (f *Fleet) isPlaced(module string) bool {
 	return f.Target != nil && slices.ContainsFunc(f.Target.Nodes, func(n api.BlueprintNode) bool {
 		return slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Module == module && p.Declared() })
 	})
 }
 
+// checkLeftBehind adds an item for each module whose ended placements have left data on their nodes.
 func (f *Fleet) checkLeftBehind(l *itemList) {
 	byModule := map[string][]api.PlacementData{}
 	for _, d := range f.Health.LeftBehind {
 		byModule[d.Module] = append(byModule[d.Module], d)
 	}
 	for _, name := range slices.Sorted(maps.Keys(byModule)) {
-		l.add(api.AttentionDataLeftBehind, moduleSubject(name), "data was left behind by "+api.ListData(byModule[name]), "module placements --module "+name)
+		l.add(api.AttentionDataLeftBehind, moduleSubject(name), "data was left behind by "+api.ListData(byModule[name]),
+			"module placements --module "+name)
 	}
 }
 
+// checkHandOvers adds items for stalled evacuate and forget commands, and for forget commands that have yet to
+// succeed.
 func (f *Fleet) checkHandOvers(l *itemList) {
 	for _, h := range f.Health.HandOvers {
 		about, command := newSubject("module "+h.Module, api.RefPlacement, h.Placement), "module explain "+h.Placement
-		switch message := h.Name + " on " + h.NodeName + ": " + h.Summary(); {
+		message := h.Name + " on " + h.NodeName + ": " + h.Summary()
+		switch {
 		case h.Stalled:
 			l.add(api.AttentionHandOverStalled, about, message, command)
 		case h.Step == api.HandOverForgetting:
@@ -396,21 +456,30 @@ func (f *Fleet) checkHandOvers(l *itemList) {
 	}
 }
 
+// checkQuorums adds items for trust quorums that leave disks locked, cannot lose another member, or are waiting
+// to change their membership.
 func (f *Fleet) checkQuorums(l *itemList) {
-	for i := 0; !f.Recovering && i < len(f.Quorums); i++ { // recovery mode refuses the members' reports
+	if f.Recovering {
+		return // recovery mode refuses the members' reports, so their state is unknown
+	}
+	for i := range f.Quorums {
 		q := &f.Quorums[i]
-		about, command := newSubject("quorum "+q.Name, api.RefQuorum, q.Name), "disk encryption status "+CommandArgument(q.Name, "")
+		about := newSubject("quorum "+q.Name, api.RefQuorum, q.Name)
+		command := "disk encryption status " + CommandArgument(q.Name, "")
 		if n := q.LockedDisks(); n > 0 {
 			l.add(api.AttentionDisksLocked, about, api.Count(n, "disk")+" cannot be opened, because too few members answer", command)
 		}
 		if q.HasMargin() && q.Margin <= 0 {
-			l.add(api.AttentionQuorumAtRisk, about, fmt.Sprintf("margin %d: %d of %d members are available, and it takes %d to unlock disks", q.Margin, q.Threshold+q.Margin, q.Size, q.Threshold), command)
+			l.add(api.AttentionQuorumAtRisk, about,
+				fmt.Sprintf("margin %d: %d of %d members are available, and it takes %d to unlock disks",
+					q.Margin, q.Threshold+q.Margin, q.Size, q.Threshold), command)
 		} else if q.Changing && q.Pending == nil && q.Next != "" {
 			l.add(api.AttentionQuorumWaiting, about, q.Next, command)
 		}
 	}
 }
 
+// checkRevocations adds an item for each credential at a provider whose revocation is failing or overdue.
 func (f *Fleet) checkRevocations(l *itemList) {
 	for _, r := range f.Revocations {
 		reason := cmp.Or(r.Error, "the provider has not responded") + work.ProviderExit(r.Provider).Suffix()
@@ -425,27 +494,35 @@ func (f *Fleet) checkRevocations(l *itemList) {
 	}
 }
 
+// checkWebhooks adds items for webhooks, and for modules' on_expunge hooks, whose deliveries fail.
 func (f *Fleet) checkWebhooks(l *itemList) {
 	for _, w := range f.Webhooks {
 		webhook := newSubject("webhook "+w.Name, api.RefWebhook, w.Name)
 		switch {
 		case w.Failing():
-			l.add(api.AttentionWebhookFailing, webhook, fmt.Sprintf("failed %d times in a row: %s", w.Failures, w.Error), "webhook deliveries "+w.Name)
+			l.add(api.AttentionWebhookFailing, webhook, fmt.Sprintf("failed %d times in a row: %s", w.Failures, w.Error),
+				"webhook deliveries "+w.Name)
 		case w.Failed > 0:
-			l.add(api.AttentionWebhookFailing, webhook, api.Count(w.Failed, "event")+" could not be delivered", "webhook deliveries "+w.Name+" --state failed")
+			l.add(api.AttentionWebhookFailing, webhook, api.Count(w.Failed, "event")+" could not be delivered",
+				"webhook deliveries "+w.Name+" --state failed")
 		}
 	}
 	for _, w := range f.HookReceivers {
 		module, hook := moduleSubject(w.Name), "its hook to "+w.Receiver
 		switch {
-		case w.Failing() && w.Pending > 0: // without calls, nothing would ever clear the failures
-			l.add(api.AttentionWebhookFailing, module, fmt.Sprintf("%s failed %d times in a row: %s", hook, w.Failures, w.Error), "module hooks")
+		case w.Failing() && w.Pending > 0:
+			// Without pending calls, no success could ever reset the failures, and the item would stay forever.
+			l.add(api.AttentionWebhookFailing, module,
+				fmt.Sprintf("%s failed %d times in a row: %s", hook, w.Failures, w.Error), "module hooks")
 		case w.Failed > 0:
-			l.add(api.AttentionWebhookFailing, module, api.Count(w.Failed, "call")+" of "+hook+" could not be delivered", "module hooks --state given_up")
+			l.add(api.AttentionWebhookFailing, module, api.Count(w.Failed, "call")+" of "+hook+" could not be delivered",
+				"module hooks --state given_up")
 		}
 	}
 }
 
+// checkBooters adds items for whatever keeps machines from booting: booters that are down or report errors,
+// networks without a booter, and a missing enrollment image.
 func (f *Fleet) checkBooters(l *itemList) {
 	for i := range f.Booters {
 		b := &f.Booters[i]
@@ -455,7 +532,8 @@ func (f *Fleet) checkBooters(l *itemList) {
 			if state == BooterOffline && len(b.Errors) > 0 {
 				text = state + ": " + b.Errors[0]
 			}
-			if !f.Recovering { // which refuses its reports
+			// Recovery mode refuses the booters' reports, so all of them would seem silent.
+			if !f.Recovering {
 				l.add(api.AttentionBooterDown, booter, text, "boot booter ls")
 			}
 			continue
@@ -475,15 +553,17 @@ func (f *Fleet) checkBooters(l *itemList) {
 		if len(f.Booters) == 0 {
 			command = "boot booter token --network " + name
 		}
-		l.add(api.AttentionBooterError, newSubject("network "+name, api.RefBootPolicy, ""), "no booter was given it, so its machines cannot boot", command)
+		l.add(api.AttentionBooterError, newSubject("network "+name, api.RefBootPolicy, ""),
+			"no booter was given it, so its machines cannot boot", command)
 	}
 	if len(f.Booters) > 0 && f.Policy.EnrollmentImage == nil {
-		l.add(api.AttentionNoEnrollmentImage, newSubject("boot policy", api.RefBootPolicy, ""), "no enrollment image is set, so new machines cannot boot", "boot policy set --enrollment-image IMAGE")
+		l.add(api.AttentionNoEnrollmentImage, newSubject("boot policy", api.RefBootPolicy, ""),
+			"no enrollment image is set, so new machines cannot boot", "boot policy set --enrollment-image IMAGE")
 	}
 }
 
-// subjectOf returns the subject of a wait that needs a person. Its object is the node if the
-// command acts on that, and otherwise the most specific one.
+// subjectOf returns the subject of the item for a line of the plan's report: its placement, else its module,
+// else its node, else the planner. If the suggested command acts on the node, the subject's object is the node.
 func (f *Fleet) subjectOf(line api.PlanLine) subject {
 	s := plannerSubject
 	switch {
@@ -501,13 +581,15 @@ func (f *Fleet) subjectOf(line api.PlanLine) subject {
 	return s
 }
 
+// checkPlan adds items for stopped planning, and for the waits and refusals of the last plan that need an operator.
 func (f *Fleet) checkPlan(l *itemList) {
 	if f.Stopped != "" {
 		l.add(api.AttentionPlanningStopped, plannerSubject, "stopped by "+f.Stopped, "admin blueprint enable")
 	}
 	for _, line := range slices.Concat(f.Waits, f.Notes) {
-		isNamed := line.Attention == api.AttentionPlacementOverdue && f.Health.Placements[line.Placement].Health == api.Unhealthy
-		if line.Attention != "" && !isNamed {
+		// An overdue placement that is unhealthy already has an item for its health.
+		hasOtherItem := line.Attention == api.AttentionPlacementOverdue && f.Health.Placements[line.Placement].Health == api.Unhealthy
+		if line.Attention != "" && !hasOtherItem {
 			l.add(line.Attention, f.subjectOf(line), line.Need, strings.TrimPrefix(line.Command, "muster "))
 		}
 	}

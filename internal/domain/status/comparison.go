@@ -2,7 +2,7 @@ package status
 
 import "muster.internal/api"
 
-// checkComparison lists a machine that differs from others of its model.
+// checkComparison adds an item for a machine whose hardware differs from that of other machines of its model.
 func (f *fleetFacts) checkComparison(l *itemList, s *server, v *api.MachineView) {
 	c := f.Comparisons[v.ServerUUID]
 	if c.Message == "" || s.identity.State == api.MachineConflict {

@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/condition"
 )
 
-// checkFirstBoot adds an item for the unacknowledged conditions of a node's installation.
+// checkFirstBoot adds an item for the unacknowledged conditions that a node's installation and first boot raised.
 func (f *fleetFacts) checkFirstBoot(l *itemList, s *server, v *api.MachineView) {
 	open := slices.DeleteFunc(slices.Clone(f.Conditions[v.ServerUUID]), func(c api.Condition) bool {
 		return c.Acknowledged != nil || c.Source != api.SourceInstall
@@ -18,8 +18,7 @@ func (f *fleetFacts) checkFirstBoot(l *itemList, s *server, v *api.MachineView) 
 	}
 }
 
-// checkConditions adds one item for the unacknowledged conditions of a server's hardware. A present fault of a
-// disk has an item of its own, with the command that repairs it.
+// checkConditions adds one item for all unacknowledged conditions of a server's hardware.
 func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView) {
 	all := f.Conditions[v.ServerUUID]
 	if len(all) == 0 {
@@ -27,24 +26,30 @@ func (f *fleetFacts) checkConditions(l *itemList, s *server, v *api.MachineView)
 	}
 	f.dropAcknowledgedWarnings(l, v.NodeID, all)
 	open := slices.DeleteFunc(slices.Clone(all), func(c api.Condition) bool {
-		return c.Acknowledged != nil || c.Source == api.SourceDisk && !c.Held ||
-			c.Source == api.SourceInstall
+		// checkDisks reports a disk's present fault, with the command that repairs it, and checkFirstBoot
+		// reports the conditions of the installation.
+		isPresentDiskFault := c.Source == api.SourceDisk && !c.Held
+		return c.Acknowledged != nil || isPresentDiskFault || c.Source == api.SourceInstall
 	})
 	if len(open) == 0 {
 		return
 	}
 	kind := api.AttentionHardwareWarning
-	if inFleet(v) && open[0].Severity == api.SeverityCritical { // nothing runs on any other machine
+	// A fault is critical only on a node in the fleet, because no workloads run on other machines.
+	if inFleet(v) && open[0].Severity == api.SeverityCritical {
 		kind = api.AttentionHardwareCritical
 	}
 	l.addConditions(kind, s, v, open)
 }
 
+// addConditions adds one item that quotes the first of the open conditions, and counts the others.
 func (l *itemList) addConditions(kind api.AttentionKind, s *server, v *api.MachineView, open []api.Condition) {
 	about, name := hardwareSubject(s, v)
 	worst := open[0]
 	message := worst.Message
-	if worst.Source == api.SourceDisk { // a held one; its remedy refers to an item that only a present fault has
+	if worst.Source == api.SourceDisk {
+		// The last check did not find the disk's fault, but it is likely to return. The usual remedy refers
+		// to the disk's own item, which exists only while the fault is present.
 		worst.Remedy = "look for a loose disk or cable, and acknowledge this after the repair"
 	}
 	if worst.Remedy != "" {
@@ -65,8 +70,9 @@ func hardwareSubject(s *server, v *api.MachineView) (_ subject, name string) {
 	return newSubject("node "+name, api.RefNode, v.NodeID), name
 }
 
-// dropAcknowledgedWarnings removes the items for disks whose warning was acknowledged. A drive's counters
-// never go down, so nothing else would end them. A disk that is failing or missing stays until it is replaced.
+// dropAcknowledgedWarnings removes the items for disks whose warning was acknowledged. A drive's error counters
+// never go down, so nothing else would end such an item. The item for a failing or missing disk stays until
+// the disk is replaced.
 func (f *fleetFacts) dropAcknowledgedWarnings(l *itemList, nodeID string, all []api.Condition) {
 	for _, d := range f.Nodes[nodeID].Disks {
 		key := condition.DiskKey(d, f.Nodes[nodeID].Disks)
@@ -80,6 +86,7 @@ func (f *fleetFacts) dropAcknowledgedWarnings(l *itemList, nodeID string, all []
 	}
 }
 
+// checkFaultyLimit adds an item if more nodes have a critical condition than the planner may avoid.
 func (f *Fleet) checkFaultyLimit(l *itemList) {
 	if n, limit := len(f.Budget.Faulty), f.Budget.FaultyLimit; n > limit {
 		l.add(api.AttentionFaultyLimit, plannerSubject, fmt.Sprintf(

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
@@ -16,25 +15,30 @@ import (
 // Storage describes the disks of a node in full, with their health and slots.
 type Storage struct {
 	Pool      *inventory.Pool // nil if it is unknown
-	Disks     []api.NodeDisk  // including decommissioned ones, whose places the pool may keep
+	Disks     []api.NodeDisk  // including decommissioned disks, which the pool may still list as missing
 	Unadopted []api.UnadoptedDisk
 	Erased    map[string]bool // the former IDs of the failing unadopted disks that were erased after their use
-	// CloudImage is set if the node runs one. Its system disk then counts as a member, but there is no pool.
+	// CloudImage is set if the node runs an installed cloud image. Its system disk then counts as a pool
+	// member, although the node has no pool.
 	CloudImage bool
 }
 
-// checkDisks adds the items for a node's pool and disks. name is the node's.
+// checkDisks adds the items for a node's pool, its overdue scrubs, and its faulty disks. name selects the node
+// in a command.
 func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name string, connected bool) {
 	s, found := f.Storage[n.ID]
 	if !found {
 		s.Disks = f.Nodes[n.ID].Disks
 	}
 	r := repairs{Storage: s, node: name, leaving: n.Policy == api.PolicyGracefulRemove, spares: map[string]string{}}
+
+	// For an unhealthy pool, name the disk that is to blame, if there is one.
 	if pool := f.Health.Nodes[n.ID].Pool; connected && pool != "" && pool != "healthy" {
 		message, command := "its pool is "+pool, "machine inventory --profile "+name
 		if d, lacks := r.firstLackedMember(); lacks {
 			advice, replace := r.advise(d)
-			message, command = message+"; it lacks "+diskSubject(d.Disk, d.ID, "").text+inSlot(d.Slot)+advice, replace
+			message += "; it lacks " + diskSubject(d.Disk, d.ID, "").text + inSlot(d.Slot) + advice
+			command = replace
 		} else if i := slices.IndexFunc(s.Disks, r.hasPoolErrors); i >= 0 {
 			d := s.Disks[i]
 			advice, replace := r.advise(d)
@@ -50,6 +54,7 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 		}
 		l.add(api.AttentionScrubOverdue, node, message, "machine inventory --profile "+name)
 	}
+
 	for _, d := range s.Disks {
 		disk, where := diskSubject(d.Disk, d.ID, d.ID), "node "+name+inSlot(d.Slot)
 		missing := "no longer visible to " + where
@@ -57,7 +62,7 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 			missing = "unusable in " + where + ": " + reason
 		}
 		switch {
-		case d.State != api.DiskInService || d.Policy == api.DiskPolicyExpunged:
+		case d.State != api.DiskInService || d.Policy == api.DiskPolicyExpunged: // the disk is no longer used
 		case diskStatus(d) == diskMissing && d.Member:
 			advice, command := r.advise(d)
 			l.add(api.AttentionDiskMissing, disk, missing+advice, command)
@@ -71,6 +76,7 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 			l.add(api.AttentionDiskWarning, disk, describeFailure(where, d.Health)+advice, command)
 		}
 	}
+
 	for _, u := range s.Unadopted {
 		if u.Health.Failing() {
 			disk := subject{diskSubject(u.Disk.Disk, u.Disk.Path, "").text, node.object}
@@ -78,7 +84,7 @@ func (f *fleetFacts) checkDisks(l *itemList, n *api.Node, node subject, name str
 			if s.Erased[u.PreviousDiskID] {
 				advice = "it has been erased, so pull it"
 				command = "disk erasure certificate " + CommandArgument(u.Name, "DISK")
-			} else if u.PreviousDiskID != "" { // it has had data
+			} else if u.PreviousDiskID != "" { // the disk was in use before, and may still hold data
 				advice = "it is no longer used, so pull it once it is erased"
 				command = "disk erase " + name + " " + CommandArgument(u.Name, "DISK")
 			}
@@ -96,14 +102,15 @@ func (f *fleetFacts) overdueScrubs(nodeID string) (all []string) {
 	}
 	check("its pool", f.Health.Nodes[nodeID].Scrub)
 	disks := f.Nodes[nodeID].DiskScrubs
-	for _, at := range slices.Sorted(maps.Keys(disks)) {
-		check(at, new(disks[at]))
+	for _, disk := range slices.Sorted(maps.Keys(disks)) {
+		check(disk, new(disks[disk]))
 	}
 	return all
 }
 
-func diskSubject(d api.Disk, otherName, id string) subject {
-	return newSubject("disk "+cmp.Or(d.Name(), otherName), api.RefDisk, id)
+// diskSubject returns the subject for a disk with the given ID. fallbackName is used if the disk has no name.
+func diskSubject(d api.Disk, fallbackName, id string) subject {
+	return newSubject("disk "+cmp.Or(d.Name(), fallbackName), api.RefDisk, id)
 }
 
 func inSlot(slot string) string {
@@ -121,16 +128,19 @@ func describeFailure(where string, h api.DiskHealth) string {
 // repairs chooses the commands for the faulty disks of one node.
 type repairs struct {
 	Storage
-	node    string            // its name in a command
+	node    string            // the argument that selects the node in a command
 	leaving bool              // the node is being removed
-	spares  map[string]string // the ID of the disk that each proposed spare would replace
+	spares  map[string]string // by the name of each proposed spare, the ID of the disk it would replace
 }
 
-// firstLackedMember returns a member that the pool lacks, preferring one in service and then
-// the newest.
+// firstLackedMember returns a member disk that is missing from the pool. It prefers the first such disk that is
+// in service, and otherwise takes the last in the list.
 func (r *repairs) firstLackedMember() (lacked api.NodeDisk, found bool) {
+	if r.Pool == nil {
+		return lacked, false
+	}
 	for _, d := range r.Disks {
-		if r.Pool != nil && d.Member && r.Pool.Lacks(d) && lacked.State != api.DiskInService {
+		if d.Member && r.Pool.Lacks(d) && lacked.State != api.DiskInService {
 			lacked, found = d, true
 		}
 	}
@@ -139,14 +149,16 @@ func (r *repairs) firstLackedMember() (lacked api.NodeDisk, found bool) {
 
 // hasPoolErrors reports whether d is a member on which the pool has counted errors.
 func (r *repairs) hasPoolErrors(d api.NodeDisk) bool {
-	return r.Pool != nil && d.Member && d.State == api.DiskInService && r.Pool.ErrorsOn(d.Disk).Any()
+	isActiveMember := d.Member && d.State == api.DiskInService
+	return r.Pool != nil && isActiveMember && r.Pool.ErrorsOn(d.Disk).Any()
 }
 
-// advise returns the command that takes d out of use, and what to add to the message.
+// advise returns the command that takes the faulty disk d out of use. advice is a clause to append to the item's
+// message, and may be empty.
 func (r *repairs) advise(d api.NodeDisk) (advice, command string) {
 	command = explain.ReplacementCommand(d, explain.NewDisk)
 	switch {
-	case !strings.HasSuffix(command, explain.NewDisk):
+	case !d.Member || d.ReplacedBy != "": // no new disk has to be found
 		return "", command
 	case r.leaving:
 		return "; the node is being removed, so the disk cannot be replaced", "machine explain " + r.node
@@ -168,17 +180,32 @@ func (r *repairs) advise(d api.NodeDisk) (advice, command string) {
 	return "; attach a blank disk at least as large (" + display.Size(d.Disk.Size) + ")", command
 }
 
-// takeSpare returns the name of the smallest unadopted disk that can replace d and is not
-// proposed for another, or "".
+// canReplace reports whether the unadopted disk u can be proposed as the replacement of d.
+func (r *repairs) canReplace(u *api.UnadoptedDisk, d api.NodeDisk) bool {
+	isUnused := u.Refused == "" && len(u.Warnings) == 0 && u.PreviousDiskID == ""
+	fits := !u.Disk.Removable && !u.Disk.Remote && u.Disk.Size >= d.Disk.Size
+	if !isUnused || !fits {
+		return false
+	}
+	name := spareName(u)
+	isProposedForOther := r.spares[name] != "" && r.spares[name] != d.ID
+	if name == "" || isProposedForOther {
+		return false
+	}
+	// A disk with the serial number of a pool member is part of the same device.
+	serial := u.Disk.RealSerial()
+	return serial == "" || !slices.ContainsFunc(r.Disks, func(o api.NodeDisk) bool {
+		return o.Member && o.State == api.DiskInService && o.Disk.RealSerial() == serial
+	})
+}
+
+// takeSpare returns the name of the smallest unadopted disk that can replace d, or "". It reserves that disk, so
+// that it is not proposed for another.
 func (r *repairs) takeSpare(d api.NodeDisk) string {
 	var best *api.UnadoptedDisk
 	for i := range r.Unadopted {
 		u := &r.Unadopted[i]
-		sharesDevice := slices.ContainsFunc(r.Disks, func(o api.NodeDisk) bool {
-			return o.Member && o.State == api.DiskInService && o.Disk.RealSerial() != "" && o.Disk.RealSerial() == u.Disk.RealSerial()
-		})
-		unsuitable := u.Refused != "" || len(u.Warnings) > 0 || u.PreviousDiskID != "" || u.Disk.Removable || u.Disk.Remote || u.Disk.Size < d.Disk.Size || sharesDevice
-		if !unsuitable && spareName(u) != "" && cmp.Or(r.spares[spareName(u)], d.ID) == d.ID && (best == nil || u.Disk.Size < best.Disk.Size) {
+		if r.canReplace(u, d) && (best == nil || u.Disk.Size < best.Disk.Size) {
 			best = u
 		}
 	}
@@ -189,6 +216,6 @@ func (r *repairs) takeSpare(d api.NodeDisk) string {
 	return spareName(best)
 }
 
-// spareName returns a name that is safe to paste, or "". A path is not, because it may refer
-// to another disk by then.
+// spareName returns a name of u that is safe to paste into a command, or "". A device path does not qualify,
+// because it may refer to another disk by the time the command runs.
 func spareName(u *api.UnadoptedDisk) string { return CommandArgument(u.Name, "") }

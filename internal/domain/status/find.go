@@ -9,10 +9,11 @@ import (
 
 // Keys identifies the records of one server, so that they can be read again.
 type Keys struct {
-	ID                                string // of the view
+	ID                                string // the api.MachineView.ID
 	MachineID, ServerUUID, ExpectedID string // empty if there is no such record
 	MACs                              []string
-	// ExpectedNote is the note of the imported row, which takes a scan of all rows to derive.
+	// ExpectedNote is the note of the server's expected machine. It is carried along, because deriving it
+	// again would take a scan of all expected machines.
 	ExpectedNote string
 }
 
@@ -24,7 +25,8 @@ func (e *entry) keys() Keys {
 	return k
 }
 
-// Find returns the keys of the server that ref names. See api.StatusService.
+// Find returns the keys of the one server that ref names. ref is an ID, a UUID, a name, a serial number, a MAC
+// address or an IP address; api.StatusService has the rules.
 func (s *Snapshot) Find(ref string) (Keys, error) {
 	r := parseReference(ref)
 	found := r.lookUp(s.entries())
@@ -39,6 +41,8 @@ func (s *Snapshot) Find(ref string) (Keys, error) {
 		found = r.mostTrusted(found)
 	}
 	if !isAmbiguous() {
+		// The remaining entries are records of the same machine. Each preference narrows them down, unless
+		// no entry has it.
 		for _, isPreferred := range []func(e *entry) bool{
 			func(e *entry) bool { return isNode(&e.MachineView) },
 			func(e *entry) bool {
@@ -62,26 +66,29 @@ func (s *Snapshot) Find(ref string) (Keys, error) {
 		ref, len(found), found[0].ID, found[1].ID)
 }
 
-// IsAmbiguous reports whether the servers that ref can stand for are different machines. They may be one
-// if they share the hardware identifier ref and at most one is registered: the others are then an imported
-// row, a boot record or a conflict, and the caller chooses the record that it needs.
+// IsAmbiguous reports whether the servers found for ref are different machines. They count as one machine if
+// they all match ref by the same hardware identifier, and at most one of them is registered. The others are then
+// an expected machine, a boot record or a conflict, and the caller chooses the record that it needs.
 func IsAmbiguous(ref string, found []api.MachineView) bool {
 	r, registered := parseReference(ref), 0
 	bySerial, byMAC, byUUID := true, true, true
 	for i := range found {
 		v := &found[i]
-		bySerial, byMAC, byUUID = bySerial && r.isSerial(v), byMAC && r.isMAC(v), byUUID && r.isUUID(v)
+		bySerial = bySerial && r.isSerial(v)
+		byMAC = byMAC && r.isMAC(v)
+		byUUID = byUUID && r.isUUID(v)
 		if v.ServerUUID != "" {
 			registered++
 		}
 	}
-	return len(found) > 1 && (registered > 1 || !bySerial && !byMAC && !byUUID)
+	shareIdentifier := bySerial || byMAC || byUUID
+	return len(found) > 1 && (registered > 1 || !shareIdentifier)
 }
 
 // A reference is a text that names a machine.
 type reference struct {
 	text      string // in lower case
-	mac, uuid string // empty unless the text is one
+	mac, uuid string // the text in normal form if it is a MAC address or a UUID, and otherwise empty
 }
 
 func parseReference(ref string) reference {
@@ -93,7 +100,8 @@ func parseReference(ref string) reference {
 
 func (r reference) is(name string) bool { return name != "" && strings.EqualFold(name, r.text) }
 
-// isReported is like is, for a text that a machine can choose. That never stands for a UUID.
+// isReported reports whether r equals a name that a machine can choose for itself. Such a name never matches a
+// reference that is a UUID, so that a machine cannot pose as another.
 func (r reference) isReported(name string) bool { return r.uuid == "" && r.is(name) }
 
 func (r reference) isSerial(v *api.MachineView) bool { return r.isReported(v.Serial) }
@@ -106,40 +114,54 @@ func (r reference) isUUID(v *api.MachineView) bool {
 
 // isIdentifier reports whether r matches something that a server keeps when it leaves the fleet.
 func (r reference) isIdentifier(v *api.MachineView) bool {
-	return r.isSerial(v) || r.isMAC(v) || r.isUUID(v) || api.MatchesID(v.MachineID, r.text) || api.MatchesID(v.NodeID, r.text)
+	isHardware := r.isSerial(v) || r.isMAC(v) || r.isUUID(v)
+	return isHardware || api.MatchesID(v.MachineID, r.text) || api.MatchesID(v.NodeID, r.text)
 }
 
 // isName reports whether r matches a hostname or an address, which can pass to another server.
 func (r reference) isName(e *entry) bool {
-	// A node may have been renamed since its import, and an old name must not direct a change to it.
-	return r.isReported(e.Name) || r.isReported(e.Address) || e.NodeID == "" && r.isReported(e.expectedHostname)
+	if r.isReported(e.Name) || r.isReported(e.Address) {
+		return true
+	}
+	// The imported hostname counts only until the server has a node. The node may have been renamed since,
+	// and a command with the old name must not change it.
+	return e.NodeID == "" && r.isReported(e.expectedHostname)
 }
 
-// A trust ranks the claim of a server to a name that it matches.
+// A trust ranks how reliably a server owns a name that it matches. Higher values win.
 type trust int
 
 const (
-	unverified trust = iota // reported by a machine that no admin has admitted, or given up by one that has left
-	accepted                // of a machine that an admin has approved or imported
-	ownUUID                 // registrations have distinct UUIDs, but a machine chooses its own
-	ownID                   // assigned by muster, so that every server can be named
+	// unverified is for a name that a machine without approval reports, or the hostname or address of a
+	// node that has left the fleet.
+	unverified trust = iota
+	// accepted is for a name of a machine that an admin has approved or imported.
+	accepted
+	// ownUUID is for a registration's UUID. That is unique, but the machine has chosen it.
+	ownUUID
+	// ownID is for an ID that muster has assigned. It always wins, so that every server can be named.
+	ownID
 )
 
+// trustIn returns how reliably the server v owns the name r, which it is assumed to match.
 func (r reference) trustIn(v *api.MachineView) trust {
 	switch {
 	case hasID(v, r.text):
 		return ownID
 	case r.is(v.ServerUUID):
 		return ownUUID
-	case inFleet(v), v.Registration == api.Approved && v.NodeID == "", v.Registration == api.SettingUp,
-		v.ExpectedID != "" && v.ServerUUID == "",
-		v.NodeID != "" && r.isIdentifier(v): // a former node's hostname and address may have passed to another
+	case inFleet(v), v.Registration == api.Approved && v.NodeID == "", v.Registration == api.SettingUp:
+		return accepted // an admin has approved the machine
+	case v.ExpectedID != "" && v.ServerUUID == "":
+		return accepted // an admin has imported the machine, which has not registered yet
+	case v.NodeID != "" && r.isIdentifier(v):
+		// A former node keeps its identifiers, but its hostname and address may have passed to another server.
 		return accepted
 	}
 	return unverified
 }
 
-// highest returns the trust of the best claim.
+// highest returns the highest trust that any of the found servers has for the name r.
 func (r reference) highest(found []*entry) (best trust) {
 	for _, e := range found {
 		best = max(best, r.trustIn(&e.MachineView))
@@ -152,8 +174,9 @@ func (r reference) mostTrusted(found []*entry) []*entry {
 	return filter(found, func(e *entry) bool { return r.trustIn(&e.MachineView) == best })
 }
 
-// MostTrusted returns those servers that have the best claim to ref. found is what a list with that name
-// returned. A command that destroys something must not use it, because one of the others may have been meant.
+// MostTrusted returns those of the found servers that have the most reliable claim to the name ref. found is the
+// result of listing the servers with that name. A command that destroys something must not use MostTrusted,
+// because the operator may have meant one of the other servers.
 func MostTrusted(ref string, found []api.MachineView) (best []api.MachineView) {
 	entries := make([]*entry, len(found))
 	for i := range found {
@@ -165,76 +188,89 @@ func MostTrusted(ref string, found []api.MachineView) (best []api.MachineView) {
 	return best
 }
 
-// lookUp returns every server that an operator can have meant: those with the most trusted claim to the
-// name, and their rivals. A rival has the name as a hardware identifier, which the operator may have read
-// off its chassis. An ID has no rivals, and a UUID only its conflicts.
-// newNameIndex must know everything that is matched here.
+// lookUp returns every server that an operator can have meant by r. These are the servers with the most trusted
+// claim to the name, and less trusted servers that have the name as a hardware identifier, which the operator
+// may have read off a chassis. The less trusted servers are left out if r is an ID. If r is a registered UUID,
+// only machines in conflict are included among them.
+//
+// newNameIndex must index every field that is matched here.
 func (r reference) lookUp(all []*entry) []*entry {
 	found := filter(all, func(e *entry) bool {
 		return hasID(&e.MachineView, r.text) || r.isIdentifier(&e.MachineView) || r.isName(e)
 	})
 	best := r.highest(found)
 	return filter(found, func(e *entry) bool {
-		mayRival := best == accepted || best == ownUUID && e.MachineState == api.MachineConflict
-		return r.trustIn(&e.MachineView) == best || mayRival && r.isIdentifier(&e.MachineView)
+		mayCompete := best == accepted || best == ownUUID && e.MachineState == api.MachineConflict
+		return r.trustIn(&e.MachineView) == best || mayCompete && r.isIdentifier(&e.MachineView)
 	})
 }
 
-// Selects reports whether name stands for the registered machine, and for no other server.
+// Selects reports whether name selects the registered machine with the given UUID, and no other server.
 func (s *Snapshot) Selects(name, serverUUID string) bool {
 	found := parseReference(name).lookUp(s.entries())
 	return len(found) == 1 && found[0].ServerUUID == serverUUID
 }
 
+// hasID reports whether id is one of the IDs that muster has assigned to a server.
 func hasID(v *api.MachineView, id string) bool {
-	return id != "" && (v.ID == id || v.NodeID == id || v.ExpectedID == id)
+	if id == "" {
+		return false
+	}
+	return v.ID == id || v.NodeID == id || v.ExpectedID == id
 }
 
 func isNode(v *api.MachineView) bool { return v.NodeID != "" && v.NodeState != api.NodeDecommissioned }
 
-// A nameIndex narrows the servers that lookUp must consider, so that it can run for every server of a fleet.
+// A nameIndex maps each name, ID prefix and short ID, in lower case, to the servers that may match it. It narrows
+// the input of lookUp, which would otherwise be too slow to run once for every server of a fleet.
 type nameIndex map[string][]*entry
 
 func newNameIndex(all []*entry) nameIndex {
-	x := make(nameIndex, 8*len(all))
+	index := make(nameIndex, 8*len(all))
 	for _, e := range all {
 		keys := append([]string{e.Name, e.Serial, e.Address, e.expectedHostname, e.ID, e.NodeID, e.ExpectedID}, e.MACs...)
 		for _, id := range []string{e.MachineID, e.NodeID, e.UUID, api.SwapUUID(e.UUID)} {
-			keys = append(keys, idPrefix(id), id[max(len(id)-api.ShortIDLength, 0):])
+			shortID := id[max(len(id)-api.ShortIDLength, 0):]
+			keys = append(keys, idPrefix(id), shortID)
 		}
 		for _, key := range keys {
-			if key = strings.ToLower(key); key != "" {
-				x[key] = append(x[key], e)
+			key = strings.ToLower(key)
+			if key != "" {
+				index[key] = append(index[key], e)
 			}
 		}
 	}
-	return x
+	return index
 }
 
 func idPrefix(id string) string { return id[:min(len(id), api.MinIDPrefix)] }
 
-// sharedNames returns api.MachineView.SharedNames. The index may have an older entry for the same server.
-func (x nameIndex) sharedNames(e *entry) (shared []string) {
+// sharedNames returns those of e's name, serial number and UUID that would also select another server, and so
+// must not appear in suggested commands. Servers are compared by ID, because the index may have an older entry
+// for the same server.
+func (index nameIndex) sharedNames(e *entry) (shared []string) {
 	for _, name := range slices.Compact([]string{e.Name, e.Serial}) {
 		r := parseReference(name)
-		others := filter(slices.Concat(x[r.text], x[idPrefix(r.text)], x[r.mac]), func(o *entry) bool { return o.ID != e.ID })
+		others := filter(slices.Concat(index[r.text], index[idPrefix(r.text)], index[r.mac]), func(o *entry) bool { return o.ID != e.ID })
 		if len(others) > 0 && slices.ContainsFunc(r.lookUp(append(others, e)), func(o *entry) bool { return o != e }) {
 			shared = append(shared, name)
 		}
 	}
-	if slices.ContainsFunc(x[e.ServerUUID], func(o *entry) bool { return o.ID != e.ID && hasID(&o.MachineView, e.ServerUUID) }) {
-		shared = append(shared, e.ServerUUID) // a machine chooses its UUID too
+	// A machine chooses its UUID too, and could report one that is the ID of another server.
+	hasUUIDAsID := func(o *entry) bool { return o.ID != e.ID && hasID(&o.MachineView, e.ServerUUID) }
+	if slices.ContainsFunc(index[e.ServerUUID], hasUUIDAsID) {
+		shared = append(shared, e.ServerUUID)
 	}
 	return shared
 }
 
-// Argument returns a server's name or serial number if it can stand for that server, and no other, in a
-// command. Otherwise it returns an ID.
+// Argument returns the argument that selects server v in a suggested command. That is name, the server's name or
+// serial number, if it is safe to paste and selects no other server. Otherwise it is the server's UUID or ID.
 func Argument(v *api.MachineView, name string) string {
 	return argumentOr(v, name, FullID(v))
 }
 
-// FullID returns a server's UUID if that selects it, and otherwise its ID.
+// FullID returns a server's UUID if it has one that selects no other server, and otherwise its ID.
 func FullID(v *api.MachineView) string {
 	if v.ServerUUID == "" || slices.Contains(v.SharedNames, v.ServerUUID) {
 		return v.ID
@@ -242,6 +278,7 @@ func FullID(v *api.MachineView) string {
 	return v.ServerUUID
 }
 
+// argumentOr is like Argument, but falls back to the given id.
 func argumentOr(v *api.MachineView, name, id string) string {
 	if slices.Contains(v.SharedNames, name) {
 		return id
@@ -269,15 +306,19 @@ func (s *Snapshot) Owner(id string) (k Keys, found bool) {
 		return k, false
 	}
 	for _, e := range s.entries() {
-		if e.NodeID == id || e.ServerUUID == id || e.MachineID == id || e.ExpectedID == id ||
-			slices.ContainsFunc(e.Boots, func(b api.BootSummary) bool { return b.MAC == id }) {
+		switch id {
+		case e.NodeID, e.ServerUUID, e.MachineID, e.ExpectedID:
+			return e.keys(), true
+		}
+		if slices.ContainsFunc(e.Boots, func(b api.BootSummary) bool { return b.MAC == id }) {
 			return e.keys(), true
 		}
 	}
 	return k, false
 }
 
-// Detail returns the server with the given ID from r, which was read with its Keys.
+// Detail returns the server with the given ID. r holds its current records, which the caller has read by the
+// server's Keys. The facts about the rest of the fleet come from the snapshot.
 func (s *Snapshot) Detail(id string, r Records) (api.MachineDetail, error) {
 	for _, records := range join(&r) {
 		if e := s.facts.newEntry(records); e.ID == id {

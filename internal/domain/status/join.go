@@ -26,8 +26,9 @@ type Records struct {
 func join(all *Records) []*api.MachineRecords {
 	var servers []*api.MachineRecords
 	byUUID, byMAC := map[string]*api.MachineRecords{}, map[string]*api.MachineRecords{}
-	// serverFor returns the server found, or a new one, and gives it the MAC addresses that no
-	// other server has. Registrations come first, so a conflicting machine cannot take theirs.
+	// serverFor returns found, or a new server if found is nil. It also assigns to that server those of the MAC
+	// addresses that no other server has yet. Registrations are joined first, so that a conflicting machine
+	// cannot take their MAC addresses.
 	serverFor := func(found *api.MachineRecords, macs ...string) *api.MachineRecords {
 		if found == nil {
 			found = new(api.MachineRecords)
@@ -43,14 +44,17 @@ func join(all *Records) []*api.MachineRecords {
 	for i := range all.Registrations {
 		r := &all.Registrations[i]
 		s := serverFor(nil, r.MACs...)
-		s.RegistrationRecord, byUUID[r.ServerUUID] = r, s
+		s.RegistrationRecord = r
+		byUUID[r.ServerUUID] = s
 	}
 	for i := range all.Machines {
 		m := &all.Machines[i]
-		serverFor(serverFor(byUUID[m.ServerUUID], m.BootMAC), m.MACs...).Identity = m
+		s := serverFor(byUUID[m.ServerUUID], m.BootMAC)
+		serverFor(s, m.MACs...).Identity = m
 	}
 	for i := range all.Nodes {
-		// A node that the machine took over may be older than its own former nodes.
+		// A server gets its live node, or else its newest. The live node need not be the newest, because a
+		// machine can take over a node that is older than its own former nodes.
 		if s := byUUID[all.Nodes[i].ServerUUID]; s != nil && (s.Node == nil || s.Node.State == api.NodeDecommissioned) {
 			s.Node = &all.Nodes[i]
 		}
@@ -62,9 +66,10 @@ func join(all *Records) []*api.MachineRecords {
 	for _, r := range all.BootRecords {
 		s := cmp.Or(byUUID[r.ServerUUID], byMAC[r.MAC])
 		if s == nil && r.State == api.BootDecommissioned {
-			continue // boot records outlive their machines
+			continue // the record remains from a machine that was deleted
 		}
 		s = serverFor(s)
+		// The first enrolled record goes to the front, because the view shows the first record.
 		if r.State == api.Enrolled && (len(s.BootRecords) == 0 || s.BootRecords[0].State != api.Enrolled) {
 			s.BootRecords = slices.Insert(s.BootRecords, 0, r)
 		} else {
@@ -85,7 +90,13 @@ type server struct {
 }
 
 func newServer(r *api.MachineRecords) *server {
-	s := &server{identity: valueOrZero(r.Identity), registration: valueOrZero(r.RegistrationRecord), node: valueOrZero(r.Node), expected: valueOrZero(r.Expected), boots: r.BootRecords}
+	s := &server{
+		identity:     valueOrZero(r.Identity),
+		registration: valueOrZero(r.RegistrationRecord),
+		node:         valueOrZero(r.Node),
+		expected:     valueOrZero(r.Expected),
+		boots:        r.BootRecords,
+	}
 	if len(s.boots) > 0 {
 		s.boot = s.boots[0]
 	}
@@ -101,43 +112,66 @@ func valueOrZero[T any](p *T) (value T) {
 
 // view returns the parts of the server's view that come from its records.
 func (s *server) view(now time.Time) api.MachineView {
-	m, r, n, x := &s.identity, &s.registration, &s.node, &s.expected
+	machine, registration, node, expected := &s.identity, &s.registration, &s.node, &s.expected
+	seenAt := []time.Time{registration.LastSeen, machine.LastSeen, valueOrZero(node.LastSeen), valueOrZero(s.boot.LastSeen)}
 	v := api.MachineView{
-		ID:     cmp.Or(m.ID, r.ServerUUID, x.ID, s.boot.MAC),
-		Serial: cmp.Or(r.Serial, m.Serial, x.Serial, s.boot.ServiceTag), UUID: cmp.Or(r.ServerUUID, m.UUID),
-		Vendor: r.Manufacturer, Product: cmp.Or(r.Product, m.Product),
-		Labels: n.Labels, Rack: n.Labels[api.RackLabel],
-		MAC: cmp.Or(s.boot.MAC, m.BootMAC), MACs: slices.Concat(r.MACs, m.MACs, x.MACs), Address: cmp.Or(s.boot.Address, m.Source),
-		Image:     valueOrZero(cmp.Or(s.boot.AssignedImage, r.AssignedImage)).Name,
-		LastSeen:  slices.MaxFunc([]time.Time{r.LastSeen, m.LastSeen, valueOrZero(n.LastSeen), valueOrZero(s.boot.LastSeen)}, time.Time.Compare),
-		MachineID: m.ID, MachineState: m.State, ConflictActions: m.Actions,
-		ServerUUID: r.ServerUUID, Registration: r.State, EnrolledBy: r.EnrollmentMethod, Expunged: r.Tombstone != nil,
-		NodeID: n.ID, NodePolicy: n.Policy, NodeState: n.State, NodeHeld: n.Held, ExpectedID: x.ID,
+		ID:       cmp.Or(machine.ID, registration.ServerUUID, expected.ID, s.boot.MAC),
+		Serial:   cmp.Or(registration.Serial, machine.Serial, expected.Serial, s.boot.ServiceTag),
+		UUID:     cmp.Or(registration.ServerUUID, machine.UUID),
+		Vendor:   registration.Manufacturer,
+		Product:  cmp.Or(registration.Product, machine.Product),
+		Labels:   node.Labels,
+		Rack:     node.Labels[api.RackLabel],
+		MAC:      cmp.Or(s.boot.MAC, machine.BootMAC),
+		MACs:     slices.Concat(registration.MACs, machine.MACs, expected.MACs),
+		Address:  cmp.Or(s.boot.Address, machine.Source),
+		Image:    valueOrZero(cmp.Or(s.boot.AssignedImage, registration.AssignedImage)).Name,
+		LastSeen: slices.MaxFunc(seenAt, time.Time.Compare),
+
+		MachineID:       machine.ID,
+		MachineState:    machine.State,
+		ConflictActions: machine.Actions,
+		ServerUUID:      registration.ServerUUID,
+		Registration:    registration.State,
+		EnrolledBy:      registration.EnrollmentMethod,
+		Expunged:        registration.Tombstone != nil,
+		NodeID:          node.ID,
+		NodePolicy:      node.Policy,
+		NodeState:       node.State,
+		NodeHeld:        node.Held,
+		ExpectedID:      expected.ID,
 	}
-	nodeName := n.Hostname
-	if r.State == api.AwaitingSetup { // the registration has what was kept
+	nodeName := node.Hostname
+	if registration.State == api.AwaitingSetup {
+		// Any node is from before a reset. If its name was kept, the registration has that name.
 		nodeName = ""
 	}
-	v.Name = cmp.Or(r.Hostname, nodeName, x.Hostname, v.Serial, r.ServerUUID, s.boot.MAC, m.ID, x.ID)
-	v.Note = m.Note
-	if n.ID == "" || n.State == api.NodeDecommissioned {
-		v.Labels = m.Kept.OfferedLabels(x.Labels)
-		v.Rack = cmp.Or(v.Labels[api.RackLabel], x.Rack)
+	v.Name = cmp.Or(registration.Hostname, nodeName, expected.Hostname, v.Serial, registration.ServerUUID, s.boot.MAC,
+		machine.ID, expected.ID)
+	v.Note = machine.Note
+	if node.ID == "" || node.State == api.NodeDecommissioned {
+		// Without a live node, the view shows the labels that the next setup would offer.
+		v.Labels = machine.Kept.OfferedLabels(expected.Labels)
+		v.Rack = cmp.Or(v.Labels[api.RackLabel], expected.Rack)
 	}
 	for _, b := range s.boots {
 		v.MACs = append(v.MACs, b.MAC)
-		v.Boots = append(v.Boots, api.BootSummary{MAC: b.MAC, State: b.State, Mode: b.Mode, RescueUntil: b.RescueUntil, ServerUUID: b.ServerUUID})
+		v.Boots = append(v.Boots,
+			api.BootSummary{MAC: b.MAC, State: b.State, Mode: b.Mode, RescueUntil: b.RescueUntil, ServerUUID: b.ServerUUID})
 	}
 	slices.Sort(v.MACs)
-	if v.MACs = slices.Compact(v.MACs); v.MAC == "" && len(v.MACs) > 0 {
+	v.MACs = slices.Compact(v.MACs)
+	if v.MAC == "" && len(v.MACs) > 0 {
 		v.MAC = v.MACs[0]
 	}
-	if l := n.Link; l != nil && n.State != api.NodeDecommissioned {
-		// A held node's key is revoked, however recently it connected.
-		v.Connected, v.LastLinked, v.RunningImage = l.Linked && n.Held == "", l.LastLinked, l.Image.Name
-		v.AgentVersion = l.Version
-	} else if n.SendsOnlyHeartbeats() && inFleet(&v) {
-		v.Connected, v.LastLinked = now.Sub(*n.LastSeen).Abs() < api.NodeSilence && n.Held == "", *n.LastSeen
+	if l := node.Link; l != nil && node.State != api.NodeDecommissioned {
+		// A held node's key is revoked, so the node counts as disconnected however recently it connected.
+		v.Connected = l.Linked && node.Held == ""
+		v.LastLinked = l.LastLinked
+		v.RunningImage, v.AgentVersion = l.Image.Name, l.Version
+	} else if node.SendsOnlyHeartbeats() && inFleet(&v) {
+		v.Connected = now.Sub(*node.LastSeen).Abs() < api.NodeSilence && node.Held == ""
+		v.LastLinked = *node.LastSeen
 	}
 	return v
 }
@@ -148,7 +182,8 @@ type Hardware struct {
 	searchText string
 }
 
-// SummarizeHardware returns the totals of an inventory, and the names in it that a search finds.
+// SummarizeHardware returns the totals of an inventory, and the names in it by which a search finds the machine:
+// its BMC's address, its disks' serial numbers, its switches, and its foreign workloads.
 func SummarizeHardware(h api.Hardware) Hardware {
 	sum := api.HardwareSummary{MemoryMiB: h.MemoryMiB, DiskCount: len(h.Disks)}
 	names := []string{h.BMCAddress}

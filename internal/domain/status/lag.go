@@ -8,7 +8,7 @@ import (
 	"muster.internal/internal/domain/lag"
 )
 
-// minShownLag is how long the control plane must have been behind before a person needs to know.
+// minShownLag is how long the control plane must have been behind with its work before the status shows that.
 const minShownLag = 30 * time.Second
 
 var lagSymptoms = map[lag.Cause]string{
@@ -17,8 +17,8 @@ var lagSymptoms = map[lag.Cause]string{
 	lag.Planning: "planning is slow",
 }
 
-// DescribeLag describes the longest delay among the current periods, as in "12s behind: planning is slow".
-// It returns "" if none has lasted long enough to need a person.
+// DescribeLag describes the worst of the control plane's current delays, as in "12s behind: planning is slow".
+// It returns "" if no delay has lasted for minShownLag.
 func DescribeLag(current lag.Periods) string {
 	var worst lag.Period
 	for _, p := range current {
@@ -37,7 +37,7 @@ func DescribeLag(current lag.Periods) string {
 		worst.Delay.Round(time.Second), where, lagSymptoms[worst.Cause], worst.From.UTC().Format(time.DateTime))
 }
 
-// checkLag reports a control plane that is behind.
+// checkLag adds an item if the control plane is behind with its work.
 func (f *Fleet) checkLag(l *itemList, controlPlane subject) {
 	if delay := DescribeLag(f.Behind); delay != "" {
 		message := "is " + delay + "; changes take longer, and nodes get more time to respond; " +

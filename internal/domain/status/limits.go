@@ -6,7 +6,7 @@ import (
 	"muster.internal/api"
 )
 
-// checkBootLimits lists the networks and quotas that turn new machines away.
+// checkBootLimits adds items for the boot networks and discovery quotas that turn new machines away.
 func (f *Fleet) checkBootLimits(l *itemList) {
 	for _, n := range f.Networks {
 		if n.Note != "" {

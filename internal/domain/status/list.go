@@ -28,8 +28,9 @@ func (e *entry) position(by api.MachineSort) position {
 	case api.SortByStatus:
 		p.Number = int64(slices.Index(api.MachineStatuses, e.Status))
 	case api.SortByRack:
-		if p.Text = e.Rack; e.Rack == "" {
-			p.Number = 1 // after all racks
+		p.Text = e.Rack
+		if e.Rack == "" {
+			p.Number = 1 // servers without a rack come last
 		}
 	case api.SortBySerial:
 		p.Text = e.Serial
@@ -44,7 +45,8 @@ func (e *entry) position(by api.MachineSort) position {
 }
 
 func (p position) compare(o position) int {
-	return cmp.Or(cmp.Compare(p.Number, o.Number), strings.Compare(p.Text, o.Text), strings.Compare(p.Name, o.Name), strings.Compare(p.ID, o.ID))
+	return cmp.Or(cmp.Compare(p.Number, o.Number), strings.Compare(p.Text, o.Text), strings.Compare(p.Name, o.Name),
+		strings.Compare(p.ID, o.ID))
 }
 
 func compareBy(by api.MachineSort) func(a, b *entry) int {
@@ -56,17 +58,27 @@ func (p position) encode() string {
 	return base64.RawURLEncoding.EncodeToString(text)
 }
 
+// parseCursor decodes a cursor, which must come from a list with the given sort order.
 func parseCursor(cursor string, by api.MachineSort) (p position, err error) {
+	invalid := func() error {
+		return api.Invalid("after", "is not a cursor of a list sorted by %s; start again from the first page", by)
+	}
 	text, err := base64.RawURLEncoding.DecodeString(cursor)
-	if err != nil || json.Unmarshal(text, &p) != nil || p.Sort != by {
-		return p, api.Invalid("after", "is not a cursor of a list sorted by %s; start again from the first page", by)
+	if err != nil {
+		return p, invalid()
+	}
+	if err := json.Unmarshal(text, &p); err != nil {
+		return p, invalid()
+	}
+	if p.Sort != by {
+		return p, invalid()
 	}
 	return p, nil
 }
 
-// A matcher applies every part of a filter but the status.
+// A matcher applies every part of a filter except the status, because a page counts its matches for every status.
 type matcher struct {
-	named          map[*entry]bool // nil without a name
+	named          map[*entry]bool // the servers that the filter's name selects; nil if it has no name
 	words          []string
 	selector       api.Selector
 	needsAttention bool
@@ -82,6 +94,7 @@ func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 		}
 	}
 	for _, word := range strings.Fields(strings.ToLower(f.Search)) {
+		// A MAC address is normalized, unless it has no separators and so could also be a serial number.
 		if mac, err := api.ParseMAC(word); err == nil && strings.ContainsAny(word, ":-.") {
 			word = mac
 		}
@@ -98,14 +111,18 @@ func (s *Snapshot) newMatcher(f api.MachineViewFilter) (m matcher, err error) {
 }
 
 func (m *matcher) matchesAll() bool {
-	return m.named == nil && len(m.words) == 0 && len(m.selector) == 0 && !m.needsAttention && m.imageDigest == ""
+	hasNoTerms := m.named == nil && len(m.words) == 0 && len(m.selector) == 0
+	return hasNoTerms && !m.needsAttention && m.imageDigest == ""
 }
 
 func (m *matcher) matches(e *entry) bool {
 	if m.named != nil && !m.named[e] {
 		return false
 	}
-	if m.needsAttention && e.Attention == nil || m.imageDigest != "" && !slices.Contains(e.imageDigests[:], m.imageDigest) {
+	if m.needsAttention && e.Attention == nil {
+		return false
+	}
+	if m.imageDigest != "" && !slices.Contains(e.imageDigests[:], m.imageDigest) {
 		return false
 	}
 	for _, word := range m.words {
@@ -116,8 +133,8 @@ func (m *matcher) matches(e *entry) bool {
 	return m.selector.Matches(e.attributes())
 }
 
-// selectorKeys adds the status to a machine's keys. It exists only in a snapshot, so no stored selector can
-// make access or placement depend on it.
+// selectorKeys adds the key "status" to the selector keys of a machine. Only lists from a snapshot accept this
+// key, so no stored selector can make access or placement depend on a machine's status.
 var selectorKeys = func() api.SelectorKeys {
 	keys := api.MachineSelectorKeys
 	keys.States = maps.Clone(keys.States)
@@ -125,6 +142,7 @@ var selectorKeys = func() api.SelectorKeys {
 	return keys
 }()
 
+// attributes returns what a selector can match of the server, including its status.
 func (e *entry) attributes() api.Attributes {
 	a := e.Attributes(func() *api.SoftwareSummary { return e.software })
 	property := a.Property
@@ -171,31 +189,40 @@ func (s *Snapshot) List(f api.MachineViewFilter) (page api.MachineViewPage, err 
 	}
 	var last *entry
 	for _, e := range walk {
-		if f.Status != "" && e.Status != f.Status || !m.matches(e) {
+		hasStatus := f.Status == "" || e.Status == f.Status
+		if !hasStatus || !m.matches(e) {
 			continue
 		}
 		if len(page.Items) == min(f.Limit, api.MaxPageSize) {
 			page.Next = last.position(f.Sort).encode()
 			break
 		}
-		page.Items, last = append(page.Items, e.MachineView), e
+		page.Items = append(page.Items, e.MachineView)
+		last = e
 	}
 	return page, nil
 }
 
-// remaining returns the servers beyond the filter's cursor, in ascending order.
+// remaining returns the servers that follow the filter's cursor in the requested direction. The result is always
+// in ascending order.
 func (s *Snapshot) remaining(f api.MachineViewFilter) ([]*entry, error) {
 	all := s.sorted[f.Sort]
 	if f.After == "" {
 		return all, nil
 	}
 	cursor, err := parseCursor(f.After, f.Sort)
-	if f.Descending {
-		return all[:sort.Search(len(all), func(i int) bool { return all[i].position(f.Sort).compare(cursor) >= 0 })], err
+	if err != nil {
+		return nil, err
 	}
-	return all[sort.Search(len(all), func(i int) bool { return all[i].position(f.Sort).compare(cursor) > 0 }):], err
+	if f.Descending {
+		end := sort.Search(len(all), func(i int) bool { return all[i].position(f.Sort).compare(cursor) >= 0 })
+		return all[:end], nil
+	}
+	start := sort.Search(len(all), func(i int) bool { return all[i].position(f.Sort).compare(cursor) > 0 })
+	return all[start:], nil
 }
 
+// countMatches counts the servers that m matches, by status.
 func (s *Snapshot) countMatches(m *matcher) map[string]int {
 	if m.matchesAll() {
 		return s.totals.machines

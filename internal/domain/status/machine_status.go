@@ -13,15 +13,15 @@ import (
 // circumstances holds what a server's status depends on besides its records.
 type circumstances struct {
 	seen            bool // it has made contact at least once
-	connected       bool // see api.MachineView.Connected
+	connected       bool // its agent is connected
 	poweredOff      bool
 	rebooting       bool // a rollout or a power cycle is restarting it
-	firstReboot     bool // see isInFirstReboot
+	firstReboot     bool // it is probably still restarting after its setup
 	firstBootFailed bool
 }
 
-// status returns the server's status and its detail. Every list, filter, count, page and metric has them from here,
-// and display.MachineStatus gives each status its color.
+// status returns the server's status and a detail for it, such as "powered off". Every list, filter, count, page
+// and metric gets the status from here. display.MachineStatus gives each status its color.
 func (s *server) status(c circumstances) (api.MachineStatus, string) {
 	r, power := &s.registration, ""
 	if c.poweredOff {
@@ -56,7 +56,8 @@ func (s *server) status(c circumstances) (api.MachineStatus, string) {
 	return api.StatusDiscovered, power
 }
 
-// nodeStatus is status for a node in the fleet.
+// nodeStatus returns the status and detail of a server that has a node in the fleet. A disconnected node has the
+// status disconnected, and the status that it would otherwise have becomes part of the detail.
 func (s *server) nodeStatus(c circumstances) (api.MachineStatus, string) {
 	intended, detail := api.StatusInService, ""
 	switch n := &s.node; {
@@ -107,32 +108,39 @@ func (s *server) isRemoved() bool {
 
 func (s *server) hasNeverConnected() bool { return s.node.Link == nil && !s.node.SendsOnlyHeartbeats() }
 
-// applyPower adds what the server's BMC reports to e, unless the server has been heard from since.
+// applyPower adds the power state that the server's BMC reports to e. A server that was seen powered off counts
+// as disconnected, unless it has made contact since that reading.
 func (f *fleetFacts) applyPower(e *entry, s *server) {
 	p := f.Power[e.PowerID()]
 	if p.BMC == nil {
 		return
 	}
-	signOfLife := e.LastSeen
+	lastContact := e.LastSeen
 	if l := s.node.Link; l != nil && inFleet(&e.MachineView) {
-		signOfLife = l.PolledAt // an open poll counts as contact, but outlives a loss of power
+		// LastSeen counts an open long poll as contact, but the poll seems to stay open after the machine
+		// has lost power. Only its start proves that the machine was on.
+		lastContact = l.PolledAt
 	}
 	e.BMC, e.Power = p.BMC.Address, p.State
-	seenOff, isOff := p.OffAfter(signOfLife)
+	seenOff, isOff := p.OffAfter(lastContact)
 	if isOff && e.Connected {
-		e.Connected, e.LastLinked = false, slices.MinFunc([]time.Time{e.LastLinked, seenOff}, time.Time.Compare)
+		e.Connected = false
+		e.LastLinked = slices.MinFunc([]time.Time{e.LastLinked, seenOff}, time.Time.Compare)
 	}
 	if !isOff && p.State == api.PowerOff {
-		e.Power = api.PowerOn
+		e.Power = api.PowerOn // the reading is older than the server's last contact
 	}
 	e.powerCycled = isOff && p.State != api.PowerOff && f.AsOf.Sub(seenOff) < explain.RestartTimeout
 }
 
-// setStatus sets the status of e, whose attention items are complete.
+// setStatus sets the status of e. Its attention items must already be set.
 func (f *fleetFacts) setStatus(e *entry, s *server) {
 	e.Status, e.StatusDetail = s.status(circumstances{
-		seen: !e.LastSeen.IsZero(), connected: e.Connected, poweredOff: e.Power == api.PowerOff,
-		rebooting: e.powerCycled || f.turns[e.NodeID] == api.RebootRebooting, firstReboot: s.isInFirstReboot(f.AsOf),
+		seen:            !e.LastSeen.IsZero(),
+		connected:       e.Connected,
+		poweredOff:      e.Power == api.PowerOff,
+		rebooting:       e.powerCycled || f.turns[e.NodeID] == api.RebootRebooting,
+		firstReboot:     s.isInFirstReboot(f.AsOf),
 		firstBootFailed: slices.ContainsFunc(e.items, func(i api.AttentionItem) bool { return i.Kind == api.AttentionSetupFailed }),
 	})
 	if e.formerName != "" {
@@ -140,8 +148,9 @@ func (f *fleetFacts) setStatus(e *entry, s *server) {
 	}
 }
 
-// yieldName lists a server that has lost its node under its serial number, once a successor has its hostname.
-func (x nameIndex) yieldName(e *entry, s *server) {
+// releaseHostname renames the entry of a server that has lost its node, if another accepted server now has the
+// same hostname. The entry is then listed under its serial number, and keeps the hostname in formerName.
+func (index nameIndex) releaseHostname(e *entry, s *server) {
 	isTakenOver := s.registration.State == api.Disabled && s.node.ID == ""
 	hasLostNode := s.isRemoved() || s.node.State == api.NodeDecommissioned || isTakenOver
 	if !hasLostNode || strings.EqualFold(e.Name, e.Serial) {
@@ -151,7 +160,7 @@ func (x nameIndex) yieldName(e *entry, s *server) {
 	isSuccessor := func(o *entry) bool {
 		return o.ID != e.ID && name.is(o.Name) && name.trustIn(&o.MachineView) == accepted
 	}
-	if slices.ContainsFunc(x[name.text], isSuccessor) {
+	if slices.ContainsFunc(index[name.text], isSuccessor) {
 		e.formerName, e.Name = e.Name, cmp.Or(e.Serial, e.ID)
 	}
 }

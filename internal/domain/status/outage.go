@@ -17,21 +17,21 @@ const firstStartWait = time.Minute
 // An outage says why a module that should run has no available placement.
 type outage struct{ cause, command string }
 
-// A survey sorts the placements of a module that has no available one.
-type survey struct {
-	failed  *outage // the first placement that should be available
-	lost    *outage // the first that was lost with its node or disk
-	excused bool    // one is healthy, was stopped on purpose, or is starting within its deadline
+// A placementSummary summarizes the placements of a module that has no available placement.
+type placementSummary struct {
+	failed  *outage // the cause for the first placement that should be available and is not
+	lost    *outage // the cause for the first placement that was lost with its node or disk
+	excused bool    // some placement is healthy, was stopped on purpose, or is starting within its deadline
 }
 
-// findOutages returns the modules that should run and have no available placement. Their minimums play
-// no part, because those limit only planned disruption.
+// findOutages returns, by name, the modules that should run and have no available placement. A module's minimum
+// plays no part, because that limits only planned disruption.
 func (f *Fleet) findOutages() map[string]outage {
-	if f.Recovering { // recovery mode refuses the nodes' reports
-		return nil
+	if f.Recovering {
+		return nil // recovery mode refuses the nodes' reports, so availability is unknown
 	}
-	surveys, outages := f.surveyUnavailableModules(), map[string]outage{}
-	for name, s := range surveys {
+	summaries, outages := f.summarizeUnavailableModules(), map[string]outage{}
+	for name, s := range summaries {
 		var found *outage
 		switch {
 		case s.failed != nil:
@@ -48,15 +48,16 @@ func (f *Fleet) findOutages() map[string]outage {
 	return outages
 }
 
-func (f *Fleet) surveyUnavailableModules() map[string]*survey {
-	surveys := map[string]*survey{}
+// summarizeUnavailableModules returns a summary for each module that has no healthy or returning placement.
+func (f *Fleet) summarizeUnavailableModules() map[string]*placementSummary {
+	summaries := map[string]*placementSummary{}
 	for name, m := range f.Health.Modules {
 		if m.Healthy+m.Returning == 0 {
-			surveys[name] = new(survey)
+			summaries[name] = new(placementSummary)
 		}
 	}
-	if f.Target == nil || len(surveys) == 0 {
-		return surveys
+	if f.Target == nil || len(summaries) == 0 {
+		return summaries
 	}
 	stoppedGuests := map[string]bool{}
 	for _, g := range f.Target.Guests {
@@ -67,16 +68,19 @@ func (f *Fleet) surveyUnavailableModules() map[string]*survey {
 	for i := range f.Target.Nodes {
 		n := &f.Target.Nodes[i]
 		for k := range n.Placements {
-			if p := &n.Placements[k]; surveys[p.Module] != nil {
-				f.addToSurvey(surveys[p.Module], n, p, p.DeclaredStopped() || stoppedGuests[p.ID])
+			if p := &n.Placements[k]; summaries[p.Module] != nil {
+				f.addToSummary(summaries[p.Module], n, p, p.DeclaredStopped() || stoppedGuests[p.ID])
 			}
 		}
 	}
-	return surveys
+	return summaries
 }
 
-func (f *Fleet) addToSurvey(s *survey, n *api.BlueprintNode, p *api.BlueprintPlacement, isStopped bool) {
-	h, node, name := f.Health.Placements[p.ID], CommandArgument(n.Hostname, n.ID), cmp.Or(p.Name, p.ID)
+// addToSummary records in s what placement p on node n means for the availability of its module. isStopped is
+// set if the placement was stopped on purpose.
+func (f *Fleet) addToSummary(s *placementSummary, n *api.BlueprintNode, p *api.BlueprintPlacement, isStopped bool) {
+	h := f.Health.Placements[p.ID]
+	node, name := CommandArgument(n.Hostname, n.ID), cmp.Or(p.Name, p.ID)
 	isNodeLost := f.Nodes[n.ID].Unreachable && n.State != api.NodeInitializing
 	switch {
 	case p.State == api.PlacementLost:
@@ -86,7 +90,7 @@ func (f *Fleet) addToSurvey(s *survey, n *api.BlueprintNode, p *api.BlueprintPla
 		s.excused = true
 	case isNodeLost:
 		s.failed = cmp.Or(s.failed, &outage{fmt.Sprintf("%s is on %s, which is out of contact", name, node), "machine explain " + node})
-	case h.Health == api.HealthPending: // the plan says what it waits for
+	case h.Health == api.HealthPending: // findObstacle gets the cause from the plan
 	case isStarting(p, h.Health):
 		s.excused = true
 	default:
@@ -95,7 +99,8 @@ func (f *Fleet) addToSurvey(s *survey, n *api.BlueprintNode, p *api.BlueprintPla
 	}
 }
 
-// isStarting reports whether a placement is in a start that muster has ordered, and that has not missed its deadline.
+// isStarting reports whether muster has recently started or changed a placement, and the deadline for it to
+// become healthy has not passed.
 func isStarting(p *api.BlueprintPlacement, health api.HealthStatus) bool {
 	if p.Progress != nil && p.Progress.Overdue != "" {
 		return false
@@ -127,10 +132,10 @@ func (f *Fleet) findObstacle(module string) *outage {
 	return nil
 }
 
-// checkOutages sets api.ModuleStatus.Down, and returns an item for each such module.
+// checkOutages returns an item for each module that is down, and sets Down in the module's health.
 func (f *Fleet) checkOutages() (l itemList) {
 	outages := f.findOutages()
-	f.Health.Modules = maps.Clone(f.Health.Modules) // the caller of New keeps its own
+	f.Health.Modules = maps.Clone(f.Health.Modules) // the map that was passed to New must not be modified
 	for _, name := range slices.Sorted(maps.Keys(outages)) {
 		m := f.Health.Modules[name]
 		m.Down = true
@@ -140,14 +145,15 @@ func (f *Fleet) checkOutages() (l itemList) {
 	return l
 }
 
-// findLosses returns the modules and guests that are down without a node, and its other placements that should run.
+// findLosses returns what is unavailable because a node is disconnected. down names the modules that have no
+// available placement left, and the node's virtual machines. others names the node's remaining placements.
 func (f *fleetFacts) findLosses(nodeID string) (down, others []string) {
 	for i := range f.placements[nodeID] {
 		switch p := &f.placements[nodeID][i]; {
 		case !p.Declared():
 		case f.Health.Modules[p.Module].Down:
 			down = append(down, p.Module)
-		case p.Guest != "": // no other placement stands in for a guest
+		case p.Guest != "": // a virtual machine is down even if its module has other placements
 			down = append(down, p.Name)
 		default:
 			others = append(others, p.Name)
@@ -156,7 +162,7 @@ func (f *fleetFacts) findLosses(nodeID string) (down, others []string) {
 	return append(down, f.Nodes[nodeID].OwnGuests...), others
 }
 
-// checkDisconnected lists a node that is out of contact, with what it took down.
+// checkDisconnected adds an item for a disconnected node, which names what is unavailable because of it.
 func (f *fleetFacts) checkDisconnected(l *itemList, s *server, v *api.MachineView, node subject, command string) {
 	down, others := f.findLosses(v.NodeID)
 	message := "disconnected since " + v.LastLinked.UTC().Format(time.DateTime) + " UTC"
@@ -164,7 +170,7 @@ func (f *fleetFacts) checkDisconnected(l *itemList, s *server, v *api.MachineVie
 	case s.hasNeverConnected():
 		message = "its agent has never connected"
 	case v.NodeState == api.NodeQuiesced && len(down) == 0:
-		return // it may be disconnected for maintenance
+		return // a drained node may be disconnected for maintenance
 	}
 	parts := []string{message}
 	if v.Power == api.PowerOff {

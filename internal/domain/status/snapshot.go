@@ -3,6 +3,7 @@ package status
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -19,15 +20,15 @@ import (
 type Fleet struct {
 	AsOf     time.Time
 	Hardware map[string]Hardware         // by server UUID
-	Power    map[string]api.MachinePower // by its ID; only of machines with a confirmed BMC
+	Power    map[string]api.MachinePower // by MachinePower.ID; only of machines with a confirmed BMC
 	Nodes    map[string]NodeFacts        // by node ID
 	Storage  map[string]Storage          // by node ID; only of nodes with a faulty disk or pool
 	Health   api.FleetHealth
 	Budget   api.BudgetStatus
-	Quorums  []api.Quorum   // the open ones
+	Quorums  []api.Quorum   // the trust quorums that are not closed
 	Target   *api.Blueprint // nil if there is none
 
-	// Conditions holds those that have not ended, by server UUID and most urgent first.
+	// Conditions holds each machine's current conditions, most urgent first, by server UUID.
 	Conditions  map[string][]api.Condition
 	Comparisons map[string]comparison.Summary // by server UUID
 
@@ -37,13 +38,13 @@ type Fleet struct {
 	ClockDoubt clock.Doubt
 	// DiskFull is set if the database accepts only essential changes, and DiskLow if large files are refused.
 	DiskFull, DiskLow bool
-	// Behind holds the ways in which this replica and the others are behind now.
+	// Behind holds the current delays of this replica and of the other replicas.
 	Behind lag.Periods
-	// Recovering is set in recovery mode. HeldNodes counts the nodes that wait for an admin to
-	// accept a rollback.
+	// Recovering is set in recovery mode. HeldNodes counts the nodes that have a declaration which a
+	// restored database has lost, and that receive nothing until an admin accepts the rollback.
 	Recovering bool
 	HeldNodes  int
-	// KeyExposedTo names the nodes that have left with the master key.
+	// KeyExposedTo names the nodes that know the master key, but are no longer trusted with it.
 	KeyExposedTo   []string
 	ExposedSecrets map[string]api.SecretExposure // by name
 
@@ -54,11 +55,11 @@ type Fleet struct {
 	Quotas        []api.DiscoveryQuota
 	Images        []api.Image
 	ImageUpdates  map[string]api.ImageUpdates // by digest
-	Installs      []api.InstallLog            // the running ones
-	Rollouts      []api.Rollout               // those that have not ended, newest first
+	Installs      []api.InstallLog            // the setups that are running
+	Rollouts      []api.Rollout               // the rollouts that have not ended, newest first
 	Webhooks      []api.Webhook
-	HookReceivers []api.Webhook // of on_expunge hooks; Name is the module's
-	Revocations   []Revocation  // the unfinished ones
+	HookReceivers []api.Webhook // the receivers of on_expunge hooks; Name is the module's name
+	Revocations   []Revocation  // the revocations that have not finished
 	// UnservedNetworks names the networks of Policy that no booter was given.
 	UnservedNetworks []string
 	// FailedErasures holds the recent failures of disks that have no newer erasure.
@@ -75,13 +76,13 @@ type Fleet struct {
 	Refused, Waits, Notes []api.PlanLine
 }
 
-// A Revocation is a grant that is being revoked. Its node may have left the fleet.
+// A Revocation is a node's credential at a provider that is being revoked. The node may have left the fleet.
 type Revocation struct {
 	api.Grant
 	NodeTitle string
 }
 
-// NodeFacts holds what the planner knows about a node and its record does not.
+// NodeFacts holds the facts about a node that come from the planner's input, and are not in its api.Node.
 type NodeFacts struct {
 	// Unreachable is set if its agent is disconnected or refused, or its machine is off.
 	Unreachable     bool
@@ -89,9 +90,9 @@ type NodeFacts struct {
 	Disks           []api.NodeDisk
 	DiskScrubs      map[string]api.Scrub // see inventory.Profile
 	DeliveryFailure *api.DeliveryFailure
-	// QuorumObstacle is set if the node needs a trust quorum and is assigned to none.
+	// QuorumObstacle says why the node, which needs a trust quorum, is assigned to none. It is otherwise empty.
 	QuorumObstacle string
-	// QuorumConflict is set if its quorum report has a claim that nothing proves.
+	// QuorumConflict describes a claim about its trust quorum that the node reports and nothing proves, if any.
 	QuorumConflict string
 	// BootSource is one of BootSources, or "" if the node runs an installed system.
 	BootSource string
@@ -103,14 +104,15 @@ type NodeFacts struct {
 	Claims []string
 	// OwnGuests names the virtual machines in the node's own declaration.
 	OwnGuests []string
-	// OwnProblems says why the workloads of that declaration are unhealthy.
+	// OwnProblems has the reason for each unhealthy workload or check in the node's own declaration.
 	OwnProblems []string
 }
 
 // BootSources lists what a node that runs one of muster's images can boot from.
 var BootSources = []string{"network", "some_disks", "all_disks"}
 
-// BootSourceOf returns NodeFacts.BootSource. Both arguments may be nil.
+// BootSourceOf returns which of BootSources describes a node, or "" if the node runs none of muster's images.
+// Both arguments may be nil.
 func BootSourceOf(link *api.NodeLink, b *api.LocalBoot) string {
 	switch {
 	case link == nil || link.Image.Digest == "":
@@ -123,7 +125,8 @@ func BootSourceOf(link *api.NodeLink, b *api.LocalBoot) string {
 	return "all_disks"
 }
 
-// BootForecast returns what decides whether the fleet's nodes can boot.
+// BootForecast returns a forecast of whether nodes could boot now, given the boot policy, the images and the
+// running booters.
 func (f *Fleet) BootForecast() *boot.Forecast {
 	running := slices.DeleteFunc(slices.Clone(f.Booters), func(b api.BooterStatus) bool { return f.booterStatus(&b) != BooterRunning })
 	return boot.NewForecast(f.Policy, f.Images, running, f.AsOf)
@@ -135,39 +138,51 @@ type fleetFacts struct {
 	forecast      *boot.Forecast
 	placements    map[string][]api.BlueprintPlacement // by node ID
 	guestNames    map[string][]string                 // by node ID
-	waits         map[string]api.PlanLine             // the first wait of each node, other than for a release of data
-	awaitsRelease map[string]bool                     // by node ID; a wait for a release has an item of its own
-	turns         map[string]api.RebootStep           // see findTurns
-	long          map[string][]api.PlanLine           // see longWaits
+	waits         map[string]api.PlanLine             // each node's first wait, except waits for data to be given up
+	awaitsRelease map[string]bool                     // the nodes that wait for an operator to give up data
+	turns         map[string]api.RebootStep           // the step of each node in an active reboot rollout
+	longWaits     map[string][]api.PlanLine           // by node ID; see findLongWaits
 	loops         map[string]bool                     // MAC addresses that are in a boot loop
-	items         []api.AttentionItem                 // those that belong to no server
-	names         nameIndex                           // of the servers as New saw them
+	items         []api.AttentionItem                 // the items that belong to no server
+	names         nameIndex                           // built by New; Replace does not update it
 }
 
+// newFleetFacts indexes a Fleet, and finds the attention items that belong to no server.
 func newFleetFacts(in Fleet) *fleetFacts {
-	outages := in.checkOutages()
-	f := &fleetFacts{Fleet: in, forecast: in.BootForecast(), placements: map[string][]api.BlueprintPlacement{},
-		waits: map[string]api.PlanLine{}, loops: map[string]bool{}, items: append(outages, in.checkFleet()...)}
+	outages := in.checkOutages() // this comes first, because it marks the modules that are down
+	f := &fleetFacts{
+		Fleet:         in,
+		forecast:      in.BootForecast(),
+		placements:    map[string][]api.BlueprintPlacement{},
+		guestNames:    map[string][]string{},
+		waits:         map[string]api.PlanLine{},
+		awaitsRelease: map[string]bool{},
+		turns:         in.findTurns(),
+		loops:         map[string]bool{},
+		items:         append(outages, in.checkFleet()...),
+	}
 	if in.Target != nil {
 		for i := range in.Target.Nodes {
 			f.placements[in.Target.Nodes[i].ID] = in.Target.Nodes[i].Placements
 		}
 	}
-	f.guestNames = map[string][]string{}
 	for _, g := range in.guests() {
 		f.guestNames[g.Node] = append(f.guestNames[g.Node], g.Name)
 	}
-	f.awaitsRelease, f.turns = map[string]bool{}, in.findTurns()
-	awaitsTurn := map[string]bool{} // that does not hold up an operator's drain, so any other wait replaces it
+
+	// Find the wait that explains each node's drain. Waiting for its turn in a rollout does not hold up a drain,
+	// so any other wait of the node takes the place of that one.
+	awaitsTurn := map[string]bool{}
 	for _, l := range in.Waits {
 		if l.Attention == api.AttentionDataWaiting {
 			f.awaitsRelease[l.Node] = true
 		} else if f.waits[l.Node].Text == "" || awaitsTurn[l.Node] {
-			f.waits[l.Node], awaitsTurn[l.Node] = l, f.turnOf(l) == api.RebootPending
+			f.waits[l.Node] = l
+			awaitsTurn[l.Node] = f.turnOf(l) == api.RebootPending
 		}
 	}
-	f.long = f.longWaits()
-	for _, line := range f.long[""] {
+	f.longWaits = f.findLongWaits()
+	for _, line := range f.longWaits[""] { // the waits that concern no node
 		f.addLongWait((*itemList)(&f.items), f.subjectOf(line), line, f.fleetExit(line))
 	}
 	for i := range in.Booters {
@@ -186,9 +201,9 @@ type entry struct {
 	items     []api.AttentionItem
 	reservoir module.Capacity
 	clockSkew time.Duration
-	// expectedHostname and expectedNote come from the server's imported row.
+	// expectedHostname and expectedNote come from the server's expected machine, which an admin imported.
 	expectedHostname, expectedNote string
-	formerName                     string // see yieldName
+	formerName                     string // the hostname that has passed to another server, if any
 	powerCycled                    bool   // its agent has yet to return from a recent power cycle
 	searchText                     string
 	software                       *api.SoftwareSummary // nil unless the server is a node in the fleet
@@ -206,23 +221,27 @@ func (s *server) entry(now time.Time) *entry {
 		expectedHostname: s.expected.Hostname, expectedNote: s.expected.Note}
 }
 
-// complete adds what the rest of the fleet decides to e, and returns it.
+// complete fills in the parts of e that depend on more than the server's own records, such as its power state,
+// attention items and status. It returns e.
 func (f *fleetFacts) complete(e *entry, s *server) *entry {
-	f.names.yieldName(e, s)
+	f.names.releaseHostname(e, s)
 	e.SharedNames = f.names.sharedNames(e)
 	e.HardwareSummary = f.Hardware[e.ServerUUID].HardwareSummary
 	f.applyPower(e, s)
 	if inFleet(&e.MachineView) {
 		h := f.Health.Nodes[e.NodeID]
 		e.Placements = h.Placements
-		e.imageDigests = [2]string{valueOrZero(s.node.Link).Image.Digest, valueOrZero(cmp.Or(s.boot.AssignedImage, s.registration.AssignedImage)).Digest}
+		running := valueOrZero(s.node.Link).Image.Digest
+		assigned := valueOrZero(cmp.Or(s.boot.AssignedImage, s.registration.AssignedImage)).Digest
+		e.imageDigests = [2]string{running, assigned}
 		e.setSoftware(f.Nodes[e.NodeID].Software)
 		e.OS = f.Nodes[e.NodeID].OS
 		if e.Connected {
 			e.Load, e.HealthyPlacements = f.Nodes[e.NodeID].Load, h.Healthy
 		}
 	}
-	if e.items = f.checkServer(s, &e.MachineView); len(e.items) > 0 {
+	e.items = f.checkServer(s, &e.MachineView)
+	if len(e.items) > 0 {
 		e.Attention, e.AttentionCount = &e.items[0], len(e.items)
 	}
 	f.setStatus(e, s)
@@ -233,10 +252,13 @@ func (f *fleetFacts) complete(e *entry, s *server) *entry {
 // searchText returns everything by which a search finds a server, in lower case.
 func (f *fleetFacts) searchText(s *server, v *api.MachineView) string {
 	node := f.Nodes[v.NodeID]
-	terms := slices.Concat([]string{v.Name, v.Serial, v.UUID, v.ID, v.NodeID, v.Address, v.Vendor, v.Product, v.BMC, s.expected.BMC,
-		s.identity.Note, f.Hardware[v.ServerUUID].searchText}, v.MACs, f.guestNames[v.NodeID], node.OwnGuests)
+	terms := slices.Concat([]string{
+		v.Name, v.Serial, v.UUID, v.ID, v.NodeID, v.Address, v.Vendor, v.Product,
+		v.BMC, s.expected.BMC, s.identity.Note, f.Hardware[v.ServerUUID].searchText,
+	}, v.MACs, f.guestNames[v.NodeID], node.OwnGuests)
+	// The hardware's search text covers the disks that are present, so only the missing disks are added.
 	for i := range node.Disks {
-		if d := &node.Disks[i]; diskStatus(*d) == diskMissing { // the others are in the inventory
+		if d := &node.Disks[i]; diskStatus(*d) == diskMissing {
 			terms = append(terms, d.Disk.Name())
 		}
 	}
@@ -260,6 +282,7 @@ func New(f Fleet, r Records) *Snapshot {
 	for _, records := range servers {
 		all = append(all, newServer(records).entry(f.AsOf))
 	}
+	// Completing an entry needs the names of all servers, so it takes a second pass.
 	s.facts.names = newNameIndex(all)
 	for i, e := range all {
 		s.totals.add(s.facts, s.facts.complete(e, newServer(servers[i])), 1)
@@ -272,8 +295,8 @@ func New(f Fleet, r Records) *Snapshot {
 	return s
 }
 
-// Replace returns a copy of s in which the server with the given ID is replaced by the servers
-// in r, which was read with its Keys. It costs far less than New.
+// Replace returns a copy of s in which the server with the given ID is replaced by the servers in r. r holds the
+// current records, which the caller has read by that server's Keys. Replace costs far less than New.
 func (s *Snapshot) Replace(id string, r Records) *Snapshot {
 	i := slices.IndexFunc(s.entries(), func(e *entry) bool { return e.ID == id })
 	if i < 0 {
@@ -288,6 +311,7 @@ func (s *Snapshot) Replace(id string, r Records) *Snapshot {
 		added = append(added, e)
 		next.totals.add(s.facts, e, 1)
 	}
+	// In each sort order, remove the old entry and insert the new ones. Concat copies the slice, which s still uses.
 	for by, order := range s.sorted {
 		at, _ := slices.BinarySearchFunc(order, old, compareBy(by))
 		order = slices.Concat(order[:at], order[at+1:])
@@ -316,7 +340,7 @@ func (s *Snapshot) Health() api.FleetHealth { return s.facts.Health }
 // Status returns the summary of the fleet.
 func (s *Snapshot) Status(f api.StatusFilter) api.FleetStatus {
 	if f.All {
-		return s.summarize(1 << 30)
+		return s.summarize(math.MaxInt)
 	}
 	return s.summary
 }
@@ -324,16 +348,28 @@ func (s *Snapshot) Status(f api.StatusFilter) api.FleetStatus {
 // summarize returns the status with at most limit items of each kind.
 func (s *Snapshot) summarize(limit int) api.FleetStatus {
 	f, t := s.facts, &s.totals
-	out := api.FleetStatus{AsOf: f.AsOf, PlannedAt: f.PlannedAt,
-		Machines: t.machines, Nodes: t.nodes, Disks: t.disks, Placements: t.placements, PlacementHealth: t.placementHealth, Capacity: t.capacity,
-		Booters: map[string]int{}, Modules: f.Health.Modules, InstallTotal: len(f.Installs), Rollouts: []api.Rollout{}, RolloutTotals: map[string]int{}}
+	out := api.FleetStatus{
+		AsOf:            f.AsOf,
+		PlannedAt:       f.PlannedAt,
+		Machines:        t.machines,
+		Nodes:           t.nodes,
+		Disks:           t.disks,
+		Placements:      t.placements,
+		PlacementHealth: t.placementHealth,
+		Capacity:        t.capacity,
+		Booters:         map[string]int{},
+		Modules:         f.Health.Modules,
+		InstallTotal:    len(f.Installs),
+		Rollouts:        []api.Rollout{},
+		RolloutTotals:   map[string]int{},
+	}
 	for i := range f.Booters {
 		out.Booters[f.booterStatus(&f.Booters[i])]++
 	}
 	for _, r := range f.Rollouts {
 		out.RolloutTotals[string(r.State)]++
 		if len(out.Rollouts) < limit {
-			r.Nodes, r.Deferred = nil, nil // they grow with the fleet
+			r.Nodes, r.Deferred = nil, nil // these lists are omitted, because they grow with the fleet
 			out.Rollouts = append(out.Rollouts, r)
 		}
 	}
@@ -342,9 +378,11 @@ func (s *Snapshot) summarize(limit int) api.FleetStatus {
 	return out
 }
 
+// listAttention returns the fleet's attention items, most urgent kind first, and the total number of each kind.
+// It lists at most limit items of each kind, except that every module that is down is listed.
 func (s *Snapshot) listAttention(limit int) (items []api.AttentionItem, totals map[string]int) {
 	byKind, totals := map[api.AttentionKind][]api.AttentionItem{}, map[string]int{}
-	unlisted := maps.Clone(s.facts.loops)
+	unlisted := maps.Clone(s.facts.loops) // the NICs in a boot loop that have no item yet
 	add := func(items []api.AttentionItem) {
 		for i := range items {
 			item := &items[i]
@@ -361,7 +399,7 @@ func (s *Snapshot) listAttention(limit int) (items []api.AttentionItem, totals m
 	for _, e := range s.entries() {
 		add(e.items)
 	}
-	var loops itemList // of NICs that belong to no server
+	var loops itemList // the remaining NICs belong to no server
 	for _, mac := range slices.Sorted(maps.Keys(unlisted)) {
 		loops.addBootLoop(mac)
 	}
@@ -375,6 +413,7 @@ func (s *Snapshot) listAttention(limit int) (items []api.AttentionItem, totals m
 	return items, totals
 }
 
+// listInstalls returns the progress of up to limit running setups, oldest first.
 func (s *Snapshot) listInstalls(limit int) []api.InstallStatus {
 	installs := []api.InstallStatus{}
 	if len(s.facts.Installs) == 0 {
@@ -388,8 +427,10 @@ func (s *Snapshot) listInstalls(limit int) []api.InstallStatus {
 	}
 	for _, l := range s.facts.Installs {
 		if e := servers[l.ServerUUID]; e != nil {
-			installs = append(installs, api.InstallStatus{Machine: e.ID, Name: e.Name, ServerUUID: l.ServerUUID, OperationID: l.OperationID,
-				StartedAt: l.StartedAt, Step: l.Step, StepText: l.StepText, Percent: l.Percent})
+			installs = append(installs, api.InstallStatus{
+				Machine: e.ID, Name: e.Name, ServerUUID: l.ServerUUID, OperationID: l.OperationID,
+				StartedAt: l.StartedAt, Step: l.Step, StepText: l.StepText, Percent: l.Percent,
+			})
 		}
 	}
 	slices.SortStableFunc(installs, func(a, b api.InstallStatus) int { return a.StartedAt.Compare(b.StartedAt) })
@@ -402,11 +443,12 @@ type totals struct {
 	capacity                                            api.FleetCapacity
 }
 
-// counts has no zero values.
+// counts maps keys to their number. A key whose number is zero is absent.
 type counts map[string]int
 
 func (c counts) add(key string, n int) {
-	if c[key] += n; c[key] == 0 {
+	c[key] += n
+	if c[key] == 0 {
 		delete(c, key)
 	}
 }
@@ -416,7 +458,14 @@ func newTotals() totals {
 }
 
 func (t totals) clone() totals {
-	return totals{maps.Clone(t.machines), maps.Clone(t.nodes), maps.Clone(t.disks), maps.Clone(t.placements), maps.Clone(t.placementHealth), t.capacity}
+	return totals{
+		machines:        maps.Clone(t.machines),
+		nodes:           maps.Clone(t.nodes),
+		disks:           maps.Clone(t.disks),
+		placements:      maps.Clone(t.placements),
+		placementHealth: maps.Clone(t.placementHealth),
+		capacity:        t.capacity,
+	}
 }
 
 // add adds a server to the totals if sign is 1, and subtracts it if sign is -1.
@@ -451,7 +500,9 @@ func (t *totals) add(f *fleetFacts, e *entry, sign int) {
 	if sign < 0 {
 		apply = module.Capacity.Minus
 	}
-	c.Total, c.Reserved, c.Allocated = apply(c.Total, f.Nodes[e.NodeID].Capacity), apply(c.Reserved, e.reservoir), apply(c.Allocated, allocated)
+	c.Total = apply(c.Total, f.Nodes[e.NodeID].Capacity)
+	c.Reserved = apply(c.Reserved, e.reservoir)
+	c.Allocated = apply(c.Allocated, allocated)
 }
 
 // requests returns the capacity that a placement of the target blueprint occupies.

@@ -21,31 +21,39 @@ func (e *entry) setSoftware(s *api.SoftwareSummary) {
 	}
 }
 
-// checkSoftware returns at most one item of each kind, because an advisory or a dead mirror concerns many nodes at once.
+// checkSoftware returns the items about the nodes' package updates. There is at most one item of each kind, which
+// covers all its nodes, because a security advisory or a dead mirror affects many nodes at once.
 func (s *Snapshot) checkSoftware() (l itemList) {
-	var pending, unknown, unmarked, automatic, reboots []*entry
+	var (
+		pending   []*entry // have security updates to install
+		unknown   []*entry // cannot find out whether there are new updates
+		unmarked  []*entry // have no package source that marks security updates
+		automatic []*entry // install updates by themselves, although maintenance windows are set
+		reboots   []*entry // need a reboot, and are not being rebooted
+	)
 	for _, e := range s.entries() {
-		w := e.software
-		if w == nil {
+		software := e.software
+		if software == nil {
 			continue
 		}
-		if w.SecurityUpdates > 0 {
+		if software.SecurityUpdates > 0 {
 			pending = append(pending, e)
 		}
-		if w.AutomaticUpdates != "" && len(s.facts.Budget.Windows) > 0 {
+		if software.AutomaticUpdates != "" && len(s.facts.Budget.Windows) > 0 {
 			automatic = append(automatic, e)
 		}
-		if w.NeedsReboot() && !s.facts.turns[e.NodeID].InFlight() {
+		if software.NeedsReboot() && !s.facts.turns[e.NodeID].InFlight() {
 			reboots = append(reboots, e)
 		}
 		switch {
-		case !e.Connected: // it has an item of its own
-		case w.IsStale(s.AsOf()), !w.UpdatesChecked && !w.RefreshedAt.IsZero():
+		case !e.Connected: // a disconnected node has an item of its own
+		case software.IsStale(s.AsOf()), !software.UpdatesChecked && !software.RefreshedAt.IsZero():
 			unknown = append(unknown, e)
-		case w.UpdatesChecked && !w.SecuritySource && w.RefreshError == "":
+		case software.UpdatesChecked && !software.SecuritySource && software.RefreshError == "":
 			unmarked = append(unmarked, e)
 		}
 	}
+
 	add := func(kind api.AttentionKind, nodes []*entry, selector, message string) {
 		if len(nodes) == 0 {
 			return
@@ -62,11 +70,13 @@ func (s *Snapshot) checkSoftware() (l itemList) {
 	}
 	add(api.AttentionSecurityUpdates, pending, "security_updates=yes", "security updates are pending"+describeBlocked(pending))
 	if len(unknown) > 0 {
-		w := unknown[0].software
-		cause := cmp.Or(w.RefreshError, strings.Join(w.Unchecked, "; "), "the package lists are stale; check the node's clock and free space")
+		software := unknown[0].software
+		cause := cmp.Or(software.RefreshError, strings.Join(software.Unchecked, "; "),
+			"the package lists are stale; check the node's clock and free space")
 		add(api.AttentionUpdatesUnknown, unknown, "", "new updates are not found; on "+unknown[0].Name+": "+cause)
 	}
-	add(api.AttentionNoSecuritySource, unmarked, "security_updates=unknown", "no package source marks security updates; add the distribution's security archive")
+	add(api.AttentionNoSecuritySource, unmarked, "security_updates=unknown",
+		"no package source marks security updates; add the distribution's security archive")
 	if len(automatic) > 0 {
 		add(api.AttentionAutomaticUpdates, automatic, "", describeAutomatic(automatic))
 	}
@@ -93,7 +103,8 @@ func describeBlocked(nodes []*entry) string {
 	return ", and some are blocked on " + api.ListSome(names) + ": " + display.UpdateBlocks(causes...)
 }
 
-// describeAutomatic warns of the nodes that run the same updater as the first.
+// describeAutomatic returns the warning about nodes that install updates by themselves. It covers only the nodes
+// that run the same updater as the first node.
 func describeAutomatic(nodes []*entry) string {
 	updater := nodes[0].software.AutomaticUpdates
 	var names []string
@@ -137,24 +148,27 @@ func (s *Snapshot) checkImages() (l itemList) {
 			continue
 		}
 		l.add(api.AttentionImageOutdated, newSubject("image "+display.ImageName(image), api.RefImage, image.Digest),
-			fmt.Sprintf("has %s, and is used for %s; %s", api.Count(len(updates), "outdated package"), strings.Join(uses, " and "), f.imageRemedy(image)),
+			fmt.Sprintf("has %s, and is used for %s; %s", api.Count(len(updates), "outdated package"),
+				strings.Join(uses, " and "), f.imageRemedy(image)),
 			"image show "+display.ImageArgument(image))
 	}
 	return l
 }
 
-// imageRemedy names a current image that was built in the same way as an outdated one, or else the rebuild.
+// imageRemedy says what to do about an outdated image: change to an up-to-date image that was built with the same
+// settings, or else rebuild it.
 func (f *Fleet) imageRemedy(outdated api.Image) string {
 	for _, image := range f.Images {
 		u := f.ImageUpdates[image.Digest]
-		if !image.Replaced && len(u.Updates) == 0 && u.Unchecked == "" && fmt.Sprint(image.Build) == fmt.Sprint(outdated.Build) {
+		isUpToDate := !image.Replaced && len(u.Updates) == 0 && u.Unchecked == ""
+		if isUpToDate && fmt.Sprint(image.Build) == fmt.Sprint(outdated.Build) {
 			return "change to its rebuilt version, " + image.Name
 		}
 	}
 	return "rebuild it"
 }
 
-// ImageUpdates returns the outdated packages of the image with a digest.
+// ImageUpdates returns the outdated packages of the image with the given digest.
 func (s *Snapshot) ImageUpdates(digest string) api.ImageUpdates {
 	if u, found := s.facts.ImageUpdates[digest]; found {
 		return u
@@ -162,7 +176,8 @@ func (s *Snapshot) ImageUpdates(digest string) api.ImageUpdates {
 	return api.ImageUpdates{Unchecked: "it has just been added"}
 }
 
-// SoftwareCounts counts the nodes in the fleet. The maps are by the values of their selector's keys.
+// SoftwareCounts counts the nodes in the fleet by the state of their software. The maps' keys are "yes", "no" and
+// "unknown". Stale counts the nodes whose package lists are out of date.
 type SoftwareCounts struct {
 	SecurityUpdates, RebootNeeded map[string]int
 	Stale                         int
@@ -172,10 +187,10 @@ type SoftwareCounts struct {
 func (s *Snapshot) CountSoftware() SoftwareCounts {
 	c := SoftwareCounts{SecurityUpdates: map[string]int{}, RebootNeeded: map[string]int{}}
 	for _, e := range s.entries() {
-		if w := e.software; w != nil {
-			c.SecurityUpdates[w.Property("security_updates")]++
-			c.RebootNeeded[w.Property("reboot_needed")]++
-			if w.IsStale(s.AsOf()) {
+		if software := e.software; software != nil {
+			c.SecurityUpdates[software.Property("security_updates")]++
+			c.RebootNeeded[software.Property("reboot_needed")]++
+			if software.IsStale(s.AsOf()) {
 				c.Stale++
 			}
 		}

@@ -11,12 +11,18 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// findTurns returns the step of each node that a rollout of reboots or patches has yet to finish with.
+// findTurns returns, by node ID, the step of each node that an active reboot or patch rollout has not finished with.
 func (f *Fleet) findTurns() map[string]api.RebootStep {
 	turns := map[string]api.RebootStep{}
-	for i := 0; f.Target != nil && i < len(f.Target.Rollouts); i++ {
+	if f.Target == nil {
+		return turns
+	}
+	for i := range f.Target.Rollouts {
 		r := &f.Target.Rollouts[i]
-		for k := 0; !r.State.Ended() && k < len(r.Nodes); k++ {
+		if r.State.Ended() {
+			continue
+		}
+		for k := range r.Nodes {
 			if n := &r.Nodes[k]; !n.Step.Finished() {
 				turns[n.ID] = n.Step
 			}
@@ -25,8 +31,9 @@ func (f *Fleet) findTurns() map[string]api.RebootStep {
 	return turns
 }
 
-// turnOf returns the step of a wait's node if a rollout may have reported the wait, and otherwise "".
-// A rollout can wait days for a maintenance window, so it must not hide what else waits.
+// turnOf returns the rollout step of the node that a wait is about, if the wait may belong to a reboot rollout, and
+// otherwise "". A wait about a module or a disk never does. It must not be hidden behind the rollout, which can
+// wait for days for a maintenance window.
 func (f *fleetFacts) turnOf(line api.PlanLine) api.RebootStep {
 	if line.Module != "" || line.Disk != "" {
 		return ""
@@ -34,10 +41,11 @@ func (f *fleetFacts) turnOf(line api.PlanLine) api.RebootStep {
 	return f.turns[line.Node]
 }
 
-// longWaits returns the first long wait of each node and of each request, and under "" those that concern
-// no node. It leaves out what a rollout, a hand-over or the deadline of a placement's phase reports.
-func (f *fleetFacts) longWaits() map[string][]api.PlanLine {
-	rollouts := map[string]bool{} // by module
+// findLongWaits returns, by node ID, the planner's waits that have lasted for work.LongWait and that nothing else
+// reports. A node gets only its first wait for each of an operator's requests, and its first wait that belongs to
+// no request. The waits that concern no node are under the key "".
+func (f *fleetFacts) findLongWaits() map[string][]api.PlanLine {
+	rollouts := map[string]bool{} // the modules that have an active rollout
 	for _, r := range f.Rollouts {
 		rollouts[r.Module] = r.Module != ""
 	}
@@ -46,12 +54,18 @@ func (f *fleetFacts) longWaits() map[string][]api.PlanLine {
 		health := f.Health.Placements[line.Placement]
 		isTimed := func(p api.BlueprintPlacement) bool { return p.ID == line.Placement && p.Progress != nil }
 		isSameRequest := func(other api.PlanLine) bool { return f.requestExit(other) == f.requestExit(line) }
+		isNote := i >= len(f.Waits)
 		switch {
-		case line.Since.IsZero() || f.AsOf.Sub(line.Since) < work.LongWait || line.Attention != "" || rollouts[line.Module]:
-		case f.turnOf(line) != "":
-		case i >= len(f.Waits) && health.Health != api.HealthStarting && health.Health != api.HealthUnknown: // only that note is a wait
+		case line.Since.IsZero(), f.AsOf.Sub(line.Since) < work.LongWait:
+		// The wait is not long yet.
+		case line.Attention != "", rollouts[line.Module], f.turnOf(line) != "":
+		// The wait has an item of its own, or a rollout reports it.
+		case isNote && health.Health != api.HealthStarting && health.Health != api.HealthUnknown:
+		// A note counts as a wait only if its placement is starting or of unknown health.
 		case health.HandOver != "" || slices.ContainsFunc(f.placements[line.Node], isTimed):
-		case f.awaitsRelease[line.Node] && line.Placement == "": // the node waits for that release
+		// A hand-over, or the deadline of the placement's phase, reports the wait.
+		case f.awaitsRelease[line.Node] && line.Placement == "":
+			// The node waits for an operator to give up data, which has an item of its own.
 		case line.Node == "" || !slices.ContainsFunc(all[line.Node], isSameRequest):
 			all[line.Node] = append(all[line.Node], line)
 		}
@@ -59,7 +73,7 @@ func (f *fleetFacts) longWaits() map[string][]api.PlanLine {
 	return all
 }
 
-// findPlacement returns the placement that a line is about, or a zero one.
+// findPlacement returns the placement that a line of the plan's report is about, or an empty placement.
 func (f *Fleet) findPlacement(line api.PlanLine) *api.BlueprintPlacement {
 	if n := blueprint.FindNode(f.Target, line.Node); n != nil {
 		for i := range n.Placements {
@@ -71,7 +85,8 @@ func (f *Fleet) findPlacement(line api.PlanLine) *api.BlueprintPlacement {
 	return new(api.BlueprintPlacement)
 }
 
-// requestExit returns the exit of a wait that belongs to an operator's request for a disk or a placement.
+// requestExit returns the command that ends a wait, if the wait belongs to an operator's request for a disk or a
+// placement. Otherwise it returns the zero Exit.
 func (f *Fleet) requestExit(line api.PlanLine) work.Exit {
 	disks := f.Nodes[line.Node].Disks
 	for i := range disks {
@@ -88,7 +103,7 @@ func (f *Fleet) awaitsPlacement(line api.PlanLine) bool {
 	return desired && line.Placement == ""
 }
 
-// moduleExit returns the exit of a module's wait, and is zero for any other.
+// moduleExit returns the command that ends a wait about a module, or the zero Exit if the wait names no module.
 func (f *Fleet) moduleExit(line api.PlanLine) work.Exit {
 	switch {
 	case line.Module == "":
@@ -99,20 +114,23 @@ func (f *Fleet) moduleExit(line api.PlanLine) work.Exit {
 	return work.VersionExit(line.Module)
 }
 
-// fleetExit returns the exit of a wait that concerns no node. It is never zero.
+// fleetExit returns the command for a wait that concerns no node. The result is never zero.
 func (f *Fleet) fleetExit(line api.PlanLine) work.Exit {
-	collectsDNSChanges := work.Exit{Purpose: "that ends by itself; to follow it", Command: "rollout plan"}
-	return cmp.Or(f.moduleExit(line), collectsDNSChanges)
+	// A wait that names neither a node nor a module is the planner's batching of DNS changes.
+	endsByItself := work.Exit{Purpose: "that ends by itself; to follow it", Command: "rollout plan"}
+	return cmp.Or(f.moduleExit(line), endsByItself)
 }
 
-// hasPlacements is isPlaced, but also counts the placements that are stopped.
+// hasPlacements reports whether a module has a placement that has not ended. Unlike isPlaced, it also counts
+// placements that are stopped or have not started yet.
 func (f *Fleet) hasPlacements(module string) bool {
 	return f.Target != nil && slices.ContainsFunc(f.Target.Nodes, func(n api.BlueprintNode) bool {
 		return slices.ContainsFunc(n.Placements, func(p api.BlueprintPlacement) bool { return p.Module == module && !p.HasEnded() })
 	})
 }
 
-// nodeExit returns the exit of a wait on node n that belongs to no request. It is never zero.
+// nodeExit returns the command that ends a wait on node n, for a wait that belongs to no request for a disk or a
+// placement. name selects the node in the command. The result is never zero.
 func (f *Fleet) nodeExit(line api.PlanLine, n *api.Node, name string) work.Exit {
 	if f.awaitsPlacement(line) && n.Policy == api.PolicyNoProvision {
 		return work.CordonExit(name)
@@ -120,29 +138,33 @@ func (f *Fleet) nodeExit(line api.PlanLine, n *api.Node, name string) work.Exit 
 	return cmp.Or(f.moduleExit(line), work.NodeExit(n, name), work.NewNodeExit(name))
 }
 
-// addLongWait lists a wait that has passed its deadline. Whatever it waits for goes on waiting.
+// addLongWait adds an item for a wait that has lasted too long, with the command that ends it. The item only
+// informs the operator, and the wait continues.
 func (f *Fleet) addLongWait(l *itemList, about subject, line api.PlanLine, exit work.Exit) {
 	command := "rollout plan"
 	if line.Node != "" {
 		command = "machine explain " + line.Node
 	}
-	l.add(api.AttentionPlanWaiting, about, "has been waiting since "+line.Since.UTC().Format(time.DateTime)+" UTC: "+line.Text+exit.Suffix(), command)
+	l.add(api.AttentionPlanWaiting, about,
+		"has been waiting since "+line.Since.UTC().Format(time.DateTime)+" UTC: "+line.Text+exit.Suffix(), command)
 }
 
-// explainingKinds lists the items about a node that are the likely cause of its other waits.
+// explainingKinds lists the kinds of items that, if a node has one, are the likely cause of the node's waits.
 var explainingKinds = []api.AttentionKind{
 	api.AttentionNodeDisconnected, api.AttentionApplyFailed, api.AttentionDeliveryFailed, api.AttentionPlacementUnhealthy,
 	api.AttentionSetupFailed, api.AttentionQuorumWaiting, api.AttentionDiskMissing, api.AttentionDiskFailing,
 }
 
-// checkWaits lists what a node has been waiting for, each with the command that ends the wait.
+// checkWaits adds items for a node's drain, its long waits and its overdue commands, each with the command that ends
+// the wait. l must already hold the node's other items.
 func (f *fleetFacts) checkWaits(l *itemList, n *api.Node, v *api.MachineView) {
 	name := argumentOr(v, n.Hostname, n.ID)
 	node := newSubject("node "+name, api.RefNode, n.ID)
 	explained := slices.ContainsFunc(*l, func(i api.AttentionItem) bool { return slices.Contains(explainingKinds, i.Kind) })
 	draining := f.checkDrain(l, n, node, name)
+	// The waits of operators' requests are always shown. Other waits are shown only if nothing explains them.
 	hidesOthers := explained || draining || n.State == api.NodeQuiesced
-	for _, line := range f.long[n.ID] {
+	for _, line := range f.longWaits[n.ID] {
 		if exit := f.requestExit(line); exit != (work.Exit{}) {
 			f.addLongWait(l, f.subjectOf(line), line, exit)
 		} else if !hidesOthers {
@@ -152,6 +174,7 @@ func (f *fleetFacts) checkWaits(l *itemList, n *api.Node, v *api.MachineView) {
 	for _, c := range f.OverdueCommands[n.ID] {
 		_, awaitsRollout := f.turns[n.ID]
 		awaitsRollout = awaitsRollout && (c.Kind == api.CommandRebootDrained || c.Kind == api.CommandPatchDrained)
+		// The rollout, or the item for the node's removal, already reports such a command.
 		if awaitsRollout || draining && c.Kind == api.CommandRetire {
 			continue
 		}
@@ -160,15 +183,19 @@ func (f *fleetFacts) checkWaits(l *itemList, n *api.Node, v *api.MachineView) {
 	}
 }
 
-// checkDrain lists the wait of a node's drain or removal, and reports whether there is one.
+// checkDrain adds an item if a node's drain or removal is waiting for something, and reports whether it did.
 func (f *fleetFacts) checkDrain(l *itemList, n *api.Node, node subject, name string) bool {
 	draining := n.Policy == api.PolicyQuiesce && n.State != api.NodeQuiesced
 	removing := n.Policy == api.PolicyGracefulRemove && !f.awaitsRelease[n.ID]
 	if !draining && !removing {
 		return false
 	}
-	facts, line, exit := f.Nodes[n.ID], f.waits[n.ID], work.NodeExit(n, name)
-	if line.Text == "" && len(facts.Claims) > 0 { // the planner does not run without modules, nor report the claims on disks
+	facts := f.Nodes[n.ID]
+	line := f.waits[n.ID]
+	exit := work.NodeExit(n, name)
+	if line.Text == "" && len(facts.Claims) > 0 {
+		// A workload claim may be the cause although the plan does not say so. The planner does not run in a
+		// fleet without modules, and does not report the claims on disks.
 		line.Text = strings.Join(facts.Claims, ", ") + " still needs it"
 	}
 	if line.Text == "" {
@@ -183,7 +210,7 @@ func (f *fleetFacts) checkDrain(l *itemList, n *api.Node, node subject, name str
 	return true
 }
 
-// OverduePlacements returns the placements whose phase has outlasted its deadline, by name.
+// OverduePlacements returns the placements whose phase has outlasted its deadline, sorted by name.
 func (s *Snapshot) OverduePlacements() (all []*api.BlueprintPlacement) {
 	for _, placements := range s.facts.placements {
 		for i := range placements {

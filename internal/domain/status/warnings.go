@@ -7,12 +7,18 @@ import (
 	"muster.internal/api"
 )
 
-// AddWarnings adds the current warnings of the target's placements to h. reported holds the health
-// results by node ID, without those that are unknown by now; see api.WhyHealthIsUnknown.
+// AddWarnings adds to h the warnings that the target's placements report about their applications. Each placement
+// gets its warning codes, and h.Warnings gets one entry for each module and code. reported holds the health
+// results that are still current, by node ID. target may be nil.
 func AddWarnings(h *api.FleetHealth, target *api.Blueprint, reported map[string][]api.PlacementHealth) {
-	index := map[[2]string]int{}
-	for i := 0; target != nil && i < len(target.Nodes); i++ {
-		n := &target.Nodes[i]
+	type warningKey struct{ module, code string }
+	index := map[warningKey]int{} // into h.Warnings
+	var nodes []api.BlueprintNode
+	if target != nil {
+		nodes = target.Nodes
+	}
+	for i := range nodes {
+		n := &nodes[i]
 		for _, result := range reported[n.ID] {
 			if len(result.Warnings) == 0 {
 				continue
@@ -25,14 +31,19 @@ func AddWarnings(h *api.FleetHealth, target *api.Blueprint, reported map[string]
 			p := &n.Placements[at]
 			for _, w := range currentWarnings(result) {
 				status.Warnings = append(status.Warnings, w.Code)
-				k, found := index[[2]string{p.Module, w.Code}]
+				key := warningKey{p.Module, w.Code}
+				k, found := index[key]
 				if !found {
 					k = len(h.Warnings)
-					index[[2]string{p.Module, w.Code}], h.Warnings = k, append(h.Warnings, api.ModuleWarning{Module: p.Module})
+					index[key] = k
+					h.Warnings = append(h.Warnings, api.ModuleWarning{Module: p.Module})
 				}
-				all := &h.Warnings[k]
-				if all.Placements++; !found || cmp.Or(w.Compare(all.Warning), w.Since.Compare(all.Since)) < 0 {
-					all.Warning, all.Placement, all.Name = w, p.ID, p.Name
+				summary := &h.Warnings[k]
+				summary.Placements++
+				// The entry quotes the placement whose warning sorts first, and among equals the oldest.
+				if !found || cmp.Or(w.Compare(summary.Warning), w.Since.Compare(summary.Since)) < 0 {
+					summary.Warning = w
+					summary.Placement, summary.Name = p.ID, p.Name
 				}
 			}
 			h.Placements[p.ID] = status
@@ -41,8 +52,9 @@ func AddWarnings(h *api.FleetHealth, target *api.Blueprint, reported map[string]
 	slices.SortFunc(h.Warnings, func(a, b api.ModuleWarning) int { return cmp.Or(cmp.Compare(a.Module, b.Module), a.Compare(b.Warning)) })
 }
 
-// currentWarnings leaves out what a warnings command has reported before it failed or was restarted. That it
-// has not answered since is no news if the placement is unhealthy.
+// currentWarnings returns the warnings of a placement that still apply. If the module's warnings command has failed,
+// or has not answered since a restart, its earlier warnings are stale. They are then replaced by one warning that
+// says so, or by none if the placement is unhealthy, which already explains the missing answer.
 func currentWarnings(h api.PlacementHealth) []api.Warning {
 	failure := api.FindWarning(h.Warnings, api.WarningUnchecked)
 	if failure == nil && h.WarningsPending {
@@ -58,6 +70,7 @@ func currentWarnings(h api.PlacementHealth) []api.Warning {
 	return nil
 }
 
+// checkWarnings adds an item for each warning that a module reports about its application.
 func (f *Fleet) checkWarnings(l *itemList) {
 	for _, w := range f.Health.Warnings {
 		kind := api.AttentionModuleWarning
