@@ -34,13 +34,15 @@ SELECT r.server_uuid, b.state FROM registrations r JOIN burn_ins b ON b.server_u
 WHERE r.state = 'awaiting_setup'`)
 )
 
+// StartBurnIn starts a burn-in of an idle machine. If the machine already has an open burn-in of the
+// same duration, the request counts as a repetition and returns that burn-in.
 func (op Operations) StartBurnIn(ctx context.Context, uuid string, r api.BurnInRequest) (out api.BurnIn, err error) {
 	err = cmp.Or(api.CheckBurnInSeconds("duration_seconds", r.Seconds), op.History.CheckNotRecovering(ctx))
 	if err != nil {
 		return out, err
 	}
 	err = op.Write(ctx, "starting a burn-in", op.Now(), op.by, func(t *store.Tx) error {
-		m, b, err := find(t, uuid)
+		m, b, err := findMachineAndBurnIn(t, uuid)
 		if err != nil {
 			return err
 		}
@@ -49,11 +51,12 @@ func (op Operations) StartBurnIn(ctx context.Context, uuid string, r api.BurnInR
 			return err
 		}
 		seconds := cmp.Or(r.Seconds, policy.BurnInSeconds, int(api.DefaultBurnInDuration/time.Second))
-		switch {
-		case m.StoredState == api.AwaitingSetup && seconds < policy.BurnInSeconds:
+		if m.StoredState == api.AwaitingSetup && seconds < policy.BurnInSeconds {
 			return api.Invalid("duration_seconds", "the boot policy asks for a burn-in of %s; choose that or more",
 				display.ExactDuration(time.Duration(policy.BurnInSeconds)*time.Second))
-		case b == nil || !b.State.IsOpen() || b.Seconds != seconds: // anything but a repeated request
+		}
+		isRepeated := b != nil && b.State.IsOpen() && b.Seconds == seconds
+		if !isRepeated {
 			if b, err = start(t, m, seconds); err != nil {
 				return err
 			}
@@ -64,8 +67,9 @@ func (op Operations) StartBurnIn(ctx context.Context, uuid string, r api.BurnInR
 	return out, err
 }
 
-// find returns a registered machine, and its newest burn-in or nil.
-func find(from db.Querier, serverUUID string) (*store.Machine, *store.BurnIn, error) {
+// findMachineAndBurnIn returns a registered machine and its newest burn-in. The burn-in is nil if the
+// machine has had none.
+func findMachineAndBurnIn(from db.Querier, serverUUID string) (*store.Machine, *store.BurnIn, error) {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
 		return nil, nil, err
@@ -81,39 +85,44 @@ func find(from db.Querier, serverUUID string) (*store.Machine, *store.BurnIn, er
 	return m, b, err
 }
 
-// findExisting is like find, but fails if there is no burn-in.
-func findExisting(from db.Querier, serverUUID string) (*store.BurnIn, error) {
-	m, b, err := find(from, serverUUID)
-	if err == nil && b == nil {
-		err = api.Problemf(api.CodeNotFound, "machine %s has had no burn-in; run muster machine burn-in start %s",
+// findNewestBurnIn returns a registered machine's newest burn-in, or a not-found error.
+func findNewestBurnIn(from db.Querier, serverUUID string) (*store.BurnIn, error) {
+	m, b, err := findMachineAndBurnIn(from, serverUUID)
+	if err != nil {
+		return nil, err
+	}
+	if b == nil {
+		return nil, api.Problemf(api.CodeNotFound, "machine %s has had no burn-in; run muster machine burn-in start %s",
 			nameOf(m), m.UUID)
 	}
-	return b, err
+	return b, nil
 }
 
 func nameOf(m *store.Machine) string {
 	return cmp.Or(m.Registration.Hostname, m.Registration.Serial, m.UUID)
 }
 
-func refuse(m *store.Machine, format string, args ...any) error {
+// cannotStart returns the conflict that refuses a burn-in of m for the given reason.
+func cannotStart(m *store.Machine, format string, args ...any) error {
 	return api.Problemf(api.CodeConflict, "cannot start a burn-in of machine %s: %s",
 		nameOf(m), fmt.Sprintf(format, args...))
 }
 
-// checkIdle returns a conflict unless m is free for a burn-in. The store ends the burn-in when that changes.
+// checkIdle returns a conflict unless m is free for a burn-in: it must await setup and be connected, or
+// be a drained node. If the machine stops being idle later, the store ends the burn-in.
 func checkIdle(from db.Querier, m *store.Machine, now time.Time) error {
 	if err := store.CheckWork(from, m, work.BurnIn, "start a burn-in of machine "+nameOf(m)); err != nil {
 		return err
 	}
 	switch idle := store.IsIdle(m.State()); {
 	case !idle && m.StoredState == api.Approved && m.Node.Policy == api.PolicyQuiesce:
-		return refuse(m, "its node's drain has not finished; to see what it waits for, run muster machine explain %s", m.Node.Ref())
+		return cannotStart(m, "its node's drain has not finished; to see what it waits for, run muster machine explain %s", m.Node.Ref())
 	case !idle && m.StoredState == api.Approved:
-		return refuse(m, "its node is not drained; first run muster machine drain --wait %s", m.Node.Ref())
+		return cannotStart(m, "its node is not drained; first run muster machine drain --wait %s", m.Node.Ref())
 	case !idle:
-		return refuse(m, "its registration is %s, and it must await setup or be a drained node", m.StoredState)
+		return cannotStart(m, "its registration is %s, and it must await setup or be a drained node", m.StoredState)
 	case m.StoredState == api.AwaitingSetup && m.Registration.SessionID == "":
-		return refuse(m, "it is disconnected (%s); restart it", m.Registration.UnreachableReason())
+		return cannotStart(m, "it is disconnected (%s); restart it", m.Registration.UnreachableReason())
 	case m.StoredState == api.AwaitingSetup:
 		return nil
 	}
@@ -122,16 +131,19 @@ func checkIdle(from db.Querier, m *store.Machine, now time.Time) error {
 		return err
 	}
 	if off != "" {
-		return refuse(m, "%s", off)
+		return cannotStart(m, "%s", off)
 	}
-	if held, err := store.MayRunLostDeclaration(from, m.Node.ID); err != nil {
+	held, err := store.MayRunLostDeclaration(from, m.Node.ID)
+	if err != nil {
 		return err
-	} else if held {
-		return refuse(m, "it may run workloads that the database has lost; see muster admin recovery show")
+	}
+	if held {
+		return cannotStart(m, "it may run workloads that the database has lost; see muster admin recovery show")
 	}
 	return nil
 }
 
+// start saves and audits a pending burn-in of m, which replaces any earlier burn-in of the machine.
 func start(t *store.Tx, m *store.Machine, seconds int) (*store.BurnIn, error) {
 	if err := checkIdle(t, m, t.Now); err != nil {
 		return nil, err
@@ -155,27 +167,35 @@ func start(t *store.Tx, m *store.Machine, seconds int) (*store.BurnIn, error) {
 	return b, t.PutBurnIn(b)
 }
 
-// StartPolicyBurnIns starts the burn-in that the boot policy asks for on each waiting machine that has had
-// none, or has passed only a shorter one. It repeats no other, because a machine that crashes under load
-// would otherwise do so forever.
+// StartPolicyBurnIns starts the burn-in that the boot policy asks for on each machine that awaits setup
+// and has either had no burn-in or passed only a shorter one. It never repeats a burn-in that did not
+// pass, because a machine that crashes under load would otherwise be tested forever.
 func (s *Service) StartPolicyBurnIns(ctx context.Context, now time.Time) error {
 	var policy api.BootPolicy
 	untested, err := db.Load(ctx, s.Snapshot, "finding untested machines", func(r *db.ReadTx) (_ []string, err error) {
-		if policy, err = store.FindBootPolicy(r); err != nil || policy.BurnInSeconds == 0 {
+		if policy, err = store.FindBootPolicy(r); err != nil {
 			return nil, err
+		}
+		if policy.BurnInSeconds == 0 {
+			return nil, nil // the policy asks for no burn-in
 		}
 		return db.Select[string](r, untestedQuery, int64(policy.BurnInSeconds))
 	})
 	for _, uuid := range untested {
 		failure := s.Write(ctx, "starting a burn-in", now, api.SystemCaller, func(t *store.Tx) error {
-			m, b, err := find(t, uuid)
-			due := b == nil || b.State == api.BurnInPassed && b.Seconds < policy.BurnInSeconds
-			if err == nil && due && m.StoredState == api.AwaitingSetup {
-				_, err = start(t, m, policy.BurnInSeconds)
+			m, b, err := findMachineAndBurnIn(t, uuid)
+			if err != nil {
+				return err
 			}
+			due := b == nil || (b.State == api.BurnInPassed && b.Seconds < policy.BurnInSeconds)
+			if !due || m.StoredState != api.AwaitingSetup {
+				return nil
+			}
+			_, err = start(t, m, policy.BurnInSeconds)
 			return err
 		})
-		if !api.IsCode(failure, api.CodeConflict) && !api.IsCode(failure, api.CodeNotFound) { // the machine has just left
+		// These two errors mean that the machine is busy, or was disconnected or deleted after the query.
+		if !api.IsCode(failure, api.CodeConflict) && !api.IsCode(failure, api.CodeNotFound) {
 			err = errors.Join(err, failure)
 		}
 	}
@@ -184,11 +204,12 @@ func (s *Service) StartPolicyBurnIns(ctx context.Context, now time.Time) error {
 
 func (op Operations) CancelBurnIn(ctx context.Context, serverUUID string) (out api.BurnIn, err error) {
 	err = op.Write(ctx, "canceling a burn-in", op.Now(), op.by, func(t *store.Tx) error {
-		b, err := findExisting(t, serverUUID)
-		if err == nil {
-			err = t.EndBurnIn(b, lifecycle.CancelBurnIn, "canceled by "+op.by.String())
-			out = b.BurnIn
+		b, err := findNewestBurnIn(t, serverUUID)
+		if err != nil {
+			return err
 		}
+		err = t.EndBurnIn(b, lifecycle.CancelBurnIn, "canceled by "+op.by.String())
+		out = b.BurnIn
 		return err
 	})
 	return out, err
@@ -196,11 +217,12 @@ func (op Operations) CancelBurnIn(ctx context.Context, serverUUID string) (out a
 
 func (op Operations) BurnIn(ctx context.Context, serverUUID string) (out api.BurnIn, err error) {
 	err = op.Snapshot(ctx, "reading a burn-in", func(r *db.ReadTx) error {
-		b, err := findExisting(r, serverUUID)
-		if err == nil {
-			out = b.BurnIn
+		b, err := findNewestBurnIn(r, serverUUID)
+		if err != nil {
+			return err
 		}
-		return err
+		out = b.BurnIn
+		return nil
 	})
 	return out, err
 }
@@ -217,7 +239,7 @@ func (op Operations) BurnIns(ctx context.Context, f api.BurnInFilter) (api.Page[
 	})
 }
 
-// WaitingStates returns the states of the burn-ins of the machines that await setup, by their UUIDs.
+// WaitingStates returns the state of the newest burn-in of each machine that awaits setup, by server UUID.
 func (s *Service) WaitingStates(ctx context.Context) (map[string]api.BurnInState, error) {
 	return db.Load(ctx, s.Read, "reading burn-in states", func(r *db.ReadTx) (map[string]api.BurnInState, error) {
 		return db.Map[string, api.BurnInState](r, waitingStatesQuery)

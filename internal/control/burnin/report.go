@@ -13,13 +13,15 @@ import (
 )
 
 var (
-	// OverdueQuery selects the machines for Expire.
+	// OverdueQuery selects the machines whose burn-in has passed its deadline. Expire ends each burn-in.
 	OverdueQuery = db.Define("expiry/burn-ins", `SELECT server_uuid FROM burn_ins WHERE deadline <= $1 ORDER BY deadline`)
-	// The limit keeps the cost of a result the same in any fleet.
+	// peersQuery selects the passed burn-ins of other machines of the same model. Its limit keeps the
+	// cost of saving a result independent of the size of the fleet.
 	peersQuery = db.Define("burn-ins/peers", store.SelectBurnIns+`
 WHERE model = $1 AND state = 'passed' AND server_uuid <> $2 ORDER BY requested_at DESC LIMIT 50`)
 )
 
+// LinkBurnIn saves a report from the caller's agent about the burn-in of its node.
 func (op Operations) LinkBurnIn(ctx context.Context, r api.BurnInReport) error {
 	return op.Write(ctx, "saving the report of a burn-in", op.Now(), op.by, func(t *store.Tx) error {
 		b, err := store.FindOpenBurnIn(t, op.by.NodeID)
@@ -30,16 +32,24 @@ func (op Operations) LinkBurnIn(ctx context.Context, r api.BurnInReport) error {
 	})
 }
 
+// ReportBurnIn saves a report that a booter relays from a machine that awaits setup.
 func (op Operations) ReportBurnIn(ctx context.Context, serverUUID string, r api.BusBurnInReport) error {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
 		return err
 	}
 	return op.Write(ctx, "saving the report of a burn-in", op.Now(), op.by, func(t *store.Tx) error {
-		m, b, err := find(t, uuid)
-		// Anyone on the boot network can claim a node's UUID, so only its agent speaks for a node.
-		if err != nil || m.StoredState != api.AwaitingSetup || r.Session == "" || r.Session != m.Registration.SessionID {
+		m, b, err := findMachineAndBurnIn(t, uuid)
+		if err != nil {
 			return err
+		}
+		// Anyone on the boot network can claim a node's UUID, so a node's reports count only if they
+		// come from its agent.
+		if m.StoredState != api.AwaitingSetup {
+			return nil
+		}
+		if r.Session == "" || r.Session != m.Registration.SessionID {
+			return nil // the report is not from the machine's current boot bus session
 		}
 		if err := saveReport(t, b, r.Report); err != nil {
 			return err
@@ -48,7 +58,8 @@ func (op Operations) ReportBurnIn(ctx context.Context, serverUUID string, r api.
 	})
 }
 
-// saveReport ignores a report unless it is about b, and that is open. b may be nil.
+// saveReport applies a report to the burn-in b, and ends b if the report is the last. It ignores the
+// report if b is nil or has ended, or if the report is about another burn-in.
 func saveReport(t *store.Tx, b *store.BurnIn, r api.BurnInReport) error {
 	if b == nil || b.ID != r.ID || !b.State.IsOpen() {
 		return nil
@@ -56,24 +67,32 @@ func saveReport(t *store.Tx, b *store.BurnIn, r api.BurnInReport) error {
 	if err := store.ValidateLines("execution", r.Execution); err != nil {
 		return err
 	}
-	t.AllowOverAuditBudget() // a burn-in has one start and one end
-	if expired, err := expireIfOverdue(t, b); err != nil || expired {
+	t.AllowOverAuditBudget() // a burn-in adds audit entries only when it starts and when it ends
+	expired, err := expireIfOverdue(t, b)
+	if err != nil {
 		return err
 	}
-	first := b.State == api.BurnInPending
-	if first {
+	if expired {
+		return nil
+	}
+
+	isFirstReport := b.State == api.BurnInPending
+	if isFirstReport {
 		b.State, _ = lifecycle.ApplyBurnIn(b.State, lifecycle.StartBurnIn)
 		b.Execution = r.Execution
 		if err := t.AuditBurnIn(string(lifecycle.StartBurnIn), b); err != nil {
 			return err
 		}
 	}
-	if r.Execution != b.Execution && r.Execution != "" { // a booter's own report has none
+	// The execution ID changes when the tests start anew. It is empty if the booter wrote the report.
+	if r.Execution != b.Execution && r.Execution != "" {
 		return t.EndBurnIn(b, lifecycle.InterruptBurnIn, "the machine or its agent restarted during the tests")
 	}
+
 	var parts burnin.Parts
 	if r.Done {
-		registration, err := store.FindRegistration(t, b.ServerUUID) // deleting it ends the burn-in
+		// The registration exists, because deleting it would have ended the burn-in.
+		registration, err := store.FindRegistration(t, b.ServerUUID)
 		if err != nil {
 			return err
 		}
@@ -84,7 +103,7 @@ func saveReport(t *store.Tx, b *store.BurnIn, r api.BurnInReport) error {
 	}
 	end, problem := burnin.Observe(&b.BurnIn, r, parts.Disks, t.Now)
 	if end == "" {
-		t.LastSeenOnly = !first
+		t.LastSeenOnly = !isFirstReport
 		return t.PutBurnIn(b)
 	}
 	if err := t.EndBurnIn(b, end, problem); err != nil {
@@ -93,7 +112,8 @@ func saveReport(t *store.Tx, b *store.BurnIn, r api.BurnInReport) error {
 	return compareWithPeers(t, b)
 }
 
-// compareWithPeers judges the speeds of b, and of the machines that finished before they had enough peers.
+// compareWithPeers compares the speeds that b measured with those of other machines of the same model,
+// and saves the verdicts. It also judges earlier burn-ins that had too few peers when they finished.
 func compareWithPeers(t *store.Tx, b *store.BurnIn) error {
 	if b.Model == "" {
 		return nil
@@ -105,8 +125,9 @@ func compareWithPeers(t *store.Tx, b *store.BurnIn) error {
 	all = append(all, b)
 	var runs []*api.BurnIn
 	approved := map[*api.BurnIn]bool{}
-	for _, b := range all {
-		runs, approved[&b.BurnIn] = append(runs, &b.BurnIn), b.Approved
+	for _, run := range all {
+		runs = append(runs, &run.BurnIn)
+		approved[&run.BurnIn] = run.Approved
 	}
 	for _, changed := range burnin.Compare(runs, approved) {
 		if err := t.PutBurnInResult(all[slices.Index(runs, changed)]); err != nil {
@@ -116,11 +137,14 @@ func compareWithPeers(t *store.Tx, b *store.BurnIn) error {
 	return nil
 }
 
-// Expire ends a machine's burn-in if its deadline has passed.
+// Expire ends a machine's burn-in if its deadline has passed, and reports whether it did.
 func Expire(t *store.Tx, uuid string) (bool, error) {
 	b, err := store.FindBurnIn(t, uuid)
-	if err != nil || b == nil {
+	if err != nil {
 		return false, err
+	}
+	if b == nil {
+		return false, nil
 	}
 	return expireIfOverdue(t, b)
 }

@@ -1,4 +1,5 @@
-// Package burnin starts and follows the tests of machines under load, and compares their speeds.
+// Package burnin starts burn-ins, which test a machine's memory and disks under load. It records their
+// results, and compares the measured speeds among machines of the same model.
 package burnin
 
 import (
@@ -45,7 +46,8 @@ func (s *Service) collectBurnIns(ctx context.Context, scrape metrics.Scrape) {
 	counts, err := db.Load(ctx, s.Read, "counting burn-ins", func(r *db.ReadTx) (map[string]int, error) {
 		return db.Map[string, int](r, countQuery)
 	})
-	if err == nil { // muster_database_up reports a failure
-		metrics.AddCounts(scrape, burnInsGauge, counts, api.BurnInStates...)
+	if err != nil {
+		return // the metric muster_database_up reports a failure of the database
 	}
+	metrics.AddCounts(scrape, burnInsGauge, counts, api.BurnInStates...)
 }

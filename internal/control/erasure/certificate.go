@@ -12,14 +12,18 @@ import (
 )
 
 var erasuresOfMachineQuery = db.Define("erasures/of-machine", `
-SELECT e.document FROM nodes n JOIN erasures e ON e.node_id = n.node_id WHERE n.server_uuid = $1 ORDER BY e.created_at DESC, e.erasure_id DESC`)
+SELECT e.document FROM nodes n JOIN erasures e ON e.node_id = n.node_id
+WHERE n.server_uuid = $1
+ORDER BY e.created_at DESC, e.erasure_id DESC`)
 
-// ErasureCertificate signs the certificate of an erasure, or those of a machine, with the newest CA.
+// ErasureCertificate returns the certificate of the erasure with the given ID, signed by the newest CA.
+// If id is a server UUID instead, it returns the certificates of all erased disks of that machine.
 func (s *Service) ErasureCertificate(ctx context.Context, id string) (c api.ErasureCertificate, _ error) {
 	e, err := s.Erasure(ctx, id)
 	if api.IsCode(err, api.CodeNotFound) {
 		return s.machineCertificates(ctx, id)
-	} else if err != nil {
+	}
+	if err != nil {
 		return c, err
 	}
 	if e.State != api.ErasureErased {
@@ -31,6 +35,7 @@ func (s *Service) ErasureCertificate(ctx context.Context, id string) (c api.Eras
 	return api.ErasureCertificate{Document: string(signed), Erasures: []api.Erasure{e}}, err
 }
 
+// machineCertificates returns one document with a signed certificate for each erased disk of a machine.
 func (s *Service) machineCertificates(ctx context.Context, uuid string) (api.ErasureCertificate, error) {
 	c, err := db.Load(ctx, s.Snapshot, "reading a machine's erasures", func(r *db.ReadTx) (api.ErasureCertificate, error) {
 		return findErasedDisks(r, uuid)
@@ -54,12 +59,15 @@ func (s *Service) machineCertificates(ctx context.Context, uuid string) (api.Era
 	return c, nil
 }
 
-// findErasedDisks sorts a machine's disks by the outcome of their newest erasure. An earlier one says
-// nothing about the data that the newest was meant to destroy.
+// findErasedDisks divides a machine's disks into erased and uncertified ones. Only the newest erasure
+// of each disk counts, because the disk may have received new data after an earlier erasure.
 func findErasedDisks(from db.Querier, uuid string) (c api.ErasureCertificate, _ error) {
 	all, err := db.Collect(from, erasuresOfMachineQuery, []any{uuid}, db.Document[api.Erasure])
-	if err != nil || len(all) == 0 {
+	if err != nil {
 		return c, err
+	}
+	if len(all) == 0 {
+		return c, nil
 	}
 	seen := map[string]bool{}
 	for _, e := range all {
@@ -73,6 +81,8 @@ func findErasedDisks(from db.Querier, uuid string) (c api.ErasureCertificate, _ 
 		seen[e.Disk.PreciseIdentity()] = true
 	}
 	slices.SortFunc(c.Erasures, func(a, b api.Erasure) int { return cmp.Compare(a.Disk.Describe(), b.Disk.Describe()) })
+
+	// The disks that an erasure of the whole machine skipped are uncertified too.
 	whole, err := store.FindMachineErasure(from, all[0].NodeID)
 	if whole != nil {
 		for _, skipped := range whole.Skipped {
@@ -84,6 +94,7 @@ func findErasedDisks(from db.Querier, uuid string) (c api.ErasureCertificate, _ 
 	return c, err
 }
 
+// sign returns the signed certificate of e, whose state must be ErasureErased.
 func (s *Service) sign(e api.Erasure) ([]byte, error) {
 	ca := s.Authority.Newest()
 	signed, err := erasure.Sign(erasure.Certificate{

@@ -24,13 +24,18 @@ import (
 )
 
 var (
-	erasureList = db.DefineList(&db.List{Name: "erasures/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("erasure_id")}, Descending: true,
-		Select: `SELECT document FROM erasures`})
+	erasureList = db.DefineList(&db.List{
+		Name:       "erasures/list",
+		Key:        []db.Key{db.IntKey("created_at"), db.TextKey("erasure_id")},
+		Descending: true,
+		Select:     `SELECT document FROM erasures`,
+	})
 	countErasuresQuery   = db.Define("erasures/count", `SELECT state, COUNT(*) FROM erasures GROUP BY state`)
 	OverdueErasuresQuery = db.Define("expiry/erasures", `SELECT erasure_id FROM erasures WHERE deadline <= $1 ORDER BY deadline`)
 )
 
-// PlanErasure returns the attached disk of a node that name selects.
+// PlanErasure returns the plan for erasing one attached disk of a node, for a person to review. name is
+// the disk's ID, serial number, WWN or path.
 func (s *Service) PlanErasure(ctx context.Context, nodeID, name string) (p api.ErasurePlan, err error) {
 	err = s.Snapshot(ctx, "planning an erasure", func(r *db.ReadTx) error {
 		n, err := store.FindNodeByID(r, nodeID)
@@ -48,7 +53,8 @@ func planErasure(from db.Querier, n api.Node, name string) (p api.ErasurePlan, d
 	if err != nil {
 		return p, d, err
 	}
-	if i := slices.IndexFunc(attached, func(a disklayout.Attached) bool { return name != "" && a.Record.ID == name }); i >= 0 {
+	hasNameAsID := func(a disklayout.Attached) bool { return name != "" && a.Record.ID == name }
+	if i := slices.IndexFunc(attached, hasNameAsID); i >= 0 {
 		d = attached[i]
 	} else if d, err = hardware.FindAttachedDisk(n, attached, name); err != nil {
 		return p, d, err
@@ -57,6 +63,8 @@ func planErasure(from db.Querier, n api.Node, name string) (p api.ErasurePlan, d
 	return p, d, err
 }
 
+// planDiskErasure returns the plan for erasing d. The plan's digest covers the disk's contents and the
+// number of the attempt, so an approval can be used only once, and only for the disk as it was reviewed.
 func planDiskErasure(from db.Querier, n api.Node, d disklayout.Attached) (api.ErasurePlan, error) {
 	p := api.ErasurePlan{NodeID: n.ID, NodeName: cmp.Or(n.Hostname, n.Serial), Disk: d.Disk, DiskID: d.Record.ID}
 	if _, err := from.Get(hardware.ErasureAttemptQuery, []any{d.PreciseIdentity(), n.ID}, &p.Attempt); err != nil {
@@ -74,6 +82,8 @@ func erasurePlanDigest(values ...any) (string, error) {
 	return hex.EncodeToString(sum[:]), err
 }
 
+// EraseDisk approves the erasure of a disk. If the request also expunges the disk, it is refused when
+// that would lose the last copy of a module's data, unless r.AbandonData names the module.
 func (op Operations) EraseDisk(ctx context.Context, nodeID string, r api.EraseDiskRequest) (api.Erasure, error) {
 	if err := op.History.CheckNotRecovering(ctx); err != nil {
 		return api.Erasure{}, err
@@ -93,7 +103,9 @@ func (op Operations) EraseDisk(ctx context.Context, nodeID string, r api.EraseDi
 }
 
 // ApproveDiskErasure records a person's approval to erase a disk, and starts its removal if r asks for it.
-func (s *Service) ApproveDiskErasure(ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseDiskRequest) (e api.Erasure, err error) {
+func (s *Service) ApproveDiskErasure(
+	ctx context.Context, now time.Time, by api.Caller, nodeID string, r api.EraseDiskRequest,
+) (e api.Erasure, err error) {
 	if err := cmp.Or(by.Require(api.ActErase, "erase a disk"), validateErasure(r)); err != nil {
 		return e, err
 	}
@@ -113,25 +125,34 @@ func (s *Service) ApproveDiskErasure(ctx context.Context, now time.Time, by api.
 		if err := store.CheckWork(t, m, kind, "erase disk "+d.Disk.Name()+" of node "+m.Node.Title()); err != nil {
 			return err
 		}
-		if reason, err := approvalBlocker(t, m, d, r); err != nil {
+		reason, err := approvalBlocker(t, m, d, r)
+		if err != nil {
 			return err
-		} else if reason != "" {
+		}
+		if reason != "" {
 			return api.Problemf(api.CodeConflict, "cannot erase disk %s of node %s: %s", d.Disk.Name(), m.Node.Title(), reason)
 		}
 		if r.Plan != plan.Digest {
-			return api.Problemf(api.CodeConflict, "cannot erase disk %s of node %s: this is not the disk that was reviewed, or it has changed since; review it again", d.Disk.Name(), m.Node.Title())
+			return api.Problemf(api.CodeConflict,
+				"cannot erase disk %s of node %s: this is not the disk that was reviewed, or it has changed since; review it again",
+				d.Disk.Name(), m.Node.Title())
 		}
 		if want, name := plan.Confirmation(); r.Confirm != want {
 			return api.Invalid("confirm", "this is not the %s of the disk", name)
 		}
-		e = api.Erasure{State: api.ErasurePending, ErasurePlan: plan, ServerUUID: m.UUID, MachineSerial: m.Registration.Serial,
-			Method: r.Method, Reason: r.Reason, ApprovedBy: by.String(), ApprovedAt: t.Now.UTC()}
+
+		e = api.Erasure{
+			State: api.ErasurePending, ErasurePlan: plan, ServerUUID: m.UUID, MachineSerial: m.Registration.Serial,
+			Method: r.Method, Reason: r.Reason, ApprovedBy: by.String(), ApprovedAt: t.Now.UTC(),
+		}
+		// A disk that is in service has to be removed or expunged first, and the erasure waits for that.
 		if d.InService() {
 			e.State, e.Removal = api.ErasureWaiting, r.Removal
 			var confirm *api.ExpungeRequest
 			loss := lifecycle.GracefulRemove
 			if r.Removal == lifecycle.ExpungeDisk {
-				confirm, loss = &api.ExpungeRequest{Confirm: e.DiskID, Reason: r.Reason}, lifecycle.Expunge
+				confirm = &api.ExpungeRequest{Confirm: e.DiskID, Reason: r.Reason}
+				loss = lifecycle.Expunge
 			}
 			core.Assume(ctx, planner.WhatIf{Event: loss, Disks: []string{e.DiskID}})
 			if _, err := hardware.ApplyDiskEvent(t, e.DiskID, r.Removal, confirm); err != nil {
@@ -146,26 +167,37 @@ func (s *Service) ApproveDiskErasure(ctx context.Context, now time.Time, by api.
 	return e, err
 }
 
-func validateErasure(r api.EraseDiskRequest) (err error) {
+// validateErasure checks those of the optional fields of r that are set.
+func validateErasure(r api.EraseDiskRequest) error {
 	if r.Method != "" {
-		err = api.OneOf("method", r.Method, api.ErasureMethods)
+		if err := api.OneOf("method", r.Method, api.ErasureMethods); err != nil {
+			return err
+		}
 	}
 	if r.Removal != "" {
-		err = cmp.Or(err, api.OneOf("removal", r.Removal, []api.Event{lifecycle.RemoveDisk, lifecycle.ExpungeDisk}))
+		if err := api.OneOf("removal", r.Removal, []api.Event{lifecycle.RemoveDisk, lifecycle.ExpungeDisk}); err != nil {
+			return err
+		}
 	}
 	if r.Reason != "" {
-		err = cmp.Or(err, store.ValidateReason(r.Reason))
+		return store.ValidateReason(r.Reason)
 	}
-	return err
+	return nil
 }
 
 // approvalBlocker returns the reason why the erasure of d cannot be approved, or "".
 func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api.EraseDiskRequest) (string, error) {
 	removing := r.Removal != "" && d.InService()
-	if reason, err := erasureBlocker(t, m, d, removing); err != nil || reason != "" {
-		return reason, err
+	reason, err := erasureBlocker(t, m, d, removing)
+	if err != nil {
+		return "", err
 	}
-	if !removing { // a removal has its own gate
+	if reason != "" {
+		return reason, nil
+	}
+	// The node's own resources must not use the disk. If it is to be removed first, the removal has its
+	// own checks for that.
+	if !removing {
 		reason, err := t.DescribeOwnUse(m.Node.ID, d.Disk)
 		if err != nil {
 			return "", err
@@ -175,14 +207,18 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 		}
 	}
 	link, err := store.FindLink(t, m.Node.ID)
-	switch {
-	case err != nil:
+	if err != nil {
 		return "", err
-	case link == nil:
+	}
+	if link == nil {
 		return "the node's agent has never connected", nil
 	}
-	if open, err := store.FindOpenErasures(t, m.Node.ID); err != nil || len(open) >= api.MaxOpenErasures {
-		return fmt.Sprintf("the node already has %d erasures; wait until one has ended", len(open)), err
+	open, err := store.FindOpenErasures(t, m.Node.ID)
+	if err != nil {
+		return "", err
+	}
+	if len(open) >= api.MaxOpenErasures {
+		return fmt.Sprintf("the node already has %d erasures; wait until one has ended", len(open)), nil
 	}
 	erasing, err := hardware.DescribeErasures(t, d.Disk)
 	return erasing[d.PreciseIdentity()], err
@@ -192,16 +228,29 @@ func approvalBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, r api
 // and again whenever the agent starts or resumes. If removing is set, d may still be in service.
 func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removing bool) (string, error) {
 	if m.CheckNodeActive() != nil {
-		return "the node has left the fleet, so no agent can erase it; to erase all disks of its machine, run muster machine erase " + m.Node.ID, nil
+		return "the node has left the fleet, so no agent can erase it; " +
+			"to erase all disks of its machine, run muster machine erase " + m.Node.ID, nil
 	}
-	if o, err := power.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
-		return sharedIsNeverErased, err
+	ownership, err := power.FindOwnership(t, m.UUID)
+	if err != nil {
+		return "", err
 	}
-	if o, err := store.FindCommand(t, m.Node.ID, api.CommandRetire); err != nil || o != nil && o.DeliveredAt != nil {
-		return "the node's agent is retiring", err
+	if ownership != api.FleetOwned {
+		return reasonShared, nil
 	}
-	if reason, err := diskBlocker(t, m, d); err != nil || reason != "" {
-		return reason, err
+	retire, err := store.FindCommand(t, m.Node.ID, api.CommandRetire)
+	if err != nil {
+		return "", err
+	}
+	if retire != nil && retire.DeliveredAt != nil {
+		return "the node's agent is retiring", nil
+	}
+	reason, err := diskBlocker(t, m, d)
+	if err != nil {
+		return "", err
+	}
+	if reason != "" {
+		return reason, nil
 	}
 	switch {
 	case removing:
@@ -209,16 +258,21 @@ func erasureBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached, removi
 	case d.InService() && d.Record.Policy == api.DiskPolicyInService:
 		return "it is in service; to remove it and then erase it, use muster disk remove --erase", nil
 	case d.InService():
-		return "the agent has not confirmed that it stopped using the disk; wait until it is decommissioned, or repeat its removal with --erase", nil
+		return "the agent has not confirmed that it stopped using the disk; " +
+			"wait until it is decommissioned, or repeat its removal with --erase", nil
 	}
 	pool, _, err := hardware.FindPool(t, m.Node.ID)
+	if err != nil {
+		return "", err
+	}
 	if pool != nil && slices.ContainsFunc(d.Identities(), pool.Uses) {
 		return "the node's pool uses it; the pool is erased only with the whole machine, by muster machine remove --erase", nil
 	}
-	return "", err
+	return "", nil
 }
 
-const sharedIsNeverErased = "the machine is shared, and muster never erases a shared machine; if the fleet owns it, mark it with muster machine set MACHINE --ownership fleet"
+const reasonShared = "the machine is shared, and muster never erases a shared machine; " +
+	"if the fleet owns it, mark it with muster machine set MACHINE --ownership fleet"
 
 // diskBlocker returns the reason why erasing d in m could destroy another disk or another node's data, or "".
 func diskBlocker(from store.BatchQuerier, m *store.Machine, d disklayout.Attached) (string, error) {
@@ -226,13 +280,17 @@ func diskBlocker(from store.BatchQuerier, m *store.Machine, d disklayout.Attache
 		return cmp.Or(d.Problem, "it cannot be identified reliably: it has no WWN or serial number"), nil
 	}
 	fleet, err := store.FindDisksInService(from, d.Disk)
-	if k, found := fleet.Elsewhere(d.Disk, m.Node.ID); found || err != nil {
-		return store.DescribeMisplaced(k), err
+	if err != nil {
+		return "", err
+	}
+	if record, found := fleet.Elsewhere(d.Disk, m.Node.ID); found {
+		return store.DescribeMisplaced(record), nil
 	}
 	return "", nil
 }
 
-// CancelErasure ends an erasure that has not started, or with r.Force a running one.
+// CancelErasure ends an erasure that has not started. With r.Force it also abandons a running erasure.
+// If the disk is being erased with its whole machine, the erasures of the other disks end too.
 func (op Operations) CancelErasure(ctx context.Context, id string, r api.CancelErasureRequest) (e api.Erasure, err error) {
 	err = op.Write(ctx, "canceling an erasure", op.Now(), op.by, func(t *store.Tx) error {
 		if e, err = store.FindErasure(t, id); err != nil {
@@ -240,9 +298,10 @@ func (op Operations) CancelErasure(ctx context.Context, id string, r api.CancelE
 		}
 		switch {
 		case e.WholeMachine && !e.State.Ended():
-			if err = cancelMachineErasure(t, e, r.Force); err == nil {
-				e, err = store.FindErasure(t, id)
+			if err := cancelMachineErasure(t, e, r.Force); err != nil {
+				return err
 			}
+			e, err = store.FindErasure(t, id)
 			return err
 		case e.State != api.ErasureRunning:
 			return t.TransitionErasure(&e, lifecycle.CancelErasure, "canceled by "+op.by.String())
@@ -255,7 +314,8 @@ func (op Operations) CancelErasure(ctx context.Context, id string, r api.CancelE
 }
 
 func alreadyStarted(e api.Erasure) error {
-	p := api.Problemf(api.CodeConflict, "cannot cancel erasure %s: it has started, so the data cannot be saved; to abandon it and leave the disk partly erased, use --force", e.ID)
+	p := api.Problemf(api.CodeConflict, "cannot cancel erasure %s: it has started, so the data cannot be saved; "+
+		"to abandon it and leave the disk partly erased, use --force", e.ID)
 	p.State = string(e.State)
 	return p
 }

@@ -13,11 +13,13 @@ import (
 	"muster.internal/internal/domain/work"
 )
 
-// maxErasureReportSize limits progress and results, which are stored forever and returned in lists.
+// maxErasureReportSize limits the JSON encoding of a report, in bytes. The progress or result in a
+// report is stored forever and returned in lists.
 const maxErasureReportSize = 64 << 10
 
-// LinkErasure handles a report from the caller's agent. A report that is false or comes out
-// of order fails the erasure instead of being rejected, so that the agent does not repeat it.
+// LinkErasure handles a report from the caller's agent. An invalid or out-of-order report is not
+// rejected, because the agent would send it again; it fails the erasure instead. In recovery mode,
+// a request to start is refused.
 func (op Operations) LinkErasure(ctx context.Context, r api.ErasureReport) (receipt api.ErasureReceipt, err error) {
 	if err := op.History.CheckNotRecovering(ctx); err != nil && r.Start != nil {
 		return api.ErasureReceipt{}, err
@@ -29,21 +31,32 @@ func (op Operations) LinkErasure(ctx context.Context, r api.ErasureReport) (rece
 	return receipt, err
 }
 
-// saveErasureReport ignores a report on the wrong kind of erasure: an agent's credential covers
-// only single disks, and an erasure key only its whole machine.
+// saveErasureReport applies a report to its erasure, and returns whether the sender may proceed.
+// wholeMachine is false for a report from a node's agent, which may report only on single disks. It is
+// true for a report from a machine that has booted to erase all its disks. The report is ignored if the
+// erasure is of the other kind, belongs to another node, or is neither pending nor running.
 func saveErasureReport(t *store.Tx, r api.ErasureReport, wholeMachine bool) (receipt api.ErasureReceipt, _ error) {
 	t.AllowOverAuditBudget() // an admin approved the erasure, so its reports must not be refused
 	e, err := store.FindErasure(t, r.ID)
 	if err != nil && !api.IsCode(err, api.CodeNotFound) {
 		return receipt, err
 	}
-	if e.NodeID != t.Caller.NodeID || e.WholeMachine != wholeMachine || e.State != api.ErasurePending && e.State != api.ErasureRunning {
+	if e.NodeID != t.Caller.NodeID || e.WholeMachine != wholeMachine {
 		return receipt, nil
 	}
-	if expired, err := expireIfOverdue(t, &e); err != nil || expired {
+	if e.State != api.ErasurePending && e.State != api.ErasureRunning {
+		return receipt, nil
+	}
+	expired, err := expireIfOverdue(t, &e)
+	if err != nil {
 		return receipt, err
 	}
-	if r.Result != nil { // the machine does not know of its earlier boots, so add them
+	if expired {
+		return receipt, nil
+	}
+	// A machine that erases from memory forgets its earlier boots, so they are added to the number of
+	// times that its result says the erasure was resumed.
+	if r.Result != nil {
 		result := *r.Result
 		result.Resumed += e.Restarts
 		r.Result = &result
@@ -52,45 +65,61 @@ func saveErasureReport(t *store.Tx, r api.ErasureReport, wholeMachine bool) (rec
 	return api.ErasureReceipt{Proceed: e.State == api.ErasureRunning}, err
 }
 
+// applyErasureReport advances e according to r, which is a refusal, a request to start, a progress
+// report or a result.
 func applyErasureReport(t *store.Tx, e *api.Erasure, r api.ErasureReport) error {
 	fail := func(format string, args ...any) error {
 		return t.TransitionErasure(e, lifecycle.FailErasure, fmt.Sprintf("%.1000s", fmt.Sprintf(format, args...)))
 	}
-	encoded, encodeErr := json.Marshal(r) // such as a time whose zone is 24 hours ahead
 	switch {
 	case r.Refusal != "":
 		return fail("the agent refused: %s", r.Refusal)
 	case r.Start != nil:
-		if reason, err := startBlocker(t, *e, *r.Start); err != nil {
+		reason, err := startBlocker(t, *e, *r.Start)
+		if err != nil {
 			return err
-		} else if reason != "" {
+		}
+		if reason != "" {
 			return fail("the disk may no longer be erased: %s", reason)
 		}
 		return startErasure(t, e)
 	case e.State != api.ErasureRunning:
 		return fail("the agent reported on an erasure that it had no permission to start")
-	case encodeErr != nil || len(encoded) > maxErasureReportSize:
+	case !isStorable(r):
 		return fail("the agent's report is malformed or larger than %d KiB", maxErasureReportSize>>10)
 	case r.Result == nil:
-		t.LastSeenOnly, e.Progress = true, r.Progress
+		t.LastSeenOnly = true
+		e.Progress = r.Progress
 		return t.PutErasure(e, e.State)
 	case r.Result.Failure != nil:
-		f, data := r.Result.Failure, "the disk was not touched"
-		if f.Modified || e.Restarts > 0 {
-			data = "the disk may be partly erased"
+		failure := r.Result.Failure
+		diskState := "the disk was not touched"
+		if failure.Modified || e.Restarts > 0 {
+			diskState = "the disk may be partly erased"
 		}
 		e.Result = r.Result
-		return fail("%.600s; %s; %s", f.Message, data, f.NextStep)
+		return fail("%.600s; %s; %s", failure.Message, diskState, failure.NextStep)
 	}
 	if err := erasure.CheckResult(e.Request(), *r.Result); err != nil {
 		return fail("the agent's result is not valid: %v", err)
 	}
-	// A disk matches by its WWN or its serial number, so the agent could choose the other one.
+	// The check passes if either the WWN or the serial number matches, so the agent could have invented
+	// the other identifier. The certificate therefore names the disk as it was approved, and takes only
+	// its paths and contents from the agent.
+	reported := r.Result.Disk
 	result := *r.Result
 	result.Disk = e.Disk
-	result.Disk.Path, result.Disk.Paths, result.Disk.Contents = r.Result.Disk.Path, r.Result.Disk.Paths, r.Result.Disk.Contents
+	result.Disk.Path, result.Disk.Paths = reported.Path, reported.Paths
+	result.Disk.Contents = reported.Contents
 	e.Result = &result
 	return t.TransitionErasure(e, lifecycle.CompleteErasure, "")
+}
+
+// isStorable reports whether r can be encoded as JSON within maxErasureReportSize. A report that was
+// decoded can still fail to encode, for example if it has a time whose zone is 24 hours ahead.
+func isStorable(r api.ErasureReport) bool {
+	encoded, err := json.Marshal(r)
+	return err == nil && len(encoded) <= maxErasureReportSize
 }
 
 func startErasure(t *store.Tx, e *api.Erasure) error {
@@ -104,17 +133,23 @@ func startErasure(t *store.Tx, e *api.Erasure) error {
 	return t.TransitionErasure(e, lifecycle.StartErasure, "")
 }
 
-// startBlocker returns the reason why an agent that sees the disk as found must not start or
-// resume e, or "".
+// startBlocker returns the reason why the erasure e must not start or resume, or "". found is the disk
+// as the agent sees it now; its Path is empty if the disk is not attached.
 func startBlocker(t *store.Tx, e api.Erasure, found api.Disk) (string, error) {
-	// After a reboot, a drive that is still erasing itself may be missing. The agent waits for it.
-	approved, resuming := e.Disk, e.State == api.ErasureRunning
-	if e.Removal != "" || e.WholeMachine || resuming { // its contents were expected to change
+	approved := e.Disk
+	resuming := e.State == api.ErasureRunning
+	// The disk's contents are not compared if they were expected to change after the approval, because
+	// the disk was still in use then or has been partly erased.
+	if e.Removal != "" || e.WholeMachine || resuming {
 		approved.Contents = found.Contents
 	}
-	if found.Path == "" && !resuming {
+	// A running erasure may resume without its disk. After a reboot, a drive that is still erasing
+	// itself may be missing, and the agent waits for it.
+	isAttached := found.Path != ""
+	if !isAttached && !resuming {
 		return "it is not attached", nil
-	} else if difference := disklayout.Mismatch(approved, found); found.Path != "" && difference != "" {
+	}
+	if difference := disklayout.Mismatch(approved, found); isAttached && difference != "" {
 		return difference, nil
 	}
 	if e.WholeMachine {
@@ -124,7 +159,8 @@ func startBlocker(t *store.Tx, e api.Erasure, found api.Disk) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if m.UUID != e.ServerUUID { // the serial numbers of virtual disks repeat between machines
+	// Virtual disks of different machines can have the same serial number, so the machine must match too.
+	if m.UUID != e.ServerUUID {
 		return "other hardware took over the node after the approval", nil
 	}
 	records, err := store.FindNodeDisks(t, e.NodeID)

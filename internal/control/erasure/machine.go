@@ -18,7 +18,10 @@ import (
 )
 
 var (
-	newestErasureQuery  = db.Define("erasures/erased", `SELECT document FROM erasures WHERE identity = $1 AND node_id = $2 ORDER BY created_at DESC LIMIT 1`)
+	newestErasureQuery = db.Define("erasures/erased", `
+SELECT document FROM erasures
+WHERE identity = $1 AND node_id = $2
+ORDER BY created_at DESC LIMIT 1`)
 	failedErasuresQuery = db.Define("erasures/failed", `
 SELECT document FROM erasures e WHERE state IN ('failed', 'expired')
  AND NOT EXISTS (SELECT 1 FROM erasures later WHERE later.identity = e.identity AND later.created_at > e.created_at)`)
@@ -30,8 +33,9 @@ type diskQuerier interface {
 	store.BatchQuerier
 }
 
-// failureShownFor is how long a failed erasure needs attention, unless its disk is erased again.
-// The disk may have been destroyed instead, which muster cannot see.
+// failureShownFor is how long a failed erasure is shown as needing attention, unless its disk gets a
+// newer erasure. The time is limited because the operator may have destroyed the disk instead, which
+// muster cannot see.
 const failureShownFor = 7 * 24 * time.Hour
 
 // PlanMachineErasure returns the disks that the erasure of a node's machine would cover, or a
@@ -58,10 +62,15 @@ func (s *Service) PlanMachineErasure(ctx context.Context, nodeID string) (p api.
 // machineErasureBlocker returns the reason why m cannot boot to erase its disks, or "".
 func machineErasureBlocker(from db.Querier, m *store.Machine) (string, error) {
 	if m.HasLeft() && m.StoredState != api.Disabled {
-		return "it was deleted, reset or registered again after its node left; if its registration is pending, disable that first, and otherwise set it up again and remove it with --erase", nil
+		return "it was deleted, reset or registered again after its node left; " +
+			"if its registration is pending, disable that first, and otherwise set it up again and remove it with --erase", nil
 	}
-	if o, err := power.FindOwnership(from, m.UUID); err != nil || o != api.FleetOwned {
-		return sharedIsNeverErased, err
+	ownership, err := power.FindOwnership(from, m.UUID)
+	if err != nil {
+		return "", err
+	}
+	if ownership != api.FleetOwned {
+		return reasonShared, nil
 	}
 	if !m.BootsFromNetwork() {
 		return "muster does not boot it from the network, so its agent runs from its system disk and cannot erase that; " +
@@ -71,42 +80,56 @@ func machineErasureBlocker(from db.Querier, m *store.Machine) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if image, found, err := store.FindImageByReference(from, store.ImageRefOrZero(policy.EnrollmentImage).Digest); err != nil || !found || image.Kind != api.LinuxImage {
-		return "erasing needs a Linux enrollment image, and none is set; set one with muster boot policy set --enrollment-image", err
+	image, found, err := store.FindImageByReference(from, store.ImageRefOrZero(policy.EnrollmentImage).Digest)
+	if err != nil {
+		return "", err
+	}
+	if !found || image.Kind != api.LinuxImage {
+		return "erasing needs a Linux enrollment image, and none is set; set one with muster boot policy set --enrollment-image", nil
 	}
 	return "", nil
 }
 
+// planMachineErasure returns the disks that an erasure of m would cover, and those that it would skip.
+// It returns a conflict if the machine cannot be erased, or has no disk to erase.
 func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasurePlan, err error) {
 	refuse := func(reason string) error {
 		return api.Problemf(api.CodeConflict, "cannot erase the machine of node %s: %s", m.Node.Title(), reason)
 	}
-	if reason, err := machineErasureBlocker(from, m); err != nil || reason != "" {
-		return p, cmp.Or(err, refuse(reason))
+	reason, err := machineErasureBlocker(from, m)
+	if err != nil {
+		return p, err
+	}
+	if reason != "" {
+		return p, refuse(reason)
 	}
 	attached, missing, err := findLastDisks(from, m)
 	if err != nil {
 		return p, err
 	}
-	covered := []any{m.Node.ID, m.UUID}
+	digestInputs := []any{m.Node.ID, m.UUID}
 	for _, d := range attached {
 		reason, err := skipReason(from, m, d)
 		if err != nil {
 			return p, err
-		} else if reason != "" {
-			// A BMC's virtual media are removable, and often have no identity.
-			failure := !d.Remote && (d.Unusable != "" || d.Problem != "" && !d.Removable)
+		}
+		if reason != "" {
+			// Skipping a local disk that is unusable or cannot be identified makes the erasure count as
+			// failed. A removable disk need not be identifiable, because a BMC's virtual media rarely are.
+			isUnidentified := d.Problem != "" && !d.Removable
+			failure := !d.Remote && (d.Unusable != "" || isUnidentified)
 			p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d.Disk, Reason: reason, Failure: failure})
 			continue
 		}
-		one, err := planDiskErasure(from, m.Node, d)
+		diskPlan, err := planDiskErasure(from, m.Node, d)
 		if err != nil {
 			return p, err
 		}
-		p.Disks, covered = append(p.Disks, one), append(covered, d.PreciseIdentity(), d.Size, one.Attempt)
+		p.Disks = append(p.Disks, diskPlan)
+		digestInputs = append(digestInputs, d.PreciseIdentity(), d.Size, diskPlan.Attempt)
 	}
 	for _, d := range missing {
-		p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d, Reason: skippedMissing, Missing: true})
+		p.Skipped = append(p.Skipped, api.SkippedDisk{Disk: d, Reason: reasonMissing, Missing: true})
 	}
 	hidden, err := findHiddenDisks(from, m)
 	if err != nil {
@@ -121,11 +144,11 @@ func planMachineErasure(from diskQuerier, m *store.Machine) (p api.MachineErasur
 	case len(p.Disks) > api.MaxOpenErasures:
 		return p, refuse(fmt.Sprintf("it has more than %d disks; detach some, or erase them one by one in a node", api.MaxOpenErasures))
 	}
-	p.Digest, err = erasurePlanDigest(covered...)
+	p.Digest, err = erasurePlanDigest(digestInputs...)
 	return p, err
 }
 
-const skippedMissing = "it was missing when the machine last reported its disks"
+const reasonMissing = "it was missing when the machine last reported its disks"
 
 // findHiddenDisks returns an entry for each storage controller whose disks the machine cannot list.
 func findHiddenDisks(from db.Querier, m *store.Machine) (all []api.SkippedDisk, _ error) {
@@ -146,8 +169,8 @@ func findHiddenDisks(from db.Querier, m *store.Machine) (all []api.SkippedDisk, 
 	return all, nil
 }
 
-// findLastDisks returns the disks that a machine last reported, and those that were in use and
-// are not among them.
+// findLastDisks returns the disks that a machine last reported as attached. It also returns the disks
+// that its node was using, but which that report lacks.
 func findLastDisks(from db.Querier, m *store.Machine) (attached []disklayout.Attached, missing []api.Disk, err error) {
 	last, err := store.FindLatestCollection(from, m.UUID)
 	if err != nil {
@@ -157,48 +180,72 @@ func findLastDisks(from db.Querier, m *store.Machine) (attached []disklayout.Att
 	if err != nil {
 		return nil, nil, err
 	}
-	if last.Source != api.SourceHost { // the node has just booted, or runs from its initrd
+	// If the newest inventory is not from the node's agent, the node has just booted or runs from its
+	// initrd. The disks in its registration are used instead.
+	if last.Source != api.SourceHost {
 		h.Disks = nil
 		for _, d := range m.Registration.Disks {
 			h.Disks = append(h.Disks, api.HardwareDisk{Disk: disklayout.AtRest(d)})
 		}
 	}
 	records, err := store.FindNodeDisks(from, m.Node.ID)
+	if err != nil {
+		return nil, nil, err
+	}
 	attached = disklayout.Recognize(h.Disks, records)
 	for _, r := range records {
-		wasInUse := r.State == api.DiskInService || m.HasLeft() && r.Policy == api.DiskPolicyExpunged
-		isThis := func(a disklayout.Attached) bool { return a.Record.ID == r.ID || r.Disk.Matches(a.Disk) }
-		if wasInUse && !slices.ContainsFunc(attached, isThis) {
+		wasInUse := r.State == api.DiskInService || (m.HasLeft() && r.Policy == api.DiskPolicyExpunged)
+		matchesRecord := func(a disklayout.Attached) bool { return a.Record.ID == r.ID || r.Disk.Matches(a.Disk) }
+		if wasInUse && !slices.ContainsFunc(attached, matchesRecord) {
 			missing = append(missing, r.Disk)
 		}
 	}
-	return attached, missing, err
+	return attached, missing, nil
 }
 
-const remoteIsNotErased = "it is on a storage network, and other machines may use it; erase it on the storage system"
+const reasonRemote = "it is on a storage network, and other machines may use it; erase it on the storage system"
 
 // skipReason returns why the erasure of m leaves d out, or "".
 func skipReason(from diskQuerier, m *store.Machine, d disklayout.Attached) (string, error) {
 	if d.Remote {
-		return remoteIsNotErased, nil
+		return reasonRemote, nil
 	}
-	if reason, err := machineDiskBlocker(from, m, d); err != nil || reason != "" {
-		return reason, err
+	reason, err := machineDiskBlocker(from, m, d)
+	if err != nil {
+		return "", err
+	}
+	if reason != "" {
+		return reason, nil
 	}
 	newest, _, err := db.CollectOne(from, newestErasureQuery, []any{d.PreciseIdentity(), m.Node.ID}, db.Document[api.Erasure])
-	if newest.WholeMachine && newest.State == api.ErasureErased { // nothing has run on the machine since
-		return "it is already erased; see muster disk erasure show " + newest.ID, err
+	if err != nil {
+		return "", err
 	}
-	return "", err
+	// No workload has run on the machine since it was erased as a whole, so the disk is still blank.
+	if newest.WholeMachine && newest.State == api.ErasureErased {
+		return "it is already erased; see muster disk erasure show " + newest.ID, nil
+	}
+	return "", nil
 }
 
-// machineDiskBlocker is diskBlocker for a disk that nobody chose by itself. It also protects a disk
+// machineDiskBlocker returns the reason why d must not be erased together with its machine, or "".
+// Nobody has chosen the disk individually, so this is stricter than diskBlocker: it also protects a disk
 // that another node has not adopted but may use, such as one in a SAS enclosure with two hosts.
 func machineDiskBlocker(from diskQuerier, m *store.Machine, d disklayout.Attached) (string, error) {
-	if reason, err := diskBlocker(from, m, d); err != nil || reason != "" || d.RealWWN() == "" { // the serial numbers of virtual disks repeat
-		return reason, err
+	reason, err := diskBlocker(from, m, d)
+	if err != nil {
+		return "", err
 	}
-	var holders []string
+	if reason != "" {
+		return reason, nil
+	}
+	if d.RealWWN() == "" {
+		// A serial number alone does not show that two machines share a disk, because virtual disks
+		// of different machines can have the same serial number.
+		return "", nil
+	}
+
+	var holders []string // the UUIDs of the machines that have reported the disk
 	for _, identity := range d.Identities() {
 		uuids, err := db.Select[string](from, store.EvidenceHoldersQuery, "disk", identity)
 		if err != nil {
@@ -215,8 +262,12 @@ func machineDiskBlocker(from diskQuerier, m *store.Machine, d disklayout.Attache
 			continue
 		}
 		attached, _, err := findLastDisks(from, other)
-		if err != nil || slices.ContainsFunc(attached, func(a disklayout.Attached) bool { return a.PreciseIdentity() == d.PreciseIdentity() }) {
-			return "it is also attached to node " + other.Node.Title(), err
+		if err != nil {
+			return "", err
+		}
+		isSameDisk := func(a disklayout.Attached) bool { return a.PreciseIdentity() == d.PreciseIdentity() }
+		if slices.ContainsFunc(attached, isSameDisk) {
+			return "it is also attached to node " + other.Node.Title(), nil
 		}
 	}
 	return "", nil
@@ -246,7 +297,11 @@ func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	if r == nil {
 		return nil
 	}
-	if err := cmp.Or(t.Caller.Require(api.ActErase, "erase a machine"), validateErasure(api.EraseDiskRequest{Reason: r.Reason}), m.CheckConfirmation(r.Confirm)); err != nil {
+	if err := cmp.Or(
+		t.Caller.Require(api.ActErase, "erase a machine"),
+		validateErasure(api.EraseDiskRequest{Reason: r.Reason}),
+		m.CheckConfirmation(r.Confirm),
+	); err != nil {
 		return err
 	}
 	refuse := func(format string, args ...any) error {
@@ -272,13 +327,24 @@ func ApproveMachineErasure(t *store.Tx, m *store.Machine, r *api.EraseMachineReq
 	if r.Plan != plan.Digest {
 		return refuse("these are not the disks that were reviewed; review them again")
 	}
-	x := &store.MachineErasure{MachineErasure: api.MachineErasure{NodeID: m.Node.ID, ServerUUID: m.UUID, Plan: plan.Digest, Skipped: plan.Skipped}}
+
+	// Each disk gets an erasure of its own, which waits until the machine has booted to erase.
+	x := &store.MachineErasure{MachineErasure: api.MachineErasure{
+		NodeID: m.Node.ID, ServerUUID: m.UUID, Plan: plan.Digest, Skipped: plan.Skipped,
+	}}
 	for _, p := range plan.Disks {
-		if erasing, err := hardware.DescribeErasures(t, p.Disk); err != nil || len(erasing) > 0 {
-			return cmp.Or(err, refuse("disk %s: %s", p.Disk.Describe(), erasing[p.Disk.PreciseIdentity()]))
+		erasing, err := hardware.DescribeErasures(t, p.Disk)
+		if err != nil {
+			return err
 		}
-		e := api.Erasure{State: api.ErasureWaiting, ErasurePlan: p, WholeMachine: true, ServerUUID: m.UUID, MachineSerial: m.Registration.Serial,
-			Reason: r.Reason, ApprovedBy: t.Caller.String(), ApprovedAt: t.Now.UTC()}
+		if len(erasing) > 0 {
+			return refuse("disk %s: %s", p.Disk.Describe(), erasing[p.Disk.PreciseIdentity()])
+		}
+		e := api.Erasure{
+			State: api.ErasureWaiting, ErasurePlan: p, WholeMachine: true,
+			ServerUUID: m.UUID, MachineSerial: m.Registration.Serial,
+			Reason: r.Reason, ApprovedBy: t.Caller.String(), ApprovedAt: t.Now.UTC(),
+		}
 		if e.ID, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
 			return err
 		}
@@ -309,8 +375,11 @@ func cancelMachineErasure(t *store.Tx, e api.Erasure, force bool) error {
 // MachineErasure returns the newest erasure of a node's machine with its steps, or nil.
 func (s *Service) MachineErasure(ctx context.Context, n api.Node) (*api.MachineErasure, error) {
 	x, behind, err := s.LoadMachineErasure(ctx, n.ID)
-	if err != nil || x == nil {
+	if err != nil {
 		return nil, err
+	}
+	if x == nil {
+		return nil, nil
 	}
 	power, err := s.power.KnownPower(ctx, x.ServerUUID)
 	if err != nil {
@@ -320,13 +389,17 @@ func (s *Service) MachineErasure(ctx context.Context, n api.Node) (*api.MachineE
 	return x, nil
 }
 
-// LoadMachineErasure returns the newest erasure of a node's machine without its steps, or nil. It also
-// returns the booters that do not know yet that it is due.
+// LoadMachineErasure returns the newest erasure of a node's machine without its steps, or nil. behind
+// names the booters that have not yet learned that the erasure is due.
 func (s *Service) LoadMachineErasure(ctx context.Context, nodeID string) (out *api.MachineErasure, behind []string, err error) {
 	err = s.Snapshot(ctx, "reading the erasure of a machine", func(r *db.ReadTx) error {
+		out, behind = nil, nil
 		x, err := store.FindMachineErasure(r, nodeID)
-		if out, behind = nil, nil; err != nil || x == nil {
+		if err != nil {
 			return err
+		}
+		if x == nil {
+			return nil
 		}
 		out = &x.MachineErasure
 		for _, id := range x.ErasureIDs {
@@ -353,7 +426,8 @@ func (s *Service) FailedErasures(ctx context.Context, now time.Time) ([]api.Eras
 	return failed, err
 }
 
-// CheckMayErase refuses an erasure in recovery mode. r is nil for a removal without one.
+// CheckMayErase returns an error if r asks for an erasure while the control plane is in recovery mode.
+// r is nil if a node is removed without an erasure.
 func (s *Service) CheckMayErase(ctx context.Context, r *api.EraseMachineRequest) error {
 	if r == nil {
 		return nil

@@ -26,6 +26,8 @@ const (
 	actionBootToErase        = "boot_to_erase"
 )
 
+// RegisterErasureKey saves the key with which a booting machine will authenticate its erasure reports.
+// It returns what the machine needs to reach the control plane.
 func (op Operations) RegisterErasureKey(ctx context.Context, mac string, r api.ErasureKeyRequest) (api.ErasureContact, error) {
 	others, err := op.replicas.OtherAddresses(ctx)
 	if err != nil {
@@ -38,15 +40,22 @@ func (op Operations) RegisterErasureKey(ctx context.Context, mac string, r api.E
 	return api.ErasureContact{NodeID: nodeID, URLs: append([]string{op.URL}, others...), CA: string(op.Authority.PEM())}, nil
 }
 
-// SaveErasureKey stores the key of the machine that a booter serves at a NIC, in place of that
-// of its earlier boot. It returns the machine's node, or a not-found error if no erasure is due.
-func (s *Service) SaveErasureKey(ctx context.Context, now time.Time, by api.Caller, mac string, r api.ErasureKeyRequest) (nodeID string, err error) {
+// SaveErasureKey stores the hash of the key that a booter has given to the machine with the NIC mac. It
+// replaces the key of the machine's previous boot. It returns the ID of the machine's node, or a
+// not-found error if no erasure is due.
+func (s *Service) SaveErasureKey(
+	ctx context.Context, now time.Time, by api.Caller, mac string, r api.ErasureKeyRequest,
+) (nodeID string, err error) {
 	if mac, err = netboot.ParseMAC(mac); err != nil {
 		return "", err
 	}
+	malformed := api.Invalid("key_hash", "must be a SHA-256 hash in hex")
 	hash, err := hex.DecodeString(r.KeyHash)
-	if err != nil || len(hash) != sha256.Size {
-		return "", api.Invalid("key_hash", "must be a SHA-256 hash in hex")
+	if err != nil {
+		return "", malformed
+	}
+	if len(hash) != sha256.Size {
+		return "", malformed
 	}
 	err = s.Write(ctx, "registering an erasure key", now, by, func(t *store.Tx) error {
 		record, err := store.FindBootRecord(t, mac)
@@ -62,11 +71,13 @@ func (s *Service) SaveErasureKey(ctx context.Context, now time.Time, by api.Call
 		}
 		nodeID = x.NodeID
 		if store.ConstantTimeEqual(x.KeyHash, hash) {
-			return nil
+			return nil // the booter has repeated its request
 		}
-		if b, err := store.FindBMC(t, x.ServerUUID); err != nil {
+		b, err := store.FindBMC(t, x.ServerUUID)
+		if err != nil {
 			return err
-		} else if awaitsPowerCycle(b, x, t.Now) {
+		}
+		if awaitsPowerCycle(b, x, t.Now) {
 			return api.Problemf(api.CodeConflict, "machine %s may not start to erase until its BMC has restarted it", x.ServerUUID)
 		}
 		if _, err := t.Audit(actionRegisterErasureKey, store.NodeSubject(x.NodeID), db.Detail{"booter": r.Booter, "mac": mac}); err != nil {
@@ -78,6 +89,7 @@ func (s *Service) SaveErasureKey(ctx context.Context, now time.Time, by api.Call
 	return nodeID, err
 }
 
+// ReportMachineErasure is SaveMachineErasureReport with a limit on the wrong keys per source address.
 func (op Operations) ReportMachineErasure(ctx context.Context, r api.MachineErasureReport) (api.MachineErasureReceipt, error) {
 	now := op.Now()
 	receipt, err := op.SaveMachineErasureReport(ctx, now, op.by, r)
@@ -87,25 +99,41 @@ func (op Operations) ReportMachineErasure(ctx context.Context, r api.MachineEras
 	return receipt, err
 }
 
-// SaveMachineErasureReport authenticates and handles a report from a machine that has booted to
-// erase its disks. by has only a source address.
-func (s *Service) SaveMachineErasureReport(ctx context.Context, now time.Time, by api.Caller, r api.MachineErasureReport) (receipt api.MachineErasureReceipt, err error) {
+// SaveMachineErasureReport handles a report from a machine that has booted to erase its disks. The
+// caller by is anonymous and has only a source address; the key in the report authenticates it. The
+// machine has to describe itself (r.Machine) before it may report on a disk (r.Erasure).
+func (s *Service) SaveMachineErasureReport(
+	ctx context.Context, now time.Time, by api.Caller, r api.MachineErasureReport,
+) (receipt api.MachineErasureReceipt, err error) {
 	if (r.Machine == nil) == (r.Erasure == nil) {
 		return receipt, api.Invalid("machine", "a report has either machine or erasure")
 	}
 	authenticate := func(from db.Querier) (*store.MachineErasure, error) {
 		x, err := store.FindMachineErasure(from, r.NodeID)
-		if err == nil && (x == nil || !store.ConstantTimeEqual(x.KeyHash, store.HashSecret(r.Key)) || !x.Recognized && r.Machine == nil) {
-			err = auth.Unauthenticated()
+		if err != nil {
+			return nil, err
 		}
-		return x, err
+		if x == nil || !store.ConstantTimeEqual(x.KeyHash, store.HashSecret(r.Key)) {
+			return nil, auth.Unauthenticated()
+		}
+		if !x.Recognized && r.Machine == nil {
+			return nil, auth.Unauthenticated()
+		}
+		return x, nil
 	}
-	// An anonymous caller must not be able to queue for the database's writer.
-	if err := s.Read(ctx, "authenticating", func(from *db.ReadTx) error { _, err := authenticate(from); return err }); err != nil {
+	// Authenticate in a read first, so that an anonymous caller cannot queue for the database's writer.
+	err = s.Read(ctx, "authenticating", func(from *db.ReadTx) error {
+		_, err := authenticate(from)
+		return err
+	})
+	if err != nil {
 		return receipt, err
 	}
+
+	// A refusal is returned only after the transaction, so that its audit entry is committed.
 	var refusal string
-	err = s.Write(ctx, "saving the report of an erasing machine", now, api.Caller{NodeID: r.NodeID, Source: by.Source}, func(t *store.Tx) error {
+	node := api.Caller{NodeID: r.NodeID, Source: by.Source}
+	err = s.Write(ctx, "saving the report of an erasing machine", now, node, func(t *store.Tx) error {
 		receipt, refusal = api.MachineErasureReceipt{}, ""
 		x, err := authenticate(t)
 		if err != nil {
@@ -116,31 +144,40 @@ func (s *Service) SaveMachineErasureReport(ctx context.Context, now time.Time, b
 			return err
 		}
 		if !x.Recognized && x.IsOpen() {
-			if refusal, err = recognizeMachine(t, x, *r.Machine); err != nil || refusal != "" {
+			if refusal, err = recognizeMachine(t, x, *r.Machine); err != nil {
 				return err
+			}
+			if refusal != "" {
+				return nil
 			}
 		}
 		receipt, err = findErasureWork(t, r.NodeID)
 		return err
 	})
-	if err == nil && refusal != "" { // the caller does not learn which of its values was wrong
-		err = api.Problemf(api.CodeForbidden, "this is not the machine whose erasure was approved; see muster machine show %s", r.NodeID)
+	if err != nil {
+		return receipt, err
 	}
-	return receipt, err
+	if refusal != "" {
+		// The message does not tell the caller which of its values was wrong.
+		return receipt, api.Problemf(api.CodeForbidden,
+			"this is not the machine whose erasure was approved; see muster machine show %s", r.NodeID)
+	}
+	return receipt, nil
 }
 
-// recognizeMachine lets a machine start to erase if it is the approved one. Otherwise it records
-// and returns the difference.
+// recognizeMachine checks that the machine that has booted is the one whose erasure was approved, and
+// then releases the erasures of its disks. If it is another machine, recognizeMachine records how it
+// differs and returns that difference.
 func recognizeMachine(t *store.Tx, x *store.MachineErasure, booted api.ErasingMachine) (difference string, err error) {
 	open, err := store.FindOpenErasures(t, x.NodeID)
 	if err != nil {
 		return "", err
 	}
-	attached := func(e api.Erasure) bool { return slices.ContainsFunc(booted.Disks, e.Disk.Matches) }
+	hasAttachedDisk := func(e api.Erasure) bool { return slices.ContainsFunc(booted.Disks, e.Disk.Matches) }
 	switch {
 	case !api.SameUUID(booted.UUID, x.ServerUUID):
 		difference = "has another UUID"
-	case !slices.ContainsFunc(open, attached):
+	case !slices.ContainsFunc(open, hasAttachedDisk):
 		difference = "has none of the approved disks"
 	case open[0].MachineSerial != "" && !strings.EqualFold(strings.TrimSpace(booted.Serial), open[0].MachineSerial):
 		difference = "has another serial number"
@@ -155,22 +192,31 @@ func recognizeMachine(t *store.Tx, x *store.MachineErasure, booted api.ErasingMa
 	if err := noteUnapprovedDisks(t, x, booted.Disks); err != nil {
 		return "", err
 	}
-	x.Recognized, x.BootedAt, x.BootProblem = true, new(t.Now.UTC()), ""
+	x.Recognized = true
+	x.BootedAt, x.BootProblem = new(t.Now.UTC()), ""
 	if err := t.PutMachineErasure(x); err != nil {
 		return "", err
 	}
-	// The machine runs from memory now, so a replacement need not wait for its disks.
+
+	// The machine now runs the enrollment image, which proves that the node's workloads have stopped.
+	// Recording that as a fence lets their replacements start before the disks have been erased.
 	n, err := store.FindNodeByID(t, x.NodeID)
-	if err == nil {
-		err = power.Fence(t, n, api.FenceAgent, "the machine booted to erase its disks")
+	if err != nil {
+		return "", err
 	}
-	for i := 0; i < len(open) && err == nil; i++ {
-		err = offerErasure(t, &open[i], booted.Disks)
+	if err := power.Fence(t, n, api.FenceAgent, "the machine booted to erase its disks"); err != nil {
+		return "", err
 	}
-	return "", err
+	for i := range open {
+		if err := offerErasure(t, &open[i], booted.Disks); err != nil {
+			return "", err
+		}
+	}
+	return "", nil
 }
 
-// refuseBoot audits a problem only when it changes, because the machine keeps asking.
+// refuseBoot records why the machine that has booted may not erase. It audits the problem only if it
+// has changed, because the machine keeps asking.
 func refuseBoot(t *store.Tx, x *store.MachineErasure, problem string) error {
 	if x.BootProblem == problem {
 		return nil
@@ -182,7 +228,8 @@ func refuseBoot(t *store.Tx, x *store.MachineErasure, problem string) error {
 	return t.PutMachineErasure(x)
 }
 
-// noteUnapprovedDisks records the disks that were added since the machine's last inventory.
+// noteUnapprovedDisks adds to x.Skipped those of the booted machine's disks that the approval does not
+// cover, such as a disk that was installed after the last inventory.
 func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk) error {
 	for _, id := range x.ErasureIDs {
 		e, err := store.FindErasure(t, id)
@@ -193,20 +240,27 @@ func noteUnapprovedDisks(t *store.Tx, x *store.MachineErasure, disks []api.Disk)
 	}
 	for _, d := range disks {
 		found := api.SkippedDisk{Disk: disklayout.AtRest(d), Reason: cmp.Or(d.Unusable, api.SkippedUnapproved), Failure: true}
-		switch i := slices.IndexFunc(x.Skipped, func(s api.SkippedDisk) bool { return s.Disk.Describe() == d.Describe() }); {
-		case i >= 0 && x.Skipped[i].Missing:
+		i := slices.IndexFunc(x.Skipped, func(s api.SkippedDisk) bool { return s.Disk.Describe() == d.Describe() })
+		switch {
+		case i >= 0 && x.Skipped[i].Missing: // the disk was missing at the approval, and is back
 			x.Skipped[i] = found
-		case i < 0 && len(x.Skipped) < 2*api.MaxOpenErasures:
+		case i < 0 && len(x.Skipped) < 2*api.MaxOpenErasures: // the machine must not grow the list without limit
 			x.Skipped = append(x.Skipped, found)
 		}
 	}
 	return nil
 }
 
-// offerErasure prepares e for a new boot of its machine.
+// offerErasure updates the erasure of one disk after its machine has booted to erase. A waiting erasure
+// becomes pending, and a running one counts a restart. The erasure fails if its disk is not among
+// attached, or cannot be erased.
 func offerErasure(t *store.Tx, e *api.Erasure, attached []api.Disk) error {
-	if expired, err := expireIfOverdue(t, e); err != nil || expired {
+	expired, err := expireIfOverdue(t, e)
+	if err != nil {
 		return err
+	}
+	if expired {
+		return nil
 	}
 	switch e.State {
 	case api.ErasureWaiting:
@@ -214,23 +268,25 @@ func offerErasure(t *store.Tx, e *api.Erasure, attached []api.Disk) error {
 			return err
 		}
 	case api.ErasureRunning:
-		e.Restarts, e.Progress = e.Restarts+1, nil
+		e.Restarts++
+		e.Progress = nil
 		if err := t.PutErasure(e, e.State); err != nil {
 			return err
 		}
 	}
-	if i := slices.IndexFunc(attached, e.Disk.Matches); i < 0 {
+	switch i := slices.IndexFunc(attached, e.Disk.Matches); {
+	case i < 0:
 		return t.TransitionErasure(e, lifecycle.FailErasure, "the disk is not attached to the machine")
-	} else if attached[i].Unusable != "" {
+	case attached[i].Unusable != "":
 		return t.TransitionErasure(e, lifecycle.FailErasure, attached[i].Unusable)
-	} else if attached[i].Remote { // the node's inventory may not have shown it
-		return t.TransitionErasure(e, lifecycle.FailErasure, remoteIsNotErased)
+	case attached[i].Remote: // the inventory that was approved may not have shown that the disk is remote
+		return t.TransitionErasure(e, lifecycle.FailErasure, reasonRemote)
 	}
 	return nil
 }
 
-// findErasureWork returns a machine's open erasures or, once none is left, whether it should power
-// off. It records the first time that it says so.
+// findErasureWork returns the instructions for a machine that has booted to erase: its open erasures or,
+// once none is left, whether to power off. It records when the machine was first told to power off.
 func findErasureWork(t *store.Tx, nodeID string) (receipt api.MachineErasureReceipt, err error) {
 	x, err := store.FindMachineErasure(t, nodeID)
 	if err != nil {
@@ -244,15 +300,20 @@ func findErasureWork(t *store.Tx, nodeID string) (receipt api.MachineErasureRece
 		return receipt, err
 	}
 	ownership, err := power.FindOwnership(t, x.ServerUUID)
-	receipt.PowerOff = x.Recognized && !x.KeepOn && ownership == api.FleetOwned
-	if err != nil || !receipt.PowerOff || x.PoweredOffAt != nil {
+	if err != nil {
 		return receipt, err
 	}
-	t.LastSeenOnly, x.PoweredOffAt = true, new(t.Now.UTC())
+	receipt.PowerOff = x.Recognized && !x.KeepOn && ownership == api.FleetOwned
+	if !receipt.PowerOff || x.PoweredOffAt != nil {
+		return receipt, nil
+	}
+	t.LastSeenOnly = true
+	x.PoweredOffAt = new(t.Now.UTC())
 	return receipt, t.PutMachineErasure(x)
 }
 
-// machineStartBlocker is startBlocker for a disk that is erased with its whole machine.
+// machineStartBlocker returns the reason why e, which is part of the erasure of a whole machine, must
+// not start or resume, or "".
 func machineStartBlocker(t *store.Tx, e api.Erasure) (string, error) {
 	m, err := t.LoadMachine(e.ServerUUID)
 	if err != nil {
@@ -261,8 +322,12 @@ func machineStartBlocker(t *store.Tx, e api.Erasure) (string, error) {
 	if m.Node.ID != e.NodeID || !m.HasLeft() {
 		return "its machine is in the fleet", nil
 	}
-	if o, err := power.FindOwnership(t, m.UUID); err != nil || o != api.FleetOwned {
-		return sharedIsNeverErased, err
+	ownership, err := power.FindOwnership(t, m.UUID)
+	if err != nil {
+		return "", err
+	}
+	if ownership != api.FleetOwned {
+		return reasonShared, nil
 	}
 	return machineDiskBlocker(t, m, disklayout.Attached{Identified: disklayout.Identified{Disk: e.Disk}})
 }

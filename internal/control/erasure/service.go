@@ -1,5 +1,5 @@
-// Package erasure approves and follows the erasure of disks and of whole machines, and issues its
-// certificates.
+// Package erasure records the approvals to erase disks and whole machines, tracks the erasures, and
+// signs their certificates.
 package erasure
 
 import (
@@ -45,7 +45,9 @@ func (s *Service) As(by api.Caller) Operations { return Operations{s, by} }
 var erasuresGauge = metrics.Gauge("muster_erasures", "Disk erasures by state, including all that have ended.", "state")
 
 func (s *Service) collectErasures(ctx context.Context, scrape metrics.Scrape) {
-	if counts, err := s.countErasures(ctx); err == nil { // muster_database_up reports a failure
-		metrics.AddCounts(scrape, erasuresGauge, counts, api.ErasureStates...)
+	counts, err := s.countErasures(ctx)
+	if err != nil {
+		return // the metric muster_database_up reports a failure of the database
 	}
+	metrics.AddCounts(scrape, erasuresGauge, counts, api.ErasureStates...)
 }

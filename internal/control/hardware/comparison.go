@@ -35,7 +35,8 @@ const (
 	actionWithdrawAcceptance = "withdraw_acceptance"
 )
 
-// maxPlanDifferences limits api.SetupPlan.Differences. Another BIOS profile changes dozens of settings.
+// maxPlanDifferences limits the differences that a setup plan lists. A machine with another BIOS profile
+// than its peers differs in dozens of settings.
 const maxPlanDifferences = 5
 
 func (s *Service) CompareModels(ctx context.Context) ([]api.ModelComparison, error) {
@@ -46,6 +47,7 @@ func (s *Service) CompareModels(ctx context.Context) ([]api.ModelComparison, err
 	return f.Models(), nil
 }
 
+// CompareMachine compares one machine with the others of its model. nodeID may also be a server UUID.
 func (s *Service) CompareMachine(ctx context.Context, nodeID string) (api.MachineComparison, error) {
 	target, err := db.Load(ctx, s.Snapshot, "finding a machine", func(r *db.ReadTx) (inventoryTarget, error) {
 		target, err := findInventoryTarget(r, nodeID)
@@ -53,10 +55,15 @@ func (s *Service) CompareMachine(ctx context.Context, nodeID string) (api.Machin
 			return target, err
 		}
 		n, err := store.FindNode(r, target.uuid)
-		if err == nil && !db.LimitOf(ctx).Allows(n.ID) { // the machine of a former node may be another team's now
-			err = api.Problemf(api.CodeNotFound, "%s has left the fleet", target.title)
+		if err != nil {
+			return target, err
 		}
-		return target, err
+		// An operator with a selector may name a former node of theirs, whose machine has since become a
+		// node that they may not see.
+		if !db.LimitOf(ctx).Allows(n.ID) {
+			return target, api.Problemf(api.CodeNotFound, "%s has left the fleet", target.title)
+		}
+		return target, nil
 	})
 	if err != nil {
 		return api.MachineComparison{}, err
@@ -73,7 +80,8 @@ func (s *Service) CompareMachine(ctx context.Context, nodeID string) (api.Machin
 	return c, nil
 }
 
-// DescribeDifferences returns what the operator who approves a machine should know about its comparison.
+// DescribeDifferences returns lines that say how a machine differs from the others of its model, for the
+// operator who approves its setup. After maxPlanDifferences lines, one more line counts the rest.
 func (s *Service) DescribeDifferences(ctx context.Context, uuid string) ([]string, error) {
 	f, err := s.comparisonWith(ctx, uuid)
 	if err != nil {
@@ -87,27 +95,31 @@ func (s *Service) DescribeDifferences(ctx context.Context, uuid string) ([]strin
 	return all, nil
 }
 
+// AcceptDifferences records that some of a machine's differences from its peers are intended, and
+// withdraws earlier acceptances. Each accepted value must be the one that the machine has now.
 func (op Operations) AcceptDifferences(ctx context.Context, nodeID string, c api.AcceptanceChange) error {
 	if len(c.Accept)+len(c.Withdraw) == 0 {
 		return api.Invalid("accept", "name a property to accept or to withdraw")
 	}
-	// The operator has seen the values, so they are accepted even if they change before the transaction.
-	op.comparisons.forget()
+	// The values are checked against a fresh comparison, but not again in the transaction. If a value
+	// changes in between, the acceptance still covers only the value that the operator saw.
+	op.comparisons.invalidate()
 	current, err := op.CompareMachine(ctx, nodeID)
 	if err != nil {
 		return err
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.Accept)) {
-		if !slices.ContainsFunc(current.Properties, func(p api.ComparedProperty) bool {
-			return p.Property == name && p.Value == c.Accept[name] &&
-				(p.Verdict == api.ComparedDiffers || p.Verdict == api.ComparedAccepted)
-		}) {
+		isNamedDifference := func(p api.ComparedProperty) bool {
+			differs := p.Verdict == api.ComparedDiffers || p.Verdict == api.ComparedAccepted
+			return differs && p.Property == name && p.Value == c.Accept[name]
+		}
+		if !slices.ContainsFunc(current.Properties, isNamedDifference) {
 			return api.Problemf(api.CodeConflict,
 				"machine %s does not differ by %.200q being %.200q; see muster machine compare %s",
 				current.Name, name, c.Accept[name], current.ServerUUID)
 		}
 	}
-	defer op.comparisons.forget()
+	defer op.comparisons.invalidate()
 	return op.Write(ctx, "accepting hardware differences", op.Now(), op.by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(current.ServerUUID)
 		if err != nil {
@@ -125,31 +137,39 @@ func (op Operations) AcceptDifferences(ctx context.Context, nodeID string, c api
 
 func withdrawAcceptances(t *store.Tx, m *store.Machine, c api.AcceptanceChange) error {
 	for _, name := range c.Withdraw {
-		if n, err := t.Exec(dropAcceptanceQuery, m.UUID, name); err != nil {
+		deleted, err := t.Exec(dropAcceptanceQuery, m.UUID, name)
+		if err != nil {
 			return err
-		} else if n == 0 {
+		}
+		if deleted == 0 {
 			return api.Problemf(api.CodeNotFound, "no difference in %.200q is accepted for machine %s", name, m.UUID)
 		}
 	}
 	return auditAcceptance(t, m, actionWithdrawAcceptance, c.Withdraw)
 }
 
+// acceptDifferences saves and audits the acceptances in c. Accepting a lower count of some part also
+// ends the condition that reports those parts as missing.
 func acceptDifferences(t *store.Tx, m *store.Machine, c api.AcceptanceChange) error {
 	missing, err := findMissingParts(t, m.UUID, m.Node.ID)
 	if err != nil {
 		return err
 	}
-	still := missing
+	stillMissing := missing
 	var accepted []string
 	for _, name := range slices.Sorted(maps.Keys(c.Accept)) {
 		_, err := t.Exec(putAcceptanceQuery, m.UUID, name, c.Accept[name], t.Now, t.Caller.String())
 		if err != nil {
 			return err
 		}
-		still, accepted = comparison.ForgetMissing(still, name), append(accepted, name+"="+c.Accept[name])
+		stillMissing = comparison.ForgetMissing(stillMissing, name)
+		accepted = append(accepted, name+"="+c.Accept[name])
 	}
-	if err := auditAcceptance(t, m, actionAcceptDifference, accepted); err != nil || len(still) == len(missing) {
+	if err := auditAcceptance(t, m, actionAcceptDifference, accepted); err != nil {
 		return err
+	}
+	if len(stillMissing) == len(missing) {
+		return nil
 	}
 	last, err := store.FindLatestCollection(t, m.UUID)
 	if err != nil {
@@ -159,7 +179,7 @@ func acceptDifferences(t *store.Tx, m *store.Machine, c api.AcceptanceChange) er
 	if err != nil {
 		return fmt.Errorf("inventory of %s: %w", m.UUID, err)
 	}
-	return saveMissingParts(t, m, h, still)
+	return saveMissingParts(t, m, h, stillMissing)
 }
 
 func auditAcceptance(t *store.Tx, m *store.Machine, action string, differences []string) error {
@@ -170,7 +190,8 @@ func auditAcceptance(t *store.Tx, m *store.Machine, action string, differences [
 	return err
 }
 
-// updateMissingParts compares the report h of a node's agent with its previous one.
+// updateMissingParts records which parts have disappeared from a node, by comparing its agent's new
+// inventory h with the previous one, last. Nothing counts as missing unless the same node's agent sent both.
 func updateMissingParts(t *store.Tx, m *store.Machine, last store.Collection, h api.Hardware) error {
 	var missing []comparison.Part
 	if last.Source == api.SourceHost && last.NodeID == m.Node.ID {
@@ -188,13 +209,18 @@ func updateMissingParts(t *store.Tx, m *store.Machine, last store.Collection, h 
 
 // findMissingParts returns the parts that have disappeared since the machine became its present node.
 func findMissingParts(from db.Querier, uuid, nodeID string) ([]comparison.Part, error) {
-	var node, document string
-	if _, err := from.Get(missingPartsQuery, []any{uuid}, &node, &document); err != nil || node != nodeID {
+	var storedNodeID, document string
+	if _, err := from.Get(missingPartsQuery, []any{uuid}, &storedNodeID, &document); err != nil {
 		return nil, err
+	}
+	if storedNodeID != nodeID {
+		return nil, nil // there is no row, or it belongs to an earlier node of the machine
 	}
 	return decodeMissingParts(uuid, document)
 }
 
+// saveMissingParts replaces the stored list of a machine's missing parts, and updates the conditions
+// that follow from that list and from the inventory h.
 func saveMissingParts(t *store.Tx, m *store.Machine, h api.Hardware, missing []comparison.Part) (err error) {
 	if len(missing) == 0 {
 		_, err = t.Exec(store.DropMissingPartsQuery, m.UUID)

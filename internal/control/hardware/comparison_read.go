@@ -16,7 +16,8 @@ import (
 )
 
 var (
-	// Disabled and expunged machines are left out. One that is being set up is not trusted yet.
+	// comparedMachinesQuery leaves out disabled and expunged machines. Its fourth column is
+	// Machine.IsNode, which is false until the setup has finished, because the machine is not trusted yet.
 	comparedMachinesQuery = db.Define("comparison/machines", `
 SELECT r.server_uuid, r.serial, COALESCE(n.hostname, ''), n.node_id IS NOT NULL AND r.state = 'approved',
  COALESCE(p.document, ''),
@@ -33,102 +34,123 @@ SELECT m.server_uuid, m.kind, m.set_id, m.own FROM machine_settings m ORDER BY m
 )
 
 const (
-	// smallFleet is the number of machines up to which a comparison includes this replica's every change.
+	// smallFleet is the number of machines up to which any change on this replica makes the cached
+	// comparison invalid.
 	smallFleet = 1000
-	// A comparison is reused for this long: in a small fleet if nothing has changed, because reports to
-	// other replicas go unnoticed, and in a large one unless an operator needs a newer one.
+	// smallFleetAge is how long a comparison is reused if nothing seems to have changed. It is short,
+	// because this replica does not notice the reports that other replicas receive.
 	smallFleetAge = time.Second
+	// largeFleetAge is how long a comparison of more than smallFleet machines is reused despite changes.
 	largeFleetAge = 10 * time.Second
 )
 
-// ComparisonTime limits one comparison. The next goes on with the inventories that it has decoded.
+// ComparisonTime limits one comparison. If a comparison takes longer, the inventories that it has decoded
+// stay in the cache, so that the next comparison gets further.
 const ComparisonTime = time.Minute
 
 // A comparisonCache holds the last comparison, and what was decoded for it.
 type comparisonCache struct {
-	stale atomic.Bool // see forget
+	stale atomic.Bool // set by invalidate, which does not take the lock
 
-	turn    chan struct{}     // a lock for the other fields, for which a caller can stop waiting
+	// lock guards the fields below. It is a channel so that a caller can stop waiting for it.
+	lock    chan struct{}
 	fleet   *comparison.Fleet // nil if it must be read again
 	version comparisonVersion
 	readAt  time.Time
 	decoded decodedHardware
 }
 
+// A comparisonVersion changes whenever this replica can tell that the database has changed.
 type comparisonVersion struct {
-	head    int64
-	commits uint64
+	head    int64  // the position in the audit log, which all replicas advance
+	commits uint64 // the number of this replica's commits, including those without an audit entry
 }
 
-// decodedHardware holds the parts of inventories, by their source and digest. Each read fills a
-// new one, so it holds nothing that is no longer stored.
+// decodedHardware caches the parts that inventories list. Its key is an inventory's source followed by
+// its digest. Each comparison fills a new map, which drops the inventories that have been replaced.
 type decodedHardware map[string]*comparison.Set
 
-// Comparison compares all machines. It is as recent as api.ComparisonService promises.
+// Comparison returns the comparison of all machines. It may come from a cache; see smallFleetAge and
+// largeFleetAge for how old it can be.
 func (s *Service) Comparison(ctx context.Context) (*comparison.Fleet, error) {
 	return s.comparisonWith(ctx, "")
 }
 
-// comparisonWith is like Comparison, but includes the machine with uuid, if given, even if it has just arrived.
+// comparisonWith is like Comparison. If uuid is not empty, it does not reuse an outdated comparison that
+// lacks that machine, so a machine that has just registered is included.
 func (s *Service) comparisonWith(ctx context.Context, uuid string) (_ *comparison.Fleet, err error) {
-	ctx = db.WithLimit(ctx, nil) // the result is shared
+	ctx = db.WithLimit(ctx, nil) // the result is cached for all callers, so no operator's selector may limit it
 	c := &s.comparisons
 	select {
-	case c.turn <- struct{}{}:
-		defer func() { <-c.turn }()
+	case c.lock <- struct{}{}:
+		defer func() { <-c.lock }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 	if c.stale.Swap(false) {
 		c.fleet = nil
 	}
-	now, version := s.Now(), comparisonVersion{commits: s.ChangeCount()}
+
+	now := s.Now()
+	version := comparisonVersion{commits: s.ChangeCount()}
 	if version.head, err = s.ChangeHead(ctx); err != nil {
 		return nil, err
 	}
-	if age := now.Sub(c.readAt).Abs(); c.fleet != nil {
+	if c.fleet != nil {
+		age := now.Sub(c.readAt).Abs()
+		if version == c.version && age < smallFleetAge {
+			return c.fleet, nil
+		}
 		mayLag := c.fleet.Len() > smallFleet && (uuid == "" || c.fleet.Has(uuid))
-		if version == c.version && age < smallFleetAge || mayLag && age < largeFleetAge {
+		if mayLag && age < largeFleetAge {
 			return c.fleet, nil
 		}
 	}
+
 	tooSlow := api.Problemf(api.CodeUnavailable, "comparing the machines took over %s; try again, which goes on from there", ComparisonTime)
 	ctx, cancel := context.WithTimeoutCause(ctx, ComparisonTime, tooSlow)
 	defer cancel()
 	next := make(decodedHardware, len(c.decoded))
 	machines, err := s.readCompared(ctx, next, c.decoded)
 	if err != nil {
+		// Keep everything that has been decoded so far for the next attempt.
 		maps.Copy(next, c.decoded)
 		c.decoded = next
 		return nil, cmp.Or(context.Cause(ctx), err)
 	}
-	c.fleet, c.version, c.readAt, c.decoded = comparison.Compare(machines), version, now, next
+	c.fleet = comparison.Compare(machines)
+	c.version, c.readAt = version, now
+	c.decoded = next
 	return c.fleet, nil
 }
 
-// forget makes the next comparison include every change.
-func (c *comparisonCache) forget() { c.stale.Store(true) }
+// invalidate makes the next comparison read the database again.
+func (c *comparisonCache) invalidate() { c.stale.Store(true) }
 
 // comparedRows is what a comparison reads in one snapshot. The inventories and the shared sets
 // of settings are too large for that, and are read one by one.
 type comparedRows struct {
 	machines    []comparison.Machine
-	inventories []string // the keys in decodedHardware, by the index of the machine
+	inventories []string // for each of machines, the key of its inventory in decodedHardware
 	lists       []listRow
 }
 
+// A listRow is one list of a machine's settings. It is stored as a set that many machines share, plus
+// the values in which this machine differs from that set.
 type listRow struct {
 	machine *comparison.Machine
 	set     setKey
-	own     string
+	own     string // the differing values, as JSON
 }
 
+// A setKey identifies a shared set of settings.
 type setKey struct {
 	kind comparison.Source
 	id   string
 }
 
-// readCompared returns the machines that have an inventory, and fills next. It decodes only what is not in old.
+// readCompared returns the machines that have an inventory, with their parts and settings. It adds the
+// decoded inventories to next, and takes them from the previous cache, old, where it can.
 func (s *Service) readCompared(ctx context.Context, next, old decodedHardware) ([]comparison.Machine, error) {
 	rows, err := db.Load(ctx, s.Snapshot, "reading the hardware of all machines", findComparedRows)
 	if err != nil {
@@ -141,39 +163,55 @@ func (s *Service) readCompared(ctx context.Context, next, old decodedHardware) (
 }
 
 func findComparedRows(r *db.ReadTx) (rows comparedRows, err error) {
-	if err := r.Each(comparedMachinesQuery, nil, func(scan db.Scan) error {
+	err = r.Each(comparedMachinesQuery, nil, func(scan db.Scan) error {
 		var m comparison.Machine
 		var serial, missing string
 		var digest []byte
 		var source *string
-		if err := scan(&m.UUID, &serial, &m.Name, &m.IsNode, &missing, &digest, &source); err != nil || source == nil {
+		if err := scan(&m.UUID, &serial, &m.Name, &m.IsNode, &missing, &digest, &source); err != nil {
 			return err
+		}
+		if source == nil {
+			return nil // the machine has no inventory
 		}
 		m.Name = cmp.Or(m.Name, serial, m.UUID)
 		if m.Missing, err = decodeMissingParts(m.UUID, missing); err != nil {
 			return err
 		}
-		rows.machines, rows.inventories = append(rows.machines, m), append(rows.inventories, *source+string(digest))
+		rows.machines = append(rows.machines, m)
+		rows.inventories = append(rows.inventories, *source+string(digest))
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return rows, err
 	}
 	byUUID := make(map[string]*comparison.Machine, len(rows.machines))
 	for i := range rows.machines {
 		byUUID[rows.machines[i].UUID] = &rows.machines[i]
 	}
+
+	// Add the lists of settings, as far as the comparison's memory allowance permits.
 	var allowance comparison.Allowance
-	if err := r.Each(comparedSettingsQuery, nil, func(scan db.Scan) error {
+	err = r.Each(comparedSettingsQuery, nil, func(scan db.Scan) error {
 		var uuid string
-		var l listRow
-		err := scan(&uuid, &l.set.kind, &l.set.id, &l.own)
-		if l.machine = byUUID[uuid]; l.machine != nil && allowance.Admits(l.machine) && allowance.SpendOnText(l.machine, l.own) {
-			rows.lists = append(rows.lists, l)
+		var list listRow
+		if err := scan(&uuid, &list.set.kind, &list.set.id, &list.own); err != nil {
+			return err
 		}
-		return err
-	}); err != nil {
+		list.machine = byUUID[uuid]
+		if list.machine == nil || !allowance.Admits(list.machine) {
+			return nil
+		}
+		if allowance.SpendOnText(list.machine, list.own) {
+			rows.lists = append(rows.lists, list)
+		}
+		return nil
+	})
+	if err != nil {
 		return rows, err
 	}
+
+	// Add the differences that operators have accepted.
 	return rows, r.Each(allAcceptancesQuery, nil, func(scan db.Scan) error {
 		var uuid, property string
 		var a comparison.Accepted
@@ -188,48 +226,58 @@ func findComparedRows(r *db.ReadTx) (rows comparedRows, err error) {
 	})
 }
 
+// addParts sets the Parts of each machine in rows, as far as the comparison's memory allowance permits,
+// and caches them in next. It decodes only the inventories that neither next nor old has. Machines whose
+// parts are equal share one Set.
 func (s *Service) addParts(ctx context.Context, rows comparedRows, next, old decodedHardware) (err error) {
-	var shared map[string]*comparison.Set // by Key
+	var shared map[string]*comparison.Set // by Set.Key; built when the first inventory has to be decoded
 	var allowance comparison.Allowance
-	for i, id := range rows.inventories {
+	for i, inventoryKey := range rows.inventories {
 		m := &rows.machines[i]
 		if !allowance.Admits(m) {
 			continue
 		}
-		parts, key := cmp.Or(next[id], old[id]), ""
+		parts := cmp.Or(next[inventoryKey], old[inventoryKey])
+		partsKey := "" // stays empty if the parts come from a cache
 		if parts == nil {
 			if shared == nil {
 				shared = old.partsByKey()
 			}
-			if parts, id, err = s.describeLatest(ctx, m.UUID); err != nil {
+			if parts, inventoryKey, err = s.describeLatest(ctx, m.UUID); err != nil {
 				return err
 			}
-			key = parts.Key()
-			parts = cmp.Or(shared[key], parts)
+			partsKey = parts.Key()
+			parts = cmp.Or(shared[partsKey], parts)
 		}
 		if !allowance.SpendOnSet(m, parts) {
 			continue
 		}
-		m.Parts, next[id] = parts, parts
-		if key != "" {
-			shared[key] = parts
+		m.Parts = parts
+		next[inventoryKey] = parts
+		if partsKey != "" {
+			shared[partsKey] = parts
 		}
 	}
 	return nil
 }
 
+// partsByKey indexes the cached sets by Set.Key. It computes each key only once, because that is slow
+// and many inventories share a set.
 func (d decodedHardware) partsByKey() map[string]*comparison.Set {
 	byKey, seen := map[string]*comparison.Set{}, map[*comparison.Set]bool{}
 	for _, parts := range d {
 		if !seen[parts] {
-			byKey[parts.Key()], seen[parts] = parts, true
+			seen[parts] = true
+			byKey[parts.Key()] = parts
 		}
 	}
 	return byKey
 }
 
-// describeLatest also returns the key in decodedHardware, because the machine may just have sent another inventory.
-func (s *Service) describeLatest(ctx context.Context, uuid string) (_ *comparison.Set, id string, _ error) {
+// describeLatest decodes the parts in a machine's newest inventory. It also returns that inventory's key
+// in decodedHardware, which differs from the key that the caller has read if the machine has just sent
+// another inventory.
+func (s *Service) describeLatest(ctx context.Context, uuid string) (_ *comparison.Set, key string, _ error) {
 	c, err := db.Load(ctx, s.Read, "reading an inventory", func(r *db.ReadTx) (store.Collection, error) {
 		return store.FindLatestCollection(r, uuid)
 	})
@@ -243,11 +291,14 @@ func (s *Service) describeLatest(ctx context.Context, uuid string) (_ *compariso
 	return comparison.Describe(h, c.Source), string(c.Source) + string(c.Digest), nil
 }
 
+// addLists adds each list of settings to its machine, as far as the comparison's memory allowance
+// permits. It reads each shared set only once.
 func (s *Service) addLists(ctx context.Context, rows []listRow) error {
 	var allowance comparison.Allowance
 	sets := map[setKey]*comparison.Set{}
 	for _, row := range rows {
-		m, l := row.machine, comparison.List{Shared: sets[row.set]}
+		m := row.machine
+		l := comparison.List{Shared: sets[row.set]}
 		if !allowance.Admits(m) {
 			continue
 		}
@@ -259,7 +310,7 @@ func (s *Service) addLists(ctx context.Context, rows []listRow) error {
 				return err
 			}
 			if values == nil {
-				continue // the machine has just replaced its list
+				continue // the set was deleted after the row was read, because the machine reported new settings
 			}
 			l.Shared = comparison.NewList(row.set.kind, values)
 		}
@@ -269,7 +320,8 @@ func (s *Service) addLists(ctx context.Context, rows []listRow) error {
 		if err := json.Unmarshal([]byte(row.own), &l.Own); err != nil {
 			return fmt.Errorf("settings of %s: %w", m.UUID, err)
 		}
-		m.Lists, sets[row.set] = append(m.Lists, l), l.Shared
+		m.Lists = append(m.Lists, l)
+		sets[row.set] = l.Shared
 	}
 	return nil
 }

@@ -14,13 +14,15 @@ import (
 	"muster.internal/internal/domain/condition"
 )
 
-// ofPresentMachine leaves out the conditions of machines that were expunged or have left the fleet. They are
-// kept, because the hardware may return.
+// ofPresentMachine is an SQL filter that hides the conditions of machines that were expunged or have
+// left the fleet. Their rows are not deleted, because the hardware may return.
 const ofPresentMachine = `NOT EXISTS (SELECT 1 FROM tombstones t WHERE t.server_uuid = conditions.server_uuid)
  AND (EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = conditions.server_uuid AND n.state <> 'decommissioned')
   OR EXISTS (SELECT 1 FROM registrations r WHERE r.server_uuid = conditions.server_uuid
    AND r.state IN ('pending', 'awaiting_setup', 'setting_up')))`
 
+// isListed is the SQL filter for the conditions that lists show. It hides those that have ended, and
+// one-time events that someone has acknowledged.
 const isListed = `phase <> 'gone' AND NOT (one_time AND acknowledged_at IS NOT NULL) AND ` + ofPresentMachine
 
 const liveNodeOfCondition = `FROM nodes n WHERE n.server_uuid = conditions.server_uuid AND n.state <> 'decommissioned'`
@@ -62,7 +64,7 @@ func (s *Service) Conditions(ctx context.Context, f api.ConditionFilter) (api.Pa
 // MachineConditions implements api.ConditionService.
 func (s *Service) MachineConditions(ctx context.Context, serverUUID string) (api.MachineConditions, error) {
 	return db.Load(ctx, s.Snapshot, "reading conditions", func(r *db.ReadTx) (api.MachineConditions, error) {
-		uuid, err := findRegistered(r, serverUUID)
+		uuid, err := findRegisteredUUID(r, serverUUID)
 		if err != nil {
 			return api.MachineConditions{}, err
 		}
@@ -70,8 +72,9 @@ func (s *Service) MachineConditions(ctx context.Context, serverUUID string) (api
 	})
 }
 
-// findRegistered returns a machine's UUID as its registration has it.
-func findRegistered(from db.Querier, serverUUID string) (string, error) {
+// findRegisteredUUID returns a machine's UUID in the byte order that its registration uses, or a
+// not-found error. serverUUID may be in either byte order.
+func findRegisteredUUID(from db.Querier, serverUUID string) (string, error) {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
 		return "", err
@@ -79,7 +82,8 @@ func findRegistered(from db.Querier, serverUUID string) (string, error) {
 	r, err := store.FindRegistrationEitherOrder(from, uuid)
 	if err != nil {
 		return "", err
-	} else if r == nil {
+	}
+	if r == nil {
 		return "", store.RegistrationNotFound(uuid)
 	}
 	return r.ServerUUID, nil
@@ -91,8 +95,9 @@ func findMachineConditions(from db.Querier, uuid string, now time.Time) (m api.M
 		return m, err
 	}
 	checks, err := db.Select[api.ConditionCheck](from, machineChecksQuery, uuid)
-	m.ServerUUID, m.Conditions, m.Checks = uuid, condition.Current(records), condition.Checks(checks, now)
-	return m, err
+	return api.MachineConditions{
+		ServerUUID: uuid, Conditions: condition.Current(records), Checks: condition.Checks(checks, now),
+	}, err
 }
 
 // AcknowledgeConditions implements api.ConditionService.
@@ -103,7 +108,7 @@ func (op Operations) AcknowledgeConditions(
 		return m, api.Invalid("conditions", "name at least one condition; muster machine conditions lists them")
 	}
 	err = op.Write(ctx, "acknowledging conditions", op.Now(), op.by, func(t *store.Tx) error {
-		uuid, err := findRegistered(t, serverUUID)
+		uuid, err := findRegisteredUUID(t, serverUUID)
 		if err != nil {
 			return err
 		}
@@ -144,15 +149,18 @@ func (s *Service) FleetConditions(ctx context.Context) (map[string][]api.Conditi
 	})
 }
 
-// CountCheckedNodes counts the nodes of the fleet that each source has checked completely, and recently enough.
+// CountCheckedNodes counts, for each source of conditions, the nodes that the source has checked
+// completely. For a periodic source, only checks within condition.CheckTTL count.
 func (s *Service) CountCheckedNodes(ctx context.Context) (map[api.ConditionSource]int, error) {
 	return db.Load(ctx, s.Read, "counting checked nodes", func(r *db.ReadTx) (map[api.ConditionSource]int, error) {
-		counts, since := map[api.ConditionSource]int{}, db.Micros(s.Now().Add(-condition.CheckTTL))
+		counts := map[api.ConditionSource]int{}
+		since := db.Micros(s.Now().Add(-condition.CheckTTL))
 		return counts, r.Each(countChecksQuery, []any{since}, func(scan db.Scan) error {
 			var source api.ConditionSource
 			var ever, recently int
 			err := scan(&source, &ever, &recently)
-			if counts[source] = ever; condition.IsPeriodic(source) {
+			counts[source] = ever
+			if condition.IsPeriodic(source) {
 				counts[source] = recently
 			}
 			return err
@@ -160,17 +168,23 @@ func (s *Service) CountCheckedNodes(ctx context.Context) (map[api.ConditionSourc
 	})
 }
 
-// saveNodeConditions stores the conditions that follow from a report of the caller's agent, whose inventory
-// and verdicts have been saved. memory may be nil.
+// saveNodeConditions stores the conditions that follow from the hardware report of the caller's agent.
+// The report's inventory and disk health must already be saved. memory is nil if the agent reported no
+// counts of memory errors.
 func (op Operations) saveNodeConditions(ctx context.Context, h api.Hardware, memory *api.MemoryErrors) error {
 	forEachReport := func(from db.Querier, do func(uuid string, r condition.Report) error) error {
-		pool, err := findReportedPool(from, op.by.NodeID) // an agent reports before its first poll, when it has no link yet
+		// FindPool would return nothing here at first, because an agent reports its hardware before
+		// the first poll that records its link.
+		pool, err := findReportedPool(from, op.by.NodeID)
 		if err != nil {
 			return err
 		}
 		uuid, disks, err := store.FindDiskConditions(from, op.by.NodeID, pool)
-		if err != nil || uuid == "" {
+		if err != nil {
 			return err
+		}
+		if uuid == "" {
+			return nil // the node has left the fleet
 		}
 		missing, err := findMissingParts(from, uuid, op.by.NodeID)
 		if err != nil {
@@ -179,23 +193,34 @@ func (op Operations) saveNodeConditions(ctx context.Context, h api.Hardware, mem
 		if err := do(uuid, comparison.ConditionsOf(h, missing)); err != nil {
 			return err
 		}
-		if err := do(uuid, disks); err != nil || memory == nil {
+		if err := do(uuid, disks); err != nil {
 			return err
+		}
+		if memory == nil {
+			return nil
 		}
 		return do(uuid, condition.OfMemory(*memory))
 	}
-	now, due := op.Now(), false
-	if err := op.Snapshot(ctx, "reading conditions", func(r *db.ReadTx) error {
+
+	// Most reports change nothing, so a read decides whether a write is needed.
+	now := op.Now()
+	changed := false
+	err := op.Snapshot(ctx, "reading conditions", func(r *db.ReadTx) error {
 		return forEachReport(r, func(uuid string, report condition.Report) error {
 			differ, err := store.ConditionsDiffer(r, uuid, report, now)
-			due = due || differ
+			changed = changed || differ
 			return err
 		})
-	}); err != nil || !due {
+	})
+	if err != nil {
 		return err
 	}
+	if !changed {
+		return nil
+	}
 	return op.Write(ctx, "saving conditions", now, op.by, func(t *store.Tx) error {
-		t.LastSeenOnly = true // unless a condition begins or ends
+		// The write is only bookkeeping, unless a condition begins or ends and adds an audit entry.
+		t.LastSeenOnly = true
 		return forEachReport(t, t.ReportConditions)
 	})
 }

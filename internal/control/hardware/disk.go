@@ -14,9 +14,12 @@ import (
 	"muster.internal/internal/domain/planner"
 )
 
-var diskList = db.DefineList(&db.List{Name: "disks/list", Key: []db.Key{db.TextKey("node_id"), db.IntKey("created_at"), db.TextKey("disk_id")},
+var diskList = db.DefineList(&db.List{
+	Name:   "disks/list",
+	Key:    []db.Key{db.TextKey("node_id"), db.IntKey("created_at"), db.TextKey("disk_id")},
 	Within: "node_id IN " + db.LimitedNodes,
-	Select: `SELECT ` + store.NodeNameOf("disks.node_id") + ` AS node_name, ` + store.DiskColumns + ` FROM disks`})
+	Select: `SELECT ` + store.NodeNameOf("disks.node_id") + ` AS node_name, ` + store.DiskColumns + ` FROM disks`,
+})
 
 // DiskTitle returns a disk's display name for error messages, or its ID if the disk
 // cannot be read.
@@ -39,10 +42,12 @@ func (op Operations) TransitionDisk(ctx context.Context, diskID string, e api.Ev
 func (op Operations) ExpungeDisk(ctx context.Context, diskID string, x api.ExpungeRequest) (api.NodeDisk, error) {
 	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Expunge, Disks: []string{diskID}})
 	if x.Erase != nil {
-		return api.NodeDisk{}, api.Invalid("erase", "applies only to nodes; to expunge and erase a disk, approve its erasure with the removal expunge_disk")
+		return api.NodeDisk{}, api.Invalid("erase",
+			"applies only to nodes; to expunge and erase a disk, approve its erasure with the removal expunge_disk")
 	}
 	if x.ConfirmOff {
-		return api.NodeDisk{}, api.Invalid("confirm_off", "applies only to nodes; a disk's placements are replaced when its agent confirms or its node is fenced")
+		return api.NodeDisk{}, api.Invalid("confirm_off",
+			"applies only to nodes; a disk's placements are replaced when its agent confirms or its node is fenced")
 	}
 	guarded, err := op.planning.GuardLoss(ctx, nil, []string{diskID}, x.AbandonData)
 	if err != nil {
@@ -53,9 +58,12 @@ func (op Operations) ExpungeDisk(ctx context.Context, diskID string, x api.Expun
 
 // ChangeDisk applies an operator event to a disk. An expunge requires confirm, which
 // must hold the disk's serial number or ID.
-func (s *Service) ChangeDisk(ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest) (api.NodeDisk, error) {
+func (s *Service) ChangeDisk(
+	ctx context.Context, now time.Time, by api.Caller, diskID string, e api.Event, confirm *api.ExpungeRequest,
+) (api.NodeDisk, error) {
 	var d api.NodeDisk
-	if !slices.Contains(diskEvents, e) || (e == lifecycle.ExpungeDisk) != (confirm != nil) {
+	needsConfirm, hasConfirm := e == lifecycle.ExpungeDisk, confirm != nil
+	if !slices.Contains(diskEvents, e) || needsConfirm != hasConfirm {
 		return d, api.Problemf(api.CodeNotFound, "a disk has no event %s without parameters", e)
 	}
 	err := s.Write(ctx, string(e), now, by, func(t *store.Tx) (err error) {
@@ -65,7 +73,8 @@ func (s *Service) ChangeDisk(ctx context.Context, now time.Time, by api.Caller, 
 	return d, err
 }
 
-// ApplyDiskEvent applies a lifecycle event to a disk, and audits it.
+// ApplyDiskEvent applies an operator's remove, keep or expunge event to a disk, audits it, and returns
+// the updated disk. confirm is nil unless the event is an expunge.
 func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.ExpungeRequest) (d api.NodeDisk, err error) {
 	d, m, at, err := t.LoadDisk(diskID)
 	if err != nil {
@@ -86,24 +95,27 @@ func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 		p.State = string(d.State)
 		return d, p
 	}
-	reason := ""
-	if removesFromPool(e) {
-		if reason, err = reasonPoolNeedsDisk(t, d); err != nil {
+
+	poolReason := "" // why the node's pool cannot spare the disk
+	if e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk {
+		if poolReason, err = reasonPoolNeedsDisk(t, d); err != nil {
 			return d, err
 		}
 	}
+	// Keeping a disk that is being replaced cancels the replacement.
 	if e == lifecycle.KeepDisk && d.ReplacedBy != "" && d.State == api.DiskInService {
 		if err := cancelReplacement(t, m, d); err != nil {
 			return d, err
 		}
 		d.ReplacedBy = ""
 	}
+
 	old := m.State()
-	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: reason == ""})
+	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: poolReason == ""})
 	switch {
 	case err != nil:
-		hasPool := m.Registration == nil || m.Registration.Install() == nil
-		return d, explainPoolRejection(store.RefusalProblem(err, "disk "+d.Disk.Name()), reason, hasPool)
+		hasPool := m.Registration == nil || m.Registration.Install() == nil // a machine with a cloud image has no pool
+		return d, explainPoolRejection(store.RefusalProblem(err, "disk "+d.Disk.Name()), poolReason, hasPool)
 	case next.Equal(old) && confirm != nil:
 		return d, store.CheckRepeatedExpunge(t, e, "disk/"+diskID, confirm.Reason)
 	case next.Equal(old):
@@ -118,10 +130,14 @@ func ApplyDiskEvent(t *store.Tx, diskID string, e api.Event, confirm *api.Expung
 	if err := t.PutDisks(m, next, seq); err != nil {
 		return d, err
 	}
+
+	// The agent learns of a change to its pool, or of an expunged disk, from a new declaration.
 	if d.Member || e == lifecycle.ExpungeDisk {
 		err := t.RedeclarePool(m)
 		if errors.Is(err, store.ErrUndecryptable) && !d.Member {
-			err = nil // the declaration that replaces it will lack the disk
+			// The node's declaration was encrypted with a lost master key. That need not stop the
+			// expunge, because the node's next declaration will leave out the disk anyway.
+			err = nil
 		}
 		if err != nil {
 			return d, err
@@ -141,32 +157,40 @@ func (s *Service) ListDisks(ctx context.Context, f api.DiskFilter) (page api.Pag
 	q.EqualReference("node_id", f.NodeID, store.NodeReference)
 	db.EqualOneOf(q, "state", "state", f.State, []api.DiskState{api.DiskInService, api.DiskDecommissioned})
 	db.EqualOneOf(q, "policy", "policy", f.Policy, []api.DiskPolicy{api.DiskPolicyInService, api.DiskPolicyGracefulRemove, api.DiskPolicyExpunged})
-	// The identity has the serial number even if JSON escapes it in the document.
+	// The identity column is searched too, because JSON escaping can hide a serial number in the document.
 	q.Search(f.Search, "disk_id", "identity", "document", store.NodeNameOf("disks.node_id"))
 	err = s.Snapshot(ctx, "listing disks", func(r *db.ReadTx) error {
 		selected, err := store.SelectDisks(r, f.Selector)
 		if err != nil {
 			return err
 		}
-		if page, err = db.ReadSelectedPage(r, q, store.ScanNodeDisk, selected, func(d api.NodeDisk) string { return d.ID }); err != nil {
+		idOf := func(d api.NodeDisk) string { return d.ID }
+		if page, err = db.ReadSelectedPage(r, q, store.ScanNodeDisk, selected, idOf); err != nil {
 			return err
 		}
 		if err := AddDiskHealth(r, page.Items); err != nil {
 			return err
 		}
-		on := map[string][]api.Claim{}
-		err = r.EachBatch(diskClaimsQuery, db.ColumnOf(page.Items, func(d api.NodeDisk) string { return d.NodeID }), func(scan db.Scan) error {
+		claimsByDisk := map[string][]api.Claim{}
+		nodeIDs := db.ColumnOf(page.Items, func(d api.NodeDisk) string { return d.NodeID })
+		err = r.EachBatch(diskClaimsQuery, nodeIDs, func(scan db.Scan) error {
 			c, err := db.Row[api.Claim](scan)
-			on[c.DiskID] = append(on[c.DiskID], c)
+			claimsByDisk[c.DiskID] = append(claimsByDisk[c.DiskID], c)
 			return err
 		})
+		if err != nil {
+			return err
+		}
 		for i, d := range page.Items {
-			page.Items[i].Claims = on[d.ID]
-			if d.MissingSince != nil && err == nil {
-				page.Items[i].FoundIn, err = findMissingDisk(r, d)
+			page.Items[i].Claims = claimsByDisk[d.ID]
+			if d.MissingSince == nil {
+				continue
+			}
+			if page.Items[i].FoundIn, err = findMissingDisk(r, d); err != nil {
+				return err
 			}
 		}
-		return err
+		return nil
 	})
 	return page, err
 }

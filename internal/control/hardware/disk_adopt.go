@@ -30,9 +30,13 @@ func (op Operations) AdoptDisk(ctx context.Context, nodeID string, a api.AdoptDi
 		if err != nil {
 			return err
 		}
-		if reason, err := adoptionBlocker(t, m, d); err != nil {
+		reason, err := adoptionBlocker(t, m, d)
+		if err != nil {
 			return err
-		} else if reason != "" && !d.InService() { // the data on an in-service disk is muster's own
+		}
+		// A disk that is already in service may be adopted again although it holds data, because muster
+		// put the data there.
+		if reason != "" && !d.InService() {
 			return api.Problemf(api.CodeConflict, "cannot adopt disk %s of node %s: %s", d.Disk.Name(), m.Node.Title(), reason)
 		}
 		id, err := adoptDisk(t, m, d)
@@ -85,34 +89,37 @@ func FindAttachedDisk(n api.Node, attached []disklayout.Attached, name string) (
 	var names []string
 	for _, a := range attached {
 		if a.HasName(name) {
-			d, names = a, append(names, a.Name)
+			d = a
+			names = append(names, a.Name)
 		}
 	}
 	switch len(names) {
 	case 1:
 		return d, nil
 	case 0:
-		return d, api.Problemf(api.CodeNotFound, "node %s has no disk with the serial number, WWN or path %.80q; see muster disk ls --unadopted", n.Title(), name)
+		return d, api.Problemf(api.CodeNotFound,
+			"node %s has no disk with the serial number, WWN or path %.80q; see muster disk ls --unadopted", n.Title(), name)
 	}
-	return d, api.Problemf(api.CodeConflict, "%.80q matches %d disks of node %s; name one of them as %s", name, len(names), n.Title(), strings.Join(names, " or "))
+	return d, api.Problemf(api.CodeConflict, "%.80q matches %d disks of node %s; name one of them as %s",
+		name, len(names), n.Title(), strings.Join(names, " or "))
 }
 
 // adoptionBlocker returns the reason why a node cannot take a disk into use, or "". It checks
 // for another owner first, because the other reasons advise erasing the disk.
 func adoptionBlocker(t *store.Tx, m *store.Machine, d disklayout.Attached) (string, error) {
 	fleet, err := store.FindDisksInService(t, d.Disk)
-	if k, found := fleet.Elsewhere(d.Disk, m.Node.ID); found {
-		return store.DescribeMisplaced(k), err
-	}
 	if err != nil {
 		return "", err
+	}
+	if record, found := fleet.Elsewhere(d.Disk, m.Node.ID); found {
+		return store.DescribeMisplaced(record), nil
 	}
 	erasing, err := DescribeErasures(t, d.Disk)
 	return cmp.Or(erasing[d.PreciseIdentity()], inventory.AdoptionBlocker(d.Identified)), err
 }
 
-// adoptDisk applies the adopt event to a disk that has no adoptionBlocker. It fails if the
-// transition table forbids the event.
+// adoptDisk puts an attached disk into service on m's node, and returns the disk's ID. The caller must
+// have checked adoptionBlocker. It fails if the state of the node or the disk forbids an adoption.
 func adoptDisk(t *store.Tx, m *store.Machine, d disklayout.Attached) (id string, err error) {
 	fleet, err := store.FindDisksInService(t, d.Disk)
 	if err != nil {
@@ -133,8 +140,10 @@ func adoptDisk(t *store.Tx, m *store.Machine, d disklayout.Attached) (id string,
 		return "", store.RefusalProblem(err, "disk "+d.Disk.Name()+" of node "+m.Node.Title())
 	}
 	if next.Equal(old) {
-		return m.Disks[at].ID, nil
+		return m.Disks[at].ID, nil // the disk is already in service
 	}
+
+	// A disk that the node has had before gets a new ID, and the audit entry names its former ID.
 	prev := m.Disks[at].ID
 	m.Disks[at].ToAdopt = &d.Disk
 	detail := db.Detail{"node_id": m.Node.ID, "server_uuid": m.UUID, "serial": d.Serial, "disk": d.Describe()}
@@ -152,31 +161,42 @@ func adoptDisk(t *store.Tx, m *store.Machine, d disklayout.Attached) (id string,
 	return id, t.PutDisks(m, next, seq)
 }
 
-// adoptByPolicy adopts new disks if the boot policy enables automatic adoption. It
-// skips disks that this node held before: they were removed for a reason, so only an
-// operator may adopt them again. The same goes for failing disks and outdated firmware.
+// adoptByPolicy adopts a node's new disks if the boot policy enables automatic adoption. It skips disks
+// that this node held before: they were removed for a reason, so only an operator may adopt them again.
+// It also leaves to an operator the disks that are failing or have outdated firmware.
 func adoptByPolicy(t *store.Tx, m *store.Machine, attached []disklayout.Attached) error {
 	p, err := store.FindBootPolicy(t)
-	if err != nil || p.AdoptDisks != api.AdoptAuto {
+	if err != nil {
 		return err
+	}
+	if p.AdoptDisks != api.AdoptAuto {
+		return nil
 	}
 	for _, d := range attached {
 		if d.Record.ID != "" || d.Removable || d.Remote {
 			continue
 		}
-		if health, warnings, err := inspectDisk(t, m.Node.ID, d); err != nil {
+		health, warnings, err := inspectDisk(t, m.Node.ID, d)
+		if err != nil {
 			return err
-		} else if len(warnings) > 0 || health.Condition == api.DiskPending {
+		}
+		if len(warnings) > 0 || health.Condition == api.DiskPending {
 			continue
 		}
-		if erased, err := wasEverApprovedForErasure(t, m.Node.ID, d.Disk); err != nil {
+		// A disk whose erasure was approved may be about to leave the fleet. If the erasure failed, the
+		// disk may look blank and still hold data.
+		hasErasure, err := wasEverApprovedForErasure(t, m.Node.ID, d.Disk)
+		if err != nil {
 			return err
-		} else if erased { // it may be about to leave, or only look blank after a failure
+		}
+		if hasErasure {
 			continue
 		}
-		if reason, err := adoptionBlocker(t, m, d); err != nil {
+		reason, err := adoptionBlocker(t, m, d)
+		if err != nil {
 			return err
-		} else if reason != "" {
+		}
+		if reason != "" {
 			continue
 		}
 		if _, err := adoptDisk(t, m, d); err != nil && !api.IsCode(err, api.CodeConflict) {

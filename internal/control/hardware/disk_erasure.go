@@ -6,15 +6,21 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-var disksInErasureQuery = db.DefineLookup("erasures/of-disks", `SELECT identity, erasure_id FROM erasures WHERE identity IN %s AND deadline IS NOT NULL`)
+var disksInErasureQuery = db.DefineLookup("erasures/of-disks", `
+SELECT identity, erasure_id FROM erasures
+WHERE identity IN %s AND deadline IS NOT NULL`)
 
+// ErasureAttemptQuery selects the number that the next erasure of a disk on a node would have. The first is 1.
 var ErasureAttemptQuery = db.Define("erasures/attempt", `SELECT COUNT(*) + 1 FROM erasures WHERE identity = $1 AND node_id = $2`)
 
-// An erasure from before a disk's adoption says nothing about what the disk holds now.
+// erasedAfterUseQuery counts a disk's completed erasures since its adoption. An erasure from before the
+// adoption says nothing about what the disk holds now.
 var erasedAfterUseQuery = db.Define("erasures/after-use", `
-SELECT COUNT(*) FROM erasures WHERE identity = $1 AND state = 'erased' AND created_at > (SELECT created_at FROM disks WHERE disk_id = $2)`)
+SELECT COUNT(*) FROM erasures
+WHERE identity = $1 AND state = 'erased' AND created_at > (SELECT created_at FROM disks WHERE disk_id = $2)`)
 
-// findErasedAfterUse returns the former IDs of the failing disks that were erased after their use.
+// findErasedAfterUse tells, for each failing disk that was once in service, whether it has been erased
+// since. The result is keyed by the ID that the disk had then.
 func findErasedAfterUse(r *db.ReadTx, disks []api.UnadoptedDisk) (map[string]bool, error) {
 	erased := map[string]bool{}
 	for _, u := range disks {
@@ -30,8 +36,8 @@ func findErasedAfterUse(r *db.ReadTx, disks []api.UnadoptedDisk) (map[string]boo
 	return erased, nil
 }
 
-// DescribeErasures returns, by precise identity, why the disks that are being erased anywhere in
-// the fleet cannot be used.
+// DescribeErasures finds those of the disks that have an open erasure anywhere in the fleet. It maps the
+// precise identity of each to a message that says why the disk cannot be used.
 func DescribeErasures(from store.BatchQuerier, disks ...api.Disk) (map[string]string, error) {
 	reasons := map[string]string{}
 	err := from.EachBatch(disksInErasureQuery, db.ColumnOf(disks, api.Disk.PreciseIdentity), func(scan db.Scan) error {

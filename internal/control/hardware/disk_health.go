@@ -26,26 +26,31 @@ var (
 	putDiskHealthQuery = db.Define("disk-health/put", `
 INSERT INTO disk_health (node_id, identity, slot, verdict, reason, checked_at, name) VALUES ($1, $2, $3, $4, $5, $6, $7)
 ON CONFLICT (node_id, identity) DO UPDATE
-SET name = excluded.name, slot = excluded.slot, verdict = excluded.verdict, reason = excluded.reason, checked_at = excluded.checked_at`)
+SET name = excluded.name, slot = excluded.slot, verdict = excluded.verdict,
+ reason = excluded.reason, checked_at = excluded.checked_at`)
 	dropDiskHealthQuery  = db.Define("disk-health/drop", `DELETE FROM disk_health WHERE node_id = $1 AND identity = $2`)
 	anyStaleVerdictQuery = db.Define("disk-health/stale", `SELECT 1 FROM disk_health WHERE verdict = 'healthy' AND checked_at < $1 LIMIT 1`)
-	expireVerdictsQuery  = db.Define("disk-health/expire", `UPDATE disk_health SET verdict = 'unknown', reason = $2 WHERE verdict = 'healthy' AND checked_at < $1`)
+	expireVerdictsQuery  = db.Define("disk-health/expire", `
+UPDATE disk_health SET verdict = 'unknown', reason = $2
+WHERE verdict = 'healthy' AND checked_at < $1`)
 	countDiskHealthQuery = db.Define("disk-health/count", `
-SELECT COALESCE(h.verdict, 'unknown'), COUNT(*) FROM disks d LEFT JOIN disk_health h ON h.node_id = d.node_id AND h.identity = d.identity
+SELECT COALESCE(h.verdict, 'unknown'), COUNT(*)
+FROM disks d LEFT JOIN disk_health h ON h.node_id = d.node_id AND h.identity = d.identity
 WHERE d.state <> 'decommissioned' AND d.policy <> 'expunged' GROUP BY 1`)
 )
 
 // A healthChange is a row of disk_health that a report adds, changes or deletes.
 type healthChange struct {
 	identity string
-	was, is  store.DiskHealthRow // is has no condition if the row is to be deleted
+	before   store.DiskHealthRow
+	after    store.DiskHealthRow // its Condition is empty if the row is to be deleted
 	disk     disklayout.Attached
 }
 
-// onlyYounger reports whether the drive has merely repeated its verdict.
-func (c healthChange) onlyYounger() bool {
-	c.was.CheckedAt = c.is.CheckedAt
-	return c.was == c.is
+// repeatsVerdict reports whether nothing in the row changes but the time of the check.
+func (c healthChange) repeatsVerdict() bool {
+	c.before.CheckedAt = c.after.CheckedAt
+	return c.before == c.after
 }
 
 // findHealthChanges compares an agent's report with the stored health of its node's disks.
@@ -59,27 +64,37 @@ func findHealthChanges(from db.Querier, nodeID string, h api.Hardware, now time.
 		return nil, err
 	}
 	add := func(c healthChange) {
-		if !c.onlyYounger() || c.is.CheckedAt.Sub(c.was.CheckedAt).Abs() >= time.Minute {
+		// A repeated verdict is saved at most once a minute.
+		if !c.repeatsVerdict() || c.after.CheckedAt.Sub(c.before.CheckedAt).Abs() >= time.Minute {
 			changes = append(changes, c)
 		}
 	}
-	seen := map[string]bool{"": true}
+
+	// First come the disks that are attached.
+	seen := map[string]bool{"": true} // a disk without an identity gets no row
 	for _, d := range disklayout.Recognize(h.Disks, records) {
-		if identity := d.Identity(); !seen[identity] {
-			seen[identity] = true
-			was := rows[store.DiskKey{NodeID: nodeID, Identity: identity}]
-			health := inventory.NextDiskHealth(was.DiskHealth, inventory.VerdictOn(d.Disk, h.DiskVerdicts), now)
-			add(healthChange{identity, was, store.DiskHealthRow{DiskHealth: health, Name: d.Disk.Name(), Slot: d.Slot}, d})
+		identity := d.Identity()
+		if seen[identity] {
+			continue
 		}
+		seen[identity] = true
+		before := rows[store.DiskKey{NodeID: nodeID, Identity: identity}]
+		health := inventory.NextDiskHealth(before.DiskHealth, inventory.VerdictOn(d.Disk, h.DiskVerdicts), now)
+		after := store.DiskHealthRow{DiskHealth: health, Name: d.Disk.Name(), Slot: d.Slot}
+		add(healthChange{identity: identity, before: before, after: after, disk: d})
 	}
-	for key, was := range rows {
+
+	// A disk that is no longer attached keeps its row only while it is in service.
+	for key, before := range rows {
 		if seen[key.Identity] {
 			continue
 		}
-		c := healthChange{identity: key.Identity, was: was}
-		if slices.ContainsFunc(records, func(d api.NodeDisk) bool { return d.State == api.DiskInService && d.Disk.Identity() == key.Identity }) {
-			c.is = was
-			c.is.DiskHealth = inventory.NextDiskHealth(was.DiskHealth, api.DiskVerdict{Condition: api.DiskUnknown, Reason: "it is not attached"}, now)
+		c := healthChange{identity: key.Identity, before: before}
+		isInService := func(d api.NodeDisk) bool { return d.State == api.DiskInService && d.Disk.Identity() == key.Identity }
+		if slices.ContainsFunc(records, isInService) {
+			detached := api.DiskVerdict{Condition: api.DiskUnknown, Reason: "it is not attached"}
+			c.after = before
+			c.after.DiskHealth = inventory.NextDiskHealth(before.DiskHealth, detached, now)
 		}
 		add(c)
 	}
@@ -94,17 +109,19 @@ func saveDiskHealth(t *store.Tx, nodeID string, h api.Hardware) error {
 		return err
 	}
 	for _, c := range changes {
-		if c.is.Condition == "" {
+		if c.after.Condition == "" {
 			if _, err := t.Exec(dropDiskHealthQuery, nodeID, c.identity); err != nil {
 				return err
 			}
 			continue
 		}
 		var checked any
-		if !c.is.CheckedAt.IsZero() {
-			checked = db.Micros(c.is.CheckedAt)
+		if !c.after.CheckedAt.IsZero() {
+			checked = db.Micros(c.after.CheckedAt)
 		}
-		if _, err := t.Exec(putDiskHealthQuery, nodeID, c.identity, c.is.Slot, string(c.is.Condition), c.is.Reason, checked, c.is.Name); err != nil {
+		_, err := t.Exec(putDiskHealthQuery,
+			nodeID, c.identity, c.after.Slot, string(c.after.Condition), c.after.Reason, checked, c.after.Name)
+		if err != nil {
 			return err
 		}
 		if action := c.action(); action != "" {
@@ -116,15 +133,18 @@ func saveDiskHealth(t *store.Tx, nodeID string, h api.Hardware) error {
 	return nil
 }
 
-// action returns the event for a change, or "". A warning matters only on a disk that is in use.
+// action returns the audit action that announces the change, or "" if the change needs no event. A
+// warning is announced only if the disk is in service or was failing before.
 func (c healthChange) action() string {
-	switch is := c.is.Condition; {
-	case is == c.was.Condition, c.disk.Unusable != "": // that counts as missing, which has its own event
-	case is == api.DiskFailing:
+	wasAnnounced := c.before.Failing() || (c.before.Faulty() && c.disk.InService())
+	switch condition := c.after.Condition; {
+	case condition == c.before.Condition:
+	case c.disk.Unusable != "": // an unusable disk counts as missing, which has an event of its own
+	case condition == api.DiskFailing:
 		return actionDiskFailing
-	case is == api.DiskWarning && (c.disk.InService() || c.was.Failing()):
+	case condition == api.DiskWarning && (c.disk.InService() || c.before.Failing()):
 		return actionDiskWarning
-	case is == api.DiskHealthy && (c.was.Failing() || c.was.Faulty() && c.disk.InService()):
+	case condition == api.DiskHealthy && wasAnnounced:
 		return actionDiskRecovered
 	}
 	return ""
@@ -133,29 +153,33 @@ func (c healthChange) action() string {
 func emitDiskHealthEvent(t *store.Tx, nodeID, action string, c healthChange) error {
 	d := c.disk
 	detail := db.Detail{"node_id": nodeID, "serial": d.Serial, "disk": d.Describe(), "path": d.Path, "slot": d.Slot}
-	if c.is.Faulty() {
-		detail["reason"] = c.is.Reason
+	if c.after.Faulty() {
+		detail["reason"] = c.after.Reason
 	}
 	if !d.InService() {
 		return t.AuditNotice(action, store.NodeSubject(nodeID), detail)
 	}
-	if c.is.Failing() {
+	if c.after.Failing() {
 		detail["command"] = "muster " + explain.ReplacementCommand(d.Record, explain.NewDisk)
 	}
 	return t.AuditNotice(action, "disk/"+d.Record.ID, detail)
 }
 
-// ExpireDiskVerdicts makes the health of disks unknown whose agents have stopped confirming it.
+// ExpireDiskVerdicts changes a disk's health from healthy to unknown if its agent has not confirmed the
+// verdict within api.DiskVerdictTTL.
 func (s *Service) ExpireDiskVerdicts(ctx context.Context, now time.Time) error {
-	limit, due := db.Micros(now.Add(-api.DiskVerdictTTL)), false
-	if err := s.Read(ctx, "finding old verdicts on disks", func(r *db.ReadTx) (err error) {
-		due, err = r.Get(anyStaleVerdictQuery, []any{limit}, new(int))
-		return err
-	}); err != nil || !due {
+	cutoff := db.Micros(now.Add(-api.DiskVerdictTTL))
+	anyStale, err := db.Load(ctx, s.Read, "finding old verdicts on disks", func(r *db.ReadTx) (bool, error) {
+		return r.Get(anyStaleVerdictQuery, []any{cutoff}, new(int))
+	})
+	if err != nil {
 		return err
 	}
+	if !anyStale {
+		return nil
+	}
 	return s.Write(ctx, "expiring verdicts on disks", now, api.SystemCaller, func(t *store.Tx) error {
-		_, err := t.Exec(expireVerdictsQuery, limit, inventory.StaleVerdictReason)
+		_, err := t.Exec(expireVerdictsQuery, cutoff, inventory.StaleVerdictReason)
 		return err
 	})
 }
@@ -167,8 +191,8 @@ func (s *Service) CountDiskHealth(ctx context.Context) (map[string]int, error) {
 	})
 }
 
-// FaultyStorage returns all disks of the given nodes, and of those that have a failing disk or one
-// in service with a warning.
+// FaultyStorage returns, by node ID, all disks of the given nodes and of every node with a faulty disk.
+// A disk is faulty if it is failing, or if it is in service and has a warning.
 func (s *Service) FaultyStorage(ctx context.Context, nodeIDs []string) (map[string]status.Storage, error) {
 	ids := slices.Clone(nodeIDs)
 	if err := s.Snapshot(ctx, "reading faulty disks", func(r *db.ReadTx) error {
@@ -192,6 +216,7 @@ func (s *Service) FaultyStorage(ctx context.Context, nodeIDs []string) (map[stri
 	return all, nil
 }
 
+// readStorage returns a node's adopted and unadopted disks, with their health.
 func (s *Service) readStorage(ctx context.Context, nodeID string) (storage status.Storage, err error) {
 	var node api.Page[nodeInventory]
 	var known knownDisks

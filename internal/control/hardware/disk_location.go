@@ -8,15 +8,20 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// A machine that stopped reporting before the disk was adopted still lists it.
+// laterDiskLocationsQuery selects the machines that have reported a disk since the time $2 of its
+// adoption. Earlier locations are left out, because a machine that had stopped reporting by then still
+// seems to have the disk.
 var laterDiskLocationsQuery = db.Define("disk-locations/later", `
-SELECT server_uuid FROM disk_locations WHERE identity = $1 AND until IS NULL AND since >= $2 ORDER BY since DESC, server_uuid LIMIT 20`)
+SELECT server_uuid FROM disk_locations
+WHERE identity = $1 AND until IS NULL AND since >= $2
+ORDER BY since DESC, server_uuid LIMIT 20`)
 
 // findMissingDisk returns the other machine that reports a node's missing disk, or nil.
-func findMissingDisk(from db.Querier, k api.NodeDisk) (*api.DiskLocation, error) {
-	reported := k.Disk
+func findMissingDisk(from db.Querier, missing api.NodeDisk) (*api.DiskLocation, error) {
+	// Locations are stored under the identity that machines report, not one that the control plane assigned.
+	reported := missing.Disk
 	reported.KnownAs = ""
-	machines, err := db.Select[string](from, laterDiskLocationsQuery, reported.Identity(), k.CreatedAt)
+	machines, err := db.Select[string](from, laterDiskLocationsQuery, reported.Identity(), missing.CreatedAt)
 	if err != nil {
 		return nil, err
 	}
@@ -29,8 +34,8 @@ func findMissingDisk(from db.Querier, k api.NodeDisk) (*api.DiskLocation, error)
 		if err != nil {
 			return nil, err
 		}
-		i := slices.IndexFunc(h.Disks, func(d api.HardwareDisk) bool { return k.Disk.Matches(d.Disk) })
-		if i < 0 || last.NodeID == k.NodeID {
+		i := slices.IndexFunc(h.Disks, func(d api.HardwareDisk) bool { return missing.Disk.Matches(d.Disk) })
+		if i < 0 || last.NodeID == missing.NodeID {
 			continue
 		}
 		at := &api.DiskLocation{ServerUUID: uuid, Slot: h.Disks[i].Slot}

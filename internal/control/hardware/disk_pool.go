@@ -8,16 +8,19 @@ import (
 	"muster.internal/internal/control/db"
 	"muster.internal/internal/control/store"
 	"muster.internal/internal/domain/inventory"
-	"muster.internal/internal/domain/lifecycle"
 )
 
 const reasonCloudImage = "the node has no pool, and runs a cloud image from a single system disk; to move to another disk, reinstall it"
 
-// FindPool returns the pool that a node's agent last reported, or the reason why it is
-// unknown.
+// FindPool returns the storage pool that a node's agent last reported. If the node has no pool or the
+// pool is not known, p is nil and unknown gives the reason.
 func FindPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string, err error) {
-	if installed, err := hasCloudImage(from, nodeID); err != nil || installed {
-		return nil, reasonCloudImage, err
+	isCloudImage, err := hasCloudImage(from, nodeID)
+	if err != nil {
+		return nil, "", err
+	}
+	if isCloudImage {
+		return nil, reasonCloudImage, nil
 	}
 	link, err := store.FindLink(from, nodeID)
 	if err != nil {
@@ -26,10 +29,13 @@ func FindPool(from db.Querier, nodeID string) (p *inventory.Pool, unknown string
 	if link == nil {
 		return nil, "the pool status is unknown: the agent has never connected", nil
 	}
-	if p, err = findReportedPool(from, nodeID); err == nil && p == nil {
+	if p, err = findReportedPool(from, nodeID); err != nil {
+		return nil, "", err
+	}
+	if p == nil {
 		return nil, "its agent has not reported an open pool with this machine's stamp, or cannot inspect pools", nil
 	}
-	return p, "", err
+	return p, "", nil
 }
 
 // findReportedPool returns the pool in a node's stored profile, or nil.
@@ -64,22 +70,25 @@ func reasonPoolNeedsDisk(from db.Querier, d api.NodeDisk) (reason string, err er
 		return reason, nil
 	}
 	p, unknown, err := FindPool(from, d.NodeID)
-	if err != nil || unknown != "" {
-		return unknown, err
+	if err != nil {
+		return "", err
+	}
+	if unknown != "" {
+		return unknown, nil
 	}
 	members, err := store.FindPoolMembers(from, d.NodeID)
+	if err != nil {
+		return "", err
+	}
+	// The pool cannot count on other members that are already being removed without a replacement.
 	var leaving []string
 	for _, other := range members {
-		if other.ID != d.ID && other.ReplacedBy == "" && other.Policy != api.DiskPolicyInService && other.State == api.DiskInService {
+		isBeingRemoved := other.State == api.DiskInService && other.Policy != api.DiskPolicyInService
+		if other.ID != d.ID && isBeingRemoved && other.ReplacedBy == "" {
 			leaving = append(leaving, other.Disk.Identity())
 		}
 	}
-	return p.RemovalBlocker(d.Disk.Identity(), leaving), err
-}
-
-// removesFromPool reports whether an event removes a disk from its pool.
-func removesFromPool(e api.Event) bool {
-	return e == lifecycle.RemoveDisk || e == lifecycle.ExpungeDisk
+	return p.RemovalBlocker(d.Disk.Identity(), leaving), nil
 }
 
 // explainPoolRejection extends a conflict error with the reason why the storage pool

@@ -17,7 +17,9 @@ import (
 var (
 	placementsOnDiskQuery = db.Define("placements/on-disk", `
 SELECT name, module, placement_id FROM placements
-WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving') AND (disk_id = $2 OR transient_id = $2) ORDER BY placement_id`)
+WHERE node_id = $1 AND state <> 'removed' AND state IN ('reserved', 'placed', 'moving')
+ AND (disk_id = $2 OR transient_id = $2)
+ORDER BY placement_id`)
 	SetDiskReplacedQuery = db.Define("disks/replaced", `UPDATE disks SET replaced_by = $2, seq = $3 WHERE disk_id = $1`)
 	SetPoolMemberQuery   = db.Define("disks/member", `UPDATE disks SET member = true, replaces = $2, seq = $3 WHERE disk_id = $1`)
 )
@@ -31,22 +33,34 @@ func (op Operations) ReplaceDisk(ctx context.Context, diskID string, r api.Repla
 			return err
 		}
 		d = old
-		attached, unreported := FindReportedDisks(t, m.Node)
-		other, unknown := findNamedDisk(m, attached, r.By)
-		unknown = cmp.Or(unreported, unknown)
+		// An error in finding the new disk is returned only later. A repeated request succeeds even if
+		// that disk is not attached now, and a problem with the old disk is the more useful message.
+		attached, reportErr := FindReportedDisks(t, m.Node)
+		replacement, lookupErr := findNamedDisk(m, attached, r.By)
+		lookupErr = cmp.Or(reportErr, lookupErr)
 		if d.ReplacedBy != "" {
-			prev, err := store.FindDiskByID(t, d.ReplacedBy)
-			if err != nil || unknown == nil && other.Record.ID == prev.ID || unknown != nil && diskHasName(prev, r.By) {
+			current, err := store.FindDiskByID(t, d.ReplacedBy)
+			if err != nil {
 				return err
 			}
+			isRepeated := replacement.Record.ID == current.ID
+			if lookupErr != nil {
+				isRepeated = diskHasName(current, r.By)
+			}
+			if isRepeated {
+				return nil
+			}
 		}
-		if err := cmp.Or(checkReplaceable(t, m, d), unknown); err != nil {
+		if err := checkReplaceable(t, m, d); err != nil {
 			return err
 		}
-		if err := checkReplacementDisk(t, m, d, other, attached); err != nil {
+		if lookupErr != nil {
+			return lookupErr
+		}
+		if err := checkReplacementDisk(t, m, d, replacement, attached); err != nil {
 			return err
 		}
-		return startReplacement(t, m, at, &d, other)
+		return startReplacement(t, m, at, &d, replacement)
 	})
 	return d, err
 }
@@ -71,12 +85,11 @@ func checkReplaceable(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if reason := describePendingReplacement(t, d); reason != "" {
 		return refused(reason)
 	}
-	status := m.Node.Policy.Describe()
 	if m.Node.State == api.NodeDecommissioned {
-		status = "is decommissioned"
+		return refused("its node " + m.Node.Title() + " is decommissioned")
 	}
-	if m.Node.State == api.NodeDecommissioned || m.Node.Policy == api.PolicyExpunged || m.Node.Policy == api.PolicyGracefulRemove {
-		return refused("its node " + m.Node.Title() + " " + status)
+	if m.Node.Policy == api.PolicyExpunged || m.Node.Policy == api.PolicyGracefulRemove {
+		return refused("its node " + m.Node.Title() + " " + m.Node.Policy.Describe())
 	}
 	pool, unknown, err := FindPool(t, d.NodeID)
 	if err != nil {
@@ -106,18 +119,22 @@ func findNamedDisk(m *store.Machine, attached []disklayout.Attached, name string
 	case 1:
 		return FindAttachedDisk(m.Node, attached, found[0])
 	}
-	return d, api.Problemf(api.CodeConflict, "the IDs of %d disks of node %s begin with %s; use a longer prefix or the serial number", len(found), m.Node.Title(), name)
+	return d, api.Problemf(api.CodeConflict,
+		"the IDs of %d disks of node %s begin with %s; use a longer prefix or the serial number",
+		len(found), m.Node.Title(), name)
 }
 
 // checkReplacementDisk returns an error if d cannot replace old.
 func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d disklayout.Attached, attached []disklayout.Attached) error {
 	refused := func(reason string) error {
-		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s", d.Disk.Name(), m.Node.Title(), old.Disk.Name(), reason)
+		return api.Problemf(api.CodeConflict, "disk %s of node %s cannot replace disk %s: %s",
+			d.Disk.Name(), m.Node.Title(), old.Disk.Name(), reason)
 	}
 	if d.Identity() == old.Disk.Identity() {
 		return refused("it is the same disk")
 	}
-	for _, check := range []func() (string, error){
+	// Each check returns the reason why d cannot be used, or "".
+	checks := []func() (string, error){
 		func() (string, error) { return describeDiskUse(t, d.Record) },
 		func() (string, error) { return t.DescribeOwnUse(m.Node.ID, d.Disk) },
 		func() (string, error) { return adoptionBlocker(t, m, d) },
@@ -129,10 +146,13 @@ func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d dis
 			}
 			return "", err
 		},
-	} {
-		if reason, err := check(); err != nil {
+	}
+	for _, check := range checks {
+		reason, err := check()
+		if err != nil {
 			return err
-		} else if reason != "" {
+		}
+		if reason != "" {
 			return refused(reason)
 		}
 	}
@@ -142,8 +162,9 @@ func checkReplacementDisk(t *store.Tx, m *store.Machine, old api.NodeDisk, d dis
 	return nil
 }
 
-// poolMembershipBlocker returns a reason if the agent would confuse d with a current or
-// former member of the pool, or if d would fail together with a member of old's group.
+// poolMembershipBlocker returns the reason why d cannot take the place of old in the pool, or "". The
+// agent must be able to tell d from every current and former member, and d must not be on the same
+// physical device as another member of old's redundancy group.
 func poolMembershipBlocker(t *store.Tx, old api.NodeDisk, d disklayout.Attached, attached []disklayout.Attached) (string, error) {
 	members, err := store.FindPoolMembers(t, old.NodeID)
 	if err != nil {
@@ -155,8 +176,11 @@ func poolMembershipBlocker(t *store.Tx, old api.NodeDisk, d disklayout.Attached,
 		}
 	}
 	pool, _, err := FindPool(t, old.NodeID)
-	if pool == nil {
+	if err != nil {
 		return "", err
+	}
+	if pool == nil {
+		return "", nil
 	}
 	disks := make([]api.Disk, len(attached))
 	for i, a := range attached {
@@ -181,8 +205,8 @@ func describeDiskUse(t *store.Tx, d api.NodeDisk) (reason string, err error) {
 	if err != nil {
 		return "", err
 	}
-	for _, c := range store.BlockingClaims(claims, d.ID, false) {
-		return "it is claimed by " + c.Holder + " (muster module claim ls)", nil
+	if blocking := store.BlockingClaims(claims, d.ID, false); len(blocking) > 0 {
+		return "it is claimed by " + blocking[0].Holder + " (muster module claim ls)", nil
 	}
 	err = t.Each(placementsOnDiskQuery, []any{d.NodeID, d.ID}, func(scan db.Scan) error {
 		var name, module, id string
@@ -193,23 +217,26 @@ func describeDiskUse(t *store.Tx, d api.NodeDisk) (reason string, err error) {
 	return reason, err
 }
 
-// startReplacement starts a validated disk replacement, canceling any earlier one for the same
-// disk.
-func startReplacement(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, other disklayout.Attached) error {
+// startReplacement starts to replace the pool member d, which is m.Disks[at], and updates d. It adopts
+// the replacement if necessary, and cancels any earlier replacement of d. The caller has validated both disks.
+func startReplacement(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, replacement disklayout.Attached) error {
 	if err := cancelReplacement(t, m, *d); err != nil {
 		return err
 	}
-	id := ""
-	if i := slices.IndexFunc(m.Disks, func(k *store.Disk) bool { return k.Identity == other.Identity() && k.State == api.DiskInService }); i >= 0 {
+	id := "" // of the replacement
+	isReplacement := func(k *store.Disk) bool { return k.Identity == replacement.Identity() && k.State == api.DiskInService }
+	if i := slices.IndexFunc(m.Disks, isReplacement); i >= 0 {
 		id = m.Disks[i].ID
 	}
 	if id == "" {
 		var err error
-		if id, err = adoptDisk(t, m, other); err != nil {
+		if id, err = adoptDisk(t, m, replacement); err != nil {
 			return err
 		}
 	}
-	seq, err := t.Audit(ActionReplaceDisk, "disk/"+d.ID, db.Detail{"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "by": id, "by_serial": other.Serial})
+	seq, err := t.Audit(ActionReplaceDisk, "disk/"+d.ID, db.Detail{
+		"node_id": d.NodeID, "server_uuid": m.UUID, "serial": d.Disk.Serial, "by": id, "by_serial": replacement.Serial,
+	})
 	if err != nil {
 		return err
 	}
@@ -219,7 +246,8 @@ func startReplacement(t *store.Tx, m *store.Machine, at int, d *api.NodeDisk, ot
 	if _, err := t.Exec(SetDiskReplacedQuery, d.ID, id, seq); err != nil {
 		return err
 	}
-	if d.ReplacedBy = id; d.State == api.DiskInService && d.Policy == api.DiskPolicyInService {
+	d.ReplacedBy = id
+	if d.State == api.DiskInService && d.Policy == api.DiskPolicyInService {
 		if err := TransitionPoolMember(t, m, at, lifecycle.RemoveDisk); err != nil {
 			return err
 		}
@@ -235,18 +263,21 @@ func describePendingReplacement(from db.Querier, d api.NodeDisk) string {
 	case d.Replaces == "":
 		return ""
 	case store.IsWithdrawnReplacement(d):
-		return "it was to replace disk " + DiskTitle(from, d.Replaces) + ", and the agent has not confirmed the cancellation yet; wait for it (muster disk explain)"
+		return "it was to replace disk " + DiskTitle(from, d.Replaces) +
+			", and the agent has not confirmed the cancellation yet; wait for it (muster disk explain)"
 	}
-	return "it is replacing disk " + DiskTitle(from, d.Replaces) + ", which you can keep (muster disk keep) or replace with a different disk (muster disk replace)"
+	return "it is replacing disk " + DiskTitle(from, d.Replaces) +
+		", which you can keep (muster disk keep) or replace with a different disk (muster disk replace)"
 }
 
-// cancelReplacement cancels the replacement of d, unless it is known to be complete. The pool
-// report may be minutes old, so the agent makes the final decision.
+// cancelReplacement cancels the replacement of d, if there is one. It returns a conflict if the
+// replacement is complete, or if the pool's state is unknown. The last report of the pool may be minutes
+// old, so the agent makes the final decision.
 func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if LiveDiskIndex(m, d.ReplacedBy) < 0 {
 		return nil
 	}
-	by, err := store.FindDiskByID(t, d.ReplacedBy)
+	replacement, err := store.FindDiskByID(t, d.ReplacedBy)
 	if err != nil {
 		return err
 	}
@@ -254,11 +285,14 @@ func cancelReplacement(t *store.Tx, m *store.Machine, d api.NodeDisk) error {
 	if err != nil {
 		return err
 	}
-	if by.Replaces != d.ID || pool != nil && pool.HasReplaced(by.Disk.Identity(), d.Disk.Identity()) {
-		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; to use a different disk, replace %[1]s", by.Disk.Name(), d.Disk.Name())
+	poolHasReplaced := pool != nil && pool.HasReplaced(replacement.Disk.Identity(), d.Disk.Identity())
+	if replacement.Replaces != d.ID || poolHasReplaced {
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s has already replaced disk %s in its pool; "+
+			"to use a different disk, replace %[1]s", replacement.Disk.Name(), d.Disk.Name())
 	}
 	if unknown != "" {
-		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, and its pool cannot be checked or changed: %s", by.Disk.Name(), d.Disk.Name(), unknown)
+		return api.Problemf(api.CodeConflict, "cannot cancel the replacement: disk %s may already have replaced disk %s, "+
+			"and its pool cannot be checked or changed: %s", replacement.Disk.Name(), d.Disk.Name(), unknown)
 	}
 	return WithdrawReplacement(t, m, d)
 }
@@ -290,16 +324,21 @@ const (
 	actionReplaceCanceled = "cancel_replace_disk"
 )
 
-// TransitionPoolMember removes or keeps a disk of the storage pool, in cases where that
-// is known not to lose data.
+// TransitionPoolMember applies a remove or keep event to the pool member m.Disks[at], and audits it. It
+// does not check that the pool can spare the disk, so the caller must know that no data is lost.
 func TransitionPoolMember(t *store.Tx, m *store.Machine, at int, e api.Event) error {
 	old := m.State()
 	next, err := lifecycle.Apply(old, e, at, lifecycle.Facts{PoolSpares: true})
-	if err != nil || next.Equal(old) {
+	if err != nil {
 		return store.RefusalProblem(err, "disk "+m.Disks[at].ID)
 	}
-	k := m.Disks[at]
-	seq, err := t.Audit(string(e), "disk/"+k.ID, db.Detail{"node_id": m.Node.ID, "server_uuid": m.UUID, "from": k.Policy, "to": next.Disks[at].Policy})
+	if next.Equal(old) {
+		return nil
+	}
+	d := m.Disks[at]
+	seq, err := t.Audit(string(e), "disk/"+d.ID, db.Detail{
+		"node_id": m.Node.ID, "server_uuid": m.UUID, "from": d.Policy, "to": next.Disks[at].Policy,
+	})
 	if err != nil {
 		return err
 	}

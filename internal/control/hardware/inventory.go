@@ -14,12 +14,17 @@ import (
 )
 
 // inventoryTarget identifies the machine whose inventory is requested.
-type inventoryTarget struct{ uuid, title string }
+type inventoryTarget struct {
+	uuid  string
+	title string // how messages name the machine
+}
 
 // findInventoryTarget resolves a node ID, or the UUID of a machine that need not be a node.
 func findInventoryTarget(from db.Querier, id string) (inventoryTarget, error) {
 	n, err := store.FindNodeByID(from, id)
-	if uuid, parseErr := api.ParseUUID(id); parseErr == nil && api.IsCode(err, api.CodeNotFound) {
+	uuid, parseErr := api.ParseUUID(id)
+	isUUID := parseErr == nil
+	if isUUID && api.IsCode(err, api.CodeNotFound) {
 		r, err := store.FindRegistrationEitherOrder(from, uuid)
 		if err != nil {
 			return inventoryTarget{}, err
@@ -63,13 +68,14 @@ func (s *Service) NodeInventory(ctx context.Context, nodeID string, number int64
 func findCollection(from db.Querier, n inventoryTarget, number int64) (api.Collection, error) {
 	c, found, err := db.CollectOne(from, collectionByNumberQuery, []any{n.uuid, number}, scanCollection)
 	switch {
-	case err != nil || found:
+	case err != nil:
+		return c, err
+	case found:
+		return c, nil
 	case number == 0:
-		err = api.Problemf(api.CodeNotFound, "%s has no inventory yet; its agent reports one when it connects", n.title)
-	default:
-		err = api.Problemf(api.CodeNotFound, "%s has no collection %d: the newest %d are kept", n.title, number, MaxCollections)
+		return c, api.Problemf(api.CodeNotFound, "%s has no inventory yet; its agent reports one when it connects", n.title)
 	}
-	return c, err
+	return c, api.Problemf(api.CodeNotFound, "%s has no collection %d: the newest %d are kept", n.title, number, MaxCollections)
 }
 
 func scanCollection(scan db.Scan) (c api.Collection, err error) {
@@ -94,15 +100,17 @@ func (s *Service) NodeInventories(ctx context.Context, nodeID string) (cs []api.
 	return cs, err
 }
 
-// DiffInventory compares two hardware snapshots of a node's machine. By default it
-// compares the newest with the previous one from the same source.
+// DiffInventory compares two hardware snapshots of a node's machine, given by their numbers. If to is 0,
+// it uses the newest snapshot. If from is 0, it uses the previous one from the same source.
 func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int64) (d api.HardwareDiff, err error) {
 	if to == 0 || from == 0 {
 		all, err := s.NodeInventories(ctx, nodeID)
 		if err != nil {
 			return d, err
 		}
-		limit := db.LimitOf(ctx) // the machine may have been another team's node
+		// An operator with a selector must not see snapshots from a time when the machine was a node
+		// outside that selector.
+		limit := db.LimitOf(ctx)
 		all = slices.DeleteFunc(all, func(c api.Collection) bool { return c.NodeID != "" && !limit.Allows(c.NodeID) })
 		if from, to, err = defaultDiffRange(nodeID, all, from, to); err != nil {
 			return d, err
@@ -137,8 +145,11 @@ func (s *Service) DiffInventory(ctx context.Context, nodeID string, from, to int
 	return d, err
 }
 
+// defaultDiffRange fills in those of the snapshot numbers from and to that are 0. all is sorted newest
+// first. to defaults to the newest snapshot. from defaults to the last snapshot before to that has the
+// same source as the newest, or else to the second newest.
 func defaultDiffRange(nodeID string, all []api.Collection, from, to int64) (int64, int64, error) {
-	if len(all) == 0 || from == 0 && len(all) < 2 {
+	if len(all) == 0 || (from == 0 && len(all) < 2) {
 		return 0, 0, api.Problemf(api.CodeNotFound, "%s has %s; a comparison needs two", nodeID, api.Count(len(all), "collection"))
 	}
 	last := all[0]
@@ -156,8 +167,8 @@ func defaultDiffRange(nodeID string, all []api.Collection, from, to int64) (int6
 	return from, to, nil
 }
 
-// findOtherLocation returns the other machine that has a disk now or had it most recently, or
-// nil.
+// findOtherLocation returns the machine that has a disk now or had it most recently, or nil. It ignores
+// the machine whose UUID is except.
 func findOtherLocation(from db.Querier, identity, except string) (*api.DiskLocation, error) {
 	at, err := db.OrNil(db.Get[api.DiskLocation](from, otherDiskLocationsQuery, identity, except))
 	if err != nil {
@@ -178,14 +189,17 @@ const (
 	MaxUnadoptedCollections = 5
 )
 
-// Limits per machine on rows that would accumulate if every report named new parts.
+// Limits on the rows that are kept per machine. Without them, a machine could fill the database by
+// naming new disks or workloads in every report.
 const (
 	MaxFormerDisks      = 1024
 	MaxForeignWorkloads = 4096
 )
 
 var (
-	addCollectionQuery   = db.Define("collections/add", `INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document) VALUES ($1, $2, $3, $4, $5, $6, $7)`)
+	addCollectionQuery = db.Define("collections/add", `
+INSERT INTO collections (server_uuid, number, node_id, source, collected_at, digest, document)
+VALUES ($1, $2, $3, $4, $5, $6, $7)`)
 	amendCollectionQuery = db.Define("collections/amend", `UPDATE collections SET digest = $3, document = $4 WHERE server_uuid = $1 AND number = $2`)
 	trimCollectionQuery  = db.Define("collections/trim", `DELETE FROM collections WHERE server_uuid = $1 AND number <= $2`)
 
@@ -201,7 +215,9 @@ ON CONFLICT (identity, server_uuid) DO UPDATE SET slot = excluded.slot, since = 
 DELETE FROM disk_locations WHERE server_uuid = $1 AND until IS NOT NULL AND identity NOT IN
  (SELECT identity FROM disk_locations WHERE server_uuid = $1 AND until IS NOT NULL ORDER BY until DESC, identity LIMIT $2)`)
 	addForeignWorkloadQuery = db.Define("foreign/add", `
-INSERT INTO foreign_workloads (server_uuid, kind, name, first_seen, acknowledged_at, acknowledged_by) VALUES ($1, $2, $3, $4, NULL, '') ON CONFLICT DO NOTHING`)
+INSERT INTO foreign_workloads (server_uuid, kind, name, first_seen, acknowledged_at, acknowledged_by)
+VALUES ($1, $2, $3, $4, NULL, '')
+ON CONFLICT DO NOTHING`)
 	dropForeignWorkloadQuery = db.Define("foreign/drop-one", `DELETE FROM foreign_workloads WHERE server_uuid = $1 AND kind = $2 AND name = $3`)
 )
 
@@ -216,22 +232,25 @@ func SaveCollection(t *store.Tx, m *store.Machine, from api.CollectionSource, h 
 	if err != nil {
 		return err
 	}
-	node, limit := m.Node.ID, int64(MaxCollections)
+	nodeID := m.Node.ID
 	if m.Node.State == api.NodeDecommissioned {
-		node = ""
+		nodeID = ""
 	}
-	if node == "" {
+	limit := int64(MaxCollections)
+	if nodeID == "" {
 		limit = MaxUnadoptedCollections
 	}
-	if node != "" && last.Source == api.SourceHost && from != api.SourceHost {
+	if nodeID != "" && last.Source == api.SourceHost && from != api.SourceHost {
 		return nil
 	}
+
+	// Settings are stored apart from the snapshot, so they may change although it does not.
 	if from != api.SourceSurvey {
 		if err := t.SaveSettings(m.UUID, comparison.AgentSettings, h.Settings); err != nil {
 			return err
 		}
 	}
-	if last.Repeats(node, from, digest) {
+	if last.Repeats(nodeID, from, digest) {
 		return nil
 	}
 	if from == api.SourceHost {
@@ -239,11 +258,14 @@ func SaveCollection(t *store.Tx, m *store.Machine, from api.CollectionSource, h 
 			return err
 		}
 	}
-	if last.DiffersOnlyInLinks(node, from, h) { // neither LLDP frames nor a flapping link may push out the history
+
+	// A change of only link states or LLDP neighbors overwrites the last snapshot. Otherwise a flapping
+	// link would push all older snapshots out of the history.
+	if last.DiffersOnlyInLinks(nodeID, from, h) {
 		_, err := t.Exec(amendCollectionQuery, m.UUID, last.Number, digest, document)
 		return err
 	}
-	if _, err := t.Exec(addCollectionQuery, m.UUID, last.Number+1, node, string(from), t.Now, digest, document); err != nil {
+	if _, err := t.Exec(addCollectionQuery, m.UUID, last.Number+1, nodeID, string(from), t.Now, digest, document); err != nil {
 		return err
 	}
 	if last.Number < limit {
@@ -263,13 +285,15 @@ func SaveDiskLocations(t *store.Tx, m *store.Machine, h api.Hardware) error {
 	if err != nil {
 		return err
 	}
-	exists := map[string]bool{}
+
+	// Record the disks that are new, have returned or have moved to another slot.
+	attached := map[string]bool{}
 	for _, d := range h.Disks {
 		identity := d.Identity()
-		if identity == "" || exists[identity] {
+		if identity == "" || attached[identity] {
 			continue
 		}
-		exists[identity] = true
+		attached[identity] = true
 		if prev, ok := known[identity]; ok && !prev.Removed && prev.Slot == d.Slot {
 			continue
 		}
@@ -277,8 +301,10 @@ func SaveDiskLocations(t *store.Tx, m *store.Machine, h api.Hardware) error {
 			return err
 		}
 	}
+
+	// Record the disks that have left the machine.
 	for _, identity := range slices.Sorted(maps.Keys(known)) {
-		if known[identity].Removed || exists[identity] {
+		if known[identity].Removed || attached[identity] {
 			continue
 		}
 		if _, err := t.Exec(endDiskLocationQuery, identity, m.UUID, t.Now); err != nil {
@@ -309,8 +335,10 @@ func SaveForeignWorkloads(t *store.Tx, m *store.Machine, h api.Hardware) error {
 			}
 		}
 	}
-	if !h.ForeignScanned { // nothing was deleted
-		h.Foreign = h.Foreign[:min(len(h.Foreign), max(0, MaxForeignWorkloads-len(blockers.Foreign)))]
+	// After an incomplete scan no row was deleted, so new names could accumulate without limit.
+	if !h.ForeignScanned {
+		remaining := max(0, MaxForeignWorkloads-len(blockers.Foreign))
+		h.Foreign = h.Foreign[:min(len(h.Foreign), remaining)]
 	}
 	for _, w := range h.Foreign {
 		if _, err := t.Exec(addForeignWorkloadQuery, m.UUID, w.Kind, w.Name, t.Now); err != nil {

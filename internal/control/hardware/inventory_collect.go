@@ -19,8 +19,10 @@ const (
 )
 
 var (
-	collectionByNumberQuery = db.Define("collections/get", `SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 AND number = $2`)
-	machineCollectionsQuery = db.Define("collections/of", `SELECT `+collectionHeadColumns+` FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
+	collectionByNumberQuery = db.Define("collections/get", `
+SELECT `+collectionColumns+` FROM collections WHERE server_uuid = $1 AND number = $2`)
+	machineCollectionsQuery = db.Define("collections/of", `
+SELECT `+collectionHeadColumns+` FROM collections WHERE server_uuid = $1 ORDER BY number DESC`)
 	otherDiskLocationsQuery = db.Define("disk-locations/disk", `
 SELECT server_uuid, slot, until
 FROM disk_locations
@@ -40,6 +42,7 @@ const (
 // LinkHardware stores the hardware inventory reported by the caller's agent, the health of
 // its disks, and the conditions that follow, if they have changed.
 func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) error {
+	// The counts of memory errors become conditions, and are not part of the stored inventory.
 	memory := report.MemoryErrors
 	report.MemoryErrors = nil
 	if err := op.saveInventory(ctx, report); err != nil {
@@ -48,39 +51,58 @@ func (op Operations) LinkHardware(ctx context.Context, report api.Hardware) erro
 	return op.saveNodeConditions(ctx, report, memory)
 }
 
+// saveInventory stores the hardware report of the caller's agent, and updates everything that follows
+// from the node's disks. Most reports repeat the last one, so it first finds out in a read how much has
+// to be written.
 func (op Operations) saveInventory(ctx context.Context, report api.Hardware) error {
 	now := op.Now()
-	h := report
+	h := report // the inventory as it is stored, which is without the disks' health
 	h.DiskVerdicts = nil
 	_, digest, err := store.EncodeHardware(h)
 	if err != nil {
 		return err
 	}
-	same := false
-	var health []healthChange
-	if err := op.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
+	unchanged := false        // whether the inventory, settings and warnings are all as stored
+	var health []healthChange // complete only if unchanged is set
+	err = op.Snapshot(ctx, "reading an inventory", func(r *db.ReadTx) error {
+		unchanged = false
 		n, err := store.FindNodeByID(r, op.by.NodeID)
 		if err != nil {
 			return err
 		}
 		last, err := store.FindLatestCollection(r, n.ServerUUID)
-		if same = last.Repeats(op.by.NodeID, api.SourceHost, digest); err != nil || !same {
+		if err != nil {
 			return err
 		}
-		changed, err := store.SettingsDiffer(r, n.ServerUUID, comparison.AgentSettings, h.Settings)
-		if same = !changed; err != nil || changed {
+		if !last.Repeats(op.by.NodeID, api.SourceHost, digest) {
+			return nil
+		}
+		settingsDiffer, err := store.SettingsDiffer(r, n.ServerUUID, comparison.AgentSettings, h.Settings)
+		if err != nil {
 			return err
+		}
+		if settingsDiffer {
+			return nil
 		}
 		if health, err = findHealthChanges(r, op.by.NodeID, report, now); err != nil {
 			return err
 		}
 		reg, err := store.FindRegistration(r, n.ServerUUID)
-		same = reg == nil || !reg.SetWarnings(api.SourceHost, h.Warnings)
-		return err
-	}); err != nil || same && len(health) == 0 {
+		if err != nil {
+			return err
+		}
+		unchanged = reg == nil || !reg.SetWarnings(api.SourceHost, h.Warnings)
+		return nil
+	})
+	if err != nil {
 		return err
 	}
-	if same && !slices.ContainsFunc(health, func(c healthChange) bool { return !c.onlyYounger() }) {
+	if unchanged && len(health) == 0 {
+		return nil
+	}
+	hasNewVerdict := slices.ContainsFunc(health, func(c healthChange) bool { return !c.repeatsVerdict() })
+	if unchanged && !hasNewVerdict {
+		// Only the times at which the disks were checked have to be saved.
 		return op.Write(ctx, "saving the health of disks", now, op.by, func(t *store.Tx) error {
 			t.LastSeenOnly = true
 			return saveDiskHealth(t, op.by.NodeID, report)
@@ -132,13 +154,14 @@ func updateMissingDisks(t *store.Tx, m *store.Machine, attached []disklayout.Att
 		if d.ID == "" || d.State != api.DiskInService {
 			continue
 		}
-		slot, exists := slots[d.ID]
-		if exists == (d.MissingSince == nil) {
+		slot, isAttached := slots[d.ID]
+		wasAttached := d.MissingSince == nil
+		if isAttached == wasAttached {
 			continue
 		}
 		action, since := ActionDiskMissing, any(db.Micros(t.Now))
 		detail := db.Detail{"node_id": m.Node.ID, "disk": d.Identity}
-		if exists {
+		if isAttached {
 			action, since = ActionDiskReturned, nil
 			detail["slot"], detail["missing_since"] = slot, d.MissingSince
 		}

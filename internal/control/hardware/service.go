@@ -1,5 +1,5 @@
-// Package hardware manages what nodes consist of: disks and their pools and health, inventories,
-// firmware, and the comparison of machines of one model.
+// Package hardware manages the hardware of machines: disks with their pools and health, inventories,
+// firmware minimums, hardware faults, and the comparison of machines of the same model.
 package hardware
 
 import (
@@ -21,7 +21,7 @@ type Service struct {
 
 // New returns the service, and adds its tasks to c.
 func New(c *core.Core, planning *planning.Service) *Service {
-	s := &Service{Core: c, planning: planning, comparisons: comparisonCache{turn: make(chan struct{}, 1)}}
+	s := &Service{Core: c, planning: planning, comparisons: comparisonCache{lock: make(chan struct{}, 1)}}
 	s.Tasks.Add(task.Task{
 		Name: "disk-verdicts", Interval: time.Minute, Run: s.AtNow(s.ExpireDiskVerdicts),
 		Failure: "cannot expire old verdicts on disks; will retry",

@@ -15,14 +15,18 @@ import (
 )
 
 var (
-	// inventoryList has the newest hardware inventory of each node, or NULL if the node's
-	// agent did not report that one.
-	inventoryList = db.DefineList(&db.List{Name: "collections/now", Key: []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
+	// inventoryList has each node with its newest hardware inventory. The inventory is NULL if it did not
+	// come from the node's agent, as is the case just after enrollment.
+	inventoryList = db.DefineList(&db.List{
+		Name:   "collections/now",
+		Key:    []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
 		Within: "node_id IN " + db.LimitedNodes,
 		Select: `SELECT created_at, node_id, hostname, (
 SELECT CASE WHEN c.source = 'host' AND c.node_id = nodes.node_id THEN c.document END FROM collections c
-WHERE c.server_uuid = nodes.server_uuid ORDER BY c.number DESC LIMIT 1) FROM nodes`})
-	disksOfNodesQuery = db.DefineLookup("disks/of-nodes", `SELECT `+store.DiskColumns+` FROM disks WHERE node_id IN %s ORDER BY node_id, created_at, disk_id`)
+WHERE c.server_uuid = nodes.server_uuid ORDER BY c.number DESC LIMIT 1) FROM nodes`,
+	})
+	disksOfNodesQuery = db.DefineLookup("disks/of-nodes", `
+SELECT `+store.DiskColumns+` FROM disks WHERE node_id IN %s ORDER BY node_id, created_at, disk_id`)
 
 	unadoptedRegistrationList = db.DefineList(&db.List{Name: "registrations/unadopted", Key: []db.Key{db.TextKey("server_uuid")},
 		Select: `SELECT server_uuid, server_uuid, manufacturer, product, serial, hostname, state, last_seen FROM registrations`})
@@ -73,7 +77,7 @@ func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter)
 		q.Where("(created_at, node_id) >= ($1, $2)", key[0], firstNode)
 	}
 	var nodes api.Page[nodeInventory]
-	matches := func(api.NodeDisk) bool { return true }
+	matches := func(api.NodeDisk) bool { return true } // the filter's selector, if it has one
 	known, err := db.Load(ctx, s.Snapshot, "listing unadopted disks", func(r *db.ReadTx) (_ knownDisks, err error) {
 		if f.Selector != "" {
 			if matches, _, err = store.DiskMatcher(r, f.Selector); err != nil {
@@ -88,6 +92,7 @@ func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter)
 	if err != nil {
 		return page, err
 	}
+
 	disks := []api.UnadoptedDisk{}
 	for _, n := range nodes.Items {
 		if err := ctx.Err(); err != nil {
@@ -107,7 +112,8 @@ func (s *Service) UnadoptedDisks(ctx context.Context, f api.UnadoptedDiskFilter)
 	return page, err
 }
 
-// cutUnadoptedDisks returns the first page of the disks that were found on nodes.
+// cutUnadoptedDisks returns a page with the first limit of disks, which were found on the given page of
+// nodes. If all disks fit but more nodes follow, the page's cursor points behind the last of the nodes.
 func cutUnadoptedDisks(disks []api.UnadoptedDisk, nodes api.Page[nodeInventory], limit int) api.Page[api.UnadoptedDisk] {
 	for i := limit; i < len(disks); i++ {
 		next, last := disks[i], disks[i-1]
@@ -120,12 +126,13 @@ func cutUnadoptedDisks(disks []api.UnadoptedDisk, nodes api.Page[nodeInventory],
 	page := api.Page[api.UnadoptedDisk]{Items: disks}
 	if nodes.Next != "" {
 		n := nodes.Items[len(nodes.Items)-1]
-		page.Next = db.EncodeCursor(unadoptedDiskCursor, n.createdAt, n.id+"0", "") // sorts just after the node
+		afterNode := n.id + "0" // sorts just after the node's ID
+		page.Next = db.EncodeCursor(unadoptedDiskCursor, n.createdAt, afterNode, "")
 	}
 	return page
 }
 
-// knownDisks is what the database has about the disks of some nodes.
+// knownDisks holds the stored records and health of some nodes' disks, and the firmware minimums.
 type knownDisks struct {
 	records  map[string][]api.NodeDisk // by node ID
 	health   store.DiskHealthRows
@@ -149,13 +156,18 @@ func findKnownDisks(r *db.ReadTx, nodes []nodeInventory) (k knownDisks, err erro
 	return k, err
 }
 
-// unadoptedOf returns the disks in an inventory that are not in service on their node. It notes those
-// that were adopted there before. Follow it with noteOtherUses.
+// unadoptedOf returns the disks in a node's inventory that are not in service on that node. A disk that
+// the node once had gets its PreviousDiskID. The caller has to pass the result to noteOtherUses, which
+// adds what is known about the disks elsewhere in the fleet.
 func (k knownDisks) unadoptedOf(n nodeInventory) (all []api.UnadoptedDisk) {
 	attached := disklayout.Recognize(n.disks, k.records[n.id])
-	slices.SortStableFunc(attached, func(a, b disklayout.Attached) int { return strings.Compare(a.Path, b.Path) }) // the order of the cursor
+	// The cursor of UnadoptedDisks relies on this order.
+	slices.SortStableFunc(attached, func(a, b disklayout.Attached) int { return strings.Compare(a.Path, b.Path) })
 	for _, d := range slices.DeleteFunc(attached, disklayout.Attached.InService) {
-		u := api.UnadoptedDisk{NodeID: n.id, Hostname: n.hostname, Disk: d.Hardware(), Name: d.Name, Refused: inventory.AdoptionBlocker(d.Identified)}
+		u := api.UnadoptedDisk{
+			NodeID: n.id, Hostname: n.hostname, Disk: d.Hardware(), Name: d.Name,
+			Refused: inventory.AdoptionBlocker(d.Identified),
+		}
 		u.Health = k.health.Of(n.id, d.Disk).DiskHealth
 		u.Warnings = inventory.AdoptionWarnings(u.Disk, u.Health, k.minimums)
 		if d.Record.State == api.DiskDecommissioned {
@@ -166,7 +178,8 @@ func (k knownDisks) unadoptedOf(n nodeInventory) (all []api.UnadoptedDisk) {
 	return all
 }
 
-// noteOtherUses refuses the disks that are being erased, or are in service elsewhere.
+// noteOtherUses sets the Refused field of the disks that cannot be adopted because they are being erased,
+// or are in service on another node.
 func noteOtherUses(r *db.ReadTx, all []api.UnadoptedDisk) error {
 	var disks []api.Disk
 	for _, u := range all {
@@ -203,13 +216,19 @@ func (s *Service) UnadoptedMachines(ctx context.Context, f api.UnadoptedMachineF
 		return page, err
 	}
 	conflicts := f.Paging
-	if _, err := db.DecodeCursor(unadoptedConflictList.Name, unadoptedConflictList.Key, f.After); err != nil {
+	_, cursorErr := db.DecodeCursor(unadoptedConflictList.Name, unadoptedConflictList.Key, f.After)
+	continuesConflicts := cursorErr == nil
+	if !continuesConflicts {
 		q := unadoptedRegistrationList.Page(f.Paging)
 		q.Where("state NOT IN ('approved', 'disabled')")
 		q.Search(f.Search, "server_uuid", "hostname", "serial", "product")
-		if page, err = db.QueryPage(ctx, s.DB, "listing unadopted machines", q, s.scanUnadoptedMachine); err != nil || page.Next != "" {
+		if page, err = db.QueryPage(ctx, s.DB, "listing unadopted machines", q, s.scanUnadoptedMachine); err != nil {
 			return page, err
 		}
+		if page.Next != "" {
+			return page, nil
+		}
+		// The registrations are exhausted, so conflicting machines fill the rest of the page.
 		conflicts = api.Paging{After: db.EncodeCursor(unadoptedConflictList.Name, ""), Limit: limit - len(page.Items)}
 		if conflicts.Limit == 0 {
 			page.Next = conflicts.After

@@ -27,11 +27,12 @@ ON CONFLICT (digest) DO UPDATE SET expires_at = $2 WHERE NOT blob_leases.deletin
 INSERT INTO blob_leases (digest, deleting, expires_at) VALUES ($1, true, $2) ON CONFLICT (digest) DO NOTHING`)
 	releaseBlobQuery     = db.Define("blob-leases/release", `DELETE FROM blob_leases WHERE digest = $1 AND NOT deleting`)
 	isBlobKeptQuery      = db.Define("blob-leases/kept", `SELECT digest FROM blob_leases WHERE digest = $1 AND NOT deleting`)
-	endBlobDeletionQuery = db.Define("blob-leases/end-deletion", `DELETE FROM blob_leases WHERE digest = $1 AND deleting AND expires_at = $2`)
+	endBlobDeletionQuery = db.Define("blob-leases/end-deletion", `
+DELETE FROM blob_leases WHERE digest = $1 AND deleting AND expires_at = $2`)
 )
 
-// writeBlobLeases runs f after deleting expired leases. It does not use up the request's
-// idempotency key.
+// writeBlobLeases runs f in a transaction, after deleting expired leases. It bypasses Store.Write, so
+// the request's idempotency key stays available for the request's main transaction.
 func (s *Service) writeBlobLeases(ctx context.Context, name string, now time.Time, f func(*db.Tx) error) error {
 	return s.DB.Write(ctx, name, now, api.SystemCaller, func(t *db.Tx) error {
 		t.LastSeenOnly = true
@@ -59,22 +60,35 @@ func (s *Service) LeaseBlob(ctx context.Context, now, until time.Time, digest st
 	})
 }
 
-// BeginBlobDeletion reports whether the caller may delete a blob before the given time. It
-// may not if a manifest or a package refers to the blob, or anyone holds its lease.
+// BeginBlobDeletion takes the lease that allows the caller to delete a blob until the given time, and
+// reports whether it got the lease. It does not if a manifest or a package refers to the blob, or if the
+// blob already has a lease.
 func (s *Service) BeginBlobDeletion(ctx context.Context, now, until time.Time, digest string) (allowed bool, err error) {
 	err = s.writeBlobLeases(ctx, "deleting a blob", now, func(t *db.Tx) error {
-		allowed, t.Essential = false, true
-		if used, err := ImageBlobs(t); err != nil || used[digest] != "" {
+		allowed = false
+		t.Essential = true // deleting must work when the disk is full
+		usedByImages, err := ImageBlobs(t)
+		if err != nil {
 			return err
 		}
-		if used, err := PackageBlobs(t); err != nil || used[digest] != "" {
+		if usedByImages[digest] != "" {
+			return nil
+		}
+		usedByPackages, err := PackageBlobs(t)
+		if err != nil {
 			return err
 		}
-		n, err := t.Exec(beginBlobDeletionQuery, digest, until)
-		allowed = n == 1
+		if usedByPackages[digest] != "" {
+			return nil
+		}
+		inserted, err := t.Exec(beginBlobDeletionQuery, digest, until)
+		allowed = inserted == 1
 		return err
 	})
-	return allowed && err == nil, err
+	if err != nil {
+		return false, err
+	}
+	return allowed, nil
 }
 
 // endBlobDeletion releases the lease that BeginBlobDeletion took with the same arguments.
@@ -103,17 +117,18 @@ const (
 	blobDeletionLease   = 10 * time.Minute
 )
 
+// ShareBlobsAdvice is the remedy for replicas that each keep blobs in their own directory.
 const ShareBlobsAdvice = "replicas must share their images: start each with --blobs s3://BUCKET/PREFIX"
 
-// OpenBlobs opens the blob storage at location; see blob.Open.
-// An S3 server that is down does not stop start-up, because
-// nodes do not need it; one that refuses the settings does.
+// OpenBlobs opens the blob storage at location; see blob.Open. If the S3 server is down, it only logs a
+// warning, because running nodes do not need the server. It fails if the server refuses the settings.
 func (s *Service) OpenBlobs(ctx context.Context, location string) (err error) {
 	if s.Blobs, err = blob.Open(s.Dir, location); err != nil {
 		return err
 	}
 	if s.Shared() && !s.Blobs.Shared {
-		s.Log.Warn("images and audit archives are stored in this replica's directory, where no other replica can read them; if there are several, "+ShareBlobsAdvice, "dir", s.Dir)
+		s.Log.Warn("images and audit archives are stored in this replica's directory, where no other replica can read them; "+
+			"if there are several, "+ShareBlobsAdvice, "dir", s.Dir)
 	}
 	copied, err := s.Blobs.Prepare(ctx)
 	if copied > 0 {
@@ -164,7 +179,8 @@ func (s *Service) blobProblem(verb, digest string, err error) error {
 	case errors.As(err, &noRoom):
 		p = api.Problemf(api.CodeUnavailable, "cannot %s the blob on musterd's host: %v; free space there, or run muster image rm", verb, noRoom)
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT), errors.Is(err, syscall.EROFS):
-		p = api.Problemf(api.CodeUnavailable, "cannot %s the blob: the image disk is full or read-only; free space on the control plane's host and upload it again", verb)
+		p = api.Problemf(api.CodeUnavailable, "cannot %s the blob: the image disk is full or read-only; "+
+			"free space on the control plane's host and upload it again", verb)
 	case errors.Is(err, blob.ErrUnavailable):
 		p = api.Problemf(api.CodeUnavailable, "cannot %s the blob: %v; see the musterd log for the cause, then try again", verb, blob.ErrUnavailable)
 	default:
@@ -181,8 +197,8 @@ func (s *Service) BlobExists(ctx context.Context, digest string) (bool, error) {
 	return exists, s.blobProblem("find", digest, err)
 }
 
-// keepBlob protects a blob from collection for BlobGrace, then reports whether it is stored.
-// In the other order, a replica could delete it between the two steps.
+// keepBlob protects a blob from deletion for BlobGrace, and then reports whether it is stored. If it
+// checked first, another replica could delete the blob before the protection began.
 func (s *Service) keepBlob(ctx context.Context, digest string) (bool, error) {
 	now := s.Now()
 	if err := s.LeaseBlob(ctx, now, now.Add(BlobGrace), digest); err != nil {
@@ -191,24 +207,24 @@ func (s *Service) keepBlob(ctx context.Context, digest string) (bool, error) {
 	return s.BlobExists(ctx, digest)
 }
 
-// MissingFiles returns the files of an image that are not stored. It protects the
-// others for BlobGrace, which is ample time to store the manifest.
+// MissingFiles returns the files of an image that are not stored. It protects all files of the image
+// from deletion for BlobGrace, which is ample time to store the manifest.
 func (s *Service) MissingFiles(ctx context.Context, i api.Image) ([]api.ImageFile, error) {
-	var ms []api.ImageFile
+	var missing []api.ImageFile
 	for _, f := range image.Files(i) {
 		exists, err := s.keepBlob(ctx, f.Digest)
 		if err != nil {
 			return nil, err
 		}
 		if !exists {
-			ms = append(ms, f)
+			missing = append(missing, f)
 		}
 	}
-	return ms, nil
+	return missing, nil
 }
 
-// whileKept returns a context in which a write fails if one of the files has lost its protection since
-// keepBlob, because the last image or package that used it was removed.
+// whileKept returns a context in which a write fails unless all files still have the lease that keepBlob
+// gave them. A file loses that lease when the last image or package that used it is removed.
 func whileKept(ctx context.Context, files ...api.ImageFile) context.Context {
 	return store.WithGuard(ctx, func(t *store.Tx) error {
 		for _, f := range files {
@@ -224,7 +240,7 @@ func whileKept(ctx context.Context, files ...api.ImageFile) context.Context {
 	})
 }
 
-// usedBlobs returns the digests that manifests and packages refer to, each with the name of one of those.
+// usedBlobs maps the digest of each blob in use to the name of an image or package that uses it.
 func (s *Service) usedBlobs(ctx context.Context) (map[string]string, error) {
 	return db.Load(ctx, s.Snapshot, "listing the blobs in use", func(r *db.ReadTx) (map[string]string, error) {
 		used, err := ImageBlobs(r)
@@ -237,8 +253,8 @@ func (s *Service) usedBlobs(ctx context.Context) (map[string]string, error) {
 	})
 }
 
-// removeWithBlobs calls remove, which deletes images or packages. It then deletes the blobs that only those
-// used, however new they are, because the caller may need the space.
+// removeWithBlobs calls remove, which deletes images or packages, and then deletes the blobs that nothing
+// uses any longer. It does not wait for BlobGrace, because the caller may need the space.
 func (s *Service) removeWithBlobs(ctx context.Context, remove func() error) error {
 	before, err := s.usedBlobs(ctx)
 	if err != nil {
@@ -247,7 +263,8 @@ func (s *Service) removeWithBlobs(ctx context.Context, remove func() error) erro
 	if err := remove(); err != nil {
 		return err
 	}
-	err = s.History.UnlessRecovering(ctx, func(ctx context.Context) error { // in recovery mode, lost images may need them
+	// In recovery mode all blobs stay, because images that the restored database has lost may need them.
+	err = s.History.UnlessRecovering(ctx, func(ctx context.Context) error {
 		if err := s.deleteNewlyUnused(ctx, before); err != nil {
 			return err
 		}
@@ -263,6 +280,8 @@ func (s *Service) removeWithBlobs(ctx context.Context, remove func() error) erro
 	return nil
 }
 
+// deleteNewlyUnused deletes the blobs that were in use before and no longer are, even if a lease from
+// their upload still protects them. before is an earlier result of usedBlobs.
 func (s *Service) deleteNewlyUnused(ctx context.Context, before map[string]string) error {
 	used, err := s.usedBlobs(ctx)
 	if err != nil {
@@ -307,19 +326,26 @@ func (s *Service) CollectBlobs(ctx context.Context) error {
 	return nil
 }
 
+// deleteUnusedBlob deletes a blob from the storage, unless it is in use or has a lease.
 func (s *Service) deleteUnusedBlob(ctx context.Context, digest string) error {
 	ctx, cancel := context.WithTimeout(ctx, blobDeletionTimeout)
 	defer cancel()
 	now := s.Now()
 	until := now.Add(blobDeletionLease)
-	if allowed, err := s.BeginBlobDeletion(ctx, now, until, digest); !allowed {
+	allowed, err := s.BeginBlobDeletion(ctx, now, until, digest)
+	if err != nil {
 		return err
 	}
-	if s.Now().Sub(now) > blobDeletionTimeout { // this process was paused
+	if !allowed {
+		return nil
+	}
+	// If this process was paused meanwhile, the lease may have expired and the blob be in use again.
+	if s.Now().Sub(now) > blobDeletionTimeout {
 		return context.DeadlineExceeded
 	}
 	if err := s.Blobs.Images.Remove(ctx, digest); err != nil {
-		return err // the request may still arrive, so the lease is left to expire
+		// The request may still reach the storage later, so the lease is kept until it expires.
+		return err
 	}
 	s.Log.Info("deleted an unreferenced blob", "blob", digest)
 	return s.endBlobDeletion(ctx, now, until, digest)
