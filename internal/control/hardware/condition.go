@@ -219,7 +219,7 @@ func (op Operations) saveNodeConditions(ctx context.Context, h api.Hardware, mem
 		return nil
 	}
 	return op.Write(ctx, "saving conditions", now, op.by, func(t *store.Tx) error {
-		// The write is only bookkeeping, unless a condition begins or ends and adds an audit entry.
+		// The write counts as bookkeeping. ReportConditions clears the flag if a condition begins or ends.
 		t.LastSeenOnly = true
 		return forEachReport(t, t.ReportConditions)
 	})

@@ -18,6 +18,7 @@ import (
 	"muster.internal/internal/sys/diskspace"
 )
 
+// ImageByDigest returns the image whose manifest has the given digest, which may be abbreviated.
 func (s *Service) ImageByDigest(ctx context.Context, digest string) (api.Image, error) {
 	if api.DigestDigits(digest, store.MinDigestDigits) == "" {
 		return api.Image{}, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
@@ -25,17 +26,24 @@ func (s *Service) ImageByDigest(ctx context.Context, digest string) (api.Image, 
 	return s.Image(ctx, digest)
 }
 
+// HasBlob reports whether a blob is stored. A client skips the upload of such a blob, so HasBlob also
+// protects it from deletion for BlobGrace.
 func (s *Service) HasBlob(ctx context.Context, digest string) (bool, error) {
 	if !image.ValidDigest(digest) {
 		return false, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
 	}
-	// Look first, so that asking for digests that do not exist stores nothing.
-	if exists, err := s.BlobExists(ctx, digest); !exists {
+	// Check before taking a lease, so that asking for digests that do not exist writes nothing.
+	exists, err := s.BlobExists(ctx, digest)
+	if err != nil {
 		return false, err
+	}
+	if !exists {
+		return false, nil
 	}
 	return s.keepBlob(ctx, digest)
 }
 
+// PutBlob stores the size bytes of r as a blob, unless the blob is already stored.
 func (op Operations) PutBlob(ctx context.Context, digest string, size int64, r io.Reader) error {
 	if !image.ValidDigest(digest) {
 		return api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
@@ -43,17 +51,22 @@ func (op Operations) PutBlob(ctx context.Context, digest string, size int64, r i
 	if size <= 0 {
 		return api.Invalid("size", "a blob must not be empty")
 	}
-	if exists, err := op.keepBlob(ctx, digest); exists || err != nil {
+	exists, err := op.keepBlob(ctx, digest)
+	if err != nil {
 		return err
 	}
+	if exists {
+		return nil
+	}
 	body := &uploadReader{r: r}
-	err := op.Blobs.Images.Put(ctx, digest, size, body)
+	err = op.Blobs.Images.Put(ctx, digest, size, body)
 	if err != nil && body.err != nil {
 		op.Log.Info("blob upload was interrupted", "blob", digest, "caller", op.by.String(), "error", body.err)
 		return api.Invalid("body", "the upload ended before all %d bytes arrived; nothing was stored", size)
 	}
 	if errors.As(err, new(*diskspace.ReserveError)) {
-		// Abandoned uploads may hold the space, and no image could be removed to free it.
+		// The disk is nearly full. Blobs of abandoned uploads may be the cause, and they belong to no image
+		// that the operator could remove. Delete them now, so that a retry can succeed.
 		collect := op.IfMayExpire(op.CollectBlobs)
 		if err := op.History.UnlessRecovering(ctx, collect); err != nil {
 			op.Log.Error("cannot delete unreferenced blobs", "error", err)
@@ -77,6 +90,7 @@ func (u *uploadReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// Blob opens a stored blob for reading.
 func (s *Service) Blob(ctx context.Context, digest string) (io.ReadCloser, error) {
 	if !image.ValidDigest(digest) {
 		return nil, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
@@ -85,8 +99,10 @@ func (s *Service) Blob(ctx context.Context, digest string) (io.ReadCloser, error
 	if !errors.Is(err, fs.ErrNotExist) {
 		return f, s.blobProblem("read", digest, err)
 	}
+	// The message is more specific if an image needs the blob. A failure to find that out is ignored.
 	if used, err := s.imageBlobs(ctx); err == nil && used[digest] != "" {
-		return nil, api.Problemf(api.CodeNotFound, "cannot read blob %s: files of image %s are missing from this control plane; %s", digest, used[digest], s.MissingBlobAdvice())
+		return nil, api.Problemf(api.CodeNotFound, "cannot read blob %s: files of image %s are missing from this control plane; %s",
+			digest, used[digest], s.MissingBlobAdvice())
 	}
 	return nil, api.Problemf(api.CodeNotFound, "blob %s not found on this control plane", digest)
 }
@@ -122,8 +138,11 @@ func (op Operations) RemoveImage(ctx context.Context, name string) error {
 }
 
 var (
-	imageList = db.DefineList(&db.List{Name: "images/list", Key: []db.Key{db.TextKey("name"), db.TextKey("digest")},
-		Select: `SELECT manifest, digest, added_at, current FROM images`})
+	imageList = db.DefineList(&db.List{
+		Name:   "images/list",
+		Key:    []db.Key{db.TextKey("name"), db.TextKey("digest")},
+		Select: `SELECT manifest, digest, added_at, current FROM images`,
+	})
 	imagesByNameQuery = db.Define("images/named", `SELECT manifest, digest, added_at, current FROM images WHERE name = $1 ORDER BY digest`)
 
 	retireImageQuery = db.Define("images/retire", `UPDATE images SET current = false WHERE name = $1 AND current`)
@@ -132,7 +151,8 @@ INSERT INTO images (digest, name, current, kind, manifest, added_at) VALUES ($1,
 ON CONFLICT (digest) DO UPDATE SET current = true`)
 	dropImageQuery = db.Define("images/drop", `DELETE FROM images WHERE digest = $1`)
 
-	assignedImagesQuery = db.Define("images/assigned", `SELECT DISTINCT pi_digest FROM boot_records WHERE pi_digest <> '' AND state <> 'decommissioned'`)
+	assignedImagesQuery = db.Define("images/assigned", `
+SELECT DISTINCT pi_digest FROM boot_records WHERE pi_digest <> '' AND state <> 'decommissioned'`)
 
 	imageUsersQuery = db.Define("images/users", `
 SELECT 'boot record ' || mac FROM boot_records WHERE pi_digest = $1 AND state <> 'decommissioned'
@@ -148,7 +168,7 @@ func (s *Service) Images(ctx context.Context, f api.ImageFilter) (api.Page[api.I
 	return db.QueryPage(ctx, s.DB, "listing images", q, store.ScanImage)
 }
 
-// Manifests returns every image, including those superseded by a newer one of the same name.
+// Manifests returns every image, including those that a newer image of the same name has replaced.
 func (s *Service) Manifests(ctx context.Context) ([]api.Image, error) {
 	return db.Load(ctx, s.Read, "listing manifests", func(r *db.ReadTx) ([]api.Image, error) {
 		return db.Collect(r, store.StoredImagesQuery, nil, store.ScanImage)
@@ -187,17 +207,20 @@ func (s *Service) Image(ctx context.Context, ref string) (api.Image, error) {
 	err := s.Read(ctx, "reading an image", func(r *db.ReadTx) (err error) {
 		var found bool
 		i, found, err = store.FindImageByReference(r, ref)
-		if err == nil && !found {
-			err = api.Problemf(api.CodeNotFound, "there is no image %s", ref)
+		if err != nil {
+			return err
 		}
-		return err
+		if !found {
+			return api.Problemf(api.CodeNotFound, "there is no image %s", ref)
+		}
+		return nil
 	})
 	return i, err
 }
 
-// SaveImage stores a manifest whose digest and blobs the caller has verified. With replace, a
-// name that is in use passes to the new image; references that were already resolved keep the
-// old one.
+// SaveImage stores a manifest whose digest and blobs the caller has verified. With replace, the new
+// image takes over a name that is in use. Boot records and policies that name the old image keep it,
+// because they store its digest.
 func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i api.Image, replace bool) (api.Image, error) {
 	if !api.ValidStamp(i.Name) {
 		return api.Image{}, api.Invalid("name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
@@ -210,15 +233,19 @@ func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i
 		at := t.Now
 		added = i
 		added.AddedAt, added.Replaced = &at, false
-		if old, found, err := store.FindImage(t, store.ImageByDigestQuery, i.Digest); err != nil {
+		old, found, err := store.FindImage(t, store.ImageByDigestQuery, i.Digest)
+		if err != nil {
 			return err
-		} else if found {
+		}
+		if found {
 			if old.Name != i.Name {
 				return api.Problemf(api.CodeConflict, "this image already exists as %s", old.Name)
 			}
-			if added = old; !old.Replaced {
+			added = old
+			if !old.Replaced {
 				return nil
 			}
+			// The image was replaced earlier, and now takes its name back.
 			added.Replaced = false
 		}
 		if err := checkImageName(t, i, replace); err != nil {
@@ -240,12 +267,15 @@ func (s *Service) SaveImage(ctx context.Context, now time.Time, by api.Caller, i
 	return added, err
 }
 
-// checkImageName lets i take a name that is in use only if an admin asks for that. Whoever selects
-// an image by name expects the one that was under that name before.
+// checkImageName returns an error if another image has the name of i, unless an admin has asked to
+// replace that image. People who select an image by name expect to get the same image as before.
 func checkImageName(t *store.Tx, i api.Image, replace bool) error {
 	old, taken, err := store.FindImage(t, store.CurrentImageQuery, i.Name)
-	if err != nil || !taken {
+	if err != nil {
 		return err
+	}
+	if !taken {
+		return nil
 	}
 	err = t.Caller.Require(api.ActBootContent, "replace image "+i.Name+" instead of adding one under a new name")
 	switch {
@@ -271,8 +301,11 @@ func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller,
 		}
 		if len(deleted) == 0 {
 			i, found, err := store.FindImageByReference(t, name)
-			if err != nil || !found {
+			if err != nil {
 				return err
+			}
+			if !found {
+				return nil // deleting an image that does not exist succeeds
 			}
 			deleted = []api.Image{i}
 		}
@@ -287,7 +320,8 @@ func (s *Service) DeleteImage(ctx context.Context, now time.Time, by api.Caller,
 				if i.Kind == api.CloudImage {
 					next = "reinstall or remove those machines first"
 				}
-				return api.Problemf(api.CodeConflict, "image %s (%s) is used by %s; %s", i.Name, display.ShortDigest(i.Digest), strings.Join(users, ", "), next)
+				return api.Problemf(api.CodeConflict, "image %s (%s) is used by %s; %s",
+					i.Name, display.ShortDigest(i.Digest), strings.Join(users, ", "), next)
 			}
 			if _, err := t.Exec(dropImageQuery, i.Digest); err != nil {
 				return err
@@ -313,10 +347,12 @@ func findImageUsers(t *store.Tx, digest string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i := 0; target != nil && i < len(target.Rollouts); i++ {
-		r := target.Rollouts[i]
-		if !r.State.Ended() && slices.ContainsFunc(r.Nodes, func(n api.RolloutNode) bool { return n.Image.Digest == digest || n.Previous.Digest == digest }) {
-			users = append(users, "the "+r.Title())
+	if target != nil {
+		usesImage := func(n api.RolloutNode) bool { return n.Image.Digest == digest || n.Previous.Digest == digest }
+		for _, r := range target.Rollouts {
+			if !r.State.Ended() && slices.ContainsFunc(r.Nodes, usesImage) {
+				users = append(users, "the "+r.Title())
+			}
 		}
 	}
 	machines, err := db.Select[string](t, imageUsersQuery, digest)
@@ -329,7 +365,7 @@ func FindRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
 		type withImage struct{ Image api.ImageRef }
 		var r struct { // the part of an api.Rollout that names images
 			withImage
-			Nodes []withImage // in a rollback, each node has its own
+			Nodes []withImage // in a rollback, each node returns to an image of its own
 		}
 		err := scan(db.JSON(&r))
 		for _, n := range append(r.Nodes, r.withImage) {
@@ -342,8 +378,8 @@ func FindRolloutImages(from db.Querier) (all []api.ImageRef, err error) {
 	return all, err
 }
 
-// ImageBlobs returns the digests that manifests refer to, each with the name of one such
-// image. Superseded manifests count, because machines may still boot them.
+// ImageBlobs returns the digests of the blobs that images use, each with the name of one such
+// image. Images that have been replaced count too, because machines may still boot them.
 func ImageBlobs(from db.Querier) (map[string]string, error) {
 	used := map[string]string{}
 	err := from.Each(store.StoredImagesQuery, nil, func(scan db.Scan) error {

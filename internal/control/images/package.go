@@ -25,7 +25,8 @@ var (
 	packagesOfVersionQuery = db.Define("packages/version", selectPackages+` WHERE version = $1 ORDER BY arch, format`)
 	dropPackagesQuery      = db.Define("packages/drop", `DELETE FROM packages WHERE version = $1`)
 	addPackageQuery        = db.Define("packages/add", `
-INSERT INTO packages (name, version, arch, format, digest, size, added_at, added_by) VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
+INSERT INTO packages (name, version, arch, format, digest, size, added_at, added_by)
+VALUES ($1, $2, $3, $4, $5, $6, $7, $8)`)
 	packageBlobsQuery = db.Define("packages/blobs", `SELECT digest, name FROM packages`)
 )
 
@@ -40,14 +41,20 @@ func (s *Service) Packages(ctx context.Context, f api.PackageFilter) (api.Page[a
 	return db.QueryPage(ctx, s.DB, "listing packages", q, db.Row[api.AgentPackage])
 }
 
+// findPackage is Package for a reference from an agent, which it validates first.
 func (s *Service) findPackage(ctx context.Context, ref api.PackageRef) (api.AgentPackage, error) {
-	if err := cmp.Or(core.CheckText("version", ref.Version), core.CheckText("arch", ref.Arch), api.OneOf("format", ref.Format, api.PackageFormats)); err != nil {
+	if err := cmp.Or(
+		core.CheckText("version", ref.Version),
+		core.CheckText("arch", ref.Arch),
+		api.OneOf("format", ref.Format, api.PackageFormats),
+	); err != nil {
 		return api.AgentPackage{}, err
 	}
 	return s.Package(ctx, ref)
 }
 
-// Package returns one package. If there is none, the error names those of the same version.
+// Package returns one package of the agent. If it does not exist, the error lists the architectures and
+// formats in which that version is available.
 func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.AgentPackage, error) {
 	var all []api.AgentPackage
 	if err := s.Read(ctx, "reading a package", func(r *db.ReadTx) (err error) {
@@ -67,24 +74,30 @@ func (s *Service) Package(ctx context.Context, ref api.PackageRef) (api.AgentPac
 	if len(others) > 0 {
 		only = ", only " + strings.Join(others, ", ")
 	}
-	return api.AgentPackage{}, api.Problemf(api.CodeNotFound, "the control plane has no package %s%s; upload it with muster image agent add", ref, only)
+	return api.AgentPackage{}, api.Problemf(api.CodeNotFound,
+		"the control plane has no package %s%s; upload it with muster image agent add", ref, only)
 }
 
-// AddPackage publishes a blob as a package. Nodes check that it holds what its name says.
+// AddPackage registers an uploaded blob as a package of the agent. It does not open the package: each
+// node checks that the contents match the file name.
 func (op Operations) AddPackage(ctx context.Context, f api.PackageFile) (api.AgentPackage, error) {
 	ref, ok := api.ParsePackageName(f.Name)
 	switch {
 	case !ok:
-		return api.AgentPackage{}, api.Invalid("name", "must be the name that make package gives to a package of muster-host, such as muster-host_1.2.0_amd64.deb")
+		return api.AgentPackage{}, api.Invalid("name",
+			"must be the name that make package gives to a package of muster-host, such as muster-host_1.2.0_amd64.deb")
 	case !image.ValidDigest(f.Digest):
 		return api.AgentPackage{}, api.Invalid("digest", "must be sha256: and 64 lower-case hex digits")
 	case f.Size <= 0 || f.Size > api.MaxPackageSize:
 		return api.AgentPackage{}, api.Invalid("size", "a package must have 1 to %d bytes", api.MaxPackageSize)
 	}
-	if exists, err := op.keepBlob(ctx, f.Digest); err != nil {
+	exists, err := op.keepBlob(ctx, f.Digest)
+	if err != nil {
 		return api.AgentPackage{}, err
-	} else if !exists {
-		return api.AgentPackage{}, api.Problemf(api.CodeConflict, "cannot add %s: blob %s is missing; %s", f.Name, f.Digest, op.missingPackageAdvice())
+	}
+	if !exists {
+		return api.AgentPackage{}, api.Problemf(api.CodeConflict, "cannot add %s: blob %s is missing; %s",
+			f.Name, f.Digest, op.missingPackageAdvice())
 	}
 	stored, err := op.Blobs.Images.Stat(ctx, f.Digest)
 	if err != nil {
@@ -97,7 +110,9 @@ func (op Operations) AddPackage(ctx context.Context, f api.PackageFile) (api.Age
 }
 
 // SavePackage stores a package whose name and blob the caller has verified.
-func (s *Service) SavePackage(ctx context.Context, now time.Time, by api.Caller, ref api.PackageRef, f api.PackageFile) (p api.AgentPackage, err error) {
+func (s *Service) SavePackage(
+	ctx context.Context, now time.Time, by api.Caller, ref api.PackageRef, f api.PackageFile,
+) (p api.AgentPackage, err error) {
 	err = s.Write(ctx, "adding a package", now, by, func(t *store.Tx) error {
 		all, err := findPackages(t, ref.Version)
 		if err != nil {
@@ -153,7 +168,8 @@ func (op Operations) deletePackages(ctx context.Context, version string) error {
 	})
 }
 
-// checkPackageUnused returns a conflict if a node may still be told to install a version.
+// checkPackageUnused returns a conflict if a node may still be told to install a version of the agent,
+// by a desired module, by a module in the target blueprint, or by the node's own declaration.
 func (s *Service) checkPackageUnused(t *store.Tx, version string) error {
 	inUse := func(user, next string) error {
 		return api.Problemf(api.CodeConflict, "cannot remove the packages of muster-host %s: they are used by %s; %s", version, user, next)
@@ -163,7 +179,8 @@ func (s *Service) checkPackageUnused(t *store.Tx, version string) error {
 		return err
 	}
 	for _, m := range desired {
-		if declaresAgent(version, m.Document.ResourceLists()...) || m.Document.Place.ControlPlane && m.Document.Values["musterd_version"] == version {
+		runsControlPlane := m.Document.Place.ControlPlane && m.Document.Values["musterd_version"] == version
+		if declaresAgent(version, m.Document.ResourceLists()...) || runsControlPlane {
 			return inUse("module "+m.Name, "first roll out another version, or remove the module")
 		}
 	}
@@ -171,8 +188,12 @@ func (s *Service) checkPackageUnused(t *store.Tx, version string) error {
 	if err != nil {
 		return err
 	}
-	for i := 0; b != nil && i < len(b.Modules); i++ {
-		if m := &b.Modules[i]; declaresAgent(version, m.ResourceLists()...) {
+	if b != nil {
+		for i := range b.Modules {
+			m := &b.Modules[i]
+			if !declaresAgent(version, m.ResourceLists()...) {
+				continue
+			}
 			if user := findModuleUser(b, m.Name, m.Version); user != "" {
 				return inUse(user, "wait until module "+m.Name+" is rolled out or removed")
 			}
@@ -184,7 +205,8 @@ func (s *Service) checkPackageUnused(t *store.Tx, version string) error {
 	}
 	for nodeID, row := range own {
 		d, err := s.OpenOwnInEffect(row)
-		if err != nil && !errors.Is(err, store.ErrUndecryptable) { // such a declaration is never delivered
+		// A declaration that cannot be decrypted is never delivered, so it needs no package.
+		if err != nil && !errors.Is(err, store.ErrUndecryptable) {
 			return err
 		}
 		if declaresAgent(version, d.Resources) {
@@ -194,8 +216,8 @@ func (s *Service) checkPackageUnused(t *store.Tx, version string) error {
 	return nil
 }
 
-// findModuleUser names a placement that has a version of a module, or a rollout that could
-// return to it. It returns "" if there is neither.
+// findModuleUser names a placement that runs the given version of a module, or a rollout whose undoing
+// would return to that version. It returns "" if there is neither.
 func findModuleUser(b *api.Blueprint, name string, version int64) string {
 	for i := range b.Nodes {
 		for k := range b.Nodes[i].Placements {
@@ -212,6 +234,7 @@ func findModuleUser(b *api.Blueprint, name string, version int64) string {
 	return ""
 }
 
+// declaresAgent reports whether one of the resources installs the given version of the agent's package.
 func declaresAgent(version string, lists ...[]resource.Resource) bool {
 	return slices.ContainsFunc(slices.Concat(lists...), func(r resource.Resource) bool {
 		return r.Ref() == resource.AgentPackage && r.Package.Version == version
@@ -225,7 +248,8 @@ func (s *Service) missingPackageAdvice() string {
 	return "upload it with muster image agent add"
 }
 
-// LinkPackage signs on request, so that signatures follow a rotation of the CA.
+// LinkPackage returns the signed description of a package to an agent. It signs on each request
+// instead of storing the signature, so that signatures stay valid after a rotation of the CA.
 func (op Operations) LinkPackage(ctx context.Context, ref api.PackageRef) (api.SignedPackage, error) {
 	if err := op.LimitReports(op.by); err != nil {
 		return api.SignedPackage{}, err
@@ -237,6 +261,7 @@ func (op Operations) LinkPackage(ctx context.Context, ref api.PackageRef) (api.S
 	return op.Authority.SignPackage(p.PackageRef, p.PackageFile)
 }
 
+// LinkPackageFile opens the file of a package for an agent to download.
 func (op Operations) LinkPackageFile(ctx context.Context, ref api.PackageRef) (io.ReadCloser, error) {
 	if err := op.LimitReports(op.by); err != nil {
 		return nil, err

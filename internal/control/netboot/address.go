@@ -1,7 +1,7 @@
 package netboot
 
 import (
-	"cmp"
+	"encoding/binary"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -12,45 +12,53 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// selectNetwork selects one of the booter's networks for a request by DHCP option 82, then by relay,
-// then by interface. Where booters' interfaces have the same name, the booter's own address
-// decides. A network with no selector belongs to the booters that have an address in it and in no
-// other such network. If it is the policy's only network, it is the default.
+// selectNetwork returns the network from which a boot request came, or nil if that is unknown or the
+// booter does not serve it. It tries the circuit ID of DHCP option 82 first, then the relay, and then
+// the booter's interface. If the policy has only one network and that has no selector, it is the default.
 func (a *admission) selectNetwork(v api.Sighting) *api.AdminNetwork {
-	ns := a.Policy.Networks
-	by := func(match func(n *api.AdminNetwork) bool) *api.AdminNetwork {
-		for i := range ns {
-			if a.Tx.Booter.Serves(ns[i].Name) && match(&ns[i]) {
-				return &ns[i]
+	networks := a.Policy.Networks
+	firstServed := func(match func(n *api.AdminNetwork) bool) *api.AdminNetwork {
+		for i := range networks {
+			if a.Tx.Booter.Serves(networks[i].Name) && match(&networks[i]) {
+				return &networks[i]
 			}
 		}
 		return nil
 	}
 	if v.CircuitID != "" {
-		if n := by(func(n *api.AdminNetwork) bool { return n.CircuitID == v.CircuitID }); n != nil {
+		if n := firstServed(func(n *api.AdminNetwork) bool { return n.CircuitID == v.CircuitID }); n != nil {
 			return n
 		}
 	}
 	if relay, err := netip.ParseAddr(v.Giaddr); err == nil && !relay.IsUnspecified() {
-		return by(func(n *api.AdminNetwork) bool { return hasRelay(*n, v.Giaddr) })
+		return firstServed(func(n *api.AdminNetwork) bool { return hasRelay(*n, v.Giaddr) })
 	}
 	if v.Interface != "" {
-		named := func(n *api.AdminNetwork) bool { return n.Interface == v.Interface }
-		local := func(n *api.AdminNetwork) bool { return hasNoSelector(n) && a.booterIsOn(n) }
-		own := by(local)
-		if by(func(n *api.AdminNetwork) bool { return n != own && local(n) }) != nil {
-			own = nil // a sighting does not say which of the booter's addresses is on its interface
+		// Interfaces of different booters can have the same name, so a network in which this booter has
+		// an address is preferred.
+		namesInterface := func(n *api.AdminNetwork) bool { return n.Interface == v.Interface }
+		if n := firstServed(func(n *api.AdminNetwork) bool { return namesInterface(n) && a.booterIsOn(n) }); n != nil {
+			return n
 		}
-		if n := cmp.Or(by(func(n *api.AdminNetwork) bool { return named(n) && a.booterIsOn(n) }), own, by(named)); n != nil {
+		// A network without a selector matches if the booter has an address in it. It must be the only
+		// such network, because a sighting does not say which address is on the receiving interface.
+		isLocal := func(n *api.AdminNetwork) bool { return hasNoSelector(n) && a.booterIsOn(n) }
+		local := firstServed(isLocal)
+		otherLocal := firstServed(func(n *api.AdminNetwork) bool { return n != local && isLocal(n) })
+		if local != nil && otherLocal == nil {
+			return local
+		}
+		if n := firstServed(namesInterface); n != nil {
 			return n
 		}
 	}
-	if len(ns) == 1 {
-		return by(hasNoSelector)
+	if len(networks) == 1 {
+		return firstServed(hasNoSelector)
 	}
 	return nil
 }
 
+// hasNoSelector reports whether n names no interface, circuit ID or relay from which its requests come.
 func hasNoSelector(n *api.AdminNetwork) bool {
 	return n.Interface == "" && n.CircuitID == "" && len(n.Giaddrs) == 0
 }
@@ -61,18 +69,21 @@ func (a *admission) booterIsOn(n *api.AdminNetwork) bool {
 	return booter != nil && slices.ContainsFunc(booter.Addresses, func(at string) bool { return hasAddress(*n, at) })
 }
 
+// hasAddress reports whether an address is within the prefix of n.
 func hasAddress(n api.AdminNetwork, address string) bool {
 	prefix, _ := netip.ParsePrefix(n.Prefix) // an invalid prefix contains nothing
 	at, _ := netip.ParseAddr(address)
 	return prefix.Contains(at.Unmap())
 }
 
+// hasRelay reports whether the DHCP relay with the given address forwards the requests of n.
 func hasRelay(n api.AdminNetwork, relay string) bool {
 	return hasAddress(n, relay) || slices.Contains(n.Giaddrs, relay)
 }
 
-// lowestFreeAddress returns the lowest unreserved address in the network. The single writer
-// and the unique index on addresses prevent an address from being assigned twice.
+// lowestFreeAddress returns the lowest unreserved address in the network's range, or the zero Addr if
+// there is none. The single writer and the unique index on addresses prevent an address from being
+// assigned twice.
 func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 	if a.reserved == nil {
 		a.reserved = map[netip.Addr]bool{}
@@ -96,7 +107,7 @@ func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 		if err != nil {
 			return netip.Addr{}, err
 		}
-		a.booterAddrs = append([]string{}, hosts...)
+		a.booterAddrs = append([]string{}, hosts...) // not nil, so that an empty list is loaded only once too
 	}
 	p := newAddressPool(n, a.booterAddrs)
 	for at := p.from; !p.to.Less(at); at = at.Next() {
@@ -107,13 +118,16 @@ func (a *admission) lowestFreeAddress(n *api.AdminNetwork) (netip.Addr, error) {
 	return netip.Addr{}, nil
 }
 
-// addressForDiscovered returns the lowest free address for an automatically discovered NIC. NICs
-// with no identified machine may not use the part of the network that is reserved for
-// operators; in that case it returns a reason instead of an address.
+// addressForDiscovered returns the lowest free address for an automatically discovered NIC, or the zero
+// Addr if there is none. NICs with no identified machine may not use up the addresses that are reserved
+// for operators. If only those are left, it returns no address, and quotaReason says why.
 func (a *admission) addressForDiscovered(n *api.AdminNetwork) (free netip.Addr, quotaReason string, err error) {
 	free, err = a.lowestFreeAddress(n)
-	if err != nil || !free.IsValid() {
-		return free, "", err
+	if err != nil {
+		return netip.Addr{}, "", err
+	}
+	if !free.IsValid() {
+		return netip.Addr{}, "", nil
 	}
 	count, err := a.unannouncedCounts()
 	if err != nil {
@@ -121,26 +135,34 @@ func (a *admission) addressForDiscovered(n *api.AdminNetwork) (free netip.Addr, 
 	}
 	p := newAddressPool(n, a.booterAddrs)
 	if held := count.ByNetwork[n.Name]; held >= p.total-p.reserve {
-		return netip.Addr{}, fmt.Sprintf("%d addresses of network %s are held by NICs with no identified machine, and the rest are reserved for operators; run muster boot enable %s to assign a reserved one", held, n.Name, "NIC"), nil
+		return netip.Addr{}, fmt.Sprintf("%d addresses of network %s are held by NICs with no identified machine, "+
+			"and the rest are reserved for operators; run muster boot enable NIC to assign a reserved one", held, n.Name), nil
 	}
 	return free, "", nil
 }
 
-const maxOperatorReserve = 64 // addresses per network reserved for operators, up to an eighth of the range
+// maxOperatorReserve limits the addresses of a network that are reserved for operators to assign. A
+// small network reserves an eighth of its range.
+const maxOperatorReserve = 64
 
 // addressPool is the assignable address range of one network.
 type addressPool struct {
 	Network  *api.AdminNetwork
 	from, to netip.Addr
 	excluded map[netip.Addr]bool // addresses in the range that infrastructure uses
-	total    int
-	reserve  int // addresses reserved for operators
+	total    int                 // the number of assignable addresses
+	reserve  int                 // how many of them are reserved for operators
 }
 
 // newAddressPool returns a network's address pool, excluding the gateway, resolvers, relays
 // and booters. A validated range never includes the network or broadcast address.
 func newAddressPool(n *api.AdminNetwork, booters []string) addressPool {
-	p := addressPool{Network: n, from: netip.MustParseAddr(n.Start), to: netip.MustParseAddr(n.End), excluded: map[netip.Addr]bool{}}
+	p := addressPool{
+		Network:  n,
+		from:     netip.MustParseAddr(n.Start),
+		to:       netip.MustParseAddr(n.End),
+		excluded: map[netip.Addr]bool{},
+	}
 	for _, s := range slices.Concat([]string{n.Gateway}, n.Resolvers, n.Giaddrs, booters) {
 		if at, err := netip.ParseAddr(s); err == nil && p.contains(at) {
 			p.excluded[at] = true
@@ -155,10 +177,9 @@ func (p addressPool) contains(at netip.Addr) bool {
 	return at.Is4() && !at.Less(p.from) && !p.to.Less(at)
 }
 
+// rangeSize returns the number of IPv4 addresses in a range, including both ends.
 func rangeSize(from, to netip.Addr) int {
-	a, b := from.As4(), to.As4()
-	n := func(o [4]byte) int { return int(o[0])<<24 | int(o[1])<<16 | int(o[2])<<8 | int(o[3]) }
-	return n(b) - n(a) + 1
+	return int(binary.BigEndian.Uint32(to.AsSlice())-binary.BigEndian.Uint32(from.AsSlice())) + 1
 }
 
 // booterAddresses returns the addresses that booters have in their own networks, which are never
@@ -171,7 +192,8 @@ func booterAddresses(from db.Querier) (all []string, err error) {
 	booters, err := store.FindJoinedBooters(from)
 	for _, b := range booters {
 		for _, at := range b.Addresses {
-			if slices.ContainsFunc(policy.Networks, func(n api.AdminNetwork) bool { return hasAddress(n, at) && b.Serves(n.Name) }) {
+			isOwnNetwork := func(n api.AdminNetwork) bool { return hasAddress(n, at) && b.Serves(n.Name) }
+			if slices.ContainsFunc(policy.Networks, isOwnNetwork) {
 				all = append(all, at)
 			}
 		}
@@ -179,7 +201,9 @@ func booterAddresses(from db.Querier) (all []string, err error) {
 	return all, err
 }
 
-// usage summarizes the pool, given the addresses in use.
+// usage summarizes the pool. used maps every address that is in use to the network of its boot record,
+// or to "" if it has none. unannounced is the number of this pool's addresses that are held by NICs with
+// no identified machine.
 func (p addressPool) usage(used map[netip.Addr]string, unannounced int) api.NetworkUsage {
 	u := api.NetworkUsage{Name: p.Network.Name, Total: p.total, Unannounced: unannounced, UnannouncedCap: p.total - p.reserve}
 	for at, network := range used {
@@ -193,9 +217,11 @@ func (p addressPool) usage(used map[netip.Addr]string, unannounced int) api.Netw
 	u.Free = u.Total - u.Used
 	switch {
 	case u.Free == 0:
-		u.Note = "no address is free, so new machines get no DHCP answer; widen the range from start to end, or wait until unused reservations expire"
+		u.Note = "no address is free, so new machines get no DHCP answer; " +
+			"widen the range from start to end, or wait until unused reservations expire"
 	case u.Unannounced >= u.UnannouncedCap:
-		u.Note = fmt.Sprintf("%d addresses are held by NICs with no identified machine, and the rest are reserved for muster boot enable; new NICs get no DHCP answer until some expire", u.Unannounced)
+		u.Note = fmt.Sprintf("%d addresses are held by NICs with no identified machine, "+
+			"and the rest are reserved for muster boot enable; new NICs get no DHCP answer until some expire", u.Unannounced)
 	}
 	return u
 }
@@ -205,7 +231,7 @@ func ParseIPv4(field, s string) (netip.Addr, error) {
 	a, err := netip.ParseAddr(s)
 	switch {
 	case looksLikeIPv6(s):
-		return a, iPv6Unsupported(field, s)
+		return a, unsupportedIPv6(field, s)
 	case err != nil:
 		return a, api.Invalid(field, "%.64q is not an IPv4 address", s)
 	}
@@ -216,15 +242,15 @@ func ParseIPv4(field, s string) (netip.Addr, error) {
 // brackets or a zone.
 func looksLikeIPv6(s string) bool { return strings.Count(s, ":") >= 2 }
 
-// iPv6Unsupported returns the validation error for an IPv6 address in field.
-func iPv6Unsupported(field, s string) error {
+// unsupportedIPv6 returns the validation error for an IPv6 address in field.
+func unsupportedIPv6(field, s string) error {
 	return api.Invalid(field, "%.64s is an IPv6 address; machines boot and are managed over IPv4 only, so give an IPv4 address", s)
 }
 
 // BroadcastAddress returns the last address of p.
 func BroadcastAddress(p netip.Prefix) netip.Addr {
 	b := p.Masked().Addr().As4()
-	for i := p.Bits(); i < 32; i++ {
+	for i := p.Bits(); i < 32; i++ { // set every host bit, counting from the most significant bit
 		b[i/8] |= 1 << (7 - i%8)
 	}
 	return netip.AddrFrom4(b)

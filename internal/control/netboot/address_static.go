@@ -14,7 +14,8 @@ import (
 const selectStatic = `SELECT server_uuid, hostname, static_addresses FROM registrations
 WHERE static_addresses <> '' AND disk_layout IS NOT NULL AND state IN ('setting_up', 'approved', 'disabled')`
 
-// selectDeclared selects the same for each address in a node's network resource.
+// selectDeclared has the columns of selectStatic, with a row for each address that a node's network
+// resource declares.
 const selectDeclared = `SELECT n.server_uuid, n.hostname, d.address FROM declared_addresses d
 JOIN nodes n ON n.node_id = d.node_id WHERE n.state <> 'decommissioned'`
 
@@ -30,14 +31,16 @@ var (
 		`SELECT mac FROM boot_records WHERE address = $1 AND address <> ''`)
 )
 
-// An AddressUser is a machine that wants an address.
+// An AddressUser is the machine for which an address is checked. Its own uses of the address do not
+// count as conflicts.
 type AddressUser struct {
 	ServerUUID string   // empty if the NIC has no known machine
 	MACs       []string // the NICs whose reservations it may use
 }
 
-// CheckAddressUnused is the rule for every address that an operator chooses for a machine. It returns
-// a problem for field if muster knows of anything else that has the address.
+// CheckAddressUnused checks an address that an operator has chosen for a machine. It returns a problem
+// if muster knows of anything else that has the address: a gateway, name server, relay or booter, the
+// reservation of another NIC, or the static address of another machine. field names the input in errors.
 func CheckAddressUnused(from db.Querier, field string, at netip.Addr, user AddressUser) error {
 	policy, err := store.FindBootPolicy(from)
 	if err != nil {
@@ -54,39 +57,46 @@ func CheckAddressUnused(from db.Querier, field string, at netip.Addr, user Addre
 		return api.Invalid(field, "%s is used by a gateway, name server, relay or booter", at)
 	}
 	var mac, uuid, hostname string
-	if taken, err := from.Get(addressHolderQuery, []any{at.String()}, &mac); err != nil {
+	taken, err := from.Get(addressHolderQuery, []any{at.String()}, &mac)
+	if err != nil {
 		return err
-	} else if taken && !slices.Contains(user.MACs, mac) {
+	}
+	if taken && !slices.Contains(user.MACs, mac) {
 		return api.Problemf(api.CodeConflict,
 			"%s is reserved for NIC %s; choose another, or free it with muster boot set %[2]s --address OTHER", at, mac)
 	}
-	if taken, err := from.Get(declaredHolderQuery, []any{at.String(), user.ServerUUID}, &uuid, &hostname,
-		new(string)); err != nil {
+	taken, err = from.Get(declaredHolderQuery, []any{at.String(), user.ServerUUID}, &uuid, &hostname, new(string))
+	if err != nil {
 		return err
-	} else if taken {
+	}
+	if taken {
 		return api.Problemf(api.CodeConflict, "%s is in the network resource of machine %s (%s); choose another",
 			at, hostname, uuid)
 	}
 	return CheckNotInstalled(from, at, user.ServerUUID)
 }
 
-// CheckNotInstalled returns a conflict if a cloud image was installed with the address on another machine. It is
-// the only part of CheckAddressUnused that binds a node's own declaration, since a node may be a gateway or booter.
+// CheckNotInstalled returns a conflict if another machine's cloud image was installed with the address.
+// A node's own declaration is checked only with this function and not with CheckAddressUnused, because
+// the node may itself be a gateway or a booter.
 func CheckNotInstalled(from db.Querier, at netip.Addr, serverUUID string) error {
 	var uuid, hostname string
-	taken, err := from.Get(staticHolderQuery, []any{"% " + at.String() + " %", serverUUID}, &uuid, &hostname,
-		new(string))
-	if err == nil && taken {
-		err = api.Problemf(api.CodeConflict, "%s is a static address of machine %s (%s); choose another",
+	pattern := "% " + at.String() + " %" // see SaveStaticAddresses
+	taken, err := from.Get(staticHolderQuery, []any{pattern, serverUUID}, &uuid, &hostname, new(string))
+	if err != nil {
+		return err
+	}
+	if taken {
+		return api.Problemf(api.CodeConflict, "%s is a static address of machine %s (%s); choose another",
 			at, hostname, uuid)
 	}
-	return err
+	return nil
 }
 
-// SaveStaticAddresses records the addresses of a setup, so that nothing else gets them while the machine
-// is approved. It returns the problem of CheckAddressUnused if one is taken.
+// SaveStaticAddresses records the static addresses with which a machine is set up, so that nothing else
+// gets them while it stays in the fleet. It fails as CheckAddressUnused does if an address is taken.
 func SaveStaticAddresses(t *store.Tx, user AddressUser, addresses []netip.Addr) error {
-	list := ""
+	list := "" // each address stands between spaces, so that LIKE can match a whole address
 	for _, at := range addresses {
 		if err := CheckAddressUnused(t, "network", at, user); err != nil {
 			return err
@@ -97,7 +107,8 @@ func SaveStaticAddresses(t *store.Tx, user AddressUser, addresses []netip.Addr) 
 	return err
 }
 
-// addStaticAddresses adds those of all cloud images and network resources to a set.
+// addStaticAddresses adds to set the static addresses of all installed cloud images and of all nodes'
+// network resources.
 func addStaticAddresses(from db.Querier, set map[netip.Addr]bool) error {
 	return from.Each(staticAddressesQuery, nil, func(scan db.Scan) error {
 		var list string

@@ -15,18 +15,21 @@ import (
 
 var (
 	runningInstallsQuery = db.Define("feed/installs", `
-SELECT server_uuid, setup_attempt, setup_session, bundle, setup_deadline, operation_id, coalesce(i.name, ''), coalesce(i.digest, ''), session_booter
+SELECT server_uuid, setup_attempt, setup_session, bundle, setup_deadline, operation_id,
+ coalesce(i.name, ''), coalesce(i.digest, ''), session_booter
 FROM registrations r LEFT JOIN images i ON i.digest = r.pi_digest AND i.kind = 'cloud'
 WHERE state = 'setting_up' ORDER BY server_uuid`)
 
 	busBurnInsQuery = db.Define("feed/burn-ins", `
-SELECT b.burn_in_id, b.seconds, r.session, r.session_booter FROM burn_ins b JOIN registrations r ON r.server_uuid = b.server_uuid
+SELECT b.burn_in_id, b.seconds, r.session, r.session_booter
+FROM burn_ins b JOIN registrations r ON r.server_uuid = b.server_uuid
 WHERE b.node_id = '' AND b.deadline IS NOT NULL AND r.session <> ''`)
 
 	setStatusQuery    = db.Define("booters/set", `UPDATE booters SET document = $2, addresses = $3, last_seen = $4 WHERE name = $1`)
 	booterStatusQuery = db.Define("booters/get", `SELECT document FROM booters WHERE name = $1 AND document <> ''`)
 )
 
+// readFeed is BooterFeed for the caller, after waiting for a turn in the queue of feed readers.
 func (op Operations) readFeed(ctx context.Context, after int64) (api.BooterFeed, error) {
 	if err := op.feedReads.AwaitTurn(ctx, op.by.KeyID); err != nil {
 		return api.BooterFeed{}, err
@@ -35,9 +38,10 @@ func (op Operations) readFeed(ctx context.Context, after int64) (api.BooterFeed,
 	return op.BooterFeed(ctx, op.by, after)
 }
 
-// BooterFeed returns a consistent snapshot of the changes that a booter needs after a
-// change feed position. A position beyond the end of the feed, as after a restore from
-// backup, is treated as 0, and so is one from before the booter's networks changed.
+// BooterFeed returns a consistent snapshot of what has changed for a booter after a position in the
+// change feed. It returns everything, as for position 0, in two cases: if the position is beyond the end
+// of the feed, which happens when the database was restored from a backup, and if the booter's networks
+// have changed since that position.
 func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (api.BooterFeed, error) {
 	var f api.BooterFeed
 	err := s.Snapshot(ctx, "reading the booter feed", func(r *db.ReadTx) error {
@@ -46,11 +50,11 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		if _, err := r.Get(db.ChangeHeadQuery, nil, &f.Seq); err != nil {
 			return err
 		}
-		reach, err := findReach(r, by)
+		scope, err := findScope(r, by)
 		if err != nil {
 			return err
 		}
-		if from > f.Seq || from < reach.since {
+		if from > f.Seq || from < scope.since {
 			from = 0
 		}
 		found, err := store.FindBootRecords(r, recordsAfterQuery, from)
@@ -61,10 +65,12 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 		if err := markPasswords(r, f.Records); err != nil {
 			return err
 		}
-		reach.hideForeign(found, f.Records)
-		if from == 0 || reach.policy.Seq > from {
-			f.Policy = &reach.policy
+		scope.hideForeign(found, f.Records)
+		if from == 0 || scope.policy.Seq > from {
+			f.Policy = &scope.policy
 		}
+
+		// The images to prefetch, the burn-ins and the setups are always sent in full.
 		if f.Prefetch, err = images.FindRolloutImages(r); err != nil {
 			return err
 		}
@@ -72,7 +78,7 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 			var b api.BusBurnIn
 			var booter string
 			err := scan(&b.ID, &b.Seconds, &b.Session, &booter)
-			if !reach.strangers[booter] {
+			if !scope.foreignBooters[booter] {
 				f.BurnIns = append(f.BurnIns, b)
 			}
 			return err
@@ -84,11 +90,12 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 			var i api.Install
 			var bundle, booter string
 			var deadline *time.Time
-			err := scan(&i.ServerUUID, &i.Attempt, &i.Session, &bundle, &deadline, &i.OperationID, &i.CloudImage.Name, &i.CloudImage.Digest, &booter)
+			err := scan(&i.ServerUUID, &i.Attempt, &i.Session, &bundle, &deadline, &i.OperationID,
+				&i.CloudImage.Name, &i.CloudImage.Digest, &booter)
 			if err != nil {
 				return err
 			}
-			if reach.strangers[booter] {
+			if scope.foreignBooters[booter] {
 				return nil
 			}
 			i.Taken = bundle == "taken"
@@ -106,14 +113,19 @@ func (s *Service) BooterFeed(ctx context.Context, by api.Caller, after int64) (a
 // does not advance the change feed. A newly detected DHCP server and the end of a
 // machine's boot bus session are audited.
 func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error {
-	b.ClockSkewSeconds, b.Time = int64(api.ClockSkew(b.Time, op.Now())/time.Second), time.Time{}
+	b.ClockSkewSeconds = int64(api.ClockSkew(b.Time, op.Now()) / time.Second)
+	b.Time = time.Time{}
 	return op.Write(ctx, "saving a booter's status", op.Now(), op.by, func(t *store.Tx) error {
-		t.AllowOverAuditBudget() // its entries are notices, or end a session whose announcement was counted
+		// The audit entries are bounded otherwise: each is either a notice, or ends a session whose
+		// announcement was charged to the budget.
+		t.AllowOverAuditBudget()
 		if err := reconcileBusSessions(t, b); err != nil {
 			return err
 		}
-		b := b
-		b.LastSeen, b.Networks, b.SessionCount, b.Sessions = nil, nil, len(b.Sessions), nil
+		b := b                            // a copy, because the transaction may run again
+		b.LastSeen, b.Networks = nil, nil // only the control plane sets these
+		b.SessionCount = len(b.Sessions)
+		b.Sessions = nil
 		if err := auditOtherDHCPServers(t, b); err != nil {
 			return err
 		}
@@ -122,7 +134,8 @@ func (op Operations) ReportBooter(ctx context.Context, b api.BooterStatus) error
 			return err
 		}
 		if len(document) > maxStatusBytes {
-			return api.Invalid("body", "a booter's status may take at most %d KiB, and this one takes %d", maxStatusBytes>>10, len(document)>>10)
+			return api.Invalid("body", "a booter's status may take at most %d KiB, and this one takes %d",
+				maxStatusBytes>>10, len(document)>>10)
 		}
 		return t.UpdateOne(setStatusQuery, b.Booter, string(document), strings.Join(b.Addresses(), " "), t.Now)
 	})
@@ -138,18 +151,21 @@ func auditOtherDHCPServers(t *store.Tx, b api.BooterStatus) error {
 	var prev api.BooterStatus
 	var document string
 	found, err := t.Get(booterStatusQuery, []any{b.Booter}, &document)
-	if err == nil && found {
-		err = json.Unmarshal([]byte(document), &prev)
-	}
 	if err != nil {
 		return err
 	}
-	for _, o := range unwanted {
-		known := slices.ContainsFunc(prev.ConflictingServers(), func(k api.OtherDHCPServer) bool { return k.Address == o.Address })
-		if known {
+	if found {
+		if err := json.Unmarshal([]byte(document), &prev); err != nil {
+			return err
+		}
+	}
+	for _, server := range unwanted {
+		isSameServer := func(known api.OtherDHCPServer) bool { return known.Address == server.Address }
+		if slices.ContainsFunc(prev.ConflictingServers(), isSameServer) {
 			continue
 		}
-		if err := t.AuditNotice("second_dhcp_server", "booter/"+b.Booter, db.Detail{"server": o.Address, "offered": o.Offered, "mac": o.MAC}); err != nil {
+		detail := db.Detail{"server": server.Address, "offered": server.Offered, "mac": server.MAC}
+		if err := t.AuditNotice("second_dhcp_server", "booter/"+b.Booter, detail); err != nil {
 			return err
 		}
 	}
@@ -163,7 +179,8 @@ func (s *Service) Booters(ctx context.Context) ([]api.BooterStatus, error) {
 	})
 }
 
-// Booters also returns the booters that have joined and never reported, because they hold a name and keys.
+// Booters returns the status of every booter. Unlike Service.Booters, it includes those that have joined
+// but never reported, because an operator needs to see that they hold a name and keys.
 func (op Operations) Booters(ctx context.Context) ([]api.BooterStatus, error) {
 	return db.Load(ctx, op.Read, "listing booters", func(r *db.ReadTx) ([]api.BooterStatus, error) {
 		return store.FindBooterStatuses(r)
@@ -180,16 +197,23 @@ func (op Operations) Feed(ctx context.Context, booter string, after int64, wait 
 	waiting, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	f, err := op.readFeed(ctx, after)
-	if err == nil && wait > 0 && f.Seq == after {
-		if err = op.Wait(waiting, after); err == nil && ctx.Err() == nil {
-			f, err = op.readFeed(ctx, after)
+	if err != nil {
+		return f, err
+	}
+	if wait > 0 && f.Seq == after {
+		if err := op.Wait(waiting, after); err != nil {
+			return f, err
+		}
+		if ctx.Err() == nil {
+			if f, err = op.readFeed(ctx, after); err != nil {
+				return f, err
+			}
 		}
 	}
-	if err == nil { // also while the server shuts down
-		f.Checkpoint, err = op.History.Checkpoint(context.WithoutCancel(ctx))
-	}
+	// The response needs a checkpoint even if a shutdown of the server has canceled ctx.
+	f.Checkpoint, err = op.History.Checkpoint(context.WithoutCancel(ctx))
 	return f, err
 }
 
-// maxStatusBytes limits a booter's stored status, which each view of the fleet reads.
+// maxStatusBytes limits the stored status of a booter, because every request for the fleet's status reads it.
 const maxStatusBytes = 256 << 10

@@ -12,81 +12,88 @@ import (
 	bounds "muster.internal/internal/domain/admission"
 )
 
-// A booter's addresses in its networks are kept from machines, so it may have only a few. The others are only shown.
+// Limits on the addresses that a booter may report as its own. An address in one of the booter's networks
+// is never given to a machine, so a booter could otherwise exhaust the network. Its addresses elsewhere
+// are only displayed.
 const (
 	maxAddressesPerNetwork = 4
 	maxAddressesElsewhere  = 16
 )
 
-// AdmitBooter is the step that every request of a booter passes before its handler runs. It sets *name
-// to the name of the caller's booter. It bounds *message, and removes or refuses what concerns other networks.
-// subject is the UUID or MAC address in the request's path. A type of message that it does not know is refused.
+// AdmitBooter checks every request of a booter before its handler runs. It sets *name to the name of
+// the caller's booter. It limits the size of *message, and removes or refuses whatever concerns networks
+// that the booter does not serve. subject is the UUID or MAC address in the request's path. A message of
+// an unknown type is refused.
 func (op Operations) AdmitBooter(ctx context.Context, name *string, subject string, message any) error {
 	if op.by.Booter == "" {
 		return api.Problemf(api.CodeForbidden, "key %s belongs to no booter", op.by.KeyID)
 	}
 	if *name != "" && *name != op.by.Booter {
-		return api.Problemf(api.CodeForbidden, "key %s belongs to booter %s, and cannot act as %.64q; correct or remove muster-booter's --name",
+		return api.Problemf(api.CodeForbidden,
+			"key %s belongs to booter %s, and cannot act as %.64q; correct or remove muster-booter's --name",
 			op.by.KeyID, op.by.Booter, *name)
 	}
 	*name = op.by.Booter
 	if message == nil {
-		return nil // the feed, which is kept to the booter's networks as it is read
+		return nil // a request for the feed has no body, and BooterFeed hides other networks itself
 	}
 	if err := bounds.Bound(message); err != nil {
 		return err
 	}
-	var strays []api.Sighting
+	var foreignSightings []api.Sighting
 	err := op.Snapshot(ctx, "admitting a booter's message", func(tx *db.ReadTx) error {
-		r, err := findReach(tx, op.by)
+		s, err := findScope(tx, op.by)
 		if err != nil {
 			return err
 		}
 		if seen, ok := message.(*[]api.Sighting); ok {
-			strays, err = r.admitSightings(seen)
+			foreignSightings, err = s.admitSightings(seen)
 			return err
 		}
-		return r.admit(subject, message)
+		return s.admit(subject, message)
 	})
 	if err != nil {
 		return err
 	}
-	return op.recordStrays(ctx, strays)
+	return op.recordForeignSightings(ctx, foreignSightings)
 }
 
-// admit removes foreign entries from a list instead of refusing it, because any device on the booter's
-// network can cause them, and must not block the reports about others.
-func (r reach) admit(subject string, message any) error {
+// admit refuses a message about a machine or NIC of a network that the booter does not serve. From a
+// message that is a list, it only removes such entries: any device on the booter's network can cause
+// them, and must not be able to block the reports about other devices.
+func (s booterScope) admit(subject string, message any) error {
 	switch m := message.(type) {
 	case *api.BooterStatus:
-		r.limitAddresses(m)
-		return removeWhere(&m.Loops, func(l api.LoopingMachine) (bool, error) { return r.isForeignNIC(l.MAC) })
+		s.limitAddresses(m)
+		return removeWhere(&m.Loops, func(l api.LoopingMachine) (bool, error) { return s.isForeignNIC(l.MAC) })
 	case *[]api.BootTrace:
-		return removeWhere(m, func(t api.BootTrace) (bool, error) { return r.isForeignNIC(t.MAC) })
+		return removeWhere(m, func(t api.BootTrace) (bool, error) { return s.isForeignNIC(t.MAC) })
 	case *api.Announcement:
-		_, err := r.checkConnection(m.ServerUUID, m.MAC, m.Source)
+		_, err := s.checkConnection(m.ServerUUID, m.MAC, m.Source)
 		return err
 	case *api.SessionChange:
-		machine, err := r.checkConnection(subject, m.MAC, m.Source)
+		machine, err := s.checkConnection(subject, m.MAC, m.Source)
 		if err != nil {
 			return err
 		}
-		if m.Lost != "" && m.Lost == machine.session { // only its own booter can lose a connection
-			return r.checkAnnouncer(machine)
+		// Only the booter that holds the machine's session may report that the session was lost.
+		if m.Lost != "" && m.Lost == machine.session {
+			return s.checkAnnouncer(machine)
 		}
 		return nil
 	case *api.Survey, *api.BusBurnInReport, *api.TakeRequest, *api.SetupProgress, *api.SetupOutcome:
-		machine, err := r.checkMachine(subject)
+		machine, err := s.checkMachine(subject)
 		if err != nil {
 			return err
 		}
-		return r.checkAnnouncer(machine)
+		return s.checkAnnouncer(machine)
 	case *api.BootSecretRequest, *api.ErasureKeyRequest:
-		return r.checkNIC(subject)
+		return s.checkNIC(subject)
 	}
 	return fmt.Errorf("cannot admit a message from a booter: there is no rule for %T", message)
 }
 
+// removeWhere removes the unwanted items from *list. If isUnwanted fails, the list stays unchanged.
 func removeWhere[T any](list *[]T, isUnwanted func(T) (bool, error)) error {
 	var kept []T
 	for _, item := range *list {
@@ -102,14 +109,16 @@ func removeWhere[T any](list *[]T, isUnwanted func(T) (bool, error)) error {
 	return nil
 }
 
-func (r reach) limitAddresses(b *api.BooterStatus) {
+// limitAddresses removes from a booter's status the addresses that are not IPv4, and those beyond the
+// limit for their network. It adds an error to the status for each network that has too many.
+func (s booterScope) limitAddresses(b *api.BooterStatus) {
 	var kept []string
-	count := map[int]int{} // by the index of the network, or -1
+	count := map[int]int{} // by the index of the network; -1 counts the addresses outside all of them
 	for _, text := range b.Addresses() {
 		if at, _ := netip.ParseAddr(text); !at.Is4() {
 			continue
 		}
-		i := slices.IndexFunc(r.policy.Networks, func(n api.AdminNetwork) bool { return hasAddress(n, text) })
+		i := slices.IndexFunc(s.policy.Networks, func(n api.AdminNetwork) bool { return hasAddress(n, text) })
 		most := maxAddressesPerNetwork
 		if i < 0 {
 			most = maxAddressesElsewhere
@@ -119,7 +128,7 @@ func (r reach) limitAddresses(b *api.BooterStatus) {
 			kept = append(kept, text)
 		} else if i >= 0 && count[i] == most+1 {
 			b.Errors = append(b.Errors, fmt.Sprintf("it has more than %d addresses in network %s; machines may get the others, such as %s",
-				most, r.policy.Networks[i].Name, text))
+				most, s.policy.Networks[i].Name, text))
 		}
 	}
 	if len(kept) > 0 && kept[0] == b.Address {
@@ -129,87 +138,97 @@ func (r reach) limitAddresses(b *api.BooterStatus) {
 	}
 }
 
-// admitSightings removes the sightings that concern other networks. It returns those among them whose
-// NIC may have moved to one of the booter's networks.
-func (r reach) admitSightings(seen *[]api.Sighting) (strays []api.Sighting, err error) {
+// admitSightings removes from *seen the sightings that came through a relay of another network, or whose
+// NIC belongs to another network. It returns the latter, because such a NIC may have been moved to one of
+// this booter's networks.
+func (s booterScope) admitSightings(seen *[]api.Sighting) (foreignSightings []api.Sighting, err error) {
 	err = removeWhere(seen, func(v api.Sighting) (bool, error) {
-		if r.isForeign(hasRelay, v.Giaddr) {
+		if s.isForeign(hasRelay, v.Giaddr) {
 			return true, nil
 		}
 		mac, invalid := api.ParseMAC(v.MAC)
 		if invalid != nil {
 			return false, nil // the handler refuses it
 		}
-		isForeign, err := r.isForeignSighting(mac)
+		isForeign, err := s.isForeignSighting(mac)
 		if isForeign {
 			v.MAC = mac
-			strays = append(strays, v)
+			foreignSightings = append(foreignSightings, v)
 		}
 		return isForeign, err
 	})
-	return strays, err
+	return foreignSightings, err
 }
 
-func (r reach) isForeignSighting(mac string) (bool, error) {
-	b, err := store.FindBootRecord(r.from, mac)
+// isForeignSighting reports whether a NIC that the booter has seen belongs to another network.
+func (s booterScope) isForeignSighting(mac string) (bool, error) {
+	b, err := store.FindBootRecord(s.from, mac)
 	if err != nil {
 		return false, err
 	}
-	// Having seen a NIC first does not keep other booters from finding its network.
+	// A record with neither a network nor a machine is open to every booter, whichever saw the NIC first.
 	if b.Network != "" || b.ServerUUID != "" {
-		return r.isForeignNIC(mac)
+		return s.isForeignNIC(mac)
 	}
-	// A further NIC of an admitted machine may have no record yet.
-	owner, err := macOwner(r.from, mac)
+	// The NIC may still belong to a machine that has reported it, without being bound to that machine.
+	owner, err := macOwner(s.from, mac)
 	if err != nil {
 		return false, err
 	}
-	m, err := r.findMachine(owner)
+	m, err := s.findMachine(owner)
 	return m.isForeign && m.state != api.AwaitingSetup, err
 }
 
-// checkConnection checks a machine's connection to the boot bus. Its source may be in no network of
-// the policy, as when another DHCP server assigns the addresses.
-func (r reach) checkConnection(uuid, mac, source string) (reachedMachine, error) {
+// checkConnection refuses a connection to the boot bus if its source address, NIC or machine belongs to
+// a network that the booter does not serve. A source outside all of the policy's networks is accepted,
+// because another DHCP server may assign the addresses.
+func (s booterScope) checkConnection(uuid, mac, source string) (scopedMachine, error) {
 	if at, err := netip.ParseAddrPort(source); err == nil {
 		source = at.Addr().String()
 	}
-	if r.isForeign(hasAddress, source) {
-		return reachedMachine{}, r.refuse("address " + source)
+	if s.isForeign(hasAddress, source) {
+		return scopedMachine{}, s.refuse("address " + source)
 	}
-	if err := r.checkNIC(mac); err != nil {
-		return reachedMachine{}, err
+	if err := s.checkNIC(mac); err != nil {
+		return scopedMachine{}, err
 	}
-	return r.checkMachine(uuid)
+	return s.checkMachine(uuid)
 }
 
-func (r reach) checkNIC(mac string) error {
-	isForeign, err := r.isForeignNIC(mac)
+// checkNIC refuses a NIC that belongs to a network that the booter does not serve.
+func (s booterScope) checkNIC(mac string) error {
+	isForeign, err := s.isForeignNIC(mac)
+	if err != nil {
+		return err
+	}
 	if isForeign {
-		return r.refuse("NIC " + mac)
-	}
-	return err
-}
-
-// checkMachine refuses a machine of another network.
-func (r reach) checkMachine(uuid string) (reachedMachine, error) {
-	m, err := r.findMachine(uuid)
-	if m.isForeign {
-		return m, r.refuse("machine " + m.uuid)
-	}
-	return m, err
-}
-
-// checkAnnouncer refuses a machine that announced itself through another booter, even of the same network.
-func (r reach) checkAnnouncer(m reachedMachine) error {
-	if m.booter != "" && m.booter != r.booter.Name {
-		return api.Problemf(api.CodeForbidden, "booter %s cannot speak for machine %s, which announced itself through booter %s",
-			r.booter.Name, m.uuid, m.booter)
+		return s.refuse("NIC " + mac)
 	}
 	return nil
 }
 
-func (r reach) refuse(what string) error {
+// checkMachine looks up a machine, and refuses it if it belongs to a network that the booter does not serve.
+func (s booterScope) checkMachine(uuid string) (scopedMachine, error) {
+	m, err := s.findMachine(uuid)
+	if err != nil {
+		return m, err
+	}
+	if m.isForeign {
+		return m, s.refuse("machine " + m.uuid)
+	}
+	return m, nil
+}
+
+// checkAnnouncer refuses a machine that announced itself through another booter, even of the same network.
+func (s booterScope) checkAnnouncer(m scopedMachine) error {
+	if m.booter != "" && m.booter != s.booter.Name {
+		return api.Problemf(api.CodeForbidden, "booter %s cannot speak for machine %s, which announced itself through booter %s",
+			s.booter.Name, m.uuid, m.booter)
+	}
+	return nil
+}
+
+func (s booterScope) refuse(what string) error {
 	return api.Problemf(api.CodeForbidden, "booter %s cannot speak for %s, which belongs to a network that the booter was not given; "+
-		"see muster boot booter ls, and muster boot ls", r.booter.Name, what)
+		"see muster boot booter ls, and muster boot ls", s.booter.Name, what)
 }

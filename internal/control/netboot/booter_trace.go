@@ -26,15 +26,20 @@ var (
 	// comparable only within one booter.
 	setTraceQuery = db.Define("traces/set", `
 INSERT INTO boot_traces (booter, mac, at, document) VALUES ($1, $2, $3, $4)
-ON CONFLICT (booter, mac) DO UPDATE SET at = excluded.at, document = excluded.document WHERE boot_traces.at <= excluded.at`)
+ON CONFLICT (booter, mac) DO UPDATE SET at = excluded.at, document = excluded.document
+WHERE boot_traces.at <= excluded.at`)
 	tracesByMACQuery      = db.Define("traces/by-mac", `SELECT document FROM boot_traces WHERE mac = $1 ORDER BY booter`)
 	anyOldTraceQuery      = db.Define("traces/due", `SELECT mac FROM boot_traces WHERE at < $1 LIMIT 1`)
 	dropOldTracesQuery    = db.Define("traces/expire", `DELETE FROM boot_traces WHERE at < $1`)
 	traceCutoffQuery      = db.Define("traces/most", `SELECT at FROM boot_traces ORDER BY at DESC LIMIT 1 OFFSET $1`)
 	trimBooterTracesQuery = db.Define("traces/trim-booter", `
-DELETE FROM boot_traces WHERE booter = $1 AND at <= (SELECT at FROM boot_traces WHERE booter = $1 ORDER BY at DESC LIMIT 1 OFFSET $2)`)
+DELETE FROM boot_traces
+WHERE booter = $1 AND at <= (SELECT at FROM boot_traces WHERE booter = $1 ORDER BY at DESC LIMIT 1 OFFSET $2)`)
 
-	machineByNICQuery = db.Define("traces/machine", `SELECT server_uuid FROM registrations WHERE boot_mac = $1 AND boot_mac <> '' ORDER BY last_seen DESC, server_uuid LIMIT 1`)
+	machineByNICQuery = db.Define("traces/machine", `
+SELECT server_uuid FROM registrations
+WHERE boot_mac = $1 AND boot_mac <> ''
+ORDER BY last_seen DESC, server_uuid LIMIT 1`)
 )
 
 // MachineByNIC returns the UUID of the machine that last announced itself from a NIC,
@@ -97,38 +102,54 @@ func validateTraces(ts []api.BootTrace) error {
 			return api.Invalid(at+".mac", "%v", err)
 		}
 		if len(v.Steps) > api.TraceSteps || len(v.Others) > api.TraceOthers {
-			return api.Invalid(at+".steps", "a trace may contain at most %d steps, and %d from other addresses", api.TraceSteps, api.TraceOthers)
+			return api.Invalid(at+".steps", "a trace may contain at most %d steps, and %d from other addresses",
+				api.TraceSteps, api.TraceOthers)
 		}
-		for _, st := range slices.Concat(v.Steps, v.Others) {
-			if len(st.Packet) > api.TracePacket || len(st.Reply) > api.TracePacket {
-				return api.Invalid(at+".steps", "a packet may contain at most %d bytes", api.TracePacket)
-			}
-			for _, text := range []string{st.Via, st.Request, st.Source, st.Interface, st.To, st.Reason, st.Rule, st.Quirk, st.Mode, st.Stage,
-				st.Loader, st.Address, st.Outcome, st.QuirkEffects, st.Detail, string(st.Record)} {
-				if len(text) > maxTraceText {
-					return api.Invalid(at+".steps", "a field of a step is longer than %d bytes", maxTraceText)
-				}
-			}
-			if len(st.Message) > maxTraceMessage || st.Image != nil && len(st.Image.Name)+len(st.Image.Digest) > maxTraceText {
-				return api.Invalid(at+".steps", "a step's message is longer than %d bytes, or its image name is too long", maxTraceMessage)
+		for _, step := range slices.Concat(v.Steps, v.Others) {
+			if err := validateTraceStep(at+".steps", step); err != nil {
+				return err
 			}
 		}
 	}
 	return nil
 }
 
-// encodeTrace leaves out the steps of other addresses, and then the oldest ones, until the trace
-// fits maxTraceBytes.
+// validateTraceStep checks the lengths of a step's packets and texts. field names the step in errors.
+func validateTraceStep(field string, s api.BootStep) error {
+	if len(s.Packet) > api.TracePacket || len(s.Reply) > api.TracePacket {
+		return api.Invalid(field, "a packet may contain at most %d bytes", api.TracePacket)
+	}
+	texts := []string{
+		s.Via, s.Request, s.Source, s.Interface, s.To, s.Reason, s.Rule, s.Quirk, s.Mode, s.Stage,
+		s.Loader, s.Address, s.Outcome, s.QuirkEffects, s.Detail, string(s.Record),
+	}
+	for _, text := range texts {
+		if len(text) > maxTraceText {
+			return api.Invalid(field, "a field of a step is longer than %d bytes", maxTraceText)
+		}
+	}
+	hasLongImage := s.Image != nil && len(s.Image.Name)+len(s.Image.Digest) > maxTraceText
+	if len(s.Message) > maxTraceMessage || hasLongImage {
+		return api.Invalid(field, "a step's message is longer than %d bytes, or its image name is too long", maxTraceMessage)
+	}
+	return nil
+}
+
+// encodeTrace returns a trace as JSON of at most maxTraceBytes. To make it fit, it first drops the steps
+// from other addresses, and then the oldest steps.
 func encodeTrace(v api.BootTrace) ([]byte, error) {
 	for {
 		document, err := json.Marshal(v)
 		switch {
-		case err != nil || len(document) <= maxTraceBytes:
-			return document, err
+		case err != nil:
+			return nil, err
+		case len(document) <= maxTraceBytes:
+			return document, nil
 		case len(v.Others) > 0:
 			v.Others = nil
 		case len(v.Steps) > 0:
-			v.Steps = v.Steps[(len(v.Steps)+3)/4:]
+			quarter := (len(v.Steps) + 3) / 4 // rounded up
+			v.Steps = v.Steps[quarter:]
 		default:
 			return nil, api.Invalid("traces", "the trace of %s is larger than %d bytes", v.MAC, maxTraceBytes)
 		}
@@ -160,20 +181,25 @@ func (s *Service) ExpireTraces(ctx context.Context, now time.Time) error {
 // maxCount.
 func (s *Service) TrimTraces(ctx context.Context, now time.Time, maxCount int) error {
 	return s.Write(ctx, "deleting old boot traces", now, api.SystemCaller, func(t *store.Tx) error {
-		limit := db.Micros(now.Add(-TraceRetention))
-		var cutoff int64
-		overLimit, err := t.Get(traceCutoffQuery, []any{maxCount}, &cutoff)
+		keepFrom := db.Micros(now.Add(-TraceRetention))
+		var newestExcess int64 // the time of the newest trace beyond maxCount
+		overLimit, err := t.Get(traceCutoffQuery, []any{maxCount}, &newestExcess)
 		if err != nil {
 			return err
 		}
 		if overLimit {
-			limit = max(limit, cutoff+1) // with its ties, because a booter chooses the times
+			// All traces with exactly that time are deleted too. A booter chooses the times, and could
+			// otherwise evade the limit by giving every trace the same time.
+			keepFrom = max(keepFrom, newestExcess+1)
 		}
-		var mac string
-		due, err := t.Get(anyOldTraceQuery, []any{limit}, &mac)
-		if err == nil && due {
-			_, err = t.Exec(dropOldTracesQuery, limit)
+		anyOlder, err := t.Get(anyOldTraceQuery, []any{keepFrom}, new(string))
+		if err != nil {
+			return err
 		}
+		if !anyOlder {
+			return nil
+		}
+		_, err = t.Exec(dropOldTracesQuery, keepFrom)
 		return err
 	})
 }

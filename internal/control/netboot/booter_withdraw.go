@@ -13,15 +13,17 @@ var (
 	dropBooterTracesQuery = db.Define("traces/withdraw", `DELETE FROM boot_traces WHERE booter = $1`)
 )
 
-// WithdrawReports ends a booter's boot bus sessions, and deletes its traces, its conflicts and the records of the NICs
-// that only it vouches for. It returns the numbers of those sessions and NICs.
+// WithdrawReports removes what a booter has reported. It ends the booter's boot bus sessions, and deletes
+// its traces, its conflicts, and the boot records of the NICs that it discovered and that no machine or
+// operator has confirmed. It returns the numbers of those sessions and NICs.
 func WithdrawReports(t *store.Tx, booter string) (sessions int, nics int64, err error) {
-	lost, err := booterSessions(t, booter, math.MaxInt64)
+	open, err := booterSessions(t, booter, math.MaxInt64)
 	if err != nil {
 		return 0, 0, err
 	}
-	for _, l := range lost {
-		if err := EndBusSession(t, l.UUID, fmt.Sprintf("booter %s, which held its connection, was removed", booter)); err != nil {
+	reason := fmt.Sprintf("booter %s, which held its connection, was removed", booter)
+	for _, session := range open {
+		if err := EndBusSession(t, session.UUID, reason); err != nil {
 			return 0, 0, err
 		}
 	}
@@ -32,5 +34,5 @@ func WithdrawReports(t *store.Tx, booter string) (sessions int, nics int64, err 
 		return 0, 0, err
 	}
 	nics, err = t.Exec(dropBooterNICsQuery, booter)
-	return len(lost), nics, err
+	return len(open), nics, err
 }

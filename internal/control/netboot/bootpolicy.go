@@ -35,8 +35,9 @@ func (op Operations) SetBootPolicy(ctx context.Context, p api.BootPolicy) (api.B
 		return api.BootPolicy{}, err
 	}
 	var set api.BootPolicy
+	// Seq is the request's precondition. It is cleared so that the audit entry does not record it.
 	expected := p.Seq
-	p.Seq = 0 // the audit entry has the policy, not the condition
+	p.Seq = 0
 	err := op.Write(ctx, "setting the boot policy", op.Now(), op.by, func(t *store.Tx) (err error) {
 		current, err := store.FindBootPolicy(t)
 		if err != nil {
@@ -66,7 +67,9 @@ func ApplyBootPolicy(t *store.Tx, p api.BootPolicy) error {
 	if err != nil {
 		return err
 	}
-	p.Seq, old.AdoptDisks = old.Seq, cmp.Or(old.AdoptDisks, api.AdoptExplicit)
+	// Neither the sequence number nor a default that checkPolicy has filled in counts as a difference.
+	p.Seq = old.Seq
+	old.AdoptDisks = cmp.Or(old.AdoptDisks, api.AdoptExplicit)
 	if len(fielddiff.Compare(old, p)) == 0 {
 		return nil
 	}
@@ -81,20 +84,27 @@ func resolvePolicyImages(t *store.Tx, p api.BootPolicy) (_ api.BootPolicy, err e
 	return p, err
 }
 
-// resolveNetbootImage is store.ResolveImage for an image that must boot from the network.
+// resolveNetbootImage completes an image reference with both name and digest. It refuses a cloud image,
+// which cannot boot from the network. It returns nil if r names no image.
 func resolveNetbootImage(t *store.Tx, field string, r *api.ImageRef) (*api.ImageRef, error) {
 	r, err := store.ResolveImage(t, field, r)
-	if err != nil || r == nil {
+	if err != nil {
 		return nil, err
 	}
+	if r == nil {
+		return nil, nil
+	}
 	image, _, err := store.FindImageByReference(t, r.Digest)
+	if err != nil {
+		return nil, err
+	}
 	if image.Kind == api.CloudImage {
 		return nil, store.NotNetbootable(field, r.Name)
 	}
-	return r, err
+	return r, nil
 }
 
-// savePolicy stores p and sets its sequence number.
+// savePolicy checks that the caller may change the boot policy to p, stores p, and sets its sequence number.
 func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 	old, err := store.FindBootPolicy(t)
 	if err != nil {
@@ -112,26 +122,34 @@ func savePolicy(t *store.Tx, p *api.BootPolicy) error {
 	return writePolicy(t, old, p)
 }
 
-// RestrictBootPolicy takes away the SSH keys and the automatic enrollment that was has and next
-// lacks. It reports whether the boot policy had any of them.
+// RestrictBootPolicy repeats on the current boot policy the part of an earlier change, from was to next,
+// that took access away: it removes the SSH keys that the change removed, and turns off automatic
+// enrollment if the change did. It reports whether the current policy had to be modified.
 func RestrictBootPolicy(t *store.Tx, was, next api.BootPolicy) (bool, error) {
 	old, err := store.FindBootPolicy(t)
 	if err != nil {
 		return false, err
 	}
-	has := func(p api.BootPolicy, key string) bool {
+	hasKey := func(p api.BootPolicy, key string) bool {
 		want, _ := api.DescribeSSHKey(key)
-		return slices.ContainsFunc(p.SSHKeys, func(k string) bool { got, _ := api.DescribeSSHKey(k); return got == want })
+		return slices.ContainsFunc(p.SSHKeys, func(other string) bool {
+			fingerprint, _ := api.DescribeSSHKey(other)
+			return fingerprint == want
+		})
 	}
+	wasRemoved := func(key string) bool { return hasKey(was, key) && !hasKey(next, key) }
 	p := old
-	p.SSHKeys = slices.DeleteFunc(slices.Clone(old.SSHKeys), func(key string) bool { return has(was, key) && !has(next, key) })
-	p.AutoEnroll = old.AutoEnroll && (next.AutoEnroll || !was.AutoEnroll)
+	p.SSHKeys = slices.DeleteFunc(slices.Clone(old.SSHKeys), wasRemoved)
+	if was.AutoEnroll && !next.AutoEnroll {
+		p.AutoEnroll = false
+	}
 	if len(p.SSHKeys) == len(old.SSHKeys) && p.AutoEnroll == old.AutoEnroll {
 		return false, nil
 	}
 	return true, writePolicy(t, old, &p)
 }
 
+// writePolicy audits and stores p in place of old without any checks, and sets its sequence number.
 func writePolicy(t *store.Tx, old api.BootPolicy, p *api.BootPolicy) (err error) {
 	if p.Seq, err = t.Audit("set_policy", store.BootPolicySubject(), db.Detail{"policy": *p, "was": old}); err != nil {
 		return err
@@ -143,10 +161,11 @@ func writePolicy(t *store.Tx, old api.BootPolicy, p *api.BootPolicy) (err error)
 	if _, err := t.Exec(setPolicyQuery, string(document), p.Seq); err != nil {
 		return err
 	}
-	return followNetworks(t, old.Networks, p)
+	return updateNetworkNames(t, old.Networks, p)
 }
 
-// authorizePolicyChange checks that by may make each difference between old and next.
+// authorizePolicyChange checks that by may change the boot policy from old to next. It requires the
+// permission for the most sensitive field that differs.
 func authorizePolicyChange(by api.Caller, old, next api.BootPolicy) error {
 	if !slices.Equal(old.SSHKeys, next.SSHKeys) {
 		return by.Require(api.ActRootPassword, "change the boot policy's SSH keys, which give root access to every node")
@@ -154,11 +173,16 @@ func authorizePolicyChange(by api.Caller, old, next api.BootPolicy) error {
 	if next.AutoEnroll && !old.AutoEnroll {
 		return by.Require(api.ActEnrollmentChange, "turn on auto_enroll, which is an enrollment window without an end")
 	}
-	// Keys may change the fields that are copied here, so a new field is reserved by default.
-	open := old
-	open.AutoEnroll, open.AnswerOnlyPXE, open.Allow, open.Networks = next.AutoEnroll, next.AnswerOnlyPXE, next.Allow, next.Networks
-	open.AdoptDisks, open.Seq = next.AdoptDisks, next.Seq
-	if changes := fielddiff.Compare(open, next); len(changes) > 0 {
+	// The fields that are copied here need only ActPolicyChange, which API keys can have. Every other
+	// field, including one that is added later, needs ActBootContent.
+	allowed := old
+	allowed.AutoEnroll = next.AutoEnroll
+	allowed.AnswerOnlyPXE = next.AnswerOnlyPXE
+	allowed.Allow = next.Allow
+	allowed.Networks = next.Networks
+	allowed.AdoptDisks = next.AdoptDisks
+	allowed.Seq = next.Seq
+	if changes := fielddiff.Compare(allowed, next); len(changes) > 0 {
 		return by.Require(api.ActBootContent, "change "+changes[0].Field+" in the boot policy, which decides what machines run as root")
 	}
 	return by.Require(api.ActPolicyChange, "change the boot policy")
@@ -169,6 +193,7 @@ func checkPolicy(p *api.BootPolicy) (err error) {
 	if p.SSHKeys, err = CheckSSHKeys(p.SSHKeys); err != nil {
 		return err
 	}
+	// Copy the lists, so that the caller's are not modified and empty ones are stored as [] instead of null.
 	p.Allow = append([]api.AllowEntry{}, p.Allow...)
 	p.Networks = append([]api.AdminNetwork{}, p.Networks...)
 	for i := range p.Allow {
@@ -176,13 +201,9 @@ func checkPolicy(p *api.BootPolicy) (err error) {
 			return err
 		}
 	}
-	switch p.AdoptDisks {
-	case "":
-		p.AdoptDisks = api.AdoptExplicit
-	default:
-		if err := api.OneOf("adopt_disks", p.AdoptDisks, api.DiskAdoptions); err != nil {
-			return err
-		}
+	p.AdoptDisks = cmp.Or(p.AdoptDisks, api.AdoptExplicit)
+	if err := api.OneOf("adopt_disks", p.AdoptDisks, api.DiskAdoptions); err != nil {
+		return err
 	}
 	if err := api.CheckBurnInSeconds("burn_in_seconds", p.BurnInSeconds); err != nil {
 		return err
@@ -215,8 +236,9 @@ func checkPolicy(p *api.BootPolicy) (err error) {
 	return nil
 }
 
-// rejectSharedTags refuses new allowlist entries that identify no machine. An entry that an operator has
-// declared shared since then matches nothing, and must not block other changes of the policy.
+// rejectSharedTags refuses a new allowlist entry whose service tag many machines share. Existing entries
+// are not checked: one whose tag was declared shared later matches no machine, and must not block other
+// changes to the policy.
 func rejectSharedTags(t *store.Tx, old, next []api.AllowEntry) error {
 	shared, err := t.SharedEvidence()
 	if err != nil {
@@ -231,6 +253,7 @@ func rejectSharedTags(t *store.Tx, old, next []api.AllowEntry) error {
 	return nil
 }
 
+// checkAllow validates an allowlist entry, and puts it into canonical form.
 func checkAllow(field string, a *api.AllowEntry) error {
 	a.ServiceTag = strings.TrimSpace(a.ServiceTag)
 	if (a.ServiceTag == "") == (a.MACPrefix == "") {
@@ -242,34 +265,54 @@ func checkAllow(field string, a *api.AllowEntry) error {
 	if a.MACPrefix == "" {
 		return nil
 	}
+
+	// Validate the prefix by padding it to a whole address of six octets.
 	octets := strings.Split(a.MACPrefix, ":")
 	padded, err := api.ParseMAC(a.MACPrefix + strings.Repeat(":01", max(6-len(octets), 0)))
 	if errors.Is(err, api.ErrNotNICAddress) {
 		return api.Invalid(field+".mac_prefix", "no NIC address can begin with %.20s: %v", a.MACPrefix, err)
 	}
-	if err != nil || len(a.MACPrefix) != 3*len(octets)-1 || !strings.HasPrefix(padded, strings.ToLower(a.MACPrefix)) {
-		return api.Invalid(field+".mac_prefix", "%q is not a MAC address prefix in canonical form, like 52:54:00", a.MACPrefix)
+	notCanonical := api.Invalid(field+".mac_prefix", "%q is not a MAC address prefix in canonical form, like 52:54:00", a.MACPrefix)
+	if err != nil {
+		return notCanonical
+	}
+	canonicalLength := 3*len(octets) - 1 // two digits for each octet, with colons between them
+	if len(a.MACPrefix) != canonicalLength || !strings.HasPrefix(padded, strings.ToLower(a.MACPrefix)) {
+		return notCanonical
 	}
 	a.MACPrefix = strings.ToLower(a.MACPrefix)
 	return nil
 }
 
+// parseNetworkPrefix parses the prefix of an admin network, such as 10.77.0.0/24.
+func parseNetworkPrefix(field, text string) (netip.Prefix, error) {
+	if looksLikeIPv6(text) {
+		return netip.Prefix{}, unsupportedIPv6(field, text)
+	}
+	invalid := api.Invalid(field, "%q is not an IPv4 network from /8 to /30, like 10.77.0.0/24", text)
+	prefix, err := netip.ParsePrefix(text)
+	switch {
+	case err != nil:
+		return prefix, invalid
+	case !prefix.Addr().Is4() || prefix.Bits() < 8 || prefix.Bits() > 30:
+		return prefix, invalid
+	case prefix != prefix.Masked():
+		return prefix, api.Invalid(field, "%s has host bits set; did you mean %s?", prefix, prefix.Masked())
+	}
+	return prefix, nil
+}
+
+// checkNetwork validates one network of the boot policy, and returns its prefix.
 func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 	zero := netip.Prefix{}
 	if !api.ValidStamp(n.Name) {
 		return zero, api.Invalid(field+".name", "a name must be 1 to 64 letters, digits, dots, hyphens or underscores")
 	}
-	prefix, err := netip.ParsePrefix(n.Prefix)
-	if looksLikeIPv6(n.Prefix) {
-		return zero, iPv6Unsupported(field+".prefix", n.Prefix)
+	prefix, err := parseNetworkPrefix(field+".prefix", n.Prefix)
+	if err != nil {
+		return zero, err
 	}
-	if err != nil || !prefix.Addr().Is4() || prefix.Bits() < 8 || prefix.Bits() > 30 {
-		return zero, api.Invalid(field+".prefix", "%q is not an IPv4 network from /8 to /30, like 10.77.0.0/24", n.Prefix)
-	}
-	if prefix != prefix.Masked() {
-		return zero, api.Invalid(field+".prefix", "%s has host bits set; did you mean %s?", prefix, prefix.Masked())
-	}
-	inside := func(name, s string) (netip.Addr, error) {
+	parseHost := func(name, s string) (netip.Addr, error) {
 		a, err := ParseIPv4(field+"."+name, s)
 		if err != nil {
 			return a, err
@@ -279,11 +322,11 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 		}
 		return a, nil
 	}
-	from, err := inside("start", n.Start)
+	from, err := parseHost("start", n.Start)
 	if err != nil {
 		return zero, err
 	}
-	to, err := inside("end", n.End)
+	to, err := parseHost("end", n.End)
 	if err != nil {
 		return zero, err
 	}
@@ -291,7 +334,7 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 		return zero, api.Invalid(field+".end", "%s is lower than the start address %s", to, from)
 	}
 	if n.Gateway != "" {
-		if _, err := inside("gateway", n.Gateway); err != nil {
+		if _, err := parseHost("gateway", n.Gateway); err != nil {
 			return zero, err
 		}
 	}
@@ -302,9 +345,10 @@ func checkNetwork(field string, n *api.AdminNetwork) (netip.Prefix, error) {
 			}
 		}
 	}
-	if n.Lease < 0 || n.Lease != 0 && n.Lease < 60 {
+	if n.Lease != 0 && n.Lease < 60 {
 		return zero, api.Invalid(field+".lease_seconds", "a DHCP lease must last at least a minute")
 	}
+	// These are the limits of an interface name in Linux and of a DHCP option.
 	if len(n.Interface) > 15 || len(n.CircuitID) > 255 || !api.Printable(n.Interface+n.CircuitID) {
 		return zero, api.Invalid(field+".interface", "interface or circuit_id is too long or not printable")
 	}

@@ -22,7 +22,8 @@ func networkAt(networks []api.AdminNetwork, address string) *api.AdminNetwork {
 	return nil
 }
 
-// newNames maps the name of each network in old to the name that its prefix has in next, if any.
+// newNames maps the name of each network in old to the name of the network in next that has the same
+// prefix. It leaves out a network whose prefix next lacks.
 func newNames(old, next []api.AdminNetwork) map[string]string {
 	newName := map[string]string{}
 	for _, was := range old {
@@ -33,8 +34,8 @@ func newNames(old, next []api.AdminNetwork) map[string]string {
 	return newName
 }
 
-// authorizeBooterNetworks lets only an admin give a booter a prefix that it does not serve yet. Booters
-// refer to networks by name, so a change of the policy alone can do that.
+// authorizeBooterNetworks requires an admin for a change of networks that would make a booter serve a
+// new prefix. Booters refer to networks by name, so giving an existing name another prefix has that effect.
 func authorizeBooterNetworks(t *store.Tx, old, next []api.AdminNetwork) error {
 	booters, err := store.FindJoinedBooters(t)
 	if err != nil {
@@ -43,19 +44,23 @@ func authorizeBooterNetworks(t *store.Tx, old, next []api.AdminNetwork) error {
 	newName := newNames(old, next)
 	for _, b := range booters {
 		for _, n := range next {
-			serves := slices.ContainsFunc(old, func(was api.AdminNetwork) bool { return was.Prefix == n.Prefix && b.Serves(was.Name) })
+			serves := slices.ContainsFunc(old, func(was api.AdminNetwork) bool {
+				return was.Prefix == n.Prefix && b.Serves(was.Name)
+			})
 			willServe := slices.ContainsFunc(b.Networks, func(name string) bool { return cmp.Or(newName[name], name) == n.Name })
 			if willServe && !serves {
-				return t.Caller.Require(api.ActKeyManage, fmt.Sprintf("give network %s the prefix %s, which booter %s would then serve", n.Name, n.Prefix, b.Name))
+				return t.Caller.Require(api.ActKeyManage,
+					fmt.Sprintf("give network %s the prefix %s, which booter %s would then serve", n.Name, n.Prefix, b.Name))
 			}
 		}
 	}
 	return nil
 }
 
-// followNetworks updates the names by which booters and boot records refer to networks, after the policy's
-// networks changed from old. A prefix keeps its booters and its NICs, whatever it is called.
-func followNetworks(t *store.Tx, old []api.AdminNetwork, p *api.BootPolicy) error {
+// updateNetworkNames updates the names by which booters and boot records refer to networks, after the
+// policy's networks have changed from old. A network is identified by its prefix, so it keeps its booters
+// and NICs when it is renamed.
+func updateNetworkNames(t *store.Tx, old []api.AdminNetwork, p *api.BootPolicy) error {
 	isSame := func(a, b api.AdminNetwork) bool { return a.Name == b.Name && a.Prefix == b.Prefix }
 	if slices.EqualFunc(old, p.Networks, isSame) {
 		return nil
@@ -71,7 +76,7 @@ func followNetworks(t *store.Tx, old []api.AdminNetwork, p *api.BootPolicy) erro
 	for _, r := range records {
 		name := r.Network
 		if r.Address == "" {
-			name = newName[r.Network] // if the network is gone, the next sighting finds another
+			name = newName[r.Network] // "" if the network was removed; the next sighting then selects one
 		} else if n := networkAt(p.Networks, r.Address); n != nil {
 			name = n.Name
 		}

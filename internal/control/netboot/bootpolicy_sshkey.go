@@ -19,7 +19,11 @@ const (
 )
 
 // sshKeyTypes lists the key types that a current sshd accepts in authorized_keys.
-var sshKeyTypes = []string{ssh.KeyAlgoED25519, ssh.KeyAlgoSKED25519, ssh.KeyAlgoECDSA256, ssh.KeyAlgoECDSA384, ssh.KeyAlgoECDSA521, ssh.KeyAlgoSKECDSA256, ssh.KeyAlgoRSA}
+var sshKeyTypes = []string{
+	ssh.KeyAlgoED25519, ssh.KeyAlgoSKED25519,
+	ssh.KeyAlgoECDSA256, ssh.KeyAlgoECDSA384, ssh.KeyAlgoECDSA521, ssh.KeyAlgoSKECDSA256,
+	ssh.KeyAlgoRSA,
+}
 
 // CheckSSHKeys validates SSH public keys and returns them in canonical form.
 func CheckSSHKeys(keys []string) (checked []string, err error) {
@@ -33,12 +37,13 @@ func CheckSSHKeys(keys []string) (checked []string, err error) {
 		if err != nil {
 			return nil, api.Invalid(field, "%v", err)
 		}
-		// Removing one of two copies would not revoke the key.
+		// Duplicates are refused, because removing one of two copies would not revoke the key.
 		fingerprint, _ := api.DescribeSSHKey(key)
 		if seen[fingerprint] {
 			return nil, api.Invalid(field, "key %s is listed twice", fingerprint)
 		}
-		seen[fingerprint], checked = true, append(checked, key)
+		seen[fingerprint] = true
+		checked = append(checked, key)
 	}
 	return checked, nil
 }

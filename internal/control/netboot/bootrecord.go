@@ -22,7 +22,8 @@ func (s *Service) BootRecords(ctx context.Context, f api.BootFilter) (api.Page[a
 	q := recordList.Page(f.Paging)
 	db.EqualOneOf(q, "state", "state", f.State, api.BootStates)
 	q.WhereIf(f.Address != "", "address = $1 AND address <> ''", f.Address)
-	q.WhereIf(f.Machine != "", `server_uuid = $1 OR (SELECT r.macs FROM registrations r WHERE r.server_uuid = $1) LIKE '%' || mac || '%'`, f.Machine)
+	q.WhereIf(f.Machine != "",
+		`server_uuid = $1 OR (SELECT r.macs FROM registrations r WHERE r.server_uuid = $1) LIKE '%' || mac || '%'`, f.Machine)
 	q.Search(f.Search, "mac", "address", "service_tag")
 	return db.Load(ctx, s.Snapshot, "listing boot records", func(r *db.ReadTx) (api.Page[api.BootRecord], error) {
 		selected, err := store.SelectBootRecords(r, f.Selector)
@@ -59,10 +60,11 @@ func (s *Service) BootRecord(ctx context.Context, mac string) (api.BootRecord, e
 	}
 	err = s.Read(ctx, "reading a boot record", func(r *db.ReadTx) error {
 		rec, err := store.FindBootRecord(r, mac)
-		if err == nil {
-			b = rec.Public()
+		if err != nil {
+			return err
 		}
-		return err
+		b = rec.Public()
+		return nil
 	})
 	return b, err
 }
@@ -82,7 +84,9 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 		if err != nil {
 			return err
 		}
-		if e == lifecycle.Reactivate && m.UUID == "" { // an expunged machine's other NICs are unbound, so find it by the MACs that it reported
+		// A NIC of an expunged machine must not be reactivated. If the record is not bound to a machine,
+		// look for the tombstone of the machine that reported this MAC address.
+		if e == lifecycle.Reactivate && m.UUID == "" {
 			holder, err := macOwner(t, mac)
 			if err != nil {
 				return err
@@ -101,11 +105,13 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 		} else {
 			_, err = c.Transition(e, lifecycle.Facts{})
 		}
-		if err == nil && e == lifecycle.Reactivate {
-			err = rejoinNode(c, was)
-		}
 		if err != nil {
 			return err
+		}
+		if e == lifecycle.Reactivate {
+			if err := rejoinNode(c, was); err != nil {
+				return err
+			}
 		}
 		err = c.Save(e, db.Detail{"state": c.Record.State, "address": c.Record.Address})
 		b = c.Record.Public()
@@ -114,15 +120,20 @@ func (op Operations) TransitionBootRecord(ctx context.Context, mac string, e api
 	return b, err
 }
 
-// rejoinNode gives a reactivated record its image again if its machine is still a node. As a discovered
-// NIC it would get nothing, or the enrollment image.
+// rejoinNode restores the image and kernel arguments of a reactivated boot record, if its machine is still
+// a node. was is the record before the reactivation. Otherwise the NIC would count as newly discovered,
+// and would boot either nothing or the enrollment image.
 func rejoinNode(c *BootRecordChange, was api.BootRecord) error {
 	m := c.Machine
-	if was.AssignedImage == nil || was.ServerUUID != m.UUID || !m.HasLiveNode() || m.Registration.State != api.Approved {
+	bootedMachine := was.AssignedImage != nil && was.ServerUUID == m.UUID
+	if !bootedMachine || !m.HasLiveNode() || m.Registration.State != api.Approved {
 		return nil
 	}
-	if _, err := c.Transition(lifecycle.JoinNIC, lifecycle.Facts{}); err != nil || c.Record.State != api.Enrolled {
+	if _, err := c.Transition(lifecycle.JoinNIC, lifecycle.Facts{}); err != nil {
 		return err
+	}
+	if c.Record.State != api.Enrolled {
+		return nil // the lifecycle rules did not let the NIC join
 	}
 	c.Record.AssignedImage, c.Record.KernelArgs = was.AssignedImage, was.KernelArgs
 	c.Record.ClearNote()
@@ -140,8 +151,9 @@ func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootCh
 	if err := checkChange(c); err != nil {
 		return b, err
 	}
+	// Seq is the request's precondition. It is cleared so that the audit entry does not record it.
 	expected := c.Seq
-	c.Seq = 0 // the audit entry has the change, not the condition
+	c.Seq = 0
 	err = op.Write(ctx, "setting a boot record", op.Now(), op.by, func(t *store.Tx) error {
 		m, i, err := LoadMachineByMAC(t, mac)
 		if err != nil {
@@ -157,11 +169,14 @@ func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootCh
 		bootsMachine := func(r *store.BootRecord) bool {
 			return r.ServerUUID != "" && r.ServerUUID == m.UUID && r.State != api.BootDecommissioned
 		}
+		machineWide := api.BootChange{
+			Mode: c.Mode, RescueFor: c.RescueFor, AssignedImage: c.AssignedImage, KernelArgs: c.KernelArgs,
+		}
 		for j, other := range m.BootRecords {
 			if j == i || !bootsMachine(m.BootRecords[i]) || !bootsMachine(other) {
 				continue
 			}
-			if err := changeRecord(t, op.by, m, j, api.BootChange{Mode: c.Mode, RescueFor: c.RescueFor, AssignedImage: c.AssignedImage, KernelArgs: c.KernelArgs}); err != nil {
+			if err := changeRecord(t, op.by, m, j, machineWide); err != nil {
 				return err
 			}
 		}
@@ -170,6 +185,7 @@ func (op Operations) SetBootRecord(ctx context.Context, mac string, c api.BootCh
 	return b, err
 }
 
+// changeRecord applies c to m.BootRecords[i], checks that by may make that change, and saves the record.
 func changeRecord(t *store.Tx, by api.Caller, m *store.Machine, i int, c api.BootChange) error {
 	rc := &BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
 	old := rc.Record.BootRecord
@@ -179,11 +195,13 @@ func changeRecord(t *store.Tx, by api.Caller, m *store.Machine, i int, c api.Boo
 	if err := authorizeRecordChange(by, old, rc.Record.BootRecord, c); err != nil {
 		return err
 	}
-	return rc.Save(lifecycle.SetRecord, db.Detail{"change": c, "assigned_pi": rc.Record.AssignedImage, "rescue_until": rc.Record.RescueUntil})
+	return rc.Save(lifecycle.SetRecord, db.Detail{
+		"change": c, "assigned_pi": rc.Record.AssignedImage, "rescue_until": rc.Record.RescueUntil,
+	})
 }
 
-// authorizeRecordChange checks the parts of c that decide what a NIC boots, or as which machine.
-// Repeating a current value needs no permission.
+// authorizeRecordChange requires further permissions if the change c, which turned old into next, affects
+// what a NIC boots or which machine it boots as. Repeating a current value needs none, except for rescue mode.
 func authorizeRecordChange(by api.Caller, old, next api.BootRecord, c api.BootChange) error {
 	switch {
 	case old.AssignedUUID != next.AssignedUUID:
@@ -215,6 +233,8 @@ func ExpireProbe(t *store.Tx, mac string) (bool, error) {
 	})
 }
 
+// expireRecord applies the expiry event e to a boot record, and reports whether the record changed. due
+// tells whether the record's deadline has passed.
 func expireRecord(t *store.Tx, mac string, e api.Event, due func(*store.BootRecord) bool) (bool, error) {
 	m, i, err := LoadMachineByMAC(t, mac)
 	if err != nil {
@@ -227,9 +247,10 @@ func expireRecord(t *store.Tx, mac string, e api.Event, due func(*store.BootReco
 	if e == lifecycle.ExpireProbe {
 		c.Record.SetNote(api.NoteAllowlist, "it never reported its service tag, which the allowlist requires")
 	}
-	return c.Touched, c.Save(e, db.Detail{"state": c.Record.State})
+	return c.Changed, c.Save(e, db.Detail{"state": c.Record.State})
 }
 
+// checkChange runs the validations of a change to a boot record that need no database.
 func checkChange(c api.BootChange) error {
 	if c.Mode != nil {
 		if err := api.OneOf("mode", *c.Mode, api.BootModes); err != nil {
@@ -274,7 +295,7 @@ func checkChange(c api.BootChange) error {
 
 func checkNetworking(n *api.Networking) error {
 	if looksLikeIPv6(n.Address) {
-		return iPv6Unsupported("networking.address", n.Address)
+		return unsupportedIPv6("networking.address", n.Address)
 	}
 	// An empty address keeps the current one.
 	if _, err := netip.ParsePrefix(n.Address); err != nil && n.Address != "" {
@@ -299,9 +320,12 @@ func checkNetworking(n *api.Networking) error {
 var (
 	recordsAfterQuery = db.Define("boot-records/feed", `SELECT `+store.BootRecordColumns+` FROM boot_records WHERE seq > $1 ORDER BY seq`)
 
-	recordList = db.DefineList(&db.List{Name: "boot-records/list", Key: []db.Key{db.TextKey("mac")},
+	recordList = db.DefineList(&db.List{
+		Name:   "boot-records/list",
+		Key:    []db.Key{db.TextKey("mac")},
 		Within: "server_uuid IN (SELECT server_uuid FROM nodes WHERE state <> 'decommissioned' AND node_id IN " + db.LimitedNodes + ")",
-		Select: `SELECT ` + store.BootRecordColumns + ` FROM boot_records`})
+		Select: `SELECT ` + store.BootRecordColumns + ` FROM boot_records`,
+	})
 	touchRecordQuery = db.Define("boot-records/seen", `
 UPDATE boot_records SET last_seen = $2, arch = $3, seen_uuid = $4 WHERE mac = $1`)
 
@@ -317,8 +341,9 @@ func ParseMAC(mac string) (string, error) {
 	return c, nil
 }
 
-// LoadMachineByMAC loads the machine that a boot record belongs to and returns the record's
-// index in it. The rules for a record's events may depend on its machine.
+// LoadMachineByMAC loads the machine that a boot record belongs to, because the rules for a record's
+// events depend on its machine. It also returns the record's index in the machine's BootRecords. For a
+// record without a machine, it returns a placeholder machine with an empty UUID.
 func LoadMachineByMAC(t *store.Tx, mac string) (*store.Machine, int, error) {
 	r, err := store.FindBootRecord(t, mac)
 	if err != nil {

@@ -16,9 +16,9 @@ import (
 type BootRecordChange struct {
 	Tx      *store.Tx
 	Machine *store.Machine
-	Index   int
+	Index   int // of Record in Machine.BootRecords
 	Record  *store.BootRecord
-	Touched bool
+	Changed bool // whether Record has changed, and so needs to be saved
 }
 
 // Transition applies an event to the boot record in memory, and returns its new state.
@@ -30,7 +30,7 @@ func (c *BootRecordChange) Transition(e api.Event, f lifecycle.Facts) (lifecycle
 	}
 	b := next.Boots[c.Index]
 	if b != old.Boots[c.Index] {
-		c.Touched = true
+		c.Changed = true
 		c.Record.ApplyState(b, c.Machine.UUID, nil)
 	}
 	return b, nil
@@ -38,9 +38,10 @@ func (c *BootRecordChange) Transition(e api.Event, f lifecycle.Facts) (lifecycle
 
 // Save writes the boot record and an audit entry, unless nothing changed.
 func (c *BootRecordChange) Save(e api.Event, d db.Detail) error {
-	if !c.Touched {
-		return nil // nothing changed
+	if !c.Changed {
+		return nil
 	}
+	// A record that an operator has changed no longer expires, and its conflict counts as resolved.
 	if c.Tx.Caller != api.SystemCaller {
 		c.Record.Touched, c.Record.Conflict = true, nil
 	}
@@ -59,6 +60,9 @@ func (c *BootRecordChange) Enroll() error {
 		return err
 	}
 	a := &admission{Tx: c.Tx, Policy: policy}
+
+	// The NIC's network is the one in its record, or else the one from which a conflicting request came,
+	// or else the policy's only network.
 	var net *api.AdminNetwork
 	if len(policy.Networks) == 1 {
 		net = &policy.Networks[0]
@@ -72,6 +76,7 @@ func (c *BootRecordChange) Enroll() error {
 			net = &policy.Networks[i]
 		}
 	}
+
 	f := lifecycle.Facts{NetworkKnown: net != nil}
 	var free netip.Addr
 	oldAddress := c.Record.Address
@@ -88,7 +93,7 @@ func (c *BootRecordChange) Enroll() error {
 	if next.Address == lifecycle.AddressReserved && oldAddress == "" {
 		c.Record.ReserveAddress(net, free)
 	}
-	if c.Touched {
+	if c.Changed {
 		c.Record.ClearNote()
 	}
 	return nil
@@ -112,7 +117,7 @@ func (c *BootRecordChange) Apply(b api.BootChange) error {
 	if _, err := c.Transition(lifecycle.SetRecord, lifecycle.Facts{}); err != nil {
 		return err
 	}
-	c.Touched = true
+	c.Changed = true
 	if b.KernelArgs != nil {
 		c.Record.KernelArgs = *b.KernelArgs
 	}
@@ -121,8 +126,10 @@ func (c *BootRecordChange) Apply(b api.BootChange) error {
 		if c.Record.AssignedUUID != "" {
 			c.Record.AwaitsUUID = false
 			c.Record.ClearNote()
-			if claim := c.Record.Conflict; claim != nil { // the operator says that this firmware is the machine's
-				c.Record.SeenUUID = cmp.Or(claim.UUID, c.Record.SeenUUID)
+			// By assigning a UUID, the operator confirms that a conflicting request came from this machine.
+			// Its firmware's UUID is therefore accepted from now on.
+			if conflict := c.Record.Conflict; conflict != nil {
+				c.Record.SeenUUID = cmp.Or(conflict.UUID, c.Record.SeenUUID)
 			}
 		}
 	}
@@ -132,6 +139,7 @@ func (c *BootRecordChange) Apply(b api.BootChange) error {
 	return nil
 }
 
+// setMode turns rescue mode on or off. seconds is how long rescue mode lasts, or nil for the default.
 func (c *BootRecordChange) setMode(mode api.BootMode, seconds *int) error {
 	if mode == api.NormalMode {
 		_, err := c.Transition(lifecycle.RescueOff, lifecycle.Facts{})
@@ -140,25 +148,26 @@ func (c *BootRecordChange) setMode(mode api.BootMode, seconds *int) error {
 	if _, err := c.Transition(lifecycle.RescueOn, lifecycle.Facts{}); err != nil {
 		return err
 	}
-	last := lifecycle.RescueDefault
+	duration := lifecycle.RescueDefault
 	if seconds != nil {
-		last = time.Duration(*seconds) * time.Second
+		duration = time.Duration(*seconds) * time.Second
 	}
-	until := c.Tx.Now.Add(last)
-	c.Record.RescueUntil, c.Touched = &until, true
+	c.Record.RescueUntil = new(c.Tx.Now.Add(duration))
+	c.Changed = true
 	return nil
 }
 
+// pinImage assigns the named image to the boot record. An empty name removes the assigned image.
 func (c *BootRecordChange) pinImage(name string) error {
 	if name == "" {
 		_, err := c.Transition(lifecycle.Unpin, lifecycle.Facts{})
 		return err
 	}
-	pi, err := store.ResolveImage(c.Tx, "assigned_pi", &api.ImageRef{Name: name})
+	ref, err := store.ResolveImage(c.Tx, "assigned_pi", &api.ImageRef{Name: name})
 	if err != nil {
 		return err
 	}
-	image, _, err := store.FindImageByReference(c.Tx, pi.Digest)
+	image, _, err := store.FindImageByReference(c.Tx, ref.Digest)
 	if err != nil {
 		return err
 	}
@@ -168,11 +177,13 @@ func (c *BootRecordChange) pinImage(name string) error {
 	if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {
 		return err
 	}
-	c.Record.AssignedImage, c.Touched = pi, true
+	c.Record.AssignedImage = ref
+	c.Changed = true
 	return nil
 }
 
-// setNetworking moves the record to another network if the address is there.
+// setNetworking replaces the record's address, gateway and resolvers. An empty address keeps the current
+// one. If the new address is in another of the policy's networks, the record moves to that network.
 func (c *BootRecordChange) setNetworking(n api.Networking) error {
 	policy, err := store.FindBootPolicy(c.Tx)
 	if err != nil {
@@ -186,7 +197,8 @@ func (c *BootRecordChange) setNetworking(n api.Networking) error {
 	net := networkAt(policy.Networks, at)
 	moves := net != nil && r.Network != "" && net.Name != r.Network
 	if r.Address == "" && !moves {
-		p := api.Problemf(api.CodeConflict, "cannot set networking: boot record %s has no address yet; reserve one first with muster boot enable %s", r.MAC, r.MAC)
+		p := api.Problemf(api.CodeConflict, "cannot set networking: boot record %s has no address yet; "+
+			"reserve one first with muster boot enable %s", r.MAC, r.MAC)
 		p.State = string(r.State)
 		return p
 	}
@@ -198,7 +210,8 @@ func (c *BootRecordChange) setNetworking(n api.Networking) error {
 	}
 	if moves {
 		r.Network = net.Name
-		// What the operator did not change still belongs to the previous network.
+		// A gateway or resolvers that the operator left unchanged are those of the previous network, so
+		// the new network's replace them.
 		if n.Gateway == was.Gateway {
 			n.Gateway = net.Gateway
 		}
@@ -217,10 +230,10 @@ func (c *BootRecordChange) checkChosenAddress(net *api.AdminNetwork, want netip.
 	if net == nil {
 		return api.Invalid("networking.address", "%s is in none of the boot policy's networks; muster boot networks lists them", want)
 	}
-	on, at := netip.MustParsePrefix(net.Prefix), want.Addr()
-	isHost := at != on.Addr() && at != BroadcastAddress(on)
-	if !isHost || want.Bits() != on.Bits() {
-		return api.Invalid("networking.address", "%s is not a host address in %s, the network %s", want, on, net.Name)
+	prefix, at := netip.MustParsePrefix(net.Prefix), want.Addr()
+	isHost := at != prefix.Addr() && at != BroadcastAddress(prefix)
+	if !isHost || want.Bits() != prefix.Bits() {
+		return api.Invalid("networking.address", "%s is not a host address in %s, the network %s", want, prefix, net.Name)
 	}
 	return CheckAddressUnused(c.Tx, "networking.address", at, AddressUser{c.Record.ServerUUID, []string{c.Record.MAC}})
 }

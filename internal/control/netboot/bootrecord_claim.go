@@ -13,17 +13,19 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// Anyone on a boot network can send a request in the name of any NIC. Once the NIC's machine is
-// admitted, a sighting therefore goes to recordClaim, and never to the boot policy.
+// Anyone on a boot network can send a request in the name of any NIC. Once the NIC's machine is admitted
+// (see isAdmitted), a sighting is therefore treated as an unverified claim. It goes to recordClaim, and
+// the boot policy is never applied to it.
 
-// Notes of an admitted machine's NIC that is not served.
+// Notes on a boot record that explain why the booter does not serve a NIC of an admitted machine.
 const (
 	ownSystemNote = "it is a node that runs its own operating system"
 	otherNICNote  = "it belongs to an admitted machine, and boots that machine's image once its firmware sends the machine's UUID"
 )
 
-// FindAdmittedOwner returns the registration of the admitted machine that has the NIC, or nil. Among
-// machines that share the MAC address, the claimed UUID selects one.
+// FindAdmittedOwner returns the registration of the machine that has the NIC of r, if that machine is
+// being set up, is a node or is being erased. Otherwise it returns nil. If several machines have reported
+// the MAC address, claimedUUID selects one of them.
 func FindAdmittedOwner(t *store.Tx, shared *inventory.Shared, r *store.BootRecord, claimedUUID string) (*store.Registration, error) {
 	holders := []string{r.ServerUUID}
 	if r.ServerUUID == "" {
@@ -67,14 +69,15 @@ func isAdmitted(t *store.Tx, r *store.Registration) (bool, error) {
 		return false, err
 	}
 	if m := (store.Machine{Node: node}); m.HasLiveNode() && !m.HasLeft() {
-		return true, nil // it is disabled, and may return
+		return true, nil // the registration is disabled, but the node is still in the fleet and may return
 	}
 	erasure, err := store.FindOpenMachineErasure(t, r.ServerUUID)
 	return erasure != nil, err
 }
 
-// recordClaim applies a sighting of an admitted machine's NIC. One that disagrees with what is known
-// about the machine is only noted as a conflict.
+// recordClaim handles the sighting v of a NIC that belongs to the admitted machine owner. If the request
+// disagrees with what is known about the machine, it is only noted as a conflict. Otherwise the record r
+// is marked as seen, and a NIC from which the node has not booted before may start to boot it.
 func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, v api.Sighting) error {
 	bound, err := store.FindBootRecords(a.Tx, store.RecordsOfMachineQuery, owner.ServerUUID)
 	if err != nil {
@@ -83,20 +86,24 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 	if err := a.explainNotServed(owner, r); err != nil {
 		return err
 	}
-	// A machine with an assigned UUID has firmware that sends another, which was recorded before its approval.
+
+	// Compare the request's UUID and serial number with the machine's. If muster assigned the machine's
+	// UUID, the firmware sends a different one, which the boot records have kept from before the approval.
 	sentBefore := func(o *store.BootRecord) bool { return api.SameUUID(o.SeenUUID, v.UUID) }
 	isOwnUUID := v.UUID != "" && (api.SameUUID(owner.ServerUUID, v.UUID) || slices.ContainsFunc(bound, sentBefore))
 	_, isSharedUUID := a.Shared.UUID(v.UUID)
-	identifiesNoOther := v.UUID == "" || isSharedUUID || sentBefore(r)
+	isHarmlessUUID := v.UUID == "" || isSharedUUID || sentBefore(r)
 	serial := a.Shared.Serial(v.ServiceTag)
 	isOwnSerial := strings.EqualFold(serial, a.Shared.Serial(owner.Serial)) || strings.EqualFold(v.ServiceTag, r.ServiceTag)
 	net := a.selectNetwork(v)
 	switch {
-	case !isOwnUUID && !identifiesNoOther:
+	case !isOwnUUID && !isHarmlessUUID:
 		return a.recordConflict(owner.ServerUUID, r, net, v.UUID, "had the UUID "+v.UUID+", which is not its machine's")
 	case !isOwnSerial && serial != "":
-		return a.recordConflict(owner.ServerUUID, r, net, "", fmt.Sprintf("had the serial number %q, which is not its machine's", serial))
+		return a.recordConflict(owner.ServerUUID, r, net, "",
+			fmt.Sprintf("had the serial number %q, which is not its machine's", serial))
 	}
+
 	if r.LastSeen == nil {
 		r.Arch = v.Arch
 	}
@@ -109,21 +116,25 @@ func (a *admission) recordClaim(owner *store.Registration, r *store.BootRecord, 
 	if _, err := a.Tx.Exec(touchRecordQuery, r.MAC, *r.LastSeen, r.Arch, r.SeenUUID); err != nil {
 		return err
 	}
-	// The UUID must agree. Otherwise a NIC that was moved to a new machine, or one that a node
-	// merely claims to have, would make that machine boot as this node.
+
+	// An unused NIC joins its node only if the request has the node's UUID. Otherwise a NIC that was moved
+	// to a new machine, or one that a node merely claims to have, would make that machine boot as this node.
 	first := slices.IndexFunc(bound, func(o *store.BootRecord) bool { return o.State == api.Enrolled && !o.Erase })
 	isUnused := r.ServerUUID == "" && r.State != api.BootDecommissioned
 	canJoin := isOwnUUID && isUnused && owner.State == api.Approved
 	if !canJoin || first < 0 || net == nil {
 		return nil
 	}
-	if r.Address == "" && !slices.ContainsFunc(bound, func(o *store.BootRecord) bool { return o.Network == net.Name }) {
-		return a.recordConflict(owner.ServerUUID, r, net, "", "came from network "+net.Name+", but its machine boots from "+bound[first].Network)
+	isInSameNetwork := func(o *store.BootRecord) bool { return o.Network == net.Name }
+	if r.Address == "" && !slices.ContainsFunc(bound, isInSameNetwork) {
+		return a.recordConflict(owner.ServerUUID, r, net, "",
+			"came from network "+net.Name+", but its machine boots from "+bound[first].Network)
 	}
 	return a.joinMachine(r, bound[first], net)
 }
 
-// explainNotServed saves why a discovered NIC of an admitted machine stays so. It creates the record of a new one.
+// explainNotServed notes on a discovered boot record why its NIC, which belongs to the admitted machine
+// owner, is not served. If the NIC has just been seen for the first time, this also creates its record.
 func (a *admission) explainNotServed(owner *store.Registration, r *store.BootRecord) error {
 	cause, note := api.NoteOwnSystem, ownSystemNote
 	if owner.EnrollmentMethod == api.EnrollByNetboot {
@@ -136,19 +147,24 @@ func (a *admission) explainNotServed(owner *store.Registration, r *store.BootRec
 	return a.saveRecord(r, lifecycle.Sight)
 }
 
-// recordConflict notes a boot request that disagrees with the NIC's machine. net may be nil.
+// recordConflict notes on r that a boot request disagreed with what is known about the NIC's machine.
+// net is the network that the request came from, or nil. uuid is the request's UUID if that is what
+// differed. difference completes the sentence "a boot request from NIC ... at booter ...".
 func (a *admission) recordConflict(serverUUID string, r *store.BootRecord, net *api.AdminNetwork, uuid, difference string) error {
-	c := api.BootConflict{UUID: uuid, Reason: fmt.Sprintf("a boot request from NIC %s at booter %s %s", r.MAC, a.Booter, difference)}
+	c := api.BootConflict{
+		UUID:   uuid,
+		Reason: fmt.Sprintf("a boot request from NIC %s at booter %s %s", r.MAC, a.Booter, difference),
+	}
 	if net != nil {
 		c.Network = net.Name
 	}
 	return a.Tx.RecordBootConflict(serverUUID, r, c)
 }
 
-// recordStrays notes as conflicts the requests that a booter saw from the NICs of other networks. Otherwise
-// nothing would tell why a machine that was moved does not boot.
-func (op Operations) recordStrays(ctx context.Context, strays []api.Sighting) error {
-	if len(strays) == 0 {
+// recordForeignSightings notes a conflict for each request that a booter saw from a NIC of another network.
+// Otherwise nothing would tell the operator why a machine that was moved to another network does not boot.
+func (op Operations) recordForeignSightings(ctx context.Context, foreignSightings []api.Sighting) error {
+	if len(foreignSightings) == 0 {
 		return nil
 	}
 	return op.Write(ctx, "recording sightings from other networks", op.Now(), op.by, func(t *store.Tx) error {
@@ -157,17 +173,19 @@ func (op Operations) recordStrays(ctx context.Context, strays []api.Sighting) er
 			return err
 		}
 		a := &admission{Tx: t, Policy: policy, Booter: op.by.Booter}
-		for _, v := range strays {
+		for _, v := range foreignSightings {
 			r, err := store.FindBootRecord(t, v.MAC)
 			if err != nil {
 				return err
 			}
 			net := a.selectNetwork(v)
 			hasMoved := net != nil && r.Network != "" && r.Network != net.Name
-			if !hasMoved || r.Conflict.IsCurrent(t.Now) { // it must not replace what the NIC's own booter reported
+			// A current conflict stays, because the NIC's own booter may have reported it.
+			if !hasMoved || r.Conflict.IsCurrent(t.Now) {
 				continue
 			}
-			if err := a.recordConflict(r.ServerUUID, r, net, "", "came from network "+net.Name+", but the NIC belongs to "+r.Network); err != nil {
+			difference := "came from network " + net.Name + ", but the NIC belongs to " + r.Network
+			if err := a.recordConflict(r.ServerUUID, r, net, "", difference); err != nil {
 				return err
 			}
 		}
@@ -175,8 +193,9 @@ func (op Operations) recordStrays(ctx context.Context, strays []api.Sighting) er
 	})
 }
 
-// joinMachine lets a node boot from another of its NICs, such as the second member of a bond, as it does
-// from first. The machine's approval covers the NIC, so the boot policy is not asked.
+// joinMachine lets a node boot from a further NIC r, such as the second member of a bond. The NIC gets
+// the settings of first, a boot record from which the node already boots. The machine's approval covers
+// the NIC, so the boot policy is not applied.
 func (a *admission) joinMachine(r, first *store.BootRecord, net *api.AdminNetwork) error {
 	soleOwner, err := a.machineForNIC(r.MAC)
 	if err != nil {
@@ -189,14 +208,14 @@ func (a *admission) joinMachine(r, first *store.BootRecord, net *api.AdminNetwor
 	if err != nil {
 		return err
 	}
-	next := *r
+	next := *r // r stays unchanged unless the NIC joins
 	if next.Address == "" {
 		free, err := a.lowestFreeAddress(net)
 		if err != nil {
 			return err
 		}
 		if !free.IsValid() {
-			return nil // the status names the network
+			return nil // the fleet's status warns that the network has no free address
 		}
 		next.ReserveAddress(net, free)
 	}
@@ -208,18 +227,23 @@ func (a *admission) joinMachine(r, first *store.BootRecord, net *api.AdminNetwor
 	if next.State != api.Enrolled {
 		return nil
 	}
-	next.AssignedImage, next.KernelArgs, next.AssignedUUID = first.AssignedImage, first.KernelArgs, first.AssignedUUID
-	next.Arch, next.ServiceTag, next.AwaitsUUID = first.Arch, first.ServiceTag, false
+	next.AssignedImage, next.KernelArgs = first.AssignedImage, first.KernelArgs
+	next.AssignedUUID, next.AwaitsUUID = first.AssignedUUID, false
+	next.Arch, next.ServiceTag = first.Arch, first.ServiceTag
 	next.ClearNote()
-	if next.Mode == api.NormalMode { // a node in rescue mode must not start its workloads through another NIC
+	// The mode is copied too, so that a node in rescue mode cannot start its workloads through this NIC.
+	if next.Mode == api.NormalMode {
 		next.Mode, next.RescueUntil = first.Mode, first.RescueUntil
 	}
-	*r, a.reserved = next, nil // the reserved addresses are read again
+	*r = next
+	a.reserved = nil // the NIC may have taken an address, so the set has to be read again
 	return a.saveRecord(r, lifecycle.JoinNIC)
 }
 
-// ProtectOwnSystem undoes what the boot policy did to the NICs of a node before that enrolled with its own
-// operating system. If its firmware tries the network first, the enrollment image would keep that system from starting.
+// ProtectOwnSystem stops serving the NICs of a node that has enrolled with its own operating system. The
+// boot policy may have admitted those NICs earlier. If the firmware tries the network first, the machine
+// would then boot the enrollment image instead of its own system. Records that an operator has changed
+// are left alone.
 func ProtectOwnSystem(t *store.Tx, m *store.Machine) error {
 	if m.Registration.EnrollmentMethod == api.EnrollByNetboot {
 		return nil
@@ -236,6 +260,7 @@ func ProtectOwnSystem(t *store.Tx, m *store.Machine) error {
 		if _, isShared := shared.MAC(r.MAC); isShared {
 			continue
 		}
+		// These two events return the record to the discovered state.
 		for _, e := range []api.Event{lifecycle.Decommission, lifecycle.Reactivate} {
 			next, err := r.Transition(e, lifecycle.Facts{})
 			if err != nil {

@@ -16,12 +16,17 @@ import (
 var (
 	isAnnouncedQuery = db.Define("unannounced/is-announced", `SELECT machine_id FROM evidence WHERE kind = 'mac' AND value = $1 LIMIT 1`)
 	expiredNICsQuery = db.Define("expiry/nics", `
-SELECT mac FROM boot_records WHERE `+unannouncedCondition+` AND mode = 'normal' AND pi_name = '' AND pi_digest = '' AND probe_since IS NULL
- AND last_seen <= CASE WHEN state = 'enrolling' THEN CAST($1 AS bigint) ELSE CAST($2 AS bigint) END ORDER BY last_seen, mac LIMIT 5000`)
+SELECT mac FROM boot_records
+WHERE `+unannouncedCondition+`
+ AND mode = 'normal' AND pi_name = '' AND pi_digest = '' AND probe_since IS NULL
+ AND last_seen <= CASE WHEN state = 'enrolling' THEN CAST($1 AS bigint) ELSE CAST($2 AS bigint) END
+ORDER BY last_seen, mac LIMIT 5000`)
 	dropRecordQuery       = db.Define("boot-records/drop", `DELETE FROM boot_records WHERE mac = $1 AND state = $2 AND seq = $3`)
 	usedAddressesQuery    = db.Define("networks/use", `SELECT network, address FROM boot_records WHERE address <> ''`)
 	countUnannouncedQuery = db.Define("unannounced/count", `
-SELECT origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END, count(*) FROM boot_records WHERE `+unannouncedCondition+`
+SELECT origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END, count(*)
+FROM boot_records
+WHERE `+unannouncedCondition+`
 GROUP BY origin, network, CASE WHEN address <> '' THEN 1 ELSE 0 END`)
 )
 
@@ -46,7 +51,7 @@ func (s *Service) NetworkUsage(ctx context.Context) ([]api.NetworkUsage, error) 
 		if err := addStaticAddresses(r, static); err != nil {
 			return err
 		}
-		used := map[netip.Addr]string{}
+		used := map[netip.Addr]string{} // the value is the network of the address's boot record, if it has one
 		for at := range static {
 			used[at] = ""
 		}
@@ -96,19 +101,23 @@ func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, er
 		if _, err := r.Get(store.CountConflictsQuery, nil, &conflicts); err != nil {
 			return err
 		}
-		seconds := func(d time.Duration) int { return int(d / time.Second) }
+		quota := func(name, booter string, used, limit int, ttl time.Duration) api.DiscoveryQuota {
+			return api.DiscoveryQuota{Name: name, Booter: booter, Used: used, Cap: limit, Expires: int(ttl / time.Second)}
+		}
+		const unannounced = "NICs with no identified machine"
 		all = []api.DiscoveryQuota{
-			{Name: "NICs with no identified machine", Used: n.Total, Cap: MaxUnannouncedNICs, Expires: seconds(lifecycle.UnannouncedDeadline)},
-			{Name: "machines waiting for approval", Used: waiting, Cap: MaxUnapprovedMachines, Expires: seconds(lifecycle.UnapprovedDeadline)},
-			{Name: "conflicting machines", Used: conflicts, Cap: store.MaxConflictingMachines, Expires: seconds(lifecycle.ConflictDeadline)},
+			quota(unannounced, "", n.Total, MaxUnannouncedNICs, lifecycle.UnannouncedDeadline),
+			quota("machines waiting for approval", "", waiting, MaxUnapprovedMachines, lifecycle.UnapprovedDeadline),
+			quota("conflicting machines", "", conflicts, store.MaxConflictingMachines, lifecycle.ConflictDeadline),
 		}
-		for _, b := range slices.Sorted(maps.Keys(n.ByBooter)) {
-			all = append(all, api.DiscoveryQuota{Name: "NICs without an address", Booter: b, Used: n.ByBooter[b], Cap: maxDiscoveredNICsPerBooter, Expires: seconds(lifecycle.UnapprovedDeadline)})
+		for _, booter := range slices.Sorted(maps.Keys(n.ByBooter)) {
+			used := n.ByBooter[booter]
+			all = append(all, quota("NICs without an address", booter, used, maxDiscoveredNICsPerBooter, lifecycle.UnapprovedDeadline))
 		}
-		for _, b := range slices.Sorted(maps.Keys(n.AllByBooter)) {
-			if n.AllByBooter[b] > maxDiscoveredNICsPerBooter { // only a booter with very large networks comes near it
-				all = append(all, api.DiscoveryQuota{Name: all[0].Name, Booter: b, Used: n.AllByBooter[b],
-					Cap: maxUnannouncedNICsPerBooter, Expires: all[0].Expires})
+		for _, booter := range slices.Sorted(maps.Keys(n.AllByBooter)) {
+			// This quota is listed only once it is well used, which takes a booter with very large networks.
+			if used := n.AllByBooter[booter]; used > maxDiscoveredNICsPerBooter {
+				all = append(all, quota(unannounced, booter, used, maxUnannouncedNICsPerBooter, lifecycle.UnannouncedDeadline))
 			}
 		}
 		full, err := store.FindFullStorageBudgets(r)
@@ -129,26 +138,30 @@ func (s *Service) DiscoveryQuotas(ctx context.Context) ([]api.DiscoveryQuota, er
 // nicsPerAuditEntry is the maximum number of expired NICs per transaction and audit entry.
 const nicsPerAuditEntry = 500
 
-// ExpireUnannouncedNICs deletes the expired boot records of NICs whose machine never
-// announced itself, in batches. This frees their addresses.
+// ExpireUnannouncedNICs deletes the expired boot records of NICs whose machine never announced itself,
+// which frees their addresses. It works in batches, continues after a batch has failed, and returns the
+// number of deleted records.
 func (s *Service) ExpireUnannouncedNICs(ctx context.Context, now time.Time) (int, error) {
 	macs, err := db.Load(ctx, s.Read, "finding expired NICs", func(r *db.ReadTx) ([]string, error) {
 		return db.Select[string](r, expiredNICsQuery, now.Add(-lifecycle.UnannouncedDeadline), now.Add(-lifecycle.UnapprovedDeadline))
 	})
-	n := 0
+	total := 0
 	for chunk := range slices.Chunk(macs, nicsPerAuditEntry) {
 		deleted := 0
-		if e := s.Write(ctx, "deleting expired NICs", now, api.SystemCaller, func(t *store.Tx) (err error) {
+		failure := s.Write(ctx, "deleting expired NICs", now, api.SystemCaller, func(t *store.Tx) (err error) {
 			deleted, err = deleteExpiredNICs(t, chunk)
 			return err
-		}); e != nil {
-			err = e
+		})
+		if failure != nil {
+			err = failure
 		}
-		n += deleted
+		total += deleted
 	}
-	return n, err
+	return total, err
 }
 
+// deleteExpiredNICs deletes the boot records of those NICs that are still expired, writes one audit entry
+// for all of them, and returns their number.
 func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
 	var deleted []string
 	freed := 0
@@ -162,13 +175,19 @@ func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		after := lifecycle.UnapprovedDeadline
+		ttl := lifecycle.UnapprovedDeadline
 		if r.State == api.Enrolling {
-			after = lifecycle.UnannouncedDeadline
+			ttl = lifecycle.UnannouncedDeadline
 		}
-		next, err := r.Transition(lifecycle.ExpireRecord, lifecycle.Facts{Overdue: store.Elapsed(t.Now, r.LastSeen, after), Unwanted: !announced && !r.Touched})
-		if err != nil || next.State != lifecycle.Unseen {
-			continue // seen or modified since the query
+		next, err := r.Transition(lifecycle.ExpireRecord, lifecycle.Facts{
+			Overdue:  store.Elapsed(t.Now, r.LastSeen, ttl),
+			Unwanted: !announced && !r.Touched,
+		})
+		if err != nil {
+			continue // the rules refuse the expiry, because the NIC was seen or modified after the query
+		}
+		if next.State != lifecycle.Unseen {
+			continue
 		}
 		if err := t.UpdateOne(dropRecordQuery, mac, string(r.StoredState), r.StoredSeq); err != nil {
 			return 0, err
@@ -189,7 +208,7 @@ func deleteExpiredNICs(t *store.Tx, macs []string) (int, error) {
 // spoofed addresses from filling the disk. All such records expire.
 const (
 	maxDiscoveredNICsPerBooter  = 5000  // discovered NICs per booter that first saw them
-	maxUnannouncedNICsPerBooter = 8000  // its share of MaxUnannouncedNICs, so that some remain for other booters
+	maxUnannouncedNICsPerBooter = 8000  // one booter's share of MaxUnannouncedNICs, which leaves some to others
 	MaxUnannouncedNICs          = 10000 // discovered or enrolling NICs with no identified machine
 	MaxUnapprovedMachines       = 10000 // machines in pending or awaiting_setup
 )
@@ -213,13 +232,13 @@ func countUnannounced(from db.Querier) (unannouncedCounts, error) {
 	n := unannouncedCounts{ByBooter: map[string]int{}, AllByBooter: map[string]int{}, ByNetwork: map[string]int{}}
 	err := from.Each(countUnannouncedQuery, nil, func(scan db.Scan) error {
 		var origin, network string
-		var has, count int
-		if err := scan(&origin, &network, &has, &count); err != nil {
+		var hasAddress, count int
+		if err := scan(&origin, &network, &hasAddress, &count); err != nil {
 			return err
 		}
 		n.Total += count
 		n.AllByBooter[origin] += count
-		if has == 1 {
+		if hasAddress == 1 {
 			n.ByNetwork[network] += count
 		} else {
 			n.ByBooter[origin] += count
@@ -245,8 +264,11 @@ func (a *admission) unannouncedCounts() (*unannouncedCounts, error) {
 // takeNICQuota reports whether the quotas allow another NIC, and counts it if so.
 func (a *admission) takeNICQuota() (bool, error) {
 	n, err := a.unannouncedCounts()
-	if err != nil || n.Total >= MaxUnannouncedNICs || n.ByBooter[a.Booter] >= maxDiscoveredNICsPerBooter {
+	if err != nil {
 		return false, err
+	}
+	if n.Total >= MaxUnannouncedNICs || n.ByBooter[a.Booter] >= maxDiscoveredNICsPerBooter {
+		return false, nil
 	}
 	if n.AllByBooter[a.Booter] >= maxUnannouncedNICsPerBooter {
 		return false, nil

@@ -1,6 +1,7 @@
 package netboot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,7 +66,8 @@ func parseSightings(seen []api.Sighting) ([]api.Sighting, error) {
 		if err != nil {
 			return nil, api.Invalid(at+".mac", "%v", err)
 		}
-		for field, text := range map[string]string{"interface": v.Interface, "giaddr": v.Giaddr, "circuit_id": v.CircuitID, "class": v.Class} {
+		texts := map[string]string{"interface": v.Interface, "giaddr": v.Giaddr, "circuit_id": v.CircuitID, "class": v.Class}
+		for field, text := range texts {
 			if err := core.CheckText(at+"."+field, text); err != nil {
 				return nil, err
 			}
@@ -99,8 +101,9 @@ type admission struct {
 	booterAddrs []string           // the booters' own addresses, loaded on first use
 }
 
-// recordSighting applies one network boot request seen by a booter, advancing the NIC's
-// boot record as far as the lifecycle rules allow.
+// recordSighting applies one network boot request that a booter saw, and advances the NIC's boot record
+// as far as the lifecycle rules allow. It returns the record, or nil if the NIC is new and a quota
+// prevents recording it.
 func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	r, err := store.FindBootRecord(a.Tx, v.MAC)
 	if err != nil {
@@ -112,8 +115,12 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 	}
 	isNew := r.StoredState == lifecycle.Unseen
 	if isNew && owner == nil {
-		if allowed, err := a.takeNICQuota(); err != nil || !allowed {
-			return nil, err // over quota; muster boot limits shows this
+		allowed, err := a.takeNICQuota()
+		if err != nil {
+			return nil, err
+		}
+		if !allowed {
+			return nil, nil // muster boot limits shows that the quota is used up
 		}
 	}
 	next, err := r.Transition(lifecycle.Sight, lifecycle.Facts{})
@@ -125,52 +132,59 @@ func (a *admission) recordSighting(v api.Sighting) (*store.BootRecord, error) {
 		at = v.At.UTC().Truncate(time.Microsecond)
 	}
 	if isNew {
-		r.FirstSeen, r.Provenance, r.Origin = &at, describeProvenance(a.Booter, v), a.Booter
+		r.FirstSeen = &at
+		r.Provenance, r.Origin = describeProvenance(a.Booter, v), a.Booter
 	}
 	r.State = next.State
 	if owner != nil {
-		v.At, r.Origin = at, "" // the booter that names its NIC first must not keep the others from serving it
+		v.At = at
+		// A record without a network belongs to the booter in Origin. That is cleared, so that a booter
+		// cannot keep the others from serving an admitted machine's NIC by reporting it first.
+		r.Origin = ""
 		return r, a.recordClaim(owner, r, v)
 	}
-	tagged := v.ServiceTag != "" && v.ServiceTag != r.ServiceTag
+
+	// The NIC belongs to no admitted machine, so the request's values are taken as they are.
+	hasNewTag := v.ServiceTag != "" && v.ServiceTag != r.ServiceTag
 	r.LastSeen, r.Arch = &at, v.Arch
 	if v.UUID != "" {
 		r.SeenUUID = v.UUID
 	}
-	if tagged {
+	if hasNewTag {
 		r.ServiceTag = v.ServiceTag
 	}
-	identified, err := a.assignUniqueUUID(r, v)
+	uuidChanged, err := a.assignUniqueUUID(r, v)
 	if err != nil {
 		return nil, err
 	}
-	e, network := api.Event(""), r.Network
+	var event api.Event
+	oldNetwork := r.Network
 	if r.State == api.Discovered {
 		net := a.selectNetwork(v)
 		a.rememberNetwork(r, net, v)
-		if e, err = a.applyPolicy(r, net); err != nil {
+		if event, err = a.applyPolicy(r, net); err != nil {
 			return nil, err
 		}
 	}
-	changed := tagged || identified || r.Network != network
-	if e == "" && !isNew && !changed {
+
+	changed := hasNewTag || uuidChanged || r.Network != oldNetwork
+	if event == "" && !isNew && !changed {
 		// Only the last-seen data changed, so write no audit entry.
 		_, err := a.Tx.Exec(touchRecordQuery, r.MAC, at, r.Arch, r.SeenUUID)
 		return r, err
 	}
-	if e == "" {
-		e = lifecycle.Sight
-	}
-	return r, a.saveRecord(r, e)
+	return r, a.saveRecord(r, cmp.Or(event, lifecycle.Sight))
 }
 
-// rememberNetwork notes where a NIC without an address is, so that an operator can enable it without
-// naming one of several networks. net may be nil.
+// rememberNetwork records in which of several networks a NIC without an address was seen, so that an
+// operator can enable the NIC without naming the network. net may be nil.
 func (a *admission) rememberNetwork(r *store.BootRecord, net *api.AdminNetwork, v api.Sighting) {
 	if net == nil || r.Address != "" || len(a.Policy.Networks) == 1 {
 		return
 	}
-	if r.Network == "" && r.Origin != "" { // from now on, this booter vouches for the NIC
+	// The booter that first finds the NIC's network becomes the record's origin, so the record counts
+	// against its quota and is deleted if it is removed.
+	if r.Network == "" && r.Origin != "" {
 		r.Provenance, r.Origin = describeProvenance(a.Booter, v), a.Booter
 	}
 	r.Network = net.Name
@@ -180,7 +194,8 @@ func (a *admission) rememberNetwork(r *store.BootRecord, net *api.AdminNetwork, 
 func (a *admission) saveRecord(r *store.BootRecord, e api.Event) error {
 	seq, err := a.Tx.Audit(string(e), store.BootRecordSubject(r.MAC), db.Detail{
 		"state": r.State, "address": r.Address, "network": r.Network, "service_tag": r.ServiceTag, "uuid": r.SeenUUID,
-		"booter": a.Booter, "note": r.Note})
+		"booter": a.Booter, "note": r.Note,
+	})
 	if err != nil {
 		return err
 	}
@@ -202,23 +217,27 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 		}
 		f.AddressFree = free.IsValid()
 	}
+
+	// Admit is tried first. If it is refused, the fallback starts a probe, which is a first boot that
+	// only reports the NIC's service tag, or dismisses a NIC whose probe has ended.
 	var cause api.NoteCause
-	note := ""
-	second := lifecycle.StartProbe
+	note := "" // why the NIC was not admitted
+	fallback := lifecycle.StartProbe
 	if r.ProbeSince != nil {
 		if f.TagWanted {
 			return "", nil // still waiting for its service tag
 		}
-		second = lifecycle.Dismiss
+		fallback = lifecycle.Dismiss
 	}
-	for _, e := range []api.Event{lifecycle.Admit, second} {
+	for _, e := range []api.Event{lifecycle.Admit, fallback} {
 		old := r.LifecycleState("")
 		next, err := r.Transition(e, f)
 		var rejection *lifecycle.Refusal
 		if errors.As(err, &rejection) {
 			if e == lifecycle.Admit {
 				cause, note = rejection.NoteCause(), rejection.Reason()
-				if quotaReason != "" && f.AutoEnroll && (f.OnAllowlist || f.TagWanted) {
+				policyWouldServe := f.AutoEnroll && (f.OnAllowlist || f.TagWanted)
+				if quotaReason != "" && policyWouldServe {
 					cause, note = "", quotaReason
 				}
 			}
@@ -243,10 +262,13 @@ func (a *admission) applyPolicy(r *store.BootRecord, net *api.AdminNetwork) (api
 	return lifecycle.Sight, nil
 }
 
+// applyTransition puts a boot record into the state next, which results from the event e. If that state
+// needs an address, the record gets the address free in net. It keeps the transaction's cached addresses
+// and counts up to date.
 func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifecycle.Boot, net *api.AdminNetwork, free netip.Addr) {
-	hadAddress := r.Address
+	oldAddress := r.Address
 	r.ApplyState(next, "", nil)
-	if next.Address == lifecycle.AddressReserved && hadAddress == "" {
+	if next.Address == lifecycle.AddressReserved && oldAddress == "" {
 		r.ReserveAddress(net, free)
 		a.reserved[free] = true
 		if a.unannounced != nil {
@@ -254,9 +276,9 @@ func (a *admission) applyTransition(r *store.BootRecord, e api.Event, next lifec
 			a.unannounced.ByBooter[r.Origin]--
 		}
 	}
-	if next.Address == lifecycle.NoAddress && hadAddress != "" {
-		if old, err := netip.ParseAddr(hadAddress); err == nil && a.reserved != nil {
-			delete(a.reserved, old)
+	if next.Address == lifecycle.NoAddress && oldAddress != "" {
+		if released, err := netip.ParseAddr(oldAddress); err == nil {
+			delete(a.reserved, released)
 		}
 	}
 	r.ClearNote()
@@ -276,31 +298,35 @@ func (a *admission) checkAllowlist(r *store.BootRecord) (on, tagWanted bool) {
 	if len(a.Policy.Allow) == 0 {
 		return true, false
 	}
-	tags, serial := false, a.Shared.Serial(r.ServiceTag)
+	serial := a.Shared.Serial(r.ServiceTag) // "" if the tag is a placeholder that many machines share
+	listHasTags := false
 	for _, e := range a.Policy.Allow {
-		tags = tags || e.ServiceTag != ""
+		listHasTags = listHasTags || e.ServiceTag != ""
 		byMAC := e.MACPrefix != "" && strings.HasPrefix(r.MAC, e.MACPrefix)
 		byTag := serial != "" && strings.EqualFold(a.Shared.Serial(e.ServiceTag), serial)
 		if byMAC || byTag {
 			return true, false
 		}
 	}
-	return false, tags && r.ServiceTag == ""
+	return false, listHasTags && r.ServiceTag == ""
 }
 
-const awaitsUUIDNote = "its UUID is shared by many boards; waiting for its first boot to report its serial number, from which a unique UUID is derived"
+const awaitsUUIDNote = "its UUID is shared by many boards; " +
+	"waiting for its first boot to report its serial number, from which a unique UUID is derived"
 
-// assignUniqueUUID assigns a unique UUID to a machine whose firmware reports a vendor default.
-// The UUID is derived once and stored.
+// assignUniqueUUID gives a boot record a unique UUID if the firmware reports a vendor's default that many
+// boards share. It takes the UUID of the machine that has reported the NIC, or else derives one from the
+// serial number or MAC address. The serial number arrives only with the first-stage iPXE script, and
+// until then the record is marked AwaitsUUID.
 func (a *admission) assignUniqueUUID(r *store.BootRecord, v api.Sighting) (changed bool, err error) {
-	row, isShared := a.Shared.UUID(v.UUID)
-	if v.UUID == "" || r.AssignedUUID != "" || r.ServerUUID != "" || !isShared && !r.AwaitsUUID {
+	if v.UUID == "" || r.AssignedUUID != "" || r.ServerUUID != "" {
 		return false, nil
 	}
-	prev, note := r.AwaitsUUID, r.Note
+	wasAwaiting, oldNote := r.AwaitsUUID, r.Note
+	row, isShared := a.Shared.UUID(v.UUID)
 	r.AwaitsUUID = isShared
 	if !isShared {
-		return true, nil
+		return wasAwaiting, nil
 	}
 	assigned, err := a.machineForNIC(r.MAC)
 	if err != nil {
@@ -309,7 +335,8 @@ func (a *admission) assignUniqueUUID(r *store.BootRecord, v api.Sighting) (chang
 	if assigned == "" && (v.Script || v.ServiceTag != "") {
 		assigned, _ = a.Shared.DeriveUUID(v.ServiceTag, r.MAC)
 		if assigned == "" {
-			r.SetNote("", fmt.Sprintf("its UUID is shared by many boards (%s), and neither its serial number nor its MAC address is unique; run muster boot set %s --uuid UUID", row.Vendor, r.MAC))
+			r.SetNote("", fmt.Sprintf("its UUID is shared by many boards (%s), "+
+				"and neither its serial number nor its MAC address is unique; run muster boot set %s --uuid UUID", row.Vendor, r.MAC))
 		}
 	}
 	if assigned != "" {
@@ -318,7 +345,7 @@ func (a *admission) assignUniqueUUID(r *store.BootRecord, v api.Sighting) (chang
 	} else if r.State == api.Enrolling && r.Note == "" {
 		r.SetNote("", awaitsUUIDNote)
 	}
-	return prev != r.AwaitsUUID || note != r.Note || assigned != "", nil
+	return wasAwaiting != r.AwaitsUUID || oldNote != r.Note || assigned != "", nil
 }
 
 // machineForNIC returns the UUID of the machine that reported a NIC, or "" if the NIC is shared
@@ -334,12 +361,16 @@ func (a *admission) machineForNIC(mac string) (uuid string, err error) {
 // none or several do.
 func macOwner(from db.Querier, mac string) (uuid string, err error) {
 	holders, err := db.Select[string](from, store.EvidenceHoldersQuery, "mac", mac)
-	if len(holders) != 1 {
+	if err != nil {
 		return "", err
 	}
-	return holders[0], err
+	if len(holders) != 1 {
+		return "", nil
+	}
+	return holders[0], nil
 }
 
+// describeProvenance says where a NIC was seen. It leaves out an interface or relay that is not printable.
 func describeProvenance(booter string, v api.Sighting) string {
 	s := "seen by booter " + booter
 	if v.Interface != "" && store.ValidateLines("", v.Interface) == nil {

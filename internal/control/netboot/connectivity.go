@@ -49,7 +49,8 @@ func RecordSessionLoss(t *store.Tx, m *store.Machine, reason string, d db.Detail
 	}
 	if m.StoredState == api.SettingUp && !m.Registration.BundleTaken {
 		return t.EndWithReason(m, lifecycle.Void, lifecycle.Facts{SessionOver: true}, setup.CutReason(fmt.Sprintf(
-			"after the approval %s; an approval is valid for one connection only, and nothing was run on the machine: approve again when it reconnects", reason)))
+			"after the approval %s; an approval is valid for one connection only, "+
+				"and nothing was run on the machine: approve again when it reconnects", reason)))
 	}
 	return AppendSetupMessage(t, m, "the machine disconnected from the boot bus: "+m.Registration.Bus.EndReason)
 }
@@ -64,7 +65,12 @@ func AppendSetupMessage(t *store.Tx, m *store.Machine, text string) error {
 
 // OpenSession is a boot bus session that a machine announced itself on and that is
 // believed to be open.
-type OpenSession struct{ UUID, Booter, Session, Run string }
+type OpenSession struct {
+	UUID    string // of the machine
+	Booter  string
+	Session string
+	Run     string // identifies the booter's process, so it changes when the booter restarts
+}
 
 // booterSessions returns the boot bus sessions announced through a booter up to a
 // change feed position.
@@ -82,17 +88,17 @@ func reconcileBusSessions(t *store.Tx, b api.BooterStatus) error {
 	if err != nil {
 		return err
 	}
-	for _, h := range all {
+	for _, open := range all {
 		reason := fmt.Sprintf("booter %s no longer holds its connection", b.Booter)
 		switch {
-		case slices.Contains(b.Sessions, h.Session):
+		case slices.Contains(b.Sessions, open.Session):
 			continue
-		case h.Run != b.Run:
+		case open.Run != b.Run:
 			reason = store.BooterRestartedReason(b.Booter)
 		case b.Stopped:
 			reason = fmt.Sprintf("booter %s was stopped, which ended the machine's connection to it", b.Booter)
 		}
-		if err := EndBusSession(t, h.UUID, reason); err != nil {
+		if err := EndBusSession(t, open.UUID, reason); err != nil {
 			return err
 		}
 	}

@@ -14,12 +14,8 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
-// readBootForecast fills in the parts of f that its method BootForecast needs.
-func (s *Service) readBootForecast(ctx context.Context, f *status.Fleet) error {
-	return s.Snapshot(ctx, "reading the booters and images", func(r *db.ReadTx) error { return ReadBootForecast(r, f) })
-}
-
-// ReadBootForecast sets the booters, the boot policy and the images of f.
+// ReadBootForecast sets the fields of f that f.BootForecast needs: the booters, the boot policy, the
+// networks without a booter, and the images.
 func ReadBootForecast(r *db.ReadTx, f *status.Fleet) (err error) {
 	if f.Booters, err = store.FindBooters(r); err != nil {
 		return err
@@ -60,12 +56,14 @@ func (s *Service) nodeBootRecords(ctx context.Context, nodeID string) (n api.Nod
 	return n, records, err
 }
 
-// bootOutlooks calls visit with each node and whether it would come back from a reboot into image,
-// which is empty if it does not change. It assumes that the boot records in unserved are decommissioned.
+// bootOutlooks calls visit with each node and a prediction of whether it would come back from a reboot.
+// image is the image to reboot into, or "" for the node's current one. The prediction treats the boot
+// records of the MAC addresses in unserved as decommissioned.
 func (s *Service) bootOutlooks(ctx context.Context, nodeIDs []string, image string, unserved []string,
 	visit func(api.Node, boot.Outlook) error) error {
 	f := status.Fleet{AsOf: s.Now(), BooterSilence: BooterSilence}
-	if err := s.readBootForecast(ctx, &f); err != nil {
+	err := s.Snapshot(ctx, "reading the booters and images", func(r *db.ReadTx) error { return ReadBootForecast(r, &f) })
+	if err != nil {
 		return err
 	}
 	forecast := f.BootForecast()
@@ -74,7 +72,8 @@ func (s *Service) bootOutlooks(ctx context.Context, nodeIDs []string, image stri
 		i, err := s.images.Image(ctx, image)
 		if api.IsCode(err, api.CodeNotFound) {
 			return api.Invalid("image", "there is no image %.80s; list images with muster image ls", image)
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		ref = api.ImageRef{Name: i.Name, Digest: i.Digest}
@@ -101,11 +100,14 @@ func (s *Service) bootOutlooks(ctx context.Context, nodeIDs []string, image stri
 	return nil
 }
 
-// AddBootOutlooks says of each node in a preview whether it can boot again.
+// AddBootOutlooks sets the Boot field of each node in an impact preview, which says whether the node
+// could boot again after the change w.
 func (s *Service) AddBootOutlooks(ctx context.Context, nodes []api.NodeImpact, w planner.WhatIf) error {
-	ids, byID := make([]string, len(nodes)), map[string]*api.NodeImpact{}
+	ids := make([]string, len(nodes))
+	byID := map[string]*api.NodeImpact{}
 	for i := range nodes {
-		ids[i], byID[nodes[i].ID] = nodes[i].ID, &nodes[i]
+		ids[i] = nodes[i].ID
+		byID[nodes[i].ID] = &nodes[i]
 	}
 	return s.bootOutlooks(ctx, ids, w.Image, w.MACs, func(n api.Node, o boot.Outlook) error {
 		if o.Obstacle == boot.ImageNotStaged && w.Event == planner.WhatIfReboot && !w.Force {
@@ -116,13 +118,15 @@ func (s *Service) AddBootOutlooks(ctx context.Context, nodes []api.NodeImpact, w
 	})
 }
 
-// CheckCanBoot returns a conflict if one of the nodes would not come back from a reboot into image. A
-// rollout waits until the booters have downloaded an image.
+// CheckCanBoot returns a conflict if one of the nodes would not come back from a reboot into image. With
+// inRollout, it accepts an image that the booters have not downloaded yet, because a rollout waits for that.
 func (s *Service) CheckCanBoot(ctx context.Context, nodeIDs []string, image string, inRollout bool) error {
 	return s.bootOutlooks(ctx, nodeIDs, image, nil, func(n api.Node, o boot.Outlook) error {
-		if o.Obstacle == boot.NoObstacle || o.Obstacle == boot.ImageNotStaged && inRollout ||
-			n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned { // the request has its own error for these
+		if o.Obstacle == boot.NoObstacle || (o.Obstacle == boot.ImageNotStaged && inRollout) {
 			return nil
+		}
+		if hasLeftFleet(n) {
+			return nil // the reboot request itself refuses such a node, with a better message
 		}
 		p := api.Problemf(api.CodeConflict, "cannot reboot node %s: %s", n.Title(), o.Reason)
 		p.State = string(n.State)
@@ -130,9 +134,14 @@ func (s *Service) CheckCanBoot(ctx context.Context, nodeIDs []string, image stri
 	})
 }
 
-// LocalBoot returns what a node last reported about its EFI partitions, or nil.
+func hasLeftFleet(n api.Node) bool {
+	return n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
+}
+
+// LocalBoot returns what a node last reported about its EFI partitions. It returns nil if the node's
+// report is missing or cannot be decoded.
 func (s *Service) LocalBoot(ctx context.Context, n api.Node) (*api.LocalBoot, error) {
-	if n.Link == nil || n.Link.Image.Digest == "" || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
+	if n.Link == nil || n.Link.Image.Digest == "" || hasLeftFleet(n) {
 		return nil, nil
 	}
 	var document []byte
@@ -140,10 +149,13 @@ func (s *Service) LocalBoot(ctx context.Context, n api.Node) (*api.LocalBoot, er
 		_, err := r.Get(store.MirrorQuery, []any{n.ID, store.ProfileMirror}, new(int64), new([]byte), &document)
 		return err
 	})
+	if err != nil {
+		return nil, err
+	}
 	var reported api.Profile
 	var system inventory.Profile
-	if err != nil || json.Unmarshal(document, &reported) != nil || json.Unmarshal(reported.Profile, &system) != nil {
-		return nil, err
+	if json.Unmarshal(document, &reported) != nil || json.Unmarshal(reported.Profile, &system) != nil {
+		return nil, nil
 	}
 	return system.LocalBoot, nil
 }

@@ -3,7 +3,6 @@ package netboot
 import (
 	"context"
 	"crypto/sha512"
-	"encoding/hex"
 	"fmt"
 	"regexp"
 
@@ -18,10 +17,13 @@ import (
 var (
 	setRootPasswordQuery = db.Define("root-passwords/set", `
 INSERT INTO root_passwords (server_uuid, sealed, set_at, set_by) VALUES ($1, $2, $3, $4)
-ON CONFLICT (server_uuid) DO UPDATE SET sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by, last_nonce = NULL, fetched_at = NULL`)
-	markRootPasswordFetchedQuery = db.Define("root-passwords/taken", `UPDATE root_passwords SET last_nonce = $2, fetched_at = $3 WHERE server_uuid = $1`)
-	rootPasswordMachinesQuery    = db.Define("root-passwords/machines", `SELECT server_uuid, TRUE FROM root_passwords`)
-	rootPasswordQuery            = db.Define("root-passwords/get", `SELECT sealed, set_at, set_by, last_nonce, fetched_at FROM root_passwords WHERE server_uuid = $1`)
+ON CONFLICT (server_uuid) DO UPDATE
+SET sealed = excluded.sealed, set_at = excluded.set_at, set_by = excluded.set_by, last_nonce = NULL, fetched_at = NULL`)
+	markRootPasswordFetchedQuery = db.Define("root-passwords/taken", `
+UPDATE root_passwords SET last_nonce = $2, fetched_at = $3 WHERE server_uuid = $1`)
+	rootPasswordMachinesQuery = db.Define("root-passwords/machines", `SELECT server_uuid, TRUE FROM root_passwords`)
+	rootPasswordQuery         = db.Define("root-passwords/get", `
+SELECT sealed, set_at, set_by, last_nonce, fetched_at FROM root_passwords WHERE server_uuid = $1`)
 )
 
 const rootPasswordPurpose = "root-password"
@@ -33,11 +35,12 @@ func SetRootPassword(t *store.Tx, uuid, hash string) error {
 	if err != nil {
 		return err
 	}
+	if m.StoredState == lifecycle.NoRegistration {
+		return store.RegistrationNotFound(uuid)
+	}
 	if m.StoredState != api.Approved && m.StoredState != api.Disabled {
-		if m.StoredState == lifecycle.NoRegistration {
-			return store.RegistrationNotFound(uuid)
-		}
-		p := api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it is %s; set it once the machine is approved", uuid, m.StoredState)
+		p := api.Problemf(api.CodeConflict, "cannot set the root password of machine %s: it is %s; set it once the machine is approved",
+			uuid, m.StoredState)
 		p.State = string(m.StoredState)
 		return p
 	}
@@ -61,7 +64,8 @@ func (s *Service) HashRootPassword(p api.RootPassword) (string, error) {
 		return "", api.Invalid("password", "give either a password or its hash, not both")
 	case p.Hash != "":
 		if !cryptHashPattern.MatchString(p.Hash) {
-			return "", api.Invalid("hash", "not a SHA-512 crypt(3) hash: expected $6$SALT$ and 86 characters, without rounds=, as printed by mkpasswd -m sha-512 or openssl passwd -6")
+			return "", api.Invalid("hash", "not a SHA-512 crypt(3) hash: expected $6$SALT$ and 86 characters, without rounds=, "+
+				"as printed by mkpasswd -m sha-512 or openssl passwd -6")
 		}
 		return p.Hash, nil
 	case len(p.Password) < 8 || len(p.Password) > 128 || !api.Printable(p.Password):
@@ -73,7 +77,7 @@ func (s *Service) HashRootPassword(p api.RootPassword) (string, error) {
 	}
 	salt := make([]byte, len(b))
 	for i := range b {
-		salt[i] = cryptAlphabet[b[i]&63]
+		salt[i] = cryptAlphabet[int(b[i])%len(cryptAlphabet)]
 	}
 	return sha512Crypt(p.Password, string(salt)), nil
 }
@@ -84,8 +88,12 @@ func DeleteRootPassword(t *store.Tx, serverUUID string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	if current, err := FindRootPassword(t, m.UUID); err != nil || current == nil {
+	current, err := FindRootPassword(t, m.UUID)
+	if err != nil {
 		return false, err
+	}
+	if current == nil {
+		return false, nil
 	}
 	if _, err := t.Exec(store.DeleteRootPasswordQuery, m.UUID); err != nil {
 		return false, err
@@ -133,15 +141,15 @@ func (s *Service) markPasswords(ctx context.Context, rs []api.BootRecord) error 
 	return nil
 }
 
-// TakeRootPassword returns the root password hash, once per boot, for an enrolled NIC
-// of the machine.
+// TakeRootPassword gives a booter the root password hash for a machine that is booting from the NIC mac.
+// q.Nonce identifies the boot, and a second request with the same nonce is refused.
 func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.BootSecretRequest) (api.BootSecret, error) {
 	var secret api.BootSecret
 	mac, err := ParseMAC(mac)
 	if err != nil {
 		return secret, err
 	}
-	if b, err := hex.DecodeString(q.Nonce); err != nil || len(b) != 16 {
+	if !noncePattern.MatchString(q.Nonce) {
 		return secret, api.Invalid("nonce", "must be the 32 hex digits that identify a boot")
 	}
 	err = op.Write(ctx, "delivering a root password", op.Now(), op.by, func(t *store.Tx) error {
@@ -150,7 +158,8 @@ func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.Boo
 			return err
 		}
 		if b.State != api.Enrolled || b.Mode != api.NormalMode {
-			p := api.Problemf(api.CodeConflict, "boot record %s is %s in mode %s; only a normal boot of an enrolled record receives the root password", mac, b.Public().State, b.Mode)
+			p := api.Problemf(api.CodeConflict, "boot record %s is %s in mode %s; "+
+				"only a normal boot of an enrolled record receives the root password", mac, b.Public().State, b.Mode)
 			p.State = string(b.Public().State)
 			return p
 		}
@@ -158,18 +167,15 @@ func (op Operations) TakeRootPassword(ctx context.Context, mac string, q api.Boo
 		if err != nil {
 			return err
 		}
-		var sealed, last []byte
-		var at int64
-		var setBy string
-		var fetched *int64
-		found, err := t.Get(rootPasswordQuery, []any{b.ServerUUID}, &sealed, &at, &setBy, &last, &fetched)
+		var sealed, lastNonceHash []byte
+		found, err := t.Get(rootPasswordQuery, []any{b.ServerUUID}, &sealed, new(int64), new(string), &lastNonceHash, new(*int64))
 		if err != nil {
 			return err
 		}
 		if !found || reg == nil || reg.State != api.Approved {
 			return api.Problemf(api.CodeNotFound, "machine %s of boot record %s has no root password, or is not approved", b.ServerUUID, mac)
 		}
-		if store.ConstantTimeEqual(last, store.HashSecret(q.Nonce)) {
+		if store.ConstantTimeEqual(lastNonceHash, store.HashSecret(q.Nonce)) {
 			return api.Problemf(api.CodeConflict, "this boot of %s has already received the root password, which is delivered only once", mac)
 		}
 		hash, err := op.Vault.Open(sealed, store.TicketOwner(b.ServerUUID, rootPasswordPurpose))
@@ -198,14 +204,16 @@ func FindRootPassword(from db.Querier, uuid string) (*api.RootPasswordSet, error
 	return db.OrNil(p, found, err)
 }
 
+var noncePattern = regexp.MustCompile(`^[0-9A-Fa-f]{32}$`)
+
 // cryptHashPattern matches a stored root password: a SHA-512 crypt(3) hash whose
 // characters need no quoting in a boot loader, a shell or sed.
 var cryptHashPattern = regexp.MustCompile(`^\$6\$[./0-9A-Za-z]{1,16}\$[./0-9A-Za-z]{86}$`)
 
 const (
 	cryptAlphabet = "./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-	// cryptRounds is the default, so the hash can omit rounds=N. SmartOS truncates a
-	// boot property at its second equals sign.
+	// cryptRounds is the default of crypt(3), so the hash can omit rounds=N. It has to omit that, because
+	// SmartOS truncates a boot property at its second equals sign.
 	cryptRounds = 5000
 )
 

@@ -16,7 +16,9 @@ type Service struct {
 	*core.Core
 	images *images.Service
 
-	feedReads *ratelimit.Queue // a booter's feed may hold every boot record
+	// feedReads limits the concurrent reads of the booter feed, in total and for each booter. One read
+	// can load every boot record.
+	feedReads *ratelimit.Queue
 }
 
 // New returns the service, and adds its tasks to c.

@@ -10,21 +10,22 @@ import (
 	"muster.internal/internal/control/store"
 )
 
-// ApplyLabels gives each listed node exactly its listed labels within t. With prune, the
-// other nodes lose all labels but those imported with their expected machine. It adds
-// the errors in the list to invalid. The caller must review the change; see
-// planning.ReviewChange.
+// ApplyLabels gives each node in list exactly its listed labels within t. With prune, the other nodes
+// lose all labels except those that were imported with their expected machine. Mistakes in list are added
+// to invalid instead of being returned. The caller must review the change; see planning.ReviewChange.
 func ApplyLabels(t *store.Tx, list []api.NodeLabels, prune bool, invalid *store.FieldErrors) error {
 	all, err := store.FindLiveNodes(t)
 	if err != nil {
 		return err
 	}
-	index, listed := NewIndex(all), map[string]bool{}
+	index := NewIndex(all)
+	listed := map[string]bool{} // by node ID
 	for i, want := range list {
 		path := fmt.Sprintf("nodes[%d]", i)
 		switch found := index[strings.ToLower(want.Node)]; {
 		case len(found) == 0:
-			invalid.Addf(path+".node", "no node has the hostname, serial number or ID %.64q; to label a machine before it joins, use an expected_machine document", want.Node)
+			invalid.Addf(path+".node", "no node has the hostname, serial number or ID %.64q; "+
+				"to label a machine before it joins, use an expected_machine document", want.Node)
 		case len(found) > 1:
 			invalid.Addf(path+".node", "%d nodes are named %s; use the node ID", len(found), want.Node)
 		case listed[found[0].ID]:
@@ -46,6 +47,7 @@ func ApplyLabels(t *store.Tx, list []api.NodeLabels, prune bool, invalid *store.
 	return nil
 }
 
+// pruneLabels removes all labels of a node except those that were imported with its expected machine.
 func pruneLabels(t *store.Tx, n *api.Node) error {
 	expected, err := store.FindExpected(t, store.MatchedExpectedQuery, n.ServerUUID)
 	if err != nil {
@@ -66,7 +68,8 @@ func replaceLabels(t *store.Tx, n *api.Node, labels map[string]string) error {
 	return t.LabelNode(n, c)
 }
 
-// An Index finds nodes by lowercase hostname, serial number or ID. An ID finds only its node.
+// An Index finds nodes by lowercase hostname, serial number or ID. An ID always finds exactly its own
+// node, even if another node has that ID as its name.
 type Index map[string][]*api.Node
 
 // NewIndex returns an index of pointers into all.

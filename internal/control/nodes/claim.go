@@ -14,29 +14,38 @@ import (
 
 var (
 	addClaimQuery = db.Define("claims/add", `
-INSERT INTO claims (claim_id, node_id, disk_id, holder, reason, state, since, state_reason, ended, created_at, created_by, lease_seconds, expires_at)
+INSERT INTO claims (claim_id, node_id, disk_id, holder, reason, state, since, state_reason, ended,
+ created_at, created_by, lease_seconds, expires_at)
 VALUES ($1, $2, $3, $4, $5, 'active', $6, '', '', $6, $7, $8, $9)`)
-	renewClaimQuery = db.Define("claims/renew", `UPDATE claims SET lease_seconds = $2, expires_at = $3, reason = $4 WHERE claim_id = $1 AND state <> 'released'`)
-	dropClaimQuery  = db.Define("claims/drop", `DELETE FROM claims WHERE claim_id = $1 AND state = 'released' AND since <= $2`)
-	claimByIDQuery  = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
-	claimList       = db.DefineList(&db.List{Name: "claims/list", Key: []db.Key{db.IntKey("c.created_at"), db.TextKey("c.claim_id")},
+	renewClaimQuery = db.Define("claims/renew", `
+UPDATE claims SET lease_seconds = $2, expires_at = $3, reason = $4
+WHERE claim_id = $1 AND state <> 'released'`)
+	dropClaimQuery = db.Define("claims/drop", `DELETE FROM claims WHERE claim_id = $1 AND state = 'released' AND since <= $2`)
+	claimByIDQuery = db.Define("claims/get", store.SelectClaims+` WHERE c.claim_id = $1`)
+	claimList      = db.DefineList(&db.List{
+		Name:   "claims/list",
+		Key:    []db.Key{db.IntKey("c.created_at"), db.TextKey("c.claim_id")},
 		Within: "c.node_id IN " + db.LimitedNodes,
-		Select: `SELECT ` + store.NodeNameOf("c.node_id") + ` AS node_name, ` + store.ClaimColumns + ` FROM claims c`})
-	expiredClaimsQuery = db.Define("claims/due", store.SelectClaims+` WHERE c.state <> 'released' AND c.expires_at <= $1 ORDER BY c.expires_at, c.claim_id`)
-	OldClaimsQuery     = db.Define("expiry/claims-old", `SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)
+		Select: `SELECT ` + store.NodeNameOf("c.node_id") + ` AS node_name, ` + store.ClaimColumns + ` FROM claims c`,
+	})
+	expiredClaimsQuery = db.Define("claims/due", store.SelectClaims+`
+WHERE c.state <> 'released' AND c.expires_at <= $1 ORDER BY c.expires_at, c.claim_id`)
+	OldClaimsQuery = db.Define("expiry/claims-old", `
+SELECT claim_id FROM claims WHERE state = 'released' AND since <= $1 ORDER BY since LIMIT 5000`)
 )
 
-// Audit actions for workload claims. Renewals are not audited, because no watcher
-// depends on them.
+// actionClaim is the audit action for a new workload claim. Renewals are not audited, because nothing
+// that follows the change feed depends on them.
 const actionClaim = "claim"
 
 func findClaim(from db.Querier, id string) (api.Claim, error) {
 	all, err := store.FindClaims(from, claimByIDQuery, id)
-	if err == nil && len(all) == 0 {
-		err = api.Problemf(api.CodeNotFound, "there is no workload claim %.64q; ended claims are kept for %d days", id, store.EndedRetention/(24*time.Hour))
-	}
 	if err != nil {
 		return api.Claim{}, err
+	}
+	if len(all) == 0 {
+		return api.Claim{}, api.Problemf(api.CodeNotFound, "there is no workload claim %.64q; ended claims are kept for %d days",
+			id, store.EndedRetention/(24*time.Hour))
 	}
 	return all[0], nil
 }
@@ -80,11 +89,13 @@ func (s *Service) LoadClaim(ctx context.Context, id string) (c api.Claim, err er
 func leaseDuration(seconds int, defaultLease time.Duration) (time.Duration, error) {
 	d := defaultLease
 	if seconds != 0 {
-		const most = int(api.MaxClaimLease/time.Second) + 1 // larger values could overflow a Duration
-		d = time.Duration(min(max(seconds, -1), most)) * time.Second
+		// Clamp the number to just outside the valid range, so that the multiplication cannot overflow.
+		const tooLong = int(api.MaxClaimLease/time.Second) + 1
+		d = time.Duration(min(max(seconds, -1), tooLong)) * time.Second
 	}
 	if d < api.MinClaimLease || d > api.MaxClaimLease {
-		return 0, api.Invalid("lease_seconds", "a lease must be between %s and %s; renew the claim to hold it longer", api.MinClaimLease, api.MaxClaimLease)
+		return 0, api.Invalid("lease_seconds", "a lease must be between %s and %s; renew the claim to hold it longer",
+			api.MinClaimLease, api.MaxClaimLease)
 	}
 	return d, nil
 }
@@ -134,8 +145,10 @@ func (op Operations) AddClaim(ctx context.Context, n api.CreateClaimRequest) (c 
 		if err != nil {
 			return err
 		}
-		for _, c = range live {
-			if c.Live() && c.DiskID == n.DiskID && c.Holder == n.Holder {
+		// A holder that claims the same node or disk again renews its claim.
+		for _, existing := range live {
+			if existing.Live() && existing.DiskID == n.DiskID && existing.Holder == n.Holder {
+				c = existing
 				return op.extendClaim(t, &c, lease, n.Reason)
 			}
 		}
@@ -146,9 +159,13 @@ func (op Operations) AddClaim(ctx context.Context, n api.CreateClaimRequest) (c 
 		if err != nil {
 			return err
 		}
-		c = api.Claim{ID: id, NodeID: nodeID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason, State: api.ClaimActive, Since: t.Now,
-			CreatedAt: t.Now, CreatedBy: op.by.String(), Lease: int(lease / time.Second), ExpiresAt: t.Now.Add(lease)}
-		if _, err := t.Exec(addClaimQuery, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, t.Now, c.CreatedBy, c.Lease, c.ExpiresAt); err != nil {
+		c = api.Claim{
+			ID: id, NodeID: nodeID, DiskID: n.DiskID, Holder: n.Holder, Reason: n.Reason,
+			State: api.ClaimActive, Since: t.Now, CreatedAt: t.Now, CreatedBy: op.by.String(),
+			Lease: int(lease / time.Second), ExpiresAt: t.Now.Add(lease),
+		}
+		_, err = t.Exec(addClaimQuery, c.ID, c.NodeID, c.DiskID, c.Holder, c.Reason, t.Now, c.CreatedBy, c.Lease, c.ExpiresAt)
+		if err != nil {
 			return err
 		}
 		_, err = t.Audit(actionClaim, store.ClaimSubject(id), store.ClaimDetail(&c, db.Detail{"reason": c.Reason, "lease_seconds": c.Lease}))
@@ -178,8 +195,8 @@ func checkClaimable(t *store.Tx, m *store.Machine, diskID string) error {
 	return nil
 }
 
-// extendClaim renews the caller's existing workload claim instead of creating a
-// duplicate.
+// extendClaim starts a new lease for a workload claim that the caller created, and updates c. An empty
+// reason keeps the claim's current one.
 func (s *Service) extendClaim(t *store.Tx, c *api.Claim, lease time.Duration, reason string) error {
 	if err := s.checkClaimOwner(t, c); err != nil {
 		return err
@@ -197,8 +214,8 @@ func (s *Service) checkClaimOwner(t *store.Tx, c *api.Claim) error {
 		return nil
 	}
 	s.grace.setGraceUntil(c)
-	p := api.Problemf(api.CodeConflict, "claim %s of %s was created by %s, and only its creator can renew or release it; it expires at %s unless renewed, "+
-		"and an operator can end it now (muster module claim release --force)",
+	p := api.Problemf(api.CodeConflict, "claim %s of %s was created by %s, and only its creator can renew or release it; "+
+		"it expires at %s unless renewed, and an operator can end it now (muster module claim release --force)",
 		c.ID, c.Holder, c.CreatedBy, c.Deadline(t.Now).Format(time.RFC3339))
 	p.State = string(c.State)
 	return p
@@ -214,7 +231,8 @@ func (op Operations) RenewClaim(ctx context.Context, id string, r api.ClaimRenew
 			return err
 		}
 		if !c.Live() {
-			p := api.Problemf(api.CodeConflict, "workload claim %s ended (%s) at %s; create a new one", id, c.Ended, c.Since.Format(time.RFC3339))
+			p := api.Problemf(api.CodeConflict, "workload claim %s ended (%s) at %s; create a new one",
+				id, c.Ended, c.Since.Format(time.RFC3339))
 			p.State = string(c.State)
 			return p
 		}
@@ -230,8 +248,11 @@ func (op Operations) RenewClaim(ctx context.Context, id string, r api.ClaimRenew
 // ReleaseClaim ends a workload claim at its creator's request. It is idempotent.
 func (op Operations) ReleaseClaim(ctx context.Context, id string) (c api.Claim, err error) {
 	err = op.Write(ctx, "releasing a claim", op.Now(), op.by, func(t *store.Tx) error {
-		if c, err = findClaim(t, id); err != nil || !c.Live() {
+		if c, err = findClaim(t, id); err != nil {
 			return err
+		}
+		if !c.Live() {
+			return nil
 		}
 		if err := op.checkClaimOwner(t, &c); err != nil {
 			return err
@@ -247,8 +268,11 @@ func (op Operations) BreakClaim(ctx context.Context, id string, b api.ClaimBreak
 		return c, api.Invalid("reason", "give a reason for breaking the claim, in one line of at most 512 bytes; it is shown to the holder")
 	}
 	err = op.Write(ctx, "breaking a claim", op.Now(), op.by, func(t *store.Tx) error {
-		if c, err = findClaim(t, id); err != nil || !c.Live() {
+		if c, err = findClaim(t, id); err != nil {
 			return err
+		}
+		if !c.Live() {
+			return nil
 		}
 		return t.EndClaim(&c, api.ClaimBroken, b.Reason)
 	})
@@ -259,8 +283,9 @@ func (op Operations) BreakClaim(ctx context.Context, id string, b api.ClaimBreak
 // without interruption. Holders cannot renew while the control plane or its database is
 // down, so leases get a grace period after an outage.
 type leaseGrace struct {
-	mu          sync.Mutex
-	since, last time.Time
+	mu    sync.Mutex
+	since time.Time // when the current run of uninterrupted checks began
+	last  time.Time // the last successful check; zero after a failure
 }
 
 // maxCheckGap is the longest gap between lease expiry checks that does not count as an
@@ -272,7 +297,9 @@ const maxCheckGap = time.Minute
 func (c *leaseGrace) recordCheck(now time.Time) time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now = now.Round(0) // use the wall clock, as leases do: if it jumps, holders had no time to renew
+	// Drop the monotonic reading, because leases use the wall clock. A jump of that clock then counts as
+	// an outage, which is right: the holders had no time to renew.
+	now = now.Round(0)
 	if c.last.IsZero() || now.Sub(c.last) > maxCheckGap || now.Before(c.last) {
 		c.since = now
 	}
@@ -317,14 +344,19 @@ func (s *Service) ExpireClaims(ctx context.Context, now time.Time) (ended int, e
 			continue
 		}
 		expired := false
-		if e := s.Write(ctx, "ending a claim", now, api.SystemCaller, func(t *store.Tx) error {
+		failure := s.Write(ctx, "ending a claim", now, api.SystemCaller, func(t *store.Tx) error {
 			c, err := findClaim(t, d.ID)
-			if expired = err == nil && c.Live() && !t.Now.Before(c.ExpiresAt); !expired {
+			if err != nil {
 				return err
 			}
+			expired = c.Live() && !t.Now.Before(c.ExpiresAt)
+			if !expired {
+				return nil // the claim was renewed or released after the query
+			}
 			return t.EndClaim(&c, api.ClaimExpired, "its holder did not renew it")
-		}); e != nil {
-			err = e
+		})
+		if failure != nil {
+			err = failure
 		} else if expired {
 			ended++
 		}

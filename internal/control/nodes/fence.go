@@ -26,7 +26,8 @@ func (op Operations) FenceNode(ctx context.Context, nodeID string, r api.FenceRe
 			return err
 		}
 		if n.Policy != api.PolicyExpunged {
-			p := api.Problemf(api.CodeConflict, "cannot fence node %s: it is not expunged; to do both, run muster machine expunge %s --confirm-off", n.Title(), n.ID)
+			p := api.Problemf(api.CodeConflict, "cannot fence node %s: it is not expunged; "+
+				"to do both, run muster machine expunge %s --confirm-off", n.Title(), n.ID)
 			p.State = string(n.Policy)
 			return p
 		}
@@ -38,14 +39,21 @@ func (op Operations) FenceNode(ctx context.Context, nodeID string, r api.FenceRe
 	return op.Views(op.by).Node(ctx, nodeID)
 }
 
+// ConfirmStopped handles the report of an expunged node's agent that it has stopped its workloads. The
+// agent authenticates with the key that the expunge revoked.
 func (op Operations) ConfirmStopped(ctx context.Context, c api.StopConfirmation) (api.StopReceipt, error) {
 	now := op.Now()
 	by, err := op.auth.AuthenticateExpunged(ctx, c.APIKey, op.by.Source)
 	if api.IsCode(err, api.CodeUnauthenticated) {
 		err = op.SecretLimiter.Reject(now, op.by.Source, err)
 	}
-	if err != nil || by.NodeID == "" { // an earlier key is acknowledged, but proves nothing
+	if err != nil {
 		return api.StopReceipt{}, err
+	}
+	if by.NodeID == "" {
+		// The key is not the machine's last one. The report is acknowledged, but it does not prove that
+		// the node has stopped.
+		return api.StopReceipt{}, nil
 	}
 	return op.SaveStopConfirmation(ctx, now, by)
 }
@@ -73,18 +81,21 @@ func (s *Service) ExpungeSteps(ctx context.Context, d *api.NodeDetail) ([]api.Ex
 			in.Planned = &target.Nodes[i]
 		}
 	}
+	// Load all placements of each service that ran on the node, to show the state of the replacements.
 	for _, p := range d.Placements {
-		if _, read := in.Placements[p.Module]; read || p.Kind != api.PlacementService {
+		if _, loaded := in.Placements[p.Module]; loaded || p.Kind != api.PlacementService {
 			continue
 		}
-		if in.Placements[p.Module], err = api.All(ctx, s.planning.ListPlacements, api.PlacementFilter{Module: p.Module, State: api.PlacementAny}); err != nil {
+		filter := api.PlacementFilter{Module: p.Module, State: api.PlacementAny}
+		if in.Placements[p.Module], err = api.All(ctx, s.planning.ListPlacements, filter); err != nil {
 			return nil, err
 		}
 	}
 	return explain.ExpungeSteps(in), nil
 }
 
-// SaveStopConfirmation records the confirmation of an expunged node's agent. by is that node.
+// SaveStopConfirmation fences the expunged node by.NodeID, whose agent has confirmed that its workloads
+// have stopped. The receipt tells the agent whether to power the machine off.
 func (s *Service) SaveStopConfirmation(ctx context.Context, now time.Time, by api.Caller) (receipt api.StopReceipt, err error) {
 	err = s.Write(ctx, "recording an agent's stop", now, by, func(t *store.Tx) error {
 		n, err := store.FindNodeByID(t, by.NodeID)
@@ -103,8 +114,9 @@ func (s *Service) SaveStopConfirmation(ctx context.Context, now time.Time, by ap
 		if err != nil {
 			return err
 		}
-		// A readmitted machine must stay on to enroll, and one that is to be erased reboots.
-		receipt.PowerOff = !erasing && ownership == api.FleetOwned && tombstone != nil && tombstone.NodeID == n.ID
+		// A machine that was readmitted must stay on to enroll, and one that is to be erased has to reboot.
+		isLockedOut := tombstone != nil && tombstone.NodeID == n.ID
+		receipt.PowerOff = isLockedOut && !erasing && ownership == api.FleetOwned
 		return power.Fence(t, n, api.FenceAgent, "")
 	})
 	return receipt, err

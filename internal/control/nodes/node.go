@@ -15,14 +15,17 @@ import (
 )
 
 var (
-	nodeList = db.DefineList(&db.List{Name: "nodes/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
+	nodeList = db.DefineList(&db.List{
+		Name:   "nodes/list",
+		Key:    []db.Key{db.IntKey("created_at"), db.TextKey("node_id")},
 		Within: "node_id IN " + db.LimitedNodes,
-		Select: `SELECT ` + store.NodeColumns + ` FROM nodes`})
+		Select: `SELECT ` + store.NodeColumns + ` FROM nodes`,
+	})
 	machineImagesQuery = db.Define("images/of-machine", store.SelectSetupImages+` AND b.server_uuid = $1 ORDER BY b.mac`)
 )
 
-// registered returns SQL for a column of a node's registration.
-func registered(column string) string {
+// registrationColumn returns SQL for a column of a node's registration.
+func registrationColumn(column string) string {
 	return "(SELECT r." + column + " FROM registrations r WHERE r.server_uuid = nodes.server_uuid)"
 }
 
@@ -32,8 +35,8 @@ func (s *Service) ListNodes(ctx context.Context, f api.NodeFilter) (page api.Pag
 	db.EqualOneOf(q, "state", "state", f.State, api.NodeStates)
 	q.WhereIf(f.Live, "state <> 'decommissioned'")
 	db.EqualOneOf(q, "policy", "policy", f.Policy, api.NodePolicies)
-	q.Named(f.Name, []string{"hostname", registered("serial")}, "node_id", "server_uuid", store.SwappedUUID("server_uuid"))
-	q.Search(f.Search, "node_id", "server_uuid", "hostname", registered("serial"))
+	q.Named(f.Name, []string{"hostname", registrationColumn("serial")}, "node_id", "server_uuid", store.SwappedUUID("server_uuid"))
+	q.Search(f.Search, "node_id", "server_uuid", "hostname", registrationColumn("serial"))
 	err = s.Snapshot(ctx, "listing nodes", func(r *db.ReadTx) error {
 		selected, err := store.SelectNodes(r, f.Selector)
 		if err != nil {
@@ -74,14 +77,17 @@ func (op Operations) TransitionNode(ctx context.Context, nodeID string, e api.Ev
 		if err != nil {
 			return err
 		}
-		n, err = m.Node, t.RequestNodeEvent(m, e)
-		if err == nil && e == lifecycle.Resume {
-			err = setKeepBootRecords(t, m, false) // that option applied only to the canceled removal
+		if err := t.RequestNodeEvent(m, e); err != nil {
+			return err
 		}
-		if err == nil {
-			n = m.Node
+		// Resuming cancels a removal, and with it the option to keep the node's boot records.
+		if e == lifecycle.Resume {
+			if err := setKeepBootRecords(t, m, false); err != nil {
+				return err
+			}
 		}
-		return err
+		n = m.Node
+		return nil
 	})
 	return n, err
 }
@@ -94,7 +100,10 @@ func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, 
 		if err != nil {
 			return err
 		}
-		d = api.NodeDetail{Node: n, Disks: []api.NodeDisk{}, Placements: []api.Placement{}, Moves: []api.Move{}, Foreign: []api.ForeignWorkload{}, Commands: []api.NodeCommand{}, Claims: []api.Claim{}}
+		d = api.NodeDetail{
+			Node: n, Disks: []api.NodeDisk{}, Placements: []api.Placement{}, Moves: []api.Move{},
+			Foreign: []api.ForeignWorkload{}, Commands: []api.NodeCommand{}, Claims: []api.Claim{},
+		}
 		if at, ok := s.LastHeartbeat(n.ServerUUID); ok && n.State != api.NodeDecommissioned {
 			d.LastSeen = &at
 		}
@@ -111,54 +120,63 @@ func (s *Service) LoadNode(ctx context.Context, nodeID string) (api.NodeDetail, 
 		if err != nil {
 			return err
 		}
-		d.Claims = store.BlockingClaims(claims, "", n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned)
+		nodeIsRemoved := n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned
+		d.Claims = store.BlockingClaims(claims, "", nodeIsRemoved)
 		for i := range d.Disks {
-			k := &d.Disks[i]
-			k.Claims = store.BlockingClaims(claims, k.ID, k.Policy == api.DiskPolicyExpunged || k.State == api.DiskDecommissioned)
+			disk := &d.Disks[i]
+			diskIsRemoved := disk.Policy == api.DiskPolicyExpunged || disk.State == api.DiskDecommissioned
+			disk.Claims = store.BlockingClaims(claims, disk.ID, diskIsRemoved)
 		}
 		m, err := store.FindMachine(r, n.ServerUUID)
 		if err != nil {
 			return err
 		}
-		var h store.RemovalBlockers
-		if err := h.LoadForNode(r, nodeID); err != nil {
+		var blockers store.RemovalBlockers
+		if err := blockers.LoadForNode(r, nodeID); err != nil {
 			return err
 		}
-		d.Placements, d.Moves = h.Placements, h.Moves
+		d.Placements, d.Moves = blockers.Placements, blockers.Moves
 		if m.Node.ID == nodeID && n.State != api.NodeDecommissioned {
-			if h, err = store.FindRemovalBlockers(r, m); err != nil {
-				return err
-			}
-			d.Foreign = h.Foreign
-			if n.Policy != api.PolicyExpunged {
-				images, err := store.FindInitrdOnlyImages(r, machineImagesQuery, n.ServerUUID)
-				if err != nil {
-					return err
-				}
-				d.InitrdOnlyImage = images[n.ServerUUID]
-			}
-			orders, err := store.FindCommands(r, store.NodeCommandsQuery, nodeID)
-			if err != nil {
-				return err
-			}
-			d.Commands = append(d.Commands, orders...)
-			report, err := planning.FindReportOutline(r, nodeID)
-			if err != nil {
-				return err
-			}
-			d.AgentRollback = report.Report.AgentRollback
-			if d.DeliveryFailure, err = store.FindDeliveryFailure(r, nodeID); err != nil {
+			if err := addLiveDetails(r, m, &d); err != nil {
 				return err
 			}
 		}
 		if m.Tombstone != nil && m.Tombstone.NodeID == nodeID {
-			x := m.Tombstone.Expunged
-			d.Expunged = &x
-			x.Booters, err = s.BooterConfirmations(r, x.Seq)
+			expunged := m.Tombstone.Expunged
+			d.Expunged = &expunged
+			expunged.Booters, err = s.BooterConfirmations(r, expunged.Seq)
 		}
 		return err
 	})
 	return d, err
+}
+
+// addLiveDetails fills in the parts of d that exist only while d is the current node of the machine m.
+func addLiveDetails(r *db.ReadTx, m *store.Machine, d *api.NodeDetail) error {
+	blockers, err := store.FindRemovalBlockers(r, m)
+	if err != nil {
+		return err
+	}
+	d.Foreign = blockers.Foreign
+	if d.Policy != api.PolicyExpunged {
+		images, err := store.FindInitrdOnlyImages(r, machineImagesQuery, d.ServerUUID)
+		if err != nil {
+			return err
+		}
+		d.InitrdOnlyImage = images[d.ServerUUID]
+	}
+	commands, err := store.FindCommands(r, store.NodeCommandsQuery, d.ID)
+	if err != nil {
+		return err
+	}
+	d.Commands = append(d.Commands, commands...)
+	report, err := planning.FindReportOutline(r, d.ID)
+	if err != nil {
+		return err
+	}
+	d.AgentRollback = report.Report.AgentRollback
+	d.DeliveryFailure, err = store.FindDeliveryFailure(r, d.ID)
+	return err
 }
 
 // AcknowledgeForeign records that the named unmanaged workloads on a node may be lost.
@@ -191,7 +209,8 @@ func (op Operations) AcknowledgeForeign(ctx context.Context, nodeID string, r ap
 			if _, err := t.Exec(acknowledgeForeignQuery, m.UUID, t.Now, op.by.String(), w.Kind, w.Name); err != nil {
 				return err
 			}
-			names, unacknowledged[w] = append(names, w.Kind+" "+w.Name), false
+			names = append(names, w.Kind+" "+w.Name)
+			unacknowledged[w] = false
 		}
 		if len(names) == 0 {
 			return nil
@@ -205,8 +224,8 @@ func (op Operations) AcknowledgeForeign(ctx context.Context, nodeID string, r ap
 	return op.LoadNode(ctx, nodeID)
 }
 
-// LinkedNode is like LoadNode, with the state of the agent's connection and the reboot that a
-// rollout has in store for the node.
+// LinkedNode is like LoadNode, but also says whether the node's agent is connected. If a rollout is going
+// to reboot the node, it lists that reboot among the node's commands.
 func (s *Service) LinkedNode(ctx context.Context, nodeID string) (api.NodeDetail, error) {
 	d, err := s.LoadNode(ctx, nodeID)
 	if err != nil {

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -11,83 +12,95 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// DueNodesQuery runs every second, so it must not visit the nodes whose agents have yet to start.
+// DueNodesQuery selects the nodes whose state may be able to move toward their policy. It runs every
+// second, so it must not visit the initializing nodes whose agents have yet to start.
 var DueNodesQuery = db.Define("expiry/nodes", `
-SELECT `+store.NodeColumns+` FROM nodes WHERE state <> 'decommissioned' AND
- (policy IN ('graceful_remove', 'expunged') OR policy = 'quiesce' AND state <> 'quiesced' OR state = 'quiesced' AND policy IN ('in_service', 'no_provision'))
+SELECT `+store.NodeColumns+` FROM nodes
+WHERE state <> 'decommissioned' AND (policy IN ('graceful_remove', 'expunged')
+ OR policy = 'quiesce' AND state <> 'quiesced'
+ OR state = 'quiesced' AND policy IN ('in_service', 'no_provision'))
 UNION ALL
-SELECT `+store.NodeColumns+` FROM nodes WHERE state = 'initializing' AND refreshed = TRUE AND policy IN ('in_service', 'no_provision') AND NOT `+store.AwaitsQuorumSQL+` AND EXISTS (
- SELECT 1 FROM registrations r JOIN sysinfos i ON i.server_uuid = r.server_uuid WHERE r.server_uuid = nodes.server_uuid AND r.refreshed_at >= nodes.created_at)
+SELECT `+store.NodeColumns+` FROM nodes
+WHERE state = 'initializing' AND refreshed = TRUE AND policy IN ('in_service', 'no_provision')
+ AND NOT `+store.AwaitsQuorumSQL+`
+ AND EXISTS (
+  SELECT 1 FROM registrations r JOIN sysinfos i ON i.server_uuid = r.server_uuid
+  WHERE r.server_uuid = nodes.server_uuid AND r.refreshed_at >= nodes.created_at)
  AND server_uuid NOT IN (`+store.SelectFirstBootWaits+`)`)
 
-// AdvanceNodes moves each node's state toward its policy (the operator's intent) where
-// possible. A node that is still waiting for the target blueprint costs no transaction.
-func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (settled int, err error) {
+// AdvanceNodes moves each node's state toward its policy (the operator's intent) where possible, and
+// returns the number of nodes whose state changed. Nodes for which the target blueprint allows no
+// transition yet are filtered out in a read, so they cost no write transaction.
+func (s *Service) AdvanceNodes(ctx context.Context, now time.Time) (advanced int, err error) {
 	var due []api.Node
-	if err := s.Snapshot(ctx, "finding nodes to advance", func(r *db.ReadTx) (err error) {
-		if due, err = db.Collect(r, DueNodesQuery, nil, store.ScanNode); err != nil || len(due) == 0 {
+	err = s.Snapshot(ctx, "finding nodes to advance", func(r *db.ReadTx) (err error) {
+		if due, err = db.Collect(r, DueNodesQuery, nil, store.ScanNode); err != nil {
 			return err
+		}
+		if len(due) == 0 {
+			return nil
 		}
 		shareOf, err := s.TargetShares(r)
 		if err != nil {
 			return err
 		}
 		due = slices.DeleteFunc(due, func(n api.Node) bool {
-			s := shareOf(n.ID)
-			return !slices.ContainsFunc(automaticNodeEvents, func(e api.Event) bool { return eventApplies(n, e) && s.AllowsTransition(n, e) })
+			share := shareOf(n.ID)
+			isPossible := func(e api.Event) bool { return eventApplies(n, e) && share.AllowsTransition(n, e) }
+			return !slices.ContainsFunc(automaticNodeEvents, isPossible)
 		})
 		return nil
-	}); err != nil {
+	})
+	if err != nil {
 		return 0, err
 	}
-	for some := range slices.Chunk(due, advanceBatchSize) {
-		n, e := s.advanceBatch(ctx, now, some)
-		if settled += n; err == nil {
-			err = e
-		}
+	return s.advanceInBatches(ctx, now, due, advanceBatchSize)
+}
+
+// advanceInBatches advances nodes in transactions of the given size. It continues after a batch has
+// failed, and returns the first error.
+func (s *Service) advanceInBatches(ctx context.Context, now time.Time, nodes []api.Node, size int) (advanced int, firstErr error) {
+	for batch := range slices.Chunk(nodes, size) {
+		count, err := s.advanceBatch(ctx, now, batch)
+		advanced += count
+		firstErr = cmp.Or(firstErr, err)
 	}
-	return settled, err
+	return advanced, firstErr
 }
 
 // advanceBatchSize is the number of nodes advanced per transaction. Without batching,
 // thousands of nodes that join together would each wait for a commit.
 const advanceBatchSize = 50
 
-// advanceBatch advances nodes in one transaction. If that fails, it retries each node in
-// its own.
-func (s *Service) advanceBatch(ctx context.Context, now time.Time, some []api.Node) (settled int, err error) {
+// advanceBatch advances nodes in one transaction. If that fails, it retries each node in a transaction
+// of its own, so that one bad node does not stop the others.
+func (s *Service) advanceBatch(ctx context.Context, now time.Time, batch []api.Node) (advanced int, err error) {
 	err = s.Write(ctx, "advancing nodes", now, api.SystemCaller, func(t *store.Tx) error {
-		settled = 0
-		for _, n := range some {
+		advanced = 0
+		for _, n := range batch {
 			moved, err := AdvanceNode(t, n.ServerUUID, false)
 			if err != nil {
 				return err
 			}
 			if moved {
-				settled++
+				advanced++
 			}
 		}
 		return nil
 	})
 	switch {
 	case err == nil:
-		return settled, nil
-	case len(some) == 1 && api.IsCode(err, api.CodeConflict):
-		return 0, nil
-	case len(some) == 1:
-		return 0, err
+		return advanced, nil
+	case len(batch) > 1:
+		return s.advanceInBatches(ctx, now, batch, 1)
+	case api.IsCode(err, api.CodeConflict):
+		return 0, nil // the node cannot advance yet
 	}
-	settled, err = 0, nil
-	for i := range some {
-		n, e := s.advanceBatch(ctx, now, some[i:i+1])
-		if settled += n; err == nil {
-			err = e
-		}
-	}
-	return settled, err
+	return 0, err
 }
 
-// eventApplies reports whether an event could change the node.
+// eventApplies reports whether one of automaticNodeEvents could change the node, judging by its state
+// and policy alone.
 func eventApplies(n api.Node, e api.Event) bool {
 	switch e {
 	case lifecycle.Confirm:
@@ -96,21 +109,22 @@ func eventApplies(n api.Node, e api.Event) bool {
 		return n.Policy == api.PolicyQuiesce
 	case lifecycle.Resumed:
 		return n.State == api.NodeQuiesced && n.Policy != api.PolicyQuiesce
+	default: // lifecycle.DecommissionNode
+		return n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged
 	}
-	return n.Policy == api.PolicyGracefulRemove || n.Policy == api.PolicyExpunged
 }
 
 var automaticNodeEvents = []api.Event{lifecycle.Confirm, lifecycle.Quiesced, lifecycle.Resumed, lifecycle.DecommissionNode}
 
-// AdvanceNode applies the transitions that move a node toward its policy, as far as
-// their preconditions allow. If its agent has completed a retire command, the node can
-// be decommissioned regardless of the target blueprint.
+// AdvanceNode applies the transitions that move the node of the machine uuid toward its policy, as far as
+// their preconditions allow, and reports whether its state changed. retired says that the node's agent has
+// completed a retire command; the node can then be decommissioned regardless of the target blueprint.
 func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
 		return false, err
 	}
-	h, err := store.FindRemovalBlockers(t, m)
+	blockers, err := store.FindRemovalBlockers(t, m)
 	if err != nil {
 		return false, err
 	}
@@ -118,26 +132,35 @@ func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error)
 	if err != nil {
 		return false, err
 	}
-	s := shareOf(m.Node.ID)
+	share := shareOf(m.Node.ID)
 	for _, e := range automaticNodeEvents {
-		if !s.AllowsTransition(m.Node, e) && !(retired && e == lifecycle.DecommissionNode) {
+		endsRetirement := retired && e == lifecycle.DecommissionNode
+		if !share.AllowsTransition(m.Node, e) && !endsRetirement {
 			continue
 		}
-		if waits, err := store.MustWait(t, &m.Node, e); err != nil {
+		waits, err := store.MustWait(t, &m.Node, e)
+		if err != nil {
 			return moved, err
-		} else if waits {
+		}
+		if waits {
 			continue
 		}
-		f := lifecycle.Facts{Inventory: m.Registration.RefreshedAt != nil && !m.Registration.RefreshedAt.Before(m.Node.CreatedAt), KeepRecords: m.Node.KeepBootRecords}
-		h.SetFacts(e, &f)
+		refreshedAt := m.Registration.RefreshedAt
+		f := lifecycle.Facts{
+			Inventory:   refreshedAt != nil && !refreshedAt.Before(m.Node.CreatedAt),
+			KeepRecords: m.Node.KeepBootRecords,
+		}
+		blockers.SetFacts(e, &f)
 		if e == lifecycle.DecommissionNode && m.Node.Policy == api.PolicyGracefulRemove && !retired {
-			if waits, err := store.AwaitsErasures(t, m.Node.ID); err != nil || waits {
+			waits, err := awaitAgent(t, m, f)
+			if err != nil {
 				return moved, err
 			}
-			if waits, err := awaitAgentRetirement(t, m, f); err != nil || waits {
-				return moved, err
+			if waits {
+				return moved, nil
 			}
 		}
+		// A conflict only means that the event's preconditions do not hold yet.
 		prev := m.Node.State
 		if err := t.ApplyNodeEvent(m, e, f); err != nil && !api.IsCode(err, api.CodeConflict) {
 			return moved, err
@@ -147,23 +170,44 @@ func AdvanceNode(t *store.Tx, uuid string, retired bool) (moved bool, err error)
 	return moved, nil
 }
 
-// awaitAgentRetirement reports whether a node's removal must wait for its agent to retire, and
-// queues the retire command. No blueprint removes a node's own resources, and an
-// agent without a key would enforce them forever. A delivered retire cannot be
-// canceled, so it is queued only when nothing else blocks the removal.
-func awaitAgentRetirement(t *store.Tx, m *store.Machine, f lifecycle.Facts) (bool, error) {
+// awaitAgent reports whether a node's removal must wait for its agent, which may have to finish erasing
+// disks, or to retire. It queues the retire command when that is due.
+//
+// An agent has to retire if the node has its own resources: no blueprint removes those, and after the
+// removal the agent would enforce them forever. A delivered retire command cannot be canceled, so it is
+// queued only when nothing else blocks the removal.
+func awaitAgent(t *store.Tx, m *store.Machine, f lifecycle.Facts) (waits bool, err error) {
 	id := m.Node.ID
-	if o, err := store.FindCommand(t, id, api.CommandRetire); err != nil || o != nil {
-		return true, err
+	erasing, err := store.AwaitsErasures(t, id)
+	if err != nil {
+		return false, err
+	}
+	if erasing {
+		return true, nil
+	}
+	queued, err := store.FindCommand(t, id, api.CommandRetire)
+	if err != nil {
+		return false, err
+	}
+	if queued != nil {
+		return true, nil
 	}
 	if _, removable, _ := m.TransitionNode(lifecycle.DecommissionNode, f); !removable {
+		return false, nil // something else blocks the removal
+	}
+	own, err := store.FindOwnDeclaration(t, id)
+	if err != nil {
+		return false, err
+	}
+	if !own.Found {
 		return false, nil
 	}
-	if own, err := store.FindOwnDeclaration(t, id); err != nil || !own.Found {
+	everLinked, err := t.Get(store.EverLinkedQuery, []any{id}, new(int))
+	if err != nil {
 		return false, err
 	}
-	if linked, err := t.Get(store.EverLinkedQuery, []any{id}, new(int)); err != nil || !linked {
-		return false, err
+	if !everLinked {
+		return false, nil // no agent has applied the resources
 	}
 	return true, t.QueueCommand(id, api.CommandRetire, m.Node.Policy)
 }

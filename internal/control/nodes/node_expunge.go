@@ -36,6 +36,8 @@ func (s *Service) Tombstone(ctx context.Context, uuid string) (*api.Expunged, er
 	return found, err
 }
 
+// ExpungeNode expunges a node, and returns it with the progress of what follows. It is refused if the node
+// still works and has the last copy of a module's data, unless x.AbandonData names the module.
 func (op Operations) ExpungeNode(ctx context.Context, nodeID string, x api.ExpungeRequest) (api.NodeDetail, error) {
 	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Expunge, Nodes: []string{nodeID}, ConfirmOff: x.ConfirmOff})
 	if err := op.erasure.CheckMayErase(ctx, x.Erase); err != nil {
@@ -46,15 +48,16 @@ func (op Operations) ExpungeNode(ctx context.Context, nodeID string, x api.Expun
 		return api.NodeDetail{}, err
 	}
 	d, err := op.SaveExpunge(guarded, op.Now(), op.by, nodeID, x)
-	if err == nil {
-		d.Erasure, err = op.erasure.MachineErasure(ctx, d.Node)
+	if err != nil {
+		return d, err
 	}
-	if err == nil {
-		d.ExpungeSteps, err = op.ExpungeSteps(ctx, &d)
+	if d.Erasure, err = op.erasure.MachineErasure(ctx, d.Node); err != nil {
+		return d, err
 	}
-	if err == nil {
-		err = op.quorums.AddQuorum(ctx, &d)
+	if d.ExpungeSteps, err = op.ExpungeSteps(ctx, &d); err != nil {
+		return d, err
 	}
+	err = op.quorums.AddQuorum(ctx, &d)
 	return d, err
 }
 
@@ -77,18 +80,24 @@ func (s *Service) SaveExpunge(ctx context.Context, now time.Time, by api.Caller,
 		if err != nil {
 			return err
 		}
-		if m.ConfirmedOff = x.ConfirmOff; changed {
+		m.ConfirmedOff = x.ConfirmOff
+		if changed {
 			err = expungeMachine(t, m, next, x.Reason)
 		} else {
 			err = store.CheckRepeatedExpunge(t, lifecycle.Expunge, store.NodeSubject(nodeID), x.Reason)
 		}
-		if err == nil && x.Erase != nil {
+		if err != nil {
+			return err
+		}
+		if x.Erase != nil {
 			erase := *x.Erase
 			erase.Reason = cmp.Or(erase.Reason, x.Reason)
-			err = erasure.ApproveMachineErasure(t, m, &erase)
+			if err := erasure.ApproveMachineErasure(t, m, &erase); err != nil {
+				return err
+			}
 		}
-		if err != nil || !x.ConfirmOff {
-			return err
+		if !x.ConfirmOff {
+			return nil
 		}
 		return power.Fence(t, m.Node, api.FenceOperator, x.Reason)
 	})
@@ -98,8 +107,13 @@ func (s *Service) SaveExpunge(ctx context.Context, now time.Time, by api.Caller,
 	return s.LoadNode(ctx, nodeID)
 }
 
+// expungeMachine marks the node's placements as lost, and saves the machine in the expunged state next.
+// It audits the expunge under both the node and the registration.
 func expungeMachine(t *store.Tx, m *store.Machine, next lifecycle.State, reason string) error {
-	d := db.Detail{"from": m.Node.Policy, "node_id": m.Node.ID, "server_uuid": m.UUID, "registration": m.StoredState, "serial": m.Registration.Serial, "reason": reason}
+	d := db.Detail{
+		"from": m.Node.Policy, "node_id": m.Node.ID, "server_uuid": m.UUID,
+		"registration": m.StoredState, "serial": m.Registration.Serial, "reason": reason,
+	}
 	if m.Registration.BoundKeyID != "" {
 		d["revoked_key"] = m.Registration.BoundKeyID
 	}

@@ -15,7 +15,7 @@ import (
 
 var setDiskLabelsQuery = db.Define("disks/labels", `UPDATE disks SET labels = $2, seq = $3 WHERE disk_id = $1`)
 
-// labelNodes changes the labels of the targets' nodes as one guarded change.
+// labelNodes applies c to the labels of all the targets' nodes, and checks their combined effect on placements.
 func labelNodes(t *store.Tx, targets []settingsTarget, c api.LabelChange) error {
 	if c.IsEmpty() {
 		return nil
@@ -33,11 +33,13 @@ func labelNodes(t *store.Tx, targets []settingsTarget, c api.LabelChange) error 
 
 // takesLabelAway reports whether c removes or overwrites one of labels.
 func takesLabelAway(c api.LabelChange, labels map[string]string) bool {
-	next, _, _ := c.Apply(labels) // an invalid change fails when it is made
+	next, _, _ := c.Apply(labels) // an invalid change is reported later, when it is saved
 	return !module.Selects(labels, next)
 }
 
-// guardLabels makes a change to labels.
+// guardLabels calls change, which modifies labels, and fails if that has an impact on a module that
+// confirm does not name. takesAway says whether the change removes or overwrites any label. A change that
+// only adds labels gets a much cheaper check.
 func guardLabels(t *store.Tx, takesAway bool, confirm []string, change func() error) error {
 	if !takesAway {
 		return planning.GuardAddedLabels(t, confirm, change)
@@ -76,8 +78,11 @@ func (op Operations) LabelDisks(ctx context.Context, c api.BulkLabelChange) (all
 
 func labelDisk(t *store.Tx, d *api.NodeDisk, c api.LabelChange) error {
 	next, changed, err := c.Apply(d.Labels)
-	if err != nil || !changed {
+	if err != nil {
 		return err
+	}
+	if !changed {
+		return nil
 	}
 	d.Labels = next
 	return t.SetAuditedField(store.ActionLabel, "disk/"+d.ID, store.LabelDetail(c), setDiskLabelsQuery, d.ID, next)

@@ -21,8 +21,8 @@ var (
 UPDATE foreign_workloads SET acknowledged_at = $2, acknowledged_by = $3 WHERE server_uuid = $1 AND kind = $4 AND name = $5`)
 )
 
-// RemoveNode starts a graceful removal and stores its options in the same transaction,
-// because an empty node may be decommissioned by the very next one.
+// RemoveNode starts a graceful removal. It stores the removal's options in the same transaction, because
+// an empty node may be decommissioned by the very next transaction.
 func (op Operations) RemoveNode(ctx context.Context, nodeID string, r api.RemoveNodeRequest) (n api.Node, err error) {
 	core.Assume(ctx, planner.WhatIf{Event: lifecycle.GracefulRemove, Nodes: []string{nodeID}, Force: r.Force})
 	if err := op.erasure.CheckMayErase(ctx, r.Erase); err != nil {
@@ -33,7 +33,8 @@ func (op Operations) RemoveNode(ctx context.Context, nodeID string, r api.Remove
 		if err != nil {
 			return err
 		}
-		if t.Cause.Reason = cmp.Or(r.Reason, t.Cause.Reason); r.Erase != nil {
+		t.Cause.Reason = cmp.Or(r.Reason, t.Cause.Reason)
+		if r.Erase != nil {
 			t.Cause.Reason = cmp.Or(t.Cause.Reason, r.Erase.Reason)
 		}
 		if err := t.ApplyNodeEvent(m, lifecycle.GracefulRemove, lifecycle.Facts{}); err != nil {
@@ -42,9 +43,12 @@ func (op Operations) RemoveNode(ctx context.Context, nodeID string, r api.Remove
 		if err := applyOverride(t, m, r.Override); err != nil {
 			return err
 		}
-		if x, err := store.FindOpenMachineErasure(t, m.UUID); err != nil {
+		open, err := store.FindOpenMachineErasure(t, m.UUID)
+		if err != nil {
 			return err
-		} else if (r.Erase != nil || x != nil) && r.KeepBootRecords {
+		}
+		willBeErased := r.Erase != nil || open != nil
+		if willBeErased && r.KeepBootRecords {
 			return api.Invalid("keep_boot_records", "the machine is to be erased, which leaves nothing to boot its image with")
 		}
 		if err := setKeepBootRecords(t, m, r.KeepBootRecords); err != nil {
@@ -56,7 +60,7 @@ func (op Operations) RemoveNode(ctx context.Context, nodeID string, r api.Remove
 	return n, err
 }
 
-// DrainNode starts a drain and stores its override in the same transaction.
+// DrainNode starts a drain. With o.Force, the drain may exceed the disruption budget.
 func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Override) (n api.Node, err error) {
 	core.Assume(ctx, planner.WhatIf{Event: lifecycle.Quiesce, Nodes: []string{nodeID}, Force: o.Force})
 	err = op.Write(ctx, "draining a node", op.Now(), op.by, func(t *store.Tx) error {
@@ -75,17 +79,23 @@ func (op Operations) DrainNode(ctx context.Context, nodeID string, o api.Overrid
 	return n, err
 }
 
-// applyOverride stores and audits an override of the node's current policy. Without
-// o.Force, an earlier override stays.
+// applyOverride records and audits that the node's drain or removal may exceed the disruption budget, if
+// o.Force is set. Otherwise it only validates the reason, and an earlier override stays in effect.
 func applyOverride(t *store.Tx, m *store.Machine, o api.Override) error {
 	if !o.Force && o.Reason == "" {
 		return nil
 	}
-	if err := store.ValidateReason(o.Reason); err != nil || !o.Force {
+	if err := store.ValidateReason(o.Reason); err != nil {
 		return err
 	}
-	if err := t.Caller.Require(api.ActNodeChange, "override the disruption budget"); err != nil || o.Reason == m.Node.ForceReason {
+	if !o.Force {
+		return nil
+	}
+	if err := t.Caller.Require(api.ActNodeChange, "override the disruption budget"); err != nil {
 		return err
+	}
+	if o.Reason == m.Node.ForceReason {
+		return nil
 	}
 	m.Node.ForceReason = o.Reason
 	if err := t.UpdateOne(setForceReasonQuery, m.Node.ID, o.Reason); err != nil {
@@ -95,13 +105,15 @@ func applyOverride(t *store.Tx, m *store.Machine, o api.Override) error {
 	return err
 }
 
+// setKeepBootRecords stores and audits whether the node's boot records outlast its removal.
 func setKeepBootRecords(t *store.Tx, m *store.Machine, keep bool) error {
 	n := &m.Node
 	if n.KeepBootRecords == keep {
 		return nil
 	}
 	if n.State == api.NodeDecommissioned {
-		p := api.Problemf(api.CodeConflict, "node %s has already been removed; change its boot records directly (muster boot enable, muster boot disable)", n.Title())
+		p := api.Problemf(api.CodeConflict, "node %s has already been removed; "+
+			"change its boot records directly (muster boot enable, muster boot disable)", n.Title())
 		p.State = string(n.State)
 		return p
 	}

@@ -11,27 +11,31 @@ import (
 // ActionRename is the audit action for a new name of a node.
 const ActionRename = "rename"
 
-// rename sets a node's name, which also accepts or dismisses one that the node reported. It is idempotent.
+// rename sets a node's hostname, and updates n. If the node has reported another hostname, this also
+// clears the warning about that name, whether or not it is the one being set. It is idempotent.
 func rename(t *store.Tx, n *api.Node, name string) error {
 	m, err := t.LoadMachineByNode(n.ID)
 	if err != nil {
 		return err
 	}
-	isReported := name != "" && (name == n.Hostname || name == m.Registration.Pending(api.SourceHostname))
-	if !isReported && !api.ValidHostname(name) {
+	// The current name and the name that the node has reported are accepted even if they are not valid labels.
+	isKnown := name != "" && (name == n.Hostname || name == m.Registration.Pending(api.SourceHostname))
+	if !isKnown && !api.ValidHostname(name) {
 		return api.Invalid("hostname", "%.64q is not an RFC 1123 label: use at most 63 letters, digits and dashes, without dots", name)
 	}
-	// Confirming the current name also clears the warning about it.
-	if warned := m.Registration.SetWarnings(api.SourceHostname, nil); n.Hostname == name && !warned {
+	hadWarning := m.Registration.SetWarnings(api.SourceHostname, nil)
+	if n.Hostname == name && !hadWarning {
 		return nil
 	}
 	seq, err := t.Audit(ActionRename, store.NodeSubject(n.ID), db.Detail{"from": n.Hostname, "to": name})
 	if err != nil {
 		return err
 	}
-	if owner, err := store.FindHostnameOwner(t, name, m.UUID); err != nil {
+	owner, err := store.FindHostnameOwner(t, name, m.UUID)
+	if err != nil {
 		return err
-	} else if owner != nil {
+	}
+	if owner != nil {
 		p := api.Problemf(api.CodeConflict, "cannot rename node %s", n.Title())
 		p.Errors = []api.FieldError{{Field: "hostname", Message: fmt.Sprintf("the name %s %s; choose another", name, owner.Describe())}}
 		return p

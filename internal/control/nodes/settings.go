@@ -20,8 +20,8 @@ var setReservoirQuery = db.Define("nodes/reservoir", `UPDATE nodes SET reservoir
 // actionReservoir is the audit action for capacity that is withheld from the planner.
 const actionReservoir = "reservoir"
 
-// ChangeMachines makes every part of a change on every machine, or nothing. It is idempotent, apart from
-// setting a root password.
+// ChangeMachines applies a change of settings to all the given machines, or to none if any part of it
+// fails. It is idempotent, apart from setting a root password.
 func (op Operations) ChangeMachines(ctx context.Context, c api.MachineChange) (all []api.MachineSettings, err error) {
 	if err := op.checkChange(c); err != nil {
 		return nil, err
@@ -65,7 +65,8 @@ func (op Operations) ChangeMachines(ctx context.Context, c api.MachineChange) (a
 	return all, err
 }
 
-// assumeSettings tells a dry run about the settings that modules depend on.
+// assumeSettings records a change of hostname or labels for the impact preview of a dry run. Those are
+// the settings that affect modules.
 func assumeSettings(ctx context.Context, targets []settingsTarget, c api.MachineChange) {
 	if c.Hostname == nil && c.Labels.IsEmpty() {
 		return
@@ -76,7 +77,8 @@ func assumeSettings(ctx context.Context, targets []settingsTarget, c api.Machine
 	}
 	for _, s := range targets {
 		if s.isNode() {
-			w.Nodes, w.Labels[s.node.ID] = append(w.Nodes, s.node.ID), c.Labels
+			w.Nodes = append(w.Nodes, s.node.ID)
+			w.Labels[s.node.ID] = c.Labels
 		}
 	}
 	if len(w.Nodes) > 0 {
@@ -105,15 +107,15 @@ func (op Operations) checkChange(c api.MachineChange) error {
 			return err
 		}
 	}
-	const most = 1 << 50
+	const maxReservoir = 1 << 50
 	r := c.Reservoir.Apply(module.Capacity{})
 	switch {
 	case len(c.IDs) == 0:
 		return api.Invalid("ids", "name at least one machine")
 	case c.RootPassword != nil && c.ClearRootPassword:
 		return api.Invalid("root_password", "cannot be both set and cleared")
-	case min(r.CPUMillis, r.MemoryMiB, r.DiskMiB) < 0, max(r.CPUMillis, r.MemoryMiB, r.DiskMiB) > most:
-		return api.Invalid("reservoir", "values must be between 0 and %d", int64(most))
+	case min(r.CPUMillis, r.MemoryMiB, r.DiskMiB) < 0, max(r.CPUMillis, r.MemoryMiB, r.DiskMiB) > maxReservoir:
+		return api.Invalid("reservoir", "values must be between 0 and %d", int64(maxReservoir))
 	case c.Ownership != "":
 		return api.OneOf("ownership", c.Ownership, api.Ownerships)
 	}
@@ -125,10 +127,10 @@ type settingsTarget struct {
 	id       string       // as the request gives it
 	uuid     string       // empty during an identity conflict
 	identity *api.Machine // nil if the machine was forgotten
-	node     api.Node     // the newest, or the zero value
+	node     api.Node     // the machine's live or newest node; zero if it never had one
 }
 
-// findSettingsTarget looks up one of api.MachineChange.IDs.
+// findSettingsTarget looks up a machine by the ID of its node, by its machine ID, or by its server UUID.
 func findSettingsTarget(t *store.Tx, id string) (s settingsTarget, err error) {
 	s.id = id
 	m, err := t.LoadMachineByNode(id)
@@ -143,7 +145,7 @@ func findSettingsTarget(t *store.Tx, id string) (s settingsTarget, err error) {
 	return s, err
 }
 
-// findTargetByMachine looks up a machine ID or server UUID.
+// findTargetByMachine looks up a machine by its machine ID or server UUID.
 func findTargetByMachine(t *store.Tx, id string) (s settingsTarget, err error) {
 	s.id = id
 	if s.identity, err = store.FindHardware(t, store.HardwareByIDQuery, id); err != nil {

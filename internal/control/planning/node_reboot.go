@@ -70,7 +70,7 @@ func assignImage(t *store.Tx, m *store.Machine, image, replaces api.ImageRef) er
 		if _, err := c.Transition(lifecycle.Pin, lifecycle.Facts{}); err != nil {
 			return err
 		}
-		r.AssignedImage, c.Touched = &image, true
+		r.AssignedImage, c.Changed = &image, true
 		if err := c.Save(lifecycle.SetRecord, db.Detail{"assigned_pi": image}); err != nil {
 			return err
 		}

@@ -127,7 +127,7 @@ func resetBootRecord(t *store.Tx, mac, otherUUID string) error {
 	if c.Record.StoredState == lifecycle.Unseen || c.Record.ServerUUID != otherUUID && c.Record.AssignedUUID != otherUUID {
 		return nil
 	}
-	c.Record.AssignedUUID, c.Touched = "", true
+	c.Record.AssignedUUID, c.Changed = "", true
 	if c.Record.ServerUUID == otherUUID {
 		for _, e := range []api.Event{lifecycle.Decommission, lifecycle.Reactivate} {
 			if _, err := c.Transition(e, lifecycle.Facts{}); err != nil {
@@ -159,7 +159,7 @@ func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
 		if _, err := c.Transition(lifecycle.JoinNIC, lifecycle.Facts{}); err != nil {
 			return err
 		}
-		if !c.Touched {
+		if !c.Changed {
 			continue
 		}
 		c.Record.AssignedImage, c.Record.Note = image, ""

@@ -1,0 +1,142 @@
+package netboot
+
+import (
+	"cmp"
+	"slices"
+
+	"muster.internal/api"
+	"muster.internal/internal/control/db"
+	"muster.internal/internal/control/store"
+)
+
+var machineSessionQuery = db.Define("booters/machine-session", `
+SELECT server_uuid, state, boot_mac, session_booter, session FROM registrations WHERE server_uuid IN ($1, $2)`)
+
+// A booterScope decides, within one transaction, which NICs and machines a booter may see and report on.
+// Whatever belongs to a network that the booter does not serve is "foreign". Something that belongs to
+// no network yet, such as a NIC that nobody has seen, is foreign to no booter.
+type booterScope struct {
+	from   db.Querier
+	booter *store.Booter
+	since  int64          // the change feed position at which the booter got these networks
+	policy api.BootPolicy // with only the booter's networks
+
+	foreignNetworks []api.AdminNetwork // the networks that the booter does not serve
+	foreignBooters  map[string]bool    // the booters that serve only other networks
+}
+
+// findScope returns the scope of the calling booter. If the caller is not a booter, nothing is foreign.
+func findScope(from db.Querier, by api.Caller) (s booterScope, err error) {
+	s = booterScope{from: from, foreignBooters: map[string]bool{}}
+	if s.policy, err = store.FindBootPolicy(from); err != nil {
+		return s, err
+	}
+	if s.booter, err = store.FindCallingBooter(from, by); err != nil {
+		return s, err
+	}
+	if s.booter == nil {
+		return s, nil
+	}
+	s.since = s.booter.NetworksSeq
+	isOwn := func(n api.AdminNetwork) bool { return s.booter.Serves(n.Name) }
+	s.foreignNetworks = slices.DeleteFunc(slices.Clone(s.policy.Networks), isOwn)
+	s.policy.Networks = slices.DeleteFunc(s.policy.Networks, func(n api.AdminNetwork) bool { return !isOwn(n) })
+	all, err := store.FindJoinedBooters(from)
+	for _, other := range all {
+		s.foreignBooters[other.Name] = len(other.Networks) > 0 && !slices.ContainsFunc(other.Networks, s.booter.Serves)
+	}
+	return s, err
+}
+
+// isForeign reports whether an address or relay belongs to a foreign network and to none of the booter's
+// own. matches tests whether value belongs to one network.
+func (s booterScope) isForeign(matches func(api.AdminNetwork, string) bool, value string) bool {
+	match := func(n api.AdminNetwork) bool { return matches(n, value) }
+	return value != "" && slices.ContainsFunc(s.foreignNetworks, match) && !slices.ContainsFunc(s.policy.Networks, match)
+}
+
+// isForeignRecord reports whether a boot record belongs to a network that the booter does not serve. If
+// the record names no network, its address decides, and failing that the booter that first saw the NIC.
+func (s booterScope) isForeignRecord(b *store.BootRecord) bool {
+	if b.Network != "" {
+		return !s.booter.Serves(b.Network)
+	}
+	if b.Address != "" {
+		return s.isForeign(hasAddress, b.Address)
+	}
+	return s.foreignBooters[b.Origin]
+}
+
+// isForeignNIC reports whether a NIC belongs to a network that the booter does not serve. It returns
+// false for an invalid MAC address, and leaves refusing that to the message's handler.
+func (s booterScope) isForeignNIC(text string) (bool, error) {
+	mac, invalid := api.ParseMAC(text)
+	if invalid != nil {
+		return false, nil
+	}
+	b, err := store.FindBootRecord(s.from, mac)
+	if err != nil {
+		return false, err
+	}
+	if b.Network != "" || b.ServerUUID == "" {
+		return s.isForeignRecord(b), nil
+	}
+	m, err := s.findMachine(b.ServerUUID)
+	return m.isForeign, err
+}
+
+// A scopedMachine is what a booterScope needs to know about a machine. It is zero if the machine is not
+// registered.
+type scopedMachine struct {
+	uuid            string
+	state           api.RegistrationState
+	booter, session string // of its last announcement
+	isForeign       bool
+}
+
+// findMachine looks up a machine by its UUID in either byte order. The machine counts as foreign if it is
+// known on other networks, and on none of the booter's.
+func (s booterScope) findMachine(text string) (m scopedMachine, err error) {
+	uuid, invalid := api.ParseUUID(text)
+	if invalid != nil {
+		return m, nil
+	}
+	var mac string
+	found, err := s.from.Get(machineSessionQuery, []any{uuid, api.SwapUUID(uuid)}, &m.uuid, &m.state, &mac, &m.booter, &m.session)
+	if err != nil {
+		return m, err
+	}
+	if !found {
+		return m, nil
+	}
+	records, err := store.FindBootRecords(s.from, store.RecordsOfMachineQuery, m.uuid)
+	if err != nil {
+		return m, err
+	}
+	if mac != "" {
+		announced, err := store.FindBootRecord(s.from, mac)
+		if err != nil {
+			return m, err
+		}
+		records = append(records, announced)
+	}
+	if slices.ContainsFunc(records, func(b *store.BootRecord) bool { return s.booter.Serves(b.Network) }) {
+		return m, nil
+	}
+	m.isForeign = s.foreignBooters[m.booter] || slices.ContainsFunc(records, s.isForeignRecord)
+	return m, nil
+}
+
+// hideForeign replaces each foreign boot record in feed with a stub that only says why the booter must
+// not serve the NIC. The records cannot simply be left out, because the booter may hold an earlier
+// version. stored has the same records as feed, in the same order.
+func (s booterScope) hideForeign(stored []*store.BootRecord, feed []api.BootRecord) {
+	for i, b := range stored {
+		if s.isForeignRecord(b) {
+			feed[i] = api.BootRecord{
+				MAC: b.MAC, State: api.Discovered, Mode: api.NormalMode, Provenance: b.Provenance, Seq: feed[i].Seq,
+				Note: "it belongs to network " + cmp.Or(b.Network, "of booter "+b.Origin) + ", which this booter was not given",
+			}
+		}
+	}
+}
