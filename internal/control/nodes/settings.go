@@ -174,7 +174,8 @@ func (s *settingsTarget) isNode() bool {
 	return s.node.ID != "" && s.node.State != api.NodeDecommissioned
 }
 
-// checkHas returns a conflict if the machine lacks the record that holds one of the settings in c.
+// checkHas returns a conflict if the machine lacks the record that holds one of the settings in c. For
+// example, only a node has labels, and only a registered machine has a root password.
 func (s *settingsTarget) checkHas(c api.MachineChange) error {
 	needsNode := c.Hostname != nil || !c.Labels.IsEmpty() || c.Reservoir != api.ReservoirChange{}
 	needsRegistration := c.Ownership != "" || c.RootPassword != nil || c.ClearRootPassword
@@ -194,7 +195,8 @@ func (s *settingsTarget) checkHas(c api.MachineChange) error {
 	return nil
 }
 
-// change makes all of c but the labels, whose impact is judged for all machines together.
+// change applies all of c to the machine except the labels. The caller applies those to all machines
+// together, so that it can check their combined impact.
 func (s *settingsTarget) change(t *store.Tx, c api.MachineChange, passwordHash string) error {
 	if c.Hostname != nil {
 		if err := rename(t, &s.node, *c.Hostname); err != nil {
@@ -243,7 +245,7 @@ func setReservoir(t *store.Tx, n *api.Node, c api.ReservoirChange) error {
 	return t.SetAuditedField(actionReservoir, store.NodeSubject(n.ID), d, setReservoirQuery, n.ID, r)
 }
 
-// settings returns what the machine has after the change.
+// settings returns the machine's current settings.
 func (s *settingsTarget) settings(t *store.Tx) (out api.MachineSettings, err error) {
 	out.ServerUUID = s.uuid
 	if s.identity != nil {

@@ -13,11 +13,11 @@ func FindAllExpected(from db.Querier) ([]api.ExpectedMachine, error) {
 	return store.FindExpected(from, listExpectedQuery)
 }
 
-// ApplyExpected imports rows within t, and with prune removes all other expected
-// machines. It adds the errors in the rows to invalid. The caller must review the
-// change; see planning.ReviewChange.
+// ApplyExpected imports rows as expected machines within t. With prune, it removes all other expected
+// machines. Mistakes in the rows are added to invalid instead of being returned. The caller must review
+// the change; see planning.ReviewChange.
 func ApplyExpected(t *store.Tx, rows []api.ExpectedRow, prune bool, invalid *store.FieldErrors) error {
-	if prune { // first, so that the rows can take over the freed hostnames
+	if prune { // pruning comes first, so that the rows can take over the hostnames that it frees
 		if err := pruneExpected(t, rows); err != nil {
 			return err
 		}

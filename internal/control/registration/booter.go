@@ -15,7 +15,7 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// The audit actions of a booter's joining, and of a change to its networks.
+// Audit actions for adding a booter and for changing its networks.
 const (
 	ActionAddBooter         = "add_booter"
 	ActionSetBooterNetworks = "set_booter_networks"
@@ -28,7 +28,8 @@ INSERT INTO booters (name, key_id, enroll_key_id, networks, networks_seq) VALUES
 	dropBooterQuery  = db.Define("booters/drop", `DELETE FROM booters WHERE name = $1`)
 )
 
-// AddBooter creates a booter and its two keys.
+// AddBooter creates a booter that serves the given networks. It returns the booter's two API keys: one
+// for its own requests, and one with which it enrolls machines.
 func AddBooter(t *store.Tx, name string, networks []string) (keys api.BooterKeys, err error) {
 	other, err := store.FindBooter(t, name)
 	if err != nil {
@@ -59,9 +60,10 @@ func encodeNetworks(names []string) string {
 	return string(encoded)
 }
 
-// chooseNetworks checks the names that an admin chose for a booter. The policy's only network is the default.
-// Those that the booter had may have left the policy.
-func chooseNetworks(t *store.Tx, chosen, had []string) ([]string, error) {
+// chooseNetworks validates the names of the networks that an admin chose for a booter, and returns them
+// sorted. If none was chosen and the boot policy has only one network, that network is used. A name in
+// current, the booter's present networks, is accepted even if the policy no longer has it.
+func chooseNetworks(t *store.Tx, chosen, current []string) ([]string, error) {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
 		return nil, err
@@ -71,13 +73,14 @@ func chooseNetworks(t *store.Tx, chosen, had []string) ([]string, error) {
 		known = append(known, n.Name)
 	}
 	if len(chosen) == 0 && len(known) > 1 {
-		return nil, api.Invalid("networks", "choose the networks that the booter serves, relayed ones included; the boot policy has %s", api.JoinList(known))
+		return nil, api.Invalid("networks", "choose the networks that the booter serves, relayed ones included; "+
+			"the boot policy has %s", api.JoinList(known))
 	}
 	if len(chosen) == 0 {
 		return known, nil
 	}
 	for _, name := range chosen {
-		if !slices.Contains(known, name) && !slices.Contains(had, name) {
+		if !slices.Contains(known, name) && !slices.Contains(current, name) {
 			return nil, api.Problemf(api.CodeNotFound, "the boot policy has no network %.64q; muster boot policy show lists them", name)
 		}
 	}
@@ -86,10 +89,13 @@ func chooseNetworks(t *store.Tx, chosen, had []string) ([]string, error) {
 
 func loadBooter(t *store.Tx, name string) (*store.Booter, error) {
 	b, err := store.FindBooter(t, name)
-	if err == nil && b == nil {
-		err = api.Problemf(api.CodeNotFound, "there is no booter %s; \"muster boot booter ls\" lists them", name)
+	if err != nil {
+		return nil, err
 	}
-	return b, err
+	if b == nil {
+		return nil, api.Problemf(api.CodeNotFound, "there is no booter %s; \"muster boot booter ls\" lists them", name)
+	}
+	return b, nil
 }
 
 func (op Operations) SetBooterNetworks(ctx context.Context, name string, n api.BooterNetworks) error {
@@ -109,7 +115,7 @@ func (op Operations) SetBooterNetworks(ctx context.Context, name string, n api.B
 	})
 }
 
-// PutBooterNetworks replaces a booter's networks, unless they are the same.
+// PutBooterNetworks replaces a booter's networks and audits that. It does nothing if they are unchanged.
 func PutBooterNetworks(t *store.Tx, b *store.Booter, networks []string) error {
 	if slices.Equal(b.Networks, networks) {
 		return nil
@@ -121,11 +127,11 @@ func PutBooterNetworks(t *store.Tx, b *store.Booter, networks []string) error {
 	return t.SaveBooterNetworks(b.Name, networks, seq)
 }
 
-// A booterState is what the control plane last heard from a booter.
+// A booterState is what a booter last reported.
 type booterState struct {
-	mayRun   bool // it has reported, and not its shutdown
-	followed int64
-	seen     time.Time
+	mayRun   bool      // it has reported, and its last report did not announce a shutdown
+	followed int64     // the change feed position that it has reached
+	seen     time.Time // its last report or poll; zero if it has never reported
 }
 
 func findBooterState(t *store.Tx, name string) (s booterState, err error) {
@@ -148,13 +154,14 @@ func findBooterState(t *store.Tx, name string) (s booterState, err error) {
 	return s, nil
 }
 
-// RemoveBooter removes a booter that no longer runs. One that still does would serve its last boot
-// records from memory, although nothing waits for it any more.
+// RemoveBooter removes a booter that no longer runs. It refuses to remove a running booter, which would
+// go on serving outdated boot records from memory while the control plane no longer waits for it.
 func (op Operations) RemoveBooter(ctx context.Context, name string) error {
 	return op.DeleteBooter(ctx, op.Now(), op.by, name, op.History.ServingSince())
 }
 
-// DeleteBooter is RemoveBooter for a control plane that has served since the given time.
+// DeleteBooter is RemoveBooter with explicit times. servingSince is when this replica began to accept
+// requests; a booter's silence before that says nothing about whether it runs.
 func (s *Service) DeleteBooter(ctx context.Context, now time.Time, by api.Caller, name string, servingSince time.Time) error {
 	return s.Write(ctx, "removing a booter", now, by, func(t *store.Tx) error {
 		b, err := loadBooter(t, name)
@@ -165,15 +172,15 @@ func (s *Service) DeleteBooter(ctx context.Context, now time.Time, by api.Caller
 		if err != nil {
 			return err
 		}
-		up, ago := now.Sub(servingSince), now.Sub(state.seen)
-		if !state.seen.IsZero() && up < netboot.BooterSilence {
+		uptime, silence := now.Sub(servingSince), now.Sub(state.seen)
+		if !state.seen.IsZero() && uptime < netboot.BooterSilence {
 			return api.Problemf(api.CodeConflict, "cannot remove a booter yet: the control plane has been up for only %s and needs %s "+
-				"to learn which booters are still running; retry then", up.Round(time.Second), netboot.BooterSilence)
+				"to learn which booters are still running; retry then", uptime.Round(time.Second), netboot.BooterSilence)
 		}
-		if state.mayRun && ago < netboot.BooterSilence {
+		if state.mayRun && silence < netboot.BooterSilence {
 			p := api.Problemf(api.CodeConflict, "cannot remove booter %s: it last reported %s ago. Stop it and make sure nothing restarts it; "+
 				"it can be removed once it has reported its shutdown or been silent for %s. If you cannot trust it, run muster auth key revoke %s",
-				name, ago.Round(time.Second), netboot.BooterSilence, b.KeyID)
+				name, silence.Round(time.Second), netboot.BooterSilence, b.KeyID)
 			p.State = "reporting"
 			return p
 		}
@@ -181,8 +188,8 @@ func (s *Service) DeleteBooter(ctx context.Context, now time.Time, by api.Caller
 	})
 }
 
-// EndBooter is the only way in which a booter ends. It revokes both keys, and withdraws whatever the
-// booter reported and no operator has accepted.
+// EndBooter deletes a booter; every way of removing a booter goes through it. It revokes both of the
+// booter's keys, and deletes the machines and NICs that the booter reported and no operator has accepted.
 func EndBooter(t *store.Tx, b *store.Booter) error {
 	state, err := findBooterState(t, b.Name)
 	if err != nil {
@@ -194,7 +201,8 @@ func EndBooter(t *store.Tx, b *store.Booter) error {
 	if err := auth.DropKey(t, b.EnrollKeyID, api.ScopeURenroll); err != nil {
 		return err
 	}
-	// The machines come first, because a NIC's record stays while a machine has that NIC.
+	// The machines are deleted first, because WithdrawReports keeps the boot record of a NIC that a
+	// known machine has.
 	reported, err := t.ChargedToKey(b.EnrollKeyID)
 	if err != nil {
 		return err
@@ -216,26 +224,28 @@ func EndBooter(t *store.Tx, b *store.Booter) error {
 	return t.UpdateOne(dropBooterQuery, b.Name)
 }
 
-// withdrawMachine deletes a conflicting or waiting machine, as if it had expired. It leaves one that has been in the fleet.
+// withdrawMachine deletes a machine that a removed booter reported, as if it had expired. id is the
+// machine ID of a conflicting machine, or the UUID of one that waits for approval. A machine that the
+// lifecycle rules do not let expire, such as a former node, stays.
 func withdrawMachine(t *store.Tx, id, booter string) error {
 	reason := "booter " + booter + ", which reported it, was removed"
-	n, err := store.FindHardware(t, store.HardwareByIDQuery, id)
+	hw, err := store.FindHardware(t, store.HardwareByIDQuery, id)
 	if err != nil {
 		return err
 	}
-	if n != nil && n.State == api.MachineConflict {
-		detail := db.Detail{"uuid": n.UUID, "mac": n.BootMAC, "reason": reason}
+	if hw != nil && hw.State == api.MachineConflict {
+		detail := db.Detail{"uuid": hw.UUID, "mac": hw.BootMAC, "reason": reason}
 		if _, err := t.Audit(string(lifecycle.ExpireConflict), store.MachineSubject(id), detail); err != nil {
 			return err
 		}
-		return deleteConflict(t, n)
+		return deleteConflict(t, hw)
 	}
 	r, err := store.FindRegistration(t, id)
 	if err != nil {
 		return err
 	}
 	if r == nil {
-		return nil // it was a conflict with a machine that has just been withdrawn
+		return nil // id was a conflicting machine, which was deleted together with the machine it conflicted with
 	}
 	m, err := t.LoadMachine(id)
 	if err != nil {

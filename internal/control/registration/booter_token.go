@@ -18,8 +18,8 @@ var (
 	tokenNetworksQuery    = db.Define("keys/networks", `SELECT networks FROM api_keys WHERE id = $1`)
 )
 
-// IssueBooterToken creates a key of scope join, and encodes it as a token. It is listed, revoked and
-// pruned like any other key.
+// IssueBooterToken returns a token with which a new booter can join and serve the given networks. The
+// token encodes an API key of scope join, so it is listed, revoked and pruned like any other key.
 func (op Operations) IssueBooterToken(ctx context.Context, n api.BooterNetworks) (api.BooterToken, error) {
 	token, err := op.blankToken(ctx)
 	if err != nil {
@@ -43,15 +43,16 @@ func (op Operations) IssueBooterToken(ctx context.Context, n api.BooterNetworks)
 		return api.BooterToken{}, err
 	}
 	token.ID = k.ID
-	if token.Secret, err = base64.RawURLEncoding.DecodeString(strings.TrimPrefix(k.Secret, api.KeyPrefix+k.ID+"_")); err != nil {
+	randomPart := strings.TrimPrefix(k.Secret, api.KeyPrefix+k.ID+"_")
+	if token.Secret, err = base64.RawURLEncoding.DecodeString(randomPart); err != nil {
 		return api.BooterToken{}, err
 	}
 	encoded, err := token.Encode()
 	return api.BooterToken{KeyID: k.ID, Token: encoded, ExpiresAt: *k.ExpiresAt, Networks: networks}, err
 }
 
-// JoinBooter exchanges the caller's key for a booter's keys. One transaction does both, so only one of
-// several concurrent calls succeeds.
+// JoinBooter creates a booter, and returns its keys in exchange for the caller's single-use join key. The
+// join key is spent in the same transaction, so only one of several concurrent calls succeeds.
 func (op Operations) JoinBooter(ctx context.Context, r api.JoinRequest) (keys api.BooterKeys, err error) {
 	if !api.ValidStamp(r.Booter) {
 		return keys, api.Invalid("booter", "a booter's name must be 1 to 64 letters, digits, dots, hyphens or underscores")

@@ -18,15 +18,20 @@ import (
 	"muster.internal/internal/proto/enrolltoken"
 )
 
-const tokenColumns = `id, secret_hash, comment, as_node, created_at, created_by, expires_at, used_at, used_by, nonce_hash, key_id, revoked_at, revoked_by`
+const tokenColumns = `id, secret_hash, comment, as_node, created_at, created_by, expires_at,
+ used_at, used_by, nonce_hash, key_id, revoked_at, revoked_by`
 
 var (
 	addTokenQuery = db.Define("enrollment-tokens/add", `
 INSERT INTO enrollment_tokens (`+tokenColumns+`) VALUES ($1, $2, $3, $4, $5, $6, $7, NULL, '', NULL, '', NULL, '')`)
 	getTokenQuery = db.Define("enrollment-tokens/get", `SELECT `+tokenColumns+` FROM enrollment_tokens WHERE id = $1`)
-	tokenList     = db.DefineList(&db.List{Name: "enrollment-tokens/list", Key: []db.Key{db.IntKey("created_at"), db.TextKey("id")}, Descending: true,
-		Select: `SELECT ` + tokenColumns + ` FROM enrollment_tokens`})
-	// The condition makes a token single-use, even with concurrent redemptions.
+	tokenList     = db.DefineList(&db.List{
+		Name:       "enrollment-tokens/list",
+		Key:        []db.Key{db.IntKey("created_at"), db.TextKey("id")},
+		Descending: true,
+		Select:     `SELECT ` + tokenColumns + ` FROM enrollment_tokens`,
+	})
+	// The WHERE clause of useTokenQuery makes a token single-use, even with concurrent redemptions.
 	useTokenQuery = db.Define("enrollment-tokens/use", `
 UPDATE enrollment_tokens SET used_at = $2, used_by = $3, nonce_hash = $4, key_id = $5
 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2`)
@@ -35,6 +40,7 @@ WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL AND expires_at > $2`)
 UPDATE enrollment_tokens SET revoked_at = $2, revoked_by = $3 WHERE id = $1 AND used_at IS NULL AND revoked_at IS NULL`)
 )
 
+// scanToken reads a row of tokenColumns, and derives the token's state at now.
 func scanToken(scan db.Scan, now time.Time) (e enrollmentToken, err error) {
 	err = scan(&e.ID, &e.SecretHash, &e.Comment, &e.AsNode, &e.CreatedAt, &e.CreatedBy, &e.ExpiresAt,
 		&e.UsedAt, &e.UsedBy, &e.NonceHash, &e.AgentKeyID, &e.RevokedAt, &e.RevokedBy)
@@ -66,8 +72,11 @@ func (s *Service) EnrollmentTokens(ctx context.Context, f api.EnrollmentTokenFil
 		if err := api.OneOf("state", f.State, []api.TokenState{api.TokenUnused, api.TokenUsed, api.TokenExpired, api.TokenRevoked}); err != nil {
 			return page, err
 		}
-		q.Where(`$1 = CASE WHEN used_at IS NOT NULL THEN 'used' WHEN revoked_at IS NOT NULL THEN 'revoked' WHEN expires_at <= $2 THEN 'expired' ELSE 'unused' END`,
-			string(f.State), now)
+		q.Where(`$1 = CASE
+ WHEN used_at IS NOT NULL THEN 'used'
+ WHEN revoked_at IS NOT NULL THEN 'revoked'
+ WHEN expires_at <= $2 THEN 'expired'
+ ELSE 'unused' END`, string(f.State), now)
 	}
 	q.Search(f.Search, "id", "comment")
 	return db.QueryPage(ctx, s.DB, "listing enrollment tokens", q, func(scan db.Scan) (api.EnrollmentToken, error) {
@@ -92,7 +101,8 @@ func (op Operations) IssueEnrollmentToken(ctx context.Context, n api.IssueEnroll
 	return issued, err
 }
 
-// blankToken returns a token that has only the control plane's addresses and fingerprint.
+// blankToken returns a token without an ID or secret. It has only what a machine needs to find and trust
+// the control plane: its addresses and the fingerprint of its CA.
 func (s *Service) blankToken(ctx context.Context) (t enrolltoken.Token, err error) {
 	t.URL = s.URL
 	if t.OtherURLs, err = s.replicas.OtherAddresses(ctx); err != nil {
@@ -101,13 +111,16 @@ func (s *Service) blankToken(ctx context.Context) (t enrolltoken.Token, err erro
 	if err := s.keys.RefreshAuthority(ctx); err != nil {
 		return t, err
 	}
-	t.Fingerprint, err = hex.DecodeString(s.Authority.Newest().Fingerprint()) // a token may outlast a rotation
+	// The token names the newest CA, because it may be redeemed after a rotation has retired the older one.
+	t.Fingerprint, err = hex.DecodeString(s.Authority.Newest().Fingerprint())
 	return t, err
 }
 
 // CreateEnrollmentToken creates an enrollment token and returns its secret, which is not
 // stored. If the token names a node, that node must be live.
-func (s *Service) CreateEnrollmentToken(ctx context.Context, now time.Time, by api.Caller, n api.IssueEnrollmentTokenRequest) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
+func (s *Service) CreateEnrollmentToken(
+	ctx context.Context, now time.Time, by api.Caller, n api.IssueEnrollmentTokenRequest,
+) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
 	ttl := time.Duration(n.ExpiresIn) * time.Second
 	switch {
 	case n.ExpiresIn == 0:
@@ -125,7 +138,11 @@ func (s *Service) CreateEnrollmentToken(ctx context.Context, now time.Time, by a
 	return issued, secret, err
 }
 
-func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duration) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
+// issueToken stores and audits an enrollment token that lasts for ttl, and returns its secret. For a token
+// that names a node, it also describes what redeeming the token would do.
+func issueToken(
+	t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duration,
+) (issued api.IssuedEnrollmentToken, secret []byte, err error) {
 	if n.ConfirmOff && n.AsNode == "" {
 		return issued, nil, api.Invalid("confirm_off", "applies only to a token for an existing node")
 	}
@@ -134,9 +151,11 @@ func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duratio
 		if err != nil {
 			return issued, nil, err
 		}
-		c := m.EnrollmentOutcome(true)
-		c.Reason = fmt.Sprintf("machine %s would be node %s again; any other hardware takes over the node, with its placements, disks and labels, and machine %s leaves the fleet with its key revoked", m.UUID, n.AsNode, m.UUID)
-		issued.EnrollmentOutcome = &c
+		outcome := m.EnrollmentOutcome(true)
+		outcome.Reason = fmt.Sprintf("machine %s would be node %s again; "+
+			"any other hardware takes over the node, with its placements, disks and labels, "+
+			"and machine %s leaves the fleet with its key revoked", m.UUID, n.AsNode, m.UUID)
+		issued.EnrollmentOutcome = &outcome
 	}
 	id, err := t.Store.NewID()
 	if err != nil {
@@ -146,14 +165,17 @@ func issueToken(t *store.Tx, n api.IssueEnrollmentTokenRequest, ttl time.Duratio
 		return issued, nil, err
 	}
 	now := t.Store.CredentialTime(t.Now)
-	issued.EnrollmentToken = api.EnrollmentToken{ID: id, State: api.TokenUnused, Comment: n.Comment, AsNode: n.AsNode,
-		CreatedAt: now, CreatedBy: t.Caller.String(), ExpiresAt: now.Add(ttl)}
-	if _, err := t.Exec(addTokenQuery, id, store.HashSecret(string(secret)), n.Comment, n.AsNode, now, issued.CreatedBy, issued.ExpiresAt); err != nil {
+	issued.EnrollmentToken = api.EnrollmentToken{
+		ID: id, State: api.TokenUnused, Comment: n.Comment, AsNode: n.AsNode,
+		CreatedAt: now, CreatedBy: t.Caller.String(), ExpiresAt: now.Add(ttl),
+	}
+	secretHash := store.HashSecret(string(secret))
+	if _, err := t.Exec(addTokenQuery, id, secretHash, n.Comment, n.AsNode, now, issued.CreatedBy, issued.ExpiresAt); err != nil {
 		return issued, nil, err
 	}
 	d := db.Detail{"expires_at": issued.ExpiresAt, "comment": n.Comment, "as_node": n.AsNode}
 	if n.ConfirmOff {
-		d["confirm_off"] = true // read by confirmsOff
+		d["confirm_off"] = true // this is stored only in the audit entry, where confirmsOff reads it
 	}
 	_, err = t.Audit(actionIssueToken, TokenSubject(id), d)
 	return issued, secret, err
@@ -170,10 +192,12 @@ func loadTokenNode(t *store.Tx, node string) (*store.Machine, error) {
 		return nil, api.Invalid("as_node", "there is no node %.64q; list nodes with muster machine ls", node)
 	}
 	if n.State == api.NodeDecommissioned {
-		return nil, api.Problemf(api.CodeConflict, "node %s is decommissioned; its machine can only enroll as a new node, with a token that names no node", n.Title())
+		return nil, api.Problemf(api.CodeConflict, "node %s is decommissioned; "+
+			"its machine can only enroll as a new node, with a token that names no node", n.Title())
 	}
 	if n.Policy == api.PolicyExpunged {
-		return nil, api.Problemf(api.CodeConflict, "node %s is expunged and cannot be enrolled again; readmit its machine (muster machine readmit %s), and enroll it as a new node", n.Title(), n.ServerUUID)
+		return nil, api.Problemf(api.CodeConflict, "node %s is expunged and cannot be enrolled again; "+
+			"readmit its machine (muster machine readmit %s), and enroll it as a new node", n.Title(), n.ServerUUID)
 	}
 	return t.LoadMachine(n.ServerUUID)
 }
@@ -192,7 +216,8 @@ func (op Operations) RevokeEnrollmentToken(ctx context.Context, id string) error
 		case !found:
 			return api.Problemf(api.CodeNotFound, "there is no enrollment token %s; list tokens with muster auth token ls", id)
 		case e.State == api.TokenUsed:
-			return api.Problemf(api.CodeConflict, "enrollment token %s was already used by machine %s; to undo that, disable the machine's registration", id, e.UsedBy)
+			return api.Problemf(api.CodeConflict, "enrollment token %s was already used by machine %s; "+
+				"to undo that, disable the machine's registration", id, e.UsedBy)
 		case e.RevokedAt != nil:
 			return nil
 		}
@@ -237,25 +262,32 @@ func (s *Service) RedeemToken(ctx context.Context, now time.Time, by api.Caller,
 	}
 	var rejection error
 	err = s.Write(ctx, "redeeming an enrollment token", now, by, func(t *store.Tx) error {
-		if reply, rejection, err = enrollWithToken(t, uuid, q, secret, info); rejection != nil { // the token is not used up
+		reply, rejection, err = enrollWithToken(t, uuid, q, secret, info)
+		if rejection != nil {
+			// A rejection leaves the token valid, so its holder could repeat this to flood the audit log.
 			t.LimitAudit()
 		}
 		return err
 	})
-	if err == nil {
-		err = rejection
+	if err != nil {
+		return reply, err
 	}
-	return reply, err
+	return reply, rejection
 }
 
+// checkEnrollRequest validates the form of a request's token and nonce, and returns the decoded secret.
 func checkEnrollRequest(q api.EnrollRequest) (secret []byte, err error) {
 	if !auth.KeyIDPattern.MatchString(q.TokenID) {
 		return nil, api.Invalid("token_id", "a token ID is 12 letters and digits")
 	}
-	if secret, err = base64.RawURLEncoding.DecodeString(q.Secret); err != nil || len(secret) != 32 {
-		return nil, api.Invalid("secret", "a token secret must be 32 bytes in base64url without padding")
+	badSecret := api.Invalid("secret", "a token secret must be 32 bytes in base64url without padding")
+	if secret, err = base64.RawURLEncoding.DecodeString(q.Secret); err != nil {
+		return nil, badSecret
 	}
-	if b, err := hex.DecodeString(q.Nonce); err != nil || len(b) != 16 {
+	if len(secret) != 32 {
+		return nil, badSecret
+	}
+	if !isHex(q.Nonce, 32) {
 		return nil, api.Invalid("nonce", "must be 32 hex digits, generated anew for each enrollment")
 	}
 	return secret, nil
@@ -264,18 +296,24 @@ func checkEnrollRequest(q api.EnrollRequest) (secret []byte, err error) {
 // authenticateToken returns the token that matches id and secret, whatever its state.
 func authenticateToken(from db.Querier, id string, secret []byte, now time.Time) (enrollmentToken, error) {
 	e, found, err := findToken(from, id, now)
-	if err == nil && (!store.ConstantTimeEqual(e.SecretHash, store.HashSecret(string(secret))) || !found) {
-		err = api.Problemf(api.CodeUnauthenticated, "this enrollment token is unknown; ask an operator to issue one (muster auth token issue)")
+	if err != nil {
+		return e, err
 	}
-	return e, err
+	// The secret is hashed even for an unknown ID, so that both mistakes take the same time.
+	if !store.ConstantTimeEqual(e.SecretHash, store.HashSecret(string(secret))) || !found {
+		return e, api.Problemf(api.CodeUnauthenticated,
+			"this enrollment token is unknown; ask an operator to issue one (muster auth token issue)")
+	}
+	return e, nil
 }
 
-// enrollWithToken redeems a token. A caller without the secret learns nothing; a caller with it
-// gets the exact reason for a rejection. A rejected attempt does not use up the token.
-// A conflict is returned separately from err because the conflicting machine must be
-// committed.
-func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byte, info store.Sysinfo) (reply api.EnrollReply, rejection, err error) {
-	e, err := authenticateToken(t, q.TokenID, secret, t.Store.CredentialTime(t.Now))
+// enrollWithToken redeems a token for the machine uuid. A caller without the secret learns nothing; a
+// caller with it gets the exact reason for a failure, which does not use up the token. An identity conflict
+// is returned as rejection instead of err, so that the transaction commits the conflict's record.
+func enrollWithToken(
+	t *store.Tx, uuid string, q api.EnrollRequest, secret []byte, info store.Sysinfo,
+) (reply api.EnrollReply, rejection, err error) {
+	token, err := authenticateToken(t, q.TokenID, secret, t.Store.CredentialTime(t.Now))
 	if err != nil {
 		return reply, nil, err
 	}
@@ -283,40 +321,44 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 	if err != nil {
 		return reply, nil, err
 	}
-	retry := e.isRetry(m, q.Nonce, t.Now)
-	if e.State != api.TokenUnused && !retry {
-		return reply, nil, e.spentError(m)
+	retry := token.isRetry(m, q.Nonce, t.Now)
+	if token.State != api.TokenUnused && !retry {
+		return reply, nil, token.spentError(m)
 	}
-	sh, err := t.SharedEvidence()
+	shared, err := t.SharedEvidence()
 	if err != nil {
 		return reply, nil, err
 	}
-	if row, ok := sh.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
+	if row, ok := shared.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
 		return reply, nil, sharedUUIDError(uuid, row)
 	}
-	if e.AsNode != "" {
-		old, err := loadTokenNode(t, e.AsNode)
+	if token.AsNode != "" {
+		old, err := loadTokenNode(t, token.AsNode)
 		if err != nil {
 			return reply, nil, err
 		}
 		if old.UUID != m.UUID {
-			return takeOver(t, old, m, sh, e, q, info)
+			return takeOver(t, old, m, shared, token, q, info)
 		}
 	}
-	f := lifecycle.Facts{TokenValid: true, SameMachine: true, MayReplace: e.AsNode != "" || retry}
+
+	// The machine either enrolls without naming a node, or enrolls again as its own node.
+	f := lifecycle.Facts{TokenValid: true, SameMachine: true, MayReplace: token.AsNode != "" || retry}
 	var existing *store.Machine
 	var verdict inventory.Verdict
-	if e.AsNode == "" {
-		if existing, verdict, err = checkIdentity(t, m, sh, info); err != nil {
+	if token.AsNode == "" {
+		if existing, verdict, err = checkIdentity(t, m, shared, info); err != nil {
 			return reply, nil, err
 		}
 		f.SameMachine = existing == nil
-	} else { // the token vouches for the node's hardware, but not for other machines' NICs
-		anomaly, err := withholdForeignNICs(t, m, sh, &info)
-		if err == nil {
-			err = t.RecordIdentityAnomaly(m.UUID, anomaly, info.Facts)
-		}
+	} else {
+		// A token for a node accepts whatever hardware the machine has now, except for the NICs of other
+		// machines.
+		anomaly, err := withholdForeignNICs(t, m, shared, &info)
 		if err != nil {
+			return reply, nil, err
+		}
+		if err := t.RecordIdentityAnomaly(m.UUID, anomaly, info.Facts); err != nil {
 			return reply, nil, err
 		}
 	}
@@ -324,19 +366,23 @@ func enrollWithToken(t *store.Tx, uuid string, q api.EnrollRequest, secret []byt
 	next, _, err := m.Transition(lifecycle.Redeem, f)
 	if err != nil {
 		if existing != nil && m.InConflict(lifecycle.Redeem, f) {
-			return reply, explainConflict(err, verdict), recordConflict(t, existing, uuid, info, verdict, bootMACOf(info), t.Caller.Source)
+			rejection = explainConflict(err, verdict)
+			return reply, rejection, recordConflict(t, existing, uuid, info, verdict, bootMACOf(info), t.Caller.Source)
 		}
 		return reply, nil, suggestReenrollment(m, err)
 	}
+
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, nil, err
 	}
-	if e.AsNode != "" {
-		if err := suspendKeyHolder(t, e.AsNode); err != nil {
+	if token.AsNode != "" {
+		if err := suspendKeyHolder(t, token.AsNode); err != nil {
 			return reply, nil, err
 		}
 	}
-	reply, err = completeRedemption(t, m, next, redemption{event: lifecycle.Redeem, token: e, request: q, info: info, outcome: outcome, retry: retry})
+	reply, err = completeRedemption(t, m, next, redemption{
+		event: lifecycle.Redeem, token: token, request: q, info: info, outcome: outcome, retry: retry,
+	})
 	return reply, nil, err
 }
 
@@ -347,21 +393,25 @@ type redemption struct {
 	request  api.EnrollRequest
 	info     store.Sysinfo
 	outcome  api.EnrollmentOutcome
-	retry    bool
+	retry    bool   // the machine repeats a request whose response was lost
 	replaces string // UUID of the node's previous machine, for a takeover
 }
 
-// completeRedemption completes an enrollment by token. If new hardware takes over an
-// existing node, the node must already be attached to m.
+// completeRedemption saves an enrollment by token: it updates the registration, replaces the machine's
+// agent key, and uses up the token. If new hardware takes over an existing node, the node must already be
+// attached to m.
 func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x redemption) (reply api.EnrollReply, err error) {
-	e, q, info, outcome := x.token, x.request, x.info, x.outcome
+	token, q := x.token, x.request
 	r := m.Registration
-	if m.HasLiveNode() { // a node keeps its name, also on a new system or new hardware
+
+	// Take over what the machine reports. A node keeps its name, even on a new system or new hardware.
+	// A retry cannot change the name or serial number with which the first attempt admitted the machine.
+	if m.HasLiveNode() {
 		r.Hostname = m.Node.Hostname
 	}
 	hostname, serial := r.Hostname, r.Serial
-	r.ApplySysinfo(info)
-	if !x.retry { // otherwise, the first attempt has admitted the machine with its serial number
+	r.ApplySysinfo(x.info)
+	if !x.retry {
 		serial = r.Serial
 	}
 	if m.HasLiveNode() || x.retry {
@@ -369,10 +419,15 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 			return reply, err
 		}
 	}
-	d := db.Detail{"from": m.StoredState, "token": e.ID, "issued_by": e.CreatedBy, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs, "comes_as": outcome.Outcome}
+	d := db.Detail{
+		"from": m.StoredState, "token": token.ID, "issued_by": token.CreatedBy,
+		"hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs, "comes_as": x.outcome.Outcome,
+	}
 	if x.replaces != "" {
 		d["replaces"], d["node_id"] = x.replaces, m.Node.ID
 	}
+
+	// Replace the agent key.
 	if r.BoundKeyID != "" {
 		d["revoked_key"] = r.BoundKeyID
 		if err := t.DeleteCredentials(m.UUID); err != nil {
@@ -383,16 +438,20 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 		return reply, err
 	}
 	d["api_key"] = r.BoundKeyID
-	r.EnrollmentMethod, r.LastSeen, r.SourceAddress = api.EnrollByToken, t.Now, t.Caller.Source
-	r.ConsolePort, r.ConsolePin, r.UsedCodeHash, r.PollHash = q.ConsolePort, q.ConsolePin, nil, nil
+	r.EnrollmentMethod = api.EnrollByToken
+	r.LastSeen, r.SourceAddress = t.Now, t.Caller.Source
+	r.ConsolePort, r.ConsolePin = q.ConsolePort, q.ConsolePin
+	r.UsedCodeHash, r.PollHash = nil, nil
 	if reply.APIKey, err = mintAgentKey(t, m); err != nil {
 		return reply, err
 	}
+
+	// The token records the key that it was exchanged for, by which isRetry recognizes a retry.
 	if x.retry {
 		d["again"] = true
-		err = t.UpdateOne(replaceTokenKeyQuery, e.ID, e.AgentKeyID, r.BoundKeyID)
+		err = t.UpdateOne(replaceTokenKeyQuery, token.ID, token.AgentKeyID, r.BoundKeyID)
 	} else {
-		err = t.UpdateOne(useTokenQuery, e.ID, t.Now, m.UUID, store.HashSecret(q.Nonce), r.BoundKeyID)
+		err = t.UpdateOne(useTokenQuery, token.ID, t.Now, m.UUID, store.HashSecret(q.Nonce), r.BoundKeyID)
 	}
 	if err != nil {
 		return reply, err
@@ -404,9 +463,11 @@ func completeRedemption(t *store.Tx, m *store.Machine, next lifecycle.State, x r
 	if err := t.SaveMachine(m, next, seq); err != nil {
 		return reply, err
 	}
-	reply.ServerUUID, reply.State, reply.NodeID, reply.EnrollmentOutcome = m.UUID, r.State, r.NodeID, outcome
-	reply.EnrollmentOutcome.NodeID, reply.Warnings = m.Node.ID, r.Warnings
-	return reply, saveSysinfo(t, m, info)
+	reply.ServerUUID, reply.NodeID = m.UUID, r.NodeID
+	reply.State, reply.Warnings = r.State, r.Warnings
+	reply.EnrollmentOutcome = x.outcome
+	reply.EnrollmentOutcome.NodeID = m.Node.ID
+	return reply, saveSysinfo(t, m, x.info)
 }
 
 // suggestReenrollment adds the next steps to the rejection of a machine that tries to enroll
@@ -431,15 +492,22 @@ func suggestReenrollment(m *store.Machine, err error) error {
 // enrollmentToken is the row of an enrollment token.
 type enrollmentToken struct {
 	api.EnrollmentToken
-	SecretHash, NonceHash []byte
-	AgentKeyID            string
+	SecretHash []byte
+	NonceHash  []byte // of the request that redeemed the token
+	AgentKeyID string // the key that the token was exchanged for
 }
 
-// isRetry reports whether this is a timely retry by the machine that redeemed the
-// token. The key in the lost response is then replaced.
+// isRetry reports whether the machine that redeemed the token is repeating its request, because the
+// response with its key was lost. That is allowed for api.EnrollmentRetryWindow, and only while the lost
+// key is still the machine's.
 func (e *enrollmentToken) isRetry(m *store.Machine, nonce string, now time.Time) bool {
-	return e.State == api.TokenUsed && e.UsedBy == m.UUID && store.ConstantTimeEqual(e.NonceHash, store.HashSecret(nonce)) &&
-		now.Before(e.UsedAt.Add(api.EnrollmentRetryWindow)) && m.StoredState == api.Approved && m.Registration.BoundKeyID == e.AgentKeyID
+	if e.State != api.TokenUsed || e.UsedBy != m.UUID {
+		return false
+	}
+	hasSameNonce := store.ConstantTimeEqual(e.NonceHash, store.HashSecret(nonce))
+	isInTime := now.Before(e.UsedAt.Add(api.EnrollmentRetryWindow))
+	keyIsCurrent := m.StoredState == api.Approved && m.Registration.BoundKeyID == e.AgentKeyID
+	return hasSameNonce && isInTime && keyIsCurrent
 }
 
 // spentError returns the error for a revoked, expired or used token, with the next step.
@@ -449,21 +517,28 @@ func (e *enrollmentToken) spentError(m *store.Machine) error {
 	case api.TokenExpired:
 		p.Detail = fmt.Sprintf("enrollment token %s expired at %s; ask an operator to issue another", e.ID, e.ExpiresAt.Format(time.RFC3339))
 	case api.TokenUsed:
-		p.Detail = fmt.Sprintf("enrollment token %s was already used by machine %s; tokens are single-use, so ask an operator to issue another", e.ID, e.UsedBy)
+		p.Detail = fmt.Sprintf("enrollment token %s was already used by machine %s; "+
+			"tokens are single-use, so ask an operator to issue another", e.ID, e.UsedBy)
 		if e.UsedBy == m.UUID && m.Node.ID != "" {
-			p.Detail = fmt.Sprintf("enrollment token %s was already used by this machine; if the response was lost, ask an operator to issue another for its node (muster auth token issue --as %s)", e.ID, m.Node.ID)
+			p.Detail = fmt.Sprintf("enrollment token %s was already used by this machine; "+
+				"if the response was lost, ask an operator to issue another for its node (muster auth token issue --as %s)", e.ID, m.Node.ID)
 		}
 	}
 	p.State = string(e.State)
 	return p
 }
 
-// suspendKeyHolder denies an allowed node whose credential goes to whoever holds an enrollment
-// token. Its replica keeps running until it is replaced, or an admin allows the node again.
+// suspendKeyHolder withdraws a node's permission to hold the master key when the node is enrolled again,
+// because its new credential goes to whoever has the enrollment token. The node's musterd replica keeps
+// running until it is replaced, or until an admin allows the node again.
 func suspendKeyHolder(t *store.Tx, nodeID string) error {
 	h, err := selfhost.FindKeyHolder(t, nodeID)
-	if err != nil || h.State != api.HolderAllowed {
+	if err != nil {
 		return err
 	}
-	return selfhost.SetKeyHolderState(t, h, api.HolderLeaving, selfhost.ActionDenyReplica, db.Detail{"reason": "the node was enrolled again"})
+	if h.State != api.HolderAllowed {
+		return nil
+	}
+	return selfhost.SetKeyHolderState(t, h, api.HolderLeaving, selfhost.ActionDenyReplica,
+		db.Detail{"reason": "the node was enrolled again"})
 }

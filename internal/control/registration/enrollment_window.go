@@ -65,7 +65,7 @@ func checkWindowKind(k api.WindowKind) error {
 	return nil
 }
 
-// Window returns an enrollment window's state at now.
+// Window returns the current state of an enrollment window.
 func (s *Service) Window(ctx context.Context, k api.WindowKind) (w api.Window, err error) {
 	now := s.Now()
 	if err := checkWindowKind(k); err != nil {
@@ -110,7 +110,7 @@ func (op Operations) OpenWindow(ctx context.Context, k api.WindowKind, n api.Ope
 		if err != nil {
 			return err
 		}
-		var slots any
+		var slots any // NULL if only time limits the window
 		if n.Count != nil {
 			slots = int64(*n.Count)
 		}
@@ -124,16 +124,20 @@ func (op Operations) OpenWindow(ctx context.Context, k api.WindowKind, n api.Ope
 	return w, err
 }
 
-// checkWindowUsable refuses automatic approval while the boot policy asks for a burn-in. The machines that it
-// would approve run their own system, and take no orders before they are approved.
+// checkWindowUsable refuses to open the auto-approve window while the boot policy asks for a burn-in. That
+// window approves machines that run their own operating system, and such a machine cannot be told to run
+// a burn-in before it is approved.
 func checkWindowUsable(from db.Querier, k api.WindowKind) error {
 	p, err := store.FindBootPolicy(from)
-	if err == nil && k == api.AutoApproveWindow && p.BurnInSeconds > 0 {
+	if err != nil {
+		return err
+	}
+	if k == api.AutoApproveWindow && p.BurnInSeconds > 0 {
 		return api.Problemf(api.CodeConflict, "cannot open the auto-approve window: the boot policy asks for a burn-in, "+
 			"which a machine that registers itself cannot have before its approval; "+
 			"approve its code, give it a token, or run muster boot policy set --burn-in 0")
 	}
-	return err
+	return nil
 }
 
 // CloseWindow closes an enrollment window. It does nothing if the window is not open.
@@ -143,15 +147,21 @@ func (op Operations) CloseWindow(ctx context.Context, k api.WindowKind) error {
 	}
 	return op.Write(ctx, "closing a window", op.Now(), op.by, func(t *store.Tx) error {
 		w, err := findWindow(t, k, t.Now)
-		if err != nil || !w.Open {
+		if err != nil {
 			return err
+		}
+		if !w.Open {
+			return nil
 		}
 		return endWindow(t, w, api.WindowClosed, "close_window")
 	})
 }
 
+// endWindow records how an enrollment window ended, and audits that as action.
 func endWindow(t *store.Tx, w api.Window, how api.WindowEnded, action string) error {
-	seq, err := t.Audit(action, WindowSubject(w.Kind), db.Detail{"opened_by": w.OpenedBy, "closes_at": w.ClosesAt, "taken": w.Used, "remaining": w.Remaining})
+	seq, err := t.Audit(action, WindowSubject(w.Kind), db.Detail{
+		"opened_by": w.OpenedBy, "closes_at": w.ClosesAt, "taken": w.Used, "remaining": w.Remaining,
+	})
 	if err != nil {
 		return err
 	}
@@ -166,8 +176,11 @@ func endWindow(t *store.Tx, w api.Window, how api.WindowEnded, action string) er
 // audit log, since every use of a window checks the time.
 func ExpireWindow(t *store.Tx, kind string) (bool, error) {
 	w, err := findWindow(t, api.WindowKind(kind), t.Now)
-	if err != nil || w.Ended != api.WindowExpired {
+	if err != nil {
 		return false, err
+	}
+	if w.Ended != api.WindowExpired {
+		return false, nil
 	}
 	return true, endWindow(t, w, api.WindowExpired, "expire_window")
 }
@@ -177,7 +190,7 @@ func ExpireWindow(t *store.Tx, kind string) (bool, error) {
 func takeSlot(t *store.Tx, w api.Window, uuid string) error {
 	w.Used++
 	d := db.Detail{"server_uuid": uuid, "opened_by": w.OpenedBy, "taken": w.Used}
-	last := w.Remaining != nil && *w.Remaining == 1
+	isLastSlot := w.Remaining != nil && *w.Remaining == 1
 	if w.Remaining != nil {
 		left := *w.Remaining - 1
 		w.Remaining = &left
@@ -187,8 +200,11 @@ func takeSlot(t *store.Tx, w api.Window, uuid string) error {
 	if err != nil {
 		return err
 	}
-	if err := t.UpdateOne(useWindowSlotQuery, string(w.Kind), t.Now, seq); err != nil || !last {
+	if err := t.UpdateOne(useWindowSlotQuery, string(w.Kind), t.Now, seq); err != nil {
 		return err
+	}
+	if !isLastSlot {
+		return nil
 	}
 	return endWindow(t, w, api.WindowUsedUp, "use_up_window")
 }

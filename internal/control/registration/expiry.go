@@ -7,40 +7,51 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
+// ExpiredRegistrationsQuery selects the unapproved machines that were last seen before $1, and have neither
+// a live node nor a boot record that is bound to them.
 var ExpiredRegistrationsQuery = db.Define("expiry/unapproved", `
 SELECT server_uuid FROM registrations r WHERE state IN ('pending', 'awaiting_setup') AND last_seen <= $1
  AND NOT EXISTS (SELECT 1 FROM nodes n WHERE n.server_uuid = r.server_uuid AND n.state <> 'decommissioned')
- AND NOT EXISTS (SELECT 1 FROM boot_records b WHERE b.server_uuid = r.server_uuid AND b.server_uuid <> '') ORDER BY server_uuid LIMIT 5000`)
+ AND NOT EXISTS (SELECT 1 FROM boot_records b WHERE b.server_uuid = r.server_uuid AND b.server_uuid <> '')
+ORDER BY server_uuid LIMIT 5000`)
 
 // ExpireConflict deletes a machine that is blocked by an identity conflict and has
 // stopped announcing itself.
 func ExpireConflict(t *store.Tx, id string) (bool, error) {
-	n, err := store.FindHardware(t, store.HardwareByIDQuery, id)
-	if err != nil || n == nil || n.State != api.MachineConflict {
+	hw, err := store.FindHardware(t, store.HardwareByIDQuery, id)
+	if err != nil {
 		return false, err
 	}
-	due := !t.Now.Before(n.LastSeen.Add(lifecycle.ConflictDeadline))
-	if _, err := lifecycle.Apply(lifecycle.State{Machine: n.State}, lifecycle.ExpireConflict, -1, lifecycle.Facts{Overdue: due}); err != nil {
+	if hw == nil || hw.State != api.MachineConflict {
+		return false, nil
+	}
+	f := lifecycle.Facts{Overdue: !t.Now.Before(hw.LastSeen.Add(lifecycle.ConflictDeadline))}
+	if _, err := lifecycle.Apply(lifecycle.State{Machine: hw.State}, lifecycle.ExpireConflict, -1, f); err != nil {
 		return false, store.RefusalProblem(err, "machine "+id)
 	}
-	if _, err := t.Audit(string(lifecycle.ExpireConflict), store.MachineSubject(id), db.Detail{"uuid": n.UUID, "mac": n.BootMAC, "incumbent": n.Incumbent}); err != nil {
+	detail := db.Detail{"uuid": hw.UUID, "mac": hw.BootMAC, "incumbent": hw.Incumbent}
+	if _, err := t.Audit(string(lifecycle.ExpireConflict), store.MachineSubject(id), detail); err != nil {
 		return false, err
 	}
-	return true, deleteConflict(t, n)
+	return true, deleteConflict(t, hw)
 }
 
 // ExpireUnapproved deletes an unapproved machine that has stopped contacting the control plane.
 func ExpireUnapproved(t *store.Tx, uuid string) (bool, error) {
 	m, err := t.LoadMachine(uuid)
-	if err != nil || m.StoredState == lifecycle.NoRegistration {
+	if err != nil {
 		return false, err
+	}
+	if m.StoredState == lifecycle.NoRegistration {
+		return false, nil
 	}
 	due := !t.Now.Before(m.Registration.LastSeen.Add(lifecycle.UnapprovedDeadline))
 	return true, t.EndWithReason(m, lifecycle.Lapse, lifecycle.Facts{Overdue: due}, "it was never approved and has stopped reporting")
 }
 
 // SetupTimeoutReason is the setup error shown after a timeout, until the next approval.
-const SetupTimeoutReason = "the machine did not report the end of its setup in time, and may have changed its disks; check its screen, then approve again"
+const SetupTimeoutReason = "the machine did not report the end of its setup in time, and may have changed its disks; " +
+	"check its screen, then approve again"
 
 // ExpireSetup fails a setup that has passed its deadline.
 func ExpireSetup(t *store.Tx, uuid string) (bool, error) {
@@ -48,10 +59,10 @@ func ExpireSetup(t *store.Tx, uuid string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	d := m.Registration.SetupDeadline
-	f := lifecycle.Facts{Overdue: d == nil || !t.Now.Before(*d)}
-	due := m.StoredState == api.SettingUp
-	return due, t.EndWithReason(m, lifecycle.Expire, f, SetupTimeoutReason)
+	deadline := m.Registration.SetupDeadline
+	f := lifecycle.Facts{Overdue: deadline == nil || !t.Now.Before(*deadline)}
+	wasSettingUp := m.StoredState == api.SettingUp
+	return wasSettingUp, t.EndWithReason(m, lifecycle.Expire, f, SetupTimeoutReason)
 }
 
 // ExpireApprovalCode invalidates an approval code that was not approved in time.
@@ -60,8 +71,10 @@ func ExpireApprovalCode(t *store.Tx, uuid string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	at := m.Registration.ApprovalCodeExpires
-	return at != nil, t.EndWithReason(m, lifecycle.ExpireCode, lifecycle.Facts{Overdue: at != nil && !t.Now.Before(*at)}, "the approval code was not approved in time")
+	expires := m.Registration.ApprovalCodeExpires
+	hadCode := expires != nil
+	f := lifecycle.Facts{Overdue: hadCode && !t.Now.Before(*expires)}
+	return hadCode, t.EndWithReason(m, lifecycle.ExpireCode, f, "the approval code was not approved in time")
 }
 
 // ExpireUndeliveredKey revokes an approval whose agent key the machine did not fetch in
@@ -71,15 +84,18 @@ func ExpireUndeliveredKey(t *store.Tx, uuid string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	due := m.Registration.CredentialState == lifecycle.Undelivered
+	wasUndelivered := m.Registration.CredentialState == lifecycle.Undelivered
 	f := lifecycle.Facts{Overdue: store.Elapsed(t.Now, m.Registration.ApprovedAt, lifecycle.CodeDeadline)}
-	return due, t.EndWithReason(m, lifecycle.ExpireKey, f, "the machine did not fetch its key in time")
+	return wasUndelivered, t.EndWithReason(m, lifecycle.ExpireKey, f, "the machine did not fetch its key in time")
 }
 
 var (
-	// The condition on created_at is implied, but lets an index skip the recent tokens.
+	// OldTokensQuery selects the tokens that ended before $1. Its condition on created_at is redundant,
+	// but lets an index skip the recent tokens.
 	OldTokensQuery = db.Define("expiry/tokens", `
-SELECT id FROM enrollment_tokens WHERE created_at <= $1 AND coalesce(used_at, revoked_at, expires_at) <= $1 ORDER BY created_at, id LIMIT 5000`)
+SELECT id FROM enrollment_tokens
+WHERE created_at <= $1 AND coalesce(used_at, revoked_at, expires_at) <= $1
+ORDER BY created_at, id LIMIT 5000`)
 	dropTokenQuery = db.Define("enrollment-tokens/drop", `
 DELETE FROM enrollment_tokens WHERE id = $1 AND coalesce(used_at, revoked_at, expires_at) <= $2`)
 	OldWindowsQuery = db.Define("expiry/windows-old", `SELECT kind FROM windows WHERE ended <> '' AND ended_at <= $1 ORDER BY kind`)

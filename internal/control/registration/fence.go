@@ -11,34 +11,50 @@ import (
 
 const actionIssueToken = "issue_token"
 
-// checkOldMachineStopped refuses a takeover that could run a placement twice. The old
-// machine keeps its workloads running until its agent receives a tombstone.
-func checkOldMachineStopped(t *store.Tx, old *store.Machine, e enrollmentToken) error {
+// checkOldMachineStopped refuses a takeover if the node has a placement that must not run twice, and
+// nothing shows that the node's old machine is off. That machine would keep running its workloads until
+// its agent receives a tombstone.
+func checkOldMachineStopped(t *store.Tx, old *store.Machine, token enrollmentToken) error {
 	_, target, err := t.Store.FindTargetBlueprint(t)
-	if err != nil || target == nil {
+	if err != nil {
 		return err
+	}
+	if target == nil {
+		return nil
 	}
 	name := blueprint.RunningExclusive(target, old.Node.ID)
 	if name == "" {
 		return nil
 	}
-	if b, err := store.FindBMC(t, old.UUID); err != nil || b.OffSince(e.CreatedAt, t.Now) {
+	bmc, err := store.FindBMC(t, old.UUID)
+	if err != nil {
 		return err
 	}
-	if confirmed, err := confirmsOff(t, e); err != nil || confirmed {
+	if bmc.OffSince(token.CreatedAt, t.Now) {
+		return nil
+	}
+	confirmed, err := confirmsOff(t, token)
+	if err != nil {
 		return err
 	}
-	return api.Problemf(api.CodeConflict, "cannot take over node %s: %s must not run twice and may still be running on machine %s; drain the node, or switch that machine off and use a token from muster auth token issue --as %s --confirm-off",
+	if confirmed {
+		return nil
+	}
+	return api.Problemf(api.CodeConflict, "cannot take over node %s: %s must not run twice and may still be running on machine %s; "+
+		"drain the node, or switch that machine off and use a token from muster auth token issue --as %s --confirm-off",
 		old.Node.Title(), name, old.UUID, old.Node.ID)
 }
 
-// confirmsOff reports whether the audit log has an operator's assertion, made when issuing
-// the token, that its node's machine is off.
-func confirmsOff(t *store.Tx, e enrollmentToken) (bool, error) {
+// confirmsOff reports whether the operator who issued the token asserted that its node's old machine is
+// off. That assertion is stored only in the audit entry of the token.
+func confirmsOff(t *store.Tx, token enrollmentToken) (bool, error) {
 	var text string
-	found, err := t.Get(db.LastAuditEntryQuery, []any{TokenSubject(e.ID), actionIssueToken}, new(int64), new(string), &text)
-	if err != nil || !found {
+	found, err := t.Get(db.LastAuditEntryQuery, []any{TokenSubject(token.ID), actionIssueToken}, new(int64), new(string), &text)
+	if err != nil {
 		return false, err
+	}
+	if !found {
+		return false, nil
 	}
 	var d struct {
 		ConfirmOff bool `json:"confirm_off"`
@@ -49,7 +65,8 @@ func confirmsOff(t *store.Tx, e enrollmentToken) (bool, error) {
 
 var (
 	attachRevokedKeyQuery = db.Define("revoked-keys/attach", `UPDATE revoked_keys SET node_id = $2 WHERE id = $1`)
-	cutOffReplacedQuery   = db.Define("revoked-keys/replaced", `UPDATE revoked_keys SET expunged = TRUE, node_id = '' WHERE node_id = $1 AND server_uuid <> $2`)
+	cutOffReplacedQuery   = db.Define("revoked-keys/replaced", `
+UPDATE revoked_keys SET expunged = TRUE, node_id = '' WHERE node_id = $1 AND server_uuid <> $2`)
 )
 
 // markReplaced records that a revoked key belonged to a node that other hardware has taken over.
@@ -58,9 +75,9 @@ func markReplaced(t *store.Tx, keyID, nodeID string) error {
 	return err
 }
 
-// cutOffReplaced answers the keys of a node's former machines with a tombstone from now on, so
-// that their agents stop the node's workloads. The node's new machine must already use its own
-// key: it may have the old one's disks, and would otherwise stop its own work.
+// cutOffReplaced marks the keys of the former machines of m's node as expunged. Their agents then receive
+// a tombstone, and stop the node's workloads. Call it only once m uses its own key: m may have the old
+// machine's disks, and an agent that started with the old key would stop the workloads on m.
 func cutOffReplaced(t *store.Tx, m *store.Machine) error {
 	if m.Node.ID == "" {
 		return nil

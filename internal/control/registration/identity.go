@@ -13,27 +13,38 @@ import (
 )
 
 var (
-	addSharedIdentityQuery  = db.Define("shared/add", `INSERT INTO shared_identities (kind, value, vendor, comment, added_by, added_at) VALUES ($1, $2, $3, $4, $5, $6) ON CONFLICT DO NOTHING`)
+	addSharedIdentityQuery = db.Define("shared/add", `
+INSERT INTO shared_identities (kind, value, vendor, comment, added_by, added_at)
+VALUES ($1, $2, $3, $4, $5, $6)
+ON CONFLICT DO NOTHING`)
 	dropSharedIdentityQuery = db.Define("shared/drop", `DELETE FROM shared_identities WHERE kind = $1 AND value = $2`)
 )
 
 const sharedIdentityCursor = "shared/list"
 
-// SharedIdentities returns one page of the built-in and operator-defined UUIDs, serial
-// numbers and MAC addresses that are too common to identify a machine. It pages in memory,
-// because the built-in ones are not stored and identifying any machine reads all the others.
+// SharedIdentities returns one page of the built-in and operator-defined UUIDs, serial numbers and MAC
+// addresses that are too common to identify a machine. It pages in memory, because the built-in values are
+// not in the database. The stored values are few enough for that: every announcement reads them all.
 func (s *Service) SharedIdentities(ctx context.Context, f api.SharedIdentityFilter) (page api.Page[api.SharedIdentity], err error) {
 	limit, err := db.PageSize(f.Paging)
-	if err == nil && f.Kind != "" {
-		err = api.OneOf("kind", f.Kind, api.SharedKinds)
-	}
-	after := []any{""}
-	if err == nil && f.After != "" {
-		after, err = db.DecodeCursor(sharedIdentityCursor, []db.Key{db.TextKey("position")}, f.After)
-	}
 	if err != nil {
 		return page, err
 	}
+	if f.Kind != "" {
+		if err := api.OneOf("kind", f.Kind, api.SharedKinds); err != nil {
+			return page, err
+		}
+	}
+	after := ""
+	if f.After != "" {
+		key, err := db.DecodeCursor(sharedIdentityCursor, []db.Key{db.TextKey("position")}, f.After)
+		if err != nil {
+			return page, err
+		}
+		after = key[0].(string)
+	}
+
+	// Each value gets a position, which is its sort key and its cursor. The built-in values come first.
 	byPosition := map[string]api.SharedIdentity{}
 	for i, x := range inventory.BuiltinShared().Rows() {
 		byPosition[fmt.Sprintf("builtin %06d", i)] = x
@@ -46,11 +57,12 @@ func (s *Service) SharedIdentities(ctx context.Context, f api.SharedIdentityFilt
 		return err
 	})
 	maps.DeleteFunc(byPosition, func(position string, x api.SharedIdentity) bool {
-		return position <= after[0].(string) || f.Kind != "" && x.Kind != f.Kind
+		return position <= after || (f.Kind != "" && x.Kind != f.Kind)
 	})
 	positions := slices.Sorted(maps.Keys(byPosition))
 	if len(positions) > limit {
-		positions, page.Next = positions[:limit], db.EncodeCursor(sharedIdentityCursor, positions[limit-1])
+		positions = positions[:limit]
+		page.Next = db.EncodeCursor(sharedIdentityCursor, positions[limit-1])
 	}
 	for _, position := range positions {
 		page.Items = append(page.Items, byPosition[position])
@@ -81,12 +93,17 @@ func (op Operations) AddSharedIdentity(ctx context.Context, a api.SharedIdentity
 	if err := store.ValidateLines("value", value, "vendor", a.Vendor, "comment", a.Comment); err != nil {
 		return a, err
 	}
-	a.Value, a.Builtin, a.AddedBy, a.AddedAt = value, false, op.by.String(), &now
+	a.Value, a.Builtin = value, false
+	a.AddedBy, a.AddedAt = op.by.String(), &now
 	err = op.Write(ctx, "adding a shared identity", now, op.by, func(t *store.Tx) error {
-		if n, err := t.Exec(addSharedIdentityQuery, string(a.Kind), a.Value, a.Vendor, a.Comment, a.AddedBy, now); err != nil || n == 0 {
+		added, err := t.Exec(addSharedIdentityQuery, string(a.Kind), a.Value, a.Vendor, a.Comment, a.AddedBy, now)
+		if err != nil {
 			return err
 		}
-		_, err := t.Audit("share", "shared-identity/"+string(a.Kind)+"/"+a.Value, db.Detail{"vendor": a.Vendor, "comment": a.Comment})
+		if added == 0 {
+			return nil // the value is already shared
+		}
+		_, err = t.Audit("share", "shared-identity/"+string(a.Kind)+"/"+a.Value, db.Detail{"vendor": a.Vendor, "comment": a.Comment})
 		return err
 	})
 	return a, err

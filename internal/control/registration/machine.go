@@ -85,138 +85,152 @@ func (op Operations) TransitionMachine(ctx context.Context, id string, e api.Eve
 		return found, api.Problemf(api.CodeNotFound, "a machine has no event %s", e)
 	}
 	err := op.Write(ctx, string(e), op.Now(), op.by, func(t *store.Tx) error {
-		n, err := store.FindHardware(t, store.HardwareByIDQuery, id)
+		hw, err := store.FindHardware(t, store.HardwareByIDQuery, id)
 		if err != nil {
 			return err
 		}
-		if n == nil {
+		if hw == nil {
 			return store.MachineNotFound(id)
 		}
-		found = *n
+		found = *hw
 		return resolveConflict(t, &found, e)
 	})
 	return found, err
 }
 
-// resolveConflict validates a decision on an identity conflict against the lifecycle
-// rules and carries it out.
-func resolveConflict(t *store.Tx, n *api.Machine, e api.Event) error {
-	sh, err := t.SharedEvidence()
+// resolveConflict carries out an operator's decision e about the machine hw, if the lifecycle rules allow
+// it. hw is either blocked by an identity conflict, or is registered and has an identity anomaly. It sets
+// hw.Reason to what happens next.
+func resolveConflict(t *store.Tx, hw *api.Machine, e api.Event) error {
+	shared, err := t.SharedEvidence()
 	if err != nil {
 		return err
 	}
-	m, macs, err := loadConflictPeer(t, n, sh)
+	m, macs, err := loadConflictPeer(t, hw, shared)
 	if err != nil {
 		return err
 	}
-	f := lifecycle.Facts{CaseAllows: slices.Contains(n.Actions, MachineVerbs[e]), Incumbent: m.StoredState != lifecycle.NoRegistration}
-	assigned := n.UUID
-	f.UniqueUUID = true
-	if api.SameUUID(n.UUID, m.UUID) {
-		assigned, f.UniqueUUID = sh.DeriveUUID(n.Serial, n.BootMAC)
+	f := lifecycle.Facts{
+		CaseAllows: slices.Contains(hw.Actions, MachineVerbs[e]),
+		Incumbent:  m.StoredState != lifecycle.NoRegistration,
+		UniqueUUID: true,
 	}
-	if _, err := lifecycle.Apply(lifecycle.State{Machine: n.State}, e, -1, f); err != nil {
-		return explainRejectedResolution(store.RefusalProblem(err, "machine "+n.ID), n)
+	// assigned is the UUID that the machine would have as a separate machine. If its own is taken, a new
+	// one is derived.
+	assigned := hw.UUID
+	if api.SameUUID(hw.UUID, m.UUID) {
+		assigned, f.UniqueUUID = shared.DeriveUUID(hw.Serial, hw.BootMAC)
 	}
-	d := db.Detail{"uuid": n.UUID, "serial": n.Serial, "macs": n.MACs, "case": n.Case, "incumbent": m.UUID}
-	if e == lifecycle.Separate && n.State == api.MachineConflict {
+	if _, err := lifecycle.Apply(lifecycle.State{Machine: hw.State}, e, -1, f); err != nil {
+		return explainRejectedResolution(store.RefusalProblem(err, "machine "+hw.ID), hw)
+	}
+	d := db.Detail{"uuid": hw.UUID, "serial": hw.Serial, "macs": hw.MACs, "case": hw.Case, "incumbent": m.UUID}
+	if e == lifecycle.Separate && hw.State == api.MachineConflict {
 		d["own_uuid"] = assigned
 	}
-	seq, err := t.Audit(string(e), store.MachineSubject(n.ID), d)
+	seq, err := t.Audit(string(e), store.MachineSubject(hw.ID), d)
 	if err != nil {
 		return err
 	}
+
 	otherUUID := m.UUID
-	if n.State == api.MachineKnown {
-		return resolveAnomaly(t, n, e, otherUUID, macs, seq)
+	if hw.State == api.MachineKnown {
+		return resolveAnomaly(t, hw, e, otherUUID, macs, seq)
 	}
-	if err := deleteConflict(t, n); err != nil {
+	if err := deleteConflict(t, hw); err != nil {
 		return err
 	}
 	switch e {
 	case lifecycle.Accept:
-		return acceptMachine(t, n, otherUUID)
+		return acceptMachine(t, hw, otherUUID)
 	case lifecycle.Separate:
-		return separateMachine(t, n, otherUUID, assigned)
+		return separateMachine(t, hw, otherUUID, assigned)
 	case lifecycle.MoveNIC:
-		return moveNIC(t, n, otherUUID)
+		return moveNIC(t, hw, otherUUID)
 	}
-	n.Reason = "it is forgotten; if it announces itself again, the conflict is recorded again"
+	hw.Reason = "it is forgotten; if it announces itself again, the conflict is recorded again"
 	return nil
 }
 
-// loadConflictPeer returns the machine that n conflicts with and, if n is itself registered, the
-// disputed NICs.
-func loadConflictPeer(t *store.Tx, n *api.Machine, sh *inventory.Shared) (m *store.Machine, macs []string, err error) {
+// loadConflictPeer returns the registered machine that hw conflicts with. If hw is itself registered and
+// reports the NICs of that machine, it also returns those NICs. For any other anomaly, it returns the
+// machine of hw itself.
+func loadConflictPeer(t *store.Tx, hw *api.Machine, shared *inventory.Shared) (m *store.Machine, macs []string, err error) {
 	switch {
-	case n.State == api.MachineConflict:
-		m, err = t.LoadMachine(n.Incumbent, n.MACs...)
-	case n.Case == string(inventory.NICTwice):
-		return findDuplicateNICOwner(t, n, sh)
+	case hw.State == api.MachineConflict:
+		m, err = t.LoadMachine(hw.Incumbent, hw.MACs...)
+	case hw.Case == string(inventory.NICTwice):
+		return findDuplicateNICOwner(t, hw, shared)
 	default:
-		m, err = t.LoadMachine(n.ServerUUID)
+		m, err = t.LoadMachine(hw.ServerUUID)
 	}
 	return m, nil, err
 }
 
 // explainRejectedResolution adds the valid resolutions to the error for a rejected one.
-func explainRejectedResolution(err error, n *api.Machine) error {
+func explainRejectedResolution(err error, hw *api.Machine) error {
 	p, ok := err.(*api.Problem)
 	if !ok {
 		return err
 	}
-	if p.Allowed = n.Actions; n.Case == "" {
-		p.Detail = "machine " + n.ID + " is registered and has no identity anomaly, so there is nothing to resolve (muster machine identity ls --state conflict lists conflicts)"
+	p.Allowed = hw.Actions
+	if hw.Case == "" {
+		p.Detail = "machine " + hw.ID + " is registered and has no identity anomaly, " +
+			"so there is nothing to resolve (muster machine identity ls --state conflict lists conflicts)"
 	}
 	return p
 }
 
-// resolveAnomaly resolves a registered machine's identity anomaly, such as its key on
-// different hardware or another machine's NICs.
-func resolveAnomaly(t *store.Tx, n *api.Machine, e api.Event, otherUUID string, macs []string, seq int64) error {
-	imported, keyMoved := n.Case == string(inventory.ImportDiffers), n.Case == string(inventory.KeyMoved)
-	n.Case, n.Reason, n.Actions = "", "", nil
-	if _, err := t.Exec(store.SetAnomalyQuery, n.ServerUUID, "", "", seq); err != nil {
+// resolveAnomaly applies the decision e to the identity anomaly of the registered machine hw. The machine
+// may differ from its imported row, use its key on different hardware, or report the NICs macs of the
+// machine otherUUID. seq is the audit entry of the decision.
+func resolveAnomaly(t *store.Tx, hw *api.Machine, e api.Event, otherUUID string, macs []string, seq int64) error {
+	importDiffers := hw.Case == string(inventory.ImportDiffers)
+	keyMoved := hw.Case == string(inventory.KeyMoved)
+	hw.Case, hw.Reason, hw.Actions = "", "", nil
+	if _, err := t.Exec(store.SetAnomalyQuery, hw.ServerUUID, "", "", seq); err != nil {
 		return err
 	}
-	if imported && e != lifecycle.Forget {
-		return resolveImportMismatch(t, n, e == lifecycle.Accept)
+	if importDiffers && e != lifecycle.Forget {
+		return resolveImportMismatch(t, hw, e == lifecycle.Accept)
 	}
 	if keyMoved {
 		if e == lifecycle.Forget {
-			n.Reason = "the anomaly is cleared; it is recorded again if the machine reports that hardware again"
+			hw.Reason = "the anomaly is cleared; it is recorded again if the machine reports that hardware again"
 		}
-		return resolvePendingSerial(t, n.ServerUUID, e == lifecycle.Accept, seq)
+		return resolvePendingSerial(t, hw.ServerUUID, e == lifecycle.Accept, seq)
 	}
 	switch e {
 	case lifecycle.Separate:
-		n.Reason = "both machines may report the NIC; it no longer counts as a conflict between them"
+		hw.Reason = "both machines may report the NIC; it no longer counts as a conflict between them"
 		if otherUUID == "" {
 			return nil
 		}
-		_, err := t.Exec(markSeparatedQuery, otherUUID, inventory.UUIDKey(n.ServerUUID))
+		_, err := t.Exec(markSeparatedQuery, otherUUID, inventory.UUIDKey(hw.ServerUUID))
 		return err
 	case lifecycle.MoveNIC:
-		return moveNICsToRegistered(t, n, otherUUID, macs)
+		return moveNICsToRegistered(t, hw, otherUUID, macs)
 	case lifecycle.Forget:
-		n.Reason = "the anomaly is cleared; it is recorded again if the machine reports the NIC again"
+		hw.Reason = "the anomaly is cleared; it is recorded again if the machine reports the NIC again"
 	}
 	return nil
 }
 
-// acceptMachine merges a conflicting machine's hardware identifiers into the registered
-// machine, which keeps its node and registration. The NICs are assigned the registered
-// UUID.
-func acceptMachine(t *store.Tx, n *api.Machine, otherUUID string) error {
-	m, err := t.LoadMachine(otherUUID, n.MACs...)
+// acceptMachine treats the conflicting machine hw as the registered machine otherUUID with changed hardware.
+// The registration takes hw's NICs and serial number, and keeps its node. If hw has another UUID, its NICs
+// are assigned the registered one.
+func acceptMachine(t *store.Tx, hw *api.Machine, otherUUID string) error {
+	m, err := t.LoadMachine(otherUUID, hw.MACs...)
 	if err != nil {
 		return err
 	}
-	for _, mac := range n.MACs {
+	for _, mac := range hw.MACs {
 		m.Registration.AddMAC(mac)
 	}
-	m.Registration.Serial = n.Serial
-	seq, err := t.Audit("evidence", store.RegistrationSubject(m.UUID), db.Detail{"macs": m.Registration.MACs, "serial": m.Registration.Serial, "from": n.ID})
+	m.Registration.Serial = hw.Serial
+	seq, err := t.Audit("evidence", store.RegistrationSubject(m.UUID), db.Detail{
+		"macs": m.Registration.MACs, "serial": m.Registration.Serial, "from": hw.ID,
+	})
 	if err != nil {
 		return err
 	}
@@ -224,82 +238,97 @@ func acceptMachine(t *store.Tx, n *api.Machine, otherUUID string) error {
 	if err := t.PutRegistration(m.Registration, m.StoredState); err != nil {
 		return err
 	}
-	n.Reason = "it is machine " + m.UUID + " and will be admitted at its next announcement"
-	if n.UUID != m.UUID {
-		n.Reason = "it is machine " + m.UUID + "; restart it so that it uses that UUID"
-		if err := assignUUIDToNICs(t, n, m.UUID, "an operator accepted it as machine "+m.UUID); err != nil {
+	hw.Reason = "it is machine " + m.UUID + " and will be admitted at its next announcement"
+	if hw.UUID != m.UUID {
+		hw.Reason = "it is machine " + m.UUID + "; restart it so that it uses that UUID"
+		if err := assignUUIDToNICs(t, hw, m.UUID, "an operator accepted it as machine "+m.UUID); err != nil {
 			return err
 		}
 	}
-	return enrollNewNICs(t, m.UUID, machineMACs(n))
+	return enrollNewNICs(t, m.UUID, machineMACs(hw))
 }
 
-// separateMachine admits a conflicting machine as a distinct machine. It gets a new UUID if it
-// had another machine's, takes the NICs that it reports, and no longer conflicts with
-// the other machine.
-func separateMachine(t *store.Tx, n *api.Machine, otherUUID, assigned string) error {
-	if existing, err := store.FindRegistration(t, assigned); err != nil {
+// separateMachine admits the conflicting machine hw as distinct from the machine otherUUID, so that the two
+// no longer conflict. hw takes the NICs that it reports. assigned is the UUID that hw uses from now on, which
+// is a new one if hw had the other machine's.
+func separateMachine(t *store.Tx, hw *api.Machine, otherUUID, assigned string) error {
+	existing, err := store.FindRegistration(t, assigned)
+	if err != nil {
 		return err
-	} else if existing != nil && assigned != n.UUID {
-		return api.Problemf(api.CodeConflict, "its derived UUID %s is already registered; accept it as that machine, or assign another with muster boot set %s --uuid UUID", assigned, n.BootMAC)
+	}
+	if existing != nil && assigned != hw.UUID {
+		return api.Problemf(api.CodeConflict, "its derived UUID %s is already registered; "+
+			"accept it as that machine, or assign another with muster boot set %s --uuid UUID", assigned, hw.BootMAC)
 	}
 	if _, err := t.Exec(markSeparatedQuery, otherUUID, inventory.UUIDKey(assigned)); err != nil {
 		return err
 	}
 	// If two machines share a MAC address, the boot record stays where it is. Otherwise
 	// the NIC has moved to the new machine.
-	if n.Case != string(inventory.NICTwice) {
-		if err := detachNICs(t, n, otherUUID); err != nil {
+	if hw.Case != string(inventory.NICTwice) {
+		if err := detachNICs(t, hw, otherUUID); err != nil {
 			return err
 		}
 	}
-	if assigned == n.UUID {
-		n.Reason = "it is a separate machine and will be admitted at its next announcement"
+	if assigned == hw.UUID {
+		hw.Reason = "it is a separate machine and will be admitted at its next announcement"
 		return nil
 	}
-	n.Reason = "it is a separate machine; restart it so that it uses the UUID " + assigned + " (if it does not boot from the network, run muster-host register --uuid " + assigned + ")"
-	return assignUUIDToNICs(t, &api.Machine{BootMAC: n.BootMAC}, assigned, "an operator separated it from machine "+otherUUID)
+	hw.Reason = "it is a separate machine; restart it so that it uses the UUID " + assigned +
+		" (if it does not boot from the network, run muster-host register --uuid " + assigned + ")"
+	return assignUUIDToNICs(t, &api.Machine{BootMAC: hw.BootMAC}, assigned, "an operator separated it from machine "+otherUUID)
 }
 
-// checkMachineQuota returns an error if the quotas do not allow another unapproved
-// machine.
+// checkMachineQuota returns an error if the quotas do not allow another unapproved machine, in total or
+// for the boot NIC mac. mac is empty if the machine did not boot from the network.
 func checkMachineQuota(t *store.Tx, mac string) error {
 	n, err := t.WaitingMachines()
 	if err != nil {
 		return err
 	}
 	if n >= netboot.MaxUnapprovedMachines {
-		p := api.Problemf(api.CodeTooMany, "%d machines are already waiting for approval, which is the limit; approve or delete some, or wait: inactive ones expire after %s", n, store.FormatDays(lifecycle.UnapprovedDeadline))
+		p := api.Problemf(api.CodeTooMany, "%d machines are already waiting for approval, which is the limit; "+
+			"approve or delete some, or wait: inactive ones expire after %s", n, store.FormatDays(lifecycle.UnapprovedDeadline))
 		p.RetryAfter = 600
 		return p
 	}
 	if mac == "" {
 		return nil
 	}
-	if _, err := t.Get(countUnapprovedByMACQuery, []any{mac}, &n); err != nil || n < MaxUnapprovedPerMAC {
+	if _, err := t.Get(countUnapprovedByMACQuery, []any{mac}, &n); err != nil {
 		return err
 	}
-	p := api.Problemf(api.CodeTooMany, "%d machines that booted from NIC %s are already waiting for approval, which is the limit per NIC", n, mac)
+	if n < MaxUnapprovedPerMAC {
+		return nil
+	}
+	p := api.Problemf(api.CodeTooMany, "%d machines that booted from NIC %s are already waiting for approval, "+
+		"which is the limit per NIC", n, mac)
 	p.RetryAfter = 600
 	return p
 }
 
-const MaxUnapprovedPerMAC = 64 // such machines per boot NIC, as with a shared dongle
+// MaxUnapprovedPerMAC limits the machines that await setup and have booted from the same MAC address.
+// Several machines do that if one USB network adapter is moved between them.
+const MaxUnapprovedPerMAC = 64
 
 var (
-	// The state is not in the WHERE clause, where it could select an index that has every waiting machine.
+	// countUnapprovedByMACQuery tests the state outside its WHERE clause. Otherwise the database could
+	// choose the index on the state, and scan every waiting machine.
 	countUnapprovedByMACQuery = db.Define("unapproved/by-mac", `
 SELECT count(CASE WHEN state = 'awaiting_setup' THEN 1 END) FROM registrations WHERE boot_mac = $1 AND boot_mac <> ''`)
-	machineList = db.DefineList(&db.List{Name: "machines/list", Key: []db.Key{db.TextKey("machine_id")},
+	machineList = db.DefineList(&db.List{
+		Name:   "machines/list",
+		Key:    []db.Key{db.TextKey("machine_id")},
 		Within: store.OfLimitedMachines,
-		Select: `SELECT ` + store.HardwareColumns + ` FROM machines`})
+		Select: `SELECT ` + store.HardwareColumns + ` FROM machines`,
+	})
 )
 
 // Machines returns one page of registered and conflicting machines.
 func (s *Service) Machines(ctx context.Context, f api.MachineFilter) (api.Page[api.Machine], error) {
 	q := machineList.Page(f.Paging)
 	if f.State == api.MachineConflict {
-		q.Where("state = 'conflict'") // a literal, for the partial index
+		q.Where("state = 'conflict'") // with a literal instead of a parameter, the partial index can be used
 	} else {
 		db.EqualOneOf(q, "state", "state", f.State, api.MachineStates)
 	}

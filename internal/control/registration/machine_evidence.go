@@ -19,17 +19,22 @@ var macHoldersQuery = db.DefineLookup("evidence/mac-holders", `
 SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
 WHERE e.kind = 'mac' AND e.value IN %s AND m.state = 'known'`)
 
-// findConflict returns the registered machine that already has NICs or disks reported
-// by an unregistered machine, or nil. Machines whose UUID is in the trailing arguments
-// are ignored.
-func findConflict(t *store.Tx, uuid string, sh *inventory.Shared, evidence inventory.Evidence, except ...string) (*store.Machine, inventory.Verdict, error) {
+// findConflict returns the registered machine that conflicts with the evidence that the machine uuid has
+// reported, or nil. It looks for the owners of the reported NICs and disks, and for the machines whose
+// pools are on those disks. It ignores the UUIDs in except, and machines that an operator has declared
+// separate from this one.
+func findConflict(
+	t *store.Tx, uuid string, shared *inventory.Shared, evidence inventory.Evidence, except ...string,
+) (*store.Machine, inventory.Verdict, error) {
 	var holders []string
 	addHolder := func(scan db.Scan) error {
-		holders = append(holders, "")
-		return scan(&holders[len(holders)-1])
+		holder, err := db.Row[string](scan)
+		holders = append(holders, holder)
+		return err
 	}
 	// Check every NIC, because the machine becomes the owner of all that it reports.
-	if err := t.EachBatch(macHoldersQuery, db.ColumnOf(evidence.MACs, func(mac string) string { return mac }), addHolder); err != nil {
+	macs := db.ColumnOf(evidence.MACs, func(mac string) string { return mac })
+	if err := t.EachBatch(macHoldersQuery, macs, addHolder); err != nil {
 		return nil, inventory.Verdict{}, err
 	}
 	for kind, values := range map[string][]string{"disk": evidence.Disks, "uuid": evidence.Stamps} {
@@ -42,95 +47,118 @@ func findConflict(t *store.Tx, uuid string, sh *inventory.Shared, evidence inven
 			}
 		}
 	}
+
 	slices.Sort(holders) // map iteration order is random
-	for _, h := range slices.Compact(holders) {
-		if api.SameUUID(h, uuid) || slices.Contains(except, h) {
+	for _, holder := range slices.Compact(holders) {
+		if api.SameUUID(holder, uuid) || slices.Contains(except, holder) {
 			continue
 		}
-		var key string
-		if separated, err := t.Get(store.SeparatedMachinesQuery, []any{h, inventory.UUIDKey(uuid)}, &key); err != nil || separated {
-			if err != nil {
-				return nil, inventory.Verdict{}, err
-			}
+		separated, err := t.Get(store.SeparatedMachinesQuery, []any{holder, inventory.UUIDKey(uuid)}, new(string))
+		if err != nil {
+			return nil, inventory.Verdict{}, err
+		}
+		if separated {
 			continue
 		}
-		m, err := t.LoadMachine(h)
+		m, err := t.LoadMachine(holder)
 		if err != nil {
 			return nil, inventory.Verdict{}, err
 		}
 		if m.StoredState == lifecycle.NoRegistration {
 			continue
 		}
-		if v := inventory.Judge(sh.EvidenceOf(m.Registration.Registration), evidence); v.Outcome == inventory.Conflict {
+		if v := inventory.Judge(shared.EvidenceOf(m.Registration.Registration), evidence); v.Outcome == inventory.Conflict {
 			return m, v, nil
 		}
 	}
 	return nil, inventory.Verdict{}, nil
 }
 
-// recordConflict records a machine whose identity conflicts with a registered one; it
-// waits without a registration. If a booter relayed the announcement, the conflict is
-// also listed on the existing registration, which is otherwise unchanged.
-func recordConflict(t *store.Tx, m *store.Machine, uuid string, info store.Sysinfo, v inventory.Verdict, mac, from string) error {
+// recordConflict records that the machine uuid conflicts with the registered machine incumbent, as verdict
+// describes. The conflicting machine waits for an operator's decision, without a registration. mac is its
+// boot NIC, and source its network address. If a booter relayed the announcement, the conflict is also
+// listed on the incumbent's registration.
+func recordConflict(
+	t *store.Tx, incumbent *store.Machine, uuid string, info store.Sysinfo, verdict inventory.Verdict, mac, source string,
+) error {
 	// Anonymous callers may not write to another machine's registration.
 	if t.Caller.KeyID != "" {
-		if err := addConflictEntry(t, m, api.Conflict{MAC: mac, Serial: info.Facts.Serial, Source: from, Reason: v.Reason, At: t.Now}); err != nil {
+		entry := api.Conflict{MAC: mac, Serial: info.Facts.Serial, Source: source, Reason: verdict.Reason, At: t.Now}
+		if err := addConflictEntry(t, incumbent, entry); err != nil {
 			return err
 		}
 	}
-	n, err := store.FindHardware(t, conflictByUUIDQuery, inventory.UUIDKey(uuid), mac)
+
+	hw, err := store.FindHardware(t, conflictByUUIDQuery, inventory.UUIDKey(uuid), mac)
 	if err != nil {
 		return err
 	}
-	// An operator accepts the serial number and NICs that were shown under an ID, so others get a new ID.
-	if n != nil && (n.Serial != info.Facts.Serial || !slices.Equal(n.MACs, info.Facts.MACs)) {
-		if err := t.DeleteHardware(n.ID); err != nil {
+	// If the serial number or the NICs have changed, the machine gets a new ID. An operator accepts a
+	// machine by its ID, and must not thereby accept values that were never shown.
+	if hw != nil && (hw.Serial != info.Facts.Serial || !slices.Equal(hw.MACs, info.Facts.MACs)) {
+		if err := t.DeleteHardware(hw.ID); err != nil {
 			return err
 		}
-		n = nil
+		hw = nil
 	}
 	state := lifecycle.State{}
-	if n != nil {
-		state.Machine = n.State
+	if hw != nil {
+		state.Machine = hw.State
 	}
 	if _, err := lifecycle.Apply(state, lifecycle.Contest, -1, lifecycle.Facts{}); err != nil {
 		return err
 	}
-	isNew := n == nil
+	isNew := hw == nil
 	if isNew {
 		allowed, err := makeRoomForConflict(t, mac)
-		if err != nil || !allowed {
+		if err != nil {
 			return err
+		}
+		if !allowed {
+			return nil
 		}
 		id, err := t.Store.NewUUID(t.Now.UnixMilli())
 		if err != nil {
 			return err
 		}
-		n = &api.Machine{ID: id, State: api.MachineConflict, FirstSeen: t.Now}
+		hw = &api.Machine{ID: id, State: api.MachineConflict, FirstSeen: t.Now}
 	}
-	prev := *n
-	n.UUID, n.Serial, n.MACs, n.Disks = uuid, info.Facts.Serial, info.Facts.MACs, store.DiskIdentities(info.Facts.Disks)
-	n.Product, n.BootMAC, n.Source, n.LastSeen = info.Facts.Product, mac, from, t.Now
-	n.Case, n.Reason, n.Incumbent = string(v.Case), v.Reason, m.UUID
-	_, seq, err := hardwareSeq(t, n.ID)
+
+	prev := *hw
+	hw.UUID, hw.Serial, hw.Product = uuid, info.Facts.Serial, info.Facts.Product
+	hw.MACs, hw.BootMAC = info.Facts.MACs, mac
+	hw.Disks = store.DiskIdentities(info.Facts.Disks)
+	hw.Source, hw.LastSeen = source, t.Now
+	hw.Case, hw.Reason = string(verdict.Case), verdict.Reason
+	hw.Incumbent = incumbent.UUID
+
+	// The machine announces itself every minute, so an unchanged conflict is not audited again.
+	seq, err := hardwareSeq(t, hw.ID)
 	if err != nil {
 		return err
 	}
-	if isNew || prev.Case != n.Case || prev.Incumbent != n.Incumbent || t.Now.Sub(prev.LastSeen) >= conflictAuditInterval {
-		if seq, err = t.Audit(string(lifecycle.Contest), store.MachineSubject(n.ID), db.Detail{"uuid": uuid, "serial": n.Serial, "macs": n.MACs, "mac": mac,
-			"address": from, "case": n.Case, "reason": n.Reason, "incumbent": n.Incumbent}); err != nil {
+	hasChanged := isNew || prev.Case != hw.Case || prev.Incumbent != hw.Incumbent
+	if hasChanged || t.Now.Sub(prev.LastSeen) >= conflictAuditInterval {
+		seq, err = t.Audit(string(lifecycle.Contest), store.MachineSubject(hw.ID), db.Detail{
+			"uuid": uuid, "serial": hw.Serial, "macs": hw.MACs, "mac": mac, "address": source,
+			"case": hw.Case, "reason": hw.Reason, "incumbent": hw.Incumbent,
+		})
+		if err != nil {
 			return err
 		}
 	}
-	if err := t.PutHardware(n, seq, isNew); err != nil || n.State != api.MachineConflict {
+	if err := t.PutHardware(hw, seq, isNew); err != nil {
 		return err
 	}
-	return t.ChargeConflict(n)
+	if hw.State != api.MachineConflict {
+		return nil
+	}
+	return t.ChargeConflict(hw)
 }
 
-// makeRoomForConflict enforces the limits on conflicting machines and reports whether
-// another may be stored. At the per-NIC limit it evicts the least recently seen. At the
-// overall limit nothing is stored, but the rejection still gives the reason.
+// makeRoomForConflict reports whether another conflicting machine with the boot NIC mac may be stored. At
+// the limit per NIC, it makes room by deleting the machine that was seen least recently. At the overall
+// limit it returns false; the machine is then rejected with the usual reason, but not recorded.
 func makeRoomForConflict(t *store.Tx, mac string) (bool, error) {
 	same, err := store.ListHardware(t, conflictsByNICQuery, mac)
 	if err != nil {
@@ -149,36 +177,44 @@ func makeRoomForConflict(t *store.Tx, mac string) (bool, error) {
 	return n < store.MaxConflictingMachines, err
 }
 
-// clearOwnConflict deletes the pending conflict of a machine that now has a registration.
+// clearOwnConflict deletes the conflict that was recorded for the machine m with the boot NIC mac, if there
+// is one. Call it when the machine is accepted after all.
 func clearOwnConflict(t *store.Tx, m *store.Machine, mac string) error {
-	n, err := store.FindHardware(t, conflictByUUIDQuery, inventory.UUIDKey(m.UUID), mac)
-	if err != nil || n == nil {
+	hw, err := store.FindHardware(t, conflictByUUIDQuery, inventory.UUIDKey(m.UUID), mac)
+	if err != nil {
 		return err
 	}
-	if n.Incumbent != m.UUID {
-		return deleteConflict(t, n)
+	if hw == nil {
+		return nil
+	}
+	if hw.Incumbent != m.UUID {
+		return deleteConflict(t, hw)
 	}
 	// The conflict was with this same registration, which the caller has loaded and
 	// will save.
-	m.Registration.Conflicts = withoutConflict(m.Registration.Conflicts, n)
-	return t.DeleteHardware(n.ID)
+	m.Registration.Conflicts = withoutConflict(m.Registration.Conflicts, hw)
+	return t.DeleteHardware(hw.ID)
 }
 
-func withoutConflict(cs []api.Conflict, n *api.Machine) []api.Conflict {
-	return slices.DeleteFunc(slices.Clone(cs), func(c api.Conflict) bool { return c.MAC == n.BootMAC })
+// withoutConflict returns a copy of a registration's conflicts without the entries of the machine hw.
+func withoutConflict(cs []api.Conflict, hw *api.Machine) []api.Conflict {
+	return slices.DeleteFunc(slices.Clone(cs), func(c api.Conflict) bool { return c.MAC == hw.BootMAC })
 }
 
 // deleteConflict deletes a conflicting machine and its entry on the existing
 // registration.
-func deleteConflict(t *store.Tx, n *api.Machine) error {
-	if err := t.DeleteHardware(n.ID); err != nil {
+func deleteConflict(t *store.Tx, hw *api.Machine) error {
+	if err := t.DeleteHardware(hw.ID); err != nil {
 		return err
 	}
-	reg, err := store.FindRegistration(t, n.Incumbent)
-	if err != nil || reg == nil {
+	reg, err := store.FindRegistration(t, hw.Incumbent)
+	if err != nil {
 		return err
 	}
-	remaining := withoutConflict(reg.Conflicts, n)
+	if reg == nil {
+		return nil
+	}
+	remaining := withoutConflict(reg.Conflicts, hw)
 	if len(remaining) == len(reg.Conflicts) {
 		return nil
 	}
@@ -187,17 +223,21 @@ func deleteConflict(t *store.Tx, n *api.Machine) error {
 }
 
 var (
-	conflictByUUIDQuery   = db.Define("machines/conflict", `SELECT `+store.HardwareColumns+` FROM machines WHERE uuid_key = $1 AND boot_mac = $2 AND state = 'conflict'`)
-	conflictsByNICQuery   = db.Define("machines/by-nic", `SELECT `+store.HardwareColumns+` FROM machines WHERE boot_mac = $1 AND state = 'conflict' ORDER BY last_seen`)
-	ExpiredConflictsQuery = db.Define("expiry/conflicts", `SELECT machine_id FROM machines WHERE state = 'conflict' AND last_seen <= $1 ORDER BY last_seen, machine_id`)
-	markSeparatedQuery    = db.Define("machines/distinct-set", `INSERT INTO distinct_machines (server_uuid, uuid_key) VALUES ($1, $2) ON CONFLICT DO NOTHING`)
+	conflictByUUIDQuery = db.Define("machines/conflict", `
+SELECT `+store.HardwareColumns+` FROM machines WHERE uuid_key = $1 AND boot_mac = $2 AND state = 'conflict'`)
+	conflictsByNICQuery = db.Define("machines/by-nic", `
+SELECT `+store.HardwareColumns+` FROM machines WHERE boot_mac = $1 AND state = 'conflict' ORDER BY last_seen`)
+	ExpiredConflictsQuery = db.Define("expiry/conflicts", `
+SELECT machine_id FROM machines WHERE state = 'conflict' AND last_seen <= $1 ORDER BY last_seen, machine_id`)
+	markSeparatedQuery = db.Define("machines/distinct-set", `
+INSERT INTO distinct_machines (server_uuid, uuid_key) VALUES ($1, $2) ON CONFLICT DO NOTHING`)
 )
 
-func hardwareSeq(t *store.Tx, id string) (found bool, seq int64, err error) {
+// hardwareSeq returns the change feed position of a machine's last change, or 0 if it is not stored.
+func hardwareSeq(t *store.Tx, id string) (seq int64, err error) {
 	err = t.Each(store.HardwareByIDQuery, []any{id}, func(scan db.Scan) error {
-		found = true
 		_, seq, err = store.ScanHardware(scan)
 		return err
 	})
-	return found, seq, err
+	return seq, err
 }

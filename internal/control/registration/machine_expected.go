@@ -14,8 +14,10 @@ import (
 )
 
 var (
-	listExpectedQuery             = db.Define("expected/list", `SELECT `+store.ExpectedColumns+` FROM expected_machines ORDER BY imported_at, expected_id`)
-	expectedByIDQuery             = db.Define("expected/get", `SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
+	listExpectedQuery = db.Define("expected/list", `
+SELECT `+store.ExpectedColumns+` FROM expected_machines ORDER BY imported_at, expected_id`)
+	expectedByIDQuery = db.Define("expected/get", `
+SELECT `+store.ExpectedColumns+` FROM expected_machines WHERE expected_id = $1`)
 	machinesMatchingExpectedQuery = db.Define("expected/machines", `
 SELECT DISTINCT m.machine_id, m.server_uuid
 FROM expected_evidence w
@@ -27,18 +29,25 @@ ORDER BY m.machine_id`)
 INSERT INTO expected_machines (expected_id, document, hostname, imported_at, imported_by, seq) VALUES ($1, $2, $3, $4, $5, $6)
 ON CONFLICT (expected_id) DO UPDATE SET document = excluded.document, hostname = excluded.hostname, imported_at = excluded.imported_at,
  imported_by = excluded.imported_by, seq = excluded.seq`)
-	dropExpectedQuery         = db.Define("expected/drop", `DELETE FROM expected_machines WHERE expected_id = $1`)
-	addExpectedEvidenceQuery  = db.Define("expected/evidence-add", `INSERT INTO expected_evidence (kind, value, expected_id) VALUES ($1, $2, $3)`)
+	dropExpectedQuery        = db.Define("expected/drop", `DELETE FROM expected_machines WHERE expected_id = $1`)
+	addExpectedEvidenceQuery = db.Define("expected/evidence-add", `
+INSERT INTO expected_evidence (kind, value, expected_id) VALUES ($1, $2, $3)`)
 	dropExpectedEvidenceQuery = db.Define("expected/evidence-drop", `DELETE FROM expected_evidence WHERE expected_id = $1`)
 	liveHostnamesQuery        = db.Define("expected/hostnames", `
 SELECT node_id, server_uuid, hostname FROM nodes WHERE state <> 'decommissioned' AND hostname <> ''
 UNION ALL SELECT '', server_uuid, hostname FROM registrations WHERE state = 'setting_up' AND hostname <> ''`)
 
-	expectedList = db.DefineList(&db.List{Name: "expected/page", Key: []db.Key{db.IntKey("imported_at"), db.TextKey("expected_id")},
-		Select: `SELECT ` + store.ExpectedColumns + ` FROM expected_machines`})
+	expectedList = db.DefineList(&db.List{
+		Name:   "expected/page",
+		Key:    []db.Key{db.IntKey("imported_at"), db.TextKey("expected_id")},
+		Select: `SELECT ` + store.ExpectedColumns + ` FROM expected_machines`,
+	})
 	expectedRegisteredQuery = db.DefineLookup("expected/registered", `
-SELECT x.expected_id, r.state, r.node_id FROM expected_machines x JOIN registrations r ON r.server_uuid = x.server_uuid WHERE x.expected_id IN %s`)
-	// The concatenation keeps SQLite from reading every MAC address through the primary key.
+SELECT x.expected_id, r.state, r.node_id
+FROM expected_machines x JOIN registrations r ON r.server_uuid = x.server_uuid
+WHERE x.expected_id IN %s`)
+	// Appending '' to w.kind keeps SQLite from using the primary key, through which it would read the MAC
+	// addresses of all expected machines.
 	expectedBootRecordsQuery = db.DefineLookup("expected/seen", `
 SELECT w.expected_id, b.mac, b.state FROM expected_evidence w JOIN boot_records b ON b.mac = w.value
 WHERE w.kind || '' = 'mac' AND w.expected_id IN %s ORDER BY b.mac`)
@@ -70,32 +79,42 @@ func (s *Service) ExpectedMachines(ctx context.Context, f api.ExpectedMachineFil
 	return page, err
 }
 
+// addExpectedProgress fills in what has been observed of each expected machine: the state and node of its
+// registration, or else a note about a boot request or about a machine that partly matches it.
 func addExpectedProgress(from *db.ReadTx, all []api.ExpectedMachine) error {
-	ids, at := make([]any, len(all)), map[string]*api.ExpectedMachine{}
+	ids := make([]any, len(all))
+	byID := map[string]*api.ExpectedMachine{}
 	for i, x := range all {
-		ids[i], at[x.ID] = x.ID, &all[i]
+		ids[i] = x.ID
+		byID[x.ID] = &all[i]
 	}
-	var id, a, b, c string
-	if err := from.EachBatch(expectedRegisteredQuery, ids, func(scan db.Scan) error {
-		err := scan(&id, &a, &b)
-		at[id].State, at[id].NodeID = api.RegistrationState(a), b
-		return err
-	}); err != nil {
-		return err
-	}
-	if err := from.EachBatch(expectedBootRecordsQuery, ids, func(scan db.Scan) error {
-		err := scan(&id, &a, &b)
-		if x := at[id]; x.ServerUUID == "" {
-			x.Note = fmt.Sprintf("NIC %s requested a network boot and is %s", a, b)
+	err := from.EachBatch(expectedRegisteredQuery, ids, func(scan db.Scan) error {
+		var id, state, nodeID string
+		err := scan(&id, &state, &nodeID)
+		if x := byID[id]; x != nil {
+			x.State, x.NodeID = api.RegistrationState(state), nodeID
 		}
 		return err
-	}); err != nil {
+	})
+	if err != nil {
+		return err
+	}
+	err = from.EachBatch(expectedBootRecordsQuery, ids, func(scan db.Scan) error {
+		var id, mac, state string
+		err := scan(&id, &mac, &state)
+		if x := byID[id]; x != nil && x.ServerUUID == "" {
+			x.Note = fmt.Sprintf("NIC %s requested a network boot and is %s", mac, state)
+		}
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	return from.EachBatch(expectedAnomaliesQuery, ids, func(scan db.Scan) error {
-		err := scan(&id, &a, &b, &c)
-		if x := at[id]; x.ServerUUID != b {
-			x.Note = fmt.Sprintf("machine %s has appeared: %s (muster machine show %s)", b, c, a)
+		var id, machineID, uuid, reason string
+		err := scan(&id, &machineID, &uuid, &reason)
+		if x := byID[id]; x != nil && x.ServerUUID != uuid {
+			x.Note = fmt.Sprintf("machine %s has appeared: %s (muster machine show %s)", uuid, reason, machineID)
 		}
 		return err
 	})
@@ -120,13 +139,19 @@ func (op Operations) ImportMachines(ctx context.Context, i api.MachineImport) (o
 		for k := range steps {
 			out.Lines = append(out.Lines, steps[k].Line)
 		}
-		if err == nil && out.Refused() == 0 {
-			err = planning.Accept(t, review, i.Confirm)
+		if err != nil {
+			return err
 		}
-		if err == nil && (i.DryRun || out.Refused() > 0) {
-			err = errRollBackImport
+		if out.Refused() > 0 {
+			return errRollBackImport
 		}
-		return err
+		if err := planning.Accept(t, review, i.Confirm); err != nil {
+			return err
+		}
+		if i.DryRun {
+			return errRollBackImport
+		}
+		return nil
 	})
 	switch {
 	case err != errRollBackImport:
@@ -150,37 +175,41 @@ func importError(m api.ImportedMachines) error {
 		}
 	}
 	if n := len(p.Errors); n > MaxImportErrors {
-		p.Errors = append(p.Errors[:MaxImportErrors], api.FieldError{Field: "rows", Message: fmt.Sprintf("and %s more; a dry run lists all of them", api.Count(n-MaxImportErrors, "fault"))})
+		more := fmt.Sprintf("and %s more; a dry run lists all of them", api.Count(n-MaxImportErrors, "fault"))
+		p.Errors = append(p.Errors[:MaxImportErrors], api.FieldError{Field: "rows", Message: more})
 	}
 	return p
 }
 
+// importMachines saves the rows that add or change an expected machine, and returns a step for each row
+// with its outcome. A refused row does not stop the others, so the caller must check for refusals.
 func importMachines(t *store.Tx, rows []api.ExpectedRow) ([]inventory.ImportStep, error) {
 	before, err := store.FindExpected(t, listExpectedQuery)
 	if err != nil {
 		return nil, err
 	}
-	sh, err := t.SharedEvidence()
+	shared, err := t.SharedEvidence()
 	if err != nil {
 		return nil, err
 	}
-	steps := sh.PlanImport(before, rows)
+	steps := shared.PlanImport(before, rows)
 	if err := rejectDuplicateHostnames(t, steps); err != nil {
 		return steps, err
 	}
-	changing := func(st *inventory.ImportStep) bool {
-		return st.Line.Outcome == api.ImportAdds || st.Line.Outcome == api.ImportChanges
+	changing := func(step *inventory.ImportStep) bool {
+		return step.Line.Outcome == api.ImportAdds || step.Line.Outcome == api.ImportChanges
 	}
-	for i := range steps { // delete the old identifiers first, because two rows may swap a NIC
-		if st := &steps[i]; st.Old != nil && changing(st) {
-			if _, err := t.Exec(dropExpectedEvidenceQuery, st.Old.ID); err != nil {
+	// Delete the old identifiers of all rows first, because two rows may swap a NIC.
+	for i := range steps {
+		if step := &steps[i]; step.Old != nil && changing(step) {
+			if _, err := t.Exec(dropExpectedEvidenceQuery, step.Old.ID); err != nil {
 				return steps, err
 			}
 		}
 	}
 	for i := range steps {
-		if st := &steps[i]; changing(st) {
-			if err := saveExpected(t, st, sh); err != nil {
+		if step := &steps[i]; changing(step) {
+			if err := saveExpected(t, step, shared); err != nil {
 				return steps, err
 			}
 		}
@@ -203,8 +232,8 @@ func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 		return err
 	}
 	for i := range steps {
-		st := &steps[i]
-		h, ok := byHostname[st.Row.Hostname]
+		step := &steps[i]
+		h, ok := byHostname[step.Row.Hostname]
 		if !ok {
 			continue
 		}
@@ -212,23 +241,24 @@ func rejectDuplicateHostnames(t *store.Tx, steps []inventory.ImportStep) error {
 		if err != nil {
 			return err
 		}
-		if m != nil && inventory.MatchExpected(st.Row, inventory.Evidence{Serial: m.Serial, MACs: m.MACs}).Outcome == inventory.Same {
+		if m != nil && inventory.MatchExpected(step.Row, inventory.Evidence{Serial: m.Serial, MACs: m.MACs}).Outcome == inventory.Same {
 			continue // the row describes that node
 		}
 		if h.node == "" {
-			st.Refuse("hostname", "machine %s is being set up with the hostname %s", h.uuid, st.Row.Hostname)
+			step.Refuse("hostname", "machine %s is being set up with the hostname %s", h.uuid, step.Row.Hostname)
 		} else {
-			st.Refuse("hostname", "node %s has the hostname %s", h.node, st.Row.Hostname)
+			step.Refuse("hostname", "node %s has the hostname %s", h.node, step.Row.Hostname)
 		}
 	}
 	return nil
 }
 
 // saveExpected stores one imported row and matches it against known machines.
-func saveExpected(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) error {
-	r := st.Row
+func saveExpected(t *store.Tx, step *inventory.ImportStep, shared *inventory.Shared) error {
+	r := step.Row
 	r.Line = 0
-	if r.BMC != "" && (st.Old == nil || st.Old.BMC != r.BMC) { // muster machine bmc confirm sends the password there
+	// A new BMC address needs its own permission, because muster machine bmc confirm sends a password to it.
+	if r.BMC != "" && (step.Old == nil || step.Old.BMC != r.BMC) {
 		if err := t.Caller.Require(api.ActBMCManage, "import the BMC address of "+inventory.ExpectedName(r)); err != nil {
 			return err
 		}
@@ -239,9 +269,9 @@ func saveExpected(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) e
 	}
 	x := api.ExpectedMachine{ExpectedRow: r}
 	action, d := actionAddExpected, db.Detail{"machine": r}
-	if st.Old != nil {
-		x.ID, x.ServerUUID = st.Old.ID, st.Old.ServerUUID
-		action, d = actionChangeExpected, db.Detail{"machine": r, "changes": st.Line.Changes}
+	if step.Old != nil {
+		x.ID, x.ServerUUID = step.Old.ID, step.Old.ServerUUID
+		action, d = actionChangeExpected, db.Detail{"machine": r, "changes": step.Line.Changes}
 	} else if x.ID, err = t.Store.NewUUID(t.Now.UnixMilli()); err != nil {
 		return err
 	}
@@ -255,17 +285,18 @@ func saveExpected(t *store.Tx, st *inventory.ImportStep, sh *inventory.Shared) e
 	if err := putExpectedEvidence(t, x); err != nil {
 		return err
 	}
-	if st.Old != nil && st.Old.Serial != x.Serial {
+	if step.Old != nil && step.Old.Serial != x.Serial {
 		if err := detachExpectedBMC(t, x.ID, "the imported serial number changed"); err != nil {
 			return err
 		}
 	}
 	if x.ServerUUID != "" {
-		return t.UpdateImportedLabels(x.ServerUUID, st.Old.Labels, r.Labels)
+		return t.UpdateImportedLabels(x.ServerUUID, step.Old.Labels, r.Labels)
 	}
-	return matchKnownMachines(t, &x, st, sh)
+	return matchKnownMachines(t, &x, step, shared)
 }
 
+// putExpectedEvidence indexes an expected machine by its serial number and MAC addresses.
 func putExpectedEvidence(t *store.Tx, x api.ExpectedMachine) error {
 	if x.Serial != "" {
 		if _, err := t.Exec(addExpectedEvidenceQuery, "serial", strings.ToLower(x.Serial), x.ID); err != nil {
@@ -283,11 +314,14 @@ func putExpectedEvidence(t *store.Tx, x api.ExpectedMachine) error {
 // RemoveExpected deletes an expected machine. It succeeds if the row does not exist.
 func (op Operations) RemoveExpected(ctx context.Context, id string) error {
 	return op.Write(ctx, "removing an expected machine", op.Now(), op.by, func(t *store.Tx) error {
-		xs, err := store.FindExpected(t, expectedByIDQuery, id)
-		if err != nil || len(xs) == 0 {
+		rows, err := store.FindExpected(t, expectedByIDQuery, id)
+		if err != nil {
 			return err
 		}
-		return removeExpected(t, xs[0])
+		if len(rows) == 0 {
+			return nil
+		}
+		return removeExpected(t, rows[0])
 	})
 }
 
@@ -304,12 +338,15 @@ func removeExpected(t *store.Tx, x api.ExpectedMachine) error {
 	return err
 }
 
-// detachExpectedBMC is called when an imported row is removed or describes another machine.
-// A machine that has appeared keeps its BMC.
+// detachExpectedBMC unlinks the BMC of an expected machine whose row is removed, or now describes another
+// machine. If the machine has registered, it keeps the BMC; otherwise the BMC is removed.
 func detachExpectedBMC(t *store.Tx, expectedID, reason string) error {
 	b, err := store.FindExpectedBMC(t, expectedID)
-	if err != nil || b == nil {
+	if err != nil {
 		return err
+	}
+	if b == nil {
+		return nil
 	}
 	if b.ServerUUID == "" {
 		return t.RemoveBMC(b, reason)

@@ -11,7 +11,7 @@ import (
 
 // matchKnownMachines binds an imported row to a machine that registered before the
 // import. It rejects a row that partly matches another machine.
-func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, st *inventory.ImportStep, sh *inventory.Shared) error {
+func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, step *inventory.ImportStep, shared *inventory.Shared) error {
 	type known struct{ MachineID, ServerUUID string }
 	all, err := db.Select[known](t, machinesMatchingExpectedQuery, x.ID)
 	if err != nil {
@@ -22,21 +22,28 @@ func matchKnownMachines(t *store.Tx, x *api.ExpectedMachine, st *inventory.Impor
 		if err != nil {
 			return err
 		}
-		xs, err := store.FindExpectedByEvidence(t, k.MachineID)
-		if err != nil || r == nil {
+		candidates, err := store.FindExpectedByEvidence(t, k.MachineID)
+		if err != nil {
 			return err
 		}
-		if st.Old != nil && r.NodeID != "" && inventory.MatchExpected(st.Old.ExpectedRow, sh.EvidenceOf(r.Registration)).Outcome == inventory.Same {
-			continue // the node claimed the row after its approval; editing the row does not accept that
+		if r == nil {
+			return nil
 		}
-		match, v, err := t.SelectExpected(xs, r, sh)
+		// If a node already matched the row before this edit and is not bound to it, the node reported
+		// the matching values only after its approval. Editing the row must not accept them.
+		if step.Old != nil && r.NodeID != "" {
+			if inventory.MatchExpected(step.Old.ExpectedRow, shared.EvidenceOf(r.Registration)).Outcome == inventory.Same {
+				continue
+			}
+		}
+		match, v, err := t.SelectExpected(candidates, r, shared)
 		switch {
 		case err != nil:
 			return err
 		case v.Outcome == inventory.Conflict:
-			st.Refuse(identifyingColumn(*x), "machine %s is already known, and %s", k.ServerUUID, v.Reason)
+			step.Refuse(identifyingColumn(*x), "machine %s is already known, and %s", k.ServerUUID, v.Reason)
 		case v.Outcome == inventory.Same && match.ID == x.ID:
-			st.Line.ServerUUID = k.ServerUUID
+			step.Line.ServerUUID = k.ServerUUID
 			if err := t.MatchExpected(*x, r, v.Reason); err != nil {
 				return err
 			}
@@ -53,33 +60,40 @@ func identifyingColumn(x api.ExpectedMachine) string {
 	return "macs"
 }
 
-// resolveImportMismatch applies an operator's decision about a machine that partly matches
-// imported rows: it is the imported machine (accept), or it is none of them (separate).
-func resolveImportMismatch(t *store.Tx, n *api.Machine, same bool) error {
-	xs, err := store.FindExpectedByEvidence(t, n.ID)
+// resolveImportMismatch applies an operator's decision about a machine that partly matches imported rows.
+// With accept, the machine is bound to one of those rows. It is marked as separate from all the others.
+func resolveImportMismatch(t *store.Tx, hw *api.Machine, accept bool) error {
+	rows, err := store.FindExpectedByEvidence(t, hw.ID)
 	if err != nil {
 		return err
 	}
-	r, err := store.FindRegistration(t, n.ServerUUID)
-	if err != nil || r == nil {
+	r, err := store.FindRegistration(t, hw.ServerUUID)
+	if err != nil {
 		return err
 	}
-	xs = slices.DeleteFunc(xs, func(x api.ExpectedMachine) bool { return x.ServerUUID == r.ServerUUID })
-	// If there are several rows, the serial number selects one.
-	at := slices.IndexFunc(xs, func(x api.ExpectedMachine) bool {
-		return x.Serial != "" && inventory.MatchExpected(api.ExpectedRow{Serial: x.Serial}, inventory.Evidence{Serial: r.Serial}).Outcome == inventory.Same
-	})
-	at = max(at, 0)
-	n.Reason = "it is not one of the imported machines"
-	for i, x := range xs {
-		if same && i == at {
+	if r == nil {
+		return nil
+	}
+	rows = slices.DeleteFunc(rows, func(x api.ExpectedMachine) bool { return x.ServerUUID == r.ServerUUID })
+	// Among several rows, the one with the machine's serial number is chosen, or else the first.
+	hasSerial := func(x api.ExpectedMachine) bool {
+		if x.Serial == "" {
+			return false
+		}
+		v := inventory.MatchExpected(api.ExpectedRow{Serial: x.Serial}, inventory.Evidence{Serial: r.Serial})
+		return v.Outcome == inventory.Same
+	}
+	chosen := max(slices.IndexFunc(rows, hasSerial), 0)
+	hw.Reason = "it is not one of the imported machines"
+	for i, x := range rows {
+		if accept && i == chosen {
 			if _, err := t.Exec(store.UnmatchExpectedQuery, r.ServerUUID); err != nil {
 				return err
 			}
 			if err := t.MatchExpected(x, r, "confirmed by an operator"); err != nil {
 				return err
 			}
-			n.Reason = "it is " + inventory.ExpectedName(x.ExpectedRow) + ", as imported"
+			hw.Reason = "it is " + inventory.ExpectedName(x.ExpectedRow) + ", as imported"
 			continue
 		}
 		if _, err := t.Exec(markSeparatedQuery, x.ID, inventory.UUIDKey(r.ServerUUID)); err != nil {

@@ -16,11 +16,14 @@ var (
 	allMachinesQuery    = db.Define("views/machines", `SELECT `+store.HardwareColumns+` FROM machines ORDER BY machine_id`)
 	allBootRecordsQuery = db.Define("views/boot-records", `SELECT `+store.BootRecordColumns+` FROM boot_records ORDER BY mac`)
 	allNodesQuery       = db.Define("views/nodes", `SELECT `+store.NodeColumns+` FROM nodes ORDER BY created_at, node_id`)
-	allExpectedQuery    = db.Define("views/expected", `SELECT `+store.ExpectedColumns+` FROM expected_machines ORDER BY imported_at, expected_id`)
-	allCollectionsQuery = db.Define("views/collections", `SELECT server_uuid, max(number), max(collected_at) FROM collections GROUP BY server_uuid`)
+	allExpectedQuery    = db.Define("views/expected", `
+SELECT `+store.ExpectedColumns+` FROM expected_machines ORDER BY imported_at, expected_id`)
+	allCollectionsQuery = db.Define("views/collections", `
+SELECT server_uuid, max(number), max(collected_at) FROM collections GROUP BY server_uuid`)
 
 	operatorChangesQuery = db.Define("views/operator-changes", `
-SELECT subject FROM audit WHERE seq > $1 AND seq <= $2 AND (actor LIKE 'operator:%' OR actor LIKE 'key:%') AND subject NOT LIKE 'request/%'
+SELECT subject FROM audit
+WHERE seq > $1 AND seq <= $2 AND (actor LIKE 'operator:%' OR actor LIKE 'key:%') AND subject NOT LIKE 'request/%'
 ORDER BY seq DESC LIMIT $3`)
 )
 
@@ -31,6 +34,8 @@ type ViewReader struct {
 	inventories map[string]inventorySummary // by server UUID
 }
 
+// An inventorySummary is the summary of a machine's newest inventory. Its number and time tell whether a
+// cached summary is still current.
 type inventorySummary struct {
 	number, collectedAt int64
 	status.Hardware
@@ -91,21 +96,22 @@ func (s *Service) findAllRecords(r *db.ReadTx) (all status.Records, err error) {
 	return all, err
 }
 
+// readHardware returns a summary of each machine's newest inventory, by server UUID, and refreshes the cache.
 func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]status.Hardware, error) {
 	newest := make(map[string]inventorySummary, len(v.inventories))
 	if err := r.Each(allCollectionsQuery, nil, func(scan db.Scan) error {
 		var uuid string
-		var k inventorySummary
-		err := scan(&uuid, &k.number, &k.collectedAt)
-		newest[uuid] = k
+		var summary inventorySummary
+		err := scan(&uuid, &summary.number, &summary.collectedAt)
+		newest[uuid] = summary
 		return err
 	}); err != nil {
 		return nil, err
 	}
 	summaries := make(map[string]status.Hardware, len(newest))
-	for uuid, k := range newest {
-		if cached := v.inventories[uuid]; cached.number == k.number && cached.collectedAt == k.collectedAt {
-			k = cached
+	for uuid, summary := range newest {
+		if cached := v.inventories[uuid]; cached.number == summary.number && cached.collectedAt == summary.collectedAt {
+			summary = cached
 		} else {
 			c, err := store.FindLatestCollection(r, uuid)
 			if err != nil {
@@ -115,19 +121,21 @@ func (v *ViewReader) readHardware(r *db.ReadTx) (map[string]status.Hardware, err
 			if err != nil {
 				return nil, fmt.Errorf("inventory of %s: %w", uuid, err)
 			}
-			k.Hardware = status.SummarizeHardware(h)
+			summary.Hardware = status.SummarizeHardware(h)
 		}
-		newest[uuid], summaries[uuid] = k, k.Hardware
+		newest[uuid] = summary
+		summaries[uuid] = summary.Hardware
 	}
 	v.inventories = newest
 	return summaries, nil
 }
 
-// MachineRecords returns those records of one server that still exist, with its connection state.
+// MachineRecords reads the records of one server that k names, and leaves out those that no longer exist.
+// The server's node says whether its agent is connected.
 func (s *Service) MachineRecords(ctx context.Context, k status.Keys) (found status.Records, err error) {
 	err = s.Snapshot(ctx, "reading a machine's records", func(r *db.ReadTx) (err error) {
 		found = status.Records{}
-		if err := s.findRegistered(r, k.ServerUUID, &found); err != nil {
+		if err := s.addRegistrationAndNode(r, k.ServerUUID, &found); err != nil {
 			return err
 		}
 		if found.Machines, err = store.ListHardware(r, store.HardwareByIDQuery, k.MachineID); err != nil {
@@ -150,7 +158,8 @@ func (s *Service) MachineRecords(ctx context.Context, k status.Keys) (found stat
 		found.Expected, err = store.FindExpected(r, expectedByIDQuery, k.ExpectedID)
 		for i := range found.Expected {
 			x := &found.Expected[i]
-			if x.Note = k.ExpectedNote; len(found.Registrations) > 0 {
+			x.Note = k.ExpectedNote
+			if len(found.Registrations) > 0 {
 				x.State, x.NodeID = found.Registrations[0].State, found.Registrations[0].NodeID
 			}
 		}
@@ -162,11 +171,14 @@ func (s *Service) MachineRecords(ctx context.Context, k status.Keys) (found stat
 	return found, err
 }
 
-// findRegistered adds a machine's registration and node to found, if it has them.
-func (s *Service) findRegistered(r *db.ReadTx, uuid string, found *status.Records) error {
+// addRegistrationAndNode adds a machine's registration and node to found, if it has them.
+func (s *Service) addRegistrationAndNode(r *db.ReadTx, uuid string, found *status.Records) error {
 	stored, err := store.FindRegistration(r, uuid)
-	if err != nil || stored == nil {
+	if err != nil {
 		return err
+	}
+	if stored == nil {
+		return nil
 	}
 	x, err := store.FindTombstone(r, uuid)
 	if err != nil {
@@ -177,8 +189,11 @@ func (s *Service) findRegistered(r *db.ReadTx, uuid string, found *status.Record
 	}
 	found.Registrations = []api.Registration{s.PublicRegistration(stored)}
 	n, err := store.FindNode(r, uuid)
-	if err != nil || n.ID == "" {
+	if err != nil {
 		return err
+	}
+	if n.ID == "" {
+		return nil
 	}
 	n.Link, err = store.FindLink(r, n.ID)
 	found.Nodes = []api.Node{n}
@@ -186,10 +201,13 @@ func (s *Service) findRegistered(r *db.ReadTx, uuid string, found *status.Record
 }
 
 // ChangedByOperators returns the IDs and MAC addresses of the machine records that operators
-// and API keys changed between two change feed positions. It considers their latest limit
-// changes, and may repeat an ID.
+// and API keys changed between two change feed positions. It looks at no more than limit changes,
+// starting from the newest. An ID may occur more than once.
 func (s *Service) ChangedByOperators(ctx context.Context, after, upTo int64, limit int) (ids []string, err error) {
-	prefixes := []string{store.NodeSubject(""), store.RegistrationSubject(""), store.MachineSubject(""), store.BootRecordSubject(""), store.ExpectedSubject("")}
+	prefixes := []string{
+		store.NodeSubject(""), store.RegistrationSubject(""), store.MachineSubject(""),
+		store.BootRecordSubject(""), store.ExpectedSubject(""),
+	}
 	subjects, err := db.QueryRows[string](ctx, s.DB, "reading recent changes", operatorChangesQuery, after, upTo, limit)
 	for _, subject := range subjects {
 		for _, prefix := range prefixes {

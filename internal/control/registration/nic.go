@@ -15,18 +15,22 @@ import (
 
 // assignUUIDToNICs assigns a UUID to a conflicting machine's NICs: the boot NIC, and every
 // other NIC that has been seen and does not belong to another machine.
-func assignUUIDToNICs(t *store.Tx, n *api.Machine, uuid, reason string) error {
-	for _, mac := range machineMACs(n) {
+func assignUUIDToNICs(t *store.Tx, hw *api.Machine, uuid, reason string) error {
+	for _, mac := range machineMACs(hw) {
 		r, err := store.FindBootRecord(t, mac)
 		if err != nil {
 			return err
 		}
-		foreign := r.ServerUUID != "" && r.ServerUUID != uuid
-		if r.StoredState == lifecycle.Unseen && mac != n.BootMAC || foreign && mac != n.BootMAC || r.AssignedUUID == uuid {
+		isForeign := r.ServerUUID != "" && r.ServerUUID != uuid
+		if mac != hw.BootMAC && (r.StoredState == lifecycle.Unseen || isForeign) {
 			continue
 		}
-		if foreign && r.State == api.Enrolled {
-			return api.Problemf(api.CodeConflict, "NIC %s boots machine %s; first run muster boot disable %s and muster boot enable %s", mac, r.ServerUUID, mac, mac)
+		if r.AssignedUUID == uuid {
+			continue
+		}
+		if isForeign && r.State == api.Enrolled {
+			return api.Problemf(api.CodeConflict, "NIC %s boots machine %s; "+
+				"first run muster boot disable %s and muster boot enable %s", mac, r.ServerUUID, mac, mac)
 		}
 		if r.StoredState == lifecycle.Unseen {
 			next, err := r.Transition(lifecycle.SetRecord, lifecycle.Facts{})
@@ -35,7 +39,9 @@ func assignUUIDToNICs(t *store.Tx, n *api.Machine, uuid, reason string) error {
 			}
 			r.ApplyState(next, "", nil)
 		}
-		r.Touched, r.Conflict, r.SeenUUID = true, nil, cmp.Or(n.UUID, r.SeenUUID)
+		// This is an operator's change, so it also resolves the record's conflict.
+		r.Touched, r.Conflict = true, nil
+		r.SeenUUID = cmp.Or(hw.UUID, r.SeenUUID)
 		if err := assignUUID(t, r, uuid, reason); err != nil {
 			return err
 		}
@@ -44,54 +50,65 @@ func assignUUIDToNICs(t *store.Tx, n *api.Machine, uuid, reason string) error {
 }
 
 // machineMACs returns the MAC addresses that a machine reported, including its boot NIC.
-func machineMACs(n *api.Machine) []string {
-	if n.BootMAC == "" || slices.Contains(n.MACs, n.BootMAC) {
-		return n.MACs
+func machineMACs(hw *api.Machine) []string {
+	if hw.BootMAC == "" || slices.Contains(hw.MACs, hw.BootMAC) {
+		return hw.MACs
 	}
-	return append(slices.Clone(n.MACs), n.BootMAC)
+	return append(slices.Clone(hw.MACs), hw.BootMAC)
 }
 
 // moveNIC removes a conflicting machine's NICs from the registered machine that owned
 // them.
-func moveNIC(t *store.Tx, n *api.Machine, otherUUID string) error {
-	n.Reason = "it now owns its NICs and will be admitted at its next announcement"
-	return detachNICs(t, n, otherUUID)
+func moveNIC(t *store.Tx, hw *api.Machine, otherUUID string) error {
+	hw.Reason = "it now owns its NICs and will be admitted at its next announcement"
+	return detachNICs(t, hw, otherUUID)
 }
 
 // moveNICsToRegistered transfers NICs from another machine to the registered machine that now
 // reports them.
-func moveNICsToRegistered(t *store.Tx, n *api.Machine, otherUUID string, macs []string) error {
-	n.MACs = macs
-	if err := detachNICs(t, n, otherUUID); err != nil {
+func moveNICsToRegistered(t *store.Tx, hw *api.Machine, otherUUID string, macs []string) error {
+	hw.MACs = macs
+	if err := detachNICs(t, hw, otherUUID); err != nil {
 		return err
 	}
-	m, err := t.LoadMachine(n.ServerUUID, macs...)
+	m, err := t.LoadMachine(hw.ServerUUID, macs...)
 	if err != nil {
 		return err
 	}
 	for _, mac := range macs {
 		m.Registration.AddMAC(mac)
 	}
-	if m.Registration.Seq, err = t.Audit("evidence", store.RegistrationSubject(m.UUID), db.Detail{"macs": m.Registration.MACs, "from": otherUUID}); err != nil {
+	detail := db.Detail{"macs": m.Registration.MACs, "from": otherUUID}
+	if m.Registration.Seq, err = t.Audit("evidence", store.RegistrationSubject(m.UUID), detail); err != nil {
 		return err
 	}
-	n.MACs, n.Reason = m.Registration.MACs, "it now owns the NIC"
+	hw.MACs = m.Registration.MACs
+	hw.Reason = "it now owns the NIC"
 	if err := t.PutRegistration(m.Registration, m.StoredState); err != nil {
 		return err
 	}
 	return enrollNewNICs(t, m.UUID, macs)
 }
 
-// detachNICs removes the NICs that n reports from their previous owner. Their boot
+// ownsNIC reports whether m has reported a NIC, or the NIC's boot record is bound to m.
+func ownsNIC(m *store.Machine, mac string) bool {
+	if slices.Contains(m.Registration.MACs, mac) {
+		return true
+	}
+	i := m.BootRecordIndex(mac)
+	return i >= 0 && m.BootRecords[i].ServerUUID == m.UUID
+}
+
+// detachNICs removes the NICs that hw reports from their previous owner. Their boot
 // records are reset and keep their addresses.
-func detachNICs(t *store.Tx, n *api.Machine, otherUUID string) error {
-	m, err := t.LoadMachine(otherUUID, n.MACs...)
+func detachNICs(t *store.Tx, hw *api.Machine, otherUUID string) error {
+	m, err := t.LoadMachine(otherUUID, hw.MACs...)
 	if err != nil {
 		return err
 	}
 	var moved []string
-	for _, mac := range n.MACs {
-		if !slices.Contains(m.Registration.MACs, mac) && (m.BootRecordIndex(mac) < 0 || m.BootRecords[m.BootRecordIndex(mac)].ServerUUID != m.UUID) {
+	for _, mac := range hw.MACs {
+		if !ownsNIC(m, mac) {
 			continue
 		}
 		moved = append(moved, mac)
@@ -100,7 +117,7 @@ func detachNICs(t *store.Tx, n *api.Machine, otherUUID string) error {
 	if len(moved) == 0 {
 		return nil
 	}
-	seq, err := t.Audit(string(lifecycle.MoveNIC), store.RegistrationSubject(m.UUID), db.Detail{"macs": moved, "to": n.UUID})
+	seq, err := t.Audit(string(lifecycle.MoveNIC), store.RegistrationSubject(m.UUID), db.Detail{"macs": moved, "to": hw.UUID})
 	if err != nil {
 		return err
 	}
@@ -116,18 +133,21 @@ func detachNICs(t *store.Tx, n *api.Machine, otherUUID string) error {
 	return nil
 }
 
-// resetBootRecord resets a bound boot record to discovered by decommissioning and
-// reactivating it.
+// resetBootRecord frees a NIC's boot record from the machine otherUUID. It clears the record's assigned
+// UUID. If the record is bound to that machine, it also returns the record to the discovered state, by
+// decommissioning and reactivating it.
 func resetBootRecord(t *store.Tx, mac, otherUUID string) error {
 	m, i, err := netboot.LoadMachineByMAC(t, mac)
 	if err != nil {
 		return err
 	}
 	c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
-	if c.Record.StoredState == lifecycle.Unseen || c.Record.ServerUUID != otherUUID && c.Record.AssignedUUID != otherUUID {
+	refersToOther := c.Record.ServerUUID == otherUUID || c.Record.AssignedUUID == otherUUID
+	if c.Record.StoredState == lifecycle.Unseen || !refersToOther {
 		return nil
 	}
-	c.Record.AssignedUUID, c.Changed = "", true
+	c.Record.AssignedUUID = ""
+	c.Changed = true
 	if c.Record.ServerUUID == otherUUID {
 		for _, e := range []api.Event{lifecycle.Decommission, lifecycle.Reactivate} {
 			if _, err := c.Transition(e, lifecycle.Facts{}); err != nil {
@@ -142,7 +162,7 @@ func resetBootRecord(t *store.Tx, mac, otherUUID string) error {
 // as its other NICs. Nothing else would enroll them, because setup does not run again.
 // NICs marked as shared are skipped.
 func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
-	sh, err := t.SharedEvidence()
+	shared, err := t.SharedEvidence()
 	if err != nil {
 		return err
 	}
@@ -152,8 +172,9 @@ func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
 	}
 	image := bootImage(m)
 	for _, mac := range macs {
-		c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: m.BootRecordIndex(mac), Record: m.BootRecords[m.BootRecordIndex(mac)]}
-		if _, ok := sh.MAC(mac); ok || c.Record.StoredState == lifecycle.Unseen {
+		i := m.BootRecordIndex(mac)
+		c := &netboot.BootRecordChange{Tx: t, Machine: m, Index: i, Record: m.BootRecords[i]}
+		if _, isShared := shared.MAC(mac); isShared || c.Record.StoredState == lifecycle.Unseen {
 			continue
 		}
 		if _, err := c.Transition(lifecycle.JoinNIC, lifecycle.Facts{}); err != nil {
@@ -163,67 +184,82 @@ func enrollNewNICs(t *store.Tx, uuid string, macs []string) error {
 			continue
 		}
 		c.Record.AssignedImage, c.Record.Note = image, ""
-		if err := c.Save(lifecycle.JoinNIC, db.Detail{"state": c.Record.State, "address": c.Record.Address, "server_uuid": uuid, "assigned_pi": image}); err != nil {
+		detail := db.Detail{"state": c.Record.State, "address": c.Record.Address, "server_uuid": uuid, "assigned_pi": image}
+		if err := c.Save(lifecycle.JoinNIC, detail); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// findNICOwner returns the registered machine that owns a NIC which m reports for the first
-// time, along with the affected NICs. It returns nil if there is none.
-func findNICOwner(t *store.Tx, m *store.Machine, sh *inventory.Shared, info store.Sysinfo, except ...string) (*store.Machine, []string, inventory.Verdict, error) {
-	newMACs := slices.DeleteFunc(sh.Evidence(info.Facts).MACs, func(mac string) bool { return slices.Contains(m.Registration.MACs, mac) })
-	h, v, err := findConflict(t, m.UUID, sh, inventory.Evidence{UUID: m.UUID, MACs: newMACs}, except...)
-	if err != nil || h == nil {
-		return nil, nil, v, err
+// findNICOwner checks the NICs that the registered machine m reports for the first time. If another
+// registered machine owns some of them, it returns that machine, those NICs and a description of the
+// conflict. Otherwise owner is nil. It ignores the machines whose UUID is in except.
+func findNICOwner(
+	t *store.Tx, m *store.Machine, shared *inventory.Shared, info store.Sysinfo, except ...string,
+) (owner *store.Machine, macs []string, verdict inventory.Verdict, err error) {
+	isKnown := func(mac string) bool { return slices.Contains(m.Registration.MACs, mac) }
+	newMACs := slices.DeleteFunc(shared.Evidence(info.Facts).MACs, isKnown)
+	owner, verdict, err = findConflict(t, m.UUID, shared, inventory.Evidence{UUID: m.UUID, MACs: newMACs}, except...)
+	if err != nil {
+		return nil, nil, verdict, err
 	}
-	macs := slices.DeleteFunc(newMACs, func(mac string) bool { return !slices.Contains(h.Registration.MACs, mac) })
-	v.Case, v.Reason = inventory.NICTwice, fmt.Sprintf("NIC %s belongs to machine %s, but registered machine %s also reports it; the NIC or dongle was moved, or two machines share a MAC address",
-		macs[0], h.UUID, m.UUID)+inventory.SharedMACAdvice(macs[0])
-	return h, macs, v, nil
+	if owner == nil {
+		return nil, nil, verdict, nil
+	}
+	macs = slices.DeleteFunc(newMACs, func(mac string) bool { return !slices.Contains(owner.Registration.MACs, mac) })
+	verdict.Case = inventory.NICTwice
+	verdict.Reason = fmt.Sprintf("NIC %s belongs to machine %s, but registered machine %s also reports it; "+
+		"the NIC or dongle was moved, or two machines share a MAC address", macs[0], owner.UUID, m.UUID)
+	verdict.Reason += inventory.SharedMACAdvice(macs[0])
+	return owner, macs, verdict, nil
 }
 
 // withholdForeignNICs removes NICs owned by other machines from a machine's report, until an
 // operator decides who owns them. It returns the resulting anomaly.
-func withholdForeignNICs(t *store.Tx, m *store.Machine, sh *inventory.Shared, info *store.Sysinfo) (anomaly inventory.Verdict, err error) {
-	for {
-		h, macs, v, err := findNICOwner(t, m, sh, *info)
-		if err != nil || h == nil {
+func withholdForeignNICs(t *store.Tx, m *store.Machine, shared *inventory.Shared, info *store.Sysinfo) (anomaly inventory.Verdict, err error) {
+	for { // each round removes the NICs of one other machine
+		owner, macs, verdict, err := findNICOwner(t, m, shared, *info)
+		if err != nil {
 			return anomaly, err
 		}
+		if owner == nil {
+			return anomaly, nil
+		}
 		if anomaly.Case == "" {
-			anomaly = v
+			anomaly = verdict
 		}
 		isForeign := func(mac string) bool { return slices.Contains(macs, mac) }
 		info.Facts.MACs = slices.DeleteFunc(slices.Clone(info.Facts.MACs), isForeign)
 		if isForeign(info.Facts.AdminMAC) {
 			info.Facts.AdminMAC = ""
 		}
-		m.BootRecords = slices.DeleteFunc(m.BootRecords, func(r *store.BootRecord) bool { return isForeign(r.MAC) && r.ServerUUID != m.UUID })
+		m.BootRecords = slices.DeleteFunc(m.BootRecords, func(r *store.BootRecord) bool {
+			return isForeign(r.MAC) && r.ServerUUID != m.UUID
+		})
 	}
 }
 
-// recordAnomalies records identity anomalies of a machine that authenticated with its
-// agent key: the key is used on different hardware (the key outranks hardware
-// identifiers, so the machine is still accepted), or the machine reports another
-// machine's NICs.
+// recordAnomalies compares the report info of a machine that authenticated with its agent key against its
+// registration. It records an identity anomaly if the key is used on different hardware, or if the machine
+// reports another machine's NICs; those NICs are removed from info. The machine is accepted in both cases,
+// because its key is better evidence than its hardware identifiers.
 func recordAnomalies(t *store.Tx, m *store.Machine, info *store.Sysinfo) error {
 	if len(info.Redacted) == 0 {
 		return nil
 	}
-	sh, err := t.SharedEvidence()
+	shared, err := t.SharedEvidence()
 	if err != nil {
 		return err
 	}
 	m.Registration.WithholdSerial(&info.Facts)
-	known, now := sh.EvidenceOf(m.Registration.Registration), sh.Evidence(info.Facts)
-	known.Key, now.Key = m.Registration.BoundKeyID, m.Registration.BoundKeyID
-	anomaly, err := withholdForeignNICs(t, m, sh, info)
+	known, reported := shared.EvidenceOf(m.Registration.Registration), shared.Evidence(info.Facts)
+	known.Key, reported.Key = m.Registration.BoundKeyID, m.Registration.BoundKeyID
+	anomaly, err := withholdForeignNICs(t, m, shared, info)
 	if err != nil {
 		return err
 	}
-	if v := inventory.Judge(known, now); v.Outcome == inventory.SameKeyNewHardware {
+	if v := inventory.Judge(known, reported); v.Outcome == inventory.SameKeyNewHardware {
 		anomaly = v
 	}
 	if err := t.RecordIdentityAnomaly(m.UUID, anomaly, info.Facts); err != nil {
@@ -235,26 +271,26 @@ func recordAnomalies(t *store.Tx, m *store.Machine, info *store.Sysinfo) error {
 // findDuplicateNICOwner uses a registered machine's latest sysinfo to find the other
 // machine whose NICs it reports, and those NICs. It returns an empty machine if the
 // other one no longer exists.
-func findDuplicateNICOwner(t *store.Tx, n *api.Machine, sh *inventory.Shared) (*store.Machine, []string, error) {
+func findDuplicateNICOwner(t *store.Tx, hw *api.Machine, shared *inventory.Shared) (*store.Machine, []string, error) {
 	empty := &store.Machine{Registration: &store.Registration{}}
 	var document string
-	found, err := t.Get(store.SysinfoQuery, []any{n.ServerUUID}, &document)
-	if err != nil || !found {
+	found, err := t.Get(store.SysinfoQuery, []any{hw.ServerUUID}, &document)
+	if err != nil {
 		return empty, nil, err
+	}
+	if !found {
+		return empty, nil, nil
 	}
 	f, err := inventory.Parse([]byte(document))
 	if err != nil {
 		return empty, nil, err
 	}
-	m, err := t.LoadMachine(n.ServerUUID)
+	m, err := t.LoadMachine(hw.ServerUUID)
 	if err != nil {
 		return empty, nil, err
 	}
-	h, macs, _, err := findNICOwner(t, m, sh, store.Sysinfo{Facts: f})
-	if h == nil {
-		h = empty
-	}
-	return h, macs, err
+	owner, macs, _, err := findNICOwner(t, m, shared, store.Sysinfo{Facts: f})
+	return cmp.Or(owner, empty), macs, err
 }
 
 // bootImage returns the image that the machine boots: that of its enrolled boot records,

@@ -20,9 +20,10 @@ import (
 
 var (
 	registrationByCodeQuery     = db.Define("registrations/by-code", `SELECT server_uuid, code_hash FROM registrations WHERE code_hash = $1`)
-	registrationByUsedCodeQuery = db.Define("registrations/by-used-code", `SELECT server_uuid, code_used FROM registrations WHERE code_used = $1 LIMIT 1`)
-	registrationByPollQuery     = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
-	setSysinfoQuery             = db.Define("sysinfos/set", `
+	registrationByUsedCodeQuery = db.Define("registrations/by-used-code", `
+SELECT server_uuid, code_used FROM registrations WHERE code_used = $1 LIMIT 1`)
+	registrationByPollQuery = db.Define("registrations/by-poll", `SELECT server_uuid, poll_hash FROM registrations WHERE poll_hash = $1`)
+	setSysinfoQuery         = db.Define("sysinfos/set", `
 INSERT INTO sysinfos (server_uuid, document) VALUES ($1, $2)
 ON CONFLICT (server_uuid) DO UPDATE SET document = excluded.document, refresh_digest = NULL, refresh_seq = NULL`)
 	setRefreshDigestQuery = db.Define("sysinfos/set-refresh", `
@@ -34,10 +35,13 @@ UPDATE sysinfos SET refresh_digest = $2, refresh_seq = (SELECT seq FROM registra
 // loadRegistered is like store.Tx.LoadMachine, but returns a problem if the machine is not registered.
 func loadRegistered(t *store.Tx, uuid string) (*store.Machine, error) {
 	m, err := t.LoadMachine(uuid)
-	if err == nil && m.StoredState == lifecycle.NoRegistration {
+	if err != nil {
+		return nil, err
+	}
+	if m.StoredState == lifecycle.NoRegistration {
 		return nil, store.RegistrationNotFound(uuid)
 	}
-	return m, err
+	return m, nil
 }
 
 // Registration returns one registration, including its sysinfo.
@@ -70,10 +74,13 @@ func (s *Service) Registration(ctx context.Context, serverUUID string) (api.Regi
 			return err
 		}
 		var document string
-		if ok, err := r.Get(store.SysinfoQuery, []any{m.UUID}, &document); err != nil || !ok {
+		hasSysinfo, err := r.Get(store.SysinfoQuery, []any{m.UUID}, &document)
+		if err != nil {
 			return err
 		}
-		found.Sysinfo = json.RawMessage(document)
+		if hasSysinfo {
+			found.Sysinfo = json.RawMessage(document)
+		}
 		return nil
 	})
 	return found, err
@@ -113,7 +120,8 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 		if err != nil {
 			return err
 		}
-		if e == lifecycle.Readmit && m.Tombstone != nil { // a tombstone outlives the registration
+		// An expunged machine can be readmitted even if its registration was deleted.
+		if e == lifecycle.Readmit && m.Tombstone != nil {
 			err = t.Readmit(m)
 			found = m.Registration.Registration
 			return err
@@ -125,8 +133,9 @@ func (op Operations) TransitionRegistration(ctx context.Context, serverUUID stri
 		case lifecycle.FactoryReset:
 			err = FactoryReset(t, m, "")
 		case lifecycle.Readmit:
-			err = api.Problemf(api.CodeConflict, "cannot readmit machine %s: it is not expunged", m.UUID)
-			err.(*api.Problem).State = string(m.StoredState)
+			p := api.Problemf(api.CodeConflict, "cannot readmit machine %s: it is not expunged", m.UUID)
+			p.State = string(m.StoredState)
+			return p
 		default:
 			err = t.EndWithReason(m, e, lifecycle.Facts{}, reason)
 		}
@@ -151,15 +160,18 @@ func (op Operations) DeleteRegistration(ctx context.Context, serverUUID, confirm
 		if err != nil {
 			return err
 		}
-		h, err := store.FindRemovalBlockers(t, m)
+		blockers, err := store.FindRemovalBlockers(t, m)
 		if err != nil {
 			return err
 		}
 		var f lifecycle.Facts
-		h.SetFacts(lifecycle.Delete, &f)
+		blockers.SetFacts(lifecycle.Delete, &f)
 		next, changed, err := m.Transition(lifecycle.Delete, f)
-		if err != nil || !changed {
-			return h.Annotate(err)
+		if err != nil {
+			return blockers.Annotate(err)
+		}
+		if !changed {
+			return nil
 		}
 		if err := checkDeletionConfirmed(m, confirm); err != nil {
 			return err
@@ -185,8 +197,8 @@ func (op Operations) DeleteRegistration(ctx context.Context, serverUUID, confirm
 	})
 }
 
-// checkDeletionConfirmed keeps a deletion that was meant for a machine without a node from decommissioning
-// one that it has gained since.
+// checkDeletionConfirmed requires the serial number or UUID as confirmation if deleting m would decommission
+// a node. The machine may have become a node after the operator last looked at it.
 func checkDeletionConfirmed(m *store.Machine, confirm string) error {
 	switch {
 	case !m.HasLiveNode():
@@ -198,16 +210,21 @@ func checkDeletionConfirmed(m *store.Machine, confirm string) error {
 	return m.CheckConfirmation(confirm)
 }
 
-// endMachine saves a deletion or a factory reset, unless the node's quorum cannot spare it.
+// endMachine saves the deletion or factory reset of a machine. It fails if that ends a node without which
+// its trust quorum could not unlock the other nodes' disks. verb names the operation in that error.
 func endMachine(t *store.Tx, m *store.Machine, next lifecycle.State, seq int64, verb string) error {
-	n := m.Node
-	if err := t.SaveMachine(m, next, seq); err != nil || n.ID == "" || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
+	n := m.Node // as it was before the change
+	if err := t.SaveMachine(m, next, seq); err != nil {
 		return err
+	}
+	if n.ID == "" || n.Policy == api.PolicyExpunged || n.State == api.NodeDecommissioned {
+		return nil // the machine had no node in the fleet
 	}
 	return checkQuorumSurvives(t, verb, &n)
 }
 
-// endPlacements ends the placements of a machine's node without the planner, unless they have data.
+// endPlacements marks all placements of a machine's node as removed, without going through the planner. It
+// fails if the node is still in the fleet and keeps data. verb names the operation in that error.
 func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
 	if n := &m.Node; n.Policy != api.PolicyExpunged && n.State != api.NodeDecommissioned {
 		if err := planning.CheckNoData(t, verb+" node "+n.Title(), n.ID, ""); err != nil {
@@ -220,19 +237,19 @@ func endPlacements(t *store.Tx, m *store.Machine, verb string) error {
 	return t.EndPlacements(m, api.PlacementRemoved)
 }
 
-// FactoryReset returns a machine to awaiting setup. It erases no data itself. restart is only
-// audited: the caller requests it.
+// FactoryReset returns a machine to awaiting setup. It erases no data and does not restart the machine.
+// restart is only recorded in the audit entry, and says how the caller is going to restart it.
 func FactoryReset(t *store.Tx, m *store.Machine, restart api.RestartMethod) error {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
 		return err
 	}
-	h, err := store.FindRemovalBlockers(t, m)
+	blockers, err := store.FindRemovalBlockers(t, m)
 	if err != nil {
 		return err
 	}
 	f := lifecycle.Facts{}
-	h.SetFacts(lifecycle.FactoryReset, &f)
+	blockers.SetFacts(lifecycle.FactoryReset, &f)
 	// The enrollment image must be set and exist; otherwise the reset machine would
 	// have nothing to boot.
 	if policy.EnrollmentImage != nil {
@@ -241,8 +258,11 @@ func FactoryReset(t *store.Tx, m *store.Machine, restart api.RestartMethod) erro
 		}
 	}
 	next, changed, err := m.Transition(lifecycle.FactoryReset, f)
-	if err != nil || !changed {
-		return h.Annotate(err)
+	if err != nil {
+		return blockers.Annotate(err)
+	}
+	if !changed {
+		return nil
 	}
 	if err := endPlacements(t, m, "reset"); err != nil {
 		return err
@@ -258,11 +278,18 @@ func FactoryReset(t *store.Tx, m *store.Machine, restart api.RestartMethod) erro
 	if restart != "" {
 		d["restart"] = restart
 	}
-	// Keep the setup attempt counter, so that a number is never reused.
-	r.DiskLayout, r.OperationID, r.LastSetupError, r.NodeID = nil, "", "", ""
+
+	// Forget the node, its setup and the machine's last session. The setup attempt counter stays, so that
+	// a number is never reused.
+	r.NodeID, r.RefreshedAt = "", nil
+	r.ConsolePort, r.ConsolePin = 0, ""
+	r.DiskLayout = nil
+	r.OperationID, r.LastSetupError = "", ""
 	r.SetupSession, r.SetupKey, r.ProofHash = "", "", ""
-	r.SessionID, r.AnnouncedKey, r.SurveySession, r.SurveyedAt, r.RefreshedAt = "", "", "", nil, nil
-	r.ConsolePort, r.ConsolePin, r.SurveyError, r.Bus = 0, "", "", store.BusSession{}
+	r.SessionID, r.AnnouncedKey = "", ""
+	r.Bus = store.BusSession{}
+	r.SurveySession, r.SurveyError = "", ""
+	r.SurveyedAt = nil
 	seq, err := t.Audit(string(lifecycle.FactoryReset), store.RegistrationSubject(m.UUID), d)
 	if err != nil {
 		return err
@@ -304,7 +331,8 @@ func (s *Service) TicketKey(ctx context.Context, now time.Time, by api.Caller, s
 			return err
 		}
 		if k.Key == nil {
-			return api.Problemf(api.CodeConflict, "machine %s has no %s key: it was not set up by muster, or was taken out of service", serverUUID, kind)
+			return api.Problemf(api.CodeConflict, "machine %s has no %s key: "+
+				"it was not set up by muster, or was taken out of service", serverUUID, kind)
 		}
 		_, err = t.Audit("issue_ticket", store.RegistrationSubject(k.ServerUUID), db.Detail{"kind": kind})
 		return err
@@ -329,19 +357,28 @@ func (op Operations) ApproveCode(ctx context.Context, a api.CodeApproval) (api.R
 	return op.approveWithCode(ctx, uuid, a.Code)
 }
 
-// checkQuorumSurvives refuses a reset or a deletion that has just ended a node, if other nodes would
-// lose their disks. It comes last, when the quorum's row is locked. An expunge is never refused.
+// checkQuorumSurvives refuses a reset or deletion that has just ended the node n, if the node's trust quorum
+// would be left with too few shares to unlock the other members' disks. It must run after the change is
+// saved, because that locks the quorum's row. An expunge does not call it, and is never refused.
 func checkQuorumSurvives(t *store.Tx, verb string, n *api.Node) error {
 	name, _, err := store.FindStanding(t, n.ID)
-	if name == "" {
+	if err != nil {
 		return err
+	}
+	if name == "" {
+		return nil // the node is in no quorum
 	}
 	q, err := quorums.FindQuorum(t, name)
-	if q == nil {
+	if err != nil {
 		return err
 	}
+	if q == nil {
+		return nil
+	}
 	if names := q.StrandedBy(n.ID); len(names) > 0 {
-		return api.Problemf(api.CodeConflict, "cannot %s node %s: quorum %s would have fewer than %d shares, and after a restart only the recovery key would open the disks of %s; add a node and run muster disk encryption status --wait, or expunge the node if it is lost",
+		return api.Problemf(api.CodeConflict, "cannot %s node %s: quorum %s would have fewer than %d shares, "+
+			"and after a restart only the recovery key would open the disks of %s; "+
+			"add a node and run muster disk encryption status --wait, or expunge the node if it is lost",
 			verb, n.Title(), name, q.Group.Committed.Threshold, api.JoinList(names))
 	}
 	return nil

@@ -1,6 +1,7 @@
 package registration
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,9 +29,8 @@ const (
 	conflictAuditInterval = time.Hour
 )
 
-// Announce records a machine's announcement on the boot bus, repeating the booter's
-// validation. The sysinfo is validated by the registration service and the other fields
-// here.
+// Announce records a machine's announcement on the boot bus. It validates the announcement again, although
+// the booter already has, because a booter may be compromised.
 func (op Operations) Announce(ctx context.Context, a api.Announcement) (api.Announced, error) {
 	if err := checkSession("session", a.Session); err != nil {
 		return api.Announced{}, err
@@ -62,7 +62,8 @@ func (s *Service) SaveAnnouncement(ctx context.Context, now time.Time, by api.Ca
 	if a.Session == "" {
 		return reply, api.Invalid("session", "an announcement requires a boot bus session")
 	}
-	if err := store.ValidateLines("session", a.Session, "source", a.Source, "public_key", a.PublicKey, "booter", a.Booter, "run", a.Run); err != nil {
+	err = store.ValidateLines("session", a.Session, "source", a.Source, "public_key", a.PublicKey, "booter", a.Booter, "run", a.Run)
+	if err != nil {
 		return reply, err
 	}
 	if a.PublicKey == "" {
@@ -77,10 +78,10 @@ func (s *Service) SaveAnnouncement(ctx context.Context, now time.Time, by api.Ca
 		reply, rejection, err = applyAnnouncement(t, uuid, a, info)
 		return err
 	})
-	if err == nil {
-		err = rejection
+	if err != nil {
+		return reply, err
 	}
-	return reply, err
+	return reply, rejection
 }
 
 // applyAnnouncement applies a machine's boot bus announcement. It returns a rejection
@@ -91,46 +92,51 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 	if err != nil {
 		return reply, nil, err
 	}
-	sh, err := t.SharedEvidence()
+	shared, err := t.SharedEvidence()
 	if err != nil {
 		return reply, nil, err
 	}
-	if row, ok := sh.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
-		rejection, err = rejectDefaultUUID(t, m, uuid, row, sh, a.MAC, info)
+	if row, ok := shared.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
+		rejection, err = rejectDefaultUUID(t, m, uuid, row, shared, a.MAC, info)
 		return reply, rejection, err
 	}
-	existing, verdict, err := checkIdentity(t, m, sh, info)
+	existing, verdict, err := checkIdentity(t, m, shared, info)
 	if err != nil {
 		return reply, nil, err
 	}
 	f := lifecycle.Facts{SameMachine: existing == nil, Admitted: true}
-	var slot *api.Window
+	var window *api.Window // the enrollment window that admits a new machine, if it needs one
 	if m.StoredState == lifecycle.NoRegistration {
-		if slot, f.Admitted, err = checkAdmission(t); err != nil {
+		if window, f.Admitted, err = checkAdmission(t); err != nil {
 			return reply, nil, err
 		}
 	}
-	// A different machine on its own NIC only waits as a conflicting machine. It never
-	// receives anything from the existing machine's setup, and it must not be able to
-	// end that setup: otherwise two machines with one UUID could never be set up.
+
+	// A new connection can cancel a running setup, but only if it comes from the same machine or NIC. A
+	// different machine with the same UUID merely waits as a conflicting machine, and receives nothing. If
+	// it could cancel the setup, two machines with one UUID could never be set up.
 	if f.SameMachine || a.MAC == m.Registration.AnnouncedMAC {
 		if err := authorizeSession(t, m); err != nil {
 			return reply, nil, err
 		}
-		if err := voidOnOtherConnection(t, m, api.SessionChange{Session: a.Session, MAC: a.MAC, Source: a.Source, PublicKey: a.PublicKey}, m.Registration.PreviousSessionEndReason(a)); err != nil {
+		connection := api.SessionChange{Session: a.Session, MAC: a.MAC, Source: a.Source, PublicKey: a.PublicKey}
+		if err := voidOnOtherConnection(t, m, connection, m.Registration.PreviousSessionEndReason(a)); err != nil {
 			return reply, nil, err
 		}
 	}
 	if f.SameMachine && m.StoredState == api.SettingUp && a.MAC != m.Registration.AnnouncedMAC {
-		return reply, api.Problemf(api.CodeConflict, "machine %s is being set up through NIC %s, so it cannot connect from NIC %s; see muster machine explain %[1]s",
-			m.UUID, m.Registration.AnnouncedMAC, a.MAC), nil
+		rejection = api.Problemf(api.CodeConflict, "machine %s is being set up through NIC %s, so it cannot connect from NIC %s; "+
+			"see muster machine explain %[1]s", m.UUID, m.Registration.AnnouncedMAC, a.MAC)
+		return reply, rejection, nil
 	}
+
 	next, _, err := m.Transition(lifecycle.Announce, f)
 	if err != nil {
 		if !api.IsCode(err, api.CodeConflict) || f.SameMachine {
 			return reply, nil, err
 		}
-		return reply, explainConflict(err, verdict), recordConflict(t, existing, uuid, info, verdict, a.MAC, a.Source)
+		rejection = explainConflict(err, verdict)
+		return reply, rejection, recordConflict(t, existing, uuid, info, verdict, a.MAC, a.Source)
 	}
 	if err := clearOwnConflict(t, m, a.MAC); err != nil {
 		return reply, nil, err
@@ -140,8 +146,8 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 			return reply, nil, err
 		}
 	}
-	if slot != nil {
-		if err := takeSlot(t, *slot, uuid); err != nil {
+	if window != nil {
+		if err := takeSlot(t, *window, uuid); err != nil {
 			return reply, nil, err
 		}
 	}
@@ -152,7 +158,9 @@ func applyAnnouncement(t *store.Tx, uuid string, a api.Announcement, info store.
 // saveAnnouncement stores an accepted announcement. In awaiting_setup it stores the
 // full sysinfo. In other states it updates last_seen and, during setup, records the
 // machine's new boot bus session.
-func saveAnnouncement(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo) (reply api.Announced, err error) {
+func saveAnnouncement(
+	t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo,
+) (reply api.Announced, err error) {
 	reply.State = next.Registration
 	if next.Registration == api.AwaitingSetup {
 		reply.Survey, err = saveAwaitingMachine(t, m, next, a, info)
@@ -172,32 +180,40 @@ func saveAnnouncement(t *store.Tx, m *store.Machine, next lifecycle.State, a api
 // boot policy allows it or because an enrollment window is open. In the second case it
 // returns the window, and the caller counts the machine against its limit. Admission
 // does not approve the machine.
-func checkAdmission(t *store.Tx) (slot *api.Window, ok bool, err error) {
+func checkAdmission(t *store.Tx) (window *api.Window, admitted bool, err error) {
 	p, err := store.FindBootPolicy(t)
-	if err != nil || p.AutoEnroll {
-		return nil, err == nil, err
+	if err != nil {
+		return nil, false, err
+	}
+	if p.AutoEnroll {
+		return nil, true, nil
 	}
 	w, err := findWindow(t, api.EnrollmentWindow, t.Now)
-	if err != nil || !w.Open {
+	if err != nil {
 		return nil, false, err
+	}
+	if !w.Open {
+		return nil, false, nil
 	}
 	return &w, true, nil
 }
 
-// checkIdentity returns the registered machine that the announcing machine conflicts with, or
-// nil. That is the owner of its UUID, NICs or disks or, if m is already registered, the
-// owner of a NIC that m reports for the first time. Machines whose UUID is in the
-// trailing arguments are ignored.
-func checkIdentity(t *store.Tx, m *store.Machine, sh *inventory.Shared, info store.Sysinfo, except ...string) (*store.Machine, inventory.Verdict, error) {
+// checkIdentity returns the registered machine that conflicts with the hardware described by info, or nil.
+// m is the machine with the reported UUID. If m is not registered, the conflict is with the owner of a
+// reported NIC or disk. If m is registered, the conflict is either with m itself, whose known hardware
+// differs, or with the owner of a NIC that m reports for the first time. The UUIDs in except are ignored.
+func checkIdentity(
+	t *store.Tx, m *store.Machine, shared *inventory.Shared, info store.Sysinfo, except ...string,
+) (*store.Machine, inventory.Verdict, error) {
 	if m.StoredState == lifecycle.NoRegistration {
-		return findConflict(t, m.UUID, sh, sh.Evidence(info.Facts), except...)
+		return findConflict(t, m.UUID, shared, shared.Evidence(info.Facts), except...)
 	}
-	v := inventory.Judge(sh.EvidenceOf(m.Registration.Registration), sh.Evidence(info.Facts))
+	v := inventory.Judge(shared.EvidenceOf(m.Registration.Registration), shared.Evidence(info.Facts))
 	if v.Outcome == inventory.Conflict {
 		return m, v, nil
 	}
-	h, _, v, err := findNICOwner(t, m, sh, info, except...)
-	return h, v, err
+	owner, _, v, err := findNICOwner(t, m, shared, info, except...)
+	return owner, v, err
 }
 
 // explainConflict adds the reason for a conflict, and the actions that resolve it, to a
@@ -207,17 +223,21 @@ func explainConflict(err error, v inventory.Verdict) error {
 	if !errors.As(err, &p) {
 		return err
 	}
-	q := *p
-	q.Detail = fmt.Sprintf("%s: %s. An operator must resolve the conflict: see muster machine ls, then choose one of %s", p.Detail, v.Reason, strings.Join(v.Case.Verbs(), ", "))
-	q.Allowed = v.Case.Verbs()
-	return &q
+	explained := *p
+	explained.Detail = fmt.Sprintf("%s: %s. An operator must resolve the conflict: see muster machine ls, then choose one of %s",
+		p.Detail, v.Reason, strings.Join(v.Case.Verbs(), ", "))
+	explained.Allowed = v.Case.Verbs()
+	return &explained
 }
 
-// rejectDefaultUUID rejects a machine whose UUID is a vendor default, and assigns it a unique
-// UUID for its next boot.
-func rejectDefaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.SharedIdentity, sh *inventory.Shared, mac string, info store.Sysinfo) (rejection, err error) {
+// rejectDefaultUUID returns the rejection of a machine whose UUID is the vendor default that row describes.
+// If it can, it assigns a unique UUID to the boot NIC mac for the machine's next boot. If the NIC belongs
+// to an admitted machine, it records a conflict instead.
+func rejectDefaultUUID(
+	t *store.Tx, m *store.Machine, uuid string, row api.SharedIdentity, shared *inventory.Shared, mac string, info store.Sysinfo,
+) (rejection, err error) {
 	record := m.BootRecords[m.BootRecordIndex(mac)]
-	owner, err := netboot.FindAdmittedOwner(t, sh, record, uuid)
+	owner, err := netboot.FindAdmittedOwner(t, shared, record, uuid)
 	if err != nil {
 		return nil, err
 	}
@@ -226,7 +246,7 @@ func rejectDefaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.Share
 		rejection = api.Problemf(api.CodeConflict, "%s; see muster boot explain %s", reason, mac)
 		return rejection, t.RecordBootConflict(owner.ServerUUID, record, api.BootConflict{Reason: reason})
 	}
-	assigned, ok := sh.DeriveUUID(info.Facts.Serial, mac)
+	assigned, ok := shared.DeriveUUID(info.Facts.Serial, mac)
 	if record.AssignedUUID != "" {
 		assigned, ok = record.AssignedUUID, true
 	} else if ok && record.StoredState != lifecycle.Unseen {
@@ -234,14 +254,14 @@ func rejectDefaultUUID(t *store.Tx, m *store.Machine, uuid string, row api.Share
 			return nil, err
 		}
 	}
-	vendor := row.Vendor
-	if vendor == "" {
-		vendor = "marked by an operator"
-	}
+	vendor := cmp.Or(row.Vendor, "marked by an operator")
 	if !ok {
-		return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s), and neither the machine's serial number nor its MAC address is unique; assign a UUID with muster boot set %s --uuid UUID, and restart the machine", uuid, vendor, mac), nil
+		return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s), "+
+			"and neither the machine's serial number nor its MAC address is unique; "+
+			"assign a UUID with muster boot set %s --uuid UUID, and restart the machine", uuid, vendor, mac), nil
 	}
-	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); restart the machine so that it uses its assigned UUID %s", uuid, vendor, assigned), nil
+	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); "+
+		"restart the machine so that it uses its assigned UUID %s", uuid, vendor, assigned), nil
 }
 
 // assignUUID records the UUID that the machine behind a NIC must use.
@@ -273,10 +293,12 @@ func fixUUIDByteOrder(t *store.Tx, m *store.Machine, a api.Announcement) error {
 // saveAwaitingMachine stores the announcement of a machine that awaits setup. It
 // reports whether a disk survey is needed: a survey is valid only for the boot bus
 // session that it was made on, and while the machine announces the same disks.
-func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo) (survey bool, err error) {
+func saveAwaitingMachine(
+	t *store.Tx, m *store.Machine, next lifecycle.State, a api.Announcement, info store.Sysinfo,
+) (needsSurvey bool, err error) {
 	r := m.Registration
 	isNew := m.StoredState == lifecycle.NoRegistration
-	moved := isNew || r.SessionID != a.Session || r.AnnouncedKey != a.PublicKey
+	isNewSession := isNew || r.SessionID != a.Session || r.AnnouncedKey != a.PublicKey
 	if isNamedAfterNIC(info.Facts.Hostname) {
 		info.Facts.Hostname = ""
 	}
@@ -284,22 +306,30 @@ func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a 
 	if isNew {
 		r.EnrollmentMethod = api.EnrollByNetboot
 	}
-	r.LastSeen, r.AnnouncedMAC, r.AnnouncedKey = t.Now, a.MAC, a.PublicKey
+	r.LastSeen = t.Now
+	r.AnnouncedMAC, r.AnnouncedKey = a.MAC, a.PublicKey
 	r.AttachSession(a)
-	stale := moved || r.SurveySession != a.Session // it may have reconnected during a setup that then failed
-	if !stale {
-		if stale, err = announcesOtherDisks(t, m.UUID, info); err != nil {
+
+	// The survey can be from another session although this session is not new: the machine may have
+	// reconnected during a setup that then failed.
+	surveyIsStale := isNewSession || r.SurveySession != a.Session
+	if !surveyIsStale {
+		if surveyIsStale, err = announcesOtherDisks(t, m.UUID, info); err != nil {
 			return false, err
 		}
 	}
-	if stale {
+	if surveyIsStale {
 		r.SurveyedAt, r.SurveySession = nil, ""
 	}
+
+	// Only the first announcement of a session is audited.
 	seq := r.Seq
-	if moved {
+	if isNewSession {
 		r.SurveyError = ""
-		if seq, err = t.Audit(string(lifecycle.Announce), store.RegistrationSubject(m.UUID), db.Detail{
-			"from": m.StoredState, "mac": a.MAC, "address": a.Source, "booter": a.Booter, "serial": r.Serial, "product": r.Product}); err != nil {
+		seq, err = t.Audit(string(lifecycle.Announce), store.RegistrationSubject(m.UUID), db.Detail{
+			"from": m.StoredState, "mac": a.MAC, "address": a.Source, "booter": a.Booter, "serial": r.Serial, "product": r.Product,
+		})
+		if err != nil {
 			return false, err
 		}
 		r.Bus.Seq = seq
@@ -316,17 +346,21 @@ func saveAwaitingMachine(t *store.Tx, m *store.Machine, next lifecycle.State, a 
 	return r.SurveyedAt == nil, t.ChargeWaitingMachine(m)
 }
 
-// announcesOtherDisks compares an announcement with the last one. A survey describes disks more
-// exactly, so it could differ from every announcement.
+// announcesOtherDisks reports whether the disks in info differ from those in the machine's previous
+// announcement. It does not compare with the survey, which describes disks in more detail and so could
+// differ from every announcement.
 func announcesOtherDisks(t *store.Tx, uuid string, info store.Sysinfo) (bool, error) {
 	var last string
-	if _, err := t.Get(store.SysinfoQuery, []any{uuid}, &last); err != nil || last == string(info.Redacted) {
+	if _, err := t.Get(store.SysinfoQuery, []any{uuid}, &last); err != nil {
 		return false, err
 	}
-	// Both are read in their stored form, because redaction could change a serial number.
-	was, _ := inventory.Parse([]byte(last))
-	is, _ := inventory.Parse(info.Redacted)
-	return !slices.EqualFunc(was.Disks, is.Disks, disklayout.SameDevice), nil
+	if last == string(info.Redacted) {
+		return false, nil
+	}
+	// Both announcements are parsed from their redacted form, because redaction can change a serial number.
+	before, _ := inventory.Parse([]byte(last))
+	after, _ := inventory.Parse(info.Redacted)
+	return !slices.EqualFunc(before.Disks, after.Disks, disklayout.SameDevice), nil
 }
 
 // rebindSession records the new boot bus session of a machine that reconnected during
@@ -345,6 +379,8 @@ func rebindSession(t *store.Tx, m *store.Machine, a api.Announcement) error {
 	return netboot.AppendSetupMessage(t, m, "the machine reconnected to the boot bus at booter "+a.Booter)
 }
 
+// addConflictEntry lists a conflicting machine on the registration of m, and audits that. It skips an entry
+// that was listed within conflictAuditInterval, and keeps only the newest MaxConflictsPerMachine entries.
 func addConflictEntry(t *store.Tx, m *store.Machine, c api.Conflict) error {
 	if m.StoredState == lifecycle.NoRegistration {
 		return nil
@@ -359,7 +395,9 @@ func addConflictEntry(t *store.Tx, m *store.Machine, c api.Conflict) error {
 	if n := len(r.Conflicts) - MaxConflictsPerMachine; n > 0 {
 		r.Conflicts = r.Conflicts[n:]
 	}
-	seq, err := t.Audit("conflict", store.RegistrationSubject(m.UUID), db.Detail{"mac": c.MAC, "serial": c.Serial, "address": c.Source, "reason": c.Reason})
+	seq, err := t.Audit("conflict", store.RegistrationSubject(m.UUID), db.Detail{
+		"mac": c.MAC, "serial": c.Serial, "address": c.Source, "reason": c.Reason,
+	})
 	if err != nil {
 		return err
 	}
@@ -367,6 +405,7 @@ func addConflictEntry(t *store.Tx, m *store.Machine, c api.Conflict) error {
 	return t.PutRegistration(r, m.StoredState)
 }
 
+// Survey validates and stores the disk survey that a booter reports for a machine.
 func (op Operations) Survey(ctx context.Context, serverUUID string, v api.Survey) error {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
@@ -391,16 +430,18 @@ func (s *Service) RecordSurvey(ctx context.Context, now time.Time, by api.Caller
 		if err != nil {
 			return err
 		}
-		next, _, err := m.Transition(lifecycle.Survey, lifecycle.Facts{Session: v.Session != "" && v.Session == m.Registration.SessionID})
+		r := m.Registration
+		next, _, err := m.Transition(lifecycle.Survey, lifecycle.Facts{Session: v.Session != "" && v.Session == r.SessionID})
 		if err != nil {
 			return err
 		}
 		if v.Error != "" {
 			return saveSurveyError(t, m, next, v.Error)
 		}
-		m.Registration.SurveyError = ""
-		m.Registration.Disks, m.Registration.SurveyedAt, m.Registration.SurveySession, m.Registration.LastSeen = v.Disks, &t.Now, v.Session, t.Now
-		m.Registration.SetWarnings(api.SourceSurvey, v.Warnings)
+		r.Disks = v.Disks
+		r.SurveyedAt, r.SurveySession, r.SurveyError = &t.Now, v.Session, ""
+		r.LastSeen = t.Now
+		r.SetWarnings(api.SourceSurvey, v.Warnings)
 		var names []string
 		for _, d := range v.Disks {
 			names = append(names, d.Path+" "+d.Describe())
@@ -426,8 +467,8 @@ func (s *Service) RecordSurvey(ctx context.Context, now time.Time, by api.Caller
 // minute, so only the first failure of a session is audited.
 func saveSurveyError(t *store.Tx, m *store.Machine, next lifecycle.State, reason string) (err error) {
 	r := m.Registration
-	if r.SurveyedAt != nil { // a report that was delayed past a success
-		return nil
+	if r.SurveyedAt != nil {
+		return nil // the report was delayed, and a later survey has already succeeded
 	}
 	seq := r.Seq
 	if r.SurveyError == "" {
@@ -439,6 +480,7 @@ func saveSurveyError(t *store.Tx, m *store.Machine, next lifecycle.State, reason
 	return t.SaveMachine(m, next, seq)
 }
 
+// SessionChanged validates and records a booter's report that a machine's boot bus connection has changed.
 func (op Operations) SessionChanged(ctx context.Context, serverUUID string, c api.SessionChange) error {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
@@ -469,18 +511,24 @@ func (op Operations) SessionChanged(ctx context.Context, serverUUID string, c ap
 	return op.SaveSessionChange(ctx, op.Now(), op.by, uuid, c)
 }
 
-// SaveSessionChange records that a machine's boot bus session ended, or that another
-// connection took or tried to take the machine's queue name.
+// SaveSessionChange records that a machine's boot bus session has ended (c.Lost), that a new connection
+// has taken its place (c.Session), or that the booter refused a connection in the machine's name (neither).
 func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.Caller, serverUUID string, c api.SessionChange) error {
-	if err := store.ValidateLines("session", c.Session, "lost", c.Lost, "mac", c.MAC, "source", c.Source, "public_key", c.PublicKey, "reason", c.Reason); err != nil {
+	err := store.ValidateLines("session", c.Session, "lost", c.Lost, "mac", c.MAC, "source", c.Source,
+		"public_key", c.PublicKey, "reason", c.Reason)
+	if err != nil {
 		return err
 	}
 	return s.Write(ctx, "recording a boot bus session change", now, by, func(t *store.Tx) error {
 		m, err := t.LoadMachine(serverUUID)
-		if err != nil || m.StoredState == lifecycle.NoRegistration {
+		if err != nil {
 			return err
 		}
-		if m.StoredState == api.SettingUp && (c.Session != "" || c.Lost == "") {
+		if m.StoredState == lifecycle.NoRegistration {
+			return nil
+		}
+		reportsOtherConnection := c.Session != "" || c.Lost == ""
+		if m.StoredState == api.SettingUp && reportsOtherConnection {
 			if err := authorizeSession(t, m); err != nil {
 				return err
 			}
@@ -495,17 +543,18 @@ func (s *Service) SaveSessionChange(ctx context.Context, now time.Time, by api.C
 		if c.Lost == "" || c.Lost != m.Registration.SessionID {
 			return nil
 		}
-		// A setup can be approved only while the machine is connected.
-		return netboot.RecordSessionLoss(t, m, c.Reason, db.Detail{"mac": c.MAC, "address": c.Source, "booter": m.Registration.Bus.Booter})
+		// The loss is recorded because a setup can be approved only while the machine is connected.
+		detail := db.Detail{"mac": c.MAC, "address": c.Source, "booter": m.Registration.Bus.Booter}
+		return netboot.RecordSessionLoss(t, m, c.Reason, detail)
 	})
 }
 
-// authorizeSession returns a CodeForbidden problem if a machine that awaits or runs its setup is
-// connected to another booter than the caller. A machine that moves to another
-// booter is accepted there once the first has reported the end of its connection, or is silent.
+// authorizeSession returns a CodeForbidden problem if a machine that awaits or runs its setup is connected
+// to another booter than the caller. A machine can move to a new booter once its old booter has reported the
+// end of the connection, or has stopped reporting.
 func authorizeSession(t *store.Tx, m *store.Machine) error {
 	r := m.Registration
-	if r.SessionID == "" || m.StoredState != api.AwaitingSetup && m.StoredState != api.SettingUp {
+	if r.SessionID == "" || (m.StoredState != api.AwaitingSetup && m.StoredState != api.SettingUp) {
 		return nil
 	}
 	if t.Booter == nil || t.Booter.Name == r.Bus.Booter {
@@ -525,13 +574,15 @@ func saveSurvey(t *store.Tx, m *store.Machine, disks []api.Disk) error {
 	if err != nil {
 		return fmt.Errorf("inventory of %s: %w", m.UUID, err)
 	}
-	firmware := map[[2]string]string{} // a disk survey does not report firmware
+	// A survey does not report firmware versions, so each disk keeps the one from the last inventory.
+	type diskKey struct{ path, identity string }
+	firmware := map[diskKey]string{}
 	for _, d := range h.Disks {
-		firmware[[2]string{d.Path, d.Identity()}] = d.Firmware
+		firmware[diskKey{d.Path, d.Identity()}] = d.Firmware
 	}
 	h.Disks = nil
 	for _, d := range disks {
-		h.Disks = append(h.Disks, api.HardwareDisk{Disk: disklayout.AtRest(d), Firmware: firmware[[2]string{d.Path, d.Identity()}]})
+		h.Disks = append(h.Disks, api.HardwareDisk{Disk: disklayout.AtRest(d), Firmware: firmware[diskKey{d.Path, d.Identity()}]})
 	}
 	if err := hardware.SaveCollection(t, m, api.SourceSurvey, h); err != nil {
 		return err

@@ -3,7 +3,6 @@ package registration
 import (
 	"cmp"
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"time"
@@ -35,12 +34,14 @@ func parseSysinfo(serverUUID, hostname string, sysinfo []byte) (string, store.Sy
 	return uuid, store.Sysinfo{Facts: f, Redacted: redacted}, nil
 }
 
+// Register is SaveRegistration with a rate limit.
 func (op Operations) Register(ctx context.Context, r api.RegisterRequest) (api.RegisterReply, error) {
 	now := op.Now()
 	if err := op.registerLimiter.Check(now, op.by.Source); err != nil {
 		return api.RegisterReply{}, err
 	}
-	op.registerLimiter.RecordFailure(now, op.by.Source) // count every request: it is an unauthenticated write
+	// Every request counts against the limit, even a successful one, because it is an unauthenticated write.
+	op.registerLimiter.RecordFailure(now, op.by.Source)
 	return op.SaveRegistration(ctx, now, op.by, r)
 }
 
@@ -57,21 +58,28 @@ func (s *Service) SaveRegistration(ctx context.Context, now time.Time, by api.Ca
 		return reply, err
 	}
 	if _, err := netboot.ParseIPv4("admin_ip", q.AdminIP); q.AdminIP != "" && err != nil {
-		info.Facts.Warnings = append(info.Facts.Warnings, api.InventoryWarning{Field: "admin_ip", Message: fmt.Sprintf("%.64q is not an IPv4 address; it was ignored", q.AdminIP)})
+		info.Facts.Warnings = append(info.Facts.Warnings, api.InventoryWarning{
+			Field:   "admin_ip",
+			Message: fmt.Sprintf("%.64q is not an IPv4 address; it was ignored", q.AdminIP),
+		})
 	}
 	var rejection error
 	err = s.Write(ctx, "registering", now, by, func(t *store.Tx) error {
-		if reply, rejection, err = applyRegistration(t, uuid, q, info); reply.State != api.Approved { // a window has its own limit
+		reply, rejection, err = applyRegistration(t, uuid, q, info)
+		// An approval by the auto-approve window is exempt from the audit budget, because the window has
+		// its own limits.
+		if reply.State != api.Approved {
 			t.LimitAudit()
 		}
 		return err
 	})
-	if err == nil {
-		err = rejection
+	if err != nil {
+		return reply, err
 	}
-	return reply, err
+	return reply, rejection
 }
 
+// checkRegister validates the console port and certificate pin of a request.
 func checkRegister(q api.RegisterRequest) error {
 	if (q.ConsolePort == 0) != (q.ConsolePin == "") {
 		return api.Invalid("console_listen_port", "console_listen_port and console_tls_spki_sha256_hex must be set together")
@@ -79,13 +87,17 @@ func checkRegister(q api.RegisterRequest) error {
 	if q.ConsolePort < 0 || q.ConsolePort > 65535 {
 		return api.Invalid("console_listen_port", "%d is not a TCP port", q.ConsolePort)
 	}
-	if pin, err := hex.DecodeString(q.ConsolePin); err != nil || q.ConsolePin != "" && len(pin) != 32 {
+	if q.ConsolePin != "" && !isHex(q.ConsolePin, 64) {
 		return api.Invalid("console_tls_spki_sha256_hex", "a SHA-256 digest must be 64 hexadecimal digits")
 	}
 	return nil
 }
 
-func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info store.Sysinfo) (reply api.RegisterReply, rejection, err error) {
+// applyRegistration decides on a machine's request to register, and saves it if it is accepted. An identity
+// conflict is returned as rejection instead of err, so that the transaction commits the conflict's record.
+func applyRegistration(
+	t *store.Tx, uuid string, q api.RegisterRequest, info store.Sysinfo,
+) (reply api.RegisterReply, rejection, err error) {
 	m, err := t.LoadMachine(uuid)
 	if err != nil {
 		return reply, nil, err
@@ -98,23 +110,26 @@ func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info sto
 	if err != nil {
 		return reply, nil, err
 	}
-	w.Open = w.Open && policy.BurnInSeconds == 0 // see checkWindowUsable
-	sh, err := t.SharedEvidence()
+	// The window approves no machine while the boot policy asks for a burn-in; see checkWindowUsable.
+	w.Open = w.Open && policy.BurnInSeconds == 0
+	shared, err := t.SharedEvidence()
 	if err != nil {
 		return reply, nil, err
 	}
-	if row, ok := sh.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
+	if row, ok := shared.UUID(uuid); ok && m.StoredState == lifecycle.NoRegistration {
 		return reply, sharedUUIDError(uuid, row), nil
 	}
-	existing, verdict, err := checkIdentity(t, m, sh, info)
+	existing, verdict, err := checkIdentity(t, m, shared, info)
 	if err != nil {
 		return reply, nil, err
 	}
 	next, _, err := m.Transition(lifecycle.Register, lifecycle.Facts{SameMachine: existing == nil, WindowOpen: w.Open})
-	if api.IsCode(err, api.CodeConflict) && existing != nil && m.InConflict(lifecycle.Register, lifecycle.Facts{WindowOpen: w.Open}) {
-		return reply, explainConflict(err, verdict), recordConflict(t, existing, uuid, info, verdict, bootMACOf(info), t.Caller.Source)
-	}
 	if err != nil {
+		isConflict := api.IsCode(err, api.CodeConflict) && existing != nil
+		if isConflict && m.InConflict(lifecycle.Register, lifecycle.Facts{WindowOpen: w.Open}) {
+			rejection = explainConflict(err, verdict)
+			return reply, rejection, recordConflict(t, existing, uuid, info, verdict, bootMACOf(info), t.Caller.Source)
+		}
 		return reply, nil, suggestReenrollment(m, err)
 	}
 	if m.StoredState == lifecycle.NoRegistration && next.Registration == api.Pending {
@@ -128,11 +143,13 @@ func applyRegistration(t *store.Tx, uuid string, q api.RegisterRequest, info sto
 
 // saveNewRegistration stores an accepted registration, either approving it under an
 // open auto-approve window or issuing an approval code.
-func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q api.RegisterRequest, info store.Sysinfo) (reply api.RegisterReply, err error) {
+func saveNewRegistration(
+	t *store.Tx, m *store.Machine, next lifecycle.State, w api.Window, q api.RegisterRequest, info store.Sysinfo,
+) (reply api.RegisterReply, err error) {
 	if err := clearOwnConflict(t, m, bootMACOf(info)); err != nil {
 		return reply, err
 	}
-	token, err := t.Store.RandomHex(16)
+	pollToken, err := t.Store.RandomHex(16)
 	if err != nil {
 		return reply, err
 	}
@@ -147,9 +164,9 @@ func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w 
 	}
 	r.EnrollmentMethod, r.LastSeen = api.EnrollByApprovalCode, t.Now
 	r.ConsolePort, r.ConsolePin = q.ConsolePort, q.ConsolePin
-	r.UsedCodeHash, r.PollHash = nil, store.HashSecret(token)
+	r.UsedCodeHash, r.PollHash = nil, store.HashSecret(pollToken)
 	d := db.Detail{"from": m.StoredState, "to": next.Registration, "hostname": r.Hostname, "serial": r.Serial, "macs": r.MACs}
-	if byWindow := next.Registration == api.Approved; byWindow {
+	if next.Registration == api.Approved { // the window approves the machine
 		r.EnrollmentMethod = api.EnrollByWindow
 		if r.BoundKeyID, err = t.Store.NewID(); err != nil {
 			return reply, err
@@ -171,14 +188,16 @@ func saveNewRegistration(t *store.Tx, m *store.Machine, next lifecycle.State, w 
 	if err := saveSysinfo(t, m, info); err != nil {
 		return reply, err
 	}
-	reply.ServerUUID, reply.State, reply.PollToken = m.UUID, r.State, token
+	reply.ServerUUID, reply.State = m.UUID, r.State
+	reply.PollToken = pollToken
 	return reply, t.ChargeWaitingMachine(m)
 }
 
 // sharedUUIDError returns the error for a machine with a vendor default UUID that enrolls
 // without a boot record.
 func sharedUUIDError(uuid string, row api.SharedIdentity) error {
-	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); run muster-host register --uuid with a unique UUID", uuid, row.Vendor)
+	return api.Problemf(api.CodeConflict, "UUID %s is a default that many boards share (%s); "+
+		"run muster-host register --uuid with a unique UUID", uuid, row.Vendor)
 }
 
 // issueApprovalCode issues an approval code for the machine to display.
@@ -196,6 +215,7 @@ func issueApprovalCode(t *store.Tx, r *store.Registration) (reply api.RegisterRe
 	return api.RegisterReply{ApprovalCode: api.FormatApprovalCode(code), ApprovalCodeExpires: &expires}, nil
 }
 
+// bootMACOf returns the NIC that a machine reports as its admin NIC, or else its first NIC, or "".
 func bootMACOf(info store.Sysinfo) string {
 	if info.Facts.AdminMAC == "" && len(info.Facts.MACs) > 0 {
 		return info.Facts.MACs[0]
@@ -203,7 +223,7 @@ func bootMACOf(info store.Sysinfo) string {
 	return info.Facts.AdminMAC
 }
 
-// newApprovalCode generates an approval code that is not in use.
+// newApprovalCode generates an approval code that no registration is showing or was approved with.
 func newApprovalCode(t *store.Tx) (string, error) {
 	for range 100 {
 		n, err := t.Store.RandomUint32()
@@ -212,11 +232,20 @@ func newApprovalCode(t *store.Tx) (string, error) {
 		}
 		code := api.ApprovalCode(n)
 		_, taken, err := findByApprovalCode(t, registrationByCodeQuery, code)
-		if err == nil && !taken { // approving a code again must not approve another machine
-			_, taken, err = findByApprovalCode(t, registrationByUsedCodeQuery, code)
+		if err != nil {
+			return "", err
 		}
-		if err != nil || !taken {
-			return code, err
+		if taken {
+			continue
+		}
+		// A used code is not issued again either. Otherwise an operator who repeats an approval would
+		// approve another machine.
+		_, wasUsed, err := findByApprovalCode(t, registrationByUsedCodeQuery, code)
+		if err != nil {
+			return "", err
+		}
+		if !wasUsed {
+			return code, nil
 		}
 	}
 	return "", errors.New("no unused approval code found in 100 attempts")
@@ -230,16 +259,23 @@ func findBySecretHash(t *store.Tx, q *db.Query, hash []byte) (uuid string, found
 	return uuid, found && store.ConstantTimeEqual(stored, hash), err
 }
 
-// findByApprovalCode is like findBySecretHash for a code that may predate a rotation of the
-// master key.
+// findByApprovalCode finds the machine that the query q selects for an approval code. Codes are stored as
+// keyed hashes, and one may predate a rotation of the master key, so it tries every lookup key.
 func findByApprovalCode(t *store.Tx, q *db.Query, code string) (uuid string, found bool, err error) {
 	keys, err := t.LookupKeys()
+	if err != nil {
+		return "", false, err
+	}
 	for _, k := range keys {
-		if uuid, found, err = findBySecretHash(t, q, k.HashApprovalCode(code)); found || err != nil {
-			break
+		uuid, found, err := findBySecretHash(t, q, k.HashApprovalCode(code))
+		if err != nil {
+			return "", false, err
+		}
+		if found {
+			return uuid, true, nil
 		}
 	}
-	return uuid, found, err
+	return "", false, nil
 }
 
 // approveWithCode approves a machine by approval code. Wrong codes are limited per source
@@ -247,13 +283,14 @@ func findByApprovalCode(t *store.Tx, q *db.Query, code string) (uuid string, fou
 // approved from the same source before is exempt from the total limit.
 func (op Operations) approveWithCode(ctx context.Context, serverUUID, code string) (api.Registration, error) {
 	now := op.Now()
-	refund, err := op.codeLimiter.Reserve(now, op.by.Source, op.approverSources.Contains(op.by.String(), op.by.Source))
+	isKnownSource := op.approverSources.Contains(op.by.String(), op.by.Source)
+	refund, err := op.codeLimiter.Reserve(now, op.by.Source, isKnownSource)
 	if err != nil {
 		return api.Registration{}, err
 	}
 	r, err := op.approveByCode(ctx, now, op.by, serverUUID, code)
 	if !api.IsCode(err, api.CodeNotFound) {
-		refund()
+		refund() // only a wrong code counts against the limits
 	}
 	if err == nil {
 		op.approverSources.Add(op.by.String(), op.by.Source)
@@ -261,8 +298,8 @@ func (op Operations) approveWithCode(ctx context.Context, serverUUID, code strin
 	return r, err
 }
 
-// approveByCode approves an approval code only if it belongs to the given machine; an
-// empty UUID matches any. Another machine's code is treated as unknown.
+// approveByCode approves the machine that shows an approval code. If wantUUID is not empty, the code must
+// belong to that machine, and another machine's code is treated as unknown.
 func (s *Service) approveByCode(ctx context.Context, now time.Time, by api.Caller, wantUUID, code string) (api.Registration, error) {
 	var approved api.Registration
 	plain, err := api.ParseApprovalCode(code)
@@ -274,8 +311,10 @@ func (s *Service) approveByCode(ctx context.Context, now time.Time, by api.Calle
 		if err != nil {
 			return err
 		}
-		if wantUUID != "" && !(found && api.SameUUID(uuid, wantUUID)) {
-			return api.Problemf(api.CodeNotFound, "machine %s is not showing this approval code; codes are single-use and last an hour, so check the code on that machine", wantUUID)
+		isWantedMachine := found && api.SameUUID(uuid, wantUUID)
+		if wantUUID != "" && !isWantedMachine {
+			return api.Problemf(api.CodeNotFound, "machine %s is not showing this approval code; "+
+				"codes are single-use and last an hour, so check the code on that machine", wantUUID)
 		}
 		if !found {
 			return rejectApprovalCode(t, plain)
@@ -299,8 +338,8 @@ func (s *Service) approveByCode(ctx context.Context, now time.Time, by api.Calle
 	return approved, err
 }
 
-// rejectApprovalCode returns the error for an approval code that is not open, distinguishing one
-// that was already used.
+// rejectApprovalCode returns the error for an approval code that no machine is showing: a conflict if the
+// code was already used, and otherwise a not-found error.
 func rejectApprovalCode(t *store.Tx, code string) error {
 	uuid, found, err := findByApprovalCode(t, registrationByUsedCodeQuery, code)
 	if err != nil {
@@ -310,8 +349,11 @@ func rejectApprovalCode(t *store.Tx, code string) error {
 		return unknownCodeError()
 	}
 	reg, err := store.FindRegistration(t, uuid)
-	if err != nil || reg == nil {
+	if err != nil {
 		return err
+	}
+	if reg == nil {
+		return nil
 	}
 	p := api.Problemf(api.CodeConflict, "this approval code was already used, for machine %s; codes are single-use", uuid)
 	p.State = string(reg.State)
@@ -319,9 +361,12 @@ func rejectApprovalCode(t *store.Tx, code string) error {
 }
 
 func unknownCodeError() error {
-	return api.Problemf(api.CodeNotFound, "no machine is showing this approval code; codes are single-use and last an hour, so check the code on the machine")
+	return api.Problemf(api.CodeNotFound, "no machine is showing this approval code; "+
+		"codes are single-use and last an hour, so check the code on the machine")
 }
 
+// approveRegistration approves a pending machine. It only reserves an ID for the agent key; the key's secret
+// is generated when the machine polls for it.
 func approveRegistration(t *store.Tx, m *store.Machine) error {
 	next, _, err := m.Transition(lifecycle.Approve, lifecycle.Facts{Code: true})
 	if err != nil {
@@ -331,17 +376,20 @@ func approveRegistration(t *store.Tx, m *store.Machine) error {
 	if err != nil {
 		return err
 	}
-	m.Registration.BoundKeyID, m.Registration.UsedCodeHash = id, m.Registration.CodeHash
-	seq, err := t.Audit(string(lifecycle.Approve), store.RegistrationSubject(m.UUID), db.Detail{"from": m.StoredState, "to": next.Registration, "api_key": id})
+	m.Registration.BoundKeyID = id
+	m.Registration.UsedCodeHash = m.Registration.CodeHash
+	seq, err := t.Audit(string(lifecycle.Approve), store.RegistrationSubject(m.UUID), db.Detail{
+		"from": m.StoredState, "to": next.Registration, "api_key": id,
+	})
 	if err != nil {
 		return err
 	}
 	return t.SaveMachine(m, next, seq)
 }
 
-// awaitApproval polls the registration's status only when the change feed mentions this
-// machine, because many machines may be waiting at once. The poll that finds the
-// machine approved creates its agent key.
+// awaitApproval waits up to wait until a registration is no longer pending, and returns its status. Many
+// machines may be waiting at once, so it reads the registration again only when the change feed mentions
+// it. The read that finds the machine approved also creates its agent key.
 func (op Operations) awaitApproval(ctx context.Context, pollToken string, wait time.Duration) (status api.RegisterStatus, err error) {
 	subject, err := op.pollSubject(ctx, pollToken)
 	if err != nil {
@@ -359,17 +407,23 @@ func (op Operations) awaitApproval(ctx context.Context, pollToken string, wait t
 func (s *Service) PollRegistration(ctx context.Context, now time.Time, by api.Caller, pollToken string) (api.RegisterStatus, error) {
 	hash := store.HashSecret(pollToken)
 	var status api.RegisterStatus
-	due := false
-	if err := s.Snapshot(ctx, "polling a registration", func(r *db.ReadTx) error {
+	awaitsKey := false
+	err := s.Snapshot(ctx, "polling a registration", func(r *db.ReadTx) error {
 		reg, err := findByPollToken(r, hash)
-		if err == nil {
-			status, due = registerStatus(reg), reg.CredentialState == lifecycle.Undelivered
+		if err != nil {
+			return err
 		}
-		return err
-	}); err != nil || !due {
+		status = registerStatus(reg)
+		awaitsKey = reg.CredentialState == lifecycle.Undelivered
+		return nil
+	})
+	if err != nil {
 		return status, err
 	}
-	err := s.Write(ctx, "delivering a key", now, by, func(t *store.Tx) error {
+	if !awaitsKey {
+		return status, nil
+	}
+	err = s.Write(ctx, "delivering a key", now, by, func(t *store.Tx) error {
 		reg, err := findByPollToken(t, hash)
 		if err != nil {
 			return err
@@ -393,10 +447,11 @@ func (s *Service) PollRegistration(ctx context.Context, now time.Time, by api.Ca
 func (s *Service) pollSubject(ctx context.Context, pollToken string) (subject string, err error) {
 	err = s.Snapshot(ctx, "polling a registration", func(r *db.ReadTx) error {
 		reg, err := findByPollToken(r, store.HashSecret(pollToken))
-		if err == nil {
-			subject = store.RegistrationSubject(reg.ServerUUID)
+		if err != nil {
+			return err
 		}
-		return err
+		subject = store.RegistrationSubject(reg.ServerUUID)
+		return nil
 	})
 	return subject, err
 }
@@ -417,10 +472,13 @@ func findByPollToken(from db.Querier, hash []byte) (*store.Registration, error) 
 		return nil, unknown
 	}
 	reg, err := store.FindRegistration(from, uuid)
-	if err == nil && reg == nil {
+	if err != nil {
+		return nil, err
+	}
+	if reg == nil {
 		return nil, unknown
 	}
-	return reg, err
+	return reg, nil
 }
 
 func deliverAgentKey(t *store.Tx, m *store.Machine) (status api.RegisterStatus, err error) {
@@ -446,17 +504,21 @@ func deliverAgentKey(t *store.Tx, m *store.Machine) (status api.RegisterStatus, 
 // mintAgentKey generates the agent key's secret, for the key ID that was reserved at
 // approval.
 func mintAgentKey(t *store.Tx, m *store.Machine) (secret string, err error) {
-	return auth.MintKey(t, api.APIKey{ID: m.Registration.BoundKeyID, Scope: api.ScopeAgent, ServerUUID: m.UUID, CreatedAt: t.Now, CreatedBy: t.Caller.String()})
+	return auth.MintKey(t, api.APIKey{
+		ID: m.Registration.BoundKeyID, Scope: api.ScopeAgent, ServerUUID: m.UUID,
+		CreatedAt: t.Now, CreatedBy: t.Caller.String(),
+	})
 }
 
 // RegisterStatus returns a registration's status, waiting up to wait for approval.
 func (op Operations) RegisterStatus(ctx context.Context, pollToken string, wait time.Duration) (api.RegisterStatus, error) {
-	if b, err := hex.DecodeString(pollToken); err != nil || len(b) != 16 {
+	if !isHex(pollToken, 32) {
 		return api.RegisterStatus{}, api.Invalid("poll_token", "must be the 32 hex digits returned by registration")
 	}
 	status, err := op.awaitApproval(ctx, pollToken, wait)
 	if api.IsCode(err, api.CodeNotFound) {
-		err = op.pollTokenLimiter.Reject(op.Now(), op.by.Source, err) // a valid token (128 random bits) is never throttled
+		// Only unknown tokens are throttled. A valid token has 128 random bits, and cannot be guessed.
+		err = op.pollTokenLimiter.Reject(op.Now(), op.by.Source, err)
 	}
 	return status, err
 }

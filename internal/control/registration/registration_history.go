@@ -14,9 +14,10 @@ import (
 // of the UUID.
 func (s *Service) ListMoves(ctx context.Context, f api.MoveFilter) (api.Page[api.MoveRecord], error) {
 	q := moveList.Page(f.Paging)
-	q.WhereIf(f.Node != "", "v.move_id IN (SELECT move_id FROM moves WHERE from_node = $1 UNION SELECT move_id FROM moves WHERE to_node = $1)", f.Node)
-	q.WhereIf(f.ServerUUID != "", "v.move_id IN (SELECT move_id FROM moves WHERE from_machine IN ($1, $2) UNION SELECT move_id FROM moves WHERE to_machine IN ($1, $2))",
-		f.ServerUUID, api.SwapUUID(f.ServerUUID))
+	q.WhereIf(f.Node != "", `v.move_id IN (SELECT move_id FROM moves WHERE from_node = $1
+ UNION SELECT move_id FROM moves WHERE to_node = $1)`, f.Node)
+	q.WhereIf(f.ServerUUID != "", `v.move_id IN (SELECT move_id FROM moves WHERE from_machine IN ($1, $2)
+ UNION SELECT move_id FROM moves WHERE to_machine IN ($1, $2))`, f.ServerUUID, api.SwapUUID(f.ServerUUID))
 	return db.QueryPage(ctx, s.DB, "listing moves", q, db.Row[api.MoveRecord])
 }
 
@@ -41,27 +42,35 @@ func (s *Service) StateHistory(ctx context.Context, serverUUID string) (all []ap
 	}
 	err = s.Read(ctx, "reading a registration's history", func(r *db.ReadTx) error {
 		all = nil
-		return r.Each(machineAuditQuery, []any{store.RegistrationSubject(uuid), store.RegistrationSubject(api.SwapUUID(uuid))}, func(scan db.Scan) error {
+		subjects := []any{store.RegistrationSubject(uuid), store.RegistrationSubject(api.SwapUUID(uuid))}
+		return r.Each(machineAuditQuery, subjects, func(scan db.Scan) error {
 			e, err := db.ScanAuditEntry(scan)
-			if err == nil {
-				all, err = lifecycle.Extend(all, e)
+			if err != nil {
+				return err
 			}
+			all, err = lifecycle.Extend(all, e)
 			return err
 		})
 	})
-	if err == nil && len(all) == 0 {
-		err = s.noHistoryError(ctx, uuid)
+	if err != nil {
+		return nil, err
 	}
-	return all, err
+	if len(all) == 0 {
+		return nil, s.noHistoryError(ctx, uuid)
+	}
+	return all, nil
 }
 
+// noHistoryError returns the error for a machine without audit entries. If older entries have been
+// archived, it says how to search those.
 func (s *Service) noHistoryError(ctx context.Context, uuid string) error {
 	a, err := s.NewestArchive(ctx)
 	switch {
 	case err != nil:
 		return err
 	case a.Last > 0:
-		return api.Problemf(api.CodeNotFound, "no machine with UUID %s is or was recently registered; search the archives with muster audit export --subject %s", uuid, store.RegistrationSubject(uuid))
+		return api.Problemf(api.CodeNotFound, "no machine with UUID %s is or was recently registered; "+
+			"search the archives with muster audit export --subject %s", uuid, store.RegistrationSubject(uuid))
 	}
 	return api.Problemf(api.CodeNotFound, "no machine with UUID %s was ever registered", uuid)
 }

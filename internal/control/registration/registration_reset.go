@@ -12,24 +12,35 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// resetFates lists what a row in another table means for the preview of a reset. The argument of a query is
-// the node's ID if ofNode is set, and otherwise the machine's UUID.
-var resetFates = []struct {
-	exists       *db.Query
-	ofNode, lost bool
-	phrase       string
+// resetEffects lists the things that a factory reset keeps or loses, if the machine has them.
+var resetEffects = []struct {
+	exists *db.Query // selects a row if the machine has the thing
+	ofNode bool      // the query's argument is the node's ID instead of the machine's UUID
+	lost   bool
+	phrase string // how the preview of the reset names it
 }{
-	{db.Define("reset/bmc", `SELECT 1 FROM bmcs WHERE server_uuid = $1 AND server_uuid <> ''`), false, false, "its BMC"},
-	{db.Define("reset/ownership", `SELECT 1 FROM machine_ownership WHERE server_uuid = $1`), false, false, "its ownership"},
-	{db.Define("reset/differences", `SELECT 1 FROM accepted_differences WHERE server_uuid = $1 LIMIT 1`),
-		false, false, "its acknowledged differences"},
-	{db.Define("reset/burn-in", `SELECT 1 FROM burn_ins WHERE server_uuid = $1`), false, true, "the result of its burn-in"},
-	{db.Define("reset/acknowledged", `SELECT 1 FROM conditions WHERE server_uuid = $1 AND acknowledged_by <> '' LIMIT 1`),
-		false, true, "the acknowledgments of its conditions"},
-	{db.Define("reset/grants", `SELECT 1 FROM grants WHERE node_id = $1 AND state IN ('wanted', 'live') LIMIT 1`),
-		true, true, "its accounts at providers"},
-	{db.Define("reset/key-holder", `SELECT 1 FROM key_holders WHERE node_id = $1 AND state <> 'released'`),
-		true, true, "its access to the master key"},
+	{
+		exists: db.Define("reset/bmc", `SELECT 1 FROM bmcs WHERE server_uuid = $1 AND server_uuid <> ''`),
+		phrase: "its BMC",
+	}, {
+		exists: db.Define("reset/ownership", `SELECT 1 FROM machine_ownership WHERE server_uuid = $1`),
+		phrase: "its ownership",
+	}, {
+		exists: db.Define("reset/differences", `SELECT 1 FROM accepted_differences WHERE server_uuid = $1 LIMIT 1`),
+		phrase: "its acknowledged differences",
+	}, {
+		exists: db.Define("reset/burn-in", `SELECT 1 FROM burn_ins WHERE server_uuid = $1`),
+		phrase: "the result of its burn-in", lost: true,
+	}, {
+		exists: db.Define("reset/acknowledged", `SELECT 1 FROM conditions WHERE server_uuid = $1 AND acknowledged_by <> '' LIMIT 1`),
+		phrase: "the acknowledgments of its conditions", lost: true,
+	}, {
+		exists: db.Define("reset/grants", `SELECT 1 FROM grants WHERE node_id = $1 AND state IN ('wanted', 'live') LIMIT 1`),
+		phrase: "its accounts at providers", lost: true, ofNode: true,
+	}, {
+		exists: db.Define("reset/key-holder", `SELECT 1 FROM key_holders WHERE node_id = $1 AND state <> 'released'`),
+		phrase: "its access to the master key", lost: true, ofNode: true,
+	},
 }
 
 // DescribeReset returns what a factory reset does to everything that operators have recorded about a machine.
@@ -54,24 +65,25 @@ func (s *Service) DescribeReset(from db.Querier, m *store.Machine) (p api.ResetP
 	if password != nil {
 		p.Lost = append(p.Lost, "its root password")
 	}
-	for _, fate := range resetFates {
+	for _, effect := range resetEffects {
 		key := m.UUID
-		if fate.ofNode {
+		if effect.ofNode {
 			key = m.Node.ID
 		}
-		found, err := from.Get(fate.exists, []any{key}, new(int))
+		found, err := from.Get(effect.exists, []any{key}, new(int))
 		switch {
 		case err != nil:
 			return p, err
-		case found && fate.lost:
-			p.Lost = append(p.Lost, fate.phrase)
+		case found && effect.lost:
+			p.Lost = append(p.Lost, effect.phrase)
 		case found:
-			p.Kept = append(p.Kept, fate.phrase)
+			p.Kept = append(p.Kept, effect.phrase)
 		}
 	}
 	return p, nil
 }
 
+// describeOffered names the settings that outlast a reset by being offered in the plan of the next setup.
 func describeOffered(from db.Querier, m *store.Machine) (offered []string, err error) {
 	kept := m.Kept
 	if m.HasLiveNode() {
@@ -93,14 +105,16 @@ func describeOffered(from db.Querier, m *store.Machine) (offered []string, err e
 	return offered, nil
 }
 
-// describeLostWithNode names the settings that belong to the installed system, and end with it.
+// describeLostWithNode names the settings that a reset loses because they belong to the machine's node.
 func (s *Service) describeLostWithNode(from db.Querier, m *store.Machine) (lost []string, err error) {
 	own, err := store.FindOwnDeclaration(from, m.Node.ID)
 	if err != nil {
 		return nil, err
 	}
-	// One that cannot be read is lost too, and must not prevent the reset.
-	if declared, unreadable := s.OpenOwn(own); unreadable != nil || len(declared.Resources) > 0 {
+	// A declaration that cannot be decrypted counts as lost too, and must not prevent the reset.
+	declared, err := s.OpenOwn(own)
+	isUnreadable := err != nil
+	if isUnreadable || len(declared.Resources) > 0 {
 		lost = append(lost, "its own resources (muster machine config show "+cmp.Or(m.Node.Hostname, m.Node.ID)+" prints them until then)")
 	}
 	disks, err := db.Select[string](from, diskLabelsQuery, m.Node.ID)

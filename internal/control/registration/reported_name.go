@@ -11,23 +11,34 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// withholdNames returns a machine that has just reported to its former hostname and serial
-// number, unless an operator chose the new hostname.
+// withholdNames undoes the change of hostname and serial number that a machine's report has just made to
+// its registration. Selectors match on these names, so a machine must not be able to choose its own.
+// hostname and serial are the values from before the report. The reported hostname stays only if an
+// operator chose it; otherwise it is noted in a warning, for an admin to accept.
 func withholdNames(t *store.Tx, m *store.Machine, hostname, serial string) error {
-	r, reported := m.Registration, m.Registration.Hostname
-	if r.Serial = serial; reported == hostname {
+	r := m.Registration
+	r.Serial = serial
+	reported := r.Hostname
+	if reported == hostname {
 		return nil
 	}
 	r.SetHostname(hostname)
 	if strings.EqualFold(firstLabel(reported), firstLabel(hostname)) || strings.EqualFold(firstLabel(reported), "localhost") {
-		return nil
+		return nil // the difference is not worth a warning
 	}
-	if chosen, err := isChosenHostname(t, m, reported); err != nil || chosen {
-		r.SetHostname(reported)
+	chosen, err := isChosenHostname(t, m, reported)
+	if err != nil {
 		return err
 	}
-	r.SetWarnings(api.SourceHostname, []api.InventoryWarning{{Field: "hostname", Pending: reported,
-		Message: fmt.Sprintf("it reports the hostname %s, which selects nothing until an admin accepts it", reported)}})
+	if chosen {
+		r.SetHostname(reported)
+		return nil
+	}
+	r.SetWarnings(api.SourceHostname, []api.InventoryWarning{{
+		Field:   "hostname",
+		Pending: reported,
+		Message: fmt.Sprintf("it reports the hostname %s, which selects nothing until an admin accepts it", reported),
+	}})
 	return nil
 }
 
@@ -40,12 +51,18 @@ func firstLabel(hostname string) string {
 // it in the node's /etc/hostname.
 func isChosenHostname(t *store.Tx, m *store.Machine, name string) (bool, error) {
 	imported, err := store.FindExpected(t, store.MatchedExpectedQuery, m.UUID)
-	if err != nil || len(imported) > 0 && strings.EqualFold(imported[0].Hostname, name) {
-		return err == nil, err
+	if err != nil {
+		return false, err
+	}
+	if len(imported) > 0 && strings.EqualFold(imported[0].Hostname, name) {
+		return true, nil
 	}
 	row, err := store.FindOwnDeclaration(t, m.Node.ID)
-	if err != nil || !row.Found {
+	if err != nil {
 		return false, err
+	}
+	if !row.Found {
+		return false, nil
 	}
 	own, err := t.Store.OpenOwnInEffect(row)
 	return slices.ContainsFunc(own.Resources, func(r resource.Resource) bool {
@@ -53,32 +70,46 @@ func isChosenHostname(t *store.Tx, m *store.Machine, name string) (bool, error) 
 	}), err
 }
 
-// recordPendingSerial records a withheld serial number as an identity anomaly, so that it can be
-// accepted. An anomaly that the machine already has comes first.
+// recordPendingSerial records an identity anomaly if the machine has reported a new serial number, so that
+// an admin can accept the number. It does nothing while the machine has another anomaly.
 func recordPendingSerial(t *store.Tx, r *store.Registration) error {
 	pending := r.Pending(api.SourceSerial)
 	if pending == "" {
 		return nil
 	}
-	if n, err := store.FindHardware(t, store.HardwareByUUIDQuery, r.ServerUUID); err != nil || n == nil || n.Case != "" {
+	hw, err := store.FindHardware(t, store.HardwareByUUIDQuery, r.ServerUUID)
+	if err != nil {
 		return err
 	}
-	v := inventory.Verdict{Case: inventory.KeyMoved, Reason: fmt.Sprintf("it has this node's credential, but the serial number differs (serial %s, now %s)", r.Serial, pending)}
+	if hw == nil || hw.Case != "" {
+		return nil
+	}
+	v := inventory.Verdict{
+		Case:   inventory.KeyMoved,
+		Reason: fmt.Sprintf("it has this node's credential, but the serial number differs (serial %s, now %s)", r.Serial, pending),
+	}
 	return t.RecordIdentityAnomaly(r.ServerUUID, v, inventory.Facts{Serial: pending, MACs: r.MACs})
 }
 
-// resolvePendingSerial accepts or discards the withheld serial number of a machine, if it has one.
+// resolvePendingSerial accepts or discards the new serial number that a machine has reported, if there is
+// one. seq is the audit entry of the decision.
 func resolvePendingSerial(t *store.Tx, uuid string, accept bool, seq int64) error {
 	r, err := store.FindRegistration(t, uuid)
-	if err != nil || r == nil || r.Pending(api.SourceSerial) == "" {
+	if err != nil {
 		return err
+	}
+	if r == nil || r.Pending(api.SourceSerial) == "" {
+		return nil
 	}
 	if accept {
 		r.Serial = r.Pending(api.SourceSerial)
-		if owner, err := store.FindSerialOwner(t, r.Serial, uuid); err != nil {
+		owner, err := store.FindSerialOwner(t, r.Serial, uuid)
+		if err != nil {
 			return err
-		} else if owner != nil && !owner.IsRowOf(r) {
-			return api.Problemf(api.CodeConflict, "cannot accept the serial number of machine %s: the name %.64q %s; discard it with muster machine forget --conflict, and find out why it was reported",
+		}
+		if owner != nil && !owner.IsRowOf(r) {
+			return api.Problemf(api.CodeConflict, "cannot accept the serial number of machine %s: the name %.64q %s; "+
+				"discard it with muster machine forget --conflict, and find out why it was reported",
 				uuid, r.Serial, owner.Describe())
 		}
 	}

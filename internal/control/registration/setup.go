@@ -18,8 +18,8 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-// Secrets holds a machine's setup secrets. They are generated in the transaction that
-// delivers them, and leave it encrypted for the machine, unless that runs SmartOS.
+// Secrets holds a machine's setup secrets. They are generated in the transaction that delivers them. They
+// are sent encrypted to the machine's public key, except to SmartOS, which has no such key.
 type Secrets struct {
 	APIKey   string
 	ProofKey []byte
@@ -43,18 +43,24 @@ func (op Operations) TakeBundle(ctx context.Context, serverUUID string, r api.Ta
 		return api.TakenBundle{}, err
 	}
 	now := op.Now()
-	return op.IssueBundle(ctx, now, op.by, uuid, r, func(reg api.Registration, publicKey string, secrets Secrets) (api.TakenBundle, error) {
-		order := setup.Order{ServerUUID: uuid, Attempt: reg.SetupAttempt, Time: now, Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, OtherURLs: others}
+	seal := func(reg api.Registration, publicKey string, secrets Secrets) (api.TakenBundle, error) {
+		order := setup.Order{
+			ServerUUID: uuid, Attempt: reg.SetupAttempt, Time: now,
+			Hostname: reg.DiskLayout.Hostname, Plan: *reg.DiskLayout, OtherURLs: others,
+		}
 		return packBundle(order, setup.Bundle{
 			ServerUUID: uuid, Attempt: reg.SetupAttempt, Plan: reg.DiskLayout.Digest, ProofKey: secrets.ProofKey,
 			URL: op.URL, CA: string(op.Authority.PEM()), APIKey: secrets.APIKey, Tickets: secrets.Tickets, UserData: secrets.UserData,
 		}, publicKey)
-	})
+	}
+	return op.IssueBundle(ctx, now, op.by, uuid, r, seal)
 }
 
 // IssueBundle returns the encrypted credential bundle of an approved setup. A bundle can
 // be fetched only once.
-func (s *Service) IssueBundle(ctx context.Context, now time.Time, by api.Caller, serverUUID string, q api.TakeRequest, seal Sealer) (api.TakenBundle, error) {
+func (s *Service) IssueBundle(
+	ctx context.Context, now time.Time, by api.Caller, serverUUID string, q api.TakeRequest, seal Sealer,
+) (api.TakenBundle, error) {
 	var taken api.TakenBundle
 	err := s.Write(ctx, "fetching a setup bundle", now, by, func(t *store.Tx) error {
 		m, err := loadRegistered(t, serverUUID)
@@ -79,7 +85,9 @@ func (s *Service) IssueBundle(ctx context.Context, now time.Time, by api.Caller,
 			return err
 		}
 		seq, err := t.Audit(string(lifecycle.Take), store.RegistrationSubject(m.UUID), db.Detail{
-			"operation_id": m.Registration.OperationID, "setup_attempt": m.Registration.SetupAttempt, "api_key": m.Registration.BoundKeyID})
+			"operation_id": m.Registration.OperationID, "setup_attempt": m.Registration.SetupAttempt,
+			"api_key": m.Registration.BoundKeyID,
+		})
 		if err != nil {
 			return err
 		}
@@ -95,6 +103,9 @@ func (s *Service) IssueBundle(ctx context.Context, now time.Time, by api.Caller,
 	return taken, err
 }
 
+// mintSecrets generates a machine's agent key, its three ticket keys, and the key with which it will prove
+// that its setup has succeeded. It stores the ticket keys encrypted, and sets the hash of the expected proof
+// in the registration.
 func mintSecrets(t *store.Tx, m *store.Machine) (v Secrets, err error) {
 	if v.APIKey, err = mintAgentKey(t, m); err != nil {
 		return v, err
@@ -103,10 +114,11 @@ func mintSecrets(t *store.Tx, m *store.Machine) (v Secrets, err error) {
 		return v, err
 	}
 	m.Registration.ProofHash = setup.HashProof(setup.Proof(v.ProofKey, m.UUID, m.Registration.SetupAttempt))
-	for _, k := range []struct {
+	ticketKeys := []struct {
 		purpose string
 		key     *[]byte
-	}{{"log", &v.Tickets.Log}, {"metadata", &v.Tickets.Metadata}, {"move", &v.Tickets.Move}} {
+	}{{"log", &v.Tickets.Log}, {"metadata", &v.Tickets.Metadata}, {"move", &v.Tickets.Move}}
+	for _, k := range ticketKeys {
 		if *k.key, err = t.Store.RandomBytes(32); err != nil {
 			return v, err
 		}
@@ -129,13 +141,11 @@ func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api
 		return err
 	}
 	return op.Write(ctx, "completing a setup", op.Now(), op.by, func(t *store.Tx) error {
-		// Only the NICs that the machine has reported count. Anyone can send a boot request with its UUID.
-		m, err := t.LoadMachine(uuid)
+		// This enrolls only the NICs that the machine itself has reported. Other NICs may have sent boot
+		// requests with its UUID, but anyone can forge those.
+		m, err := loadRegistered(t, uuid)
 		if err != nil {
 			return err
-		}
-		if m.StoredState == lifecycle.NoRegistration {
-			return store.RegistrationNotFound(uuid)
 		}
 		m.Stdout, m.Stderr = o.Stdout, o.Stderr
 		f := lifecycle.Facts{
@@ -143,15 +153,18 @@ func (op Operations) SetupComplete(ctx context.Context, serverUUID string, o api
 			Proof:   m.Registration.ProofHash != "" && setup.ProofMatches(o.Proof, m.Registration.ProofHash),
 		}
 		next, changed, err := m.Transition(lifecycle.SetupComplete, f)
-		if err != nil || !changed {
+		if err != nil {
 			return err
+		}
+		if !changed {
+			return nil // the setup was already completed
 		}
 		return saveCompletedSetup(t, m, next, lifecycle.SetupComplete, o.Log)
 	})
 }
 
-// saveCompletedSetup saves the end of a successful setup. It is the only place where a
-// completed setup updates the boot records, node and disks.
+// saveCompletedSetup saves the end of a successful setup, and audits it as the event e with the tail of log.
+// It is the only place where a completed setup updates the boot records, node and disks.
 func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e api.Event, log string) error {
 	old := m.State()
 	var enrolled []string
@@ -161,8 +174,11 @@ func saveCompletedSetup(t *store.Tx, m *store.Machine, next lifecycle.State, e a
 		}
 	}
 	m.Registration.LastSeen = t.Now
-	d := db.Detail{"from": m.StoredState, "to": next.Registration, "operation_id": m.Registration.OperationID, "setup_attempt": m.Registration.SetupAttempt,
-		"api_key": m.Registration.BoundKeyID, "enrolled": enrolled, "assigned_pi": m.Registration.AssignedImage}
+	d := db.Detail{
+		"from": m.StoredState, "to": next.Registration,
+		"operation_id": m.Registration.OperationID, "setup_attempt": m.Registration.SetupAttempt,
+		"api_key": m.Registration.BoundKeyID, "enrolled": enrolled, "assigned_pi": m.Registration.AssignedImage,
+	}
 	if log != "" {
 		d["log"] = store.OutputTail(log, 4096)
 	}
@@ -210,8 +226,9 @@ func (op Operations) Refresh(ctx context.Context, q api.RefreshRequest) (api.Reg
 		if err != nil {
 			return err
 		}
-		if m.StoredState == lifecycle.NoRegistration || m.Registration.BoundKeyID != op.by.KeyID || m.Registration.CredentialState != lifecycle.Live {
-			return auth.Unauthenticated() // revoked since the request was authenticated
+		keyIsLive := m.Registration.BoundKeyID == op.by.KeyID && m.Registration.CredentialState == lifecycle.Live
+		if m.StoredState == lifecycle.NoRegistration || !keyIsLive {
+			return auth.Unauthenticated() // the key was revoked since the request was authenticated
 		}
 		if err := applyRefresh(t, m, q, info); err != nil {
 			return err
@@ -222,23 +239,28 @@ func (op Operations) Refresh(ctx context.Context, q api.RefreshRequest) (api.Reg
 	return found, err
 }
 
+// applyRefresh saves the report q of a machine that has authenticated with its agent key. info is the
+// report's parsed sysinfo, and is zero if the report has none.
 func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info store.Sysinfo) error {
-	reportedNICs := len(info.Facts.MACs)
+	hasSysinfo := len(info.Redacted) > 0
+	reportedNICs := len(info.Facts.MACs) // recordAnomalies removes those of other machines
 	if err := recordAnomalies(t, m, &info); err != nil {
 		return err
 	}
-	next, changed, err := m.Transition(lifecycle.Refresh, lifecycle.Facts{Attempt: q.Attempt == m.Registration.SetupAttempt})
+	next, completesSetup, err := m.Transition(lifecycle.Refresh, lifecycle.Facts{Attempt: q.Attempt == m.Registration.SetupAttempt})
 	if err != nil {
 		return err
 	}
 	r := m.Registration
-	if r.RefreshedAt == nil {
+	if r.RefreshedAt == nil { // this is the machine's first report with its own key
 		if err := cutOffReplaced(t, m); err != nil {
 			return err
 		}
 	}
+
+	// Update the registration.
 	hostname, serial := r.Hostname, r.Serial
-	if len(info.Redacted) > 0 {
+	if hasSysinfo {
 		r.ApplySysinfo(info)
 	} else {
 		q.Warnings = inventory.MergeWarnings(r.ReportHostname(q.Hostname), q.Warnings)
@@ -249,26 +271,32 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	if len(q.Disks) > 0 {
 		r.Disks = q.Disks
 	}
-	// The rest of the request takes the place of the survey.
-	r.SetWarnings(api.SourceSurvey, slices.DeleteFunc(slices.Clone(q.Warnings), func(w api.InventoryWarning) bool { return slices.Contains(info.Facts.Warnings, w) }))
-	// Only a refresh since the node's creation counts as its inventory. This one follows
-	// it, but may have been dated before a wait for the database, or by a slower clock.
+	// The request's warnings replace those of the disk survey, except for any that the sysinfo has too.
+	isInSysinfo := func(w api.InventoryWarning) bool { return slices.Contains(info.Facts.Warnings, w) }
+	r.SetWarnings(api.SourceSurvey, slices.DeleteFunc(slices.Clone(q.Warnings), isInSysinfo))
+	// A node enters service only after a refresh that is not older than the node. This request's time can
+	// be older, if the request waited for the database or this replica's clock is behind.
 	refreshedAt := t.Now
 	if refreshedAt.Before(m.Node.CreatedAt) {
 		refreshedAt = m.Node.CreatedAt
 	}
-	r.RefreshedAt, r.LastSeen, r.AgentVersion = &refreshedAt, t.Now, q.Version
-	if changed {
-		err = saveCompletedSetup(t, m, next, lifecycle.Refresh, "")
+	r.RefreshedAt, r.LastSeen = &refreshedAt, t.Now
+	r.AgentVersion = q.Version
+	if completesSetup {
+		if err := saveCompletedSetup(t, m, next, lifecycle.Refresh, ""); err != nil {
+			return err
+		}
 	} else {
-		var seq int64
-		if seq, err = t.Audit(string(lifecycle.Refresh), store.RegistrationSubject(m.UUID), db.Detail{"version": q.Version}); err == nil {
-			err = t.SaveMachine(m, next, seq)
+		seq, err := t.Audit(string(lifecycle.Refresh), store.RegistrationSubject(m.UUID), db.Detail{"version": q.Version})
+		if err != nil {
+			return err
+		}
+		if err := t.SaveMachine(m, next, seq); err != nil {
+			return err
 		}
 	}
-	if err != nil {
-		return err
-	}
+
+	// Save everything else that follows from the report.
 	if err := saveSysinfo(t, m, info); err != nil {
 		return err
 	}
@@ -281,51 +309,69 @@ func applyRefresh(t *store.Tx, m *store.Machine, q api.RefreshRequest, info stor
 	if err := t.SaveFirstBoot(m, q.FirstBoot); err != nil {
 		return err
 	}
-	if err := confirmNode(t, m, len(info.Redacted) > 0); err != nil {
+	if err := confirmNode(t, m, hasSysinfo); err != nil {
 		return err
 	}
-	withheld := len(info.Facts.MACs) < reportedNICs || r.Pending(api.SourceHostname) != "" || r.Pending(api.SourceSerial) != ""
-	if len(info.Redacted) == 0 || withheld { // the same request may have another effect later
+
+	// If part of the report was withheld, the agent has to send it again later, when an admin may have
+	// accepted that part. No digest is saved then.
+	namesWithheld := r.Pending(api.SourceHostname) != "" || r.Pending(api.SourceSerial) != ""
+	nicsWithheld := len(info.Facts.MACs) < reportedNICs
+	if !hasSysinfo || namesWithheld || nicsWithheld {
 		return nil
 	}
 	return saveRefreshDigest(t, m.UUID, q)
 }
 
-// saveRefreshDigest lets the agent omit q until the registration changes; see api.LinkService.LinkStored.
+// saveRefreshDigest stores the digest of a refresh request, so that the agent need not send the same request
+// again until the registration changes; see api.LinkService.LinkStored.
 func saveRefreshDigest(t *store.Tx, serverUUID string, q api.RefreshRequest) error {
 	_, text := api.DocumentDigest(q)
 	digest, err := hex.DecodeString(text)
-	if err == nil {
-		_, err = t.Exec(setRefreshDigestQuery, serverUUID, digest)
+	if err != nil {
+		return err
 	}
+	_, err = t.Exec(setRefreshDigestQuery, serverUUID, digest)
 	return err
 }
 
 var markRefreshedQuery = db.Define("nodes/set-refreshed", `UPDATE nodes SET refreshed = TRUE WHERE node_id = $1`)
 
-// confirmNode puts an initializing node into service once its inventory has arrived. If the
-// target blueprint, its first boot or a quorum must allow that first, nodes.AdvanceNodes does so later.
-func confirmNode(t *store.Tx, m *store.Machine, arrived bool) error {
+// confirmNode puts an initializing node into service once it has reported its inventory. If the node still
+// has to wait for the target blueprint, its first boot or its quorum, nodes.AdvanceNodes confirms it later.
+func confirmNode(t *store.Tx, m *store.Machine, hasInventory bool) error {
 	if m.Node.State != api.NodeInitializing {
 		return nil
 	}
 	if _, err := t.Exec(markRefreshedQuery, m.Node.ID); err != nil {
 		return err
 	}
-	if shareOf, err := t.Store.TargetShares(t); err != nil || !shareOf(m.Node.ID).AllowsTransition(m.Node, lifecycle.Confirm) {
-		return err
-	}
-	if waits, err := store.MustWait(t, &m.Node, lifecycle.Confirm); err != nil || waits {
-		return err
-	}
-	next, changed, err := m.Transition(lifecycle.Confirm, lifecycle.Facts{Inventory: arrived})
-	if api.IsCode(err, api.CodeConflict) || err == nil && !changed {
-		return nil // not ready yet, or already confirmed
-	}
+	shareOf, err := t.Store.TargetShares(t)
 	if err != nil {
 		return err
 	}
-	seq, err := t.Audit(string(lifecycle.Confirm), "node/"+m.Node.ID, db.Detail{"server_uuid": m.UUID, "from": m.Node.State, "to": next.NodeState})
+	if !shareOf(m.Node.ID).AllowsTransition(m.Node, lifecycle.Confirm) {
+		return nil
+	}
+	waits, err := store.MustWait(t, &m.Node, lifecycle.Confirm)
+	if err != nil {
+		return err
+	}
+	if waits {
+		return nil
+	}
+	next, changed, err := m.Transition(lifecycle.Confirm, lifecycle.Facts{Inventory: hasInventory})
+	switch {
+	case api.IsCode(err, api.CodeConflict):
+		return nil // the node is not ready yet
+	case err != nil:
+		return err
+	case !changed:
+		return nil
+	}
+	seq, err := t.Audit(string(lifecycle.Confirm), "node/"+m.Node.ID, db.Detail{
+		"server_uuid": m.UUID, "from": m.Node.State, "to": next.NodeState,
+	})
 	if err != nil {
 		return err
 	}

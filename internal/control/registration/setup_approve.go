@@ -1,7 +1,6 @@
 package registration
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -33,16 +32,17 @@ type SetupInputs struct {
 	Session      Session       // the boot bus session that an approval would be bound to
 	MAC          string        // the NIC of that session
 	Image        *api.ImageRef // the image that an approval would pin
-	// ZFS is the implementation that the machine announced, or nil.
+	// ZFS is the implementation of ZFS that the machine announced, or nil.
 	ZFS *api.ZFSImplementation
-	// SecureBoot is the state that the machine announced.
+	// SecureBoot is the state of UEFI Secure Boot that the machine announced.
 	SecureBoot api.SecureBootState
-	// InstallArch and Firmware are as the machine announced them; see inventory.Facts.
+	// InstallArch is the architecture for which the machine can install cloud images, or "" if it cannot.
+	// Firmware is its boot mode, such as "bios".
 	InstallArch, Firmware string
-	// Drivers is what the machine announced about its NICs and their drivers, and those of its disks.
+	// Drivers lists the machine's NICs and the drivers of its NICs and disks, as the machine announced them.
 	Drivers inventory.Revisions
 	Policy  api.BootPolicy
-	// BootRecord is that of MAC, if the machine has the address that it reserves.
+	// BootRecord is the boot record of MAC if the machine is using that record's address, and otherwise nil.
 	BootRecord *api.BootRecord
 	// Site describes the boot network; see findSite.
 	Site installcheck.Site
@@ -50,14 +50,14 @@ type SetupInputs struct {
 	LocalBoot bool
 	// Expected is the imported row for this machine, or nil.
 	Expected *api.ExpectedMachine
-	// Kept and Note are what operators have recorded about the machine.
+	// Kept holds the name and labels of the machine's former node. Note is an operator's note on the machine.
 	Kept api.Kept
 	Note string
 	// Reserved lists the surveyed disks that belong to other nodes.
 	Reserved []api.UnusedDisk
 	// Warnings describe identity anomalies and outdated firmware.
 	Warnings []string
-	Hold     string // see api.SetupPlan
+	Hold     string // why the machine must not be approved in a batch, or ""
 	// MissingDrivers describes the controllers whose disks or ports the image cannot see.
 	MissingDrivers []string
 }
@@ -65,7 +65,7 @@ type SetupInputs struct {
 // SetupInputs returns the inputs for planning a setup. If the machine's state does not
 // allow an approval, it returns the lifecycle error.
 func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInputs, error) {
-	var g SetupInputs
+	var in SetupInputs
 	var sysinfo string
 	err := s.Snapshot(ctx, "reading setup inputs", func(r *db.ReadTx) error {
 		m, err := store.FindMachine(r, serverUUID)
@@ -75,73 +75,85 @@ func (s *Service) SetupInputs(ctx context.Context, serverUUID string) (SetupInpu
 		if m.StoredState == lifecycle.NoRegistration {
 			return store.RegistrationNotFound(serverUUID)
 		}
-		// Check only the state. The other preconditions are checked at approval.
-		if _, _, err := m.Transition(lifecycle.ApproveSetup, lifecycle.Facts{
-			SessionAlive: true, Surveyed: true, Layout: true, PlanSeen: true, Confirmed: true}); err != nil {
+		// Check only the machine's state, by assuming the other preconditions. The approval checks those.
+		assumed := lifecycle.Facts{SessionAlive: true, Surveyed: true, Layout: true, PlanSeen: true, Confirmed: true}
+		if _, _, err := m.Transition(lifecycle.ApproveSetup, assumed); err != nil {
 			return err
 		}
 		policy, err := store.FindBootPolicy(r)
 		if err != nil {
 			return err
 		}
-		g = SetupInputs{Registration: m.Registration.Registration, Session: Session{m.Registration.SessionID, m.Registration.AnnouncedKey}, Image: policy.EnrollmentImage}
-		g.MAC, g.Policy = m.Registration.AnnouncedMAC, policy
-		g.Registration.DisconnectReason = m.Registration.UnreachableReason()
+		in = SetupInputs{
+			Registration: m.Registration.Registration,
+			Session:      Session{ID: m.Registration.SessionID, PublicKey: m.Registration.AnnouncedKey},
+			MAC:          m.Registration.AnnouncedMAC,
+			Image:        policy.EnrollmentImage,
+			Policy:       policy,
+		}
+		in.Registration.DisconnectReason = m.Registration.UnreachableReason()
 		for _, b := range m.BootRecords {
-			if b.MAC == g.MAC && b.Address != "" && b.Address == m.Registration.SourceAddress {
-				g.BootRecord = &b.BootRecord
+			if b.MAC == in.MAC && b.Address != "" && b.Address == m.Registration.SourceAddress {
+				in.BootRecord = &b.BootRecord
 			}
 			if b.State == api.BootDecommissioned {
-				g.Warnings = append(g.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; if the machine boots from it, first run muster boot enable %[1]s", b.MAC))
+				in.Warnings = append(in.Warnings, fmt.Sprintf("NIC %[1]s is decommissioned and will not boot after the setup; "+
+					"if the machine boots from it, first run muster boot enable %[1]s", b.MAC))
 			}
 		}
-		if g.Site, err = s.findSite(r, m); err != nil {
+		if in.Site, err = s.findSite(r, m); err != nil {
 			return err
 		}
-		if g.Reserved, err = findReservedDisks(r, m); err != nil {
+		if in.Reserved, err = findReservedDisks(r, m); err != nil {
 			return err
 		}
 		fitness, err := store.FindFitness(r, m.UUID)
 		if err != nil {
 			return err
 		}
-		g.Warnings = append(g.Warnings, fitness.SetupWarnings()...)
-		g.Hold = fitness.Hold()
+		in.Warnings = append(in.Warnings, fitness.SetupWarnings()...)
+		in.Hold = fitness.Hold()
 		if _, err := r.Get(store.SysinfoQuery, []any{m.UUID}, &sysinfo); err != nil {
 			return err
 		}
-		return g.loadImportAndWarnings(r)
+		return in.loadImportAndWarnings(r)
 	})
 	if err != nil {
-		return g, err
+		return in, err
 	}
+	// The sysinfo may be missing. The facts from it then stay zero.
 	if facts, err := inventory.Parse([]byte(sysinfo)); err == nil {
-		g.ZFS, g.SecureBoot = facts.ZFS, inventory.HardwareOf(facts).BIOS.SecureBoot
-		g.InstallArch, g.Firmware = facts.InstallArch, facts.Firmware
-		g.LocalBoot, g.Drivers = facts.LocalBoot, *cmp.Or(facts.Revisions, new(inventory.Revisions))
+		in.ZFS = facts.ZFS
+		in.SecureBoot = inventory.HardwareOf(facts).BIOS.SecureBoot
+		in.InstallArch, in.Firmware = facts.InstallArch, facts.Firmware
+		in.LocalBoot = facts.LocalBoot
+		if facts.Revisions != nil {
+			in.Drivers = *facts.Revisions
+		}
 	}
-	return g, nil
+	return in, nil
 }
 
-// loadImportAndWarnings adds the machine's imported row, what was recorded about it, and its warnings.
-func (g *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
-	uuid := g.Registration.ServerUUID
-	xs, err := store.FindExpected(r, store.MatchedExpectedQuery, uuid)
+// loadImportAndWarnings adds the machine's imported row, its kept name and labels, its note, and the
+// warnings about its identity, drivers and firmware.
+func (in *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
+	uuid := in.Registration.ServerUUID
+	rows, err := store.FindExpected(r, store.MatchedExpectedQuery, uuid)
 	if err != nil {
 		return err
 	}
-	if len(xs) > 0 {
-		g.Expected = &xs[0]
+	if len(rows) > 0 {
+		in.Expected = &rows[0]
 	}
-	n, err := store.FindHardware(r, store.HardwareByUUIDQuery, uuid)
+	hw, err := store.FindHardware(r, store.HardwareByUUIDQuery, uuid)
 	if err != nil {
 		return err
 	}
-	if n != nil {
-		g.Kept, g.Note = n.Kept, n.Note
+	if hw != nil {
+		in.Kept, in.Note = hw.Kept, hw.Note
 	}
-	if n != nil && n.Case == string(inventory.ImportDiffers) {
-		g.Warnings = append(g.Warnings, fmt.Sprintf("the machine differs from its imported row: %s (muster machine show %s)", n.Reason, n.ID))
+	if hw != nil && hw.Case == string(inventory.ImportDiffers) {
+		in.Warnings = append(in.Warnings, fmt.Sprintf("the machine differs from its imported row: %s (muster machine show %s)", hw.Reason, hw.ID))
 	}
 	latest, err := store.FindLatestCollection(r, uuid)
 	if err != nil {
@@ -151,33 +163,34 @@ func (g *SetupInputs) loadImportAndWarnings(r *db.ReadTx) error {
 	if err != nil {
 		return err
 	}
-	g.MissingDrivers = inventory.MissingDrivers(h.WithoutDriver)
+	in.MissingDrivers = inventory.MissingDrivers(h.WithoutDriver)
 	below, err := store.FirmwareWarnings(r, uuid)
-	g.Warnings = append(g.Warnings, below...)
+	in.Warnings = append(in.Warnings, below...)
 	return err
 }
 
-// OfferedLabels returns the labels of a plan whose request changes none.
-func (g *SetupInputs) OfferedLabels() map[string]string {
-	if g.Expected == nil {
-		return g.Kept.Labels
+// OfferedLabels returns the labels that the new node gets unless the request changes them: those of the
+// machine's former node, or else the imported ones.
+func (in *SetupInputs) OfferedLabels() map[string]string {
+	if in.Expected == nil {
+		return in.Kept.Labels
 	}
-	return g.Kept.OfferedLabels(g.Expected.Labels)
+	return in.Kept.OfferedLabels(in.Expected.Labels)
 }
 
-// Approval is an operator's approval of a setup plan, computed and validated by the
-// caller. The store binds it to the boot bus session that it was computed for.
+// Approval is an operator's approval of a setup plan, computed and validated by the caller. SaveApproval
+// binds it to the boot bus session that it was computed for.
 type Approval struct {
 	Plan           api.SetupPlan
-	ReviewedDigest string  // digest of the plan that the operator saw
-	Session        Session // boot bus session of the disk survey that the plan is based on
-	SurveyedAt     time.Time
-	LayoutValid    bool   // the layout can be built from the surveyed disks
-	Confirmed      bool   // see isConfirmed
-	Review         string // see api.SetupApproval
-	Deadline       time.Time
-	UserData       string       // see api.SetupRequest
-	Addresses      []netip.Addr // the static ones of a cloud image
+	ReviewedDigest string       // digest of the plan that the operator saw
+	Session        Session      // boot bus session of the disk survey that the plan is based on
+	SurveyedAt     time.Time    // time of that survey
+	LayoutValid    bool         // the layout can be built from the surveyed disks
+	Confirmed      bool         // the operator confirmed the machine's identity; see isConfirmed
+	Review         string       // digest of the review, if several machines were approved together
+	Deadline       time.Time    // when the setup fails unless it has finished
+	UserData       string       // cloud-init user data for a cloud image
+	Addresses      []netip.Addr // the static addresses of a cloud image
 }
 
 // SaveApproval approves a setup. It is the only transition into setting_up. It
@@ -196,22 +209,28 @@ func (s *Service) SaveApproval(ctx context.Context, now time.Time, by api.Caller
 	return grant, err
 }
 
+// approveSetup moves a machine into setting_up, if the approval a still matches its session, its survey and
+// the image.
 func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGrant, err error) {
 	policy, err := store.FindBootPolicy(t)
 	if err != nil {
 		return grant, err
 	}
-	r, image := m.Registration, policy.EnrollmentImage
+	r := m.Registration
+	image := policy.EnrollmentImage
 	if a.Plan.Install != nil {
-		if image, err = store.ResolveImage(t, "image", a.Plan.Image); err != nil { // it may have been removed since
+		// The cloud image is looked up again, because it may have been removed since the plan was made.
+		if image, err = store.ResolveImage(t, "image", a.Plan.Image); err != nil {
 			return grant, err
 		}
 	}
+	isSameSurvey := r.SurveyedAt != nil && r.SurveyedAt.Equal(a.SurveyedAt)
+	isSameImage := store.ImageRefOrZero(a.Plan.Image) == store.ImageRefOrZero(image)
 	next, _, err := m.Transition(lifecycle.ApproveSetup, lifecycle.Facts{
 		SessionAlive:    r.SessionID != "" && r.SessionID == a.Session.ID && r.AnnouncedKey == a.Session.PublicKey,
 		Surveyed:        r.SurveyedAt != nil && r.SurveySession == r.SessionID,
 		Layout:          a.LayoutValid,
-		PlanSeen:        a.ReviewedDigest == a.Plan.Digest && r.SurveyedAt != nil && r.SurveyedAt.Equal(a.SurveyedAt) && store.ImageRefOrZero(a.Plan.Image) == store.ImageRefOrZero(image),
+		PlanSeen:        a.ReviewedDigest == a.Plan.Digest && isSameSurvey && isSameImage,
 		Confirmed:       a.Confirmed,
 		EnrollmentImage: image != nil,
 	})
@@ -221,9 +240,11 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	if err := store.CheckWork(t, m, work.Setup, "approve the setup of machine "+m.UUID); err != nil {
 		return grant, err
 	}
-	if err := t.BeginWork(m, work.Setup, "the machine's setup was approved"); err != nil { // its session is waiting
+	// The work begins with the approval, because the machine is connected and starts its setup at once.
+	if err := t.BeginWork(m, work.Setup, "the machine's setup was approved"); err != nil {
 		return grant, err
 	}
+
 	if err := assignHostname(t, r, a.Plan.Hostname); err != nil {
 		return grant, err
 	}
@@ -234,12 +255,16 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 		return grant, err
 	}
 	r.SetupAttempt++
-	r.SetupDeadline, r.SetupSession, r.SetupKey = &a.Deadline, r.SessionID, r.AnnouncedKey
-	r.AssignedImage, r.DiskLayout, r.LastSetupError = image, &a.Plan, ""
+	r.SetupDeadline = &a.Deadline
+	r.SetupSession, r.SetupKey = r.SessionID, r.AnnouncedKey
+	r.AssignedImage, r.DiskLayout = image, &a.Plan
+	r.LastSetupError = ""
+	// The machine's disks include those of its plan, so they are loaded again for the new plan.
 	if m.Disks, err = store.FindDisks(t, m.Node.ID, r.DiskLayout); err != nil {
 		return grant, err
 	}
 	next.Disks = m.State().Disks
+
 	var disks []string
 	for _, d := range slices.Concat(a.Plan.Members(), disklayout.ClearedDisks(a.Plan)) {
 		disks = append(disks, d.Path+" "+d.Describe())
@@ -247,7 +272,8 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	detail := db.Detail{
 		"operation_id": r.OperationID, "setup_attempt": r.SetupAttempt, "setup_deadline": a.Deadline, "plan": a.Plan.Digest,
 		"pool": a.Plan.Pool, "layout": a.Plan.Layout, "disks": disks, "assigned_pi": r.AssignedImage, "api_key": r.BoundKeyID,
-		"address": r.SourceAddress, "booter": r.Booter, "rebuild": a.Plan.Rebuild, "hostname": a.Plan.Hostname}
+		"address": r.SourceAddress, "booter": r.Booter, "rebuild": a.Plan.Rebuild, "hostname": a.Plan.Hostname,
+	}
 	if a.Review != "" {
 		detail["review"] = a.Review
 	}
@@ -267,8 +293,8 @@ func approveSetup(t *store.Tx, m *store.Machine, a Approval) (grant api.SetupGra
 	return api.SetupGrant{Registration: r.Registration, OperationID: r.OperationID, Attempt: r.SetupAttempt, Deadline: a.Deadline}, nil
 }
 
-// ApproveSetup passes the plan that the operator reviewed and the current plan to the
-// lifecycle rules, which decide inside the transaction.
+// ApproveSetup approves the setup of a machine. It computes the plan again from the request, and the
+// approval succeeds only if that plan has the digest of the one that the operator reviewed.
 func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.SetupApproval) (api.SetupGrant, error) {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {
@@ -278,9 +304,11 @@ func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.
 	if err != nil {
 		return api.SetupGrant{}, err
 	}
+	// A machine with a hold needs its own confirmation, so a batch review cannot approve it.
 	if hold := p.plan.Hold; hold != "" && strings.TrimSpace(a.Confirm) == "" {
 		return api.SetupGrant{}, api.Problemf(api.CodeConflict, "cannot approve the setup of machine %s: %s", uuid, hold)
 	}
+	// A connected machine without a public key has to be SmartOS, and its plan must suit SmartOS's script.
 	if p.Session.ID != "" && p.Session.PublicKey == "" {
 		if err := op.checkUnsealed(ctx, p.SetupInputs, p.image); err != nil {
 			return api.SetupGrant{}, err
@@ -310,15 +338,18 @@ func (op Operations) ApproveSetup(ctx context.Context, serverUUID string, a api.
 // checkSendable rejects a plan that is too large to send to the machine, before any
 // credentials are created.
 func checkSendable(plan api.SetupPlan, now time.Time) error {
-	_, err := setup.Order{ServerUUID: plan.ServerUUID, Attempt: 1, Time: now, Hostname: plan.Hostname, Plan: plan, Bundle: make([]byte, 8<<10)}.Env()
-	if err != nil {
+	order := setup.Order{
+		ServerUUID: plan.ServerUUID, Attempt: 1, Time: now, Hostname: plan.Hostname, Plan: plan,
+		Bundle: make([]byte, 8<<10), // stands in for the sealed bundle, which does not exist yet
+	}
+	if _, err := order.Env(); err != nil {
 		return api.Invalid("exclude", "%v", err)
 	}
 	return nil
 }
 
-// isConfirmed reports whether the operator gave the machine's serial number, or its UUID if it has
-// none. A machine without data may be confirmed by a review instead.
+// isConfirmed reports whether the operator typed the machine's serial number, or its UUID if it has no
+// serial number. If the machine's disks hold no data, approving it in a batch review is enough.
 func isConfirmed(p api.SetupPlan, a api.SetupApproval) bool {
 	switch typed := strings.TrimSpace(a.Confirm); {
 	case typed == "":
@@ -334,16 +365,25 @@ func isConfirmed(p api.SetupPlan, a api.SetupApproval) bool {
 // because they belong to another node.
 func findReservedDisks(r *db.ReadTx, m *store.Machine) (reserved []api.UnusedDisk, err error) {
 	fleet, err := store.FindDisksInService(r, m.Registration.Disks...)
+	if err != nil {
+		return nil, err
+	}
+	isOwnPool := func(c api.Content) bool { return c.Stamp == m.UUID }
 	for _, d := range m.Registration.Disks {
-		k, found := fleet.Elsewhere(d, m.Node.ID)
-		if !found || slices.ContainsFunc(d.Contents, func(c api.Content) bool { return c.Stamp == m.UUID }) {
+		record, found := fleet.Elsewhere(d, m.Node.ID)
+		if !found || slices.ContainsFunc(d.Contents, isOwnPool) {
 			continue
 		}
-		// A node that is down reports no disk as missing, so the contents decide. Virtual
-		// machines may have equal serial numbers on different disks.
-		if k.MissingSince != nil || k.Member && (disklayout.HoldsPool(d) || disklayout.HoldsSeed(d)) || !k.Member && len(d.Contents) > 0 {
-			reserved = append(reserved, api.UnusedDisk{Disk: d, Reason: store.DescribeMisplaced(k)})
+		// An equal identity is not enough, because virtual disks of different machines can have the same
+		// serial number. The other node must miss its disk. A node that is down cannot report that, so
+		// contents that fit the disk's role on that node count too.
+		contentsFit := len(d.Contents) > 0
+		if record.Member {
+			contentsFit = disklayout.HoldsPool(d) || disklayout.HoldsSeed(d)
+		}
+		if record.MissingSince != nil || contentsFit {
+			reserved = append(reserved, api.UnusedDisk{Disk: d, Reason: store.DescribeMisplaced(record)})
 		}
 	}
-	return reserved, err
+	return reserved, nil
 }

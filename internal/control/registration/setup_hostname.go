@@ -20,8 +20,10 @@ func (s *Service) CheckHostnameAvailable(ctx context.Context, hostname, uuid str
 func checkHostnameAvailable(from db.Querier, hostname, uuid string) error {
 	name := inventory.Hostname(hostname)
 	switch owner, err := store.FindHostnameOwner(from, name, uuid); {
-	case err != nil || owner == nil:
+	case err != nil:
 		return err
+	case owner == nil:
+		return nil
 	case owner.Expected != nil:
 		return hostnameConflict("the name %s %s; choose another (--hostname), or remove that row (muster machine forget --imported %[1]s)",
 			name, owner.Describe())
@@ -38,8 +40,9 @@ func hostnameConflict(format string, args ...any) error {
 	return p
 }
 
-// chooseHostname returns the hostname of a setup: the requested one, the imported one unless a name
-// was kept, the machine's own if that is free, or else the default.
+// chooseHostname returns the hostname that a setup gives to a machine. That is requested, if it is not
+// empty. Next comes the imported hostname, unless the machine has kept the name of a former node. Either
+// must be available. Otherwise it is the first free name among the machine's current one and the defaults.
 func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requested string) (name string, err error) {
 	r := in.Registration
 	if requested == "" && in.Expected != nil && in.Kept.IsZero() {
@@ -48,7 +51,7 @@ func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requested 
 	if requested != "" {
 		return requested, s.CheckHostnameAvailable(ctx, requested, r.ServerUUID)
 	}
-	var earlier []string
+	var earlier []string // the machine's current name, if that is usable
 	label := firstLabel(r.Hostname)
 	if api.ValidHostname(label) && !strings.EqualFold(label, "localhost") && !isNamedAfterNIC(label) {
 		earlier = append(earlier, label)
@@ -65,15 +68,17 @@ func (s *Service) chooseHostname(ctx context.Context, in SetupInputs, requested 
 	return name, err
 }
 
-// isNamedAfterNIC reports whether a hostname is the placeholder that the enrollment image gives a machine.
+// isNamedAfterNIC reports whether a hostname is a MAC address written with dashes, which is the placeholder
+// that the enrollment image gives a machine.
 func isNamedAfterNIC(hostname string) bool {
 	_, err := api.ParseMAC(hostname)
 	return err == nil && strings.Contains(hostname, "-")
 }
 
-// assignHostname gives a machine the hostname of its setup plan, unless that was taken since.
+// assignHostname gives a machine the hostname of its setup plan. It fails if another machine has taken the
+// name since the plan was made.
 func assignHostname(from db.Querier, r *store.Registration, planned string) error {
 	r.SetHostname(planned)
-	r.ReportedHostname = planned // the setup gives it to the machine
+	r.ReportedHostname = planned // the machine will report this name once it is set up
 	return checkHostnameAvailable(from, planned, r.ServerUUID)
 }

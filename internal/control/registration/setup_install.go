@@ -64,7 +64,8 @@ func (s *Service) planInstall(ctx context.Context, in SetupInputs, q api.SetupRe
 	return p, addresses, nil
 }
 
-// describeInstall collects cloud-init's inputs.
+// describeInstall returns the image file to write, and the SSH keys and network configuration for
+// cloud-init. The keys are those of the request and those of the boot policy.
 func describeInstall(v api.ImageVariant, in SetupInputs, q api.SetupRequest,
 	network *resource.NetworkFile) (_ *api.ImageInstall, err error) {
 	install := &api.ImageInstall{Arch: v.Arch, File: v.Files[0], Disk: *v.Disk, UserDataSize: len(q.UserData)}
@@ -80,20 +81,27 @@ func describeInstall(v api.ImageVariant, in SetupInputs, q api.SetupRequest,
 	return install, nil
 }
 
+// chooseVariant returns the variant of a cloud image that has the machine's architecture. It fails if the
+// machine cannot install or boot the image.
 func chooseVariant(image api.Image, in SetupInputs) (v api.ImageVariant, err error) {
-	isStockAgent := in.Session.ID != "" && in.Session.PublicKey == ""
+	isStockAgent := in.Session.ID != "" && in.Session.PublicKey == "" // muster's own agent announces a key
 	switch {
 	case image.Kind != api.CloudImage:
-		return v, api.Invalid("image", "%s boots from the network and is not a cloud image; set the machine up without --image, then run muster machine reboot NODE --image %[1]s", image.Name)
+		return v, api.Invalid("image", "%s boots from the network and is not a cloud image; "+
+			"set the machine up without --image, then run muster machine reboot NODE --image %[1]s", image.Name)
 	case in.InstallArch == "" || isStockAgent:
-		return v, api.Invalid("image", "the agent that the machine booted cannot install cloud images; build a new image, select it with muster boot policy set --enrollment-image, and restart the machine")
+		return v, api.Invalid("image", "the agent that the machine booted cannot install cloud images; "+
+			"build a new image, select it with muster boot policy set --enrollment-image, and restart the machine")
 	}
 	i := slices.IndexFunc(image.Variants, func(v api.ImageVariant) bool { return v.Arch == in.InstallArch })
 	if i < 0 {
-		return v, api.Invalid("image", "%s is for %s, but the machine's architecture is %s; import the distribution's %[3]s image", image.Name, image.Variants[0].Arch, in.InstallArch)
+		return v, api.Invalid("image", "%s is for %s, but the machine's architecture is %s; import the distribution's %[3]s image",
+			image.Name, image.Variants[0].Arch, in.InstallArch)
 	}
-	if v = image.Variants[i]; !slices.Contains(v.Disk.Firmware, in.Firmware) {
-		return v, api.Invalid("image", "%s has a boot loader only for %s, but the machine booted with %s; change the firmware's boot mode, or use another image",
+	v = image.Variants[i]
+	if !slices.Contains(v.Disk.Firmware, in.Firmware) {
+		return v, api.Invalid("image", "%s has a boot loader only for %s, but the machine booted with %s; "+
+			"change the firmware's boot mode, or use another image",
 			image.Name, strings.ToUpper(v.Disk.Firmware[0]), strings.ToUpper(in.Firmware))
 	}
 	return v, nil
@@ -115,8 +123,8 @@ func checkPoolRequest(q api.SetupRequest) error {
 	return nil
 }
 
-// installNetwork returns the operator's network configuration, or else one in which the boot NIC
-// keeps its address.
+// installNetwork parses and checks the netplan file that the operator gave for a cloud image. If text is
+// empty, it returns a configuration in which the boot NIC keeps its address.
 func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) {
 	if text == "" {
 		return &resource.NetworkFile{Network: &resource.Network{Ethernets: map[string]resource.Ethernet{
@@ -127,17 +135,23 @@ func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) 
 	if err != nil {
 		return nil, api.Invalid("network", "%v", err)
 	}
-	// Nothing could undo these mistakes: the machine would never connect.
-	if !slices.ContainsFunc(n.Links(), func(l resource.Link) bool {
-		automatic := l.DHCP4 || l.DHCP6 || l.AcceptRA != nil && *l.AcceptRA
-		return !n.IsLoopback(l.ID) && (len(l.Addresses) > 0 || bool(automatic))
-	}) {
+
+	// The following mistakes could not be corrected later, because the machine would never connect.
+	getsAddress := func(l resource.Link) bool {
+		acceptsRA := l.AcceptRA != nil && *l.AcceptRA
+		automatic := bool(l.DHCP4 || l.DHCP6 || acceptsRA)
+		return !n.IsLoopback(l.ID) && (len(l.Addresses) > 0 || automatic)
+	}
+	if !slices.ContainsFunc(n.Links(), getsAddress) {
 		return nil, api.Invalid("network", "no interface gets an address; set addresses, dhcp4, dhcp6 or accept-ra")
 	}
 	for _, l := range n.Links() {
 		for _, text := range l.Addresses {
 			p, _ := netip.ParsePrefix(text) // ParseNetwork has validated it
-			if at := p.Addr(); at.Is4() && p.Bits() < 31 && (p == p.Masked() || at == netboot.BroadcastAddress(p)) {
+			if !p.Addr().Is4() || p.Bits() >= 31 {
+				continue // such a prefix has no network or broadcast address
+			}
+			if p == p.Masked() || p.Addr() == netboot.BroadcastAddress(p) {
 				return nil, api.Invalid("network",
 					"interface %s has %s, which is a network or broadcast address; give a host's address", l.ID, p)
 			}
@@ -145,12 +159,16 @@ func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) 
 	}
 	for _, id := range slices.Sorted(maps.Keys(n.Ethernets)) {
 		e, macs := n.Ethernets[id], in.Registration.MACs
-		isEthernet := len(n.MatchOf(id).MACAddress) == len("00:00:00:00:00:00") // the registration lists no others
+		// The registration lists only Ethernet addresses, so longer ones, as of InfiniBand, cannot be checked.
+		isEthernet := len(n.MatchOf(id).MACAddress) == len("00:00:00:00:00:00")
 		if isEthernet && !bool(e.Optional) && !slices.Contains(macs, strings.ToLower(e.Match.MACAddress)) {
-			return nil, api.Invalid("network", "interface %s matches %s, but the machine's NICs are %s", id, e.Match.MACAddress, strings.Join(macs, ", "))
+			return nil, api.Invalid("network", "interface %s matches %s, but the machine's NICs are %s",
+				id, e.Match.MACAddress, strings.Join(macs, ", "))
 		}
 	}
-	// Without netplan, as on Rocky, cloud-init finds a bond's members and a VLAN's link by name.
+
+	// On a system without netplan, such as Rocky, cloud-init finds a bond's members and a VLAN's link by
+	// name. Such a NIC that is matched by its MAC address is therefore renamed to its ID in the file.
 	for _, l := range n.Links() {
 		for _, id := range l.Lower {
 			if e := n.Ethernets[id]; n.MatchOf(id).MACAddress != "" && e.SetName == "" && resource.IsLinkName(id) {
@@ -162,8 +180,8 @@ func installNetwork(text string, in SetupInputs) (*resource.NetworkFile, error) 
 	return n, nil
 }
 
-// bootNICSettings makes an address from the booter static, so that the node starts while the
-// booter is down.
+// bootNICSettings returns the settings of the NIC that the machine booted from. An address that the booter
+// assigned becomes static, so that the node can start while the booter is down. Otherwise the NIC uses DHCP.
 func bootNICSettings(in SetupInputs) (s resource.LinkSettings) {
 	if in.BootRecord == nil {
 		return resource.LinkSettings{DHCP4: true}

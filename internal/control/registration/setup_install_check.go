@@ -21,7 +21,9 @@ var machineByMACQuery = db.Define("registrations/other-by-mac", `
 SELECT m.server_uuid FROM evidence e JOIN machines m ON m.machine_id = e.machine_id
 WHERE e.kind = 'mac' AND e.value = $2 AND m.state = 'known' AND m.server_uuid <> $1 LIMIT 1`)
 
-// checkRequirements completes the requirements of a plan whose disks have been chosen.
+// checkRequirements checks whether the cloud image, its user data and its network will work on the machine,
+// and records the findings in p.Requirements. The plan's disks must have been chosen. It returns the parsed
+// user data, or an error for a mistake that rules out the plan.
 func checkRequirements(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q api.SetupRequest,
 	network *resource.NetworkFile) (installcheck.UserData, error) {
 	userData, err := installcheck.CheckUserData(p.Requirements, q.UserData)
@@ -55,7 +57,8 @@ func checkRequirements(p api.SetupPlan, v api.ImageVariant, in SetupInputs, q ap
 	return userData, nil
 }
 
-// checkBootLoader records what chooseVariant has not compared.
+// checkBootLoader records in the plan's requirements what muster cannot verify about booting the image:
+// its signatures under Secure Boot, and which disk a BIOS boots. chooseVariant has checked the boot mode.
 func checkBootLoader(p api.SetupPlan, in SetupInputs) {
 	r := p.Requirements.Get(api.RequireBootLoader)
 	if in.SecureBoot == api.SecureBootOn {
@@ -67,6 +70,7 @@ func checkBootLoader(p api.SetupPlan, in SetupInputs) {
 	r.Checked()
 }
 
+// checkLogin records in the plan's requirements whether anybody will be able to log in to the new system.
 func checkLogin(p api.SetupPlan, userData installcheck.UserData) {
 	r := p.Requirements.Get(api.RequireLogin)
 	switch hasKeys := len(p.Install.SSHKeys) > 0; {
@@ -81,17 +85,20 @@ func checkLogin(p api.SetupPlan, userData installcheck.UserData) {
 	r.Checked()
 }
 
-// findSite returns the facts about a machine's boot network that SetupInputs does not otherwise have.
+// findSite returns facts about a machine's boot network: its address and boot records, whether its booter
+// is a DHCP proxy, and whether it needs DNS to reach the control plane.
 func (s *Service) findSite(from db.Querier, m *store.Machine) (site installcheck.Site, err error) {
 	if control, err := url.Parse(s.URL); err == nil {
 		site.NeedsDNS = net.ParseIP(control.Hostname()) == nil
 	}
-	site.Address, _ = netip.ParseAddr(m.Registration.SourceAddress) // without one, the network is unchecked
+	site.Address, _ = netip.ParseAddr(m.Registration.SourceAddress) // without an address, the network counts as unchecked
 	for _, b := range m.BootRecords {
 		site.Records = append(site.Records, b.BootRecord)
 	}
 	booters, err := store.FindBooters(from)
-	site.Proxy = slices.ContainsFunc(booters, func(b api.BooterStatus) bool { return b.Proxy && b.Booter == m.Registration.Bus.Booter })
+	site.Proxy = slices.ContainsFunc(booters, func(b api.BooterStatus) bool {
+		return b.Proxy && b.Booter == m.Registration.Bus.Booter
+	})
 	return site, err
 }
 
@@ -109,17 +116,21 @@ func checkAgainstFleet(from db.Querier, in SetupInputs, userData installcheck.Us
 		if mac == "" {
 			continue
 		}
-		if found, err := from.Get(machineByMACQuery, []any{self, mac}, &uuid); err != nil {
+		found, err := from.Get(machineByMACQuery, []any{self, mac}, &uuid)
+		if err != nil {
 			return err
-		} else if found {
+		}
+		if found {
 			return api.Problemf(api.CodeConflict, "interface %s would take the MAC address %s of machine %s; "+
 				"remove its macaddress", l.ID, mac, uuid)
 		}
 	}
 	for _, name := range userData.Hostnames {
-		if owner, err := store.FindHostnameOwner(from, name, self); err != nil {
+		owner, err := store.FindHostnameOwner(from, name, self)
+		if err != nil {
 			return err
-		} else if owner != nil {
+		}
+		if owner != nil {
 			return api.Invalid("user_data", "it sets the hostname %s, which %s; remove that key, and use --hostname",
 				name, owner.Describe())
 		}
@@ -129,11 +140,13 @@ func checkAgainstFleet(from db.Querier, in SetupInputs, userData installcheck.Us
 			return err
 		}
 		if in.BootRecord != nil && in.BootRecord.Address == at.String() {
-			continue // the machine has it now, whoever had it before
+			continue // the machine is using this address now, even if another machine once joined from it
 		}
-		if found, err := from.Get(registeredFromQuery, []any{at.String(), self}, &uuid, &hostname); err != nil {
+		found, err := from.Get(registeredFromQuery, []any{at.String(), self}, &uuid, &hostname)
+		if err != nil {
 			return err
-		} else if found {
+		}
+		if found {
 			return api.Problemf(api.CodeConflict, "machine %s (%s) joined the fleet from %s; choose another address",
 				hostname, uuid, at)
 		}
@@ -145,8 +158,9 @@ func addressUser(r api.Registration, bootMAC string) netboot.AddressUser {
 	return netboot.AddressUser{ServerUUID: r.ServerUUID, MACs: append([]string{bootMAC}, r.MACs...)}
 }
 
-// saveInstall replaces what an earlier setup left about its cloud image with that of an approval, if it has one.
-// Of two approvals with the same address, the second fails here.
+// saveInstall stores the static addresses and user data of an approval, in place of those of an earlier
+// setup, and resets the machine's first boot. If two concurrent approvals want the same address, the second
+// fails here.
 func saveInstall(t *store.Tx, m *store.Machine, a Approval) error {
 	user := addressUser(m.Registration.Registration, m.Registration.AnnouncedMAC)
 	if err := netboot.SaveStaticAddresses(t, user, a.Addresses); err != nil {

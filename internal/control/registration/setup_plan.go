@@ -21,7 +21,7 @@ type preparedSetup struct {
 	SetupInputs
 	plan      api.SetupPlan
 	image     api.Image    // the enrollment image
-	addresses []netip.Addr // see Approval
+	addresses []netip.Addr // the static addresses of a cloud image
 }
 
 // prepareSetup builds a setup plan from a request and the surveyed disks. Unset request
@@ -34,21 +34,26 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 	switch {
 	case r.SurveyedAt == nil && r.DisconnectReason != "":
 		return p, api.Problemf(api.CodeConflict,
-			"cannot plan the setup of machine %s: it is disconnected (%s) and its disks were not surveyed; power it on or restart it, and retry once it has announced itself", uuid, r.DisconnectReason)
+			"cannot plan the setup of machine %s: it is disconnected (%s) and its disks were not surveyed; "+
+				"power it on or restart it, and retry once it has announced itself", uuid, r.DisconnectReason)
 	case r.SurveyedAt == nil && r.SurveyError != "":
 		return p, api.Problemf(api.CodeConflict,
-			"cannot plan the setup of machine %s: its disk survey failed (%s); for the next steps, run muster boot explain %[1]s", uuid, r.SurveyError)
+			"cannot plan the setup of machine %s: its disk survey failed (%s); "+
+				"for the next steps, run muster boot explain %[1]s", uuid, r.SurveyError)
 	case r.SurveyedAt == nil:
 		return p, api.Problemf(api.CodeConflict,
-			"cannot plan the setup of machine %s: its disks were not surveyed yet; wait for the booter to survey it, and run muster boot explain %[1]s if that does not happen", uuid)
+			"cannot plan the setup of machine %s: its disks were not surveyed yet; "+
+				"wait for the booter to survey it, and run muster boot explain %[1]s if that does not happen", uuid)
 	}
-	if q, err = s.withRecord(ctx, &p.SetupInputs, q); err != nil {
+	if q, err = s.withNameAndLabels(ctx, &p.SetupInputs, q); err != nil {
 		return p, err
 	}
 	if q.Image != "" {
 		p.plan, p.addresses, err = s.planInstall(ctx, p.SetupInputs, q)
 		return p, err
 	}
+
+	// Without a cloud image, the setup builds a pool, and the machine keeps booting the enrollment image.
 	if err := checkPoolRequest(q); err != nil {
 		return p, err
 	}
@@ -62,7 +67,8 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 		q = withImportedDefaults(q, x.ExpectedRow, image.Kind)
 	}
 	q.Pool = cmp.Or(q.Pool, api.DefaultPool(image.Kind, q.Layout))
-	if p.image = image; image.Kind == api.SmartOSImage {
+	p.image = image
+	if image.Kind == api.SmartOSImage {
 		if err := checkSmartOSOptions(q); err != nil {
 			return p, err
 		}
@@ -85,31 +91,38 @@ func (s *Service) prepareSetup(ctx context.Context, uuid string, q api.SetupRequ
 	if p.LocalBoot && image.SupportsLocalBoot() && !image.InitrdOnly() {
 		disklayout.AddLocalBoot(&p.plan)
 	}
-	if reason := image.PoolBlocker(p.plan); reason != "" { // the policy may have changed since the machine booted
-		return p, api.Invalid("pool", "after its setup the machine would boot the enrollment image %s, which could not import a ZFS pool: %s; use btrfs, or select another image with muster boot policy set --enrollment-image", image.Name, reason)
+	// The policy's enrollment image may have changed since the machine booted, to one that lacks its ZFS.
+	if reason := image.PoolBlocker(p.plan); reason != "" {
+		return p, api.Invalid("pool", "after its setup the machine would boot the enrollment image %s, "+
+			"which could not import a ZFS pool: %s; "+
+			"use btrfs, or select another image with muster boot policy set --enrollment-image", image.Name, reason)
 	}
+
 	p.plan.Warnings = slices.Concat(p.plan.Warnings, p.MissingDrivers, p.Warnings)
 	p.plan.Hold = p.Hold
 	if image.Kind == api.SmartOSImage && p.Session.PublicKey == "" {
 		p.plan.Warnings = append(p.plan.Warnings, smartOSWarning)
 	}
-	p.plan.Image, p.plan.PublicKey, p.plan.Labels = p.Image, p.Session.PublicKey, q.Labels
-	p.plan.Booter, p.plan.NewNote = r.Booter, q.Note
+	p.plan.Image = p.Image
+	p.plan.PublicKey, p.plan.Booter = p.Session.PublicKey, r.Booter
+	p.plan.Labels, p.plan.NewNote = q.Labels, q.Note
 	p.plan.Digest = setup.PlanDigest(p.plan)
 	return p, nil
 }
 
-// withRecord returns q with the name and all the labels that the new node gets. It adds a warning to in
-// if the machine cannot have its kept name.
-func (s *Service) withRecord(ctx context.Context, in *SetupInputs, q api.SetupRequest) (_ api.SetupRequest, err error) {
+// withNameAndLabels returns q with the hostname and all the labels that the new node gets, and with its
+// note normalized. It adds a warning to in if the machine cannot have the name of its former node.
+func (s *Service) withNameAndLabels(ctx context.Context, in *SetupInputs, q api.SetupRequest) (_ api.SetupRequest, err error) {
 	wantsKeptName := q.Hostname == "" && !in.Kept.IsZero()
 	if q.Hostname, err = s.chooseHostname(ctx, *in, q.Hostname); err != nil {
 		return q, err
 	}
 	if wantsKeptName && !strings.EqualFold(q.Hostname, firstLabel(in.Kept.Hostname)) {
-		in.Warnings = append(in.Warnings, fmt.Sprintf("its earlier name %s is not available; to choose another, use --hostname", in.Kept.Hostname))
+		in.Warnings = append(in.Warnings, fmt.Sprintf("its earlier name %s is not available; to choose another, use --hostname",
+			in.Kept.Hostname))
 	}
-	if q.Labels, _, err = (api.LabelChange{Set: q.Labels, Remove: q.DropLabels}).Apply(in.OfferedLabels()); err != nil {
+	change := api.LabelChange{Set: q.Labels, Remove: q.DropLabels}
+	if q.Labels, _, err = change.Apply(in.OfferedLabels()); err != nil {
 		return q, err
 	}
 	if q.Note == nil {
@@ -124,7 +137,8 @@ func (s *Service) withRecord(ctx context.Context, in *SetupInputs, q api.SetupRe
 // values. A layout belongs to a pool kind, so the imported layout is ignored if the
 // request selects a different kind.
 func withImportedDefaults(q api.SetupRequest, x api.ExpectedRow, image api.ImageKind) api.SetupRequest {
-	if q.Layout == "" && (q.Pool == "" || q.Pool == cmp.Or(x.Pool, api.DefaultPool(image, x.Layout))) {
+	importedPool := cmp.Or(x.Pool, api.DefaultPool(image, x.Layout))
+	if q.Layout == "" && (q.Pool == "" || q.Pool == importedPool) {
 		q.Layout = x.Layout
 	}
 	if q.Pool == "" {
@@ -133,6 +147,7 @@ func withImportedDefaults(q api.SetupRequest, x api.ExpectedRow, image api.Image
 	return q
 }
 
+// PlanSetup returns the plan for a machine's setup, for an operator to review. It changes nothing.
 func (s *Service) PlanSetup(ctx context.Context, serverUUID string, q api.SetupRequest) (api.SetupPlan, error) {
 	uuid, err := core.ParseMachineUUID(serverUUID)
 	if err != nil {

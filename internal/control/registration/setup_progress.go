@@ -14,13 +14,15 @@ import (
 )
 
 var (
-	logByOperationQuery = db.Define("install-logs/by-operation", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE operation_id = $1`)
-	newestLogQuery      = db.Define("install-logs/newest", `
+	logByOperationQuery = db.Define("install-logs/by-operation", `
+SELECT `+store.InstallLogColumns+` FROM install_logs WHERE operation_id = $1`)
+	newestLogQuery = db.Define("install-logs/newest", `
 SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 ORDER BY started_at DESC, setup_attempt DESC LIMIT 1`)
 	logByAttemptQuery = db.Define("install-logs/by-attempt", `
 SELECT `+store.InstallLogColumns+` FROM install_logs WHERE server_uuid = $1 AND setup_attempt = $2 ORDER BY started_at DESC LIMIT 1`)
-	runningLogsQuery = db.Define("install-logs/running", `SELECT `+store.InstallLogColumns+` FROM install_logs WHERE ended_at IS NULL ORDER BY operation_id`)
-	linesAfterQuery  = db.Define("install-lines/after", `
+	runningLogsQuery = db.Define("install-logs/running", `
+SELECT `+store.InstallLogColumns+` FROM install_logs WHERE ended_at IS NULL ORDER BY operation_id`)
+	linesAfterQuery = db.Define("install-lines/after", `
 SELECT n, at, step, percent, line AS text
 FROM install_lines
 WHERE operation_id = $1 AND n > $2
@@ -58,10 +60,15 @@ func (s *Service) SaveSetupProgress(ctx context.Context, now time.Time, by api.C
 		if r == nil {
 			return store.RegistrationNotFound(serverUUID)
 		}
-		if r.State != api.SettingUp || r.SetupAttempt != p.Attempt || r.BundleState != lifecycle.BundleTaken || p.Session == "" || r.SetupSession != p.Session {
-			return api.Problemf(api.CodeConflict, "cannot append to the install log: machine %s is not running setup attempt %d on that boot bus session", serverUUID, p.Attempt)
+		isRunning := r.State == api.SettingUp && r.BundleState == lifecycle.BundleTaken
+		isSameSession := p.Session != "" && p.Session == r.SetupSession
+		if !isRunning || !isSameSession || r.SetupAttempt != p.Attempt {
+			return api.Problemf(api.CodeConflict,
+				"cannot append to the install log: machine %s is not running setup attempt %d on that boot bus session",
+				serverUUID, p.Attempt)
 		}
-		return t.AppendSetupSteps(r.ServerUUID, p.Steps, min(max(p.Dropped, 0), 1<<20))
+		dropped := min(max(p.Dropped, 0), 1<<20) // the booter's count of lost lines is not trusted
+		return t.AppendSetupSteps(r.ServerUUID, p.Steps, dropped)
 	})
 }
 
@@ -79,8 +86,11 @@ func (s *Service) InstallLog(ctx context.Context, q api.InstallQuery) (api.Insta
 	for {
 		changed := s.Changed()
 		l, err := s.LoadInstallLog(ctx, q)
-		if err != nil || q.Wait <= 0 || l.Last > q.After || l.Outcome != api.InstallRunning {
+		if err != nil {
 			return l, err
+		}
+		if q.Wait <= 0 || l.Last > q.After || l.Outcome != api.InstallRunning {
+			return l, nil
 		}
 		select {
 		case <-changed:
@@ -107,12 +117,16 @@ func (s *Service) LoadInstallLog(ctx context.Context, q api.InstallQuery) (api.I
 			query, args = logByAttemptQuery, []any{q.ServerUUID, q.Attempt}
 		}
 		found, err := store.FindInstallLog(r, query, args...)
-		if err == nil && found == nil && q.OperationID == "" {
-			args[0] = api.SwapUUID(q.ServerUUID) // logs outlive registrations
-			found, err = store.FindInstallLog(r, query, args...)
-		}
 		if err != nil {
 			return err
+		}
+		if found == nil && q.OperationID == "" {
+			// Try the UUID's other byte order. A log outlives its registration, so there may be no
+			// registration that tells which order was stored.
+			args[0] = api.SwapUUID(q.ServerUUID)
+			if found, err = store.FindInstallLog(r, query, args...); err != nil {
+				return err
+			}
 		}
 		if found == nil {
 			return logNotFound(q)
@@ -129,7 +143,8 @@ func logNotFound(q api.InstallQuery) error {
 	case q.OperationID != "":
 		return api.Problemf(api.CodeNotFound, "no install log has operation %s", q.OperationID)
 	case q.Attempt > 0:
-		return api.Problemf(api.CodeNotFound, "machine %s has no log for setup attempt %d; the last %d logs of each machine are kept", q.ServerUUID, q.Attempt, store.MaxInstallLogs)
+		return api.Problemf(api.CodeNotFound, "machine %s has no log for setup attempt %d; the last %d logs of each machine are kept",
+			q.ServerUUID, q.Attempt, store.MaxInstallLogs)
 	}
 	return api.Problemf(api.CodeNotFound, "machine %s has no install log: no setup was ever approved for it", q.ServerUUID)
 }
@@ -138,18 +153,18 @@ func findLogLines(from db.Querier, operation string, after int64) ([]api.Install
 	return db.OrEmpty(db.Select[api.InstallLine](from, linesAfterQuery, operation, after))
 }
 
-// InstallProgressSince returns the lines added to running installs since seen, which maps
-// operation IDs to the last line number read. Installs that ended in the meantime are
-// returned through their last line. Pass next as seen in the following call.
+// InstallProgressSince returns the logs of running installs, each with only the lines that were added since
+// the previous call. seen maps operation IDs to the number of the last line that was read; pass next as seen
+// in the following call. An install that has ended since then is returned with its remaining lines.
 func (s *Service) InstallProgressSince(ctx context.Context, seen map[string]int64) (logs []api.InstallLog, next map[string]int64, err error) {
 	err = s.Snapshot(ctx, "following installs", func(r *db.ReadTx) error {
 		logs, next = nil, map[string]int64{}
-		var moved []api.InstallLog
+		var grown []api.InstallLog
 		if err := r.Each(runningLogsQuery, nil, func(scan db.Scan) error {
 			l, err := store.ScanInstallLog(scan)
 			next[l.OperationID] = l.Last
 			if l.Last > seen[l.OperationID] {
-				moved = append(moved, l)
+				grown = append(grown, l)
 			}
 			return err
 		}); err != nil {
@@ -164,10 +179,10 @@ func (s *Service) InstallProgressSince(ctx context.Context, seen map[string]int6
 				return err
 			}
 			if l != nil && l.Last > seen[id] {
-				moved = append(moved, *l)
+				grown = append(grown, *l)
 			}
 		}
-		for _, l := range moved {
+		for _, l := range grown {
 			var err error
 			if l.Lines, err = findLogLines(r, l.OperationID, seen[l.OperationID]); err != nil {
 				return err

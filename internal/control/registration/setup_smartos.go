@@ -8,14 +8,16 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
-const smartOSWarning = "SmartOS has no key to encrypt to, so the node's credential crosses the boot network in clear text; the node stays initializing until you install muster-host on it"
+const smartOSWarning = "SmartOS has no key to encrypt to, so the node's credential crosses the boot network in clear text; " +
+	"the node stays initializing until you install muster-host on it"
 
 // checkUnsealed returns nil only if a machine that announced no public key may receive
 // its secrets unencrypted. That depends on the image that an operator chose and a booter
 // served, never on what the machine reports: otherwise, removing the key from an
 // announcement would turn off the encryption for muster's own image.
 func (s *Service) checkUnsealed(ctx context.Context, in SetupInputs, enrollment api.Image) error {
-	const refusal = "cannot approve the setup of machine %s: it announced no public key, so its credential cannot be encrypted on the boot network; "
+	const refusal = "cannot approve the setup of machine %s: it announced no public key, " +
+		"so its credential cannot be encrypted on the boot network; "
 	uuid := in.Registration.ServerUUID
 	if enrollment.Kind != api.SmartOSImage {
 		return api.Problemf(api.CodeConflict, refusal+"boot it with an image built by muster", uuid)
@@ -24,8 +26,11 @@ func (s *Service) checkUnsealed(ctx context.Context, in SetupInputs, enrollment 
 	if err != nil {
 		return err
 	}
-	if last := lastImageServed(traces); last.Image == nil || last.Image.Digest != enrollment.Digest || last.Mode != boot.Enroll.String() {
-		return api.Problemf(api.CodeConflict, refusal+"only SmartOS may do without, and no booter has reported that the machine last booted the enrollment image %s; restart it from the network", uuid, enrollment.Name)
+	last := lastImageServed(traces)
+	if last.Image == nil || last.Image.Digest != enrollment.Digest || last.Mode != boot.Enroll.String() {
+		return api.Problemf(api.CodeConflict, refusal+"only SmartOS may do without, "+
+			"and no booter has reported that the machine last booted the enrollment image %s; "+
+			"restart it from the network", uuid, enrollment.Name)
 	}
 	return nil
 }
@@ -55,8 +60,8 @@ func checkSmartOSOptions(q api.SetupRequest) error {
 	return nil
 }
 
-// packBundle returns the script and environment that deliver an order and its secrets.
-// publicKey is empty only if checkUnsealed allowed the approval.
+// packBundle returns the setup script and the environment variables that deliver the order o and the
+// secrets b to a machine. It encrypts b to publicKey, which is empty only for SmartOS; see checkUnsealed.
 func packBundle(o setup.Order, b setup.Bundle, publicKey string) (taken api.TakenBundle, err error) {
 	taken.Attempt = o.Attempt
 	if publicKey == "" {

@@ -9,8 +9,14 @@ import (
 	"muster.internal/internal/proto/setup"
 )
 
+// isHex reports whether s consists of the given even number of hexadecimal digits.
+func isHex(s string, digits int) bool {
+	_, err := hex.DecodeString(s)
+	return err == nil && len(s) == digits
+}
+
 func checkSession(field, session string) error {
-	if b, err := hex.DecodeString(session); err != nil || len(b) != 16 {
+	if !isHex(session, 32) {
 		return api.Invalid(field, "must be a boot bus session ID of 32 hex digits")
 	}
 	return nil
@@ -33,7 +39,7 @@ func checkPublicKey(key string) error {
 	return nil
 }
 
-// cleanDisks repairs a list of reported disks and adds to the report's warnings.
+// cleanDisks replaces the invalid values in a list of reported disks, and adds a warning for each to warnings.
 func cleanDisks(disks *[]api.Disk, warnings *[]api.InventoryWarning) error {
 	clean, more, err := inventory.CleanDisks("disks", *disks)
 	if err != nil {
