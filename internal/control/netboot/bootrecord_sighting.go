@@ -182,8 +182,8 @@ func (a *admission) rememberNetwork(r *store.BootRecord, net *api.AdminNetwork, 
 	if net == nil || r.Address != "" || len(a.Policy.Networks) == 1 {
 		return
 	}
-	// The booter that first finds the NIC's network becomes the record's origin, so the record counts
-	// against its quota and is deleted if it is removed.
+	// The booter that first finds the NIC's network becomes the record's origin. The record then counts
+	// against that booter's quota, and is deleted when that booter is removed.
 	if r.Network == "" && r.Origin != "" {
 		r.Provenance, r.Origin = describeProvenance(a.Booter, v), a.Booter
 	}
