@@ -127,7 +127,14 @@ func serveAction(r *request) {
 		http.NotFound(r.w, r.Request)
 		return
 	}
-	d := &dialog{Title: a.Label, Submit: a.Label, Action: r.URL.RequestURI(), CSRF: r.csrf, Destructive: a.Destructive, request: r}
+	d := &dialog{
+		Title:       a.Label,
+		Submit:      a.Label,
+		Action:      r.URL.RequestURI(),
+		CSRF:        r.csrf,
+		Destructive: a.Destructive,
+		request:     r,
+	}
 	if d.IdempotencyKey = r.PostForm.Get(idempotencyField); d.IdempotencyKey == "" {
 		d.IdempotencyKey = rand.Text()
 	}
@@ -257,7 +264,8 @@ func (d *dialog) submit() error {
 		return err
 	}
 	if d.Revision != d.request.PostForm.Get(revisionField) {
-		return api.Problemf(api.CodeConflict, "nothing was changed, because the details are no longer those that you saw; review them and submit again")
+		return api.Problemf(api.CodeConflict, "nothing was changed, because the details are no longer those that you saw; "+
+			"review them and submit again")
 	}
 	return d.Run(api.WithIdempotencyKey(d.request.ctx, d.IdempotencyKey))
 }
@@ -269,7 +277,11 @@ func (d *dialog) checkInitialValues() error {
 	for _, f := range d.Fields {
 		if f.Initial != f.current {
 			f.Initial = f.current
-			stale.Errors = append(stale.Errors, api.FieldError{Field: f.Name, Message: "nothing was saved, because this was changed elsewhere after the dialog opened; reopen the dialog to see the new value, or submit again to overwrite it"})
+			stale.Errors = append(stale.Errors, api.FieldError{
+				Field: f.Name,
+				Message: "nothing was saved, because this was changed elsewhere after the dialog opened; " +
+					"reopen the dialog to see the new value, or submit again to overwrite it",
+			})
 		}
 	}
 	if len(stale.Errors) == 0 {
@@ -284,7 +296,8 @@ var errBlocked = api.Problemf(api.CodeConflict, "")
 // showProblem marks invalid fields, and shows the rest of a problem above the buttons.
 func (d *dialog) showProblem(p *api.Problem) {
 	if len(p.Impacts) > 0 {
-		d.Impacts, d.Error = p.Impacts, "Nothing was changed. Accept each impact to continue."
+		d.Impacts = p.Impacts
+		d.Error = "Nothing was changed. Accept each impact to continue."
 		return
 	}
 	var messages []string

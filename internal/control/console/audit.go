@@ -31,7 +31,15 @@ func auditTone(action, by string) display.Severity {
 
 func auditPage(r *request) (*page, error) {
 	// Rows should not move while they are read.
-	p := &page{Title: "Audit log", Static: true, Buttons: []button{linkButton("Recovery", "/audit/recovery"), r.button("audit-checkpoint"), r.button("audit-verify")}}
+	p := &page{
+		Title:  "Audit log",
+		Static: true,
+		Buttons: []button{
+			linkButton("Recovery", "/audit/recovery"),
+			r.button("audit-checkpoint"),
+			r.button("audit-verify"),
+		},
+	}
 	form := r.filters(
 		field{Name: "subject", Label: "Subject", Placeholder: "Machine or other name"},
 		field{Name: "actor", Label: "Actor", Placeholder: "Actor, such as ada"},
@@ -39,29 +47,51 @@ func auditPage(r *request) (*page, error) {
 		field{Name: "kind", Label: "Type", Placeholder: "Type, such as node"},
 		field{Name: "people", Label: "Actors", Placeholder: "All actors", Options: []choice{{"true", "Only people"}}},
 		field{Name: "since", Label: "Since", Placeholder: "Since, such as 7d"},
-		field{Name: "until", Label: "Until", Placeholder: "Until YYYY-MM-DD"})
+		field{Name: "until", Label: "Until", Placeholder: "Until YYYY-MM-DD"},
+	)
 	if r.operator.Selector != "" { // the API refuses it, because a match could reveal hidden text
 		form.Fields = slices.DeleteFunc(form.Fields, func(f field) bool { return f.Name == "search" })
 	}
 	p.add(form)
 	entries, err := r.api.Audit(r.ctx, api.AuditFilter{
-		Paging: r.paging(), NewestFirst: true, WithNames: true, Subject: r.query("subject"), Actor: r.query("actor"), People: r.query("people") != "",
-		Search: r.query("search"), Kind: r.query("kind"), Since: r.query("since"), Until: r.query("until"),
+		Paging:      r.paging(),
+		NewestFirst: true,
+		WithNames:   true,
+		Subject:     r.query("subject"),
+		Actor:       r.query("actor"),
+		People:      r.query("people") != "",
+		Search:      r.query("search"),
+		Kind:        r.query("kind"),
+		Since:       r.query("since"),
+		Until:       r.query("until"),
 	})
 	if err != nil {
 		return p, err
 	}
-	none := r.emptyUnlessFiltered(empty{Title: "The audit log is empty"}, "subject", "actor", "people", "search", "kind", "since", "until")
+	none := r.emptyUnlessFiltered(
+		empty{Title: "The audit log is empty"},
+		"subject", "actor", "people", "search", "kind", "since", "until",
+	)
 	if entries.Next != "" {
-		none = empty{Title: "No match so far", Text: "The next page searches older entries. A subject, an actor or a period makes the search faster."}
+		none = empty{
+			Title: "No match so far",
+			Text:  "The next page searches older entries. A subject, an actor or a period makes the search faster.",
+		}
 	}
 	t := newTable(none, "Time (UTC)", "Action", "Subject", "Actor")
 	for _, e := range entries.Items {
 		seq := strconv.FormatInt(e.Seq, 10)
-		t.add(seq, exactly(e.At), text(stateLabel(audit.ActionName(e))).withDetail(audit.Summary(e)), auditSubject(e), auditActor(e)).withMenu(
+		t.add(
+			seq,
+			exactly(e.At),
+			text(stateLabel(audit.ActionName(e))).withDetail(audit.Summary(e)),
+			auditSubject(e),
+			auditActor(e),
+		).withMenu(
 			r.button("audit-entry", "seq", seq),
 			linkButton("Show only this subject", r.changeQuery("subject", e.Subject)),
-			linkButton("Show only this actor", r.changeQuery("actor", e.Actor)))
+			linkButton("Show only this actor", r.changeQuery("actor", e.Actor)),
+		)
 	}
 	return p.add(newCard("", t.paginate(r, entries.Next))), nil
 }
@@ -69,14 +99,24 @@ func auditPage(r *request) (*page, error) {
 // historyCard shows the newest audit entries of a subject.
 func historyCard(r *request, subject string) (card, error) {
 	const maxEntries = 8
-	entries, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: api.Paging{Limit: maxEntries}, Subject: subject, NewestFirst: true, WithNames: true})
+	entries, err := r.api.Audit(r.ctx, api.AuditFilter{
+		Paging:      api.Paging{Limit: maxEntries},
+		Subject:     subject,
+		NewestFirst: true,
+		WithNames:   true,
+	})
 	if p, ok := errors.AsType[*api.Problem](err); ok && len(p.Errors) == 1 && p.Errors[0].Field == "subject" {
 		err = nil // the API refuses a subject that has no entries
 	}
 	var list steps
 	for _, e := range entries.Items {
 		cause := audit.CauseOf(e)
-		list = append(list, step{Tone: auditTone(e.Action, cause.By), Title: text(stateLabel(audit.ActionName(e))), Detail: cause.Reason, Aside: at(e.At).withDetail(audit.ActorName(e))})
+		list = append(list, step{
+			Tone:   auditTone(e.Action, cause.By),
+			Title:  text(stateLabel(audit.ActionName(e))),
+			Detail: cause.Reason,
+			Aside:  at(e.At).withDetail(audit.ActorName(e)),
+		})
 	}
 	c := card{Title: "History", More: link("Audit log", withQuery("/audit", "subject", subject)), Body: []component{list}}
 	if len(list) == 0 {
@@ -97,9 +137,17 @@ func auditActor(e api.AuditEntry) value {
 
 // auditSubjectPages maps a type of subject to the page that lists such objects.
 var auditSubjectPages = map[string]string{
-	"boot-policy": "/boot/policy", "booter": "/boot/booters", "budget": "/rollouts/budget", "claim": "/placements/claims", "firmware": "/disks/firmware",
-	"enrollment-token": "/enrollment/tokens", "window": "/enrollment", "shared-identity": "/enrollment/shared",
-	"key": "/access/keys", "operator": "/access/operators", "secret": "/access/secrets",
+	"boot-policy":      "/boot/policy",
+	"booter":           "/boot/booters",
+	"budget":           "/rollouts/budget",
+	"claim":            "/placements/claims",
+	"firmware":         "/disks/firmware",
+	"enrollment-token": "/enrollment/tokens",
+	"window":           "/enrollment",
+	"shared-identity":  "/enrollment/shared",
+	"key":              "/access/keys",
+	"operator":         "/access/operators",
+	"secret":           "/access/secrets",
 }
 
 func auditSubject(e api.AuditEntry) value {
@@ -140,9 +188,14 @@ func auditSubject(e api.AuditEntry) value {
 }
 
 var auditActions = []*action{{
-	ID: "audit-entry", Label: "View details", Operation: api.OpAudit,
+	ID:        "audit-entry",
+	Label:     "View details",
+	Operation: api.OpAudit,
 	Build: func(r *request, d *dialog) error {
-		d.Title, d.Subject, d.ReadOnly, d.Wide = "Audit entry", r.query("seq"), true, true
+		d.Title = "Audit entry"
+		d.Subject = r.query("seq")
+		d.ReadOnly = true
+		d.Wide = true
 		seq, _ := strconv.ParseInt(d.Subject, 10, 64) // no entry has the number 0
 		before := strconv.FormatInt(max(seq, 1)-1, 10)
 		found, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: api.Paging{After: before, Limit: 1}})
@@ -152,30 +205,53 @@ var auditActions = []*action{{
 		e := found.Items[0]
 		detail, _ := json.MarshalIndent(e.Detail, "", "  ") // it was decoded from JSON
 		d.Details = []component{
-			newCard("", properties{{"Time", text(e.At.UTC().Format("2006-01-02 15:04:05.000 UTC"))}, {"Action", mono(e.Action)}, {"Subject", mono(e.Subject)}, {"Actor", mono(e.Actor)},
-				{"Hash", mono(e.Hash)}, {"Previous hash", mono(e.PrevHash)}}),
+			newCard("", properties{
+				{"Time", text(e.At.UTC().Format("2006-01-02 15:04:05.000 UTC"))},
+				{"Action", mono(e.Action)},
+				{"Subject", mono(e.Subject)},
+				{"Actor", mono(e.Actor)},
+				{"Hash", mono(e.Hash)},
+				{"Previous hash", mono(e.PrevHash)},
+			}),
 			code{"Detail", string(detail)},
 		}
 		d.Command = command("audit", "ls", option("after", before), "--limit=1", "--output=json")
 		return nil
 	},
 }, {
-	ID: "audit-verify", Label: "Verify the chain", Operation: api.OpVerifyAudit,
+	ID:        "audit-verify",
+	Label:     "Verify the chain",
+	Operation: api.OpVerifyAudit,
 	Build: func(r *request, d *dialog) error {
-		saved := d.textarea(field{Name: "checkpoint", Label: "Saved checkpoint", Help: "Optional. The log must still contain its entry."})
-		d.Submit, d.Command = "Verify", command("audit", "verify")
-		d.Text = "Each entry contains the hash of the one before it. Verification reads the whole log and its archives, and detects entries that were changed, moved, added or removed."
+		saved := d.textarea(field{
+			Name:  "checkpoint",
+			Label: "Saved checkpoint",
+			Help:  "Optional. The log must still contain its entry.",
+		})
+		d.Submit = "Verify"
+		d.Command = command("audit", "verify")
+		d.Text = "Each entry contains the hash of the one before it. " +
+			"Verification reads the whole log and its archives, and detects entries that were changed, moved, added or removed."
 		d.Run = func(ctx context.Context) error {
 			v, err := r.api.VerifyAudit(ctx)
 			if err == nil && v.OK && strings.TrimSpace(saved) != "" {
 				err = compareCheckpoint(ctx, r.api, saved, &v)
 			}
 			if !v.OK {
-				d.Result = []component{notice{Tone: display.Danger, Title: fmt.Sprint("The chain is broken at entry ", v.BrokenAt), Text: sentence(v.Reason)}}
+				d.Result = []component{notice{
+					Tone:  display.Danger,
+					Title: fmt.Sprint("The chain is broken at entry ", v.BrokenAt),
+					Text:  sentence(v.Reason),
+				}}
 				return err
 			}
 			d.Result = []component{
-				notice{Tone: display.Good, Title: "Verified " + api.Count(v.VerifiedTo, "entry", "entries"), Text: fmt.Sprint(v.ArchivedTo, " of them are archived. To prove the log without trusting this server, save a checkpoint and use muster audit export.")},
+				notice{
+					Tone:  display.Good,
+					Title: "Verified " + api.Count(v.VerifiedTo, "entry", "entries"),
+					Text: fmt.Sprint(v.ArchivedTo, " of them are archived. To prove the log without trusting this server, "+
+						"save a checkpoint and use muster audit export."),
+				},
 				code{"Hash of the newest entry", v.Head},
 			}
 			return err
@@ -183,10 +259,16 @@ var auditActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "audit-checkpoint", Label: "Get a checkpoint", Operation: api.OpAuditCheckpoint,
+	ID:        "audit-checkpoint",
+	Label:     "Get a checkpoint",
+	Operation: api.OpAuditCheckpoint,
 	Build: func(r *request, d *dialog) error {
-		d.Title, d.ReadOnly, d.Wide, d.Command = "Signed checkpoint", true, true, command("audit", "checkpoint")
-		d.Text = "Keep the checkpoint and the key where the administrators of muster cannot change them. Later, they show whether the log was truncated or rewritten."
+		d.Title = "Signed checkpoint"
+		d.ReadOnly = true
+		d.Wide = true
+		d.Command = command("audit", "checkpoint")
+		d.Text = "Keep the checkpoint and the key where the administrators of muster cannot change them. " +
+			"Later, they show whether the log was truncated or rewritten."
 		c, err := r.api.AuditCheckpoint(r.ctx)
 		d.Details = []component{code{"Checkpoint", c.Checkpoint}, code{"Public key", c.PublicKey}}
 		return err
@@ -199,9 +281,14 @@ func compareCheckpoint(ctx context.Context, log api.AuditService, saved string, 
 	if err != nil || c.Seq == 0 {
 		return api.Invalid("checkpoint", "is not a checkpoint; paste the whole output of muster audit checkpoint")
 	}
-	found, err := log.Audit(ctx, api.AuditFilter{Paging: api.Paging{After: api.AfterSeq(c.Seq - 1).After, Limit: 1}, Archived: true})
+	found, err := log.Audit(ctx, api.AuditFilter{
+		Paging:   api.Paging{After: api.AfterSeq(c.Seq - 1).After, Limit: 1},
+		Archived: true,
+	})
 	if len(found.Items) == 0 || found.Items[0].Hash != c.Hash {
-		v.OK, v.BrokenAt, v.Reason = false, c.Seq, "the log lacks the checkpoint's entry: it was truncated, rewritten or restored from a backup"
+		v.OK = false
+		v.BrokenAt = c.Seq
+		v.Reason = "the log lacks the checkpoint's entry: it was truncated, rewritten or restored from a backup"
 	}
 	return err
 }

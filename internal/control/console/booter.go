@@ -17,20 +17,38 @@ func bootersPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(empty{Title: "No booter has reported", Text: "A booter serves DHCP and boot files on one network segment. Start one on the control plane's server, or add another server with a token.",
-		Command: "muster init INTERFACE"},
-		"Booter", "Status", "Networks", "Address", "DHCP", "Staged images", "Connected machines", "Version", "Last report")
+	t := newTable(
+		empty{
+			Title: "No booter has reported",
+			Text: "A booter serves DHCP and boot files on one network segment. " +
+				"Start one on the control plane's server, or add another server with a token.",
+			Command: "muster init INTERFACE",
+		},
+		"Booter", "Status", "Networks", "Address", "DHCP", "Staged images", "Connected machines", "Version", "Last report",
+	)
 	var findings itemList
 	for _, b := range booters {
 		state, dhcp := booterStatus(r, b), "Assigns addresses"
 		if b.Proxy {
 			dhcp = "Proxy"
 		}
-		t.add(b.Booter, text(b.Booter), badge(state), text(strings.Join(b.Networks, ", ")), mono(strings.Join(b.Addresses(), " ")), text(dhcp),
-			number(len(b.Staged)), number(b.SessionCount), text(b.Version), at(orZero(b.LastSeen))).
-			withMenu(r.button("booter-set", "name", b.Booter),
+		t.add(
+			b.Booter,
+			text(b.Booter),
+			badge(state),
+			text(strings.Join(b.Networks, ", ")),
+			mono(strings.Join(b.Addresses(), " ")),
+			text(dhcp),
+			number(len(b.Staged)),
+			number(b.SessionCount),
+			text(b.Version),
+			at(orZero(b.LastSeen)),
+		).
+			withMenu(
+				r.button("booter-set", "name", b.Booter),
 				r.button("booter-rm", "name", b.Booter).disabledIf(state == status.BooterRunning || state == status.BooterOffline,
-					"The booter is running. Stop it first."))
+					"The booter is running. Stop it first."),
+			)
 		findings = append(findings, booterFindings(r, b)...)
 	}
 	if len(findings) > 0 {
@@ -51,12 +69,20 @@ func booterFindings(r *request, b api.BooterStatus) (items itemList) {
 		items = append(items, item{Tone: display.Warning, Title: text("Booter " + b.Booter), Text: sentence(problem)})
 	}
 	for _, s := range b.ConflictingServers() {
-		items = append(items, item{Tone: display.Warning, Title: text("A second DHCP server, " + s.Address + ", answers next to booter " + b.Booter),
-			Text: fmt.Sprintf("It answered %s, most recently %s. Disable that server, or run the booter with --proxy.", api.Times(s.Differs), relativeTime(s.LastSeen, r.now))})
+		items = append(items, item{
+			Tone:  display.Warning,
+			Title: text("A second DHCP server, " + s.Address + ", answers next to booter " + b.Booter),
+			Text: fmt.Sprintf("It answered %s, most recently %s. Disable that server, or run the booter with --proxy.",
+				api.Times(s.Differs), relativeTime(s.LastSeen, r.now)),
+		})
 	}
 	for _, l := range b.Loops[:min(len(b.Loops), pageSize)] {
-		items = append(items, item{Tone: display.Warning, Title: link(l.MAC+" is in a boot loop", bootRecordLink(l.MAC).Href),
-			Text: fmt.Sprintf("Booter %s served its %s %s without progress. Serving resumes %s.", b.Booter, l.Stage, api.Times(l.Count), relativeTime(l.Until, r.now))})
+		items = append(items, item{
+			Tone:  display.Warning,
+			Title: link(l.MAC+" is in a boot loop", bootRecordLink(l.MAC).Href),
+			Text: fmt.Sprintf("Booter %s served its %s %s without progress. Serving resumes %s.",
+				b.Booter, l.Stage, api.Times(l.Count), relativeTime(l.Until, r.now)),
+		})
 	}
 	return items
 }
@@ -77,7 +103,12 @@ func (d *dialog) chooseNetworks(r *request, initial []string) ([]string, error) 
 	if err != nil {
 		return nil, err
 	}
-	f := field{Name: "networks", Label: "Networks", Help: "The booter serves only these. Include those that reach it through a DHCP relay.", Selected: initial}
+	f := field{
+		Name:     "networks",
+		Label:    "Networks",
+		Help:     "The booter serves only these. Include those that reach it through a DHCP relay.",
+		Selected: initial,
+	}
 	for _, n := range policy.Networks {
 		f.Options = append(f.Options, choice{n.Name, n.Name + " (" + n.Prefix + ")"})
 	}
@@ -88,9 +119,12 @@ func (d *dialog) chooseNetworks(r *request, initial []string) ([]string, error) 
 }
 
 var booterActions = []*action{{
-	ID: "booter-token", Label: "Add booter", Operation: api.OpIssueBooterToken,
+	ID:        "booter-token",
+	Label:     "Add booter",
+	Operation: api.OpIssueBooterToken,
 	Build: func(r *request, d *dialog) error {
-		d.Title, d.Text = "Add a booter", "This issues a token with which one server joins as a booter. "+
+		d.Title = "Add a booter"
+		d.Text = "This issues a token with which one server joins as a booter. " +
 			"If that server is on a new network, add the network to the boot policy first."
 		networks, err := d.chooseNetworks(r, nil)
 		if err != nil {
@@ -107,7 +141,9 @@ var booterActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "booter-set", Label: "Change networks", Operation: api.OpSetBooterNetworks,
+	ID:        "booter-set",
+	Label:     "Change networks",
+	Operation: api.OpSetBooterNetworks,
 	Build: func(r *request, d *dialog) error {
 		d.Subject = r.query("name")
 		booters, err := r.api.Booters(r.ctx)
@@ -128,19 +164,25 @@ var booterActions = []*action{{
 				args = append(args, option("rm-network", name))
 			}
 		}
-		d.Command, d.Done = command(args...), "Changed the networks of booter "+d.Subject
+		d.Command = command(args...)
+		d.Done = "Changed the networks of booter " + d.Subject
 		d.Run = func(ctx context.Context) error {
 			return r.api.SetBooterNetworks(ctx, d.Subject, api.BooterNetworks{Networks: networks})
 		}
 		return nil
 	},
 }, {
-	ID: "booter-rm", Label: "Remove booter", Operation: api.OpRemoveBooter, Destructive: true, DryRun: true,
+	ID:          "booter-rm",
+	Label:       "Remove booter",
+	Operation:   api.OpRemoveBooter,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject = r.query("name")
 		d.Text = "For a booter that is permanently gone. Its keys are revoked, and the unapproved machines that it reported are deleted. " +
 			"Approvals of its machines are canceled unless setup has started."
-		d.Command, d.Done = command("boot", "booter", "rm", orPlaceholder(d.Subject, "BOOTER")), "Removed booter "+d.Subject
+		d.Command = command("boot", "booter", "rm", orPlaceholder(d.Subject, "BOOTER"))
+		d.Done = "Removed booter " + d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RemoveBooter(ctx, d.Subject) }
 		return nil
 	},

@@ -23,7 +23,11 @@ func bootPolicyPage(r *request) (*page, error) {
 		return p, err
 	}
 	if policy.EnrollmentImage == nil {
-		p.add(notice{Tone: display.Warning, Text: "No enrollment image is set, so new machines cannot boot.", Buttons: []button{linkButton("Go to images", "/images")}})
+		p.add(notice{
+			Tone:    display.Warning,
+			Text:    "No enrollment image is set, so new machines cannot boot.",
+			Buttons: []button{linkButton("Go to images", "/images")},
+		})
 	}
 	usage, err := r.api.BootUsage(r.ctx)
 	if err != nil {
@@ -52,7 +56,11 @@ func bootPolicyPage(r *request) (*page, error) {
 	return p.add(
 		newCard("Settings", settings).withButtons(r.button("policy-set")),
 		newCard("Networks", networks).withButtons(r.button("policy-network")),
-		card{Title: "SSH keys", Note: "root access to nodes that run a muster image, and in rescue mode", Body: []component{sshKeyTable(r, policy.SSHKeys)}}.withButtons(r.button("policy-ssh-key")),
+		card{
+			Title: "SSH keys",
+			Note:  "root access to nodes that run a muster image, and in rescue mode",
+			Body:  []component{sshKeyTable(r, policy.SSHKeys)},
+		}.withButtons(r.button("policy-ssh-key")),
 		card{Title: "Discovery quotas", Note: "limits on what unapproved machines can create", Body: []component{quotas}},
 	), nil
 }
@@ -83,23 +91,42 @@ func networkTable(r *request, networks []api.AdminNetwork, usage []api.NetworkUs
 	for _, u := range usage {
 		byName[u.Name] = u
 	}
-	t := newTable(empty{Title: "No networks", Text: "Booters cannot assign addresses until you add the network that your machines boot on."},
-		"Network", "Range", "Addresses used", "Gateway", "Requests arrive by")
+	t := newTable(
+		empty{
+			Title: "No networks",
+			Text:  "Booters cannot assign addresses until you add the network that your machines boot on.",
+		},
+		"Network", "Range", "Addresses used", "Gateway", "Requests arrive by",
+	)
 	for _, n := range networks {
 		u := byName[n.Name]
 		used := usageBar(int64(u.Used), int64(u.Total), fmt.Sprintf("%d of %d", u.Used, u.Total))
 		if used.Warning = sentenceCase(u.Note); u.Unannounced > 0 {
 			used.Detail = fmt.Sprintf("%d unannounced, of at most %d", u.Unannounced, u.UnannouncedCap)
 		}
-		via := joinNonEmpty(prefixed("interface ", n.Interface), prefixed("relay ", strings.Join(n.Giaddrs, " ")), prefixed("circuit ", n.CircuitID))
-		t.add(n.Name, text(n.Name).withDetail(n.Prefix), mono(n.Start+" – "+n.End), used, mono(n.Gateway).withDetail(prefixed("DNS ", strings.Join(n.Resolvers, " "))), text(via)).
+		via := joinNonEmpty(
+			prefixed("interface ", n.Interface),
+			prefixed("relay ", strings.Join(n.Giaddrs, " ")),
+			prefixed("circuit ", n.CircuitID),
+		)
+		t.add(
+			n.Name,
+			text(n.Name).withDetail(n.Prefix),
+			mono(n.Start+" – "+n.End),
+			used,
+			mono(n.Gateway).withDetail(prefixed("DNS ", strings.Join(n.Resolvers, " "))),
+			text(via),
+		).
 			withMenu(r.button("policy-network", "name", n.Name).labeled("Edit network"), r.button("policy-network-rm", "name", n.Name))
 	}
 	return t
 }
 
 func sshKeyTable(r *request, keys []string) *table {
-	t := newTable(empty{Title: "No SSH keys", Text: "Add a public key to log in to nodes and to machines in rescue mode."}, "Fingerprint", "Comment")
+	t := newTable(empty{
+		Title: "No SSH keys",
+		Text:  "Add a public key to log in to nodes and to machines in rescue mode.",
+	}, "Fingerprint", "Comment")
 	for _, key := range keys {
 		fingerprint, comment := api.DescribeSSHKey(key)
 		t.add("", mono(fingerprint), text(comment)).withMenu(r.button("policy-ssh-key-rm", "fingerprint", fingerprint))
@@ -112,7 +139,13 @@ func quotaTable(quotas []api.DiscoveryQuota) *table {
 	for _, q := range quotas {
 		used := usageBar(int64(q.Used), int64(q.Cap), fmt.Sprintf("%d of %d", q.Used, q.Cap))
 		used.Warning = sentenceCase(q.Note)
-		t.add("", text(stateLabel(q.Name)), link(q.Booter, "/boot/booters"), used, text(display.Duration(time.Duration(q.Expires)*time.Second)))
+		t.add(
+			"",
+			text(stateLabel(q.Name)),
+			link(q.Booter, "/boot/booters"),
+			used,
+			text(display.Duration(time.Duration(q.Expires)*time.Second)),
+		)
 	}
 	return t
 }
@@ -128,7 +161,8 @@ func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) 
 			return err
 		}
 		// The API replaces the whole policy, which must not undo a change made meanwhile.
-		d.Revision, d.Done = strconv.FormatInt(was.Seq, 10), "Changed the boot policy"
+		d.Revision = strconv.FormatInt(was.Seq, 10)
+		d.Done = "Changed the boot policy"
 		p := was
 		p.Seq = api.ExpectSeq(was.Seq)
 		d.Command = command("boot", "policy", "set", "FLAGS")
@@ -157,10 +191,15 @@ func policyDiff(was, is api.BootPolicy) (lines diff) {
 	describe := func(p api.BootPolicy) map[string]any {
 		tags, prefixes := splitAllowlist(p.Allow)
 		m := map[string]any{
-			"auto_enroll": strconv.FormatBool(p.AutoEnroll), "answer_only_pxe": strconv.FormatBool(p.AnswerOnlyPXE), "adopt_disks": cmp.Or(p.AdoptDisks, api.AdoptExplicit),
-			"enrollment_image": describeImageRef(p.EnrollmentImage), "rescue_image": describeImageRef(p.RescueImage), "node_config": p.NodeConfig,
+			"auto_enroll":            strconv.FormatBool(p.AutoEnroll),
+			"answer_only_pxe":        strconv.FormatBool(p.AnswerOnlyPXE),
+			"adopt_disks":            cmp.Or(p.AdoptDisks, api.AdoptExplicit),
+			"enrollment_image":       describeImageRef(p.EnrollmentImage),
+			"rescue_image":           describeImageRef(p.RescueImage),
+			"node_config":            p.NodeConfig,
 			"burn_in":                formatSeconds(p.BurnInSeconds),
-			"allowed_serial_numbers": strings.Join(tags, ", "), "allowed_mac_prefixes": strings.Join(prefixes, ", "),
+			"allowed_serial_numbers": strings.Join(tags, ", "),
+			"allowed_mac_prefixes":   strings.Join(prefixes, ", "),
 		}
 		maps.DeleteFunc(m, func(_ string, v any) bool { return v == "" })
 		for _, n := range p.Networks {
@@ -205,22 +244,45 @@ func trimFieldPaths(err error) error {
 var bootPolicyActions = []*action{
 	policyAction(action{ID: "policy-set", Label: "Edit settings"}, editPolicySettings),
 	policyAction(action{ID: "policy-network", Label: "Add network"}, editNetwork),
-	policyAction(action{ID: "policy-network-rm", Label: "Remove network", Destructive: true}, func(r *request, d *dialog, p *api.BootPolicy) []string {
-		d.Subject, d.Text = r.query("name"), "Machines on this network can no longer boot from it. Their boot records are kept."
+	policyAction(action{
+		ID:          "policy-network-rm",
+		Label:       "Remove network",
+		Destructive: true,
+	}, func(r *request, d *dialog, p *api.BootPolicy) []string {
+		d.Subject = r.query("name")
+		d.Text = "Machines on this network can no longer boot from it. Their boot records are kept."
 		if !removeNetwork(p, d.Subject) {
 			d.Blocked = "The policy has no such network."
 		}
 		return []string{option("rm-network", d.Subject)}
 	}),
 	policyAction(action{ID: "policy-ssh-key", Label: "Add SSH key", AlsoNeeds: api.ActRootPassword}, addSSHKeys),
-	policyAction(action{ID: "policy-ssh-key-rm", Label: "Remove SSH key", AlsoNeeds: api.ActRootPassword, Destructive: true}, removeSSHKey),
-	policyImageAction("enrollment", "New machines boot this image, and keep it as their assigned image after setup. Enrolled machines are not affected.", func(p *api.BootPolicy) **api.ImageRef { return &p.EnrollmentImage }),
-	policyImageAction("rescue", "Machines in rescue mode boot this image.", func(p *api.BootPolicy) **api.ImageRef { return &p.RescueImage }),
+	policyAction(action{
+		ID:          "policy-ssh-key-rm",
+		Label:       "Remove SSH key",
+		AlsoNeeds:   api.ActRootPassword,
+		Destructive: true,
+	}, removeSSHKey),
+	policyImageAction(
+		"enrollment",
+		"New machines boot this image, and keep it as their assigned image after setup. Enrolled machines are not affected.",
+		func(p *api.BootPolicy) **api.ImageRef { return &p.EnrollmentImage },
+	),
+	policyImageAction(
+		"rescue",
+		"Machines in rescue mode boot this image.",
+		func(p *api.BootPolicy) **api.ImageRef { return &p.RescueImage },
+	),
 }
 
 func policyImageAction(purpose, effect string, setting func(*api.BootPolicy) **api.ImageRef) *action {
-	return policyAction(action{ID: "policy-" + purpose + "-image", Label: "Use for " + purpose}, func(r *request, d *dialog, p *api.BootPolicy) []string {
-		d.Title, d.Subject, d.Text = "Set the "+purpose+" image to", r.query("name"), effect
+	return policyAction(action{
+		ID:    "policy-" + purpose + "-image",
+		Label: "Use for " + purpose,
+	}, func(r *request, d *dialog, p *api.BootPolicy) []string {
+		d.Title = "Set the " + purpose + " image to"
+		d.Subject = r.query("name")
+		d.Text = effect
 		*setting(p) = &api.ImageRef{Name: d.Subject, Digest: r.query("digest")}
 		if newest, _ := r.api.Image(r.ctx, d.Subject); newest.Digest != r.query("digest") {
 			return nil // the command takes only a name, which selects the newest image
@@ -230,7 +292,8 @@ func policyImageAction(purpose, effect string, setting func(*api.BootPolicy) **a
 }
 
 func editPolicySettings(_ *request, d *dialog, p *api.BootPolicy) (flags []string) {
-	d.Title, d.Submit = "Edit the boot policy", "Save"
+	d.Title = "Edit the boot policy"
+	d.Submit = "Save"
 	setBool := func(flag string, to *bool, f field) {
 		if on := d.checkbox(f, *to); on != *to {
 			*to, flags = on, append(flags, option(flag, strconv.FormatBool(on)))
@@ -245,11 +308,18 @@ func editPolicySettings(_ *request, d *dialog, p *api.BootPolicy) (flags []strin
 			*to = &api.ImageRef{Name: name}
 		}
 	}
-	setBool("auto-enroll", &p.AutoEnroll, field{Name: "auto_enroll", Label: "Enroll unknown machines automatically", Help: "They boot the enrollment image. Their disks are not changed until you approve their setup."})
+	setBool("auto-enroll", &p.AutoEnroll, field{
+		Name:  "auto_enroll",
+		Label: "Enroll unknown machines automatically",
+		Help:  "They boot the enrollment image. Their disks are not changed until you approve their setup.",
+	})
 	flags = append(flags, editAllowlist(d, p)...)
 	setImage("enrollment-image", &p.EnrollmentImage, field{Name: "enrollment_pi", Label: "Enrollment image"})
 	setImage("rescue-image", &p.RescueImage, field{Name: "rescue_pi", Label: "Rescue image"})
-	setBool("answer-only-pxe", &p.AnswerOnlyPXE, field{Name: "answer_only_pxe", Label: "Ignore DHCP clients that are not booting from the network"})
+	setBool("answer-only-pxe", &p.AnswerOnlyPXE, field{
+		Name:  "answer_only_pxe",
+		Label: "Ignore DHCP clients that are not booting from the network",
+	})
 	wasAuto := p.AdoptDisks == api.AdoptAuto
 	if auto := d.checkbox(field{Name: "adopt_disks", Label: "Automatically adopt empty disks that are new to a node"}, wasAuto); auto != wasAuto {
 		if p.AdoptDisks = api.AdoptExplicit; auto {
@@ -257,8 +327,12 @@ func editPolicySettings(_ *request, d *dialog, p *api.BootPolicy) (flags []strin
 		}
 		flags = append(flags, option("adopt-disks", p.AdoptDisks))
 	}
-	burnIn := d.duration(field{Name: "burn_in_seconds", Label: "Burn-in of new machines", Value: formatSeconds(p.BurnInSeconds),
-		Help: "How long each machine that awaits setup is tested, such as 8h. Leave it empty for no test."})
+	burnIn := d.duration(field{
+		Name:  "burn_in_seconds",
+		Label: "Burn-in of new machines",
+		Value: formatSeconds(p.BurnInSeconds),
+		Help:  "How long each machine that awaits setup is tested, such as 8h. Leave it empty for no test.",
+	})
 	if burnIn != p.BurnInSeconds {
 		p.BurnInSeconds, flags = burnIn, append(flags, option("burn-in", cmp.Or(formatSeconds(burnIn), "0")))
 	}
@@ -273,7 +347,12 @@ func editAllowlist(d *dialog, p *api.BootPolicy) (flags []string) {
 			tags = append(tags, tag)
 		}
 	}
-	prefixes := d.words(field{Name: "mac_prefix", Label: "Allowed MAC address prefixes", Value: strings.Join(wasPrefixes, ", "), Help: "Such as 52:54:00. If both lists are empty, every machine is allowed."})
+	prefixes := d.words(field{
+		Name:  "mac_prefix",
+		Label: "Allowed MAC address prefixes",
+		Value: strings.Join(wasPrefixes, ", "),
+		Help:  "Such as 52:54:00. If both lists are empty, every machine is allowed.",
+	})
 	if strings.Join(tags, ", ") == strings.Join(wasTags, ", ") && slices.Equal(prefixes, wasPrefixes) {
 		return nil
 	}
@@ -289,7 +368,14 @@ func editAllowlist(d *dialog, p *api.BootPolicy) (flags []string) {
 
 func editNodeConfig(d *dialog, p *api.BootPolicy) (flags []string) {
 	config := map[string]string{}
-	f := field{Name: "node_config", Label: "SmartOS node.config", Value: strings.Join(display.LabelPairs(p.NodeConfig), "\n"), Placeholder: "datacenter_name=east-1", Help: "One KEY=VALUE per line.", Advanced: true}
+	f := field{
+		Name:        "node_config",
+		Label:       "SmartOS node.config",
+		Value:       strings.Join(display.LabelPairs(p.NodeConfig), "\n"),
+		Placeholder: "datacenter_name=east-1",
+		Help:        "One KEY=VALUE per line.",
+		Advanced:    true,
+	}
 	for line := range strings.Lines(d.textarea(f)) {
 		if key, v, ok := strings.Cut(strings.TrimSpace(line), "="); !ok && key != "" {
 			d.reject("write each line as KEY=VALUE")
@@ -306,7 +392,13 @@ func editNodeConfig(d *dialog, p *api.BootPolicy) (flags []string) {
 
 func addSSHKeys(_ *request, d *dialog, p *api.BootPolicy) []string {
 	d.Text = "The key's holder can log in as root on every node that runs a muster image, and on machines in rescue mode."
-	file := d.textarea(field{Name: "ssh_keys", Label: "Public keys", Placeholder: "ssh-ed25519 AAAA… ada@laptop", Help: "One per line, as in a .pub file.", Required: true})
+	file := d.textarea(field{
+		Name:        "ssh_keys",
+		Label:       "Public keys",
+		Placeholder: "ssh-ed25519 AAAA… ada@laptop",
+		Help:        "One per line, as in a .pub file.",
+		Required:    true,
+	})
 	p.SSHKeys = slices.Concat(p.SSHKeys, api.ParseAuthorizedKeys(file))
 	return []string{option("ssh-key", "FILE")}
 }
@@ -340,19 +432,55 @@ func editNetwork(r *request, d *dialog, p *api.BootPolicy) []string {
 	i := indexOf(r.query("name"))
 	if i >= 0 {
 		n = p.Networks[i]
-		d.Title, d.Subject, d.Submit = "Edit network", n.Name, "Save"
+		d.Title = "Edit network"
+		d.Subject = n.Name
+		d.Submit = "Save"
 	} else if n.Name = d.text(field{Name: "name", Label: "Name", Placeholder: "rack1", Required: true}); indexOf(n.Name) >= 0 {
 		d.reject("the policy already has a network with this name")
 	}
-	n.Prefix = d.text(field{Name: "prefix", Label: "Prefix", Value: n.Prefix, Placeholder: "10.77.0.0/24", Required: true})
-	n.Start = d.text(field{Name: "start", Label: "First address to assign", Value: n.Start, Placeholder: "10.77.0.100", Required: true})
-	n.End = d.text(field{Name: "end", Label: "Last address to assign", Value: n.End, Placeholder: "10.77.0.199", Required: true})
+	n.Prefix = d.text(field{
+		Name:        "prefix",
+		Label:       "Prefix",
+		Value:       n.Prefix,
+		Placeholder: "10.77.0.0/24",
+		Required:    true,
+	})
+	n.Start = d.text(field{
+		Name:        "start",
+		Label:       "First address to assign",
+		Value:       n.Start,
+		Placeholder: "10.77.0.100",
+		Required:    true,
+	})
+	n.End = d.text(field{
+		Name:        "end",
+		Label:       "Last address to assign",
+		Value:       n.End,
+		Placeholder: "10.77.0.199",
+		Required:    true,
+	})
 	n.Gateway = d.text(field{Name: "gateway", Label: "Gateway", Value: n.Gateway})
 	n.Resolvers = d.words(field{Name: "resolvers", Label: "DNS servers", Value: strings.Join(n.Resolvers, " ")})
-	n.Interface = d.text(field{Name: "interface", Label: "Booter's interface", Value: n.Interface, Help: "Where this network's requests arrive, unless they come through a DHCP relay."})
-	n.Giaddrs = d.words(field{Name: "giaddrs", Label: "DHCP relays outside the prefix", Value: strings.Join(n.Giaddrs, " "), Advanced: true})
+	n.Interface = d.text(field{
+		Name:  "interface",
+		Label: "Booter's interface",
+		Value: n.Interface,
+		Help:  "Where this network's requests arrive, unless they come through a DHCP relay.",
+	})
+	n.Giaddrs = d.words(field{
+		Name:     "giaddrs",
+		Label:    "DHCP relays outside the prefix",
+		Value:    strings.Join(n.Giaddrs, " "),
+		Advanced: true,
+	})
 	n.CircuitID = d.text(field{Name: "circuit_id", Label: "Circuit ID", Value: n.CircuitID, Advanced: true})
-	n.Lease = d.duration(field{Name: "lease_seconds", Label: "Lease time", Value: formatSeconds(n.Lease), Placeholder: "1h", Advanced: true})
+	n.Lease = d.duration(field{
+		Name:        "lease_seconds",
+		Label:       "Lease time",
+		Value:       formatSeconds(n.Lease),
+		Placeholder: "1h",
+		Advanced:    true,
+	})
 	if p.Networks = slices.Clone(p.Networks); i >= 0 {
 		p.Networks[i] = n
 	} else if n.Name != "" {

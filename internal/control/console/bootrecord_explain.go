@@ -15,7 +15,11 @@ import (
 // bootExplanation returns the verdict and advice as its first component, followed by the
 // requests and the evidence.
 func bootExplanation(r *request, x api.BootExplanation) []component {
-	verdict := item{Tone: display.SeverityOf(x.Verdict), Title: text(stateLabel(x.Verdict) + prefixed(": ", strings.ReplaceAll(strings.TrimPrefix(x.Cause, "is_"), "_", " "))), Text: x.Summary}
+	verdict := item{
+		Tone:  display.SeverityOf(x.Verdict),
+		Title: text(stateLabel(x.Verdict) + prefixed(": ", strings.ReplaceAll(strings.TrimPrefix(x.Cause, "is_"), "_", " "))),
+		Text:  x.Summary,
+	}
 	if x.Verdict == api.BootNeverSeen {
 		verdict.Tone = display.Warning
 	}
@@ -29,13 +33,20 @@ func bootExplanation(r *request, x api.BootExplanation) []component {
 	for _, a := range x.Advice {
 		items = append(items, item{Text: a.Text, Command: a.Command})
 	}
-	requests := card{Title: "Recent requests", Body: []component{paragraph("No booter has recorded a request from this network adapter.")}}
+	requests := card{
+		Title: "Recent requests",
+		Body:  []component{paragraph("No booter has recorded a request from this network adapter.")},
+	}
 	if len(x.Steps) > 0 {
 		requests.Note, requests.Body = "oldest first, in UTC", []component{bootSteps(x)}
 	}
 	evidence := stack{newCard("Details", bootProperties(r, x)), newCard("Booters", explainedBooters(x.Booters))}
 	if len(x.Others) > 0 {
-		evidence = append(evidence, card{Title: "Requests from other addresses", Note: "for this adapter's files", Body: []component{otherRequests(x.Others)}})
+		evidence = append(evidence, card{
+			Title: "Requests from other addresses",
+			Note:  "for this adapter's files",
+			Body:  []component{otherRequests(x.Others)},
+		})
 	}
 	return []component{newCard("", items), columns{requests, evidence}}
 }
@@ -44,7 +55,12 @@ func otherRequests(all []api.ExplainedStep) *table {
 	t := newTable(empty{Title: "No requests"}, "From", "Request", "Response")
 	for _, s := range all {
 		from, _, _ := strings.Cut(s.Source, ":")
-		t.add("", mono(from).withDetail(s.At.UTC().Format(time.DateTime)), text(s.Via+" "+s.Request).withDetail(api.Count(s.Count, "time")), text(explain.OtherResult(s)))
+		t.add(
+			"",
+			mono(from).withDetail(s.At.UTC().Format(time.DateTime)),
+			text(s.Via+" "+s.Request).withDetail(api.Count(s.Count, "time")),
+			text(explain.OtherResult(s)),
+		)
 	}
 	return t
 }
@@ -55,8 +71,12 @@ func bootSteps(x api.BootExplanation) (list steps) {
 		if i+1 < len(all) && completesDHCP(s, all[i+1]) {
 			continue
 		}
-		next := step{Tone: bootStepTone(s), Title: text(bootStepTitle(s)), Aside: text(s.At.UTC().Format(time.TimeOnly)),
-			Detail: joinNonEmpty(s.Via+" "+s.Request, explain.StepResult(s, display.BinarySize))}
+		next := step{
+			Tone:   bootStepTone(s),
+			Title:  text(bootStepTitle(s)),
+			Aside:  text(s.At.UTC().Format(time.TimeOnly)),
+			Detail: joinNonEmpty(s.Via+" "+s.Request, explain.StepResult(s, display.BinarySize)),
+		}
 		if !s.Serve {
 			next.Detail = joinNonEmpty(s.Via+" "+s.Request, cmp.Or(s.Message, s.Reason))
 		}
@@ -119,7 +139,10 @@ func bootStepTitle(s api.ExplainedStep) string {
 		return "Operating system" + outcome
 	}
 	return cmp.Or(map[string]string{
-		boot.Loader.String(): "Boot loader", boot.Autoexec.String(): "Boot loader's own script", boot.Start.String(): "First-stage script", boot.Script.String(): "Boot script",
+		boot.Loader.String():   "Boot loader",
+		boot.Autoexec.String(): "Boot loader's own script",
+		boot.Start.String():    "First-stage script",
+		boot.Script.String():   "Boot script",
 	}[s.Stage], map[string]string{"rootfs": "Root file system", "unix": "Kernel"}[s.Request], stateLabel(s.Request))
 }
 

@@ -20,8 +20,11 @@ var burnInActions = []machineAction{
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = "The machine tests its memory under load and reads its disks. Nothing is written to a disk. " +
 				"Approving, uncordoning, rebooting or patching it cancels the burn-in."
-			seconds := d.duration(field{Name: "duration_seconds", Label: "Duration",
-				Help: "By default that of the boot policy, or else 1h."})
+			seconds := d.duration(field{
+				Name:  "duration_seconds",
+				Label: "Duration",
+				Help:  "By default that of the boot policy, or else 1h.",
+			})
 			s.setCommand(func(m api.MachineDetail) []string {
 				return []string{"machine", "burn-in", "start", m.ServerUUID, option("duration", formatSeconds(seconds))}
 			})
@@ -30,7 +33,8 @@ var burnInActions = []machineAction{
 			})
 			return nil
 		},
-	}, {
+	},
+	{
 		action:  action{ID: "burn-in-cancel", Label: "Cancel burn-in", Operation: api.OpCancelBurnIn, DryRun: true},
 		Blocker: requireRegistration,
 		Many: func(r *request, d *dialog, s machineSelection) error {
@@ -51,10 +55,15 @@ func addBurnInCards(r *request, p *page, m api.MachineDetail) error {
 	}
 	next, all := machineButton(r, "burn-in-start", m.MachineView), link("All burn-ins", "/burn-ins")
 	if b.ID == "" {
-		p.add(card{Title: "Burn-in", More: all, Body: []component{empty{
-			Title: "The machine has had no burn-in", Buttons: []button{next},
-			Text: "A burn-in tests the memory and reads the disks of a machine that awaits setup or is drained.",
-		}}})
+		p.add(card{
+			Title: "Burn-in",
+			More:  all,
+			Body: []component{empty{
+				Title:   "The machine has had no burn-in",
+				Buttons: []button{next},
+				Text:    "A burn-in tests the memory and reads the disks of a machine that awaits setup or is drained.",
+			}},
+		})
 		return nil
 	}
 	if b.State.IsOpen() {
@@ -64,12 +73,17 @@ func addBurnInCards(r *request, p *page, m api.MachineDetail) error {
 	for _, c := range b.Checks {
 		parts.add("", mono(c.Part), labelBadge(burnin.CheckLabel(c)), text(burnin.Coverage(c)), text(burnin.Detail(c)))
 	}
-	p.add(card{Title: "Burn-in", Buttons: []button{next}, More: all, Body: []component{properties{
-		{"State", labelBadge(burnin.Label(b))},
-		{"Detail", burnInDetail(b)},
-		{"Requested", at(b.RequestedAt)},
-		{"Requested by", text(actorName(b.RequestedBy))},
-	}}}, newCard("Tested parts", parts))
+	p.add(card{
+		Title:   "Burn-in",
+		Buttons: []button{next},
+		More:    all,
+		Body: []component{properties{
+			{"State", labelBadge(burnin.Label(b))},
+			{"Detail", burnInDetail(b)},
+			{"Requested", at(b.RequestedAt)},
+			{"Requested by", text(actorName(b.RequestedBy))},
+		}},
+	}, newCard("Tested parts", parts))
 	return nil
 }
 
@@ -82,8 +96,12 @@ func burnInDetail(b api.BurnIn) value {
 
 func burnInsPage(r *request) (*page, error) {
 	p := r.sectionPage()
-	p.add(r.filters(field{Name: "state", Label: "State", Placeholder: "Any state",
-		Options: choicesOf(api.BurnInStates...)}))
+	p.add(r.filters(field{
+		Name:        "state",
+		Label:       "State",
+		Placeholder: "Any state",
+		Options:     choicesOf(api.BurnInStates...),
+	}))
 	found, err := r.api.BurnIns(r.ctx, api.BurnInFilter{Paging: r.paging(), State: api.BurnInState(r.query("state"))})
 	if err != nil {
 		return p, err
@@ -91,8 +109,13 @@ func burnInsPage(r *request) (*page, error) {
 	none := empty{Title: "No burn-ins yet", Text: "You can test a machine that awaits setup or is drained."}
 	t := newTable(r.emptyUnlessFiltered(none, "state"), "Machine", "State", "Detail", "Requested")
 	for _, b := range found.Items {
-		t.add(b.ServerUUID, link(b.Name, href("/machines", b.ServerUUID, "conditions")), labelBadge(burnin.Label(b)),
-			burnInDetail(b), changedBy(b.RequestedAt, b.RequestedBy))
+		t.add(
+			b.ServerUUID,
+			link(b.Name, href("/machines", b.ServerUUID, "conditions")),
+			labelBadge(burnin.Label(b)),
+			burnInDetail(b),
+			changedBy(b.RequestedAt, b.RequestedBy),
+		)
 	}
 	return p.add(newCard("", t.paginate(r, found.Next))), nil
 }

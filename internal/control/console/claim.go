@@ -8,18 +8,34 @@ import (
 )
 
 func claimsPage(r *request) (*page, error) {
-	p := r.sectionPage().add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by holder or workload"}, machineFilter,
-		field{Name: "ended", Label: "State", Placeholder: "Not ended", Options: []choice{{"true", "Include ended claims"}}}))
+	p := r.sectionPage().add(r.filters(
+		field{Name: "search", Label: "Search", Placeholder: "Search by holder or workload"},
+		machineFilter,
+		field{
+			Name:        "ended",
+			Label:       "State",
+			Placeholder: "Not ended",
+			Options:     []choice{{"true", "Include ended claims"}},
+		},
+	))
 	node, err := findNodeID(r, r.query("machine"))
 	if err != nil {
 		return p, err
 	}
-	claims, err := r.api.Claims(r.ctx, api.ClaimFilter{Paging: r.paging(), NodeID: node, Search: r.query("search"), Ended: r.query("ended") != ""})
+	claims, err := r.api.Claims(r.ctx, api.ClaimFilter{
+		Paging: r.paging(),
+		NodeID: node,
+		Search: r.query("search"),
+		Ended:  r.query("ended") != "",
+	})
 	if err != nil {
 		return p, err
 	}
-	t := claimTable(r, claims.Items, r.emptyUnlessFiltered(empty{Title: "No workload claims",
-		Text: "Another scheduler, such as Kubernetes, claims the nodes and disks that it needs. A drain or removal then waits until it releases them."}, "search", "machine"))
+	t := claimTable(r, claims.Items, r.emptyUnlessFiltered(empty{
+		Title: "No workload claims",
+		Text: "Another scheduler, such as Kubernetes, claims the nodes and disks that it needs. " +
+			"A drain or removal then waits until it releases them.",
+	}, "search", "machine"))
 	return p.add(newCard("", t.paginate(r, claims.Next))), nil
 }
 
@@ -30,7 +46,14 @@ func claimTable(r *request, claims []api.Claim, ifEmpty empty) *table {
 		if !c.Live() {
 			state, expires = value{Text: stateLabel(c.Ended), Badge: display.Neutral}, value{}
 		}
-		t.add(c.ID, text(c.Holder).withDetail(c.Reason), state.withDetail(c.StateReason), claimedObject(r, c), at(c.Since), expires).
+		t.add(
+			c.ID,
+			text(c.Holder).withDetail(c.Reason),
+			state.withDetail(c.StateReason),
+			claimedObject(r, c),
+			at(c.Since),
+			expires,
+		).
 			withMenu(r.button("claim-break", "id", c.ID).disabledIf(!c.Live(), "The claim has ended."))
 	}
 	return t
@@ -50,7 +73,11 @@ func claimedObject(r *request, c api.Claim) value {
 }
 
 var claimActions = []*action{{
-	ID: "claim-break", Label: "Break claim", Operation: api.OpBreakClaim, Destructive: true, DryRun: true,
+	ID:          "claim-break",
+	Label:       "Break claim",
+	Operation:   api.OpBreakClaim,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		c, err := r.api.Claim(r.ctx, r.query("id"), api.ClaimWait{})
 		if err != nil {
@@ -62,10 +89,16 @@ var claimActions = []*action{{
 		if !c.Live() {
 			d.Blocked = "The claim has ended."
 		}
-		d.Subject, d.Text = c.Holder, "Drains and removals stop waiting for this claim, so its holder may lose these workloads. The holder can see your reason."
-		d.Details = []component{properties{{"Node", claimedObject(r, c)}, {"Workloads", text(c.Reason)}, {"State", badge(c.State)}}}
+		d.Subject = c.Holder
+		d.Text = "Drains and removals stop waiting for this claim, so its holder may lose these workloads. The holder can see your reason."
+		d.Details = []component{properties{
+			{"Node", claimedObject(r, c)},
+			{"Workloads", text(c.Reason)},
+			{"State", badge(c.State)},
+		}}
 		reason := d.auditReason(true)
-		d.Command, d.Done = command("module", "claim", "release", c.ID, "--force", reason.option()), "Broke the claim of "+c.Holder
+		d.Command = command("module", "claim", "release", c.ID, "--force", reason.option())
+		d.Done = "Broke the claim of " + c.Holder
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.BreakClaim(ctx, c.ID, api.ClaimBreak{Reason: reason.value(ctx)}))
 		}

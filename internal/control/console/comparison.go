@@ -16,17 +16,24 @@ func comparisonPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	summary := newTable(empty{Title: "No machine has reported its hardware"},
-		"Model", "Nodes", "Waiting", "Result", "Not reported")
-	differences := newTable(empty{Title: "No differences were found"},
-		"Property", "Machines", "Value", "Usual value", "Verdict")
+	summary := newTable(
+		empty{Title: "No machine has reported its hardware"},
+		"Model", "Nodes", "Waiting", "Result", "Not reported",
+	)
+	differences := newTable(
+		empty{Title: "No differences were found"},
+		"Property", "Machines", "Value", "Usual value", "Verdict",
+	)
 	type difference struct {
 		model string
 		api.HardwareDifference
 	}
 	var all []difference
 	for _, m := range models {
-		name, result := cmp.Or(m.Model, "Unknown"), value{Text: sentenceCase(display.ModelVerdict(m)), Badge: display.Good}
+		name, result := cmp.Or(m.Model, "Unknown"), value{
+			Text:  sentenceCase(display.ModelVerdict(m)),
+			Badge: display.Good,
+		}
 		if m.Differing > 0 {
 			result.Badge = display.Warning
 		} else if m.Compared == 0 {
@@ -44,11 +51,18 @@ func comparisonPage(r *request) (*page, error) {
 		first, alone := d.Machines[0], d.MachineTotal == 1
 		machines := link(first.Name, href("/machines", first.ServerUUID, "hardware"))
 		if !alone {
-			d.Machines, d.MachineTotal = d.Machines[1:], d.MachineTotal-1
+			d.Machines = d.Machines[1:]
+			d.MachineTotal = d.MachineTotal - 1
 			machines.Detail = display.DifferingMachines(d.HardwareDifference)
 		}
-		row := differences.add(fmt.Sprint(d.model, d.Property, first.ServerUUID), text(d.Property).withDetail(d.model),
-			machines, mono(d.Value), usualValue(d.ComparedProperty), verdictBadge(d.Verdict))
+		row := differences.add(
+			fmt.Sprint(d.model, d.Property, first.ServerUUID),
+			text(d.Property).withDetail(d.model),
+			machines,
+			mono(d.Value),
+			usualValue(d.ComparedProperty),
+			verdictBadge(d.Verdict),
+		)
 		if alone {
 			row.withMenu(acceptanceButtons(r, first.ServerUUID, d.ComparedProperty)...)
 		}
@@ -57,8 +71,10 @@ func comparisonPage(r *request) (*page, error) {
 }
 
 func verdictBadge(v api.ComparisonVerdict) value {
-	tones := map[api.ComparisonVerdict]display.Severity{api.ComparedSame: display.Good,
-		api.ComparedDiffers: display.Warning}
+	tones := map[api.ComparisonVerdict]display.Severity{
+		api.ComparedSame:    display.Good,
+		api.ComparedDiffers: display.Warning,
+	}
 	return value{Text: stateLabel(v), Badge: cmp.Or(tones[v], display.Neutral)}
 }
 
@@ -84,11 +100,18 @@ func addComparison(r *request, p *page, m api.MachineDetail) error {
 			return p.Setting && !display.IsNotable(c, p)
 		})
 	}
-	t := newTable(empty{Title: "Not compared", Text: sentence(c.Unchecked)},
-		"Property", "This machine", "Usual value", "Verdict")
+	t := newTable(
+		empty{Title: "Not compared", Text: sentence(c.Unchecked)},
+		"Property", "This machine", "Usual value", "Verdict",
+	)
 	for _, v := range pageOf(r, t, shown) {
-		t.add(v.Property, text(v.Property), mono(v.Value), usualValue(v),
-			verdictBadge(v.Verdict).withDetail(display.ComparisonNote(v))).withMenu(acceptanceButtons(r, m.ServerUUID, v)...)
+		t.add(
+			v.Property,
+			text(v.Property),
+			mono(v.Value),
+			usualValue(v),
+			verdictBadge(v.Verdict).withDetail(display.ComparisonNote(v)),
+		).withMenu(acceptanceButtons(r, m.ServerUUID, v)...)
 	}
 	box := card{Title: "Comparison", Body: []component{t}}
 	if len(shown) > 0 {
@@ -112,19 +135,29 @@ func acceptanceButtons(r *request, uuid string, p api.ComparedProperty) []button
 }
 
 var comparisonActions = []*action{{
-	ID: "difference-accept", Label: "Acknowledge difference", Operation: api.OpAcceptDifferences, DryRun: true, Reason: true,
+	ID:        "difference-accept",
+	Label:     "Acknowledge difference",
+	Operation: api.OpAcceptDifferences,
+	DryRun:    true,
+	Reason:    true,
 	Build: func(r *request, d *dialog) error {
 		property, value := r.query("property"), r.query("value")
-		d.Title, d.Submit = "Acknowledge the difference of", "Acknowledge"
+		d.Title = "Acknowledge the difference of"
+		d.Submit = "Acknowledge"
 		d.Text = fmt.Sprintf("%s: %s. It leaves the status, and is reported again if the value changes.", property, value)
 		return buildAcceptance(r, d, api.AcceptanceChange{Accept: map[string]string{property: value}})
 	},
 }, {
-	ID: "difference-withdraw", Label: "Withdraw acknowledgment",
-	Operation: api.OpAcceptDifferences, DryRun: true, Reason: true,
+	ID:        "difference-withdraw",
+	Label:     "Withdraw acknowledgment",
+	Operation: api.OpAcceptDifferences,
+	DryRun:    true,
+	Reason:    true,
 	Build: func(r *request, d *dialog) error {
 		property := r.query("property")
-		d.Title, d.Submit, d.Text = "Withdraw the acknowledgment for", "Withdraw", property+" is reported as a difference again."
+		d.Title = "Withdraw the acknowledgment for"
+		d.Submit = "Withdraw"
+		d.Text = property + " is reported as a difference again."
 		return buildAcceptance(r, d, api.AcceptanceChange{Withdraw: []string{property}})
 	},
 }}
@@ -134,7 +167,8 @@ func buildAcceptance(r *request, d *dialog, change api.AcceptanceChange) error {
 	if err != nil {
 		return err
 	}
-	d.Subject, d.Done = m.Name, "Saved for "+m.Name
+	d.Subject = m.Name
+	d.Done = "Saved for " + m.Name
 	d.Command = command("machine", "acknowledge", m.ServerUUID,
 		"--difference", orPlaceholder(r.query("property"), "PROPERTY"), toggle("cancel", len(change.Withdraw) > 0))
 	d.Run = func(ctx context.Context) error { return r.api.AcceptDifferences(ctx, m.ServerUUID, change) }

@@ -93,7 +93,10 @@ func (code) template() string { return "code" }
 
 // shownOnce returns the result of a dialog that created a secret.
 func shownOnce(label, secret, note string) []component {
-	return []component{notice{Tone: display.Warning, Title: "Copy it now. It will not be shown again.", Text: note}, code{label, secret}}
+	return []component{
+		notice{Tone: display.Warning, Title: "Copy it now. It will not be shown again.", Text: note},
+		code{label, secret},
+	}
 }
 
 // A diff is a list of lines that are colored by their first character: +, - or ~.

@@ -11,11 +11,23 @@ import (
 
 func conditionsPage(r *request) (*page, error) {
 	p := r.sectionPage().add(r.filters(
-		field{Name: "source", Label: "Source", Placeholder: "Any source", Options: literalChoices(api.ConditionSources...)},
-		field{Name: "severity", Label: "Severity", Placeholder: "Any severity",
-			Options: choicesOf(api.ConditionSeverities...)}))
+		field{
+			Name:        "source",
+			Label:       "Source",
+			Placeholder: "Any source",
+			Options:     literalChoices(api.ConditionSources...),
+		},
+		field{
+			Name:        "severity",
+			Label:       "Severity",
+			Placeholder: "Any severity",
+			Options:     choicesOf(api.ConditionSeverities...),
+		},
+	))
 	found, err := r.api.Conditions(r.ctx, api.ConditionFilter{
-		Paging: r.paging(), Source: api.ConditionSource(r.query("source")), Severity: api.Severity(r.query("severity")),
+		Paging:   r.paging(),
+		Source:   api.ConditionSource(r.query("source")),
+		Severity: api.Severity(r.query("severity")),
 	})
 	if err != nil {
 		return p, err
@@ -37,7 +49,13 @@ func conditionCells(c api.Condition) []value {
 	if k := c.Acknowledged; k != nil {
 		severity.Detail = joinNonEmpty("by "+actorName(k.By), k.Reason)
 	}
-	return []value{text(c.Message).withDetail(sentence(c.Remedy)), severity, text(c.Source), at(c.Since), at(c.ObservedAt)}
+	return []value{
+		text(c.Message).withDetail(sentence(c.Remedy)),
+		severity,
+		text(c.Source),
+		at(c.Since),
+		at(c.ObservedAt),
+	}
 }
 
 func acknowledgeButton(r *request, machine string, c api.Condition) button {
@@ -83,7 +101,11 @@ func machineHealthTab(r *request, p *page, m api.MachineDetail) error {
 // acknowledgeAction is for the condition that the parameter "condition" names, or else for all.
 var acknowledgeAction = machineAction{
 	action: action{
-		ID: "machine-acknowledge", Label: "Acknowledge", Operation: api.OpAcknowledgeConditions, DryRun: true, Reason: true,
+		ID:        "machine-acknowledge",
+		Label:     "Acknowledge",
+		Operation: api.OpAcknowledgeConditions,
+		DryRun:    true,
+		Reason:    true,
 	},
 	Blocker: requireRegistration,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
@@ -106,7 +128,8 @@ var acknowledgeAction = machineAction{
 			t.add(c.Name(), conditionCells(c)[:2]...)
 			d.Revision += fmt.Sprint(" ", c.Name(), " ", c.Severity) // what is accepted must be what was shown
 		}
-		d.Title, d.Details = "Acknowledge conditions of", append(d.Details, t)
+		d.Title = "Acknowledge conditions of"
+		d.Details = append(d.Details, t)
 		d.Text = "An acknowledged condition no longer keeps new placements away. " +
 			"It is raised again if it gets worse, or happens again."
 		d.Command = command("machine", "acknowledge", m.ServerUUID, option("condition", only))
@@ -120,8 +143,11 @@ var acknowledgeAction = machineAction{
 
 // faultyNodesCard lists the nodes that count against the budget's limit for critical conditions.
 func faultyNodesCard(b api.BudgetStatus) card {
-	t := newTable(empty{Title: "No node in service has an unacknowledged critical condition"}, "Node", "Since",
-		"New placements")
+	t := newTable(
+		empty{Title: "No node in service has an unacknowledged critical condition"},
+		"Node", "Since",
+		"New placements",
+	)
 	for _, n := range b.Faulty[:min(len(b.Faulty), api.DefaultPageSize)] {
 		placements := value{Text: "Allowed: beyond the limit", Badge: display.Danger}
 		if n.Avoided {

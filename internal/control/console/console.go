@@ -52,7 +52,14 @@ type Console struct {
 
 // New returns a console for the API that apiHandler serves.
 func New(apiHandler http.Handler, o Options) *Console {
-	c := &Console{api: apiHandler, log: o.Log, now: o.Now, mux: http.NewServeMux(), origins: http.NewCrossOriginProtection(), actions: map[string]*action{}}
+	c := &Console{
+		api:     apiHandler,
+		log:     o.Log,
+		now:     o.Now,
+		mux:     http.NewServeMux(),
+		origins: http.NewCrossOriginProtection(),
+		actions: map[string]*action{},
+	}
 	if c.log == nil {
 		c.log = slog.New(slog.DiscardHandler)
 	}

@@ -19,7 +19,11 @@ import (
 func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	declared, err := r.api.Declaration(r.ctx, m.NodeID)
 	if err != nil && !isNotFound(err) {
-		p.add(notice{Tone: display.Danger, Title: "The declaration cannot be read", Text: sentence(r.console.toProblem(err).Error())})
+		p.add(notice{
+			Tone:  display.Danger,
+			Title: "The declaration cannot be read",
+			Text:  sentence(r.console.toProblem(err).Error()),
+		})
 	}
 	report, err := r.api.NodeReport(r.ctx, m.NodeID)
 	if err != nil && !isNotFound(err) {
@@ -32,11 +36,18 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	last := report.Report
 	switch {
 	case len(last.Reverts) > 0:
-		p.add(notice{Tone: display.Danger, Text: sentence("the agent " + explain.Reverts(last.Reverts) + `; "Apply now" tries again`)})
+		p.add(notice{
+			Tone: display.Danger,
+			Text: sentence("the agent " + explain.Reverts(last.Reverts) + `; "Apply now" tries again`),
+		})
 	case last.Generation < declared.Generation:
 		p.add(notice{Tone: display.Busy, Text: "The agent has not applied the newest declaration yet."})
 	}
-	briefing := card{Title: "Apply report", Buttons: []button{machineButton(r, "node-apply", m.MachineView)}, Body: []component{briefingTable(r, m, owned.Owned, last)}}
+	briefing := card{
+		Title:   "Apply report",
+		Buttons: []button{machineButton(r, "node-apply", m.MachineView)},
+		Body:    []component{briefingTable(r, m, owned.Owned, last)},
+	}
 	if !last.Finished.IsZero() {
 		briefing.Note = "applied " + relativeTime(last.Finished, r.now)
 	}
@@ -46,17 +57,26 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 			p.add(newCard("Last log lines of "+string(l.Ref), code{Text: strings.Join(l.Log, "\n")}))
 		}
 	}
-	own := card{Title: "Own declaration", Note: "in addition to its modules", Buttons: []button{machineButton(r, "node-declare", m.MachineView)},
-		Body: []component{paragraph("Everything on this node comes from modules.")}}
+	own := card{
+		Title:   "Own declaration",
+		Note:    "in addition to its modules",
+		Buttons: []button{machineButton(r, "node-declare", m.MachineView)},
+		Body:    []component{paragraph("Everything on this node comes from modules.")},
+	}
 	if o := declared.Own; o != nil {
-		own.Note, own.Body = "declared "+relativeTime(o.DeclaredAt, r.now)+" by "+o.DeclaredBy, []component{code{Text: formatDeclaration(o.Declaration)}}
+		own.Note = "declared " + relativeTime(o.DeclaredAt, r.now) + " by " + o.DeclaredBy
+		own.Body = []component{code{Text: formatDeclaration(o.Declaration)}}
 	}
 	p.add(columns{own, driftCard(r, cmp.Or(report.Notable, &last))})
 	if err := addSoftwareCard(r, p, m); err != nil {
 		return err
 	}
 	if len(declared.Declaration.Resources) > 0 {
-		p.add(card{Title: "Complete declaration", Note: "with secrets shown as hashes", Body: []component{code{Text: formatDeclaration(declared.Declaration)}}})
+		p.add(card{
+			Title: "Complete declaration",
+			Note:  "with secrets shown as hashes",
+			Body:  []component{code{Text: formatDeclaration(declared.Declaration)}},
+		})
 	}
 	return nil
 }
@@ -78,7 +98,13 @@ func briefingTable(r *request, m api.MachineDetail, owned []resource.Owned, repo
 		if l.Outcome != resource.OutcomeFailed {
 			result.Badge = display.Warning
 		}
-		row := t.add(string(l.Ref), mono(l.Ref), result, text(stateLabel(ownership[l.Ref].Origin)), text(l.Reason).withDetail(formatDifferences(l.Differences)))
+		row := t.add(
+			string(l.Ref),
+			mono(l.Ref),
+			result,
+			text(stateLabel(ownership[l.Ref].Origin)),
+			text(l.Reason).withDetail(formatDifferences(l.Differences)),
+		)
 		if slices.ContainsFunc(report.Lines, func(x resource.Line) bool { return x.CanGiveUp && x.Ref == l.Ref }) {
 			row.withMenu(machineButton(r, "node-give-up", m.MachineView, "ref", string(l.Ref)))
 		} else if ownership[l.Ref].Conflict {
@@ -88,7 +114,13 @@ func briefingTable(r *request, m api.MachineDetail, owned []resource.Owned, repo
 	problems := len(t.Rows)
 	for _, l := range lines {
 		if l.Outcome == resource.OutcomeOK && len(t.Rows) < problems+maxOK {
-			t.add(string(l.Ref), mono(l.Ref), badge(l.Outcome), text(stateLabel(ownership[l.Ref].Origin)), text(sentenceCase(l.Action)))
+			t.add(
+				string(l.Ref),
+				mono(l.Ref),
+				badge(l.Outcome),
+				text(stateLabel(ownership[l.Ref].Origin)),
+				text(sentenceCase(l.Action)),
+			)
 		}
 	}
 	if hidden := len(lines) - len(t.Rows); hidden > 0 {
@@ -109,7 +141,11 @@ func driftCard(r *request, report *resource.Report) card {
 	var drift itemList
 	for _, l := range report.Lines {
 		if l.Drift || l.RecurringDrift {
-			i := item{Tone: display.Warning, Title: mono(l.Ref), Text: joinNonEmpty(formatDifferences(l.Differences), l.Action, l.Reason)}
+			i := item{
+				Tone:  display.Warning,
+				Title: mono(l.Ref),
+				Text:  joinNonEmpty(formatDifferences(l.Differences), l.Action, l.Reason),
+			}
 			if l.RecurringDrift {
 				i.Tone, i.Title.Detail = display.Danger, "Something on the machine keeps changing it"
 			}
@@ -119,7 +155,11 @@ func driftCard(r *request, report *resource.Report) card {
 	if len(drift) == 0 {
 		return newCard("Drift", paragraph("The agent's latest reports show no change made outside muster."))
 	}
-	return card{Title: "Drift", Note: "changed outside muster, found " + relativeTime(report.Finished, r.now), Body: []component{drift}}
+	return card{
+		Title: "Drift",
+		Note:  "changed outside muster, found " + relativeTime(report.Finished, r.now),
+		Body:  []component{drift},
+	}
 }
 
 // formatDeclaration returns d in the format that "muster machine config set" reads.
@@ -141,10 +181,18 @@ var declarationActions = []machineAction{{
 			return err
 		}
 		was := orZero(current.Own)
-		d.Wide, d.Submit, d.Revision = true, "Save", d.Revision+strconv.FormatInt(was.Generation, 10)
+		d.Wide = true
+		d.Submit = "Save"
+		d.Revision = d.Revision + strconv.FormatInt(was.Generation, 10)
 		d.Text = "Resources that the agent created are removed when they are no longer declared. A hash keeps its secret unchanged."
-		d.Command, d.Done = command("machine", "config", "set", m.NodeID, "FILE"), "Declared "+m.Name
-		source := d.textarea(field{Name: "resources", Label: "Own declaration, in YAML or JSON", Value: formatDeclaration(was.Declaration), Required: true})
+		d.Command = command("machine", "config", "set", m.NodeID, "FILE")
+		d.Done = "Declared " + m.Name
+		source := d.textarea(field{
+			Name:     "resources",
+			Label:    "Own declaration, in YAML or JSON",
+			Value:    formatDeclaration(was.Declaration),
+			Required: true,
+		})
 		next, err := resource.ParseRemote("", []byte(source))
 		if err != nil {
 			d.reject(describeDocumentErrors(source, err))
@@ -163,8 +211,13 @@ var declarationActions = []machineAction{{
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		c := api.ConflictResolution{Ref: resource.Ref(r.query("ref"))}
 		d.Text = string(c.Ref) + " existed before muster managed it, and differs from its declaration."
-		c.Resolve = resource.Resolution(d.choose(field{Name: "resolve", Label: "Resolution", Options: []choice{{"keep", "Keep the machine's version"}, {"take", "Overwrite it with the declared version"}}}))
-		d.Command, d.Done = command("machine", "config", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve)), "Sent the decision to "+m.Name
+		c.Resolve = resource.Resolution(d.choose(field{
+			Name:    "resolve",
+			Label:   "Resolution",
+			Options: []choice{{"keep", "Keep the machine's version"}, {"take", "Overwrite it with the declared version"}},
+		}))
+		d.Command = command("machine", "config", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve))
+		d.Done = "Sent the decision to " + m.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.ResolveConflict(ctx, m.NodeID, c)) }
 		return nil
 	},
@@ -173,7 +226,8 @@ var declarationActions = []machineAction{{
 	Blocker: requireLiveNode,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		c := api.ConflictResolution{Ref: resource.Ref(r.query("ref")), Resolve: resource.ResolveForget, Stopped: true}
-		d.Title, d.Submit = "Give up a resource of", "Give it up"
+		d.Title = "Give up a resource of"
+		d.Submit = "Give it up"
 		d.Text = "The agent cannot remove or stop " + orPlaceholder(string(c.Ref), "this resource") + ". If you give it up, " + explain.GiveUpWarning + "."
 		d.Command = command("machine", "config", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve))
 		d.Done = "Sent the decision to " + m.Name

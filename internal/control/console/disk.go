@@ -14,9 +14,23 @@ func disksPage(r *request) (*page, error) {
 	p := r.sectionPage().add(r.filters(
 		field{Name: "search", Label: "Search", Placeholder: "Serial number, model or machine"},
 		field{Name: "selector", Label: "Labels", Placeholder: "Labels, such as class=fast"},
-		field{Name: "status", Label: "Status", Placeholder: "In the fleet", Options: []choice{
-			{string(api.DiskPolicyGracefulRemove), "Removing"}, {string(api.DiskPolicyExpunged), "Expunged"}, {string(api.DiskDecommissioned), "Decommissioned"}}}))
-	f := api.DiskFilter{Paging: r.paging(), Search: r.query("search"), Selector: r.query("selector"), State: api.DiskInService}
+		field{
+			Name:        "status",
+			Label:       "Status",
+			Placeholder: "In the fleet",
+			Options: []choice{
+				{string(api.DiskPolicyGracefulRemove), "Removing"},
+				{string(api.DiskPolicyExpunged), "Expunged"},
+				{string(api.DiskDecommissioned), "Decommissioned"},
+			},
+		},
+	))
+	f := api.DiskFilter{
+		Paging:   r.paging(),
+		Search:   r.query("search"),
+		Selector: r.query("selector"),
+		State:    api.DiskInService,
+	}
 	switch status := r.query("status"); status {
 	case string(api.DiskDecommissioned):
 		f.State = api.DiskDecommissioned
@@ -39,15 +53,28 @@ func diskTable(r *request, f api.DiskFilter) (*table, error) {
 		return nil, err
 	}
 	disks, err := r.api.Disks(r.ctx, f)
-	t := newTable(empty{Title: "No adopted disks", Text: "The disks of a node's pool are adopted with the node. You can adopt its other disks for placements to use."},
-		"Disk", "Status", "Machine", "Model", "Size", "Use", "Labels")
+	t := newTable(
+		empty{
+			Title: "No adopted disks",
+			Text:  "The disks of a node's pool are adopted with the node. You can adopt its other disks for placements to use.",
+		},
+		"Disk", "Status", "Machine", "Model", "Size", "Use", "Labels",
+	)
 	t.Bulk = []button{r.button("disk-label"), r.button("disk-keep")}
 	slices.SortStableFunc(disks.Items, func(a, b api.NodeDisk) int {
 		return cmp.Or(cmp.Compare(a.NodeID, b.NodeID), cmp.Compare(a.Disk.Path, b.Disk.Path))
 	})
 	for _, k := range disks.Items {
-		t.add(k.ID, diskLink(k).withDetail(k.Disk.Path), disconnected.qualify(k.NodeID, diskStatus(k)), nodeLink(k.NodeID, k.NodeName), diskModel(k.Disk),
-			text(display.Size(k.Disk.Size)), diskUse(k), labelChips(k.Labels)).withMenu(diskButtons(r, k)...)
+		t.add(
+			k.ID,
+			diskLink(k).withDetail(k.Disk.Path),
+			disconnected.qualify(k.NodeID, diskStatus(k)),
+			nodeLink(k.NodeID, k.NodeName),
+			diskModel(k.Disk),
+			text(display.Size(k.Disk.Size)),
+			diskUse(k),
+			labelChips(k.Labels),
+		).withMenu(diskButtons(r, k)...)
 	}
 	return t.paginate(r, disks.Next), err
 }
@@ -171,8 +198,14 @@ func diskPage(r *request) (*page, error) {
 	}
 	machine, status := nodeLink(k.NodeID, k.NodeName), disconnected.qualify(k.NodeID, diskStatus(k))
 	buttons := diskButtons(r, k)
-	p := &page{Parent: link("Disks", "/disks"), Title: k.Disk.Name(), Status: []value{status}, Buttons: buttons[:2], Menu: buttons[2:],
-		Subtitle: joinNonEmpty(diskModel(k.Disk).Text, display.Size(k.Disk.Size), k.Disk.Path+" in "+machine.Text)}
+	p := &page{
+		Parent:   link("Disks", "/disks"),
+		Title:    k.Disk.Name(),
+		Status:   []value{status},
+		Buttons:  buttons[:2],
+		Menu:     buttons[2:],
+		Subtitle: joinNonEmpty(diskModel(k.Disk).Text, display.Size(k.Disk.Size), k.Disk.Path+" in "+machine.Text),
+	}
 	p.Stale = disconnected[k.NodeID]
 	if p.Stale {
 		p.add(staleNotice)
@@ -180,24 +213,47 @@ func diskPage(r *request) (*page, error) {
 	switch {
 	case k.State == api.DiskDecommissioned:
 	case k.Policy == api.DiskPolicyGracefulRemove:
-		p.add(notice{Tone: display.Busy, Text: "The disk leaves the fleet once nothing depends on it.", Buttons: []button{r.button("disk-explain", "id", k.ID), r.button("disk-keep", "id", k.ID)}})
+		p.add(notice{
+			Tone:    display.Busy,
+			Text:    "The disk leaves the fleet once nothing depends on it.",
+			Buttons: []button{r.button("disk-explain", "id", k.ID), r.button("disk-keep", "id", k.ID)},
+		})
 	case k.FoundIn != nil:
-		p.add(notice{Tone: display.Danger, Title: "This disk is in the wrong machine", Text: sentence(explain.Misplaced(*k.FoundIn, machine.Text))})
+		p.add(notice{
+			Tone:  display.Danger,
+			Title: "This disk is in the wrong machine",
+			Text:  sentence(explain.Misplaced(*k.FoundIn, machine.Text)),
+		})
 	case display.WhyUnusable(k) != "":
-		p.add(notice{Tone: display.Danger, Title: "This disk is unusable",
-			Text: sentence(display.WhyUnusable(k)) + " If it has failed, replace or expunge it."})
+		p.add(notice{
+			Tone:  display.Danger,
+			Title: "This disk is unusable",
+			Text:  sentence(display.WhyUnusable(k)) + " If it has failed, replace or expunge it.",
+		})
 	case k.MissingSince != nil:
-		p.add(notice{Tone: display.Danger, Title: "The agent lost sight of this disk " + relativeTime(*k.MissingSince, r.now), Text: "It stays in the fleet in case it returns. If it has failed, replace or expunge it."})
+		p.add(notice{
+			Tone:  display.Danger,
+			Title: "The agent lost sight of this disk " + relativeTime(*k.MissingSince, r.now),
+			Text:  "It stays in the fleet in case it returns. If it has failed, replace or expunge it.",
+		})
 	case k.Health.Failing():
 		action := r.button("disk-remove", "id", k.ID)
 		if k.Member {
 			action = r.button("disk-replace", "id", k.ID)
 		}
-		p.add(notice{Tone: display.Danger, Title: "This disk is failing", Buttons: []button{action},
-			Text: sentence(k.Health.Reason) + " Nothing new is placed on it. To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk)})
+		p.add(notice{
+			Tone:    display.Danger,
+			Title:   "This disk is failing",
+			Buttons: []button{action},
+			Text:    sentence(k.Health.Reason) + " Nothing new is placed on it. To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk),
+		})
 	case k.Health.Faulty():
-		p.add(notice{Tone: display.Warning, Title: "This disk has a warning", Text: sentence(k.Health.Reason) +
-			" It is still used. To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk)})
+		p.add(notice{
+			Tone:  display.Warning,
+			Title: "This disk has a warning",
+			Text: sentence(k.Health.Reason) +
+				" It is still used. To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk),
+		})
 	}
 	about := properties{
 		{"Machine", machine.linkedTo(machine.Href + "/disks")},
@@ -240,7 +296,10 @@ func unadoptedDisksPage(r *request) (*page, error) {
 		return p, err
 	}
 	// The limit counts nodes, most of which have no such disks.
-	disks, err := r.api.UnadoptedDisks(r.ctx, api.UnadoptedDiskFilter{NodeID: nodeID, Paging: api.Paging{After: r.query(cursorParam), Limit: api.DefaultPageSize}})
+	disks, err := r.api.UnadoptedDisks(r.ctx, api.UnadoptedDiskFilter{
+		NodeID: nodeID,
+		Paging: api.Paging{After: r.query(cursorParam), Limit: api.DefaultPageSize},
+	})
 	if err != nil {
 		return p, err
 	}
@@ -256,23 +315,41 @@ func unadoptedDisksPage(r *request) (*page, error) {
 }
 
 func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk, disconnected disconnectedNodes) *table {
-	t := newTable(empty{Title: "No unadopted disks", Text: "A disk that is attached to a node appears here until you adopt it."},
-		"Disk", "Status", "Machine", "Model", "Size", "Slot")
+	t := newTable(
+		empty{Title: "No unadopted disks", Text: "A disk that is attached to a node appears here until you adopt it."},
+		"Disk", "Status", "Machine", "Model", "Size", "Slot",
+	)
 	t.Bulk = []button{r.button("disk-adopt")}
 	for _, u := range disks {
 		status := value{Text: "Can be adopted", Badge: display.Good}
 		if u.Refused != "" {
 			status = value{Text: "Cannot be adopted", Badge: display.Warning, Detail: sentence(u.Refused)}
 		} else if u.Health.Failing() {
-			status = value{Text: "Failing", Badge: display.Danger, Detail: sentence(u.Health.Reason) + " Erase it if it has had data, and pull it."}
+			status = value{
+				Text:   "Failing",
+				Badge:  display.Danger,
+				Detail: sentence(u.Health.Reason) + " Erase it if it has had data, and pull it.",
+			}
 		} else if len(u.Warnings) > 0 {
-			status = value{Text: "Check before adopting", Badge: display.Warning, Detail: sentence(strings.Join(u.Warnings, "; "))}
+			status = value{
+				Text:   "Check before adopting",
+				Badge:  display.Warning,
+				Detail: sentence(strings.Join(u.Warnings, "; ")),
+			}
 		} else if u.PreviousDiskID != "" {
 			status.Detail = "It was in the fleet before."
 		}
 		status = disconnected.qualify(u.NodeID, status)
 		id := unadoptedDiskID(u)
-		t.add(id, mono(u.Disk.Disk.Name()).withDetail(diskPaths(u.Disk.Disk)), status, nodeLink(u.NodeID, u.Hostname), diskModel(u.Disk.Disk), text(display.Size(u.Disk.Size)), text(u.Disk.Slot)).
+		t.add(
+			id,
+			mono(u.Disk.Disk.Name()).withDetail(diskPaths(u.Disk.Disk)),
+			status,
+			nodeLink(u.NodeID, u.Hostname),
+			diskModel(u.Disk.Disk),
+			text(display.Size(u.Disk.Size)),
+			text(u.Disk.Slot),
+		).
 			withMenu(r.button("disk-adopt", "id", id).disabledFor(sentence(u.Refused)), r.button("disk-erase", "id", id))
 	}
 	return t
@@ -321,14 +398,25 @@ func machineDisksTab(r *request, p *page, m api.MachineDetail) error {
 // surveyCard lists the disks of a machine that is not a node.
 func surveyCard(r *request, m api.MachineDetail) card {
 	registration := orZero(m.RegistrationRecord)
-	none := empty{Title: "The disks have not been surveyed", Text: "A machine's disks are inspected, without changing them, once it has booted the enrollment image."}
+	none := empty{
+		Title: "The disks have not been surveyed",
+		Text:  "A machine's disks are inspected, without changing them, once it has booted the enrollment image.",
+	}
 	if registration.SurveyError != "" { // disks from an earlier boot would hide the failure
-		none, registration.Disks = empty{Title: "The disk survey failed", Text: sentence(registration.SurveyError) + " The Power and boot tab has the next steps."}, nil
+		none, registration.Disks = empty{
+			Title: "The disk survey failed",
+			Text:  sentence(registration.SurveyError) + " The Power and boot tab has the next steps.",
+		}, nil
 	}
 	t := newTable(none, "Disk", "Model", "Size", "Contents")
 	for _, k := range registration.Disks {
-		t.add("", mono(k.Name()).withDetail(k.Path), diskModel(k), text(display.Size(k.Size)),
-			text(cmp.Or(prefixed("Unusable: ", k.Unusable), explain.DiskContents(k.Contents, m.ServerUUID), "Empty")))
+		t.add(
+			"",
+			mono(k.Name()).withDetail(k.Path),
+			diskModel(k),
+			text(display.Size(k.Size)),
+			text(cmp.Or(prefixed("Unusable: ", k.Unusable), explain.DiskContents(k.Contents, m.ServerUUID), "Empty")),
+		)
 	}
 	c := newCard("Surveyed disks", t)
 	if registration.SurveyedAt != nil {

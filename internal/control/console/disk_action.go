@@ -11,9 +11,20 @@ import (
 
 var diskActions = []*action{
 	{ID: "disk-adopt", Label: "Adopt", Operation: api.OpAdoptDisk, Build: buildDiskAdopt},
-	{ID: "disk-replace", Label: "Replace", Operation: api.OpReplaceDisk, Destructive: true, DryRun: true, Build: buildDiskReplace},
 	{
-		ID: "disk-label", Label: "Edit labels", Operation: api.OpLabelDisks, Reason: true, DryRun: true,
+		ID:          "disk-replace",
+		Label:       "Replace",
+		Operation:   api.OpReplaceDisk,
+		Destructive: true,
+		DryRun:      true,
+		Build:       buildDiskReplace,
+	},
+	{
+		ID:        "disk-label",
+		Label:     "Edit labels",
+		Operation: api.OpLabelDisks,
+		Reason:    true,
+		DryRun:    true,
 		Build: func(r *request, d *dialog) error {
 			s, err := selectedDisks(d)
 			if err != nil || len(s.items) == 0 {
@@ -32,44 +43,62 @@ var diskActions = []*action{
 			}
 			return nil
 		},
-	}, {
-		ID: "disk-keep", Label: "Cancel removal", Operation: api.OpTransitionDisk, DryRun: true,
+	},
+	{
+		ID:        "disk-keep",
+		Label:     "Cancel removal",
+		Operation: api.OpTransitionDisk,
+		DryRun:    true,
 		Build: func(r *request, d *dialog) error {
 			s, err := selectedDisks(d)
 			if err != nil {
 				return err
 			}
-			d.Title, d.Submit, d.Text = "Keep", "Keep in service", "This cancels an unfinished removal or replacement."
+			d.Title = "Keep"
+			d.Submit = "Keep in service"
+			d.Text = "This cancels an unfinished removal or replacement."
 			s.setCommand(func(k api.NodeDisk) []string { return []string{"disk", "keep", display.DiskRef(k)} })
 			s.setRun("Kept", func(ctx context.Context, k api.NodeDisk) error {
 				return errorOf(r.api.TransitionDisk(ctx, k.ID, lifecycle.KeepDisk))
 			})
 			return nil
 		},
-	}, {
-		ID: "disk-explain", Label: "Explain", Operation: api.OpExplain,
+	},
+	{
+		ID:        "disk-explain",
+		Label:     "Explain",
+		Operation: api.OpExplain,
 		Build: func(r *request, d *dialog) error {
 			k, err := diskSubject(d)
 			if d.ReadOnly = true; err != nil {
 				return err
 			}
 			e, err := r.api.Explain(r.ctx, api.SubjectDisk, k.ID)
-			d.Wide, d.Details, d.Command = true, []component{explanationItems(e)}, command("disk", "explain", display.DiskRef(k))
+			d.Wide = true
+			d.Details = []component{explanationItems(e)}
+			d.Command = command("disk", "explain", display.DiskRef(k))
 			return err
 		},
-	}, {
-		ID: "disk-remove", Label: "Remove from the fleet", Operation: api.OpTransitionDisk, Destructive: true, DryRun: true,
+	},
+	{
+		ID:          "disk-remove",
+		Label:       "Remove from the fleet",
+		Operation:   api.OpTransitionDisk,
+		Destructive: true,
+		DryRun:      true,
 		Build: func(r *request, d *dialog) error {
 			k, err := diskSubject(d)
 			if err != nil {
 				return err
 			}
-			d.Title, d.Text = "Remove", "Placements are moved off the disk, and then it is decommissioned. Until then, you can cancel."
+			d.Title = "Remove"
+			d.Text = "Placements are moved off the disk, and then it is decommissioned. Until then, you can cancel."
 			reason := d.auditReason(false)
 			if wantsErasure(d) {
 				return buildRemovalWithErasure(d, k, lifecycle.RemoveDisk, reason)
 			}
-			d.Command, d.Done = command("disk", "remove", display.DiskRef(k), reason.option()), "Started to remove "+d.Subject
+			d.Command = command("disk", "remove", display.DiskRef(k), reason.option())
+			d.Done = "Started to remove " + d.Subject
 			d.Run = func(ctx context.Context) error {
 				return errorOf(r.api.TransitionDisk(api.WithReason(ctx, reason.text), k.ID, lifecycle.RemoveDisk))
 			}
@@ -79,23 +108,34 @@ var diskActions = []*action{
 			}
 			return err
 		},
-	}, {
-		ID: "disk-expunge", Label: "Expunge", Operation: api.OpExpungeDisk, Destructive: true, DryRun: true,
+	},
+	{
+		ID:          "disk-expunge",
+		Label:       "Expunge",
+		Operation:   api.OpExpungeDisk,
+		Destructive: true,
+		DryRun:      true,
 		Build: func(r *request, d *dialog) error {
 			k, err := diskSubject(d)
 			if err != nil {
 				return err
 			}
-			d.Text = "For a failed or lost disk. All of its data is treated as lost, and workload claims on it are not waited for. This cannot be undone."
+			d.Text = "For a failed or lost disk. " +
+				"All of its data is treated as lost, and workload claims on it are not waited for. This cannot be undone."
 			reason := d.auditReason(true)
 			if wantsErasure(d) {
 				return buildRemovalWithErasure(d, k, lifecycle.ExpungeDisk, reason)
 			}
 			confirmDisk(d, k)
-			d.Command, d.Done = command("disk", "expunge", display.DiskRef(k), reason.option()), "Expunged "+d.Subject
+			d.Command = command("disk", "expunge", display.DiskRef(k), reason.option())
+			d.Done = "Expunged " + d.Subject
 			d.Run = func(ctx context.Context) error {
 				// The dialog checks the serial number, so a dry run can show a refusal before it is typed.
-				return errorOf(r.api.ExpungeDisk(ctx, k.ID, api.ExpungeRequest{Reason: reason.value(ctx), Confirm: k.ID, AbandonData: d.confirmedModules(ctx)}))
+				return errorOf(r.api.ExpungeDisk(ctx, k.ID, api.ExpungeRequest{
+					Reason:      reason.value(ctx),
+					Confirm:     k.ID,
+					AbandonData: d.confirmedModules(ctx),
+				}))
 			}
 			return errorOf(showDiskLoss(d, k))
 		},
@@ -105,7 +145,10 @@ var diskActions = []*action{
 func buildDiskAdopt(r *request, d *dialog) error {
 	name := func(u api.UnadoptedDisk) string { return u.Name }
 	s, err := loadSelection(d, source[api.UnadoptedDisk]{
-		noun: "disk", id: unadoptedDiskID, name: name, all: api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{}),
+		noun: "disk",
+		id:   unadoptedDiskID,
+		name: name,
+		all:  api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{}),
 		find: func(id string) (api.UnadoptedDisk, error) { return findUnadoptedDisk(r, id) },
 	})
 	if err != nil {
@@ -117,7 +160,11 @@ func buildDiskAdopt(r *request, d *dialog) error {
 	}
 	for _, u := range s.items {
 		if len(u.Warnings) > 0 {
-			d.Details = append(d.Details, notice{Tone: display.Warning, Title: "Check " + name(u) + " before adopting it", Items: u.Warnings})
+			d.Details = append(d.Details, notice{
+				Tone:  display.Warning,
+				Title: "Check " + name(u) + " before adopting it",
+				Items: u.Warnings,
+			})
 		}
 	}
 	s.setCommand(func(u api.UnadoptedDisk) []string {
@@ -126,7 +173,11 @@ func buildDiskAdopt(r *request, d *dialog) error {
 	s.setRun("Adopted", func(ctx context.Context, u api.UnadoptedDisk) error {
 		adopted, err := r.api.AdoptDisk(ctx, u.NodeID, api.AdoptDiskRequest{Disk: name(u)})
 		if len(adopted.Warnings) > 0 {
-			d.Result = append(d.Result, notice{Tone: display.Warning, Title: "Adopted " + name(u) + ", with warnings", Items: adopted.Warnings})
+			d.Result = append(d.Result, notice{
+				Tone:  display.Warning,
+				Title: "Adopted " + name(u) + ", with warnings",
+				Items: adopted.Warnings,
+			})
 		}
 		return err
 	})
@@ -144,8 +195,14 @@ func buildDiskReplace(r *request, d *dialog) error {
 		d.Blocked = "The machine has no unused disk that is large enough. Attach a blank one of at least " + display.Size(k.Disk.Size) + "."
 		return err
 	}
-	by := d.choose(field{Name: "by", Label: "New disk", Options: options, Help: "It must be blank, unused and at least as large."})
-	d.Command, d.Done = command("disk", "replace", display.DiskRef(k), option("by", by)), "Started to replace "+d.Subject
+	by := d.choose(field{
+		Name:    "by",
+		Label:   "New disk",
+		Options: options,
+		Help:    "It must be blank, unused and at least as large.",
+	})
+	d.Command = command("disk", "replace", display.DiskRef(k), option("by", by))
+	d.Done = "Started to replace " + d.Subject
 	d.Run = func(ctx context.Context) error {
 		return errorOf(r.api.ReplaceDisk(ctx, k.ID, api.ReplaceDiskRequest{By: by}))
 	}
@@ -183,7 +240,8 @@ func replacementChoices(r *request, old api.NodeDisk) (options []choice, err err
 func selectedDisks(d *dialog) (selection[api.NodeDisk], error) {
 	r := d.request
 	return loadSelection(d, source[api.NodeDisk]{
-		noun: "disk", all: api.Each(r.ctx, r.api.Disks, api.DiskFilter{}),
+		noun: "disk",
+		all:  api.Each(r.ctx, r.api.Disks, api.DiskFilter{}),
 		id:   func(k api.NodeDisk) string { return k.ID },
 		name: func(k api.NodeDisk) string { return k.Disk.Name() },
 		find: func(id string) (api.NodeDisk, error) { return findDisk(r, id) },
@@ -195,7 +253,12 @@ func diskSubject(d *dialog) (api.NodeDisk, error) {
 	k, err := findDisk(d.request, d.request.query("id"))
 	if err == nil {
 		d.Subject = k.Disk.Name()
-		d.Details = []component{facts{{"Machine", text(nodeLink(k.NodeID, k.NodeName).Text)}, {"Path", mono(k.Disk.Path)}, {"Model", text(diskModel(k.Disk).Text)}, {"Size", text(display.Size(k.Disk.Size))}}}
+		d.Details = []component{facts{
+			{"Machine", text(nodeLink(k.NodeID, k.NodeName).Text)},
+			{"Path", mono(k.Disk.Path)},
+			{"Model", text(diskModel(k.Disk).Text)},
+			{"Size", text(display.Size(k.Disk.Size))},
+		}}
 	}
 	return k, err
 }
@@ -212,7 +275,11 @@ func showDiskLoss(d *dialog, k api.NodeDisk) (affectsPool bool, err error) {
 			return false, nil // the API reports the reason
 		}
 		if impact := pool.RemovalImpact(identity); impact != "" {
-			affectsPool, d.Details = true, append(d.Details, notice{Tone: display.Warning, Title: "This disk is a member of the pool", Text: sentence(impact)})
+			affectsPool, d.Details = true, append(d.Details, notice{
+				Tone:  display.Warning,
+				Title: "This disk is a member of the pool",
+				Text:  sentence(impact),
+			})
 		}
 	}
 	return affectsPool, nil

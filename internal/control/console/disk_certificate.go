@@ -29,8 +29,11 @@ func certificatesPage(r *request) (*page, error) {
 	}
 	first := signed.Erasures[0]
 	p.Subtitle = api.Count(len(signed.Erasures), "disk") + " erased and verified by reading back"
-	p.Buttons = []button{downloadButton("Download the CA's certificate", caDownloadPath), {Label: "Print", Print: true},
-		downloadButton("Download", certificatesHref(uuid)+"/download").primary()}
+	p.Buttons = []button{
+		downloadButton("Download the CA's certificate", caDownloadPath),
+		{Label: "Print", Print: true},
+		downloadButton("Download", certificatesHref(uuid)+"/download").primary(),
+	}
 	if len(signed.Uncertified) > 0 {
 		n := notice{Tone: display.Danger, Title: "These disks have no certificate, and may still hold data"}
 		for _, d := range signed.Uncertified {
@@ -38,16 +41,24 @@ func certificatesPage(r *request) (*page, error) {
 		}
 		p.add(n)
 	}
-	p.add(facts{{"Machine", text(first.NodeName)}, {"Serial number", mono(first.MachineSerial)}, {"UUID", mono(first.ServerUUID)}})
+	p.add(facts{
+		{"Machine", text(first.NodeName)},
+		{"Serial number", mono(first.MachineSerial)},
+		{"UUID", mono(first.ServerUUID)},
+	})
 
 	t := newTable(empty{}, "Disk", "Size", "Method", "Read back", "Erased (UTC)")
 	var approvals, notes []string
 	for _, e := range signed.Erasures {
 		result := orZero(e.Result)
-		t.add("", mono(e.Disk.Name()).withDetail(diskModel(e.Disk).Text), text(display.Size(e.Disk.Size)),
+		t.add(
+			"",
+			mono(e.Disk.Name()).withDetail(diskModel(e.Disk).Text),
+			text(display.Size(e.Disk.Size)),
 			text(joinNonEmpty(string(result.Method), result.Technique)).withDetail("NIST SP 800-88 "+string(result.Category)),
 			text(display.Size(result.Verification.BytesRead)).withDetail(result.Verification.Found),
-			text(orZero(e.EndedAt).UTC().Format(time.DateTime)))
+			text(orZero(e.EndedAt).UTC().Format(time.DateTime)),
+		)
 		approval := audit.Attribute("Approved on "+e.ApprovedAt.UTC().Format(time.DateOnly), api.Cause{By: e.ApprovedBy, Reason: e.Reason})
 		approvals, notes = append(approvals, approval), append(notes, result.Notes...)
 	}

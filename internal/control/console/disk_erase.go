@@ -14,29 +14,52 @@ import (
 func erasuresPage(r *request) (*page, error) {
 	p := r.sectionPage().add(r.filters(
 		field{Name: "search", Label: "Search", Placeholder: "Serial number or machine"},
-		field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.ErasureStates...)}))
-	erasures, err := r.api.Erasures(r.ctx, api.ErasureFilter{Paging: r.paging(), Search: r.query("search"), State: api.ErasureState(r.query("state"))})
+		field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.ErasureStates...)},
+	))
+	erasures, err := r.api.Erasures(r.ctx, api.ErasureFilter{
+		Paging: r.paging(),
+		Search: r.query("search"),
+		State:  api.ErasureState(r.query("state")),
+	})
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No erasures yet", Text: "You can erase an unadopted disk, or a disk that you remove from the fleet."}, "search", "state"),
-		"Disk", "State", "Machine", "Model", "Size", "Approved")
+	t := newTable(
+		r.emptyUnlessFiltered(empty{
+			Title: "No erasures yet",
+			Text:  "You can erase an unadopted disk, or a disk that you remove from the fleet.",
+		}, "search", "state"),
+		"Disk", "State", "Machine", "Model", "Size", "Approved",
+	)
 	for _, e := range erasures.Items {
-		t.add(e.ID, mono(e.Disk.Name()), badge(e.State).withDetail(sentence(e.Summary())), text(nodeLink(e.NodeID, e.NodeName).Text), diskModel(e.Disk),
-			text(display.Size(e.Disk.Size)), changedBy(e.ApprovedAt, e.ApprovedBy)).withMenu(
+		t.add(
+			e.ID,
+			mono(e.Disk.Name()),
+			badge(e.State).withDetail(sentence(e.Summary())),
+			text(nodeLink(e.NodeID, e.NodeName).Text),
+			diskModel(e.Disk),
+			text(display.Size(e.Disk.Size)),
+			changedBy(e.ApprovedAt, e.ApprovedBy),
+		).withMenu(
 			linkButton("Certificates of this machine", certificatesHref(e.ServerUUID)),
 			linkButton("Download this certificate", certificatesHref(e.ID)+"/download").disabledIf(e.State != api.ErasureErased, "Only a verified erasure has a certificate."),
-			r.button("erasure-cancel", "id", e.ID).disabledIf(e.State.Ended(), "The erasure has ended."))
+			r.button("erasure-cancel", "id", e.ID).disabledIf(e.State.Ended(), "The erasure has ended."),
+		)
 	}
 	return p.add(newCard("", t.paginate(r, erasures.Next))), nil
 }
 
 var erasureActions = []*action{
 	{
-		ID: "disk-erase", Label: "Erase", Operation: api.OpEraseDisk, Destructive: true, DryRun: true,
+		ID:          "disk-erase",
+		Label:       "Erase",
+		Operation:   api.OpEraseDisk,
+		Destructive: true,
+		DryRun:      true,
 		Build: func(r *request, d *dialog) error {
 			nodeID, name, _ := strings.Cut(r.query("id"), "/")
-			d.Text = "All data on the disk is destroyed. You can cancel only until the agent starts. A verified erasure gets a signed certificate."
+			d.Text = "All data on the disk is destroyed. You can cancel only until the agent starts. " +
+				"A verified erasure gets a signed certificate."
 			p, err := r.api.PlanErasure(r.ctx, nodeID, name)
 			if err != nil {
 				return err
@@ -47,22 +70,33 @@ var erasureActions = []*action{
 			d.Command = command("disk", "erase", option("method", method), reason.option(), orPlaceholder(nodeID, "NODE"), "--", orPlaceholder(name, "DISK"))
 			return buildErasure(d, nodeID, api.EraseDiskRequest{Disk: name, Method: api.ErasureMethod(method)}, reason)
 		},
-	}, {
-		ID: "erasure-cancel", Label: "Cancel erasure", Operation: api.OpCancelErasure, Destructive: true, DryRun: true,
+	},
+	{
+		ID:          "erasure-cancel",
+		Label:       "Cancel erasure",
+		Operation:   api.OpCancelErasure,
+		Destructive: true,
+		DryRun:      true,
 		Build: func(r *request, d *dialog) error {
 			e, err := r.api.Erasure(r.ctx, r.query("id"))
 			if err != nil {
 				return err
 			}
 			cancel := api.CancelErasureRequest{}
-			d.Subject, d.Text = e.Disk.Name(), "If the agent has not started, the disk keeps its data."
+			d.Subject = e.Disk.Name()
+			d.Text = "If the agent has not started, the disk keeps its data."
 			if e.WholeMachine {
 				d.Text += " The erasures of the machine's other disks end too."
 			}
 			if e.State == api.ErasureRunning || e.WholeMachine && e.State == api.ErasurePending {
-				cancel.Force = d.checkbox(field{Name: "force", Label: "Abandon the running erasure", Help: "The disk is left partly erased, and gets no certificate."}, false)
+				cancel.Force = d.checkbox(field{
+					Name:  "force",
+					Label: "Abandon the running erasure",
+					Help:  "The disk is left partly erased, and gets no certificate.",
+				}, false)
 			}
-			d.Command, d.Done = command("disk", "erasure", "cancel", e.ID, toggle("force", cancel.Force)), "Ended the erasure of "+d.Subject
+			d.Command = command("disk", "erasure", "cancel", e.ID, toggle("force", cancel.Force))
+			d.Done = "Ended the erasure of " + d.Subject
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.CancelErasure(ctx, e.ID, cancel)) }
 			return nil
 		},
@@ -83,15 +117,29 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 	}
 	d.Subject = p.Disk.Name()
 	if req.Removal == "" {
-		d.Details = []component{facts{{"Machine", text(nodeLink(p.NodeID, p.NodeName).Text)}, {"Path", mono(diskPaths(p.Disk))}, {"Model", text(diskModel(p.Disk).Text)}, {"Size", text(display.Size(p.Disk.Size))}}}
+		d.Details = []component{facts{
+			{"Machine", text(nodeLink(p.NodeID, p.NodeName).Text)},
+			{"Path", mono(diskPaths(p.Disk))},
+			{"Model", text(diskModel(p.Disk).Text)},
+			{"Size", text(display.Size(p.Disk.Size))},
+		}}
 	}
 	d.submitErases("the disk")
-	d.Consequences = append(d.Consequences, notice{Tone: display.Danger, Title: "All data on this disk will be destroyed", Text: "Plan " + display.ShortDigest(p.Digest) + ".", Items: contents})
+	d.Consequences = append(d.Consequences, notice{
+		Tone:  display.Danger,
+		Title: "All data on this disk will be destroyed",
+		Text:  "Plan " + display.ShortDigest(p.Digest) + ".",
+		Items: contents,
+	})
 	answer, name := p.Confirmation()
 	d.confirmation(name, answer) // the dialog checks it, so a dry run can show a refusal before it is typed
-	d.Done, d.Location = "Approved the erasure of "+d.Subject, "/disks/erasures"
+	d.Done = "Approved the erasure of " + d.Subject
+	d.Location = "/disks/erasures"
 	d.Run = func(ctx context.Context) error {
-		req.Plan, req.Confirm, req.Reason, req.AbandonData = p.Digest, answer, reason.value(ctx), d.confirmedModules(ctx)
+		req.Plan = p.Digest
+		req.Confirm = answer
+		req.Reason = reason.value(ctx)
+		req.AbandonData = d.confirmedModules(ctx)
 		return errorOf(r.api.EraseDisk(ctx, nodeID, req))
 	}
 	return nil
@@ -99,7 +147,11 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 
 // wantsErasure adds the option to erase a disk after its removal.
 func wantsErasure(d *dialog) bool {
-	return d.checkbox(field{Name: "erase", Label: "Erase the disk afterwards", Help: "Its data is destroyed once it is decommissioned."}, false)
+	return d.checkbox(field{
+		Name:  "erase",
+		Label: "Erase the disk afterwards",
+		Help:  "Its data is destroyed once it is decommissioned.",
+	}, false)
 }
 
 // buildRemovalWithErasure completes the dialog of a removal that also erases the disk.
@@ -108,7 +160,8 @@ func buildRemovalWithErasure(d *dialog, k api.NodeDisk, removal api.Event, reaso
 	if removal == lifecycle.ExpungeDisk {
 		verb = "expunge"
 	}
-	d.Submit, d.Command = sentenceCase(verb), command("disk", verb, k.ID, reason.option(), "--erase")
+	d.Submit = sentenceCase(verb)
+	d.Command = command("disk", verb, k.ID, reason.option(), "--erase")
 	if _, err := showDiskLoss(d, k); err != nil {
 		return err
 	}

@@ -7,14 +7,21 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-var confirmOffField = field{Name: "confirm_off", Label: "The machine is off and will stay off",
-	Help: "Placements that must not run twice are then replaced at once. If the machine is in fact running, they run twice."}
+var confirmOffField = field{
+	Name:  "confirm_off",
+	Label: "The machine is off and will stay off",
+	Help:  "Placements that must not run twice are then replaced at once. If the machine is in fact running, they run twice.",
+}
 
 func stepTable(steps []api.ExpungeStep) component {
 	t := newTable(empty{}, "Step", "State", "Details")
 	for _, s := range steps {
-		t.add(string(s.Name), text(stateLabel(s.Name)),
-			labelBadge(display.Step(s.State)), text(s.Detail))
+		t.add(
+			string(s.Name),
+			text(stateLabel(s.Name)),
+			labelBadge(display.Step(s.State)),
+			text(s.Detail),
+		)
 	}
 	return t
 }
@@ -29,7 +36,10 @@ func expungeCard(r *request, node api.NodeDetail) component {
 
 // fenceActions take a node ID, because the machine may have been deleted or become another node.
 var fenceActions = []*action{{
-	ID: "node-fence", Label: "Confirm that it is off", Operation: api.OpFenceNode, Destructive: true,
+	ID:          "node-fence",
+	Label:       "Confirm that it is off",
+	Operation:   api.OpFenceNode,
+	Destructive: true,
 	Build: func(r *request, d *dialog) error {
 		n, err := r.api.Node(r.ctx, r.query("id"))
 		if err != nil {
@@ -38,10 +48,12 @@ var fenceActions = []*action{{
 		if !n.Unfenced() {
 			d.Blocked = "The node is not waiting to be fenced."
 		}
-		d.Subject, d.Submit = n.Title(), "Fence"
+		d.Subject = n.Title()
+		d.Submit = "Fence"
 		d.Text = "muster has no evidence that this expunged node has stopped. Your assertion is recorded in the audit log."
 		off, reason := d.checkbox(confirmOffField, false), d.auditReason(true)
-		d.Command, d.Done = command("machine", "fence", n.ID, toggle("confirm-off", true), reason.option()), "Fenced "+n.Title()
+		d.Command = command("machine", "fence", n.ID, toggle("confirm-off", true), reason.option())
+		d.Done = "Fenced " + n.Title()
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.FenceNode(ctx, n.ID, api.FenceRequest{ConfirmOff: off, Reason: reason.text}))
 		}

@@ -26,9 +26,13 @@ func firstRunCard(r *request, s api.FleetStatus) (component, error) {
 	if !r.may(api.ActBootContent) || nodes > maxFirstNodes || nodes > 0 && len(s.Modules) > 0 {
 		return nil, nil
 	}
-	configure := firstStep{title: "Configure it", advice: item{
-		Text:    "A module says what runs on your nodes: files, packages, services, containers or virtual machines.",
-		Buttons: []button{r.button("module-add-shipped"), r.button("module-add").primary()}}}
+	configure := firstStep{
+		title: "Configure it",
+		advice: item{
+			Text:    "A module says what runs on your nodes: files, packages, services, containers or virtual machines.",
+			Buttons: []button{r.button("module-add-shipped"), r.button("module-add").primary()},
+		},
+	}
 	if nodes > 0 { // it may have enrolled without a booter, so the other steps no longer matter
 		if declared, err := anyOwnResources(r); declared || err != nil {
 			return nil, err
@@ -41,9 +45,13 @@ func firstRunCard(r *request, s api.FleetStatus) (component, error) {
 	}
 	c := firstStepsCard(slices.Concat(steps, machineSteps(r, s), []firstStep{configure})...)
 	if slices.ContainsFunc(steps, func(s firstStep) bool { return !s.done }) {
-		c.Body = slices.Insert(c.Body, 0, component(notice{Tone: display.Neutral, Title: "One command does the first three steps",
-			Text:    "Use it to set up a new site, or to continue if it was interrupted. Name the interface of the network that your machines boot on.",
-			Command: "sudo muster init INTERFACE"}))
+		c.Body = slices.Insert(c.Body, 0, component(notice{
+			Tone:  display.Neutral,
+			Title: "One command does the first three steps",
+			Text: "Use it to set up a new site, or to continue if it was interrupted. " +
+				"Name the interface of the network that your machines boot on.",
+			Command: "sudo muster init INTERFACE",
+		}))
 	}
 	return c, nil
 }
@@ -70,20 +78,30 @@ func networkBootSteps(r *request, s api.FleetStatus) ([]firstStep, error) {
 		return nil, err
 	}
 	booters = slices.DeleteFunc(booters, func(b api.BooterStatus) bool { return b.LastSeen == nil })
-	image := item{Text: "New machines boot an image from the network. Build it on a Debian system.", Command: imageUploadCommand}
-	if slices.ContainsFunc(images.Items, func(i api.Image) bool { return i.Kind != api.CloudImage }) {
-		image = item{Text: "An image has been added. Choose it as the enrollment image, which new machines boot.",
-			Buttons: []button{r.button("policy-set").labeled("Choose the image").primary()}}
+	image := item{
+		Text:    "New machines boot an image from the network. Build it on a Debian system.",
+		Command: imageUploadCommand,
 	}
-	booter := item{Text: "A booter answers machines that boot from the network. None has reported yet.",
-		Buttons: []button{linkButton("Go to booters", "/boot/booters").primary()}}
+	if slices.ContainsFunc(images.Items, func(i api.Image) bool { return i.Kind != api.CloudImage }) {
+		image = item{
+			Text:    "An image has been added. Choose it as the enrollment image, which new machines boot.",
+			Buttons: []button{r.button("policy-set").labeled("Choose the image").primary()},
+		}
+	}
+	booter := item{
+		Text:    "A booter answers machines that boot from the network. None has reported yet.",
+		Buttons: []button{linkButton("Go to booters", "/boot/booters").primary()},
+	}
 	if len(booters) > 0 {
 		booter.Text, booter.Command = "No booter is running. Its log says why.", "journalctl -u muster-booter"
 	}
 	return []firstStep{
 		{"Add an enrollment image", policy.EnrollmentImage != nil, image},
-		{"Add the boot network", len(policy.Networks) > 0 || slices.ContainsFunc(booters, func(b api.BooterStatus) bool { return b.Proxy }),
-			item{Text: "Say which addresses your machines get.", Buttons: []button{r.button("policy-network").primary()}}},
+		{
+			"Add the boot network",
+			len(policy.Networks) > 0 || slices.ContainsFunc(booters, func(b api.BooterStatus) bool { return b.Proxy }),
+			item{Text: "Say which addresses your machines get.", Buttons: []button{r.button("policy-network").primary()}},
+		},
 		{"Start a booter", s.Booters[status.BooterRunning] > 0, booter},
 	}, nil
 }
@@ -96,14 +114,22 @@ func machineSteps(r *request, s api.FleetStatus) []firstStep {
 		return n
 	}
 	waiting, installing := count(api.StatusAwaitingApproval, api.StatusFailed), count(api.StatusSettingUp)
-	boot := item{Text: "Connect a server to the boot network, and let it boot from the network (PXE). Its disks are not changed until you approve it.",
-		Buttons: []button{linkButton("Other ways to add one", "/enrollment")}}
-	if count(api.StatusDiscovered) > 0 {
-		boot = item{Text: "A machine has asked to boot, and has not registered yet. If that takes more than a few minutes, its boot record says why.",
-			Buttons: []button{linkButton("View boot records", "/boot/records").primary()}}
+	boot := item{
+		Text: "Connect a server to the boot network, and let it boot from the network (PXE). " +
+			"Its disks are not changed until you approve it.",
+		Buttons: []button{linkButton("Other ways to add one", "/enrollment")},
 	}
-	approve := item{Text: "Review the plan for its disks. It is then installed, and joins the fleet.",
-		Buttons: []button{linkButton("Go to machines", "/machines").primary()}}
+	if count(api.StatusDiscovered) > 0 {
+		boot = item{
+			Text: "A machine has asked to boot, and has not registered yet. " +
+				"If that takes more than a few minutes, its boot record says why.",
+			Buttons: []button{linkButton("View boot records", "/boot/records").primary()},
+		}
+	}
+	approve := item{
+		Text:    "Review the plan for its disks. It is then installed, and joins the fleet.",
+		Buttons: []button{linkButton("Go to machines", "/machines").primary()},
+	}
 	if installing > 0 {
 		approve = item{Text: "Setup is running. The machine joins the fleet when it has finished."}
 	} else if i := slices.IndexFunc(s.Attention, func(a api.AttentionItem) bool { return a.Kind == api.AttentionAwaitingApproval }); i >= 0 && waiting == 1 {

@@ -181,7 +181,11 @@ func (d *dialog) confirmation(what, want string) string {
 }
 
 func (d *dialog) namedConfirmation(name, what, want string) string {
-	typed := strings.TrimSpace(d.addField("confirmation", field{Name: name, Label: "Type the " + what + " to confirm", Placeholder: want}).Value)
+	typed := strings.TrimSpace(d.addField("confirmation", field{
+		Name:        name,
+		Label:       "Type the " + what + " to confirm",
+		Placeholder: want,
+	}).Value)
 	if typed != want {
 		d.reject("this is not the " + what)
 	}

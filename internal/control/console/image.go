@@ -24,15 +24,30 @@ func imagesPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No images yet", Text: "An image is the operating system that machines boot from the network. Build one from the command line, or upload a cloud image.", Command: imageUploadCommand}, "search"),
-		"Image", "Used for", "Kind", "Architectures", "Size", "Digest", "Added")
+	t := newTable(
+		r.emptyUnlessFiltered(empty{
+			Title: "No images yet",
+			Text: "An image is the operating system that machines boot from the network. " +
+				"Build one from the command line, or upload a cloud image.",
+			Command: imageUploadCommand,
+		}, "search"),
+		"Image", "Used for", "Kind", "Architectures", "Size", "Digest", "Added",
+	)
 	for _, i := range images.Items {
 		var architectures []string
 		for _, v := range i.Variants {
 			architectures = append(architectures, v.Arch)
 		}
-		t.add(i.Digest, link(display.ImageName(i), href("/images", i.Digest)).withDetail(i.Comment), chips(imagePurposes(i, policy)...), text(i.Kind), text(strings.Join(architectures, ", ")),
-			text(display.Size(display.ImageSize(i))), mono(display.ShortDigest(i.Digest)), at(orZero(i.AddedAt))).withMenu(imageButtons(r, i, policy)...)
+		t.add(
+			i.Digest,
+			link(display.ImageName(i), href("/images", i.Digest)).withDetail(i.Comment),
+			chips(imagePurposes(i, policy)...),
+			text(i.Kind),
+			text(strings.Join(architectures, ", ")),
+			text(display.Size(display.ImageSize(i))),
+			mono(display.ShortDigest(i.Digest)),
+			at(orZero(i.AddedAt)),
+		).withMenu(imageButtons(r, i, policy)...)
 	}
 	return p.add(newCard("", t.paginate(r, images.Next))), nil
 }
@@ -83,23 +98,52 @@ func imagePage(r *request) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	nodes, err := r.api.MachineViews(r.ctx, api.MachineViewFilter{ImageDigest: i.Digest, After: r.query(cursorParam), Limit: pageSize})
+	nodes, err := r.api.MachineViews(r.ctx, api.MachineViewFilter{
+		ImageDigest: i.Digest,
+		After:       r.query(cursorParam),
+		Limit:       pageSize,
+	})
 	if err != nil {
 		return nil, err
 	}
-	users := card{Title: "Nodes", Note: "they run this image, or boot it next",
-		Body: []component{machineTable(r, nodes, selectColumns("status,rack,image,os"), empty{Title: "No node uses this image"})}}
+	users := card{
+		Title: "Nodes",
+		Note:  "they run this image, or boot it next",
+		Body: []component{machineTable(
+			r,
+			nodes,
+			selectColumns("status,rack,image,os"),
+			empty{Title: "No node uses this image"},
+		)},
+	}
 	buttons := imageButtons(r, i, policy)
-	p := &page{Parent: link("Images", "/images"), Title: display.ImageName(i), Subtitle: i.Comment, Buttons: buttons[:2], Menu: buttons[2:]}
+	p := &page{
+		Parent:   link("Images", "/images"),
+		Title:    display.ImageName(i),
+		Subtitle: i.Comment,
+		Buttons:  buttons[:2],
+		Menu:     buttons[2:],
+	}
 	for _, purpose := range imagePurposes(i, policy) {
 		p.Status = append(p.Status, value{Text: sentenceCase(purpose) + " image", Badge: display.Good})
 	}
-	about := properties{{"Kind", text(i.Kind)}, {"Size", text(display.Size(display.ImageSize(i)))}, {"Added", at(orZero(i.AddedAt))}, {"Digest", mono(i.Digest)}}
+	about := properties{
+		{"Kind", text(i.Kind)},
+		{"Size", text(display.Size(display.ImageSize(i)))},
+		{"Added", at(orZero(i.AddedAt))},
+		{"Digest", mono(i.Digest)},
+	}
 	files := newTable(empty{Title: "The image has no files"}, "File", "Architecture", "Size", "SHA-256")
 	for _, v := range i.Variants {
-		about = append(about, property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))}, property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())})
+		about = append(about,
+			property{"Kernel arguments, " + v.Arch, mono(strings.Join(v.Args, " "))},
+			property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())},
+		)
 		if d := v.Disk; d != nil {
-			about = append(about, property{"Firmware, " + v.Arch, text(strings.ToUpper(strings.Join(d.Firmware, ", ")))}, property{"Disk size, " + v.Arch, text(display.Size(d.Size))})
+			about = append(about, property{
+				"Firmware, " + v.Arch,
+				text(strings.ToUpper(strings.Join(d.Firmware, ", "))),
+			}, property{"Disk size, " + v.Arch, text(display.Size(d.Size))})
 			for _, fact := range explain.ImageFacts(v) {
 				about = append(about, property{sentenceCase(fact.Name) + ", " + v.Arch, text(fact.Value)})
 			}
@@ -115,7 +159,10 @@ func imagePage(r *request) (*page, error) {
 		}
 		p.add(outdatedImageCard(i, outdated))
 	}
-	return p.add(columns{newCard("Details", about.withoutEmpty()), card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}}}, users, newCard("Files", files)), nil
+	return p.add(columns{
+		newCard("Details", about.withoutEmpty()),
+		card{Title: "Booters", Note: "they download an image once it is in use", Body: []component{staging}},
+	}, users, newCard("Files", files)), nil
 }
 
 // chooseImage adds a drop-down list of the images, and returns a name or "" for none.
@@ -139,12 +186,22 @@ func (d *dialog) imageChoices(cloud bool) (choices []choice) {
 	return choices
 }
 
-var imageActions = []*action{imageImportAction, {
-	ID: "image-rm", Label: "Remove image", Operation: api.OpRemoveImage, Destructive: true, DryRun: true,
-	Build: func(r *request, d *dialog) error {
-		d.Subject, d.Text = r.query("name"), "The image is deleted, with the files that no other image uses. A name also stands for the images that it replaced."
-		d.Command, d.Done, d.Location = command("image", "rm", orPlaceholder(d.Subject, "IMAGE")), "Removed image "+d.Subject, "/images"
-		d.Run = func(ctx context.Context) error { return r.api.RemoveImage(ctx, d.Subject) }
-		return nil
+var imageActions = []*action{
+	imageImportAction,
+	{
+		ID:          "image-rm",
+		Label:       "Remove image",
+		Operation:   api.OpRemoveImage,
+		Destructive: true,
+		DryRun:      true,
+		Build: func(r *request, d *dialog) error {
+			d.Subject = r.query("name")
+			d.Text = "The image is deleted, with the files that no other image uses. A name also stands for the images that it replaced."
+			d.Command = command("image", "rm", orPlaceholder(d.Subject, "IMAGE"))
+			d.Done = "Removed image " + d.Subject
+			d.Location = "/images"
+			d.Run = func(ctx context.Context) error { return r.api.RemoveImage(ctx, d.Subject) }
+			return nil
+		},
 	},
-}}
+}

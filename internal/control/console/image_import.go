@@ -34,21 +34,43 @@ const (
 )
 
 var imageImportAction = &action{
-	ID: "image-add", Label: "Add an image", Operation: api.OpAddImage,
+	ID:        "image-add",
+	Label:     "Add an image",
+	Operation: api.OpAddImage,
 	Build: func(r *request, d *dialog) error {
 		d.Submit = "Upload and add"
 		d.Text = "Upload a distribution's cloud image, raw or qcow2 and perhaps compressed, " +
 			"or a SmartOS platform archive. " +
 			"The Linux image that machines boot from the network is made with muster image build."
 		in := imageImport{
-			file: d.file(field{Name: "file", Label: "File", Required: true, Help: "At most " + display.BinarySize(maxImportBytes) + "."}),
-			name: d.text(field{Name: "name", Label: "Name (optional)", Placeholder: "ubuntu-24.04", Help: "By default, it comes from the file's name."}),
-			checksum: d.text(field{Name: "checksum", Label: "Checksum (optional)",
-				Help: "The SHA-256 or SHA-512 that the distribution publishes for a cloud image."}),
-			arch: d.choose(field{Name: "arch", Label: "Architecture of a cloud image", Advanced: true,
-				Options: append([]choice{{"", "That of its boot loader"}}, literalChoices(image.Arches...)...)}),
-			replace: d.checkbox(field{Name: "replace", Label: "Replace the image that has this name",
-				Help: "Machines that use that image keep it."}, false),
+			file: d.file(field{
+				Name:     "file",
+				Label:    "File",
+				Required: true,
+				Help:     "At most " + display.BinarySize(maxImportBytes) + ".",
+			}),
+			name: d.text(field{
+				Name:        "name",
+				Label:       "Name (optional)",
+				Placeholder: "ubuntu-24.04",
+				Help:        "By default, it comes from the file's name.",
+			}),
+			checksum: d.text(field{
+				Name:  "checksum",
+				Label: "Checksum (optional)",
+				Help:  "The SHA-256 or SHA-512 that the distribution publishes for a cloud image.",
+			}),
+			arch: d.choose(field{
+				Name:     "arch",
+				Label:    "Architecture of a cloud image",
+				Advanced: true,
+				Options:  append([]choice{{"", "That of its boot loader"}}, literalChoices(image.Arches...)...),
+			}),
+			replace: d.checkbox(field{
+				Name:  "replace",
+				Label: "Replace the image that has this name",
+				Help:  "Machines that use that image keep it.",
+			}, false),
 		}
 		for _, f := range d.Fields {
 			if f.invalid == "" {
@@ -56,8 +78,10 @@ var imageImportAction = &action{
 			}
 		}
 		if !in.replace && api.ValidStamp(in.name) && errorOf(r.api.Image(r.ctx, in.name)) == nil {
-			d.Preview = []component{notice{Tone: display.Warning,
-				Text: "An image has this name, so a different one will be refused. Choose another name, or replace that image."}}
+			d.Preview = []component{notice{
+				Tone: display.Warning,
+				Text: "An image has this name, so a different one will be refused. Choose another name, or replace that image.",
+			}}
 		}
 		d.Command = command("image", "add", "FILE", option("name", in.name), option("checksum", in.checksum), option("arch", in.arch),
 			toggle("replace", in.replace))
@@ -72,10 +96,16 @@ var imageImportAction = &action{
 			if err != nil {
 				return err
 			}
-			d.Title, d.Subject = "Add", in.file
-			d.Result = []component{upload{CSRF: r.csrf, MaxBytes: maxBytes, TooLarge: sentence(tooLarge), Retry: r.button("image-add").labeled("Try again"),
+			d.Title = "Add"
+			d.Subject = in.file
+			d.Result = []component{upload{
+				CSRF:     r.csrf,
+				MaxBytes: maxBytes,
+				TooLarge: sentence(tooLarge),
+				Retry:    r.button("image-add").labeled("Try again"),
 				URL: withQuery(imageUploadPath, "file", in.file, "name", in.name, "checksum", in.checksum, "arch", in.arch,
-					"replace", strconv.FormatBool(in.replace))}}
+					"replace", strconv.FormatBool(in.replace)),
+			}}
 			return nil
 		}
 		return nil
@@ -157,7 +187,13 @@ func serveImageUpload(r *request) {
 // importImage adds the image in the request's body. It reports no progress until that has been read.
 func importImage(r *request, progress func(step string, done, total int64)) (i api.Image, err error) {
 	c := r.console
-	in := imageImport{r.query("file"), r.query("name"), r.query("checksum"), r.query("arch"), r.query("replace") == "true"}
+	in := imageImport{
+		r.query("file"),
+		r.query("name"),
+		r.query("checksum"),
+		r.query("arch"),
+		r.query("replace") == "true",
+	}
 	// The API would refuse too, but only after the upload had used disk space and CPU time.
 	if reason := r.deniedReason(imageImportAction); reason != "" {
 		return i, api.Problemf(api.CodeForbidden, "%s", reason)
@@ -186,7 +222,10 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 		err = fmt.Errorf("the import took over %s; use muster image add, which allows %s", display.Duration(importTimeout), display.Duration(cloud.TimeLimit))
 	}
 	if err != nil {
-		forConsole := strings.NewReplacer(uploads+string(filepath.Separator), "", "--name", "a name", "--arch", "the architecture")
+		forConsole := strings.NewReplacer(
+			uploads+string(filepath.Separator),
+			"", "--name", "a name", "--arch", "the architecture",
+		)
 		return i, api.Problemf(api.CodeInvalid, "%s", forConsole.Replace(err.Error()))
 	}
 	i, blobs, err := image.ReadDir(out)
@@ -214,8 +253,15 @@ func (in imageImport) convert(ctx context.Context, source, out string, progress 
 		return err
 	}
 	if !isPlatform {
-		s := cloud.Source{From: source, Out: out, Name: in.name, Arch: in.arch, Checksum: in.checksum,
-			Progress: progress, KeepReserve: true}
+		s := cloud.Source{
+			From:        source,
+			Out:         out,
+			Name:        in.name,
+			Arch:        in.arch,
+			Checksum:    in.checksum,
+			Progress:    progress,
+			KeepReserve: true,
+		}
 		return errorOf(cloud.Import(ctx, s))
 	}
 	if in.checksum != "" || in.arch != "" {

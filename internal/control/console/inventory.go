@@ -36,27 +36,54 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 		{"Memory", text(formatMebibytes(h.MemoryMiB))},
 	}
 	for _, cpu := range h.CPUs {
-		system = append(system, property{cmp.Or(cpu.Socket, "Processors"), text(joinNonEmpty(cpu.Model, display.CPUSize(cpu)))})
+		system = append(system, property{
+			cmp.Or(cpu.Socket, "Processors"),
+			text(joinNonEmpty(cpu.Model, display.CPUSize(cpu))),
+		})
 	}
 	history, err := inventoryHistory(r, m, c)
 	if err != nil {
 		return err
 	}
-	nics := newTable(empty{Title: "No adapters were reported"}, "Interface", "MAC address", "Switch", "Port", "Speed",
-		"Model", "Driver", "Firmware")
+	nics := newTable(
+		empty{Title: "No adapters were reported"},
+		"Interface", "MAC address", "Switch", "Port", "Speed",
+		"Model", "Driver", "Firmware",
+	)
 	for _, n := range h.NICs {
 		device, port := n.Neighbor.Describe()
-		nics.add("", text(n.Name), mono(n.MAC), text(device), text(port), text(display.LinkSpeed(n.SpeedMbps)),
-			text(joinNonEmpty(n.Vendor, n.Part)), text(n.Driver), text(n.Firmware))
+		nics.add(
+			"",
+			text(n.Name),
+			mono(n.MAC),
+			text(device),
+			text(port),
+			text(display.LinkSpeed(n.SpeedMbps)),
+			text(joinNonEmpty(n.Vendor, n.Part)),
+			text(n.Driver),
+			text(n.Firmware),
+		)
 	}
 	disks := newTable(empty{Title: "No disks were reported"}, "Disk", "Model", "Size", "Slot", "Firmware", "Contents")
 	for _, d := range h.Disks {
-		disks.add("", mono(d.Disk.Name()).withDetail(d.Path), diskModel(d.Disk), text(display.Size(d.Size)),
-			text(d.Slot), text(d.Firmware),
-			text(cmp.Or(prefixed("Unusable: ", d.Unusable), explain.DiskContents(d.Disk.Contents, m.ServerUUID))))
+		disks.add(
+			"",
+			mono(d.Disk.Name()).withDetail(d.Path),
+			diskModel(d.Disk),
+			text(display.Size(d.Size)),
+			text(d.Slot),
+			text(d.Firmware),
+			text(cmp.Or(prefixed("Unusable: ", d.Unusable), explain.DiskContents(d.Disk.Contents, m.ServerUUID))),
+		)
 	}
-	p.add(columns{card{Title: "System", Note: "collected " + relativeTime(c.CollectedAt, r.now),
-		Body: []component{system.withoutEmpty()}}, history})
+	p.add(columns{
+		card{
+			Title: "System",
+			Note:  "collected " + relativeTime(c.CollectedAt, r.now),
+			Body:  []component{system.withoutEmpty()},
+		},
+		history,
+	})
 	if err := addComparison(r, p, m); err != nil {
 		return err
 	}
@@ -64,16 +91,29 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 	if len(h.PCI) > 0 {
 		devices := newTable(empty{}, "Address", "Kind", "Part", "Driver", "Link", "Best link")
 		for _, d := range h.PCI {
-			devices.add("", mono(d.Address), text(d.Kind), mono(d.Part), text(d.Driver), text(display.PCIeLink(d.Link)),
-				text(display.PCIeLink(d.MaxLink)))
+			devices.add(
+				"",
+				mono(d.Address),
+				text(d.Kind),
+				mono(d.Part),
+				text(d.Driver),
+				text(display.PCIeLink(d.Link)),
+				text(display.PCIeLink(d.MaxLink)),
+			)
 		}
 		p.add(newCard("PCI devices", devices))
 	}
 	if len(h.DIMMs) > 0 {
 		dimms := newTable(empty{}, "Slot", "Size", "Speed", "Part", "Serial number")
 		for _, d := range h.DIMMs {
-			dimms.add("", text(d.Slot), text(formatMebibytes(d.SizeMiB)), text(display.MemorySpeed(d.SpeedMTs)),
-				text(joinNonEmpty(d.Vendor, d.Part)), mono(d.Serial))
+			dimms.add(
+				"",
+				text(d.Slot),
+				text(formatMebibytes(d.SizeMiB)),
+				text(display.MemorySpeed(d.SpeedMTs)),
+				text(joinNonEmpty(d.Vendor, d.Part)),
+				mono(d.Serial),
+			)
 		}
 		p.add(newCard("Memory modules", dimms))
 	}
@@ -81,7 +121,10 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 }
 
 func noInventory() card {
-	return newCard("", empty{Title: "No inventory yet", Text: "A machine reports its hardware once it has booted the enrollment image or runs the agent."})
+	return newCard("", empty{
+		Title: "No inventory yet",
+		Text:  "A machine reports its hardware once it has booted the enrollment image or runs the agent.",
+	})
 }
 
 // inventoryHistory lists the snapshots, and how the shown one differs from the one before.
@@ -94,7 +137,10 @@ func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (ca
 	var changes diff
 	for i, c := range all {
 		number := strconv.FormatInt(c.Number, 10)
-		s := step{Title: link("Snapshot "+number, r.changeQuery("snapshot", number)).withDetail("source: " + string(c.Source)), Aside: at(c.CollectedAt)}
+		s := step{
+			Title: link("Snapshot "+number, r.changeQuery("snapshot", number)).withDetail("source: " + string(c.Source)),
+			Aside: at(c.CollectedAt),
+		}
 		if c.Number == shown.Number {
 			s.Tone, s.Title.Href = display.Busy, ""
 		}

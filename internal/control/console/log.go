@@ -19,9 +19,16 @@ func (logView) template() string { return "log" }
 // logCard follows a log. params select it; see serveLogStream.
 func logCard(r *request, title string, params ...string) card {
 	if !r.may(api.ActLogRead) {
-		return newCard(title, empty{Title: "Your role cannot read logs", Text: "Logs may contain secrets, so they require the admin role."})
+		return newCard(title, empty{
+			Title: "Your role cannot read logs",
+			Text:  "Logs may contain secrets, so they require the admin role.",
+		})
 	}
-	return card{Title: title, Note: "times are UTC; reading is recorded in the audit log", Body: []component{logView{withQuery("/logs/stream", params...)}}}
+	return card{
+		Title: title,
+		Note:  "times are UTC; reading is recorded in the audit log",
+		Body:  []component{logView{withQuery("/logs/stream", params...)}},
+	}
 }
 
 func machineLogsTab(r *request, p *page, m api.MachineDetail) error {
@@ -32,8 +39,24 @@ func machineLogsTab(r *request, p *page, m api.MachineDetail) error {
 	p.add(r.filters(
 		field{Name: "unit", Label: "Unit", Placeholder: "Unit, such as ssh.service"},
 		field{Name: "container", Label: "Container", Placeholder: "Container"},
-		field{Name: "tail", Label: "Past lines", Placeholder: "Last 100 lines", Options: []choice{{"1000", "Last 1,000 lines"}, {"5000", "Last 5,000 lines"}}},
-	), logCard(r, cmp.Or(r.query("unit"), r.query("container"), "Journal"), "node", m.NodeID, "unit", r.query("unit"), "container", r.query("container"), "tail", r.query("tail")))
+		field{
+			Name:        "tail",
+			Label:       "Past lines",
+			Placeholder: "Last 100 lines",
+			Options:     []choice{{"1000", "Last 1,000 lines"}, {"5000", "Last 5,000 lines"}},
+		},
+	), logCard(
+		r,
+		cmp.Or(r.query("unit"), r.query("container"), "Journal"),
+		"node",
+		m.NodeID,
+		"unit",
+		r.query("unit"),
+		"container",
+		r.query("container"),
+		"tail",
+		r.query("tail"),
+	))
 	return nil
 }
 
@@ -87,7 +110,10 @@ func logEvents(b api.LogBatch) (events []logEvent) {
 		events = append(events, logEvent{Text: "[" + api.Count(b.Dropped, "line") + " dropped]", Tone: display.Warning})
 	}
 	for _, l := range b.Lines {
-		e := logEvent{Text: clean(l.Time.UTC().Format("Jan 02 15:04:05") + " " + l.Source + ": " + l.Message), Tone: display.LogPriority(l.Priority)}
+		e := logEvent{
+			Text: clean(l.Time.UTC().Format("Jan 02 15:04:05") + " " + l.Source + ": " + l.Message),
+			Tone: display.LogPriority(l.Priority),
+		}
 		if l.Truncated {
 			e.Text += " [truncated]"
 		}

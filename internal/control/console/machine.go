@@ -18,8 +18,12 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 		if err != nil {
 			return nil, err
 		}
-		p := &page{Parent: link("Machines", "/machines"), Title: m.Name, Status: []value{machineStatus(m.MachineView)},
-			Subtitle: joinNonEmpty(machineModel(m.MachineView), prefixed("serial ", m.Serial), prefixed("rack ", m.Rack))}
+		p := &page{
+			Parent:   link("Machines", "/machines"),
+			Title:    m.Name,
+			Status:   []value{machineStatus(m.MachineView)},
+			Subtitle: joinNonEmpty(machineModel(m.MachineView), prefixed("serial ", m.Serial), prefixed("rack ", m.Rack)),
+		}
 		p.Buttons, p.Menu = machineButtons(r, m.MachineView)
 		p.Tabs = r.tabsOfMachine(m.MachineView)
 		p.Stale = m.Status == api.StatusDisconnected
@@ -56,7 +60,11 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 	}
 	p.add(handOverNotices(node.HandOvers...)...)
 	p.add(leftBehindNotices(r, node.LeftBehind)...)
-	identity := card{Title: "Identity", Body: []component{identityProperties(m)}, Buttons: []button{machineButton(r, "machine-note", m.MachineView)}}
+	identity := card{
+		Title:   "Identity",
+		Body:    []component{identityProperties(m)},
+		Buttons: []button{machineButton(r, "machine-note", m.MachineView)},
+	}
 	if !isLiveNode(m.MachineView) {
 		p.add(columns{identity, newCard("States", stateProperties(m))})
 		return nil
@@ -77,7 +85,12 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 		for _, c := range node.Claims {
 			t.add(c.ID, text(c.Holder), text(c.Reason))
 		}
-		p.add(card{Title: "Workload claims", Note: "other schedulers' work, which a drain waits for", More: link("All claims", withQuery("/placements/claims", machineFilter.Name, m.NodeID)), Body: []component{t}})
+		p.add(card{
+			Title: "Workload claims",
+			Note:  "other schedulers' work, which a drain waits for",
+			More:  link("All claims", withQuery("/placements/claims", machineFilter.Name, m.NodeID)),
+			Body:  []component{t},
+		})
 	}
 	if len(node.Foreign) > 0 {
 		acknowledge := machineButton(r, "node-acknowledge-foreign", m.MachineView).disabledIf(len(node.UnacknowledgedForeign()) == 0, "All are acknowledged.")
@@ -105,15 +118,26 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 		notices = append(notices, n)
 	}
 	if m.Registration == api.SettingUp {
-		notices = append(notices, notice{Tone: display.Busy, Text: "Setup is running.", Buttons: []button{linkButton("View progress", href("/machines", m.ID, "setup"))}})
+		notices = append(notices, notice{
+			Tone:    display.Busy,
+			Text:    "Setup is running.",
+			Buttons: []button{linkButton("View progress", href("/machines", m.ID, "setup"))},
+		})
 	}
 	if x := cmp.Or(node.Expunged, orZero(m.RegistrationRecord).Tombstone); x != nil {
-		notices = append(notices, notice{Tone: display.Danger, Title: sentenceCase(explain.Tombstone(*x, r.relativeTime)),
-			Text: sentence(explain.BooterConfirmations(x.Booters, r.relativeTime))})
+		notices = append(notices, notice{
+			Tone:  display.Danger,
+			Title: sentenceCase(explain.Tombstone(*x, r.relativeTime)),
+			Text:  sentence(explain.BooterConfirmations(x.Booters, r.relativeTime)),
+		})
 	}
 	if q := node.Quorum; q != nil && q.Detail != "" {
-		notices = append(notices, notice{Tone: display.Warning, Title: "Trust quorum: " + string(q.State), Text: sentence(q.Detail),
-			Command: command("disk", "encryption", "status")})
+		notices = append(notices, notice{
+			Tone:    display.Warning,
+			Title:   "Trust quorum: " + string(q.State),
+			Text:    sentence(q.Detail),
+			Command: command("disk", "encryption", "status"),
+		})
 	}
 	if len(node.ExpungeSteps) > 0 {
 		notices = append(notices, expungeCard(r, node))
@@ -134,7 +158,8 @@ func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notic
 	for _, c := range node.Commands {
 		n := notice{Tone: display.Busy, Text: sentence(explain.PendingCommand(c, r.relativeTime))}
 		if c.Turn != nil {
-			n.Tone, n.Buttons = display.Neutral, []button{linkButton("View rollout", href("/rollouts", c.Turn.Rollout))}
+			n.Tone = display.Neutral
+			n.Buttons = []button{linkButton("View rollout", href("/rollouts", c.Turn.Rollout))}
 		}
 		notices = append(notices, n)
 	}
@@ -173,8 +198,12 @@ func identityProperties(m api.MachineDetail) properties {
 
 // stateProperties lists the states from which a machine's status is computed, by their names in the API.
 func stateProperties(m api.MachineDetail) properties {
-	states := properties{{"Power", badge(m.Power)}, {"Registration", mono(m.Registration)},
-		{"Node policy", mono(m.NodePolicy)}, {"Node state", mono(m.NodeState)}}
+	states := properties{
+		{"Power", badge(m.Power)},
+		{"Registration", mono(m.Registration)},
+		{"Node policy", mono(m.NodePolicy)},
+		{"Node state", mono(m.NodeState)},
+	}
 	for _, b := range m.Boots {
 		states = append(states, property{"Boot record", mono(b.State).withDetail(b.MAC)})
 	}
@@ -211,14 +240,21 @@ func loadCard(r *request, node api.NodeDetail) card {
 		return usageBar(u.UsedBytes, u.TotalBytes, display.BinarySize(u.UsedBytes)+" of "+display.BinarySize(u.TotalBytes))
 	}
 	bars := meters{
-		{text("CPU"), usageBar(int64(l.CPUPercent), 100, fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU")))},
+		{
+			text("CPU"),
+			usageBar(int64(l.CPUPercent), 100, fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU"))),
+		},
 		{text("Memory"), usage(l.Memory)},
 	}
 	for _, f := range l.Filesystems {
 		bars = append(bars, meter{mono(f.Mount), usage(f.Usage)})
 	}
-	return card{Title: "Load", Body: []component{bars}, Note: joinNonEmpty(
-		fmt.Sprintf("%.2f, %.2f, %.2f", l.Load1, l.Load5, l.Load15),
-		"up "+display.Duration(time.Duration(l.UptimeSeconds)*time.Second),
-		"reported "+relativeTime(l.ObservedAt, r.now))}
+	return card{
+		Title: "Load",
+		Body:  []component{bars},
+		Note: joinNonEmpty(
+			fmt.Sprintf("%.2f, %.2f, %.2f", l.Load1, l.Load5, l.Load15),
+			"up "+display.Duration(time.Duration(l.UptimeSeconds)*time.Second),
+			"reported "+relativeTime(l.ObservedAt, r.now)),
+	}
 }

@@ -31,7 +31,12 @@ func allMachineActions() []*action {
 	var actions []*action
 	for _, m := range slices.Concat(
 		[]machineAction{approveSetupAction, removalAction, eraseMachineAction, acknowledgeAction},
-		identityActions, registrationActions, nodeActions, powerActions, declarationActions, burnInActions,
+		identityActions,
+		registrationActions,
+		nodeActions,
+		powerActions,
+		declarationActions,
+		burnInActions,
 	) {
 		a := m.action
 		a.Build, a.machineBlocker = m.build, m.Blocker
@@ -109,7 +114,12 @@ func eachMachine(r *request, f api.MachineViewFilter) iter.Seq2[api.MachineDetai
 
 // machineFacts shows what an operator can check against the machine's label and position.
 func machineFacts(m api.MachineView) facts {
-	return facts(properties{{"Model", text(machineModel(m))}, {"Serial number", mono(m.Serial)}, {"Rack", text(m.Rack)}, {"MAC address", mono(m.MAC)}}.withoutEmpty())
+	return facts(properties{
+		{"Model", text(machineModel(m))},
+		{"Serial number", mono(m.Serial)},
+		{"Rack", text(m.Rack)},
+		{"MAC address", mono(m.MAC)},
+	}.withoutEmpty())
 }
 
 // confirmMachine makes the operator type the machine's serial number, or its UUID if it has
@@ -129,8 +139,12 @@ func confirmMachines(s machineSelection) {
 
 // confirmOneOfSeveral is confirmMachine for a dialog of several machines. purpose begins the label.
 func confirmOneOfSeveral(d *dialog, m api.MachineView, purpose, help string) {
-	d.requiredConfirmation(field{Name: "confirm-" + m.ID, Placeholder: cmp.Or(m.Serial, m.UUID),
-		Label: purpose + ", type its serial number", Help: help})
+	d.requiredConfirmation(field{
+		Name:        "confirm-" + m.ID,
+		Placeholder: cmp.Or(m.Serial, m.UUID),
+		Label:       purpose + ", type its serial number",
+		Help:        help,
+	})
 }
 
 // machineButton returns the button of a machineAction, disabled if m cannot take it.

@@ -33,55 +33,108 @@ const (
 
 // machineColumns lists every column. The first is always shown.
 var machineColumns = []machineColumn{
-	{key: "name", title: "Machine", sort: api.SortByName, cell: machineNameCell, headers: []string{"name", "serial"},
-		fields: func(m *api.MachineView) []string { return []string{m.Name, m.Serial} }},
-	{key: "status", title: "Status", sort: api.SortByStatus, cell: machineStatusCell,
-		fields: func(m *api.MachineView) []string { return []string{string(m.Status)} }},
+	{
+		key:     "name",
+		title:   "Machine",
+		sort:    api.SortByName,
+		cell:    machineNameCell,
+		headers: []string{"name", "serial"},
+		fields:  func(m *api.MachineView) []string { return []string{m.Name, m.Serial} },
+	},
+	{
+		key:    "status",
+		title:  "Status",
+		sort:   api.SortByStatus,
+		cell:   machineStatusCell,
+		fields: func(m *api.MachineView) []string { return []string{string(m.Status)} },
+	},
 	{key: "rack", title: "Rack", sort: api.SortByRack, cell: func(m *api.MachineView) value { return text(m.Rack) }},
-	{key: "labels", title: "Labels", cell: func(m *api.MachineView) value { return labelChips(m.Labels) },
-		fields: func(m *api.MachineView) []string { return []string{strings.Join(display.LabelPairs(m.Labels), " ")} }},
+	{
+		key:    "labels",
+		title:  "Labels",
+		cell:   func(m *api.MachineView) value { return labelChips(m.Labels) },
+		fields: func(m *api.MachineView) []string { return []string{strings.Join(display.LabelPairs(m.Labels), " ")} },
+	},
 	{key: "address", title: "Address", secondary: true, cell: func(m *api.MachineView) value { return mono(m.Address) }},
 	{key: "mac", title: "MAC address", cell: func(m *api.MachineView) value { return mono(m.MAC) }},
 	{key: "bmc", title: "BMC", cell: func(m *api.MachineView) value { return mono(m.BMC) }},
-	{key: "power", title: "Power", cell: func(m *api.MachineView) value { return badge(m.Power) },
-		fields: func(m *api.MachineView) []string { return []string{string(m.Power)} }},
+	{
+		key:    "power",
+		title:  "Power",
+		cell:   func(m *api.MachineView) value { return badge(m.Power) },
+		fields: func(m *api.MachineView) []string { return []string{string(m.Power)} },
+	},
 	{key: "model", title: "Model", cell: func(m *api.MachineView) value { return text(machineModel(*m)) }},
-	{key: "image", title: "Image", cell: machineImageCell, headers: []string{"running_image", "assigned_image"},
-		fields: func(m *api.MachineView) []string { return []string{m.RunningImage, m.Image} }},
+	{
+		key:     "image",
+		title:   "Image",
+		cell:    machineImageCell,
+		headers: []string{"running_image", "assigned_image"},
+		fields:  func(m *api.MachineView) []string { return []string{m.RunningImage, m.Image} },
+	},
 	{key: "os", title: "OS", cell: func(m *api.MachineView) value { return text(m.OS) }},
 	{key: "kernel", title: "Kernel", cell: func(m *api.MachineView) value { return text(m.Kernel) }},
-	{key: "security_updates", title: "Security updates", cell: func(m *api.MachineView) value {
-		if m.SecurityUpdates == nil {
-			return value{}
-		}
-		return number(*m.SecurityUpdates)
-	}},
+	{
+		key:   "security_updates",
+		title: "Security updates",
+		cell: func(m *api.MachineView) value {
+			if m.SecurityUpdates == nil {
+				return value{}
+			}
+			return number(*m.SecurityUpdates)
+		},
+	},
 	{key: "reboot_needed", title: "Reboot", cell: func(m *api.MachineView) value { return rebootBadge(m.NeedsReboot) }},
-	{key: "load", title: "Load", cell: machineLoadCell, headers: []string{"cpu_percent", "memory_percent", "load1"},
+	{
+		key:     "load",
+		title:   "Load",
+		cell:    machineLoadCell,
+		headers: []string{"cpu_percent", "memory_percent", "load1"},
 		fields: func(m *api.MachineView) []string {
 			if l := m.Load; l != nil {
 				return []string{strconv.Itoa(l.CPUPercent), strconv.Itoa(l.Memory.Percent()), fmt.Sprintf("%.2f", l.Load1)}
 			}
 			return make([]string, 3)
-		}},
-	{key: "cpus", title: "CPUs", sort: api.SortByCPUs, secondary: true, cell: func(m *api.MachineView) value { return text(unlessZero(m.CPUs)) }},
-	{key: "memory", title: "Memory", sort: api.SortByMemory, secondary: true, headers: []string{"memory_mib"},
+		},
+	},
+	{
+		key:       "cpus",
+		title:     "CPUs",
+		sort:      api.SortByCPUs,
+		secondary: true,
+		cell:      func(m *api.MachineView) value { return text(unlessZero(m.CPUs)) },
+	},
+	{
+		key:       "memory",
+		title:     "Memory",
+		sort:      api.SortByMemory,
+		secondary: true,
+		headers:   []string{"memory_mib"},
 		cell: func(m *api.MachineView) value {
 			if m.MemoryMiB == 0 {
 				return value{}
 			}
 			return text(formatMebibytes(m.MemoryMiB))
 		},
-		fields: func(m *api.MachineView) []string { return []string{unlessZero(m.MemoryMiB)} }},
-	{key: "disks", title: "Disks", secondary: true, headers: []string{"disks", "disk_bytes"},
+		fields: func(m *api.MachineView) []string { return []string{unlessZero(m.MemoryMiB)} },
+	},
+	{
+		key:       "disks",
+		title:     "Disks",
+		secondary: true,
+		headers:   []string{"disks", "disk_bytes"},
 		cell: func(m *api.MachineView) value {
 			if m.DiskCount == 0 {
 				return value{}
 			}
 			return text(display.Size(m.DiskBytes)).withDetail(api.Count(m.DiskCount, "disk"))
 		},
-		fields: func(m *api.MachineView) []string { return []string{unlessZero(m.DiskCount), unlessZero(m.DiskBytes)} }},
-	{key: "placements", title: "Placements", headers: []string{"placements", "healthy_placements"},
+		fields: func(m *api.MachineView) []string { return []string{unlessZero(m.DiskCount), unlessZero(m.DiskBytes)} },
+	},
+	{
+		key:     "placements",
+		title:   "Placements",
+		headers: []string{"placements", "healthy_placements"},
 		cell: func(m *api.MachineView) value {
 			if m.Placements == 0 {
 				return value{}
@@ -90,16 +143,27 @@ var machineColumns = []machineColumn{
 		},
 		fields: func(m *api.MachineView) []string {
 			return []string{strconv.Itoa(m.Placements), strconv.Itoa(m.HealthyPlacements)}
-		}},
-	{key: "note", title: "Note", cell: func(m *api.MachineView) value { return textf("%.200s", m.Note) },
-		fields: func(m *api.MachineView) []string { return []string{m.Note} }},
-	{key: "last_seen", title: "Last seen", sort: api.SortByLastSeen, secondary: true, cell: func(m *api.MachineView) value { return at(m.LastSeen) },
+		},
+	},
+	{
+		key:    "note",
+		title:  "Note",
+		cell:   func(m *api.MachineView) value { return textf("%.200s", m.Note) },
+		fields: func(m *api.MachineView) []string { return []string{m.Note} },
+	},
+	{
+		key:       "last_seen",
+		title:     "Last seen",
+		sort:      api.SortByLastSeen,
+		secondary: true,
+		cell:      func(m *api.MachineView) value { return at(m.LastSeen) },
 		fields: func(m *api.MachineView) []string {
 			if m.LastSeen.IsZero() {
 				return []string{""}
 			}
 			return []string{m.LastSeen.UTC().Format(time.RFC3339)}
-		}},
+		},
+	},
 }
 
 func machineNameCell(m *api.MachineView) value {

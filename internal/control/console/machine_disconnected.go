@@ -7,7 +7,10 @@ import (
 	"muster.internal/internal/domain/status"
 )
 
-var staleNotice = notice{Tone: display.Warning, Text: "The node is disconnected, so what it last reported may no longer be true."}
+var staleNotice = notice{
+	Tone: display.Warning,
+	Text: "The node is disconnected, so what it last reported may no longer be true.",
+}
 
 // disconnectedNodes is the set of the IDs of disconnected nodes.
 type disconnectedNodes map[string]bool
@@ -45,7 +48,10 @@ func startActions(m api.MachineView) []string {
 // disconnectedCard shows the choices of "muster machine explain" for a disconnected node.
 func disconnectedCard(r *request, m api.MachineView) card {
 	buttons := [][]button{ // in the order of the choices
-		machineButtonsFor(r, m, startActions(m)...), nil, machineButtonsFor(r, m, "node-expunge"), {linkButton("Add machines", "/enrollment")},
+		machineButtonsFor(r, m, startActions(m)...),
+		nil,
+		machineButtonsFor(r, m, "node-expunge"),
+		{linkButton("Add machines", "/enrollment")},
 	}
 	var choices itemList
 	for i, c := range explain.DisconnectedChoices(m, status.Argument(&m, m.Name)) {

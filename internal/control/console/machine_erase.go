@@ -11,7 +11,13 @@ import (
 )
 
 var eraseMachineAction = machineAction{
-	action: action{ID: "node-erase", Label: "Erase all disks", Operation: api.OpEraseMachine, Destructive: true, DryRun: true},
+	action: action{
+		ID:          "node-erase",
+		Label:       "Erase all disks",
+		Operation:   api.OpEraseMachine,
+		Destructive: true,
+		DryRun:      true,
+	},
 	Blocker: func(m api.MachineView) string {
 		if m.NodeID == "" || isLiveNode(m) && m.NodePolicy != api.PolicyGracefulRemove && m.NodePolicy != api.PolicyExpunged {
 			return "Only a machine that is removed or expunged can be erased."
@@ -20,14 +26,16 @@ var eraseMachineAction = machineAction{
 	},
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		d.Title = "Erase"
-		d.Text = "The machine restarts into the enrollment image, erases and verifies its disks, and powers off. Each verified disk gets a signed certificate."
+		d.Text = "The machine restarts into the enrollment image, erases and verifies its disks, and powers off. " +
+			"Each verified disk gets a signed certificate."
 		erase, err := showMachineErasure(d, m)
 		if err != nil {
 			return err
 		}
 		reason := d.auditReason(false)
 		confirmMachine(d, m.MachineView)
-		d.Command, d.Done = command("machine", "erase", m.NodeID, reason.option()), "Approved the erasure of "+m.Name
+		d.Command = command("machine", "erase", m.NodeID, reason.option())
+		d.Done = "Approved the erasure of " + m.Name
 		d.Run = func(ctx context.Context) error {
 			erase.Reason = reason.value(ctx)
 			return errorOf(r.api.EraseMachine(ctx, m.NodeID, *erase))
@@ -39,11 +47,15 @@ var eraseMachineAction = machineAction{
 // offerMachineErasure adds the option to erase a machine after its removal. It returns nil unless
 // the option is chosen. reason goes into the certificates.
 func offerMachineErasure(d *dialog, m api.MachineDetail, reason string) (*api.EraseMachineRequest, error) {
-	if !d.checkbox(field{Name: "erase", Label: "Erase all of its disks afterwards", Help: "The machine restarts to erase them, and then powers off."}, false) {
+	if !d.checkbox(field{Name: "erase", Label: "Erase all of its disks afterwards", Help: "The machine restarts to erase them, " +
+		"and then powers off."}, false) {
 		if m.Node != nil && m.NodePolicy == api.PolicyGracefulRemove {
 			n, err := d.request.api.Node(d.request.ctx, m.NodeID)
 			if err == nil && n.Erasure.IsOpen() && !n.Erasure.IsDue() {
-				d.Consequences = append(d.Consequences, notice{Tone: display.Warning, Text: "An erasure was approved with this node's removal. An expunge cancels it, unless you choose to erase again."})
+				d.Consequences = append(d.Consequences, notice{
+					Tone: display.Warning,
+					Text: "An erasure was approved with this node's removal. An expunge cancels it, unless you choose to erase again.",
+				})
 			}
 			return nil, err
 		}
@@ -64,8 +76,11 @@ func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReques
 	if err != nil {
 		return nil, err
 	}
-	summary := notice{Tone: display.Danger, Title: "All data on " + api.Count(len(p.Disks), "disk") + " will be destroyed",
-		Text: "The list is below. Plan " + display.ShortDigest(p.Digest) + "."}
+	summary := notice{
+		Tone:  display.Danger,
+		Title: "All data on " + api.Count(len(p.Disks), "disk") + " will be destroyed",
+		Text:  "The list is below. Plan " + display.ShortDigest(p.Digest) + ".",
+	}
 	erased := notice{Tone: display.Danger, Title: "These disks will be erased"}
 	skipped := notice{Tone: display.Warning, Title: "These disks will not be erased"}
 	erased.Items, skipped.Items = describeMachineErasure(p)
@@ -102,7 +117,10 @@ func (d *dialog) submitErases(what string) {
 }
 
 func machineErasureCard(r *request, x *api.MachineErasure) component {
-	buttons := []button{linkButton("View erasures", "/disks/erasures"), linkButton("Certificates", certificatesHref(x.ServerUUID))}
+	buttons := []button{
+		linkButton("View erasures", "/disks/erasures"),
+		linkButton("Certificates", certificatesHref(x.ServerUUID)),
+	}
 	for _, e := range x.Erasures {
 		if !e.State.Ended() {
 			buttons = append(buttons, r.button("erasure-cancel", "id", e.ID))

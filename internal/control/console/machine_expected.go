@@ -15,30 +15,58 @@ import (
 func expectedMachinesPage(r *request) (*page, error) {
 	p := r.sectionPage(r.button("machine-import").primary()).add(r.filters(
 		field{Name: "search", Label: "Search", Placeholder: "Hostname, serial or MAC address"},
-		field{Name: "unmatched", Label: "Status", Placeholder: "Any status", Options: []choice{{"true", "Not seen yet"}}}))
-	expected, err := r.api.ExpectedMachines(r.ctx, api.ExpectedMachineFilter{Paging: r.paging(), Search: r.query("search"), Unmatched: r.query("unmatched") != ""})
+		field{Name: "unmatched", Label: "Status", Placeholder: "Any status", Options: []choice{{"true", "Not seen yet"}}},
+	))
+	expected, err := r.api.ExpectedMachines(r.ctx, api.ExpectedMachineFilter{
+		Paging:    r.paging(),
+		Search:    r.query("search"),
+		Unmatched: r.query("unmatched") != "",
+	})
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No expected machines",
-		Text: "Import a list of machines before they are racked, and each gets its hostname, labels and pool layout when it appears. It still needs approval."}, "search", "unmatched"),
-		"Machine", "Status", "Serial number", "MAC addresses", "Labels", "Pool", "Imported")
+	t := newTable(
+		r.emptyUnlessFiltered(empty{
+			Title: "No expected machines",
+			Text: "Import a list of machines before they are racked, and each gets its hostname, " +
+				"labels and pool layout when it appears. It still needs approval.",
+		}, "search", "unmatched"),
+		"Machine", "Status", "Serial number", "MAC addresses", "Labels", "Pool", "Imported",
+	)
 	for _, x := range expected.Items {
 		status := value{Text: "Not seen yet", Badge: display.Neutral}
 		if x.ServerUUID != "" {
 			status = value{Text: "Registered", Badge: display.Neutral}
 		}
 		name := inventory.ExpectedName(x.ExpectedRow)
-		t.add(x.ID, link(name, href("/machines", cmp.Or(x.ServerUUID, x.ID))), status.withDetail(x.Note), mono(x.Serial), mono(strings.Join(x.MACs, "\n")),
-			labelChips(x.Labels), text(joinNonEmpty(string(x.Pool), x.Layout)), at(x.ImportedAt)).withMenu(r.button("machine-rm-expected", "id", x.ID))
+		t.add(
+			x.ID,
+			link(name, href("/machines", cmp.Or(x.ServerUUID, x.ID))),
+			status.withDetail(x.Note),
+			mono(x.Serial),
+			mono(strings.Join(x.MACs, "\n")),
+			labelChips(x.Labels),
+			text(joinNonEmpty(string(x.Pool), x.Layout)),
+			at(x.ImportedAt),
+		).withMenu(r.button("machine-rm-expected", "id", x.ID))
 	}
 	return p.add(newCard("", t.paginate(r, expected.Next))), nil
 }
 
 var expectedMachineActions = []*action{
-	{ID: "machine-import", Label: "Import machines", Operation: api.OpImportMachines, Reason: true, Build: buildMachineImport},
 	{
-		ID: "machine-rm-expected", Label: "Remove from the list", Operation: api.OpRemoveExpected, Destructive: true, DryRun: true,
+		ID:        "machine-import",
+		Label:     "Import machines",
+		Operation: api.OpImportMachines,
+		Reason:    true,
+		Build:     buildMachineImport,
+	},
+	{
+		ID:          "machine-rm-expected",
+		Label:       "Remove from the list",
+		Operation:   api.OpRemoveExpected,
+		Destructive: true,
+		DryRun:      true,
 		Build: func(r *request, d *dialog) error {
 			id := r.query("id")
 			found, err := r.api.ExpectedMachines(r.ctx, api.ExpectedMachineFilter{Search: id})
@@ -46,9 +74,11 @@ var expectedMachineActions = []*action{
 			if i < 0 {
 				return cmp.Or[error](err, api.Problemf(api.CodeNotFound, "the machine is no longer on the list"))
 			}
-			d.Title, d.Subject = "Stop expecting", inventory.ExpectedName(found.Items[i].ExpectedRow)
+			d.Title = "Stop expecting"
+			d.Subject = inventory.ExpectedName(found.Items[i].ExpectedRow)
 			d.Text = "Its hostname is released. If the machine has already registered, its registration, node and labels are not changed."
-			d.Command, d.Done = command("machine", "forget", "--imported", id), "Removed "+d.Subject+" from the list"
+			d.Command = command("machine", "forget", "--imported", id)
+			d.Done = "Removed " + d.Subject + " from the list"
 			d.Run = func(ctx context.Context) error { return r.api.RemoveExpected(ctx, id) }
 			return nil
 		},
@@ -56,14 +86,24 @@ var expectedMachineActions = []*action{
 }
 
 func buildMachineImport(r *request, d *dialog) error {
-	d.Wide, d.Submit = true, "Import"
+	d.Wide = true
+	d.Submit = "Import"
 	d.Text = "A machine is identified by its serial number or any of its MAC addresses. All rows are imported, or none."
-	source := d.textarea(field{Name: "rows", Label: "Machines", Required: true, Help: "CSV with a header row, such as a NetBox export, or a JSON list. Separate MAC addresses and labels with spaces.",
-		Placeholder: "serial,macs,rack,labels,hostname,pool,layout\n8CX2P53,24:6e:96:aa:bb:01,r1,role=storage zone=b,web1,btrfs,mirror"})
+	source := d.textarea(field{
+		Name:        "rows",
+		Label:       "Machines",
+		Required:    true,
+		Help:        "CSV with a header row, such as a NetBox export, or a JSON list. Separate MAC addresses and labels with spaces.",
+		Placeholder: "serial,macs,rack,labels,hostname,pool,layout\n8CX2P53,24:6e:96:aa:bb:01,r1,role=storage zone=b,web1,btrfs,mirror",
+	})
 	var mapping []string
 	args := []string{"machine", "import", "machines.csv"}
-	for line := range strings.Lines(d.textarea(field{Name: "map", Label: "Column mapping", Placeholder: "Asset S/N=serial\nSite=label:site",
-		Help: "Optional. One COLUMN=FIELD per line. FIELD can also be label:KEY, or - to skip the column."})) {
+	for line := range strings.Lines(d.textarea(field{
+		Name:        "map",
+		Label:       "Column mapping",
+		Placeholder: "Asset S/N=serial\nSite=label:site",
+		Help:        "Optional. One COLUMN=FIELD per line. FIELD can also be label:KEY, or - to skip the column.",
+	})) {
 		if line = strings.TrimSpace(line); line != "" {
 			mapping, args = append(mapping, line), append(args, "--map", line)
 		}
@@ -118,7 +158,13 @@ func importTable(m api.ImportedMachines) *table {
 		for _, c := range l.Changes {
 			details = append(details, c.Field+": "+cmp.Or(c.From, "(none)")+" → "+cmp.Or(c.To, "(none)"))
 		}
-		t.add("", number(l.Line), text(l.Name), labelBadge(display.Import(l.Outcome)), text(joinNonEmpty(append(details, prefixed("matches machine ", l.ServerUUID))...)))
+		t.add(
+			"",
+			number(l.Line),
+			text(l.Name),
+			labelBadge(display.Import(l.Outcome)),
+			text(joinNonEmpty(append(details, prefixed("matches machine ", l.ServerUUID))...)),
+		)
 	}
 	t.Summary = fmt.Sprintf("%s, %d rejected", display.ImportSummary(m), m.Refused())
 	return t

@@ -10,7 +10,10 @@ import (
 func machineTimelinePage(r *request) (*page, error) {
 	p, err := machineTab(func(r *request, p *page, m api.MachineDetail) error {
 		if m.ServerUUID == "" {
-			p.add(newCard("", empty{Title: "This machine has not registered yet", Buttons: []button{linkButton("Search the audit log", withQuery("/audit", "search", m.ID))}}))
+			p.add(newCard("", empty{
+				Title:   "This machine has not registered yet",
+				Buttons: []button{linkButton("Search the audit log", withQuery("/audit", "search", m.ID))},
+			}))
 			return nil
 		}
 		return addTimeline(r, p, m.ServerUUID)
@@ -36,7 +39,12 @@ func addTimeline(r *request, p *page, machine string) error {
 		if all {
 			detail = joinNonEmpty(detail, sentenceCase(audit.StateNote(e)))
 		}
-		timeline = append(timeline, step{Tone: auditTone(e.Action, e.By), Title: text(sentenceCase(e.Text)), Detail: detail, Aside: at(e.At)})
+		timeline = append(timeline, step{
+			Tone:   auditTone(e.Action, e.By),
+			Title:  text(sentenceCase(e.Text)),
+			Detail: detail,
+			Aside:  at(e.At),
+		})
 	}
 	toggle := linkButton("Show internal steps", r.changeQuery("all", "true"))
 	if all {

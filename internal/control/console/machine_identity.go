@@ -12,9 +12,23 @@ import (
 )
 
 var identityActions = []machineAction{
-	conflictAction("machine-accept", "Accept as the same machine", lifecycle.Accept, "This is the known machine, with changed hardware. It takes over the registration."),
-	conflictAction("machine-separate", "Treat as a different machine", lifecycle.Separate, "This is a different machine. It gets its own UUID."),
-	conflictAction("machine-move-nic", "Move the NIC here", lifecycle.MoveNIC, "The network adapter has moved from the other machine to this one."),
+	conflictAction(
+		"machine-accept",
+		"Accept as the same machine",
+		lifecycle.Accept,
+		"This is the known machine, with changed hardware. It takes over the registration.",
+	),
+	conflictAction(
+		"machine-separate",
+		"Treat as a different machine",
+		lifecycle.Separate,
+		"This is a different machine. It gets its own UUID.",
+	),
+	conflictAction(
+		"machine-move-nic", "Move the NIC here",
+		lifecycle.MoveNIC,
+		"The network adapter has moved from the other machine to this one.",
+	),
 	conflictAction("machine-forget", "Forget", lifecycle.Forget, "The entry is deleted until the machine registers again."),
 	{
 		action: action{ID: "machine-note", Label: "Edit note", Operation: api.OpChangeMachines},
@@ -28,10 +42,13 @@ var identityActions = []machineAction{
 			const help = "For other operators. It has no effect on the machine."
 			note := strings.TrimSpace(d.textarea(field{Name: "note", Label: "Note", Value: m.Note, Help: help}))
 			d.Run = changeSettings(r, m, api.MachineChange{Note: &note})
-			d.Submit, d.Done, d.Command = "Save", "Saved the note", command("machine", "set", m.ID, "--note="+note)
+			d.Submit = "Save"
+			d.Done = "Saved the note"
+			d.Command = command("machine", "set", m.ID, "--note="+note)
 			return nil
 		},
-	}, {
+	},
+	{
 		action: action{ID: "machine-explain", Label: "Explain", Operation: api.OpExplain},
 		Blocker: func(m api.MachineView) string {
 			if m.ServerUUID == "" && m.MachineID == "" && m.ExpectedID == "" {
@@ -45,7 +62,10 @@ var identityActions = []machineAction{
 				kind, id = api.SubjectNode, m.NodeID
 			}
 			e, err := r.api.Explain(r.ctx, kind, id)
-			d.ReadOnly, d.Wide, d.Details, d.Command = true, true, []component{explanationItems(e)}, command("machine", "explain", id)
+			d.ReadOnly = true
+			d.Wide = true
+			d.Details = []component{explanationItems(e)}
+			d.Command = command("machine", "explain", id)
 			return err
 		},
 	},
@@ -53,7 +73,13 @@ var identityActions = []machineAction{
 
 func conflictAction(id, label string, e api.Event, effect string) machineAction {
 	return machineAction{
-		action: action{ID: id, Label: label, Operation: api.OpTransitionMachine, DryRun: true, Destructive: e == lifecycle.Forget},
+		action: action{
+			ID:          id,
+			Label:       label,
+			Operation:   api.OpTransitionMachine,
+			DryRun:      true,
+			Destructive: e == lifecycle.Forget,
+		},
 		Blocker: func(m api.MachineView) string {
 			if !slices.ContainsFunc(m.ConflictActions, func(a string) bool { return strings.ReplaceAll(a, "-", "_") == string(e) }) {
 				return "This does not resolve this kind of conflict."
@@ -61,8 +87,13 @@ func conflictAction(id, label string, e api.Event, effect string) machineAction 
 			return ""
 		},
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Text, d.Done, d.Location = effect, "Resolved the conflict", "/machines"
-			d.Details = []component{machineFacts(m.MachineView), notice{Tone: display.Warning, Text: sentence(orZero(m.Identity).Reason)}}
+			d.Text = effect
+			d.Done = "Resolved the conflict"
+			d.Location = "/machines"
+			d.Details = []component{
+				machineFacts(m.MachineView),
+				notice{Tone: display.Warning, Text: sentence(orZero(m.Identity).Reason)},
+			}
 			d.Command = command(verbCommand(lifecycle.Machines, strings.TrimPrefix(id, "machine-"), m.MachineID)...)
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.TransitionMachine(ctx, m.MachineID, e)) }
 			return nil

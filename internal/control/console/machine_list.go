@@ -15,7 +15,10 @@ const rackPageSize = 480
 // machineViewFilter returns the filter in the URL of the machine list.
 func machineViewFilter(r *request) api.MachineViewFilter {
 	return api.MachineViewFilter{
-		Search: r.query("search"), Status: api.MachineStatus(r.query("status")), Selector: r.query("selector"), NeedsAttention: r.query("attention") != "",
+		Search:         r.query("search"),
+		Status:         api.MachineStatus(r.query("status")),
+		Selector:       r.query("selector"),
+		NeedsAttention: r.query("attention") != "",
 	}
 }
 
@@ -26,7 +29,9 @@ func machinesPage(r *request) (*page, error) {
 	f.Sort, f.Descending = api.MachineSort(strings.TrimPrefix(sort, "-")), strings.HasPrefix(sort, "-")
 	f.After, f.Limit = r.query(cursorParam), r.pageLimit()
 	if racks {
-		f.Sort, f.Descending, f.Limit = api.SortByRack, false, rackPageSize
+		f.Sort = api.SortByRack
+		f.Descending = false
+		f.Limit = rackPageSize
 	}
 	found, err := r.api.MachineViews(r.ctx, f)
 	export := downloadButton("Export CSV", machineExportPath+prefixed("?", r.URL.Query().Encode())).disabledIf(found.Total == 0, "The list is empty.")
@@ -50,13 +55,26 @@ func machinesPage(r *request) (*page, error) {
 		}
 	}
 	t.sortable(r, sort, sortKeys)
-	t.Bulk = []button{r.button("approve-setup"), r.button("node-drain"), r.button("node-cordon"), r.button("node-resume"),
-		r.button("node-reboot"), r.button("node-patch"), r.button("burn-in-start"), r.button("node-label"), r.button("machine-removal").labeled("Remove")}
+	t.Bulk = []button{
+		r.button("approve-setup"),
+		r.button("node-drain"),
+		r.button("node-cordon"),
+		r.button("node-resume"),
+		r.button("node-reboot"),
+		r.button("node-patch"),
+		r.button("burn-in-start"),
+		r.button("node-label"),
+		r.button("machine-removal").labeled("Remove"),
+	}
 	return p.add(newCard("", t)), nil
 }
 
 func noMachines() empty {
-	return empty{Title: "No machines yet", Text: "A machine appears here when it boots from the network or its agent enrolls.", Buttons: []button{linkButton("Add machines", "/enrollment").primary()}}
+	return empty{
+		Title:   "No machines yet",
+		Text:    "A machine appears here when it boots from the network or its agent enrolls.",
+		Buttons: []button{linkButton("Add machines", "/enrollment").primary()},
+	}
 }
 
 // machineFilter is the field with which other lists select one machine.
@@ -73,7 +91,12 @@ func machineFilters(r *request, counts map[string]int, racks bool) filters {
 		field{Name: "search", Label: "Search", Placeholder: "Name, serial, address, note"},
 		field{Name: "selector", Label: "Labels", Placeholder: "Labels, such as rack=r1"},
 		field{Name: "status", Label: "Status", Placeholder: "Any status", Options: statuses, Kind: "select"},
-		field{Name: "attention", Label: "Attention", Placeholder: "All machines", Options: []choice{{"true", "Needs attention"}}},
+		field{
+			Name:        "attention",
+			Label:       "Attention",
+			Placeholder: "All machines",
+			Options:     []choice{{"true", "Needs attention"}},
+		},
 	)
 	f.Views = []tab{{"List", r.changeQuery("view", ""), !racks}, {"Racks", r.changeQuery("view", "racks"), racks}}
 	return f

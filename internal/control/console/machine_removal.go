@@ -17,28 +17,55 @@ type removalWay struct{ action, situation, effect string }
 // removalWays lists the ways to take a machine out, by what happened to it. The order is fixed,
 // so that a machine's state never moves a more destructive one into the place of another.
 var removalWays = []removalWay{
-	{"node-remove", "It works, and is leaving the fleet",
-		"Its workloads are replaced first, and you can cancel until then. You can also have its disks erased."},
-	{"node-retire", "It works, and stays in use without muster",
-		"Its workloads are replaced first. The agent then undoes its configuration and deletes its identity. No disk is erased."},
-	{"node-expunge", "It is dead, lost or stolen",
-		"Its key is revoked, its workloads are lost, and it is kept out. This cannot be undone. You can also have its disks erased."},
-	{"factory-reset", "It is to be reinstalled",
-		"Its workloads must be gone. It keeps its name, labels and note, and its data until you approve its setup."},
-	{"registration-disable", "Its key must be revoked",
-		"Its workloads keep running, but get no updates until it has enrolled again. No disk is erased."},
-	{"node-erase", "It has been removed, and its data must be destroyed",
-		"All of its disks are erased and verified. Each gets a signed certificate."},
-	{"registration-delete", "It is disabled or was never approved, and should not be listed",
-		"Its registration and keys are deleted. If it still has a node, that is permanently decommissioned. No disk is erased."},
+	{
+		"node-remove",
+		"It works, and is leaving the fleet",
+		"Its workloads are replaced first, and you can cancel until then. You can also have its disks erased.",
+	},
+	{
+		"node-retire",
+		"It works, and stays in use without muster",
+		"Its workloads are replaced first. The agent then undoes its configuration and deletes its identity. No disk is erased.",
+	},
+	{
+		"node-expunge",
+		"It is dead, lost or stolen",
+		"Its key is revoked, its workloads are lost, and it is kept out. This cannot be undone. You can also have its disks erased.",
+	},
+	{
+		"factory-reset",
+		"It is to be reinstalled",
+		"Its workloads must be gone. It keeps its name, labels and note, and its data until you approve its setup.",
+	},
+	{
+		"registration-disable",
+		"Its key must be revoked",
+		"Its workloads keep running, but get no updates until it has enrolled again. No disk is erased.",
+	},
+	{
+		"node-erase",
+		"It has been removed, and its data must be destroyed",
+		"All of its disks are erased and verified. Each gets a signed certificate.",
+	},
+	{
+		"registration-delete",
+		"It is disabled or was never approved, and should not be listed",
+		"Its registration and keys are deleted. If it still has a node, that is permanently decommissioned. No disk is erased.",
+	},
 }
 
 // batchRemovalWays lists those that apply to several machines at once.
 var batchRemovalWays = []removalWay{
-	{"node-remove", "They work, and are leaving the fleet",
-		"Their workloads are replaced first, and you can cancel until then. You can also have their disks erased."},
-	{"registration-delete", "They are disabled or were never approved, and should not be listed",
-		"Their registrations and keys are deleted. Nodes that they still have are permanently decommissioned. No disk is erased."},
+	{
+		"node-remove",
+		"They work, and are leaving the fleet",
+		"Their workloads are replaced first, and you can cancel until then. You can also have their disks erased.",
+	},
+	{
+		"registration-delete",
+		"They are disabled or were never approved, and should not be listed",
+		"Their registrations and keys are deleted. Nodes that they still have are permanently decommissioned. No disk is erased.",
+	},
 }
 
 const removalText = "Nothing changes yet. The next step shows the effect."
@@ -49,16 +76,23 @@ var removalAction = machineAction{
 	action:  action{ID: "machine-removal", Label: "Remove or reset", Operation: api.OpTransitionRegistration},
 	Blocker: requireRegistration,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
-		d.Title, d.ReadOnly, d.Text = "What happened to", true, removalText
+		d.Title = "What happened to"
+		d.ReadOnly = true
+		d.Text = removalText
 		var ways answers
 		for _, w := range removalWays {
-			ways = append(ways, answer{machineButton(r, w.action, m.MachineView, fromParam, "machine-removal").labeled(w.situation), w.effect})
+			ways = append(ways, answer{
+				machineButton(r, w.action, m.MachineView, fromParam, "machine-removal").labeled(w.situation),
+				w.effect,
+			})
 		}
 		d.Details = []component{ways}
 		return nil
 	},
 	Many: func(r *request, d *dialog, s machineSelection) error {
-		d.Title, d.ReadOnly, d.Text = "What happened to", true, removalText
+		d.Title = "What happened to"
+		d.ReadOnly = true
+		d.Text = removalText
 		var ways answers
 		for _, w := range batchRemovalWays {
 			able := 0
@@ -68,8 +102,10 @@ var removalAction = machineAction{
 				}
 			}
 			b := button{Label: w.situation, Dialog: r.withSelection(w.action, "machine-removal")}
-			ways = append(ways, answer{b.disabledIf(able == 0, "This applies to none of them."),
-				fmt.Sprintf("This applies to %d of them. %s", able, w.effect)})
+			ways = append(ways, answer{
+				b.disabledIf(able == 0, "This applies to none of them."),
+				fmt.Sprintf("This applies to %d of them. %s", able, w.effect),
+			})
 		}
 		d.Details = append(d.Details, ways, paragraph("To retire, expunge, reset or disable a machine, select it alone."))
 		return nil
@@ -78,12 +114,16 @@ var removalAction = machineAction{
 
 // buildBatchRemoval removes several nodes. Their number confirms that, but erases nothing.
 func buildBatchRemoval(r *request, d *dialog, s machineSelection) error {
-	d.Title, d.Submit = "Remove", "Remove "+d.Subject
+	d.Title = "Remove"
+	d.Submit = "Remove " + d.Subject
 	d.Text = "Each node is evacuated. Once it is empty, it and its disks are decommissioned and its key is revoked. " +
 		"Until then, you can return it to service. If a node has a declaration, " + explain.OwnRemoval + "."
 	removal, flags := removalFields(d)
-	erase := d.checkbox(field{Name: "erase", Label: "Erase all of their disks afterwards",
-		Help: "Each machine restarts to erase them, and then powers off."}, false)
+	erase := d.checkbox(field{
+		Name:  "erase",
+		Label: "Erase all of their disks afterwards",
+		Help:  "Each machine restarts to erase them, and then powers off.",
+	}, false)
 	var erasures map[string]*api.EraseMachineRequest
 	if erase {
 		var err error
@@ -92,7 +132,12 @@ func buildBatchRemoval(r *request, d *dialog, s machineSelection) error {
 		}
 	}
 	confirmMachines(s)
-	d.Command = command(slices.Concat([]string{"machine", "remove"}, nodeIDs(s.items), []string{toggle("erase", erase)}, flags)...)
+	d.Command = command(slices.Concat(
+		[]string{"machine", "remove"},
+		nodeIDs(s.items),
+		[]string{toggle("erase", erase)},
+		flags,
+	)...)
 	s.setRun("Started to remove", func(ctx context.Context, m api.MachineDetail) error {
 		if removal.Erase = erasures[m.NodeID]; erase {
 			removal.Erase.Reason = removal.Reason
@@ -133,7 +178,8 @@ func deleteRegistration(ctx context.Context, r *request, m api.MachineView) erro
 
 // buildBatchForget deletes several registrations. One that still has a node needs its serial number.
 func buildBatchForget(r *request, d *dialog, s machineSelection) error {
-	d.Title, d.Submit = "Delete the registrations of", "Delete "+api.Count(len(s.items), "registration")
+	d.Title = "Delete the registrations of"
+	d.Submit = "Delete " + api.Count(len(s.items), "registration")
 	d.Text = "The machines' keys are deleted, and they cannot boot from the network until you enable their boot records. No data is erased."
 	args, nodes := []string{"machine", "forget"}, 0
 	for _, m := range s.items {
@@ -143,8 +189,12 @@ func buildBatchForget(r *request, d *dialog, s machineSelection) error {
 		}
 	}
 	if nodes > 0 {
-		d.Details = append(d.Details, notice{Tone: display.Danger, Title: api.Count(nodes, "machine still has a node", "machines still have nodes"),
-			Text: "A node and its disks are permanently decommissioned. If a machine was stolen, expunge it first. That is not possible afterwards."})
+		d.Details = append(d.Details, notice{
+			Tone:  display.Danger,
+			Title: api.Count(nodes, "machine still has a node", "machines still have nodes"),
+			Text: "A node and its disks are permanently decommissioned. If a machine was stolen, expunge it first. " +
+				"That is not possible afterwards.",
+		})
 	}
 	confirmMachines(s)
 	d.Command = command(args...)

@@ -12,14 +12,22 @@ import (
 )
 
 var resetAction = machineAction{
-	action:  action{ID: "factory-reset", Label: "Factory reset", Operation: api.OpResetMachine, Reason: true, Destructive: true, DryRun: true},
+	action: action{
+		ID:          "factory-reset",
+		Label:       "Factory reset",
+		Operation:   api.OpResetMachine,
+		Reason:      true,
+		Destructive: true,
+		DryRun:      true,
+	},
 	Blocker: registrationAccepts(lifecycle.FactoryReset),
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
 		plan, err := r.api.PlanReset(r.ctx, m.ServerUUID)
 		if err != nil {
 			return err
 		}
-		d.Submit, d.Done = "Reset the machine", "Reset "+m.Name
+		d.Submit = "Reset the machine"
+		d.Done = "Reset " + m.Name
 		d.Text = "This is the first step of a reinstall. The machine's keys are revoked, and its node and disks are decommissioned. " +
 			"It enrolls again at its next boot. No data is destroyed until you approve its setup again."
 		for _, line := range explain.ResetFates(plan) {
@@ -39,7 +47,11 @@ var resetAction = machineAction{
 }
 
 func restartField(method api.RestartMethod) field {
-	return field{Name: "restart", Label: "Restart it into enrollment, through " + method.Describe(), Help: "This stops whatever still runs on it."}
+	return field{
+		Name:  "restart",
+		Label: "Restart it into enrollment, through " + method.Describe(),
+		Help:  "This stops whatever still runs on it.",
+	}
 }
 
 // reinstallHint leads someone who searches for a way to reinstall to the factory reset.
@@ -48,21 +60,33 @@ func reinstallHint(search string) []component {
 	if !slices.ContainsFunc([]string{"reinstall", "reimage", "reprovision", "factory"}, asks) {
 		return nil
 	}
-	return []component{notice{Tone: display.Neutral, Title: "To reinstall a machine, use a factory reset",
+	return []component{notice{
+		Tone:    display.Neutral,
+		Title:   "To reinstall a machine, use a factory reset",
 		Text:    `Open the machine, choose "Remove or reset", and answer "It is to be reinstalled".`,
-		Command: "muster machine factory-reset MACHINE --restart"}}
+		Command: "muster machine factory-reset MACHINE --restart",
+	}}
 }
 
 // recordProperties shows the name, labels and note with which a plan sets its machine up.
 func recordProperties(plan api.SetupPlan) properties {
 	labels := strings.Join(display.LabelPairs(plan.Labels), " ")
-	return properties{{"Hostname", text(plan.Hostname)}, {"Labels", text(labels)}, {"Note", text(plan.Note)}}.withoutEmpty()
+	return properties{
+		{"Hostname", text(plan.Hostname)},
+		{"Labels", text(labels)},
+		{"Note", text(plan.Note)},
+	}.withoutEmpty()
 }
 
 // dropFields adds the choices that drop what the machines have kept to s, and returns their flags.
 func dropFields(d *dialog, s *api.SetupRequest, machines ...api.MachineDetail) (args []string) {
 	if slices.ContainsFunc(machines, func(m api.MachineDetail) bool { return len(m.Labels) > 0 }) {
-		s.DropLabels = d.words(field{Name: "drop_labels", Label: "Drop labels", Placeholder: "role", Help: "The keys of offered labels to leave out."})
+		s.DropLabels = d.words(field{
+			Name:        "drop_labels",
+			Label:       "Drop labels",
+			Placeholder: "role",
+			Help:        "The keys of offered labels to leave out.",
+		})
 	}
 	for _, key := range s.DropLabels {
 		args = append(args, option("label", key+"-"))

@@ -19,7 +19,11 @@ const versionsPerPage = 20
 
 func modulesPage(r *request) (*page, error) {
 	add := []button{r.button("module-add-shipped"), r.button("module-add").primary()}
-	p := (&page{Title: "Modules", Buttons: add}).add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name"}))
+	p := (&page{Title: "Modules", Buttons: add}).add(r.filters(field{
+		Name:        "search",
+		Label:       "Search",
+		Placeholder: "Search by name",
+	}))
 	modules, err := r.api.Modules(r.ctx, api.ModuleFilter{Paging: r.paging(), Search: r.query("search")})
 	if err != nil {
 		return p, err
@@ -28,9 +32,14 @@ func modulesPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No modules yet", Buttons: add,
-		Text: "A module is a list of files, packages, services and containers, with a rule for the nodes that run it."}, "search"),
-		"Module", "Version", "Healthy", "Updated", "Latest rollout", "Version added")
+	t := newTable(
+		r.emptyUnlessFiltered(empty{
+			Title:   "No modules yet",
+			Buttons: add,
+			Text:    "A module is a list of files, packages, services and containers, with a rule for the nodes that run it.",
+		}, "search"),
+		"Module", "Version", "Healthy", "Updated", "Latest rollout", "Version added",
+	)
 	for _, v := range modules.Items {
 		version, healthy, updated, rollout := badge("not_deployed"), value{}, value{}, value{}
 		if v.Desired {
@@ -43,7 +52,15 @@ func modulesPage(r *request) (*page, error) {
 			}
 			updated, rollout = textf("%d of %d", s.Updated, s.Desired), badge(s.Rollout).linkedTo(href("/rollouts", v.Name))
 		}
-		t.add(v.Name, moduleLink(v.Name).withDetail(sentenceCase(v.Place)), version, healthy, updated, rollout, at(v.AddedAt).withDetail(actorName(v.AddedBy))).
+		t.add(
+			v.Name,
+			moduleLink(v.Name).withDetail(sentenceCase(v.Place)),
+			version,
+			healthy,
+			updated,
+			rollout,
+			at(v.AddedAt).withDetail(actorName(v.AddedBy)),
+		).
 			withMenu(r.button("module-edit", "name", v.Name), removeOrDeployButton(r, v))
 	}
 	return p.add(newCard("", t.paginate(r, modules.Next))), nil
@@ -115,11 +132,29 @@ func moduleTab(build func(r *request, p *page, v api.ModuleVersion) error) pageF
 			return r.button(action, "name", v.Name).disabledIf(!v.Desired, "The module is not deployed.")
 		}
 		p := &page{
-			Parent: link("Modules", "/modules"), Title: v.Name, Subtitle: joinNonEmpty(fmt.Sprint("Version ", v.Version), sentenceCase(v.Place)),
-			Buttons: []button{r.button("module-set-desired", "name", v.Name), ifDeployed("module-restart"), r.button("module-edit", "name", v.Name).primary()},
-			Menu:    []button{ifDeployed("module-restart-cancel"), ifDeployed("module-rm")},
-			Tabs: r.tabs("Placements", base, "Definition", base+"/definition", "Versions", base+"/versions", "Rollouts", base+"/rollouts",
-				"Logs", base+"/logs", "Explanation", base+"/explanation"),
+			Parent:   link("Modules", "/modules"),
+			Title:    v.Name,
+			Subtitle: joinNonEmpty(fmt.Sprint("Version ", v.Version), sentenceCase(v.Place)),
+			Buttons: []button{
+				r.button("module-set-desired", "name", v.Name),
+				ifDeployed("module-restart"),
+				r.button("module-edit", "name", v.Name).primary(),
+			},
+			Menu: []button{ifDeployed("module-restart-cancel"), ifDeployed("module-rm")},
+			Tabs: r.tabs(
+				"Placements",
+				base,
+				"Definition",
+				base+"/definition",
+				"Versions",
+				base+"/versions",
+				"Rollouts",
+				base+"/rollouts",
+				"Logs",
+				base+"/logs",
+				"Explanation",
+				base+"/explanation",
+			),
 		}
 		if !v.Desired {
 			p.Status, p.Buttons[0] = []value{badge("not_deployed")}, removeOrDeployButton(r, v)
@@ -168,11 +203,20 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 			keep := r.button("module-set-desired", "name", v.Name, "version", fmt.Sprint(v.Version))
 			buttons = append(buttons, keep.labeled(fmt.Sprint("Keep version ", v.Version)))
 		}
-		p.add(notice{Tone: display.Warning, Title: fmt.Sprintf("Version %d was rolled back %s", o.To.Version, relativeTime(o.ProgressAt, r.now)),
-			Text: sentence(withoutShortIDs(o.Reason)), Buttons: buttons})
+		p.add(notice{
+			Tone:    display.Warning,
+			Title:   fmt.Sprintf("Version %d was rolled back %s", o.To.Version, relativeTime(o.ProgressAt, r.now)),
+			Text:    sentence(withoutShortIDs(o.Reason)),
+			Buttons: buttons,
+		})
 	}
 	if s, ok := fleet.Modules[v.Name]; ok {
-		healthy := tile{Label: "Healthy", Figure: fmt.Sprint(s.Healthy), Detail: "All are available", Tone: display.ModuleHealth(s)}
+		healthy := tile{
+			Label:  "Healthy",
+			Figure: fmt.Sprint(s.Healthy),
+			Detail: "All are available",
+			Tone:   display.ModuleHealth(s),
+		}
 		switch {
 		case s.Down:
 			healthy.Detail = "No placement is available"
@@ -201,7 +245,11 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 		return err
 	}
 	if t.Empty.Buttons = []button{linkButton("See the plan", "/plans")}; !v.Desired {
-		t.Empty = empty{Title: "This module is not deployed", Text: "Its versions are stored, but none is desired.", Buttons: []button{removeOrDeployButton(r, v)}}
+		t.Empty = empty{
+			Title:   "This module is not deployed",
+			Text:    "Its versions are stored, but none is desired.",
+			Buttons: []button{removeOrDeployButton(r, v)},
+		}
 	}
 	p.add(newCard("", t))
 	return nil
@@ -212,13 +260,19 @@ func moduleRolloutsTab(r *request, p *page, v api.ModuleVersion) error {
 	if err != nil {
 		return err
 	}
-	t := rolloutTable(rollouts.Items, empty{Title: "No rollouts", Text: "A rollout starts when a version becomes the desired one."})
+	t := rolloutTable(rollouts.Items, empty{
+		Title: "No rollouts",
+		Text:  "A rollout starts when a version becomes the desired one.",
+	})
 	p.add(newCard("", addRolloutMenus(r, t, rollouts.Items).paginate(r, rollouts.Next)))
 	return nil
 }
 
 func moduleVersionsTab(r *request, p *page, current api.ModuleVersion) error {
-	versions, err := r.api.ModuleVersions(r.ctx, api.ModuleVersionFilter{Module: current.Name, Paging: api.Paging{After: r.query(cursorParam), Limit: versionsPerPage}})
+	versions, err := r.api.ModuleVersions(r.ctx, api.ModuleVersionFilter{
+		Module: current.Name,
+		Paging: api.Paging{After: r.query(cursorParam), Limit: versionsPerPage},
+	})
 	if err != nil {
 		return err
 	}
@@ -228,7 +282,15 @@ func moduleVersionsTab(r *request, p *page, current api.ModuleVersion) error {
 		if v.Desired {
 			status = value{Text: "Desired", Badge: display.Good}
 		}
-		t.add(version.Text, link("Version "+version.Text, version.Href), status, text(sentenceCase(v.Place)), number(len(v.Document.Resources)), at(v.AddedAt), text(actorName(v.AddedBy))).
+		t.add(
+			version.Text,
+			link("Version "+version.Text, version.Href),
+			status,
+			text(sentenceCase(v.Place)),
+			number(len(v.Document.Resources)),
+			at(v.AddedAt),
+			text(actorName(v.AddedBy)),
+		).
 			withMenu(makeDesiredButton(r, v))
 	}
 	p.add(newCard("", t.paginate(r, versions.Next)))
@@ -250,7 +312,11 @@ func moduleDefinitionTab(r *request, p *page, current api.ModuleVersion) error {
 	if err != nil {
 		return err
 	}
-	definition := card{Title: "Version " + number, Note: "Added by " + actorName(v.AddedBy), Body: []component{code{Text: definitionText(v.Document)}}}
+	definition := card{
+		Title: "Version " + number,
+		Note:  "Added by " + actorName(v.AddedBy),
+		Body:  []component{code{Text: definitionText(v.Document)}},
+	}
 	if !v.Desired {
 		definition.Buttons = []button{makeDesiredButton(r, v)}
 	}
@@ -264,7 +330,10 @@ func moduleDefinitionTab(r *request, p *page, current api.ModuleVersion) error {
 		p.add(definition)
 		return err
 	}
-	p.add(columns{definition, newCard(fmt.Sprint("Changes from version ", other.Version), definitionDiff(other.Document, v.Document))})
+	p.add(columns{
+		definition,
+		newCard(fmt.Sprint("Changes from version ", other.Version), definitionDiff(other.Document, v.Document)),
+	})
 	return nil
 }
 

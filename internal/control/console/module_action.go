@@ -13,18 +13,34 @@ import (
 )
 
 var moduleActions = []*action{{
-	ID: "module-add", Label: "Add module", Operation: api.OpAddModule, Reason: true, DryRun: true, Build: buildModuleStart,
+	ID:        "module-add",
+	Label:     "Add module",
+	Operation: api.OpAddModule,
+	Reason:    true,
+	DryRun:    true,
+	Build:     buildModuleStart,
 }, {
-	ID: "module-add-shipped", Label: "Add shipped module", Operation: api.OpAddModule, Reason: true, DryRun: true,
+	ID:        "module-add-shipped",
+	Label:     "Add shipped module",
+	Operation: api.OpAddModule,
+	Reason:    true,
+	DryRun:    true,
 	Build: func(r *request, d *dialog) error {
-		name := d.choose(field{Name: "name", Label: "Module", Required: true, Options: append([]choice{{"", "Choose a module"}}, literalChoices(shipped.Names()...)...)})
+		name := d.choose(field{
+			Name:     "name",
+			Label:    "Module",
+			Required: true,
+			Options:  append([]choice{{"", "Choose a module"}}, literalChoices(shipped.Names()...)...),
+		})
 		if name == "" {
 			var all properties
 			for _, m := range shipped.All() {
 				purpose, _, _ := strings.Cut(m.What, ". ")
 				all = append(all, property{m.Name, text(sentence(purpose))})
 			}
-			d.Wide, d.Submit, d.Preview = true, "Deploy", []component{all}
+			d.Wide = true
+			d.Submit = "Deploy"
+			d.Preview = []component{all}
 			return nil
 		}
 		source, found := shipped.Find(name)
@@ -41,13 +57,19 @@ var moduleActions = []*action{{
 		return err
 	},
 }, {
-	ID: "module-edit", Label: "Edit definition", Operation: api.OpAddModule, Reason: true, DryRun: true,
+	ID:        "module-edit",
+	Label:     "Edit definition",
+	Operation: api.OpAddModule,
+	Reason:    true,
+	DryRun:    true,
 	Build: func(r *request, d *dialog) error {
 		v, err := findDefinition(r, r.query("name"))
 		if err != nil {
 			return err
 		}
-		d.Subject, d.Revision, d.Text = v.Name, fmt.Sprint(v.Version, v.Desired), "Versions never change, so your edit becomes a new version."
+		d.Subject = v.Name
+		d.Revision = fmt.Sprint(v.Version, v.Desired)
+		d.Text = "Versions never change, so your edit becomes a new version."
 		m := d.moduleField(definitionText(v.Document))
 		if m != nil && m.Name != v.Name {
 			d.reject("a module cannot be renamed; add a new module instead")
@@ -56,20 +78,33 @@ var moduleActions = []*action{{
 		return buildModuleAdd(r, d, m, v.Name+".yaml")
 	},
 }, {
-	ID: "module-set-desired", Label: "Set desired version", Operation: api.OpSetDesiredVersion, Reason: true, DryRun: true, Build: buildSetDesired,
+	ID:        "module-set-desired",
+	Label:     "Set desired version",
+	Operation: api.OpSetDesiredVersion,
+	Reason:    true,
+	DryRun:    true,
+	Build:     buildSetDesired,
 }, {
-	ID: "module-rm", Label: "Remove module", Operation: api.OpRemoveModule, Reason: true, Destructive: true, DryRun: true,
+	ID:          "module-rm",
+	Label:       "Remove module",
+	Operation:   api.OpRemoveModule,
+	Reason:      true,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		v, err := findModule(r, r.query("name"))
 		if err != nil {
 			return err
 		}
-		d.Subject, d.Revision = v.Name, fmt.Sprint(v.Version)
-		d.Text = "All placements end, and agents remove the resources that they created for them. Data is not erased. The versions stay stored, so you can deploy it again."
+		d.Subject = v.Name
+		d.Revision = fmt.Sprint(v.Version)
+		d.Text = "All placements end, and agents remove the resources that they created for them. Data is not erased. " +
+			"The versions stay stored, so you can deploy it again."
 		if !v.Desired {
 			d.Blocked = "The module is not deployed."
 		}
-		d.Command, d.Done = command("module", "rm", v.Name), "The placements of "+v.Name+" will be removed"
+		d.Command = command("module", "rm", v.Name)
+		d.Done = "The placements of " + v.Name + " will be removed"
 		d.Run = func(ctx context.Context) error { return r.api.RemoveModule(ctx, v.Name, d.confirmedModules(ctx)...) }
 		return nil
 	},
@@ -79,13 +114,18 @@ var moduleActions = []*action{{
 // source is the command's arguments that name m.
 func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) error {
 	storeOnly := d.checkbox(field{Name: "store_only", Label: "Store this version without deploying it"}, false)
-	d.Wide, d.Submit = true, "Deploy"
+	d.Wide = true
+	d.Submit = "Deploy"
 	if storeOnly {
 		d.Submit = "Store"
 	}
 	d.Command = command(append([]string{"module", "add", toggle("store-only", storeOnly)}, source...)...)
 	d.Run = func(ctx context.Context) error {
-		v, err := r.api.AddModule(ctx, api.AddModuleRequest{Module: orZero(m), StoreOnly: storeOnly, Confirm: d.confirmedModules(ctx)})
+		v, err := r.api.AddModule(ctx, api.AddModuleRequest{
+			Module:    orZero(m),
+			StoreOnly: storeOnly,
+			Confirm:   d.confirmedModules(ctx),
+		})
 		if err == nil {
 			d.finishModuleChange(v)
 		}
@@ -100,7 +140,10 @@ func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) e
 	case err != nil:
 		return err
 	case current.Desired && definitionText(current.Document) == definitionText(m):
-		d.Preview = []component{notice{Tone: display.Neutral, Text: fmt.Sprintf("This is the same as version %d, which is desired.", current.Version)}}
+		d.Preview = []component{notice{
+			Tone: display.Neutral,
+			Text: fmt.Sprintf("This is the same as version %d, which is desired.", current.Version),
+		}}
 		return nil
 	default:
 		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, m))}
@@ -109,18 +152,26 @@ func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) e
 }
 
 func buildSetDesired(r *request, d *dialog) error {
-	d.Subject, d.Wide, d.Text = r.query("name"), true, "A rollout takes the version to every placement, within the disruption budget. Data is not restored."
+	d.Subject = r.query("name")
+	d.Wide = true
+	d.Text = "A rollout takes the version to every placement, within the disruption budget. Data is not restored."
 	current, err := findDefinition(r, d.Subject)
 	if err != nil {
 		return err
 	}
-	versions, err := r.api.ModuleVersions(r.ctx, api.ModuleVersionFilter{Module: d.Subject, Paging: api.Paging{Limit: versionsPerPage}})
+	versions, err := r.api.ModuleVersions(r.ctx, api.ModuleVersionFilter{
+		Module: d.Subject,
+		Paging: api.Paging{Limit: versionsPerPage},
+	})
 	if err != nil {
 		return err
 	}
 	f, listed := field{Name: "version", Label: "Version", Value: r.query("version")}, r.query("version") == ""
 	for _, v := range versions.Items {
-		c := choice{fmt.Sprint(v.Version), joinNonEmpty(fmt.Sprint("Version ", v.Version), "added "+relativeTime(v.AddedAt, r.now)+" by "+actorName(v.AddedBy))}
+		c := choice{
+			fmt.Sprint(v.Version),
+			joinNonEmpty(fmt.Sprint("Version ", v.Version), "added "+relativeTime(v.AddedAt, r.now)+" by "+actorName(v.AddedBy)),
+		}
 		if v.Desired {
 			c.Label += " (desired)"
 		} else if f.Value == "" {
@@ -137,16 +188,20 @@ func buildSetDesired(r *request, d *dialog) error {
 		return err
 	}
 	if !current.Desired {
-		d.Title, d.Submit, d.Text = "Deploy module", "Deploy module", "The version becomes the desired one, and the planner places it."
+		d.Title = "Deploy module"
+		d.Submit = "Deploy module"
+		d.Text = "The version becomes the desired one, and the planner places it."
 	}
-	d.Command, d.Revision = command("module", "use", d.Subject, number), fmt.Sprint(current.Version, current.Desired)
+	d.Command = command("module", "use", d.Subject, number)
+	d.Revision = fmt.Sprint(current.Version, current.Desired)
 	if v.Desired {
 		failed, err := findRolledBack(r, v.Name)
 		if failed == nil {
 			d.Blocked = "This is already the desired version."
 			return err
 		}
-		d.Text = fmt.Sprintf("The module keeps this version, and the rollback of version %d no longer needs attention.", failed.To.Version)
+		d.Text = fmt.Sprintf("The module keeps this version, and the rollback of version %d no longer needs attention.",
+			failed.To.Version)
 	}
 	if v.Version != current.Version {
 		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, v.Document))}
@@ -163,8 +218,15 @@ func buildSetDesired(r *request, d *dialog) error {
 
 // moduleField adds a field for a module's definition. It returns nil unless that is valid.
 func (d *dialog) moduleField(initial string) *module.Module {
-	source := d.textarea(field{Name: "definition", Label: "Definition", Required: true, Value: initial, Help: "YAML or JSON. Without a version, it gets the next number.",
-		Placeholder: "module: motd\nplace: {each_node: true}\nresources:\n- file: {path: /etc/motd, template: \"This is {{ node.hostname }}\\n\"}\n  adopt: true\n  resolve: take"})
+	source := d.textarea(field{
+		Name:     "definition",
+		Label:    "Definition",
+		Required: true,
+		Value:    initial,
+		Help:     "YAML or JSON. Without a version, it gets the next number.",
+		Placeholder: "module: motd\nplace: {each_node: true}\nresources:\n- file: {path: /etc/motd, template: " +
+			"\"This is {{ node.hostname }}\\n\"}\n  adopt: true\n  resolve: take",
+	})
 	if strings.TrimSpace(source) == "" {
 		return nil
 	}
@@ -178,11 +240,14 @@ func (d *dialog) moduleField(initial string) *module.Module {
 
 // finishModuleChange reports that v was stored or became the desired version.
 func (d *dialog) finishModuleChange(v api.ModuleVersion) {
-	d.Done, d.Location = fmt.Sprintf("Version %d of %s is desired", v.Version, v.Name), href("/modules", v.Name)
+	d.Done = fmt.Sprintf("Version %d of %s is desired", v.Version, v.Name)
+	d.Location = href("/modules", v.Name)
 	if !v.Desired {
-		d.Done, d.Location = fmt.Sprintf("Stored version %d of %s", v.Version, v.Name), d.Location+"/versions"
+		d.Done = fmt.Sprintf("Stored version %d of %s", v.Version, v.Name)
+		d.Location = d.Location + "/versions"
 	}
 	if len(v.Notes) > 0 {
-		d.Location, d.Result = "", []component{notice{Tone: display.Good, Title: d.Done, Items: v.Notes}}
+		d.Location = ""
+		d.Result = []component{notice{Tone: display.Good, Title: d.Done, Items: v.Notes}}
 	}
 }

@@ -14,13 +14,20 @@ import (
 // This file has what a module's page does with all its placements: restart them, explain them, and follow their logs.
 
 var moduleRestartActions = []*action{{
-	ID: "module-restart", Label: "Restart", Operation: api.OpRestartModule, Reason: true, DryRun: true,
+	ID:        "module-restart",
+	Label:     "Restart",
+	Operation: api.OpRestartModule,
+	Reason:    true,
+	DryRun:    true,
 	Build: func(r *request, d *dialog) error {
-		d.Text = "Its running placements restart in turn, within the disruption budget. If one does not become healthy again, the rest wait."
+		d.Text = "Its running placements restart in turn, within the disruption budget. " +
+			"If one does not become healthy again, the rest wait."
 		return buildModuleRestart(r, d, api.RestartRequest{}, "Requested")
 	},
 }, {
-	ID: "module-restart-cancel", Label: "Cancel restart", Operation: api.OpRestartModule,
+	ID:        "module-restart-cancel",
+	Label:     "Cancel restart",
+	Operation: api.OpRestartModule,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "The placements whose restart has not begun keep running."
 		return buildModuleRestart(r, d, api.RestartRequest{Cancel: true}, "Canceled")
@@ -32,7 +39,8 @@ func buildModuleRestart(r *request, d *dialog, request api.RestartRequest, done 
 	if err != nil {
 		return err
 	}
-	d.Subject, d.Done = v.Name, done+" the restart of "+v.Name
+	d.Subject = v.Name
+	d.Done = done + " the restart of " + v.Name
 	d.Command = command("module", "restart", v.Name, toggle("cancel", request.Cancel))
 	d.Run = func(ctx context.Context) error {
 		result, err := r.api.RestartModule(ctx, v.Name, request)
@@ -71,7 +79,8 @@ func followModuleLogs(r *request, module string, q api.LogQuery, send func(...lo
 	case len(all) == 0:
 		return api.Problemf(api.CodeNotFound, "module %s has no placement", module)
 	case len(all) > api.MaxLogStreams:
-		return api.Problemf(api.CodeConflict, "module %s has %d placements, and at most %d logs can be open at once; open the logs of one placement",
+		return api.Problemf(api.CodeConflict, "module %s has %d placements, and at most %d logs can be open at once; "+
+			"open the logs of one placement",
 			module, len(all), api.MaxLogStreams)
 	}
 	var readers sync.WaitGroup

@@ -16,21 +16,69 @@ type section struct {
 // sections is the sidebar. A new page becomes a tab of one of them, so that the sidebar fits a laptop's screen.
 var sections = []section{
 	{"", "Overview", "overview", tabsOf("Overview", "/")},
-	{"Fleet", "Machines", "server", tabsOf("Machines", "/machines", "Conditions", "/conditions", "Software", "/software",
-		"Power", "/power", "Comparison", "/comparison", "Burn-ins", "/burn-ins")},
-	{"Fleet", "Disks", "disk", tabsOf("Adopted", "/disks", "Unadopted", "/disks/unadopted", "Erasures", "/disks/erasures",
-		"Firmware minimums", "/disks/firmware")},
-	{"Fleet", "Enrollment", "enroll", tabsOf("Add machines", "/enrollment", "Tokens", "/enrollment/tokens",
-		"Expected machines", "/enrollment/expected", "Shared identities", "/enrollment/shared")},
+	{
+		"Fleet",
+		"Machines",
+		"server",
+		tabsOf(
+			"Machines", "/machines", "Conditions", "/conditions", "Software", "/software",
+			"Power", "/power", "Comparison", "/comparison", "Burn-ins", "/burn-ins",
+		),
+	},
+	{
+		"Fleet",
+		"Disks",
+		"disk",
+		tabsOf(
+			"Adopted", "/disks", "Unadopted", "/disks/unadopted", "Erasures", "/disks/erasures",
+			"Firmware minimums", "/disks/firmware",
+		),
+	},
+	{
+		"Fleet",
+		"Enrollment",
+		"enroll",
+		tabsOf(
+			"Add machines", "/enrollment", "Tokens", "/enrollment/tokens",
+			"Expected machines", "/enrollment/expected", "Shared identities", "/enrollment/shared",
+		),
+	},
 	{"Workloads", "Modules", "module", tabsOf("Modules", "/modules")},
-	{"Workloads", "Placements", "placement", tabsOf("Placements", "/placements", "Moves", "/placements/moves",
-		"Hook calls", "/placements/hooks", "Workload claims", "/placements/claims")},
-	{"Workloads", "Rollouts", "rollout", tabsOf("Rollouts", "/rollouts", "Budget and maintenance", "/rollouts/budget", "Next changes", "/plans")},
+	{
+		"Workloads",
+		"Placements",
+		"placement",
+		tabsOf(
+			"Placements", "/placements", "Moves", "/placements/moves",
+			"Hook calls", "/placements/hooks", "Workload claims", "/placements/claims",
+		),
+	},
+	{
+		"Workloads",
+		"Rollouts",
+		"rollout",
+		tabsOf("Rollouts", "/rollouts", "Budget and maintenance", "/rollouts/budget", "Next changes", "/plans"),
+	},
 	{"Boot", "Images", "image", tabsOf("Images", "/images", "Agent packages", "/packages")},
-	{"Boot", "Network boot", "network", tabsOf("Boot records", "/boot/records", "Policy", "/boot/policy", "Booters", "/boot/booters")},
-	{"Administration", "Access", "key", tabsOf("API keys", "/access/keys", "Operators", "/access/operators", "Secrets", "/access/secrets")},
+	{
+		"Boot",
+		"Network boot",
+		"network",
+		tabsOf("Boot records", "/boot/records", "Policy", "/boot/policy", "Booters", "/boot/booters"),
+	},
+	{
+		"Administration",
+		"Access",
+		"key",
+		tabsOf("API keys", "/access/keys", "Operators", "/access/operators", "Secrets", "/access/secrets"),
+	},
 	{"Administration", "Audit log", "audit", tabsOf("Audit log", "/audit")},
-	{"Administration", "Control plane", "control", tabsOf("Replicas", "/replicas", "Doctor", "/doctor", "Webhooks", "/webhooks")},
+	{
+		"Administration",
+		"Control plane",
+		"control",
+		tabsOf("Replicas", "/replicas", "Doctor", "/doctor", "Webhooks", "/webhooks"),
+	},
 }
 
 // contains reports whether path has the same first segment as one of the section's pages.
@@ -47,7 +95,8 @@ func (r *request) sectionPage(buttons ...button) *page {
 	p := &page{Buttons: buttons}
 	for _, s := range sections {
 		if s.contains(r.URL.Path) {
-			p.Title, p.Tabs = s.label, r.offeredTabs(s.pages)
+			p.Title = s.label
+			p.Tabs = r.offeredTabs(s.pages)
 		}
 	}
 	return p

@@ -32,8 +32,18 @@ func findNodeID(r *request, ref string) (string, error) {
 }
 
 var nodeActions = []machineAction{
-	nodeTransition("node-cordon", "Cordon", "cordon", lifecycle.NoProvision, "Cordoned", "No new work is placed there. Existing placements keep running."),
-	nodeTransition("node-resume", "Return to service", "uncordon", lifecycle.Resume, "Returned to service:", "This cancels a cordon, a drain or an unfinished removal."),
+	nodeTransition(
+		"node-cordon", "Cordon", "cordon",
+		lifecycle.NoProvision,
+		"Cordoned",
+		"No new work is placed there. Existing placements keep running.",
+	),
+	nodeTransition(
+		"node-resume", "Return to service", "uncordon",
+		lifecycle.Resume,
+		"Returned to service:",
+		"This cancels a cordon, a drain or an unfinished removal.",
+	),
 	{
 		action:  action{ID: "node-drain", Label: "Drain", Operation: api.OpDrainNode, DryRun: true},
 		Blocker: nodeAccepts(lifecycle.Quiesce),
@@ -47,34 +57,56 @@ var nodeActions = []machineAction{
 			})
 			return nil
 		},
-	}, {
+	},
+	{
 		action:  action{ID: "node-reboot", Label: "Reboot", Operation: api.OpRebootNodes, Reason: true, DryRun: true},
 		Blocker: requireDrainable,
 		Many:    buildReboot,
 		Try: func(ctx context.Context, r *request, ids []string) error {
 			return errorOf(r.api.RebootNodes(ctx, api.RebootRequest{NodeIDs: ids}))
 		},
-	}, {
+	},
+	{
 		action:  action{ID: "node-patch", Label: "Patch", Operation: api.OpPatchNodes, Reason: true, DryRun: true},
 		Blocker: requireDrainable,
 		Many:    buildPatch,
 		Try: func(ctx context.Context, r *request, ids []string) error {
 			return errorOf(r.api.PatchNodes(ctx, api.PatchRequest{NodeIDs: ids}))
 		},
-	}, {
-		action:  action{ID: "node-force-reboot", Label: "Reboot without draining", Operation: api.OpForceReboot, Destructive: true, DryRun: true},
+	},
+	{
+		action: action{
+			ID:          "node-force-reboot",
+			Label:       "Reboot without draining",
+			Operation:   api.OpForceReboot,
+			Destructive: true,
+			DryRun:      true,
+		},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Text, d.Submit = "The node reboots at once, regardless of the disruption budget. The override is recorded in the audit log.", "Reboot now"
+			d.Text = "The node reboots at once, regardless of the disruption budget. The override is recorded in the audit log."
+			d.Submit = "Reboot now"
 			reason := d.auditReason(false)
-			d.Command, d.Done = command("machine", "reboot", m.NodeID, "--now", reason.option()), "Asked "+m.Name+" to reboot"
+			d.Command = command("machine", "reboot", m.NodeID, "--now", reason.option())
+			d.Done = "Asked " + m.Name + " to reboot"
 			d.Run = func(ctx context.Context) error {
-				return errorOf(r.api.ForceReboot(ctx, api.ForceRebootRequest{NodeIDs: []string{m.NodeID}, Reason: reason.value(ctx), Confirm: d.confirmedModules(ctx)}))
+				return errorOf(r.api.ForceReboot(ctx, api.ForceRebootRequest{
+					NodeIDs: []string{m.NodeID},
+					Reason:  reason.value(ctx),
+					Confirm: d.confirmedModules(ctx),
+				}))
 			}
 			return nil
 		},
-	}, {
-		action:  action{ID: "node-label", Label: "Edit labels", Operation: api.OpChangeMachines, Reason: true, DryRun: true},
+	},
+	{
+		action: action{
+			ID:        "node-label",
+			Label:     "Edit labels",
+			Operation: api.OpChangeMachines,
+			Reason:    true,
+			DryRun:    true,
+		},
 		Blocker: requireLiveNode,
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			d.Text = "Modules select nodes and spread replicas by label, so a change can move or end placements."
@@ -86,21 +118,33 @@ var nodeActions = []machineAction{
 			}
 			return nil
 		},
-	}, {
+	},
+	{
 		action:  action{ID: "node-rename", Label: "Rename", Operation: api.OpChangeMachines, DryRun: true},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			name := d.text(field{Name: "hostname", Label: "Name", Required: true, Value: orZero(m.Node).Hostname, Help: "The machine's own hostname is not changed."})
+			name := d.text(field{
+				Name:     "hostname",
+				Label:    "Name",
+				Required: true,
+				Value:    orZero(m.Node).Hostname,
+				Help:     "The machine's own hostname is not changed.",
+			})
 			d.Text = "Modules that use the variable node.hostname get the new name."
-			d.Submit, d.Done, d.Command = "Rename", "Renamed the node", command("machine", "set", m.NodeID, option("name", orPlaceholder(name, "NAME")))
+			d.Submit = "Rename"
+			d.Done = "Renamed the node"
+			d.Command = command("machine", "set", m.NodeID, option("name", orPlaceholder(name, "NAME")))
 			d.Run = changeSettings(r, m, api.MachineChange{Hostname: &name})
 			return nil
 		},
-	}, {
+	},
+	{
 		action:  action{ID: "node-reservoir", Label: "Reserve capacity", Operation: api.OpChangeMachines},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Text, d.Submit, d.Done = "The planner does not allocate reserved capacity. Existing placements stay.", "Save", "Changed the reserved capacity of "+m.Name
+			d.Text = "The planner does not allocate reserved capacity. Existing placements stay."
+			d.Submit = "Save"
+			d.Done = "Changed the reserved capacity of " + m.Name
 			args := []string{"machine", "set", m.NodeID}
 			amount := func(name, label string, current int64) *int64 {
 				n := d.number(field{Name: name, Label: label, Value: strconv.FormatInt(current, 10)})
@@ -108,36 +152,66 @@ var nodeActions = []machineAction{
 				return ifChanged(current, int64(n))
 			}
 			was := orZero(m.Node).Reservoir
-			c := api.ReservoirChange{CPUMillis: amount("cpu_millis", "CPU, in thousandths of a processor", was.CPUMillis),
-				MemoryMiB: amount("memory_mib", "Memory, in MiB", was.MemoryMiB), DiskMiB: amount("disk_mib", "Pool space, in MiB", was.DiskMiB)}
+			c := api.ReservoirChange{
+				CPUMillis: amount("cpu_millis", "CPU, in thousandths of a processor", was.CPUMillis),
+				MemoryMiB: amount("memory_mib", "Memory, in MiB", was.MemoryMiB),
+				DiskMiB:   amount("disk_mib", "Pool space, in MiB", was.DiskMiB),
+			}
 			d.Command = command(args...)
 			d.Run = changeSettings(r, m, api.MachineChange{Reservoir: c})
 			return nil
 		},
 	},
-	agentCommand("node-rekey", "Replace credentials", api.CommandRekey, "machine credential rekey", "The agent generates a new key pair and obtains a new certificate. The old credentials stay valid until the new ones are first used."),
-	agentCommand("node-apply", "Apply now", api.CommandReportNow, "machine config report --now",
+	agentCommand(
+		"node-rekey", "Replace credentials",
+		api.CommandRekey,
+		"machine credential rekey",
+		"The agent generates a new key pair and obtains a new certificate. "+
+			"The old credentials stay valid until the new ones are first used.",
+	),
+	agentCommand(
+		"node-apply", "Apply now",
+		api.CommandReportNow,
+		"machine config report --now",
 		"The agent applies its declaration again and reports the result. "+
-			"It enforces what it had stopped correcting, and every change that it had reverted is tried again."),
+			"It enforces what it had stopped correcting, and every change that it had reverted is tried again.",
+	),
 	{
-		action:  action{ID: "node-acknowledge-foreign", Label: "Acknowledge their loss", Operation: api.OpAcknowledgeForeign, Destructive: true},
+		action: action{
+			ID:          "node-acknowledge-foreign",
+			Label:       "Acknowledge their loss",
+			Operation:   api.OpAcknowledgeForeign,
+			Destructive: true,
+		},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			node, err := r.api.Node(r.ctx, m.NodeID)
-			d.Title, d.Text = "Acknowledge workloads on", "A factory reset is refused until you accept that these workloads may be lost. Nothing is stopped now."
-			d.Details, d.Submit, d.Done = append(d.Details, foreignTable(node)), "Acknowledge", "Acknowledged the workloads on "+m.Name
+			d.Title = "Acknowledge workloads on"
+			d.Text = "A factory reset is refused until you accept that these workloads may be lost. Nothing is stopped now."
+			d.Details = append(d.Details, foreignTable(node))
+			d.Submit = "Acknowledge"
+			d.Done = "Acknowledged the workloads on " + m.Name
 			shown := api.AcknowledgeForeignRequest{Workloads: node.UnacknowledgedForeign()}
 			d.Revision = fmt.Sprint(shown.Workloads) // what is acknowledged must be what was shown
 			d.Command = command("machine", "acknowledge", m.NodeID, "--foreign", "all")
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.AcknowledgeForeign(ctx, m.NodeID, shown)) }
 			return err
 		},
-	}, {
-		action:  action{ID: "node-remove", Label: "Remove from the fleet", Operation: api.OpRemoveNode, Destructive: true, DryRun: true},
+	},
+	{
+		action: action{
+			ID:          "node-remove",
+			Label:       "Remove from the fleet",
+			Operation:   api.OpRemoveNode,
+			Destructive: true,
+			DryRun:      true,
+		},
 		Blocker: nodeAccepts(lifecycle.GracefulRemove),
 		Many:    buildBatchRemoval,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Title, d.Text = "Remove", "The node is evacuated. Once it is empty, it and its disks are decommissioned and its key is revoked. Until then, you can return it to service."
+			d.Title = "Remove"
+			d.Text = "The node is evacuated. Once it is empty, it and its disks are decommissioned and its key is revoked. " +
+				"Until then, you can return it to service."
 			// Only needed for the warning, and many nodes have no declaration.
 			if own, _ := r.api.Declaration(r.ctx, m.NodeID); len(own.OwnResources()) > 0 {
 				d.Details = append(d.Details, notice{Tone: display.Warning, Text: "First, " + explain.OwnRemoval + "."})
@@ -154,31 +228,56 @@ var nodeActions = []machineAction{
 			d.Run = func(ctx context.Context) error { return removeNode(ctx, r, m.NodeID, removal) }
 			return nil
 		},
-	}, {
-		action:  action{ID: "node-retire", Label: "Undo configuration and remove", Operation: api.OpSendCommand, Reason: true, Destructive: true, DryRun: true},
+	},
+	{
+		action: action{
+			ID:          "node-retire",
+			Label:       "Undo configuration and remove",
+			Operation:   api.OpSendCommand,
+			Reason:      true,
+			Destructive: true,
+			DryRun:      true,
+		},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Title, d.Submit = "Retire", "Undo its configuration and remove it"
-			d.Text = "Once the node has no placements, its agent removes what it created, restores what it adopted and deletes its identity. The node is then decommissioned."
+			d.Title = "Retire"
+			d.Submit = "Undo its configuration and remove it"
+			d.Text = "Once the node has no placements, its agent removes what it created, " +
+				"restores what it adopted and deletes its identity. The node is then decommissioned."
 			confirmMachine(d, m.MachineView)
-			d.Command, d.Done = command("machine", "retire", m.NodeID), "Started to retire "+m.Name
+			d.Command = command("machine", "retire", m.NodeID)
+			d.Done = "Started to retire " + m.Name
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, api.CommandRetire)) }
 			return nil
 		},
-	}, {
-		action:  action{ID: "node-expunge", Label: "Expunge", Operation: api.OpExpungeNode, Destructive: true, DryRun: true},
+	},
+	{
+		action: action{
+			ID:          "node-expunge",
+			Label:       "Expunge",
+			Operation:   api.OpExpungeNode,
+			Destructive: true,
+			DryRun:      true,
+		},
 		Blocker: nodeAccepts(lifecycle.Expunge),
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Text = "For a failed, lost or stolen machine. Its key is revoked at once, its disks are expunged and its placements are lost. A fleet-owned machine is powered off. This cannot be undone."
+			d.Text = "For a failed, lost or stolen machine. " +
+				"Its key is revoked at once, its disks are expunged and its placements are lost. " +
+				"A fleet-owned machine is powered off. This cannot be undone."
 			d.Submit = "Expunge the machine"
 			reason := d.auditReason(true)
 			erase, err := offerMachineErasure(d, m, reason.text)
 			if err != nil {
 				return err
 			}
-			x := api.ExpungeRequest{Erase: erase, ConfirmOff: d.checkbox(confirmOffField, false), Confirm: cmp.Or(m.Serial, m.ServerUUID)}
+			x := api.ExpungeRequest{
+				Erase:      erase,
+				ConfirmOff: d.checkbox(confirmOffField, false),
+				Confirm:    cmp.Or(m.Serial, m.ServerUUID),
+			}
 			confirmMachine(d, m.MachineView) // the dialog checks it, so a dry run can show a refusal before it is typed
-			d.Command, d.Done = command("machine", "expunge", m.NodeID, toggle("erase", erase != nil), toggle("confirm-off", x.ConfirmOff), reason.option()), "Expunged "+m.Name
+			d.Command = command("machine", "expunge", m.NodeID, toggle("erase", erase != nil), toggle("confirm-off", x.ConfirmOff), reason.option())
+			d.Done = "Expunged " + m.Name
 			d.Run = func(ctx context.Context) error {
 				x.Reason, x.AbandonData = reason.value(ctx), d.confirmedModules(ctx)
 				return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x))
@@ -216,9 +315,14 @@ func agentCommand(id, label string, kind api.CommandKind, verb, effect string) m
 		action:  action{ID: id, Label: label, Operation: api.OpSendCommand, DryRun: true},
 		Blocker: requireLiveNode,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
-			d.Text, d.Command, d.Done = effect, command(slices.Concat(strings.Fields(verb), []string{m.NodeID})...), "Asked "+m.Name+" to "+kind.Describe()
+			d.Text = effect
+			d.Command = command(slices.Concat(strings.Fields(verb), []string{m.NodeID})...)
+			d.Done = "Asked " + m.Name + " to " + kind.Describe()
 			if !m.Connected {
-				d.Details = append(d.Details, notice{Tone: display.Warning, Text: "The agent is disconnected. It gets the request when it reconnects."})
+				d.Details = append(d.Details, notice{
+					Tone: display.Warning,
+					Text: "The agent is disconnected. It gets the request when it reconnects.",
+				})
 			}
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.SendCommand(ctx, m.NodeID, kind)) }
 			return nil
@@ -249,25 +353,48 @@ func bootableImages(r *request) (names []choice, err error) {
 }
 
 func buildPatch(r *request, d *dialog, s machineSelection) error {
-	d.Text, d.Submit = "A rollout drains each node that has updates, installs them, and reboots it, within the disruption budget. "+
-		"It removes no package, and skips those with a declared version.", "Start patching"
+	d.Text = "A rollout drains each node that has updates, installs them, and reboots it, within the disruption budget. " +
+		"It removes no package, and skips those with a declared version."
+	d.Submit = "Start patching"
 	request := api.PatchRequest{NodeIDs: nodeIDs(s.items)}
 	request.All = d.checkbox(field{Name: "all", Label: "Install all updates, not only security updates"}, false)
-	request.NoReboot = d.checkbox(field{Name: "no_reboot", Label: "Do not reboot",
-		Help: "Services may keep running the old code. The node is reported as needing a reboot until it has had one."}, false)
-	request.Packages = strings.Fields(d.text(field{Name: "packages", Label: "Packages", Help: "Update only these. Separate the names by spaces.", Advanced: true}))
+	request.NoReboot = d.checkbox(field{
+		Name:  "no_reboot",
+		Label: "Do not reboot",
+		Help:  "Services may keep running the old code. The node is reported as needing a reboot until it has had one.",
+	}, false)
+	request.Packages = strings.Fields(d.text(field{
+		Name:     "packages",
+		Label:    "Packages",
+		Help:     "Update only these. Separate the names by spaces.",
+		Advanced: true,
+	}))
 	images, err := bootableImages(r)
 	if err != nil {
 		return err
 	}
 	if len(images) > 0 && slices.ContainsFunc(s.items, func(m api.MachineDetail) bool { return m.RunningImage != "" }) {
-		request.Image = d.choose(field{Name: "image", Label: "Image", Options: append([]choice{{"", "Keep the image and its kernel"}}, images...),
-			Help: "Nodes that run one of muster's images reboot into this one instead."})
+		request.Image = d.choose(field{
+			Name:    "image",
+			Label:   "Image",
+			Options: append([]choice{{"", "Keep the image and its kernel"}}, images...),
+			Help:    "Nodes that run one of muster's images reboot into this one instead.",
+		})
 	}
-	request.DeadlineSeconds = d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take for each step.", Advanced: true})
-	d.Command = command(slices.Concat([]string{"machine", "patch"}, request.NodeIDs, []string{toggle("all-updates", request.All),
+	request.DeadlineSeconds = d.duration(field{
+		Name:        "deadline_seconds",
+		Label:       "Deadline",
+		Placeholder: "20m",
+		Help:        "How long a node may take for each step.",
+		Advanced:    true,
+	})
+	d.Command = command(slices.Concat([]string{"machine", "patch"}, request.NodeIDs, []string{
+		toggle("all-updates", request.All),
 		toggle("no-reboot", request.NoReboot),
-		option("package", strings.Join(request.Packages, ",")), option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
+		option("package", strings.Join(request.Packages, ",")),
+		option("image", request.Image),
+		option("deadline", formatSeconds(request.DeadlineSeconds)),
+	})...)
 	d.Run = func(ctx context.Context) error {
 		return d.startTurns(ctx, "patch", request.NodeIDs, func(ids []string) (api.Rollout, error) {
 			request.NodeIDs, request.GiveUp = ids, orZero(d.impact).Losses()
@@ -278,7 +405,9 @@ func buildPatch(r *request, d *dialog, s machineSelection) error {
 }
 
 func buildReboot(r *request, d *dialog, s machineSelection) error {
-	d.Text, d.Submit = "A rollout drains each node, reboots it and checks its image and health, within the disruption budget. It halts if a node does not return.", "Start reboot"
+	d.Text = "A rollout drains each node, reboots it and checks its image and health, within the disruption budget. " +
+		"It halts if a node does not return."
+	d.Submit = "Start reboot"
 	images, err := bootableImages(r)
 	if err != nil {
 		return err
@@ -293,13 +422,22 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 		image.Options = append(image.Options, images...)
 	}
 	request := api.RebootRequest{
-		NodeIDs:         nodeIDs(s.items),
-		DeadlineSeconds: d.duration(field{Name: "deadline_seconds", Label: "Deadline", Placeholder: "20m", Help: "How long a node may take to return, and then to become healthy.", Advanced: true}),
+		NodeIDs: nodeIDs(s.items),
+		DeadlineSeconds: d.duration(field{
+			Name:        "deadline_seconds",
+			Label:       "Deadline",
+			Placeholder: "20m",
+			Help:        "How long a node may take to return, and then to become healthy.",
+			Advanced:    true,
+		}),
 	}
 	if len(images) > 0 {
 		request.Image = d.choose(image)
 	}
-	d.Command = command(slices.Concat([]string{"machine", "reboot"}, request.NodeIDs, []string{option("image", request.Image), option("deadline", formatSeconds(request.DeadlineSeconds))})...)
+	d.Command = command(slices.Concat([]string{"machine", "reboot"}, request.NodeIDs, []string{
+		option("image", request.Image),
+		option("deadline", formatSeconds(request.DeadlineSeconds)),
+	})...)
 	d.Run = func(ctx context.Context) error {
 		return d.startTurns(ctx, "reboot", request.NodeIDs, func(ids []string) (api.Rollout, error) {
 			request.NodeIDs, request.GiveUp = ids, orZero(d.impact).Losses()
@@ -317,7 +455,8 @@ func (d *dialog) startTurns(ctx context.Context, verb string, nodeIDs []string, 
 	}
 	unable, err := api.LeaveOutUnable(nodeIDs, func(ids []string) error {
 		rollout, err := send(ids)
-		d.Done, d.Location = "Started to "+verb+" "+d.Subject, href("/rollouts", rollout.ID)
+		d.Done = "Started to " + verb + " " + d.Subject
+		d.Location = href("/rollouts", rollout.ID)
 		return err
 	})
 	if len(unable) > 0 {
@@ -332,7 +471,11 @@ const maxDryRunNodes = 200
 
 // removalFields adds the choices for the removal of one node or many, and returns them as a request and as flags.
 func removalFields(d *dialog) (api.RemoveNodeRequest, []string) {
-	keep := d.checkbox(field{Name: "keep_boot_records", Label: "Keep serving the boot image after the removal", Advanced: true}, false)
+	keep := d.checkbox(field{
+		Name:     "keep_boot_records",
+		Label:    "Keep serving the boot image after the removal",
+		Advanced: true,
+	}, false)
 	o := overrideFields(d)
 	return api.RemoveNodeRequest{KeepBootRecords: keep, Override: o},
 		[]string{toggle("keep-boot-records", keep), toggle("force", o.Force), option("reason", o.Reason)}
@@ -342,7 +485,11 @@ func removalFields(d *dialog) (api.RemoveNodeRequest, []string) {
 // dialog is destructive and the reason is required.
 func overrideFields(d *dialog) (o api.Override) {
 	if d.request.may(api.ActNodeChange) {
-		o.Force = d.checkbox(field{Name: "force", Label: "Emergency: ignore the disruption budget and module minimums", Advanced: true}, false)
+		o.Force = d.checkbox(field{
+			Name:     "force",
+			Label:    "Emergency: ignore the disruption budget and module minimums",
+			Advanced: true,
+		}, false)
 	}
 	d.Destructive = d.Destructive || o.Force
 	o.Reason = d.auditReason(o.Force).text

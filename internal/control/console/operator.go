@@ -18,9 +18,17 @@ func operatorsPage(r *request) (*page, error) {
 	}
 	t := newTable(empty{}, "Operator", "Role", "Nodes", "Created", "Last sign-in")
 	for _, o := range operators {
-		t.add(o.Name, text(o.Name), badge(o.Role), text(cmp.Or(o.Selector, "All")), at(o.CreatedAt), at(orZero(o.LastLogin))).withMenu(
+		t.add(
+			o.Name,
+			text(o.Name),
+			badge(o.Role),
+			text(cmp.Or(o.Selector, "All")),
+			at(o.CreatedAt),
+			at(orZero(o.LastLogin)),
+		).withMenu(
 			r.button("operator-set", "name", o.Name).disabledIf(api.IsSSOOperator(o.Name), "The identity provider manages this operator's role and password."),
-			r.button("operator-rm", "name", o.Name))
+			r.button("operator-rm", "name", o.Name),
+		)
 	}
 	return p.add(newCard("", t)), nil
 }
@@ -33,8 +41,13 @@ const (
 
 // limitField adds the field for an operator's selector, and warns if it matches no node.
 func (d *dialog) limitField(initial string) string {
-	selector := d.text(field{Name: "selector", Label: "Limit to nodes with these labels", Value: initial, Placeholder: "team=storage",
-		Help: "For a viewer or maintainer. Leave it empty for the whole fleet."})
+	selector := d.text(field{
+		Name:        "selector",
+		Label:       "Limit to nodes with these labels",
+		Value:       initial,
+		Placeholder: "team=storage",
+		Help:        "For a viewer or maintainer. Leave it empty for the whole fleet.",
+	})
 	list := func(f api.NodeFilter) (api.Page[api.Node], error) { return d.request.api.Nodes(d.request.ctx, f) }
 	if warning := explain.UnmatchedLimit(selector, list); warning != "" {
 		d.Preview = append(d.Preview, notice{Tone: display.Warning, Text: sentence(warning)})
@@ -43,22 +56,33 @@ func (d *dialog) limitField(initial string) string {
 }
 
 var operatorActions = []*action{{
-	ID: "operator-create", Label: "Create operator", Operation: api.OpCreateOperator,
+	ID:        "operator-create",
+	Label:     "Create operator",
+	Operation: api.OpCreateOperator,
 	Build: func(r *request, d *dialog) error {
 		n := api.CreateOperatorRequest{
-			Name:     d.text(field{Name: "name", Label: "Name", Required: true}),
-			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Options: choicesOf(api.Viewer, api.Maintainer, api.Admin), Help: roleHelp})),
+			Name: d.text(field{Name: "name", Label: "Name", Required: true}),
+			Role: api.Role(d.choose(field{
+				Name:    "role",
+				Label:   "Role",
+				Options: choicesOf(api.Viewer, api.Maintainer, api.Admin),
+				Help:    roleHelp,
+			})),
 			Selector: d.limitField(""),
 			Password: d.password(field{Name: "password", Label: "Password", Required: true, Help: passwordHelp}),
 		}
-		d.Command, d.Done = command("auth", "operator", "create", orPlaceholder(n.Name, "NAME"), option("role", n.Role), option("selector", n.Selector)), "Created operator "+n.Name
+		d.Command = command("auth", "operator", "create", orPlaceholder(n.Name, "NAME"), option("role", n.Role), option("selector", n.Selector))
+		d.Done = "Created operator " + n.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.CreateOperator(ctx, n)) }
 		return nil
 	},
 }, {
-	ID: "operator-set", Label: "Change access or password", Operation: api.OpChangeOperator,
+	ID:        "operator-set",
+	Label:     "Change access or password",
+	Operation: api.OpChangeOperator,
 	Build: func(r *request, d *dialog) error {
-		d.Subject, d.Submit = r.query("name"), "Save"
+		d.Subject = r.query("name")
+		d.Submit = "Save"
 		operators, err := r.api.Operators(r.ctx)
 		if err != nil {
 			return err
@@ -68,13 +92,25 @@ var operatorActions = []*action{{
 			return api.Problemf(api.CodeNotFound, "no operator has the name %.64q", d.Subject)
 		}
 		c := api.OperatorChange{
-			Role:     api.Role(d.choose(field{Name: "role", Label: "Role", Value: string(operators[i].Role), Options: choicesOf(api.Roles...), Help: roleHelp})),
+			Role: api.Role(d.choose(field{
+				Name:    "role",
+				Label:   "Role",
+				Value:   string(operators[i].Role),
+				Options: choicesOf(api.Roles...),
+				Help:    roleHelp,
+			})),
 			Selector: new(d.limitField(operators[i].Selector)),
-			Password: d.password(field{Name: "password", Label: "New password", Help: "Leave it empty to keep the password. A new one ends the operator's sessions."}),
+			Password: d.password(field{
+				Name:  "password",
+				Label: "New password",
+				Help:  "Leave it empty to keep the password. A new one ends the operator's sessions.",
+			}),
 		}
-		d.Done, d.Command = "Changed operator "+d.Subject, command("auth", "operator", "set", d.Subject, option("role", c.Role),
+		d.Done = "Changed operator " + d.Subject
+		d.Command = command("auth", "operator", "set", d.Subject, option("role", c.Role),
 			option("selector", *c.Selector), toggle("no-selector", *c.Selector == "" && operators[i].Selector != ""), toggle("password", c.Password != ""))
-		c.Role, c.Selector = orZero(ifChanged(operators[i].Role, c.Role)), ifChanged(operators[i].Selector, *c.Selector)
+		c.Role = orZero(ifChanged(operators[i].Role, c.Role))
+		c.Selector = ifChanged(operators[i].Selector, *c.Selector)
 		d.Run = func(ctx context.Context) error {
 			if c == (api.OperatorChange{}) {
 				d.Done = "Nothing was changed"
@@ -85,22 +121,33 @@ var operatorActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "operator-rm", Label: "Remove operator", Operation: api.OpRemoveOperator, Destructive: true, DryRun: true,
+	ID:          "operator-rm",
+	Label:       "Remove operator",
+	Operation:   api.OpRemoveOperator,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
-		d.Subject, d.Text = r.query("name"), "The operator's sessions end at once. API keys that they created stay valid."
-		d.Command, d.Done = command("auth", "operator", "rm", d.Subject), "Removed operator "+d.Subject
+		d.Subject = r.query("name")
+		d.Text = "The operator's sessions end at once. API keys that they created stay valid."
+		d.Command = command("auth", "operator", "rm", d.Subject)
+		d.Done = "Removed operator " + d.Subject
 		d.Run = func(ctx context.Context) error { return r.api.RemoveOperator(ctx, d.Subject) }
 		return nil
 	},
 }, {
-	ID: "operator-password", Label: "Change password", Operation: api.OpChangePassword,
+	ID:        "operator-password",
+	Label:     "Change password",
+	Operation: api.OpChangePassword,
 	Build: func(r *request, d *dialog) error {
-		d.Subject, d.Text = r.operator.Name, "All of your sessions end, including this one."
+		d.Subject = r.operator.Name
+		d.Text = "All of your sessions end, including this one."
 		c := api.PasswordChange{
 			Old: d.password(field{Name: "old", Label: "Current password", Required: true}),
 			New: d.password(field{Name: "new", Label: "New password", Required: true, Help: passwordHelp}),
 		}
-		d.Command, d.Done, d.Location = command("auth", "operator", "set", "--password"), "Changed your password", "/signin"
+		d.Command = command("auth", "operator", "set", "--password")
+		d.Done = "Changed your password"
+		d.Location = "/signin"
 		d.Run = func(ctx context.Context) error { return r.api.ChangePassword(ctx, c) }
 		return nil
 	},

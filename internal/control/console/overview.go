@@ -76,7 +76,8 @@ func attentionCard(r *request, s api.FleetStatus) card {
 		case shown[a.Kind] <= maxPerKind, a.Kind == api.AttentionModuleDown, r.query("attention") == "more":
 			list = append(list, attentionItem(r, a))
 		case shown[a.Kind] == maxPerKind+1:
-			more := link(fmt.Sprintf("%d more: %s", s.AttentionTotals[string(a.Kind)]-maxPerKind, strings.ToLower(stateLabel(a.Kind))), "/?attention=more")
+			more := link(fmt.Sprintf("%d more: %s",
+				s.AttentionTotals[string(a.Kind)]-maxPerKind, strings.ToLower(stateLabel(a.Kind))), "/?attention=more")
 			if a.Machine != "" {
 				more.Href = "/machines?attention=true"
 			}
@@ -88,7 +89,11 @@ func attentionCard(r *request, s api.FleetStatus) card {
 }
 
 func attentionItem(r *request, a api.AttentionItem) item {
-	i := item{Tone: display.SeverityOf(a.Severity), Title: link(sentenceCase(a.Subject), objectHref(a.Object)), Text: sentence(a.Message)}
+	i := item{
+		Tone:  display.SeverityOf(a.Severity),
+		Title: link(sentenceCase(a.Subject), objectHref(a.Object)),
+		Text:  sentence(a.Message),
+	}
 	switch {
 	case a.Approval == lifecycle.Approve:
 		i.Buttons = []button{r.button("approve-machine", "id", a.Machine)}
@@ -172,7 +177,13 @@ func healthTiles(s api.FleetStatus) tiles {
 	// ratio shows the total, and how many objects are not in the normal state.
 	ratio := func(label, href string, counts map[string]int, normal, problem string, about ...api.RefKind) tile {
 		total := display.Total(counts)
-		t := tile{Label: label, Href: href, Figure: strconv.Itoa(total), Detail: "All " + strings.ReplaceAll(normal, "_", " "), Tone: display.Good}
+		t := tile{
+			Label:  label,
+			Href:   href,
+			Figure: strconv.Itoa(total),
+			Detail: "All " + strings.ReplaceAll(normal, "_", " "),
+			Tone:   display.Good,
+		}
 		problems, tone := countProblems(s, about)
 		switch others := total - counts[normal]; {
 		case total == 0:
@@ -190,7 +201,14 @@ func healthTiles(s api.FleetStatus) tiles {
 	}
 	return tiles{
 		ratio("Nodes", "/machines", s.Nodes, "connected", "disconnected", api.RefNode),
-		ratio("Placements", "/placements", s.PlacementHealth, string(api.Healthy), "not healthy", api.RefPlacement, api.RefModule),
+		ratio(
+			"Placements", "/placements",
+			s.PlacementHealth,
+			string(api.Healthy),
+			"not healthy",
+			api.RefPlacement,
+			api.RefModule,
+		),
 		disks,
 		ratio("Booters", "/boot/booters", s.Booters, "running", "not running", api.RefBooter, api.RefBootPolicy),
 	}
@@ -230,7 +248,12 @@ func machineStatusCard(s api.FleetStatus) card {
 			bars = append(bars, meter{name, progress(n, total, display.MachineStatus(status).Severity, strconv.Itoa(n))})
 		}
 	}
-	c := card{Title: "Machines", Note: strconv.Itoa(total), More: link("Rack view", "/machines?view=racks"), Body: []component{bars}}
+	c := card{
+		Title: "Machines",
+		Note:  strconv.Itoa(total),
+		More:  link("Rack view", "/machines?view=racks"),
+		Body:  []component{bars},
+	}
 	if total == 0 {
 		c.Body = []component{paragraph("No machine has been seen.")}
 	}
@@ -241,11 +264,15 @@ func capacityCard(c api.FleetCapacity) card {
 	used := func(name string, allocated, reserved, total int64, format func(int64) string) meter {
 		return meter{text(name), usageBar(allocated+reserved, total, format(allocated+reserved)+" of "+format(total))}
 	}
-	return card{Title: "Capacity", Note: "allocated or reserved", Body: []component{meters{
-		used("CPUs", c.Allocated.CPUMillis, c.Reserved.CPUMillis, c.Total.CPUMillis, formatCPUMillis),
-		used("Memory", c.Allocated.MemoryMiB, c.Reserved.MemoryMiB, c.Total.MemoryMiB, formatMebibytes),
-		used("Pool space", c.Allocated.DiskMiB, c.Reserved.DiskMiB, c.Total.DiskMiB, formatMebibytes),
-	}}}
+	return card{
+		Title: "Capacity",
+		Note:  "allocated or reserved",
+		Body: []component{meters{
+			used("CPUs", c.Allocated.CPUMillis, c.Reserved.CPUMillis, c.Total.CPUMillis, formatCPUMillis),
+			used("Memory", c.Allocated.MemoryMiB, c.Reserved.MemoryMiB, c.Total.MemoryMiB, formatMebibytes),
+			used("Pool space", c.Allocated.DiskMiB, c.Reserved.DiskMiB, c.Total.DiskMiB, formatMebibytes),
+		}},
+	}
 }
 
 func inProgressCard(s api.FleetStatus) card {
@@ -253,7 +280,12 @@ func inProgressCard(s api.FleetStatus) card {
 	if len(s.Installs) > 0 {
 		t := newTable(empty{}, "Install", "Progress", "Started")
 		for _, i := range s.Installs {
-			t.add(i.Machine, link(i.Name, href("/machines", i.Machine, "setup")), progress(i.Percent, 100, display.Busy, strconv.Itoa(i.Percent)+"%").withDetail(i.StepText), at(i.StartedAt))
+			t.add(
+				i.Machine,
+				link(i.Name, href("/machines", i.Machine, "setup")),
+				progress(i.Percent, 100, display.Busy, strconv.Itoa(i.Percent)+"%").withDetail(i.StepText),
+				at(i.StartedAt),
+			)
 		}
 		if s.InstallTotal > len(s.Installs) {
 			t.Summary = fmt.Sprintf("%d of %d installs", len(s.Installs), s.InstallTotal)
@@ -274,7 +306,10 @@ func moduleHealthCard(modules map[string]api.ModuleStatus) card {
 	var down, unhealthy, healthy meters
 	for _, name := range sortedKeys(modules) {
 		m := modules[name]
-		bar := meter{moduleLink(name), progress(m.Healthy, m.Desired, display.ModuleHealth(m), fmt.Sprintf("%d of %d healthy", m.Healthy, m.Desired))}
+		bar := meter{
+			moduleLink(name),
+			progress(m.Healthy, m.Desired, display.ModuleHealth(m), fmt.Sprintf("%d of %d healthy", m.Healthy, m.Desired)),
+		}
 		switch display.ModuleHealth(m) {
 		case display.Good:
 			healthy = append(healthy, bar)
@@ -284,7 +319,11 @@ func moduleHealthCard(modules map[string]api.ModuleStatus) card {
 			unhealthy = append(unhealthy, bar)
 		}
 	}
-	c := card{Title: "Modules", More: link("All modules", "/modules"), Body: []component{paragraph("No modules are deployed.")}}
+	c := card{
+		Title: "Modules",
+		More:  link("All modules", "/modules"),
+		Body:  []component{paragraph("No modules are deployed.")},
+	}
 	if all := slices.Concat(down, unhealthy, healthy); len(all) > 0 {
 		c.Body = []component{all[:min(len(all), maxModules)]}
 	}

@@ -16,27 +16,53 @@ func packagesPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No packages yet", Text: "Upload the agent's packages to upgrade nodes without a package repository.", Command: packageUploadCommand}, "search"),
-		"Version", "Architecture", "Format", "Size", "Digest", "Added", "Added by")
+	t := newTable(
+		r.emptyUnlessFiltered(empty{
+			Title:   "No packages yet",
+			Text:    "Upload the agent's packages to upgrade nodes without a package repository.",
+			Command: packageUploadCommand,
+		}, "search"),
+		"Version", "Architecture", "Format", "Size", "Digest", "Added", "Added by",
+	)
 	for _, i := range packages.Items {
-		t.add(i.Name, text(i.Version).withDetail(i.Name), text(i.Arch), text(i.Format), text(display.Size(i.Size)), mono(display.ShortDigest(i.Digest)), at(i.AddedAt), text(i.AddedBy)).
+		t.add(
+			i.Name,
+			text(i.Version).withDetail(i.Name),
+			text(i.Arch),
+			text(i.Format),
+			text(display.Size(i.Size)),
+			mono(display.ShortDigest(i.Digest)),
+			at(i.AddedAt),
+			text(i.AddedBy),
+		).
 			withMenu(r.button("package-rm", "version", i.Version))
 	}
 	return p.add(newCard("", t.paginate(r, packages.Next))), nil
 }
 
 var packageActions = []*action{{
-	ID: "package-add", Label: "Add packages", Operation: api.OpAddPackage,
+	ID:        "package-add",
+	Label:     "Add packages",
+	Operation: api.OpAddPackage,
 	Build: func(_ *request, d *dialog) error {
-		d.ReadOnly, d.Text = true, "An admin uploads packages from the command line. Nodes run them as root."
+		d.ReadOnly = true
+		d.Text = "An admin uploads packages from the command line. Nodes run them as root."
 		d.Details = []component{code{"In a clone of muster's repository", packageUploadCommand}}
 		return nil
 	},
 }, {
-	ID: "package-rm", Label: "Remove version", Operation: api.OpRemovePackages, Destructive: true, DryRun: true,
+	ID:          "package-rm",
+	Label:       "Remove version",
+	Operation:   api.OpRemovePackages,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
-		d.Subject, d.Text = r.query("version"), "Every package of this version is deleted. Nodes that have installed it keep it. A version that a module or a declaration uses cannot be removed."
-		d.Command, d.Done, d.Location = command("image", "agent", "rm", orPlaceholder(d.Subject, "VERSION")), "Removed the packages of version "+d.Subject, "/packages"
+		d.Subject = r.query("version")
+		d.Text = "Every package of this version is deleted. Nodes that have installed it keep it. " +
+			"A version that a module or a declaration uses cannot be removed."
+		d.Command = command("image", "agent", "rm", orPlaceholder(d.Subject, "VERSION"))
+		d.Done = "Removed the packages of version " + d.Subject
+		d.Location = "/packages"
 		d.Run = func(ctx context.Context) error { return r.api.RemovePackages(ctx, d.Subject) }
 		return nil
 	},

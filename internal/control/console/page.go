@@ -130,7 +130,11 @@ func (r *request) writeError(err error) {
 }
 
 func errorState(p *api.Problem) component {
-	hint := map[api.Code]string{api.CodeNotFound: "Nothing is here", api.CodeForbidden: "Your role cannot see this", api.CodeInvalid: "Check your input"}[p.Code]
+	hint := map[api.Code]string{
+		api.CodeNotFound:  "Nothing is here",
+		api.CodeForbidden: "Your role cannot see this",
+		api.CodeInvalid:   "Check your input",
+	}[p.Code]
 	if hint == "" {
 		hint = "This page could not be loaded"
 	}
@@ -146,7 +150,8 @@ func (c *Console) toProblem(err error) *api.Problem {
 		c.log.Error("console request failed", "error", err)
 	}
 	if errors.As(err, new(*client.Unreachable)) { // within one process, this means a timeout
-		return api.Problemf(api.CodeUnavailable, "musterd did not answer in time and may be overloaded; check the current state, then try again")
+		return api.Problemf(api.CodeUnavailable, "musterd did not answer in time and may be overloaded; "+
+			"check the current state, then try again")
 	}
 	return api.Problemf(api.CodeInternal, "internal error; see the musterd log")
 }
@@ -164,7 +169,12 @@ func (l layout) HasPassword() bool { return !api.IsSSOOperator(l.Operator.Name) 
 
 func (r *request) writePage(status int, p *page) {
 	if p.InlineStyles {
-		r.w.Header().Set("Content-Security-Policy", strings.Replace(contentSecurityPolicy, "style-src 'self'", "style-src 'self' 'unsafe-inline'", 1))
+		r.w.Header().Set("Content-Security-Policy", strings.Replace(
+			contentSecurityPolicy,
+			"style-src 'self'",
+			"style-src 'self' 'unsafe-inline'",
+			1,
+		))
 	}
 	template := "layout"
 	if isPartial(r.Request) {

@@ -20,18 +20,41 @@ func placementTable(r *request, f api.PlacementFilter) (*table, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := newTable(empty{Title: "No placements", Text: "The planner creates placements on the nodes that match a module's rule."},
-		"Placement", "Module", "Version", "Node", "State", "Since", "Health", "DNS")
+	t := newTable(
+		empty{Title: "No placements", Text: "The planner creates placements on the nodes that match a module's rule."},
+		"Placement", "Module", "Version", "Node", "State", "Since", "Health", "DNS",
+	)
 	// The API orders by ID, which means nothing to a reader.
 	slices.SortFunc(placements.Items, func(a, b api.PlacementRecord) int {
 		urgency := func(p api.PlacementRecord) int {
-			return slices.Index([]api.HealthStatus{api.HealthPending, api.HealthStarting, api.HealthUnknown, api.HealthFlapping, api.Unhealthy}, orZero(p.Status).Health)
+			return slices.Index([]api.HealthStatus{
+				api.HealthPending,
+				api.HealthStarting,
+				api.HealthUnknown,
+				api.HealthFlapping,
+				api.Unhealthy,
+			}, orZero(p.Status).Health)
 		}
-		return cmp.Or(urgency(b)-urgency(a), cmp.Compare(a.Module, b.Module), len(a.Name)-len(b.Name), cmp.Compare(a.Name, b.Name), b.CreatedAt.Compare(a.CreatedAt))
+		return cmp.Or(
+			urgency(b)-urgency(a),
+			cmp.Compare(a.Module, b.Module),
+			len(a.Name)-len(b.Name),
+			cmp.Compare(a.Name, b.Name),
+			b.CreatedAt.Compare(a.CreatedAt),
+		)
 	})
 	for _, p := range placements.Items {
-		t.add(p.ID, placementLink(p.ID, p.Name), moduleLink(p.Module), versionLink(p.Module, p.Version),
-			nodeLink(p.NodeID, p.NodeName), placementState(p), at(p.ChangedAt), placementHealth(orZero(p.Status)), dnsStatus(orZero(p.Status).DNS))
+		t.add(
+			p.ID,
+			placementLink(p.ID, p.Name),
+			moduleLink(p.Module),
+			versionLink(p.Module, p.Version),
+			nodeLink(p.NodeID, p.NodeName),
+			placementState(p),
+			at(p.ChangedAt),
+			placementHealth(orZero(p.Status)),
+			dnsStatus(orZero(p.Status).DNS),
+		)
 	}
 	if !slices.ContainsFunc(placements.Items, func(p api.PlacementRecord) bool { return orZero(p.Status).DNS != "" }) {
 		t.removeColumn("DNS")
@@ -58,7 +81,11 @@ func placementHealth(s api.PlacementStatus) value {
 
 // warningNotice shows what a module reports about its application.
 func warningNotice(w api.Warning, source string, now time.Time) notice {
-	n := notice{Tone: display.Warning, Title: fmt.Sprintf("%s, first reported by %s %s", w.Code, source, relativeTime(w.Since, now)), Text: w.Text}
+	n := notice{
+		Tone:  display.Warning,
+		Title: fmt.Sprintf("%s, first reported by %s %s", w.Code, source, relativeTime(w.Since, now)),
+		Text:  w.Text,
+	}
 	if w.Level == api.LevelError {
 		n.Tone = display.SeverityOf(api.SeverityCritical)
 	}
@@ -68,7 +95,12 @@ func warningNotice(w api.Warning, source string, now time.Time) notice {
 // handOverNotices returns a notice for each placement that is being evacuated or forgotten.
 func handOverNotices(all ...api.HandOverStatus) (notices []component) {
 	for _, h := range all {
-		n := notice{Tone: display.Busy, Title: h.Name, Text: h.Summary(), Buttons: []button{linkButton("Explain", href("/placements", h.Placement, "explanation"))}}
+		n := notice{
+			Tone:    display.Busy,
+			Title:   h.Name,
+			Text:    h.Summary(),
+			Buttons: []button{linkButton("Explain", href("/placements", h.Placement, "explanation"))},
+		}
 		if h.Stalled {
 			n.Tone = display.Warning
 		}
@@ -106,10 +138,22 @@ func placementsPage(r *request) (*page, error) {
 	for _, v := range modules.Items {
 		names = append(names, choice{v.Name, v.Name})
 	}
-	p.add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name or ID"}, machineFilter,
+	p.add(r.filters(
+		field{Name: "search", Label: "Search", Placeholder: "Search by name or ID"},
+		machineFilter,
 		field{Name: "module", Label: "Module", Placeholder: "Any module", Options: names},
-		field{Name: "state", Label: "State", Placeholder: "Not ended", Options: append(choicesOf(api.PlacementStates...), choice{string(api.PlacementAny), "Any state"})}))
-	f := api.PlacementFilter{Search: r.query("search"), Module: r.query("module"), State: api.PlacementState(r.query("state"))}
+		field{
+			Name:        "state",
+			Label:       "State",
+			Placeholder: "Not ended",
+			Options:     append(choicesOf(api.PlacementStates...), choice{string(api.PlacementAny), "Any state"}),
+		},
+	))
+	f := api.PlacementFilter{
+		Search: r.query("search"),
+		Module: r.query("module"),
+		State:  api.PlacementState(r.query("state")),
+	}
 	if f.Node, err = findNodeID(r, r.query("machine")); err != nil {
 		return p, err
 	}
@@ -146,7 +190,12 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 			return nil, err
 		}
 		// Only the list has the placement's health and its node's name.
-		listed, err := r.api.Placements(r.ctx, api.PlacementFilter{Node: d.NodeID, Name: d.ID, State: api.PlacementAny, WithStatus: true})
+		listed, err := r.api.Placements(r.ctx, api.PlacementFilter{
+			Node:       d.NodeID,
+			Name:       d.ID,
+			State:      api.PlacementAny,
+			WithStatus: true,
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -155,7 +204,9 @@ func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) 
 		}
 		self := placementLink(d.ID, d.Name).linkedTo(href("/placements", r.PathValue("id")))
 		p := &page{
-			Parent: link("Placements", "/placements"), Title: self.Text, Status: []value{placementState(d.PlacementRecord).withDetail("")},
+			Parent:   link("Placements", "/placements"),
+			Title:    self.Text,
+			Status:   []value{placementState(d.PlacementRecord).withDetail("")},
 			Subtitle: fmt.Sprintf("Version %d of %s on %s", d.Version, d.Module, nodeLink(d.NodeID, d.NodeName).Text),
 		}
 		tabs := []string{"Overview", self.Href, "Logs", self.Href + "/logs"}
@@ -182,14 +233,26 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 		p.add(notice{Tone: display.Busy, Text: sentence(request)})
 	}
 	if status.Reason != "" && (request == "" || status.Health != api.HealthStopped) {
-		p.add(notice{Tone: display.SeverityOf(status.Health), Title: "This placement is not available", Text: status.Reason,
-			Buttons: []button{linkButton("View logs", href("/placements", d.ID, "logs")), linkButton("Node configuration", href("/machines", d.NodeID, "configuration")), linkButton("Explain", href("/placements", d.ID, "explanation"))}})
+		p.add(notice{
+			Tone:  display.SeverityOf(status.Health),
+			Title: "This placement is not available",
+			Text:  status.Reason,
+			Buttons: []button{
+				linkButton("View logs", href("/placements", d.ID, "logs")),
+				linkButton("Node configuration", href("/machines", d.NodeID, "configuration")),
+				linkButton("Explain", href("/placements", d.ID, "explanation")),
+			},
+		})
 	}
 	for _, w := range orZero(d.Health).Warnings {
 		p.add(warningNotice(w, d.Name, r.now))
 	}
 	if progress := orZero(target.Progress); progress.Overdue != "" {
-		p.add(notice{Tone: display.Warning, Title: "This placement is past its deadline", Text: sentence(progress.Overdue)})
+		p.add(notice{
+			Tone:  display.Warning,
+			Title: "This placement is past its deadline",
+			Text:  sentence(progress.Overdue),
+		})
 	}
 	if d.NodeHeld != "" {
 		p.add(notice{Tone: display.Warning, Text: "The node is " + explain.Held(d.NodeHeld) + "."})
@@ -216,21 +279,33 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	}
 	p.add(columns{
 		newCard("Status", properties{
-			{"Health", badge(status.Health)}, {"Health check", healthCheck(d.Health)}, {"Verification", verification}, {"DNS", dnsStatus(d.DNS)},
-			{"State", placementState(d.PlacementRecord)}, {"Since", at(d.ChangedAt)}, {"Declaration", text(sentence(explain.Target(d.Target)))},
+			{"Health", badge(status.Health)},
+			{"Health check", healthCheck(d.Health)},
+			{"Verification", verification},
+			{"DNS", dnsStatus(d.DNS)},
+			{"State", placementState(d.PlacementRecord)},
+			{"Since", at(d.ChangedAt)},
+			{"Declaration", text(sentence(explain.Target(d.Target)))},
 		}.withoutEmpty()),
 		newCard("Details", properties{
-			{"Module", moduleLink(d.Module)}, {"Version", versionLink(d.Module, d.Version)}, {"Node", nodeLink(d.NodeID, d.NodeName)},
-			{"Kind", text(kind)}, {"Port", port},
+			{"Module", moduleLink(d.Module)},
+			{"Version", versionLink(d.Module, d.Version)},
+			{"Node", nodeLink(d.NodeID, d.NodeName)},
+			{"Kind", text(kind)},
+			{"Port", port},
 			{"Durable disk", mono(cmp.Or(target.DiskIdentity, d.Disk)).linkedTo(disks)},
 			{"Transient disk", mono(cmp.Or(target.TransientIdentity, d.Transient)).linkedTo(disks)},
-			{"Replaces", replaces}, {"Created", at(d.CreatedAt)}, {"ID", mono(d.ID)},
+			{"Replaces", replaces},
+			{"Created", at(d.CreatedAt)},
+			{"ID", mono(d.ID)},
 		}.withoutEmpty()),
 	})
 	if g := d.Guest; g != nil {
 		p.add(newCard("Virtual machine", properties{
-			{"Size", text(display.GuestSize(*g))}, {"Disks", text(strings.Join(display.GuestDisks(*g), ", "))},
-			{"MAC address", mono(g.MAC)}, {"IP addresses", mono(display.GuestAddresses(*g))},
+			{"Size", text(display.GuestSize(*g))},
+			{"Disks", text(strings.Join(display.GuestDisks(*g), ", "))},
+			{"MAC address", mono(g.MAC)},
+			{"IP addresses", mono(display.GuestAddresses(*g))},
 		}.withoutEmpty()))
 	}
 	if len(d.Hooks) > 0 {
@@ -278,8 +353,13 @@ func movesPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No moves", Text: "The planner moves a replica, or migrates a virtual machine, to another node when its own is drained or removed."}, "machine"),
-		"Placement", "Outcome", "Module", "From", "To", "Started", "Duration")
+	t := newTable(
+		r.emptyUnlessFiltered(empty{
+			Title: "No moves",
+			Text:  "The planner moves a replica, or migrates a virtual machine, to another node when its own is drained or removed.",
+		}, "machine"),
+		"Placement", "Outcome", "Module", "From", "To", "Started", "Duration",
+	)
 	slices.SortStableFunc(moves.Items, func(a, b api.MoveRecord) int { return b.StartedAt.Compare(a.StartedAt) })
 	for _, m := range moves.Items {
 		end := cmp.Or(m.EndedAt, &r.now)
@@ -287,19 +367,35 @@ func movesPage(r *request) (*page, error) {
 		if m.Migration != nil {
 			outcome = badge(cmp.Or(string(m.Outcome), string(m.Migration.State))).withDetail(m.Migration.Details())
 		}
-		t.add(m.ID, placementLink(m.Placement, m.Name), outcome, moduleLink(m.Module),
-			nodeLink(m.From, m.FromName), nodeLink(m.To, m.ToName), at(m.StartedAt), text(display.Duration(max(0, end.Sub(m.StartedAt)))))
+		t.add(
+			m.ID,
+			placementLink(m.Placement, m.Name),
+			outcome,
+			moduleLink(m.Module),
+			nodeLink(m.From, m.FromName),
+			nodeLink(m.To, m.ToName),
+			at(m.StartedAt),
+			text(display.Duration(max(0, end.Sub(m.StartedAt)))),
+		)
 	}
 	return p.add(newCard("", t.paginate(r, moves.Next))), nil
 }
 
 func hookCallsPage(r *request) (*page, error) {
-	p := r.sectionPage().add(r.filters(field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.HookStates...)}))
+	p := r.sectionPage().add(r.filters(field{
+		Name:        "state",
+		Label:       "State",
+		Placeholder: "Any state",
+		Options:     choicesOf(api.HookStates...),
+	}))
 	calls, err := r.api.HookCalls(r.ctx, api.HookFilter{Paging: r.paging(), State: api.HookState(r.query("state"))})
 	if err != nil {
 		return p, err
 	}
-	t := hookCallTable(calls.Items, r.emptyUnlessFiltered(empty{Title: "No hook calls", Text: "muster calls a module's on_expunge hook when a placement is lost with its node or disk."}, "state"))
+	t := hookCallTable(calls.Items, r.emptyUnlessFiltered(empty{
+		Title: "No hook calls",
+		Text:  "muster calls a module's on_expunge hook when a placement is lost with its node or disk.",
+	}, "state"))
 	return p.add(newCard("", t.paginate(r, calls.Next))), nil
 }
 
@@ -310,7 +406,16 @@ func hookCallTable(calls []api.HookCall, ifEmpty empty) *table {
 		if c.State == api.HookGivenUp {
 			state.Detail = joinNonEmpty("Notify the receiver manually", c.Error)
 		}
-		t.add(c.ID, placementLink(c.Placement, c.Name), mono(c.Receiver), state, nodeLink(c.Node, c.NodeName), number(c.Attempts), at(orZero(c.RetryAt)), at(c.CreatedAt))
+		t.add(
+			c.ID,
+			placementLink(c.Placement, c.Name),
+			mono(c.Receiver),
+			state,
+			nodeLink(c.Node, c.NodeName),
+			number(c.Attempts),
+			at(orZero(c.RetryAt)),
+			at(c.CreatedAt),
+		)
 	}
 	return t
 }

@@ -8,13 +8,20 @@ import (
 )
 
 var placementActions = []*action{{
-	ID: "placement-release", Label: "Give up its data", Operation: api.OpReleaseData, Reason: true, Destructive: true, DryRun: true,
+	ID:          "placement-release",
+	Label:       "Give up its data",
+	Operation:   api.OpReleaseData,
+	Reason:      true,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		p, err := r.api.Placement(r.ctx, r.query("id"))
 		if err != nil {
 			return err
 		}
-		d.Title, d.Subject, d.Submit = "Give up the data of", p.Name, "Give up"
+		d.Title = "Give up the data of"
+		d.Subject = p.Name
+		d.Submit = "Give up"
 		d.Text = "The placement leaves its node although no copy of its data is known, and a replacement starts empty. Nothing is erased."
 		if p.Target != nil && p.Target.HasEnded() {
 			d.Text = "The data is no longer listed or protected. Nothing is erased, so a new placement on that node may find it."
@@ -22,22 +29,30 @@ var placementActions = []*action{{
 		d.Details = []component{properties{{"Module", moduleLink(p.Module)}, {"Node", nodeLink(p.NodeID, p.Hostname)}}}
 		d.Revision = string(p.State)
 		d.namedConfirmation("abandon-"+p.Module, "module's name", p.Module)
-		d.Command, d.Done = command("module", "release", p.ID), "Gave up the data of "+p.Name
+		d.Command = command("module", "release", p.ID)
+		d.Done = "Gave up the data of " + p.Name
 		d.Run = func(ctx context.Context) error {
 			return errorOf(r.api.ReleaseData(ctx, p.Module, api.ReleaseDataRequest{Placement: p.ID}))
 		}
 		return nil
 	},
 }, {
-	ID: "placement-move", Label: "Move", Operation: api.OpMovePlacement, Reason: true, DryRun: true,
+	ID:        "placement-move",
+	Label:     "Move",
+	Operation: api.OpMovePlacement,
+	Reason:    true,
+	DryRun:    true,
 	Build: func(r *request, d *dialog) error {
-		d.Text = "The planner replaces this replica with one on the node that is best for its module's spread, within the disruption budget. A guest is migrated live."
+		d.Text = "The planner replaces this replica with one on the node that is best for its module's spread, " +
+			"within the disruption budget. A guest is migrated live."
 		return buildPlacementRequest(r, d, api.RequestMove, false, func(ctx context.Context, id string) (api.PlacementDetail, error) {
 			return r.api.MovePlacement(ctx, id, api.MoveRequest{})
 		})
 	},
 }, {
-	ID: "placement-move-cancel", Label: "Cancel move", Operation: api.OpMovePlacement,
+	ID:        "placement-move-cancel",
+	Label:     "Cancel move",
+	Operation: api.OpMovePlacement,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "The replica stays on its node, unless it has already left."
 		return buildPlacementRequest(r, d, api.RequestMove, true, func(ctx context.Context, id string) (api.PlacementDetail, error) {
@@ -45,7 +60,11 @@ var placementActions = []*action{{
 		})
 	},
 }, {
-	ID: "placement-restart", Label: "Restart", Operation: api.OpRestartPlacement, Reason: true, DryRun: true,
+	ID:        "placement-restart",
+	Label:     "Restart",
+	Operation: api.OpRestartPlacement,
+	Reason:    true,
+	DryRun:    true,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "Its services, containers or guest restart on their node, once the disruption budget allows it."
 		return buildPlacementRequest(r, d, api.RequestRestart, false, func(ctx context.Context, id string) (api.PlacementDetail, error) {
@@ -53,7 +72,9 @@ var placementActions = []*action{{
 		})
 	},
 }, {
-	ID: "placement-restart-cancel", Label: "Cancel restart", Operation: api.OpRestartPlacement,
+	ID:        "placement-restart-cancel",
+	Label:     "Cancel restart",
+	Operation: api.OpRestartPlacement,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "The placement keeps running, unless its restart has begun."
 		return buildPlacementRequest(r, d, api.RequestRestart, true, func(ctx context.Context, id string) (api.PlacementDetail, error) {
@@ -61,13 +82,20 @@ var placementActions = []*action{{
 		})
 	},
 }, {
-	ID: "guest-stop", Label: "Stop", Operation: api.OpStopGuest, Reason: true, DryRun: true,
+	ID:        "guest-stop",
+	Label:     "Stop",
+	Operation: api.OpStopGuest,
+	Reason:    true,
+	DryRun:    true,
 	Build: func(r *request, d *dialog) error {
-		d.Text = "The guest is shut down once the disruption budget allows it, and stays stopped until it is started. It keeps its disks and its capacity."
+		d.Text = "The guest is shut down once the disruption budget allows it, and stays stopped until it is started. " +
+			"It keeps its disks and its capacity."
 		return buildPlacementRequest(r, d, api.RequestStop, false, r.api.StopGuest)
 	},
 }, {
-	ID: "guest-start", Label: "Start", Operation: api.OpStartGuest,
+	ID:        "guest-start",
+	Label:     "Start",
+	Operation: api.OpStartGuest,
 	Build: func(r *request, d *dialog) error {
 		d.Text = "The guest boots on its node, unless that is drained."
 		return buildPlacementRequest(r, d, api.RequestStart, false, r.api.StartGuest)
@@ -82,9 +110,12 @@ func buildPlacementRequest(
 	if err != nil {
 		return err
 	}
-	d.Subject, d.Command, d.Done = p.Name, command("module", string(what), p.ID), "Requested the "+string(what)+" of "+p.Name
+	d.Subject = p.Name
+	d.Command = command("module", string(what), p.ID)
+	d.Done = "Requested the " + string(what) + " of " + p.Name
 	if cancel {
-		d.Command, d.Done = command("module", string(what), p.ID, "--cancel"), "Canceled the "+string(what)+" of "+p.Name
+		d.Command = command("module", string(what), p.ID, "--cancel")
+		d.Done = "Canceled the " + string(what) + " of " + p.Name
 	}
 	d.Run = func(ctx context.Context) error { return errorOf(send(ctx, p.ID)) }
 	return nil
@@ -112,10 +143,17 @@ func placementButtons(r *request, d api.PlacementDetail) (all []button) {
 func leftBehindNotices(r *request, all []api.PlacementData) (notices []component) {
 	const maxNotices = 10
 	for _, d := range all[:min(len(all), maxNotices)] {
-		notices = append(notices, notice{Tone: display.Warning, Text: d.Summary() + ".", Buttons: []button{r.button("placement-release", "id", d.Placement)}})
+		notices = append(notices, notice{
+			Tone:    display.Warning,
+			Text:    d.Summary() + ".",
+			Buttons: []button{r.button("placement-release", "id", d.Placement)},
+		})
 	}
 	if more := len(all) - maxNotices; more > 0 {
-		notices = append(notices, notice{Tone: display.Warning, Text: "Data was also left by " + api.Count(more, "other placement") + "."})
+		notices = append(notices, notice{
+			Tone: display.Warning,
+			Text: "Data was also left by " + api.Count(more, "other placement") + ".",
+		})
 	}
 	return notices
 }

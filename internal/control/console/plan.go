@@ -29,7 +29,12 @@ func reportItems(report api.PlanReport, done string) (items itemList) {
 		tone  display.Severity
 		title string
 		lines []api.PlanLine
-	}{{display.Danger, "Needs an operator", report.Refused}, {display.Warning, "Waiting", report.Waits}, {display.Busy, done, report.Done}, {display.Neutral, "Notes", report.Notes}} {
+	}{
+		{display.Danger, "Needs an operator", report.Refused},
+		{display.Warning, "Waiting", report.Waits},
+		{display.Busy, done, report.Done},
+		{display.Neutral, "Notes", report.Notes},
+	} {
 		if len(kind.lines) > 0 {
 			items = append(items, item{Tone: kind.tone, Title: text(kind.title), Lines: planSentences(kind.lines)})
 		}
@@ -48,7 +53,10 @@ func explanationItems(e api.Explanation) itemList {
 	items = append(items, status)
 	if c := e.LastChange; c != nil {
 		title := text("Last change")
-		items = append(items, item{Title: title.withDetail(joinNonEmpty("By "+actorName(c.By), c.Reason)), Lines: planSentences(c.Lines)})
+		items = append(items, item{
+			Title: title.withDetail(joinNonEmpty("By "+actorName(c.By), c.Reason)),
+			Lines: planSentences(c.Lines),
+		})
 	}
 	for _, a := range e.SuggestedActions {
 		items = append(items, item{Text: sentence(a.Effect), Command: a.Command})
@@ -60,8 +68,13 @@ func explanationItems(e api.Explanation) itemList {
 func addPlanningNotice(r *request, p *page) error {
 	t, err := r.api.Target(r.ctx)
 	if err == nil && !t.Planning {
-		p.add(notice{Tone: display.Warning, Title: "Planning is paused: " + t.Reason, Command: command("admin", "blueprint", "enable"),
-			Text: fmt.Sprintf("Paused by %s, %s. Rollouts do not advance, and failed placements are not replaced.", actorName(t.SetBy), relativeTime(orZero(t.SetAt), r.now))})
+		p.add(notice{
+			Tone:    display.Warning,
+			Title:   "Planning is paused: " + t.Reason,
+			Command: command("admin", "blueprint", "enable"),
+			Text: fmt.Sprintf("Paused by %s, %s. Rollouts do not advance, and failed placements are not replaced.",
+				actorName(t.SetBy), relativeTime(orZero(t.SetAt), r.now)),
+		})
 	}
 	return err
 }
@@ -99,13 +112,24 @@ func planPage(r *request) (*page, error) {
 func planSteps(p api.PlanPreview) (cards []component) {
 	items := reportItems(p.Report, "Planned changes")
 	if len(p.Report.Done)+len(p.Report.Waits)+len(p.Report.Refused) == 0 {
-		return []component{newCard("", append(itemList{{Tone: display.Good, Title: text("Nothing to change"), Text: "The planner has no work to do and is waiting for nothing."}}, items...))}
+		return []component{newCard("", append(itemList{{
+			Tone:  display.Good,
+			Title: text("Nothing to change"),
+			Text:  "The planner has no work to do and is waiting for nothing.",
+		}}, items...))}
 	}
 	cards = append(cards, newCard("Next step", items))
 	previous := p.Report
 	for i, s := range p.LaterSteps {
-		items := reportItems(api.PlanReport{Done: s.Report.Done, Refused: explain.LinesExcept(s.Report.Refused, previous.Refused)}, "Planned changes")
-		cards = append(cards, card{Title: fmt.Sprint("Step ", i+2), Note: "If the previous step succeeds", Body: []component{items}})
+		items := reportItems(api.PlanReport{
+			Done:    s.Report.Done,
+			Refused: explain.LinesExcept(s.Report.Refused, previous.Refused),
+		}, "Planned changes")
+		cards = append(cards, card{
+			Title: fmt.Sprint("Step ", i+2),
+			Note:  "If the previous step succeeds",
+			Body:  []component{items},
+		})
 		previous = s.Report
 	}
 	if p.Final == nil {

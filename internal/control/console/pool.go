@@ -35,12 +35,24 @@ type poolDisk struct {
 }
 
 func newPoolDiagram(plan api.SetupPlan) poolDiagram {
-	p := poolDiagram{Title: display.Size(plan.Capacity) + " usable",
-		Detail: joinNonEmpty(plan.FileSystem(), plan.Layout, "compression "+plan.Compression, prefixed("hostname ", plan.Hostname), prefixed("image ", orZero(plan.Image).Name))}
+	p := poolDiagram{
+		Title: display.Size(plan.Capacity) + " usable",
+		Detail: joinNonEmpty(
+			plan.FileSystem(),
+			plan.Layout,
+			"compression "+plan.Compression,
+			prefixed("hostname ", plan.Hostname),
+			prefixed("image ", orZero(plan.Image).Name),
+		),
+	}
 	single := "data, without redundancy"
 	if in := plan.Install; in != nil {
 		p.Title, single = "Image "+orZero(plan.Image).Name, "system disk"
-		p.Detail = joinNonEmpty(in.Arch, display.Size(in.Disk.Size)+", grown to fill the disk", prefixed("hostname ", plan.Hostname))
+		p.Detail = joinNonEmpty(
+			in.Arch,
+			display.Size(in.Disk.Size)+", grown to fill the disk",
+			prefixed("hostname ", plan.Hostname),
+		)
 	}
 	for i, v := range plan.VDevs {
 		role := sentenceCase(cmp.Or(v.Type, single))
@@ -92,7 +104,13 @@ func (p *poolDiagram) addGroup(role string, erased bool, disks []api.Disk, serve
 }
 
 func newPoolDisk(d api.Disk, serverUUID string) poolDisk {
-	return poolDisk{Path: diskPaths(d), Name: d.Name(), Model: joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)), Size: display.Size(d.Size), Contents: explain.DiskContents(d.Contents, serverUUID)}
+	return poolDisk{
+		Path:     diskPaths(d),
+		Name:     d.Name(),
+		Model:    joinNonEmpty(cmp.Or(d.Model, d.Vendor), diskKind(d)),
+		Size:     display.Size(d.Size),
+		Contents: explain.DiskContents(d.Contents, serverUUID),
+	}
 }
 
 // findPool returns the pool that a node's agent last reported, or nil.
@@ -123,8 +141,10 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 	if p.Stale {
 		title = "Last reported as " + string(health)
 	}
-	diagram := poolDiagram{Title: title,
-		Detail: joinNonEmpty(string(pool.Kind), "scrub: "+inventory.DescribeScrub(pool.Scrub))}
+	diagram := poolDiagram{
+		Title:  title,
+		Detail: joinNonEmpty(string(pool.Kind), "scrub: "+inventory.DescribeScrub(pool.Scrub)),
+	}
 	for i, g := range pool.Groups {
 		group := poolGroup{Role: sentenceCase(g.Type), Erased: true}
 		if len(pool.Groups) > 1 && !g.Auxiliary() {

@@ -40,12 +40,25 @@ func powerPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(empty{Title: "No BMCs", Text: "Confirm a machine's BMC on its page, and muster can power it on and off.", Command: "muster machine bmc confirm MACHINE --username NAME"},
-		"Machine", "Power", "Observed", "BMC", "Last action")
+	t := newTable(
+		empty{
+			Title:   "No BMCs",
+			Text:    "Confirm a machine's BMC on its page, and muster can power it on and off.",
+			Command: "muster machine bmc confirm MACHINE --username NAME",
+		},
+		"Machine", "Power", "Observed", "BMC", "Last action",
+	)
 	t.Bulk = []button{r.button("power-on"), r.button("power-off"), r.button("power-cycle")}
 	for _, m := range machines.Items {
 		b := orZero(m.BMC)
-		t.add(m.ID, link(m.Name, href("/machines", m.ID, "power")), powerState(m), at(m.ObservedAt), mono(b.Address).withDetail(string(b.Protocol)), powerOperation(m.Operation))
+		t.add(
+			m.ID,
+			link(m.Name, href("/machines", m.ID, "power")),
+			powerState(m),
+			at(m.ObservedAt),
+			mono(b.Address).withDetail(string(b.Protocol)),
+			powerOperation(m.Operation),
+		)
 	}
 	return p.add(newCard("", t.paginate(r, machines.Next))), nil
 }
@@ -69,22 +82,35 @@ func addPowerCards(r *request, p *page, m api.MachineDetail) error {
 		return err
 	}
 	buttons := func(ids ...string) []button { return machineButtonsFor(r, m.MachineView, ids...) }
-	ownership := newCard("Ownership", properties{{"Ownership", text(stateLabel(power.Ownership)).withDetail("muster never powers a shared machine.")}}).withButtons(buttons("machine-ownership")...)
+	ownership := newCard("Ownership", properties{{
+		"Ownership",
+		text(stateLabel(power.Ownership)).withDetail("muster never powers a shared machine."),
+	}}).withButtons(buttons("machine-ownership")...)
 	b := power.BMC
 	if b == nil {
 		none := empty{Title: "No confirmed BMC", Text: prefixed("Suggested address: ", power.SuggestedAddress)}
 		p.add(columns{newCard("BMC", none).withButtons(buttons("bmc-confirm")...), ownership})
 		return nil
 	}
-	state := properties{{"State", powerState(power)}, {"Observed", at(power.ObservedAt)}, {"Last action", powerOperation(power.Operation)}}
+	state := properties{
+		{"State", powerState(power)},
+		{"Observed", at(power.ObservedAt)},
+		{"Last action", powerOperation(power.Operation)},
+	}
 	bmc := properties{
-		{"Address", mono(b.Address)}, {"Protocol", text(b.Protocol)}, {"User", text(b.Username)},
-		{"Accepted identity", mono(b.AcceptedIdentity)}, {"Certificate SHA-256", mono(b.Fingerprint)},
-		{"Clock when confirmed", text(b.DescribeClock())}, {"Confirmed", changedBy(b.ConfirmedAt, b.ConfirmedBy)},
+		{"Address", mono(b.Address)},
+		{"Protocol", text(b.Protocol)},
+		{"User", text(b.Username)},
+		{"Accepted identity", mono(b.AcceptedIdentity)},
+		{"Certificate SHA-256", mono(b.Fingerprint)},
+		{"Clock when confirmed", text(b.DescribeClock())},
+		{"Confirmed", changedBy(b.ConfirmedAt, b.ConfirmedBy)},
 	}
 	controls := buttons("power-on", "power-off", "power-cycle", "power-next-boot", "power-identify")
-	p.add(newCard("Power", state.withoutEmpty()).withButtons(controls...),
-		columns{newCard("BMC", bmc.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...), ownership})
+	p.add(
+		newCard("Power", state.withoutEmpty()).withButtons(controls...),
+		columns{newCard("BMC", bmc.withoutEmpty()).withButtons(buttons("bmc-confirm", "bmc-rm")...), ownership},
+	)
 	return nil
 }
 
@@ -92,7 +118,13 @@ func addPowerCards(r *request, p *page, m api.MachineDetail) error {
 // the request and returns the command's options.
 func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog, q *api.PowerRequest) []string) machineAction {
 	return machineAction{
-		action:  action{ID: "power-" + verb, Label: label, Operation: api.OpRequestPower, Destructive: kind.CutsPower(), DryRun: true},
+		action: action{
+			ID:          "power-" + verb,
+			Label:       label,
+			Operation:   api.OpRequestPower,
+			Destructive: kind.CutsPower(),
+			DryRun:      true,
+		},
 		Blocker: requirePowerID,
 		Many: func(r *request, d *dialog, s machineSelection) error {
 			if len(s.items) > api.MaxPowerMachines {
@@ -105,7 +137,8 @@ func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog
 			}
 			options := fields(d, &q)
 			d.Command = command(append(append([]string{"machine", "power", verb}, q.Machines...), options...)...)
-			d.Done, d.Location = "Requested the action; its result appears once the BMC confirms it", "/power"
+			d.Done = "Requested the action; its result appears once the BMC confirms it"
+			d.Location = "/power"
 			if len(q.Machines) == 1 {
 				d.Location = href("/machines", q.Machines[0], "power")
 			}
@@ -121,7 +154,11 @@ func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog
 
 func cutPowerFields(d *dialog, q *api.PowerRequest) []string {
 	d.Text = "Cutting the power does not shut the operating system down. A node must be drained first."
-	q.Force = d.checkbox(field{Name: "force", Label: "Ignore the disruption budget", Help: "Also cuts the power of nodes that are not drained. The override is recorded in the audit log."}, false)
+	q.Force = d.checkbox(field{
+		Name:  "force",
+		Label: "Ignore the disruption budget",
+		Help:  "Also cuts the power of nodes that are not drained. The override is recorded in the audit log.",
+	}, false)
 	q.Reason = d.text(field{Name: "reason", Label: "Reason", Help: "It is recorded in the audit log."})
 	return []string{toggle("now", q.Force), option("reason", q.Reason)}
 }
@@ -132,7 +169,11 @@ var powerActions = []machineAction{
 		return nil
 	}),
 	powerAction("off", "Power off", api.PowerActionOff, func(d *dialog, q *api.PowerRequest) []string {
-		graceful := d.checkbox(field{Name: "graceful", Label: "Shut down instead", Help: "Asks the operating system, and fails if the machine is still on after 2 minutes."}, false)
+		graceful := d.checkbox(field{
+			Name:  "graceful",
+			Label: "Shut down instead",
+			Help:  "Asks the operating system, and fails if the machine is still on after 2 minutes.",
+		}, false)
 		if graceful {
 			q.Action = api.PowerActionShutdown
 		}
@@ -141,36 +182,60 @@ var powerActions = []machineAction{
 	powerAction("cycle", "Power cycle", api.PowerActionCycle, cutPowerFields),
 	powerAction("next-boot", "Set next boot", api.PowerActionNextBoot, func(d *dialog, q *api.PowerRequest) []string {
 		d.Text = "It applies to the next boot only."
-		q.Device = api.BootDevice(d.choose(field{Name: "device", Label: "Device", Value: string(api.BootDeviceNetwork), Options: choicesOf(api.BootDevices...)}))
+		q.Device = api.BootDevice(d.choose(field{
+			Name:    "device",
+			Label:   "Device",
+			Value:   string(api.BootDeviceNetwork),
+			Options: choicesOf(api.BootDevices...),
+		}))
 		return []string{option("device", q.Device)}
 	}),
 	powerAction("identify", "Identify light", api.PowerActionIdentifyOn, func(d *dialog, q *api.PowerRequest) []string {
-		q.Action = api.PowerAction(d.choose(field{Name: "action", Label: "Light", Value: string(api.PowerActionIdentifyOn),
-			Options: []choice{{string(api.PowerActionIdentifyOn), "On"}, {string(api.PowerActionIdentifyOff), "Off"}}}))
+		q.Action = api.PowerAction(d.choose(field{
+			Name:    "action",
+			Label:   "Light",
+			Value:   string(api.PowerActionIdentifyOn),
+			Options: []choice{{string(api.PowerActionIdentifyOn), "On"}, {string(api.PowerActionIdentifyOff), "Off"}},
+		}))
 		return []string{toggle("off", q.Action == api.PowerActionIdentifyOff)}
 	}),
 	{
 		action:  action{ID: "bmc-confirm", Label: "Confirm BMC", Operation: api.OpConfirmBMC},
 		Blocker: requirePowerID,
 		One:     buildConfirmBMC,
-	}, {
+	},
+	{
 		action:  action{ID: "bmc-rm", Label: "Remove BMC", Operation: api.OpRemoveBMC, Destructive: true, DryRun: true},
 		Blocker: requirePowerID,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			id := m.PowerID()
 			d.Text = "Its password is deleted, and muster can no longer power or fence the machine."
-			d.Command, d.Done = command("machine", "bmc", "rm", id), "Removed the BMC of "+m.Name
+			d.Command = command("machine", "bmc", "rm", id)
+			d.Done = "Removed the BMC of " + m.Name
 			d.Run = func(ctx context.Context) error { return r.api.RemoveBMC(ctx, id) }
 			return nil
 		},
-	}, {
-		action:  action{ID: "machine-ownership", Label: "Change ownership", Operation: api.OpChangeMachines, DryRun: true},
+	},
+	{
+		action: action{
+			ID:        "machine-ownership",
+			Label:     "Change ownership",
+			Operation: api.OpChangeMachines,
+			DryRun:    true,
+		},
 		Blocker: requirePowerID,
 		One: func(r *request, d *dialog, m api.MachineDetail) error {
 			power, err := r.api.MachinePower(r.ctx, m.PowerID())
-			ownership := d.choose(field{Name: "ownership", Label: "Ownership", Value: string(power.Ownership), Options: choicesOf(api.Ownerships...)})
-			d.Text = "muster never powers or erases a shared machine. Marking it as shared removes its BMC and ends its erasures, even a running one."
-			d.Command, d.Done = command("machine", "set", power.ID, option("ownership", ownership)), "Changed the ownership of "+m.Name
+			ownership := d.choose(field{
+				Name:    "ownership",
+				Label:   "Ownership",
+				Value:   string(power.Ownership),
+				Options: choicesOf(api.Ownerships...),
+			})
+			d.Text = "muster never powers or erases a shared machine. " +
+				"Marking it as shared removes its BMC and ends its erasures, even a running one."
+			d.Command = command("machine", "set", power.ID, option("ownership", ownership))
+			d.Done = "Changed the ownership of " + m.Name
 			d.Run = changeSettings(r, m, api.MachineChange{Ownership: api.Ownership(ownership)})
 			return err
 		},
@@ -187,19 +252,43 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 		address, help = "", "The machine itself reported "+address+". Check that before you enter it, because it will receive the password."
 	}
 	q := api.ConfirmBMCRequest{
-		Protocol: api.BMCProtocol(d.choose(field{Name: "protocol", Label: "Protocol", Value: string(cmp.Or(old.Protocol, api.BMCRedfish)), Options: literalChoices(api.BMCRedfish, api.BMCIPMI)})),
+		Protocol: api.BMCProtocol(d.choose(field{
+			Name:    "protocol",
+			Label:   "Protocol",
+			Value:   string(cmp.Or(old.Protocol, api.BMCRedfish)),
+			Options: literalChoices(api.BMCRedfish, api.BMCIPMI),
+		})),
 		Address:  d.text(field{Name: "address", Label: "Address", Required: true, Value: address, Help: help}),
 		Username: d.text(field{Name: "username", Label: "User", Required: true, Value: old.Username}),
-		Password: d.password(field{Name: "password", Label: "Password", Required: true, Help: "It is stored encrypted and never shown."}),
+		Password: d.password(field{
+			Name:     "password",
+			Label:    "Password",
+			Required: true,
+			Help:     "It is stored encrypted and never shown.",
+		}),
 	}
 	if q.Protocol == api.BMCRedfish {
-		q.Fingerprint = d.text(field{Name: "fingerprint", Label: "Certificate SHA-256", Value: old.Fingerprint, Help: "Leave it empty and submit to see the BMC's certificate. The password is not sent until this is filled in."})
+		q.Fingerprint = d.text(field{
+			Name:  "fingerprint",
+			Label: "Certificate SHA-256",
+			Value: old.Fingerprint,
+			Help:  "Leave it empty and submit to see the BMC's certificate. The password is not sent until this is filled in.",
+		})
 	}
-	q.AllowCipherSuite3 = d.checkbox(field{Name: "allow_cipher_suite_3", Label: "Allow cipher suite 3 (SHA-1)", Help: "For an old BMC that lacks IPMI's cipher suite 17. The serial console always uses IPMI."}, old.AllowCipherSuite3)
-	q.AcceptIdentity = d.text(field{Name: "accept_identity", Label: "Accept identity", Value: old.AcceptedIdentity,
+	q.AllowCipherSuite3 = d.checkbox(field{
+		Name:  "allow_cipher_suite_3",
+		Label: "Allow cipher suite 3 (SHA-1)",
+		Help:  "For an old BMC that lacks IPMI's cipher suite 17. The serial console always uses IPMI.",
+	}, old.AllowCipherSuite3)
+	q.AcceptIdentity = d.text(field{
+		Name:  "accept_identity",
+		Label: "Accept identity",
+		Value: old.AcceptedIdentity,
 		Help: "Only for a BMC that is refused although it is this machine's: the value that the refusal lists. " +
-			"muster will power and fence whatever reports it. This is recorded in the audit log."})
-	d.Text, d.Done = "muster logs in and checks that the BMC reports this machine's UUID or serial number.", "Confirmed the BMC of "+m.Name
+			"muster will power and fence whatever reports it. This is recorded in the audit log.",
+	})
+	d.Text = "muster logs in and checks that the BMC reports this machine's UUID or serial number."
+	d.Done = "Confirmed the BMC of " + m.Name
 	d.Command = command("machine", "bmc", "confirm", power.ID, option("protocol", q.Protocol), option("address", q.Address), option("username", orPlaceholder(q.Username, "NAME")),
 		option("fingerprint", q.Fingerprint), toggle("allow-cipher-suite-3", q.AllowCipherSuite3),
 		option("accept-identity", q.AcceptIdentity))
@@ -216,7 +305,8 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 		if err != nil {
 			return err
 		}
-		return api.Invalid("fingerprint", "the BMC presents %s; compare that with the BMC's own settings, and enter it here to pin it", certificate.Fingerprint)
+		return api.Invalid("fingerprint", "the BMC presents %s; compare that with the BMC's own settings, "+
+			"and enter it here to pin it", certificate.Fingerprint)
 	}
 	return err
 }

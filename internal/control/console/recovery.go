@@ -21,17 +21,32 @@ func recoveryPage(r *request) (*page, error) {
 	}
 	mode := tile{Label: "Recovery mode", Figure: "Off", Detail: "It starts if the database goes back in time"}
 	if state.Active {
-		mode.Figure, mode.Tone, mode.Detail = "On", display.Danger, "Only operators are served"
+		mode.Figure = "On"
+		mode.Tone = display.Danger
+		mode.Detail = "Only operators are served"
 		p.Buttons = []button{r.button("recovery-resume").primary()}
-		p.add(notice{Tone: display.Danger, Title: "The database went back to " + state.RestoredAt.UTC().Format(time.DateTime) + " UTC", Text: sentence(state.Cause)})
+		p.add(notice{
+			Tone:  display.Danger,
+			Title: "The database went back to " + state.RestoredAt.UTC().Format(time.DateTime) + " UTC",
+			Text:  sentence(state.Cause),
+		})
 		p.add(revocationWarning(state)...)
 	}
 	held := newTable(empty{Title: "No node is held"}, "Node", "Effect of accepting the rollback")
 	for _, n := range pageOf(r, held, state.Held) {
-		held.add(n.NodeID, nodeLink(n.NodeID, n.Hostname), text(sentenceCase(strings.Join(n.Effects(), ", ")))).withMenu(r.button("recovery-accept", "id", n.NodeID))
+		held.add(
+			n.NodeID,
+			nodeLink(n.NodeID, n.Hostname),
+			text(sentenceCase(strings.Join(n.Effects(), ", "))),
+		).withMenu(r.button("recovery-accept", "id", n.NodeID))
 	}
-	p.add(tiles{mode,
-		{Label: "Held nodes", Figure: fmt.Sprint(state.HeldTotal), Detail: "They keep a declaration that the database lost"},
+	p.add(tiles{
+		mode,
+		{
+			Label:  "Held nodes",
+			Figure: fmt.Sprint(state.HeldTotal),
+			Detail: "They keep a declaration that the database lost",
+		},
 		{Label: "Not yet connected", Figure: fmt.Sprint(state.Unchecked), Detail: "Nodes that may turn out to be held"},
 	}, newCard("Held nodes", held))
 	if len(state.LostChanges) == 0 {
@@ -39,8 +54,14 @@ func recoveryPage(r *request) (*page, error) {
 	}
 	lost := newTable(empty{}, "Time (UTC)", "Action", "Subject", "Actor", "Repeated")
 	for _, e := range state.LostChanges {
-		lost.add(e.Hash, text(e.At.UTC().Format(time.DateTime)), text(stateLabel(e.Action)).withDetail(audit.Summary(e.AuditEntry)),
-			mono(e.Subject), text(actorName(e.Actor)), text(sentenceCase(display.Repeated(e))))
+		lost.add(
+			e.Hash,
+			text(e.At.UTC().Format(time.DateTime)),
+			text(stateLabel(e.Action)).withDetail(audit.Summary(e.AuditEntry)),
+			mono(e.Subject),
+			text(actorName(e.Actor)),
+			text(sentenceCase(display.Repeated(e))),
+		)
 	}
 	return p.add(newCard("Changes lost in the latest recovery", lost)), nil
 }
@@ -49,7 +70,11 @@ func revocationWarning(state api.Recovery) []component {
 	if state.Warning() == "" {
 		return nil
 	}
-	return []component{notice{Tone: display.Warning, Title: "Revoked access may be valid again", Text: sentence(state.Warning())}}
+	return []component{notice{
+		Tone:  display.Warning,
+		Title: "Revoked access may be valid again",
+		Text:  sentence(state.Warning()),
+	}}
 }
 
 // shownTime returns the control plane's time when a dialog opens, and afterwards the time that it showed then.
@@ -66,7 +91,11 @@ func shownTime(r *request) (time.Time, error) {
 }
 
 var recoveryActions = []*action{{
-	ID: "recovery-resume", Label: "End recovery mode", Operation: api.OpResumeFromRecovery, Destructive: true, DryRun: true,
+	ID:          "recovery-resume",
+	Label:       "End recovery mode",
+	Operation:   api.OpResumeFromRecovery,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		state, err := r.api.Recovery(r.ctx)
 		if err != nil {
@@ -74,11 +103,17 @@ var recoveryActions = []*action{{
 		}
 		d.Text = "API keys, booters and the planner work again. Held nodes stay held."
 		d.Details = revocationWarning(state)
-		d.Command, d.Done, d.Run = command("admin", "recovery", "resume"), "Ended recovery mode", r.api.ResumeFromRecovery
+		d.Command = command("admin", "recovery", "resume")
+		d.Done = "Ended recovery mode"
+		d.Run = r.api.ResumeFromRecovery
 		return nil
 	},
 }, {
-	ID: "clock-confirm", Label: "Confirm the clock", Operation: api.OpConfirmClock, Destructive: true, DryRun: true,
+	ID:          "clock-confirm",
+	Label:       "Confirm the clock",
+	Operation:   api.OpConfirmClock,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		shown, err := shownTime(r)
 		if err != nil {
@@ -86,12 +121,17 @@ var recoveryActions = []*action{{
 		}
 		d.ShownTime = shown.Format(time.DateTime)
 		d.Text = "Confirm that it is " + d.ShownTime + " UTC. " + sentence(api.ConfirmClockWarning)
-		d.Command, d.Done = command("admin", "clock", "confirm"), "Confirmed the clock"
+		d.Command = command("admin", "clock", "confirm")
+		d.Done = "Confirmed the clock"
 		d.Run = func(ctx context.Context) error { return r.api.ConfirmClock(ctx, api.ConfirmClockRequest{Time: shown}) }
 		return nil
 	},
 }, {
-	ID: "recovery-accept", Label: "Accept rollback", Operation: api.OpAcceptRollback, Destructive: true, DryRun: true,
+	ID:          "recovery-accept",
+	Label:       "Accept rollback",
+	Operation:   api.OpAcceptRollback,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		state, err := r.api.Recovery(r.ctx)
 		if err != nil {
@@ -103,10 +143,12 @@ var recoveryActions = []*action{{
 			return nil
 		}
 		n := state.Held[i]
-		d.Subject, d.impact = api.NodeTitle(n.NodeID, n.Hostname, ""), new(api.RollbackImpact(n))
+		d.Subject = api.NodeTitle(n.NodeID, n.Hostname, "")
+		d.impact = new(api.RollbackImpact(n))
 		d.Revision += strings.Join(n.Effects(), "\n")
 		d.Text = "The node applies the database's declaration at once, without regard to the disruption budget."
-		d.Command, d.Done = command("admin", "recovery", "accept", n.NodeID), "Accepted the rollback of "+d.Subject
+		d.Command = command("admin", "recovery", "accept", n.NodeID)
+		d.Done = "Accepted the rollback of " + d.Subject
 		d.Run = func(ctx context.Context) error {
 			return r.api.AcceptRollback(ctx, api.AcceptRollbackRequest{Nodes: []string{n.NodeID}})
 		}

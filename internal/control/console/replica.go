@@ -15,7 +15,16 @@ func replicasPage(r *request) (*page, error) {
 			name = name.withDetail("serves this page")
 		}
 		offset := time.Duration(x.ClockOffsetMillis) * time.Millisecond
-		t.add(x.ID, name, badge(string(x.Status)), mono(x.URL), text(x.Version), text(offset.String()), at(x.StartedAt), at(x.LastSeen))
+		t.add(
+			x.ID,
+			name,
+			badge(string(x.Status)),
+			mono(x.URL),
+			text(x.Version),
+			text(offset.String()),
+			at(x.StartedAt),
+			at(x.LastSeen),
+		)
 	}
 	return p.add(newCard("", t)), nil
 }

@@ -11,13 +11,22 @@ import (
 )
 
 func secretsPage(r *request) (*page, error) {
-	p := r.sectionPage(r.button("secret-set").primary()).add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name"}))
+	p := r.sectionPage(r.button("secret-set").primary()).add(r.filters(field{
+		Name:        "search",
+		Label:       "Search",
+		Placeholder: "Search by name",
+	}))
 	secrets, err := r.api.Secrets(r.ctx, api.SecretFilter{Paging: r.paging(), Search: r.query("search")})
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No secrets", Text: "A secret is stored encrypted and is never shown. The template of a secret file refers to it as " + secretReference("NAME") + "."}, "search"),
-		"Secret", "Version", "Modules", "Nodes", "Set")
+	t := newTable(
+		r.emptyUnlessFiltered(empty{
+			Title: "No secrets",
+			Text:  "A secret is stored encrypted and is never shown. The template of a secret file refers to it as " + secretReference("NAME") + ".",
+		}, "search"),
+		"Secret", "Version", "Modules", "Nodes", "Set",
+	)
 	for _, s := range secrets.Items {
 		modules, nodes := text(strings.Join(s.Modules, ", ")), number(len(s.Nodes))
 		if len(s.Modules) == 1 {
@@ -35,7 +44,8 @@ func secretsPage(r *request) (*page, error) {
 		}
 		t.add(s.Name, mono(s.Name), version, modules, nodes, changedBy(s.SetAt, s.SetBy)).withMenu(
 			r.button("secret-set", "name", s.Name).labeled("Change value"),
-			r.button("secret-rm", "name", s.Name).disabledIf(len(s.Nodes)+len(s.Modules) > 0, "A node or module uses this secret."))
+			r.button("secret-rm", "name", s.Name).disabledIf(len(s.Nodes)+len(s.Modules) > 0, "A node or module uses this secret."),
+		)
 	}
 	return p.add(newCard("", t.paginate(r, secrets.Next))), nil
 }
@@ -43,12 +53,25 @@ func secretsPage(r *request) (*page, error) {
 func secretReference(name string) string { return "{{ " + resource.SecretPrefix + name + " }}" }
 
 var secretActions = []*action{
-	{ID: "secret-set", Label: "Add secret", Operation: api.OpSetSecret, Reason: true, DryRun: true, Build: buildSecretSet},
 	{
-		ID: "secret-rm", Label: "Remove secret", Operation: api.OpRemoveSecret, Destructive: true, DryRun: true,
+		ID:        "secret-set",
+		Label:     "Add secret",
+		Operation: api.OpSetSecret,
+		Reason:    true,
+		DryRun:    true,
+		Build:     buildSecretSet,
+	},
+	{
+		ID:          "secret-rm",
+		Label:       "Remove secret",
+		Operation:   api.OpRemoveSecret,
+		Destructive: true,
+		DryRun:      true,
 		Build: func(r *request, d *dialog) error {
-			d.Subject, d.Text = r.query("name"), "Its value cannot be recovered."
-			d.Command, d.Done = command("secret", "rm", orPlaceholder(d.Subject, "NAME")), "Removed secret "+d.Subject
+			d.Subject = r.query("name")
+			d.Text = "Its value cannot be recovered."
+			d.Command = command("secret", "rm", orPlaceholder(d.Subject, "NAME"))
+			d.Done = "Removed secret " + d.Subject
 			d.Run = func(ctx context.Context) error { return r.api.RemoveSecret(ctx, d.Subject) }
 			return nil
 		},
@@ -58,8 +81,10 @@ var secretActions = []*action{
 func buildSecretSet(r *request, d *dialog) error {
 	name := r.query("name")
 	if d.Submit = "Save"; name != "" {
-		d.Title, d.Subject = "Change the value of", name
-		d.Text = "If the new value restarts a module's placements, a rollout updates them within the disruption budget. All other uses receive it at once."
+		d.Title = "Change the value of"
+		d.Subject = name
+		d.Text = "If the new value restarts a module's placements, a rollout updates them within the disruption budget. " +
+			"All other uses receive it at once."
 	} else if name = d.text(field{Name: "name", Label: "Name", Required: true, Help: "Lowercase letters, digits and underscores."}); resource.IsSecretName(name) {
 		existing, err := r.api.Secrets(r.ctx, api.SecretFilter{Name: name})
 		if err != nil {
@@ -69,7 +94,12 @@ func buildSecretSet(r *request, d *dialog) error {
 			d.reject("a secret with this name exists; change its value instead")
 		}
 	}
-	v := api.SecretValue{Value: d.secretText(field{Name: "value", Label: "Value", Required: true, Help: "Text of at most 64 KiB. A single line is stored without its line ending."})}
+	v := api.SecretValue{Value: d.secretText(field{
+		Name:     "value",
+		Label:    "Value",
+		Required: true,
+		Help:     "Text of at most 64 KiB. A single line is stored without its line ending.",
+	})}
 	if line, rest, ended := strings.Cut(v.Value, "\n"); ended && rest == "" {
 		v.Value = line
 	}
@@ -88,7 +118,13 @@ func buildSecretSet(r *request, d *dialog) error {
 			for _, id := range s.Unreached[:min(len(s.Unreached), pageSize)] {
 				t.add(id, nodeLink(id, ""))
 			}
-			d.Result = []component{notice{Tone: display.Warning, Text: "The value was saved, but did not reach " + api.Count(len(s.Unreached), "node") + "."}, newCard("", t)}
+			d.Result = []component{
+				notice{
+					Tone: display.Warning,
+					Text: "The value was saved, but did not reach " + api.Count(len(s.Unreached), "node") + ".",
+				},
+				newCard("", t),
+			}
 		}
 		return err
 	}

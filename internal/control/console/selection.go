@@ -169,7 +169,8 @@ func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
 		case s.blocker(item) == "":
 			s.items = append(s.items, item)
 		case len(s.ids) == 1:
-			d.Subject, d.Blocked = s.name(item), s.blocker(item)
+			d.Subject = s.name(item)
+			d.Blocked = s.blocker(item)
 			return s, nil
 		default:
 			skipped[s.blocker(item)] = append(skipped[s.blocker(item)], s.name(item))
@@ -237,7 +238,10 @@ func (s selection[T]) show(skipped map[string][]string) {
 		d.Blocked = "None of the selected " + s.noun + "s can take this action."
 	}
 	if len(skipped) > 0 {
-		n := notice{Tone: display.Warning, Title: fmt.Sprintf("%d of the %d selected %ss will be skipped", len(s.ids)-len(s.items), len(s.ids), s.noun)}
+		n := notice{
+			Tone:  display.Warning,
+			Title: fmt.Sprintf("%d of the %d selected %ss will be skipped", len(s.ids)-len(s.items), len(s.ids), s.noun),
+		}
 		for _, reason := range sortedKeys(skipped) {
 			slices.Sort(skipped[reason])
 			n.Items = append(n.Items, api.JoinNames(skipped[reason])+": "+reason)
@@ -276,7 +280,11 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 		}
 		if len(failures) > 0 {
 			d.Done = fmt.Sprintf("%s %d of %s", done, len(s.items)-len(failures), api.Count(len(s.items), s.noun))
-			d.Result = append(d.Result, notice{Tone: display.Danger, Title: d.Done + ". These failed:", Items: abbreviate(failures)})
+			d.Result = append(d.Result, notice{
+				Tone:  display.Danger,
+				Title: d.Done + ". These failed:",
+				Items: abbreviate(failures),
+			})
 		}
 		return nil
 	}
@@ -297,7 +305,8 @@ func (s selection[T]) record(ctx context.Context, request func(context.Context, 
 // command-line arguments. It shows the current labels if only one object is selected.
 func (s selection[T]) labelChange(current map[string]string) (c api.LabelChange, args []string) {
 	d := s.dialog
-	d.Submit, d.Done = "Save", "Changed the labels of "+d.Subject
+	d.Submit = "Save"
+	d.Done = "Changed the labels of " + d.Subject
 	if len(s.items) == 1 && len(current) > 0 {
 		d.Details = append(d.Details, labelChips(current))
 	}

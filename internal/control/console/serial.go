@@ -16,7 +16,10 @@ func (terminalView) template() string { return "terminal" }
 
 func machineConsoleTab(r *request, p *page, m api.MachineDetail) error {
 	if !r.may(api.ActSerialConsole) {
-		p.add(newCard("", empty{Title: "Your role cannot use the serial console", Text: "It controls the firmware and the boot loader, so it requires the admin role."}))
+		p.add(newCard("", empty{
+			Title: "Your role cannot use the serial console",
+			Text:  "It controls the firmware and the boot loader, so it requires the admin role.",
+		}))
 		return nil
 	}
 	var power api.MachinePower
@@ -27,7 +30,10 @@ func machineConsoleTab(r *request, p *page, m api.MachineDetail) error {
 		}
 	}
 	if power.BMC == nil {
-		p.add(newCard("", empty{Title: "No serial console", Text: "It comes from the machine's BMC. Confirm a BMC first."}))
+		p.add(newCard("", empty{
+			Title: "No serial console",
+			Text:  "It comes from the machine's BMC. Confirm a BMC first.",
+		}))
 		return nil
 	}
 	p.addTerminal(terminalView{Machine: power.ID, CSRF: r.csrf})
@@ -39,7 +45,10 @@ func guestConsoleTab(r *request, p *page, d api.PlacementDetail) error {
 	case d.Guest == nil:
 		p.add(newCard("", empty{Title: "No serial console", Text: "Only a virtual machine has one."}))
 	case !r.may(api.ActSerialConsole):
-		p.add(newCard("", empty{Title: "Your role cannot use the serial console", Text: "It controls the guest's boot loader, so it requires the admin role."}))
+		p.add(newCard("", empty{
+			Title: "Your role cannot use the serial console",
+			Text:  "It controls the guest's boot loader, so it requires the admin role.",
+		}))
 	default:
 		p.addTerminal(terminalView{Placement: d.ID, CSRF: r.csrf})
 	}
@@ -48,7 +57,11 @@ func guestConsoleTab(r *request, p *page, d api.PlacementDetail) error {
 
 func (p *page) addTerminal(v terminalView) {
 	p.InlineStyles = true
-	p.add(card{Title: "Serial console", Note: "connecting is recorded in the audit log; Ctrl-] disconnects", Body: []component{v}})
+	p.add(card{
+		Title: "Serial console",
+		Note:  "connecting is recorded in the audit log; Ctrl-] disconnects",
+		Body:  []component{v},
+	})
 }
 
 // A terminalEvent is one line of the response of serveSerialStream. The last one has End set.
@@ -83,7 +96,11 @@ func serveSerialStream(r *request) {
 // serveSerialInput types the form's data into a session.
 func serveSerialInput(r *request) {
 	offset, _ := strconv.ParseInt(r.PostForm.Get("offset"), 10, 64)
-	err := r.api.SendSerialInput(r.ctx, r.PostForm.Get("session"), api.SerialInput{Offset: offset, Data: []byte(r.PostForm.Get("data"))})
+	err := r.api.SendSerialInput(
+		r.ctx,
+		r.PostForm.Get("session"),
+		api.SerialInput{Offset: offset, Data: []byte(r.PostForm.Get("data"))},
+	)
 	if err != nil {
 		problem := r.console.toProblem(err)
 		http.Error(r.w, clean(sentence(problem.Error())), problem.Status)

@@ -85,7 +85,15 @@ func (c *Console) withOperator(serve func(*request)) http.Handler {
 			requireSignIn(w, hr)
 			return
 		}
-		r := &request{Request: hr, w: w, console: c, ctx: hr.Context(), now: c.now(), api: c.newClient(hr, cookie.Value), csrf: csrfToken(cookie.Value)}
+		r := &request{
+			Request: hr,
+			w:       w,
+			console: c,
+			ctx:     hr.Context(),
+			now:     c.now(),
+			api:     c.newClient(hr, cookie.Value),
+			csrf:    csrfToken(cookie.Value),
+		}
 		r.operator, err = r.api.CurrentOperator(r.ctx)
 		switch {
 		case api.IsCode(err, api.CodeUnauthenticated), api.IsCode(err, api.CodeForbidden):
@@ -218,5 +226,10 @@ func (c *Console) signInWithLink(w http.ResponseWriter, r *http.Request) {
 		http.Redirect(w, r, "/", http.StatusSeeOther)
 		return
 	}
-	c.showSignIn(w, r, http.StatusUnauthorized, signInPage{Error: "This sign-in link has been used or has expired. Sign in with a password."})
+	c.showSignIn(
+		w,
+		r,
+		http.StatusUnauthorized,
+		signInPage{Error: "This sign-in link has been used or has expired. Sign in with a password."},
+	)
 }

@@ -24,7 +24,9 @@ var approveSetupAction = machineAction{
 	Blocker: registrationAccepts(lifecycle.ApproveSetup),
 	Many:    buildBatchApproval,
 	One: func(r *request, d *dialog, m api.MachineDetail) error {
-		d.Title, d.Wide, d.Submit = "Approve the setup of", true, "Erase disks and install"
+		d.Title = "Approve the setup of"
+		d.Wide = true
+		d.Submit = "Erase disks and install"
 		request, args := setupFields(d, m)
 		confirm := confirmMachine(d, m.MachineView)
 		d.Command = command(slices.Concat([]string{"machine", "approve", m.ServerUUID}, args)...)
@@ -46,16 +48,27 @@ var approveSetupAction = machineAction{
 		if plan.Install != nil {
 			d.Details = append(d.Details, cloudInitProperties(plan.Install), requirementsTable(plan.Requirements))
 		}
-		d.Details = append(d.Details, notice{Tone: display.Neutral, Text: "The machine arrived through booter " + plan.Booter + "."})
+		d.Details = append(d.Details, notice{
+			Tone: display.Neutral,
+			Text: "The machine arrived through booter " + plan.Booter + ".",
+		})
 		if sources := plan.BootSources(); sources != "" {
-			d.Details = append(d.Details, notice{Tone: display.Neutral, Text: "The node will boot from the " + sources + "."})
+			d.Details = append(d.Details, notice{
+				Tone: display.Neutral,
+				Text: "The node will boot from the " + sources + ".",
+			})
 		}
 		for _, w := range disklayout.WarningsBesidesData(plan) {
 			d.Details = append(d.Details, notice{Tone: display.Warning, Text: sentence(w)})
 		}
-		d.Done, d.Location = "Approved the setup of "+m.Name, href("/machines", m.ID, "setup")
+		d.Done = "Approved the setup of " + m.Name
+		d.Location = href("/machines", m.ID, "setup")
 		d.Run = func(ctx context.Context) error {
-			return errorOf(r.api.ApproveSetup(ctx, m.ServerUUID, api.SetupApproval{SetupRequest: request, Plan: plan.Digest, Confirm: confirm}))
+			return errorOf(r.api.ApproveSetup(ctx, m.ServerUUID, api.SetupApproval{
+				SetupRequest: request,
+				Plan:         plan.Digest,
+				Confirm:      confirm,
+			}))
 		}
 		return nil
 	},
@@ -83,11 +96,19 @@ func commonSetupFields(d *dialog, hostname field) (s api.SetupRequest, args []st
 	var labels []string
 	s.Labels, labels = d.labels(field{Name: "labels", Label: "Labels", Placeholder: "rack=r1 role=web"})
 	if images := d.imageChoices(true); len(images) > 0 {
-		s.Image = d.choose(field{Name: "image", Label: "Operating system", Options: append([]choice{{"", "muster's image, with a pool"}}, images...)})
+		s.Image = d.choose(field{
+			Name:    "image",
+			Label:   "Operating system",
+			Options: append([]choice{{"", "muster's image, with a pool"}}, images...),
+		})
 	}
 	if s.Image == "" {
 		s.Layout = d.choose(field{Name: "layout", Label: "Layout", Options: orAutomatic(literalChoices(api.Layouts...))})
-		s.Pool = api.PoolKind(d.choose(field{Name: "pool", Label: "File system", Options: orAutomatic(literalChoices(api.PoolKinds...))}))
+		s.Pool = api.PoolKind(d.choose(field{
+			Name:    "pool",
+			Label:   "File system",
+			Options: orAutomatic(literalChoices(api.PoolKinds...)),
+		}))
 	}
 	args = []string{option("hostname", s.Hostname), option("image", s.Image), option("layout", s.Layout), option("pool", s.Pool)}
 	return s, append(args, repeatedOption("label", labels)...)
@@ -114,9 +135,12 @@ func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
 			s.Disks = []string{disk}
 		}
 		if len(disks) > 1 {
-			s.Clear = d.checkboxes(field{Name: "clear", Options: disks,
-				Label: "Clear these other disks, and lose their data",
-				Help:  "Only for a disk that has the image's labels or UUIDs, or another cloud-init seed."})
+			s.Clear = d.checkboxes(field{
+				Name:    "clear",
+				Options: disks,
+				Label:   "Clear these other disks, and lose their data",
+				Help:    "Only for a disk that has the image's labels or UUIDs, or another cloud-init seed.",
+			})
 		}
 		args = append(args, option("disks", strings.Join(s.Disks, ",")), option("clear", strings.Join(s.Clear, ",")))
 		args = append(args, cloudInitFields(d, &s)...)
@@ -133,15 +157,33 @@ func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
 func advancedPoolFields(d *dialog, s *api.SetupRequest) []string {
 	s.Width = d.optionalNumber(field{Name: "width", Label: "Disks per group", Placeholder: "Automatic", Advanced: true})
 	s.Spares = d.optionalNumber(field{Name: "spares", Label: "Hot spares", Placeholder: "Automatic", Advanced: true})
-	s.Compression = d.choose(field{Name: "disk_compress", Label: "Compression", Options: orAutomatic(literalChoices(api.Compressions...)), Advanced: true})
+	s.Compression = d.choose(field{
+		Name:     "disk_compress",
+		Label:    "Compression",
+		Options:  orAutomatic(literalChoices(api.Compressions...)),
+		Advanced: true,
+	})
 	s.NoCache = d.checkbox(field{Name: "no_cache", Label: "Use no disk as a read cache", Advanced: true}, false)
-	return []string{numberOption("width", s.Width), numberOption("spares", s.Spares), option("compression", s.Compression), toggle("no-cache", s.NoCache)}
+	return []string{
+		numberOption("width", s.Width),
+		numberOption("spares", s.Spares),
+		option("compression", s.Compression),
+		toggle("no-cache", s.NoCache),
+	}
 }
 
 // cloudInitFields adds the choices for a cloud image to s, and returns their flags.
 func cloudInitFields(d *dialog, s *api.SetupRequest) (args []string) {
-	s.SSHKeys = api.ParseAuthorizedKeys(d.textarea(field{Name: "ssh_keys", Label: "SSH public keys", Help: "One per line, for the image's default user. The boot policy's keys are added."}))
-	s.Network = d.textarea(field{Name: "network", Label: "Network", Help: "Netplan version 2. By default, the boot NIC keeps its address."})
+	s.SSHKeys = api.ParseAuthorizedKeys(d.textarea(field{
+		Name:  "ssh_keys",
+		Label: "SSH public keys",
+		Help:  "One per line, for the image's default user. The boot policy's keys are added.",
+	}))
+	s.Network = d.textarea(field{
+		Name:  "network",
+		Label: "Network",
+		Help:  "Netplan version 2. By default, the boot NIC keeps its address.",
+	})
 	s.UserData = d.textarea(field{Name: "user_data", Label: "User data", Placeholder: "#cloud-config"})
 	if len(s.SSHKeys) > 0 {
 		args = append(args, option("ssh-key", "keys.pub"))
@@ -186,7 +228,11 @@ func destructionNotice(plan api.SetupPlan) notice {
 	for _, u := range oldPool {
 		destroyed = append(destroyed, u.Disk)
 	}
-	n := notice{Tone: display.Warning, Title: "Everything on " + api.Count(len(destroyed), "disk") + " will be destroyed", Text: "The survey found no data."}
+	n := notice{
+		Tone:  display.Warning,
+		Title: "Everything on " + api.Count(len(destroyed), "disk") + " will be destroyed",
+		Text:  "The survey found no data.",
+	}
 	for _, disk := range destroyed {
 		if contents := explain.DiskContents(disk.Contents, plan.ServerUUID); contents != "" {
 			n.Tone, n.Text = display.Danger, "This data will be lost:"
@@ -211,12 +257,18 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 	attempt, _ := strconv.ParseInt(r.query("attempt"), 10, 64) // 0 selects the newest
 	log, err := r.api.InstallLog(r.ctx, api.InstallQuery{ServerUUID: m.ServerUUID, Attempt: attempt})
 	if isNotFound(err) {
-		p.add(newCard("", empty{Title: "There is no setup log", Text: "A log starts when the machine's setup is approved. The last 16 are kept."}))
+		p.add(newCard("", empty{
+			Title: "There is no setup log",
+			Text:  "A log starts when the machine's setup is approved. The last 16 are kept.",
+		}))
 		return nil
 	} else if err != nil {
 		return err
 	}
-	status := card{Title: "Setup", Note: fmt.Sprintf("attempt %d, started %s", log.Attempt, relativeTime(log.StartedAt, r.now))}
+	status := card{
+		Title: "Setup",
+		Note:  fmt.Sprintf("attempt %d, started %s", log.Attempt, relativeTime(log.StartedAt, r.now)),
+	}
 	if log.Attempt > 1 {
 		status.More = link("Previous attempt", r.changeQuery("attempt", strconv.FormatInt(log.Attempt-1, 10)))
 	}
@@ -242,13 +294,23 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 			output.WriteString(l.Text + "\n")
 			continue
 		}
-		done = append(done, step{Tone: display.Good, Title: text(sentenceCase(cmp.Or(l.Text, l.Step))), Aside: text(l.At.UTC().Format(time.TimeOnly))})
+		done = append(done, step{
+			Tone:  display.Good,
+			Title: text(sentenceCase(cmp.Or(l.Text, l.Step))),
+			Aside: text(l.At.UTC().Format(time.TimeOnly)),
+		})
 	}
 	if len(done) == 0 {
 		done = steps{{Title: text("Waiting for the machine to start")}}
 	}
 	done[len(done)-1].Tone = display.Install(log.Outcome).Severity
-	status.Body = []component{meters{{text(stateLabel(log.Outcome)), progress(log.Percent, 100, done[len(done)-1].Tone, strconv.Itoa(log.Percent)+"%")}}, done}
+	status.Body = []component{
+		meters{{
+			text(stateLabel(log.Outcome)),
+			progress(log.Percent, 100, done[len(done)-1].Tone, strconv.Itoa(log.Percent)+"%"),
+		}},
+		done,
+	}
 	var side stack
 	if plan := orZero(m.RegistrationRecord).DiskLayout; plan != nil && log.Attempt == m.RegistrationRecord.SetupAttempt {
 		if plan.Install != nil {

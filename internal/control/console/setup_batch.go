@@ -13,7 +13,9 @@ import (
 
 // buildBatchApproval shows one review for several machines.
 func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
-	d.Title, d.Wide, d.Submit = "Approve the setup of", true, "Erase disks and install"
+	d.Title = "Approve the setup of"
+	d.Wide = true
+	d.Submit = "Erase disks and install"
 	d.Details = slices.DeleteFunc(d.Details, func(c component) bool { _, isNames := c.(value); return isNames })
 	approval.Sort(s.items)
 	request, options := batchSetupFields(d, s.items)
@@ -26,7 +28,8 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 	if err != nil {
 		return err
 	}
-	d.Revision, d.Details = review.Digest, append(d.Details, reviewNotices(review)...)
+	d.Revision = review.Digest
+	d.Details = append(d.Details, reviewNotices(review)...)
 	for i, g := range review.Groups { // below the fields, which a rack would push out of view
 		d.Consequences = append(d.Consequences, reviewCard(review.Title(i), g))
 	}
@@ -44,7 +47,11 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 	})
 	d.Done = "Approved the setup of " + api.Count(len(s.items), "machine")
 	if len(leftOut) > 0 {
-		d.Result = []component{notice{Tone: display.Warning, Title: "These machines were left out, and still await setup:", Items: leftOut}}
+		d.Result = []component{notice{
+			Tone:  display.Warning,
+			Title: "These machines were left out, and still await setup:",
+			Items: leftOut,
+		}}
 	}
 	return nil
 }
@@ -54,7 +61,10 @@ func batchSetupFields(d *dialog, machines []api.MachineDetail) (api.SetupRequest
 	s, args := commonSetupFields(d, field{Label: "Hostnames", Placeholder: "r1-n{01} or r1-{serial}"})
 	args = append(args, dropFields(d, &s, machines...)...)
 	if slices.ContainsFunc(machines, hasOwnPool) {
-		s.Rebuild = d.checkbox(field{Name: "rebuild", Label: "Replace the machines' existing pools, and lose their data"}, false)
+		s.Rebuild = d.checkbox(field{
+			Name:  "rebuild",
+			Label: "Replace the machines' existing pools, and lose their data",
+		}, false)
 	}
 	if s.Image != "" {
 		args = append(args, cloudInitFields(d, &s)...)
@@ -71,8 +81,12 @@ func confirmReview(d *dialog, review approval.Review) (approvals map[string]api.
 	for _, e := range review.Entries() {
 		var serial string
 		if e.NeedsSerial() {
-			serial = d.optionalConfirmation(field{Name: "confirm-" + e.Plan.ServerUUID, Placeholder: e.Serial(),
-				Label: e.Plan.Hostname + " has data. To approve it too, type its serial number", Help: strings.Join(e.Data, "; ")})
+			serial = d.optionalConfirmation(field{
+				Name:        "confirm-" + e.Plan.ServerUUID,
+				Placeholder: e.Serial(),
+				Label:       e.Plan.Hostname + " has data. To approve it too, type its serial number",
+				Help:        strings.Join(e.Data, "; "),
+			})
 			if serial == "" {
 				leftOut = append(leftOut, e.Serial()+": its serial number was not typed")
 				continue
@@ -115,16 +129,26 @@ func reviewNotices(review approval.Review) (all []component) {
 		all = append(all, notice{Tone: display.Warning, Title: warning})
 	}
 	if len(data) > 0 {
-		all = append(all, notice{Tone: display.Danger, Title: api.Count(len(data), "machine has", "machines have") + " data",
-			Text: "A machine with data is left out, unless you type its serial number below.", Items: data})
+		all = append(all, notice{
+			Tone:  display.Danger,
+			Title: api.Count(len(data), "machine has", "machines have") + " data",
+			Text:  "A machine with data is left out, unless you type its serial number below.",
+			Items: data,
+		})
 	}
 	if len(review.Groups) > 1 {
 		others := len(review.Entries()) - len(review.Groups[0].Machines)
-		all = append(all, notice{Tone: display.Warning,
-			Title: api.Count(others, "machine differs", "machines differ") + " from the largest group. The groups below show how."})
+		all = append(all, notice{
+			Tone:  display.Warning,
+			Title: api.Count(others, "machine differs", "machines differ") + " from the largest group. The groups below show how.",
+		})
 	}
 	if len(refused) > 0 {
-		all = append(all, notice{Tone: display.Warning, Title: api.Count(len(refused), "machine") + " cannot be approved", Items: refused})
+		all = append(all, notice{
+			Tone:  display.Warning,
+			Title: api.Count(len(refused), "machine") + " cannot be approved",
+			Items: refused,
+		})
 	}
 	return all
 }

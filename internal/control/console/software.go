@@ -16,21 +16,34 @@ func softwarePage(r *request) (*page, error) {
 		field{Name: "below", Label: "Below version", Placeholder: "Below version"},
 		field{Name: "selector", Label: "Labels", Placeholder: "Such as security_updates=yes"},
 	))
-	f := api.SoftwareFilter{Paging: r.paging(), Selector: r.query("selector"), Package: r.query("package"), Below: r.query("below")}
+	f := api.SoftwareFilter{
+		Paging:   r.paging(),
+		Selector: r.query("selector"),
+		Package:  r.query("package"),
+		Below:    r.query("below"),
+	}
 	nodes, err := r.api.FleetSoftware(r.ctx, f)
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No nodes yet"}, "package", "selector"),
-		"Machine", "System", "Packages", "Pending updates", "Lists refreshed", "Reboot")
+	t := newTable(
+		r.emptyUnlessFiltered(empty{Title: "No nodes yet"}, "package", "selector"),
+		"Machine", "System", "Packages", "Pending updates", "Lists refreshed", "Reboot",
+	)
 	for _, n := range nodes.Items {
 		var matches []string
 		for _, k := range n.Packages {
 			matches = append(matches, k.Name+" "+display.PackageVersion(k))
 		}
-		t.add(n.NodeID, link(cmp.Or(n.Hostname, api.ShortID(n.NodeID)), href("/machines", n.NodeID, "software")),
-			text(display.System(n.SoftwareSummary)).withDetail(n.Kernel), mono(cmp.Or(strings.Join(matches, "\n"), "unknown")),
-			text(display.PendingUpdates(n.SoftwareSummary)), at(n.RefreshedAt), rebootBadge(n.NeedsReboot()))
+		t.add(
+			n.NodeID,
+			link(cmp.Or(n.Hostname, api.ShortID(n.NodeID)), href("/machines", n.NodeID, "software")),
+			text(display.System(n.SoftwareSummary)).withDetail(n.Kernel),
+			mono(cmp.Or(strings.Join(matches, "\n"), "unknown")),
+			text(display.PendingUpdates(n.SoftwareSummary)),
+			at(n.RefreshedAt),
+			rebootBadge(n.NeedsReboot()),
+		)
 	}
 	if f.Package == "" {
 		t.removeColumn("Packages")
@@ -65,7 +78,11 @@ func addSoftwareCard(r *request, p *page, m api.MachineDetail) error {
 	if s.ListDigest != "" {
 		body = softwareProperties(s.SoftwareSummary)
 	}
-	p.add(card{Title: "Software", More: link("All packages", href("/machines", m.ID, "software")), Body: []component{body}})
+	p.add(card{
+		Title: "Software",
+		More:  link("All packages", href("/machines", m.ID, "software")),
+		Body:  []component{body},
+	})
 	return nil
 }
 

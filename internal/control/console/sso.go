@@ -53,7 +53,12 @@ func (c *Console) finishSSO(w http.ResponseWriter, r *http.Request) {
 		saved, _ = url.ParseQuery(cookie.Value) // the API rejects a missing handle
 	}
 	q := r.URL.Query()
-	result, err := c.newClient(r, "").FinishSSOLogin(r.Context(), api.FinishSSORequest{Handle: saved.Get("handle"), State: q.Get("state"), Code: q.Get("code"), Error: q.Get("error")})
+	result, err := c.newClient(r, "").FinishSSOLogin(r.Context(), api.FinishSSORequest{
+		Handle: saved.Get("handle"),
+		State:  q.Get("state"),
+		Code:   q.Get("code"),
+		Error:  q.Get("error"),
+	})
 	if err == nil && result.Token == nil { // the cookie held the handle of a device login
 		err = api.Problemf(api.CodeUnauthenticated, "single sign-on failed: the identity provider has not approved it; sign in again")
 	}

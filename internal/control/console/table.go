@@ -135,7 +135,10 @@ func (r *request) emptyUnlessFiltered(e empty, params ...string) empty {
 		for _, p := range params {
 			cleared = append(cleared, p, "")
 		}
-		return empty{Title: "Nothing matches these filters", Buttons: []button{linkButton("Clear filters", r.changeQuery(cleared...))}}
+		return empty{
+			Title:   "Nothing matches these filters",
+			Buttons: []button{linkButton("Clear filters", r.changeQuery(cleared...))},
+		}
 	}
 	return e
 }

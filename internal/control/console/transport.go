@@ -84,7 +84,12 @@ func (w *pipeResponse) Flush() { w.WriteHeader(http.StatusOK) }
 
 func (w *pipeResponse) WriteHeader(code int) {
 	w.once.Do(func() {
-		w.response <- &http.Response{StatusCode: code, Status: strconv.Itoa(code) + " " + http.StatusText(code), Header: w.header.Clone(), ContentLength: -1}
+		w.response <- &http.Response{
+			StatusCode:    code,
+			Status:        strconv.Itoa(code) + " " + http.StatusText(code),
+			Header:        w.header.Clone(),
+			ContentLength: -1,
+		}
 	})
 }
 

@@ -23,10 +23,24 @@ func webhooksPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(empty{Title: "No webhooks", Text: "A webhook posts the fleet's events to another system, as signed requests.", Command: "muster webhook add NAME URL"},
-		"Webhook", "State", "Events", "Pending", "Failed", "Last delivery")
+	t := newTable(
+		empty{
+			Title:   "No webhooks",
+			Text:    "A webhook posts the fleet's events to another system, as signed requests.",
+			Command: "muster webhook add NAME URL",
+		},
+		"Webhook", "State", "Events", "Pending", "Failed", "Last delivery",
+	)
 	for _, w := range webhooks {
-		t.add(w.Name, link(w.Name, href("/webhooks", w.Name)).withDetail(w.Receiver), labelBadge(display.Webhook(w)), webhookKinds(w), number(w.Pending), number(w.Failed), at(orZero(w.DeliveredAt))).
+		t.add(
+			w.Name,
+			link(w.Name, href("/webhooks", w.Name)).withDetail(w.Receiver),
+			labelBadge(display.Webhook(w)),
+			webhookKinds(w),
+			number(w.Pending),
+			number(w.Failed),
+			at(orZero(w.DeliveredAt)),
+		).
 			withMenu(r.button("webhook-test", "name", w.Name), r.button("webhook-rm", "name", w.Name))
 	}
 	return p.add(newCard("", t)), nil
@@ -37,24 +51,56 @@ func webhookPage(r *request) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &page{Parent: link("Webhooks", "/webhooks"), Title: w.Name, Status: []value{labelBadge(display.Webhook(w))}, Subtitle: w.Receiver,
-		Buttons: []button{r.button("webhook-test", "name", w.Name)}, Menu: []button{r.button("webhook-rm", "name", w.Name)}}
+	p := &page{
+		Parent:   link("Webhooks", "/webhooks"),
+		Title:    w.Name,
+		Status:   []value{labelBadge(display.Webhook(w))},
+		Subtitle: w.Receiver,
+		Buttons:  []button{r.button("webhook-test", "name", w.Name)},
+		Menu:     []button{r.button("webhook-rm", "name", w.Name)},
+	}
 	if w.Failures > 0 {
-		p.add(notice{Tone: display.Danger, Title: api.Count(w.Failures, "failed attempt") + " since the last success", Text: w.Error})
+		p.add(notice{
+			Tone:  display.Danger,
+			Title: api.Count(w.Failures, "failed attempt") + " since the last success",
+			Text:  w.Error,
+		})
 	}
 	p.add(newCard("", properties{
-		{"Events", webhookKinds(w)}, {"Pending", number(w.Pending)}, {"Failed", number(w.Failed)},
-		{"Last delivery", at(orZero(w.DeliveredAt))}, {"Added", changedBy(w.CreatedAt, w.CreatedBy)},
-	}), r.filters(field{Name: "state", Label: "State", Placeholder: "Any state", Options: choicesOf(api.DeliveryStates...)}))
-	deliveries, err := r.api.WebhookDeliveries(r.ctx, api.WebhookDeliveryFilter{Paging: r.paging(), Webhook: w.Name, State: api.DeliveryState(r.query("state"))})
+		{"Events", webhookKinds(w)},
+		{"Pending", number(w.Pending)},
+		{"Failed", number(w.Failed)},
+		{"Last delivery", at(orZero(w.DeliveredAt))},
+		{"Added", changedBy(w.CreatedAt, w.CreatedBy)},
+	}), r.filters(field{
+		Name:        "state",
+		Label:       "State",
+		Placeholder: "Any state",
+		Options:     choicesOf(api.DeliveryStates...),
+	}))
+	deliveries, err := r.api.WebhookDeliveries(r.ctx, api.WebhookDeliveryFilter{
+		Paging:  r.paging(),
+		Webhook: w.Name,
+		State:   api.DeliveryState(r.query("state")),
+	})
 	if err != nil {
 		return p, err
 	}
-	t := newTable(r.emptyUnlessFiltered(empty{Title: "No deliveries", Text: "No matching event has happened recently."}, "state"),
-		"Delivery", "Event", "State", "Attempts", "Last result", "Queued")
+	t := newTable(
+		r.emptyUnlessFiltered(empty{Title: "No deliveries", Text: "No matching event has happened recently."}, "state"),
+		"Delivery", "Event", "State", "Attempts", "Last result", "Queued",
+	)
 	for _, d := range deliveries.Items {
 		n := strconv.FormatInt(d.Number, 10)
-		t.add(n, link(n, href("/webhooks", w.Name, n)), mono(d.Kind).withDetail(d.Subject), badge(d.State), number(d.Attempts), attemptResult(d), at(d.CreatedAt)).
+		t.add(
+			n,
+			link(n, href("/webhooks", w.Name, n)),
+			mono(d.Kind).withDetail(d.Subject),
+			badge(d.State),
+			number(d.Attempts),
+			attemptResult(d),
+			at(d.CreatedAt),
+		).
 			withMenu(r.button("webhook-redeliver", "name", w.Name, "delivery", n))
 	}
 	return p.add(newCard("Deliveries", t.paginate(r, deliveries.Next))), nil
@@ -89,30 +135,53 @@ func webhookDeliveryPage(r *request) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &page{Parent: link(name, href("/webhooks", name)), Title: "Delivery " + n, Status: []value{badge(d.State)}, Subtitle: d.Kind,
-		Buttons: []button{r.button("webhook-redeliver", "name", name, "delivery", n)}}
+	p := &page{
+		Parent:   link(name, href("/webhooks", name)),
+		Title:    "Delivery " + n,
+		Status:   []value{badge(d.State)},
+		Subtitle: d.Kind,
+		Buttons:  []button{r.button("webhook-redeliver", "name", name, "delivery", n)},
+	}
 	return p.add(newCard("", properties{
-		{"Message ID", mono(d.MessageID)}, {"Queued", at(d.CreatedAt)}, {"Attempts", number(d.Attempts)},
-		{"Last attempt", at(orZero(d.AttemptedAt))}, {"Last result", attemptResult(d)}, {"Next attempt", at(orZero(d.RetryAt))},
+		{"Message ID", mono(d.MessageID)},
+		{"Queued", at(d.CreatedAt)},
+		{"Attempts", number(d.Attempts)},
+		{"Last attempt", at(orZero(d.AttemptedAt))},
+		{"Last result", attemptResult(d)},
+		{"Next attempt", at(orZero(d.RetryAt))},
 	}.withoutEmpty()), newCard("Payload", code{Label: "Request body", Text: string(payload)})), nil
 }
 
 // showQueued makes the dialog lead to the page of a delivery, which shows its result.
 func (d *dialog) showQueued(name string, queued api.WebhookDelivery, err error) error {
 	n := strconv.FormatInt(queued.Number, 10)
-	d.Done, d.Location = "Queued delivery "+n, href("/webhooks", name, n)
+	d.Done = "Queued delivery " + n
+	d.Location = href("/webhooks", name, n)
 	return err
 }
 
 var webhookActions = []*action{{
-	ID: "webhook-add", Label: "Add webhook", Operation: api.OpAddWebhook,
+	ID:        "webhook-add",
+	Label:     "Add webhook",
+	Operation: api.OpAddWebhook,
 	Build: func(r *request, d *dialog) error {
 		n := api.AddWebhookRequest{
-			Name:  d.text(field{Name: "name", Label: "Name", Required: true, Placeholder: "alerts"}),
-			URL:   strings.TrimSpace(d.password(field{Name: "url", Label: "URL", Required: true, Help: "It may contain a token. It is stored encrypted, and only its host is shown again."})),
-			Kinds: d.words(field{Name: "kinds", Label: "Event kinds", Placeholder: "node rollout", Help: "Kinds or their prefixes. Leave it empty to send all events."}),
+			Name: d.text(field{Name: "name", Label: "Name", Required: true, Placeholder: "alerts"}),
+			URL: strings.TrimSpace(d.password(field{
+				Name:     "url",
+				Label:    "URL",
+				Required: true,
+				Help:     "It may contain a token. It is stored encrypted, and only its host is shown again.",
+			})),
+			Kinds: d.words(field{
+				Name:        "kinds",
+				Label:       "Event kinds",
+				Placeholder: "node rollout",
+				Help:        "Kinds or their prefixes. Leave it empty to send all events.",
+			}),
 		}
-		d.Command, d.Done = command("webhook", "add", orPlaceholder(n.Name, "NAME"), "-", option("kind", strings.Join(n.Kinds, ","))), "Added webhook "+n.Name
+		d.Command = command("webhook", "add", orPlaceholder(n.Name, "NAME"), "-", option("kind", strings.Join(n.Kinds, ",")))
+		d.Done = "Added webhook " + n.Name
 		d.Run = func(ctx context.Context) error {
 			w, err := r.api.AddWebhook(ctx, n)
 			if err == nil {
@@ -123,9 +192,12 @@ var webhookActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "webhook-test", Label: "Send test event", Operation: api.OpTestWebhook,
+	ID:        "webhook-test",
+	Label:     "Send test event",
+	Operation: api.OpTestWebhook,
 	Build: func(r *request, d *dialog) error {
-		d.Subject, d.Text = r.query("name"), "Sends one webhook.test event, which is not retried."
+		d.Subject = r.query("name")
+		d.Text = "Sends one webhook.test event, which is not retried."
 		d.Command = command("webhook", "test", d.Subject)
 		d.Run = func(ctx context.Context) error {
 			queued, err := r.api.TestWebhook(ctx, d.Subject)
@@ -134,11 +206,14 @@ var webhookActions = []*action{{
 		return nil
 	},
 }, {
-	ID: "webhook-redeliver", Label: "Redeliver", Operation: api.OpRedeliverWebhook,
+	ID:        "webhook-redeliver",
+	Label:     "Redeliver",
+	Operation: api.OpRedeliverWebhook,
 	Build: func(r *request, d *dialog) error {
 		name, n := r.query("name"), r.query("delivery")
 		delivery, err := findWebhookDelivery(r, name, n)
-		d.Subject, d.Text = name+", delivery "+n, "Sends the event again with the same message ID. A receiver that has processed it may ignore it."
+		d.Subject = name + ", delivery " + n
+		d.Text = "Sends the event again with the same message ID. A receiver that has processed it may ignore it."
 		d.Command = command("webhook", "redeliver", name, n)
 		d.Run = func(ctx context.Context) error {
 			queued, err := r.api.RedeliverWebhook(ctx, name, delivery.Number)
@@ -147,12 +222,19 @@ var webhookActions = []*action{{
 		return err
 	},
 }, {
-	ID: "webhook-rm", Label: "Remove webhook", Operation: api.OpRemoveWebhook, Destructive: true, DryRun: true,
+	ID:          "webhook-rm",
+	Label:       "Remove webhook",
+	Operation:   api.OpRemoveWebhook,
+	Destructive: true,
+	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		w, err := api.FindWebhook(r.ctx, r.api, r.query("name"))
-		d.Subject, d.Text = w.Name, "Its signing secret and its deliveries are deleted. "+api.Count(w.Pending, "pending event")+" will not be sent."
+		d.Subject = w.Name
+		d.Text = "Its signing secret and its deliveries are deleted. " + api.Count(w.Pending, "pending event") + " will not be sent."
 		d.Details = []component{properties{{"Receiver", mono(w.Receiver)}, {"Events", webhookKinds(w)}}}
-		d.Command, d.Done, d.Location = command("webhook", "rm", w.Name), "Removed webhook "+w.Name, "/webhooks"
+		d.Command = command("webhook", "rm", w.Name)
+		d.Done = "Removed webhook " + w.Name
+		d.Location = "/webhooks"
 		d.Run = func(ctx context.Context) error { return r.api.RemoveWebhook(ctx, w.Name) }
 		return err
 	},

@@ -124,13 +124,24 @@ type API struct {
 
 // New returns an API that serves svc.
 func New(svc Service, o Options) *API {
-	a := &API{svc: svc, log: o.Log, mux: http.NewServeMux(), admission: newAdmission(), hugeBodies: make(chan struct{}, ratelimit.MaxHugeOperatorBodies),
-		streams: make(chan struct{}, ratelimit.MaxEventStreams), polls: make(chan struct{}, ratelimit.MaxLongPolls), anonymousPolls: make(chan struct{}, ratelimit.MaxLongPolls), nodePolls: make(chan struct{}, ratelimit.MaxNodePolls)}
+	a := &API{
+		svc:            svc,
+		log:            o.Log,
+		mux:            http.NewServeMux(),
+		admission:      newAdmission(),
+		hugeBodies:     make(chan struct{}, ratelimit.MaxHugeOperatorBodies),
+		streams:        make(chan struct{}, ratelimit.MaxEventStreams),
+		polls:          make(chan struct{}, ratelimit.MaxLongPolls),
+		anonymousPolls: make(chan struct{}, ratelimit.MaxLongPolls),
+		nodePolls:      make(chan struct{}, ratelimit.MaxNodePolls),
+	}
 	if a.log == nil {
 		a.log = slog.New(slog.DiscardHandler)
 	}
 	a.metrics, a.onRequest = o.Metrics, o.OnRequest
-	a.deduplicator, a.gate, a.confine = o.Deduplicator, o.Gate, o.Confine
+	a.deduplicator = o.Deduplicator
+	a.gate = o.Gate
+	a.confine = o.Confine
 	a.admission.fleet, a.onMissedTurn = o.FleetQueue, o.OnMissedTurn
 	a.routes, a.onRefusal = map[string]*route{}, o.OnRefusal
 	a.addresses, a.caDigest = o.Addresses, o.CADigest
@@ -138,7 +149,9 @@ func New(svc Service, o Options) *API {
 	cfg := huma.DefaultConfig("muster", o.Version)
 	cfg.Info.Description = "Manages servers from network boot to removal. Errors are RFC 9457 problem details."
 	cfg.CreateHooks = nil // they would add $schema to every response
-	cfg.OpenAPIPath, cfg.DocsPath, cfg.SchemasPath = "", "", ""
+	cfg.OpenAPIPath = ""
+	cfg.DocsPath = ""
+	cfg.SchemasPath = ""
 	cfg.Components.Schemas = schemas()
 	cfg.RejectUnknownQueryParameters = true
 	strict := huma.Format{Marshal: marshalBody, Unmarshal: unmarshalBody}
@@ -218,11 +231,14 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w = keepalives
 	}
 	// The addresses and the CA are added last, because they may change during a long poll.
-	out := &statusRecorder{ResponseWriter: w, beforeHeader: func() {
-		q.ticket.release()
-		a.advertiseAddresses(w.Header(), q.caller)
-		a.advertiseCA(w.Header())
-	}}
+	out := &statusRecorder{
+		ResponseWriter: w,
+		beforeHeader: func() {
+			q.ticket.release()
+			a.advertiseAddresses(w.Header(), q.caller)
+			a.advertiseCA(w.Header())
+		},
+	}
 	defer func() { q.ticket.finish(out.written) }()
 	var pattern string
 	defer func() {
@@ -357,8 +373,14 @@ func (a *API) logRequest(r *http.Request, q *requestInfo, status int, took time.
 	if !a.log.Enabled(r.Context(), level) {
 		return
 	}
-	attrs := []slog.Attr{slog.String("method", fmt.Sprintf("%.32s", r.Method)), slog.String("path", redactedPath(r)), slog.Int("status", status),
-		slog.Duration("took", took), slog.String("source", remoteHost(r.RemoteAddr)), slog.String("caller", q.caller.String())}
+	attrs := []slog.Attr{
+		slog.String("method", fmt.Sprintf("%.32s", r.Method)),
+		slog.String("path", redactedPath(r)),
+		slog.Int("status", status),
+		slog.Duration("took", took),
+		slog.String("source", remoteHost(r.RemoteAddr)),
+		slog.String("caller", q.caller.String()),
+	}
 	if q.dryRun {
 		attrs = append(attrs, slog.Bool("dry_run", true))
 	}

@@ -50,7 +50,13 @@ func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *
 		c.Source = caller.Source
 		caller = c
 		ratelimit.Identify(ctx.Context(), caller)
-		ctx = huma.WithValue(ctx, savedCredentialsKey{}, &savedCredentials{credentials, caller.Source, caller.Role, caller.Selector, o})
+		ctx = huma.WithValue(ctx, savedCredentialsKey{}, &savedCredentials{
+			credentials,
+			caller.Source,
+			caller.Role,
+			caller.Selector,
+			o,
+		})
 	}
 	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {
 		q.caller = caller
@@ -70,7 +76,9 @@ func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *
 
 func forbidden(c api.Caller, o *api.Operation) *api.Problem {
 	if c.Selector != "" && slices.ContainsFunc(o.Actions, c.May) {
-		return api.Problemf(api.CodeForbidden, "an operator who is limited to %s may not do this, because it is not confined to their nodes", c.Selector)
+		return api.Problemf(api.CodeForbidden, "an operator who is limited to %s may not do this, "+
+			"because it is not confined to their nodes",
+			c.Selector)
 	}
 	return api.Problemf(api.CodeForbidden, "%s may not do this (requires %s)", describeCaller(c), o.Actions[0])
 }
@@ -132,7 +140,8 @@ func (s *savedCredentials) permit(c api.Caller) error {
 	case !s.operation.Permits(c):
 		return forbidden(c, s.operation)
 	case c.Role != s.role || c.Selector != s.selector: // the session might still show what they may no longer see
-		p := api.Problemf(api.CodeUnavailable, "the access of operator %s has changed, and its role is %s; repeat the request", c.Operator, c.Role)
+		p := api.Problemf(api.CodeUnavailable, "the access of operator %s has changed, and its role is %s; repeat the request",
+			c.Operator, c.Role)
 		p.RetryAfter = 1
 		return p
 	}

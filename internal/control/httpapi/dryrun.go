@@ -20,7 +20,9 @@ const dryRunParam = "dry_run"
 // documentDryRun adds the dry_run parameter to an operation.
 func documentDryRun(h *huma.Operation) {
 	h.Parameters = append(h.Parameters, &huma.Param{
-		Name: dryRunParam, In: "query", Schema: &huma.Schema{Type: huma.TypeBoolean},
+		Name:   dryRunParam,
+		In:     "query",
+		Schema: &huma.Schema{Type: huma.TypeBoolean},
 		Description: "Validate the change without making it. The response is 204, or the error that the real request would get. " +
 			"POST /v1/dry-runs also returns the impact.",
 	})
@@ -76,7 +78,12 @@ func Rehearse(ctx context.Context, request api.Request) error {
 	}
 	q := &requestInfo{api: outer.api, dryRun: true, isRehearsal: true}
 	defer q.ticket.finish(0)
-	r, err := http.NewRequestWithContext(context.WithValue(ctx, requestInfoKey{}, q), request.Method, request.Path, bytes.NewReader(request.Body))
+	r, err := http.NewRequestWithContext(
+		context.WithValue(ctx, requestInfoKey{}, q),
+		request.Method,
+		request.Path,
+		bytes.NewReader(request.Body),
+	)
 	if err != nil {
 		return api.Invalid("requests", "%.8q and %.80q are not a method and a path", request.Method, request.Path)
 	}

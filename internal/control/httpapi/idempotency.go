@@ -22,7 +22,11 @@ import (
 type Deduplicator interface {
 	// ExecuteOnce returns the saved response to r if there is one. Otherwise it calls
 	// execute, which must make its changes with the context that it is given.
-	ExecuteOnce(ctx context.Context, r IdempotentRequest, execute func(context.Context) Response) (_ Response, replayed bool, _ error)
+	ExecuteOnce(
+		ctx context.Context,
+		r IdempotentRequest,
+		execute func(context.Context) Response,
+	) (_ Response, replayed bool, _ error)
 }
 
 // An IdempotentRequest identifies an authorized request that has an idempotency key.
@@ -46,8 +50,11 @@ func (r *route) deduplicates() bool { return r.AcceptsIdempotencyKey() && !r.str
 // documentIdempotencyKey adds the Idempotency-Key header to an operation.
 func documentIdempotencyKey(h *huma.Operation) {
 	h.Parameters = append(h.Parameters, &huma.Param{
-		Name: api.IdempotencyKeyHeader, In: "header", Schema: &huma.Schema{Type: huma.TypeString},
-		Description: "A random value, such as a UUID. For 24 hours, repeating the request with this key returns the first response and changes nothing.",
+		Name:   api.IdempotencyKeyHeader,
+		In:     "header",
+		Schema: &huma.Schema{Type: huma.TypeString},
+		Description: "A random value, such as a UUID. " +
+			"For 24 hours, repeating the request with this key returns the first response and changes nothing.",
 	})
 }
 

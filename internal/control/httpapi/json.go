@@ -42,7 +42,12 @@ const sysinfoField = "sysinfo"
 func unmarshalStrict(data []byte, v any) (err error) {
 	switch v := v.(type) {
 	case *any:
-		o := strictjson.Options{MaxDepth: ratelimit.MaxDepth, MaxValues: ratelimit.MaxValues, RefuseNUL: true, Unchecked: sysinfoField}
+		o := strictjson.Options{
+			MaxDepth:  ratelimit.MaxDepth,
+			MaxValues: ratelimit.MaxValues,
+			RefuseNUL: true,
+			Unchecked: sysinfoField,
+		}
 		*v, err = o.Parse(data)
 		if e, is := errors.AsType[*strictjson.Error](err); is && e.Flaw == strictjson.Syntax && e.Field == sysinfoField {
 			*v, err = o.Parse(inventory.EscapeControls(data))

@@ -134,7 +134,13 @@ func queueKey(c api.Caller) string {
 
 // documentReads return what a node has uploaded, so the node decides how large their responses are. A
 // caller gets one at a time, and the next only when it has read that one.
-var documentReads = []*api.Operation{api.OpFleetSoftware, api.OpNodeSoftware, api.OpNodeReport, api.OpNodeOwned, api.OpNodeInventory}
+var documentReads = []*api.Operation{
+	api.OpFleetSoftware,
+	api.OpNodeSoftware,
+	api.OpNodeReport,
+	api.OpNodeOwned,
+	api.OpNodeInventory,
+}
 
 // enforceLimits applies a route's limits. A request with a body joins its queues only once the body
 // has arrived, so that a client that sends slowly holds no slot either.
@@ -157,9 +163,15 @@ func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func()
 	case r.ContentLength > route.limits.Body: // reject without reading
 		return nil, route.tooLarge()
 	case route.isMetered():
-		r.Body = &meteredBody{ReadCloser: r.Body, route: route, length: r.ContentLength, header: w.Header(), complete: func(s jsonShape) *api.Problem {
-			return a.joinQueues(r.Context(), ticket, caller, route.limits.Queue, s)
-		}}
+		r.Body = &meteredBody{
+			ReadCloser: r.Body,
+			route:      route,
+			length:     r.ContentLength,
+			header:     w.Header(),
+			complete: func(s jsonShape) *api.Problem {
+				return a.joinQueues(r.Context(), ticket, caller, route.limits.Queue, s)
+			},
+		}
 	}
 	return a.acquireSlot(ctx, caller, route)
 }

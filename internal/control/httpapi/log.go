@@ -35,7 +35,13 @@ type nodeLogQuery struct {
 
 func bindNodeLogs(a *API, o *api.Operation) {
 	handleStream(a, o, func(_ context.Context, s Session, in *nodeLogQuery) (func(huma.Context), error) {
-		return a.streamLogs(s.NodeLogs, in.ID, api.LogQuery{Unit: in.Unit, Container: in.Container, Since: in.Since, Tail: in.Tail, Follow: in.Follow}), nil
+		return a.streamLogs(s.NodeLogs, in.ID, api.LogQuery{
+			Unit:      in.Unit,
+			Container: in.Container,
+			Since:     in.Since,
+			Tail:      in.Tail,
+			Follow:    in.Follow,
+		}), nil
 	})
 }
 

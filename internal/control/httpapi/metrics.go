@@ -40,7 +40,9 @@ func (a *API) observeRequest(pattern string, status int, took time.Duration) {
 	if a.onRequest != nil {
 		r, routed := a.routes[pattern]
 		a.onRequest(RequestStats{
-			Route: cmp.Or(pattern, "unmatched"), Status: cmp.Or(status, http.StatusOK), Took: took,
+			Route:     cmp.Or(pattern, "unmatched"),
+			Status:    cmp.Or(status, http.StatusOK),
+			Took:      took,
 			OpenEnded: routed && r.isOpenEnded(),
 		})
 	}

@@ -28,12 +28,18 @@ func bindAddModule(a *API, o *api.Operation) {
 func patchModuleSchema(all huma.Registry) {
 	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)
 	s.Properties["needs"].AdditionalProperties = &huma.Schema{OneOf: []*huma.Schema{
-		{Type: huma.TypeString}, {Type: huma.TypeBoolean}, {Type: huma.TypeArray, Items: &huma.Schema{Type: huma.TypeString}}}}
+		{Type: huma.TypeString},
+		{Type: huma.TypeBoolean},
+		{Type: huma.TypeArray, Items: &huma.Schema{Type: huma.TypeString}},
+	}}
 	s.PrecomputeMessages()
 	rollout := all.SchemaFromRef(s.Properties["rollout"].Ref)
 	rollout.Properties["batch"] = &huma.Schema{OneOf: []*huma.Schema{{Type: huma.TypeString}, {Type: huma.TypeInteger}}}
 	rollout.PrecomputeMessages()
 	dhcp := all.SchemaFromRef(all.Schema(reflect.TypeFor[resource.DHCPOverrides](), true, "").Ref)
-	dhcp.Properties["use-domains"] = &huma.Schema{OneOf: []*huma.Schema{{Type: huma.TypeString}, {Type: huma.TypeBoolean}}}
+	dhcp.Properties["use-domains"] = &huma.Schema{OneOf: []*huma.Schema{
+		{Type: huma.TypeString},
+		{Type: huma.TypeBoolean},
+	}}
 	dhcp.PrecomputeMessages()
 }

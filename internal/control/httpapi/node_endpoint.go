@@ -29,7 +29,10 @@ func bindPrometheusTargets(a *API, o *api.Operation) {
 		groups := make([]prometheusTargetGroup, 0, len(nodes))
 		for _, n := range nodes {
 			if n.Address != "" {
-				groups = append(groups, prometheusTargetGroup{[]string{net.JoinHostPort(n.Address, strconv.Itoa(in.Port))}, metaLabels(n)})
+				groups = append(groups, prometheusTargetGroup{
+					[]string{net.JoinHostPort(n.Address, strconv.Itoa(in.Port))},
+					metaLabels(n),
+				})
 			}
 		}
 		return groups, err

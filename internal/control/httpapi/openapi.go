@@ -12,7 +12,12 @@ import (
 // runs after registration, because huma omits the error response if an operation lists several.
 func (r *route) documentResponses(path *huma.PathItem) {
 	h := map[string]*huma.Operation{
-		"GET": path.Get, "HEAD": path.Head, "POST": path.Post, "PUT": path.Put, "PATCH": path.Patch, "DELETE": path.Delete,
+		"GET":    path.Get,
+		"HEAD":   path.Head,
+		"POST":   path.Post,
+		"PUT":    path.Put,
+		"PATCH":  path.Patch,
+		"DELETE": path.Delete,
 	}[r.Method()]
 	if r.DryRun && h.Responses["204"] == nil {
 		h.Responses["204"] = &huma.Response{Description: "The dry run passed"}
@@ -22,9 +27,17 @@ func (r *route) documentResponses(path *huma.PathItem) {
 	}
 	if r.Produces == api.BlobMediaType { // see http.ServeContent
 		h.Parameters = append(h.Parameters,
-			&huma.Param{Name: "Range", In: "header", Schema: &huma.Schema{Type: huma.TypeString}, Description: "The bytes to return, such as bytes=1024-"})
+			&huma.Param{
+				Name:        "Range",
+				In:          "header",
+				Schema:      &huma.Schema{Type: huma.TypeString},
+				Description: "The bytes to return, such as bytes=1024-",
+			})
 		maps.Copy(h.Responses, map[string]*huma.Response{
-			"206": {Description: "Partial Content", Content: map[string]*huma.MediaType{api.BlobMediaType: {}, "multipart/byteranges": {}}},
+			"206": {
+				Description: "Partial Content",
+				Content:     map[string]*huma.MediaType{api.BlobMediaType: {}, "multipart/byteranges": {}},
+			},
 			"304": {Description: "Not Modified"},
 			"412": {Description: "Precondition Failed"},
 			"416": {Description: "Range Not Satisfiable", Content: map[string]*huma.MediaType{"text/plain": {}}},

@@ -13,7 +13,9 @@ const reasonParam = "reason"
 
 func documentReason(h *huma.Operation) {
 	h.Parameters = append(h.Parameters, &huma.Param{
-		Name: reasonParam, In: "query", Schema: &huma.Schema{Type: huma.TypeString, MaxLength: new(api.MaxReasonBytes)},
+		Name:        reasonParam,
+		In:          "query",
+		Schema:      &huma.Schema{Type: huma.TypeString, MaxLength: new(api.MaxReasonBytes)},
 		Description: "One line for the audit log. A reason in the body takes precedence.",
 	})
 }

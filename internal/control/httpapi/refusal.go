@@ -32,7 +32,13 @@ func (a *API) observeRefusal(r *http.Request, q *requestInfo, pattern string) {
 	if a.onRefusal == nil || !routed || !errors.As(q.err, &p) || !o.isRefusal(q, p) {
 		return
 	}
-	f := Refusal{Caller: q.caller, Operation: o.ID, Request: r.Method + " " + api.OneLine(redactedPath(r)), Code: p.Code, Err: q.err}
+	f := Refusal{
+		Caller:    q.caller,
+		Operation: o.ID,
+		Request:   r.Method + " " + api.OneLine(redactedPath(r)),
+		Code:      p.Code,
+		Err:       q.err,
+	}
 	f.Caller.Source = remoteHost(r.RemoteAddr)
 	if f.Reason = api.OneLine(secretInPath.ReplaceAllString(p.Error(), "${1}…")); len(f.Reason) > maxReason {
 		f.Reason = strings.ToValidUTF8(f.Reason[:maxReason], "") + "…"

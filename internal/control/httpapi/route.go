@@ -39,7 +39,10 @@ func (r *route) isOpenEnded() bool { return r.streams || r.LongPoll || r.Consume
 
 func (r *route) humaOperation() huma.Operation {
 	h := huma.Operation{
-		Method: r.Method(), Path: r.Path(), OperationID: r.ID, Summary: r.Summary,
+		Method:          r.Method(),
+		Path:            r.Path(),
+		OperationID:     r.ID,
+		Summary:         r.Summary,
 		Tags:            []string{strings.SplitN(strings.TrimPrefix(r.Path(), "/v1/"), "/", 2)[0]},
 		DefaultStatus:   r.Status,
 		MaxBodyBytes:    r.limits.Body + 1, // huma rejects a body of exactly this size
@@ -65,9 +68,12 @@ func (r *route) humaOperation() huma.Operation {
 		documentIdempotencyKey(&h)
 	}
 	if r.Consumes != "" {
-		h.RequestBody = &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{
-			r.Consumes: {Schema: &huma.Schema{Type: "string", Format: "binary"}},
-		}}
+		h.RequestBody = &huma.RequestBody{
+			Required: true,
+			Content: map[string]*huma.MediaType{
+				r.Consumes: {Schema: &huma.Schema{Type: "string", Format: "binary"}},
+			},
+		}
 	}
 	return h
 }
