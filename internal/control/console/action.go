@@ -16,26 +16,30 @@ import (
 type action struct {
 	ID    string // last segment of its URL
 	Label string // text of its button
-	// Operation is what the action calls. Its declaration decides who is offered the action.
+	// Operation is the API operation that the action calls. Only operators who may call that
+	// operation are offered the action.
 	Operation *api.Operation
-	// AlsoNeeds is a permission that the operation requires only for this use of it.
+	// AlsoNeeds is a further permission that the API requires for this action, although other calls
+	// of the same operation do not need it. It is usually empty.
 	AlsoNeeds api.Action
 	// Reason adds an optional reason for the audit log. The equivalent command must accept --reason.
 	Reason bool
 	// Destructive actions are shown in red, and run only if what the dialog displayed is
 	// still true.
 	Destructive bool
-	// DryRun tries the operation, which must support that, on every change of the input. The dialog
-	// then shows a refusal or an impact before the operator submits it.
+	// DryRun makes the dialog send the request as a dry run whenever the input changes, so that the
+	// operator sees a refusal or an impact before submitting. The operation must support dry runs.
 	DryRun bool
 	// Build describes the dialog. It is called when the dialog opens, whenever a field
 	// changes and on submission, and must not change anything itself.
 	Build func(r *request, d *dialog) error
 
-	machineBlocker func(api.MachineView) string // see machineAction
+	// machineBlocker returns why a machine cannot take the action, or "" if it can. Only the
+	// actions that are made from a machineAction have it.
+	machineBlocker func(api.MachineView) string
 }
 
-// A dialog is one state of an action's form.
+// A dialog is the form of an action. It is built anew for each request, from the input so far.
 type dialog struct {
 	Title   string // default: the action's label
 	Subject string // name of the object
@@ -50,35 +54,40 @@ type dialog struct {
 	// Preview shows the expected result of the input, below the fields. Unlike Details, it
 	// may change by itself.
 	Preview  []component
-	Appendix component // something long, shown last so that it hides no warning
+	Appendix component // long content, shown last so that it pushes no warning out of view
 	Command  string    // the equivalent command line; see command.go
 	Submit   string    // text of the submit button; default: the action's label
 	Blocked  string    // why the action cannot be submitted
 	Wide     bool
-	// ShownTime returns with the form, so that an action can confirm the time that the operator saw.
+	// ShownTime is sent back in a hidden field, so that an action can confirm the time that the
+	// operator saw.
 	ShownTime string
 	ReadOnly  bool // there is nothing to submit
 	// Run makes the change. It must pass ctx to the API, because it may be a dry run.
 	Run func(ctx context.Context) error
 
-	// Done is the message after Run has succeeded. Build or Run sets it, and optionally one
-	// of Location, a page to go to, and Result, which keeps the dialog open.
-	Done     string
-	Location string
-	Result   []component
+	// The next three fields say what happens after Run has succeeded. Build or Run sets Done, and
+	// at most one of the other two.
+	Done     string      // the message that the browser shows
+	Location string      // a page to go to
+	Result   []component // content to show in the dialog, which then stays open
 
-	// The framework sets the remaining fields.
+	// Revision identifies the state that the operator is shown. Build may set it to any text that
+	// changes with that state, and check turns the text into a digest. A submission is refused if
+	// the revision has changed since the browser received the form.
+	Revision string
+
+	// serveAction and the dialog's methods set the remaining fields.
 	Action, CSRF   string
 	Back           string // URL of the dialog that led to this one
 	IdempotencyKey string
 	Destructive    bool
-	Revision       string
-	Selected       string // see selectList
+	Selected       string // the escaped IDs of the objects, separated by spaces; see selectList
 	Impacts        []api.Impact
 	Error          string
 
 	request  *request
-	commands []string           // the lines of Command, if it has one for each object
+	commands []string           // the lines of Command, if it has a line for each object
 	impact   *api.ImpactPreview // set by previewImpact
 }
 
@@ -92,7 +101,8 @@ const (
 	idempotencyField = "idempotency-key"
 )
 
-// fromParam names the action whose dialog led to this one. It takes the same objects.
+// fromParam is the URL parameter that names the action whose dialog led to the current dialog.
+// The Back button opens that action again, for the same objects.
 const fromParam = "from"
 
 // confirmedModules returns the modules whose impact the operator accepted, for the Confirm
@@ -104,7 +114,9 @@ func (d *dialog) confirmedModules(ctx context.Context) []string {
 	return d.request.PostForm[impactField]
 }
 
+// deniedReason returns why the operator may not use an action, or "" if they may.
 func (r *request) deniedReason(a *action) string {
+	// Asking first without the operator's selector shows whether the role or the selector is at fault.
 	unlimited := r.operator.Caller()
 	unlimited.Selector = ""
 	switch {
@@ -116,7 +128,8 @@ func (r *request) deniedReason(a *action) string {
 	return ""
 }
 
-// maxCommandBytes omits the equivalent command of hundreds of objects, which nobody would paste.
+// maxCommandBytes is the length above which a dialog omits its equivalent command. Nobody would
+// paste the commands for hundreds of objects.
 const maxCommandBytes = 16 << 10
 
 // serveAction opens a dialog (GET), updates it after a field has changed (POST with
@@ -135,39 +148,59 @@ func serveAction(r *request) {
 		Destructive: a.Destructive,
 		request:     r,
 	}
-	if d.IdempotencyKey = r.PostForm.Get(idempotencyField); d.IdempotencyKey == "" {
+	d.IdempotencyKey = r.PostForm.Get(idempotencyField)
+	if d.IdempotencyKey == "" {
 		d.IdempotencyKey = rand.Text()
 	}
 	if from := r.console.actions[r.query(fromParam)]; from != nil {
 		d.Back = r.withSelection(from.ID, "")
 	}
-	submitted := r.Method == http.MethodPost && !r.PostForm.Has(previewField)
-	err := d.selectList()
-	if err == nil {
-		err = a.Build(r, d)
+	if err := d.build(a); err != nil {
+		d.Run = nil
+		d.writeForm(a, err)
+		return
 	}
+	d.check(a)
+	if !r.isSubmission() {
+		d.writeForm(a, nil)
+		return
+	}
+	if err := d.submit(); err != nil {
+		d.writeForm(a, err)
+		return
+	}
+	r.writeHTML(http.StatusOK, "dialog-done", d)
+}
+
+// isSubmission reports whether r submits a dialog, and does not just open or update it.
+func (r *request) isSubmission() bool {
+	return r.Method == http.MethodPost && !r.PostForm.Has(previewField)
+}
+
+// build fills in the dialog of an action.
+func (d *dialog) build(a *action) error {
+	if err := d.selectList(); err != nil {
+		return err
+	}
+	// The dialog is shown even if Build fails, so the rest of it is completed in any case.
+	err := a.Build(d.request, d)
 	if a.Reason && (d.Run != nil || len(d.Fields) > 0) {
 		d.offerReason()
 	}
 	if len(d.Command) > maxCommandBytes {
 		d.Command = ""
 	}
-	if err != nil {
-		d.Run = nil
-	} else {
-		d.check(a)
-	}
-	if err == nil && submitted {
-		if err = d.submit(); err == nil {
-			r.writeHTML(http.StatusOK, "dialog-done", d)
-			return
-		}
-	}
+	return err
+}
+
+// writeForm responds with the dialog's form. If err is not nil, the form shows it.
+func (d *dialog) writeForm(a *action, err error) {
+	r := d.request
 	status := http.StatusOK
 	if err != nil {
 		problem := r.console.toProblem(err)
 		d.showProblem(problem)
-		if submitted {
+		if r.isSubmission() {
 			status = problem.Status
 		}
 	}
@@ -180,7 +213,7 @@ func serveAction(r *request) {
 // check makes a dry run, if the action has one, and computes the dialog's revision.
 func (d *dialog) check(a *action) {
 	var err error
-	if a.DryRun && d.Blocked == "" && d.Run != nil {
+	if a.DryRun && d.CanSubmit() {
 		err = d.Run(api.WithDryRun(d.request.ctx))
 		d.Impacts = api.ImpactsOf(err)
 		if d.Impacts == nil && (api.IsCode(err, api.CodeConflict) || isNotFound(err)) {
@@ -193,43 +226,49 @@ func (d *dialog) check(a *action) {
 	if d.request.PostForm.Has(previewField) {
 		d.showInvalidInput(err)
 	}
+
 	d.showImpact()
 	for _, i := range d.Impacts {
 		if i.AbandonsData {
 			d.namedConfirmation("abandon-"+i.Module, api.ImpactKind(i.Module)+"'s name", i.Module)
 		}
 	}
+
+	// A harmful action may run only if everything that the dialog displayed is still true, so that
+	// content becomes part of the revision. It is plain data, which json.Marshal always accepts.
 	if d.Destructive || len(d.Impacts) > 0 {
-		displayed, _ := json.Marshal([]any{d.Subject, d.Details, d.Consequences, d.Impacts}) // plain data
+		displayed, _ := json.Marshal([]any{d.Subject, d.Details, d.Consequences, d.Impacts})
 		d.Revision += string(displayed)
 	}
 	d.Revision = shortDigest(d.Revision)
 }
 
-// showInvalidInput reports what the dialog and its dry run found wrong. It spares the fields that
-// are empty or being typed in, and confirmations.
-func (d *dialog) showInvalidInput(dryRun error) {
+// showInvalidInput shows the errors that the dialog and its dry run found in the input, before the
+// operator submits it. Confirmations, empty fields and the field with the focus are not marked,
+// because the operator has not finished them.
+func (d *dialog) showInvalidInput(dryRunErr error) {
 	typing := d.request.PostForm.Get(typingField)
-	finished := func(f *field) bool {
-		return f.Kind != "confirmation" && f.Name != typing && f.Error == "" && strings.TrimSpace(f.Value) != ""
+	mayMark := func(f *field) bool {
+		isFinished := f.Name != typing && strings.TrimSpace(f.Value) != ""
+		return isFinished && f.Kind != "confirmation" && f.Error == ""
 	}
 	complete := typing == ""
 	for _, f := range d.Fields {
-		if f.invalid != "" && finished(f) {
+		if f.invalid != "" && mayMark(f) {
 			f.Error = sentence(f.invalid)
 		}
 		complete = complete && f.invalid == ""
 	}
-	if !api.IsCode(dryRun, api.CodeInvalid) {
+	if !api.IsCode(dryRunErr, api.CodeInvalid) {
 		return
 	}
-	problem := d.request.console.toProblem(dryRun)
+	problem := d.request.console.toProblem(dryRunErr)
 	if complete {
 		d.showProblem(problem)
 		return
 	}
 	for _, e := range problem.Errors {
-		if f := d.fieldOf(e); f != nil && finished(f) {
+		if f := d.fieldOf(e); f != nil && mayMark(f) {
 			f.Error = sentence(e.Message)
 		}
 	}
@@ -257,7 +296,7 @@ func (d *dialog) submit() error {
 	switch {
 	case len(invalid.Errors) > 0:
 		return invalid
-	case d.Blocked != "" || d.Run == nil:
+	case !d.CanSubmit():
 		return errBlocked
 	}
 	if err := d.checkInitialValues(); err != nil {
@@ -270,8 +309,9 @@ func (d *dialog) submit() error {
 	return d.Run(api.WithIdempotencyKey(d.request.ctx, d.IdempotencyKey))
 }
 
-// checkInitialValues refuses, once, to overwrite a value that has changed since its field was
-// filled in. The revision cannot do this: each preview renews it, but keeps the fields.
+// checkInitialValues refuses to overwrite a value that someone else changed after the dialog opened.
+// It also updates the field's initial value, so that a second submission succeeds. The revision
+// cannot detect such a change, because each preview renews the revision but keeps the old input.
 func (d *dialog) checkInitialValues() error {
 	stale := api.Problemf(api.CodeConflict, "a value has changed")
 	for _, f := range d.Fields {
@@ -290,7 +330,8 @@ func (d *dialog) checkInitialValues() error {
 	return stale
 }
 
-// errBlocked needs no message, because the dialog shows the reason.
+// errBlocked refuses the submission of a blocked dialog. It needs no message, because the dialog
+// already shows the reason.
 var errBlocked = api.Problemf(api.CodeConflict, "")
 
 // showProblem marks invalid fields, and shows the rest of a problem above the buttons.
@@ -317,13 +358,13 @@ func (d *dialog) showProblem(p *api.Problem) {
 // FieldsOf returns the fields of one section of the dialog: basic, advanced or confirmation.
 func (d *dialog) FieldsOf(section string) (fields []*field) {
 	for _, f := range d.Fields {
-		in := "basic"
+		fieldSection := "basic"
 		if f.Kind == "confirmation" {
-			in = f.Kind
+			fieldSection = "confirmation"
 		} else if f.Advanced {
-			in = "advanced"
+			fieldSection = "advanced"
 		}
-		if in == section {
+		if fieldSection == section {
 			fields = append(fields, f)
 		}
 	}
@@ -333,5 +374,5 @@ func (d *dialog) FieldsOf(section string) (fields []*field) {
 // CanSubmit reports whether the submit button is enabled.
 func (d *dialog) CanSubmit() bool { return d.Blocked == "" && d.Run != nil }
 
-// errorOf discards the result of an API call.
+// errorOf returns the error of an API call, and discards its other result.
 func errorOf[T any](_ T, err error) error { return err }

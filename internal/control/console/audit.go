@@ -16,21 +16,38 @@ import (
 	"muster.internal/internal/proto/checkpoint"
 )
 
-// auditTone colors an action. by is the person or other caller who asked for it.
-func auditTone(action, by string) display.Severity {
-	for _, word := range []string{"fail", "refused", "unhealthy", "overdue", "expunge", "conflict", "halt", "outage_began", "degraded", "placement_lost", "missing", "reverted"} {
+// alarmingWords are the parts of an audit action's name that make the console show the entry in red.
+var alarmingWords = []string{
+	"fail",
+	"refused",
+	"unhealthy",
+	"overdue",
+	"expunge",
+	"conflict",
+	"halt",
+	"outage_began",
+	"degraded",
+	"placement_lost",
+	"missing",
+	"reverted",
+}
+
+// auditTone returns the color of an audit entry. requestedBy is the person or other caller who asked
+// for the action, or "" if nobody did.
+func auditTone(action, requestedBy string) display.Severity {
+	for _, word := range alarmingWords {
 		if strings.Contains(action, word) {
 			return display.Danger
 		}
 	}
-	if by != "" {
+	if requestedBy != "" {
 		return display.Busy
 	}
 	return display.Neutral
 }
 
 func auditPage(r *request) (*page, error) {
-	// Rows should not move while they are read.
+	// The page does not reload by itself, so that new entries do not move the rows that are being read.
 	p := &page{
 		Title:  "Audit log",
 		Static: true,
@@ -49,7 +66,9 @@ func auditPage(r *request) (*page, error) {
 		field{Name: "since", Label: "Since", Placeholder: "Since, such as 7d"},
 		field{Name: "until", Label: "Until", Placeholder: "Until YYYY-MM-DD"},
 	)
-	if r.operator.Selector != "" { // the API refuses it, because a match could reveal hidden text
+	if r.operator.Selector != "" {
+		// The API refuses a text search by an operator who is limited to some nodes, because a match
+		// could reveal text that is hidden from them.
 		form.Fields = slices.DeleteFunc(form.Fields, func(f field) bool { return f.Name == "search" })
 	}
 	p.add(form)
@@ -106,7 +125,8 @@ func historyCard(r *request, subject string) (card, error) {
 		WithNames:   true,
 	})
 	if p, ok := errors.AsType[*api.Problem](err); ok && len(p.Errors) == 1 && p.Errors[0].Field == "subject" {
-		err = nil // the API refuses a subject that has no entries
+		// The API refuses a subject that has no entries. Here that is just an empty history.
+		err = nil
 	}
 	var list steps
 	for _, e := range entries.Items {
@@ -150,6 +170,7 @@ var auditSubjectPages = map[string]string{
 	"secret":           "/access/secrets",
 }
 
+// auditSubject returns the name of the object that an entry is about, linked to its page if it has one.
 func auditSubject(e api.AuditEntry) value {
 	kind, id, _ := strings.Cut(e.Subject, "/")
 	label := sentenceCase(strings.ReplaceAll(strings.TrimSuffix(kind, "-of"), "-", " "))
@@ -164,7 +185,9 @@ func auditSubject(e api.AuditEntry) value {
 	v := link(id, auditSubjectPages[kind])
 	switch kind {
 	case "node", "registration", "machine", "machine-of", "power", "condition":
-		if v = mono(id); e.SubjectName != "" { // a removed machine has only its timeline
+		v = mono(id)
+		if e.SubjectName != "" {
+			// The link leads to the timeline, which is the only page that a removed machine still has.
 			v = link(e.SubjectName, href("/machines", id, "timeline"))
 		}
 	case "expected-machine":
@@ -196,14 +219,17 @@ var auditActions = []*action{{
 		d.Subject = r.query("seq")
 		d.ReadOnly = true
 		d.Wide = true
-		seq, _ := strconv.ParseInt(d.Subject, 10, 64) // no entry has the number 0
+		seq, _ := strconv.ParseInt(d.Subject, 10, 64) // invalid text yields 0, which matches no entry
 		before := strconv.FormatInt(max(seq, 1)-1, 10)
 		found, err := r.api.Audit(r.ctx, api.AuditFilter{Paging: api.Paging{After: before, Limit: 1}})
+		if err != nil {
+			return err
+		}
 		if len(found.Items) == 0 || found.Items[0].Seq != seq {
-			return cmp.Or[error](err, api.Problemf(api.CodeNotFound, "the audit log has no such entry"))
+			return api.Problemf(api.CodeNotFound, "the audit log has no such entry")
 		}
 		e := found.Items[0]
-		detail, _ := json.MarshalIndent(e.Detail, "", "  ") // it was decoded from JSON
+		detail, _ := json.MarshalIndent(e.Detail, "", "  ") // cannot fail: Detail was decoded from JSON
 		d.Details = []component{
 			newCard("", properties{
 				{"Time", text(e.At.UTC().Format("2006-01-02 15:04:05.000 UTC"))},
@@ -234,8 +260,13 @@ var auditActions = []*action{{
 			"Verification reads the whole log and its archives, and detects entries that were changed, moved, added or removed."
 		d.Run = func(ctx context.Context) error {
 			v, err := r.api.VerifyAudit(ctx)
-			if err == nil && v.OK && strings.TrimSpace(saved) != "" {
-				err = compareCheckpoint(ctx, r.api, saved, &v)
+			if err != nil {
+				return err
+			}
+			if v.OK && strings.TrimSpace(saved) != "" {
+				if err := compareCheckpoint(ctx, r.api, saved, &v); err != nil {
+					return err
+				}
 			}
 			if !v.OK {
 				d.Result = []component{notice{
@@ -243,7 +274,7 @@ var auditActions = []*action{{
 					Title: fmt.Sprint("The chain is broken at entry ", v.BrokenAt),
 					Text:  sentence(v.Reason),
 				}}
-				return err
+				return nil
 			}
 			d.Result = []component{
 				notice{
@@ -254,7 +285,7 @@ var auditActions = []*action{{
 				},
 				code{"Hash of the newest entry", v.Head},
 			}
-			return err
+			return nil
 		}
 		return nil
 	},
@@ -277,18 +308,25 @@ var auditActions = []*action{{
 
 // compareCheckpoint marks a verified log as broken if it lacks the entry of a saved checkpoint.
 func compareCheckpoint(ctx context.Context, log api.AuditService, saved string, v *api.AuditVerdict) error {
+	invalid := api.Invalid("checkpoint", "is not a checkpoint; paste the whole output of muster audit checkpoint")
 	c, err := checkpoint.Parse(strings.ReplaceAll(strings.TrimSpace(saved), "\r", "") + "\n")
-	if err != nil || c.Seq == 0 {
-		return api.Invalid("checkpoint", "is not a checkpoint; paste the whole output of muster audit checkpoint")
+	if err != nil {
+		return invalid
+	}
+	if c.Seq == 0 {
+		return invalid
 	}
 	found, err := log.Audit(ctx, api.AuditFilter{
 		Paging:   api.Paging{After: api.AfterSeq(c.Seq - 1).After, Limit: 1},
 		Archived: true,
 	})
+	if err != nil {
+		return err
+	}
 	if len(found.Items) == 0 || found.Items[0].Hash != c.Hash {
 		v.OK = false
 		v.BrokenAt = c.Seq
 		v.Reason = "the log lacks the checkpoint's entry: it was truncated, rewritten or restored from a backup"
 	}
-	return err
+	return nil
 }

@@ -32,6 +32,7 @@ func bootersPage(r *request) (*page, error) {
 		if b.Proxy {
 			dhcp = "Proxy"
 		}
+		isRunning := state == status.BooterRunning || state == status.BooterOffline
 		t.add(
 			b.Booter,
 			text(b.Booter),
@@ -43,12 +44,10 @@ func bootersPage(r *request) (*page, error) {
 			number(b.SessionCount),
 			text(b.Version),
 			at(orZero(b.LastSeen)),
-		).
-			withMenu(
-				r.button("booter-set", "name", b.Booter),
-				r.button("booter-rm", "name", b.Booter).disabledIf(state == status.BooterRunning || state == status.BooterOffline,
-					"The booter is running. Stop it first."),
-			)
+		).withMenu(
+			r.button("booter-set", "name", b.Booter),
+			r.button("booter-rm", "name", b.Booter).disabledIf(isRunning, "The booter is running. Stop it first."),
+		)
 		findings = append(findings, booterFindings(r, b)...)
 	}
 	if len(findings) > 0 {
@@ -61,6 +60,8 @@ func booterStatus(r *request, b api.BooterStatus) string {
 	return status.OfBooter(&b, r.now, status.BooterSilence)
 }
 
+// booterFindings lists what needs attention on a booter: its errors, a wrong clock, other DHCP servers
+// and machines in a boot loop.
 func booterFindings(r *request, b api.BooterStatus) (items itemList) {
 	for _, e := range b.Errors {
 		items = append(items, item{Tone: display.Danger, Title: text("Booter " + b.Booter), Text: sentence(e)})
@@ -97,7 +98,8 @@ func stagingTable(r *request, digest string) (*table, error) {
 	return t, err
 }
 
-// chooseNetworks adds a checkbox for each network of the boot policy. A single one is ticked at first.
+// chooseNetworks adds a checkbox for each network of the boot policy, and returns the ticked names.
+// The networks in initial are ticked at first. If the policy has only one network, that one is.
 func (d *dialog) chooseNetworks(r *request, initial []string) ([]string, error) {
 	policy, err := r.api.BootPolicy(r.ctx)
 	if err != nil {
@@ -150,16 +152,16 @@ var booterActions = []*action{{
 		if err != nil {
 			return err
 		}
-		var had []string
+		var current []string
 		if i := slices.IndexFunc(booters, func(b api.BooterStatus) bool { return b.Booter == d.Subject }); i >= 0 {
-			had = booters[i].Networks
+			current = booters[i].Networks
 		}
-		networks, err := d.chooseNetworks(r, had)
+		networks, err := d.chooseNetworks(r, current)
 		if err != nil {
 			return err
 		}
 		args := []string{"boot", "booter", "set", orPlaceholder(d.Subject, "BOOTER"), option("network", strings.Join(networks, ","))}
-		for _, name := range had {
+		for _, name := range current {
 			if !slices.Contains(networks, name) {
 				args = append(args, option("rm-network", name))
 			}
@@ -179,7 +181,8 @@ var booterActions = []*action{{
 	DryRun:      true,
 	Build: func(r *request, d *dialog) error {
 		d.Subject = r.query("name")
-		d.Text = "For a booter that is permanently gone. Its keys are revoked, and the unapproved machines that it reported are deleted. " +
+		d.Text = "For a booter that is permanently gone. " +
+			"Its keys are revoked, and the unapproved machines that it reported are deleted. " +
 			"Approvals of its machines are canceled unless setup has started."
 		d.Command = command("boot", "booter", "rm", orPlaceholder(d.Subject, "BOOTER"))
 		d.Done = "Removed booter " + d.Subject

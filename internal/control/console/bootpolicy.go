@@ -101,7 +101,8 @@ func networkTable(r *request, networks []api.AdminNetwork, usage []api.NetworkUs
 	for _, n := range networks {
 		u := byName[n.Name]
 		used := usageBar(int64(u.Used), int64(u.Total), fmt.Sprintf("%d of %d", u.Used, u.Total))
-		if used.Warning = sentenceCase(u.Note); u.Unannounced > 0 {
+		used.Warning = sentenceCase(u.Note)
+		if u.Unannounced > 0 {
 			used.Detail = fmt.Sprintf("%d unannounced, of at most %d", u.Unannounced, u.UnannouncedCap)
 		}
 		via := joinNonEmpty(
@@ -116,8 +117,7 @@ func networkTable(r *request, networks []api.AdminNetwork, usage []api.NetworkUs
 			used,
 			mono(n.Gateway).withDetail(prefixed("DNS ", strings.Join(n.Resolvers, " "))),
 			text(via),
-		).
-			withMenu(r.button("policy-network", "name", n.Name).labeled("Edit network"), r.button("policy-network-rm", "name", n.Name))
+		).withMenu(r.button("policy-network", "name", n.Name).labeled("Edit network"), r.button("policy-network-rm", "name", n.Name))
 	}
 	return t
 }
@@ -150,9 +150,9 @@ func quotaTable(quotas []api.DiscoveryQuota) *table {
 	return t
 }
 
-// policyAction returns an action that edits the boot policy and shows the difference. edit
-// must replace the policy's slices and maps instead of changing them. It returns the flags
-// of "muster boot policy set".
+// policyAction returns an action that edits the boot policy and shows the difference. edit changes p,
+// and returns the equivalent flags of "muster boot policy set". Because p is a shallow copy of the
+// current policy, edit must replace its slices and maps instead of modifying them.
 func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) (flags []string)) *action {
 	a.Operation = api.OpSetBootPolicy
 	a.Build = func(r *request, d *dialog) error {
@@ -160,13 +160,15 @@ func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) 
 		if err != nil {
 			return err
 		}
-		// The API replaces the whole policy, which must not undo a change made meanwhile.
+		// The API replaces the whole policy. The revision and the expected sequence number keep the
+		// request from undoing a change that someone else made in the meantime.
 		d.Revision = strconv.FormatInt(was.Seq, 10)
 		d.Done = "Changed the boot policy"
 		p := was
 		p.Seq = api.ExpectSeq(was.Seq)
 		d.Command = command("boot", "policy", "set", "FLAGS")
-		if flags := edit(r, d, &p); strings.Join(flags, "") != "" {
+		flags := edit(r, d, &p)
+		if strings.Join(flags, "") != "" {
 			d.Command = command(append([]string{"boot", "policy", "set"}, flags...)...)
 		}
 		changes := policyDiff(was, p)
@@ -185,9 +187,9 @@ func policyAction(a action, edit func(r *request, d *dialog, p *api.BootPolicy) 
 	return &a
 }
 
-// policyDiff lists the settings that differ. It compares networks by name and the allowlist
-// as a set, so that removing an entry does not appear to change those after it.
-func policyDiff(was, is api.BootPolicy) (lines diff) {
+// policyDiff lists the settings that differ. It does not compare lists by position, so that removing
+// a network, a key or an allowlist entry does not appear to change the entries after it.
+func policyDiff(before, after api.BootPolicy) (lines diff) {
 	describe := func(p api.BootPolicy) map[string]any {
 		tags, prefixes := splitAllowlist(p.Allow)
 		m := map[string]any{
@@ -211,7 +213,7 @@ func policyDiff(was, is api.BootPolicy) (lines diff) {
 		}
 		return m
 	}
-	for _, c := range fielddiff.Compare(describe(was), describe(is)) {
+	for _, c := range fielddiff.Compare(describe(before), describe(after)) {
 		switch {
 		case c.From == "":
 			lines = append(lines, "+ "+c.Field+": "+c.To)
@@ -224,10 +226,10 @@ func policyDiff(was, is api.BootPolicy) (lines diff) {
 	return lines
 }
 
-// trimFieldPaths renames the invalid fields of a policy to those of its dialogs, as in
-// "prefix" for "networks[2].prefix".
+// trimFieldPaths shortens the field paths in the API's error about a boot policy to the names of the
+// dialogs' fields. For example, "networks[2].prefix" becomes "prefix". It changes err and returns it.
 func trimFieldPaths(err error) error {
-	if p := new(api.Problem); errors.As(err, &p) {
+	if p, ok := errors.AsType[*api.Problem](err); ok {
 		for i, e := range p.Errors {
 			if strings.HasPrefix(e.Field, "node_config.") {
 				p.Errors[i].Field = "node_config"
@@ -275,6 +277,8 @@ var bootPolicyActions = []*action{
 	),
 }
 
+// policyImageAction returns an action that makes an image the policy's enrollment or rescue image.
+// setting returns the address of the policy's field for that purpose.
 func policyImageAction(purpose, effect string, setting func(*api.BootPolicy) **api.ImageRef) *action {
 	return policyAction(action{
 		ID:    "policy-" + purpose + "-image",
@@ -285,7 +289,9 @@ func policyImageAction(purpose, effect string, setting func(*api.BootPolicy) **a
 		d.Text = effect
 		*setting(p) = &api.ImageRef{Name: d.Subject, Digest: r.query("digest")}
 		if newest, _ := r.api.Image(r.ctx, d.Subject); newest.Digest != r.query("digest") {
-			return nil // the command takes only a name, which selects the newest image
+			// The command takes only a name, which selects the newest image. So an older image has no
+			// equivalent command.
+			return nil
 		}
 		return []string{option(purpose+"-image", d.Subject)}
 	})
@@ -294,20 +300,26 @@ func policyImageAction(purpose, effect string, setting func(*api.BootPolicy) **a
 func editPolicySettings(_ *request, d *dialog, p *api.BootPolicy) (flags []string) {
 	d.Title = "Edit the boot policy"
 	d.Submit = "Save"
-	setBool := func(flag string, to *bool, f field) {
-		if on := d.checkbox(f, *to); on != *to {
-			*to, flags = on, append(flags, option(flag, strconv.FormatBool(on)))
+	// Each of these two functions adds a field. If the operator has changed the field, the function
+	// updates the setting and adds the command's flag for it.
+	setBool := func(flag string, setting *bool, f field) {
+		if on := d.checkbox(f, *setting); on != *setting {
+			*setting = on
+			flags = append(flags, option(flag, strconv.FormatBool(on)))
 		}
 	}
-	setImage := func(flag string, to **api.ImageRef, f field) {
-		name := d.chooseImage(f, *to)
-		if name == orZero(*to).Name {
+	setImage := func(flag string, setting **api.ImageRef, f field) {
+		name := d.chooseImage(f, *setting)
+		if name == orZero(*setting).Name {
 			return
 		}
-		if *to, flags = nil, append(flags, "--"+flag+"="+name); name != "" {
-			*to = &api.ImageRef{Name: name}
+		flags = append(flags, "--"+flag+"="+name)
+		*setting = nil
+		if name != "" {
+			*setting = &api.ImageRef{Name: name}
 		}
 	}
+
 	setBool("auto-enroll", &p.AutoEnroll, field{
 		Name:  "auto_enroll",
 		Label: "Enroll unknown machines automatically",
@@ -321,8 +333,10 @@ func editPolicySettings(_ *request, d *dialog, p *api.BootPolicy) (flags []strin
 		Label: "Ignore DHCP clients that are not booting from the network",
 	})
 	wasAuto := p.AdoptDisks == api.AdoptAuto
-	if auto := d.checkbox(field{Name: "adopt_disks", Label: "Automatically adopt empty disks that are new to a node"}, wasAuto); auto != wasAuto {
-		if p.AdoptDisks = api.AdoptExplicit; auto {
+	auto := d.checkbox(field{Name: "adopt_disks", Label: "Automatically adopt empty disks that are new to a node"}, wasAuto)
+	if auto != wasAuto {
+		p.AdoptDisks = api.AdoptExplicit
+		if auto {
 			p.AdoptDisks = api.AdoptAuto
 		}
 		flags = append(flags, option("adopt-disks", p.AdoptDisks))
@@ -334,16 +348,25 @@ func editPolicySettings(_ *request, d *dialog, p *api.BootPolicy) (flags []strin
 		Help:  "How long each machine that awaits setup is tested, such as 8h. Leave it empty for no test.",
 	})
 	if burnIn != p.BurnInSeconds {
-		p.BurnInSeconds, flags = burnIn, append(flags, option("burn-in", cmp.Or(formatSeconds(burnIn), "0")))
+		p.BurnInSeconds = burnIn
+		flags = append(flags, option("burn-in", cmp.Or(formatSeconds(burnIn), "0")))
 	}
 	return append(flags, editNodeConfig(d, p)...)
 }
 
 func editAllowlist(d *dialog, p *api.BootPolicy) (flags []string) {
 	wasTags, wasPrefixes := splitAllowlist(p.Allow)
-	var tags []string // they may contain spaces
-	for tag := range strings.SplitSeq(d.text(field{Name: "service_tag", Label: "Allowed serial numbers", Value: strings.Join(wasTags, ", "), Help: "Separate them with commas."}), ",") {
-		if tag = strings.TrimSpace(tag); tag != "" {
+	typedTags := d.text(field{
+		Name:  "service_tag",
+		Label: "Allowed serial numbers",
+		Value: strings.Join(wasTags, ", "),
+		Help:  "Separate them with commas.",
+	})
+	// Serial numbers may contain spaces, so only commas separate them.
+	var tags []string
+	for tag := range strings.SplitSeq(typedTags, ",") {
+		tag = strings.TrimSpace(tag)
+		if tag != "" {
 			tags = append(tags, tag)
 		}
 	}
@@ -358,10 +381,12 @@ func editAllowlist(d *dialog, p *api.BootPolicy) (flags []string) {
 	}
 	p.Allow = []api.AllowEntry{}
 	for _, tag := range tags {
-		p.Allow, flags = append(p.Allow, api.AllowEntry{ServiceTag: tag}), append(flags, option("allow", "tag:"+tag))
+		p.Allow = append(p.Allow, api.AllowEntry{ServiceTag: tag})
+		flags = append(flags, option("allow", "tag:"+tag))
 	}
 	for _, prefix := range prefixes {
-		p.Allow, flags = append(p.Allow, api.AllowEntry{MACPrefix: prefix}), append(flags, option("allow", "mac:"+prefix))
+		p.Allow = append(p.Allow, api.AllowEntry{MACPrefix: prefix})
+		flags = append(flags, option("allow", "mac:"+prefix))
 	}
 	return append(flags, toggle("allow-all", len(p.Allow) == 0))
 }
@@ -423,7 +448,8 @@ func removeNetwork(p *api.BootPolicy, name string) (found bool) {
 	return len(p.Networks) < count
 }
 
-// editNetwork changes the network that the parameter "name" names, or else adds one.
+// editNetwork edits the network in the URL parameter "name". If the policy has no such network, it
+// adds a new one. It returns the equivalent flags of "muster boot policy set".
 func editNetwork(r *request, d *dialog, p *api.BootPolicy) []string {
 	indexOf := func(name string) int {
 		return slices.IndexFunc(p.Networks, func(n api.AdminNetwork) bool { return n.Name == name })
@@ -435,8 +461,11 @@ func editNetwork(r *request, d *dialog, p *api.BootPolicy) []string {
 		d.Title = "Edit network"
 		d.Subject = n.Name
 		d.Submit = "Save"
-	} else if n.Name = d.text(field{Name: "name", Label: "Name", Placeholder: "rack1", Required: true}); indexOf(n.Name) >= 0 {
-		d.reject("the policy already has a network with this name")
+	} else {
+		n.Name = d.text(field{Name: "name", Label: "Name", Placeholder: "rack1", Required: true})
+		if indexOf(n.Name) >= 0 {
+			d.reject("the policy already has a network with this name")
+		}
 	}
 	n.Prefix = d.text(field{
 		Name:        "prefix",
@@ -481,7 +510,8 @@ func editNetwork(r *request, d *dialog, p *api.BootPolicy) []string {
 		Placeholder: "1h",
 		Advanced:    true,
 	})
-	if p.Networks = slices.Clone(p.Networks); i >= 0 {
+	p.Networks = slices.Clone(p.Networks)
+	if i >= 0 {
 		p.Networks[i] = n
 	} else if n.Name != "" {
 		p.Networks = append(p.Networks, n)
@@ -491,9 +521,14 @@ func editNetwork(r *request, d *dialog, p *api.BootPolicy) []string {
 
 // formatNetworkFlag returns n as the value of the flag --network.
 func formatNetworkFlag(n api.AdminNetwork) string {
-	s := "name=" + orPlaceholder(n.Name, "NAME") + ",prefix=" + orPlaceholder(n.Prefix, "CIDR") + ",range=" + orPlaceholder(n.Start, "FIRST") + "-" + orPlaceholder(n.End, "LAST") +
-		prefixed(",gateway=", n.Gateway) + prefixed(",resolver=", strings.Join(n.Resolvers, ",resolver=")) + prefixed(",interface=", n.Interface) +
-		prefixed(",giaddr=", strings.Join(n.Giaddrs, ",giaddr=")) + prefixed(",circuit=", n.CircuitID)
+	s := "name=" + orPlaceholder(n.Name, "NAME") +
+		",prefix=" + orPlaceholder(n.Prefix, "CIDR") +
+		",range=" + orPlaceholder(n.Start, "FIRST") + "-" + orPlaceholder(n.End, "LAST") +
+		prefixed(",gateway=", n.Gateway) +
+		prefixed(",resolver=", strings.Join(n.Resolvers, ",resolver=")) +
+		prefixed(",interface=", n.Interface) +
+		prefixed(",giaddr=", strings.Join(n.Giaddrs, ",giaddr=")) +
+		prefixed(",circuit=", n.CircuitID)
 	if n.Lease > 0 {
 		s += ",lease=" + strconv.Itoa(n.Lease)
 	}

@@ -55,8 +55,7 @@ func bootRecordTable(r *request, records []api.BootRecord) *table {
 			mono(b.Address).withDetail(b.Network),
 			imageLink(b.AssignedImage),
 			at(orZero(b.LastSeen)),
-		).
-			withMenu(slices.Concat(bootRecordButtons(r, b))...)
+		).withMenu(slices.Concat(bootRecordButtons(r, b))...)
 	}
 	return t
 }
@@ -75,14 +74,16 @@ func rescueNote(r *request, b api.BootRecord) string {
 	return "Rescue mode ends " + relativeTime(*b.RescueUntil, r.now)
 }
 
-// bootRecordButtons returns the likeliest actions on a record, and the others.
+// bootRecordButtons returns the actions on a boot record: the most likely ones as buttons, and the
+// rest as a menu.
 func bootRecordButtons(r *request, b api.BootRecord) (buttons, menu []button) {
 	on := func(actionID string) button { return r.button(actionID, "id", b.MAC) }
 	if b.State == api.Discovered || b.State == api.BootDecommissioned {
 		buttons = append(buttons, on("boot-enable"))
 	}
 	if b.Mode == api.RescueMode {
-		buttons, menu = append(buttons, on("boot-rescue-end")), []button{on("boot-rescue").labeled("Extend rescue mode")}
+		buttons = append(buttons, on("boot-rescue-end"))
+		menu = []button{on("boot-rescue").labeled("Extend rescue mode")}
 	} else {
 		buttons = append(buttons, on("boot-rescue"))
 	}
@@ -116,7 +117,7 @@ func bootRecordPage(r *request) (*page, error) {
 	return p.add(bootExplanation(r, x)...), nil
 }
 
-// addNetworkBootCards lists a machine's boot records, and explains the one that it boots from.
+// addNetworkBootCards lists a machine's boot records, and explains the record that the machine boots from.
 func addNetworkBootCards(r *request, p *page, m api.MachineDetail) error {
 	if len(m.BootRecords) == 0 {
 		e := empty{
@@ -135,11 +136,13 @@ func addNetworkBootCards(r *request, p *page, m api.MachineDetail) error {
 	}
 	t := bootRecordTable(r, m.BootRecords)
 	t.removeColumn("Machine")
+	// The table goes between the verdict, which is the first component, and its evidence.
 	p.add(slices.Insert(bootExplanation(r, x), 1, component(newCard("Boot records", t)))...)
 	return nil
 }
 
-// bootAction returns an action on the boot records that the parameter "id" names.
+// bootAction returns an action on the selected boot records. build is called only if there is at
+// least one record.
 func bootAction(a action, build func(r *request, d *dialog, s selection[api.BootRecord])) *action {
 	a.Operation = cmp.Or(a.Operation, api.OpSetBootRecord)
 	a.Build = func(r *request, d *dialog) error {
@@ -151,15 +154,19 @@ func bootAction(a action, build func(r *request, d *dialog, s selection[api.Boot
 			all:  api.Each(r.ctx, r.api.BootRecords, api.BootFilter{}),
 			find: func(mac string) (api.BootRecord, error) { return r.api.BootRecord(r.ctx, mac) },
 		})
-		if err == nil && len(s.items) > 0 {
+		if err != nil {
+			return err
+		}
+		if len(s.items) > 0 {
 			build(r, d, s)
 		}
-		return err
+		return nil
 	}
 	return &a
 }
 
-// setBootChange completes a dialog that applies c. flags are those of "muster boot set".
+// setBootChange makes a dialog apply c to each selected boot record. done begins the message that
+// reports success, and flags are the equivalent flags of "muster boot set".
 func setBootChange(s selection[api.BootRecord], done string, c api.BootChange, flags ...string) {
 	r := s.dialog.request
 	s.setCommand(func(b api.BootRecord) []string { return append([]string{"boot", "set", b.MAC}, flags...) })
@@ -173,11 +180,13 @@ var bootRecordActions = []*action{
 		Operation: api.OpTransitionBootRecord,
 		DryRun:    true,
 	}, func(r *request, d *dialog, s selection[api.BootRecord]) {
-		d.Text = "A node is served its own image again. Any other machine gets an address and the enrollment image, even if the " +
-			"boot policy does not admit it. Its disks are not changed until you approve its setup."
+		d.Text = "A node is served its own image again. " +
+			"Any other machine gets an address and the enrollment image, even if the boot policy does not admit it. " +
+			"Its disks are not changed until you approve its setup."
 		s.setCommand(func(b api.BootRecord) []string { return []string{"boot", "enable", b.MAC} })
 		s.setRun("Enabled", func(ctx context.Context, b api.BootRecord) error {
-			return errorOf(lifecycle.Enable(b, func(e api.Event) (api.BootRecord, error) { return r.api.TransitionBootRecord(ctx, b.MAC, e) }))
+			transition := func(e api.Event) (api.BootRecord, error) { return r.api.TransitionBootRecord(ctx, b.MAC, e) }
+			return errorOf(lifecycle.Enable(b, transition))
 		})
 	}),
 	bootAction(action{
@@ -286,7 +295,8 @@ var bootRecordActions = []*action{
 	bootAction(action{ID: "boot-uuid", Label: "Assign a UUID"}, func(_ *request, d *dialog, s selection[api.BootRecord]) {
 		d.Title = "Assign a UUID to"
 		d.Submit = "Save"
-		d.Text = "For a machine whose firmware reports the same UUID as others. From its next boot, it reports this one as its own."
+		d.Text = "For a machine whose firmware reports the same UUID as others. " +
+			"From its next boot, it reports this one as its own."
 		uuid := d.text(field{
 			Name:  "own_uuid",
 			Label: "UUID",

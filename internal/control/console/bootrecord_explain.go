@@ -15,15 +15,18 @@ import (
 // bootExplanation returns the verdict and advice as its first component, followed by the
 // requests and the evidence.
 func bootExplanation(r *request, x api.BootExplanation) []component {
+	cause := strings.ReplaceAll(strings.TrimPrefix(x.Cause, "is_"), "_", " ")
 	verdict := item{
 		Tone:  display.SeverityOf(x.Verdict),
-		Title: text(stateLabel(x.Verdict) + prefixed(": ", strings.ReplaceAll(strings.TrimPrefix(x.Cause, "is_"), "_", " "))),
+		Title: text(stateLabel(x.Verdict) + prefixed(": ", cause)),
 		Text:  x.Summary,
 	}
 	if x.Verdict == api.BootNeverSeen {
 		verdict.Tone = display.Warning
 	}
-	if x.Verdict == api.BootRunning { // it describes the last boot; whether the machine still runs is its status
+	if x.Verdict == api.BootRunning {
+		// This verdict only says that the last boot succeeded. The machine may have stopped since, so
+		// the console does not call it running.
 		verdict.Tone, verdict.Title = display.Neutral, text("Booted")
 	}
 	if m := x.Machine; x.Verdict == api.BootWaiting && orZero(m).State == api.AwaitingSetup {
@@ -65,6 +68,8 @@ func otherRequests(all []api.ExplainedStep) *table {
 	return t
 }
 
+// bootSteps lists the exchanges between a network adapter and the booters. A DHCP discover and the
+// request that completes it are shown as one step.
 func bootSteps(x api.BootExplanation) (list steps) {
 	all := collapseRepeats(x.Steps)
 	for i, s := range all {
@@ -83,7 +88,9 @@ func bootSteps(x api.BootExplanation) (list steps) {
 		if s.Stage == boot.Script.String() && s.Image != nil {
 			next.Detail = joinNonEmpty(next.Detail, "image "+s.Image.Name)
 		}
-		if !s.Serve && all[len(all)-1].Serve { // such as a new machine's first request
+		if !s.Serve && all[len(all)-1].Serve {
+			// A refusal is no cause for alarm if the latest request was served. For example, the
+			// first request of a new machine is often not answered.
 			next.Tone = display.Neutral
 		}
 		if s.Count > 1 {
@@ -115,9 +122,12 @@ func collapseRepeats(all []api.ExplainedStep) (merged []api.ExplainedStep) {
 	return merged
 }
 
-// completesDHCP reports whether request accepts the offer that answered a single discover.
+// completesDHCP reports whether two consecutive exchanges form one successful DHCP handshake: a
+// DISCOVER that was not repeated, and the REQUEST that accepts its offer.
 func completesDHCP(discover, request api.ExplainedStep) bool {
-	return discover.Request == "DISCOVER" && request.Request == "REQUEST" && discover.Count == 1 && discover.Serve && request.Serve && discover.Stage == request.Stage
+	offered := discover.Request == "DISCOVER" && discover.Count == 1 && discover.Serve
+	accepted := request.Request == "REQUEST" && request.Serve
+	return offered && accepted && discover.Stage == request.Stage
 }
 
 // bootStepTitle names the stage of the boot that an exchange belongs to.
@@ -138,12 +148,14 @@ func bootStepTitle(s api.ExplainedStep) string {
 	case isDHCP:
 		return "Operating system" + outcome
 	}
-	return cmp.Or(map[string]string{
+	stageTitles := map[string]string{
 		boot.Loader.String():   "Boot loader",
 		boot.Autoexec.String(): "Boot loader's own script",
 		boot.Start.String():    "First-stage script",
 		boot.Script.String():   "Boot script",
-	}[s.Stage], map[string]string{"rootfs": "Root file system", "unix": "Kernel"}[s.Request], stateLabel(s.Request))
+	}
+	fileTitles := map[string]string{"rootfs": "Root file system", "unix": "Kernel"}
+	return cmp.Or(stageTitles[s.Stage], fileTitles[s.Request], stateLabel(s.Request))
 }
 
 func bootStepTone(s api.ExplainedStep) display.Severity {
@@ -154,7 +166,8 @@ func bootStepTone(s api.ExplainedStep) display.Severity {
 		return display.Good
 	case s.Outcome == "":
 		return display.Busy
-	case s.Outcome == "aborted": // firmware asks for a file's size and then cancels
+	case s.Outcome == "aborted":
+		// This is normal: firmware often asks for a file's size and then cancels the transfer.
 		return display.Neutral
 	}
 	return display.Danger
@@ -168,10 +181,12 @@ func bootProperties(r *request, x api.BootExplanation) properties {
 	}
 	var request, decision value
 	if f := x.Firmware; f != nil {
-		request = text(explain.DescribeRequest(f)).withDetail(joinNonEmpty(prefixed("relay ", f.Giaddr), prefixed("circuit ", f.Circuit)))
+		request = text(explain.DescribeRequest(f)).
+			withDetail(joinNonEmpty(prefixed("relay ", f.Giaddr), prefixed("circuit ", f.Circuit)))
 	}
 	if v := x.Now; v != nil {
-		decision = text(sentenceCase(explain.SummarizeVerdict(*v))).withDetail(joinNonEmpty(prefixed("rule ", v.Rule), prefixed("quirk ", explain.DescribeQuirks(*v))))
+		decision = text(sentenceCase(explain.SummarizeVerdict(*v))).
+			withDetail(joinNonEmpty(prefixed("rule ", v.Rule), prefixed("quirk ", explain.DescribeQuirks(*v))))
 	}
 	return properties{
 		{"Machine", machine},

@@ -13,7 +13,9 @@ import (
 
 func budgetPage(r *request) (*page, error) {
 	p := r.sectionPage()
-	p.Static, p.Buttons = true, []button{r.button("maintenance-set"), r.button("budget-set").primary()} // the call reads the whole fleet
+	p.Buttons = []button{r.button("maintenance-set"), r.button("budget-set").primary()}
+	// The page does not reload by itself, because the API reads the whole fleet to compute the budget.
+	p.Static = true
 	b, err := r.api.Budget(r.ctx)
 	if err != nil {
 		return p, err
@@ -50,6 +52,7 @@ func budgetPage(r *request) (*page, error) {
 			Text:  sentence(b.MissedPatch.String()),
 		})
 	}
+
 	nodes := newTable(empty{Title: "No node counts against the budget"}, "Node", "Reason", "Domain")
 	for _, n := range pageOf(r, nodes, b.Unavailable) {
 		nodes.add(n.ID, nodeLink(n.ID, n.Node), text(sentenceCase(n.Reason)), text(n.Domain))
@@ -82,7 +85,7 @@ func budgetPage(r *request) (*page, error) {
 	}, columns{newCard("Nodes out of service", nodes), newCard("Module availability", modules)}, faultyNodesCard(b)), nil
 }
 
-// warnOfUnlabeledNodes warns if nodes lack the label that is the budget's domain.
+// warnOfUnlabeledNodes warns if any node lacks label, which the budget is to use as its failure domain.
 func (d *dialog) warnOfUnlabeledNodes(label string) error {
 	nodes, err := api.All(d.request.ctx, d.request.api.Nodes, api.NodeFilter{})
 	if err != nil {
@@ -94,8 +97,9 @@ func (d *dialog) warnOfUnlabeledNodes(label string) error {
 	return nil
 }
 
-// confirmRecurringPatch shows the patching that a change starts, and makes the operator confirm it. It reports
-// whether there is any. It leaves other refusals to the request itself.
+// confirmRecurringPatch reports whether a change of the budget would start recurring patching. If so,
+// it shows which nodes are affected and adds a confirmation field. Other errors of the dry run are
+// ignored here, because the real request reports them.
 func (d *dialog) confirmRecurringPatch(change api.BudgetChange) bool {
 	_, err := d.request.api.SetBudget(api.WithDryRun(d.request.ctx), change)
 	patch := api.RecurringPatchOf(err)
@@ -199,7 +203,10 @@ var budgetActions = []*action{{
 		noReboot := d.checkbox(field{
 			Name:  "patch_no_reboot",
 			Label: "Do not reboot after those updates",
-		}, b.PatchNoReboot) && patch != ""
+		}, b.PatchNoReboot)
+		if patch == "" {
+			noReboot = false
+		}
 		change := api.BudgetChange{
 			PatchSelector: ifChanged(b.PatchSelector, patch),
 			PatchNoReboot: ifChanged(b.PatchNoReboot, noReboot),
@@ -207,7 +214,8 @@ var budgetActions = []*action{{
 		if windows.String() != b.Windows.String() {
 			change.Windows = &windows
 		}
-		d.Command = command("maintenance", "set", "--window="+windows.String(), "--patch="+patch, fmt.Sprint("--no-reboot=", noReboot))
+		d.Command = command("maintenance", "set", "--window="+windows.String(), "--patch="+patch,
+			fmt.Sprint("--no-reboot=", noReboot))
 		d.Done = "Changed the maintenance schedule"
 		change.Confirm = d.confirmRecurringPatch(change)
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.SetBudget(ctx, change)) }

@@ -53,19 +53,20 @@ func claimTable(r *request, claims []api.Claim, ifEmpty empty) *table {
 			claimedObject(r, c),
 			at(c.Since),
 			expires,
-		).
-			withMenu(r.button("claim-break", "id", c.ID).disabledIf(!c.Live(), "The claim has ended."))
+		).withMenu(r.button("claim-break", "id", c.ID).disabledIf(!c.Live(), "The claim has ended."))
 	}
 	return t
 }
 
+// claimedObject links to the node of a workload claim, and names the disk if only a disk is claimed.
 func claimedObject(r *request, c api.Claim) value {
 	v := nodeLink(c.NodeID, c.NodeName)
 	if c.DiskID == "" {
 		return v
 	}
-	v.Href, v.Detail = v.Href+"/disks", "Only disk "+c.DiskID
-	found, _ := r.api.Disks(r.ctx, api.DiskFilter{Search: c.DiskID}) // without a name, the ID will do
+	v.Href += "/disks"
+	v.Detail = "Only disk " + c.DiskID
+	found, _ := r.api.Disks(r.ctx, api.DiskFilter{Search: c.DiskID}) // if this fails, the ID stays in place of the name
 	if len(found.Items) == 1 {
 		v.Detail = "Only disk " + found.Items[0].Disk.Name()
 	}
@@ -83,14 +84,16 @@ var claimActions = []*action{{
 		if err != nil {
 			return err
 		}
-		if m, err := r.api.MachineView(r.ctx, c.NodeID); err == nil { // the machine may have been deleted
+		// The error is ignored, because the claim's machine may have been deleted.
+		if m, err := r.api.MachineView(r.ctx, c.NodeID); err == nil {
 			c.NodeName = m.Name
 		}
 		if !c.Live() {
 			d.Blocked = "The claim has ended."
 		}
 		d.Subject = c.Holder
-		d.Text = "Drains and removals stop waiting for this claim, so its holder may lose these workloads. The holder can see your reason."
+		d.Text = "Drains and removals stop waiting for this claim, so its holder may lose these workloads. " +
+			"The holder can see your reason."
 		d.Details = []component{properties{
 			{"Node", claimedObject(r, c)},
 			{"Workloads", text(c.Reason)},

@@ -15,11 +15,13 @@ func verbCommand(on lifecycle.Subject, verb string, args ...string) []string {
 
 // command returns a muster command line that is safe to paste into a shell. It omits empty
 // arguments, so that the results of option and toggle can be passed directly. Pass machines
-// and disks by ID: the names that they report can be those of others, or others' IDs.
+// and disks by ID, because a name that a machine reports can equal another machine's name or ID.
 func command(args ...string) string {
 	words := []string{"muster"}
 	for _, arg := range args {
-		if flag, v, ok := strings.Cut(arg, "="); ok && strings.HasPrefix(flag, "--") && flag == shellQuote(flag) {
+		// In --flag=value, only the value is quoted, provided that the flag itself needs no quotes.
+		flag, v, hasValue := strings.Cut(arg, "=")
+		if hasValue && strings.HasPrefix(flag, "--") && flag == shellQuote(flag) {
 			words = append(words, flag+"="+shellQuote(v))
 		} else if arg != "" {
 			words = append(words, shellQuote(arg))
@@ -52,7 +54,7 @@ func repeatedOption(name string, values []string) (args []string) {
 	return args
 }
 
-// toggle returns the argument --name, or "" if it is off.
+// toggle returns the argument --name, or "" if on is false.
 func toggle(name string, on bool) string {
 	if on {
 		return "--" + name

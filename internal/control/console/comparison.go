@@ -30,10 +30,8 @@ func comparisonPage(r *request) (*page, error) {
 	}
 	var all []difference
 	for _, m := range models {
-		name, result := cmp.Or(m.Model, "Unknown"), value{
-			Text:  sentenceCase(display.ModelVerdict(m)),
-			Badge: display.Good,
-		}
+		name := cmp.Or(m.Model, "Unknown")
+		result := value{Text: sentenceCase(display.ModelVerdict(m)), Badge: display.Good}
 		if m.Differing > 0 {
 			result.Badge = display.Warning
 		} else if m.Compared == 0 {
@@ -51,8 +49,9 @@ func comparisonPage(r *request) (*page, error) {
 		first, alone := d.Machines[0], d.MachineTotal == 1
 		machines := link(first.Name, href("/machines", first.ServerUUID, "hardware"))
 		if !alone {
+			// The first machine is the link, and the line below it names the rest.
 			d.Machines = d.Machines[1:]
-			d.MachineTotal = d.MachineTotal - 1
+			d.MachineTotal--
 			machines.Detail = display.DifferingMachines(d.HardwareDifference)
 		}
 		row := differences.add(
@@ -85,13 +84,14 @@ func usualValue(p api.ComparedProperty) value {
 	return mono(p.Usual).withDetail(fmt.Sprintf("%d of %d machines", p.UsualCount, p.Compared))
 }
 
-// addComparison adds the table of a machine's properties. Of its hundreds of settings, it
-// shows only those that differ, unless the operator asks for all.
+// addComparison adds a table that compares a machine with the others of its model. A machine has
+// hundreds of BIOS settings, so the table shows only those that differ, unless the operator asks for all.
 func addComparison(r *request, p *page, m api.MachineDetail) error {
 	c, err := r.api.CompareMachine(r.ctx, m.ServerUUID)
 	if isNotFound(err) {
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	shown := c.Properties
@@ -162,6 +162,8 @@ var comparisonActions = []*action{{
 	},
 }}
 
+// buildAcceptance completes a dialog that acknowledges a hardware difference of a machine, or
+// withdraws the acknowledgment.
 func buildAcceptance(r *request, d *dialog, change api.AcceptanceChange) error {
 	m, err := r.api.MachineView(r.ctx, r.query("id"))
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 // A component is a part of a page or dialog. It names its template in components.html.
 type component interface{ template() string }
 
-// A card is a titled box. Tables and properties always go into one.
+// A card is a titled box. Tables and properties always go into a card.
 type card struct {
 	Title   string
 	Note    string // next to the title
@@ -175,14 +175,14 @@ type button struct {
 	Dialog   string // URL of the action
 	Href     string
 	Download bool   // Href is a file to save
-	Print    bool   // it prints the page instead
+	Print    bool   // the button prints the page
 	Style    string // primary, danger or empty
 	Reason   string // why it is disabled; empty if it is enabled
 	Hidden   bool   // the operator may not use it
 }
 
-// button returns the button for an action. params are pairs of a name and a value that
-// tell the action its object. It is hidden if the operator lacks the permission.
+// button returns the button for an action. params are the names and values of the URL parameters
+// that identify the action's object. The button is hidden if the operator may not use the action.
 func (r *request) button(actionID string, params ...string) button {
 	a := r.console.actions[actionID]
 	b := button{Label: a.Label, Dialog: withQuery("/actions/"+a.ID, params...), Hidden: r.deniedReason(a) != ""}
@@ -223,7 +223,8 @@ func shownButtons(all []button) (shown []button) {
 	return shown
 }
 
-// disabledFor disables the button if reason is not empty. An earlier reason is kept.
+// disabledFor disables the button if reason is not empty. A button that is already disabled keeps
+// its first reason.
 func (b button) disabledFor(reason string) button { return b.disabledIf(reason != "", reason) }
 
 func (b button) disabledIf(disabled bool, reason string) button {
@@ -249,6 +250,7 @@ type menu struct {
 	Buttons   []button
 }
 
+// newMenu returns a menu whose element ID stays the same when the page reloads. buttons must not be empty.
 func newMenu(label string, buttons []button) menu {
 	return menu{"menu-" + shortDigest(label+buttons[0].Dialog+buttons[0].Href), label, buttons}
 }

@@ -63,6 +63,8 @@ func acknowledgeButton(r *request, machine string, c api.Condition) button {
 		disabledIf(c.Acknowledged != nil, "It is already acknowledged.")
 }
 
+// requireRegistration returns why an action is blocked if the machine has not registered, and
+// otherwise "".
 func requireRegistration(m api.MachineView) string {
 	if m.ServerUUID == "" {
 		return "The machine has not registered."
@@ -98,7 +100,8 @@ func machineHealthTab(r *request, p *page, m api.MachineDetail) error {
 	return addBurnInCards(r, p, m)
 }
 
-// acknowledgeAction is for the condition that the parameter "condition" names, or else for all.
+// acknowledgeAction acknowledges the condition in the URL parameter "condition". Without that
+// parameter, it acknowledges all of the machine's conditions.
 var acknowledgeAction = machineAction{
 	action: action{
 		ID:        "machine-acknowledge",
@@ -115,7 +118,8 @@ var acknowledgeAction = machineAction{
 		}
 		only := r.query("condition")
 		open := slices.DeleteFunc(found.Conditions, func(c api.Condition) bool {
-			return c.Acknowledged != nil || only != "" && c.Name() != only
+			isOther := only != "" && c.Name() != only
+			return c.Acknowledged != nil || isOther
 		})
 		if len(open) == 0 {
 			d.Blocked = "There is nothing to acknowledge."
@@ -126,7 +130,9 @@ var acknowledgeAction = machineAction{
 		for _, c := range open {
 			request.Conditions = append(request.Conditions, c.Name())
 			t.add(c.Name(), conditionCells(c)[:2]...)
-			d.Revision += fmt.Sprint(" ", c.Name(), " ", c.Severity) // what is accepted must be what was shown
+			// The submission is refused if a condition has appeared or changed its severity since the
+			// operator saw this list.
+			d.Revision += fmt.Sprint(" ", c.Name(), " ", c.Severity)
 		}
 		d.Title = "Acknowledge conditions of"
 		d.Details = append(d.Details, t)
@@ -145,8 +151,7 @@ var acknowledgeAction = machineAction{
 func faultyNodesCard(b api.BudgetStatus) card {
 	t := newTable(
 		empty{Title: "No node in service has an unacknowledged critical condition"},
-		"Node", "Since",
-		"New placements",
+		"Node", "Since", "New placements",
 	)
 	for _, n := range b.Faulty[:min(len(b.Faulty), api.DefaultPageSize)] {
 		placements := value{Text: "Allowed: beyond the limit", Badge: display.Danger}

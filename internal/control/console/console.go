@@ -46,19 +46,21 @@ type Console struct {
 	actions   map[string]*action
 	links     signInLinks
 	importDir string
-	importing atomic.Bool // one import at a time bounds disk space and CPU time
-	templates sync.Map    // see templatesFor
+	importing atomic.Bool // set during an image import; only one may run, to limit disk and CPU use
+	templates sync.Map    // the cache of templatesFor
 }
 
 // New returns a console for the API that apiHandler serves.
 func New(apiHandler http.Handler, o Options) *Console {
 	c := &Console{
-		api:     apiHandler,
-		log:     o.Log,
-		now:     o.Now,
-		mux:     http.NewServeMux(),
-		origins: http.NewCrossOriginProtection(),
-		actions: map[string]*action{},
+		api:       apiHandler,
+		log:       o.Log,
+		now:       o.Now,
+		mux:       http.NewServeMux(),
+		origins:   http.NewCrossOriginProtection(),
+		pages:     allPages(),
+		actions:   map[string]*action{},
+		importDir: o.ImportDir,
 	}
 	if c.log == nil {
 		c.log = slog.New(slog.DiscardHandler)
@@ -66,7 +68,6 @@ func New(apiHandler http.Handler, o Options) *Console {
 	if c.now == nil {
 		c.now = time.Now
 	}
-	c.pages, c.importDir = allPages(), o.ImportDir
 	if err := os.RemoveAll(c.importDir); err != nil {
 		c.log.Warn("cannot delete the files of an interrupted image import", "error", err)
 	}
@@ -129,13 +130,16 @@ func (c *Console) hasRoute(r *http.Request) bool {
 // transferTimeout limits the time to read a request's body, and to write a response.
 const transferTimeout = 30 * time.Second
 
-// limitWrite must precede a write, so that a client that does not read cannot hold its buffer.
+// limitWrite sets the deadline for writing a response. Call it before each write, so that a client
+// that stops reading cannot keep the response in memory forever.
 func limitWrite(w http.ResponseWriter) {
 	http.NewResponseController(w).SetWriteDeadline(time.Now().Add(transferTimeout))
 }
 
 func (c *Console) serveConsole(w http.ResponseWriter, r *http.Request) {
-	if r.ContentLength != 0 { // net/http also waits for a body that the handler does not read
+	// Every request with a body needs a deadline, because net/http waits even for a body that the
+	// handler does not read.
+	if r.ContentLength != 0 {
 		http.NewResponseController(w).SetReadDeadline(time.Now().Add(transferTimeout))
 	}
 	h := w.Header()

@@ -15,7 +15,8 @@ import (
 	"muster.internal/internal/proto/yamlfmt"
 )
 
-// machineConfigurationTab shows the agent's briefing, drift, the declaration and the grants.
+// machineConfigurationTab shows the results of the agent's last apply, drift, the node's software and
+// its declaration.
 func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	declared, err := r.api.Declaration(r.ctx, m.NodeID)
 	if err != nil && !isNotFound(err) {
@@ -81,7 +82,8 @@ func machineConfigurationTab(r *request, p *page, m api.MachineDetail) error {
 	return nil
 }
 
-// briefingTable lists the resources of an apply report, those with a problem first.
+// briefingTable lists the resources of an apply report: first all that have a problem, and then up to
+// maxOK of the others.
 func briefingTable(r *request, m api.MachineDetail, owned []resource.Owned, report resource.Report) *table {
 	const maxOK = 100
 	t := newTable(empty{Title: "The agent has reported no resources"}, "Resource", "Result", "Origin", "Detail")
@@ -164,11 +166,12 @@ func driftCard(r *request, report *resource.Report) card {
 
 // formatDeclaration returns d in the format that "muster machine config set" reads.
 func formatDeclaration(d resource.Declaration) string {
-	if d.Generation = 0; d.Resources == nil {
+	d.Generation = 0
+	if d.Resources == nil {
 		d.Resources = []resource.Resource{}
 	}
 	b := new(strings.Builder)
-	yamlfmt.Write(b, d) // plain data
+	yamlfmt.Write(b, d) // cannot fail: d is plain data
 	return b.String()
 }
 
@@ -183,8 +186,9 @@ var declarationActions = []machineAction{{
 		was := orZero(current.Own)
 		d.Wide = true
 		d.Submit = "Save"
-		d.Revision = d.Revision + strconv.FormatInt(was.Generation, 10)
-		d.Text = "Resources that the agent created are removed when they are no longer declared. A hash keeps its secret unchanged."
+		d.Revision += strconv.FormatInt(was.Generation, 10)
+		d.Text = "Resources that the agent created are removed when they are no longer declared. " +
+			"A hash keeps its secret unchanged."
 		d.Command = command("machine", "config", "set", m.NodeID, "FILE")
 		d.Done = "Declared " + m.Name
 		source := d.textarea(field{
@@ -216,7 +220,8 @@ var declarationActions = []machineAction{{
 			Label:   "Resolution",
 			Options: []choice{{"keep", "Keep the machine's version"}, {"take", "Overwrite it with the declared version"}},
 		}))
-		d.Command = command("machine", "config", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve))
+		d.Command = command("machine", "config", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"),
+			string(c.Resolve))
 		d.Done = "Sent the decision to " + m.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.ResolveConflict(ctx, m.NodeID, c)) }
 		return nil
@@ -228,16 +233,19 @@ var declarationActions = []machineAction{{
 		c := api.ConflictResolution{Ref: resource.Ref(r.query("ref")), Resolve: resource.ResolveForget, Stopped: true}
 		d.Title = "Give up a resource of"
 		d.Submit = "Give it up"
-		d.Text = "The agent cannot remove or stop " + orPlaceholder(string(c.Ref), "this resource") + ". If you give it up, " + explain.GiveUpWarning + "."
-		d.Command = command("machine", "config", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"), string(c.Resolve))
+		d.Text = "The agent cannot remove or stop " + orPlaceholder(string(c.Ref), "this resource") +
+			". If you give it up, " + explain.GiveUpWarning + "."
+		d.Command = command("machine", "config", "resolve", m.NodeID, orPlaceholder(string(c.Ref), "RESOURCE"),
+			string(c.Resolve))
 		d.Done = "Sent the decision to " + m.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.ResolveConflict(ctx, m.NodeID, c)) }
 		return nil
 	},
 }}
 
-func declarationDiff(was, is resource.Declaration) (lines diff) {
-	for _, c := range explain.DeclarationChanges(was.Redacted(resource.AsHash), is.Redacted(resource.AsHash)) {
+// declarationDiff lists the differences between two declarations, with secrets shown as hashes.
+func declarationDiff(before, after resource.Declaration) (lines diff) {
+	for _, c := range explain.DeclarationChanges(before.Redacted(resource.AsHash), after.Redacted(resource.AsHash)) {
 		lines = append(lines, diffMarker(c.Change)+" "+cmp.Or(string(c.Ref), "(declaration)"))
 		for _, f := range c.Fields {
 			for line := range strings.Lines(f.Is) {

@@ -89,7 +89,7 @@ func diskKind(d api.Disk) string {
 	switch {
 	case d.SSD:
 		return strings.TrimSpace(d.Transport + " SSD")
-	case d.Transport == "virtio": // a virtual disk does not reveal its backing storage
+	case d.Transport == "virtio": // a virtual disk does not reveal whether it is an SSD
 		return d.Transport
 	}
 	return strings.TrimSpace(d.Transport + " HDD")
@@ -124,9 +124,13 @@ func diskHealth(r *request, h api.DiskHealth) value {
 	return text(string(h.Condition)).withDetail(detail)
 }
 
+func hasLeftFleet(k api.NodeDisk) bool {
+	return k.State == api.DiskDecommissioned || k.Policy == api.DiskPolicyExpunged
+}
+
 func diskUse(k api.NodeDisk) value {
 	switch {
-	case k.State == api.DiskDecommissioned || k.Policy == api.DiskPolicyExpunged:
+	case hasLeftFleet(k):
 		return value{}
 	case k.Member || k.Replaces != "":
 		return text("Pool")
@@ -141,14 +145,16 @@ func diskUse(k api.NodeDisk) value {
 	return use
 }
 
+// diskButtons returns the actions on a disk. A disk's page shows the first two as buttons, and the
+// rest in a menu.
 func diskButtons(r *request, k api.NodeDisk) []button {
 	on := func(actionID string) button {
-		return r.button(actionID, "id", k.ID).disabledIf(k.State == api.DiskDecommissioned || k.Policy == api.DiskPolicyExpunged, "The disk has left the fleet.")
+		return r.button(actionID, "id", k.ID).disabledIf(hasLeftFleet(k), "The disk has left the fleet.")
 	}
 	leaving := k.Policy == api.DiskPolicyGracefulRemove
 	return []button{
 		on("disk-label"),
-		// A pool keeps the slot of a member that has left the fleet.
+		// A member can be replaced even after it has left the fleet, because the pool keeps its slot.
 		r.button("disk-replace", "id", k.ID).disabledIf(!k.Member, "Only a member of a pool can be replaced."),
 		on("disk-keep").disabledIf(!leaving, "The disk is not being removed."),
 		r.button("disk-explain", "id", k.ID),
@@ -160,8 +166,11 @@ func diskButtons(r *request, k api.NodeDisk) []button {
 func findDisk(r *request, id string) (api.NodeDisk, error) {
 	if _, err := api.ParseUUID(id); err == nil {
 		for k, err := range api.Each(r.ctx, r.api.Disks, api.DiskFilter{Search: id}) {
-			if err != nil || k.ID == id {
+			if err != nil {
 				return k, err
+			}
+			if k.ID == id {
+				return k, nil
 			}
 		}
 	}
@@ -175,12 +184,17 @@ func findDiskByName(r *request, ref string) (api.NodeDisk, error) {
 		return k, err
 	}
 	found, err := r.api.Disks(r.ctx, api.DiskFilter{Search: ref, State: api.DiskInService})
+	if err != nil {
+		return k, err
+	}
 	named := slices.DeleteFunc(found.Items, func(k api.NodeDisk) bool {
-		return !strings.EqualFold(strings.TrimSpace(k.Disk.Serial), ref) && (ref == "" || !strings.EqualFold(k.Disk.WWN, ref))
+		matchesSerial := strings.EqualFold(strings.TrimSpace(k.Disk.Serial), ref)
+		matchesWWN := ref != "" && strings.EqualFold(k.Disk.WWN, ref)
+		return !matchesSerial && !matchesWWN
 	})
 	switch {
-	case err != nil || len(named) == 0:
-		return k, cmp.Or[error](err, api.Problemf(api.CodeNotFound, "no disk has the ID, serial number or WWN %.70q", ref))
+	case len(named) == 0:
+		return k, api.Problemf(api.CodeNotFound, "no disk has the ID, serial number or WWN %.70q", ref)
 	case len(named) > 1:
 		return k, api.Problemf(api.CodeInvalid, "%.70q matches several disks; choose one from the list of disks", ref)
 	}
@@ -196,7 +210,8 @@ func diskPage(r *request) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
-	machine, status := nodeLink(k.NodeID, k.NodeName), disconnected.qualify(k.NodeID, diskStatus(k))
+	machine := nodeLink(k.NodeID, k.NodeName)
+	status := disconnected.qualify(k.NodeID, diskStatus(k))
 	buttons := diskButtons(r, k)
 	p := &page{
 		Parent:   link("Disks", "/disks"),
@@ -210,8 +225,10 @@ func diskPage(r *request) (*page, error) {
 	if p.Stale {
 		p.add(staleNotice)
 	}
+
 	switch {
 	case k.State == api.DiskDecommissioned:
+		// The notices below no longer apply to such a disk.
 	case k.Policy == api.DiskPolicyGracefulRemove:
 		p.add(notice{
 			Tone:    display.Busy,
@@ -245,7 +262,8 @@ func diskPage(r *request) (*page, error) {
 			Tone:    display.Danger,
 			Title:   "This disk is failing",
 			Buttons: []button{action},
-			Text:    sentence(k.Health.Reason) + " Nothing new is placed on it. To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk),
+			Text: sentence(k.Health.Reason) + " Nothing new is placed on it. " +
+				"To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk),
 		})
 	case k.Health.Faulty():
 		p.add(notice{
@@ -255,6 +273,7 @@ func diskPage(r *request) (*page, error) {
 				" It is still used. To take it out of use, run muster " + explain.ReplacementCommand(k, explain.NewDisk),
 		})
 	}
+
 	about := properties{
 		{"Machine", machine.linkedTo(machine.Href + "/disks")},
 		{"Use", diskUse(k)},
@@ -269,7 +288,8 @@ func diskPage(r *request) (*page, error) {
 		{"Adopted", at(k.CreatedAt)},
 		{"ID", mono(k.ID)},
 	}
-	for name, id := range map[string]string{"Replaced by": k.ReplacedBy, "Replaces": k.Replaces} { // at most one is set
+	// At most one of the two IDs is set, so the map's order does not matter. findDisk fails for an empty ID.
+	for name, id := range map[string]string{"Replaced by": k.ReplacedBy, "Replaces": k.Replaces} {
 		if other, err := findDisk(r, id); err == nil {
 			about = slices.Insert(about, 1, property{name, diskLink(other)})
 		}
@@ -295,7 +315,8 @@ func unadoptedDisksPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	// The limit counts nodes, most of which have no such disks.
+	// The limit of this list counts nodes and not disks. Most nodes have no unadopted disk, so the
+	// limit is higher than the console's usual page size.
 	disks, err := r.api.UnadoptedDisks(r.ctx, api.UnadoptedDiskFilter{
 		NodeID: nodeID,
 		Paging: api.Paging{After: r.query(cursorParam), Limit: api.DefaultPageSize},
@@ -349,8 +370,7 @@ func unadoptedDiskTable(r *request, disks []api.UnadoptedDisk, disconnected disc
 			diskModel(u.Disk.Disk),
 			text(display.Size(u.Disk.Size)),
 			text(u.Disk.Slot),
-		).
-			withMenu(r.button("disk-adopt", "id", id).disabledFor(sentence(u.Refused)), r.button("disk-erase", "id", id))
+		).withMenu(r.button("disk-adopt", "id", id).disabledFor(sentence(u.Refused)), r.button("disk-erase", "id", id))
 	}
 	return t
 }
@@ -361,8 +381,11 @@ func unadoptedDiskID(u api.UnadoptedDisk) string { return u.NodeID + "/" + u.Nam
 func findUnadoptedDisk(r *request, id string) (api.UnadoptedDisk, error) {
 	nodeID, name, _ := strings.Cut(id, "/")
 	for u, err := range api.Each(r.ctx, r.api.UnadoptedDisks, api.UnadoptedDiskFilter{NodeID: nodeID}) {
-		if err != nil || unadoptedDiskID(u) == id {
+		if err != nil {
 			return u, err
+		}
+		if unadoptedDiskID(u) == id {
+			return u, nil
 		}
 	}
 	return api.UnadoptedDisk{}, api.Problemf(api.CodeNotFound, "disk %.64q is already adopted, or is no longer attached", name)
@@ -389,7 +412,7 @@ func machineDisksTab(r *request, p *page, m api.MachineDetail) error {
 	if len(others) > 0 {
 		t := unadoptedDiskTable(r, others, disconnectedNodes{m.NodeID: p.Stale})
 		t.removeColumn("Machine")
-		t.Bulk = nil // a page has one selection
+		t.Bulk = nil // only one table on a page can have bulk actions
 		p.add(card{Title: "Unadopted disks", Note: "attached, but not available to placements", Body: []component{t}})
 	}
 	return err
@@ -402,11 +425,13 @@ func surveyCard(r *request, m api.MachineDetail) card {
 		Title: "The disks have not been surveyed",
 		Text:  "A machine's disks are inspected, without changing them, once it has booted the enrollment image.",
 	}
-	if registration.SurveyError != "" { // disks from an earlier boot would hide the failure
-		none, registration.Disks = empty{
+	if registration.SurveyError != "" {
+		// The failure is shown only in an empty table, so the disks of an earlier survey are dropped.
+		registration.Disks = nil
+		none = empty{
 			Title: "The disk survey failed",
 			Text:  sentence(registration.SurveyError) + " The Power and boot tab has the next steps.",
-		}, nil
+		}
 	}
 	t := newTable(none, "Disk", "Model", "Size", "Contents")
 	for _, k := range registration.Disks {

@@ -27,8 +27,11 @@ var diskActions = []*action{
 		DryRun:    true,
 		Build: func(r *request, d *dialog) error {
 			s, err := selectedDisks(d)
-			if err != nil || len(s.items) == 0 {
+			if err != nil {
 				return err
+			}
+			if len(s.items) == 0 {
+				return nil // selectedDisks has blocked the dialog
 			}
 			var ids []string
 			for _, k := range s.items {
@@ -69,8 +72,9 @@ var diskActions = []*action{
 		Label:     "Explain",
 		Operation: api.OpExplain,
 		Build: func(r *request, d *dialog) error {
+			d.ReadOnly = true
 			k, err := diskSubject(d)
-			if d.ReadOnly = true; err != nil {
+			if err != nil {
 				return err
 			}
 			e, err := r.api.Explain(r.ctx, api.SubjectDisk, k.ID)
@@ -130,7 +134,8 @@ var diskActions = []*action{
 			d.Command = command("disk", "expunge", display.DiskRef(k), reason.option())
 			d.Done = "Expunged " + d.Subject
 			d.Run = func(ctx context.Context) error {
-				// The dialog checks the serial number, so a dry run can show a refusal before it is typed.
+				// The dialog itself checks the serial number that the operator types. The request is
+				// confirmed with the ID, so that a dry run can show a refusal before anything is typed.
 				return errorOf(r.api.ExpungeDisk(ctx, k.ID, api.ExpungeRequest{
 					Reason:      reason.value(ctx),
 					Confirm:     k.ID,
@@ -168,7 +173,8 @@ func buildDiskAdopt(r *request, d *dialog) error {
 		}
 	}
 	s.setCommand(func(u api.UnadoptedDisk) []string {
-		return []string{"disk", "adopt", u.NodeID, "--", name(u)} // the name could look like a flag
+		// The disk's name follows "--", because it could look like a flag.
+		return []string{"disk", "adopt", u.NodeID, "--", name(u)}
 	})
 	s.setRun("Adopted", func(ctx context.Context, u api.UnadoptedDisk) error {
 		adopted, err := r.api.AdoptDisk(ctx, u.NodeID, api.AdoptDiskRequest{Disk: name(u)})
@@ -192,7 +198,8 @@ func buildDiskReplace(r *request, d *dialog) error {
 	d.Text = "The agent copies or rebuilds the data onto the new disk. The old disk is then decommissioned."
 	options, err := replacementChoices(r, k)
 	if len(options) == 0 {
-		d.Blocked = "The machine has no unused disk that is large enough. Attach a blank one of at least " + display.Size(k.Disk.Size) + "."
+		d.Blocked = "The machine has no unused disk that is large enough. Attach a blank one of at least " +
+			display.Size(k.Disk.Size) + "."
 		return err
 	}
 	by := d.choose(field{
@@ -225,18 +232,21 @@ func replacementChoices(r *request, old api.NodeDisk) (options []choice, err err
 			add(u.Name, u.Disk.Disk, strings.Join(u.Warnings, "; "))
 		}
 	}
-	for k, err := range api.Each(r.ctx, r.api.Disks, api.DiskFilter{NodeID: nodeID, State: api.DiskInService, Policy: api.DiskPolicyInService}) {
+	inService := api.DiskFilter{NodeID: nodeID, State: api.DiskInService, Policy: api.DiskPolicyInService}
+	for k, err := range api.Each(r.ctx, r.api.Disks, inService) {
 		if err != nil {
 			return nil, err
 		}
-		if !k.Member && k.Replaces == "" && k.MissingSince == nil && !k.Health.Failing() {
+		usedByPool := k.Member || k.Replaces != ""
+		isHealthy := k.MissingSince == nil && !k.Health.Failing()
+		if isHealthy && !usedByPool {
 			add(k.ID, k.Disk, "adopted")
 		}
 	}
 	return options, nil
 }
 
-// selectedDisks loads the disks that the parameter "id" names.
+// selectedDisks loads the disks that the dialog's URL selects, and names them in the dialog.
 func selectedDisks(d *dialog) (selection[api.NodeDisk], error) {
 	r := d.request
 	return loadSelection(d, source[api.NodeDisk]{
@@ -248,41 +258,47 @@ func selectedDisks(d *dialog) (selection[api.NodeDisk], error) {
 	})
 }
 
-// diskSubject loads the disk that the parameter "id" names, and shows how to find it.
+// diskSubject loads the disk in the URL parameter "id", and shows its machine, path, model and size
+// in the dialog.
 func diskSubject(d *dialog) (api.NodeDisk, error) {
 	k, err := findDisk(d.request, d.request.query("id"))
-	if err == nil {
-		d.Subject = k.Disk.Name()
-		d.Details = []component{facts{
-			{"Machine", text(nodeLink(k.NodeID, k.NodeName).Text)},
-			{"Path", mono(k.Disk.Path)},
-			{"Model", text(diskModel(k.Disk).Text)},
-			{"Size", text(display.Size(k.Disk.Size))},
-		}}
+	if err != nil {
+		return k, err
 	}
-	return k, err
+	d.Subject = k.Disk.Name()
+	d.Details = []component{facts{
+		{"Machine", text(nodeLink(k.NodeID, k.NodeName).Text)},
+		{"Path", mono(k.Disk.Path)},
+		{"Model", text(diskModel(k.Disk).Text)},
+		{"Size", text(display.Size(k.Disk.Size))},
+	}}
+	return k, nil
 }
 
-// showDiskLoss adds the effect of losing k on its pool and on placements. It reports
-// whether the pool is affected.
+// showDiskLoss adds a warning to the dialog if losing k would affect its node's pool, and reports
+// whether it did so.
 func showDiskLoss(d *dialog, k api.NodeDisk) (affectsPool bool, err error) {
 	pool, err := findPool(d.request, k.NodeID)
 	if err != nil {
 		return false, err
 	}
-	if identity := k.Disk.Identity(); pool != nil && k.Member {
-		if pool.RemovalBlocker(identity, nil) != "" {
-			return false, nil // the API reports the reason
-		}
-		if impact := pool.RemovalImpact(identity); impact != "" {
-			affectsPool, d.Details = true, append(d.Details, notice{
-				Tone:  display.Warning,
-				Title: "This disk is a member of the pool",
-				Text:  sentence(impact),
-			})
-		}
+	if pool == nil || !k.Member {
+		return false, nil
 	}
-	return affectsPool, nil
+	identity := k.Disk.Identity()
+	if pool.RemovalBlocker(identity, nil) != "" {
+		return false, nil // the API will refuse the removal, and say why
+	}
+	impact := pool.RemovalImpact(identity)
+	if impact == "" {
+		return false, nil
+	}
+	d.Details = append(d.Details, notice{
+		Tone:  display.Warning,
+		Title: "This disk is a member of the pool",
+		Text:  sentence(impact),
+	})
+	return true, nil
 }
 
 // confirmDisk makes the operator type the disk's serial number, or its ID if it has none.

@@ -22,9 +22,11 @@ func certificatesPage(r *request) (*page, error) {
 	signed, err := r.api.ErasureCertificate(r.ctx, uuid)
 	if isNotFound(err) {
 		return p.add(newCard("", empty{Title: "No disk of this machine has been erased"})), nil
-	} else if api.IsCode(err, api.CodeConflict) {
+	}
+	if api.IsCode(err, api.CodeConflict) {
 		return p.add(newCard("", empty{Title: "No certificate", Text: sentence(err.Error())})), nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return p, err
 	}
 	first := signed.Erasures[0]
@@ -59,10 +61,13 @@ func certificatesPage(r *request) (*page, error) {
 			text(display.Size(result.Verification.BytesRead)).withDetail(result.Verification.Found),
 			text(orZero(e.EndedAt).UTC().Format(time.DateTime)),
 		)
-		approval := audit.Attribute("Approved on "+e.ApprovedAt.UTC().Format(time.DateOnly), api.Cause{By: e.ApprovedBy, Reason: e.Reason})
-		approvals, notes = append(approvals, approval), append(notes, result.Notes...)
+		approved := "Approved on " + e.ApprovedAt.UTC().Format(time.DateOnly)
+		approvals = append(approvals, audit.Attribute(approved, api.Cause{By: e.ApprovedBy, Reason: e.Reason}))
+		notes = append(notes, result.Notes...)
 	}
 	p.add(newCard("", t))
+
+	// Each distinct approval and note is printed once, with the disks that it applies to.
 	for _, statement := range slices.Concat(distinct(approvals), distinct(notes)) {
 		var disks []string
 		for i, e := range signed.Erasures {
@@ -81,7 +86,8 @@ func certificatesPage(r *request) (*page, error) {
 
 func distinct(texts []string) []string { return slices.Compact(slices.Sorted(slices.Values(texts))) }
 
-// certificatesFile returns a file name that is safe whatever the machine calls itself.
+// certificatesFile returns the file name for a machine's certificates. The machine chooses its own
+// name, so that name is used only if it is a valid hostname.
 func certificatesFile(e api.Erasure) string {
 	name := cmp.Or(e.NodeName, e.ServerUUID)
 	if !api.ValidHostname(strings.ToLower(name)) {
@@ -97,7 +103,8 @@ func serveCertificates(r *request) {
 		return
 	}
 	name := certificatesFile(signed.Erasures[0])
-	if e := signed.Erasures[0]; e.ID == r.PathValue("machine") { // the certificate of one erasure
+	// The path may name a single erasure instead of a machine.
+	if e := signed.Erasures[0]; e.ID == r.PathValue("machine") {
 		name = "erasure-" + e.ID + ".json"
 	}
 	r.writeDownload(name, "application/json", signed.Document)

@@ -42,7 +42,8 @@ func erasuresPage(r *request) (*page, error) {
 			changedBy(e.ApprovedAt, e.ApprovedBy),
 		).withMenu(
 			linkButton("Certificates of this machine", certificatesHref(e.ServerUUID)),
-			linkButton("Download this certificate", certificatesHref(e.ID)+"/download").disabledIf(e.State != api.ErasureErased, "Only a verified erasure has a certificate."),
+			linkButton("Download this certificate", certificatesHref(e.ID)+"/download").
+				disabledIf(e.State != api.ErasureErased, "Only a verified erasure has a certificate."),
 			r.button("erasure-cancel", "id", e.ID).disabledIf(e.State.Ended(), "The erasure has ended."),
 		)
 	}
@@ -64,10 +65,12 @@ var erasureActions = []*action{
 			if err != nil {
 				return err
 			}
-			methods := append([]choice{{"", "The strongest that is safe for the disk"}}, literalChoices(erasure.MethodsFor(p.Disk)...)...)
+			methods := []choice{{"", "The strongest that is safe for the disk"}}
+			methods = append(methods, literalChoices(erasure.MethodsFor(p.Disk)...)...)
 			method := d.choose(field{Name: "method", Label: "Method", Options: methods})
 			reason := d.auditReason(false)
-			d.Command = command("disk", "erase", option("method", method), reason.option(), orPlaceholder(nodeID, "NODE"), "--", orPlaceholder(name, "DISK"))
+			d.Command = command("disk", "erase", option("method", method), reason.option(),
+				orPlaceholder(nodeID, "NODE"), "--", orPlaceholder(name, "DISK"))
 			return buildErasure(d, nodeID, api.EraseDiskRequest{Disk: name, Method: api.ErasureMethod(method)}, reason)
 		},
 	},
@@ -88,7 +91,8 @@ var erasureActions = []*action{
 			if e.WholeMachine {
 				d.Text += " The erasures of the machine's other disks end too."
 			}
-			if e.State == api.ErasureRunning || e.WholeMachine && e.State == api.ErasurePending {
+			// A pending erasure of a whole machine can have started on one of the other disks.
+			if e.State == api.ErasureRunning || (e.WholeMachine && e.State == api.ErasurePending) {
 				cancel.Force = d.checkbox(field{
 					Name:  "force",
 					Label: "Abandon the running erasure",
@@ -103,8 +107,8 @@ var erasureActions = []*action{
 	},
 }
 
-// buildErasure completes a dialog that approves an erasure. Its details name the plan, so the
-// submission fails if the disk has changed since it was shown.
+// buildErasure completes a dialog that approves an erasure. The dialog displays the digest of the
+// erasure plan, so the submission fails if the disk has changed since the operator saw it.
 func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason reasonInput) error {
 	r := d.request
 	p, err := r.api.PlanErasure(r.ctx, nodeID, req.Disk)
@@ -132,7 +136,9 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 		Items: contents,
 	})
 	answer, name := p.Confirmation()
-	d.confirmation(name, answer) // the dialog checks it, so a dry run can show a refusal before it is typed
+	// The dialog itself checks what the operator types. The request always carries the right answer, so
+	// that a dry run can show a refusal before anything is typed.
+	d.confirmation(name, answer)
 	d.Done = "Approved the erasure of " + d.Subject
 	d.Location = "/disks/erasures"
 	d.Run = func(ctx context.Context) error {
@@ -145,7 +151,7 @@ func buildErasure(d *dialog, nodeID string, req api.EraseDiskRequest, reason rea
 	return nil
 }
 
-// wantsErasure adds the option to erase a disk after its removal.
+// wantsErasure adds a checkbox for erasing a disk after its removal, and reports whether it is ticked.
 func wantsErasure(d *dialog) bool {
 	return d.checkbox(field{
 		Name:  "erase",

@@ -1,7 +1,8 @@
 package console
 
 func doctorPage(r *request) (*page, error) {
-	p := r.sectionPage().add(paragraph("These are checks of the control plane itself. To check your connection too, run muster doctor."))
+	p := r.sectionPage()
+	p.add(paragraph("These are checks of the control plane itself. To check your connection too, run muster doctor."))
 	p.Static = true
 	d, err := r.api.Diagnose(r.ctx)
 	if err != nil {

@@ -80,7 +80,8 @@ func netbootCard(r *request, policy api.BootPolicy) card {
 		admission.Tone = display.Warning
 		admission.Detail = "Automatic enrollment is off. Open the enrollment window, and enroll the machine's boot record."
 	}
-	return newCard("By network boot", paragraph("For a bare machine. muster sets up its disks and serves its operating system."), steps{
+	intro := paragraph("For a bare machine. muster sets up its disks and serves its operating system.")
+	return newCard("By network boot", intro, steps{
 		network,
 		image,
 		admission,
@@ -97,11 +98,13 @@ func netbootCard(r *request, policy api.BootPolicy) card {
 
 var windowEffects = map[api.WindowKind]string{
 	api.AutoApproveWindow: "Servers that register are approved without a code, unless they have ever been disabled.",
-	api.EnrollmentWindow:  "New machines may announce themselves although automatic enrollment is off. They still need setup approval.",
+	api.EnrollmentWindow: "New machines may announce themselves although automatic enrollment is off. " +
+		"They still need setup approval.",
 }
 
 func windowItem(r *request, w api.Window) item {
-	name, open := stateLabel(w.Kind)+" window", r.button("window-open", "kind", string(w.Kind))
+	name := stateLabel(w.Kind) + " window"
+	open := r.button("window-open", "kind", string(w.Kind))
 	admitted := api.Count(w.Used, "machine") + " admitted"
 	if !w.Open {
 		i := item{Title: text(name + " is closed"), Text: windowEffects[w.Kind], Buttons: []button{open}}
@@ -161,13 +164,16 @@ func tokensPage(r *request) (*page, error) {
 		} else if k.AsNode != "" {
 			machine = link("Existing node", href("/machines", k.AsNode))
 		}
+		revoke := r.button("token-revoke", "id", k.ID).
+			disabledIf(k.State != api.TokenUnused, "The token is already "+string(k.State)+".")
 		t.add(k.ID, mono(k.ID).withDetail(k.Comment), state, machine, changedBy(k.CreatedAt, k.CreatedBy), expires).
-			withMenu(r.button("token-revoke", "id", k.ID).disabledIf(k.State != api.TokenUnused, "The token is already "+string(k.State)+"."))
+			withMenu(revoke)
 	}
 	return p.add(newCard("", t.paginate(r, tokens.Next))), nil
 }
 
-// windowSubject returns the kind of window that the parameter "kind" names.
+// windowSubject returns the kind of admission window in the URL parameter "kind", or an error if
+// there is no such kind.
 func windowSubject(d *dialog) (api.WindowKind, error) {
 	kind := api.WindowKind(d.request.query("kind"))
 	return kind, api.OneOf("kind", kind, api.WindowKinds)
@@ -230,7 +236,8 @@ var enrollmentActions = []*action{{
 			Placeholder: "Unlimited",
 			Help:        "The window closes when it has admitted this many.",
 		})
-		d.Command = command("auth", "window", "open", string(kind), option("for", formatSeconds(n.Duration)), numberOption("limit", n.Count))
+		d.Command = command("auth", "window", "open", string(kind), option("for", formatSeconds(n.Duration)),
+			numberOption("limit", n.Count))
 		d.Done = "Opened the " + string(kind) + " window"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.OpenWindow(ctx, kind, n)) }
 		return nil
@@ -281,14 +288,17 @@ var enrollmentActions = []*action{{
 			Advanced: true,
 			Help:     "Other hardware needs this to take over a placement that must not run twice.",
 		}, false)
-		d.Command = command("auth", "token", "issue", option("comment", n.Comment), option("expires", formatSeconds(n.ExpiresIn)), option("as", as), toggle("confirm-off", n.ConfirmOff))
+		d.Command = command("auth", "token", "issue", option("comment", n.Comment),
+			option("expires", formatSeconds(n.ExpiresIn)), option("as", as), toggle("confirm-off", n.ConfirmOff))
 		d.Run = func(ctx context.Context) (err error) {
 			if n.AsNode, err = findNodeID(r, as); err != nil {
 				return err
 			}
 			t, err := r.api.IssueEnrollmentToken(ctx, n)
 			d.Done = "Issued token " + t.ID
-			d.Result = append(shownOnce("Token", t.Token, "It works once and expires "+relativeTime(t.ExpiresAt, r.now)+". "+sentence(orZero(t.EnrollmentOutcome).Reason)),
+			note := "It works once and expires " + relativeTime(t.ExpiresAt, r.now) + ". " +
+				sentence(orZero(t.EnrollmentOutcome).Reason)
+			d.Result = append(shownOnce("Token", t.Token, note),
 				code{"On the server, run this command and paste the token", "muster-host enroll"})
 			return err
 		}

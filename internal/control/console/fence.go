@@ -34,7 +34,8 @@ func expungeCard(r *request, node api.NodeDetail) component {
 	return c
 }
 
-// fenceActions take a node ID, because the machine may have been deleted or become another node.
+// fenceActions identify their object by node ID and not by machine, because the machine of an
+// expunged node may have been deleted, or may have enrolled again as another node.
 var fenceActions = []*action{{
 	ID:          "node-fence",
 	Label:       "Confirm that it is off",
@@ -51,7 +52,8 @@ var fenceActions = []*action{{
 		d.Subject = n.Title()
 		d.Submit = "Fence"
 		d.Text = "muster has no evidence that this expunged node has stopped. Your assertion is recorded in the audit log."
-		off, reason := d.checkbox(confirmOffField, false), d.auditReason(true)
+		off := d.checkbox(confirmOffField, false)
+		reason := d.auditReason(true)
 		d.Command = command("machine", "fence", n.ID, toggle("confirm-off", true), reason.option())
 		d.Done = "Fenced " + n.Title()
 		d.Run = func(ctx context.Context) error {

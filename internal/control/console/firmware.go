@@ -55,7 +55,8 @@ var firmwareActions = []*action{{
 			}),
 			Version: d.text(field{Name: "version", Label: "Minimum version", Value: r.query("version"), Required: true}),
 		}
-		d.Command = command("admin", "firmware", "minimum", "set", cmp.Or(m.Vendor, "-"), orPlaceholder(m.Part, "PART"), orPlaceholder(m.Version, "VERSION"))
+		d.Command = command("admin", "firmware", "minimum", "set", cmp.Or(m.Vendor, "-"),
+			orPlaceholder(m.Part, "PART"), orPlaceholder(m.Version, "VERSION"))
 		d.Done = "Set the minimum for " + m.Part
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.SetFirmwareMinimum(ctx, m)) }
 		return nil

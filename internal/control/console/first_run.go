@@ -13,17 +13,19 @@ import (
 type firstStep struct {
 	title  string
 	done   bool
-	advice item // shown if it is the next step
+	advice item // shown only while this is the next step
 }
 
-// maxFirstNodes is the size up to which a fleet without modules may be new. Each node costs a request.
+// maxFirstNodes is the largest number of nodes for which the overview still offers the first steps.
+// It is small, because finding out whether a node has been configured takes one request per node.
 const maxFirstNodes = 3
 
-// firstRunCard says what to do next. It returns nil once a node has been configured, and for an
-// operator who could not follow the advice.
+// firstRunCard tells the operator of a new site what to do next. It returns nil once a node has been
+// configured, or if the operator lacks the permission to follow the advice.
 func firstRunCard(r *request, s api.FleetStatus) (component, error) {
 	nodes := display.Total(s.Nodes)
-	if !r.may(api.ActBootContent) || nodes > maxFirstNodes || nodes > 0 && len(s.Modules) > 0 {
+	usesModules := nodes > 0 && len(s.Modules) > 0
+	if !r.may(api.ActBootContent) || nodes > maxFirstNodes || usesModules {
 		return nil, nil
 	}
 	configure := firstStep{
@@ -33,10 +35,15 @@ func firstRunCard(r *request, s api.FleetStatus) (component, error) {
 			Buttons: []button{r.button("module-add-shipped"), r.button("module-add").primary()},
 		},
 	}
-	if nodes > 0 { // it may have enrolled without a booter, so the other steps no longer matter
-		if declared, err := anyOwnResources(r); declared || err != nil {
+	if nodes > 0 {
+		configured, err := anyOwnResources(r)
+		if err != nil {
 			return nil, err
 		}
+		if configured {
+			return nil, nil
+		}
+		// The node may have enrolled without a booter, so the steps for network boot are left out.
 		return firstStepsCard(firstStep{title: "Add a machine", done: true}, configure), nil
 	}
 	steps, err := networkBootSteps(r, s)
@@ -56,14 +63,17 @@ func firstRunCard(r *request, s api.FleetStatus) (component, error) {
 	return c, nil
 }
 
+// anyOwnResources reports whether any of the first few nodes has resources that were declared for
+// the node itself, and not through a module.
 func anyOwnResources(r *request) (bool, error) {
 	nodes, err := r.api.Nodes(r.ctx, api.NodeFilter{Live: true, Paging: api.Paging{Limit: maxFirstNodes}})
 	return slices.ContainsFunc(nodes.Items, func(n api.Node) bool {
-		d, _ := r.api.Declaration(r.ctx, n.ID) // a new node has none
+		d, _ := r.api.Declaration(r.ctx, n.ID) // fails for a new node, which has no declaration yet
 		return len(d.OwnResources()) > 0
 	}), err
 }
 
+// networkBootSteps returns the steps that prepare a site for booting machines from the network.
 func networkBootSteps(r *request, s api.FleetStatus) ([]firstStep, error) {
 	policy, err := r.api.BootPolicy(r.ctx)
 	if err != nil {
@@ -95,17 +105,20 @@ func networkBootSteps(r *request, s api.FleetStatus) ([]firstStep, error) {
 	if len(booters) > 0 {
 		booter.Text, booter.Command = "No booter is running. Its log says why.", "journalctl -u muster-booter"
 	}
+	network := item{
+		Text:    "Say which addresses your machines get.",
+		Buttons: []button{r.button("policy-network").primary()},
+	}
+	// A booter in proxy mode assigns no addresses, so it needs no network.
+	hasProxy := slices.ContainsFunc(booters, func(b api.BooterStatus) bool { return b.Proxy })
 	return []firstStep{
 		{"Add an enrollment image", policy.EnrollmentImage != nil, image},
-		{
-			"Add the boot network",
-			len(policy.Networks) > 0 || slices.ContainsFunc(booters, func(b api.BooterStatus) bool { return b.Proxy }),
-			item{Text: "Say which addresses your machines get.", Buttons: []button{r.button("policy-network").primary()}},
-		},
+		{"Add the boot network", len(policy.Networks) > 0 || hasProxy, network},
 		{"Start a booter", s.Booters[status.BooterRunning] > 0, booter},
 	}, nil
 }
 
+// machineSteps returns the steps of booting and approving the first machine.
 func machineSteps(r *request, s api.FleetStatus) []firstStep {
 	count := func(statuses ...api.MachineStatus) (n int) {
 		for _, status := range statuses {
@@ -113,7 +126,8 @@ func machineSteps(r *request, s api.FleetStatus) []firstStep {
 		}
 		return n
 	}
-	waiting, installing := count(api.StatusAwaitingApproval, api.StatusFailed), count(api.StatusSettingUp)
+	waiting := count(api.StatusAwaitingApproval, api.StatusFailed)
+	installing := count(api.StatusSettingUp)
 	boot := item{
 		Text: "Connect a server to the boot network, and let it boot from the network (PXE). " +
 			"Its disks are not changed until you approve it.",
@@ -130,9 +144,11 @@ func machineSteps(r *request, s api.FleetStatus) []firstStep {
 		Text:    "Review the plan for its disks. It is then installed, and joins the fleet.",
 		Buttons: []button{linkButton("Go to machines", "/machines").primary()},
 	}
+	i := slices.IndexFunc(s.Attention, func(a api.AttentionItem) bool { return a.Kind == api.AttentionAwaitingApproval })
 	if installing > 0 {
 		approve = item{Text: "Setup is running. The machine joins the fleet when it has finished."}
-	} else if i := slices.IndexFunc(s.Attention, func(a api.AttentionItem) bool { return a.Kind == api.AttentionAwaitingApproval }); i >= 0 && waiting == 1 {
+	} else if i >= 0 && waiting == 1 {
+		// Only one machine waits, so the button can lead straight to its approval.
 		if buttons := attentionItem(r, s.Attention[i]).Buttons; len(buttons) == 1 {
 			approve.Buttons = []button{buttons[0].primary()}
 		}

@@ -27,16 +27,17 @@ type field struct {
 	Kind     string // selects the markup; set by the dialog's methods
 	Selected []string
 	Error    string
-	invalid  string // becomes Error on submission
-	// Initial is a digest of the initial value that the browser received, and current of the
-	// one that it would receive now.
+	invalid  string // why the input is invalid; it is shown as Error on submission
+	// Initial is a digest of the value that the field had when the dialog opened. current is a digest
+	// of the value that it would have if the dialog opened now. They differ if someone else has
+	// changed the value in the meantime.
 	Initial, current string
 }
 
 // A choice is one option of a field.
 type choice struct{ Value, Label string }
 
-// choicesOf returns a choice for each state or other constant.
+// choicesOf returns a choice for each state or other constant, labeled as by stateLabel.
 func choicesOf[S ~string](values ...S) []choice {
 	var cs []choice
 	for _, v := range values {
@@ -45,7 +46,7 @@ func choicesOf[S ~string](values ...S) []choice {
 	return cs
 }
 
-// literalChoices returns a choice for each name.
+// literalChoices returns a choice for each name, with the unchanged name as its label.
 func literalChoices[S ~string](names ...S) []choice {
 	var cs []choice
 	for _, n := range names {
@@ -65,7 +66,8 @@ func (d *dialog) addField(kind string, f field) *field {
 	f.Kind, f.current = kind, shortDigest(f.Value)
 	f.Initial = f.current
 	if form := d.request.PostForm; d.request.Method == http.MethodPost {
-		if form.Get(f.Name) != f.Value { // otherwise there is nothing to overwrite
+		// Input that equals the current value overwrites nothing, so it never counts as a conflict.
+		if form.Get(f.Name) != f.Value {
 			f.Initial = cmp.Or(form.Get("initial-"+f.Name), f.current)
 		}
 		f.Value, f.Selected = form.Get(f.Name), form[f.Name]
@@ -80,13 +82,13 @@ func (d *dialog) addField(kind string, f field) *field {
 // reject marks the field that was added last as invalid.
 func (d *dialog) reject(message string) { d.Fields[len(d.Fields)-1].invalid = message }
 
-// ifChanged returns the field of a partial update for a value that a form has read. Sending back one that
-// the operator left alone would undo a change made since.
-func ifChanged[T comparable](was, is T) *T {
-	if is == was {
+// ifChanged returns a pointer to input for a partial update, or nil if the operator left the value
+// as it was. Sending an unchanged value could undo a change that someone else has just made.
+func ifChanged[T comparable](current, input T) *T {
+	if input == current {
 		return nil
 	}
-	return &is
+	return &input
 }
 
 func (d *dialog) text(f field) string { return strings.TrimSpace(d.addField("text", f).Value) }
@@ -96,7 +98,8 @@ func (d *dialog) words(f field) []string {
 	return strings.Fields(strings.ReplaceAll(d.text(f), ",", " "))
 }
 
-// labels adds a field for KEY=VALUE pairs. It returns them as a map and as typed.
+// labels adds a field for KEY=VALUE pairs. It returns the pairs as a map, and also as the words
+// that the operator typed.
 func (d *dialog) labels(f field) (map[string]string, []string) {
 	labels, pairs := map[string]string{}, d.words(f)
 	for _, pair := range pairs {
@@ -114,7 +117,8 @@ func (d *dialog) textarea(f field) string {
 	return strings.ReplaceAll(d.addField("textarea", f).Value, "\r\n", "\n")
 }
 
-// file adds a field that selects a file, and returns its name. Only an upload sends its content.
+// file adds a field that selects a file, and returns the file's name. The form does not send the
+// file's content; that takes a separate upload.
 func (d *dialog) file(f field) string { return d.addField("file", f).Value }
 
 // password adds a masked field, whose value is never sent back to the browser.
@@ -150,7 +154,7 @@ func (d *dialog) optionalNumber(f field) *int {
 	if s == "" {
 		return nil
 	}
-	n, err := strconv.ParseUint(s, 10, 31)
+	n, err := strconv.ParseUint(s, 10, 31) // 31 bits fit into an int on every platform
 	if err != nil {
 		d.reject("enter a whole number, such as 2")
 		return nil
@@ -166,20 +170,26 @@ func (d *dialog) duration(f field) (seconds int) {
 	if s == "" {
 		return 0
 	}
+	const advice = "enter a duration, such as 90s, 30m, 12h or 7d"
 	v, err := api.ParseDuration(s)
-	if err != nil || v < 0 || v%time.Second != 0 {
-		d.reject("enter a duration, such as 90s, 30m, 12h or 7d")
+	if err != nil {
+		d.reject(advice)
+		return 0
+	}
+	if v < 0 || v%time.Second != 0 {
+		d.reject(advice)
 		return 0
 	}
 	return int(v / time.Second)
 }
 
 // confirmation adds a field into which the operator must type want, and returns what was
-// typed. what names it, as in "serial number".
+// typed. what describes the wanted text, for example as "serial number".
 func (d *dialog) confirmation(what, want string) string {
 	return d.namedConfirmation("confirm", what, want)
 }
 
+// namedConfirmation is like confirmation, but takes the field's name, so that a dialog can have several.
 func (d *dialog) namedConfirmation(name, what, want string) string {
 	typed := strings.TrimSpace(d.addField("confirmation", field{
 		Name:        name,
@@ -192,9 +202,9 @@ func (d *dialog) namedConfirmation(name, what, want string) string {
 	return typed
 }
 
-// optionalConfirmation adds a field into which the operator types f.Placeholder or nothing. Unlike
-// a confirmation, it stays among the other fields, because a dialog may have many, and typing into
-// it updates the dialog, because it changes what is submitted.
+// optionalConfirmation adds a field into which the operator types f.Placeholder or nothing, and
+// returns what was typed. A dialog may have many such fields, so they are shown among the other
+// fields and not in the footer. Typing updates the dialog, because the input changes the request.
 func (d *dialog) optionalConfirmation(f field) string {
 	typed := strings.TrimSpace(d.addField("inline-confirmation", f).Value)
 	if typed != "" && typed != f.Placeholder {
@@ -203,7 +213,7 @@ func (d *dialog) optionalConfirmation(f field) string {
 	return typed
 }
 
-// requiredConfirmation is like optionalConfirmation, but the operator must type it.
+// requiredConfirmation is like optionalConfirmation, but the operator must type f.Placeholder.
 func (d *dialog) requiredConfirmation(f field) {
 	f.Required = true
 	if strings.TrimSpace(d.addField("inline-confirmation", f).Value) != f.Placeholder {
@@ -228,7 +238,8 @@ func (d *dialog) auditReason(required bool) reasonInput {
 	return reasonInput{d.text(f), required}
 }
 
-// offerReason adds an optional reason to a dialog that is otherwise complete.
+// offerReason adds a field for an optional reason to a dialog that is otherwise complete. It appends
+// the reason to each line of the equivalent command, and passes it to the API in the context of Run.
 func (d *dialog) offerReason() {
 	reason := d.auditReason(false)
 	if d.Command != "" && reason.text != "" {
@@ -244,7 +255,7 @@ func (d *dialog) offerReason() {
 }
 
 // value returns the reason for a request. A dry run gets a placeholder, so that the dialog
-// shows refusals and impacts before the operator has typed one.
+// shows refusals and impacts before the operator has typed a reason.
 func (in reasonInput) value(ctx context.Context) string {
 	if api.IsDryRun(ctx) {
 		return "dry run"

@@ -20,8 +20,10 @@ func stateLabel[S ~string](state S) string {
 	return sentenceCase(strings.ReplaceAll(string(state), "_", " "))
 }
 
+// sentenceCase capitalizes the first letter of s, unless the first word looks like a name, such as web-1.
 func sentenceCase(s string) string {
-	if first, _, _ := strings.Cut(s, " "); s == "" || strings.ContainsAny(first, "0123456789/") { // a name, such as web-1
+	firstWord, _, _ := strings.Cut(s, " ")
+	if s == "" || strings.ContainsAny(firstWord, "0123456789/") {
 		return s
 	}
 	r, size := utf8.DecodeRuneInString(s)
@@ -70,14 +72,15 @@ func relativeTime(t, now time.Time) string {
 	switch d := now.Sub(t); {
 	case d < -time.Second:
 		return "in " + display.Duration(-d)
-	case d < time.Minute: // seconds would make the page flicker
+	case d < time.Minute: // counting seconds would change the text on every reload
 		return "just now"
 	default:
 		return display.Duration(d) + " ago"
 	}
 }
 
-// relativeTime is the console's explain.TimeFormat.
+// relativeTime formats t relative to the time of the request, or returns "never" if t is nil. It can
+// be passed as an explain.TimeFormat.
 func (r *request) relativeTime(t *time.Time) string {
 	if t == nil {
 		return "never"

@@ -61,7 +61,8 @@ func imageLink(ref *api.ImageRef) value {
 
 func imageNameLink(name string) value { return link(name, href("/images", name)) }
 
-// describeImageRef includes the digest, because a name can move to a newer image.
+// describeImageRef returns NAME@DIGEST, or "" if ref is nil. The digest is included because a name
+// can move to a newer image.
 func describeImageRef(ref *api.ImageRef) string {
 	return orZero(ref).Name + prefixed("@", display.ShortDigest(orZero(ref).Digest))
 }
@@ -76,13 +77,19 @@ func imagePurposes(i api.Image, p api.BootPolicy) (purposes []string) {
 	return purposes
 }
 
+// imageButtons returns the actions on an image: using it for enrollment, using it for rescue, and
+// removing it.
 func imageButtons(r *request, i api.Image, p api.BootPolicy) (buttons []button) {
 	purposes := imagePurposes(i, p)
 	for _, purpose := range []string{"enrollment", "rescue"} {
-		buttons = append(buttons, r.button("policy-"+purpose+"-image", "name", i.Name, "digest", i.Digest).disabledIf(slices.Contains(purposes, purpose), "It is already the "+purpose+" image.").
-			disabledIf(i.Kind == api.CloudImage, "A cloud image cannot boot from the network."))
+		use := r.button("policy-"+purpose+"-image", "name", i.Name, "digest", i.Digest).
+			disabledIf(slices.Contains(purposes, purpose), "It is already the "+purpose+" image.").
+			disabledIf(i.Kind == api.CloudImage, "A cloud image cannot boot from the network.")
+		buttons = append(buttons, use)
 	}
-	return append(buttons, r.button("image-rm", "name", display.ImageArgument(i)).disabledIf(len(purposes) > 0, "The boot policy uses this image."))
+	remove := r.button("image-rm", "name", display.ImageArgument(i)).
+		disabledIf(len(purposes) > 0, "The boot policy uses this image.")
+	return append(buttons, remove)
 }
 
 func imagePage(r *request) (*page, error) {
@@ -106,15 +113,12 @@ func imagePage(r *request) (*page, error) {
 	if err != nil {
 		return nil, err
 	}
+
+	nodeTable := machineTable(r, nodes, selectColumns("status,rack,image,os"), empty{Title: "No node uses this image"})
 	users := card{
 		Title: "Nodes",
 		Note:  "they run this image, or boot it next",
-		Body: []component{machineTable(
-			r,
-			nodes,
-			selectColumns("status,rack,image,os"),
-			empty{Title: "No node uses this image"},
-		)},
+		Body:  []component{nodeTable},
 	}
 	buttons := imageButtons(r, i, policy)
 	p := &page{
@@ -140,10 +144,10 @@ func imagePage(r *request) (*page, error) {
 			property{"ZFS, " + v.Arch, text(orZero(v.ZFS).String())},
 		)
 		if d := v.Disk; d != nil {
-			about = append(about, property{
-				"Firmware, " + v.Arch,
-				text(strings.ToUpper(strings.Join(d.Firmware, ", "))),
-			}, property{"Disk size, " + v.Arch, text(display.Size(d.Size))})
+			about = append(about,
+				property{"Firmware, " + v.Arch, text(strings.ToUpper(strings.Join(d.Firmware, ", ")))},
+				property{"Disk size, " + v.Arch, text(display.Size(d.Size))},
+			)
 			for _, fact := range explain.ImageFacts(v) {
 				about = append(about, property{sentenceCase(fact.Name) + ", " + v.Arch, text(fact.Value)})
 			}
@@ -167,19 +171,26 @@ func imagePage(r *request) (*page, error) {
 
 // chooseImage adds a drop-down list of the images, and returns a name or "" for none.
 func (d *dialog) chooseImage(f field, current *api.ImageRef) string {
-	f.Value, f.Options = orZero(current).Name, append([]choice{{"", "None"}}, d.imageChoices(false)...)
+	f.Value = orZero(current).Name
+	f.Options = append([]choice{{"", "None"}}, d.imageChoices(false)...)
 	if c := (choice{f.Value, f.Value}); f.Value != "" && !slices.Contains(f.Options, c) {
-		f.Options = append(f.Options, c) // an installed cloud image
+		// The current image must stay selectable even if the list lacks it, as it does for a cloud
+		// image that was installed on the machine.
+		f.Options = append(f.Options, c)
 	}
 	return d.choose(f)
 }
 
-// imageChoices returns either the cloud images, or those that boot from the network.
+// imageChoices returns the cloud images if cloud is true, and otherwise the images that boot from the
+// network. If the images cannot be read, it blocks the dialog.
 func (d *dialog) imageChoices(cloud bool) (choices []choice) {
 	for i, err := range api.Each(d.request.ctx, d.request.api.Images, api.ImageFilter{}) {
 		if err != nil {
 			d.Blocked = sentence(d.request.console.toProblem(err).Error())
-		} else if (i.Kind == api.CloudImage) == cloud && !i.Replaced {
+			continue
+		}
+		isCloud := i.Kind == api.CloudImage
+		if isCloud == cloud && !i.Replaced {
 			choices = append(choices, choice{i.Name, i.Name})
 		}
 	}
@@ -196,7 +207,8 @@ var imageActions = []*action{
 		DryRun:      true,
 		Build: func(r *request, d *dialog) error {
 			d.Subject = r.query("name")
-			d.Text = "The image is deleted, with the files that no other image uses. A name also stands for the images that it replaced."
+			d.Text = "The image is deleted, with the files that no other image uses. " +
+				"A name also stands for the images that it replaced."
 			d.Command = command("image", "rm", orPlaceholder(d.Subject, "IMAGE"))
 			d.Done = "Removed image " + d.Subject
 			d.Location = "/images"

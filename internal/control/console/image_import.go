@@ -21,13 +21,15 @@ import (
 	"muster.internal/internal/sys/diskspace"
 )
 
-// An import has two requests. The dialog checks the input, and the browser then sends the file to
-// imageUploadPath. There the console converts it as the CLI does, and adds the result through the API.
+// An import takes two requests. The dialog checks the input, and the browser then sends the file to
+// imageUploadPath. There the console converts the file as the CLI does, and adds the result through
+// the API.
 const (
 	imageUploadPath = "/images/upload"
 	maxImportBytes  = 8 << 30
 	importTimeout   = time.Hour
-	// importCopies allows for the upload, its conversion and the stored image.
+	// importCopies is how many times the file's size an import needs on disk: for the upload, for the
+	// converted image, and for the stored image.
 	importCopies = 3
 
 	importIsRunning = "another image is being imported; try again when it has been added"
@@ -83,8 +85,8 @@ var imageImportAction = &action{
 				Text: "An image has this name, so a different one will be refused. Choose another name, or replace that image.",
 			}}
 		}
-		d.Command = command("image", "add", "FILE", option("name", in.name), option("checksum", in.checksum), option("arch", in.arch),
-			toggle("replace", in.replace))
+		d.Command = command("image", "add", "FILE", option("name", in.name), option("checksum", in.checksum),
+			option("arch", in.arch), toggle("replace", in.replace))
 		d.Run = func(context.Context) error {
 			if !api.OpAddImage.Permits(r.operator.Caller()) {
 				return errBlocked
@@ -122,7 +124,7 @@ type upload struct {
 
 func (upload) template() string { return "upload" }
 
-// An uploadEvent is one line of the response to an upload. The last has Error or Location.
+// An uploadEvent is one line of the response to an upload. The last line sets Error or Location.
 type uploadEvent struct {
 	Text     string `json:"text,omitempty"`
 	Percent  int64  `json:"percent"`
@@ -136,31 +138,45 @@ type imageImport struct {
 	replace                    bool
 }
 
-// problems returns what can be found wrong before the upload, by field.
+// problems checks the input as far as that is possible without the file's content. It returns an
+// error message for each invalid field, by the field's name.
 func (in imageImport) problems() map[string]string {
 	found := map[string]string{}
-	if !filepath.IsLocal(in.file) || in.file != filepath.Base(in.file) || in.file == "." || len(in.file) > 255 {
+	const maxFileNameBytes = 255
+	isBareName := filepath.IsLocal(in.file) && in.file == filepath.Base(in.file) && in.file != "."
+	if !isBareName || len(in.file) > maxFileNameBytes {
 		found["file"] = "this is not a file name"
 	}
 	if in.name != "" && !api.ValidStamp(in.name) {
 		found["name"] = "use at most 64 letters, digits, dots, hyphens and underscores"
 	}
-	if err := cloud.CheckChecksum(in.checksum); in.checksum != "" && err != nil {
-		found["checksum"] = err.Error()
+	if in.checksum != "" {
+		if err := cloud.CheckChecksum(in.checksum); err != nil {
+			found["checksum"] = err.Error()
+		}
 	}
 	return found
 }
 
-// uploadLimit returns the size of the largest file that can be imported now, and what to say about a larger one.
+// uploadLimit returns the size of the largest file that can be imported now, and the error message
+// for a larger file.
 func (c *Console) uploadLimit() (maxBytes int64, tooLarge string, err error) {
 	disk, err := diskspace.Measure(c.importDir)
-	if maxBytes = max(disk.Spare(), 0) / importCopies; maxBytes >= maxImportBytes {
-		return maxImportBytes, "the file has more than " + display.BinarySize(maxImportBytes) + "; add it with muster image add", err
+	if err != nil {
+		return 0, "", err
 	}
-	return maxBytes, fmt.Sprintf("musterd's state directory has %s free, which is enough to convert a file of %s; "+
-		"make room, or use muster image add, which converts it on your computer", display.BinarySize(disk.Free), display.BinarySize(maxBytes)), err
+	maxBytes = max(disk.Spare(), 0) / importCopies
+	if maxBytes >= maxImportBytes {
+		tooLarge = "the file has more than " + display.BinarySize(maxImportBytes) + "; add it with muster image add"
+		return maxImportBytes, tooLarge, nil
+	}
+	tooLarge = fmt.Sprintf("musterd's state directory has %s free, which is enough to convert a file of %s; "+
+		"make room, or use muster image add, which converts it on your computer",
+		display.BinarySize(disk.Free), display.BinarySize(maxBytes))
+	return maxBytes, tooLarge, nil
 }
 
+// serveImageUpload imports the file in the request's body, and reports the progress as lines of JSON.
 func serveImageUpload(r *request) {
 	if !r.checkCSRF(r.Header.Get("X-CSRF-Token")) {
 		return
@@ -170,7 +186,9 @@ func serveImageUpload(r *request) {
 	send := func(e uploadEvent) {
 		if e != last {
 			last = e
-			json.NewEncoder(r.w).Encode(e) // if the browser has left, the context ends the import
+			// Write errors are ignored: if the browser has disconnected, the request's context is
+			// canceled, and that ends the import.
+			json.NewEncoder(r.w).Encode(e)
 			http.NewResponseController(r.w).Flush()
 		}
 	}
@@ -184,17 +202,18 @@ func serveImageUpload(r *request) {
 	send(uploadEvent{Text: "Added image " + added.Name, Location: href("/images", added.Digest)})
 }
 
-// importImage adds the image in the request's body. It reports no progress until that has been read.
+// importImage converts the file in the request's body to an image, and adds the image through the
+// API. It does not call progress until it has read the whole body.
 func importImage(r *request, progress func(step string, done, total int64)) (i api.Image, err error) {
 	c := r.console
 	in := imageImport{
-		r.query("file"),
-		r.query("name"),
-		r.query("checksum"),
-		r.query("arch"),
-		r.query("replace") == "true",
+		file:     r.query("file"),
+		name:     r.query("name"),
+		checksum: r.query("checksum"),
+		arch:     r.query("arch"),
+		replace:  r.query("replace") == "true",
 	}
-	// The API would refuse too, but only after the upload had used disk space and CPU time.
+	// The API checks the permission too, but only after the upload has used disk space and CPU time.
 	if reason := r.deniedReason(imageImportAction); reason != "" {
 		return i, api.Problemf(api.CodeForbidden, "%s", reason)
 	}
@@ -213,21 +232,27 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 	source := filepath.Join(uploads, in.file)
 	if err = receiveFile(ctx, r, source); err == nil {
 		progress("converting", 0, 1)
-		err = cmp.Or(in.convert(ctx, source, out, progress), os.Remove(source))
+		convertErr := in.convert(ctx, source, out, progress)
+		removeErr := os.Remove(source) // makes room for the stored image
+		err = cmp.Or(convertErr, removeErr)
 	}
-	if noRoom, is := errors.AsType[*diskspace.ReserveError](err); is {
+	if noRoom, ok := errors.AsType[*diskspace.ReserveError](err); ok {
 		err = fmt.Errorf("the import was stopped: %w; make room on musterd's host, or remove unused images", noRoom)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("the import took over %s; use muster image add, which allows %s", display.Duration(importTimeout), display.Duration(cloud.TimeLimit))
+		err = fmt.Errorf("the import took over %s; use muster image add, which allows %s",
+			display.Duration(importTimeout), display.Duration(cloud.TimeLimit))
 	}
 	if err != nil {
+		// The converter's messages name a local path and the CLI's flags, which mean nothing in a browser.
 		forConsole := strings.NewReplacer(
-			uploads+string(filepath.Separator),
-			"", "--name", "a name", "--arch", "the architecture",
+			uploads+string(filepath.Separator), "",
+			"--name", "a name",
+			"--arch", "the architecture",
 		)
 		return i, api.Problemf(api.CodeInvalid, "%s", forConsole.Replace(err.Error()))
 	}
+
 	i, blobs, err := image.ReadDir(out)
 	if err != nil {
 		return i, err
@@ -239,14 +264,16 @@ func importImage(r *request, progress func(step string, done, total int64)) (i a
 			return i, err
 		}
 		err = r.api.PutBlob(ctx, file.Digest, file.Size, content)
-		if content.Close(); err != nil {
+		content.Close()
+		if err != nil {
 			return i, err
 		}
 	}
 	return r.api.AddImage(ctx, i, in.replace)
 }
 
-// convert writes an image directory.
+// convert turns the file source, which is a cloud image or a SmartOS platform archive, into the image
+// directory out.
 func (in imageImport) convert(ctx context.Context, source, out string, progress func(string, int64, int64)) error {
 	isPlatform, err := cloud.IsPlatform(ctx, source)
 	if err != nil {
@@ -270,7 +297,8 @@ func (in imageImport) convert(ctx context.Context, source, out string, progress 
 	return errorOf(cloud.ImportPlatform(ctx, image.Platform{From: source, Out: out, Name: in.name, KeepReserve: true}))
 }
 
-// receiveFile stores the request's body. It gives up on a browser that sends too slowly.
+// receiveFile stores the request's body in the file name. It gives up if a chunk of the body does not
+// arrive within transferTimeout.
 func receiveFile(ctx context.Context, r *request, name string) error {
 	switch maxBytes, tooLarge, err := r.console.uploadLimit(); {
 	case err != nil:
@@ -290,11 +318,16 @@ func receiveFile(ctx context.Context, r *request, name string) error {
 	defer f.Close()
 	connection := http.NewResponseController(r.w)
 	defer connection.SetReadDeadline(time.Time{})
+	const chunkBytes = 256 << 10
 	for done := int64(0); done < r.ContentLength; {
 		connection.SetReadDeadline(time.Now().Add(transferTimeout))
-		n, err := io.CopyN(diskspace.Writer(filepath.Dir(name), f), r.Body, min(256<<10, r.ContentLength-done))
-		if done += n; err != nil || ctx.Err() != nil {
-			return fmt.Errorf("the upload stopped after %s: %w", display.BinarySize(done), cmp.Or(err, ctx.Err()))
+		n, err := io.CopyN(diskspace.Writer(filepath.Dir(name), f), r.Body, min(chunkBytes, r.ContentLength-done))
+		done += n
+		if err == nil {
+			err = ctx.Err()
+		}
+		if err != nil {
+			return fmt.Errorf("the upload stopped after %s: %w", display.BinarySize(done), err)
 		}
 	}
 	return f.Close()

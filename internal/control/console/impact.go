@@ -10,24 +10,31 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// previewImpact makes the dialog show the impact of the requests that send makes, if they can have one.
+// previewImpact makes the dialog show how the API requests that send makes would affect workloads.
+// It shows nothing if the requests cannot disturb a workload.
 func (d *dialog) previewImpact(send func(context.Context) error) {
 	impact := d.findImpact(send)
 	if impact == nil {
 		return
 	}
 	d.impact = impact
-	if losses := d.impact.Losses(); losses != nil { // what is given up must be what was shown
+
+	// The losses and the placements that would end become part of the revision, so that the operator
+	// gives up only what the dialog showed. The rest of the preview is left out, because it may change
+	// by itself.
+	if losses := d.impact.Losses(); losses != nil {
 		d.Revision += fmt.Sprint(losses)
 	}
-	for _, i := range d.impact.Modules { // the rest may change by itself
+	for _, i := range d.impact.Modules {
 		if i.Ended > 0 {
 			d.Revision += fmt.Sprint(i.Module, i.Ended, i.Nodes, i.Effect != nil && i.Effect.LastCopy)
 		}
 	}
 }
 
-// findImpact returns nil if the requests cannot disturb a workload.
+// findImpact records the API requests that send makes, and asks the API for their combined impact in
+// one dry run. It returns nil if the requests cannot disturb a workload. If the dry run fails, the
+// preview says that the impact could not be checked.
 func (d *dialog) findImpact(send func(context.Context) error) *api.ImpactPreview {
 	var result api.DryRunResult
 	requests, err := api.Record(d.request.ctx, send)
@@ -35,15 +42,17 @@ func (d *dialog) findImpact(send func(context.Context) error) *api.ImpactPreview
 		result, err = d.request.api.DryRun(d.request.ctx, api.DryRunRequest{Requests: requests})
 	}
 	if err != nil {
-		return &api.ImpactPreview{Unchecked: []string{"the effect on placements: " + d.request.console.toProblem(err).Detail}}
+		reason := d.request.console.toProblem(err).Detail
+		return &api.ImpactPreview{Unchecked: []string{"the effect on placements: " + reason}}
 	}
 	if result.Impact != nil && len(result.Impact.Nodes) > 1 {
-		d.Wide = true // for the names in the table
+		d.Wide = true // the table of the impact needs room for the nodes' names
 	}
 	return result.Impact
 }
 
-// isRefusal reports whether err says that a request cannot be made as it is, whatever is confirmed.
+// isRefusal reports whether err refuses a request outright. A conflict that lists impacts does not,
+// because the operator can accept the impacts.
 func isRefusal(err error) bool {
 	if api.IsCode(err, api.CodeConflict) {
 		return api.ImpactsOf(err) == nil
@@ -51,7 +60,8 @@ func isRefusal(err error) bool {
 	return api.IsCode(err, api.CodeInvalid) || isNotFound(err)
 }
 
-// onlyChecks reports whether ctx is that of a dry run which looks for a refusal, and not for the impact.
+// onlyChecks reports whether ctx belongs to a dry run that only checks whether the API would refuse a
+// request. The other kind of dry run records requests for the impact preview.
 func onlyChecks(ctx context.Context) bool { return api.IsDryRun(ctx) && api.Recording(ctx) == nil }
 
 // showImpact adds the preview, together with the impacts that the operator has to accept.
@@ -64,7 +74,8 @@ func (d *dialog) showImpact() {
 	d.Preview = append(d.Preview, impactComponents(p, d.Impacts)...)
 }
 
-// blockedNotice shows a few of the reasons why the operation will wait. One cause often blocks every node.
+// blockedNotice shows why the operation will wait. It lists only the first few reasons, because a
+// single cause often yields a reason for every node.
 func blockedNotice(reasons []string) notice {
 	const maxShown = 3
 	n := notice{Tone: display.Warning, Title: "This will be blocked"}
@@ -77,14 +88,16 @@ func blockedNotice(reasons []string) notice {
 	return n
 }
 
-// impactComponents lays out a preview, without the warnings that the dialog asks about.
-func impactComponents(p api.ImpactPreview, asked []api.Impact) (all []component) {
+// impactComponents lays out a preview. It omits the warnings about the modules in toAccept, because
+// the dialog already shows those next to their checkboxes.
+func impactComponents(p api.ImpactPreview, toAccept []api.Impact) (all []component) {
+	// blockedNotice shows the blockers, so they are left out of the description.
 	blocked := p.Blocked
 	p.Blocked = nil
-	words := explain.DescribeImpact(p)
-	if len(words.Rows) > 0 {
-		t := newTable(empty{}, words.Header...)
-		for _, r := range words.Rows {
+	description := explain.DescribeImpact(p)
+	if len(description.Rows) > 0 {
+		t := newTable(empty{}, description.Header...)
+		for _, r := range description.Rows {
 			cells := make([]value, len(r))
 			for i := range r {
 				cells[i] = text(r[i])
@@ -93,19 +106,20 @@ func impactComponents(p api.ImpactPreview, asked []api.Impact) (all []component)
 		}
 		all = append(all, t)
 	}
-	warnings := slices.DeleteFunc(words.Warnings, func(w string) bool {
-		return slices.ContainsFunc(p.Modules, func(i api.Impact) bool {
-			return i.String() == w && slices.ContainsFunc(asked, func(o api.Impact) bool { return o.Module == i.Module })
-		})
-	})
+	warnings := description.Warnings
+	for _, i := range p.Modules {
+		if slices.ContainsFunc(toAccept, func(o api.Impact) bool { return o.Module == i.Module }) {
+			warnings = slices.DeleteFunc(warnings, func(w string) bool { return w == i.String() })
+		}
+	}
 	if len(warnings) > 0 {
 		all = append(all, notice{Tone: display.Danger, Title: "Check this first", Items: warnings})
 	}
 	if len(blocked) > 0 {
 		all = append(all, blockedNotice(blocked))
 	}
-	if len(words.Notes) > 0 {
-		all = append(all, notice{Tone: display.Neutral, Items: words.Notes})
+	if len(description.Notes) > 0 {
+		all = append(all, notice{Tone: display.Neutral, Items: description.Notes})
 	}
 	return []component{newCard("Impact", all...)}
 }

@@ -15,12 +15,13 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 		p.add(noInventory())
 		return nil
 	}
-	snapshot, _ := strconv.ParseInt(r.query("snapshot"), 10, 64) // 0 selects the newest
+	snapshot, _ := strconv.ParseInt(r.query("snapshot"), 10, 64) // 0 selects the newest snapshot
 	c, err := r.api.NodeInventory(r.ctx, m.ServerUUID, snapshot)
 	if isNotFound(err) {
 		p.add(noInventory())
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
 	if len(c.Warnings) > 0 {
@@ -47,8 +48,7 @@ func machineHardwareTab(r *request, p *page, m api.MachineDetail) error {
 	}
 	nics := newTable(
 		empty{Title: "No adapters were reported"},
-		"Interface", "MAC address", "Switch", "Port", "Speed",
-		"Model", "Driver", "Firmware",
+		"Interface", "MAC address", "Switch", "Port", "Speed", "Model", "Driver", "Firmware",
 	)
 	for _, n := range h.NICs {
 		device, port := n.Neighbor.Describe()
@@ -127,7 +127,8 @@ func noInventory() card {
 	})
 }
 
-// inventoryHistory lists the snapshots, and how the shown one differs from the one before.
+// inventoryHistory lists a machine's inventory snapshots, and how the snapshot that the page shows
+// differs from its predecessor.
 func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (card, error) {
 	all, err := r.api.NodeInventories(r.ctx, m.ServerUUID)
 	if err != nil {
@@ -145,6 +146,7 @@ func inventoryHistory(r *request, m api.MachineDetail, shown api.Collection) (ca
 			s.Tone, s.Title.Href = display.Busy, ""
 		}
 		list = append(list, s)
+		// The list is newest first, so the predecessor is the next item, and the last item has none.
 		if c.Number != shown.Number || i+1 == len(all) {
 			continue
 		}

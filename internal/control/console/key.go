@@ -35,7 +35,8 @@ func keysPage(r *request) (*page, error) {
 			name.Detail = joinNonEmpty(k.Comment, "the old secret expires "+relativeTime(until, r.now))
 		}
 		on := func(actionID string) button {
-			return r.button(actionID, "id", k.ID).disabledIf(k.Scope == api.ScopeAgent, "An agent's key is managed on its machine's page.")
+			return r.button(actionID, "id", k.ID).
+				disabledIf(k.Scope == api.ScopeAgent, "An agent's key is managed on its machine's page.")
 		}
 		t.add(
 			k.ID,
@@ -45,8 +46,7 @@ func keysPage(r *request) (*page, error) {
 			changedBy(k.CreatedAt, k.CreatedBy),
 			atOrNever(k.LastUsed),
 			keyExpiry(r, k),
-		).
-			withMenu(on("key-rotate"), on("key-revoke"))
+		).withMenu(on("key-rotate"), on("key-revoke"))
 	}
 	if scope != api.ScopeAgent {
 		t.removeColumn("Machine")
@@ -65,8 +65,8 @@ func keyExpiry(r *request, k api.APIKey) value {
 	return v
 }
 
-// keySubject shows the key that the parameter "id" names. The API reports success for
-// revoking an unknown key, so the dialog must check that it exists.
+// keySubject shows the API key in the URL parameter "id", or fails if there is no such key. The
+// dialog has to check that itself, because the API reports success for revoking an unknown key.
 func keySubject(d *dialog) error {
 	r := d.request
 	d.Subject = r.query("id")
@@ -113,7 +113,8 @@ var keyActions = []*action{{
 				Help:        "Such as 12h or 90d.",
 			}),
 		}
-		d.Command = command("auth", "key", "create", option("scope", n.Scope), option("comment", n.Comment), option("expires", formatSeconds(n.ExpiresIn)))
+		d.Command = command("auth", "key", "create", option("scope", n.Scope), option("comment", n.Comment),
+			option("expires", formatSeconds(n.ExpiresIn)))
 		d.Run = func(ctx context.Context) error {
 			k, err := r.api.CreateKey(ctx, n)
 			d.Done = "Created key " + k.ID

@@ -11,12 +11,14 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// A logView is filled by the console's script, from the event stream at Stream.
+// A logView is a box that the browser's script fills with log lines. Stream is the URL of the
+// server-sent events that carry them.
 type logView struct{ Stream string }
 
 func (logView) template() string { return "log" }
 
-// logCard follows a log. params select it; see serveLogStream.
+// logCard returns a card that follows a log. params are the names and values of the URL parameters
+// with which serveLogStream selects the log.
 func logCard(r *request, title string, params ...string) card {
 	if !r.may(api.ActLogRead) {
 		return newCard(title, empty{
@@ -45,18 +47,10 @@ func machineLogsTab(r *request, p *page, m api.MachineDetail) error {
 			Placeholder: "Last 100 lines",
 			Options:     []choice{{"1000", "Last 1,000 lines"}, {"5000", "Last 5,000 lines"}},
 		},
-	), logCard(
-		r,
-		cmp.Or(r.query("unit"), r.query("container"), "Journal"),
-		"node",
-		m.NodeID,
-		"unit",
-		r.query("unit"),
-		"container",
-		r.query("container"),
-		"tail",
-		r.query("tail"),
 	))
+	unit, container := r.query("unit"), r.query("container")
+	title := cmp.Or(unit, container, "Journal")
+	p.add(logCard(r, title, "node", m.NodeID, "unit", unit, "container", container, "tail", r.query("tail")))
 	return nil
 }
 
@@ -65,7 +59,7 @@ func placementLogsTab(r *request, p *page, d api.PlacementDetail) error {
 	return nil
 }
 
-// A logEvent is one line of a logView. The last one has End set.
+// A logEvent is one line of a logView. The last event of a stream has End set.
 type logEvent struct {
 	Text string           `json:"text"`
 	Tone display.Severity `json:"tone"`
@@ -79,9 +73,9 @@ func serveLogStream(r *request) {
 	ctl := http.NewResponseController(r.w)
 	send := func(events ...logEvent) error {
 		limitWrite(r.w)
-		fmt.Fprint(r.w, ":\n\n") // keeps an idle connection open
+		fmt.Fprint(r.w, ":\n\n") // an empty comment, which keeps an idle connection open
 		for _, e := range events {
-			data, _ := json.Marshal(e) // plain data
+			data, _ := json.Marshal(e) // cannot fail: e is plain data
 			fmt.Fprintf(r.w, "data: %s\n\n", data)
 		}
 		return ctl.Flush()

@@ -11,7 +11,8 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// machineTab returns the function for one tab of a machine's page.
+// machineTab returns the page function for one tab of a machine's page. That function loads the
+// machine and adds what all tabs share, and then calls build for the tab's own content.
 func machineTab(build func(r *request, p *page, m api.MachineDetail) error) pageFunc {
 	return func(r *request) (*page, error) {
 		m, err := r.api.MachineView(r.ctx, r.PathValue("ref"))
@@ -27,7 +28,8 @@ func machineTab(build func(r *request, p *page, m api.MachineDetail) error) page
 		p.Buttons, p.Menu = machineButtons(r, m.MachineView)
 		p.Tabs = r.tabsOfMachine(m.MachineView)
 		p.Stale = m.Status == api.StatusDisconnected
-		isSummary := r.URL.EscapedPath() == href("/machines", r.PathValue("ref")) // it has a fuller notice
+		// The summary tab has its own, more detailed notice about a disconnected machine.
+		isSummary := r.URL.EscapedPath() == href("/machines", r.PathValue("ref"))
 		if p.Stale && !isSummary {
 			p.add(staleNotice)
 		}
@@ -75,7 +77,9 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 		return err
 	}
 	var current stack
-	if m.Status != api.StatusDisconnected { // its last load would look like that of a running machine
+	// A disconnected machine's last reported load is left out, because it would suggest that the
+	// machine is still running.
+	if m.Status != api.StatusDisconnected {
 		current = append(current, loadCard(r, node))
 	}
 	current = append(current, newCard("Agent", agentProperties(m, node)), newCard("States", stateProperties(m)))
@@ -93,7 +97,8 @@ func machineSummaryTab(r *request, p *page, m api.MachineDetail) error {
 		})
 	}
 	if len(node.Foreign) > 0 {
-		acknowledge := machineButton(r, "node-acknowledge-foreign", m.MachineView).disabledIf(len(node.UnacknowledgedForeign()) == 0, "All are acknowledged.")
+		acknowledge := machineButton(r, "node-acknowledge-foreign", m.MachineView).
+			disabledIf(len(node.UnacknowledgedForeign()) == 0, "All are acknowledged.")
 		p.add(newCard("Workloads that muster does not manage", foreignTable(node)).withButtons(acknowledge))
 	}
 	return nil
@@ -107,13 +112,14 @@ func foreignTable(node api.NodeDetail) *table {
 	return t
 }
 
-// machineNotices returns what an operator should read first.
+// machineNotices returns the warnings and work in progress that go at the top of a machine's page.
+// node is the zero value if the machine has no node.
 func machineNotices(r *request, m api.MachineDetail, node api.NodeDetail) (notices []component) {
 	for _, a := range m.AttentionItems {
 		i := attentionItem(r, a)
 		n := notice{Tone: i.Tone, Title: i.Title.Text, Text: i.Text, Command: i.Command, Buttons: i.Buttons}
 		if a.Kind == api.AttentionAwaitingApproval {
-			n.Buttons = nil // the page's main button
+			n.Buttons = nil // the page's heading already has the button that approves
 		}
 		notices = append(notices, n)
 	}
@@ -196,7 +202,7 @@ func identityProperties(m api.MachineDetail) properties {
 	}.withoutEmpty()
 }
 
-// stateProperties lists the states from which a machine's status is computed, by their names in the API.
+// stateProperties lists the states from which a machine's status is computed, spelled as in the API.
 func stateProperties(m api.MachineDetail) properties {
 	states := properties{
 		{"Power", badge(m.Power)},
@@ -239,11 +245,9 @@ func loadCard(r *request, node api.NodeDetail) card {
 	usage := func(u api.Usage) value {
 		return usageBar(u.UsedBytes, u.TotalBytes, display.BinarySize(u.UsedBytes)+" of "+display.BinarySize(u.TotalBytes))
 	}
+	cpuLabel := fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU"))
 	bars := meters{
-		{
-			text("CPU"),
-			usageBar(int64(l.CPUPercent), 100, fmt.Sprintf("%d%% of %s", l.CPUPercent, api.Count(l.CPUs, "CPU"))),
-		},
+		{text("CPU"), usageBar(int64(l.CPUPercent), 100, cpuLabel)},
 		{text("Memory"), usage(l.Memory)},
 	}
 	for _, f := range l.Filesystems {

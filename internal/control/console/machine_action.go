@@ -12,16 +12,18 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// A machineAction is an action on the machines that the parameter "id" names. It has One,
-// Many if it can be applied to a selection, or both.
+// A machineAction is an action on the selected machines. It must set One, Many or both.
 type machineAction struct {
 	action
 	// Blocker returns why a machine cannot take the action, or "".
 	Blocker func(m api.MachineView) string
-	One     func(r *request, d *dialog, m api.MachineDetail) error
-	// Many may get machines without their records, unless the action is destructive.
+	// One builds the dialog for a single machine.
+	One func(r *request, d *dialog, m api.MachineDetail) error
+	// Many builds the dialog for several machines, and also for a single machine if One is nil. Unless
+	// the action is destructive, only the MachineView of each machine may be filled in.
 	Many func(r *request, d *dialog, s machineSelection) error
-	// Try, if set, sends the action's plainest request. A selection skips the nodes for which its dry run is refused.
+	// Try, if set, sends the action's request without any options. If several machines are selected,
+	// the dialog calls Try as a dry run, and skips the nodes that the API refuses.
 	Try func(ctx context.Context, r *request, nodeIDs []string) error
 }
 
@@ -29,7 +31,7 @@ type machineSelection = selection[api.MachineDetail]
 
 func allMachineActions() []*action {
 	var actions []*action
-	for _, m := range slices.Concat(
+	all := slices.Concat(
 		[]machineAction{approveSetupAction, removalAction, eraseMachineAction, acknowledgeAction},
 		identityActions,
 		registrationActions,
@@ -37,9 +39,11 @@ func allMachineActions() []*action {
 		powerActions,
 		declarationActions,
 		burnInActions,
-	) {
+	)
+	for _, m := range all {
 		a := m.action
-		a.Build, a.machineBlocker = m.build, m.Blocker
+		a.Build = m.build
+		a.machineBlocker = m.Blocker
 		actions = append(actions, &a)
 	}
 	return actions
@@ -57,14 +61,17 @@ func (a machineAction) build(r *request, d *dialog) error {
 		refusals: func(all []api.MachineDetail) map[string]string { return a.findRefusals(r, all) },
 	})
 	switch {
-	case err != nil || len(s.items) == 0:
+	case err != nil:
 		return err
+	case len(s.items) == 0:
+		return nil // loadSelection has blocked the dialog
 	case len(s.ids) > 1 && a.Many == nil:
 		return api.Problemf(api.CodeInvalid, "this action cannot be applied to %s; select one", api.Count(len(s.ids), "machine"))
 	case len(s.ids) == 1 && a.Destructive:
 		d.Details = append(d.Details, machineFacts(s.items[0].MachineView))
 	}
-	// The action must apply to exactly the records that the dialog showed.
+	// The IDs become part of the revision, so that the submission is refused if a machine has got
+	// another registration or node since the dialog showed it.
 	var records []string
 	for _, m := range s.items {
 		records = append(records, m.ServerUUID, m.NodeID, m.MachineID)
@@ -76,27 +83,30 @@ func (a machineAction) build(r *request, d *dialog) error {
 	return a.One(r, d, s.items[0])
 }
 
-// findRefusals returns why machines are unable to take the action, by their IDs. It leaves any other error to the request itself.
+// findRefusals makes a dry run of the action, and returns why the API refuses some of the machines,
+// by machine ID. Other errors are ignored here, because the real request reports them.
 func (a machineAction) findRefusals(r *request, machines []api.MachineDetail) map[string]string {
 	if a.Try == nil || len(machines) > maxDryRunNodes {
 		return nil
 	}
-	ids, reasons := nodeIDs(machines), map[string]string{}
-	all, _ := api.LeaveOutUnable(ids, func(ids []string) error { return a.Try(api.WithDryRun(r.ctx), r, ids) })
+	dryRun := func(ids []string) error { return a.Try(api.WithDryRun(r.ctx), r, ids) }
+	unable, _ := api.LeaveOutUnable(nodeIDs(machines), dryRun)
+	reasons := map[string]string{}
 	for _, m := range machines {
-		if i := slices.IndexFunc(all, func(u api.UnableNode) bool { return u.NodeID == m.NodeID }); i >= 0 {
-			reasons[m.ID] = sentence(all[i].Detail)
+		if i := slices.IndexFunc(unable, func(u api.UnableNode) bool { return u.NodeID == m.NodeID }); i >= 0 {
+			reasons[m.ID] = sentence(unable[i].Detail)
 		}
 	}
 	return reasons
 }
 
-// eachMachine yields the machines that a filter selects, without their records. The order is by
-// name, because a machine whose status or last contact changes between two pages would be skipped.
+// eachMachine yields all machines that a filter selects, with only their MachineView filled in.
+// Callers leave f.Sort at its default, the name. In another order, a machine whose status or last
+// contact changes between two pages could be skipped.
 func eachMachine(r *request, f api.MachineViewFilter) iter.Seq2[api.MachineDetail, error] {
 	return func(yield func(api.MachineDetail, error) bool) {
 		f.After, f.Limit = "", api.MaxPageSize
-		for more := true; more; more = f.After != "" {
+		for {
 			found, err := r.api.MachineViews(r.ctx, f)
 			if err != nil {
 				yield(api.MachineDetail{}, err)
@@ -107,12 +117,15 @@ func eachMachine(r *request, f api.MachineViewFilter) iter.Seq2[api.MachineDetai
 					return
 				}
 			}
+			if found.Next == "" {
+				return
+			}
 			f.After = found.Next
 		}
 	}
 }
 
-// machineFacts shows what an operator can check against the machine's label and position.
+// machineFacts shows the facts that an operator can compare with the physical machine in its rack.
 func machineFacts(m api.MachineView) facts {
 	return facts(properties{
 		{"Model", text(machineModel(m))},
@@ -131,13 +144,14 @@ func confirmMachine(d *dialog, m api.MachineView) string {
 	return d.confirmation("serial number", m.Serial)
 }
 
-// confirmMachines makes the operator type the number of machines. The dialog's revision binds that to
-// the very machines that it names.
+// confirmMachines makes the operator type the number of machines. The number is enough, because the
+// dialog's revision refuses the submission if the set of machines has changed.
 func confirmMachines(s machineSelection) {
 	s.dialog.confirmation("number of machines", strconv.Itoa(len(s.items)))
 }
 
-// confirmOneOfSeveral is confirmMachine for a dialog of several machines. purpose begins the label.
+// confirmOneOfSeveral makes the operator type the serial number of one machine in a dialog that covers
+// several. purpose begins the field's label, as in "To erase web1".
 func confirmOneOfSeveral(d *dialog, m api.MachineView, purpose, help string) {
 	d.requiredConfirmation(field{
 		Name:        "confirm-" + m.ID,
@@ -147,9 +161,11 @@ func confirmOneOfSeveral(d *dialog, m api.MachineView, purpose, help string) {
 	})
 }
 
-// machineButton returns the button of a machineAction, disabled if m cannot take it.
+// machineButton returns the button of a machineAction. The button is disabled if m cannot take the
+// action. params are the names and values of further URL parameters.
 func machineButton(r *request, actionID string, m api.MachineView, params ...string) button {
-	return r.button(actionID, append(params, "id", m.ID)...).disabledFor(r.console.actions[actionID].machineBlocker(m))
+	blocker := r.console.actions[actionID].machineBlocker(m)
+	return r.button(actionID, append(params, "id", m.ID)...).disabledFor(blocker)
 }
 
 func machineButtonsFor(r *request, m api.MachineView, actionIDs ...string) (buttons []button) {
@@ -159,7 +175,8 @@ func machineButtonsFor(r *request, m api.MachineView, actionIDs ...string) (butt
 	return buttons
 }
 
-// nextMachineActions returns the actions that an operator most likely wants.
+// nextMachineActions returns the IDs of the actions that an operator most likely wants for a machine
+// in its current state.
 func nextMachineActions(m api.MachineView) []string {
 	switch {
 	case m.MachineState == api.MachineConflict:
@@ -200,7 +217,15 @@ func machineButtons(r *request, m api.MachineView) (buttons, menu []button) {
 	}
 	var others []string
 	if isLiveNode(m) {
-		others = []string{"node-cordon", "node-patch", "node-rename", "node-reservoir", "node-rekey", "root-password", "node-force-reboot"}
+		others = []string{
+			"node-cordon",
+			"node-patch",
+			"node-rename",
+			"node-reservoir",
+			"node-rekey",
+			"root-password",
+			"node-force-reboot",
+		}
 	}
 	if m.Status == api.StatusDisconnected {
 		others = append(policyActions(m), others...)
@@ -219,7 +244,8 @@ func machineRowMenu(r *request, m api.MachineView) []button {
 	return machineButtonsFor(r, m, append(actions, "machine-explain")...)
 }
 
-// registrationAccepts returns a Blocker that asks the transition table.
+// registrationAccepts returns a machineAction.Blocker that blocks the action unless the lifecycle of
+// registrations allows event e in the machine's current state.
 func registrationAccepts(e api.Event) func(api.MachineView) string {
 	return func(m api.MachineView) string {
 		switch {

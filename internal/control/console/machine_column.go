@@ -14,14 +14,14 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// A machineColumn is a column of the machine list, and one or more of its export.
+// A machineColumn is a column of the machine list. In the CSV export it becomes one or more columns.
 type machineColumn struct {
 	key, title string
-	sort       api.MachineSort // empty if the list cannot be sorted by it
-	secondary  bool            // a narrow screen omits it from the default columns
+	sort       api.MachineSort // empty if the list cannot be sorted by this column
+	secondary  bool            // omitted on a narrow screen, unless the operator chose the columns
 	cell       func(m *api.MachineView) value
-	// headers and fields are for the export, which has plain numbers and exact times. By default,
-	// they are the key and the cell's text.
+	// headers and fields give the column names and the values for the CSV export, which has plain
+	// numbers and exact times. If they are nil, the export uses key and the cell's text.
 	headers []string
 	fields  func(m *api.MachineView) []string
 }
@@ -197,7 +197,7 @@ func machineLoadCell(m *api.MachineView) value {
 	return textf("%d%% CPU", m.Load.CPUPercent).withDetail(fmt.Sprintf("%d%% memory", m.Load.Memory.Percent()))
 }
 
-// unlessZero formats a number of which zero means that it is unknown.
+// unlessZero formats n, or returns "" for zero, which stands for an unknown value.
 func unlessZero[N ~int | ~int64](n N) string {
 	if n == 0 {
 		return ""
@@ -205,7 +205,8 @@ func unlessZero[N ~int | ~int64](n N) string {
 	return number(n).Text
 }
 
-// selectColumns returns the columns that a list of keys names, and ignores other keys.
+// selectColumns returns the columns in a comma-separated list of keys, or the default columns if the
+// list is empty. It always includes the machine's name, and ignores unknown keys.
 func selectColumns(keys string) (selected []machineColumn) {
 	named := strings.Split(cmp.Or(keys, defaultColumns), ",")
 	for i, c := range machineColumns {
@@ -236,7 +237,8 @@ func machineTable(r *request, found api.MachineViewPage, columns []machineColumn
 		t.Columns = append(t.Columns, column{Title: c.title, Secondary: c.secondary})
 	}
 	if found.Total > 0 {
-		t.Summary = joinNonEmpty(fmt.Sprintf("%d of %s", len(found.Items), api.Count(found.Total, "machine")), r.stalenessNote(found.AsOf))
+		count := fmt.Sprintf("%d of %s", len(found.Items), api.Count(found.Total, "machine"))
+		t.Summary = joinNonEmpty(count, r.stalenessNote(found.AsOf))
 	}
 	for _, m := range found.Items {
 		var cells []value
@@ -250,14 +252,18 @@ func machineTable(r *request, found api.MachineViewPage, columns []machineColumn
 
 const machineExportPath = "/machines.csv"
 
-// serveMachineExport sends every machine that the list's filter selects.
+// serveMachineExport sends a CSV file of every machine that the list's filter selects.
 func serveMachineExport(r *request) {
 	columns := selectColumns(r.query(columnsParam))
-	var file bytes.Buffer // so that a failure cannot leave a file that looks complete
+	// The file is built in memory first, so that a failure cannot leave the browser with a truncated
+	// file that looks complete.
+	var file bytes.Buffer
 	out := csv.NewWriter(&file)
 	var header []string
 	for _, c := range columns {
-		if header = append(header, c.headers...); c.headers == nil {
+		if c.headers != nil {
+			header = append(header, c.headers...)
+		} else {
 			header = append(header, c.key)
 		}
 	}
@@ -276,6 +282,7 @@ func serveMachineExport(r *request) {
 	r.w.Write(file.Bytes())
 }
 
+// machineRecord returns a machine's row of the CSV export.
 func machineRecord(m *api.MachineView, columns []machineColumn) (record []string) {
 	for _, c := range columns {
 		if c.fields != nil {

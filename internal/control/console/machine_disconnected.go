@@ -26,7 +26,8 @@ func findDisconnectedNodes(r *request) (disconnectedNodes, error) {
 	return disconnected, nil
 }
 
-// qualify returns the status of a node's part, unless it is good news that the node cannot confirm.
+// qualify returns the status to show for a part of a node, such as a disk. A good status becomes
+// "Unknown" if the node is disconnected, because its last report may no longer be true.
 func (disconnected disconnectedNodes) qualify(nodeID string, reported value) value {
 	if disconnected[nodeID] && reported.Badge == display.Good {
 		return value{Text: "Unknown", Badge: display.Neutral, Detail: "its node is disconnected"}
@@ -34,7 +35,8 @@ func (disconnected disconnectedNodes) qualify(nodeID string, reported value) val
 	return reported
 }
 
-// startActions returns the action that may bring a disconnected node back, if it has a BMC.
+// startActions returns the ID of the power action that may bring a disconnected node back. It returns
+// nil if the machine has no BMC.
 func startActions(m api.MachineView) []string {
 	switch {
 	case m.BMC == "":
@@ -47,7 +49,8 @@ func startActions(m api.MachineView) []string {
 
 // disconnectedCard shows the choices of "muster machine explain" for a disconnected node.
 func disconnectedCard(r *request, m api.MachineView) card {
-	buttons := [][]button{ // in the order of the choices
+	// These are the buttons for each choice, in the order of explain.DisconnectedChoices.
+	buttons := [][]button{
 		machineButtonsFor(r, m, startActions(m)...),
 		nil,
 		machineButtonsFor(r, m, "node-expunge"),

@@ -19,7 +19,8 @@ var eraseMachineAction = machineAction{
 		DryRun:      true,
 	},
 	Blocker: func(m api.MachineView) string {
-		if m.NodeID == "" || isLiveNode(m) && m.NodePolicy != api.PolicyGracefulRemove && m.NodePolicy != api.PolicyExpunged {
+		isLeaving := m.NodePolicy == api.PolicyGracefulRemove || m.NodePolicy == api.PolicyExpunged
+		if m.NodeID == "" || (isLiveNode(m) && !isLeaving) {
 			return "Only a machine that is removed or expunged can be erased."
 		}
 		return ""
@@ -44,33 +45,50 @@ var eraseMachineAction = machineAction{
 	},
 }
 
-// offerMachineErasure adds the option to erase a machine after its removal. It returns nil unless
-// the option is chosen. reason goes into the certificates.
+// offerMachineErasure adds a checkbox for erasing a machine after its removal. It returns the request
+// for the erasure, or nil if the checkbox is not ticked. reason goes into the erasure certificates.
 func offerMachineErasure(d *dialog, m api.MachineDetail, reason string) (*api.EraseMachineRequest, error) {
-	if !d.checkbox(field{Name: "erase", Label: "Erase all of its disks afterwards", Help: "The machine restarts to erase them, " +
-		"and then powers off."}, false) {
-		if m.Node != nil && m.NodePolicy == api.PolicyGracefulRemove {
-			n, err := d.request.api.Node(d.request.ctx, m.NodeID)
-			if err == nil && n.Erasure.IsOpen() && !n.Erasure.IsDue() {
-				d.Consequences = append(d.Consequences, notice{
-					Tone: display.Warning,
-					Text: "An erasure was approved with this node's removal. An expunge cancels it, unless you choose to erase again.",
-				})
-			}
-			return nil, err
-		}
-		return nil, nil
+	wanted := d.checkbox(field{
+		Name:  "erase",
+		Label: "Erase all of its disks afterwards",
+		Help:  "The machine restarts to erase them, and then powers off.",
+	}, false)
+	if !wanted {
+		return nil, warnOfCanceledErasure(d, m)
 	}
 	erase, err := showMachineErasure(d, m)
-	if err == nil {
-		erase.Reason = reason
+	if err != nil {
+		return nil, err
 	}
-	return erase, err
+	erase.Reason = reason
+	return erase, nil
 }
 
-// showMachineErasure lists the disks, last, so that many cannot hide the impact. Its notice names the
-// plan, so the submission fails if the disks have changed since they were shown. The dialog must ask
-// for the machine's serial number.
+// warnOfCanceledErasure warns if the node is being removed with an erasure that is still waiting for
+// the removal, because expunging the node would cancel that erasure.
+func warnOfCanceledErasure(d *dialog, m api.MachineDetail) error {
+	if m.Node == nil || m.NodePolicy != api.PolicyGracefulRemove {
+		return nil
+	}
+	n, err := d.request.api.Node(d.request.ctx, m.NodeID)
+	if err != nil {
+		return err
+	}
+	if n.Erasure.IsOpen() && !n.Erasure.IsDue() {
+		d.Consequences = append(d.Consequences, notice{
+			Tone: display.Warning,
+			Text: "An erasure was approved with this node's removal. An expunge cancels it, unless you choose to erase again.",
+		})
+	}
+	return nil
+}
+
+// showMachineErasure shows the plan for erasing a machine's disks, and returns the request that approves
+// the plan. The request is already confirmed, so the caller must make the operator type the machine's
+// serial number.
+//
+// The list of disks goes last, so that a long list cannot push the impact out of view. The dialog
+// displays the plan's digest, so the submission fails if the disks have changed since they were shown.
 func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineRequest, error) {
 	p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID)
 	if err != nil {
@@ -85,7 +103,8 @@ func showMachineErasure(d *dialog, m api.MachineDetail) (*api.EraseMachineReques
 	skipped := notice{Tone: display.Warning, Title: "These disks will not be erased"}
 	erased.Items, skipped.Items = describeMachineErasure(p)
 	d.Appendix = erased
-	if d.Consequences = append(d.Consequences, summary); len(skipped.Items) > 0 {
+	d.Consequences = append(d.Consequences, summary)
+	if len(skipped.Items) > 0 {
 		d.Consequences = append(d.Consequences, skipped)
 	}
 	d.submitErases(api.Count(len(p.Disks), "disk"))
@@ -107,7 +126,8 @@ func describeMachineErasure(p api.MachineErasurePlan) (erased, skipped []string)
 	return erased, skipped
 }
 
-// submitErases makes the submit button say that it erases, after whatever else it says.
+// submitErases changes the text of the submit button to say what will be erased, as in "Erase 2 disks"
+// or "Remove the machine and erase 2 disks".
 func (d *dialog) submitErases(what string) {
 	if strings.HasPrefix(d.Submit, "Erase") {
 		d.Submit = "Erase " + what

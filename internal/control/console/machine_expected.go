@@ -70,13 +70,17 @@ var expectedMachineActions = []*action{
 		Build: func(r *request, d *dialog) error {
 			id := r.query("id")
 			found, err := r.api.ExpectedMachines(r.ctx, api.ExpectedMachineFilter{Search: id})
+			if err != nil {
+				return err
+			}
 			i := slices.IndexFunc(found.Items, func(x api.ExpectedMachine) bool { return x.ID == id })
 			if i < 0 {
-				return cmp.Or[error](err, api.Problemf(api.CodeNotFound, "the machine is no longer on the list"))
+				return api.Problemf(api.CodeNotFound, "the machine is no longer on the list")
 			}
 			d.Title = "Stop expecting"
 			d.Subject = inventory.ExpectedName(found.Items[i].ExpectedRow)
-			d.Text = "Its hostname is released. If the machine has already registered, its registration, node and labels are not changed."
+			d.Text = "Its hostname is released. " +
+				"If the machine has already registered, its registration, node and labels are not changed."
 			d.Command = command("machine", "forget", "--imported", id)
 			d.Done = "Removed " + d.Subject + " from the list"
 			d.Run = func(ctx context.Context) error { return r.api.RemoveExpected(ctx, id) }
@@ -90,22 +94,26 @@ func buildMachineImport(r *request, d *dialog) error {
 	d.Submit = "Import"
 	d.Text = "A machine is identified by its serial number or any of its MAC addresses. All rows are imported, or none."
 	source := d.textarea(field{
-		Name:        "rows",
-		Label:       "Machines",
-		Required:    true,
-		Help:        "CSV with a header row, such as a NetBox export, or a JSON list. Separate MAC addresses and labels with spaces.",
+		Name:     "rows",
+		Label:    "Machines",
+		Required: true,
+		Help: "CSV with a header row, such as a NetBox export, or a JSON list. " +
+			"Separate MAC addresses and labels with spaces.",
 		Placeholder: "serial,macs,rack,labels,hostname,pool,layout\n8CX2P53,24:6e:96:aa:bb:01,r1,role=storage zone=b,web1,btrfs,mirror",
 	})
-	var mapping []string
-	args := []string{"machine", "import", "machines.csv"}
-	for line := range strings.Lines(d.textarea(field{
+	mappingText := d.textarea(field{
 		Name:        "map",
 		Label:       "Column mapping",
 		Placeholder: "Asset S/N=serial\nSite=label:site",
 		Help:        "Optional. One COLUMN=FIELD per line. FIELD can also be label:KEY, or - to skip the column.",
-	})) {
-		if line = strings.TrimSpace(line); line != "" {
-			mapping, args = append(mapping, line), append(args, "--map", line)
+	})
+	var mapping []string
+	args := []string{"machine", "import", "machines.csv"}
+	for line := range strings.Lines(mappingText) {
+		line = strings.TrimSpace(line)
+		if line != "" {
+			mapping = append(mapping, line)
+			args = append(args, "--map", line)
 		}
 	}
 	d.Command = command(args...)
@@ -123,11 +131,15 @@ func buildMachineImport(r *request, d *dialog) error {
 	if strings.TrimSpace(source) == "" {
 		return nil
 	}
+
+	// The preview shows the lines that cannot be parsed, or else the result of a dry run.
 	preview := api.ImportedMachines{Lines: unparsed}
 	if len(unparsed) == 0 {
 		request := api.MachineImport{Rows: rows, DryRun: true}
 		preview, err = r.api.ImportMachines(r.ctx, request)
-		if d.Impacts = api.ImpactsOf(err); d.Impacts != nil {
+		d.Impacts = api.ImpactsOf(err)
+		if d.Impacts != nil {
+			// The API returns no result until the impacts are accepted, so accept them for a second dry run.
 			for _, i := range d.Impacts {
 				request.Confirm = append(request.Confirm, i.Module)
 			}
@@ -140,7 +152,8 @@ func buildMachineImport(r *request, d *dialog) error {
 	for _, text := range parsed.Notices {
 		d.Preview = append(d.Preview, notice{Tone: display.Neutral, Text: sentence(text)})
 	}
-	if d.Preview = append(d.Preview, newCard("", importTable(preview))); len(unparsed) > 0 || preview.Refused() > 0 {
+	d.Preview = append(d.Preview, newCard("", importTable(preview)))
+	if len(unparsed) > 0 || preview.Refused() > 0 {
 		d.Blocked = "Nothing can be imported until you correct the rejected lines."
 	}
 	return nil

@@ -6,7 +6,8 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// machineTimelinePage is a tab of a machine's page, and all that is left of a machine that has been deleted.
+// machineTimelinePage shows a machine's history. It is normally a tab of the machine's page, but it
+// also works by itself for a machine that has been deleted.
 func machineTimelinePage(r *request) (*page, error) {
 	p, err := machineTab(func(r *request, p *page, m api.MachineDetail) error {
 		if m.ServerUUID == "" {
@@ -20,9 +21,10 @@ func machineTimelinePage(r *request) (*page, error) {
 	})(r)
 	if p == nil && isNotFound(err) {
 		p = &page{Parent: link("Machines", "/machines"), Title: "Deleted machine", Subtitle: r.PathValue("ref")}
-		if err = addTimeline(r, p, r.PathValue("ref")); err != nil {
-			p = nil
+		if err := addTimeline(r, p, r.PathValue("ref")); err != nil {
+			return nil, err
 		}
+		return p, nil
 	}
 	return p, err
 }
@@ -58,7 +60,8 @@ func addTimeline(r *request, p *page, machine string) error {
 	return nil
 }
 
-// policyNotices says who cordoned or drained a node, and why. The page is shown without it if the history cannot be read.
+// policyNotices says who cordoned or drained a node, and why. It returns nothing if the node's history
+// cannot be read, so that the rest of the page is still shown.
 func policyNotices(r *request, m api.MachineView) []component {
 	if !audit.IsOutOfService(m) {
 		return nil

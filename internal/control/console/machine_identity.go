@@ -25,7 +25,8 @@ var identityActions = []machineAction{
 		"This is a different machine. It gets its own UUID.",
 	),
 	conflictAction(
-		"machine-move-nic", "Move the NIC here",
+		"machine-move-nic",
+		"Move the NIC here",
 		lifecycle.MoveNIC,
 		"The network adapter has moved from the other machine to this one.",
 	),
@@ -71,6 +72,8 @@ var identityActions = []machineAction{
 	},
 }
 
+// conflictAction returns an action that resolves a conflict between the identities of two machines by
+// sending event e. effect is the dialog's explanation.
 func conflictAction(id, label string, e api.Event, effect string) machineAction {
 	return machineAction{
 		action: action{
@@ -81,7 +84,9 @@ func conflictAction(id, label string, e api.Event, effect string) machineAction 
 			Destructive: e == lifecycle.Forget,
 		},
 		Blocker: func(m api.MachineView) string {
-			if !slices.ContainsFunc(m.ConflictActions, func(a string) bool { return strings.ReplaceAll(a, "-", "_") == string(e) }) {
+			// The API spells these actions with hyphens, and the events have underscores.
+			isEvent := func(a string) bool { return strings.ReplaceAll(a, "-", "_") == string(e) }
+			if !slices.ContainsFunc(m.ConflictActions, isEvent) {
 				return "This does not resolve this kind of conflict."
 			}
 			return ""
@@ -101,7 +106,7 @@ func conflictAction(id, label string, e api.Event, effect string) machineAction 
 	}
 }
 
-// changeSettings returns the Run of a dialog that changes one machine's settings.
+// changeSettings returns a function for dialog.Run that applies c to machine m.
 func changeSettings(r *request, m api.MachineDetail, c api.MachineChange) func(context.Context) error {
 	c.IDs = []string{cmp.Or(m.MachineID, m.NodeID, m.ServerUUID)}
 	return func(ctx context.Context) error { return errorOf(r.api.ChangeMachines(ctx, c)) }

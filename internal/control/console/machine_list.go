@@ -9,7 +9,7 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// rackPageSize keeps the rack view below 100 kB.
+// rackPageSize is the number of machines on a page of the rack view. It keeps the page below 100 kB.
 const rackPageSize = 480
 
 // machineViewFilter returns the filter in the URL of the machine list.
@@ -26,23 +26,31 @@ func machinesPage(r *request) (*page, error) {
 	racks := r.query("view") == "racks"
 	sort := cmp.Or(r.query("sort"), string(api.SortByName))
 	f := machineViewFilter(r)
-	f.Sort, f.Descending = api.MachineSort(strings.TrimPrefix(sort, "-")), strings.HasPrefix(sort, "-")
-	f.After, f.Limit = r.query(cursorParam), r.pageLimit()
+	f.Sort = api.MachineSort(strings.TrimPrefix(sort, "-"))
+	f.Descending = strings.HasPrefix(sort, "-")
+	f.After = r.query(cursorParam)
+	f.Limit = r.pageLimit()
 	if racks {
 		f.Sort = api.SortByRack
 		f.Descending = false
 		f.Limit = rackPageSize
 	}
 	found, err := r.api.MachineViews(r.ctx, f)
-	export := downloadButton("Export CSV", machineExportPath+prefixed("?", r.URL.Query().Encode())).disabledIf(found.Total == 0, "The list is empty.")
+
+	// The heading and the filters are shown even after an error, so that the operator can correct a filter.
+	export := downloadButton("Export CSV", machineExportPath+prefixed("?", r.URL.Query().Encode())).
+		disabledIf(found.Total == 0, "The list is empty.")
 	p := r.sectionPage(export, linkButton("Add machines", "/enrollment"))
-	columns, form := selectColumns(r.query(columnsParam)), machineFilters(r, found.Counts, racks)
+	columns := selectColumns(r.query(columnsParam))
+	form := machineFilters(r, found.Counts, racks)
 	if !racks {
 		form.Columns = columnPicker(columns)
 	}
-	if p.add(form); err != nil {
+	p.add(form)
+	if err != nil {
 		return p, err
 	}
+
 	p.add(reinstallHint(f.Search)...)
 	t := machineTable(r, found, columns, r.emptyUnlessFiltered(noMachines(), "search", "status", "selector", "attention"))
 	if racks && len(found.Items) > 0 {

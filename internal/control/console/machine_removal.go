@@ -12,66 +12,75 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-type removalWay struct{ action, situation, effect string }
+// A removalWay is one answer to the question what happened to a machine that is to be removed.
+type removalWay struct {
+	action    string // ID of the action that the answer opens
+	situation string // text of the answer
+	effect    string
+}
 
-// removalWays lists the ways to take a machine out, by what happened to it. The order is fixed,
-// so that a machine's state never moves a more destructive one into the place of another.
+// removalWays lists the ways to remove a machine. The dialog always shows all of them in this order,
+// so that a more destructive answer never appears where the operator expects a harmless one.
 var removalWays = []removalWay{
 	{
-		"node-remove",
-		"It works, and is leaving the fleet",
-		"Its workloads are replaced first, and you can cancel until then. You can also have its disks erased.",
+		action:    "node-remove",
+		situation: "It works, and is leaving the fleet",
+		effect:    "Its workloads are replaced first, and you can cancel until then. You can also have its disks erased.",
 	},
 	{
-		"node-retire",
-		"It works, and stays in use without muster",
-		"Its workloads are replaced first. The agent then undoes its configuration and deletes its identity. No disk is erased.",
+		action:    "node-retire",
+		situation: "It works, and stays in use without muster",
+		effect: "Its workloads are replaced first. The agent then undoes its configuration and deletes its identity. " +
+			"No disk is erased.",
 	},
 	{
-		"node-expunge",
-		"It is dead, lost or stolen",
-		"Its key is revoked, its workloads are lost, and it is kept out. This cannot be undone. You can also have its disks erased.",
+		action:    "node-expunge",
+		situation: "It is dead, lost or stolen",
+		effect: "Its key is revoked, its workloads are lost, and it is kept out. This cannot be undone. " +
+			"You can also have its disks erased.",
 	},
 	{
-		"factory-reset",
-		"It is to be reinstalled",
-		"Its workloads must be gone. It keeps its name, labels and note, and its data until you approve its setup.",
+		action:    "factory-reset",
+		situation: "It is to be reinstalled",
+		effect:    "Its workloads must be gone. It keeps its name, labels and note, and its data until you approve its setup.",
 	},
 	{
-		"registration-disable",
-		"Its key must be revoked",
-		"Its workloads keep running, but get no updates until it has enrolled again. No disk is erased.",
+		action:    "registration-disable",
+		situation: "Its key must be revoked",
+		effect:    "Its workloads keep running, but get no updates until it has enrolled again. No disk is erased.",
 	},
 	{
-		"node-erase",
-		"It has been removed, and its data must be destroyed",
-		"All of its disks are erased and verified. Each gets a signed certificate.",
+		action:    "node-erase",
+		situation: "It has been removed, and its data must be destroyed",
+		effect:    "All of its disks are erased and verified. Each gets a signed certificate.",
 	},
 	{
-		"registration-delete",
-		"It is disabled or was never approved, and should not be listed",
-		"Its registration and keys are deleted. If it still has a node, that is permanently decommissioned. No disk is erased.",
+		action:    "registration-delete",
+		situation: "It is disabled or was never approved, and should not be listed",
+		effect: "Its registration and keys are deleted. If it still has a node, that is permanently decommissioned. " +
+			"No disk is erased.",
 	},
 }
 
-// batchRemovalWays lists those that apply to several machines at once.
+// batchRemovalWays lists the ways to remove several machines at once.
 var batchRemovalWays = []removalWay{
 	{
-		"node-remove",
-		"They work, and are leaving the fleet",
-		"Their workloads are replaced first, and you can cancel until then. You can also have their disks erased.",
+		action:    "node-remove",
+		situation: "They work, and are leaving the fleet",
+		effect:    "Their workloads are replaced first, and you can cancel until then. You can also have their disks erased.",
 	},
 	{
-		"registration-delete",
-		"They are disabled or were never approved, and should not be listed",
-		"Their registrations and keys are deleted. Nodes that they still have are permanently decommissioned. No disk is erased.",
+		action:    "registration-delete",
+		situation: "They are disabled or were never approved, and should not be listed",
+		effect: "Their registrations and keys are deleted. Nodes that they still have are permanently decommissioned. " +
+			"No disk is erased.",
 	},
 }
 
 const removalText = "Nothing changes yet. The next step shows the effect."
 
-// removalAction changes nothing itself. Each answer opens the dialog of one operation, which has
-// its own permission, preview and confirmation.
+// removalAction asks what happened to a machine, and changes nothing itself. Each answer opens the
+// dialog of another action, which has its own permission, preview and confirmation.
 var removalAction = machineAction{
 	action:  action{ID: "machine-removal", Label: "Remove or reset", Operation: api.OpTransitionRegistration},
 	Blocker: requireRegistration,
@@ -112,7 +121,8 @@ var removalAction = machineAction{
 	},
 }
 
-// buildBatchRemoval removes several nodes. Their number confirms that, but erases nothing.
+// buildBatchRemoval builds the dialog that removes several nodes. Typing their number confirms the
+// removal. To erase their disks too, the operator must also type each machine's serial number.
 func buildBatchRemoval(r *request, d *dialog, s machineSelection) error {
 	d.Title = "Remove"
 	d.Submit = "Remove " + d.Subject
@@ -139,7 +149,8 @@ func buildBatchRemoval(r *request, d *dialog, s machineSelection) error {
 		flags,
 	)...)
 	s.setRun("Started to remove", func(ctx context.Context, m api.MachineDetail) error {
-		if removal.Erase = erasures[m.NodeID]; erase {
+		removal.Erase = erasures[m.NodeID]
+		if erase {
 			removal.Erase.Reason = removal.Reason
 		}
 		return removeNode(ctx, r, m.NodeID, removal)
@@ -147,9 +158,12 @@ func buildBatchRemoval(r *request, d *dialog, s machineSelection) error {
 	return nil
 }
 
-// confirmErasures shows each machine's disks and asks for its serial number. It returns the requests by node ID.
+// confirmErasures shows each machine's disks and asks for its serial number. It returns the erasure
+// requests by node ID.
 func confirmErasures(s machineSelection) (map[string]*api.EraseMachineRequest, error) {
-	d, requests, disks := s.dialog, map[string]*api.EraseMachineRequest{}, 0
+	d := s.dialog
+	requests := map[string]*api.EraseMachineRequest{}
+	disks := 0
 	var digests []string
 	for _, m := range s.items {
 		p, err := d.request.api.PlanMachineErasure(d.request.ctx, m.NodeID)
@@ -157,17 +171,21 @@ func confirmErasures(s machineSelection) (map[string]*api.EraseMachineRequest, e
 			return nil, err
 		}
 		erased, skipped := describeMachineErasure(p)
-		help := "All data will be destroyed on:\n" + strings.Join(erased, "\n") + prefixed("\nNot erased:\n", strings.Join(skipped, "\n"))
+		help := "All data will be destroyed on:\n" + strings.Join(erased, "\n") +
+			prefixed("\nNot erased:\n", strings.Join(skipped, "\n"))
 		confirmOneOfSeveral(d, m.MachineView, "To erase "+m.Name, help)
 		requests[m.NodeID] = &api.EraseMachineRequest{Plan: p.Digest, Confirm: cmp.Or(m.Serial, m.ServerUUID)}
-		digests, disks = append(digests, p.Digest), disks+len(p.Disks)
+		digests = append(digests, p.Digest)
+		disks += len(p.Disks)
 	}
 	d.Revision += strings.Join(digests, " ")
 	d.submitErases(api.Count(disks, "disk"))
 	return requests, nil
 }
 
-// deleteRegistration confirms the end of a node only if m has one. The dialog must then ask for its serial number.
+// deleteRegistration deletes a machine's registration. If the machine still has a node, the request
+// also confirms that the node is decommissioned, so the dialog must have made the operator type the
+// machine's serial number.
 func deleteRegistration(ctx context.Context, r *request, m api.MachineView) error {
 	var confirm string
 	if isLiveNode(m) {
@@ -176,14 +194,18 @@ func deleteRegistration(ctx context.Context, r *request, m api.MachineView) erro
 	return r.api.DeleteRegistration(ctx, m.ServerUUID, confirm)
 }
 
-// buildBatchForget deletes several registrations. One that still has a node needs its serial number.
+// buildBatchForget builds the dialog that deletes several registrations. The operator must type the
+// serial number of each machine that still has a node.
 func buildBatchForget(r *request, d *dialog, s machineSelection) error {
 	d.Title = "Delete the registrations of"
 	d.Submit = "Delete " + api.Count(len(s.items), "registration")
-	d.Text = "The machines' keys are deleted, and they cannot boot from the network until you enable their boot records. No data is erased."
-	args, nodes := []string{"machine", "forget"}, 0
+	d.Text = "The machines' keys are deleted, and they cannot boot from the network until you enable their boot records. " +
+		"No data is erased."
+	args := []string{"machine", "forget"}
+	nodes := 0
 	for _, m := range s.items {
-		if args = append(args, m.ServerUUID); isLiveNode(m.MachineView) {
+		args = append(args, m.ServerUUID)
+		if isLiveNode(m.MachineView) {
 			confirmOneOfSeveral(d, m.MachineView, "To decommission "+m.Name, "")
 			nodes++
 		}

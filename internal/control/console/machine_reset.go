@@ -28,7 +28,8 @@ var resetAction = machineAction{
 		}
 		d.Submit = "Reset the machine"
 		d.Done = "Reset " + m.Name
-		d.Text = "This is the first step of a reinstall. The machine's keys are revoked, and its node and disks are decommissioned. " +
+		d.Text = "This is the first step of a reinstall. " +
+			"The machine's keys are revoked, and its node and disks are decommissioned. " +
 			"It enrolls again at its next boot. No data is destroyed until you approve its setup again."
 		for _, line := range explain.ResetFates(plan) {
 			d.Details = append(d.Details, notice{Tone: display.Neutral, Text: sentence(line)})
@@ -54,7 +55,8 @@ func restartField(method api.RestartMethod) field {
 	}
 }
 
-// reinstallHint leads someone who searches for a way to reinstall to the factory reset.
+// reinstallHint returns a notice that explains the factory reset, if the operator has typed a word such
+// as "reinstall" into the search of the machine list.
 func reinstallHint(search string) []component {
 	asks := func(word string) bool { return strings.Contains(strings.ToLower(search), word) }
 	if !slices.ContainsFunc([]string{"reinstall", "reimage", "reprovision", "factory"}, asks) {
@@ -68,7 +70,7 @@ func reinstallHint(search string) []component {
 	}}
 }
 
-// recordProperties shows the name, labels and note with which a plan sets its machine up.
+// recordProperties shows the hostname, labels and note that a setup plan gives its machine.
 func recordProperties(plan api.SetupPlan) properties {
 	labels := strings.Join(display.LabelPairs(plan.Labels), " ")
 	return properties{
@@ -78,7 +80,8 @@ func recordProperties(plan api.SetupPlan) properties {
 	}.withoutEmpty()
 }
 
-// dropFields adds the choices that drop what the machines have kept to s, and returns their flags.
+// dropFields adds fields for dropping the labels and the note that the machines already have, for
+// example from before a factory reset. It stores the input in s, and returns the equivalent flags.
 func dropFields(d *dialog, s *api.SetupRequest, machines ...api.MachineDetail) (args []string) {
 	if slices.ContainsFunc(machines, func(m api.MachineDetail) bool { return len(m.Labels) > 0 }) {
 		s.DropLabels = d.words(field{
@@ -93,7 +96,8 @@ func dropFields(d *dialog, s *api.SetupRequest, machines ...api.MachineDetail) (
 	}
 	hasNote := slices.ContainsFunc(machines, func(m api.MachineDetail) bool { return m.Note != "" })
 	if hasNote && d.checkbox(field{Name: "drop_note", Label: "Drop the note"}, false) {
-		s.Note, args = new(""), append(args, "--note=")
+		s.Note = new("")
+		args = append(args, "--note=")
 	}
 	return args
 }

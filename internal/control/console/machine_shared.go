@@ -35,7 +35,8 @@ func sharedIdentitiesPage(r *request) (*page, error) {
 		if !s.Builtin {
 			added = changedBy(orZero(s.AddedAt), s.AddedBy)
 		}
-		if row := t.add(string(s.Kind)+" "+s.Value, mono(s.Value), kind, text(s.Vendor), text(s.Comment), added); !s.Builtin {
+		row := t.add(string(s.Kind)+" "+s.Value, mono(s.Value), kind, text(s.Vendor), text(s.Comment), added)
+		if !s.Builtin {
 			row.withMenu(r.button("shared-rm", "kind", string(s.Kind), "value", s.Value))
 		}
 	}
@@ -60,7 +61,8 @@ var sharedIdentityActions = []*action{{
 			Vendor:  d.text(field{Name: "vendor", Label: "Vendor"}),
 			Comment: d.text(field{Name: "comment", Label: "Comment", Placeholder: "Where it was seen"}),
 		}
-		d.Command = command("machine", "identity", "shared", "add", string(s.Kind), orPlaceholder(s.Value, "VALUE"), option("vendor", s.Vendor), option("comment", s.Comment))
+		d.Command = command("machine", "identity", "shared", "add", string(s.Kind),
+			orPlaceholder(s.Value, "VALUE"), option("vendor", s.Vendor), option("comment", s.Comment))
 		d.Done = "Marked " + s.Value + " as shared"
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.AddSharedIdentity(ctx, s)) }
 		return nil

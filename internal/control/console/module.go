@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -19,11 +20,8 @@ const versionsPerPage = 20
 
 func modulesPage(r *request) (*page, error) {
 	add := []button{r.button("module-add-shipped"), r.button("module-add").primary()}
-	p := (&page{Title: "Modules", Buttons: add}).add(r.filters(field{
-		Name:        "search",
-		Label:       "Search",
-		Placeholder: "Search by name",
-	}))
+	p := &page{Title: "Modules", Buttons: add}
+	p.add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name"}))
 	modules, err := r.api.Modules(r.ctx, api.ModuleFilter{Paging: r.paging(), Search: r.query("search")})
 	if err != nil {
 		return p, err
@@ -41,7 +39,8 @@ func modulesPage(r *request) (*page, error) {
 		"Module", "Version", "Healthy", "Updated", "Latest rollout", "Version added",
 	)
 	for _, v := range modules.Items {
-		version, healthy, updated, rollout := badge("not_deployed"), value{}, value{}, value{}
+		var healthy, updated, rollout value
+		version := badge("not_deployed")
 		if v.Desired {
 			version = versionLink(v.Name, v.Version)
 		}
@@ -50,7 +49,8 @@ func modulesPage(r *request) (*page, error) {
 			if s.Healthy < s.Minimum {
 				healthy.Warning = fmt.Sprint("Below its minimum of ", s.Minimum)
 			}
-			updated, rollout = textf("%d of %d", s.Updated, s.Desired), badge(s.Rollout).linkedTo(href("/rollouts", v.Name))
+			updated = textf("%d of %d", s.Updated, s.Desired)
+			rollout = badge(s.Rollout).linkedTo(href("/rollouts", v.Name))
 		}
 		t.add(
 			v.Name,
@@ -60,8 +60,7 @@ func modulesPage(r *request) (*page, error) {
 			updated,
 			rollout,
 			at(v.AddedAt).withDetail(actorName(v.AddedBy)),
-		).
-			withMenu(r.button("module-edit", "name", v.Name), removeOrDeployButton(r, v))
+		).withMenu(r.button("module-edit", "name", v.Name), removeOrDeployButton(r, v))
 	}
 	return p.add(newCard("", t.paginate(r, modules.Next))), nil
 }
@@ -83,8 +82,11 @@ func removeOrDeployButton(r *request, v api.ModuleVersion) button {
 // findModule returns a module's desired version, or else its newest, without the definition.
 func findModule(r *request, name string) (api.ModuleVersion, error) {
 	for v, err := range api.Each(r.ctx, r.api.Modules, api.ModuleFilter{Search: name}) {
-		if err != nil || v.Name == name {
+		if err != nil {
 			return v, err
+		}
+		if v.Name == name {
+			return v, nil
 		}
 	}
 	return api.ModuleVersion{}, api.Problemf(api.CodeNotFound, "there is no module %.64q", name)
@@ -93,9 +95,13 @@ func findModule(r *request, name string) (api.ModuleVersion, error) {
 // newestVersionUpTo returns the newest version of a module whose number is at most limit,
 // with its definition. It returns the zero value if there is none.
 func newestVersionUpTo(r *request, name string, limit int64) (api.ModuleVersion, error) {
-	for v, err := range api.Each(r.ctx, r.api.ModuleVersions, api.ModuleVersionFilter{Module: name, Paging: api.Paging{Limit: versionsPerPage}}) {
-		if err != nil || v.Version <= limit {
+	filter := api.ModuleVersionFilter{Module: name, Paging: api.Paging{Limit: versionsPerPage}}
+	for v, err := range api.Each(r.ctx, r.api.ModuleVersions, filter) { // newest first
+		if err != nil {
 			return v, err
+		}
+		if v.Version <= limit {
+			return v, nil
 		}
 	}
 	return api.ModuleVersion{}, nil
@@ -103,12 +109,15 @@ func newestVersionUpTo(r *request, name string, limit int64) (api.ModuleVersion,
 
 // findVersion returns a version of a module with its definition.
 func findVersion(r *request, name, version string) (api.ModuleVersion, error) {
-	n, _ := strconv.ParseInt(version, 10, 64) // no version is 0
+	n, _ := strconv.ParseInt(version, 10, 64) // invalid text yields 0, which matches no version
 	v, err := newestVersionUpTo(r, name, n)
-	if err == nil && (v.Document == nil || v.Version != n) {
-		err = api.Problemf(api.CodeNotFound, "module %.64q has no version %.20q", name, version)
+	if err != nil {
+		return v, err
 	}
-	return v, err
+	if v.Document == nil || v.Version != n {
+		return v, api.Problemf(api.CodeNotFound, "module %.64q has no version %.20q", name, version)
+	}
+	return v, nil
 }
 
 // findDefinition is like findModule, but includes the definition.
@@ -120,7 +129,8 @@ func findDefinition(r *request, name string) (api.ModuleVersion, error) {
 	return findVersion(r, name, fmt.Sprint(v.Version))
 }
 
-// moduleTab returns the function for one tab of a module's page.
+// moduleTab returns the page function for one tab of a module's page. That function loads the module
+// and adds what all tabs share, and then calls build for the tab's own content.
 func moduleTab(build func(r *request, p *page, v api.ModuleVersion) error) pageFunc {
 	return func(r *request) (*page, error) {
 		v, err := findModule(r, r.PathValue("name"))
@@ -142,36 +152,39 @@ func moduleTab(build func(r *request, p *page, v api.ModuleVersion) error) pageF
 			},
 			Menu: []button{ifDeployed("module-restart-cancel"), ifDeployed("module-rm")},
 			Tabs: r.tabs(
-				"Placements",
-				base,
-				"Definition",
-				base+"/definition",
-				"Versions",
-				base+"/versions",
-				"Rollouts",
-				base+"/rollouts",
-				"Logs",
-				base+"/logs",
-				"Explanation",
-				base+"/explanation",
+				"Placements", base,
+				"Definition", base+"/definition",
+				"Versions", base+"/versions",
+				"Rollouts", base+"/rollouts",
+				"Logs", base+"/logs",
+				"Explanation", base+"/explanation",
 			),
 		}
 		if !v.Desired {
-			p.Status, p.Buttons[0] = []value{badge("not_deployed")}, removeOrDeployButton(r, v)
+			p.Status = []value{badge("not_deployed")}
+			p.Buttons[0] = removeOrDeployButton(r, v)
 		}
 		return p, build(r, p, v)
 	}
 }
 
-// findRolledBack returns a module's last change if that was rolled back and nobody has acknowledged it, or nil.
+// findRolledBack returns the rollout of a module's latest change, if that change was rolled back and
+// nobody has acknowledged the rollback. Otherwise it returns nil.
 func findRolledBack(r *request, name string) (*api.Rollout, error) {
 	latest, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: name, Paging: api.Paging{Limit: 2}})
+	if err != nil {
+		return nil, err
+	}
+	// A rollback is a rollout too, so the failed change is either the newest rollout or the one that
+	// the newest rolls back.
 	for i, o := range latest.Items {
-		if back := latest.Items[0]; o.State == api.RolloutRolledBack && (i == 0 || back.RollbackOf == o.ID && !back.Acknowledged) {
+		newest := latest.Items[0]
+		isLatestChange := i == 0 || (newest.RollbackOf == o.ID && !newest.Acknowledged)
+		if isLatestChange && o.State == api.RolloutRolledBack {
 			return &o, nil
 		}
 	}
-	return nil, err
+	return nil, nil
 }
 
 func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
@@ -186,13 +199,15 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 	if err != nil {
 		return err
 	}
-	p.add(leftBehindNotices(r, slices.DeleteFunc(health.LeftBehind, func(d api.PlacementData) bool { return d.Module != v.Name }))...)
+	leftBehind := slices.DeleteFunc(health.LeftBehind, func(d api.PlacementData) bool { return d.Module != v.Name })
+	p.add(leftBehindNotices(r, leftBehind)...)
 	const maxWarnings = 2 * api.MaxPlacementWarnings
 	warnings := slices.DeleteFunc(health.Warnings, func(w api.ModuleWarning) bool { return w.Module != v.Name })
 	for _, w := range warnings[:min(len(warnings), maxWarnings)] {
 		p.add(warningNotice(w.Warning, w.Name, r.now))
 	}
-	// After a rollback the module is healthy, which must not hide that its newest version failed.
+
+	// After a rollback the module looks healthy, so a notice says that its newest version failed.
 	o, err := findRolledBack(r, v.Name)
 	if err != nil {
 		return err
@@ -210,6 +225,7 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 			Buttons: buttons,
 		})
 	}
+
 	if s, ok := fleet.Modules[v.Name]; ok {
 		healthy := tile{
 			Label:  "Healthy",
@@ -233,6 +249,7 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 			healthy,
 		})
 	}
+
 	active, err := r.api.Rollouts(r.ctx, api.RolloutFilter{Module: v.Name, Active: true})
 	if err != nil {
 		return err
@@ -244,7 +261,8 @@ func modulePlacementsTab(r *request, p *page, v api.ModuleVersion) error {
 	if err != nil {
 		return err
 	}
-	if t.Empty.Buttons = []button{linkButton("See the plan", "/plans")}; !v.Desired {
+	t.Empty.Buttons = []button{linkButton("See the plan", "/plans")}
+	if !v.Desired {
 		t.Empty = empty{
 			Title:   "This module is not deployed",
 			Text:    "Its versions are stored, but none is desired.",
@@ -290,24 +308,23 @@ func moduleVersionsTab(r *request, p *page, current api.ModuleVersion) error {
 			number(len(v.Document.Resources)),
 			at(v.AddedAt),
 			text(actorName(v.AddedBy)),
-		).
-			withMenu(makeDesiredButton(r, v))
+		).withMenu(makeDesiredButton(r, v))
 	}
 	p.add(newCard("", t.paginate(r, versions.Next)))
 	return nil
 }
 
 func makeDesiredButton(r *request, v api.ModuleVersion) button {
-	return r.button("module-set-desired", "name", v.Name, "version", fmt.Sprint(v.Version)).labeled("Make desired").disabledIf(v.Desired, "This is the desired version.")
+	return r.button("module-set-desired", "name", v.Name, "version", fmt.Sprint(v.Version)).
+		labeled("Make desired").
+		disabledIf(v.Desired, "This is the desired version.")
 }
 
 // moduleDefinitionTab shows the version in the path, or else the current one.
 func moduleDefinitionTab(r *request, p *page, current api.ModuleVersion) error {
-	p.Static, p.Tabs[1].Current = true, true
-	number := r.PathValue("version")
-	if number == "" {
-		number = fmt.Sprint(current.Version)
-	}
+	p.Static = true
+	p.Tabs[1].Current = true // marks the Definition tab, even if the path is that of a single version
+	number := cmp.Or(r.PathValue("version"), fmt.Sprint(current.Version))
 	v, err := findVersion(r, current.Name, number)
 	if err != nil {
 		return err
@@ -320,29 +337,35 @@ func moduleDefinitionTab(r *request, p *page, current api.ModuleVersion) error {
 	if !v.Desired {
 		definition.Buttons = []button{makeDesiredButton(r, v)}
 	}
-	// Compare the current version with its predecessor, and any other with the current one.
+	// Compare the current version with its predecessor, and any other version with the current version.
 	limit := current.Version
 	if v.Version == current.Version {
 		limit--
 	}
 	other, err := newestVersionUpTo(r, v.Name, limit)
-	if err != nil || other.Document == nil {
+	if err != nil {
 		p.add(definition)
 		return err
 	}
-	p.add(columns{
-		definition,
-		newCard(fmt.Sprint("Changes from version ", other.Version), definitionDiff(other.Document, v.Document)),
-	})
+	if other.Document == nil { // there is no version to compare with
+		p.add(definition)
+		return nil
+	}
+	p.add(columns{definition, changesCard(other, v.Document)})
 	return nil
 }
 
-// definitionText returns m as YAML. It omits the version, so that an edited copy gets the
-// next one.
+// changesCard shows how the definition to differs from the version from.
+func changesCard(from api.ModuleVersion, to *module.Module) card {
+	return newCard(fmt.Sprint("Changes from version ", from.Version), definitionDiff(from.Document, to))
+}
+
+// definitionText returns m as YAML. It omits the version number, so that an edited copy gets the
+// next number when it is added.
 func definitionText(m *module.Module) string {
 	draft, b := *m, new(strings.Builder)
 	draft.Version = 0
-	yamlfmt.Write(b, draft) // a module is plain data
+	yamlfmt.Write(b, draft) // cannot fail: a module is plain data
 	return b.String()
 }
 
@@ -357,7 +380,9 @@ func definitionDiff(from, to *module.Module) component {
 		switch line[0] {
 		case '@':
 			line = "…"
-		case ' ': // an unchanged item of a YAML list must not look like a removed line
+		case ' ':
+			// A line is colored by its first character after any spaces. The no-break space keeps an
+			// unchanged item of a YAML list, which starts with "-", from looking like a removed line.
 			line = "\u00a0" + line[1:]
 		}
 		lines = append(lines, line)

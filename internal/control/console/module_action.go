@@ -110,8 +110,8 @@ var moduleActions = []*action{{
 	},
 }}
 
-// buildModuleAdd completes a dialog that adds m, which is nil while the input is invalid.
-// source is the command's arguments that name m.
+// buildModuleAdd completes a dialog that adds module m. m is nil while the input is invalid. source
+// holds the arguments that name the module in the equivalent command, such as a file name.
 func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) error {
 	storeOnly := d.checkbox(field{Name: "store_only", Label: "Store this version without deploying it"}, false)
 	d.Wide = true
@@ -126,10 +126,11 @@ func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) e
 			StoreOnly: storeOnly,
 			Confirm:   d.confirmedModules(ctx),
 		})
-		if err == nil {
-			d.finishModuleChange(v)
+		if err != nil {
+			return d.locateErrors("definition", err)
 		}
-		return d.locateErrors("definition", err)
+		d.finishModuleChange(v)
+		return nil
 	}
 	if m == nil {
 		return nil
@@ -137,6 +138,7 @@ func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) e
 	current, err := findDefinition(r, m.Name)
 	switch {
 	case isNotFound(err):
+		// The module is new, so there is nothing to compare with.
 	case err != nil:
 		return err
 	case current.Desired && definitionText(current.Document) == definitionText(m):
@@ -144,9 +146,8 @@ func buildModuleAdd(r *request, d *dialog, m *module.Module, source ...string) e
 			Tone: display.Neutral,
 			Text: fmt.Sprintf("This is the same as version %d, which is desired.", current.Version),
 		}}
-		return nil
 	default:
-		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, m))}
+		d.Preview = []component{changesCard(current, m)}
 	}
 	return nil
 }
@@ -166,7 +167,10 @@ func buildSetDesired(r *request, d *dialog) error {
 	if err != nil {
 		return err
 	}
-	f, listed := field{Name: "version", Label: "Version", Value: r.query("version")}, r.query("version") == ""
+
+	// The list offers the newest versions. It starts at the version in the URL, or else at the newest
+	// that is not desired. An older version in the URL is added to the list.
+	f := field{Name: "version", Label: "Version", Value: r.query("version")}
 	for _, v := range versions.Items {
 		c := choice{
 			fmt.Sprint(v.Version),
@@ -177,9 +181,10 @@ func buildSetDesired(r *request, d *dialog) error {
 		} else if f.Value == "" {
 			f.Value = c.Value
 		}
-		f.Options, listed = append(f.Options, c), listed || c.Value == f.Value
+		f.Options = append(f.Options, c)
 	}
-	if !listed {
+	isListed := slices.ContainsFunc(f.Options, func(c choice) bool { return c.Value == f.Value })
+	if f.Value != "" && !isListed {
 		f.Options = append(f.Options, choice{f.Value, "Version " + f.Value})
 	}
 	number := d.choose(f)
@@ -187,6 +192,7 @@ func buildSetDesired(r *request, d *dialog) error {
 	if err != nil {
 		return err
 	}
+
 	if !current.Desired {
 		d.Title = "Deploy module"
 		d.Submit = "Deploy module"
@@ -195,6 +201,7 @@ func buildSetDesired(r *request, d *dialog) error {
 	d.Command = command("module", "use", d.Subject, number)
 	d.Revision = fmt.Sprint(current.Version, current.Desired)
 	if v.Desired {
+		// Choosing the desired version again is allowed only to acknowledge a rollback.
 		failed, err := findRolledBack(r, v.Name)
 		if failed == nil {
 			d.Blocked = "This is already the desired version."
@@ -204,19 +211,21 @@ func buildSetDesired(r *request, d *dialog) error {
 			failed.To.Version)
 	}
 	if v.Version != current.Version {
-		d.Preview = []component{newCard(fmt.Sprint("Changes from version ", current.Version), definitionDiff(current.Document, v.Document))}
+		d.Preview = []component{changesCard(current, v.Document)}
 	}
 	d.Run = func(ctx context.Context) error {
 		v, err := r.api.SetDesiredVersion(ctx, v.Name, v.Version, d.confirmedModules(ctx)...)
-		if err == nil {
-			d.finishModuleChange(v)
+		if err != nil {
+			return err
 		}
-		return err
+		d.finishModuleChange(v)
+		return nil
 	}
 	return nil
 }
 
-// moduleField adds a field for a module's definition. It returns nil unless that is valid.
+// moduleField adds a field for a module's definition, and returns the parsed module. It returns nil
+// if the field is empty or invalid.
 func (d *dialog) moduleField(initial string) *module.Module {
 	source := d.textarea(field{
 		Name:     "definition",
@@ -244,7 +253,7 @@ func (d *dialog) finishModuleChange(v api.ModuleVersion) {
 	d.Location = href("/modules", v.Name)
 	if !v.Desired {
 		d.Done = fmt.Sprintf("Stored version %d of %s", v.Version, v.Name)
-		d.Location = d.Location + "/versions"
+		d.Location += "/versions"
 	}
 	if len(v.Notes) > 0 {
 		d.Location = ""

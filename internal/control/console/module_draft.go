@@ -10,7 +10,8 @@ import (
 	"muster.internal/internal/domain/draft"
 )
 
-// buildModuleStart adds a module from its definition, or from the same choices as "muster module init".
+// buildModuleStart builds the dialog that adds a module. The operator either enters a definition, or
+// makes the same choices as with "muster module init".
 func buildModuleStart(r *request, d *dialog) error {
 	start := d.choose(field{
 		Name:  "start_from",
@@ -21,8 +22,13 @@ func buildModuleStart(r *request, d *dialog) error {
 			{"vm", "A cloud image, as a virtual machine"},
 		},
 	})
-	addFields := map[string]func(*dialog, *draft.Module) []string{"container": containerFields, "vm": guestFields}[start]
-	if addFields == nil {
+	var addFields func(*dialog, *draft.Module) []string
+	switch start {
+	case "container":
+		addFields = containerFields
+	case "vm":
+		addFields = guestFields
+	default:
 		return buildModuleAdd(r, d, d.moduleField(""), "FILE")
 	}
 	choices := draft.New()
@@ -34,7 +40,8 @@ func buildModuleStart(r *request, d *dialog) error {
 	if slices.ContainsFunc(d.Fields, func(f *field) bool { return f.invalid != "" }) {
 		valid = nil
 	} else if err != nil {
-		valid, d.Blocked = nil, sentence(err.Error())
+		valid = nil
+		d.Blocked = sentence(err.Error())
 	} else {
 		d.Appendix = code{Label: "Definition, which you can edit later", Text: string(source)}
 	}
@@ -43,7 +50,8 @@ func buildModuleStart(r *request, d *dialog) error {
 	return err
 }
 
-// containerFields adds the choices for a container to m, and returns their flags.
+// containerFields adds the fields that describe a container. It stores the input in m, and returns the
+// equivalent flags of "muster module init".
 func containerFields(d *dialog, m *draft.Module) []string {
 	m.Container = d.text(field{
 		Name:        "container",
@@ -65,8 +73,8 @@ func containerFields(d *dialog, m *draft.Module) []string {
 	return []string{option("container", orPlaceholder(m.Container, "IMAGE")), numberOption("port", port), option("data", m.Data)}
 }
 
-// guestFields adds the choices for a virtual machine to m, and returns their flags. An empty field keeps
-// the value in m.
+// guestFields adds the fields that describe a virtual machine. It stores the input in m, and returns
+// the equivalent flags of "muster module init". An empty size or bridge keeps the default that m has.
 func guestFields(d *dialog, m *draft.Module) []string {
 	m.VM = d.text(field{
 		Name:     "vm",
@@ -81,15 +89,13 @@ func guestFields(d *dialog, m *draft.Module) []string {
 		Help:     "Nodes accept only an image with this hash.",
 	}))
 	number := func(name, label string, initial int64) int64 {
-		return cmp.Or(int64(d.number(field{
-			Name:        name,
-			Label:       label,
-			Placeholder: strconv.FormatInt(initial, 10),
-		})), initial)
+		n := d.number(field{Name: name, Label: label, Placeholder: strconv.FormatInt(initial, 10)})
+		return cmp.Or(int64(n), initial)
 	}
 	m.CPUs = int(number("cpus", "CPUs", int64(m.CPUs)))
 	m.MemoryMiB = number("memory", "Memory in MiB", m.MemoryMiB)
-	m.DiskMiB = number("disk_size", "Disk in GiB", m.DiskMiB>>10) << 10
+	diskGiB := number("disk_size", "Disk in GiB", m.DiskMiB/1024)
+	m.DiskMiB = diskGiB * 1024
 	m.Bridge = cmp.Or(d.text(field{Name: "bridge", Label: "Bridge on the node", Placeholder: m.Bridge}), m.Bridge)
 	keys := d.textarea(field{
 		Name:  "ssh_keys",
@@ -104,10 +110,11 @@ func guestFields(d *dialog, m *draft.Module) []string {
 		option("checksum", orPlaceholder(m.SHA256, "HASH")),
 		option("cpus", strconv.Itoa(m.CPUs)),
 		option("memory", strconv.FormatInt(m.MemoryMiB, 10)+"MiB"),
-		option("disk-size", strconv.FormatInt(m.DiskMiB>>10, 10)+"GiB"),
+		option("disk-size", strconv.FormatInt(diskGiB, 10)+"GiB"),
 		option("bridge", m.Bridge),
 	}
-	if m.SSHKeys = api.ParseAuthorizedKeys(keys); len(m.SSHKeys) > 0 {
+	m.SSHKeys = api.ParseAuthorizedKeys(keys)
+	if len(m.SSHKeys) > 0 {
 		args = append(args, option("ssh-key", "keys.pub"))
 	}
 	return args

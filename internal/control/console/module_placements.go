@@ -11,7 +11,8 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// This file has what a module's page does with all its placements: restart them, explain them, and follow their logs.
+// This file has the parts of a module's page that concern all of its placements: restarting them,
+// explaining them, and following their logs.
 
 var moduleRestartActions = []*action{{
 	ID:        "module-restart",
@@ -55,7 +56,8 @@ func buildModuleRestart(r *request, d *dialog, request api.RestartRequest, done 
 }
 
 func moduleExplanationTab(r *request, p *page, v api.ModuleVersion) error {
-	p.Static = true // the call plans the whole fleet
+	// The page does not reload by itself, because the API plans the whole fleet for an explanation.
+	p.Static = true
 	x, err := r.api.Explain(r.ctx, api.SubjectModule, v.Name)
 	if err != nil {
 		return err
@@ -69,8 +71,8 @@ func moduleLogsTab(r *request, p *page, v api.ModuleVersion) error {
 	return nil
 }
 
-// followModuleLogs sends the lines of a module's placements until all their logs have ended. One that fails says so
-// in a line, and leaves the others running.
+// followModuleLogs sends the log lines of a module's placements until all their logs have ended. If one
+// placement's log fails, the error is sent as a line, and the other logs continue.
 func followModuleLogs(r *request, module string, q api.LogQuery, send func(...logEvent) error) error {
 	all, err := api.All(r.ctx, r.api.Placements, api.PlacementFilter{Module: module})
 	switch {

@@ -13,71 +13,120 @@ type section struct {
 	pages              []tab
 }
 
-// sections is the sidebar. A new page becomes a tab of one of them, so that the sidebar fits a laptop's screen.
+// sections lists the entries of the sidebar. Add a new page as a tab of an existing section, so that
+// the sidebar still fits a laptop's screen.
 var sections = []section{
-	{"", "Overview", "overview", tabsOf("Overview", "/")},
 	{
-		"Fleet",
-		"Machines",
-		"server",
-		tabsOf(
-			"Machines", "/machines", "Conditions", "/conditions", "Software", "/software",
-			"Power", "/power", "Comparison", "/comparison", "Burn-ins", "/burn-ins",
+		label: "Overview",
+		icon:  "overview",
+		pages: tabsOf("Overview", "/"),
+	},
+	{
+		group: "Fleet",
+		label: "Machines",
+		icon:  "server",
+		pages: tabsOf(
+			"Machines", "/machines",
+			"Conditions", "/conditions",
+			"Software", "/software",
+			"Power", "/power",
+			"Comparison", "/comparison",
+			"Burn-ins", "/burn-ins",
 		),
 	},
 	{
-		"Fleet",
-		"Disks",
-		"disk",
-		tabsOf(
-			"Adopted", "/disks", "Unadopted", "/disks/unadopted", "Erasures", "/disks/erasures",
+		group: "Fleet",
+		label: "Disks",
+		icon:  "disk",
+		pages: tabsOf(
+			"Adopted", "/disks",
+			"Unadopted", "/disks/unadopted",
+			"Erasures", "/disks/erasures",
 			"Firmware minimums", "/disks/firmware",
 		),
 	},
 	{
-		"Fleet",
-		"Enrollment",
-		"enroll",
-		tabsOf(
-			"Add machines", "/enrollment", "Tokens", "/enrollment/tokens",
-			"Expected machines", "/enrollment/expected", "Shared identities", "/enrollment/shared",
-		),
-	},
-	{"Workloads", "Modules", "module", tabsOf("Modules", "/modules")},
-	{
-		"Workloads",
-		"Placements",
-		"placement",
-		tabsOf(
-			"Placements", "/placements", "Moves", "/placements/moves",
-			"Hook calls", "/placements/hooks", "Workload claims", "/placements/claims",
+		group: "Fleet",
+		label: "Enrollment",
+		icon:  "enroll",
+		pages: tabsOf(
+			"Add machines", "/enrollment",
+			"Tokens", "/enrollment/tokens",
+			"Expected machines", "/enrollment/expected",
+			"Shared identities", "/enrollment/shared",
 		),
 	},
 	{
-		"Workloads",
-		"Rollouts",
-		"rollout",
-		tabsOf("Rollouts", "/rollouts", "Budget and maintenance", "/rollouts/budget", "Next changes", "/plans"),
-	},
-	{"Boot", "Images", "image", tabsOf("Images", "/images", "Agent packages", "/packages")},
-	{
-		"Boot",
-		"Network boot",
-		"network",
-		tabsOf("Boot records", "/boot/records", "Policy", "/boot/policy", "Booters", "/boot/booters"),
+		group: "Workloads",
+		label: "Modules",
+		icon:  "module",
+		pages: tabsOf("Modules", "/modules"),
 	},
 	{
-		"Administration",
-		"Access",
-		"key",
-		tabsOf("API keys", "/access/keys", "Operators", "/access/operators", "Secrets", "/access/secrets"),
+		group: "Workloads",
+		label: "Placements",
+		icon:  "placement",
+		pages: tabsOf(
+			"Placements", "/placements",
+			"Moves", "/placements/moves",
+			"Hook calls", "/placements/hooks",
+			"Workload claims", "/placements/claims",
+		),
 	},
-	{"Administration", "Audit log", "audit", tabsOf("Audit log", "/audit")},
 	{
-		"Administration",
-		"Control plane",
-		"control",
-		tabsOf("Replicas", "/replicas", "Doctor", "/doctor", "Webhooks", "/webhooks"),
+		group: "Workloads",
+		label: "Rollouts",
+		icon:  "rollout",
+		pages: tabsOf(
+			"Rollouts", "/rollouts",
+			"Budget and maintenance", "/rollouts/budget",
+			"Next changes", "/plans",
+		),
+	},
+	{
+		group: "Boot",
+		label: "Images",
+		icon:  "image",
+		pages: tabsOf(
+			"Images", "/images",
+			"Agent packages", "/packages",
+		),
+	},
+	{
+		group: "Boot",
+		label: "Network boot",
+		icon:  "network",
+		pages: tabsOf(
+			"Boot records", "/boot/records",
+			"Policy", "/boot/policy",
+			"Booters", "/boot/booters",
+		),
+	},
+	{
+		group: "Administration",
+		label: "Access",
+		icon:  "key",
+		pages: tabsOf(
+			"API keys", "/access/keys",
+			"Operators", "/access/operators",
+			"Secrets", "/access/secrets",
+		),
+	},
+	{
+		group: "Administration",
+		label: "Audit log",
+		icon:  "audit",
+		pages: tabsOf("Audit log", "/audit"),
+	},
+	{
+		group: "Administration",
+		label: "Control plane",
+		icon:  "control",
+		pages: tabsOf(
+			"Replicas", "/replicas",
+			"Doctor", "/doctor",
+			"Webhooks", "/webhooks",
+		),
 	},
 }
 
@@ -128,10 +177,10 @@ func (r *request) navigation() (groups []navigationGroup) {
 	return groups
 }
 
-// machineTabs are the tabs of a machine's page. Their paths follow the machine's.
+// machineTabs are the tabs of a machine's page. Each path is appended to the URL of the machine.
 var machineTabs = []struct {
 	label, path string
-	details     []string // the pages that the tab links to, on which it stays marked
+	details     []string // paths of further pages on which this tab is marked as current
 	needsNode   bool
 }{
 	{label: "Summary"},

@@ -25,10 +25,13 @@ func findNodeID(r *request, ref string) (string, error) {
 		return "", nil
 	}
 	m, err := r.api.MachineView(r.ctx, ref)
-	if err == nil && m.NodeID == "" {
-		err = api.Problemf(api.CodeNotFound, "machine %s is not a node yet", m.Name)
+	if err != nil {
+		return "", err
 	}
-	return m.NodeID, err
+	if m.NodeID == "" {
+		return "", api.Problemf(api.CodeNotFound, "machine %s is not a node yet", m.Name)
+	}
+	return m.NodeID, nil
 }
 
 var nodeActions = []machineAction{
@@ -146,6 +149,7 @@ var nodeActions = []machineAction{
 			d.Submit = "Save"
 			d.Done = "Changed the reserved capacity of " + m.Name
 			args := []string{"machine", "set", m.NodeID}
+			// amount adds a field and its flag. It returns nil if the operator left the value unchanged.
 			amount := func(name, label string, current int64) *int64 {
 				n := d.number(field{Name: name, Label: label, Value: strconv.FormatInt(current, 10)})
 				args = append(args, option("reserve-"+strings.ReplaceAll(name, "_", "-"), strconv.Itoa(n)))
@@ -192,7 +196,8 @@ var nodeActions = []machineAction{
 			d.Submit = "Acknowledge"
 			d.Done = "Acknowledged the workloads on " + m.Name
 			shown := api.AcknowledgeForeignRequest{Workloads: node.UnacknowledgedForeign()}
-			d.Revision = fmt.Sprint(shown.Workloads) // what is acknowledged must be what was shown
+			// The submission is refused if the workloads are no longer those that the operator saw.
+			d.Revision = fmt.Sprint(shown.Workloads)
 			d.Command = command("machine", "acknowledge", m.NodeID, "--foreign", "all")
 			d.Run = func(ctx context.Context) error { return errorOf(r.api.AcknowledgeForeign(ctx, m.NodeID, shown)) }
 			return err
@@ -212,7 +217,7 @@ var nodeActions = []machineAction{
 			d.Title = "Remove"
 			d.Text = "The node is evacuated. Once it is empty, it and its disks are decommissioned and its key is revoked. " +
 				"Until then, you can return it to service."
-			// Only needed for the warning, and many nodes have no declaration.
+			// The error is ignored: many nodes have no declaration, and it is needed only for this warning.
 			if own, _ := r.api.Declaration(r.ctx, m.NodeID); len(own.OwnResources()) > 0 {
 				d.Details = append(d.Details, notice{Tone: display.Warning, Text: "First, " + explain.OwnRemoval + "."})
 			}
@@ -275,11 +280,15 @@ var nodeActions = []machineAction{
 				ConfirmOff: d.checkbox(confirmOffField, false),
 				Confirm:    cmp.Or(m.Serial, m.ServerUUID),
 			}
-			confirmMachine(d, m.MachineView) // the dialog checks it, so a dry run can show a refusal before it is typed
-			d.Command = command("machine", "expunge", m.NodeID, toggle("erase", erase != nil), toggle("confirm-off", x.ConfirmOff), reason.option())
+			// The dialog itself checks what the operator types. The request always carries the right
+			// answer, so that a dry run can show a refusal before anything is typed.
+			confirmMachine(d, m.MachineView)
+			d.Command = command("machine", "expunge", m.NodeID, toggle("erase", erase != nil),
+				toggle("confirm-off", x.ConfirmOff), reason.option())
 			d.Done = "Expunged " + m.Name
 			d.Run = func(ctx context.Context) error {
-				x.Reason, x.AbandonData = reason.value(ctx), d.confirmedModules(ctx)
+				x.Reason = reason.value(ctx)
+				x.AbandonData = d.confirmedModules(ctx)
 				return errorOf(r.api.ExpungeNode(ctx, m.NodeID, x))
 			}
 			return nil
@@ -295,6 +304,8 @@ func nodeCommand(verb string, args ...string) func(api.MachineDetail) []string {
 	}
 }
 
+// nodeTransition returns an action that sends lifecycle event e to each selected node. verb names the
+// equivalent command, done begins the message that reports success, and effect is the dialog's text.
 func nodeTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
 	return machineAction{
 		action:  action{ID: id, Label: label, Operation: api.OpTransitionNode, Reason: true, DryRun: true},
@@ -310,6 +321,8 @@ func nodeTransition(id, label, verb string, e api.Event, done, effect string) ma
 	}
 }
 
+// agentCommand returns an action that sends a command to a node's agent. verb is the equivalent command
+// line without the node, and effect is the dialog's text.
 func agentCommand(id, label string, kind api.CommandKind, verb, effect string) machineAction {
 	return machineAction{
 		action:  action{ID: id, Label: label, Operation: api.OpSendCommand, DryRun: true},
@@ -396,8 +409,9 @@ func buildPatch(r *request, d *dialog, s machineSelection) error {
 		option("deadline", formatSeconds(request.DeadlineSeconds)),
 	})...)
 	d.Run = func(ctx context.Context) error {
-		return d.startTurns(ctx, "patch", request.NodeIDs, func(ids []string) (api.Rollout, error) {
-			request.NodeIDs, request.GiveUp = ids, orZero(d.impact).Losses()
+		return d.startRollout(ctx, "patch", request.NodeIDs, func(ids []string) (api.Rollout, error) {
+			request.NodeIDs = ids
+			request.GiveUp = orZero(d.impact).Losses()
 			return r.api.PatchNodes(ctx, request)
 		})
 	}
@@ -413,10 +427,12 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 		return err
 	}
 	image := field{Name: "image", Label: "Image", Options: []choice{{"", "Keep the assigned image"}}}
-	// A node that runs an installed system reports no image.
+	// A connected node that reports no running image boots a system that is installed on its disks. It
+	// cannot reboot into another image, so no images are offered if the selection has such a node.
 	installed := slices.IndexFunc(s.items, func(m api.MachineDetail) bool { return m.Connected && m.RunningImage == "" })
 	if installed >= 0 && len(images) > 0 && len(s.items) > 1 {
-		image.Help = s.items[installed].Name + " boots an installed system. To upgrade the others, add the term image to the list's labels."
+		image.Help = s.items[installed].Name + " boots an installed system. " +
+			"To upgrade the others, add the term image to the list's labels."
 	}
 	if installed < 0 {
 		image.Options = append(image.Options, images...)
@@ -439,17 +455,24 @@ func buildReboot(r *request, d *dialog, s machineSelection) error {
 		option("deadline", formatSeconds(request.DeadlineSeconds)),
 	})...)
 	d.Run = func(ctx context.Context) error {
-		return d.startTurns(ctx, "reboot", request.NodeIDs, func(ids []string) (api.Rollout, error) {
-			request.NodeIDs, request.GiveUp = ids, orZero(d.impact).Losses()
+		return d.startRollout(ctx, "reboot", request.NodeIDs, func(ids []string) (api.Rollout, error) {
+			request.NodeIDs = ids
+			request.GiveUp = orZero(d.impact).Losses()
 			return r.api.RebootNodes(ctx, request)
 		})
 	}
 	return nil
 }
 
-// startTurns sends the request of a reboot or patch. A selection that was too large for a dry run leaves
-// out its unable nodes only now.
-func (d *dialog) startTurns(ctx context.Context, verb string, nodeIDs []string, send func(nodeIDs []string) (api.Rollout, error)) error {
+// startRollout calls send to start a rollout that reboots or patches nodes. If the API refuses some of
+// the nodes, send is called again without them. The dialog has usually skipped such nodes already, but
+// not if the selection was too large for a dry run.
+func (d *dialog) startRollout(
+	ctx context.Context,
+	verb string,
+	nodeIDs []string,
+	send func(nodeIDs []string) (api.Rollout, error),
+) error {
 	if onlyChecks(ctx) && len(nodeIDs) > maxDryRunNodes {
 		return api.ErrDryRun
 	}
@@ -465,11 +488,13 @@ func (d *dialog) startTurns(ctx context.Context, verb string, nodeIDs []string, 
 	return err
 }
 
-// maxDryRunNodes keeps a dialog from blocking other changes whenever its input changes. The dry run
-// of a reboot reads every node in a write transaction. The request itself makes the same checks.
+// maxDryRunNodes is the largest selection that a reboot or patch dialog checks with a dry run. A dry run
+// reads each node inside a write transaction, so a larger one would hold up all other changes every
+// time the dialog's input changes. The real request makes the same checks in any case.
 const maxDryRunNodes = 200
 
-// removalFields adds the choices for the removal of one node or many, and returns them as a request and as flags.
+// removalFields adds the fields for removing one node or many. It returns the input as a request, and
+// as the flags of the equivalent command.
 func removalFields(d *dialog) (api.RemoveNodeRequest, []string) {
 	keep := d.checkbox(field{
 		Name:     "keep_boot_records",
@@ -481,8 +506,8 @@ func removalFields(d *dialog) (api.RemoveNodeRequest, []string) {
 		[]string{toggle("keep-boot-records", keep), toggle("force", o.Force), option("reason", o.Reason)}
 }
 
-// overrideFields adds the reason, and the emergency override of the disruption budget. With that, the
-// dialog is destructive and the reason is required.
+// overrideFields adds a field for the reason, and a checkbox that overrides the disruption budget in an
+// emergency. Ticking the checkbox makes the dialog destructive and the reason required.
 func overrideFields(d *dialog) (o api.Override) {
 	if d.request.may(api.ActNodeChange) {
 		o.Force = d.checkbox(field{
@@ -496,7 +521,8 @@ func overrideFields(d *dialog) (o api.Override) {
 	return o
 }
 
-// overrideFor returns the override to send. A dry run needs no reason, so that the dialog can show the impact at once.
+// overrideFor returns the override to send. In a dry run, a forced override gets a placeholder as its
+// reason, so that the dialog can show the impact before the operator has typed a reason.
 func overrideFor(ctx context.Context, o api.Override) api.Override {
 	if o.Force {
 		o.Reason = reasonInput{text: o.Reason}.value(ctx)

@@ -26,7 +26,8 @@ func operatorsPage(r *request) (*page, error) {
 			at(o.CreatedAt),
 			at(orZero(o.LastLogin)),
 		).withMenu(
-			r.button("operator-set", "name", o.Name).disabledIf(api.IsSSOOperator(o.Name), "The identity provider manages this operator's role and password."),
+			r.button("operator-set", "name", o.Name).
+				disabledIf(api.IsSSOOperator(o.Name), "The identity provider manages this operator's role and password."),
 			r.button("operator-rm", "name", o.Name),
 		)
 	}
@@ -71,7 +72,8 @@ var operatorActions = []*action{{
 			Selector: d.limitField(""),
 			Password: d.password(field{Name: "password", Label: "Password", Required: true, Help: passwordHelp}),
 		}
-		d.Command = command("auth", "operator", "create", orPlaceholder(n.Name, "NAME"), option("role", n.Role), option("selector", n.Selector))
+		d.Command = command("auth", "operator", "create", orPlaceholder(n.Name, "NAME"),
+			option("role", n.Role), option("selector", n.Selector))
 		d.Done = "Created operator " + n.Name
 		d.Run = func(ctx context.Context) error { return errorOf(r.api.CreateOperator(ctx, n)) }
 		return nil
@@ -91,15 +93,16 @@ var operatorActions = []*action{{
 		if i < 0 {
 			return api.Problemf(api.CodeNotFound, "no operator has the name %.64q", d.Subject)
 		}
+		current := operators[i]
 		c := api.OperatorChange{
 			Role: api.Role(d.choose(field{
 				Name:    "role",
 				Label:   "Role",
-				Value:   string(operators[i].Role),
+				Value:   string(current.Role),
 				Options: choicesOf(api.Roles...),
 				Help:    roleHelp,
 			})),
-			Selector: new(d.limitField(operators[i].Selector)),
+			Selector: new(d.limitField(current.Selector)),
 			Password: d.password(field{
 				Name:  "password",
 				Label: "New password",
@@ -107,10 +110,13 @@ var operatorActions = []*action{{
 			}),
 		}
 		d.Done = "Changed operator " + d.Subject
+		removesSelector := *c.Selector == "" && current.Selector != ""
 		d.Command = command("auth", "operator", "set", d.Subject, option("role", c.Role),
-			option("selector", *c.Selector), toggle("no-selector", *c.Selector == "" && operators[i].Selector != ""), toggle("password", c.Password != ""))
-		c.Role = orZero(ifChanged(operators[i].Role, c.Role))
-		c.Selector = ifChanged(operators[i].Selector, *c.Selector)
+			option("selector", *c.Selector), toggle("no-selector", removesSelector), toggle("password", c.Password != ""))
+
+		// The request contains only the values that were changed.
+		c.Role = orZero(ifChanged(current.Role, c.Role))
+		c.Selector = ifChanged(current.Selector, *c.Selector)
 		d.Run = func(ctx context.Context) error {
 			if c == (api.OperatorChange{}) {
 				d.Done = "Nothing was changed"

@@ -22,20 +22,23 @@ func overviewPage(r *request) (*page, error) {
 	if r.operator.Selector != "" {
 		return limitedOverview(r, p, s), nil
 	}
-	start, err := firstRunCard(r, s)
-	switch {
-	case err != nil:
+	firstSteps, err := firstRunCard(r, s)
+	if err != nil {
 		return nil, err
-	case start != nil && display.Total(s.Nodes) == 0 && len(s.Modules) == 0: // the other cards would be empty
-		if p.add(start); len(s.Attention) > 0 {
+	}
+	switch {
+	case firstSteps != nil && display.Total(s.Nodes) == 0 && len(s.Modules) == 0:
+		// Most of the usual cards would be empty, so only those with content are shown.
+		p.add(firstSteps)
+		if len(s.Attention) > 0 {
 			p.add(attentionCard(r, s))
 		}
 		if len(s.Installs) > 0 {
 			p.add(inProgressCard(s))
 		}
 		return p, nil
-	case start != nil:
-		p.add(start)
+	case firstSteps != nil:
+		p.add(firstSteps)
 	case display.Total(s.Machines) == 0:
 		p.add(newCard("", noMachines()))
 	}
@@ -49,7 +52,8 @@ func overviewPage(r *request) (*page, error) {
 	), nil
 }
 
-// limitedOverview leaves out booters and modules, which serve the whole fleet.
+// limitedOverview completes the overview for an operator who is limited to some nodes. It leaves out
+// booters and modules, which belong to the whole fleet.
 func limitedOverview(r *request, p *page, s api.FleetStatus) *page {
 	p.Subtitle = joinNonEmpty("Nodes that match "+r.operator.Selector, p.Subtitle)
 	return p.add(
@@ -66,7 +70,8 @@ func attentionCard(r *request, s api.FleetStatus) card {
 		c.Body = []component{itemList{{Tone: display.Good, Text: "Nothing needs attention."}}}
 		return c
 	}
-	// One outage must not push other problems off the screen.
+	// Each kind of item is limited, so that the many items of one outage cannot push other problems
+	// off the screen.
 	const maxPerKind = 3
 	var list itemList
 	shown := map[api.AttentionKind]int{}
@@ -76,8 +81,8 @@ func attentionCard(r *request, s api.FleetStatus) card {
 		case shown[a.Kind] <= maxPerKind, a.Kind == api.AttentionModuleDown, r.query("attention") == "more":
 			list = append(list, attentionItem(r, a))
 		case shown[a.Kind] == maxPerKind+1:
-			more := link(fmt.Sprintf("%d more: %s",
-				s.AttentionTotals[string(a.Kind)]-maxPerKind, strings.ToLower(stateLabel(a.Kind))), "/?attention=more")
+			hidden := s.AttentionTotals[string(a.Kind)] - maxPerKind
+			more := link(fmt.Sprintf("%d more: %s", hidden, strings.ToLower(stateLabel(a.Kind))), "/?attention=more")
 			if a.Machine != "" {
 				more.Href = "/machines?attention=true"
 			}
@@ -88,6 +93,7 @@ func attentionCard(r *request, s api.FleetStatus) card {
 	return c
 }
 
+// attentionItem shows something that needs attention, with the button or command for the next step.
 func attentionItem(r *request, a api.AttentionItem) item {
 	i := item{
 		Tone:  display.SeverityOf(a.Severity),
@@ -131,7 +137,7 @@ func attentionItem(r *request, a api.AttentionItem) item {
 		i.Buttons = []button{linkButton("Compare", href("/machines", a.Machine, "hardware"))}
 	case a.Kind == api.AttentionApplyFailed:
 		i.Buttons = []button{linkButton("View report", href("/machines", a.Machine, "configuration"))}
-	case i.Title.Href == "": // only the CLI deals with this kind of object
+	case i.Title.Href == "": // the console has no page for this kind of object
 		i.Command = a.Command
 	case a.Machine == "" || a.Object.Kind == api.RefPlacement || a.Object.Kind == api.RefBootRecord:
 		i.Buttons = []button{linkButton("Diagnose", i.Title.Href)}
@@ -174,8 +180,10 @@ func objectHref(o api.ObjectRef) string {
 }
 
 func healthTiles(s api.FleetStatus) tiles {
-	// ratio shows the total, and how many objects are not in the normal state.
-	ratio := func(label, href string, counts map[string]int, normal, problem string, about ...api.RefKind) tile {
+	// summary returns a tile with the number of objects, and how many of them are not in the state
+	// normal. counts has the number in each state, problem describes the abnormal states, and about
+	// selects the attention items that color the tile.
+	summary := func(label, href string, counts map[string]int, normal, problem string, about ...api.RefKind) tile {
 		total := display.Total(counts)
 		t := tile{
 			Label:  label,
@@ -190,42 +198,40 @@ func healthTiles(s api.FleetStatus) tiles {
 			t.Detail, t.Tone = "None yet", display.Neutral
 		case others > 0:
 			t.Detail, t.Tone = fmt.Sprintf("%d %s", others, problem), tone
-		case problems > 0: // a disk can be in service and failing
+		case problems > 0:
+			// An object in the normal state can still have a problem, such as a failing disk in service.
 			t.Detail, t.Tone = api.Count(problems, "problem"), tone
 		}
 		return t
 	}
-	disks := ratio("Disks", "/disks", s.Disks, string(api.DiskInService), "missing or leaving", api.RefDisk)
+	disks := summary("Disks", "/disks", s.Disks, string(api.DiskInService), "missing or leaving", api.RefDisk)
 	if disconnected := s.Nodes["disconnected"]; disconnected > 0 && disks.Tone == display.Good {
 		disks.Detail, disks.Tone = "Unknown on "+api.Count(disconnected, "node"), display.Neutral
 	}
 	return tiles{
-		ratio("Nodes", "/machines", s.Nodes, "connected", "disconnected", api.RefNode),
-		ratio(
-			"Placements", "/placements",
-			s.PlacementHealth,
-			string(api.Healthy),
-			"not healthy",
-			api.RefPlacement,
-			api.RefModule,
-		),
+		summary("Nodes", "/machines", s.Nodes, "connected", "disconnected", api.RefNode),
+		summary("Placements", "/placements", s.PlacementHealth, string(api.Healthy), "not healthy",
+			api.RefPlacement, api.RefModule),
 		disks,
-		ratio("Booters", "/boot/booters", s.Booters, "running", "not running", api.RefBooter, api.RefBootPolicy),
+		summary("Booters", "/boot/booters", s.Booters, "running", "not running", api.RefBooter, api.RefBootPolicy),
 	}
 }
 
-// countProblems counts the attention items about some kinds of object, except pending decisions.
-// tone is that of the worst, and at least a warning.
+// countProblems counts the attention items about the given kinds of object. It leaves out informational
+// items, such as pending approvals. tone is Danger if any item is critical, and otherwise Warning.
 func countProblems(s api.FleetStatus, about []api.RefKind) (n int, tone display.Severity) {
 	tone = display.Warning
+	// The status lists only some items of each kind. The unlisted items of a kind are counted together
+	// with the first listed item of that kind that matches.
 	unlisted := maps.Clone(s.AttentionTotals)
 	for _, a := range s.Attention {
 		unlisted[string(a.Kind)]--
 	}
 	for _, a := range s.Attention {
 		kind := a.Object.Kind
-		if a.Kind == api.AttentionUnusedDiskFailing || a.Kind == api.AttentionPoolUnhealthy || a.Kind == api.AttentionDisksLocked {
-			kind = api.RefDisk // they link to the node
+		switch a.Kind {
+		case api.AttentionUnusedDiskFailing, api.AttentionPoolUnhealthy, api.AttentionDisksLocked:
+			kind = api.RefDisk // these items are about disks, although their object is the node
 		}
 		if a.Severity == api.SeverityInfo || !slices.Contains(about, kind) {
 			continue

@@ -10,7 +10,8 @@ import (
 const packageUploadCommand = "make package && muster image agent add dist"
 
 func packagesPage(r *request) (*page, error) {
-	p := r.sectionPage(r.button("package-add")).add(paragraph("Nodes install these when a module declares a version of muster-host."))
+	p := r.sectionPage(r.button("package-add"))
+	p.add(paragraph("Nodes install these when a module declares a version of muster-host."))
 	p.add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by file name"}))
 	packages, err := r.api.Packages(r.ctx, api.PackageFilter{Paging: r.paging(), Search: r.query("search")})
 	if err != nil {
@@ -34,8 +35,7 @@ func packagesPage(r *request) (*page, error) {
 			mono(display.ShortDigest(i.Digest)),
 			at(i.AddedAt),
 			text(i.AddedBy),
-		).
-			withMenu(r.button("package-rm", "version", i.Version))
+		).withMenu(r.button("package-rm", "version", i.Version))
 	}
 	return p.add(newCard("", t.paginate(r, packages.Next))), nil
 }

@@ -31,19 +31,20 @@ type request struct {
 // query returns a parameter of the page's URL.
 func (r *request) query(name string) string { return strings.TrimSpace(r.URL.Query().Get(name)) }
 
-// may reports whether the operator has a permission. It only selects what to show; the
-// API decides.
+// may reports whether the operator has a permission. The console uses this only to choose what to
+// show. The API enforces the permission.
 func (r *request) may(a api.Action) bool {
 	return r.operator.Caller().May(a)
 }
 
 // changeQuery returns the page's URL with the given parameters set, or removed if their
-// value is empty. It starts at the first page of a list unless "after" is among them.
+// value is empty. The new URL leads to the first page of a list, unless pairs sets the cursor.
 func (r *request) changeQuery(pairs ...string) string {
 	q := r.URL.Query()
 	q.Del(cursorParam)
 	for i := 0; i < len(pairs); i += 2 {
-		if q.Del(pairs[i]); pairs[i+1] != "" {
+		q.Del(pairs[i])
+		if pairs[i+1] != "" {
 			q.Set(pairs[i], pairs[i+1])
 		}
 	}
@@ -65,7 +66,8 @@ type page struct {
 	Body     []component
 	// Static pages are too expensive to reload every few seconds. They have a Refresh button.
 	Static bool
-	// Stale pages are about a disconnected node. Nothing below their heading is green.
+	// Stale pages are about a disconnected node. Their data may be out of date, so nothing below
+	// their heading is shown in green.
 	Stale bool
 	// InlineStyles relaxes the content security policy for xterm.js, which writes style elements.
 	InlineStyles bool
@@ -129,6 +131,7 @@ func (r *request) writeError(err error) {
 	r.writePage(p.Status, &page{Title: sentenceCase(p.Title), Body: []component{errorState(p)}})
 }
 
+// errorState returns a card that shows a problem in place of a page's content.
 func errorState(p *api.Problem) component {
 	hint := map[api.Code]string{
 		api.CodeNotFound:  "Nothing is here",
@@ -141,15 +144,17 @@ func errorState(p *api.Problem) component {
 	return card{Body: []component{empty{Title: hint, Text: sentence(p.Error())}}}
 }
 
-// toProblem returns err as a problem. It logs other errors and hides their text.
+// toProblem returns the API problem in err. Any other error is logged and replaced with a generic
+// problem, so that its text does not reach the browser.
 func (c *Console) toProblem(err error) *api.Problem {
-	if p := new(api.Problem); errors.As(err, &p) {
+	if p, ok := errors.AsType[*api.Problem](err); ok {
 		return p
 	}
 	if !errors.Is(err, context.Canceled) {
 		c.log.Error("console request failed", "error", err)
 	}
-	if errors.As(err, new(*client.Unreachable)) { // within one process, this means a timeout
+	if errors.As(err, new(*client.Unreachable)) {
+		// The console calls the API within the same process, so the cause can only be a timeout.
 		return api.Problemf(api.CodeUnavailable, "musterd did not answer in time and may be overloaded; "+
 			"check the current state, then try again")
 	}
@@ -169,12 +174,8 @@ func (l layout) HasPassword() bool { return !api.IsSSOOperator(l.Operator.Name) 
 
 func (r *request) writePage(status int, p *page) {
 	if p.InlineStyles {
-		r.w.Header().Set("Content-Security-Policy", strings.Replace(
-			contentSecurityPolicy,
-			"style-src 'self'",
-			"style-src 'self' 'unsafe-inline'",
-			1,
-		))
+		policy := strings.Replace(contentSecurityPolicy, "style-src 'self'", "style-src 'self' 'unsafe-inline'", 1)
+		r.w.Header().Set("Content-Security-Policy", policy)
 	}
 	template := "layout"
 	if isPartial(r.Request) {
@@ -205,7 +206,7 @@ func withQuery(path string, pairs ...string) string {
 	return path + "?" + q.Encode()
 }
 
-// stalenessNote says how old cached data is, unless it is current.
+// stalenessNote says how old cached data is. It returns "" for data that is at most ten seconds old.
 func (r *request) stalenessNote(asOf time.Time) string {
 	if age := r.now.Sub(asOf); age > 10*time.Second {
 		return "As of " + display.Duration(age) + " ago"

@@ -12,8 +12,8 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// placementTable returns the page of placements that the URL's cursor selects. It omits
-// the module or the node if f selects a single one.
+// placementTable returns the page of placements that the URL's cursor selects. It omits the
+// column Module or Node if f selects a single module or node.
 func placementTable(r *request, f api.PlacementFilter) (*table, error) {
 	f.Paging, f.WithStatus = r.paging(), true
 	placements, err := r.api.Placements(r.ctx, f)
@@ -24,21 +24,21 @@ func placementTable(r *request, f api.PlacementFilter) (*table, error) {
 		empty{Title: "No placements", Text: "The planner creates placements on the nodes that match a module's rule."},
 		"Placement", "Module", "Version", "Node", "State", "Since", "Health", "DNS",
 	)
-	// The API orders by ID, which means nothing to a reader.
+	// The API orders by ID, which means nothing to a reader. The table starts with the placements that
+	// need attention most, and then orders by module and name.
+	leastUrgentFirst := []api.HealthStatus{
+		api.HealthPending,
+		api.HealthStarting,
+		api.HealthUnknown,
+		api.HealthFlapping,
+		api.Unhealthy,
+	}
+	urgency := func(p api.PlacementRecord) int { return slices.Index(leastUrgentFirst, orZero(p.Status).Health) }
 	slices.SortFunc(placements.Items, func(a, b api.PlacementRecord) int {
-		urgency := func(p api.PlacementRecord) int {
-			return slices.Index([]api.HealthStatus{
-				api.HealthPending,
-				api.HealthStarting,
-				api.HealthUnknown,
-				api.HealthFlapping,
-				api.Unhealthy,
-			}, orZero(p.Status).Health)
-		}
 		return cmp.Or(
 			urgency(b)-urgency(a),
 			cmp.Compare(a.Module, b.Module),
-			len(a.Name)-len(b.Name),
+			len(a.Name)-len(b.Name), // web-2 comes before web-10
 			cmp.Compare(a.Name, b.Name),
 			b.CreatedAt.Compare(a.CreatedAt),
 		)
@@ -79,7 +79,8 @@ func placementHealth(s api.PlacementStatus) value {
 	return badge(s.Health).withDetail(cmp.Or(s.HandOver, s.Reason, strings.Join(s.Warnings, ", ")))
 }
 
-// warningNotice shows what a module reports about its application.
+// warningNotice shows a warning that a module reports about its application. source is the name of
+// the placement that reported it.
 func warningNotice(w api.Warning, source string, now time.Time) notice {
 	n := notice{
 		Tone:  display.Warning,
@@ -131,7 +132,8 @@ func placementState(p api.PlacementRecord) value {
 func placementsPage(r *request) (*page, error) {
 	p := r.sectionPage()
 	modules, err := r.api.Modules(r.ctx, api.ModuleFilter{Paging: api.Paging{Limit: api.MaxPageSize}})
-	if err != nil && !api.IsCode(err, api.CodeForbidden) { // a limited operator cannot list modules
+	// An operator who is limited to some nodes may not list modules, and gets a filter without choices.
+	if err != nil && !api.IsCode(err, api.CodeForbidden) {
 		return p, err
 	}
 	var names []choice
@@ -166,30 +168,34 @@ func placementsPage(r *request) (*page, error) {
 	return p.add(newCard("", t)), nil
 }
 
-// findPlacement returns the placement with an ID, or the one with a name that has not ended.
+// findPlacement returns the placement whose ID or name is ref. A name matches only placements that have
+// not ended.
 func findPlacement(r *request, ref string) (api.PlacementDetail, error) {
-	d, notFound := r.api.Placement(r.ctx, ref)
-	if !isNotFound(notFound) {
-		return d, notFound
+	d, idErr := r.api.Placement(r.ctx, ref)
+	if !isNotFound(idErr) {
+		return d, idErr
 	}
 	found, err := r.api.Placements(r.ctx, api.PlacementFilter{Name: ref})
 	switch {
-	case err != nil || len(found.Items) == 0:
-		return d, cmp.Or(err, notFound)
+	case err != nil:
+		return d, err
+	case len(found.Items) == 0:
+		return d, idErr
 	case len(found.Items) > 1:
 		return d, api.Problemf(api.CodeInvalid, "%.70q matches several placements; choose one from the list of placements", ref)
 	}
 	return r.api.Placement(r.ctx, found.Items[0].ID)
 }
 
-// placementTab returns the function for one tab of a placement's page.
+// placementTab returns the page function for one tab of a placement's page. That function loads the
+// placement and adds what all tabs share, and then calls build for the tab's own content.
 func placementTab(build func(r *request, p *page, d api.PlacementDetail) error) pageFunc {
 	return func(r *request) (*page, error) {
 		d, err := findPlacement(r, r.PathValue("id"))
 		if err != nil {
 			return nil, err
 		}
-		// Only the list has the placement's health and its node's name.
+		// The API returns a placement's health and its node's name only in the list of placements.
 		listed, err := r.api.Placements(r.ctx, api.PlacementFilter{
 			Node:       d.NodeID,
 			Name:       d.ID,
@@ -229,7 +235,8 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	status, target := orZero(d.Status), orZero(d.Target)
 	request := explain.Request(d)
 	if request != "" {
-		request, _, _ = strings.Cut(request, ";") // the page has a button instead of the command
+		// The text after the semicolon names a command, for which this page has a button instead.
+		request, _, _ = strings.Cut(request, ";")
 		p.add(notice{Tone: display.Busy, Text: sentence(request)})
 	}
 	if status.Reason != "" && (request == "" || status.Health != api.HealthStopped) {
@@ -260,20 +267,23 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	if d.HandOver != nil {
 		p.add(handOverNotices(*d.HandOver)...)
 	}
+
 	var port, replaces, verification value
 	if target.Port != 0 {
 		port = number(target.Port)
 	}
 	if target.Replaces != "" {
 		replaces = placementLink(target.Replaces, "")
-		if old, err := r.api.Placement(r.ctx, target.Replaces); err == nil { // it may have been purged
+		// The replaced placement may have been purged. The link then shows only its ID.
+		if old, err := r.api.Placement(r.ctx, target.Replaces); err == nil {
 			replaces = placementLink(old.ID, old.Name)
 		}
 	}
 	if target.Unverified != nil && target.Declared() {
 		verification = text("It has not yet stayed healthy for the minimum time.")
 	}
-	disks, kind := href("/machines", d.NodeID, "disks"), stateLabel(d.Kind)
+	disks := href("/machines", d.NodeID, "disks")
+	kind := stateLabel(d.Kind)
 	if d.Guest != nil {
 		kind = "Virtual machine"
 	}
@@ -317,7 +327,8 @@ func placementOverviewTab(r *request, p *page, d api.PlacementDetail) error {
 	return nil
 }
 
-// healthCheck describes the agent's last verdict. It omits h.Since, which is by the node's clock.
+// healthCheck describes the last result of the agent's health check. It does not show h.Since, because
+// that time comes from the node's clock, which may be wrong.
 func healthCheck(h *api.PlacementHealth) value {
 	switch {
 	case h == nil:
@@ -337,10 +348,11 @@ func healthCheck(h *api.PlacementHealth) value {
 func placementExplanationTab(r *request, p *page, d api.PlacementDetail) error {
 	p.Static = true
 	e, err := r.api.Explain(r.ctx, api.SubjectPlacement, d.ID)
-	if err == nil {
-		p.add(newCard("", explanationItems(e)))
+	if err != nil {
+		return err
 	}
-	return err
+	p.add(newCard("", explanationItems(e)))
+	return nil
 }
 
 func movesPage(r *request) (*page, error) {

@@ -22,7 +22,8 @@ var placementActions = []*action{{
 		d.Title = "Give up the data of"
 		d.Subject = p.Name
 		d.Submit = "Give up"
-		d.Text = "The placement leaves its node although no copy of its data is known, and a replacement starts empty. Nothing is erased."
+		d.Text = "The placement leaves its node although no copy of its data is known, and a replacement starts empty. " +
+			"Nothing is erased."
 		if p.Target != nil && p.Target.HasEnded() {
 			d.Text = "The data is no longer listed or protected. Nothing is erased, so a new placement on that node may find it."
 		}
@@ -102,9 +103,14 @@ var placementActions = []*action{{
 	},
 }}
 
-// buildPlacementRequest completes the dialog of a request for a placement, or of its cancellation.
+// buildPlacementRequest completes a dialog that asks to move, restart, stop or start a placement. If
+// cancel is true, the dialog cancels such a request. send calls the API with the placement's ID.
 func buildPlacementRequest(
-	r *request, d *dialog, what api.PlacementRequest, cancel bool, send func(context.Context, string) (api.PlacementDetail, error),
+	r *request,
+	d *dialog,
+	what api.PlacementRequest,
+	cancel bool,
+	send func(ctx context.Context, id string) (api.PlacementDetail, error),
 ) error {
 	p, err := r.api.Placement(r.ctx, r.query("id"))
 	if err != nil {
@@ -128,18 +134,23 @@ func placementButtons(r *request, d api.PlacementDetail) (all []button) {
 			all = append(all, r.button(action, "id", d.ID))
 		}
 	}
-	p, stopped := orZero(d.Target), orZero(d.Guest).Stopped
-	runs, isGuest := p.Declared() && !stopped, d.Guest != nil && !p.HasEnded()
+	p := orZero(d.Target)
+	stopped := orZero(d.Guest).Stopped
+	runs := p.Declared() && !stopped
+	isGuest := d.Guest != nil && !p.HasEnded()
+	isReplica := p.Number > 0
+	canMove := isReplica || isGuest
 	add(isGuest && stopped, "guest-start")
 	add(isGuest && !stopped, "guest-stop")
 	add(runs && !p.RestartRequested, "placement-restart")
 	add(runs && p.RestartRequested, "placement-restart-cancel")
-	add(runs && !p.MoveRequested && (p.Number > 0 || isGuest), "placement-move")
+	add(runs && !p.MoveRequested && canMove, "placement-move")
 	add(runs && p.MoveRequested, "placement-move-cancel")
 	return all
 }
 
-// leftBehindNotices returns a notice for each of the first placements that have left data behind.
+// leftBehindNotices returns a notice for each placement that has left data behind on a node. Beyond
+// maxNotices, one more notice counts the rest.
 func leftBehindNotices(r *request, all []api.PlacementData) (notices []component) {
 	const maxNotices = 10
 	for _, d := range all[:min(len(all), maxNotices)] {

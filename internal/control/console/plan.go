@@ -8,10 +8,11 @@ import (
 	"muster.internal/internal/domain/explain"
 )
 
-// maxPlanLines limits each kind of line in a plan, which can have one for every node.
+// maxPlanLines is how many lines of each kind the console shows of a plan. A plan can have a line for
+// every node.
 const maxPlanLines = 12
 
-// planSentences returns the text of the first lines, and the number of the others.
+// planSentences returns the text of the first maxPlanLines lines, followed by a count of any others.
 func planSentences(lines []api.PlanLine) (sentences []string) {
 	for i, l := range lines {
 		if i == maxPlanLines {
@@ -22,9 +23,9 @@ func planSentences(lines []api.PlanLine) (sentences []string) {
 	return sentences
 }
 
-// reportItems lists the lines of a report, with those that need an operator first. done is
-// the title of its changes.
-func reportItems(report api.PlanReport, done string) (items itemList) {
+// reportItems lists the lines of a planner's report by kind, starting with those that need an operator.
+// doneTitle is the heading for report.Done.
+func reportItems(report api.PlanReport, doneTitle string) (items itemList) {
 	for _, kind := range []struct {
 		tone  display.Severity
 		title string
@@ -32,7 +33,7 @@ func reportItems(report api.PlanReport, done string) (items itemList) {
 	}{
 		{display.Danger, "Needs an operator", report.Refused},
 		{display.Warning, "Waiting", report.Waits},
-		{display.Busy, done, report.Done},
+		{display.Busy, doneTitle, report.Done},
 		{display.Neutral, "Notes", report.Notes},
 	} {
 		if len(kind.lines) > 0 {
@@ -67,7 +68,10 @@ func explanationItems(e api.Explanation) itemList {
 // addPlanningNotice warns on p if planning is paused.
 func addPlanningNotice(r *request, p *page) error {
 	t, err := r.api.Target(r.ctx)
-	if err == nil && !t.Planning {
+	if err != nil {
+		return err
+	}
+	if !t.Planning {
 		p.add(notice{
 			Tone:    display.Warning,
 			Title:   "Planning is paused: " + t.Reason,
@@ -76,7 +80,7 @@ func addPlanningNotice(r *request, p *page) error {
 				actorName(t.SetBy), relativeTime(orZero(t.SetAt), r.now)),
 		})
 	}
-	return err
+	return nil
 }
 
 func planPage(r *request) (*page, error) {
@@ -94,13 +98,15 @@ func planPage(r *request) (*page, error) {
 		return p, err
 	}
 	if plan.Last != nil && target.Planning {
-		// The preview cannot see every cause, such as a blueprint that could not be stored.
-		plan.Report.Refused = append(plan.Report.Refused, explain.LinesExcept(plan.Last.Report.Refused, plan.Report.Refused)...)
+		// Add the refusals of the last real planning pass. A preview cannot foresee some of them, such
+		// as a blueprint that could not be stored.
+		unforeseen := explain.LinesExcept(plan.Last.Report.Refused, plan.Report.Refused)
+		plan.Report.Refused = append(plan.Report.Refused, unforeseen...)
 	}
 	if len(plan.DeliveryFailures) > 0 {
 		t := newTable(empty{}, "Node", "Error", "Attempts", "Next attempt")
 		for _, f := range pageOf(r, t, plan.DeliveryFailures) {
-			m, _ := r.api.MachineView(r.ctx, f.NodeID) // without a name, the link shows the ID
+			m, _ := r.api.MachineView(r.ctx, f.NodeID) // if this fails, the link shows the ID instead of the name
 			t.add(f.NodeID, nodeLink(f.NodeID, m.Name), text(f.Error), number(f.Attempts), at(f.RetryAt))
 		}
 		p.add(newCard("Declarations that could not be delivered", t))
@@ -108,15 +114,17 @@ func planPage(r *request) (*page, error) {
 	return p.add(planSteps(plan)...), nil
 }
 
-// planSteps shows each step of a plan in full.
+// planSteps returns a card for the next step of a plan, for each later step, and for what remains
+// afterwards.
 func planSteps(p api.PlanPreview) (cards []component) {
 	items := reportItems(p.Report, "Planned changes")
 	if len(p.Report.Done)+len(p.Report.Waits)+len(p.Report.Refused) == 0 {
-		return []component{newCard("", append(itemList{{
+		idle := item{
 			Tone:  display.Good,
 			Title: text("Nothing to change"),
 			Text:  "The planner has no work to do and is waiting for nothing.",
-		}}, items...))}
+		}
+		return []component{newCard("", append(itemList{idle}, items...))}
 	}
 	cards = append(cards, newCard("Next step", items))
 	previous := p.Report
@@ -126,7 +134,7 @@ func planSteps(p api.PlanPreview) (cards []component) {
 			Refused: explain.LinesExcept(s.Report.Refused, previous.Refused),
 		}, "Planned changes")
 		cards = append(cards, card{
-			Title: fmt.Sprint("Step ", i+2),
+			Title: fmt.Sprint("Step ", i+2), // the next step is step 1
 			Note:  "If the previous step succeeds",
 			Body:  []component{items},
 		})
@@ -135,8 +143,13 @@ func planSteps(p api.PlanPreview) (cards []component) {
 	if p.Final == nil {
 		return append(cards, paragraph("More steps follow."))
 	}
-	if items := reportItems(api.PlanReport{Refused: p.Final.Refused, Waits: p.Final.Waits, Notes: explain.LinesExcept(p.Final.Notes, p.Report.Notes)}, ""); len(items) > 0 && len(p.LaterSteps) > 0 {
-		cards = append(cards, newCard("Afterwards", items))
+	remaining := reportItems(api.PlanReport{
+		Refused: p.Final.Refused,
+		Waits:   p.Final.Waits,
+		Notes:   explain.LinesExcept(p.Final.Notes, p.Report.Notes),
+	}, "")
+	if len(remaining) > 0 && len(p.LaterSteps) > 0 {
+		cards = append(cards, newCard("Afterwards", remaining))
 	}
 	return cards
 }

@@ -23,17 +23,19 @@ func (poolDiagram) template() string { return "pool" }
 
 type poolGroup struct {
 	Role   string
-	Erased bool
+	Erased bool // the disks belong to the pool or are wiped by the plan; other groups are drawn as untouched
 	Disks  []poolDisk
 }
 
 type poolDisk struct {
 	Path, Name, Model, Size, Contents, Note string
-	// A disk of an existing pool has a page, and shows its status instead of its contents.
+	// Href and Status are set only for a disk of an existing pool. The diagram then links to the disk's
+	// page, and shows its status instead of its contents.
 	Href   string
 	Status value
 }
 
+// newPoolDiagram draws what a setup plan will do with each of a machine's disks.
 func newPoolDiagram(plan api.SetupPlan) poolDiagram {
 	p := poolDiagram{
 		Title: display.Size(plan.Capacity) + " usable",
@@ -45,9 +47,10 @@ func newPoolDiagram(plan api.SetupPlan) poolDiagram {
 			prefixed("image ", orZero(plan.Image).Name),
 		),
 	}
-	single := "data, without redundancy"
+	singleDiskRole := "data, without redundancy"
 	if in := plan.Install; in != nil {
-		p.Title, single = "Image "+orZero(plan.Image).Name, "system disk"
+		singleDiskRole = "system disk"
+		p.Title = "Image " + orZero(plan.Image).Name
 		p.Detail = joinNonEmpty(
 			in.Arch,
 			display.Size(in.Disk.Size)+", grown to fill the disk",
@@ -55,7 +58,7 @@ func newPoolDiagram(plan api.SetupPlan) poolDiagram {
 		)
 	}
 	for i, v := range plan.VDevs {
-		role := sentenceCase(cmp.Or(v.Type, single))
+		role := sentenceCase(cmp.Or(v.Type, singleDiskRole))
 		if len(plan.VDevs) > 1 {
 			role += " " + strconv.Itoa(i+1)
 		}
@@ -81,7 +84,8 @@ func newPoolDiagram(plan api.SetupPlan) poolDiagram {
 	return p
 }
 
-// unusedByFate divides the disks that a plan neither uses nor clears.
+// unusedByFate divides the disks that a plan neither uses nor clears into those that keep their data,
+// and those that lose it because they belong to the old pool, which the plan destroys.
 func unusedByFate(plan api.SetupPlan) (untouched, oldPool []api.UnusedDisk) {
 	for _, u := range plan.Unused {
 		if disklayout.FateOf(plan, u.Disk) == disklayout.Untouched {
@@ -119,22 +123,29 @@ func findPool(r *request, nodeID string) (*inventory.Pool, error) {
 	if isNotFound(err) {
 		return nil, nil
 	}
+	if err != nil {
+		return nil, err
+	}
 	var system inventory.Profile
-	json.Unmarshal(p.Profile.Profile, &system) // a malformed profile has no pool
-	return system.Pool, err
+	json.Unmarshal(p.Profile.Profile, &system) // a malformed profile counts as having no pool
+	return system.Pool, nil
 }
 
 // addPoolCard draws a node's pool with the health of each disk, if the node has a pool.
 func addPoolCard(r *request, p *page, nodeID string) error {
 	pool, err := findPool(r, nodeID)
-	if pool == nil {
+	if err != nil {
 		return err
+	}
+	if pool == nil {
+		return nil
 	}
 	disks, err := api.All(r.ctx, r.api.Disks, api.DiskFilter{NodeID: nodeID})
 	if err != nil {
 		return err
 	}
-	// A disk that was adopted again has several records, and the newest describes it.
+	// A disk that was adopted more than once has several records. Sorting puts the newest first, which
+	// is the record that poolMember then finds.
 	slices.SortFunc(disks, func(a, b api.NodeDisk) int { return b.CreatedAt.Compare(a.CreatedAt) })
 	health, reasons := pool.Assess()
 	title := sentenceCase(string(health))
@@ -164,8 +175,11 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 			n.Tone = display.Danger
 		}
 		for _, k := range disks {
+			if !k.Member || k.ReplacedBy != "" {
+				continue
+			}
 			id := k.Disk.Identity()
-			if k.Member && k.ReplacedBy == "" && !isSound(pool, id) && pool.Degraded() && pool.ReplacementBlocker(id) == "" {
+			if !isSound(pool, id) && pool.Degraded() && pool.ReplacementBlocker(id) == "" {
 				n.Buttons = append(n.Buttons, r.button("disk-replace", "id", k.ID).labeled("Replace "+clean(k.Disk.Name())))
 			}
 		}
@@ -175,23 +189,28 @@ func addPoolCard(r *request, p *page, nodeID string) error {
 	return nil
 }
 
+// isSound reports whether a disk is an online member of the pool, and has had no errors.
 func isSound(pool *inventory.Pool, identity string) bool {
 	_, m := pool.Find(identity)
 	return m != nil && m.State == inventory.MemberOnline && !m.Errors.Any()
 }
 
+// poolMember describes a member of an existing pool for the diagram. The disk's model and size come from
+// its first record in adopted, if it has one.
 func poolMember(m inventory.PoolMember, adopted []api.NodeDisk) poolDisk {
 	disk := poolDisk{Name: m.Name, Size: "Unknown disk"}
 	if i := slices.IndexFunc(adopted, func(k api.NodeDisk) bool { return m.Is(k.Disk.Identity()) }); i >= 0 {
 		disk = newPoolDisk(adopted[i].Disk, "")
-		disk.Href, disk.Contents = href("/disks", adopted[i].ID), ""
+		disk.Href = href("/disks", adopted[i].ID)
+		disk.Contents = ""
 	}
 	disk.Status = value{Text: stateLabel(m.State), Badge: display.Danger}
 	switch {
 	case m.Incoming:
 		disk.Status = value{Text: "Receiving data", Badge: display.Busy}
 	case m.State == inventory.MemberOnline && m.Errors.Any():
-		disk.Status, disk.Note = value{Text: "Has errors", Badge: display.Warning}, m.Errors.String()
+		disk.Status = value{Text: "Has errors", Badge: display.Warning}
+		disk.Note = m.Errors.String()
 	case m.State == inventory.MemberOnline && m.Spare:
 		disk.Status = value{Text: "Spare in use", Badge: display.Warning}
 	case m.State == inventory.MemberOnline:

@@ -5,12 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"muster.internal/api"
 	"muster.internal/internal/domain/display"
 )
 
+// requirePowerID returns why a machine cannot take a power action, or "" if it has an ID by which the
+// power API knows it.
 func requirePowerID(m api.MachineView) string {
 	if m.PowerID() == "" {
 		return "The machine is neither registered nor imported."
@@ -114,9 +117,13 @@ func addPowerCards(r *request, p *page, m api.MachineDetail) error {
 	return nil
 }
 
-// powerAction returns the action of "muster power VERB". fields adds its fields, completes
-// the request and returns the command's options.
-func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog, q *api.PowerRequest) []string) machineAction {
+// powerAction returns the action that corresponds to "muster machine power VERB". addFields adds the
+// action's fields to the dialog, stores their input in the request, and returns the command's flags.
+func powerAction(
+	verb, label string,
+	kind api.PowerAction,
+	addFields func(d *dialog, q *api.PowerRequest) []string,
+) machineAction {
 	return machineAction{
 		action: action{
 			ID:          "power-" + verb,
@@ -135,16 +142,17 @@ func powerAction(verb, label string, kind api.PowerAction, fields func(d *dialog
 			for _, m := range s.items {
 				q.Machines = append(q.Machines, m.PowerID())
 			}
-			options := fields(d, &q)
-			d.Command = command(append(append([]string{"machine", "power", verb}, q.Machines...), options...)...)
+			flags := addFields(d, &q)
+			d.Command = command(slices.Concat([]string{"machine", "power", verb}, q.Machines, flags)...)
 			d.Done = "Requested the action; its result appears once the BMC confirms it"
 			d.Location = "/power"
 			if len(q.Machines) == 1 {
 				d.Location = href("/machines", q.Machines[0], "power")
 			}
 			d.Run = func(ctx context.Context) error {
-				q := q
-				q.Confirm, q.Reason = d.confirmedModules(ctx), reasonInput{text: q.Reason}.value(ctx)
+				q := q // a copy, so that a dry run's placeholder does not replace the operator's reason
+				q.Confirm = d.confirmedModules(ctx)
+				q.Reason = reasonInput{text: q.Reason}.value(ctx)
 				return errorOf(r.api.RequestPower(ctx, q))
 			}
 			return nil
@@ -242,14 +250,18 @@ var powerActions = []machineAction{
 	},
 }
 
-// buildConfirmBMC shows the certificate on submission, so that merely opening the dialog
-// does not call an address that a machine has suggested.
+// buildConfirmBMC builds the dialog that stores a BMC's address and credentials. A Redfish BMC's
+// certificate is fetched only when the operator submits without a fingerprint. Merely opening the
+// dialog must not connect to an address that an untrusted machine has suggested.
 func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 	power, err := r.api.MachinePower(r.ctx, m.PowerID())
 	old := orZero(power.BMC)
-	address, help := cmp.Or(old.Address, power.SuggestedAddress), "HOST or HOST:PORT."
+	address := cmp.Or(old.Address, power.SuggestedAddress)
+	help := "HOST or HOST:PORT."
 	if power.BMC == nil && power.SuggestedBy == api.SuggestedByInventory {
-		address, help = "", "The machine itself reported "+address+". Check that before you enter it, because it will receive the password."
+		help = "The machine itself reported " + address + ". " +
+			"Check that before you enter it, because it will receive the password."
+		address = ""
 	}
 	q := api.ConfirmBMCRequest{
 		Protocol: api.BMCProtocol(d.choose(field{
@@ -289,13 +301,15 @@ func buildConfirmBMC(r *request, d *dialog, m api.MachineDetail) error {
 	})
 	d.Text = "muster logs in and checks that the BMC reports this machine's UUID or serial number."
 	d.Done = "Confirmed the BMC of " + m.Name
-	d.Command = command("machine", "bmc", "confirm", power.ID, option("protocol", q.Protocol), option("address", q.Address), option("username", orPlaceholder(q.Username, "NAME")),
+	d.Command = command("machine", "bmc", "confirm", power.ID, option("protocol", q.Protocol),
+		option("address", q.Address), option("username", orPlaceholder(q.Username, "NAME")),
 		option("fingerprint", q.Fingerprint), toggle("allow-cipher-suite-3", q.AllowCipherSuite3),
 		option("accept-identity", q.AcceptIdentity))
 	d.Run = func(ctx context.Context) error {
 		if q.Protocol != api.BMCRedfish || q.Fingerprint != "" {
 			_, err := r.api.ConfirmBMC(ctx, power.ID, q)
-			if p, ok := errors.AsType[*api.Problem](err); ok && p.Type == api.TypeUnacceptedIdentity { // the field may be out of view
+			if p, ok := errors.AsType[*api.Problem](err); ok && p.Type == api.TypeUnacceptedIdentity {
+				// Show the refusal at the field that resolves it, which the operator may not have noticed.
 				message := strings.Replace(err.Error(), "with --accept-identity", "with this field", 1)
 				return api.Invalid("accept_identity", "%s", message)
 			}

@@ -14,7 +14,8 @@ import (
 )
 
 func recoveryPage(r *request) (*page, error) {
-	p := &page{Title: "Recovery", Static: true} // the call compares every held node's declaration
+	// The page does not reload by itself, because the API compares the declaration of every held node.
+	p := &page{Title: "Recovery", Static: true}
 	state, err := r.api.Recovery(r.ctx)
 	if err != nil {
 		return p, err
@@ -77,7 +78,8 @@ func revocationWarning(state api.Recovery) []component {
 	}}
 }
 
-// shownTime returns the control plane's time when a dialog opens, and afterwards the time that it showed then.
+// shownTime returns the time that the dialog asks the operator to confirm. When the dialog opens, that
+// is the control plane's current time. Later requests of the dialog get the same time from the form.
 func shownTime(r *request) (time.Time, error) {
 	if r.Method == http.MethodPost {
 		shown, err := time.Parse(time.DateTime, r.PostForm.Get(shownTimeField))

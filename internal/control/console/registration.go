@@ -113,7 +113,8 @@ var registrationActions = []machineAction{
 			d.Text = "Only a hash is stored. The machine receives it at its next boot."
 			d.Submit = "Save"
 			remove := d.checkbox(field{Name: "clear", Label: "Delete the stored password instead"}, false)
-			d.Command = command("machine", "set", m.ServerUUID, toggle("root-password", !remove), toggle("no-root-password", remove))
+			d.Command = command("machine", "set", m.ServerUUID, toggle("root-password", !remove),
+				toggle("no-root-password", remove))
 			if remove {
 				d.Done = "Deleted the root password"
 				d.Run = changeSettings(r, m, api.MachineChange{ClearRootPassword: true})
@@ -127,6 +128,9 @@ var registrationActions = []machineAction{
 	},
 }
 
+// registrationTransition returns an action that sends lifecycle event e to a machine's registration.
+// verb names the equivalent command, done begins the message that reports success, and effect is the
+// dialog's text.
 func registrationTransition(id, label, verb string, e api.Event, done, effect string) machineAction {
 	return machineAction{
 		action: action{

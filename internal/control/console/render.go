@@ -20,15 +20,17 @@ import (
 //go:embed templates static
 var files embed.FS
 
-// templatesFor returns the templates for operators like o, which link only to pages that they can open.
+// templatesFor returns templates that link only to the pages that o can open. That depends only on
+// the operator's role and on whether they have a selector, so the templates are cached by those two.
 func (c *Console) templatesFor(o api.Operator) *template.Template {
-	like := api.Caller{Operator: "any", Role: o.Role}
+	caller := api.Caller{Operator: "any", Role: o.Role}
 	if o.Selector != "" {
-		like.Selector = "any"
+		caller.Selector = "any"
 	}
-	t, parsed := c.templates.Load(like)
-	if !parsed {
-		t, _ = c.templates.LoadOrStore(like, parseTemplates(c.now, func(href string) bool { return c.canOpen(like, href) }))
+	t, cached := c.templates.Load(caller)
+	if !cached {
+		canOpen := func(href string) bool { return c.canOpen(caller, href) }
+		t, _ = c.templates.LoadOrStore(caller, parseTemplates(c.now, canOpen))
 	}
 	return t.(*template.Template)
 }
@@ -59,8 +61,8 @@ func parseTemplates(now func() time.Time, canOpen func(href string) bool) *templ
 	return template.Must(t.ParseFS(files, "templates/*.html"))
 }
 
-// clean replaces the characters with which a reported string could hide or reorder the
-// text around it. Templates apply it to all text, apart from the values of inputs.
+// clean replaces the characters with which an untrusted string could hide or reorder the
+// text around it. Templates call clean on all text, apart from the values of inputs.
 func clean(s string) string { return api.Mask(s, unicode.ReplacementChar, "\n\t") }
 
 func (r *request) writeHTML(status int, name string, data any) {

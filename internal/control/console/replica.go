@@ -8,7 +8,10 @@ func replicasPage(r *request) (*page, error) {
 	if err != nil {
 		return p, err
 	}
-	t := newTable(empty{Title: "No replica has reported"}, "Replica", "Status", "Address", "Version", "Clock offset", "Started", "Last report")
+	t := newTable(
+		empty{Title: "No replica has reported"},
+		"Replica", "Status", "Address", "Version", "Clock offset", "Started", "Last report",
+	)
 	for _, x := range all {
 		name := text(x.Host)
 		if x.Answering {

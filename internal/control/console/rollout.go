@@ -3,7 +3,6 @@ package console
 import (
 	"context"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -55,7 +54,8 @@ func rolloutProgress(o api.Rollout) value {
 	return v
 }
 
-// addRolloutMenus adds the actions to the table that rolloutTable returned for rollouts.
+// addRolloutMenus adds a menu of actions to each unfinished rollout in t. t must be the table that
+// rolloutTable returned for the same rollouts.
 func addRolloutMenus(r *request, t *table, rollouts []api.Rollout) *table {
 	for i, o := range rollouts {
 		if !o.State.Ended() {
@@ -69,25 +69,31 @@ func addRolloutMenus(r *request, t *table, rollouts []api.Rollout) *table {
 	return t
 }
 
+// rolloutButton returns the button that pauses, resumes or undoes a rollout, depending on e.
 func rolloutButton(r *request, o api.Rollout, e api.Event) button {
 	id := map[api.Event]string{
 		lifecycle.PauseRollout:  "rollout-pause",
 		lifecycle.ResumeRollout: "rollout-resume",
 		lifecycle.UndoRollout:   "rollout-undo",
 	}[e]
-	onlyReboots := o.Kind == api.RolloutReboot && o.Image.Name == "" && o.RollbackOf == "" && !o.Forced
-	return r.button(id, "id", o.ID).disabledFor(rolloutBlocker(o, e)).hiddenIf(!onlyReboots && !r.may(api.ActPlanChange))
+	// An operator who may not change plans can still control a plain reboot.
+	keepsImage := o.Image.Name == "" && o.RollbackOf == ""
+	isPlainReboot := o.Kind == api.RolloutReboot && keepsImage && !o.Forced
+	return r.button(id, "id", o.ID).
+		disabledFor(rolloutBlocker(o, e)).
+		hiddenIf(!isPlainReboot && !r.may(api.ActPlanChange))
 }
 
-// rolloutBlocker returns why e cannot change o, or "" if it may.
+// rolloutBlocker returns why event e cannot change the rollout, or "" if it can.
 func rolloutBlocker(o api.Rollout, e api.Event) string {
 	next, allowed := lifecycle.ApplyRollout(o.State, e)
+	hasEarlierVersion := o.From.Version != 0 && o.From.Version != o.To.Version
 	switch {
 	case o.ID == "":
 		return "The rollout has not started."
 	case !allowed || next == o.State:
 		return sentence("the rollout is " + strings.ReplaceAll(string(o.State), "_", " "))
-	case e == lifecycle.UndoRollout && o.Kind == api.RolloutModule && (o.From.Version == 0 || o.From.Version == o.To.Version):
+	case e == lifecycle.UndoRollout && o.Kind == api.RolloutModule && !hasEarlierVersion:
 		return "There is no earlier version to return to."
 	}
 	return ""
@@ -132,11 +138,12 @@ func rolloutPage(r *request) (*page, error) {
 		return nil, err
 	}
 	o := d.Rollout
+	nodes := fleet.Nodes["connected"] + fleet.Nodes["disconnected"]
 	p := &page{
 		Parent: link("Rollouts", "/rollouts"),
 		Title:  rolloutName(o),
 		Status: []value{labelBadge(display.Rollout(o))},
-		Static: o.State == api.RolloutCompleted || fleet.Nodes["connected"]+fleet.Nodes["disconnected"] > maxLiveRolloutNodes,
+		Static: o.State == api.RolloutCompleted || nodes > maxLiveRolloutNodes,
 	}
 	if !o.State.Ended() {
 		p.Buttons = []button{rolloutButton(r, o, lifecycle.PauseRollout), rolloutButton(r, o, lifecycle.ResumeRollout)}
@@ -156,11 +163,16 @@ func rolloutPage(r *request) (*page, error) {
 		return p, err
 	}
 	isLatest := len(recent.Items) > 0 && recent.Items[0].ID == o.ID
-	p.Buttons = append(p.Buttons, rolloutButton(r, o, lifecycle.UndoRollout).disabledIf(o.Kind == api.RolloutModule && !isLatest, "Only a module's latest rollout can be undone."))
+	undo := rolloutButton(r, o, lifecycle.UndoRollout).
+		disabledIf(o.Kind == api.RolloutModule && !isLatest, "Only a module's latest rollout can be undone.")
+	p.Buttons = append(p.Buttons, undo)
+
 	p.add(rolloutNotices(o)...)
-	if p.add(rolloutSummary(d, recent.Items)); o.Patch != nil {
+	p.add(rolloutSummary(d, recent.Items))
+	if o.Patch != nil {
 		return p.add(newCard("Nodes", patchTable(r, o.Nodes)), newCard("Versions", versionTable(d.Versions))), nil
-	} else if o.Kind == api.RolloutReboot {
+	}
+	if o.Kind == api.RolloutReboot {
 		return p.add(newCard("Nodes", rebootTable(r, o.Nodes))), nil
 	}
 	return p.add(newCard("Placements", rolloutPlacementTable(r, d))), nil
@@ -169,19 +181,22 @@ func rolloutPage(r *request) (*page, error) {
 // rolloutSummary shows a rollout's properties next to the planner's next steps.
 func rolloutSummary(d api.RolloutDetail, recent []api.Rollout) columns {
 	o := d.Rollout
-	deferred := text(display.RolloutDeferred(o))
-	summary := columns{newCard("Summary", slices.Concat(
+	startedBy := strings.TrimLeft(audit.Attribute("", d.StartedBy), ": ")
+	about := slices.Concat(
 		properties{
 			{"Progress", rolloutProgress(o)},
-			{"Deferred", deferred},
+			{"Deferred", text(display.RolloutDeferred(o))},
 			{"Module", moduleLink(o.Module)},
 			{"Image", imageNameLink(o.Image.Name)},
-		}, relatedRollouts(o, recent),
+		},
+		relatedRollouts(o, recent),
 		properties{
-			{"Started", at(o.StartedAt).withDetail(strings.TrimLeft(audit.Attribute("", d.StartedBy), ": "))},
+			{"Started", at(o.StartedAt).withDetail(startedBy)},
 			{"Last change", at(o.ProgressAt)},
 			{"ID", mono(o.ID)},
-		}).withoutEmpty())}
+		},
+	)
+	summary := columns{newCard("Summary", about.withoutEmpty())}
 	if items := reportItems(api.PlanReport{Refused: d.Refused, Waits: d.Waits, Done: d.Next}, "Next"); len(items) > 0 {
 		summary = append(summary, newCard("What happens next", items))
 	}
@@ -232,7 +247,8 @@ func rolloutNotices(o api.Rollout) (notices []component) {
 	return notices
 }
 
-// stageBadge shows the stage of a placement or node. Being pending needs no attention here.
+// stageBadge shows how far a placement or node has come in a rollout. The stage "pending" is neutral,
+// because waiting for one's turn needs no attention.
 func stageBadge[S ~string](stage S, reason string) value {
 	v := badge(stage).withDetail(reason)
 	if stage == "pending" {
@@ -288,28 +304,30 @@ func patchTable(r *request, nodes []api.RolloutNode) *table {
 	return t
 }
 
-// versionTable lists the versions that a patch rollout has fixed.
+// versionTable lists the package versions that a patch rollout has pinned for all of its nodes.
+// versions is indexed by the package sources, and then by the package's name.
 func versionTable(versions map[string]map[string]string) *table {
 	t := newTable(empty{
 		Title: "No updates",
 		Text:  "No node has reported an update that this rollout selects.",
 	}, "Package", "Version", "Sources")
-	for _, sources := range slices.Sorted(maps.Keys(versions)) {
-		for _, name := range slices.Sorted(maps.Keys(versions[sources])) {
+	for _, sources := range sortedKeys(versions) {
+		for _, name := range sortedKeys(versions[sources]) {
 			t.add(strconv.Itoa(len(t.Rows)), text(name), mono(versions[sources][name]), text(sources))
 		}
 	}
 	return t
 }
 
-// rolloutSubject loads the rollout of a dialog, and blocks the dialog unless e can change it.
+// rolloutSubject loads the rollout of a dialog, and blocks the dialog if event e cannot change the rollout.
 func (d *dialog) rolloutSubject(e api.Event) (api.Rollout, error) {
 	o, err := d.request.api.Rollout(d.request.ctx, d.request.query("id"))
-	if err == nil {
-		d.Subject = rolloutName(o.Rollout)
-		d.Blocked = rolloutBlocker(o.Rollout, e)
+	if err != nil {
+		return o.Rollout, err
 	}
-	return o.Rollout, err
+	d.Subject = rolloutName(o.Rollout)
+	d.Blocked = rolloutBlocker(o.Rollout, e)
+	return o.Rollout, nil
 }
 
 // buildRolloutResume builds the dialog that resumes a rollout, optionally with an override.
@@ -320,6 +338,8 @@ func buildRolloutResume(r *request, d *dialog, req api.ResumeRolloutRequest) err
 	}
 	d.Text = "The rollout continues, and its deadlines restart. It halts again if a failure persists."
 	d.Done = "Resumed the " + o.Title()
+	// A progressing rollout cannot be resumed, so the dialog is blocked. Such a rollout can still get an
+	// override that it does not have yet, and the next two cases unblock the dialog for that.
 	if req.IgnoreWindows {
 		d.Text = "The rollout continues outside the maintenance windows, within the rest of the disruption budget."
 		d.Done = "The " + o.Title() + " ignores the maintenance windows"
@@ -345,13 +365,15 @@ func buildRolloutResume(r *request, d *dialog, req api.ResumeRolloutRequest) err
 	d.Command = command("rollout", "resume", o.ID, option("confirm", strings.Join(req.AcceptDifferences, ",")),
 		toggle("force", req.Force), toggle("ignore-windows", req.IgnoreWindows), reason.option())
 	d.Run = func(ctx context.Context) error {
-		req.Reason, req.Confirm = reason.value(ctx), d.confirmedModules(ctx)
+		req.Reason = reason.value(ctx)
+		req.Confirm = d.confirmedModules(ctx)
 		return errorOf(r.api.ResumeRollout(ctx, o.ID, req))
 	}
 	return nil
 }
 
-// differenceChoices returns the differences that a person can accept to let a rollout go on.
+// differenceChoices returns a choice for each node whose turn is held up by units that did not come
+// back after its reboot, or would not. The operator can give those units up to let the rollout continue.
 func differenceChoices(o api.Rollout) (all []choice) {
 	for _, n := range o.Nodes {
 		if len(n.Difference) > 0 && !n.Step.Finished() {
@@ -415,7 +437,8 @@ var rolloutActions = []*action{{
 		if err != nil {
 			return err
 		}
-		switch d.Text = "Reboots that have not begun are canceled."; {
+		d.Text = "Reboots that have not begun are canceled."
+		switch {
 		case o.Kind == api.RolloutModule:
 			d.Text = fmt.Sprintf("Version %d becomes the desired one, "+
 				"and another rollout restores it within the disruption budget. "+

@@ -6,10 +6,11 @@ import (
 	"muster.internal/api"
 )
 
-// A route is a page, with the most restricted operation that it cannot do without. Links to it are
-// offered to those whom the operation's declaration permits.
+// A route is a page of the console.
 type route struct {
 	build pageFunc
+	// needs is the most restricted of the API operations that the page cannot do without. Only operators
+	// who may call that operation see links to the page.
 	needs *api.Operation
 }
 

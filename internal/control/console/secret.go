@@ -11,11 +11,8 @@ import (
 )
 
 func secretsPage(r *request) (*page, error) {
-	p := r.sectionPage(r.button("secret-set").primary()).add(r.filters(field{
-		Name:        "search",
-		Label:       "Search",
-		Placeholder: "Search by name",
-	}))
+	p := r.sectionPage(r.button("secret-set").primary())
+	p.add(r.filters(field{Name: "search", Label: "Search", Placeholder: "Search by name"}))
 	secrets, err := r.api.Secrets(r.ctx, api.SecretFilter{Paging: r.paging(), Search: r.query("search")})
 	if err != nil {
 		return p, err
@@ -23,7 +20,8 @@ func secretsPage(r *request) (*page, error) {
 	t := newTable(
 		r.emptyUnlessFiltered(empty{
 			Title: "No secrets",
-			Text:  "A secret is stored encrypted and is never shown. The template of a secret file refers to it as " + secretReference("NAME") + ".",
+			Text: "A secret is stored encrypted and is never shown. " +
+				"The template of a secret file refers to it as " + secretReference("NAME") + ".",
 		}, "search"),
 		"Secret", "Version", "Modules", "Nodes", "Set",
 	)
@@ -80,18 +78,27 @@ var secretActions = []*action{
 
 func buildSecretSet(r *request, d *dialog) error {
 	name := r.query("name")
-	if d.Submit = "Save"; name != "" {
+	d.Submit = "Save"
+	if name != "" {
 		d.Title = "Change the value of"
 		d.Subject = name
 		d.Text = "If the new value restarts a module's placements, a rollout updates them within the disruption budget. " +
 			"All other uses receive it at once."
-	} else if name = d.text(field{Name: "name", Label: "Name", Required: true, Help: "Lowercase letters, digits and underscores."}); resource.IsSecretName(name) {
-		existing, err := r.api.Secrets(r.ctx, api.SecretFilter{Name: name})
-		if err != nil {
-			return err
-		}
-		if len(existing.Items) > 0 {
-			d.reject("a secret with this name exists; change its value instead")
+	} else {
+		name = d.text(field{
+			Name:     "name",
+			Label:    "Name",
+			Required: true,
+			Help:     "Lowercase letters, digits and underscores.",
+		})
+		if resource.IsSecretName(name) {
+			existing, err := r.api.Secrets(r.ctx, api.SecretFilter{Name: name})
+			if err != nil {
+				return err
+			}
+			if len(existing.Items) > 0 {
+				d.reject("a secret with this name exists; change its value instead")
+			}
 		}
 	}
 	v := api.SecretValue{Value: d.secretText(field{
@@ -105,7 +112,8 @@ func buildSecretSet(r *request, d *dialog) error {
 	}
 	d.Command = command("secret", "set", orPlaceholder(name, "NAME"))
 	d.Run = func(ctx context.Context) error {
-		if api.IsDryRun(ctx) { // the impact does not depend on the value, which may be yet to come
+		if api.IsDryRun(ctx) {
+			// The operator may not have typed the value yet, and the impact does not depend on it.
 			return errorOf(r.api.SetSecret(ctx, name, api.SecretValue{Value: "dry run"}))
 		}
 		if err := v.Validate(name); err != nil {

@@ -19,9 +19,12 @@ type source[T any] struct {
 	noun     string
 	id, name func(T) string
 	find     func(id string) (T, error)
-	all      iter.Seq2[T, error] // read instead of finding each, if more than a page is selected
-	blocker  func(T) string      // why an object cannot take the action, or ""; may be nil
-	// refusals asks the API why some of several objects cannot take the action, by their IDs. It may be nil.
+	// all lists every object. It is used instead of find if more than a page of objects is selected.
+	all iter.Seq2[T, error]
+	// blocker returns why an object cannot take the action, or "" if it can. blocker may be nil.
+	blocker func(T) string
+	// refusals asks the API which of several objects cannot take the action, and returns the reasons
+	// by object ID. refusals may be nil.
 	refusals func([]T) map[string]string
 }
 
@@ -42,9 +45,10 @@ const (
 	selectedField = "selected"
 )
 
-// selectList resolves the parameter "list" when the dialog opens. From then on, the form carries
-// the IDs, so that the action never reaches an object that began to match later. They share one
-// field, because net/url limits the number of fields.
+// selectList sets d.Selected to the IDs of all rows of the filtered list in the URL parameter "list".
+// It reads the list only when the dialog opens. From then on the form carries the IDs, so that the
+// action never reaches an object that began to match the filter later. All IDs share one form field,
+// because net/url limits the number of fields.
 func (d *dialog) selectList() error {
 	r := d.request
 	if r.query(listParam) == "" {
@@ -59,7 +63,8 @@ func (d *dialog) selectList() error {
 		return errNoList
 	}
 	var ids []string
-	for next := r.withURL(first).changeQuery(); next != ""; {
+	next := r.withURL(first).changeQuery() // removes the cursor, to start at the first page
+	for next != "" {
 		t, err := r.bulkTableAt(next)
 		if err != nil {
 			return err
@@ -67,26 +72,29 @@ func (d *dialog) selectList() error {
 		for _, row := range t.Rows {
 			ids = append(ids, url.PathEscape(row.ID))
 		}
-		if next = t.NextPage; len(ids) > maxSelection {
+		if len(ids) > maxSelection {
 			return api.Problemf(api.CodeInvalid, "more than %d rows match; narrow the filter", maxSelection)
 		}
+		next = t.NextPage
 	}
 	d.Selected = strings.Join(ids, " ")
 	return nil
 }
 
-// selectedIDs returns the distinct IDs that the parameter "id" or "list" names.
+// selectedIDs returns the IDs that the URL parameters "id" and "list" select, sorted and without
+// duplicates.
 func (d *dialog) selectedIDs() []string {
 	ids := d.request.URL.Query()["id"]
 	for escaped := range strings.FieldsSeq(d.Selected) {
-		id, _ := url.PathUnescape(escaped) // a malformed one is not found
+		id, _ := url.PathUnescape(escaped) // a malformed ID becomes "", which matches no object
 		ids = append(ids, id)
 	}
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }
 
-// withSelection returns the URL of another action on the objects of r's dialog. from may be empty.
+// withSelection returns the URL of another action on the objects of the current dialog. from is the
+// ID of the action to which the new dialog's Back button leads, or "" for no such button.
 func (r *request) withSelection(actionID, from string) string {
 	pairs := []string{fromParam, from, listParam, r.query(listParam)}
 	for _, id := range r.URL.Query()["id"] {
@@ -97,15 +105,15 @@ func (r *request) withSelection(actionID, from string) string {
 
 var errNoList = api.Problemf(api.CodeInvalid, "the selection does not come from a list; reload the page and select again")
 
-// withURL returns a copy of r that gets another page.
+// withURL returns a copy of r that is a GET request for u, by the same operator.
 func (r *request) withURL(u *url.URL) *request {
 	other := *r
 	other.Request = (&http.Request{Method: http.MethodGet, Host: r.Host, URL: u, Header: r.Header}).WithContext(r.ctx)
 	return &other
 }
 
-// bulkTableAt builds the page at a URL, and returns its table with bulk actions. So a selection
-// follows the same filter as the list, whichever that is.
+// bulkTableAt builds the page at a URL, and returns the page's table that has bulk actions. Building
+// the real page ensures that a selection uses exactly the same filter as the list.
 func (r *request) bulkTableAt(location string) (*table, error) {
 	u, err := url.Parse(location)
 	if err != nil {
@@ -114,6 +122,7 @@ func (r *request) bulkTableAt(location string) (*table, error) {
 	r = r.withURL(u)
 	r.selecting = true
 	list, pattern := r.console.routeOf(u)
+	// The request did not pass through the mux, so the pattern's wildcards must be filled in here.
 	names, values := strings.Split(pattern, "/"), strings.Split(u.Path, "/")
 	if list.build == nil || len(names) != len(values) {
 		return nil, errNoList
@@ -138,10 +147,11 @@ func (r *request) bulkTableAt(location string) (*table, error) {
 	return nil, errNoList
 }
 
+// vanished is the reason for skipping a selected object that was not found.
 const vanished = "It no longer exists."
 
-// loadSelection loads the selected objects, and shows them in the dialog. Those that cannot take the
-// action are skipped, and the dialog is blocked if none remains.
+// loadSelection loads the selected objects, and shows them in the dialog. Objects that cannot take
+// the action are skipped, and the dialog is blocked if no object remains.
 func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
 	s := selection[T]{source: from, dialog: d, ids: d.selectedIDs()}
 	if len(s.ids) == 0 || len(s.ids) > maxSelection {
@@ -154,11 +164,13 @@ func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
 	if err != nil {
 		return s, err
 	}
-	skipped := map[string][]string{} // names, by reason
+
+	skipped := map[string][]string{} // the names of the skipped objects, by reason
 	for _, id := range s.ids {
 		var err error
 		item, found := listed[id]
-		if !found || d.Destructive && s.blocker(item) == "" { // a list may lag
+		// A list may be out of date, so each object of a destructive action is also read by itself.
+		if !found || (d.Destructive && s.blocker(item) == "") {
 			item, err = s.find(id)
 		}
 		switch {
@@ -176,6 +188,7 @@ func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
 			skipped[s.blocker(item)] = append(skipped[s.blocker(item)], s.name(item))
 		}
 	}
+
 	if s.refusals != nil && len(s.ids) > 1 {
 		reasons := s.refusals(s.items)
 		s.items = slices.DeleteFunc(s.items, func(item T) bool {
@@ -191,7 +204,8 @@ func loadSelection[T any](d *dialog, from source[T]) (selection[T], error) {
 	return s, nil
 }
 
-// readList returns the selected objects by ID, or none if it is cheaper to find each.
+// readList reads the list of all objects, and returns the selected ones by ID. It returns nil if so
+// few are selected that reading each by itself is cheaper.
 func (s selection[T]) readList() (map[string]T, error) {
 	if len(s.ids) <= pageSize {
 		return nil, nil
@@ -208,17 +222,18 @@ func (s selection[T]) readList() (map[string]T, error) {
 	return listed, nil
 }
 
-// abbreviate returns at most a page of items, the last of which may count the others.
+// abbreviate shortens a list to pageSize items. If it omits any, the last item is "and N more".
 func abbreviate(items []string) []string {
 	const limit = pageSize
 	if len(items) <= limit {
 		return items
 	}
-	return append(items[:limit-1:limit-1], fmt.Sprintf("and %d more", len(items)-limit+1))
+	shown := slices.Clone(items[:limit-1])
+	return append(shown, fmt.Sprintf("and %d more", len(items)-len(shown)))
 }
 
-// show names the selected objects in the dialog, and lists those that are skipped. A destructive
-// action names every one.
+// show names the selected objects in the dialog, and lists the skipped ones, which are given by
+// reason. A long list of names is abbreviated, unless the action is destructive.
 func (s selection[T]) show(skipped map[string][]string) {
 	d := s.dialog
 	if len(s.ids) == 1 {
@@ -229,7 +244,8 @@ func (s selection[T]) show(skipped map[string][]string) {
 	for _, item := range s.items {
 		names = append(names, s.name(item))
 	}
-	if d.Subject = api.Count(len(names), s.noun); !d.Destructive {
+	d.Subject = api.Count(len(names), s.noun)
+	if !d.Destructive {
 		names = abbreviate(names)
 	}
 	if len(names) > 0 {
@@ -270,11 +286,12 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 			return request(ctx, s.items[0])
 		}
 		if api.IsDryRun(ctx) {
-			return s.record(ctx, request)
+			return s.recordRequests(ctx, request)
 		}
 		var failures []string
 		for i, item := range s.items {
-			if err := request(api.WithIdempotencyKey(ctx, fmt.Sprint(d.IdempotencyKey, "-", d.Revision, "-", i)), item); err != nil {
+			key := fmt.Sprint(d.IdempotencyKey, "-", d.Revision, "-", i)
+			if err := request(api.WithIdempotencyKey(ctx, key), item); err != nil {
 				failures = append(failures, s.name(item)+": "+d.request.console.toProblem(err).Error())
 			}
 		}
@@ -290,13 +307,15 @@ func (s selection[T]) setRun(done string, request func(context.Context, T) error
 	}
 }
 
-// record is the dry run of several objects. It only records their requests for the preview.
-func (s selection[T]) record(ctx context.Context, request func(context.Context, T) error) error {
+// recordRequests is the dry run of an action on several objects. It calls request for each object
+// only if ctx records the requests for the impact preview, and it never reports a refusal.
+func (s selection[T]) recordRequests(ctx context.Context, request func(context.Context, T) error) error {
 	if onlyChecks(ctx) {
 		return api.ErrDryRun
 	}
 	for _, item := range s.items {
-		_ = request(ctx, item) // a request that is not recorded fails for real too, and is listed then
+		// A request that fails here also fails when the dialog is submitted, and is reported then.
+		_ = request(ctx, item)
 	}
 	return api.ErrDryRun
 }
@@ -311,12 +330,13 @@ func (s selection[T]) labelChange(current map[string]string) (c api.LabelChange,
 		d.Details = append(d.Details, labelChips(current))
 	}
 	c.Set, args = d.labels(field{Name: "labels", Label: "Set labels", Placeholder: "rack=r1 role=web"})
+	setField := d.Fields[len(d.Fields)-1]
 	c.Remove = d.words(field{Name: "remove", Label: "Remove labels", Placeholder: "role"})
 	for _, key := range c.Remove {
 		args = append(args, key+"-")
 	}
 	if len(args) == 0 {
-		d.Fields[len(d.Fields)-2].invalid = "enter a label to set or remove"
+		setField.invalid = "enter a label to set or remove"
 		args = []string{"KEY=VALUE"}
 	}
 	return c, args

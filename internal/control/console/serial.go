@@ -8,8 +8,9 @@ import (
 	"muster.internal/api"
 )
 
-// A terminalView is filled by terminal.js. Only its buttons open a session, so loading the
-// page changes nothing.
+// A terminalView is the box in which terminal.js shows a serial console, either of a machine or of a
+// placement's guest. A session opens only when the operator clicks a button, so merely loading the page
+// changes nothing.
 type terminalView struct{ Machine, Placement, CSRF string }
 
 func (terminalView) template() string { return "terminal" }
@@ -64,7 +65,8 @@ func (p *page) addTerminal(v terminalView) {
 	})
 }
 
-// A terminalEvent is one line of the response of serveSerialStream. The last one has End set.
+// A terminalEvent is one line of the response of serveSerialStream. If the session fails, the last
+// line has the error message in End.
 type terminalEvent struct {
 	api.SerialOutput
 	End string `json:"end,omitempty"`
@@ -77,7 +79,7 @@ func serveSerialStream(r *request) {
 	ctl := http.NewResponseController(r.w)
 	send := func(e terminalEvent) error {
 		limitWrite(r.w)
-		json.NewEncoder(r.w).Encode(e) // Flush reports a failure
+		json.NewEncoder(r.w).Encode(e) // if the write fails, Flush returns the error
 		return ctl.Flush()
 	}
 	request := api.SerialConsoleRequest{TakeOver: r.PostForm.Get("take_over") == "true"}
@@ -93,15 +95,11 @@ func serveSerialStream(r *request) {
 	}
 }
 
-// serveSerialInput types the form's data into a session.
+// serveSerialInput sends what the operator has typed to an open serial console session.
 func serveSerialInput(r *request) {
 	offset, _ := strconv.ParseInt(r.PostForm.Get("offset"), 10, 64)
-	err := r.api.SendSerialInput(
-		r.ctx,
-		r.PostForm.Get("session"),
-		api.SerialInput{Offset: offset, Data: []byte(r.PostForm.Get("data"))},
-	)
-	if err != nil {
+	input := api.SerialInput{Offset: offset, Data: []byte(r.PostForm.Get("data"))}
+	if err := r.api.SendSerialInput(r.ctx, r.PostForm.Get("session"), input); err != nil {
 		problem := r.console.toProblem(err)
 		http.Error(r.w, clean(sentence(problem.Error())), problem.Status)
 		return

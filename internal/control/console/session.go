@@ -35,8 +35,8 @@ func (c *Console) registerSessionRoutes() {
 	c.mux.Handle("POST /signout", c.withSession(signOut))
 }
 
-// newCookie returns a cookie without a value. Over HTTPS, the name's prefix stops other
-// hosts in the same domain from setting it.
+// newCookie returns a cookie without a value. Over HTTPS its name gets the prefix "__Host-", which
+// stops other hosts in the same domain from setting the cookie.
 func newCookie(r *http.Request, name string) *http.Cookie {
 	cookie := &http.Cookie{Name: name, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode}
 	if r.TLS != nil {
@@ -47,13 +47,14 @@ func newCookie(r *http.Request, name string) *http.Cookie {
 
 const (
 	sessionCookie = "muster_session"
-	// deviceCookie holds api.Token.Device, and outlives the session.
+	// deviceCookie holds api.Token.Device, and outlives the session. The browser presents it at its next
+	// sign-in, so that failed sign-ins by others at the same address do not delay that sign-in.
 	deviceCookie    = "muster_device"
 	deviceCookieTTL = 365 * 24 * time.Hour
 )
 
-// csrfToken returns the value that a session's forms must send. It does not reveal the
-// session's token.
+// csrfToken returns the value that a session's forms must send. The value is a hash, so that pages
+// do not reveal the session's token.
 func csrfToken(token string) string {
 	sum := sha256.Sum256([]byte("muster console CSRF\x00" + token))
 	return hex.EncodeToString(sum[:])
@@ -62,13 +63,19 @@ func csrfToken(token string) string {
 // withSession is like withOperator. It also reads the form of a POST request and checks its CSRF token.
 func (c *Console) withSession(serve func(*request)) http.Handler {
 	return c.withOperator(func(r *request) {
-		if r.Method != http.MethodPost || readForm(r.w, r.Request, maxFormBytes) && r.checkCSRF(r.PostForm.Get("csrf")) {
-			serve(r)
+		if r.Method == http.MethodPost {
+			if !readForm(r.w, r.Request, maxFormBytes) {
+				return
+			}
+			if !r.checkCSRF(r.PostForm.Get("csrf")) {
+				return
+			}
 		}
+		serve(r)
 	})
 }
 
-// checkCSRF reports whether token is the session's. If not, it responds.
+// checkCSRF reports whether token is the session's CSRF token. If not, it responds with 403.
 func (r *request) checkCSRF(token string) bool {
 	if subtle.ConstantTimeCompare([]byte(token), []byte(r.csrf)) != 1 {
 		http.Error(r.w, "this form belongs to another session; reload the page and try again", http.StatusForbidden)
@@ -107,7 +114,7 @@ func (c *Console) withOperator(serve func(*request)) http.Handler {
 	})
 }
 
-// readForm parses the form in r's body. If it cannot, it responds and returns false.
+// readForm parses the form in r's body. If it cannot, it responds with 400 and returns false.
 func readForm(w http.ResponseWriter, r *http.Request, maxBytes int64) bool {
 	r.Body = http.MaxBytesReader(w, r.Body, maxBytes)
 	if err := r.ParseForm(); err != nil {
@@ -118,7 +125,8 @@ func readForm(w http.ResponseWriter, r *http.Request, maxBytes int64) bool {
 }
 
 func requireSignIn(w http.ResponseWriter, r *http.Request) {
-	if r.Method != http.MethodGet || isPartial(r) { // the script keeps the page, and what was typed
+	if r.Method != http.MethodGet || isPartial(r) {
+		// Without a redirect, the console's script can keep the page and what the operator has typed.
 		http.Error(w, "your session has ended; sign in again", http.StatusUnauthorized)
 		return
 	}
@@ -128,11 +136,13 @@ func requireSignIn(w http.ResponseWriter, r *http.Request) {
 // startSession stores the token in the browser and redirects to next.
 func (c *Console) startSession(w http.ResponseWriter, r *http.Request, t api.Token, next string) {
 	cookie := newCookie(r, sessionCookie)
-	cookie.Value, cookie.MaxAge = t.Token, int(t.ExpiresAt.Sub(c.now()).Seconds())
+	cookie.Value = t.Token
+	cookie.MaxAge = int(t.ExpiresAt.Sub(c.now()).Seconds())
 	http.SetCookie(w, cookie)
 	if t.Device != "" {
 		device := newCookie(r, deviceCookie)
-		device.Value, device.MaxAge = t.Device, int(deviceCookieTTL.Seconds())
+		device.Value = t.Device
+		device.MaxAge = int(deviceCookieTTL.Seconds())
 		http.SetCookie(w, device)
 	}
 	http.Redirect(w, r, localPath(next), http.StatusSeeOther)
@@ -148,8 +158,12 @@ func deleteCookie(w http.ResponseWriter, r *http.Request, name string) {
 
 // localPath returns target if it is a path on this site, and otherwise "/".
 func localPath(target string) string {
-	// Browsers read a backslash as a slash. url.Parse rejects control characters.
-	if _, err := url.Parse(target); err != nil || !strings.HasPrefix(target, "/") || strings.HasPrefix(target, "//") || strings.Contains(target, `\`) {
+	// url.Parse rejects control characters.
+	if _, err := url.Parse(target); err != nil {
+		return "/"
+	}
+	// "//host" leads to another site, and browsers read a backslash as a slash.
+	if !strings.HasPrefix(target, "/") || strings.HasPrefix(target, "//") || strings.Contains(target, `\`) {
 		return "/"
 	}
 	return target
@@ -158,7 +172,7 @@ func localPath(target string) string {
 // A signInPage is the data of the sign-in template.
 type signInPage struct {
 	Name    string
-	Next    string // where to go afterwards
+	Next    string // the page to open after signing in
 	Error   string
 	SSOLink string // empty unless single sign-on is configured
 }
@@ -222,14 +236,11 @@ func (c *Console) signInWithLink(w http.ResponseWriter, r *http.Request) {
 		c.startSession(w, r, link.token, "/")
 		return
 	}
-	if _, err := r.Cookie(newCookie(r, sessionCookie).Name); err == nil { // opened again in the same browser
+	if _, err := r.Cookie(newCookie(r, sessionCookie).Name); err == nil {
+		// The browser already has a session, probably because it has used this link before.
 		http.Redirect(w, r, "/", http.StatusSeeOther)
 		return
 	}
-	c.showSignIn(
-		w,
-		r,
-		http.StatusUnauthorized,
-		signInPage{Error: "This sign-in link has been used or has expired. Sign in with a password."},
-	)
+	p := signInPage{Error: "This sign-in link has been used or has expired. Sign in with a password."}
+	c.showSignIn(w, r, http.StatusUnauthorized, p)
 }

@@ -31,17 +31,23 @@ var approveSetupAction = machineAction{
 		confirm := confirmMachine(d, m.MachineView)
 		d.Command = command(slices.Concat([]string{"machine", "approve", m.ServerUUID}, args)...)
 		d.Details = []component{machineFacts(m.MachineView)}
+
 		lacksRebuild := hasOwnPool(m) && !request.Rebuild
 		request, plan, err := approval.PlanOne(m.ServerUUID, m.Serial, request, r.setupPlanner())
-		if lacksRebuild && api.IsCode(err, api.CodeConflict) { // a diagram of the disks would push the checkbox out of view
+		if lacksRebuild && api.IsCode(err, api.CodeConflict) {
+			// The disks are not drawn here, because the diagram would push the checkbox out of view.
 			return api.Problemf(api.CodeConflict, "its disks still hold its earlier pool; to reinstall it, tick %q", rebuildLabel)
 		}
 		if err != nil {
 			d.Details = append(d.Details, surveyedDisks(m, request))
 			return err
 		}
-		d.Revision, d.Details = plan.Digest, append(d.Details, destructionNotice(plan)) // a large pool must not push the notice out of view
-		if len(plan.Labels) > 0 || plan.Note != "" {                                    // the pool's diagram shows the hostname too
+
+		d.Revision = plan.Digest
+		// The warning goes above the diagram, so that a large pool cannot push it out of view.
+		d.Details = append(d.Details, destructionNotice(plan))
+		// A hostname alone needs no list of properties, because the diagram shows it too.
+		if len(plan.Labels) > 0 || plan.Note != "" {
 			d.Details = append(d.Details, recordProperties(plan))
 		}
 		d.Details = append(d.Details, newPoolDiagram(plan))
@@ -81,15 +87,18 @@ func (r *request) setupPlanner() approval.Planner {
 	}
 }
 
-// hasOwnPool reports whether the machine cannot be set up without a rebuild.
+// hasOwnPool reports whether the machine's disks still hold the pool of its earlier setup. Such a
+// machine can be set up only with a rebuild, which destroys that pool.
 func hasOwnPool(m api.MachineDetail) bool {
-	return slices.ContainsFunc(orZero(m.RegistrationRecord).Disks, func(d api.Disk) bool { return disklayout.HoldsOwnPool(d, m.ServerUUID) })
+	return slices.ContainsFunc(orZero(m.RegistrationRecord).Disks, func(d api.Disk) bool {
+		return disklayout.HoldsOwnPool(d, m.ServerUUID)
+	})
 }
 
 func orAutomatic(choices []choice) []choice { return append([]choice{{"", "Automatic"}}, choices...) }
 
-// commonSetupFields adds the choices that apply to one machine or many, and returns them as a
-// request and as flags.
+// commonSetupFields adds the setup fields that apply to one machine or many. It returns the input as
+// a request, and as the flags of the equivalent command. hostname describes the first field.
 func commonSetupFields(d *dialog, hostname field) (s api.SetupRequest, args []string) {
 	hostname.Name = "hostname"
 	s.Hostname = d.text(hostname)
@@ -114,16 +123,19 @@ func commonSetupFields(d *dialog, hostname field) (s api.SetupRequest, args []st
 	return s, append(args, repeatedOption("label", labels)...)
 }
 
-// setupFields adds the choices for one machine, and returns them as a request and as flags.
+// setupFields adds the fields for the setup of one machine. It returns the input as a request, and as
+// the flags of the equivalent command.
 func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
 	hostname := cmp.Or(orZero(m.Identity).Kept.Hostname, orZero(m.Expected).Hostname, "Automatic")
 	rebuild := false
-	if hasOwnPool(m) { // it comes first, because there is no plan without it
+	if hasOwnPool(m) {
+		// This checkbox comes first, because no setup can be planned until it is ticked.
 		rebuild = d.checkbox(field{Name: "rebuild", Label: rebuildLabel}, false)
 	}
 	s, args := commonSetupFields(d, field{Label: "Hostname", Placeholder: hostname})
 	s.Rebuild = rebuild
 	args = append(args, dropFields(d, &s, m)...)
+
 	var disks []choice
 	surveyed := disklayout.Identify(orZero(m.RegistrationRecord).Disks)
 	for i, name := range disklayout.UniqueNames(surveyed) {
@@ -131,7 +143,9 @@ func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
 		disks = append(disks, choice{name, joinNonEmpty(diskPaths(disk), disk.Name(), display.Size(disk.Size))})
 	}
 	if s.Image != "" {
-		if disk := d.choose(field{Name: "disks", Label: "Disk to overwrite", Options: orAutomatic(disks)}); disk != "" {
+		// A cloud image is written to one disk, and the machine gets no pool.
+		disk := d.choose(field{Name: "disks", Label: "Disk to overwrite", Options: orAutomatic(disks)})
+		if disk != "" {
 			s.Disks = []string{disk}
 		}
 		if len(disks) > 1 {
@@ -153,7 +167,8 @@ func setupFields(d *dialog, m api.MachineDetail) (api.SetupRequest, []string) {
 	return s, append(args, toggle("rebuild", s.Rebuild))
 }
 
-// advancedPoolFields adds the rarer choices for a pool to s, and returns their flags.
+// advancedPoolFields adds the rarely used fields for a pool. It stores the input in s, and returns the
+// flags of the equivalent command.
 func advancedPoolFields(d *dialog, s *api.SetupRequest) []string {
 	s.Width = d.optionalNumber(field{Name: "width", Label: "Disks per group", Placeholder: "Automatic", Advanced: true})
 	s.Spares = d.optionalNumber(field{Name: "spares", Label: "Hot spares", Placeholder: "Automatic", Advanced: true})
@@ -172,7 +187,8 @@ func advancedPoolFields(d *dialog, s *api.SetupRequest) []string {
 	}
 }
 
-// cloudInitFields adds the choices for a cloud image to s, and returns their flags.
+// cloudInitFields adds the fields that configure a cloud image. It stores the input in s, and returns
+// the flags of the equivalent command.
 func cloudInitFields(d *dialog, s *api.SetupRequest) (args []string) {
 	s.SSHKeys = api.ParseAuthorizedKeys(d.textarea(field{
 		Name:  "ssh_keys",
@@ -208,7 +224,8 @@ func requirementsTable(all api.Requirements) *table {
 	t := newTable(empty{}, "Requirement", "State")
 	for _, r := range all {
 		state := labelBadge(display.RequirementState(r.State))
-		state.Warning, state.Detail = sentences(r.Faults), sentences(r.Unchecked)
+		state.Warning = sentences(r.Faults)
+		state.Detail = sentences(r.Unchecked)
 		t.add("", text(sentenceCase(display.RequirementName(r.Name))), state)
 	}
 	return t
@@ -222,6 +239,7 @@ func sentences(texts []string) string {
 	return strings.Join(all, " ")
 }
 
+// destructionNotice says how many disks a setup plan wipes, and lists the data that was found on them.
 func destructionNotice(plan api.SetupPlan) notice {
 	_, oldPool := unusedByFate(plan)
 	destroyed := append(plan.Members(), disklayout.ClearedDisks(plan)...)
@@ -254,7 +272,7 @@ func surveyedDisks(m api.MachineDetail, s api.SetupRequest) poolDiagram {
 
 // machineSetupTab shows the progress and log of the newest setup, or of an earlier attempt.
 func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
-	attempt, _ := strconv.ParseInt(r.query("attempt"), 10, 64) // 0 selects the newest
+	attempt, _ := strconv.ParseInt(r.query("attempt"), 10, 64) // 0 selects the newest attempt
 	log, err := r.api.InstallLog(r.ctx, api.InstallQuery{ServerUUID: m.ServerUUID, Attempt: attempt})
 	if isNotFound(err) {
 		p.add(newCard("", empty{
@@ -262,9 +280,11 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 			Text:  "A log starts when the machine's setup is approved. The last 16 are kept.",
 		}))
 		return nil
-	} else if err != nil {
+	}
+	if err != nil {
 		return err
 	}
+
 	status := card{
 		Title: "Setup",
 		Note:  fmt.Sprintf("attempt %d, started %s", log.Attempt, relativeTime(log.StartedAt, r.now)),
@@ -287,6 +307,8 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 	default:
 		status.Buttons = []button{machineButton(r, "cancel-setup", m.MachineView)}
 	}
+
+	// A line of the log either marks a step or is output. The last step shows the outcome.
 	var done steps
 	var output strings.Builder
 	for _, l := range log.Lines {
@@ -303,14 +325,17 @@ func machineSetupTab(r *request, p *page, m api.MachineDetail) error {
 	if len(done) == 0 {
 		done = steps{{Title: text("Waiting for the machine to start")}}
 	}
-	done[len(done)-1].Tone = display.Install(log.Outcome).Severity
+	tone := display.Install(log.Outcome).Severity
+	done[len(done)-1].Tone = tone
 	status.Body = []component{
 		meters{{
 			text(stateLabel(log.Outcome)),
-			progress(log.Percent, 100, done[len(done)-1].Tone, strconv.Itoa(log.Percent)+"%"),
+			progress(log.Percent, 100, tone, strconv.Itoa(log.Percent)+"%"),
 		}},
 		done,
 	}
+
+	// The registration has only the plan of the newest attempt.
 	var side stack
 	if plan := orZero(m.RegistrationRecord).DiskLayout; plan != nil && log.Attempt == m.RegistrationRecord.SetupAttempt {
 		if plan.Install != nil {

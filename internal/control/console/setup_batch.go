@@ -11,12 +11,16 @@ import (
 	"muster.internal/internal/domain/display"
 )
 
-// buildBatchApproval shows one review for several machines.
+// buildBatchApproval builds the dialog that approves the setup of several machines after one review.
 func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 	d.Title = "Approve the setup of"
 	d.Wide = true
 	d.Submit = "Erase disks and install"
-	d.Details = slices.DeleteFunc(d.Details, func(c component) bool { _, isNames := c.(value); return isNames })
+	// The review lists the machines, so the list of names that loadSelection has added is removed.
+	d.Details = slices.DeleteFunc(d.Details, func(c component) bool {
+		_, isNames := c.(value)
+		return isNames
+	})
 	approval.Sort(s.items)
 	request, options := batchSetupFields(d, s.items)
 	args := []string{"machine", "approve"}
@@ -24,19 +28,22 @@ func buildBatchApproval(r *request, d *dialog, s machineSelection) error {
 		args = append(args, m.ServerUUID)
 	}
 	d.Command = command(append(args, options...)...)
+
 	review, err := approval.Plan(s.items, request, r.setupPlanner())
 	if err != nil {
 		return err
 	}
 	d.Revision = review.Digest
 	d.Details = append(d.Details, reviewNotices(review)...)
-	for i, g := range review.Groups { // below the fields, which a rack would push out of view
+	// The groups go below the fields, because a whole rack of machines would push the fields out of view.
+	for i, g := range review.Groups {
 		d.Consequences = append(d.Consequences, reviewCard(review.Title(i), g))
 	}
 	if len(review.Groups) == 0 {
 		d.Blocked = "None of the selected machines can be approved with these choices."
 		return nil
 	}
+
 	approvals, leftOut := confirmReview(d, review)
 	if machines, disks := countConfirmed(review, approvals); machines > 0 {
 		d.Submit = "Erase " + api.Count(disks, "disk") + " and install " + api.Count(machines, "machine")
@@ -74,8 +81,9 @@ func batchSetupFields(d *dialog, machines []api.MachineDetail) (api.SetupRequest
 	return s, append(args, toggle("rebuild", s.Rebuild))
 }
 
-// confirmReview adds the confirmations. It returns the approvals of the confirmed machines by
-// UUID, and describes the other machines.
+// confirmReview adds the confirmation fields: one for the serial number of each machine that has data,
+// and one for the number of machines with empty disks. It returns the approvals by machine UUID, and a
+// line with the reason for each machine that is left out.
 func confirmReview(d *dialog, review approval.Review) (approvals map[string]api.SetupApproval, leftOut []string) {
 	approvals = map[string]api.SetupApproval{}
 	for _, e := range review.Entries() {
@@ -97,6 +105,7 @@ func confirmReview(d *dialog, review approval.Review) (approvals map[string]api.
 	if machines, _ := review.Empty(); machines > 0 {
 		d.confirmation("number of machines with empty disks", strconv.Itoa(machines))
 	} else if len(approvals) == 0 {
+		// The error appears at the last field for a serial number.
 		d.reject("type the serial number of at least one machine")
 	}
 	for _, r := range review.Refused {
@@ -105,11 +114,13 @@ func confirmReview(d *dialog, review approval.Review) (approvals map[string]api.
 	return approvals, leftOut
 }
 
-// countConfirmed counts the empty machines and those whose serial number was typed, and their planned disks.
+// countConfirmed counts the machines that would be set up, and the disks that their plans use. A machine
+// counts if its disks are empty, or if the operator has typed its serial number correctly.
 func countConfirmed(review approval.Review, approvals map[string]api.SetupApproval) (machines, disks int) {
 	for _, e := range review.Entries() {
 		if !e.NeedsSerial() || approvals[e.Plan.ServerUUID].Confirm == e.Serial() {
-			machines, disks = machines+1, disks+len(e.Plan.Members())
+			machines++
+			disks += len(e.Plan.Members())
 		}
 	}
 	return machines, disks
@@ -139,8 +150,9 @@ func reviewNotices(review approval.Review) (all []component) {
 	if len(review.Groups) > 1 {
 		others := len(review.Entries()) - len(review.Groups[0].Machines)
 		all = append(all, notice{
-			Tone:  display.Warning,
-			Title: api.Count(others, "machine differs", "machines differ") + " from the largest group. The groups below show how.",
+			Tone: display.Warning,
+			Title: api.Count(others, "machine differs", "machines differ") + " from the largest group. " +
+				"The groups below show how.",
 		})
 	}
 	if len(refused) > 0 {

@@ -105,7 +105,7 @@ func machineSoftwareTab(r *request, p *page, m api.MachineDetail) error {
 		p.add(notice{Tone: display.Warning, Title: "This node needs a reboot", Items: s.RebootReasons})
 	}
 	p.add(newCard("Software", softwareProperties(s.SoftwareSummary)))
-	// A node has hundreds of packages, so those with updates come first.
+	// A node has hundreds of packages, so the packages with updates come first.
 	var outdated, current []api.PackageUpdate
 	for _, k := range s.Packages {
 		updates := display.UpdatesOf(s.PackageList, k)

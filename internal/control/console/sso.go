@@ -9,20 +9,23 @@ import (
 
 const (
 	ssoStartPath = "/signin/sso"
-	// ssoCookie holds a login's handle, which binds the identity provider's response to the browser
-	// that started the login, and the page to open afterwards.
+	// ssoCookie holds the handle of a login in progress, and the page to open afterwards. The handle
+	// binds the identity provider's response to the browser that started the login.
 	ssoCookie = "muster_sso"
 	// maxSSOCookieBytes is below the size at which browsers drop a cookie.
 	maxSSOCookieBytes = 3800
 )
 
-// ssoLink returns the URL that starts single sign-on, or "" if that is not configured. It
-// is on the host to which the identity provider redirects, because the cookie must be set there.
-// It is a link because the Content Security Policy stops a form from redirecting to the
-// provider.
+// ssoLink returns the URL that starts single sign-on, or "" if single sign-on is not configured. The URL
+// is on the host to which the identity provider redirects, because the login's cookie must be set there.
+// The sign-in page uses a link and not a form, because the Content Security Policy stops a form from
+// redirecting to the provider.
 func (c *Console) ssoLink(r *http.Request, next string) string {
 	methods, err := c.newClient(r, "").LoginMethods(r.Context())
-	if err != nil || methods.SSO == nil {
+	if err != nil {
+		return "" // the page can still offer the password form
+	}
+	if methods.SSO == nil {
 		return ""
 	}
 	return withQuery(methods.SSO.ConsoleURL+ssoStartPath, "next", next)
@@ -50,7 +53,7 @@ func (c *Console) startSSO(w http.ResponseWriter, r *http.Request) {
 func (c *Console) finishSSO(w http.ResponseWriter, r *http.Request) {
 	var saved url.Values
 	if cookie, err := r.Cookie(newCookie(r, ssoCookie).Name); err == nil {
-		saved, _ = url.ParseQuery(cookie.Value) // the API rejects a missing handle
+		saved, _ = url.ParseQuery(cookie.Value) // a malformed cookie yields no handle, which the API rejects
 	}
 	q := r.URL.Query()
 	result, err := c.newClient(r, "").FinishSSOLogin(r.Context(), api.FinishSSORequest{
@@ -59,13 +62,17 @@ func (c *Console) finishSSO(w http.ResponseWriter, r *http.Request) {
 		Code:   q.Get("code"),
 		Error:  q.Get("error"),
 	})
-	if err == nil && result.Token == nil { // the cookie held the handle of a device login
-		err = api.Problemf(api.CodeUnauthenticated, "single sign-on failed: the identity provider has not approved it; sign in again")
-	}
+	p := signInPage{Next: saved.Get("next")}
 	if err != nil {
-		c.showSignInError(w, r, signInPage{Next: saved.Get("next")}, err)
+		c.showSignInError(w, r, p, err)
+		return
+	}
+	if result.Token == nil {
+		// This happens if the cookie held the handle of a device login that is still pending.
+		c.showSignInError(w, r, p, api.Problemf(api.CodeUnauthenticated,
+			"single sign-on failed: the identity provider has not approved it; sign in again"))
 		return
 	}
 	deleteCookie(w, r, ssoCookie)
-	c.startSession(w, r, *result.Token, saved.Get("next"))
+	c.startSession(w, r, *result.Token, p.Next)
 }

@@ -50,8 +50,8 @@ func newTable(ifEmpty empty, titles ...string) *table {
 	return t
 }
 
-// add appends a row. id must identify the object, so that selection and focus stay with it
-// when the table changes. It may be empty if rows have no links or actions.
+// add appends a row. id must identify the row's object, so that selection and focus stay with that
+// object when the table changes. id may be empty if rows have no links or actions.
 func (t *table) add(id string, cells ...value) *row {
 	t.Rows = append(t.Rows, &row{ID: id, Cells: cells})
 	return t.Rows[len(t.Rows)-1]
@@ -67,8 +67,8 @@ func (t *table) HasMenus() bool {
 	return slices.ContainsFunc(t.Rows, func(r *row) bool { return len(r.Menu) > 0 })
 }
 
-// paginate adds links to the first page and, unless next is empty, to the page after that
-// cursor. The page function passes the cursor to the API with r.paging.
+// paginate adds links to the first and the next page of the list. next is the API's cursor for the
+// next page, or "" on the last page. The link puts the cursor into the URL, where r.paging reads it.
 func (t *table) paginate(r *request, next string) *table {
 	if r.query(cursorParam) != "" {
 		t.FirstPage = r.changeQuery()
@@ -102,14 +102,16 @@ func pageOf[T any](r *request, t *table, all []T) []T {
 	if end < len(all) {
 		next = strconv.Itoa(end)
 	}
-	if t.paginate(r, next); len(all) > pageSize {
+	t.paginate(r, next)
+	if len(all) > pageSize {
 		t.Summary = fmt.Sprintf("%d to %d of %d", start+1, end, len(all))
 	}
 	return all[start:end]
 }
 
 // sortable turns column titles into links that set the parameter "sort" to the column's
-// key, or to "-key" for descending order.
+// key, or to "-key" for descending order. keys maps the titles of the sortable columns to their
+// keys, and current is the order in use.
 func (t *table) sortable(r *request, current string, keys map[string]string) {
 	for i := range t.Columns {
 		c := &t.Columns[i]
@@ -152,7 +154,7 @@ func (t *table) removeColumn(title string) {
 	}
 }
 
-// A pager shows only a table's page links, for a list that is drawn in another way.
+// A pager shows only a table's page links, for a list whose items are not shown as a table.
 type pager struct{ *table }
 
 func (pager) template() string { return "pager" }

@@ -19,7 +19,7 @@ func (c *Console) newClient(r *http.Request, token string) *client.Client {
 const inProcessHost = "localhost"
 
 // A handlerTransport delivers requests to a handler in this process. The handler sees the
-// browser's address, so that rate limits and the audit log apply to it.
+// browser's address, so that rate limits and the audit log use that address.
 type handlerTransport struct {
 	handler    http.Handler
 	remoteAddr string
@@ -38,11 +38,14 @@ func (t handlerTransport) RoundTrip(out *http.Request) (*http.Response, error) {
 	w := &pipeResponse{header: http.Header{}, pipe: pipe, response: make(chan *http.Response, 1)}
 	safego.Go(nil, func() {
 		defer func() {
-			// The API recovers from panics, except for the one that aborts a response.
+			// The API recovers from every panic except http.ErrAbortHandler, with which a handler aborts
+			// its response. The client must then see a truncated body.
 			if recover() != nil {
 				pipe.CloseWithError(io.ErrUnexpectedEOF)
 			}
-			if ctx.Err() != nil { // a handler does not answer a caller that gave up
+			// A handler may write nothing once the request is canceled. That must not count as status 200,
+			// so the channel is closed and RoundTrip returns the context's error.
+			if ctx.Err() != nil {
 				w.once.Do(func() { close(w.response) })
 			}
 			w.WriteHeader(http.StatusOK)
@@ -56,7 +59,8 @@ func (t handlerTransport) RoundTrip(out *http.Request) (*http.Response, error) {
 		cancel()
 		return nil, ctx.Err()
 	}
-	resp.Request, resp.Body = out, cancelOnClose{body, cancel}
+	resp.Request = out
+	resp.Body = cancelOnClose{body, cancel}
 	return resp, nil
 }
 

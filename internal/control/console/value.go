@@ -69,7 +69,7 @@ func progress[N ~int | ~int64](done, total N, t display.Severity, label string) 
 	return value{Text: label, Bar: &bar{int64(done), max(int64(total), 1), t}}
 }
 
-// usageBar returns a bar that turns to a warning when it is nearly full.
+// usageBar returns a bar that has the color of a warning once it is 90% full.
 func usageBar(used, total int64, label string) value {
 	if total > 0 && used >= total-total/10 {
 		return progress(used, total, display.Warning, label)
@@ -98,9 +98,10 @@ func (v value) linkedTo(href string) value {
 	return v
 }
 
-// IsEmpty reports whether the first line has no content.
+// IsEmpty reports whether the value has no content, apart from its Detail and Warning.
 func (v value) IsEmpty() bool {
-	return v.Text == "" && v.Time.IsZero() && len(v.Chips) == 0 && v.Bar == nil
+	hasText := v.Text != "" || !v.Time.IsZero()
+	return !hasText && len(v.Chips) == 0 && v.Bar == nil
 }
 
 // orZero returns *p, or the zero value if p is nil.

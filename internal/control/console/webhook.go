@@ -40,8 +40,7 @@ func webhooksPage(r *request) (*page, error) {
 			number(w.Pending),
 			number(w.Failed),
 			at(orZero(w.DeliveredAt)),
-		).
-			withMenu(r.button("webhook-test", "name", w.Name), r.button("webhook-rm", "name", w.Name))
+		).withMenu(r.button("webhook-test", "name", w.Name), r.button("webhook-rm", "name", w.Name))
 	}
 	return p.add(newCard("", t)), nil
 }
@@ -72,7 +71,8 @@ func webhookPage(r *request) (*page, error) {
 		{"Failed", number(w.Failed)},
 		{"Last delivery", at(orZero(w.DeliveredAt))},
 		{"Added", changedBy(w.CreatedAt, w.CreatedBy)},
-	}), r.filters(field{
+	}))
+	p.add(r.filters(field{
 		Name:        "state",
 		Label:       "State",
 		Placeholder: "Any state",
@@ -100,8 +100,7 @@ func webhookPage(r *request) (*page, error) {
 			number(d.Attempts),
 			attemptResult(d),
 			at(d.CreatedAt),
-		).
-			withMenu(r.button("webhook-redeliver", "name", w.Name, "delivery", n))
+		).withMenu(r.button("webhook-redeliver", "name", w.Name, "delivery", n))
 	}
 	return p.add(newCard("Deliveries", t.paginate(r, deliveries.Next))), nil
 }
@@ -152,7 +151,8 @@ func webhookDeliveryPage(r *request) (*page, error) {
 	}.withoutEmpty()), newCard("Payload", code{Label: "Request body", Text: string(payload)})), nil
 }
 
-// showQueued makes the dialog lead to the page of a delivery, which shows its result.
+// showQueued makes the dialog go to the page of a delivery that was just queued, where its result will
+// appear. name is the webhook's name. err is the error of the call that queued it, and is passed through.
 func (d *dialog) showQueued(name string, queued api.WebhookDelivery, err error) error {
 	n := strconv.FormatInt(queued.Number, 10)
 	d.Done = "Queued delivery " + n
@@ -180,14 +180,16 @@ var webhookActions = []*action{{
 				Help:        "Kinds or their prefixes. Leave it empty to send all events.",
 			}),
 		}
-		d.Command = command("webhook", "add", orPlaceholder(n.Name, "NAME"), "-", option("kind", strings.Join(n.Kinds, ",")))
+		d.Command = command("webhook", "add", orPlaceholder(n.Name, "NAME"), "-",
+			option("kind", strings.Join(n.Kinds, ",")))
 		d.Done = "Added webhook " + n.Name
 		d.Run = func(ctx context.Context) error {
 			w, err := r.api.AddWebhook(ctx, n)
-			if err == nil {
-				d.Result = shownOnce("Signing secret", w.Secret, "The receiver verifies requests with this secret.")
+			if err != nil {
+				return err
 			}
-			return err
+			d.Result = shownOnce("Signing secret", w.Secret, "The receiver verifies requests with this secret.")
+			return nil
 		}
 		return nil
 	},

@@ -10,25 +10,27 @@ import (
 
 // An Admitter checks the messages of nodes and booters.
 type Admitter interface {
-	// Admit bounds *message, and removes what the caller has no right to say. If it returns an
-	// error, the message must have no effect.
+	// Admit checks a node's message, to which message points. It applies the size limits, and removes
+	// what the node has no right to report. If Admit returns an error, the message must have no effect.
 	Admit(ctx context.Context, message any) error
-	// AdmitBooter is Admit for a booter. It also sets *name, which the request may have claimed, to the
-	// caller's name. subject is the parameter of the path, and message is nil if there is no body.
+	// AdmitBooter is like Admit, for a booter's request. *name is the booter's name as the request gives
+	// it, and AdmitBooter sets it to the authenticated caller's name. subject is the request's path
+	// parameter, if any. message is nil if the request has no body.
 	AdmitBooter(ctx context.Context, name *string, subject string, message any) error
 }
 
-// isForNodes reports whether machines call r for themselves.
+// isForNodes reports whether r is an operation that a machine calls on its own behalf, such as a
+// registration or a heartbeat.
 func (r *route) isForNodes() bool {
 	own := []api.Action{api.ActRegister, api.ActRefresh, api.ActHeartbeat, api.ActLinkCertificate, api.ActLink}
 	return slices.ContainsFunc(r.Actions, func(a api.Action) bool { return slices.Contains(own, a) })
 }
 
-// admitMessage passes the body of a node's request, a pointer, to Admit.
+// admitMessage passes the body of a node's request to Admit. message points to the decoded body.
 func (a *API) admitMessage(ctx context.Context, message any) error {
 	switch m := message.(type) {
-	case *ownedRequest: // decodeList has bounded each entry
-		return nil
+	case *ownedRequest:
+		return nil // decodeList has already checked each entry against the limits
 	case *healthList:
 		message = &m.Health
 	}
@@ -44,7 +46,8 @@ func (r *route) isForBooters() bool {
 	return len(r.Actions) == 1 && slices.Contains(own, r.Actions[0])
 }
 
-// admitBooterRequest finds the parts of a booter's request in its input, and passes them to AdmitBooter.
+// admitBooterRequest finds the path parameter, the message and the booter's name in the decoded input of
+// a booter's request, and passes them to AdmitBooter.
 func (a *API) admitBooterRequest(ctx context.Context, in reflect.Value) error {
 	var subject string
 	for i := range in.NumField() {
@@ -54,8 +57,11 @@ func (a *API) admitBooterRequest(ctx context.Context, in reflect.Value) error {
 	}
 	var message any
 	if body := in.FieldByName("Body"); body.IsValid() {
-		in, message = body, body.Addr().Interface()
-		if body.Type().Name() == "" { // the booter's name and a list
+		in = body // a request with a body has the booter's name there
+		message = body.Addr().Interface()
+		if body.Type().Name() == "" {
+			// An unnamed struct only wraps the booter's name and a list. The list, which is its last
+			// field, is the message.
 			message = body.Field(body.NumField() - 1).Addr().Interface()
 		}
 	}

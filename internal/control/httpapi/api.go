@@ -42,9 +42,16 @@ type Service interface {
 	// authentication failure is a CodeUnauthenticated problem, except that a source
 	// with too many failures gets CodeTooMany.
 	Authenticate(ctx context.Context, p Credentials, source string) (api.Caller, error)
-	// WatchTrust calls revoke with the reason once the credentials are no longer valid, or permit
-	// refuses their caller, unless ctx has ended. stop ends the watch, and waits for a call in progress.
-	WatchTrust(ctx context.Context, p Credentials, source string, permit func(api.Caller) error, revoke func(error)) (stop func())
+	// WatchTrust keeps checking the credentials of a long request until ctx ends. It calls revoke with
+	// the reason once they are no longer valid, or once permit returns an error for their caller. stop
+	// ends the watch, and waits for a call that is in progress.
+	WatchTrust(
+		ctx context.Context,
+		p Credentials,
+		source string,
+		permit func(api.Caller) error,
+		revoke func(error),
+	) (stop func())
 	// As returns a session for a caller that has already been authorized.
 	As(c api.Caller) Session
 	// Ready returns nil if requests can be served, which requires the database.
@@ -79,19 +86,22 @@ type Options struct {
 	Metrics   http.Handler       // serves /metrics to authorized callers
 	OnRequest func(RequestStats) // called after every request
 	OnRefusal func(Refusal)      // called after every refused request; must not block
-	// Deduplicator stores idempotency keys. If it is nil, they are ignored.
+	// Deduplicator stores idempotency keys. If it is nil, the keys of requests are ignored.
 	Deduplicator Deduplicator
 	// CADigest returns the value of api.CAHeader. It may be nil.
 	CADigest func() string
 	// Addresses returns the value of api.AddressesHeader. It may be nil.
 	Addresses func() string
-	// Gate enforces recovery mode. If it is nil, there is none.
+	// Gate enforces recovery mode. If it is nil, recovery mode is never enforced.
 	Gate RecoveryGate
-	// Confine enforces operators' limits. If it is nil, limited operators are refused.
+	// Confine keeps an operator with a selector to the nodes that match it. If Confine is nil, all
+	// requests of such operators are refused.
 	Confine ConfineFunc
-	// FleetQueue is where the reports of nodes take turns with their polls. If it is nil, they do not wait.
+	// FleetQueue is the queue in which the small reports of nodes wait for their turn, together with the
+	// nodes' polls. If it is nil, the reports do not wait for such a turn.
 	FleetQueue *ratelimit.Queue
-	// OnMissedTurn is called with the node whose report got no turn in a queue. It may be nil, and must not block.
+	// OnMissedTurn is called when a node's request is refused because it got no turn in a queue in time.
+	// It may be nil, and must not block.
 	OnMissedTurn func(nodeID string)
 }
 
@@ -113,21 +123,31 @@ type API struct {
 	onMissedTurn   func(nodeID string)
 	spec           func() []byte // returns the OpenAPI document
 	admission      admission
-	hugeBodies     chan struct{} // semaphore for huge operator bodies
-	streams        chan struct{} // semaphore for event streams
-	polls          chan struct{} // semaphore for long polls of operators and keys
-	anonymousPolls chan struct{} // semaphore for anonymous long polls
-	nodePolls      chan struct{} // limits the requests of nodes
-	drain          context.Context
-	stop           context.CancelFunc
+	hugeBodies     chan struct{}      // semaphore for huge operator bodies
+	streams        chan struct{}      // semaphore for event streams
+	polls          chan struct{}      // semaphore for long polls of operators and keys
+	anonymousPolls chan struct{}      // semaphore for anonymous long polls
+	nodePolls      chan struct{}      // semaphore for long polls of nodes
+	drain          context.Context    // canceled by Drain
+	stop           context.CancelFunc // cancels drain
 }
 
 // New returns an API that serves svc.
 func New(svc Service, o Options) *API {
 	a := &API{
 		svc:            svc,
+		deduplicator:   o.Deduplicator,
+		caDigest:       o.CADigest,
+		addresses:      o.Addresses,
+		gate:           o.Gate,
+		confine:        o.Confine,
 		log:            o.Log,
 		mux:            http.NewServeMux(),
+		routes:         map[string]*route{},
+		metrics:        o.Metrics,
+		onRequest:      o.OnRequest,
+		onRefusal:      o.OnRefusal,
+		onMissedTurn:   o.OnMissedTurn,
 		admission:      newAdmission(),
 		hugeBodies:     make(chan struct{}, ratelimit.MaxHugeOperatorBodies),
 		streams:        make(chan struct{}, ratelimit.MaxEventStreams),
@@ -138,17 +158,12 @@ func New(svc Service, o Options) *API {
 	if a.log == nil {
 		a.log = slog.New(slog.DiscardHandler)
 	}
-	a.metrics, a.onRequest = o.Metrics, o.OnRequest
-	a.deduplicator = o.Deduplicator
-	a.gate = o.Gate
-	a.confine = o.Confine
-	a.admission.fleet, a.onMissedTurn = o.FleetQueue, o.OnMissedTurn
-	a.routes, a.onRefusal = map[string]*route{}, o.OnRefusal
-	a.addresses, a.caDigest = o.Addresses, o.CADigest
+	a.admission.fleet = o.FleetQueue
 	a.drain, a.stop = context.WithCancel(context.Background())
+
 	cfg := huma.DefaultConfig("muster", o.Version)
 	cfg.Info.Description = "Manages servers from network boot to removal. Errors are RFC 9457 problem details."
-	cfg.CreateHooks = nil // they would add $schema to every response
+	cfg.CreateHooks = nil // huma's default hooks would add $schema to every response
 	cfg.OpenAPIPath = ""
 	cfg.DocsPath = ""
 	cfg.SchemasPath = ""
@@ -159,24 +174,27 @@ func New(svc Service, o Options) *API {
 	cfg.Components.SecuritySchemes = map[string]*huma.SecurityScheme{
 		"bearer": {Type: "http", Scheme: "bearer", Description: "An operator's token or an API key"},
 	}
+
 	registering.Lock()
 	defer registering.Unlock()
 	a.huma = humago.New(a.mux, cfg)
 	a.huma.UseMiddleware(a.authorize, a.runPoll, a.applyDryRun, a.applyReason, a.deduplicate)
 	bindOperations(a)
-	a.spec = sync.OnceValue(a.renderDocument) // slow to render, and rarely requested
+	a.spec = sync.OnceValue(a.renderDocument) // the document is slow to render, and rarely requested
 	return a
 }
 
 // schemas returns the registry that all APIs of a process share, because deriving the schemas from
-// the types is most of the cost of New. The first call of New completes it, and later ones only read it.
+// the types is most of the cost of New. The first call of New fills the registry, and later calls only
+// read it.
 var schemas = sync.OnceValue(func() huma.Registry {
 	all := huma.NewMapRegistry("#/components/schemas/", schemaName)
 	patchModuleSchema(all)
 	return all
 })
 
-// registering keeps a second call of New from using schemas while the first completes it.
+// registering keeps a second call of New from using the registry of schemas while the first call is
+// still filling it.
 var registering sync.Mutex
 
 // schemaName names a type in the OpenAPI document, which has one namespace for all
@@ -201,22 +219,23 @@ func (a *API) renderDocument() []byte {
 	}
 	b, err := json.MarshalIndent(a.huma.OpenAPI(), "", "  ")
 	if err != nil {
-		panic(err) // the routes are constants
+		panic(err) // the routes never change, so this is a programming error
 	}
 	return append(b, '\n')
 }
 
-// requestInfo collects the fields of a request's log line.
+// requestInfo is the state of one request, which the middleware shares through the request's context.
+// Most of it ends up in the request's log line.
 type requestInfo struct {
-	api    *API // that serves the request
+	api    *API // the API that serves the request
 	caller api.Caller
 	err    error
 	dryRun bool
 	reason string
 	ticket queueTicket
 
-	credentials Credentials // never logged; see Refusal
-	isRehearsal bool        // it came in the body of another request; see Rehearse
+	credentials Credentials // of a rejected request, for Refusal.Rejected; never logged
+	isRehearsal bool        // the request came in the body of another request; see Rehearse
 }
 
 type requestInfoKey struct{}
@@ -230,7 +249,8 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		defer keepalives.stop()
 		w = keepalives
 	}
-	// The addresses and the CA are added last, because they may change during a long poll.
+	// The headers with the replicas' addresses and the CA are set only when the response begins, because
+	// their values may change during a long poll.
 	out := &statusRecorder{
 		ResponseWriter: w,
 		beforeHeader: func() {
@@ -247,7 +267,11 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 				panic(v)
 			}
 			safego.Record()
-			a.log.Error("request handler panicked", "method", fmt.Sprintf("%.32s", r.Method), "path", redactedPath(r), "panic", v, "stack", string(debug.Stack()))
+			a.log.Error("request handler panicked",
+				"method", fmt.Sprintf("%.32s", r.Method),
+				"path", redactedPath(r),
+				"panic", v,
+				"stack", string(debug.Stack()))
 			if out.status == 0 {
 				writeProblem(out, api.Problemf(api.CodeInternal, "internal error; see the musterd log for the stack trace"))
 			}
@@ -256,8 +280,11 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		a.observeRefusal(r, q, pattern)
 		a.observeRequest(pattern, out.status, time.Since(start))
 	}()
-	if r.ContentLength != 0 { // net/http also waits for a body that the handler does not read
-		_ = http.NewResponseController(w).SetReadDeadline(start.Add(ratelimit.BodyTimeout)) // unsupported for requests from this process
+
+	// Every request with a body needs a deadline, because net/http waits even for a body that the handler
+	// does not read. Setting it fails for a request from this process, which has no connection.
+	if r.ContentLength != 0 {
+		_ = http.NewResponseController(w).SetReadDeadline(start.Add(ratelimit.BodyTimeout))
 	}
 	h := out.Header()
 	h.Set("X-Content-Type-Options", "nosniff")
@@ -265,11 +292,14 @@ func (a *API) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "no-store")
 	a.advertiseIdempotency(h)
+
 	p := validateURL(r)
-	if p == nil {
-		q.reason, _ = extractParam(r, reasonParam)
-		q.dryRun, p = extractDryRun(r)
+	if p != nil {
+		writeProblem(out, p)
+		return
 	}
+	q.reason, _ = extractParam(r, reasonParam)
+	q.dryRun, p = extractDryRun(r)
 	if p != nil {
 		writeProblem(out, p)
 		return
@@ -290,13 +320,14 @@ func validateURL(r *http.Request) *api.Problem {
 		return api.Invalid("path", "may not contain NUL or bytes that are not UTF-8")
 	}
 	if p := r.URL.EscapedPath(); r.Method != http.MethodConnect && p != "*" && !isCleanPath(p) {
-		return noRouteProblem(r) // the mux would redirect
+		return noRouteProblem(r) // the mux would redirect to the cleaned path instead
 	}
 	if r.URL.RawQuery == "" {
 		return nil
 	}
 	query, err := url.ParseQuery(r.URL.RawQuery)
-	if err != nil { // its text may contain a poll token
+	if err != nil {
+		// The error's text is not passed on, because it may contain a poll token.
 		return api.Invalid("query", "is malformed: a name or value is incorrectly encoded")
 	}
 	for name, values := range query {
@@ -313,6 +344,7 @@ func validateURL(r *http.Request) *api.Problem {
 	return nil
 }
 
+// isCleanPath reports whether p has no empty, "." or ".." segments. A trailing slash is allowed.
 func isCleanPath(p string) bool {
 	c := path.Clean(p)
 	if c != "/" && strings.HasSuffix(p, "/") {
@@ -325,16 +357,23 @@ func noRouteProblem(r *http.Request) *api.Problem {
 	return api.Problemf(api.CodeNotFound, "no such route: %s; see /openapi.json", redactedPath(r))
 }
 
+// secretInPath matches an API key, an operator's token or an enrollment token. Its group is the part
+// before the secret, which may be shown.
 var secretInPath = regexp.MustCompile(`((?:mus(?:op)?_[a-z2-7]{12}|musen[0-9]+)_)[A-Za-z0-9_-]+`)
 
 // redactedPath returns a request's path for logs and messages. It truncates the path
 // and removes any secret that was passed in place of an ID.
 func redactedPath(r *http.Request) string {
-	p := secretInPath.ReplaceAllString(r.URL.Path, "${1}…")
-	if len(p) > 256 {
-		p = strings.ToValidUTF8(p[:256], "") + "…"
+	const maxPathBytes = 256
+	return truncate(secretInPath.ReplaceAllString(r.URL.Path, "${1}…"), maxPathBytes)
+}
+
+// truncate cuts s to at most maxBytes of valid UTF-8 and appends an ellipsis, if s is longer than that.
+func truncate(s string, maxBytes int) string {
+	if len(s) <= maxBytes {
+		return s
 	}
-	return p
+	return strings.ToValidUTF8(s[:maxBytes], "") + "…"
 }
 
 // serveNoRoute converts the mux's plain-text 404 and 405 responses to problems.
@@ -356,18 +395,24 @@ func (a *API) serveNoRoute(w http.ResponseWriter, r *http.Request, h http.Handle
 // body. Successful requests from machines and booters are logged at debug level,
 // because their volume would hide the actions of operators.
 func (a *API) logRequest(r *http.Request, q *requestInfo, status int, took time.Duration) {
+	isRead := r.Method == http.MethodGet || r.Method == http.MethodHead
 	level := slog.LevelDebug
 	switch {
 	case status >= 500 && status != http.StatusServiceUnavailable:
 		level = slog.LevelError
 	case status == http.StatusServiceUnavailable && r.Context().Err() == nil:
-		level = slog.LevelWarn // unlike lower levels, summarized when an outage fails every request
-	case status >= 400, !q.caller.IsMachine() && r.Method != http.MethodGet && r.Method != http.MethodHead:
+		// An outage can fail every request. The log summarizes repeated warnings, but not repeated lines
+		// of lower levels.
+		level = slog.LevelWarn
+	case status >= 400, !q.caller.IsMachine() && !isRead:
 		level = slog.LevelInfo
 	}
-	if level == slog.LevelInfo && (isAnonymous(q.caller) || q.caller.IsMachine()) && status >= 400 {
+	// The failures of anonymous callers and machines are logged at a limited rate, so that a flood of them
+	// cannot fill the disk or push other lines out of the journal.
+	mayFlood := isAnonymous(q.caller) || q.caller.IsMachine()
+	if level == slog.LevelInfo && status >= 400 && mayFlood {
 		if _, err := a.admission.failureLog.Reserve(time.Now(), remoteHost(r.RemoteAddr), false); err != nil {
-			level = slog.LevelDebug // a flood must not fill the disk or push other lines out of the journal
+			level = slog.LevelDebug
 		}
 	}
 	if !a.log.Enabled(r.Context(), level) {
@@ -397,14 +442,15 @@ type statusRecorder struct {
 	status       int
 	written      int // bytes passed to Write
 	once         sync.Once
-	beforeHeader func() // may be nil
+	beforeHeader func() // called just before the header is written; may be nil
 }
 
 func (r *statusRecorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
 
 func (r *statusRecorder) WriteHeader(code int) {
 	r.once.Do(func() {
-		if r.status = code; r.beforeHeader != nil {
+		r.status = code
+		if r.beforeHeader != nil {
 			r.beforeHeader()
 		}
 		r.ResponseWriter.WriteHeader(code)

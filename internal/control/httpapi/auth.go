@@ -29,14 +29,16 @@ func (a *API) authorize(ctx huma.Context, next func(huma.Context)) {
 	next(session)
 }
 
-// openSession returns the context in which an authorized request runs. It is apart from authorize
-// so that its large stack frame is gone while a poll waits; see poll.go.
+// openSession authenticates and authorizes a request, and applies the route's limits. It returns the
+// context in which the request runs, and a function to call when the request has ended. It is separate
+// from authorize so that its large stack frame is gone while a poll waits; see poll.go.
 func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *api.Problem) {
 	o := routeOf(ctx).Operation
 	caller := api.Caller{Source: remoteHost(ctx.RemoteAddr())}
 	if err := a.observeCheckpoint(ctx, caller.Source); err != nil {
 		return nil, nil, (*api.Problem)(a.toProblem(ctx.Context(), err))
 	}
+	// The caller is still anonymous here. Credentials are checked only if the operation needs them.
 	if !o.Permits(caller) {
 		credentials, ok := credentialsOf(ctx)
 		if !ok {
@@ -51,11 +53,11 @@ func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *
 		caller = c
 		ratelimit.Identify(ctx.Context(), caller)
 		ctx = huma.WithValue(ctx, savedCredentialsKey{}, &savedCredentials{
-			credentials,
-			caller.Source,
-			caller.Role,
-			caller.Selector,
-			o,
+			credentials: credentials,
+			source:      caller.Source,
+			role:        caller.Role,
+			selector:    caller.Selector,
+			operation:   o,
 		})
 	}
 	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {
@@ -64,7 +66,7 @@ func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *
 	if !o.Permits(caller) {
 		return nil, nil, forbidden(caller, o)
 	}
-	if err := a.admit(ctx, caller, o.Actions); err != nil {
+	if err := a.checkRecoveryMode(ctx, caller, o.Actions); err != nil {
 		return nil, nil, (*api.Problem)(a.toProblem(ctx.Context(), err))
 	}
 	release, p := a.enforceLimits(ctx, caller)
@@ -74,6 +76,7 @@ func (a *API) openSession(ctx huma.Context) (_ huma.Context, release func(), _ *
 	return huma.WithValue(ctx, sessionKey{}, a.svc.As(caller)), release, nil
 }
 
+// forbidden explains why a caller may not call an operation: its selector or its lack of a permission.
 func forbidden(c api.Caller, o *api.Operation) *api.Problem {
 	if c.Selector != "" && slices.ContainsFunc(o.Actions, c.May) {
 		return api.Problemf(api.CodeForbidden, "an operator who is limited to %s may not do this, "+
@@ -129,17 +132,19 @@ func remoteHost(remote string) string {
 type savedCredentials struct {
 	credentials Credentials
 	source      string
-	role        api.Role // that the request's session has
+	role        api.Role // the caller's role when the request began
 	selector    string
 	operation   *api.Operation
 }
 
-// permit decides whether an open request may go on for its caller, as they are now.
+// permit returns an error if a request that is still open must end. c is the request's caller, with the
+// role and selector that the caller has now.
 func (s *savedCredentials) permit(c api.Caller) error {
 	switch {
 	case !s.operation.Permits(c):
 		return forbidden(c, s.operation)
-	case c.Role != s.role || c.Selector != s.selector: // the session might still show what they may no longer see
+	case c.Role != s.role || c.Selector != s.selector:
+		// The request still runs with the old access, so it might show what the operator may no longer see.
 		p := api.Problemf(api.CodeUnavailable, "the access of operator %s has changed, and its role is %s; repeat the request",
 			c.Operator, c.Role)
 		p.RetryAfter = 1
@@ -153,25 +158,24 @@ type savedCredentialsKey struct{}
 // whileTrusted returns a context that is canceled when the caller's credentials expire, are
 // revoked or lose the permission for the request. Event streams and long polls run in it.
 func (a *API) whileTrusted(ctx context.Context) (context.Context, context.CancelFunc) {
-	h, ok := ctx.Value(savedCredentialsKey{}).(*savedCredentials)
-	if !ok { // anonymous
+	saved, ok := ctx.Value(savedCredentialsKey{}).(*savedCredentials)
+	if !ok { // the caller is anonymous
 		return ctx, func() {}
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
-	stop := a.svc.WatchTrust(ctx, h.credentials, h.source, h.permit, func(err error) { cancel(revokedError{err}) })
+	stop := a.svc.WatchTrust(ctx, saved.credentials, saved.source, saved.permit, func(err error) { cancel(revokedError{err}) })
 	return ctx, func() { cancel(nil); stop() }
 }
 
 // revokedError is the cancellation cause set by whileTrusted.
 type revokedError struct{ error }
 
-func (l revokedError) Unwrap() error { return l.error }
+func (e revokedError) Unwrap() error { return e.error }
 
 // revocationCause returns the reason why whileTrusted canceled ctx, or nil.
 func revocationCause(ctx context.Context) error {
-	var l revokedError
-	if errors.As(context.Cause(ctx), &l) {
-		return l.error
+	if revoked, ok := errors.AsType[revokedError](context.Cause(ctx)); ok {
+		return revoked.error
 	}
 	return nil
 }

@@ -11,13 +11,14 @@ import (
 // respond with. input points to the decoded request. The request must run in the returned context.
 type ConfineFunc func(ctx context.Context, selector string, o *api.Operation, input any) (context.Context, Filter, error)
 
-// A Filter replaces *response by a copy with only what a limited operator may see. It fails if nothing
-// is left, or if the operator's nodes have changed during a read. A nil response only checks the latter.
+// A Filter replaces *response by a copy that has only what an operator with a selector may see. It fails
+// if nothing is left. It also fails if the set of the operator's nodes has changed during a read, and
+// calling it with nil checks only for that change.
 type Filter func(response any) error
 
 type filterKey struct{}
 
-// filterOf returns the filter of a request, which does nothing unless the caller is limited.
+// filterOf returns the Filter of a request. For a caller without a selector, the Filter does nothing.
 func filterOf(ctx context.Context) Filter {
 	if filter, limited := ctx.Value(filterKey{}).(Filter); limited {
 		return filter
@@ -25,12 +26,18 @@ func filterOf(ctx context.Context) Filter {
 	return func(any) error { return nil }
 }
 
-// handleConfined calls the handler of any route for a limited operator. A stream responds after that has
-// returned, so sseWriter applies its filter.
+// handleConfined calls a route's handler for an operator with a selector, and filters the response. A
+// stream writes its response only after the handler has returned, so there sseWriter applies the filter.
+// Streams other than server-sent events cannot be filtered, and are refused.
 func handleConfined[I, O any](
-	ctx context.Context, a *API, r *route, selector string, in *I, handle func(context.Context, *I) (*O, error),
+	ctx context.Context,
+	a *API,
+	r *route,
+	selector string,
+	in *I,
+	handle func(context.Context, *I) (*O, error),
 ) (*O, error) {
-	if a.confine == nil || r.streams && r.Produces != api.SSEMediaType {
+	if a.confine == nil || (r.streams && r.Produces != api.SSEMediaType) {
 		return nil, a.toProblem(ctx, api.Problemf(api.CodeForbidden, "an operator with a selector may not do this"))
 	}
 	confined, filter, err := a.confine(ctx, selector, r.Operation, in)
@@ -38,14 +45,14 @@ func handleConfined[I, O any](
 		return nil, a.toProblem(ctx, err)
 	}
 	out, err := handle(context.WithValue(confined, filterKey{}, filter), in)
-	if r.streams && err == nil {
-		return out, nil
-	}
 	if p, failed := errors.AsType[*Problem](err); failed {
 		return nil, (*Problem)(filterProblem(filter, (*api.Problem)(p)))
 	}
-	if err != nil || out == nil {
+	if err != nil {
 		return nil, err
+	}
+	if r.streams || out == nil {
+		return out, nil // there is no response body to filter here
 	}
 	if err := filter(out); err != nil {
 		return nil, a.toProblem(ctx, err)
@@ -53,7 +60,8 @@ func handleConfined[I, O any](
 	return out, nil
 }
 
-// filterProblem returns p as the caller may see it.
+// filterProblem returns a copy of p with only what the caller may see. If the filter fails, it returns a
+// generic problem with the same code.
 func filterProblem(filter Filter, p *api.Problem) *api.Problem {
 	shown := *p
 	if filter(&shown) != nil {

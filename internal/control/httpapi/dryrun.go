@@ -55,21 +55,25 @@ type dryRunPassed struct{ error }
 
 func (dryRunPassed) GetStatus() int { return http.StatusNoContent }
 
-// responseError returns the error that selects the response to a handler's result, or
-// nil for the operation's normal response.
+// responseError converts a handler's error to the error that tells huma how to respond. A dry run that
+// has passed becomes dryRunPassed. It returns nil if huma is to send the operation's normal response.
 func (a *API) responseError(ctx context.Context, err error) error {
+	isDryRun := api.IsDryRun(ctx)
 	switch {
-	case api.IsDryRun(ctx) && (err == nil || errors.Is(err, api.ErrDryRun)): // nil if there was nothing to write
+	case isDryRun && errors.Is(err, api.ErrDryRun):
 		return dryRunPassed{api.ErrDryRun}
 	case err != nil:
 		return a.toProblem(ctx, err)
+	case isDryRun:
+		// A handler that has nothing to write returns no error, even in a dry run.
+		return dryRunPassed{api.ErrDryRun}
 	}
 	return nil
 }
 
-// Rehearse serves a request as a dry run, on behalf of the caller of the request that ctx belongs to. It
-// passes the same authorization, confinement and limits as if it had been sent by itself. Rehearse
-// returns nil, or the problem with which the request would be refused.
+// Rehearse serves request as a dry run. ctx belongs to an outer request that carried it, whose caller
+// also counts as the caller of request. The request passes the same authorization, confinement and limits
+// as if it had been sent by itself. Rehearse returns nil, or the problem that would refuse the request.
 func Rehearse(ctx context.Context, request api.Request) error {
 	outer, _ := ctx.Value(requestInfoKey{}).(*requestInfo)
 	saved, _ := ctx.Value(savedCredentialsKey{}).(*savedCredentials)
@@ -78,12 +82,8 @@ func Rehearse(ctx context.Context, request api.Request) error {
 	}
 	q := &requestInfo{api: outer.api, dryRun: true, isRehearsal: true}
 	defer q.ticket.finish(0)
-	r, err := http.NewRequestWithContext(
-		context.WithValue(ctx, requestInfoKey{}, q),
-		request.Method,
-		request.Path,
-		bytes.NewReader(request.Body),
-	)
+	ctx = context.WithValue(ctx, requestInfoKey{}, q)
+	r, err := http.NewRequestWithContext(ctx, request.Method, request.Path, bytes.NewReader(request.Body))
 	if err != nil {
 		return api.Invalid("requests", "%.8q and %.80q are not a method and a path", request.Method, request.Path)
 	}
@@ -94,6 +94,7 @@ func Rehearse(ctx context.Context, request api.Request) error {
 	if route := q.api.routes[pattern]; route == nil || !route.DryRun || !strings.HasPrefix(request.Path, "/v1/") {
 		return api.Invalid("requests", "%s %s is not an operation that supports a dry run", r.Method, redactedPath(r))
 	}
+
 	q.reason, _ = extractParam(r, reasonParam)
 	r.RemoteAddr = saved.source
 	r.Header.Set("Authorization", "Bearer "+saved.credentials.Bearer)

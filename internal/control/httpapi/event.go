@@ -34,14 +34,19 @@ func bindEvents(a *API, o *api.Operation) {
 func (a *API) handleEvents(_ context.Context, s Session, in *eventsQuery) (func(huma.Context), error) {
 	q := api.EventQuery{After: in.After, Last: in.Last, Subject: in.Subject, Kind: in.Kind}
 	if in.LastEventID != "" {
-		if n, err := fmt.Sscan(in.LastEventID, &q.After); err != nil || n != 1 || q.After < 0 {
-			return nil, api.Invalid("Last-Event-ID", "is not an event ID")
+		invalid := api.Invalid("Last-Event-ID", "is not an event ID")
+		if _, err := fmt.Sscan(in.LastEventID, &q.After); err != nil {
+			return nil, invalid
+		}
+		if q.After < 0 {
+			return nil, invalid
 		}
 	}
 	select {
 	case a.streams <- struct{}{}:
 	default:
-		return nil, busyProblem("too many concurrent event streams (the limit is %d for each musterd replica)", ratelimit.MaxEventStreams)
+		return nil, busyProblem("too many concurrent event streams (the limit is %d for each musterd replica)",
+			ratelimit.MaxEventStreams)
 	}
 	return func(ctx huma.Context) {
 		defer func() { <-a.streams }()
@@ -59,7 +64,8 @@ type sseWriter struct {
 	failed  bool // a write failed
 }
 
-// write sends a part of the stream, unless a limited caller's nodes have changed.
+// write sends a part of the stream. It fails instead if the caller has a selector, and the set of
+// matching nodes has changed since the stream began.
 func (o *sseWriter) write(format string, args ...any) error {
 	if err := o.filter(nil); err != nil {
 		return err
@@ -67,6 +73,7 @@ func (o *sseWriter) write(format string, args ...any) error {
 	return o.send(format, args...)
 }
 
+// send writes a part of the stream and flushes it, without consulting the filter.
 func (o *sseWriter) send(format string, args ...any) error {
 	if !o.started {
 		o.started = true
@@ -85,9 +92,11 @@ func (o *sseWriter) send(format string, args ...any) error {
 }
 
 func (o *sseWriter) writeEvent(e api.FeedEvent) error {
-	if err := o.filter(&e); api.IsCode(err, api.CodeNotFound) {
-		return nil // it is about another node
-	} else if err != nil {
+	err := o.filter(&e)
+	if api.IsCode(err, api.CodeNotFound) {
+		return nil // the event is about a node that the caller may not see
+	}
+	if err != nil {
 		return err
 	}
 	data, err := json.Marshal(e)
@@ -106,17 +115,17 @@ func (a *API) streamEvents(hc huma.Context, s Session, q api.EventQuery) {
 			if e.Kind != "" {
 				return o.writeEvent(e)
 			}
-			// An ID without data advances the client's position without dispatching an
-			// event.
+			// An event without a kind only marks progress. In server-sent events, an ID without data
+			// advances the client's position without dispatching an event.
 			return o.write(": checkpoint\nid: %d\n\n", e.ID)
 		})
 	})
 }
 
-// serveSSE calls produce, and stops it at shutdown or when the caller's credentials are
-// revoked. An error is sent as the event "end". retry tells the client what to do after a
-// shutdown.
-func (a *API) serveSSE(hc huma.Context, retry string, produce func(context.Context, *sseWriter) error) {
+// serveSSE responds with the server-sent events that produce writes. It cancels produce at shutdown, or
+// when the caller's credentials are revoked. An error is sent as the event "end", or as an ordinary
+// problem if the stream has not begun. retryAdvice tells the client what to do after a shutdown.
+func (a *API) serveSSE(hc huma.Context, retryAdvice string, produce func(context.Context, *sseWriter) error) {
 	r, w := humago.Unwrap(hc)
 	ctx, end := a.untilDrained(hc.Context())
 	defer end()
@@ -134,13 +143,14 @@ func (a *API) serveSSE(hc huma.Context, retry string, produce func(context.Conte
 	case o.failed:
 		return // the client stopped reading
 	case a.drain.Err() != nil:
-		p = api.Problemf(api.CodeUnavailable, "the control plane is shutting down; %s", retry)
+		p = api.Problemf(api.CodeUnavailable, "the control plane is shutting down; %s", retryAdvice)
 	case err == nil:
 		return
 	case !errors.As(err, &p):
 		p = (*api.Problem)(a.toProblem(r.Context(), err))
 	}
-	if p = filterProblem(o.filter, p); !o.started {
+	p = filterProblem(o.filter, p)
+	if !o.started {
 		a.rejectRequest(hc, p)
 		return
 	}

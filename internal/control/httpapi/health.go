@@ -25,8 +25,9 @@ func bindReady(a *API, o *api.Operation) {
 		}
 		if err := a.svc.Ready(ctx); err != nil {
 			a.log.Warn("not ready", "error", err)
-			if p := new(api.Problem); errors.As(err, &p) && p.Code == api.CodeUnavailable {
-				return healthResponse{}, p // its message is safe to show
+			// Unlike other errors, such a problem has a message that is safe to show to anyone.
+			if p, ok := errors.AsType[*api.Problem](err); ok && p.Code == api.CodeUnavailable {
+				return healthResponse{}, p
 			}
 			return healthResponse{}, (*api.Problem)(unavailableProblem("the database is unreachable"))
 		}

@@ -69,7 +69,8 @@ func (a *API) advertiseIdempotency(h http.Header) {
 func (a *API) deduplicate(ctx huma.Context, next func(huma.Context)) {
 	r, _ := humago.Unwrap(ctx)
 	values := r.Header.Values(api.IdempotencyKeyHeader)
-	if len(values) == 0 || a.deduplicator == nil || !routeOf(ctx).deduplicates() || api.IsDryRun(ctx.Context()) {
+	hasUsableKey := len(values) > 0 && a.deduplicator != nil
+	if !hasUsableKey || !routeOf(ctx).deduplicates() || api.IsDryRun(ctx.Context()) {
 		next(ctx)
 		return
 	}
@@ -87,6 +88,8 @@ func (a *API) deduplicate(ctx huma.Context, next func(huma.Context)) {
 	_, _ = ctx.BodyWriter().Write(resp.Body) // the client may have disconnected
 }
 
+// executeOnce returns the saved response if the request has been executed before. Otherwise it calls next
+// and returns the buffered response. header holds the values of the Idempotency-Key header.
 func (a *API) executeOnce(ctx huma.Context, header []string, next func(huma.Context)) (Response, error) {
 	key, err := parseIdempotencyKey(header)
 	if err != nil {
@@ -101,15 +104,18 @@ func (a *API) executeOnce(ctx huma.Context, header []string, next func(huma.Cont
 	fmt.Fprintf(digest, "%s %s?%s\n", r.Method, r.URL.EscapedPath(), r.URL.Query().Encode())
 	digest.Write(body)
 	info := ctx.Context().Value(requestInfoKey{}).(*requestInfo)
-	request := IdempotentRequest{info.caller, key, digest.Sum(nil), routeOf(ctx).Timeout}
+	request := IdempotentRequest{Caller: info.caller, Key: key, Digest: digest.Sum(nil), Timeout: routeOf(ctx).Timeout}
 	resp, replayed, err := a.deduplicator.ExecuteOnce(ctx.Context(), request, func(inner context.Context) Response {
-		buffered, out := r.WithContext(inner), &responseBuffer{Response{Status: http.StatusOK, Header: http.Header{}}}
+		buffered := r.WithContext(inner)
 		buffered.Body = io.NopCloser(bytes.NewReader(body))
+		out := &responseBuffer{Response{Status: http.StatusOK, Header: http.Header{}}}
 		next(humago.NewContext(ctx.Operation(), buffered, out))
 		return out.response
 	})
 	if replayed {
-		info.err = nil // from an execution that lost to its duplicate
+		// The request may have been executed, and have failed because a concurrent duplicate finished
+		// first. The client gets the duplicate's response, so that error must not be logged.
+		info.err = nil
 		ctx.SetHeader(api.IdempotencyReplayedHeader, "true")
 	}
 	return resp, err
@@ -123,7 +129,7 @@ func parseIdempotencyKey(values []string) (string, error) {
 	}
 	key := values[0]
 	if strings.HasPrefix(key, `"`) {
-		key, _ = strconv.Unquote(key) // empty, and so invalid, if malformed
+		key, _ = strconv.Unquote(key) // a malformed key becomes empty, which is invalid
 	}
 	return key, api.ValidateIdempotencyKey(key)
 }
@@ -133,11 +139,12 @@ func readBody(ctx huma.Context) ([]byte, error) {
 	if contentLength(ctx) == 0 {
 		return nil, nil
 	}
-	limit := routeOf(ctx).limits.Body + 1
-	_ = ctx.SetReadDeadline(time.Now().Add(ratelimit.BodyTimeout)) // unsupported for requests from this process
+	limit := routeOf(ctx).limits.Body + 1 // the extra byte reveals a body that is too large
+	// Setting the deadline fails for a request from this process, which has no connection.
+	_ = ctx.SetReadDeadline(time.Now().Add(ratelimit.BodyTimeout))
 	body, err := io.ReadAll(io.LimitReader(ctx.BodyReader(), limit))
-	switch p, exceeded := err.(*api.Problem); {
-	case exceeded:
+	switch p, isProblem := err.(*api.Problem); {
+	case isProblem: // a meteredBody has refused the request
 		return nil, p
 	case err != nil:
 		return nil, api.Invalid("body", "cannot read request body")

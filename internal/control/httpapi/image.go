@@ -46,10 +46,13 @@ func bindImage(a *API, o *api.Operation) {
 func bindHasBlob(a *API, o *api.Operation) {
 	handleStream(a, o, func(ctx context.Context, s Session, in *digestInput) (func(huma.Context), error) {
 		has, err := s.HasBlob(ctx, in.Digest)
-		if err == nil && !has {
-			err = api.Problemf(api.CodeNotFound, "no blob %s", in.Digest)
+		if err != nil {
+			return nil, err
 		}
-		return func(ctx huma.Context) { ctx.SetStatus(http.StatusOK) }, err
+		if !has {
+			return nil, api.Problemf(api.CodeNotFound, "no blob %s", in.Digest)
+		}
+		return func(ctx huma.Context) { ctx.SetStatus(http.StatusOK) }, nil
 	})
 }
 
@@ -59,9 +62,11 @@ func bindPutBlob(a *API, o *api.Operation) {
 			return api.Invalid("Content-Length", "is required and must be greater than 0")
 		}
 		err := s.PutBlob(ctx, in.Digest, in.r.ContentLength, in.r.Body)
+		// Without "Expect: 100-continue", an HTTP/1 client sends the whole body before it reads the
+		// response. Unless the body is read, the client sees a broken connection instead of the error.
 		sendsAnyway := in.r.ProtoMajor == 1 && in.r.Header.Get("Expect") == ""
 		if sendsAnyway && api.IsCode(err, api.CodeUnavailable) {
-			_, _ = io.Copy(io.Discard, in.r.Body) // otherwise the client sees a broken connection instead of the reason
+			_, _ = io.Copy(io.Discard, in.r.Body)
 		}
 		return err
 	})
@@ -77,7 +82,8 @@ func bindBlob(a *API, o *api.Operation) {
 	})
 }
 
-// sendBlob writes a blob, with support for range requests if it is seekable. digest is optional.
+// sendBlob writes a blob, with support for range requests if it is seekable. digest becomes the ETag,
+// unless it is empty.
 func sendBlob(ctx huma.Context, digest string, blob io.ReadCloser) {
 	defer blob.Close()
 	r, w := humago.Unwrap(ctx)
@@ -90,5 +96,5 @@ func sendBlob(ctx huma.Context, digest string, blob io.ReadCloser) {
 		http.ServeContent(w, r, "", time.Time{}, file)
 		return
 	}
-	_, _ = io.Copy(w, blob) // the client verifies digest and length
+	_, _ = io.Copy(w, blob) // the client detects a failure by checking the digest and length
 }

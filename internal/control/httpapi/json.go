@@ -14,8 +14,8 @@ import (
 	"muster.internal/internal/domain/inventory"
 )
 
-// huma keeps only an error's text and reports its location as "body". fieldMarker
-// embeds the field name in the text, so that it can be recovered.
+// huma keeps only the text of a decoding error, and reports its location as "body". So markedError puts
+// the field's name into the text, between two fieldMarkers, and splitMark takes it out again.
 const fieldMarker = "\x1f"
 
 func markedError(field, format string, args ...any) error {
@@ -30,9 +30,9 @@ func splitMark(s string) (field, msg string, ok bool) {
 	return parts[1], parts[2], true
 }
 
-// sysinfoField holds a machine's description of its hardware. The API neither checks it nor
-// validates it against a schema, because one odd value must not keep the machine out. Package
-// inventory turns such values into warnings.
+// sysinfoField is the JSON field in which a machine describes its hardware. The API neither checks that
+// field nor validates it against a schema, because one odd value must not keep a machine from enrolling.
+// Package inventory turns such values into warnings.
 const sysinfoField = "sysinfo"
 
 // unmarshalStrict decodes JSON and rejects input that encoding/json accepts: NUL in a
@@ -49,7 +49,8 @@ func unmarshalStrict(data []byte, v any) (err error) {
 			Unchecked: sysinfoField,
 		}
 		*v, err = o.Parse(data)
-		if e, is := errors.AsType[*strictjson.Error](err); is && e.Flaw == strictjson.Syntax && e.Field == sysinfoField {
+		if e, ok := errors.AsType[*strictjson.Error](err); ok && e.Flaw == strictjson.Syntax && e.Field == sysinfoField {
+			// A machine's description may contain raw control characters. Try again with them escaped.
 			*v, err = o.Parse(inventory.EscapeControls(data))
 		}
 		return describeDecodeError(err)
@@ -68,17 +69,20 @@ func unmarshalStrict(data []byte, v any) (err error) {
 	case *ownedRequest:
 		return v.decode(data)
 	case *resource.Report:
-		if len(data) > ratelimit.HugeBody { // growing the list would allocate five times its size
+		if len(data) > ratelimit.HugeBody {
+			// Allocate the list at once, because growing it step by step would allocate five times its
+			// size. Every line has the field "ref", so counting that name estimates the length.
 			v.Lines = make([]resource.Line, 0, min(bytes.Count(data, []byte(`"ref"`)), ratelimit.MaxValues))
 		}
 	}
 	return describeDecodeError(strictjson.Options{IgnoreUnknown: true, Unchecked: sysinfoField}.Unmarshal(data, v))
 }
 
-// describeDecodeError marks the field of a *strictjson.Error. It returns other errors unchanged.
+// describeDecodeError turns a *strictjson.Error into a message for the client, which carries the field's
+// name as by markedError unless the JSON is malformed. It returns other errors unchanged.
 func describeDecodeError(err error) error {
-	switch e, is := errors.AsType[*strictjson.Error](err); {
-	case !is:
+	switch e, ok := errors.AsType[*strictjson.Error](err); {
+	case !ok:
 		return err
 	case e.Flaw == strictjson.Syntax, e.Flaw == strictjson.TrailingData:
 		return fmt.Errorf("is not valid JSON: %s (at byte %d)", e.Message, e.Offset+1)

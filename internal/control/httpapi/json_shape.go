@@ -17,20 +17,24 @@ type jsonShape struct{ bytes, values int }
 type shapeScanner struct {
 	jsonShape
 	objects int
-	growth  int // the most bytes that decoding and encoding its strings again can add
-	depth   int
-	members [ratelimit.MaxDepth + 1]int32 // of the open list or object at each depth
-	counted bool                          // the current member has been counted
-	inText  bool
-	escaped bool
+	// growth is the most bytes by which the document can grow if its strings are decoded and encoded again.
+	growth int
+	depth  int
+	// members counts the members of the list or object that is open at each depth.
+	members [ratelimit.MaxDepth + 1]int32
+	counted bool // the current member has been counted
+	inText  bool // the scanner is inside a string
+	escaped bool // the previous byte was a backslash that begins an escape
 
-	// The current key of the outermost object, for errors.
-	inList, inKey bool
-	key           [32]byte
-	keyLength     int
+	// The remaining fields track the current key of the outermost object, so that errors can name it.
+	inList    bool // the outermost value is a list, and so has no keys
+	inKey     bool
+	key       [32]byte // the beginning of the key
+	keyLength int
 }
 
-// scan measures the next part. It returns a problem as soon as a limit is exceeded.
+// scan measures the next part of the document. It returns a problem as soon as the document has more than
+// limit values in total, too many values in one list or object, or too many levels of nesting.
 func (s *shapeScanner) scan(data []byte, limit int) *api.Problem {
 	s.bytes += len(data)
 	for _, c := range data {
@@ -44,45 +48,56 @@ func (s *shapeScanner) scan(data []byte, limit int) *api.Problem {
 			s.counted = false
 			continue
 		case c == ']', c == '}':
-			s.depth, s.counted = max(0, s.depth-1), true
+			s.depth = max(0, s.depth-1)
+			s.counted = true
 			continue
 		case !s.counted:
-			s.counted, s.inKey = true, s.depth == 1 && !s.inList && c == '"'
+			// c is the first byte of a new member.
+			s.counted = true
+			s.inKey = s.depth == 1 && !s.inList && c == '"'
 			if s.inKey {
 				s.keyLength = 0
 			}
-			if s.values++; s.values > limit {
+			s.values++
+			if s.values > limit {
 				return api.Invalid(s.field(), "contains more than %d values", limit)
 			}
-			if s.members[s.depth]++; s.members[s.depth] > ratelimit.MaxValues {
+			s.members[s.depth]++
+			if s.members[s.depth] > ratelimit.MaxValues {
 				return api.Invalid(s.field(), "contains a list or object with more than %d values", ratelimit.MaxValues)
 			}
 		}
-		if s.inText = c == '"'; c != '[' && c != '{' {
+		s.inText = c == '"'
+		if c != '[' && c != '{' {
 			continue
 		}
+
+		// c opens a list or an object.
 		if s.depth == ratelimit.MaxDepth {
 			return api.Invalid(s.field(), "is nested more than %d levels deep", ratelimit.MaxDepth)
 		}
 		if c == '{' {
 			s.objects++
 		}
-		if s.depth++; s.depth == 1 {
+		s.depth++
+		if s.depth == 1 {
 			s.inList = c == '['
 		}
-		s.members[s.depth], s.counted = 0, false
+		s.members[s.depth] = 0
+		s.counted = false
 	}
 	return nil
 }
 
+// scanText measures one byte inside a string, which may be the closing quote.
 func (s *shapeScanner) scanText(c byte) {
 	if c == '"' && !s.escaped {
 		s.inText, s.inKey = false, false
 	}
 	switch {
-	case c < ' ', c == '<', c == '>', c == '&':
+	case c < ' ', c == '<', c == '>', c == '&': // encoding/json escapes these
 		s.growth += len(`\u0000`) - 1
-	case c >= utf8.RuneSelf: // if it is invalid, it becomes U+FFFD
+	case c >= utf8.RuneSelf: // a byte that is not valid UTF-8 is replaced with U+FFFD
 		s.growth += len("\ufffd") - 1
 	}
 	s.escaped = c == '\\' && !s.escaped
@@ -92,6 +107,8 @@ func (s *shapeScanner) scanText(c byte) {
 	}
 }
 
+// field returns the name by which an error refers to the current position: the current key of the
+// outermost object, or else "body".
 func (s *shapeScanner) field() string {
 	return cmp.Or(strings.ToValidUTF8(string(s.key[:s.keyLength]), ""), "body")
 }

@@ -20,8 +20,9 @@ import (
 	"muster.internal/internal/control/ratelimit"
 )
 
-// isMetered reports whether a JSON body is read through a meteredBody. A smaller one cannot
-// decode into much, but it is the meteredBody that joins the route's queue.
+// isMetered reports whether the route's JSON body is read through a meteredBody. A route that accepts only
+// small bodies needs no metering, because they cannot take much memory when decoded. But a route with a
+// queue always needs it, because the meteredBody is what joins the queue.
 func (r *route) isMetered() bool {
 	return r.limits.Body > api.SmallBodyLimit || r.limits.Queue != api.NoQueue
 }
@@ -30,9 +31,10 @@ func (r *route) isMetered() bool {
 type admission struct {
 	largeBodies, hugeBodies, hugeResponses, limitedStreams *ratelimit.Budget
 
-	anonymousDecodes, largeDecodes, hugeDecodes, nodes, expensive *ratelimit.Queue
-	documentReads                                                 *ratelimit.Queue
-	fleet                                                         *ratelimit.Queue // may be nil
+	anonymousDecodes, largeDecodes, hugeDecodes *ratelimit.Queue
+	nodes, expensive, documentReads             *ratelimit.Queue
+
+	fleet *ratelimit.Queue // from Options.FleetQueue; may be nil
 
 	failureLog *ratelimit.FailureLimiter
 }
@@ -55,14 +57,15 @@ func newAdmission() admission {
 
 // A queueTicket records the queue slots that a request holds.
 type queueTicket struct {
-	key      string
+	key      string // identifies the caller in the queues; see queueKey
 	queues   [2]*ratelimit.Queue
-	held     int
-	bytes    int               // of the document that the slots are held for
+	held     int               // the number of queues in which the request holds a slot
+	bytes    int               // size of the body or response that the slots are held for
 	response *ratelimit.Budget // set by reserveResponse
 	reading  *ratelimit.Queue  // held until the response has been written; see documentReads
 }
 
+// await waits for a slot in q, but does not record it in the ticket. The caller must arrange its release.
 func (t *queueTicket) await(ctx context.Context, q *ratelimit.Queue) *api.Problem {
 	if q.Acquire(ctx, t.key, ratelimit.TurnTimeout) != nil {
 		return busyProblem("too many such requests are in progress (the limit is %s; a request waits up to %s)",
@@ -71,6 +74,7 @@ func (t *queueTicket) await(ctx context.Context, q *ratelimit.Queue) *api.Proble
 	return nil
 }
 
+// acquire waits for a slot in q, and records it for release.
 func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Problem {
 	if p := t.await(ctx, q); p != nil {
 		return p
@@ -80,41 +84,48 @@ func (t *queueTicket) acquire(ctx context.Context, q *ratelimit.Queue) *api.Prob
 	return nil
 }
 
-// release frees the slots. It is called when the response begins, so that a client that
-// reads slowly holds none.
+// release frees the slots that acquire took. It is called when the response begins, so that a client
+// that reads slowly holds no slot.
 func (t *queueTicket) release() {
-	ratelimit.Reclaim(t.bytes) // before the next request adds its copies
+	// Free this request's memory first, because releasing a slot lets the next large request allocate.
+	ratelimit.Reclaim(t.bytes)
 	t.bytes = 0
 	for ; t.held > 0; t.held-- {
 		t.queues[t.held-1].Release(t.key)
 	}
 }
 
-// reclaimBody frees a huge body after it has been decoded, before its handler makes copies.
+// reclaimBody frees the memory of a huge request body that has been decoded, before the handler allocates
+// more. It does nothing for a smaller body.
 func reclaimBody(ctx context.Context) {
 	if q, ok := ctx.Value(requestInfoKey{}).(*requestInfo); ok {
 		ratelimit.Reclaim(q.ticket.bytes)
 	}
 }
 
-// finish frees everything, once the response has been written.
+// finish frees everything that the ticket still holds. It is called once the response has been written,
+// with the response's size in bytes.
 func (t *queueTicket) finish(written int) {
 	if t.reading != nil {
 		ratelimit.Reclaim(written)
 		t.reading.Release(t.key)
 	}
-	if t.release(); t.response != nil {
+	t.release()
+	if t.response != nil {
 		t.response.Return(t.key, 1)
 	}
 }
 
-// reserveResponse reserves memory for a response to a node, until it has been written.
+// reserveResponse reserves memory for a response of size bytes to a node. The reservation lasts until the
+// response has been written. It fails if too many huge responses are in progress.
 func (a *API) reserveResponse(ctx context.Context, size int) error {
-	if size <= ratelimit.HugeBody { // the node's share of connections covers it
+	if size <= ratelimit.HugeBody {
+		// The limit on each node's connections already bounds the memory of smaller responses.
 		return nil
 	}
 	t := &ctx.Value(requestInfoKey{}).(*requestInfo).ticket
-	if t.bytes = size; !a.admission.hugeResponses.Take(t.key, 1) {
+	t.bytes = size
+	if !a.admission.hugeResponses.Take(t.key, 1) {
 		return busyProblem("too many large responses are in progress (the limit is %s)",
 			a.admission.hugeResponses.Describe(fmt.Sprintf("responses above %d bytes", ratelimit.HugeBody)))
 	}
@@ -124,7 +135,8 @@ func (a *API) reserveResponse(ctx context.Context, size int) error {
 
 func isAnonymous(c api.Caller) bool { return c.Operator == "" && c.KeyID == "" }
 
-// queueKey returns the name under which a caller takes turns.
+// queueKey returns the name by which the queues tell callers apart: the operator, the API key, or for an
+// anonymous caller the network prefix of its address.
 func queueKey(c api.Caller) string {
 	if isAnonymous(c) {
 		return ratelimit.SourcePrefix(c.Source)
@@ -132,8 +144,9 @@ func queueKey(c api.Caller) string {
 	return cmp.Or(c.Operator, c.KeyID)
 }
 
-// documentReads return what a node has uploaded, so the node decides how large their responses are. A
-// caller gets one at a time, and the next only when it has read that one.
+// documentReads are the operations that return what a node has uploaded, so that a node decides how large
+// their responses are. A caller is served one such request at a time, and its next request waits until
+// the previous response has been written.
 var documentReads = []*api.Operation{
 	api.OpFleetSoftware,
 	api.OpNodeSoftware,
@@ -142,8 +155,9 @@ var documentReads = []*api.Operation{
 	api.OpNodeInventory,
 }
 
-// enforceLimits applies a route's limits. A request with a body joins its queues only once the body
-// has arrived, so that a client that sends slowly holds no slot either.
+// enforceLimits applies a route's limits to a request, and returns a function to call when the request has
+// ended. A request with a JSON body joins its queues only once the whole body has arrived, so that a
+// client that sends slowly holds no slot in them.
 func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func(), p *api.Problem) {
 	route := routeOf(ctx)
 	ticket := &ctx.Context().Value(requestInfoKey{}).(*requestInfo).ticket
@@ -160,7 +174,7 @@ func (a *API) enforceLimits(ctx huma.Context, caller api.Caller) (release func()
 		if p := a.joinQueues(r.Context(), ticket, caller, route.limits.Queue, jsonShape{}); p != nil {
 			return nil, p
 		}
-	case r.ContentLength > route.limits.Body: // reject without reading
+	case r.ContentLength > route.limits.Body: // the body is refused without being read
 		return nil, route.tooLarge()
 	case route.isMetered():
 		r.Body = &meteredBody{
@@ -188,11 +202,19 @@ func busyProblem(format string, args ...any) *api.Problem {
 	return p
 }
 
-// LongestWait is ratelimit.Queue.LongestWait for the queue of nodes' large bodies.
+// LongestWait returns ratelimit.Queue.LongestWait of the queue in which large bodies from nodes wait to be
+// decoded.
 func (a *API) LongestWait() time.Duration { return a.admission.largeDecodes.LongestWait() }
 
-// joinQueues waits in the route's queue, and then in the one for bodies of this shape.
-func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller, kind api.Queue, body jsonShape) *api.Problem {
+// joinQueues waits for a slot in the route's queue, which kind selects, and then in the queue for decoding
+// a body of this size. A request may need either, both or neither. The slots are recorded in t.
+func (a *API) joinQueues(
+	ctx context.Context,
+	t *queueTicket,
+	caller api.Caller,
+	kind api.Queue,
+	body jsonShape,
+) *api.Problem {
 	var route, decode *ratelimit.Queue
 	switch kind {
 	case api.NodeQueue:
@@ -204,12 +226,15 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 	}
 	switch {
 	case body.bytes <= ratelimit.LargeBody && body.values <= ratelimit.LargeValues:
-		if kind == api.NodeQueue { // the queues of larger bodies are narrower
+		// A node's small report waits in the fleet's queue. A larger report need not, because the queue
+		// for its size admits fewer requests at once.
+		if kind == api.NodeQueue {
 			decode = a.admission.fleet
 		}
 	case isAnonymous(caller):
 		decode = a.admission.anonymousDecodes
 	case !caller.IsMachine():
+		// Operators and their API keys do not wait to decode. acquireSlot limits their huge bodies.
 	case body.bytes > ratelimit.HugeBody || body.values > ratelimit.MaxValues:
 		decode = a.admission.hugeDecodes
 	default:
@@ -240,18 +265,20 @@ func (a *API) joinQueues(ctx context.Context, t *queueTicket, caller api.Caller,
 type meteredBody struct {
 	io.ReadCloser
 	route    *route
-	length   int64                        // as declared; negative if unknown
+	length   int64                        // the request's Content-Length; negative if unknown
 	header   http.Header                  // of the response
 	complete func(jsonShape) *api.Problem // called once, at the end of the body
 	scanner  shapeScanner
 }
 
-// WriteTo collects a large body in parts, and fills huma's buffer once the body is complete and
-// its turn has come. Left to grow by doubling, that buffer would take up to four times what the
-// budgets count.
+// WriteTo copies the body into huma's buffer. It first collects a large body in parts, and fills the
+// buffer only once the body is complete and the request has its slots in the queues. If the buffer grew
+// by doubling instead, it would take up to four times the memory that the budgets allow for.
 func (b *meteredBody) WriteTo(w io.Writer) (int64, error) {
 	buffer, ok := w.(*bytes.Buffer)
-	if !ok || 0 <= b.length && b.length <= ratelimit.LargeBody {
+	isSmall := 0 <= b.length && b.length <= ratelimit.LargeBody
+	if !ok || isSmall {
+		// The struct hides this method from io.Copy, which would otherwise call it again.
 		return io.Copy(w, struct{ io.Reader }{b})
 	}
 	var parts bodyParts
@@ -263,7 +290,7 @@ func (b *meteredBody) WriteTo(w io.Writer) (int64, error) {
 	for _, part := range parts {
 		buffer.Write(part)
 	}
-	parts = nil
+	parts = nil // lets Reclaim free the parts
 	ratelimit.Reclaim(int(size))
 	return size, nil
 }
@@ -279,80 +306,102 @@ func (p *bodyParts) Write(data []byte) (int, error) {
 		}
 		last := &(*p)[len(*p)-1]
 		n := min(len(rest), partSize-len(*last))
-		*last, rest = append(*last, rest[:n]...), rest[n:]
+		*last = append(*last, rest[:n]...)
+		rest = rest[n:]
 	}
 	return len(data), nil
 }
 
 func (b *meteredBody) Read(data []byte) (int, error) {
 	n, err := b.ReadCloser.Read(data)
-	p := b.scanner.scan(data[:n], b.route.limits.Values)
-	if p == nil {
-		p = b.checkSize()
-	}
-	if limit := b.route.limits.Objects; p == nil && limit > 0 && b.scanner.objects > limit {
-		p = api.Invalid(b.scanner.field(), "contains more than %d objects", limit)
-	}
-	if complete := b.complete; p == nil && errors.Is(err, io.EOF) && complete != nil {
-		b.complete = nil
-		shape := b.scanner.jsonShape
-		if shape.bytes > ratelimit.LargeBody { // a smaller one, such as log lines, must not queue behind reports
-			shape.bytes += b.scanner.growth
-		}
-		p = complete(shape)
-	}
+	p := b.checkPart(data[:n], errors.Is(err, io.EOF))
 	if p == nil {
 		return n, err
 	}
-	if p.RetryAfter > 0 { // huma ignores the headers of an error from reading
+	// huma ignores the headers of an error that comes from reading the body, so Retry-After is set here.
+	if p.RetryAfter > 0 {
 		b.header.Set("Retry-After", strconv.Itoa(p.RetryAfter))
 	}
 	return 0, p
 }
 
-// checkSize applies the limit in bytes. For anonymous clients, nodes and booters it also applies
-// to the body as it would be stored, so that escaping cannot multiply a large one.
+// checkPart applies the route's limits to the next part of the body. After the last part, it calls
+// b.complete.
+func (b *meteredBody) checkPart(part []byte, isLast bool) *api.Problem {
+	if p := b.scanner.scan(part, b.route.limits.Values); p != nil {
+		return p
+	}
+	if p := b.checkSize(); p != nil {
+		return p
+	}
+	if limit := b.route.limits.Objects; limit > 0 && b.scanner.objects > limit {
+		return api.Invalid(b.scanner.field(), "contains more than %d objects", limit)
+	}
+	complete := b.complete
+	if !isLast || complete == nil {
+		return nil
+	}
+	b.complete = nil
+	// Only a large body counts with what escaping can add to it. A small body, such as a few log lines,
+	// must not have to queue behind large reports because of its escapes.
+	shape := b.scanner.jsonShape
+	if shape.bytes > ratelimit.LargeBody {
+		shape.bytes += b.scanner.growth
+	}
+	return complete(shape)
+}
+
+// checkSize applies the route's limit in bytes. On the routes of anonymous clients, nodes and booters, it
+// also limits the size that the body would have when stored, because escaping can multiply that size.
 func (b *meteredBody) checkSize() *api.Problem {
 	limits := &b.route.limits
-	size, exposed, storable := int64(b.scanner.bytes), limits.Stores != "", max(limits.Body, ratelimit.HugeBody)
+	size := int64(b.scanner.bytes)
+	isUntrusted := limits.Stores != ""
+	maxStored := max(limits.Body, ratelimit.HugeBody)
 	switch {
 	case size > limits.Body:
 		return b.route.tooLarge()
-	case exposed && size+int64(b.scanner.growth) > storable:
+	case isUntrusted && size+int64(b.scanner.growth) > maxStored:
 		return api.Problemf(api.CodeTooLarge,
-			"once its text is escaped for storage, the request body exceeds %d bytes, the limit for %s", storable, b.route.Route)
+			"once its text is escaped for storage, the request body exceeds %d bytes, the limit for %s",
+			maxStored, b.route.Route)
 	}
 	return nil
 }
 
-// acquireSlot enforces the concurrency limits on large bodies, long polls and the streams of limited operators.
+// acquireSlot enforces the limits on concurrent large bodies, long polls, and streams of operators with a
+// selector. It returns a function that frees whatever the request has taken.
 func (a *API) acquireSlot(ctx huma.Context, caller api.Caller, r *route) (release func(), p *api.Problem) {
 	size := contentLength(ctx)
 	if size < 0 {
 		size = r.limits.Body
 	}
+	waits := func() bool { return r.LongPoll && requestsWait(ctx.Query("wait")) }
 	var semaphore chan struct{}
 	var callers string
 	switch {
 	case ctx.Context().Value(requestInfoKey{}).(*requestInfo).isRehearsal:
-		return func() {}, nil // the outer request holds the slot for its body, and may hold the last one
+		// The outer request already holds a slot for this body. If that is the last slot, waiting for
+		// another would never end.
+		return func() {}, nil
 	case takesJSON(ctx.Operation()) && caller.IsMachine() && size > ratelimit.LargeBody:
 		return a.reserveBody(caller.KeyID, size)
 	case takesJSON(ctx.Operation()) && size > api.SysinfoBodyLimit:
-		_ = ctx.SetReadDeadline(time.Time{}) // it is set again when the body is read
+		_ = ctx.SetReadDeadline(time.Time{}) // waiting may take long; reading the body sets a new deadline
 		return a.waitForHugeSlot(ctx.Context())
 	case ctx.Operation().RequestBody != nil && !takesJSON(ctx.Operation()):
-		_ = ctx.SetReadDeadline(time.Time{}) // a blob may take any time
+		_ = ctx.SetReadDeadline(time.Time{}) // the upload of a blob has no time limit
 		return func() {}, nil
-	case caller.Selector != "" && (r.streams || r.LongPoll && requestsWait(ctx.Query("wait"))):
+	case caller.Selector != "" && (r.streams || waits()):
 		budget := a.admission.limitedStreams
 		if !budget.Take(caller.Operator, 1) {
-			return nil, busyProblem("operators with a selector have too many open streams (the limit is %s)", budget.Describe("streams"))
+			return nil, busyProblem("operators with a selector have too many open streams (the limit is %s)",
+				budget.Describe("streams"))
 		}
 		return func() { budget.Return(caller.Operator, 1) }, nil
 	case r.LongPoll && caller.NodeID != "":
 		semaphore, callers = a.nodePolls, "nodes"
-	case !r.LongPoll || !requestsWait(ctx.Query("wait")):
+	case !waits():
 		return func() {}, nil
 	case isAnonymous(caller):
 		semaphore, callers = a.anonymousPolls, "anonymous clients"
@@ -382,8 +431,8 @@ func (a *API) reserveBody(key string, size int64) (release func(), p *api.Proble
 	return func() { budget.Return(key, size) }, nil
 }
 
-// waitForHugeSlot queues a huge body from an operator instead of rejecting it, so that
-// declaring many nodes at once succeeds.
+// waitForHugeSlot waits until an operator's huge body may be read. Such a request waits instead of being
+// refused, so that sending the declarations of many nodes at once succeeds.
 func (a *API) waitForHugeSlot(ctx context.Context) (release func(), p *api.Problem) {
 	select {
 	case a.hugeBodies <- struct{}{}:

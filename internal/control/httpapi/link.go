@@ -27,10 +27,10 @@ func bindSetLinkOwned(a *API, o *api.Operation) {
 func bindLinkOwned(a *API, o *api.Operation) {
 	handleJSON(a, o, func(ctx context.Context, s Session, _ *noInput) (ownedResponse, error) {
 		list, err := s.LinkOwnedJSON(ctx)
-		if err == nil {
-			err = a.reserveResponse(ctx, len(list))
+		if err != nil {
+			return ownedResponse{}, err
 		}
-		return ownedResponse{list}, err
+		return ownedResponse{list}, a.reserveResponse(ctx, len(list))
 	})
 }
 

@@ -19,15 +19,16 @@ import (
 	messages "muster.internal/internal/domain/admission"
 )
 
-// An OwnedJSONService is SetLinkOwned and LinkOwned for a list that stays encoded. Decoded, a
-// list can take twenty times its size.
+// An OwnedJSONService stores and returns the list of resources that an agent manages. Unlike with
+// SetLinkOwned and LinkOwned, the list stays encoded as JSON, because decoding it can take twenty times
+// as much memory.
 type OwnedJSONService interface {
-	// SetLinkOwnedJSON takes the encoding of a []resource.Owned, and its length.
+	// SetLinkOwnedJSON takes a []resource.Owned as JSON, and the number of its entries.
 	SetLinkOwnedJSON(ctx context.Context, list string, count int) error
 	LinkOwnedJSON(ctx context.Context) (json.RawMessage, error)
 }
 
-// ownedList describes the body of /v1/link/owned. Its field is never filled in.
+// ownedList describes the body of /v1/link/owned for the OpenAPI document. No value of this type is used.
 type ownedList struct {
 	Owned []resource.Owned `json:"owned" nullable:"false"`
 }
@@ -38,7 +39,7 @@ type ownedRequest struct {
 	count int
 }
 
-// An ownedResponse is an ownedList around a stored list.
+// An ownedResponse is encoded like an ownedList, but holds the list as it was stored.
 type ownedResponse struct{ list json.RawMessage }
 
 func (ownedRequest) Schema(r huma.Registry) *huma.Schema {
@@ -47,7 +48,8 @@ func (ownedRequest) Schema(r huma.Registry) *huma.Schema {
 
 func (ownedResponse) Schema(r huma.Registry) *huma.Schema { return ownedRequest{}.Schema(r) }
 
-// marshalBody encodes a response. It writes a stored list directly, because encoding/json would copy it.
+// marshalBody encodes a response. It writes the list of an ownedResponse directly, because encoding/json
+// would make a copy of that large list.
 func marshalBody(w io.Writer, v any) error {
 	owned, ok := v.(ownedResponse)
 	if !ok {
@@ -64,10 +66,11 @@ func marshalBody(w io.Writer, v any) error {
 // emptyEntrySize is how much an entry can grow when its missing fields are added.
 const emptyEntrySize = len(`"ref":"","origin":"","since":"0001-01-01T00:00:00Z","generation":0,`)
 
-// maxOwnedFields bounds the fields of an ownedList. The reader keeps each name, to find a repeated one.
+// maxOwnedFields limits the number of fields in the object around the list. The JSON reader keeps every
+// field's name in memory, in order to detect a repeated name.
 const maxOwnedFields = 100
 
-// decode reads an ownedList, and holds only one decoded entry at a time.
+// decode reads the JSON of an ownedList into o. To save memory, it decodes one entry at a time.
 func (o *ownedRequest) decode(data []byte) error {
 	in := strictjson.NewReader(data, strictjson.Options{IgnoreUnknown: true, MaxBytes: ratelimit.OwnedEntryLimit})
 	if in.Peek() != '{' {
@@ -76,27 +79,33 @@ func (o *ownedRequest) decode(data []byte) error {
 	o.list = "[]"
 	seen, fields := false, 0
 	in.Members(func(name string) error {
-		if fields++; fields > maxOwnedFields {
+		fields++
+		if fields > maxOwnedFields {
 			return markedError("body", "has more than %d fields", maxOwnedFields)
 		}
-		if !strings.EqualFold(name, "owned") { // from a newer agent
+		if !strings.EqualFold(name, "owned") {
+			// Skip an unknown field, which a newer agent may send.
 			return in.Decode(new(json.RawMessage)).First()
 		}
-		if seen { // each list would allocate room for the whole body
+		if seen {
+			// The name was repeated in another case. Each such list would allocate room for the whole body.
 			return markedError("owned", strictjson.RepeatedMessage)
 		}
 		seen = true
-		return o.decodeList(in, len(data)+emptyEntrySize*bytes.Count(data, []byte("{")))
+		maxEntries := bytes.Count(data, []byte("{"))
+		return o.decodeList(in, len(data)+emptyEntrySize*maxEntries)
 	})
-	if e, is := errors.AsType[*strictjson.Error](in.Err()); is && e.Flaw == strictjson.OverLimit {
+	if e, ok := errors.AsType[*strictjson.Error](in.Err()); ok && e.Flaw == strictjson.OverLimit {
 		return markedError("owned", "has an entry of more than %d bytes", ratelimit.OwnedEntryLimit)
 	}
 	return describeDecodeError(in.Close())
 }
 
+// decodeList checks each entry of the list, and encodes it again into o.list. size is an estimate of the
+// resulting text's length in bytes.
 func (o *ownedRequest) decodeList(in *strictjson.Reader, size int) error {
 	if in.Peek() != '[' {
-		return in.Decode(new([]resource.Owned)).First() // accepts null
+		return in.Decode(new([]resource.Owned)).First() // accepts null, and describes any other value as an error
 	}
 	var list strings.Builder
 	list.Grow(min(size, api.MirrorBodyLimit))
@@ -110,7 +119,9 @@ func (o *ownedRequest) decodeList(in *strictjson.Reader, size int) error {
 		if path, found := findBadTime(reflect.ValueOf(entry)); found {
 			return markedError(fmt.Sprintf("owned[%d]%s", o.count, path), timeRule)
 		}
-		if err := messages.Bound(&entry.Ref); err != nil { // the rest only returns to the node, and must be exact
+		// Only the reference is bounded. The other fields are just sent back to the node, which needs them
+		// unchanged.
+		if err := messages.Bound(&entry.Ref); err != nil {
 			return err
 		}
 		text, err := json.Marshal(entry)
@@ -120,9 +131,10 @@ func (o *ownedRequest) decodeList(in *strictjson.Reader, size int) error {
 		if list.Len()+len(text)+len(",]") > api.MirrorBodyLimit {
 			return markedError("owned", "exceeds %d bytes once its missing fields are added", api.MirrorBodyLimit)
 		}
-		if o.count++; o.count > 1 {
+		if o.count > 0 {
 			list.WriteByte(',')
 		}
+		o.count++
 		list.Write(text)
 		return nil
 	})

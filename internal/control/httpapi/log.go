@@ -10,8 +10,8 @@ import (
 	"muster.internal/api"
 )
 
-// LogRange holds the parameters that both log routes have. huma ignores embedded types
-// that are not exported.
+// LogRange holds the parameters that both log routes have. It is exported only because huma ignores
+// embedded types that are not.
 type LogRange struct {
 	ID     string    `path:"id" maxLength:"64"`
 	Since  time.Time `query:"since" doc:"Omit lines from before this time, by the node's clock"`
@@ -51,8 +51,13 @@ func bindPlacementLogs(a *API, o *api.Operation) {
 	})
 }
 
-// streamLogs returns a handler that writes the batches that read produces.
-func (a *API) streamLogs(read func(context.Context, string, api.LogQuery, func(api.LogBatch) error) error, id string, q api.LogQuery) func(huma.Context) {
+// streamLogs returns a handler that calls read for the node or placement id, and sends each batch of log
+// lines as a server-sent event.
+func (a *API) streamLogs(
+	read func(context.Context, string, api.LogQuery, func(api.LogBatch) error) error,
+	id string,
+	q api.LogQuery,
+) func(huma.Context) {
 	return func(hc huma.Context) {
 		a.serveSSE(hc, "request the log again", func(ctx context.Context, o *sseWriter) error {
 			err := read(ctx, id, q, func(b api.LogBatch) error {

@@ -22,9 +22,9 @@ func bindAddModule(a *API, o *api.Operation) {
 	})
 }
 
-// patchModuleSchema lets each value of a module's needs be a scalar or a list, its
-// rollout.batch a number, and use-domains a boolean, as the JSON decoder does. The schema is used for both
-// documentation and validation.
+// patchModuleSchema adds to a module's schema the alternative forms that its JSON decoder accepts. Each
+// value of needs may be a scalar or a list, rollout.batch may be a number, and use-domains may be a
+// boolean. Without this, huma would reject those forms, because it validates requests against the schema.
 func patchModuleSchema(all huma.Registry) {
 	s := all.SchemaFromRef(all.Schema(reflect.TypeFor[module.Module](), true, "").Ref)
 	s.Properties["needs"].AdditionalProperties = &huma.Schema{OneOf: []*huma.Schema{

@@ -30,8 +30,8 @@ func bindPrometheusTargets(a *API, o *api.Operation) {
 		for _, n := range nodes {
 			if n.Address != "" {
 				groups = append(groups, prometheusTargetGroup{
-					[]string{net.JoinHostPort(n.Address, strconv.Itoa(in.Port))},
-					metaLabels(n),
+					Targets: []string{net.JoinHostPort(n.Address, strconv.Itoa(in.Port))},
+					Labels:  metaLabels(n),
 				})
 			}
 		}
@@ -43,8 +43,8 @@ func bindPrometheusTargets(a *API, o *api.Operation) {
 // allows.
 var prometheusName = strings.NewReplacer(".", "_", "/", "_", "-", "_")
 
-// metaLabels returns the labels that relabeling rules can use. Prometheus discards them
-// afterwards.
+// metaLabels returns a node's labels for Prometheus's relabeling rules. Prometheus discards labels with
+// this prefix after relabeling.
 func metaLabels(n api.NodeEndpoint) map[string]string {
 	const prefix = "__meta_muster_"
 	labels := map[string]string{
@@ -57,7 +57,7 @@ func metaLabels(n api.NodeEndpoint) map[string]string {
 		// Commas on both sides let one regular expression match a module at any position.
 		prefix + "modules": "," + strings.Join(n.Modules, ",") + ",",
 	}
-	// Sorted, so that the result is stable if two names convert to the same one.
+	// The names are sorted so that the result is stable if two of them convert to the same label.
 	for _, name := range slices.Sorted(maps.Keys(n.Labels)) {
 		labels[prefix+"label_"+prometheusName.Replace(name)] = n.Labels[name]
 	}

@@ -25,7 +25,8 @@ func (r *route) documentResponses(path *huma.PathItem) {
 	if r.Produces != "" {
 		h.Responses["200"].Content = map[string]*huma.MediaType{r.Produces: {}}
 	}
-	if r.Produces == api.BlobMediaType { // see http.ServeContent
+	if r.Produces == api.BlobMediaType {
+		// Blobs are sent with http.ServeContent, which handles range requests and conditional requests.
 		h.Parameters = append(h.Parameters,
 			&huma.Param{
 				Name:        "Range",

@@ -10,8 +10,8 @@ import (
 )
 
 // Every agent keeps a poll waiting, so the stacks of those requests are a large part of the
-// control plane's memory. Waiting inside huma's handler takes a stack of 32 KiB. A poll is
-// therefore only decoded there, and waits in runPoll after huma has returned, in 16 KiB.
+// control plane's memory. Waiting inside huma's handler takes a stack of 32 KiB. So huma only
+// decodes a poll, and the poll waits in runPoll after huma has returned, which takes 16 KiB.
 // The runtime shrinks a stack to that size only if less than about 7 KiB of it is in use.
 
 // A decodedPoll is the huma.Context of a poll while huma decodes it.
@@ -21,13 +21,15 @@ type decodedPoll struct {
 }
 
 type (
-	humaContext    = huma.Context // an embedded Context would hide the method of that name
+	// humaContext is embedded under this alias, because a field named Context would hide the method Context.
+	humaContext    = huma.Context
 	decodedPollKey struct{}
 )
 
 func (p *decodedPoll) Unwrap() huma.Context { return p.humaContext }
 
-// SetStatus ignores the status that huma sets for a handler that returns nothing.
+// SetStatus passes on the status of a rejected request. Once a poll has been decoded, huma sets a status
+// for the handler's empty result. That status is ignored, because the real response comes later.
 func (p *decodedPoll) SetStatus(status int) {
 	if p.respond == nil {
 		p.humaContext.SetStatus(status)
@@ -42,12 +44,14 @@ func (a *API) runPoll(ctx huma.Context, next func(huma.Context)) {
 	}
 	p := new(decodedPoll)
 	p.humaContext = huma.WithValue(ctx, decodedPollKey{}, p)
-	if next(p); p.respond != nil {
+	next(p)
+	if p.respond != nil {
 		p.respond(ctx)
 	}
 }
 
-// handlePoll is like handleJSON for a long poll that every agent makes.
+// handlePoll is like handleJSON, for a long poll that every agent makes. The handler that it registers
+// does not call f, but leaves a function in the decodedPoll, with which runPoll calls f later.
 func handlePoll[I, O any](a *API, o *api.Operation, f func(context.Context, Session, *I) (O, error)) {
 	r := newRoute(o)
 	r.polls = true
@@ -63,7 +67,8 @@ func handlePoll[I, O any](a *API, o *api.Operation, f func(context.Context, Sess
 	})
 }
 
-// respondToPoll calls wait, and then sends out or the error.
+// respondToPoll calls wait, which fills in the response that out points to. It then sends that response,
+// or the error.
 func (a *API) respondToPoll(hc huma.Context, out any, wait func(context.Context) error) {
 	ctx, end := a.untilDrained(hc.Context())
 	defer end()
@@ -79,7 +84,7 @@ func (a *API) respondToPoll(hc huma.Context, out any, wait func(context.Context)
 	}
 	hc.SetHeader("Content-Type", "application/json")
 	hc.SetStatus(http.StatusOK)
-	if r, is := out.(*api.LinkResponse); is && len(r.Shared) > 0 {
+	if r, ok := out.(*api.LinkResponse); ok && len(r.Shared) > 0 {
 		_ = writeLinkResponse(hc.BodyWriter(), *r) // the client may have disconnected
 		return
 	}

@@ -64,17 +64,20 @@ func newRequestError(ctx huma.Context, status int, msg string, errs ...error) hu
 // newError converts huma's errors to a problem. All validation errors are 400 and name
 // their fields. Values are never echoed, because they may be secrets.
 func newError(status int, msg string, errs ...error) huma.StatusError {
-	// huma keeps this slice in a pool, and each error holds the decoded value that it is about.
+	// huma keeps this slice in a pool, and each error refers to a decoded value of the request. Clearing
+	// the slice lets that memory be freed.
 	defer clear(errs)
 	isUnreadable := msg == "cannot read request body"
 	if status == http.StatusUnsupportedMediaType {
 		return (*Problem)(api.Invalid("Content-Type", "must be application/json"))
 	}
-	if p := new(api.Problem); isUnreadable && errors.As(errors.Join(errs...), &p) { // from a meteredBody
-		return (*Problem)(p)
-	}
 	code := api.CodeForStatus(status)
-	if isUnreadable { // the client disconnected or sent a wrong length
+	if isUnreadable {
+		// A meteredBody refuses a request by returning a problem from Read.
+		if p, ok := errors.AsType[*api.Problem](errors.Join(errs...)); ok {
+			return (*Problem)(p)
+		}
+		// Otherwise the client disconnected or sent a wrong length.
 		code = api.CodeInvalid
 	}
 	p := api.Problemf(code, "%s", msg)
@@ -84,14 +87,12 @@ func newError(status int, msg string, errs ...error) huma.StatusError {
 	case msg == "validation failed", msg == "request body is required":
 		p.Detail = "the request is not valid"
 	}
-	for _, err := range errs {
-		if err == nil || code == api.CodeInternal || isUnreadable {
-			continue
+	if code != api.CodeInternal && !isUnreadable {
+		for _, err := range errs {
+			if err != nil && len(p.Errors) < maxErrors {
+				p.Errors = append(p.Errors, fieldError(err))
+			}
 		}
-		if len(p.Errors) == maxErrors {
-			break
-		}
-		p.Errors = append(p.Errors, fieldError(err))
 	}
 	if len(p.Errors) == 0 && code == api.CodeInvalid {
 		p.Errors = []api.FieldError{{Field: "body", Message: msg}}
@@ -122,14 +123,11 @@ func fieldError(err error) api.FieldError {
 	if msg == "unexpected property" {
 		msg = "is not a field of this request"
 	}
-	if len(field) > maxName {
-		field = strings.ToValidUTF8(field[:maxName], "") + "…"
-	}
-	return api.FieldError{Field: field, Message: msg}
+	return api.FieldError{Field: truncate(field, maxName), Message: msg}
 }
 
-// toProblem converts a service error to a problem. Internal causes are logged, not
-// returned.
+// toProblem converts a service's error to a problem, and saves the error for the request's log line. The
+// text of an internal error is logged, and not sent to the client.
 func (a *API) toProblem(ctx context.Context, err error) *Problem {
 	q, _ := ctx.Value(requestInfoKey{}).(*requestInfo)
 	if q != nil {
@@ -168,6 +166,8 @@ func writeProblem(w http.ResponseWriter, p *api.Problem) {
 	_ = json.NewEncoder(w).Encode(p) // the client may have disconnected
 }
 
+// rejectRequest responds with p from a middleware or a stream, where there is no handler that could return
+// the problem to huma. It also saves the problem and the credentials for the log and the audit of refusals.
 func (a *API) rejectRequest(ctx huma.Context, p *api.Problem) {
 	if q, ok := ctx.Context().Value(requestInfoKey{}).(*requestInfo); ok {
 		q.err = cmp.Or[error](q.err, p)

@@ -20,8 +20,8 @@ func documentReason(h *huma.Operation) {
 	})
 }
 
-// extractParam removes a parameter that the operations' input types do not declare from r, whose URL
-// it replaces.
+// extractParam removes a query parameter from r, and returns its value. It is for the parameters that the
+// operations' input types do not declare, which huma would reject. r gets a modified copy of its URL.
 func extractParam(r *http.Request, name string) (value string, found bool) {
 	if r.URL.RawQuery == "" {
 		return "", false

@@ -27,12 +27,13 @@ func (a *API) observeCheckpoint(ctx huma.Context, source string) error {
 	}
 	signed, err := base64.RawURLEncoding.DecodeString(header)
 	if err != nil {
-		return nil // like any other checkpoint that is not ours
+		return nil // a malformed checkpoint is ignored, like any other that this control plane did not sign
 	}
 	return a.gate.ObserveCheckpoint(ctx.Context(), string(signed), source)
 }
 
-func (a *API) admit(ctx huma.Context, by api.Caller, actions []api.Action) error {
+// checkRecoveryMode returns an error if recovery mode bars the caller from an operation with these actions.
+func (a *API) checkRecoveryMode(ctx huma.Context, by api.Caller, actions []api.Action) error {
 	if a.gate == nil {
 		return nil
 	}

@@ -4,12 +4,11 @@ import (
 	"errors"
 	"net/http"
 	"slices"
-	"strings"
 
 	"muster.internal/api"
 )
 
-// A Refusal describes a request that was refused for who sent it, or for the state of the
+// A Refusal describes a request that was refused because of its caller, or because of the state of the
 // object that it would have changed.
 type Refusal struct {
 	Caller api.Caller // anonymous if authentication failed
@@ -28,8 +27,11 @@ const maxReason = 400
 // observeRefusal reports a finished request to Options.OnRefusal if it was refused.
 func (a *API) observeRefusal(r *http.Request, q *requestInfo, pattern string) {
 	o, routed := a.routes[pattern]
-	var p *api.Problem
-	if a.onRefusal == nil || !routed || !errors.As(q.err, &p) || !o.isRefusal(q, p) {
+	if a.onRefusal == nil || !routed {
+		return
+	}
+	p, failed := errors.AsType[*api.Problem](q.err)
+	if !failed || !o.isRefusal(q, p) {
 		return
 	}
 	f := Refusal{
@@ -37,37 +39,42 @@ func (a *API) observeRefusal(r *http.Request, q *requestInfo, pattern string) {
 		Operation: o.ID,
 		Request:   r.Method + " " + api.OneLine(redactedPath(r)),
 		Code:      p.Code,
+		Reason:    truncate(api.OneLine(secretInPath.ReplaceAllString(p.Error(), "${1}…")), maxReason),
 		Err:       q.err,
 	}
 	f.Caller.Source = remoteHost(r.RemoteAddr)
-	if f.Reason = api.OneLine(secretInPath.ReplaceAllString(p.Error(), "${1}…")); len(f.Reason) > maxReason {
-		f.Reason = strings.ToValidUTF8(f.Reason[:maxReason], "") + "…"
-	}
 	if f.Caller.String() == "anonymous" {
-		f.Request, f.Rejected = pattern, q.credentials // anyone could have chosen the path
+		// The route's pattern replaces the path, so that an anonymous caller cannot put text of their
+		// choice into the audit log.
+		f.Request = pattern
+		f.Rejected = q.credentials
 	}
 	a.onRefusal(f)
 }
 
-// isRefusal reports whether the audit log records that a request failed with p.
+// isRefusal reports whether a request that failed with p belongs in the audit log as a refusal.
 func (r *route) isRefusal(q *requestInfo, p *api.Problem) bool {
 	switch p.Code {
 	case api.CodeUnauthenticated, api.CodeForbidden:
 		return true
-	case api.CodeTooMany: // throttled guesses; for machines, it is only flow control
+	case api.CodeTooMany:
+		// This code throttles someone who guesses credentials. For a machine it is only flow control.
 		return !q.caller.IsMachine()
 	case api.CodeGone:
 		return p.Type == api.TypeExpunged
-	case api.CodeConflict: // for nodes, it means only that a report is outdated
+	case api.CodeConflict:
+		// For a node, a conflict means only that its report is outdated.
 		return r.changes() && !q.dryRun && q.caller.NodeID == ""
-	case api.CodeInvalid: // such as a wrong serial number
+	case api.CodeInvalid:
+		// Invalid input matters only for a destructive request, such as one with a wrong serial number.
 		return r.destroys() && !q.dryRun
 	}
 	return false
 }
 
-// changes reports whether r can change something. Previews are POST requests too, but
-// read-only callers may make them.
+// changes reports whether the operation can change something. Its method alone does not tell, because
+// previews are POST requests too. So an operation that needs credentials and that a viewer may call
+// counts as a preview.
 func (r *route) changes() bool {
 	viewer := api.Caller{Operator: "viewer", Role: api.Viewer}
 	return !r.IsRead() && (r.Permits(api.Caller{}) || !r.Permits(viewer))

@@ -10,8 +10,8 @@ import (
 	"muster.internal/internal/sys/safego"
 )
 
-// advertiseCA lets clients notice a rotation. A refusal has the header too, because its cause
-// may be a certificate from a retired CA.
+// advertiseCA sets the header with the CA's digest, by which clients notice that the CA was rotated. A
+// refused request gets the header too, because the cause may be a certificate from a retired CA.
 func (a *API) advertiseCA(h http.Header) {
 	if a.caDigest != nil {
 		h.Set(api.CAHeader, a.caDigest())
@@ -20,12 +20,14 @@ func (a *API) advertiseCA(h http.Header) {
 
 // advertiseAddresses tells an authenticated caller where else it can reach the control plane.
 func (a *API) advertiseAddresses(h http.Header, c api.Caller) {
-	if a.addresses != nil && (c.Operator != "" || c.KeyID != "" || c.NodeID != "") {
+	isAuthenticated := !isAnonymous(c) || c.NodeID != ""
+	if a.addresses != nil && isAuthenticated {
 		h.Set(api.AddressesHeader, a.addresses())
 	}
 }
 
-// notStarted marks an unavailable error as one after which any request can be repeated.
+// notStarted returns a copy of p. If its code is CodeUnavailable, the copy also says that the request has
+// not started, so the client can safely repeat even a request that changes something.
 func notStarted(p *Problem) *api.Problem {
 	marked := api.Problem(*p)
 	if marked.Code == api.CodeUnavailable {
@@ -34,9 +36,9 @@ func notStarted(p *Problem) *api.Problem {
 	return &marked
 }
 
-// A keepaliveWriter sends the interim response 102 until the handler begins its own; see
-// api.KeepaliveHeader. It holds the handler's headers back until then, because net/http reads
-// them for every interim response.
+// A keepaliveWriter sends the interim response 102 at intervals, until the handler begins its own response;
+// see api.KeepaliveHeader. Until then the handler writes its headers to a separate map, because net/http
+// reads the real map, from the timer's goroutine, for every interim response.
 type keepaliveWriter struct {
 	http.ResponseWriter
 	header http.Header // nil once the handler has begun its response
@@ -45,8 +47,8 @@ type keepaliveWriter struct {
 	timer *time.Timer // nil once stopped
 }
 
-// keepaliveInterval returns how often r gets keepalives, or 0 for never. With Expect,
-// net/http sends an interim response of its own, which must not be written concurrently.
+// keepaliveInterval returns how often r gets keepalives, or 0 for never. A request with an Expect header
+// gets none, because net/http sends its own interim response then, and two must not be written at once.
 func keepaliveInterval(r *http.Request) time.Duration {
 	if r.Header.Get("Expect") != "" || !r.ProtoAtLeast(1, 1) {
 		return 0
@@ -76,6 +78,7 @@ func newKeepaliveWriter(w http.ResponseWriter, interval time.Duration) *keepaliv
 	return k
 }
 
+// stop ends the keepalives, and moves the handler's headers to the real response. It may be called again.
 func (k *keepaliveWriter) stop() {
 	k.mu.Lock()
 	defer k.mu.Unlock()

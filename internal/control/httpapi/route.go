@@ -37,15 +37,17 @@ func routeOf(ctx huma.Context) *route { return ctx.Operation().Metadata[routeKey
 // isOpenEnded reports whether the duration of a request says nothing about the server's speed.
 func (r *route) isOpenEnded() bool { return r.streams || r.LongPoll || r.Consumes != "" }
 
+// humaOperation describes the route to huma, for serving it and for the OpenAPI document.
 func (r *route) humaOperation() huma.Operation {
+	firstSegment, _, _ := strings.Cut(strings.TrimPrefix(r.Path(), "/v1/"), "/")
 	h := huma.Operation{
 		Method:          r.Method(),
 		Path:            r.Path(),
 		OperationID:     r.ID,
 		Summary:         r.Summary,
-		Tags:            []string{strings.SplitN(strings.TrimPrefix(r.Path(), "/v1/"), "/", 2)[0]},
+		Tags:            []string{firstSegment},
 		DefaultStatus:   r.Status,
-		MaxBodyBytes:    r.limits.Body + 1, // huma rejects a body of exactly this size
+		MaxBodyBytes:    r.limits.Body + 1, // huma rejects a body that reaches its limit, so add one
 		BodyReadTimeout: ratelimit.BodyTimeout,
 		Metadata:        map[string]any{routeKey: r},
 		Extensions:      map[string]any{"x-muster-actions": r.Actions},
@@ -53,7 +55,9 @@ func (r *route) humaOperation() huma.Operation {
 		SkipValidateBody: r.Lenient,
 	}
 	if r.Consumes == "" && r.isMetered() {
-		h.MaxBodyBytes = -1 // a limit of huma's would hide meteredBody.WriteTo
+		// The meteredBody enforces the limit. With a limit of its own, huma would wrap the body in a
+		// reader that hides meteredBody.WriteTo.
+		h.MaxBodyBytes = -1
 	}
 	if !r.Permits(api.Caller{}) {
 		h.Security = []map[string][]string{{"bearer": {}}}
@@ -78,13 +82,14 @@ func (r *route) humaOperation() huma.Operation {
 	return h
 }
 
-// register registers a route with huma. The tags of its input I declare the parameters. If nodes
-// or booters call it, its body passes Admit before handle.
+// register registers a route with huma. The struct tags of the input type I declare the route's parameters.
+// A request from a node or a booter is checked by the Admitter before it reaches handle.
 func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, error)) {
 	a.routes[r.Route] = r
-	prepare := a.preparation(r, reflect.TypeFor[I]())
+	prepare := a.inputPreparer(r, reflect.TypeFor[I]())
 	operation := r.humaOperation()
-	if r.OptionalBody { // Register fills this in, and marks it as required
+	if r.OptionalBody {
+		// huma.Register fills in the RequestBody and marks it as required, which is undone afterwards.
 		operation.RequestBody = new(huma.RequestBody)
 		defer func() { operation.RequestBody.Required = false }()
 	}
@@ -99,15 +104,17 @@ func register[I, O any](a *API, r *route, handle func(context.Context, *I) (*O, 
 	})
 }
 
-// preparation returns the function that completes a decoded input of the route.
-func (a *API) preparation(r *route, input reflect.Type) func(context.Context, reflect.Value) error {
+// inputPreparer returns the function that runs on each decoded input of the route, before its handler. That
+// function converts durations from seconds, and passes a node's or booter's message to the Admitter.
+func (a *API) inputPreparer(r *route, input reflect.Type) func(context.Context, reflect.Value) error {
 	durations := slices.DeleteFunc(reflect.VisibleFields(input), func(f reflect.StructField) bool {
 		return f.Type != reflect.TypeFor[time.Duration]()
 	})
 	body, hasBody := input.FieldByName("Body")
 	isMessage := hasBody && r.isForNodes()
 	return func(ctx context.Context, in reflect.Value) error {
-		for _, f := range durations { // huma has parsed a number of seconds
+		// Clients send durations in seconds, and huma has stored each number as if it were nanoseconds.
+		for _, f := range durations {
 			d := in.FieldByIndex(f.Index)
 			d.SetInt(d.Int() * int64(time.Second))
 		}
@@ -188,7 +195,7 @@ func handleStream[I any](a *API, o *api.Operation, f func(context.Context, Sessi
 		if err != nil {
 			return nil, a.toProblem(ctx, err)
 		}
-		// ctx has the limit and the filter of a limited caller, which huma's own context lacks.
+		// The stream runs in ctx, because huma's own context lacks what confines an operator with a selector.
 		return &huma.StreamResponse{Body: func(hc huma.Context) { write(huma.WithContext(hc, ctx)) }}, nil
 	})
 }

@@ -15,7 +15,9 @@ func isEncodable(t time.Time) bool {
 	const day = 24 * 60 * 60
 	_, offset := t.Zone()
 	year := t.UTC().Year()
-	return -day < offset && offset < day && 1 <= year && year <= 9999
+	validOffset := -day < offset && offset < day
+	validYear := 1 <= year && year <= 9999
+	return validOffset && validYear
 }
 
 // unmarshalBody is unmarshalStrict, but also refuses times that are not encodable.
@@ -29,18 +31,26 @@ func unmarshalBody(data []byte, v any) error {
 	return nil
 }
 
+// findBadTime searches v for a time that is not encodable, and returns its JSON path, such as
+// ".lines[2].at".
 func findBadTime(v reflect.Value) (path string, found bool) {
 	switch v.Kind() {
 	case reflect.Pointer:
 		return findBadTime(v.Elem())
 	case reflect.Slice:
-		for i := 0; i < v.Len() && v.Type().Elem().Kind() != reflect.Uint8; i++ {
+		if v.Type().Elem().Kind() == reflect.Uint8 {
+			return "", false // a byte slice holds no time, and may be long
+		}
+		for i := range v.Len() {
 			if path, found := findBadTime(v.Index(i)); found {
 				return fmt.Sprintf("[%d]%s", i, path), true
 			}
 		}
 	case reflect.Map:
-		for entry := v.MapRange(); v.Type().Elem().Kind() != reflect.String && entry.Next(); {
+		if v.Type().Elem().Kind() == reflect.String {
+			return "", false
+		}
+		for entry := v.MapRange(); entry.Next(); {
 			if path, found := findBadTime(entry.Value()); found {
 				return fmt.Sprintf(".%v%s", entry.Key(), path), true
 			}

@@ -9,7 +9,8 @@ import (
 	"muster.internal/internal/domain/lifecycle"
 )
 
-// parseEvent returns the operator event named by the last segment of a path.
+// parseEvent returns the lifecycle event that verb, the last segment of a path, names. what describes the
+// kind of object for the error message, as in "a node".
 func parseEvent(on lifecycle.Subject, what, verb string) (api.Event, error) {
 	i, ok := lifecycle.ByVerb(on, verb)
 	if !ok {
@@ -88,7 +89,8 @@ func bindTransitionBootRecord(a *API, o *api.Operation) {
 	})
 }
 
-// bindDeleteBootRecord names the events to use instead.
+// bindDeleteBootRecord refuses every request to delete a boot record, and names the lifecycle events to use
+// instead.
 func bindDeleteBootRecord(a *API, o *api.Operation) {
 	type input struct {
 		MAC string `path:"mac" maxLength:"64"`
