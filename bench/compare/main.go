@@ -1,8 +1,9 @@
 //go:build linux
 
-// Compare benchmarks the comparison of machines. It enrolls simulated nodes of one model, each with about
-// 400 BIOS settings, in a control plane on SQLite. One in a hundred lacks a DIMM, and one has another setting.
-// It measures the CPU time from reading the database to the finished report, including garbage collection.
+// Compare benchmarks the comparison of machines. It enrolls simulated nodes of one model, each with
+// about 400 BIOS settings, in a control plane on SQLite. Of every hundred nodes, one lacks a DIMM
+// and one has a different BIOS setting. The benchmark measures the CPU time from reading the
+// database to the finished report, including garbage collection.
 package main
 
 import (
@@ -25,7 +26,8 @@ import (
 	"muster.internal/internal/sim"
 )
 
-// goal is the most that a machine of the large fleet may cost, as a multiple of one of the small fleet.
+// goal limits the CPU time per machine in the large fleet, as a multiple of the CPU time per machine
+// in the small fleet.
 const goal = 1.5
 
 func main() {
@@ -39,7 +41,8 @@ func main() {
 }
 
 func run(ctx context.Context, machines, rounds int) error {
-	if machines < 1000 || machines > 60_000 || machines%1000 != 0 || rounds < 1 {
+	isValidSize := machines >= 1000 && machines <= 60_000 && machines%1000 == 0
+	if !isValidSize || rounds < 1 {
 		return errors.New("-machines must be a multiple of 1000 up to 60000, and -rounds at least 1")
 	}
 	dir, err := os.MkdirTemp("", "muster-bench-compare")
@@ -79,11 +82,13 @@ func run(ctx context.Context, machines, rounds int) error {
 	return nil
 }
 
+// enroll enrolls simulated machine number n. Two in every hundred machines differ from the rest.
 func enroll(ctx context.Context, f *control.Features, n int) error {
 	m := sim.Hardware(n)
 	m.Hostname, m.Disks = m.Name, nil
 	m.AddDisks(2, 960e9, true)
-	switch m.Equip(2); n % 100 {
+	m.Equip(2)
+	switch n % 100 {
 	case 7:
 		m.RemoveDIMM("A7")
 	case 57:
@@ -104,24 +109,29 @@ func enroll(ctx context.Context, f *control.Features, n int) error {
 	return err
 }
 
-// A result holds the costs for each machine.
+// A result holds the costs per machine for one size of fleet.
 type result struct {
-	first, later float64 // CPU seconds of a replica's first comparison, which decodes every inventory, and of the next
-	stored       int64   // bytes of settings
+	first  float64 // CPU seconds of a replica's first comparison, which decodes every inventory
+	later  float64 // CPU seconds of a later comparison on the same replica
+	stored int64   // bytes of BIOS settings in the database
 }
 
+// measureFleet compares the size machines that s holds, and returns the median costs of all rounds.
 func measureFleet(ctx context.Context, s *store.Store, size, rounds int) (r result, err error) {
-	// Every round covers the same number of machines, which outweighs the resolution of the CPU clock.
+	// A small fleet is compared several times, so that each sample is long enough for the resolution
+	// of the CPU clock not to matter.
 	repeats := max(1, 10_000/size)
 	var first, later []float64
 	for range rounds {
 		now := time.Now()
 		var f *control.Features
 		for _, samples := range []*[]float64{&first, &later} {
+			usesNewReplica := samples == &first
 			runtime.GC()
 			before := measure.CPU(os.Getpid())
 			for range repeats {
-				if now = now.Add(time.Minute); samples == &first { // by then, the last result is too old
+				now = now.Add(time.Minute) // makes the cached result of the previous comparison too old to use
+				if usesNewReplica {
 					f = control.NewFeatures(s, control.Config{Now: func() time.Time { return now }})
 				}
 				models, err := f.Hardware.CompareModels(ctx)

@@ -15,7 +15,8 @@ type cluster struct {
 	postgres *pgtest.Server // nil with SQLite
 }
 
-// startCluster starts that many replicas on PostgreSQL, or for 0 one musterd with SQLite.
+// startCluster starts the given number of musterd replicas on a private PostgreSQL server. If
+// replicas is 0, it starts a single musterd with SQLite. program is the path of musterd.
 func startCluster(ctx context.Context, program string, replicas int) (_ *cluster, err error) {
 	c, store := new(cluster), ""
 	defer func() {
@@ -30,12 +31,17 @@ func startCluster(ctx context.Context, program string, replicas int) (_ *cluster
 		store = c.postgres.URL("postgres")
 	}
 	m, err := plane.StartOn(ctx, program, store)
-	for ; err == nil; m, err = m.StartReplica(ctx) {
-		if c.replicas = append(c.replicas, m); len(c.replicas) >= replicas {
-			return c, nil
-		}
+	if err != nil {
+		return nil, err
 	}
-	return nil, err
+	c.replicas = append(c.replicas, m)
+	for len(c.replicas) < replicas {
+		if m, err = m.StartReplica(ctx); err != nil {
+			return nil, err
+		}
+		c.replicas = append(c.replicas, m)
+	}
+	return c, nil
 }
 
 func (c *cluster) close() {
@@ -67,17 +73,19 @@ func (c *cluster) serve(ctx context.Context) error {
 	return nil
 }
 
-// readUsage adds up the replicas' usage, and starts measuring their peak memory anew.
+// readUsage returns the sum of the replicas' usage. It also resets their peak memory, so that the
+// next call returns the peak since this call.
 func (c *cluster) readUsage() (sum usage, err error) {
 	for _, m := range c.replicas {
 		u, err := readProcessUsage(m.Pid())
-		if err == nil {
-			err = resetPeakMemory(m.Pid())
-		}
 		if err != nil {
 			return sum, err
 		}
-		sum.cpu, sum.peak = sum.cpu+u.cpu, sum.peak+u.peak
+		if err := resetPeakMemory(m.Pid()); err != nil {
+			return sum, err
+		}
+		sum.cpu += u.cpu
+		sum.peak += u.peak
 	}
 	if c.postgres == nil {
 		sum.database, err = readSQLiteSize(c.replicas[0].Dir)

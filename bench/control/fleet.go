@@ -23,7 +23,9 @@ const (
 	// this machine's CPUs, so a higher limit would measure their own timeouts. Polls
 	// are not limited, so hosts still reconnect all at once.
 	maxHostCalls = 256
-	maxWait      = 2 * time.Hour // a starved rollout in a large fleet takes long
+	// maxWait limits every wait. It is long enough for a rollout in a large fleet while musterd gets
+	// only a fraction of a core.
+	maxWait = 2 * time.Hour
 )
 
 // A fleet holds the simulated hosts and the benchmark's measurements.
@@ -31,27 +33,27 @@ type fleet struct {
 	ctx       context.Context
 	stop      context.CancelFunc
 	cluster   *cluster
-	m         *plane.Musterd // the replica that operators use
+	musterd   *plane.Musterd // the replica that operators use
 	anonymous *client.Client
 	operator  *operator // started once the first node exists
 	hosts     []*simulatedHost
-	callSlots chan struct{} // semaphore for maxHostCalls
-	running   sync.WaitGroup
-	power     context.Context
+	callSlots chan struct{}      // semaphore for maxHostCalls
+	running   sync.WaitGroup     // the hosts' agent loops
+	powerCtx  context.Context    // ends when the hosts are powered off
 	powerOff  context.CancelFunc // powers off all hosts
 
 	result  result
-	failing *simulatedHost // the host whose replica fails
+	failing *simulatedHost // the host on which the benchmark makes the service's health check fail
 
-	lentSets atomic.Pointer[map[string]shared.Set] // see lendSets
+	lentSets atomic.Pointer[map[string]shared.Set] // by name; nil until lendSets is called
 
 	lostLinks causes       // why agents lost the control plane in this phase
 	failed    atomic.Int64 // failed calls in this phase, excluding polls
-	slowest   atomic.Int64 // slowest call in this phase, excluding polls
+	slowest   atomic.Int64 // nanoseconds of the slowest call in this phase, excluding polls
 }
 
 func newFleet(ctx context.Context, c *cluster, n int) *fleet {
-	f := &fleet{cluster: c, m: c.replicas[0], callSlots: make(chan struct{}, maxHostCalls)}
+	f := &fleet{cluster: c, musterd: c.replicas[0], callSlots: make(chan struct{}, maxHostCalls)}
 	f.ctx, f.stop = context.WithCancel(ctx)
 	f.result = result{Hosts: n, Phases: map[string]cost{}}
 	if c.postgres != nil {
@@ -65,7 +67,7 @@ func newFleet(ctx context.Context, c *cluster, n int) *fleet {
 
 func (f *fleet) addHost() *simulatedHost {
 	n := len(f.hosts)
-	h := &simulatedHost{f: f, n: n, replica: f.cluster.replicas[n%len(f.cluster.replicas)]}
+	h := &simulatedHost{fleet: f, index: n, replica: f.cluster.replicas[n%len(f.cluster.replicas)]}
 	h.health.updates = make(chan struct{}, 1)
 	f.hosts = append(f.hosts, h)
 	return h
@@ -80,24 +82,31 @@ func (f *fleet) close() {
 	}
 }
 
-// timeCall makes a host's call within the concurrency limit and records the slowest.
+// timeCall runs a host's call to musterd, within the limit of maxHostCalls. It records the duration
+// in f.slowest, and counts a failure in f.failed.
 func timeCall[T any](f *fleet, call func() (T, error)) (T, error) {
 	f.callSlots <- struct{}{}
 	defer func() { <-f.callSlots }()
 	start := time.Now()
 	v, err := call()
-	if storeMax(&f.slowest, time.Since(start)); err != nil {
+	storeMax(&f.slowest, time.Since(start))
+	if err != nil {
 		f.failed.Add(1)
 	}
 	return v, err
 }
 
+// storeMax atomically raises the value of to, if d is greater.
 func storeMax(to *atomic.Int64, d time.Duration) {
-	for old := to.Load(); int64(d) > old && !to.CompareAndSwap(old, int64(d)); old = to.Load() {
+	for old := to.Load(); int64(d) > old; old = to.Load() {
+		if to.CompareAndSwap(old, int64(d)) {
+			return
+		}
 	}
 }
 
-// forEach calls do for each host, with limited concurrency.
+// forEach calls do for each host, in maxOperatorCalls goroutines. After an error, a goroutine skips
+// the hosts that it still receives. forEach returns one of the errors.
 func (f *fleet) forEach(hosts []*simulatedHost, do func(h *simulatedHost) error) error {
 	work := make(chan *simulatedHost)
 	errs := make(chan error, maxOperatorCalls)
@@ -125,14 +134,16 @@ func (f *fleet) forEach(hosts []*simulatedHost, do func(h *simulatedHost) error)
 	return err
 }
 
+// enrollAll enrolls every host. It starts the operator subprocess after the first host, whose node
+// the operator fetches.
 func (f *fleet) enrollAll() (err error) {
-	if f.anonymous, err = f.m.Client("", client.Trust{CA: f.m.CA}); err != nil {
+	if f.anonymous, err = f.musterd.Client("", client.Trust{CA: f.musterd.CA}); err != nil {
 		return err
 	}
 	if err := f.hosts[0].enroll(f.ctx); err != nil {
 		return err
 	}
-	if f.operator, err = newOperator(f.m, f.hosts[0].nodeID); err != nil {
+	if f.operator, err = newOperator(f.musterd, f.hosts[0].nodeID); err != nil {
 		return err
 	}
 	return f.forEach(f.hosts[1:], func(h *simulatedHost) error { return h.enroll(f.ctx) })
@@ -140,17 +151,19 @@ func (f *fleet) enrollAll() (err error) {
 
 // powerOn starts the agent loop of every host.
 func (f *fleet) powerOn() {
-	f.power, f.powerOff = context.WithCancel(f.ctx)
+	f.powerCtx, f.powerOff = context.WithCancel(f.ctx)
 	for _, h := range f.hosts {
 		f.start(h)
 	}
 }
 
+// start runs the agent loop of one host in the background, until the fleet is powered off.
 func (f *fleet) start(h *simulatedHost) {
-	h.power = h.traffic.watch(f.power)
+	h.powerCtx = h.traffic.watch(f.powerCtx)
 	f.running.Go(func() {
-		if err := agent.Run(h); h.power.Err() == nil {
-			fmt.Fprintf(os.Stderr, "host %d exited: %v\n", h.n, err)
+		err := agent.Run(h)
+		if h.powerCtx.Err() == nil { // the loop should end only when the host is powered off
+			fmt.Fprintf(os.Stderr, "host %d exited: %v\n", h.index, err)
 		}
 	})
 }
@@ -171,7 +184,8 @@ func (f *fleet) wait(d time.Duration) error {
 	}
 }
 
-// waitUntil waits for a condition, which it checks at the given interval.
+// waitUntil calls done at the given interval until it returns true, for at most maxWait. what
+// describes the condition in errors.
 func (f *fleet) waitUntil(what string, interval time.Duration, done func() bool) error {
 	for start := time.Now(); !done(); {
 		if time.Since(start) > maxWait {
@@ -184,20 +198,24 @@ func (f *fleet) waitUntil(what string, interval time.Duration, done func() bool)
 	return nil
 }
 
-// insist repeats an idempotent request that has failed, and prints each error. This process also runs
-// the hosts, so it can be too busy to notice an answer in time.
-func insist[Q, A any](f *fleet, call func(context.Context, Q) (A, error), request Q) error {
+// callWithRetries sends an idempotent request, and retries it a few times if it fails. A request can
+// time out although musterd has answered, because this process is also busy running the hosts.
+func callWithRetries[Q, A any](f *fleet, call func(context.Context, Q) (A, error), request Q) error {
 	const attempts = 5
 	for i := 1; ; i++ {
 		_, err := call(f.ctx, request)
-		if err == nil || i == attempts || f.ctx.Err() != nil {
+		if err == nil {
+			return nil
+		}
+		if i == attempts || f.ctx.Err() != nil {
 			return err
 		}
 		fmt.Printf("  repeating a request: %v\n", err)
 	}
 }
 
-// waitForHosts waits until a condition holds for every host. That costs musterd nothing.
+// waitForHosts waits until done is true for every host. It reads only the hosts' own state, so the
+// wait puts no load on musterd.
 func (f *fleet) waitForHosts(what string, done func(h *simulatedHost) bool) error {
 	return f.waitUntil("every host "+what, 100*time.Millisecond, func() bool { return f.countHosts(done) == len(f.hosts) })
 }
@@ -217,7 +235,8 @@ func (f *fleet) waitForPolls(t time.Time) error {
 	return f.waitForHosts("has polled", func(h *simulatedHost) bool { return h.lastPoll.Load() > t.UnixNano() })
 }
 
-// waitForDelivery waits until every host has had news since t, has processed it and polls again.
+// waitForDelivery waits until every host has received a change since t, has processed the change,
+// and has sent its next poll.
 func (f *fleet) waitForDelivery(t time.Time) error {
 	return f.waitForHosts("has the change", func(h *simulatedHost) bool {
 		news := h.lastNews.Load()
@@ -272,7 +291,7 @@ func (f *fleet) powerLoss() error {
 func (f *fleet) verifyFleet() error {
 	var summary string
 	err := f.waitUntil("all nodes are connected and in service", time.Second, func() bool {
-		nodes, err := api.All(f.ctx, f.m.Admin.Nodes, api.NodeFilter{})
+		nodes, err := api.All(f.ctx, f.musterd.Admin.Nodes, api.NodeFilter{})
 		linked, serving := 0, 0
 		for _, n := range nodes {
 			if n.Link != nil && n.Link.Linked {
@@ -293,24 +312,26 @@ func (f *fleet) verifyFleet() error {
 		return err
 	}
 	placed := 0
-	for p, err := range api.Each(f.ctx, f.m.Admin.Placements, api.PlacementFilter{State: api.PlacementPlaced}) {
+	for p, err := range api.Each(f.ctx, f.musterd.Admin.Placements, api.PlacementFilter{State: api.PlacementPlaced}) {
 		if err != nil {
 			return err
 		}
-		if p.Module != serviceModule || p.Version == 2 {
+		if p.Module != serviceModule || p.Version == 2 { // the rollout has updated the service to version 2
 			placed++
 		}
 	}
-	target, err := f.m.Admin.Target(f.ctx)
+	target, err := f.musterd.Admin.Target(f.ctx)
 	if err != nil {
 		return err
 	}
-	audit, err := f.m.Admin.VerifyAudit(f.ctx)
+	audit, err := f.musterd.Admin.VerifyAudit(f.ctx)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("%d current placements, blueprint %d, audit chain of %d entries intact: %v\n", placed, target.Number, audit.VerifiedTo, audit.OK)
-	if want := baseModules*len(f.hosts) + f.serviceReplicas(); placed != want || !audit.OK {
+	fmt.Printf("%d current placements, blueprint %d, audit chain of %d entries intact: %v\n",
+		placed, target.Number, audit.VerifiedTo, audit.OK)
+	want := baseModules*len(f.hosts) + f.serviceReplicas()
+	if placed != want || !audit.OK {
 		return fmt.Errorf("want %d placements and an intact audit chain", want)
 	}
 	return nil

@@ -25,27 +25,29 @@ const (
 	floorEnv = "MUSTER_BENCH_FLOOR"
 
 	floorRounds     = 5
-	floorAnswerSize = 500 // bytes; about that of a response with a checkpoint and a small change
+	floorAnswerSize = 500 // bytes; about the size of a poll's response with a checkpoint and a small change
 )
 
-// floors holds what the hosts cost a server that does nothing else.
+// floors holds lower bounds for musterd's costs. They are measured on a bare server, which only
+// accepts the hosts' TLS connections and answers their requests.
 type floors struct {
 	// TLS is the CPU time to verify each host's certificate and keep one request open.
-	// PeakMemory is the memory for that, in bytes.
-	TLS        time.Duration
+	TLS time.Duration
+	// PeakMemory is the server's peak memory with one open request from each host, in bytes.
 	PeakMemory int64
-	// Answer is the CPU time to answer the open requests and accept the next ones, on the same connections.
+	// Answer is the CPU time to answer every open request and accept the next request on the same connection.
 	Answer time.Duration
 }
 
-// A bareServer is the subprocess that gives the floors.
+// A bareServer is the subprocess on which the floors are measured. It runs runFloor.
 type bareServer struct {
 	pid  int
 	to   io.Writer
 	from *bufio.Reader
 }
 
-// measure calls do, and returns the server's usage until it holds a request from every host.
+// measure calls do, and then waits until the server holds a request from every host. It returns the
+// CPU time that the server used meanwhile, and the server's peak memory.
 func (s bareServer) measure(do func() error) (usage, error) {
 	before, err := readProcessUsage(s.pid)
 	if err != nil {
@@ -66,9 +68,10 @@ func (s bareServer) measure(do func() error) (usage, error) {
 type bareClient struct {
 	conn    net.Conn
 	from    *bufio.Reader
-	pending *http.Response // of the first request, whose header is sent at once
+	pending *http.Response // the unread response to the first request; the server sends its header at once
 }
 
+// connect opens the connection with the host's certificate, and sends the first request.
 func (c *bareClient) connect(address string, pair *tls.Certificate) error {
 	conn, err := tls.Dial("tcp", address, &tls.Config{Certificates: []tls.Certificate{*pair}, InsecureSkipVerify: true})
 	if err != nil {
@@ -82,10 +85,11 @@ func (c *bareClient) connect(address string, pair *tls.Certificate) error {
 	return err
 }
 
-// renew reads the answer and sends the next request.
+// renew reads the response to the open request, and sends the next request.
 func (c *bareClient) renew() (err error) {
 	resp := c.pending
-	if c.pending = nil; resp == nil {
+	c.pending = nil
+	if resp == nil {
 		if resp, err = http.ReadResponse(c.from, nil); err != nil {
 			return err
 		}
@@ -97,9 +101,10 @@ func (c *bareClient) renew() (err error) {
 	return err
 }
 
-// measureFloors connects the hosts, which must be powered off, to a bare server.
+// measureFloors starts a bare server, and measures it under one connection for each host. The hosts
+// must be powered off.
 func (f *fleet) measureFloors() (all floors, err error) {
-	cmd, err := subprocess(floorEnv + "=" + string(f.m.CA))
+	cmd, err := subprocess(floorEnv + "=" + string(f.musterd.CA))
 	if err != nil {
 		return all, err
 	}
@@ -115,11 +120,13 @@ func (f *fleet) measureFloors() (all floors, err error) {
 		return all, err
 	}
 	defer stopSubprocess(cmd)
-	s, address := bareServer{cmd.Process.Pid, in, bufio.NewReader(out)}, ""
+	s := bareServer{cmd.Process.Pid, in, bufio.NewReader(out)}
 	fmt.Fprintln(s.to, len(f.hosts))
+	var address string
 	if _, err := fmt.Fscanln(s.from, &address); err != nil {
 		return all, fmt.Errorf("cannot start the bare server: %w", err)
 	}
+
 	clients := make([]bareClient, len(f.hosts))
 	defer func() {
 		for _, c := range clients {
@@ -129,16 +136,17 @@ func (f *fleet) measureFloors() (all floors, err error) {
 		}
 	}()
 	connected, err := s.measure(func() error {
-		return f.forEach(f.hosts, func(h *simulatedHost) error { return clients[h.n].connect(address, h.identity.TLS()) })
+		return f.forEach(f.hosts, func(h *simulatedHost) error { return clients[h.index].connect(address, h.identity.TLS()) })
 	})
 	if err != nil {
 		return all, err
 	}
+
 	var rounds []float64
 	for range floorRounds {
 		u, err := s.measure(func() error {
-			fmt.Fprintln(s.to)
-			return f.forEach(f.hosts, func(h *simulatedHost) error { return clients[h.n].renew() })
+			fmt.Fprintln(s.to) // tells the server to answer the open requests
+			return f.forEach(f.hosts, func(h *simulatedHost) error { return clients[h.index].renew() })
 		})
 		if err != nil {
 			return all, err
@@ -148,8 +156,9 @@ func (f *fleet) measureFloors() (all floors, err error) {
 	return floors{TLS: connected.cpu, PeakMemory: connected.peak, Answer: time.Duration(measure.Median(rounds))}, nil
 }
 
-// runFloor is the main function of the bare server. It reads the number of hosts, and prints a line
-// whenever it holds that many requests. Each further line of input makes it answer them.
+// runFloor is the main function of the bare server. It reads the number of hosts from standard input
+// and prints its address. Then it prints an empty line whenever it holds one request for each host.
+// Each further line of input makes it answer the open requests.
 func runFloor() error {
 	in, hosts := bufio.NewReader(os.Stdin), int64(0)
 	if _, err := fmt.Fscanln(in, &hosts); err != nil {
@@ -173,8 +182,10 @@ func runFloor() error {
 		return err
 	}
 	fmt.Println(l.Addr())
+
 	var requests atomic.Int64
-	var round atomic.Pointer[chan struct{}] // closed to answer
+	// Open requests wait on the current round's channel. A line of input closes and replaces it.
+	var round atomic.Pointer[chan struct{}]
 	round.Store(new(make(chan struct{})))
 	go func() {
 		for lines := bufio.NewScanner(in); lines.Scan(); {

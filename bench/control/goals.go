@@ -18,12 +18,13 @@ import (
 
 // A result holds the figures of one run.
 type result struct {
-	Hosts    int // before one joins
+	Hosts    int // not counting the host that joins during the run
 	Replicas int // on PostgreSQL; 0 for SQLite
 	Phases   map[string]cost
 	Floors   floors
 }
 
+// setup describes the size of the fleet and the control plane of a run.
 func (r result) setup() string {
 	if r.Replicas == 0 {
 		return fmt.Sprintf("%d hosts, one musterd, SQLite", r.Hosts)
@@ -31,35 +32,40 @@ func (r result) setup() string {
 	return fmt.Sprintf("%d hosts, %d musterd, PostgreSQL", r.Hosts, r.Replicas)
 }
 
-// baseline is commit 9a89d200, which put the zone and the peers into every declaration. Its CPU
-// times are comparable only on the machine that docs/contributing/benchmarks.md describes.
+// baseline is the result of commit 9a89d200, which put the DNS zone and the overlay's peers into
+// every declaration. Its CPU time is comparable only on the machine that
+// docs/contributing/benchmarks.md describes.
 var baseline = result{Hosts: 1000, Phases: map[string]cost{
 	failPhase: {CPU: 41560 * time.Millisecond, Growth: 186_003_456},
 }}
 
-// loadResults returns no results if file is "" or does not exist.
+// loadResults reads the results of earlier runs. It returns none if file is "" or does not exist.
 func loadResults(file string) (all []result, err error) {
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
-	if err == nil {
-		err = json.Unmarshal(text, &all)
-	}
 	if err != nil {
+		return nil, fmt.Errorf("cannot read the results in %s: %w", file, err)
+	}
+	if err := json.Unmarshal(text, &all); err != nil {
 		return nil, fmt.Errorf("cannot read the results in %s: %w", file, err)
 	}
 	return all, nil
 }
 
-// addResult saves r in file, if that is set, in place of an earlier run with the same setup.
-// It returns all results, sorted by the number of hosts and then of replicas.
+// addResult adds r to the results in file, where it replaces an earlier run with the same setup. If
+// file is "", nothing is saved. addResult returns all results, sorted by the number of hosts and
+// then by the number of replicas. They include r even after an error, so that it can be printed.
 func addResult(file string, r result) ([]result, error) {
 	all, err := loadResults(file)
 	all = append(slices.DeleteFunc(all, func(o result) bool { return o.setup() == r.setup() }), r)
 	slices.SortFunc(all, func(a, b result) int { return cmp.Or(a.Hosts-b.Hosts, a.Replicas-b.Replicas) })
-	if err != nil || file == "" {
+	if err != nil {
 		return all, err
+	}
+	if file == "" {
+		return all, nil
 	}
 	text, err := json.MarshalIndent(all, "", "\t")
 	if err != nil {
@@ -85,12 +91,13 @@ func (t goalTable) skip(work, need string) {
 
 func ratio[T ~int64](a, b T) float64 { return float64(a) / float64(b) }
 
-// printGoals prints the goals for sorted results. They are set for 1,000 and 10,000 nodes; the
-// smallest and the largest run on SQLite take those places.
+// printGoals prints whether the results, sorted as by addResult, meet each goal. The goals are meant
+// for runs with 1,000 and 10,000 nodes. The smallest and the largest run on SQLite stand in for those.
 func printGoals(w io.Writer, all []result) error {
 	t := goalTable{tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)}
 	fmt.Fprint(t, "\nwork\tfigure\tmeasured\tat most\t\n")
-	if sqlite := slices.DeleteFunc(slices.Clone(all), func(r result) bool { return r.Replicas > 0 }); len(sqlite) > 0 {
+	sqlite := slices.DeleteFunc(slices.Clone(all), func(r result) bool { return r.Replicas > 0 })
+	if len(sqlite) > 0 {
 		small, large := sqlite[0], sqlite[len(sqlite)-1]
 		t.addSmallChange(failPhase, small, large)
 		t.addSmallChange(joinPhase, small, large)
@@ -100,6 +107,7 @@ func printGoals(w io.Writer, all []result) error {
 	return t.Flush()
 }
 
+// addSmallChange adds the goals for the named phase, in which only one node or placement changes.
 func (t goalTable) addSmallChange(name string, small, large result) {
 	c := small.Phases[name]
 	t.add(name, small, "declarations on other nodes", float64(c.Declarations), 0)
@@ -118,10 +126,12 @@ func (t goalTable) addSmallChange(name string, small, large result) {
 	t.add(name, large, "CPU time / floor for answering every poll", ratio(large.Phases[name].CPU, large.Floors.Answer), 3)
 }
 
+// addWholeFleet adds the goals for the rollout, the power loss and the peak memory.
 func (t goalTable) addWholeFleet(small, large result) {
 	if small.Hosts < large.Hosts {
 		perNode := func(r result) time.Duration { return r.Phases[rolloutPhase].CPU / time.Duration(r.Hosts) }
-		t.add(rolloutPhase, large, fmt.Sprintf("CPU time per node / that with %d nodes", small.Hosts), ratio(perNode(large), perNode(small)), 1.5)
+		t.add(rolloutPhase, large, fmt.Sprintf("CPU time per node / that with %d nodes", small.Hosts),
+			ratio(perNode(large), perNode(small)), 1.5)
 	} else {
 		t.skip(rolloutPhase, "-results, and runs of two sizes")
 	}
@@ -133,7 +143,8 @@ func (t goalTable) addWholeFleet(small, large result) {
 	t.add("all phases", large, "peak memory / TLS floor", ratio(peak, large.Floors.PeakMemory), 3)
 }
 
-// addReplicas compares the largest pair of runs with one and with three replicas.
+// addReplicas compares a run with three replicas to a run with one replica and as many hosts. It
+// uses the largest fleet for which both runs exist.
 func (t goalTable) addReplicas(all []result) {
 	for _, three := range slices.Backward(all) {
 		i := slices.IndexFunc(all, func(r result) bool { return r.Hosts == three.Hosts && r.Replicas == 1 })

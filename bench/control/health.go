@@ -12,18 +12,18 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-// A healthMonitor probes a simulated host's placements on the agent's schedule, and leaves the
-// verdicts to the agent's tracker.
+// A healthMonitor simulates the health checks of a host's placements. The real agent's tracker
+// decides when to probe, and whether a placement counts as healthy.
 type healthMonitor struct {
 	updates chan struct{} // signals new health to report
 
 	mu      sync.Mutex
 	tracker agent.HealthTracker
-	timer   *time.Timer // of the next probe; nil while the host is off
-	failing bool        // health checks fail, which only the service has
+	timer   *time.Timer // starts the next probe; nil if no probe is scheduled
+	failing bool        // makes health checks fail; only the service module has a health check
 }
 
-// reset forgets the verdicts, as a reboot does.
+// reset stops probing and discards the results, as a reboot does.
 func (m *healthMonitor) reset() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -38,8 +38,9 @@ func (m *healthMonitor) stopTimer() {
 	}
 }
 
-// interruptible returns a context that ends when there is new health to report, as a real agent's
-// poll does. The caller must call interrupted, which releases the context.
+// interruptible returns a context for a poll. The context ends when there is a change in health to
+// report, which also interrupts a real agent's poll. The caller must call interrupted, which
+// releases the context and reports whether such a change has ended it.
 func (m *healthMonitor) interruptible(parent context.Context) (_ context.Context, interrupted func() bool) {
 	ctx, cancel := context.WithCancel(parent)
 	result := make(chan bool, 1)
@@ -63,7 +64,7 @@ func (h *simulatedHost) monitor(d *resource.Declaration, r resource.Report) {
 	h.scheduleProbe()
 }
 
-// scheduleProbe needs h.health.mu.
+// scheduleProbe sets the timer for the next probe. The caller must hold h.health.mu.
 func (h *simulatedHost) scheduleProbe() {
 	m := &h.health
 	m.stopTimer()
@@ -80,6 +81,8 @@ func (h *simulatedHost) setFailing(failing bool) {
 	h.Probe()
 }
 
+// Probe simulates one round of health checks, and schedules the next round. It does nothing if no
+// probe is scheduled, such as while the host is off.
 func (h *simulatedHost) Probe() {
 	m := &h.health
 	m.mu.Lock()
@@ -104,7 +107,8 @@ func (h *simulatedHost) Probe() {
 	h.scheduleProbe()
 }
 
-// verdicts also clears the signal, which would otherwise interrupt the next poll.
+// verdicts returns the health of the host's placements. It also clears a pending signal in
+// m.updates, which would otherwise interrupt the next poll.
 func (m *healthMonitor) verdicts() (all []api.PlacementHealth, complete bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -115,12 +119,12 @@ func (m *healthMonitor) verdicts() (all []api.PlacementHealth, complete bool) {
 	return m.tracker.Health()
 }
 
-// Health sends the verdicts if they have changed.
+// Health sends the health of the host's placements to the control plane, if it has changed.
 func (h *simulatedHost) Health() error {
 	all, complete := h.health.verdicts()
 	if !complete {
 		h.Probe()
 		all, _ = h.health.verdicts()
 	}
-	return h.upload(all, func() error { return h.certClient.SetLinkHealth(h.power, all) })
+	return h.upload(all, func() error { return h.certClient.SetLinkHealth(h.powerCtx, all) })
 }

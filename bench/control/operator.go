@@ -59,12 +59,11 @@ func newOperator(m *plane.Musterd, node string) (_ *operator, err error) {
 	return o, json.NewEncoder(o.to).Encode(operatorConfig{m.URL(), m.Token, node, m.CA})
 }
 
-// Later messages to the operator subprocess: musterd is down, musterd is up, and a
-// request for the latencies and the failure count since the previous request.
+// These are the messages that the operator subprocess reads after its operatorConfig.
 const (
-	msgDown  = "down"
-	msgUp    = "up"
-	msgStats = "stats"
+	msgDown  = "down"  // musterd is about to be killed
+	msgUp    = "up"    // musterd has restarted
+	msgStats = "stats" // asks for the latencies and the number of failures since the previous msgStats
 )
 
 func (o *operator) send(what string) error {
@@ -92,8 +91,8 @@ func (o *operator) close() { stopSubprocess(o.cmd) }
 
 // A latencyTracker measures the operator's requests.
 type latencyTracker struct {
-	since atomic.Int64 // start of the current request; 0 if none
-	up    atomic.Int64 // when musterd last came up
+	since atomic.Int64 // start of the current request, in Unix nanoseconds; 0 if none
+	up    atomic.Int64 // when musterd last came up, in Unix nanoseconds; math.MaxInt64 while it is down
 
 	failed atomic.Int64
 
@@ -105,14 +104,15 @@ type latencyTracker struct {
 // was down.
 func (l *latencyTracker) recordWait() {
 	since := l.since.Load()
-	if wait := time.Now().UnixNano() - max(since, l.up.Load()); since != 0 && wait > 0 {
+	wait := time.Now().UnixNano() - max(since, l.up.Load())
+	if since != 0 && wait > 0 {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.waits = append(l.waits, float64(wait))
 	}
 }
 
-// takeWaits returns the median and the longest wait since the last call.
+// takeWaits returns the median and the longest wait since the last call, in nanoseconds.
 func (l *latencyTracker) takeWaits() (median, slowest int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -135,12 +135,14 @@ func runOperator() error {
 	}
 	var l latencyTracker
 	go func() {
-		for ; ; time.Sleep(time.Second) { // more requests would outweigh a small change
+		// More than one request per second would cost musterd more than the small changes that are measured.
+		for ; ; time.Sleep(time.Second) {
 			began := time.Now().UnixNano()
 			l.since.Store(began)
 			_, err := c.Node(context.Background(), s.Node)
-			l.recordWait()                         // a failed request counts as waiting too
-			if err != nil && began > l.up.Load() { // no call can succeed while musterd is down
+			l.recordWait() // the duration of a failed request counts too
+			// A failure is expected, and not counted, if the request began before musterd was up again.
+			if err != nil && began > l.up.Load() {
 				l.failed.Add(1)
 			}
 			l.since.Store(0)

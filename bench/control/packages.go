@@ -15,29 +15,38 @@ import (
 	"muster.internal/internal/host/agent"
 )
 
-const packagesPerHost = 600 // a Debian server with a few services
+const packagesPerHost = 600 // typical of a Debian server with a few services
 
-// sampleSoftware returns the report of a host with the nth list. In all of them, openssl is outdated.
+// sampleSoftware returns a host's software report. Each n gives a different list of packages. In every
+// list, one package in 30 has a pending security update, and openssl is among those packages.
 func sampleSoftware(n int, refreshed time.Time) api.Software {
-	s := api.Software{SoftwareSummary: api.SoftwareSummary{OS: "debian", OSVersion: "13", Arch: "amd64", Kernel: "6.12.48+deb13-amd64",
-		Manager: "apt", UpdatesChecked: true, SecuritySource: true, RefreshedAt: refreshed}}
+	s := api.Software{SoftwareSummary: api.SoftwareSummary{
+		OS: "debian", OSVersion: "13", Arch: "amd64", Kernel: "6.12.48+deb13-amd64",
+		Manager: "apt", UpdatesChecked: true, SecuritySource: true, RefreshedAt: refreshed,
+	}}
 	for i := range packagesPerHost {
-		p := api.InstalledPackage{Name: fmt.Sprintf("libsample%03d", i), Arch: "amd64", Version: fmt.Sprintf("1.%d-%d+deb13u1", i, n)}
+		p := api.InstalledPackage{
+			Name: fmt.Sprintf("libsample%03d", i), Arch: "amd64", Version: fmt.Sprintf("1.%d-%d+deb13u1", i, n),
+		}
 		if i == packagesPerHost-1 {
 			p.Name, p.Version = "openssl", "3.5.1-1"
 		}
-		if s.Packages = append(s.Packages, p); i%30 == 29 {
-			s.Updates = append(s.Updates, api.PackageUpdate{Name: p.Name, Arch: p.Arch, Installed: p.Version, Version: p.Version + "+1", Security: true})
+		s.Packages = append(s.Packages, p)
+		if i%30 == 29 {
+			s.Updates = append(s.Updates, api.PackageUpdate{
+				Name: p.Name, Arch: p.Arch, Installed: p.Version, Version: p.Version + "+1", Security: true,
+			})
 		}
 	}
 	s.Summarize()
 	return s
 }
 
-// measurePackages prints what unchanged package lists cost, and compares a query that every node
-// matches with the list of machines.
+// measurePackages prints how many uploads the hosts make when their packages have not changed. It
+// also compares the time of a package query that matches every node with the time to list all
+// machines. lists is the number of distinct package lists in the fleet.
 func measurePackages(ctx context.Context, s settings, lists int) error {
-	if err := raiseFileLimit(3 * uint64(s.hosts) / 2); err != nil {
+	if err := raiseFileLimit(s.hosts); err != nil {
 		return err
 	}
 	c, err := startCluster(ctx, s.program, s.replicas)
@@ -72,50 +81,58 @@ func measurePackages(ctx context.Context, s settings, lists int) error {
 	return t.Flush()
 }
 
+// An uploadCount counts the hosts' software reports, and how many of them contained a package list.
 type uploadCount struct{ requests, lists atomic.Int64 }
 
-// reportSoftware restarts each host's agent as far as its report on software.
+// reportSoftware simulates a restart of each host's agent, but runs only the step that reports the
+// installed software.
 func (f *fleet) reportSoftware(lists int, refreshed time.Time, count *uploadCount) error {
 	return f.forEach(f.hosts, func(h *simulatedHost) error {
-		h.power = f.ctx
+		h.powerCtx = f.ctx
 		h.boot()
 		if err := h.Certify(false, false); err != nil {
 			return err
 		}
 		defer h.boot() // closes the connection
-		s := sampleSoftware(h.n%lists, refreshed)
+		s := sampleSoftware(h.index%lists, refreshed)
 		return h.upload(s.SoftwareSummary, func() error {
 			return agent.SendSoftware(s, func(s api.Software) (api.SoftwareReceipt, error) {
-				if count.requests.Add(1); len(s.Packages) > 0 {
+				count.requests.Add(1)
+				if len(s.Packages) > 0 {
 					count.lists.Add(1)
 				}
-				return h.certClient.LinkSoftware(h.power, s)
+				return h.certClient.LinkSoftware(h.powerCtx, s)
 			})
 		})
 	})
 }
 
-// timePackageQuery returns the median times for all pages of the list of machines, and of the query.
+// timePackageQuery returns the median time to fetch all pages of the list of machines, and the median
+// time to fetch all pages of a query for outdated openssl packages.
 func (f *fleet) timePackageQuery(samples int) (listing, query time.Duration, err error) {
 	var listings, queries []time.Duration
 	for range samples {
 		start := time.Now()
 		for filter := (api.MachineViewFilter{Limit: api.MaxPageSize}); ; {
-			page, err := f.m.Admin.MachineViews(f.ctx, filter)
+			page, err := f.musterd.Admin.MachineViews(f.ctx, filter)
 			if err != nil {
 				return 0, 0, err
 			}
-			if filter.After = page.Next; page.Next == "" {
+			if page.Next == "" {
 				break
 			}
+			filter.After = page.Next
 		}
-		listings, start = append(listings, time.Since(start)), time.Now()
-		found, err := api.All(f.ctx, f.m.Admin.FleetSoftware, api.SoftwareFilter{Package: "openssl", Below: "3.5.1-1+deb13u1"})
+		listings = append(listings, time.Since(start))
+
+		start = time.Now()
+		found, err := api.All(f.ctx, f.musterd.Admin.FleetSoftware, api.SoftwareFilter{Package: "openssl", Below: "3.5.1-1+deb13u1"})
 		if err != nil {
 			return 0, 0, err
 		}
 		queries = append(queries, time.Since(start))
-		if found = slices.DeleteFunc(found, func(n api.NodeSoftware) bool { return len(n.Packages) != 1 }); len(found) != len(f.hosts) {
+		found = slices.DeleteFunc(found, func(n api.NodeSoftware) bool { return len(n.Packages) != 1 })
+		if len(found) != len(f.hosts) {
 			return 0, 0, fmt.Errorf("the query found the package on %d of %d nodes", len(found), len(f.hosts))
 		}
 	}

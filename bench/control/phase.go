@@ -15,12 +15,13 @@ import (
 type phase struct {
 	name string
 	do   func() error
-	// concerns selects the hosts that the phase is about, once it has ended. Declarations, applies
-	// and bytes are counted on the others. If it is nil, they are counted on all.
+	// concerns reports whether the phase is meant to change a host. It is called after the phase has
+	// ended. Declarations, applies and bytes are counted only on the remaining hosts, or on all hosts
+	// if concerns is nil.
 	concerns func(h *simulatedHost) bool
 }
 
-// A cost is what one phase took. Sizes are in bytes.
+// A cost holds the measurements of one phase. Sizes are in bytes.
 type cost struct {
 	Time, CPU, PostgresCPU time.Duration
 	PeakMemory             int64
@@ -48,13 +49,14 @@ func (f *fleet) takeSnapshot() (s snapshot, err error) {
 	if s.usage, err = f.cluster.readUsage(); err != nil {
 		return s, err
 	}
-	s.pid = f.m.Pid()
+	s.pid = f.musterd.Pid()
 	s.auditHead, err = f.readAuditHead()
 	return s, err
 }
 
+// readAuditHead returns the sequence number of the newest audit entry.
 func (f *fleet) readAuditHead() (int64, error) {
-	page, err := f.m.Admin.Audit(f.ctx, api.AuditFilter{Paging: api.Paging{Limit: 1}, NewestFirst: true})
+	page, err := f.musterd.Admin.Audit(f.ctx, api.AuditFilter{Paging: api.Paging{Limit: 1}, NewestFirst: true})
 	if err != nil {
 		return 0, err
 	}
@@ -99,16 +101,18 @@ func (f *fleet) runPhase(p phase) error {
 	return nil
 }
 
+// costBetween returns the difference between two snapshots. It leaves out the counters of the hosts
+// that excluded selects. excluded may be nil.
 func (f *fleet) costBetween(before, after snapshot, excluded func(h *simulatedHost) bool) cost {
 	c := cost{
 		CPU: after.cpu, PostgresCPU: after.postgresCPU - before.postgresCPU, PeakMemory: after.peak,
 		AuditEntries: after.auditHead - before.auditHead, Growth: after.database - before.database,
 	}
-	if after.pid == before.pid { // otherwise musterd has restarted
+	if after.pid == before.pid { // after a restart of musterd, its CPU time has begun again at zero
 		c.CPU -= before.cpu
 	}
 	var hosts, bytes int64
-	for i, was := range before.hosts { // not a host that has joined
+	for i, was := range before.hosts { // leaves out a host that has joined between the snapshots
 		if excluded != nil && excluded(f.hosts[i]) {
 			continue
 		}
@@ -116,14 +120,16 @@ func (f *fleet) costBetween(before, after snapshot, excluded func(h *simulatedHo
 		c.Declarations += is.declarations - was.declarations
 		c.Applies += is.applies - was.applies
 		c.MostBytes = max(c.MostBytes, is.bytes-was.bytes)
-		hosts, bytes = hosts+1, bytes+is.bytes-was.bytes
+		bytes += is.bytes - was.bytes
+		hosts++
 	}
 	c.MeanBytes = bytes / max(hosts, 1)
 	return c
 }
 
 func (f *fleet) printCost(name string, c cost) {
-	fmt.Printf("%-18s %8.1f %8.2f %9s %8d %8d %9s %7d %9s   %v, %v", name, c.Time.Seconds(), c.CPU.Seconds(), formatBytes(c.PeakMemory),
+	fmt.Printf("%-18s %8.1f %8.2f %9s %8d %8d %9s %7d %9s   %v, %v",
+		name, c.Time.Seconds(), c.CPU.Seconds(), formatBytes(c.PeakMemory),
 		c.Declarations, c.Applies, formatBytes(c.MeanBytes), c.AuditEntries, formatBytes(c.Growth),
 		c.Operator.Median.Round(time.Millisecond), c.Operator.Slowest.Round(time.Millisecond))
 	if f.cluster.postgres != nil {
@@ -141,7 +147,7 @@ func (f *fleet) printCost(name string, c cost) {
 	}
 }
 
-// causes counts errors that differ by more than their numbers.
+// causes counts error messages. Messages that differ only in numbers or IDs are counted together.
 type causes struct {
 	mu     sync.Mutex
 	counts map[string]int
@@ -158,7 +164,7 @@ func (c *causes) add(text string) {
 	c.counts[numbers.ReplaceAllString(text, "N")]++
 }
 
-// take returns the counts, and starts again.
+// take returns the counts and resets them.
 func (c *causes) take() (counts map[string]int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

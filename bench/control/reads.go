@@ -19,14 +19,17 @@ import (
 )
 
 const (
-	baselineHosts = 100 // the fleet that reads are compared with
+	baselineHosts = 100 // size of the small fleet, with which the large fleet is compared
 	firstPageSize = 50
-	maxReadRatio  = 3 // the goal
+	maxReadRatio  = 3 // the goal for the ratio of two latencies
 )
 
 // consolePages lists the console's overview and its lists that grow with the fleet.
 // It omits /plans, which runs the planner.
-var consolePages = []string{"/", "/machines", "/disks", "/modules", "/placements", "/rollouts", "/boot/records", "/enrollment", "/access/keys", "/audit"}
+var consolePages = []string{
+	"/", "/machines", "/disks", "/modules", "/placements", "/rollouts",
+	"/boot/records", "/enrollment", "/access/keys", "/audit",
+}
 
 // A comparison holds one latency for the small fleet and one for the large.
 type comparison [2]time.Duration
@@ -42,7 +45,7 @@ func (c comparison) String() string {
 // compareReads prints what the status and the first page of each list cost in a small and in
 // a large fleet. It alternates between the two, so that both see the same noise.
 func compareReads(ctx context.Context, s settings) error {
-	if err := raiseFileLimit(3 * uint64(s.hosts) / 2); err != nil {
+	if err := raiseFileLimit(s.hosts); err != nil {
 		return err
 	}
 	var both readers
@@ -60,7 +63,7 @@ func compareReads(ctx context.Context, s settings) error {
 		both[i] = newReader(f)
 		defer both[i].http.CloseIdleConnections()
 	}
-	return both[1].f.runPhase(phase{name: "read", do: func() error { return both.printComparison(s.samples) }})
+	return both[1].fleet.runPhase(phase{name: "read", do: func() error { return both.printComparison(s.samples) }})
 }
 
 // prepareReads enrolls the hosts and places a module on each.
@@ -89,12 +92,13 @@ func (f *fleet) deployConfig() error {
 // describeAll sends each host's sysinfo, which the planner needs, without starting its agent.
 func (f *fleet) describeAll() error {
 	return f.forEach(f.hosts, func(h *simulatedHost) error {
-		_, err := f.anonymous.WithToken(h.key).Refresh(f.ctx, api.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: api.Build})
+		request := api.RefreshRequest{Hostname: h.hostname(), Sysinfo: h.sysinfo(), Version: api.Build}
+		_, err := f.anonymous.WithToken(h.key).Refresh(f.ctx, request)
 		return err
 	})
 }
 
-// placeConfig adds that module and waits until the planner has placed it.
+// placeConfig adds the module of configModule, and waits until the planner has placed it.
 func (f *fleet) placeConfig() error {
 	if err := f.setBudget(fastBudget); err != nil { // otherwise the rollout defers disconnected nodes
 		return err
@@ -103,7 +107,7 @@ func (f *fleet) placeConfig() error {
 		return err
 	}
 	return f.waitUntil("the module is placed", 100*time.Millisecond, func() bool {
-		page, _ := f.m.Admin.Placements(f.ctx, api.PlacementFilter{}) // an error is retried
+		page, _ := f.musterd.Admin.Placements(f.ctx, api.PlacementFilter{}) // after an error, the page is empty and the wait goes on
 		return len(page.Items) > 0
 	})
 }
@@ -112,8 +116,11 @@ func (f *fleet) placeConfig() error {
 func (f *fleet) waitForQuiet(d time.Duration) error {
 	for head := int64(-1); ; {
 		next, err := f.readAuditHead()
-		if err != nil || next == head {
+		if err != nil {
 			return err
+		}
+		if next == head {
+			return nil
 		}
 		head = next
 		if err := f.wait(d); err != nil {
@@ -124,30 +131,31 @@ func (f *fleet) waitForQuiet(d time.Duration) error {
 
 // A reader sends GET requests as an operator.
 type reader struct {
-	f      *fleet
+	fleet  *fleet
 	http   *http.Client
 	writes int
 }
 
 func newReader(f *fleet) *reader {
 	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(f.m.CA)
-	return &reader{f: f, http: &http.Client{
-		Transport:     &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }, // do not measure the sign-in page
+	roots.AppendCertsFromPEM(f.musterd.CA)
+	return &reader{fleet: f, http: &http.Client{
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}, ForceAttemptHTTP2: true},
+		// Following a redirect would measure the sign-in page in place of the requested page.
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 }
 
 // get returns the body of a response, which must have the given status, and its latency.
 func (r *reader) get(path string, status int) (body []byte, took time.Duration, err error) {
-	req, err := http.NewRequestWithContext(r.f.ctx, http.MethodGet, r.f.m.URL()+path, nil)
+	req, err := http.NewRequestWithContext(r.fleet.ctx, http.MethodGet, r.fleet.musterd.URL()+path, nil)
 	if err != nil {
 		return nil, 0, err
 	}
 	if strings.HasPrefix(path, "/v1/") || path == "/metrics" {
-		req.Header.Set("Authorization", "Bearer "+r.f.m.Token)
+		req.Header.Set("Authorization", "Bearer "+r.fleet.musterd.Token)
 	} else {
-		req.AddCookie(&http.Cookie{Name: "__Host-muster_session", Value: r.f.m.Token})
+		req.AddCookie(&http.Cookie{Name: "__Host-muster_session", Value: r.fleet.musterd.Token})
 	}
 	start := time.Now()
 	resp, err := r.http.Do(req)
@@ -155,23 +163,27 @@ func (r *reader) get(path string, status int) (body []byte, took time.Duration, 
 		return nil, 0, err
 	}
 	defer resp.Body.Close()
-	if body, err = io.ReadAll(resp.Body); err == nil && resp.StatusCode != status {
-		err = fmt.Errorf("GET %s: %s: %.200s", path, resp.Status, body)
+	if body, err = io.ReadAll(resp.Body); err != nil {
+		return nil, 0, err
 	}
-	return body, time.Since(start), err
+	if resp.StatusCode != status {
+		return nil, 0, fmt.Errorf("GET %s: %s: %.200s", path, resp.Status, body)
+	}
+	return body, time.Since(start), nil
 }
 
-// write changes a label of another node each time.
+// write makes one small change in the database. Each call sets a label on the next node in turn.
 func (r *reader) write() error {
 	r.writes++
-	_, err := r.f.m.Admin.ChangeMachines(r.f.ctx, api.MachineChange{
-		IDs: []string{r.f.hosts[r.writes%len(r.f.hosts)].nodeID}, Labels: api.LabelChange{Set: map[string]string{"write": fmt.Sprint(r.writes)}},
+	_, err := r.fleet.musterd.Admin.ChangeMachines(r.fleet.ctx, api.MachineChange{
+		IDs:    []string{r.fleet.hosts[r.writes%len(r.fleet.hosts)].nodeID},
+		Labels: api.LabelChange{Set: map[string]string{"write": fmt.Sprint(r.writes)}},
 	})
 	return err
 }
 
-// listRequests returns the requests to measure, by path. It takes the lists from the OpenAPI
-// document, so that a new one is measured too.
+// listRequests returns the URLs to measure, including their query, by path. It takes the API's list
+// operations from the OpenAPI document, so that a newly added list is measured too.
 func (r *reader) listRequests() (map[string]string, error) {
 	body, _, err := r.get("/openapi.json", http.StatusOK)
 	if err != nil {
@@ -194,7 +206,8 @@ func (r *reader) listRequests() (map[string]string, error) {
 		if !strings.HasPrefix(p.Get.OperationID, "list-") || strings.Contains(path, "{") {
 			continue
 		}
-		if requests[path] = path; slices.Contains(p.Get.Parameters, parameter{"limit"}) {
+		requests[path] = path
+		if slices.Contains(p.Get.Parameters, parameter{"limit"}) {
 			requests[path] = fmt.Sprintf("%s?limit=%d", path, firstPageSize)
 		}
 	}
@@ -208,10 +221,11 @@ func (r *reader) listRequests() (map[string]string, error) {
 	return requests, nil
 }
 
-// readers holds the reader of the small fleet and that of the large one.
+// readers holds the small fleet's reader and then the large fleet's reader.
 type readers [2]*reader
 
-// median returns the median latencies of a request.
+// median returns the median latency of a GET request in each fleet. The response must have the given
+// status. If afterWrite is set, each request follows a change to a label.
 func (both readers) median(path string, status, samples int, afterWrite bool) (c comparison, err error) {
 	var all [2][]time.Duration
 	for range samples {
@@ -251,7 +265,8 @@ func (both readers) printComparison(samples int) error {
 			return err
 		}
 	}
-	fmt.Printf("median latency in ms with %d and %d nodes; * marks a ratio above %d\n", len(both[0].f.hosts), len(both[1].f.hosts), maxReadRatio)
+	fmt.Printf("median latency in ms with %d and %d nodes; * marks a ratio above %d\n",
+		len(both[0].fleet.hosts), len(both[1].fleet.hosts), maxReadRatio)
 	fmt.Printf("%-24s %-28s %s\n", "", "idle", "after a write")
 	for _, path := range paths {
 		afterWrite, err := both.median(requests[path], http.StatusOK, samples, true)
@@ -262,8 +277,9 @@ func (both readers) printComparison(samples int) error {
 	}
 	// musterd rebuilds the cache before it answers that a machine does not exist.
 	rebuild, err := both.median("/v1/machine-views/unknown", http.StatusNotFound, min(samples, 3), true)
-	if err == nil {
-		fmt.Printf("%-24s %s\n%-24s %s\n", "status cache, first build", firstBuild, "status cache, rebuild", rebuild)
+	if err != nil {
+		return err
 	}
-	return err
+	fmt.Printf("%-24s %s\n%-24s %s\n", "status cache, first build", firstBuild, "status cache, rebuild", rebuild)
+	return nil
 }

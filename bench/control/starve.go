@@ -11,7 +11,7 @@ import (
 	"muster.internal/internal/sys/ctxtime"
 )
 
-// starveSlice is how long a starved process runs at a time.
+// starveSlice is how long starve lets a process run between two pauses.
 const starveSlice = 10 * time.Millisecond
 
 // starve limits each replica to a fraction of a core until stop is called.
@@ -24,19 +24,26 @@ func (c *cluster) starve(ctx context.Context, fraction float64) (stop func()) {
 	return func() { cancel(); running.Wait() }
 }
 
-// starve stops a process after each slice for long enough to keep it within a fraction of a core,
-// until ctx ends or the process exits. A cgroup's quota works the same way, but needs root.
+// starve limits a process to a fraction of a core, until ctx ends or the process exits. After each
+// starveSlice, it pauses the process with SIGSTOP for long enough to offset the CPU time that the
+// process has used. A cgroup's CPU quota works the same way, but needs root.
 func starve(ctx context.Context, pid int, fraction float64) {
 	before, err := readCPUClock(pid)
-	for err == nil {
+	if err != nil {
+		return
+	}
+	for {
 		start := time.Now()
 		if ctxtime.Sleep(ctx, starveSlice) != nil {
 			return
 		}
-		var after time.Duration
-		after, err = readCPUClock(pid)
-		if pause := time.Duration(float64(after-before)/fraction) - time.Since(start); err == nil && pause > 0 {
-			_ = syscall.Kill(pid, syscall.SIGSTOP) // the next round notices an exit
+		after, err := readCPUClock(pid)
+		if err != nil {
+			return // the process has exited
+		}
+		pause := time.Duration(float64(after-before)/fraction) - time.Since(start)
+		if pause > 0 {
+			_ = syscall.Kill(pid, syscall.SIGSTOP) // if the process has exited, the next round notices
 			_ = ctxtime.Sleep(ctx, pause)
 			_ = syscall.Kill(pid, syscall.SIGCONT)
 		}

@@ -16,7 +16,7 @@ import (
 // kernel, so that the host can use the client library's own transport.
 type trafficMeter struct {
 	mu       sync.Mutex
-	conn     *net.TCPConn // a host uses one at a time
+	conn     *net.TCPConn // the latest connection; a host uses only one at a time
 	current  uint64       // received on conn
 	previous uint64       // received on earlier connections
 }
@@ -32,11 +32,12 @@ func (m *trafficMeter) watch(ctx context.Context) context.Context {
 				m.conn, m.current, m.previous = conn, 0, m.previous+m.current
 			}
 		},
-		PutIdleConn: func(error) { m.received() }, // the count is lost when the connection closes
+		// Read the kernel's count after each request, because it is lost when the connection closes.
+		PutIdleConn: func(error) { m.received() },
 	})
 }
 
-// received returns the number of bytes so far.
+// received returns the number of bytes that the host has received so far, on all its connections.
 func (m *trafficMeter) received() int64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -33,8 +33,9 @@ func readCPU(pid int) (cpu time.Duration, parent int, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // starts at field 3 of proc(5)
-	for _, f := range fields[11:15] {                                         // user and system time, in ticks of 10 ms
+	// Skip the command's name, which may contain spaces. fields[0] is then field 3 in proc(5).
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	for _, f := range fields[11:15] { // utime, stime, cutime and cstime, in ticks of 10 ms
 		n, err := strconv.ParseInt(f, 10, 64)
 		if err != nil {
 			return 0, 0, err
@@ -50,7 +51,11 @@ func readFamilyCPU(root int) (sum time.Duration) {
 	all, _ := filepath.Glob("/proc/[0-9]*")
 	for _, dir := range all {
 		pid, _ := strconv.Atoi(filepath.Base(dir))
-		if cpu, parent, err := readCPU(pid); err == nil && (pid == root || parent == root) {
+		cpu, parent, err := readCPU(pid)
+		if err != nil {
+			continue // the process may have exited since it was listed
+		}
+		if pid == root || parent == root {
 			sum += cpu
 		}
 	}
@@ -60,7 +65,8 @@ func readFamilyCPU(root int) (sum time.Duration) {
 // readCPUClock returns the CPU time of a process more exactly than readCPU, without its children.
 func readCPUClock(pid int) (time.Duration, error) {
 	var t unix.Timespec
-	err := unix.ClockGettime(int32(^pid<<3|2), &t) // the ID that clock_getcpuclockid(3) returns
+	clockID := int32(^pid<<3 | 2) // computed as clock_getcpuclockid(3) does
+	err := unix.ClockGettime(clockID, &t)
 	return time.Duration(t.Nano()), err
 }
 
@@ -73,7 +79,7 @@ func readProcessUsage(pid int) (u usage, err error) {
 	if _, err := fmt.Sscan(peak, &u.peak); err != nil {
 		return u, errors.New("the server has exited")
 	}
-	u.peak <<= 10
+	u.peak *= 1024 // the kernel reports KiB
 	u.cpu, err = readCPUClock(pid)
 	return u, err
 }
@@ -83,8 +89,8 @@ func resetPeakMemory(pid int) error {
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", pid), []byte("5"), 0)
 }
 
-// readSQLiteSize returns the size of the pages in use. The size of the files would hide a small
-// change, because SQLite reuses free pages and its log.
+// readSQLiteSize returns the bytes of the pages that are in use in musterd's database in dir. The
+// size of the files would hide a small change, because SQLite reuses free pages and its log.
 func readSQLiteSize(dir string) (size int64, err error) {
 	db, err := sql.Open("sqlite", "file:"+filepath.Join(dir, "muster.db")+"?mode=ro&_pragma=busy_timeout(60000)")
 	if err != nil {

@@ -20,7 +20,7 @@ func runFloor(list string) error {
 	for line := range bytes.Lines(text) {
 		name, want, _ := bytes.Cut(bytes.TrimSuffix(line, []byte("\n")), []byte("\t"))
 		path := string(name)
-		if len(want) == 0 {
+		if len(want) == 0 { // a path without content is a directory
 			if _, err := os.Lstat(path); err == nil {
 				continue
 			}
@@ -29,9 +29,9 @@ func runFloor(list string) error {
 			}
 			continue
 		}
-		want = bytes.ReplaceAll(want, []byte{0}, []byte("\n"))
+		want = bytes.ReplaceAll(want, []byte{0}, []byte("\n")) // the list encodes newlines as NUL
 		if _, err := os.Lstat(path); err == nil {
-			if is, err := os.ReadFile(path); err == nil && sha256.Sum256(is) == sha256.Sum256(want) {
+			if have, err := os.ReadFile(path); err == nil && sha256.Sum256(have) == sha256.Sum256(want) {
 				continue
 			}
 		}
@@ -43,6 +43,7 @@ func runFloor(list string) error {
 			return err
 		}
 	}
+	// Reading dpkg's database is the least work with which a tool could check the packages.
 	_, err = os.ReadFile("/var/lib/dpkg/status")
 	return err
 }

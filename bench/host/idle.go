@@ -28,74 +28,81 @@ const (
 	maxWakeUps    = 1.0  // per second
 )
 
-const settleTime = 15 * time.Second // time after the first report for the agent to finish and release memory
+// settleTime is how long the agent gets after its first report to finish its work and release memory.
+const settleTime = 15 * time.Second
 
 // An idleUsage is the resource consumption of a connected, idle agent.
 type idleUsage struct {
-	pss     int64 // bytes
-	wakeUps float64
+	pss     int64   // bytes
+	wakeUps float64 // per second
 	cpu     time.Duration
-	watched time.Duration
+	watched time.Duration // how long the measurement lasted
 }
 
 // measureIdle enrolls an agent with a new musterd, applies a declaration, and measures
 // the agent while it is idle.
-func measureIdle(s settings, dir, program string) (i idleUsage, err error) {
+func measureIdle(s settings, dir, program string) (usage idleUsage, err error) {
 	ctx, stop := context.WithTimeout(context.Background(), s.idle+2*time.Minute)
 	defer stop()
 	m, err := plane.Start(ctx, s.musterd)
 	if err != nil {
-		return i, err
+		return usage, err
 	}
 	defer m.Close()
 	issued, err := m.Admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
 	if err != nil {
-		return i, err
+		return usage, err
 	}
 	state := filepath.Join(dir, "idle-state")
-	enroll := exec.CommandContext(ctx, program, "enroll", "--token", "-", "--state", state, "--uuid", "6d757374-6572-4265-8e63-680000000001")
+	enroll := exec.CommandContext(ctx, program, "enroll", "--token", "-", "--state", state,
+		"--uuid", "6d757374-6572-4265-8e63-680000000001")
 	enroll.Stdin = strings.NewReader(issued.Token)
 	if out, err := enroll.CombinedOutput(); err != nil {
-		return i, fmt.Errorf("cannot enroll: %w: %s", err, out)
+		return usage, fmt.Errorf("cannot enroll: %w: %s", err, out)
 	}
+
 	run := exec.CommandContext(ctx, program, "run", "--state", state)
 	run.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	var output bytes.Buffer
 	run.Stdout, run.Stderr = &output, &output
 	if err := run.Start(); err != nil {
-		return i, err
+		return usage, err
 	}
 	defer func() {
 		run.Process.Signal(syscall.SIGTERM)
-		if run.Wait(); err != nil {
+		run.Wait()
+		if err != nil {
 			err = fmt.Errorf("%w; agent output: %.2000s", err, &output)
 		}
 	}()
 	file := filepath.Join(dir, "idle")
 	if err := declareOne(ctx, m, file, "before"); err != nil {
-		return i, err
+		return usage, err
 	}
 	time.Sleep(settleTime)
+
 	before, err := contextSwitches(run.Process.Pid)
 	if err != nil {
-		return i, err
+		return usage, err
 	}
 	used := measure.CPU(run.Process.Pid)
 	began := time.Now()
 	time.Sleep(s.idle)
-	i.watched = time.Since(began)
+	usage.watched = time.Since(began)
 	after, err := contextSwitches(run.Process.Pid)
 	if err != nil {
-		return i, fmt.Errorf("the agent has exited: %w", err)
+		return usage, fmt.Errorf("the agent has exited: %w", err)
 	}
-	i.cpu = measure.CPU(run.Process.Pid) - used
-	i.wakeUps = float64(after-before) / i.watched.Seconds()
-	i.pss, err = readProcField(fmt.Sprintf("/proc/%d/smaps_rollup", run.Process.Pid), "Pss:")
-	i.pss <<= 10
-	if err == nil { // a disconnected agent is also quiet, so check that it stayed connected
-		err = declareOne(ctx, m, file, "after")
+	usage.cpu = measure.CPU(run.Process.Pid) - used
+	usage.wakeUps = float64(after-before) / usage.watched.Seconds()
+	pssKiB, err := readProcField(fmt.Sprintf("/proc/%d/smaps_rollup", run.Process.Pid), "Pss:")
+	if err != nil {
+		return usage, err
 	}
-	return i, err
+	usage.pss = pssKiB * 1024
+
+	// A disconnected agent is also quiet, so check that this agent still receives declarations.
+	return usage, declareOne(ctx, m, file, "after")
 }
 
 // declareOne declares one file on the only node and waits for its report.
@@ -157,9 +164,9 @@ func readProcField(file, name string) (int64, error) {
 }
 
 // checkIdleGoals prints the measurements and checks them against the limits.
-func checkIdleGoals(out io.Writer, i idleUsage, v *verdict) {
+func checkIdleGoals(out io.Writer, usage idleUsage, v *verdict) {
 	fmt.Fprintf(out, "connected and idle for %.0f s: %.1f MB of memory (PSS), %.2f wake-ups and %.2f ms of CPU per second\n",
-		i.watched.Seconds(), float64(i.pss)/1e6, i.wakeUps, i.cpu.Seconds()*1e3/i.watched.Seconds())
-	v.record(i.pss <= maxIdleMemory, "connected and idle: %.1f MB, at most %.0f", float64(i.pss)/1e6, maxIdleMemory/1e6)
-	v.record(i.wakeUps <= maxWakeUps, "connected and idle: %.2f wake-ups per second, at most %g", i.wakeUps, maxWakeUps)
+		usage.watched.Seconds(), float64(usage.pss)/1e6, usage.wakeUps, usage.cpu.Seconds()*1e3/usage.watched.Seconds())
+	v.record(usage.pss <= maxIdleMemory, "connected and idle: %.1f MB, at most %.0f", float64(usage.pss)/1e6, maxIdleMemory/1e6)
+	v.record(usage.wakeUps <= maxWakeUps, "connected and idle: %.2f wake-ups per second, at most %g", usage.wakeUps, maxWakeUps)
 }

@@ -84,7 +84,8 @@ func run(s settings) error {
 		}
 	}
 	load, _ := os.ReadFile("/proc/loadavg")
-	fmt.Printf("%d files of about 1 KiB, %d directories, %d installed packages; %d rounds, %d of Puppet; load at the end %s", s.files, s.directories, len(packages), s.rounds, s.puppetRounds, load)
+	fmt.Printf("%d files of about 1 KiB, %d directories, %d installed packages; %d rounds, %d of Puppet; load at the end %s",
+		s.files, s.directories, len(packages), s.rounds, s.puppetRounds, load)
 	printResults(os.Stdout, tools)
 	v := &verdict{out: os.Stdout}
 	program, err := os.Stat(host)
@@ -115,4 +116,9 @@ const (
 	maxBinarySize = 20 << 20
 )
 
-var goals = []goal{{noChange, "CFEngine", 0.15}, {noChange, "Puppet", 0.01}, {repair, "CFEngine", 0.2}, {first, "CFEngine", 0.6}}
+var goals = []goal{
+	{noChange, "CFEngine", 0.15},
+	{noChange, "Puppet", 0.01},
+	{repair, "CFEngine", 0.2},
+	{first, "CFEngine", 0.6},
+}

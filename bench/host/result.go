@@ -53,7 +53,8 @@ type verdict struct {
 func (v *verdict) record(met bool, format string, args ...any) {
 	word := "met   "
 	if !met {
-		word, v.missed = "missed", v.missed+1
+		word = "missed"
+		v.missed++
 	}
 	fmt.Fprintf(v.out, "%s  %s\n", word, fmt.Sprintf(format, args...))
 }
@@ -65,18 +66,19 @@ func (v *verdict) err() error {
 	return nil
 }
 
-// checkGoals compares the agent with the tools that were measured.
-func checkGoals(v *verdict, tools []*tool, program int64) {
-	of := func(name string) *tool {
+// checkGoals compares the agent with the tools that were measured, and checks the agent's peak
+// memory and the size of its binary, in bytes.
+func checkGoals(v *verdict, tools []*tool, binarySize int64) {
+	findTool := func(name string) *tool {
 		i := slices.IndexFunc(tools, func(t *tool) bool { return t.name == name })
 		if i < 0 {
 			return nil
 		}
 		return tools[i]
 	}
-	host := of("muster-host")
+	host := findTool("muster-host")
 	for _, g := range goals {
-		peer := of(g.tool)
+		peer := findTool(g.tool)
 		if peer == nil || len(peer.cpu[g.phase]) == 0 {
 			continue
 		}
@@ -84,5 +86,5 @@ func checkGoals(v *verdict, tools []*tool, program int64) {
 		v.record(ratio <= g.maxRatio, "%s: CPU %.3f of %s's, at most %g", phaseNames[g.phase], ratio, g.tool, g.maxRatio)
 	}
 	v.record(host.peak <= maxPeakMemory, "peak memory %.1f MB, at most %.0f", float64(host.peak)/1e6, maxPeakMemory/1e6)
-	v.record(program <= maxBinarySize, "binary size %.1f MiB, at most %d", float64(program)/(1<<20), maxBinarySize>>20)
+	v.record(binarySize <= maxBinarySize, "binary size %.1f MiB, at most %d", float64(binarySize)/(1<<20), maxBinarySize>>20)
 }

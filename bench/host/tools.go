@@ -17,7 +17,8 @@ import (
 )
 
 // packages are installed on every Debian system.
-var packages = strings.Fields("base-files bash coreutils dash debianutils diffutils dpkg findutils grep gzip hostname login mawk ncurses-base passwd perl-base sed sysvinit-utils tar util-linux")
+var packages = strings.Fields("base-files bash coreutils dash debianutils diffutils dpkg findutils grep gzip " +
+	"hostname login mawk ncurses-base passwd perl-base sed sysvinit-utils tar util-linux")
 
 // A workload is the state that every tool must produce, each in its own directory.
 type workload struct {
@@ -43,7 +44,7 @@ func fileContent(number string) string {
 }
 
 // prepareTools writes each tool's configuration, and returns the installed tools and
-// the names of the others.
+// the names of the tools that are not installed. host is the path of muster-host.
 func (w workload) prepareTools(host string) (tools []*tool, missing []string, err error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -57,7 +58,9 @@ func (w workload) prepareTools(host string) (tools []*tool, missing []string, er
 		{"floor", "list", w.floorList(), []string{self, "-floor", at("list")}},
 		{"muster-host", "declaration.json", w.declaration(), []string{host, "apply", at("declaration.json"), "--state", at("state")}},
 		{"CFEngine", "policy.cf", w.cfenginePolicy(), []string{"cf-agent", "-K", "-f", at("policy.cf")}},
-		{"Puppet", "site.pp", w.puppetManifest(), []string{"puppet", "apply", "--confdir", at("puppet-conf"), "--vardir", at("puppet-var"), at("site.pp")}},
+		{"Puppet", "site.pp", w.puppetManifest(), []string{
+			"puppet", "apply", "--confdir", at("puppet-conf"), "--vardir", at("puppet-var"), at("site.pp"),
+		}},
 	} {
 		if _, err := exec.LookPath(t.command[0]); err != nil {
 			missing = append(missing, t.name)
@@ -68,7 +71,11 @@ func (w workload) prepareTools(host string) (tools []*tool, missing []string, er
 		}
 		tools = append(tools, &tool{name: t.name, command: t.command})
 	}
-	for name, text := range map[string]string{"cfengine.mustache": fileContent("{{i}}"), "puppet.epp": "<%- | $i | -%>\n" + fileContent("<%= $i %>")} {
+	templates := map[string]string{
+		"cfengine.mustache": fileContent("{{i}}"),
+		"puppet.epp":        "<%- | $i | -%>\n" + fileContent("<%= $i %>"),
+	}
+	for name, text := range templates {
 		if err := os.WriteFile(at(name), []byte(text), 0o600); err != nil {
 			return nil, nil, err
 		}
@@ -76,8 +83,8 @@ func (w workload) prepareTools(host string) (tools []*tool, missing []string, er
 	return tools, missing, nil
 }
 
-// floorList returns the baseline's input: one path and content per line, with no
-// content for directories.
+// floorList returns the input of runFloor. Each line has a path, a tab, and the file's content with
+// NUL in place of each newline. A directory has no content.
 func (w workload) floorList() string {
 	b := new(strings.Builder)
 	root := w.toolDir("floor")
@@ -174,16 +181,16 @@ type tool struct {
 func (t *tool) runRound(w workload) error {
 	root := w.toolDir(t.name)
 	for _, dir := range []string{root, filepath.Join(w.dir, "state")} {
-		// Rename instead of deleting: ext4 allocates inodes slowly just after many are
-		// freed.
+		// Move the previous round's files aside instead of deleting them, because ext4 allocates
+		// inodes slowly just after many were freed.
 		gone := fmt.Sprintf("%s.gone%d", dir, len(t.cpu[first]))
 		if err := os.Rename(dir, gone); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
 	for p := first; p <= repair; p++ {
-		for i := range 10 {
-			if p == repair {
+		if p == repair {
+			for i := range 10 {
 				if err := os.WriteFile(w.filePath(root, i*(w.files/10)), []byte("drift\n"), 0o644); err != nil {
 					return err
 				}
@@ -213,6 +220,7 @@ func (w workload) checkFiles(root string) error {
 	return nil
 }
 
+// measurePhase runs the tool once, and records its CPU time, wall time and peak memory for phase p.
 func (t *tool) measurePhase(p phase) error {
 	cmd := exec.Command(t.command[0], t.command[1:]...)
 	var out bytes.Buffer
@@ -227,7 +235,7 @@ func (t *tool) measurePhase(p phase) error {
 	used := cmd.ProcessState.SysUsage().(*syscall.Rusage)
 	t.cpu[p] = append(t.cpu[p], (cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()).Seconds())
 	t.wall[p] = append(t.wall[p], took.Seconds())
-	t.peak = max(t.peak, used.Maxrss<<10)
+	t.peak = max(t.peak, used.Maxrss*1024) // the kernel reports KiB
 	return nil
 }
 

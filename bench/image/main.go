@@ -33,10 +33,12 @@ import (
 const (
 	maxRatio  = 1.2
 	maxMemory = 128e6
-	// pipeline takes the URL, the checksum, the disk and dd's output flags. OpenSSL uses the
-	// processor's SHA instructions, as Go does; some builds of sha256sum are several times slower.
+	// pipeline is a bash script whose arguments are the URL, the checksum, the disk and dd's output
+	// flags. It hashes with OpenSSL, which uses the processor's SHA instructions as Go does. Some
+	// builds of sha256sum are several times slower.
 	pipeline = `set -eo pipefail
-		sum=$({ curl -sSf --noproxy '*' "$1" | tee >(openssl dgst -sha256 -r >&3) | zstd -dc | dd of="$3" bs=4M iflag=fullblock $4 conv=fsync,notrunc status=none; } 3>&1)
+		sum=$({ curl -sSf --noproxy '*' "$1" | tee >(openssl dgst -sha256 -r >&3) | zstd -dc |
+			dd of="$3" bs=4M iflag=fullblock $4 conv=fsync,notrunc status=none; } 3>&1)
 		test "${sum%% *}" = "$2"`
 )
 
@@ -58,8 +60,9 @@ func main() {
 	}
 }
 
-// runWriter does what the agent does, with this program in the seed. It prints its process status,
-// because the peak memory that wait4 reports includes that of the parent.
+// runWriter downloads an image and writes it to the file at path, as the agent does. This program
+// stands in for muster-host in the cloud-init seed. runWriter prints /proc/self/status at the end,
+// because the peak memory that wait4 reports would include the parent's memory.
 func runWriter(url, sum, path string, size int64) error {
 	program, err := os.Open("/proc/self/exe")
 	if err != nil {
@@ -75,8 +78,8 @@ func runWriter(url, sum, path string, size int64) error {
 		return err
 	}
 	open := func() (io.ReadCloser, error) { return diskimage.Download(url, time.Minute), nil }
-	if _, err = diskimage.Write(disk, size+api.InstallOverhead,
-		diskimage.Image{Open: open, SHA256: sum, RawSize: size, SectorSize: 512}, seed, func(int64) {}); err != nil {
+	image := diskimage.Image{Open: open, SHA256: sum, RawSize: size, SectorSize: 512}
+	if _, err = diskimage.Write(disk, size+api.InstallOverhead, image, seed, func(int64) {}); err != nil {
 		return err
 	}
 	status, err := os.ReadFile("/proc/self/status")
@@ -90,6 +93,7 @@ func generate(w io.Writer, size int64) error {
 	random := rand.NewChaCha8([32]byte{})
 	words, chunk := make([]byte, 1<<16), make([]byte, 1<<20)
 	random.Read(words)
+	// The first chunk is a master boot record with one Linux partition, and the boot signature.
 	copy(chunk[446:], "\x80\x00\x00\x00\x83\x00\x00\x00\x00\x08\x00\x00\x00\x08\x00\x00")
 	copy(chunk[510:], "\x55\xaa")
 	for n := range size >> 20 {
@@ -97,15 +101,22 @@ func generate(w io.Writer, size int64) error {
 			return err
 		}
 		clear(chunk)
-		for at := 0; n%128 < 64 && at < len(chunk); {
+		if n%128 >= 64 {
+			continue // 64 MiB of data alternate with 64 MiB of zeros
+		}
+		// Fill the next chunk from a dictionary of 4096 random words, each cut to between 4 and 15 bytes.
+		for at := 0; at < len(chunk); {
 			r := random.Uint64()
-			at += copy(chunk[at:], words[r%4096*15:][:4+r>>32%12])
+			start := (r % 4096) * 15
+			length := 4 + (r>>32)%12
+			at += copy(chunk[at:], words[start:start+length])
 		}
 	}
 	return nil
 }
 
-// compress writes the image to the file to, and returns its raw size and its checksum.
+// compress writes the image in the file raw to the file to, compressed with zstd. If raw is "", it
+// generates an image of size bytes. It returns the raw size and the checksum of the compressed file.
 func compress(to, raw string, size int64) (int64, string, error) {
 	f, err := os.Create(to)
 	if err != nil {
@@ -144,9 +155,9 @@ func run(rounds int, raw string, size int64) error {
 	defer server.Close()
 	url, disk := server.URL+"/image", filepath.Join(dir, "disk")
 	tools := []struct {
-		name           string
-		command        []string
-		seconds, inCPU []float64
+		name                string
+		command             []string
+		seconds, cpuSeconds []float64
 	}{
 		{name: "muster", command: []string{"/proc/self/exe", "-write", fmt.Sprint(size), url, sum, disk}},
 		{name: "curl | zstd -d | dd", command: []string{"bash", "-c", pipeline, "-", url, sum, disk, ""}},
@@ -167,10 +178,10 @@ func run(rounds int, raw string, size int64) error {
 			}
 			if round >= 0 {
 				t.seconds = append(t.seconds, time.Since(start).Seconds())
-				t.inCPU = append(t.inCPU, (c.ProcessState.UserTime() + c.ProcessState.SystemTime()).Seconds())
+				t.cpuSeconds = append(t.cpuSeconds, (c.ProcessState.UserTime() + c.ProcessState.SystemTime()).Seconds())
 			}
 			if m := peakMemory.FindSubmatch(out); m != nil {
-				kib, _ := strconv.ParseFloat(string(m[1]), 64) // digits
+				kib, _ := strconv.ParseFloat(string(m[1]), 64) // the pattern matches only digits
 				memory = max(memory, kib*1024)
 			}
 		}
@@ -178,10 +189,12 @@ func run(rounds int, raw string, size int64) error {
 	load, _ := os.ReadFile("/proc/loadavg")
 	fmt.Printf("%d MiB, medians of %d rounds; load at the end %s\n", size>>20, rounds, strings.TrimSpace(string(load)))
 	for _, t := range tools {
-		fmt.Printf("%-24s %6.2f s (%.2f to %.2f), %.2f s of CPU\n", t.name, measure.Median(t.seconds), slices.Min(t.seconds), slices.Max(t.seconds), measure.Median(t.inCPU))
+		fmt.Printf("%-24s %6.2f s (%.2f to %.2f), %.2f s of CPU\n",
+			t.name, measure.Median(t.seconds), slices.Min(t.seconds), slices.Max(t.seconds), measure.Median(t.cpuSeconds))
 	}
 	ratio := measure.Median(tools[0].seconds) / min(measure.Median(tools[1].seconds), measure.Median(tools[2].seconds))
-	fmt.Printf("muster takes %.2f times as long as the faster pipeline (goal: at most %.1f), in %.0f MB of memory (goal: under %.0f)\n", ratio, maxRatio, memory/1e6, maxMemory/1e6)
+	fmt.Printf("muster takes %.2f times as long as the faster pipeline (goal: at most %.1f), "+
+		"in %.0f MB of memory (goal: under %.0f)\n", ratio, maxRatio, memory/1e6, maxMemory/1e6)
 	if ratio > maxRatio || memory == 0 || memory >= maxMemory {
 		return errors.New("a goal was missed")
 	}

@@ -2,7 +2,7 @@
 
 // Migrate benchmarks live migration. In each round, one guest with a local disk moves to another
 // host and back through muster's agents, and likewise through virsh migrate with TLS. Meanwhile a
-// client makes it write to its disk 50 times a second.
+// client makes the guest write to its disk 50 times a second.
 //
 // muster's time includes the destination's checks and lasts until the source has the
 // acknowledgment. It leaves out the control plane, whose messages the benchmark sends itself.
@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	ratioGoal = 1.5
-	pauseGoal = time.Second // longer than with virsh
+	ratioGoal = 1.5         // limits muster's migration time, as a multiple of virsh's
+	pauseGoal = time.Second // how much longer the guest may pause with muster than with virsh
 )
 
 func main() {
@@ -35,27 +35,33 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
-	root, err := vmtest.Root()
-	if err == nil && !*prepare {
-		err = run(root, *rounds)
-	}
-	if err != nil {
+	if err := run(*rounds, *prepare); err != nil {
 		fmt.Fprintln(os.Stderr, "migrate:", err)
 		os.Exit(1)
 	}
 }
 
-// A result has the seconds that each migration took, and that its client waited at most.
-type result struct{ took, pause []float64 }
+// A result holds one value for each migration, in seconds.
+type result struct {
+	took  []float64 // the duration of the migration
+	pause []float64 // the client's longest wait for an answer from the guest
+}
 
 type bench struct {
 	*vmtest.Site
 	client     *vmtest.Client
-	placements [2]string
+	placements [2]string // the ID of the guest's placement on each host
 	attempts   int
 }
 
-func run(root string, rounds int) error {
+func run(rounds int, prepareOnly bool) error {
+	root, err := vmtest.Root()
+	if err != nil {
+		return err
+	}
+	if prepareOnly {
+		return nil
+	}
 	dir, err := os.MkdirTemp("", "bench-migrate")
 	if err != nil {
 		return err
@@ -77,7 +83,7 @@ func run(root string, rounds int) error {
 	}
 	var muster, virsh result
 	for round := range rounds + 1 {
-		if round == 1 { // the first round warms up both libvirtds
+		if round == 1 { // discard round 0, which only warms up libvirtd on both hosts
 			muster, virsh = result{}, result{}
 		}
 		if err := errors.Join(b.withMuster(&muster), b.withVirsh(&virsh)); err != nil {
@@ -87,8 +93,11 @@ func run(root string, rounds int) error {
 	return judge(os.Stdout, muster, virsh)
 }
 
+// measure calls migrate while the guest keeps writing to its disk. It then verifies those writes, and
+// adds the times to r.
 func (b *bench) measure(r *result, migrate func() error) error {
-	stop, began := b.client.Count(), time.Now()
+	stop := b.client.Count()
+	began := time.Now()
 	err := migrate()
 	took := time.Since(began)
 	count, pause, clientErr := stop()
@@ -98,10 +107,12 @@ func (b *bench) measure(r *result, migrate func() error) error {
 	if answer, err := b.client.Ask("verify"); answer != fmt.Sprint("ok ", count) {
 		return fmt.Errorf("the guest's disk is damaged: %s, %v", answer, err)
 	}
-	r.took, r.pause = append(r.took, took.Seconds()), append(r.pause, pause.Seconds())
+	r.took = append(r.took, took.Seconds())
+	r.pause = append(r.pause, pause.Seconds())
 	return nil
 }
 
+// withMuster migrates the guest to the second host and back, through the agents.
 func (b *bench) withMuster(r *result) error {
 	for from := range b.Hosts {
 		if err := b.measure(r, func() error { return b.migrate(from, 1-from) }); err != nil {
@@ -114,13 +125,17 @@ func (b *bench) withMuster(r *result) error {
 	return nil
 }
 
+// migrate declares a migration on the destination and then on the source, as the control plane would,
+// and waits until the source has finished. from and to are indexes of b.Hosts.
 func (b *bench) migrate(from, to int) error {
 	b.attempts++
 	attempt := fmt.Sprint("attempt-", b.attempts)
 	b.placements[to] = attempt
 	for _, end := range []int{to, from} {
 		v := b.Guest()
-		v.Migration = &resource.Migration{Attempt: attempt, Role: resource.MigrationDestination, Action: resource.MigrationStart, Peer: b.Hosts[1-end].Name}
+		v.Migration = &resource.Migration{
+			Attempt: attempt, Role: resource.MigrationDestination, Action: resource.MigrationStart, Peer: b.Hosts[1-end].Name,
+		}
 		if end == from {
 			v.Migration.Role, v.Migration.Address = resource.MigrationSource, b.Hosts[to].Address
 		}
@@ -130,17 +145,20 @@ func (b *bench) migrate(from, to int) error {
 	}
 	for ; ; time.Sleep(20 * time.Millisecond) {
 		a, err := b.Hosts[from].Call(vmtest.Request{Placement: b.placements[from]})
-		if err != nil || a.Step == resource.MigrationDone {
+		if err != nil {
 			return err
 		}
-		if a.Step == resource.MigrationFailed {
+		switch a.Step {
+		case resource.MigrationDone:
+			return nil
+		case resource.MigrationFailed:
 			return errors.New(a.Error)
 		}
 	}
 }
 
-// withVirsh borrows the guest while the agents are stopped. virsh needs the same paths at both
-// ends, and creating those files is not measured.
+// withVirsh migrates the guest to the second host and back with virsh, while the agents are stopped.
+// virsh needs the guest's disk files at the same paths on both hosts. Creating them is not measured.
 func (b *bench) withVirsh(r *result) error {
 	b.Hosts[0].KillAgent()
 	b.Hosts[1].KillAgent()
@@ -153,11 +171,13 @@ func (b *bench) withVirsh(r *result) error {
 		if _, err := source.Run("cp " + disks + "/seed.iso /shared/"); err != nil {
 			return err
 		}
-		if _, err := destination.Run(fmt.Sprintf("mkdir -p %s; cd %[1]s; cp /shared/seed.iso .; qemu-img create -f qcow2 root.qcow2 %dM", disks, vmtest.DiskMiB)); err != nil {
+		const createDisks = "mkdir -p %s; cd %[1]s; cp /shared/seed.iso .; qemu-img create -f qcow2 root.qcow2 %dM"
+		if _, err := destination.Run(fmt.Sprintf(createDisks, disks, vmtest.DiskMiB)); err != nil {
 			return err
 		}
 		err := b.measure(r, func() error {
-			_, err := source.Run(fmt.Sprintf("virsh migrate --live --p2p --tls --copy-storage-all guest qemu+tls://%s/system tcp://%[1]s", destination.Address))
+			const migrate = "virsh migrate --live --p2p --tls --copy-storage-all guest qemu+tls://%s/system tcp://%[1]s"
+			_, err := source.Run(fmt.Sprintf(migrate, destination.Address))
 			return err
 		})
 		if err != nil {
@@ -173,10 +193,14 @@ func judge(w io.Writer, muster, virsh result) error {
 	for i := range muster.took {
 		fmt.Fprintf(w, "%10.2f s  %4.2f s  %11.2f s  %4.2f s\n", muster.took[i], muster.pause[i], virsh.took[i], virsh.pause[i])
 	}
-	took, pause := [2]float64{measure.Median(muster.took), measure.Median(virsh.took)}, [2]float64{measure.Median(muster.pause), measure.Median(virsh.pause)}
-	ratio, longer := took[0]/took[1], pause[0]-pause[1]
-	fmt.Fprintf(w, "median time: %.2f s and %.2f s, a ratio of %.2f (goal: at most %.1f)\n", took[0], took[1], ratio, ratioGoal)
-	fmt.Fprintf(w, "median pause: %.2f s and %.2f s, a difference of %.2f s (goal: at most %v)\n", pause[0], pause[1], longer, pauseGoal)
+	musterTook, virshTook := measure.Median(muster.took), measure.Median(virsh.took)
+	musterPause, virshPause := measure.Median(muster.pause), measure.Median(virsh.pause)
+	ratio := musterTook / virshTook
+	longer := musterPause - virshPause
+	fmt.Fprintf(w, "median time: %.2f s and %.2f s, a ratio of %.2f (goal: at most %.1f)\n",
+		musterTook, virshTook, ratio, ratioGoal)
+	fmt.Fprintf(w, "median pause: %.2f s and %.2f s, a difference of %.2f s (goal: at most %v)\n",
+		musterPause, virshPause, longer, pauseGoal)
 	if ratio > ratioGoal || longer > pauseGoal.Seconds() {
 		return errors.New("a goal was missed")
 	}

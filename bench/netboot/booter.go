@@ -39,7 +39,8 @@ func addressText(n int) string {
 
 // prepareBooter configures a booter with cached records and an image on disk, and an
 // unreachable control plane, as after a power loss. It serves requests by the same code
-// path as usual, without the load of running a control plane.
+// path as usual, without the load of running a control plane. prepareBooter returns the booter's
+// command, and the URL path at which the booter serves initrd.
 func (b *bench) prepareBooter(name string, records int, loader, initrd []byte) (server, string, error) {
 	dir := filepath.Join(b.dir, name)
 	images, ipxe := filepath.Join(dir, "images"), filepath.Join(dir, "ipxe")
@@ -62,14 +63,22 @@ func (b *bench) prepareBooter(name string, records int, loader, initrd []byte) (
 			return server{}, "", err
 		}
 	}
+
+	// Write the files in which the booter caches the boot policy, the boot records and the image's manifest.
 	policy := api.DefaultBootPolicy()
 	policy.EnrollmentImage = &api.ImageRef{Name: i.Name, Digest: i.Digest}
-	policy.Networks = []api.AdminNetwork{{Name: "bench", Prefix: "10.0.0.0/8", Start: addressText(0), End: addressText(1 << 20), Gateway: serverIP, Resolvers: []string{serverIP}}}
+	policy.Networks = []api.AdminNetwork{{
+		Name: "bench", Prefix: "10.0.0.0/8", Start: addressText(0), End: addressText(1 << 20),
+		Gateway: serverIP, Resolvers: []string{serverIP},
+	}}
 	feed := api.BooterFeed{Seq: 1, Policy: &policy}
 	for n := range records {
-		feed.Records = append(feed.Records, api.BootRecord{MAC: macText(n), State: api.Enrolling, Mode: api.NormalMode, Network: "bench", Address: addressText(n), Seq: 1})
+		feed.Records = append(feed.Records, api.BootRecord{
+			MAC: macText(n), State: api.Enrolling, Mode: api.NormalMode, Network: "bench", Address: addressText(n), Seq: 1,
+		})
 	}
-	for file, v := range map[string]any{"directory.json": feed, "images/" + strings.TrimPrefix(i.Digest, "sha256:") + ".json": i} {
+	manifestFile := "images/" + strings.TrimPrefix(i.Digest, "sha256:") + ".json"
+	for file, v := range map[string]any{"directory.json": feed, manifestFile: i} {
 		raw, err := json.Marshal(v)
 		if err != nil {
 			return server{}, "", err
@@ -78,6 +87,7 @@ func (b *bench) prepareBooter(name string, records int, loader, initrd []byte) (
 			return server{}, "", err
 		}
 	}
+
 	for _, l := range []string{"undionly.kpxe", "snponly.efi"} {
 		if err := os.WriteFile(filepath.Join(ipxe, l), loader, 0o644); err != nil {
 			return server{}, "", err
@@ -92,8 +102,11 @@ func (b *bench) prepareBooter(name string, records int, loader, initrd []byte) (
 		return server{}, "", err
 	}
 	file := "/boot/" + strings.ReplaceAll(macText(0), ":", "-") + "/file/" + strings.TrimPrefix(image.DigestOf(initrd), "sha256:")
-	return server{name: name, args: []string{program, "--name", "bench", "--control", "https://127.0.0.1:9", "--ca", strings.Repeat("0", 64),
-		"--key-file", key, "--enroll-key-file", key, "--dir", dir, "--ipxe", ipxe, "--interface", "s0", "--address", serverIP}}, file, nil
+	args := []string{
+		program, "--name", "bench", "--control", "https://127.0.0.1:9", "--ca", strings.Repeat("0", 64),
+		"--key-file", key, "--enroll-key-file", key, "--dir", dir, "--ipxe", ipxe, "--interface", "s0", "--address", serverIP,
+	}
+	return server{name: name, args: args}, file, nil
 }
 
 // testBytes returns deterministic, incompressible content.

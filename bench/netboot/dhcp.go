@@ -22,7 +22,7 @@ import (
 // benchDHCP compares relayed DISCOVER, OFFER, REQUEST, ACK exchanges, and then checks
 // whether the booter's cost depends on the number of records.
 func (b *bench) benchDHCP(ctx context.Context) ([]comparison, error) {
-	us, _, err := b.prepareBooter("muster", b.records, []byte("a loader"), []byte("an initrd"))
+	booter, _, err := b.prepareBooter("muster", b.records, []byte("a loader"), []byte("an initrd"))
 	if err != nil {
 		return nil, err
 	}
@@ -53,15 +53,16 @@ func (b *bench) benchDHCP(ctx context.Context) ([]comparison, error) {
 			return done, failed, took, err
 		}
 	}
-	four := newComparison(fmt.Sprintf("DHCP: four-message exchange, relayed, %d reservations, %d concurrent", b.records, window), "CPU us")
-	if err := b.compare(ctx, four, append([]server{us}, peers...), ready, exchanges(b.records, 20_000), 1e6); err != nil {
+	work := fmt.Sprintf("DHCP: four-message exchange, relayed, %d reservations, %d concurrent", b.records, window)
+	concurrent := newComparison(work, "CPU us")
+	if err := b.compare(ctx, concurrent, append([]server{booter}, peers...), ready, exchanges(b.records, 20_000), 1e6); err != nil {
 		return nil, err
 	}
-	four.addCPUGoal(0.3, "muster", "kea")
-	four.addCPUGoal(0.5, "muster", "coredhcp")
-	four.addRateGoal(3, "muster", "kea")
+	concurrent.addCPUGoal(0.3, "muster", "kea")
+	concurrent.addCPUGoal(0.5, "muster", "coredhcp")
+	concurrent.addRateGoal(3, "muster", "kea")
 
-	one := newComparison("DHCP: DISCOVER to OFFER, one machine at a time", "CPU us")
+	sequential := newComparison("DHCP: DISCOVER to OFFER, one machine at a time", "CPU us")
 	single := func(t *serverRun, r *result) (done, failed int, took time.Duration, err error) {
 		l, err := b.newDHCPLoad(b.records)
 		if err != nil {
@@ -74,21 +75,23 @@ func (b *bench) benchDHCP(ctx context.Context) ([]comparison, error) {
 		r.P50 = append(r.P50, measure.Median(l.offers))
 		return done, failed, took, err
 	}
-	if err := b.compare(ctx, one, append([]server{us}, peers...), ready, single, 1e6); err != nil {
+	if err := b.compare(ctx, sequential, append([]server{booter}, peers...), ready, single, 1e6); err != nil {
 		return nil, err
 	}
 
 	same, all, err := b.benchScaling(ctx, ready, exchanges)
 	if err != nil {
-		return []comparison{*four, *one}, err
+		return []comparison{*concurrent, *sequential}, err
 	}
-	return []comparison{*four, *one, *same, *all}, nil
+	return []comparison{*concurrent, *sequential, *same, *all}, nil
 }
 
 // benchScaling checks whether the cost depends on the number of records. First the same
 // few machines send requests, which isolates the lookup. Then all machines take turns,
-// which adds cache misses.
-func (b *bench) benchScaling(ctx context.Context, ready func(server) bool, exchanges func(machines, count int) workload) (same, all *comparison, err error) {
+// which adds cache misses. It returns one comparison for each of these two cases.
+func (b *bench) benchScaling(
+	ctx context.Context, ready func(server) bool, exchanges func(machines, count int) workload,
+) (same, all *comparison, err error) {
 	const few, count = 10, 20_000
 	var servers []server
 	records := map[string]int{}
@@ -97,7 +100,8 @@ func (b *bench) benchScaling(ctx context.Context, ready func(server) bool, excha
 		if err != nil {
 			return nil, nil, err
 		}
-		servers, records[s.name] = append(servers, s), n
+		servers = append(servers, s)
+		records[s.name] = n
 	}
 	same = newComparison(fmt.Sprintf("DHCP: the same %d machines, increasing record count", few), "CPU us")
 	if err := b.compare(ctx, same, servers, ready, exchanges(few, count), 1e6); err != nil {
@@ -105,9 +109,10 @@ func (b *bench) benchScaling(ctx context.Context, ready func(server) bool, excha
 	}
 	same.addCPUGoal(1.2, servers[2].name, servers[0].name)
 	all = newComparison("DHCP: all machines in turn, increasing record count", "CPU us")
-	if err := b.compare(ctx, all, servers[1:], ready, func(t *serverRun, r *result) (int, int, time.Duration, error) {
-		return exchanges(records[t.s.name], count)(t, r)
-	}, 1e6); err != nil {
+	everyMachine := func(t *serverRun, r *result) (int, int, time.Duration, error) {
+		return exchanges(records[t.server.name], count)(t, r)
+	}
+	if err := b.compare(ctx, all, servers[1:], ready, everyMachine, 1e6); err != nil {
 		return nil, nil, err
 	}
 	all.addCPUGoal(1.2, servers[2].name, servers[1].name)
@@ -137,7 +142,9 @@ func (b *bench) dhcpPeers() ([]server, error) {
 		"reservations-global": false, "reservations-in-subnet": true, "reservations-out-of-pool": true,
 		"host-reservation-identifiers": []string{"hw-address"},
 		"multi-threading":              kv{"enable-multi-threading": false},
-		"client-classes":               []kv{{"name": "uefi", "test": "option[93].hex == 0x0007", "boot-file-name": "snponly.efi", "next-server": serverIP}},
+		"client-classes": []kv{
+			{"name": "uefi", "test": "option[93].hex == 0x0007", "boot-file-name": "snponly.efi", "next-server": serverIP},
+		},
 		"subnet4": []kv{{"id": 1, "subnet": "10.0.0.0/8", "pools": []kv{}, "reservations": reservations,
 			"option-data": []kv{{"name": "routers", "data": serverIP}, {"name": "domain-name-servers", "data": serverIP}}}},
 		"loggers": []kv{{"name": "kea-dhcp4", "severity": "WARN", "output_options": []kv{{"output": "stdout"}}}},
@@ -148,15 +155,20 @@ func (b *bench) dhcpPeers() ([]server, error) {
 	for name, text := range map[string]string{
 		"kea.json":   string(kea),
 		"leases.txt": leases.String(),
-		"coredhcp.yml": "server4:\n  listen: \"%s0\"\n  plugins:\n    - lease_time: 3600s\n    - server_id: " + serverIP + "\n    - dns: " + serverIP +
-			"\n    - router: " + serverIP + "\n    - netmask: 255.0.0.0\n    - file: " + filepath.Join(dir, "leases.txt") + "\n",
+		"coredhcp.yml": "server4:\n  listen: \"%s0\"\n  plugins:\n    - lease_time: 3600s\n    - server_id: " + serverIP +
+			"\n    - dns: " + serverIP + "\n    - router: " + serverIP +
+			"\n    - netmask: 255.0.0.0\n    - file: " + filepath.Join(dir, "leases.txt") + "\n",
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
 			return nil, err
 		}
 	}
 	return installedPeers([]server{
-		{name: "kea", args: []string{"kea-dhcp4", "-c", filepath.Join(dir, "kea.json")}, env: []string{"KEA_PIDFILE_DIR=" + dir, "KEA_LOCKFILE_DIR=" + dir}},
+		{
+			name: "kea",
+			args: []string{"kea-dhcp4", "-c", filepath.Join(dir, "kea.json")},
+			env:  []string{"KEA_PIDFILE_DIR=" + dir, "KEA_LOCKFILE_DIR=" + dir},
+		},
 		{name: "coredhcp", args: []string{b.coredhcp, "-c", filepath.Join(dir, "coredhcp.yml"), "-L", "error", "-N"}},
 	}), nil
 }
@@ -168,18 +180,35 @@ type dhcpLoad struct {
 	batch    *udp.Messages
 	in, out  []udp.Datagram
 	machines int
-	next     int
-	xid      uint32
+	next     int                  // modulo machines, the number of the next machine
+	xid      uint32               // the latest transaction ID
 	pending  map[uint32]*exchange // by transaction ID
 	offers   []float64            // microseconds from DISCOVER to OFFER
 }
 
 // An exchange is one machine's DHCP exchange in progress.
 type exchange struct {
-	n       int
-	request bool // REQUEST was sent
-	at      time.Time
+	machine     int
+	sentRequest bool
+	began       time.Time
 }
+
+// These are the DHCP option codes and message types that the load generator uses (RFC 2132).
+const (
+	optionPad              = 0
+	optionRequestedAddress = 50
+	optionMessageType      = 53
+	optionServerID         = 54
+	optionEnd              = 255
+
+	typeDiscover = 1
+	typeOffer    = 2
+	typeRequest  = 3
+	typeAck      = 5
+)
+
+// dhcpHeaderSize is the length of the fixed fields and the magic cookie, after which the options begin.
+const dhcpHeaderSize = 240
 
 func (b *bench) newDHCPLoad(machines int) (*dhcpLoad, error) {
 	l := &dhcpLoad{machines: machines, pending: map[uint32]*exchange{}}
@@ -187,15 +216,18 @@ func (b *bench) newDHCPLoad(machines int) (*dhcpLoad, error) {
 		l.in = append(l.in, udp.Datagram{Payload: make([]byte, 2048)})
 	}
 	return l, b.inLoadNamespace(func() (err error) {
-		if l.conn, err = net.DialUDP("udp4", &net.UDPAddr{IP: net.ParseIP(loadIP), Port: 67}, &net.UDPAddr{IP: net.ParseIP(serverIP), Port: 67}); err == nil {
-			l.batch, err = udp.NewMessages(l.conn)
+		local := &net.UDPAddr{IP: net.ParseIP(loadIP), Port: 67}
+		remote := &net.UDPAddr{IP: net.ParseIP(serverIP), Port: 67}
+		if l.conn, err = net.DialUDP("udp4", local, remote); err != nil {
+			return err
 		}
+		l.batch, err = udp.NewMessages(l.conn)
 		return err
 	})
 }
 
-// run performs count exchanges, window at a time. An exchange that times out counts as
-// failed.
+// run performs count exchanges, with at most window of them in progress. If no reply arrives within
+// timeout, all exchanges in progress count as failed.
 func (l *dhcpLoad) run(count, window int, timeout time.Duration) (done, failed int, err error) {
 	for done+failed < count {
 		for len(l.pending) < min(window, count-done-failed) {
@@ -211,7 +243,8 @@ func (l *dhcpLoad) run(count, window int, timeout time.Duration) (done, failed i
 		case errors.Is(err, os.ErrDeadlineExceeded): // all pending exchanges timed out
 			failed += len(l.pending)
 			clear(l.pending)
-		case err != nil && done == 0 && timeout < time.Second: // the server is not listening yet
+		case err != nil && done == 0 && timeout < time.Second:
+			// Only the readiness check uses so short a timeout. The server is not listening yet.
 			return 0, count, nil
 		case err != nil:
 			return done, failed, err
@@ -232,7 +265,7 @@ func (l *dhcpLoad) run(count, window int, timeout time.Duration) (done, failed i
 // beginExchange starts an exchange for the next machine.
 func (l *dhcpLoad) beginExchange() {
 	l.xid++
-	a := &exchange{n: l.next % l.machines, at: time.Now()}
+	a := &exchange{machine: l.next % l.machines, began: time.Now()}
 	l.next += 7919 // a prime stride, so consecutive requests use distant records
 	l.pending[l.xid] = a
 	l.queueMessage(l.xid, a, nil)
@@ -247,7 +280,7 @@ func (l *dhcpLoad) queueMessage(xid uint32, a *exchange, server []byte) {
 
 // handleReply processes one reply and reports whether it completes an exchange.
 func (l *dhcpLoad) handleReply(in []byte) (over bool, err error) {
-	if len(in) < 240 {
+	if len(in) < dhcpHeaderSize {
 		return false, nil
 	}
 	id := binary.BigEndian.Uint32(in[4:])
@@ -255,15 +288,20 @@ func (l *dhcpLoad) handleReply(in []byte) (over bool, err error) {
 	if a == nil {
 		return false, nil
 	}
-	if want := machineAddr(a.n); [4]byte(in[16:20]) != want {
-		return false, fmt.Errorf("%s was given %v", macText(a.n), net.IP(in[16:20]))
+	assigned := in[16:20] // the field yiaddr
+	if [4]byte(assigned) != machineAddr(a.machine) {
+		return false, fmt.Errorf("%s was given %v", macText(a.machine), net.IP(assigned))
 	}
-	switch kind := findOption(in, 53); {
-	case len(kind) == 1 && kind[0] == 2 && !a.request:
-		l.offers = append(l.offers, float64(time.Since(a.at).Nanoseconds())/1e3)
-		a.request = true
-		l.queueMessage(id, a, findOption(in, 54))
-	case len(kind) == 1 && kind[0] == 5 && a.request:
+	kind := findOption(in, optionMessageType)
+	if len(kind) != 1 {
+		return false, nil
+	}
+	switch {
+	case kind[0] == typeOffer && !a.sentRequest:
+		l.offers = append(l.offers, float64(time.Since(a.began).Nanoseconds())/1e3)
+		a.sentRequest = true
+		l.queueMessage(id, a, findOption(in, optionServerID))
+	case kind[0] == typeAck && a.sentRequest:
 		delete(l.pending, id)
 		return true, nil
 	}
@@ -273,36 +311,41 @@ func (l *dhcpLoad) handleReply(in []byte) (over bool, err error) {
 // appendMessage appends a relayed message from x64 UEFI firmware: a DISCOVER, or a
 // REQUEST if server is set.
 func appendMessage(p []byte, xid uint32, a *exchange, server []byte) []byte {
-	p = append(p, make([]byte, 240)...)
-	p[0], p[1], p[2], p[3] = 1, 1, 6, 1
+	p = append(p, make([]byte, dhcpHeaderSize)...)
+	p[0], p[1], p[2], p[3] = 1, 1, 6, 1 // BOOTREQUEST, Ethernet, a MAC of 6 bytes, one hop
 	binary.BigEndian.PutUint32(p[4:], xid)
-	copy(p[24:], net.ParseIP(loadIP).To4())
-	m := machineMAC(a.n)
-	copy(p[28:], m[:])
-	copy(p[236:], []byte{0x63, 0x82, 0x53, 0x63})
-	kind := byte(1)
+	copy(p[24:], net.ParseIP(loadIP).To4()) // giaddr, the relay's address
+	mac := machineMAC(a.machine)
+	copy(p[28:], mac[:])                          // chaddr
+	copy(p[236:], []byte{0x63, 0x82, 0x53, 0x63}) // the magic cookie
+
+	// Each option is a code, a length and a value.
+	kind := byte(typeDiscover)
 	if server != nil {
-		kind = 3
+		kind = typeRequest
 	}
-	p = append(p, 53, 1, kind, 57, 2, 0x05, 0xc0)
+	p = append(p, optionMessageType, 1, kind)
+	p = append(p, 57, 2, 0x05, 0xc0) // maximum message size: 1472
 	if server != nil {
-		where := machineAddr(a.n)
-		p = append(append(p, 54, 4), server...)
-		p = append(append(p, 50, 4), where[:]...)
+		address := machineAddr(a.machine)
+		p = append(append(p, optionServerID, 4), server...)
+		p = append(append(p, optionRequestedAddress, 4), address[:]...)
 	}
-	p = append(p, 55, 9, 1, 3, 6, 43, 54, 60, 66, 67, 97, 97, 17, 0)
+	p = append(p, 55, 9, 1, 3, 6, 43, 54, 60, 66, 67, 97) // parameter request list
+	p = append(p, 97, 17, 0)                              // machine identifier: a UUID of ten zeros and the MAC
 	p = append(p, make([]byte, 10)...)
-	p = append(p, m[:]...)
-	p = append(p, 94, 3, 1, 3, 0, 93, 2, 0, 7)
+	p = append(p, mac[:]...)
+	p = append(p, 94, 3, 1, 3, 0) // network interface: UNDI 3.0
+	p = append(p, 93, 2, 0, 7)    // architecture: x64 UEFI
 	class := "PXEClient:Arch:00007:UNDI:003000"
-	p = append(append(p, 60, byte(len(class))), class...)
-	return append(p, 255)
+	p = append(append(p, 60, byte(len(class))), class...) // vendor class
+	return append(p, optionEnd)
 }
 
 // findOption returns the value of a DHCP option in p, or nil if it is absent.
 func findOption(p []byte, code byte) []byte {
-	for p = p[240:]; len(p) > 1 && p[0] != 255; {
-		if p[0] == 0 {
+	for p = p[dhcpHeaderSize:]; len(p) > 1 && p[0] != optionEnd; {
+		if p[0] == optionPad {
 			p = p[1:]
 			continue
 		}

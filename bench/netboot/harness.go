@@ -3,7 +3,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -22,9 +21,9 @@ import (
 // The server and the load generator run in separate namespaces joined by a veth pair.
 // The subnet is 10.0.0.0/8, so that 100,000 reservations fit.
 const (
-	serverIP = "10.0.0.1"
-	loadIP   = "10.0.0.2"
-	machines = 200 // extra client addresses, starting at 10.0.1.0
+	serverIP        = "10.0.0.1"
+	loadIP          = "10.0.0.2"
+	clientAddresses = 200 // number of further addresses of the load generator, starting at 10.0.1.0
 )
 
 // A bench is the environment in which servers are measured, one at a time.
@@ -52,12 +51,19 @@ func newBench(s settings) (*bench, error) {
 	return b, nil
 }
 
+var errNoCgroups = errors.New("no cgroup v2 hierarchy is mounted")
+
+// setUp creates the servers' control group, and the two network namespaces with their addresses.
 func (b *bench) setUp(id string) error {
-	root, err := exec.Command("findmnt", "-n", "-o", "TARGET", "-t", "cgroup2").Output()
-	if err != nil || len(bytes.TrimSpace(root)) == 0 {
-		return errors.New("no cgroup v2 hierarchy is mounted")
+	listed, err := exec.Command("findmnt", "-n", "-o", "TARGET", "-t", "cgroup2").Output()
+	if err != nil {
+		return errNoCgroups
 	}
-	b.group = filepath.Join(strings.Fields(string(root))[0], "muster-bench-"+id)
+	mounts := strings.Fields(string(listed))
+	if len(mounts) == 0 {
+		return errNoCgroups
+	}
+	b.group = filepath.Join(mounts[0], "muster-bench-"+id)
 	if err := os.Mkdir(b.group, 0o755); err != nil {
 		return err
 	}
@@ -77,7 +83,7 @@ func (b *bench) setUp(id string) error {
 		}
 	}
 	var more strings.Builder
-	for n := range machines {
+	for n := range clientAddresses {
 		fmt.Fprintf(&more, "addr add 10.0.1.%d/8 dev c0\n", n)
 	}
 	add := exec.Command("ip", "-n", b.load, "-batch", "-")
@@ -125,8 +131,8 @@ type server struct {
 
 // A serverRun is one run of a server.
 type serverRun struct {
-	b       *bench
-	s       server
+	bench   *bench
+	server  server
 	cmd     *exec.Cmd
 	log     *os.File
 	stopped chan struct{}
@@ -143,7 +149,7 @@ func (b *bench) startServer(ctx context.Context, s server, ready func() bool) (*
 		return nil, err
 	}
 	defer group.Close()
-	t := &serverRun{b: b, s: s, log: log, stopped: make(chan struct{})}
+	t := &serverRun{bench: b, server: s, log: log, stopped: make(chan struct{})}
 	t.cmd = exec.Command("nsenter", append([]string{"--net=/run/netns/" + b.server, "--"}, s.args...)...)
 	t.cmd.Env = append(os.Environ(), s.env...)
 	t.cmd.Stdout, t.cmd.Stderr = log, log
@@ -158,7 +164,7 @@ func (b *bench) startServer(ctx context.Context, s server, ready func() bool) (*
 		}
 		select {
 		case <-t.stopped:
-			if t.listPIDs() == "" {
+			if t.listPIDs() == "" { // otherwise the command has left a child that may still become ready
 				return nil, fmt.Errorf("%s exited: %s", s.name, t.logTail())
 			}
 		default:
@@ -169,8 +175,9 @@ func (b *bench) startServer(ctx context.Context, s server, ready func() bool) (*
 	return nil, fmt.Errorf("%s is not responding: %s", s.name, t.logTail())
 }
 
+// listPIDs returns the IDs of the processes in the server's control group, one on each line.
 func (t *serverRun) listPIDs() string {
-	p, _ := os.ReadFile(filepath.Join(t.b.group, "cgroup.procs"))
+	p, _ := os.ReadFile(filepath.Join(t.bench.group, "cgroup.procs"))
 	return strings.TrimSpace(string(p))
 }
 
@@ -180,7 +187,8 @@ func (t *serverRun) logTail() string {
 	return string(text[max(0, len(text)-800):])
 }
 
-// stop kills the processes in the server's control group.
+// stop ends the processes in the server's control group. It sends SIGTERM once, and after three
+// seconds keeps sending SIGKILL for up to three more.
 func (t *serverRun) stop() {
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
 		for wait := 0; wait < 30 && t.listPIDs() != ""; wait++ {
@@ -199,7 +207,7 @@ func (t *serverRun) stop() {
 
 // cpuTime returns the CPU time used so far by the server and its children.
 func (t *serverRun) cpuTime() time.Duration {
-	text, _ := os.ReadFile(filepath.Join(t.b.group, "cpu.stat"))
+	text, _ := os.ReadFile(filepath.Join(t.bench.group, "cpu.stat"))
 	for _, l := range strings.Split(string(text), "\n") {
 		if us, ok := strings.CutPrefix(l, "usage_usec "); ok {
 			n, _ := strconv.ParseInt(us, 10, 64)
@@ -212,11 +220,12 @@ func (t *serverRun) cpuTime() time.Duration {
 // startProfile attaches perf to the server if profiling is enabled. The returned
 // function stops it.
 func (t *serverRun) startProfile(what string) (func(), error) {
-	if t.b.profile == "" {
+	if t.bench.profile == "" {
 		return func() {}, nil
 	}
-	file := filepath.Join(t.b.profile, strings.ReplaceAll(t.s.name+", "+what, "/", " of ")+".perf")
-	perf := exec.Command("perf", "record", "-q", "-g", "-e", "cpu-clock", "-F", "1999", "-o", file, "-p", strings.Join(strings.Fields(t.listPIDs()), ","))
+	file := filepath.Join(t.bench.profile, strings.ReplaceAll(t.server.name+", "+what, "/", " of ")+".perf")
+	pids := strings.Join(strings.Fields(t.listPIDs()), ",")
+	perf := exec.Command("perf", "record", "-q", "-g", "-e", "cpu-clock", "-F", "1999", "-o", file, "-p", pids)
 	perf.Stdout, perf.Stderr = t.log, t.log
 	if err := perf.Start(); err != nil {
 		return nil, fmt.Errorf("cannot start perf (Debian package linux-perf): %w", err)
@@ -246,8 +255,9 @@ func (t *serverRun) peakMemory() (sum int64) {
 // and the elapsed time.
 type workload func(*serverRun, *result) (done, failed int, took time.Duration, err error)
 
-// compare runs the workload against each server in turn, for all rounds. A third-party
-// server that fails loses that round.
+// compare runs the workload against each server in turn, for all rounds, and adds the results to c.
+// The CPU seconds per unit of work are multiplied by scale, which converts them to c.Unit. If a
+// third-party server fails, that round counts as lost for the server, and the comparison goes on.
 func (b *bench) compare(ctx context.Context, c *comparison, servers []server, ready func(server) bool, w workload, scale float64) error {
 	for round := range b.rounds {
 		for _, s := range servers {
@@ -270,21 +280,24 @@ func (b *bench) compare(ctx context.Context, c *comparison, servers []server, re
 	return nil
 }
 
-// measureServer runs the workload once against one server.
-func (b *bench) measureServer(ctx context.Context, s server, what string, r *result, ready func(server) bool, w workload, scale float64) error {
+// measureServer starts a server, runs the workload against it once, and adds the measurements to r.
+// what names the profile, if one is taken. scale multiplies the CPU seconds per unit of work.
+func (b *bench) measureServer(
+	ctx context.Context, s server, what string, r *result, ready func(server) bool, w workload, scale float64,
+) error {
 	t, err := b.startServer(ctx, s, func() bool { return ready(s) })
 	if err != nil {
 		return err
 	}
 	defer t.stop()
-	profiled, err := t.startProfile(what)
+	stopProfile, err := t.startProfile(what)
 	if err != nil {
 		return err
 	}
 	before := t.cpuTime()
 	done, failed, took, err := w(t, r)
 	used := t.cpuTime() - before
-	profiled()
+	stopProfile()
 	r.Peak = max(r.Peak, t.peakMemory())
 	if err != nil {
 		return err
@@ -299,14 +312,14 @@ func (b *bench) measureServer(ctx context.Context, s server, what string, r *res
 
 // installedPeers returns the third-party servers that are installed, and reports the
 // others as skipped.
-func installedPeers(ss []server) (here []server) {
-	for _, s := range ss {
+func installedPeers(candidates []server) (installed []server) {
+	for _, s := range candidates {
 		if _, err := exec.LookPath(s.args[0]); err != nil {
 			fmt.Fprintf(os.Stderr, "skipping %s: %v\n", s.name, err)
 			continue
 		}
 		s.peer = true
-		here = append(here, s)
+		installed = append(installed, s)
 	}
-	return here
+	return installed
 }

@@ -31,7 +31,7 @@ const (
 // benchHTTP compares repeated downloads of a 300 MiB image.
 func (b *bench) benchHTTP(ctx context.Context) ([]comparison, error) {
 	content := testBytes(httpSize)
-	us, file, err := b.prepareBooter("muster", 10, []byte("a loader"), content)
+	booter, file, err := b.prepareBooter("muster", 10, []byte("a loader"), content)
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +51,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 `), 0o644); err != nil {
 		return nil, err
 	}
-	servers := append([]server{us}, installedPeers([]server{{name: "nginx", args: []string{"nginx", "-c", conf}}})...)
+	servers := append([]server{booter}, installedPeers([]server{{name: "nginx", args: []string{"nginx", "-c", conf}}})...)
 	path := func(s server) string {
 		if s.name == "muster" {
 			return file
@@ -60,7 +60,8 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 	}
 	checked := map[string]bool{}
 	ready := func(s server) bool {
-		c := http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return b.dialHTTP(0) }, DisableKeepAlives: true}}
+		dial := func(context.Context, string, string) (net.Conn, error) { return b.dialHTTP(0) }
+		c := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 		r, err := c.Get("http://" + serverIP + path(s))
 		if err != nil {
 			return false
@@ -80,7 +81,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 	for _, connections := range []int{16, 256} {
 		cmp := newComparison(fmt.Sprintf("HTTP: repeated 300 MiB downloads, %d connections", connections), "CPU s per GiB")
 		err := b.compare(ctx, cmp, servers, ready, func(t *serverRun, r *result) (int, int, time.Duration, error) {
-			each, failed, took, err := b.fetchAll(path(t.s), connections)
+			each, failed, took, err := b.fetchAll(path(t.server), connections)
 			if err != nil {
 				return 0, failed, took, err
 			}
@@ -100,7 +101,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 		}
 		for _, r := range cmp.Results {
 			for i := range r.Rates {
-				r.Rates[i] /= 1 << 20 // GiB
+				r.Rates[i] /= 1 << 20 // from KiB to GiB per second
 			}
 		}
 		ours := cmp.resultFor("muster")
@@ -119,7 +120,7 @@ http { access_log off; sendfile on; tcp_nopush on; keepalive_requests 100000;
 // dialHTTP connects from machine n's own address, because muster-booter limits
 // connections per address.
 func (b *bench) dialHTTP(n int) (conn net.Conn, err error) {
-	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(10, 0, 1, byte(n%machines))}}
+	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(10, 0, 1, byte(n%clientAddresses))}}
 	err = b.inLoadNamespace(func() (err error) {
 		conn, err = d.Dial("tcp4", serverIP+":80")
 		return err
@@ -127,8 +128,8 @@ func (b *bench) dialHTTP(n int) (conn net.Conn, err error) {
 	return conn, err
 }
 
-// fetchAll downloads on every connection for httpTime and returns the bytes that each
-// received.
+// fetchAll downloads path again and again on every connection, for httpTime. It returns the bytes
+// that each connection received, and the number of connections that failed.
 func (b *bench) fetchAll(path string, connections int) (each []int64, failed int, took time.Duration, err error) {
 	conns := make([]net.Conn, connections)
 	for i := range conns {
@@ -150,7 +151,11 @@ func (b *bench) fetchAll(path string, connections int) (each []int64, failed int
 				if errors.Is(err, os.ErrDeadlineExceeded) {
 					return
 				}
-				if err != nil || n != httpSize {
+				if err != nil {
+					bad.Add(1)
+					return
+				}
+				if n != httpSize {
 					bad.Add(1)
 					return
 				}
@@ -162,7 +167,7 @@ func (b *bench) fetchAll(path string, connections int) (each []int64, failed int
 }
 
 // fetchHTTP makes one request and has the kernel discard the body, so that only the server
-// is measured. It adds to total as bytes arrive.
+// is measured. It returns the length of the body, and adds to total as the body's bytes arrive.
 func fetchHTTP(c net.Conn, path string, total *int64) (int64, error) {
 	if _, err := c.Write([]byte("GET " + path + " HTTP/1.1\r\nHost: " + serverIP + "\r\n\r\n")); err != nil {
 		return 0, err
@@ -186,6 +191,7 @@ func fetchHTTP(c net.Conn, path string, total *int64) (int64, error) {
 	if !strings.HasPrefix(text, "HTTP/1.1 200") || length < 0 {
 		return 0, fmt.Errorf("unexpected response %q", strings.SplitN(text, "\r\n", 2)[0])
 	}
+
 	raw, err := c.(*net.TCPConn).SyscallConn()
 	if err != nil {
 		return 0, err
@@ -196,8 +202,9 @@ func fetchHTTP(c net.Conn, path string, total *int64) (int64, error) {
 		var n int
 		var errno syscall.Errno
 		err := raw.Read(func(fd uintptr) bool {
-			// A length without a buffer: MSG_TRUNC on TCP discards (tcp(7)).
-			r, _, e := unix.Syscall6(unix.SYS_RECVFROM, fd, 0, uintptr(min(1<<20, length-have)), unix.MSG_TRUNC|unix.MSG_DONTWAIT, 0, 0)
+			// With MSG_TRUNC, the kernel discards the bytes of a TCP socket and needs no buffer; see tcp(7).
+			size := uintptr(min(1<<20, length-have))
+			r, _, e := unix.Syscall6(unix.SYS_RECVFROM, fd, 0, size, unix.MSG_TRUNC|unix.MSG_DONTWAIT, 0, 0)
 			n, errno = int(r), e
 			return e != unix.EAGAIN
 		})

@@ -72,8 +72,8 @@ func run(ctx context.Context, s settings) (err error) {
 		}
 		cs, err := area.measure(ctx)
 		all = append(all, cs...)
-		for _, c := range cs {
-			if !s.json {
+		if !s.json {
+			for _, c := range cs {
 				c.print(os.Stdout)
 			}
 		}

@@ -21,7 +21,7 @@ func TestMessageIsFirmware(t *testing.T) {
 		want   dhcp.MessageType
 	}{{nil, dhcp.Discover}, {[]byte{10, 0, 0, 1}, dhcp.Request}} {
 		var p dhcp.Packet
-		if err := p.Parse(appendMessage(nil, 77, &exchange{n: 70_000}, c.server)); err != nil {
+		if err := p.Parse(appendMessage(nil, 77, &exchange{machine: 70_000}, c.server)); err != nil {
 			t.Fatal(err)
 		}
 		q, ok := boot.FromDHCP(&p)
@@ -109,7 +109,7 @@ func TestPeerFailureLosesRound(t *testing.T) {
 			err := b.compare(t.Context(), c, []server{tt.other, {name: "muster", args: sleeps}},
 				func(s server) bool { return s.args[0] == "sleep" },
 				func(t *serverRun, r *result) (int, int, time.Duration, error) {
-					if t.s.name == "other" {
+					if t.server.name == "other" {
 						return 0, 1, time.Second, errors.New("injected failure")
 					}
 					return 1, 0, time.Second, nil

@@ -65,8 +65,12 @@ func (c *comparison) resultFor(server string) *result {
 // measured.
 func (c *comparison) addCPUGoal(bound float64, server, peer string) {
 	a, b := c.Results[server], c.Results[peer]
-	if a != nil && b != nil && len(a.Values) > 0 && len(b.Values) > 0 {
-		c.Goals = append(c.Goals, goal{"CPU of " + server + " / " + peer, measure.Median(a.Values) / measure.Median(b.Values), bound, false})
+	if a == nil || b == nil {
+		return
+	}
+	if len(a.Values) > 0 && len(b.Values) > 0 {
+		ratio := measure.Median(a.Values) / measure.Median(b.Values)
+		c.Goals = append(c.Goals, goal{What: "CPU of " + server + " / " + peer, Ratio: ratio, Bound: bound})
 	}
 }
 
@@ -74,8 +78,12 @@ func (c *comparison) addCPUGoal(bound float64, server, peer string) {
 // measured.
 func (c *comparison) addRateGoal(bound float64, server, peer string) {
 	a, b := c.Results[server], c.Results[peer]
-	if a != nil && b != nil && len(a.Rates) > 0 && len(b.Rates) > 0 {
-		c.Goals = append(c.Goals, goal{"rate of " + server + " / " + peer, measure.Median(a.Rates) / measure.Median(b.Rates), bound, true})
+	if a == nil || b == nil {
+		return
+	}
+	if len(a.Rates) > 0 && len(b.Rates) > 0 {
+		ratio := measure.Median(a.Rates) / measure.Median(b.Rates)
+		c.Goals = append(c.Goals, goal{What: "rate of " + server + " / " + peer, Ratio: ratio, Bound: bound, Least: true})
 	}
 }
 

@@ -22,11 +22,18 @@ const (
 	tftpBlock = 1468 // fills an Ethernet frame, and is the size that firmware requests
 )
 
+// These are the opcodes of the TFTP packets that a server sends.
+const (
+	tftpData      = 3
+	tftpError     = 5
+	tftpOptionAck = 6
+)
+
 // benchTFTP compares downloads of a 1 MiB loader with the window sizes that firmware
 // uses, and then with many concurrent clients.
 func (b *bench) benchTFTP(ctx context.Context) ([]comparison, error) {
 	loader := testBytes(tftpSize)
-	us, _, err := b.prepareBooter("muster", 10, loader, []byte("an initrd"))
+	booter, _, err := b.prepareBooter("muster", 10, loader, []byte("an initrd"))
 	if err != nil {
 		return nil, err
 	}
@@ -38,8 +45,14 @@ func (b *bench) benchTFTP(ctx context.Context) ([]comparison, error) {
 		return nil, err
 	}
 	peers := map[string][]server{
-		"atftpd":  installedPeers([]server{{name: "atftpd", args: []string{"atftpd", "--daemon", "--no-fork", "--user", "root.root", "--bind-address", serverIP, "--maxthread", "1000", "--logfile", filepath.Join(b.dir, "atftpd.txt"), root}}}),
-		"dnsmasq": installedPeers([]server{{name: "dnsmasq", args: []string{"dnsmasq", "-k", "--port=0", "--interface=s0", "--bind-interfaces", "--enable-tftp", "--tftp-root=" + root, "--tftp-max=1000", "--user=root", "-C", "/dev/null", "-x", filepath.Join(b.dir, "dnsmasq.pid")}}}),
+		"atftpd": installedPeers([]server{{name: "atftpd", args: []string{
+			"atftpd", "--daemon", "--no-fork", "--user", "root.root", "--bind-address", serverIP,
+			"--maxthread", "1000", "--logfile", filepath.Join(b.dir, "atftpd.txt"), root,
+		}}}),
+		"dnsmasq": installedPeers([]server{{name: "dnsmasq", args: []string{
+			"dnsmasq", "-k", "--port=0", "--interface=s0", "--bind-interfaces", "--enable-tftp", "--tftp-root=" + root,
+			"--tftp-max=1000", "--user=root", "-C", "/dev/null", "-x", filepath.Join(b.dir, "dnsmasq.pid"),
+		}}}),
 	}
 	name := func(s server) string {
 		if s.name == "muster" {
@@ -56,7 +69,7 @@ func (b *bench) benchTFTP(ctx context.Context) ([]comparison, error) {
 			errs := make([]error, clients)
 			var wg sync.WaitGroup
 			for i := range clients {
-				wg.Go(func() { errs[i] = b.fetchTFTP(name(t.s), window, 30*time.Second, loader) })
+				wg.Go(func() { errs[i] = b.fetchTFTP(name(t.server), window, 30*time.Second, loader) })
 			}
 			wg.Wait()
 			took = time.Since(began)
@@ -77,9 +90,14 @@ func (b *bench) benchTFTP(ctx context.Context) ([]comparison, error) {
 		clients, window int
 		what            string
 		peer            string // the server to compare with
-	}{{100, 16, "window 16", "atftpd"}, {100, 4, "window 4", "atftpd"}, {100, 0, "no window", "dnsmasq"}, {500, 16, "window 16", ""}} {
+	}{
+		{100, 16, "window 16", "atftpd"},
+		{100, 4, "window 4", "atftpd"},
+		{100, 0, "no window", "dnsmasq"},
+		{500, 16, "window 16", ""},
+	} {
 		cmp := newComparison(fmt.Sprintf("TFTP: 1 MiB, %s, %d clients at once", c.what, c.clients), "CPU ms")
-		if err := b.compare(ctx, cmp, append([]server{us}, peers[c.peer]...), ready, loads(c.clients, c.window), 1e3); err != nil {
+		if err := b.compare(ctx, cmp, append([]server{booter}, peers[c.peer]...), ready, loads(c.clients, c.window), 1e3); err != nil {
 			return all, err
 		}
 		switch {
@@ -98,7 +116,8 @@ func (b *bench) benchTFTP(ctx context.Context) ([]comparison, error) {
 }
 
 // fetchTFTP downloads a file as firmware does (RFC 1350, 2347, 2348, 7440) and verifies
-// its content.
+// that its content equals want. window is the number of blocks per acknowledgment to ask for, or 0
+// to leave that option out.
 func (b *bench) fetchTFTP(name string, window int, timeout time.Duration, want []byte) error {
 	var conn *net.UDPConn
 	if err := b.inLoadNamespace(func() (err error) {
@@ -113,8 +132,10 @@ func (b *bench) fetchTFTP(name string, window int, timeout time.Duration, want [
 	if window > 0 {
 		ask = append(ask, "windowsize\x00"+strconv.Itoa(window)+"\x00"...)
 	}
-	to, last := &net.UDPAddr{IP: net.ParseIP(serverIP), Port: 69}, ask
-	block, granted, unacked := 512, 1, 0
+	to := &net.UDPAddr{IP: net.ParseIP(serverIP), Port: 69}
+	last := ask              // the packet to send again after a timeout
+	block, granted := 512, 1 // the block size and window size, unless the server acknowledges others
+	unacked := 0             // blocks received since the last acknowledgment
 	got := make([]byte, 0, len(want))
 	in := make([]byte, 4+tftpBlock)
 	expect := uint16(1)
@@ -143,11 +164,13 @@ func (b *bench) fetchTFTP(name string, window int, timeout time.Duration, want [
 			}
 			return err
 		}
-		if n < 4 || to.Port != 69 && from.Port != to.Port {
+		// The server answers from a new port, which then identifies the transfer.
+		isFromOtherTransfer := to.Port != 69 && from.Port != to.Port
+		if n < 4 || isFromOtherTransfer {
 			continue
 		}
 		switch in[1] {
-		case 6:
+		case tftpOptionAck:
 			to = from
 			for f := strings.Split(string(in[2:n]), "\x00"); len(f) > 1; f = f[2:] {
 				v, _ := strconv.Atoi(f[1])
@@ -161,11 +184,12 @@ func (b *bench) fetchTFTP(name string, window int, timeout time.Duration, want [
 			if err := ack(0); err != nil {
 				return err
 			}
-		case 3:
+		case tftpData:
 			to = from
-			if binary.BigEndian.Uint16(in[2:]) != expect { // a block was lost; acknowledge the last good one, once per window
+			if binary.BigEndian.Uint16(in[2:]) != expect {
+				// A block was lost or repeated. At the start of a window, ask for the expected block by
+				// repeating the last acknowledgment. Within a window, a timeout leads to the repetition.
 				if unacked == 0 {
-					unacked = 1
 					if err := ack(expect - 1); err != nil {
 						return err
 					}
@@ -175,7 +199,7 @@ func (b *bench) fetchTFTP(name string, window int, timeout time.Duration, want [
 			got = append(got, in[4:n]...)
 			expect++
 			unacked++
-			if n-4 < block {
+			if n-4 < block { // a short block ends the file
 				if err := ack(expect - 1); err != nil {
 					return err
 				}
@@ -189,7 +213,7 @@ func (b *bench) fetchTFTP(name string, window int, timeout time.Duration, want [
 					return err
 				}
 			}
-		case 5:
+		case tftpError:
 			return fmt.Errorf("%s: server error: %s", name, in[4:n])
 		}
 	}

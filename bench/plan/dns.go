@@ -18,7 +18,8 @@ import (
 	"muster.internal/internal/domain/shipped"
 )
 
-// measureDNS prints what one change of health costs if every node runs the shipped dns module.
+// measureDNS prints what it costs when one of count replicas becomes unhealthy, in a fleet where every
+// node runs the shipped dns module: the planner's CPU time, and the size of the update to the zone.
 func measureDNS(nodes, count int) error {
 	source, _ := shipped.Find("dns")
 	dns, err := source.Parse()
@@ -26,8 +27,11 @@ func measureDNS(nodes, count int) error {
 		return err
 	}
 	in := newProblem(nodes, count)
-	dns.Version, dns.Needs, in.Modules[0].Health = 1, nil, &module.Health{Port: 80}
+	in.Modules[0].Health = &module.Health{Port: 80}
+	dns.Version, dns.Needs = 1, nil
 	in.Modules = append(in.Modules, dns)
+
+	// Plan and apply until the planner makes no more changes.
 	var b api.Blueprint
 	var report api.PlanReport
 	for step := range 10 {
@@ -42,17 +46,24 @@ func measureDNS(nodes, count int) error {
 		return errors.New("the fleet with DNS did not converge")
 	}
 	none := measureCPU(func() { planner.Plan(in) })
-	seen := in.Nodes[slices.IndexFunc(in.Nodes, func(n planner.Node) bool { return len(n.Seen.Placements) == 2 })].Seen
+
+	// Make the placements of one node unhealthy. A node with two placements has dns and a replica.
+	hasReplica := func(n planner.Node) bool { return len(n.Seen.Placements) == 2 }
+	seen := in.Nodes[slices.IndexFunc(in.Nodes, hasReplica)].Seen
 	for i := range seen.Placements {
 		seen.Placements[i].Healthy = false
 	}
 	failed := measureCPU(func() { b, _ = planner.Plan(in) })
+
+	// Compute the update that takes a node from the old zone to the new zone.
 	var log shared.Log
 	for _, version := range []*api.Blueprint{in.Parent, &b} {
-		log = log.Append(shared.New(version.Shared[resource.SharedZone].Version, blueprint.SharedEntries(version, resource.SharedZone)))
+		entries := blueprint.SharedEntries(version, resource.SharedZone)
+		log = log.Append(shared.New(version.Shared[resource.SharedZone].Version, entries))
 	}
 	update, _ := log.Update(resource.SharedZone, in.Parent.Shared[resource.SharedZone])
 	sent, err := json.Marshal(update)
-	fmt.Printf("with DNS on %d nodes and %d replicas: nothing changed %.1f ms, one replica unhealthy %.1f ms and %d bytes for each node\n", nodes, count, none*1e3, failed*1e3, len(sent))
+	fmt.Printf("with DNS on %d nodes and %d replicas: nothing changed %.1f ms, "+
+		"one replica unhealthy %.1f ms and %d bytes for each node\n", nodes, count, none*1e3, failed*1e3, len(sent))
 	return err
 }

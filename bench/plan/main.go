@@ -13,6 +13,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"runtime"
 	"syscall"
 	"text/tabwriter"
 	"time"
@@ -35,7 +36,7 @@ func main() {
 type result struct {
 	nodes, count                int
 	first, none, expunged, bare float64 // CPU seconds
-	placed                      int
+	placed                      int     // the result of bareScan
 }
 
 func run(rounds int) error {
@@ -61,6 +62,8 @@ func run(rounds int) error {
 	return errors.Join(measureDNS(1000, 100), measureDNS(1000, 1000), measureDNS(10_000, 1000), checkGoals(all))
 }
 
+// measureProblem measures the planner and the bare scan with count replicas on the given number of
+// nodes. It also checks each plan, and fails if one is wrong.
 func measureProblem(nodes, count, rounds int) (result, error) {
 	r := result{nodes: nodes, count: count}
 	var first, none, expunged, bare []float64
@@ -75,15 +78,19 @@ func measureProblem(nodes, count, rounds int) (result, error) {
 		if again, _ := planner.Plan(in); !sameBlueprint(&b, &again) {
 			return r, errors.New("the same input produced different blueprints")
 		}
+
+		// Two more plans record that the replicas are healthy. After them, nothing is left to change.
 		in = afterApply(in, &b)
 		healthy, _ := planner.Plan(in)
-		in.Parent, in.ID, in.CreatedAt = &healthy, "verified", in.CreatedAt.Add(time.Minute)
+		in.Parent, in.ID = &healthy, "verified"
+		in.CreatedAt = in.CreatedAt.Add(time.Minute)
 		up, _ := planner.Plan(in)
 		in.Parent, in.ID = &up, "last"
 		none = append(none, measureCPU(func() { same, report = planner.Plan(in) }))
 		if report.Blueprint != "" || len(report.Waits) > 0 || same.ID != up.ID {
 			return r, fmt.Errorf("replanning unchanged input produced %d changes and %d waits", len(report.Done), len(report.Waits))
 		}
+
 		in.Nodes[nodes/2].Policy = api.PolicyExpunged
 		expunged = append(expunged, measureCPU(func() { without, _ = planner.Plan(in) }))
 		if got := countPlaced(&without); got != count {
@@ -91,7 +98,10 @@ func measureProblem(nodes, count, rounds int) (result, error) {
 		}
 		bare = append(bare, measureCPU(func() { r.placed = bareScan(nodes, count) }))
 	}
-	r.first, r.none, r.expunged, r.bare = measure.Median(first), measure.Median(none), measure.Median(expunged), measure.Median(bare)
+	r.first = measure.Median(first)
+	r.none = measure.Median(none)
+	r.expunged = measure.Median(expunged)
+	r.bare = measure.Median(bare)
 	return r, nil
 }
 
@@ -99,7 +109,7 @@ func measureProblem(nodes, count, rounds int) (result, error) {
 // that their share of garbage collection is included. Earlier garbage is collected
 // first.
 func measureCPU(do func()) float64 {
-	collectGarbage()
+	runtime.GC()
 	before := processCPU()
 	for times := 1; ; times++ {
 		do()

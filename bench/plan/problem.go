@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"runtime"
 	"time"
 
 	"muster.internal/api"
@@ -28,10 +27,17 @@ func newProblem(nodes, count int) planner.Input {
 		Resources: []resource.Resource{{Container: &resource.Container{Name: "{{ placement.name }}", Image: "job"}}},
 	}}}
 	for i := range nodes {
-		in.Nodes = append(in.Nodes, planner.Node{ID: nodeID(i), Hostname: fmt.Sprintf("node-%d", i), Address: fmt.Sprintf("10.%d.%d.%d", i>>16, i>>8&255, i&255),
+		in.Nodes = append(in.Nodes, planner.Node{
+			ID:           nodeID(i),
+			Hostname:     fmt.Sprintf("node-%d", i),
+			Address:      fmt.Sprintf("10.%d.%d.%d", i>>16, i>>8&255, i&255),
 			Registration: api.Approved, Policy: api.PolicyInService, State: api.NodeInService,
 			Labels: map[string]string{"rack": fmt.Sprintf("r%02d", i%racks)},
-			Seen:   &planner.Seen{Profile: inventory.Profile{Arch: "amd64", OS: "debian"}, Capacity: module.Capacity{CPUMillis: 4000, MemoryMiB: 32_000, DiskMiB: 100 << 10}}})
+			Seen: &planner.Seen{
+				Profile:  inventory.Profile{Arch: "amd64", OS: "debian"},
+				Capacity: module.Capacity{CPUMillis: 4000, MemoryMiB: 32_000, DiskMiB: 100 << 10},
+			},
+		})
 	}
 	return in
 }
@@ -39,7 +45,8 @@ func newProblem(nodes, count int) planner.Input {
 // nodeID returns a realistic node ID. IDs sort in the order of i.
 func nodeID(i int) string { return fmt.Sprintf("019a0000-%04x-7%03x-8000-%012x", i>>12, i&0xfff, i) }
 
-// afterApply returns the next input, once every node has applied b.
+// afterApply returns the planner's next input, in which every node has applied b and reports its
+// placements as healthy.
 func afterApply(in planner.Input, b *api.Blueprint) planner.Input {
 	in.Parent, in.ID = b, "next"
 	nodes := make([]planner.Node, len(in.Nodes))
@@ -57,7 +64,8 @@ func afterApply(in planner.Input, b *api.Blueprint) planner.Input {
 }
 
 // bareScan is the baseline placement: for each replica it checks every node's capacity,
-// rack and replica count. It produces no IDs, explanations or blueprint.
+// rack and replica count. It produces no IDs, explanations or blueprint, and returns the number of
+// replicas that it has placed.
 func bareScan(nodes, count int) int {
 	type node struct{ cpu, memory, disk, rack, n int32 }
 	all := make([]node, nodes)
@@ -72,6 +80,7 @@ func bareScan(nodes, count int) int {
 			if n.cpu < 100 || n.memory < 64 || n.disk < 10 {
 				continue
 			}
+			// The key orders nodes by the number of replicas in their rack, and then on the node itself.
 			if key := int64(rack[n.rack])<<32 | int64(n.n); key < least {
 				best, least = i, key
 			}
@@ -86,19 +95,18 @@ func bareScan(nodes, count int) int {
 	return count
 }
 
-func collectGarbage() { runtime.GC() }
-
 // checkGoals prints whether each goal was met. Every goal is a ratio of two times from
 // this run, so that it does not depend on the speed of the machine.
 func checkGoals(all []result) error {
 	const scans = " times the bare scan"
 	missed := 0
-	check := func(is, most float64, unit, format string, args ...any) {
+	check := func(measured, limit float64, unit, format string, args ...any) {
 		word := "met   "
-		if is > most {
-			word, missed = "missed", missed+1
+		if measured > limit {
+			word = "missed"
+			missed++
 		}
-		fmt.Printf("%s  %s: %.3f%s, at most %g\n", word, fmt.Sprintf(format, args...), is, unit, most)
+		fmt.Printf("%s  %s: %.3f%s, at most %g\n", word, fmt.Sprintf(format, args...), measured, unit, limit)
 	}
 	for _, r := range all {
 		switch r.nodes {
@@ -110,8 +118,9 @@ func checkGoals(all []result) error {
 			check(r.expunged/r.bare, 0.2, scans, "10,000 planned again, one node expunged")
 		}
 	}
-	whole := all[len(all)-1].first / all[0].first / (nLogN(all[len(all)-1].nodes) / nLogN(all[0].nodes))
-	check(whole, 1.5, "", "cost growth from %d to %d nodes, relative to n log n", all[0].nodes, all[len(all)-1].nodes)
+	smallest, largest := all[0], all[len(all)-1]
+	growth := largest.first / smallest.first / (nLogN(largest.nodes) / nLogN(smallest.nodes))
+	check(growth, 1.5, "", "cost growth from %d to %d nodes, relative to n log n", smallest.nodes, largest.nodes)
 	fmt.Println("met     the same input always produced the same blueprint")
 	if missed > 0 {
 		return errors.New("a goal was missed")

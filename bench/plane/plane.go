@@ -26,7 +26,7 @@ type Musterd struct {
 	CA       []byte
 	Admin    *client.Client
 	Token    string // the token that Admin uses
-	Password string // of the operator admin
+	Password string // the password of the operator "admin"
 
 	program, address, store string
 	flags                   []string
@@ -39,17 +39,18 @@ func Start(ctx context.Context, program string, flags ...string) (*Musterd, erro
 	return StartOn(ctx, program, "", flags...)
 }
 
-// StartOn is like Start, but uses the empty PostgreSQL database at the URL store, if set.
+// StartOn is like Start. Unless store is "", it is the URL of an empty PostgreSQL database to use.
 func StartOn(ctx context.Context, program, store string, flags ...string) (*Musterd, error) {
 	m, err := newMusterd(program, store)
 	if err != nil {
 		return nil, err
 	}
 	m.flags = flags
-	if err = m.Serve(ctx); err == nil {
-		err = m.login(ctx)
+	if err := m.Serve(ctx); err != nil {
+		m.Close()
+		return nil, err
 	}
-	if err != nil {
+	if err := m.login(ctx); err != nil {
 		m.Close()
 		return nil, err
 	}
@@ -58,24 +59,28 @@ func StartOn(ctx context.Context, program, store string, flags ...string) (*Must
 
 // StartReplica starts another musterd on m's PostgreSQL database, with a state directory of
 // its own.
-func (m *Musterd) StartReplica(ctx context.Context) (*Musterd, error) {
+func (m *Musterd) StartReplica(ctx context.Context) (_ *Musterd, err error) {
 	r, err := newMusterd(m.program, m.store)
 	if err != nil {
 		return nil, err
 	}
+	defer func() {
+		if err != nil {
+			r.Close()
+		}
+	}()
 	r.CA, r.Token = m.CA, m.Token
 	key, err := os.ReadFile(filepath.Join(m.Dir, "master.key"))
-	if err == nil {
-		err = os.WriteFile(filepath.Join(r.Dir, "master.key"), key, 0o600)
-	}
-	if err == nil {
-		err = r.Serve(ctx)
-	}
-	if err == nil {
-		r.Admin, err = r.Client(r.Token, client.Trust{CA: r.CA})
-	}
 	if err != nil {
-		r.Close()
+		return nil, err
+	}
+	if err := os.WriteFile(filepath.Join(r.Dir, "master.key"), key, 0o600); err != nil {
+		return nil, err
+	}
+	if err := r.Serve(ctx); err != nil {
+		return nil, err
+	}
+	if r.Admin, err = r.Client(r.Token, client.Trust{CA: r.CA}); err != nil {
 		return nil, err
 	}
 	return r, nil

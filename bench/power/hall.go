@@ -7,6 +7,7 @@ import (
 	"encoding/base64"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -33,20 +34,21 @@ type machine struct {
 	request api.ConfirmBMCRequest
 }
 
-// A hall is a set of machines whose BMCs musterd controls.
+// A hall is a simulated server room: a set of machines whose BMCs musterd controls.
 type hall struct {
 	admin    *client.Client
 	machines []machine
 }
 
-// build enrolls n machines, starts a BMC for each and confirms it.
+// build enrolls n machines. For each machine, it starts a simulated BMC and confirms it with musterd.
 func (h *hall) build(ctx context.Context, n int) error {
 	for i := range n {
 		if err := h.add(ctx, i); err != nil {
 			return err
 		}
 	}
-	// The first checks of their health must not get in the way of a round's.
+	// Wait for musterd's first health check of each BMC, so that it cannot be mistaken for one of the
+	// checks that a round starts.
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
 	for _, m := range h.machines {
@@ -59,8 +61,9 @@ func (h *hall) build(ctx context.Context, n int) error {
 	return nil
 }
 
-// startHealthChecks returns once musterd is reading the sensors of a tenth of the machines, whose BMCs
-// otherwise work. With hang, each of these BMCs answers nothing more until musterd gives up that request.
+// startHealthChecks makes musterd check the health of a tenth of the machines, chosen among those with
+// working BMCs, and returns once each check has asked for the sensors. If hang is set, each of these
+// BMCs then answers nothing until musterd gives up on the request for the sensors.
 func (h *hall) startHealthChecks(ctx context.Context, hang bool) error {
 	var waiting atomic.Int32
 	for i := 1; i < len(h.machines); i += hangingShare {
@@ -77,7 +80,8 @@ func (h *hall) startHealthChecks(ctx context.Context, hang bool) error {
 			}
 			return nil
 		}})
-		if _, err := h.admin.ConfirmBMC(ctx, m.id, m.request); err != nil { // makes a check due
+		// Confirming the BMC again makes its health check due.
+		if _, err := h.admin.ConfirmBMC(ctx, m.id, m.request); err != nil {
 			return err
 		}
 	}
@@ -89,7 +93,8 @@ func (h *hall) startHealthChecks(ctx context.Context, hang bool) error {
 	return nil
 }
 
-// enroll makes a fleet-owned node, since the health of a machine that was only imported is not checked.
+// enroll enrolls machine i and marks it as owned by the fleet, because musterd does not check the
+// hardware health of a machine that was only imported.
 func (h *hall) enroll(ctx context.Context, i int, uuid, serial string) error {
 	issued, err := h.admin.IssueEnrollmentToken(ctx, api.IssueEnrollmentTokenRequest{})
 	if err != nil {
@@ -133,8 +138,9 @@ func (h *hall) close() {
 	}
 }
 
-// powerOff runs one round, and returns the time until musterd had seen the last machine with
-// a working BMC off.
+// powerOff runs one round, in which one request powers the machines off. If hang is set, the request
+// includes machines whose BMCs hang. powerOff returns the longest time that musterd took to power
+// off a machine with a working BMC.
 func (h *hall) powerOff(ctx context.Context, hang bool) (time.Duration, error) {
 	ctx, cancel := context.WithTimeout(ctx, roundTimeout)
 	defer cancel()
@@ -154,7 +160,7 @@ func (h *hall) powerOff(ctx context.Context, hang bool) (time.Duration, error) {
 	if _, err := h.admin.RequestPower(ctx, request); err != nil {
 		return 0, err
 	}
-	// Watching the switches costs musterd nothing.
+	// Watch the simulated power switches first, because asking musterd would add to its load.
 	for _, m := range h.machines {
 		for !m.hangs && m.power.PoweredOn() {
 			if err := ctxtime.Sleep(ctx, 10*time.Millisecond); err != nil {
@@ -177,6 +183,8 @@ func (h *hall) powerOff(ctx context.Context, hang bool) (time.Duration, error) {
 			return 0, fmt.Errorf("machine %s counts as off, but its BMC hangs", s.Name)
 		}
 	}
+
+	// Repair the BMCs and let the remaining operations end, so that the next round starts afresh.
 	for _, m := range h.machines {
 		m.bmc.SetFaults(redfish.Faults{})
 	}
@@ -184,24 +192,24 @@ func (h *hall) powerOff(ctx context.Context, hang bool) (time.Duration, error) {
 	return slowest, err
 }
 
-// awaitOperations returns every machine once none of the selected has a pending operation.
+// awaitOperations waits until no selected machine has a pending power operation, and then returns the
+// power states of all machines.
 func (h *hall) awaitOperations(ctx context.Context, selected func(id string) bool) ([]api.MachinePower, error) {
 	for {
 		var all []api.MachinePower
-		pending := false
 		for filter := (api.PowerFilter{}); ; {
 			page, err := h.admin.PowerStates(ctx, filter)
 			if err != nil {
 				return nil, err
 			}
-			for _, s := range page.Items {
-				all, pending = append(all, s), pending || selected(s.ID) && s.Operation.IsPending()
-			}
-			if filter.After = page.Next; page.Next == "" {
+			all = append(all, page.Items...)
+			if page.Next == "" {
 				break
 			}
+			filter.After = page.Next
 		}
-		if !pending {
+		isPending := func(s api.MachinePower) bool { return selected(s.ID) && s.Operation.IsPending() }
+		if !slices.ContainsFunc(all, isPending) {
 			return all, nil
 		}
 		if err := ctxtime.Sleep(ctx, 200*time.Millisecond); err != nil {

@@ -4,12 +4,12 @@
 // with a musterd in a process of its own, and powers their machines off in pairs of rounds.
 //
 // In one round of a pair, a tenth of the BMCs accept connections and never answer. In the
-// other, the request leaves those machines out, so the rest do the same work in both. The
-// benchmark compares the time until musterd has seen the last of the rest off, and fails
-// if the median ratio exceeds the goal.
+// other round, the request leaves those machines out, so the working BMCs do the same work in both
+// rounds. The benchmark compares the time until musterd has seen that all machines with working BMCs
+// are off, and fails if the median ratio exceeds the goal.
 //
-// musterd checks the machines' health meanwhile. In the first round, the checks of another tenth
-// are stuck, and block their BMCs when the request arrives.
+// musterd checks the machines' health meanwhile. In the round with hanging BMCs, the health checks of
+// another tenth of the machines are stuck, and block those BMCs when the power request arrives.
 package main
 
 import (
@@ -27,6 +27,7 @@ import (
 	"muster.internal/bench/plane"
 )
 
+// goal limits the median ratio of a pair's time with hanging BMCs to its time without them.
 const goal = 1.2
 
 func main() {
@@ -41,16 +42,19 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	pairs, err := run(ctx, *musterd, *bmcs, *rounds)
 	stop()
-	if err == nil {
-		err = judge(os.Stdout, pairs)
-	}
+	exitOnError(err)
+	exitOnError(judge(os.Stdout, pairs))
+}
+
+func exitOnError(err error) {
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "power:", err)
 		os.Exit(1)
 	}
 }
 
-// A pair holds the times of the working BMCs, without and with hanging ones.
+// A pair holds how long the machines with working BMCs took to power off, in a round without hanging
+// BMCs and in a round with them.
 type pair struct{ alone, withHanging time.Duration }
 
 func run(ctx context.Context, musterd string, bmcs, rounds int) (pairs []pair, _ error) {

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Storm benchmarks a boot storm. It powers on a hall of simulated machines within a few
-// seconds, against a musterd and a muster-booter in processes of their own. The machines
+// Storm benchmarks a boot storm. It powers on a hall (a server room) of simulated machines within a
+// few seconds, against a musterd and a muster-booter in processes of their own. The machines
 // use DHCP, TFTP, HTTP, the boot bus and the API over loopback, and retry as real firmware
 // does.
 //
@@ -44,7 +44,8 @@ func main() {
 	flag.StringVar(&s.booter, "booter", "bin/muster-booter", "`path` of muster-booter")
 	flag.StringVar(&s.logs, "logs", "", "`directory` in which to keep the servers' logs")
 	flag.Parse()
-	if min(s.machines, s.baseline) < 1 || max(s.machines, s.baseline) > 4000 { // the size of the admin network
+	// The admin network's range of addresses sets the upper limit.
+	if min(s.machines, s.baseline) < 1 || max(s.machines, s.baseline) > 4000 {
 		fmt.Fprintln(os.Stderr, "storm: -machines and -baseline must be from 1 to 4000")
 		os.Exit(2)
 	}

@@ -9,15 +9,16 @@ import (
 	"time"
 )
 
-// maxGrowth is the goal for the ratio of the CPU times per machine in the two halls.
+// maxGrowth limits the servers' CPU time per machine in the large storm, as a multiple of their CPU
+// time per machine in the small storm.
 const maxGrowth = 1.3
 
 // A result describes one storm.
 type result struct {
 	name                  string
 	machines, finished    int
-	offers                []time.Duration // from power-on to each machine's first offer, ascending
-	failures              []error         // of boots and of the operator's calls
+	offers                []time.Duration // time from power-on to each machine's first DHCP offer, ascending
+	failures              []error         // failed boots and failed calls of the operator
 	elapsed               time.Duration
 	controlCPU, booterCPU time.Duration
 }
@@ -45,19 +46,23 @@ func (r result) check() error {
 		missed = append(missed, fmt.Errorf("%s: only %d of %d machines finished", r.name, r.finished, r.machines))
 	}
 	if n := len(r.failures); n > 0 {
-		missed = append(missed, fmt.Errorf("%s: %d failures among %d machines, such as:\n%w", r.name, n, r.machines, errors.Join(r.failures[:min(n, 5)]...)))
+		examples := errors.Join(r.failures[:min(n, 5)]...)
+		missed = append(missed, fmt.Errorf("%s: %d failures among %d machines, such as:\n%w", r.name, n, r.machines, examples))
 	}
 	return errors.Join(missed...)
 }
 
-// judge prints the ratio for each storm and returns the missed goals.
+// judge prints how much the CPU time per machine grows from each small storm to the corresponding
+// large storm. It returns an error that lists the missed goals.
 func judge(w io.Writer, small, large []result) error {
 	var missed []error
 	for i, l := range large {
 		s := small[i]
 		ratio := l.perMachine(l.controlCPU+l.booterCPU) / s.perMachine(s.controlCPU+s.booterCPU)
-		fmt.Fprintf(w, "%s: CPU time per machine is %.2f times that for %d machines (goal: at most %.1f)\n", l.name, ratio, s.machines, maxGrowth)
-		if !(ratio <= maxGrowth) { // also if no CPU time was measured
+		fmt.Fprintf(w, "%s: CPU time per machine is %.2f times that for %d machines (goal: at most %.1f)\n",
+			l.name, ratio, s.machines, maxGrowth)
+		// The test is negated so that NaN, the ratio if no CPU time was measured, also misses the goal.
+		if !(ratio <= maxGrowth) {
 			missed = append(missed, fmt.Errorf("%s: the ratio of %.2f misses the goal", l.name, ratio))
 		}
 		missed = append(missed, s.check(), l.check())

@@ -44,6 +44,7 @@ func newSite(ctx context.Context, set settings, size int) (_ *site, err error) {
 			s.close()
 		}
 	}()
+	// The machines get a random /16 on loopback, which another run is unlikely to use too.
 	network := netip.PrefixFrom(netip.AddrFrom4([4]byte{127, byte(128 + rand.N(127))}), 16)
 	if err := dev.PreparePolicy(ctx, s.control.Admin, network); err != nil {
 		return nil, err
@@ -69,9 +70,12 @@ func (s *site) configureBooter(ctx context.Context, cfg dev.HallConfig) error {
 	if err != nil {
 		return err
 	}
-	s.booterArgs = []string{"--name", "storm", "--control", s.control.URL(), "--ca", s.path("tls/ca.pem"), "--dir", s.path("booter"), "--ipxe", loaders,
-		"--address", dev.BooterAddr(cfg.Net).String(), "--dhcp-port", strconv.Itoa(cfg.DHCPPort), "--tftp-port", strconv.Itoa(cfg.TFTPPort),
-		"--http-port", strconv.Itoa(testbed.Port()), "--bus-port", strconv.Itoa(testbed.Port())}
+	s.booterArgs = []string{
+		"--name", "storm", "--control", s.control.URL(), "--ca", s.path("tls/ca.pem"),
+		"--dir", s.path("booter"), "--ipxe", loaders, "--address", dev.BooterAddr(cfg.Net).String(),
+		"--dhcp-port", strconv.Itoa(cfg.DHCPPort), "--tftp-port", strconv.Itoa(cfg.TFTPPort),
+		"--http-port", strconv.Itoa(testbed.Port()), "--bus-port", strconv.Itoa(testbed.Port()),
+	}
 	keys, err := clientfile.JoinBooter(ctx, s.control.Admin, s.control.Admin, "storm")
 	if err != nil {
 		return err
@@ -94,12 +98,13 @@ func (s *site) startBooter(ctx context.Context) error {
 	}
 	defer log.Close()
 	readLog := func() string {
-		text, _ := os.ReadFile(log.Name()) // it was just opened
+		text, _ := os.ReadFile(log.Name()) // the file was just opened, so it can be read
 		return string(text)
 	}
-	earlier := len(readLog())
+	earlier := len(readLog()) // skips the output of an earlier start
 	cmd := exec.Command(s.booter, s.booterArgs...)
-	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = log, log, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.Stdout, cmd.Stderr = log, log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		return err
 	}
@@ -126,8 +131,12 @@ func (s *site) await(ctx context.Context, what string, done func() (bool, error)
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	for {
-		if ok, err := done(); ok || err != nil {
+		ok, err := done()
+		if err != nil {
 			return err
+		}
+		if ok {
+			return nil
 		}
 		if err := ctxtime.Sleep(ctx, 50*time.Millisecond); err != nil {
 			return fmt.Errorf("waiting for %s: %w", what, err)
@@ -142,14 +151,18 @@ func (s *site) close() {
 	s.stopBooter(syscall.SIGKILL)
 	if s.logs != "" {
 		for from, to := range map[string]string{"log": "musterd", "booter.log": "booter"} {
-			text, err := os.ReadFile(s.path(from))
-			if err == nil {
-				err = os.WriteFile(filepath.Join(s.logs, fmt.Sprintf("%s-%d.log", to, s.size)), text, 0o600)
-			}
-			if err != nil {
+			if err := copyFile(s.path(from), filepath.Join(s.logs, fmt.Sprintf("%s-%d.log", to, s.size))); err != nil {
 				fmt.Fprintln(os.Stderr, "storm: cannot keep a log:", err)
 			}
 		}
 	}
 	s.control.Close()
+}
+
+func copyFile(from, to string) error {
+	text, err := os.ReadFile(from)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(to, text, 0o600)
 }

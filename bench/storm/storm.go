@@ -23,7 +23,7 @@ import (
 // maxApprovals is the number of approvals that the operator has in progress at once.
 const maxApprovals = 8
 
-// measureHall runs both storms in a hall of the given size, and prints their rows.
+// measureHall runs both boot storms with size machines, and prints a row of the table for each storm.
 func measureHall(ctx context.Context, set settings, size int) ([]result, error) {
 	s, err := newSite(ctx, set, size)
 	if err != nil {
@@ -42,7 +42,8 @@ func measureHall(ctx context.Context, set settings, size int) ([]result, error) 
 	return results, nil
 }
 
-// bootUnknown takes new machines to nodes in service.
+// bootUnknown runs the first storm. It boots machines that musterd does not know, approves their
+// setups, and ends when all of them are nodes whose agents poll.
 func (s *site) bootUnknown(ctx context.Context) (result, error) {
 	approving, stop := context.WithCancel(ctx)
 	failures := make(chan []error)
@@ -58,15 +59,15 @@ func (s *site) bootUnknown(ctx context.Context) (result, error) {
 	return r, err
 }
 
-// installsEnded reports whether the booter has learned from the change feed that every
-// install is over.
+// installsEnded reports whether the booter has learned from musterd that every machine's setup is
+// over. The booter then deletes the machine's entry from its journal, and logs the step "gone".
 func (s *site) installsEnded() (bool, error) {
 	log, err := os.ReadFile(s.path("booter.log"))
 	return bytes.Count(log, []byte(" step=gone ")) >= s.size, err
 }
 
-// bootWithoutControlPlane boots the nodes as after a power loss from which only the booter
-// has returned.
+// bootWithoutControlPlane runs the second storm. It simulates a power loss after which the booter and
+// the nodes start again, while musterd stays down.
 func (s *site) bootWithoutControlPlane(ctx context.Context) (result, error) {
 	if err := s.control.Kill(); err != nil {
 		return result{}, err
@@ -83,14 +84,24 @@ func (s *site) bootWithoutControlPlane(ctx context.Context) (result, error) {
 // the servers have settled.
 func (s *site) powerOn(ctx context.Context, name string, goal dev.Milestone, settled func() (bool, error)) (result, error) {
 	control, booter := s.control.Pid(), s.booterCmd.Process.Pid
-	controlBefore, booterBefore, began := measure.CPU(control), measure.CPU(booter), time.Now()
+	controlBefore, booterBefore := measure.CPU(control), measure.CPU(booter)
+	began := time.Now()
 	s.hall.PowerOn(ctx, s.window)
 	err := s.await(ctx, "all machines", func() (bool, error) { return len(s.hall.Reached(goal)) == s.size, nil })
 	if err == nil {
 		err = s.await(ctx, "the servers to settle", settled)
 	}
-	return result{name: name, machines: s.size, finished: len(s.hall.Reached(goal)), offers: s.hall.Reached(dev.Offered), failures: s.hall.Failures(),
-		elapsed: time.Since(began), controlCPU: measure.CPU(control) - controlBefore, booterCPU: measure.CPU(booter) - booterBefore}, err
+	// The result is also returned after an error, because it shows how far the machines got.
+	return result{
+		name:       name,
+		machines:   s.size,
+		finished:   len(s.hall.Reached(goal)),
+		offers:     s.hall.Reached(dev.Offered),
+		failures:   s.hall.Failures(),
+		elapsed:    time.Since(began),
+		controlCPU: measure.CPU(control) - controlBefore,
+		booterCPU:  measure.CPU(booter) - booterBefore,
+	}, err
 }
 
 // approveAll approves each machine whose disk survey appears in the audit log, until ctx is
@@ -118,7 +129,7 @@ func (s *site) approveAll(ctx context.Context) (failures []error) {
 				<-slots
 			})
 		}
-		filter.After = cmp.Or(page.Next, filter.After) // a page can be empty
+		filter.After = cmp.Or(page.Next, filter.After) // even an empty page can move the cursor forward
 	}
 	work.Wait()
 	return failures
@@ -127,10 +138,11 @@ func (s *site) approveAll(ctx context.Context) (failures []error) {
 func (s *site) approve(ctx context.Context, uuid, hostname string) error {
 	request := api.SetupRequest{Hostname: hostname}
 	plan, err := s.control.Admin.PlanSetup(ctx, uuid, request)
-	if err == nil {
-		_, err = s.control.Admin.ApproveSetup(ctx, uuid, api.SetupApproval{SetupRequest: request, Plan: plan.Digest, Confirm: plan.Serial})
-	}
 	if err != nil {
+		return fmt.Errorf("approving %s: %w", uuid, err)
+	}
+	approval := api.SetupApproval{SetupRequest: request, Plan: plan.Digest, Confirm: plan.Serial}
+	if _, err := s.control.Admin.ApproveSetup(ctx, uuid, approval); err != nil {
 		return fmt.Errorf("approving %s: %w", uuid, err)
 	}
 	return nil
