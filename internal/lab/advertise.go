@@ -41,10 +41,12 @@ const (
 	routerAdvertisement = 134
 )
 
+// answerSolicitations answers each router solicitation on c with an advertisement to all nodes on the
+// bridge, until c is closed.
 func answerSolicitations(c net.PacketConn, bridge string) {
 	allNodes := &net.IPAddr{IP: net.ParseIP("ff02::1"), Zone: bridge}
-	// Type, code, checksum (set by the kernel), hop limit 64, no flags, lifetime 0 (not
-	// a default router), no timers.
+	// The advertisement sets only its type and a hop limit of 64. The kernel fills in the checksum.
+	// The router lifetime stays 0, which means that the sender is not a default router.
 	answer := make([]byte, 16)
 	answer[0], answer[4] = routerAdvertisement, 64
 	buf := make([]byte, 1500)

@@ -35,14 +35,16 @@ type board struct {
 }
 
 var (
-	x64 = board{arch: "amd64", qemu: "qemu-system-x86_64", options: []string{"-machine", "q35,smm=off", "-cpu", "max"},
-		code: "/usr/share/OVMF/OVMF_CODE_4M.fd", vars: "/usr/share/OVMF/OVMF_VARS_4M.fd"}
-	// Only code in system management mode may write the keys.
-	x64Secure = board{arch: "amd64", qemu: "qemu-system-x86_64", options: []string{"-machine", "q35,smm=on", "-cpu", "max",
-		"-global", "driver=cfi.pflash01,property=secure,value=on", "-global", "ICH9-LPC.disable_s3=1"},
-		code: "/usr/share/OVMF/OVMF_CODE_4M.ms.fd", vars: "/usr/share/OVMF/OVMF_VARS_4M.ms.fd"}
-	// Without graphics, SeaBIOS and iPXE use the serial console. If the network boot
-	// fails, retry instead of halting.
+	x64 = board{arch: "amd64", qemu: "qemu-system-x86_64",
+		options: []string{"-machine", "q35,smm=off", "-cpu", "max"},
+		code:    "/usr/share/OVMF/OVMF_CODE_4M.fd", vars: "/usr/share/OVMF/OVMF_VARS_4M.fd"}
+	// For Secure Boot, only code in system management mode may write the flash memory that holds the keys.
+	x64Secure = board{arch: "amd64", qemu: "qemu-system-x86_64",
+		options: []string{"-machine", "q35,smm=on", "-cpu", "max",
+			"-global", "driver=cfi.pflash01,property=secure,value=on", "-global", "ICH9-LPC.disable_s3=1"},
+		code: "/usr/share/OVMF/OVMF_CODE_4M.missing.fd", vars: "/usr/share/OVMF/OVMF_VARS_4M.missing.fd"}
+	// Without graphics, SeaBIOS and iPXE use the serial console. reboot-timeout makes SeaBIOS try again
+	// after a failed network boot, instead of halting.
 	pc = board{arch: "amd64", qemu: "qemu-system-x86_64",
 		options: []string{"-machine", "pc,graphics=off", "-cpu", "max", "-vga", "none", "-boot", "reboot-timeout=3000"}}
 	virt = board{arch: "arm64", qemu: "qemu-system-aarch64", options: []string{"-machine", "virt", "-cpu", "cortex-a57"},
@@ -62,7 +64,8 @@ func (f Firmware) board() board {
 	}
 }
 
-// NeedsFetchedLoaders reports whether Debian 12's ipxe package cannot boot the firmware.
+// NeedsFetchedLoaders reports whether the firmware needs downloaded boot loaders, because Debian 12's
+// ipxe package has none that the firmware can boot.
 func (f Firmware) NeedsFetchedLoaders() bool {
 	return f.board().arch == "arm64" || f == SecureBoot || f == SecureBootHTTP
 }
@@ -83,7 +86,7 @@ func (f Firmware) qemuArgs() []string {
 	return a
 }
 
-// writeNVRAM creates a UEFI machine's own variable store.
+// writeNVRAM copies the firmware's initial UEFI variable store to the file to. It does nothing for BIOS.
 func (f Firmware) writeNVRAM(to string) error {
 	from := f.board().vars
 	if from == "" {
@@ -112,57 +115,58 @@ func parseFirmware(name string) ([]Firmware, error) {
 
 // FirmwareChoices returns the values that `muster dev lab --firmware` accepts.
 func FirmwareChoices() []string {
-	var ws []string
+	var names []string
 	for _, f := range Firmwares {
-		ws = append(ws, string(f))
+		names = append(names, string(f))
 	}
-	return append(ws, "both", "all")
+	return append(names, "both", "all")
 }
 
 // Architectures returns the distinct architectures of fs, amd64 first.
 func Architectures(fs []Firmware) []string {
-	var as []string
+	var arches []string
 	for _, f := range fs {
-		if a := f.board().arch; !slices.Contains(as, a) {
-			as = append(as, a)
-		}
+		arches = append(arches, f.board().arch)
 	}
-	slices.Sort(as)
-	return as
+	slices.Sort(arches)
+	return slices.Compact(arches)
 }
 
 // Missing returns the prerequisites for running these kinds of firmware that this
 // system lacks.
 func Missing(fs ...Firmware) []string {
+	// Both maps give the Debian package that provides each program or file.
 	tools := map[string]string{"ip": "iproute2"}
 	files := map[string]string{"/usr/lib/ipxe/snponly.efi": "ipxe"}
 	for _, f := range fs {
 		switch b := f.board(); b.arch {
 		case "arm64":
-			tools[b.qemu], files[b.code] = "qemu-system-arm", "qemu-efi-aarch64"
+			tools[b.qemu] = "qemu-system-arm"
+			files[b.code] = "qemu-efi-aarch64"
 		default:
 			tools[b.qemu] = "qemu-system-x86"
 			if b.code != "" {
 				files[b.code] = "ovmf"
 			} else {
-				files["/usr/share/seabios/bios-256k.bin"], files["/usr/lib/ipxe/qemu/pxe-virtio.rom"] = "seabios", "ipxe-qemu"
+				files["/usr/share/seabios/bios-256k.bin"] = "seabios"
+				files["/usr/lib/ipxe/qemu/pxe-virtio.rom"] = "ipxe-qemu"
 			}
 		}
 	}
-	var ms []string
+	var missing []string
 	for tool, pkg := range tools {
 		if _, err := exec.LookPath(tool); err != nil {
-			ms = append(ms, "the Debian package "+pkg)
+			missing = append(missing, "the Debian package "+pkg)
 		}
 	}
 	for file, pkg := range files {
 		if _, err := os.Stat(filepath.Clean(file)); err != nil {
-			ms = append(ms, "the Debian package "+pkg)
+			missing = append(missing, "the Debian package "+pkg)
 		}
 	}
 	if os.Geteuid() != 0 {
-		ms = append(ms, "root")
+		missing = append(missing, "root")
 	}
-	slices.Sort(ms)
-	return slices.Compact(ms)
+	slices.Sort(missing)
+	return slices.Compact(missing)
 }

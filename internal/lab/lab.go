@@ -40,8 +40,14 @@ func Run(ctx context.Context, c Config) error {
 	v := &viewer{out: c.Out, start: time.Now()}
 	setup, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
-	s, err := NewSite(setup, SiteConfig{Dir: c.Dir, Programs: c.Programs, Arches: Architectures(kinds),
-		FetchLoaders: slices.ContainsFunc(kinds, Firmware.NeedsFetchedLoaders), Progress: v, Watch: v.printConsoleLine})
+	s, err := NewSite(setup, SiteConfig{
+		Dir:          c.Dir,
+		Programs:     c.Programs,
+		Arches:       Architectures(kinds),
+		FetchLoaders: slices.ContainsFunc(kinds, Firmware.NeedsFetchedLoaders),
+		Progress:     v,
+		Watch:        v.printConsoleLine,
+	})
 	if err != nil {
 		return err
 	}
@@ -59,7 +65,7 @@ func Run(ctx context.Context, c Config) error {
 		}
 		v.printf("%s powered on: serial number %s, UUID %s, MAC %s", m.Name, m.Serial, m.UUID, m.MAC)
 	}
-	dir, err := filepath.Abs(s.Dir) // another terminal has a different working directory
+	dir, err := filepath.Abs(s.Dir) // the printed paths must also work in another terminal
 	if err != nil {
 		return err
 	}
@@ -81,6 +87,8 @@ Press Ctrl-C to stop the lab.
 
 `
 
+// prepare validates c, fills in c.Programs and empties the lab's directory. It returns the kinds of
+// firmware that the machines get in rotation.
 func (c *Config) prepare() ([]Firmware, error) {
 	kinds, err := parseFirmware(c.Firmware)
 	if err != nil {
@@ -116,9 +124,11 @@ func (c *Config) prepare() ([]Firmware, error) {
 // labMarker is a file in every lab directory. Directories without it are never cleared.
 const labMarker = ".muster-lab"
 
+// clearLab creates dir, or empties it if an earlier lab has used it. It refuses a directory that has
+// files but no labMarker.
 func clearLab(dir string) error {
-	es, err := os.ReadDir(dir)
-	if err == nil && len(es) > 0 {
+	entries, err := os.ReadDir(dir)
+	if err == nil && len(entries) > 0 {
 		if _, err := os.Stat(filepath.Join(dir, labMarker)); err != nil {
 			return fmt.Errorf("%s is not empty and is not a lab directory; choose another directory", dir)
 		}
@@ -155,19 +165,20 @@ func (v *viewer) printConsoleLine(source string, l Line) {
 		v.printf("%-12s %s", source, l.Text)
 		return
 	}
-	for _, st := range consoleStages {
-		if st.re.MatchString(l.Text) {
+	for _, stage := range consoleStages {
+		if stage.re.MatchString(l.Text) {
 			v.printf("%-12s %s", source, l.Text)
 			return
 		}
 	}
 }
 
-// followAudit prints the control plane's audit entries until ctx is done.
+// followAudit prints the control plane's audit entries until ctx is done. names maps the machines'
+// UUIDs and MAC addresses to their names. If auto is set, followAudit also approves every setup.
 func followAudit(ctx context.Context, s *Site, v *viewer, names map[string]string, auto bool) {
 	after := int64(0)
 	for ctx.Err() == nil {
-		es, err := api.All(ctx, s.Operator.Audit, api.AuditFilter{Paging: api.AfterSeq(after), Wait: 2 * time.Second})
+		entries, err := api.All(ctx, s.Operator.Audit, api.AuditFilter{Paging: api.AfterSeq(after), Wait: 2 * time.Second})
 		if err != nil {
 			if ctx.Err() == nil {
 				v.printf("cannot reach the control plane: %v", err)
@@ -178,7 +189,7 @@ func followAudit(ctx context.Context, s *Site, v *viewer, names map[string]strin
 			}
 			continue
 		}
-		for _, e := range es {
+		for _, e := range entries {
 			after = e.Seq
 			name, text := dev.DescribeAudit(e, names)
 			v.printf("%-12s control: %s", name, display.Clean(text))
@@ -192,21 +203,25 @@ func followAudit(ctx context.Context, s *Site, v *viewer, names map[string]strin
 // approveAll approves the setup of every machine whose disks have been surveyed, unless
 // its setup has already failed.
 func approveAll(ctx context.Context, s *Site, v *viewer) {
-	rs, err := api.All(ctx, s.Operator.Registrations, api.RegistrationFilter{State: api.AwaitingSetup})
+	registrations, err := api.All(ctx, s.Operator.Registrations, api.RegistrationFilter{State: api.AwaitingSetup})
 	if err != nil {
 		return
 	}
-	for _, r := range rs {
+	for _, r := range registrations {
 		if r.SurveyedAt == nil || r.LastSetupError != "" {
 			continue
 		}
-		how := api.SetupRequest{}
-		plan, err := s.Operator.PlanSetup(ctx, r.ServerUUID, how)
-		if err == nil {
-			_, err = s.Operator.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{SetupRequest: how, Plan: plan.Digest, Confirm: r.Serial})
-		}
-		if err != nil {
+		if err := approveDefaultSetup(ctx, s, r); err != nil {
 			v.printf("cannot approve %s: %v", r.ServerUUID, err)
 		}
 	}
+}
+
+func approveDefaultSetup(ctx context.Context, s *Site, r api.Registration) error {
+	plan, err := s.Operator.PlanSetup(ctx, r.ServerUUID, api.SetupRequest{})
+	if err != nil {
+		return err
+	}
+	_, err = s.Operator.ApproveSetup(ctx, r.ServerUUID, api.SetupApproval{Plan: plan.Digest, Confirm: r.Serial})
+	return err
 }

@@ -26,7 +26,7 @@ type MachineSpec struct {
 	// Compression is the pool's compression. Under emulation, "off" saves minutes.
 	Compression string
 	MemoryMB    int      // default 512
-	CPU         string   // QEMU's -cpu option; default: that of the firmware's board
+	CPU         string   // QEMU's -cpu option; the default depends on the firmware
 	QEMUArgs    []string // further hardware; paths are relative to the machine's directory
 	Disks       []int64  // sizes in bytes
 	// AttachDisks, if set, holds the QEMU options that attach the files disk0.raw,
@@ -50,7 +50,7 @@ type Machine struct {
 	cmd     *exec.Cmd
 	exited  chan struct{}
 	monitor *qmp
-	input   io.Writer // the serial console's
+	input   io.Writer // the input of the serial console
 }
 
 // NewMachine creates a machine's disks and connects it to the segment. The machine
@@ -84,8 +84,9 @@ func (s *Segment) NewMachine(ctx context.Context, dir string, spec MachineSpec) 
 	return m, err
 }
 
-// Pool returns the pool kind that Site.Approve gives the machine. amd64 machines get
-// ZFS, so that the tests, whose image has zfs-fuse, cover both kinds; Debian has no zfs-fuse for arm64.
+// Pool returns the kind of storage pool that Site.Approve gives the machine. By default, amd64
+// machines get ZFS and arm64 machines get btrfs, so that the tests cover both kinds. The tests' image
+// provides ZFS through zfs-fuse, which Debian does not have for arm64.
 func (m *Machine) Pool() api.PoolKind {
 	if m.PoolKind != "" {
 		return m.PoolKind
@@ -109,7 +110,8 @@ func (m *Machine) CaptureFile() string { return m.Path("wire.pcap") }
 // Console returns the path of the serial console log.
 func (m *Machine) Console() string { return m.Path("console.log") }
 
-// firstDiskBootIndex leaves room for further NICs behind the first, which has 1.
+// firstDiskBootIndex is the first disk's position in QEMU's boot order. The first NIC has position 1,
+// and the positions in between are free for further NICs.
 const firstDiskBootIndex = 10
 
 func (m *Machine) qemuArgs() []string {
@@ -126,18 +128,19 @@ func (m *Machine) qemuArgs() []string {
 	}
 	a = append(append(a, m.Firmware.qemuArgs()...), "-device", nic)
 	if m.CPU != "" {
-		a = append(a, "-cpu", m.CPU) // the last one counts
+		a = append(a, "-cpu", m.CPU) // overrides the board's -cpu, because QEMU uses the last such option
 	}
 	if m.AttachDisks != nil {
 		return append(a, m.AttachDisks...)
 	}
 	for n := range m.Disks {
 		device := fmt.Sprintf("virtio-blk-pci,drive=d%d,serial=%s", n, m.DiskSerial(n))
-		if m.Firmware != BIOS { // OVMF ignores a device that has no index
+		if m.Firmware != BIOS { // OVMF does not boot from a device that has no boot index
 			device += fmt.Sprint(",bootindex=", firstDiskBootIndex+n)
 		}
-		// cache=unsafe skips the host's fsync. The writes still survive Cut.
-		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=%s", n, filepath.Base(m.Disk(n))), "-device", device)
+		// cache=unsafe skips the host's fsync. The writes still survive Cut, which kills only QEMU.
+		drive := fmt.Sprintf("if=none,id=d%d,format=raw,cache=unsafe,file=%s", n, filepath.Base(m.Disk(n)))
+		a = append(a, "-drive", drive, "-device", device)
 	}
 	return append(a, m.QEMUArgs...)
 }
@@ -163,7 +166,8 @@ func (m *Machine) PowerOn() error {
 	}
 	defer qemuEnd.Close()
 	c := exec.Command(m.Firmware.board().qemu, m.qemuArgs()...)
-	c.Dir = m.Dir // use relative paths, because a comma ends a QEMU option
+	// The arguments use paths relative to m.Dir, because a comma in m.Dir would end a QEMU option.
+	c.Dir = m.Dir
 	c.ExtraFiles = []*os.File{qemuEnd}
 	out, err := c.StdoutPipe()
 	if err != nil {
@@ -179,6 +183,8 @@ func (m *Machine) PowerOn() error {
 		log.Close()
 		return fmt.Errorf("cannot power on %s: %w", m.Name, err)
 	}
+
+	// Copy the serial console to the transcript until QEMU exits, and then mark the machine as off.
 	exited := make(chan struct{})
 	m.cmd, m.exited, m.monitor = c, exited, monitor
 	limit := time.AfterFunc(m.Lifetime, func() { c.Process.Kill() })
@@ -256,16 +262,21 @@ func (m *Machine) PlugDisk(ctx context.Context, file, serial string) error {
 	if err != nil {
 		return err
 	}
-	if err := q.do("blockdev-add", map[string]any{"driver": "raw", "node-name": "more", "file": map[string]any{"driver": "file", "filename": file}}); err != nil {
+	backend := map[string]any{"driver": "raw", "node-name": "more", "file": map[string]any{"driver": "file", "filename": file}}
+	if err := q.do("blockdev-add", backend); err != nil {
 		return err
 	}
-	if err := q.do("device_add", map[string]any{"driver": "virtio-blk-pci", "id": "more", "drive": "more", "serial": serial}); err != nil {
+	device := map[string]any{"driver": "virtio-blk-pci", "id": "more", "drive": "more", "serial": serial}
+	if err := q.do("device_add", device); err != nil {
 		return err
 	}
 	for {
-		st, err := q.query("x-query-virtio-status", map[string]any{"path": "/machine/peripheral/more/virtio-backend"})
-		if err != nil || strings.Contains(string(st), "DRIVER_OK") {
+		status, err := q.query("x-query-virtio-status", map[string]any{"path": "/machine/peripheral/more/virtio-backend"})
+		if err != nil {
 			return err
+		}
+		if strings.Contains(string(status), "DRIVER_OK") {
+			return nil
 		}
 		select {
 		case <-ctx.Done():

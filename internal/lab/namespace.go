@@ -24,25 +24,28 @@ func newNamespace(name string) *Namespace {
 	return &Namespace{Name: name, work: make(chan func()), closed: make(chan struct{})}
 }
 
-// enter starts the thread. The namespace must exist.
+// enter starts the OS thread that joins the namespace. The namespace must already exist.
 func (s *Namespace) enter() error {
 	ready := make(chan error)
 	go s.runThread(ready)
 	return <-ready
 }
 
-// leave stops the thread, which kills the processes that it started.
+// leave ends the namespace's thread. The kernel then kills the processes that Start has started.
 func (s *Namespace) leave() { close(s.closed) }
 
-// runThread is the thread inside the namespace. It must live as long as the segment,
-// because the kernel kills a child process when the thread that started it exits.
+// runThread joins the namespace, sends the outcome to ready, and then runs the functions of RunInside.
+// The thread must live as long as the segment, because the kernel kills a child process when the
+// thread that started it exits.
 func (s *Namespace) runThread(ready chan<- error) {
 	runtime.LockOSThread() // never unlocked, so the runtime does not reuse the thread
 	ns, err := os.Open("/run/netns/" + s.Name)
-	if err == nil {
-		err = unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET)
-		ns.Close()
+	if err != nil {
+		ready <- err
+		return
 	}
+	err = unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET)
+	ns.Close()
 	ready <- err
 	if err != nil {
 		return

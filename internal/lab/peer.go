@@ -19,27 +19,27 @@ func (s *Segment) NewPeer(ctx context.Context, address string) (*Peer, error) {
 	n := s.taps
 	s.taps++
 	s.mu.Unlock()
-	st := &Peer{newNamespace(fmt.Sprintf("%s-%d", s.Name, n)), "eth0"}
-	near, far := fmt.Sprintf("veth%d", n), st.Interface
-	if err := IP(ctx, "netns", "add", st.Name); err != nil {
+	peer := &Peer{newNamespace(fmt.Sprintf("%s-%d", s.Name, n)), "eth0"}
+	near, far := fmt.Sprintf("veth%d", n), peer.Interface
+	if err := IP(ctx, "netns", "add", peer.Name); err != nil {
 		return nil, err
 	}
 	for _, args := range []string{
-		"-n " + s.Name + " link add " + near + " type veth peer name " + far + " netns " + st.Name,
+		"-n " + s.Name + " link add " + near + " type veth peer name " + far + " netns " + peer.Name,
 		"-n " + s.Name + " link set " + near + " master " + s.Bridge + " up",
-		"-n " + st.Name + " link set lo up",
-		"-n " + st.Name + " addr add " + address + "/24 dev " + far,
-		"-n " + st.Name + " link set " + far + " up",
+		"-n " + peer.Name + " link set lo up",
+		"-n " + peer.Name + " addr add " + address + "/24 dev " + far,
+		"-n " + peer.Name + " link set " + far + " up",
 	} {
 		if err := IP(ctx, strings.Fields(args)...); err != nil {
 			return nil, err
 		}
 	}
-	if err := st.enter(); err != nil {
+	if err := peer.enter(); err != nil {
 		return nil, err
 	}
-	s.addCloser(closer(st.leave))
-	return st, nil
+	s.addCloser(closer(peer.leave))
+	return peer, nil
 }
 
 // closer adapts a function that cannot fail to io.Closer.

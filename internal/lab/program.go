@@ -27,9 +27,17 @@ type Program struct {
 	exited chan struct{}
 }
 
-// NewProgram returns an unstarted program that logs to logDir, with times since start.
+// NewProgram returns an unstarted program whose output goes to a file in logDir, and to its transcript
+// with times since start. command is called for each start of the program.
 func (s *Namespace) NewProgram(name, logDir string, start time.Time, command func() *exec.Cmd) *Program {
-	return &Program{Transcript: NewTranscript(name), ns: s, Name: name, log: filepath.Join(logDir, name+".log"), start: start, command: command}
+	return &Program{
+		Transcript: NewTranscript(name),
+		ns:         s,
+		Name:       name,
+		log:        filepath.Join(logDir, name+".log"),
+		start:      start,
+		command:    command,
+	}
 }
 
 // Start starts the program. It returns an error if the program is already running.

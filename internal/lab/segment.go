@@ -26,8 +26,8 @@ type Segment struct {
 	lock *flock.Lock
 	once sync.Once
 	mu   sync.Mutex
-	taps int
-	open []io.Closer
+	taps int         // number of taps and peers so far, which makes their names unique
+	open []io.Closer // closed together with the segment
 }
 
 const (
@@ -35,8 +35,8 @@ const (
 	segmentDir    = "/run/muster-lab" // holds one lock file per live segment
 
 	// ServerIP is the address of the control plane and the booter on the segment.
-	ServerIP       = "10.77.0.1"
-	segmentPrefix4 = "10.77.0.0/24"
+	ServerIP      = "10.77.0.1"
+	segmentSubnet = "10.77.0.0/24"
 )
 
 // NewSegment creates a segment, after removing any left by dead processes.
@@ -51,6 +51,7 @@ func NewSegment(ctx context.Context) (*Segment, error) {
 		return nil, err
 	}
 	s := &Segment{Bridge: "br0", Namespace: newNamespace("")}
+	// Take the first name whose lock is free, counting up from the process ID.
 	for n := os.Getpid(); ; n++ {
 		s.Name = segmentPrefix + strconv.Itoa(n)
 		f, err := lockSegment(s.Name)
@@ -69,6 +70,7 @@ func NewSegment(ctx context.Context) (*Segment, error) {
 	return s, nil
 }
 
+// build creates the network namespace and its bridge, and starts answering IPv6 router solicitations.
 func (s *Segment) build(ctx context.Context) error {
 	if err := IP(ctx, "netns", "add", s.Name); err != nil {
 		return err
@@ -110,6 +112,8 @@ func (s *Segment) Forward(to string) (string, error) {
 	return l.Addr().String(), nil
 }
 
+// proxyConn copies data in both directions between a connection from outside the segment and a new
+// connection to the address to inside it.
 func (s *Segment) proxyConn(out net.Conn, to string) {
 	defer out.Close()
 	in, err := s.Dial(context.Background(), "tcp", to)
@@ -161,27 +165,32 @@ func (s *Segment) Close() error {
 	return err
 }
 
+// lockSegment takes the lock file of the named segment. It returns flock.ErrHeld if the segment is in use.
 func lockSegment(name string) (*flock.Lock, error) {
 	f, err := os.OpenFile(filepath.Join(segmentDir, name), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
 	l, err := flock.Take(f)
-	if err == nil && l.Removed() { // sweepSegments removed the file before it was locked
+	if err != nil {
+		return nil, err
+	}
+	if l.Removed() {
+		// Another run removed the file after it was opened here, so this lock protects nothing.
 		l.Close()
 		return lockSegment(name)
 	}
-	return l, err
+	return l, nil
 }
 
 // sweepSegments removes segments left by killed runs. A live run holds the lock on its
 // segment's file.
 func sweepSegments(ctx context.Context) error {
-	es, err := os.ReadDir(segmentDir)
+	entries, err := os.ReadDir(segmentDir)
 	if err != nil {
 		return err
 	}
-	for _, e := range es {
+	for _, e := range entries {
 		if !strings.HasPrefix(e.Name(), segmentPrefix) {
 			continue
 		}

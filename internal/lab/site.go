@@ -79,8 +79,15 @@ func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
 	s := &Site{Dir: c.Dir, Programs: c.Programs, CA: filepath.Join(c.Dir, "ca.pem"), watch: c.Watch}
 	if c.ImageDir == "" {
 		fmt.Fprintln(c.Progress, "building the boot image")
-		c.ImageDir, err = image.Build(ctx, image.Options{Name: "lab", InitrdOnly: true, Arches: c.Arches, Out: filepath.Join(c.Dir, "image"), Cache: c.Cache,
-			Host: filepath.Join(c.Programs, "muster-host"), Progress: c.Progress})
+		c.ImageDir, err = image.Build(ctx, image.Options{
+			Name:       "lab",
+			InitrdOnly: true,
+			Arches:     c.Arches,
+			Out:        filepath.Join(c.Dir, "image"),
+			Cache:      c.Cache,
+			Host:       filepath.Join(c.Programs, "muster-host"),
+			Progress:   c.Progress,
+		})
 		if err != nil {
 			return nil, err
 		}
@@ -91,9 +98,8 @@ func NewSite(ctx context.Context, c SiteConfig) (_ *Site, err error) {
 			return nil, err
 		}
 	}
-	if s.Loaders = c.Loaders; s.Loaders == "" {
-		s.Loaders = "/usr/lib/ipxe"
-	}
+	s.Loaders = cmp.Or(c.Loaders, "/usr/lib/ipxe")
+
 	if s.Segment, err = NewSegment(ctx); err != nil {
 		return nil, err
 	}
@@ -135,7 +141,8 @@ func (s *Site) startControl(ctx context.Context) error {
 	return s.Login(ctx, dir)
 }
 
-// Login connects s.Operator to the running control plane whose state is in dir.
+// Login logs in as the first operator of the running control plane whose state is in dir. It sets
+// s.URL, s.Token and s.Operator, and writes the files s.CA and lab.env.
 func (s *Site) Login(ctx context.Context, dir string) error {
 	outside, err := s.Forward(ServerIP + ":" + controlPort)
 	if err != nil {
@@ -192,7 +199,8 @@ func (s *Site) addImage(ctx context.Context, dir string) (api.Image, error) {
 			return i, err
 		}
 	}
-	return s.Operator.AddImage(ctx, i, true) // an earlier run may have built another
+	// Replace any image of the same name, which an earlier run may have added.
+	return s.Operator.AddImage(ctx, i, true)
 }
 
 func (s *Site) setPolicy(ctx context.Context) error {
@@ -201,12 +209,15 @@ func (s *Site) setPolicy(ctx context.Context) error {
 		return err
 	}
 	p.EnrollmentImage = &api.ImageRef{Name: s.Image.Name}
-	p.Networks = []api.AdminNetwork{{Name: AdminNetwork, Prefix: segmentPrefix4, Start: "10.77.0.101", End: "10.77.0.199", Interface: s.Bridge}}
+	p.Networks = []api.AdminNetwork{
+		{Name: AdminNetwork, Prefix: segmentSubnet, Start: "10.77.0.101", End: "10.77.0.199", Interface: s.Bridge},
+	}
 	_, err = s.Operator.SetBootPolicy(ctx, p)
 	return err
 }
 
-// JoinBooter creates the keys of a booter for the admin network. It replaces one of an earlier run.
+// JoinBooter creates and saves the keys of the named booter, for the admin network. If an earlier run
+// has left a key for that booter, JoinBooter revokes it first.
 func (s *Site) JoinBooter(ctx context.Context, name string) error {
 	if old, err := os.ReadFile(s.keyFile(name, api.ScopeBooter)); err == nil {
 		if err := s.Operator.RevokeKey(ctx, credential.KeyID(strings.TrimSpace(string(old)))); err != nil {
@@ -238,14 +249,17 @@ func (s *Site) startBooter(ctx context.Context) error {
 	return s.Serve(ctx, s.Booter)
 }
 
-// NewBooter returns an unstarted booter in ns, with the given extra flags. It must have
-// joined. All booters share the bus password.
+// NewBooter returns an unstarted booter in ns, with the given extra flags. Call JoinBooter with the
+// same name before starting it. All booters share the password of the boot bus.
 func (s *Site) NewBooter(ns *Namespace, name, iface string, extraFlags ...string) *Program {
 	dir := filepath.Join(s.Dir, name+".dir") // the booter creates it, owned by its unprivileged user
 	b := ns.NewProgram(name, s.Dir, s.Control.start, func() *exec.Cmd {
-		return exec.Command(s.programPath("muster-booter"), append([]string{"--name", name, "--dir", dir, "--control", "https://" + ServerIP + ":" + controlPort,
-			"--ca", s.CA, "--key-file", s.keyFile(name, api.ScopeBooter), "--enroll-key-file", s.keyFile(name, api.ScopeURenroll),
-			"--interface", iface, "--bus-password-file", s.BusPasswordFile(), "--ipxe", s.Loaders, "--user", "nobody"}, extraFlags...)...)
+		args := []string{
+			"--name", name, "--dir", dir, "--control", "https://" + ServerIP + ":" + controlPort, "--ca", s.CA,
+			"--key-file", s.keyFile(name, api.ScopeBooter), "--enroll-key-file", s.keyFile(name, api.ScopeURenroll),
+			"--interface", iface, "--bus-password-file", s.BusPasswordFile(), "--ipxe", s.Loaders, "--user", "nobody",
+		}
+		return exec.Command(s.programPath("muster-booter"), append(args, extraFlags...)...)
 	})
 	b.Watch(s.watch)
 	return b
@@ -304,14 +318,18 @@ func (s *Site) NewMachine(ctx context.Context, n int, f Firmware) (*Machine, err
 		Serial: fmt.Sprintf("LAB%05d", n),
 		Disks:  []int64{1 << 30, 1 << 30},
 	})
-	if err == nil {
-		m.Watch(s.watch)
+	if err != nil {
+		return m, err
 	}
-	return m, err
+	m.Watch(s.watch)
+	return m, nil
 }
 
-// WaitRegistration waits until the machine's registration satisfies want.
-func (s *Site) WaitRegistration(ctx context.Context, m *Machine, what string, want func(api.Registration) bool) (api.Registration, error) {
+// WaitRegistration waits until the machine's registration satisfies want, and gives up if the machine
+// is off. what describes the condition in errors.
+func (s *Site) WaitRegistration(
+	ctx context.Context, m *Machine, what string, want func(api.Registration) bool,
+) (api.Registration, error) {
 	var r api.Registration
 	watched, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
@@ -321,7 +339,10 @@ func (s *Site) WaitRegistration(ctx context.Context, m *Machine, what string, wa
 		if !m.On() {
 			stop(fmt.Errorf("%s is off", m.Name))
 		}
-		return err == nil && want(r), err
+		if err != nil {
+			return false, err
+		}
+		return want(r), nil
 	})
 	if err != nil {
 		err = fmt.Errorf("%w; its registration is %s %q%s", err, r.State, r.LastSetupError, m.Tail())
@@ -333,7 +354,8 @@ func (s *Site) WaitRegistration(ctx context.Context, m *Machine, what string, wa
 // be approved.
 func (s *Site) Surveyed(ctx context.Context, m *Machine) (api.Registration, error) {
 	return s.WaitRegistration(ctx, m, "is surveyed and awaiting setup", func(r api.Registration) bool {
-		return r.State == api.AwaitingSetup && r.SurveyedAt != nil && r.DisconnectReason == "" // the disk survey could be from an earlier boot
+		// The survey could be from an earlier boot, so also check that the machine has not disconnected.
+		return r.State == api.AwaitingSetup && r.SurveyedAt != nil && r.DisconnectReason == ""
 	})
 }
 

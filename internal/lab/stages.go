@@ -28,7 +28,7 @@ var consoleStages = []struct {
 	{"iPXE has started", regexp.MustCompile(`^iPXE initialising devices`)},
 	{"iPXE has its address", regexp.MustCompile(`^Configuring .*ok$`)},
 	{"boot script rendered", regexp.MustCompile(`script\.ipxe.*ok$`)},
-	// iPXE wraps a URL that is wider than the screen.
+	// iPXE wraps a URL that is wider than the screen, so the line may have only the end of the file's digest.
 	{"kernel and initrd fetched", regexp.MustCompile(`(/file/.*|^[0-9a-f]+)\.\.\. .*ok$`)},
 	{"muster-host started", regexp.MustCompile(`muster-host: userland`)},
 	{"network up", regexp.MustCompile(`muster-host: network up`)},
@@ -43,17 +43,17 @@ var consoleStages = []struct {
 }
 
 // AddConsole records the stages found in lines, using the last match of each. The
-// prefix distinguishes the first boot from the second.
+// prefix is put before each stage's name, to distinguish the first boot from the second.
 func (s *Stages) AddConsole(prefix string, lines []Line) {
-	for _, st := range consoleStages {
+	for _, stage := range consoleStages {
 		at := time.Duration(-1)
 		for _, l := range lines {
-			if st.re.MatchString(l.Text) {
+			if stage.re.MatchString(l.Text) {
 				at = l.At
 			}
 		}
 		if at >= 0 {
-			s.Add(prefix+st.name, at)
+			s.Add(prefix+stage.name, at)
 		}
 	}
 }
@@ -89,6 +89,7 @@ func StageTable(heads []string, columns []*Stages) string {
 			rows = slices.Insert(rows, at, c.name[i])
 		}
 	}
+
 	var b strings.Builder
 	for _, h := range heads {
 		fmt.Fprintf(&b, "%11s", h)

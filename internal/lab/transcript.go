@@ -18,7 +18,7 @@ type Transcript struct {
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced on each write
 	lines   []Line
-	partial string
+	partial string // the output after the last complete line
 	start   time.Time
 	ended   string // why the output ended; empty while running
 	copy    io.Writer
@@ -36,14 +36,16 @@ func NewTranscript(source string) *Transcript {
 	return &Transcript{source: source, changed: make(chan struct{}), ended: "was never started"}
 }
 
-// Begin starts the clock and copies subsequent output to w.
+// Begin starts recording a run. Subsequent lines are timed from at, and are also copied to w.
 func (t *Transcript) Begin(at time.Time, w io.Writer) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.start, t.copy, t.ended, t.partial = at, w, "", ""
+	t.start, t.copy = at, w
+	t.ended, t.partial = "", ""
 }
 
-// MarkEnded fails the waits that the output so far does not satisfy.
+// MarkEnded records that no more output will come. WaitFor then fails unless a recorded line matches,
+// and its error includes reason, such as "has exited".
 func (t *Transcript) MarkEnded(reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -88,7 +90,7 @@ func (t *Transcript) Write(p []byte) (int, error) {
 		}
 		t.partial = t.partial[i+1:]
 	}
-	if len(t.partial) > 8192 {
+	if len(t.partial) > 8192 { // drop the start of an overlong line, to bound memory
 		t.partial = t.partial[4096:]
 	}
 	t.notifyWaiters()

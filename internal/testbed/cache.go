@@ -13,9 +13,10 @@ import (
 	"muster.internal/internal/sys/flock"
 )
 
-// Cached returns a directory that is built once for the given inputs, and kept for later runs in MUSTER_LAB_CACHE
-// or ~/.cache/muster. build must create the directory that it is given, and depend only on name and inputs.
-// A second process that asks meanwhile waits for the first. Callers must not change the directory.
+// Cached returns a directory that is built once for the given inputs, and kept for later runs in
+// MUSTER_LAB_CACHE or ~/.cache/muster. build must create the directory that it is given, and depend
+// only on name and inputs. If another process is building the same directory, Cached waits for that
+// process. Callers must not change the directory.
 func Cached(name string, inputs []string, build func(dir string) error) (string, error) {
 	cache := os.Getenv("MUSTER_LAB_CACHE")
 	if cache == "" {
@@ -41,7 +42,8 @@ func Cached(name string, inputs []string, build func(dir string) error) (string,
 	if _, err := os.Stat(dir); err == nil {
 		return dir, nil
 	}
-	// What a killed build has left is not reused or removed, because it may still contain mounts.
+	// Each build gets a new work directory. The work directory of a killed build is neither reused nor
+	// removed, because it may still contain mounts.
 	work, err := os.MkdirTemp(cache, "unfinished-")
 	if err != nil {
 		return "", err
@@ -62,11 +64,13 @@ func Cached(name string, inputs []string, build func(dir string) error) (string,
 func DebianRoot(release, packages string, options ...string) (string, error) {
 	names := strings.Split(packages, ",")
 	slices.Sort(names)
-	args := slices.Concat([]string{"--variant=minbase", "--include=" + strings.Join(slices.Compact(names), ",")}, options, []string{release})
+	include := "--include=" + strings.Join(slices.Compact(names), ",")
+	args := slices.Concat([]string{"--variant=minbase", include}, options, []string{release})
 	inputs := slices.Clone(args)
 	for _, option := range options {
 		_, value, _ := strings.Cut(option, "=")
-		if script, err := os.ReadFile(value); err == nil { // a hook is either a command or a file
+		// If an option names a hook script, a change to the script must also lead to a new build.
+		if script, err := os.ReadFile(value); err == nil {
 			inputs = append(inputs, string(script))
 		}
 	}

@@ -46,8 +46,11 @@ var fencedBlock = regexp.MustCompile("(?ms)^( *)```(\\w*)\n(.*?)^ *```$")
 func (p Page) Blocks(language string) []string {
 	var blocks []string
 	for _, m := range fencedBlock.FindAllStringSubmatch(p.Text, -1) {
-		if m[2] == language {
-			blocks = append(blocks, strings.ReplaceAll("\n"+m[3], "\n"+m[1], "\n")[1:])
+		indent, blockLanguage, body := m[1], m[2], m[3]
+		if blockLanguage == language {
+			// The added newline lets the replacement also remove the first line's indentation.
+			unindented := strings.ReplaceAll("\n"+body, "\n"+indent, "\n")
+			blocks = append(blocks, unindented[1:])
 		}
 	}
 	return blocks

@@ -7,8 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// HideOtherContainers lets this process name its containers like those of another test. systemd-nspawn keeps
-// a directory for each name, and removes it when either container ends. Call it in a private mount namespace.
+// HideOtherContainers mounts an empty directory over systemd-nspawn's state, so that this process can
+// use the same container names as another test. systemd-nspawn keeps one directory for each name, and
+// would remove it when either container ends. Call HideOtherContainers in a private mount namespace.
 func HideOtherContainers() error {
 	const dir = "/run/systemd/nspawn"
 	if err := os.MkdirAll(dir, 0o755); err != nil {

@@ -7,13 +7,15 @@ import (
 	"strings"
 )
 
-// OpenedVariable names a directory in which each test process logs the files that it opens, in the format of
-// -test.testlogfile. scripts/suite learns from the logs which pages a part uses. A log has relative
-// paths, so the log of a process that starts in /a/b is in the subdirectory a/b.
+// OpenedVariable is an environment variable that names a directory. Each test process logs the files
+// that it opens there, in the format of -test.testlogfile. scripts/suite learns from the logs which
+// documentation pages each part of the suite depends on. A log contains relative paths, so its location
+// records where they start: a process that starts in /a/b writes its log to the subdirectory a/b.
 const OpenedVariable = "MUSTER_OPENED_FILES"
 
-// The flag is added here because each process needs its own log, and because many system
-// tests do their work in a second process, which gets the environment but not the flags.
+// init adds the flag -test.testlogfile if OpenedVariable is set. The suite cannot pass that flag itself,
+// because each process needs its own log, and because many system tests do their work in a second
+// process, which inherits the environment but not the flags.
 func init() {
 	logs := os.Getenv(OpenedVariable)
 	runsTests := len(os.Args) > 1 && strings.HasPrefix(os.Args[1], "-test.") // a test binary may also act as a program
@@ -22,7 +24,7 @@ func init() {
 	}
 	log, err := createOpenedLog(logs)
 	if err != nil {
-		return // the process is confined, as another user or in another root
+		return // a process that runs as another user or in another root may be unable to write there
 	}
 	os.Args = slices.Insert(os.Args, 1, "-test.testlogfile="+log)
 }

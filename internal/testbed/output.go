@@ -12,9 +12,9 @@ const (
 	progressPrefix = "waiting for "
 )
 
-// shapes lists the values that differ from run to run, and what replaces them in a comparison. They are
-// applied in order.
-var shapes = []struct {
+// placeholders lists the patterns of values that differ from run to run, and the text that replaces
+// each value before a comparison. The replacements are applied in order.
+var placeholders = []struct {
 	value       *regexp.Regexp
 	replacement string
 }{
@@ -34,12 +34,15 @@ var shapes = []struct {
 	{regexp.MustCompile(`(\S) +`), "$1 "},
 }
 
-// CompareOutput returns an error unless a command printed what a page shows.
+// CompareOutput returns an error unless printed, the output of a command, matches shown, the output
+// on a documentation page. The two must be equal, with these exceptions:
 //
-// An ID, key, digest, time, duration, percentage, size with a fraction, port or simulated address equals any other of
-// its kind, and so does whatever matches the same one of the regular expressions in varying. Blank lines and the
-// widths of columns do not matter. A line "..." in shown stands for any number of lines, and the progress of --wait may
-// be left out without one. All else must be equal.
+//   - An ID, key, digest, time, duration, percentage, size with a fraction, port or simulated address
+//     equals any other value of its kind.
+//   - Two texts are equal if the same regular expression in varying matches both.
+//   - Blank lines and the widths of columns do not matter.
+//   - A line "..." in shown stands for any number of lines.
+//   - shown may leave out the progress lines of --wait, even without "...".
 func CompareOutput(shown, printed string, varying ...string) error {
 	want, got := normalizeOutput(shown, varying), normalizeOutput(printed, varying)
 	// ends holds, in order, each number of printed lines that the shown lines so far can account for.
@@ -66,11 +69,13 @@ func CompareOutput(shown, printed string, varying ...string) error {
 	return nil
 }
 
-// skipLines returns the positions that can be reached from those in starts by skipping lines with a prefix.
+// skipLines returns each index into lines that can be reached from an index in starts, by skipping
+// zero or more lines that begin with prefix. starts and the result are in ascending order.
 func skipLines(starts []int, lines []string, prefix string) (ends []int) {
 	reached := false
 	for n := starts[0]; n <= len(lines); n++ {
-		reached = slices.Contains(starts, n) || reached && strings.HasPrefix(lines[n-1], prefix)
+		skipsPreviousLine := reached && strings.HasPrefix(lines[n-1], prefix)
+		reached = skipsPreviousLine || slices.Contains(starts, n)
 		if reached {
 			ends = append(ends, n)
 		}
@@ -78,15 +83,18 @@ func skipLines(starts []int, lines []string, prefix string) (ends []int) {
 	return ends
 }
 
+// normalizeOutput replaces the values that vary between runs with placeholders, and returns the lines
+// that are not blank.
 func normalizeOutput(text string, varying []string) (lines []string) {
 	for i, pattern := range varying {
 		text = regexp.MustCompile(pattern).ReplaceAllString(text, fmt.Sprintf("<varying %d>", i))
 	}
-	for _, s := range shapes {
+	for _, s := range placeholders {
 		text = s.value.ReplaceAllString(text, s.replacement)
 	}
 	for line := range strings.Lines(text) {
-		if line = strings.TrimRight(line, " \r\n"); line != "" {
+		line = strings.TrimRight(line, " \r\n")
+		if line != "" {
 			lines = append(lines, line)
 		}
 	}

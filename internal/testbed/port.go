@@ -2,8 +2,8 @@
 // documentation pages and settings that speed up test binaries. It also reads MUSTER_SUITE, which
 // selects how much the tests do.
 //
-// It imports no muster package but flock, so that the tests of all others can use it. No released
-// program links it.
+// It imports no muster package but flock, so that the tests of all other packages can use it. No
+// released program links it.
 package testbed
 
 import (
@@ -34,7 +34,7 @@ func Port() int {
 func Address() string { return fmt.Sprintf("127.0.0.1:%d", Port()) }
 
 // Listen listens at a new Address. Use it for a server that a test stops while clients still call it.
-// They are then refused, and cannot reach another test's server.
+// The port stays reserved, so those clients are refused and cannot reach another test's server.
 func Listen(t testing.TB) net.Listener {
 	t.Helper()
 	l, err := net.Listen("tcp", Address())
@@ -44,6 +44,8 @@ func Listen(t testing.TB) net.Listener {
 	return l
 }
 
+// reservePort binds a socket to a free port on the wildcard address anywhere, and returns the port.
+// The socket stays open on purpose.
 func reservePort(family int, anywhere syscall.Sockaddr) (port int, err error) {
 	fd, err := syscall.Socket(family, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -65,7 +65,8 @@ func NodeModules(t testing.TB, source string) string {
 	if out, err := npm.CombinedOutput(); err != nil {
 		check(fmt.Errorf("npm ci: %w\n%s", err, out))
 	}
-	if err := os.Rename(filepath.Join(npm.Dir, "node_modules"), modules); !os.IsExist(err) { // another run may have been faster
+	// It is no failure if another run has installed the same packages in the meantime.
+	if err := os.Rename(filepath.Join(npm.Dir, "node_modules"), modules); !os.IsExist(err) {
 		check(err)
 	}
 	return modules

@@ -9,14 +9,14 @@ import (
 	"testing"
 )
 
-// ignoredDirectories hold what the Makefile and npm write.
+// ignoredDirectories are the directories in the repository's root that hold output of the Makefile or npm.
 var ignoredDirectories = []string{"bin", "dist", "muster-dev", "muster-lab", "node_modules"}
 
 // SourceFiles returns the paths of the repository's regular files, relative to its root and with
 // forward slashes. It leaves out the root's hidden entries and build output.
 //
-// Go's test cache then runs the test again when one of the files changes. So a test whose
-// subprocess reads the sources should call it too.
+// Listing the files also makes Go's test cache run the test again when one of them changes. So a test
+// whose subprocess reads the sources should call SourceFiles too.
 func SourceFiles(t testing.TB, root string) []string {
 	t.Helper()
 	var files []string
@@ -51,8 +51,8 @@ func DependOnProgram(t testing.TB, name string) {
 
 // listRoot returns the names in the repository's root directory, except hidden ones.
 //
-// Another process lists them. If the test did, its cached result would depend on the modification
-// time of every entry, and so be lost with each git command or build.
+// It runs ls to list them. If the test process read the directory itself, its cached result would
+// depend on the modification time of every entry, and so be lost with each git command or build.
 func listRoot(t testing.TB, root string) []string {
 	t.Helper()
 	out, err := exec.Command("ls", "-1", root).Output()

@@ -10,7 +10,7 @@ import (
 //
 //	(empty)    a plain "go test": SQLite only, and small bounds
 //	thorough   "make test": also PostgreSQL, the browser and larger bounds
-//	extended   "make test-extended": also the features on PostgreSQL, the long tests in the browser, and those under load
+//	extended   "make test-extended": also the features on PostgreSQL, the long browser tests, and the load tests
 //	short      also the system tests, each in its short form; CI selects a few with -run
 //	PART       one part of "make test-full", with the largest bounds
 const SuiteVariable = "MUSTER_SUITE"
@@ -18,7 +18,7 @@ const SuiteVariable = "MUSTER_SUITE"
 func suite() string { return os.Getenv(SuiteVariable) }
 
 // Thorough reports whether to run the costly variants that a plain "go test" leaves out.
-// Benchmarks imply it.
+// It is always true while benchmarks run.
 func Thorough() bool { return suite() != "" || benchmarking() }
 
 // Extended skips a test that "make test" leaves to "make test-extended", and so to CI.
@@ -33,9 +33,10 @@ func Extended(t testing.TB) {
 // are too large for CI. A test that then takes minutes calls Soak instead.
 func Full() bool { return !slices.Contains([]string{"", "thorough", "extended", "short"}, suite()) }
 
-// Part declares that t is a system test, and skips it unless the named part is running. A new name
-// makes a new part. scripts/suite finds the call in the source, so it must be in the test function
-// itself, and the name must be a literal. From then on, WaitFor and Poll have more patience.
+// Part declares that t is a system test in the named part of the full suite. It skips t unless that
+// part or the short form is running. A new name makes a new part. scripts/suite finds the call in the
+// source, so the call must be in the test function itself, and the name must be a literal. Part also
+// extends the timeout of WaitFor and Poll.
 func Part(t *testing.T, name string) {
 	t.Helper()
 	if suite() != name && suite() != "short" {
@@ -44,8 +45,9 @@ func Part(t *testing.T, name string) {
 	ExtendPatience(systemPatience)
 }
 
-// Alone declares that no other part may run beside the part of t, because t needs both CPUs or limits
-// how long something takes. Call it after Part, in the test function itself, where scripts/suite finds it.
+// Alone declares that no other part of the suite may run at the same time as t's part, because t needs
+// both CPUs or checks how long something takes. Call it after Part, in the test function itself, where
+// scripts/suite finds the call.
 func Alone(t *testing.T, reason string) {
 	t.Helper()
 	t.Log("needs the machine for itself: " + reason)
@@ -55,7 +57,8 @@ func Alone(t *testing.T, reason string) {
 // form. The call follows the rules of Part.
 func Soak(name string) bool { return suite() == name }
 
-// RunsElsewhere skips a test that something else runs. Any other skip fails a part.
+// RunsElsewhere skips a test because another command, which where names, runs it. scripts/suite accepts
+// such a skip, but counts any other skipped test as a failure.
 func RunsElsewhere(t testing.TB, where string) {
 	t.Helper()
 	t.Skip("runs elsewhere: " + where)

@@ -12,7 +12,8 @@ import (
 // Synctest is synctest.Test, made safe under the race detector.
 //
 // Go 1.26 fires all timers of a bubble in one race detector context, and crashes when two
-// threads do so at once (https://go.dev/issue/78156). With one thread, they cannot.
+// threads do so at once (https://go.dev/issue/78156). So under the race detector, Synctest sets
+// GOMAXPROCS to 1 while f runs.
 func Synctest(t *testing.T, f func(*testing.T)) {
 	t.Helper()
 	if raceEnabled() {
@@ -32,16 +33,19 @@ var oneThread struct {
 	users, previous int
 }
 
+// useOneThread sets GOMAXPROCS to 1, until every caller has called restore.
 func useOneThread() (restore func()) {
 	oneThread.Lock()
 	defer oneThread.Unlock()
-	if oneThread.users++; oneThread.users == 1 {
+	oneThread.users++
+	if oneThread.users == 1 {
 		oneThread.previous = runtime.GOMAXPROCS(1)
 	}
 	return func() {
 		oneThread.Lock()
 		defer oneThread.Unlock()
-		if oneThread.users--; oneThread.users == 0 {
+		oneThread.users--
+		if oneThread.users == 0 {
 			runtime.GOMAXPROCS(oneThread.previous)
 		}
 	}

@@ -34,7 +34,7 @@ func Tune() {
 }
 
 // UseMemoryTempDir puts temporary files in memory if there is room, so that tests do not
-// wait for fsync, whose effect only a power cut shows. Call it from TestMain, after Tune.
+// wait for fsync, which matters only after a power cut. Call it from TestMain, after Tune.
 // It does nothing in benchmarks or if TMPDIR is set.
 func UseMemoryTempDir() {
 	if !benchmarking() && os.Getenv("TMPDIR") == "" && usableTempDir(sharedMemory) {
@@ -49,7 +49,13 @@ const sharedMemory = "/dev/shm"
 // usableTempDir reports whether dir can hold the tests' databases and programs. In
 // containers, /dev/shm is often small or mounted noexec.
 func usableTempDir(dir string) bool {
+	if err := unix.Access(dir, unix.W_OK); err != nil {
+		return false
+	}
 	var fs unix.Statfs_t
-	return unix.Access(dir, unix.W_OK) == nil && unix.Statfs(dir, &fs) == nil &&
-		fs.Flags&unix.ST_NOEXEC == 0 && fs.Bavail*uint64(fs.Bsize) >= 4<<30
+	if err := unix.Statfs(dir, &fs); err != nil {
+		return false
+	}
+	freeBytes := fs.Bavail * uint64(fs.Bsize)
+	return fs.Flags&unix.ST_NOEXEC == 0 && freeBytes >= 4<<30
 }

@@ -10,8 +10,9 @@ import (
 // machine may be heavily loaded, and only a failing test waits that long.
 const Patience = 5 * time.Minute
 
-// systemPatience replaces Patience in a system test, where a step may boot a virtual machine. It is below the
-// ten minutes after which agents and the planner repeat their work unasked, which would hide a lost request.
+// systemPatience replaces Patience in a system test, where a step may boot a virtual machine. It must
+// stay below ten minutes, after which agents and the planner repeat their work on their own. A longer
+// wait would let that repetition hide a lost request.
 const systemPatience = 8 * time.Minute
 
 // extendedPatience is the longest time.Duration that this process has passed to ExtendPatience.

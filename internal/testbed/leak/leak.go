@@ -23,8 +23,9 @@ import (
 // Usage holds amounts by name, such as "sockets". The name of a size ends in "bytes".
 type Usage map[string]int64
 
-// The slack covers pools that fill late, and files that are compacted now and then. To exceed it,
-// a test must repeat each operation well over countSlack times.
+// Growth up to these amounts does not count as a leak. They allow for pools that fill late, and for
+// files that are compacted only now and then. To detect a leak, a test must therefore repeat each
+// operation well over countSlack times.
 const (
 	countSlack = 8
 	byteSlack  = 512 << 10
@@ -39,19 +40,23 @@ const stallTimeout = 10 * time.Minute
 // A Program is one of muster's programs, built so that its process can be measured.
 type Program struct {
 	Path string
-	// More adds what the process keeps outside itself, as with AddFiles. It may be nil.
+	// More, if not nil, is called with each sample. It adds resources outside the process, such as
+	// the files that Usage.AddFiles counts.
 	More func(Usage)
 }
 
-// Build builds cmd/NAME into dir, with one more file that calls Serve.
+// Build builds the program cmd/NAME into dir. It adds a source file that calls Serve, so that the
+// running program reports its usage.
 func Build(t testing.TB, dir, name string) *Program {
 	t.Helper()
 	source, err := exec.Command("go", "list", "-f", "{{.Dir}}", "muster.internal/cmd/"+name).Output()
 	must(t, err)
 	temp := t.TempDir()
 	extra, overlay := filepath.Join(temp, "serve.go"), filepath.Join(temp, "overlay.json")
-	must(t, os.WriteFile(extra, []byte(`package main; import "muster.internal/internal/testbed/leak"; func init() { go leak.Serve() }`), 0o600))
-	must(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, strings.TrimSpace(string(source))+"/leak.go", extra), 0o600))
+	const code = `package main; import "muster.internal/internal/testbed/leak"; func init() { go leak.Serve() }`
+	must(t, os.WriteFile(extra, []byte(code), 0o600))
+	pathInPackage := strings.TrimSpace(string(source)) + "/leak.go"
+	must(t, os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, pathInPackage, extra), 0o600))
 	p := &Program{Path: filepath.Join(dir, name)}
 	build := exec.Command("go", "build", "-overlay", overlay, "-ldflags=-s -w", "-o", p.Path, "muster.internal/cmd/"+name)
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
@@ -68,12 +73,17 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// AddFiles adds the number and size of the files below path, except for the names in skip, which
-// are patterns.
+// AddFiles adds the number and size of the files below path. It does not count an entry whose base
+// name matches one of the filepath.Match patterns in skip.
 func (u Usage) AddFiles(path string, skip ...string) {
 	_ = filepath.WalkDir(path, func(_ string, d fs.DirEntry, err error) error {
-		if err != nil || slices.ContainsFunc(skip, func(pattern string) bool { is, _ := filepath.Match(pattern, d.Name()); return is }) {
-			return nil
+		if err != nil {
+			return nil // the running program may remove files during the walk
+		}
+		for _, pattern := range skip {
+			if matches, _ := filepath.Match(pattern, d.Name()); matches {
+				return nil
+			}
 		}
 		u["files"]++
 		if info, err := d.Info(); err == nil && !d.IsDir() {
@@ -94,7 +104,8 @@ func (p *Program) readSample() (s sample, err error) {
 	return s, err
 }
 
-// failStalled ends the test process with its own goroutines and those of the programs.
+// failStalled panics, which ends the test process. The output shows the goroutine stacks of the test
+// and of each program.
 func failStalled(round int, programs []*Program) {
 	text := fmt.Sprintf("round %d has not ended after %s", round, stallTimeout)
 	for _, p := range programs {
@@ -115,7 +126,8 @@ func (p *Program) measure(t testing.TB) sample {
 	return s
 }
 
-// baseline returns the lowest amounts of several samples, since work in progress would hide a leak.
+// baseline returns the lowest value of each amount in several samples. Work in progress could raise
+// a single sample, and a baseline that is too high would hide a leak.
 func (p *Program) baseline(t testing.TB) sample {
 	lowest := p.measure(t)
 	for range 4 {
@@ -127,7 +139,7 @@ func (p *Program) baseline(t testing.TB) sample {
 	return lowest
 }
 
-// growth describes the amounts that exceed the earlier ones by more than the slack.
+// growth returns a description of each amount in u that has grown by more than its slack since earlier.
 func (u Usage) growth(earlier Usage) (all []string) {
 	for _, name := range slices.Sorted(maps.Keys(u)) {
 		slack := int64(countSlack)
@@ -157,18 +169,22 @@ func Check(t testing.TB, warmUp, n int, round func(i int), programs ...*Program)
 		before[p] = p.baseline(t)
 		t.Logf("%s after the warm-up: %v", filepath.Base(p.Path), before[p].Usage)
 	}
+
 	began := time.Now()
 	report := func(p *Program, rounds int, u Usage) {
 		t.Logf("%s after %d rounds in %s: %v", filepath.Base(p.Path), rounds, time.Since(began).Round(time.Second), u)
 	}
 	logEvery := max(10, n/50)
 	for i := 1; i <= n && !t.Failed(); i++ {
-		if run(warmUp + i - 1); i%logEvery == 0 && i < n {
+		run(warmUp + i - 1)
+		if i%logEvery == 0 && i < n {
 			for _, p := range programs {
 				report(p, i, p.measure(t).Usage)
 			}
 		}
 	}
+
+	// Give each program time to release its resources, and then compare its usage with the baseline.
 	for _, p := range programs {
 		var now sample
 		settleBy := time.Now().Add(settleTimeout)

@@ -10,7 +10,8 @@ import (
 	"strings"
 )
 
-// socketSuffix is added to a program's path. The socket then also works across namespaces.
+// socketSuffix is added to a program's path to name the Unix socket on which it reports its usage.
+// A socket in the file system can also be reached from another network namespace.
 const socketSuffix = ".sock"
 
 type sample struct {
@@ -19,8 +20,8 @@ type sample struct {
 	Stacks string
 }
 
-// Serve answers each connection with the usage of this process. It returns at once if another
-// process of the same program already does.
+// Serve listens on a Unix socket beside the executable, and answers each connection with the usage of
+// this process. It returns at once if another process of the same program is already listening.
 func Serve() {
 	runtime.MemProfileRate = 0 // linking pprof turns the heap profile on
 	program, err := os.Executable()
@@ -41,14 +42,15 @@ func Serve() {
 		if err != nil {
 			panic(err)
 		}
-		json.NewEncoder(conn).Encode(takeSample()) // the reader reports a failure
+		json.NewEncoder(conn).Encode(takeSample()) // if this fails, the test cannot decode the sample and says so
 		conn.Close()
 	}
 }
 
 func takeSample() sample {
 	u := Usage{"goroutines": int64(runtime.NumGoroutine()), "children": 0}
-	descriptors, _ := filepath.Glob("/proc/self/fd/*") // before the collector closes forgotten ones
+	// Count the descriptors before the garbage collection below, whose finalizers close leaked files.
+	descriptors, _ := filepath.Glob("/proc/self/fd/*")
 	for _, fd := range descriptors {
 		u["descriptors"]++
 		if target, _ := os.Readlink(fd); strings.HasPrefix(target, "socket:") {
@@ -61,7 +63,7 @@ func takeSample() sample {
 		u["children"] += int64(len(strings.Fields(string(pids))))
 	}
 	runtime.GC()
-	runtime.GC() // a sync.Pool survives one collection
+	runtime.GC() // the contents of a sync.Pool survive the first collection
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	u["heap bytes"] = int64(memory.HeapAlloc)

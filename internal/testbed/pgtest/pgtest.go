@@ -33,9 +33,9 @@ type Server struct {
 	server *os.Process
 	ended  chan struct{}
 
-	bin      string
-	settings []string
-	as       *syscall.Credential
+	bin        string
+	settings   []string
+	credential *syscall.Credential // the user that the server runs as; nil for the current user
 }
 
 // Start starts a server without crash safety and waits until it responds. The server runs
@@ -54,7 +54,8 @@ func StartWith(settings ...string) (*Server, error) {
 	return start(settings, "initdb", "-A", "trust", "-U", "muster", "-N", "-E", "UTF8", "--locale=C")
 }
 
-// StartStandby starts a standby of a server from StartWith.
+// StartStandby starts a standby server that replicates p. p must come from StartWith, because Start
+// turns replication off.
 func (p *Server) StartStandby() (*Server, error) {
 	return start(p.settings, "pg_basebackup", "-d", p.URL(""), "--write-recovery-conf", "--checkpoint=fast", "--no-sync")
 }
@@ -82,7 +83,7 @@ func (p *Server) URL(database string) string {
 	return fmt.Sprintf("postgres://muster@127.0.0.1:%d/%s?sslmode=disable", p.port, database)
 }
 
-// Shutdown stops the server in order, and keeps its files for Restart.
+// Shutdown stops the server cleanly, and keeps its files for Restart.
 func (p *Server) Shutdown() {
 	_ = p.server.Signal(syscall.SIGINT) // it may have exited already
 	<-p.ended
@@ -102,12 +103,13 @@ func (p *Server) Stop() {
 
 func (p *Server) command(name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(filepath.Join(p.bin, name), append(args, "-D", filepath.Join(p.dir, "data"))...)
-	cmd.Dir, cmd.SysProcAttr = p.dir, &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT, Credential: p.as}
+	cmd.Dir, cmd.SysProcAttr = p.dir, &syscall.SysProcAttr{Pdeathsig: syscall.SIGQUIT, Credential: p.credential}
 	return cmd
 }
 
+// create runs the command argv, which fills the data directory, and then starts the server.
 func (p *Server) create(argv []string) (err error) {
-	if p.as, err = serverCredential(p.dir); err != nil {
+	if p.credential, err = serverCredential(p.dir); err != nil {
 		return err
 	}
 	if out, err := p.command(argv[0], argv[1:]...).CombinedOutput(); err != nil {
@@ -118,7 +120,8 @@ func (p *Server) create(argv []string) (err error) {
 
 // Restart starts a server after Shutdown, and waits until it responds.
 func (p *Server) Restart() (err error) {
-	server := p.command("postgres", append([]string{"-p", strconv.Itoa(p.port), "--listen_addresses=127.0.0.1", "--unix_socket_directories=" + p.dir}, p.settings...)...)
+	args := []string{"-p", strconv.Itoa(p.port), "--listen_addresses=127.0.0.1", "--unix_socket_directories=" + p.dir}
+	server := p.command("postgres", append(args, p.settings...)...)
 	var output bytes.Buffer
 	server.Stdout, server.Stderr = &output, &output
 	if err := server.Start(); err != nil {

@@ -24,9 +24,16 @@ func (p *Server) Pooler(t testing.TB, settings ...string) string {
 	program := testbed.Program(t, "pgbouncer")
 	port := strconv.Itoa(testbed.Port())
 	file := filepath.Join(p.dir, "pgbouncer-"+port+".ini")
-	config := fmt.Sprintf("[databases]\n* = host=127.0.0.1 port=%d user=muster\n[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = %s\nunix_socket_dir =\nauth_type = any\n%s\n",
-		p.port, port, strings.Join(settings, "\n"))
-	as, err := serverCredential(p.dir)
+	config := fmt.Sprintf(`[databases]
+* = host=127.0.0.1 port=%d user=muster
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = %s
+unix_socket_dir =
+auth_type = any
+%s
+`, p.port, port, strings.Join(settings, "\n"))
+	credential, err := serverCredential(p.dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,11 +42,15 @@ func (p *Server) Pooler(t testing.TB, settings ...string) string {
 	}
 	var output bytes.Buffer
 	cmd := exec.Command(program, file)
-	cmd.Stderr, cmd.SysProcAttr = &output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Credential: as}
+	cmd.Stderr = &output
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Credential: credential}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	stop := func() { _, _ = cmd.Process.Kill(), cmd.Wait() } // it may have exited already
+	stop := func() {
+		_ = cmd.Process.Kill() // it may have exited already
+		_ = cmd.Wait()
+	}
 	t.Cleanup(stop)
 	listens := testbed.Poll(func() bool {
 		c, err := net.Dial("tcp", "127.0.0.1:"+port)

@@ -22,7 +22,7 @@ type Plane struct {
 	*control.Control
 	*testing.T
 	Admin  *client.Client
-	Token  string // Admin's
+	Token  string // the token that Admin uses
 	Config control.Config
 }
 
@@ -77,7 +77,8 @@ func (p *Plane) Resume() {
 	if err != nil {
 		p.Fatal(err)
 	}
-	// A child that another test has forked holds the previous listener until it calls exec.
+	// Retry while the address is in use. A child process that another test has just forked holds a copy
+	// of the previous listener until it calls exec.
 	testbed.Poll(func() bool {
 		err = c.Start()
 		return !errors.Is(err, syscall.EADDRINUSE)
@@ -89,10 +90,10 @@ func (p *Plane) Resume() {
 	p.Control = c
 }
 
-// IssueToken issues an enrollment token, for a specific node if as is set.
-func (p *Plane) IssueToken(as string) string {
+// IssueToken issues an enrollment token. Unless asNode is "", the token enrolls a machine as that node.
+func (p *Plane) IssueToken(asNode string) string {
 	p.Helper()
-	issued, err := p.Admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: as})
+	issued, err := p.Admin.IssueEnrollmentToken(p.Context(), api.IssueEnrollmentTokenRequest{AsNode: asNode})
 	if err != nil {
 		p.Fatal(err)
 	}

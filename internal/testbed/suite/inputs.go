@@ -28,13 +28,13 @@ const modulePrefix = "muster.internal/"
 // A tree is a snapshot of the files that git does not ignore, committed or not. Names are relative to the repository.
 type tree struct {
 	names   []string             // sorted
-	digests map[string]string    // of each file's content and each directory's listing
-	sources map[string][]byte    // of the Go files
+	digests map[string]string    // by name: the digest of a file's content, or a directory's listing
+	sources map[string][]byte    // the content of each Go file
 	written map[string]time.Time // when each file was last modified
 
 	// The imports ignore build constraints, because tests also build programs for other systems.
 	imports     map[string][]string // the directories that each directory's package imports
-	testImports map[string][]string // those that its tests and its testdata import
+	testImports map[string][]string // the directories that each directory's tests and testdata import
 	embedsData  map[string]bool     // the directories whose package embeds its testdata
 	programs    []string            // the directories of the programs that any test may build
 }
@@ -66,6 +66,7 @@ func git(args ...string) (string, error) {
 	return strings.TrimSuffix(string(out), "\n"), nil
 }
 
+// addFile records a file's digest and modification time, and its imports if it is a Go file.
 func (t *tree) addFile(name string) error {
 	info, err := os.Lstat(name)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -86,6 +87,7 @@ func (t *tree) addFile(name string) error {
 	t.names = append(t.names, name)
 	t.digests[name] = fmt.Sprintf("%x %t %q", sha256.Sum256(content), executable, target)
 	t.written[name] = info.ModTime()
+	// Add the file to its directory's listing, and each new directory to the listing of its parent.
 	for entry := name; entry != "."; entry = path.Dir(entry) {
 		parent := path.Dir(entry)
 		parentIsListed := t.digests[parent] != ""
@@ -100,11 +102,12 @@ func (t *tree) addFile(name string) error {
 	return nil
 }
 
+// addSource records a Go file's content, and which of this module's packages it imports.
 func (t *tree) addSource(name string, content []byte) {
 	t.sources[name] = content
 	file, err := parser.ParseFile(token.NewFileSet(), name, content, parser.ImportsOnly)
 	if err != nil {
-		return // the compiler reports it to the parts that use the file
+		return // the compiler reports the syntax error when a test needs the file
 	}
 	var imported []string
 	for _, spec := range file.Imports {
@@ -121,7 +124,8 @@ func (t *tree) addSource(name string, content []byte) {
 	if embedsTestdata.Match(content) {
 		t.embedsData[dir] = true
 	}
-	if file.Name.Name == "main" && !strings.HasPrefix(dir, "bench/") { // only a benchmark's own tests use it
+	// Any test may build a program, except a benchmark, which only its own tests use.
+	if file.Name.Name == "main" && !strings.HasPrefix(dir, "bench/") {
 		t.programs = append(t.programs, dir)
 	}
 }
@@ -140,17 +144,19 @@ func isTestSource(name string) bool {
 	return strings.HasSuffix(name, "_test.go") && !strings.Contains("/"+name, "/testdata/")
 }
 
-// page matches the documentation. No program embeds it, and no script reads it.
+// page matches the names of the documentation files. No program embeds them, and no script reads them.
 var page = regexp.MustCompile(`^(docs/.*\.(md|png)|(examples/)?[^/]*\.md)$`)
 
-// inputs returns the files on which a part depends, even if its tests do not open them. A file is left
-// out only if it is known to be of no use, because nothing records what a compiler or a script reads.
+// inputs returns the files on which a part depends, even if its tests do not open them. Nothing
+// records which files a compiler or a script reads, so every file counts as an input unless it is
+// known to be irrelevant to the part.
 func (t *tree) inputs(p part) []string {
 	if p.name == "go" {
-		return t.names // its tests check every page
+		return t.names // this part also tests every documentation page
 	}
 	if len(p.tests) == 0 {
-		// A page changes nothing for the linters, and causes no race.
+		// These parts run the linters, the race detector or the fuzzers on all packages. The
+		// documentation has no effect on them.
 		return slices.DeleteFunc(slices.Clone(t.names), page.MatchString)
 	}
 	tested, compiled := map[string]bool{}, map[string]bool{}
@@ -160,6 +166,7 @@ func (t *tree) inputs(p part) []string {
 		t.addDependencies(compiled, t.testImports[test.dir]...)
 	}
 	t.addDependencies(compiled, t.programs...)
+	// Leave out other packages' tests, Go files that are not compiled, and the documentation.
 	return slices.DeleteFunc(slices.Clone(t.names), func(name string) bool {
 		if owner, forTests := testOwner(name); forTests {
 			return !tested[owner] && !t.embedsData[owner]
@@ -171,7 +178,7 @@ func (t *tree) inputs(p part) []string {
 	})
 }
 
-// addDependencies adds the directories to the set, with all that they import.
+// addDependencies adds the directories to the set, with all that they import directly or indirectly.
 func (t *tree) addDependencies(set map[string]bool, dirs ...string) {
 	for _, dir := range dirs {
 		if !set[dir] {
@@ -181,8 +188,8 @@ func (t *tree) addDependencies(set map[string]bool, dirs ...string) {
 	}
 }
 
-// key identifies the content of the given files and directories, the version of Go, and the variables that
-// configure tests, such as MUSTER_UPGRADE_FROM.
+// key returns a hash of the content of the given files and directories, the version of Go, and the
+// variables that configure tests, such as MUSTER_UPGRADE_FROM. A result is current while its key is the same.
 func (t *tree) key(inputs, opened []string) string {
 	hash := sha256.New()
 	fmt.Fprintln(hash, runtime.Version())
@@ -197,8 +204,8 @@ func (t *tree) key(inputs, opened []string) string {
 	return fmt.Sprintf("%x", hash.Sum(nil))
 }
 
-// rewrittenSince reports whether one of the files was written after the earlier snapshot. The key does
-// not show an edit that was taken back, as by git stash and git stash pop.
+// rewrittenSince reports whether one of the files was written after the earlier snapshot. It detects an
+// edit that was reverted, as by git stash and git stash pop, which a comparison of contents would miss.
 func (t *tree) rewrittenSince(earlier *tree, names []string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return !t.written[name].Equal(earlier.written[name]) })
 }
@@ -210,7 +217,7 @@ func readOpened(logs string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	logs = filepath.Clean(logs) // it is cut from paths that are clean
+	logs = filepath.Clean(logs) // so that it is a prefix of the paths that WalkDir passes
 	opened := map[string]bool{}
 	err = filepath.WalkDir(logs, func(log string, entry fs.DirEntry, err error) error {
 		if err != nil {

@@ -21,17 +21,18 @@ import (
 // A job is a command, with the rules by which it passes.
 type job struct {
 	args, env  []string
-	listsTests bool     // it prints like go test -v, and its output is judged
+	listsTests bool     // the command prints like go test -v, so judge checks its output
 	required   []string // the tests that must pass
 	subtests   string   // the pattern that selects their subtests, or ""
 }
 
-// systemTests returns a job for the tests, with the given value of MUSTER_SUITE. subtests is empty, or
-// a pattern that begins with a slash.
+// systemTests returns a job that runs the tests with MUSTER_SUITE set to level. subtests is empty, or
+// a pattern that begins with a slash and selects subtests.
 func systemTests(level string, tests []test, subtests string, packagesAtOnce int) job {
 	var names, packages []string
 	for _, t := range tests {
-		names, packages = append(names, t.name), append(packages, "./"+t.dir)
+		names = append(names, t.name)
+		packages = append(packages, "./"+t.dir)
 	}
 	slices.Sort(names)
 	slices.Sort(packages)
@@ -41,14 +42,15 @@ func systemTests(level string, tests []test, subtests string, packagesAtOnce int
 	args = append(args, "-run", "^("+strings.Join(names, "|")+")$"+subtests)
 	env := []string{testbed.SuiteVariable + "=" + level}
 	if strings.HasPrefix(level, "soak-") {
-		args = append([]string{"env", "-u", "RAPID_SEED"}, args...) // a soak draws new cases
+		args = append([]string{"env", "-u", "RAPID_SEED"}, args...) // a soak test must draw new random cases
 	}
 	return job{args: args, env: env, listsTests: true, required: names, subtests: subtests}
 }
 
 var errInterrupted = errors.New("interrupted")
 
-// exitDelay is how long a job's processes have to end, after an interruption or after its command.
+// exitDelay is how long a job's processes get to exit after an interruption, or after the job's
+// command has exited.
 const exitDelay = 20 * time.Second
 
 // run writes the job's output to logFile, and also prints it if live is set. If the job fails,
@@ -77,7 +79,7 @@ func (j job) run(ctx context.Context, logFile string, live bool) error {
 	}
 	exit := c.Wait()
 	if ctx.Err() != nil {
-		syscall.Kill(-c.Process.Pid, syscall.SIGKILL) // it fails if all have ended
+		syscall.Kill(-c.Process.Pid, syscall.SIGKILL) // fails harmlessly if all processes have exited
 		return errInterrupted
 	}
 	if j.listsTests {
@@ -96,9 +98,10 @@ func lastLines(text string, count int) string {
 	return strings.Join(lines[max(0, len(lines)-count):], "\n")
 }
 
-// judge reads the output of go test -v, and returns its problems, or "". It repeats the output of each test that
-// failed or was skipped. It also objects if no test passed, if a required one did not, if a test binary ended early, or
-// if the pattern for subtests selected none.
+// judge reads the output of go test -v, and returns a description of the problems, or "" if there are
+// none. The description repeats the output of each test that failed or was skipped. It is also a problem
+// if no test passed, if a required test did not pass, if a test binary exited early, or if the pattern
+// for subtests selected no subtest.
 func (j job) judge(output string) string {
 	var problems []string
 	printed, passed := map[string][]string{}, map[string]bool{}

@@ -36,7 +36,7 @@ var errUsage = errors.New("unknown command")
 
 func main() {
 	interruptions := []os.Signal{syscall.SIGINT, syscall.SIGTERM}
-	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
+	if !signal.Ignored(syscall.SIGHUP) { // under nohup, SIGHUP is ignored and must stay so
 		interruptions = append(interruptions, syscall.SIGHUP)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), interruptions...)
@@ -104,6 +104,7 @@ func openSuite() (*suite, error) {
 	return &suite{tree, tests, listParts(tree, tests), records}, nil
 }
 
+// list prints each part's status and duration, and estimates how long the whole suite takes.
 func (s *suite) list() error {
 	table := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "PART\tRESULT\tDURATION\tRUNS")
@@ -118,7 +119,7 @@ func (s *suite) list() error {
 		}
 		runs := "beside others"
 		switch {
-		case p.searches():
+		case p.isRandomized():
 			runs = "in make soak"
 		case p.alone:
 			runs = "alone"
@@ -127,7 +128,7 @@ func (s *suite) list() error {
 			together += took
 		}
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\n", p.name, status, shown, runs)
-		if p.searches() {
+		if p.isRandomized() {
 			continue
 		}
 		total++
@@ -140,15 +141,16 @@ func (s *suite) list() error {
 	}
 	fmt.Fprintf(table, "\n%d of %d parts have passed on these files.\n", passed, total)
 	fmt.Fprintf(table, "The durations add up to %v, or about %v with three parts at once.\n",
-		(alone + together).Round(time.Second), (alone + together/lanes).Round(time.Second))
+		(alone + together).Round(time.Second), (alone + together/workers).Round(time.Second))
 	if untimed > 0 {
 		fmt.Fprintf(table, "That leaves out %d parts that have no duration yet.\n", untimed)
 	}
 	return table.Flush()
 }
 
+// resume runs the parts that have not passed on the current files, except soak tests and fuzzing.
 func (s *suite) resume(ctx context.Context) error {
-	all := slices.DeleteFunc(slices.Clone(s.parts), part.searches)
+	all := slices.DeleteFunc(slices.Clone(s.parts), part.isRandomized)
 	var due []part
 	for _, p := range all {
 		if s.records.history(p).status(s.tree, p) != statusPassed {
@@ -175,7 +177,8 @@ func (s *suite) runMatchingParts(ctx context.Context, patterns []string) error {
 	return s.runParts(ctx, slices.DeleteFunc(slices.Clone(s.parts), func(p part) bool { return !wanted[p.name] }))
 }
 
-// runMatchingTests takes a pattern like that of go test -run. It stops at the first part that fails.
+// runMatchingTests runs the system tests and soak tests that match a pattern as for go test -run. It
+// records no results, and stops at the first part that fails.
 func (s *suite) runMatchingTests(ctx context.Context, pattern string) error {
 	top, _, _ := strings.Cut(pattern, "/")
 	subtests := strings.TrimPrefix(pattern, top)

@@ -22,20 +22,21 @@ type test struct {
 	alone           bool // it calls testbed.Alone
 }
 
-// A part is the unit that runs and has a result.
+// A part is a group of tests or checks that runs as one command, and passes or fails as a whole.
 type part struct {
 	name  string
-	alone bool
+	alone bool   // no other part may run at the same time
 	tests []test // empty for the parts that cover all packages
 	job   job
 }
 
-// searches reports whether the part draws new cases. A pass then certifies nothing, so the full suite leaves it out.
-func (p part) searches() bool { return p.name == "fuzz" || strings.HasPrefix(p.name, "soak-") }
+// isRandomized reports whether the part draws new random cases in each run, as fuzzing and soak tests
+// do. A pass then says nothing about the next run, so the full suite leaves the part out.
+func (p part) isRandomized() bool { return p.name == "fuzz" || strings.HasPrefix(p.name, "soak-") }
 
 func (p part) bootsVMs() bool { return strings.HasPrefix(p.name, "vm-") }
 
-// listParts returns the parts that cover all packages, and then those that the tests name.
+// listParts returns the parts that cover all packages, and then the parts that the system tests declare.
 func listParts(t *tree, tests []test) []part {
 	// The seed is fixed, so that a rare case cannot fail an unrelated change.
 	const seed = "RAPID_SEED=1"
@@ -49,8 +50,9 @@ func listParts(t *tree, tests []test) []part {
 	}, groupTests(tests)...)
 }
 
-// withoutRace matches the packages that the race detector leaves out. The domain starts no goroutines. The others
-// start few, and their tests would only repeat those of the servers, too slowly for their time and memory limits.
+// withoutRace matches the packages that are not tested with the race detector. internal/domain starts
+// no goroutines, and the other packages start few. Their tests would mostly repeat the servers' own
+// tests, and would exceed their time and memory limits under the detector.
 var withoutRace = regexp.MustCompile(`^(internal/(domain|cli|control/console|integration/(cli|console|browser)|e2e)|cmd|bench)/`)
 
 func racePackages(t *tree) []string {
@@ -64,7 +66,7 @@ func racePackages(t *tree) []string {
 	return slices.Compact(packages)
 }
 
-// groupTests returns the parts of tests that are sorted by part.
+// groupTests groups tests into parts. The tests must be sorted by the name of their part.
 func groupTests(tests []test) []part {
 	var parts []part
 	for _, t := range tests {
@@ -73,7 +75,7 @@ func groupTests(tests []test) []part {
 		}
 		p := &parts[len(parts)-1]
 		p.tests = append(p.tests, t)
-		p.alone = p.alone || t.alone || p.searches() // a search uses every CPU
+		p.alone = p.alone || t.alone || p.isRandomized() // a soak test uses every CPU
 		p.job = systemTests(p.name, p.tests, "", 1)
 	}
 	return parts
@@ -113,7 +115,8 @@ func findTests(t *tree) ([]test, error) {
 	return tests, nil
 }
 
-// readTest returns what a declaration says about its part. The part is empty if it names none.
+// readTest looks for calls of testbed.Part, testbed.Soak and testbed.Alone in a top-level declaration.
+// The field part of the result is empty if the declaration calls none of them.
 func readTest(positions *token.FileSet, declaration ast.Decl) (test, error) {
 	var found test
 	if function, ok := declaration.(*ast.FuncDecl); ok && strings.HasPrefix(function.Name.Name, "Test") {
@@ -157,7 +160,7 @@ func testbedFunction(call *ast.CallExpr) string {
 	return selector.Sel.Name
 }
 
-// namedPart returns the name of a part that is a literal among the arguments, or "".
+// namedPart returns the call's first argument that is a string literal and a valid name for a part, or "".
 func namedPart(call *ast.CallExpr) string {
 	for _, argument := range call.Args {
 		if literal, ok := argument.(*ast.BasicLit); ok && partLiteral.MatchString(literal.Value) {

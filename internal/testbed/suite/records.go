@@ -15,7 +15,7 @@ import (
 // A result is the outcome of one run of a part.
 type result struct {
 	Passed   bool
-	Key      string   // of the inputs and of Opened; empty if they changed during the run
+	Key      string   // hash of the part's inputs and of Opened; empty if they changed during the run
 	Opened   []string // the files and directories that the tests opened
 	Duration time.Duration
 }
@@ -23,7 +23,8 @@ type result struct {
 // A history holds the latest results of a part, newest first.
 type history []result
 
-// historyLength leaves room for the results of several worktrees, and of an edit that is taken back.
+// historyLength is how many results are kept for each part. Older results stay useful for other
+// worktrees, and after an edit is reverted.
 const historyLength = 8
 
 // A status says what is known about a part, for the files as they are now.
@@ -53,7 +54,8 @@ func (h history) status(t *tree, p part) status {
 	return statusOutdated
 }
 
-// duration returns how long the latest pass took, or 0. A failure may have ended early.
+// duration returns how long the latest successful run took, or 0 if there is none. It ignores failed
+// runs, because they may have ended early.
 func (h history) duration() time.Duration {
 	for _, r := range h {
 		if r.Passed {
@@ -79,7 +81,7 @@ func (r records) log(name string) string { return filepath.Join(string(r), name+
 
 func (r records) historyFile(p part) string { return filepath.Join(string(r), p.name+".json") }
 
-// history returns nothing if the part's file cannot be read, so that the part runs again.
+// history returns a part's saved results, or nil if they cannot be read, so that the part runs again.
 func (r records) history(p part) history {
 	text, err := os.ReadFile(r.historyFile(p))
 	if err != nil {

@@ -21,9 +21,9 @@ import (
 const (
 	// cores is the number of CPUs on which the suite must work. A virtual machine keeps one busy.
 	cores = 2
-	// lanes is the number of parts that run at once. Most parts with containers wait for timers, and use
-	// less than half a CPU. The additional lane is for them, so it runs none of the parts vm-*.
-	lanes = cores + 1
+	// workers is the number of parts that run at once. Most parts with containers wait for timers, and use
+	// less than half a CPU. The additional worker is for them, so it runs none of the parts vm-*.
+	workers = cores + 1
 )
 
 // testFilter matches the flags with which go test leaves out tests without reporting a skip.
@@ -45,13 +45,13 @@ func (s *suite) runParts(ctx context.Context, parts []part) error {
 		} else {
 			together = append(together, p)
 		}
-		durations[p.name] = cmp.Or(s.records.history(p).duration(), time.Hour) // an unknown part may be long
+		durations[p.name] = cmp.Or(s.records.history(p).duration(), time.Hour) // a part without a pass may be long
 	}
-	// With the longest parts first, all lanes end at about the same time.
+	// With the longest parts first, all workers end at about the same time.
 	slices.SortStableFunc(together, func(a, b part) int { return cmp.Compare(durations[b.name], durations[a.name]) })
 
 	failed := s.runQueue(ctx, alone, 1)
-	failed = append(failed, s.runQueue(ctx, together, min(lanes, len(together)))...)
+	failed = append(failed, s.runQueue(ctx, together, min(workers, len(together)))...)
 	if ctx.Err() != nil {
 		return errInterrupted
 	}
@@ -62,19 +62,19 @@ func (s *suite) runParts(ctx context.Context, parts []part) error {
 	return nil
 }
 
-// runQueue starts the parts in order, and returns the names of those that failed. Parts that run
-// beside others write only to their logs, so that their output does not mix.
+// runQueue starts the parts in order, up to atOnce at a time, and returns the names of the parts that
+// failed. Parts that run beside others write only to their logs, so that their output does not mix.
 func (s *suite) runQueue(ctx context.Context, parts []part, atOnce int) (failed []string) {
 	var running sync.WaitGroup
 	var mu sync.Mutex // guards parts and failed
-	// take returns the first waiting part that the lane may run, and removes it from the queue.
-	take := func(lane int) (p part, found bool) {
+	// take returns the first waiting part that the worker may run, and removes it from the queue.
+	take := func(worker int) (p part, found bool) {
 		mu.Lock()
 		defer mu.Unlock()
 		if ctx.Err() != nil {
 			return part{}, false
 		}
-		hasCore := lane < cores
+		hasCore := worker < cores
 		i := slices.IndexFunc(parts, func(p part) bool { return hasCore || !p.bootsVMs() })
 		if i < 0 {
 			return part{}, false
@@ -84,9 +84,9 @@ func (s *suite) runQueue(ctx context.Context, parts []part, atOnce int) (failed 
 		fmt.Printf("=== part %s started; its log is %s\n", p.name, s.records.log(p.name))
 		return p, true
 	}
-	for lane := range atOnce {
+	for worker := range atOnce {
 		running.Go(func() {
-			for p, found := take(lane); found; p, found = take(lane) {
+			for p, found := take(worker); found; p, found = take(worker) {
 				began := time.Now()
 				err := s.runPart(ctx, p, atOnce == 1)
 				took := time.Since(began).Round(time.Second)
@@ -120,7 +120,7 @@ func (s *suite) runPart(ctx context.Context, p part, live bool) error {
 	}
 	defer os.RemoveAll(logs)
 	j := p.job
-	if len(p.tests) > 0 && !p.searches() { // a soak would log millions of files
+	if len(p.tests) > 0 && !p.isRandomized() { // a soak would log millions of files
 		j.env = append(slices.Clone(j.env), testbed.OpenedVariable+"="+logs)
 	}
 
@@ -138,6 +138,8 @@ func (s *suite) runPart(ctx context.Context, p part, live bool) error {
 	if err != nil {
 		return errors.Join(failure, err)
 	}
+
+	// The result counts only if the files that the part uses have not changed during the run.
 	inputs := before.inputs(p)
 	r.Key = before.key(inputs, r.Opened)
 	changed := r.Key != after.key(after.inputs(p), r.Opened)
@@ -149,8 +151,8 @@ func (s *suite) runPart(ctx context.Context, p part, live bool) error {
 	return errors.Join(failure, s.records.add(p, r))
 }
 
-// hasSameJob reports whether the tree still gives the part the same command. That was chosen
-// when the run began, so it lacks any test that has joined the part since.
+// hasSameJob reports whether the files in t still lead to the command in p.job. That command was built
+// when the suite started, so it does not run a test that has been added to the part since.
 func hasSameJob(t *tree, p part) bool {
 	tests, err := findTests(t)
 	if err != nil {
@@ -161,13 +163,14 @@ func hasSameJob(t *tree, p part) bool {
 	})
 }
 
-// installPackages installs what the parts need. It runs before any of them, because apt allows only one installation at a time.
+// installPackages installs the system packages that the parts need. It runs once before all parts,
+// because apt allows only one installation at a time.
 func installPackages(ctx context.Context, parts []part) error {
 	set := ""
 	for _, p := range parts {
 		switch {
-		case p.name == "check" || p.name == "fuzz":
-		case p.searches():
+		case p.name == "check" || p.name == "fuzz": // these parts need no packages
+		case p.isRandomized():
 			set = cmp.Or(set, "--peers")
 		case os.Getuid() != rootUser:
 			return fmt.Errorf("part %s needs root", p.name)
@@ -186,5 +189,5 @@ func installPackages(ctx context.Context, parts []part) error {
 	return nil
 }
 
-// rootUser is a variable, so that any user can test this program.
+// rootUser is the user ID of root. Tests replace it, so that any user can run them.
 var rootUser = 0

@@ -27,27 +27,27 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// The addresses of a Site. Its hosts follow the gateway.
+// A Site uses one /24 network. Its bridge has the address .1, and its hosts have .11 and .12.
 const (
 	segment      = "10.98.0."
 	GuestAddress = segment + "200"
 )
 
-// A Request is for the program in the directory agent. Without Put, Remove or Stop, it only asks
-// for the status.
+// A Request is a message to the test agent on a host, which is the program vmtest/agent. Without Put,
+// Remove or Stop, it only asks for the guest's status.
 type Request struct {
 	Name, Placement string
 	Put             *resource.VM
 	Remove, Stop    bool
-	// Breakpoint makes the agent wait after it has recorded this step, until another one is set.
+	// Breakpoint makes the agent wait after it has recorded this step, until the breakpoint changes.
 	Breakpoint *resource.MigrationStep
 }
 
 // A Response answers a Request.
 type Response struct {
 	resource.GuestStatus
-	Waiting bool   // at the breakpoint
-	Failure string // of Put, Remove or Stop
+	Waiting bool   // the agent is waiting at the breakpoint
+	Failure string // the error of Put, Remove or Stop; empty after success
 }
 
 // A Site is two containers with libvirt on one bridge, and a web server with the guest's image.
@@ -71,7 +71,8 @@ type Host struct {
 	responses           *json.Decoder
 }
 
-// NewSite starts a site with its files in dir. nspawn is the path of scripts/nspawn.
+// NewSite starts a site with its files in dir. root is the hosts' root file system, as Root returns
+// it. nspawn is the path of scripts/nspawn.
 func NewSite(root, dir, nspawn string) (s *Site, err error) {
 	s = &Site{Dir: filepath.Join(dir, "shared"), URL: "http://" + segment + "1"}
 	defer func() {
@@ -79,7 +80,11 @@ func NewSite(root, dir, nspawn string) (s *Site, err error) {
 			s.Close()
 		}
 	}()
-	if err := errors.Join(unix.Mount("none", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""), os.Mkdir(s.Dir, 0o755), build(filepath.Join(s.Dir, "agent"), "agent")); err != nil {
+	if err := errors.Join(
+		unix.Mount("none", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""),
+		os.Mkdir(s.Dir, 0o755),
+		build(filepath.Join(s.Dir, "agent"), "agent"),
+	); err != nil {
 		return s, err
 	}
 	if err := testbed.HideOtherContainers(); err != nil {
@@ -88,7 +93,11 @@ func NewSite(root, dir, nspawn string) (s *Site, err error) {
 	if _, s.checksum, err = Image(root, s.Dir); err != nil {
 		return s, err
 	}
-	if _, err := run(exec.Command("sh", "-ec", "ip link set lo up; ip link add site0 address 02:00:00:00:00:01 type bridge; ip addr add "+segment+"1/24 dev site0; ip link set site0 up")); err != nil {
+
+	// Create the bridge, and serve the shared directory on it.
+	const createBridge = "ip link set lo up; ip link add site0 address 02:00:00:00:00:01 type bridge; " +
+		"ip addr add " + segment + "1/24 dev site0; ip link set site0 up"
+	if _, err := run(exec.Command("sh", "-ec", createBridge)); err != nil {
 		return s, err
 	}
 	l, err := net.Listen("tcp", segment+"1:80")
@@ -97,10 +106,13 @@ func NewSite(root, dir, nspawn string) (s *Site, err error) {
 	}
 	s.cleanup = append(s.cleanup, func() { l.Close() })
 	go http.Serve(l, http.FileServer(http.Dir(s.Dir)))
-	if s.ca, err = issue(&x509.Certificate{Subject: pkix.Name{CommonName: "site"}, IsCA: true, KeyUsage: x509.KeyUsageCertSign}, nil); err != nil {
+
+	caTemplate := &x509.Certificate{Subject: pkix.Name{CommonName: "site"}, IsCA: true, KeyUsage: x509.KeyUsageCertSign}
+	if s.ca, err = issue(caTemplate, nil); err != nil {
 		return s, err
 	}
-	if err := errors.Join(s.save("ca", s.ca), os.WriteFile(filepath.Join(s.Dir, "user-data"), []byte(UserData(GuestAddress+"/24")), 0o600)); err != nil {
+	userData := []byte(UserData(GuestAddress + "/24"))
+	if err := errors.Join(s.save("ca", s.ca), os.WriteFile(filepath.Join(s.Dir, "user-data"), userData, 0o600)); err != nil {
 		return s, err
 	}
 	for i, name := range []string{"a", "b"} {
@@ -126,12 +138,15 @@ func (s *Site) Guest() *resource.VM {
 		Disks: []resource.VMDisk{{Name: "root", SizeMiB: DiskMiB, URL: s.URL + "/guest.qcow2", SHA256: s.checksum}}}
 }
 
+// issue creates a key and a certificate that is valid for a day. If ca is nil, the certificate is self-signed.
 func issue(template *x509.Certificate, ca *tls.Certificate) (c tls.Certificate, err error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return c, err
 	}
-	template.NotBefore, template.NotAfter, template.BasicConstraintsValid = time.Now().Add(-time.Hour), time.Now().Add(24*time.Hour), true
+	template.NotBefore = time.Now().Add(-time.Hour)
+	template.NotAfter = time.Now().Add(24 * time.Hour)
+	template.BasicConstraintsValid = true
 	if ca == nil {
 		ca = &tls.Certificate{Leaf: template, PrivateKey: key}
 	}
@@ -143,9 +158,14 @@ func issue(template *x509.Certificate, ca *tls.Certificate) (c tls.Certificate, 
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, err
 }
 
-// NodeCertificate returns a certificate like a node's. Unless it is trusted, it is self-signed.
+// NodeCertificate returns a client certificate like a node's. If trusted is set, the site's CA signs
+// the certificate. Otherwise the certificate is self-signed.
 func (s *Site) NodeCertificate(node string, trusted bool) (tls.Certificate, error) {
-	template := &x509.Certificate{Subject: pkix.Name{CommonName: node}, KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	template := &x509.Certificate{
+		Subject:     pkix.Name{CommonName: node},
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
 	if !trusted {
 		return issue(template, nil)
 	}
@@ -154,7 +174,9 @@ func (s *Site) NodeCertificate(node string, trusted bool) (tls.Certificate, erro
 
 func encode(c tls.Certificate) (certificate, key []byte) {
 	der, _ := x509.MarshalPKCS8PrivateKey(c.PrivateKey) // cannot fail for ECDSA
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Leaf.Raw}), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+	certificate = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Leaf.Raw})
+	key = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
+	return certificate, key
 }
 
 func (s *Site) save(name string, c tls.Certificate) error {
@@ -162,28 +184,37 @@ func (s *Site) save(name string, c tls.Certificate) error {
 	return os.WriteFile(filepath.Join(s.Dir, name+".pem"), append(certificate, key...), 0o600)
 }
 
+// boot starts the host's container on a writable overlay of root, waits for its systemd, configures
+// its network and starts its agent.
 func (h *Host) boot(root, nspawn string) error {
 	s := h.site
 	certificate, err := s.NodeCertificate(h.Name, true)
-	if err = errors.Join(err, os.Mkdir(h.Root, 0o755), os.Mkdir(h.Root+".upper", 0o755), os.Mkdir(h.Root+".work", 0o755)); err != nil {
+	if err != nil {
 		return err
 	}
-	if err := unix.Mount("overlay", h.Root, "overlay", 0, fmt.Sprintf("lowerdir=%s,upperdir=%s.upper,workdir=%[2]s.work", root, h.Root)); err != nil {
+	if err := errors.Join(os.Mkdir(h.Root, 0o755), os.Mkdir(h.Root+".upper", 0o755), os.Mkdir(h.Root+".work", 0o755)); err != nil {
+		return err
+	}
+	layers := fmt.Sprintf("lowerdir=%s,upperdir=%s.upper,workdir=%[2]s.work", root, h.Root)
+	if err := unix.Mount("overlay", h.Root, "overlay", 0, layers); err != nil {
 		return err
 	}
 	s.cleanup = append(s.cleanup, func() { unix.Unmount(h.Root, unix.MNT_DETACH) })
 	if err := errors.Join(Configure(h.Root), s.save(h.Name, certificate)); err != nil {
 		return err
 	}
-	system := exec.Command(nspawn, "-b", "-D", h.Root, "--network-bridge=site0", "--console=read-only", "--machine="+h.Name, "--hostname="+h.Name,
+
+	system := exec.Command(nspawn, "-b", "-D", h.Root, "--network-bridge=site0", "--console=read-only",
+		"--machine="+h.Name, "--hostname="+h.Name,
 		"--uuid="+strings.Repeat("5ca1ab1"+h.Name, 4), "--bind="+s.Dir+":/shared")
 	system.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := system.Start(); err != nil {
 		return err
 	}
 	s.cleanup = append(s.cleanup, func() {
-		if h.KillAgent(); exec.Command("kill", "-9", h.leader).Run() != nil {
-			system.Process.Kill()
+		h.KillAgent()
+		if err := exec.Command("kill", "-9", h.leader).Run(); err != nil {
+			system.Process.Kill() // the container's systemd could not be killed, so kill nspawn itself
 		}
 		system.Wait()
 	})
@@ -220,17 +251,21 @@ func (h *Host) StartAgent() error {
 	if h.agent != nil {
 		return nil
 	}
-	c := h.command("sh", "-c", fmt.Sprintf("echo $$ >/run/agent.pid; exec /shared/agent /shared/%s.pem /shared/ca.pem 2>>/shared/%[1]s.log", h.Name))
+	const script = "echo $$ >/run/agent.pid; exec /shared/agent /shared/%s.pem /shared/ca.pem 2>>/shared/%[1]s.log"
+	c := h.command("sh", "-c", fmt.Sprintf(script, h.Name))
 	requests, err := c.StdinPipe()
 	if err != nil {
 		return err
 	}
 	responses, err := c.StdoutPipe()
-	if err = errors.Join(err, c.Start()); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := c.Start(); err != nil {
 		return err
 	}
 	h.agent, h.requests, h.responses = c, requests, json.NewDecoder(responses)
-	_, err = h.Call(Request{})
+	_, err = h.Call(Request{}) // waits until the agent answers
 	return err
 }
 
@@ -250,26 +285,38 @@ func (h *Host) Call(q Request) (a Response, err error) {
 		return a, errors.New("the agent is not running")
 	}
 	q.Name = "guest"
-	if err = json.NewEncoder(h.requests).Encode(q); err == nil {
-		err = h.responses.Decode(&a)
+	if err := json.NewEncoder(h.requests).Encode(q); err != nil {
+		return a, err
 	}
-	if err == nil && a.Failure != "" {
-		err = errors.New(a.Failure)
+	if err := h.responses.Decode(&a); err != nil {
+		return a, err
 	}
-	return a, err
+	if a.Failure != "" {
+		return a, errors.New(a.Failure)
+	}
+	return a, nil
 }
 
 // SetCable connects the host to the network, or disconnects it.
-func (h *Host) SetCable(in bool) error {
-	// A link that is down would fail connections at once, which a cut further away does not.
-	_, err := run(exec.Command("sh", "-c", "ip link set vb-"+h.Name+map[bool]string{true: " master site0", false: " nomaster"}[in]))
+func (h *Host) SetCable(connected bool) error {
+	// The link is taken off the bridge but stays up, so that packets are lost silently, as with a fault
+	// further away in the network. A link that is down would make connections fail at once.
+	setting := "nomaster"
+	if connected {
+		setting = "master site0"
+	}
+	_, err := run(exec.Command("sh", "-c", "ip link set vb-"+h.Name+" "+setting))
 	return err
 }
 
 // EnableRemoteAccess lets virsh migrate guests to and from this host, with TLS for every stream.
 func (h *Host) EnableRemoteAccess() error {
-	c, err := issue(&x509.Certificate{Subject: pkix.Name{CommonName: h.Name}, IPAddresses: []net.IP{net.ParseIP(h.Address)},
-		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth}}, &h.site.ca)
+	c, err := issue(&x509.Certificate{
+		Subject:     pkix.Name{CommonName: h.Name},
+		IPAddresses: []net.IP{net.ParseIP(h.Address)},
+		KeyUsage:    x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth},
+	}, &h.site.ca)
 	if err != nil {
 		return err
 	}
@@ -277,7 +324,10 @@ func (h *Host) EnableRemoteAccess() error {
 	certificate, key := encode(c)
 	files := map[string][]byte{"CA/cacert": ca, "qemu/ca-cert": ca}
 	for _, role := range []string{"client", "server"} {
-		files["libvirt/"+role+"cert"], files["libvirt/private/"+role+"key"], files["qemu/"+role+"-cert"], files["qemu/"+role+"-key"] = certificate, key, certificate, key
+		files["libvirt/"+role+"cert"] = certificate
+		files["libvirt/private/"+role+"key"] = key
+		files["qemu/"+role+"-cert"] = certificate
+		files["qemu/"+role+"-key"] = key
 	}
 	for name, content := range files {
 		path := filepath.Join(h.Root, "etc/pki", name+".pem")

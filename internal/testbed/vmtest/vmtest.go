@@ -27,16 +27,18 @@ import (
 	"muster.internal/internal/testbed"
 )
 
-// What the guest needs.
+// MemoryMiB and DiskMiB are the memory and the disk size that the guest needs.
 const (
 	MemoryMiB = 160
 	DiskMiB   = 32
 )
 
-// Debian 12 has QEMU 7.2, which corrupts emulated guests in a migration.
+// release is the Debian release of the hosts. It is Debian 13, because Debian 12 has QEMU 7.2, which
+// corrupts emulated guests in a migration.
 const release = "trixie"
 
-// Packages and the mmdebstrap hook UnpackKernel make a root like Root.
+// Root passes Packages and the hook UnpackKernel to mmdebstrap. A test can use them to build a root
+// file system of its own that also runs the guest.
 const (
 	Packages = "systemd-sysv,dbus,iproute2,procps,busybox-static,libvirt-daemon,libvirt-daemon-driver-qemu,libvirt-daemon-driver-secret," +
 		"libvirt-daemon-log,libvirt-clients,qemu-system-x86,qemu-utils,qemu-block-extra"
@@ -64,7 +66,8 @@ func cachedRoot(packages string) (string, error) {
 	return testbed.DebianRoot(release, packages, "--customize-hook="+UnpackKernel)
 }
 
-// Configure makes a writable copy of Root work in systemd-nspawn. Each needs its own machine ID.
+// Configure adapts a writable copy of Root, so that libvirt works in systemd-nspawn. It also clears the
+// machine ID, because each host needs its own.
 func Configure(root string) error {
 	return errors.Join(
 		os.WriteFile(filepath.Join(root, "etc/libvirt/qemu.conf"), []byte("cgroup_controllers = []\n"), 0o600),
@@ -78,7 +81,8 @@ func Configure(root string) error {
 // BridgeScript returns shell commands that put a container's host0 into a bridge br0, which gets
 // the address, such as 10.99.0.11/24.
 func BridgeScript(address string) string {
-	return "ip addr flush dev host0 && ip link add br0 type bridge && ip link set host0 master br0 up && ip addr add " + address + " dev br0 && ip link set br0 up"
+	return "ip addr flush dev host0 && ip link add br0 type bridge && ip link set host0 master br0 up && " +
+		"ip addr add " + address + " dev br0 && ip link set br0 up"
 }
 
 const imageScript = `
@@ -153,7 +157,8 @@ func DialWhenUp(address string) (c *Client, err error) {
 // Close closes the connection to the guest.
 func (c *Client) Close() error { return c.conn.Close() }
 
-// Ask sends a request and returns the answer. It outwaits a guest that is paused for minutes.
+// Ask sends a request and returns the answer. It waits for up to testbed.Patience, because a guest
+// may be paused for minutes.
 func (c *Client) Ask(request string) (string, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -174,22 +179,27 @@ func (c *Client) Count() (stop func() (last int, pause time.Duration, err error)
 	stopping, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)
-		// Pacing: the guest is asked to count until the caller stops it.
+		// Pacing: the guest is asked to count every 20 ms, and one last time after stop is called.
 		for final := false; !final; {
 			select {
 			case <-stopping:
 				final = true
 			case <-time.After(20 * time.Millisecond):
 			}
-			began, answer, n := time.Now(), "", 0
+			began := time.Now()
+			var answer string
 			if answer, err = c.Ask("count"); err != nil {
 				return
 			}
-			if fmt.Sscan(answer, &n); n == 0 || last > 0 && n != last+1 {
+			var n int
+			fmt.Sscan(answer, &n) // leaves n at 0 if the answer is not a number
+			isOutOfSequence := last > 0 && n != last+1
+			if n == 0 || isOutOfSequence {
 				err = fmt.Errorf("the guest counted %q after %d", answer, last)
 				return
 			}
-			last, pause = n, max(pause, time.Since(began))
+			last = n
+			pause = max(pause, time.Since(began))
 		}
 	}()
 	return func() (int, time.Duration, error) {

@@ -31,17 +31,26 @@ func main() {
 	var breakpoint atomic.Value
 	var waiting atomic.Bool
 	host := driver.NewGuestHost("/var/lib")
-	defer host.Serve(context.Background(), vm.Agent{
+	stop := host.Serve(context.Background(), vm.Agent{
 		Identity: func() (*tls.Certificate, *x509.CertPool, error) { return &certificate, authorities, nil },
 		Changed:  func() {},
 		Apply:    func() {},
-		Log: func(text string) { // each step is logged after it was saved, and before it has any effect
+		// The driver logs each step of a migration after saving it, and before the step has any effect.
+		// Blocking here therefore holds the migration at that step, until the breakpoint changes.
+		Log: func(text string) {
 			log.Print(text)
-			for step := breakpoint.Load(); strings.HasSuffix(text, fmt.Sprint(": ", step)) && breakpoint.Load() == step; time.Sleep(10 * time.Millisecond) {
+			step := breakpoint.Load()
+			if !strings.HasSuffix(text, fmt.Sprint(": ", step)) {
+				return
+			}
+			for breakpoint.Load() == step {
 				waiting.Store(true)
+				time.Sleep(10 * time.Millisecond)
 			}
 		},
-	})()
+	})
+	defer stop()
+
 	for in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout); ; {
 		var q vmtest.Request
 		if in.Decode(&q) != nil {

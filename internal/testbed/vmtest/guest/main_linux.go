@@ -19,10 +19,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The log follows the boot file system. Its first sector has the counter.
+// The guest writes a log to its disk, behind the boot file system. Sector 0 of the log has the counter.
+// The next logSectors sectors are a ring of the counter's latest values.
 const (
 	logOffset  = 24 << 20
 	logSectors = 8192
+
+	bootsSector     = logSectors + 1 // counts the boots
+	shutdownsSector = logSectors + 2 // counts the shutdowns by the power button
 )
 
 func check(err error) {
@@ -42,27 +46,35 @@ func main() {
 		check(err)
 		check(unix.FinitModule(int(f.Fd()), "", unix.MODULE_INIT_COMPRESSED_FILE))
 	}
+
+	// Configure the network with the address in the cloud-init seed, which is the last disk.
 	check(os.Mkdir("/seed", 0o755))
 	disks, _ := filepath.Glob("/dev/vd?")
 	check(unix.Mount(disks[len(disks)-1], "/seed", "iso9660", unix.MS_RDONLY, ""))
 	userData, err := os.ReadFile("/seed/user-data")
 	check(err)
-	_, address, _ := strings.Cut(string(userData), "# address ")
-	for _, command := range []string{"ip link set eth0 up", "ip addr add " + strings.Fields(address)[0] + " dev eth0"} {
+	_, rest, _ := strings.Cut(string(userData), "# address ")
+	prefix := strings.Fields(rest)[0]
+	for _, command := range []string{"ip link set eth0 up", "ip addr add " + prefix + " dev eth0"} {
 		check(exec.Command("/busybox", strings.Fields(command)...).Run())
 	}
-	go exec.Command("/busybox", "arping", "-U", "-c", "1", "-I", "eth0", strings.Split(strings.Fields(address)[0], "/")[0]).Run() // like a DHCP client
+	// Announce the address with a gratuitous ARP packet, as a DHCP client does.
+	address, _, _ := strings.Cut(prefix, "/")
+	go exec.Command("/busybox", "arping", "-U", "-c", "1", "-I", "eth0", address).Run()
+
 	g := &guest{boot: rand.Text()}
 	g.disk, err = os.OpenFile("/dev/vda", os.O_RDWR|unix.O_DIRECT|unix.O_DSYNC, 0)
 	check(err)
-	g.sector, err = unix.Mmap(-1, 0, 512, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE) // aligned
+	// O_DIRECT needs an aligned buffer, which mmap provides.
+	g.sector, err = unix.Mmap(-1, 0, 512, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	check(err)
 	g.count = g.read(0)
-	g.write(logSectors+1, g.read(logSectors+1)+1)
+	g.write(bootsSector, g.read(bootsSector)+1)
 	inputs, _ := filepath.Glob("/dev/input/event*")
 	for _, path := range inputs {
 		go g.awaitPowerButton(path)
 	}
+
 	l, err := net.Listen("tcp", ":7000")
 	check(err)
 	fmt.Println("guest is up:", g.boot)
@@ -84,12 +96,12 @@ func main() {
 }
 
 type guest struct {
-	mu     sync.Mutex
-	boot   string
-	disk   *os.File
-	sector []byte
-	count  uint64
-	deaf   bool
+	mu                 sync.Mutex
+	boot               string // a random ID of this boot
+	disk               *os.File
+	sector             []byte
+	count              uint64
+	ignoresPowerButton bool
 }
 
 func (g *guest) read(sector uint64) uint64 {
@@ -104,6 +116,7 @@ func (g *guest) write(sector, value uint64) {
 	check(err)
 }
 
+// answer carries out one of the requests that package vmtest lists, and returns the response.
 func (g *guest) answer(request string) string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -117,7 +130,8 @@ func (g *guest) answer(request string) string {
 		sectors, err := unix.Mmap(-1, 0, logSectors*512, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 		check(err)
 		defer unix.Munmap(sectors)
-		_, err = g.disk.ReadAt(sectors, logOffset+512) // one by one, they would take minutes on Ceph
+		// Read the whole ring at once, because reading sector by sector would take minutes on Ceph.
+		_, err = g.disk.ReadAt(sectors, logOffset+512)
 		check(err)
 		for n := g.count; n > 0 && n+logSectors-1 > g.count; n-- {
 			if got := binary.BigEndian.Uint64(sectors[n%logSectors*512:]); got != n {
@@ -128,14 +142,14 @@ func (g *guest) answer(request string) string {
 	case "boot":
 		return g.boot
 	case "boots":
-		return fmt.Sprint(g.read(logSectors+1), " ", g.read(logSectors+2))
+		return fmt.Sprint(g.read(bootsSector), " ", g.read(shutdownsSector))
 	case "read":
 		text, _ := os.ReadFile(path)
 		return strconv.Quote(string(text))
 	case "busy":
 		go dirtyMemory()
 	case "deaf":
-		g.deaf = true
+		g.ignoresPowerButton = true
 	}
 	return request
 }
@@ -150,7 +164,8 @@ func dirtyMemory() {
 	}
 }
 
-// awaitPowerButton takes any input for the button, since nobody uses the guest's keyboard.
+// awaitPowerButton powers the guest off when the input device has an event. Any event counts as a press
+// of the power button, because nobody uses the guest's keyboard.
 func (g *guest) awaitPowerButton(device string) {
 	button, err := os.Open(device)
 	check(err)
@@ -158,8 +173,8 @@ func (g *guest) awaitPowerButton(device string) {
 		_, err := button.Read(make([]byte, 1024))
 		check(err)
 		g.mu.Lock()
-		if !g.deaf {
-			g.write(logSectors+2, g.read(logSectors+2)+1)
+		if !g.ignoresPowerButton {
+			g.write(shutdownsSector, g.read(shutdownsSector)+1)
 			check(unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF))
 		}
 		g.mu.Unlock()
